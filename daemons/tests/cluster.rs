@@ -2,6 +2,7 @@
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "these tests run real processes")]
 
+mod attack;
 #[path = "support/binary.rs"]
 mod binary;
 mod grpc;

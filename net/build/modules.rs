@@ -30,6 +30,11 @@ pub(crate) fn generate(files: &FileDescriptorSet) -> Result<String, Error> {
         }
         writeln!(text, "}}")?;
     }
+    let services = files.file.iter().flat_map(|file| &file.service);
+    let lists: Vec<_> =
+        services.map(|service| format!("v1::{}_methods::ALL", snake_case(service.name()))).collect();
+    writeln!(text, "/// The methods of each service.")?;
+    writeln!(text, "pub static METHODS: &[&[&crate::rpc::Method]] = &[{}];", lists.join(", "))?;
     Ok(text)
 }
 

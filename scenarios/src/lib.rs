@@ -20,6 +20,7 @@ use mooseng_sim::plan::{FaultBudget, Plan, Weights};
 /// - `mounts`, `races`: through mounts, one at a time or concurrently.
 /// - `stripes`, `cluster-beyond`: losses within or beyond what each storage class tolerates.
 /// - `failover`, `flaps`: one long or short failure at a time, with default settings.
+/// - `attacks`: `swarm` or `cluster`, with attackers and with clocks that jump beyond all certificates.
 /// - `stalls`: ten minutes of load on stalling disks.
 /// - `minority`: `swarm` or `cluster`, but a minority of the metadata servers dies for good.
 /// - `recovery`: a second fault hits the recovery from the first.
@@ -30,7 +31,7 @@ use mooseng_sim::plan::{FaultBudget, Plan, Weights};
 /// - `probes`: `swarm`, `cluster` or `mounts`, with more faults that hit at probes.
 /// - `hosts`: a cluster is formed by joining, and its hosts are replaced.
 /// - `beyond`: faults that no replica can detect.
-pub const SCENARIOS: [&str; 18] = [
+pub const SCENARIOS: [&str; 19] = [
     "swarm",
     "cluster",
     "mounts",
@@ -38,6 +39,7 @@ pub const SCENARIOS: [&str; 18] = [
     "stripes",
     "failover",
     "flaps",
+    "attacks",
     "stalls",
     "minority",
     "recovery",
@@ -61,6 +63,7 @@ pub fn draw(scenario: &str, seed: u64) -> Plan {
         "cluster-beyond" => Plan::stripes(seed, FaultBudget::Beyond),
         "failover" => Plan::draw(seed, &Weights::failover()),
         "flaps" => Plan::draw(seed, &Weights::flaps()),
+        "attacks" => draw(["swarm", "cluster"][seed as usize % 2], seed).with_attacks(),
         "stalls" => Plan::draw(seed, &Weights::stalls()),
         "minority" if seed % 4 == 3 => Plan::draw(seed, &Weights::cluster().with_dead_minority()),
         "minority" => Plan::draw(seed, &Weights::swarm().with_dead_minority()),

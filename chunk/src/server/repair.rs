@@ -10,12 +10,12 @@ use futures::future::join_all;
 use mooseng_core::checksum::{decode_checksums, first_bad_leaf, leaves};
 use mooseng_core::class::{LEAF_BYTES, SLICE_BYTES_MAX, StorageClass};
 use mooseng_core::env::{Address, Clock, Env};
-use mooseng_core::id::PartId;
+use mooseng_core::id::{PartId, ServerId};
 use mooseng_core::{plant, probe};
 use mooseng_net::proto::chunk::{
     ChunkClient, PartOutcome, ReadPartRequest, RebuildPartReply, RebuildPartRequest, ReportBadRequest,
 };
-use mooseng_net::rpc::{CallError, Channel, Code, Status};
+use mooseng_net::rpc::{CallError, Channel, ChannelConfig, Code, Status};
 use mooseng_storage::store::{Health, Sealed};
 use mooseng_storage::{Store, StoreError};
 use std::collections::BTreeMap;
@@ -28,7 +28,7 @@ pub(super) struct RebuildJob {
     part: PartId,
     class: StorageClass,
     rebuild: Rebuild,
-    addresses: BTreeMap<u8, Address>,
+    addresses: BTreeMap<u8, (Address, Option<ServerId>)>,
 }
 
 impl RebuildJob {
@@ -45,7 +45,8 @@ impl RebuildJob {
             if let Ok(index) = u8::try_from(source.index)
                 && (1..=ADDRESS_BYTES_MAX).contains(&source.address.len())
             {
-                addresses.entry(index).or_insert_with(|| Address::new(source.address.as_str()));
+                let server = (source.server != 0).then_some(ServerId(source.server));
+                addresses.entry(index).or_insert_with(|| (Address::new(source.address.as_str()), server));
             }
         }
         let sources: Vec<u8> = addresses.keys().copied().collect();
@@ -167,12 +168,17 @@ impl RebuildJob {
         let source = PartId { slice: self.part.slice, index };
         let request = ReadPartRequest { slice: source.slice.raw(), index: u32::from(index), offset, length };
         let deadline = server.env.clock().now() + server.config.source_timeout;
-        let address = self.addresses.get(&index).ok_or(SourceFault::Unreadable)?;
-        let mut client = ChunkClient::new(server.sources.to(address));
+        let (address, holder) = self.addresses.get(&index).ok_or(SourceFault::Unreadable)?;
+        let mut client =
+            ChunkClient::new(holder.map_or_else(
+                || server.sources.to(address),
+                |holder| server.sources.to_server(address, holder),
+            ));
         let mut result = client.read(&request, deadline).await;
         // An unreadable sector of another part may have closed the shared connection.
         if matches!(result, Err(CallError::Lost(_) | CallError::Unreachable(_))) {
-            client = ChunkClient::new(Channel::new(&server.env, address.clone(), server.config.channel));
+            let config = ChannelConfig { server: *holder, ..server.config.channel };
+            client = ChunkClient::new(Channel::new(&server.env, address.clone(), config));
             result = client.read(&request, deadline).await;
         }
         let (reply, bytes) = match result {

@@ -39,6 +39,7 @@ fn rebuild_request(class: StorageClass, server: u64, index: u8, sources: &[u8]) 
     let source = |index: &u8| PartSource {
         index: u32::from(*index),
         address: address(u64::from(*index) + 1).to_string(),
+        server: u64::from(*index) + 1,
     };
     RebuildPartRequest {
         server,
@@ -175,7 +176,7 @@ fn delete_after_rebuild() -> (PartOutcome, PartOutcome) {
             reply.outcomes().next().unwrap()
         };
         let before = list().await;
-        let source = PartSource { index: 1, address: address(1).to_string() };
+        let source = PartSource { index: 1, address: address(1).to_string(), server: 1 };
         let request = RebuildPartRequest { sources: vec![source], ..rebuild_request(class, 2, 0, &[]) };
         let rebuilt = rebuild(&caller, 2, request).await;
         assert_eq!((rebuilt.outcome(), rebuilt.incarnation), (PartOutcome::Done, before.0), "unchanged");

@@ -9,7 +9,7 @@ use crate::machine::{LogLevel, RealEnv};
 use crate::settings::{RoleSettings, SettingKey, SettingsError, key};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use mooseng_core::env::{Address, Clock, Conn, Env, Net, NetError, timeout};
+use mooseng_core::env::{Address, Authority, Clock, Conn, Env, Net, NetError, timeout};
 use mooseng_core::identity::{Credential, Principal, Role};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -84,7 +84,11 @@ pub(super) fn adopt_for_server(
 
 /// Adopts a file now, and again whenever it holds a new credential of the same principal.
 pub(super) fn adopt_and_follow(env: &RealEnv, path: &Path) -> Result<(), CredentialError> {
-    let mut adopted = adopt(env, path)?;
+    adopt(env, path).map(|adopted| follow(env, path, adopted))
+}
+
+/// Adopts each later credential of the same principal in the file, and warns while the clock is outside its validity.
+pub(super) fn follow(env: &RealEnv, path: &Path, mut adopted: Credential) {
     // A background mount leaves its working directory.
     let (env, path) = (env.clone(), std::path::absolute(path).unwrap_or(path.to_owned()));
     tokio::spawn(async move {
@@ -106,11 +110,10 @@ pub(super) fn adopt_and_follow(env: &RealEnv, path: &Path) -> Result<(), Credent
             }
         }
     });
-    Ok(())
 }
 
 fn is_same_principal(env: &RealEnv, credential: &Credential) -> bool {
-    let claims = mooseng_core::env::Authority::read(env.authority(), &credential.certificate).ok();
+    let claims = env.authority().read(&credential.certificate).ok();
     claims.map(|claims| claims.principal) == env.net().identity().map(|own| own.principal)
 }
 

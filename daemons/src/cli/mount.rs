@@ -161,12 +161,11 @@ async fn connect(env: &RealEnv, request: &MountRequest) -> Result<(Arc<Mount<Rea
     let mut config = request.config.clone();
     let SessionConfig { servers, members, .. } = &mut config.session;
     let configured = credential::configured(&request.settings)?;
-    credential::adopt_and_follow(
-        env,
-        &credential::of_client(configured, servers, &[Role::Mount, Role::Operator])?,
-    )?;
+    let file = credential::of_client(configured, servers, &[Role::Mount, Role::Operator])?;
+    let adopted = credential::adopt(env, &file)?;
     let saved = members_file::load(path).map(|(_, saved)| saved.get()).unwrap_or_default();
     credential::check_accepted(env, &[servers.clone(), saved].concat()).await?;
+    credential::follow(env, &file, adopted);
     let found = cluster::rediscover(env, servers, path, request.cluster, *limit).await?;
     let cluster = Some(found.0);
     *members = found.1;

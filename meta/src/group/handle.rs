@@ -96,6 +96,8 @@ pub struct FetchedSnapshot<S> {
 
 pub enum Input<S, R> {
     Step {
+        /// The server whose certificate the caller has.
+        sender: ServerId,
         message: Message,
         sent: u64,
         echo: u64,
@@ -103,11 +105,13 @@ pub enum Input<S, R> {
         full: bool,
     },
     Inquire {
+        sender: ServerId,
         asker: ReplicaId,
         reply: Responder<InquiryAnswer>,
     },
     /// The reply is `None` if this replica has no hash for that index.
     CompareHash {
+        sender: ServerId,
         theirs: HashReport,
         reply: Responder<Option<HashReport>>,
     },

@@ -10,7 +10,8 @@ use crate::group::inbox::Lane;
 use crate::group::members::{ADDRESS_BYTES_MAX, Newcomer};
 use mooseng_core::env::{Address, Env};
 use mooseng_core::id::{GroupId, ReplicaId, ServerId};
-use mooseng_core::identity::Role;
+use mooseng_core::identity::{Principal, Role};
+use mooseng_core::plant;
 use mooseng_net::convert;
 use mooseng_net::proto::cluster::{
     ChunkHeartbeatReply, ChunkHeartbeatRequest, ChunkServersReply, ChunkServersRequest, Cluster,
@@ -105,7 +106,13 @@ impl<E: Env> Cluster<E> for ClusterService<E> {
         Ok(StatusReply { cluster, server, build, groups, disk_bytes, disk_bytes_free })
     }
 
-    async fn join_replica(&self, _: Call, request: JoinReplicaRequest) -> Result<JoinReplicaReply, Status> {
+    async fn join_replica(
+        &self,
+        call: Call,
+        request: JoinReplicaRequest,
+    ) -> Result<JoinReplicaReply, Status> {
+        let joiner = Principal::meta(ServerId(request.server));
+        plant!("replica-joins-for-another-server", call.require(&joiner)?, ());
         let nonce = convert::nonce("nonce", &request.nonce)?;
         if request.address.is_empty() || request.address.len() > ADDRESS_BYTES_MAX {
             return Err(Status::new(Code::Invalid, "address: empty or too long"));
@@ -149,17 +156,21 @@ impl<E: Env> Cluster<E> for ClusterService<E> {
 
     async fn register_chunk_server(
         &self,
-        _: Call,
+        call: Call,
         request: RegisterChunkServerRequest,
     ) -> Result<RegisterChunkServerReply, Status> {
+        let named = Principal::chunk(ServerId(request.server));
+        plant!("registration-for-another-server", call.require(&named)?, ());
         self.server.register_chunk_server(request).await
     }
 
     async fn chunk_heartbeat(
         &self,
-        _: Call,
+        call: Call,
         request: ChunkHeartbeatRequest,
     ) -> Result<ChunkHeartbeatReply, Status> {
+        let named = Principal::chunk(ServerId(request.server));
+        plant!("heartbeat-for-another-server", call.require(&named)?, ());
         self.server.chunk_heartbeat(request).await
     }
 

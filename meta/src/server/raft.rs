@@ -8,7 +8,7 @@ use crate::group::handle::Input;
 use crate::group::inbox::Lane;
 use bytes::Bytes;
 use mooseng_core::env::{Body, Env, sleep};
-use mooseng_core::id::{GroupId, ReplicaId};
+use mooseng_core::id::{GroupId, ReplicaId, ServerId};
 use mooseng_core::plant;
 use mooseng_net::proto::raft::{
     FetchSnapshotReply, FetchSnapshotRequest, InquireReply, InquireRequest, Raft, RaftMessage, StateHash,
@@ -31,8 +31,14 @@ pub(super) struct RaftService<E: Env> {
     pub(super) server: Arc<MetaServer<E>>,
 }
 
+/// The number in the caller's certificate.
+fn sender(call: &Call) -> Result<ServerId, Status> {
+    call.claims()?.principal.server().ok_or_else(|| Status::new(Code::Denied, "only a server may do this"))
+}
+
 impl<E: Env> Raft<E> for RaftService<E> {
-    async fn step(&self, _: Call, request: RaftMessage) {
+    async fn step(&self, call: Call, request: RaftMessage) {
+        let Ok(sender) = sender(&call) else { return };
         let Some(HostedReplica::Serving(handle)) = self.server.replicas.get(GroupId(request.group)) else {
             return;
         };
@@ -44,11 +50,11 @@ impl<E: Env> Raft<E> for RaftService<E> {
                 sleep(&self.server.env, BUGGIFY_DELAY).await;
             }
             let RaftMessage { sent, echo, full, .. } = request;
-            handle.notify(Input::Step { message, sent, echo, full });
+            handle.notify(Input::Step { sender, message, sent, echo, full });
         }
     }
 
-    async fn inquire(&self, _: Call, request: InquireRequest) -> Result<InquireReply, Status> {
+    async fn inquire(&self, call: Call, request: InquireRequest) -> Result<InquireReply, Status> {
         let group = GroupId(request.group);
         let answer = match self.server.replicas.get(group) {
             None => InquiryAnswer::without_log(None, ReplicaHealth::Absent),
@@ -60,19 +66,20 @@ impl<E: Env> Raft<E> for RaftService<E> {
                 return Err(Status::new(Code::Unavailable, format!("{group} is starting")));
             }
             Some(HostedReplica::Serving(handle)) => {
-                let asker = ReplicaId(request.replica);
-                handle.ask(Lane::Message, |reply| Input::Inquire { asker, reply }).await?
+                let (sender, asker) = (sender(&call)?, ReplicaId(request.replica));
+                handle.ask(Lane::Message, |reply| Input::Inquire { sender, asker, reply }).await?
             }
         };
         Ok(inquire::to_reply(&answer))
     }
 
-    async fn compare_hash(&self, _: Call, request: StateHash) -> Result<StateHash, Status> {
+    async fn compare_hash(&self, call: Call, request: StateHash) -> Result<StateHash, Status> {
         let group = GroupId(request.group);
+        let sender = sender(&call)?;
         let theirs = divergence::parse(&request)
             .ok_or_else(|| Status::new(Code::Invalid, "hash: must have 16 bytes"))?;
         let handle = self.server.replicas.serving(group)?;
-        let own = handle.ask(Lane::Message, |reply| Input::CompareHash { theirs, reply }).await?;
+        let own = handle.ask(Lane::Message, |reply| Input::CompareHash { sender, theirs, reply }).await?;
         let own = own.ok_or_else(|| Status::new(Code::Unavailable, "no state hash for this index"))?;
         Ok(divergence::to_wire(group, own))
     }

@@ -95,6 +95,7 @@ impl Dispatcher {
         let is_allowed = callers.admits(self.who.as_ref());
         match head.kind {
             Kind::Call if plant!("method-open-to-all", !is_allowed, false) => {
+                probe!("rpc call denied");
                 Ok(FrameAction::Send(refuse(head.number, &self.denial(callers))))
             }
             Kind::Notify if plant!("one-way-method-open-to-all", !is_allowed, false) => {

@@ -2,6 +2,7 @@
 //! injected in the safety phase. In the liveness phase all faults are healed and the cluster must recover,
 //! without the servers that died for good.
 
+mod attackers;
 mod chunks;
 mod compactors;
 mod drains;
@@ -23,6 +24,7 @@ use crate::panic;
 use crate::plan::{FaultBudget, Milestone, NodeName, Plan, WIRE_VERSION};
 use crate::run::{Reached, Report, RunOptions, RunTrace, shortened};
 use crate::trace::TraceRecorder;
+use attackers::Attackers;
 use chunks::{ChunkServers, Depth};
 use compactors::Compactors;
 use files::DataConfig;
@@ -194,11 +196,15 @@ impl<'a> ClusterRun<'a> {
         failure
     }
 
-    /// Boots all clients. The first one's machine also runs the workload of old names.
+    /// Boots all clients. The first one's machine also runs the workload of old names, and the attackers.
     fn boot_clients(&mut self, mut old_names: Option<Arc<OldNames>>) {
+        let mut attackers = Attackers::new(self.plan, self.sim.control(), &self.monitor);
         for (node, client) in &self.clients {
-            let (client, old_names) = (client.clone(), old_names.take());
+            let (client, old_names, attackers) = (client.clone(), old_names.take(), attackers.take());
             self.sim.boot(*node, move |env| {
+                if let Some(attackers) = attackers.clone() {
+                    env.spawn("attackers", attackers.run(env.clone()));
+                }
                 if let Some(old_names) = old_names.clone() {
                     env.spawn("old names", old_names.run(env.clone()));
                 }

@@ -215,7 +215,11 @@ impl ServerCalls<'_> {
             index: u32::from(part.index),
             class: StorageClass::default().to_raw(),
             slice_length: self.shared.length(part),
-            sources: vec![PartSource { index: other, address: address(other + 1).to_string() }],
+            sources: vec![PartSource {
+                index: other,
+                address: address(other + 1).to_string(),
+                server: server_id(other + 1).0,
+            }],
         };
         if let Ok(reply) = self.client.rebuild(&request, self.deadline()).await
             && reply.outcome() == PartOutcome::Done

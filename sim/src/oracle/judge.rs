@@ -5,7 +5,7 @@ use super::{
     contents, data, drains, durable, early_repair, exactly_once, failover, fsynced, gone, incarnations,
     invented, kept, leaders, linearizable, live_bytes, locks, log_tail, members, mounts, needless_repair,
     open_files, parts, progress, promises, quota, racks, renewed, repair_order, replicas, reported, restarts,
-    sessions, snapshots, space, spin, state, steady, times, timestamps, tree, voters, writes_resume,
+    rights, sessions, snapshots, space, spin, state, steady, times, timestamps, tree, voters, writes_resume,
 };
 use crate::history::{CallInput, CommitLog, Committed, Ending, History, RequestId};
 use crate::model::ModelLimits;
@@ -289,6 +289,7 @@ fn oracles(settings: &RunSettings, failovers: &failover::FailoverTimes) -> Vec<B
         oracles.push(Box::new(space::FreeSpace::new(settings.extents_max)));
         oracles.push(Box::new(open_files::OpenFiles::new(settings.clocks_within_bound)));
     }
+    oracles.push(Box::new(rights::Rights));
     oracles.push(Box::new(contents::Contents));
     if settings.fault_level != FaultLevel::Undetectable {
         oracles.push(Box::new(fsynced::Fsynced));

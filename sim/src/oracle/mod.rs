@@ -37,6 +37,7 @@ pub mod repair_order;
 pub mod replicas;
 pub mod reported;
 pub mod restarts;
+pub mod rights;
 pub mod sessions;
 pub mod snapshots;
 pub mod space;
@@ -202,6 +203,8 @@ pub enum Fact<'a> {
     Drained { slices: &'a [SliceInfo], racks: &'a BTreeMap<ServerId, String> },
     /// A request about a part was sent to a chunk server, or got its reply.
     Part { node: NodeName, part: PartId, step: incarnations::PartStep },
+    /// A server replied to an attacker.
+    Attacked { attack: rights::Attack, outcome: rights::Outcome },
     /// A leader planned a round of repair.
     RepairPlanned { node: NodeName, round: &'a repair_order::PlannedRound },
     /// The current value of a quantity that must stay bounded.

@@ -1,6 +1,7 @@
 //! Expands a seed into a plan. Each decision has its own random stream, so changing one does not affect the
 //! others.
 
+mod attacks;
 mod drains;
 mod faults;
 mod files;

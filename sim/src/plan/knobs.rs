@@ -98,6 +98,9 @@ pub struct Knobs {
     /// Max frames in the send queue of one peer.
     pub rpc_queue_frames_max: u32,
 
+    /// The mean pause between two attacks; 0: no attackers.
+    pub attack_pause_ms: u64,
+
     pub links_max: u32,
     /// Bits of a name's hash in its cookie; few make names collide.
     pub name_hash_bits: u32,
@@ -146,6 +149,7 @@ impl Default for Knobs {
             rpc_calls_max: 8_192,
             rpc_one_way_calls_max: 8_192,
             rpc_queue_frames_max: 4_096,
+            attack_pause_ms: 0,
             links_max: LINKS_MAX,
             name_hash_bits: 55,
             inode_start: 2,

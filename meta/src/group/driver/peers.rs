@@ -30,6 +30,7 @@ pub(super) struct Peers<E: Env> {
     addresses: BTreeMap<ReplicaId, (Address, RaftClient<E>)>,
     /// The addresses that the members' servers have announced. They take precedence.
     pub(super) announced: BTreeMap<ServerId, Address>,
+    servers: BTreeMap<ReplicaId, ServerId>,
     /// A message came from, or was addressed to, a replica whose address is unknown.
     pub(super) saw_unknown: bool,
     unreachable: BTreeSet<ReplicaId>,
@@ -54,6 +55,7 @@ impl<E: Env> Peers<E> {
             own,
             addresses: BTreeMap::new(),
             announced: BTreeMap::new(),
+            servers: BTreeMap::new(),
             saw_unknown: false,
             unreachable: BTreeSet::new(),
             heard: BTreeMap::new(),
@@ -69,6 +71,7 @@ impl<E: Env> Peers<E> {
         for (replica, member) in members.iter() {
             let address = self.announced.get(&member.server).unwrap_or(&member.address);
             let known = self.addresses.get(&replica).is_some_and(|(known, _)| known == address);
+            let known = self.servers.insert(replica, member.server) == Some(member.server) && known;
             if !known && replica != self.own {
                 let client = RaftClient::new(self.channels.to_server(address, member.server));
                 self.addresses.insert(replica, (address.clone(), client));
@@ -95,6 +98,15 @@ impl<E: Env> Peers<E> {
 
     pub(super) fn knows(&self, replica: ReplicaId) -> bool {
         replica == self.own || self.addresses.contains_key(&replica)
+    }
+
+    /// Does `sender` speak for a replica of another server? An unknown replica passes, because it may be a new leader.
+    pub(super) fn is_forged(&self, replica: ReplicaId, sender: ServerId) -> bool {
+        let is_forged = self.servers.get(&replica).is_some_and(|server| *server != sender);
+        if is_forged {
+            probe!("a server speaks for the replica of another");
+        }
+        is_forged && plant!("raft-sender-not-checked", true, false)
     }
 
     /// Records the arrival of a message, and whether the sender's disk is full.

@@ -134,16 +134,23 @@ fn input<M: StateMachine>(machine: &mut M, input: Input<M::State, M::Request>) {
         | Input::HashReported(_)
             if group.is_fenced() => {}
         Input::Membership { reply, .. } if group.is_fenced() => drop(reply.send(Err(group.not_leader()))),
-        Input::Step { message, sent, echo, full } => {
+        Input::Step { sender, message, .. } if group.peers.is_forged(ReplicaId(message.from), sender) => {}
+        Input::Inquire { sender, asker, reply } if group.peers.is_forged(asker, sender) => {
+            drop(reply.send(Err(FORGED)))
+        }
+        Input::CompareHash { sender, theirs, reply } if group.peers.is_forged(theirs.replica, sender) => {
+            drop(reply.send(Err(FORGED)))
+        }
+        Input::Step { message, sent, echo, full, .. } => {
             group.peers.on_message(ReplicaId(message.from), full, now);
             group.step(message, sent, echo, now);
         }
-        Input::Inquire { asker, reply } => {
+        Input::Inquire { asker, reply, .. } => {
             let _ = reply.send(Ok(group.replica.answer()));
             group.peers.on_contact(asker, now);
             group.replica.reset_progress(asker, now);
         }
-        Input::CompareHash { theirs, reply } => drop(reply.send(Ok(group.compare_hash(theirs)))),
+        Input::CompareHash { theirs, reply, .. } => drop(reply.send(Ok(group.compare_hash(theirs)))),
         Input::HashReported(report) => group.hash_reported(report),
         Input::Request(request) if group.leads() && group.is_disputed() => M::refuse(request, disputed()),
         Input::Copy { reply } if group.is_disputed() => drop(reply.send(Err(disputed()))),
@@ -164,6 +171,8 @@ fn input<M: StateMachine>(machine: &mut M, input: Input<M::State, M::Request>) {
         Input::Fetched { index, result } => group.snapshot_fetched(index, *result),
     }
 }
+
+const FORGED: Denied = Denied::Refused(mooseng_net::rpc::Code::Denied, "replica: belongs to another server");
 
 fn disputed() -> Denied {
     Denied::Unavailable("the states of the replicas differ, and no majority has confirmed this one".into())

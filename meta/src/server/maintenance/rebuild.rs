@@ -83,7 +83,7 @@ impl<E: Env> MaintenanceRound<'_, E> {
         let address =
             |server: ServerId| self.state.chunk_server(server).map(|record| record.address.to_string());
         let source = |(index, server): &(u8, ServerId)| {
-            address(*server).map(|address| PartSource { index: u32::from(*index), address })
+            address(*server).map(|address| PartSource { index: u32::from(*index), address, server: server.0 })
         };
         let request = RebuildPartRequest {
             server: order.target.0,
