@@ -6,6 +6,7 @@
 //! leader.
 
 mod incoming;
+mod keys;
 mod presence;
 mod rebuild;
 mod rebuilt;

@@ -24,6 +24,9 @@ pub enum ClientError {
     /// The session has reached its limit of open files.
     #[error("too many files are open under this session")]
     TooManyOpen,
+    /// The credential has no export, or its export was revoked.
+    #[error("{what}")]
+    Denied { what: String },
     /// The service rejected the request permanently.
     #[error("the metadata service refused the request: {what}")]
     Refused { what: String },

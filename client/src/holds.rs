@@ -102,6 +102,10 @@ impl Holds {
         }
     }
 
+    pub(crate) fn is_open(&self, inode: InodeId) -> bool {
+        self.open.contains_key(&inode)
+    }
+
     /// Is the file open, with no open for writing that a leader has granted?
     pub(crate) fn is_read_only(&self, inode: InodeId) -> bool {
         self.open.get(&inode).is_some_and(|open| !open.is_writer)

@@ -5,8 +5,10 @@ mod caching;
 mod expired;
 mod holding;
 mod locking;
+mod proofs;
 
 pub use holding::Hold;
+pub(crate) use proofs::ProofStore;
 
 use crate::cache::{Cache, CacheConfig, CacheOwner, Granted};
 use crate::error::ClientError;
@@ -17,6 +19,7 @@ use caching::CacheMode;
 use futures::channel::oneshot;
 use holding::{AttachReason, PendingCreate};
 use mooseng_core::env::{Address, Clock, Env, sleep, timeout};
+use mooseng_core::export::Export;
 use mooseng_core::id::SessionId;
 use mooseng_core::namespace::{Answer, Caller, Op, Outcome, Query};
 use mooseng_core::random::Rng;
@@ -118,6 +121,8 @@ struct SessionShared<E: Env> {
     env: E,
     config: SessionConfig,
     id: SessionId,
+    export: Option<Export>,
+    proofs: Arc<ProofStore>,
     inner: Mutex<SessionInner<E>>,
     /// The open files. Locked after `inner`, never before it.
     holds: Arc<Mutex<Holds>>,
@@ -166,14 +171,23 @@ struct TimedReply<T> {
 impl<E: Env> Session<E> {
     /// Opens a session. The request carries a nonce, so retries open only one.
     pub async fn open(env: &E, config: SessionConfig) -> Result<Self, ClientError> {
+        Self::open_keeping(env, config, Arc::default()).await
+    }
+
+    /// Opens a session that uses the proofs of earlier ones.
+    pub(crate) async fn open_keeping(
+        env: &E,
+        config: SessionConfig,
+        proofs: Arc<ProofStore>,
+    ) -> Result<Self, ClientError> {
         let cache = config.cache.map(Cache::new);
-        Self::open_with(env, config, Arc::default(), cache).await
+        Self::open_with(env, config, (Arc::default(), proofs), cache).await
     }
 
     async fn open_with(
         env: &E,
         config: SessionConfig,
-        holds: Arc<Mutex<Holds>>,
+        (holds, proofs): (Arc<Mutex<Holds>>, Arc<ProofStore>),
         cache: Option<Cache>,
     ) -> Result<Self, ClientError> {
         // Keying by time gives each session its own random stream, even after a restart.
@@ -195,7 +209,16 @@ impl<E: Env> Session<E> {
             lost: None,
         };
         let (env, inner) = (env.clone(), Mutex::new(inner));
-        let mut shared = SessionShared { env, config, id: SessionId(0), inner, holds, cache_owner: None };
+        let mut shared = SessionShared {
+            env,
+            config,
+            id: SessionId(0),
+            export: None,
+            proofs,
+            inner,
+            holds,
+            cache_owner: None,
+        };
         let (caches, client) = (cache.is_some(), shared.config.client.clone());
         let request = wire::OpenSessionRequest { nonce: nonce.into(), caches, client };
         let TimedReply { reply, at, .. } = shared
@@ -205,6 +228,7 @@ impl<E: Env> Session<E> {
             })
             .await?;
         shared.id = SessionId(reply.session);
+        shared.export = reply.export.map(Export::try_from).transpose().map_err(malformed)?;
         let lifetime = Duration::from_millis(reply.lifetime_ms);
         shared.lock().granted(at, lifetime);
         if let Some(cache) = cache {
@@ -285,6 +309,7 @@ impl<E: Env> Session<E> {
         query: &Query,
         cache_mode: CacheMode,
     ) -> Result<Answered, ClientError> {
+        let caller = &*self.shared.squashed(caller);
         match &self.shared.cache_owner {
             Some(cache_owner) if caching::is_cacheable(query) => {
                 self.shared.query_cached(cache_owner, caller, query, cache_mode).await
@@ -312,7 +337,8 @@ impl<E: Env> Session<E> {
             let cluster = ClusterClient::new(client.channel().clone());
             cluster.next_job(&request, deadline).await
         });
-        let (NextJobReply { job, bytes, bytes_dead, scanning }, inline) = call.await?.reply;
+        let (NextJobReply { job, bytes, bytes_dead, scanning, proofs }, inline) = call.await?.reply;
+        self.shared.keep_proofs(proofs);
 
         let job = job.map(|job| convert::job(job, inline)).transpose().map_err(malformed)?;
         Ok(NextJob { job, bytes, bytes_dead, scanning })
@@ -457,6 +483,7 @@ impl<E: Env> NumberedChange<E> {
             caller: write_caller(caller),
             hold_number,
             hold_low_water,
+            proofs: self.shared.proofs.op_tags(op),
             ..wire::MutateRequest::default()
         };
         guard.describe(&mut request);
@@ -467,6 +494,7 @@ impl<E: Env> NumberedChange<E> {
             guard.not_sent();
         }
         let TimedReply { reply, attempts, .. } = result?;
+        self.shared.keep_proofs(reply.proofs);
         if reply.pause_ms > 0 && !self.shared.is_recalled(op) {
             // Only the writer waits: the session's other changes continue.
             probe!("back pressure delays a commit");
@@ -621,6 +649,7 @@ fn classify<T>(result: Result<T, CallError>) -> Attempt<T> {
             // A leader never returns this while an earlier attempt may still be applied.
             Code::StoreFirst => return Attempt::Fatal(ClientError::StoreFirst),
             Code::NoSpace => return Attempt::NoSpace(why),
+            Code::Denied => return Attempt::Fatal(ClientError::Denied { what: status.message.clone() }),
             _ => {}
         }
     }

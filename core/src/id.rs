@@ -50,6 +50,8 @@ pub struct InodeId(u64);
 impl InodeId {
     /// The root directory of region 0: directory number 1 of slot 0.
     pub const ROOT: InodeId = InodeId(1 << (COUNTER_BITS + 12) | 1);
+    /// An id that no inode ever has: counters start at 2.
+    pub const UNUSED: InodeId = InodeId(1);
 
     /// Returns `None` if a field is out of range.
     pub fn new(region: u8, kind: IdKind, slot: Slot, counter: u64) -> Option<Self> {

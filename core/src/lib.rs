@@ -4,11 +4,13 @@
 //! This crate does no I/O and reads no clock. The simulator and the daemons implement [`env::Env`], and the
 //! same logic runs on both.
 
+pub mod capability;
 pub mod checksum;
 pub mod class;
 pub mod env;
 pub mod erasure;
 pub mod event;
+pub mod export;
 pub mod extent;
 pub mod id;
 pub mod identity;

@@ -623,6 +623,9 @@ pub enum Refusal {
     /// EDEADLK.
     #[error("waiting for the lock would deadlock")]
     Deadlock,
+    /// EROFS.
+    #[error("the export is read-only")]
+    ReadOnly,
 }
 
 /// The outcome of an [`Op`] or a [`Query`].

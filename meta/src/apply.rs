@@ -47,6 +47,7 @@ pub fn apply(state: &mut State, index: u64, command: &Command) -> Applied {
     let reply = match &command.kind {
         kind if kind.level() > state.level() => Reply::Refused(Refusal::Unsupported),
         CommandKind::Noop => Reply::Done,
+        CommandKind::Export(command) => crate::exports::apply(state, command),
         CommandKind::RaiseLevel { level } => maintenance::raise_level(state, *level),
         CommandKind::OpenSession { nonce, caches } => sessions::open(state, *nonce, *caches, &mut effects),
         CommandKind::CloseSession { session } => {

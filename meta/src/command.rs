@@ -11,6 +11,7 @@ mod tests;
 pub use codec::{DecodeError, FORMAT};
 pub use server_mode::ModeChange;
 
+use crate::exports::ExportCommand;
 use crate::hosts::{HostCommand, HostRefusal};
 use crate::state::Nonce;
 use mooseng_core::id::{InodeId, ReplicaId, ServerId, SessionId, SliceId, Slot};
@@ -35,6 +36,7 @@ pub struct Command {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum CommandKind {
     Noop,
+    Export(ExportCommand),
     /// Raises the format level, unless it is that high already.
     RaiseLevel {
         level: Level,

@@ -4,6 +4,7 @@ pub mod apply;
 pub mod collect;
 pub mod command;
 pub mod compaction;
+pub mod exports;
 pub mod files;
 #[cfg(test)]
 mod fixtures;

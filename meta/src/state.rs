@@ -53,6 +53,7 @@ pub(crate) use tables::{Table, TableVisitor};
 pub(crate) use target::SymlinkTarget;
 pub(crate) use xattr::{Xattr, XattrKey};
 
+use crate::exports::{AccessKeys, ExportRecord};
 use crate::hosts::{AuthorityRecord, HostRecord, NextNumber, RevokedPrincipal, TokenRecord};
 use crate::tree::Tree;
 use digest::Digest;
@@ -99,6 +100,9 @@ tables::state! {
         hosts: StateTable<HostRecord> = HOSTS,
         revoked: StateTable<RevokedPrincipal> = HOSTS,
         next_number: StateTable<NextNumber> = HOSTS,
+        exports: StateTable<ExportRecord> = HOSTS,
+        /// One record, once the leader has drawn keys.
+        access_keys: StateTable<AccessKeys> = HOSTS,
     }
     // Derived from the tables, so neither hashed nor in an image.
     indexes {

@@ -3,6 +3,7 @@
 //! are well-formed, not that they are permitted.
 
 mod data;
+mod export;
 mod field;
 mod lock;
 mod op;
@@ -10,6 +11,8 @@ mod outcome;
 mod table;
 
 pub use data::{DAMAGE_SLICES_MAX, DAMAGED_MAX, PARTS_MAX, class, job, part_index, put_job, server, slice};
+
+pub use export::{key, mount_principal};
 pub use field::{Malformed, NONCE_BYTES, count, inode, inodes, nonce, required, session, sessions, slot};
 pub use op::{access, caller, write_caller};
 

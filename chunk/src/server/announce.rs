@@ -12,6 +12,7 @@ use mooseng_net::convert::DAMAGED_MAX;
 use mooseng_net::proto::cluster::{
     ChunkHeartbeatRequest, ClusterClient, DamagedPart, RegisterChunkServerRequest,
 };
+use mooseng_net::proto::exports::ServerKeys;
 use mooseng_net::rpc::backoff::{RetryBudget, RetryConfig};
 use mooseng_net::rpc::route::{Miss, Route};
 use mooseng_net::rpc::{CallError, Channel};
@@ -41,7 +42,7 @@ struct Announcer<E: Env> {
 
 pub(super) async fn announce<E: Env>(server: Arc<ChunkShared<E>>) {
     if server.config.metadata.is_empty() {
-        return;
+        return server.keys().update(&ServerKeys::default(), Instant::ZERO);
     }
     let env = server.env.clone();
     let mut rng = env.rng("announce", server.config.server.0);
@@ -116,7 +117,9 @@ impl<E: Env> Announcer<E> {
             disk: config.disk,
         };
         let (client, deadline) = self.client(target);
+        let sent_at = self.server.env.clock().now();
         let reply = client.register_chunk_server(&request, deadline).await?;
+        self.server.keys().update(&reply.keys.unwrap_or_default(), sent_at);
         probe!("chunk server registered");
         self.presence.registered(reply.term);
         Ok(reply.heartbeat_ms)
@@ -137,7 +140,11 @@ impl<E: Env> Announcer<E> {
         let request =
             ChunkHeartbeatRequest { revoked_count, server, total, free, damaged, incarnation, disk };
         let (client, deadline) = self.client(target);
+        let sent_at = self.server.env.clock().now();
         let reply = client.chunk_heartbeat(&request, deadline).await?;
+        if reply.known {
+            self.server.keys().update(&reply.keys.clone().unwrap_or_default(), sent_at);
+        }
         if !reply.known {
             probe!("chunk server is unknown to the leader");
         }

@@ -11,6 +11,7 @@ mod uploads;
 
 pub use config::ChunkServerConfig;
 
+use crate::keys::CapabilityKeys;
 use crate::rebuilt::RecentRebuilds;
 use mooseng_core::env::{Clock, Env, Net};
 use mooseng_core::event::Event;
@@ -43,6 +44,7 @@ struct ChunkShared<E: Env> {
     sources: rpc::Channels<E>,
     rebuilt: Mutex<RecentRebuilds>,
     revoked: rpc::Revoked,
+    keys: Mutex<CapabilityKeys>,
     /// Chosen at random at each start.
     incarnation: u64,
     /// Why the disk refused a new file at the last check.
@@ -52,6 +54,10 @@ struct ChunkShared<E: Env> {
 }
 
 impl<E: Env> ChunkShared<E> {
+    fn keys(&self) -> MutexGuard<'_, CapabilityKeys> {
+        self.keys.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     fn rebuilt(&self) -> MutexGuard<'_, RecentRebuilds> {
         self.rebuilt.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -85,6 +91,7 @@ pub async fn run<E: Env>(env: E, mut config: ChunkServerConfig) -> Result<(), Ch
         uploads,
         rebuilt: Mutex::default(),
         revoked: admission.revoked.clone(),
+        keys: Mutex::default(),
         incarnation,
         write_error: Mutex::default(),
         scrubs: AtomicU64::new(0),

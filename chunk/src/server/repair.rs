@@ -28,7 +28,8 @@ pub(super) struct RebuildJob {
     part: PartId,
     class: StorageClass,
     rebuild: Rebuild,
-    addresses: BTreeMap<u8, (Address, Option<ServerId>)>,
+    /// The address and the number of each source, and the capability to read it.
+    addresses: BTreeMap<u8, (Address, Option<ServerId>, u64)>,
 }
 
 impl RebuildJob {
@@ -46,7 +47,9 @@ impl RebuildJob {
                 && (1..=ADDRESS_BYTES_MAX).contains(&source.address.len())
             {
                 let server = (source.server != 0).then_some(ServerId(source.server));
-                addresses.entry(index).or_insert_with(|| (Address::new(source.address.as_str()), server));
+                addresses
+                    .entry(index)
+                    .or_insert_with(|| (Address::new(source.address.as_str()), server, source.capability));
             }
         }
         let sources: Vec<u8> = addresses.keys().copied().collect();
@@ -166,9 +169,16 @@ impl RebuildJob {
             return Ok(Vec::new());
         }
         let source = PartId { slice: self.part.slice, index };
-        let request = ReadPartRequest { slice: source.slice.raw(), index: u32::from(index), offset, length };
+        let &(ref address, holder, capability) = self.addresses.get(&index).ok_or(SourceFault::Unreadable)?;
+        let request = ReadPartRequest {
+            slice: source.slice.raw(),
+            index: u32::from(index),
+            offset,
+            length,
+            capability,
+        };
         let deadline = server.env.clock().now() + server.config.source_timeout;
-        let (address, holder) = self.addresses.get(&index).ok_or(SourceFault::Unreadable)?;
+
         let mut client =
             ChunkClient::new(holder.map_or_else(
                 || server.sources.to(address),
@@ -184,7 +194,7 @@ impl RebuildJob {
         let (reply, bytes) = match result {
             Ok(reply) => reply,
             Err(CallError::Lost(_)) => {
-                report(server, client, source);
+                report(server, client, source, capability);
                 return Err(SourceFault::Unreadable);
             }
             Err(_) => return Err(SourceFault::Unreadable),
@@ -211,8 +221,9 @@ impl RebuildJob {
 
 /// Asks a source to verify its part. A server that hits an unreadable sector sends the reply header and then
 /// closes the connection. The call runs in the background because the source may be waiting for this server.
-fn report<E: Env>(server: &ChunkShared<E>, source: ChunkClient<E>, part: PartId) {
-    let request = ReportBadRequest { slice: part.slice.raw(), index: u32::from(part.index), leaf: 0 };
+fn report<E: Env>(server: &ChunkShared<E>, source: ChunkClient<E>, part: PartId, capability: u64) {
+    let request =
+        ReportBadRequest { slice: part.slice.raw(), index: u32::from(part.index), leaf: 0, capability };
     let deadline = server.env.clock().now() + server.config.source_timeout;
     server.env.spawn("report a lost source", async move {
         // If it does not arrive, the next repair reports it again.

@@ -7,12 +7,13 @@ use crate::incoming::is_valid_run;
 use bytes::Bytes;
 use futures::channel::oneshot;
 use futures::future::join_all;
+use mooseng_core::capability::{PartRight, is_restricted};
 use mooseng_core::checksum::{decode_checksums, encode_checksums, first_bad_leaf};
 use mooseng_core::class::LEAF_BYTES;
 use mooseng_core::env::{Body, Clock, Env, FRAME_BODY_BYTES_MAX};
 use mooseng_core::extent::{READ_MANY_RANGE_BYTES_MAX, READ_MANY_RANGES_MAX};
 use mooseng_core::id::{PartId, SliceId};
-use mooseng_core::probe;
+use mooseng_core::{plant, probe};
 use mooseng_net::convert::PARTS_MAX;
 use mooseng_net::proto::chunk::*;
 use mooseng_net::rpc::{BodyOf, Call, Code, Status};
@@ -70,6 +71,20 @@ fn status_of(error: StoreError) -> Status {
 }
 
 impl<E: Env> ChunkService<E> {
+    fn check_capability(
+        &self,
+        call: &Call,
+        part: PartId,
+        right: PartRight,
+        capability: u64,
+    ) -> Result<(), Status> {
+        let principal = &call.claims()?.principal;
+        if !is_restricted(principal) {
+            return Ok(());
+        }
+        self.server.keys().check(principal, (part.slice, right), capability, self.server.env.clock().now())
+    }
+
     /// Rejects requests meant for another server, such as the previous owner of this address.
     fn check_target(&self, server: u64) -> Result<(), Status> {
         let own = self.server.config.server.0;
@@ -131,9 +146,10 @@ impl<E: Env> ChunkService<E> {
 }
 
 impl<E: Env> Chunk<E> for ChunkService<E> {
-    async fn put(&self, _: Call, request: PutPartRequest, body: Bytes) -> Result<PutPartReply, Status> {
+    async fn put(&self, call: Call, request: PutPartRequest, body: Bytes) -> Result<PutPartReply, Status> {
         self.check_target(request.server)?;
         let part = part(request.slice, request.index)?;
+        self.check_capability(&call, part, PartRight::Write, request.capability)?;
         let sums = decode_checksums(&request.sums);
         if !request.sums.len().is_multiple_of(4) || !is_valid_run(request.offset, body.len(), sums.len()) {
             return Err(invalid("sums: expected one checksum per leaf of an aligned range within a slice"));
@@ -160,8 +176,9 @@ impl<E: Env> Chunk<E> for ChunkService<E> {
         }
     }
 
-    async fn read(&self, _: Call, request: ReadPartRequest) -> Result<(ReadPartReply, BodyOf<E>), Status> {
+    async fn read(&self, call: Call, request: ReadPartRequest) -> Result<(ReadPartReply, BodyOf<E>), Status> {
         let part = part_to_read(&request)?;
+        self.check_capability(&call, part, PartRight::Read, request.capability)?;
         let length = request.length.min(FRAME_BODY_BYTES_MAX as u32);
         match self.server.store.read(part, request.offset, length).await {
             Ok(range) => {
@@ -180,7 +197,7 @@ impl<E: Env> Chunk<E> for ChunkService<E> {
 
     async fn read_many(
         &self,
-        _: Call,
+        call: Call,
         request: ReadManyRequest,
     ) -> Result<(ReadManyReply, BodyOf<E>), Status> {
         let too_long = request.ranges.iter().any(|range| range.length > READ_MANY_RANGE_BYTES_MAX);
@@ -191,7 +208,13 @@ impl<E: Env> Chunk<E> for ChunkService<E> {
         }
         let mut reads = Vec::with_capacity(request.ranges.len());
         for range in &request.ranges {
-            reads.push(self.server.store.read_bytes(part_to_read(range)?, range.offset, range.length));
+            let part = part_to_read(range)?;
+            plant!(
+                "batch-skips-capabilities",
+                self.check_capability(&call, part, PartRight::Read, range.capability)?,
+                ()
+            );
+            reads.push(self.server.store.read_bytes(part, range.offset, range.length));
         }
         let (data, sums): (Vec<Bytes>, Vec<Vec<u32>>) =
             join_all(reads).await.into_iter().map(Result::unwrap_or_default).unzip();
@@ -245,8 +268,9 @@ impl<E: Env> Chunk<E> for ChunkService<E> {
         Ok(InventoryReply { parts, complete, mark: Some(mark) })
     }
 
-    async fn report_bad(&self, _: Call, request: ReportBadRequest) -> Result<ReportBadReply, Status> {
+    async fn report_bad(&self, call: Call, request: ReportBadRequest) -> Result<ReportBadReply, Status> {
         let part = part(request.slice, request.index)?;
+        self.check_capability(&call, part, PartRight::Read, request.capability)?;
         let _guards = self.server.repair_gate.lock_to_verify(part).await;
         let store = &self.server.store;
         // Every reader of a damaged part reports it; verifying it once is enough.

@@ -135,6 +135,7 @@ impl Caller {
             sums: encode_checksums(&leaves(part, (offset / LEAF) as u64, &data)).into(),
             seal: seal.is_some(),
             length: seal.unwrap_or(0) as u32,
+            capability: 0,
         };
         self.client(server).put(&request, Body::Bytes(data), self.deadline()).await
     }
@@ -166,6 +167,7 @@ impl Caller {
             index: u32::from(part.index),
             offset: offset as u32,
             length: length as u32,
+            capability: 0,
         };
         let (reply, bytes) = self.client(server).read(&request, self.deadline()).await?;
         if reply.outcome() != PartOutcome::Done {

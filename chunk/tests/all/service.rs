@@ -39,7 +39,13 @@ fn many_ranges_come_in_one_reply() {
         let (stored, absent) = (part(1, 0), part(2, 0));
         let data = bytes(stored, 10_000);
         caller.put(1, stored, data.clone()).await.unwrap();
-        let range = |offset, length| ReadPartRequest { slice: stored.slice.raw(), index: 0, offset, length };
+        let range = |offset, length| ReadPartRequest {
+            slice: stored.slice.raw(),
+            index: 0,
+            offset,
+            length,
+            capability: 0,
+        };
         let missing = ReadPartRequest { slice: absent.slice.raw(), ..range(0, 1) };
         let ranges = vec![range(8_192, 4_096), missing, range(u32::MAX - 4_095, 9_000), range(0, 1)];
         let client = caller.client(1);

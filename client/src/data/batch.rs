@@ -72,12 +72,13 @@ impl BatchedRead {
 }
 
 impl ReadBatch {
-    pub(super) fn request(&self) -> ReadManyRequest {
+    pub(super) fn request(&self, capability: impl Fn(PartId) -> u64) -> ReadManyRequest {
         let range = |BatchedRead { part, leaves, .. }: &BatchedRead| ReadPartRequest {
             slice: part.slice.raw(),
             index: u32::from(part.index),
             offset: leaves.start,
             length: leaves.end - leaves.start,
+            capability: capability(*part),
         };
         ReadManyRequest { ranges: self.reads.iter().map(range).collect() }
     }

@@ -4,6 +4,7 @@
 //! Pure state machines make the decisions: [`upload`] (placement), [`fetch`] (choosing and decoding parts),
 //! [`table`] (server health). [`servers`] sends the RPCs, and this file runs them concurrently.
 
+mod authorizer;
 mod batch;
 mod encode;
 mod error;
@@ -14,6 +15,7 @@ mod servers;
 mod table;
 mod upload;
 
+pub use authorizer::Authorizer;
 pub use error::DataError;
 pub use table::ListedServer;
 
@@ -41,6 +43,11 @@ use upload::{SliceUpload, UploadStatus};
 /// Provides the list of chunk servers.
 pub trait ServerSource: Send + Sync + 'static {
     fn chunk_servers(&self) -> impl Future<Output = Result<Vec<ListedServer>, ClientError>> + Send;
+
+    /// `None` if calls to chunk servers need no capabilities.
+    fn authorizer(&self) -> Option<Arc<dyn Authorizer>> {
+        None
+    }
 }
 
 #[derive(Clone, Debug)]
@@ -114,7 +121,7 @@ impl<E: Env> SliceStore<E> {
             "put_bytes_max must be a positive multiple of 4096"
         );
         let (refresh, refreshes) = mpsc::channel(0);
-        let servers = Arc::new(ServerChannels::new(env, config, refresh));
+        let servers = Arc::new(ServerChannels::new(env, config, refresh, source.authorizer()));
         env.spawn("table of chunk servers", refresh_table(Arc::downgrade(&servers), source, refreshes));
         Self { servers }
     }
@@ -154,8 +161,9 @@ impl<E: Env> SliceStore<E> {
             }
             match upload.status(servers.now() >= deadline) {
                 UploadStatus::Waiting => match sends.next().await {
-                    Some((index, server, Ok(()))) => upload.stored(index, server),
-                    Some((index, server, Err(failure))) => upload.failed(index, server, failure),
+                    Some((index, server, Ok(Ok(())))) => upload.stored(index, server),
+                    Some((index, server, Ok(Err(failure)))) => upload.failed(index, server, failure),
+                    Some((_, _, Err(refusal))) => return Err(DataError::Refused { slice, refusal }),
                     None => unreachable!("a put is in flight"),
                 },
                 UploadStatus::Durable(parts) => return Ok(NewSlice::stored(slice, class, length, parts)),
@@ -242,7 +250,9 @@ impl<E: Env> SliceStore<E> {
                     let timer = pin!(servers.env.clock().sleep_until(hedge_at));
                     match select(calls.next(), timer).await {
                         Either::Left((reply, _)) => {
-                            let (read, reply) = reply.expect("a read is in flight");
+                            let reply = reply.expect("a read is in flight");
+                            let (read, reply) =
+                                reply.map_err(|refusal| DataError::Refused { slice, refusal })?;
                             if let [first, ..] = fetch.on_reply(&read, reply)[..] {
                                 self.servers.report(&read, first);
                             }

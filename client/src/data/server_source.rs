@@ -1,16 +1,33 @@
 //! Fetches the list of chunk servers from the metadata service through a session.
 
-use super::{ListedServer, ServerSource};
+use super::{Authorizer, ListedServer, ServerSource};
 use crate::Session;
 use crate::error::ClientError;
+use futures::future::BoxFuture;
+use mooseng_core::capability::PartAccess;
 use mooseng_core::env::{Address, Env};
 use mooseng_core::id::ServerId;
 use mooseng_net::proto::cluster::{ChunkServerLiveness, ChunkServerStatus, ChunkServersReply};
+use std::sync::Arc;
 
 impl<E: Env> ServerSource for Session<E> {
     async fn chunk_servers(&self) -> Result<Vec<ListedServer>, ClientError> {
         let reply = Session::chunk_servers(self).await?;
         Ok(addressable(reply))
+    }
+
+    fn authorizer(&self) -> Option<Arc<dyn Authorizer>> {
+        self.export().map(|_| Arc::new(self.clone()) as _)
+    }
+}
+
+impl<E: Env> Authorizer for Session<E> {
+    fn known(&self, access: PartAccess) -> Option<u64> {
+        self.proofs().capability(access)
+    }
+
+    fn fetch(&self, access: PartAccess) -> BoxFuture<'_, Result<Option<u64>, ClientError>> {
+        Box::pin(self.fetch_capability(access))
     }
 }
 

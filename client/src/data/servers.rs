@@ -1,19 +1,21 @@
 //! RPCs to chunk servers, over one channel per server. Translates replies into the types of [`super::fetch`]
 //! and [`super::upload`].
 
-use super::SliceStoreConfig;
 use super::batch::ReadBatch;
 use super::encode::Encoded;
 use super::fetch::{PartData, PartRead, ReadFailure};
 use super::table::{ListedServer, ServerTable};
 use super::upload::PutFailure;
+use super::{Authorizer, SliceStoreConfig};
 use bytes::Bytes;
 use futures::channel::mpsc;
 use futures::stream::{self, StreamExt};
+use mooseng_core::capability::{PartAccess, PartRight};
 use mooseng_core::checksum::{decode_checksums, encode_checksums};
 use mooseng_core::class::LEAF_BYTES;
 use mooseng_core::env::{Body, Clock, Env};
 use mooseng_core::id::{PartId, ServerId};
+use mooseng_core::namespace::Refusal;
 use mooseng_core::random::Rng;
 use mooseng_core::time::Instant;
 use mooseng_core::{plant, probe};
@@ -38,6 +40,7 @@ pub(super) struct ServerChannels<E: Env> {
     pub(super) config: SliceStoreConfig,
     /// Spreads clients over equal copies.
     pub(super) salt: u64,
+    pub(super) authorizer: Option<Arc<dyn Authorizer>>,
     inner: Mutex<ServersState<E>>,
     /// Requests a refresh of the server table.
     refresh: mpsc::Sender<()>,
@@ -53,12 +56,17 @@ struct ServersState<E: Env> {
 }
 
 impl<E: Env> ServerChannels<E> {
-    pub(super) fn new(env: &E, config: SliceStoreConfig, refresh: mpsc::Sender<()>) -> Self {
+    pub(super) fn new(
+        env: &E,
+        config: SliceStoreConfig,
+        refresh: mpsc::Sender<()>,
+        authorizer: Option<Arc<dyn Authorizer>>,
+    ) -> Self {
         let mut rng = env.rng("data store", env.clock().now().as_nanos());
         let salt = rng.word();
         let (table, channels, reported, lost) = Default::default();
         let inner = Mutex::new(ServersState { table, channels, reported, lost, rng });
-        Self { env: env.clone(), config, salt, inner, refresh }
+        Self { env: env.clone(), config, salt, authorizer, inner, refresh }
     }
 
     pub(super) fn update(&self, servers: Vec<ListedServer>) {
@@ -85,17 +93,22 @@ impl<E: Env> ServerChannels<E> {
     }
 
     /// Sends a part and returns when it is durable there.
-    pub(super) async fn put(&self, server: ServerId, encoded: &Encoded) -> Result<(), PutFailure> {
+    pub(super) async fn put(
+        &self,
+        server: ServerId,
+        encoded: &Encoded,
+    ) -> Result<Result<(), PutFailure>, Refusal> {
         if self.env.buggify("chunk server passed over") {
-            return Err(PutFailure::Unavailable);
+            return Ok(Err(PutFailure::Unavailable));
         }
+        let access = PartAccess { slice: encoded.part.slice, server, right: PartRight::Write };
         for _ in 0..TRIES_MAX {
-            match self.put_once(server, encoded).await {
+            match self.authorized(access, |capability| self.put_once(server, encoded, capability)).await? {
                 Ok(PartOutcome::Done) => {
                     self.lock().table.succeeded(server, None);
-                    return Ok(());
+                    return Ok(Ok(()));
                 }
-                Ok(PartOutcome::NoSpace) => return Err(PutFailure::Full),
+                Ok(PartOutcome::NoSpace) => return Ok(Err(PutFailure::Full)),
                 // Corrupted in transit, or lost in a restart.
                 Ok(PartOutcome::Mismatch | PartOutcome::Incomplete) | Err(CallError::Lost(_)) => {}
                 Ok(_) | Err(_) => break,
@@ -103,17 +116,22 @@ impl<E: Env> ServerChannels<E> {
         }
         let now = self.now();
         self.lock().table.failed(server, now);
-        Err(PutFailure::Unavailable)
+        Ok(Err(PutFailure::Unavailable))
     }
 
     /// Sends a part in pieces. The last piece seals it, after all others have arrived.
-    async fn put_once(&self, server: ServerId, encoded: &Encoded) -> Result<PartOutcome, CallError> {
+    async fn put_once(
+        &self,
+        server: ServerId,
+        encoded: &Encoded,
+        capability: u64,
+    ) -> Result<PartOutcome, CallError> {
         let client = self.client(server)?;
         let step = self.config.put_bytes_max;
         let last = encoded.bytes.len().saturating_sub(1) / step * step;
         let puts: Vec<_> = (0..last)
             .step_by(step)
-            .map(|start| self.put_piece(&client, server, encoded, start, false))
+            .map(|start| self.put_piece(&client, (server, capability), encoded, start, false))
             .collect();
         let mut responses = stream::iter(puts).buffer_unordered(PUTS_MAX);
         while let Some(response) = responses.next().await {
@@ -123,13 +141,13 @@ impl<E: Env> ServerChannels<E> {
             }
         }
         let seal = plant!("commit-before-parts-durable", true, false);
-        Ok(self.put_piece(&client, server, encoded, last, seal).await?.outcome())
+        Ok(self.put_piece(&client, (server, capability), encoded, last, seal).await?.outcome())
     }
 
     async fn put_piece(
         &self,
         client: &ChunkClient<E>,
-        server: ServerId,
+        (server, capability): (ServerId, u64),
         encoded: &Encoded,
         start: usize,
         seal: bool,
@@ -143,6 +161,7 @@ impl<E: Env> ServerChannels<E> {
             index: u32::from(encoded.part.index),
             offset: start as u32,
             sums: encode_checksums(sums).into(),
+            capability,
             seal,
             length: if seal { encoded.bytes.len() as u32 } else { 0 },
         };
@@ -152,9 +171,13 @@ impl<E: Env> ServerChannels<E> {
     }
 
     /// Reads a range of a part. Returns the request with its result.
-    pub(super) async fn get(self: &Arc<Self>, read: PartRead) -> (PartRead, Result<PartData, ReadFailure>) {
+    pub(super) async fn get(
+        self: &Arc<Self>,
+        read: PartRead,
+    ) -> Result<(PartRead, Result<PartData, ReadFailure>), Refusal> {
         let started = self.now();
-        let response = self.get_once(&read).await;
+        let access = to_read(read.part, read.server);
+        let response = self.authorized(access, |capability| self.get_once(&read, capability)).await?;
         let now = self.now();
         if matches!(response, Err(CallError::Lost(_))) && self.is_lost_again(read.part, started, now) {
             self.report(&read, read.offset / LEAF_BYTES);
@@ -168,14 +191,15 @@ impl<E: Env> ServerChannels<E> {
             Err(ReadFailure::Unavailable) => table.failed(read.server, now),
             Ok(_) | Err(ReadFailure::Gone) => table.succeeded(read.server, Some(now.since(started))),
         }
-        (read, result)
+        Ok((read, result))
     }
 
     /// Reads a batch. Returns the ranges that arrived intact, each with its index.
     pub(super) async fn get_batch(&self, batch: &ReadBatch) -> Vec<(usize, Bytes)> {
         let Ok(client) = self.client(batch.server) else { return Vec::new() };
         // The ordinary reads that follow avoid a slow server, so it gets no more time than before a hedged read.
-        match client.read_many(&batch.request(), self.now() + self.config.hedge_max).await {
+        let request = batch.request(|part| self.known_capability(to_read(part, batch.server)));
+        match client.read_many(&request, self.now() + self.config.hedge_max).await {
             Ok((reply, body)) => {
                 self.lock().table.succeeded(batch.server, None);
                 probe!("several ranges are read in one call");
@@ -191,12 +215,13 @@ impl<E: Env> ServerChannels<E> {
         }
     }
 
-    async fn get_once(&self, read: &PartRead) -> Result<(ReadPartReply, Bytes), CallError> {
+    async fn get_once(&self, read: &PartRead, capability: u64) -> Result<(ReadPartReply, Bytes), CallError> {
         let request = ReadPartRequest {
             slice: read.part.slice.raw(),
             index: u32::from(read.part.index),
             offset: read.offset,
             length: read.length,
+            capability,
         };
         self.client(read.server)?.read(&request, self.now() + self.config.read_timeout).await
     }
@@ -226,7 +251,9 @@ impl<E: Env> ServerChannels<E> {
         }
         let servers = self.clone();
         self.env.spawn("report a bad part", async move {
-            let request = ReportBadRequest { slice: part.slice.raw(), index: u32::from(part.index), leaf };
+            let capability = servers.known_capability(to_read(part, server));
+            let request =
+                ReportBadRequest { slice: part.slice.raw(), index: u32::from(part.index), leaf, capability };
             let deadline = servers.now() + servers.config.put_timeout;
             let delivered = match servers.client(server) {
                 Ok(client) => client.report_bad(&request, deadline).await.is_ok(),
@@ -259,6 +286,10 @@ impl<E: Env> ServerChannels<E> {
     pub(super) fn backoff(&self, round: u32) -> Duration {
         self.config.backoff.wait(round, &mut self.lock().rng)
     }
+}
+
+fn to_read(part: PartId, server: ServerId) -> PartAccess {
+    PartAccess { slice: part.slice, server, right: PartRight::Read }
 }
 
 /// Converts a read reply into data or a failure.

@@ -43,6 +43,7 @@ impl From<ClientError> for FileError {
             ClientError::NoSpace { what } => FileError::NoSpace { what },
             ClientError::StoreFirst => FileError::StoreFirst,
             ClientError::SessionLost => FileError::SessionLost,
+            ClientError::Denied { .. } => FileError::Refused(Refusal::AccessDenied),
             refused @ ClientError::TooManyOpen => FileError::Io { what: refused.to_string() },
             ClientError::Refused { what } => FileError::Io { what },
         }
@@ -53,6 +54,7 @@ impl From<DataError> for FileError {
     fn from(error: DataError) -> Self {
         let what = error.to_string();
         match error {
+            DataError::Refused { refusal, .. } => FileError::Refused(refusal),
             DataError::Lost { .. } => FileError::Io { what },
             DataError::NoSpace { .. } => FileError::NoSpace { what },
             DataError::TimedOut { .. } => FileError::TimedOut { what },

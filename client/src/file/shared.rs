@@ -336,7 +336,7 @@ impl<E: Env> SharedFile<E> {
             plant!("truncate-skips-dirty-data", inner.seal(), ());
             inner.state.queue_truncation(size)
         };
-        let change = AttrChange { size: Some(size), ..AttrChange::default() };
+        let change = AttrChange { size: Some(size), by_handle: true, ..AttrChange::default() };
         self.resize(number, Op::SetAttr { inode: self.inode, change }).await
     }
 

@@ -44,7 +44,7 @@ impl<E: Env> Mount<E> {
     async fn change_after_writes(&self, caller: &Caller, op: &Op) -> Result<Answer, FsError> {
         let mut written: Vec<_> = op.inodes().into_iter().flatten().collect();
         for (parent, name) in op.names().into_iter().flatten() {
-            written.extend(self.inode_to_flush(parent, name).await?);
+            written.extend(self.inode_to_flush(caller, parent, name).await?);
         }
         written.retain(|inode| self.open_files.buffers_writes(*inode));
         // After an outage this change could overtake a commit, which would then fail with a version conflict.
@@ -68,12 +68,18 @@ impl<E: Env> Mount<E> {
     }
 
     /// Resolves a name that is about to change. Asks the leader only if this mount has unwritten data.
-    async fn inode_to_flush(&self, parent: InodeId, name: &Name) -> Result<Option<InodeId>, FsError> {
+    async fn inode_to_flush(
+        &self,
+        caller: &Caller,
+        parent: InodeId,
+        name: &Name,
+    ) -> Result<Option<InodeId>, FsError> {
         let cached = self.cache().and_then(|cache| cache.resolve(parent, name));
         if cached.is_some() || self.open_files.unwritten_bytes() == 0 {
             return Ok(cached);
         }
-        match self.sessions.query(&Caller::ROOT, &Query::Lookup { parent, name: name.clone() }).await {
+        let caller = self.sessions.on_behalf_of(caller);
+        match self.sessions.query(&caller, &Query::Lookup { parent, name: name.clone() }).await {
             Err(FsError::Refused(_)) => Ok(None),
             answer => Ok(Some(attr(answer?)?.inode)),
         }

@@ -80,7 +80,8 @@ impl<E: Env> Mount<E> {
             return batch.await;
         }
         // Seeing the parent's number needs no search permission, so query as root.
-        let (batch, parent) = join(batch, self.parent_of(&Caller::ROOT, directory.inode)).await;
+        let caller = self.sessions.on_behalf_of(&directory.caller);
+        let (batch, parent) = join(batch, self.parent_of(&caller, directory.inode)).await;
         let mut batch = batch?;
         // A removed directory has no parent. Listing it is no error, and shows its own number.
         if let (Some(entry), Ok(parent)) = (batch.iter_mut().find(|entry| entry.is_parent()), parent) {
@@ -138,7 +139,7 @@ impl<E: Env> Mount<E> {
         entries_max: usize,
     ) -> Result<Vec<(ListEntry, Option<Attr>)>, FsError> {
         self.record_listing(handle)?;
-        let directory = self.directories.get(handle)?.inode;
+        let directory = &*self.directories.get(handle)?;
         let mut after = offset;
         loop {
             let batch = self.list(handle, (after, entries_max), true).await?;
@@ -157,7 +158,7 @@ impl<E: Env> Mount<E> {
 
     async fn with_attributes(
         &self,
-        directory: InodeId,
+        directory: &OpenDir,
         entry: ListEntry,
     ) -> Result<Option<(ListEntry, Option<Attr>)>, FsError> {
         if entry.is_dot() {
@@ -177,11 +178,11 @@ impl<E: Env> Mount<E> {
     /// and must be listed.
     async fn look_up_again(
         &self,
-        directory: InodeId,
+        directory: &OpenDir,
         entry: ListEntry,
     ) -> Result<Option<(ListEntry, Option<Attr>)>, FsError> {
         let Ok(name) = Name::new(entry.name.clone()) else { return Ok(None) };
-        match self.lookup(&Caller::ROOT, directory, name).await {
+        match self.lookup(&self.sessions.on_behalf_of(&directory.caller), directory.inode, name).await {
             Ok(attr) => {
                 probe!("a listed entry was replaced");
                 let entry = ListEntry { inode: attr.inode, kind: attr.kind, ..entry };

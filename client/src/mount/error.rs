@@ -39,6 +39,7 @@ impl From<ClientError> for FsError {
             ClientError::TimedOut { last } | ClientError::NotReached { last } => FsError::TimedOut { last },
             ClientError::NoSpace { what } => FsError::NoSpace { what },
             ClientError::SessionLost => FsError::SessionLost,
+            ClientError::Denied { .. } => FsError::Refused(Refusal::AccessDenied),
             ClientError::TooManyOpen => FsError::TooManyHandles,
             // Not expected here: the commit path handles this error.
             refused @ ClientError::StoreFirst => FsError::Io { what: refused.to_string() },

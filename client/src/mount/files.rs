@@ -283,6 +283,10 @@ impl<E: Env> Mount<E> {
 
     /// Clears the set-id bits after a non-root user has changed the contents.
     pub(super) async fn drop_privileges(&self, inode: InodeId) -> Result<(), FsError> {
+        // The leader has cleared them, because it did not run the change as root.
+        if self.sessions.is_squashed() {
+            return Ok(());
+        }
         let old_mode = self.query_attr(&Caller::ROOT, &Query::GetAttr { inode }).await?.mode;
         let new_mode = without_set_id(old_mode);
         if new_mode != old_mode {

@@ -44,6 +44,7 @@ use futures::future::select;
 use handles::Handles;
 use locks::MountLocks;
 use mooseng_core::env::{Clock, Env, sleep, timeout};
+use mooseng_core::export::Export;
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Answer, Attr, Caller, Name, Query};
 use mooseng_core::time::WallTime;
@@ -112,6 +113,9 @@ impl<E: Env> Mount<E> {
     pub async fn open(env: &E, config: MountConfig) -> Result<Self, ClientError> {
         let operation_timeout = config.session.operation_timeout;
         let sessions = Arc::new(MountSessions::open(env, config.session).await?);
+        let is_read_only = sessions.export.as_ref().is_some_and(|export| !export.rule.writable);
+        let atime =
+            if is_read_only { AtimeConfig { mode: AtimeMode::Never, ..config.atime } } else { config.atime };
         let store = SliceStore::new(env, config.store, sessions.clone());
         let open_files = OpenFileSet::new(env, config.file, store, sessions.clone());
         if let Some(cache) = sessions.cache() {
@@ -122,7 +126,7 @@ impl<E: Env> Mount<E> {
             locks: MountLocks::new(env, sessions.clone(), open_files.clone()),
             operation_timeout,
             sync_streak_min: config.sync_streak_min,
-            access_times: AccessTimes::new(env, config.atime, sessions.clone()),
+            access_times: AccessTimes::new(env, atime, sessions.clone()),
             open_files,
             sessions,
             files: Handles::new(config.handles_max),
@@ -151,6 +155,16 @@ impl<E: Env> Mount<E> {
     /// While paused, reads leave access times unchanged, also through files that are already open.
     pub fn pause_access_times(&self, paused: bool) {
         self.access_times.set_paused(paused);
+    }
+
+    /// The export that confines this mount. `None` with an operator's credential.
+    pub fn export(&self) -> Option<&Export> {
+        self.sessions.export.as_ref()
+    }
+
+    /// The topmost directory that this mount can reach.
+    pub fn root(&self) -> InodeId {
+        self.export().map_or(InodeId::ROOT, |export| export.root)
     }
 
     /// How long an operation may take.

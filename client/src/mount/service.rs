@@ -1,9 +1,11 @@
 //! Connects open files to the metadata service through the mount's current session.
 
 use super::sessions::MountSessions;
-use crate::data::{ListedServer, ServerSource};
+use crate::data::{Authorizer, ListedServer, ServerSource};
 use crate::error::ClientError;
 use crate::file::{Delegation, FileService, PendingAnswer};
+use futures::future::BoxFuture;
+use mooseng_core::capability::PartAccess;
 use mooseng_core::env::{Clock, Env};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Caller, Op, Query};
@@ -12,6 +14,20 @@ use std::sync::Arc;
 impl<E: Env> ServerSource for Arc<MountSessions<E>> {
     async fn chunk_servers(&self) -> Result<Vec<ListedServer>, ClientError> {
         ServerSource::chunk_servers(&self.current().await?).await
+    }
+
+    fn authorizer(&self) -> Option<Arc<dyn Authorizer>> {
+        self.export.as_ref().map(|_| self.clone() as _)
+    }
+}
+
+impl<E: Env> Authorizer for MountSessions<E> {
+    fn known(&self, access: PartAccess) -> Option<u64> {
+        self.proofs.capability(access)
+    }
+
+    fn fetch(&self, access: PartAccess) -> BoxFuture<'_, Result<Option<u64>, ClientError>> {
+        Box::pin(self.retry(move |session| async move { session.fetch_capability(access).await }))
     }
 }
 

@@ -12,10 +12,12 @@ use super::pages::PageVersions;
 use super::{FsError, unexpected_reply};
 use crate::cache::Cache;
 use crate::holds::Holds;
+use crate::session::ProofStore;
 use crate::{Answered, ClientError, Hold, Session, SessionConfig};
 use futures::lock::Mutex;
 use mooseng_core::env::{Clock, Env};
 use mooseng_core::event::Event;
+use mooseng_core::export::{Export, Squash};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Access, Answer, Attr, Caller, Op, Outcome, Query, RequestFate};
 use mooseng_core::plant;
@@ -38,6 +40,8 @@ struct Current<E: Env> {
 
 pub(super) struct MountSessions<E: Env> {
     pub(super) env: E,
+    pub(super) export: Option<Export>,
+    pub(super) proofs: Arc<ProofStore>,
     current: Mutex<Current<E>>,
     /// How many sessions were lost so far.
     lost: AtomicU64,
@@ -56,6 +60,8 @@ impl<E: Env> MountSessions<E> {
         Ok(Self {
             env: env.clone(),
             holds: session.holds(),
+            export: session.export().cloned(),
+            proofs: session.proofs().clone(),
             current: Mutex::new(Current { session, takeover_queries: Vec::new(), evicted: false }),
             lost: AtomicU64::new(0),
             takeover_index: AtomicU64::new(0),
@@ -63,6 +69,16 @@ impl<E: Env> MountSessions<E> {
             pages,
             locks: OwnerTable::default(),
         })
+    }
+
+    /// Are this mount's requests as root run as another user?
+    pub(super) fn is_squashed(&self) -> bool {
+        self.export.as_ref().is_some_and(|export| export.rule.squash != Squash::None)
+    }
+
+    /// The credentials for a query that the mount makes for itself while it serves `caller`.
+    pub(super) fn on_behalf_of(&self, caller: &Caller) -> Caller {
+        if self.is_squashed() { caller.clone() } else { Caller::ROOT }
     }
 
     /// The cache that all sessions share.

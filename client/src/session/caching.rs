@@ -2,7 +2,7 @@
 //! [`crate::cache`] decides what is cached and for how long.
 
 use super::holding::AttachReason;
-use super::{Answered, Attempt, SessionShared, answered, classify};
+use super::{Answered, Attempt, ProofStore, SessionShared, answered, classify};
 use crate::cache::{CacheOwner, Granted, PendingChange, PollReply};
 use crate::error::ClientError;
 use futures::channel::oneshot;
@@ -105,7 +105,8 @@ impl<E: Env> Drop for ChangeGuard<E> {
     }
 }
 
-fn recalls_request(session: SessionId, poll: Poll) -> wire::RecallsRequest {
+fn recalls_request(session: SessionId, poll: Poll, proofs: &ProofStore) -> wire::RecallsRequest {
+    let proofs = poll.claims.as_ref().and_then(|claims| proofs.file_tags(claims.keys().copied()));
     let claiming = poll.claims.is_some();
     let claims = poll.claims.unwrap_or_default().into_iter();
     let (claims, claims_since) = claims.map(|(inode, since)| (inode.raw(), since)).unzip();
@@ -118,6 +119,7 @@ fn recalls_request(session: SessionId, poll: Poll) -> wire::RecallsRequest {
         claims,
         claims_since,
         received: poll.received,
+        proofs,
         returned: poll.returned.into_iter().map(InodeId::raw).collect(),
     }
 }
@@ -185,12 +187,14 @@ impl<E: Env> SessionShared<E> {
             caller: write_caller(caller),
             lease_wanted: cache_mode != CacheMode::Nothing,
             attrs_wanted: cache_mode == CacheMode::Attributes,
+            proofs: self.proofs.file_tags([query.inode()]),
         };
         let call = self.call(|client, deadline| {
             let request = request.clone();
             async move { client.query(&request, deadline).await }
         });
         let reply = call.await?.reply;
+        self.keep_proofs(reply.proofs);
         if reply.attach_wanted {
             self.sync_holds(Some(AttachReason::Requested(reply.attach_term)));
         }
@@ -231,7 +235,7 @@ impl<E: Env> SessionShared<E> {
         }
         let epoch = poll.epoch;
         let Ok((server, client)) = self.client() else { return PollResult::SessionLost };
-        let request = recalls_request(self.id, poll);
+        let request = recalls_request(self.id, poll, &self.proofs);
         let sent_at = self.env.clock().now();
         let rerouted = self.rerouted();
         // A deposed leader may hold the poll while its successor waits for this client.

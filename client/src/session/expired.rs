@@ -24,8 +24,11 @@ impl<E: Env> Session<E> {
                 Ok(RequestFate::Unknown)
             }
             Ok(FindAnswerReply { outcome: None, .. }) => Ok(RequestFate::NeverApplied),
-            Ok(FindAnswerReply { outcome, index, .. }) => answered(outcome, index)
-                .map(|Answered { outcome, .. }| RequestFate::Applied { outcome, index }),
+            Ok(FindAnswerReply { outcome, index, proofs, .. }) => {
+                self.shared.keep_proofs(proofs);
+                answered(outcome, index)
+                    .map(|Answered { outcome, .. }| RequestFate::Applied { outcome, index })
+            }
             Err(error) => Err(error),
         }
     }

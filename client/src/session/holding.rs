@@ -160,6 +160,7 @@ impl<E: Env> Session<E> {
         (access, writes): (Access, bool),
         on_attr: impl Fn(&Attr),
     ) -> Result<(Answered, Option<Hold<E>>), ClientError> {
+        let caller = &*self.shared.squashed(caller);
         if !writes && let Some(answer) = self.shared.reopen(caller, inode, access) {
             let mut hold = Hold::new(&self.shared, inode);
             hold.may_defer_close = true;
@@ -213,9 +214,9 @@ impl<E: Env> Session<E> {
 
     /// Opens a session to replace this lost one. Open files carry over if they still exist.
     pub async fn open_successor(&self) -> Result<Self, ClientError> {
-        let SessionShared { env, config, holds, .. } = &*self.shared;
+        let SessionShared { env, config, holds, proofs, .. } = &*self.shared;
         let cache = self.cache().cloned();
-        let session = Self::open_with(env, config.clone(), holds.clone(), cache).await?;
+        let session = Self::open_with(env, config.clone(), (holds.clone(), proofs.clone()), cache).await?;
         if !self.shared.holds().is_empty() {
             session.shared.sync_holds(Some(AttachReason::Unsolicited));
         }
@@ -237,8 +238,14 @@ impl<E: Env> SessionShared<E> {
         caller: Option<proto::Caller>,
     ) -> Result<(Answered, Granted), ClientError> {
         let guard = UpdateGuard { shared: self, number };
+        let named = match &what {
+            What::Open(open) => std::slice::from_ref(&open.inode),
+            What::Attach(attach) => &attach.inodes,
+            What::Release(_) => &[],
+        };
+        let proofs = self.proofs.file_tags(named.iter().copied().filter_map(InodeId::from_raw));
         let mut request =
-            wire::HoldRequest { session: self.id.0, number, low_water: 0, what: Some(what), caller };
+            wire::HoldRequest { session: self.id.0, number, low_water: 0, what: Some(what), caller, proofs };
         let call = self.call(|client, deadline| {
             request.low_water = self.holds().low_water();
             let request = request.clone();

@@ -25,7 +25,8 @@ impl<E: Env> Session<E> {
         lock: &FileLock,
     ) -> Result<Outcome, ClientError> {
         let (session, lock) = (self.id().0, Some(lock.into()));
-        let request = wire::WaitForLockRequest { session, number, inode: inode.raw(), lock };
+        let proofs = self.shared.proofs.file_tags([inode]);
+        let request = wire::WaitForLockRequest { session, number, inode: inode.raw(), lock, proofs };
         let env = &self.shared.env;
         loop {
             let sent_at = env.clock().now();

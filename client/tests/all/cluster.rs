@@ -252,7 +252,7 @@ async fn stored_parts(env: &SimEnv, server: &ListedServer) -> (Vec<PartEntry>, B
     let parts = chunk.inventory(&InventoryRequest::default(), deadline).await.unwrap().parts;
     let Some(first) = parts.first() else { return (parts, Bytes::new()) };
     let (slice, index, length) = (first.slice, first.index, first.length);
-    let request = ReadPartRequest { slice, index, offset: 0, length };
+    let request = ReadPartRequest { slice, index, offset: 0, length, capability: 0 };
     let (_, bytes) = chunk.read(&request, deadline).await.unwrap();
     (parts, bytes)
 }
@@ -286,6 +286,7 @@ fn the_last_good_copy_is_not_deleted_as_a_stray() {
             sums: encode_checksums(&leaves(part, 0, &bytes)).into(),
             seal: true,
             length: entry.length,
+            capability: 0,
         };
         let address = servers[third].address.clone();
         let chunk = ChunkClient::new(Channel::new(&env, address, ChannelConfig::default()));

@@ -95,6 +95,7 @@ impl Caller {
             sums: encode_checksums(&leaves(part, 0, &data)).into(),
             seal: true,
             length: data.len() as u32,
+            capability: 0,
         };
         match self.client.put(&request, Body::Bytes(data), self.deadline()).await {
             Ok(reply) => {
@@ -108,7 +109,8 @@ impl Caller {
     /// Reads a part, retrying until the server replies. Returns the outcome, and the data if they are intact.
     async fn try_read(&self, number: u64) -> (PartOutcome, Option<Bytes>) {
         let (part, deadline) = (part(number), self.deadline());
-        let request = ReadPartRequest { slice: part.slice.raw(), index: 0, offset: 0, length: 1 << 20 };
+        let request =
+            ReadPartRequest { slice: part.slice.raw(), index: 0, offset: 0, length: 1 << 20, capability: 0 };
         loop {
             if let Ok((reply, data)) = self.client.read(&request, deadline).await {
                 let intact = reply.outcome() == PartOutcome::Done

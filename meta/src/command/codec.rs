@@ -107,6 +107,7 @@ fn encode_kind(kind: &CommandKind) -> proto::command_record::Kind {
     match kind {
         CommandKind::Noop => Kind::Noop(proto::NoopCommand {}),
         CommandKind::Hosts(command) => Kind::Hosts(command.into()),
+        CommandKind::Export(command) => Kind::Export(command.into()),
         CommandKind::RaiseLevel { level } => Kind::RaiseLevel(level.get().into()),
         CommandKind::OpenSession { nonce, caches } => {
             let open = proto::OpenSessionCommand { nonce: Bytes::copy_from_slice(nonce) };
@@ -168,6 +169,7 @@ fn decode_kind(kind: proto::command_record::Kind) -> Result<CommandKind, Malform
     Ok(match kind {
         Kind::Noop(proto::NoopCommand {}) => CommandKind::Noop,
         Kind::Hosts(command) => CommandKind::Hosts(required("hosts.kind", command.kind)?.try_into()?),
+        Kind::Export(command) => CommandKind::Export(command.try_into()?),
         Kind::RaiseLevel(number) => CommandKind::RaiseLevel { level: known_level(number)? },
         Kind::OpenSession(open) => {
             CommandKind::OpenSession { nonce: nonce("open_session.nonce", &open.nonce)?, caches: false }

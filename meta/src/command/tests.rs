@@ -1,8 +1,11 @@
 //! Tests of command encoding: round trips and malformed input.
 
 use super::{Command, CommandKind, DecodeError};
+use crate::exports::ExportCommand;
 use bytes::Bytes;
+use mooseng_core::capability::Key;
 use mooseng_core::class::StorageClass;
+use mooseng_core::export::{Export, ExportRule};
 use mooseng_core::id::{InodeId, ServerId, SessionId, SliceId};
 use mooseng_core::level::Level;
 use mooseng_core::namespace::{
@@ -121,6 +124,14 @@ fn every_kind() -> Vec<CommandKind> {
         CommandKind::AllotReplica { server: ServerId(8), nonce: [9; 16] },
         CommandKind::RegisterServer { server: ServerId(8), address: "a:1".into(), rack: "".into() },
         CommandKind::RetireServer { server: ServerId(8) },
+        CommandKind::Export(ExportCommand::Revoke("mount/a.1".parse().unwrap())),
+        CommandKind::Export(ExportCommand::RotateKeys { epoch: 1, key: Key([3; 32]) }),
+        CommandKind::Export(ExportCommand::Grant(Export {
+            principal: "mount/a.1".parse().unwrap(),
+            root: InodeId::ROOT,
+            path: "/".into(),
+            rule: ExportRule::default(),
+        })),
         CommandKind::ForgetSlices { slices: vec![slice] },
         CommandKind::MovePart { slice, index: 63, source: None, target: Some(ServerId(1)) },
     ];

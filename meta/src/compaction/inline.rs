@@ -2,13 +2,14 @@
 //! overwritten in that time. While they use more than half of their budget, they do not wait.
 //!
 //! A job takes slices of one slot and storage class, from any files, so that many small writes become one
-//! slice.
+//! slice. If the cluster has exports, it takes those of one file only, because a capability covers a whole slice.
 
 use super::{CompactionConfig, CompactionJob};
 use crate::state::{SliceState, State};
 use mooseng_core::class::StorageClass;
 use mooseng_core::id::{InodeId, SliceId, Slot};
 use mooseng_core::namespace::SliceInfo;
+use mooseng_core::plant;
 use mooseng_core::time::Instant;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -86,6 +87,7 @@ impl InlinePlanner {
     ) -> Option<CompactionJob> {
         let committed_max = self.committed_max(config, state, now)?;
         let after = self.after;
+        let keeps_files_apart = state.exports.len() > 0 && plant!("files-share-a-slice", true, false);
         let rest = state.inline_from(after).filter(|(slice, _)| Some(*slice) > after);
         let before = state.inline_from(None).take_while(|(slice, _)| Some(*slice) <= after);
         let (mut scope, mut slices) = (None::<JobScope>, Vec::<SliceInfo>::new());
@@ -100,6 +102,9 @@ impl InlinePlanner {
             match &scope {
                 Some(scope) if scope.slot != slice.slot() => break,
                 Some(scope) if scope.class != live.class => continue,
+                Some(scope) if keeps_files_apart && state.file_of_inline(slice) != Some(scope.inode) => {
+                    continue;
+                }
                 Some(_) => {}
                 None => {
                     // A slice without a file is about to be deleted.

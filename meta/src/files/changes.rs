@@ -6,6 +6,7 @@ use super::request::{
 use super::{ChangeInfo, FileServiceConfig, FileStateMachine, Proposal};
 use crate::apply::apply;
 use crate::command::{Command, CommandKind, Effect, Reply};
+use crate::exports::{Gate, Requester};
 use crate::group::handle::Denied;
 use crate::group::machine::{AppliedEntry, StateMachine};
 use crate::sessions::answered;
@@ -27,6 +28,9 @@ impl<E: Env> FileStateMachine<E> {
     /// applied more than a leader with a slow disk, whose lease reads would then miss an acknowledged change.
     pub(super) fn on_proposal(&mut self, change: PendingChange) {
         let PendingChange { mut kind, client, open, reply } = change;
+        if let Some(refusal) = self.confine_change(&mut kind, &client) {
+            return drop(reply.send(refusal));
+        }
         let leads = plant!("follower-answers-retries", self.group.leads(), true);
         if leads
             && let CommandKind::Mutate { session, sequence, .. } = &kind
@@ -77,14 +81,22 @@ impl<E: Env> FileStateMachine<E> {
     }
 
     /// Looks up the outcome of a request of an expired session.
-    pub(super) fn find_answer(&self, session: SessionId, sequence: u64) -> Result<RequestFate, Denied> {
+    pub(super) fn find_answer(
+        &self,
+        session: SessionId,
+        sequence: u64,
+        requester: Option<&Requester>,
+    ) -> Result<RequestFate, Denied> {
         if !self.group.leads() {
             return Err(self.group.not_leader());
+        }
+        if requester.is_some_and(|requester| Gate::new(&self.group.state, requester).is_none()) {
+            return Ok(RequestFate::Unknown);
         }
         if !self.group.is_ready_leader() || self.group.state.sessions.get(&session).is_some() {
             return Err(Denied::Unavailable("this replica has not applied the end of the session".into()));
         }
-        Ok(self.expired.fate(session, sequence))
+        Ok(self.expired.fate(session, sequence, requester.map(|requester| requester.id)))
     }
 
     /// Proposes all queued proposals as one batch.

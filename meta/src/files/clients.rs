@@ -8,6 +8,7 @@ use crate::group::handle::Denied;
 use mooseng_core::env::{Address, Env};
 use mooseng_core::event::Event;
 use mooseng_core::id::SessionId;
+use mooseng_core::identity::Principal;
 use mooseng_net::proto::admin::SessionStatus;
 use mooseng_net::proto::metadata::ClientInfo;
 
@@ -19,18 +20,19 @@ const TEXT_BYTES_MAX: usize = 255;
 /// A client's description of itself. It is not replicated and not verified.
 pub struct ClientRecord {
     peer: Address,
+    principal: Option<Principal>,
     info: ClientInfo,
 }
 
 impl ClientRecord {
-    pub fn new(peer: Address, info: &ClientInfo) -> Self {
+    pub fn new(peer: Address, principal: Option<Principal>, info: &ClientInfo) -> Self {
         let cut = |text: &str| {
             let end = (0..=TEXT_BYTES_MAX).rfind(|end| text.is_char_boundary(*end));
             text[..end.unwrap_or(0)].to_owned()
         };
         let ClientInfo { program, build, host, process, mount_point } = info;
         let (program, build, host, mount_point) = (cut(program), cut(build), cut(host), cut(mount_point));
-        Self { peer, info: ClientInfo { program, build, host, process: *process, mount_point } }
+        Self { peer, principal, info: ClientInfo { program, build, host, process: *process, mount_point } }
     }
 }
 
@@ -56,8 +58,13 @@ impl<E: Env> FileStateMachine<E> {
         let sessions = state.sessions.iter_from(&after).map(|(session, _)| *session);
         let page = sessions.filter(|session| *session != after).take(PAGE_SESSIONS_MAX).map(|session| {
             let client = self.clients.get(&session);
+            let export = state.session_owner(session).and_then(|owner| state.exports.get(&owner));
+            let principal = export
+                .map(|record| &record.export.principal)
+                .or(client.and_then(|client| client.principal.as_ref()));
             SessionStatus {
                 session: session.0,
+                principal: principal.map(ToString::to_string).unwrap_or_default(),
                 client: client.map(|client| client.info.clone()),
                 peer: client.map(|client| client.peer.to_string()).unwrap_or_default(),
                 idle_ms: self.contacts.idle(session, now).as_millis() as u64,
@@ -91,7 +98,7 @@ mod tests {
     fn long_texts_are_cut_between_characters() {
         let info =
             ClientInfo { program: "mount".into(), mount_point: "é".repeat(999), ..ClientInfo::default() };
-        let kept = ClientRecord::new(Address::new("a:1"), &info).info;
+        let kept = ClientRecord::new(Address::new("a:1"), None, &info).info;
         assert_eq!(kept, ClientInfo { mount_point: "é".repeat(127), ..info });
     }
 }

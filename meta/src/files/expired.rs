@@ -4,7 +4,9 @@
 //! Each replica fills this table as it applies the log. Snapshots omit it, so a replica may not know a
 //! session. The replies that it does know are final, because an expired session changes nothing.
 
+use crate::exports::owner_of;
 use crate::state::{AnswerKey, CachedReply, State};
+use mooseng_core::capability::PrincipalId;
 use mooseng_core::id::SessionId;
 use mooseng_core::namespace::RequestFate;
 use mooseng_core::plant;
@@ -15,6 +17,7 @@ const RECORDS_MAX: usize = 65_536;
 
 struct ExpiredSession {
     id: SessionId,
+    owner: PrincipalId,
     /// Replies below this sequence number were dropped before the session expired.
     low_water: u64,
     answers: Vec<(u64, CachedReply)>,
@@ -35,7 +38,12 @@ impl ExpiredSessions {
         let own = answers.take_while(|(key, _)| key.session == id);
         let answers: Vec<_> = own.map(|(key, answer)| (key.sequence, answer.clone())).collect();
         self.records += 1 + answers.len();
-        self.sessions.push_back(ExpiredSession { id, low_water: session.low_water, answers });
+        self.sessions.push_back(ExpiredSession {
+            id,
+            owner: owner_of(&session.nonce),
+            low_water: session.low_water,
+            answers,
+        });
         while self.records > RECORDS_MAX
             && let Some(oldest) = self.sessions.pop_front()
         {
@@ -43,8 +51,11 @@ impl ExpiredSessions {
         }
     }
 
-    pub(super) fn fate(&self, id: SessionId, sequence: u64) -> RequestFate {
+    /// `asker`: the principal that must have opened the session, unless an operator asks.
+    pub(super) fn fate(&self, id: SessionId, sequence: u64, asker: Option<PrincipalId>) -> RequestFate {
         let session = self.sessions.iter().rfind(|session| session.id == id);
+        let is_own = |session: &&ExpiredSession| asker.is_none_or(|asker| asker == session.owner);
+        let session = session.filter(|session| plant!("answer-of-another-principal", is_own(session), true));
         let Some(session) = session.filter(|session| sequence >= session.low_water) else {
             return RequestFate::Unknown;
         };

@@ -212,6 +212,9 @@ impl<E: Env> FileStateMachine<E> {
             if proposal.reply.is_canceled() {
                 let number = plant!("cancelled-change-blocks-its-name", proposal.change.number, 0);
                 self.leasing.table.finish(number);
+            } else if !self.is_still_confined(&proposal.kind, &proposal.client) {
+                self.leasing.table.finish(proposal.change.number);
+                let _ = proposal.reply.send(Err(Denied::Overloaded));
             } else {
                 self.propose_or_park(proposal);
             }

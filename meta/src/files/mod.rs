@@ -7,6 +7,7 @@ pub mod back_pressure;
 mod changes;
 pub mod clients;
 mod config;
+mod confinement;
 pub mod contacts;
 mod expired;
 mod housekeeping;
@@ -136,8 +137,8 @@ impl<E: Env> StateMachine for FileStateMachine<E> {
         match request {
             FileRequest::Change(change) => self.on_proposal(change),
             FileRequest::Read(read) => self.reads.push(read, self.group.config().requests_max),
-            FileRequest::FindAnswer { session, sequence, reply } => {
-                let _ = reply.send(self.find_answer(session, sequence));
+            FileRequest::FindAnswer { session, sequence, requester, reply } => {
+                let _ = reply.send(self.find_answer(session, sequence, requester.as_deref()));
             }
             FileRequest::DescribeClient { session, client } => self.describe_client(session, *client),
             FileRequest::ListSessions { after, reply } => drop(reply.send(self.list_sessions(after))),
@@ -218,6 +219,7 @@ impl<E: Env> StateMachine for FileStateMachine<E> {
         // A proposed deletion may have been refused.
         self.deletion.in_flight = self.deletion.in_flight.saturating_sub(1);
         if self.group.is_ready_leader() {
+            self.evict_revoked();
             self.expire_sessions();
             self.disable_idle_caching();
             self.collect_orphans();

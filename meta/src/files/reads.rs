@@ -87,8 +87,8 @@ impl<E: Env> FileStateMachine<E> {
             return;
         }
         while let Some(reads) = self.reads.queue.take_confirmed(self.group.replica().applied()) {
-            for read in reads {
-                let result = self.evaluate(&read);
+            for mut read in reads {
+                let result = self.evaluate(&mut read);
                 let now = self.group.now();
                 self.answer_read(read, result, now);
             }
@@ -100,8 +100,8 @@ impl<E: Env> FileStateMachine<E> {
 
     /// Checks the lease after reading the state, so that a pause in between cannot cause a stale reply.
     fn answer_under_the_lease(&mut self) {
-        let reads = std::mem::take(&mut self.reads.queue.waiting);
-        let result: Vec<ReadReply> = reads.iter().map(|read| self.evaluate(read)).collect();
+        let mut reads = std::mem::take(&mut self.reads.queue.waiting);
+        let result: Vec<ReadReply> = reads.iter_mut().map(|read| self.evaluate(read)).collect();
         let now = self.group.lease_now();
         self.reads.queue.waiting = reads;
         if !self.group.holds_lease() && !self.skips_leader_check() {
@@ -129,7 +129,10 @@ impl<E: Env> FileStateMachine<E> {
         self.complete_read(read, result, now);
     }
 
-    fn evaluate(&self, read: &PendingRead) -> ReadReply {
+    fn evaluate(&self, read: &mut PendingRead) -> ReadReply {
+        if let Some(reply) = self.confine_read(read) {
+            return reply;
+        }
         if !self.group.state.has_session(read.session) {
             return ReadReply::UnknownSession;
         }
@@ -147,7 +150,11 @@ impl<E: Env> FileStateMachine<E> {
                 let check = Query::Access { inode: *inode, access: *access };
                 ReadReply::Outcome(query(&self.group.state, caller, &check), applied, Grant::default())
             }
-            ReadRequest::Release { .. } | ReadRequest::Attach { .. } | ReadRequest::LockWait(_) => {
+            ReadRequest::Release { .. }
+            | ReadRequest::Attach { .. }
+            | ReadRequest::LockWait(_)
+            | ReadRequest::Admit
+            | ReadRequest::Capability { .. } => {
                 ReadReply::Outcome(Ok(Answer::Done), applied, Grant::default())
             }
         }
@@ -164,7 +171,7 @@ impl<E: Env> FileStateMachine<E> {
                 return self.on_poll(read.session, poll, read.reply);
             }
         }
-        if let (ReadRequest::LockWait(wait), ReadReply::Outcome(..)) = (&read.request, &result) {
+        if let (ReadRequest::LockWait(wait), ReadReply::Outcome(Ok(_), ..)) = (&read.request, &result) {
             return self.wait_for_lock(*wait, read.reply);
         }
         let result = match result {

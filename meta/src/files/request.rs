@@ -5,15 +5,18 @@ use super::leases::{Grant, Recalls};
 use super::lock_waits::WaitRequest;
 use super::opens::{AttachTarget, OpenUpdate};
 use crate::command::{CommandKind, Reply};
+use crate::exports::Requester;
 use crate::group::handle::{Denied, GroupHandle, Input, Responder};
 use crate::group::inbox::Lane;
 use crate::state::State;
-use mooseng_core::id::{InodeId, SessionId};
+use mooseng_core::capability::PartRight;
+use mooseng_core::id::{InodeId, SessionId, SliceId};
 use mooseng_core::lease::Poll;
 use mooseng_core::namespace::{Access, Caller, Outcome, Query, RequestFate};
 use mooseng_net::proto::admin::SessionStatus;
 use mooseng_net::rpc::Code;
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 pub(super) const TOO_LARGE: Denied =
@@ -32,10 +35,24 @@ pub(super) const STORE_FIRST: Denied =
 pub enum FileRequest {
     Change(PendingChange),
     Read(PendingRead),
-    FindAnswer { session: SessionId, sequence: u64, reply: Responder<RequestFate> },
-    DescribeClient { session: SessionId, client: Box<ClientRecord> },
-    ListSessions { after: SessionId, reply: Responder<Vec<SessionStatus>> },
-    Evict { session: SessionId, reply: Responder<bool> },
+    FindAnswer {
+        session: SessionId,
+        sequence: u64,
+        requester: Option<Arc<Requester>>,
+        reply: Responder<RequestFate>,
+    },
+    DescribeClient {
+        session: SessionId,
+        client: Box<ClientRecord>,
+    },
+    ListSessions {
+        after: SessionId,
+        reply: Responder<Vec<SessionStatus>>,
+    },
+    Evict {
+        session: SessionId,
+        reply: Responder<bool>,
+    },
 }
 
 /// A command that the file service has not accepted yet.
@@ -70,15 +87,33 @@ impl FileServiceHandle {
     }
 
     pub async fn read(&self, session: SessionId, request: ReadRequest) -> Result<ReadReply, Denied> {
+        self.read_as(session, request, None).await
+    }
+
+    pub async fn read_as(
+        &self,
+        session: SessionId,
+        request: ReadRequest,
+        requester: Option<Arc<Requester>>,
+    ) -> Result<ReadReply, Denied> {
         let lane = if request.is_high_priority() { Lane::KeepAlive } else { Lane::Request };
-        self.ask(lane, |reply| Input::Request(FileRequest::Read(PendingRead { session, request, reply })))
-            .await
+        self.ask(lane, |reply| {
+            Input::Request(FileRequest::Read(PendingRead { session, request, requester, reply }))
+        })
+        .await
     }
 
     /// Looks up the outcome of a request of an expired session.
-    pub async fn find_answer(&self, session: SessionId, sequence: u64) -> Result<RequestFate, Denied> {
-        self.ask(Lane::Request, |reply| Input::Request(FileRequest::FindAnswer { session, sequence, reply }))
-            .await
+    pub async fn find_answer(
+        &self,
+        session: SessionId,
+        sequence: u64,
+        requester: Option<Arc<Requester>>,
+    ) -> Result<RequestFate, Denied> {
+        self.ask(Lane::Request, |reply| {
+            Input::Request(FileRequest::FindAnswer { session, sequence, requester, reply })
+        })
+        .await
     }
 
     /// Records a session's client, unless the group is overloaded.
@@ -147,6 +182,10 @@ pub enum ReadRequest {
     },
     /// Waits until a file lock is free.
     LockWait(WaitRequest),
+    /// Checks that the requester may open a session. It names none.
+    Admit,
+    /// Checks that the requester may get a capability.
+    Capability { slice: SliceId, right: PartRight },
 }
 
 impl ReadRequest {
@@ -158,8 +197,10 @@ impl ReadRequest {
 
 /// The client's state when it sent a change: its lease epoch, and the inodes whose affected cache entries it
 /// has invalidated. It does not cache those again before the reply arrives.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct ClientState {
+    /// `None` for operators and for the leader itself.
+    pub requester: Option<Arc<Requester>>,
     pub epoch: u64,
     /// How many changes the client had abandoned.
     pub given_up: u64,
@@ -191,5 +232,7 @@ impl ChangeReply {
 pub struct PendingRead {
     pub session: SessionId,
     pub request: ReadRequest,
+    /// `None` for operators and for the leader itself.
+    pub requester: Option<Arc<Requester>>,
     pub reply: Responder<ReadReply>,
 }

@@ -1,7 +1,10 @@
 //! The leader's calls for chunk servers: registration, heartbeats, listing and compaction jobs.
 
 use super::{MetaServer, is_wildcard};
+
+use super::exports::{no_export, requester};
 use crate::command::{CommandKind, Reply};
+use crate::exports::Gate;
 use crate::files::FileServiceHandle;
 use crate::files::map_memory::EXTENT_BYTES;
 use crate::group::handle::GroupView;
@@ -9,7 +12,10 @@ use crate::registry::{ServerLiveness, ServerSpace};
 use crate::repair::{forget_lost, note_damaged};
 use crate::state::{LOCATION_BYTES_MAX, State};
 use mooseng_core::env::{Address, Body, Clock, Env};
-use mooseng_core::id::{PartId, ServerId};
+
+use mooseng_core::capability::PrincipalId;
+
+use mooseng_core::id::{PartId, ServerId, SessionId};
 use mooseng_core::identity::Role;
 use mooseng_core::{plant, probe};
 use mooseng_net::convert::{self, DAMAGED_MAX};
@@ -17,7 +23,7 @@ use mooseng_net::proto::cluster::{
     ChunkHeartbeatReply, ChunkHeartbeatRequest, ChunkServerLiveness, ChunkServerStatus, ChunkServersReply,
     NextJobReply, NextJobRequest, RegisterChunkServerReply, RegisterChunkServerRequest, SlicesStatus,
 };
-use mooseng_net::rpc::{BodyOf, Code, Status};
+use mooseng_net::rpc::{BodyOf, Call, Code, Status};
 use std::collections::BTreeSet;
 use std::sync::PoisonError;
 
@@ -84,7 +90,8 @@ impl<E: Env> MetaServer<E> {
             registry.config().heartbeat
         });
         let heartbeat_ms = heartbeat.as_millis() as u64;
-        Ok(RegisterChunkServerReply { heartbeat_ms, term: view.answer.term })
+        let keys = Some(self.server_keys(&handle, &state, server));
+        Ok(RegisterChunkServerReply { heartbeat_ms, term: view.answer.term, keys })
     }
 
     pub(super) async fn chunk_heartbeat(
@@ -101,7 +108,7 @@ impl<E: Env> MetaServer<E> {
             let slice = convert::slice("damaged.slice", part.slice)?;
             damaged.push(PartId { slice, index: convert::part_index("damaged.index", part.index)? });
         }
-        let (_, view, state) = self.leading().await?;
+        let (handle, view, state) = self.leading().await?;
         let registered = state.chunk_server(server).is_some();
         let now = self.env.clock().now();
         let (known, heartbeat) = self.with_registry(|registry| {
@@ -117,8 +124,10 @@ impl<E: Env> MetaServer<E> {
         let is_informed = request.revoked_count == state.revoked.len() as u64;
         let revoked =
             if is_informed { Vec::new() } else { state.revoked().map(ToString::to_string).collect() };
+        let keys = known.then(|| self.server_keys(&handle, &state, server));
         Ok(ChunkHeartbeatReply {
             revoked,
+            keys,
             known,
             heartbeat_ms,
             term: view.answer.term,
@@ -126,8 +135,12 @@ impl<E: Env> MetaServer<E> {
         })
     }
 
-    pub(super) async fn chunk_servers(&self) -> Result<ChunkServersReply, Status> {
+    pub(super) async fn chunk_servers(&self, call: &Call) -> Result<ChunkServersReply, Status> {
         let (_, view, state) = self.leading().await?;
+        let principal = &call.claims()?.principal;
+        if principal.role() == Role::Mount && state.export(PrincipalId::of(principal)).is_none() {
+            return Err(no_export(call));
+        }
         let now = self.env.clock().now();
         let servers = self.with_registry(|registry| {
             let each = state.chunk_servers().map(|(server, held)| {
@@ -160,9 +173,19 @@ impl<E: Env> MetaServer<E> {
     /// Returns a worker's next compaction job.
     pub(super) async fn next_job(
         &self,
+        call: &Call,
         request: NextJobRequest,
     ) -> Result<(NextJobReply, BodyOf<E>), Status> {
         let (_, view, state) = self.leading().await?;
+        let (requester, session) = (requester(call, None)?, SessionId(request.session));
+        let is_registered =
+            call.claims()?.principal.server().is_some_and(|server| state.chunk_server(server).is_some());
+        if requester
+            .as_ref()
+            .is_some_and(|worker| !is_registered || Gate::of_session(&state, worker, session).is_none())
+        {
+            return Ok((NextJobReply::default(), Body::Empty));
+        }
         let usage = state.usage();
         let (planner, term) = (self.planner.clone(), view.answer.term);
         let (now, wall) = (self.env.clock().now(), self.env.clock().wall());
@@ -180,9 +203,10 @@ impl<E: Env> MetaServer<E> {
             let slices = job.iter_mut().flat_map(|job| &mut job.slices);
             slices.for_each(|info| forget_lost(&state_copy, registry, now, info));
         });
+        let proofs = requester.zip(job.as_ref()).and_then(|(worker, job)| worker.prove_job(job));
         let (job, body) = job.map(convert::put_job).unzip();
         let body = body.filter(|bytes| !bytes.is_empty()).map_or(Body::Empty, Body::Bytes);
-        Ok((NextJobReply { job, bytes: usage.stored, bytes_dead: usage.dead, scanning }, body))
+        Ok((NextJobReply { job, bytes: usage.stored, bytes_dead: usage.dead, scanning, proofs }, body))
     }
 }
 

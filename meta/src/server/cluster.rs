@@ -174,11 +174,15 @@ impl<E: Env> Cluster<E> for ClusterService<E> {
         self.server.chunk_heartbeat(request).await
     }
 
-    async fn chunk_servers(&self, _: Call, _: ChunkServersRequest) -> Result<ChunkServersReply, Status> {
-        self.server.chunk_servers().await
+    async fn chunk_servers(&self, call: Call, _: ChunkServersRequest) -> Result<ChunkServersReply, Status> {
+        self.server.chunk_servers(&call).await
     }
 
-    async fn next_job(&self, _: Call, request: NextJobRequest) -> Result<(NextJobReply, BodyOf<E>), Status> {
-        self.server.next_job(request).await
+    async fn next_job(
+        &self,
+        call: Call,
+        request: NextJobRequest,
+    ) -> Result<(NextJobReply, BodyOf<E>), Status> {
+        self.server.next_job(&call, request).await
     }
 }

@@ -17,6 +17,7 @@ use mooseng_net::rpc::route::MemberList;
 use mooseng_storage::JournalConfig;
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 #[derive(Clone, Debug)]
 pub struct MetaServerConfig {
@@ -47,6 +48,8 @@ pub struct MetaServerConfig {
     pub registry: RegistryConfig,
     pub maintenance: MaintenanceConfig,
     pub compaction: CompactionConfig,
+    /// How long the leader issues capabilities under one key. `None`: it draws keys only for the first export.
+    pub key_epoch: Option<Duration>,
     pub tap: Tap,
 }
 
@@ -101,6 +104,7 @@ impl MetaServerConfig {
             registry: RegistryConfig::default(),
             maintenance: MaintenanceConfig::default(),
             compaction: CompactionConfig::default(),
+            key_epoch: Some(Duration::from_secs(600)),
             tap: Tap::default(),
         }
     }

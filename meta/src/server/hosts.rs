@@ -14,6 +14,7 @@ use crate::command::{CommandKind, Reply};
 use crate::hosts::{self, Grant, HostCommand, HostRecord, HostRefusal, NewHost, Stage};
 use crate::state::State;
 use bytes::Bytes;
+use mooseng_core::capability::PrincipalId;
 use mooseng_core::env::{Address, Authority, Clock, Env};
 use mooseng_core::id::ServerId;
 use mooseng_core::identity::{IdentityError, Principal, Role};
@@ -83,7 +84,10 @@ fn client_of(state: &State, hash: &[u8; 32], role: &str) -> Result<Principal, Ho
 fn may_renew(state: &State, caller: &Principal, subject: &Principal) -> bool {
     let is_own_host =
         || state.host_of(caller).is_some_and(|(number, host)| host.principal(number) == *subject);
-    !state.is_revoked(caller) && (caller == subject || (caller.role().is_server() && is_own_host()))
+    let lacks_export = caller.role() == Role::Mount && state.export(PrincipalId::of(caller)).is_none();
+    !state.is_revoked(caller)
+        && !lacks_export
+        && (caller == subject || (caller.role().is_server() && is_own_host()))
 }
 
 fn host_status(number: ServerId, host: &HostRecord) -> HostStatus {

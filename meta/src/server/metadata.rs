@@ -1,7 +1,9 @@
 //! The `Metadata` service: converts client requests to commands and queries, and their results to replies.
 
 use super::MetaServer;
+use super::exports::{no_export, requester};
 use crate::command::{CommandKind, Reply};
+use crate::exports::Requester;
 use crate::files::clients::ClientRecord;
 use crate::files::leases::Grant;
 use crate::files::lock_waits::WaitRequest;
@@ -28,13 +30,29 @@ pub(super) struct MetadataService<E: Env> {
     pub(super) server: Arc<MetaServer<E>>,
 }
 
-impl<E: Env> MetadataService<E> {
+impl<E: Env> MetaServer<E> {
     /// Sends a read to the group. Returns its reply, and the term for which the session must attach (0 if none).
-    async fn read(&self, session: SessionId, request: ReadRequest) -> Result<(ReadReply, u64), Status> {
-        Ok(match self.server.group()?.read(session, request).await? {
+    pub(super) async fn read(
+        &self,
+        session: SessionId,
+        request: ReadRequest,
+        requester: Option<Arc<Requester>>,
+    ) -> Result<(ReadReply, u64), Status> {
+        Ok(match self.group()?.read_as(session, request, requester).await? {
             ReadReply::Unattached(reply, term) => (*reply, term),
             reply => (reply, 0),
         })
+    }
+}
+
+impl<E: Env> MetadataService<E> {
+    /// Checks that a mount or a worker may open a session.
+    async fn admit(&self, call: &Call, requester: &Arc<Requester>) -> Result<(), Status> {
+        match self.server.read(SessionId(0), ReadRequest::Admit, Some(requester.clone())).await?.0 {
+            ReadReply::Outcome(Ok(_), ..) => Ok(()),
+            ReadReply::Outcome(Err(_), ..) => Err(Status::overloaded("the principal has too many sessions")),
+            _ => Err(no_export(call)),
+        }
     }
 
     /// Passes a client's description of itself to the group, if it sent one.
@@ -42,12 +60,15 @@ impl<E: Env> MetadataService<E> {
         if let Some(info) = info
             && let Ok(group) = self.server.group()
         {
-            group.describe_client(session, ClientRecord::new(call.peer, &info));
+            group.describe_client(
+                session,
+                ClientRecord::new(call.peer, call.who.map(|who| who.principal), &info),
+            );
         }
     }
 }
 
-fn unknown_session() -> Status {
+pub(super) fn unknown_session() -> Status {
     Status::new(Code::UnknownSession, "no such session, or it has expired")
 }
 
@@ -77,13 +98,18 @@ impl<E: Env> Metadata<E> for MetadataService<E> {
         call: Call,
         request: OpenSessionRequest,
     ) -> Result<OpenSessionReply, Status> {
-        let nonce = convert::nonce("nonce", &request.nonce)?;
+        let (mut nonce, requester) = (convert::nonce("nonce", &request.nonce)?, requester(&call, None)?);
+        if let Some(requester) = &requester {
+            self.admit(&call, requester).await?;
+            nonce = requester.own_nonce(nonce);
+        }
         let kind = CommandKind::OpenSession { nonce, caches: request.caches };
         match self.server.group()?.propose(kind).await? {
             (Reply::Session { session }, index) => {
                 self.describe(session, call, request.client);
                 let lifetime_ms = milliseconds(self.server.config.files.session_lifetime);
-                Ok(OpenSessionReply { session: session.0, lifetime_ms, index })
+                let export = requester.and_then(|requester| requester.export()).as_ref().map(Into::into);
+                Ok(OpenSessionReply { session: session.0, lifetime_ms, index, export })
             }
             (reply, _) => Err(refused(&reply)),
         }
@@ -91,7 +117,7 @@ impl<E: Env> Metadata<E> for MetadataService<E> {
 
     async fn keep_alive(&self, call: Call, request: KeepAliveRequest) -> Result<KeepAliveReply, Status> {
         let session = convert::session("session", request.session)?;
-        match self.read(session, ReadRequest::KeepAlive).await? {
+        match self.server.read(session, ReadRequest::KeepAlive, requester(&call, None)?).await? {
             (ReadReply::Alive(lifetime), attach_term) => {
                 self.describe(session, call, request.client);
                 let lifetime_ms = milliseconds(lifetime);
@@ -103,18 +129,22 @@ impl<E: Env> Metadata<E> for MetadataService<E> {
 
     async fn close_session(
         &self,
-        _: Call,
+        call: Call,
         request: CloseSessionRequest,
     ) -> Result<CloseSessionReply, Status> {
         let session = convert::session("session", request.session)?;
-        match self.server.group()?.propose(CommandKind::CloseSession { session }).await? {
-            (Reply::Done, _) => Ok(CloseSessionReply {}),
-            (reply, _) => Err(refused(&reply)),
+        let client = ClientState { requester: requester(&call, None)?, ..ClientState::default() };
+        match self.server.group()?.change(CommandKind::CloseSession { session }, client, None).await?.reply {
+            Reply::Done | Reply::UnknownSession => Ok(CloseSessionReply {}),
+            reply => Err(refused(&reply)),
         }
     }
 
-    async fn mutate(&self, _: Call, request: MutateRequest) -> Result<MutateReply, Status> {
+    async fn mutate(&self, call: Call, request: MutateRequest) -> Result<MutateReply, Status> {
         let op = Op::try_from(convert::required("op", request.op)?)?;
+        let requester = requester(&call, request.proofs.as_ref())?;
+        // Any other change would open an existing file for writing, without a check.
+        let may_open = requester.is_none() || matches!(op, Op::Create { .. });
         let session = convert::session("session", request.session)?;
         let kind = CommandKind::Mutate {
             session,
@@ -126,51 +156,81 @@ impl<E: Env> Metadata<E> for MetadataService<E> {
         };
         let inodes = convert::inodes("dropped", request.dropped)?;
         let MutateRequest { given_up, uncertain, .. } = request;
-        let client = ClientState { epoch: request.lease_epoch, given_up, inodes, uncertain };
+        let client = ClientState {
+            requester: requester.clone(),
+            epoch: request.lease_epoch,
+            given_up,
+            inodes,
+            uncertain,
+        };
         let update = OpenUpdate { session, number: request.hold_number, low_water: request.hold_low_water };
-        let open = (request.hold_number != 0).then_some(update);
+        let open = (may_open && request.hold_number != 0).then_some(update);
         match self.server.group()?.change(kind, client, open).await? {
             ChangeReply { reply: Reply::Outcome { outcome, index }, granted, held, pause, .. } => {
                 let (lease_epoch, leased) = leased(&granted);
                 let attrs = granted.attrs.iter().map(Into::into).collect();
+                let proofs = requester.and_then(|requester| requester.prove_reply(&outcome, &granted.attrs));
                 let (outcome, delegated) = (Some((&outcome).into()), granted.delegated);
                 let pause_ms = milliseconds(pause);
-                Ok(MutateReply { outcome, index, lease_epoch, leased, attrs, held, delegated, pause_ms })
+                Ok(MutateReply {
+                    outcome,
+                    index,
+                    lease_epoch,
+                    leased,
+                    attrs,
+                    held,
+                    delegated,
+                    pause_ms,
+                    proofs,
+                })
             }
             ChangeReply { reply, .. } => Err(refused(&reply)),
         }
     }
 
-    async fn find_answer(&self, _: Call, request: FindAnswerRequest) -> Result<FindAnswerReply, Status> {
+    async fn find_answer(&self, call: Call, request: FindAnswerRequest) -> Result<FindAnswerReply, Status> {
         let session = convert::session("session", request.session)?;
-        Ok(match self.server.group()?.find_answer(session, request.sequence).await? {
+        let requester = requester(&call, None)?;
+        Ok(match self.server.group()?.find_answer(session, request.sequence, requester.clone()).await? {
             RequestFate::Applied { outcome, index } => {
-                FindAnswerReply { known: true, outcome: Some((&outcome).into()), index }
+                let proofs = requester.and_then(|requester| requester.prove_reply(&outcome, &[]));
+                FindAnswerReply { known: true, outcome: Some((&outcome).into()), index, proofs }
             }
             RequestFate::NeverApplied => FindAnswerReply { known: true, ..FindAnswerReply::default() },
             RequestFate::Unknown => FindAnswerReply::default(),
         })
     }
 
-    async fn query(&self, _: Call, request: QueryRequest) -> Result<QueryReply, Status> {
+    async fn query(&self, call: Call, request: QueryRequest) -> Result<QueryReply, Status> {
         let query = Query::try_from(convert::required("query", request.query)?)?;
         let session = convert::session("session", request.session)?;
         let caller = convert::caller("caller", request.caller)?;
         let QueryRequest { lease_wanted, attrs_wanted, .. } = request;
         let read = ReadRequest::Query { caller, query, lease_wanted, attrs_wanted };
-        match self.read(session, read).await? {
+        let requester = requester(&call, request.proofs.as_ref())?;
+        match self.server.read(session, read, requester.clone()).await? {
             (ReadReply::Outcome(outcome, index, granted), attach_term) => {
+                let proofs = requester.and_then(|requester| requester.prove_reply(&outcome, &granted.attrs));
                 let attach_wanted = attach_term != 0;
                 let outcome = Some((&outcome).into());
                 let (lease_epoch, leased) = leased(&granted);
                 let attrs = granted.attrs.iter().map(Into::into).collect();
-                Ok(QueryReply { outcome, index, attach_wanted, lease_epoch, leased, attrs, attach_term })
+                Ok(QueryReply {
+                    outcome,
+                    index,
+                    attach_wanted,
+                    lease_epoch,
+                    leased,
+                    attrs,
+                    attach_term,
+                    proofs,
+                })
             }
             _ => Err(unknown_session()),
         }
     }
 
-    async fn hold(&self, _: Call, request: HoldRequest) -> Result<HoldReply, Status> {
+    async fn hold(&self, call: Call, request: HoldRequest) -> Result<HoldReply, Status> {
         let session = convert::session("session", request.session)?;
         let number = convert::count("number", request.number)?;
         let update = OpenUpdate { session, number, low_water: request.low_water };
@@ -197,7 +257,7 @@ impl<E: Env> Metadata<E> for MetadataService<E> {
                 ReadRequest::Attach { update, inodes, writes, target }
             }
         };
-        match self.read(session, read).await? {
+        match self.server.read(session, read, requester(&call, request.proofs.as_ref())?).await? {
             (ReadReply::Outcome(outcome, index, granted), _) => {
                 let (lease_epoch, leased) = leased(&granted);
                 let (outcome, delegated) = (Some((&outcome).into()), granted.delegated);
@@ -207,18 +267,22 @@ impl<E: Env> Metadata<E> for MetadataService<E> {
         }
     }
 
-    async fn wait_for_lock(&self, _: Call, request: WaitForLockRequest) -> Result<WaitForLockReply, Status> {
+    async fn wait_for_lock(
+        &self,
+        call: Call,
+        request: WaitForLockRequest,
+    ) -> Result<WaitForLockReply, Status> {
         let session = convert::session("session", request.session)?;
         let inode = convert::inode("inode", request.inode)?;
         let lock = convert::required("lock", request.lock)?.try_into()?;
         let read = ReadRequest::LockWait(WaitRequest { session, number: request.number, inode, lock });
-        match self.read(session, read).await? {
+        match self.server.read(session, read, requester(&call, request.proofs.as_ref())?).await? {
             (ReadReply::Outcome(outcome, ..), _) => Ok(WaitForLockReply { outcome: Some((&outcome).into()) }),
             _ => Err(unknown_session()),
         }
     }
 
-    async fn recalls(&self, _: Call, request: RecallsRequest) -> Result<RecallsReply, Status> {
+    async fn recalls(&self, call: Call, request: RecallsRequest) -> Result<RecallsReply, Status> {
         let session = convert::session("session", request.session)?;
         let since = request.claims_since.into_iter().chain(std::iter::repeat(u64::MAX));
         let claims = convert::inodes("claims", request.claims)?.into_iter().zip(since).collect();
@@ -231,7 +295,11 @@ impl<E: Env> Metadata<E> for MetadataService<E> {
             returned,
             claims: request.claiming.then_some(claims),
         };
-        match self.read(session, ReadRequest::Recalls(poll)).await? {
+        match self
+            .server
+            .read(session, ReadRequest::Recalls(poll), requester(&call, request.proofs.as_ref())?)
+            .await?
+        {
             (ReadReply::Recalls(recalls), attach_term) => {
                 let inodes = recalls.inodes.iter().map(|inode| inode.raw()).collect();
                 let (epoch, number, lease_ms) = (recalls.epoch, recalls.number, milliseconds(recalls.lease));

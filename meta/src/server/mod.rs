@@ -14,6 +14,7 @@ mod cluster;
 mod config;
 mod disk;
 mod drain;
+mod exports;
 mod format;
 mod founding;
 mod host;
@@ -42,6 +43,7 @@ use mooseng_core::env::{Address, DiskError, Env, Net};
 use mooseng_net::proto::admin::AdminHandler;
 use mooseng_net::proto::cluster::ClusterHandler;
 use mooseng_net::proto::drain::DrainHandler;
+use mooseng_net::proto::exports::ExportsHandler;
 use mooseng_net::proto::hosts::HostsHandler;
 use mooseng_net::proto::metadata::MetadataHandler;
 use mooseng_net::proto::raft::RaftHandler;
@@ -83,6 +85,7 @@ struct MetaServer<E: Env> {
     disk: Arc<DiskUsage>,
     /// Draws secrets and serial numbers.
     rng: Mutex<ChaCha8Rng>,
+    rotation: Mutex<exports::Rotation>,
 }
 
 impl<E: Env> MetaServer<E> {
@@ -129,6 +132,7 @@ pub async fn run<E: Env>(env: E, config: MetaServerConfig) -> Result<(), MetaSer
         planner: Arc::new(Mutex::new(planner)),
         disk: Arc::default(),
         rng: Mutex::new(env.rng("secrets", 0)),
+        rotation: Mutex::default(),
         config,
     });
     let metadata = MetadataHandler::new(metadata::MetadataService { server: server.clone() });
@@ -138,6 +142,8 @@ pub async fn run<E: Env>(env: E, config: MetaServerConfig) -> Result<(), MetaSer
     let services = (raft, (metadata, (cluster, admin)));
     let services = (services, DrainHandler::new(drain::DrainService { server: server.clone() }));
     let services = (services, HostsHandler::new(hosts::HostsService { server: server.clone() }));
+    let exports = ExportsHandler::new(exports::ExportsService { server: server.clone() });
+    let services = (services, exports);
     env.spawn("services", rpc::serve(env.clone(), listener, services, rpc_config, admission));
     env.spawn("maintenance", maintenance::run(server.clone()));
     env.spawn("disk watched", disk::watch(env.clone(), server.disk.clone()));

@@ -80,6 +80,6 @@ enums! {
         NotFound, Exists, NotDirectory, IsDirectory, NotEmpty, Invalid, NameTooLong, TooManyLinks, NotPermitted,
         Stale, NoSpace, NotPending, TooManyPending, ServerRetired,
         TooFragmented, Conflict, AccessDenied, NoAttribute, TooBig,
-        Unsupported, Locked, TooManyLocks, Deadlock,
+        Unsupported, Locked, TooManyLocks, Deadlock, ReadOnly,
     }
 }

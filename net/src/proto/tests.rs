@@ -95,6 +95,7 @@ fn put_part_request_encoding_is_stable() {
         sums: Bytes::from_static(&[1, 2, 3, 4]),
         seal: true,
         length: 4_100,
+        capability: 0,
     };
     assert_eq!(hex(&request), "080311010000000050520018022080202a04010203043001388420");
 }

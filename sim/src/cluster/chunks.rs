@@ -169,7 +169,13 @@ async fn list_parts(env: SimEnv, address: Address, depth: Depth) -> Option<Vec<(
 }
 
 async fn is_intact(env: &SimEnv, client: &ChunkClient<SimEnv>, part: PartId, entry: &PartEntry) -> bool {
-    let request = ReadPartRequest { slice: entry.slice, index: entry.index, offset: 0, length: entry.length };
+    let request = ReadPartRequest {
+        slice: entry.slice,
+        index: entry.index,
+        offset: 0,
+        length: entry.length,
+        capability: 0,
+    };
     let Ok((reply, bytes)) = client.read(&request, env.clock().now() + INSPECT_MAX).await else {
         return false;
     };

@@ -31,7 +31,7 @@ use files::DataConfig;
 use monitor::Monitor;
 use mooseng_core::env::Env;
 use mooseng_core::id::InodeId;
-use mooseng_core::identity::{Principal, Role};
+
 use mooseng_core::time::Instant;
 use mooseng_core::{probe, random};
 use mounts::SharedMounts;
@@ -135,7 +135,7 @@ impl<'a> ClusterRun<'a> {
         let clients = (0..plan.clients.len()).map(|number| {
             let name = format!("client-{}", number + 1);
             let node = sim.add_node(&name, servers::node_config());
-            sim.certify(node, Principal::new(Role::Mount, &name).expect("a valid name"));
+
             let config = servers.session_config(plan, number);
             let data = (!chunk_servers.is_empty()).then(|| {
                 let rack = chunks::rack(plan, number as u32 + 1);

@@ -187,6 +187,7 @@ impl ServerCalls<'_> {
             sums,
             seal: true,
             length,
+            capability: 0,
         }
     }
 
@@ -219,6 +220,7 @@ impl ServerCalls<'_> {
                 index: other,
                 address: address(other + 1).to_string(),
                 server: server_id(other + 1).0,
+                capability: 0,
             }],
         };
         if let Ok(reply) = self.client.rebuild(&request, self.deadline()).await
@@ -259,7 +261,7 @@ impl ServerCalls<'_> {
         listed.retain(|entry| entry.slice < SLICE_BEFORE);
         rng.shuffle(&mut listed);
         let PartEntry { slice, index, length, incarnation, .. } = listed.pop()?;
-        let request = ReadPartRequest { slice, index, offset: 0, length };
+        let request = ReadPartRequest { slice, index, offset: 0, length, capability: 0 };
         let (reply, data) = self.client.read(&request, self.deadline()).await.ok()?;
         let is_whole = reply.outcome() == PartOutcome::Done && data.len() == length as usize;
         is_whole.then(|| Duplicate {

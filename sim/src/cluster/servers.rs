@@ -366,6 +366,8 @@ fn server_config(plan: &Plan, number: u32) -> MetaServerConfig {
     config.rpc.clients.calls_max = knobs.rpc_calls_max as usize;
     config.rpc.control.one_way_max = knobs.rpc_one_way_calls_max as usize;
     config.channel.queue_frames_max = knobs.rpc_queue_frames_max as usize;
+    // The scenario `exports` covers keys and capabilities.
+    config.key_epoch = None;
     let (driver, files) = (&mut config.driver, &mut config.files);
     driver.requests_max = knobs.requests_max as usize;
     driver.messages_max = knobs.messages_max as usize;

@@ -1,9 +1,12 @@
 //! The compaction worker's interface to the leader, over a session that reopens when lost.
 
 use super::super::service::{Delegation, FileService, PendingAnswer};
-use crate::data::{ListedServer, ServerSource};
+use crate::data::{Authorizer, ListedServer, ServerSource};
+use crate::session::ProofStore;
 use crate::{ClientError, Session, SessionConfig};
+use futures::future::BoxFuture;
 use futures::lock::Mutex;
+use mooseng_core::capability::PartAccess;
 use mooseng_core::env::Env;
 use mooseng_core::extent::CompactionJob;
 use mooseng_core::id::InodeId;
@@ -32,19 +35,25 @@ pub trait Leader: FileService {
 pub struct WorkerSession<E: Env> {
     env: E,
     config: SessionConfig,
+    proofs: Arc<ProofStore>,
     current: Arc<Mutex<Option<Session<E>>>>,
 }
 
 impl<E: Env> Clone for WorkerSession<E> {
     fn clone(&self) -> Self {
-        Self { env: self.env.clone(), config: self.config.clone(), current: self.current.clone() }
+        Self {
+            env: self.env.clone(),
+            config: self.config.clone(),
+            proofs: self.proofs.clone(),
+            current: self.current.clone(),
+        }
     }
 }
 
 impl<E: Env> WorkerSession<E> {
     /// Opens the session on first use.
     pub fn new(env: &E, config: SessionConfig) -> Self {
-        Self { env: env.clone(), config, current: Arc::default() }
+        Self { env: env.clone(), config, proofs: Arc::default(), current: Arc::default() }
     }
 
     /// Returns the current session, opening one if needed.
@@ -53,7 +62,7 @@ impl<E: Env> WorkerSession<E> {
         if let Some(session) = current.as_ref().filter(|session| !session.is_lost()) {
             return Ok(session.clone());
         }
-        let session = Session::open(&self.env, self.config.clone()).await?;
+        let session = Session::open_keeping(&self.env, self.config.clone(), self.proofs.clone()).await?;
         *current = Some(session.clone());
         Ok(session)
     }
@@ -71,6 +80,20 @@ impl<E: Env> WorkerSession<E> {
 impl<E: Env> ServerSource for WorkerSession<E> {
     async fn chunk_servers(&self) -> Result<Vec<ListedServer>, ClientError> {
         ServerSource::chunk_servers(&self.current().await?).await
+    }
+
+    fn authorizer(&self) -> Option<Arc<dyn Authorizer>> {
+        Some(Arc::new(self.clone()))
+    }
+}
+
+impl<E: Env> Authorizer for WorkerSession<E> {
+    fn known(&self, access: PartAccess) -> Option<u64> {
+        self.proofs.capability(access)
+    }
+
+    fn fetch(&self, access: PartAccess) -> BoxFuture<'_, Result<Option<u64>, ClientError>> {
+        Box::pin(async move { self.current().await?.fetch_capability(access).await })
     }
 }
 

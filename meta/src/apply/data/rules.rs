@@ -74,7 +74,7 @@ fn has_too_few_parts(info: &NewSlice) -> bool {
 }
 
 fn may_commit(state: &State, session: SessionId, slice: SliceId) -> bool {
-    let own = state.slice_state(slice) == SliceState::Pending(session);
+    let own = matches!(state.slice_state(slice), SliceState::Pending(owner) if owner == session || plant!("foreign-slice-committed", false, true));
     plant!("commit-accepts-garbage-slice", own, crate::planted::is_pending_or_garbage(state, slice))
 }
 

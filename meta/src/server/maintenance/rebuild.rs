@@ -7,8 +7,10 @@ use crate::registry::Registry;
 use crate::repair::{self, Failures, Order, Reason, RepairPass, RepairPlan, RepairRound};
 use futures::future::{join_all, ready};
 use futures::stream::{self, StreamExt};
+use mooseng_core::capability::{PartAccess, PartRight, PrincipalId};
 use mooseng_core::env::{Env, sleep};
 use mooseng_core::id::{PartId, ServerId, SliceId};
+use mooseng_core::identity::Principal;
 use mooseng_core::time::Instant;
 use mooseng_core::{plant, probe};
 use mooseng_net::proto::chunk::{PartOutcome, PartSource, RebuildPartRequest};
@@ -82,8 +84,16 @@ impl<E: Env> MaintenanceRound<'_, E> {
         let Some(client) = self.client(order.target) else { return false };
         let address =
             |server: ServerId| self.state.chunk_server(server).map(|record| record.address.to_string());
+        let target = PrincipalId::of(&Principal::chunk(order.target));
         let source = |(index, server): &(u8, ServerId)| {
-            address(*server).map(|address| PartSource { index: u32::from(*index), address, server: server.0 })
+            let access = PartAccess { slice: order.slice.slice, server: *server, right: PartRight::Read };
+            let capability = self.state.keys().map_or(0, |keys| keys.capability(target, access));
+            address(*server).map(|address| PartSource {
+                index: u32::from(*index),
+                address,
+                server: server.0,
+                capability,
+            })
         };
         let request = RebuildPartRequest {
             server: order.target.0,

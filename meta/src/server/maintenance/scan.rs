@@ -157,7 +157,12 @@ impl<E: Env> MaintenanceRound<'_, E> {
 
     /// Asks a server to read and verify a part.
     async fn verify_part(&self, part: PartId, server: ServerId) -> Option<PartOutcome> {
-        let request = ReportBadRequest { slice: part.slice.raw(), index: u32::from(part.index), leaf: 0 };
+        let request = ReportBadRequest {
+            slice: part.slice.raw(),
+            index: u32::from(part.index),
+            leaf: 0,
+            capability: 0,
+        };
         let deadline = self.now() + self.server.config.maintenance.call_timeout;
         Some(self.client(server)?.report_bad(&request, deadline).await.ok()?.outcome())
     }

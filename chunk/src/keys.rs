@@ -1,0 +1,73 @@
+//! The keys with which a chunk server checks capabilities. Pure.
+//!
+//! They are only in memory. A server that restarts may have missed a revocation, so it serves no mount with an export
+//! and no other chunk server until the leader replies. Operators need no keys.
+
+use mooseng_core::capability::{Key, PartRight, PrincipalId};
+use mooseng_core::id::SliceId;
+use mooseng_core::identity::{Principal, Role};
+use mooseng_core::plant;
+use mooseng_core::time::Instant;
+use mooseng_net::convert;
+use mooseng_net::proto::exports::ServerKeys;
+use mooseng_net::rpc::{Code, Status};
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+/// For how long a reply from an older state is taken for that of a deposed leader. After that, the cluster was restored.
+const OLDER_IGNORED: Duration = Duration::from_secs(10);
+
+#[derive(Default)]
+pub(crate) struct CapabilityKeys(Option<Received>);
+
+struct Received {
+    /// Empty if the cluster has no keys yet.
+    keys: Vec<Key>,
+    revoked: BTreeSet<PrincipalId>,
+    index: u64,
+    at: Instant,
+    lifetime: Duration,
+}
+
+impl CapabilityKeys {
+    /// Takes the keys from the leader's reply to a call that was sent at `at`.
+    pub(crate) fn update(&mut self, sent: &ServerKeys, at: Instant) {
+        let is_older = |held: &Received| sent.index < held.index && at.since(held.at) < OLDER_IGNORED;
+        let keys = sent.keys.iter().map(|key| convert::key("keys", key)).collect();
+        if let (Ok(keys), false) = (keys, self.0.as_ref().is_some_and(is_older)) {
+            let revoked = sent.revoked.iter().copied().map(PrincipalId).collect();
+            let lifetime = Duration::from_millis(sent.lifetime_ms);
+            self.0 = Some(Received { keys, revoked, index: sent.index, at, lifetime });
+        }
+    }
+
+    pub(crate) fn check(
+        &self,
+        principal: &Principal,
+        (slice, right): (SliceId, PartRight),
+        capability: u64,
+        now: Instant,
+    ) -> Result<(), Status> {
+        let unavailable =
+            || Err(Status::new(Code::Unavailable, "this server has no current keys from the leader"));
+        let Some(held) = &self.0 else {
+            return plant!("restart-accepts-any-capability", unavailable(), Ok(()));
+        };
+        if held.keys.is_empty() {
+            return if principal.role() == Role::Chunk { Ok(()) } else { unavailable() };
+        }
+        if now.since(held.at) >= held.lifetime {
+            plant!("keys-outlive-the-leader", return unavailable(), ());
+        }
+        let id = PrincipalId::of(principal);
+        if held.revoked.contains(&id)
+            || !held.keys.iter().any(|key| key.capability(id, slice, right) == capability)
+        {
+            return Err(Status::new(
+                Code::Denied,
+                format!("{principal} has no valid capability for {slice}"),
+            ));
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,193 @@
+//! The tags and capabilities that the leader has given to a mount or a compaction worker. Operators get none.
+//!
+//! Tags do not expire, so a session's successor inherits them. An expired capability is requested again.
+
+use super::{Session, SessionShared};
+use crate::error::ClientError;
+use mooseng_core::capability::{PartAccess, PartRight, Tagged};
+use mooseng_core::env::Env;
+use mooseng_core::export::Export;
+use mooseng_core::id::{InodeId, ServerId, SliceId};
+use mooseng_core::namespace::{Caller, Op};
+use mooseng_core::plant;
+use mooseng_net::proto::exports::{ExportsClient, GetCapabilityRequest, Proofs};
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+/// Max entries in each generation of a table. The kernel looks a name up again if its tag is gone.
+const FILES_MAX: usize = 1 << 19;
+const SLICES_MAX: usize = 1 << 16;
+
+/// A table that forgets the entries which were not used for two generations.
+struct Recent<K> {
+    new: BTreeMap<K, u64>,
+    old: BTreeMap<K, u64>,
+}
+
+impl<K> Default for Recent<K> {
+    fn default() -> Self {
+        Self { new: BTreeMap::new(), old: BTreeMap::new() }
+    }
+}
+
+impl<K: Ord + Copy> Recent<K> {
+    fn get(&mut self, key: K) -> Option<u64> {
+        if let Some(mac) = self.old.remove(&key) {
+            self.new.entry(key).or_insert(mac);
+        }
+        self.new.get(&key).copied()
+    }
+
+    /// Begins a generation if this one is full. Entries that are still `needed` stay.
+    fn age(&mut self, count_max: usize, needed: impl Fn(K) -> bool) {
+        if self.new.len() >= count_max {
+            let oldest = std::mem::replace(&mut self.old, std::mem::take(&mut self.new));
+            self.new
+                .extend(oldest.into_iter().filter(|(key, _)| needed(*key) && !self.old.contains_key(key)));
+        }
+    }
+}
+
+#[derive(Default)]
+struct Tables {
+    files: Recent<InodeId>,
+    slices: Recent<SliceId>,
+    capabilities: Recent<PartAccess>,
+}
+
+#[derive(Default)]
+pub(crate) struct ProofStore {
+    /// The leader has sent proofs, so it and the chunk servers expect them.
+    is_used: AtomicBool,
+    /// Locked before the open files and the cache.
+    tables: Mutex<Tables>,
+}
+
+impl ProofStore {
+    fn lock(&self) -> MutexGuard<'_, Tables> {
+        self.tables.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn is_used(&self) -> bool {
+        self.is_used.load(Ordering::Relaxed)
+    }
+
+    /// The capability to try first. `None`: one must be requested.
+    pub(crate) fn capability(&self, access: PartAccess) -> Option<u64> {
+        if self.is_used() { self.lock().capabilities.get(access) } else { Some(0) }
+    }
+
+    /// The tags for a request.
+    pub(super) fn tags(&self, named: impl IntoIterator<Item = Tagged>) -> Option<Proofs> {
+        let (mut tables, mut proofs) = (self.is_used().then(|| self.lock())?, Proofs::default());
+        for tagged in named {
+            let mac = match tagged {
+                Tagged::File(inode) => tables.files.get(inode),
+                Tagged::Slice(slice) => tables.slices.get(slice),
+            };
+            mac.into_iter().for_each(|mac| proofs.add_tag(tagged, mac));
+        }
+        Some(proofs)
+    }
+
+    pub(super) fn file_tags(&self, inodes: impl IntoIterator<Item = InodeId>) -> Option<Proofs> {
+        self.tags(inodes.into_iter().map(Tagged::File))
+    }
+
+    pub(super) fn op_tags(&self, op: &Op) -> Option<Proofs> {
+        let mut named: Vec<Tagged> = match op {
+            _ if !self.is_used() => return None,
+            Op::SetAccessTimes { times } => times.iter().map(|time| Tagged::File(time.inode)).collect(),
+            Op::Compact { replaced, .. } => {
+                replaced.iter().map(|extent| Tagged::Slice(extent.slice)).collect()
+            }
+            Op::StoreInline { places, .. } => {
+                places.iter().map(|place| Tagged::Slice(place.inline)).collect()
+            }
+            _ => Vec::new(),
+        };
+        named.extend(op.inodes().into_iter().flatten().map(Tagged::File));
+        self.tags(named)
+    }
+}
+
+impl<E: Env> SessionShared<E> {
+    /// Keeps the proofs of a reply.
+    pub(super) fn keep_proofs(&self, proofs: Option<Proofs>) {
+        let Some(proofs) = proofs else { return };
+        self.proofs.is_used.store(true, Ordering::Relaxed);
+        let Tables { files, slices, capabilities } = &mut *self.proofs.lock();
+        // The kernel does not look up a file that is open, and a lookup of a cached one does not reach the leader.
+        let is_cached =
+            |inode| self.cache_owner.as_ref().is_some_and(|owner| owner.cache().attr(inode).is_some());
+        files.age(FILES_MAX, |inode| is_cached(inode) || self.holds().is_open(inode));
+        slices.age(SLICES_MAX, |_| false);
+        capabilities.age(SLICES_MAX, |_| false);
+        for (tagged, mac) in proofs.tags() {
+            match tagged {
+                Tagged::File(inode) => files.new.insert(inode, mac),
+                Tagged::Slice(slice) => slices.new.insert(slice, mac),
+            };
+        }
+        capabilities.new.extend(proofs.reads.iter().filter_map(|read| {
+            let (slice, server) = (SliceId::from_raw(read.slice)?, ServerId(read.server));
+            Some((PartAccess { slice, server, right: PartRight::Read }, read.mac))
+        }));
+    }
+
+    /// The credentials that the leader will use. The cache must check permissions with the same ones.
+    pub(super) fn squashed<'a>(&self, caller: &'a Caller) -> Cow<'a, Caller> {
+        match self.export.as_ref().filter(|_| plant!("cache-ignores-squash", true, false)) {
+            Some(export) => Cow::Owned(export.rule.squash_caller(caller)),
+            None => Cow::Borrowed(caller),
+        }
+    }
+}
+
+impl<E: Env> Session<E> {
+    /// The export that confines this session. `None` for operators and compaction workers.
+    pub fn export(&self) -> Option<&Export> {
+        self.shared.export.as_ref()
+    }
+
+    pub(crate) fn proofs(&self) -> &std::sync::Arc<ProofStore> {
+        &self.shared.proofs
+    }
+
+    /// Requests a capability. `None`: the slice is not pending for this session, or its tag is missing.
+    pub(crate) async fn fetch_capability(&self, access: PartAccess) -> Result<Option<u64>, ClientError> {
+        let request = &GetCapabilityRequest {
+            session: self.shared.id.0,
+            slice: access.slice.raw(),
+            server: access.server.0,
+            write: access.right == PartRight::Write,
+            proofs: self.shared.proofs.tags([Tagged::Slice(access.slice)]),
+        };
+        let call = self.shared.call(|client, deadline| async move {
+            ExportsClient::new(client.channel().clone()).get_capability(request, deadline).await
+        });
+        let reply = call.await?.reply;
+        self.shared.keep_proofs(reply.proofs);
+        self.shared.proofs.lock().capabilities.new.extend(reply.capability.map(|mac| (access, mac)));
+        Ok(reply.capability)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_used_and_needed_entries_outlive_two_generations() {
+        let mut table = Recent::<u64>::default();
+        for key in 0..100 {
+            table.age(10, |key| key == 1);
+            table.new.insert(key, key);
+            assert_eq!(table.get(0), Some(0));
+        }
+        assert_eq!([1, 2, 99].map(|key| table.get(key)), [Some(1), None, Some(99)]);
+        assert!(table.new.len() + table.old.len() <= 20);
+    }
+}

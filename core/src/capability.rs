@@ -1,0 +1,116 @@
+//! The MACs with which a mount or a compaction worker proves its rights. Each is 8 bytes of a keyed BLAKE3, and is
+//! bound to one principal.
+//!
+//! ```text
+//!   tag key ──────────────────> tag:         the leader has shown this file or slice to the principal
+//!   epoch key ──> server key ──> capability:  the principal may read or write this slice's parts on that server
+//! ```
+
+use crate::id::{InodeId, ServerId, SliceId};
+use crate::identity::{Principal, Role};
+use crate::plant;
+use crate::random::Rng;
+use std::fmt;
+
+/// A secret.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub struct Key(pub [u8; 32]);
+
+/// A hash of a principal. The operator chooses all names, so an attacker cannot search for a collision.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct PrincipalId(pub u64);
+
+/// What a tag is issued for.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Tagged {
+    File(InodeId),
+    Slice(SliceId),
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum PartRight {
+    Read,
+    Write,
+}
+
+/// What a capability permits.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct PartAccess {
+    pub slice: SliceId,
+    pub server: ServerId,
+    pub right: PartRight,
+}
+
+/// Keeps the MACs of different purposes apart.
+#[derive(Clone, Copy)]
+enum Purpose {
+    Derive,
+    File,
+    Slice,
+    Read,
+    Write,
+}
+
+/// Must this principal prove its rights? Operators and metadata servers may do everything anyway.
+pub fn is_restricted(principal: &Principal) -> bool {
+    !matches!(principal.role(), Role::Operator | Role::Meta)
+}
+
+impl PrincipalId {
+    pub fn of(principal: &Principal) -> Self {
+        let mut hasher = blake3::Hasher::new();
+        hasher.update(principal.role().as_str().as_bytes()).update(b"/").update(principal.name().as_bytes());
+        Self(first_word(hasher.finalize().as_bytes()))
+    }
+}
+
+impl Key {
+    pub fn draw(rng: &mut impl Rng) -> Self {
+        let words = [(); 4].map(|()| rng.word().to_le_bytes());
+        Self(std::array::from_fn(|at| words[at / 8][at % 8]))
+    }
+
+    /// A key from which this one cannot be computed.
+    pub fn derive(&self, number: u64) -> Self {
+        Self(self.mac(Purpose::Derive, 0, number))
+    }
+
+    /// The key that one chunk server gets for this epoch key.
+    pub fn for_server(&self, server: ServerId) -> Self {
+        self.derive(plant!("chunk-servers-share-a-key", server.0, 0))
+    }
+
+    /// Computes a tag with the tag key.
+    pub fn tag(&self, principal: PrincipalId, tagged: Tagged) -> u64 {
+        let principal = plant!("tag-of-another-principal", principal.0, 0);
+        first_word(&match tagged {
+            Tagged::File(inode) => self.mac(Purpose::File, principal, inode.raw()),
+            Tagged::Slice(slice) => self.mac(Purpose::Slice, principal, slice.raw()),
+        })
+    }
+
+    /// Computes a capability with a server's key.
+    pub fn capability(&self, principal: PrincipalId, slice: SliceId, right: PartRight) -> u64 {
+        let purpose = match right {
+            PartRight::Read => Purpose::Read,
+            PartRight::Write => plant!("capability-without-rights", Purpose::Write, Purpose::Read),
+        };
+        let principal = plant!("capability-without-principal", principal.0, 0);
+        first_word(&self.mac(purpose, principal, plant!("capability-without-slice", slice.raw(), 0)))
+    }
+
+    fn mac(&self, purpose: Purpose, principal: u64, subject: u64) -> [u8; 32] {
+        let words = [purpose as u64, principal, subject].map(u64::to_le_bytes);
+        *blake3::keyed_hash(&self.0, words.as_flattened()).as_bytes()
+    }
+}
+
+impl fmt::Debug for Key {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Key(secret)")
+    }
+}
+
+fn first_word(hash: &[u8; 32]) -> u64 {
+    u64::from_le_bytes(std::array::from_fn(|at| hash[at]))
+}

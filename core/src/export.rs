@@ -1,0 +1,105 @@
+//! Exports: the directory that a mount may use, and how its user IDs are rewritten.
+
+use crate::id::InodeId;
+use crate::identity::Principal;
+use crate::namespace::Caller;
+use crate::plant;
+use bytes::Bytes;
+use std::fmt;
+
+/// The user and group that squashed IDs become by default.
+pub const ANONYMOUS_ID: u32 = 65_534;
+/// Max length of an export's path.
+pub const PATH_BYTES_MAX: usize = 4_096;
+
+/// Which user and group IDs of a mount are replaced.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Squash {
+    None,
+    /// ID 0.
+    Root,
+    All,
+}
+
+/// What a mount may do in its export.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct ExportRule {
+    pub writable: bool,
+    pub squash: Squash,
+    /// The IDs that replace squashed ones.
+    pub uid: u32,
+    pub gid: u32,
+}
+
+/// A directory that one principal may mount. It never changes: another rule needs another principal.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Export {
+    /// `mount/NAME.SUFFIX`. The suffix is random, so a certificate is valid for one grant only.
+    pub principal: Principal,
+    pub root: InodeId,
+    /// The path of `root` at the time of the grant.
+    pub path: Bytes,
+    pub rule: ExportRule,
+}
+
+impl Export {
+    /// The name under which it was granted.
+    pub fn name(&self) -> &str {
+        let name = self.principal.name();
+        name.rsplit_once('.').map_or(name, |(name, _suffix)| name)
+    }
+}
+
+impl Default for ExportRule {
+    fn default() -> Self {
+        Self { writable: false, squash: Squash::Root, uid: ANONYMOUS_ID, gid: ANONYMOUS_ID }
+    }
+}
+
+impl ExportRule {
+    pub fn squash_uid(&self, uid: u32) -> u32 {
+        if self.replaces(uid) { self.uid } else { uid }
+    }
+
+    pub fn squash_gid(&self, gid: u32) -> u32 {
+        if self.replaces(gid) { self.gid } else { gid }
+    }
+
+    /// The credentials with which a request of `caller` runs.
+    pub fn squash_caller(&self, caller: &Caller) -> Caller {
+        let is_kept = |gid: &u32| plant!("squash-keeps-groups", !self.replaces(*gid), true);
+        let groups = caller.groups.iter().copied().filter(is_kept).collect();
+        Caller { uid: self.squash_uid(caller.uid), gid: self.squash_gid(caller.gid), groups }
+    }
+
+    fn replaces(&self, id: u32) -> bool {
+        match self.squash {
+            Squash::None => false,
+            Squash::Root => id == 0,
+            Squash::All => true,
+        }
+    }
+}
+
+impl Squash {
+    pub const ALL: [Squash; 3] = [Squash::None, Squash::Root, Squash::All];
+
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Squash::None => "none",
+            Squash::Root => "root",
+            Squash::All => "all",
+        }
+    }
+}
+
+/// As the options of `mooseng access grant`.
+impl fmt::Display for ExportRule {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} squash={}", if self.writable { "rw" } else { "ro" }, self.squash.as_str())?;
+        if (self.uid, self.gid) != (ANONYMOUS_ID, ANONYMOUS_ID) {
+            write!(f, " uid={} gid={}", self.uid, self.gid)?;
+        }
+        Ok(())
+    }
+}

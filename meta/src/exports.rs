@@ -1,0 +1,13 @@
+//! Access control: what mounts and compaction workers may do. Pure.
+//!
+//! [`table`] is the replicated state, [`Gate`] checks a request against it, and [`Requester`] carries the caller's
+//! tags to the gate and new proofs back. Requests of operators have no requester, and pass no gate.
+
+mod gate;
+mod requester;
+mod table;
+
+pub(crate) use gate::Gate;
+pub use requester::Requester;
+pub(crate) use table::{AccessKeys, ExportRecord, apply, owner_of};
+pub use table::{EXPORTS_MAX, ExportCommand};

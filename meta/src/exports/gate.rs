@@ -1,0 +1,271 @@
+//! Checks and rewrites the requests of mounts and compaction workers.
+//!
+//! A mount reaches a directory if its export's root is among the ancestors, and a file if it has the file's tag. Any
+//! other inode is reported as stale, exactly like one that does not exist. The matches have no catch-all arm, so a
+//! new operation or request does not compile until it has a rule here.
+
+use super::Requester;
+use super::requester::Admitted;
+use crate::files::request::ReadRequest;
+use crate::permission;
+use crate::state::{SliceState, State};
+use mooseng_core::capability::{PartRight, Tagged};
+use mooseng_core::export::{Export, ExportRule, Squash};
+use mooseng_core::id::{IdKind, InodeId, SessionId};
+use mooseng_core::namespace::{Access, Caller, FileKind, Op, Query, Refusal, SET_GID, SET_UID};
+use mooseng_core::plant;
+use std::cell::Cell;
+
+/// Max parents that one request may visit. It bounds the time that a deep tree takes from the group's task.
+const STEPS_MAX: u32 = 16_384;
+/// Max sessions of one principal, so that it cannot lock out the others.
+const SESSIONS_MAX: usize = 256;
+
+pub(crate) struct Gate<'a> {
+    state: &'a State,
+    requester: &'a Requester,
+    /// `None` for a compaction worker.
+    export: Option<&'a Export>,
+    steps_left: Cell<u32>,
+}
+
+impl<'a> Gate<'a> {
+    /// `None` if the requester is a mount without an export.
+    pub(crate) fn new(state: &'a State, requester: &'a Requester) -> Option<Self> {
+        let export = if requester.is_worker { None } else { Some(state.export(requester.id)?) };
+        *requester.admitted() = Admitted { export: export.cloned(), keys: state.keys().copied() };
+        Some(Self { state, requester, export, steps_left: Cell::new(STEPS_MAX) })
+    }
+
+    /// Like [`Self::new`], but also `None` unless the requester has opened this session.
+    pub(crate) fn of_session(state: &'a State, requester: &'a Requester, session: SessionId) -> Option<Self> {
+        let owner = state.session_owner(session)?;
+        Self::new(state, requester).filter(|_| plant!("session-open-to-all", owner == requester.id, true))
+    }
+
+    pub(crate) fn root(&self) -> Option<InodeId> {
+        self.export.map(|export| export.root)
+    }
+
+    /// Checks a change, and rewrites it by the export's rule. A second call changes nothing more.
+    pub(crate) fn change(&self, caller: &mut Caller, op: &mut Op) -> Result<(), Refusal> {
+        let Some(Export { rule, .. }) = self.export else { return self.compaction(op) };
+        if !rule.writable && !is_allowed_read_only(op) {
+            return Err(Refusal::ReadOnly);
+        }
+        if !matches!(op, Op::Unlink { .. }) || plant!("squash-skipped-in-unlink", true, false) {
+            *caller = rule.squash_caller(caller);
+        }
+        // `map` cannot omit a field, because it changes the type of each.
+        let mut reached = Vec::new();
+        op.clone().map(|inode| reached.push(self.reach(inode)));
+        reached.into_iter().take(plant!("second-inode-unchecked", usize::MAX, 1)).try_for_each(|one| one)?;
+        self.operation(rule, op)
+    }
+
+    /// The rules of each operation, beyond the reach of its inodes. `apply` checks that slices are the session's.
+    fn operation(&self, rule: &ExportRule, op: &mut Op) -> Result<(), Refusal> {
+        let squashes = rule.squash != Squash::None;
+        let plain = |mode: u16| {
+            if squashes && plant!("squash-keeps-set-id", true, false) {
+                mode & !(SET_UID | SET_GID)
+            } else {
+                mode
+            }
+        };
+        match op {
+            Op::Mknod { kind: FileKind::CharDevice | FileKind::BlockDevice, .. }
+                if squashes && plant!("squash-allows-devices", true, false) =>
+            {
+                return Err(Refusal::NotPermitted);
+            }
+            Op::Create { mode, uid, gid, .. } | Op::Mknod { mode, uid, gid, .. } => {
+                (*mode, *uid, *gid) = (plain(*mode), rule.squash_uid(*uid), rule.squash_gid(*gid));
+            }
+            Op::Mkdir { uid, gid, .. } | Op::Symlink { uid, gid, .. } => {
+                (*uid, *gid) = (rule.squash_uid(*uid), rule.squash_gid(*gid));
+            }
+            Op::SetAttr { inode, change } => {
+                change.uid = change.uid.map(|uid| rule.squash_uid(uid));
+                change.gid = change.gid.map(|gid| rule.squash_gid(gid));
+                if inode.kind() == IdKind::File {
+                    change.mode = change.mode.map(plain);
+                }
+                if change.by_handle {
+                    self.may_use(*inode, Access::WRITE)?;
+                }
+            }
+            Op::GrantSlices { inode, .. }
+            | Op::Commit { inode, .. }
+            | Op::Punch { inode, .. }
+            | Op::Lengthen { inode, .. } => self.may_use(*inode, Access::WRITE)?,
+            Op::CopyRange { source, inode, .. } => {
+                self.may_use(*source, Access::READ)?;
+                self.may_use(*inode, Access::WRITE)?;
+            }
+            Op::Lock { inode, .. } => self.may_lock(*inode)?,
+            Op::SetAccessTimes { times } => {
+                let may_read = |inode| self.reach(inode).and_then(|()| self.may_read(inode)).is_ok();
+                times.retain(|time| plant!("access-times-unchecked", may_read(time.inode), true));
+                times.first().ok_or(Refusal::Stale)?;
+            }
+            // They replace data without a trace in the file's attributes.
+            Op::Compact { .. } | Op::StoreInline { .. } => return Err(Refusal::NotPermitted),
+            Op::Unlink { .. }
+            | Op::Rmdir { .. }
+            | Op::Rename { .. }
+            | Op::Link { .. }
+            | Op::AbandonSlices { .. }
+            | Op::SetClass { .. }
+            | Op::SetXattr { .. }
+            | Op::RemoveXattr { .. }
+            | Op::Unlock { .. }
+            | Op::SetFlags { .. } => {}
+        }
+        Ok(())
+    }
+
+    /// A worker may only replace the slices of its jobs.
+    fn compaction(&self, op: &Op) -> Result<(), Refusal> {
+        let has_slice =
+            |slice| plant!("worker-replaces-any-slice", self.has_tag(Tagged::Slice(slice)), Ok(()));
+        match op {
+            Op::AbandonSlices { .. } => Ok(()),
+            Op::GrantSlices { inode, .. } => self.has_tag(Tagged::File(*inode)),
+            Op::Compact { inode, replaced, .. } => {
+                self.has_tag(Tagged::File(*inode))?;
+                replaced.iter().try_for_each(|extent| has_slice(extent.slice))
+            }
+            Op::StoreInline { places, .. } => places.iter().try_for_each(|place| has_slice(place.inline)),
+            _ => plant!("worker-changes-files", Err(Refusal::NotPermitted), Ok(())),
+        }
+    }
+
+    /// Checks a request that needs no log entry, and rewrites it by the export's rule.
+    pub(crate) fn read(&self, session: SessionId, request: &mut ReadRequest) -> Result<(), Refusal> {
+        let rule = self.export.map(|export| export.rule);
+        let may_write =
+            || if rule.is_some_and(|rule| rule.writable) { Ok(()) } else { Err(Refusal::ReadOnly) };
+        match request {
+            ReadRequest::KeepAlive | ReadRequest::Release { .. } => Ok(()),
+            ReadRequest::Admit => self
+                .state
+                .sessions_of(self.requester.id)
+                .nth(SESSIONS_MAX - 1)
+                .map_or(Ok(()), |_| Err(Refusal::NoSpace)),
+            ReadRequest::Query { caller, query, .. } => {
+                self.reach(query.inode())?;
+                *caller = rule.ok_or(Refusal::Stale)?.squash_caller(caller);
+                self.query(session, query)
+            }
+            ReadRequest::Open { caller, inode, access, writes, .. } => {
+                plant!("open-unchecked", self.reach(*inode)?, ());
+                *caller = rule.ok_or(Refusal::Stale)?.squash_caller(caller);
+                if *writes || access.contains(Access::WRITE) { may_write() } else { Ok(()) }
+            }
+            ReadRequest::Attach { inodes, writes, .. } => {
+                inodes.retain(|inode| self.reach(*inode).is_ok());
+                writes.retain(|_| may_write().is_ok());
+                Ok(())
+            }
+            ReadRequest::Recalls(poll) => {
+                // Claims are granted all or none.
+                poll.claims.take_if(|claims| claims.keys().any(|inode| self.reach(*inode).is_err()));
+                Ok(())
+            }
+            ReadRequest::LockWait(wait) => {
+                plant!("lock-wait-unchecked", self.reach(wait.inode)?, ());
+                self.may_lock(wait.inode)?;
+                if wait.lock.held.exclusive { may_write() } else { Ok(()) }
+            }
+            ReadRequest::Capability { slice, right: PartRight::Read } => self.has_tag(Tagged::Slice(*slice)),
+            ReadRequest::Capability { slice, right: PartRight::Write } => {
+                let is_own = self.state.slice_state(*slice) == SliceState::Pending(session);
+                if plant!("capability-for-any-slice", is_own, true) {
+                    Ok(())
+                } else {
+                    Err(Refusal::NotPending)
+                }
+            }
+        }
+    }
+
+    fn query(&self, own: SessionId, query: &mut Query) -> Result<(), Refusal> {
+        match query {
+            Query::Map { inode, .. } => {
+                return plant!("map-skips-permissions", self.may_read(*inode), Ok(()));
+            }
+            Query::GetLock { session, .. } => *session = own,
+            Query::Lookup { .. }
+            | Query::GetAttr { .. }
+            | Query::ReadDir { .. }
+            | Query::ReadLink { .. }
+            | Query::Parent { .. }
+            | Query::Access { .. }
+            | Query::GetXattr { .. }
+            | Query::ListXattr { .. } => {}
+        }
+        Ok(())
+    }
+
+    /// May a mount name this inode? A worker reaches none.
+    fn reach(&self, inode: InodeId) -> Result<(), Refusal> {
+        let root = self.root().ok_or(Refusal::Stale)?;
+        if root == InodeId::ROOT {
+            return Ok(());
+        }
+        if inode.kind() == IdKind::File {
+            return self.has_tag(Tagged::File(inode));
+        }
+        let mut at = inode;
+        while at != root {
+            if at == InodeId::ROOT {
+                return plant!("directory-outside-reached", Err(Refusal::Stale), Ok(()));
+            }
+            self.steps_left.set(self.steps_left.get().checked_sub(1).ok_or(Refusal::Stale)?);
+            at = self.state.directory(at)?.parent();
+        }
+        Ok(())
+    }
+
+    fn has_tag(&self, tagged: Tagged) -> Result<(), Refusal> {
+        // A cluster without keys has no exports, and has given its workers no tags.
+        let Some(keys) = self.state.keys() else { return Ok(()) };
+        let tag = keys.tag_key.tag(self.requester.id, tagged);
+        if self.requester.tags.get(&tagged) == Some(&tag) { Ok(()) } else { Err(Refusal::Stale) }
+    }
+
+    fn may_read(&self, inode: InodeId) -> Result<(), Refusal> {
+        self.may_use(inode, Access::READ).or_else(|_| self.may_use(inode, Access::EXECUTE))
+    }
+
+    fn may_lock(&self, inode: InodeId) -> Result<(), Refusal> {
+        self.may_read(inode).or_else(|_| self.may_use(inode, Access::WRITE))
+    }
+
+    /// Could any user of this export open the file with `access`? Requests on open files name no user, and a
+    /// hostile mount skips the open. As with NFS, the owner always may, because it could change the mode.
+    fn may_use(&self, inode: InodeId, access: Access) -> Result<(), Refusal> {
+        let (Some(Export { rule, .. }), Some(record)) = (self.export, self.state.inodes.get(&inode)) else {
+            return Ok(());
+        };
+        let uid = rule.squash_uid(record.uid);
+        let is_denied = |gid| {
+            let caller = Caller { uid, gid, groups: Vec::new() };
+            permission::may(&caller, record, access) == Err(Refusal::AccessDenied)
+        };
+        let denied = uid != record.uid && is_denied(rule.squash_gid(record.gid)) && is_denied(rule.gid);
+        if denied { Err(Refusal::AccessDenied) } else { Ok(()) }
+    }
+}
+
+fn is_allowed_read_only(op: &Op) -> bool {
+    match op {
+        Op::Lock { lock, .. } => !lock.held.exclusive,
+        Op::Unlock { .. } => true,
+        Op::SetAttr { change, .. } if change.size.is_some() => {
+            plant!("read-only-skipped-in-truncate", false, true)
+        }
+        _ => false,
+    }
+}

@@ -1,0 +1,100 @@
+//! The restricted caller of one request: the tags that it presents, and the proofs that it gets with the reply.
+
+use super::AccessKeys;
+use crate::state::Nonce;
+use mooseng_core::capability::{PartAccess, PartRight, PrincipalId, Tagged, is_restricted};
+use mooseng_core::export::Export;
+use mooseng_core::extent::{CompactionJob, SliceInfo};
+use mooseng_core::id::{IdKind, InodeId};
+use mooseng_core::identity::{Principal, Role};
+use mooseng_core::namespace::{Answer, Attr, Outcome};
+use mooseng_net::proto::exports::{Capability, Proofs};
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+/// A mount or a compaction worker.
+#[derive(Debug)]
+pub struct Requester {
+    pub(crate) id: PrincipalId,
+    pub(super) is_worker: bool,
+    pub(super) tags: BTreeMap<Tagged, u64>,
+    admitted: Mutex<Admitted>,
+}
+
+/// What the gate has found in the state. The reply is completed with it, outside the group's task.
+#[derive(Debug, Default)]
+pub(super) struct Admitted {
+    pub(super) export: Option<Export>,
+    pub(super) keys: Option<AccessKeys>,
+}
+
+impl Requester {
+    /// `None` if the principal may do everything.
+    pub fn new(principal: &Principal, proofs: Option<&Proofs>) -> Option<Self> {
+        is_restricted(principal).then(|| Self {
+            id: PrincipalId::of(principal),
+            is_worker: principal.role() == Role::Chunk,
+            tags: proofs.into_iter().flat_map(Proofs::tags).collect(),
+            admitted: Mutex::default(),
+        })
+    }
+
+    pub(super) fn admitted(&self) -> MutexGuard<'_, Admitted> {
+        self.admitted.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn export(&self) -> Option<Export> {
+        self.admitted().export.clone()
+    }
+
+    /// Marks a session's nonce as this principal's: see [`super::owner_of`].
+    pub(crate) fn own_nonce(&self, nonce: Nonce) -> Nonce {
+        let nonce = u128::from_be_bytes(nonce);
+        (u128::from(self.id.0) << 64 | u128::from((nonce >> 64) as u64 ^ nonce as u64)).to_be_bytes()
+    }
+
+    /// The proofs for everything that a reply shows.
+    pub(crate) fn prove_reply(&self, outcome: &Outcome, attrs: &[Attr]) -> Option<Proofs> {
+        let (shown, slices) = match outcome {
+            Ok(Answer::Attr(attr)) => (vec![attr.inode], &[][..]),
+            Ok(Answer::Entries { entries, .. }) => {
+                (entries.iter().map(|entry| entry.inode).collect(), &[][..])
+            }
+            Ok(Answer::Map { slices, .. }) => (Vec::new(), &slices[..]),
+            _ => (Vec::new(), &[][..]),
+        };
+        // The attributes of a listing belong to its entries.
+        let attrs = if matches!(outcome, Ok(Answer::Entries { .. })) { &[] } else { attrs };
+        self.prove(shown.into_iter().chain(attrs.iter().map(|attr| attr.inode)), slices)
+    }
+
+    pub(crate) fn prove_job(&self, job: &CompactionJob) -> Option<Proofs> {
+        self.prove([job.inode].into_iter(), &job.slices)
+    }
+
+    /// Issues a capability that the gate has permitted, and the tag with which the slice can be read later.
+    pub(crate) fn capability(&self, access: PartAccess) -> (u64, Option<Proofs>) {
+        let Some(keys) = self.admitted().keys else { return (0, None) };
+        let (mut proofs, tagged) = (Proofs::default(), Tagged::Slice(access.slice));
+        proofs.add_tag(tagged, keys.tag_key.tag(self.id, tagged));
+        (keys.capability(self.id, access), Some(proofs))
+    }
+
+    fn prove(&self, inodes: impl Iterator<Item = InodeId>, slices: &[SliceInfo]) -> Option<Proofs> {
+        let admitted = self.admitted();
+        let (keys, mut proofs) = (admitted.keys?, Proofs::default());
+        let has_all = admitted.export.as_ref().is_some_and(|export| export.root == InodeId::ROOT);
+        let files = inodes.filter(|inode| !has_all && inode.kind() == IdKind::File).map(Tagged::File);
+        for tagged in files.chain(slices.iter().map(|info| Tagged::Slice(info.slice))) {
+            proofs.add_tag(tagged, keys.tag_key.tag(self.id, tagged));
+        }
+        for SliceInfo { slice, parts, .. } in slices {
+            proofs.reads.extend(parts.iter().flatten().map(|&server| {
+                let mac =
+                    keys.capability(self.id, PartAccess { slice: *slice, server, right: PartRight::Read });
+                Capability { slice: slice.raw(), server: server.0, mac }
+            }));
+        }
+        Some(proofs)
+    }
+}

@@ -1,0 +1,249 @@
+//! The replicated exports and keys, and the commands that change them.
+
+use crate::command::Reply;
+use crate::state::{Nonce, Reader, Sink, State, StateRecord};
+use bytes::Bytes;
+use mooseng_core::capability::{Key, PartAccess, PrincipalId};
+use mooseng_core::export::{Export, ExportRule, PATH_BYTES_MAX, Squash};
+use mooseng_core::id::{InodeId, SessionId};
+use mooseng_core::identity::{Principal, Role};
+use mooseng_core::namespace::Refusal;
+use mooseng_core::plant;
+use mooseng_net::convert::{self, Malformed};
+use mooseng_net::proto::exports::{self as proto, export_command::Kind};
+
+/// Max exports, including those that were revoked in this epoch or the one before.
+pub const EXPORTS_MAX: usize = 16_384;
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum ExportCommand {
+    Grant(Export),
+    Revoke(Principal),
+    /// Begins `epoch` if it is the next one. `key` is the key of the epoch after it.
+    RotateKeys {
+        epoch: u64,
+        key: Key,
+    },
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct ExportRecord {
+    pub(crate) export: Export,
+    /// The epoch in which it was revoked. The record stays while capabilities of that epoch are valid.
+    pub(crate) revoked: Option<u64>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct AccessKeys {
+    pub(crate) epoch: u64,
+    /// It never changes, so tags outlive sessions and leaders.
+    pub(crate) tag_key: Key,
+    /// The keys of the current, the previous and the next epoch. Chunk servers get a key one epoch before its use.
+    pub(crate) epoch_keys: [Key; 3],
+}
+
+impl AccessKeys {
+    pub(crate) fn capability(&self, principal: PrincipalId, access: PartAccess) -> u64 {
+        self.epoch_keys[0].for_server(access.server).capability(principal, access.slice, access.right)
+    }
+}
+
+/// The principal that has opened a session. The leader writes it into the nonce, except for operators.
+pub(crate) fn owner_of(nonce: &Nonce) -> PrincipalId {
+    PrincipalId(u64::from_be_bytes(std::array::from_fn(|at| nonce[at])))
+}
+
+impl State {
+    pub(crate) fn keys(&self) -> Option<&AccessKeys> {
+        self.access_keys.get(&0)
+    }
+
+    /// The export of a principal, unless it is revoked.
+    pub(crate) fn export(&self, principal: PrincipalId) -> Option<&Export> {
+        let record = self.exports.get(&principal)?;
+        (record.revoked.is_none() || plant!("revoked-mount-renews", false, true)).then_some(&record.export)
+    }
+
+    pub(crate) fn export_named(&self, name: &str) -> Option<&Export> {
+        let valid = self.exports.iter().filter(|(_, record)| record.revoked.is_none());
+        valid.map(|(_, record)| &record.export).find(|export| export.name() == name)
+    }
+
+    pub(crate) fn revoked_principals(&self) -> impl Iterator<Item = PrincipalId> + '_ {
+        self.exports.iter().filter(|(_, record)| record.revoked.is_some()).map(|(principal, _)| *principal)
+    }
+
+    pub(crate) fn sessions_of(&self, principal: PrincipalId) -> impl Iterator<Item = SessionId> + '_ {
+        let first: Nonce = (u128::from(principal.0) << 64).to_be_bytes();
+        let own = self.nonces.iter_from(&first).take_while(move |(nonce, _)| owner_of(nonce) == principal);
+        own.map(|(_, session)| *session)
+    }
+
+    pub(crate) fn session_owner(&self, session: SessionId) -> Option<PrincipalId> {
+        self.sessions.get(&session).map(|record| owner_of(&record.nonce))
+    }
+}
+
+pub(crate) fn apply(state: &mut State, command: &ExportCommand) -> Reply {
+    let result = match command {
+        ExportCommand::Grant(export) => grant(state, export),
+        ExportCommand::Revoke(principal) => revoke(state, principal),
+        ExportCommand::RotateKeys { epoch, key } => rotate_keys(state, *epoch, key),
+    };
+    result.map_or_else(Reply::Refused, |()| Reply::Done)
+}
+
+fn grant(state: &mut State, export: &Export) -> Result<(), Refusal> {
+    let principal = PrincipalId::of(&export.principal);
+    state.keys().ok_or(Refusal::Invalid)?;
+    state.directory(export.root)?;
+    if state.exports.get(&principal).is_some() || state.export_named(export.name()).is_some() {
+        return Err(Refusal::Exists);
+    }
+    if state.exports.len() >= EXPORTS_MAX {
+        return Err(Refusal::NoSpace);
+    }
+    state.exports.insert(principal, ExportRecord { export: export.clone(), revoked: None });
+    Ok(())
+}
+
+fn revoke(state: &mut State, principal: &Principal) -> Result<(), Refusal> {
+    let epoch = state.keys().ok_or(Refusal::NotFound)?.epoch;
+    let revoke = |record: &mut ExportRecord| record.revoked = record.revoked.or(Some(epoch));
+    state.exports.change(&PrincipalId::of(principal), revoke).map(drop).ok_or(Refusal::NotFound)
+}
+
+fn rotate_keys(state: &mut State, epoch: u64, key: &Key) -> Result<(), Refusal> {
+    let keys = match state.keys() {
+        None if epoch == 1 => {
+            AccessKeys { epoch, tag_key: key.derive(0), epoch_keys: [1, 2, 3].map(|at| key.derive(at)) }
+        }
+        Some(&AccessKeys { epoch: ending, tag_key, epoch_keys: [current, _previous, next] })
+            if epoch == ending + 1 =>
+        {
+            let previous = plant!("capability-of-an-old-epoch", current, _previous);
+            AccessKeys { epoch, tag_key, epoch_keys: [next, previous, *key] }
+        }
+        _ => return Err(Refusal::Conflict),
+    };
+    state.access_keys.insert(0, keys);
+    let is_over = |record: &ExportRecord| {
+        record.revoked.is_some_and(|revoked| plant!("revocation-forgotten-early", revoked + 2, 0) <= epoch)
+    };
+    let over: Vec<_> =
+        state.exports.iter().filter(|(_, record)| is_over(record)).map(|(id, _)| *id).collect();
+    for principal in over {
+        state.exports.remove(&principal);
+    }
+    Ok(())
+}
+
+impl From<&ExportCommand> for proto::ExportCommand {
+    fn from(command: &ExportCommand) -> Self {
+        let kind = match command {
+            ExportCommand::Grant(export) => Kind::Grant(export.into()),
+            ExportCommand::Revoke(principal) => Kind::Revoke(principal.to_string()),
+            ExportCommand::RotateKeys { epoch, key } => Kind::RotateKeys(proto::RotateKeysCommand {
+                epoch: *epoch,
+                key: Bytes::copy_from_slice(&key.0),
+            }),
+        };
+        Self { kind: Some(kind) }
+    }
+}
+
+impl TryFrom<proto::ExportCommand> for ExportCommand {
+    type Error = Malformed;
+
+    fn try_from(command: proto::ExportCommand) -> Result<Self, Malformed> {
+        Ok(match convert::required("export.kind", command.kind)? {
+            Kind::Grant(export) => Self::Grant(export.try_into()?),
+            Kind::Revoke(principal) => Self::Revoke(convert::mount_principal("export.revoke", &principal)?),
+            Kind::RotateKeys(proto::RotateKeysCommand { epoch, key }) => {
+                Self::RotateKeys { epoch, key: convert::key("export.rotate_keys.key", &key)? }
+            }
+        })
+    }
+}
+
+impl StateRecord for ExportRecord {
+    type Key = PrincipalId;
+    const TABLE: u8 = 80;
+
+    fn put<S: Sink>(&self, _: &PrincipalId, sink: &mut S) {
+        let Export { principal, root, path, rule } = &self.export;
+        sink.bytes(principal.name().as_bytes());
+        sink.u64(root.raw());
+        sink.long(path);
+        sink.u8(rule.writable.into());
+        sink.bytes(rule.squash.as_str().as_bytes());
+        sink.u32(rule.uid);
+        sink.u32(rule.gid);
+        sink.u64(self.revoked.unwrap_or(0));
+    }
+
+    fn take(reader: &mut Reader<'_>) -> Result<(PrincipalId, Self), &'static str> {
+        let name = std::str::from_utf8(reader.bytes("name of an export")?).ok();
+        let principal =
+            name.and_then(|name| Principal::new(Role::Mount, name).ok()).ok_or("name of an export")?;
+        let root = InodeId::from_raw(reader.u64("root of an export")?).ok_or("root of an export")?;
+        let path = Some(reader.long("path of an export")?).filter(|path| path.len() <= PATH_BYTES_MAX);
+        let path = Bytes::copy_from_slice(path.ok_or("path of an export")?);
+        let (writable, squash) = (reader.u8("writable")? != 0, reader.bytes("squash")?);
+        let squash =
+            Squash::ALL.into_iter().find(|known| known.as_str().as_bytes() == squash).ok_or("squash")?;
+        let rule = ExportRule { writable, squash, uid: reader.u32("uid")?, gid: reader.u32("gid")? };
+        let revoked = Some(reader.count("epoch of a revocation")?).filter(|epoch| *epoch != 0);
+        Ok((PrincipalId::of(&principal), Self { export: Export { principal, root, path, rule }, revoked }))
+    }
+}
+
+impl StateRecord for AccessKeys {
+    type Key = u8;
+    const TABLE: u8 = 81;
+
+    fn put<S: Sink>(&self, _: &u8, sink: &mut S) {
+        sink.u64(self.epoch);
+        sink.bytes(&self.tag_key.0);
+        self.epoch_keys.iter().for_each(|key| sink.bytes(&key.0));
+    }
+
+    fn take(reader: &mut Reader<'_>) -> Result<(u8, Self), &'static str> {
+        let epoch = reader.count("key epoch")?;
+        let mut key = || reader.bytes("key")?.try_into().map(Key).map_err(|_| "key");
+        Ok((0, Self { epoch, tag_key: key()?, epoch_keys: [key()?, key()?, key()?] }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::image::{image, restore};
+    use crate::state::StateConfig;
+
+    #[test]
+    fn exports_revocations_and_keys_survive_an_image() {
+        let export = |name: &str, squash| Export {
+            principal: Principal::new(Role::Mount, name).unwrap(),
+            root: InodeId::ROOT,
+            path: "/".into(),
+            rule: ExportRule { writable: true, squash, uid: 7, gid: 8 },
+        };
+        let (old, new) = (export("a.1", Squash::All), export("a.2", Squash::None));
+        let mut state = State::new(StateConfig::default());
+        for (command, reply) in [
+            (ExportCommand::RotateKeys { epoch: 1, key: Key([1; 32]) }, Reply::Done),
+            (ExportCommand::RotateKeys { epoch: 1, key: Key([2; 32]) }, Reply::Refused(Refusal::Conflict)),
+            (ExportCommand::Grant(old.clone()), Reply::Done),
+            (ExportCommand::Grant(new.clone()), Reply::Refused(Refusal::Exists)),
+            (ExportCommand::Revoke(old.principal.clone()), Reply::Done),
+            (ExportCommand::Grant(old.clone()), Reply::Refused(Refusal::Exists)),
+            (ExportCommand::Grant(new.clone()), Reply::Done),
+        ] {
+            assert_eq!(apply(&mut state, &command), reply, "{command:?}");
+        }
+        let restored = restore(image(&state)).unwrap();
+        assert_eq!((restored.keys(), restored.export_named("a")), (state.keys(), Some(&new)));
+        assert_eq!(restored.revoked_principals().collect::<Vec<_>>(), [PrincipalId::of(&old.principal)]);
+    }
+}

@@ -1,0 +1,78 @@
+//! Exports, keys and tags.
+
+use super::field::{Malformed, inode, required};
+use super::table::{Field, enums};
+use crate::proto::exports as proto;
+use bytes::Bytes;
+use mooseng_core::capability::{Key, Tagged};
+use mooseng_core::export::{Export, ExportRule, PATH_BYTES_MAX, Squash};
+use mooseng_core::id::{InodeId, SliceId};
+use mooseng_core::identity::{Principal, Role};
+
+enums! {
+    Squash { None, Root, All }
+}
+
+impl From<ExportRule> for proto::ExportRule {
+    fn from(ExportRule { writable, squash, uid, gid }: ExportRule) -> Self {
+        Self { writable, squash: squash.put(), uid, gid }
+    }
+}
+
+impl TryFrom<proto::ExportRule> for ExportRule {
+    type Error = Malformed;
+
+    fn try_from(rule: proto::ExportRule) -> Result<Self, Malformed> {
+        let proto::ExportRule { writable, squash, uid, gid } = rule;
+        Ok(Self { writable, squash: Field::take("rule.squash", squash)?, uid, gid })
+    }
+}
+
+impl From<&Export> for proto::Export {
+    fn from(Export { principal, root, path, rule }: &Export) -> Self {
+        let principal = principal.to_string();
+        Self { principal, root: root.raw(), path: path.clone(), rule: Some((*rule).into()) }
+    }
+}
+
+impl TryFrom<proto::Export> for Export {
+    type Error = Malformed;
+
+    fn try_from(export: proto::Export) -> Result<Self, Malformed> {
+        if export.path.len() > PATH_BYTES_MAX {
+            return Err(Malformed::new("export.path", format!("longer than {PATH_BYTES_MAX} bytes")));
+        }
+        Ok(Self {
+            principal: mount_principal("export.principal", &export.principal)?,
+            root: inode("export.root", export.root)?,
+            path: export.path,
+            rule: required("export.rule", export.rule)?.try_into()?,
+        })
+    }
+}
+
+pub fn mount_principal(field: &'static str, text: &str) -> Result<Principal, Malformed> {
+    let principal = text.parse().ok().filter(|principal: &Principal| principal.role() == Role::Mount);
+    principal.ok_or_else(|| Malformed::new(field, "must be mount/NAME"))
+}
+
+pub fn key(field: &'static str, bytes: &Bytes) -> Result<Key, Malformed> {
+    bytes[..].try_into().map(Key).map_err(|_| Malformed::new(field, "a key has 32 bytes"))
+}
+
+impl proto::Proofs {
+    /// The tags, without those of invalid IDs.
+    pub fn tags(&self) -> impl Iterator<Item = (Tagged, u64)> + '_ {
+        let files =
+            self.files.iter().filter_map(|tag| Some((Tagged::File(InodeId::from_raw(tag.id)?), tag.mac)));
+        let slices = self.slices.iter();
+        files.chain(slices.filter_map(|tag| Some((Tagged::Slice(SliceId::from_raw(tag.id)?), tag.mac))))
+    }
+
+    pub fn add_tag(&mut self, tagged: Tagged, mac: u64) {
+        match tagged {
+            Tagged::File(inode) => self.files.push(proto::Tag { id: inode.raw(), mac }),
+            Tagged::Slice(slice) => self.slices.push(proto::Tag { id: slice.raw(), mac }),
+        }
+    }
+}
