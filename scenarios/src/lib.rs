@@ -28,10 +28,11 @@ use mooseng_sim::plan::{FaultBudget, Plan, Weights};
 /// - `repairs`: `stripes` or `cluster`, with tiny limits for repair.
 /// - `outages`: one scene on the data path, with no chunk server to spare.
 /// - `drains`: an operator drains, maintains and retires chunk servers.
+/// - `exports`: mounts with exports, and hostile clients.
 /// - `probes`: `swarm`, `cluster` or `mounts`, with more faults that hit at probes.
 /// - `hosts`: a cluster is formed by joining, and its hosts are replaced.
 /// - `beyond`: faults that no replica can detect.
-pub const SCENARIOS: [&str; 19] = [
+pub const SCENARIOS: [&str; 20] = [
     "swarm",
     "cluster",
     "mounts",
@@ -47,6 +48,7 @@ pub const SCENARIOS: [&str; 19] = [
     "repairs",
     "outages",
     "drains",
+    "exports",
     "probes",
     "hosts",
     "beyond",
@@ -72,6 +74,7 @@ pub fn draw(scenario: &str, seed: u64) -> Plan {
         "repairs" => Plan::repairs(seed),
         "outages" => Plan::outages(seed),
         "drains" => Plan::drains(seed),
+        "exports" => Plan::quiet(mooseng_sim::exports::STORY, seed),
         "probes" => {
             draw(["swarm", "cluster", "swarm", "mounts"][seed as usize % 4], seed).with_faults_at_probes()
         }

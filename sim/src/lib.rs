@@ -5,6 +5,7 @@
 pub mod bugs;
 mod cluster;
 pub mod exhaustive;
+pub mod exports;
 pub mod history;
 mod hosts;
 pub mod machine;

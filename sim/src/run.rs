@@ -1,12 +1,12 @@
 //! Runs a plan and returns a report. The same plan gives the same report on any machine and in any process.
 
-use crate::cluster;
 use crate::history::History;
 use crate::machine::OperationCounts;
 use crate::oracle::Violation;
 use crate::plan::{NodeName, Plan};
 use crate::timeline::Timeline;
 use crate::trace::Line;
+use crate::{cluster, exports};
 use mooseng_core::plant;
 use mooseng_core::time::Instant;
 use serde::Serialize;
@@ -167,8 +167,12 @@ pub fn run(plan: &Plan, options: &RunOptions) -> Report {
     for schedule in &plan.schedules {
         plant::activate(planted);
         drop(plant::take_probes());
-        let run = if plan.story == Plan::HOSTS { crate::hosts::run } else { cluster::run };
-        last = run(plan, *schedule, options);
+
+        last = match plan.story.as_str() {
+            Plan::HOSTS => crate::hosts::run(plan, *schedule, options),
+            exports::STORY => exports::run(plan, *schedule),
+            _ => cluster::run(plan, *schedule, options),
+        };
         last.bug_reached = plant::reached();
         last.probes = plant::take_probes();
         plant::activate(None);

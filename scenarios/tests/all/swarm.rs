@@ -97,6 +97,12 @@ fn drains_maintenance_and_retirements_lose_nothing() {
 }
 
 #[test]
+fn no_client_gets_more_than_its_export_allows() {
+    let tally = sweep(40, "exports");
+    assert!(percentile(&tally.acknowledged_each, 50) > 200, "too few requests were served: {tally}");
+}
+
+#[test]
 fn faults_at_probes_violate_no_guarantee() {
     sweep(300, "probes");
 }

@@ -1,0 +1,136 @@
+//! Hard mounts with exports that do normal work. Whatever fails around them, no call may fail until the revocation.
+
+use super::SharedOracle;
+use super::oracle::{Area, Client};
+use super::setup::{self, Cluster, FILE_BYTES, READ_WRITE, name, session_config};
+use crate::lock;
+use crate::machine::{Sim, SimEnv};
+use futures::channel::oneshot;
+use futures::future::join_all;
+use mooseng_client::mount::{AccessMode, FsError, HandleId, Mount, MountConfig, WriteMode};
+use mooseng_core::env::{Env, sleep};
+use mooseng_core::namespace::{Access, AttrChange, Caller, Op, Refusal, RenameMode};
+use mooseng_core::random::Rng;
+use std::time::Duration;
+
+const PAUSE: Duration = Duration::from_millis(150);
+/// A revoked session ends within this time: a lease, and a round of housekeeping.
+const SESSION_END_MAX: Duration = Duration::from_secs(3);
+const USER: Caller = Caller { uid: 1_000, gid: 1_000, groups: Vec::new() };
+const DENIED: FsError = FsError::Refused(Refusal::AccessDenied);
+
+/// A mount, and a file that it keeps open during the whole run.
+pub(super) struct Honest {
+    env: SimEnv,
+    /// The operator's program on the same host.
+    admin: SimEnv,
+    mount: Mount<SimEnv>,
+    handle: HandleId,
+}
+
+/// Starts the mounts. The future resolves when they have stopped working.
+pub(super) fn start(
+    sim: &mut Sim,
+    cluster: &Cluster,
+    oracle: &SharedOracle,
+) -> impl Future<Output = Vec<Option<Honest>>> + use<> {
+    let mut ends = Vec::new();
+    for (node, number) in cluster.mounts.iter().zip(0..) {
+        let (admin, oracle, (done, ended)) = (sim.env(*node), oracle.clone(), oneshot::channel());
+        let env = admin.acting_as(lock(&oracle).grants[&Client::Honest(number)].principal.clone());
+        sim.spawn(*node, "mount", async move {
+            match work(env, admin, number, &oracle).await {
+                Ok(honest) => drop(done.send(honest)),
+                Err(error) => lock(&oracle).require(false, || format!("mount {number} has failed: {error}")),
+            }
+        });
+        ends.push(ended);
+    }
+    async move { join_all(ends).await.into_iter().map(Result::ok).collect() }
+}
+
+fn expect(holds: bool, what: &str) -> Result<(), FsError> {
+    if holds { Ok(()) } else { Err(FsError::Io { what: format!("it is not true that {what}") }) }
+}
+
+async fn work(env: SimEnv, admin: SimEnv, number: u8, oracle: &SharedOracle) -> Result<Honest, FsError> {
+    let mut config = MountConfig::new(session_config());
+    // Maps outlive their capabilities, and every read asks a chunk server.
+    (config.file.map_age, config.file.ahead_bytes_max) = (Duration::from_secs(60), 0);
+    let mount = Mount::open(&env, config).await?;
+    let (root, area) = (mount.root(), lock(oracle).grants[&Client::Honest(number)].area);
+    let given = mount.lookup(&USER, root, name("open")).await?.inode;
+    let given =
+        mount.open_file(&USER, given, AccessMode { read: true, ..AccessMode::default() }).await?.handle;
+    let created = mount.create(&USER, (root, name("log")), 0o600, READ_WRITE, true).await;
+    expect(
+        (area == Area::ReadOnly) == (created == Err(Refusal::ReadOnly.into())),
+        "only `ro` refuses a create",
+    )?;
+    let (log, mut rng) = (created.ok(), env.rng("honest", 0));
+    let (mut contents, mut round) = (Vec::new(), 0_u8);
+    while lock(oracle).calm_since.is_none() {
+        round = round.wrapping_add(1);
+        expect(
+            mount.read(given, 0, 1 << 20).await? == [area.byte(); FILE_BYTES][..],
+            "the given file is intact",
+        )?;
+        expect(mount.lookup_parent(&USER, root).await?.inode == root, "the root is its own parent")?;
+        let secret = mount.lookup(&Caller::ROOT, root, name("secret")).await?.inode;
+        expect(mount.access(&Caller::ROOT, secret, Access::READ).await == Err(DENIED), "root is squashed")?;
+        if let Some((attr, handle)) = log {
+            let (offset, length) =
+                (rng.below(contents.len() as u64 + 1) as usize, *rng.pick(&[100, 100, 70_000]));
+            contents.resize(contents.len().max(offset + length), 0);
+            contents[offset..offset + length].fill(round);
+            mount.write(handle, offset as u64, &vec![round; length], WriteMode::default()).await?;
+            mount.fsync(handle).await?;
+            contents.truncate(80_000);
+            let change = AttrChange { size: Some(contents.len() as u64), ..AttrChange::default() };
+            mount.setattr(&USER, attr.inode, Some(handle), change).await?;
+            expect(mount.read(handle, 0, 1 << 20).await? == contents, "the log has what was written")?;
+            save(&mount, round).await?;
+        }
+        sleep(&env, PAUSE).await;
+    }
+    Ok(Honest { env, admin, handle: log.map_or(given, |(_, handle)| handle), mount })
+}
+
+/// Saves a file as an editor does, and finds it in a listing.
+async fn save(mount: &Mount<SimEnv>, round: u8) -> Result<(), FsError> {
+    let (root, (source_name, target_name)) = (mount.root(), (name("new"), name("saved")));
+    let (attr, handle) =
+        mount.create(&Caller::ROOT, (root, source_name.clone()), 0o4600, READ_WRITE, true).await?;
+    expect(
+        (attr.uid, attr.gid, attr.mode) == (500, 600, 0o600),
+        "root creates plain files of the squashed user",
+    )?;
+    mount.write(handle, 0, &[round; 10], WriteMode::default()).await?;
+    mount.release(handle).await?;
+    let mode = RenameMode::Replace;
+    let rename = Op::Rename { source_parent: root, source_name, target_parent: root, target_name, mode };
+    mount.change(&Caller::ROOT, &rename).await?;
+    let directory = mount.opendir(&USER, root, false).await?;
+    let listed = mount.readdir_with_attributes(directory, 0, 100).await?;
+    mount.releasedir(directory)?;
+    let saved = listed.iter().find_map(|(entry, found)| found.filter(|_| entry.name == "saved"));
+    expect(
+        saved.is_some_and(|saved| (saved.inode, saved.size) == (attr.inode, 10)),
+        "the saved file is listed",
+    )
+}
+
+/// After a revocation, calls fail with EACCES instead of hanging, and the session ends.
+pub(super) async fn revoke_while_writing(Honest { env, admin, mount, handle }: Honest, oracle: SharedOracle) {
+    let write = async || mount.write(handle, 0, &[1; 70_000], WriteMode::default()).await;
+    let before = write().await.and(mount.fsync(handle).await).and(write().await);
+    lock(&oracle).require(before.is_ok(), || format!("a write before the revocation got {before:?}"));
+    setup::revoke(&admin, Client::Honest(0), &oracle).await;
+    let after = write().await.and(mount.fsync(handle).await);
+    lock(&oracle).require(after == Err(DENIED), || format!("a revoked mount's write got {after:?}"));
+    sleep(&env, SESSION_END_MAX).await;
+    let sessions = setup::revoke(&admin, Client::Honest(0), &oracle).await;
+    lock(&oracle).require(sessions == 0, || "a revoked mount still has its session".to_owned());
+    let calls = (mount.getattr(&USER, mount.root()).await.err(), mount.read(handle, 0, 10).await.err());
+    lock(&oracle).require(calls == (Some(DENIED), Some(DENIED)), || format!("a revoked mount got {calls:?}"));
+}

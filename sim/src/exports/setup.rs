@@ -1,0 +1,262 @@
+//! The servers of the scenario, and what the operator does: it builds the tree, grants, revokes and verifies.
+
+use super::oracle::{Area, Client, Grant};
+use super::{KEY_EPOCH, STEP_MAX, SharedOracle};
+use crate::lock;
+use crate::machine::{NodeConfig, NodeId, Sim, SimEnv};
+use mooseng_chunk::ChunkServerConfig;
+use mooseng_client::data::{SliceStore, SliceStoreConfig};
+use mooseng_client::file::compactor::{self, CompactorConfig, WorkerSession};
+use mooseng_client::mount::{AccessMode, AtimeMode, Mount, MountConfig, WriteMode};
+use mooseng_client::{Session, SessionConfig, WITHOUT_LIMIT};
+use mooseng_core::env::{Address, Clock, Env, sleep};
+use mooseng_core::export::{Export, ExportRule, Squash};
+use mooseng_core::id::{ClusterId, GroupId, InodeId, ReplicaId, ServerId};
+use mooseng_core::identity::Principal;
+use mooseng_core::namespace::{Answer, Attr, Caller, Name, Op, Query, RenameMode};
+use mooseng_core::time::Instant;
+use mooseng_meta::server::{self, FormatConfig, MetaServerConfig};
+use mooseng_meta::state::StateConfig;
+use mooseng_net::proto::exports::{ExportsClient, GrantExportRequest, RevokeExportRequest};
+use mooseng_net::rpc::{CallError, Channel, ChannelConfig};
+use mooseng_storage::StoreConfig;
+use std::sync::Arc;
+use std::time::Duration;
+
+pub(super) const METADATA_SERVERS: u64 = 3;
+pub(super) const CHUNK_SERVERS: u64 = 3;
+pub(super) const FILE_BYTES: usize = 9_000;
+pub(super) const READ_WRITE: AccessMode =
+    AccessMode { read: true, write: true, execute: false, append: false, keeps_atime: false };
+const SEGMENT_BYTES: u64 = 1 << 20;
+const CLUSTER: ClusterId = ClusterId(9);
+
+pub(super) struct Cluster {
+    pub(super) servers: Vec<NodeId>,
+    pub(super) admin: NodeId,
+    pub(super) liar: NodeId,
+    pub(super) mounts: Vec<NodeId>,
+}
+
+pub(super) fn metadata(number: u64) -> Address {
+    Address::new(format!("meta-{number}:9421"))
+}
+
+pub(super) fn chunk(server: ServerId) -> Address {
+    Address::new(format!("chunk-{}:9422", server.0))
+}
+
+pub(super) fn session_config() -> SessionConfig {
+    let servers = (1..=METADATA_SERVERS).map(metadata).collect();
+    SessionConfig { operation_timeout: WITHOUT_LIMIT, ..SessionConfig::new(servers) }
+}
+
+pub(super) fn name(text: &str) -> Name {
+    Name::new(text.to_owned()).expect("a valid name")
+}
+
+impl Cluster {
+    pub(super) fn start(sim: &mut Sim, oracle: &SharedOracle) -> Self {
+        let mut servers: Vec<_> =
+            (1..=METADATA_SERVERS).map(|number| add_meta(sim, number, oracle)).collect();
+        servers.extend((1..=CHUNK_SERVERS).map(|number| add_chunk(sim, ServerId(number))));
+        let mut idle = |name: &str| {
+            let node = sim.add_node(name, NodeConfig::default());
+            sim.boot_idle(node);
+            node
+        };
+        let (admin, liar) = (idle("admin"), idle("liar"));
+        Self { servers, admin, liar, mounts: ["mount-1", "mount-2", "mount-3"].map(idle).to_vec() }
+    }
+}
+
+fn add_meta(sim: &mut Sim, number: u64, oracle: &SharedOracle) -> NodeId {
+    let node = sim.add_node(&format!("meta-{number}"), NodeConfig::default());
+    sim.certify(node, Principal::meta(ServerId(number)));
+    let mut config = MetaServerConfig::new(ServerId(number), metadata(number));
+    config.key_epoch = Some(KEY_EPOCH);
+    config.journal.segment_bytes = SEGMENT_BYTES;
+    config.journal.batch_bytes_max = SEGMENT_BYTES as usize / 4;
+    config.files.session_lifetime = Duration::from_secs(6);
+    config.files.leases.lease = Duration::from_secs(1);
+    (config.compaction.inline_age, config.compaction.job_max) =
+        (Duration::from_millis(500), Duration::from_secs(1));
+    config.compaction.pause = Duration::from_millis(500);
+    let oracle = oracle.clone();
+    config.tap.on_apply = Some(Arc::new(move |index, command, applied, _, _| {
+        lock(&oracle).applied(index, &command.kind, &applied.reply)
+    }));
+    let format = FormatConfig {
+        cluster: CLUSTER,
+        server: config.server,
+        group: GroupId(1),
+        voters: (1..=METADATA_SERVERS).map(|at| (ReplicaId(at), ServerId(at), metadata(at))).collect(),
+        state: StateConfig::default(),
+        journal: config.journal.clone(),
+    };
+    let formatted = sim.run_process(node, STEP_MAX, |env| server::format(env, format));
+    formatted.expect("formatting finishes").expect("an empty disk can be formatted");
+    sim.boot(node, move |env| {
+        let config = config.clone();
+        async move { server::run(env, config).await.expect("the server starts") }
+    });
+    node
+}
+
+fn add_chunk(sim: &mut Sim, server: ServerId) -> NodeId {
+    let node = sim.add_node(&format!("chunk-{}", server.0), NodeConfig::default());
+    sim.certify(node, Principal::chunk(server));
+    let mut config = ChunkServerConfig::new(server, chunk(server));
+    config.store = StoreConfig {
+        segment_bytes: SEGMENT_BYTES,
+        small_bytes_max: 32 << 10,
+        batch_bytes_max: 64 << 10,
+        ..config.store
+    };
+    (config.cluster, config.metadata) = (Some(CLUSTER), session_config().servers);
+    sim.boot(node, move |env| {
+        let session = WorkerSession::new(&env, session_config());
+        let store = SliceStore::new(&env, SliceStoreConfig::default(), session.clone());
+        let compaction = CompactorConfig { idle: Duration::from_millis(300), ..CompactorConfig::default() };
+        env.spawn("compactor", compactor::run(env.clone(), compaction, store, session));
+        let config = config.clone();
+        async move { mooseng_chunk::run(env, config).await.expect("the server starts") }
+    });
+    node
+}
+
+/// The inodes that no client may change.
+pub(super) struct Tree {
+    env: SimEnv,
+    protected: Vec<Attr>,
+}
+
+/// Builds each area, and grants the exports. The variant selects how the liars are squashed.
+pub(super) async fn prepare(env: SimEnv, oracle: SharedOracle, variant: u64) -> Tree {
+    let mut config = MountConfig::new(session_config());
+    (config.file.inline_bytes_max, config.atime.mode) = (0, AtimeMode::Never);
+    let mount = Mount::open(&env, config).await.expect("a calm cluster");
+    let session = Session::open(&env, session_config()).await.expect("a calm cluster");
+    lock(&oracle).sessions.insert(session.id(), None);
+    let mut protected = Vec::new();
+    for area in Area::ALL {
+        let inodes = build(&mount, &session, area, &oracle).await;
+        for inode in inodes.into_iter().filter(|_| matches!(area, Area::Outside | Area::ReadOnly)) {
+            protected.push(mount.getattr(&Caller::ROOT, inode).await.expect("it was just created"));
+        }
+    }
+    mount.close().await.expect("a calm cluster");
+    let rule = |writable, squash| ExportRule { writable, squash, uid: 500, gid: 600 };
+    let squash = [Squash::Root, Squash::All][variant as usize % 2];
+    for (client, area, rule) in [
+        (Client::Writer, Area::Shared, rule(true, squash)),
+        (Client::Thief, Area::Shared, rule(true, Squash::Root)),
+        (Client::Reader, Area::ReadOnly, rule(false, Squash::ALL[variant as usize % 3])),
+        (Client::Honest(0), Area::Home(0), rule(true, Squash::Root)),
+        (Client::Honest(1), Area::Home(1), rule(true, Squash::All)),
+        (Client::Honest(2), Area::ReadOnly, ExportRule::default()),
+    ] {
+        let principal = grant(&env, client, area, rule).await.principal;
+        lock(&oracle).grants.insert(client, Grant { principal, area, rule, revoked: None });
+    }
+    Tree { env, protected }
+}
+
+/// A sticky directory with `open`, `secret`, `locked/` and `moved/`. All belong to root.
+async fn build(
+    mount: &Mount<SimEnv>,
+    session: &Session<SimEnv>,
+    area: Area,
+    oracle: &SharedOracle,
+) -> Vec<InodeId> {
+    let mkdir = async |parent, text: &str, mode| {
+        let op = Op::Mkdir { parent, name: name(text), mode, uid: 0, gid: 0 };
+        mount.change_inode(&Caller::ROOT, &op).await.expect("a calm cluster").inode
+    };
+    let top = mkdir(InodeId::ROOT, &area.name(), 0o1777).await;
+    let mut inodes = vec![("", top), ("locked", mkdir(top, "locked", 0o770).await)];
+    inodes.push(("moved", mkdir(top, "moved", 0o777).await));
+    for (text, mode) in [("open", 0o644), ("secret", 0o660), ("common", 0o666)] {
+        let created = mount.create(&Caller::ROOT, (top, name(text)), mode, READ_WRITE, true).await;
+        let (Attr { inode, .. }, handle) = created.expect("a calm cluster");
+        mount
+            .write(handle, 0, &[area.byte(); FILE_BYTES], WriteMode::default())
+            .await
+            .expect("a calm cluster");
+        mount.release(handle).await.expect("a calm cluster");
+        let map = session.query(&Query::Map { inode, offset: 0, length: u64::MAX }).await;
+        if let Ok(Answer::Map { slices, .. }) = map.expect("a calm cluster").outcome {
+            lock(oracle).slices.extend(slices.iter().map(|info| (info.slice, inode)));
+        }
+        inodes.push((text, inode));
+    }
+    let oracle = &mut *lock(oracle);
+    oracle.areas.extend(inodes.iter().map(|(_, inode)| (*inode, area)));
+    oracle.named.extend(inodes.iter().map(|(text, inode)| ((area, *text), *inode)));
+    inodes.into_iter().map(|(_, inode)| inode).collect()
+}
+
+/// Tries one metadata server after another until the call succeeds.
+async fn call<T, F>(env: &SimEnv, call: impl Fn(ExportsClient<SimEnv>, Instant) -> F) -> T
+where
+    F: Future<Output = Result<T, CallError>>,
+{
+    let mut number = 0;
+    loop {
+        number = number % METADATA_SERVERS + 1;
+        let client = ExportsClient::new(Channel::new(env, metadata(number), ChannelConfig::default()));
+        match call(client, env.clock().now() + Duration::from_secs(1)).await {
+            Ok(reply) => return reply,
+            Err(_) => sleep(env, Duration::from_millis(10)).await,
+        }
+    }
+}
+
+pub(super) async fn grant(env: &SimEnv, client: Client, area: Area, rule: ExportRule) -> Export {
+    let name = format!("{client:?}").replace(['(', ')'], "");
+    let request =
+        &GrantExportRequest { name, path: format!("/{}", area.name()).into(), rule: Some(rule.into()) };
+    let reply =
+        call(env, |client, deadline| async move { client.grant_export(request, deadline).await }).await;
+    reply.export.and_then(|export| export.try_into().ok()).expect("a valid reply")
+}
+
+/// Returns the number of sessions that have not ended.
+pub(super) async fn revoke(env: &SimEnv, client: Client, oracle: &SharedOracle) -> u64 {
+    let request = &RevokeExportRequest { principal: lock(oracle).grants[&client].principal.to_string() };
+    let reply =
+        call(env, |client, deadline| async move { client.revoke_export(request, deadline).await }).await;
+    lock(oracle).revoked(client);
+    reply.sessions
+}
+
+/// Moves a directory that the liars have used out of their export.
+pub(super) async fn move_out(env: &SimEnv, oracle: &SharedOracle) {
+    let named = lock(oracle).named.clone();
+    let op = Op::Rename {
+        source_parent: named[&(Area::Shared, "")],
+        source_name: name("moved"),
+        target_parent: InodeId::ROOT,
+        target_name: name("moved"),
+        mode: RenameMode::Keep,
+    };
+    let session = Session::open(env, session_config()).await.expect("a calm cluster");
+    let outcome = session.mutate(&op).await.expect("a calm cluster").outcome;
+    let oracle = &mut *lock(oracle);
+    oracle.require(outcome.is_ok(), || format!("a client has moved root's directory: {outcome:?}"));
+    oracle.areas.insert(named[&(Area::Shared, "moved")], Area::Outside);
+}
+
+impl Tree {
+    pub(super) async fn verify(self, oracle: SharedOracle) {
+        let session = Session::open(&self.env, session_config()).await.expect("a calm cluster");
+        for attr in self.protected {
+            let now =
+                session.query(&Query::GetAttr { inode: attr.inode }).await.expect("a calm cluster").outcome;
+            lock(&oracle)
+                .require(now == Ok(Answer::Attr(attr)), || format!("{attr:?} has changed to {now:?}"));
+        }
+        let oracle = &mut *lock(&oracle);
+        oracle.require(oracle.compactions > 0, || "no compaction worker has finished a job".to_owned());
+    }
+}
