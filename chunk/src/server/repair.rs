@@ -187,7 +187,7 @@ impl RebuildJob {
         let mut result = client.read(&request, deadline).await;
         // An unreadable sector of another part may have closed the shared connection.
         if matches!(result, Err(CallError::Lost(_) | CallError::Unreachable(_))) {
-            let config = ChannelConfig { server: *holder, ..server.config.channel };
+            let config = ChannelConfig { server: holder, ..server.config.channel };
             client = ChunkClient::new(Channel::new(&server.env, address.clone(), config));
             result = client.read(&request, deadline).await;
         }

@@ -4,6 +4,7 @@
 #![warn(clippy::print_stdout, reason = "panics on a closed pipe: use `output::print_line`")]
 #![allow(clippy::disallowed_methods, reason = "the CLI uses real files, processes and environment variables")]
 
+mod access;
 mod chunk;
 mod class;
 mod client;
@@ -53,6 +54,7 @@ const SUBCOMMANDS: &[Subcommand] = &[
     (file::command, file::run),
     (class::command, class::run),
     (session::command, session::run),
+    (access::command, access::run),
     (manual::command, manual::run),
     (completion::command, completion::run),
 ];

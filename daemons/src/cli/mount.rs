@@ -6,6 +6,7 @@ mod health;
 mod log_file;
 mod request;
 mod source;
+mod token;
 
 use super::cluster;
 use super::credential::{self, CREDENTIAL};
@@ -28,7 +29,9 @@ use health::MountRole;
 use log_file::LogFile;
 use mooseng_client::mount::Mount;
 use mooseng_client::{SessionConfig, WITHOUT_LIMIT};
+use mooseng_core::export::Export;
 use mooseng_core::identity::Role;
+use mooseng_core::namespace::Name;
 use request::MountRequest;
 use rustix::process::Signal;
 use source::MountSource;
@@ -108,6 +111,9 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
     let mut request = MountRequest::read(matches)?;
     let point: &PathBuf = matches.get_one("point").expect("a required argument");
     let place = MountPoint::prepare(point)?;
+    if let Some(token) = matches.get_one("source").and_then(|source: &MountSource| source.token.as_ref()) {
+        return token::mount(token, &request, place.path());
+    }
     request.config.session.client = Some(super::session::client_info("mount", Some(place.path())));
     let detached = matches.get_flag("detached");
     if matches.get_flag("background") && !detached {
@@ -176,15 +182,31 @@ async fn connect(env: &RealEnv, request: &MountRequest) -> Result<(Arc<Mount<Rea
     let late =
         |_| CliError::Other(format!("no metadata leader has replied within {limit:?}; see `mooseng status`"));
     let mount = Arc::new(timeout_at(deadline, Mount::open(env, config)).await.map_err(late)??);
-    let subtree =
-        timeout_at(deadline, Subtree::find(mount.clone(), directory.names())).await.map_err(late)?;
+    let subtree = match below_export(mount.export(), directory.names()) {
+        Ok(names) => {
+            let found = timeout_at(deadline, Subtree::find(mount.clone(), names)).await.map_err(late)?;
+            found.map_err(|error| format!("{error}; specify a directory of the cluster"))
+        }
+        Err(top) => Err(format!("is outside this credential's export; specify {top} or a directory in it")),
+    };
     match subtree {
         Ok(subtree) => Ok((mount, subtree)),
         Err(error) => {
             finish(&mount, sleep(FLUSH_MAX)).await?;
-            Err(CliError::Other(format!("{directory}: {error}; specify a directory of the cluster")))
+            Err(CliError::Other(format!("{directory}: {error}")))
         }
     }
+}
+
+/// The names from the export's directory to `path`; `/` stands for the whole export. The error is the export's path.
+fn below_export<'a>(export: Option<&Export>, path: &'a [Name]) -> Result<&'a [Name], String> {
+    let Some(export) = export.filter(|_| !path.is_empty()) else { return Ok(path) };
+    let mut top = export.path.split(|byte| *byte == b'/').filter(|name| !name.is_empty());
+    let below = top.try_fold(path, |rest, name| match rest {
+        [first, rest @ ..] if first.as_bytes() == name => Some(rest),
+        _ => None,
+    });
+    below.ok_or_else(|| String::from_utf8_lossy(&export.path).into_owned())
 }
 
 /// Moves the log away from the terminal if requested, and reports that the mount serves.

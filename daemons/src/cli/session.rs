@@ -93,6 +93,7 @@ fn lines(sessions: &[SessionStatus]) -> Vec<String> {
         let program = client.map(|client| format!("{} {}", client.program, client.mount_point));
         [
             status.session.to_string(),
+            or_dash(Some(&status.principal).filter(|principal| !principal.is_empty())),
             or_dash(client.map(|client| &client.host)),
             or_dash(status.peer.rsplit_once(':').map(|(host, _port)| host)),
             or_dash(client.map(|client| &client.build)),
@@ -102,13 +103,14 @@ fn lines(sessions: &[SessionStatus]) -> Vec<String> {
             or_dash(program),
         ]
     });
-    table(["SESSION", "HOST", "ADDRESS", "BUILD", "IDLE", "OPEN", "LOCKS", "CLIENT"], rows)
+    table(["SESSION", "PRINCIPAL", "HOST", "ADDRESS", "BUILD", "IDLE", "OPEN", "LOCKS", "CLIENT"], rows)
 }
 
 fn session_json(status: &SessionStatus) -> Value {
     let client = status.client.as_ref();
     json!({
         "session": status.session,
+    "principal": Some(&status.principal).filter(|principal| !principal.is_empty()),
         "program": client.map(|client| &client.program),
         "mount_point": client.map(|client| &client.mount_point).filter(|path| !path.is_empty()),
         "host": client.map(|client| &client.host),
@@ -131,13 +133,20 @@ mod tests {
         let info = client_info("mount", Some(Path::new("/mnt/a\nb")));
         let client = Some(ClientInfo { host: "laptop".into(), build: "0.4.0".into(), ..info });
         let peer = "10.0.0.7:40112".to_owned();
-        let mount =
-            SessionStatus { session: 7, client, peer, open_files: Some(12), locks: 1, ..Default::default() };
+        let mount = SessionStatus {
+            session: 7,
+            principal: "operator/root".into(),
+            client,
+            peer,
+            open_files: Some(12),
+            locks: 1,
+            ..Default::default()
+        };
         let unknown = SessionStatus { session: 19, idle_ms: 14_000, ..Default::default() };
         let expected = "\
-SESSION  HOST    ADDRESS   BUILD  IDLE  OPEN  LOCKS  CLIENT
-7        laptop  10.0.0.7  0.4.0  0 s   12    1      mount /mnt/a\\nb
-19       -       -         -      14 s  -     0      -";
+SESSION  PRINCIPAL      HOST    ADDRESS   BUILD  IDLE  OPEN  LOCKS  CLIENT
+7        operator/root  laptop  10.0.0.7  0.4.0  0 s   12    1      mount /mnt/a\\nb
+19       -              -       -         -      14 s  -     0      -";
         assert_eq!(lines(&[mount, unknown]).join("\n"), expected);
     }
 }

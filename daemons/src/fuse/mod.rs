@@ -36,6 +36,7 @@ use fuser::{BackgroundSession, Config, MountOption, Session, SessionACL};
 use futures::FutureExt;
 use futures::channel::oneshot;
 use futures::future::Shared;
+use mooseng_core::export::Squash;
 use mount_table::MountTable;
 use notifier::Notifier;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
@@ -110,9 +111,17 @@ impl Mounted {
         config.mount_options = vec![
             MountOption::FSName(source),
             MountOption::CUSTOM(format!("subtype={}", mount_point::SUBTYPE)),
-            // The server checks permissions, but opening a FIFO or a device never reaches it.
-            MountOption::DefaultPermissions,
         ];
+        let rule = mount.export().map(|export| export.rule);
+        // The server checks permissions, but opening a FIFO or a device never reaches it. If all users are squashed, the
+        // kernel would check with the wrong IDs.
+        if rule.is_none_or(|rule| rule.squash != Squash::All) {
+            config.mount_options.push(MountOption::DefaultPermissions);
+        }
+        let mut options = options.clone();
+        if rule.is_some_and(|rule| !rule.writable) {
+            options.add("ro");
+        }
         config.mount_options.extend(options.for_mount());
         config.acl = if root { SessionACL::All } else { SessionACL::Owner };
         config.n_threads = Some(THREADS);

@@ -1,6 +1,6 @@
 //! The directory that is mounted, and the inode numbers that the kernel sees.
 //!
-//! A subtree is a view, not a protection: the metadata servers do not know about it.
+//! A subtree is a view, not a protection: the metadata servers only know the export that it lies in.
 
 use super::adapter::EntryKey;
 use crate::machine::RealEnv;
@@ -22,11 +22,11 @@ pub struct Subtree {
 }
 
 impl Subtree {
-    /// Looks up a directory with the permissions of this process. Does not follow symbolic links.
+    /// Looks up a directory below [`Mount::root`] with the permissions of this process. Does not follow symbolic links.
     pub async fn find(mount: Arc<Mount<RealEnv>>, path: &[Name]) -> Result<Self, FsError> {
         let groups = getgroups().unwrap_or_default().into_iter().map(|group| group.as_raw()).collect();
         let caller = Caller { uid: geteuid().as_raw(), gid: getegid().as_raw(), groups };
-        let mut root = InodeId::ROOT;
+        let mut root = mount.root();
         for name in path {
             let found = mount.lookup(&caller, root, name.clone()).await?;
             if found.kind != FileKind::Directory {
@@ -50,14 +50,14 @@ impl Subtree {
     }
 
     /// Looks up `..`, for a file handle. The mounted directory is its own parent. A walk that reaches the
-    /// cluster's root instead has begun outside the subtree.
+    /// root of the cluster or export instead has begun outside the subtree.
     pub(super) async fn parent(&self, directory: InodeId) -> Result<Attr, FsError> {
         let root = self.numbers.root;
         if directory == root {
             return self.lookup_inode(&Caller::ROOT, root).await;
         }
         let parent = self.lookup_parent(&Caller::ROOT, directory).await?;
-        if parent.inode == InodeId::ROOT && root != InodeId::ROOT {
+        if parent.inode == self.root() && root != self.root() {
             return Err(Refusal::Stale.into());
         }
         Ok(parent)

@@ -29,18 +29,20 @@ const RIGHTS: [(Role, &str); 5] = [
         Role::Chunk,
         "Cluster.Status Cluster.ChunkServers Cluster.RegisterChunkServer Cluster.ChunkHeartbeat Cluster.NextJob \
          Chunk.Put Chunk.Read Chunk.ReadMany Chunk.ReportBad Chunk.Status Metadata.OpenSession Metadata.KeepAlive \
-         Metadata.CloseSession Metadata.Mutate Metadata.Query Metadata.Hold Metadata.FindAnswer Hosts.Join Hosts.Renew",
+         Metadata.CloseSession Metadata.Mutate Metadata.Query Metadata.Hold Metadata.FindAnswer Hosts.Join Hosts.Renew \
+         Exports.GetCapability",
     ),
     (
         Role::Mount,
         "Metadata. Cluster.Status Cluster.ChunkServers Chunk.Put Chunk.Read Chunk.ReadMany Chunk.ReportBad \
-         Hosts.Join Hosts.Renew",
+         Hosts.Join Hosts.Renew Exports.GetCapability",
     ),
     (
         Role::Operator,
         "Metadata. Admin. Drain. Cluster.Status Cluster.ChunkServers Cluster.RemoveReplica Cluster.TransferLeader Chunk.Put \
          Chunk.Read Chunk.ReadMany Chunk.ReportBad Chunk.Status Chunk.Inventory Hosts.Join Hosts.Renew Hosts.AddDisk \
-         Hosts.ListHosts Hosts.CreateToken Hosts.RevokeIdentity Hosts.RemoveHost",
+         Hosts.ListHosts Hosts.CreateToken Hosts.RevokeIdentity Hosts.RemoveHost Exports.GrantExport \
+         Exports.ListExports Exports.RevokeExport",
     ),
     (
         Role::Reader,

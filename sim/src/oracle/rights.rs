@@ -52,6 +52,8 @@ fn may_call(role: Role, method: &str) -> Option<bool> {
         ("Hosts", "AddDisk" | "ListHosts") => &[Operator, Reader],
         ("Hosts", "WallClock" | "AnnounceAddress") => &[Meta],
         ("Cluster", "Status" | "ChunkServers") => &Role::ALL,
+        ("Exports", "GetCapability") => &[Chunk, Mount],
+        ("Exports", _) => &[Operator],
         ("Admin", "Health") => &[Meta, Operator, Reader],
         ("Admin", "ListSessions") => &[Operator, Reader],
         ("Metadata", "Recalls" | "WaitForLock") => &[Mount, Operator],

@@ -6,7 +6,7 @@ use crate::machine::RealEnv;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use mooseng_client::mount::{Mount, MountStats};
-use mooseng_core::id::InodeId;
+
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::time::timeout;
@@ -32,7 +32,7 @@ impl MountRole {
     async fn check(&self) -> Result<MountStats, String> {
         let mount = self.mount.get().ok_or("no session with the metadata service yet")?;
         // Free space is not cached, so this call reaches the metadata service.
-        let space = timeout(STATUS_TIMEOUT, mount.space(InodeId::ROOT)).await;
+        let space = timeout(STATUS_TIMEOUT, mount.space(mount.root())).await;
         let space = space.map_err(|_| "the metadata service is not responding".to_owned())?;
         space.map_err(|error| format!("the metadata service is not responding: {error}"))?;
         Ok(mount.stats())

@@ -3,10 +3,13 @@
 use super::super::ns::path::NsPath;
 use crate::settings::FromText;
 use mooseng_core::env::Address;
+use mooseng_core::identity::IdentityError;
+use mooseng_net::hosts::Token;
 use std::str::FromStr;
 
 pub(super) const HELP: &str = "A directory of the cluster. `mooseng:/PATH` takes the metadata servers from the settings, \
-                               by default those in /etc/mooseng/node.toml. `HOST[:PORT],…:/PATH` names them";
+                               by default those in /etc/mooseng/node.toml. `HOST[:PORT],…:/PATH` names them. A token from `mooseng access grant` \
+    saves a credential and the servers, and mounts its export in the background";
 /// Stands for the metadata servers of the settings.
 const CONFIGURED: &str = "mooseng";
 const DEFAULT_PORT: u16 = 9421;
@@ -18,12 +21,23 @@ pub(super) struct MountSource {
     /// `HOST:PORT,…`; `None` for the servers of the settings.
     pub(super) servers: Option<String>,
     pub(super) directory: NsPath,
+    pub(super) token: Option<Token>,
 }
 
 impl FromStr for MountSource {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
+        if Token::is_meant(text) {
+            let token: Token = text.parse().map_err(|error: IdentityError| error.to_string())?;
+            let servers = Some(token.servers.iter().map(Address::as_str).collect::<Vec<_>>().join(","));
+            return Ok(Self {
+                text: text.to_owned(),
+                servers,
+                directory: NsPath::default(),
+                token: Some(token),
+            });
+        }
         let invalid = |why: &str| format!("`{text}` {why}; use mooseng:/PATH or HOST[:PORT],…:/PATH");
         let (hosts, path) = match text.find(":/") {
             Some(colon) => (&text[..colon], &text[colon + 1..]),
@@ -34,7 +48,7 @@ impl FromStr for MountSource {
         let servers =
             (hosts != CONFIGURED).then(|| hosts.split(',').map(with_port).collect::<Vec<_>>().join(","));
         servers.as_deref().map(<Vec<Address>>::from_text).transpose().map_err(|why| invalid(&why))?;
-        Ok(Self { text: text.to_owned(), servers, directory })
+        Ok(Self { text: text.to_owned(), servers, directory, token: None })
     }
 }
 
