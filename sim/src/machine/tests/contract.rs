@@ -46,7 +46,9 @@ where
             listening.await;
             let _ = done.send(());
         });
-        let dialling = dial(sim.env(dialler), address);
+        // On one node, too, each side has a credential of its own.
+        let env = sim.env(dialler).acting_as("operator/dialler".parse().expect("a principal"));
+        let dialling = dial(env, address);
         let both = sim.run(dialler, LIMIT, async move {
             dialling.await;
             ended.await
