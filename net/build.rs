@@ -12,6 +12,7 @@ use std::path::PathBuf;
 
 const FILES: &[&str] = &[
     "mooseng/v1/admin.proto",
+    "mooseng/v1/backup.proto",
     "mooseng/v1/chunk.proto",
     "mooseng/v1/cluster.proto",
     "mooseng/v1/drain.proto",

@@ -181,7 +181,7 @@ impl<E: Env> Session<E> {
         proofs: Arc<ProofStore>,
     ) -> Result<Self, ClientError> {
         let cache = config.cache.map(Cache::new);
-        Self::open_with(env, config, (Arc::default(), proofs), cache).await
+        Self::open_with(env, config, (Arc::default(), proofs), cache, SessionId(0)).await
     }
 
     async fn open_with(
@@ -189,6 +189,7 @@ impl<E: Env> Session<E> {
         config: SessionConfig,
         (holds, proofs): (Arc<Mutex<Holds>>, Arc<ProofStore>),
         cache: Option<Cache>,
+        predecessor: SessionId,
     ) -> Result<Self, ClientError> {
         // Keying by time gives each session its own random stream, even after a restart.
         let mut rng = env.rng("session", env.clock().now().as_nanos());
@@ -220,7 +221,8 @@ impl<E: Env> Session<E> {
             cache_owner: None,
         };
         let (caches, client) = (cache.is_some(), shared.config.client.clone());
-        let request = wire::OpenSessionRequest { nonce: nonce.into(), caches, client };
+        let request =
+            wire::OpenSessionRequest { nonce: nonce.into(), caches, client, predecessor: predecessor.0 };
         let TimedReply { reply, at, .. } = shared
             .call(|client, deadline| {
                 let request = request.clone();

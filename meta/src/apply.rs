@@ -48,6 +48,7 @@ pub fn apply(state: &mut State, index: u64, command: &Command) -> Applied {
         kind if kind.level() > state.level() => Reply::Refused(Refusal::Unsupported),
         CommandKind::Noop => Reply::Done,
         CommandKind::Export(command) => crate::exports::apply(state, command),
+        CommandKind::Backup(step) => state.apply_backup(command.time, step),
         CommandKind::RaiseLevel { level } => maintenance::raise_level(state, *level),
         CommandKind::OpenSession { nonce, caches } => sessions::open(state, *nonce, *caches, &mut effects),
         CommandKind::CloseSession { session } => {

@@ -1,6 +1,7 @@
 //! The commands in a group's log, and the results of applying them. Each command carries its time and region,
 //! so applying it needs no outside input.
 
+mod backup;
 mod codec;
 mod level;
 mod server_mode;
@@ -8,6 +9,7 @@ mod server_mode;
 #[cfg(test)]
 mod tests;
 
+pub use backup::BackupCommand;
 pub use codec::{DecodeError, FORMAT};
 pub use server_mode::ModeChange;
 
@@ -37,6 +39,7 @@ pub struct Command {
 pub enum CommandKind {
     Noop,
     Export(ExportCommand),
+    Backup(BackupCommand),
     /// Raises the format level, unless it is that high already.
     RaiseLevel {
         level: Level,

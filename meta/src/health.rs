@@ -130,13 +130,16 @@ pub struct HealthPass {
     /// The draining servers that have parts.
     pub drains: BTreeMap<ServerId, DrainCounts>,
     pub begun: Instant,
+    /// Unreadable slices that only a backup refers to. They affect no file, so they are not in `counts`.
+    pub held_unreadable: u64,
 }
 
 impl HealthPass {
-    fn add(&mut self, view: &HealthView, info: &SliceInfo) {
+    fn add(&mut self, view: &HealthView, info: &SliceInfo, is_held: bool) {
         let (counts, health) = (&mut self.counts, view.health(info));
-        counts.live += 1;
+        counts.live += u64::from(!is_held);
         match health {
+            SliceHealth::Unavailable | SliceHealth::Lost if is_held => self.held_unreadable += 1,
             SliceHealth::Complete => {}
             SliceHealth::Unavailable => counts.unavailable += 1,
             SliceHealth::Lost => counts.lost += 1,
@@ -180,7 +183,7 @@ impl HealthCounter {
         let (pass, from) = self.current.take().unzip();
         let mut pass = pass.unwrap_or(HealthPass { begun: view.now, ..HealthPass::default() });
         let mut slices = state.slices_from(from);
-        slices.by_ref().take(slices_max).for_each(|info| pass.add(view, &info));
+        slices.by_ref().take(slices_max).for_each(|info| pass.add(view, &info, state.is_held(info.slice)));
         match slices.next() {
             Some(next) => self.current = Some((pass, next.slice)),
             None => self.complete = Some(pass),

@@ -107,6 +107,11 @@ impl ImageChunks {
         Self { state, chunk_bytes, ordinal: 0, tables, finished: false }
     }
 
+    /// Was the last chunk produced?
+    pub fn is_finished(&self) -> bool {
+        self.finished
+    }
+
     /// Writes as many of the remaining records as fit into the chunk.
     fn fill(&mut self, out: &mut Vec<u8>) {
         if self.ordinal == 0 {

@@ -1,6 +1,7 @@
 //! The metadata service.
 
 pub mod apply;
+pub mod backup;
 pub mod collect;
 pub mod command;
 pub mod compaction;
@@ -8,6 +9,8 @@ pub mod exports;
 pub mod files;
 #[cfg(test)]
 mod fixtures;
+pub mod fsck;
+pub mod generation;
 pub mod group;
 pub mod health;
 pub mod hosts;

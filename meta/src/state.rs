@@ -4,6 +4,7 @@
 //! This module stores and looks up records; the rules for changing them are in `apply`. It uses no clock,
 //! randomness, network or disk.
 
+mod backup;
 mod check;
 mod chunk_server;
 mod config;
@@ -29,7 +30,7 @@ mod xattr;
 #[cfg(test)]
 mod tests;
 
-pub use check::check;
+pub use check::{Defect, check, defects};
 pub use chunk_server::{ChunkServerRecord, LOCATION_BYTES_MAX};
 pub use config::StateConfig;
 pub(crate) use cut::Cut;
@@ -54,8 +55,10 @@ pub(crate) use target::SymlinkTarget;
 pub(crate) use xattr::{Xattr, XattrKey};
 
 use crate::exports::{AccessKeys, ExportRecord};
+use crate::generation::Generation;
 use crate::hosts::{AuthorityRecord, HostRecord, NextNumber, RevokedPrincipal, TokenRecord};
 use crate::tree::Tree;
+use backup::{BackupRecord, Held};
 use digest::Digest;
 use extent_table::ExtentTable;
 use mooseng_core::id::{IdKind, InodeId, ReplicaId, ServerId, SessionId, SliceId, Slot};
@@ -103,6 +106,10 @@ tables::state! {
         exports: StateTable<ExportRecord> = HOSTS,
         /// One record, once the leader has drawn keys.
         access_keys: StateTable<AccessKeys> = HOSTS,
+        backups: StateTable<BackupRecord> = HOSTS,
+        /// The live slices that only a backup refers to.
+        held: StateTable<Held> = HOSTS,
+        generation: StateTable<Generation> = HOSTS,
     }
     // Derived from the tables, so neither hashed nor in an image.
     indexes {

@@ -10,8 +10,10 @@ mod op;
 mod outcome;
 mod table;
 
-pub use data::{DAMAGE_SLICES_MAX, DAMAGED_MAX, PARTS_MAX, class, job, part_index, put_job, server, slice};
-
+pub use data::{
+    DAMAGE_SLICES_MAX, DAMAGED_MAX, PARTS_MAX, class, job, part_index, put_job, put_slice_info, server,
+    slice, slice_info,
+};
 pub use export::{key, mount_principal};
 pub use field::{Malformed, NONCE_BYTES, count, inode, inodes, nonce, required, session, sessions, slot};
 pub use op::{access, caller, write_caller};

@@ -29,10 +29,11 @@ use mooseng_sim::plan::{FaultBudget, Plan, Weights};
 /// - `outages`: one scene on the data path, with no chunk server to spare.
 /// - `drains`: an operator drains, maintains and retires chunk servers.
 /// - `exports`: mounts with exports, and hostile clients.
+/// - `backup`: backups and `fsck` under faults, then the loss of all metadata servers and a restore.
 /// - `probes`: `swarm`, `cluster` or `mounts`, with more faults that hit at probes.
 /// - `hosts`: a cluster is formed by joining, and its hosts are replaced.
 /// - `beyond`: faults that no replica can detect.
-pub const SCENARIOS: [&str; 20] = [
+pub const SCENARIOS: [&str; 21] = [
     "swarm",
     "cluster",
     "mounts",
@@ -49,6 +50,7 @@ pub const SCENARIOS: [&str; 20] = [
     "outages",
     "drains",
     "exports",
+    "backup",
     "probes",
     "hosts",
     "beyond",
@@ -75,6 +77,7 @@ pub fn draw(scenario: &str, seed: u64) -> Plan {
         "outages" => Plan::outages(seed),
         "drains" => Plan::drains(seed),
         "exports" => Plan::quiet(mooseng_sim::exports::STORY, seed),
+        "backup" => Plan::backup(seed),
         "probes" => {
             draw(["swarm", "cluster", "swarm", "mounts"][seed as usize % 4], seed).with_faults_at_probes()
         }

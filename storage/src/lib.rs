@@ -8,6 +8,7 @@ mod disk;
 mod envelope;
 mod error;
 mod field;
+pub mod generation;
 mod identity;
 pub mod journal;
 mod segment;

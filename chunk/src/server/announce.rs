@@ -115,6 +115,7 @@ impl<E: Env> Announcer<E> {
             free,
             incarnation: self.server.incarnation,
             disk: config.disk,
+            generation: self.server.generation.get(),
         };
         let (client, deadline) = self.client(target);
         let sent_at = self.server.env.clock().now();
@@ -135,10 +136,18 @@ impl<E: Env> Announcer<E> {
         };
         let damaged = found.iter().map(|(_, part)| name(part)).collect();
         let (server, incarnation) = (self.server.config.server.0, self.server.incarnation);
-        let disk = self.server.config.disk;
+        let (disk, generation) = (self.server.config.disk, self.server.generation.get());
         let revoked_count = self.server.revoked.count();
-        let request =
-            ChunkHeartbeatRequest { revoked_count, server, total, free, damaged, incarnation, disk };
+        let request = ChunkHeartbeatRequest {
+            revoked_count,
+            server,
+            total,
+            free,
+            damaged,
+            incarnation,
+            disk,
+            generation,
+        };
         let (client, deadline) = self.client(target);
         let sent_at = self.server.env.clock().now();
         let reply = client.chunk_heartbeat(&request, deadline).await?;
@@ -153,6 +162,10 @@ impl<E: Env> Announcer<E> {
         self.server.config.members.set(&reply.members);
         self.route.learn(&self.server.config.members);
         self.presence.on_heartbeat_reply(reply.term, reply.known, reported);
+        if self.server.generation.follow(&self.server.env, reply.generation).await {
+            // The new group counts its terms anew, and may know this server at an old address.
+            self.presence = Presence::default();
+        }
         Ok(if reply.known { reply.heartbeat_ms } else { 0 })
     }
 

@@ -2,6 +2,7 @@
 
 mod announce;
 mod config;
+mod generation;
 mod identity;
 mod maintenance;
 mod repair;
@@ -13,6 +14,7 @@ pub use config::ChunkServerConfig;
 
 use crate::keys::CapabilityKeys;
 use crate::rebuilt::RecentRebuilds;
+use generation::Generation;
 use mooseng_core::env::{Clock, Env, Net};
 use mooseng_core::event::Event;
 use mooseng_core::random::Rng;
@@ -37,6 +39,7 @@ struct ChunkShared<E: Env> {
     env: E,
     config: ChunkServerConfig,
     identity: Identity,
+    generation: Generation,
     store: Store<E>,
     uploads: Uploads<E>,
     repair_gate: RepairGate,
@@ -73,6 +76,7 @@ pub async fn run<E: Env>(env: E, mut config: ChunkServerConfig) -> Result<(), Ch
     let identity = identity::load_or_create(&env, &config).await?;
     (config.rpc.cluster, config.channel.cluster) = (Some(identity.cluster), Some(identity.cluster));
     let store = identity::open_store(&env, &config).await?;
+    let generation = Generation::load(&env).await;
     let listener =
         env.net().listen(&config.address).await.map_err(|error| ChunkServerError(error.to_string()))?;
     let usage = store.usage();
@@ -87,6 +91,7 @@ pub async fn run<E: Env>(env: E, mut config: ChunkServerConfig) -> Result<(), Ch
         sources: rpc::Channels::new(env.clone(), config.channel),
         config,
         identity,
+        generation,
         store,
         uploads,
         rebuilt: Mutex::default(),

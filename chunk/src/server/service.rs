@@ -226,6 +226,9 @@ impl<E: Env> Chunk<E> for ChunkService<E> {
 
     async fn delete(&self, _: Call, request: DeletePartsRequest) -> Result<DeletePartsReply, Status> {
         self.check_target(request.server)?;
+        if request.generation < self.server.generation.get() {
+            return Err(invalid("generation: a restore has replaced the caller's group"));
+        }
         if request.parts.len() > PARTS_MAX {
             return Err(invalid(format!("parts: at most {PARTS_MAX} at once")));
         }

@@ -68,7 +68,7 @@ fn acknowledged_operations_survive_power_cuts() {
 fn request(number: u64) -> mooseng_net::proto::chunk::DeletePartsRequest {
     let part = part(number, 0);
     let name = mooseng_net::proto::chunk::PartName { slice: part.slice.raw(), index: 0, incarnation: 0 };
-    mooseng_net::proto::chunk::DeletePartsRequest { server: 1, parts: vec![name], mark: None }
+    mooseng_net::proto::chunk::DeletePartsRequest { server: 1, parts: vec![name], ..Default::default() }
 }
 
 async fn check(caller: &crate::fixture::Caller, expected: &BTreeMap<u64, ExpectedPart>) {

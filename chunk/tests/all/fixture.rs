@@ -184,7 +184,8 @@ impl Caller {
             index: u32::from(part.index),
             incarnation: *incarnation,
         };
-        let request = DeletePartsRequest { server, parts: names.iter().map(name).collect(), mark: None };
+        let request =
+            DeletePartsRequest { server, parts: names.iter().map(name).collect(), ..Default::default() };
         let reply = self.client(server).delete(&request, self.deadline()).await.unwrap();
         reply.outcomes().collect()
     }

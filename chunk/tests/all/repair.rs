@@ -172,7 +172,7 @@ fn delete_after_rebuild() -> (PartOutcome, PartOutcome) {
         };
         let delete = async |(incarnation, mark)| {
             let name = PartName { slice: part(1, 0).slice.raw(), index: 0, incarnation };
-            let request = DeletePartsRequest { server: 2, parts: vec![name], mark };
+            let request = DeletePartsRequest { server: 2, parts: vec![name], mark, generation: 0 };
             let reply = caller.client(2).delete(&request, caller.deadline()).await.unwrap();
             reply.outcomes().next().unwrap()
         };

@@ -216,7 +216,8 @@ impl<E: Env> Session<E> {
     pub async fn open_successor(&self) -> Result<Self, ClientError> {
         let SessionShared { env, config, holds, proofs, .. } = &*self.shared;
         let cache = self.cache().cloned();
-        let session = Self::open_with(env, config.clone(), (holds.clone(), proofs.clone()), cache).await?;
+        let session =
+            Self::open_with(env, config.clone(), (holds.clone(), proofs.clone()), cache, self.id()).await?;
         if !self.shared.holds().is_empty() {
             session.shared.sync_holds(Some(AttachReason::Unsolicited));
         }

@@ -19,6 +19,8 @@ pub(super) enum CliError {
     Client(#[from] ClientError),
     #[error(transparent)]
     Mount(#[from] MountError),
+    #[error(transparent)]
+    Backup(#[from] mooseng_meta::backup::BackupError),
     #[error("{path}: {refusal}")]
     Refused { path: String, refusal: Refusal },
     #[error("{0}")]

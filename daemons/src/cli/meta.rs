@@ -83,7 +83,7 @@ pub(super) const LOST_AFTER: SettingKey = key(
 );
 
 /// The group that a cluster begins with.
-const FIRST_GROUP: GroupId = GroupId(1);
+pub(super) const FIRST_GROUP: GroupId = GroupId(1);
 
 /// Keys that only a running server uses. `format` validates them but hides them from its help.
 const RUNTIME_KEYS: [&str; 11] = [
@@ -138,7 +138,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
 }
 
 /// Also checks the keys that the server itself does not use.
-fn server_config(settings: &RoleSettings) -> Result<MetaServerConfig, CliError> {
+pub(super) fn server_config(settings: &RoleSettings) -> Result<MetaServerConfig, CliError> {
     let mut config = MetaServerConfig::new(settings.get("server")?, settings.get("listen")?);
     config.advertise = settings.find("advertise")?;
     if let Some(advertise) = &config.advertise

@@ -1,10 +1,11 @@
 //! The command line. Each subcommand reads its settings, runs and prints its result. An error is one line on
-//! standard error. Exit codes: 0 success, 1 failure, 2 usage error. [`status`] has its own.
+//! standard error. Exit codes: 0 success, 1 failure, 2 usage error. [`status`] and [`fsck`] have their own.
 
 #![warn(clippy::print_stdout, reason = "panics on a closed pipe: use `output::print_line`")]
 #![allow(clippy::disallowed_methods, reason = "the CLI uses real files, processes and environment variables")]
 
 mod access;
+mod backup;
 mod chunk;
 mod class;
 mod client;
@@ -13,6 +14,7 @@ mod completion;
 mod credential;
 mod failure;
 mod file;
+mod fsck;
 mod leader;
 mod manual;
 mod members_file;
@@ -23,6 +25,7 @@ mod ns;
 mod output;
 mod process;
 mod reload;
+mod restore;
 mod session;
 mod status;
 mod up;
@@ -55,6 +58,9 @@ const SUBCOMMANDS: &[Subcommand] = &[
     (class::command, class::run),
     (session::command, session::run),
     (access::command, access::run),
+    (fsck::command, fsck::run),
+    (backup::command, backup::run),
+    (restore::command, restore::run),
     (manual::command, manual::run),
     (completion::command, completion::run),
 ];
@@ -74,7 +80,7 @@ pub fn run(arguments: impl Iterator<Item = OsString>) -> ExitCode {
     if fstab::is_helper_call(&arguments) {
         return fstab::run(arguments);
     }
-    let is_status = arguments.get(1).is_some_and(|name| name == status::NAME);
+    let is_status = arguments.get(1).is_some_and(|name| name == status::NAME || name == fsck::NAME);
     let exit = |code| ExitCode::from(if is_status && code != 0 { status::EXIT_UNKNOWN } else { code });
     let matches = match command().try_get_matches_from(arguments) {
         Ok(matches) => matches,

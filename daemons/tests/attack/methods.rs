@@ -42,7 +42,7 @@ const RIGHTS: [(Role, &str); 5] = [
         "Metadata. Admin. Drain. Cluster.Status Cluster.ChunkServers Cluster.RemoveReplica Cluster.TransferLeader Chunk.Put \
          Chunk.Read Chunk.ReadMany Chunk.ReportBad Chunk.Status Chunk.Inventory Hosts.Join Hosts.Renew Hosts.AddDisk \
          Hosts.ListHosts Hosts.CreateToken Hosts.RevokeIdentity Hosts.RemoveHost Exports.GrantExport \
-         Exports.ListExports Exports.RevokeExport",
+         Exports.ListExports Exports.RevokeExport Backup.",
     ),
     (
         Role::Reader,

@@ -108,7 +108,7 @@ async fn calls_work(channels: &[Channel]) {
         assert_eq!(servers.servers.len(), crate::CHUNKS as usize);
     }
     // Field 1 is bytes in this message, but an integer in `QueryRequest`.
-    let wrong = OpenSessionRequest { nonce: vec![7; 16].into(), caches: false, client: None };
+    let wrong = OpenSessionRequest { nonce: vec![7; 16].into(), ..Default::default() };
     let status = call::<_, QueryReply>(&channels[0], "Metadata/Query", wrong).await.expect_err("wrong type");
     assert_eq!(status.code(), Code::InvalidArgument, "{status:?}");
     let status =
@@ -123,7 +123,7 @@ async fn session(channels: &[Channel]) -> u64 {
     loop {
         let (mut opened, mut refused) = (Vec::new(), Vec::new());
         for channel in channels {
-            let open = OpenSessionRequest { nonce: vec![7; 16].into(), caches: false, client: None };
+            let open = OpenSessionRequest { nonce: vec![7; 16].into(), ..Default::default() };
             match call::<_, OpenSessionReply>(channel, "Metadata/OpenSession", open).await {
                 Ok(reply) => opened.push(reply.session),
                 Err(status) => refused.push(status),

@@ -1,5 +1,6 @@
 //! Servers that an operator starts one by one, as docs/operations.md describes.
 
+mod backup;
 mod disk;
 mod monitoring;
 mod power;

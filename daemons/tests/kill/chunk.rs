@@ -202,8 +202,11 @@ fn parts_that_were_acknowledged_survive_kill_9() {
         assert!(caller.read(u64::from(u32::MAX)).await.is_none(), "an unknown part is absent");
         for deleted in deleted.chunks(1_000) {
             let name = |number: &u64| PartName { slice: part(*number).slice.raw(), index: 0, incarnation: 0 };
-            let request =
-                DeletePartsRequest { server: 1, parts: deleted.iter().map(name).collect(), mark: None };
+            let request = DeletePartsRequest {
+                server: 1,
+                parts: deleted.iter().map(name).collect(),
+                ..Default::default()
+            };
             let reply = caller.client.delete(&request, caller.deadline()).await.expect("delete");
             assert!(reply.outcomes().all(|outcome| outcome == PartOutcome::Done));
         }

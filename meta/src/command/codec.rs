@@ -108,6 +108,7 @@ fn encode_kind(kind: &CommandKind) -> proto::command_record::Kind {
         CommandKind::Noop => Kind::Noop(proto::NoopCommand {}),
         CommandKind::Hosts(command) => Kind::Hosts(command.into()),
         CommandKind::Export(command) => Kind::Export(command.into()),
+        CommandKind::Backup(command) => Kind::Backup(command.into()),
         CommandKind::RaiseLevel { level } => Kind::RaiseLevel(level.get().into()),
         CommandKind::OpenSession { nonce, caches } => {
             let open = proto::OpenSessionCommand { nonce: Bytes::copy_from_slice(nonce) };
@@ -170,6 +171,7 @@ fn decode_kind(kind: proto::command_record::Kind) -> Result<CommandKind, Malform
         Kind::Noop(proto::NoopCommand {}) => CommandKind::Noop,
         Kind::Hosts(command) => CommandKind::Hosts(required("hosts.kind", command.kind)?.try_into()?),
         Kind::Export(command) => CommandKind::Export(command.try_into()?),
+        Kind::Backup(command) => CommandKind::Backup(command.try_into()?),
         Kind::RaiseLevel(number) => CommandKind::RaiseLevel { level: known_level(number)? },
         Kind::OpenSession(open) => {
             CommandKind::OpenSession { nonce: nonce("open_session.nonce", &open.nonce)?, caches: false }

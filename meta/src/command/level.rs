@@ -13,6 +13,7 @@ impl CommandKind {
             Self::Mutate { op, .. } => op_level(op),
             Self::Hosts(_) => Level::HOSTS,
             Self::Export(_) => Level::HOSTS,
+            Self::Backup(_) => Level::HOSTS,
             // The leader checks all servers before it proposes this.
             Self::RaiseLevel { .. } => Level::BASE,
             Self::ServerMode { .. } => Level::HOSTS,

@@ -56,6 +56,7 @@ impl<E: Env> AdminService<E> {
             repaired: self.server.with_progress(|progress| progress.repaired),
             bytes: state.usage().stored,
             bytes_dead: state.usage().dead,
+            backup: Some(super::backup::report(&state, self.server.env.clock().wall())),
             ..LeaderReport::default()
         };
         if let Some(view) = HealthView::new(&state, registry, now) {
@@ -112,7 +113,8 @@ fn chunk_servers(state: &State, registry: &Registry, now: Instant) -> Vec<ChunkS
 }
 
 fn add_counts(report: &mut LeaderReport, pass: HealthPass, speed: RepairSpeed, now: Instant) {
-    let HealthPass { counts, parts, rebuilds, drains, begun } = pass;
+    let HealthPass { counts, parts, rebuilds, drains, begun, held_unreadable } = pass;
+    report.backup.iter_mut().for_each(|backup| backup.held_unreadable = held_unreadable);
     report.repair_ms_left = speed.estimate_ms(rebuilds, now).filter(|_| rebuilds > 0);
     let moves: u64 = drains.values().map(|left| left.parts - left.blocked()).sum();
     for chunk in &mut report.chunk_servers {

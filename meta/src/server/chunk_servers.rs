@@ -59,6 +59,7 @@ impl<E: Env> MetaServer<E> {
             );
             plant!("retired-server-registers-again", return Err(Status::new(Code::Invalid, why)), ());
         }
+        check_generation(&state, request.generation)?;
         let known = state.chunk_server(server);
         if let Some(other) = known.filter(|known| *known.address != *address)
             && self.with_registry(|registry| registry.is_taken(server, incarnation, self.env.clock().now()))
@@ -109,6 +110,7 @@ impl<E: Env> MetaServer<E> {
             damaged.push(PartId { slice, index: convert::part_index("damaged.index", part.index)? });
         }
         let (handle, view, state) = self.leading().await?;
+        check_generation(&state, request.generation)?;
         let registered = state.chunk_server(server).is_some();
         let now = self.env.clock().now();
         let (known, heartbeat) = self.with_registry(|registry| {
@@ -128,6 +130,7 @@ impl<E: Env> MetaServer<E> {
         Ok(ChunkHeartbeatReply {
             revoked,
             keys,
+            generation: state.generation(),
             known,
             heartbeat_ms,
             term: view.answer.term,
@@ -208,6 +211,15 @@ impl<E: Env> MetaServer<E> {
         let body = body.filter(|bytes| !bytes.is_empty()).map_or(Body::Empty, Body::Bytes);
         Ok((NextJobReply { job, bytes: usage.stored, bytes_dead: usage.dead, scanning, proofs }, body))
     }
+}
+
+/// Sends a chunk server on to the other metadata servers, if it has followed the group that replaced this one.
+fn check_generation(state: &State, followed: u64) -> Result<(), Status> {
+    if followed <= state.generation() {
+        return Ok(());
+    }
+    probe!("a replaced group refuses a chunk server");
+    Err(Status::new(Code::Unavailable, super::metadata::REPLACED))
 }
 
 pub(super) fn wire_liveness(liveness: ServerLiveness) -> ChunkServerLiveness {

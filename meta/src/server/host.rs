@@ -187,7 +187,7 @@ fn new_service<E: Env>(
         RaftGroup::new(env.clone(), config, init),
         files,
         server.admission.revoked.clone(),
-        server.config.tap.on_apply.clone(),
+        Some(server.images.clone().hook(server.config.tap.on_apply.clone())),
     )
 }
 

@@ -2,6 +2,8 @@
 //! inventory, and rebuilds lost parts, as planned by [`crate::collect`] and [`crate::repair`]. Garbage status
 //! and part locations are committed to the log, so overlapping leaders do no harm.
 
+mod adopt;
+mod backup;
 mod health;
 mod rebuild;
 mod scan;
@@ -15,6 +17,7 @@ use crate::inventory::StrayTracker;
 use crate::registry::ServerLiveness;
 use crate::repair::{Failures, RepairPass, RepairSpeed, SliceCounts};
 use crate::state::State;
+use backup::BackupCursor;
 use futures::future::{join_all, select};
 use health::HealthCursor;
 use mooseng_core::env::{Address, Clock, Env, sleep};
@@ -51,6 +54,8 @@ pub struct MaintenanceConfig {
     /// Timeout of all calls to chunk servers except rebuilds.
     pub call_timeout: Duration,
     pub rebuild_timeout: Duration,
+    /// How long an image stays open without a read, and a backup runs without an open image.
+    pub image_idle_max: Duration,
 }
 
 impl Default for MaintenanceConfig {
@@ -66,6 +71,7 @@ impl Default for MaintenanceConfig {
             rebuilds_max: 16,
             call_timeout: Duration::from_secs(5),
             rebuild_timeout: Duration::from_secs(60),
+            image_idle_max: Duration::from_secs(60),
         }
     }
 }
@@ -101,6 +107,7 @@ impl ScanCursor {
 #[derive(Default)]
 struct Cursor {
     collector: GarbageCollector,
+    backup: BackupCursor,
     scan: ScanCursor,
     health: HealthCursor,
     repair: RepairPass,
@@ -111,6 +118,7 @@ pub(super) async fn run<E: Env>(server: Arc<MetaServer<E>>) {
     let (mut cursor, mut pause) = (Cursor::default(), server.config.maintenance.pause);
     loop {
         sleep(&server.env, std::mem::replace(&mut pause, server.config.maintenance.pause)).await;
+        server.close_idle_images().await;
         let Ok(handle) = server.group() else { continue };
         let Ok((view, state)) = handle.copy().await else { continue };
         if !leads(&view) {
@@ -121,6 +129,8 @@ pub(super) async fn run<E: Env>(server: Arc<MetaServer<E>>) {
         server.with_registry(|registry| registry.lead(view.answer.term, server.env.clock().now()));
         let round = MaintenanceRound { server: &server, handle, state, term: view.answer.term };
         round.count_down().await;
+        round.abort_abandoned_backup(&mut cursor.backup).await;
+        round.free_held_slices(&mut cursor.backup).await;
         round.collect(&mut cursor.collector).await;
         round.scan_inventory(&mut cursor.scan).await;
         round.count(&mut cursor.health);
@@ -209,6 +219,8 @@ impl<E: Env> MaintenanceRound<'_, E> {
     async fn delete_named(&self, server: ServerId, parts: Vec<PartName>, mark: Option<RebuildMark>) -> bool {
         let Some(client) = self.client(server) else { return false };
         let deadline = self.now() + self.server.config.maintenance.call_timeout;
-        client.delete(&DeletePartsRequest { server: server.0, parts, mark }, deadline).await.is_ok()
+        let request =
+            DeletePartsRequest { server: server.0, parts, mark, generation: self.state.generation() };
+        client.delete(&request, deadline).await.is_ok()
     }
 }

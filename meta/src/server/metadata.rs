@@ -9,6 +9,7 @@ use crate::files::leases::Grant;
 use crate::files::lock_waits::WaitRequest;
 use crate::files::opens::{AttachTarget, OpenUpdate};
 use crate::files::request::{ChangeReply, ClientState, ReadReply, ReadRequest};
+use crate::generation::SessionOrigin;
 use mooseng_core::env::Env;
 use mooseng_core::id::SessionId;
 use mooseng_core::lease::Poll;
@@ -92,6 +93,23 @@ fn milliseconds(lifetime: Duration) -> u64 {
     u64::try_from(lifetime.as_millis()).unwrap_or(u64::MAX)
 }
 
+pub(super) const REPLACED: &str =
+    "a restore has replaced this server's group; stop it, and empty its data directory";
+
+impl<E: Env> MetadataService<E> {
+    /// A mount must stay in its generation, because its caches and buffered data belong to that history.
+    async fn check_predecessor(&self, predecessor: SessionId) -> Result<(), Status> {
+        match self.server.leading().await?.2.session_origin(predecessor) {
+            SessionOrigin::Current => Ok(()),
+            SessionOrigin::Earlier => Err(Status::new(
+                Code::Invalid,
+                "the cluster was restored to an earlier state; unmount, and mount again",
+            )),
+            SessionOrigin::Later => Err(Status::new(Code::Unavailable, REPLACED)),
+        }
+    }
+}
+
 impl<E: Env> Metadata<E> for MetadataService<E> {
     async fn open_session(
         &self,
@@ -102,6 +120,9 @@ impl<E: Env> Metadata<E> for MetadataService<E> {
         if let Some(requester) = &requester {
             self.admit(&call, requester).await?;
             nonce = requester.own_nonce(nonce);
+        }
+        if request.predecessor != 0 {
+            self.check_predecessor(SessionId(request.predecessor)).await?;
         }
         let kind = CommandKind::OpenSession { nonce, caches: request.caches };
         match self.server.group()?.propose(kind).await? {

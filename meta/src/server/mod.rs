@@ -9,6 +9,7 @@
 
 mod address;
 mod admin;
+mod backup;
 mod chunk_servers;
 mod cluster;
 mod config;
@@ -21,6 +22,7 @@ mod host;
 mod hosts;
 mod maintenance;
 mod metadata;
+mod new_group;
 mod raft;
 mod rejoin;
 mod replicas;
@@ -31,6 +33,7 @@ pub use format::format;
 pub use founding::Founding;
 pub use hosts::CertificateConfig;
 pub use maintenance::MaintenanceConfig;
+pub use new_group::{NewGroupConfig, new_group, restore};
 
 use crate::compaction::{CompactionConfig, Planner};
 use crate::files::FileServiceHandle;
@@ -41,6 +44,7 @@ use crate::registry::Registry;
 use maintenance::MaintenanceProgress;
 use mooseng_core::env::{Address, DiskError, Env, Net};
 use mooseng_net::proto::admin::AdminHandler;
+use mooseng_net::proto::backup::BackupHandler;
 use mooseng_net::proto::cluster::ClusterHandler;
 use mooseng_net::proto::drain::DrainHandler;
 use mooseng_net::proto::exports::ExportsHandler;
@@ -81,6 +85,7 @@ struct MetaServer<E: Env> {
     registry: Mutex<Registry>,
     progress: Mutex<MaintenanceProgress>,
     health: Arc<Mutex<HealthCounter>>,
+    images: Arc<backup::Images>,
     planner: Arc<Mutex<Planner>>,
     disk: Arc<DiskUsage>,
     /// Draws secrets and serial numbers.
@@ -129,6 +134,7 @@ pub async fn run<E: Env>(env: E, config: MetaServerConfig) -> Result<(), MetaSer
         registry: Mutex::new(Registry::new(config.registry)),
         progress: Mutex::default(),
         health: Arc::default(),
+        images: Arc::default(),
         planner: Arc::new(Mutex::new(planner)),
         disk: Arc::default(),
         rng: Mutex::new(env.rng("secrets", 0)),
@@ -144,6 +150,7 @@ pub async fn run<E: Env>(env: E, config: MetaServerConfig) -> Result<(), MetaSer
     let services = (services, HostsHandler::new(hosts::HostsService { server: server.clone() }));
     let exports = ExportsHandler::new(exports::ExportsService { server: server.clone() });
     let services = (services, exports);
+    let services = (services, BackupHandler::new(backup::BackupService { server: server.clone() }));
     env.spawn("services", rpc::serve(env.clone(), listener, services, rpc_config, admission));
     env.spawn("maintenance", maintenance::run(server.clone()));
     env.spawn("disk watched", disk::watch(env.clone(), server.disk.clone()));

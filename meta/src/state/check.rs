@@ -3,10 +3,13 @@
 
 mod data;
 
-use super::{EntryKey, State, SymlinkTarget, entry};
+use super::{EntryKey, EntryRecord, Inode, State, SymlinkTarget, entry};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::FileKind;
 use std::collections::{BTreeMap, BTreeSet};
+
+/// Max defects listed.
+const DEFECTS_MAX: usize = 100_000;
 
 /// Checks every invariant:
 ///
@@ -18,31 +21,66 @@ use std::collections::{BTreeMap, BTreeSet};
 /// - every directory is reachable from the root exactly once: no cycles, no orphans;
 /// - extents belong to regular files, fit in the file and the slice, and do not overlap;
 ///   every slice is live, pending (for an existing session), garbage or forgotten; a live slice counts
-///   its extents; an inline slice has its data in the state;
+///   its extents, or is held for a backup; an inline slice has its data in the state;
 /// - locks that conflict have one owner; their inode and their session exist;
 /// - no counter will reuse an id; every cached reply belongs to a session and is within its window;
 /// - the incremental hash equals the recomputed hash.
 pub fn check(state: &State) -> Result<(), String> {
-    state.check_tables()?;
-    if state.hash() != state.hash_from_scratch() {
-        return Err("the incremental hash differs from the recomputed hash".into());
+    defects(state).into_iter().next().map_or(Ok(()), |defect| Err(defect.text))
+}
+
+/// A broken invariant.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Defect {
+    /// The inode that it affects. For an entry, this is its directory.
+    pub inode: Option<InodeId>,
+    pub text: String,
+}
+
+#[derive(Default)]
+struct Defects(Vec<Defect>);
+
+impl Defects {
+    fn add(&mut self, inode: impl Into<Option<InodeId>>, result: Result<(), String>) {
+        if let (Err(text), true) = (result, self.0.len() < DEFECTS_MAX) {
+            self.0.push(Defect { inode: inode.into(), text });
+        }
     }
-    let names = check_entries(state)?;
-    check_inodes(state, &names)?;
+}
+
+/// Like [`check`], but goes on after a defect. It lists each broken entry, inode and extent, and the first defect of
+/// every other kind.
+pub fn defects(state: &State) -> Vec<Defect> {
+    let mut defects = Defects::default();
+    defects.add(None, state.check_tables());
+    if !defects.0.is_empty() {
+        return defects.0;
+    }
+    if state.hash() != state.hash_from_scratch() {
+        defects.add(None, Err("the incremental hash differs from the recomputed hash".into()));
+    }
+    let counts = check_entries(state, &mut defects);
+    for (id, record) in state.inodes.iter() {
+        defects.add(*id, check_inode(state, *id, record, counts.get(id).unwrap_or(&LinkCounts::default())));
+    }
+    for check in [check_owners, check_locks, check_targets, check_reachable, check_counters, check_sessions] {
+        defects.add(None, check(state));
+    }
+    data::check_extents(state, &mut defects);
+    defects.add(None, data::check_inline(state));
+    defects.add(None, data::check_slices(state));
+    defects.0
+}
+
+/// Checks that orphans and extended attributes have an inode.
+fn check_owners(state: &State) -> Result<(), String> {
     if let Some((id, _)) = state.orphans.iter().find(|(id, _)| state.inodes.get(id).is_none()) {
         return Err(format!("the orphan {id:?} does not exist"));
     }
     if let Some((key, _)) = state.xattrs.iter().find(|(key, _)| state.inodes.get(&key.inode).is_none()) {
         return Err(format!("{:?} has an extended attribute and does not exist", key.inode));
     }
-    check_locks(state)?;
-    check_targets(state)?;
-    check_reachable(state)?;
-    check_counters(state)?;
-    check_sessions(state)?;
-    data::check_extents(state)?;
-    data::check_inline(state)?;
-    data::check_slices(state)
+    Ok(())
 }
 
 /// An inode's links, as counted from the directory entries.
@@ -54,19 +92,23 @@ struct LinkCounts {
     subdirectories: u32,
 }
 
-fn check_entries(state: &State) -> Result<BTreeMap<InodeId, LinkCounts>, String> {
+fn check_entries(state: &State, defects: &mut Defects) -> BTreeMap<InodeId, LinkCounts> {
     let mut counts: BTreeMap<InodeId, LinkCounts> = BTreeMap::new();
     let mut names = BTreeSet::new();
-    for (EntryKey { directory, cookie }, entry) in state.entries.iter() {
+    let mut count_entry = |EntryKey { directory, cookie }: EntryKey, entry: &EntryRecord| {
         let name = String::from_utf8_lossy(entry.name());
         let error = |what: &str| Err(format!("{name:?} in {directory:?}: {what}"));
-        if !names.insert((*directory, entry.name())) {
+        // The entries of a directory are adjacent.
+        if names.first().is_some_and(|(other, _)| *other != directory) {
+            names.clear();
+        }
+        if !names.insert((directory, entry.name().to_vec())) {
             return error("duplicate name");
         }
-        if !entry::bucket(entry.name(), state.config.name_hash_bits).contains(cookie) {
+        if !entry::bucket(entry.name(), state.config.name_hash_bits).contains(&cookie) {
             return error("the cookie does not match the name's hash");
         }
-        let Some(parent) = state.inodes.get(directory) else { return error("the directory does not exist") };
+        let Some(parent) = state.inodes.get(&directory) else { return error("the directory does not exist") };
         if !parent.is_directory() {
             return error("not a directory");
         }
@@ -77,36 +119,34 @@ fn check_entries(state: &State) -> Result<BTreeMap<InodeId, LinkCounts>, String>
         }
         let count = counts.entry(inode).or_default();
         count.names += 1;
-        count.parent = Some(*directory);
-        counts.entry(*directory).or_default().subdirectories += u32::from(record.is_directory());
-    }
-    Ok(counts)
+        count.parent = Some(directory);
+        counts.entry(directory).or_default().subdirectories += u32::from(record.is_directory());
+        Ok(())
+    };
+    state.entries.iter().for_each(|(key, entry)| defects.add(key.directory, count_entry(*key, entry)));
+    counts
 }
 
-fn check_inodes(state: &State, counts: &BTreeMap<InodeId, LinkCounts>) -> Result<(), String> {
-    let none = LinkCounts::default();
-    for (id, record) in state.inodes.iter() {
-        let count = counts.get(id).unwrap_or(&none);
-        let (names, links) = (count.names, record.links);
-        if !record.is_directory() {
-            if names != links || (links == 0) != state.orphans.get(id).is_some() {
-                return Err(format!("{id:?}: a file with {names} names has {links} links"));
-            }
-            continue;
+fn check_inode(state: &State, id: InodeId, record: &Inode, count: &LinkCounts) -> Result<(), String> {
+    let (names, links) = (count.names, record.links);
+    if !record.is_directory() {
+        if names != links || (links == 0) != state.orphans.get(&id).is_some() {
+            return Err(format!("{id:?}: a file with {names} names has {links} links"));
         }
-        if *id == InodeId::ROOT {
-            if names != 0 || record.parent() != InodeId::ROOT {
-                return Err(format!("the root directory has {names} names, parent {:?}", record.parent()));
-            }
-        } else if names != 1 || count.parent != Some(record.parent()) {
-            let (parent, in_directory) = (record.parent(), count.parent);
-            return Err(format!(
-                "{id:?}: a directory with {names} names, in {in_directory:?}, has parent {parent:?}"
-            ));
+        return Ok(());
+    }
+    if id == InodeId::ROOT {
+        if names != 0 || record.parent() != InodeId::ROOT {
+            return Err(format!("the root directory has {names} names, parent {:?}", record.parent()));
         }
-        if links != 2 + count.subdirectories {
-            return Err(format!("{id:?}: {} subdirectories, but {links} links", count.subdirectories));
-        }
+    } else if names != 1 || count.parent != Some(record.parent()) {
+        let (parent, in_directory) = (record.parent(), count.parent);
+        return Err(format!(
+            "{id:?}: a directory with {names} names, in {in_directory:?}, has parent {parent:?}"
+        ));
+    }
+    if links != 2 + count.subdirectories {
+        return Err(format!("{id:?}: {} subdirectories, but {links} links", count.subdirectories));
     }
     Ok(())
 }

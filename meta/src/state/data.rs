@@ -1,5 +1,5 @@
 //! Lookups and updates of extents and slices. Slices are reference-counted by their extents. A slice that
-//! loses its last extent becomes garbage at once, or is forgotten if it was inline.
+//! loses its last extent becomes garbage at once, unless a backup needs it. An inline one is forgotten.
 
 use super::cut::VisibleExtents;
 use super::{ExtentKey, ExtentRecord, Garbage, Live, PartServers, Pending, SliceCounter, State};
@@ -18,6 +18,8 @@ pub struct Usage {
     pub dead: u64,
     /// In inline slices.
     pub inline: u64,
+    /// On chunk servers for a backup alone. These do not count as stored.
+    pub held: u64,
 }
 
 impl Usage {
@@ -249,15 +251,17 @@ impl State {
             (before, live.dead())
         });
         if let Some((before, current)) = counted {
-            self.usage.dead = self.usage.dead + u64::from(current) - u64::from(before);
+            self.usage.dead = (self.usage.dead + u64::from(current)).saturating_sub(u64::from(before));
         }
     }
 
     /// Rebuilds the values derived from extents and slices, after an image is restored.
     pub(crate) fn rebuild_derived(&mut self) {
         let lengths = self.live.iter().map(|(_, live)| u64::from(live.stored()));
-        let stored = lengths.sum();
-        self.usage = Usage { stored, dead: stored, inline: 0 };
+        let held = self.held.iter().filter_map(|(slice, _)| self.live.get(slice));
+        let held = held.map(|live| u64::from(live.stored())).sum();
+        let stored = lengths.sum::<u64>() - held;
+        self.usage = Usage { stored, dead: stored, inline: 0, held };
         self.rebuild_inline_index();
         let extents = self.extents.clone();
         for (_, extent) in extents.iter() {
@@ -277,6 +281,9 @@ impl State {
             self.live.change(&slice, |live| live.extents -= 1);
             return;
         }
+        if self.hold(slice) {
+            return;
+        }
         let live = self.live.remove(&slice);
         assert!(live.is_some(), "{slice:?} is released but not live");
         if let Some(live) = live {
@@ -291,7 +298,7 @@ impl State {
         }
     }
 
-    fn mark_garbage(&mut self, slice: SliceId, class: StorageClass, servers: PartServers) {
+    pub(super) fn mark_garbage(&mut self, slice: SliceId, class: StorageClass, servers: PartServers) {
         let before = self.garbage.insert(slice, Garbage { class, servers });
         assert!(before.is_none(), "{slice:?} is already garbage");
     }

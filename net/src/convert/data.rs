@@ -84,6 +84,14 @@ impl Field<proto::FileExtent> for FileExtent {
     }
 }
 
+pub fn put_slice_info(info: &SliceInfo) -> proto::SliceInfo {
+    Field::put(info)
+}
+
+pub fn slice_info(field: &'static str, wire: proto::SliceInfo) -> Result<SliceInfo, Malformed> {
+    Field::take(field, wire)
+}
+
 impl Field<proto::SliceInfo> for SliceInfo {
     fn put(&self) -> proto::SliceInfo {
         proto::SliceInfo {

@@ -3,6 +3,7 @@
 //! without the servers that died for good.
 
 mod attackers;
+pub(crate) mod backup;
 mod chunks;
 mod compactors;
 mod drains;

@@ -232,7 +232,7 @@ impl ServerCalls<'_> {
 
     async fn delete(&self, part: PartId, incarnation: u64) {
         let parts = vec![PartName { slice: part.slice.raw(), index: u32::from(part.index), incarnation }];
-        let request = DeletePartsRequest { server: server_id(self.number()).0, parts, mark: None };
+        let request = DeletePartsRequest { server: server_id(self.number()).0, parts, ..Default::default() };
         self.report(part, PartStep::Deleting(incarnation));
         if self.client.delete(&request, self.deadline()).await.is_ok() {
             self.report(part, PartStep::Deleted(incarnation));

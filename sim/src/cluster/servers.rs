@@ -133,6 +133,18 @@ impl MetaServers {
         }
     }
 
+    /// Installs all servers without the usual oracles.
+    pub(super) fn install_with(&self, sim: &mut Sim, change: impl Fn(&mut MetaServerConfig)) {
+        for (node, config) in self.nodes.iter().zip(&self.configs) {
+            let (node, mut config, handles) = (*node, config.clone(), self.handles.clone());
+            change(&mut config);
+            sim.install(node, move |env| {
+                lock(&handles).remove(&node);
+                serve(env, config.clone())
+            });
+        }
+    }
+
     /// The session configuration of client `number` (from 0).
     pub(super) fn session_config(&self, plan: &Plan, number: usize) -> SessionConfig {
         let mut servers = self.addresses();
@@ -217,7 +229,7 @@ impl MetaServers {
     }
 
     /// Copies the state of every running server. Servers are numbered from 1.
-    fn copies(&self, sim: &mut Sim) -> Vec<(u32, GroupView, State)> {
+    pub(super) fn copies(&self, sim: &mut Sim) -> Vec<(u32, GroupView, State)> {
         let mut found = Vec::new();
         for (node, number) in self.nodes.iter().zip(1..) {
             let handle = lock(&self.handles).get(node).map(|(handle, _)| handle.clone());
@@ -352,7 +364,7 @@ fn state_config(knobs: &Knobs) -> StateConfig {
     }
 }
 
-fn server_config(plan: &Plan, number: u32) -> MetaServerConfig {
+pub(super) fn server_config(plan: &Plan, number: u32) -> MetaServerConfig {
     let knobs = &plan.knobs;
     let mut config = MetaServerConfig::new(ServerId(u64::from(number)), address(number));
     config.groups = vec![GROUP];

@@ -47,7 +47,7 @@ fn may_call(role: Role, method: &str) -> Option<bool> {
         ("Cluster", "RemoveReplica" | "TransferLeader") | ("Admin", "FindFiles" | "EvictSession") => {
             &[Operator]
         }
-        ("Drain", _) | ("Hosts", "CreateToken" | "RevokeIdentity" | "RemoveHost") => &[Operator],
+        ("Drain" | "Backup", _) | ("Hosts", "CreateToken" | "RevokeIdentity" | "RemoveHost") => &[Operator],
         ("Hosts", "Join" | "Renew") => &Role::ALL,
         ("Hosts", "AddDisk" | "ListHosts") => &[Operator, Reader],
         ("Hosts", "WallClock" | "AnnounceAddress") => &[Meta],

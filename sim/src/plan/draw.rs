@@ -2,6 +2,7 @@
 //! others.
 
 mod attacks;
+mod backup;
 mod drains;
 mod faults;
 mod files;

@@ -2,7 +2,9 @@
 
 use super::survey::{MetaReplies, Survey};
 use super::verdict::Verdict;
+use crate::calendar::utc;
 use crate::cli::client::liveness_name;
+use mooseng_core::time::WallTime;
 use mooseng_net::proto::admin::{ChunkServerHealth, LeaderReport};
 use mooseng_net::proto::cluster::{DiskSpaceLevel, GroupStatus};
 use mooseng_net::proto::raft::ReplicaState;
@@ -20,6 +22,7 @@ pub(super) fn report(survey: &Survey, verdict: &Verdict) -> Value {
         "servers": survey.servers.iter().map(meta_server).collect::<Vec<_>>(),
         "chunk_servers": chunks.map(|chunk| chunk_server(survey, chunk)).collect::<Vec<_>>(),
         "slices": survey.report().and_then(slices),
+        "backup": survey.report().and_then(backup),
     })
 }
 
@@ -39,6 +42,20 @@ fn slices(report: &LeaderReport) -> Option<Value> {
         "repair_ms_left": report.repair_ms_left,
         "bytes": report.bytes,
         "dead_bytes": report.bytes_dead,
+    }))
+}
+
+fn backup(report: &LeaderReport) -> Option<Value> {
+    let backup = report.backup.as_ref()?;
+    let exists = backup.index != 0;
+    Some(json!({
+        "index": exists.then_some(backup.index),
+        "time": exists.then(|| utc(WallTime(backup.time))),
+        "age_ms": exists.then_some(backup.age_ms),
+        "running": backup.running || backup.unfinished,
+        "held_slices": backup.held_slices,
+        "held_bytes": backup.held_bytes,
+        "held_unreadable": backup.held_unreadable,
     }))
 }
 

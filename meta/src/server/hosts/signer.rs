@@ -76,7 +76,7 @@ impl<E: Env> Signer<'_, E> {
 
 impl<E: Env> MetaServer<E> {
     /// The leader's state, with every change that was acknowledged before this call.
-    pub(super) async fn confirmed_state(&self) -> Result<(GroupView, State), Status> {
+    pub(in crate::server) async fn confirmed_state(&self) -> Result<(GroupView, State), Status> {
         self.group()?.read(SessionId(0), ReadRequest::KeepAlive).await?;
         self.leading().await.map(|(_, view, state)| (view, state))
     }

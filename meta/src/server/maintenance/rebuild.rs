@@ -129,7 +129,7 @@ impl<E: Env> MaintenanceRound<'_, E> {
     }
 
     /// Proposes a change, and returns whether it took effect. If not, the next pass plans it again.
-    async fn commit(&self, command: CommandKind) -> bool {
+    pub(super) async fn commit(&self, command: CommandKind) -> bool {
         for _ in 0..COMMIT_TRIES {
             match self.handle.propose(command.clone()).await {
                 Err(Denied::Overloaded) => sleep(&self.server.env, COMMIT_PAUSE).await,

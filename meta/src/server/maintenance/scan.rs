@@ -69,7 +69,9 @@ impl<E: Env> MaintenanceRound<'_, E> {
             inventory::record_findings(&self.state, registry, now, (server, incarnation), &found)
         });
         self.verify_parts(server, &suspect).await;
-        scan.after = self.delete_strays(scan, server, &found.strays, reply.mark).await.or(found.next);
+        let adopted = self.adopt_strays(server, &found.strays).await;
+        let deleted = self.delete_strays(scan, server, &found.strays, reply.mark).await;
+        scan.after = adopted.into_iter().chain(deleted).min().or(found.next);
         if scan.after.is_none() {
             scan.strays.finish_scan(server, scan.begun);
             let servers = self.state.chunk_servers().map(|(server, _)| server);
@@ -156,7 +158,7 @@ impl<E: Env> MaintenanceRound<'_, E> {
     }
 
     /// Asks a server to read and verify a part.
-    async fn verify_part(&self, part: PartId, server: ServerId) -> Option<PartOutcome> {
+    pub(super) async fn verify_part(&self, part: PartId, server: ServerId) -> Option<PartOutcome> {
         let request = ReportBadRequest {
             slice: part.slice.raw(),
             index: u32::from(part.index),

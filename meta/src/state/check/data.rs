@@ -1,8 +1,9 @@
 //! Checks the invariants of extents and slices.
 
 use super::super::{SliceState, State, Usage};
+use super::Defects;
 use mooseng_core::id::{InodeId, SliceId};
-use mooseng_core::namespace::FileKind;
+use mooseng_core::namespace::{FileExtent, FileKind};
 use std::collections::BTreeMap;
 
 /// Checks that the cuts of a file do not overlap, even if the file was removed.
@@ -28,10 +29,12 @@ struct Covered {
     end: u64,
 }
 
-pub(super) fn check_extents(state: &State) -> Result<(), String> {
-    check_cuts(state)?;
+pub(super) fn check_extents(state: &State, defects: &mut Defects) {
+    defects.add(None, check_cuts(state));
     let mut files: BTreeMap<InodeId, Covered> = BTreeMap::new();
-    for (inode, extent) in state.extents() {
+    let mut check_extent = |inode: InodeId, extent: FileExtent| {
+        let file = files.entry(inode).or_default();
+        file.bytes += u64::from(extent.length);
         let error = |what: &str| Err(format!("{extent:?} of {inode:?}: {what}"));
         let Some(record) = state.inodes.get(&inode) else { return error("the file does not exist") };
         if record.kind != FileKind::Regular {
@@ -47,20 +50,22 @@ pub(super) fn check_extents(state: &State) -> Result<(), String> {
         if extent.slice_end() > u64::from(live.length) {
             return error("extends past the end of the slice");
         }
-        let file = files.entry(inode).or_default();
         if extent.offset < file.end {
             return error("overlaps the previous extent");
         }
         file.end = extent.end();
-        file.bytes += u64::from(extent.length);
-    }
+        Ok(())
+    };
+    state.extents().for_each(|(inode, extent)| defects.add(inode, check_extent(inode, extent)));
     for (inode, record) in state.inodes.iter() {
         let covered = files.get(inode).map_or(0, |file| file.bytes);
         if record.covered() != covered {
-            return Err(format!("{inode:?}: extents cover {covered} bytes, not {}", record.covered()));
+            defects.add(
+                *inode,
+                Err(format!("{inode:?}: extents cover {covered} bytes, not {}", record.covered())),
+            );
         }
     }
-    Ok(())
 }
 
 /// Checks that exactly the inline slices have data in the state, and that their extents are indexed.
@@ -103,7 +108,8 @@ pub(super) fn check_slices(state: &State) -> Result<(), String> {
     for (slice, live) in state.live.iter() {
         granted(*slice)?;
         let (referring, bytes) = extents.get(slice).copied().unwrap_or_default();
-        if referring == 0 || referring != live.extents {
+        let is_held = state.is_held(*slice);
+        if (referring == 0) != is_held || referring + u32::from(is_held) != live.extents {
             return Err(format!("{slice:?} counts {} extents, but there are {referring}", live.extents));
         }
         if live.referred != u32::MAX && u64::from(live.referred) != bytes {
@@ -117,14 +123,7 @@ pub(super) fn check_slices(state: &State) -> Result<(), String> {
             return Err(format!("{slice:?} is live, and {:?} too", state.slice_state(*slice)));
         }
     }
-    let usage = state.live.iter().fold(Usage::default(), |usage, (_, live)| Usage {
-        stored: usage.stored + u64::from(live.stored()),
-        dead: usage.dead + u64::from(live.dead()),
-        inline: usage.inline + u64::from(live.length - live.stored()),
-    });
-    if usage != state.usage {
-        return Err(format!("slices take {usage:?}, not {:?}", state.usage));
-    }
+    check_usage(state)?;
     for (slice, _) in state.garbage.iter() {
         granted(*slice)?;
         if state.pending.get(slice).is_some() {
@@ -143,6 +142,26 @@ pub(super) fn check_slices(state: &State) -> Result<(), String> {
     }
     if state.pending.len() != state.pending_of.len() {
         return Err("the pending index has a slice that is not pending".into());
+    }
+    Ok(())
+}
+
+fn check_usage(state: &State) -> Result<(), String> {
+    let (mut usage, mut held) = (Usage::default(), 0);
+    for (slice, live) in state.live.iter() {
+        if state.is_held(*slice) && !live.is_inline() {
+            (usage.held, held) = (usage.held + u64::from(live.stored()), held + 1);
+            continue;
+        }
+        usage.stored += u64::from(live.stored());
+        usage.dead += u64::from(live.dead());
+        usage.inline += u64::from(live.length - live.stored());
+    }
+    if held != state.held_count() {
+        return Err("a slice is held for a backup, but is not on chunk servers".into());
+    }
+    if usage != state.usage {
+        return Err(format!("slices take {usage:?}, not {:?}", state.usage));
     }
     Ok(())
 }

@@ -133,7 +133,7 @@ fn two_services_share_a_server_and_a_connection() {
         let server = Server::default();
         let channel = open(&fixture, &server).await;
         let metadata = MetadataClient::new(channel.clone());
-        let request = OpenSessionRequest { nonce: Bytes::from_static(&[9; 16]), caches: false, client: None };
+        let request = OpenSessionRequest { nonce: Bytes::from_static(&[9; 16]), ..Default::default() };
         let opened = metadata.open_session(&request, fixture.within(100)).await;
         assert_eq!(opened, Ok(OpenSessionReply { session: 9, lifetime_ms: 60_000, index: 3, export: None }));
         fixture.env.network().connect_as("meta/2", "meta/1");
@@ -164,7 +164,7 @@ fn errors_name_the_malformed_field_or_method() {
     with_fixture(async |fixture| {
         let channel = open(&fixture, &Server::default()).await;
         let metadata = MetadataClient::new(channel.clone());
-        let request = OpenSessionRequest { nonce: Bytes::from_static(b"short"), caches: false, client: None };
+        let request = OpenSessionRequest { nonce: Bytes::from_static(b"short"), ..Default::default() };
         let refused = metadata.open_session(&request, fixture.within(100)).await;
         let why = "open_session.nonce: a nonce has 16 bytes, not 5";
         assert_eq!(refused, Err(CallError::Status(Status::new(Code::Invalid, why))));
@@ -189,7 +189,7 @@ fn errors_name_the_malformed_field_or_method() {
 fn an_undecodable_reply_counts_as_maybe_executed() {
     with_server(ServerConfig::default(), async |fixture, channel| {
         // The echoed request does not decode as a reply: its first field has another type.
-        let request = OpenSessionRequest { nonce: Bytes::from_static(&[9; 16]), caches: false, client: None };
+        let request = OpenSessionRequest { nonce: Bytes::from_static(&[9; 16]), ..Default::default() };
         let error = channel
             .call_message::<_, OpenSessionReply>(&ECHO, &request, Body::Empty, fixture.within(100))
             .await

@@ -5,6 +5,7 @@ use super::drain::{DrainState, drain_state};
 use crate::cli::output::{count, human_duration, human_estimate, human_size};
 use crate::cli::status::survey::Survey;
 use mooseng_net::proto::admin::{ChunkServerHealth, LeaderReport, SliceHealthCounts};
+use mooseng_net::proto::backup::BackupReport;
 use mooseng_net::proto::cluster::ChunkServerLiveness;
 use std::collections::BTreeMap;
 
@@ -152,5 +153,25 @@ pub(super) fn judge_data(topic: &mut Topic, report: &LeaderReport) {
     if under_replicated > repairing {
         let slices = slices(under_replicated - repairing);
         topic.warn(format!("silent servers hold parts of {slices}; repair begins when they count as lost"));
+    }
+}
+
+pub(super) fn judge_backup(topic: &mut Topic, backup: &BackupReport) {
+    let held = human_size(backup.held_bytes);
+    if backup.index != 0 {
+        topic
+            .facts
+            .push(format!("the newest backup is {} old and holds {held}", human_duration(backup.age_ms)));
+    } else if backup.held_slices > 0 && !backup.running {
+        topic.facts.push(format!("freeing {held} that a backup held"));
+    }
+    if backup.running || backup.unfinished {
+        topic.facts.push("a backup has begun and is not complete".to_owned());
+    }
+    if backup.held_unreadable > 0 && backup.index != 0 {
+        let slices = count(backup.held_unreadable, "slice");
+        topic.warn(format!(
+            "{slices} of the backup cannot be read; take a new one with `mooseng backup FILE`"
+        ));
     }
 }

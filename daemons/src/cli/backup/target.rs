@@ -1,0 +1,75 @@
+//! Writes a backup as `FILE.partial`, and then renames it.
+
+use super::about;
+use bytes::Bytes;
+use mooseng_meta::backup::{BackupError, BackupTarget};
+use std::fs::{self, File, TryLockError};
+use std::io::{self, ErrorKind, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+
+pub(super) struct FileTarget {
+    path: PathBuf,
+    partial: PathBuf,
+    /// Locked, so that two backups cannot write one file.
+    file: File,
+    is_published: bool,
+}
+
+impl FileTarget {
+    pub(super) fn create(path: &Path) -> Result<Self, BackupError> {
+        // The rename would replace a device or a link instead of writing to it.
+        if path.file_name().is_none() || fs::symlink_metadata(path).is_ok_and(|found| !found.is_file()) {
+            return Err(about(path, "not a regular file; name a file, or a path where none exists"));
+        }
+        let partial = path.with_added_extension("partial");
+        let file = create_locked(&partial).map_err(|error| match error.kind() {
+            ErrorKind::WouldBlock | ErrorKind::AlreadyExists => about(path, "another backup is writing it"),
+            _ => about(&partial, error),
+        })?;
+        Ok(Self { path: path.to_owned(), partial, file, is_published: false })
+    }
+}
+
+/// Always creates a new file, because others may have a leftover one open, or it may be a link.
+fn create_locked(path: &Path) -> io::Result<File> {
+    let lock = |file: &File| match file.try_lock() {
+        Err(TryLockError::WouldBlock) => Err(io::Error::from(ErrorKind::WouldBlock)),
+        // Some file systems have no locks.
+        Ok(()) | Err(TryLockError::Error(_)) => Ok(()),
+    };
+    if let Ok(found) = fs::symlink_metadata(path) {
+        let leftover = found.is_file().then(|| File::open(path)).transpose()?;
+        leftover.iter().try_for_each(lock)?;
+        fs::remove_file(path)?;
+    }
+    let file = File::options().write(true).create_new(true).mode(0o600).open(path)?;
+    lock(&file).map(|()| file)
+}
+
+impl BackupTarget for FileTarget {
+    async fn append(&mut self, bytes: Bytes) -> Result<(), BackupError> {
+        self.file.write_all(&bytes).map_err(|error| about(&self.partial, error))
+    }
+
+    async fn sync(&mut self) -> Result<(), BackupError> {
+        self.file.sync_all().map_err(|error| about(&self.partial, error))
+    }
+
+    async fn publish(&mut self) -> Result<(), BackupError> {
+        fs::rename(&self.partial, &self.path).map_err(|error| about(&self.path, error))?;
+        self.is_published = true;
+        let directory = self.path.parent().filter(|parent| !parent.as_os_str().is_empty());
+        let directory = directory.unwrap_or(Path::new("."));
+        File::open(directory).and_then(|open| open.sync_all()).map_err(|error| about(directory, error))
+    }
+}
+
+impl Drop for FileTarget {
+    fn drop(&mut self) {
+        if !self.is_published {
+            // The next backup removes a leftover, too.
+            let _ = fs::remove_file(&self.partial);
+        }
+    }
+}

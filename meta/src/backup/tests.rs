@@ -1,0 +1,155 @@
+//! Tests which slices a backup holds, its file format, and the table of open images.
+
+use super::file::{Encoder, read, read_info};
+use super::images::{ImageReader, ImageTable};
+use crate::command::{BackupCommand, Command, CommandKind, Reply};
+use crate::fixtures::{apply_next, at_second, create};
+use crate::image::{CHUNK_BYTES_MIN, ImageChunks, image, restore};
+use crate::state::{SliceState, State, StateConfig, check};
+use mooseng_core::id::{InodeId, ServerId, SessionId, SliceId};
+use mooseng_core::namespace::{Answer, CommitTerms, FileExtent, NewSlice, Op};
+use mooseng_core::time::{Stamp, WallTime};
+use mooseng_net::proto::backup::ImageInfo;
+use std::time::Duration;
+
+/// A state with session 1 and the file `/file`.
+pub(crate) fn with_file() -> (State, InodeId) {
+    let mut state = State::new(StateConfig::default());
+    apply_next(&mut state, CommandKind::OpenSession { nonce: [1; 16], caches: false });
+    let file = create(&mut state, InodeId::ROOT, "file");
+    (state, file)
+}
+
+/// Replaces the first 100 bytes of a file with a new slice on servers 1 and 2.
+pub(crate) fn overwrite(state: &mut State, inode: InodeId) -> SliceId {
+    let mut mutate = |op| crate::fixtures::mutate(state, SessionId(1), op).unwrap();
+    let Answer::Slices { first: slice, .. } = mutate(Op::GrantSlices { inode, count: 1 }) else { panic!() };
+    let parts = vec![Some(ServerId(1)), Some(ServerId(2))];
+    let slices = vec![NewSlice::stored(slice, "copies=2".parse().unwrap(), 100, parts)];
+    let extents = vec![FileExtent { offset: 0, length: 100, slice, slice_offset: 0 }];
+    mutate(Op::Commit { inode, slices, extents, mtime: WallTime(1), terms: CommitTerms::default() });
+    slice
+}
+
+/// Applies a step through its encoding. Then frees the slices that no backup needs, and checks the state.
+fn step(state: &mut State, step: BackupCommand) -> bool {
+    let command = Command {
+        time: WallTime(1),
+        stamp: Stamp(1),
+        region: 0,
+        deleted_max: 1,
+        kind: CommandKind::Backup(step),
+    };
+    let reply = apply_next(state, Command::decode(command.encode()).unwrap().kind);
+    let slices = state.held_from(None).map(|(slice, _)| slice).collect();
+    apply_next(state, CommandKind::Backup(BackupCommand::Free { slices }));
+    let copy = restore(image(state)).unwrap();
+    assert_eq!((check(state), check(&copy), copy.usage()), (Ok(()), Ok(()), state.usage()));
+    reply == Reply::Done
+}
+
+fn begin(state: &mut State) -> u64 {
+    assert!(step(state, BackupCommand::Begin));
+    state.running_backup().unwrap()
+}
+
+fn held(state: &State) -> Vec<SliceId> {
+    state.held_from(None).map(|(slice, _)| slice).collect()
+}
+
+#[test]
+fn a_backup_holds_its_slices_until_the_next_one_is_complete() {
+    let (mut state, file) = with_file();
+    let [before, first] = [(); 2].map(|()| overwrite(&mut state, file));
+    let index = begin(&mut state);
+    let [between, second] = [(); 2].map(|()| overwrite(&mut state, file));
+    assert!(step(&mut state, BackupCommand::Confirm { index }));
+    assert!(step(&mut state, BackupCommand::Complete { index }));
+    assert_eq!([before, between].map(|slice| state.slice_state(slice)), [SliceState::Garbage; 2]);
+    assert_eq!((held(&state), state.usage().held, state.usage().stored), (vec![first], 100, 100));
+
+    let index = begin(&mut state);
+    overwrite(&mut state, file);
+    assert!(!step(&mut state, BackupCommand::Complete { index }), "it is not confirmed");
+    assert!((0..2).all(|_| step(&mut state, BackupCommand::Confirm { index })));
+    assert!(!step(&mut state, BackupCommand::Abort { index }), "it is confirmed");
+    assert_eq!((held(&state), state.has_unfinished_backup()), (vec![first, second], true));
+    assert!((0..2).all(|_| step(&mut state, BackupCommand::Complete { index })));
+    assert_eq!((held(&state), state.slice_state(first)), (vec![second], SliceState::Garbage));
+    assert!(step(&mut state, BackupCommand::Release));
+    assert_eq!((held(&state), state.usage().held), (vec![], 0));
+}
+
+#[test]
+fn an_aborted_or_replaced_backup_releases_only_its_own_slices() {
+    let (mut state, file) = with_file();
+    let first = overwrite(&mut state, file);
+    let index = begin(&mut state);
+    assert!(step(&mut state, BackupCommand::Confirm { index }));
+    overwrite(&mut state, file);
+    let replaced = begin(&mut state);
+    let third = overwrite(&mut state, file);
+    let aborted = begin(&mut state);
+    overwrite(&mut state, file);
+    assert!(!step(&mut state, BackupCommand::Confirm { index: replaced }));
+    assert_eq!(held(&state), [first, third]);
+    assert!(step(&mut state, BackupCommand::Abort { index: aborted }));
+    assert!(!step(&mut state, BackupCommand::Confirm { index: aborted }));
+    assert_eq!((held(&state), state.newest_backup()), (vec![first], Some((index, WallTime(1)))));
+}
+
+#[test]
+fn every_flipped_bit_and_truncation_of_a_file_is_detected() {
+    let (state, _) = with_file();
+    let (info, mut encoder) =
+        (ImageInfo { cluster: 7, index: 2, ..ImageInfo::default() }, Encoder::default());
+    let mut file = encoder.header(&info).to_vec();
+    assert!(file.starts_with(b"MOOSEBAK\x01\0\0\0\x04\0\0\0\x08\x07\x20\x02"));
+    let header_bytes = file.len();
+    image(&state).for_each(|chunk| file.extend(encoder.chunk(&chunk)));
+    file.extend(encoder.finish());
+    assert_eq!(read(&file[..]).map(|(info, state)| (info, state.hash())), Ok((info, state.hash())));
+    assert!(read(&[&file[..], b"x"].concat()[..]).is_err());
+    for at in 0..file.len() {
+        let mut flipped = file.clone();
+        flipped[at] ^= 1 << (at % 8);
+        assert!(read(&flipped[..]).is_err() && read(&file[..at]).is_err(), "byte {at}");
+        assert_eq!(read_info(&flipped[..]).is_err(), at < header_bytes, "byte {at}");
+    }
+}
+
+#[test]
+fn only_the_latest_chunk_can_be_read_again() {
+    let (mut state, _) = with_file();
+    (0..10).for_each(|number| _ = create(&mut state, InodeId::ROOT, &number.to_string()));
+    let reader = ImageReader::new(ImageChunks::new(state.clone(), CHUNK_BYTES_MIN));
+    let (mut reader, mut chunks) = (reader.lock().unwrap(), Vec::new());
+    for ordinal in 0.. {
+        assert_eq!(reader.read(ordinal + 1), None);
+        let (chunk, last) = reader.read(ordinal).unwrap();
+        assert_eq!(reader.read(ordinal), Some((chunk.clone(), last)));
+        chunks.push(chunk);
+        if last {
+            assert_eq!((reader.read(ordinal + 1), reader.read(0)), (None, None));
+            break;
+        }
+    }
+    assert_eq!(restore(chunks).unwrap().hash(), state.hash());
+}
+
+#[test]
+fn a_full_table_of_images_replaces_only_unused_ones() {
+    let mut table = ImageTable::default();
+    let open = |table: &mut ImageTable, number, second| {
+        table.open(number, ImageReader::new(image(&with_file().0)), number, at_second(second));
+        (1..=6).filter(|index| table.has_index(*index)).collect::<Vec<u64>>()
+    };
+    (1..=3).for_each(|number| _ = open(&mut table, number, 0));
+    assert_eq!(open(&mut table, 4, 4), [1, 2, 3]);
+    table.finish(3);
+    assert_eq!(open(&mut table, 5, 4), [1, 2, 5]);
+    assert!(table.get(1, at_second(4)).is_some());
+    assert_eq!(open(&mut table, 6, 5), [1, 5, 6]);
+    assert_eq!(table.expire(at_second(64), Duration::from_secs(60)).len(), 2);
+    assert!(table.has_index(6));
+}

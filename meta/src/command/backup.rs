@@ -1,0 +1,63 @@
+//! The commands of backups, and their encoding. `state/backup.rs` applies them.
+
+use mooseng_core::id::SliceId;
+use mooseng_net::convert::{Malformed, slice};
+use mooseng_net::proto::backup::{self as proto, BackupStep};
+
+/// A backup is named by the log index of its `Begin`.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum BackupCommand {
+    /// Holds the slices of the state at this entry. Aborts a running backup.
+    Begin,
+    /// The backup is durable under a temporary name. It can no longer be aborted.
+    Confirm {
+        index: u64,
+    },
+    /// The backup is durable under its name, so older backups are released.
+    Complete {
+        index: u64,
+    },
+    Abort {
+        index: u64,
+    },
+    /// Releases all confirmed backups.
+    Release,
+    /// Turns these held slices into garbage, unless a backup needs them.
+    Free {
+        slices: Vec<SliceId>,
+    },
+}
+
+impl From<&BackupCommand> for proto::BackupCommand {
+    fn from(command: &BackupCommand) -> Self {
+        let (step, index, slices) = match command {
+            BackupCommand::Begin => (BackupStep::Begin, 0, &[][..]),
+            BackupCommand::Confirm { index } => (BackupStep::Confirm, *index, &[][..]),
+            BackupCommand::Complete { index } => (BackupStep::Complete, *index, &[][..]),
+            BackupCommand::Abort { index } => (BackupStep::Abort, *index, &[][..]),
+            BackupCommand::Release => (BackupStep::Release, 0, &[][..]),
+            BackupCommand::Free { slices } => (BackupStep::Free, 0, &slices[..]),
+        };
+        Self { step: step as i32, index, slices: slices.iter().map(|slice| slice.raw()).collect() }
+    }
+}
+
+impl TryFrom<proto::BackupCommand> for BackupCommand {
+    type Error = Malformed;
+
+    fn try_from(command: proto::BackupCommand) -> Result<Self, Malformed> {
+        let index = command.index;
+        Ok(match command.step() {
+            BackupStep::Begin => Self::Begin,
+            BackupStep::Confirm => Self::Confirm { index },
+            BackupStep::Complete => Self::Complete { index },
+            BackupStep::Abort => Self::Abort { index },
+            BackupStep::Release => Self::Release,
+            BackupStep::Free => {
+                let slices = command.slices.into_iter().map(|raw| slice("backup.slices", raw));
+                Self::Free { slices: slices.collect::<Result<_, _>>()? }
+            }
+            BackupStep::Unspecified => return Err(Malformed::new("backup.step", "missing or unknown")),
+        })
+    }
+}

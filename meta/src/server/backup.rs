@@ -1,0 +1,188 @@
+//! The `Backup` service: images of the state, and the steps of a backup.
+
+use super::MetaServer;
+use super::chunk_servers::addresses;
+use crate::backup::images::{ImageReader, ImageTable, SharedImage};
+use crate::command::{BackupCommand, CommandKind, Reply};
+use crate::files::ApplyHook;
+use crate::fsck::SLICES_MAX;
+use crate::group::handle::Denied;
+use crate::image::{CHUNK_BYTES, ImageChunks};
+use crate::state::State;
+use futures::channel::oneshot;
+use mooseng_core::env::{Body, Clock, Env};
+use mooseng_core::random::Rng;
+use mooseng_core::time::WallTime;
+use mooseng_net::convert;
+use mooseng_net::proto::backup::{
+    Backup, BackupReport, BackupStep, ChangeBackupReply, ChangeBackupRequest, ImageInfo, LocateSlicesReply,
+    LocateSlicesRequest, OpenImageReply, OpenImageRequest, ReadImageReply, ReadImageRequest, ServerAddress,
+};
+use mooseng_net::rpc::{BodyOf, Call, Code, Status};
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+/// A server's open images.
+#[derive(Default)]
+pub(super) struct Images {
+    table: Mutex<ImageTable>,
+    /// Receives the state at the next `Begin`. A later copy could refer to slices that the backup does not hold.
+    begun: Mutex<Option<oneshot::Sender<State>>>,
+}
+
+impl Images {
+    pub(super) fn table(&self) -> MutexGuard<'_, ImageTable> {
+        self.table.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn begun(&self) -> MutexGuard<'_, Option<oneshot::Sender<State>>> {
+        self.begun.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// A hook that copies the state at the start of a backup, and then calls `next`.
+    pub(super) fn hook(self: Arc<Self>, next: Option<ApplyHook>) -> ApplyHook {
+        Arc::new(move |index, command, applied, state, extents| {
+            if matches!(command.kind, CommandKind::Backup(BackupCommand::Begin))
+                && let Some(sender) = self.begun().take()
+            {
+                drop(sender.send(state.clone()));
+            }
+            next.iter().for_each(|next| next(index, command, applied, state, extents));
+        })
+    }
+}
+
+impl<E: Env> MetaServer<E> {
+    pub(super) async fn close_idle_images(&self) {
+        let idle = self.images.table().expire(self.env.clock().now(), self.config.maintenance.image_idle_max);
+        self.close_images(idle).await;
+    }
+
+    /// Frees the images on another thread.
+    async fn close_images(&self, images: Vec<SharedImage>) {
+        if !images.is_empty() {
+            self.env.compute(CHUNK_BYTES, move || drop(images)).await;
+        }
+    }
+}
+
+pub(super) fn report(state: &State, now: WallTime) -> BackupReport {
+    let newest = state.newest_backup();
+    let age_ns = newest.map_or(0, |(_, time)| now.0.saturating_sub(time.0));
+    let (index, time) = newest.unwrap_or_default();
+    BackupReport {
+        index,
+        time: time.0,
+        age_ms: u64::try_from(age_ns / 1_000_000).unwrap_or(0),
+        running: state.running_backup().is_some(),
+        held_slices: state.held_count() as u64,
+        held_bytes: state.usage().held,
+        held_unreadable: 0,
+        unfinished: state.has_unfinished_backup(),
+    }
+}
+
+#[derive(Clone)]
+pub(super) struct BackupService<E: Env> {
+    pub(super) server: Arc<MetaServer<E>>,
+}
+
+impl<E: Env> BackupService<E> {
+    /// Begins a backup, and returns its state.
+    async fn begin(&self) -> Result<State, Status> {
+        let (sender, mut receiver) = oneshot::channel();
+        *self.server.images.begun() = Some(sender);
+        let (_, index) = self.server.group()?.propose(CommandKind::Backup(BackupCommand::Begin)).await?;
+        let state = receiver.try_recv().ok().flatten().filter(|state| state.applied() == index);
+        Ok(state.ok_or_else(|| Denied::Unavailable("another backup began at the same time".into()))?)
+    }
+}
+
+impl<E: Env> Backup<E> for BackupService<E> {
+    async fn open_image(&self, _: Call, request: OpenImageRequest) -> Result<OpenImageReply, Status> {
+        let MetaServer { env, images, config, identity, .. } = &*self.server;
+        let (view, state) = self.server.confirmed_state().await?;
+        if images.table().is_full(env.clock().now()) {
+            return Err(Status::overloaded("too many backups and checks are running"));
+        }
+        let state = if request.hold { self.begin().await? } else { state };
+        let info = ImageInfo {
+            cluster: identity.cluster.0,
+            time: env.clock().wall().0,
+            level: state.level().get().into(),
+            index: state.applied(),
+            generation: state.generation(),
+            inodes: state.inodes_count() as u64,
+            bytes: state.usage().live(),
+            members: addresses(&view),
+            held: request.hold,
+        };
+        let now = env.clock().now();
+        let image = env.rng("image", now.as_nanos() ^ info.index.rotate_left(32)).word();
+        let reader = ImageReader::new(ImageChunks::new(state, config.driver.image_chunk_bytes));
+        let closed = images.table().open(image, reader, info.index, now);
+        self.server.close_images(closed).await;
+        Ok(OpenImageReply { image, info: Some(info) })
+    }
+
+    async fn read_image(
+        &self,
+        _: Call,
+        request: ReadImageRequest,
+    ) -> Result<(ReadImageReply, BodyOf<E>), Status> {
+        let MetaServer { env, images, .. } = &*self.server;
+        let reader = images.table().get(request.image, env.clock().now());
+        let reader = reader.ok_or_else(|| Status::new(Code::NotHere, "image: not open on this server"))?;
+        let read = move || reader.lock().unwrap_or_else(PoisonError::into_inner).read(request.ordinal);
+        let Some((chunk, last)) = env.compute(CHUNK_BYTES, read).await else {
+            return Err(Status::new(Code::Invalid, "ordinal: must name the next chunk or the latest one"));
+        };
+        if last {
+            images.table().finish(request.image);
+        }
+        Ok((ReadImageReply { last }, Body::Bytes(chunk)))
+    }
+
+    async fn change_backup(
+        &self,
+        _: Call,
+        request: ChangeBackupRequest,
+    ) -> Result<ChangeBackupReply, Status> {
+        let index = request.index;
+        let command = match request.step() {
+            BackupStep::Confirm => BackupCommand::Confirm { index },
+            BackupStep::Complete => BackupCommand::Complete { index },
+            BackupStep::Abort => BackupCommand::Abort { index },
+            BackupStep::Release => BackupCommand::Release,
+            BackupStep::Unspecified | BackupStep::Begin | BackupStep::Free => {
+                return Err(Status::new(Code::Invalid, "step: must be confirm, complete, abort or release"));
+            }
+        };
+        let (reply, _) = self.server.group()?.propose(CommandKind::Backup(command)).await?;
+        Ok(ChangeBackupReply { done: reply == Reply::Done })
+    }
+
+    async fn locate_slices(
+        &self,
+        _: Call,
+        request: LocateSlicesRequest,
+    ) -> Result<LocateSlicesReply, Status> {
+        if request.slices.len() > SLICES_MAX {
+            return Err(Status::new(Code::Invalid, format!("slices: at most {SLICES_MAX} at once")));
+        }
+        let (_, state) = self.server.confirmed_state().await?;
+        let (mut reply, mut servers) = (LocateSlicesReply::default(), BTreeSet::new());
+        for raw in request.slices {
+            let slice = convert::slice("slices", raw)?;
+            let Some(info) = state.slice(slice).filter(|info| !info.is_inline()) else { continue };
+            servers.extend(info.parts.iter().copied().flatten());
+            reply.slices.push(convert::put_slice_info(&info));
+            reply.held.extend(state.is_held(slice).then_some(raw));
+        }
+        for server in servers {
+            let address = state.chunk_server(server).map(|record| record.address.to_string());
+            reply.servers.extend(address.map(|address| ServerAddress { server: server.0, address }));
+        }
+        Ok(reply)
+    }
+}

@@ -1,0 +1,192 @@
+//! An operator who takes backups under one file name, and runs `fsck`. Some backups die or hit a full disk.
+
+use super::super::servers::address;
+use super::Verdict;
+use crate::lock;
+use crate::machine::{Control, SimEnv};
+use bytes::Bytes;
+use futures::channel::oneshot;
+use futures::future::{pending, select};
+use mooseng_core::env::{Env, sleep};
+use mooseng_core::random::Rng;
+use mooseng_core::time::Instant;
+use mooseng_meta::backup::{self, BackupError, BackupTarget, LeaderClient};
+use mooseng_meta::fsck::{self, FindingKind, PartFault};
+use mooseng_net::rpc::{ChannelConfig, Channels};
+use std::ops::RangeInclusive;
+use std::pin::pin;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+const TIMEOUT: Duration = Duration::from_millis(1_500);
+
+/// The numbers of a group's servers.
+type Group = RangeInclusive<u32>;
+
+/// A published backup. Its state is from between `began` and `opened`.
+#[derive(Clone)]
+pub(super) struct Saved {
+    pub(super) bytes: Bytes,
+    pub(super) began: Instant,
+    pub(super) opened: Instant,
+}
+
+pub(super) struct Operator {
+    env: SimEnv,
+    control: Control,
+    channel: ChannelConfig,
+    verdict: Verdict,
+    /// Locked during a backup.
+    running: futures::lock::Mutex<()>,
+    saved: Mutex<Option<Saved>>,
+    /// A backup may have been confirmed since the last one that succeeded.
+    may_hold_more: AtomicBool,
+}
+
+/// How an attempt ends.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Fate {
+    Success,
+    DiskFull,
+    DiesWriting,
+    DiesBeforeRename,
+    DiesAfterRename,
+}
+
+struct Target<'a> {
+    operator: &'a Operator,
+    fate: Fate,
+    /// How long a sync takes. Files change meanwhile.
+    delay: Duration,
+    death: Option<oneshot::Sender<()>>,
+    bytes: Vec<u8>,
+    began: Instant,
+    opened: Option<Instant>,
+}
+
+impl Target<'_> {
+    async fn die_if(&mut self, fate: Fate) {
+        if self.fate == fate {
+            self.death = None;
+            pending::<()>().await;
+        }
+    }
+}
+
+impl BackupTarget for Target<'_> {
+    async fn append(&mut self, bytes: Bytes) -> Result<(), BackupError> {
+        self.opened.get_or_insert(self.operator.control.now());
+        self.die_if(Fate::DiesWriting).await;
+        self.bytes.extend_from_slice(&bytes);
+        if self.fate == Fate::DiskFull { Err(BackupError("no space".into())) } else { Ok(()) }
+    }
+
+    async fn sync(&mut self) -> Result<(), BackupError> {
+        sleep(&self.operator.env, self.delay).await;
+        self.operator.may_hold_more.store(true, Ordering::Relaxed);
+        Ok(())
+    }
+
+    async fn publish(&mut self) -> Result<(), BackupError> {
+        self.die_if(Fate::DiesBeforeRename).await;
+        let (bytes, opened) =
+            (std::mem::take(&mut self.bytes).into(), self.opened.expect("a file has a header"));
+        *lock(&self.operator.saved) = Some(Saved { bytes, began: self.began, opened });
+        self.die_if(Fate::DiesAfterRename).await;
+        Ok(())
+    }
+}
+
+impl Operator {
+    pub(super) fn new(env: SimEnv, control: Control, channel: ChannelConfig, verdict: Verdict) -> Self {
+        let (running, saved, may_hold_more) = Default::default();
+        Self { env, control, channel, verdict, running, saved, may_hold_more }
+    }
+
+    pub(super) fn may_hold_more(&self) -> bool {
+        self.may_hold_more.load(Ordering::Relaxed)
+    }
+
+    fn client(&self, group: Group) -> LeaderClient<SimEnv> {
+        let channels = Channels::new(self.env.clone(), self.channel);
+        LeaderClient::new(&self.env, channels, group.map(address).collect(), TIMEOUT)
+    }
+
+    async fn take_backup(&self, group: Group, fate: Fate, delay: Duration) {
+        let ((death, died), began) = (oneshot::channel(), self.control.now());
+        let mut target = Target {
+            operator: self,
+            fate,
+            delay,
+            death: Some(death),
+            bytes: Vec::new(),
+            began,
+            opened: None,
+        };
+        let attempt = async {
+            if backup::take(&mut self.client(group), &mut target, true).await.is_ok() {
+                self.may_hold_more.store(false, Ordering::Relaxed);
+            }
+        };
+        select(pin!(attempt), died).await;
+    }
+
+    pub(super) async fn take_backups(self: Arc<Self>, group: Group, end: Instant) {
+        use Fate::{DiesAfterRename, DiesBeforeRename, DiesWriting, DiskFull, Success};
+        let (_running, mut rng) = (self.running.lock().await, self.env.rng("backups", 0));
+        while self.control.now() < end {
+            let fate = *rng.pick(&[
+                Success,
+                Success,
+                Success,
+                DiskFull,
+                DiesWriting,
+                DiesBeforeRename,
+                DiesAfterRename,
+            ]);
+            self.take_backup(group.clone(), fate, Duration::from_millis(*rng.pick(&[0, 500, 2_500]))).await;
+            sleep(&self.env, Duration::from_millis(rng.below(1_500))).await;
+        }
+    }
+
+    /// Waits for the last attempt, and returns the published backup. Takes one if there is none.
+    pub(super) async fn ensure_backup(&self, group: Group) -> Result<Saved, String> {
+        let _running = self.running.lock().await;
+        if lock(&self.saved).is_none() {
+            self.take_backup(group, Fate::Success, Duration::ZERO).await;
+        }
+        lock(&self.saved).clone().ok_or_else(|| "no backup succeeds".to_owned())
+    }
+
+    pub(super) async fn release(&self, group: Group) -> Result<(), String> {
+        let mut client = self.client(group);
+        // The group may have to elect a leader first.
+        let _ = client.fetch_state().await;
+        client.release().await.map_err(|error| error.to_string())
+    }
+
+    /// Runs `fsck` again and again. No disk is damaged, so each part that has a server must be there.
+    pub(super) async fn check_until(self: Arc<Self>, group: Group, end: Instant) {
+        let mut rng = self.env.rng("fsck", 0);
+        while self.control.now() < end {
+            let report = fsck::run(&mut self.client(group.clone()), rng.chance(200_000)).await;
+            if let (Ok(report), true) = (report, self.control.now() < end) {
+                let mut faults = report.damaged.iter().flat_map(|slice| &slice.faults);
+                let is_wrong =
+                    faults.any(|(_, fault)| matches!(fault, PartFault::Missing(_) | PartFault::Damaged(_)));
+                if is_wrong || report.findings.counts.contains_key(&FindingKind::Metadata) {
+                    let what = format!("a false alarm: {:?}", report.findings.listed);
+                    lock(&self.verdict).get_or_insert(("fsck", what));
+                }
+            }
+            sleep(&self.env, Duration::from_millis(rng.below(600))).await;
+        }
+    }
+
+    pub(super) async fn check_clean(&self, group: Group) -> Result<(), String> {
+        let report = fsck::run(&mut self.client(group), false).await.map_err(|error| error.to_string())?;
+        let first = report.findings.listed.first();
+        first.map_or(Ok(()), |finding| Err(format!("fsck still reports: {}", finding.text)))
+    }
+}
