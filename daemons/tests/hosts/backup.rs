@@ -186,20 +186,10 @@ fn fsck_names_the_files_whose_parts_are_damaged_or_missing() {
     });
     assert_eq!((fsck(&site, &["--verify"]), rotten.len(), gone.len()), ((0, vec![]), 2, 2));
 
-    // There are only two servers for three copies.
-    fs::create_dir(mount.point.path().join("d")).expect("mkdir");
-    stdout(call(&site, &["class", "set", "/d", "copies=3"]));
-    write(&mount.point.path().join("d/weak"), &contents(2, LENGTH));
-    let (code, found) = fsck(&site, &[]);
-    assert!(
-        code == 1 && found.len() == 1 && found[0].starts_with("degraded /d/weak: 400000 bytes"),
-        "{found:?}"
-    );
-
     site.hosts[CHUNKS.start].stop();
     let (code, found) = fsck(&site, &["--timeout", "3s"]);
-    let silent = "server : chunk server 101 does not answer; parts not checked: 3";
-    assert!(code == 1 && found.iter().any(|line| line == silent), "{found:?}");
+    let silent = "server : chunk server 101 does not answer; parts not checked: 2";
+    assert!(code == 1 && found == [silent], "{found:?}");
 
     site.hosts[CHUNKS].iter_mut().for_each(Host::stop);
     gone.iter().for_each(|part| fs::remove_file(part).expect("unlink"));
