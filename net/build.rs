@@ -18,11 +18,13 @@ const FILES: &[&str] = &[
     "mooseng/v1/drain.proto",
     "mooseng/v1/hosts.proto",
     "mooseng/v1/exports.proto",
+    "mooseng/v1/level.proto",
     "mooseng/v1/log.proto",
     "mooseng/v1/metadata.proto",
     "mooseng/v1/namespace.proto",
     "mooseng/v1/raft.proto",
     "mooseng/v1/rpc.proto",
+    "mooseng/v1/upgrade.proto",
 ];
 
 #[allow(clippy::disallowed_methods, reason = "a build script reads and writes files on the builder's disk")]

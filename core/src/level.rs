@@ -38,3 +38,54 @@ impl fmt::Display for Level {
         self.0.fmt(f)
     }
 }
+
+/// The levels that a build reads and writes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct LevelRange {
+    pub oldest: Level,
+    pub newest: Level,
+}
+
+/// The levels of this build.
+impl Default for LevelRange {
+    fn default() -> Self {
+        Self { oldest: Level::OLDEST, newest: Level::NEWEST }
+    }
+}
+
+impl LevelRange {
+    pub fn contains(self, level: Level) -> bool {
+        (self.oldest..=self.newest).contains(&level)
+    }
+
+    /// Fails if `subject` has a level outside this range. The error is one line with the remedy.
+    pub fn check(self, subject: impl fmt::Display, level: Level) -> Result<(), String> {
+        let remedy = match level {
+            _ if self.contains(level) => return Ok(()),
+            _ if level > self.newest => "install a newer version of MooseNG",
+            _ => "run an older version of MooseNG, and `mooseng upgrade finish` with it",
+        };
+        Err(format!("{subject} has format level {level}, and this build supports {self}; {remedy}"))
+    }
+}
+
+impl fmt::Display for LevelRange {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "levels {} to {}", self.oldest, self.newest)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_level_outside_the_range_is_refused_with_its_remedy() {
+        let range = LevelRange { oldest: Level(2), newest: Level(3) };
+        let check = |number| range.check("the cluster", Level(number));
+        assert_eq!((check(2), check(3)), (Ok(()), Ok(())));
+        let above = "the cluster has format level 4, and this build supports levels 2 to 3; install a newer";
+        assert!(check(4).unwrap_err().starts_with(above));
+        assert!(check(1).unwrap_err().ends_with("`mooseng upgrade finish` with it"));
+    }
+}

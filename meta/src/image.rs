@@ -44,6 +44,11 @@ pub fn unsupported_format(start: &[u8]) -> Option<u8> {
     (!is_supported(*format)).then_some(*format)
 }
 
+/// The level of the image that `start` begins, if it begins one.
+pub fn level(start: &[u8]) -> Option<Level> {
+    start.strip_prefix(MAGIC)?.first().map(|format| level_of(*format))
+}
+
 /// Each level above the first has one format. At the first, an image has the oldest of three formats that can
 /// express it.
 const fn newest_format(level: Level) -> u8 {
@@ -169,6 +174,10 @@ impl ReplicatedState for State {
         ImageChunks::new(self, chunk_bytes)
     }
 
+    fn level_of(chunk: &[u8]) -> Option<Level> {
+        level(chunk)
+    }
+
     fn restore_chunk(restorer: &mut Restorer, chunk: &[u8]) -> Result<(), String> {
         restorer.chunk(chunk).map_err(|error| error.to_string())
     }
@@ -191,6 +200,7 @@ impl Iterator for ImageChunks {
         let bytes_max = self.chunk_bytes.max(HEADER_BYTES + RECORD_BYTES_MAX);
         assert!(chunk.len() > HEADER_BYTES && chunk.len() <= bytes_max, "chunk size out of bounds");
         let format = match &self.state {
+            state if plant!("image-has-the-format-of-its-build", false, state.applied() > 0) => FORMAT,
             state if state.level() > Level::BASE => newest_format(state.level()),
             state if state.uses_flags => FORMAT_FLAGS,
             state if state.inline.len() > 0 => FORMAT_INLINE,

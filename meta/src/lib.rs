@@ -25,3 +25,4 @@ pub mod server;
 mod sessions;
 pub mod state;
 pub mod tree;
+pub mod upgrade;

@@ -30,10 +30,11 @@ use mooseng_sim::plan::{FaultBudget, Plan, Weights};
 /// - `drains`: an operator drains, maintains and retires chunk servers.
 /// - `exports`: mounts with exports, and hostile clients.
 /// - `backup`: backups and `fsck` under faults, then the loss of all metadata servers and a restore.
+/// - `upgrades`: servers of two builds, restarts with permission, and a rise of the format level.
 /// - `probes`: `swarm`, `cluster` or `mounts`, with more faults that hit at probes.
 /// - `hosts`: a cluster is formed by joining, and its hosts are replaced.
 /// - `beyond`: faults that no replica can detect.
-pub const SCENARIOS: [&str; 21] = [
+pub const SCENARIOS: [&str; 22] = [
     "swarm",
     "cluster",
     "mounts",
@@ -51,6 +52,7 @@ pub const SCENARIOS: [&str; 21] = [
     "drains",
     "exports",
     "backup",
+    "upgrades",
     "probes",
     "hosts",
     "beyond",
@@ -78,6 +80,7 @@ pub fn draw(scenario: &str, seed: u64) -> Plan {
         "drains" => Plan::drains(seed),
         "exports" => Plan::quiet(mooseng_sim::exports::STORY, seed),
         "backup" => Plan::backup(seed),
+        "upgrades" => Plan::upgrades(seed),
         "probes" => {
             draw(["swarm", "cluster", "swarm", "mounts"][seed as usize % 4], seed).with_faults_at_probes()
         }

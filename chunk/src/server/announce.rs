@@ -116,10 +116,12 @@ impl<E: Env> Announcer<E> {
             incarnation: self.server.incarnation,
             disk: config.disk,
             generation: self.server.generation.get(),
+            levels: Some(config.process.levels.into()),
         };
         let (client, deadline) = self.client(target);
         let sent_at = self.server.env.clock().now();
         let reply = client.register_chunk_server(&request, deadline).await?;
+        self.check_level(reply.level);
         self.server.keys().update(&reply.keys.unwrap_or_default(), sent_at);
         probe!("chunk server registered");
         self.presence.registered(reply.term);
@@ -151,6 +153,7 @@ impl<E: Env> Announcer<E> {
         let (client, deadline) = self.client(target);
         let sent_at = self.server.env.clock().now();
         let reply = client.chunk_heartbeat(&request, deadline).await?;
+        self.check_level(reply.level);
         if reply.known {
             self.server.keys().update(&reply.keys.clone().unwrap_or_default(), sent_at);
         }
@@ -167,6 +170,12 @@ impl<E: Env> Announcer<E> {
             self.presence = Presence::default();
         }
         Ok(if reply.known { reply.heartbeat_ms } else { 0 })
+    }
+
+    fn check_level(&self, level: u32) {
+        if let Err(why) = self.server.config.process.check_cluster(level) {
+            self.server.env.halt(why);
+        }
     }
 
     /// The space available for parts. Zero if the disk cannot be queried, or refuses writes.

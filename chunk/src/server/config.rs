@@ -2,6 +2,7 @@
 
 use mooseng_core::env::Address;
 use mooseng_core::id::{ClusterId, ServerId};
+use mooseng_net::process::ProcessConfig;
 use mooseng_net::rpc;
 use mooseng_net::rpc::route::MemberList;
 use mooseng_storage::StoreConfig;
@@ -30,6 +31,7 @@ pub struct ChunkServerConfig {
     pub store: StoreConfig,
     pub channel: rpc::ChannelConfig,
     pub rpc: rpc::ServerConfig,
+    pub process: ProcessConfig,
     /// Max concurrent uploads, and max bytes that they buffer in memory in total.
     pub uploads_max: usize,
     pub upload_bytes_max: usize,
@@ -63,6 +65,7 @@ impl ChunkServerConfig {
             store: StoreConfig::default(),
             channel: rpc::ChannelConfig::default(),
             rpc: rpc::ServerConfig::default(),
+            process: ProcessConfig::default(),
             uploads_max: 4096,
             upload_bytes_max: 256 << 20,
             upload_idle_max: Duration::from_secs(60),

@@ -5,6 +5,7 @@ mod config;
 mod generation;
 mod identity;
 mod maintenance;
+mod process;
 mod repair;
 mod repair_gate;
 mod service;
@@ -14,11 +15,13 @@ pub use config::ChunkServerConfig;
 
 use crate::keys::CapabilityKeys;
 use crate::rebuilt::RecentRebuilds;
+use futures::future::join;
 use generation::Generation;
 use mooseng_core::env::{Clock, Env, Net};
 use mooseng_core::event::Event;
 use mooseng_core::random::Rng;
 use mooseng_net::proto::chunk::ChunkHandler;
+use mooseng_net::proto::upgrade::ProcessHandler;
 use mooseng_net::rpc;
 use mooseng_storage::{Identity, StorageError, Store, StoreError};
 use repair_gate::RepairGate;
@@ -109,8 +112,9 @@ pub async fn run<E: Env>(env: E, mut config: ChunkServerConfig) -> Result<(), Ch
     if let Some(pause) = server.config.write_check_pause {
         env.spawn("check writes", maintenance::check_writes(server.clone(), pause));
     }
-    rpc::serve(env, listener, ChunkHandler::new(service::ChunkService { server }), rpc_config, admission)
-        .await;
+    let service = service::ChunkService { server: server.clone() };
+    let services = (ChunkHandler::new(service.clone()), ProcessHandler::new(service));
+    join(rpc::serve(env, listener, services, rpc_config, admission), process::ask_for_restart(&server)).await;
     Ok(())
 }
 

@@ -75,7 +75,7 @@ impl Cluster<SimEnv> for FakeMeta {
         self.if_leader(|meta| {
             meta.known = true;
             meta.registrations.push(request);
-            RegisterChunkServerReply { heartbeat_ms: 200, term: meta.term, keys: None }
+            RegisterChunkServerReply { heartbeat_ms: 200, term: meta.term, ..Default::default() }
         })
     }
 

@@ -7,10 +7,11 @@ use super::credential::{self, CREDENTIAL};
 use super::failure::CliError;
 use super::members_file;
 use super::process::{
-    create_data_dir, exit_with_parent, listen, parent_argument, raise_open_files_limit, run_main,
+    create_data_dir, exit_with_parent, host_name, listen, parent_argument, raise_open_files_limit,
     run_until_signal,
 };
 use super::reload::{self, LOG_LEVEL, Reloader};
+use super::restart::run_server;
 use super::settings;
 use crate::http;
 use crate::machine::RealEnv;
@@ -76,7 +77,8 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
     exit_with_parent(matches, Signal::KILL)?;
     create_data_dir(&data)?;
     raise_open_files_limit();
-    run_main(async {
+    config.process.host = host_name();
+    run_server(config.process.restart.clone(), async {
         let reloader = Reloader::new(&settings, |settings| server_config(settings).map(drop))?;
         let env = RealEnv::start(&data)?;
         reloader.start(&env);

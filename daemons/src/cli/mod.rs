@@ -25,10 +25,12 @@ mod ns;
 mod output;
 mod process;
 mod reload;
+mod restart;
 mod restore;
 mod session;
 mod status;
 mod up;
+mod upgrade;
 
 use crate::settings::{RoleSettings, Section, SettingsError};
 use crate::stderr;
@@ -61,6 +63,7 @@ const SUBCOMMANDS: &[Subcommand] = &[
     (fsck::command, fsck::run),
     (backup::command, backup::run),
     (restore::command, restore::run),
+    (upgrade::command, upgrade::run),
     (manual::command, manual::run),
     (completion::command, completion::run),
 ];

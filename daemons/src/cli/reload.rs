@@ -1,4 +1,5 @@
-//! SIGHUP makes a server or mount read its settings file again. SIGUSR1 is ignored.
+//! SIGHUP makes a server or mount read its settings file again. SIGUSR1 is ignored, and a mount also
+//! ignores SIGUSR2.
 
 use super::SECTIONS;
 use super::failure::CliError;
@@ -14,7 +15,8 @@ pub(super) const LOG_LEVEL: SettingKey =
     key("log-level", "LEVEL", Some("info"), "How much to log: error, warning, info or debug");
 
 pub(super) const HELP: &str = "SIGHUP reloads the settings file. Only log-level changes at run time; other settings \
-                               need a restart. An invalid file changes nothing. SIGUSR1 is ignored.";
+                               need a restart. An invalid file changes nothing. SIGUSR1 is ignored. \
+                               After SIGUSR2, a server restarts as soon as the leader permits it; a mount ignores it.";
 
 /// Rejects the settings that a role would reject at startup.
 type Check = fn(&RoleSettings) -> Result<(), CliError>;
@@ -32,11 +34,12 @@ pub(super) struct Reloader {
 }
 
 impl Reloader {
-    /// From now on, neither signal ends the process. Must be called on a tokio runtime.
+    /// From now on, none of these signals ends the process. Must be called on a tokio runtime.
     pub(super) fn new(settings: &RoleSettings, check: Check) -> Result<Self, CliError> {
         let listen = |kind| signal(kind).map_err(|error| CliError::Other(format!("signal handler: {error}")));
         // The handler stays installed without its receiver.
         drop(listen(SignalKind::user_defined1())?);
+        drop(listen(SignalKind::user_defined2())?);
         let hangups = listen(SignalKind::hangup())?;
         Ok(Self { hangups, settings: settings.clone(), level: log_level(settings)?, check })
     }

@@ -4,7 +4,9 @@ use super::client::{parse_subcommand, run_client, with_subcommands};
 use super::failure::CliError;
 use super::leader::Leader;
 use super::output::{human_duration, or_dash, print_line, table};
+use super::process::host_name;
 use clap::{ArgMatches, Command, Subcommand, value_parser};
+use mooseng_core::level::LevelRange;
 use mooseng_net::proto::admin::{EvictSessionRequest, ListSessionsRequest, SessionStatus};
 use mooseng_net::proto::metadata::ClientInfo;
 use serde_json::{Value, json};
@@ -52,17 +54,17 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
 
 /// Describes this process for `session ls`.
 pub(super) fn client_info(program: &str, mount_point: Option<&Path>) -> ClientInfo {
-    let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     ClientInfo {
         program: program.to_owned(),
         build: env!("CARGO_PKG_VERSION").to_owned(),
-        host: host.trim().to_owned(),
+        levels: Some(LevelRange::default().into()),
+        host: host_name(),
         process: std::process::id(),
         mount_point: mount_point.map(|path| path.display().to_string()).unwrap_or_default(),
     }
 }
 
-async fn list(leader: &mut Leader) -> Result<Vec<SessionStatus>, CliError> {
+pub(super) async fn list(leader: &mut Leader) -> Result<Vec<SessionStatus>, CliError> {
     let mut sessions = Vec::<SessionStatus>::new();
     loop {
         let request = ListSessionsRequest { after: sessions.last().map_or(0, |last| last.session) };

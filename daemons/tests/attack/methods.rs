@@ -23,14 +23,14 @@ const RIGHTS: [(Role, &str); 5] = [
     (
         Role::Meta,
         "Raft. Chunk. Cluster.Status Cluster.ChunkServers Cluster.JoinReplica Admin.Health Hosts.Join Hosts.Renew \
-         Hosts.WallClock Hosts.AnnounceAddress",
+         Hosts.WallClock Hosts.AnnounceAddress Process. Upgrade.AskRestart",
     ),
     (
         Role::Chunk,
         "Cluster.Status Cluster.ChunkServers Cluster.RegisterChunkServer Cluster.ChunkHeartbeat Cluster.NextJob \
          Chunk.Put Chunk.Read Chunk.ReadMany Chunk.ReportBad Chunk.Status Metadata.OpenSession Metadata.KeepAlive \
          Metadata.CloseSession Metadata.Mutate Metadata.Query Metadata.Hold Metadata.FindAnswer Hosts.Join Hosts.Renew \
-         Exports.GetCapability",
+         Exports.GetCapability Upgrade.AskRestart",
     ),
     (
         Role::Mount,
@@ -42,12 +42,12 @@ const RIGHTS: [(Role, &str); 5] = [
         "Metadata. Admin. Drain. Cluster.Status Cluster.ChunkServers Cluster.RemoveReplica Cluster.TransferLeader Chunk.Put \
          Chunk.Read Chunk.ReadMany Chunk.ReportBad Chunk.Status Chunk.Inventory Hosts.Join Hosts.Renew Hosts.AddDisk \
          Hosts.ListHosts Hosts.CreateToken Hosts.RevokeIdentity Hosts.RemoveHost Exports.GrantExport \
-         Exports.ListExports Exports.RevokeExport Backup.",
+         Exports.ListExports Exports.RevokeExport Backup. Upgrade.UpgradeStatus Upgrade.FinishUpgrade",
     ),
     (
         Role::Reader,
         "Cluster.Status Cluster.ChunkServers Admin.Health Admin.ListSessions Chunk.Status Hosts.Join Hosts.Renew \
-         Hosts.AddDisk Hosts.ListHosts",
+         Hosts.AddDisk Hosts.ListHosts Upgrade.UpgradeStatus",
     ),
 ];
 

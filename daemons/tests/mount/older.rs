@@ -1,12 +1,13 @@
 //! A cluster starts from a data directory that an older build wrote.
 //!
 //! `daemons/tests/older/make` creates these fixtures. There is one for each format that was released or that
-//! may hold user data.
+//! may hold user data, all below the newest format level.
 
 use super::{Mounted, can_mount};
 use crate::binary::stdout;
-use crate::support::TempDir;
+use crate::support::{TempDir, wait_for};
 use crate::{CHUNKS, chunk_port};
+use mooseng_core::level::Level;
 use rustix::fs::getxattr;
 use std::path::Path;
 use std::process::Command;
@@ -59,6 +60,16 @@ fn check_fixture(fixtures: &Path, name: &str) {
     drop(point);
     assert_same(&manifest(fixtures, &mounted), &written);
     assert_eq!(mounted.shell("cat tree/new"), "20000\nnew\n");
+
+    // The directory has kept its level so far. Its data must also survive the rise.
+    let finish = || mounted.cluster.run(&["upgrade", "finish"]);
+    let finished = stdout(wait_for("all servers answer", finish, |output| output.status.success()));
+    assert!(finished.starts_with("servers now write the formats of "), "{finished}");
+    let Mounted { point, cluster } = mounted;
+    let mounted = start(cluster.stop());
+    drop(point);
+    assert_same(&manifest(fixtures, &mounted), &written);
+    assert_eq!(mounted.cluster.json(&["upgrade", "status", "--json"])["level"], Level::NEWEST.get());
     mounted.stop();
 }
 

@@ -68,6 +68,14 @@ impl Command {
         }
     }
 
+    /// The level that a build must support to apply an encoded command, even one that this build cannot decode.
+    pub fn level_of(bytes: &[u8]) -> Level {
+        // The format is the first field.
+        let format = bytes.strip_prefix(&[1 << 3]).and_then(|rest| prost::decode_length_delimiter(rest).ok());
+        let format = format.and_then(|format| u32::try_from(format).ok()).unwrap_or(0);
+        Level::new(format.saturating_sub(newest_format(Level::BASE) - 1)).unwrap_or(Level::BASE)
+    }
+
     pub fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
         let record = proto::CommandRecord::decode(bytes)
             .map_err(|error| Malformed::new("command", error.to_string()))?;

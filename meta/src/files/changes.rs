@@ -138,9 +138,12 @@ impl<E: Env> FileStateMachine<E> {
 
     /// Refuses a command that needs a level above the committed one.
     fn level_refusal(&self, kind: &CommandKind) -> Option<Denied> {
-        (kind.level() > self.group.state.level()).then(|| match self.group.is_ready_leader() {
-            true => LEVEL_TOO_LOW,
-            false => Denied::Unavailable("the new leader has not applied its log yet".into()),
+        let is_too_new = kind.level() > self.group.state.level();
+        (is_too_new && plant!("too-new-command-proposed", true, false)).then(|| {
+            match self.group.is_ready_leader() {
+                true => LEVEL_TOO_LOW,
+                false => Denied::Unavailable("the new leader has not applied its log yet".into()),
+            }
         })
     }
 
@@ -180,6 +183,10 @@ impl<E: Env> FileStateMachine<E> {
         term: u64,
         data: Bytes,
     ) -> Result<AppliedEntry<(Reply, Duration)>, String> {
+        let (levels, level) = (self.group.config().levels, Command::level_of(&data));
+        if level > levels.newest {
+            plant!("old-build-applies-newer-entries", levels.check("the log", level)?, ());
+        }
         let command = Command::decode(data).map_err(|error| error.to_string())?;
         if let CommandKind::ExpireSessions { sessions } = &command.kind {
             sessions.iter().for_each(|session| self.expired.remember(&self.group.state, *session));

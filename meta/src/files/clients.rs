@@ -30,9 +30,13 @@ impl ClientRecord {
             let end = (0..=TEXT_BYTES_MAX).rfind(|end| text.is_char_boundary(*end));
             text[..end.unwrap_or(0)].to_owned()
         };
-        let ClientInfo { program, build, host, process, mount_point } = info;
+        let ClientInfo { program, build, host, process, mount_point, levels } = info;
         let (program, build, host, mount_point) = (cut(program), cut(build), cut(host), cut(mount_point));
-        Self { peer, principal, info: ClientInfo { program, build, host, process: *process, mount_point } }
+        Self {
+            peer,
+            principal,
+            info: ClientInfo { program, build, host, process: *process, mount_point, levels: *levels },
+        }
     }
 }
 

@@ -9,6 +9,7 @@ use super::members::Roster;
 use bytes::Bytes;
 use mooseng_core::env::Env;
 use mooseng_core::id::SessionId;
+use mooseng_core::level::Level;
 use mooseng_core::time::Stamp;
 use mooseng_net::rpc::Load;
 
@@ -22,6 +23,11 @@ pub trait ReplicatedState: Clone + Send + Sync + 'static {
 
     /// Encodes the state in chunks of about `chunk_bytes`.
     fn image(self, chunk_bytes: usize) -> impl Iterator<Item = Bytes> + Send + 'static;
+
+    /// The format level of the image that begins with these bytes, if images have one.
+    fn level_of(_chunk: &[u8]) -> Option<Level> {
+        None
+    }
 
     fn restore_chunk(restorer: &mut Self::Restorer, chunk: &[u8]) -> Result<(), String>;
 

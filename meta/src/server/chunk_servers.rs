@@ -45,7 +45,8 @@ impl<E: Env> MetaServer<E> {
         request: RegisterChunkServerRequest,
     ) -> Result<RegisterChunkServerReply, Status> {
         let server = ServerId(convert::count("server", request.server)?);
-        let RegisterChunkServerRequest { address, rack, total, free, incarnation, disk, .. } = request;
+        let RegisterChunkServerRequest { address, rack, total, free, incarnation, disk, levels, .. } =
+            request;
         if address.is_empty() || address.len().max(rack.len()) > LOCATION_BYTES_MAX {
             let why =
                 format!("address, rack: at most {LOCATION_BYTES_MAX} bytes each; the address is required");
@@ -60,6 +61,10 @@ impl<E: Env> MetaServer<E> {
             plant!("retired-server-registers-again", return Err(Status::new(Code::Invalid, why)), ());
         }
         check_generation(&state, request.generation)?;
+        let (term, level) = (view.answer.term, state.level().get().into());
+        if levels.is_some_and(|levels| !levels.contains(state.level())) {
+            return Ok(RegisterChunkServerReply { level, ..Default::default() });
+        }
         let known = state.chunk_server(server);
         if let Some(other) = known.filter(|known| *known.address != *address)
             && self.with_registry(|registry| registry.is_taken(server, incarnation, self.env.clock().now()))
@@ -92,7 +97,7 @@ impl<E: Env> MetaServer<E> {
         });
         let heartbeat_ms = heartbeat.as_millis() as u64;
         let keys = Some(self.server_keys(&handle, &state, server));
-        Ok(RegisterChunkServerReply { heartbeat_ms, term: view.answer.term, keys })
+        Ok(RegisterChunkServerReply { heartbeat_ms, term, level, keys })
     }
 
     pub(super) async fn chunk_heartbeat(
@@ -132,6 +137,7 @@ impl<E: Env> MetaServer<E> {
             keys,
             generation: state.generation(),
             known,
+            level: state.level().get().into(),
             heartbeat_ms,
             term: view.answer.term,
             members: addresses(&view),

@@ -118,6 +118,11 @@ impl<E: Env> Cluster<E> for ClusterService<E> {
             return Err(Status::new(Code::Invalid, "address: empty or too long"));
         }
         let handle = self.server.replicas.serving(GroupId(request.group))?;
+        let level = handle.copy().await?.1.level();
+        // Levels only rise, so a replica that lags can rule out only a build that is too old.
+        if request.levels.is_some_and(|levels| levels.newest < level.get().into()) {
+            return Ok(JoinReplicaReply { unsupported_level: level.get().into(), ..Default::default() });
+        }
         let server = ServerId(request.server);
         let address = Address::new(request.address);
         // Only a cluster of hosts has a master key.
@@ -129,7 +134,7 @@ impl<E: Env> Cluster<E> for ClusterService<E> {
         let newcomer = Newcomer { replica, server, address, auto_promote: true };
         let request = MemberRequest::Admit(newcomer);
         let index = handle.ask(Lane::Request, |reply| Input::Membership { request, reply }).await?;
-        Ok(JoinReplicaReply { replica: replica.0, index })
+        Ok(JoinReplicaReply { replica: replica.0, index, unsupported_level: 0 })
     }
 
     async fn remove_replica(

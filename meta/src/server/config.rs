@@ -12,6 +12,7 @@ use crate::state::StateConfig;
 use mooseng_core::env::Address;
 use mooseng_core::id::{ClusterId, GroupId, ReplicaId, ServerId};
 use mooseng_core::identity::MasterKey;
+use mooseng_net::process::ProcessConfig;
 use mooseng_net::rpc;
 use mooseng_net::rpc::route::MemberList;
 use mooseng_storage::JournalConfig;
@@ -45,6 +46,7 @@ pub struct MetaServerConfig {
     pub journal: JournalConfig,
     pub channel: rpc::ChannelConfig,
     pub rpc: rpc::ServerConfig,
+    pub process: ProcessConfig,
     pub registry: RegistryConfig,
     pub maintenance: MaintenanceConfig,
     pub compaction: CompactionConfig,
@@ -101,6 +103,7 @@ impl MetaServerConfig {
             journal: JournalConfig::default(),
             channel: rpc::ChannelConfig::default(),
             rpc: rpc::ServerConfig::default(),
+            process: ProcessConfig::default(),
             registry: RegistryConfig::default(),
             maintenance: MaintenanceConfig::default(),
             compaction: CompactionConfig::default(),

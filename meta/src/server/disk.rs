@@ -7,16 +7,21 @@
 //!   journal-is-void    marker: while it exists, the journal is invalid
 //! ```
 
-use super::MetaServerError;
+use super::{MetaServerConfig, MetaServerError};
+use crate::command::Command;
 use crate::group::disk_space::DiskUsage;
+use crate::group::recovery::{Recovery, recover};
 use crate::group::{records, stream};
 use crate::image;
 use mooseng_core::env::{Disk, DiskError, DiskSpace, Env, File, OpenMode, sleep};
 use mooseng_core::id::GroupId;
-use mooseng_core::probe;
+use mooseng_core::level::LevelRange;
+use mooseng_core::{plant, probe};
 use mooseng_storage::{
     Journal, JournalConfig, JournalRecord, Recovered, SnapshotReader, StorageError, snapshot,
 };
+use raft::eraftpb::EntryType;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -24,6 +29,7 @@ pub(super) const JOURNAL: &str = "journal";
 /// Short enough that the data written between two measurements is small compared to the reserve.
 const MEASURE_INTERVAL: Duration = Duration::from_millis(250);
 const VERSION_REMEDY: &str = "start the version of MooseNG that wrote it";
+const NEWER_REMEDY: &str = "install a newer version of MooseNG";
 const VOID_MARKER: &str = "journal-is-void";
 
 pub(super) fn group_directory(group: GroupId) -> String {
@@ -65,10 +71,14 @@ async fn remove_if_present<E: Env>(env: &E, path: &str) -> Result<(), DiskError>
 pub(super) async fn open_journal<E: Env>(
     env: &E,
     config: &JournalConfig,
+    levels: LevelRange,
 ) -> Result<(Journal<E>, Option<Recovered>), MetaServerError> {
+    let check = |records: &[JournalRecord]| {
+        check_record_formats(records).and_then(|()| check_levels(records, levels))
+    };
     let void = env.disk().open(VOID_MARKER, OpenMode::Existing).await.is_ok();
     if !void {
-        match Journal::open_checked(env, JOURNAL, config.clone(), check_record_formats).await {
+        match Journal::open_checked(env, JOURNAL, config.clone(), check).await {
             Ok((journal, recovered)) => return Ok((journal, Some(recovered))),
             Err(StorageError::Absent { .. } | StorageError::Damaged { .. }) => {
                 probe!("journal replaced");
@@ -93,14 +103,33 @@ fn check_record_formats(journal: &[JournalRecord]) -> Result<(), StorageError> {
     Ok(())
 }
 
+/// Fails if a committed entry has a level that this build does not support. Other entries may yet be overwritten.
+fn check_levels(journal: &[JournalRecord], supported: LevelRange) -> Result<(), StorageError> {
+    for group in journal.iter().map(|record| GroupId(record.stream.0)).collect::<BTreeSet<_>>() {
+        let own = journal.iter().filter(|record| record.stream.0 == group.0);
+        let recovery = recover(group, own.map(|record| (record.position.0, record.bytes.clone())));
+        let Recovery::Replica(replica) = recovery else { continue };
+        let commit = replica.log.hard_state().commit;
+        let commands = replica.log.iter().filter(|entry| entry.get_entry_type() == EntryType::EntryNormal);
+        let levels =
+            commands.filter(|entry| entry.index <= commit).map(|entry| Command::level_of(&entry.data));
+        if let Some(level) = levels.max().filter(|level| *level > supported.newest) {
+            let why = format!("the log has format level {level}, and this build supports {supported}");
+            let refusal = StorageError::Refused { file: JOURNAL.to_owned(), why, remedy: NEWER_REMEDY };
+            plant!("old-build-applies-newer-entries", return Err(refusal), ());
+        }
+    }
+    Ok(())
+}
+
 /// Refuses to start, without changing anything, if a snapshot has an unsupported format. Treating it as
 /// damage would fence a replica that another version can still read. Other defects are detected when the
 /// snapshot is loaded.
 pub(super) async fn check_snapshot_formats<E: Env>(
     env: &E,
-    groups: &[GroupId],
+    server: &MetaServerConfig,
 ) -> Result<(), MetaServerError> {
-    for group in groups {
+    for group in &server.groups {
         let directory = group_directory(*group);
         for index in snapshot::list(env, &directory).await.unwrap_or_default() {
             match SnapshotReader::open(env, &directory, index).await {
@@ -109,6 +138,10 @@ pub(super) async fn check_snapshot_formats<E: Env>(
                 Ok((reader, _)) => {
                     let start = reader.read_at(0, stream::FRAME_BYTES + image::PREFIX_BYTES).await;
                     let start = start.unwrap_or_default();
+                    if let Some(level) = start.get(stream::FRAME_BYTES..).and_then(image::level) {
+                        let subject = format!("{directory}: snapshot {index}");
+                        server.process.levels.check(subject, level).map_err(MetaServerError)?;
+                    }
                     let format = start.get(stream::FRAME_BYTES..).and_then(image::unsupported_format);
                     if let Some(format) = format {
                         return Err(MetaServerError(format!(

@@ -27,12 +27,13 @@ pub(super) enum GroupStart {
 
 /// Opens the journal and starts every group.
 pub(super) async fn groups<E: Env>(server: Arc<MetaServer<E>>) -> Result<(), MetaServerError> {
-    disk::check_snapshot_formats(&server.env, &server.config.groups).await?;
+    disk::check_snapshot_formats(&server.env, &server.config).await?;
     // The journal may need the space that unfinished snapshots take.
     for group in &server.config.groups {
         snapshot::remove_unfinished(&server.env, &disk::group_directory(*group)).await?;
     }
-    let (journal, recovered) = disk::open_journal(&server.env, &server.config.journal).await?;
+    let (journal, recovered) =
+        disk::open_journal(&server.env, &server.config.journal, server.config.process.levels).await?;
     let (mut records, tail) = match recovered {
         Some(recovered) => (by_stream(recovered.records), recovered.tail),
         None => (BTreeMap::new(), Tail::Clean),
@@ -163,6 +164,7 @@ fn new_service<E: Env>(
 ) -> FileStateMachine<E> {
     let env = &server.env;
     let mut config = server.config.driver.clone();
+    config.levels = server.config.process.levels;
     config.group.record_bytes_max = config.group.record_bytes_max.min(journal.append_bytes_max() - 16);
     let clients = &server.config.rpc.clients;
     let mut files = server.config.files.clone();

@@ -26,6 +26,7 @@ mod new_group;
 mod raft;
 mod rejoin;
 mod replicas;
+mod upgrade;
 
 pub use address::{Reachability, is_wildcard, reachability};
 pub use config::{FormatConfig, MetaServerConfig, Tap};
@@ -51,6 +52,7 @@ use mooseng_net::proto::exports::ExportsHandler;
 use mooseng_net::proto::hosts::HostsHandler;
 use mooseng_net::proto::metadata::MetadataHandler;
 use mooseng_net::proto::raft::RaftHandler;
+use mooseng_net::proto::upgrade::{ProcessHandler, UpgradeHandler};
 use mooseng_net::rpc::{self, Channels};
 use mooseng_storage::{Identity, Role, StorageError};
 use rand_chacha::ChaCha8Rng;
@@ -91,6 +93,7 @@ struct MetaServer<E: Env> {
     /// Draws secrets and serial numbers.
     rng: Mutex<ChaCha8Rng>,
     rotation: Mutex<exports::Rotation>,
+    upgrade: upgrade::UpgradeState,
 }
 
 impl<E: Env> MetaServer<E> {
@@ -139,6 +142,7 @@ pub async fn run<E: Env>(env: E, config: MetaServerConfig) -> Result<(), MetaSer
         disk: Arc::default(),
         rng: Mutex::new(env.rng("secrets", 0)),
         rotation: Mutex::default(),
+        upgrade: upgrade::UpgradeState::new(&env),
         config,
     });
     let metadata = MetadataHandler::new(metadata::MetadataService { server: server.clone() });
@@ -151,6 +155,8 @@ pub async fn run<E: Env>(env: E, config: MetaServerConfig) -> Result<(), MetaSer
     let exports = ExportsHandler::new(exports::ExportsService { server: server.clone() });
     let services = (services, exports);
     let services = (services, BackupHandler::new(backup::BackupService { server: server.clone() }));
+    let upgrade = upgrade::UpgradeService { server: server.clone() };
+    let services = (services, (ProcessHandler::new(upgrade.clone()), UpgradeHandler::new(upgrade)));
     env.spawn("services", rpc::serve(env.clone(), listener, services, rpc_config, admission));
     env.spawn("maintenance", maintenance::run(server.clone()));
     env.spawn("disk watched", disk::watch(env.clone(), server.disk.clone()));
@@ -160,8 +166,9 @@ pub async fn run<E: Env>(env: E, config: MetaServerConfig) -> Result<(), MetaSer
     if server.config.master_key.is_some() {
         env.spawn("departures", hosts::finish_departures(server.clone()));
     }
-    host::groups(server).await?;
-    futures::future::pending().await
+    host::groups(server.clone()).await?;
+    server.ask_for_restart().await;
+    Ok(())
 }
 
 /// Reads and checks the data directory's identity. An empty directory is initialized only if `join` is set.

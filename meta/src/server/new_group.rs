@@ -10,6 +10,7 @@ use crate::image;
 use crate::state::State;
 use mooseng_core::env::{Address, Clock, Env};
 use mooseng_core::id::{ClusterId, GroupId, ReplicaId, ServerId};
+use mooseng_core::level::LevelRange;
 use mooseng_core::time::WallTime;
 use mooseng_storage::{Identity, JournalConfig, Role, StorageError, StreamId, snapshot};
 
@@ -64,7 +65,7 @@ pub async fn new_group<E: Env>(
     let (id, meta) = ((group, index, FIRST_TERM), stream::encode_meta(state.hash(), &members));
     write_image(env, &directory, id, meta, state, image::CHUNK_BYTES).await.map_err(MetaServerError)?;
     let checkpoint = GroupCheckpoint::first(group, replica, (index, FIRST_TERM), members);
-    let (journal, _) = disk::open_journal(env, &journal).await?;
+    let (journal, _) = disk::open_journal(env, &journal, LevelRange::default()).await?;
     let records = vec![encode_fenced("a new group has replaced this one"), encode_checkpoint(&checkpoint)];
     journal.append(StreamId(group.0), records).await?;
     // The old replica's records no longer matter.

@@ -125,6 +125,7 @@ async fn ask_replica<E: Env>(
         server: server.identity.server.0,
         address: own.as_str().to_owned(),
         nonce: nonce.into(),
+        levels: Some(server.config.process.levels.into()),
     };
     let mut next = rng.below(seeds.len() as u64) as usize;
     let mut hint: Option<Address> = None;
@@ -144,6 +145,13 @@ async fn ask_replica<E: Env>(
         match client.join_replica(&request, now + CALL_TIMEOUT).await {
             Ok(reply) if reply.replica != 0 => {
                 return (ReplicaId(reply.replica), ask_members(server, group, &address, seeds).await);
+            }
+            Ok(reply) if reply.unsupported_level != 0 => {
+                server
+                    .config
+                    .process
+                    .check_cluster(reply.unsupported_level)
+                    .unwrap_or_else(|why| env.halt(why));
             }
             Err(CallError::Status(status)) if status.code == Code::NotLeader && status.leader.is_some() => {
                 hint = status.leader;

@@ -81,7 +81,7 @@ fn raft_message_encoding_is_stable() {
 
 #[test]
 fn join_replica_reply_encoding_is_stable() {
-    let reply = cluster::JoinReplicaReply { replica: 4, index: 1_000 };
+    let reply = cluster::JoinReplicaReply { replica: 4, index: 1_000, ..Default::default() };
     assert_eq!(hex(&reply), "080410e807");
 }
 
@@ -142,8 +142,8 @@ fn hello_and_status_encodings_are_stable() {
 /// Fields added by a newer build must not cause errors.
 #[test]
 fn unknown_fields_are_ignored() {
-    let mut bytes = cluster::JoinReplicaReply { replica: 4, index: 9 }.encode_to_vec();
+    let mut bytes = cluster::JoinReplicaReply { replica: 4, index: 9, ..Default::default() }.encode_to_vec();
     bytes.extend_from_slice(&[0xfa, 0x01, 0x03, b'n', b'e', b'w']);
     let read = cluster::JoinReplicaReply::decode(&bytes[..]);
-    assert_eq!(read, Ok(cluster::JoinReplicaReply { replica: 4, index: 9 }));
+    assert_eq!(read, Ok(cluster::JoinReplicaReply { replica: 4, index: 9, ..Default::default() }));
 }

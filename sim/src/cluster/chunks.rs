@@ -3,6 +3,7 @@
 
 use super::compactors::Compactors;
 use super::servers::{CLUSTER, node_config, versions};
+use super::upgrades::Upgrades;
 use crate::machine::{Fault, NodeId, Sim, SimEnv};
 use crate::oracle::FinalChunkServer;
 use crate::plan::{NodeName, Plan, WIRE_VERSION};
@@ -22,8 +23,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 const PORT: u16 = 9422;
-/// The first chunk server id, above those of the metadata servers.
-const FIRST_ID: u64 = 101;
 /// Timeout for inspecting one server.
 const INSPECT_MAX: Duration = Duration::from_secs(10);
 /// Max concurrent part reads.
@@ -36,6 +35,7 @@ pub(super) struct ChunkServers {
     is_misplaced: Arc<AtomicBool>,
     /// Known only at the end of the run.
     pub(super) retired: BTreeSet<ServerId>,
+    pub(super) upgrades: Option<Arc<Upgrades>>,
 }
 
 /// How thoroughly to inspect a chunk server.
@@ -62,6 +62,7 @@ impl ChunkServers {
             configs,
             is_misplaced: Arc::new(plan.knobs.data.changes_rack.into()),
             retired: BTreeSet::new(),
+            upgrades: None,
         }
     }
 
@@ -105,6 +106,7 @@ impl ChunkServers {
         for ((node, config), number) in self.nodes.iter().zip(&self.configs).zip(1..) {
             let (config, compactors, is_misplaced) =
                 (config.clone(), compactors.cloned(), self.is_misplaced.clone());
+            let upgrades = self.upgrades.clone();
             sim.boot(*node, move |env| {
                 if let Some(compactors) = compactors.clone() {
                     let versions = versions(env.wire_version());
@@ -112,7 +114,8 @@ impl ChunkServers {
                 }
                 let is_misplaced = number == 1 && is_misplaced.load(Ordering::Relaxed);
                 let rack = if is_misplaced { "rack-0".to_owned() } else { config.rack.clone() };
-                serve(env, ChunkServerConfig { rack, ..config.clone() })
+                let process = upgrades.as_ref().map(|upgrades| upgrades.start(&env, NodeName::Chunk(number)));
+                serve(env, ChunkServerConfig { rack, process: process.unwrap_or_default(), ..config.clone() })
             });
         }
     }
@@ -195,7 +198,7 @@ fn name(number: u32) -> String {
 }
 
 pub(super) fn server_id(number: u32) -> ServerId {
-    ServerId(FIRST_ID - 1 + u64::from(number))
+    ServerId(Plan::FIRST_CHUNK_SERVER - 1 + u64::from(number))
 }
 
 pub(super) fn address(number: u32) -> Address {

@@ -15,6 +15,7 @@ mod operator;
 mod record;
 mod schedule;
 mod servers;
+mod upgrades;
 mod workload;
 
 use crate::machine::{Fault, NodeId, OperationCounts, Sim};
@@ -43,6 +44,7 @@ use schedule::FaultSchedule;
 use servers::MetaServers;
 use std::sync::Arc;
 use std::time::Duration;
+use upgrades::Upgrades;
 use workload::Client;
 
 /// The cluster must recover within this time after healing.
@@ -171,15 +173,19 @@ impl<'a> ClusterRun<'a> {
     }
 
     fn execute(&mut self) -> Option<Violation> {
+        let upgrades = Upgrades::new(self.plan, self.sim.control(), &self.monitor, self.servers.addresses());
+        (self.servers.upgrades, self.chunk_servers.upgrades) = (upgrades.clone(), upgrades);
         self.servers.boot(&mut self.sim, &self.record);
         self.chunk_servers.boot(&mut self.sim, self.compactors.as_ref());
         let old_names = OldNames::new(self.plan, &self.monitor);
         self.boot_clients(old_names.clone());
+        self.start_upgrade();
         let faults_end = Instant::ZERO + self.plan.faults_end;
         let end = Instant::ZERO + self.plan.end.max(self.plan.faults_end);
         self.run_until(faults_end);
         self.heal();
         self.run_until(end);
+        self.wait_for_upgrade();
         self.wait_for_replicas();
         self.wait_for_clients();
         self.finish_old_names(old_names);
@@ -289,6 +295,7 @@ impl<'a> ClusterRun<'a> {
         self.monitor.stop_faults();
         let servers = (0..self.servers.names().len() as u32).map(NodeId);
         self.counts = servers.map(|node| self.sim.control().counts(node)).collect();
+        self.servers.upgrades.iter().for_each(|upgrades| upgrades.install_everywhere());
         self.sim.heal();
         // A server refuses another server's disk, so replace swapped disks with empty ones.
         for node in self.monitor.swapped() {

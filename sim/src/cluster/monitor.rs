@@ -6,6 +6,7 @@ use super::schedule::{Due, FaultSchedule, Roles};
 use crate::history::{Committed, RequestId};
 use crate::lock;
 use crate::machine::{Control, Fault, MachineEvent, NodeId, SimEvent, TimedEvent};
+use crate::oracle::upgrades::UpgradeFact;
 use crate::oracle::{Down, Fact};
 use crate::plan::{Harm, Milestone, NodeName, harm};
 use crate::trace::{Line, LineKind};
@@ -223,6 +224,9 @@ impl Monitor {
     fn on_machine_event(&self, at: Instant, node: Option<NodeName>, event: &MachineEvent) {
         if let MachineEvent::Crashed | MachineEvent::Killed | MachineEvent::Halted { .. } = event {
             self.lock().uncertain.retain(|other| Some(*other) != node);
+        }
+        if let (MachineEvent::Halted { reason }, Some(node)) = (event, node) {
+            self.record.check(|judge| judge.observe(at, Fact::Upgrade(UpgradeFact::Halted { node, reason })));
         }
         let went_down = |how| node.map(|node| Fact::WentDown { node, how });
         let fact = match event {

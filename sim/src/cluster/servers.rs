@@ -2,6 +2,7 @@
 //! inspection of their state. Spares have empty disks and stay off until the operator starts them.
 
 use super::record::RunRecord;
+use super::upgrades::Upgrades;
 use crate::lock;
 use crate::machine::{Control, NodeConfig, NodeId, Sim, SimEnv};
 use crate::model::{TreeDump, TreeEntry};
@@ -16,6 +17,7 @@ use mooseng_core::env::{Address, Disk, Env, sleep};
 use mooseng_core::event::Event;
 use mooseng_core::id::{ClusterId, GroupId, ReplicaId, ServerId};
 use mooseng_core::identity::Principal;
+use mooseng_core::level::Level;
 use mooseng_core::namespace::{Name, Refusal};
 use mooseng_meta::command::{CommandKind, Reply};
 use mooseng_meta::files::{ApplyHook, FileServiceHandle};
@@ -55,6 +57,7 @@ pub(super) struct MetaServers {
     voters: usize,
     configs: Vec<MetaServerConfig>,
     handles: Handles,
+    pub(super) upgrades: Option<Arc<Upgrades>>,
 }
 
 impl MetaServers {
@@ -79,7 +82,7 @@ impl MetaServers {
             }
         });
         let configs = configs.collect();
-        Self { nodes, voters: plan.topology.servers as usize, configs, handles }
+        Self { nodes, voters: plan.topology.servers as usize, configs, handles, upgrades: None }
     }
 
     pub(super) fn handles(&self) -> Handles {
@@ -114,18 +117,20 @@ impl MetaServers {
     }
 
     pub(super) fn boot(&self, sim: &mut Sim, record: &Arc<RunRecord>) {
-        let on_apply = on_apply(sim.control().clone(), record.clone());
+        let on_apply = on_apply(sim.control().clone(), record.clone(), self.upgrades.clone());
         for (node, config) in self.nodes.iter().zip(&self.configs) {
             let (node, mut config) = (*node, config.clone());
             config.tap.on_apply = Some(on_apply.clone());
             config.tap.on_repair = Some(on_repair(NodeName::Server(node.0 + 1), record.clone()));
-            let (handles, record) = (self.handles.clone(), record.clone());
+            let (handles, record, upgrades) = (self.handles.clone(), record.clone(), self.upgrades.clone());
             sim.install(node, move |env| {
                 // Drop the handle of the previous incarnation.
                 lock(&handles).remove(&node);
                 let measuring = measure(env.clone(), node, handles.clone(), record.clone());
                 env.spawn("measured", measuring);
-                serve(env, config.clone())
+                let process =
+                    upgrades.as_ref().map(|upgrades| upgrades.start(&env, NodeName::Server(node.0 + 1)));
+                serve(env, MetaServerConfig { process: process.unwrap_or_default(), ..config.clone() })
             });
         }
         for node in self.nodes.iter().take(self.voters) {
@@ -287,11 +292,12 @@ fn final_replica(number: u32, view: &GroupView, state: &State) -> Option<FinalRe
 }
 
 /// Charges each replica for the work of a command. Reports the command when the first replica applies it.
-fn on_apply(control: Control, record: Arc<RunRecord>) -> ApplyHook {
+fn on_apply(control: Control, record: Arc<RunRecord>, upgrades: Option<Arc<Upgrades>>) -> ApplyHook {
     let reported = AtomicU64::new(0);
     Arc::new(move |index, command, applied, state, extents_before| {
         control.charge(1 + state.extents_count().abs_diff(extents_before) as u64);
         if reported.fetch_max(index, Ordering::Relaxed) < index {
+            upgrades.iter().for_each(|upgrades| upgrades.on_apply(state));
             let inodes: Vec<_> = state.attrs().collect();
             record.report(Fact::Command { command, applied, inodes: &inodes });
             if let CommandKind::ServerMode { .. } = command.kind {
@@ -360,6 +366,7 @@ fn state_config(knobs: &Knobs) -> StateConfig {
         session_window: u64::from(knobs.cached_replies_max),
         sessions_max: knobs.sessions_max,
         commit_extents_max: knobs.data.commit_extents_max,
+        level: Level::new(knobs.upgrade.level).unwrap_or(Level::NEWEST),
         ..StateConfig::default()
     }
 }

@@ -13,6 +13,7 @@ use super::servers::versions;
 use crate::lock;
 use crate::machine::SimEnv;
 use crate::oracle::Fact;
+use crate::oracle::upgrades::UpgradeFact;
 use crate::plan::{Action, Plan, Step, StepPath};
 use mooseng_client::{ClientError, Hold, Session, SessionConfig};
 use mooseng_core::env::{sleep, timeout};
@@ -191,10 +192,12 @@ impl Client {
     /// Takes and runs steps until none are left.
     async fn worker(&self, env: &SimEnv, files: Option<&ClientFiles>) {
         while let Some(step) = self.next_step(env).await {
+            let began = self.monitor.record.now();
             match step.action {
                 Action::Leave => self.leave().await,
                 _ => self.execute(env, files, step).await,
             }
+            self.monitor.record.report(Fact::Upgrade(UpgradeFact::StepEnded { began }));
         }
     }
 

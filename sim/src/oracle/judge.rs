@@ -12,6 +12,7 @@ use crate::model::ModelLimits;
 use crate::model::contents::{ContentModel, SeenRead};
 use crate::plan::{Action, NodeName, Plan};
 use mooseng_core::event::Event;
+use mooseng_core::level::Level;
 use mooseng_core::namespace::{Caller, LINKS_MAX, Outcome};
 use mooseng_core::time::Instant;
 use mooseng_meta::files::map_memory::EXTENT_BYTES;
@@ -77,6 +78,10 @@ pub struct RunSettings {
     pub voter_dead_after: Duration,
     /// The metadata servers that the operator may remove.
     pub retiring: BTreeSet<NodeName>,
+    /// The format level before an upgrade, if the run has one.
+    pub old_level: Option<Level>,
+    /// How long a client's step may take during that upgrade.
+    pub pause_max: Option<Duration>,
 }
 
 impl RunSettings {
@@ -110,6 +115,9 @@ impl RunSettings {
             only_chunk_outages: plan.has_only_chunk_outages(),
             voter_dead_after: Duration::from_millis(plan.knobs.voter_dead_ms),
             retiring: retiring.collect(),
+            old_level: Level::new(plan.knobs.upgrade.level),
+            pause_max: Some(Duration::from_millis(plan.knobs.upgrade.pause_ms_max))
+                .filter(|max| !max.is_zero()),
             steady: plan.is_ordinary() && fixed_members,
             fault_level: plan.fault_level(),
             call_max: Duration::from_millis(plan.knobs.deadline_ms),
@@ -142,6 +150,8 @@ impl Default for RunSettings {
             only_chunk_outages: false,
             voter_dead_after: Duration::from_secs(60),
             retiring: BTreeSet::new(),
+            old_level: None,
+            pause_max: None,
         }
     }
 }
@@ -335,6 +345,10 @@ fn internal_oracles(settings: &RunSettings) -> Vec<Box<dyn Oracle>> {
         oracles.push(Box::new(log_tail::LogTail::default()));
         oracles.push(Box::new(voters::VoterChanges::new(settings)));
         oracles.push(Box::new(restarts::Restarts::new(settings.swaps_disks, settings.progress_max)));
+    }
+    if let Some(level) = settings.old_level {
+        oracles.push(Box::new(super::upgrades::Levels::new(level)));
+        oracles.push(Box::new(super::permits::Permits::new(settings)));
     }
     oracles.push(Box::new(state::StateInvariants));
     if settings.fault_level != FaultLevel::Undetectable {

@@ -28,6 +28,7 @@ pub mod mounts;
 pub mod needless_repair;
 pub mod open_files;
 pub mod parts;
+pub mod permits;
 pub mod progress;
 pub mod promises;
 pub mod quota;
@@ -47,6 +48,7 @@ pub mod steady;
 pub mod times;
 pub mod timestamps;
 pub mod tree;
+pub mod upgrades;
 pub mod voters;
 pub mod writes_resume;
 
@@ -205,6 +207,8 @@ pub enum Fact<'a> {
     Part { node: NodeName, part: PartId, step: incarnations::PartStep },
     /// A server replied to an attacker.
     Attacked { attack: rights::Attack, outcome: rights::Outcome },
+    /// A step of an upgrade.
+    Upgrade(upgrades::UpgradeFact<'a>),
     /// A leader planned a round of repair.
     RepairPlanned { node: NodeName, round: &'a repair_order::PlannedRound },
     /// The current value of a quantity that must stay bounded.

@@ -2,6 +2,8 @@
 //! simulated machine has its own knobs.
 
 use super::data::DataKnobs;
+use super::upgrade::UpgradeKnobs;
+use mooseng_core::level::Level;
 use mooseng_core::namespace::LINKS_MAX;
 use mooseng_core::random::Rng;
 use mooseng_meta::files::map_memory::EXTENT_BYTES;
@@ -109,6 +111,7 @@ pub struct Knobs {
 
     /// Knobs of the data path. They matter only with chunk servers.
     pub data: DataKnobs,
+    pub upgrade: UpgradeKnobs,
 }
 
 impl Default for Knobs {
@@ -154,6 +157,7 @@ impl Default for Knobs {
             name_hash_bits: 55,
             inode_start: 2,
             data: DataKnobs::default(),
+            upgrade: UpgradeKnobs::default(),
         }
     }
 }
@@ -272,6 +276,9 @@ impl Knobs {
         }
         if self.name_hash_bits > 60 {
             return Err("knobs.name_hash_bits: must be at most 60 to fit in a cookie".to_owned());
+        }
+        if self.upgrade.level >= Level::NEWEST.get().into() {
+            return Err(format!("knobs.upgrade.level: must be below {}", Level::NEWEST));
         }
         if self.links_max < 3 {
             return Err("knobs.links_max: must be at least 3 to allow one subdirectory".to_owned());

@@ -11,6 +11,7 @@ mod knobs;
 mod member;
 mod path;
 mod text;
+mod upgrade;
 mod weights;
 mod workload;
 
@@ -25,6 +26,7 @@ pub use knobs::{Differences, Knobs, Topology};
 pub use member::NodeName;
 pub use path::{Base, StepPath};
 pub use text::BadPlan;
+pub use upgrade::{UpgradeAction, UpgradeKnobs, UpgradeStep};
 pub use weights::Weights;
 pub use workload::{Action, Step};
 pub(crate) use workload::{paths_of, with_inodes};
@@ -65,6 +67,9 @@ pub struct Plan {
 }
 
 impl Plan {
+    /// The id of `chunk-1`, above those of the metadata servers.
+    pub(crate) const FIRST_CHUNK_SERVER: u64 = 101;
+
     /// A plan without steps or faults, as a starting point for stories.
     pub fn quiet(story: &str, seed: u64) -> Self {
         Self {
@@ -107,6 +112,7 @@ impl Plan {
     fn make_calm(&mut self) {
         let default = Knobs::default();
         self.faults.clear();
+        self.knobs.upgrade = UpgradeKnobs::default();
         self.machine = MachineConfig::calm();
         self.knobs.deadline_ms = default.deadline_ms;
         self.knobs.requests_max = default.requests_max;

@@ -3,12 +3,15 @@
 use crate::group::config::GroupConfig;
 use crate::group::stream;
 use mooseng_core::id::ReplicaId;
+use mooseng_core::level::LevelRange;
 use std::time::Duration;
 
 /// The limits of a group's task.
 #[derive(Clone, PartialEq, Debug)]
 pub struct DriverConfig {
     pub group: GroupConfig,
+    /// The server halts at an entry or snapshot of another format level.
+    pub levels: LevelRange,
     /// Max inputs handled before their outputs are executed.
     pub batch_inputs_max: usize,
     pub requests_max: usize,
@@ -40,6 +43,7 @@ impl Default for DriverConfig {
     fn default() -> Self {
         Self {
             group: GroupConfig::default(),
+            levels: LevelRange::default(),
             batch_inputs_max: 256,
             requests_max: 4096,
             messages_max: 4096,

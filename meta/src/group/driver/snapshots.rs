@@ -12,6 +12,7 @@ use bytes::Bytes;
 use mooseng_core::env::{Clock, Env, sleep};
 use mooseng_core::event::Event;
 use mooseng_core::id::{GroupId, ReplicaId};
+use mooseng_core::level::LevelRange;
 use mooseng_core::time::Instant;
 use mooseng_core::{plant, probe};
 use mooseng_net::proto::raft::{FetchSnapshotRequest, RaftClient};
@@ -267,6 +268,7 @@ impl<M: StateMachine> RaftGroup<M> {
             manifest,
             piece_bytes: self.config.fetch_bytes,
             timeout: self.config.fetch_timeout,
+            levels: self.config.levels,
             inbox: self.inbox.clone(),
         };
         self.env.spawn("snapshot fetched", async move {
@@ -343,6 +345,7 @@ struct FetchJob<M: StateMachine> {
     directory: String,
     manifest: Manifest,
     piece_bytes: u32,
+    levels: LevelRange,
     timeout: Duration,
     inbox: Arc<Inbox<Input<M::State, M::Request>>>,
 }
@@ -398,6 +401,9 @@ impl<M: StateMachine> FetchJob<M> {
         let mut offset = 0;
         while offset < self.manifest.bytes {
             let piece = self.piece(offset).await?;
+            if offset == 0 {
+                self.check_level(&piece)?;
+            }
             offset += piece.len() as u64;
             writer.write(piece.clone()).await.map_err(|error| error.to_string())?;
             let work = move || {
@@ -408,6 +414,14 @@ impl<M: StateMachine> FetchJob<M> {
                 self.env.compute(self.piece_bytes as usize, work).await.map_err(|error| error.to_string())?;
         }
         assembly.finish(hash).map_err(|error| error.to_string())
+    }
+
+    /// Halts the server if it cannot read the image that begins with this piece. Fetching it again would not help.
+    fn check_level(&self, piece: &[u8]) -> Result<(), String> {
+        let Some(level) = piece.get(stream::FRAME_BYTES..).and_then(M::State::level_of) else {
+            return Ok(());
+        };
+        self.levels.check("the leader's snapshot", level).inspect_err(|why| self.env.halt(why.clone()))
     }
 
     async fn piece(&self, offset: u64) -> Result<Bytes, String> {

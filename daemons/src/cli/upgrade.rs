@@ -1,0 +1,99 @@
+//! `mooseng upgrade`: shows which builds run, and raises the cluster's format level.
+
+mod status;
+
+use super::client::{parse_subcommand, run_client, with_subcommands};
+use super::failure::CliError;
+use super::leader::Leader;
+use super::output::{escaped, print_line};
+use super::session;
+use clap::{ArgMatches, Command, Subcommand};
+use mooseng_core::level::{Level, LevelRange};
+use mooseng_net::proto::upgrade::{FinishUpgradeRequest, UpgradeClient, UpgradeStatusRequest};
+use std::path::Path;
+use std::process::Stdio;
+
+const NAME: &str = "upgrade";
+const LEVELS: &str = "levels";
+
+#[derive(Subcommand)]
+enum UpgradeCommand {
+    /// Show the build of each server, and which servers wait to restart
+    Status {
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+    },
+    /// Let the servers write the formats of their build; older builds cannot run afterwards
+    Finish,
+    /// Print the oldest and the newest format level that this program supports
+    Levels,
+}
+
+pub(super) fn command() -> Command {
+    with_subcommands::<UpgradeCommand>(NAME, "Follow and finish an upgrade of the servers")
+}
+
+pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
+    // Servers of other builds call this, without the settings of a client. The output must never change.
+    if matches.subcommand_name() == Some(LEVELS) {
+        return print_line(format_args!("{} {}", Level::OLDEST, Level::NEWEST));
+    }
+    let (settings, subcommand) = parse_subcommand(matches)?;
+    run_client(settings, async |env, settings| {
+        let mut leader = Leader::new(&env, settings);
+        match subcommand {
+            UpgradeCommand::Status { json } => show(&mut leader, json).await,
+            UpgradeCommand::Finish => finish(&mut leader).await,
+            UpgradeCommand::Levels => Ok(()),
+        }
+    })
+}
+
+async fn show(leader: &mut Leader, is_json: bool) -> Result<(), CliError> {
+    let reply = leader
+        .call(async |admin, deadline| {
+            let client = UpgradeClient::new(admin.channel().clone());
+            client.upgrade_status(&UpgradeStatusRequest {}, deadline).await
+        })
+        .await?;
+    let sessions = session::list(leader).await?;
+    let clients = sessions.into_iter().filter_map(|session| session.client);
+    let mounts: Vec<_> = clients.filter(|client| !client.mount_point.is_empty()).collect();
+    if is_json {
+        return print_line(format_args!("{:#}", status::json(&reply, &mounts)));
+    }
+    status::lines(&reply, &mounts).iter().try_for_each(print_line)
+}
+
+async fn finish(leader: &mut Leader) -> Result<(), CliError> {
+    let reply = leader
+        .call(async |admin, deadline| {
+            let client = UpgradeClient::new(admin.channel().clone());
+            client.finish_upgrade(&FinishUpgradeRequest {}, deadline).await
+        })
+        .await?;
+    if !reply.refusal.is_empty() {
+        return Err(CliError::Other(format!("{}; see `mooseng upgrade status`", escaped(&reply.refusal))));
+    }
+    let formats = format!("the formats of {} (level {})", escaped(&reply.build), reply.level);
+    print_line(match reply.raised {
+        true => format!("servers now write {formats}; returning to an older version is no longer possible"),
+        false => format!("servers already write {formats}"),
+    })
+}
+
+/// Asks another build for its levels. That also shows that it can run here.
+pub(super) fn installed_levels(program: &Path) -> Result<LevelRange, String> {
+    let output = std::process::Command::new(program).args([NAME, LEVELS]).stdin(Stdio::null()).output();
+    let output = output.map_err(|error| format!("{error}; install MooseNG there"))?;
+    let text = String::from_utf8_lossy(&output.stdout);
+    let mut levels = text.split_whitespace().map(|word| word.parse().ok().and_then(Level::new));
+    match (levels.next().flatten(), levels.next().flatten()) {
+        (Some(oldest), Some(newest)) if output.status.success() => Ok(LevelRange { oldest, newest }),
+        _ => {
+            Err("it does not report its format levels; install a version that has `mooseng upgrade`"
+                .to_owned())
+        }
+    }
+}

@@ -1,0 +1,143 @@
+//! The `Upgrade` and `Process` services of a metadata server. [`crate::upgrade`] makes the decisions.
+
+mod restarts;
+mod survey;
+
+use super::MetaServer;
+use super::chunk_servers::{addresses, leads};
+use crate::command::CommandKind;
+use crate::group::ambiguity::ReplicaHealth;
+use crate::group::handle::GroupView;
+use crate::upgrade::RestartPlanner;
+use mooseng_core::env::{Clock, Env};
+use mooseng_core::event::Event;
+use mooseng_core::plant;
+use mooseng_core::random::Rng;
+use mooseng_net::proto::upgrade::{
+    AskRestartReply, AskRestartRequest, DescribeProcessRequest, FinishUpgradeReply, FinishUpgradeRequest,
+    PermitRestartReply, PermitRestartRequest, Process, ProcessReport, Upgrade, UpgradeStatusReply,
+    UpgradeStatusRequest,
+};
+use mooseng_net::rpc::{Call, Status};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+/// How long an operator's call waits for each server.
+const SURVEY_TIMEOUT: Duration = Duration::from_secs(1);
+
+pub(super) struct UpgradeState {
+    incarnation: u64,
+    /// Held from a survey until its permit or its rise of the level, so that neither outdates the other's survey.
+    deciding: futures::lock::Mutex<()>,
+    planner: Mutex<RestartPlanner>,
+    /// Why no restart is permitted.
+    obstacle: Mutex<String>,
+    /// The task that permits restarts is running.
+    is_permitting: AtomicBool,
+}
+
+impl UpgradeState {
+    pub(super) fn new<E: Env>(env: &E) -> Self {
+        let incarnation = env.rng("metadata server life", env.clock().now().as_nanos()).word();
+        let (planner, obstacle, is_permitting) = Default::default();
+        Self { incarnation, deciding: futures::lock::Mutex::new(()), planner, obstacle, is_permitting }
+    }
+
+    fn planner(&self) -> MutexGuard<'_, RestartPlanner> {
+        self.planner.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn obstacle(&self) -> MutexGuard<'_, String> {
+        self.obstacle.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl<E: Env> MetaServer<E> {
+    /// The view of this server's replica, if it serves.
+    async fn serving_view(&self) -> Option<GroupView> {
+        let (view, _) = self.group().ok()?.copy().await.ok()?;
+        (view.answer.health == ReplicaHealth::Serving).then_some(view)
+    }
+
+    /// Asks for permission whenever this server wants to restart. Never returns.
+    pub(super) async fn ask_for_restart(&self) {
+        let servers = || async {
+            let members = self.serving_view().await.map(|view| addresses(&view)).unwrap_or_default();
+            members.into_iter().map(mooseng_core::env::Address::new).collect()
+        };
+        self.config.process.restart.ask(&self.env, &self.channels, servers).await;
+    }
+}
+
+#[derive(Clone)]
+pub(super) struct UpgradeService<E: Env> {
+    pub(super) server: Arc<MetaServer<E>>,
+}
+
+impl<E: Env> Process<E> for UpgradeService<E> {
+    async fn describe_process(
+        &self,
+        _: Call,
+        request: DescribeProcessRequest,
+    ) -> Result<ProcessReport, Status> {
+        let server = &self.server;
+        let mut report = server.config.process.describe(request, server.env.clock().now())?;
+        report.incarnation = server.upgrade.incarnation;
+        if let Some(view) = server.serving_view().await {
+            report.replica = view.answer.replica.map_or(0, |replica| replica.0);
+            (report.term, report.applied) = (view.answer.term, view.applied);
+        }
+        Ok(report)
+    }
+
+    async fn permit_restart(
+        &self,
+        _: Call,
+        request: PermitRestartRequest,
+    ) -> Result<PermitRestartReply, Status> {
+        // This server may have been elected since the survey.
+        let must_hand_over = |view: GroupView| leads(&view) && view.answer.members.voters().len() > 1;
+        let is_refused = self.server.serving_view().await.is_some_and(must_hand_over);
+        if plant!("leader-restarts-without-handover", is_refused, false) {
+            return Ok(PermitRestartReply { accepted: false });
+        }
+        Ok(self.server.config.process.restart.on_permit(request, self.server.env.clock().now()))
+    }
+}
+
+impl<E: Env> Upgrade<E> for UpgradeService<E> {
+    async fn upgrade_status(&self, _: Call, _: UpgradeStatusRequest) -> Result<UpgradeStatusReply, Status> {
+        let (survey, _) = self.server.survey(None, SURVEY_TIMEOUT).await?;
+        let obstacle = self.server.upgrade.obstacle().clone();
+        let (level, leader) = (survey.level.get().into(), survey.leader.0);
+        Ok(UpgradeStatusReply { level, leader, servers: survey.servers, obstacle })
+    }
+
+    async fn finish_upgrade(&self, _: Call, _: FinishUpgradeRequest) -> Result<FinishUpgradeReply, Status> {
+        let server = &self.server;
+        let _deciding = server.upgrade.deciding.lock().await;
+        let (survey, _) = server.survey(None, SURVEY_TIMEOUT).await?;
+        let (level, refusal) = match survey.level_to_reach() {
+            Ok(level) => (level, String::new()),
+            Err(refusal) => (survey.level, refusal),
+        };
+        let raised = level > survey.level;
+        if raised {
+            server.check_unchanged(&survey).await?;
+            server.upgrade.planner().start_over();
+            server.group()?.propose(CommandKind::RaiseLevel { level }).await?;
+            server.env.note(Event::Note(format!("the cluster now writes the formats of level {level}")));
+        }
+        let build = server.config.rpc.build.to_owned();
+        Ok(FinishUpgradeReply { level: level.get().into(), raised, build, refusal })
+    }
+
+    async fn ask_restart(&self, _: Call, _: AskRestartRequest) -> Result<AskRestartReply, Status> {
+        self.server.leading().await?;
+        if !self.server.upgrade.is_permitting.swap(true, Ordering::Relaxed) {
+            self.server.env.spawn("permit restarts", restarts::run(self.server.clone()));
+        }
+        Ok(AskRestartReply {})
+    }
+}

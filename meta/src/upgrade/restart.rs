@@ -1,0 +1,182 @@
+//! Chooses the server that may restart next. Only one restarts at a time, because a slice is committed with as few
+//! parts as survive the loss of one server. They go rack by rack and host by host, and the leader goes last.
+
+use super::{Survey, name};
+use crate::health::HealthPass;
+use mooseng_core::id::{ReplicaId, ServerId};
+use mooseng_core::plant;
+use mooseng_core::time::Instant;
+use mooseng_net::proto::level::Levels;
+use mooseng_net::proto::upgrade::{ProcessReport, ServerKind, SurveyedServer};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// How long all servers must have run unchanged. By then a restarted voter votes again, and clients have reconnected.
+const STEADY_MIN: Duration = Duration::from_secs(1);
+/// A server that takes longer to restart counts as failed.
+const RESTART_MAX: Duration = Duration::from_secs(60);
+
+/// What the leader does after a survey.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum RestartStep {
+    /// No server wants to restart.
+    Idle,
+    /// Surveys again soon.
+    Wait,
+    /// Like `Wait`, but the operator may have to remove this obstacle.
+    Blocked(String),
+    /// Runs [`check_slices`], and passes the result on with the next survey.
+    CheckSlices,
+    HandOver(ReplicaId),
+    Permit(Box<SurveyedServer>),
+}
+
+/// A period in which no server has stopped or changed its request.
+struct Steady {
+    since: Instant,
+    term: u64,
+    /// The end of the leader's log at the start. A voter that has applied less is behind.
+    last_index: u64,
+    processes: Vec<(u64, Option<Levels>)>,
+}
+
+#[derive(Default)]
+pub struct RestartPlanner {
+    steady: Option<Steady>,
+    /// The server that got the latest permit, and when.
+    restarting: Option<(SurveyedServer, Instant)>,
+}
+
+impl RestartPlanner {
+    /// Records that a server may have accepted a permit.
+    pub fn on_permit(&mut self, server: SurveyedServer, now: Instant) {
+        self.restarting = Some((server, now));
+    }
+
+    /// Makes the next permit wait until the entries that are now in the log are applied.
+    pub fn start_over(&mut self) {
+        self.steady = None;
+    }
+
+    /// Marks the servers that have a permit and are not back yet.
+    pub fn mark_restarting(&mut self, survey: &mut Survey, now: Instant) {
+        let mut is_back = true;
+        for server in &mut survey.servers {
+            server.restarting = server.report.as_ref().is_some_and(|report| report.permitted);
+            if let Some((before, at)) = &self.restarting
+                && (before.server, before.replica) == (server.server, server.replica)
+                && now < *at + RESTART_MAX
+            {
+                // If it replies, it has restarted, refused the permit, or says that it is about to stop.
+                is_back = server.report.is_some() && !server.restarting;
+                (server.restarting, server.host) = (server.restarting || !is_back, before.host.clone());
+            }
+        }
+        self.restarting.take_if(|_| is_back);
+    }
+
+    /// `slices` is the result of the check that the previous step asked for, if it did.
+    pub fn decide(
+        &mut self,
+        survey: &Survey,
+        slices: Option<Result<(), String>>,
+        now: Instant,
+    ) -> RestartStep {
+        let steady = self.steady.take();
+        let next = match next_server(survey) {
+            Ok(next) => next,
+            Err(step) => return step,
+        };
+        if let Some(step) = plant!("restart-while-a-server-is-away", absence(survey), None) {
+            return step;
+        }
+        let processes =
+            survey.reports().map(|(_, report)| (report.incarnation, report.next_levels)).collect();
+        let steady = steady.filter(|steady| steady.term == survey.term && steady.processes == processes);
+        let (term, last_index) = (survey.term, survey.last_index);
+        let steady = self.steady.insert(steady.unwrap_or(Steady { since: now, term, last_index, processes }));
+        if now < steady.since + STEADY_MIN || survey.applied < steady.last_index {
+            return RestartStep::Wait;
+        }
+        let is_behind = |(server, report): &(&SurveyedServer, &ProcessReport)| {
+            (report.replica, report.term) != (server.replica, term) || report.applied < steady.last_index
+        };
+        if let Some((server, _)) = voters(survey).find(is_behind) {
+            return RestartStep::Blocked(format!("{} is behind", name(server)));
+        }
+        let Some(slices) = slices else { return RestartStep::CheckSlices };
+        self.steady = None;
+        if let Err(why) = slices {
+            return RestartStep::Blocked(why);
+        }
+        let others = voters(survey).filter(|(server, _)| !leads(survey, server));
+        match others.max_by_key(|(_, report)| report.applied) {
+            Some((successor, _)) if leads(survey, next) && may_hand_over() => {
+                RestartStep::HandOver(ReplicaId(successor.replica))
+            }
+            _ => RestartStep::Permit(Box::new(next.clone())),
+        }
+    }
+}
+
+fn may_hand_over() -> bool {
+    plant!("leader-restarts-without-handover", true, false)
+}
+
+fn leads(survey: &Survey, server: &SurveyedServer) -> bool {
+    server.kind() == ServerKind::Voter && server.server == survey.leader.0
+}
+
+fn voters(survey: &Survey) -> impl Iterator<Item = (&SurveyedServer, &ProcessReport)> {
+    survey.reports().filter(|(server, _)| server.kind() == ServerKind::Voter)
+}
+
+/// The waiting server whose turn it is.
+fn next_server(survey: &Survey) -> Result<&SurveyedServer, RestartStep> {
+    let waiting = survey.reports().filter_map(|(server, report)| Some((server, report.next_levels?)));
+    let (able, unable): (Vec<_>, Vec<_>) = waiting
+        .partition(|(_, next)| next.contains(survey.level) || plant!("restart-into-any-build", false, true));
+    let chunk_servers = survey.servers.iter().filter(|server| server.kind() == ServerKind::Chunk);
+    let racks: BTreeMap<&str, &str> = chunk_servers.map(|server| (&*server.host, &*server.rack)).collect();
+    let leader = survey.servers.iter().find(|server| leads(survey, server));
+    let next = able.into_iter().map(|(server, _)| server).min_by_key(|server| {
+        let is_beside_leader = leader.is_some_and(|leader| leader.host == server.host);
+        let rack = match server.rack.as_str() {
+            "" => racks.get(server.host.as_str()).copied(),
+            rack => Some(rack),
+        };
+        (leads(survey, server), is_beside_leader, rack, &server.host, server.server)
+    });
+    next.ok_or_else(|| match unable.first() {
+        None => RestartStep::Idle,
+        Some((server, _)) => RestartStep::Blocked(format!(
+            "the build installed for {} does not support format level {}",
+            name(server),
+            survey.level
+        )),
+    })
+}
+
+/// The step to take if a server is restarting or missing, or if the voters are changing.
+fn absence(survey: &Survey) -> Option<RestartStep> {
+    if survey.is_joint || survey.servers.iter().any(|server| server.restarting) {
+        return Some(RestartStep::Wait);
+    }
+    let missing = survey.servers.iter().find(|server| server.report.is_none() && !server.lost)?;
+    Some(RestartStep::Blocked(format!("{} does not answer", name(missing))))
+}
+
+/// Fails if a slice lacks parts. `pass` must count a state from before the survey.
+pub fn check_slices(pass: &HealthPass, survey: &Survey) -> Result<(), String> {
+    let incomplete = pass.counts.under_replicated + pass.counts.unavailable + pass.counts.lost;
+    if incomplete > 0 {
+        return Err("slices lack parts; see `mooseng status`".to_owned());
+    }
+    // The leader notices an emptied disk only when its scan gets there.
+    let mut chunk_servers = survey.reports().filter(|(server, _)| server.kind() == ServerKind::Chunk);
+    let expected = |server: &SurveyedServer| pass.parts.get(&ServerId(server.server)).copied().unwrap_or(0);
+    match chunk_servers.find(|(server, report)| report.parts < expected(server)) {
+        Some((server, _)) => Err(format!("{} has lost parts", name(server))),
+        None => Ok(()),
+    }
+}

@@ -1,0 +1,153 @@
+//! A server's side of an upgrade: it reports its build, and asks the leader for permission to restart. Metadata
+//! servers and chunk servers share this. The leader's rules are in `meta::upgrade`.
+
+mod gate;
+
+pub use gate::PERMIT_WINDOW;
+
+use crate::proto::level::Levels;
+use crate::proto::upgrade::{
+    AskRestartRequest, DescribeProcessRequest, PermitRestartReply, PermitRestartRequest, ProcessReport,
+    SurveyId, UpgradeClient,
+};
+use crate::rpc::{Channels, Code, Status};
+use futures::channel::oneshot;
+use futures::future::join_all;
+use gate::RestartGate;
+use mooseng_core::env::{Address, Clock, Env};
+use mooseng_core::level::{Level, LevelRange};
+use mooseng_core::plant;
+use mooseng_core::time::Instant;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+/// How often a server repeats its request. A new leader knows nothing of earlier ones.
+const ASK_INTERVAL: Duration = Duration::from_millis(500);
+
+/// What a server reports about its process.
+#[derive(Clone, Debug, Default)]
+pub struct ProcessConfig {
+    /// The name of the host, for operators.
+    pub host: String,
+    /// The simulator narrows this to play an older build.
+    pub levels: LevelRange,
+    pub restart: Restart,
+}
+
+impl ProcessConfig {
+    /// The fields of a report that all servers have.
+    pub fn describe(&self, request: DescribeProcessRequest, now: Instant) -> Result<ProcessReport, Status> {
+        let gate = &mut self.restart.lock().gate;
+        if request.survey.is_some_and(|survey| !gate.on_survey(order(survey), now)) {
+            return Err(Status::new(Code::Unavailable, "a later survey has begun"));
+        }
+        Ok(ProcessReport {
+            host: self.host.clone(),
+            build: env!("CARGO_PKG_VERSION").to_owned(),
+            levels: Some(self.levels.into()),
+            next_levels: gate.next().map(Levels::from),
+            permitted: gate.is_permitted(),
+            ..ProcessReport::default()
+        })
+    }
+
+    /// Checks the level in a reply of the leader. Builds that predate levels send none.
+    pub fn check_cluster(&self, level: u32) -> Result<(), String> {
+        Level::new(level).map_or(Ok(()), |level| self.levels.check("the cluster", level))
+    }
+}
+
+fn order(survey: SurveyId) -> (u64, u64) {
+    (survey.term, survey.number)
+}
+
+/// Connects a server with the owner of its process, which requests a restart and carries it out. Clones share their
+/// state, so each process needs a new one.
+#[derive(Clone, Debug, Default)]
+pub struct Restart(Arc<Mutex<RestartState>>);
+
+#[derive(Debug, Default)]
+struct RestartState {
+    gate: RestartGate,
+    /// Dropped at each change of the gate. One each for the server and its owner.
+    waiters: Vec<oneshot::Sender<()>>,
+}
+
+impl Restart {
+    fn lock(&self) -> MutexGuard<'_, RestartState> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn change<T>(&self, change: impl FnOnce(&mut RestartGate) -> T) -> T {
+        let mut state = self.lock();
+        let (result, waiters) = (change(&mut state.gate), std::mem::take(&mut state.waiters));
+        drop(state);
+        drop(waiters);
+        result
+    }
+
+    async fn until(&self, holds: fn(&RestartGate) -> bool) {
+        loop {
+            let (waiter, changed) = oneshot::channel();
+            {
+                let mut state = self.lock();
+                if holds(&state.gate) {
+                    return;
+                }
+                state.waiters.retain(|waiter| !waiter.is_canceled());
+                state.waiters.push(waiter);
+            }
+            let _ = changed.await;
+        }
+    }
+
+    /// Requests a restart into a build with these levels. Replaces an earlier request; `None` withdraws it.
+    pub fn request(&self, next: Option<LevelRange>) {
+        self.change(|gate| gate.request(next));
+    }
+
+    pub fn is_requested(&self) -> bool {
+        self.lock().gate.next().is_some()
+    }
+
+    /// Resolves when the leader has permitted the restart. The process must then stop at once.
+    pub async fn permitted(&self) {
+        self.until(RestartGate::is_permitted).await;
+    }
+
+    pub fn on_permit(&self, request: PermitRestartRequest, now: Instant) -> PermitRestartReply {
+        let accept = |survey| self.change(|gate| gate.on_permit(order(survey), now));
+        PermitRestartReply { accepted: request.survey.is_some_and(accept) }
+    }
+
+    /// Once a restart is requested, keeps asking the metadata servers for it. Never returns.
+    pub async fn ask<E: Env, F: Future<Output = Vec<Address>>>(
+        &self,
+        env: &E,
+        channels: &Channels<E>,
+        servers: impl Fn() -> F,
+    ) {
+        loop {
+            self.until(|gate| gate.next().is_some()).await;
+            let deadline = env.clock().now() + ASK_INTERVAL;
+            let ask = |address: Address| async move {
+                UpgradeClient::new(channels.to(&address)).ask_restart(&AskRestartRequest {}, deadline).await
+            };
+            join_all(servers().await.into_iter().map(ask)).await;
+            plant!("restart-asked-for-once", (), futures::future::pending::<()>().await);
+            env.clock().sleep_until(deadline).await;
+        }
+    }
+}
+
+impl From<LevelRange> for Levels {
+    fn from(range: LevelRange) -> Self {
+        Self { oldest: range.oldest.get().into(), newest: range.newest.get().into() }
+    }
+}
+
+impl Levels {
+    pub fn contains(self, level: Level) -> bool {
+        (self.oldest..=self.newest).contains(&level.get().into())
+    }
+}
