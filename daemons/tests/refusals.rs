@@ -4,6 +4,8 @@
 
 #[path = "support/binary.rs"]
 mod binary;
+#[path = "support/group.rs"]
+mod group;
 mod support;
 
 use binary::{failure, mooseng, run, stdout};
@@ -185,8 +187,9 @@ fn unknown_config_keys_are_rejected() {
     let file = directory.path().join("mooseng.toml");
     std::fs::write(&file, "[up]\nport = 1\n\n[client]\ntimout = \"1s\"\n").expect("the file is written");
     let path = file.to_str().expect("UTF-8");
-    let expected =
-        format!("mooseng: {path}: [client] has no key `timout`; use one of: servers, timeout, credential");
+    let expected = format!(
+        "mooseng: {path}: [client] has no key `timout`; use one of: servers, timeout, credential, members-file"
+    );
     assert_refused(&["status", "--config", path], 3, &expected);
     assert_refused(&["up", "--config", path], 2, &expected);
 }
@@ -196,7 +199,7 @@ fn invalid_config_files_are_rejected() {
     let directory = TempDir::fresh();
     let file = directory.path().join("mooseng.toml");
     let path = file.to_str().expect("UTF-8");
-    let sections = "use [meta], [chunk], [mount], [client], [up]";
+    let sections = "use [node], [meta], [chunk], [mount], [client], [up]";
     let kinds = "use a string, an integer, true or false, or a list of strings";
     for (text, expected) in [
         (&b"[up\n"[..], format!("{path}: line 1: unclosed table, expected `]`; correct that line")),
@@ -307,7 +310,7 @@ fn invalid_classes_and_relative_paths_are_rejected() {
     assert!(line.contains("the path must start with `/`"), "{line}");
 }
 
-/// Covers the mistakes that are possible before and after formatting.
+/// Covers the mistakes that are possible before and after a group is created.
 #[test]
 fn mismatched_metadata_directories_are_rejected() {
     let directory = TempDir::fresh();
@@ -318,15 +321,7 @@ fn mismatched_metadata_directories_are_rejected() {
     assert_fails(&meta("1"), &format!("data directory {path}: does not exist; create it, or choose another"));
     std::fs::create_dir(&data).expect("a directory");
     assert_fails(&meta("1"), "identity: not found; run `mooseng cluster init` or `mooseng node join` first");
-    let format = ["format", "--data", path, "--server", "1", "--journal-segment", "1MiB", "--listen"];
-    let format = |listen: &'static str| [&format[..], &[listen]].concat();
-    assert!(
-        stdout(run(&format("127.0.0.1:9999"))).contains("start them with --join 127.0.0.1:9999 --cluster ")
-    );
-    assert_fails(
-        &format("127.0.0.1:9999"),
-        &format!("{path}: identity: the data directory is formatted already"),
-    );
+    group::create(&data, "127.0.0.1:9999");
     assert_fails(
         &meta("2"),
         "identity: the data directory belongs to s1, not to s2; point each server at its own",
@@ -334,14 +329,6 @@ fn mismatched_metadata_directories_are_rejected() {
     let (code, line) = refusal(&[&meta("1")[..], &["--cluster", "77"]].concat());
     assert_eq!(code, Some(1), "{line}");
     assert!(line.ends_with(", another cluster; point the server at its own"), "{line}");
-    // The group expects this server at port 9999, so it may not listen at another port.
-    let elsewhere = support::address().to_string();
-    let (code, line) = refusal(&["meta", "--data", path, "--server", "1", "--listen", &elsewhere]);
-    let expected = format!(
-        "mooseng: listen: g1 expects this server at 127.0.0.1:9999, not at {elsewhere}; listen \
-         there, or empty the data directory and let the server join again"
-    );
-    assert_eq!((code, line), (Some(1), expected));
     let empty = directory.path().join("empty");
     std::fs::create_dir(&empty).expect("a directory");
     let joins =
@@ -360,30 +347,14 @@ fn mismatched_metadata_directories_are_rejected() {
     assert!(!data.join("store").exists(), "nothing is created");
 }
 
-/// `format` rejects the settings that `meta` would reject, before it creates the data directory.
 #[test]
-fn format_rejects_invalid_server_settings() {
+fn invalid_server_settings_are_rejected() {
     let directory = TempDir::fresh();
     let data = directory.path().join("data");
-    let format = ["format", "--data", data.to_str().expect("UTF-8"), "--server", "1"];
+    let meta = ["meta", "--data", data.to_str().expect("UTF-8"), "--server", "1"];
     for (options, expected) in [
         (
-            &["--listen", "a:1", "--cluster", "7"][..],
-            "cluster: \"7\" (command line) names an existing cluster, but `format` creates a new one; use \
-             `mooseng meta --join` on an empty data directory",
-        ),
-        (
-            &["--listen", "a:1", "--join", "b:1"],
-            "join: \"b:1\" (command line) names an existing cluster, but `format` creates a new one; use \
-             `mooseng meta --join` on an empty data directory",
-        ),
-        (
-            &["--listen", "0.0.0.0:1"],
-            "listen: \"0.0.0.0:1\" (command line) is a wildcard address; use an address of this computer, or \
-             set advertise",
-        ),
-        (
-            &["--advertise", "a:1", "--listen", "a:2"],
+            &["--advertise", "a:1", "--listen", "a:2"][..],
             "advertise: \"a:1\" (command line) does not lead to a:2; use the address at which others reach \
              this server",
         ),
@@ -404,23 +375,42 @@ fn format_rejects_invalid_server_settings() {
             "http: \"x\" (command line) has no port; use HOST:PORT, like 10.0.0.1:9421",
         ),
     ] {
-        assert_refused(&[&format[..], options].concat(), 2, &format!("mooseng: {expected}"));
+        assert_refused(&[&meta[..], options].concat(), 2, &format!("mooseng: {expected}"));
     }
     for option in ["--advertise", "--join", "--grpc", "--lost-after"] {
-        let (code, line) = refusal(&[&format[..], &["--listen", "a:1", option, "1"]].concat());
+        let (code, line) = refusal(&[&meta[..], &["--listen", "a:1", option, "1"]].concat());
         assert_eq!(code, Some(2), "{line}");
     }
     assert!(!data.exists(), "nothing is created");
 }
 
-/// Creates a cluster of one metadata server.
-fn format_single(path: &str, address: &str) {
-    let format =
-        ["format", "--data", path, "--server", "1", "--listen", address, "--journal-segment", "1MiB"];
-    stdout(run(&format));
+#[test]
+fn invalid_hosts_are_rejected_before_anything_is_written() {
+    let root = TempDir::fresh();
+    for (arguments, expected) in [
+        (
+            &["cluster", "init", "--name", "a", "--address", "0.0.0.0"][..],
+            "address: \"0.0.0.0\" names no single host; ",
+        ),
+        (&["cluster", "init", "--name", "7", "--address", "a"], "name: must not be a number; "),
+        (
+            &["cluster", "init", "--name", "a", "--address", "a", "--rack", ""],
+            "rack: use 1 to 64 printable bytes",
+        ),
+        (
+            &["cluster", "init", "--name", "a", "--address", "a", "--port", "9431"],
+            "disk: each server needs its own ",
+        ),
+        (&["node", "join", "mooseng1.9c1f"], "token: is incomplete; "),
+        (&["format"], "unrecognized subcommand 'format'"),
+    ] {
+        let (code, line) = refusal(&[arguments, &["--root", root.as_str()]].concat());
+        assert!(code == Some(2) && line.starts_with(&format!("mooseng: {expected}")), "{code:?}: {line}");
+    }
+    assert!(contents(root.path()).is_empty());
 }
 
-/// Spawns that server. As the only voter, it soon becomes leader.
+/// Spawns a metadata server. As the only voter, it soon becomes leader.
 fn start_single(path: &str, address: &str) -> KillOnDrop {
     let mut command =
         mooseng(&["meta", "--data", path, "--server", "1", "--listen", address, "--snapshot-every", "5"]);
@@ -453,7 +443,7 @@ fn a_newer_snapshot_is_rejected_and_left_intact() {
     let directory = TempDir::fresh();
     let path = directory.as_str();
     let address = support::address().to_string();
-    format_single(path, &address);
+    group::create(directory.path(), &address);
     let run =
         |arguments: &[&str]| stdout(run(&[arguments, &["--servers", &address, "--timeout", "5m"]].concat()));
     let server = start_single(path, &address);
@@ -497,7 +487,7 @@ fn a_port_in_use_is_reported() {
     let path = directory.as_str();
     let taken = TcpListener::bind("127.0.0.1:0").expect("a port");
     let address = taken.local_addr().expect("local address").to_string();
-    format_single(path, &address);
+    group::create(directory.path(), &address);
     assert_fails(
         &["meta", "--data", path, "--server", "1", "--listen", &address],
         &format!("{address}: cannot listen: the port is in use; free it, or choose another"),

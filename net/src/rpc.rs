@@ -40,7 +40,7 @@ pub use channels::Channels;
 pub use config::{ChannelConfig, Quota, ServerConfig};
 pub use method::{BodyOf, Call, CallReply, ExtentOf, Handler, Incoming, Method, decode_request};
 pub use payload::Payload;
-pub use revoked::Revoked;
+pub use revoked::{REMOVED, Revoked};
 pub use server::serve;
 pub use status::{CallError, Code, Status};
 

@@ -15,7 +15,7 @@ use mooseng_net::proto::cluster::{
 use mooseng_net::proto::exports::ServerKeys;
 use mooseng_net::rpc::backoff::{RetryBudget, RetryConfig};
 use mooseng_net::rpc::route::{Miss, Route};
-use mooseng_net::rpc::{CallError, Channel};
+use mooseng_net::rpc::{CallError, Channel, REMOVED};
 use rand_chacha::ChaCha8Rng;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -79,8 +79,15 @@ impl<E: Env> Announcer<E> {
     }
 
     fn on_failure(&mut self, target: &Address, error: &CallError) -> Duration {
-        let Some(miss) = Miss::of(error) else {
-            let rejection = format!("{target} rejected this chunk server: {error}");
+        // A removed host's own metadata server still answers, and would otherwise get the only warning.
+        let is_removed =
+            matches!(error, CallError::Unreachable(why) | CallError::Lost(why) if why.contains(REMOVED));
+        let Some(miss) = Miss::of(error).filter(|_| !is_removed) else {
+            let rejection = if is_removed {
+                format!("{REMOVED}; stop this chunk server")
+            } else {
+                format!("{target} rejected this chunk server: {error}")
+            };
             if self.rejection.as_ref() != Some(&rejection) {
                 self.server.env.note(Event::Note(rejection.clone()));
                 self.rejection = Some(rejection);

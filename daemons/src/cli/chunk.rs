@@ -3,9 +3,10 @@
 mod compaction;
 mod health;
 
-use super::credential::{self, CREDENTIAL};
+use super::credential::{self, CREDENTIAL, HOST_CREDENTIAL};
 use super::failure::CliError;
-use super::members_file;
+use super::members_file::{self, MEMBERS_FILE};
+use super::meta::HOST;
 use super::process::{
     create_data_dir, exit_with_parent, host_name, listen, parent_argument, raise_open_files_limit,
     run_until_signal,
@@ -58,7 +59,10 @@ pub(super) static SECTION: Section = Section {
             Some("100"),
             "Max share of time spent moving live data out of mostly dead slices; 0 disables compaction",
         ),
+        HOST,
         CREDENTIAL,
+        HOST_CREDENTIAL,
+        MEMBERS_FILE,
         LOG_LEVEL,
     ],
 };
@@ -77,12 +81,15 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
     exit_with_parent(matches, Signal::KILL)?;
     create_data_dir(&data)?;
     raise_open_files_limit();
-    config.process.host = host_name();
+    config.process.host = settings.find(HOST.name)?.unwrap_or_else(host_name);
     run_server(config.process.restart.clone(), async {
         let reloader = Reloader::new(&settings, |settings| server_config(settings).map(drop))?;
         let env = RealEnv::start(&data)?;
         reloader.start(&env);
-        credential::adopt_for_server(&env, &settings, &Principal::chunk(config.server))?;
+        let path = members_file::configured(&settings)?.unwrap_or_else(|| data.join("metadata-servers"));
+        config.members = members_file::load(&path).map(|(_, members)| members).unwrap_or_default();
+        let servers = (&config.metadata[..], &config.members);
+        credential::adopt_for_server(&env, &settings, &Principal::chunk(config.server), servers)?;
         config.disk = env.file_system();
         if let Some(listener) = listen(&settings, "http").await? {
             let role = Arc::new(health::ChunkRole::new(&env, &config.address));
@@ -93,8 +100,6 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
             "chunk server {server} starts at {address}, data directory {}",
             data.display()
         ));
-        let path = data.join("metadata-servers");
-        config.members = members_file::load(&path).map(|(_, members)| members).unwrap_or_default();
         tokio::spawn(members_file::keep(
             path,
             config.cluster,

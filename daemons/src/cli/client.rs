@@ -2,7 +2,8 @@
 
 use super::credential::{self, CREDENTIAL};
 use super::failure::CliError;
-use super::settings;
+use super::members_file::MEMBERS_FILE;
+use super::{SECTIONS, host, renewal, settings};
 use crate::machine::RealEnv;
 use crate::settings::{Section, key};
 use clap::{ArgMatches, Command, FromArgMatches, Subcommand};
@@ -24,8 +25,11 @@ pub(super) static SECTION: Section = Section {
         .with_alias("metadata"),
         key("timeout", "TIME", Some("10s"), "How long to wait for a reply"),
         CREDENTIAL,
+        MEMBERS_FILE,
     ],
 };
+
+const ROLES: [Role; 2] = [Role::Operator, Role::Reader];
 
 pub(super) struct ClientSettings {
     pub(super) servers: Vec<Address>,
@@ -35,9 +39,13 @@ pub(super) struct ClientSettings {
 
 impl ClientSettings {
     pub(super) fn read(matches: &ArgMatches) -> Result<Self, CliError> {
-        let settings = settings(&SECTION, matches)?;
+        let mut settings = settings(&SECTION, matches)?;
+        // Servers that are named explicitly may be those of another cluster.
+        if settings.file().is_none() && !settings.is_explicit("servers") {
+            settings = settings.with_file(host::default_settings().as_deref(), &SECTIONS)?;
+        }
         Ok(Self {
-            servers: settings.get("servers")?,
+            servers: credential::servers(&settings, "servers", &ROLES)?,
             timeout: settings.at_least("timeout", Duration::from_millis(1))?,
             credential: credential::configured(&settings)?,
         })
@@ -72,14 +80,11 @@ pub(super) fn run_client(
     settings: ClientSettings,
     subcommand: impl AsyncFnOnce(RealEnv, ClientSettings) -> Result<(), CliError>,
 ) -> Result<(), CliError> {
-    let path = credential::of_client(
-        settings.credential.clone(),
-        &settings.servers,
-        &[Role::Operator, Role::Reader],
-    )?;
+    let path = credential::of_client(settings.credential.clone(), &settings.servers, &ROLES)?;
     run_without_credential(async |env| {
-        credential::adopt(&env, &path)?;
+        let stored = credential::adopt(&env, &path)?;
         credential::check_accepted(&env, &settings.servers).await?;
+        renewal::once(&env, &path, &stored, &settings.servers).await;
         subcommand(env, settings).await
     })
 }

@@ -1,8 +1,12 @@
 //! Finds and adopts the credential of a command. Without the setting `credential`, a client asks a running
 //! `mooseng up`, and then looks in /etc/mooseng. A server looks only there.
 
+mod command;
+
+pub(super) use command::{command, run};
+
 use super::failure::CliError;
-use super::up;
+use super::{members_file, renewal, up};
 use crate::calendar::utc;
 use crate::credentials::{self, CredentialError, LocalAuthority};
 use crate::machine::{LogLevel, RealEnv};
@@ -11,6 +15,7 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use mooseng_core::env::{Address, Authority, Clock, Conn, Env, Net, NetError, timeout};
 use mooseng_core::identity::{Credential, Principal, Role};
+use mooseng_net::rpc::route::MemberList;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -19,6 +24,13 @@ pub(super) const CREDENTIAL: SettingKey = key(
     "FILE",
     None,
     "Certificate and key; by default that of `mooseng up`, or one in /etc/mooseng",
+);
+
+pub(super) const HOST_CREDENTIAL: SettingKey = key(
+    "host-credential",
+    "FILE",
+    None,
+    "The credential of this server's host, which the server keeps renewed",
 );
 
 const DIRECTORY: &str = "/etc/mooseng";
@@ -56,6 +68,27 @@ pub(super) fn of_client(
     })
 }
 
+/// The metadata servers of a client: those of a flag or variable, of the members file, of the settings file, of its
+/// credential, or else the default.
+pub(super) fn servers(
+    settings: &RoleSettings,
+    key: &'static str,
+    roles: &[Role],
+) -> Result<Vec<Address>, CliError> {
+    let configured: Vec<Address> = settings.get(key)?;
+    let saved = members_file::configured(settings)?.and_then(|path| members_file::load(&path));
+    let found = match saved {
+        _ if settings.is_explicit(key) => Vec::new(),
+        Some((_, members)) => members.get(),
+        None if settings.is_default(key) => {
+            let path = of_client(self::configured(settings)?, &configured, roles);
+            path.map(|path| credentials::servers(&path)).unwrap_or_default()
+        }
+        None => Vec::new(),
+    };
+    Ok(if found.is_empty() { configured } else { found })
+}
+
 /// Adopts a file, and returns what it held.
 pub(super) fn adopt(env: &RealEnv, path: &Path) -> Result<Credential, CredentialError> {
     let credential = credentials::load(path)?;
@@ -63,15 +96,22 @@ pub(super) fn adopt(env: &RealEnv, path: &Path) -> Result<Credential, Credential
     Ok(credential)
 }
 
-/// Adopts a server's credential, which must be that of `principal`, and follows its file.
+/// Adopts a server's credential, which must be that of `principal`, follows its file, and keeps it renewed
+/// through these metadata servers.
 pub(super) fn adopt_for_server(
     env: &RealEnv,
     settings: &RoleSettings,
     principal: &Principal,
+    (servers, members): (&[Address], &MemberList),
 ) -> Result<(), CliError> {
     let path =
         configured(settings)?.unwrap_or_else(|| directory().join(LocalAuthority::file_name(principal)));
     adopt_and_follow(env, &path)?;
+    renewal::keep(env, &path, servers, members)?;
+    if let Some(host) = settings.find::<String>(HOST_CREDENTIAL.name)? {
+        // The server itself does not need it.
+        renewal::keep(env, Path::new(&host), servers, members).unwrap_or_else(crate::stderr::log);
+    }
     match env.net().identity() {
         Some(own) if own.principal != *principal => {
             let problem =

@@ -3,6 +3,7 @@
 //! The file is only a hint, and a damaged one is ignored. It has the cluster ID in its first line (0 if unknown), and
 //! one address in each further line.
 
+use crate::settings::{RoleSettings, SettingKey, SettingsError, key};
 use crate::stderr;
 use mooseng_core::env::Address;
 use mooseng_core::id::ClusterId;
@@ -13,6 +14,18 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+
+pub(super) const MEMBERS_FILE: SettingKey = key(
+    "members-file",
+    "FILE",
+    None,
+    "Where this host's servers save the current addresses of the metadata servers",
+);
+
+/// The file that the settings name, if any.
+pub(super) fn configured(settings: &RoleSettings) -> Result<Option<PathBuf>, SettingsError> {
+    Ok(settings.find::<String>(MEMBERS_FILE.name)?.map(PathBuf::from))
+}
 
 pub(super) fn load(path: &Path) -> Option<(ClusterId, MemberList)> {
     let text = fs::read_to_string(path).ok()?;

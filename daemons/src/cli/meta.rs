@@ -1,14 +1,14 @@
-//! `mooseng meta` runs a metadata server. `mooseng format` creates a new cluster with its first server.
+//! `mooseng meta` runs a metadata server.
 
 mod changes;
 mod health;
 
-use super::credential::{self, CREDENTIAL};
+use super::credential::{self, CREDENTIAL, HOST_CREDENTIAL};
 use super::failure::CliError;
-use super::output::print_line;
+use super::host::load_master_key;
+use super::members_file::{self, MEMBERS_FILE};
 use super::process::{
-    create_data_dir, exit_with_parent, host_name, listen, parent_argument, raise_open_files_limit,
-    run_until_signal, runtime,
+    exit_with_parent, host_name, listen, parent_argument, raise_open_files_limit, run_until_signal,
 };
 use super::reload::{self, LOG_LEVEL, Reloader};
 use super::restart::run_server;
@@ -20,12 +20,11 @@ use crate::settings::{ByteSize, RoleSettings, SWITCH, Section, SettingKey, Setti
 use crate::stderr;
 use clap::{ArgMatches, Command};
 use mooseng_core::env::{Address, Env};
-use mooseng_core::id::{ClusterId, GroupId, ReplicaId, ServerId};
+use mooseng_core::id::{GroupId, ReplicaId};
 use mooseng_core::identity::Principal;
 use mooseng_core::random::Rng;
 use mooseng_meta::registry::RegistryConfig;
-use mooseng_meta::server::{self, FormatConfig, MetaServerConfig, Reachability, is_wildcard, reachability};
-use mooseng_meta::state::StateConfig;
+use mooseng_meta::server::{self, MetaServerConfig, Reachability, is_wildcard, reachability};
 use mooseng_storage::JournalConfig;
 use rustix::process::Signal;
 use std::path::{Path, PathBuf};
@@ -70,7 +69,11 @@ pub(super) static SECTION: Section = Section {
             "Do not wait for these voters to confirm a damaged journal tail; may lose its changes",
         ),
         key("cluster", "NUMBER", None, "ID of the cluster that this server must belong to"),
+        key("master-key", "FILE", None, "The key that protects the cluster's CA"),
+        HOST,
         CREDENTIAL,
+        HOST_CREDENTIAL,
+        MEMBERS_FILE,
         LOG_LEVEL,
     ],
 };
@@ -86,20 +89,9 @@ pub(super) const LOST_AFTER: SettingKey = key(
 /// The group that a cluster begins with.
 pub(super) const FIRST_GROUP: GroupId = GroupId(1);
 
-/// Keys that only a running server uses. `format` validates them but hides them from its help.
-const RUNTIME_KEYS: [&str; 11] = [
-    "dead-replicas",
-    "join",
-    "rejoin",
-    "http",
-    "grpc",
-    "session-lifetime",
-    "snapshot-every",
-    "inline-budget",
-    LOST_AFTER.name,
-    "cluster",
-    LOG_LEVEL.name,
-];
+/// Also a key of chunk servers.
+pub(super) const HOST: SettingKey =
+    key("host", "NAME", None, "Name of this server's host; by default that of the computer");
 
 pub(super) fn command() -> Command {
     SECTION
@@ -111,14 +103,25 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
     let settings = settings(&SECTION, matches)?;
     let data: PathBuf = settings.get("data")?;
     let mut config = server_config(&settings)?;
+    config.master_key =
+        settings.find::<String>("master-key")?.map(|path| load_master_key(Path::new(&path))).transpose()?;
+    let (saved, configured) = (members_file::configured(&settings)?, config.join.clone().unwrap_or_default());
+    if let Some((_, members)) = saved.as_deref().and_then(members_file::load) {
+        config.join.get_or_insert_default().extend(members.get());
+        config.members = members;
+    }
     exit_with_parent(matches, Signal::KILL)?;
     raise_open_files_limit();
-    config.process.host = host_name();
+    config.process.host = settings.find(HOST.name)?.unwrap_or_else(host_name);
     run_server(config.process.restart.clone(), async {
         let reloader = Reloader::new(&settings, |settings| server_config(settings).map(drop))?;
         let env = RealEnv::start(&data)?;
         reloader.start(&env);
-        credential::adopt_for_server(&env, &settings, &Principal::meta(config.server))?;
+        let servers = (&[config.address.clone()][..], &config.members);
+        credential::adopt_for_server(&env, &settings, &Principal::meta(config.server), servers)?;
+        if let Some(path) = saved {
+            tokio::spawn(members_file::keep(path, config.cluster, config.members.clone(), configured));
+        }
         // The seed only staggers elections; correctness does not depend on it.
         config.driver.group.seed = env.rng("elections", 0).word();
         let role = Arc::new(health::MetaRole::new(&env, &config.address));
@@ -150,6 +153,8 @@ pub(super) fn server_config(settings: &RoleSettings) -> Result<MetaServerConfig,
         let remedy = "the address at which others reach this server";
         return Err(settings.invalid("advertise", &why, remedy).into());
     }
+    config.advertise =
+        config.advertise.take().or(Some(config.address.clone()).filter(|own| !is_wildcard(own)));
     config.cluster = settings.find("cluster")?;
     config.join = settings.find("join")?;
     config.rejoin = settings.get("rejoin")?;
@@ -184,79 +189,4 @@ fn journal_config(settings: &RoleSettings) -> Result<JournalConfig, CliError> {
     }
     config.segment_bytes = bytes;
     Ok(config)
-}
-
-pub(super) fn format_command() -> Command {
-    let command =
-        SECTION.flags(Command::new("format").about("Create a new cluster: format its first metadata server"));
-    RUNTIME_KEYS.iter().fold(command, |command, name| command.mut_arg(name, |arg| arg.hide(true)))
-}
-
-/// Creates a cluster with a random ID and one voter. So no command can make a server a voter of an existing
-/// cluster: with an emptied disk, that voter would have forgotten its votes and acknowledgements.
-pub(super) fn run_format(matches: &ArgMatches) -> Result<(), CliError> {
-    let settings = settings(&SECTION, matches)?;
-    let data: PathBuf = settings.get("data")?;
-    let MetaServerConfig { server, address, advertise, journal, .. } = check_before_format(&settings)?;
-    let address = advertise.unwrap_or(address);
-    let voters = vec![Peer { server, address: address.clone() }];
-    let cluster = runtime()?.block_on(FormatJob { cluster: None, server, voters, journal }.execute(&data))?;
-    let (data, number) = (data.display(), cluster.0);
-    print_line(format_args!(
-        "{data}: {server} of the new {cluster}; do not format the other metadata servers, but start them with \
-         --join {address} --cluster {number}"
-    ))
-}
-
-/// Rejects settings that the server would refuse at startup, or that belong to an existing cluster.
-fn check_before_format(settings: &RoleSettings) -> Result<MetaServerConfig, CliError> {
-    let config = server_config(settings)?;
-    for (key, is_set) in [("join", config.join.is_some()), ("cluster", config.cluster.is_some())] {
-        if is_set {
-            let why = "names an existing cluster, but `format` creates a new one";
-            let remedy = "`mooseng meta --join` on an empty data directory";
-            return Err(settings.invalid(key, why, remedy).into());
-        }
-    }
-    if config.advertise.is_none() && is_wildcard(&config.address) {
-        let remedy = "an address of this computer, or set advertise";
-        return Err(settings.invalid("listen", "is a wildcard address", remedy).into());
-    }
-    Ok(config)
-}
-
-/// A server ID and its address.
-#[derive(Clone)]
-pub(super) struct Peer {
-    pub(super) server: ServerId,
-    pub(super) address: Address,
-}
-
-/// Parameters for formatting a data directory.
-pub(super) struct FormatJob {
-    pub(super) cluster: Option<ClusterId>,
-    pub(super) server: ServerId,
-    pub(super) voters: Vec<Peer>,
-    pub(super) journal: JournalConfig,
-}
-
-impl FormatJob {
-    /// Formats `data`. The initial replicas are numbered from 1.
-    pub(super) async fn execute(self, data: &Path) -> Result<ClusterId, CliError> {
-        create_data_dir(data)?;
-        let env = RealEnv::start(data)?;
-        let cluster = self.cluster.unwrap_or_else(|| ClusterId(env.rng("cluster", 0).between(1, u64::MAX)));
-        let voters = (1..).zip(self.voters);
-        let config = FormatConfig {
-            cluster,
-            server: self.server,
-            group: FIRST_GROUP,
-            voters: voters.map(|(id, Peer { server, address })| (ReplicaId(id), server, address)).collect(),
-            state: StateConfig::default(),
-            journal: self.journal,
-        };
-        let result = server::format(env, config).await;
-        result.map_err(|error| CliError::Other(format!("{}: {error}", data.display())))?;
-        Ok(cluster)
-    }
 }

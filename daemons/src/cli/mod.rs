@@ -15,6 +15,7 @@ mod credential;
 mod failure;
 mod file;
 mod fsck;
+mod host;
 mod leader;
 mod manual;
 mod members_file;
@@ -24,7 +25,9 @@ mod node;
 mod ns;
 mod output;
 mod process;
+mod redeem;
 mod reload;
+mod renewal;
 mod restart;
 mod restore;
 mod session;
@@ -42,14 +45,14 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 
 /// Every section that the configuration file may have.
-const SECTIONS: [&Section; 5] =
-    [&meta::SECTION, &chunk::SECTION, &mount::SECTION, &client::SECTION, &up::SECTION];
+const SECTIONS: [&Section; 6] =
+    [&host::SECTION, &meta::SECTION, &chunk::SECTION, &mount::SECTION, &client::SECTION, &up::SECTION];
 
 type Subcommand = (fn() -> Command, fn(&ArgMatches) -> Result<(), CliError>);
 
 const SUBCOMMANDS: &[Subcommand] = &[
     (up::command, up::run),
-    (meta::format_command, meta::run_format),
+    (cluster::command, cluster::run),
     (meta::command, meta::run),
     (chunk::command, chunk::run),
     (mount::command, mount::run),
@@ -64,6 +67,7 @@ const SUBCOMMANDS: &[Subcommand] = &[
     (backup::command, backup::run),
     (restore::command, restore::run),
     (upgrade::command, upgrade::run),
+    (credential::command, credential::run),
     (manual::command, manual::run),
     (completion::command, completion::run),
 ];

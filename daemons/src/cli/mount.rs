@@ -11,12 +11,12 @@ mod token;
 use super::cluster;
 use super::credential::{self, CREDENTIAL};
 use super::failure::CliError;
-use super::members_file;
 use super::output::announce;
 use super::process::{
     exit_with_parent, listen, parent_argument, raise_open_files_limit, run_main, stop_signal,
 };
 use super::reload::{self, LOG_LEVEL, Reloader};
+use super::{members_file, renewal};
 use crate::fuse::{MountPoint, Mounted, Subtree};
 use crate::http;
 use crate::machine::{LogLevel, RealEnv};
@@ -45,6 +45,9 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 const FLUSH_MAX: Duration = Duration::from_secs(30);
 /// Time limit for ending the session.
 const CLOSE_MAX: Duration = Duration::from_secs(1);
+
+/// The credentials that a mount looks for, in this order.
+const ROLES: [Role; 2] = [Role::Mount, Role::Operator];
 
 pub(super) static SECTION: Section = Section {
     name: "mount",
@@ -84,6 +87,7 @@ pub(super) static SECTION: Section = Section {
         key("http", "HOST:PORT", None, "Serve /health, /ready and /metrics at this address"),
         key("log-file", "FILE", None, "Once mounted, append the log to this file; SIGHUP opens it again"),
         CREDENTIAL,
+        members_file::MEMBERS_FILE,
         LOG_LEVEL,
     ],
 };
@@ -167,7 +171,7 @@ async fn connect(env: &RealEnv, request: &MountRequest) -> Result<(Arc<Mount<Rea
     let mut config = request.config.clone();
     let SessionConfig { servers, members, .. } = &mut config.session;
     let configured = credential::configured(&request.settings)?;
-    let file = credential::of_client(configured, servers, &[Role::Mount, Role::Operator])?;
+    let file = credential::of_client(configured, servers, &ROLES)?;
     let adopted = credential::adopt(env, &file)?;
     let saved = members_file::load(path).map(|(_, saved)| saved.get()).unwrap_or_default();
     credential::check_accepted(env, &[servers.clone(), saved].concat()).await?;
@@ -175,6 +179,7 @@ async fn connect(env: &RealEnv, request: &MountRequest) -> Result<(Arc<Mount<Rea
     let found = cluster::rediscover(env, servers, path, request.cluster, *limit).await?;
     let cluster = Some(found.0);
     *members = found.1;
+    renewal::keep(env, &file, servers, members)?;
     tokio::spawn(members_file::keep(path.clone(), cluster, members.clone(), servers.clone()));
     config.session.channel.cluster = cluster;
     config.store.channel.cluster = cluster;

@@ -55,6 +55,14 @@ pub(super) fn human_estimate(milliseconds: u64) -> String {
     }
 }
 
+/// Like [`human_duration`], in whole words, such as `12 minutes`.
+pub(super) fn long_duration(milliseconds: u64) -> String {
+    let seconds = milliseconds / 1_000;
+    let units = [(86_400, "day"), (3_600, "hour"), (60, "minute")];
+    let (unit, name) = units.into_iter().find(|(unit, _)| seconds >= 2 * unit).unwrap_or((1, "second"));
+    count(seconds / unit, name)
+}
+
 /// Formats a table cell whose value may be unknown.
 pub(super) fn or_dash(value: Option<impl Display>) -> String {
     value.map_or_else(|| "-".to_owned(), |value| value.to_string())

@@ -28,12 +28,18 @@ impl LocalAuthority {
         if !path.try_exists().map_err(|error| CredentialError::new(&path, error))? {
             let created =
                 X509.create_authority(cluster, Validity::starting(BootClock.wall(), AUTHORITY_LIFETIME));
-            let CertificateAuthority { certificate, key } =
-                created.map_err(|error| CredentialError::new(&path, error))?;
-            save(&path, &Credential { certificate, key, authorities: Vec::new() })?;
+            Self::install(directory, created.map_err(|error| CredentialError::new(&path, error))?)?;
         }
         let Credential { certificate, key, .. } = load(&path)?;
         Ok(Self { directory: directory.to_owned(), authority: CertificateAuthority { certificate, key } })
+    }
+
+    /// Makes this the directory's CA.
+    pub fn install(
+        directory: &Path,
+        CertificateAuthority { certificate, key }: CertificateAuthority,
+    ) -> Result<(), CredentialError> {
+        save(&directory.join(AUTHORITY_FILE), &Credential { certificate, key, authorities: Vec::new() })
     }
 
     pub fn authority(&self) -> &CertificateAuthority {

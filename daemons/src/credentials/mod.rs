@@ -9,7 +9,7 @@ pub use local::LocalAuthority;
 
 use crate::calendar::utc;
 use crate::machine::X509;
-use mooseng_core::env::Authority;
+use mooseng_core::env::{Address, Authority};
 use mooseng_core::identity::{Certificate, Claims, Credential, PrivateKey};
 use pem::{EncodeConfig, LineEnding, Pem};
 use std::fmt::Display;
@@ -20,6 +20,8 @@ use std::path::{Path, PathBuf};
 
 const CERTIFICATE: &str = "CERTIFICATE";
 const KEY: &str = "PRIVATE KEY";
+/// Begins the line with the addresses of the metadata servers.
+const SERVERS: &str = "# Metadata servers: ";
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// Why a credential file cannot be used or written, as one line.
@@ -84,7 +86,30 @@ pub fn load(path: &Path) -> Result<Credential, CredentialError> {
 }
 
 pub fn save(path: &Path, credential: &Credential) -> Result<(), CredentialError> {
-    write_secret(path, encode(credential).as_bytes()).map_err(|error| CredentialError::new(path, error))
+    save_with_servers(path, credential, &[])
+}
+
+/// Also records the metadata servers, so that a client needs no other file.
+pub fn save_with_servers(
+    path: &Path,
+    credential: &Credential,
+    servers: &[Address],
+) -> Result<(), CredentialError> {
+    let addresses: Vec<_> =
+        servers.iter().map(Address::as_str).filter(|one| !one.contains(char::is_control)).collect();
+    let line =
+        if addresses.is_empty() { String::new() } else { format!("{SERVERS}{}\n", addresses.join(",")) };
+    write_secret(path, (line + &encode(credential)).as_bytes())
+        .map_err(|error| CredentialError::new(path, error))
+}
+
+/// The metadata servers that a credential file names. None if it cannot be read.
+pub fn servers(path: &Path) -> Vec<Address> {
+    let mut text = String::new();
+    let _ = File::open(path).and_then(|file| file.take(FILE_BYTES_MAX).read_to_string(&mut text));
+    let addresses =
+        text.lines().filter_map(|line| line.strip_prefix(SERVERS)).flat_map(|line| line.split(','));
+    addresses.map(|address| Address::new(address.trim())).collect()
 }
 
 /// Replaces a file atomically and durably. Only its owner can read it, and the directories that this creates.

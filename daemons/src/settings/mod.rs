@@ -187,6 +187,15 @@ impl RoleSettings {
         self.values.insert(key, (text, Source::Flag));
     }
 
+    /// Whether a flag or a variable has set the key.
+    pub fn is_explicit(&self, key: &'static str) -> bool {
+        matches!(self.values.get(key), Some((_, Source::Flag | Source::Environment(_))))
+    }
+
+    pub fn is_default(&self, key: &'static str) -> bool {
+        matches!(self.values.get(key), Some((_, Source::Default)))
+    }
+
     /// The value of a key that must be set.
     pub fn get<T: FromText>(&self, key: &'static str) -> Result<T, SettingsError> {
         self.find(key)?.ok_or_else(|| {

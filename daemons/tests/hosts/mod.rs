@@ -1,7 +1,11 @@
-//! Servers that an operator starts one by one, as docs/operations.md describes.
+//! Servers that are started one by one. Only [`joining`] has hosts and tokens. The other tests run groups without
+//! them, whose servers join by their credentials alone, as in a cluster from before join tokens.
 
 mod backup;
 mod disk;
+#[path = "../support/group.rs"]
+mod group;
+mod joining;
 mod monitoring;
 mod power;
 mod reload;
@@ -15,7 +19,7 @@ use disk::ForgetfulDisk;
 use serde_json::Value;
 use std::fs;
 use std::path::PathBuf;
-use std::process::{Command, Output};
+use std::process::Command;
 
 struct Host {
     number: String,
@@ -61,8 +65,9 @@ impl Host {
         command
     }
 
-    fn format(&self, options: &[&str]) -> Output {
-        self.command("format", options).output().expect("the binary starts")
+    /// Makes this server the only voter of a new cluster, and returns its ID.
+    fn create_group(&self) -> String {
+        group::create(&self.data(), &self.address)
     }
 
     /// Starts a metadata server.
@@ -122,8 +127,7 @@ fn status(servers: &str) -> Value {
 fn three_hosts() -> ([Host; 3], String, String) {
     let mut hosts = [1, 2, 3].map(Host::new);
     let all = hosts.each_ref().map(|host| host.address.as_str()).join(",");
-    let printed = stdout(hosts[0].format(&[]));
-    let cluster = printed.split_whitespace().last().expect("the cluster ID").to_owned();
+    let cluster = hosts[0].create_group();
     for host in &mut hosts {
         host.start(&["--join", &all, "--cluster", &cluster, "--lost-after", "3s"]);
     }
@@ -136,7 +140,7 @@ fn ns(servers: &str, command: &str, path: &str) -> usize {
     stdout(run(&["ns", command, path, "--metadata", servers, "--timeout", "5m"])).lines().count()
 }
 
-/// When `format` could make server 3 a voter again, servers 2 and 3 elected a leader without the directories.
+/// When a command could make server 3 a voter again, servers 2 and 3 elected a leader without the directories.
 #[test]
 fn a_server_with_a_new_disk_cannot_vote_acknowledged_changes_away() {
     let (mut hosts, all, cluster) = three_hosts();
@@ -146,7 +150,6 @@ fn a_server_with_a_new_disk_cannot_vote_acknowledged_changes_away() {
     hosts[2].stop();
     hosts[0].stop();
     hosts[2].directory = TempDir::fresh();
-    assert!(!hosts[2].format(&["--cluster", &cluster]).status.success());
     hosts[1].start(&options);
     hosts[2].start(&options);
     let early = run(&["ns", "ls", "/", "--metadata", &all, "--timeout", "3s"]);

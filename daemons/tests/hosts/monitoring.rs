@@ -33,7 +33,7 @@ impl Watched {
         let metadata = hosts.iter().filter(|host| is_metadata(host)).map(|host| host.address.as_str());
         let metadata = metadata.collect::<Vec<_>>().join(",");
         let mut cluster = Self { hosts, http, metadata, lost_after, state: TempDir::fresh() };
-        assert!(cluster.hosts[0].format(&[]).status.success());
+        cluster.hosts[0].create_group();
         (0..numbers.len()).for_each(|index| cluster.start_host(index));
         let chunks = cluster.hosts.iter().filter(|host| !is_metadata(host)).count();
         let voters = numbers.len() - chunks;

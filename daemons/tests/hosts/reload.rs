@@ -39,7 +39,7 @@ fn sighup_reloads_the_settings_of_servers() {
     let write = |text: &str| fs::write(&path, text).expect("write");
     write("");
     let mut meta = Host::new(1);
-    stdout(meta.format(&[]));
+    meta.create_group();
     meta.start(&["--config", &path]);
     // Makes a change, and counts the debug lines up to the next reload. The log keeps its order.
     let change = |name: &str| {

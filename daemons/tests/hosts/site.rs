@@ -24,7 +24,7 @@ impl Site {
         let hosts = [1, 2, 3, 101, 102].map(Host::with_forgetful_disk).into();
         let mut site = Self { hosts, configured: String::new(), lost_after, state: TempDir::fresh() };
         site.configured = site.addresses();
-        assert!(site.hosts[0].format(&[]).status.success());
+        site.hosts[0].create_group();
         (METADATA.start..CHUNKS.end).for_each(|index| site.start_host(index));
         site.hosts[METADATA].iter().for_each(Host::wait_for_three_voters);
         site.wait_for_chunk_servers(true);

@@ -74,7 +74,7 @@ pub enum HostRefusal {
     #[error("token: admits an operator or a reader; use it with `mooseng credential fetch`")]
     TokenForPerson,
     #[error(
-        "token: is not for this host, which has joined before; create one with `mooseng node token --for NODE`"
+        "token: is not for this host; one that has joined before needs its old name, and `mooseng node token --for NODE`"
     )]
     TokenForOtherHost,
     #[error("name: another host has this name; choose one with --name, or use `mooseng node replace`")]
@@ -91,6 +91,8 @@ pub enum HostRefusal {
     AlreadyReplaced,
     #[error("host: is the last one with a metadata server; use `mooseng node replace`")]
     LastMetadataHost,
+    #[error("disk: a retired disk had this name; choose another")]
+    DiskRetired,
     #[error("host: still has chunk servers")]
     HasChunkServers,
     #[error("the cluster has reached its limit of {0}")]
@@ -107,7 +109,7 @@ pub fn check_name(name: &str) -> Result<Box<str>, IdentityError> {
 }
 
 fn invalid(error: IdentityError) -> Malformed {
-    Malformed::new("hosts", error.0)
+    Malformed::new("name", error.0.trim_start_matches("name: "))
 }
 
 fn array<const N: usize>(field: &'static str, bytes: &[u8]) -> Result<[u8; N], Malformed> {

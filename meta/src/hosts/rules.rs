@@ -152,7 +152,7 @@ fn admit(
         (_, None, _) => Err(HostRefusal::TokenForHost),
         (Grant::Readmission(number), Some(host), _) => {
             let is_meant =
-                host.number.map_or(admitted(state, *number)?.name == host.name, |own| own == *number);
+                admitted(state, *number)?.name == host.name && host.number.is_none_or(|own| own == *number);
             if is_meant { Ok(*number) } else { Err(HostRefusal::TokenForOtherHost) }
         }
         (_, Some(NewHost { number: Some(_), .. }), _) => Err(HostRefusal::TokenForOtherHost),
@@ -257,7 +257,11 @@ pub(crate) fn add_host(
 
 pub(crate) fn add_disk(state: &mut State, host: ServerId, name: &str) -> Result<ServerId, HostRefusal> {
     if let Some((_, server)) = admitted(state, host)?.disks.iter().find(|(other, _)| **other == *name) {
-        return Ok(*server);
+        return if state.server_mode(*server).is_retired {
+            Err(HostRefusal::DiskRetired)
+        } else {
+            Ok(*server)
+        };
     }
     let count = member(state, host)?.disks.len();
     if count >= DISKS_PER_HOST_MAX

@@ -89,7 +89,7 @@ impl<E: Env, H: Handler<E>> ServerConnection<E, H> {
         let admit = |negotiated: &Negotiated| {
             let caller = negotiated.caller(self.who.as_ref())?;
             if self.is_revoked(caller.as_ref()) {
-                return Err("this host or credential was removed from the cluster");
+                return Err(super::REMOVED);
             }
             let is_believed = negotiated.control && plant!("control-flag-believed", false, true);
             let pool = if is_believed { &self.admission.control } else { self.admission.of(caller.as_ref()) };

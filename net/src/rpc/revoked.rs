@@ -5,6 +5,9 @@ use mooseng_core::plant;
 use std::collections::BTreeSet;
 use std::sync::{Arc, PoisonError, RwLock};
 
+/// What a revoked principal is told when it connects.
+pub const REMOVED: &str = "this host or credential was removed from the cluster";
+
 /// Clones share the set. It only grows, so a report from a replica that lags behind revives no principal.
 #[derive(Clone, Default)]
 pub struct Revoked(Arc<RwLock<BTreeSet<Principal>>>);

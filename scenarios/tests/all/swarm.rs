@@ -103,6 +103,18 @@ fn no_client_gets_more_than_its_export_allows() {
 }
 
 #[test]
+fn hosts_join_are_replaced_and_are_refused_once_removed() {
+    let probes = [
+        "a join is repeated",
+        "a certificate is renewed",
+        "a host is removed",
+        "a leaving leader hands over",
+        "no voter confirms the leader's clock",
+    ];
+    assert_reached(&sweep(60, "hosts"), &probes);
+}
+
+#[test]
 fn faults_at_probes_violate_no_guarantee() {
     sweep(300, "probes");
 }

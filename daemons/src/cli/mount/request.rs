@@ -2,9 +2,9 @@
 
 use super::super::failure::CliError;
 use super::super::ns::path::NsPath;
-use super::super::{SECTIONS, reload, settings};
-use super::SECTION;
+use super::super::{SECTIONS, credential, reload, settings};
 use super::source::MountSource;
+use super::{ROLES, SECTION};
 use crate::fuse::KernelOptions;
 use crate::settings::RoleSettings;
 use clap::ArgMatches;
@@ -64,7 +64,7 @@ impl MountRequest {
         let operation_timeout = if settings.get("soft")? { timeout } else { WITHOUT_LIMIT };
         let mut config = MountConfig::new(SessionConfig {
             operation_timeout,
-            ..SessionConfig::new(settings.get("meta")?)
+            ..SessionConfig::new(credential::servers(&settings, "meta", &ROLES)?)
         });
         let options: KernelOptions = settings.find("options")?.unwrap_or_default();
         config.atime.mode = options.atime_mode();

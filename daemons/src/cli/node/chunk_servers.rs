@@ -12,12 +12,18 @@ use mooseng_net::rpc::{CallError, Code, Status};
 /// The numbers of the chunk servers that `node` names.
 pub(super) async fn resolve(leader: &mut Leader, node: &str) -> Result<Vec<u64>, CliError> {
     let report = report(leader).await?;
-    match node.parse() {
-        Ok(number) if report.chunk_servers.iter().any(|chunk| chunk.server == number) => Ok(vec![number]),
-        _ => Err(CliError::Other(format!(
+    let is_registered = |number: &u64| report.chunk_servers.iter().any(|chunk| chunk.server == *number);
+    if let Some(number) = node.parse().ok().filter(is_registered) {
+        return Ok(vec![number]);
+    }
+    let hosts = super::hosts::list(leader).await?;
+    let disks = super::hosts::select(&hosts, node).into_iter().flat_map(|host| &host.disks);
+    match disks.map(|disk| disk.server).filter(is_registered).collect::<Vec<_>>() {
+        servers if servers.is_empty() => Err(CliError::Other(format!(
             "node: there is no chunk server `{}`; `mooseng status -v` lists them",
             escaped(node)
         ))),
+        servers => Ok(servers),
     }
 }
 

@@ -11,6 +11,7 @@ use mooseng_net::proto::chunk::{ChunkClient, ChunkStatusReply, ChunkStatusReques
 use mooseng_net::proto::cluster::{
     ChunkServerLiveness, ClusterClient, GroupStatus, StatusReply, StatusRequest,
 };
+use mooseng_net::proto::hosts::{HostStage, HostStatus, HostsClient, ListHostsRequest};
 use mooseng_net::rpc::{CallError, Channel, ChannelConfig};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -31,6 +32,8 @@ pub(super) struct Survey {
     pub(super) servers: Vec<MetaReplies>,
     /// The replies of the chunk servers that the leader counts as alive, by server ID.
     pub(super) chunks: BTreeMap<u64, Result<ChunkStatusReply, CallError>>,
+    /// Empty without a leader. The hosts of `mooseng up` are left out, because they are all one computer.
+    pub(super) hosts: Vec<HostStatus>,
 }
 
 impl MetaReplies {
@@ -96,10 +99,43 @@ impl Survey {
         });
         let replies = join_all(replies).await;
         survey.chunks = replies.into_iter().collect();
+        survey.hosts = survey.fetch_hosts(env, deadline()).await;
         for (replies, arrived) in survey.servers.iter_mut().zip(arrivals) {
             replies.age_by(env.clock().now().since(arrived));
         }
+        survey.forget_removed();
         survey
+    }
+
+    /// The settings may still name a removed host, and its server may still run.
+    fn forget_removed(&mut self) {
+        let removed = self.hosts.iter().filter(|host| host.stage() == HostStage::Removed);
+        let numbers: BTreeSet<u64> = removed.map(|host| host.number).collect();
+        self.servers.retain(|replies| replies.server().is_none_or(|server| !numbers.contains(&server)));
+    }
+
+    async fn fetch_hosts(&self, env: &RealEnv, deadline: Instant) -> Vec<HostStatus> {
+        let leaders =
+            self.servers.iter().filter_map(|replies| Some((replies.report()?.term, &replies.address)));
+        let Some((_, address)) = leaders.max() else { return Vec::new() };
+        let client = HostsClient::new(Channel::new(env, address.clone(), ChannelConfig::default()));
+        let mut hosts = Vec::<HostStatus>::new();
+        loop {
+            let request = ListHostsRequest { after: hosts.last().map_or(0, |last| last.number) };
+            match client.list_hosts(&request, deadline).await {
+                Ok(page) if !page.hosts.is_empty() => hosts.extend(page.hosts),
+                _ => break,
+            }
+        }
+        hosts.retain(|host| host.address != crate::cli::up::ADDRESS);
+        hosts
+    }
+
+    /// The host of a metadata or chunk server.
+    pub(super) fn host_of(&self, server: u64) -> Option<&HostStatus> {
+        self.hosts
+            .iter()
+            .find(|host| host.number == server || host.disks.iter().any(|disk| disk.server == server))
     }
 
     /// The addresses of members that have neither replied nor been asked.

@@ -41,8 +41,11 @@ fn healthy() -> Survey {
         ..Default::default()
     };
     let reply = |server| (server, Ok(ChunkStatusReply { parts: 122, ..Default::default() }));
-    let mut survey =
-        Survey { servers: (1..=3).map(meta_server).collect(), chunks: (101..=103).map(reply).collect() };
+    let mut survey = Survey {
+        servers: (1..=3).map(meta_server).collect(),
+        chunks: (101..=103).map(reply).collect(),
+        ..Survey::default()
+    };
     health(&mut survey).report = Some(LeaderReport {
         server: 1,
         term: 4,

@@ -9,7 +9,7 @@ use crate::credentials::{CredentialError, LocalAuthority};
 use crate::stderr;
 use mooseng_core::env::Address;
 use mooseng_core::id::ClusterId;
-use mooseng_core::identity::Principal;
+use mooseng_core::identity::{CertificateAuthority, MasterKey, Principal};
 use rustix::net::sockopt::socket_peercred;
 use rustix::process::geteuid;
 use std::ffi::OsString;
@@ -31,6 +31,20 @@ pub(super) fn operator() -> Principal {
 
 pub(super) fn path(data: &Path, principal: &Principal) -> PathBuf {
     data.join(DIRECTORY).join(LocalAuthority::file_name(principal))
+}
+
+pub(super) fn master_key(data: &Path) -> PathBuf {
+    data.join(DIRECTORY).join("master.key")
+}
+
+/// Saves the keys of a new cluster.
+pub(super) fn save_keys(
+    data: &Path,
+    authority: &CertificateAuthority,
+    key: &MasterKey,
+) -> Result<(), CliError> {
+    LocalAuthority::install(&data.join(DIRECTORY), authority.clone())?;
+    crate::cli::host::save_master_key(&master_key(data), key)
 }
 
 /// Creates the CA if there is none, and issues missing and old credentials, now and every hour.

@@ -7,14 +7,16 @@
 mod claim;
 mod credentials;
 mod formed;
+mod founding;
 mod logs;
 mod supervisor;
 
 pub(super) use credentials::find_credential;
+pub(super) use founding::ADDRESS;
 
 use super::credential;
 use super::failure::CliError;
-use super::meta::{FormatJob, LOST_AFTER, Peer, lost_after};
+use super::meta::{LOST_AFTER, lost_after};
 use super::output::announce;
 use super::process::{run_main, runtime, stop_signal};
 use super::settings;
@@ -28,7 +30,7 @@ use mooseng_client::{Session, SessionConfig};
 use mooseng_core::env::Address;
 use mooseng_core::id::{ClusterId, ServerId};
 use mooseng_core::identity::Principal;
-use mooseng_storage::{Identity, JournalConfig, Role};
+use mooseng_storage::{Identity, Role};
 use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io;
@@ -147,6 +149,12 @@ fn check_ports(
     Err(settings.invalid(key, "is out of range", &format!("a port from 1 to {last}")))
 }
 
+/// A server ID and its address.
+struct Peer {
+    server: ServerId,
+    address: Address,
+}
+
 struct Cluster {
     data: PathBuf,
     /// Holds the lock on the data directory.
@@ -256,14 +264,9 @@ impl Cluster {
         }
         let directories: Vec<_> = self.voters.iter().map(|peer| self.directory(peer.server)).collect();
         formed::begin(&self.data, &directories, &self.addresses())?;
-        let mut cluster = None;
-        for (Peer { server, .. }, directory) in self.voters.iter().zip(directories) {
-            let journal = JournalConfig { segment_bytes: SEGMENT_BYTES, ..JournalConfig::default() };
-            let format = FormatJob { cluster, server: *server, voters: self.voters.clone(), journal };
-            cluster = Some(format.execute(&directory).await?);
-        }
+        let cluster = self.found().await?;
         formed::finish(&self.data)?;
-        Ok(cluster)
+        Ok(Some(cluster))
     }
 
     /// Reads the cluster ID from any server's disk. Each server reports its own disk errors when it starts.
@@ -364,6 +367,12 @@ impl Cluster {
         let mut arguments: Vec<OsString> = vec![role.into(), "--data".into(), directory.into()];
         let principal = if role == "meta" { Principal::meta(*server) } else { Principal::chunk(*server) };
         arguments.extend(["--credential".into(), credentials::path(&self.data, &principal).into()]);
+        // A cluster from before join tokens has none.
+        if let Some(key) =
+            Some(credentials::master_key(&self.data)).filter(|key| role == "meta" && key.exists())
+        {
+            arguments.extend(["--master-key".into(), key.into()]);
+        }
         let common = [
             ("--server", server.0.to_string()),
             ("--listen", address.to_string()),

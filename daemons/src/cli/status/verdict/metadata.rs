@@ -1,13 +1,17 @@
 //! Judges the metadata servers. A voter is available if it replies, can vote, and the leader hears it.
 
 use super::Topic;
-use crate::cli::output::{human_duration, human_size};
+use crate::cli::output::{human_duration, human_size, long_duration};
 use crate::cli::status::survey::{MetaReplies, Survey};
 use mooseng_core::id::ClusterId;
 use mooseng_net::proto::admin::MemberHealth;
 use mooseng_net::proto::cluster::{DiskSpaceLevel, GroupStatus, StatusReply};
+use mooseng_net::proto::hosts::{HostStage, HostStatus};
 use mooseng_net::proto::raft::ReplicaState;
 use std::collections::BTreeSet;
+
+/// A host that has been silent for less may only be restarting.
+const RESTART_MS_MAX: u64 = 600_000;
 
 const UNCERTAIN_TAIL: &str = "cannot read its last journal write, and votes again when all other voters have \
     replied. If one is lost for good, restart this server with `mooseng meta --dead-replicas NUMBER`; that may lose \
@@ -34,14 +38,44 @@ pub(super) fn judge(topic: &mut Topic, survey: &Survey) {
     }
     judge_quorum(topic, survey);
     for member in survey.members() {
-        let name = format!("server {} at {}", member.server, member.address);
+        let host = survey.host_of(member.server);
+        let name =
+            host.map_or(format!("server {} at {}", member.server, member.address), |host| host.name.clone());
         match problem(survey, member) {
             Some(problem) => topic.warn(format!("{name} {problem}")),
-            None if member.votes => {}
+            // The learner of a host stands by.
+            None if member.votes || host.is_some() => {}
             None => topic.facts.push(format!("{name} copies the log and does not vote yet")),
         }
     }
     survey.servers.iter().for_each(|server| judge_address(topic, survey, server));
+    survey.hosts.iter().for_each(|host| judge_host(topic, survey, host));
+}
+
+/// Judges a host whose removal or start is not complete.
+fn judge_host(topic: &mut Topic, survey: &Survey, host: &HostStatus) {
+    let (name, has_replica) =
+        (&host.name, survey.members().iter().any(|member| member.server == host.number));
+    match host.stage() {
+        HostStage::Leaving => topic.facts.push(format!("{name} is leaving the cluster")),
+        HostStage::Member if host.metadata && !has_replica => topic.warn(format!(
+            "{name} has joined, but its metadata server has not; start it and read its log, or run \
+             `mooseng node remove {name}`"
+        )),
+        _ => {}
+    }
+}
+
+/// What helps if a host's server is silent.
+fn silent_host(host: &HostStatus, silent_ms: u64) -> String {
+    let remedy = match host.stage() {
+        HostStage::Member if silent_ms < RESTART_MS_MAX => {
+            format!("start its servers, or run `mooseng node replace {}`", host.name)
+        }
+        HostStage::Member => format!("run `mooseng node replace {}`", host.name),
+        _ => "it leaves when another metadata server is ready to vote".to_owned(),
+    };
+    format!("has not answered for {}: {remedy}", long_duration(silent_ms))
 }
 
 fn failure(server: &MetaReplies) -> Option<String> {
@@ -65,7 +99,10 @@ fn judge_quorum(topic: &mut Topic, survey: &Survey) {
         None => topic
             .error("no leader answers; if `mooseng status --watch` shows none soon, read the servers' logs"),
         Some(report) => {
-            fact += &format!(", server {} leads; {} more may fail", report.server, available - needed)
+            let name = survey
+                .host_of(report.server)
+                .map_or(format!("server {}", report.server), |host| host.name.clone());
+            fact += &format!(", {name} leads; {} more may fail", available - needed)
         }
     }
     topic.facts.push(fact);
@@ -79,6 +116,9 @@ fn problem(survey: &Survey, member: &MemberHealth) -> Option<String> {
     };
     let group = match (&replies.status, replies.group()) {
         (Err(_), _) if member.silent_ms > 0 => {
+            if let Some(host) = survey.host_of(member.server) {
+                return Some(silent_host(host, member.silent_ms));
+            }
             return Some(format!(
                 "has been silent for {silence}; start it with `mooseng meta`, or replace it"
             ));

@@ -37,7 +37,10 @@ pub(super) fn judge_servers(topic: &mut Topic, survey: &Survey, report: &LeaderR
     }
     for chunk in all {
         if let Some(problem) = problem(survey, report, chunk) {
-            topic.warn(format!("server {} at {} {problem}", chunk.server, chunk.address));
+            let place = survey
+                .host_of(chunk.server)
+                .map_or(format!("at {}", chunk.address), |host| format!("of {}", host.name));
+            topic.warn(format!("server {} {place} {problem}", chunk.server));
         }
         judge_mode(topic, report, chunk);
     }

@@ -1,8 +1,8 @@
 //! Discovers the cluster ID of the configured metadata servers. With it, a client rejects servers of another
 //! cluster that later listen at the same addresses.
 
-use super::failure::CliError;
-use super::members_file;
+use crate::cli::failure::CliError;
+use crate::cli::members_file;
 use crate::machine::RealEnv;
 use crate::stderr;
 use futures::future::{FutureExt, select_ok};
@@ -16,7 +16,7 @@ use std::path::Path;
 use std::time::Duration;
 
 /// Retries until a server replies or `timeout` expires. Fails if the cluster is not the `expected` one.
-pub(super) async fn discover(
+async fn discover(
     env: &RealEnv,
     servers: &[Address],
     expected: Option<ClusterId>,
@@ -44,7 +44,7 @@ async fn ask(
 
 /// Like [`discover`], with the members that an earlier process saved at `path`. Returns those members if they are of
 /// the same cluster. The configured servers decide which cluster is meant, if one of them replies.
-pub(super) async fn rediscover(
+pub(in crate::cli) async fn rediscover(
     env: &RealEnv,
     configured: &[Address],
     path: &Path,

@@ -1,0 +1,399 @@
+//! A host's files in /etc/mooseng.
+//!
+//! ```text
+//!   node.toml          the host, its metadata server and its clients
+//!   disks/NAME.toml    one chunk server
+//!   master.key         only with a metadata server
+//!   operator.pem       the host's own credential; reader.pem without a metadata server
+//!   meta-N.pem, chunk-N.pem
+//!   starting           the command that wrote these files has not finished
+//! ```
+//!
+//! `node.toml` is written last. Until then no server can have run, so a command may start over.
+
+use super::options::{DiskPlan, HostPlan, with_port};
+use crate::cli::credential;
+use crate::cli::failure::CliError;
+use crate::cli::process::create_data_dir;
+use crate::credentials::{self, LocalAuthority, write_secret};
+use crate::settings::{Section, key};
+use mooseng_core::env::Address;
+use mooseng_core::id::{ClusterId, ServerId};
+use mooseng_core::identity::{Credential, MasterKey, Principal};
+use mooseng_net::hosts::{Enrolment, from_hex, to_hex};
+use std::fs::{self, File, Permissions};
+use std::io;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use toml::{Table, Value};
+
+const NODE: &str = "node.toml";
+const STARTING: &str = "starting";
+const DATA: &str = "/var/lib/mooseng";
+
+/// Only `mooseng node` reads it.
+pub(in crate::cli) static SECTION: Section = Section {
+    name: "node",
+    keys: &[
+        key("cluster", "NUMBER", None, "ID of the cluster"),
+        key("number", "NUMBER", None, "The host's number"),
+        key("name", "NAME", None, "The host's name"),
+        key("rack", "NAME", None, "Rack of further disks"),
+        key("address", "HOST", None, "Address of further disks"),
+    ],
+};
+
+pub(in crate::cli) struct HostFiles {
+    settings: PathBuf,
+    pub(super) data: PathBuf,
+    /// The files are where the systemd units expect them.
+    pub(super) is_installed: bool,
+}
+
+/// What the files say about a host.
+pub(in crate::cli) struct HostConfig {
+    pub(in crate::cli) cluster: ClusterId,
+    pub(in crate::cli) number: ServerId,
+    pub(in crate::cli) name: String,
+    pub(in crate::cli) rack: String,
+    pub(in crate::cli) address: String,
+    pub(in crate::cli) has_metadata: bool,
+    pub(super) members: Vec<Address>,
+    pub(in crate::cli) disks: Vec<(DiskPlan, ServerId)>,
+}
+
+pub(in crate::cli) fn failure_at(path: &Path) -> impl FnOnce(io::Error) -> CliError {
+    move |error| {
+        let remedy =
+            if error.kind() == io::ErrorKind::PermissionDenied { "; run as root, or use --root" } else { "" };
+        CliError::Other(format!("{}: {error}{remedy}", path.display()))
+    }
+}
+
+/// The settings file of this computer, if it has one.
+pub(in crate::cli) fn default_settings() -> Option<PathBuf> {
+    Some(credential::directory().join(NODE)).filter(|path| path.exists())
+}
+
+pub(in crate::cli) fn load_master_key(path: &Path) -> Result<MasterKey, CliError> {
+    let refuse = |why: String| {
+        CliError::Other(format!(
+            "master-key: {}: {why}; copy it from another metadata host, or from a backup",
+            path.display()
+        ))
+    };
+    let text = fs::read_to_string(path).map_err(|error| refuse(error.to_string()))?;
+    from_hex(text.trim()).map(MasterKey).ok_or_else(|| refuse("must have 64 hexadecimal digits".to_owned()))
+}
+
+pub(in crate::cli) fn save_master_key(path: &Path, key: &MasterKey) -> Result<(), CliError> {
+    write_secret(path, format!("{}\n", to_hex(&key.0)).as_bytes()).map_err(failure_at(path))
+}
+
+/// Makes the names of a directory and its ancestors durable.
+pub(in crate::cli) fn sync_ancestors(directory: &Path) -> Result<(), CliError> {
+    // This process has created none that it cannot open.
+    let mut readable = directory.ancestors().filter_map(|path| Some((path, File::open(path).ok()?)));
+    readable.try_for_each(|(path, file)| match file.sync_all() {
+        Err(error) if error.kind() != io::ErrorKind::InvalidInput => Err(failure_at(path)(error)),
+        _ => Ok(()),
+    })
+}
+
+fn section(name: &str, entries: &[(&str, Value)]) -> String {
+    format!(
+        "[{name}]\n{}",
+        entries.iter().map(|(key, value)| format!("{key} = {value}\n")).collect::<String>()
+    )
+}
+
+fn path_value(path: &Path) -> Value {
+    path.display().to_string().into()
+}
+
+fn text<'a>(table: &'a Table, section: &str, key: &str) -> Option<&'a str> {
+    table.get(section)?.get(key)?.as_str()
+}
+
+fn number(table: &Table, section: &str, key: &str) -> Option<ServerId> {
+    table.get(section)?.get(key)?.as_integer()?.try_into().ok().map(ServerId)
+}
+
+fn parse<T>(path: &Path, read: impl FnOnce(&Table) -> Option<T>) -> Result<T, CliError> {
+    let table = fs::read_to_string(path).map_err(failure_at(path))?.parse().ok();
+    table.as_ref().and_then(read).ok_or_else(|| {
+        CliError::Other(format!(
+            "{}: is not from `cluster init` or `node join`; correct it, or move it away",
+            path.display()
+        ))
+    })
+}
+
+impl HostConfig {
+    /// Lists the servers. `last` precedes the chunk servers.
+    pub(in crate::cli) fn servers(&self, last: &str) -> String {
+        let numbers: Vec<_> = self.disks.iter().map(|(_, server)| server.0.to_string()).collect();
+        let plural = if numbers.len() == 1 { "" } else { "s" };
+        let chunks = (!numbers.is_empty()).then(|| format!("chunk server{plural} {}", numbers.join(", ")));
+        let metadata = self.has_metadata.then(|| format!("metadata server {}", self.number.0));
+        let all: Vec<_> = metadata.into_iter().chain(chunks).collect();
+        if all.is_empty() { "no servers".to_owned() } else { all.join(last) }
+    }
+
+    pub(in crate::cli) fn already_joined(&self, files: &HostFiles) -> CliError {
+        CliError::Other(format!(
+            "this host is {} of cluster {}; to use it in another, remove it with `mooseng node remove`, stop its \
+             servers, and delete {} and its data directories",
+            self.name,
+            self.cluster.0,
+            files.settings.display()
+        ))
+    }
+
+    fn members_value(&self) -> Value {
+        self.members.iter().map(Address::as_str).collect::<Vec<_>>().into()
+    }
+}
+
+impl HostFiles {
+    pub(in crate::cli) fn new(root: Option<&Path>) -> Result<Self, CliError> {
+        let (settings, data) = match root {
+            Some(root) => (root.join("etc/mooseng"), root.join(&DATA[1..])),
+            None => (credential::directory(), DATA.into()),
+        };
+        let absolute = |path: PathBuf| std::path::absolute(&path).map_err(failure_at(&path));
+        let is_installed = root.is_none() && settings == Path::new("/etc/mooseng");
+        Ok(Self { settings: absolute(settings)?, data: absolute(data)?, is_installed })
+    }
+
+    pub(in crate::cli) fn path(&self, name: &str) -> PathBuf {
+        self.settings.join(name)
+    }
+
+    pub(super) fn node_settings(&self) -> PathBuf {
+        self.path(NODE)
+    }
+
+    pub(super) fn disk_settings(&self, name: &str) -> PathBuf {
+        self.path(&format!("disks/{name}.toml"))
+    }
+
+    pub(in crate::cli) fn master_key(&self) -> PathBuf {
+        self.path("master.key")
+    }
+
+    pub(in crate::cli) fn host_credential(&self, has_metadata: bool) -> PathBuf {
+        self.path(if has_metadata { "operator.pem" } else { "reader.pem" })
+    }
+
+    fn server_credential(&self, principal: &Principal) -> PathBuf {
+        self.path(&LocalAuthority::file_name(principal))
+    }
+
+    pub(super) fn members_file(&self) -> PathBuf {
+        self.data.join("metadata-servers")
+    }
+
+    /// Excludes other commands until the returned file is closed.
+    pub(in crate::cli) fn lock(&self) -> Result<File, CliError> {
+        fs::create_dir_all(&self.settings).map_err(failure_at(&self.settings))?;
+        let directory = File::open(&self.settings).map_err(failure_at(&self.settings))?;
+        let busy = |_| {
+            CliError::Other(format!(
+                "{}: another command is changing it; wait for that",
+                self.settings.display()
+            ))
+        };
+        directory.try_lock().map_err(busy)?;
+        Ok(directory)
+    }
+
+    pub(in crate::cli) fn read(&self, name: &str) -> Option<String> {
+        fs::read_to_string(self.path(name)).ok()
+    }
+
+    pub(in crate::cli) fn write(&self, name: &str, text: &str) -> Result<(), CliError> {
+        write_secret(&self.path(name), text.as_bytes()).map_err(failure_at(&self.path(name)))
+    }
+
+    pub(in crate::cli) fn remove(&self, name: &str) -> Result<(), CliError> {
+        match fs::remove_file(self.path(name)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            removed => removed
+                .and_then(|()| File::open(&self.settings)?.sync_all())
+                .map_err(failure_at(&self.path(name))),
+        }
+    }
+
+    pub(in crate::cli) fn is_member(&self) -> bool {
+        self.node_settings().exists()
+    }
+
+    /// The note that an unfinished command has passed to [`Self::install`].
+    pub(in crate::cli) fn unfinished(&self) -> Option<String> {
+        self.read(STARTING)
+    }
+
+    pub(in crate::cli) fn finish(&self) -> Result<(), CliError> {
+        self.remove(STARTING)
+    }
+
+    /// Refuses to overwrite a key that may be the only copy.
+    pub(in crate::cli) fn check_unused(&self) -> Result<(), CliError> {
+        let keys =
+            [self.master_key(), self.host_credential(true), self.host_credential(false), self.path("disks")];
+        match keys.iter().find(|path| path.exists()) {
+            Some(path) => Err(CliError::Other(format!(
+                "{}: exists, and may belong to another cluster; move it away",
+                path.display()
+            ))),
+            None => Ok(()),
+        }
+    }
+
+    pub(in crate::cli) fn load(&self) -> Result<HostConfig, CliError> {
+        let mut config = parse(&self.node_settings(), |table| {
+            let members = table.get("client")?.get("servers")?.as_array().filter(|all| !all.is_empty())?;
+            Some(HostConfig {
+                cluster: ClusterId(text(table, "node", "cluster")?.parse().ok()?),
+                number: number(table, "node", "number")?,
+                name: text(table, "node", "name")?.to_owned(),
+                rack: text(table, "node", "rack")?.to_owned(),
+                address: text(table, "node", "address")?.to_owned(),
+                has_metadata: table.contains_key("meta"),
+                members: members.iter().map(|one| one.as_str().map(Address::new)).collect::<Option<_>>()?,
+                disks: Vec::new(),
+            })
+        })?;
+        for path in fs::read_dir(self.path("disks")).into_iter().flatten().flatten().map(|entry| entry.path())
+        {
+            let Some(name) = path.file_name().and_then(|name| name.to_str()?.strip_suffix(".toml")) else {
+                continue;
+            };
+            config.disks.push(parse(&path, |table| {
+                let port = text(table, "chunk", "listen")?.rsplit_once(':')?.1.parse().ok()?;
+                let disk =
+                    DiskPlan { name: name.to_owned(), data: text(table, "chunk", "data")?.into(), port };
+                Some((disk, number(table, "chunk", "server")?))
+            })?);
+        }
+        config.disks.sort_by_key(|(_, server)| *server);
+        Ok(config)
+    }
+
+    pub(in crate::cli) fn save_credentials(&self, enrolment: &Enrolment) -> Result<(), CliError> {
+        if let Some((credential, master_key)) = &enrolment.metadata {
+            save_master_key(&self.master_key(), master_key)?;
+            credentials::save(&self.server_credential(&Principal::meta(enrolment.host)), credential)?;
+        }
+        let path = self.host_credential(enrolment.metadata.is_some());
+        Ok(credentials::save_with_servers(&path, &enrolment.credential, &enrolment.members)?)
+    }
+
+    pub(in crate::cli) fn save_chunk_credential(
+        &self,
+        (server, credential): &(ServerId, Credential),
+    ) -> Result<(), CliError> {
+        Ok(credentials::save(&self.server_credential(&Principal::chunk(*server)), credential)?)
+    }
+
+    /// The keys that all servers of a host have.
+    fn server_keys(&self, config: &HostConfig, principal: &Principal) -> [(&'static str, Value); 5] {
+        [
+            ("host", config.name.as_str().into()),
+            ("cluster", config.cluster.0.to_string().into()),
+            ("credential", path_value(&self.server_credential(principal))),
+            ("host-credential", path_value(&self.host_credential(config.has_metadata))),
+            ("members-file", path_value(&self.members_file())),
+        ]
+    }
+
+    pub(in crate::cli) fn install_disk(
+        &self,
+        config: &HostConfig,
+        disk: &DiskPlan,
+        chunk: &(ServerId, Credential),
+    ) -> Result<(), CliError> {
+        create_data_dir(&disk.data)?;
+        sync_ancestors(&disk.data)?;
+        self.save_chunk_credential(chunk)?;
+        let own: [(&str, Value); 5] = [
+            ("server", (chunk.0.0 as i64).into()),
+            ("data", path_value(&disk.data)),
+            ("listen", with_port(&config.address, disk.port).as_str().into()),
+            ("rack", config.rack.as_str().into()),
+            ("metadata", config.members_value()),
+        ];
+        let text = section("chunk", &[own, self.server_keys(config, &Principal::chunk(chunk.0))].concat());
+        publish(&self.disk_settings(&disk.name), &text)
+    }
+
+    /// Writes all files of a new host. `chunks` has an entry for each disk of the plan.
+    pub(in crate::cli) fn install(
+        &self,
+        plan: &HostPlan,
+        enrolment: &Enrolment,
+        chunks: &[(ServerId, Credential)],
+        note: &str,
+    ) -> Result<(), CliError> {
+        let has_metadata = enrolment.metadata.is_some();
+        let mut members = enrolment.members.clone();
+        members
+            .extend(Some(plan.meta_address()).filter(|own| has_metadata && !enrolment.members.contains(own)));
+        let (name, rack, address) = (plan.name.clone(), plan.rack.clone(), plan.address.clone());
+        let (cluster, number) = (enrolment.cluster, enrolment.host);
+        let config =
+            HostConfig { cluster, number, name, rack, address, has_metadata, members, disks: Vec::new() };
+        // An earlier attempt may have had other disks, and an earlier cluster other members.
+        let _ = fs::remove_dir_all(self.path("disks"));
+        let _ = fs::remove_file(self.members_file());
+        self.save_credentials(enrolment)?;
+        plan.disks
+            .iter()
+            .zip(chunks)
+            .try_for_each(|(disk, chunk)| self.install_disk(&config, disk, chunk))?;
+        if has_metadata {
+            create_data_dir(&plan.meta_data)?;
+            sync_ancestors(&plan.meta_data)?;
+        }
+        self.write(STARTING, note)?;
+        sync_ancestors(&self.settings)?;
+        publish(&self.node_settings(), &self.node_text(plan, &config))
+    }
+
+    fn node_text(&self, plan: &HostPlan, config: &HostConfig) -> String {
+        let (cluster, number) =
+            (Value::from(config.cluster.0.to_string()), Value::from(config.number.0 as i64));
+        let saved = ("members-file", path_value(&self.members_file()));
+        let node: [(&str, Value); 5] = [
+            ("cluster", cluster.clone()),
+            ("number", number.clone()),
+            ("name", config.name.as_str().into()),
+            ("rack", config.rack.as_str().into()),
+            ("address", config.address.as_str().into()),
+        ];
+        let meta: [(&str, Value); 5] = [
+            ("server", number),
+            ("data", path_value(&plan.meta_data)),
+            ("listen", plan.meta_address().as_str().into()),
+            ("join", config.members_value()),
+            ("master-key", path_value(&self.master_key())),
+        ];
+        let meta = [meta, self.server_keys(config, &Principal::meta(config.number))].concat();
+        let credential = ("credential", path_value(&self.host_credential(config.has_metadata)));
+        let sections = [
+            Some(section("node", &node)),
+            config.has_metadata.then(|| section("meta", &meta)),
+            Some(section("client", &[("servers", config.members_value()), saved.clone(), credential])),
+            Some(section("mount", &[("meta", config.members_value()), saved, ("cluster", cluster)])),
+        ];
+        sections.into_iter().flatten().collect::<Vec<_>>().join("\n")
+    }
+}
+
+/// Writes a file that holds no secret.
+fn publish(path: &Path, text: &str) -> Result<(), CliError> {
+    write_secret(path, text.as_bytes())
+        .and_then(|()| fs::set_permissions(path, Permissions::from_mode(0o644)))
+        .map_err(failure_at(path))
+}

@@ -1,0 +1,25 @@
+//! What `cluster init` and `node join` do to this computer: they write its settings and credentials, and start its
+//! servers.
+
+mod files;
+mod options;
+mod services;
+
+pub(super) use files::{
+    HostConfig, HostFiles, SECTION, default_settings, failure_at, load_master_key, save_master_key,
+    sync_ancestors,
+};
+pub(super) use options::{DiskPlan, HostOptions, HostPlan, check_empty, check_port, is_content};
+pub(super) use services::{leader, restart, start, start_disks};
+
+use super::failure::CliError;
+use mooseng_meta::server::MetaServerError;
+use std::time::Duration;
+
+pub(super) const TOKEN_LIFETIME: Duration = Duration::from_secs(24 * 3_600);
+
+impl From<MetaServerError> for CliError {
+    fn from(error: MetaServerError) -> Self {
+        Self::Other(error.0)
+    }
+}

@@ -1,0 +1,223 @@
+//! The flags that describe a new host, and their defaults.
+
+#![allow(clippy::disallowed_types, reason = "binds real sockets to check that ports are free")]
+
+use super::files::{HostFiles, failure_at};
+use crate::cli::failure::CliError;
+use crate::machine::describe_listen_error;
+use clap::{Args, ValueHint, value_parser};
+use mooseng_core::env::Address;
+use mooseng_meta::hosts::{NewHost, check_name};
+use mooseng_net::proto::hosts::JoiningHost;
+use std::collections::BTreeSet;
+use std::fs::{self, DirEntry};
+use std::net::{IpAddr, TcpListener, UdpSocket};
+use std::path::{Path, PathBuf};
+
+const DEFAULT_DISK: &str = "data";
+/// Reserved for documentation, so only the default route leads there. Nothing is sent.
+const ELSEWHERE: &str = "192.0.2.1:9";
+
+#[derive(Args)]
+pub(in crate::cli) struct HostOptions {
+    /// Hosts that may fail together share a rack [default: the host's name]
+    #[arg(long, value_name = "NAME")]
+    rack: Option<String>,
+    /// The host's name in the cluster [default: that of this computer]
+    #[arg(long, value_name = "NAME")]
+    name: Option<String>,
+    /// The IP address or DNS name at which other hosts reach this one [default: that of the route to them]
+    #[arg(long, value_name = "HOST")]
+    address: Option<String>,
+    /// Port of the metadata server
+    #[arg(long, value_name = "NUMBER", default_value_t = 9421, value_parser = value_parser!(u16).range(1..))]
+    port: u16,
+    /// First of the chunk servers' consecutive ports
+    #[arg(long, value_name = "NUMBER", default_value_t = 9431, value_parser = value_parser!(u16).range(1..))]
+    chunk_port: u16,
+    /// Data directory of the metadata server [default: /var/lib/mooseng/meta]
+    #[arg(long, value_name = "DIRECTORY", value_hint = ValueHint::DirPath)]
+    meta_data: Option<PathBuf>,
+    /// A directory for file data; repeat it for each disk [default: data=/var/lib/mooseng/chunk-data]
+    #[arg(long, value_name = "[NAME=]DIRECTORY", value_hint = ValueHint::DirPath)]
+    disk: Vec<String>,
+    /// Store no file data on this host
+    #[arg(long, conflicts_with = "disk")]
+    no_disk: bool,
+    /// Use DIRECTORY/etc/mooseng and DIRECTORY/var/lib/mooseng, and leave systemd alone
+    #[arg(long, value_name = "DIRECTORY", value_hint = ValueHint::DirPath)]
+    pub(in crate::cli) root: Option<PathBuf>,
+    /// Without systemd, wait until the servers have been started and serve
+    #[arg(long)]
+    pub(in crate::cli) wait: bool,
+}
+
+/// A host as it is going to be.
+pub(in crate::cli) struct HostPlan {
+    pub(in crate::cli) name: String,
+    pub(in crate::cli) rack: String,
+    pub(in crate::cli) address: String,
+    port: u16,
+    pub(in crate::cli) meta_data: PathBuf,
+    pub(in crate::cli) disks: Vec<DiskPlan>,
+}
+
+pub(in crate::cli) struct DiskPlan {
+    pub(in crate::cli) name: String,
+    pub(in crate::cli) data: PathBuf,
+    pub(in crate::cli) port: u16,
+}
+
+pub(super) fn with_port(host: &str, port: u16) -> Address {
+    Address::new(if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") })
+}
+
+impl DiskPlan {
+    /// Parses `[NAME=]DIRECTORY`. The default name is the last component of the path.
+    pub(in crate::cli) fn parse(text: &str, port: u16) -> Result<Self, CliError> {
+        let named = text.split_once('=').filter(|(name, _)| !name.contains('/'));
+        let path = Path::new(named.map_or(text, |(_, path)| path));
+        let data = std::path::absolute(path).map_err(|error| CliError::Usage(format!("disk: {error}")))?;
+        let name = named.map(|(name, _)| name).or(data.file_name().and_then(|name| name.to_str()));
+        let name = check_name(name.unwrap_or_default());
+        let name = name.map_err(|error| CliError::Usage(format!("disk: {error}; write NAME=DIRECTORY")))?;
+        Ok(Self { name: name.into(), data, port })
+    }
+}
+
+impl HostOptions {
+    /// Fills in the defaults. The default address is the one from which this computer reaches `server`.
+    pub(in crate::cli) fn plan(
+        &self,
+        files: &HostFiles,
+        server: Option<&Address>,
+    ) -> Result<HostPlan, CliError> {
+        let own_name =
+            || fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default().trim().to_owned();
+        let name = self.name.clone().unwrap_or_else(own_name);
+        let address = self.address.clone().map_or_else(|| own_address(server), Ok)?;
+        let address = address.trim_matches(['[', ']']).to_owned();
+        let is_dns_name = address.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-".contains(&byte));
+        if !address.parse().map_or(is_dns_name, |ip: IpAddr| !ip.is_unspecified()) {
+            let line = format!(
+                "address: {address:?} names no single host; use an IP address or a DNS name, without a port"
+            );
+            return Err(CliError::Usage(line));
+        }
+        let default =
+            [format!("{DEFAULT_DISK}={}", files.data.join(format!("chunk-{DEFAULT_DISK}")).display())];
+        let texts = if self.disk.is_empty() && !self.no_disk { &default[..] } else { &self.disk };
+        let disks =
+            texts.iter().zip(self.chunk_port..=u16::MAX).map(|(text, port)| DiskPlan::parse(text, port));
+        let meta_data = self.meta_data.clone().unwrap_or_else(|| files.data.join("meta"));
+        let plan = HostPlan {
+            rack: self.rack.clone().unwrap_or_else(|| name.clone()),
+            name,
+            address,
+            port: self.port,
+            meta_data: std::path::absolute(&meta_data).map_err(failure_at(&meta_data))?,
+            disks: disks.collect::<Result<_, _>>()?,
+        };
+        check_name(&plan.name).map_err(|error| CliError::Usage(format!("{error}; set it with --name")))?;
+        NewHost::try_from(plan.description(0)).map_err(|error| CliError::Usage(error.to_string()))?;
+        let names: BTreeSet<_> = plan.disks.iter().map(|disk| &disk.name).collect();
+        let paths: BTreeSet<_> = plan.disks.iter().map(|disk| &disk.data).chain([&plan.meta_data]).collect();
+        let ports: BTreeSet<_> = plan.disks.iter().map(|disk| disk.port).chain([plan.port]).collect();
+        if [names.len() + 1, paths.len(), ports.len()] != [texts.len() + 1; 3] {
+            return Err(CliError::Usage(
+                "disk: each server needs its own name, directory and port".to_owned(),
+            ));
+        }
+        Ok(plan)
+    }
+}
+
+impl HostPlan {
+    pub(in crate::cli) fn description(&self, number: u64) -> JoiningHost {
+        JoiningHost {
+            name: self.name.clone(),
+            rack: self.rack.clone(),
+            address: self.address.clone(),
+            number,
+        }
+    }
+
+    pub(in crate::cli) fn meta_address(&self) -> Address {
+        with_port(&self.address, self.port)
+    }
+
+    /// Checks that the servers will be able to start, before a token is used.
+    pub(in crate::cli) fn check_free(&self, keeps_data: bool) -> Result<(), CliError> {
+        let servers =
+            self.disks.iter().map(|disk| (&disk.data, disk.port)).chain([(&self.meta_data, self.port)]);
+        for (data, port) in servers {
+            if !keeps_data {
+                check_empty(data)?;
+            }
+            check_port(&self.address, port)?;
+        }
+        Ok(())
+    }
+}
+
+pub(in crate::cli) fn check_port(host: &str, port: u16) -> Result<(), CliError> {
+    let address = with_port(host, port);
+    TcpListener::bind(address.as_str()).map(drop).map_err(|error| {
+        CliError::Other(format!("{address}: cannot listen: {}", describe_listen_error(&error)))
+    })
+}
+
+/// A new file system is not quite empty.
+pub(in crate::cli) fn is_content(entry: &DirEntry) -> bool {
+    entry.file_name() != "lost+found"
+}
+
+pub(in crate::cli) fn check_empty(data: &Path) -> Result<(), CliError> {
+    if data.exists()
+        && fs::read_dir(data).map_err(failure_at(data))?.flatten().any(|entry| is_content(&entry))
+    {
+        let data = data.display();
+        return Err(CliError::Other(format!(
+            "{data}: is not empty; move its contents away, or choose another directory"
+        )));
+    }
+    Ok(())
+}
+
+fn own_address(server: Option<&Address>) -> Result<String, CliError> {
+    let route = |any: &str| {
+        let socket = UdpSocket::bind(any).ok()?;
+        socket.connect(server.map_or(ELSEWHERE, Address::as_str)).ok()?;
+        Some(socket.local_addr().ok()?.ip().to_canonical().to_string())
+    };
+    let only = || only_address(&fs::read_to_string("/proc/thread-self/net/fib_trie").ok()?);
+    let found = route("0.0.0.0:0").or_else(|| route("[::]:0")).or_else(only);
+    found.ok_or_else(|| {
+        CliError::Usage("address: no route shows which one other hosts use; pass --address".to_owned())
+    })
+}
+
+/// The only IPv4 address of this computer, apart from loopback, according to the kernel's routing table.
+fn only_address(table: &str) -> Option<String> {
+    let local = table.lines().zip(table.lines().skip(1)).filter(|(_, next)| next.contains("/32 host LOCAL"));
+    let addresses = local.filter_map(|(line, _)| line.split(' ').next_back()?.parse::<IpAddr>().ok());
+    let addresses: BTreeSet<_> = addresses.filter(|address| !address.is_loopback()).collect();
+    addresses.first().filter(|_| addresses.len() == 1).map(ToString::to_string)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn without_a_route_the_only_address_is_taken() {
+        let entry = |address: &str| {
+            format!(
+                "     |-- {address}\n        /32 host LOCAL\n     |-- 10.0.0.255\n        /32 link BROADCAST\n"
+            )
+        };
+        let table = ["10.0.0.11", "127.0.0.1", "10.0.0.11"].map(entry).concat();
+        assert_eq!(only_address(&table).as_deref(), Some("10.0.0.11"));
+        assert_eq!(only_address(&(table + &entry("10.0.1.11"))), None);
+    }
+}

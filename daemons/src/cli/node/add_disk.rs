@@ -1,0 +1,71 @@
+//! `mooseng node add-disk`: gives this host another chunk server.
+
+use super::hosts::leader_health;
+use crate::cli::client::run_without_credential;
+use crate::cli::failure::CliError;
+use crate::cli::host::{self, DiskPlan, HostFiles, check_empty, check_port};
+use crate::cli::output::print_line;
+use clap::{Args, ValueHint, value_parser};
+use mooseng_core::env::Address;
+use mooseng_net::hosts::{LeaderRoute, add_disk};
+use mooseng_net::rpc::ChannelConfig;
+use std::path::PathBuf;
+use std::time::Duration;
+
+const PORT_FIRST: u16 = 9431;
+
+#[derive(Args)]
+pub(super) struct AddDiskOptions {
+    /// An empty directory on the disk. The default name is its last component
+    #[arg(value_name = "[NAME=]DIRECTORY", value_hint = ValueHint::DirPath)]
+    disk: String,
+    /// Port of its chunk server [default: the next one]
+    #[arg(long, value_name = "NUMBER", value_parser = value_parser!(u16).range(1..))]
+    port: Option<u16>,
+    /// As for `node join`
+    #[arg(long, value_name = "DIRECTORY", value_hint = ValueHint::DirPath)]
+    root: Option<PathBuf>,
+    /// Without systemd, wait until the server has been started and serves
+    #[arg(long)]
+    wait: bool,
+}
+
+pub(super) fn run(options: &AddDiskOptions, timeout: Duration) -> Result<(), CliError> {
+    let files = HostFiles::new(options.root.as_deref())?;
+    if !files.is_member() {
+        return Err(CliError::Other(
+            "this computer is no host of a cluster; run `mooseng node join` first".to_owned(),
+        ));
+    }
+    let (_lock, mut config) = (files.lock()?, files.load()?);
+    let next = config.disks.iter().map(|(disk, _)| disk.port.saturating_add(1)).max().unwrap_or(PORT_FIRST);
+    let disk = DiskPlan::parse(&options.disk, options.port.unwrap_or(next))?;
+    let same = config.disks.iter().find(|(other, _)| other.name == disk.name || other.data == disk.data);
+    if let Some((other, _)) = same.filter(|(other, _)| (&other.name, &other.data) != (&disk.name, &disk.data))
+    {
+        let (name, data) = (&other.name, other.data.display());
+        return Err(CliError::Other(format!(
+            "disk: {name} exists, at {data}; choose another name and directory"
+        )));
+    }
+    let existing = same.map(|(_, server)| *server);
+    run_without_credential(async |env| {
+        let server = match existing {
+            Some(server) => server,
+            None => {
+                check_empty(&disk.data)?;
+                check_port(&config.address, disk.port)?;
+                let health = leader_health(&mut host::leader(&env, &files, &config)?).await?;
+                let members =
+                    health.members.iter().map(|member| Address::new(member.address.as_str())).collect();
+                let mut leader = LeaderRoute::new(&env, members, ChannelConfig::default(), timeout);
+                let chunk = add_disk(&mut leader, &disk.name).await?;
+                files.install_disk(&config, &disk, &chunk)?;
+                chunk.0
+            }
+        };
+        print_line(format_args!("disk {} of {} is chunk server {}", disk.name, config.name, server.0))?;
+        config.disks = vec![(disk, server)];
+        host::start_disks(&env, &files, &config, options.wait).await
+    })
+}

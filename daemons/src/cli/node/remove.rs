@@ -1,0 +1,101 @@
+//! `mooseng node remove`: has the leader move a host's data and vote elsewhere, and then refuse it.
+
+use super::hosts::{call, find, leader_health};
+use crate::cli::failure::CliError;
+use crate::cli::leader::Leader;
+use crate::cli::output::{escaped, print_line};
+use crate::cli::status::{DrainState, drain_state};
+use clap::Args;
+use mooseng_net::proto::admin::HealthReply;
+use mooseng_net::proto::hosts::{HostStage, HostStatus, RemoveHostRequest};
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+/// Enough for a host whose data are safe elsewhere already.
+pub(super) const BRIEF_WAIT: Duration = Duration::from_secs(10);
+const PAUSE: Duration = Duration::from_millis(200);
+
+#[derive(Args)]
+pub(super) struct RemoveOptions {
+    /// The host's name or number
+    node: String,
+    /// Accept that only one metadata server votes afterwards
+    #[arg(long)]
+    force: bool,
+    /// Wait until all data have moved; fail if they cannot
+    #[arg(long)]
+    wait: bool,
+}
+
+pub(super) async fn run(leader: &mut Leader, options: &RemoveOptions) -> Result<(), CliError> {
+    let request = RemoveHostRequest { host: find(leader, &options.node).await?.number, force: options.force };
+    call(leader, async |client, deadline| client.remove_host(&request, deadline).await).await?;
+    let departure = follow(leader, request.host, (!options.wait).then_some(BRIEF_WAIT)).await?;
+    match departure.host.stage() {
+        HostStage::Removed => {
+            print_line(format_args!("{}; stop its servers if they still run", departure.describe()))
+        }
+        _ if options.wait => Err(CliError::Other(departure.describe())),
+        _ => print_line(departure.describe()),
+    }
+}
+
+/// How far the removal of a host has come.
+pub(super) struct Departure {
+    pub(super) host: HostStatus,
+    pub(super) health: HealthReply,
+}
+
+/// Waits until a host is removed, its drain is stuck, or `limit` has passed.
+pub(super) async fn follow(
+    leader: &mut Leader,
+    number: u64,
+    limit: Option<Duration>,
+) -> Result<Departure, CliError> {
+    let began = Instant::now();
+    loop {
+        let host = find(leader, &number.to_string()).await?;
+        let departure = Departure { host, health: leader_health(leader).await? };
+        // A drain looks stuck until a new leader has heard the other servers.
+        let is_stuck =
+            began.elapsed() >= BRIEF_WAIT && departure.drains().any(|(state, _)| state == DrainState::Stuck);
+        if departure.host.stage() == HostStage::Removed
+            || is_stuck
+            || limit.is_some_and(|limit| began.elapsed() >= limit)
+        {
+            return Ok(departure);
+        }
+        sleep(PAUSE).await;
+    }
+}
+
+impl Departure {
+    fn drains(&self) -> impl Iterator<Item = (DrainState, String)> {
+        self.health.report.iter().flat_map(move |report| {
+            let own = report
+                .chunk_servers
+                .iter()
+                .filter(|chunk| self.host.disks.iter().any(|disk| disk.server == chunk.server));
+            own.filter_map(move |chunk| {
+                let (state, text) =
+                    drain_state(report, chunk).filter(|(state, _)| *state != DrainState::Drained)?;
+                Some((state, format!("chunk server {} {text}", chunk.server)))
+            })
+        })
+    }
+
+    pub(super) fn has_replica(&self) -> bool {
+        self.health.members.iter().any(|member| member.server == self.host.number)
+    }
+
+    pub(super) fn describe(&self) -> String {
+        let name = escaped(&self.host.name);
+        if self.host.stage() == HostStage::Removed {
+            return format!("{name} is no longer admitted");
+        }
+        let vote = self.has_replica().then(|| "its vote waits for another metadata server".to_owned());
+        let reasons: String =
+            vote.into_iter().chain(self.drains().map(|(_, text)| text)).map(|text| text + "; ").collect();
+        format!("{name} is leaving: {reasons}follow it with `mooseng node ls`")
+    }
+}

@@ -1,0 +1,57 @@
+//! Renews credential files through the cluster's CA.
+
+use crate::credentials::{self, CredentialError};
+use crate::machine::RealEnv;
+use mooseng_core::env::{Address, Clock, Env, Net};
+use mooseng_core::identity::Credential;
+use mooseng_net::hosts::{self, LeaderRoute};
+use mooseng_net::rpc::ChannelConfig;
+use mooseng_net::rpc::route::MemberList;
+use std::path::Path;
+use std::time::Duration;
+
+const TIMEOUT: Duration = Duration::from_secs(10);
+/// A command that finds no leader goes on with the old credential.
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Keeps a file renewed while this process runs. It holds the process's own credential, or that of its host.
+pub(super) fn keep(
+    env: &RealEnv,
+    path: &Path,
+    servers: &[Address],
+    members: &MemberList,
+) -> Result<(), CredentialError> {
+    let stored = credentials::load(path)?;
+    let leader =
+        LeaderRoute::new(env, servers.to_vec(), ChannelConfig::default(), TIMEOUT).following(members.clone());
+    // A background mount leaves its working directory.
+    let (path, members) = (std::path::absolute(path).unwrap_or(path.to_owned()), members.clone());
+    let save = move |credential: Credential| {
+        let (path, members) = (path.clone(), members.get());
+        let saved = tokio::task::spawn_blocking(move || replace(&path, &credential, members));
+        async move { saved.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string()) }
+    };
+    tokio::spawn(hosts::keep_renewed(leader, stored, save));
+    Ok(())
+}
+
+/// Renews the adopted credential of a command, if that is due. After a failure, the next command tries again.
+pub(super) async fn once(env: &RealEnv, path: &Path, stored: &Credential, servers: &[Address]) {
+    let Some(own) = env.net().identity().filter(|own| hosts::is_due(own.validity, env.clock().wall())) else {
+        return;
+    };
+    let mut leader = LeaderRoute::new(env, servers.to_vec(), ChannelConfig::default(), COMMAND_TIMEOUT);
+    if let Ok(renewed) = hosts::renew(&mut leader, &own.principal, &stored.authorities).await {
+        let _ = replace(path, &renewed, Vec::new());
+    }
+}
+
+/// A file that names the metadata servers goes on naming them.
+fn replace(path: &Path, credential: &Credential, members: Vec<Address>) -> Result<(), CredentialError> {
+    let named = credentials::servers(path);
+    credentials::save_with_servers(
+        path,
+        credential,
+        if named.is_empty() || members.is_empty() { &named } else { &members },
+    )
+}

@@ -1,0 +1,43 @@
+//! Creates the cluster as `cluster init` does, with one host for each metadata server or chunk server.
+
+use super::{Cluster, RACKS, SEGMENT_BYTES, credentials};
+use crate::cli::failure::CliError;
+use crate::cli::process::create_data_dir;
+use crate::machine::RealEnv;
+use mooseng_core::id::ClusterId;
+use mooseng_meta::hosts::NewHost;
+use mooseng_meta::server::{CertificateConfig, Founding};
+use mooseng_meta::state::StateConfig;
+use mooseng_storage::JournalConfig;
+
+/// The address of all hosts.
+pub(in crate::cli) const ADDRESS: &str = "127.0.0.1";
+
+impl Cluster {
+    pub(super) async fn found(&self) -> Result<ClusterId, CliError> {
+        let mut founding =
+            Founding::new(&RealEnv::without_disk()?, StateConfig::default(), CertificateConfig::default())?;
+        for index in 0..self.voters.len().max(self.chunks.len()) {
+            let (name, rack) = (format!("local{}", index + 1).into(), RACKS[index % RACKS.len()].into());
+            let host = NewHost { name, rack, address: ADDRESS.into(), number: None };
+            let (number, _) =
+                founding.add_host(&host, self.voters.get(index).map(|peer| peer.address.clone()))?;
+            if let Some(peer) = self.chunks.get(index) {
+                assert_eq!(
+                    founding.add_disk(number, "data")?,
+                    peer.server,
+                    "the first hosts get the first numbers"
+                );
+            }
+        }
+        credentials::save_keys(&self.data, &founding.authority, &founding.master_key)?;
+        for peer in &self.voters {
+            let directory = self.directory(peer.server);
+            create_data_dir(&directory)?;
+            let journal = JournalConfig { segment_bytes: SEGMENT_BYTES, ..JournalConfig::default() };
+            let written = founding.write(RealEnv::start(&directory)?, peer.server, journal).await;
+            written.map_err(|error| CliError::Other(format!("{}: {error}", directory.display())))?;
+        }
+        Ok(founding.cluster)
+    }
+}
