@@ -5,7 +5,8 @@ use crate::identity::{Claims, Credential, Fingerprint, IdentityError};
 use bytes::Bytes;
 use std::fmt;
 use std::future::Future;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 /// Max length of a frame's head, the message that precedes the body.
 pub const FRAME_HEAD_BYTES_MAX: usize = 1 << 20;
@@ -120,6 +121,23 @@ pub trait Net: Send + Sync + 'static {
         address: &Address,
         authority: Fingerprint,
     ) -> impl Future<Output = Result<Self::Conn, NetError>> + Send;
+
+    /// Like [`Self::connect`], or with `anonymous` like [`Self::connect_anonymously`]. A network whose handshake
+    /// takes several round trips sets `round_trip` to the duration of the first, as soon as that is over.
+    fn connect_timed(
+        &self,
+        address: &Address,
+        anonymous: Option<Fingerprint>,
+        round_trip: &OnceLock<Duration>,
+    ) -> impl Future<Output = Result<Self::Conn, NetError>> + Send {
+        let _ = round_trip;
+        async move {
+            match anonymous {
+                None => self.connect(address).await,
+                Some(authority) => self.connect_anonymously(address, authority).await,
+            }
+        }
+    }
 
     /// A listener accepts callers with a valid certificate, and anonymous callers. Their handshakes may advance
     /// only during [`Listener::accept`].

@@ -20,7 +20,7 @@ pub struct ChannelConfig {
     pub anonymous: Option<Fingerprint>,
     /// This build, for the peer's log.
     pub build: &'static str,
-    /// Timeout for connecting, including the handshake.
+    /// Timeout for connecting, including the handshake. If the peer answers within it, four round trips are added.
     pub connect_max: Duration,
     pub liveness: LivenessConfig,
     pub backoff: BackoffConfig,

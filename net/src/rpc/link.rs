@@ -20,8 +20,12 @@ use mooseng_core::time::Instant;
 use prost::Message;
 use std::future::{Future, poll_fn};
 use std::pin::pin;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
+use std::time::Duration;
+
+/// The round trips of a new connection: TCP, TLS, the choice of plain text, and the hello.
+const CONNECT_ROUND_TRIPS: u32 = 4;
 
 /// Why a link ended.
 struct Disconnect {
@@ -76,10 +80,11 @@ async fn connection<E: Env>(shared: &ChannelInner<E>) -> Disconnect {
     if connect_after > clock.now() {
         clock.sleep_until(connect_after).await;
     }
-    let connect_until = clock.now() + shared.config.connect_max;
-    let negotiated = match timeout_at(&shared.env, connect_until, handshake(shared)).await {
+    let round_trip = OnceLock::new();
+    let attempt = handshake(shared, &round_trip);
+    let negotiated = match limit_connect(&shared.env, shared.config.connect_max, &round_trip, attempt).await {
         Ok(negotiated) => negotiated,
-        Err(_) => Err(Disconnect::quiet(format!("no connection within {:?}", shared.config.connect_max))),
+        Err(limit) => Err(Disconnect::quiet(format!("no connection within {limit:?}"))),
     };
     let (peer, (sender, receiver)) = match negotiated {
         Ok(connected) => connected,
@@ -93,18 +98,35 @@ async fn connection<E: Env>(shared: &ChannelInner<E>) -> Disconnect {
     }
 }
 
+/// Gives an attempt `connect_max`, plus the time of its round trips if the peer has answered the first. So a distant
+/// peer gets more time, and a dead or hung one nearby does not. The error is the limit that has passed.
+async fn limit_connect<E: Env, T>(
+    env: &E,
+    connect_max: Duration,
+    round_trip: &OnceLock<Duration>,
+    attempt: impl Future<Output = T>,
+) -> Result<T, Duration> {
+    let began = env.clock().now();
+    let mut attempt = pin!(attempt);
+    if let Ok(done) = timeout_at(env, began + connect_max, attempt.as_mut()).await {
+        return Ok(done);
+    }
+    let limit = connect_max + *round_trip.get().ok_or(connect_max)? * CONNECT_ROUND_TRIPS;
+    timeout_at(env, began + limit, attempt).await.map_err(|_| limit)
+}
+
 type ConnOf<E> = <<E as Env>::Net as Net>::Conn;
 type Halves<E> = (<ConnOf<E> as Conn>::Sender, <ConnOf<E> as Conn>::Receiver);
 
 /// Connects, and exchanges hellos.
-async fn handshake<E: Env>(shared: &ChannelInner<E>) -> Result<(Claims, Halves<E>), Disconnect> {
+async fn handshake<E: Env>(
+    shared: &ChannelInner<E>,
+    round_trip: &OnceLock<Duration>,
+) -> Result<(Claims, Halves<E>), Disconnect> {
     let ChannelConfig { versions, cluster, build, anonymous, .. } = shared.config;
     let ours =
         LocalHello { forwarded: shared.forwarded.clone(), ..LocalHello::new(versions, cluster, build) };
-    let conn = match anonymous {
-        None => shared.env.net().connect(&shared.address).await?,
-        Some(authority) => shared.env.net().connect_anonymously(&shared.address, authority).await?,
-    };
+    let conn = shared.env.net().connect_timed(&shared.address, anonymous, round_trip).await?;
     let peer = conn.who().cloned().ok_or_else(|| Disconnect::untrusted("the server has no certificate"))?;
     let (mut sender, mut receiver) = conn.split();
     sender.send(Frame { head: ours.head(), body: Body::Empty }).await?;
@@ -250,5 +272,35 @@ fn on_timer<E: Env>(shared: &ChannelInner<E>, context: &Context<'_>) -> Option<D
             let silence = shared.config.liveness.silence_max;
             Some(Disconnect::quiet(format!("no response for {silence:?}")))
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::TestEnv;
+    use mooseng_core::env::sleep;
+
+    /// Connects to a peer that answers first after `first_ms`, and is done after a further `rest_ms`.
+    fn connect(first_ms: u64, rest_ms: u64) -> Result<(), u128> {
+        let (env, first) = (TestEnv::new(), Duration::from_millis(first_ms));
+        let own = env.clone();
+        env.run(async move {
+            let round_trip = OnceLock::new();
+            let attempt = async {
+                sleep(&own, first).await;
+                round_trip.set(first).unwrap();
+                sleep(&own, Duration::from_millis(rest_ms)).await;
+            };
+            let end = limit_connect(&own, Duration::from_millis(500), &round_trip, attempt).await;
+            end.map_err(|limit| limit.as_millis())
+        })
+    }
+
+    #[test]
+    fn only_a_distant_peer_gets_more_time_to_connect() {
+        assert_eq!(connect(400, 1_200), Ok(()), "distant");
+        assert_eq!(connect(9_000, 0), Err(500), "dead");
+        assert_eq!(connect(1, 9_000), Err(504), "hung");
     }
 }

@@ -54,22 +54,6 @@ impl<S: Streams> TcpNet<S> {
     pub fn encrypt_on_loopback(&self) {
         self.encrypts_on_loopback.store(true, Ordering::Relaxed);
     }
-
-    async fn dial(&self, address: &Address, anonymous: Option<Fingerprint>) -> Result<TcpConn<S>, NetError> {
-        let unreachable = |what| NetError::Unreachable { address: address.clone(), what };
-        let halves =
-            self.streams.connect(address.as_str()).await.map_err(|error| unreachable(error.to_string()))?;
-        let addresses =
-            S::addresses(&halves.0).filter(|_| !self.encrypts_on_loopback.load(Ordering::Relaxed));
-        let locality = addresses.and_then(|(own, peer)| secure::locality(own, peer)).unwrap_or(REMOTE);
-        match secure::connect::<S>(&self.keyring, halves, locality, anonymous).await {
-            Ok(secured) => Ok(TcpConn { secured, buffers: self.buffers.clone() }),
-            Err(error) => Err(match self.keyring.explain(&error) {
-                Some(what) => NetError::Untrusted { address: address.clone(), what },
-                None => unreachable(format!("the TLS handshake failed: {}", describe_stream_error(&error))),
-            }),
-        }
-    }
 }
 
 fn describe_stream_error(error: &io::Error) -> String {
@@ -103,11 +87,7 @@ impl<S: Streams> Net for TcpNet<S> {
     }
 
     async fn connect(&self, address: &Address) -> Result<TcpConn<S>, NetError> {
-        if self.identity().is_none() {
-            let what = "this process has no credential".to_owned();
-            return Err(NetError::Untrusted { address: address.clone(), what });
-        }
-        self.dial(address, None).await
+        self.connect_timed(address, None, &OnceLock::new()).await
     }
 
     async fn connect_anonymously(
@@ -115,7 +95,34 @@ impl<S: Streams> Net for TcpNet<S> {
         address: &Address,
         authority: Fingerprint,
     ) -> Result<TcpConn<S>, NetError> {
-        self.dial(address, Some(authority)).await
+        self.connect_timed(address, Some(authority), &OnceLock::new()).await
+    }
+
+    async fn connect_timed(
+        &self,
+        address: &Address,
+        anonymous: Option<Fingerprint>,
+        round_trip: &OnceLock<Duration>,
+    ) -> Result<TcpConn<S>, NetError> {
+        if anonymous.is_none() && self.identity().is_none() {
+            let what = "this process has no credential".to_owned();
+            return Err(NetError::Untrusted { address: address.clone(), what });
+        }
+        let began = tokio::time::Instant::now();
+        let unreachable = |what| NetError::Unreachable { address: address.clone(), what };
+        let halves =
+            self.streams.connect(address.as_str()).await.map_err(|error| unreachable(error.to_string()))?;
+        let _ = round_trip.set(began.elapsed());
+        let addresses =
+            S::addresses(&halves.0).filter(|_| !self.encrypts_on_loopback.load(Ordering::Relaxed));
+        let locality = addresses.and_then(|(own, peer)| secure::locality(own, peer)).unwrap_or(REMOTE);
+        match secure::connect::<S>(&self.keyring, halves, locality, anonymous).await {
+            Ok(secured) => Ok(TcpConn { secured, buffers: self.buffers.clone() }),
+            Err(error) => Err(match self.keyring.explain(&error) {
+                Some(what) => NetError::Untrusted { address: address.clone(), what },
+                None => unreachable(format!("the TLS handshake failed: {}", describe_stream_error(&error))),
+            }),
+        }
     }
 
     async fn listen(&self, address: &Address) -> Result<TcpListener<S>, NetError> {
