@@ -48,7 +48,9 @@ impl Acceptor {
                 };
             let (env, local) = (self.env.clone(), self.local.clone());
             self.handshakes.start(peer.ip(), async move {
-                let (stream, caller) = env.net().keyring().accept(stream, &["h2"]).await.ok()?;
+                let keyring = env.net().keyring().clone();
+                let accepted = keyring.accept(stream, &["h2"]).await;
+                let (stream, caller) = accepted.inspect_err(|error| keyring.log_refusal(peer, error)).ok()?;
                 Some((stream, Proxy::new(env, local, caller?)))
             });
         }

@@ -56,7 +56,8 @@ pub async fn serve(listener: TcpListener, env: RealEnv, role: Arc<dyn Monitored>
             if first != [TLS_HANDSHAKE] {
                 return respond(stream, &*role, is_local).await.ok();
             }
-            let (stream, caller) = keyring.accept(stream, &["http/1.1"]).await.ok()?;
+            let accepted = keyring.accept(stream, &["http/1.1"]).await;
+            let (stream, caller) = accepted.inspect_err(|error| keyring.log_refusal(peer, error)).ok()?;
             respond(stream, &*role, is_local || READERS.admits(caller.as_ref())).await.ok()
         });
     }

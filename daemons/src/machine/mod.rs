@@ -62,7 +62,7 @@ struct RealEnvState {
     net: TcpNet<Tcp>,
     runtime: Handle,
     compute: ThreadPool,
-    log: Log,
+    log: Arc<Log>,
     halt: Halt,
 }
 
@@ -100,13 +100,15 @@ impl RealEnv {
     fn assemble(disk: RealDisk, halt: Halt) -> Result<Self, StartError> {
         draw_seed().map_err(|error| StartError::Entropy { what: error.to_string() })?;
         let threads = std::thread::available_parallelism().map_or(1, |count| count.get());
+        let (net, log) = (TcpNet::new(Tcp), Arc::new(Log::start()));
+        net.keyring().log_refusals_to(log.clone());
         Ok(Self(Arc::new(RealEnvState {
             clock: BootClock,
             disk,
-            net: TcpNet::new(Tcp),
+            net,
             runtime: Handle::current(),
             compute: ThreadPool::new(threads),
-            log: Log::start(),
+            log,
             halt,
         })))
     }

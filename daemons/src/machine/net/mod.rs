@@ -164,9 +164,10 @@ impl<S: Streams> Listener for TcpListener<S> {
             })?;
             let locality = S::addresses(&halves.0).and_then(|(own, peer)| secure::locality(peer, own));
             let handshake = secure::accept::<S>(self.keyring.clone(), halves, locality.unwrap_or(REMOTE));
-            let buffers = self.buffers.clone();
+            let (buffers, keyring) = (self.buffers.clone(), self.keyring.clone());
             self.handshakes.start(peer.ip(), async move {
-                let conn = TcpConn { secured: handshake.await.ok()?, buffers };
+                let secured = handshake.await.inspect_err(|error| keyring.log_refusal(peer, error)).ok()?;
+                let conn = TcpConn { secured, buffers };
                 Some(Accepted { conn, peer: Address::new(peer.to_string()) })
             });
         }

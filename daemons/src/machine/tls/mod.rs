@@ -3,20 +3,23 @@
 mod authority;
 mod certificate;
 mod handshakes;
+mod refusals;
 mod verifier;
 
 pub use authority::X509;
 pub(crate) use handshakes::Handshakes;
 
+use super::log::Log;
 use crate::calendar::utc;
 use mooseng_core::identity::{Claims, Credential, Fingerprint, IdentityError};
+use refusals::Refusals;
 use rustls::client::Resumption;
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::server::NoServerSessionStorage;
 use rustls::{AlertDescription, CertificateError, ClientConfig, CommonState, ServerConfig};
 use std::io;
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::{Arc, LazyLock, Mutex, PoisonError};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
@@ -39,7 +42,10 @@ static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
 
 /// The current credential of a process. Clones share it.
 #[derive(Clone, Default)]
-pub struct Keyring(Arc<Mutex<Option<Arc<Adopted>>>>);
+pub struct Keyring {
+    adopted: Arc<Mutex<Option<Arc<Adopted>>>>,
+    refusals: Arc<Refusals>,
+}
 
 struct Adopted {
     claims: Claims,
@@ -85,12 +91,12 @@ impl Keyring {
         let (claims, verifier) = Verifier::of_member(credential)?;
         let adopted = Adopted::new(credential, claims, Arc::new(verifier))
             .map_err(|_| IdentityError::new("the key is damaged, or does not belong to the certificate"))?;
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(Arc::new(adopted));
+        *self.adopted.lock().unwrap_or_else(PoisonError::into_inner) = Some(Arc::new(adopted));
         Ok(())
     }
 
     fn current(&self) -> io::Result<Arc<Adopted>> {
-        let adopted = self.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let adopted = self.adopted.lock().unwrap_or_else(PoisonError::into_inner).clone();
         adopted.ok_or_else(|| io::Error::other("this process has no credential"))
     }
 
@@ -133,14 +139,23 @@ impl Keyring {
             Ok(stream) => stream,
             Err((error, mut stream)) => {
                 // Closing with unread bytes would reset the connection, and the caller might miss the alert.
-                stream.shutdown().await?;
-                tokio::io::copy(&mut stream.take(REFUSED_BYTES_MAX), &mut tokio::io::sink()).await?;
+                let _ = stream.shutdown().await;
+                let _ = tokio::io::copy(&mut stream.take(REFUSED_BYTES_MAX), &mut tokio::io::sink()).await;
                 return Err(error);
             }
         };
         stream.get_mut().1.set_buffer_limit(Some(WRITE_BYTES_MAX));
         let peer = peer_of(stream.get_ref().1)?;
         Ok((stream.into(), peer))
+    }
+
+    pub(in crate::machine) fn log_refusals_to(&self, log: Arc<Log>) {
+        let _ = self.refusals.log.set(log);
+    }
+
+    /// Logs an error of [`Self::accept`], at a limited rate.
+    pub(crate) fn log_refusal(&self, peer: SocketAddr, error: &io::Error) {
+        self.refusals.report(peer, error);
     }
 
     /// Explains a caller's failed handshake, if a certificate was the reason.
