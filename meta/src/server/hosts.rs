@@ -80,14 +80,16 @@ fn client_of(state: &State, hash: &[u8; 32], role: &str) -> Result<Principal, Ho
     }
 }
 
-/// A principal renews itself. A server also renews its host's credential, which no process of its own uses.
+/// A principal renews itself. A server also renews its host's credential, which no process of its own uses. That of
+/// a metadata host is an operator's, so a chunk server must not get it.
 fn may_renew(state: &State, caller: &Principal, subject: &Principal) -> bool {
     let is_own_host =
         || state.host_of(caller).is_some_and(|(number, host)| host.principal(number) == *subject);
+    let renewer = if subject.role() == Role::Operator { Role::Meta } else { Role::Chunk };
     let lacks_export = caller.role() == Role::Mount && state.export(PrincipalId::of(caller)).is_none();
     !state.is_revoked(caller)
         && !lacks_export
-        && (caller == subject || (caller.role().is_server() && is_own_host()))
+        && (caller == subject || (caller.role() == renewer && is_own_host()))
 }
 
 fn host_status(number: ServerId, host: &HostRecord) -> HostStatus {
@@ -218,5 +220,30 @@ impl<E: Env> Hosts<E> for HostsService<E> {
 
     async fn announce_address(&self, call: Call, request: AddressAnnouncement) {
         self.server.on_announcement(&call, request).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::state::StateConfig;
+
+    #[test]
+    fn a_chunk_server_cannot_become_an_operator() {
+        let mut state = State::new(StateConfig::default());
+        for (name, metadata) in [("one", true), ("two", false)] {
+            let host = NewHost { name: name.into(), rack: "a".into(), address: "a".into(), number: None };
+            let number = hosts::add_host(&mut state, &host, metadata, [u8::from(metadata); 16]).unwrap();
+            hosts::add_disk(&mut state, number, "data").unwrap();
+        }
+        for (caller, subject, expected) in [
+            ("meta/1", "operator/host-1", true),
+            ("chunk/101", "operator/host-1", false),
+            ("chunk/101", "reader/host-2", false),
+            ("chunk/102", "reader/host-2", true),
+        ] {
+            let allowed = may_renew(&state, &caller.parse().unwrap(), &subject.parse().unwrap());
+            assert_eq!(allowed, expected, "{caller} renews {subject}");
+        }
     }
 }

@@ -190,9 +190,9 @@ impl Host {
             ..MetaServerConfig::new(enrolment.host, address.clone())
         };
         (config.driver.snapshot_every_entries, config.driver.log_trailing_entries) = (12, 6);
-        self.renew(&env, (vec![address], config.members.clone()), |files| {
-            Some(&mut files.enrolment.as_mut()?.metadata.as_mut()?.0)
-        });
+        let servers = (vec![address], config.members.clone());
+        self.renew(&env, servers.clone(), |files| Some(&mut files.enrolment.as_mut()?.metadata.as_mut()?.0));
+        self.renew(&env, servers, |files| Some(&mut files.enrolment.as_mut()?.credential));
         if let Err(error) = server::run(env.clone(), config).await {
             env.halt(error.to_string());
         }
@@ -216,7 +216,9 @@ impl Host {
         (config.store.segment_bytes, config.store.small_bytes_max) = (256 << 10, 16 << 10);
         let servers = (config.metadata.clone(), config.members.clone());
         self.renew(&env, servers.clone(), |files| Some(&mut files.chunk.as_mut()?.1));
-        self.renew(&env, servers, |files| Some(&mut files.enrolment.as_mut()?.credential));
+        if enrolment.metadata.is_none() {
+            self.renew(&env, servers, |files| Some(&mut files.enrolment.as_mut()?.credential));
+        }
         if let Err(error) = mooseng_chunk::run(env.clone(), config).await {
             env.halt(error.to_string());
         }

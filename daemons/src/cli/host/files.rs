@@ -324,8 +324,10 @@ impl HostFiles {
             ("rack", config.rack.as_str().into()),
             ("metadata", config.members_value()),
         ];
-        let text = section("chunk", &[own, self.server_keys(config, &Principal::chunk(chunk.0))].concat());
-        publish(&self.disk_settings(&disk.name), &text)
+        let mut entries = [own, self.server_keys(config, &Principal::chunk(chunk.0))].concat();
+        // Only the metadata server may renew an operator's credential.
+        entries.retain(|(name, _)| !(config.has_metadata && *name == "host-credential"));
+        publish(&self.disk_settings(&disk.name), &section("chunk", &entries))
     }
 
     /// Writes all files of a new host. `chunks` has an entry for each disk of the plan.
