@@ -145,7 +145,8 @@ fn admit(
     (joiner, is_retry): (Joiner, bool),
     host: Option<&NewHost>,
 ) -> Result<ServerId, HostRefusal> {
-    let earlier = state.hosts().find(|(_, host)| host.joiner == joiner).map(|(number, _)| number);
+    // A nonce may have joined under several tokens. A retry must get the newest host, which its token has created.
+    let earlier = state.hosts().filter(|(_, host)| host.joiner == joiner).map(|(number, _)| number).max();
     match (grant, host, earlier) {
         (Grant::Client(_), None, _) => check_grant(state, grant).map(|()| ServerId(0)),
         (Grant::Client(principal), Some(_), _) => Err(HostRefusal::for_client(principal)),

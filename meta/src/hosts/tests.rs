@@ -126,3 +126,17 @@ fn a_failed_replacement_can_itself_be_replaced() {
     assert_eq!(successors.collect::<Vec<_>>(), [Some(3), Some(3), None]);
     assert_eq!(cluster.disk(1, "late"), Err(HostRefusal::HostGone));
 }
+
+#[test]
+fn a_retry_gets_the_host_that_its_own_token_has_created() {
+    let mut cluster = Cluster::new();
+    assert_eq!(cluster.add("one", "a"), Ok(1));
+    let (hash, grant) = ([7; 32], Grant::Hosts { metadata: false });
+    cluster
+        .apply(HostCommand::CreateToken { hash, grant, uses: 1, lifetime: Duration::from_secs(1) })
+        .unwrap();
+    let host = Some(NewHost { name: "two".into(), rack: "a".into(), address: "a".into(), number: None });
+    let joiner = cluster.state.host(ServerId(1)).unwrap().joiner;
+    let command = HostCommand::UseToken { hash, joiner, host };
+    assert_eq!([cluster.apply(command.clone()), cluster.apply(command)], [Ok(2), Ok(2)]);
+}
