@@ -228,6 +228,8 @@ impl HostsRun<'_> {
             2 => {
                 host.files().port += 1;
                 self.restart(host.meta);
+                // The old address may be the last one that its chunk server knew.
+                self.restart(host.chunk);
                 Ok(())
             }
             3 if host.is_metadata_member() => self.empty_disk(&host),

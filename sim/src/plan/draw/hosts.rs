@@ -24,6 +24,8 @@ impl Plan {
             plan.machine = MachineConfig::draw(rng);
             // Certificates live for seconds here.
             plan.machine.clock.wall_error_ns = MachineConfig::calm().clock.wall_error_ns;
+            // The operator's steps must end before the healing. At the highest rate, no leader lasts that long.
+            plan.machine.buggify_fire_ppm = plan.machine.buggify_fire_ppm.min(50_000);
         }
         let mut at_ms = rng.below(500);
         while at_ms < FAULTS_END_MS - FAULT_MS_MAX {
