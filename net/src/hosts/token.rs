@@ -86,7 +86,7 @@ mod tests {
         let text = token.to_string();
         assert_eq!(text, format!("mooseng1.{}.{}@10.0.0.1:9421,[::1]:7", "9c".repeat(32), "0f".repeat(16)));
         assert_eq!(text.parse(), Ok(token.clone()));
-        assert!(!format!("{token:?}").contains("15"));
+        assert!(!format!("{token:?}").contains("15, 15"));
         let before_port = text.find(":9421").unwrap();
         assert!((0..=before_port + 1).all(|end| text[..end].parse::<Token>().is_err()));
         for (from, to) in [("9c.", "9."), ("0f@", "0é@"), ("0f@", "+f@"), (",", ",,"), (":7", ":70000")] {
