@@ -134,7 +134,9 @@ impl<E: Env> MaintenanceRound<'_, E> {
         }));
         let found: Vec<Option<PartOutcome>> = found.await;
         let index = part.index;
-        let is_bad = matches!(found[usize::from(index)], Some(PartOutcome::Damaged | PartOutcome::Absent));
+        // A mount or a chunk server chooses the index of a stray, so the slice may have no such part.
+        let assigned = found.get(usize::from(index)).copied().flatten();
+        let is_bad = matches!(assigned, Some(PartOutcome::Damaged | PartOutcome::Absent));
         if is_bad && !slice.parts.contains(&Some(server)) {
             let (reason, source) = (Reason::Missing, slice.parts[usize::from(index)]);
             let from = Vec::new();
