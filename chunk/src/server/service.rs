@@ -14,7 +14,7 @@ use mooseng_core::env::{Body, Clock, Env, FRAME_BODY_BYTES_MAX};
 use mooseng_core::extent::{READ_MANY_RANGE_BYTES_MAX, READ_MANY_RANGES_MAX};
 use mooseng_core::id::{PartId, SliceId};
 use mooseng_core::{plant, probe};
-use mooseng_net::convert::PARTS_MAX;
+use mooseng_net::convert::{PARTS_MAX, part_index};
 use mooseng_net::proto::chunk::*;
 use mooseng_net::rpc::{BodyOf, Call, Code, Status};
 use mooseng_storage::StoreError;
@@ -149,6 +149,8 @@ impl<E: Env> Chunk<E> for ChunkService<E> {
     async fn put(&self, call: Call, request: PutPartRequest, body: Bytes) -> Result<PutPartReply, Status> {
         self.check_target(request.server)?;
         let part = part(request.slice, request.index)?;
+        // The leader ignores parts with a higher index in an inventory, so it would never delete them.
+        part_index("index", request.index)?;
         self.check_capability(&call, part, PartRight::Write, request.capability)?;
         let sums = decode_checksums(&request.sums);
         if !request.sums.len().is_multiple_of(4) || !is_valid_run(request.offset, body.len(), sums.len()) {

@@ -123,6 +123,7 @@ fn invalid_puts_store_nothing() {
         assert_eq!(code(put(PutPartRequest { server: 2, ..request.clone() }).await), Code::NotHere);
         assert_eq!(code(put(PutPartRequest { offset: 1, ..request.clone() }).await), Code::Invalid);
         assert_eq!(code(put(PutPartRequest { slice: 0, ..request.clone() }).await), Code::Invalid);
+        assert_eq!(code(put(PutPartRequest { index: 64, ..request.clone() }).await), Code::Invalid);
         assert_eq!(code(put(PutPartRequest { index: 256, ..request }).await), Code::Invalid);
         assert!(caller.inventory(1).await.is_empty());
     });
