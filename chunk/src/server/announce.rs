@@ -38,6 +38,9 @@ struct Announcer<E: Env> {
     rejection: Option<String>,
     /// When calls started to fail, and whether that has been logged.
     failing: Option<(Instant, bool)>,
+    /// The length of the last list of revoked principals in this generation. The server may know more: those that
+    /// were revoked after a backup that has been restored.
+    revoked_count: u64,
 }
 
 pub(super) async fn announce<E: Env>(server: Arc<ChunkShared<E>>) {
@@ -50,8 +53,17 @@ pub(super) async fn announce<E: Env>(server: Arc<ChunkShared<E>>) {
     route.learn(&server.config.members);
     let budget = RetryBudget::new(RetryConfig::default());
     let (presence, channels) = (Presence::default(), BTreeMap::new());
-    let mut announcer =
-        Announcer { server, presence, route, channels, budget, rng, rejection: None, failing: None };
+    let mut announcer = Announcer {
+        server,
+        presence,
+        route,
+        channels,
+        budget,
+        rng,
+        rejection: None,
+        failing: None,
+        revoked_count: 0,
+    };
     loop {
         let wait = announcer.send_next().await;
         let late = env.buggify("chunk server is silent for a while");
@@ -146,9 +158,8 @@ impl<E: Env> Announcer<E> {
         let damaged = found.iter().map(|(_, part)| name(part)).collect();
         let (server, incarnation) = (self.server.config.server.0, self.server.incarnation);
         let (disk, generation) = (self.server.config.disk, self.server.generation.get());
-        let revoked_count = self.server.revoked.count();
         let request = ChunkHeartbeatRequest {
-            revoked_count,
+            revoked_count: self.revoked_count,
             server,
             total,
             free,
@@ -167,6 +178,9 @@ impl<E: Env> Announcer<E> {
         if !reply.known {
             probe!("chunk server is unknown to the leader");
         }
+        if !reply.revoked.is_empty() {
+            self.revoked_count = reply.revoked.len() as u64;
+        }
         let revoked = reply.revoked.iter().filter_map(|principal| principal.parse().ok());
         plant!("chunk-server-admits-removed-host", self.server.revoked.extend(revoked), drop(revoked));
         self.server.config.members.set(&reply.members);
@@ -175,6 +189,7 @@ impl<E: Env> Announcer<E> {
         if self.server.generation.follow(&self.server.env, reply.generation).await {
             // The new group counts its terms anew, and may know this server at an old address.
             self.presence = Presence::default();
+            self.revoked_count = 0;
         }
         Ok(if reply.known { reply.heartbeat_ms } else { 0 })
     }

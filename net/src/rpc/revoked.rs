@@ -17,10 +17,6 @@ impl Revoked {
         self.0.write().unwrap_or_else(PoisonError::into_inner).extend(principals);
     }
 
-    pub fn count(&self) -> u64 {
-        self.0.read().unwrap_or_else(PoisonError::into_inner).len() as u64
-    }
-
     pub(super) fn contains_any(&self, callers: [Option<&Claims>; 2]) -> bool {
         let set = self.0.read().unwrap_or_else(PoisonError::into_inner);
         plant!(
