@@ -3,10 +3,12 @@
 use super::MetaServer;
 use crate::command::{CommandKind, ModeChange, Reply};
 use crate::files::request::ReadRequest;
+use crate::registry::ServerLiveness;
 use crate::repair::{StillNeeded, check_retirement};
 use crate::state::{Drain, State};
 use mooseng_core::env::{Clock, Env};
 use mooseng_core::id::{PartId, ServerId, SessionId};
+use mooseng_core::level::Level;
 use mooseng_core::namespace::Refusal;
 use mooseng_core::probe;
 use mooseng_net::convert::{self, DAMAGE_SLICES_MAX};
@@ -70,6 +72,9 @@ impl<E: Env> MetaServer<E> {
             return Ok(());
         }
         state.chunk_server(server).ok_or_else(|| unknown(server))?;
+        if state.level() < Level::HOSTS {
+            return self.unregister_lost_server(state, server, force).await;
+        }
         if force {
             return self.change_mode(server, ModeChange::RetireByForce).await;
         }
@@ -82,6 +87,25 @@ impl<E: Env> MetaServer<E> {
         let checked = state.applied();
         self.check_retirement(state, server).await?;
         self.change_mode(server, ModeChange::Retire { checked }).await
+    }
+
+    /// Level 1 cannot record a retirement, and a dead server prevents its rise. So this only drops the registration.
+    async fn unregister_lost_server(
+        &self,
+        state: State,
+        server: ServerId,
+        force: bool,
+    ) -> Result<(), Status> {
+        let now = self.env.clock().now();
+        if self.with_registry(|registry| registry.liveness(server, now)) != ServerLiveness::Lost {
+            let why = "server: until `mooseng upgrade finish`, only a lost chunk server can be removed";
+            return Err(Status::new(Code::Invalid, why));
+        }
+        if !force {
+            self.check_retirement(state, server).await?;
+        }
+        self.group()?.propose(CommandKind::RetireServer { server }).await?;
+        Ok(())
     }
 
     pub(super) async fn check_retirement(&self, state: State, server: ServerId) -> Result<(), Status> {
