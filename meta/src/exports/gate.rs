@@ -229,6 +229,10 @@ impl<'a> Gate<'a> {
     }
 
     fn has_tag(&self, tagged: Tagged) -> Result<(), Refusal> {
+        // Tags do not expire, and a retired chunk server keeps its credential.
+        if self.requester.server.is_some_and(|server| self.state.server_mode(server).is_retired) {
+            return Err(Refusal::Stale);
+        }
         // A cluster without keys has no exports, and has given its workers no tags.
         let Some(keys) = self.state.keys() else { return Ok(()) };
         let tag = keys.tag_key.tag(self.requester.id, tagged);
@@ -267,5 +271,23 @@ fn is_allowed_read_only(op: &Op) -> bool {
             plant!("read-only-skipped-in-truncate", false, true)
         }
         _ => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::state::{ServerMode, StateConfig};
+    use mooseng_core::id::ServerId;
+    use mooseng_core::identity::Principal;
+
+    #[test]
+    fn the_worker_of_a_retired_server_loses_its_rights() {
+        let (mut state, server) = (State::new(StateConfig::default()), ServerId(101));
+        let worker = Requester::new(&Principal::chunk(server), None).unwrap();
+        let grant = Op::GrantSlices { inode: InodeId::ROOT, count: 1 };
+        assert_eq!(Gate::new(&state, &worker).unwrap().compaction(&grant), Ok(()));
+        state.set_server_mode(server, ServerMode { is_retired: true, ..ServerMode::default() });
+        assert_eq!(Gate::new(&state, &worker).unwrap().compaction(&grant), Err(Refusal::Stale));
     }
 }

@@ -5,7 +5,7 @@ use crate::state::Nonce;
 use mooseng_core::capability::{PartAccess, PartRight, PrincipalId, Tagged, is_restricted};
 use mooseng_core::export::Export;
 use mooseng_core::extent::{CompactionJob, SliceInfo};
-use mooseng_core::id::{IdKind, InodeId};
+use mooseng_core::id::{IdKind, InodeId, ServerId};
 use mooseng_core::identity::{Principal, Role};
 use mooseng_core::namespace::{Answer, Attr, Outcome};
 use mooseng_net::proto::exports::{Capability, Proofs};
@@ -17,6 +17,8 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 pub struct Requester {
     pub(crate) id: PrincipalId,
     pub(super) is_worker: bool,
+    /// The chunk server of a worker.
+    pub(super) server: Option<ServerId>,
     pub(super) tags: BTreeMap<Tagged, u64>,
     admitted: Mutex<Admitted>,
 }
@@ -34,6 +36,7 @@ impl Requester {
         is_restricted(principal).then(|| Self {
             id: PrincipalId::of(principal),
             is_worker: principal.role() == Role::Chunk,
+            server: principal.server(),
             tags: proofs.into_iter().flat_map(Proofs::tags).collect(),
             admitted: Mutex::default(),
         })
