@@ -23,6 +23,7 @@ const FILES: &[&str] = &[
     "mooseng/v1/metadata.proto",
     "mooseng/v1/namespace.proto",
     "mooseng/v1/raft.proto",
+    "mooseng/v1/recovery.proto",
     "mooseng/v1/rpc.proto",
     "mooseng/v1/upgrade.proto",
 ];

@@ -8,7 +8,7 @@
 
 use crate::state::{Counter, Reader, Sink, SliceCounter, State, StateRecord, StateTable};
 use crate::{hosts, sessions};
-use mooseng_core::id::{SLOTS, SessionId};
+use mooseng_core::id::{ReplicaId, SLOTS, SessionId};
 use mooseng_core::level::Level;
 use mooseng_core::plant;
 use mooseng_core::time::{Stamp, WallTime};
@@ -58,6 +58,11 @@ impl State {
     /// 0 unless the cluster was restored or recovered. Each new group has a higher one.
     pub fn generation(&self) -> u64 {
         self.generation.get(&()).map_or(0, |generation| generation.number)
+    }
+
+    /// Did an earlier generation issue this replica ID?
+    pub fn is_replaced(&self, replica: ReplicaId) -> bool {
+        replica.0 < self.generation().saturating_sub(EPOCH_MS).saturating_mul(IDS_PER_MS)
     }
 
     pub fn session_origin(&self, session: SessionId) -> SessionOrigin {

@@ -31,10 +31,11 @@ use mooseng_sim::plan::{FaultBudget, Plan, Weights};
 /// - `exports`: mounts with exports, and hostile clients.
 /// - `backup`: backups and `fsck` under faults, then the loss of all metadata servers and a restore.
 /// - `upgrades`: servers of two builds, restarts with permission, and a rise of the format level.
+/// - `recover`: a new group starts from the last of three metadata servers, and the others return.
 /// - `probes`: `swarm`, `cluster` or `mounts`, with more faults that hit at probes.
 /// - `hosts`: a cluster is formed by joining, and its hosts are replaced.
 /// - `beyond`: faults that no replica can detect.
-pub const SCENARIOS: [&str; 22] = [
+pub const SCENARIOS: [&str; 23] = [
     "swarm",
     "cluster",
     "mounts",
@@ -51,6 +52,7 @@ pub const SCENARIOS: [&str; 22] = [
     "outages",
     "drains",
     "exports",
+    "recover",
     "backup",
     "upgrades",
     "probes",
@@ -77,6 +79,7 @@ pub fn draw(scenario: &str, seed: u64) -> Plan {
         "idle" => Plan::idle(seed),
         "repairs" => Plan::repairs(seed),
         "outages" => Plan::outages(seed),
+        "recover" => Plan::recover(seed),
         "drains" => Plan::drains(seed),
         "exports" => Plan::quiet(mooseng_sim::exports::STORY, seed),
         "backup" => Plan::backup(seed),

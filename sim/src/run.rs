@@ -171,7 +171,9 @@ pub fn run(plan: &Plan, options: &RunOptions) -> Report {
         last = match plan.story.as_str() {
             Plan::HOSTS => crate::hosts::run(plan, *schedule, options),
             exports::STORY => exports::run(plan, *schedule),
-            cluster::backup::SCENARIO => cluster::backup::run(plan, *schedule, options),
+            cluster::backup::SCENARIO | cluster::backup::RECOVER => {
+                cluster::backup::run(plan, *schedule, options)
+            }
             _ => cluster::run(plan, *schedule, options),
         };
         last.bug_reached = plant::reached();

@@ -179,7 +179,7 @@ pub(super) fn lost_after(settings: &RoleSettings) -> Result<Duration, SettingsEr
     settings.at_least(LOST_AFTER.name, RegistryConfig::default().silent_after)
 }
 
-fn journal_config(settings: &RoleSettings) -> Result<JournalConfig, CliError> {
+pub(super) fn journal_config(settings: &RoleSettings) -> Result<JournalConfig, CliError> {
     let mut config = JournalConfig::default();
     let ByteSize(bytes) = settings.get("journal-segment")?;
     let sector = u64::from(config.sector_bytes);

@@ -1,6 +1,7 @@
 //! `mooseng status`, `file ls` and `session`, with the metrics and logs, while servers and mounts fail.
 
 mod drains;
+mod recover;
 
 use super::Host;
 use crate::binary::{failure, mooseng, run, stdout};

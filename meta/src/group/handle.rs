@@ -104,6 +104,11 @@ pub enum Input<S, R> {
         /// The sender's disk is too full for the state to grow.
         full: bool,
     },
+    /// Fences the replica, if it still has this ID.
+    Fence {
+        replica: ReplicaId,
+        reason: String,
+    },
     Inquire {
         sender: ServerId,
         asker: ReplicaId,

@@ -38,6 +38,8 @@ pub struct MetaServerConfig {
     pub members: MemberList,
     /// Whether to rejoin automatically as a new replica after losing the old one.
     pub rejoin: bool,
+    /// The pause between two checks that no other member has started a new group; `None` disables them.
+    pub replaced_check_pause: Option<std::time::Duration>,
     /// Opens the key of the CA. Without it, this server signs no certificates while it leads.
     pub master_key: Option<MasterKey>,
     pub certificates: CertificateConfig,
@@ -96,6 +98,7 @@ impl MetaServerConfig {
             join: None,
             members: MemberList::default(),
             rejoin: true,
+            replaced_check_pause: Some(std::time::Duration::from_secs(1)),
             master_key: None,
             certificates: CertificateConfig::default(),
             driver: DriverConfig::default(),

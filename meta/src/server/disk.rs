@@ -91,6 +91,17 @@ pub(super) async fn open_journal<E: Env>(
     Ok((journal, None))
 }
 
+/// Opens the journal. Unlike [`open_journal`], it never replaces it.
+pub(super) async fn read_journal<E: Env>(
+    env: &E,
+    config: &JournalConfig,
+) -> Result<(Journal<E>, Recovered), MetaServerError> {
+    if env.disk().open(VOID_MARKER, OpenMode::Existing).await.is_ok() {
+        return Err(MetaServerError(format!("{JOURNAL}: it was damaged, and is being replaced")));
+    }
+    Ok(Journal::<E>::open_checked(env, JOURNAL, config.clone(), check_record_formats).await?)
+}
+
 /// Fails if the journal contains a record in an unsupported format.
 fn check_record_formats(journal: &[JournalRecord]) -> Result<(), StorageError> {
     for record in journal {

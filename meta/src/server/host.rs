@@ -86,7 +86,9 @@ fn check_listen_address<E: Env>(
     Ok(())
 }
 
-fn by_stream(records: Vec<mooseng_storage::JournalRecord>) -> BTreeMap<StreamId, Vec<(u64, Bytes)>> {
+pub(super) fn by_stream(
+    records: Vec<mooseng_storage::JournalRecord>,
+) -> BTreeMap<StreamId, Vec<(u64, Bytes)>> {
     let mut streams: BTreeMap<StreamId, Vec<(u64, Bytes)>> = BTreeMap::new();
     for record in records {
         streams.entry(record.stream).or_default().push((record.position.0, record.bytes));
@@ -194,7 +196,7 @@ fn new_service<E: Env>(
 }
 
 /// Why a replica's state could not be loaded.
-enum LoadError {
+pub(super) enum LoadError {
     /// The snapshot is missing or damaged, so the replica is lost.
     Gone(String),
     /// An I/O error, or an intact snapshot that cannot be decoded. The replica is not lost: a restart, or the
@@ -219,7 +221,7 @@ impl From<StorageError> for LoadError {
 
 /// Loads the state and manifest of the snapshot that the checkpoint points to. A replica that has just joined
 /// has no snapshot yet.
-async fn load<E: Env>(
+pub(super) async fn load<E: Env>(
     env: &E,
     group: GroupId,
     recovered: &RecoveredReplica,

@@ -25,7 +25,9 @@ mod metadata;
 mod new_group;
 mod raft;
 mod rejoin;
+mod replaced;
 mod replicas;
+mod survivor;
 mod upgrade;
 
 pub use address::{Reachability, is_wildcard, reachability};
@@ -35,6 +37,7 @@ pub use founding::Founding;
 pub use hosts::CertificateConfig;
 pub use maintenance::MaintenanceConfig;
 pub use new_group::{NewGroupConfig, new_group, restore};
+pub use survivor::Survivor;
 
 use crate::compaction::{CompactionConfig, Planner};
 use crate::files::FileServiceHandle;
@@ -52,6 +55,7 @@ use mooseng_net::proto::exports::ExportsHandler;
 use mooseng_net::proto::hosts::HostsHandler;
 use mooseng_net::proto::metadata::MetadataHandler;
 use mooseng_net::proto::raft::RaftHandler;
+use mooseng_net::proto::recovery::RecoveryHandler;
 use mooseng_net::proto::upgrade::{ProcessHandler, UpgradeHandler};
 use mooseng_net::rpc::{self, Channels};
 use mooseng_storage::{Identity, Role, StorageError};
@@ -157,6 +161,7 @@ pub async fn run<E: Env>(env: E, config: MetaServerConfig) -> Result<(), MetaSer
     let services = (services, BackupHandler::new(backup::BackupService { server: server.clone() }));
     let upgrade = upgrade::UpgradeService { server: server.clone() };
     let services = (services, (ProcessHandler::new(upgrade.clone()), UpgradeHandler::new(upgrade)));
+    let services = (services, RecoveryHandler::new(replaced::RecoveryService { server: server.clone() }));
     env.spawn("services", rpc::serve(env.clone(), listener, services, rpc_config, admission));
     env.spawn("maintenance", maintenance::run(server.clone()));
     env.spawn("disk watched", disk::watch(env.clone(), server.disk.clone()));
@@ -165,6 +170,9 @@ pub async fn run<E: Env>(env: E, config: MetaServerConfig) -> Result<(), MetaSer
     }
     if server.config.master_key.is_some() {
         env.spawn("departures", hosts::finish_departures(server.clone()));
+    }
+    if let Some(pause) = server.config.replaced_check_pause {
+        env.spawn("replaced check", replaced::watch(server.clone(), pause));
     }
     host::groups(server.clone()).await?;
     server.ask_for_restart().await;

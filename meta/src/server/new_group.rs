@@ -12,7 +12,7 @@ use mooseng_core::env::{Address, Clock, Env};
 use mooseng_core::id::{ClusterId, GroupId, ReplicaId, ServerId};
 use mooseng_core::level::LevelRange;
 use mooseng_core::time::WallTime;
-use mooseng_storage::{Identity, JournalConfig, Role, StorageError, StreamId, snapshot};
+use mooseng_storage::{Identity, Journal, JournalConfig, Role, StorageError, StreamId, snapshot};
 
 /// The new group has a log of its own, so its terms start again.
 const FIRST_TERM: u64 = 1;
@@ -35,7 +35,17 @@ pub struct NewGroupConfig {
 pub async fn new_group<E: Env>(
     env: &E,
     config: NewGroupConfig,
+    state: State,
+) -> Result<u64, MetaServerError> {
+    start_group(env, config, state, None).await
+}
+
+/// As [`new_group`]. `open` is the directory's journal, if the caller has opened it already.
+pub(super) async fn start_group<E: Env>(
+    env: &E,
+    config: NewGroupConfig,
     mut state: State,
+    open: Option<Journal<E>>,
 ) -> Result<u64, MetaServerError> {
     let NewGroupConfig { cluster, server, group, address, journal } = config;
     if !(1..=ADDRESS_BYTES_MAX).contains(&address.as_str().len()) {
@@ -65,7 +75,10 @@ pub async fn new_group<E: Env>(
     let (id, meta) = ((group, index, FIRST_TERM), stream::encode_meta(state.hash(), &members));
     write_image(env, &directory, id, meta, state, image::CHUNK_BYTES).await.map_err(MetaServerError)?;
     let checkpoint = GroupCheckpoint::first(group, replica, (index, FIRST_TERM), members);
-    let (journal, _) = disk::open_journal(env, &journal, LevelRange::default()).await?;
+    let journal = match open {
+        Some(open) => open,
+        None => disk::open_journal(env, &journal, LevelRange::default()).await?.0,
+    };
     let records = vec![encode_fenced("a new group has replaced this one"), encode_checkpoint(&checkpoint)];
     journal.append(StreamId(group.0), records).await?;
     // The old replica's records no longer matter.

@@ -115,6 +115,11 @@ fn hosts_join_are_replaced_and_are_refused_once_removed() {
 }
 
 #[test]
+fn a_survivor_replaces_its_group() {
+    assert_reached(&sweep(30, "recover"), &["a replica learns that its group was replaced"]);
+}
+
+#[test]
 fn faults_at_probes_violate_no_guarantee() {
     sweep(300, "probes");
 }

@@ -14,6 +14,7 @@
 mod files;
 mod ids;
 mod operator;
+mod recover;
 
 use super::chunks::{self, ChunkServers, Depth};
 use super::compactors::Compactors;
@@ -43,6 +44,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 pub(crate) const SCENARIO: &str = "backup";
+pub(crate) const RECOVER: &str = "recover";
 
 /// The first metadata servers, and those after the restore.
 const OLD: RangeInclusive<u32> = 1..=3;
@@ -59,7 +61,7 @@ type Verdict = Arc<Mutex<Option<Failure>>>;
 
 pub(crate) fn run(plan: &Plan, schedule: u64, options: &RunOptions) -> Report {
     let mut run = BackupRun::new(plan, schedule, options);
-    let result = panic::catch(|| run.execute());
+    let result = panic::catch(|| if plan.story == RECOVER { run.execute_recovery() } else { run.execute() });
     let at = run.sim.now();
     let failure = match result {
         Ok(result) => lock(&run.verdict).take().or(result.err()).map(|(oracle, what)| Violation {

@@ -375,6 +375,9 @@ pub(super) fn server_config(plan: &Plan, number: u32) -> MetaServerConfig {
     let knobs = &plan.knobs;
     let mut config = MetaServerConfig::new(ServerId(u64::from(number)), address(number));
     config.groups = vec![GROUP];
+    // Only `recover` starts a new group beside the old one.
+    config.replaced_check_pause =
+        config.replaced_check_pause.filter(|_| plan.story == super::backup::RECOVER);
     config.journal = JournalConfig {
         segment_bytes: knobs.segment_bytes,
         batch_bytes_max: knobs.batch_bytes_max as usize,

@@ -2,6 +2,7 @@
 
 mod discovery;
 mod init;
+mod recover;
 
 pub(super) use discovery::rediscover;
 
@@ -15,11 +16,15 @@ enum ClusterCommand {
 }
 
 pub(super) fn command() -> Command {
-    ClusterCommand::augment_subcommands(Command::new("cluster").about("Create a cluster"))
+    ClusterCommand::augment_subcommands(Command::new("cluster").about("Create a cluster, or recover one"))
+        .subcommand(recover::command())
         .subcommand_required(true)
 }
 
 pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
+    if let Some(matches) = matches.subcommand_matches("recover") {
+        return recover::run(matches);
+    }
     match ClusterCommand::from_arg_matches(matches).map_err(|error| CliError::Other(error.to_string()))? {
         ClusterCommand::Init(options) => init::run(&options),
     }

@@ -145,6 +145,8 @@ fn input<M: StateMachine>(machine: &mut M, input: Input<M::State, M::Request>) {
             group.peers.on_message(ReplicaId(message.from), full, now);
             group.step(message, sent, echo, now);
         }
+        Input::Fence { replica, .. } if group.is_fenced() || replica != group.replica.id() => {}
+        Input::Fence { reason, .. } => group.fence(reason),
         Input::Inquire { asker, reply, .. } => {
             let _ = reply.send(Ok(group.replica.answer()));
             group.peers.on_contact(asker, now);

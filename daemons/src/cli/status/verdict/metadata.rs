@@ -94,7 +94,8 @@ fn judge_quorum(topic: &mut Topic, survey: &Survey) {
         }
         _ if available < needed => {
             topic
-                .error(format!("no quorum: it takes {needed} of the voters; start them with `mooseng meta`"));
+                .error(format!("no quorum: it takes {needed} of the voters; start them with `mooseng meta`. If they are lost for \
+                 good, stop a survivor and run `mooseng cluster recover` on it"));
         }
         None => topic
             .error("no leader answers; if `mooseng status --watch` shows none soon, read the servers' logs"),

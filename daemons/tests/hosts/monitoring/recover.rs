@@ -1,0 +1,51 @@
+//! `mooseng cluster recover`, after two of three metadata servers are lost.
+
+use super::{CONTENTS, Watched};
+use crate::binary::{failure, mooseng, stdout};
+use crate::mount::can_mount;
+use crate::support::wait_for;
+use std::collections::BTreeSet;
+use std::fs;
+
+#[test]
+fn a_survivor_starts_a_new_group_that_the_old_majority_joins() {
+    if !can_mount("a_survivor_starts_a_new_group_that_the_old_majority_joins") {
+        return;
+    }
+    let mut cluster = Watched::start(&[1, 2, 3, 101, 102], "1d");
+    cluster.hosts[0].stop();
+    let old_mount = cluster.mount(&[]);
+    cluster.write(&old_mount, "/kept", "copies=2,strict");
+    drop(old_mount);
+    cluster.hosts[2].stop();
+    cluster.start_host(0);
+    stdout(cluster.run(&["ns", "mkdir", "/lost"]));
+
+    let data = cluster.hosts[2].data();
+    let recover = |options: &[&str]| {
+        let mut command = mooseng(&["cluster", "recover", "--journal-segment", "1MiB", "--data"]);
+        command.arg(&data).args(options).output().expect("the binary starts")
+    };
+    assert!(failure(recover(&["--yes"])).1.contains("metadata server 1 still runs"));
+    (0..2).for_each(|index| cluster.hosts[index].stop());
+    assert!(failure(recover(&[])).1.contains("not confirmed"));
+    cluster.start_host(2);
+    cluster.expect(2, &["no quorum", "`mooseng cluster recover`"]);
+    assert!(failure(recover(&["--yes"])).1.contains("in use by another process"));
+    cluster.hosts[2].stop();
+    let printed = stdout(recover(&["--yes"]));
+    assert!(printed.contains("its log ends in term ") && printed.contains("are LOST"), "{printed}");
+
+    cluster.start_host(2);
+    cluster.expect(0, &["1 of 1 voters", "2 of 2 alive"]);
+    stdout(cluster.run(&["ns", "mkdir", "/new"]));
+    (0..2).for_each(|index| cluster.start_host(index));
+    for host in &cluster.hosts[..2] {
+        wait_for("the old replica is fenced", || host.log(), |log| log.contains("has started a new group"));
+        host.wait_for_three_voters();
+    }
+    cluster.hosts[2].stop();
+    let listed = stdout(cluster.run(&["ns", "ls", "/"]));
+    assert_eq!(listed.lines().collect::<BTreeSet<_>>(), ["kept", "new"].into());
+    assert!(fs::read(cluster.mount(&[]).point.path().join("kept")).expect("read") == CONTENTS);
+}

@@ -1,0 +1,58 @@
+//! Ends the old group after a recovery. Its other replicas may return and form a majority among themselves. They still
+//! count the survivor as a member, so each of them keeps asking all members whether its group was replaced.
+
+use super::MetaServer;
+use crate::group::handle::Input;
+use futures::future::join_all;
+use mooseng_core::env::{Clock, Env, sleep};
+use mooseng_core::id::ReplicaId;
+use mooseng_core::{plant, probe};
+use mooseng_net::proto::recovery::{CheckReplicaReply, CheckReplicaRequest, Recovery, RecoveryClient};
+use mooseng_net::rpc::{Call, Status};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The pause while the replica starts. It is shorter than an election.
+const STARTING_PAUSE: Duration = Duration::from_millis(100);
+
+#[derive(Clone)]
+pub(super) struct RecoveryService<E: Env> {
+    pub(super) server: Arc<MetaServer<E>>,
+}
+
+impl<E: Env> Recovery<E> for RecoveryService<E> {
+    async fn check_replica(
+        &self,
+        _: Call,
+        request: CheckReplicaRequest,
+    ) -> Result<CheckReplicaReply, Status> {
+        let (_, state) = self.server.group()?.copy().await?;
+        Ok(CheckReplicaReply { replaced: state.is_replaced(ReplicaId(request.replica)) })
+    }
+}
+
+/// Fences this server's replica when a member reports a later generation. The server then joins as a new replica.
+pub(super) async fn watch<E: Env>(server: Arc<MetaServer<E>>, pause: Duration) {
+    loop {
+        let has_asked = ask_members(&server, pause).await.is_some();
+        sleep(&server.env, if has_asked { pause } else { STARTING_PAUSE }).await;
+    }
+}
+
+async fn ask_members<E: Env>(server: &MetaServer<E>, timeout: Duration) -> Option<()> {
+    let handle = server.group().ok()?;
+    let answer = handle.copy().await.ok()?.0.answer;
+    let (replica, deadline) = (answer.replica?, server.env.clock().now() + timeout);
+    let (request, handle) = (&CheckReplicaRequest { replica: replica.0 }, &handle);
+    let others = answer.members.iter().filter(|(_, member)| member.server != server.identity.server);
+    let asks = others.map(|(_, member)| async move {
+        let client = RecoveryClient::new(server.channels.to_server(&member.address, member.server));
+        if client.check_replica(request, deadline).await.is_ok_and(|reply| reply.replaced) {
+            probe!("a replica learns that its group was replaced");
+            let reason = format!("{} has started a new group, which replaces this one", member.server);
+            plant!("replaced-group-keeps-serving", handle.notify(Input::Fence { replica, reason }), ());
+        }
+    });
+    join_all(asks.collect::<Vec<_>>()).await;
+    Some(())
+}
