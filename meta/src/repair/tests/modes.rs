@@ -143,5 +143,5 @@ fn parts_that_share_a_host_move_apart_and_stay_apart() {
     assert_healthy(&cluster.plan());
     assert_eq!(cluster.state.slice(slice).unwrap().parts[0], Some(ServerId(1)));
     [1, 2, 3].into_iter().for_each(|server| cluster.drain(server));
-    assert_healthy(&cluster.plan());
+    assert_eq!(ordered_parts(&cluster.plan()), [(2, 0, Some(1))], "only this move keeps the spread");
 }
