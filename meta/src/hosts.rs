@@ -49,6 +49,12 @@ impl HostRecord {
     }
 }
 
+/// The number in the name of a server's or a host's principal. `None` for a client.
+fn reserved_number(principal: &Principal) -> Option<u64> {
+    let host = principal.name().strip_prefix(HOST_PREFIX).filter(|_| principal.role() != Role::Mount);
+    principal.server().map(|server| server.0).or_else(|| host?.parse().ok())
+}
+
 impl AuthorityRecord {
     pub fn open(
         &self,
@@ -78,6 +84,13 @@ impl State {
     /// The host to which a server's or a host's principal belongs.
     pub fn host_of(&self, principal: &Principal) -> Option<(ServerId, &HostRecord)> {
         self.hosts().find(|(number, host)| host.principals(*number).any(|own| own == *principal))
+    }
+
+    /// Is this a server or a host that the list of hosts lacks? A restore forgets those that joined after the backup.
+    pub(crate) fn is_unlisted(&self, principal: &Principal) -> bool {
+        reserved_number(principal).is_some()
+            && self.hosts().next().is_some()
+            && self.host_of(principal).is_none()
     }
 
     pub fn revoked(&self) -> impl Iterator<Item = &Principal> {

@@ -2,8 +2,8 @@
 
 use super::records::{DISKS_PER_HOST_MAX, Joiner};
 use super::{
-    Grant, HOST_PREFIX, HostCommand, HostRecord, HostRefusal, NewHost, NextNumber, RevokedPrincipal, Stage,
-    TokenRecord,
+    Grant, HostCommand, HostRecord, HostRefusal, NewHost, NextNumber, RevokedPrincipal, Stage, TokenRecord,
+    reserved_number,
 };
 use crate::state::State;
 use mooseng_core::id::ServerId;
@@ -78,9 +78,7 @@ fn admitted(state: &State, host: ServerId) -> Result<&HostRecord, HostRefusal> {
 }
 
 fn check_client(principal: &Principal) -> Result<(), HostRefusal> {
-    let is_host = principal.name().strip_prefix(HOST_PREFIX).is_some_and(|rest| rest.parse::<u64>().is_ok());
-    let is_reserved = principal.role().is_server() || (is_host && principal.role() != Role::Mount);
-    if is_reserved { Err(HostRefusal::NameReserved) } else { Ok(()) }
+    if reserved_number(principal).is_some() { Err(HostRefusal::NameReserved) } else { Ok(()) }
 }
 
 /// Checks that a grant can still be used.
@@ -310,9 +308,14 @@ fn remove(state: &mut State, host: ServerId) -> Result<(), HostRefusal> {
 }
 
 fn revoke(state: &mut State, principal: &Principal) -> Result<(), HostRefusal> {
-    check_client(principal)?;
-    let clients = state.revoked().filter(|other| check_client(other).is_ok() && *other != principal);
-    if clients.count() >= REVOKED_CLIENTS_MAX {
+    // A future host must not get a revoked number. `after_new_group` skips all numbers of the lost history.
+    let is_past = reserved_number(principal).is_some_and(|number| number < next_numbers(state).host);
+    if !(is_past && state.is_unlisted(principal)) {
+        check_client(principal)?;
+    }
+    let removed = state.hosts().filter(|(_, host)| host.stage == Stage::Removed);
+    let of_removed: usize = removed.map(|(number, host)| host.principals(number).count()).sum();
+    if state.revoked().filter(|other| *other != principal).count() >= of_removed + REVOKED_CLIENTS_MAX {
         return Err(HostRefusal::TooMany("2,048 revoked names"));
     }
     state.revoked.insert(principal.clone(), RevokedPrincipal);

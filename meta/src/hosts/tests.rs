@@ -140,3 +140,17 @@ fn a_retry_gets_the_host_that_its_own_token_has_created() {
     let command = HostCommand::UseToken { hash, joiner, host };
     assert_eq!([cluster.apply(command.clone()), cluster.apply(command)], [Ok(2), Ok(2)]);
 }
+
+#[test]
+fn a_host_of_the_lost_history_can_be_revoked_by_name() {
+    let mut cluster = Cluster::new();
+    assert_eq!(cluster.add("one", "a"), Ok(1));
+    after_new_group(&mut cluster.state, 1_000);
+    let mut revoke = |name: &str| cluster.apply(HostCommand::Revoke { principal: name.parse().unwrap() });
+    for name in ["operator/host-2", "meta/2", "chunk/102", "chunk/1001"] {
+        assert_eq!(revoke(name), Ok(0), "{name}");
+    }
+    for name in ["operator/host-1", "meta/1", "meta/2001", "chunk/2101"] {
+        assert_eq!(revoke(name), Err(HostRefusal::NameReserved), "{name}");
+    }
+}

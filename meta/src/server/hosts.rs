@@ -88,6 +88,7 @@ fn may_renew(state: &State, caller: &Principal, subject: &Principal) -> bool {
     let renewer = if subject.role() == Role::Operator { Role::Meta } else { Role::Chunk };
     let lacks_export = caller.role() == Role::Mount && state.export(PrincipalId::of(caller)).is_none();
     !state.is_revoked(caller)
+        && !state.is_unlisted(caller)
         && !lacks_export
         && (caller == subject || (caller.role() == renewer && is_own_host()))
 }
@@ -241,6 +242,11 @@ mod tests {
             ("chunk/101", "operator/host-1", false),
             ("chunk/101", "reader/host-2", false),
             ("chunk/102", "reader/host-2", true),
+            ("operator/anna", "operator/anna", true),
+            // These have no record.
+            ("operator/host-3", "operator/host-3", false),
+            ("meta/3", "meta/3", false),
+            ("chunk/103", "chunk/103", false),
         ] {
             let allowed = may_renew(&state, &caller.parse().unwrap(), &subject.parse().unwrap());
             assert_eq!(allowed, expected, "{caller} renews {subject}");

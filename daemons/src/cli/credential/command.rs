@@ -39,9 +39,15 @@ enum CredentialCommand {
     },
     /// Make all servers refuse an operator or a reader, for good
     Revoke {
-        #[arg(value_parser = parse_person)]
+        /// Such as operator/anna. After a restore, also a host or server that `node ls` lacks, such as meta/8
+        #[arg(value_parser = parse_revocable)]
         principal: Principal,
     },
+}
+
+fn parse_revocable(text: &str) -> Result<Principal, String> {
+    let server = text.parse::<Principal>().ok().filter(|principal| principal.role().is_server());
+    server.map_or_else(|| parse_person(text), Ok)
 }
 
 fn parse_person(text: &str) -> Result<Principal, String> {
