@@ -49,7 +49,7 @@ pub(super) async fn once(env: &RealEnv, path: &Path, stored: &Credential, server
 /// A file that names the metadata servers goes on naming them.
 fn replace(path: &Path, credential: &Credential, members: Vec<Address>) -> Result<(), CredentialError> {
     let named = credentials::servers(path);
-    credentials::save_with_servers(
+    credentials::save_renewed(
         path,
         credential,
         if named.is_empty() || members.is_empty() { &named } else { &members },

@@ -13,9 +13,9 @@ use mooseng_core::env::{Address, Authority};
 use mooseng_core::identity::{Certificate, Claims, Credential, PrivateKey};
 use pem::{EncodeConfig, LineEnding, Pem};
 use std::fmt::Display;
-use std::fs::{self, DirBuilder, File};
+use std::fs::{self, DirBuilder, File, Metadata};
 use std::io::{self, Read, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, fchown};
 use std::path::{Path, PathBuf};
 
 const CERTIFICATE: &str = "CERTIFICATE";
@@ -95,12 +95,27 @@ pub fn save_with_servers(
     credential: &Credential,
     servers: &[Address],
 ) -> Result<(), CredentialError> {
+    write_secret(path, encode_with_servers(credential, servers).as_bytes())
+        .map_err(|error| CredentialError::new(path, error))
+}
+
+/// Like [`save_with_servers`], but keeps the file's owner, group and mode. If it cannot, it leaves the old file.
+pub fn save_renewed(
+    path: &Path,
+    credential: &Credential,
+    servers: &[Address],
+) -> Result<(), CredentialError> {
+    let old = fs::metadata(path).ok();
+    replace_file(path, encode_with_servers(credential, servers).as_bytes(), old.as_ref())
+        .map_err(|error| CredentialError::new(path, error))
+}
+
+fn encode_with_servers(credential: &Credential, servers: &[Address]) -> String {
     let addresses: Vec<_> =
         servers.iter().map(Address::as_str).filter(|one| !one.contains(char::is_control)).collect();
     let line =
         if addresses.is_empty() { String::new() } else { format!("{SERVERS}{}\n", addresses.join(",")) };
-    write_secret(path, (line + &encode(credential)).as_bytes())
-        .map_err(|error| CredentialError::new(path, error))
+    line + &encode(credential)
 }
 
 /// The metadata servers that a credential file names. None if it cannot be read.
@@ -114,6 +129,19 @@ pub fn servers(path: &Path) -> Vec<Address> {
 
 /// Replaces a file atomically and durably. Only its owner can read it, and the directories that this creates.
 pub fn write_secret(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    replace_file(path, bytes, None)
+}
+
+fn copy_owner_and_mode(old: &Metadata, file: &File) -> io::Result<()> {
+    let new = file.metadata()?;
+    if (new.uid(), new.gid()) != (old.uid(), old.gid()) {
+        fchown(file, Some(old.uid()), Some(old.gid()))?;
+    }
+    file.set_permissions(old.permissions())
+}
+
+/// With `old`, the new file gets that owner, group and mode.
+fn replace_file(path: &Path, bytes: &[u8], old: Option<&Metadata>) -> io::Result<()> {
     let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
     DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
     let temporary = path.with_added_extension(format!("{}.new", std::process::id()));
@@ -121,6 +149,9 @@ pub fn write_secret(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let written =
         File::options().write(true).create_new(true).mode(0o600).open(&temporary).and_then(|mut file| {
             file.write_all(bytes)?;
+            if let Some(old) = old {
+                copy_owner_and_mode(old, &file)?;
+            }
             file.sync_all()?;
             fs::rename(&temporary, path)
         });
@@ -129,4 +160,26 @@ pub fn write_secret(path: &Path, bytes: &[u8]) -> io::Result<()> {
     }
     written?;
     File::open(directory)?.sync_all()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::os::unix::fs::{PermissionsExt, chown};
+
+    #[test]
+    fn a_renewed_file_keeps_its_owner_group_and_mode() {
+        let path = std::env::temp_dir().join(format!("mooseng-renewed-{}.pem", std::process::id()));
+        write_secret(&path, b"old").unwrap();
+        fs::set_permissions(&path, fs::Permissions::from_mode(0o640)).unwrap();
+        // Only root may do this.
+        let _ = chown(&path, Some(1), Some(2));
+        let access = || fs::metadata(&path).map(|file| (file.uid(), file.gid(), file.mode())).unwrap();
+        let before = access();
+        let (certificate, key) = (Certificate(vec![1_u8].into()), PrivateKey(vec![2_u8].into()));
+        save_renewed(&path, &Credential { certificate, key, authorities: Vec::new() }, &[]).unwrap();
+        assert_eq!(access(), before);
+        assert!(load(&path).is_ok());
+        fs::remove_file(&path).unwrap();
+    }
 }
