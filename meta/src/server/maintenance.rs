@@ -26,12 +26,15 @@ use mooseng_core::probe;
 use mooseng_core::time::Instant;
 use mooseng_net::convert::PARTS_MAX;
 use mooseng_net::proto::chunk::{ChunkClient, DeletePartsRequest, PartName, RebuildMark};
+use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 /// The pause between rounds while repairs are waiting.
 const BUSY_PAUSE: Duration = Duration::from_millis(10);
+/// Max inventory pages of one chunk server in a row. A hostile server's inventory may never end.
+const TURN_PAGES_MAX: u32 = 64;
 
 /// The limits of one round.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -94,12 +97,28 @@ struct ScanCursor {
     after: Option<PartId>,
     /// When the scan of this server began.
     begun: Instant,
+    /// The pages read in this server's turn.
+    pages: u32,
+    /// `after` and `begun` of the scans that continue in their server's next turn.
+    paused: BTreeMap<ServerId, (Option<PartId>, Instant)>,
     strays: StrayTracker,
 }
 
 impl ScanCursor {
     fn go_to(&mut self, server: Option<ServerId>, now: Instant) {
-        (self.server, self.after, self.begun) = (server, None, now);
+        let paused = server.and_then(|server| self.paused.remove(&server));
+        (self.after, self.begun) = paused.unwrap_or((None, now));
+        (self.server, self.pages) = (server, 0);
+    }
+
+    /// Counts a page of an unfinished scan. If that ends the server's turn, saves the position and returns true.
+    fn pause_if_due(&mut self, server: ServerId) -> bool {
+        self.pages += 1;
+        let is_due = self.pages >= TURN_PAGES_MAX;
+        if is_due {
+            self.paused.insert(server, (self.after, self.begun));
+        }
+        is_due
     }
 }
 
@@ -222,5 +241,23 @@ impl<E: Env> MaintenanceRound<'_, E> {
         let request =
             DeletePartsRequest { server: server.0, parts, mark, generation: self.state.generation() };
         client.delete(&request, deadline).await.is_ok()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_long_scan_pauses_and_continues_in_the_next_turn() {
+        let (mut scan, server) = (ScanCursor::default(), ServerId(1));
+        let begun = Instant::default() + Duration::from_secs(1);
+        let later = begun + Duration::from_secs(1);
+        scan.go_to(Some(server), begun);
+        assert_eq!((1..=TURN_PAGES_MAX).find(|_| scan.pause_if_due(server)), Some(TURN_PAGES_MAX));
+        scan.go_to(Some(ServerId(2)), later);
+        assert_eq!(scan.begun, later);
+        scan.go_to(Some(server), later);
+        assert_eq!((scan.begun, scan.pages, scan.paused.len()), (begun, 0, 0));
     }
 }

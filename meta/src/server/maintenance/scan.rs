@@ -76,6 +76,9 @@ impl<E: Env> MaintenanceRound<'_, E> {
             scan.strays.finish_scan(server, scan.begun);
             let servers = self.state.chunk_servers().map(|(server, _)| server);
             scan.strays.retain_servers(&servers.filter(|server| self.is_alive(*server)).collect());
+            scan.paused.retain(|server, _| self.is_alive(*server));
+            scan.go_to(next(Some(server)), self.now());
+        } else if scan.pause_if_due(server) {
             scan.go_to(next(Some(server)), self.now());
         }
     }
