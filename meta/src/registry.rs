@@ -8,7 +8,7 @@ use crate::state::{Maintenance, ServerMode, State};
 use mooseng_core::id::{PartId, ServerId};
 use mooseng_core::plant;
 use mooseng_core::time::Instant;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// Max damaged parts tracked, for repairable and unrepairable slices each. Reads and scrubs find the rest
@@ -90,6 +90,8 @@ pub struct Registry {
     beyond_repair: BTreeMap<(PartId, ServerId), u64>,
     /// When this leader first saw the current maintenance record of each server, by the record's log index.
     maintenance_seen: BTreeMap<ServerId, (u64, Instant)>,
+    /// The servers on which a full inventory scan has found no stray part.
+    scanned_clean: BTreeSet<ServerId>,
 }
 
 impl Registry {
@@ -117,6 +119,16 @@ impl Registry {
     /// Records a heartbeat of a registered server.
     pub fn record_heartbeat(&mut self, server: ServerId, incarnation: u64, space: ServerSpace, now: Instant) {
         self.heartbeats.insert(server, Heartbeat { at: now, space, incarnation });
+    }
+
+    /// Records that a full scan of a server's inventory has found no stray part.
+    pub fn record_clean_scan(&mut self, server: ServerId) {
+        self.scanned_clean.insert(server);
+    }
+
+    /// Could this server hold parts that moved to it in the history that a restore has lost?
+    pub fn may_hold_moved_parts(&self, server: ServerId, generation: u64) -> bool {
+        generation != 0 && !self.scanned_clean.contains(&server)
     }
 
     /// Could another incarnation still be using this server id?

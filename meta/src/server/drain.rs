@@ -110,12 +110,24 @@ impl<E: Env> MetaServer<E> {
 
     pub(super) async fn check_retirement(&self, state: State, server: ServerId) -> Result<(), Status> {
         let (registry, now) = (self.with_registry(|registry| registry.clone()), self.env.clock().now());
+        // A lost server cannot be scanned, so the operator decides.
+        let is_unscanned = registry.may_hold_moved_parts(server, state.generation())
+            && registry.liveness(server, now) != ServerLiveness::Lost;
         let bytes = state.live.len() * SLICE_BYTES;
         let checked = self.env.compute(bytes, move || check_retirement(&state, &registry, now, server)).await;
         checked.map_err(|why| {
             probe!("a chunk server is still needed");
             still_needed(server, why)
-        })
+        })?;
+        if is_unscanned {
+            let why = format!(
+                "chunk server {} may hold parts that the restored metadata do not list; try again after the leader \
+                 has scanned it, or check `mooseng fsck` and use --force",
+                server.0
+            );
+            return Err(Status::new(Code::Invalid, why));
+        }
+        Ok(())
     }
 
     /// The state after a read barrier. Session 0 does not exist, but only a leader with a quorum replies.

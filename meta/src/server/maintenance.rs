@@ -99,15 +99,17 @@ struct ScanCursor {
     begun: Instant,
     /// The pages read in this server's turn.
     pages: u32,
-    /// `after` and `begun` of the scans that continue in their server's next turn.
-    paused: BTreeMap<ServerId, (Option<PartId>, Instant)>,
+    /// The scan of this server has found a stray part.
+    has_strays: bool,
+    /// `after`, `begun` and `has_strays` of the scans that continue in their server's next turn.
+    paused: BTreeMap<ServerId, (Option<PartId>, Instant, bool)>,
     strays: StrayTracker,
 }
 
 impl ScanCursor {
     fn go_to(&mut self, server: Option<ServerId>, now: Instant) {
         let paused = server.and_then(|server| self.paused.remove(&server));
-        (self.after, self.begun) = paused.unwrap_or((None, now));
+        (self.after, self.begun, self.has_strays) = paused.unwrap_or((None, now, false));
         (self.server, self.pages) = (server, 0);
     }
 
@@ -116,7 +118,7 @@ impl ScanCursor {
         self.pages += 1;
         let is_due = self.pages >= TURN_PAGES_MAX;
         if is_due {
-            self.paused.insert(server, (self.after, self.begun));
+            self.paused.insert(server, (self.after, self.begun, self.has_strays));
         }
         is_due
     }

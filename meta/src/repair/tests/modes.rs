@@ -145,3 +145,11 @@ fn parts_that_share_a_host_move_apart_and_stay_apart() {
     [1, 2, 3].into_iter().for_each(|server| cluster.drain(server));
     assert_eq!(ordered_parts(&cluster.plan()), [(2, 0, Some(1))], "only this move keeps the spread");
 }
+
+#[test]
+fn after_a_restore_a_server_may_hold_moved_parts_until_a_clean_scan() {
+    let mut registry = crate::registry::Registry::default();
+    registry.record_clean_scan(ServerId(1));
+    let may_hold = |(server, generation)| registry.may_hold_moved_parts(ServerId(server), generation);
+    assert_eq!([(1, 7), (2, 7), (2, 0)].map(may_hold), [false, true, false]);
+}

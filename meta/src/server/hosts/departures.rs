@@ -35,7 +35,10 @@ async fn round<E: Env>(server: &MetaServer<E>) -> Result<(), Status> {
             if !state.server_mode(chunk).is_draining() {
                 server.change_mode(chunk, ModeChange::Drain(Drain::KeepSpread)).await?;
             }
-            is_empty &= server.retire_chunk_server(chunk, false).await.is_ok();
+            // This also keeps a lost server: after a restore, it may have the only copy of a moved part.
+            let is_unscanned =
+                server.with_registry(|registry| registry.may_hold_moved_parts(chunk, state.generation()));
+            is_empty &= !is_unscanned && server.retire_chunk_server(chunk, false).await.is_ok();
         }
         let has_replica = view.answer.members.iter().any(|(_, member)| member.server == number);
         if is_empty && plant!("host-revoked-while-it-votes", !has_replica, true) {

@@ -72,7 +72,11 @@ impl<E: Env> MaintenanceRound<'_, E> {
         let adopted = self.adopt_strays(server, &found.strays).await;
         let deleted = self.delete_strays(scan, server, &found.strays, reply.mark).await;
         scan.after = adopted.into_iter().chain(deleted).min().or(found.next);
+        scan.has_strays |= !found.strays.is_empty();
         if scan.after.is_none() {
+            if reply.complete && !scan.has_strays {
+                self.server.with_registry(|registry| registry.record_clean_scan(server));
+            }
             scan.strays.finish_scan(server, scan.begun);
             let servers = self.state.chunk_servers().map(|(server, _)| server);
             scan.strays.retain_servers(&servers.filter(|server| self.is_alive(*server)).collect());
