@@ -167,8 +167,9 @@ impl<E: Env> drain::Drain<E> for DrainService<E> {
         request: RetireChunkServerRequest,
     ) -> Result<RetireChunkServerReply, Status> {
         let server = ServerId(convert::count("server", request.server)?);
+        let may_return = self.server.current_state().await?.level() < Level::HOSTS;
         self.server.retire_chunk_server(server, request.force).await?;
-        Ok(RetireChunkServerReply {})
+        Ok(RetireChunkServerReply { may_return })
     }
 
     async fn find_damage(&self, _: Call, request: FindDamageRequest) -> Result<FindDamageReply, Status> {
