@@ -26,6 +26,8 @@ pub struct ChunkServerConfig {
     pub metadata: Vec<Address>,
     /// The metadata servers that a leader last reported. They take precedence.
     pub members: MemberList,
+    /// If set, receives the revoked principals, for the other endpoints of this process.
+    pub revoked: Option<rpc::Revoked>,
     /// How long to wait for a metadata server's reply before trying another.
     pub metadata_timeout: Duration,
     pub store: StoreConfig,
@@ -61,6 +63,7 @@ impl ChunkServerConfig {
             disk: 0,
             metadata: Vec::new(),
             members: MemberList::default(),
+            revoked: None,
             metadata_timeout: Duration::from_millis(500),
             store: StoreConfig::default(),
             channel: rpc::ChannelConfig::default(),

@@ -85,7 +85,8 @@ pub async fn run<E: Env>(env: E, mut config: ChunkServerConfig) -> Result<(), Ch
     let usage = store.usage();
     env.note(Event::Note(format!("{} stores {} parts", config.server, usage.parts)));
     let rpc_config = config.rpc;
-    let admission = rpc::Admission::new(&rpc_config);
+    let mut admission = rpc::Admission::new(&rpc_config);
+    admission.revoked = config.revoked.clone().unwrap_or_default();
     let uploads = Uploads::new(store.clone(), &config);
     let incarnation = env.rng("chunk server life", env.clock().now().as_nanos()).word();
     let server = Arc::new(ChunkShared {

@@ -93,7 +93,8 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
         config.disk = env.file_system();
         if let Some(listener) = listen(&settings, "http").await? {
             let role = Arc::new(health::ChunkRole::new(&env, &config.address));
-            tokio::spawn(http::serve(listener, env.clone(), role));
+            let revoked = config.revoked.get_or_insert_default().clone();
+            tokio::spawn(http::serve(listener, env.clone(), role, revoked));
         }
         let (server, address) = (config.server, &config.address);
         stderr::log(format_args!(

@@ -126,11 +126,12 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
         config.driver.group.seed = env.rng("elections", 0).word();
         let role = Arc::new(health::MetaRole::new(&env, &config.address));
         tokio::spawn(role.clone().log_changes());
+        let revoked = config.revoked.get_or_insert_default().clone();
         if let Some(listener) = listen(&settings, "http").await? {
-            tokio::spawn(http::serve(listener, env.clone(), role.clone()));
+            tokio::spawn(http::serve(listener, env.clone(), role.clone(), revoked.clone()));
         }
         if let Some(listener) = listen(&settings, "grpc").await? {
-            tokio::spawn(grpc::serve(listener, config.address.clone(), env.clone(), role));
+            tokio::spawn(grpc::serve(listener, config.address.clone(), env.clone(), role, revoked));
         }
         stderr::log(format_args!(
             "{} starts at {}, data directory {}",

@@ -32,6 +32,7 @@ use mooseng_client::{SessionConfig, WITHOUT_LIMIT};
 use mooseng_core::export::Export;
 use mooseng_core::identity::Role;
 use mooseng_core::namespace::Name;
+use mooseng_net::rpc::Revoked;
 use request::MountRequest;
 use rustix::process::Signal;
 use source::MountSource;
@@ -136,7 +137,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
         reloader.start_with(&env, move || reopened.as_ref().map_or(Ok(()), LogFile::reopen));
         let role = Arc::new(MountRole::new(place.clone()));
         if let Some(listener) = listen(&request.settings, "http").await? {
-            tokio::spawn(http::serve(listener, env.clone(), role.clone()));
+            tokio::spawn(http::serve(listener, env.clone(), role.clone(), Revoked::default()));
         }
         let stop = stop_signal()?.boxed().shared();
         let (mount, subtree) = match select(pin!(connect(&env, &request)), stop.clone()).await {

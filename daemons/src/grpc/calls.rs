@@ -20,7 +20,7 @@ const HOPS_MAX: usize = 3;
 /// Forwards the calls of one connection.
 #[derive(Clone)]
 pub(super) struct Proxy {
-    client: Claims,
+    pub(super) client: Claims,
     local: Channel<RealEnv>,
     /// Cached channel to the last known leader.
     leader: Arc<Mutex<Option<Channel<RealEnv>>>>,

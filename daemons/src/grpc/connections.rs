@@ -1,10 +1,11 @@
-//! Accepts a limited number of connections, each with mutual TLS. Callers without a certificate are disconnected.
+//! Accepts a limited number of connections, each with mutual TLS. Disconnects anonymous and revoked callers.
 
 use super::calls::Proxy;
 use crate::machine::{Handshakes, RealEnv};
 use futures::future::{Either, select};
 use futures::stream::{Stream, unfold};
 use mooseng_core::env::{Address, Env};
+use mooseng_net::rpc::{REMOVED, Revoked};
 use std::io;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -22,12 +23,14 @@ pub(super) fn connections(
     listener: TcpListener,
     env: RealEnv,
     local: Address,
+    revoked: Revoked,
 ) -> impl Stream<Item = io::Result<GrpcConnection>> {
-    let acceptor = Acceptor { listener, env, local, handshakes: Handshakes::new() };
+    let acceptor = Acceptor { listener, env, local, revoked, handshakes: Handshakes::new() };
     unfold((acceptor, Arc::new(Semaphore::new(CONNECTIONS_MAX))), |(mut acceptor, permits)| async move {
         let _permit = permits.clone().acquire_owned().await.expect("the semaphore is never closed");
         let (stream, proxy) = acceptor.next().await;
-        Some((Ok(GrpcConnection { stream, proxy, _permit }), (acceptor, permits)))
+        let revoked = acceptor.revoked.clone();
+        Some((Ok(GrpcConnection { stream, proxy, revoked, _permit }), (acceptor, permits)))
     })
 }
 
@@ -35,6 +38,7 @@ struct Acceptor {
     listener: TcpListener,
     env: RealEnv,
     local: Address,
+    revoked: Revoked,
     handshakes: Handshakes<(TlsStream<TcpStream>, Proxy)>,
 }
 
@@ -46,12 +50,13 @@ impl Acceptor {
                     Either::Left((done, _)) => return done,
                     Either::Right((accepted, _)) => accepted,
                 };
-            let (env, local) = (self.env.clone(), self.local.clone());
+            let (env, local, revoked) = (self.env.clone(), self.local.clone(), self.revoked.clone());
             self.handshakes.start(peer.ip(), async move {
                 let keyring = env.net().keyring().clone();
                 let accepted = keyring.accept(stream, &["h2"]).await;
                 let (stream, caller) = accepted.inspect_err(|error| keyring.log_refusal(peer, error)).ok()?;
-                Some((stream, Proxy::new(env, local, caller?)))
+                let caller = caller.filter(|caller| !revoked.contains(caller))?;
+                Some((stream, Proxy::new(env, local, caller)))
             });
         }
     }
@@ -61,6 +66,7 @@ impl Acceptor {
 pub(super) struct GrpcConnection {
     stream: TlsStream<TcpStream>,
     proxy: Proxy,
+    revoked: Revoked,
     _permit: OwnedSemaphorePermit,
 }
 
@@ -78,6 +84,9 @@ impl AsyncRead for GrpcConnection {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
+        if self.revoked.contains(&self.proxy.client) {
+            return Poll::Ready(Err(io::Error::new(io::ErrorKind::PermissionDenied, REMOVED)));
+        }
         Pin::new(&mut self.stream).poll_read(context, buffer)
     }
 }

@@ -15,7 +15,7 @@ use futures::FutureExt;
 use mooseng_core::env::Address;
 use mooseng_net::proto::cluster::cluster_methods;
 use mooseng_net::proto::metadata::metadata_methods;
-use mooseng_net::rpc::Method;
+use mooseng_net::rpc::{Method, Revoked};
 use raw::Raw;
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -37,13 +37,21 @@ static DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/services.b
 const CALLS_MAX: usize = 64;
 /// An older connection is closed, so that its certificate is checked again.
 const CONNECTION_AGE_MAX: Duration = Duration::from_secs(23 * 3_600);
+/// An idle connection is pinged this often. If its client is revoked, reading the reply closes it.
+const PING_INTERVAL: Duration = Duration::from_secs(60);
 /// How often the health service checks readiness.
 const HEALTH_INTERVAL: Duration = Duration::from_secs(1);
 /// A longer request is refused.
 const REQUEST_BYTES_MAX: usize = 4 << 20;
 
 /// Serves gRPC until the future is dropped. `local` is the server's RPC address.
-pub async fn serve(listener: TcpListener, local: Address, env: RealEnv, role: Arc<dyn Monitored>) {
+pub async fn serve(
+    listener: TcpListener,
+    local: Address,
+    env: RealEnv,
+    role: Arc<dyn Monitored>,
+    revoked: Revoked,
+) {
     let (reporter, health) = tonic_health::server::health_reporter();
     tokio::spawn(report_health(role, reporter));
     let builder = || {
@@ -60,9 +68,10 @@ pub async fn serve(listener: TcpListener, local: Address, env: RealEnv, role: Ar
         .max_concurrent_streams(Some(CALLS_MAX as u32))
         .max_connection_age(CONNECTION_AGE_MAX)
         .max_connection_age_grace(CALL_TIMEOUT)
+        .http2_keepalive_interval(Some(PING_INTERVAL))
         .timeout(CALL_TIMEOUT);
     // Never returns, because the stream of connections never ends.
-    let _ = server.serve_with_incoming(router, connections(listener, env, local)).await;
+    let _ = server.serve_with_incoming(router, connections(listener, env, local, revoked)).await;
 }
 
 /// Periodically publishes the server's readiness as the health of each service.

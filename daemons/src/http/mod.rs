@@ -9,7 +9,8 @@ pub use metrics::Metrics;
 use crate::machine::{Handshakes, RealEnv};
 use futures::future::{BoxFuture, Either, select};
 use mooseng_core::env::{Address, Env};
-use mooseng_core::identity::{Role, Roles};
+use mooseng_core::identity::{Claims, Role, Roles};
+use mooseng_net::rpc::Revoked;
 use request::{HEADER_BYTES_MAX, HttpRequest, parse};
 use std::io;
 use std::net::SocketAddr;
@@ -40,7 +41,7 @@ pub async fn listen(address: &Address) -> io::Result<TcpListener> {
 }
 
 /// Serves HTTP and HTTPS until the future is dropped.
-pub async fn serve(listener: TcpListener, env: RealEnv, role: Arc<dyn Monitored>) {
+pub async fn serve(listener: TcpListener, env: RealEnv, role: Arc<dyn Monitored>, revoked: Revoked) {
     // A request is as short as a handshake, and gets the same limits.
     let mut requests = Handshakes::<()>::new();
     loop {
@@ -48,7 +49,7 @@ pub async fn serve(listener: TcpListener, env: RealEnv, role: Arc<dyn Monitored>
         else {
             continue;
         };
-        let (keyring, role) = (env.net().keyring().clone(), role.clone());
+        let (keyring, role, revoked) = (env.net().keyring().clone(), role.clone(), revoked.clone());
         requests.start(peer.ip(), async move {
             let is_local = peer.ip().to_canonical().is_loopback();
             let mut first = [0];
@@ -58,9 +59,13 @@ pub async fn serve(listener: TcpListener, env: RealEnv, role: Arc<dyn Monitored>
             }
             let accepted = keyring.accept(stream, &["http/1.1"]).await;
             let (stream, caller) = accepted.inspect_err(|error| keyring.log_refusal(peer, error)).ok()?;
-            respond(stream, &*role, is_local || READERS.admits(caller.as_ref())).await.ok()
+            respond(stream, &*role, is_local || is_reader(caller.as_ref(), &revoked)).await.ok()
         });
     }
+}
+
+fn is_reader(caller: Option<&Claims>, revoked: &Revoked) -> bool {
+    READERS.admits(caller) && !caller.is_some_and(|caller| revoked.contains(caller))
 }
 
 pub(crate) async fn accept(listener: &TcpListener) -> (TcpStream, SocketAddr) {
@@ -115,6 +120,8 @@ async fn respond(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use mooseng_core::identity::Validity;
+    use mooseng_core::time::WallTime;
 
     struct NotReady;
 
@@ -142,7 +149,12 @@ mod tests {
         runtime.block_on(async {
             let listener = listen(&Address::new("127.0.0.1:0")).await.unwrap();
             let address = listener.local_addr().unwrap();
-            tokio::spawn(serve(listener, RealEnv::without_disk().unwrap(), Arc::new(NotReady)));
+            tokio::spawn(serve(
+                listener,
+                RealEnv::without_disk().unwrap(),
+                Arc::new(NotReady),
+                Revoked::default(),
+            ));
             for (request, status, text) in [
                 (&b"GET /health HTTP/1.1\r\nHost: x\r\n\r\n"[..], "200 OK", "ok\n"),
                 (b"GET /ready HTTP/1.1\r\n\r\n", "503 Service Unavailable", "no leader is known\n"),
@@ -162,5 +174,15 @@ mod tests {
             let _ = stream.read_to_end(&mut response).await;
             assert!(response.is_empty() || response.starts_with(b"HTTP/1.1 400"), "{response:?}");
         });
+    }
+
+    #[test]
+    fn a_revoked_reader_is_not_trusted() {
+        let validity = Validity::starting(WallTime(0), Duration::from_secs(1));
+        let caller = Claims { principal: "reader/grafana".parse().unwrap(), validity, serial: 1 };
+        let revoked = Revoked::default();
+        assert!(is_reader(Some(&caller), &revoked));
+        revoked.extend([caller.principal.clone()]);
+        assert!(!is_reader(Some(&caller), &revoked));
     }
 }

@@ -36,6 +36,8 @@ pub struct MetaServerConfig {
     pub join: Option<Vec<Address>>,
     /// Receives the addresses of the current members, if `advertise` is set.
     pub members: MemberList,
+    /// If set, receives the revoked principals, for the other endpoints of this process.
+    pub revoked: Option<rpc::Revoked>,
     /// Whether to rejoin automatically as a new replica after losing the old one.
     pub rejoin: bool,
     /// The pause between two checks that no other member has started a new group; `None` disables them.
@@ -97,6 +99,7 @@ impl MetaServerConfig {
             groups: vec![GroupId(1)],
             join: None,
             members: MemberList::default(),
+            revoked: None,
             rejoin: true,
             replaced_check_pause: Some(std::time::Duration::from_secs(1)),
             master_key: None,

@@ -128,7 +128,8 @@ pub async fn run<E: Env>(env: E, config: MetaServerConfig) -> Result<(), MetaSer
     let address = &config.address;
     let listener = env.net().listen(address).await.map_err(|error| MetaServerError(error.to_string()))?;
     let rpc_config = rpc::ServerConfig { cluster, ..config.rpc };
-    let admission = rpc::Admission::new(&rpc_config);
+    let mut admission = rpc::Admission::new(&rpc_config);
+    admission.revoked = config.revoked.clone().unwrap_or_default();
     let inline_bytes_urgent = config.files.inline_bytes_max / 2;
     let extents_urgent = config.files.extent_bytes_max / EXTENT_BYTES / 2;
     let planner = Planner::new(CompactionConfig { inline_bytes_urgent, extents_urgent, ..config.compaction });

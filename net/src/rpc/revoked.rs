@@ -9,12 +9,16 @@ use std::sync::{Arc, PoisonError, RwLock};
 pub const REMOVED: &str = "this host or credential was removed from the cluster";
 
 /// Clones share the set. It only grows, so a report from a replica that lags behind revives no principal.
-#[derive(Clone, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct Revoked(Arc<RwLock<BTreeSet<Principal>>>);
 
 impl Revoked {
     pub fn extend(&self, principals: impl IntoIterator<Item = Principal>) {
         self.0.write().unwrap_or_else(PoisonError::into_inner).extend(principals);
+    }
+
+    pub fn contains(&self, caller: &Claims) -> bool {
+        self.contains_any([Some(caller), None])
     }
 
     pub(super) fn contains_any(&self, callers: [Option<&Claims>; 2]) -> bool {
