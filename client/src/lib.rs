@@ -10,6 +10,7 @@ mod error;
 pub mod file;
 mod holds;
 pub mod mount;
+mod planted;
 mod session;
 mod window;
 

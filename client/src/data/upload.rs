@@ -105,21 +105,15 @@ impl SliceUpload {
             self.placements.iter().filter(|place| matches!(place, PartPlacement::Durable(_))).count();
         let needed = usize::from(self.class.parts_to_commit());
         if stored >= needed {
+            let mut servers: Vec<_> = self.placements.iter().map(|place| place.server()).collect();
             if stored < self.placements.len() {
                 probe!("slice committed under-replicated");
-                plant!("missing-part-shifts-locations", (), return self.planted_without_gaps());
+                servers =
+                    plant!("missing-part-shifts-locations", servers, crate::planted::without_gaps(servers));
             }
-            return UploadStatus::Durable(self.placements.iter().map(|place| place.server()).collect());
+            return UploadStatus::Durable(servers);
         }
         self.retry_or_fail(stored, needed, timed_out)
-    }
-
-    /// Planted bug: lists the servers of the durable parts first, whatever their indexes.
-    #[allow(dead_code, reason = "only a planted bug does it")]
-    fn planted_without_gaps(&self) -> UploadStatus {
-        let mut servers: Vec<_> = self.placements.iter().map(|place| place.server()).collect();
-        servers.sort_by_key(Option::is_none);
-        UploadStatus::Durable(servers)
     }
 
     /// Handles too few durable parts. Full disks fail immediately. A shortage of servers may be brief, so it
