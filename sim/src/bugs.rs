@@ -532,6 +532,7 @@ pub const BUGS_ELSEWHERE: &[(&str, &str)] = &[
     ("member-list-not-learned", "client/tests/all/plants.rs"),
     ("reopen-skips-permissions", "client/tests/all/plants.rs"),
     ("deferred-close-never-reported", "client/tests/all/plants.rs"),
+    ("set-id-cleared-in-a-second-change", "client/tests/all/ranges.rs"),
     ("takeover-not-fenced", "client/tests/all/plants.rs"),
     ("lock-outlives-its-handle", "client/tests/all/locks.rs"),
     ("late-release-drops-new-lock", "client/tests/all/locks.rs"),

@@ -21,7 +21,7 @@ use futures::stream::{self, StreamExt};
 use mooseng_core::env::{Clock, Env, sleep};
 use mooseng_core::extent::{CompactionJob, FileExtent, GRANT_MAX, NewSlice, SliceInfo};
 use mooseng_core::id::{InodeId, SliceId};
-use mooseng_core::namespace::{InlinePlace, Op};
+use mooseng_core::namespace::{Caller, InlinePlace, Op};
 use mooseng_core::probe;
 use std::time::Duration;
 
@@ -164,7 +164,7 @@ impl<E: Env> Worker<'_, E> {
         }
         let slice = self.store.write_slice(slice, job.class, bytes.freeze()).await?;
         probe!("inline slices are stored on chunk servers");
-        self.leader.change(&Op::StoreInline { slice, places }).await.map(drop)
+        self.leader.change(&Caller::ROOT, &Op::StoreInline { slice, places }).await.map(drop)
     }
 
     /// Reads the job's extents, sorted by offset. Skips unreadable ones, so a lost slice does not block the
@@ -221,7 +221,7 @@ impl<E: Env> Worker<'_, E> {
         }
         let extents = granted.iter().zip(packed).flat_map(|(slice, packed)| packed.extents(*slice)).collect();
         let compact = Op::Compact { inode: job.inode, replaced, slices, extents };
-        self.leader.change(&compact).await.map(drop)
+        self.leader.change(&Caller::ROOT, &compact).await.map(drop)
     }
 }
 

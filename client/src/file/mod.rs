@@ -269,11 +269,6 @@ impl<E: Env> OpenFileSet<E> {
         })
     }
 
-    /// Will the commit of a file's buffered writes clear its set-id bits?
-    pub fn clears_set_id(&self, inode: InodeId) -> bool {
-        self.find(inode).is_some_and(|file| file.with(|state| state.clears_set_id()))
-    }
-
     /// Does this mount know a newer version than `reported`, from its own change or from a later reply?
     pub fn is_stale(&self, inode: InodeId, reported: Size) -> bool {
         self.table()

@@ -14,7 +14,7 @@ use mooseng_core::class::CHUNK_BYTES;
 use mooseng_core::env::{Clock, Env, sleep};
 use mooseng_core::extent::{SIZE_MAX, chunk_of};
 use mooseng_core::id::InodeId;
-use mooseng_core::namespace::{Op, Refusal};
+use mooseng_core::namespace::{Caller, Op, Refusal};
 use mooseng_core::time::Instant;
 use mooseng_core::{plant, probe};
 use std::collections::VecDeque;
@@ -367,24 +367,25 @@ impl<E: Env> OpenFile<E> {
         plant!("close-does-not-wait", self.fsync().await, planted::close_without_waiting(self))
     }
 
-    /// Sets the file size.
-    pub async fn truncate(&self, size: u64) -> Result<(), FileError> {
+    /// Sets the file size. Unless `caller` is root, the same change clears the set-id bits. So do
+    /// [`Self::lengthen`] and [`Self::copy_range`].
+    pub async fn truncate(&self, caller: &Caller, size: u64) -> Result<(), FileError> {
         self.check_errors()?;
         if size > SIZE_MAX {
             return Err(FileError::TooLarge);
         }
-        self.file.truncate(size).await
+        self.file.truncate(caller, size).await
     }
 
     /// Extends the file to at least `size`. Never shrinks it, even if another client has extended it further.
-    pub async fn lengthen(&self, size: u64) -> Result<(), FileError> {
+    pub async fn lengthen(&self, caller: &Caller, size: u64) -> Result<(), FileError> {
         self.check_errors()?;
         if size > SIZE_MAX {
             return Err(FileError::TooLarge);
         }
         // Fail instead of queuing behind data that wait for space.
         self.file.flush().await?;
-        self.file.grow(Op::Lengthen { inode: self.inode(), size }).await
+        self.file.grow(caller, Op::Lengthen { inode: self.inode(), size }).await
     }
 
     /// Copies up to `length` bytes at `offset` by reference, to another file or within this one. Returns the
@@ -393,6 +394,7 @@ impl<E: Env> OpenFile<E> {
     /// On [`Refusal::Unsupported`] nothing has changed, and the caller must read and write instead.
     pub async fn copy_range(
         &self,
+        caller: &Caller,
         offset: u64,
         (target, target_offset): (&Self, u64),
         length: u64,
@@ -419,7 +421,7 @@ impl<E: Env> OpenFile<E> {
             offset: target_offset,
             length,
         };
-        match target.file.grow(copy).await {
+        match target.file.grow(caller, copy).await {
             Ok(()) => Ok(length),
             // The source has changed, the servers are at their extent limit, or they are too old for this
             // operation.

@@ -6,11 +6,12 @@ use futures::future::BoxFuture;
 use mooseng_core::env::Env;
 use mooseng_core::extent::{FileExtent, SliceInfo};
 use mooseng_core::id::{InodeId, SliceId};
-use mooseng_core::namespace::{Answer, Attr, Op, Query};
+use mooseng_core::namespace::{Answer, Attr, Caller, Op, Query};
 
-/// Sends the metadata requests of open files. Permissions were checked at open, so the requests name no caller.
+/// Sends the metadata requests of open files. Permissions were checked at open.
 pub trait FileService: Send + Sync + 'static {
-    fn change<'a>(&'a self, op: &'a Op) -> PendingAnswer<'a>;
+    /// If `caller` is not root, a change of the contents also clears the set-id bits.
+    fn change<'a>(&'a self, caller: &'a Caller, op: &'a Op) -> PendingAnswer<'a>;
 
     fn ask<'a>(&'a self, query: &'a Query) -> PendingAnswer<'a>;
 
@@ -58,7 +59,7 @@ pub enum Delegation {
 impl dyn FileService + '_ {
     /// Grants 1 to `count` slice ids, usable by any file in this file's slot.
     pub async fn grant(&self, inode: InodeId, count: u32) -> Result<Vec<SliceId>, FileError> {
-        match self.change(&Op::GrantSlices { inode, count }).await? {
+        match self.change(&Caller::ROOT, &Op::GrantSlices { inode, count }).await? {
             Answer::Slices { first, count } => {
                 Ok((0..u64::from(count)).filter_map(|at| first.plus(at)).collect())
             }
@@ -68,12 +69,12 @@ impl dyn FileService + '_ {
 
     /// Releases slices that will never be committed.
     pub(super) async fn abandon(&self, slices: Vec<SliceId>) -> Result<(), FileError> {
-        self.change(&Op::AbandonSlices { slices }).await.map(drop)
+        self.change(&Caller::ROOT, &Op::AbandonSlices { slices }).await.map(drop)
     }
 
     /// Changes a file's contents or size. Returns the new size.
-    pub(super) async fn change_file(&self, op: &Op) -> Result<Size, FileError> {
-        match self.change(op).await? {
+    pub(super) async fn change_file(&self, caller: &Caller, op: &Op) -> Result<Size, FileError> {
+        match self.change(caller, op).await? {
             Answer::Attr(attr) => Ok((&attr).into()),
             other => Err(unexpected_reply(&other)),
         }
@@ -90,8 +91,8 @@ impl dyn FileService + '_ {
 }
 
 impl<E: Env> FileService for Session<E> {
-    fn change<'a>(&'a self, op: &'a Op) -> PendingAnswer<'a> {
-        Box::pin(async move { Ok(self.mutate(op).await?.outcome?) })
+    fn change<'a>(&'a self, caller: &'a Caller, op: &'a Op) -> PendingAnswer<'a> {
+        Box::pin(async move { Ok(self.mutate_as(caller, op).await?.outcome?) })
     }
 
     fn ask<'a>(&'a self, query: &'a Query) -> PendingAnswer<'a> {

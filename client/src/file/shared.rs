@@ -14,7 +14,7 @@ use mooseng_core::class::{CHUNK_BYTES, StorageClass};
 use mooseng_core::env::{Clock, Env, sleep};
 use mooseng_core::extent::{INLINE_BYTES_MAX, SIZE_MAX};
 use mooseng_core::id::InodeId;
-use mooseng_core::namespace::{AttrChange, Op};
+use mooseng_core::namespace::{AttrChange, Caller, Op};
 use mooseng_core::plant;
 use mooseng_core::time::Instant;
 use std::collections::BTreeMap;
@@ -22,6 +22,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// With this many sets of a file in flight, further small synchronous writes share one set.
 const GROUP_COMMIT_UPLOADS: usize = 2;
+
+/// Stands for any user other than root.
+const UNPRIVILEGED: Caller = Caller { uid: 65_534, gid: 65_534, groups: Vec::new() };
 
 /// Resources shared by all files of a mount.
 pub(super) struct MountContext<E: Env> {
@@ -325,40 +328,42 @@ impl<E: Env> SharedFile<E> {
 
     /// Sets the file size after all earlier writes. Runs even if the caller stops waiting, because later
     /// changes queue behind it.
-    pub(super) async fn truncate(self: &Arc<Self>, size: u64) -> Result<(), FileError> {
+    pub(super) async fn truncate(self: &Arc<Self>, caller: &Caller, size: u64) -> Result<(), FileError> {
         // Fail instead of queuing behind data that wait for space: meanwhile the kernel would block removing
         // the file.
         if self.with(|state| state.has_unwritten_below(size)) {
             plant!("truncate-skips-dirty-data", self.flush().await?, ());
         }
-        let number = {
+        let (number, clears_set_id) = {
             let mut inner = self.lock();
             plant!("truncate-skips-dirty-data", inner.seal(), ());
-            inner.state.queue_truncation(size)
+            (inner.state.queue_truncation(size), inner.state.clears_set_id())
         };
+        // The set-id bits stay cleared even if the truncation discards the writes that cleared them.
+        let caller = if clears_set_id && caller.is_root() { UNPRIVILEGED } else { caller.clone() };
         let change = AttrChange { size: Some(size), by_handle: true, ..AttrChange::default() };
-        self.resize(number, Op::SetAttr { inode: self.inode, change }).await
+        self.resize(number, caller, Op::SetAttr { inode: self.inode, change }).await
     }
 
     /// Queues a change that never shortens the file, like a truncation, and waits for it.
-    pub(super) async fn grow(self: &Arc<Self>, op: Op) -> Result<(), FileError> {
+    pub(super) async fn grow(self: &Arc<Self>, caller: &Caller, op: Op) -> Result<(), FileError> {
         let number = {
             let mut inner = self.lock();
             inner.state.has_space()?;
             inner.seal();
             inner.state.queue_lengthening()
         };
-        self.resize(number, op).await
+        self.resize(number, caller.clone(), op).await
     }
 
     /// Changes the size in its turn.
-    async fn resize(self: &Arc<Self>, number: u64, op: Op) -> Result<(), FileError> {
+    async fn resize(self: &Arc<Self>, number: u64, caller: Caller, op: Op) -> Result<(), FileError> {
         self.start_uploads();
         let (report, reported) = oneshot::channel();
         let file = self.clone();
         self.mount.env.spawn("resize", async move {
             file.wait_for_turn(number).await;
-            let outcome = file.mount.service.change_file(&op).await.map(|size| {
+            let outcome = file.mount.service.change_file(&caller, &op).await.map(|size| {
                 if matches!(op, Op::SetAttr { .. }) {
                     return Some(size);
                 }

@@ -13,7 +13,7 @@ use mooseng_core::env::{Clock, Env, sleep};
 use mooseng_core::event::{Event, LossCause};
 use mooseng_core::extent::{FileExtent, NewSlice, SIZE_MAX};
 use mooseng_core::id::SliceId;
-use mooseng_core::namespace::{Op, Refusal};
+use mooseng_core::namespace::{Caller, Op, Refusal};
 use mooseng_core::time::Instant;
 use mooseng_core::{plant, probe};
 use std::sync::Arc;
@@ -185,7 +185,7 @@ impl<E: Env> SharedFile<E> {
         let (inline, class) = (inline::runs(&slices, &extents), slices.first().map(|slice| slice.class));
         let commit = Op::Commit { inode: self.inode, slices, extents: extents.clone(), mtime, terms };
         let before = self.with(|state| state.committed().size());
-        match service.change_file(&commit).await {
+        match service.change_file(&Caller::ROOT, &commit).await {
             Err(FileError::SessionLost) => {
                 self.release(granted, &FileError::SessionLost).await;
                 // It may have taken effect before the session was lost, and the leader does not remember.

@@ -45,18 +45,13 @@ impl<E: Env> Mount<E> {
         let Some(size) = change.size else { return self.set(caller, inode, change).await };
         // A queued truncation discards buffered data, even if the leader refuses it later.
         self.check_flags(inode, InodeFlags::IMMUTABLE.and(InodeFlags::APPEND_ONLY)).await?;
-        // The set-id bits stay cleared even if the truncation discards the writes that cleared them.
-        let clears_set_id = !caller.is_root() || self.open_files.clears_set_id(inode);
         // Order the truncation with local writes to the file.
         match file {
-            Some(file) => file.open.truncate(size).await?,
+            Some(file) => file.open.truncate(caller, size).await?,
             None if plant!("resize-overtakes-writes", self.open_files.size(inode).is_some(), false) => {
                 self.resize(caller, inode, size).await?
             }
             None => return self.set(caller, inode, change).await,
-        }
-        if clears_set_id {
-            self.drop_privileges(inode).await?;
         }
         let rest = AttrChange { size: None, ..change };
         if rest == (AttrChange { by_handle: rest.by_handle, ..AttrChange::default() }) {

@@ -9,9 +9,7 @@ use crate::file::{FileError, FileService, OpenFile};
 use bytes::Bytes;
 use mooseng_core::env::{Clock, Env};
 use mooseng_core::id::InodeId;
-use mooseng_core::namespace::{
-    Access, Attr, AttrChange, Caller, FileKind, InodeFlags, Name, Op, Query, Refusal, without_set_id,
-};
+use mooseng_core::namespace::{Access, Attr, Caller, FileKind, InodeFlags, Name, Op, Query, Refusal};
 use mooseng_core::time::WallTime;
 use mooseng_core::{plant, probe};
 use std::sync::{Mutex, PoisonError};
@@ -281,21 +279,6 @@ impl<E: Env> Mount<E> {
         Ok(current.flags.refuse_if(forbidding)?)
     }
 
-    /// Clears the set-id bits after a non-root user has changed the contents.
-    pub(super) async fn drop_privileges(&self, inode: InodeId) -> Result<(), FsError> {
-        // The leader has cleared them, because it did not run the change as root.
-        if self.sessions.is_squashed() {
-            return Ok(());
-        }
-        let old_mode = self.query_attr(&Caller::ROOT, &Query::GetAttr { inode }).await?.mode;
-        let new_mode = without_set_id(old_mode);
-        if new_mode != old_mode {
-            let change = AttrChange { mode: Some(new_mode), ..AttrChange::default() };
-            self.change_attr(&Caller::ROOT, &Op::SetAttr { inode, change }).await?;
-        }
-        Ok(())
-    }
-
     /// Waits until written data are stored on the servers, for close(2).
     pub async fn flush(&self, handle: HandleId) -> Result<(), FsError> {
         let file = self.files.get(handle)?;
@@ -336,7 +319,7 @@ impl<E: Env> Mount<E> {
     pub(super) async fn resize(&self, caller: &Caller, inode: InodeId, to: u64) -> Result<(), FsError> {
         let access = plant!("open-file-truncated-by-all", Access::WRITE, Access::default());
         let attr = attr(self.sessions.query(caller, &Query::Access { inode, access }).await?)?;
-        Ok(self.open_files.open(inode, attr.class, (&attr).into()).truncate(to).await?)
+        Ok(self.open_files.open(inode, attr.class, (&attr).into()).truncate(caller, to).await?)
     }
 }
 

@@ -4,8 +4,7 @@ use super::files::READ_TRIES;
 use super::{FsError, HandleId, Mount, attr, unexpected_reply};
 use mooseng_core::env::{Clock, Env};
 use mooseng_core::extent::FileExtent;
-use mooseng_core::id::InodeId;
-use mooseng_core::namespace::{Answer, Caller, InodeFlags, Op, Query, Refusal};
+use mooseng_core::namespace::{Answer, Caller, Op, Query, Refusal};
 use mooseng_core::plant;
 
 /// The mode of fallocate(2).
@@ -54,7 +53,7 @@ impl CopyAttempts {
 }
 
 impl<E: Env> Mount<E> {
-    /// Implements fallocate(2). Like a write, clears set-id bits unless the caller is root.
+    /// Implements fallocate(2). If it changes the file, it clears set-id bits unless the caller is root.
     pub async fn reserve(
         &self,
         caller: &Caller,
@@ -69,13 +68,12 @@ impl<E: Env> Mount<E> {
         }
         let end = offset.checked_add(length).filter(|_| length > 0);
         let end = end.ok_or(FsError::Refused(Refusal::Invalid))?;
-        self.drop_privileges_if_flagged(caller, file.open.inode()).await?;
         if matches!(mode, Reserve::Punch | Reserve::Zero) {
             // Earlier writes must be committed before the punch.
             plant!("punch-overtakes-writes", file.open.fsync().await?, ());
             let inode = file.open.inode();
             let op = Op::Punch { inode, offset, length };
-            let attr = attr(self.sessions.change(&Caller::ROOT, &op).await?)?;
+            let attr = attr(self.sessions.change(caller, &op).await?)?;
             self.open_files.on_local_change(inode, (&attr).into());
         }
         if matches!(mode, Reserve::Grow | Reserve::Zero) {
@@ -86,11 +84,8 @@ impl<E: Env> Mount<E> {
             let size = file.open.size();
             if end > size {
                 self.check_space(committed.class, end - size.max(offset)).await?;
-                file.open.lengthen(end).await?;
+                file.open.lengthen(caller, end).await?;
             }
-        }
-        if !caller.is_root() {
-            self.drop_privileges(file.open.inode()).await?;
         }
         Ok(())
     }
@@ -119,7 +114,6 @@ impl<E: Env> Mount<E> {
             self.lease_pages(target_handle).await?;
             self.check_flags(inode, target.mode.flags_against_overwrite()).await?;
         }
-        self.drop_privileges_if_flagged(caller, inode).await?;
         // An interrupted caller keeps its cached pages of the target, although the copy may take effect.
         self.sessions.pages().invalidate(inode);
         let is_same = source.open.inode() == inode;
@@ -131,7 +125,8 @@ impl<E: Env> Mount<E> {
                 break;
             }
             let (delegated, sharing_epoch) = (source.open.is_delegated(), self.sessions.sharing_epoch());
-            let copied = source.open.copy_range(offset, (&target.open, target_offset), length).await?;
+            let copied =
+                source.open.copy_range(caller, offset, (&target.open, target_offset), length).await?;
             attempts.add(copied);
             // As with reads, a new leader may have delegated the source to another client. A copy within one
             // file is safe: that client writes back before the file changes.
@@ -139,18 +134,8 @@ impl<E: Env> Mount<E> {
                 break;
             }
         }
-        let copied = attempts.copied;
         self.record_file_read(&source, at);
-        if copied > 0 && !caller.is_root() {
-            self.drop_privileges(inode).await?;
-        }
-        Ok(copied)
-    }
-
-    /// Flags forbid clearing the set-id bits. That must fail the call before the contents change.
-    async fn drop_privileges_if_flagged(&self, caller: &Caller, inode: InodeId) -> Result<(), FsError> {
-        let is_flagged = self.open_files.possible_flags(inode) != InodeFlags::NONE;
-        if is_flagged && !caller.is_root() { self.drop_privileges(inode).await } else { Ok(()) }
+        Ok(attempts.copied)
     }
 
     /// The first data or hole offset at or after `from`; `None` past the end of the file.

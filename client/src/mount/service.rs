@@ -9,6 +9,7 @@ use mooseng_core::capability::PartAccess;
 use mooseng_core::env::{Clock, Env};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Caller, Op, Query};
+use mooseng_core::plant;
 use std::sync::Arc;
 
 impl<E: Env> ServerSource for Arc<MountSessions<E>> {
@@ -32,8 +33,17 @@ impl<E: Env> Authorizer for MountSessions<E> {
 }
 
 impl<E: Env> FileService for MountSessions<E> {
-    fn change<'a>(&'a self, op: &'a Op) -> PendingAnswer<'a> {
-        Box::pin(async move { Ok(self.mutate(&Caller::ROOT, op, false).await?.0?) })
+    fn change<'a>(&'a self, caller: &'a Caller, op: &'a Op) -> PendingAnswer<'a> {
+        Box::pin(async move {
+            if !caller.is_root() {
+                plant!(
+                    "set-id-cleared-in-a-second-change",
+                    (),
+                    return crate::planted::change_then_chmod(self, op).await
+                );
+            }
+            Ok(self.mutate(caller, op, false).await?.0?)
+        })
     }
 
     fn ask<'a>(&'a self, query: &'a Query) -> PendingAnswer<'a> {

@@ -173,7 +173,7 @@ async fn write(env: SimEnv, mount: Arc<Mount>, number: u64) -> Vec<u8> {
         match rng.below(8) {
             0 => {
                 let size = rng.below(model.len() as u64 + 5_000);
-                file.truncate(size).await.unwrap();
+                file.truncate(&Caller::ROOT, size).await.unwrap();
                 model.resize(size as usize, 0);
             }
             1 => file.fsync().await.unwrap(),

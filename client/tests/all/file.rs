@@ -9,7 +9,7 @@ use mooseng_client::data::{SliceStore, SliceStoreConfig};
 use mooseng_client::file::{CommitLimits, FileConfig, FileError, OpenFile, OpenFileSet, Size};
 use mooseng_core::env::{Env, sleep};
 use mooseng_core::id::{IdKind, InodeId, PartId, ServerId, Slot};
-use mooseng_core::namespace::Refusal;
+use mooseng_core::namespace::{Caller, Refusal};
 use mooseng_core::random::{Rng, stream};
 use mooseng_sim::machine::{Fault, NodeId, SimEnv};
 use std::collections::{BTreeMap, BTreeSet};
@@ -154,7 +154,7 @@ async fn random_ops(env: SimEnv, mount: Mount, number: u64, steps: u32) -> Vec<u
             }
             16 => {
                 let size = rng.below(model.len() as u64 * 5 / 4 + 1);
-                file.truncate(size).await.unwrap();
+                file.truncate(&Caller::ROOT, size).await.unwrap();
                 model.resize(size as usize, 0);
             }
             17 => file.fsync().await.unwrap(),
@@ -268,7 +268,10 @@ fn calls_do_not_hang_on_full_disks() {
             let written = mount.open(number, "copies=2").write(0, &vec![1; 2 << 20]).await;
             assert!(matches!(written, Err(FileError::NoSpace { .. })), "file {number}");
         }
-        assert!(matches!(mount.open(1, "copies=2").truncate(9).await, Err(FileError::NoSpace { .. })));
+        assert!(matches!(
+            mount.open(1, "copies=2").truncate(&Caller::ROOT, 9).await,
+            Err(FileError::NoSpace { .. })
+        ));
     });
 }
 
@@ -301,7 +304,7 @@ fn growth_behind_data_that_wait_for_space_is_refused() {
             mount.meta().shared = true;
             let grown = match appends {
                 true => file.append(b"refused", false).await.map(drop),
-                false => file.lengthen(50).await,
+                false => file.lengthen(&Caller::ROOT, 50).await,
             };
             assert!(matches!(grown, Err(FileError::NoSpace { .. })));
             set_full(&servers, false);
@@ -322,7 +325,7 @@ fn truncation_unblocks_a_file_that_waits_for_space() {
         let file = mount.open(1, "copies=2");
         file.write(0, b"lost").await.unwrap();
         assert!(matches!(file.fsync().await, Err(FileError::NoSpace { .. })));
-        file.truncate(0).await.unwrap();
+        file.truncate(&Caller::ROOT, 0).await.unwrap();
         file.fsync().await.unwrap();
         assert_eq!((file.size(), file.read(0, 9).await.unwrap()), (0, Bytes::new()));
     });
@@ -508,11 +511,15 @@ fn a_copy_refers_to_the_slices_of_its_source() {
         assert_eq!(target.read(0, 10).await.unwrap(), vec![9; 10]);
         source.write(0, &[1; 30_000]).await.unwrap();
         source.write(40_000, &[2; 10_000]).await.unwrap();
-        assert_eq!(source.copy_range(0, (&target, 5_000), 1 << 20).await, Ok(50_000));
+        assert_eq!(source.copy_range(&Caller::ROOT, 0, (&target, 5_000), 1 << 20).await, Ok(50_000));
         let copied = [vec![9; 5_000], vec![1; 30_000], vec![0; 10_000], vec![2; 10_000], vec![9; 5_000]];
         assert!(target.read(0, 1 << 20).await.unwrap() == copied.concat());
-        assert_eq!(source.copy_range(50_000, (&target, 0), 1 << 20).await, Ok(0), "the source ends there");
-        let short = source.copy_range(10, (&target, 0), 100).await;
+        assert_eq!(
+            source.copy_range(&Caller::ROOT, 50_000, (&target, 0), 1 << 20).await,
+            Ok(0),
+            "the source ends there"
+        );
+        let short = source.copy_range(&Caller::ROOT, 10, (&target, 0), 100).await;
         assert_eq!(short, Err(FileError::Refused(Refusal::Unsupported)), "short ranges are refused");
     });
     let extents = |number| cluster.meta().files[&inode(number)].extents.clone();
@@ -605,7 +612,7 @@ fn a_shared_file_is_neither_buffered_nor_cached() {
         assert_eq!(there.append(b", there", false).await.unwrap(), 9);
         assert_eq!(here.append(b" and here", false).await.unwrap(), 16);
         assert_eq!(there.read(0, 99).await.unwrap(), &b"from here, there and here"[..]);
-        there.truncate(4).await.unwrap();
+        there.truncate(&Caller::ROOT, 4).await.unwrap();
         assert_eq!(here.read(0, 99).await.unwrap(), &b"from"[..]);
     });
 }

@@ -6,7 +6,7 @@ use mooseng_core::class::StorageClass;
 use mooseng_core::env::{Env, sleep};
 use mooseng_core::extent::{FileExtent, NewSlice, SliceInfo};
 use mooseng_core::id::{InodeId, PartId, SliceId};
-use mooseng_core::namespace::{Answer, Attr, AttrChange, CommitTerms, FileKind, Op, Query, Refusal};
+use mooseng_core::namespace::{Answer, Attr, AttrChange, Caller, CommitTerms, FileKind, Op, Query, Refusal};
 use mooseng_core::random::Rng;
 use mooseng_core::time::WallTime;
 use mooseng_sim::machine::SimEnv;
@@ -99,7 +99,7 @@ impl File {
 }
 
 impl FileService for FakeMeta {
-    fn change<'a>(&'a self, op: &'a Op) -> PendingAnswer<'a> {
+    fn change<'a>(&'a self, _: &'a Caller, op: &'a Op) -> PendingAnswer<'a> {
         Box::pin(async move {
             self.delay().await;
             self.apply(&mut self.metadata.lock().unwrap(), op.clone())

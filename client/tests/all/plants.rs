@@ -63,7 +63,8 @@ fn a_copy_includes_dirty_data() -> bool {
     let mut cluster = cluster();
     cluster.run(|mount| async move {
         let (source, target) = (mount.open(1, "copies=2"), mount.open(2, "copies=2"));
-        source.write(0, b"new").await.is_ok() && source.copy_range(0, (&target, 0), 3).await == Ok(3)
+        source.write(0, b"new").await.is_ok()
+            && source.copy_range(&Caller::ROOT, 0, (&target, 0), 3).await == Ok(3)
     })
 }
 

@@ -4,9 +4,10 @@
 use crate::locks::{Host, MountWorld, READ_AND_WRITE};
 use futures::future::join;
 use mooseng_client::mount::Reserve;
-use mooseng_core::env::{Clock, Env};
+use mooseng_core::env::{Clock, Env, sleep};
 
-use mooseng_core::namespace::Caller;
+use mooseng_core::namespace::{AttrChange, Caller};
+use mooseng_core::plant;
 use std::time::Duration;
 
 async fn reserve(host: &Host, length: u64, mode: Reserve) {
@@ -77,4 +78,45 @@ fn a_copy_invalidates_the_page_cache_of_its_target() {
         [keeps_cache, open().await]
     });
     assert_eq!(keeps_cache, [false, false]);
+}
+
+/// A user truncates, extends, punches and overwrites a set-uid file. Another mount looks at the file all the time, and
+/// sees every state that a crash could leave.
+fn set_id_bits_end_with_the_old_contents() -> bool {
+    const USER: Caller = Caller { uid: 7, gid: 7, groups: Vec::new() };
+    let mut world = MountWorld::new(13, 2);
+    (0..4).all(|call| {
+        let before = world.run(0, |hosts| async move {
+            reserve(&hosts[0], 5 << 20, Reserve::Grow).await;
+            let change = AttrChange { mode: Some(0o4777), ..AttrChange::default() };
+            let inode = hosts[0].lookup("1").await.inode;
+            hosts[0].mount.setattr(&Caller::ROOT, inode, None, change).await.unwrap()
+        });
+        world.spawn(0, move |host| async move {
+            let (mount, [source, target]) = (&host.mount, host.files);
+            let resize = AttrChange { size: Some(100), ..AttrChange::default() };
+            match call {
+                0 => _ = mount.setattr(&USER, before.inode, Some(target), resize).await.unwrap(),
+                1 => mount.reserve(&USER, target, 0, 200, Reserve::Grow).await.unwrap(),
+                2 => mount.reserve(&USER, target, 0, 200, Reserve::Punch).await.unwrap(),
+                _ => _ = mount.copy_range(&USER, (source, 0), (target, 0), 1 << 30).await.unwrap(),
+            }
+        });
+        world.run(1, |hosts| async move {
+            loop {
+                let seen = hosts[1].lookup("1").await;
+                if seen.version > before.version {
+                    hosts[1].pause(50).await;
+                    return seen.mode == 0o777;
+                }
+                sleep(&hosts[1].env, Duration::from_micros(20)).await;
+            }
+        })
+    })
+}
+
+#[test]
+fn no_mount_sees_set_id_bits_on_the_contents_of_a_user() {
+    assert!(set_id_bits_end_with_the_old_contents());
+    assert!(!plant::with_bug("set-id-cleared-in-a-second-change", set_id_bits_end_with_the_old_contents));
 }

@@ -114,10 +114,10 @@ struct CompactionWorker {
 }
 
 impl FileService for CompactionWorker {
-    fn change<'a>(&'a self, op: &'a Op) -> PendingAnswer<'a> {
+    fn change<'a>(&'a self, caller: &'a Caller, op: &'a Op) -> PendingAnswer<'a> {
         Box::pin(async move {
-            let Some(record) = &self.shared.record else { return self.session.change(op).await };
-            let call = OpenCall::begin(record, self.client, &Caller::ROOT, CallInput::Change(op.clone()));
+            let Some(record) = &self.shared.record else { return self.session.change(caller, op).await };
+            let call = OpenCall::begin(record, self.client, caller, CallInput::Change(op.clone()));
             let result = self.execute(op, &call).await;
             Ok(call.end(result)?.outcome?)
         })

@@ -104,8 +104,11 @@ impl SessionProxy {
 }
 
 impl FileService for SessionProxy {
-    fn change<'a>(&'a self, op: &'a Op) -> PendingAnswer<'a> {
-        Box::pin(async move { self.answer(self.runner().await?.change(op.clone()).await) })
+    fn change<'a>(&'a self, caller: &'a Caller, op: &'a Op) -> PendingAnswer<'a> {
+        Box::pin(async move {
+            let runner = self.client.runner(&self.env, caller.clone()).await?;
+            self.answer(runner.change(op.clone()).await)
+        })
     }
 
     fn ask<'a>(&'a self, query: &'a Query) -> PendingAnswer<'a> {
@@ -293,7 +296,7 @@ impl ClientFiles {
         let change = DataChange::Truncate { size };
         let (id, _) = record.begin_change(file, self.client.number, open.handle, change);
         self.trace(|| format!("handle {}: change {id} truncates to {size}", open.handle));
-        match open.file.truncate(size).await {
+        match open.file.truncate(&Caller::ROOT, size).await {
             Ok(()) => {
                 let now = self.tick();
                 record.contents(|contents| contents.committed(file, id, now));
@@ -307,7 +310,7 @@ impl ClientFiles {
         let origin = Origin { file: source.file.inode(), offset: from, opened: source.opened };
         let change = DataChange::Copy { offset, length, origin };
         let (id, _) = record.begin_change(file, self.client.number, open.handle, change);
-        let copied = match source.file.copy_range(from, (&open.file, offset), length).await {
+        let copied = match source.file.copy_range(&Caller::ROOT, from, (&open.file, offset), length).await {
             Ok(copied) => copied,
             // A program would fall back to read and write, which other steps cover.
             Err(FileError::Refused(Refusal::Unsupported)) => 0,

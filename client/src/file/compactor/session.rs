@@ -10,7 +10,7 @@ use mooseng_core::capability::PartAccess;
 use mooseng_core::env::Env;
 use mooseng_core::extent::CompactionJob;
 use mooseng_core::id::InodeId;
-use mooseng_core::namespace::{Op, Query};
+use mooseng_core::namespace::{Caller, Op, Query};
 use std::future::Future;
 use std::sync::Arc;
 
@@ -98,8 +98,8 @@ impl<E: Env> Authorizer for WorkerSession<E> {
 }
 
 impl<E: Env> FileService for WorkerSession<E> {
-    fn change<'a>(&'a self, op: &'a Op) -> PendingAnswer<'a> {
-        Box::pin(async move { self.current().await?.change(op).await })
+    fn change<'a>(&'a self, caller: &'a Caller, op: &'a Op) -> PendingAnswer<'a> {
+        Box::pin(async move { self.current().await?.change(caller, op).await })
     }
 
     fn ask<'a>(&'a self, query: &'a Query) -> PendingAnswer<'a> {
