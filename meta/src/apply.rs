@@ -19,6 +19,8 @@ mod xattr;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use data::file_to_cut;
+
 use crate::command::{Applied, Command, CommandKind, Effect, Reply};
 use crate::sessions;
 use crate::state::{AllocatedReplica, Inode, State};

@@ -470,6 +470,7 @@ const CACHE: &str = "client/src/cache/tests.rs";
 pub const BUGS_ELSEWHERE: &[(&str, &str)] = &[
     ("deletion-without-limit", "scenarios/tests/all/stories.rs"),
     ("finish-ignores-learners", "meta/src/upgrade/tests.rs"),
+    ("new-write-passes-waiting-ones", "scenarios/tests/all/stories.rs"),
     ("snapshot-ignores-state-size", "meta/src/group/driver/snapshots.rs"),
     ("snapshot-block-number-ignored", "sim/src/machine/tests/neighbours.rs"),
     ("replaced-voter-awaited", "scenarios/tests/all/group.rs"),

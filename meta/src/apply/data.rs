@@ -85,15 +85,19 @@ pub(super) fn lengthen(state: &mut State, ctx: &ApplyContext<'_>, inode: InodeId
 /// Must `op` wait until some of its file's cuts are deleted? Cuts per file are limited because an operation
 /// also spends time on each of them.
 pub(super) fn has_to_wait(state: &State, op: &Op, cuts_max: u32) -> bool {
-    let inode = match op {
+    cuts_max > 0 && file_to_cut(op).is_some_and(|inode| state.has_cuts_at_least(inode, cuts_max))
+}
+
+/// The file to which `op` may add cuts.
+pub(crate) fn file_to_cut(op: &Op) -> Option<InodeId> {
+    match op {
         Op::Commit { inode, .. }
         | Op::Compact { inode, .. }
         | Op::Punch { inode, .. }
-        | Op::CopyRange { inode, .. } => *inode,
-        Op::SetAttr { inode, change } if change.size.is_some() => *inode,
-        _ => return false,
-    };
-    cuts_max > 0 && state.has_cuts_at_least(inode, cuts_max)
+        | Op::CopyRange { inode, .. } => Some(*inode),
+        Op::SetAttr { inode, change } if change.size.is_some() => Some(*inode),
+        _ => None,
+    }
 }
 
 /// Removes the data past `size`, so that the range reads as zeros if the file grows again.

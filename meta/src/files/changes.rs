@@ -1,5 +1,6 @@
 //! Proposes commands, applies committed entries to the state, and replies to the proposers.
 
+use super::maps::Turn;
 use super::request::{
     ChangeReply, ClientState, LEVEL_TOO_LOW, NO_SPACE, PendingChange, STORE_FIRST, TOO_LARGE,
 };
@@ -26,7 +27,7 @@ impl<E: Env> FileStateMachine<E> {
     /// A retry of an applied request gets its cached reply before any limit is checked. Otherwise an
     /// overloaded group could refuse the retry forever. Only the leader does this: a follower may have
     /// applied more than a leader with a slow disk, whose lease reads would then miss an acknowledged change.
-    pub(super) fn on_proposal(&mut self, change: PendingChange) {
+    pub(super) fn on_proposal(&mut self, change: PendingChange, turn: Turn) {
         let PendingChange { mut kind, client, open, reply } = change;
         if let Some(refusal) = self.confine_change(&mut kind, &client) {
             return drop(reply.send(refusal));
@@ -49,7 +50,7 @@ impl<E: Env> FileStateMachine<E> {
             return drop(reply.send(Err(Denied::Overloaded)));
         }
         if self.group.leads()
-            && let Some(file) = self.awaited_file(&kind)
+            && let Some(file) = self.file_to_queue_for(&kind, turn)
         {
             return self.wait_for_deletion(file, PendingChange { kind, client, open, reply });
         }

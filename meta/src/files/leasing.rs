@@ -8,6 +8,7 @@ use super::map_memory::added_max;
 use super::opens::OpenUpdate;
 use super::reads::with_attach_request;
 use super::request::{ChangeReply, ClientState, ReadReply};
+use crate::apply::file_to_cut;
 use crate::command::{CommandKind, Reply};
 use crate::group::handle::{Denied, Responder};
 use crate::sessions::{answered, is_abandoned};
@@ -50,6 +51,8 @@ pub struct ChangeInfo {
     pub(super) inline: u64,
     /// The session and sequence number of a client's change.
     pub(super) request: Option<(SessionId, u64)>,
+    /// The file to which the change may add cuts.
+    pub(super) file: Option<InodeId>,
 }
 
 impl ChangeInfo {
@@ -57,7 +60,13 @@ impl ChangeInfo {
     pub(super) fn new(kind: &CommandKind, open: Option<OpenUpdate>) -> Self {
         let untracked = Self { open, ..Self::default() };
         let CommandKind::Mutate { op, .. } = kind else { return untracked };
-        Self { extents: added_max(op), inline: inline_memory(op), request: kind.request(), ..untracked }
+        Self {
+            extents: added_max(op),
+            inline: inline_memory(op),
+            request: kind.request(),
+            file: file_to_cut(op),
+            ..untracked
+        }
     }
 }
 

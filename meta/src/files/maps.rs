@@ -3,23 +3,35 @@
 use super::map_memory::{EXTENT_BYTES, added_max, fits_limit, used};
 use super::request::{NO_SPACE, PendingChange};
 use super::{ChangeInfo, FileStateMachine};
-use crate::apply::waits_for_deletion;
+use crate::apply::{file_to_cut, waits_for_deletion};
 use crate::command::CommandKind;
 use crate::group::handle::Denied;
 use futures::channel::oneshot;
 use mooseng_core::env::Env;
 use mooseng_core::event::Event;
 use mooseng_core::extent::COMMIT_EXTENTS_MAX;
-use mooseng_core::id::{InodeId, SessionId};
+use mooseng_core::id::InodeId;
 use mooseng_core::namespace::Op;
-use mooseng_core::probe;
 use mooseng_core::time::Instant;
-use std::collections::VecDeque;
+use mooseng_core::{plant, probe};
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 /// Max entries in flight that delete extents while a write waits for them. With one at a time, the round trip
 /// to the followers would limit the deletion. Many more would delay heartbeats.
 const URGENT_DELETIONS_MAX: u32 = 8;
+
+/// Writes to a file run one at a time until it has stayed below the limit of cuts for this long. Without an end, three
+/// busy writers would keep the queue filled for ever, and never share a journal sync again.
+const IN_ORDER_FOR: Duration = Duration::from_secs(1);
+
+/// How a change reaches the leader's checks.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Turn {
+    Arrived,
+    /// It comes from the front of the queue of writes.
+    Resumed,
+}
 
 /// The deletion of extents that were cut out of files.
 #[derive(Default)]
@@ -29,8 +41,8 @@ pub(super) struct Deletion {
     /// Writes to files that have too many cuts, in arrival order. If the leader refused them instead, a busy
     /// writer could always reach the limit again before another one retries.
     writes: VecDeque<WaitingWrite>,
-    /// The request that left `writes` last. It may add cuts, so the next one waits until it is applied.
-    resumed: Option<(SessionId, u64)>,
+    /// When each file was last found at the limit. New writes to these files queue, too.
+    at_limit: BTreeMap<InodeId, Instant>,
 }
 
 struct WaitingWrite {
@@ -52,6 +64,7 @@ impl Deletion {
     /// Refuses writes that have waited for `hold`, because their clients may need their sequence numbers for
     /// other files. Each write keeps its place for the retry.
     pub(super) fn time_out(&mut self, now: Instant, hold: Duration) {
+        self.at_limit.retain(|_, found| now < *found + IN_ORDER_FOR);
         let is_late = |write: &WaitingWrite| now >= write.arrived + hold && !write.change.reply.is_canceled();
         for write in self.writes.iter_mut().filter(|write| is_late(write)) {
             let (canceled, _) = oneshot::channel();
@@ -61,6 +74,7 @@ impl Deletion {
 
     /// Fails the waiting writes after a loss of leadership. None of them was proposed.
     pub(super) fn refuse(&mut self, denied: &Denied) {
+        self.at_limit.clear();
         self.writes.drain(..).for_each(|write| drop(write.change.reply.send(Err(denied.clone()))));
     }
 }
@@ -113,10 +127,22 @@ impl<E: Env> FileStateMachine<E> {
     }
 
     /// The file whose cuts must be deleted before this change can run.
-    pub(super) fn awaited_file(&self, kind: &CommandKind) -> Option<InodeId> {
+    fn awaited_file(&self, kind: &CommandKind) -> Option<InodeId> {
         let CommandKind::Mutate { session, sequence, op, .. } = kind else { return None };
         let waits = waits_for_deletion(&self.group.state, self.config.deleted_max, (*session, *sequence), op);
         op.inodes()[0].filter(|_| waits)
+    }
+
+    /// The file that this change writes to, if it must join the queue.
+    pub(super) fn file_to_queue_for(&mut self, kind: &CommandKind, turn: Turn) -> Option<InodeId> {
+        if let Some(file) = self.awaited_file(kind) {
+            self.deletion.at_limit.insert(file, self.group.now());
+            return Some(file);
+        }
+        let CommandKind::Mutate { op, .. } = kind else { return None };
+        let file = file_to_cut(op)
+            .filter(|file| turn == Turn::Arrived && self.deletion.at_limit.contains_key(file))?;
+        plant!("new-write-passes-waiting-ones", Some(file), None)
     }
 
     /// Queues a write until its file has fewer cuts. A retry takes the place of the earlier attempt.
@@ -154,16 +180,21 @@ impl<E: Env> FileStateMachine<E> {
     /// Resumes the first waiting write if its turn has come. Returns the file that it still waits for.
     fn resume_writes(&mut self) -> Option<InodeId> {
         loop {
-            let awaited = self.awaited_file(&self.deletion.writes.front()?.change.kind);
-            let resumed = self.deletion.resumed;
-            let is_resumed = |change: &ChangeInfo| resumed.is_some() && change.request == resumed;
-            if awaited.is_some() || self.is_full() || self.changes_proposed().any(is_resumed) {
-                return awaited;
+            let WaitingWrite { change, file, .. } = self.deletion.writes.front()?;
+            let file = *file;
+            if self.awaited_file(&change.kind).is_some() {
+                self.deletion.at_limit.insert(file, self.group.now());
+                return Some(file);
+            }
+            // An earlier write may reach the limit again, and `apply` would then refuse this one.
+            let is_earlier = |change: &ChangeInfo| change.file == Some(file);
+            let in_order = self.deletion.at_limit.contains_key(&file);
+            if self.is_full() || (in_order && self.changes_proposed().any(is_earlier)) {
+                return None;
             }
             let write = self.deletion.writes.pop_front()?.change;
             if !write.reply.is_canceled() {
-                self.deletion.resumed = write.kind.request();
-                self.on_proposal(write);
+                self.on_proposal(write, Turn::Resumed);
             }
         }
     }

@@ -135,7 +135,7 @@ impl<E: Env> StateMachine for FileStateMachine<E> {
 
     fn request(&mut self, request: FileRequest) {
         match request {
-            FileRequest::Change(change) => self.on_proposal(change),
+            FileRequest::Change(change) => self.on_proposal(change, maps::Turn::Arrived),
             FileRequest::Read(read) => self.reads.push(read, self.group.config().requests_max),
             FileRequest::FindAnswer { session, sequence, requester, reply } => {
                 let _ = reply.send(self.find_answer(session, sequence, requester.as_deref()));

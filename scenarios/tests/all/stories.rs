@@ -156,3 +156,42 @@ fn deleting_a_large_file_causes_no_election() {
         assert!(unlimited.iter().all(|report| report.elections > 1), "{deletion}");
     }
 }
+
+/// Four clients overwrite 8 extents at a time. An entry may delete 2, so their file keeps reaching its limit of 2 cuts.
+/// Returns the most writes that one client finished during a single write of another.
+fn most_overtakings(seed: u64, bug: Option<&str>) -> usize {
+    const WRITES: usize = 40;
+    let mut plan = Plan::quiet("writers at the limit of cuts", seed);
+    (plan.faults_end, plan.end) = (Duration::from_secs(4), Duration::from_secs(4));
+    (plan.knobs.deleted_extents_max, plan.planted) = (2, bug.map(str::to_owned));
+    let copy = |offset: u64, length: u64| format!("copy @1 @1 offset={offset} length={length}");
+    let mut clients = vec![vec!["create /f as @1".to_owned(), "write /f length=1".to_owned()]];
+    clients[0].extend([1, 2, 4, 8, 16, 32].map(|offset| copy(offset, offset)));
+    clients.extend((1..=4).map(|writer| {
+        let writes = (0..WRITES).map(|_| format!("{}us: {}", writer * 150, copy(8 * writer, 8)));
+        ["1500ms: getattr /".to_owned()].into_iter().chain(writes).collect()
+    }));
+    plan.clients = clients
+        .iter()
+        .map(|steps| steps.iter().map(|step| step.parse().expect("a step")).collect())
+        .collect();
+    let report = run(&plan, &RunOptions::default());
+    assert_eq!(report.failure, None);
+    let starts: Vec<_> = report.reached.steps[1..].iter().map(|starts| &starts[1..]).collect();
+    assert!(starts.iter().all(|starts| starts.len() == WRITES));
+    let writes = starts.iter().flat_map(|starts| starts.windows(2));
+    let overtakings = writes.flat_map(|write| {
+        starts.iter().map(move |other| other.iter().filter(|at| write[0] < **at && **at < write[1]).count())
+    });
+    overtakings.max().expect("there are writes")
+}
+
+#[test]
+fn writers_take_turns_at_the_limit_of_cuts() {
+    let most = |bug| [0, 1].map(|seed| most_overtakings(seed, bug));
+    let (fair, unfair) = (most(None), most(Some("new-write-passes-waiting-ones")));
+    assert!(
+        fair.iter().all(|most| *most <= 2) && unfair.iter().any(|most| *most > 2),
+        "{fair:?}, {unfair:?}"
+    );
+}
