@@ -484,6 +484,7 @@ pub const BUGS_ELSEWHERE: &[(&str, &str)] = &[
     ("uncertain-tail-resolved-twice", "meta/src/group/driver/uncertain_tail.rs"),
     ("checkpoint-commits-unwritten-entries", "meta/src/group/replica/tests/checkpoints.rs"),
     ("old-state-deleted-before-catch-up", "scenarios/tests/all/group.rs"),
+    ("lagging-replica-never-outvoted", "scenarios/tests/all/group.rs"),
     ("one-differing-hash-fences", "scenarios/tests/all/group.rs"),
     ("commit-before-parts-durable", "client/tests/all/plants.rs"),
     ("fsync-forgets-failed-flush", "client/tests/all/plants.rs"),

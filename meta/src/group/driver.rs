@@ -101,7 +101,7 @@ pub struct RaftGroup<M: StateMachine> {
 impl<M: StateMachine> RaftGroup<M> {
     pub fn new(env: M::Env, config: DriverConfig, init: GroupInit<M::Env, M::State>) -> Self {
         let GroupInit { replica, state, .. } = init;
-        let mut recent_hashes = RecentHashes::default();
+        let mut recent_hashes = RecentHashes::new(config.recent_hashes_max);
         recent_hashes.begin(replica.applied(), state.hash());
         let last_tick = env.clock().now();
         Self {

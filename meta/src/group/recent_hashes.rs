@@ -5,23 +5,35 @@
 //! ```text
 //!   context: u64 index | u128 hash
 //! ```
+//!
+//! A replica that lags behind the others has no recent index in common with them. So all replicas also keep the hashes
+//! of *milestones*, the indexes that are multiples of the number of recent hashes.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
-const HASHES_MAX: usize = 1024;
+/// By default these cover four million entries.
+const MILESTONES_MAX: usize = 4096;
 
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub struct RecentHashes {
     /// The index of the first hash kept.
     first: u64,
     hashes: VecDeque<u128>,
+    hashes_max: usize,
+    milestones: BTreeMap<u64, u128>,
 }
 
 impl RecentHashes {
+    pub fn new(hashes_max: usize) -> Self {
+        assert!(hashes_max > 0, "the newest hash is always kept");
+        Self { first: 0, hashes: VecDeque::new(), hashes_max, milestones: BTreeMap::new() }
+    }
+
     /// Discards all hashes and restarts with the hash at `index`.
     pub fn begin(&mut self, index: u64, hash: u128) {
         self.first = index;
         self.hashes.clear();
+        self.milestones.clear();
         self.hashes.push_back(hash);
     }
 
@@ -29,10 +41,21 @@ impl RecentHashes {
     pub fn step(&mut self, index: u64, hash: u128) {
         assert_eq!(index, self.first + self.hashes.len() as u64, "indexes must be consecutive");
         self.hashes.push_back(hash);
-        if self.hashes.len() > HASHES_MAX {
+        if self.hashes.len() > self.hashes_max {
             self.hashes.pop_front();
             self.first += 1;
         }
+        if index.is_multiple_of(self.hashes_max as u64) {
+            self.milestones.insert(index, hash);
+            if self.milestones.len() > MILESTONES_MAX {
+                self.milestones.pop_first();
+            }
+        }
+    }
+
+    /// The newest milestone, if it is later than `index`.
+    pub fn milestone_after(&self, index: u64) -> Option<u64> {
+        self.milestones.keys().next_back().copied().filter(|milestone| *milestone > index)
     }
 
     /// Encodes the latest index and hash as an entry context.
@@ -52,7 +75,10 @@ impl RecentHashes {
 
     /// The hash after `index`, if it is retained.
     pub fn at(&self, index: u64) -> Option<u128> {
-        self.hashes.get(usize::try_from(index.checked_sub(self.first)?).ok()?).copied()
+        match index.checked_sub(self.first) {
+            Some(position) => self.hashes.get(usize::try_from(position).ok()?).copied(),
+            None => self.milestones.get(&index).copied(),
+        }
     }
 }
 
@@ -62,7 +88,7 @@ mod tests {
 
     #[test]
     fn different_hash_at_the_same_index_is_divergence() {
-        let (mut one, mut other) = (RecentHashes::default(), RecentHashes::default());
+        let (mut one, mut other) = (RecentHashes::new(8), RecentHashes::new(8));
         one.begin(5, 50);
         other.begin(4, 40);
         other.step(5, 50);
@@ -77,12 +103,23 @@ mod tests {
 
     #[test]
     fn old_hashes_are_evicted() {
-        let mut recent = RecentHashes::default();
+        let mut recent = RecentHashes::new(1_024);
         recent.begin(0, 0);
         let early = recent.context();
         (1..=2_000).for_each(|index| recent.step(index, u128::from(index)));
-        assert_eq!(recent.hashes.len(), HASHES_MAX);
+        assert_eq!(recent.hashes.len(), 1_024);
         assert_eq!(recent.diverges_at(&early), None);
         assert_eq!(recent.diverges_at(&[1_990_u64.to_le_bytes().as_slice(), &[0; 16]].concat()), Some(1_990));
+    }
+
+    #[test]
+    fn milestones_outlast_the_recent_hashes() {
+        let mut recent = RecentHashes::new(2);
+        recent.begin(0, 0);
+        (1..=9_001).for_each(|index| recent.step(index, u128::from(index)));
+        assert_eq!([808, 810, 811].map(|index| recent.at(index)), [None, Some(810), None]);
+        assert_eq!([8_999, 9_000].map(|index| recent.milestone_after(index)), [Some(9_000), None]);
+        recent.begin(9_500, 0);
+        assert_eq!(recent.at(9_000), None, "it belongs to the state that the snapshot replaced");
     }
 }

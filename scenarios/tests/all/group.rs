@@ -1,9 +1,10 @@
 //! No single fault stops or empties a metadata group. Each story also fails with its planted bug.
 
 use crate::testbed::{Testbed, change, name, node};
-use mooseng_core::env::{Disk, Env, File, OpenMode};
+use mooseng_core::env::{Disk, Env, File, OpenMode, sleep};
 use mooseng_core::id::ReplicaId;
 use mooseng_core::plant;
+use mooseng_meta::command::CommandKind;
 use mooseng_meta::group::ambiguity::ReplicaHealth;
 use mooseng_sim::machine::{Fault, Spot};
 use mooseng_storage::snapshot;
@@ -49,6 +50,40 @@ fn two_replicas_that_differ_wait_for_the_third() {
         assert_eq!(group.seen().fenced, [wrong]);
         assert!(group.commit(1).is_some());
     }
+}
+
+/// Scaled down: replicas keep 4 recent hashes, and the wrong one stays about 15 entries behind.
+#[test]
+fn a_wrong_follower_is_fenced_although_it_never_catches_up() {
+    catches("lagging-replica-never-outvoted", || {
+        let mut group = Testbed::formatted(0, 3, Some(3));
+        let start = |group: &mut Testbed, server| {
+            group.start_with(server, |config| config.driver.recent_hashes_max = 4)
+        };
+        (1..=2).for_each(|server| start(&mut group, server));
+        group.wait(3);
+        let leader = group.commit(1).expect("a leader");
+        let env = group.sim.env(node(leader));
+        group.call(leader, |handle| async move {
+            env.clone().spawn("writer", async move {
+                loop {
+                    let _ = handle.propose(CommandKind::Noop).await;
+                    sleep(&env, Duration::from_millis(10)).await;
+                }
+            });
+        });
+        let (source, target) = (name(leader), name(3));
+        group.fault(&Fault::SlowLink {
+            source,
+            target,
+            extra_us: 100_000,
+            bytes_per_second: None,
+            for_ms: None,
+        });
+        start(&mut group, 3);
+        group.wait(8);
+        assert_eq!(group.seen().fenced, [3]);
+    });
 }
 
 #[test]

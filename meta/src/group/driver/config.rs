@@ -37,6 +37,8 @@ pub struct DriverConfig {
     pub housekeeping_ticks: u64,
     /// Max delay until followers get the state hash after the last change.
     pub compare_ticks: u64,
+    /// For how many entries the state hash is kept, besides that of every so many entries before them.
+    pub recent_hashes_max: usize,
 }
 
 impl Default for DriverConfig {
@@ -59,6 +61,7 @@ impl Default for DriverConfig {
             inquiry_ticks: 4,
             housekeeping_ticks: 4,
             compare_ticks: 100,
+            recent_hashes_max: 1024,
         }
     }
 }
@@ -76,6 +79,7 @@ impl DriverConfig {
             ("inquiry_ticks", self.inquiry_ticks),
             ("housekeeping_ticks", self.housekeeping_ticks),
             ("compare_ticks", self.compare_ticks),
+            ("recent_hashes_max", self.recent_hashes_max as u64),
         ];
         if let Some((name, _)) = zero.iter().find(|(_, value)| *value == 0) {
             return Err(format!("{name}: must be at least 1"));

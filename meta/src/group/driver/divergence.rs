@@ -8,6 +8,7 @@ use crate::group::machine::StateMachine;
 use mooseng_core::env::{Clock, Env};
 use mooseng_core::event::Event;
 use mooseng_core::id::{GroupId, ReplicaId};
+use mooseng_core::plant;
 use mooseng_net::proto::raft::StateHash;
 
 /// Rounds of requests for one index. Voters that lag get this long to reach it.
@@ -50,9 +51,7 @@ impl<M: StateMachine> RaftGroup<M> {
     /// wrong one learns of the difference even if calls are lost.
     pub(super) fn request_hashes(&mut self) {
         if self.hash_vote.as_ref().is_some_and(|(_, rounds)| *rounds >= ROUNDS_MAX) {
-            // The voters may have forgotten that index. A difference persists, so the newest one shows it too.
-            let newest = self.own_hash(self.replica.applied()).filter(|_| self.is_disputed());
-            self.hash_vote = newest.map(|own| (HashVote::new(own), 0));
+            self.renew_vote();
         }
         let Some((vote, rounds)) = &mut self.hash_vote else { return };
         *rounds += 1;
@@ -69,6 +68,17 @@ impl<M: StateMachine> RaftGroup<M> {
                 }
             });
         }
+    }
+
+    /// Ends a confirmed vote, or moves it to a later index: a difference persists. Voters that are far ahead remember
+    /// only milestones. Those that have just restarted may lack the last one, so the newest index comes next.
+    fn renew_vote(&mut self) {
+        let is_disputed = self.is_disputed();
+        let Some((vote, _)) = self.hash_vote.take().filter(|_| is_disputed) else { return };
+        let milestone = self.recent_hashes.milestone_after(vote.own.index);
+        let index =
+            plant!("lagging-replica-never-outvoted", milestone, None).unwrap_or(self.replica.applied());
+        self.hash_vote = self.own_hash(index).map(|own| (HashVote::new(own), 0));
     }
 
     pub(super) fn hash_reported(&mut self, report: HashReport) {
