@@ -192,6 +192,11 @@ impl<S, R> GroupHandle<S, R> {
         self.ask(Lane::Request, |reply| Input::View { reply }).await
     }
 
+    /// Like [`Self::view`], but never refused because of the requests of clients.
+    pub async fn view_despite_load(&self) -> Result<GroupView, Denied> {
+        self.ask(Lane::Report, |reply| Input::View { reply }).await
+    }
+
     /// Returns the status and a cheap copy-on-write clone of the current state.
     pub async fn copy(&self) -> Result<(GroupView, S), Denied> {
         self.ask(Lane::Report, |reply| Input::Copy { reply }).await

@@ -146,8 +146,7 @@ fn add_counts(report: &mut LeaderReport, pass: HealthPass, speed: RepairSpeed, n
 
 impl<E: Env> Admin<E> for AdminService<E> {
     async fn health(&self, _: Call, _: HealthRequest) -> Result<HealthReply, Status> {
-        // Unlike `view`, this does not queue behind the requests of clients.
-        let (group, _) = self.server.group()?.copy().await?;
+        let group = self.server.group()?.view_despite_load().await?;
         if leads(&group) {
             match self.leader_health().await {
                 Err(status) if status.code == Code::NotLeader => {}
