@@ -83,6 +83,8 @@ pub struct RaftGroup<M: StateMachine> {
     recent_hashes: RecentHashes,
     /// The vote on a differing state hash, and the rounds that it has run.
     hash_vote: Option<(HashVote, u32)>,
+    /// The log says that the vote finds no majority.
+    is_tie_logged: bool,
     snapshots: Snapshots<M::State>,
     space: GroupSpace,
     uncertain: Option<UncertainTail>,
@@ -116,6 +118,7 @@ impl<M: StateMachine> RaftGroup<M> {
             waiting: VecDeque::new(),
             recent_hashes,
             hash_vote: None,
+            is_tie_logged: false,
             snapshots: Snapshots::new(init.directory, init.manifest),
             space: GroupSpace::new(init.disk, init.segment_bytes),
             uncertain: init.uncertain,
@@ -252,6 +255,7 @@ impl<M: StateMachine> RaftGroup<M> {
             applied: self.replica.applied(),
             snapshot: self.replica.checkpoint(),
             state_hash: self.state.hash(),
+            is_disputed: self.is_disputed(),
             space_level: self.space.level(),
             loads,
             heard: self.peers.last_heard(self.replica.members()),

@@ -64,6 +64,8 @@ pub struct GroupView {
     pub applied: u64,
     pub snapshot: u64,
     pub state_hash: u128,
+    /// The state differs from that of another replica, and no majority has confirmed it.
+    pub is_disputed: bool,
     pub space_level: SpaceLevel,
     /// Usage and limit of each bounded resource.
     pub loads: Vec<Load>,

@@ -9,6 +9,11 @@ use mooseng_core::id::ReplicaId;
 use mooseng_core::plant;
 use std::collections::BTreeMap;
 
+/// What an operator can do about a difference that no majority decides.
+pub const TIE_REMEDY: &str = "start the voters that are down. If they are lost for good, copy the data directories \
+    and restart the servers; if the states still differ, stop the servers and run `mooseng cluster recover` on the \
+    one to keep";
+
 /// A replica's state hash after a log index.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct HashReport {
@@ -53,8 +58,8 @@ impl HashVote {
         }
     }
 
-    #[allow(dead_code, reason = "only a planted bug uses it")]
-    fn differing_hash(&self) -> Option<&u128> {
+    /// Another replica's hash, if one differs.
+    pub fn differing_hash(&self) -> Option<&u128> {
         self.hashes.values().find(|hash| **hash != self.own.hash)
     }
 }

@@ -147,7 +147,7 @@ fn add_counts(report: &mut LeaderReport, pass: HealthPass, speed: RepairSpeed, n
 impl<E: Env> Admin<E> for AdminService<E> {
     async fn health(&self, _: Call, _: HealthRequest) -> Result<HealthReply, Status> {
         let group = self.server.group()?.view_despite_load().await?;
-        if leads(&group) {
+        if leads(&group) && !group.is_disputed {
             match self.leader_health().await {
                 Err(status) if status.code == Code::NotLeader => {}
                 result => return result,

@@ -67,6 +67,7 @@ fn group_status(group: GroupId, view: &GroupView) -> GroupStatus {
         snapshot_index: view.snapshot,
         sessions: view.loads.iter().find(|load| load.what == SESSIONS).map_or(0, |load| load.value),
         state_hash: view.state_hash.to_le_bytes().to_vec().into(),
+        disputed: view.is_disputed,
         space_level: match view.space_level {
             SpaceLevel::Enough => DiskSpaceLevel::Enough,
             SpaceLevel::NearlyFull => DiskSpaceLevel::NearlyFull,

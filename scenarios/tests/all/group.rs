@@ -45,6 +45,10 @@ fn two_replicas_that_differ_wait_for_the_third() {
         group.wait(20);
         assert_eq!(group.commit(1), None, "the leader may be the wrong one");
         assert!(group.seen().fenced.is_empty());
+        assert!((1..=2).all(|server| group.view(server).is_disputed));
+        let remedies =
+            group.seen().notes.iter().filter(|line| line.contains("`mooseng cluster recover`")).count();
+        assert_eq!(remedies, 2, "each server logs the remedy once");
         group.start(3);
         group.wait(20);
         assert_eq!(group.seen().fenced, [wrong]);

@@ -22,6 +22,8 @@ pub(crate) struct Observations {
     handles: BTreeMap<u64, FileServiceHandle>,
     /// The servers whose replicas were fenced.
     pub(crate) fenced: Vec<u64>,
+    /// The log lines of all servers.
+    pub(crate) notes: Vec<String>,
 }
 
 pub(crate) struct Testbed {
@@ -67,6 +69,9 @@ impl Testbed {
         testbed.sim.on_event(Box::new(move |next, _| {
             if let (SimEvent::Logic(Event::Fenced { .. }), Some(node)) = (&next.event, next.node) {
                 seen.lock().expect("no panic").fenced.push(u64::from(node.0) + 1);
+            }
+            if let SimEvent::Logic(Event::Note(line)) = &next.event {
+                seen.lock().expect("no panic").notes.push(line.clone());
             }
         }));
         for server in 1..=voters {

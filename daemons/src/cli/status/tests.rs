@@ -173,6 +173,20 @@ fn no_answer_no_quorum_and_no_leader_are_errors() {
 }
 
 #[test]
+fn two_voters_with_different_states_are_an_error_with_a_remedy() {
+    check(Level::Warning, "has another state", |survey| status(survey, 1).groups[0].disputed = true);
+    let mut survey = healthy();
+    stop(&mut survey, 2);
+    health(&mut survey).report = None;
+    (0..2).for_each(|index| status(&mut survey, index).groups[0].disputed = true);
+    let text = printed(&survey).split_whitespace().collect::<Vec<_>>().join(" ");
+    assert!(
+        text.starts_with("ERROR") && text.contains("run `mooseng cluster recover` on the one to keep"),
+        "{text}"
+    );
+}
+
+#[test]
 fn a_voter_that_cannot_help_is_a_warning() {
     check(Level::Warning, "server 2 at 10.0.0.2:9421 does not answer", |survey| stop(survey, 1));
     check(Level::Warning, "the leader has not heard it for 3 s", |survey| {

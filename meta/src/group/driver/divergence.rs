@@ -2,7 +2,7 @@
 
 use super::RaftGroup;
 use crate::group::handle::Input;
-use crate::group::hash_vote::{HashReport, HashVerdict, HashVote};
+use crate::group::hash_vote::{HashReport, HashVerdict, HashVote, TIE_REMEDY};
 use crate::group::inbox::Lane;
 use crate::group::machine::StateMachine;
 use mooseng_core::env::{Clock, Env};
@@ -74,7 +74,15 @@ impl<M: StateMachine> RaftGroup<M> {
     /// only milestones. Those that have just restarted may lack the last one, so the newest index comes next.
     fn renew_vote(&mut self) {
         let is_disputed = self.is_disputed();
-        let Some((vote, _)) = self.hash_vote.take().filter(|_| is_disputed) else { return };
+        let Some((vote, _)) = self.hash_vote.take().filter(|_| is_disputed) else {
+            self.is_tie_logged = false;
+            return;
+        };
+        if vote.differing_hash().is_some() && !std::mem::replace(&mut self.is_tie_logged, true) {
+            let (group, replica) = (self.replica.group(), self.replica.id());
+            let line = format!("{group}/{replica}: no majority decides which state is right; {TIE_REMEDY}");
+            self.env.note(Event::Note(line));
+        }
         let milestone = self.recent_hashes.milestone_after(vote.own.index);
         let index =
             plant!("lagging-replica-never-outvoted", milestone, None).unwrap_or(self.replica.applied());

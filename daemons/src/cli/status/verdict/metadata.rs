@@ -4,6 +4,7 @@ use super::Topic;
 use crate::cli::output::{human_duration, human_size, long_duration};
 use crate::cli::status::survey::{MetaReplies, Survey};
 use mooseng_core::id::ClusterId;
+use mooseng_meta::group::hash_vote::TIE_REMEDY;
 use mooseng_net::proto::admin::MemberHealth;
 use mooseng_net::proto::cluster::{DiskSpaceLevel, GroupStatus, StatusReply};
 use mooseng_net::proto::hosts::{HostStage, HostStatus};
@@ -92,6 +93,16 @@ fn judge_quorum(topic: &mut Topic, survey: &Survey) {
             fact = "the voters are unknown".to_owned();
             topic.error("no server reports a leader; start the voters with `mooseng meta`");
         }
+        None if survey
+            .servers
+            .iter()
+            .filter_map(MetaReplies::group)
+            .filter(|group| group.disputed)
+            .count()
+            > 1 =>
+        {
+            topic.error(format!("no majority decides which state is right; {TIE_REMEDY}"));
+        }
         _ if available < needed => {
             topic
                 .error(format!("no quorum: it takes {needed} of the voters; start them with `mooseng meta`. If they are lost for \
@@ -139,6 +150,9 @@ fn problem(survey: &Survey, member: &MemberHealth) -> Option<String> {
         ReplicaState::Unspecified => "is starting, or overloaded".to_owned(),
         ReplicaState::Waiting if group.leader == 0 => UNCERTAIN_TAIL.to_owned(),
         ReplicaState::Waiting => "does not vote until the group has confirmed its log".to_owned(),
+        ReplicaState::Serving if group.disputed => {
+            "has another state than a second server, and waits for the hashes of a majority".to_owned()
+        }
         ReplicaState::Serving if group.replica == member.replica && member.silent_ms == 0 => return None,
         ReplicaState::Serving if group.replica == member.replica => {
             format!("runs, but the leader has not heard it for {silence}; check the network between them")
