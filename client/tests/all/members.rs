@@ -1,10 +1,14 @@
 //! Mounts and chunk servers that outlive the metadata servers of their configuration.
 
-use crate::cluster::{add_chunk_servers, add_idle_node, add_metadata_servers, metadata};
+use crate::cluster::{add_chunk_servers, add_idle_node, add_metadata_servers, metadata, metadata_addresses};
 use mooseng_client::mount::{Mount, MountConfig};
-use mooseng_client::{SessionConfig, WITHOUT_LIMIT};
+use mooseng_client::{Session, SessionConfig, WITHOUT_LIMIT};
+use mooseng_core::env::{Clock, Env};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Caller, Name, Op};
+use mooseng_net::proto::admin::{AdminClient, ListSessionsRequest};
+use mooseng_net::proto::metadata::ClientInfo;
+use mooseng_net::rpc::{Channel, ChannelConfig};
 use mooseng_sim::machine::{Fault, MachineConfig, Sim};
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,4 +39,35 @@ pub(crate) fn the_configured_server_may_disappear() -> bool {
         mount.space(InodeId::ROOT).await.unwrap().0.free
     };
     sim.run(node, minute, work).is_some_and(|free_of_live_servers| free_of_live_servers > 0)
+}
+
+/// The description is not in the log, and keep-alives omit it while the leader has it.
+#[test]
+fn a_new_leader_gets_the_description_of_a_client() {
+    let mut sim = Sim::new(3, MachineConfig::calm());
+    add_metadata_servers(&mut sim);
+    let node = add_idle_node(&mut sim, "client");
+    let env = sim.env(node);
+    let client = Some(ClientInfo { program: "backup".into(), ..ClientInfo::default() });
+    let config = SessionConfig { client: client.clone(), ..SessionConfig::new(metadata_addresses()) };
+    let _session = sim
+        .run(node, Duration::from_secs(9), async move { Session::open(&env, config).await.unwrap() })
+        .unwrap();
+    for server in 1..=3 {
+        sim.apply(&Fault::Crash { node: format!("meta-{server}"), restart_ms: Some(10) }).unwrap();
+    }
+    // One keep-alive is due in this time.
+    sim.run_for(Duration::from_secs(23));
+    let env = sim.env(node);
+    let list = async move {
+        let mut clients = Vec::new();
+        for address in metadata_addresses() {
+            let admin = AdminClient::new(Channel::new(&env, address, ChannelConfig::default()));
+            let deadline = env.clock().now() + Duration::from_secs(1);
+            let reply = admin.list_sessions(&ListSessionsRequest::default(), deadline).await;
+            clients.extend(reply.into_iter().flat_map(|reply| reply.sessions).map(|session| session.client));
+        }
+        clients
+    };
+    assert_eq!(sim.run(node, Duration::from_secs(9), list), Some(vec![client]));
 }

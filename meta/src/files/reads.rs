@@ -142,7 +142,10 @@ impl<E: Env> FileStateMachine<E> {
                 probe!("session kept alive too late");
                 ReadReply::UnknownSession
             }
-            ReadRequest::KeepAlive | ReadRequest::Recalls(_) => ReadReply::Alive(self.contacts.lifetime()),
+            ReadRequest::KeepAlive | ReadRequest::Recalls(_) => ReadReply::Alive {
+                lifetime: self.contacts.lifetime(),
+                is_client_known: self.clients.contains_key(&read.session),
+            },
             ReadRequest::Query { caller, query: inner, .. } => {
                 ReadReply::Outcome(query(&self.group.state, caller, inner), applied, Grant::default())
             }
@@ -162,7 +165,7 @@ impl<E: Env> FileStateMachine<E> {
 
     fn complete_read(&mut self, read: PendingRead, result: ReadReply, now: Instant) {
         self.reads.keep_alives -= usize::from(read.request.is_high_priority());
-        if matches!(result, ReadReply::Alive(_)) {
+        if matches!(result, ReadReply::Alive { .. }) {
             if self.contacts.is_evicted(read.session) {
                 return drop(read.reply.send(Err(being_evicted())));
             }

@@ -138,7 +138,10 @@ pub enum ReadReply {
     /// The outcome, the applied index of the state that was read, and the leases granted with it.
     Outcome(Outcome, u64, Grant),
     /// The session was renewed for this long.
-    Alive(Duration),
+    Alive {
+        lifetime: Duration,
+        is_client_known: bool,
+    },
     /// Wraps a reply if the session must attach: the leader of this term does not know its open files.
     Unattached(Box<ReadReply>, u64),
     Recalls(Recalls),

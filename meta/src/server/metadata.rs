@@ -139,10 +139,11 @@ impl<E: Env> Metadata<E> for MetadataService<E> {
     async fn keep_alive(&self, call: Call, request: KeepAliveRequest) -> Result<KeepAliveReply, Status> {
         let session = convert::session("session", request.session)?;
         match self.server.read(session, ReadRequest::KeepAlive, requester(&call, None)?).await? {
-            (ReadReply::Alive(lifetime), attach_term) => {
+            (ReadReply::Alive { lifetime, is_client_known }, attach_term) => {
+                let client_known = is_client_known || request.client.is_some();
                 self.describe(session, call, request.client);
                 let lifetime_ms = milliseconds(lifetime);
-                Ok(KeepAliveReply { lifetime_ms, attach_wanted: attach_term != 0, attach_term })
+                Ok(KeepAliveReply { lifetime_ms, attach_wanted: attach_term != 0, attach_term, client_known })
             }
             _ => Err(unknown_session()),
         }
