@@ -49,6 +49,10 @@ pub enum StartError {
     Entropy { what: String },
 }
 
+/// How long a start waits for the lock of its directory. The previous user keeps it until its last write has returned,
+/// even if it was killed or has dropped its `RealEnv`.
+const LOCK_WAIT: std::time::Duration = std::time::Duration::from_secs(5);
+
 /// The handler for `halt`. It must not return in production.
 type Halt = Box<dyn Fn(&str) + Send + Sync>;
 
@@ -74,7 +78,7 @@ impl RealEnv {
 
     /// Like [`Self::start`], but calls `halt` instead of exiting the process.
     pub fn start_with(data: &Path, halt: impl Fn(&str) + Send + Sync + 'static) -> Result<Self, StartError> {
-        Self::assemble(RealDisk::open(data)?, Box::new(halt))
+        Self::assemble(RealDisk::open_within(data, LOCK_WAIT)?, Box::new(halt))
     }
 
     /// For a stateless process: every disk operation fails.

@@ -31,7 +31,7 @@ fn run<F: Future<Output = ()>>(test: impl FnOnce(RealEnv, PathBuf, Receiver<Stri
 }
 
 fn open_error(path: &std::path::Path) -> String {
-    RealDisk::open(path).map(|_| ()).unwrap_err().to_string()
+    RealDisk::open_within(path, std::time::Duration::from_millis(50)).map(|_| ()).unwrap_err().to_string()
 }
 
 #[test]
@@ -49,6 +49,20 @@ fn directories_on_one_file_system_share_its_id() {
             let elsewhere = TempDir::beneath("/dev/shm".as_ref());
             assert_ne!(RealEnv::start(elsewhere.path()).unwrap().file_system(), one.file_system());
         }
+    });
+}
+
+#[test]
+fn a_start_waits_for_the_previous_user_of_its_directory() {
+    run(|_, _, _| async move {
+        let directory = TempDir::fresh();
+        let previous = RealEnv::start(directory.path()).unwrap();
+        let last_write = std::thread::spawn(move || {
+            std::thread::sleep(std::time::Duration::from_millis(100));
+            drop(previous);
+        });
+        RealEnv::start(directory.path()).unwrap();
+        last_write.join().unwrap();
     });
 }
 

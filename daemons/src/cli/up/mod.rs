@@ -82,7 +82,7 @@ pub(super) fn command() -> Command {
 
 pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
     let mut cluster = Cluster::read(&settings(&SECTION, matches)?)?;
-    // Use a separate runtime: dropping it releases all locks on the servers' directories.
+    // Use a separate runtime: dropping it releases the locks on the servers' directories, once writes have ended.
     cluster.id = runtime()?.block_on(cluster.format_once())?;
     cluster.warn_omitted();
     cluster.provide_credentials()?;

@@ -18,9 +18,11 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
 
 /// Max concurrent blocking calls.
 const IO_THREADS_MAX: usize = 16;
+const LOCK_POLL: Duration = Duration::from_millis(20);
 /// A random id that the kernel generates at boot.
 const BOOT_ID_PATH: &str = "/proc/sys/kernel/random/boot_id";
 
@@ -68,6 +70,11 @@ impl RealDisk {
     /// Opens an existing directory, locks it exclusively and makes its name durable. Must be called on a tokio
     /// runtime.
     pub fn open(path: &Path) -> Result<Self, StartError> {
+        Self::open_within(path, Duration::ZERO)
+    }
+
+    /// Like [`Self::open`], but blocks for up to `lock_wait` while another process has the lock.
+    pub(super) fn open_within(path: &Path, lock_wait: Duration) -> Result<Self, StartError> {
         let refuse =
             |what: String, remedy| StartError::Data { path: path.display().to_string(), what, remedy };
         let directory = open_directory(path).map_err(|error| match error.kind() {
@@ -75,7 +82,7 @@ impl RealDisk {
             io::ErrorKind::NotADirectory => refuse("is not a directory".to_owned(), "specify a directory"),
             _ => refuse(error.to_string(), "give this user read and write access"),
         })?;
-        flock(&directory, FlockOperation::NonBlockingLockExclusive).map_err(|error| match error {
+        lock_within(&directory, lock_wait).map_err(|error| match error {
             rustix::io::Errno::WOULDBLOCK => refuse(
                 "in use by another process".to_owned(),
                 "stop that process, or give each one a directory of its own",
@@ -115,6 +122,16 @@ impl RealDisk {
         };
         let path = path.to_owned();
         self.pool.run(move || job(root, &path)).await
+    }
+}
+
+fn lock_within(directory: &File, wait: Duration) -> rustix::io::Result<()> {
+    let started = Instant::now();
+    loop {
+        match flock(directory, FlockOperation::NonBlockingLockExclusive) {
+            Err(rustix::io::Errno::WOULDBLOCK) if started.elapsed() < wait => std::thread::sleep(LOCK_POLL),
+            result => return result,
+        }
     }
 }
 
