@@ -191,6 +191,8 @@ fn process_with(role: &str, path: &Path) -> Option<Pid> {
 #[test]
 fn a_cluster_serves_commands_and_survives_server_failures() {
     let cluster = Cluster::start();
+    // `up` must ignore it, or its servers end with it.
+    kill_process(Pid::from_child(&cluster.up.0), Signal::USR1).expect("a live process");
     namespace_commands_work(&cluster);
     chunk_servers_register(&cluster);
     conflicting_clusters_are_rejected(&cluster);

@@ -25,6 +25,16 @@ pub(super) fn log_level(settings: &RoleSettings) -> Result<LogLevel, SettingsErr
     settings.get(LOG_LEVEL.name)
 }
 
+fn listen(kind: SignalKind) -> Result<Signal, CliError> {
+    signal(kind).map_err(|error| CliError::Other(format!("signal handler: {error}")))
+}
+
+/// From now on, SIGUSR1 does not end the process. Must be called on a tokio runtime.
+pub(super) fn ignore_user_signal() -> Result<(), CliError> {
+    // The handler stays installed without its receiver.
+    listen(SignalKind::user_defined1()).map(drop)
+}
+
 pub(super) struct Reloader {
     hangups: Signal,
     /// The settings at startup.
@@ -40,6 +50,7 @@ impl Reloader {
         // The handler stays installed without its receiver.
         drop(listen(SignalKind::user_defined1())?);
         drop(listen(SignalKind::user_defined2())?);
+        ignore_user_signal()?;
         let hangups = listen(SignalKind::hangup())?;
         Ok(Self { hangups, settings: settings.clone(), level: log_level(settings)?, check })
     }

@@ -89,6 +89,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
     run_main(async {
         let supervisor = Supervisor::new(cluster.process_specs()?, SupervisorConfig::default());
         let stop = stop_signal()?;
+        super::reload::ignore_user_signal()?;
         let addresses = cluster.voters.iter().map(|peer| peer.address.clone()).collect();
         let report = tokio::spawn(report(
             addresses,
