@@ -113,6 +113,10 @@ pub(super) fn command() -> Command {
 }
 
 pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
+    let detached = matches.get_flag("detached");
+    if detached {
+        background::close_inherited();
+    }
     let mut request = MountRequest::read(matches)?;
     let point: &PathBuf = matches.get_one("point").expect("a required argument");
     let place = MountPoint::prepare(point)?;
@@ -120,7 +124,6 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
         return token::mount(token, &request, place.path());
     }
     request.config.session.client = Some(super::session::client_info("mount", Some(place.path())));
-    let detached = matches.get_flag("detached");
     if matches.get_flag("background") && !detached {
         return background::start(std::env::args_os().skip(2));
     }

@@ -36,6 +36,7 @@ fn mount_and_umount_work_as_for_any_file_system() {
     failures_have_one_line_and_an_exit_code(&host, &cluster);
     sighup_reloads_settings_and_reopens_the_log(&host, &cluster);
     umount_ends_the_process_after_a_flush(&host, &cluster);
+    inherited_descriptors_are_closed(&host);
     a_forced_unmount_leaves_no_dead_mount(&host);
     a_process_unmounts_only_its_own_mount(&host);
     host.shell("umount all anna reader");
@@ -252,6 +253,11 @@ fn umount_ends_the_process_after_a_flush(host: &MountNamespace, cluster: &Cluste
     host.wait_for_syslog(&format!("[{}]: mooseng: /mnt/other is unmounted", remaining[0].as_raw_nonzero()));
     wait_for_exit(host, "/mnt/other");
     host.shell("cmp data all/home/flushed");
+}
+
+fn inherited_descriptors_are_closed(host: &MountNamespace) {
+    host.shell("flock /run/lock mount -t mooseng mooseng:/ other; flock -n /run/lock umount other");
+    wait_for_exit(host, "/mnt/other");
 }
 
 fn a_forced_unmount_leaves_no_dead_mount(host: &MountNamespace) {

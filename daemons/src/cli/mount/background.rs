@@ -5,7 +5,7 @@ use rustix::process::{set_parent_process_death_signal, setsid};
 use std::ffi::OsString;
 use std::fs::File;
 use std::io::{self, BufRead, BufReader};
-use std::os::fd::OwnedFd;
+use std::os::fd::{OwnedFd, RawFd};
 use std::os::unix::process::CommandExt;
 use std::process::{Command, Stdio};
 
@@ -30,6 +30,17 @@ pub(super) fn start(arguments: impl IntoIterator<Item = OsString>) -> Result<(),
     match status.code() {
         Some(1..) => Err(CliError::Reported { exit_code: 1 }),
         _ => Err(CliError::Other(format!("the mount process was stopped before it had mounted ({status})"))),
+    }
+}
+
+/// Closes all descriptors but the standard three. The mount would otherwise keep its caller's locks and pipes until it
+/// is unmounted. Call this before the process opens a file or starts a thread.
+pub(super) fn close_inherited() {
+    let entries = std::fs::read_dir("/proc/self/fd").into_iter().flatten().flatten();
+    let numbers: Vec<RawFd> = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect();
+    for number in numbers.into_iter().filter(|number| *number > 2) {
+        // The descriptor of the listing is closed already.
+        let _ = nix::unistd::close(number);
     }
 }
 
