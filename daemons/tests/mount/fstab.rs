@@ -236,16 +236,7 @@ fn umount_ends_the_process_after_a_flush(host: &MountNamespace, cluster: &Cluste
     host.shell("head -c 1000000 /dev/urandom > data; mount -t mooseng mooseng:/home other");
     let chunk_servers = [101, 102].map(|server| cluster.chunk_process(server).expect("a live process"));
     pause(&chunk_servers);
-    let writer = KillOnDrop(host.command("exec cp data other/flushed").spawn().expect("nsenter"));
-    let descriptors = format!("/proc/{}/fd", writer.0.id());
-    let is_open = || {
-        let mut targets =
-            fs::read_dir(&descriptors).expect("readdir").flatten().flat_map(|fd| fs::read_link(fd.path()));
-        targets.any(|target| target.ends_with("flushed"))
-    };
-    let is_written = || host.failure("test $(stat -c %s other/flushed) = 1000000").0 == Some(0);
-    wait_until("the writer closes the file", || is_written() && !is_open());
-    drop(writer);
+    kill_in_close(host, "other/flushed");
     host.shell("umount other");
     let remaining = host.processes_with("/mnt/other");
     resume(&chunk_servers);
@@ -253,6 +244,53 @@ fn umount_ends_the_process_after_a_flush(host: &MountNamespace, cluster: &Cluste
     host.wait_for_syslog(&format!("[{}]: mooseng: /mnt/other is unmounted", remaining[0].as_raw_nonzero()));
     wait_for_exit(host, "/mnt/other");
     host.shell("cmp data all/home/flushed");
+}
+
+/// Copies the file `data` while no chunk server replies, and kills the program when it waits in `close`.
+fn kill_in_close(host: &MountNamespace, path: &str) {
+    let writer = KillOnDrop(host.command(&format!("exec cp data {path}")).spawn().expect("nsenter"));
+    let descriptors = format!("/proc/{}/fd", writer.0.id());
+    let is_open = || {
+        let mut targets =
+            fs::read_dir(&descriptors).expect("readdir").flatten().flat_map(|fd| fs::read_link(fd.path()));
+        targets.any(|target| target.ends_with(path))
+    };
+    let is_written = || host.failure(&format!("test $(stat -c %s {path}) = 1000000")).0 == Some(0);
+    wait_until("the writer closes the file", || is_written() && !is_open());
+}
+
+/// The soft mount is unmounted last. When it gives up, the hard one has waited longer.
+#[test]
+fn after_umount_a_hard_mount_keeps_its_data_until_all_servers_return() {
+    if !can_mount("after_umount_a_hard_mount_keeps_its_data_until_all_servers_return") {
+        return;
+    }
+    let (cluster, host) = (Cluster::start(), MountNamespace::create());
+    let mount = |options: &str, point: &str| {
+        host.shell(&format!("mkdir {point}; mount -t mooseng -o {options} {}:/ {point}", cluster.addresses()))
+    };
+    host.shell(&format!("cp {}/credentials/operator.pem /etc/mooseng", cluster.directory().display()));
+    host.shell("head -c 1000000 /dev/urandom > data");
+    mount("state=/run/state", "hard");
+    mount("state=/run/state,soft,timeo=30m,log-file=/run/soft.log", "soft");
+    host.shell("cp data hard/first");
+    let chunk_servers = [101, 102].map(|server| cluster.chunk_process(server).expect("a live process"));
+    let servers = [&chunk_servers[..], &cluster.processes()].concat();
+    pause(&chunk_servers);
+    kill_in_close(&host, "hard/kept");
+    kill_in_close(&host, "soft/dropped");
+    pause(&servers);
+    host.shell("umount -ci /mnt/hard; sleep 2; umount -ci /mnt/soft");
+    wait_for_exit(&host, "/mnt/soft");
+    let remaining = host.processes_with("/mnt/hard");
+    resume(&servers);
+    assert!(host.shell("cat /run/soft.log").contains("files with lost data: 1"));
+    assert_eq!(remaining.len(), 1, "the process stays until its data are stored");
+    wait_for_exit(&host, "/mnt/hard");
+    mount("state=/run/state", "again");
+    host.shell("cmp data again/kept; umount again");
+    wait_for_exit(&host, "/mnt/again");
+    cluster.stop();
 }
 
 fn inherited_descriptors_are_closed(host: &MountNamespace) {
