@@ -262,6 +262,7 @@ pub const BUGS_OF_SCENARIOS: &[(&str, Bug)] = &[
     ("outages", bug("store-trusts-unsynced-last-batch", DATA_ORACLES)),
     ("outages", bug("damaged-source-never-read-again", &["parts"])),
     ("outages", bug("failing-repair-holds-up-the-rest", &["repair-order"])),
+    ("outages", bug("rack-counted-only-once", &["needless-repair"])),
     ("outages", bug("failed-move-waits-for-minutes", &["racks"])),
     ("recover", bug("recovery-drops-log-tail", &["recovered"])),
     ("recover", bug("replaced-group-keeps-serving", &["recovered"])),
@@ -405,10 +406,6 @@ pub const BUGS_MISSED: &[(&str, Bug)] = &[
     (
         "probably a delay between a reply and its caller: even in a burst, the map is handled before the commit",
         bug("map-racing-commit-cached", DATA_ORACLES),
-    ),
-    (
-        "a check of placement at commit: `racks` looks only after repair, and `needless-repair` stays silent",
-        bug("rack-counted-only-once", &["needless-repair"]),
     ),
 ];
 

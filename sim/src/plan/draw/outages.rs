@@ -22,6 +22,7 @@ impl Plan {
     /// Draws a plan of the scenario `outages`.
     pub fn outages(seed: u64) -> Self {
         let mut scene = Scene::new("outages", seed);
+        scene.vary_placement();
         let faults_end_ms = match scene.rng.weighted(&[3, 3, 3, 3, 3, 3, 3, 3, 3, 1]) {
             0 => scene.crowded_racks(),
             1 => scene.write_in_an_outage(),
@@ -42,6 +43,8 @@ impl Plan {
 pub(super) struct Scene {
     pub(super) plan: Plan,
     pub(super) rng: ChaCha8Rng,
+    /// Where `write` creates its files.
+    directory: StepPath,
 }
 
 impl Scene {
@@ -54,7 +57,8 @@ impl Scene {
         (data.segment_bytes, data.grace_ms, data.compaction_busy_permille) = (512 << 10, 100, 0);
         // Longer than any outage. The leader also keeps a moved part for this long.
         data.lost_after_ms = 15_000;
-        let mut scene = Self { plan, rng: random::stream(seed, "plan: outages", 0, 0) };
+        let mut scene =
+            Self { plan, rng: random::stream(seed, "plan: outages", 0, 0), directory: StepPath::root() };
         scene.wait_until(0, START_MS);
         scene
     }
@@ -62,6 +66,14 @@ impl Scene {
     pub(super) fn finish(self, faults_end_ms: u64) -> Plan {
         let faults_end = Duration::from_millis(faults_end_ms);
         Plan { faults_end, end: faults_end, ..self.plan }
+    }
+
+    /// Writes into a directory with a random number. That selects the slot in each slice's id, which decides its
+    /// placement. In the root directory, all seeds would place their few slices alike.
+    fn vary_placement(&mut self) {
+        self.plan.knobs.inode_start = 2 + random::once(self.plan.seed, "plan: first inode", 0, 0) % (1 << 40);
+        self.directory = StepPath::in_root("d");
+        self.plan.clients[0].insert(0, at_once(Action::mkdir(self.directory.clone())));
     }
 
     /// No fault, but each rack must take several parts of a slice.
@@ -232,7 +244,7 @@ impl Scene {
 
     /// The first client writes and closes a file of one slice that is long enough to be striped.
     pub(super) fn write(&mut self, name: &str, class: &str) -> StepPath {
-        let (file, class) = (StepPath::in_root(name), parsed(class));
+        let (file, class) = (self.directory.clone().join(name), parsed(class));
         let length = (PART_BYTES_MIN * u64::from(class.data()) + self.rng.below(20_000)) as u32;
         self.push(0, Action::create(file.clone()));
         self.push(0, Action::Change(Op::SetClass { inode: file.clone(), class }));
