@@ -315,6 +315,7 @@ pub const BUGS_OF_SCENARIOS: &[(&str, Bug)] = &[
     ("recovery", bug("failed-snapshot-stays-on-disk", &["snapshots"])),
     ("idle", bug("own-xattr-removal-stays-cached", CACHE_ORACLES)),
     ("idle", bug("unheard-voter-dead-at-once", &["voters"])),
+    ("idle", bug("lost-entries-stay-matched", &["catch-up"])),
     ("idle", bug("dead-learner-promoted", &["voters"])),
     ("idle", bug("replacement-becomes-extra-voter", &["voters"])),
     ("idle", bug("installed-snapshot-keeps-old-log", &["promises", "restarts"])),
@@ -398,16 +399,10 @@ pub const BUGS_OF_PLANS: &[(&str, Bug)] = &[
 ];
 
 /// Real bugs that nothing catches yet, each with what the simulator lacks.
-pub const BUGS_MISSED: &[(&str, Bug)] = &[
-    (
-        "a lost tail that only a later entry repairs: in `idle`, the follower recovers in time despite the bug",
-        bug("lost-entries-stay-matched", &["restarts", "progress"]),
-    ),
-    (
-        "probably a delay between a reply and its caller: even in a burst, the map is handled before the commit",
-        bug("map-racing-commit-cached", DATA_ORACLES),
-    ),
-];
+pub const BUGS_MISSED: &[(&str, Bug)] = &[(
+    "probably a delay between a reply and its caller: even in a burst, the map is handled before the commit",
+    bug("map-racing-commit-cached", DATA_ORACLES),
+)];
 
 // The oracles that may fire, by what a bug breaks.
 

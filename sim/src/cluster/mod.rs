@@ -273,7 +273,7 @@ impl<'a> ClusterRun<'a> {
         }
     }
 
-    /// Reports each node's poll count, from which the judge detects busy loops.
+    /// Reports each node's poll count, from which the judge detects busy loops, and whether the cluster is quiet.
     fn report_polls(&mut self) {
         let now = self.sim.now();
         if now < self.polls_at + POLLS_INTERVAL {
@@ -284,6 +284,11 @@ impl<'a> ClusterRun<'a> {
         for node in (0..nodes as u32).map(NodeId) {
             let polls = self.sim.polls(node);
             self.record.report(Fact::Polled { node: self.monitor.member(node), polls });
+        }
+        let mut servers = (0..self.servers.names().len() as u32).map(NodeId);
+        let all_run = servers.all(|node| self.sim.control().is_up(node) || !self.sim.has_booted(node));
+        if let Some(since) = self.monitor.quiet_since().filter(|_| all_run) {
+            self.record.report(Fact::Quiet { since });
         }
     }
 

@@ -31,6 +31,10 @@ struct MonitorState {
     term: u64,
     /// Active faults, except those that only take one node down.
     active_faults: u32,
+    /// Faults that still have an effect, except that a node is down.
+    lasting_faults: u32,
+    /// When a fault last began or ended, or a node started or stopped.
+    disturbed_at: Instant,
     elections: u64,
     /// Nodes whose disks were permanently swapped.
     swapped: BTreeSet<String>,
@@ -89,6 +93,12 @@ impl Monitor {
 
     pub(super) fn has_uncertain_tail(&self) -> bool {
         !self.lock().uncertain.is_empty()
+    }
+
+    /// Since when no fault has been active, if none is now.
+    pub(super) fn quiet_since(&self) -> Option<Instant> {
+        let inner = self.lock();
+        (inner.lasting_faults == 0).then_some(inner.disturbed_at)
     }
 
     /// When each fault of the plan became due, if it did.
@@ -222,6 +232,7 @@ impl Monitor {
     }
 
     fn on_machine_event(&self, at: Instant, node: Option<NodeName>, event: &MachineEvent) {
+        self.track_quiet(at, event);
         if let MachineEvent::Crashed | MachineEvent::Killed | MachineEvent::Halted { .. } = event {
             self.lock().uncertain.retain(|other| Some(*other) != node);
         }
@@ -255,6 +266,18 @@ impl Monitor {
         if let Some(fact) = fact {
             self.record.check(|judge| judge.observe(at, fact));
         }
+    }
+
+    fn track_quiet(&self, at: Instant, event: &MachineEvent) {
+        let inner = &mut *self.lock();
+        match event {
+            MachineEvent::Probe(_) | MachineEvent::Finished => return,
+            MachineEvent::Fault(fault) if !is_instantaneous(fault) => inner.lasting_faults += 1,
+            MachineEvent::FaultOver(_) => inner.lasting_faults = inner.lasting_faults.saturating_sub(1),
+            MachineEvent::Healed => inner.lasting_faults = 0,
+            _ => {}
+        }
+        inner.disturbed_at = at;
     }
 
     /// Reports to the judge if the fault may destroy synced data on its servers.
@@ -318,6 +341,19 @@ fn classify(fault: &Fault) -> FaultClass {
         Fault::Isolate { node, .. } => node.parse().map_or(FaultClass::Other, FaultClass::CutOff),
         _ => FaultClass::Other,
     }
+}
+
+/// Has the fault done all its harm once it is injected? Any other lasts until its end, or until healing.
+fn is_instantaneous(fault: &Fault) -> bool {
+    matches!(
+        fault,
+        Fault::Crash { .. }
+            | Fault::Kill { .. }
+            | Fault::Restart { .. }
+            | Fault::Empty { .. }
+            | Fault::BitRot { .. }
+            | Fault::Reset { .. }
+    )
 }
 
 /// A disk stall up to this long must not cause a leader change.

@@ -1,11 +1,12 @@
 //! Runs all oracles behind one interface, and owns the history and the log that they share.
 
 use super::{
-    Fact, FinalChunkServer, FinalReplica, FinalState, Observation, Oracle, Violation, bounded, close_to_open,
-    contents, data, drains, durable, early_repair, exactly_once, failover, fsynced, gone, incarnations,
-    invented, kept, leaders, linearizable, live_bytes, locks, log_tail, members, mounts, needless_repair,
-    open_files, parts, progress, promises, quota, racks, renewed, repair_order, replicas, reported, restarts,
-    rights, sessions, snapshots, space, spin, state, steady, times, timestamps, tree, voters, writes_resume,
+    Fact, FinalChunkServer, FinalReplica, FinalState, Observation, Oracle, Violation, bounded, catch_up,
+    close_to_open, contents, data, drains, durable, early_repair, exactly_once, failover, fsynced, gone,
+    incarnations, invented, kept, leaders, linearizable, live_bytes, locks, log_tail, members, mounts,
+    needless_repair, open_files, parts, progress, promises, quota, racks, renewed, repair_order, replicas,
+    reported, restarts, rights, sessions, snapshots, space, spin, state, steady, times, timestamps, tree,
+    voters, writes_resume,
 };
 use crate::history::{CallInput, CommitLog, Committed, Ending, History, RequestId};
 use crate::model::ModelLimits;
@@ -361,6 +362,7 @@ fn internal_oracles(settings: &RunSettings) -> Vec<Box<dyn Oracle>> {
         oracles.push(Box::new(gone::Gone::default()));
     }
     if settings.fault_level == FaultLevel::Tolerated && settings.calm {
+        oracles.push(Box::new(catch_up::CatchUp::default()));
         oracles.push(Box::new(renewed::Renewed::default()));
         oracles.push(Box::new(early_repair::EarlyRepair::new(settings.lost_after)));
         oracles.push(Box::new(needless_repair::NeedlessRepair::default()));

@@ -5,6 +5,7 @@
 //! passes each observation to a [`Judge`] as it happens, and the final state at the end.
 
 pub mod bounded;
+pub mod catch_up;
 pub mod close_to_open;
 pub mod contents;
 pub mod data;
@@ -173,6 +174,8 @@ pub enum Fact<'a> {
     FaultBegan { excuses: bool },
     /// All such faults are over.
     FaultsOver,
+    /// Since this time, all metadata servers have run and no fault has been active. Repeated while that holds.
+    Quiet { since: Instant },
     /// The safety phase is over: all faults are healed and no more will be injected.
     Healed,
     /// The total number of task polls on the node so far.
