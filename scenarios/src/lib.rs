@@ -34,6 +34,7 @@ use mooseng_sim::plan::{FaultBudget, Plan, Weights};
 /// - `recover`: a new group starts from the last of three metadata servers, and the others return.
 /// - `probes`: `swarm`, `cluster` or `mounts`, with more faults that hit at probes.
 /// - `hosts`: a cluster is formed by joining, and its hosts are replaced.
+/// - `preemption`: `cluster`, `swarm`, `mounts` or `races`, with tasks that wait while others run.
 /// - `beyond`: faults that no replica can detect.
 pub const SCENARIOS: [&str; 23] = [
     "swarm",
@@ -57,9 +58,13 @@ pub const SCENARIOS: [&str; 23] = [
     "upgrades",
     "probes",
     "hosts",
+    "preemption",
     "beyond",
     "cluster-beyond",
 ];
+
+/// The scenarios that cover all kinds of clients.
+const WITH_CLIENTS: [&str; 4] = ["cluster", "swarm", "mounts", "races"];
 
 /// Generates the plan for a scenario and seed.
 pub fn draw(scenario: &str, seed: u64) -> Plan {
@@ -88,6 +93,7 @@ pub fn draw(scenario: &str, seed: u64) -> Plan {
             draw(["swarm", "cluster", "swarm", "mounts"][seed as usize % 4], seed).with_faults_at_probes()
         }
         "hosts" => Plan::hosts(seed),
+        "preemption" => draw(WITH_CLIENTS[seed as usize % 4], seed).with_preemption(),
         "beyond" => Plan::draw(seed, &Weights::beyond()),
         _ => Plan::swarm(seed),
     }

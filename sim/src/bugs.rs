@@ -280,6 +280,8 @@ pub const BUGS_OF_SCENARIOS: &[(&str, Bug)] = &[
     ("drains", bug("retired-server-registers-again", &["drains"])),
     ("drains", bug("commit-accepts-retired-server", &["drains"])),
     ("drains", bug("write-to-retired-server-dropped", &["kept"])),
+    ("outages", bug("map-racing-commit-cached", DATA_ORACLES)),
+    ("outages", bug("failed-move-never-forgotten", &["racks"])),
     ("outages", bug("read-lease-outlives-its-epoch", MOUNT_ORACLES)),
     ("repairs", bug("rebuild-numbers-leaves-per-window", REPAIR_ORACLES)),
     ("stripes", bug("short-source-taken-for-unreadable", REPAIR_ORACLES)),
@@ -399,10 +401,7 @@ pub const BUGS_OF_PLANS: &[(&str, Bug)] = &[
 ];
 
 /// Real bugs that nothing catches yet, each with what the simulator lacks.
-pub const BUGS_MISSED: &[(&str, Bug)] = &[(
-    "probably a delay between a reply and its caller: even in a burst, the map is handled before the commit",
-    bug("map-racing-commit-cached", DATA_ORACLES),
-)];
+pub const BUGS_MISSED: &[(&str, Bug)] = &[];
 
 // The oracles that may fire, by what a bug breaks.
 

@@ -23,6 +23,8 @@ pub enum Fault {
     Suspend { node: String, for_ms: Option<u64> },
     /// `compute` jobs and steps of work take `factor` times longer.
     SlowCpu { node: String, factor: u32, for_ms: Option<u64> },
+    /// One in four times that a task is ready, it first waits up to `wait_us`, while the node's other tasks run.
+    Preempt { node: String, wait_us: u64, for_ms: Option<u64> },
 
     /// Drops all traffic from `source` to `target`. The other direction is unaffected.
     Cut { source: String, target: String, for_ms: Option<u64> },
@@ -119,6 +121,7 @@ impl Fault {
             Fault::Pause { .. } => "pause",
             Fault::Suspend { .. } => "suspend",
             Fault::SlowCpu { .. } => "slow-cpu",
+            Fault::Preempt { .. } => "preempt",
             Fault::Cut { .. } => "cut",
             Fault::Partition { .. } => "partition",
             Fault::Isolate { .. } => "isolate",
@@ -157,6 +160,7 @@ impl Fault {
             Fault::Pause { for_ms, .. }
             | Fault::Suspend { for_ms, .. }
             | Fault::SlowCpu { for_ms, .. }
+            | Fault::Preempt { for_ms, .. }
             | Fault::Cut { for_ms, .. }
             | Fault::Partition { for_ms, .. }
             | Fault::Isolate { for_ms, .. }
@@ -191,6 +195,7 @@ impl Fault {
             | Fault::Pause { node, .. }
             | Fault::Suspend { node, .. }
             | Fault::SlowCpu { node, .. }
+            | Fault::Preempt { node, .. }
             | Fault::Isolate { node, .. }
             | Fault::Drift { node, .. }
             | Fault::ClockJump { node, .. }

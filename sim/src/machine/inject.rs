@@ -83,6 +83,11 @@ impl SimWorld {
                 self.node_mut(node).cpu_factor = (*factor).max(1);
                 true
             }
+            Fault::Preempt { node, wait_us, .. } => {
+                let node = self.named(node);
+                self.node_mut(node).preempt_ns = wait_us.saturating_mul(1_000);
+                true
+            }
             Fault::Cut { .. }
             | Fault::Partition { .. }
             | Fault::Isolate { .. }
@@ -295,6 +300,7 @@ impl SimWorld {
                 self.emit(Some(node), MachineEvent::Woke);
             }
             Fault::SlowCpu { .. } => host.cpu_factor = 1,
+            Fault::Preempt { .. } => host.preempt_ns = 0,
             Fault::WallFreeze { .. } => host.clock.thaw_wall(),
             Fault::DiskFull { .. } => host.disk.damage.used_pages_max = u64::MAX,
             Fault::SwapDisks { right, restart_ms, .. } => {
@@ -335,7 +341,7 @@ impl SimWorld {
             let now = self.now;
             let bound = self.config.clock.drift_ppm_max as i32;
             let host = self.node_mut(node);
-            (host.pauses, host.suspensions, host.cpu_factor) = (0, 0, 1);
+            (host.pauses, host.suspensions, host.cpu_factor, host.preempt_ns) = (0, 0, 1, 0);
             host.clock.thaw_wall();
             host.disk.damage = Default::default();
             if host.clock.drift_ppm().abs() > bound {

@@ -58,6 +58,8 @@ pub(crate) struct SimNode {
     /// Disk operations that came due while the node was suspended.
     pub(crate) held: Vec<SlabKey>,
     pub(crate) cpu_factor: u32,
+    /// Max wait of a ready task under a `Preempt` fault; otherwise 0.
+    pub(crate) preempt_ns: u64,
     pub(crate) counts: OperationCounts,
     /// Number of polls of its tasks, over all incarnations.
     pub(crate) polls: u64,

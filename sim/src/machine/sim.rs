@@ -279,6 +279,12 @@ impl Sim {
                 self.parked.push(key);
                 return true;
             }
+            let preempt_ns = world.node(task.node).preempt_ns;
+            if preempt_ns > 0 && !std::mem::replace(&mut task.is_due, true) {
+                let rng = self.rng.at(world.now);
+                let wait = if rng.chance(250_000) { rng.below(preempt_ns) } else { 0 };
+                task.busy_until = task.busy_until.max(world.now.saturating_add(wait));
+            }
             if task.busy_until > world.now {
                 // That event unparks all tasks, so a second one for each would multiply them.
                 if std::mem::replace(&mut task.unpark_at, task.busy_until) != task.busy_until {
@@ -321,6 +327,7 @@ impl Sim {
         let Some(task) = self.tasks.get_mut(key) else { return };
         self.polling = Some((task.node, task.name));
         task.state.clear_queued();
+        task.is_due = false;
         let done = task.future.as_mut().poll(&mut Context::from_waker(&task.waker)).is_ready();
         self.polling = None;
         let shared = &self.control.shared;

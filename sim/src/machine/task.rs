@@ -55,6 +55,8 @@ pub(crate) struct SimTask {
     pub(crate) busy_until: u64,
     /// The time of the latest event that was scheduled to unpark it.
     pub(crate) unpark_at: u64,
+    /// It has had its chance of being preempted since its last poll.
+    pub(crate) is_due: bool,
 }
 
 impl SimTask {
@@ -64,6 +66,6 @@ impl SimTask {
         let state = Arc::new(TaskWaker { key, queued: AtomicBool::new(true), ready: ready.clone() });
         ready.lock().push(key);
         let waker = Waker::from(state.clone());
-        Self { node, epoch, name, future, state, waker, busy_until: 0, unpark_at: 0 }
+        Self { node, epoch, name, future, state, waker, busy_until: 0, unpark_at: 0, is_due: false }
     }
 }

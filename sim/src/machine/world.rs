@@ -193,6 +193,7 @@ impl SimWorld {
             clock: NodeClock::new(self.now, uptime, drift_ppm, wall),
             held: Vec::new(),
             cpu_factor: 1,
+            preempt_ns: 0,
             counts: Default::default(),
             polls: 0,
             boot: None,

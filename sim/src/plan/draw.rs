@@ -15,6 +15,7 @@ mod mounts;
 mod neighbours;
 mod old_names;
 mod outages;
+mod preemption;
 mod probes;
 mod races;
 mod recovery;

@@ -230,6 +230,25 @@ fn compute_takes_time_and_longer_on_a_slow_cpu() {
 }
 
 #[test]
+fn a_preempted_task_is_overtaken_by_one_that_woke_later() {
+    let order = |wait_us| {
+        let (mut sim, order) = (alone(1), Arc::new(Mutex::new(Vec::new())));
+        sim.apply(&Fault::Preempt { node: "a".into(), wait_us, for_ms: None }).unwrap();
+        for number in 1..=20 {
+            let (env, order) = (sim.env(A), order.clone());
+            sim.spawn(A, "sleeper", async move {
+                sleep(&env, millis(number)).await;
+                order.lock().unwrap().push(number);
+            });
+        }
+        sim.run_for(millis(31));
+        order.lock().unwrap().clone()
+    };
+    let (plain, preempted) = (order(0), order(5_000));
+    assert!(plain.is_sorted() && !preempted.is_sorted() && preempted.len() == 20, "{preempted:?}");
+}
+
+#[test]
 fn a_process_restarts_with_another_version_and_a_fresh_rng() {
     let mut sim = Sim::new(1, MachineConfig::calm());
     let node = sim.add_node("a", NodeConfig { wire_version: 3 });

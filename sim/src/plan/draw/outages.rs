@@ -31,7 +31,7 @@ impl Plan {
             4 => scene.failed_syncs(),
             5 => scene.scattered_rot(),
             6 => scene.repair_without_sources(),
-            7 => scene.replies_in_a_burst(),
+            7 => scene.reads_beside_commits(),
             8 => scene.follow_through_an_election(),
             _ => scene.failed_move(),
         };
@@ -170,28 +170,24 @@ impl Scene {
         WRITTEN_MS + 6_000
     }
 
-    /// The replies to a read's query and to a later commit arrive together, so either may be handled first.
-    fn replies_in_a_burst(&mut self) -> u64 {
-        const ROUNDS: u64 = 8;
-        const ROUND_MS: u64 = 200;
-        (self.plan.topology.chunk_servers, self.plan.knobs.data.dirty_age_ms) = (2, 5);
+    /// A client reads while its writes are committed. Its tasks are preempted, so either reply may be handled first.
+    fn reads_beside_commits(&mut self) -> u64 {
+        (self.plan.topology.chunk_servers, self.plan.knobs.data.dirty_age_ms) = (2, 1);
         let file = self.write("f1", "copies=2");
-        let client = NodeName::Client(1).to_string();
-        for at_ms in (0..ROUNDS).map(|round| WRITTEN_MS + round * ROUND_MS) {
+        let node = NodeName::Client(1).to_string();
+        self.fault(WRITTEN_MS, Fault::Preempt { node, wait_us: 3_000, for_ms: None });
+        self.wait_until(0, WRITTEN_MS);
+        for _ in 0..30 {
             let (offset, length) = (self.rng.below(30_000), self.rng.between(1, 5_000) as u32);
             let (put, fsync) =
                 (Action::Put { file: file.clone(), offset, length }, Action::Fsync { file: file.clone() });
-            // The first commit drops the cached maps.
-            self.plan.clients[0].extend([put.clone(), fsync.clone()].map(at_once));
-            self.wait_until(0, at_ms + 1);
-            self.plan.clients[0].extend([put, read_all(&file), fsync, read_all(&file)].map(at_once));
-            let (source, target) = ("leader".to_owned(), client.clone());
-            self.fault(at_ms, Fault::Clog { source, target, for_ms: Some(50) });
-            if self.rng.chance(500_000) {
-                self.fault(at_ms + 45, Fault::Pause { node: client.clone(), for_ms: Some(20) });
-            }
+            let read = Step::after(Duration::from_micros(self.rng.below(3_000)), read_all(&file));
+            // The first commit drops the cached maps. The last read must show the second one.
+            let steps = &mut self.plan.clients[0];
+            steps.extend([put.clone(), fsync.clone(), put].map(at_once));
+            steps.extend([read, at_once(fsync), at_once(read_all(&file))]);
         }
-        WRITTEN_MS + ROUNDS * ROUND_MS
+        WRITTEN_MS + 2_000
     }
 
     /// One mount follows a log that another appends to, while the leader changes.
