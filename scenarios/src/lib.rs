@@ -35,6 +35,7 @@ use mooseng_sim::plan::{FaultBudget, Plan, Weights};
 /// - `probes`: `swarm`, `cluster` or `mounts`, with more faults that hit at probes.
 /// - `hosts`: a cluster is formed by joining, and its hosts are replaced.
 /// - `preemption`: `cluster`, `swarm`, `mounts` or `races`, with tasks that wait while others run.
+/// - `evictions`: the same four, with an operator who evicts sessions.
 /// - `beyond`: faults that no replica can detect.
 pub const SCENARIOS: [&str; 23] = [
     "swarm",
@@ -59,6 +60,7 @@ pub const SCENARIOS: [&str; 23] = [
     "probes",
     "hosts",
     "preemption",
+    "evictions",
     "beyond",
     "cluster-beyond",
 ];
@@ -94,6 +96,7 @@ pub fn draw(scenario: &str, seed: u64) -> Plan {
         }
         "hosts" => Plan::hosts(seed),
         "preemption" => draw(WITH_CLIENTS[seed as usize % 4], seed).with_preemption(),
+        "evictions" => draw(WITH_CLIENTS[seed as usize % 4], seed).with_evictions(),
         "beyond" => Plan::draw(seed, &Weights::beyond()),
         _ => Plan::swarm(seed),
     }

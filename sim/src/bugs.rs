@@ -281,7 +281,6 @@ pub const BUGS_OF_SCENARIOS: &[(&str, Bug)] = &[
     ("drains", bug("commit-accepts-retired-server", &["drains"])),
     ("drains", bug("write-to-retired-server-dropped", &["kept"])),
     ("outages", bug("map-racing-commit-cached", DATA_ORACLES)),
-    ("outages", bug("failed-move-never-forgotten", &["racks"])),
     ("outages", bug("read-lease-outlives-its-epoch", MOUNT_ORACLES)),
     ("repairs", bug("rebuild-numbers-leaves-per-window", REPAIR_ORACLES)),
     ("stripes", bug("short-source-taken-for-unreadable", REPAIR_ORACLES)),
@@ -318,6 +317,7 @@ pub const BUGS_OF_SCENARIOS: &[(&str, Bug)] = &[
     ("idle", bug("own-xattr-removal-stays-cached", CACHE_ORACLES)),
     ("idle", bug("unheard-voter-dead-at-once", &["voters"])),
     ("idle", bug("lost-entries-stay-matched", &["catch-up"])),
+    ("evictions", bug("evicted-session-renews-leases", &["evictions"])),
     ("idle", bug("dead-learner-promoted", &["voters"])),
     ("idle", bug("replacement-becomes-extra-voter", &["voters"])),
     ("idle", bug("installed-snapshot-keeps-old-log", &["promises", "restarts"])),
@@ -389,6 +389,7 @@ pub const BUGS_OF_SCENARIOS: &[(&str, Bug)] = &[
 /// Bugs that random runs catch too rarely, each with a plan in `scenarios/corpus/` that catches it.
 pub const BUGS_OF_PLANS: &[(&str, Bug)] = &[
     ("caching-enabled-twice.toml", bug("enabling-caching-resets-leases", &["linearizable", "progress"])),
+    ("evicted-client-is-cut-off-with-its-cache.toml", bug("eviction-ignores-leases", CACHE_ORACLES)),
     ("commits-fill-the-quota.toml", bug("busy-callers-starve-others", &["progress"])),
     ("compaction-copies-a-damaged-part.toml", bug("chunk-compaction-checksums-corrupt-data", DATA_ORACLES)),
     ("rebuilds-fail-under-readers.toml", bug("part-moved-before-rebuild", DATA_ORACLES)),

@@ -100,6 +100,10 @@ impl Contacts {
             *last_contact + self.lifetime + self.grace <= now
                 || (self.evicted.contains(session) && !in_flight)
         };
+        let spared = |session: SessionId| {
+            spared(session)
+                && (!self.evicted.contains(&session) || plant!("eviction-ignores-leases", true, false))
+        };
         let over = self
             .last_contact
             .iter()

@@ -166,7 +166,8 @@ impl<E: Env> FileStateMachine<E> {
     fn complete_read(&mut self, read: PendingRead, result: ReadReply, now: Instant) {
         self.reads.keep_alives -= usize::from(read.request.is_high_priority());
         if matches!(result, ReadReply::Alive { .. }) {
-            if self.contacts.is_evicted(read.session) {
+            if self.contacts.is_evicted(read.session) && plant!("evicted-session-renews-leases", true, false)
+            {
                 return drop(read.reply.send(Err(being_evicted())));
             }
             self.contacts.heard(read.session, now);

@@ -7,6 +7,7 @@ pub(crate) mod backup;
 mod chunks;
 mod compactors;
 mod drains;
+mod eviction;
 mod files;
 mod monitor;
 mod mounts;

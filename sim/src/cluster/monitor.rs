@@ -83,6 +83,11 @@ impl Monitor {
         self.lock().elections
     }
 
+    /// The metadata server that was elected last.
+    pub(super) fn leader(&self) -> Option<u32> {
+        self.lock().roles.leader.map(|index| index as u32 + 1)
+    }
+
     pub(super) fn swapped(&self) -> BTreeSet<String> {
         self.lock().swapped.clone()
     }

@@ -5,6 +5,7 @@ mod runner;
 
 pub(super) use runner::{OpenCall, StepRunner, ending};
 
+use super::eviction::evict;
 use super::files::{ClientFiles, DataConfig};
 use super::monitor::Monitor;
 use super::mounts::{MountClient, SharedMounts};
@@ -16,7 +17,7 @@ use crate::oracle::Fact;
 use crate::oracle::upgrades::UpgradeFact;
 use crate::plan::{Action, Plan, Step, StepPath};
 use mooseng_client::{ClientError, Hold, Session, SessionConfig};
-use mooseng_core::env::{sleep, timeout};
+use mooseng_core::env::{Env, sleep, timeout};
 use mooseng_core::id::{InodeId, SessionId, SliceId};
 use mooseng_core::namespace::{Caller, Op};
 use mooseng_core::time::Instant;
@@ -130,8 +131,11 @@ impl Client {
                     let _waiting = self.waiting.lock().await;
                     self.sleep_until(env, ms).await;
                 }
-                Action::AddServer { .. } if self.monitor.is_healed() => {}
+                Action::AddServer { .. } | Action::Evict { .. } if self.monitor.is_healed() => {}
                 Action::AddServer { server } => self.operator.add(server),
+                Action::Evict { pick } => {
+                    env.spawn("eviction", evict(env.clone(), self.monitor.clone(), pick))
+                }
                 Action::RemoveServer { server } => {
                     self.operator.remove(env, server, || self.monitor.is_healed()).await;
                 }
@@ -283,12 +287,21 @@ impl Client {
     pub(super) fn forget_session(&self) {
         let mut progress = self.progress();
         // Another worker may have opened the next one already.
-        let Some(loss) = progress.session.as_ref().and_then(Session::loss) else { return };
+        let Some((session, loss)) =
+            progress.session.as_ref().and_then(|held| Some((held.id(), held.loss()?)))
+        else {
+            return;
+        };
         progress.session = None;
         progress.sessions_lost += 1;
         drop(progress);
         let (notified, granted_until) = (loss.at, loss.granted_until);
-        self.monitor.record.report(Fact::SessionLost { client: self.number, notified, granted_until });
+        self.monitor.record.report(Fact::SessionLost {
+            client: self.number,
+            session,
+            notified,
+            granted_until,
+        });
     }
 
     pub(super) async fn runner(&self, env: &SimEnv, caller: Caller) -> Result<StepRunner<'_>, ClientError> {

@@ -2,8 +2,8 @@
 
 use super::{
     Fact, FinalChunkServer, FinalReplica, FinalState, Observation, Oracle, Violation, bounded, catch_up,
-    close_to_open, contents, data, drains, durable, early_repair, exactly_once, failover, fsynced, gone,
-    incarnations, invented, kept, leaders, linearizable, live_bytes, locks, log_tail, members, mounts,
+    close_to_open, contents, data, drains, durable, early_repair, evictions, exactly_once, failover, fsynced,
+    gone, incarnations, invented, kept, leaders, linearizable, live_bytes, locks, log_tail, members, mounts,
     needless_repair, open_files, parts, progress, promises, quota, racks, renewed, repair_order, replicas,
     reported, restarts, rights, sessions, snapshots, space, spin, state, steady, times, timestamps, tree,
     voters, writes_resume,
@@ -72,6 +72,7 @@ pub struct RunSettings {
     pub swaps_disks: bool,
     /// How long a chunk server must be silent until its parts are rebuilt.
     pub lost_after: Duration,
+    pub cache_lease: Duration,
     pub chunk_servers: usize,
     /// Whether all faults hit only chunk servers, without filling a disk.
     pub only_chunk_outages: bool,
@@ -112,6 +113,7 @@ impl RunSettings {
             calm: Plan { faults: Vec::new(), ..plan.clone() }.is_calm(),
             swaps_disks: plan.has_temporary_disk_swaps(),
             lost_after: Duration::from_millis(plan.knobs.data.lost_after_ms),
+            cache_lease: Duration::from_millis(plan.knobs.cache_lease_ms),
             chunk_servers: plan.topology.chunk_servers as usize,
             only_chunk_outages: plan.has_only_chunk_outages(),
             voter_dead_after: Duration::from_millis(plan.knobs.voter_dead_ms),
@@ -147,6 +149,7 @@ impl Default for RunSettings {
             calm: false,
             swaps_disks: false,
             lost_after: Duration::ZERO,
+            cache_lease: Duration::ZERO,
             chunk_servers: 0,
             only_chunk_outages: false,
             voter_dead_after: Duration::from_secs(60),
@@ -363,6 +366,7 @@ fn internal_oracles(settings: &RunSettings) -> Vec<Box<dyn Oracle>> {
     }
     if settings.fault_level == FaultLevel::Tolerated && settings.calm {
         oracles.push(Box::new(catch_up::CatchUp::default()));
+        oracles.push(Box::new(evictions::Evictions::new(settings.cache_lease)));
         oracles.push(Box::new(renewed::Renewed::default()));
         oracles.push(Box::new(early_repair::EarlyRepair::new(settings.lost_after)));
         oracles.push(Box::new(needless_repair::NeedlessRepair::default()));

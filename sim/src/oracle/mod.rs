@@ -12,6 +12,7 @@ pub mod data;
 pub mod drains;
 pub mod durable;
 pub mod early_repair;
+pub mod evictions;
 pub mod exactly_once;
 pub mod failover;
 pub mod fsynced;
@@ -182,7 +183,9 @@ pub enum Fact<'a> {
     Polled { node: NodeName, polls: u64 },
     /// A client learned at `notified` that its session has ended. The session's lease was valid until
     /// `granted_until`. Both times are on the client's clock.
-    SessionLost { client: usize, notified: Instant, granted_until: Instant },
+    SessionLost { client: usize, session: SessionId, notified: Instant, granted_until: Instant },
+    /// An operator is about to request an eviction. Repeated with `is_accepted` if the leader has confirmed it.
+    Eviction { session: SessionId, is_accepted: bool },
     /// A client read from a file. `last` marks the final check, when the cluster is healed and idle.
     Read { client: usize, file: InodeId, verdict: &'a ReadVerdict, last: bool },
     /// A client could not read a file. `promised`: the file has acknowledged data that must survive. `lost`:

@@ -1,5 +1,5 @@
 //! G5: no session expires without a cause. A cause is a fault or an election since the session was opened, a slow
-//! machine, a tight limit, or a client that never learned of the session.
+//! machine, a tight limit, an eviction, or a client that never learned of the session.
 
 use super::{Fact, Observation, Oracle, Promise, Violation};
 use mooseng_core::event::Event;
@@ -36,6 +36,7 @@ impl Oracle for Renewed {
                 self.sessions.clear();
             }
             Fact::Event { event: Event::Elected { .. }, .. } => self.sessions.clear(),
+            Fact::Eviction { session, .. } => _ = self.sessions.remove(&session),
             Fact::Healed => self.phase = Phase::Healed,
             Fact::Session { session, .. } => _ = self.sessions.entry(session).and_modify(|held| *held = true),
             Fact::Command { command, applied, .. } if self.phase != Phase::Faults => {

@@ -1,17 +1,20 @@
 //! G5: no session ends before its lease expires. The client's cache, locks and open files are valid until
 //! then. The client times the lease on its own clock, from before it sent the request. This assumes that
-//! clocks stay within their documented drift bound.
+//! clocks stay within their documented drift bound. Only an operator's eviction may end a session earlier.
 
 use super::{Fact, Observation, Oracle, Promise, Violation, seconds};
+use mooseng_core::id::SessionId;
+use std::collections::BTreeSet;
 
 pub struct SessionExpiry {
     /// If clocks exceed their drift bound, lease expiry cannot be checked.
     clocks_within_bound: bool,
+    evicted: BTreeSet<SessionId>,
 }
 
 impl SessionExpiry {
     pub fn new(clocks_within_bound: bool) -> Self {
-        Self { clocks_within_bound }
+        Self { clocks_within_bound, evicted: BTreeSet::new() }
     }
 }
 
@@ -21,8 +24,11 @@ impl Oracle for SessionExpiry {
     }
 
     fn observe(&mut self, seen: &Observation<'_>) -> Result<(), Violation> {
-        let Fact::SessionLost { client, notified, granted_until } = seen.fact else { return Ok(()) };
-        if notified >= granted_until || !self.clocks_within_bound {
+        if let Fact::Eviction { session, .. } = seen.fact {
+            self.evicted.insert(session);
+        }
+        let Fact::SessionLost { client, session, notified, granted_until } = seen.fact else { return Ok(()) };
+        if notified >= granted_until || !self.clocks_within_bound || self.evicted.contains(&session) {
             return Ok(());
         }
         let early = seconds(granted_until.since(notified));
@@ -39,7 +45,12 @@ mod tests {
 
     fn lost(notified_ms: u64) -> Fact<'static> {
         let at = |ms: u64| Instant::from_nanos(ms * 1_000_000);
-        Fact::SessionLost { client: 1, notified: at(notified_ms), granted_until: at(7_000) }
+        Fact::SessionLost {
+            client: 1,
+            session: SessionId(4),
+            notified: at(notified_ms),
+            granted_until: at(7_000),
+        }
     }
 
     #[test]
@@ -49,6 +60,16 @@ mod tests {
         let violation = feed(&mut SessionExpiry::new(true), &script, lost(6_500)).unwrap_err();
         assert_eq!((violation.oracle, violation.promise), ("sessions", Promise(5)));
         assert_eq!(violation.what, "the session of client-2 was ended 0.500 s too early");
+    }
+
+    #[test]
+    fn an_eviction_excuses_only_its_own_session() {
+        for (evicted, is_excused) in [(4, true), (5, false)] {
+            let (script, mut oracle) = (Script::new(), SessionExpiry::new(true));
+            feed(&mut oracle, &script, Fact::Eviction { session: SessionId(evicted), is_accepted: false })
+                .unwrap();
+            assert_eq!(feed(&mut oracle, &script, lost(1)).is_ok(), is_excused);
+        }
     }
 
     #[test]

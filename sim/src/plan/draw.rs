@@ -4,6 +4,7 @@
 mod attacks;
 mod backup;
 mod drains;
+mod evictions;
 mod faults;
 mod files;
 mod hosts;

@@ -128,12 +128,19 @@ impl Plan {
         calm == *self
     }
 
+    /// Does an operator evict a session? That is a fault, although a step causes it.
+    pub(crate) fn evicts(&self) -> bool {
+        self.clients.iter().flatten().any(|step| matches!(step.action, Action::Evict { .. }))
+    }
+
     /// Do all faults hit only chunk servers, without filling a disk?
     pub(crate) fn has_only_chunk_outages(&self) -> bool {
         let is_chunk_server = |node: &&str| matches!(node.parse(), Ok(NodeName::Chunk(_)));
-        self.faults.iter().all(|planned| {
-            !matches!(planned.fault, Fault::DiskFull { .. }) && planned.nodes().iter().all(is_chunk_server)
-        })
+        !self.evicts()
+            && self.faults.iter().all(|planned| {
+                !matches!(planned.fault, Fault::DiskFull { .. })
+                    && planned.nodes().iter().all(is_chunk_server)
+            })
     }
 
     /// Does the operator drain, maintain or retire chunk servers?

@@ -70,6 +70,8 @@ pub enum Action {
     /// As an operator: removes a chunk server for good, and tries again for a while if that is refused. The server
     /// keeps running.
     Retire { server: u32, force: bool },
+    /// As an operator: evicts the session at this position of the leader's list, which wraps around.
+    Evict { pick: u32 },
     /// Lists the whole directory, in pages of at most `page` entries.
     ReadDir { directory: StepPath, page: u32 },
     /// Locks a byte range for one of the client's lock owners. With `waits`, blocks for a while on a

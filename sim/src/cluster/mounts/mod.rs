@@ -61,7 +61,7 @@ impl SharedMounts {
     pub(super) fn new(plan: &Plan, limits: ModelLimits, monitor: Arc<Monitor>) -> Self {
         let (turn, clients) = (Arc::default(), Mutex::default());
         let model = (!plan.topology.concurrent).then(|| Mutex::new(MountModel::new(limits)));
-        let calm = plan.topology.concurrent && plan.is_calm();
+        let calm = plan.topology.concurrent && plan.is_calm() && !plan.evicts();
         let tracks_atime = plan.knobs.data.atime_ms > 0;
         let disks_may_fill =
             plan.faults.iter().any(|planned| matches!(planned.fault, Fault::DiskFull { .. }));

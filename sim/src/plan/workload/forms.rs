@@ -129,6 +129,7 @@ forms! { Action {
     "wait-until" => WaitUntil { ms: Number("ms", 0) }
     "join" => Join { ms: Number("ms", 0) }
     "leave" => Leave {}
+    "evict" => Evict { pick: Number("pick", 0) }
     "add-server" => AddServer { server: ServerName }
     "remove-server" => RemoveServer { server: ServerName }
     "drain" => Drain { server: ChunkName, drain: Is(Drain::KeepSpread) }
