@@ -4,6 +4,7 @@
 mod caching;
 mod expired;
 mod holding;
+mod keep_alive;
 mod locking;
 mod proofs;
 
@@ -36,7 +37,7 @@ use mooseng_net::rpc::{CallError, Channel, ChannelConfig, Code};
 use rand_chacha::ChaCha8Rng;
 use std::collections::{BTreeMap, VecDeque};
 use std::future::Future;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 /// Min time per attempt when the remaining time is split among the servers.
@@ -243,7 +244,7 @@ impl<E: Env> Session<E> {
         if session.shared.cache_owner.is_some() {
             env.spawn("session recalls", caching::wait_for_recalls(weak.clone()));
         }
-        env.spawn("session keep-alive", keep_alive(weak, lifetime));
+        env.spawn("session keep-alive", keep_alive::run(weak, lifetime));
         Ok(session)
     }
 
@@ -762,41 +763,5 @@ impl<E: Env> SessionShared<E> {
             .or_insert_with(|| Channel::new(&self.env, server.clone(), self.config.channel))
             .clone();
         Ok((server, MetadataClient::new(channel)))
-    }
-}
-
-/// Keeps the session alive until its last handle is dropped or it is lost. Renews three times per lifetime,
-/// to tolerate two lost replies in a row.
-async fn keep_alive<E: Env>(session: Weak<SessionShared<E>>, mut lifetime: Duration) {
-    /// Max delay after a failed renewal. With the usual delay, an outage of a third of the lifetime could end it.
-    const RETRY_MAX: Duration = Duration::from_secs(1);
-    let mut has_failed = false;
-    // If a new leader lacks the description, the next request follows at once and contains it.
-    let (mut is_client_known, mut owes_client) = (true, false);
-    loop {
-        let Some(shared) = session.upgrade() else { return };
-        let env = shared.env.clone();
-        drop(shared);
-        let delay = plant!("keep-alive-sent-too-late", lifetime / 3, lifetime * 3 / 2);
-        if !std::mem::take(&mut owes_client) {
-            sleep(&env, if has_failed { delay.min(RETRY_MAX) } else { delay }).await;
-        }
-        let Some(shared) = session.upgrade() else { return };
-        let client = shared.config.client.as_ref().filter(|_| !is_client_known).cloned();
-        let request = &wire::KeepAliveRequest { session: shared.id.0, client };
-        let reply =
-            shared.call(|client, deadline| async move { client.keep_alive(request, deadline).await }).await;
-        has_failed = reply.is_err();
-        match reply {
-            Ok(TimedReply { reply, at, .. }) => {
-                lifetime = Duration::from_millis(reply.lifetime_ms);
-                owes_client = is_client_known && !reply.client_known && shared.config.client.is_some();
-                is_client_known = reply.client_known;
-                shared.lock().granted(at, lifetime);
-                shared.sync_holds(reply.attach_wanted.then_some(AttachReason::Requested(reply.attach_term)));
-            }
-            Err(ClientError::SessionLost) => return,
-            Err(_) => {}
-        }
     }
 }
