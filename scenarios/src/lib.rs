@@ -37,7 +37,7 @@ use mooseng_sim::plan::{FaultBudget, Plan, Weights};
 /// - `preemption`: `cluster`, `swarm`, `mounts` or `races`, with tasks that wait while others run.
 /// - `evictions`: the same four, with an operator who evicts sessions.
 /// - `beyond`: faults that no replica can detect.
-pub const SCENARIOS: [&str; 23] = [
+pub const SCENARIOS: [&str; 25] = [
     "swarm",
     "cluster",
     "mounts",

@@ -46,11 +46,8 @@ pub(super) struct Reloader {
 impl Reloader {
     /// From now on, none of these signals ends the process. Must be called on a tokio runtime.
     pub(super) fn new(settings: &RoleSettings, check: Check) -> Result<Self, CliError> {
-        let listen = |kind| signal(kind).map_err(|error| CliError::Other(format!("signal handler: {error}")));
-        // The handler stays installed without its receiver.
-        drop(listen(SignalKind::user_defined1())?);
-        drop(listen(SignalKind::user_defined2())?);
         ignore_user_signal()?;
+        drop(listen(SignalKind::user_defined2())?);
         let hangups = listen(SignalKind::hangup())?;
         Ok(Self { hangups, settings: settings.clone(), level: log_level(settings)?, check })
     }
