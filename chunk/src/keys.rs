@@ -33,12 +33,19 @@ impl CapabilityKeys {
     /// Takes the keys from the leader's reply to a call that was sent at `at`.
     pub(crate) fn update(&mut self, sent: &ServerKeys, at: Instant) {
         let is_older = |held: &Received| sent.index < held.index && at.since(held.at) < OLDER_IGNORED;
-        let keys = sent.keys.iter().map(|key| convert::key("keys", key)).collect();
+        let keys: Result<Vec<Key>, _> = sent.keys.iter().map(|key| convert::key("keys", key)).collect();
         if let (Ok(keys), false) = (keys, self.0.as_ref().is_some_and(is_older)) {
+            let keys = plant!("capability-of-an-old-epoch", keys, self.with_earlier(keys));
             let revoked = sent.revoked.iter().copied().map(PrincipalId).collect();
             let lifetime = Duration::from_millis(sent.lifetime_ms);
             self.0 = Some(Received { keys, revoked, index: sent.index, at, lifetime });
         }
+    }
+
+    #[allow(dead_code, reason = "only for a planted bug")]
+    fn with_earlier(&self, keys: Vec<Key>) -> Vec<Key> {
+        let earlier = self.0.iter().flat_map(|held| &held.keys).filter(|key| !keys.contains(key));
+        earlier.chain(&keys).copied().collect()
     }
 
     pub(crate) fn check(

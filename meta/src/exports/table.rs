@@ -118,11 +118,10 @@ fn rotate_keys(state: &mut State, epoch: u64, key: &Key) -> Result<(), Refusal> 
         None if epoch == 1 => {
             AccessKeys { epoch, tag_key: key.derive(0), epoch_keys: [1, 2, 3].map(|at| key.derive(at)) }
         }
-        Some(&AccessKeys { epoch: ending, tag_key, epoch_keys: [current, _previous, next] })
+        Some(&AccessKeys { epoch: ending, tag_key, epoch_keys: [current, _, next] })
             if epoch == ending + 1 =>
         {
-            let previous = plant!("capability-of-an-old-epoch", current, _previous);
-            AccessKeys { epoch, tag_key, epoch_keys: [next, previous, *key] }
+            AccessKeys { epoch, tag_key, epoch_keys: [next, current, *key] }
         }
         _ => return Err(Refusal::Conflict),
     };

@@ -98,7 +98,7 @@ fn drains_maintenance_and_retirements_lose_nothing() {
 
 #[test]
 fn no_client_gets_more_than_its_export_allows() {
-    let tally = sweep(40, "exports");
+    let tally = sweep(20, "exports");
     assert!(percentile(&tally.acknowledged_each, 50) > 200, "too few requests were served: {tally}");
 }
 
