@@ -3,6 +3,7 @@
 mod access_times;
 mod admin;
 mod conform;
+mod exports;
 mod flags;
 mod fstab;
 mod handles;

@@ -38,18 +38,12 @@ impl MountRequest {
         let mut settings = settings(&SECTION, matches)?;
         let source: Option<&MountSource> = matches.get_one("source");
         let default_file = Path::new(DEFAULT_FILE);
-        let saved = super::token::settings_file();
         match source.map(|source| &source.servers) {
             Some(Some(_)) if matches.contains_id("meta") => {
                 let line = "meta: the source names the metadata servers, too; keep one of the two";
                 return Err(CliError::Usage(line.to_owned()));
             }
             Some(Some(servers)) => settings.set_from_command_line("meta", servers.clone()),
-            Some(None) | None
-                if !matches.contains_id("config") && !matches.contains_id("meta") && saved.exists() =>
-            {
-                settings = settings.with_file(Some(&saved), &SECTIONS)?;
-            }
             // A file that cannot be reached gives an error instead of the default servers.
             Some(None) if !matches.contains_id("config") && default_file.try_exists().unwrap_or(true) => {
                 settings = settings.with_file(Some(default_file), &SECTIONS)?;

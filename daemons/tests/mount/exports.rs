@@ -1,0 +1,169 @@
+//! Exports on real processes: a mount from a token, a hostile client, and their revocation.
+
+use super::{Mounted, errno};
+use crate::binary::{failure, mooseng, stdout};
+use crate::support::{self, TempDir, WAIT_MAX, wait_until};
+use mooseng::machine::RealEnv;
+use mooseng_client::{ClientError, Session, SessionConfig};
+use mooseng_core::env::{Address, Clock, Env, Net};
+use mooseng_core::id::InodeId;
+use mooseng_core::namespace::{Answer, Name, Op, Query, Refusal};
+use mooseng_net::proto::chunk::{ChunkClient, ReadPartRequest};
+use mooseng_net::rpc::{CallError, Channel, ChannelConfig, Code};
+use rustix::mount::{UnmountFlags, unmount};
+use std::fs;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::process::Output;
+
+/// A client with a directory for credentials of its own, and two mount points.
+struct Laptop {
+    files: TempDir,
+    points: [TempDir; 2],
+}
+
+impl Laptop {
+    /// Grants an export, and mounts it with the command that the grant prints.
+    fn start(mounted: &Mounted, grant: &str) -> Self {
+        let laptop = Self { files: TempDir::fresh(), points: [TempDir::fresh(), TempDir::fresh()] };
+        let arguments: Vec<&str> = ["access", "grant"].into_iter().chain(grant.split(' ')).collect();
+        let printed = mounted.cluster.run_ok(&arguments);
+        let token = printed.split(' ').find(|word| word.starts_with("mooseng1.")).expect("a token");
+        let line = stdout(laptop.mount(&[token], 0));
+        assert!(line.starts_with(&format!("{} is mounted at ", arguments[3])), "{line}");
+        assert!(!laptop.mount(&[token], 1).status.success(), "a token works once");
+        laptop
+    }
+
+    fn mount(&self, arguments: &[&str], point: usize) -> Output {
+        let mut command = mooseng(&["mount", arguments[0], self.points[point].as_str()]);
+        command.args(&arguments[1..]).args(["--state", self.files.as_str()]);
+        command.arg("--log-file").arg(self.files.path().join("log"));
+        command.env("MOOSENG_CREDENTIALS", self.files.path()).output().expect("the binary starts")
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.points[0].path().join(name)
+    }
+}
+
+impl Drop for Laptop {
+    fn drop(&mut self) {
+        self.points.iter().for_each(|point| _ = unmount(point.path(), UnmountFlags::DETACH));
+    }
+}
+
+fn owner(path: &Path) -> (u32, u32, u32) {
+    fs::metadata(path).map(|attr| (attr.uid(), attr.gid(), attr.mode() & 0o7_777)).expect("stat")
+}
+
+#[test]
+fn an_export_confines_its_mount_until_it_is_revoked() {
+    let Some(mounted) = Mounted::start("an_export_confines_its_mount_until_it_is_revoked") else { return };
+    mounted.shell(
+        "mkdir -p home/anna/photos home/bob; head -c 200000 /dev/urandom > home/bob/diary; cd home/anna
+         echo cat > photos/cat; chown -R 1000:1000 .; chmod 777 .; echo key > secret; chmod 600 secret",
+    );
+    let laptop = Laptop::start(&mounted, "laptop /home/anna rw squash=root");
+    root_is_squashed(&mounted, &laptop);
+    later_mounts_stay_inside(&laptop);
+    a_hostile_client_reaches_nothing_outside(&mounted, &laptop);
+    all_users_are_squashed(&mounted);
+    let listed = &mounted.cluster.json(&["access", "ls"])[0];
+    assert_eq!((&listed["name"], &listed["path"]), (&"laptop".into(), &"/home/anna".into()));
+    let principal = listed["principal"].as_str().expect("a principal");
+    assert!(mounted.cluster.run_ok(&["session", "ls"]).contains(principal));
+
+    mounted.cluster.run_ok(&["access", "revoke", "laptop"]);
+    assert!(!mounted.cluster.run_ok(&["session", "ls"]).contains(principal));
+    let again = Laptop::start(&mounted, "laptop /home/anna");
+    wait_until("reads fail with EACCES", || errno(fs::read(laptop.path("photos/cat"))) == Some(13));
+    assert_eq!(errno(fs::write(laptop.path("late"), "")), Some(13), "EACCES");
+    assert_eq!(fs::read_to_string(again.path("photos/cat")).expect("read"), "cat\n");
+    assert_eq!(errno(fs::write(again.path("late"), "")), Some(30), "EROFS");
+    drop((laptop, again));
+    mounted.stop();
+}
+
+fn root_is_squashed(mounted: &Mounted, laptop: &Laptop) {
+    assert_eq!(errno(fs::read(laptop.path("secret"))), Some(13), "EACCES");
+    let top = laptop.points[0].as_str();
+    mounted.shell(&format!(
+        "cp home/bob/diary {top}/copy; truncate -s 100000 {top}/copy; chmod 4755 {top}/copy
+         cmp -n 100000 home/bob/diary home/anna/copy; cmp {top}/copy home/anna/copy
+         if mknod {top}/disk b 8 0; then exit 1; fi
+         setpriv --reuid=1000 --regid=1000 --clear-groups sh -ec 'cd {top}; mkdir -m 700 own; cp -a photos own; ls -laR own'"
+    ));
+    assert_eq!(owner(&mounted.path("home/anna/copy")), (65_534, 65_534, 0o755));
+    assert_eq!(owner(&mounted.path("home/anna/own")), (1_000, 1_000, 0o700));
+}
+
+fn later_mounts_stay_inside(laptop: &Laptop) {
+    // Without the flag, a mount on this computer would get the credential of `up`.
+    let file = laptop.files.path().join("mount.pem");
+    let mount =
+        |source| laptop.mount(&[source, "--background", "--credential", file.to_str().expect("UTF-8")], 1);
+    let (_, line) = failure(mount("mooseng:/home/bob"));
+    assert!(line.contains("/home/bob: is outside this credential's export; specify /home/anna"), "{line}");
+    stdout(mount("mooseng:/home/anna/photos"));
+    assert_eq!(fs::read_to_string(laptop.points[1].path().join("cat")).expect("read"), "cat\n");
+}
+
+fn all_users_are_squashed(mounted: &Mounted) {
+    let phone = Laptop::start(mounted, "phone /home/anna/own rw squash=all uid=1000 gid=1000");
+    let script = format!("cd {}; umask 077; echo a > new; echo b >> new; cat new", phone.points[0].as_str());
+    assert_eq!(
+        mounted.shell(&format!("setpriv --reuid=7 --regid=8 --clear-groups sh -ec '{script}'")),
+        "a\nb\n"
+    );
+    assert_eq!(owner(&mounted.path("home/anna/own/new")), (1_000, 1_000, 0o600));
+}
+
+/// It has the laptop's credential, and knows the numbers of all inodes and slices.
+fn a_hostile_client_reaches_nothing_outside(mounted: &Mounted, laptop: &Laptop) {
+    let inode =
+        |path| InodeId::from_raw(fs::metadata(mounted.path(path)).expect("stat").ino()).expect("an inode");
+    let (home, bob, diary, anna) =
+        (inode("home"), inode("home/bob"), inode("home/bob/diary"), inode("home/anna"));
+    let map = Query::Map { inode: diary, offset: 0, length: 1 };
+    support::runtime().block_on(async {
+        let config =
+            SessionConfig { operation_timeout: WAIT_MAX, ..SessionConfig::new(mounted.cluster.servers()) };
+        let operator =
+            Session::open(&mounted.cluster.env("operator.pem"), config.clone()).await.expect("a session");
+        let env = RealEnv::without_disk().expect("an Env");
+        let credential =
+            mooseng::credentials::load(&laptop.files.path().join("mount.pem")).expect("a credential");
+        env.net().adopt(&credential).expect("adopt");
+        let session = Session::open(&env, config).await.expect("a session");
+        let stale = |result: Result<_, ClientError>| result == Ok(Err(Refusal::Stale));
+        let listings =
+            [InodeId::ROOT, home, bob].map(|directory| Query::ReadDir { directory, cookie: 0, limit: 9 });
+        for query in listings.into_iter().chain([Query::GetAttr { inode: diary }, map.clone()]) {
+            assert!(stale(session.query(&query).await.map(|reply| reply.outcome)), "{query:?}");
+        }
+        let name = Name::new("diary").expect("a name");
+        for op in
+            [Op::Link { inode: diary, parent: anna, name: name.clone() }, Op::Unlink { parent: bob, name }]
+        {
+            assert!(stale(session.mutate(&op).await.map(|reply| reply.outcome)), "{op:?}");
+        }
+        let parent = session.query(&Query::Parent { directory: anna }).await.expect("a reply");
+        assert_eq!(parent.outcome, Ok(Answer::Parent(anna)));
+        let Ok(Answer::Map { slices, .. }) = operator.query(&map).await.expect("a reply").outcome else {
+            panic!()
+        };
+        let read = ReadPartRequest { slice: slices[0].slice.raw(), length: 1, ..Default::default() };
+        let servers = session.chunk_servers().await.expect("a reply").servers;
+        assert!(!servers.is_empty());
+        for server in servers {
+            let client =
+                ChunkClient::new(Channel::new(&env, Address::new(server.address), ChannelConfig::default()));
+            let reply = client.read(&read, env.clock().now() + WAIT_MAX).await;
+            assert!(
+                matches!(&reply, Err(CallError::Status(status)) if status.code == Code::Denied),
+                "{reply:?}"
+            );
+        }
+    });
+}
