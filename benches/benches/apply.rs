@@ -44,7 +44,14 @@ impl BusyState {
         busy.session = session;
         for number in 0..directories {
             let name = name(&format!("directory-{number}"));
-            let created = busy.mutate(Op::Mkdir { parent: InodeId::ROOT, name, mode: 0o755, uid: 1, gid: 1 });
+            let created = busy.mutate(Op::Mkdir {
+                parent: InodeId::ROOT,
+                name,
+                mode: 0o755,
+                umasked: 0,
+                uid: 1,
+                gid: 1,
+            });
             busy.directories.push(created.expect("mkdir returns an inode"));
         }
         busy
@@ -74,7 +81,7 @@ impl BusyState {
 
     fn create(&mut self, number: u64) {
         let parent = self.directory(number);
-        self.mutate(Op::Create { parent, name: file_name(number), mode: 0o644, uid: 1, gid: 1 });
+        self.mutate(Op::Create { parent, name: file_name(number), mode: 0o644, umasked: 0, uid: 1, gid: 1 });
     }
 
     /// Toggles the file between its two names.

@@ -74,7 +74,7 @@ fn scattered(extents: u64) -> (TimedState, InodeId) {
     let mut timed =
         TimedState { state, sequence: 0, deleted_max: u32::MAX, longest: Duration::ZERO, commands: 0 };
     timed.apply(CommandKind::OpenSession { nonce: [1; 16], caches: false });
-    let create = Op::Create { parent: InodeId::ROOT, name: name(), mode: 0o644, uid: 1, gid: 1 };
+    let create = Op::Create { parent: InodeId::ROOT, name: name(), mode: 0o644, umasked: 0, uid: 1, gid: 1 };
     let Answer::Attr(attr) = timed.mutate(create) else { panic!("expected attributes") };
     for first in (0..extents).step_by(EXTENTS_PER_COMMIT as usize) {
         let slice = timed.grant(attr.inode, 1);

@@ -12,7 +12,7 @@ pub use holding::Hold;
 pub(crate) use proofs::ProofStore;
 
 use crate::cache::{Cache, CacheConfig, CacheOwner, Granted};
-use crate::error::ClientError;
+use crate::error::{ClientError, is_unsupported};
 use crate::file::compactor::NextJob;
 use crate::holds::Holds;
 use crate::window::Window;
@@ -491,10 +491,12 @@ impl<E: Env> NumberedChange<E> {
         };
         guard.describe(&mut request);
         let result = self.send_with_retries(request).await;
-        if let Err(ClientError::NotReached { .. } | ClientError::NoSpace { .. } | ClientError::StoreFirst) =
-            &result
-        {
-            guard.not_sent();
+        match &result {
+            Err(ClientError::NotReached { .. } | ClientError::NoSpace { .. } | ClientError::StoreFirst) => {
+                guard.not_sent()
+            }
+            Err(ClientError::Unsupported { .. }) if !self.uncertain => guard.not_sent(),
+            _ => {}
         }
         let TimedReply { reply, attempts, .. } = result?;
         self.shared.keep_proofs(reply.proofs);
@@ -653,6 +655,7 @@ fn classify<T>(result: Result<T, CallError>) -> Attempt<T> {
             Code::StoreFirst => return Attempt::Fatal(ClientError::StoreFirst),
             Code::NoSpace => return Attempt::NoSpace(why),
             Code::Denied => return Attempt::Fatal(ClientError::Denied { what: status.message.clone() }),
+            _ if is_unsupported(status) => return Attempt::Fatal(ClientError::Unsupported { what: why }),
             _ => {}
         }
     }

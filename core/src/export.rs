@@ -68,8 +68,13 @@ impl ExportRule {
     /// The credentials with which a request of `caller` runs.
     pub fn squash_caller(&self, caller: &Caller) -> Caller {
         let is_kept = |gid: &u32| plant!("squash-keeps-groups", !self.replaces(*gid), true);
-        let groups = caller.groups.iter().copied().filter(is_kept).collect();
-        Caller { uid: self.squash_uid(caller.uid), gid: self.squash_gid(caller.gid), groups }
+        let mut groups: Vec<u32> = caller.groups.iter().copied().filter(is_kept).collect();
+        let (uid, gid) = (self.squash_uid(caller.uid), self.squash_gid(caller.gid));
+        // To an ACL, an empty list would mean that the groups are unknown.
+        if groups.is_empty() && (!caller.groups.is_empty() || self.replaces(caller.uid)) {
+            groups.push(gid);
+        }
+        Caller { uid, gid, groups }
     }
 
     fn replaces(&self, id: u32) -> bool {

@@ -12,9 +12,11 @@ impl Level {
     pub const BASE: Self = Self(1);
     /// Adds the records for clusters of many hosts.
     pub const HOSTS: Self = Self(2);
+    /// Adds POSIX ACLs.
+    pub const ACLS: Self = Self(3);
 
     /// The highest level of this build. New clusters start at it.
-    pub const NEWEST: Self = Self::HOSTS;
+    pub const NEWEST: Self = Self::ACLS;
     /// The lowest level that this build reads and writes.
     pub const OLDEST: Self = Self::BASE;
 

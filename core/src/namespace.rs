@@ -2,6 +2,7 @@
 //! simulator's model.
 
 mod access_time;
+mod acl;
 mod caller;
 mod lock;
 mod name;
@@ -9,6 +10,7 @@ mod permission;
 mod xattr;
 
 pub use access_time::{ACCESS_TIMES_MAX, AccessTime};
+pub use acl::{ACL_ENTRIES_MAX, Acl, AclKind, AclSummary};
 pub use caller::{Access, CALLER_GROUPS_MAX, Caller, SET_GID, SET_UID, without_set_id};
 pub use lock::{
     FILE_LOCKS_MAX, FileLock, HeldRange, LockKind, LockOwner, LockRange, SESSION_LOCKS_MAX, held_in,
@@ -65,6 +67,7 @@ pub struct Attr {
     /// Device number, or 0 for other file types.
     pub rdev: u32,
     pub flags: InodeFlags,
+    pub acls: AclSummary,
 }
 
 /// Attributes to set. `None` leaves one unchanged.
@@ -117,7 +120,8 @@ pub struct CommitTerms {
 }
 
 /// A namespace mutation. New inodes belong to `uid` and `gid`, or to the directory's group if it has the
-/// set-gid bit. Only root may create inodes for another user.
+/// set-gid bit. Only root may create inodes for another user. `umasked` has the permission bits that the caller's
+/// umask removed from `mode`; they count again if the directory has a default ACL.
 ///
 /// `Node` refers to an inode: by number in requests, and by path in the simulator's plans.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -126,6 +130,7 @@ pub enum Op<Node = InodeId> {
         parent: Node,
         name: Name,
         mode: u16,
+        umasked: u16,
         uid: u32,
         gid: u32,
     },
@@ -133,6 +138,7 @@ pub enum Op<Node = InodeId> {
         parent: Node,
         name: Name,
         mode: u16,
+        umasked: u16,
         uid: u32,
         gid: u32,
     },
@@ -235,11 +241,13 @@ pub enum Op<Node = InodeId> {
         name: Name,
         kind: FileKind,
         mode: u16,
+        umasked: u16,
         /// Device number, or 0 for other file types.
         rdev: u32,
         uid: u32,
         gid: u32,
     },
+    /// Sets an extended attribute or an ACL. An ACL ignores `mode`, as on Linux.
     SetXattr {
         inode: Node,
         name: XattrName,
@@ -278,11 +286,11 @@ impl<Node> Op<Node> {
     /// Replaces each reference to an inode, in the order of the fields.
     pub fn map<Other>(self, mut node: impl FnMut(Node) -> Other) -> Op<Other> {
         match self {
-            Op::Mkdir { parent, name, mode, uid, gid } => {
-                Op::Mkdir { parent: node(parent), name, mode, uid, gid }
+            Op::Mkdir { parent, name, mode, umasked, uid, gid } => {
+                Op::Mkdir { parent: node(parent), name, mode, umasked, uid, gid }
             }
-            Op::Create { parent, name, mode, uid, gid } => {
-                Op::Create { parent: node(parent), name, mode, uid, gid }
+            Op::Create { parent, name, mode, umasked, uid, gid } => {
+                Op::Create { parent: node(parent), name, mode, umasked, uid, gid }
             }
             Op::Unlink { parent, name } => Op::Unlink { parent: node(parent), name },
             Op::Rmdir { parent, name } => Op::Rmdir { parent: node(parent), name },
@@ -313,8 +321,8 @@ impl<Node> Op<Node> {
             Op::Symlink { parent, name, target, uid, gid } => {
                 Op::Symlink { parent: node(parent), name, target, uid, gid }
             }
-            Op::Mknod { parent, name, kind, mode, rdev, uid, gid } => {
-                Op::Mknod { parent: node(parent), name, kind, mode, rdev, uid, gid }
+            Op::Mknod { parent, name, kind, mode, umasked, rdev, uid, gid } => {
+                Op::Mknod { parent: node(parent), name, kind, mode, umasked, rdev, uid, gid }
             }
             Op::SetXattr { inode, name, value, mode } => {
                 Op::SetXattr { inode: node(inode), name, value, mode }
@@ -329,6 +337,14 @@ impl<Node> Op<Node> {
 }
 
 impl Op {
+    /// The ACL that the operation sets or removes.
+    pub fn acl_kind(&self) -> Option<AclKind> {
+        match self {
+            Op::SetXattr { name, .. } | Op::RemoveXattr { name, .. } => name.acl_kind(),
+            _ => None,
+        }
+    }
+
     /// The slot that executes the operation: the parent directory's if an entry changes, otherwise the
     /// inode's.
     pub fn slot(&self) -> Slot {
@@ -605,7 +621,7 @@ pub enum Refusal {
     /// A precondition failed. The client must read the current state again.
     #[error("the file is not in the expected state")]
     Conflict,
-    /// The permission bits forbid it (EACCES).
+    /// The permission bits or the ACL forbid it (EACCES).
     #[error("access denied")]
     AccessDenied,
     #[error("no such extended attribute")]

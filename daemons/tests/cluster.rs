@@ -477,7 +477,7 @@ async fn create_until(
     // A slow machine continues after the last fault until it has created enough files.
     while count <= 100 || stopped.try_recv().is_err() {
         let (parent, name) = (InodeId::ROOT, Name::new(name(count)).expect("a valid name"));
-        let op = Op::Create { parent, name: name.clone(), mode: 0o644, uid: 0, gid: 0 };
+        let op = Op::Create { parent, name: name.clone(), mode: 0o644, umasked: 0, uid: 0, gid: 0 };
         let created = session.mutate(&op).await.expect("the session outlives its servers");
         assert!(created.outcome.is_ok(), "file {count} was created once: {:?}", created.outcome);
         let seen = witness.query(&Query::Lookup { parent, name }).await.expect("lookup");

@@ -4,6 +4,7 @@
 //! command. A refused operation changes only the reply cache. It never logs or blocks, and is unaware of
 //! replication.
 
+mod acl;
 mod attr;
 mod create;
 mod data;
@@ -118,17 +119,17 @@ pub(crate) fn waits_for_deletion(
 fn execute(state: &mut State, ctx: &ApplyContext<'_>, op: &Op) -> Outcome {
     flags::check_data_change(state, op)?;
     match op {
-        Op::Mkdir { parent, name, mode, uid, gid } => {
-            create::directory(state, ctx, *parent, name, (*mode, *uid, *gid))
+        Op::Mkdir { parent, name, mode, umasked, uid, gid } => {
+            create::directory(state, ctx, *parent, name, (*mode, *umasked, *uid, *gid))
         }
-        Op::Create { parent, name, mode, uid, gid } => {
-            create::file(state, ctx, *parent, name, (*mode, *uid, *gid))
+        Op::Create { parent, name, mode, umasked, uid, gid } => {
+            create::file(state, ctx, *parent, name, (*mode, *umasked, *uid, *gid))
         }
         Op::Symlink { parent, name, target, uid, gid } => {
             create::symlink(state, ctx, *parent, name, target, (*uid, *gid))
         }
-        Op::Mknod { parent, name, kind, mode, rdev, uid, gid } => {
-            create::node(state, ctx, *parent, name, (*kind, *rdev), (*mode, *uid, *gid))
+        Op::Mknod { parent, name, kind, mode, umasked, rdev, uid, gid } => {
+            create::node(state, ctx, *parent, name, (*kind, *rdev), (*mode, *umasked, *uid, *gid))
         }
         Op::Unlink { parent, name } => unlink::file(state, ctx, *parent, name),
         Op::Rmdir { parent, name } => unlink::directory(state, ctx, *parent, name),

@@ -42,7 +42,7 @@ pub(crate) fn mutate(state: &mut State, session: SessionId, op: Op) -> Outcome {
 
 /// Creates a file in session 1.
 pub(crate) fn create(state: &mut State, parent: InodeId, file: &str) -> InodeId {
-    let op = Op::Create { parent, name: name(file), mode: 0o644, uid: 0, gid: 0 };
+    let op = Op::Create { parent, name: name(file), mode: 0o644, umasked: 0, uid: 0, gid: 0 };
     let Ok(Answer::Attr(attr)) = mutate(state, SessionId(1), op) else { panic!("{file} is not created") };
     attr.inode
 }

@@ -1,7 +1,7 @@
-//! POSIX permission checks, as Linux interprets them. They depend only on the caller and the inode. This
-//! module does not authenticate the caller.
+//! POSIX permission checks, as Linux interprets them. They depend only on the caller, the inode and its
+//! access ACL. This module does not authenticate the caller.
 
-use crate::state::{Inode, MODE_MASK};
+use crate::state::{Inode, InodeWithAcl, MODE_MASK};
 use mooseng_core::namespace::{
     Access, AttrChange, Caller, FileKind, InodeFlags, NewTime, Refusal, SET_GID, XattrName, XattrNamespace,
     without_set_id,
@@ -12,28 +12,28 @@ const STICKY: u16 = 0o1000;
 const GROUP_EXECUTE: u16 = 0o0010;
 
 /// Does the caller have all permissions in `access`?
-pub(crate) fn may(caller: &Caller, inode: &Inode, access: Access) -> Result<(), Refusal> {
-    inode.rights().may(caller, access).inspect_err(|_| {
+pub(crate) fn may(caller: &Caller, inode: InodeWithAcl<'_>, access: Access) -> Result<(), Refusal> {
+    inode.rights().may(caller, access, inode.acl).inspect_err(|_| {
         probe!("access denied");
     })
 }
 
 /// May the caller look up names in this directory?
-pub(crate) fn may_search(caller: &Caller, directory: &Inode) -> Result<(), Refusal> {
+pub(crate) fn may_search(caller: &Caller, directory: InodeWithAcl<'_>) -> Result<(), Refusal> {
     may(caller, directory, Access::EXECUTE)
 }
 
 /// May the caller add an entry to this directory?
-pub(crate) fn may_add(caller: &Caller, directory: &Inode) -> Result<(), Refusal> {
+pub(crate) fn may_add(caller: &Caller, directory: InodeWithAcl<'_>) -> Result<(), Refusal> {
     may(caller, directory, Access::WRITE.and(Access::EXECUTE))
 }
 
 /// May the caller remove this inode's entry from this directory? In a sticky directory, only the owner of the
 /// directory or of the inode may.
-pub(crate) fn may_remove(caller: &Caller, directory: &Inode, inode: &Inode) -> Result<(), Refusal> {
+pub(crate) fn may_remove(caller: &Caller, directory: InodeWithAcl<'_>, inode: &Inode) -> Result<(), Refusal> {
     may_add(caller, directory)?;
-    directory.flags.refuse_if_any()?;
-    plant!("immutable-file-removed", inode.flags.refuse_if_any()?, ());
+    directory.flags().refuse_if_any()?;
+    plant!("immutable-file-removed", inode.flags().refuse_if_any()?, ());
     let owner = caller.is_root() || caller.uid == inode.uid || caller.uid == directory.uid;
     if directory.mode & STICKY == 0 || owner {
         return Ok(());
@@ -54,14 +54,18 @@ pub(crate) fn must_own(caller: &Caller, inode: &Inode) -> Result<(), Refusal> {
 }
 
 /// May the caller change these attributes?
-pub(crate) fn may_change(caller: &Caller, inode: &Inode, change: &AttrChange) -> Result<(), Refusal> {
+pub(crate) fn may_change(
+    caller: &Caller,
+    inode: InodeWithAcl<'_>,
+    change: &AttrChange,
+) -> Result<(), Refusal> {
     // Of an append-only inode, only both times may be set, and only to now.
     let now = change.mtime.and(Some(NewTime::Now));
     let touch = AttrChange { atime: now, mtime: now, by_handle: change.by_handle, ..AttrChange::default() };
     if *change == touch {
-        inode.flags.refuse_if(InodeFlags::IMMUTABLE)?
+        inode.flags().refuse_if(InodeFlags::IMMUTABLE)?
     } else {
-        inode.flags.refuse_if_any()?
+        inode.flags().refuse_if_any()?
     }
     let (root, owner) = (caller.is_root(), caller.uid == inode.uid);
     let permitted = |permitted: bool| if permitted { Ok(()) } else { Err(Refusal::NotPermitted) };
@@ -82,10 +86,15 @@ pub(crate) fn may_change(caller: &Caller, inode: &Inode, change: &AttrChange) ->
 }
 
 /// May the caller set or remove this extended attribute?
-pub(crate) fn may_set_xattr(caller: &Caller, inode: &Inode, name: &XattrName) -> Result<(), Refusal> {
-    inode.flags.refuse_if_any()?;
+pub(crate) fn may_set_xattr(
+    caller: &Caller,
+    inode: InodeWithAcl<'_>,
+    name: &XattrName,
+) -> Result<(), Refusal> {
+    inode.flags().refuse_if_any()?;
     let permitted = match name.space() {
         XattrNamespace::Trusted | XattrNamespace::Security => caller.is_root(),
+        XattrNamespace::System => must_own(caller, &inode).is_ok(),
         // A sticky directory is often world-writable, but only its owner may change its attributes.
         XattrNamespace::User if inode.is_directory() && inode.mode & STICKY != 0 => {
             caller.is_root() || caller.uid == inode.uid
@@ -95,13 +104,17 @@ pub(crate) fn may_set_xattr(caller: &Caller, inode: &Inode, name: &XattrName) ->
     match name.space() {
         _ if !permitted => Err(Refusal::NotPermitted),
         XattrNamespace::User => may(caller, inode, Access::WRITE),
-        XattrNamespace::Trusted | XattrNamespace::Security => Ok(()),
+        XattrNamespace::Trusted | XattrNamespace::Security | XattrNamespace::System => Ok(()),
     }
 }
 
 /// May the caller read this extended attribute?
-pub(crate) fn may_get_xattr(caller: &Caller, inode: &Inode, name: &XattrName) -> Result<(), Refusal> {
-    inode.rights().may_get_xattr(caller, name)
+pub(crate) fn may_get_xattr(
+    caller: &Caller,
+    inode: InodeWithAcl<'_>,
+    name: &XattrName,
+) -> Result<(), Refusal> {
+    inode.rights().may_get_xattr(caller, name, inode.acl)
 }
 
 /// The mode an inode has after a change that was permitted.

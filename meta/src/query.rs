@@ -43,22 +43,28 @@ pub fn query(state: &State, caller: &Caller, query: &Query) -> Outcome {
             Ok(Answer::Parent(record.parent()))
         }
         Query::Access { inode, access } => {
-            let record = state.inodes.get(inode).ok_or(Refusal::Stale)?;
+            let record = state.inode_with_acl(*inode)?;
             permission::may(caller, record, *access)?;
             Ok(Answer::Attr(record.attr(*inode)))
         }
         Query::GetXattr { inode, name } => {
-            let record = state.inodes.get(inode).ok_or(Refusal::Stale)?;
+            let record = state.inode_with_acl(*inode)?;
             permission::may_get_xattr(caller, record, name)?;
+            if let Some(kind) = name.acl_kind() {
+                let acl = state.acl(*inode, &record, kind).ok_or(Refusal::NoAttribute)?;
+                return Ok(Answer::Value(acl.encode()));
+            }
             let xattr = state.xattrs.get(&XattrKey::new(*inode, name)).ok_or(Refusal::NoAttribute)?;
             Ok(Answer::Value(Bytes::copy_from_slice(&xattr.0)))
         }
         Query::ListXattr { inode } => {
-            state.inodes.get(inode).ok_or(Refusal::Stale)?;
+            let record = state.inodes.get(inode).ok_or(Refusal::Stale)?;
             // The names were validated on creation and on restore from an image.
             let names = state.xattrs_of(*inode).map(|(key, _)| XattrName::new(key.name().to_vec()));
             let mut names: Vec<XattrName> = names.collect::<Result<_, _>>()?;
             names.retain(|name| name.space() != XattrNamespace::Trusted || caller.is_root());
+            names.extend(record.acls.kinds().map(XattrName::from));
+            names.sort();
             Ok(Answer::XattrNames(names))
         }
         Query::GetLock { inode, session, lock } => {

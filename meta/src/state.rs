@@ -4,6 +4,7 @@
 //! This module stores and looks up records; the rules for changing them are in `apply`. It uses no clock,
 //! randomness, network or disk.
 
+mod acl;
 mod backup;
 mod check;
 mod chunk_server;
@@ -30,6 +31,7 @@ mod xattr;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use acl::InodeWithAcl;
 pub use check::{Defect, check, defects};
 pub use chunk_server::{ChunkServerRecord, LOCATION_BYTES_MAX};
 pub use config::StateConfig;
@@ -63,7 +65,7 @@ use digest::Digest;
 use extent_table::ExtentTable;
 use mooseng_core::id::{IdKind, InodeId, ReplicaId, ServerId, SessionId, SliceId, Slot};
 use mooseng_core::level::Level;
-use mooseng_core::namespace::{Attr, FileKind, Name, Refusal};
+use mooseng_core::namespace::{Acl, Attr, FileKind, Name, Refusal};
 use mooseng_core::time::Stamp;
 use mooseng_core::{plant, probe};
 
@@ -110,6 +112,7 @@ tables::state! {
         /// The live slices that only a backup refers to.
         held: StateTable<Held> = HOSTS,
         generation: StateTable<Generation> = HOSTS,
+        acls: StateTable<Acl> = ACLS,
     }
     // Derived from the tables, so neither hashed nor in an image.
     indexes {
@@ -254,8 +257,8 @@ impl State {
     }
 
     /// Looks up a directory by its inode id.
-    pub(crate) fn directory(&self, inode: InodeId) -> Result<&Inode, Refusal> {
-        let record = self.inodes.get(&inode).ok_or(Refusal::Stale)?;
+    pub(crate) fn directory(&self, inode: InodeId) -> Result<InodeWithAcl<'_>, Refusal> {
+        let record = self.inode_with_acl(inode)?;
         if record.kind == FileKind::Directory { Ok(record) } else { Err(Refusal::NotDirectory) }
     }
 
@@ -356,9 +359,12 @@ impl State {
         answers.take_while(|(key, _)| key.session == session).count() + self.pending_count(session)
     }
 
-    /// Removes an unlinked inode with its symlink target, extended attributes and locks.
+    /// Removes an unlinked inode with its symlink target, extended attributes, ACLs and locks.
     pub(crate) fn remove_inode(&mut self, inode: InodeId) {
         let record = self.inodes.remove(&inode);
+        for kind in record.iter().flat_map(|record| record.acls.kinds()) {
+            plant!("removed-inode-keeps-its-acl", self.acls.remove(&(inode, kind)), None);
+        }
         if record.is_some_and(|record| record.kind == FileKind::Symlink) {
             self.targets.remove(&inode);
         }

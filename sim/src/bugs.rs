@@ -149,6 +149,15 @@ pub const BUGS: &[Bug] = &[
     bug("exchange-with-ancestor-allowed", NAMESPACE_ORACLES),
     bug("subdirectory-forgets-class", NAMESPACE_ORACLES),
     bug("any-reply-frees-the-reserve", &["panic"]),
+    bug("acl-mask-ignored", NAMESPACE_ORACLES),
+    bug("acl-refused-group-counts-as-others", NAMESPACE_ORACLES),
+    bug("acl-trusts-unlisted-groups", NAMESPACE_ORACLES),
+    bug("acl-set-by-any-user", NAMESPACE_ORACLES),
+    bug("acl-keeps-set-gid", NAMESPACE_ORACLES),
+    bug("acl-equal-to-mode-stored", NAMESPACE_ORACLES),
+    bug("subdirectory-forgets-default-acl", NAMESPACE_ORACLES),
+    bug("umask-applied-under-default-acl", NAMESPACE_ORACLES),
+    bug("removed-inode-keeps-its-acl", &["state"]),
 ];
 
 /// Bugs that a scenario other than `swarm` must catch, because they need its faults, oracles or data path.
@@ -384,6 +393,10 @@ pub const BUGS_OF_SCENARIOS: &[(&str, Bug)] = &[
     ("mounts", bug("last-writer-decides-set-id", &["mounts"])),
     ("mounts", bug("open-file-truncated-by-all", &["mounts"])),
     ("mounts", bug("reopen-skips-permissions", &["mounts"])),
+    ("mounts", bug("cache-ignores-acl", &["mounts"])),
+    ("mounts", bug("own-acl-change-stays-cached", &["mounts"])),
+    ("mounts", bug("cached-acl-ignores-chmod", &["mounts"])),
+    ("mounts", bug("inherited-acl-not-listed", &["mounts"])),
 ];
 
 /// Bugs that random runs catch too rarely, each with a plan in `scenarios/corpus/` that catches it.

@@ -268,7 +268,9 @@ fn describe_outcome(outcome: &Outcome) -> String {
         Ok(Answer::Done) => "done".to_owned(),
         Ok(Answer::Target(target)) => format!("{target:?}"),
         Ok(Answer::Parent(parent)) => format!("{parent:?}"),
-        Ok(Answer::Value(value)) => format!("{:?}", String::from_utf8_lossy(value)),
+        Ok(Answer::Value(value)) => {
+            crate::model::acl::print(value).unwrap_or_else(|| format!("{:?}", String::from_utf8_lossy(value)))
+        }
         Ok(Answer::XattrNames(names)) => format!("{names:?}"),
         Ok(Answer::Lock(lock)) => lock.as_ref().map_or("nothing".to_owned(), describe_lock),
         Ok(Answer::Attr(attr)) => format!(

@@ -129,13 +129,20 @@ fn fill_on_mount(mount: &Path, names: &[String], files: u64) -> std::io::Result<
 
 async fn fill_directory(session: &Session<RealEnv>, name: String, files: u64) -> Result<()> {
     let named = |text: String| Name::new(text).expect("a valid name");
-    let op = Op::Mkdir { parent: InodeId::ROOT, name: named(name), mode: 0o755, uid: 0, gid: 0 };
+    let op = Op::Mkdir { parent: InodeId::ROOT, name: named(name), mode: 0o755, umasked: 0, uid: 0, gid: 0 };
     let parent = match session.mutate(&op).await?.outcome {
         Ok(Answer::Attr(attr)) => attr.inode,
         other => return Err(format!("mkdir: {other:?}").into()),
     };
     for file in 0..files {
-        let op = Op::Create { parent, name: named(format!("file-{file:06}")), mode: 0o644, uid: 0, gid: 0 };
+        let op = Op::Create {
+            parent,
+            name: named(format!("file-{file:06}")),
+            mode: 0o644,
+            umasked: 0,
+            uid: 0,
+            gid: 0,
+        };
         session.mutate(&op).await?.outcome.map_err(|refusal| format!("create: {refusal:?}"))?;
     }
     Ok(())

@@ -4,11 +4,11 @@ use super::directory::CachedDir;
 use bytes::Bytes;
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{
-    Access, AccessTime, Answer, Attr, Caller, Op, Outcome, Permissions, Refusal, Target, XattrName,
-    XattrNamespace,
+    Access, AccessTime, Acl, AclKind, AclSummary, Answer, Attr, Caller, Op, Outcome, Permissions, Refusal,
+    Target, XattrName, XattrNamespace,
 };
-use mooseng_core::plant;
 use mooseng_core::time::Instant;
+use mooseng_core::{plant, probe};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -40,6 +40,8 @@ pub(super) struct CachedInode {
 struct Xattrs {
     /// `None`: the attribute does not exist.
     values: BTreeMap<XattrName, Option<Bytes>>,
+    /// The decoded value of the access ACL. Only `permissions` has the current mode.
+    access_acl: Option<Acl>,
     /// All names, as root sees them.
     names: Option<Vec<XattrName>>,
     non_root_names: Option<Vec<XattrName>>,
@@ -76,7 +78,17 @@ impl CachedInode {
     /// Checks the caller's permissions. `None` on a cache miss.
     pub(super) fn may(&self, caller: &Caller, access: Access) -> Option<Result<(), Refusal>> {
         match self.permissions {
-            Some(permissions) => Some(permissions.may(caller, access)),
+            Some(permissions) if permissions.needs_acl(caller) => {
+                probe!("a cached inode needs its ACL");
+                let by_mode =
+                    || Permissions { acls: AclSummary::NONE, ..permissions }.may(caller, access, None);
+                plant!(
+                    "cache-ignores-acl",
+                    Some(permissions.may(caller, access, Some(self.access_acl()?))),
+                    Some(by_mode())
+                )
+            }
+            Some(permissions) => Some(permissions.may(caller, access, None)),
             // Root has full access to any directory.
             None => {
                 let is_directory = self.directory.is_some() || self.parent.is_some();
@@ -85,11 +97,19 @@ impl CachedInode {
         }
     }
 
+    fn access_acl(&self) -> Option<&Acl> {
+        self.xattrs.as_ref()?.access_acl.as_ref()
+    }
+
     /// Drops the fields that `op` may change. Called before `op` is sent.
     pub(super) fn invalidate(&mut self, op: &Op) {
         self.attr = None;
         match op {
             Op::SetAttr { .. } => self.permissions = None,
+            _ if op.acl_kind().is_some() => {
+                self.permissions = None;
+                plant!("own-acl-change-stays-cached", self.xattrs = None, ());
+            }
             Op::SetXattr { .. } => self.xattrs = None,
             Op::RemoveXattr { .. } => plant!("own-xattr-removal-stays-cached", self.xattrs = None, ()),
             Op::Commit { .. } | Op::Punch { .. } | Op::Lengthen { .. } | Op::CopyRange { .. } => {}
@@ -112,10 +132,10 @@ impl CachedInode {
         self.target = Some(target.clone());
     }
 
-    /// Initializes a newly created inode: it has no extended attributes or directory entries.
-    pub(super) fn init_created(&mut self, op: &Op) {
-        let xattrs = self.xattrs.get_or_insert_default();
-        (xattrs.names, xattrs.non_root_names) = (Some(Vec::new()), Some(Vec::new()));
+    /// Initializes a newly created inode: it has no directory entries, and no extended attributes but inherited ACLs.
+    pub(super) fn init_created(&mut self, op: &Op, acls: AclSummary) {
+        let names: Vec<XattrName> = acls.kinds().map(XattrName::from).collect();
+        self.insert_xattr_names(&Caller::ROOT, plant!("inherited-acl-not-listed", &names[..], &[][..]));
         match op {
             Op::Mkdir { parent, .. } => {
                 self.directory = Some(Box::new(CachedDir::empty()));
@@ -133,6 +153,9 @@ impl CachedInode {
         }
         let xattrs = self.xattrs.get_or_insert_default();
         let bytes = name.as_bytes().len() + value.as_ref().map_or(0, Bytes::len) + XATTR_BYTES;
+        if name.acl_kind() == Some(AclKind::Access) {
+            xattrs.access_acl = value.as_ref().and_then(|value| Acl::decode(value).ok()?);
+        }
         if xattrs.values.insert(name.clone(), value).is_none() {
             xattrs.bytes += bytes;
         }
@@ -153,8 +176,19 @@ impl CachedInode {
 
     pub(super) fn xattr(&self, caller: &Caller, name: &XattrName) -> Option<Outcome> {
         let permissions = self.permissions?;
-        if let Err(refusal) = permissions.may_get_xattr(caller, name) {
+        let needs_acl = name.space() == XattrNamespace::User && permissions.needs_acl(caller);
+        let acl = if needs_acl { Some(self.access_acl()?) } else { None };
+        if let Err(refusal) = permissions.may_get_xattr(caller, name, acl) {
             return Some(Err(refusal));
+        }
+        match name.acl_kind() {
+            Some(kind) if !permissions.acls.has(kind) => return Some(Err(Refusal::NoAttribute)),
+            Some(AclKind::Access) => {
+                let acl = self.access_acl()?;
+                let mode = plant!("cached-acl-ignores-chmod", permissions.mode, acl.mode());
+                return Some(Ok(Answer::Value(acl.with_mode(mode).encode())));
+            }
+            Some(AclKind::Default) | None => {}
         }
         let xattrs = self.xattrs.as_ref()?;
         match xattrs.values.get(name) {
@@ -163,7 +197,9 @@ impl CachedInode {
             None => {
                 let names = match name.space() {
                     XattrNamespace::Trusted => &xattrs.names,
-                    XattrNamespace::User | XattrNamespace::Security => &xattrs.non_root_names,
+                    XattrNamespace::User | XattrNamespace::Security | XattrNamespace::System => {
+                        &xattrs.non_root_names
+                    }
                 };
                 let exists = names.as_ref()?.contains(name);
                 (!exists).then_some(Err(Refusal::NoAttribute))

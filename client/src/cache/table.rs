@@ -466,11 +466,11 @@ impl CacheTable {
             probe!("attributes come with the reply to a change");
         }
         self.insert_piggybacked(granted, *index, &leased);
-        if let Some(created) = child
+        if let Ok(Answer::Attr(Attr { inode: created, acls, .. })) = answered.outcome
             && creates_inode(op)
             && leased.contains(&created)
         {
-            self.edit(created, *index, |cached| cached.init_created(op));
+            self.edit(created, *index, |cached| cached.init_created(op, acls));
             self.delegate(created, *index, granted, &leased);
         }
     }

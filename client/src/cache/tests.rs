@@ -52,6 +52,7 @@ pub(crate) fn attr(inode: InodeId) -> Attr {
         blocks: 0,
         rdev: 0,
         flags: Default::default(),
+        acls: Default::default(),
     }
 }
 
@@ -516,7 +517,7 @@ fn a_reply_that_raced_with_a_local_change_is_not_cached() {
 #[test]
 fn an_inode_recalled_during_a_change_is_not_cached() {
     let (mut table, parent, child) = with_a_file();
-    let op = Op::Create { parent, name: name("new"), mode: 0o600, uid: 0, gid: 0 };
+    let op = Op::Create { parent, name: name("new"), mode: 0o600, umasked: 0, uid: 0, gid: 0 };
     let changing = table.begin(&op);
     recall(&mut table, 10, &[parent]);
     let created = file(20);
@@ -530,7 +531,7 @@ fn an_inode_recalled_during_a_change_is_not_cached() {
 #[test]
 fn replies_to_concurrent_changes_are_not_cached() {
     let (mut table, parent, _) = with_a_file();
-    let make = Op::Create { parent, name: name("new"), mode: 0o600, uid: 0, gid: 0 };
+    let make = Op::Create { parent, name: name("new"), mode: 0o600, umasked: 0, uid: 0, gid: 0 };
     let remove = Op::Unlink { parent, name: name("new") };
     let (making, removing) = (table.begin(&make), table.begin(&remove));
     let created = answered(found(file(20)), 20);
@@ -544,7 +545,7 @@ fn replies_to_concurrent_changes_are_not_cached() {
 fn a_new_inode_is_fully_cached() {
     let (mut table, parent, _) = with_a_file();
     let created = directory(30);
-    let op = Op::Mkdir { parent, name: name("d"), mode: 0o700, uid: 0, gid: 0 };
+    let op = Op::Mkdir { parent, name: name("d"), mode: 0o700, umasked: 0, uid: 0, gid: 0 };
     let changing = table.begin(&op);
     table.finish_change(changing, &op, &answered(found(created), 20), &granted(&[created]));
     assert_eq!(cached(&mut table, &lookup(parent, "d")), Some(found(created)));

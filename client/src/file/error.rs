@@ -45,7 +45,7 @@ impl From<ClientError> for FileError {
             ClientError::SessionLost => FileError::SessionLost,
             ClientError::Denied { .. } => FileError::Refused(Refusal::AccessDenied),
             refused @ ClientError::TooManyOpen => FileError::Io { what: refused.to_string() },
-            ClientError::Refused { what } => FileError::Io { what },
+            ClientError::Refused { what } | ClientError::Unsupported { what } => FileError::Io { what },
         }
     }
 }

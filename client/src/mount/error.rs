@@ -43,6 +43,7 @@ impl From<ClientError> for FsError {
             ClientError::TooManyOpen => FsError::TooManyHandles,
             // Not expected here: the commit path handles this error.
             refused @ ClientError::StoreFirst => FsError::Io { what: refused.to_string() },
+            ClientError::Unsupported { .. } => FsError::Unsupported,
             ClientError::Refused { what } => FsError::Io { what },
         }
     }

@@ -158,19 +158,19 @@ impl<E: Env> Mount<E> {
     }
 
     /// Creates and opens a file. If the name exists, fails when `exclusive` is set, and otherwise opens the
-    /// existing file subject to its permissions.
+    /// existing file subject to its permissions. `umasked`: see [`Op`].
     pub async fn create(
         &self,
         caller: &Caller,
         (parent, name): (InodeId, Name),
-        permissions: u16,
+        (permissions, umasked): (u16, u16),
         mode: AccessMode,
         exclusive: bool,
     ) -> Result<(Attr, HandleId), FsError> {
         let Caller { uid, gid, .. } = *caller;
         for _ in 0..CREATE_TRIES {
             let last_request = self.lease_request();
-            let op = Op::Create { parent, name: name.clone(), mode: permissions, uid, gid };
+            let op = Op::Create { parent, name: name.clone(), mode: permissions, umasked, uid, gid };
             match self.create_open(caller, &op, mode.write).await {
                 Ok(Some((attr, hold))) => {
                     self.sessions.pages().opened(attr.inode, attr.version);

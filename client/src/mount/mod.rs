@@ -47,11 +47,11 @@ use mooseng_core::env::{Clock, Env, sleep, timeout};
 use mooseng_core::export::Export;
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Answer, Attr, Caller, Name, Query};
-use mooseng_core::time::WallTime;
+use mooseng_core::time::{Instant, WallTime};
 use mooseng_core::{plant, probe};
 use sessions::MountSessions;
 use std::pin::pin;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use write_back::WriteBack;
 
@@ -107,6 +107,8 @@ pub struct Mount<E: Env> {
     access_times: Arc<AccessTimes<E>>,
     operation_timeout: Duration,
     sync_streak_min: u8,
+    /// When a refused ACL may be logged again.
+    next_acl_note: Mutex<Instant>,
 }
 
 impl<E: Env> Mount<E> {
@@ -127,6 +129,7 @@ impl<E: Env> Mount<E> {
             operation_timeout,
             sync_streak_min: config.sync_streak_min,
             access_times: AccessTimes::new(env, atime, sessions.clone()),
+            next_acl_note: Mutex::default(),
             open_files,
             sessions,
             files: Handles::new(config.handles_max),

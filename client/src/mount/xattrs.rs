@@ -1,13 +1,60 @@
-//! Reads extended attributes.
+//! Reads extended attributes and ACLs.
 
-use super::{FsError, Mount, unexpected_reply};
+use super::{FsError, Mount, attr, unexpected_reply};
 use bytes::Bytes;
-use mooseng_core::env::Env;
+use mooseng_core::env::{Clock, Env};
+use mooseng_core::event::Event;
 use mooseng_core::id::InodeId;
-use mooseng_core::namespace::{Answer, Caller, Query, Refusal, XattrName};
+use mooseng_core::namespace::{Acl, AclKind, Answer, Attr, Caller, Op, Query, Refusal, XattrName};
+use std::sync::PoisonError;
+use std::time::Duration;
+
+/// Min time between two log lines about ACLs that the cluster does not support.
+const NOTE_PAUSE: Duration = Duration::from_secs(60);
 
 impl<E: Env> Mount<E> {
     pub async fn getxattr(&self, caller: &Caller, inode: InodeId, name: XattrName) -> Result<Bytes, FsError> {
+        match name.acl_kind() {
+            Some(kind) => Ok(self.acl(inode, kind).await?.1.ok_or(Refusal::NoAttribute)?),
+            None => self.query_xattr(caller, inode, name).await,
+        }
+    }
+
+    /// Returns an inode's committed attributes, and the value of its ACL as of then or later. Any user may read an
+    /// ACL. If the attributes show that there is none, they suffice.
+    pub async fn acl(&self, inode: InodeId, kind: AclKind) -> Result<(Attr, Option<Bytes>), FsError> {
+        let committed = attr(self.sessions.query(&Caller::ROOT, &Query::GetAttr { inode }).await?)?;
+        if !committed.acls.has(kind) {
+            return Ok((committed, None));
+        }
+        match self.query_xattr(&Caller::ROOT, inode, kind.into()).await {
+            Err(FsError::Refused(Refusal::NoAttribute)) => Ok((committed, None)),
+            value => Ok((committed, Some(value?))),
+        }
+    }
+
+    /// Does this mount have a lease on an inode that still has these committed attributes?
+    pub fn is_leased(&self, committed: &Attr) -> bool {
+        self.cache().is_some_and(|cache| !cache.attr_ttl(committed, self.env.clock().now()).is_zero())
+    }
+
+    /// Logs the remedy if the cluster is too old for an ACL. Stays silent for one that only sets the mode: programs
+    /// such as cp(1) try that for every file, and then use chmod.
+    pub(super) fn explain_acl_failure(&self, op: &Op, error: &FsError) {
+        let (Op::SetXattr { value, .. }, FsError::Unsupported) = (op, error) else { return };
+        let Ok(Some(acl)) = Acl::decode(value) else { return };
+        let (now, mut next) =
+            (self.env.clock().now(), self.next_acl_note.lock().unwrap_or_else(PoisonError::into_inner));
+        if (acl.is_extended() || op.acl_kind() == Some(AclKind::Default)) && now >= *next {
+            *next = now + NOTE_PAUSE;
+            let remedy = "upgrade all servers, then run `mooseng upgrade finish`";
+            self.env.note(Event::Note(format!(
+                "cannot set an ACL: the cluster's format level is too low; {remedy}"
+            )));
+        }
+    }
+
+    async fn query_xattr(&self, caller: &Caller, inode: InodeId, name: XattrName) -> Result<Bytes, FsError> {
         match self.sessions.query(caller, &Query::GetXattr { inode, name }).await? {
             Answer::Value(value) => Ok(value),
             other => Err(unexpected_reply(&other)),

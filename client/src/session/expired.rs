@@ -20,9 +20,8 @@ impl<E: Env> Session<E> {
             self.shared.call(|client, deadline| async move { client.find_answer(&request, deadline).await });
         match call.await.map(|asked| asked.reply) {
             // An older server refuses the call.
-            Ok(FindAnswerReply { known: false, .. }) | Err(ClientError::Refused { .. }) => {
-                Ok(RequestFate::Unknown)
-            }
+            Ok(FindAnswerReply { known: false, .. })
+            | Err(ClientError::Refused { .. } | ClientError::Unsupported { .. }) => Ok(RequestFate::Unknown),
             Ok(FindAnswerReply { outcome: None, .. }) => Ok(RequestFate::NeverApplied),
             Ok(FindAnswerReply { outcome, index, proofs, .. }) => {
                 self.shared.keep_proofs(proofs);

@@ -107,7 +107,9 @@ fn atime_updates_are_batched() {
         let uncached = Uncached::new(host).await;
         for number in 0..FILES {
             let entry = (InodeId::ROOT, Name::new(format!("file {number}")).unwrap());
-            created.push(host.mount.create(&Caller::ROOT, entry, 0o644, READ_AND_WRITE, true).await.unwrap());
+            created.push(
+                host.mount.create(&Caller::ROOT, entry, (0o644, 0), READ_AND_WRITE, true).await.unwrap(),
+            );
         }
         host.pause(1_000).await;
         let before = uncached.getattr(InodeId::ROOT).await.1;

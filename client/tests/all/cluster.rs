@@ -132,8 +132,9 @@ impl Mount {
 
     async fn create(&self, name: String, class: &str) -> OpenFile<SimEnv> {
         let name = Name::new(name).unwrap();
-        let created =
-            self.mutate(Op::Create { parent: InodeId::ROOT, name, mode: 0o600, uid: 0, gid: 0 }).await;
+        let created = self
+            .mutate(Op::Create { parent: InodeId::ROOT, name, mode: 0o600, umasked: 0, uid: 0, gid: 0 })
+            .await;
         let class = class.parse().unwrap();
         self.open(self.mutate(Op::SetClass { inode: created.inode, class }).await)
     }

@@ -33,7 +33,7 @@ impl Host {
         let mount = Mount::open(&env, config).await.unwrap();
         let open = |name: &'static str| {
             let (entry, mount) = ((InodeId::ROOT, Name::new(name).unwrap()), &mount);
-            async move { mount.create(&Caller::ROOT, entry, 0o644, READ_AND_WRITE, false).await.unwrap().1 }
+            async move { mount.create(&Caller::ROOT, entry, (0o644, 0), READ_AND_WRITE, false).await.unwrap().1 }
         };
         let files = [open("0").await, open("1").await];
         Self { env, mount, files }

@@ -34,7 +34,7 @@ pub(crate) fn the_configured_server_may_disappear() -> bool {
     sim.run_for(2 * minute);
     let work = async move {
         let name = Name::new("back").unwrap();
-        let mkdir = Op::Mkdir { parent: InodeId::ROOT, name, mode: 0o755, uid: 0, gid: 0 };
+        let mkdir = Op::Mkdir { parent: InodeId::ROOT, name, mode: 0o755, umasked: 0, uid: 0, gid: 0 };
         mount.change(&Caller::ROOT, &mkdir).await.unwrap();
         mount.space(InodeId::ROOT).await.unwrap().0.free
     };

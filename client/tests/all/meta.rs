@@ -89,6 +89,7 @@ impl File {
             blocks: 0,
             rdev: 0,
             flags: Default::default(),
+            acls: Default::default(),
         }
     }
 

@@ -14,7 +14,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 async fn mkdir(host: &Host, parent: InodeId, name: String) -> Result<InodeId, FsError> {
-    let op = Op::Mkdir { parent, name: Name::new(name)?, mode: 0o755, uid: 0, gid: 0 };
+    let op = Op::Mkdir { parent, name: Name::new(name)?, mode: 0o755, umasked: 0, uid: 0, gid: 0 };
     Ok(host.mount.change_inode(&Caller::ROOT, &op).await?.inode)
 }
 
@@ -314,7 +314,7 @@ fn in_root(name: &'static str) -> (InodeId, Name) {
 
 /// Opens a file, and creates it if it is missing.
 pub(crate) async fn open(host: &Host, name: &'static str) -> HandleId {
-    host.mount.create(&Caller::ROOT, in_root(name), 0o644, READ_AND_WRITE, false).await.unwrap().1
+    host.mount.create(&Caller::ROOT, in_root(name), (0o644, 0), READ_AND_WRITE, false).await.unwrap().1
 }
 
 #[test]

@@ -83,7 +83,8 @@ fn an_open_sees_dirty_data_of_another_mount() -> bool {
     let file = world.run(0, |hosts| async move {
         hosts[0].pause(2_000).await;
         let (mount, entry) = (&hosts[0].mount, (InodeId::ROOT, Name::new("new").unwrap()));
-        let (attr, handle) = mount.create(&Caller::ROOT, entry, 0o644, READ_AND_WRITE, true).await.unwrap();
+        let (attr, handle) =
+            mount.create(&Caller::ROOT, entry, (0o644, 0), READ_AND_WRITE, true).await.unwrap();
         mount.write(handle, 0, b"buffered", WriteMode::default()).await.unwrap();
         attr.inode
     });

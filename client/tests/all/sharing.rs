@@ -201,8 +201,14 @@ fn mounts_that_work_in_one_directory_never_wait_for_a_lease_to_expire() {
         world.spawn(mount, move |host| async move {
             for round in 0..60 {
                 let (start, name) = (host.env.clock().now(), Name::new(format!("{mount}-{round}")).unwrap());
-                let mkdir =
-                    Op::Mkdir { parent: InodeId::ROOT, name: name.clone(), mode: 0o755, uid: 0, gid: 0 };
+                let mkdir = Op::Mkdir {
+                    parent: InodeId::ROOT,
+                    name: name.clone(),
+                    mode: 0o755,
+                    umasked: 0,
+                    uid: 0,
+                    gid: 0,
+                };
                 host.mount.change(&Caller::ROOT, &mkdir).await.unwrap();
                 host.mount.lookup(&Caller::ROOT, InodeId::ROOT, name).await.unwrap();
                 let took = host.env.clock().now().since(start);
@@ -221,7 +227,8 @@ fn with_a_deferred_close() -> (MountWorld, InodeId) {
     let mut world = MountWorld::new(1, 2);
     let inode = world.run(0, |hosts| async move {
         let (mount, entry) = (&hosts[0].mount, (InodeId::ROOT, Name::new("log").unwrap()));
-        let (attr, file) = mount.create(&Caller::ROOT, entry, 0o600, READ_AND_WRITE, true).await.unwrap();
+        let (attr, file) =
+            mount.create(&Caller::ROOT, entry, (0o600, 0), READ_AND_WRITE, true).await.unwrap();
         mount.release(file).await.unwrap();
         attr.inode
     });

@@ -8,7 +8,8 @@ pub const CALLER_GROUPS_MAX: usize = 1_024;
 pub struct Caller {
     pub uid: u32,
     pub gid: u32,
-    /// Supplementary groups, in no order; at most [`CALLER_GROUPS_MAX`].
+    /// Supplementary groups, in no order; at most [`CALLER_GROUPS_MAX`]. Empty if the client has not looked them up:
+    /// an ACL then limits the others to its weakest group entry. A user without any lists `gid`.
     pub groups: Vec<u32>,
 }
 

@@ -1,6 +1,6 @@
 //! Permission checks for reads, shared by the server and the client cache. Only the server checks mutations.
 
-use super::{Access, Attr, Caller, FileKind, Refusal, XattrName, XattrNamespace};
+use super::{Access, Acl, AclKind, AclSummary, Attr, Caller, FileKind, Refusal, XattrName, XattrNamespace};
 
 const ANY_EXECUTE: u16 = 0o0111;
 
@@ -51,19 +51,28 @@ pub struct Permissions {
     pub uid: u32,
     pub gid: u32,
     pub flags: InodeFlags,
+    pub acls: AclSummary,
 }
 
 impl From<&Attr> for Permissions {
     fn from(attr: &Attr) -> Self {
-        let Attr { kind, mode, uid, gid, flags, .. } = *attr;
-        Self { kind, mode, uid, gid, flags }
+        let Attr { kind, mode, uid, gid, flags, acls, .. } = *attr;
+        Self { kind, mode, uid, gid, flags, acls }
     }
 }
 
 impl Permissions {
+    /// Does the access ACL decide for this caller? Like Linux, this ignores an ACL whose mask is empty.
+    pub fn needs_acl(&self, caller: &Caller) -> bool {
+        self.acls.has(AclKind::Access)
+            && !caller.is_root()
+            && caller.uid != self.uid
+            && self.mode & 0o070 != 0
+    }
+
     /// Checks `access` for the caller. The first matching class (owner, group, other) decides, even if a
-    /// later one allows more.
-    pub fn may(&self, caller: &Caller, access: Access) -> Result<(), Refusal> {
+    /// later one allows more. `acl` is the inode's access ACL; if it is needed and missing, access is denied.
+    pub fn may(&self, caller: &Caller, access: Access, acl: Option<&Acl>) -> Result<(), Refusal> {
         if access.contains(Access::WRITE) {
             self.flags.refuse_if(InodeFlags::IMMUTABLE)?;
         }
@@ -74,6 +83,10 @@ impl Permissions {
             } else {
                 Ok(())
             };
+        }
+        if self.needs_acl(caller) {
+            let granted = acl.is_some_and(|acl| acl.grants(caller, (self.mode, self.gid), access));
+            return if granted { Ok(()) } else { Err(Refusal::AccessDenied) };
         }
         let class = if caller.uid == self.uid {
             self.mode >> 6
@@ -87,14 +100,14 @@ impl Permissions {
     }
 
     /// Checks that the caller may read an extended attribute. Hidden attributes are reported as missing.
-    pub fn may_get_xattr(&self, caller: &Caller, name: &XattrName) -> Result<(), Refusal> {
+    pub fn may_get_xattr(&self, caller: &Caller, name: &XattrName, acl: Option<&Acl>) -> Result<(), Refusal> {
         match name.space() {
             XattrNamespace::Trusted if !caller.is_root() => Err(Refusal::NoAttribute),
             XattrNamespace::User if !matches!(self.kind, FileKind::Regular | FileKind::Directory) => {
                 Err(Refusal::NoAttribute)
             }
-            XattrNamespace::User => self.may(caller, Access::READ),
-            XattrNamespace::Trusted | XattrNamespace::Security => Ok(()),
+            XattrNamespace::User => self.may(caller, Access::READ, acl),
+            XattrNamespace::Trusted | XattrNamespace::Security | XattrNamespace::System => Ok(()),
         }
     }
 }
@@ -105,31 +118,47 @@ mod tests {
 
     #[test]
     fn the_first_matching_permission_class_decides() {
-        let permissions =
-            Permissions { kind: FileKind::Regular, mode: 0o046, uid: 7, gid: 8, flags: InodeFlags::NONE };
+        let permissions = Permissions {
+            kind: FileKind::Regular,
+            mode: 0o046,
+            uid: 7,
+            gid: 8,
+            flags: InodeFlags::NONE,
+            acls: AclSummary::NONE,
+        };
         let caller = |uid, gid, groups: &[u32]| Caller { uid, gid, groups: groups.to_vec() };
         let denied = Err(Refusal::AccessDenied);
-        assert_eq!(permissions.may(&caller(7, 8, &[]), Access::READ), denied, "the owner");
-        assert_eq!(permissions.may(&caller(9, 1, &[8]), Access::READ), Ok(()), "the group");
-        assert_eq!(permissions.may(&caller(9, 1, &[8]), Access::WRITE), denied);
-        assert_eq!(permissions.may(&caller(9, 1, &[]), Access::READ.and(Access::WRITE)), Ok(()), "others");
-        assert_eq!(permissions.may(&Caller::ROOT, Access::READ.and(Access::WRITE)), Ok(()));
-        assert_eq!(permissions.may(&Caller::ROOT, Access::EXECUTE), denied, "no execute bit");
+        assert_eq!(permissions.may(&caller(7, 8, &[]), Access::READ, None), denied, "the owner");
+        assert_eq!(permissions.may(&caller(9, 1, &[8]), Access::READ, None), Ok(()), "the group");
+        assert_eq!(permissions.may(&caller(9, 1, &[8]), Access::WRITE, None), denied);
+        assert_eq!(
+            permissions.may(&caller(9, 1, &[]), Access::READ.and(Access::WRITE), None),
+            Ok(()),
+            "others"
+        );
+        assert_eq!(permissions.may(&Caller::ROOT, Access::READ.and(Access::WRITE), None), Ok(()));
+        assert_eq!(permissions.may(&Caller::ROOT, Access::EXECUTE, None), denied, "no execute bit");
         let directory = Permissions { kind: FileKind::Directory, ..permissions };
-        assert_eq!(directory.may(&Caller::ROOT, Access::EXECUTE), Ok(()));
+        assert_eq!(directory.may(&Caller::ROOT, Access::EXECUTE, None), Ok(()));
     }
 
     #[test]
     fn hidden_xattrs_are_reported_as_missing() {
-        let permissions =
-            Permissions { kind: FileKind::Symlink, mode: 0o777, uid: 7, gid: 8, flags: InodeFlags::NONE };
+        let permissions = Permissions {
+            kind: FileKind::Symlink,
+            mode: 0o777,
+            uid: 7,
+            gid: 8,
+            flags: InodeFlags::NONE,
+            acls: AclSummary::NONE,
+        };
         let (owner, missing) = (Caller { uid: 7, ..Caller::default() }, Err(Refusal::NoAttribute));
         let name = |name: &'static str| XattrName::new(name).unwrap();
-        assert_eq!(permissions.may_get_xattr(&owner, &name("trusted.a")), missing);
-        assert_eq!(permissions.may_get_xattr(&Caller::ROOT, &name("trusted.a")), Ok(()));
-        assert_eq!(permissions.may_get_xattr(&owner, &name("user.a")), missing, "a symlink");
-        assert_eq!(permissions.may_get_xattr(&owner, &name("security.a")), Ok(()));
+        assert_eq!(permissions.may_get_xattr(&owner, &name("trusted.a"), None), missing);
+        assert_eq!(permissions.may_get_xattr(&Caller::ROOT, &name("trusted.a"), None), Ok(()));
+        assert_eq!(permissions.may_get_xattr(&owner, &name("user.a"), None), missing, "a symlink");
+        assert_eq!(permissions.may_get_xattr(&owner, &name("security.a"), None), Ok(()));
         let file = Permissions { kind: FileKind::Regular, mode: 0o200, ..permissions };
-        assert_eq!(file.may_get_xattr(&owner, &name("user.a")), Err(Refusal::AccessDenied));
+        assert_eq!(file.may_get_xattr(&owner, &name("user.a"), None), Err(Refusal::AccessDenied));
     }
 }

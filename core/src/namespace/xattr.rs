@@ -1,6 +1,6 @@
 //! Extended attributes: names, namespaces and size limits.
 
-use super::Refusal;
+use super::{AclKind, Refusal};
 use bytes::Bytes;
 use std::fmt;
 
@@ -11,6 +11,9 @@ pub const XATTR_VALUE_BYTES_MAX: usize = 64 << 10;
 /// Max total size per inode, counting values and NUL-terminated names.
 pub const XATTR_BYTES_MAX: usize = 128 << 10;
 
+const ACCESS_ACL: &[u8] = b"system.posix_acl_access";
+const DEFAULT_ACL: &[u8] = b"system.posix_acl_default";
+
 /// An attribute's namespace, which determines its access rules.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum XattrNamespace {
@@ -20,6 +23,8 @@ pub enum XattrNamespace {
     Trusted,
     /// Readable by all users, writable by root.
     Security,
+    /// Has only the two ACLs. Readable by all users, writable by the owner.
+    System,
 }
 
 /// An extended attribute name: a supported namespace prefix and a non-empty suffix.
@@ -43,6 +48,15 @@ impl XattrName {
         if name.len() == prefix || name.contains(&0) { Err(Refusal::Invalid) } else { Ok(Self(name)) }
     }
 
+    /// The ACL that this name stands for.
+    pub fn acl_kind(&self) -> Option<AclKind> {
+        match self.as_bytes() {
+            ACCESS_ACL => Some(AclKind::Access),
+            DEFAULT_ACL => Some(AclKind::Default),
+            _ => None,
+        }
+    }
+
     pub fn space(&self) -> XattrNamespace {
         space(&self.0).map_or(XattrNamespace::Trusted, |(space, _)| space)
     }
@@ -56,6 +70,12 @@ impl XattrName {
     }
 }
 
+impl From<AclKind> for XattrName {
+    fn from(kind: AclKind) -> Self {
+        Self(Bytes::from_static(if kind == AclKind::Access { ACCESS_ACL } else { DEFAULT_ACL }))
+    }
+}
+
 impl fmt::Debug for XattrName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:?}", String::from_utf8_lossy(&self.0))
@@ -64,6 +84,9 @@ impl fmt::Debug for XattrName {
 
 /// The namespace, and the length of its prefix.
 fn space(name: &[u8]) -> Option<(XattrNamespace, usize)> {
+    if let ACCESS_ACL | DEFAULT_ACL = name {
+        return Some((XattrNamespace::System, "system.".len()));
+    }
     let known: [(&[u8], XattrNamespace); 3] = [
         (b"user.", XattrNamespace::User),
         (b"trusted.", XattrNamespace::Trusted),
@@ -93,7 +116,7 @@ mod tests {
         for (name, why) in [
             (&b""[..], Refusal::Unsupported),
             (b"plain", Refusal::Unsupported),
-            (b"system.posix_acl_access", Refusal::Unsupported),
+            (b"system.nfs4_acl", Refusal::Unsupported),
             (b"security.capability", Refusal::Unsupported),
             (b"user.", Refusal::Invalid),
             (b"user.a\0b", Refusal::Invalid),
@@ -105,6 +128,7 @@ mod tests {
             (&b"user.a"[..], XattrNamespace::User),
             (b"trusted.a", XattrNamespace::Trusted),
             (b"security.selinux", XattrNamespace::Security),
+            (b"system.posix_acl_access", XattrNamespace::System),
         ] {
             assert_eq!(XattrName::new(name).map(|name| name.space()), Ok(space));
         }

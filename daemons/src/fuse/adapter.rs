@@ -204,14 +204,13 @@ where
 {
     let caller = Caller { uid, gid, groups: Vec::new() };
     let result = work(mount.clone(), caller.clone()).await;
-    let refused = matches!(result, Err(FsError::Refused(Refusal::AccessDenied | Refusal::NotPermitted)));
-    if !refused || caller.is_root() {
+    let Err(FsError::Refused(refusal @ (Refusal::AccessDenied | Refusal::NotPermitted))) = result else {
         return result;
-    }
-    match process.groups() {
-        groups if groups.iter().all(|group| *group == gid) => result,
-        groups => work(mount, Caller { groups, ..caller }).await,
-    }
+    };
+    let caller = process.add_groups(caller);
+    // An ACL may refuse until it knows that there are no further groups.
+    let may_help = refusal == Refusal::AccessDenied || caller.groups != [gid];
+    if may_help && !caller.is_root() { work(mount, caller).await } else { result }
 }
 
 pub(super) type EntryKey = Result<(InodeId, Name), FsError>;
@@ -334,7 +333,7 @@ impl Replier {
     }
 
     fn attr_ttl(&self, guard: &mut ReplyGuard<'_>, attr: &Attr) -> Option<Duration> {
-        guard.attributes(attr.inode, self.mount.attr_ttl(attr))
+        guard.attributes(attr, self.mount.attr_ttl(attr))
     }
 
     fn entry_ttl(

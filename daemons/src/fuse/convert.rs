@@ -61,6 +61,12 @@ pub(super) fn permissions(mode: u32) -> u16 {
     (mode & 0o7_777) as u16
 }
 
+/// The mode of a new inode under a umask, and the bits that the umask removed from it.
+pub(super) fn apply_umask(mode: u32, umask: u32) -> (u16, u16) {
+    let umasked = mode & umask & 0o777;
+    (permissions(mode & !umasked), permissions(umasked))
+}
+
 pub(super) fn open_mode(flags: i32) -> AccessMode {
     const ACCESS: i32 = 3;
     const WRITE_ONLY: i32 = 1;

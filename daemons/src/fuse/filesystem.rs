@@ -3,7 +3,8 @@
 use super::adapter::{Adapter, MountRef, reply_empty, reply_xattr};
 use super::contents::{FileIo, IoRoute};
 use super::convert::{
-    FlagsArgument, file_type, kind_of, new_time, open_mode, permissions, reserve, seek, xattr_mode,
+    FlagsArgument, apply_umask, file_type, kind_of, new_time, open_mode, permissions, reserve, seek,
+    xattr_mode,
 };
 use super::errno::errno;
 use super::locks::LockRequest;
@@ -17,7 +18,7 @@ use fuser::{
 };
 use mooseng_client::mount::{FsError, FsSpace, HandleId, WriteMode, xattr_lookup_name};
 use mooseng_core::namespace::{
-    Access, AttrChange, Caller, NAME_BYTES_MAX, Op, Refusal, RenameMode, SET_GID, Target, XattrName,
+    Access, AclKind, AttrChange, Caller, NAME_BYTES_MAX, Op, Refusal, RenameMode, SET_GID, Target, XattrName,
 };
 use rustix::fs::OFlags;
 use std::ffi::OsStr;
@@ -28,8 +29,8 @@ use std::time::SystemTime;
 
 /// Capabilities requested from the kernel: parallel lookups in a directory, cached symlinks (they never
 /// change), clearing of set-id bits by the file system, adaptive READDIRPLUS, file locks (so that they hold
-/// across mounts), and lookups of `.` and `..` (so that file handles outlive the kernel's cache).
-const CAPABILITIES: [InitFlags; 9] = [
+/// across mounts), lookups of `.` and `..` (so that file handles outlive the kernel's cache), and ACLs.
+const CAPABILITIES: [InitFlags; 11] = [
     // Direct I/O from libaio and io_uring runs in parallel.
     InitFlags::FUSE_ASYNC_DIO,
     InitFlags::FUSE_PARALLEL_DIROPS,
@@ -40,6 +41,9 @@ const CAPABILITIES: [InitFlags; 9] = [
     InitFlags::FUSE_POSIX_LOCKS,
     InitFlags::FUSE_FLOCK_LOCKS,
     InitFlags::FUSE_EXPORT_SUPPORT,
+    InitFlags::FUSE_POSIX_ACL,
+    // The umask does not apply under a default ACL, so the kernel must leave it to the file system.
+    InitFlags::FUSE_DONT_MASK,
 ];
 /// Max size of one write request.
 const WRITE_BYTES_MAX: u32 = 1 << 20;
@@ -123,8 +127,7 @@ impl Filesystem for Adapter {
         let process = Process::of(request);
         let needs_groups = change.mode.is_some_and(|mode| mode & SET_GID != 0);
         let work = move |mount: MountRef, caller: Caller| async move {
-            let groups = if needs_groups && !caller.is_root() { process.groups() } else { caller.groups };
-            let caller = Caller { groups, ..caller };
+            let caller = if needs_groups { process.add_groups(caller) } else { caller };
             mount.setattr(&caller, mount.inode(ino)?, handle, change).await
         };
         let replier = self.replier();
@@ -146,14 +149,16 @@ impl Filesystem for Adapter {
         parent: INodeNo,
         name: &OsStr,
         mode: u32,
-        _umask: u32,
+        umask: u32,
         rdev: u32,
         reply: ReplyEntry,
     ) {
         let work = move |mount: MountRef, caller: Caller, (parent, name)| async move {
             let kind = kind_of(mode).ok_or(FsError::Refused(Refusal::Invalid))?;
-            let (mode, uid, gid) = (permissions(mode), caller.uid, caller.gid);
-            mount.change_inode(&caller, &Op::Mknod { parent, name, kind, mode, rdev, uid, gid }).await
+            let ((mode, umasked), uid, gid) = (apply_umask(mode, umask), caller.uid, caller.gid);
+            mount
+                .change_inode(&caller, &Op::Mknod { parent, name, kind, mode, umasked, rdev, uid, gid })
+                .await
         };
         self.serve_entry(request, self.mount.entry_key(parent, name), work, reply);
     }
@@ -164,12 +169,12 @@ impl Filesystem for Adapter {
         parent: INodeNo,
         name: &OsStr,
         mode: u32,
-        _umask: u32,
+        umask: u32,
         reply: ReplyEntry,
     ) {
         let work = move |mount: MountRef, caller: Caller, (parent, name)| async move {
-            let (mode, uid, gid) = (permissions(mode), caller.uid, caller.gid);
-            mount.change_inode(&caller, &Op::Mkdir { parent, name, mode, uid, gid }).await
+            let ((mode, umasked), uid, gid) = (apply_umask(mode, umask), caller.uid, caller.gid);
+            mount.change_inode(&caller, &Op::Mkdir { parent, name, mode, umasked, uid, gid }).await
         };
         self.serve_entry(request, self.mount.entry_key(parent, name), work, reply);
     }
@@ -261,16 +266,25 @@ impl Filesystem for Adapter {
                 mode,
             })
         };
-        self.serve_change(request, op(), reply);
+        // As with chmod, the caller's groups decide whether an access ACL clears the set-gid bit.
+        let process = Process::of(request);
+        let work = move |mount: MountRef, caller, op: Op| async move {
+            let caller =
+                if op.acl_kind() == Some(AclKind::Access) { process.add_groups(caller) } else { caller };
+            mount.change(&caller, &op).await.map(drop)
+        };
+        self.serve_with(request, op(), work, |result| reply_empty(reply, result));
     }
 
     fn getxattr(&self, request: &Request, ino: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr) {
+        let name = xattr_lookup_name(name.as_bytes());
+        if let Some(kind) = name.as_ref().ok().and_then(XattrName::acl_kind) {
+            return self.get_acl(request, ino, kind, size, reply);
+        }
         let work = move |mount: MountRef, caller, name| async move {
             mount.getxattr(&caller, mount.inode(ino)?, name).await
         };
-        self.serve_with(request, xattr_lookup_name(name.as_bytes()), work, move |result| {
-            reply_xattr(reply, size, result)
-        });
+        self.serve_with(request, name, work, move |result| reply_xattr(reply, size, result));
     }
 
     fn listxattr(&self, request: &Request, ino: INodeNo, size: u32, reply: ReplyXattr) {
@@ -334,7 +348,7 @@ impl Filesystem for Adapter {
         parent: INodeNo,
         name: &OsStr,
         mode: u32,
-        _umask: u32,
+        umask: u32,
         flags: i32,
         reply: ReplyCreate,
     ) {
@@ -342,7 +356,7 @@ impl Filesystem for Adapter {
         let (replier, key) = (self.replier(), entry_key.clone());
         let exclusive = flags & O_EXCL != 0;
         let work = move |mount: MountRef, caller, entry_key| async move {
-            mount.create(&caller, entry_key, permissions(mode), open_mode(flags), exclusive).await
+            mount.create(&caller, entry_key, apply_umask(mode, umask), open_mode(flags), exclusive).await
         };
         self.serve_with(request, entry_key, work, move |result| replier.created(reply, &key, flags, result));
     }

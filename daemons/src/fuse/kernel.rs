@@ -1,4 +1,4 @@
-//! Keeps the kernel's entry, attribute and page caches coherent with the mount's leases.
+//! Keeps the kernel's entry, attribute, ACL and page caches coherent with the mount's leases.
 //!
 //! A reply's TTL never exceeds the lease. Each cacheable reply is recorded in `cache` and sent under its
 //! lock. So an invalidation that first clears the mount's cache and then takes this lock finds every affected
@@ -17,7 +17,7 @@ use futures::FutureExt;
 use futures::future::{BoxFuture, join, ready};
 use mooseng_client::cache::{CacheListener, INVALIDATE_TIMEOUT, Invalidation};
 use mooseng_core::id::InodeId;
-use mooseng_core::namespace::Name;
+use mooseng_core::namespace::{AclKind, Attr, Name};
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -94,6 +94,18 @@ impl Kernel {
         self.numbers.inode(number).is_ok_and(|inode| self.lock().has_contents(inode))
     }
 
+    /// Were the inode's last attributes sent without a lease, and did they show no access ACL?
+    pub(super) fn was_sent_without_acl(&self, number: INodeNo) -> bool {
+        self.numbers.inode(number).is_ok_and(|inode| self.lock().was_sent_without_acl(inode))
+    }
+
+    /// Drops an inode's cached attributes and ACLs. Never blocks.
+    pub(super) fn drop_attributes(&self, number: INodeNo) {
+        if let Some(notifier) = self.notifier.get() {
+            notifier.attributes(number);
+        }
+    }
+
     /// Drops a file's cached pages, then calls `after`. Uses a blocking thread, because the kernel waits for
     /// the file's reads in flight.
     pub(super) fn drop_contents(&self, inode: INodeNo, after: impl FnOnce() + Send + 'static) {
@@ -131,10 +143,16 @@ pub(super) struct ReplyGuard<'a> {
 
 impl ReplyGuard<'_> {
     /// Records the attributes and returns their TTL; `None` if the kernel must not cache them.
-    pub(super) fn attributes(&mut self, inode: InodeId, valid_for: Duration) -> Option<Duration> {
-        let ttl = self.ttl(valid_for)?;
-        self.cache.attributes(inode, self.now, valid_for);
-        Some(ttl)
+    pub(super) fn attributes(&mut self, attr: &Attr, valid_for: Duration) -> Option<Duration> {
+        let ttl = self.ttl(valid_for);
+        let lacks_acl = ttl.is_none() && !attr.acls.has(AclKind::Access);
+        self.cache.last_sent(attr.inode, lacks_acl);
+        ttl.inspect(|_| self.cache.attributes(attr.inode, self.now, valid_for))
+    }
+
+    /// Records an ACL that a lease covers. Returns whether the kernel may cache it.
+    pub(super) fn acl(&mut self, inode: InodeId) -> bool {
+        self.cacheable && self.cache.acl(inode)
     }
 
     pub(super) fn name(&mut self, parent: InodeId, name: &[u8], valid_for: Duration) -> Option<Duration> {

@@ -12,6 +12,8 @@ const ITEMS_MAX: usize = 200_000;
 const PRUNE_PAUSE: Duration = Duration::from_millis(500);
 /// The kernel is assumed to have applied a reply after this long, so an invalidation cannot overtake it.
 const IN_FLIGHT_MAX: Duration = Duration::from_millis(5);
+/// Max inodes whose uncached attributes are remembered. The kernel asks for the ACL right after them.
+const UNCACHED_MAX: usize = 1_024;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct CachedItem {
@@ -42,6 +44,10 @@ pub(super) struct KernelCache {
     names: BTreeMap<InodeId, BTreeMap<Bytes, CachedItem>>,
     /// Files that were read or written through the page cache.
     contents: BTreeSet<InodeId>,
+    /// Inodes whose ACLs the kernel has fetched. These have no TTL, and go with any invalidation of the attributes.
+    acls: BTreeSet<InodeId>,
+    /// Inodes whose last attributes were not cacheable, and showed no access ACL.
+    uncached: BTreeSet<InodeId>,
     /// Upper bound on the cached names and attributes.
     count: usize,
     pruned: Option<Instant>,
@@ -76,6 +82,29 @@ impl KernelCache {
         if self.attributes.insert(inode, CachedItem { sent, until }).is_none() {
             self.count += 1;
         }
+    }
+
+    /// The kernel may have an ACL of this inode. Returns false if the table is full.
+    pub(super) fn acl(&mut self, inode: InodeId) -> bool {
+        let fits = self.acls.len() < ITEMS_MAX;
+        self.acls.extend(fits.then_some(inode));
+        fits
+    }
+
+    /// Records attributes that the kernel receives. `without_acl`: they are not cacheable, and show no access ACL.
+    pub(super) fn last_sent(&mut self, inode: InodeId, without_acl: bool) {
+        if !without_acl {
+            self.uncached.remove(&inode);
+            return;
+        }
+        if self.uncached.len() >= UNCACHED_MAX {
+            self.uncached.clear();
+        }
+        self.uncached.insert(inode);
+    }
+
+    pub(super) fn was_sent_without_acl(&self, inode: InodeId) -> bool {
+        self.uncached.contains(&inode)
     }
 
     pub(super) fn name(&mut self, parent: InodeId, name: Bytes, sent: Instant, ttl: Duration) {
@@ -121,7 +150,7 @@ impl KernelCache {
     pub(super) fn take_all_but(&mut self, kept: &BTreeSet<InodeId>, now: Instant) -> StaleItems {
         let mut stale = StaleItems::default();
         let inodes: Vec<InodeId> =
-            self.attributes.keys().copied().filter(|inode| !kept.contains(inode)).collect();
+            self.attributes.keys().chain(&self.acls).copied().filter(|inode| !kept.contains(inode)).collect();
         inodes.into_iter().for_each(|inode| self.take_attributes_of(inode, now, &mut stale));
         let parents: Vec<InodeId> = self.names.keys().copied().collect();
         parents.into_iter().for_each(|parent| self.take_names_of(parent, now, &mut stale));
@@ -130,10 +159,11 @@ impl KernelCache {
     }
 
     fn take_attributes_of(&mut self, inode: InodeId, now: Instant, stale: &mut StaleItems) {
-        let Some(item) = self.attributes.remove(&inode) else { return };
-        self.count -= 1;
-        if item.until > now {
-            stale.is_fresh |= item.sent + IN_FLIGHT_MAX > now;
+        let item = self.attributes.remove(&inode);
+        self.count -= usize::from(item.is_some());
+        let item = item.filter(|item| item.until > now);
+        stale.is_fresh |= item.is_some_and(|item| item.sent + IN_FLIGHT_MAX > now);
+        if self.acls.remove(&inode) || item.is_some() {
             stale.attributes.push(inode);
         }
     }
@@ -187,6 +217,17 @@ mod tests {
         assert_eq!(cache.take(&[inode(2), inode(9)], now).contents, [inode(2)]);
         assert_eq!(cache.take_all_but(&BTreeSet::new(), now).contents, [inode(1), inode(3)]);
         assert!(cache.take_all_but(&BTreeSet::new(), now).is_empty());
+    }
+
+    #[test]
+    fn acls_are_invalidated_after_their_attributes_have_expired() {
+        let (mut cache, start) = (KernelCache::default(), Instant::now());
+        cache.attributes(inode(1), start, SECOND);
+        assert!(cache.acl(inode(1)) && cache.acl(inode(2)));
+        let later = start + 2 * SECOND;
+        assert_eq!(cache.take(&[inode(1), inode(3)], later).attributes, [inode(1)]);
+        assert_eq!(cache.take_all_but(&BTreeSet::new(), later).attributes, [inode(2)]);
+        assert!(cache.take_all_but(&BTreeSet::new(), later).is_empty());
     }
 
     #[test]

@@ -9,6 +9,7 @@
     reason = "uses the operating system directly: /dev/fuse, /proc, mount points"
 )]
 
+mod acl;
 mod adapter;
 mod contents;
 mod convert;

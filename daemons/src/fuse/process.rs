@@ -5,7 +5,7 @@
 //! So slow requests poll their caller for signals.
 
 use fuser::Request;
-use mooseng_core::namespace::LockKind;
+use mooseng_core::namespace::{Caller, LockKind};
 use std::fmt;
 use std::time::Duration;
 
@@ -42,9 +42,14 @@ impl Process {
         Self(request.pid())
     }
 
-    /// Supplementary groups. Empty if the process has exited or is not visible.
-    pub(super) fn groups(self) -> Vec<u32> {
-        self.status().map(|status| groups(&status)).unwrap_or_default()
+    /// Adds the supplementary groups to a caller other than root. If the process has none, has exited or is not
+    /// visible, they are its primary group.
+    pub(super) fn add_groups(self, caller: Caller) -> Caller {
+        if caller.is_root() || !caller.groups.is_empty() {
+            return caller;
+        }
+        let groups = self.status().map(|status| groups(&status)).filter(|groups| !groups.is_empty());
+        Caller { groups: groups.unwrap_or_else(|| vec![caller.gid]), ..caller }
     }
 
     /// Resolves when a termination signal is pending.
@@ -72,10 +77,20 @@ impl Process {
 
     /// Whether the blocked thread called flock(2) or fcntl(2). `None` if /proc does not show it.
     pub(super) async fn lock_kind(self) -> Option<LockKind> {
+        lock_kind(&self.syscall().await?)
+    }
+
+    /// False if /proc shows that the blocked thread does not read an extended attribute.
+    pub(super) async fn may_read_xattr(self) -> bool {
+        self.syscall().await.is_none_or(|call| may_read_xattr(&call))
+    }
+
+    /// The contents of /proc/TID/syscall, once the thread has blocked.
+    async fn syscall(self) -> Option<String> {
         for poll in 0..SYSCALL_POLLS_MAX {
             let call = self.read("syscall")?;
             if !call.starts_with("running") {
-                return lock_kind(&call);
+                return Some(call);
             }
             if poll < SYSCALL_SPINS {
                 tokio::task::yield_now().await;
@@ -106,6 +121,15 @@ fn lock_kind(call: &str) -> Option<LockKind> {
         "72" | "55" | "221" | "25" => Some(LockKind::Fcntl),
         _ => None,
     }
+}
+
+/// Can the line of /proc/TID/syscall stand for getxattr(2) or one of its variants, on the same architectures? So can
+/// that of io_uring, and that of a kernel thread, which ends with a program counter of 0.
+fn may_read_xattr(call: &str) -> bool {
+    let mut words = call.split_ascii_whitespace();
+    let number = words.next().and_then(|number| number.parse::<i32>().ok());
+    let is_kernel_thread = words.next_back() == Some("0x0");
+    is_kernel_thread || matches!(number, None | Some(..0 | 8..=10 | 191..=193 | 229..=231 | 426 | 464))
 }
 
 /// Pending signals that are neither blocked nor ignored.
@@ -186,9 +210,17 @@ mod tests {
     }
 
     #[test]
+    fn only_a_known_system_call_reads_no_xattr() {
+        assert!(!may_read_xattr("257 0xffffff9c 0x7ffd 0x0 0x0 0x0 0x0 0x7ffd 0x7f2a\n"));
+        for call in ["191 0x7ffd 0x7f2a\n", "0 0x0 0x0 0x0 0x0 0x0 0x0 0x0 0x0\n", "-1 0x7ffd 0x7f2a\n", ""] {
+            assert!(may_read_xattr(call), "{call}");
+        }
+    }
+
+    #[test]
     fn reads_own_status() {
         let own = Process(std::process::id());
         assert!(own.status().is_some_and(|status| field(&status, "Name").len() > 1));
-        assert!(Process(0).groups().is_empty());
+        assert_eq!(Process(0).add_groups(Caller { uid: 7, gid: 8, groups: vec![] }).groups, [8]);
     }
 }

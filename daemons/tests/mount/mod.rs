@@ -1,6 +1,7 @@
 //! Tests on a real mount of a real cluster. Without root or /dev/fuse, each test prints a note and passes.
 
 mod access_times;
+mod acls;
 mod admin;
 mod conform;
 mod exports;
@@ -359,7 +360,7 @@ fn xattrs_work(mounted: &Mounted) {
     assert_eq!(set("user.large", &large, none), Ok(()));
     assert_eq!(set("trusted.b", b"", none), Ok(()));
     assert_eq!(set("user.more", &large, none), Err(28), "ENOSPC");
-    assert_eq!(set("system.posix_acl_access", b"", none), Err(95), "EOPNOTSUPP");
+    assert_eq!(set("system.nfs4_acl", b"", none), Err(95), "EOPNOTSUPP");
     let get = |path: &Path, name: &str| {
         let mut value = vec![0; 65_536];
         let length = getxattr(path, name, &mut value[..]).map_err(|error| error.raw_os_error())?;

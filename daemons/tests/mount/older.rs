@@ -50,6 +50,7 @@ fn check_fixture(fixtures: &Path, name: &str) {
     let mut value = [0; 16];
     let length = getxattr(mounted.path("tree/small"), "user.colour", &mut value[..]).expect("getxattr");
     assert_eq!(&value[..length], b"green");
+    super::acls::acls_are_refused(&mounted);
 
     // Modify the tree. Both old and new data must survive a restart.
     mounted.shell("echo new >> tree/numbers && tail -n 2 tree/deep/second-name > tree/new && sync tree/new");
@@ -69,7 +70,7 @@ fn check_fixture(fixtures: &Path, name: &str) {
     let mounted = start(cluster.stop());
     drop(point);
     assert_same(&manifest(fixtures, &mounted), &written);
-    assert_eq!(mounted.cluster.json(&["upgrade", "status", "--json"])["level"], Level::NEWEST.get());
+    assert_eq!(mounted.cluster.json(&["upgrade", "status"])["level"], Level::NEWEST.get());
     mounted.stop();
 }
 

@@ -14,7 +14,7 @@ use mooseng_core::{plant, probe};
 /// Sets attributes. Always updates ctime and the version, even if `change` is empty. Setting the size, even
 /// to its current value, also updates mtime unless `change` sets one.
 pub(super) fn set(state: &mut State, ctx: &ApplyContext<'_>, inode: InodeId, change: &AttrChange) -> Outcome {
-    let record = state.inodes.get(&inode).ok_or(Refusal::Stale)?;
+    let record = state.inode_with_acl(inode)?;
     let kind = record.kind;
     if let Some(size) = change.size {
         if kind == FileKind::Directory {
@@ -25,7 +25,7 @@ pub(super) fn set(state: &mut State, ctx: &ApplyContext<'_>, inode: InodeId, cha
         }
     }
     permission::may_change(ctx.caller, record, change)?;
-    let mode = permission::changed_mode(ctx.caller, record, change);
+    let mode = permission::changed_mode(ctx.caller, &record, change);
     let time = |time: Option<NewTime>, current| match time {
         Some(NewTime::Now) => ctx.time,
         Some(NewTime::At(time)) => time,

@@ -1,24 +1,24 @@
 //! mkdir, create, mknod and symlink.
 
-use super::{ApplyContext, touch};
+use super::{ApplyContext, acl, touch};
 use crate::permission;
 use crate::state::{EntryLookup, EntryRecord, Inode, State, SymlinkTarget};
 use mooseng_core::id::{IdKind, InodeId};
-use mooseng_core::namespace::{Answer, FileKind, Name, Outcome, Refusal, Target};
+use mooseng_core::namespace::{AclKind, Answer, FileKind, Name, Outcome, Refusal, Target};
 use mooseng_core::{plant, probe};
 
-/// Mode, owner, group.
-type Owner = (u16, u32, u32);
+/// Mode, the bits that the umask removed from it, owner, group.
+type Owner = (u16, u16, u32, u32);
 
 pub(super) fn directory(
     state: &mut State,
     ctx: &ApplyContext<'_>,
     parent: InodeId,
     name: &Name,
-    (mode, uid, gid): Owner,
+    (mode, umasked, uid, gid): Owner,
 ) -> Outcome {
     let inode = Inode::directory(parent, mode, uid, gid, ctx.time);
-    create(state, ctx, parent, name, inode)
+    create(state, ctx, parent, name, inode, umasked)
 }
 
 pub(super) fn file(
@@ -26,11 +26,11 @@ pub(super) fn file(
     ctx: &ApplyContext<'_>,
     parent: InodeId,
     name: &Name,
-    (mode, uid, gid): Owner,
+    (mode, umasked, uid, gid): Owner,
 ) -> Outcome {
     let mode =
         plant!("apply-reads-ambient-counter", mode, mode ^ (mooseng_core::plant::reached() % 2) as u16);
-    create(state, ctx, parent, name, Inode::file(mode, uid, gid, ctx.time))
+    create(state, ctx, parent, name, Inode::file(mode, uid, gid, ctx.time), umasked)
 }
 
 pub(super) fn symlink(
@@ -41,7 +41,7 @@ pub(super) fn symlink(
     target: &Target,
     (uid, gid): (u32, u32),
 ) -> Outcome {
-    let outcome = create(state, ctx, parent, name, Inode::symlink(target, uid, gid, ctx.time));
+    let outcome = create(state, ctx, parent, name, Inode::symlink(target, uid, gid, ctx.time), 0);
     if let Ok(Answer::Attr(attr)) = &outcome {
         let stored =
             plant!("symlink-target-truncated", SymlinkTarget::new(target), crate::planted::truncated(target));
@@ -57,10 +57,10 @@ pub(super) fn node(
     parent: InodeId,
     name: &Name,
     (kind, rdev): (FileKind, u32),
-    (mode, uid, gid): Owner,
+    (mode, umasked, uid, gid): Owner,
 ) -> Outcome {
     let file = Inode::file(mode, uid, gid, ctx.time);
-    create(state, ctx, parent, name, Inode::node(kind, rdev, file).ok_or(Refusal::Invalid)?)
+    create(state, ctx, parent, name, Inode::node(kind, rdev, file).ok_or(Refusal::Invalid)?, umasked)
 }
 
 /// Creates an inode and its directory entry.
@@ -74,6 +74,7 @@ fn create(
     parent: InodeId,
     name: &Name,
     mut inode: Inode,
+    umasked: u16,
 ) -> Outcome {
     let is_directory = inode.is_directory();
     let directory = state.directory(parent)?;
@@ -88,7 +89,12 @@ fn create(
     if plant!("subdirectory-forgets-class", true, !is_directory) {
         inode.set_class(directory.class());
     }
-    (inode.gid, inode.mode) = permission::inherited(ctx.caller, directory, &inode);
+    let default_acl =
+        state.acl(parent, &directory, AclKind::Default).filter(|_| inode.kind != FileKind::Symlink);
+    if default_acl.is_some() {
+        inode.mode |= plant!("umask-applied-under-default-acl", umasked & 0o777, 0);
+    }
+    (inode.gid, inode.mode) = permission::inherited(ctx.caller, &directory, &inode);
     if is_directory && directory.links >= state.config.links_max {
         probe!("link limit of a directory");
         return Err(Refusal::TooManyLinks);
@@ -105,6 +111,9 @@ fn create(
         return Err(Refusal::NoSpace);
     };
     state.reserve_id(id);
+    if let Some(default_acl) = default_acl {
+        acl::inherit(state, id, &mut inode, default_acl);
+    }
     let attr = inode.attr(id);
     let entry = state.entries.insert(key, EntryRecord::new(name, id, inode.kind));
     let before = state.inodes.insert(id, inode);

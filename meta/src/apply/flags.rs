@@ -16,13 +16,13 @@ pub(super) fn set(state: &mut State, ctx: &ApplyContext<'_>, inode: InodeId, fla
     }
     permission::must_own(ctx.caller, record)?;
     let stays_immutable =
-        record.flags.contains(InodeFlags::IMMUTABLE) && flags.contains(InodeFlags::IMMUTABLE);
-    if flags != record.flags && (stays_immutable || !ctx.caller.is_root()) {
+        record.flags().contains(InodeFlags::IMMUTABLE) && flags.contains(InodeFlags::IMMUTABLE);
+    if flags != record.flags() && (stays_immutable || !ctx.caller.is_root()) {
         return Err(Refusal::NotPermitted);
     }
     state.uses_flags |= flags != InodeFlags::NONE;
     update(state, inode, |record| {
-        record.flags = flags;
+        record.set_flags(flags);
         record.changed(ctx.time);
     })
 }
@@ -33,14 +33,14 @@ pub(super) fn set(state: &mut State, ctx: &ApplyContext<'_>, inode: InodeId, fla
 pub(super) fn check_data_change(state: &State, op: &Op) -> Result<(), Refusal> {
     let inode = op.inodes()[0].filter(|_| state.uses_flags);
     let Some(record) = inode.and_then(|inode| state.inodes.get(&inode)) else { return Ok(()) };
-    let unless_immutable = record.flags.refuse_if(InodeFlags::IMMUTABLE);
+    let unless_immutable = record.flags().refuse_if(InodeFlags::IMMUTABLE);
     match op {
         // The client wrote these data before it lost its lease. It must learn that the file changed since.
         Op::Commit { terms, .. } if terms.version.is_some_and(|version| version != record.version()) => {
             unless_immutable.map_err(|_| Refusal::Conflict)
         }
         Op::Commit { .. } | Op::Lengthen { .. } | Op::CopyRange { .. } => unless_immutable,
-        Op::Punch { .. } | Op::SetClass { .. } => record.flags.refuse_if_any(),
+        Op::Punch { .. } | Op::SetClass { .. } => record.flags().refuse_if_any(),
         _ => Ok(()),
     }
 }

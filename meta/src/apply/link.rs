@@ -29,7 +29,7 @@ pub(super) fn link(
         EntryLookup::Full => None,
     };
     permission::may_add(ctx.caller, directory)?;
-    record.flags.refuse_if_any()?;
+    record.flags().refuse_if_any()?;
     if is_directory {
         plant!("link-to-directory-allowed", return Err(Refusal::NotPermitted), ());
     }

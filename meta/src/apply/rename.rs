@@ -120,11 +120,11 @@ fn check_permission(
         return Ok(());
     }
     if source.inode.is_directory() {
-        permission::may(caller, &source.inode, Access::WRITE)?;
+        permission::may(caller, state.inode_with_acl(source.id)?, Access::WRITE)?;
     }
     match target {
         Some(target) if mode == RenameMode::Exchange && target.inode.is_directory() => {
-            permission::may(caller, &target.inode, Access::WRITE)
+            permission::may(caller, state.inode_with_acl(target.id)?, Access::WRITE)
         }
         _ => Ok(()),
     }

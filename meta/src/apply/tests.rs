@@ -1,6 +1,7 @@
 //! Tests of `apply`: scripts, individual cases, and random operations checked against a naive model.
 
 mod access_time;
+mod acl;
 mod bounds;
 mod data;
 mod flags;

@@ -1,6 +1,6 @@
 //! setxattr and removexattr.
 
-use super::ApplyContext;
+use super::{ApplyContext, acl};
 use crate::permission;
 use crate::state::{State, Xattr, XattrKey};
 use bytes::Bytes;
@@ -21,8 +21,10 @@ pub(super) fn set(
     name: &XattrName,
     (value, mode): (&Bytes, XattrMode),
 ) -> Outcome {
-    let node = state.inodes.get(&inode).ok_or(Refusal::Stale)?;
-    permission::may_set_xattr(ctx.caller, node, name)?;
+    if let Some(kind) = name.acl_kind() {
+        return acl::set(state, ctx, inode, kind, value);
+    }
+    permission::may_set_xattr(ctx.caller, state.inode_with_acl(inode)?, name)?;
     if value.len() > XATTR_VALUE_BYTES_MAX {
         return Err(Refusal::TooBig);
     }
@@ -48,8 +50,10 @@ pub(super) fn set(
 }
 
 pub(super) fn remove(state: &mut State, ctx: &ApplyContext<'_>, inode: InodeId, name: &XattrName) -> Outcome {
-    let node = state.inodes.get(&inode).ok_or(Refusal::Stale)?;
-    permission::may_set_xattr(ctx.caller, node, name)?;
+    if let Some(kind) = name.acl_kind() {
+        return acl::set(state, ctx, inode, kind, &[]);
+    }
+    permission::may_set_xattr(ctx.caller, state.inode_with_acl(inode)?, name)?;
     state.xattrs.remove(&XattrKey::new(inode, name)).ok_or(Refusal::NoAttribute)?;
     state.inodes.change(&inode, |node| node.changed(ctx.time));
     Ok(Answer::Done)

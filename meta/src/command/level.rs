@@ -31,10 +31,24 @@ impl CommandKind {
             | Self::MovePart { .. } => Level::BASE,
         }
     }
+
+    /// Clears the fields that have no effect at `level`, so that the command keeps the bytes of that level.
+    pub(crate) fn lower_to(&mut self, level: Level) {
+        if level < Level::ACLS
+            && let Self::Mutate { op, .. } = self
+            && let Op::Mkdir { umasked, .. } | Op::Create { umasked, .. } | Op::Mknod { umasked, .. } = op
+        {
+            *umasked = 0;
+        }
+    }
 }
 
 fn op_level(op: &Op) -> Level {
     match op {
+        _ if op.acl_kind().is_some() => Level::ACLS,
+        Op::Mkdir { umasked: 1.., .. } | Op::Create { umasked: 1.., .. } | Op::Mknod { umasked: 1.., .. } => {
+            Level::ACLS
+        }
         Op::Mkdir { .. }
         | Op::Create { .. }
         | Op::Unlink { .. }

@@ -48,8 +48,8 @@ fn every_kind() -> Vec<CommandKind> {
         mode,
     };
     let ops = [
-        Op::Mkdir { parent, name: name("d"), mode: 0o1777, uid: 1, gid: u32::MAX },
-        Op::Create { parent, name: name("f"), mode: 0, uid: 0, gid: 0 },
+        Op::Mkdir { parent, name: name("d"), mode: 0o1777, umasked: 0, uid: 1, gid: u32::MAX },
+        Op::Create { parent, name: name("f"), mode: 0, umasked: 0, uid: 0, gid: 0 },
         Op::Unlink { parent, name: name("f") },
         Op::Rmdir { parent, name: name("d") },
         rename(RenameMode::Replace),
@@ -92,6 +92,7 @@ fn every_kind() -> Vec<CommandKind> {
             name: name("n"),
             kind: FileKind::CharDevice,
             mode: 0o600,
+            umasked: 0,
             rdev: 259,
             uid: 1,
             gid: 2,

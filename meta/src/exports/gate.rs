@@ -12,7 +12,7 @@ use crate::state::{SliceState, State};
 use mooseng_core::capability::{PartRight, Tagged};
 use mooseng_core::export::{Export, ExportRule, Squash};
 use mooseng_core::id::{IdKind, InodeId, SessionId};
-use mooseng_core::namespace::{Access, Caller, FileKind, Op, Query, Refusal, SET_GID, SET_UID};
+use mooseng_core::namespace::{Access, Acl, Caller, FileKind, Op, Query, Refusal, SET_GID, SET_UID};
 use mooseng_core::plant;
 use std::cell::Cell;
 
@@ -250,15 +250,16 @@ impl<'a> Gate<'a> {
     /// Could any user of this export open the file with `access`? Requests on open files name no user, and a
     /// hostile mount skips the open. As with NFS, the owner always may, because it could change the mode.
     fn may_use(&self, inode: InodeId, access: Access) -> Result<(), Refusal> {
-        let (Some(Export { rule, .. }), Some(record)) = (self.export, self.state.inodes.get(&inode)) else {
+        let (Some(Export { rule, .. }), Ok(record)) = (self.export, self.state.inode_with_acl(inode)) else {
             return Ok(());
         };
-        let uid = rule.squash_uid(record.uid);
-        let is_denied = |gid| {
-            let caller = Caller { uid, gid, groups: Vec::new() };
+        let is_denied = |(uid, gid)| {
+            let caller = rule.squash_caller(&Caller { uid, gid, groups: vec![gid] });
             permission::may(&caller, record, access) == Err(Refusal::AccessDenied)
         };
-        let denied = uid != record.uid && is_denied(rule.squash_gid(record.gid)) && is_denied(rule.gid);
+        let by_mode = [(u32::MAX, record.gid), (record.uid, rule.gid)];
+        let mut users = by_mode.into_iter().chain(record.acl.into_iter().flat_map(Acl::identities));
+        let denied = rule.squash_uid(record.uid) != record.uid && users.all(is_denied);
         if denied { Err(Refusal::AccessDenied) } else { Ok(()) }
     }
 }

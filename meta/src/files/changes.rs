@@ -110,11 +110,14 @@ impl<E: Env> FileStateMachine<E> {
         }
         let mut entries = Vec::with_capacity(self.proposals.len());
         let mut disabling = Vec::new();
-        for Proposal { kind, change, reply, .. } in std::mem::take(&mut self.proposals) {
+        for Proposal { mut kind, change, reply, .. } in std::mem::take(&mut self.proposals) {
             let sessions_disabled = match &kind {
                 CommandKind::SetCaching { sessions, caches: false } => sessions.clone(),
                 _ => Vec::new(),
             };
+            if self.group.is_ready_leader() {
+                kind.lower_to(self.group.state.level());
+            }
             if let Some(denied) = self.level_refusal(&kind) {
                 self.reply((reply, change), Err(denied));
                 continue;

@@ -10,7 +10,7 @@ use mooseng_core::namespace::{Answer, Op};
 use mooseng_net::proto::chunk::PartEntry;
 
 fn mkdir(state: &mut State, parent: InodeId, directory: &str) -> InodeId {
-    let op = Op::Mkdir { parent, name: name(directory), mode: 0o755, uid: 0, gid: 0 };
+    let op = Op::Mkdir { parent, name: name(directory), mode: 0o755, umasked: 0, uid: 0, gid: 0 };
     let Ok(Answer::Attr(attr)) = mutate(state, SessionId(1), op) else {
         panic!("{directory} is not created")
     };

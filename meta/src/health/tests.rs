@@ -96,7 +96,7 @@ fn degraded() -> (Cluster, [SliceId; 3]) {
 }
 
 fn mkdir(cluster: &mut Cluster, parent: InodeId, text: &str) -> InodeId {
-    let op = Op::Mkdir { parent, name: name(text), mode: 0o755, uid: 0, gid: 0 };
+    let op = Op::Mkdir { parent, name: name(text), mode: 0o755, umasked: 0, uid: 0, gid: 0 };
     let Ok(Answer::Attr(attr)) = mutate(&mut cluster.state, SessionId(1), op) else { panic!("{text}") };
     attr.inode
 }

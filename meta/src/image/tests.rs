@@ -34,8 +34,8 @@ fn populated(files: u64) -> State {
         name.resize(name.len().max(rng.between(1, 255) as usize), b'x');
         let (parent, name) = (InodeId::ROOT, Name::new(name).unwrap());
         let op = match rng.below(4) {
-            0 => Op::Mkdir { parent, name, mode: 0o755, uid: 3, gid: 4 },
-            1 => Op::Create { parent, name, mode: 0o644, uid: 3, gid: 4 },
+            0 => Op::Mkdir { parent, name, mode: 0o755, umasked: 0, uid: 3, gid: 4 },
+            1 => Op::Create { parent, name, mode: 0o644, umasked: 0, uid: 3, gid: 4 },
             2 => {
                 let target = Target::new(vec![b't'; rng.between(1, 4_095) as usize]).unwrap();
                 Op::Symlink { parent, name, target, uid: 3, gid: 4 }
@@ -74,7 +74,14 @@ fn data(seed: u64) -> Vec<CommandKind> {
     let class = StorageClass::new(30, 34 - 2, false).unwrap();
     let mut ops = vec![
         Op::SetClass { inode: parent, class },
-        Op::Create { parent, name: Name::new(&b"data"[..]).unwrap(), mode: 0o600, uid: 3, gid: 4 },
+        Op::Create {
+            parent,
+            name: Name::new(&b"data"[..]).unwrap(),
+            mode: 0o600,
+            umasked: 0,
+            uid: 3,
+            gid: 4,
+        },
         Op::GrantSlices { inode: file, count: 40 },
     ];
     for counter in 1..=30 {
@@ -153,7 +160,7 @@ fn a_restored_state_applies_commands_like_the_original() {
     let session = SessionId(1);
     for sequence in 294..400 {
         let name = Name::new(format!("later {sequence}").into_bytes()).unwrap();
-        let op = Op::Create { parent: InodeId::ROOT, name, mode: 0, uid: 0, gid: 0 };
+        let op = Op::Create { parent: InodeId::ROOT, name, mode: 0, umasked: 0, uid: 0, gid: 0 };
         let kind = CommandKind::Mutate {
             session,
             sequence,
@@ -178,7 +185,7 @@ fn an_image_excludes_later_changes() {
     let mut taken = vec![chunks.next().unwrap()];
     for number in 0..400_u32 {
         let name = Name::new(format!("new {number}").into_bytes()).unwrap();
-        let op = Op::Mkdir { parent: InodeId::ROOT, name, mode: 0, uid: 0, gid: 0 };
+        let op = Op::Mkdir { parent: InodeId::ROOT, name, mode: 0, umasked: 0, uid: 0, gid: 0 };
         let sequence = 1_000 + u64::from(number);
         let kind = CommandKind::Mutate {
             session: SessionId(2),
@@ -296,7 +303,7 @@ fn written_twice() -> Vec<CommandKind> {
     kinds.push(CommandKind::RegisterServer { server: ServerId(6), address, rack });
     // Add an orphan and an extended attribute.
     let (parent, name) = (InodeId::ROOT, Name::new(&b"g"[..]).unwrap());
-    let create = Op::Create { parent, name: name.clone(), mode: 0o600, uid: 0, gid: 0 };
+    let create = Op::Create { parent, name: name.clone(), mode: 0o600, umasked: 0, uid: 0, gid: 0 };
     let attribute = XattrName::new(&b"user.a"[..]).unwrap();
     let value = Bytes::from_static(b"v");
     let set_xattr = Op::SetXattr { inode, name: attribute, value, mode: XattrMode::Set };
@@ -309,7 +316,7 @@ fn written_twice() -> Vec<CommandKind> {
 fn the_bytes_of_a_small_image_are_pinned() {
     let mut state = State::new(base_config());
     let (parent, name) = (InodeId::ROOT, Name::new(&b"f"[..]).unwrap());
-    let op = Op::Create { parent, name, mode: 0o640, uid: 1, gid: 2 };
+    let op = Op::Create { parent, name, mode: 0o640, umasked: 0, uid: 1, gid: 2 };
     let mutate = CommandKind::Mutate {
         session: SessionId(1),
         sequence: 1,

@@ -22,6 +22,7 @@ const DEFECTS_MAX: usize = 100_000;
 /// - extents belong to regular files, fit in the file and the slice, and do not overlap;
 ///   every slice is live, pending (for an existing session), garbage or forgotten; a live slice counts
 ///   its extents, or is held for a backup; an inline slice has its data in the state;
+/// - each ACL belongs to an inode, whose summary matches it;
 /// - locks that conflict have one owner; their inode and their session exist;
 /// - no counter will reuse an id; every cached reply belongs to a session and is within its window;
 /// - the incremental hash equals the recomputed hash.
@@ -66,6 +67,7 @@ pub fn defects(state: &State) -> Vec<Defect> {
     for check in [check_owners, check_locks, check_targets, check_reachable, check_counters, check_sessions] {
         defects.add(None, check(state));
     }
+    defects.add(None, state.check_acls());
     data::check_extents(state, &mut defects);
     defects.add(None, data::check_inline(state));
     defects.add(None, data::check_slices(state));

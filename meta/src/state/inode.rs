@@ -4,21 +4,27 @@ use super::record::{Reader, Sink, StateRecord};
 use super::slice::take_class;
 use mooseng_core::class::StorageClass;
 use mooseng_core::id::{IdKind, InodeId};
-use mooseng_core::namespace::{Attr, FileKind, InodeFlags, Permissions, Target};
+use mooseng_core::namespace::{AclSummary, Attr, FileKind, InodeFlags, Permissions, Target};
 use mooseng_core::time::WallTime;
 
 /// Bits of a packed storage class: five for `K - 1`, six for `M`, one for `strict`.
 const CLASS_BITS: u32 = 12;
+const CLASS_MASK: u64 = (1 << CLASS_BITS) - 1;
+/// The two flags lie between the storage class and the version.
+const FLAGS_MASK: u64 = 3 << CLASS_BITS;
+const VERSION_SHIFT: u32 = CLASS_BITS + 2;
 /// Never reached in practice: a version grows by one per change.
-const VERSION_MAX: u64 = (1 << (64 - CLASS_BITS)) - 1;
+const VERSION_MAX: u64 = (1 << (64 - VERSION_SHIFT)) - 1;
+/// Set in a stored mode that is followed by an [`AclSummary`].
+const HAS_ACLS: u16 = 0x4000;
 
 /// Permission bits and set-id bits.
 pub(crate) const MODE_MASK: u16 = 0o7777;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Inode {
-    /// The version, and below it in [`CLASS_BITS`] bits the storage class.
-    version_and_class: u64,
+    /// From the highest bit down: the version, the flags and the storage class.
+    packed: u64,
     /// How many bytes extents cover.
     covered: u64,
     /// A directory's parent id, a device's number, or otherwise the size. No inode needs two of these.
@@ -31,7 +37,7 @@ pub(crate) struct Inode {
     pub(crate) gid: u32,
     pub(crate) mode: u16,
     pub(crate) kind: FileKind,
-    pub(crate) flags: InodeFlags,
+    pub(crate) acls: AclSummary,
 }
 
 // This size determines the memory per empty file.
@@ -40,7 +46,7 @@ const _: () = assert!(size_of::<Inode>() == 64);
 impl Inode {
     pub(crate) fn file(mode: u16, uid: u32, gid: u32, time: WallTime) -> Self {
         Self {
-            version_and_class: 1 << CLASS_BITS | class_bits(StorageClass::default()),
+            packed: 1 << VERSION_SHIFT | class_bits(StorageClass::default()),
             covered: 0,
             payload: 0,
             atime: time,
@@ -51,7 +57,7 @@ impl Inode {
             gid,
             mode: mode & MODE_MASK,
             kind: FileKind::Regular,
-            flags: InodeFlags::NONE,
+            acls: AclSummary::NONE,
         }
     }
 
@@ -116,17 +122,26 @@ impl Inode {
     }
 
     pub(crate) fn version(&self) -> u64 {
-        self.version_and_class >> CLASS_BITS
+        self.packed >> VERSION_SHIFT
     }
 
     pub(crate) fn class(&self) -> StorageClass {
-        let class = class_of_bits(self.version_and_class & ((1 << CLASS_BITS) - 1));
+        let class = class_of_bits(self.packed & CLASS_MASK);
         assert!(class.is_some(), "the bits encode a valid class");
         class.unwrap_or_default()
     }
 
     pub(crate) fn set_class(&mut self, class: StorageClass) {
-        self.version_and_class = self.version() << CLASS_BITS | class_bits(class);
+        self.packed = self.packed & !CLASS_MASK | class_bits(class);
+    }
+
+    pub(crate) fn flags(&self) -> InodeFlags {
+        // Any two bits are valid flags.
+        InodeFlags::new(((self.packed & FLAGS_MASK) >> CLASS_BITS) as u32).unwrap_or_default()
+    }
+
+    pub(crate) fn set_flags(&mut self, flags: InodeFlags) {
+        self.packed = self.packed & !FLAGS_MASK | u64::from(flags.bits()) << CLASS_BITS;
     }
 
     /// How many bytes extents cover.
@@ -142,11 +157,12 @@ impl Inode {
     pub(crate) fn changed(&mut self, time: WallTime) {
         assert!(self.version() < VERSION_MAX, "inode version overflow");
         self.ctime = time;
-        self.version_and_class += 1 << CLASS_BITS;
+        self.packed += 1 << VERSION_SHIFT;
     }
 
     pub(crate) fn rights(&self) -> Permissions {
-        Permissions { kind: self.kind, mode: self.mode, uid: self.uid, gid: self.gid, flags: self.flags }
+        let Self { kind, mode, uid, gid, acls, .. } = *self;
+        Permissions { kind, mode, uid, gid, flags: self.flags(), acls }
     }
 
     pub(crate) fn attr(&self, inode: InodeId) -> Attr {
@@ -165,7 +181,8 @@ impl Inode {
             class: self.class(),
             blocks: self.covered.div_ceil(512),
             rdev: self.rdev(),
-            flags: self.flags,
+            flags: self.flags(),
+            acls: self.acls,
         }
     }
 }
@@ -215,14 +232,22 @@ pub(super) fn take_kind(reader: &mut Reader<'_>, inode: InodeId) -> Result<FileK
     if fits { Ok(kind) } else { Err("file kind") }
 }
 
-/// Writes a mode, with the flags above its 12 bits. A record without flags is the same as before they existed.
-pub(super) fn put_mode(mode: u16, flags: InodeFlags, sink: &mut impl Sink) {
-    sink.u16(u16::from(flags.bits()) << 12 | mode);
+/// Writes a mode, with the flags above its 12 bits, and the summary of any ACLs. A record without flags and ACLs is the
+/// same as before they existed.
+pub(super) fn put_mode(mode: u16, flags: InodeFlags, acls: AclSummary, sink: &mut impl Sink) {
+    let bits = u16::from(flags.bits()) << 12 | mode;
+    if acls == AclSummary::NONE {
+        return sink.u16(bits);
+    }
+    sink.u16(HAS_ACLS | bits);
+    sink.u8(acls.bits());
 }
 
-pub(super) fn take_mode(reader: &mut Reader<'_>) -> Result<(u16, InodeFlags), &'static str> {
+pub(super) fn take_mode(reader: &mut Reader<'_>) -> Result<(u16, InodeFlags, AclSummary), &'static str> {
     let bits = reader.u16("mode")?;
-    Ok((bits & MODE_MASK, InodeFlags::new(u32::from(bits >> 12)).ok_or("mode")?))
+    let flags = InodeFlags::new(u32::from((bits & !HAS_ACLS) >> 12)).ok_or("mode")?;
+    let acls = if bits & HAS_ACLS == 0 { 0 } else { reader.u8("summary of ACLs")? };
+    Ok((bits & MODE_MASK, flags, AclSummary::new(acls.into()).ok_or("summary of ACLs")?))
 }
 
 impl StateRecord for Inode {
@@ -232,7 +257,7 @@ impl StateRecord for Inode {
     fn put<S: Sink>(&self, key: &InodeId, sink: &mut S) {
         sink.u64(key.raw());
         sink.u8(kind_number(self.kind));
-        put_mode(self.mode, self.flags, sink);
+        put_mode(self.mode, self.flags(), self.acls, sink);
         sink.u32(self.links);
         sink.u32(self.uid);
         sink.u32(self.gid);
@@ -248,7 +273,7 @@ impl StateRecord for Inode {
     fn take(reader: &mut Reader<'_>) -> Result<(InodeId, Self), &'static str> {
         let id = take_id(reader, "inode id")?;
         let kind = take_kind(reader, id)?;
-        let (mode, flags) = take_mode(reader)?;
+        let (mode, flags, acls) = take_mode(reader)?;
         let links = reader.u32("links")?;
         let uid = reader.u32("uid")?;
         let gid = reader.u32("gid")?;
@@ -268,25 +293,9 @@ impl StateRecord for Inode {
             return Err("version");
         }
         let class = take_class(reader)?;
-        let version_and_class = version << CLASS_BITS | class_bits(class);
+        let packed = version << VERSION_SHIFT | u64::from(flags.bits()) << CLASS_BITS | class_bits(class);
         let covered = reader.u64("covered bytes")?;
-        Ok((
-            id,
-            Self {
-                version_and_class,
-                covered,
-                payload,
-                atime,
-                mtime,
-                ctime,
-                links,
-                uid,
-                gid,
-                mode,
-                kind,
-                flags,
-            },
-        ))
+        Ok((id, Self { packed, covered, payload, atime, mtime, ctime, links, uid, gid, mode, kind, acls }))
     }
 }
 
@@ -295,15 +304,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn packed_class_and_version_do_not_affect_each_other() {
+    fn packed_class_flags_and_version_do_not_affect_each_other() {
         let mut inode = Inode::root();
         for raw in 0..1 << 18 {
             let Some(class) = StorageClass::from_raw(raw) else { continue };
             assert!(class_bits(class) < 1 << CLASS_BITS);
             inode.changed(WallTime(0));
             let version = inode.version();
+            let flags = InodeFlags::new(version as u32 % 4).unwrap();
+            inode.set_flags(flags);
             inode.set_class(class);
-            assert_eq!((inode.class(), inode.version()), (class, version));
+            assert_eq!((inode.class(), inode.flags(), inode.version()), (class, flags, version));
         }
         assert_eq!(inode.version(), 1 + 2 * 32 * 33);
     }

@@ -203,7 +203,7 @@ impl StateRecord for AllocatedReplica {
 fn put_attr<S: Sink>(attr: &Attr, sink: &mut S) {
     sink.u64(attr.inode.raw());
     sink.u8(kind_number(attr.kind));
-    put_mode(attr.mode, attr.flags, sink);
+    put_mode(attr.mode, attr.flags, attr.acls, sink);
     sink.u32(attr.links);
     sink.u32(attr.uid);
     sink.u32(attr.gid);
@@ -219,12 +219,13 @@ fn put_attr<S: Sink>(attr: &Attr, sink: &mut S) {
 
 fn take_attr(reader: &mut Reader<'_>) -> Result<Attr, &'static str> {
     let inode = take_id(reader, "inode of an answer")?;
-    let (kind, (mode, flags)) = (take_kind(reader, inode)?, take_mode(reader)?);
+    let (kind, (mode, flags, acls)) = (take_kind(reader, inode)?, take_mode(reader)?);
     Ok(Attr {
         inode,
         kind,
         mode,
         flags,
+        acls,
         links: reader.u32("links")?,
         uid: reader.u32("uid")?,
         gid: reader.u32("gid")?,

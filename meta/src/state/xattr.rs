@@ -49,7 +49,8 @@ impl StateRecord for Xattr {
     fn take(reader: &mut Reader<'_>) -> Result<(XattrKey, Self), &'static str> {
         let inode = take_id(reader, "inode of an extended attribute")?;
         let name = reader.bytes("name of an extended attribute")?;
-        let name = XattrName::new(name.to_vec()).map_err(|_| "name of an extended attribute")?;
+        let name = XattrName::new(name.to_vec()).ok().filter(|name| name.acl_kind().is_none());
+        let name = name.ok_or("name of an extended attribute")?;
         let value = reader.long("value of an extended attribute")?;
         if value.len() > XATTR_VALUE_BYTES_MAX {
             return Err("value of an extended attribute");

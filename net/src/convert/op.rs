@@ -6,17 +6,17 @@ use super::lock::range;
 use super::table::{Field, enums, fields, messages, oneof};
 use crate::proto::namespace as proto;
 use mooseng_core::namespace::{
-    Access, AccessTime, Attr, AttrChange, CALLER_GROUPS_MAX, Caller, CommitTerms, FileKind, FileLock,
-    InodeFlags, NewTime, Op, Query, RenameMode, SliceInfo, XattrMode,
+    Access, AccessTime, AclKind, AclSummary, Attr, AttrChange, CALLER_GROUPS_MAX, Caller, CommitTerms,
+    FileKind, FileLock, InodeFlags, NewTime, Op, Query, RenameMode, SliceInfo, XattrMode,
 };
 use mooseng_core::time::WallTime;
 
 oneof! {
     Op in op {
-        "mkdir" => Mkdir { parent, name, mode, uid, gid }
-        "create" => Create { parent, name, mode, uid, gid }
+        "mkdir" => Mkdir { parent, name, mode, umasked, uid, gid }
+        "create" => Create { parent, name, mode, umasked, uid, gid }
         "symlink" => Symlink { parent, name, target, uid, gid }
-        "mknod" => Mknod { parent, name, kind, mode, rdev, uid, gid }
+        "mknod" => Mknod { parent, name, kind, mode, umasked, rdev, uid, gid }
         "unlink" => Unlink { parent, name }
         "rmdir" => Rmdir { parent, name }
         "rename" => Rename { source_parent, source_name, target_parent, target_name, mode }
@@ -100,9 +100,6 @@ oneof! {
 }
 
 messages! {
-    "attr" => Attr {
-        inode, kind, mode, links, uid, gid, size, atime, mtime, ctime, version, class, blocks, rdev, flags,
-    }
     "set_access_times.times" => AccessTime { inode, atime, seen_version, seen_atime }
 }
 
@@ -122,6 +119,60 @@ fields! {
     FileLock as Option<proto::FileLock>: |lock| Some(lock.into()), |field, wire| required(field, wire)?.try_into();
     SliceInfo as Option<proto::SliceInfo>:
         |info| Some(info.put()), |field, wire| Field::take(field, required(field, wire)?);
+}
+
+impl From<&Attr> for proto::Attr {
+    fn from(attr: &Attr) -> Self {
+        Self {
+            inode: attr.inode.put(),
+            kind: attr.kind.put(),
+            mode: attr.acls.safe_mode(attr.mode).put(),
+            links: attr.links,
+            uid: attr.uid,
+            gid: attr.gid,
+            size: attr.size,
+            atime: attr.atime.put(),
+            mtime: attr.mtime.put(),
+            ctime: attr.ctime.put(),
+            version: attr.version,
+            class: attr.class.put(),
+            blocks: attr.blocks,
+            rdev: attr.rdev,
+            flags: attr.flags.put(),
+            acls: attr.acls.bits().into(),
+            acl_mode: if attr.acls.has(AclKind::Access) { attr.mode.put() } else { 0 },
+        }
+    }
+}
+
+impl TryFrom<proto::Attr> for Attr {
+    type Error = Malformed;
+
+    fn try_from(wire: proto::Attr) -> Result<Self, Malformed> {
+        let unknown = || Malformed::new("attr.acls", format!("unknown value {:#x}", wire.acls));
+        let acls = AclSummary::new(wire.acls).ok_or_else(unknown)?;
+        Ok(Self {
+            inode: Field::take("attr.inode", wire.inode)?,
+            kind: Field::take("attr.kind", wire.kind)?,
+            mode: match acls.has(AclKind::Access) {
+                true => mode("attr.acl_mode", wire.acl_mode)?,
+                false => mode("attr.mode", wire.mode)?,
+            },
+            links: wire.links,
+            uid: wire.uid,
+            gid: wire.gid,
+            size: wire.size,
+            atime: WallTime(wire.atime),
+            mtime: WallTime(wire.mtime),
+            ctime: WallTime(wire.ctime),
+            version: wire.version,
+            class: Field::take("attr.class", wire.class)?,
+            blocks: wire.blocks,
+            rdev: wire.rdev,
+            flags: Field::take("attr.flags", wire.flags)?,
+            acls,
+        })
+    }
 }
 
 impl From<AttrChange> for proto::AttrChange {

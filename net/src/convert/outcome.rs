@@ -5,7 +5,7 @@ use super::field::required;
 use super::table::{Field, enums, messages};
 use crate::proto::namespace as proto;
 use crate::proto::namespace::outcome::Kind;
-use mooseng_core::namespace::{Answer, DirEntry, FileLock, Outcome, Refusal};
+use mooseng_core::namespace::{Answer, DirEntry, FileLock, Outcome, Refusal, XattrName};
 
 impl From<&Outcome> for proto::Outcome {
     fn from(outcome: &Outcome) -> Self {
@@ -29,7 +29,11 @@ impl From<&Outcome> for proto::Outcome {
             Ok(Answer::Target(target)) => Kind::Target(target.clone().into_bytes()),
             Ok(Answer::Parent(parent)) => Kind::Parent(parent.raw()),
             Ok(Answer::Value(value)) => Kind::Value(value.clone()),
-            Ok(Answer::XattrNames(names)) => Kind::XattrNames(proto::XattrNames { names: names.put() }),
+            Ok(Answer::XattrNames(names)) => {
+                let (acls, names): (Vec<_>, Vec<_>) =
+                    names.iter().cloned().partition(|name| name.acl_kind().is_some());
+                Kind::XattrNames(proto::XattrNames { names: names.put(), acl_names: acls.put() })
+            }
             Ok(Answer::Lock(lock)) => {
                 Kind::Lock(proto::HeldLock { lock: lock.as_ref().map(proto::FileLock::from) })
             }
@@ -65,7 +69,14 @@ impl TryFrom<proto::Outcome> for Outcome {
             Kind::Target(bytes) => Ok(Answer::Target(Field::take("outcome.target", bytes)?)),
             Kind::Parent(parent) => Ok(Answer::Parent(Field::take("outcome.parent", parent)?)),
             Kind::Value(value) => Ok(Answer::Value(value)),
-            Kind::XattrNames(list) => Ok(Answer::XattrNames(Field::take("xattr_names.names", list.names)?)),
+            Kind::XattrNames(list) => {
+                let mut names: Vec<XattrName> = Field::take("xattr_names.names", list.names)?;
+                for acl in list.acl_names {
+                    let acl: XattrName = Field::take("xattr_names.acl_names", acl)?;
+                    names.insert(names.partition_point(|name| *name < acl), acl);
+                }
+                Ok(Answer::XattrNames(names))
+            }
             Kind::Lock(held) => Ok(Answer::Lock(held.lock.map(FileLock::try_from).transpose()?)),
         })
     }

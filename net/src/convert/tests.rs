@@ -7,9 +7,9 @@ use mooseng_core::class::StorageClass;
 use mooseng_core::extent::CompactionJob;
 use mooseng_core::id::{IdKind, InodeId, ServerId, SessionId, SliceId, Slot};
 use mooseng_core::namespace::{
-    Access, AccessTime, Answer, Attr, AttrChange, Caller, CommitTerms, DirEntry, FileExtent, FileKind,
-    FileLock, HeldRange, InlinePlace, InodeFlags, LockKind, LockOwner, LockRange, Name, NewTime, Op, Outcome,
-    Query, Refusal, RenameMode, SliceInfo, Target, XattrMode, XattrName,
+    Access, AccessTime, AclKind, AclSummary, Answer, Attr, AttrChange, Caller, CommitTerms, DirEntry,
+    FileExtent, FileKind, FileLock, HeldRange, InlinePlace, InodeFlags, LockKind, LockOwner, LockRange, Name,
+    NewTime, Op, Outcome, Query, Refusal, RenameMode, SliceInfo, Target, XattrMode, XattrName,
 };
 use mooseng_core::random::{Rng, stream};
 use mooseng_core::time::WallTime;
@@ -153,9 +153,10 @@ fn access_time(rng: &mut ChaCha8Rng) -> AccessTime {
 
 fn op(rng: &mut ChaCha8Rng) -> Op {
     let (mode, uid, gid) = (rng.below(0o10000) as u16, rng.word() as u32, rng.word() as u32);
+    let umasked = !mode & 0o777;
     match rng.below(23) {
-        0 => Op::Mkdir { parent: inode(rng), name: name(rng), mode, uid, gid },
-        1 => Op::Create { parent: inode(rng), name: name(rng), mode, uid, gid },
+        0 => Op::Mkdir { parent: inode(rng), name: name(rng), mode, umasked, uid, gid },
+        1 => Op::Create { parent: inode(rng), name: name(rng), mode, umasked, uid, gid },
         2 => Op::Unlink { parent: inode(rng), name: name(rng) },
         3 => Op::Rmdir { parent: inode(rng), name: name(rng) },
         4 => Op::Rename {
@@ -191,7 +192,7 @@ fn op(rng: &mut ChaCha8Rng) -> Op {
         12 => Op::Symlink { parent: inode(rng), name: name(rng), target: target(rng), uid, gid },
         13 => {
             let (kind, rdev) = (*rng.pick(&KINDS), rng.word() as u32);
-            Op::Mknod { parent: inode(rng), name: name(rng), kind, mode, rdev, uid, gid }
+            Op::Mknod { parent: inode(rng), name: name(rng), kind, mode, umasked, rdev, uid, gid }
         }
         14 => Op::SetXattr {
             inode: inode(rng),
@@ -248,6 +249,7 @@ fn attr(rng: &mut ChaCha8Rng) -> Attr {
         blocks: rng.word(),
         rdev: rng.word() as u32,
         flags: InodeFlags::new(rng.below(4) as u32).unwrap(),
+        acls: AclSummary::new(rng.below(256) as u32).unwrap_or_default(),
     }
 }
 
@@ -301,6 +303,22 @@ fn every_value_round_trips() {
 }
 
 #[test]
+fn older_clients_get_a_safe_mode_and_no_names_of_acls() {
+    // The owning group may only read, and a named group nothing.
+    let acls = AclSummary::new(0x40 | 0o40).unwrap();
+    let sent = Attr { mode: 0o2775, acls, ..attr(&mut stream(1, "ACLs", 0, 0)) };
+    assert_eq!(proto::Attr::from(&sent).mode, 0o2740);
+    let [first, last] = ["security.a", "user.a"].map(|name| XattrName::new(name).unwrap());
+    let sent: Outcome =
+        Ok(Answer::XattrNames(vec![first, AclKind::Access.into(), AclKind::Default.into(), last]));
+    let wire = proto::Outcome::from(&sent);
+    assert!(
+        matches!(&wire.kind, Some(proto::outcome::Kind::XattrNames(list)) if list.names == ["security.a", "user.a"])
+    );
+    assert_eq!(Outcome::try_from(wire), Ok(sent));
+}
+
+#[test]
 fn every_refusal_and_kind_has_its_own_number() {
     for refusal in REFUSALS {
         let sent: Outcome = Err(refusal);
@@ -328,7 +346,7 @@ fn errors_name_the_invalid_field() {
     let parent = InodeId::ROOT.raw();
     let name = Bytes::from_static(b"a");
     let op = |kind| proto::Op { kind: Some(kind) };
-    let mkdir = proto::Mkdir { parent, name: name.clone(), mode: 0o755, uid: 1, gid: 2 };
+    let mkdir = proto::Mkdir { parent, name: name.clone(), mode: 0o755, umasked: 0, uid: 1, gid: 2 };
     let mkdir = op(op::Kind::Mkdir(mkdir));
     let of = |op: &mut proto::Op, change: fn(&mut proto::Mkdir)| match &mut op.kind {
         Some(op::Kind::Mkdir(mkdir)) => change(mkdir),

@@ -11,6 +11,7 @@ fn hex(message: &impl Message) -> String {
 
 fn mkdir() -> namespace::Op {
     let mkdir = namespace::Mkdir {
+        umasked: 0,
         parent: 0x0100_0000_0000_0001,
         name: Bytes::from_static(b"etc"),
         mode: 0o755,
@@ -56,6 +57,8 @@ fn mutate_reply_encoding_is_stable() {
         blocks: 8,
         rdev: 0,
         flags: 0,
+        acls: 0,
+        acl_mode: 0,
     };
     let outcome = namespace::Outcome { kind: Some(namespace::outcome::Kind::Attr(attr)) };
     let reply = metadata::MutateReply { outcome: Some(outcome), index: 12, ..Default::default() };

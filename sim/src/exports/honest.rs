@@ -62,7 +62,7 @@ async fn work(env: SimEnv, admin: SimEnv, number: u8, oracle: &SharedOracle) -> 
     let given = mount.lookup(&USER, root, name("open")).await?.inode;
     let given =
         mount.open_file(&USER, given, AccessMode { read: true, ..AccessMode::default() }).await?.handle;
-    let created = mount.create(&USER, (root, name("log")), 0o600, READ_WRITE, true).await;
+    let created = mount.create(&USER, (root, name("log")), (0o600, 0), READ_WRITE, true).await;
     expect(
         (area == Area::ReadOnly) == (created == Err(Refusal::ReadOnly.into())),
         "only `ro` refuses a create",
@@ -100,7 +100,7 @@ async fn work(env: SimEnv, admin: SimEnv, number: u8, oracle: &SharedOracle) -> 
 async fn save(mount: &Mount<SimEnv>, round: u8) -> Result<(), FsError> {
     let (root, (source_name, target_name)) = (mount.root(), (name("new"), name("saved")));
     let (attr, handle) =
-        mount.create(&Caller::ROOT, (root, source_name.clone()), 0o4600, READ_WRITE, true).await?;
+        mount.create(&Caller::ROOT, (root, source_name.clone()), (0o4600, 0), READ_WRITE, true).await?;
     expect(
         (attr.uid, attr.gid, attr.mode) == (500, 600, 0o600),
         "root creates plain files of the squashed user",

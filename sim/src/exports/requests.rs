@@ -85,9 +85,9 @@ impl Draw<'_> {
         let set = |change| Op::SetAttr { inode, change };
         let by_handle = self.rng.below(2) == 0;
         match self.rng.below(24) {
-            0 => Op::Mkdir { parent, name, mode: 0o777, uid, gid },
-            1 | 2 => Op::Create { parent, name, mode, uid, gid },
-            3 => Op::Mknod { parent, name, kind: FileKind::BlockDevice, mode, rdev: 8, uid, gid },
+            0 => Op::Mkdir { parent, name, mode: 0o777, umasked: 0, uid, gid },
+            1 | 2 => Op::Create { parent, name, mode, umasked: 0, uid, gid },
+            3 => Op::Mknod { parent, name, kind: FileKind::BlockDevice, mode, umasked: 0, rdev: 8, uid, gid },
             4 => Op::Symlink { parent, name, target: Target::new("/").expect("a valid target"), uid, gid },
             5 | 6 => Op::Unlink { parent, name },
             7 => Op::Rmdir { parent, name },

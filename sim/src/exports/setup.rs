@@ -170,14 +170,14 @@ async fn build(
     oracle: &SharedOracle,
 ) -> Vec<InodeId> {
     let mkdir = async |parent, text: &str, mode| {
-        let op = Op::Mkdir { parent, name: name(text), mode, uid: 0, gid: 0 };
+        let op = Op::Mkdir { parent, name: name(text), mode, umasked: 0, uid: 0, gid: 0 };
         mount.change_inode(&Caller::ROOT, &op).await.expect("a calm cluster").inode
     };
     let top = mkdir(InodeId::ROOT, &area.name(), 0o1777).await;
     let mut inodes = vec![("", top), ("locked", mkdir(top, "locked", 0o770).await)];
     inodes.push(("moved", mkdir(top, "moved", 0o777).await));
     for (text, mode) in [("open", 0o644), ("secret", 0o660), ("common", 0o666)] {
-        let created = mount.create(&Caller::ROOT, (top, name(text)), mode, READ_WRITE, true).await;
+        let created = mount.create(&Caller::ROOT, (top, name(text)), (mode, 0), READ_WRITE, true).await;
         let (Attr { inode, .. }, handle) = created.expect("a calm cluster");
         mount
             .write(handle, 0, &[area.byte(); FILE_BYTES], WriteMode::default())

@@ -6,8 +6,9 @@ use mooseng_core::class::StorageClass;
 use mooseng_core::id::{IdKind, InodeId, ServerId, SessionId, SliceId};
 use mooseng_core::lease::Poll;
 use mooseng_core::namespace::{
-    Access, AccessTime, Answer, Attr, AttrChange, Caller, CommitTerms, FileExtent, FileKind, InlinePlace,
-    InodeFlags, Name, NewSlice, NewTime, Op, Outcome, Query, RenameMode, Target, XattrMode, XattrName,
+    Access, AccessTime, AclKind, Answer, Attr, AttrChange, Caller, CommitTerms, FileExtent, FileKind,
+    InlinePlace, InodeFlags, Name, NewSlice, NewTime, Op, Outcome, Query, RenameMode, Target, XattrMode,
+    XattrName,
 };
 use mooseng_core::plant;
 use mooseng_core::random::{self, Rng};
@@ -139,8 +140,8 @@ impl OpGenerator {
         match self.rng.below(22) {
             20..=21 => self.xattr_op(),
             14..=19 => self.data_op(),
-            0..=2 => Op::Mkdir { parent: self.id(), name: self.name(), mode, uid, gid },
-            3..=4 => Op::Create { parent: self.id(), name: self.name(), mode, uid, gid },
+            0..=2 => Op::Mkdir { parent: self.id(), name: self.name(), mode, umasked: 0, uid, gid },
+            3..=4 => Op::Create { parent: self.id(), name: self.name(), mode, umasked: 0, uid, gid },
             5 => Op::Unlink { parent: self.id(), name: self.name() },
             6 => Op::Rmdir { parent: self.id(), name: self.name() },
             7 => Op::Link { inode: self.id(), parent: self.id(), name: self.name() },
@@ -152,7 +153,7 @@ impl OpGenerator {
             10 => {
                 let kinds = [FileKind::Fifo, FileKind::Regular, FileKind::CharDevice, FileKind::Directory];
                 let (kind, rdev) = (*self.rng.pick(&kinds), self.rng.below(3) as u32);
-                Op::Mknod { parent: self.id(), name: self.name(), kind, mode, rdev, uid, gid }
+                Op::Mknod { parent: self.id(), name: self.name(), kind, mode, umasked: 0, rdev, uid, gid }
             }
             _ => Op::Rename {
                 source_parent: self.id(),
@@ -220,6 +221,17 @@ impl OpGenerator {
         let mode = *self.rng.pick(&[XattrMode::Set, XattrMode::Create, XattrMode::Replace]);
         let length = *self.rng.pick(&[0, 3, 65_527, 65_529, 65_536, 65_537]);
         Op::SetXattr { inode, name, value: vec![b'v'; length].into(), mode }
+    }
+
+    /// Changes an ACL, or creates an inode under a umask.
+    fn acl_op(&mut self) -> Op {
+        let (inode, name, umask) = (self.id(), self.name(), *self.rng.pick(&[0o022, 0o077]));
+        let (mode, umasked, uid, gid) = (0o2777 & !umask, umask, 1, self.rng.below(3) as u32);
+        match self.rng.below(6) {
+            0 => Op::Mkdir { parent: inode, name, mode, umasked, uid, gid },
+            1 => Op::Create { parent: inode, name, mode, umasked, uid, gid },
+            _ => crate::plan::acls::change(inode, &[0, 1, 2], &mut self.rng),
+        }
     }
 
     fn data_op(&mut self) -> Op {
@@ -360,6 +372,18 @@ fn inline(rng: &mut impl Rng, generator: &OpGenerator, committed: &mut Vec<(Slic
     Op::StoreInline { slice: NewSlice::stored(slice, class, length, parts), places }
 }
 
+/// Compares the ACLs of an inode, and a user's permissions on it.
+fn check_acls(state: &State, model: &mut Model, generator: &mut OpGenerator) -> Result<(), String> {
+    let (inode, caller) = (generator.id(), generator.caller());
+    let acls = AclKind::ALL.map(|kind| Query::GetXattr { inode, name: kind.into() });
+    let accesses = (1..8).filter_map(Access::new).map(|access| Query::Access { inode, access });
+    acls.into_iter().chain(accesses).try_for_each(|one| {
+        let outcome = query(state, &caller, &one);
+        let checked = model.check_query_as(&caller, &one, &outcome);
+        checked.map_err(|why| format!("{one:?} by {caller:?} gave {outcome:?}, not {why}"))
+    })
+}
+
 fn agree(seed: u64, config: StateConfig) -> [u32; 2] {
     let mut shard = RealShard::new(config);
     let mut model = Model::new(ModelLimits {
@@ -395,6 +419,13 @@ fn agree(seed: u64, config: StateConfig) -> [u32; 2] {
             let op = Op::SetFlags { inode: *flag_rng.pick(&generator.ids), flags };
             let _ = change(&mut shard, &mut model, &caller, 3_000 + number, &op);
         }
+        if seed >= 120 {
+            let (caller, op) = (generator.caller(), generator.acl_op());
+            let outcome = change(&mut shard, &mut model, &caller, 4_000 + number, &op);
+            generator.learn(&op, &outcome);
+            check_acls(&shard.state, &mut model, &mut generator)
+                .unwrap_or_else(|why| panic!("seed {seed}: {why}"));
+        }
         let op = reads(&mut read_rng, &generator.ids);
         let _ = change(&mut shard, &mut model, &Caller::ROOT, 1_000 + number, &op);
         let op = inline(&mut inline_rng, &generator, &mut committed);
@@ -425,7 +456,7 @@ fn the_model_and_the_system_agree() {
         StateConfig::default(),
     ];
     let mut total = [0, 0];
-    for seed in 0..120 {
+    for seed in 0..160 {
         let counts = agree(seed, configs[seed as usize % configs.len()]);
         total = [total[0] + counts[0], total[1] + counts[1]];
     }
@@ -438,7 +469,7 @@ fn parts_moved(seed: u64) -> Result<(), String> {
     let mut shard = RealShard::new(StateConfig::default());
     let mut rng = random::stream(seed, "moves", 0, 0);
     let name = Name::new(&b"f"[..]).unwrap();
-    let create = Op::Create { parent: InodeId::ROOT, name, mode: 0o644, uid: 0, gid: 0 };
+    let create = Op::Create { parent: InodeId::ROOT, name, mode: 0o644, umasked: 0, uid: 0, gid: 0 };
     let Ok(Answer::Attr(Attr { inode, .. })) = shard.change(&Caller::ROOT, &create) else { panic!("a file") };
     let grant = Op::GrantSlices { inode, count: 1 };
     let Ok(Answer::Slices { first: slice, .. }) = shard.change(&Caller::ROOT, &grant) else {

@@ -15,6 +15,7 @@
 //! If several errors apply, the model accepts any of them, as POSIX does. Only a lookup must check search
 //! permission first.
 
+pub(crate) mod acl;
 mod class;
 pub mod contents;
 mod data;

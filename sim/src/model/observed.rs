@@ -3,7 +3,7 @@
 use super::permission::with_set_id_cleared;
 use super::{Expected, Model, NodeKey};
 use mooseng_core::id::{IdKind, InodeId};
-use mooseng_core::namespace::{AccessTime, Attr, FileKind};
+use mooseng_core::namespace::{AccessTime, AclKind, Attr, FileKind};
 use mooseng_core::time::WallTime;
 use std::collections::BTreeSet;
 
@@ -134,6 +134,7 @@ impl Model {
         }
         same("class", node.class, attr.class)?;
         same("flags", u8::from(node.immutable) + 2 * u8::from(node.append_only), attr.flags.bits())?;
+        same("ACLs", node.has_acls(), AclKind::ALL.map(|kind| attr.acls.has(kind)))?;
         same("blocks", blocks, attr.blocks)?;
         let atime = node.observed.observe_atime(attr.atime)?;
         same_if_known("mtime", node.observed.mtime, attr.mtime)?;

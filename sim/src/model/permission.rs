@@ -21,6 +21,11 @@ impl Model {
                 node.kind == FileKind::Directory || class_bits.iter().any(|class| class & SEARCH != 0);
             return wanted & SEARCH == 0 || executable;
         }
+        if caller.uid != node.uid
+            && let Some(granted) = node.acl_grants(caller, wanted)
+        {
+            return granted;
+        }
         let class = match () {
             () if caller.uid == node.uid => 0,
             () if caller.gid == node.gid || caller.groups.contains(&node.gid) => 1,

@@ -268,25 +268,25 @@ impl Model {
     /// Applies a valid operation. Returns the inode whose attributes the reply must contain.
     pub(super) fn change(&mut self, key: NodeKey, caller: &Caller, operation: &Op) -> Option<NodeKey> {
         match operation {
-            Op::Mkdir { parent, name, mode, uid, gid } => {
+            Op::Mkdir { parent, name, mode, umasked, uid, gid } => {
                 let node = ModelNode::new(FileKind::Directory, *mode, *uid, *gid);
-                Some(self.create(key, caller, *parent, name, node))
+                Some(self.create(key, caller, *parent, name, (node, *umasked)))
             }
-            Op::Create { parent, name, mode, uid, gid } => {
+            Op::Create { parent, name, mode, umasked, uid, gid } => {
                 let node = ModelNode::new(FileKind::Regular, *mode, *uid, *gid);
-                Some(self.create(key, caller, *parent, name, node))
+                Some(self.create(key, caller, *parent, name, (node, *umasked)))
             }
             Op::Symlink { parent, name, target, uid, gid } => {
                 let size = target.as_bytes().len() as u64;
                 let link = ModelNode::new(FileKind::Symlink, 0o777, *uid, *gid);
                 let link = ModelNode { size, target: Some(target.clone()), ..link };
-                Some(self.create(key, caller, *parent, name, link))
+                Some(self.create(key, caller, *parent, name, (link, 0)))
             }
-            Op::Mknod { parent, name, kind, mode, rdev, uid, gid } => {
+            Op::Mknod { parent, name, kind, mode, umasked, rdev, uid, gid } => {
                 let device = matches!(kind, FileKind::CharDevice | FileKind::BlockDevice);
                 let node = ModelNode::new(*kind, *mode, *uid, *gid);
                 let node = ModelNode { rdev: if device { *rdev } else { 0 }, ..node };
-                Some(self.create(key, caller, *parent, name, node))
+                Some(self.create(key, caller, *parent, name, (node, *umasked)))
             }
             Op::Unlink { parent, name } | Op::Rmdir { parent, name } => {
                 let parent = self.live(*parent);
@@ -317,7 +317,7 @@ impl Model {
                 Some(node)
             }
             Op::SetXattr { inode, .. } | Op::RemoveXattr { inode, .. } => {
-                self.change_xattr(self.live(*inode), operation);
+                self.change_xattr(caller, self.live(*inode), operation);
                 None
             }
             Op::SetFlags { inode, flags } => {
@@ -340,12 +340,12 @@ impl Model {
         caller: &Caller,
         parent: InodeId,
         name: &Name,
-        mut node: ModelNode,
+        (mut node, umasked): (ModelNode, u16),
     ) -> NodeKey {
         *self.numbers.entry(parent.slot()).or_default() += 1;
         let parent = self.live(parent);
         node.class = self.nodes[&parent].class;
-        self.inherit(caller, parent, &mut node);
+        self.inherit_with_acl(caller, parent, &mut node, umasked);
         self.nodes.insert(key, node);
         self.insert_entry(parent, name, key, None);
         key
@@ -403,6 +403,7 @@ impl Model {
         let node = self.node(node);
         let before = (node.mode, node.uid, node.gid, node.size);
         node.mode = Self::mode_after(node, caller, change);
+        node.chmod_acl();
         node.uid = change.uid.unwrap_or(node.uid);
         node.gid = change.gid.unwrap_or(node.gid);
         node.size = change.size.unwrap_or(node.size);

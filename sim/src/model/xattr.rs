@@ -1,5 +1,6 @@
 //! Model of extended attributes and their permissions.
 
+use super::acl::is_acl;
 use super::permission::{READ, WRITE};
 use super::{Expected, Model, NodeKey};
 use bytes::Bytes;
@@ -13,6 +14,15 @@ fn has_prefix(name: &XattrName, prefix: &str) -> bool {
     name.as_bytes().starts_with(prefix.as_bytes())
 }
 
+/// The value that an operation on an ACL sets. It is empty for a removal.
+fn acl_change(operation: &Op) -> Option<(&XattrName, Bytes)> {
+    match operation {
+        Op::SetXattr { name, value, .. } if is_acl(name) => Some((name, value.clone())),
+        Op::RemoveXattr { name, .. } if is_acl(name) => Some((name, Bytes::new())),
+        _ => None,
+    }
+}
+
 impl Model {
     fn holds_user_attributes(&self, node: NodeKey) -> bool {
         matches!(self.nodes[&node].kind, FileKind::Regular | FileKind::Directory)
@@ -22,6 +32,9 @@ impl Model {
         let (Op::SetXattr { name, .. } | Op::RemoveXattr { name, .. }) = operation else {
             unreachable!("{operation:?} is not an xattr operation")
         };
+        if let Some((name, value)) = acl_change(operation) {
+            return self.acl_refusals(caller, node, name, &value);
+        }
         let held = &self.nodes[&node];
         let mut reasons = Vec::new();
         if has_prefix(name, "user.") {
@@ -41,7 +54,7 @@ impl Model {
                     XattrMode::Replace if existing.is_none() => reasons.push(Refusal::NoAttribute),
                     _ => {}
                 }
-                let others = held.xattrs.iter().filter(|(other, _)| *other != name);
+                let others = held.xattrs.iter().filter(|(other, _)| *other != name && !is_acl(other));
                 let bytes = |(name, value): (&XattrName, &Bytes)| name.as_bytes().len() + 1 + value.len();
                 let all: usize = others.map(bytes).sum();
                 if value.len() > VALUE_MAX {
@@ -57,14 +70,17 @@ impl Model {
         reasons
     }
 
-    pub(super) fn change_xattr(&mut self, node: NodeKey, operation: &Op) {
+    pub(super) fn change_xattr(&mut self, caller: &Caller, node: NodeKey, operation: &Op) {
         let held = self.node(node);
+        held.observed.attributes_change();
+        if let Some((name, value)) = acl_change(operation) {
+            return held.set_acl(caller, name, &value);
+        }
         match operation {
             Op::SetXattr { name, value, .. } => held.xattrs.insert(name.clone(), value.clone()),
             Op::RemoveXattr { name, .. } => held.xattrs.remove(name),
             _ => unreachable!("{operation:?} is not an xattr operation"),
         };
-        held.observed.attributes_change();
     }
 
     pub(super) fn get_xattr_refusals(

@@ -4,7 +4,7 @@
 
 use super::{FinalState, Oracle, Promise, Violation};
 use crate::history::{CallInput, History};
-use crate::model::TreeEntry;
+use crate::model::{TreeEntry, acl};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Answer, Attr, FileExtent, Name, Op, Query};
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,6 +16,9 @@ pub struct Invented;
 struct RequestedValues<'a> {
     names: BTreeMap<InodeId, BTreeSet<&'a Name>>,
     modes: BTreeSet<u16>,
+    /// The modes of new inodes before the umask, and the modes that ACLs stand for.
+    unmasked_modes: BTreeSet<u16>,
+    acl_modes: BTreeSet<u16>,
     owners: BTreeSet<u32>,
     sizes: BTreeSet<u64>,
     /// Files that were appended to. Their size depends on the order of operations.
@@ -44,11 +47,12 @@ impl<'a> RequestedValues<'a> {
 
     fn add(&mut self, change: &'a Op) {
         match change {
-            Op::Mkdir { parent, name, mode, uid, gid }
-            | Op::Create { parent, name, mode, uid, gid }
-            | Op::Mknod { parent, name, mode, uid, gid, .. } => {
+            Op::Mkdir { parent, name, mode, umasked, uid, gid }
+            | Op::Create { parent, name, mode, umasked, uid, gid }
+            | Op::Mknod { parent, name, mode, umasked, uid, gid, .. } => {
                 self.names.entry(*parent).or_default().insert(name);
                 self.modes.insert(permissions(*mode));
+                self.unmasked_modes.insert(permissions(*mode | *umasked));
                 self.owners.extend([*uid, *gid]);
             }
             Op::Symlink { parent, name, target, uid, gid } => {
@@ -70,6 +74,9 @@ impl<'a> RequestedValues<'a> {
                 self.owners.extend(change.uid.into_iter().chain(change.gid));
                 self.sizes.extend(change.size);
             }
+            Op::SetXattr { name, value, .. } if acl::is_acl(name) => {
+                self.acl_modes.extend(acl::mode_of(value))
+            }
             Op::Lengthen { size, .. } => {
                 self.sizes.insert(*size);
             }
@@ -87,8 +94,15 @@ impl<'a> RequestedValues<'a> {
         }
     }
 
+    /// Can an ACL have set this mode, or limited that of a new inode to it?
+    fn is_mode_of_acl(&self, mode: u16) -> bool {
+        let is_inherited =
+            |acl: &u16| self.unmasked_modes.iter().any(|new| new & (acl | 0o1000) == permissions(mode));
+        self.acl_modes.contains(&(mode & 0o777)) || self.acl_modes.iter().any(is_inherited)
+    }
+
     fn check_attr(&self, attr: &Attr) -> Result<(), String> {
-        let known = self.modes.contains(&permissions(attr.mode))
+        let known = (self.modes.contains(&permissions(attr.mode)) || self.is_mode_of_acl(attr.mode))
             && self.owners.contains(&attr.uid)
             && self.owners.contains(&attr.gid)
             && (self.sizes.contains(&attr.size) || self.appended.contains(&attr.inode));

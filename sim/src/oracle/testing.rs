@@ -49,6 +49,7 @@ pub(crate) fn attr(inode: InodeId, links: u32, version: u64) -> Attr {
         blocks,
         rdev,
         flags: Default::default(),
+        acls: Default::default(),
     }
 }
 
@@ -78,11 +79,11 @@ pub(crate) fn elected(replica: u64, term: u64) -> Event {
 }
 
 pub(crate) fn mkdir_in(parent: InodeId, child: &str) -> Op {
-    Op::Mkdir { parent, name: name(child), mode: 0o755, uid: 0, gid: 0 }
+    Op::Mkdir { parent, name: name(child), mode: 0o755, umasked: 0, uid: 0, gid: 0 }
 }
 
 pub(crate) fn create_in(parent: InodeId, child: &str) -> Op {
-    Op::Create { parent, name: name(child), mode: 0o755, uid: 0, gid: 0 }
+    Op::Create { parent, name: name(child), mode: 0o755, umasked: 0, uid: 0, gid: 0 }
 }
 
 pub(crate) fn attr_reply(inode: InodeId, links: u32, version: u64) -> Outcome {

@@ -1,6 +1,7 @@
 //! Expands a seed into a plan. Each decision has its own random stream, so changing one does not affect the
 //! others.
 
+pub(crate) mod acls;
 mod attacks;
 mod backup;
 mod drains;

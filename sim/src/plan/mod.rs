@@ -21,6 +21,8 @@ mod tests;
 pub(crate) use budget::harm;
 pub use budget::{EXCLUDED, Exclusion, FaultBudget, Harm};
 pub use data::DataKnobs;
+#[cfg(test)]
+pub(crate) use draw::acls;
 pub use fault::{Milestone, OperationTrigger, PlannedFault, When, renamed};
 pub use knobs::{Differences, Knobs, Topology};
 pub use member::NodeName;

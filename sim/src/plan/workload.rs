@@ -113,11 +113,18 @@ impl Action {
     }
 
     pub fn mkdir_with_mode(at: StepPath, mode: u16) -> Self {
-        Self::on_entry(at, |parent, name| Op::Mkdir { parent, name, mode, uid: 0, gid: 0 })
+        Self::on_entry(at, |parent, name| Op::Mkdir { parent, name, mode, umasked: 0, uid: 0, gid: 0 })
     }
 
     pub fn create(at: StepPath) -> Self {
-        Self::on_entry(at, |parent, name| Op::Create { parent, name, mode: MODE_FILE, uid: 0, gid: 0 })
+        Self::on_entry(at, |parent, name| Op::Create {
+            parent,
+            name,
+            mode: MODE_FILE,
+            umasked: 0,
+            uid: 0,
+            gid: 0,
+        })
     }
 
     pub fn unlink(at: StepPath) -> Self {

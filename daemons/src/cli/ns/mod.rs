@@ -181,8 +181,8 @@ impl Namespace {
         let (parent, name) = self.find_parent(path).await?;
         let (uid, gid) = uid_and_gid();
         let op = match kind {
-            FileKind::Directory => Op::Mkdir { parent, name, mode, uid, gid },
-            _ => Op::Create { parent, name, mode, uid, gid },
+            FileKind::Directory => Op::Mkdir { parent, name, mode, umasked: 0, uid, gid },
+            _ => Op::Create { parent, name, mode, umasked: 0, uid, gid },
         };
         self.change(path, op).await
     }

@@ -43,7 +43,13 @@ impl Shard {
     }
 
     pub(super) fn file(&mut self, name: &str) -> InodeId {
-        attr(self.run(1, Op::Create { parent: ROOT, name: named(name), mode: 0o644, uid: 1, gid: 1 })).inode
+        attr(
+            self.run(
+                1,
+                Op::Create { parent: ROOT, name: named(name), mode: 0o644, umasked: 0, uid: 1, gid: 1 },
+            ),
+        )
+        .inode
     }
 
     pub(super) fn grant(&mut self, inode: InodeId, count: u32) -> SliceId {
@@ -393,7 +399,7 @@ fn only_new_inodes_inherit_a_storage_class() {
     let late = shard.file("late");
     let class_of = |shard: &Shard, inode| shard.state.attr(inode).unwrap().class;
     assert_eq!((class_of(&shard, early), class_of(&shard, late)), (StorageClass::default(), class));
-    let mkdir = Op::Mkdir { parent: ROOT, name: named("d"), mode: 0o755, uid: 1, gid: 1 };
+    let mkdir = Op::Mkdir { parent: ROOT, name: named("d"), mode: 0o755, umasked: 0, uid: 1, gid: 1 };
     assert_eq!(attr(shard.run(4, mkdir)).class, class);
     let set = attr(shard.run(5, Op::SetClass { inode: early, class }));
     assert_eq!((set.class, set.ctime), (class, WallTime(5)));

@@ -36,7 +36,7 @@ impl File {
     fn new(sessions: u8) -> Self {
         let mut shard = Shard::new(StateConfig::default());
         let name = Name::new(&b"f"[..]).unwrap();
-        let create = Op::Create { parent: InodeId::ROOT, name, mode: 0o644, uid: 0, gid: 0 };
+        let create = Op::Create { parent: InodeId::ROOT, name, mode: 0o644, umasked: 0, uid: 0, gid: 0 };
         let Ok(Answer::Attr(attr)) = shard.run(1, create) else { panic!("expected a file") };
         let mut all = vec![shard.session];
         for number in 1..sessions {

@@ -37,8 +37,12 @@ fn step(rng: &mut ChaCha8Rng, shard: &mut Shard, model: &mut Model, time: i64) -
     let (one, other) = (path(rng, model), path(rng, model));
     let (parent, name) = resolve(shard, &one).unwrap();
     let (op, expected) = match rng.below(12) {
-        0..3 => (Op::Create { parent, name, mode: 0o640, uid: 1, gid: 2 }, model.create(&one, false)),
-        3..6 => (Op::Mkdir { parent, name, mode: 0o750, uid: 1, gid: 2 }, model.create(&one, true)),
+        0..3 => {
+            (Op::Create { parent, name, mode: 0o640, umasked: 0, uid: 1, gid: 2 }, model.create(&one, false))
+        }
+        3..6 => {
+            (Op::Mkdir { parent, name, mode: 0o750, umasked: 0, uid: 1, gid: 2 }, model.create(&one, true))
+        }
         6 => (Op::Unlink { parent, name }, model.unlink(&one)),
         7 => (Op::Rmdir { parent, name }, model.rmdir(&one)),
         8 => {
@@ -119,7 +123,7 @@ fn unknown_inode_ids_are_stale() {
     for _ in 0..200 {
         let Some(inode) = InodeId::from_raw(rng.word()) else { continue };
         let ops = [
-            Op::Create { parent: inode, name: name.clone(), mode: 0, uid: 0, gid: 0 },
+            Op::Create { parent: inode, name: name.clone(), mode: 0, umasked: 0, uid: 0, gid: 0 },
             Op::Unlink { parent: inode, name: name.clone() },
             Op::Link { inode, parent: InodeId::ROOT, name: name.clone() },
             Op::SetAttr { inode, change: AttrChange::default() },
@@ -147,7 +151,7 @@ fn a_listing_returns_unchanged_entries_exactly_once() {
         let mut shard = Shard::new(config_of(seed));
         let name = |kind: &str, number: u64| Name::new(format!("{kind}{number}").into_bytes()).unwrap();
         let parent = InodeId::ROOT;
-        let create = |name| Op::Create { parent, name, mode: 0, uid: 0, gid: 0 };
+        let create = |name| Op::Create { parent, name, mode: 0, umasked: 0, uid: 0, gid: 0 };
         for number in 0..60 {
             shard.run(0, create(name("stays", number))).unwrap();
             shard.run(0, create(name("goes", number))).unwrap();
@@ -182,7 +186,7 @@ fn a_listing_returns_unchanged_entries_exactly_once() {
 fn the_hash_depends_only_on_the_state() {
     let create = |number: u32| {
         let name = Name::new(number.to_string().into_bytes()).unwrap();
-        Op::Create { parent: InodeId::ROOT, name, mode: 0, uid: 0, gid: 0 }
+        Op::Create { parent: InodeId::ROOT, name, mode: 0, umasked: 0, uid: 0, gid: 0 }
     };
     let (mut one, mut other) = (Shard::new(StateConfig::default()), Shard::new(StateConfig::default()));
     for number in 0..50 {

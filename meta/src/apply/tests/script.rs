@@ -6,6 +6,7 @@
 //!   symlink /a/s ../b             mknod /a/n fifo            mknod /a/n char 259 chown /f 5:6 [mode]
 //!   touch /f [7|now] [handle]     write /f 10                truncate, through an open file
 //!   chattr /f 1                   1: immutable, 2: append-only
+//!   setfacl [-d] /f u::6,g::4,o::0
 //!   rmdir /a => NotEmpty          the expected refusal
 //!   as 5:6,7 rmdir /a             as user 5 with groups 6 and 7; root otherwise
 //!   lookup /a/f                   access /a/f 4              read /a
@@ -22,8 +23,8 @@ use crate::query::query;
 use crate::state::StateConfig;
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{
-    Access, Answer, Attr, AttrChange, Caller, FileKind, InodeFlags, Name, NewTime, Op, Outcome, Query,
-    Refusal, RenameMode, Target,
+    Access, AclKind, Answer, Attr, AttrChange, Caller, FileKind, InodeFlags, Name, NewTime, Op, Outcome,
+    Query, Refusal, RenameMode, Target, XattrMode,
 };
 use mooseng_core::time::WallTime;
 
@@ -123,17 +124,17 @@ fn op(shard: &Shard, caller: &Caller, words: &[&str]) -> Result<Op, Refusal> {
     Ok(match words {
         ["mkdir", path] => {
             let (parent, name) = resolve(path)?;
-            Op::Mkdir { parent, name, mode: 0o755, uid, gid }
+            Op::Mkdir { parent, name, mode: 0o755, umasked: 0, uid, gid }
         }
         ["create", path, mode @ ..] => {
             let (parent, name) = resolve(path)?;
             let mode = mode.first().map_or(0o644, |mode| u16::from_str_radix(mode, 8).unwrap());
-            Op::Create { parent, name, mode, uid, gid }
+            Op::Create { parent, name, mode, umasked: 0, uid, gid }
         }
         ["create-for", path, owner] => {
             let (parent, name) = resolve(path)?;
             let Caller { uid, gid, .. } = parse_caller(owner);
-            Op::Create { parent, name, mode: 0o644, uid, gid }
+            Op::Create { parent, name, mode: 0o644, umasked: 0, uid, gid }
         }
         ["symlink", path, target] => {
             let (parent, name) = resolve(path)?;
@@ -149,7 +150,7 @@ fn op(shard: &Shard, caller: &Caller, words: &[&str]) -> Result<Op, Refusal> {
                 _ => FileKind::BlockDevice,
             };
             let rdev = rdev.first().map_or(0, |rdev| rdev.parse().unwrap());
-            Op::Mknod { parent, name, kind, mode: 0o644, rdev, uid, gid }
+            Op::Mknod { parent, name, kind, mode: 0o644, umasked: 0, rdev, uid, gid }
         }
         ["chown", path, owner, mode @ ..] => {
             let (uid, gid) = owner.split_once(':').unwrap();
@@ -191,6 +192,15 @@ fn op(shard: &Shard, caller: &Caller, words: &[&str]) -> Result<Op, Refusal> {
         }
         ["chattr", path, bits] => {
             Op::SetFlags { inode: inode(path)?, flags: InodeFlags::new(bits.parse().unwrap()).unwrap() }
+        }
+        ["setfacl", default @ .., path, entries] => {
+            let name = if default.is_empty() { AclKind::Access } else { AclKind::Default }.into();
+            Op::SetXattr {
+                inode: inode(path)?,
+                name,
+                value: super::acl::value(entries),
+                mode: XattrMode::Set,
+            }
         }
         ["chmod", path, mode] => {
             let mode = u16::from_str_radix(mode, 8).unwrap();

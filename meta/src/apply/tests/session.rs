@@ -8,7 +8,7 @@ use mooseng_core::id::{InodeId, ReplicaId, ServerId, SessionId};
 use mooseng_core::namespace::{Answer, Caller, Op, Refusal};
 
 fn create(name: &str) -> Op {
-    Op::Create { parent: InodeId::ROOT, name: named(name), mode: 0, uid: 0, gid: 0 }
+    Op::Create { parent: InodeId::ROOT, name: named(name), mode: 0, umasked: 0, uid: 0, gid: 0 }
 }
 
 fn shard() -> Shard {

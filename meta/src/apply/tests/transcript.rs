@@ -23,9 +23,9 @@ fn ops() -> Vec<Op> {
     };
     let change = AttrChange { size: Some(5), uid: Some(9), ..Default::default() };
     vec![
-        Op::Mkdir { parent, name: named("d"), mode: 0o755, uid: 1, gid: 2 },
-        Op::Create { parent, name: named("f"), mode: 0o644, uid: 1, gid: 2 },
-        Op::Create { parent, name: named("f"), mode: 0o644, uid: 1, gid: 2 },
+        Op::Mkdir { parent, name: named("d"), mode: 0o755, umasked: 0, uid: 1, gid: 2 },
+        Op::Create { parent, name: named("f"), mode: 0o644, umasked: 0, uid: 1, gid: 2 },
+        Op::Create { parent, name: named("f"), mode: 0o644, umasked: 0, uid: 1, gid: 2 },
         Op::Link { inode: file, parent: directory, name: named("g") },
         Op::SetAttr { inode: file, change },
         rename(RenameMode::Keep, "g"),

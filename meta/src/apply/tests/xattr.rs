@@ -25,8 +25,8 @@ impl Attributes {
         let mut shard = Shard::new(StateConfig::default());
         let (parent, file) = (InodeId::ROOT, Name::new(&b"f"[..]).unwrap());
         let create = match kind {
-            FileKind::Directory => Op::Mkdir { parent, name: file, mode, uid: 0, gid: 0 },
-            kind => Op::Mknod { parent, name: file, kind, mode, rdev: 0, uid: 0, gid: 0 },
+            FileKind::Directory => Op::Mkdir { parent, name: file, mode, umasked: 0, uid: 0, gid: 0 },
+            kind => Op::Mknod { parent, name: file, kind, mode, umasked: 0, rdev: 0, uid: 0, gid: 0 },
         };
         let Ok(Answer::Attr(attr)) = shard.run(1, create) else { panic!("create failed") };
         Self { shard, inode: attr.inode }

@@ -65,7 +65,7 @@ fn grant(leases: &mut LeaseTable, session: SessionId, raw: u64, now: u64) -> boo
 fn state() -> (State, InodeId, InodeId, InodeId) {
     let mut state = State::new(StateConfig::default());
     apply_next(&mut state, CommandKind::OpenSession { nonce: [1; 16], caches: true });
-    let mkdir = Op::Mkdir { parent: InodeId::ROOT, name: name("d"), mode: 0o755, uid: 0, gid: 0 };
+    let mkdir = Op::Mkdir { parent: InodeId::ROOT, name: name("d"), mode: 0o755, umasked: 0, uid: 0, gid: 0 };
     let Ok(Answer::Attr(directory)) = mutate(&mut state, ONE, mkdir) else { panic!("d is not created") };
     let [a, b] = ["a", "b"].map(|file| create(&mut state, directory.inode, file));
     (state, directory.inode, a, b)

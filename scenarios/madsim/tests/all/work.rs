@@ -87,9 +87,9 @@ impl Client {
     async fn create(&self, parent: InodeId, entry: &str, directory: bool) -> Option<InodeId> {
         let (mode, uid, gid) = (0o750, 7, 7);
         let op = if directory {
-            Op::Mkdir { parent, name: name(entry), mode, uid, gid }
+            Op::Mkdir { parent, name: name(entry), mode, umasked: 0, uid, gid }
         } else {
-            Op::Create { parent, name: name(entry), mode, uid, gid }
+            Op::Create { parent, name: name(entry), mode, umasked: 0, uid, gid }
         };
         match self.change(op).await {
             None => {

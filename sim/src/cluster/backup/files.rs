@@ -49,7 +49,7 @@ fn name(file: u64) -> Name {
 
 async fn open(mount: &Mount<SimEnv>, file: u64) -> Result<(InodeId, HandleId), FsError> {
     let (attr, handle) =
-        mount.create(ROOT, (InodeId::ROOT, name(file)), 0o644, READ_AND_WRITE, false).await?;
+        mount.create(ROOT, (InodeId::ROOT, name(file)), (0o644, 0), READ_AND_WRITE, false).await?;
     Ok((attr.inode, handle))
 }
 

@@ -67,7 +67,9 @@ impl MountClient {
             (*uid, *gid) = (caller.uid, caller.gid);
         }
         match op {
-            Op::Create { parent, name, mode, .. } => self.create(parent, name, mode).await,
+            Op::Create { parent, name, mode, umasked, .. } => {
+                self.create(parent, name, (mode, umasked)).await
+            }
             Op::SetAttr { inode, change } => self.setattr(inode, change).await,
             Op::Punch { inode, offset, length } => self.punch(inode, offset, length).await,
             Op::CopyRange { source, source_offset, inode, offset, length } => {
@@ -114,10 +116,15 @@ impl MountClient {
     }
 
     /// Creates a file and leaves it open.
-    async fn create(&self, parent: InodeId, name: Name, mode: u16) -> Result<(), StepError> {
+    async fn create(
+        &self,
+        parent: InodeId,
+        name: Name,
+        (mode, umasked): (u16, u16),
+    ) -> Result<(), StepError> {
         let caller = self.caller();
-        let op = Op::Create { parent, name: name.clone(), mode, uid: caller.uid, gid: caller.gid };
-        let call = self.mount.create(&caller, (parent, name), mode, READ_AND_WRITE, true);
+        let op = Op::Create { parent, name: name.clone(), mode, umasked, uid: caller.uid, gid: caller.gid };
+        let call = self.mount.create(&caller, (parent, name), (mode, umasked), READ_AND_WRITE, true);
         let (attr, handle) = self.change(op, call, |(attr, _)| Answer::Attr(*attr)).await?;
         self.keep_open(attr.inode, handle);
         Ok(())

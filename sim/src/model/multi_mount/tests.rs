@@ -8,7 +8,7 @@ fn regular(counter: u64, links: u32, version: u64) -> Attr {
 }
 
 fn create(child: &str) -> Op {
-    Op::Create { parent: InodeId::ROOT, name: name(child), mode: 0o644, uid: 0, gid: 0 }
+    Op::Create { parent: InodeId::ROOT, name: name(child), mode: 0o644, umasked: 0, uid: 0, gid: 0 }
 }
 
 fn lookup(child: &str) -> Query {

@@ -8,7 +8,7 @@
 
 use crate::history::{CallInput, History, Operation};
 use mooseng_core::id::{InodeId, SliceId};
-use mooseng_core::namespace::{Answer, Name, Op, Outcome, Query};
+use mooseng_core::namespace::{AclSummary, Answer, Name, Op, Outcome, Query};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Operations that can be ordered independently of all other partitions.
@@ -126,7 +126,10 @@ fn stable_directories(
             by_name.entry((*parent, name)).or_default().push(*id);
         }
     }
-    let mut stable: BTreeSet<InodeId> = created.keys().copied().collect();
+    // The reply to a mkdir does not show which ACLs the directory has inherited.
+    let has_acls =
+        |id: &InodeId| matches!(created[id].outcome, Ok(Answer::Attr(attr)) if attr.acls != AclSummary::NONE);
+    let mut stable: BTreeSet<InodeId> = created.keys().copied().filter(|id| !has_acls(id)).collect();
     for operation in operations {
         for name in affected_names(operation) {
             for id in by_name.get(&name).map_or(&[][..], Vec::as_slice) {

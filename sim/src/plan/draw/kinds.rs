@@ -73,7 +73,8 @@ pub(in crate::plan) const SESSION: &[Kind<SessionStep>] = &[
     ("mknod", 2, |draw| {
         let rdev = *draw.rng.pick(&[0, 259, u32::MAX]);
         let kind = if rdev == 0 { FileKind::Fifo } else { FileKind::CharDevice };
-        let node = |parent, name| Op::Mknod { parent, name, kind, mode: 0o644, rdev, uid: 0, gid: 0 };
+        let node =
+            |parent, name| Op::Mknod { parent, name, kind, mode: 0o644, umasked: 0, rdev, uid: 0, gid: 0 };
         Action::on_entry(draw.named(), node)
     }),
     ("readlink", 4, |draw| Action::Query(Query::ReadLink { inode: draw.any_inode() })),
@@ -212,11 +213,20 @@ pub(super) const SESSION_EXTRAS: &[Extra<SessionExtra>] = &[
     Extra { streams: ["plan: flags", "plan: set flags"], rates: &[0, 0, 0, 0, 60_000], draw: set_flags },
 ];
 
+/// Unlike the extras above, this has several steps, each with its own caller.
+pub(super) const SESSION_ACLS: Extra<()> =
+    Extra { streams: ["plan: ACLs", "plan: ACL scene"], rates: &[0, 0, 0, 0, 0, 50_000], draw: () };
+
 pub(super) const MOUNT_EXTRAS: &[Extra<MountScene>] = &[
     Extra { streams: ["plan: copying", "plan: copy"], rates: &[0, 30_000, 100_000], draw: MountDraw::copy },
     Extra { streams: ["plan: following", "plan: follow"], rates: &[0, 0, 50_000], draw: MountDraw::follow },
     Extra { streams: ["plan: following", "plan: reread"], rates: &[0, 0, 25_000], draw: MountDraw::reread },
     Extra { streams: ["plan: flags", "plan: seal"], rates: &[0, 0, 0, 0, 20_000], draw: MountDraw::seal },
+    Extra {
+        streams: ["plan: ACLs", "plan: ACL scene"],
+        rates: &[0, 0, 0, 0, 0, 50_000],
+        draw: MountDraw::use_acls,
+    },
 ];
 
 impl<Draw> Extra<Draw> {

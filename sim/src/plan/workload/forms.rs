@@ -3,7 +3,7 @@
 use super::super::path::StepPath;
 use super::syntax::{
     Attributes, Bits, ChunkName, Count, FullPath, Hidden, Is, Last, LockSyntax, Number, OctalMode, Owner,
-    Parent, Range, ServerName, Switch, Syntax, Word, Words,
+    Parent, Range, ServerName, Switch, Syntax, Umasked, Word, Words,
 };
 use super::{Action, MODE_DIRECTORY, MODE_FILE};
 use mooseng_core::namespace::{FileKind, Op, Query, RenameMode, XattrMode};
@@ -52,15 +52,19 @@ macro_rules! forms {
 const OFFSET: Number<u64> = Number("offset", 0);
 
 forms! { Op<StepPath> {
-    "mkdir" => Mkdir { parent: Parent, name: Last, mode: OctalMode(MODE_DIRECTORY), uid: Hidden, gid: Hidden }
-    "create" => Create { parent: Parent, name: Last, mode: OctalMode(MODE_FILE), uid: Hidden, gid: Hidden }
+    "mkdir" => Mkdir {
+        parent: Parent, name: Last, mode: OctalMode(MODE_DIRECTORY), umasked: Umasked, uid: Hidden, gid: Hidden,
+    }
+    "create" => Create {
+        parent: Parent, name: Last, mode: OctalMode(MODE_FILE), umasked: Umasked, uid: Hidden, gid: Hidden,
+    }
     "symlink" => Symlink { parent: Parent, name: Last, target: Word, uid: Hidden, gid: Hidden }
     "mkfifo" => Mknod {
-        parent: Parent, name: Last, kind: Is(FileKind::Fifo), mode: OctalMode(MODE_FILE),
+        parent: Parent, name: Last, kind: Is(FileKind::Fifo), mode: OctalMode(MODE_FILE), umasked: Umasked,
         rdev: Hidden, uid: Hidden, gid: Hidden,
     }
     "mknod" => Mknod {
-        parent: Parent, name: Last, kind: Is(FileKind::CharDevice), mode: OctalMode(MODE_FILE),
+        parent: Parent, name: Last, kind: Is(FileKind::CharDevice), mode: OctalMode(MODE_FILE), umasked: Umasked,
         rdev: Number("rdev", 0), uid: Hidden, gid: Hidden,
     }
     "unlink" => Unlink { parent: Parent, name: Last }

@@ -2,6 +2,7 @@
 
 use super::super::member::NodeName;
 use super::super::path::{Base, StepPath};
+use crate::model::acl;
 use bytes::Bytes;
 use mooseng_core::class::{ParseClassError, StorageClass};
 use mooseng_core::namespace::{
@@ -64,8 +65,8 @@ impl<'a> Words<'a> {
         self.digits(key, |digits| digits.parse().ok())
     }
 
-    fn mode(&mut self) -> Result<Option<u16>, String> {
-        self.digits("mode", |digits| u16::from_str_radix(digits, 8).ok().filter(|mode| *mode <= MODE_MAX))
+    fn octal(&mut self, key: &str) -> Result<Option<u16>, String> {
+        self.digits(key, |digits| u16::from_str_radix(digits, 8).ok().filter(|mode| *mode <= MODE_MAX))
     }
 
     fn time(&mut self, key: &str) -> Result<Option<NewTime>, String> {
@@ -210,7 +211,20 @@ impl Syntax<u16> for OctalMode {
     }
 
     fn read(&self, words: &mut Words<'_>) -> Result<u16, String> {
-        Ok(words.mode()?.unwrap_or(self.0))
+        Ok(words.octal("mode")?.unwrap_or(self.0))
+    }
+}
+
+/// `umasked=22`, omitted if it is 0.
+pub(super) struct Umasked;
+
+impl Syntax<u16> for Umasked {
+    fn write(&self, bits: &u16, line: &mut String) {
+        push_value(line, "umasked", (*bits != 0).then(|| format!("{bits:o}")));
+    }
+
+    fn read(&self, words: &mut Words<'_>) -> Result<u16, String> {
+        Ok(words.octal("umasked")?.unwrap_or(0))
     }
 }
 
@@ -309,9 +323,12 @@ impl Syntax<XattrName> for Word {
     }
 }
 
-/// The value of an extended attribute. `ab*5` is short for `ababa`.
+/// The value of an extended attribute. `ab*5` is short for `ababa`, and `u::6,g::4,o::0` is an ACL.
 impl Syntax<Bytes> for Word {
     fn write(&self, value: &Bytes, line: &mut String) {
+        if let Some(text) = acl::print(value) {
+            return push(line, text);
+        }
         let repeats = |bytes: &usize| value.len() > WORD_BYTES_MAX && value.starts_with(&value[*bytes..]);
         match (1..=WORD_BYTES_MAX).find(repeats) {
             Some(bytes) => {
@@ -324,7 +341,7 @@ impl Syntax<Bytes> for Word {
     fn read(&self, words: &mut Words<'_>) -> Result<Bytes, String> {
         let text = words.next("a value")?;
         let Some((word, bytes)) = text.rsplit_once('*').filter(|(word, _)| !word.is_empty()) else {
-            return Ok(text.to_owned().into());
+            return Ok(acl::parse(text).unwrap_or_else(|| text.to_owned().into()));
         };
         match bytes.parse() {
             Ok(bytes @ 1..=XATTR_BYTES_MAX) => Ok(word.bytes().cycle().take(bytes).collect()),
@@ -353,7 +370,7 @@ impl Syntax<AttrChange> for Attributes {
 
     fn read(&self, words: &mut Words<'_>) -> Result<AttrChange, String> {
         Ok(AttrChange {
-            mode: words.mode()?,
+            mode: words.octal("mode")?,
             uid: words.number("uid")?,
             gid: words.number("gid")?,
             size: words.number("size")?,

@@ -149,6 +149,8 @@ mod tests {
             "remove-xattr /a trusted.b",
             "get-xattr /a user.a",
             "list-xattr @4/s",
+            "set-xattr /a system.posix_acl_default u::7,u:1000:5,g::4,g:5:0,m::7,o::0",
+            "create /a/f mode=640 umasked=26",
             "access /a bits=5",
             "report-read @4 later=5",
             "set-xattr /a user.a v1*4096",

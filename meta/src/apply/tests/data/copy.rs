@@ -75,9 +75,9 @@ fn a_copied_extent_is_split_at_a_chunk_boundary() {
 #[test]
 fn a_copy_in_another_directory_outlives_its_source() {
     let (mut shard, source, _) = two_files();
-    let mkdir = Op::Mkdir { parent: ROOT, name: named("d"), mode: 0o755, uid: 0, gid: 0 };
+    let mkdir = Op::Mkdir { parent: ROOT, name: named("d"), mode: 0o755, umasked: 0, uid: 0, gid: 0 };
     let parent = attr(shard.run(1, mkdir)).inode;
-    let create = Op::Create { parent, name: named("f"), mode: 0o644, uid: 0, gid: 0 };
+    let create = Op::Create { parent, name: named("f"), mode: 0o644, umasked: 0, uid: 0, gid: 0 };
     let target = attr(shard.run(1, create)).inode;
     assert_ne!(source.slot(), target.slot());
     shard.run(2, copy((source, 0), (target, 0), 100)).unwrap();

@@ -196,7 +196,10 @@ fn a_removed_file_leaves_no_inline_slice() {
     }
     shard.collect();
     let file =
-        attr(shard.run(4, Op::Create { parent: InodeId::ROOT, name: named("h"), mode: 0, uid: 0, gid: 0 }));
+        attr(shard.run(
+            4,
+            Op::Create { parent: InodeId::ROOT, name: named("h"), mode: 0, umasked: 0, uid: 0, gid: 0 },
+        ));
     assert_eq!((file.size, shard.state.inline_memory()), (0, 0));
     assert_eq!(check(&shard.state), Ok(()));
 }

@@ -1,6 +1,7 @@
 //! Draws several users for mounts: the caller of each step, the modes of new inodes, and scenes in which
 //! permissions change while a mount caches them.
 
+use super::super::acls;
 use super::super::steps::xattr_name;
 use super::{DIRECTORIES, MountDraw, NAMES, path};
 use crate::plan::{Action, StepPath, Weights};
@@ -112,6 +113,19 @@ impl MountDraw {
         if self.users.is_some() && rng.chance(SCENE_PPM) {
             let scene = *rng.pick(&[Self::restrict_directory, Self::restrict_file, Self::modify_set_id_file]);
             scene(self, mount, &mut rng);
+        }
+    }
+
+    /// Several users meet ACLs, mostly through one mount, which caches the replies to each of them.
+    pub(in crate::plan) fn use_acls(&mut self, mount: usize, rng: &mut ChaCha8Rng) {
+        // Only the sequential model knows when a call must be refused.
+        if self.is_concurrent {
+            return;
+        }
+        let directory = path("", rng.pick::<&str>(&[DIRECTORIES[1], "shared", "shared"]));
+        for (caller, action) in acls::scene(&directory, rng) {
+            let mount = if rng.chance(150_000) { self.any_mount(rng) } else { mount };
+            self.push_as(caller, mount, action);
         }
     }
 
