@@ -63,7 +63,10 @@ impl Attackers {
         while !self.monitor.is_healed() {
             sleep(&env, Duration::from_micros(rng.below(2 * self.pause_micros))).await;
             match rng.weighted(&[8, 1, 1]) {
-                0 => self.call(&env, *rng.pick(&methods), &mut rng).await,
+                0 => {
+                    let method = *rng.pick(&methods);
+                    self.call(&env, method, &mut rng).await;
+                }
                 1 => self.lie(&env, &mut rng).await,
                 _ => self.forge_heartbeat(&env, &mut rng).await,
             }
