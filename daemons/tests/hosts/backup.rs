@@ -120,6 +120,18 @@ fn a_restored_cluster_serves_the_files_of_its_backup() {
     wait_for("the backup is released", held, |held| *held == 0);
 }
 
+#[test]
+fn a_backup_replaces_no_other_file() {
+    let directory = TempDir::fresh();
+    for (existing, target) in [("key", "key"), ("other.partial", "other")] {
+        let existing = directory.path().join(existing);
+        fs::write(&existing, "secret").expect("write");
+        let target = format!("{}/{target}", directory.as_str());
+        assert_fails(&run(&["backup", &target, "--metadata", "127.0.0.1:1"]), "is not a backup");
+        assert_eq!(fs::read_to_string(&existing).expect("read"), "secret");
+    }
+}
+
 /// Creates a cluster that keeps its CA, with `host` as host 1 and its credentials in `keys`. Returns the master key.
 fn found(host: &Host, keys: &TempDir) -> String {
     fs::create_dir_all(host.data()).expect("mkdir");

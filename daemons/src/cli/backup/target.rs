@@ -4,9 +4,12 @@ use super::about;
 use bytes::Bytes;
 use mooseng_meta::backup::{BackupError, BackupTarget};
 use std::fs::{self, File, TryLockError};
-use std::io::{self, ErrorKind, Write};
+use std::io::{self, ErrorKind, Read, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
+
+/// The first bytes of every backup.
+const MAGIC: &[u8] = b"MOOSEBAK";
 
 pub(super) struct FileTarget {
     path: PathBuf,
@@ -23,12 +26,29 @@ impl FileTarget {
             return Err(about(path, "not a regular file; name a file, or a path where none exists"));
         }
         let partial = path.with_added_extension("partial");
+        check_replaceable(path)?;
+        check_replaceable(&partial)?;
         let file = create_locked(&partial).map_err(|error| match error.kind() {
             ErrorKind::WouldBlock | ErrorKind::AlreadyExists => about(path, "another backup is writing it"),
             _ => about(&partial, error),
         })?;
         Ok(Self { path: path.to_owned(), partial, file, is_published: false })
     }
+}
+
+/// Refuses a regular file that holds anything but a backup, or the start of one.
+fn check_replaceable(path: &Path) -> Result<(), BackupError> {
+    if !fs::symlink_metadata(path).is_ok_and(|found| found.is_file()) {
+        return Ok(());
+    }
+    let mut start = Vec::new();
+    File::open(path)
+        .and_then(|file| file.take(MAGIC.len() as u64).read_to_end(&mut start))
+        .map_err(|error| about(path, error))?;
+    if !MAGIC.starts_with(&start) {
+        return Err(about(path, "exists, and is not a backup; name another file, or move this one away"));
+    }
+    Ok(())
 }
 
 /// Always creates a new file, because others may have a leftover one open, or it may be a link.
