@@ -9,7 +9,9 @@ pub(super) use files::{
     HostConfig, HostFiles, SECTION, default_settings, failure_at, load_master_key, save_master_key,
     sync_ancestors,
 };
-pub(super) use options::{DiskPlan, HostOptions, HostPlan, check_empty, check_port, is_content};
+pub(super) use options::{
+    DiskPlan, HostOptions, HostPlan, check_empty, check_port, check_usable, is_content,
+};
 pub(super) use services::{leader, restart, start, start_disks};
 
 use super::failure::CliError;

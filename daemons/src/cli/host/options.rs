@@ -3,6 +3,7 @@
 #![allow(clippy::disallowed_types, reason = "binds real sockets to check that ports are free")]
 
 use super::files::{HostFiles, failure_at};
+use super::services::uses_systemd;
 use crate::cli::failure::CliError;
 use crate::machine::describe_listen_error;
 use clap::{Args, ValueHint, value_parser};
@@ -17,6 +18,8 @@ use std::path::{Path, PathBuf};
 const DEFAULT_DISK: &str = "data";
 /// Reserved for documentation, so only the default route leads there. Nothing is sent.
 const ELSEWHERE: &str = "192.0.2.1:9";
+/// The systemd units see these directories read-only, or see private ones in their place.
+const PROTECTED: [&str; 9] = ["/usr", "/boot", "/efi", "/etc", "/tmp", "/var/tmp", "/dev", "/proc", "/sys"];
 
 #[derive(Args)]
 pub(in crate::cli) struct HostOptions {
@@ -104,6 +107,15 @@ impl HostOptions {
             );
             return Err(CliError::Usage(line));
         }
+        if let Some(server) = server.map(Address::as_str)
+            && self.address.is_some()
+            && is_loopback(&address)
+            && !server.rsplit_once(':').is_some_and(|(host, _)| is_loopback(host))
+        {
+            return Err(CliError::Usage(format!(
+                "address: {address} is a loopback address, which {server} cannot reach; use another"
+            )));
+        }
         let default =
             [format!("{DEFAULT_DISK}={}", files.data.join(format!("chunk-{DEFAULT_DISK}")).display())];
         let texts = if self.disk.is_empty() && !self.no_disk { &default[..] } else { &self.disk };
@@ -128,6 +140,7 @@ impl HostOptions {
                 "disk: each server needs its own name, directory and port".to_owned(),
             ));
         }
+        paths.into_iter().try_for_each(|data| check_usable(files, data))?;
         Ok(plan)
     }
 }
@@ -157,6 +170,27 @@ impl HostPlan {
             check_port(&self.address, port)?;
         }
         Ok(())
+    }
+}
+
+fn is_loopback(host: &str) -> bool {
+    host == "localhost" || host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
+}
+
+/// Refuses a data directory that the systemd units cannot use, if they will run the servers.
+pub(in crate::cli) fn check_usable(files: &HostFiles, data: &Path) -> Result<(), CliError> {
+    if !uses_systemd(files) {
+        return Ok(());
+    }
+    // The directory may not exist yet, and a link may lead to it.
+    let resolve = |base: &Path| Some(base.canonicalize().ok()?.join(data.strip_prefix(base).ok()?));
+    let real = data.ancestors().find_map(resolve).unwrap_or_else(|| data.to_owned());
+    match PROTECTED.into_iter().find(|top| real.starts_with(top)) {
+        Some(top) => Err(CliError::Usage(format!(
+            "{}: the systemd units cannot use a directory in {top}; choose another, such as one in /srv",
+            data.display()
+        ))),
+        None => Ok(()),
     }
 }
 
@@ -208,6 +242,12 @@ fn only_address(table: &str) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn loopback_addresses_are_recognised() {
+        assert!(["127.0.1.1", "[::1]", "::1", "localhost"].into_iter().all(is_loopback));
+        assert!(!["10.0.0.11", "node1"].into_iter().any(is_loopback));
+    }
 
     #[test]
     fn without_a_route_the_only_address_is_taken() {

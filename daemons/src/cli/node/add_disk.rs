@@ -3,7 +3,7 @@
 use super::hosts::leader_health;
 use crate::cli::client::run_without_credential;
 use crate::cli::failure::CliError;
-use crate::cli::host::{self, DiskPlan, HostFiles, check_empty, check_port};
+use crate::cli::host::{self, DiskPlan, HostFiles, check_empty, check_port, check_usable};
 use crate::cli::output::print_line;
 use clap::{Args, ValueHint, value_parser};
 use mooseng_core::env::Address;
@@ -40,6 +40,7 @@ pub(super) fn run(options: &AddDiskOptions, timeout: Duration) -> Result<(), Cli
     let (_lock, mut config) = (files.lock()?, files.load()?);
     let next = config.disks.iter().map(|(disk, _)| disk.port.saturating_add(1)).max().unwrap_or(PORT_FIRST);
     let disk = DiskPlan::parse(&options.disk, options.port.unwrap_or(next))?;
+    check_usable(&files, &disk.data)?;
     let same = config.disks.iter().find(|(other, _)| other.name == disk.name || other.data == disk.data);
     if let Some((other, _)) = same.filter(|(other, _)| (&other.name, &other.data) != (&disk.name, &disk.data))
     {
