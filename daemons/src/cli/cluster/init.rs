@@ -42,6 +42,7 @@ pub(super) fn run(options: &InitOptions) -> Result<(), CliError> {
         let Some(token) = files.unfinished().filter(|token| !token.is_empty()) else {
             return Err(config.already_joined(&files));
         };
+        options.host.check_unchanged(&files, &config)?;
         files.remove(FOUNDING)?;
         print_line(format_args!(
             "cluster {} created; this host runs {}",

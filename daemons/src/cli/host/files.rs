@@ -281,6 +281,11 @@ impl HostFiles {
         Ok(config)
     }
 
+    /// A text from the `[meta]` section of `node.toml`.
+    pub(super) fn meta_setting(&self, name: &str) -> Option<String> {
+        parse(&self.node_settings(), |table| text(table, "meta", name).map(str::to_owned)).ok()
+    }
+
     pub(in crate::cli) fn save_credentials(&self, enrolment: &Enrolment) -> Result<(), CliError> {
         if let Some((credential, master_key)) = &enrolment.metadata {
             save_master_key(&self.master_key(), master_key)?;

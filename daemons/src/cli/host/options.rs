@@ -2,7 +2,7 @@
 
 #![allow(clippy::disallowed_types, reason = "binds real sockets to check that ports are free")]
 
-use super::files::{HostFiles, failure_at};
+use super::files::{HostConfig, HostFiles, failure_at};
 use super::services::uses_systemd;
 use crate::cli::failure::CliError;
 use crate::machine::describe_listen_error;
@@ -15,6 +15,8 @@ use std::fs::{self, DirEntry};
 use std::net::{IpAddr, TcpListener, UdpSocket};
 use std::path::{Path, PathBuf};
 
+const META_PORT: u16 = 9421;
+const CHUNK_PORT: u16 = 9431;
 const DEFAULT_DISK: &str = "data";
 /// Reserved for documentation, so only the default route leads there. Nothing is sent.
 const ELSEWHERE: &str = "192.0.2.1:9";
@@ -33,10 +35,10 @@ pub(in crate::cli) struct HostOptions {
     #[arg(long, value_name = "HOST")]
     address: Option<String>,
     /// Port of the metadata server
-    #[arg(long, value_name = "NUMBER", default_value_t = 9421, value_parser = value_parser!(u16).range(1..))]
+    #[arg(long, value_name = "NUMBER", default_value_t = META_PORT, value_parser = value_parser!(u16).range(1..))]
     port: u16,
     /// First of the chunk servers' consecutive ports
-    #[arg(long, value_name = "NUMBER", default_value_t = 9431, value_parser = value_parser!(u16).range(1..))]
+    #[arg(long, value_name = "NUMBER", default_value_t = CHUNK_PORT, value_parser = value_parser!(u16).range(1..))]
     chunk_port: u16,
     /// Data directory of the metadata server [default: /var/lib/mooseng/meta]
     #[arg(long, value_name = "DIRECTORY", value_hint = ValueHint::DirPath)]
@@ -89,6 +91,50 @@ impl DiskPlan {
 }
 
 impl HostOptions {
+    /// Refuses flags that contradict the files of an earlier run. Servers may have used those files already.
+    pub(in crate::cli) fn check_unchanged(
+        &self,
+        files: &HostFiles,
+        config: &HostConfig,
+    ) -> Result<(), CliError> {
+        let differs = |flag: Option<&str>, saved: &str| flag.is_some_and(|flag| flag != saved);
+        if differs(self.name.as_deref(), &config.name) {
+            return Err(CliError::Other(format!(
+                "name: this host has joined already, as {}, and cannot be renamed; omit --name",
+                config.name
+            )));
+        }
+        let address = self.address.as_deref().map(|address| address.trim_matches(['[', ']']));
+        let meta_data = self.meta_data.as_ref().and_then(|data| std::path::absolute(data).ok());
+        let meta_data = meta_data.zip(files.meta_setting("data").map(PathBuf::from));
+        let listen = files.meta_setting("listen").filter(|_| self.port != META_PORT);
+        let saved = || config.disks.iter().map(|(disk, _)| disk);
+        let mut has_other_disks = self.no_disk && !config.disks.is_empty();
+        for text in &self.disk {
+            let given = DiskPlan::parse(text, self.chunk_port)?;
+            has_other_disks |= !saved().any(|disk| disk.name == given.name && disk.data == given.data);
+        }
+        let has_other_port = self.chunk_port != CHUNK_PORT
+            && saved().next().is_some_and(|first| first.port != self.chunk_port);
+        let (node, disks) = (files.node_settings(), files.disk_settings("*"));
+        let both = format!("{} and {}", node.display(), disks.display());
+        let (node, disks) = (node.display().to_string(), disks.display().to_string());
+        let checks = [
+            ("rack", differs(self.rack.as_deref(), &config.rack), &both),
+            ("address", differs(address, &config.address), &both),
+            ("meta-data", meta_data.is_some_and(|(given, old)| given != old), &node),
+            ("port", listen.is_some_and(|old| !old.ends_with(&format!(":{}", self.port))), &node),
+            ("disk", has_other_disks, &disks),
+            ("chunk-port", has_other_port, &disks),
+        ];
+        match checks.into_iter().find(|(_, is_changed, _)| *is_changed) {
+            Some((flag, _, paths)) => Err(CliError::Other(format!(
+                "{flag}: this host has joined already, with another value; omit the flag, or edit {paths}"
+            ))),
+            None => Ok(()),
+        }
+    }
+
     /// Fills in the defaults. The default address is the one from which this computer reaches `server`.
     pub(in crate::cli) fn plan(
         &self,

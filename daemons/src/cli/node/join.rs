@@ -41,7 +41,7 @@ pub(super) fn run(options: &JoinOptions, timeout: Duration) -> Result<(), CliErr
     run_without_credential(async |env| {
         match plan.filter(|_| !files.is_member()) {
             Some(plan) => enrol(&env, &files, &token, (&plan, options.keep_data), timeout).await?,
-            None => return_to_cluster(&env, &files, &token, timeout).await?,
+            None => return_to_cluster(&env, &files, &token, &options.host, timeout).await?,
         }
         files.remove(JOINING)?;
         let config = files.load()?;
@@ -97,6 +97,7 @@ async fn return_to_cluster(
     env: &RealEnv,
     files: &HostFiles,
     token: &Token,
+    options: &HostOptions,
     timeout: Duration,
 ) -> Result<(), CliError> {
     let config = files.load()?;
@@ -106,13 +107,19 @@ async fn return_to_cluster(
     {
         return Err(config.already_joined(files));
     }
+    options.check_unchanged(files, &config)?;
     let HostConfig { name, rack, address, number, .. } = &config;
     let host =
         JoiningHost { name: name.clone(), rack: rack.clone(), address: address.clone(), number: number.0 };
     let (enrolment, mut leader) = match redeem(env, files, token, host, timeout).await {
         // An unfinished join has its files, and its token is not one for readmission.
         Err(_) if files.unfinished().is_some() => return Ok(()),
-        result => result?,
+        Err(error) => {
+            return Err(CliError::Other(format!(
+                "this host has joined already, as {name}, and needs a token only for new certificates; {error}"
+            )));
+        }
+        Ok(redeemed) => redeemed,
     };
     files.save_credentials(&enrolment)?;
     for (disk, _) in &config.disks {
