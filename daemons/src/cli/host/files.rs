@@ -174,7 +174,7 @@ impl HostFiles {
         self.path(NODE)
     }
 
-    pub(super) fn disk_settings(&self, name: &str) -> PathBuf {
+    pub(in crate::cli) fn disk_settings(&self, name: &str) -> PathBuf {
         self.path(&format!("disks/{name}.toml"))
     }
 

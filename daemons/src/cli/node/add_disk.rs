@@ -7,7 +7,7 @@ use crate::cli::host::{self, DiskPlan, HostFiles, check_empty, check_port, check
 use crate::cli::output::print_line;
 use clap::{Args, ValueHint, value_parser};
 use mooseng_core::env::Address;
-use mooseng_net::hosts::{LeaderRoute, add_disk};
+use mooseng_net::hosts::{LeaderError, LeaderRoute, add_disk};
 use mooseng_net::rpc::ChannelConfig;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -46,21 +46,28 @@ pub(super) fn run(options: &AddDiskOptions, timeout: Duration) -> Result<(), Cli
     {
         let (name, data) = (&other.name, other.data.display());
         return Err(CliError::Other(format!(
-            "disk: {name} exists, at {data}; choose another name and directory"
+            "disk: {name} exists, at {data}; choose another name and directory. If it is retired, {}",
+            replacement_steps(&files, name)
         )));
     }
     let existing = same.map(|(_, server)| *server);
     run_without_credential(async |env| {
-        let server = match existing {
-            Some(server) => server,
-            None => {
-                check_empty(&disk.data)?;
-                check_port(&config.address, disk.port)?;
-                let health = leader_health(&mut host::leader(&env, &files, &config)?).await?;
-                let members =
-                    health.members.iter().map(|member| Address::new(member.address.as_str())).collect();
-                let mut leader = LeaderRoute::new(&env, members, ChannelConfig::default(), timeout);
-                let chunk = add_disk(&mut leader, &disk.name).await?;
+        if existing.is_none() {
+            check_empty(&disk.data)?;
+            check_port(&config.address, disk.port)?;
+        }
+        let health = leader_health(&mut host::leader(&env, &files, &config)?).await?;
+        let members = health.members.iter().map(|member| Address::new(member.address.as_str())).collect();
+        let mut leader = LeaderRoute::new(&env, members, ChannelConfig::default(), timeout);
+        // For a known name, the leader repeats the number, or refuses it if the disk is retired.
+        let server = match (add_disk(&mut leader, &disk.name).await, existing) {
+            (Err(LeaderError::Refused(status)), Some(_)) if status.message.contains("retired") => {
+                let steps = replacement_steps(&files, &disk.name);
+                return Err(CliError::Other(format!("disk: {} is retired; {steps}", disk.name)));
+            }
+            (result, Some(server)) => result.map(|_| server)?,
+            (result, None) => {
+                let chunk = result?;
                 files.install_disk(&config, &disk, &chunk)?;
                 chunk.0
             }
@@ -69,4 +76,13 @@ pub(super) fn run(options: &AddDiskOptions, timeout: Duration) -> Result<(), Cli
         config.disks = vec![(disk, server)];
         host::start_disks(&env, &files, &config, options.wait).await
     })
+}
+
+/// How to use the directory of a retired disk again.
+fn replacement_steps(files: &HostFiles, name: &str) -> String {
+    format!(
+        "run `systemctl disable --now mooseng-chunk@{name}`, delete {}, and add the empty directory as \
+         NEW_NAME=DIRECTORY",
+        files.disk_settings(name).display()
+    )
 }
