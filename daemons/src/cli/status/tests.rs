@@ -9,6 +9,7 @@ use mooseng_net::proto::admin::{
 };
 use mooseng_net::proto::chunk::ChunkStatusReply;
 use mooseng_net::proto::cluster::{ChunkServerLiveness, DiskSpaceLevel, GroupStatus, StatusReply};
+use mooseng_net::proto::hosts::{HostDisk, HostStage, HostStatus};
 use mooseng_net::proto::raft::ReplicaState;
 use mooseng_net::rpc::{CallError, Status};
 
@@ -322,4 +323,25 @@ fn text_from_a_server_cannot_break_a_line() {
         report(survey).chunk_servers[0].rack = "a\nb".into();
         assert!(printed(survey).contains("  a\\nb  "));
     });
+}
+
+fn host_with_disk(server: u64) -> HostStatus {
+    let (disks, stage) = (vec![HostDisk { name: "b".into(), server }], HostStage::Member as i32);
+    HostStatus { number: 4, name: "node4".into(), disks, stage, ..Default::default() }
+}
+
+#[test]
+fn a_host_without_a_registered_server_is_a_warning() {
+    check(Level::Warning, "node4 has joined, but has no registered chunk server", |survey| {
+        survey.hosts.push(host_with_disk(104));
+    });
+}
+
+#[test]
+fn the_advice_names_the_unit_of_a_known_disk() {
+    let mut survey = healthy();
+    survey.hosts.push(host_with_disk(101));
+    assert_eq!(Verdict::of(&survey).level(), Level::Healthy);
+    set_liveness(&mut survey, ChunkServerLiveness::Silent);
+    assert!(printed(&survey).contains("mooseng-chunk@b"));
 }

@@ -136,9 +136,10 @@ fn problem(survey: &Survey, member: &MemberHealth) -> Option<String> {
             ));
         }
         (Err(error), _) => {
-            return Some(format!(
-                "does not answer ({error}); start it with `mooseng meta`, or check the network"
-            ));
+            let start = survey
+                .host_of(member.server)
+                .map_or("`mooseng meta`", |_| "`systemctl start mooseng-meta` on that host");
+            return Some(format!("does not answer ({error}); start it with {start}, or check the network"));
         }
         (Ok(status), _) if status.server != member.server => {
             return Some(format!("is gone: server {} has its address, and will replace it", status.server));

@@ -7,6 +7,7 @@ use crate::cli::status::survey::Survey;
 use mooseng_net::proto::admin::{ChunkServerHealth, LeaderReport, SliceHealthCounts};
 use mooseng_net::proto::backup::BackupReport;
 use mooseng_net::proto::cluster::ChunkServerLiveness;
+use mooseng_net::proto::hosts::HostStage;
 use std::collections::BTreeMap;
 
 /// A chunk server with less free space than two of the largest parts counts as full.
@@ -44,6 +45,17 @@ pub(super) fn judge_servers(topic: &mut Topic, survey: &Survey, report: &LeaderR
         }
         judge_mode(topic, report, chunk);
     }
+    // The report omits retired disks too, so one missing disk proves nothing. `judge_host` covers metadata hosts.
+    for host in survey.hosts.iter().filter(|host| host.stage() == HostStage::Member && !host.metadata) {
+        let is_registered = host.disks.iter().any(|disk| all.iter().any(|chunk| chunk.server == disk.server));
+        if !is_registered && !host.disks.is_empty() {
+            let name = &host.name;
+            topic.warn(format!(
+                "{name} has joined, but has no registered chunk server; start its servers and read their logs, or \
+                 run `mooseng node remove {name}`"
+            ));
+        }
+    }
     let is_counted = all.iter().all(|chunk| chunk.liveness() != ChunkServerLiveness::Unspecified);
     if is_counted && alive().filter(|chunk| chunk.free > 0).count() < 2 {
         topic.warn("writes wait or fail, because two copies need two servers with space; start another one");
@@ -68,19 +80,22 @@ fn problem(survey: &Survey, report: &LeaderReport, chunk: &ChunkServerHealth) ->
     let is_fresh = report.slices.is_some_and(|counts| counts.age_ms <= FRESH_MS_MAX);
     let parts_min = if is_fresh { chunk.parts_expected } else { chunk.parts_expected / 2 };
     let silence = human_duration(chunk.silent_ms);
+    let unit = survey.host_of(chunk.server).and_then(|host| {
+        let disk = host.disks.iter().find(|disk| disk.server == chunk.server)?;
+        Some(format!("`systemctl start mooseng-chunk@{}` on {}", disk.name, host.name))
+    });
+    let start = unit.as_deref().unwrap_or("`mooseng chunk`");
     Some(match (chunk.liveness(), survey.chunks.get(&chunk.server)) {
         (ChunkServerLiveness::Unspecified, _) => "has not reported to the new leader yet".to_owned(),
         (ChunkServerLiveness::Silent, _) => {
-            format!("has been silent for {silence}; start it with `mooseng chunk`")
+            format!("has been silent for {silence}; start it with {start}")
         }
         (ChunkServerLiveness::Lost, _) => {
             let retire = format!("`mooseng node retire {}`", chunk.server);
-            format!(
-                "is lost after {silence} of silence; start it with `mooseng chunk`, or remove it with {retire}"
-            )
+            format!("is lost after {silence} of silence; start it with {start}, or remove it with {retire}")
         }
         (ChunkServerLiveness::Alive, Some(Err(error))) => {
-            format!("does not answer ({error}); start it with `mooseng chunk`, or check the network")
+            format!("does not answer ({error}); start it with {start}, or check the network")
         }
         (ChunkServerLiveness::Alive, Some(Ok(reply))) if !reply.write_error.is_empty() => format!(
             "takes no new parts, because its disk refuses writes ({}); repair the disk, or run `mooseng node drain {}`",
