@@ -75,7 +75,9 @@ pub(in crate::cli) fn run(matches: &ArgMatches) -> Result<(), CliError> {
             let subject = Some(revoke_identity_request::Subject::Principal(principal.to_string()));
             let (leader, request) = (&mut Leader::new(&env, settings), RevokeIdentityRequest { subject });
             call(leader, async |client, deadline| client.revoke_identity(&request, deadline).await).await?;
-            print_line(format_args!("{principal} is no longer admitted"))
+            print_line(format_args!(
+                "{principal} is no longer admitted; check the spelling, because the cluster accepts any name here"
+            ))
         }),
     }
 }
