@@ -1,7 +1,7 @@
 //! Tests specific to `RealEnv`: startup, halting and operating system errors.
 
 use super::*;
-use crate::testing::{TempDir, WAIT_MAX, runtime, wait_until};
+use crate::testing::{TempDir, WAIT_MAX, adopt, runtime, wait_until};
 use bytes::Bytes;
 use mooseng_core::env::{
     Address, Body, Conn, Disk, DiskError, File, Frame, FrameReceiver, FrameSender, Listener, Net, NetError,
@@ -160,6 +160,7 @@ fn port_in_use_error_has_a_remedy() {
 #[test]
 fn malformed_addresses_are_errors() {
     run(|env, _, _| async move {
+        adopt(&env, "meta/1");
         for bad in ["", "nonsense", "127.0.0.1", "127.0.0.1:", "127.0.0.1:99999", "[::1:1", "no host:1"] {
             let address = Address::new(bad);
             let listen = env.net().listen(&address).await.map(|_| ());
@@ -185,10 +186,13 @@ type Halves = (TcpSender<Tcp>, TcpReceiver<Tcp>);
 
 /// Returns a connection, and its peer as a raw socket.
 async fn connection(env: &RealEnv) -> (Halves, TcpStream) {
+    adopt(env, "meta/1");
     let mut listener = env.net().listen(&Address::new("127.0.0.1:0")).await.unwrap();
-    let peer = TcpStream::connect(listener.address().as_str()).unwrap();
+    let address = listener.address();
+    let (accepted, peer) = futures::join!(listener.accept(), env.net().connect(&address));
+    let peer = peer.unwrap().into_plain_socket();
     peer.set_read_timeout(Some(WAIT_MAX)).unwrap();
-    (listener.accept().await.unwrap().conn.split(), peer)
+    (accepted.unwrap().conn.split(), peer)
 }
 
 fn small() -> Frame<RealExtent> {

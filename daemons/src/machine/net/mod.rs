@@ -223,6 +223,23 @@ impl<S: Streams> Conn for TcpConn<S> {
     }
 }
 
+#[cfg(test)]
+impl TcpConn<Tcp> {
+    /// The blocking socket of a loopback connection, after its handshake.
+    pub(super) fn into_plain_socket(self) -> std::net::TcpStream {
+        use std::os::fd::AsFd;
+        let secure::Reader::Plain(reader) = self.secured.reader else {
+            panic!("the connection is encrypted")
+        };
+        let stream: &tokio::net::TcpStream = reader.as_ref();
+        let socket = std::net::TcpStream::from(stream.as_fd().try_clone_to_owned().expect("dup"));
+        socket.set_nonblocking(false).expect("fcntl");
+        // Dropping the writer would end the stream.
+        std::mem::forget(self.secured.writer);
+        socket
+    }
+}
+
 /// Why a connection closed, if it has. Shared by both halves.
 #[derive(Clone, Default)]
 struct SocketCloseReason(Arc<OnceLock<String>>);
