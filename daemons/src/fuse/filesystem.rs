@@ -7,6 +7,7 @@ use super::convert::{
     xattr_mode,
 };
 use super::errno::errno;
+use super::kernel_checks_permissions;
 use super::locks::LockRequest;
 use super::process::Process;
 use bytes::Bytes;
@@ -30,7 +31,7 @@ use std::time::SystemTime;
 /// Capabilities requested from the kernel: parallel lookups in a directory, cached symlinks (they never
 /// change), clearing of set-id bits by the file system, adaptive READDIRPLUS, file locks (so that they hold
 /// across mounts), lookups of `.` and `..` (so that file handles outlive the kernel's cache), and ACLs.
-const CAPABILITIES: [InitFlags; 11] = [
+const CAPABILITIES: [InitFlags; 10] = [
     // Direct I/O from libaio and io_uring runs in parallel.
     InitFlags::FUSE_ASYNC_DIO,
     InitFlags::FUSE_PARALLEL_DIROPS,
@@ -41,7 +42,6 @@ const CAPABILITIES: [InitFlags; 11] = [
     InitFlags::FUSE_POSIX_LOCKS,
     InitFlags::FUSE_FLOCK_LOCKS,
     InitFlags::FUSE_EXPORT_SUPPORT,
-    InitFlags::FUSE_POSIX_ACL,
     // The umask does not apply under a default ACL, so the kernel must leave it to the file system.
     InitFlags::FUSE_DONT_MASK,
 ];
@@ -65,6 +65,10 @@ impl Filesystem for Adapter {
         // Ignore capabilities that an older kernel lacks.
         for capability in CAPABILITIES {
             let _ = config.add_capabilities(capability);
+        }
+        // This flag also makes the kernel check permissions.
+        if kernel_checks_permissions(self.mount.export()) {
+            let _ = config.add_capabilities(InitFlags::FUSE_POSIX_ACL);
         }
         self.maps_direct_handles = config.add_capabilities(InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP).is_ok();
         let _ = config.set_max_write(WRITE_BYTES_MAX);

@@ -37,7 +37,7 @@ use fuser::{BackgroundSession, Config, MountOption, Session, SessionACL};
 use futures::FutureExt;
 use futures::channel::oneshot;
 use futures::future::Shared;
-use mooseng_core::export::Squash;
+use mooseng_core::export::{Export, Squash};
 use mount_table::MountTable;
 use notifier::Notifier;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
@@ -88,6 +88,12 @@ pub struct Mounted {
     ended: Shared<oneshot::Receiver<()>>,
 }
 
+/// The server checks permissions, but opening a FIFO or a device never reaches it. So the kernel checks them too,
+/// unless all users are squashed: it would use the wrong IDs.
+fn kernel_checks_permissions(export: Option<&Export>) -> bool {
+    export.is_none_or(|export| export.rule.squash != Squash::All)
+}
+
 impl Mounted {
     /// Mounts `mount` at `mount_point`. `source` is the name that `df` shows. Must be called on a tokio
     /// runtime.
@@ -114,9 +120,7 @@ impl Mounted {
             MountOption::CUSTOM(format!("subtype={}", mount_point::SUBTYPE)),
         ];
         let rule = mount.export().map(|export| export.rule);
-        // The server checks permissions, but opening a FIFO or a device never reaches it. If all users are squashed, the
-        // kernel would check with the wrong IDs.
-        if rule.is_none_or(|rule| rule.squash != Squash::All) {
+        if kernel_checks_permissions(mount.export()) {
             config.mount_options.push(MountOption::DefaultPermissions);
         }
         let mut options = options.clone();
