@@ -138,6 +138,10 @@ async fn supervise<E: Env>(
         };
         let old = Some(recovered.replica);
         let lost_replica = |why, members, fenced| GroupStart::Lost(LostReplica { old, members, why, fenced });
+        let directory = disk::group_directory(group);
+        if let Err(error) = remove_other_snapshots(env, &directory, recovered.log.base()).await {
+            return env.halt(format!("{directory}: {error}"));
+        }
         let (state, manifest) = match load(env, group, &recovered).await {
             Ok(loaded) => loaded,
             Err(LoadError::Gone(why)) => {
@@ -220,7 +224,7 @@ impl From<StorageError> for LoadError {
 }
 
 /// Loads the state and manifest of the snapshot that the checkpoint points to. A replica that has just joined
-/// has no snapshot yet.
+/// has no snapshot yet. Changes no file.
 pub(super) async fn load<E: Env>(
     env: &E,
     group: GroupId,
@@ -228,8 +232,6 @@ pub(super) async fn load<E: Env>(
 ) -> Result<(State, Option<Manifest>), LoadError> {
     let directory = disk::group_directory(group);
     let index = recovered.log.base();
-    let removed = remove_other_snapshots(env, &directory, index).await;
-    removed.map_err(|error| LoadError::Failed(format!("{directory}: {error}")))?;
     if index == 0 {
         return Ok((State::new(StateConfig::default()), None));
     }
