@@ -195,6 +195,7 @@ pub const BUGS_OF_SCENARIOS: &[(&str, Bug)] = &[
     ("exports", bug("access-times-unchecked", &["exports"])),
     ("exports", bug("answer-of-another-principal", &["exports"])),
     ("exports", bug("cache-ignores-squash", &["exports"])),
+    ("exports", bug("batch-skips-capabilities", &["exports"])),
     ("exports", bug("capability-for-any-slice", &["exports"])),
     ("exports", bug("capability-of-an-old-epoch", &["exports"])),
     ("exports", bug("capability-without-principal", &["exports"])),
