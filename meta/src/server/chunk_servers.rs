@@ -33,8 +33,10 @@ impl<E: Env> MetaServer<E> {
         let handle = self.group()?;
         let (view, state) = handle.copy().await?;
         if !leads(&view) {
-            let leader = view.leader.and_then(|(_, address)| address);
-            return Err(Status::not_leader(leader));
+            // A replica without a vote never gives up on its leader. Its redirects would keep callers from the new one.
+            let now = self.env.clock().now();
+            let leader = view.leader.clone().filter(|(leader, _)| view.silence(*leader, now).is_none());
+            return Err(Status::not_leader(leader.and_then(|(_, address)| address)));
         }
         self.with_registry(|registry| registry.lead(view.answer.term, self.env.clock().now()));
         Ok((handle, view, state))
