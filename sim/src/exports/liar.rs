@@ -103,9 +103,15 @@ impl Liar {
             }
         }
         for capability in &kept {
-            let is_accepted = self.use_capability(*capability, 0).await.is_ok();
-            lock(&self.oracle)
-                .require(is_accepted, || format!("a valid capability is refused: {capability:?}"));
+            let mut result = self.use_capability(*capability, 0).await;
+            // An overloaded server or a lost connection says nothing about the capability.
+            while result.as_ref().is_err_and(|error| Miss::of(error).is_some()) {
+                sleep(&self.env, PAUSE).await;
+                result = self.use_capability(*capability, 0).await;
+            }
+            lock(&self.oracle).require(result.is_ok(), || {
+                format!("a valid capability is refused: {capability:?}: {result:?}")
+            });
         }
         let cut = kept[0].1.server;
         let (node, servers) =
