@@ -200,7 +200,7 @@ impl Iterator for ImageChunks {
         let bytes_max = self.chunk_bytes.max(HEADER_BYTES + RECORD_BYTES_MAX);
         assert!(chunk.len() > HEADER_BYTES && chunk.len() <= bytes_max, "chunk size out of bounds");
         let format = match &self.state {
-            state if plant!("image-has-the-format-of-its-build", false, state.applied() > 0) => FORMAT,
+            _ if plant!("image-has-the-format-of-its-build", false, self.state.applied() > 0) => FORMAT,
             state if state.level() > Level::BASE => newest_format(state.level()),
             state if state.uses_flags => FORMAT_FLAGS,
             state if state.inline.len() > 0 => FORMAT_INLINE,

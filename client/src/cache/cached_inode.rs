@@ -80,12 +80,10 @@ impl CachedInode {
         match self.permissions {
             Some(permissions) if permissions.needs_acl(caller) => {
                 probe!("a cached inode needs its ACL");
-                let by_mode =
-                    || Permissions { acls: AclSummary::NONE, ..permissions }.may(caller, access, None);
                 plant!(
                     "cache-ignores-acl",
                     Some(permissions.may(caller, access, Some(self.access_acl()?))),
-                    Some(by_mode())
+                    Some(Permissions { acls: AclSummary::NONE, ..permissions }.may(caller, access, None))
                 )
             }
             Some(permissions) => Some(permissions.may(caller, access, None)),

@@ -242,8 +242,11 @@ pub(crate) fn add_host(
     while is_used(state, number) || is_used(state, number + FIRST_DISK_OFFSET) {
         number += 1;
     }
-    let removed = || state.hosts().find(|(_, host)| host.stage == Stage::Removed).map(|(number, _)| number.0);
-    let number = plant!("host-number-reused", None, removed()).unwrap_or(number);
+    let number = plant!(
+        "host-number-reused",
+        number,
+        state.hosts().find(|(_, host)| host.stage == Stage::Removed).map_or(number, |(removed, _)| removed.0)
+    );
     state.next_number.insert((), NextNumber { host: number + 1, ..next });
     let NewHost { name, rack, address, .. } = host.clone();
     let (disks, stage, successor) = (Vec::new(), Stage::Member, None);

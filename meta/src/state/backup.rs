@@ -135,8 +135,8 @@ impl State {
     }
 
     fn is_needed(&self, slice: SliceId, released: u64) -> bool {
-        self.backups.iter().any(|(stage, backup)| {
-            plant!("running-backup-holds-nothing", true, *stage == BackupStage::Newest)
+        self.backups.iter().any(|(_stage, backup)| {
+            plant!("running-backup-holds-nothing", true, *_stage == BackupStage::Newest)
                 && backup.needs(slice, released)
         })
     }
@@ -191,7 +191,11 @@ impl State {
         let is_newest = |index: &u64| self.newest_backup().is_some_and(|(newest, _)| newest == *index);
         match command {
             BackupCommand::Begin => {
-                plant!("backup-releases-the-old-one-first", None, self.backups.remove(&BackupStage::Newest));
+                plant!(
+                    "backup-releases-the-old-one-first",
+                    (),
+                    _ = self.backups.remove(&BackupStage::Newest)
+                );
                 self.backups.insert(BackupStage::Running, self.backup_record(time));
             }
             BackupCommand::Confirm { index } if is_newest(index) => {}
