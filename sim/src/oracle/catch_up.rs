@@ -11,7 +11,7 @@ use mooseng_core::time::Instant;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Enough for an election, or for a second offer of a snapshot.
+/// Enough for an election, or for the transfer of a snapshot.
 const CATCH_UP_MAX: Duration = Duration::from_secs(3);
 
 #[derive(Default)]
@@ -20,6 +20,8 @@ pub struct CatchUp {
     leader: Option<NodeName>,
     /// An index that was applied somewhere at this time, and that all voters must reach.
     goal: (Instant, u64),
+    /// A snapshot could not be fetched, and some voter is still behind. The leader's timeout for its offer then decides.
+    has_failed_fetch: bool,
 }
 
 struct RunningReplica {
@@ -44,6 +46,7 @@ impl CatchUp {
             (Event::Cleared { .. }, Some(own)) => own.is_uncertain = false,
             (Event::Members { voters, .. }, Some(own)) => own.voters.clone_from(voters),
             (Event::Fenced { .. }, _) => _ = self.replicas.remove(&node),
+            (Event::Note(text), _) if text.contains("could not be fetched") => self.has_failed_fetch = true,
             (Event::Elected { .. }, _) => self.leader = Some(node),
             _ => {}
         }
@@ -70,10 +73,11 @@ impl Oracle for CatchUp {
                 let waited = seen.at.since(since.max(self.goal.0));
                 match self.straggler() {
                     None => {
+                        self.has_failed_fetch = false;
                         self.goal =
                             (seen.at, self.replicas.values().map(|own| own.applied).max().unwrap_or(0))
                     }
-                    Some((node, own)) if waited >= CATCH_UP_MAX => {
+                    Some((node, own)) if waited >= CATCH_UP_MAX && !self.has_failed_fetch => {
                         let state = match own.is_uncertain {
                             true => "still has an uncertain log tail".to_owned(),
                             false => format!("has applied only {} of {} entries", own.applied, self.goal.1),
