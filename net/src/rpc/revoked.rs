@@ -5,7 +5,7 @@ use mooseng_core::plant;
 use std::collections::BTreeSet;
 use std::sync::{Arc, PoisonError, RwLock};
 
-/// What a revoked principal is told when it connects.
+/// The refusal that a server sends when a revoked principal connects.
 pub const REMOVED: &str = "this host or credential was removed from the cluster";
 
 /// Clones share the set. It only grows, so a report from a replica that lags behind revives no principal.

@@ -345,7 +345,7 @@ impl<'a> BackupRun<'a> {
         self.finish("restored", async move { reader.adopt_one_of(&candidates).await })
     }
 
-    /// The old group returns while the new one is down, and is told to release the backup's data.
+    /// The old group returns while the new one is down, and the operator releases the backup's data on it.
     fn revive_old_group(&mut self) {
         self.kill(NEW);
         self.start(OLD);
