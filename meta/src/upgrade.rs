@@ -26,8 +26,7 @@ pub struct Survey {
     /// The end of the leader's log, and how much of it the leader has applied.
     pub last_index: u64,
     pub applied: u64,
-    /// The voters are changing.
-    pub is_joint: bool,
+    pub is_changing_voters: bool,
     pub servers: Vec<SurveyedServer>,
 }
 

@@ -479,6 +479,7 @@ pub const BUGS_ELSEWHERE: &[(&str, &str)] = &[
     ("new-write-passes-waiting-ones", "scenarios/tests/all/stories.rs"),
     ("snapshot-ignores-state-size", "meta/src/group/driver/snapshots.rs"),
     ("snapshot-block-number-ignored", "sim/src/machine/tests/neighbours.rs"),
+    ("change-of-voters-not-completed", "meta/src/group/replica/tests/basic.rs"),
     ("replaced-voter-awaited", "scenarios/tests/all/group.rs"),
     ("any-caller-may-forward", "net/src/rpc/tests/rights.rs"),
     ("server-role-not-checked", "net/src/rpc/tests/rights.rs"),

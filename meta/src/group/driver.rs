@@ -256,6 +256,7 @@ impl<M: StateMachine> RaftGroup<M> {
             snapshot: self.replica.checkpoint(),
             state_hash: self.state.hash(),
             is_disputed: self.is_disputed(),
+            is_changing_voters: self.replica.is_changing_voters(),
             space_level: self.space.level(),
             loads,
             heard: self.peers.last_heard(self.replica.members()),

@@ -67,6 +67,8 @@ pub struct Replica {
     members: Members,
     /// (Rank among the voters, number of voters).
     voter_rank: (usize, usize),
+    /// While leading: the entry that completes the last change of the voters. See [`Self::is_changing_voters`].
+    change_end: u64,
     mode: ReplicaMode,
     promise: VotePromise,
     lease: LeaderLease,
@@ -125,6 +127,7 @@ impl Replica {
             node,
             members: Members::default(),
             voter_rank: (0, 0),
+            change_end: 0,
             mode,
             echo: (0, ReplicaId(0), 0),
             leader_term: None,
@@ -171,6 +174,9 @@ impl Replica {
             _ => self.node.raft.election_elapsed += 1,
         }
         self.after_step(now);
+        if self.last() < self.change_end {
+            let _ = self.propose(vec![Default::default()], now);
+        }
     }
 
     /// Checks the conditions for campaigning that raft-rs does not know about.
@@ -430,6 +436,7 @@ impl Replica {
         if self.leader_term != leads.then_some(term) {
             if let Some(term) = self.leader_term.take() {
                 self.lease.end();
+                self.change_end = 0;
                 self.notices.push(Notice::SteppedDown { term });
             }
             if leads {

@@ -51,6 +51,7 @@ impl<E: Env> AdminService<E> {
         let mut report = LeaderReport {
             server: self.server.identity.server.0,
             term: group.answer.term,
+            changing_voters: group.is_changing_voters,
             chunk_servers: chunk_servers(&state, &registry, now),
             garbage: state.garbage_count() as u64,
             repaired: self.server.with_progress(|progress| progress.repaired),

@@ -159,7 +159,7 @@ fn next_server(survey: &Survey) -> Result<&SurveyedServer, RestartStep> {
 
 /// The step to take if a server is restarting or missing, or if the voters are changing.
 fn absence(survey: &Survey) -> Option<RestartStep> {
-    if survey.is_joint || survey.servers.iter().any(|server| server.restarting) {
+    if survey.is_changing_voters || survey.servers.iter().any(|server| server.restarting) {
         return Some(RestartStep::Wait);
     }
     let missing = survey.servers.iter().find(|server| server.report.is_none() && !server.lost)?;

@@ -47,7 +47,7 @@ fn survey(next_levels: Option<Levels>) -> Survey {
         term: 7,
         last_index: 50,
         applied: 50,
-        is_joint: false,
+        is_changing_voters: false,
         servers,
     }
 }
@@ -116,7 +116,7 @@ fn no_server_restarts_while_another_is_missing_or_behind() {
     let behind = blocked("metadata server 2 on node2 is behind");
     assert_eq!(step_after(|survey| report(survey, 2).applied = 49), behind);
     assert_eq!(step_after(|survey| report(survey, 2).replica = 0), behind);
-    assert_eq!(step_after(|survey| survey.is_joint = true), RestartStep::Wait);
+    assert_eq!(step_after(|survey| survey.is_changing_voters = true), RestartStep::Wait);
     let too_old = step(&Survey { level: Level::HOSTS, ..survey(OLD) });
     assert_eq!(
         too_old,

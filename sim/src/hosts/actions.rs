@@ -190,7 +190,7 @@ impl HostsRun<'_> {
                 handle && state.chunk_server(ServerId(100 + host.number().0)).is_some()
             };
             if found != expected
-                || members.is_joint()
+                || view.is_changing_voters
                 || members.voters().len() != count
                 || !hosts.iter().all(is_current)
             {

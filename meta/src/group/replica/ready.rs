@@ -176,6 +176,11 @@ impl Replica {
         let Some(next) = self.members_after(&change, &newcomers) else { return };
         let Ok(conf) = self.node.apply_conf_change(&change) else { return };
         self.node.mut_store().set_conf_state(conf);
+        let drops_a_quorum =
+            !next.is_joint() && (self.members.is_joint() || self.members.voters() != next.voters());
+        if drops_a_quorum && self.leader_term.is_some() {
+            self.change_end = plant!("change-of-voters-not-completed", self.last() + 1, 0);
+        }
         self.set_members(next);
         // raft-rs would keep leading or campaigning as a non-voter, and then panic.
         if !self.members.votes(self.own) && self.node.raft.state != StateRole::Follower {

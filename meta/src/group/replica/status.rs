@@ -80,6 +80,15 @@ impl Replica {
         self.leader_term.is_some() && self.node.raft.apply_to_current_term()
     }
 
+    /// Whether an election may still need a majority of the old voters. Only a leader knows all such cases.
+    ///
+    /// A follower uses a configuration once it knows that it is committed, and saves that knowledge only with a later
+    /// entry. So the leader appends one, and the change is complete when a majority has it.
+    pub fn is_changing_voters(&self) -> bool {
+        let is_new_leader = self.leader_term.is_some() && !self.is_ready_leader();
+        self.members.is_joint() || self.applied < self.change_end || is_new_leader
+    }
+
     /// Whether the lease is valid but has less than half its length left.
     pub fn lease_expires_soon(&self, now: Instant) -> bool {
         self.holds_lease(now) && !self.holds_lease(now + self.config.lease / 2)

@@ -48,7 +48,7 @@ impl<E: Env> MetaServer<E> {
             term,
             last_index: view.answer.end.index,
             applied: view.applied,
-            is_joint: view.answer.members.is_joint(),
+            is_changing_voters: view.is_changing_voters,
             servers,
         };
         self.upgrade.planner().mark_restarting(&mut survey, self.env.clock().now());

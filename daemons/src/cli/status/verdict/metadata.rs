@@ -114,7 +114,10 @@ fn judge_quorum(topic: &mut Topic, survey: &Survey) {
             let name = survey
                 .host_of(report.server)
                 .map_or(format!("server {}", report.server), |host| host.name.clone());
-            fact += &format!(", {name} leads; {} more may fail", available - needed)
+            fact += &match report.changing_voters {
+                true => format!(", {name} leads; the voters are changing"),
+                false => format!(", {name} leads; {} more may fail", available - needed),
+            }
         }
     }
     topic.facts.push(fact);
