@@ -320,7 +320,11 @@ fn mismatched_metadata_directories_are_rejected() {
     let meta = |server: &'static str| [&meta[..], &[server]].concat();
     assert_fails(&meta("1"), &format!("data directory {path}: does not exist; create it, or choose another"));
     std::fs::create_dir(&data).expect("a directory");
-    assert_fails(&meta("1"), "identity: not found; run `mooseng cluster init` or `mooseng node join` first");
+    assert_fails(
+        &meta("1"),
+        "identity: not found; run `mooseng cluster init` or `mooseng node join` first. If this server has lost its \
+         disk, name another one with --join",
+    );
     group::create(&data, "127.0.0.1:9999");
     assert_fails(
         &meta("2"),

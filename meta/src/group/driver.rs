@@ -40,6 +40,7 @@ use mooseng_core::env::{Clock, Env};
 use mooseng_core::event::Event;
 use mooseng_core::plant;
 use mooseng_core::time::Instant;
+use mooseng_net::rpc::route::MemberList;
 use mooseng_net::rpc::{Channels, Load};
 use mooseng_storage::{Journal, Manifest, StreamId};
 use peers::Peers;
@@ -58,6 +59,8 @@ pub struct GroupInit<E: Env, S> {
     pub manifest: Option<Manifest>,
     pub journal: Journal<E>,
     pub channels: Channels<E>,
+    /// Receives the members' addresses. The server saves them outside its data directory, to rejoin after its loss.
+    pub member_list: MemberList,
     /// The snapshot directory.
     pub directory: String,
     /// The disk's free space, which the server keeps up to date.
@@ -77,6 +80,7 @@ pub struct RaftGroup<M: StateMachine> {
     journal: Journal<M::Env>,
     inbox: Arc<Inbox<Input<M::State, M::Request>>>,
     peers: Peers<M::Env>,
+    member_list: MemberList,
     persisting: Persisting,
     /// Proposed under (index, term) and not applied yet.
     waiting: VecDeque<(u64, u64, Waiter<M::Proposer>)>,
@@ -109,6 +113,7 @@ impl<M: StateMachine> RaftGroup<M> {
         Self {
             inbox: Arc::new(Inbox::new(config.requests_max, config.messages_max)),
             peers: Peers::new(env.clone(), init.channels, replica.group(), replica.id()),
+            member_list: init.member_list,
             env,
             state,
             config,
@@ -213,6 +218,7 @@ impl<M: StateMachine> RaftGroup<M> {
     fn note_members(&self) {
         let (group, replica) = (self.replica.group(), self.replica.id());
         let members = self.replica.members();
+        self.member_list.set(&members.addresses());
         let (voters, learners) = (members.voters(), members.learners());
         self.env.note(Event::Members { group, replica, voters, learners });
     }

@@ -22,7 +22,7 @@ use mooseng_core::env::Address;
 use mooseng_core::id::{ReplicaId, ServerId};
 use mooseng_core::plant;
 use raft::eraftpb::ConfState;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Max replicas in a configuration. Raft groups have three or five voters.
 pub const MEMBERS_MAX: usize = 32;
@@ -79,6 +79,12 @@ impl Members {
 
     pub fn iter(&self) -> impl Iterator<Item = (ReplicaId, &GroupMember)> {
         self.members.iter().map(|(replica, member)| (*replica, member))
+    }
+
+    /// The addresses of all replicas, sorted. Learners count, because they may lead soon.
+    pub fn addresses(&self) -> Vec<String> {
+        let addresses: BTreeSet<_> = self.members.values().map(|member| member.address.to_string()).collect();
+        addresses.into_iter().collect()
     }
 
     pub fn is_empty(&self) -> bool {

@@ -24,7 +24,6 @@ use mooseng_net::proto::cluster::{
     NextJobReply, NextJobRequest, RegisterChunkServerReply, RegisterChunkServerRequest, SlicesStatus,
 };
 use mooseng_net::rpc::{BodyOf, Call, Code, Status};
-use std::collections::BTreeSet;
 use std::sync::PoisonError;
 
 impl<E: Env> MetaServer<E> {
@@ -238,11 +237,8 @@ pub(super) fn wire_liveness(liveness: ServerLiveness) -> ChunkServerLiveness {
     }
 }
 
-/// The addresses of all replicas. Learners count, because they may lead soon.
 pub(super) fn addresses(view: &GroupView) -> Vec<String> {
-    let addresses: BTreeSet<String> =
-        view.answer.members.iter().map(|(_, member)| member.address.to_string()).collect();
-    addresses.into_iter().collect()
+    view.answer.members.addresses()
 }
 
 /// Does this replica consider itself the leader?

@@ -34,7 +34,7 @@ pub struct MetaServerConfig {
     pub groups: Vec<GroupId>,
     /// Servers to contact if this one has no replica, or has lost it.
     pub join: Option<Vec<Address>>,
-    /// Receives the addresses of the current members, if `advertise` is set.
+    /// Receives the addresses of the current members.
     pub members: MemberList,
     /// If set, receives the revoked principals, for the other endpoints of this process.
     pub revoked: Option<rpc::Revoked>,

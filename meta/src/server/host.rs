@@ -186,6 +186,7 @@ fn new_service<E: Env>(
         manifest,
         journal: journal.clone(),
         channels: server.channels.clone(),
+        member_list: server.config.members.clone(),
         directory: disk::group_directory(group),
         disk: server.disk.clone(),
         segment_bytes: server.config.journal.segment_bytes,

@@ -202,7 +202,8 @@ async fn identity<E: Env>(
             let seeds: &[Address] = config.join.as_deref().unwrap_or_default();
             if seeds.is_empty() {
                 return Err(MetaServerError(format!(
-                    "{file}: not found; run `mooseng cluster init` or `mooseng node join` first"
+                    "{file}: not found; run `mooseng cluster init` or `mooseng node join` first. If this server has lost \
+                     its disk, name another one with --join"
                 )));
             }
             if config.advertise.is_none() && is_wildcard(&config.address) {

@@ -95,6 +95,7 @@ async fn new_group(env: &SimEnv) -> RaftGroup<Counter> {
         segment_bytes: journal.segment_bytes,
         journal: Journal::open(env, "journal", journal).await.expect("a new journal").0,
         channels: Channels::new(env.clone(), Default::default()),
+        member_list: Default::default(),
         directory: "snapshots".into(),
         disk: Default::default(),
         uncertain: None,

@@ -179,10 +179,12 @@ impl Host {
         env.net().adopt(&credential).expect("the credential is valid");
         let (address, files) = (self.address(), self.files.clone());
         let nowhere = self.files().is_misconfigured.then(|| Address::new(format!("{NOWHERE}:1")));
+        let members = self.files().members.clone();
         let mut config = MetaServerConfig {
             cluster: Some(enrolment.cluster),
             advertise: nowhere.or(Some(address.clone())),
-            join: Some(self.files().members.get()),
+            join: Some(members.get()),
+            members,
             master_key: Some(master_key),
             certificates: CERTIFICATES,
             journal: journal(),

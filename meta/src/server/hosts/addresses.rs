@@ -2,7 +2,6 @@
 
 use crate::group::handle::Input;
 use crate::group::members::ADDRESS_BYTES_MAX;
-use crate::server::chunk_servers::addresses;
 use crate::server::{MetaServer, is_wildcard};
 use mooseng_core::env::{Address, Clock, Env, sleep};
 use mooseng_core::id::{GroupId, ServerId};
@@ -30,7 +29,6 @@ pub(in crate::server) async fn announce<E: Env>(server: Arc<MetaServer<E>>, addr
             let Ok(handle) = server.replicas.serving(group) else { continue };
             let Ok(view) = handle.view().await else { continue };
             pause = ANNOUNCE_INTERVAL;
-            server.config.members.set(&addresses(&view));
             handle.notify(Input::Announced { server: own, address: address.clone() });
             let announcement =
                 AddressAnnouncement { group: group.0, server: own.0, address: address.to_string() };
