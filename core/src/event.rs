@@ -98,6 +98,13 @@ pub enum Event {
         index: u64,
         hash: u128,
     },
+    /// The replica could not fetch an offered snapshot. It waits for the leader's next offer.
+    SnapshotFetchFailed {
+        group: GroupId,
+        replica: ReplicaId,
+        index: u64,
+        why: String,
+    },
     /// This replica's current view of the group's membership.
     Members {
         group: GroupId,

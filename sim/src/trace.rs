@@ -152,6 +152,9 @@ pub fn describe_event(event: &Event) -> String {
         Event::SnapshotInstalled { replica, index, .. } => {
             format!("{replica} installed a snapshot of {index}")
         }
+        Event::SnapshotFetchFailed { index, why, .. } => {
+            format!("snapshot {index} could not be fetched: {why}")
+        }
         Event::Members { group, voters, learners, .. } => {
             format!("{group} has the voters {voters:?} and the learners {learners:?}")
         }

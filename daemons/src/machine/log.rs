@@ -109,6 +109,7 @@ fn level_of(event: &Event) -> LogLevel {
         // Notes have no level, and most of them report a problem.
         Event::Note(_)
         | Event::DiskSpace { .. }
+        | Event::SnapshotFetchFailed { .. }
         | Event::Recovered { waits: true, .. }
         | Event::Cleared { .. } => LogLevel::Warning,
         Event::Applied { .. } | Event::SessionEnded { .. } | Event::MapsFull { .. } => LogLevel::Debug,
@@ -157,6 +158,9 @@ fn format_event(event: &Event) -> Option<String> {
         }
         Event::SnapshotInstalled { group, replica, index, .. } => {
             format!("{group}/{replica} installed a snapshot at index {index}")
+        }
+        Event::SnapshotFetchFailed { group, replica, index, why } => {
+            format!("{group}/{replica} could not fetch the snapshot at index {index}: {why}")
         }
         Event::Members { group, replica, voters, learners } => {
             format!("{group}/{replica} membership: voters {voters:?}, learners {learners:?}")

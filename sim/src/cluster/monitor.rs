@@ -389,6 +389,7 @@ fn milestone(event: &Event) -> Option<Milestone> {
         | Event::SessionEnded { .. }
         | Event::DiskSpace { .. }
         | Event::MapsFull { .. }
+        | Event::SnapshotFetchFailed { .. }
         | Event::Note(_) => return None,
     })
 }

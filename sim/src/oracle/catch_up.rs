@@ -46,7 +46,7 @@ impl CatchUp {
             (Event::Cleared { .. }, Some(own)) => own.is_uncertain = false,
             (Event::Members { voters, .. }, Some(own)) => own.voters.clone_from(voters),
             (Event::Fenced { .. }, _) => _ = self.replicas.remove(&node),
-            (Event::Note(text), _) if text.contains("could not be fetched") => self.has_failed_fetch = true,
+            (Event::SnapshotFetchFailed { .. }, _) => self.has_failed_fetch = true,
             (Event::Elected { .. }, _) => self.leader = Some(node),
             _ => {}
         }

@@ -286,7 +286,8 @@ impl<M: StateMachine> RaftGroup<M> {
             Ok(fetched) => fetched,
             Err(why) => {
                 plant!("failed-fetch-blocks-next-offer", self.replica.snapshot_failed(index), ());
-                return self.env.note(Event::Note(format!("snapshot {index} could not be fetched: {why}")));
+                let (group, replica) = (self.replica.group(), self.replica.id());
+                return self.env.note(Event::SnapshotFetchFailed { group, replica, index, why });
             }
         };
         let members = fetched.members.clone();
