@@ -4,8 +4,9 @@ use super::namespace::MountNamespace;
 use super::{can_mount, pause, resume};
 use crate::Cluster;
 use crate::support::{KillOnDrop, wait_for, wait_until};
-use rustix::process::{Signal, kill_process};
+use rustix::process::{Pid, Signal, kill_process};
 use std::fs;
+use std::time::Duration;
 
 /// A line for the whole file system, two for subdirectories, and one that `mount -a` skips.
 const FSTAB: &str = "\
@@ -235,8 +236,7 @@ fn sighup_reloads_settings_and_reopens_the_log(host: &MountNamespace, cluster: &
 fn umount_ends_the_process_after_a_flush(host: &MountNamespace, cluster: &Cluster) {
     host.shell("head -c 1000000 /dev/urandom > data; mount -t mooseng mooseng:/home other");
     let chunk_servers = [101, 102].map(|server| cluster.chunk_process(server).expect("a live process"));
-    pause(&chunk_servers);
-    kill_in_close(host, "other/flushed");
+    buffer_and_pause(host, &chunk_servers, &["other/flushed"]);
     host.shell("umount other");
     let remaining = host.processes_with("/mnt/other");
     resume(&chunk_servers);
@@ -246,8 +246,24 @@ fn umount_ends_the_process_after_a_flush(host: &MountNamespace, cluster: &Cluste
     host.shell("cmp data all/home/flushed");
 }
 
-/// Copies the file `data` while no chunk server replies, and kills the program when it waits in `close`.
-fn kill_in_close(host: &MountNamespace, path: &str) {
+/// Pauses the chunk servers, and leaves a copy of the file `data` at each path, only in the mount's buffer.
+///
+/// A mount buffers only under a delegation, which it may lack or lose on a busy machine. Its writes then wait for the
+/// chunk servers, and this starts again.
+fn buffer_and_pause(host: &MountNamespace, chunk_servers: &[Pid], paths: &[&str]) {
+    wait_until("the mount buffers all writes", || {
+        pause(chunk_servers);
+        let is_buffered = paths.iter().all(|path| kill_in_close(host, path));
+        if !is_buffered {
+            resume(chunk_servers);
+            host.shell(&format!("rm -f {}", paths.join(" ")));
+        }
+        is_buffered
+    });
+}
+
+/// Copies the file `data`, and kills the program when it waits in `close`. Returns false if it does not get that far.
+fn kill_in_close(host: &MountNamespace, path: &str) -> bool {
     let writer = KillOnDrop(host.command(&format!("exec cp data {path}")).spawn().expect("nsenter"));
     let descriptors = format!("/proc/{}/fd", writer.0.id());
     let is_open = || {
@@ -256,7 +272,18 @@ fn kill_in_close(host: &MountNamespace, path: &str) {
         targets.any(|target| target.ends_with(path))
     };
     let is_written = || host.failure(&format!("test $(stat -c %s {path}) = 1000000")).0 == Some(0);
-    wait_until("the writer closes the file", || is_written() && !is_open());
+    for _ in 0..100 {
+        if is_written() && !is_open() {
+            return true;
+        }
+        std::thread::sleep(Duration::from_millis(50));
+    }
+    let call = fs::read_to_string(format!("/proc/{}/syscall", writer.0.id()));
+    eprintln!(
+        "{path}: the writer is in the system call {call:?}; {:?}",
+        host.failure(&format!("ls -l {path} >&2"))
+    );
+    false
 }
 
 /// The soft mount is unmounted last. When it gives up, the hard one has waited longer.
@@ -276,9 +303,7 @@ fn after_umount_a_hard_mount_keeps_its_data_until_all_servers_return() {
     host.shell("cp data hard/first");
     let chunk_servers = [101, 102].map(|server| cluster.chunk_process(server).expect("a live process"));
     let servers = [&chunk_servers[..], &cluster.processes()].concat();
-    pause(&chunk_servers);
-    kill_in_close(&host, "hard/kept");
-    kill_in_close(&host, "soft/dropped");
+    buffer_and_pause(&host, &chunk_servers, &["hard/kept", "soft/dropped"]);
     pause(&servers);
     host.shell("umount -ci /mnt/hard; sleep 2; umount -ci /mnt/soft");
     wait_for_exit(&host, "/mnt/soft");
