@@ -7,7 +7,7 @@
 # both alike. Each round runs the benchmarks of mount.sh on `mooseng up`, and reads a file with cold caches through a
 # mount in another network namespace. The table has the medians.
 #
-# MEASURE names a built `measure`. QUICK=1 makes all workloads small.
+# MEASURE names a built `measure`. QUICK=1 makes all workloads small: a round then takes about a minute.
 set -euo pipefail
 
 die() {
@@ -25,7 +25,7 @@ if [ -z "${MEASURE:-}" ]; then
     cargo build --quiet --release --package mooseng-benches --bin measure
     MEASURE=$(cargo metadata --no-deps --format-version 1 | sed 's/.*"target_directory":"\([^"]*\)".*/\1/')/release/measure
 fi
-file_mib=$([ -n "${QUICK:-}" ] && echo 16 || echo 1024)
+file_mib=$([ -n "${QUICK:-}" ] && echo 256 || echo 1024)
 work=$(mktemp -d)
 trap 'set +e; kill $(jobs -p) 2>/dev/null; wait; rm -rf --one-file-system "$work"' EXIT
 
@@ -80,4 +80,5 @@ awk '!seen[$1]++ { print $1, $3 }' "$work/old.figures" | while read -r name unit
     awk -v name="$name" -v unit="$unit" -v old="$(median old "$name")" -v new="$(median new "$name")" 'BEGIN {
         printf "| %s | %s | %s | %s | %.2f |\n", name, unit, old, new, (unit == "s" || unit == "us") ? old / new : new / old
     }'
-done
+done | awk -F '|' '{ print } !/between_namespaces/ { sum += log($6); rows++ }
+    END { printf "\ngeometric mean on loopback: %.3f\n", exp(sum / rows) }'
