@@ -150,20 +150,7 @@ pub async fn run<E: Env>(env: E, config: MetaServerConfig) -> Result<(), MetaSer
         upgrade: upgrade::UpgradeState::new(&env),
         config,
     });
-    let metadata = MetadataHandler::new(metadata::MetadataService { server: server.clone() });
-    let raft = RaftHandler::new(raft::RaftService { server: server.clone() });
-    let cluster = ClusterHandler::new(cluster::ClusterService { server: server.clone() });
-    let admin = AdminHandler::new(admin::AdminService { server: server.clone() });
-    let services = (raft, (metadata, (cluster, admin)));
-    let services = (services, DrainHandler::new(drain::DrainService { server: server.clone() }));
-    let services = (services, HostsHandler::new(hosts::HostsService { server: server.clone() }));
-    let exports = ExportsHandler::new(exports::ExportsService { server: server.clone() });
-    let services = (services, exports);
-    let services = (services, BackupHandler::new(backup::BackupService { server: server.clone() }));
-    let upgrade = upgrade::UpgradeService { server: server.clone() };
-    let services = (services, (ProcessHandler::new(upgrade.clone()), UpgradeHandler::new(upgrade)));
-    let services = (services, RecoveryHandler::new(replaced::RecoveryService { server: server.clone() }));
-    env.spawn("services", rpc::serve(env.clone(), listener, services, rpc_config, admission));
+    env.spawn("services", rpc::serve(env.clone(), listener, services(&server), rpc_config, admission));
     env.spawn("maintenance", maintenance::run(server.clone()));
     env.spawn("disk watched", disk::watch(env.clone(), server.disk.clone()));
     if let Some(address) = server.config.advertise.clone() {
@@ -178,6 +165,21 @@ pub async fn run<E: Env>(env: E, config: MetaServerConfig) -> Result<(), MetaSer
     host::groups(server.clone()).await?;
     server.ask_for_restart().await;
     Ok(())
+}
+
+fn services<E: Env>(server: &Arc<MetaServer<E>>) -> impl rpc::Handler<E> + use<E> {
+    let raft = RaftHandler::new(raft::RaftService { server: server.clone() });
+    let metadata = MetadataHandler::new(metadata::MetadataService { server: server.clone() });
+    let cluster = ClusterHandler::new(cluster::ClusterService { server: server.clone() });
+    let rare = (cluster, AdminHandler::new(admin::AdminService { server: server.clone() }));
+    let rare = (rare, DrainHandler::new(drain::DrainService { server: server.clone() }));
+    let rare = (rare, HostsHandler::new(hosts::HostsService { server: server.clone() }));
+    let rare = (rare, ExportsHandler::new(exports::ExportsService { server: server.clone() }));
+    let rare = (rare, BackupHandler::new(backup::BackupService { server: server.clone() }));
+    let upgrade = upgrade::UpgradeService { server: server.clone() };
+    let rare = (rare, (ProcessHandler::new(upgrade.clone()), UpgradeHandler::new(upgrade)));
+    let rare = (rare, RecoveryHandler::new(replaced::RecoveryService { server: server.clone() }));
+    (raft, (metadata, rpc::Boxed::new(rare)))
 }
 
 /// Reads and checks the data directory's identity. An empty directory is initialized only if `join` is set.
