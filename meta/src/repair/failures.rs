@@ -12,7 +12,7 @@ use std::time::Duration;
 
 /// How long a failure is remembered.
 const AGE_MAX: Duration = Duration::from_secs(300);
-/// The wait before an optional rebuild is tried again. It doubles with each failure, up to 256 s.
+/// The wait before an optional rebuild is tried again. It doubles each time, up to 256 s.
 const BACKOFF_MIN: Duration = Duration::from_secs(1);
 const DOUBLINGS_MAX: u32 = 8;
 /// Max failures remembered; the oldest are forgotten first.
@@ -22,21 +22,26 @@ const IN_A_ROW_MAX: u32 = 3;
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Failure {
-    /// How many rounds have failed, and when the last one did.
-    rounds: u32,
+    /// How many pauses have begun, and when the last one did.
+    pauses: u32,
+    paused_at: Instant,
+    /// When the last rebuild failed.
     at: Instant,
 }
 
 impl Failure {
+    /// A failure during a pause does not prolong it: required rebuilds do not wait, and can fail every few
+    /// milliseconds. So a pause is at most [`BACKOFF_MIN`] longer than the failures before it have lasted.
     fn repeat(&mut self, now: Instant) {
-        if self.rounds == 0 || self.at != now {
-            *self = Self { rounds: self.rounds.saturating_add(1), at: now };
+        if self.pauses == 0 || !self.is_backing_off(now) {
+            (self.pauses, self.paused_at) = (self.pauses.saturating_add(1), now);
         }
+        self.at = now;
     }
 
     fn is_backing_off(&self, now: Instant) -> bool {
-        let wait = BACKOFF_MIN * (1 << self.rounds.saturating_sub(1).min(DOUBLINGS_MAX));
-        now.since(self.at) < plant!("failed-move-waits-for-minutes", wait, AGE_MAX)
+        let wait = BACKOFF_MIN * (1 << self.pauses.saturating_sub(1).min(DOUBLINGS_MAX));
+        now.since(self.paused_at) < plant!("failed-move-waits-for-minutes", wait, AGE_MAX)
     }
 }
 

@@ -2,11 +2,11 @@
 
 use super::chunks::server_id;
 use super::{ClusterRun, PARTS_CONVERGE_MAX, PARTS_CONVERGE_STEP};
-use crate::machine::{Fault, SimEnv};
+use crate::machine::SimEnv;
 use crate::oracle::Fact;
 use crate::oracle::drains::find_movable;
 use crate::oracle::racks::find_crowded;
-use crate::plan::{Action, FaultBudget, NodeName};
+use crate::plan::{Action, FaultBudget};
 use mooseng_client::SessionConfig;
 use mooseng_core::env::{Clock, Env, sleep};
 use mooseng_core::extent::SliceInfo;
@@ -106,19 +106,7 @@ impl ClusterRun<'_> {
             let (slices, racks) = placed(state);
             slices.iter().all(|info| find_crowded(info, &racks).is_none())
         };
-        let mut state = self.wait_for_moves(is_done);
-        // Quick failures of a required rebuild also lengthen the pause before a move, up to 256 s. A new leader has no
-        // such pause. `outages` checks the pause itself.
-        if state.as_ref().is_some_and(|state| !is_done(state))
-            && self.plan.story != "outages"
-            && let Some(leader) = self.monitor.leader()
-        {
-            let node = NodeName::Server(leader).to_string();
-            self.sim.apply(&Fault::Kill { node, restart_ms: Some(0) }).expect("the node was added");
-            self.run_until(self.sim.now() + super::PROGRESS_MAX);
-            state = self.wait_for_moves(is_done);
-        }
-        if let Some((slices, racks)) = state.as_ref().map(placed) {
+        if let Some((slices, racks)) = self.wait_for_moves(is_done).as_ref().map(placed) {
             self.record.report(Fact::Placed { slices: &slices, racks: &racks });
         }
     }

@@ -127,6 +127,25 @@ fn a_failed_move_is_repeated_after_growing_pauses() {
     assert_eq!(tried, [0, 1, 3, 7, 15, 31]);
 }
 
+/// Repair fails 20 times a second for five seconds. Then the part's server returns, and the part only has to move.
+#[test]
+fn quick_failures_of_a_repair_delay_a_move_no_longer_than_they_lasted() {
+    let mut cluster = Cluster::new();
+    cluster.slice(1, "copies=3", &[1, 2, 3]);
+    cluster.drain(1);
+    cluster.wait(60, &[2, 3, 4]);
+    for _ in 0..100 {
+        let plan = cluster.plan();
+        assert_eq!(cluster.complete(&plan, &[4]), [false]);
+        cluster.now = cluster.now + std::time::Duration::from_millis(50);
+        cluster.wait(0, &[2, 3, 4]);
+    }
+    cluster.wait(1, &ALL);
+    assert!(cluster.plan().orders.is_empty());
+    cluster.wait(1, &ALL);
+    assert_eq!(targets(&cluster.plan()), [4]);
+}
+
 /// One rack. Servers 1 to 3 run on one host, and 4 to 6 on another.
 #[test]
 fn parts_that_share_a_host_move_apart_and_stay_apart() {
