@@ -15,7 +15,7 @@ pub use server_mode::ModeChange;
 
 use crate::exports::ExportCommand;
 use crate::hosts::{HostCommand, HostRefusal};
-use crate::state::Nonce;
+use crate::state::{Nonce, Setting};
 use mooseng_core::id::{InodeId, ReplicaId, ServerId, SessionId, SliceId, Slot};
 use mooseng_core::level::Level;
 use mooseng_core::namespace::{Caller, Op, Outcome, Refusal};
@@ -102,6 +102,11 @@ pub enum CommandKind {
     ServerMode {
         server: ServerId,
         change: ModeChange,
+    },
+    /// Changes a cluster-wide setting. `None` resets it.
+    SetSetting {
+        setting: Setting,
+        value: Option<u64>,
     },
     /// Drops garbage slices whose parts were deleted wherever possible.
     ForgetSlices {

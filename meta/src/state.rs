@@ -22,6 +22,7 @@ mod orphan;
 mod record;
 mod server_mode;
 mod session;
+mod setting;
 mod slice;
 mod table;
 mod tables;
@@ -50,6 +51,7 @@ pub use session::Nonce;
 pub(crate) use session::{
     AllocatedReplica, AnswerKey, CachedOutcome, CachedReply, CachingSession, Counter, SessionRecord,
 };
+pub use setting::Setting;
 pub(crate) use slice::{Garbage, Live, PartServers, Pending, SliceCounter};
 pub(crate) use table::StateTable;
 pub(crate) use tables::{Table, TableVisitor};
@@ -68,6 +70,7 @@ use mooseng_core::level::Level;
 use mooseng_core::namespace::{Acl, Attr, FileKind, Name, Refusal};
 use mooseng_core::time::Stamp;
 use mooseng_core::{plant, probe};
+use setting::SettingValue;
 
 tables::state! {
     // In the order of an image, each with the level from which it may have records.
@@ -113,6 +116,7 @@ tables::state! {
         held: StateTable<Held> = HOSTS,
         generation: StateTable<Generation> = HOSTS,
         acls: StateTable<Acl> = ACLS,
+        settings: StateTable<SettingValue> = ACLS,
     }
     // Derived from the tables, so neither hashed nor in an image.
     indexes {

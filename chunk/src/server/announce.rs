@@ -10,7 +10,7 @@ use mooseng_core::time::Instant;
 use mooseng_core::{plant, probe};
 use mooseng_net::convert::DAMAGED_MAX;
 use mooseng_net::proto::cluster::{
-    ChunkHeartbeatRequest, ClusterClient, DamagedPart, RegisterChunkServerRequest,
+    ChunkHeartbeatRequest, ChunkSettings, ClusterClient, DamagedPart, RegisterChunkServerRequest,
 };
 use mooseng_net::proto::exports::ServerKeys;
 use mooseng_net::rpc::backoff::{RetryBudget, RetryConfig};
@@ -142,6 +142,7 @@ impl<E: Env> Announcer<E> {
         let reply = client.register_chunk_server(&request, deadline).await?;
         self.check_level(reply.level);
         self.server.keys().update(&reply.keys.unwrap_or_default(), sent_at);
+        self.follow(reply.settings.unwrap_or_default());
         probe!("chunk server registered");
         self.presence.registered(reply.term);
         Ok(reply.heartbeat_ms)
@@ -174,6 +175,7 @@ impl<E: Env> Announcer<E> {
         self.check_level(reply.level);
         if reply.known {
             self.server.keys().update(&reply.keys.clone().unwrap_or_default(), sent_at);
+            plant!("setting-needs-a-restart", self.follow(reply.settings.unwrap_or_default()), ());
         }
         if !reply.known {
             probe!("chunk server is unknown to the leader");
@@ -192,6 +194,14 @@ impl<E: Env> Announcer<E> {
             self.revoked_count = 0;
         }
         Ok(if reply.known { reply.heartbeat_ms } else { 0 })
+    }
+
+    fn follow(&self, settings: ChunkSettings) {
+        let changes = [
+            self.server.repair_gate.rate.follow(settings.repair_bytes_per_second),
+            self.server.scrub_rate.follow(settings.scrub_bytes_per_second),
+        ];
+        changes.into_iter().flatten().for_each(|line| self.server.env.note(Event::Note(line)));
     }
 
     fn check_level(&self, level: u32) {

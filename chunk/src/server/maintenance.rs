@@ -39,8 +39,7 @@ pub(super) async fn scrub<E: Env>(server: Arc<ChunkShared<E>>) {
             parts += page.len();
             for info in &page {
                 let cost = u64::from(info.length) + PART_COST_BYTES;
-                let nanos = cost.saturating_mul(1_000_000_000) / server.config.scrub_bytes_per_second;
-                sleep(&server.env, Duration::from_nanos(nanos)).await;
+                sleep(&server.env, server.scrub_rate.time_for(cost)).await;
                 match server.store.verify(info.part).await {
                     Ok(Health::Bad) => {
                         probe!("scrubbing found a bad part");

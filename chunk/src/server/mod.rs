@@ -6,6 +6,7 @@ mod generation;
 mod identity;
 mod maintenance;
 mod process;
+mod rate;
 mod repair;
 mod repair_gate;
 mod service;
@@ -24,6 +25,7 @@ use mooseng_net::proto::chunk::ChunkHandler;
 use mooseng_net::proto::upgrade::ProcessHandler;
 use mooseng_net::rpc;
 use mooseng_storage::{Identity, StorageError, Store, StoreError};
+use rate::Rate;
 use repair_gate::RepairGate;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -46,6 +48,7 @@ struct ChunkShared<E: Env> {
     store: Store<E>,
     uploads: Uploads<E>,
     repair_gate: RepairGate,
+    scrub_rate: Rate,
     /// Channels to the sources of rebuilds.
     sources: rpc::Channels<E>,
     rebuilt: Mutex<RecentRebuilds>,
@@ -92,6 +95,7 @@ pub async fn run<E: Env>(env: E, mut config: ChunkServerConfig) -> Result<(), Ch
     let server = Arc::new(ChunkShared {
         env: env.clone(),
         repair_gate: RepairGate::new(config.repair_bytes_per_second),
+        scrub_rate: Rate::new("scrub.rate", config.scrub_bytes_per_second),
         sources: rpc::Channels::new(env.clone(), config.channel),
         config,
         identity,

@@ -1,5 +1,6 @@
 //! Decides when a rebuild may run: it limits the rate of repairs, and keeps other work on the same slice away.
 
+use super::rate::Rate;
 use futures::lock::{Mutex, MutexGuard};
 use mooseng_core::env::{Clock, Env};
 use mooseng_core::id::PartId;
@@ -17,7 +18,7 @@ const REBUILD_COST_BYTES: u64 = 16 << 10;
 const BURST: Duration = Duration::from_millis(20);
 
 pub(super) struct RepairGate {
-    bytes_per_second: u64,
+    pub(super) rate: Rate,
     /// When the rebuilds so far will have used up their share of the rate.
     paid_until: Mutex<Instant>,
     /// Each serializes the rebuilds, verifications and deletions of strays of some slices.
@@ -27,9 +28,8 @@ pub(super) struct RepairGate {
 
 impl RepairGate {
     pub(super) fn new(bytes_per_second: u64) -> Self {
-        assert!(bytes_per_second > 0, "the configuration is checked");
         Self {
-            bytes_per_second,
+            rate: Rate::new("repair.rate", bytes_per_second),
             paid_until: Mutex::default(),
             locks: std::array::from_fn(|_| Mutex::new(())),
             verifying: Mutex::new(()),
@@ -42,8 +42,8 @@ impl RepairGate {
         if plant!("repair-rate-ignored", *paid_until > env.clock().now() + BURST, false) {
             env.clock().sleep_until(*paid_until).await;
         }
-        let nanos = (u64::from(bytes) + REBUILD_COST_BYTES) * 1_000_000_000 / self.bytes_per_second;
-        *paid_until = env.clock().now().max(*paid_until) + Duration::from_nanos(nanos);
+        let time = self.rate.time_for(u64::from(bytes) + REBUILD_COST_BYTES);
+        *paid_until = env.clock().now().max(*paid_until) + time;
     }
 
     pub(super) async fn lock(&self, part: PartId) -> MutexGuard<'_, ()> {

@@ -317,6 +317,8 @@ impl<E: Env> Chunk<E> for ChunkService<E> {
             write_error: self.server.write_error().clone().unwrap_or_default(),
             scrubs: scrubs.load(Ordering::Relaxed),
             scrubbed_bytes: scrubbed_bytes.load(Ordering::Relaxed),
+            repair_bytes_per_second: self.server.repair_gate.rate.bytes_per_second(),
+            scrub_bytes_per_second: self.server.scrub_rate.bytes_per_second(),
         })
     }
 }

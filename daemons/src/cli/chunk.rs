@@ -44,13 +44,18 @@ pub(super) static SECTION: Section = Section {
         key("http", "HOST:PORT", None, "Serve /health, /ready and /metrics at this address"),
         key("segment", "SIZE", Some("32MiB"), "Size of the preallocated segments that hold small parts"),
         key("small", "SIZE", Some("256KiB"), "Parts up to this size are packed into segments"),
-        key("scrub-rate", "SIZE", Some("16MiB"), "Bytes to scrub per second"),
+        key(
+            "scrub-rate",
+            "SIZE",
+            Some("16MiB"),
+            "Bytes to scrub per second, unless the cluster has set scrub.rate",
+        ),
         key("scrub-pause", "TIME", Some("1h"), "Pause between scrub passes"),
         key(
             "repair-rate",
             "SIZE",
             Some("100MiB"),
-            "Max bytes per second that this server reads to rebuild lost parts",
+            "Max bytes per second that this server reads to rebuild parts, unless the cluster has set repair.rate",
         ),
         key("free-space", "SIZE", Some("64MiB"), "Disk space to keep free"),
         key(

@@ -31,6 +31,7 @@ mod renewal;
 mod restart;
 mod restore;
 mod session;
+mod set;
 mod status;
 mod up;
 mod upgrade;
@@ -58,6 +59,7 @@ const SUBCOMMANDS: &[Subcommand] = &[
     (mount::command, mount::run),
     (status::command, status::run),
     (node::command, node::run),
+    (set::command, set::run),
     (ns::command, ns::run),
     (file::command, file::run),
     (class::command, class::run),

@@ -47,7 +47,7 @@ const RIGHTS: [(Role, &str); 5] = [
     (
         Role::Reader,
         "Cluster.Status Cluster.ChunkServers Admin.Health Admin.ListSessions Chunk.Status Hosts.Join Hosts.Renew \
-         Hosts.AddDisk Hosts.ListHosts Upgrade.UpgradeStatus",
+         Hosts.AddDisk Hosts.ListHosts Upgrade.UpgradeStatus Admin.ListSettings",
     ),
 ];
 

@@ -2,6 +2,7 @@
 
 mod drains;
 mod recover;
+mod settings;
 
 use super::Host;
 use crate::binary::{failure, mooseng, run, stdout};

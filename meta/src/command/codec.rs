@@ -2,6 +2,7 @@
 //! come from disk.
 
 use super::{Command, CommandKind, ModeChange};
+use crate::state::Setting;
 use bytes::Bytes;
 use mooseng_core::id::{InodeId, ServerId, SessionId};
 use mooseng_core::level::Level;
@@ -106,6 +107,11 @@ fn known_level(number: u32) -> Result<Level, Malformed> {
     level.ok_or_else(|| Malformed::new("raise_level", format!("{number} is not a level of this build")))
 }
 
+fn known_setting(number: u32) -> Result<Setting, Malformed> {
+    Setting::numbered(number)
+        .ok_or_else(|| Malformed::new("set_setting", format!("{number} is not a setting")))
+}
+
 fn raw_ids(sessions: &[SessionId]) -> Vec<u64> {
     sessions.iter().map(|session| session.0).collect()
 }
@@ -160,6 +166,9 @@ fn encode_kind(kind: &CommandKind) -> proto::command_record::Kind {
             Kind::RetireServer(proto::RetireServerCommand { server: server.0 })
         }
         CommandKind::ServerMode { server, change } => Kind::ServerMode(change.encode(*server)),
+        CommandKind::SetSetting { setting, value } => {
+            Kind::SetSetting(proto::SetSettingCommand { setting: *setting as u32, value: *value })
+        }
         CommandKind::ForgetSlices { slices } => {
             let slices = slices.iter().map(|slice| slice.raw()).collect();
             Kind::ForgetSlices(proto::ForgetSlicesCommand { slices })
@@ -226,6 +235,9 @@ fn decode_kind(kind: proto::command_record::Kind) -> Result<CommandKind, Malform
         Kind::ServerMode(command) => {
             let (server, change) = ModeChange::decode(command)?;
             CommandKind::ServerMode { server, change }
+        }
+        Kind::SetSetting(set) => {
+            CommandKind::SetSetting { setting: known_setting(set.setting)?, value: set.value }
         }
         Kind::ForgetSlices(forget) => {
             let each = forget.slices.into_iter().map(|raw| slice("forget_slices.slices", raw));

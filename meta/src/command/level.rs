@@ -17,6 +17,7 @@ impl CommandKind {
             // The leader checks all servers before it proposes this.
             Self::RaiseLevel { .. } => Level::BASE,
             Self::ServerMode { .. } => Level::HOSTS,
+            Self::SetSetting { .. } => Level::ACLS,
             Self::Noop
             | Self::OpenSession { .. }
             | Self::CloseSession { .. }

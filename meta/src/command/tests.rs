@@ -133,6 +133,8 @@ fn every_kind() -> Vec<CommandKind> {
             path: "/".into(),
             rule: ExportRule::default(),
         })),
+        CommandKind::SetSetting { setting: crate::state::Setting::RepairRate, value: Some(0) },
+        CommandKind::SetSetting { setting: crate::state::Setting::ScrubRate, value: None },
         CommandKind::ForgetSlices { slices: vec![slice] },
         CommandKind::MovePart { slice, index: 63, source: None, target: Some(ServerId(1)) },
     ];

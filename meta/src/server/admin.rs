@@ -1,21 +1,23 @@
-//! The `Admin` service: the health of the cluster, the files that it affects, and sessions.
+//! The `Admin` service: the health of the cluster, the files that it affects, sessions and settings.
 
 use super::MetaServer;
 use super::chunk_servers::{leads, wire_liveness};
+use crate::command::{CommandKind, Reply};
 use crate::files::request::ReadRequest;
 use crate::group::handle::{Denied, GroupView};
 use crate::health::{self, HealthPass, HealthView, SliceHealth};
 use crate::registry::{Registry, ServerSpace};
 use crate::repair::RepairSpeed;
-use crate::state::State;
+use crate::state::{Setting, State};
 use mooseng_core::env::{Clock, Env};
 use mooseng_core::id::{ServerId, SessionId};
 use mooseng_core::time::Instant;
 use mooseng_net::convert;
 use mooseng_net::proto::admin::{
-    Admin, ChunkServerHealth, DrainProgress, EvictSessionReply, EvictSessionRequest, FileFilter,
-    FindFilesReply, FindFilesRequest, HealthReply, HealthRequest, LeaderReport, ListSessionsReply,
-    ListSessionsRequest, MemberHealth, SliceHealthCounts, TreePosition,
+    Admin, ChunkServerHealth, ClusterSetting, DrainProgress, EvictSessionReply, EvictSessionRequest,
+    FileFilter, FindFilesReply, FindFilesRequest, HealthReply, HealthRequest, LeaderReport,
+    ListSessionsReply, ListSessionsRequest, ListSettingsReply, ListSettingsRequest, MemberHealth,
+    SetSettingReply, SetSettingRequest, SliceHealthCounts, TreePosition,
 };
 use mooseng_net::proto::cluster::ChunkServerLiveness;
 use mooseng_net::rpc::{Call, Code, Status};
@@ -36,6 +38,14 @@ impl<E: Env> AdminService<E> {
     async fn confirm_leadership(&self) -> Result<(), Status> {
         self.server.group()?.read(SessionId(0), ReadRequest::KeepAlive).await?;
         Ok(())
+    }
+
+    /// Commits a command that is valid in every state.
+    async fn commit(&self, command: CommandKind) -> Result<(), Status> {
+        match self.server.group()?.propose(command).await?.0 {
+            Reply::Done => Ok(()),
+            other => Err(Status::new(Code::Internal, format!("unexpected result {other:?}"))),
+        }
     }
 
     fn registry(&self) -> (Registry, Instant) {
@@ -201,5 +211,24 @@ impl<E: Env> Admin<E> for AdminService<E> {
         let session = convert::session("session", request.session)?;
         self.confirm_leadership().await?;
         Ok(EvictSessionReply { exists: self.server.group()?.evict(session).await? })
+    }
+
+    async fn set_setting(&self, _: Call, request: SetSettingRequest) -> Result<SetSettingReply, Status> {
+        let ClusterSetting { name, value } = convert::required("setting", request.setting)?;
+        let invalid = |line: String| Status::new(Code::Invalid, line);
+        let setting = Setting::named(&name).map_err(invalid)?;
+        value.map_or(Ok(()), |value| setting.check(value)).map_err(invalid)?;
+        self.commit(CommandKind::SetSetting { setting, value }).await?;
+        Ok(SetSettingReply {})
+    }
+
+    async fn list_settings(&self, _: Call, _: ListSettingsRequest) -> Result<ListSettingsReply, Status> {
+        self.confirm_leadership().await?;
+        let (_, _, state) = self.server.leading().await?;
+        let entry = |setting: Setting| ClusterSetting {
+            name: setting.name().to_owned(),
+            value: state.setting(setting),
+        };
+        Ok(ListSettingsReply { settings: Setting::ALL.map(entry).into() })
     }
 }

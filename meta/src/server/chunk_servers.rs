@@ -10,7 +10,7 @@ use crate::files::map_memory::EXTENT_BYTES;
 use crate::group::handle::GroupView;
 use crate::registry::{ServerLiveness, ServerSpace};
 use crate::repair::{forget_lost, note_damaged};
-use crate::state::{LOCATION_BYTES_MAX, State};
+use crate::state::{LOCATION_BYTES_MAX, Setting, State};
 use mooseng_core::env::{Address, Body, Clock, Env};
 
 use mooseng_core::capability::PrincipalId;
@@ -21,7 +21,8 @@ use mooseng_core::{plant, probe};
 use mooseng_net::convert::{self, DAMAGED_MAX};
 use mooseng_net::proto::cluster::{
     ChunkHeartbeatReply, ChunkHeartbeatRequest, ChunkServerLiveness, ChunkServerStatus, ChunkServersReply,
-    NextJobReply, NextJobRequest, RegisterChunkServerReply, RegisterChunkServerRequest, SlicesStatus,
+    ChunkSettings, NextJobReply, NextJobRequest, RegisterChunkServerReply, RegisterChunkServerRequest,
+    SlicesStatus,
 };
 use mooseng_net::rpc::{BodyOf, Call, Code, Status};
 use std::sync::PoisonError;
@@ -98,7 +99,7 @@ impl<E: Env> MetaServer<E> {
         });
         let heartbeat_ms = heartbeat.as_millis() as u64;
         let keys = Some(self.server_keys(&handle, &state, server));
-        Ok(RegisterChunkServerReply { heartbeat_ms, term, level, keys })
+        Ok(RegisterChunkServerReply { heartbeat_ms, term, level, keys, settings: chunk_settings(&state) })
     }
 
     pub(super) async fn chunk_heartbeat(
@@ -137,6 +138,7 @@ impl<E: Env> MetaServer<E> {
             revoked,
             keys,
             generation: state.generation(),
+            settings: chunk_settings(&state),
             known,
             level: state.level().get().into(),
             heartbeat_ms,
@@ -218,6 +220,14 @@ impl<E: Env> MetaServer<E> {
         let body = body.filter(|bytes| !bytes.is_empty()).map_or(Body::Empty, Body::Bytes);
         Ok((NextJobReply { job, bytes: usage.stored, bytes_dead: usage.dead, scanning, proofs }, body))
     }
+}
+
+fn chunk_settings(state: &State) -> Option<ChunkSettings> {
+    let settings = ChunkSettings {
+        repair_bytes_per_second: state.setting(Setting::RepairRate).unwrap_or(0),
+        scrub_bytes_per_second: state.setting(Setting::ScrubRate).unwrap_or(0),
+    };
+    (settings != ChunkSettings::default()).then_some(settings)
 }
 
 /// Sends a chunk server on to the other metadata servers, if it has followed the group that replaced this one.

@@ -6,6 +6,7 @@ use super::servers::{CLUSTER, node_config, versions};
 use super::upgrades::Upgrades;
 use crate::machine::{Fault, NodeId, Sim, SimEnv};
 use crate::oracle::FinalChunkServer;
+use crate::oracle::settings::RateInForce;
 use crate::plan::{NodeName, Plan, WIRE_VERSION};
 use futures::stream::{self, StreamExt};
 use mooseng_chunk::ChunkServerConfig;
@@ -14,7 +15,10 @@ use mooseng_core::env::{Address, Clock, Env};
 use mooseng_core::event::Event;
 use mooseng_core::id::{PartId, ServerId, SliceId};
 use mooseng_core::identity::Principal;
-use mooseng_net::proto::chunk::{ChunkClient, InventoryRequest, PartEntry, PartOutcome, ReadPartRequest};
+use mooseng_meta::state::Setting;
+use mooseng_net::proto::chunk::{
+    ChunkClient, ChunkStatusRequest, InventoryRequest, PartEntry, PartOutcome, ReadPartRequest,
+};
 use mooseng_net::rpc::{Channel, ChannelConfig};
 use mooseng_storage::{Identity, Role, StoreConfig};
 use std::collections::{BTreeMap, BTreeSet};
@@ -127,6 +131,28 @@ impl ChunkServers {
         }
     }
 
+    /// The limits of every server that replies, by RPC from `node`.
+    pub(super) fn rates(&self, sim: &mut Sim, node: NodeId) -> Vec<RateInForce> {
+        let env = sim.env(node).acting_as(super::operator::principal());
+        let mut found = Vec::new();
+        for config in self.configs.iter().filter(|config| !self.retired.contains(&config.server)) {
+            let (env, address) = (env.clone(), config.address.clone());
+            let ask = async move {
+                let deadline = env.clock().now() + INSPECT_MAX;
+                client(&env, address).status(&ChunkStatusRequest {}, deadline).await
+            };
+            let Some(Ok(reply)) = sim.run(node, INSPECT_MAX, ask) else { continue };
+            let rate = |setting, own, in_force| RateInForce { server: config.server, setting, own, in_force };
+            found.push(rate(
+                Setting::RepairRate,
+                config.repair_bytes_per_second,
+                reply.repair_bytes_per_second,
+            ));
+            found.push(rate(Setting::ScrubRate, config.scrub_bytes_per_second, reply.scrub_bytes_per_second));
+        }
+        found
+    }
+
     /// Lists the parts of every server that replies, by RPC from `node`.
     pub(super) fn inspect(&self, sim: &mut Sim, node: NodeId, depth: Depth) -> Vec<FinalChunkServer> {
         let env = sim.env(node).acting_as(super::operator::principal());
@@ -153,9 +179,13 @@ async fn serve(env: SimEnv, mut config: ChunkServerConfig) {
     }
 }
 
-async fn list_parts(env: SimEnv, address: Address, depth: Depth) -> Option<Vec<(PartId, Option<u32>)>> {
+fn client(env: &SimEnv, address: Address) -> ChunkClient<SimEnv> {
     let config = ChannelConfig { versions: versions(WIRE_VERSION), ..ChannelConfig::default() };
-    let client = ChunkClient::new(Channel::new(&env, address, config));
+    ChunkClient::new(Channel::new(env, address, config))
+}
+
+async fn list_parts(env: SimEnv, address: Address, depth: Depth) -> Option<Vec<(PartId, Option<u32>)>> {
+    let client = client(&env, address);
     let deadline = env.clock().now() + INSPECT_MAX;
     let reply = client.inventory(&InventoryRequest::default(), deadline).await.ok()?;
     let mut checks = Vec::with_capacity(reply.parts.len());

@@ -6,16 +6,18 @@ use crate::machine::SimEnv;
 use crate::oracle::Fact;
 use crate::oracle::drains::find_movable;
 use crate::oracle::racks::find_crowded;
+use crate::oracle::settings::RateInForce;
 use crate::plan::{Action, FaultBudget};
 use mooseng_client::SessionConfig;
 use mooseng_core::env::{Clock, Env, sleep};
 use mooseng_core::extent::SliceInfo;
 use mooseng_core::time::Instant;
 use mooseng_meta::state::State;
+use mooseng_net::proto::admin::{AdminClient, ClusterSetting, SetSettingRequest};
 use mooseng_net::proto::drain::{
     DrainClient, DrainMode, RetireChunkServerRequest, SetDrainRequest, SetMaintenanceRequest,
 };
-use mooseng_net::rpc::{CallError, Channels};
+use mooseng_net::rpc::{CallError, Channel, Channels};
 use std::time::Duration;
 
 /// For how long the operator repeats an order, the timeout of one attempt, and the pause after it.
@@ -28,9 +30,8 @@ pub(super) async fn order(env: &SimEnv, config: &SessionConfig, action: &Action)
     let channels = Channels::new(env.acting_as(super::operator::principal()), config.channel);
     let latest = env.clock().now() + ORDER_MAX;
     for address in config.servers.iter().cycle() {
-        let client = DrainClient::new(channels.to(address));
         if env.clock().now() >= latest
-            || call(&client, action, env.clock().now() + CALL_TIMEOUT).await.is_ok()
+            || call(channels.to(address), action, env.clock().now() + CALL_TIMEOUT).await.is_ok()
         {
             return;
         }
@@ -38,8 +39,9 @@ pub(super) async fn order(env: &SimEnv, config: &SessionConfig, action: &Action)
     }
 }
 
-async fn call(client: &DrainClient<SimEnv>, action: &Action, deadline: Instant) -> Result<(), CallError> {
-    let server = server_id(action.chunk_server().expect("an order names a chunk server")).0;
+async fn call(channel: Channel<SimEnv>, action: &Action, deadline: Instant) -> Result<(), CallError> {
+    let (admin, client) = (AdminClient::new(channel.clone()), DrainClient::new(channel));
+    let server = action.chunk_server().map_or(0, |number| server_id(number).0);
     match *action {
         Action::Drain { drain, .. } => {
             let request = SetDrainRequest { server, mode: DrainMode::from(drain).into() };
@@ -51,6 +53,11 @@ async fn call(client: &DrainClient<SimEnv>, action: &Action, deadline: Instant) 
             .map(drop),
         Action::Retire { force, .. } => {
             client.retire_chunk_server(&RetireChunkServerRequest { server, force }, deadline).await.map(drop)
+        }
+        Action::Set { setting, value } => {
+            let setting =
+                ClusterSetting { name: setting.name().to_owned(), value: (value > 0).then_some(value) };
+            admin.set_setting(&SetSettingRequest { setting: Some(setting) }, deadline).await.map(drop)
         }
         _ => unreachable!("`{action}` is not an order"),
     }
@@ -87,6 +94,21 @@ impl ClusterRun<'_> {
         self.record.report(Fact::Drained { slices: &slices, racks: &racks });
         self.chunk_servers.retired =
             state.server_modes().filter(|(_, mode)| mode.is_retired).map(|(server, _)| server).collect();
+        self.check_settings(&state);
+    }
+
+    /// Reports the rates of the chunk servers, once they agree with `state` or have had their time.
+    fn check_settings(&mut self, state: &State) {
+        let Some(&(node, _)) = self.clients.first() else { return };
+        let latest = self.sim.now() + PARTS_CONVERGE_MAX;
+        let is_current =
+            |rate: &RateInForce| rate.in_force == state.setting(rate.setting).unwrap_or(rate.own);
+        let mut rates = self.chunk_servers.rates(&mut self.sim, node);
+        while !self.has_failed() && self.sim.now() < latest && !rates.iter().all(is_current) {
+            self.run_until(self.sim.now() + PARTS_CONVERGE_STEP);
+            rates = self.chunk_servers.rates(&mut self.sim, node);
+        }
+        self.record.report(Fact::Rates { rates: &rates });
     }
 
     /// Reports where the parts lie once repair has spread them over the servers that stay.

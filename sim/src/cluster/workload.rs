@@ -139,7 +139,7 @@ impl Client {
                 Action::RemoveServer { server } => {
                     self.operator.remove(env, server, || self.monitor.is_healed()).await;
                 }
-                Action::Drain { .. } | Action::Maintain { .. } | Action::Retire { .. } => {
+                _ if step.action.is_order() => {
                     super::drains::order(env, &self.config(env), &step.action).await;
                 }
                 _ => return Some(step),

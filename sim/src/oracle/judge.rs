@@ -312,6 +312,7 @@ fn oracles(settings: &RunSettings, failovers: &failover::FailoverTimes) -> Vec<B
     oracles.push(Box::new(live_bytes::LiveBytes));
     if settings.fault_level == FaultLevel::Tolerated {
         oracles.push(Box::new(drains::Drains::new(settings.calm)));
+        oracles.push(Box::new(super::settings::Settings::new(settings.calm)));
         oracles.push(Box::new(parts::Parts));
         oracles.push(Box::new(racks::RackSpread));
         oracles.push(Box::new(incarnations::Incarnations::new(settings.swaps_disks)));

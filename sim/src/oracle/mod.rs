@@ -42,6 +42,7 @@ pub mod reported;
 pub mod restarts;
 pub mod rights;
 pub mod sessions;
+pub mod settings;
 pub mod snapshots;
 pub mod space;
 pub mod spin;
@@ -209,6 +210,8 @@ pub enum Fact<'a> {
     ServerModes { modes: &'a BTreeMap<ServerId, ServerMode>, slices: &'a [SliceInfo] },
     /// The live slices after drains and maintenance have had their time, and the rack of each chunk server.
     Drained { slices: &'a [SliceInfo], racks: &'a BTreeMap<ServerId, String> },
+    /// The limits of the chunk servers, after the last settings have had time to reach them.
+    Rates { rates: &'a [settings::RateInForce] },
     /// A request about a part was sent to a chunk server, or got its reply.
     Part { node: NodeName, part: PartId, step: incarnations::PartStep },
     /// A server replied to an attacker.

@@ -145,9 +145,9 @@ impl Plan {
             })
     }
 
-    /// Does the operator drain, maintain or retire chunk servers?
+    /// Does the operator give orders that concern chunk servers?
     pub(crate) fn has_drains(&self) -> bool {
-        self.clients.iter().flatten().any(|step| step.action.chunk_server().is_some())
+        self.clients.iter().flatten().any(|step| step.action.is_order())
     }
 
     /// The number of client operations. A write counts once per slice: each is granted, stored and committed.

@@ -9,7 +9,7 @@ pub(super) use text::{read_duration, write_duration};
 use super::path::StepPath;
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{AttrChange, Caller, FileLock, Name, Op, Query, RenameMode};
-use mooseng_meta::state::Drain;
+use mooseng_meta::state::{Drain, Setting};
 use std::time::Duration;
 
 const MODE_DIRECTORY: u16 = 0o755;
@@ -70,6 +70,8 @@ pub enum Action {
     /// As an operator: removes a chunk server for good, and tries again for a while if that is refused. The server
     /// keeps running.
     Retire { server: u32, force: bool },
+    /// As an operator: changes a cluster-wide setting, or resets it with 0.
+    Set { setting: Setting, value: u64 },
     /// As an operator: evicts the session at this position of the leader's list, which wraps around.
     Evict { pick: u32 },
     /// Lists the whole directory, in pages of at most `page` entries.
@@ -222,6 +224,11 @@ impl Action {
             | Action::Retire { server, .. } => Some(*server),
             _ => None,
         }
+    }
+
+    /// Is the action an operator's order that concerns chunk servers?
+    pub fn is_order(&self) -> bool {
+        self.chunk_server().is_some() || matches!(self, Action::Set { .. })
     }
 
     /// The time at which a late client first starts.

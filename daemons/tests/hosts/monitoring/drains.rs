@@ -10,13 +10,13 @@ use std::os::unix::ffi::OsStrExt;
 
 impl Watched {
     #[track_caller]
-    fn expect_refusal(&self, arguments: &[&str], phrase: &str) {
+    pub(super) fn expect_refusal(&self, arguments: &[&str], phrase: &str) {
         let (code, line) = failure(self.run(arguments));
         assert!(code == Some(1) && line.contains(phrase) && line.lines().count() == 1, "{code:?} {line}");
     }
 
     #[track_caller]
-    fn expect_metric(&self, sample: &str) {
+    pub(super) fn expect_metric(&self, sample: &str) {
         wait_for(sample, || self.metrics(), |text| text.lines().any(|line| line == sample));
     }
 }

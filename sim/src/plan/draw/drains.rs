@@ -5,7 +5,7 @@ use super::outages::{START_MS, Scene, WRITTEN_MS, read_all};
 use crate::machine::Fault;
 use crate::plan::{Action, Harm, NodeName, Plan, Step, StepPath, Weights, harm};
 use mooseng_core::random::{self, Rng};
-use mooseng_meta::state::Drain;
+use mooseng_meta::state::{Drain, Setting};
 use std::time::Duration;
 
 /// In a scene, this client is the operator.
@@ -59,6 +59,12 @@ fn with_operator(mut plan: Plan, rng: &mut impl Rng) -> Plan {
             actions.insert(at, Action::Drain { server, drain: Drain::IgnoreRacks });
         }
     }
+    let later = &mut random::stream(plan.seed, "plan: settings", 0, 0);
+    for _ in 0..later.below(3) {
+        let set =
+            Action::Set { setting: *later.pick(&Setting::ALL), value: *later.pick(&[0, 8 << 20, 200 << 20]) };
+        actions.insert(later.below(actions.len() as u64) as usize, set);
+    }
     let pause_ms_max = 2 * plan.faults_end.as_millis() as u64 / actions.len() as u64;
     let step = |action| Step::after(Duration::from_millis(rng.below(pause_ms_max)), action);
     plan.clients.push(actions.into_iter().map(step).collect());
@@ -76,6 +82,7 @@ fn scene(seed: u64, number: u64) -> Plan {
     let faults_end_ms = match number {
         4 => scene.drain_under_writes(),
         5 => scene.maintenance(),
+        6 if seed / 8 % 4 == 3 => scene.drain_at_a_set_rate(),
         6 => scene.commit_after_retirement(),
         _ => scene.retire_lost_servers(),
     };
@@ -104,6 +111,19 @@ impl Scene {
         self.wait_until(0, LATER_MS);
         self.write_files("g", &["copies=2", "copies=3", "ec=2+1"]);
         LATER_MS + 500
+    }
+
+    /// No fault. A server is drained while `repair.rate` is low. Another setting is reset.
+    fn drain_at_a_set_rate(&mut self) -> u64 {
+        self.plan.topology.chunk_servers = 3;
+        self.write_files("f", &["copies=2"; 10]);
+        self.push(OPERATOR, Action::Set { setting: Setting::ScrubRate, value: 8 << 20 });
+        self.wait_until(OPERATOR, START_MS - 1_000);
+        self.push(OPERATOR, Action::Set { setting: Setting::RepairRate, value: 4 << 20 });
+        self.wait_until(OPERATOR, WRITTEN_MS + 500);
+        self.push(OPERATOR, Action::Drain { server: 1, drain: Drain::IgnoreRacks });
+        self.push(OPERATOR, Action::Set { setting: Setting::ScrubRate, value: 0 });
+        WRITTEN_MS + 2_000
     }
 
     /// A server is away for longer than it takes to be lost. Its maintenance may end first, and another may be draining.

@@ -7,7 +7,7 @@ use super::syntax::{
 };
 use super::{Action, MODE_DIRECTORY, MODE_FILE};
 use mooseng_core::namespace::{FileKind, Op, Query, RenameMode, XattrMode};
-use mooseng_meta::state::Drain;
+use mooseng_meta::state::{Drain, Setting};
 use std::fmt;
 
 /// A type whose variants have text forms.
@@ -141,6 +141,8 @@ forms! { Action {
     "cancel-drain" => Drain { server: ChunkName, drain: Is(Drain::Off) }
     "maintain" => Maintain { server: ChunkName, ms: Number("ms", 0) }
     "retire" => Retire { server: ChunkName, force: Switch("force") }
+    "set-repair-rate" => Set { setting: Is(Setting::RepairRate), value: Number("bytes", 0) }
+    "set-scrub-rate" => Set { setting: Is(Setting::ScrubRate), value: Number("bytes", 0) }
 }}
 
 impl fmt::Display for Action {

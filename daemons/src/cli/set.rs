@@ -1,0 +1,75 @@
+//! `mooseng set`: lists, changes and resets the cluster-wide settings.
+
+use super::client::{self, ClientSettings, run_client};
+use super::failure::CliError;
+use super::leader::Leader;
+use super::output::{escaped, human_size, print_line, table};
+use crate::settings::{ByteSize, FromText};
+use clap::{Arg, ArgAction, ArgMatches, Command};
+use mooseng_meta::state::Setting;
+use mooseng_net::proto::admin::{ClusterSetting, ListSettingsRequest, SetSettingRequest};
+use serde_json::Value;
+
+/// The value that resets a setting.
+const DEFAULT: &str = "default";
+const SETTINGS_HELP: &str = "\
+Settings:
+  repair.rate  How fast each chunk server reads to rebuild or move parts; overrides its --repair-rate
+  scrub.rate   How fast each chunk server verifies its parts; overrides its --scrub-rate";
+
+pub(super) fn command() -> Command {
+    let value = Arg::new("value").value_name("VALUE");
+    let command = Command::new("set")
+        .about("List, change or reset the settings of the whole cluster")
+        .after_help(SETTINGS_HELP)
+        .arg(Arg::new("name").value_name("NAME").help("A setting; without it, all are listed"))
+        .arg(
+            value.help("A rate such as 200MiB/s, or `default` to reset it; without it, the setting is shown"),
+        )
+        .arg(Arg::new("json").long("json").action(ArgAction::SetTrue).help("Print JSON"));
+    client::SECTION.flags(command)
+}
+
+pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
+    let text = |name: &str| matches.get_one::<String>(name);
+    let setting = text("name").map(|name| Setting::named(name)).transpose().map_err(CliError::Other)?;
+    let change = setting.zip(text("value")).map(|(setting, text)| parse(setting, text));
+    let change = change.transpose().map_err(CliError::Other)?;
+    run_client(ClientSettings::read(matches)?, async |env, settings| {
+        let mut leader = Leader::new(&env, settings);
+        if change.is_some() {
+            let request = SetSettingRequest { setting: change };
+            leader.call(async |admin, deadline| admin.set_setting(&request, deadline).await).await?;
+        }
+        let list =
+            leader.call(async |admin, deadline| admin.list_settings(&ListSettingsRequest {}, deadline).await);
+        let mut list = list.await?.settings;
+        list.retain(|entry| setting.is_none_or(|setting| setting.name() == entry.name));
+        if matches.get_flag("json") {
+            let entries = list.into_iter().map(|entry| (entry.name, Value::from(entry.value)));
+            return print_line(format_args!("{:#}", Value::Object(entries.collect())));
+        }
+        table(["SETTING", "VALUE"], list.into_iter().map(row)).iter().try_for_each(print_line)
+    })
+}
+
+fn parse(setting: Setting, text: &str) -> Result<ClusterSetting, String> {
+    let name = setting.name().to_owned();
+    if text == DEFAULT {
+        return Ok(ClusterSetting { name, value: None });
+    }
+    let ByteSize(value) = ByteSize::from_text(text.strip_suffix("/s").unwrap_or(text)).map_err(|why| {
+        format!(
+            "{name}: `{}` {}; write a rate such as 200MiB/s, or `{DEFAULT}`",
+            escaped(text),
+            escaped(&why)
+        )
+    })?;
+    setting.check(value)?;
+    Ok(ClusterSetting { name, value: Some(value) })
+}
+
+fn row(ClusterSetting { name, value }: ClusterSetting) -> [String; 2] {
+    let own = || format!("{DEFAULT} (each server's own)");
+    [name, value.map_or_else(own, |rate| format!("{}/s", human_size(rate)))]
+}
