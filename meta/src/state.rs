@@ -19,6 +19,7 @@ mod inline;
 mod inode;
 mod lock;
 mod orphan;
+mod part_bytes;
 mod record;
 mod server_mode;
 mod session;
@@ -126,6 +127,8 @@ tables::state! {
         pending_of: Tree<(SessionId, SliceId), ()>,
         /// Sessions by their nonce.
         nonces: Tree<Nonce, SessionId>,
+        /// The bytes of the parts of live slices on each chunk server.
+        part_bytes: Tree<ServerId, u64>,
     }
 }
 

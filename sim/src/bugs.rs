@@ -293,6 +293,7 @@ pub const BUGS_OF_SCENARIOS: &[(&str, Bug)] = &[
     ("drains", bug("setting-not-reset", &["settings"])),
     ("drains", bug("setting-needs-a-restart", &["settings"])),
     ("drains", bug("setting-is-reported-but-not-obeyed", &["settings"])),
+    ("drains", bug("moved-part-counts-twice", &["state", "snapshots"])),
     ("outages", bug("map-racing-commit-cached", DATA_ORACLES)),
     ("outages", bug("read-lease-outlives-its-epoch", MOUNT_ORACLES)),
     ("repairs", bug("rebuild-numbers-leaves-per-window", REPAIR_ORACLES)),

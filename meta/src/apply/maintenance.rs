@@ -74,6 +74,6 @@ pub(super) fn move_part(
         return Reply::Refused(Refusal::ServerRetired);
     }
     target.into_iter().for_each(|target| state.note_new_part(target));
-    state.live.change(&slice, |live| live.servers.set(index, target));
+    state.assign_part(slice, index, target);
     Reply::Done
 }

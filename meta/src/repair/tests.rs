@@ -99,8 +99,7 @@ impl Cluster {
         let succeeded: Vec<bool> =
             plan.orders.iter().map(|order| !failing.contains(&order.target.0)).collect();
         for (order, _) in plan.orders.iter().zip(&succeeded).filter(|(_, succeeded)| **succeeded) {
-            let (index, target) = (order.index, Some(order.target));
-            self.state.live.change(&order.slice.slice, |live| live.servers.set(index, target));
+            self.state.assign_part(order.slice.slice, order.index, Some(order.target));
         }
         self.failures.record(&plan.orders, &succeeded, self.now);
         self.failures.expire(self.now);

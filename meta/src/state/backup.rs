@@ -166,6 +166,7 @@ impl State {
         if let Some(live) = self.live.remove(&slice) {
             probe!("a held slice becomes garbage");
             self.usage.held -= u64::from(live.stored());
+            self.remove_part_bytes(&live);
             self.mark_garbage(slice, live.class, live.servers);
         }
     }

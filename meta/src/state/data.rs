@@ -191,6 +191,7 @@ impl State {
         let live = Live { extents: 1, referred: 0, length, class, servers };
         self.usage.stored += u64::from(live.stored());
         self.usage.dead += u64::from(live.dead());
+        self.add_part_bytes(&live);
         let before = self.live.insert(slice, live);
         assert!(before.is_none(), "{slice:?} is already live");
         if info.is_inline() {
@@ -263,6 +264,7 @@ impl State {
         let stored = lengths.sum::<u64>() - held;
         self.usage = Usage { stored, dead: stored, inline: 0, held };
         self.rebuild_inline_index();
+        self.rebuild_part_bytes();
         let extents = self.extents.clone();
         for (_, extent) in extents.iter() {
             self.adjust_referred(extent.slice, extent.length, 0);
@@ -289,6 +291,7 @@ impl State {
         if let Some(live) = live {
             self.usage.stored -= u64::from(live.stored());
             self.usage.dead -= u64::from(live.dead());
+            self.remove_part_bytes(&live);
             if live.is_inline() {
                 // No chunk server has a part that would have to be deleted.
                 self.drop_inline(slice);

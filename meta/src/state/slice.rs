@@ -102,6 +102,11 @@ impl Live {
         if self.is_inline() { 0 } else { self.length }
     }
 
+    /// The size of each part, without padding.
+    pub(crate) fn part_bytes(&self) -> u64 {
+        self.length.div_ceil(self.class.data().into()).into()
+    }
+
     /// Stored bytes that no extent refers to. Saturates, because extents may overlap within the slice.
     pub(crate) fn dead(&self) -> u32 {
         self.stored().saturating_sub(self.referred)

@@ -124,6 +124,7 @@ pub(super) fn check_slices(state: &State) -> Result<(), String> {
         }
     }
     check_usage(state)?;
+    state.check_part_bytes()?;
     for (slice, _) in state.garbage.iter() {
         granted(*slice)?;
         if state.pending.get(slice).is_some() {
