@@ -99,6 +99,7 @@ pub fn apply(state: &mut State, index: u64, command: &Command) -> Applied {
         CommandKind::RetireServer { server } => maintenance::retire(state, *server),
         CommandKind::ServerMode { server, change } => server_mode::change(state, *server, *change),
         CommandKind::SetSetting { setting, value } => state.apply_setting(*setting, *value),
+        CommandKind::Rebalance(change) => state.apply_rebalance(*change),
         CommandKind::ForgetSlices { slices } => maintenance::forget(state, slices),
         CommandKind::MovePart { slice, index, source, target } => {
             maintenance::move_part(state, *slice, *index, *source, *target)

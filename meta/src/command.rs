@@ -4,6 +4,7 @@
 mod backup;
 mod codec;
 mod level;
+mod rebalance;
 mod server_mode;
 
 #[cfg(test)]
@@ -11,6 +12,7 @@ mod tests;
 
 pub use backup::BackupCommand;
 pub use codec::{DecodeError, FORMAT};
+pub use rebalance::RebalanceChange;
 pub use server_mode::ModeChange;
 
 use crate::exports::ExportCommand;
@@ -108,6 +110,7 @@ pub enum CommandKind {
         setting: Setting,
         value: Option<u64>,
     },
+    Rebalance(RebalanceChange),
     /// Drops garbage slices whose parts were deleted wherever possible.
     ForgetSlices {
         slices: Vec<SliceId>,

@@ -1,7 +1,8 @@
 //! Plans repairs: which parts to rebuild, from which sources, and where. A part needs repair if it is
 //! damaged, its server is lost, or it never had a server. Slices with the least remaining redundancy come
-//! first. Then parts leave draining servers. Rebalancing healthy slices across racks, as after a rack outage,
-//! comes last. A part on a server in maintenance is rebuilt only if its slice cannot bear another loss.
+//! first. Then parts leave draining servers. Spreading healthy slices across racks, as after a rack outage,
+//! comes next, and a rebalance last. A part on a server in maintenance is rebuilt only if its slice cannot bear
+//! another loss.
 //!
 //! Pure: it reads the state and the registry and returns orders. The maintenance loop executes them and
 //! commits each new location by compare-and-swap, so a stale order is harmless.
@@ -9,6 +10,7 @@
 mod drain;
 mod failures;
 mod pass;
+mod rebalance;
 mod speed;
 mod targets;
 #[cfg(test)]
@@ -17,6 +19,7 @@ pub(crate) mod tests;
 pub use drain::{DrainCounter, DrainCounts, StillNeeded, check_retirement};
 pub use failures::Failures;
 pub use pass::RepairPass;
+pub use rebalance::{RebalancePass, RebalancePlan, awaited_server, plan_rebalance};
 pub use speed::RepairSpeed;
 
 use crate::registry::{Registry, ServerLiveness};
@@ -46,6 +49,8 @@ pub enum Reason {
     Draining,
     /// The slice is healthy, but too many of its parts are in one rack or on one host.
     Crowded,
+    /// The slice is healthy, but the part is on a fuller server than it need be.
+    Rebalance,
 }
 
 /// The sort key of an order. The smallest comes first.
@@ -253,6 +258,11 @@ impl View<'_> {
         });
         healthy.collect()
     }
+}
+
+/// The size of each part of a slice, as [`State::part_bytes`] counts it.
+pub(crate) fn part_bytes(info: &SliceInfo) -> u64 {
+    info.length.div_ceil(info.class.data().into()).into()
 }
 
 /// The index and server of each part that has a server.

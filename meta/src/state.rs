@@ -20,6 +20,7 @@ mod inode;
 mod lock;
 mod orphan;
 mod part_bytes;
+mod rebalance;
 mod record;
 mod server_mode;
 mod session;
@@ -46,6 +47,7 @@ pub(crate) use inline::Inline;
 pub(crate) use inode::{Inode, MODE_MASK};
 pub(crate) use lock::{LockRecord, LockTable};
 pub(crate) use orphan::Orphan;
+pub use rebalance::{Rebalance, RebalancePhase};
 pub(crate) use record::{Reader, Sink, StateRecord};
 pub use server_mode::{Drain, Maintenance, ServerMode};
 pub use session::Nonce;
@@ -118,6 +120,7 @@ tables::state! {
         generation: StateTable<Generation> = HOSTS,
         acls: StateTable<Acl> = ACLS,
         settings: StateTable<SettingValue> = ACLS,
+        rebalance: StateTable<Rebalance> = ACLS,
     }
     // Derived from the tables, so neither hashed nor in an image.
     indexes {

@@ -27,7 +27,7 @@ use mooseng_sim::plan::{FaultBudget, Plan, Weights};
 /// - `idle`: one scene on a cluster that is otherwise idle.
 /// - `repairs`: `stripes` or `cluster`, with tiny limits for repair.
 /// - `outages`: one scene on the data path, with no chunk server to spare.
-/// - `drains`: an operator drains, maintains and retires chunk servers.
+/// - `drains`: an operator drains, maintains, retires and rebalances chunk servers.
 /// - `exports`: mounts with exports, and hostile clients.
 /// - `backup`: backups and `fsck` under faults, then the loss of all metadata servers and a restore.
 /// - `upgrades`: servers of two builds, restarts with permission, and a rise of the format level.

@@ -25,6 +25,7 @@ mod node;
 mod ns;
 mod output;
 mod process;
+mod rebalance;
 mod redeem;
 mod reload;
 mod renewal;
@@ -59,6 +60,7 @@ const SUBCOMMANDS: &[Subcommand] = &[
     (mount::command, mount::run),
     (status::command, status::run),
     (node::command, node::run),
+    (rebalance::command, rebalance::run),
     (set::command, set::run),
     (ns::command, ns::run),
     (file::command, file::run),

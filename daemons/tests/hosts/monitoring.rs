@@ -1,6 +1,7 @@
 //! `mooseng status`, `file ls` and `session`, with the metrics and logs, while servers and mounts fail.
 
 mod drains;
+mod rebalance;
 mod recover;
 mod settings;
 

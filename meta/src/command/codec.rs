@@ -1,7 +1,7 @@
 //! Encodes commands as the `CommandRecord` of `log.proto`. Decoding validates every field, because the bytes
 //! come from disk.
 
-use super::{Command, CommandKind, ModeChange};
+use super::{Command, CommandKind, ModeChange, RebalanceChange};
 use crate::state::Setting;
 use bytes::Bytes;
 use mooseng_core::id::{InodeId, ServerId, SessionId};
@@ -169,6 +169,7 @@ fn encode_kind(kind: &CommandKind) -> proto::command_record::Kind {
         CommandKind::SetSetting { setting, value } => {
             Kind::SetSetting(proto::SetSettingCommand { setting: *setting as u32, value: *value })
         }
+        CommandKind::Rebalance(change) => Kind::Rebalance(change.encode()),
         CommandKind::ForgetSlices { slices } => {
             let slices = slices.iter().map(|slice| slice.raw()).collect();
             Kind::ForgetSlices(proto::ForgetSlicesCommand { slices })
@@ -239,6 +240,7 @@ fn decode_kind(kind: proto::command_record::Kind) -> Result<CommandKind, Malform
         Kind::SetSetting(set) => {
             CommandKind::SetSetting { setting: known_setting(set.setting)?, value: set.value }
         }
+        Kind::Rebalance(command) => CommandKind::Rebalance(RebalanceChange::decode(command)?),
         Kind::ForgetSlices(forget) => {
             let each = forget.slices.into_iter().map(|raw| slice("forget_slices.slices", raw));
             CommandKind::ForgetSlices { slices: each.collect::<Result<_, Malformed>>()? }

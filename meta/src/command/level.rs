@@ -17,7 +17,7 @@ impl CommandKind {
             // The leader checks all servers before it proposes this.
             Self::RaiseLevel { .. } => Level::BASE,
             Self::ServerMode { .. } => Level::HOSTS,
-            Self::SetSetting { .. } => Level::ACLS,
+            Self::SetSetting { .. } | Self::Rebalance(_) => Level::ACLS,
             Self::Noop
             | Self::OpenSession { .. }
             | Self::CloseSession { .. }

@@ -135,6 +135,9 @@ fn every_kind() -> Vec<CommandKind> {
         })),
         CommandKind::SetSetting { setting: crate::state::Setting::RepairRate, value: Some(0) },
         CommandKind::SetSetting { setting: crate::state::Setting::ScrubRate, value: None },
+        CommandKind::Rebalance(super::RebalanceChange::Start { threshold_percent: 5 }),
+        CommandKind::Rebalance(super::RebalanceChange::Stop),
+        CommandKind::Rebalance(super::RebalanceChange::Finish { started: 7, is_balanced: true }),
         CommandKind::ForgetSlices { slices: vec![slice] },
         CommandKind::MovePart { slice, index: 63, source: None, target: Some(ServerId(1)) },
     ];

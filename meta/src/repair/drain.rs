@@ -3,7 +3,7 @@
 //! A drain copies a part before the log assigns it to its new server, so the slice is complete throughout.
 
 use super::targets::{Candidates, Targets};
-use super::{Order, Reason, View, assigned_parts};
+use super::{Order, Reason, View, assigned_parts, part_bytes};
 use crate::registry::{Registry, ServerLiveness};
 use crate::state::{Drain, State};
 use mooseng_core::id::ServerId;
@@ -80,7 +80,7 @@ impl DrainCounter {
             let Some(drain) = self.drains.get(&source) else { continue };
             let counts = all.entry(source).or_default();
             counts.parts += 1;
-            counts.bytes += u64::from(info.length.div_ceil(u32::from(info.class.data())));
+            counts.bytes += part_bytes(info);
             let is_free = |target: &&Candidate| {
                 self.staying.contains(&target.server) && !info.parts.contains(&Some(target.server))
             };

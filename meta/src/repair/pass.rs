@@ -24,6 +24,9 @@ pub struct RepairPass {
     is_repeat: bool,
     lost: BTreeSet<ServerId>,
     is_busy: bool,
+    /// Whether this pass has planned an order, and whether the one before was complete and planned none.
+    has_orders: bool,
+    was_idle: bool,
 }
 
 impl RepairPass {
@@ -40,6 +43,7 @@ impl RepairPass {
     /// Takes the orders to execute now. If the batch holds all slices, the plan's order is enough.
     pub fn select(&mut self, plan: &mut RepairPlan, failures: &Failures) -> Vec<Order> {
         let orders = std::mem::take(&mut plan.orders);
+        self.has_orders |= !orders.is_empty();
         if plant!("repair-ranks-only-within-a-batch", self.from.or(plan.next).is_none(), true) {
             return orders;
         }
@@ -68,8 +72,14 @@ impl RepairPass {
                 self.has_failures && plant!("failing-repair-holds-up-the-rest", !self.is_repeat, true);
             let threshold = if is_repeat { self.threshold } else { self.deferred.unwrap_or_default() };
             let lost = std::mem::take(&mut self.lost);
-            *self = Self { threshold, is_repeat, is_busy: self.has_untried, lost, ..Self::default() };
+            let (is_busy, was_idle) = (self.has_untried, !self.has_orders);
+            *self = Self { threshold, is_repeat, is_busy, was_idle, lost, ..Self::default() };
         }
+    }
+
+    /// Has no slice needed a repair or a move, for a whole pass and since?
+    pub fn is_idle(&self) -> bool {
+        self.was_idle && !self.has_orders
     }
 
     /// Should the next round follow without the usual pause?

@@ -1,6 +1,7 @@
 //! Tests which parts are rebuilt, where, and in which order.
 
 mod modes;
+mod rebalance;
 
 use super::{
     FREE_BYTES_MIN, Failures, Order, Reason, RepairPass, RepairPlan, SliceCounts, forget_lost, note_damaged,

@@ -1,14 +1,14 @@
-//! The `Admin` service: the health of the cluster, the files that it affects, sessions and settings.
+//! The `Admin` service: the health of the cluster, the files that it affects, sessions, settings and rebalancing.
 
 use super::MetaServer;
 use super::chunk_servers::{leads, wire_liveness};
-use crate::command::{CommandKind, Reply};
+use crate::command::{CommandKind, RebalanceChange, Reply};
 use crate::files::request::ReadRequest;
 use crate::group::handle::{Denied, GroupView};
 use crate::health::{self, HealthPass, HealthView, SliceHealth};
 use crate::registry::{Registry, ServerSpace};
-use crate::repair::RepairSpeed;
-use crate::state::{Setting, State};
+use crate::repair::{RepairSpeed, awaited_server};
+use crate::state::{Rebalance, RebalancePhase, Setting, State};
 use mooseng_core::env::{Clock, Env};
 use mooseng_core::id::{ServerId, SessionId};
 use mooseng_core::time::Instant;
@@ -17,7 +17,8 @@ use mooseng_net::proto::admin::{
     Admin, ChunkServerHealth, ClusterSetting, DrainProgress, EvictSessionReply, EvictSessionRequest,
     FileFilter, FindFilesReply, FindFilesRequest, HealthReply, HealthRequest, LeaderReport,
     ListSessionsReply, ListSessionsRequest, ListSettingsReply, ListSettingsRequest, MemberHealth,
-    SetSettingReply, SetSettingRequest, SliceHealthCounts, TreePosition,
+    RebalanceReport, RebalanceState, SetRebalanceReply, SetRebalanceRequest, SetSettingReply,
+    SetSettingRequest, SliceHealthCounts, TreePosition,
 };
 use mooseng_net::proto::cluster::ChunkServerLiveness;
 use mooseng_net::rpc::{Call, Code, Status};
@@ -52,6 +53,28 @@ impl<E: Env> AdminService<E> {
         self.server.with_registry(|registry| (registry.clone(), self.server.env.clock().now()))
     }
 
+    fn rebalance_report(&self, state: &State, registry: &Registry, now: Instant) -> Option<RebalanceReport> {
+        let Rebalance { started, threshold_percent, phase } = state.rebalance()?;
+        let progress = self.server.with_progress(|progress| *progress);
+        let awaited = awaited_server(state, registry, now).filter(|_| phase == RebalancePhase::Running);
+        let state = match phase {
+            RebalancePhase::Running if awaited.is_some() => RebalanceState::WaitingForServer,
+            RebalancePhase::Running if progress.is_repairing => RebalanceState::WaitingForRepairs,
+            RebalancePhase::Running => RebalanceState::Moving,
+            RebalancePhase::Stopped => RebalanceState::Stopped,
+            RebalancePhase::Balanced => RebalanceState::Balanced,
+            RebalancePhase::Blocked => RebalanceState::Blocked,
+        };
+        Some(RebalanceReport {
+            state: state.into(),
+            started,
+            threshold_percent,
+            awaited_server: awaited.map_or(0, |server| server.0),
+            parts_moved: progress.rebalanced_parts,
+            bytes_moved: progress.rebalanced_bytes,
+        })
+    }
+
     async fn leader_health(&self) -> Result<HealthReply, Status> {
         self.confirm_leadership().await?;
         let (_, group, state) = self.server.leading().await?;
@@ -68,6 +91,7 @@ impl<E: Env> AdminService<E> {
             bytes: state.usage().stored,
             bytes_dead: state.usage().dead,
             backup: Some(super::backup::report(&state, self.server.env.clock().wall())),
+            rebalance: self.rebalance_report(&state, &registry, now),
             ..LeaderReport::default()
         };
         if let Some(view) = HealthView::new(&state, registry, now) {
@@ -115,6 +139,7 @@ fn chunk_servers(state: &State, registry: &Registry, now: Instant) -> Vec<ChunkS
             free,
             disk,
             parts_expected: 0,
+            part_bytes: state.part_bytes(server),
             draining: mode.is_draining(),
             drain: None,
             maintenance_ms_left: maintenance_left.map(|left| left.as_millis() as u64),
@@ -220,6 +245,24 @@ impl<E: Env> Admin<E> for AdminService<E> {
         value.map_or(Ok(()), |value| setting.check(value)).map_err(invalid)?;
         self.commit(CommandKind::SetSetting { setting, value }).await?;
         Ok(SetSettingReply {})
+    }
+
+    async fn set_rebalance(
+        &self,
+        _: Call,
+        request: SetRebalanceRequest,
+    ) -> Result<SetRebalanceReply, Status> {
+        let change = match request.threshold_percent {
+            None => RebalanceChange::Stop,
+            Some(threshold_percent) if Rebalance::THRESHOLDS_PERCENT.contains(&threshold_percent) => {
+                RebalanceChange::Start { threshold_percent }
+            }
+            Some(_) => {
+                return Err(Status::new(Code::Invalid, "threshold_percent: use a number from 1 to 100"));
+            }
+        };
+        self.commit(CommandKind::Rebalance(change)).await?;
+        Ok(SetRebalanceReply {})
     }
 
     async fn list_settings(&self, _: Call, _: ListSettingsRequest) -> Result<ListSettingsReply, Status> {

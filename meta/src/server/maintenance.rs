@@ -15,7 +15,7 @@ use crate::command::{CommandKind, ModeChange};
 use crate::files::FileServiceHandle;
 use crate::inventory::StrayTracker;
 use crate::registry::ServerLiveness;
-use crate::repair::{Failures, RepairPass, RepairSpeed, SliceCounts};
+use crate::repair::{Failures, RebalancePass, RepairPass, RepairSpeed, SliceCounts};
 use crate::state::State;
 use backup::BackupCursor;
 use futures::future::{join_all, select};
@@ -84,9 +84,14 @@ impl Default for MaintenanceConfig {
 pub(super) struct MaintenanceProgress {
     /// The result of the last complete pass over all slices.
     pub(super) counts: Option<SliceCounts>,
-    /// The number of parts rebuilt, without those that a drain has moved.
+    /// The number of parts rebuilt, without those that a drain or a rebalance has moved.
     pub(super) repaired: u64,
     pub(super) speed: RepairSpeed,
+    /// Repairs or drains are under way, so a rebalance would wait.
+    pub(super) is_repairing: bool,
+    /// The parts that rebalances have moved, and their size.
+    pub(super) rebalanced_parts: u64,
+    pub(super) rebalanced_bytes: u64,
 }
 
 /// The position of the inventory scan.
@@ -132,6 +137,7 @@ struct Cursor {
     scan: ScanCursor,
     health: HealthCursor,
     repair: RepairPass,
+    rebalance: RebalancePass,
     failures: Failures,
 }
 
@@ -156,9 +162,9 @@ pub(super) async fn run<E: Env>(server: Arc<MetaServer<E>>) {
         round.scan_inventory(&mut cursor.scan).await;
         round.count(&mut cursor.health);
         round.forget_stale_damage(&cursor.health);
-        let repair = round.repair(&mut cursor.repair, &mut cursor.failures);
+        let repair = round.repair(&mut cursor.repair, &mut cursor.rebalance, &mut cursor.failures);
         select(pin!(repair), pin!(round.keep_counting(&mut cursor.health))).await;
-        if cursor.repair.is_busy() {
+        if cursor.repair.is_busy() || cursor.rebalance.is_busy() {
             pause = BUSY_PAUSE;
         }
     }

@@ -88,6 +88,7 @@ fn a_majority_makes_progress_while_the_others_stay_dead() {
 fn drains_maintenance_and_retirements_lose_nothing() {
     let probes = [
         "a part leaves a draining server",
+        "a part moves to an emptier server",
         "a slice cannot wait for the end of maintenance",
         "a chunk server is still needed",
         "a commit names a retired chunk server",

@@ -13,7 +13,7 @@ use mooseng_core::env::{Clock, Env, sleep};
 use mooseng_core::extent::SliceInfo;
 use mooseng_core::time::Instant;
 use mooseng_meta::state::State;
-use mooseng_net::proto::admin::{AdminClient, ClusterSetting, SetSettingRequest};
+use mooseng_net::proto::admin::{AdminClient, ClusterSetting, SetRebalanceRequest, SetSettingRequest};
 use mooseng_net::proto::drain::{
     DrainClient, DrainMode, RetireChunkServerRequest, SetDrainRequest, SetMaintenanceRequest,
 };
@@ -59,6 +59,10 @@ async fn call(channel: Channel<SimEnv>, action: &Action, deadline: Instant) -> R
                 ClusterSetting { name: setting.name().to_owned(), value: (value > 0).then_some(value) };
             admin.set_setting(&SetSettingRequest { setting: Some(setting) }, deadline).await.map(drop)
         }
+        Action::Rebalance { percent } => {
+            let request = SetRebalanceRequest { threshold_percent: (percent > 0).then_some(percent) };
+            admin.set_rebalance(&request, deadline).await.map(drop)
+        }
         _ => unreachable!("`{action}` is not an order"),
     }
 }
@@ -78,7 +82,8 @@ impl ClusterRun<'_> {
         None
     }
 
-    /// Reports where the parts lie once drains and maintenance are over. Later checks leave out retired servers.
+    /// Reports where the parts lie once drains, maintenance and rebalancing are over. Later checks leave out retired
+    /// servers.
     pub(super) fn finish_drains(&mut self) {
         if !self.plan.has_drains() {
             return;
@@ -87,6 +92,7 @@ impl ClusterRun<'_> {
         let is_done = |state: &State| {
             let modes = state.server_modes().collect();
             state.server_modes().all(|(_, mode)| mode.maintenance.is_none())
+                && state.running_rebalance().is_none()
                 && state.slices_from(None).all(|info| find_movable(&info, &racks, &modes).is_none())
         };
         let Some(state) = self.wait_for_moves(is_done) else { return };

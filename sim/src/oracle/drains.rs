@@ -150,7 +150,7 @@ impl Drains {
 }
 
 /// How many parts of the slice are in the rack of `server`, without the one on `source`.
-fn in_rack(
+pub(super) fn in_rack(
     info: &SliceInfo,
     racks: &BTreeMap<ServerId, String>,
     source: ServerId,

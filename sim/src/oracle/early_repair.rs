@@ -1,6 +1,5 @@
 //! G9: a new leader declares no chunk server lost before the full timeout. Until then it moves a part only because of
-//! damage or a drain, or to another rack. Otherwise every election could start to rebuild whole
-//! servers.
+//! damage, a drain or a rebalance, or to another rack. Otherwise every election could start to rebuild whole servers.
 
 use super::{Fact, Observation, Oracle, Promise, Violation, seconds};
 use crate::plan::NodeName;
@@ -15,6 +14,7 @@ use std::time::Duration;
 pub struct EarlyRepair {
     lost_after: Duration,
     may_be_damaged: bool,
+    has_rebalanced: bool,
     racks: BTreeMap<ServerId, Box<str>>,
     /// The servers that have been draining or are retired.
     leaving: BTreeSet<ServerId>,
@@ -44,11 +44,13 @@ impl Oracle for EarlyRepair {
                 self.leaving.extend(leaving.map(|(server, _)| *server));
             }
             Fact::Command { command, .. } => match &command.kind {
+                CommandKind::Rebalance(_) => self.has_rebalanced = true,
                 CommandKind::RegisterServer { server, rack, .. } => {
                     _ = self.racks.insert(*server, rack.clone())
                 }
                 CommandKind::MovePart { source: Some(source), target: Some(target), .. }
                     if !self.may_be_damaged
+                        && !self.has_rebalanced
                         && !self.leaving.contains(source)
                         && self.racks.get(source) == self.racks.get(target) =>
                 {

@@ -311,6 +311,7 @@ fn oracles(settings: &RunSettings, failovers: &failover::FailoverTimes) -> Vec<B
     }
     oracles.push(Box::new(live_bytes::LiveBytes));
     if settings.fault_level == FaultLevel::Tolerated {
+        oracles.push(Box::new(super::rebalance::Rebalances::default()));
         oracles.push(Box::new(drains::Drains::new(settings.calm)));
         oracles.push(Box::new(super::settings::Settings::new(settings.calm)));
         oracles.push(Box::new(parts::Parts));

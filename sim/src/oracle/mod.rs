@@ -35,6 +35,7 @@ pub mod progress;
 pub mod promises;
 pub mod quota;
 pub mod racks;
+pub mod rebalance;
 pub mod renewed;
 pub mod repair_order;
 pub mod replicas;

@@ -1,5 +1,5 @@
-//! G9: a cluster without faults or drains repairs nothing. Only the first slices are exempt, because their writers may
-//! not have known all chunk servers: repair may complete them, and move their parts to other racks.
+//! G9: a cluster without faults, drains or rebalances repairs nothing. Only the first slices are exempt, because their
+//! writers may not have known all chunk servers: repair may complete them, and move their parts to other racks.
 
 use super::{Fact, Observation, Oracle, Promise, Violation};
 use mooseng_client::data::SliceStoreConfig;
@@ -42,6 +42,7 @@ impl Oracle for NeedlessRepair {
             // A new leader does not know which chunk servers are alive.
             Fact::Event { event: Event::Elected { .. }, .. } => !self.racks.is_empty(),
             Fact::ServerModes { .. } => true,
+            Fact::Command { command, .. } => matches!(command.kind, CommandKind::Rebalance(_)),
             _ => false,
         };
         let (Fact::Command { command, applied, .. }, false) = (&seen.fact, self.disturbed) else {

@@ -12,8 +12,8 @@ use mooseng_core::extent::SliceInfo;
 use mooseng_core::id::{PartId, ServerId, SliceId};
 use mooseng_core::probe;
 use mooseng_meta::registry::ServerLiveness;
-use mooseng_meta::repair::RepairRound;
-use mooseng_meta::state::ServerMode;
+use mooseng_meta::repair::{Reason, RepairRound};
+use mooseng_meta::state::{Rebalance, ServerMode};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A server with this much free space can certainly take a part.
@@ -32,8 +32,12 @@ pub struct PlannedRound {
     pub(super) batch: (Option<SliceId>, Option<SliceId>),
     /// The slice and the target of each order, in sequence.
     pub(super) orders: Vec<(SliceId, ServerId)>,
-    /// The index of the part of each order.
+    /// The index of the part of each order, and its reason.
     pub(super) indexes: Vec<u8>,
+    pub(super) reasons: Vec<Reason>,
+    /// The rebalance that is running, and the size of each server's disk.
+    pub(super) rebalance: Option<Rebalance>,
+    pub(super) totals: BTreeMap<ServerId, u64>,
 }
 
 /// A slice's need of repair. The smallest is the most urgent.
@@ -63,6 +67,9 @@ impl PlannedRound {
             modes: state.server_modes().collect(),
             racks: state.chunk_servers().map(|(server, record)| (server, record.rack.to_string())).collect(),
             indexes: orders.iter().map(|order| order.index).collect(),
+            reasons: orders.iter().map(|order| order.reason).collect(),
+            rebalance: state.running_rebalance(),
+            totals: state.chunk_servers().map(|(server, _)| (server, registry.space(server).total)).collect(),
             damaged: damaged.map(|(part, _)| part).collect(),
             orders: orders.iter().map(|order| (order.slice.slice, order.target)).collect(),
             slices,

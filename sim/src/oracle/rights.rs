@@ -56,7 +56,7 @@ fn may_call(role: Role, method: &str) -> Option<bool> {
         ("Exports", _) => &[Operator],
         ("Admin", "Health") => &[Meta, Operator, Reader],
         ("Admin", "ListSessions" | "ListSettings") => &[Operator, Reader],
-        ("Admin", "SetSetting") => &[Operator],
+        ("Admin", "SetSetting" | "SetRebalance") => &[Operator],
         ("Metadata", "Recalls" | "WaitForLock") => &[Mount, Operator],
         ("Metadata", _) => &[Chunk, Mount, Operator],
         ("Chunk", "Put" | "Read" | "ReadMany" | "ReportBad") => &[Meta, Chunk, Mount, Operator],

@@ -72,6 +72,8 @@ pub enum Action {
     Retire { server: u32, force: bool },
     /// As an operator: changes a cluster-wide setting, or resets it with 0.
     Set { setting: Setting, value: u64 },
+    /// As an operator: starts a rebalance with this threshold, or stops it with 0.
+    Rebalance { percent: u32 },
     /// As an operator: evicts the session at this position of the leader's list, which wraps around.
     Evict { pick: u32 },
     /// Lists the whole directory, in pages of at most `page` entries.
@@ -228,7 +230,7 @@ impl Action {
 
     /// Is the action an operator's order that concerns chunk servers?
     pub fn is_order(&self) -> bool {
-        self.chunk_server().is_some() || matches!(self, Action::Set { .. })
+        self.chunk_server().is_some() || matches!(self, Action::Set { .. } | Action::Rebalance { .. })
     }
 
     /// The time at which a late client first starts.

@@ -1,6 +1,7 @@
 //! Turns changes of the cluster's health into log lines. Pure: it compares each report with the one before.
 
 use crate::cli::output::{count, escaped};
+use crate::cli::rebalance;
 use mooseng_net::proto::admin::{HealthReply, LeaderReport, MemberHealth};
 use mooseng_net::proto::cluster::{ChunkServerLiveness, GroupStatus};
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,6 +24,8 @@ struct LeaderChanges {
     repaired: u64,
     /// The value of `repaired` when the current repair began.
     repair_start: Option<u64>,
+    /// The start of the last rebalance, or 0, and whether it runs. `None` before the first report.
+    rebalance: Option<(u64, bool)>,
 }
 
 impl HealthChanges {
@@ -41,6 +44,7 @@ impl HealthChanges {
                 self.leading.servers(&health.members, report, &mut lines);
                 self.leading.modes(report, &mut lines);
                 self.leading.data(report, &mut lines);
+                self.leading.rebalance(report, &mut lines);
             }
             None => self.leading = LeaderChanges::default(),
         }
@@ -93,6 +97,15 @@ impl LeaderChanges {
         for server in before.into_keys() {
             self.chunk_servers.remove(&server);
             lines.push(format!("chunk server {server} is removed"));
+        }
+    }
+
+    /// A new leader does not mention a rebalance that ended before its time.
+    fn rebalance(&mut self, report: &LeaderReport, lines: &mut Vec<String>) {
+        let is_running = rebalance::is_running(report);
+        let current = (report.rebalance.map_or(0, |rebalance| rebalance.started), is_running);
+        if self.rebalance.replace(current).map_or(is_running, |before| before != current) {
+            lines.extend(rebalance::describe(report));
         }
     }
 

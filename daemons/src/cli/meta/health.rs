@@ -2,6 +2,7 @@
 //! reflect what clients see.
 
 use super::changes::HealthChanges;
+use crate::cli::rebalance;
 use crate::cli::status::space_warning;
 use crate::http::{Metrics, Monitored};
 use crate::machine::RealEnv;
@@ -158,8 +159,18 @@ fn cluster_metrics(health: &HealthReply) -> String {
         metrics.gauge(&format!("mooseng_cluster_{name}"), report.slices.as_ref().map(get));
     }
     mode_metrics(&mut metrics, report);
+    rebalance_metrics(&mut metrics, report);
     metrics.add("mooseng_cluster_parts_repaired_total", "counter", [(String::new(), report.repaired)]);
     metrics.into_text()
+}
+
+fn rebalance_metrics(metrics: &mut Metrics, report: &LeaderReport) {
+    let (range, moved) = (rebalance::utilisation_range(report), report.rebalance.unwrap_or_default());
+    metrics.gauge("mooseng_cluster_utilisation_min_ppm", range.map(|(min, _)| min));
+    metrics.gauge("mooseng_cluster_utilisation_max_ppm", range.map(|(_, max)| max));
+    metrics.gauge("mooseng_cluster_rebalance_running", [u64::from(rebalance::is_running(report))]);
+    metrics.add("mooseng_cluster_rebalance_parts_total", "counter", [(String::new(), moved.parts_moved)]);
+    metrics.add("mooseng_cluster_rebalance_bytes_total", "counter", [(String::new(), moved.bytes_moved)]);
 }
 
 fn mode_metrics(metrics: &mut Metrics, report: &LeaderReport) {

@@ -27,7 +27,7 @@ pub(super) async fn resolve(leader: &mut Leader, node: &str) -> Result<Vec<u64>,
     }
 }
 
-pub(super) async fn report(leader: &mut Leader) -> Result<LeaderReport, CliError> {
+pub(in crate::cli) async fn report(leader: &mut Leader) -> Result<LeaderReport, CliError> {
     let not_leader = || Status::not_leader(None).into();
     leader
         .call(async |admin, deadline| {

@@ -12,6 +12,8 @@ mod replace;
 mod retire;
 mod token;
 
+pub(super) use chunk_servers::report;
+
 use super::client::{parse_subcommand, run_client, with_subcommands};
 use super::failure::CliError;
 use super::leader::Leader;

@@ -4,6 +4,7 @@ use super::survey::{MetaReplies, Survey};
 use super::verdict::Verdict;
 use crate::calendar::utc;
 use crate::cli::client::liveness_name;
+use crate::cli::rebalance;
 use mooseng_core::time::WallTime;
 use mooseng_net::proto::admin::{ChunkServerHealth, LeaderReport};
 use mooseng_net::proto::cluster::{DiskSpaceLevel, GroupStatus};
@@ -23,6 +24,7 @@ pub(super) fn report(survey: &Survey, verdict: &Verdict) -> Value {
         "chunk_servers": chunks.map(|chunk| chunk_server(survey, chunk)).collect::<Vec<_>>(),
         "slices": survey.report().and_then(slices),
         "backup": survey.report().and_then(backup),
+        "rebalance": survey.report().and_then(rebalance::to_json),
     })
 }
 

@@ -4,7 +4,8 @@ use super::MaintenanceRound;
 use crate::command::{CommandKind, Reply};
 use crate::group::handle::Denied;
 use crate::registry::Registry;
-use crate::repair::{self, Failures, Order, Reason, RepairPass, RepairPlan, RepairRound};
+use crate::repair::{self, Failures, Order, Reason, RebalancePass, RepairPass, RepairRound};
+use crate::state::State;
 use futures::future::{join_all, ready};
 use futures::stream::{self, StreamExt};
 use mooseng_core::capability::{PartAccess, PartRight, PrincipalId};
@@ -27,14 +28,32 @@ const COMMIT_PAUSE: Duration = Duration::from_millis(50);
 /// The size of a slice's record, which determines the cost of planning.
 const SLICE_BYTES: usize = 40;
 
+/// Plans for a number of slices, from a first one.
+type Planner<T> = fn(&State, &Registry, &Failures, Instant, Option<SliceId>, usize) -> T;
+
 impl<E: Env> MaintenanceRound<'_, E> {
-    /// Repairs one batch of slices. No rebuild outlasts the round: [`crate::inventory`] relies on that.
-    pub(super) async fn repair(&self, pass: &mut RepairPass, failures: &mut Failures) {
+    /// Repairs one batch of slices, or else rebalances one. No rebuild outlasts the round: [`crate::inventory`] relies
+    /// on that.
+    pub(super) async fn repair(
+        &self,
+        pass: &mut RepairPass,
+        rebalance: &mut RebalancePass,
+        failures: &mut Failures,
+    ) {
         let (now, registry) = (self.now(), Arc::new(self.server.with_registry(|registry| registry.clone())));
         failures.expire(now);
         let from = pass.begin_batch(repair::lost_servers(&self.state, &registry, now));
-        let mut plan = self.plan(registry.clone(), failures.clone(), now, from).await;
-        let orders = pass.select(&mut plan, failures);
+        let mut plan = self.plan(repair::plan, registry.clone(), failures.clone(), now, from).await;
+        let mut orders = pass.select(&mut plan, failures);
+        self.server.with_progress(|progress| progress.is_repairing = !pass.is_idle());
+        let mut moves = None;
+        if let Some(record) = self.state.running_rebalance()
+            && plant!("rebalance-before-repairs", pass.is_idle(), true)
+        {
+            let from = rebalance.begin_batch(record);
+            moves = self.plan(repair::plan_rebalance, registry.clone(), failures.clone(), now, from).await;
+            moves.iter_mut().for_each(|moves| orders.append(&mut moves.orders));
+        }
         if let Some(hook) = &self.server.config.tap.on_repair {
             let (state, batch) = (&self.state, (from, plan.next));
             hook(&RepairRound { state, registry: &registry, now, batch, orders: &orders });
@@ -46,18 +65,26 @@ impl<E: Env> MaintenanceRound<'_, E> {
         let results = join_all(queues.into_values().map(|queue| self.rebuild_queue(queue, end))).await;
         let (started, succeeded): (Vec<Order>, Vec<bool>) = results.into_iter().flatten().unzip();
         failures.record(&started, &succeeded, self.now());
-        pass.end_batch(plan.next, selected, &succeeded);
+        let Some(moves) = moves else {
+            rebalance.interrupt();
+            return pass.end_batch(plan.next, selected, &succeeded);
+        };
+        pass.end_batch(plan.next, 0, &[]);
+        if let Some(finish) = rebalance.end_batch(&moves, selected, &succeeded) {
+            self.commit(CommandKind::Rebalance(finish)).await;
+        }
     }
 
-    async fn plan(
+    async fn plan<T: Send + 'static>(
         &self,
+        planner: Planner<T>,
         registry: Arc<Registry>,
         failures: Failures,
         now: Instant,
         from: Option<SliceId>,
-    ) -> RepairPlan {
+    ) -> T {
         let (state, slices_max) = (self.state.clone(), self.server.config.maintenance.repair_slices_max);
-        let plan = move || repair::plan(&state, &registry, &failures, now, from, slices_max);
+        let plan = move || planner(&state, &registry, &failures, now, from, slices_max);
         if self.state.slices_from(from).nth(INLINE_SLICES_MAX).is_none() {
             return plan();
         }
@@ -116,7 +143,14 @@ impl<E: Env> MaintenanceRound<'_, E> {
             source.map_or(plant!("added-part-never-recorded", false, true), |source| source == order.target);
         if stays || self.commit(moved).await {
             self.server.with_progress(|progress| {
-                progress.repaired += u64::from(order.reason != Reason::Draining);
+                match order.reason {
+                    Reason::Missing | Reason::Damaged | Reason::Crowded => progress.repaired += 1,
+                    Reason::Draining => {}
+                    Reason::Rebalance => {
+                        progress.rebalanced_parts += 1;
+                        progress.rebalanced_bytes += repair::part_bytes(&order.slice);
+                    }
+                }
                 progress.speed.record(self.now());
             });
             let part = PartId { slice, index };

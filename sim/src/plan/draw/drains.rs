@@ -1,5 +1,5 @@
-//! Draws plans in which an operator drains, maintains and retires chunk servers. Half of them add random orders to a
-//! plan of another scenario. The others play one scene on a calm machine.
+//! Draws plans in which an operator drains, maintains, retires and rebalances chunk servers. Half of them add random
+//! orders to a plan of another scenario. The others play one scene on a calm machine.
 
 use super::outages::{START_MS, Scene, WRITTEN_MS, read_all};
 use crate::machine::Fault;
@@ -65,6 +65,10 @@ fn with_operator(mut plan: Plan, rng: &mut impl Rng) -> Plan {
             Action::Set { setting: *later.pick(&Setting::ALL), value: *later.pick(&[0, 8 << 20, 200 << 20]) };
         actions.insert(later.below(actions.len() as u64) as usize, set);
     }
+    for _ in 0..later.below(3) {
+        let rebalance = Action::Rebalance { percent: *later.pick(&[0, 1, 5, 30]) };
+        actions.insert(later.between(0, actions.len() as u64) as usize, rebalance);
+    }
     let pause_ms_max = 2 * plan.faults_end.as_millis() as u64 / actions.len() as u64;
     let step = |action| Step::after(Duration::from_millis(rng.below(pause_ms_max)), action);
     plan.clients.push(actions.into_iter().map(step).collect());
@@ -83,6 +87,7 @@ fn scene(seed: u64, number: u64) -> Plan {
         4 => scene.drain_under_writes(),
         5 => scene.maintenance(),
         6 if seed / 8 % 4 == 3 => scene.drain_at_a_set_rate(),
+        6 | 7 if seed / 8 % 2 == 1 => scene.rebalance(),
         6 => scene.commit_after_retirement(),
         _ => scene.retire_lost_servers(),
     };
@@ -124,6 +129,32 @@ impl Scene {
         self.push(OPERATOR, Action::Drain { server: 1, drain: Drain::IgnoreRacks });
         self.push(OPERATOR, Action::Set { setting: Setting::ScrubRate, value: 0 });
         WRITTEN_MS + 2_000
+    }
+
+    /// The last server is empty, because it was draining during the writes. Something may disturb the rebalance.
+    fn rebalance(&mut self) -> u64 {
+        const REBALANCE_MS: u64 = WRITTEN_MS + 2_500;
+        let (server, racks) = *self.rng.pick(&[(4, 1), (4, 3), (5, 2), (5, 3), (6, 3)]);
+        (self.plan.topology.chunk_servers, self.plan.topology.racks) = (server, racks);
+        self.plan.knobs.data.repair_slices_max = *self.rng.pick(&[1, 3, 20_000]);
+        self.write_files("f", &["copies=2", "copies=3", "ec=2+1", "copies=2"].repeat(3));
+        self.wait_until(OPERATOR, START_MS / 2);
+        self.push(OPERATOR, Action::Drain { server, drain: Drain::IgnoreRacks });
+        self.wait_until(OPERATOR, REBALANCE_MS);
+        self.push(OPERATOR, Action::Drain { server, drain: Drain::Off });
+        let percent = *self.rng.pick(&[1, 5, 5, 30]);
+        self.push(OPERATOR, Action::Rebalance { percent });
+        let (node, soon_ms) = (NodeName::Chunk(server).to_string(), REBALANCE_MS + self.rng.below(300));
+        match self.rng.below(7) {
+            0 => self.push(OPERATOR, Action::Rebalance { percent: 0 }),
+            1 => self.push(OPERATOR, Action::Drain { server: 1, drain: Drain::KeepSpread }),
+            2 => self.outage(soon_ms, "leader".to_owned(), 1_000),
+            3 => self.outage(REBALANCE_MS - 1_100, node, 1_400),
+            4 => self.fault(WRITTEN_MS, Fault::DiskFull { node, free_bytes: 2 << 30, for_ms: None }),
+            5 => self.outage(soon_ms, NodeName::Chunk(1).to_string(), 2 * LOST_AFTER_MS),
+            _ => {}
+        }
+        REBALANCE_MS + 2 * LOST_AFTER_MS + 500
     }
 
     /// A server is away for longer than it takes to be lost. Its maintenance may end first, and another may be draining.

@@ -141,6 +141,7 @@ forms! { Action {
     "cancel-drain" => Drain { server: ChunkName, drain: Is(Drain::Off) }
     "maintain" => Maintain { server: ChunkName, ms: Number("ms", 0) }
     "retire" => Retire { server: ChunkName, force: Switch("force") }
+    "rebalance" => Rebalance { percent: Number("percent", 0) }
     "set-repair-rate" => Set { setting: Is(Setting::RepairRate), value: Number("bytes", 0) }
     "set-scrub-rate" => Set { setting: Is(Setting::ScrubRate), value: Number("bytes", 0) }
 }}

@@ -3,6 +3,7 @@
 use super::Topic;
 use super::drain::{DrainState, drain_state};
 use crate::cli::output::{count, human_duration, human_estimate, human_size};
+use crate::cli::rebalance;
 use crate::cli::status::survey::Survey;
 use mooseng_net::proto::admin::{ChunkServerHealth, LeaderReport, SliceHealthCounts};
 use mooseng_net::proto::backup::BackupReport;
@@ -45,6 +46,7 @@ pub(super) fn judge_servers(topic: &mut Topic, survey: &Survey, report: &LeaderR
         }
         judge_mode(topic, report, chunk);
     }
+    topic.facts.extend(rebalance::describe(report).filter(|_| rebalance::is_running(report)));
     // The report omits retired disks too, so one missing disk proves nothing. `judge_host` covers metadata hosts.
     for host in survey.hosts.iter().filter(|host| host.stage() == HostStage::Member && !host.metadata) {
         let is_registered = host.disks.iter().any(|disk| all.iter().any(|chunk| chunk.server == disk.server));

@@ -1,0 +1,147 @@
+//! `mooseng rebalance`: moves parts from full chunk servers to emptier ones. Its words also serve `status` and the log.
+
+use super::client::{liveness_name, parse_subcommand, run_client, with_subcommands};
+use super::failure::CliError;
+use super::leader::Leader;
+use super::node::report;
+use super::output::{count, human_size, or_dash, print_line, table};
+use clap::{ArgMatches, Command, Subcommand};
+use mooseng_meta::state::Rebalance;
+use mooseng_net::proto::admin::{
+    ChunkServerHealth, LeaderReport, RebalanceReport, RebalanceState, SetRebalanceRequest,
+};
+use mooseng_net::proto::cluster::ChunkServerLiveness;
+use serde_json::{Value, json};
+
+#[derive(Subcommand)]
+enum RebalanceCommand {
+    /// Move parts until the servers are about equally full, or none can move
+    Start {
+        /// By how much one server may stay fuller than another: 5 allows 63 % beside 60 %
+        #[arg(long, value_name = "PERCENT", default_value = "5", value_parser = threshold_percent)]
+        threshold: u32,
+    },
+    /// Stop the rebalance. Parts that have moved stay where they are
+    Stop,
+    /// Show the progress, and how full each server is
+    Status {
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+    },
+}
+
+fn threshold_percent(text: &str) -> Result<u32, &'static str> {
+    let number = text.strip_suffix('%').unwrap_or(text).parse().ok();
+    number
+        .filter(|number| Rebalance::THRESHOLDS_PERCENT.contains(number))
+        .ok_or("write a whole number from 1 to 100")
+}
+
+pub(super) fn command() -> Command {
+    with_subcommands::<RebalanceCommand>("rebalance", "Move parts from full chunk servers to emptier ones")
+}
+
+pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
+    let (settings, subcommand) = parse_subcommand(matches)?;
+    run_client(settings, async |env, settings| {
+        let mut leader = Leader::new(&env, settings);
+        let (threshold_percent, done) = match subcommand {
+            RebalanceCommand::Start { threshold } => {
+                (Some(threshold), "the rebalance has started; `mooseng rebalance status` shows its progress")
+            }
+            RebalanceCommand::Stop => (None, "no rebalance is running any more"),
+            RebalanceCommand::Status { json } => return show(&report(&mut leader).await?, json),
+        };
+        let request = SetRebalanceRequest { threshold_percent };
+        leader.call(async |admin, deadline| admin.set_rebalance(&request, deadline).await).await?;
+        print_line(done)
+    })
+}
+
+fn show(report: &LeaderReport, is_json: bool) -> Result<(), CliError> {
+    if is_json {
+        let servers = report.chunk_servers.iter().map(
+            |chunk| json!({ "server": chunk.server, "part_bytes": chunk.part_bytes, "disk_bytes": chunk.total }),
+        );
+        let all = json!({ "rebalance": to_json(report), "chunk_servers": servers.collect::<Vec<_>>() });
+        return print_line(format_args!("{all:#}"));
+    }
+    let mut lines = vec![describe(report).unwrap_or_else(|| "no rebalance has been started".to_owned())];
+    lines.extend(report.rebalance.map(|RebalanceReport { parts_moved, bytes_moved, .. }| {
+        format!("this leader has moved {} ({})", count(parts_moved, "part"), human_size(bytes_moved))
+    }));
+    lines.push(String::new());
+    lines.extend(table(
+        ["CHUNK", "RACK", "STATE", "DATA", "DISK", "FULL"],
+        report.chunk_servers.iter().map(row),
+    ));
+    lines.iter().try_for_each(print_line)
+}
+
+fn row(chunk: &ChunkServerHealth) -> [String; 6] {
+    [
+        chunk.server.to_string(),
+        or_dash(Some(&chunk.rack).filter(|rack| !rack.is_empty())),
+        if chunk.draining { "draining" } else { liveness_name(chunk.liveness()) }.to_owned(),
+        human_size(chunk.part_bytes),
+        or_dash((chunk.total != 0).then(|| human_size(chunk.total))),
+        or_dash(utilisation_ppm(chunk).map(percent)),
+    ]
+}
+
+/// The share of its disk that a server's parts take, in millionths.
+fn utilisation_ppm(chunk: &ChunkServerHealth) -> Option<u64> {
+    (u128::from(chunk.part_bytes) * 1_000_000).checked_div(chunk.total.into())?.try_into().ok()
+}
+
+fn percent(ppm: u64) -> String {
+    format!("{:.1} %", ppm as f64 / 10_000.0)
+}
+
+/// The lowest and the highest utilisation of the live servers that are not draining, in millionths.
+pub(super) fn utilisation_range(report: &LeaderReport) -> Option<(u64, u64)> {
+    let stays =
+        |chunk: &&ChunkServerHealth| chunk.liveness() == ChunkServerLiveness::Alive && !chunk.draining;
+    let each = || report.chunk_servers.iter().filter(stays).filter_map(utilisation_ppm);
+    each().min().zip(each().max())
+}
+
+pub(super) fn is_running(report: &LeaderReport) -> bool {
+    use RebalanceState::{Moving, WaitingForRepairs, WaitingForServer};
+    report
+        .rebalance
+        .is_some_and(|rebalance| matches!(rebalance.state(), Moving | WaitingForRepairs | WaitingForServer))
+}
+
+/// One line on the current or last rebalance.
+pub(super) fn describe(report: &LeaderReport) -> Option<String> {
+    let rebalance = report.rebalance?;
+    let state = match rebalance.state() {
+        RebalanceState::Unspecified | RebalanceState::Moving => "is moving parts".to_owned(),
+        RebalanceState::WaitingForRepairs => "waits for repairs and drains".to_owned(),
+        RebalanceState::WaitingForServer => {
+            format!("waits for server {}, which is silent or in maintenance", rebalance.awaited_server)
+        }
+        RebalanceState::Stopped => "was stopped".to_owned(),
+        RebalanceState::Balanced => {
+            format!("ended within its threshold of {} %", rebalance.threshold_percent)
+        }
+        RebalanceState::Blocked => "ended, because no more parts could move".to_owned(),
+    };
+    let range = utilisation_range(report)
+        .map(|(min, max)| format!("; servers are {} to {} full", percent(min), percent(max)));
+    Some(format!("rebalance {state}{}", range.unwrap_or_default()))
+}
+
+pub(super) fn to_json(report: &LeaderReport) -> Option<Value> {
+    let rebalance = report.rebalance?;
+    Some(json!({
+        "running": is_running(report),
+        "state": rebalance.state().as_str_name().trim_start_matches("REBALANCE_STATE_").to_lowercase(),
+        "threshold_percent": rebalance.threshold_percent,
+        "awaited_server": (rebalance.awaited_server != 0).then_some(rebalance.awaited_server),
+        "parts_moved": rebalance.parts_moved,
+        "bytes_moved": rebalance.bytes_moved,
+    }))
+}

@@ -1,0 +1,34 @@
+//! The commands that start and end a rebalance, and their encoding.
+
+use mooseng_net::convert::{Malformed, required};
+use mooseng_net::proto::log::rebalance_command::Change;
+use mooseng_net::proto::log::{NoopCommand, RebalanceCommand, RebalanceFinish};
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum RebalanceChange {
+    /// Starts a rebalance, in place of one that is running.
+    Start { threshold_percent: u32 },
+    /// Stops the rebalance, if one is running.
+    Stop,
+    /// The leader ends the rebalance that started at this log index. Refused unless that one is still running.
+    Finish { started: u64, is_balanced: bool },
+}
+
+impl RebalanceChange {
+    pub(super) fn encode(self) -> RebalanceCommand {
+        let change = match self {
+            Self::Start { threshold_percent } => Change::StartThresholdPercent(threshold_percent),
+            Self::Stop => Change::Stop(NoopCommand {}),
+            Self::Finish { started, is_balanced } => Change::Finish(RebalanceFinish { started, is_balanced }),
+        };
+        RebalanceCommand { change: Some(change) }
+    }
+
+    pub(super) fn decode(command: RebalanceCommand) -> Result<Self, Malformed> {
+        Ok(match required("rebalance.change", command.change)? {
+            Change::StartThresholdPercent(threshold_percent) => Self::Start { threshold_percent },
+            Change::Stop(NoopCommand {}) => Self::Stop,
+            Change::Finish(RebalanceFinish { started, is_balanced }) => Self::Finish { started, is_balanced },
+        })
+    }
+}
