@@ -25,13 +25,26 @@ impl Validity {
         (self.not_before..=self.not_after).contains(&now)
     }
 
+    pub fn lifetime(self) -> Duration {
+        Duration::from_nanos(self.not_after.0.saturating_sub(self.not_before.0).max(0) as u64)
+    }
+
+    /// Whether more than half of the lifetime has passed. A running cluster renews a certificate long before that.
+    pub fn is_overdue(self, now: WallTime) -> bool {
+        now.0 > self.not_before.0.midpoint(self.not_after.0)
+    }
+
     /// Whether a process whose own certificate has the validity `own` takes this one for expired.
     ///
-    /// If its clock lies outside `own`, the clock may have jumped, so it judges as of its last renewal. It accepts a
-    /// certificate that is not valid yet, because only a difference of clocks can produce one.
+    /// If `own` is overdue or has not begun, the cluster may have been off, or the clock may have jumped. So the
+    /// process judges as of the start of `own`. It accepts a certificate that is not valid yet, because only a
+    /// difference of clocks can produce one.
     pub fn has_expired(self, own: Option<Validity>, now: WallTime) -> bool {
         let now = match own {
             Some(own) if !own.contains(now) => plant!("jumped-clock-locks-out", own.not_before, now),
+            Some(own) if own.is_overdue(now) => {
+                plant!("overdue-server-refuses-its-peers", own.not_before, now)
+            }
             _ => now,
         };
         plant!("expiry-ignored", self.not_after < now, false)
@@ -43,12 +56,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_clock_outside_the_own_validity_is_not_believed() {
+    fn a_clock_outside_the_first_half_of_the_own_validity_is_not_believed() {
         let between = |from, to| Validity { not_before: WallTime(from), not_after: WallTime(to) };
         let own = Some(between(100, 190));
         for (peer, now, expired) in [
-            (between(60, 150), 150, false),
-            (between(60, 150), 151, true),
+            (between(50, 140), 140, false),
+            (between(50, 140), 141, true),
+            (between(50, 140), 145, true),
+            (between(50, 140), 146, false),
             (between(160, 250), 110, false),
             (between(60, 150), 9_000, false),
             (between(5, 99), 9_000, true),
@@ -61,7 +76,7 @@ mod tests {
         {
             assert!(plant::with_bug("jumped-clock-locks-out", || between(60, 150)
                 .has_expired(own, WallTime(9_000))));
-            assert!(!plant::with_bug("expiry-ignored", || between(60, 150).has_expired(own, WallTime(151))));
+            assert!(!plant::with_bug("expiry-ignored", || between(50, 140).has_expired(own, WallTime(141))));
         }
     }
 }

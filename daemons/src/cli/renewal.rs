@@ -11,6 +11,7 @@ use std::path::Path;
 use std::time::Duration;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
+const INTERVAL: Duration = Duration::from_secs(60);
 /// A command that finds no leader goes on with the old credential.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -31,7 +32,7 @@ pub(super) fn keep(
         let saved = tokio::task::spawn_blocking(move || replace(&path, &credential, members));
         async move { saved.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string()) }
     };
-    tokio::spawn(hosts::keep_renewed(leader, stored, save));
+    tokio::spawn(hosts::keep_renewed(leader, stored, INTERVAL, save));
     Ok(())
 }
 

@@ -10,20 +10,12 @@ use mooseng_core::time::WallTime;
 use std::time::Duration;
 
 /// A certificate is renewed at this age, or after a third of its lifetime if that is earlier.
-const AGE_MAX_NS: i64 = 30 * 86_400 * 1_000_000_000;
-/// The wall clock is read this often, because it may jump. Failed renewals are repeated as often.
-const CHECKS_PER_LIFETIME: i64 = 100;
-const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(100);
-const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(60);
-
-fn lifetime_ns(validity: Validity) -> i64 {
-    validity.not_after.0.saturating_sub(validity.not_before.0).max(0)
-}
+const AGE_MAX: Duration = Duration::from_secs(30 * 86_400);
 
 /// Whether it is time to renew a certificate. One that begins far in the future was signed under a wrong clock.
 pub fn is_due(validity: Validity, now: WallTime) -> bool {
-    let distance = now.0.saturating_sub(validity.not_before.0).saturating_abs();
-    distance >= AGE_MAX_NS.min(lifetime_ns(validity) / 3)
+    let distance = now.0.saturating_sub(validity.not_before.0).unsigned_abs();
+    Duration::from_nanos(distance) >= AGE_MAX.min(validity.lifetime() / 3)
 }
 
 /// Gets a new credential for the caller, or for the host of the calling server. It keeps the trusted `authorities`.
@@ -46,10 +38,11 @@ pub async fn renew<E: Env>(
 }
 
 /// Renews a stored credential whenever it is due, and passes the new one to `save`. If it is the credential of this
-/// process, also adopts it.
+/// process, also adopts it. Reads the wall clock once per `interval`, because it may jump.
 pub async fn keep_renewed<E: Env, F: Future<Output = Result<(), String>>>(
     mut leader: LeaderRoute<E>,
     stored: Credential,
+    interval: Duration,
     save: impl Fn(Credential) -> F,
 ) {
     let (env, authorities, mut last_failure) = (leader.env.clone(), stored.authorities, None);
@@ -57,8 +50,9 @@ pub async fn keep_renewed<E: Env, F: Future<Output = Result<(), String>>>(
     loop {
         if is_due(stored.validity, env.clock().wall()) {
             let principal = stored.principal.clone();
-            match replace(&mut leader, &principal, &authorities, &save).await {
-                Ok(claims) => {
+            match replace(&mut leader, &stored, &authorities, &save).await {
+                Ok(None) => {}
+                Ok(Some(claims)) => {
                     env.note(Event::Note(format!("the certificate of {principal} is renewed")));
                     (stored, last_failure) = (claims, None);
                 }
@@ -69,27 +63,30 @@ pub async fn keep_renewed<E: Env, F: Future<Output = Result<(), String>>>(
                 Err(_) => {}
             }
         }
-        let interval = Duration::from_nanos((lifetime_ns(stored.validity) / CHECKS_PER_LIFETIME) as u64);
-        sleep(&env, interval.clamp(CHECK_INTERVAL_MIN, CHECK_INTERVAL_MAX)).await;
+        sleep(&env, interval).await;
     }
 }
 
 async fn replace<E: Env, F: Future<Output = Result<(), String>>>(
     leader: &mut LeaderRoute<E>,
-    principal: &Principal,
+    Claims { principal, validity, .. }: &Claims,
     authorities: &[Certificate],
     save: &impl Fn(Credential) -> F,
-) -> Result<Claims, String> {
+) -> Result<Option<Claims>, String> {
     let credential = renew(leader, principal, authorities).await.map_err(|error| error.to_string())?;
     let env = &leader.env;
     let claims = env.authority().read(&credential.certificate).map_err(|error| error.to_string())?;
+    // During the grace period after an outage, a certificate is always due, and the leader has no better one.
+    if claims.validity == *validity {
+        return Ok(None);
+    }
     let is_own = env.net().identity().is_some_and(|own| own.principal == *principal);
     // First, so that a full disk does not let the running process expire.
     if plant!("renewed-certificate-not-adopted", is_own, false) {
         env.net().adopt(&credential).map_err(|error| error.to_string())?;
     }
     plant!("renewed-certificate-not-saved", save(credential).await?, ());
-    Ok(claims)
+    Ok(Some(claims))
 }
 
 #[cfg(test)]

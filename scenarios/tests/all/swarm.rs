@@ -108,6 +108,7 @@ fn hosts_join_are_replaced_and_are_refused_once_removed() {
     let probes = [
         "a join is repeated",
         "a certificate is renewed",
+        "a certificate is extended after an outage",
         "a host is removed",
         "a leaving leader hands over",
         "no voter confirms the leader's clock",

@@ -54,7 +54,8 @@ impl HostsRun<'_> {
         self.pause(SECOND)?;
         self.wait_for_voters(voters)?;
         self.check_removed()?;
-        self.steal(&token, &spent)
+        self.steal(&token, &spent)?;
+        self.survive_outage()
     }
 
     /// Does what `cluster init` does, and returns the token.

@@ -26,6 +26,7 @@ pub(super) const CERTIFICATES: CertificateConfig = CertificateConfig {
     clock_error_max: CLOCK_ERROR_MAX,
 };
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
+const RENEWAL_INTERVAL: Duration = Duration::from_millis(500);
 const PAUSE: Duration = Duration::from_millis(200);
 
 /// A host's configuration and credentials. Each change is atomic and durable.
@@ -162,7 +163,7 @@ impl Host {
             *stored(&mut host.files()).expect("the host has joined") = credential;
             std::future::ready(Ok(()))
         };
-        env.spawn("renewal", hosts::keep_renewed(leader, current, save));
+        env.spawn("renewal", hosts::keep_renewed(leader, current, RENEWAL_INTERVAL, save));
     }
 
     async fn run_meta(self, env: SimEnv) {
@@ -180,13 +181,14 @@ impl Host {
         let (address, files) = (self.address(), self.files.clone());
         let nowhere = self.files().is_misconfigured.then(|| Address::new(format!("{NOWHERE}:1")));
         let members = self.files().members.clone();
+        let certificates = lock(&self.model).certificates;
         let mut config = MetaServerConfig {
             cluster: Some(enrolment.cluster),
             advertise: nowhere.or(Some(address.clone())),
             join: Some(members.get()),
             members,
             master_key: Some(master_key),
-            certificates: CERTIFICATES,
+            certificates,
             journal: journal(),
             tap: Tap::new(move |handle, _| lock(&files).handle = Some(handle)),
             ..MetaServerConfig::new(enrolment.host, address.clone())

@@ -1,5 +1,6 @@
 //! The scenario `hosts`: one host founds a cluster, and the others join it with tokens, under faults. Then an
-//! operator replaces, removes and moves hosts, while thieves try tokens and certificates are renewed.
+//! operator replaces, removes and moves hosts, while thieves try tokens and certificates are renewed. At the
+//! end, the whole cluster is off for months.
 //!
 //! Host N runs on the nodes `meta-N` and `chunk-N`. The operator and the thieves run on `client-1`.
 
@@ -7,6 +8,7 @@ mod actions;
 mod faults;
 mod host;
 mod model;
+mod outage;
 mod thieves;
 
 use crate::machine::{Fault, NodeConfig, NodeId, Sim, SimEnv};
@@ -88,12 +90,20 @@ impl HostsRun<'_> {
     }
 
     /// Waits until `check` succeeds. Its error says what is missing.
-    fn wait<T>(&mut self, mut check: impl FnMut(&mut Self) -> Result<T, String>) -> Checked<T> {
+    fn wait<T>(&mut self, check: impl FnMut(&mut Self) -> Result<T, String>) -> Checked<T> {
+        self.wait_as("progress", check)
+    }
+
+    fn wait_as<T>(
+        &mut self,
+        oracle: &'static str,
+        mut check: impl FnMut(&mut Self) -> Result<T, String>,
+    ) -> Checked<T> {
         let latest = self.sim.now() + STEP_MAX;
         loop {
             match check(self) {
                 Ok(value) => return self.checked().map(|()| value),
-                Err(what) => self.ensure(self.sim.now() < latest, "progress", || what)?,
+                Err(what) => self.ensure(self.sim.now() < latest, oracle, || what)?,
             }
             self.pause(POLL_INTERVAL)?;
         }

@@ -5,17 +5,20 @@
 //! | `tokens` | a token admits only as many joiners as it has uses, only while it lives, and only what it grants |
 //! | `numbers` | each joiner keeps its numbers, and no other gets them |
 //! | `certificates` | certificates carry the true time, and are renewed and stored in time |
+//! | `outage` | an outage of the whole cluster locks no host out, and revives no expired certificate for long |
 //! | `removed` | a removed host is refused everywhere |
 //! | `voters` | voters are odd in number, reachable, admitted, spread over racks, and replaced by their successors |
 //! | `leaders`, `replicas` | a term has one leader, and a log index one state |
 
+use super::host::CERTIFICATES;
 use crate::machine::NodeId;
 use crate::oracle::{Promise, Violation};
 use mooseng_core::event::Event;
 use mooseng_core::id::ServerId;
-use mooseng_core::identity::{Claims, Principal};
+use mooseng_core::identity::{Claims, Principal, Validity};
 use mooseng_core::time::{Instant, WallTime};
 use mooseng_meta::group::handle::GroupView;
+use mooseng_meta::server::CertificateConfig;
 use mooseng_meta::state::State;
 use mooseng_net::hosts::{Enrolment, Token};
 use std::collections::{BTreeMap, BTreeSet};
@@ -43,7 +46,9 @@ pub(super) struct Model {
     pub(super) leader: Option<NodeId>,
     pub(super) is_healed: bool,
     pub(super) enrolments: u64,
-    wall_ns: i64,
+    /// The lifetimes with which metadata servers start.
+    pub(super) certificates: CertificateConfig,
+    pub(super) wall_ns: i64,
     tokens: BTreeMap<[u8; 32], TokenModel>,
     /// The joiner that has received each server number.
     numbers: BTreeMap<ServerId, Nonce>,
@@ -53,7 +58,7 @@ pub(super) struct Model {
 
 impl Model {
     pub(super) fn new(wall_ns: i64) -> Self {
-        Self { wall_ns, ..Self::default() }
+        Self { wall_ns, certificates: CERTIFICATES, ..Self::default() }
     }
 
     pub(super) fn ensure(
@@ -141,9 +146,12 @@ impl Model {
     }
 
     pub(super) fn renewed(&mut self, claims: &Claims, at: Instant) {
-        let is_timely = claims.validity.contains(self.true_wall(at));
+        let now = self.true_wall(at);
+        let left = Validity { not_before: now, ..claims.validity }.lifetime();
+        let is_timely =
+            claims.validity.contains(now) && left <= self.certificates.client_lifetime + CLOCK_ERROR_MAX;
         self.ensure(is_timely, "certificates", at, || {
-            format!("a new certificate is not valid now: {claims:?}")
+            format!("a new certificate is not valid now, or for too long: {claims:?}")
         });
     }
 

@@ -4,8 +4,8 @@ use super::actions::HOUR;
 use super::{Checked, HostsRun};
 use crate::lock;
 use futures::future::join_all;
-use mooseng_core::env::{Authority, Clock, Env};
-use mooseng_core::identity::{Principal, Role};
+use mooseng_core::env::{Address, Authority, Clock, Env, Net, timeout};
+use mooseng_core::identity::{Credential, Principal, Role};
 use mooseng_meta::hosts::Grant;
 use mooseng_net::hosts::{self, Token, TokenSecret, random_bytes};
 use mooseng_net::proto::chunk::{ChunkClient, ChunkStatusRequest};
@@ -80,6 +80,27 @@ impl HostsRun<'_> {
             }
         }));
         self.finish(calls)
+    }
+
+    /// The addresses of all servers that run on members.
+    pub(super) fn running_servers(&self) -> Vec<Address> {
+        let hosts = self.hosts.iter().filter(|host| host.is_member() && self.sim.is_up(host.chunk));
+        let meta = hosts.clone().filter(|host| host.is_metadata_member()).map(super::Host::address);
+        meta.chain(hosts.map(super::Host::chunk_address)).collect()
+    }
+
+    /// The running servers with which this credential completes a handshake.
+    pub(super) fn accepting(&mut self, credential: &Credential) -> Checked<Vec<Address>> {
+        let env = self.sim.env(self.client).without_credential();
+        env.net().adopt(credential).expect("the credential is valid");
+        let attempts = join_all(self.running_servers().into_iter().map(|address| {
+            let env = env.clone();
+            async move {
+                let attempt = timeout(&env, 2 * SECOND, env.net().connect(&address)).await;
+                matches!(attempt, Ok(Ok(_))).then(|| address.clone())
+            }
+        }));
+        Ok(self.finish(attempts)?.into_iter().flatten().collect())
     }
 
     /// Removed hosts get new certificates here, so that expiry hides nothing.

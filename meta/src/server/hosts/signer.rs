@@ -8,7 +8,7 @@ use crate::state::State;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use mooseng_core::env::{Authority, Clock, Env};
+use mooseng_core::env::{Authority, Clock, Env, Net};
 use mooseng_core::id::SessionId;
 use mooseng_core::identity::{
     Certificate, CertificateAuthority, Claims, MasterKey, Principal, SigningRequest, Validity,
@@ -47,6 +47,28 @@ impl CertificateConfig {
         let validity = Validity::starting(start, lifetime + self.clock_error_max);
         Claims { principal, validity, serial: rng.between(1, u64::MAX >> 1) }
     }
+
+    /// The validity of servers' certificates during the grace period after an outage; `None` at other times. `own` is
+    /// that of the leader's certificate, which is overdue if the cluster was off.
+    ///
+    /// Such a certificate keeps the start of `own`. So it is overdue too, and its holder goes on accepting the servers
+    /// that have not returned yet. Its end shows the next leader when the grace period began. In days of 90:
+    ///
+    /// ```text
+    ///   start ... outage ... 0 ── grace ── 15 ── usual certificates ── 30 ── another outage ── 45 end
+    /// ```
+    fn grace_validity(&self, own: Validity, now: WallTime) -> Option<Validity> {
+        if !own.is_overdue(now) {
+            return None;
+        }
+        let lifetime = self.server_lifetime;
+        let left = Validity { not_before: now, ..own }.lifetime();
+        let extended = Validity { not_after: Validity::starting(now, lifetime / 2).not_after, ..own };
+        if own.lifetime() <= lifetime + self.clock_error_max || left <= lifetime / 6 {
+            return plant!("outage-has-no-grace-period", Some(extended), None);
+        }
+        (left > lifetime / 3).then_some(own).or(plant!("grace-period-never-ends", None, Some(extended)))
+    }
 }
 
 /// The opened CA, and a time that another voter has confirmed.
@@ -67,8 +89,13 @@ impl<E: Env> Signer<'_, E> {
     }
 
     pub(super) fn sign(&self, principal: Principal, request: Bytes) -> Result<Bytes, Status> {
-        let claims =
-            self.server.with_rng(|rng| self.server.config.certificates.claims(principal, self.now, rng));
+        let config = &self.server.config.certificates;
+        let mut claims = self.server.with_rng(|rng| config.claims(principal, self.now, rng));
+        let own = self.server.env.net().identity().filter(|_| claims.principal.role().is_server());
+        if let Some(validity) = own.and_then(|own| config.grace_validity(own.validity, self.now)) {
+            probe!("a certificate is extended after an outage");
+            claims.validity = validity;
+        }
         let signed = self.server.env.authority().sign(&self.authority, &SigningRequest(request), &claims);
         Ok(signed.map_err(invalid)?.0)
     }
@@ -124,5 +151,30 @@ impl<E: Env> MetaServer<E> {
             }
         }
         is_alone
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_grace_period_lasts_15_days_and_begins_again_after_another_outage() {
+        let day = |number: i64| WallTime(number * DAY.as_nanos() as i64);
+        let days = |from, to| Validity { not_before: day(from), not_after: day(to) };
+        for (own, now, expected) in [
+            (days(10, 100), 0, None),
+            (days(10, 100), 55, None),
+            (days(10, 100), 75, Some(days(10, 120))),
+            (days(10, 100), 500, Some(days(10, 545))),
+            (days(10, 545), 514, Some(days(10, 545))),
+            (days(10, 545), 515, None),
+            (days(10, 545), 529, None),
+            (days(10, 545), 530, Some(days(10, 575))),
+        ] {
+            let validity = CertificateConfig::default().grace_validity(own, day(now));
+            assert_eq!(validity, expected, "{own:?} on day {now}");
+            assert!(validity.is_none_or(|validity| validity.is_overdue(day(now))));
+        }
     }
 }
