@@ -5,9 +5,11 @@
 
 mod principal;
 pub mod records;
+mod trust;
 mod validity;
 
 pub use principal::{Principal, Role, Roles};
+pub use trust::{Trust, TrustedAuthorities};
 pub use validity::Validity;
 
 use bytes::Bytes;

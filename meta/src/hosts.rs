@@ -9,14 +9,19 @@
 //! A host's record is never deleted, and its numbers are never used again.
 
 mod command;
+mod progress;
 mod records;
+mod rotation;
 mod rules;
 #[cfg(test)]
 mod tests;
 
 pub use command::{HostCommand, HostRefusal, NewHost, check_name};
+pub(crate) use progress::RotationProgress;
 pub use records::{AuthorityRecord, Grant, HostRecord, Stage};
 pub(crate) use records::{NextNumber, RevokedPrincipal, TokenRecord};
+pub(crate) use rotation::RotationRecord;
+pub use rotation::RotationStage;
 pub use rules::after_new_group;
 pub(crate) use rules::{add_disk, add_host, execute};
 
@@ -56,7 +61,7 @@ fn reserved_number(principal: &Principal) -> Option<u64> {
 }
 
 impl AuthorityRecord {
-    pub fn open(
+    fn open(
         &self,
         crypto: &impl Authority,
         master: &MasterKey,

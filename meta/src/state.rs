@@ -63,7 +63,7 @@ pub(crate) use xattr::{Xattr, XattrKey};
 
 use crate::exports::{AccessKeys, ExportRecord};
 use crate::generation::Generation;
-use crate::hosts::{AuthorityRecord, HostRecord, NextNumber, RevokedPrincipal, TokenRecord};
+use crate::hosts::{AuthorityRecord, HostRecord, NextNumber, RevokedPrincipal, RotationRecord, TokenRecord};
 use crate::tree::Tree;
 use backup::{BackupRecord, Held};
 use digest::Digest;
@@ -121,6 +121,7 @@ tables::state! {
         acls: StateTable<Acl> = ACLS,
         settings: StateTable<SettingValue> = ACLS,
         rebalance: StateTable<Rebalance> = ACLS,
+        rotation: StateTable<RotationRecord> = ACLS,
     }
     // Derived from the tables, so neither hashed nor in an image.
     indexes {

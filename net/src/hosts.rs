@@ -8,7 +8,7 @@ mod token;
 
 pub use joining::{Enrolment, add_disk, join, redeem};
 pub use leader::{LeaderError, LeaderRoute};
-pub use renewal::{is_due, keep_renewed, renew};
+pub use renewal::{CredentialStore, is_due, keep_renewed, renew};
 pub use token::{Token, TokenSecret};
 
 use mooseng_core::random::Rng;

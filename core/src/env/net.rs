@@ -1,7 +1,7 @@
 //! A node's network: authenticated connections that deliver frames atomically and in order.
 
 use super::disk::Extent;
-use crate::identity::{Claims, Credential, Fingerprint, IdentityError};
+use crate::identity::{Claims, Credential, Fingerprint, IdentityError, Trust};
 use bytes::Bytes;
 use std::fmt;
 use std::future::Future;
@@ -106,7 +106,8 @@ pub trait Net: Send + Sync + 'static {
     type Listener: Listener<Conn = Self::Conn>;
 
     /// Sets the identity of this process for all later connections, also those of existing listeners. Open
-    /// connections stay. An inconsistent credential changes nothing; an expired one is adopted.
+    /// connections stay, but see [`Conn::trust`]. An inconsistent credential changes nothing; an expired one is
+    /// adopted.
     fn adopt(&self, credential: &Credential) -> Result<(), IdentityError>;
 
     /// The claims of the adopted credential.
@@ -169,6 +170,12 @@ pub trait Conn: Send + 'static {
 
     /// The authenticated peer. `None` for an anonymous caller; a server is never anonymous.
     fn who(&self) -> Option<&Claims>;
+
+    /// Is withdrawn when this process adopts a credential that lacks a CA of the one before. A network whose
+    /// processes never do that needs no implementation.
+    fn trust(&self) -> Trust {
+        Trust::default()
+    }
 
     fn split(self) -> (Self::Sender, Self::Receiver);
 }

@@ -3,7 +3,7 @@
 
 use super::{
     Certificate, CertificateAuthority, Claims, Credential, Fingerprint, IdentityError, MasterKey, Principal,
-    PrivateKey, SigningRequest, Validity,
+    PrivateKey, SigningRequest, Trust, TrustedAuthorities, Validity,
 };
 use crate::env::Authority;
 use crate::id::ClusterId;
@@ -177,11 +177,11 @@ pub enum Dialler {
 
 /// The current credential of a process.
 #[derive(Default)]
-pub struct Keyring(Mutex<Option<Arc<Adopted>>>);
+pub struct Keyring(Mutex<Option<Arc<Adopted>>>, TrustedAuthorities);
 
 impl Keyring {
     pub fn new(adopted: Option<Arc<Adopted>>) -> Self {
-        Self(Mutex::new(adopted))
+        Self(Mutex::new(adopted), TrustedAuthorities::default())
     }
 
     fn current(&self) -> Option<Arc<Adopted>> {
@@ -190,7 +190,12 @@ impl Keyring {
 
     pub fn adopt(&self, credential: &Credential) -> Result<(), IdentityError> {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(Adopted::new(credential)?);
+        self.1.replace(&credential.authorities);
         Ok(())
+    }
+
+    pub fn trust(&self) -> Trust {
+        self.1.trust()
     }
 
     pub fn claims(&self) -> Option<Claims> {

@@ -5,7 +5,7 @@ mod health;
 
 use super::credential::{self, CREDENTIAL, HOST_CREDENTIAL};
 use super::failure::CliError;
-use super::host::load_master_key;
+use super::host::{load_master_key, save_master_key};
 use super::members_file::{self, MEMBERS_FILE};
 use super::process::{
     exit_with_parent, host_name, listen, parent_argument, raise_open_files_limit, run_until_signal,
@@ -24,10 +24,10 @@ use mooseng_core::id::{GroupId, ReplicaId};
 use mooseng_core::identity::Principal;
 use mooseng_core::random::Rng;
 use mooseng_meta::registry::RegistryConfig;
-use mooseng_meta::server::{self, MetaServerConfig, Reachability, is_wildcard, reachability};
+use mooseng_meta::server::{self, MasterKeyStore, MetaServerConfig, Reachability, is_wildcard, reachability};
 use mooseng_storage::JournalConfig;
 use rustix::process::Signal;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -103,8 +103,12 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
     let settings = settings(&SECTION, matches)?;
     let data: PathBuf = settings.get("data")?;
     let mut config = server_config(&settings)?;
-    config.master_key =
-        settings.find::<String>("master-key")?.map(|path| load_master_key(Path::new(&path))).transpose()?;
+    if let Some(path) = settings.find::<String>("master-key")?.map(PathBuf::from) {
+        config.master_key = Some(load_master_key(&path)?);
+        // `mooseng up` has no host credentials. It issues its own, from a copy of the CA that no rotation reaches.
+        config.master_key_store =
+            settings.find::<String>(HOST_CREDENTIAL.name)?.map(|_| master_key_store(path));
+    }
     let (saved, configured) = (members_file::configured(&settings)?, config.join.clone().unwrap_or_default());
     if let Some((_, members)) = saved.as_deref().and_then(members_file::load) {
         config.join.get_or_insert_default().extend(members.get());
@@ -140,6 +144,18 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
             data.display()
         ));
         run_until_signal(server::run(env, config)).await
+    })
+}
+
+fn master_key_store(path: PathBuf) -> MasterKeyStore {
+    MasterKeyStore::new(move |key| {
+        let path = path.clone();
+        let save = move || {
+            save_master_key(&path, &key).map_err(|error| error.to_string())?;
+            stderr::log(format_args!("{}: has a new master key; back it up", path.display()));
+            Ok(())
+        };
+        async move { tokio::task::spawn_blocking(save).await.map_err(|error| error.to_string())? }
     })
 }
 

@@ -6,6 +6,7 @@
 
 mod access;
 mod backup;
+mod ca;
 mod chunk;
 mod class;
 mod client;
@@ -72,6 +73,7 @@ const SUBCOMMANDS: &[Subcommand] = &[
     (restore::command, restore::run),
     (upgrade::command, upgrade::run),
     (credential::command, credential::run),
+    (ca::command, ca::run),
     (manual::command, manual::run),
     (completion::command, completion::run),
 ];

@@ -4,14 +4,15 @@ use crate::credentials::{self, CredentialError};
 use crate::machine::RealEnv;
 use mooseng_core::env::{Address, Clock, Env, Net};
 use mooseng_core::identity::Credential;
-use mooseng_net::hosts::{self, LeaderRoute};
+use mooseng_net::hosts::{self, CredentialStore, LeaderRoute};
 use mooseng_net::rpc::ChannelConfig;
 use mooseng_net::rpc::route::MemberList;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
-const INTERVAL: Duration = Duration::from_secs(60);
+/// A third of the time for which the leader counts a report.
+const INTERVAL: Duration = Duration::from_secs(10);
 /// A command that finds no leader goes on with the old credential.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -22,18 +23,40 @@ pub(super) fn keep(
     servers: &[Address],
     members: &MemberList,
 ) -> Result<(), CredentialError> {
+    keep_every(INTERVAL, env, path, (servers, members))
+}
+
+pub(super) fn keep_every(
+    interval: Duration,
+    env: &RealEnv,
+    path: &Path,
+    (servers, members): (&[Address], &MemberList),
+) -> Result<(), CredentialError> {
     let stored = credentials::load(path)?;
     let leader =
         LeaderRoute::new(env, servers.to_vec(), ChannelConfig::default(), TIMEOUT).following(members.clone());
     // A background mount leaves its working directory.
     let (path, members) = (std::path::absolute(path).unwrap_or(path.to_owned()), members.clone());
-    let save = move |credential: Credential| {
-        let (path, members) = (path.clone(), members.get());
-        let saved = tokio::task::spawn_blocking(move || replace(&path, &credential, members));
-        async move { saved.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string()) }
-    };
-    tokio::spawn(hosts::keep_renewed(leader, stored, INTERVAL, save));
+    tokio::spawn(hosts::keep_renewed(leader, stored, interval, CredentialFile { path, members }));
     Ok(())
+}
+
+struct CredentialFile {
+    path: PathBuf,
+    members: MemberList,
+}
+
+impl CredentialStore for CredentialFile {
+    async fn load(&self) -> Option<Credential> {
+        let path = self.path.clone();
+        tokio::task::spawn_blocking(move || credentials::load(&path)).await.ok()?.ok()
+    }
+
+    async fn save(&self, credential: Credential) -> Result<(), String> {
+        let (path, members) = (self.path.clone(), self.members.get());
+        let saved = tokio::task::spawn_blocking(move || replace(&path, &credential, members));
+        saved.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
+    }
 }
 
 /// Renews the adopted credential of a command, if that is due. After a failure, the next command tries again.

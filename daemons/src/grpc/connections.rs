@@ -5,6 +5,7 @@ use crate::machine::{Handshakes, RealEnv};
 use futures::future::{Either, select};
 use futures::stream::{Stream, unfold};
 use mooseng_core::env::{Address, Env};
+use mooseng_core::identity::Trust;
 use mooseng_net::rpc::{REMOVED, Revoked};
 use std::io;
 use std::pin::{Pin, pin};
@@ -28,9 +29,9 @@ pub(super) fn connections(
     let acceptor = Acceptor { listener, env, local, revoked, handshakes: Handshakes::new() };
     unfold((acceptor, Arc::new(Semaphore::new(CONNECTIONS_MAX))), |(mut acceptor, permits)| async move {
         let _permit = permits.clone().acquire_owned().await.expect("the semaphore is never closed");
-        let (stream, proxy) = acceptor.next().await;
+        let (stream, proxy, trust) = acceptor.next().await;
         let revoked = acceptor.revoked.clone();
-        Some((Ok(GrpcConnection { stream, proxy, revoked, _permit }), (acceptor, permits)))
+        Some((Ok(GrpcConnection { stream, proxy, trust, revoked, _permit }), (acceptor, permits)))
     })
 }
 
@@ -39,11 +40,11 @@ struct Acceptor {
     env: RealEnv,
     local: Address,
     revoked: Revoked,
-    handshakes: Handshakes<(TlsStream<TcpStream>, Proxy)>,
+    handshakes: Handshakes<(TlsStream<TcpStream>, Proxy, Trust)>,
 }
 
 impl Acceptor {
-    async fn next(&mut self) -> (TlsStream<TcpStream>, Proxy) {
+    async fn next(&mut self) -> (TlsStream<TcpStream>, Proxy, Trust) {
         loop {
             let (stream, peer) =
                 match select(pin!(self.handshakes.next()), pin!(crate::http::accept(&self.listener))).await {
@@ -53,10 +54,11 @@ impl Acceptor {
             let (env, local, revoked) = (self.env.clone(), self.local.clone(), self.revoked.clone());
             self.handshakes.start(peer.ip(), async move {
                 let keyring = env.net().keyring().clone();
+                let trust = keyring.trust();
                 let accepted = keyring.accept(stream, &["h2"]).await;
                 let (stream, caller) = accepted.inspect_err(|error| keyring.log_refusal(peer, error)).ok()?;
                 let caller = caller.filter(|caller| !revoked.contains(caller))?;
-                Some((stream, Proxy::new(env, local, caller)))
+                Some((stream, Proxy::new(env, local, caller), trust))
             });
         }
     }
@@ -66,6 +68,7 @@ impl Acceptor {
 pub(super) struct GrpcConnection {
     stream: TlsStream<TcpStream>,
     proxy: Proxy,
+    trust: Trust,
     revoked: Revoked,
     _permit: OwnedSemaphorePermit,
 }
@@ -86,6 +89,9 @@ impl AsyncRead for GrpcConnection {
     ) -> Poll<io::Result<()>> {
         if self.revoked.contains(&self.proxy.client) {
             return Poll::Ready(Err(io::Error::new(io::ErrorKind::PermissionDenied, REMOVED)));
+        }
+        if self.trust.is_withdrawn() {
+            return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
         }
         Pin::new(&mut self.stream).poll_read(context, buffer)
     }

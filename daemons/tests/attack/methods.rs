@@ -23,31 +23,33 @@ const RIGHTS: [(Role, &str); 5] = [
     (
         Role::Meta,
         "Raft. Chunk. Cluster.Status Cluster.ChunkServers Cluster.JoinReplica Admin.Health Hosts.Join Hosts.Renew \
-         Hosts.WallClock Hosts.AnnounceAddress Process. Upgrade.AskRestart",
+         Hosts.WallClock Hosts.AnnounceAddress Process. Upgrade.AskRestart Hosts.CheckAuthorities Hosts.SaveMasterKey",
     ),
     (
         Role::Chunk,
         "Cluster.Status Cluster.ChunkServers Cluster.RegisterChunkServer Cluster.ChunkHeartbeat Cluster.NextJob \
          Chunk.Put Chunk.Read Chunk.ReadMany Chunk.ReportBad Chunk.Status Metadata.OpenSession Metadata.KeepAlive \
          Metadata.CloseSession Metadata.Mutate Metadata.Query Metadata.Hold Metadata.FindAnswer Hosts.Join Hosts.Renew \
-         Exports.GetCapability Upgrade.AskRestart",
+         Exports.GetCapability Upgrade.AskRestart Hosts.CheckAuthorities",
     ),
     (
         Role::Mount,
         "Metadata. Cluster.Status Cluster.ChunkServers Chunk.Put Chunk.Read Chunk.ReadMany Chunk.ReportBad \
-         Hosts.Join Hosts.Renew Exports.GetCapability",
+         Hosts.Join Hosts.Renew Hosts.CheckAuthorities Exports.GetCapability",
     ),
     (
         Role::Operator,
         "Metadata. Admin. Drain. Cluster.Status Cluster.ChunkServers Cluster.RemoveReplica Cluster.TransferLeader Chunk.Put \
          Chunk.Read Chunk.ReadMany Chunk.ReportBad Chunk.Status Chunk.Inventory Hosts.Join Hosts.Renew Hosts.AddDisk \
+         Hosts.CheckAuthorities Hosts.RotateAuthority Hosts.RotationStatus \
          Hosts.ListHosts Hosts.CreateToken Hosts.RevokeIdentity Hosts.RemoveHost Exports.GrantExport \
          Exports.ListExports Exports.RevokeExport Backup. Upgrade.UpgradeStatus Upgrade.FinishUpgrade",
     ),
     (
         Role::Reader,
         "Cluster.Status Cluster.ChunkServers Admin.Health Admin.ListSessions Chunk.Status Hosts.Join Hosts.Renew \
-         Hosts.AddDisk Hosts.ListHosts Upgrade.UpgradeStatus Admin.ListSettings",
+         Hosts.AddDisk Hosts.ListHosts Hosts.CheckAuthorities Hosts.RotationStatus Upgrade.UpgradeStatus \
+         Admin.ListSettings",
     ),
 ];
 

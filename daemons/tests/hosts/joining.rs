@@ -1,6 +1,8 @@
 //! Clusters that `cluster init` and `node join` build, as docs/hosts.md describes. Each host has a root directory and
 //! a loopback address of its own.
 
+mod rotation;
+
 use crate::binary::{failure, mooseng, stdout};
 use crate::support::{self, KillOnDrop, TempDir, wait_for};
 use mooseng::credentials;

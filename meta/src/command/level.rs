@@ -11,7 +11,7 @@ impl CommandKind {
     pub fn level(&self) -> Level {
         match self {
             Self::Mutate { op, .. } => op_level(op),
-            Self::Hosts(_) => Level::HOSTS,
+            Self::Hosts(command) => command.level(),
             Self::Export(_) => Level::HOSTS,
             Self::Backup(_) => Level::HOSTS,
             // The leader checks all servers before it proposes this.

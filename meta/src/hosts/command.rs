@@ -1,15 +1,16 @@
 //! The commands that change hosts and tokens, their refusals, and their encoding. Requests and log records pass
 //! the same validation.
 
-use super::records::{Grant, Joiner, USES_MAX};
+use super::records::{AuthorityRecord, Grant, Joiner, USES_MAX};
 use crate::state::LOCATION_BYTES_MAX;
 use bytes::Bytes;
 use mooseng_core::id::ServerId;
-use mooseng_core::identity::{IdentityError, Principal, Role};
+use mooseng_core::identity::{Certificate, IdentityError, Principal, Role};
+use mooseng_core::level::Level;
 use mooseng_net::convert::{self, Malformed};
 use mooseng_net::proto::hosts::{
-    AddDiskCommand, CreateTokenCommand, HostsCommand, JoiningHost, TokenGrant, UseTokenCommand,
-    hosts_command, token_grant,
+    AddDiskCommand, BeginRotationCommand, CreateTokenCommand, HostsCommand, JoiningHost, TokenGrant,
+    UseTokenCommand, hosts_command, token_grant,
 };
 use std::time::Duration;
 
@@ -48,6 +49,36 @@ pub enum HostCommand {
     Revoke {
         principal: Principal,
     },
+    /// Announces a new CA, whose key is sealed under a new master key. `steps` counts those of earlier rotations.
+    BeginRotation {
+        steps: u64,
+        next: AuthorityRecord,
+        /// The new master key under the old one.
+        sealed_master_key: Bytes,
+    },
+    AdvanceRotation {
+        steps: u64,
+    },
+    ForceRotation {
+        steps: u64,
+    },
+}
+
+impl HostCommand {
+    pub(crate) fn level(&self) -> Level {
+        match self {
+            Self::BeginRotation { .. } | Self::AdvanceRotation { .. } | Self::ForceRotation { .. } => {
+                Level::ACLS
+            }
+            Self::CreateToken { .. }
+            | Self::DeleteToken { .. }
+            | Self::UseToken { .. }
+            | Self::AddDisk { .. }
+            | Self::Leave { .. }
+            | Self::Remove { .. }
+            | Self::Revoke { .. } => Level::HOSTS,
+        }
+    }
 }
 
 /// What a joining host says about itself.
@@ -95,6 +126,10 @@ pub enum HostRefusal {
     DiskRetired,
     #[error("host: still has chunk servers")]
     HasChunkServers,
+    #[error(
+        "a metadata host is still leaving, and would get the new keys; wait until `mooseng node ls` lacks it"
+    )]
+    StillLeaving,
     #[error("the cluster has reached its limit of {0}")]
     TooMany(&'static str),
 }
@@ -188,6 +223,17 @@ impl TryFrom<hosts_command::Kind> for HostCommand {
             Kind::Leave(host) => Self::Leave { host: ServerId(host) },
             Kind::Remove(host) => Self::Remove { host: ServerId(host) },
             Kind::Revoke(principal) => Self::Revoke { principal: principal.parse().map_err(invalid)? },
+            Kind::BeginRotation(BeginRotationCommand {
+                steps,
+                certificate,
+                sealed_key,
+                sealed_master_key,
+            }) => {
+                let next = AuthorityRecord { certificate: Certificate(certificate), sealed_key };
+                Self::BeginRotation { steps, next, sealed_master_key }
+            }
+            Kind::AdvanceRotation(steps) => Self::AdvanceRotation { steps },
+            Kind::ForceRotation(steps) => Self::ForceRotation { steps },
         })
     }
 }
@@ -221,6 +267,16 @@ impl From<&HostCommand> for HostsCommand {
             HostCommand::Leave { host } => Kind::Leave(host.0),
             HostCommand::Remove { host } => Kind::Remove(host.0),
             HostCommand::Revoke { principal } => Kind::Revoke(principal.to_string()),
+            HostCommand::BeginRotation { steps, next, sealed_master_key } => {
+                Kind::BeginRotation(BeginRotationCommand {
+                    steps: *steps,
+                    certificate: next.certificate.0.clone(),
+                    sealed_key: next.sealed_key.clone(),
+                    sealed_master_key: sealed_master_key.clone(),
+                })
+            }
+            HostCommand::AdvanceRotation { steps } => Kind::AdvanceRotation(*steps),
+            HostCommand::ForceRotation { steps } => Kind::ForceRotation(*steps),
         };
         Self { kind: Some(kind) }
     }

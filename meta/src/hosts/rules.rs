@@ -3,7 +3,7 @@
 use super::records::{DISKS_PER_HOST_MAX, Joiner};
 use super::{
     Grant, HostCommand, HostRecord, HostRefusal, NewHost, NextNumber, RevokedPrincipal, Stage, TokenRecord,
-    reserved_number,
+    reserved_number, rotation,
 };
 use crate::state::State;
 use mooseng_core::id::ServerId;
@@ -43,6 +43,11 @@ pub(crate) fn execute(
         HostCommand::Leave { host } => leave(state, *host)?,
         HostCommand::Remove { host } => remove(state, *host)?,
         HostCommand::Revoke { principal } => revoke(state, principal)?,
+        HostCommand::BeginRotation { steps, next, sealed_master_key } => {
+            rotation::begin(state, *steps, next, sealed_master_key)?;
+        }
+        HostCommand::AdvanceRotation { steps } => rotation::advance(state, *steps),
+        HostCommand::ForceRotation { steps } => rotation::force(state, *steps),
     }
     Ok(ServerId(0))
 }
@@ -57,7 +62,7 @@ pub fn after_new_group(state: &mut State, skipped: u64) {
     }
 }
 
-fn delete_tokens(state: &mut State, is_stale: impl Fn(&TokenRecord) -> bool) {
+pub(super) fn delete_tokens(state: &mut State, is_stale: impl Fn(&TokenRecord) -> bool) {
     let stale: Vec<[u8; 32]> =
         state.tokens.iter().filter(|(_, token)| is_stale(token)).map(|(hash, _)| *hash).collect();
     stale.iter().for_each(|hash| drop(state.tokens.remove(hash)));

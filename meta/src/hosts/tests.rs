@@ -154,3 +154,57 @@ fn a_host_of_the_lost_history_can_be_revoked_by_name() {
         assert_eq!(revoke(name), Err(HostRefusal::NameReserved), "{name}");
     }
 }
+
+#[test]
+fn a_rotation_waits_for_a_leaving_host_and_ignores_late_commands() {
+    let record = |name: &'static str| AuthorityRecord {
+        certificate: mooseng_core::identity::Certificate(name.into()),
+        sealed_key: name.into(),
+    };
+    let begin = |steps, name| HostCommand::BeginRotation {
+        steps,
+        next: record(name),
+        sealed_master_key: "key".into(),
+    };
+    let mut cluster = Cluster::new();
+    cluster.state.authority.insert((), record("old"));
+    assert_eq!([cluster.add("one", "a"), cluster.add("two", "a")], [Ok(1), Ok(2)]);
+    cluster.apply(HostCommand::Leave { host: ServerId(2) }).unwrap();
+    assert_eq!(cluster.apply(begin(0, "new")), Err(HostRefusal::StillLeaving));
+    cluster.apply(HostCommand::Remove { host: ServerId(2) }).unwrap();
+    cluster.apply(begin(0, "new")).unwrap();
+    for steps in 1..4 {
+        let advance = HostCommand::AdvanceRotation { steps };
+        for command in [begin(steps, "late"), advance.clone(), advance, begin(0, "late")] {
+            cluster.apply(command).unwrap();
+        }
+        assert_eq!(
+            (cluster.state.rotation().steps, cluster.state.authority()),
+            (steps + 1, Some(&record("new")))
+        );
+    }
+    cluster.apply(begin(4, "next")).unwrap();
+    cluster.apply(HostCommand::ForceRotation { steps: 3 }).unwrap();
+    assert!(!cluster.state.rotation().is_forced);
+    assert_eq!(cluster.state.authorities().unwrap().dropped, "old");
+    assert_eq!(CommandKind::Hosts(begin(0, "new")).level(), mooseng_core::level::Level::ACLS);
+}
+
+#[test]
+fn a_forced_rotation_still_needs_a_majority_of_the_voters() {
+    use mooseng_core::{env::Address, id::ReplicaId, identity::Certificate, time::Instant};
+    let (mut cluster, window) = (Cluster::new(), Duration::from_secs(30));
+    let next = AuthorityRecord { certificate: Certificate("ca".into()), sealed_key: "key".into() };
+    cluster.state.authority.insert((), next.clone());
+    let voters = ["one", "two", "three"].map(|name| cluster.add(name, "a").unwrap());
+    let members =
+        crate::group::Members::genesis(&voters.map(|one| (ReplicaId(one), ServerId(one), Address::new("a"))));
+    cluster.apply(HostCommand::BeginRotation { steps: 0, next, sealed_master_key: "key".into() }).unwrap();
+    cluster.apply(HostCommand::ForceRotation { steps: 0 }).unwrap();
+    let (mut progress, now) = (RotationProgress::new(window), Instant::ZERO + window);
+    progress.observe(1, 1, Instant::ZERO);
+    for (server, may_advance) in [(1, false), (2, true)] {
+        progress.report(Principal::meta(ServerId(server)), server, 1, now);
+        assert_eq!(progress.may_advance(&cluster.state, &members, now), may_advance);
+    }
+}

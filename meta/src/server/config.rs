@@ -1,6 +1,6 @@
 //! Configuration of a metadata server. Daemons and simulator share the defaults.
 
-use super::hosts::CertificateConfig;
+use super::hosts::{CertificateConfig, MasterKeyStore};
 use super::maintenance::MaintenanceConfig;
 use crate::compaction::CompactionConfig;
 use crate::files::{ApplyHook, FileServiceConfig, FileServiceHandle};
@@ -44,6 +44,8 @@ pub struct MetaServerConfig {
     pub replaced_check_pause: Option<std::time::Duration>,
     /// Opens the key of the CA. Without it, this server signs no certificates while it leads.
     pub master_key: Option<MasterKey>,
+    /// Without it, this server cannot take part in a rotation of the CA.
+    pub master_key_store: Option<MasterKeyStore>,
     pub certificates: CertificateConfig,
     pub driver: DriverConfig,
     pub files: FileServiceConfig,
@@ -103,6 +105,7 @@ impl MetaServerConfig {
             rejoin: true,
             replaced_check_pause: Some(std::time::Duration::from_secs(1)),
             master_key: None,
+            master_key_store: None,
             certificates: CertificateConfig::default(),
             driver: DriverConfig::default(),
             files: FileServiceConfig::default(),

@@ -15,7 +15,7 @@ use mooseng_storage::JournalConfig;
 use rand_chacha::ChaCha8Rng;
 use std::time::Duration;
 
-const AUTHORITY_LIFETIME: Duration = Duration::from_secs(100 * 365 * 86_400);
+pub(super) const AUTHORITY_LIFETIME: Duration = Duration::from_secs(100 * 365 * 86_400);
 const FIRST_GROUP: GroupId = GroupId(1);
 
 /// A cluster that exists only in memory so far.

@@ -2,10 +2,13 @@
 
 mod addresses;
 mod departures;
+mod rotation;
 mod signer;
 
 pub(super) use addresses::announce;
 pub(super) use departures::finish_departures;
+pub use rotation::MasterKeyStore;
+pub(super) use rotation::{AuthorityState, finish_rotations};
 pub use signer::CertificateConfig;
 
 use super::MetaServer;
@@ -22,10 +25,13 @@ use mooseng_core::probe;
 use mooseng_net::convert;
 use mooseng_net::hosts::{Token, TokenSecret, random_bytes};
 use mooseng_net::proto::hosts::{
-    AddDiskCommand, AddDiskReply, AddDiskRequest, AddressAnnouncement, CreateTokenCommand, CreateTokenReply,
-    CreateTokenRequest, HostDisk, HostStage, HostStatus, Hosts, JoinReply, JoinRequest, ListHostsReply,
-    ListHostsRequest, RemoveHostReply, RemoveHostRequest, RenewReply, RenewRequest, RevokeIdentityReply,
-    RevokeIdentityRequest, WallClockReply, WallClockRequest, hosts_command, revoke_identity_request,
+    AddDiskCommand, AddDiskReply, AddDiskRequest, AddressAnnouncement, CheckAuthoritiesReply,
+    CheckAuthoritiesRequest, CreateTokenCommand, CreateTokenReply, CreateTokenRequest, HostDisk, HostStage,
+    HostStatus, Hosts, JoinReply, JoinRequest, ListHostsReply, ListHostsRequest, RemoveHostReply,
+    RemoveHostRequest, RenewReply, RenewRequest, RevokeIdentityReply, RevokeIdentityRequest,
+    RotateAuthorityReply, RotateAuthorityRequest, RotationStatusReply, RotationStatusRequest,
+    SaveMasterKeyReply, SaveMasterKeyRequest, WallClockReply, WallClockRequest, hosts_command,
+    revoke_identity_request,
 };
 use mooseng_net::rpc::{Call, Code, Status};
 use std::sync::Arc;
@@ -132,6 +138,7 @@ impl<E: Env> Hosts<E> for HostsService<E> {
         let mut reply = JoinReply {
             cluster: server.identity.cluster.0,
             authority: signer.authority().0.clone(),
+            other_authority: state.authorities().unwrap_or_default().other,
             members: member_addresses(&view),
             host: number.0,
             ..JoinReply::default()
@@ -163,7 +170,13 @@ impl<E: Env> Hosts<E> for HostsService<E> {
         let signer = self.server.signer(&view, &state).await?;
         let server = self.server.commit_hosts(command).await?;
         let certificate = signer.sign(Principal::chunk(server), request.request)?;
-        Ok(AddDiskReply { server: server.0, authority: signer.authority().0.clone(), certificate })
+        let other_authority = state.authorities().unwrap_or_default().other;
+        Ok(AddDiskReply {
+            server: server.0,
+            authority: signer.authority().0.clone(),
+            certificate,
+            other_authority,
+        })
     }
 
     async fn renew(&self, call: Call, request: RenewRequest) -> Result<RenewReply, Status> {
@@ -177,7 +190,41 @@ impl<E: Env> Hosts<E> for HostsService<E> {
         Ok(RenewReply {
             authority: signer.authority().0.clone(),
             certificate: signer.sign(subject, request.request)?,
+            authorities: state.authorities(),
         })
+    }
+
+    async fn check_authorities(
+        &self,
+        call: Call,
+        request: CheckAuthoritiesRequest,
+    ) -> Result<CheckAuthoritiesReply, Status> {
+        let authorities = self.server.check_authorities(&call.claims()?.principal, request).await?;
+        Ok(CheckAuthoritiesReply { authorities })
+    }
+
+    async fn rotate_authority(
+        &self,
+        _: Call,
+        request: RotateAuthorityRequest,
+    ) -> Result<RotateAuthorityReply, Status> {
+        self.server.begin_rotation(request).await.map(|()| RotateAuthorityReply {})
+    }
+
+    async fn rotation_status(
+        &self,
+        _: Call,
+        _: RotationStatusRequest,
+    ) -> Result<RotationStatusReply, Status> {
+        self.server.rotation_status().await
+    }
+
+    async fn save_master_key(
+        &self,
+        _: Call,
+        request: SaveMasterKeyRequest,
+    ) -> Result<SaveMasterKeyReply, Status> {
+        self.server.save_master_key(request.steps).await.map(|()| SaveMasterKeyReply {})
     }
 
     async fn create_token(&self, _: Call, request: CreateTokenRequest) -> Result<CreateTokenReply, Status> {

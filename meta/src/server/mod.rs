@@ -34,7 +34,7 @@ pub use address::{Reachability, is_wildcard, reachability};
 pub use config::{FormatConfig, MetaServerConfig, Tap};
 pub use format::format;
 pub use founding::Founding;
-pub use hosts::CertificateConfig;
+pub use hosts::{CertificateConfig, MasterKeyStore};
 pub use maintenance::MaintenanceConfig;
 pub use new_group::{NewGroupConfig, new_group, restore};
 pub use survivor::Survivor;
@@ -98,6 +98,7 @@ struct MetaServer<E: Env> {
     rng: Mutex<ChaCha8Rng>,
     rotation: Mutex<exports::Rotation>,
     upgrade: upgrade::UpgradeState,
+    authority: hosts::AuthorityState,
 }
 
 impl<E: Env> MetaServer<E> {
@@ -148,6 +149,7 @@ pub async fn run<E: Env>(env: E, config: MetaServerConfig) -> Result<(), MetaSer
         rng: Mutex::new(env.rng("secrets", 0)),
         rotation: Mutex::default(),
         upgrade: upgrade::UpgradeState::new(&env),
+        authority: hosts::AuthorityState::new(config.master_key.clone(), config.certificates.report_window),
         config,
     });
     env.spawn("services", rpc::serve(env.clone(), listener, services(&server), rpc_config, admission));
@@ -158,6 +160,7 @@ pub async fn run<E: Env>(env: E, config: MetaServerConfig) -> Result<(), MetaSer
     }
     if server.config.master_key.is_some() {
         env.spawn("departures", hosts::finish_departures(server.clone()));
+        env.spawn("rotations", hosts::finish_rotations(server.clone()));
     }
     if let Some(pause) = server.config.replaced_check_pause {
         env.spawn("replaced check", replaced::watch(server.clone(), pause));

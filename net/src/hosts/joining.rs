@@ -67,13 +67,14 @@ async fn enrol<E: Env>(
     }
     let master_key = <[u8; 32]>::try_from(&reply.master_key[..]).ok().map(MasterKey);
     let members = reply.members.into_iter().map(Address::new).collect::<Vec<_>>();
+    let authorities = [reply.authority, reply.other_authority];
     Ok(Enrolment {
         cluster: ClusterId(reply.cluster),
         members: if members.is_empty() { token.servers.clone() } else { members },
-        credential: credential(reply.certificate, key, &reply.authority),
+        credential: credential(reply.certificate, key, &authorities),
         host: ServerId(reply.host),
         metadata: master_key
-            .map(|master| (credential(reply.meta_certificate, meta_key, &reply.authority), master)),
+            .map(|master| (credential(reply.meta_certificate, meta_key, &authorities), master)),
     })
 }
 
@@ -87,13 +88,13 @@ pub async fn add_disk<E: Env>(
     let reply = leader
         .call(|channel, end| async move { HostsClient::new(channel).add_disk(request, end).await })
         .await?;
-    Ok((ServerId(reply.server), credential(reply.certificate, key, &reply.authority)))
+    Ok((
+        ServerId(reply.server),
+        credential(reply.certificate, key, &[reply.authority, reply.other_authority]),
+    ))
 }
 
-fn credential(certificate: Bytes, key: PrivateKey, authority: &Bytes) -> Credential {
-    Credential {
-        certificate: Certificate(certificate),
-        key,
-        authorities: vec![Certificate(authority.clone())],
-    }
+fn credential(certificate: Bytes, key: PrivateKey, authorities: &[Bytes; 2]) -> Credential {
+    let authorities = authorities.iter().filter(|one| !one.is_empty()).cloned().map(Certificate).collect();
+    Credential { certificate: Certificate(certificate), key, authorities }
 }

@@ -16,7 +16,7 @@ use futures::stream::{FuturesUnordered, Stream, StreamExt, unfold};
 use mooseng_core::env::{
     Address, Body, Clock, Conn, Env, Frame, FrameReceiver, FrameSender, Net, NetError, Received, timeout,
 };
-use mooseng_core::identity::Claims;
+use mooseng_core::identity::{Claims, Trust};
 use mooseng_core::{plant, probe};
 use std::future::{Future, poll_fn};
 use std::pin::{Pin, pin};
@@ -26,6 +26,7 @@ pub(super) struct ServerConnection<E, H> {
     pub(super) env: E,
     pub(super) peer: Address,
     pub(super) who: Option<Claims>,
+    pub(super) trust: Trust,
     pub(super) handler: H,
     pub(super) config: ServerConfig,
     pub(super) admission: Admission,
@@ -169,6 +170,7 @@ impl<E: Env, H: Handler<E>> ServerConnection<E, H> {
     ) -> Result<FrameAction<ExtentOf<E>>, CloseReason> {
         match arrival {
             // The caller learns the reason when it connects again.
+            Some(Ok(Some(_))) if self.trust.is_withdrawn() => Err(CloseReason::Done),
             Some(Ok(Some(_))) if self.is_revoked(dispatcher.caller()) => Err(CloseReason::Done),
             Some(Ok(Some(received))) => {
                 let force_overload = self.env.buggify("rpc-server-overloaded");

@@ -14,7 +14,7 @@ use futures::future::{Either, select};
 use mooseng_core::env::{
     Body, Clock, Conn, Env, Frame, FrameReceiver, FrameSender, Net, NetError, Received, timeout_at,
 };
-use mooseng_core::identity::Claims;
+use mooseng_core::identity::{Claims, Trust};
 use mooseng_core::probe;
 use mooseng_core::time::Instant;
 use prost::Message;
@@ -86,14 +86,14 @@ async fn connection<E: Env>(shared: &ChannelInner<E>) -> Disconnect {
         Ok(negotiated) => negotiated,
         Err(limit) => Err(Disconnect::quiet(format!("no connection within {limit:?}"))),
     };
-    let (peer, (sender, receiver)) = match negotiated {
+    let (peer, trust, (sender, receiver)) = match negotiated {
         Ok(connected) => connected,
         Err(end) => return end,
     };
     if let Err(why) = shared.connected(peer) {
         return Disconnect::untrusted(why);
     }
-    match select(pin!(send(shared, sender)), pin!(receive(shared, receiver))).await {
+    match select(pin!(send(shared, sender)), pin!(receive(shared, receiver, trust))).await {
         Either::Left((end, _)) | Either::Right((end, _)) => end,
     }
 }
@@ -122,19 +122,20 @@ type Halves<E> = (<ConnOf<E> as Conn>::Sender, <ConnOf<E> as Conn>::Receiver);
 async fn handshake<E: Env>(
     shared: &ChannelInner<E>,
     round_trip: &OnceLock<Duration>,
-) -> Result<(Claims, Halves<E>), Disconnect> {
+) -> Result<(Claims, Trust, Halves<E>), Disconnect> {
     let ChannelConfig { versions, cluster, build, anonymous, .. } = shared.config;
     let ours =
         LocalHello { forwarded: shared.forwarded.clone(), ..LocalHello::new(versions, cluster, build) };
     let conn = shared.env.net().connect_timed(&shared.address, anonymous, round_trip).await?;
     let peer = conn.who().cloned().ok_or_else(|| Disconnect::untrusted("the server has no certificate"))?;
+    let trust = conn.trust();
     let (mut sender, mut receiver) = conn.split();
     sender.send(Frame { head: ours.head(), body: Body::Empty }).await?;
     let Some(first) = receiver.recv().await? else {
         return Err(Disconnect::quiet("the peer closed the connection during the handshake"));
     };
     match hello::negotiate(&ours, &first.head) {
-        Ok(negotiated) if negotiated.refusal.is_empty() => Ok((peer, (sender, receiver))),
+        Ok(negotiated) if negotiated.refusal.is_empty() => Ok((peer, trust, (sender, receiver))),
         Ok(negotiated) => {
             probe!("rpc caller rejected by the server");
             Err(Disconnect::quiet(format!("the server rejected the connection: {}", negotiated.refusal)))
@@ -176,9 +177,11 @@ fn next_frame<E: Env>(shared: &ChannelInner<E>) -> impl Future<Output = Frame<Ex
 async fn receive<E: Env>(
     shared: &ChannelInner<E>,
     mut receiver: <ConnOf<E> as Conn>::Receiver,
+    trust: Trust,
 ) -> Disconnect {
     loop {
         match receiver.recv().await {
+            Ok(Some(_)) if trust.is_withdrawn() => return Disconnect::quiet("a CA is no longer trusted"),
             Ok(Some(received)) => {
                 if let Err(what) = deliver(shared, received) {
                     probe!("rpc caller disconnects a peer for a protocol error");

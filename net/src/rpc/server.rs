@@ -55,6 +55,7 @@ pub async fn serve<E: Env, H: Handler<E>>(
             env: env.clone(),
             peer,
             who,
+            trust: conn.trust(),
             handler: handler.clone(),
             config,
             admission: admission.clone(),

@@ -109,6 +109,8 @@ fn hosts_join_are_replaced_and_are_refused_once_removed() {
         "a join is repeated",
         "a certificate is renewed",
         "a certificate is extended after an outage",
+        "the CA is replaced",
+        "a forced rotation skips a member",
         "a host is removed",
         "a leaving leader hands over",
         "no voter confirms the leader's clock",

@@ -55,7 +55,7 @@ impl HostsRun<'_> {
         self.wait_for_voters(voters)?;
         self.check_removed()?;
         self.steal(&token, &spent)?;
-        self.survive_outage()
+        if self.rng.chance(500_000) { self.survive_outage() } else { self.rotate(voters) }
     }
 
     /// Does what `cluster init` does, and returns the token.
@@ -124,7 +124,7 @@ impl HostsRun<'_> {
         self.inject(&Fault::Kill { node: self.sim.name(node).to_string(), restart_ms: Some(0) });
     }
 
-    fn switch_off(&self, host: &Host) {
+    pub(super) fn switch_off(&self, host: &Host) {
         for node in [host.meta, host.chunk] {
             self.inject(&Fault::Die { node: self.sim.name(node).to_string() });
         }
@@ -174,7 +174,7 @@ impl HostsRun<'_> {
     }
 
     /// Waits until all hosts serve at their addresses, and returns the voters.
-    fn wait_for_voters(&mut self, count: usize) -> Checked<Vec<ServerId>> {
+    pub(super) fn wait_for_voters(&mut self, count: usize) -> Checked<Vec<ServerId>> {
         self.wait_for_joins()?;
         self.wait(|run| {
             let ((view, state), hosts) = (run.leader()?, run.members());

@@ -8,11 +8,11 @@ use crate::plan::{NodeName, WIRE_VERSION};
 use mooseng_chunk::ChunkServerConfig;
 use mooseng_core::env::{Address, Authority, Env, Net, sleep};
 use mooseng_core::id::ServerId;
-use mooseng_core::identity::Credential;
+use mooseng_core::identity::{Credential, MasterKey};
 use mooseng_core::random::Rng;
 use mooseng_meta::files::FileServiceHandle;
-use mooseng_meta::server::{self, CertificateConfig, MetaServerConfig, Tap};
-use mooseng_net::hosts::{self, Enrolment, LeaderError, LeaderRoute, Token, random_bytes};
+use mooseng_meta::server::{self, CertificateConfig, MasterKeyStore, MetaServerConfig, Tap};
+use mooseng_net::hosts::{self, CredentialStore, Enrolment, LeaderError, LeaderRoute, Token, random_bytes};
 use mooseng_net::proto::hosts::JoiningHost;
 use mooseng_net::rpc::ChannelConfig;
 use mooseng_net::rpc::route::MemberList;
@@ -24,6 +24,7 @@ pub(super) const CERTIFICATES: CertificateConfig = CertificateConfig {
     server_lifetime: Duration::from_secs(24),
     client_lifetime: Duration::from_secs(30),
     clock_error_max: CLOCK_ERROR_MAX,
+    report_window: Duration::from_secs(8),
 };
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 const RENEWAL_INTERVAL: Duration = Duration::from_millis(500);
@@ -56,6 +57,28 @@ pub(super) struct Host {
     ordinal: u32,
     files: Shared<HostFiles>,
     model: Shared<Model>,
+}
+
+/// Selects one of a host's credentials.
+type Place = fn(&mut HostFiles) -> Option<&mut Credential>;
+
+struct StoredCredential {
+    host: Host,
+    env: SimEnv,
+    place: Place,
+}
+
+impl CredentialStore for StoredCredential {
+    async fn load(&self) -> Option<Credential> {
+        (self.place)(&mut self.host.files()).cloned()
+    }
+
+    async fn save(&self, credential: Credential) -> Result<(), String> {
+        let claims = self.env.authority().read(&credential.certificate).expect("a valid certificate");
+        lock(&self.host.model).renewed(&claims, self.env.true_time());
+        *(self.place)(&mut self.host.files()).expect("the host has joined") = credential;
+        Ok(())
+    }
 }
 
 pub(super) fn journal() -> JournalConfig {
@@ -145,25 +168,26 @@ impl Host {
     }
 
     /// Keeps a stored credential fresh.
-    fn renew(
-        &self,
-        env: &SimEnv,
-        (servers, members): (Vec<Address>, MemberList),
-        stored: fn(&mut HostFiles) -> Option<&mut Credential>,
-    ) {
-        let read = |env: &SimEnv, credential: &Credential| {
-            env.authority().read(&credential.certificate).expect("valid")
-        };
+    fn renew(&self, env: &SimEnv, (servers, members): (Vec<Address>, MemberList), stored: Place) {
         let current = stored(&mut self.files()).expect("the host has joined").clone();
         let leader =
             LeaderRoute::new(env, servers, ChannelConfig::default(), CALL_TIMEOUT).following(members);
-        let (host, own) = (self.clone(), env.clone());
-        let save = move |credential: Credential| {
-            lock(&host.model).renewed(&read(&own, &credential), own.true_time());
-            *stored(&mut host.files()).expect("the host has joined") = credential;
+        let store = StoredCredential { host: self.clone(), env: env.clone(), place: stored };
+        env.spawn("renewal", hosts::keep_renewed(leader, current, RENEWAL_INTERVAL, store));
+    }
+
+    pub(super) fn master_key(&self) -> Option<MasterKey> {
+        Some(self.files().enrolment.as_ref()?.metadata.as_ref()?.1.clone())
+    }
+
+    fn master_key_store(&self) -> MasterKeyStore {
+        let files = self.files.clone();
+        MasterKeyStore::new(move |key| {
+            let mut files = lock(&files);
+            let metadata = files.enrolment.as_mut().and_then(|enrolment| enrolment.metadata.as_mut());
+            metadata.expect("the host has a metadata server").1 = key;
             std::future::ready(Ok(()))
-        };
-        env.spawn("renewal", hosts::keep_renewed(leader, current, RENEWAL_INTERVAL, save));
+        })
     }
 
     async fn run_meta(self, env: SimEnv) {
@@ -188,6 +212,7 @@ impl Host {
             join: Some(members.get()),
             members,
             master_key: Some(master_key),
+            master_key_store: Some(self.master_key_store()),
             certificates,
             journal: journal(),
             tap: Tap::new(move |handle, _| lock(&files).handle = Some(handle)),

@@ -1,6 +1,6 @@
 //! The scenario `hosts`: one host founds a cluster, and the others join it with tokens, under faults. Then an
 //! operator replaces, removes and moves hosts, while thieves try tokens and certificates are renewed. At the
-//! end, the whole cluster is off for months.
+//! end, the whole cluster is off for months, or the operator replaces its CA.
 //!
 //! Host N runs on the nodes `meta-N` and `chunk-N`. The operator and the thieves run on `client-1`.
 
@@ -9,6 +9,7 @@ mod faults;
 mod host;
 mod model;
 mod outage;
+mod rotation;
 mod thieves;
 
 use crate::machine::{Fault, NodeConfig, NodeId, Sim, SimEnv};

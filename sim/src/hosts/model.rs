@@ -6,6 +6,7 @@
 //! | `numbers` | each joiner keeps its numbers, and no other gets them |
 //! | `certificates` | certificates carry the true time, and are renewed and stored in time |
 //! | `outage` | an outage of the whole cluster locks no host out, and revives no expired certificate for long |
+//! | `rotation` | a rotation waits for each member, and makes the old CA, master key and tokens useless |
 //! | `removed` | a removed host is refused everywhere |
 //! | `voters` | voters are odd in number, reachable, admitted, spread over racks, and replaced by their successors |
 //! | `leaders`, `replicas` | a term has one leader, and a log index one state |

@@ -19,7 +19,12 @@ const SECOND: Duration = Duration::from_secs(1);
 
 impl HostsRun<'_> {
     /// Lets several callers use a token at once, each with its own nonce. Returns how many succeed.
-    fn use_token(&mut self, token: &Token, callers: usize, host: Option<JoiningHost>) -> Checked<usize> {
+    pub(super) fn use_token(
+        &mut self,
+        token: &Token,
+        callers: usize,
+        host: Option<JoiningHost>,
+    ) -> Checked<usize> {
         let token = Token { servers: self.addresses(), ..token.clone() };
         let attempt = |_| {
             let (env, model) = (self.sim.env(self.client).without_credential(), self.model.clone());

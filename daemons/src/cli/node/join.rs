@@ -101,17 +101,18 @@ async fn return_to_cluster(
     timeout: Duration,
 ) -> Result<(), CliError> {
     let config = files.load()?;
-    // A lost credential leaves the decision to the leader, which checks the host's name and number.
-    if let Ok(own) = credentials::load(&files.host_credential(config.has_metadata))
-        && !own.authorities.iter().any(|authority| env.authority().fingerprint(authority) == token.authority)
-    {
-        return Err(config.already_joined(files));
-    }
+    // The token may be of another cluster, or the host may have missed a rotation of the CA. Only the leader can
+    // distinguish these. It checks the host's name and number.
+    let is_unknown = credentials::load(&files.host_credential(config.has_metadata)).is_ok_and(|own| {
+        !own.authorities.iter().any(|authority| env.authority().fingerprint(authority) == token.authority)
+    });
     options.check_unchanged(files, &config)?;
     let HostConfig { name, rack, address, number, .. } = &config;
     let host =
         JoiningHost { name: name.clone(), rack: rack.clone(), address: address.clone(), number: number.0 };
     let (enrolment, mut leader) = match redeem(env, files, token, host, timeout).await {
+        Err(_) if is_unknown => return Err(config.already_joined(files)),
+        Ok((enrolment, _)) if enrolment.cluster != config.cluster => return Err(config.already_joined(files)),
         // An unfinished join has its files, and its token is not one for readmission.
         Err(_) if files.unfinished().is_some() => return Ok(()),
         Err(error) => {

@@ -6,7 +6,7 @@ use crate::credentials::{self, CredentialError, LocalAuthority};
 use crate::machine::{RealEnv, X509};
 use mooseng_core::env::{Authority, Clock, Env};
 use mooseng_core::id::ServerId;
-use mooseng_core::identity::{CertificateAuthority, MasterKey, Principal};
+use mooseng_core::identity::{Certificate, CertificateAuthority, MasterKey, Principal};
 use mooseng_meta::hosts::{HostRecord, Stage};
 use mooseng_meta::server::CertificateConfig;
 use mooseng_meta::state::State;
@@ -17,6 +17,8 @@ use std::path::{Path, PathBuf};
 /// The credentials that the host lacks.
 pub(super) struct Missing {
     authority: CertificateAuthority,
+    /// Also trusted, if the backup was taken during a rotation.
+    other: Option<Certificate>,
     files: Vec<(PathBuf, Principal)>,
 }
 
@@ -28,9 +30,9 @@ pub(super) fn find_missing(
     own: Option<PathBuf>,
     master_key: &Path,
 ) -> Result<Option<Missing>, CliError> {
-    let Some(record) = state.authority() else { return Ok(None) };
+    let Some(authorities) = state.authorities() else { return Ok(None) };
     let host = metadata_host(state, server)?;
-    let authority = record.open(&X509, &read_master_key(master_key)?).map_err(|_| {
+    let (authority, _) = state.open_authority(&X509, &read_master_key(master_key)?).map_err(|_| {
         CredentialError::new(master_key, "does not open the backup's CA; use the master key of this cluster")
     })?;
     let usual = |principal: &Principal| credential::directory().join(LocalAuthority::file_name(principal));
@@ -43,7 +45,8 @@ pub(super) fn find_missing(
             return Err(CredentialError::new(&path, "belongs to another cluster; move it away").into());
         }
     }
-    Ok(Some(Missing { authority, files }))
+    let other = Some(Certificate(authorities.other)).filter(|other| !other.0.is_empty());
+    Ok(Some(Missing { authority, other, files }))
 }
 
 fn metadata_host(state: &State, server: ServerId) -> Result<&HostRecord, CliError> {
@@ -73,7 +76,9 @@ impl Missing {
         for (path, principal) in self.files {
             let claims = CertificateConfig::default().claims(principal, env.clock().wall(), &mut rng);
             let issued = X509.issue(&self.authority, &claims);
-            credentials::save(&path, &issued.map_err(|error| CredentialError::new(&path, error))?)?;
+            let mut credential = issued.map_err(|error| CredentialError::new(&path, error))?;
+            credential.authorities.extend(self.other.clone());
+            credentials::save(&path, &credential)?;
         }
         Ok(())
     }

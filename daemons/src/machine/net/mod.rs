@@ -16,7 +16,7 @@ use super::tls::{Handshakes, Keyring};
 use buffers::Buffers;
 use futures::future::{Either, select};
 use mooseng_core::env::{Accepted, Address, Conn, Listener, Net, NetError};
-use mooseng_core::identity::{Claims, Credential, Fingerprint, IdentityError};
+use mooseng_core::identity::{Claims, Credential, Fingerprint, IdentityError, Trust};
 use secure::{REMOTE, Secured};
 use std::io;
 use std::net::SocketAddr;
@@ -116,8 +116,9 @@ impl<S: Streams> Net for TcpNet<S> {
         let addresses =
             S::addresses(&halves.0).filter(|_| !self.encrypts_on_loopback.load(Ordering::Relaxed));
         let locality = addresses.and_then(|(own, peer)| secure::locality(own, peer)).unwrap_or(REMOTE);
+        let trust = self.keyring.trust();
         match secure::connect::<S>(&self.keyring, halves, locality, anonymous).await {
-            Ok(secured) => Ok(TcpConn { secured, buffers: self.buffers.clone() }),
+            Ok(secured) => Ok(TcpConn { secured, trust, buffers: self.buffers.clone() }),
             Err(error) => Err(match self.keyring.explain(&error) {
                 Some(what) => NetError::Untrusted { address: address.clone(), what },
                 None => unreachable(format!("the TLS handshake failed: {}", describe_stream_error(&error))),
@@ -166,8 +167,9 @@ impl<S: Streams> Listener for TcpListener<S> {
             let handshake = secure::accept::<S>(self.keyring.clone(), halves, locality.unwrap_or(REMOTE));
             let (buffers, keyring) = (self.buffers.clone(), self.keyring.clone());
             self.handshakes.start(peer.ip(), async move {
+                let trust = keyring.trust();
                 let secured = handshake.await.inspect_err(|error| keyring.log_refusal(peer, error)).ok()?;
-                let conn = TcpConn { secured, buffers };
+                let conn = TcpConn { secured, trust, buffers };
                 Some(Accepted { conn, peer: Address::new(peer.to_string()) })
             });
         }
@@ -201,6 +203,7 @@ fn is_out_of_resources(error: &io::Error) -> bool {
 
 pub struct TcpConn<S: Streams> {
     secured: Secured<S>,
+    trust: Trust,
     buffers: Buffers,
 }
 
@@ -211,6 +214,10 @@ impl<S: Streams> Conn for TcpConn<S> {
 
     fn who(&self) -> Option<&Claims> {
         self.secured.who.as_ref()
+    }
+
+    fn trust(&self) -> Trust {
+        self.trust.clone()
     }
 
     fn split(self) -> (TcpSender<S>, TcpReceiver<S>) {

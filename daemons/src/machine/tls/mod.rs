@@ -11,7 +11,7 @@ pub(crate) use handshakes::Handshakes;
 
 use super::log::Log;
 use crate::calendar::utc;
-use mooseng_core::identity::{Claims, Credential, Fingerprint, IdentityError};
+use mooseng_core::identity::{Claims, Credential, Fingerprint, IdentityError, Trust, TrustedAuthorities};
 use refusals::Refusals;
 use rustls::client::Resumption;
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
@@ -44,6 +44,7 @@ static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
 #[derive(Clone, Default)]
 pub struct Keyring {
     adopted: Arc<Mutex<Option<Arc<Adopted>>>>,
+    authorities: Arc<TrustedAuthorities>,
     refusals: Arc<Refusals>,
 }
 
@@ -92,7 +93,13 @@ impl Keyring {
         let adopted = Adopted::new(credential, claims, Arc::new(verifier))
             .map_err(|_| IdentityError::new("the key is damaged, or does not belong to the certificate"))?;
         *self.adopted.lock().unwrap_or_else(PoisonError::into_inner) = Some(Arc::new(adopted));
+        self.authorities.replace(&credential.authorities);
         Ok(())
+    }
+
+    /// Take it before a handshake begins: a peer can delay the end of that.
+    pub fn trust(&self) -> Trust {
+        self.authorities.trust()
     }
 
     fn current(&self) -> io::Result<Arc<Adopted>> {

@@ -3,7 +3,9 @@
 use super::invalid;
 use crate::files::request::ReadRequest;
 use crate::group::handle::GroupView;
+use crate::hosts::AuthorityRecord;
 use crate::server::MetaServer;
+use crate::server::founding::AUTHORITY_LIFETIME;
 use crate::state::State;
 use bytes::Bytes;
 use futures::StreamExt;
@@ -16,6 +18,7 @@ use mooseng_core::identity::{
 use mooseng_core::random::Rng;
 use mooseng_core::time::WallTime;
 use mooseng_core::{plant, probe};
+use mooseng_net::hosts::random_bytes;
 use mooseng_net::proto::hosts::{HostsClient, WallClockRequest};
 use mooseng_net::rpc::{Code, Status};
 use std::time::Duration;
@@ -31,11 +34,18 @@ pub struct CertificateConfig {
     /// The leader signs nothing unless another voter's wall clock is this close to its own. Certificates begin this
     /// much in the past.
     pub clock_error_max: Duration,
+    /// Every running server and mount asks the leader for the CAs several times within this time.
+    pub report_window: Duration,
 }
 
 impl Default for CertificateConfig {
     fn default() -> Self {
-        Self { server_lifetime: 90 * DAY, client_lifetime: 365 * DAY, clock_error_max: DAY / 24 }
+        Self {
+            server_lifetime: 90 * DAY,
+            client_lifetime: 365 * DAY,
+            clock_error_max: DAY / 24,
+            report_window: Duration::from_secs(30),
+        }
     }
 }
 
@@ -75,7 +85,7 @@ impl CertificateConfig {
 pub(in crate::server) struct Signer<'a, E: Env> {
     server: &'a MetaServer<E>,
     authority: CertificateAuthority,
-    master_key: &'a MasterKey,
+    master_key: MasterKey,
     now: WallTime,
 }
 
@@ -85,7 +95,20 @@ impl<E: Env> Signer<'_, E> {
     }
 
     pub(super) fn master_key(&self) -> &MasterKey {
-        self.master_key
+        &self.master_key
+    }
+
+    /// Draws a new CA under a new master key. Also returns that key, sealed under the current one.
+    pub(super) fn successor(&self) -> Result<(AuthorityRecord, Bytes), Status> {
+        let (server, crypto) = (self.server, self.server.env.authority());
+        let start = WallTime(self.now.0 - server.config.certificates.clock_error_max.as_nanos() as i64);
+        let validity = Validity::starting(start, AUTHORITY_LIFETIME);
+        let CertificateAuthority { certificate, key } =
+            crypto.create_authority(server.identity.cluster, validity).map_err(invalid)?;
+        let master_key = MasterKey(server.with_rng(random_bytes));
+        let sealed_key = crypto.seal(&master_key, &key.0).map_err(invalid)?;
+        let sealed_master_key = crypto.seal(&self.master_key, &master_key.0).map_err(invalid)?;
+        Ok((AuthorityRecord { certificate, sealed_key }, sealed_master_key))
     }
 
     pub(super) fn sign(&self, principal: Principal, request: Bytes) -> Result<Bytes, Status> {
@@ -101,6 +124,10 @@ impl<E: Env> Signer<'_, E> {
     }
 }
 
+pub(super) fn no_authority() -> Status {
+    Status::new(Code::Unimplemented, "this cluster is older than join tokens, and has no CA in its state")
+}
+
 impl<E: Env> MetaServer<E> {
     /// The leader's state, with every change that was acknowledged before this call.
     pub(in crate::server) async fn confirmed_state(&self) -> Result<(GroupView, State), Status> {
@@ -110,20 +137,16 @@ impl<E: Env> MetaServer<E> {
 
     pub(super) async fn signer(&self, view: &GroupView, state: &State) -> Result<Signer<'_, E>, Status> {
         let own = self.identity.server.0;
-        let Some(record) = state.authority() else {
-            return Err(Status::new(
-                Code::Unimplemented,
-                "this cluster is older than join tokens, and has no CA in its state",
-            ));
-        };
+        state.authority().ok_or_else(no_authority)?;
         let unusable = |why: &str| {
             Status::new(
                 Code::Unavailable,
                 format!("metadata server {own}: {why}; copy master.key from another metadata host"),
             )
         };
-        let master_key = self.config.master_key.as_ref().ok_or_else(|| unusable("has no master key"))?;
-        let authority = record.open(self.env.authority(), master_key).map_err(|error| unusable(&error.0))?;
+        let stored = self.authority.master_key().ok_or_else(|| unusable("has no master key"))?;
+        let (authority, master_key) =
+            state.open_authority(self.env.authority(), &stored).map_err(|error| unusable(&error.0))?;
         let now = self.env.clock().wall();
         if plant!("leader-signs-by-a-jumped-clock", !self.is_confirmed_time(view, now).await, false) {
             probe!("no voter confirms the leader's clock");

@@ -15,7 +15,7 @@ use mooseng_core::env::{
     Body, Conn, FRAME_BODY_BYTES_MAX, FRAME_HEAD_BYTES_MAX, Frame, FrameReceiver, FrameSender, NetError,
     Received,
 };
-use mooseng_core::identity::Claims;
+use mooseng_core::identity::{Claims, Trust};
 use mooseng_core::random::Rng;
 use std::future::{Future, poll_fn};
 use std::pin::Pin;
@@ -33,6 +33,7 @@ pub struct SimConn {
     sender: SimSender,
     receiver: SimReceiver,
     who: Option<Claims>,
+    trust: Trust,
 }
 
 pub struct SimSender(Socket);
@@ -46,7 +47,8 @@ fn closed(what: &str) -> NetError {
 impl SimConn {
     pub(super) fn new(env: &SimEnv, key: SlabKey, side: u8, who: Option<Claims>) -> Self {
         let socket = Socket { env: env.clone(), key, side };
-        Self { sender: SimSender(socket.clone()), receiver: SimReceiver(socket), who }
+        let trust = env.keyring(&env.shared.lock()).trust();
+        Self { sender: SimSender(socket.clone()), receiver: SimReceiver(socket), who, trust }
     }
 }
 
@@ -57,6 +59,10 @@ impl Conn for SimConn {
 
     fn who(&self) -> Option<&Claims> {
         self.who.as_ref()
+    }
+
+    fn trust(&self) -> Trust {
+        self.trust.clone()
     }
 
     fn split(self) -> (SimSender, SimReceiver) {

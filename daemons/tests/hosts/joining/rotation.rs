@@ -1,0 +1,110 @@
+//! `mooseng ca rotate` on three hosts, of which one is off, while a mount writes.
+
+use super::{Node, build, token_in};
+use crate::binary::failure;
+use crate::mount::can_mount;
+use crate::support::{KillOnDrop, TempDir, wait_for};
+use mooseng::credentials;
+use rustix::mount::{UnmountFlags, unmount};
+use std::fs;
+use std::io::Write;
+use std::path::PathBuf;
+use std::process::Stdio;
+use std::time::Duration;
+
+/// A client with a mount from a token.
+struct Laptop {
+    node: Node,
+    point: TempDir,
+}
+
+impl Laptop {
+    fn mount(host: &Node) -> Self {
+        let laptop = Self { node: Node::new(9), point: TempDir::fresh() };
+        let printed = host.run(&["access", "grant", "laptop", "/", "rw", "squash=none"]);
+        let token = printed.split(' ').find(|word| word.starts_with("mooseng1.")).expect("a token");
+        let root = laptop.node.root.as_str();
+        let log = format!("{root}/log");
+        laptop.node.run(&["mount", token, laptop.point.as_str(), "--state", root, "--log-file", &log]);
+        laptop
+    }
+
+    fn path(&self, number: u8) -> PathBuf {
+        self.point.path().join(number.to_string())
+    }
+
+    /// Too large to stay in the metadata.
+    fn write(&self, number: u8) {
+        let mut file = fs::File::create(self.path(number)).expect("create");
+        file.write_all(&[number; 200_000]).and_then(|()| file.sync_all()).expect("write");
+    }
+}
+
+impl Drop for Laptop {
+    fn drop(&mut self) {
+        let _ = unmount(self.point.path(), UnmountFlags::DETACH);
+    }
+}
+
+fn master_key(node: &Node) -> String {
+    fs::read_to_string(node.file("master.key")).expect("a master key")
+}
+
+#[test]
+fn a_rotation_locks_the_old_ca_out_while_a_mount_writes() {
+    if !can_mount("a_rotation_locks_the_old_ca_out_while_a_mount_writes") {
+        return;
+    }
+    let (mut nodes, _) = build(3);
+    nodes[0].expect(0, &["3 of 3 voters", "3 of 3 alive"]);
+    let (laptop, old_key) = (Laptop::mount(&nodes[0]), master_key(&nodes[0]));
+    let mut stolen = credentials::load(&nodes[2].file("operator.pem")).expect("a credential");
+    let before = nodes[0].run(&["ca", "status"]);
+    assert!(before.ends_with("\nno rotation is in progress\n"), "{before}");
+    nodes[2].servers.clear();
+
+    let rotate = |arguments: &[&str]| {
+        KillOnDrop(nodes[0].command(arguments).stdout(Stdio::null()).spawn().expect("the binary starts"))
+    };
+    let first = rotate(&["ca", "rotate"]);
+    let is_held =
+        |text: &String| text.contains("step 1 of 3") && text.contains("waiting for meta/3 on node3");
+    wait_for("the rotation waits for node3", || nodes[1].run(&["ca", "status"]), is_held);
+    drop(first);
+    let (mut forced, mut written) = (rotate(&["ca", "rotate", "--force"]), 0_u8);
+    let write_and_ask = || {
+        laptop.write(written % 16);
+        written = written.saturating_add(1);
+        std::thread::sleep(Duration::from_millis(200));
+        forced.0.try_wait().expect("try_wait")
+    };
+    assert!(wait_for("the rotation ends", write_and_ask, Option::is_some).is_some_and(|end| end.success()));
+
+    let after = nodes[1].run(&["ca", "status"]);
+    assert!(after != before && after.ends_with("\nno rotation is in progress\n"), "{after}");
+    assert!(master_key(&nodes[0]) != old_key && master_key(&nodes[0]) == master_key(&nodes[1]));
+    let current = credentials::load(&laptop.node.file("mount.pem")).expect("a credential").authorities;
+    assert!(current.len() == 1 && current != stolen.authorities);
+    // The thief has no reason to distrust the servers.
+    stolen.authorities.extend(current);
+    credentials::save(&nodes[2].file("operator.pem"), &stolen).expect("save");
+    let (_, line) = failure(nodes[2].output(&["ns", "ls", "/"]));
+    assert!(line.contains("does not trust the credential of operator/host-3"), "{line}");
+
+    stolen.authorities.pop();
+    credentials::save(&nodes[2].file("operator.pem"), &stolen).expect("save");
+    let token = token_in(&nodes[0].run(&["node", "token", "--for", "node3"]));
+    assert_eq!(nodes[2].join(&token, "c"), "joined as node3: metadata server 3, chunk server 103");
+    assert_eq!(master_key(&nodes[2]), master_key(&nodes[0]));
+    for node in &mut nodes {
+        node.servers.clear();
+        node.start();
+    }
+    // A restarted leader signs with the key in its file.
+    nodes[2].run(&["node", "token"]);
+    laptop.write(16);
+    for number in (0..written.min(16)).chain([16]) {
+        assert!(fs::read(laptop.path(number)).expect("read") == [number; 200_000], "file {number}");
+    }
+    drop(laptop);
+}
