@@ -19,7 +19,7 @@ mod tests;
 pub use command::{HostCommand, HostRefusal, NewHost, check_name};
 pub(crate) use progress::RotationProgress;
 pub use records::{AuthorityRecord, Grant, HostRecord, Stage};
-pub(crate) use records::{NextNumber, RevokedPrincipal, TokenRecord};
+pub(crate) use records::{InvitedPrincipal, NextNumber, RevokedPrincipal, TokenRecord};
 pub(crate) use rotation::RotationRecord;
 pub use rotation::RotationStage;
 pub use rules::after_new_group;
@@ -104,6 +104,13 @@ impl State {
 
     pub fn is_revoked(&self, principal: &Principal) -> bool {
         self.revoked.get(principal).is_some()
+    }
+
+    /// Is this a client for which no token is recorded? Its name is probably misspelled.
+    pub(crate) fn is_stranger(&self, principal: &Principal) -> bool {
+        reserved_number(principal).is_none()
+            && self.invited.get(principal).is_none()
+            && !self.is_revoked(principal)
     }
 
     pub(crate) fn member_hosts(&self) -> impl Iterator<Item = (ServerId, &HostRecord)> {

@@ -63,7 +63,9 @@ pub(crate) use xattr::{Xattr, XattrKey};
 
 use crate::exports::{AccessKeys, ExportRecord};
 use crate::generation::Generation;
-use crate::hosts::{AuthorityRecord, HostRecord, NextNumber, RevokedPrincipal, RotationRecord, TokenRecord};
+use crate::hosts::{
+    AuthorityRecord, HostRecord, InvitedPrincipal, NextNumber, RevokedPrincipal, RotationRecord, TokenRecord,
+};
 use crate::tree::Tree;
 use backup::{BackupRecord, Held};
 use digest::Digest;
@@ -122,6 +124,7 @@ tables::state! {
         settings: StateTable<SettingValue> = ACLS,
         rebalance: StateTable<Rebalance> = ACLS,
         rotation: StateTable<RotationRecord> = ACLS,
+        invited: StateTable<InvitedPrincipal> = ACLS,
     }
     // Derived from the tables, so neither hashed nor in an image.
     indexes {

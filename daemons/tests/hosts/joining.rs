@@ -243,6 +243,9 @@ fn a_cluster_of_three_grows_and_refuses_mistakes() {
     let laptop = Node::new(5);
     laptop.run(&["credential", "fetch", &for_reader]);
     laptop.expect(0, &[]);
+    let (_, line) = failure(nodes[0].output(&["credential", "revoke", "reader/grafna"]));
+    assert!(line.contains("no token for reader/grafna is recorded"), "{line}");
+    nodes[0].run(&["credential", "revoke", "reader/outside", "--force"]);
     nodes[0].run(&["credential", "revoke", "reader/grafana"]);
     laptop.expect(2, &["was removed from the cluster"]);
 

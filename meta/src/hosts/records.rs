@@ -71,6 +71,10 @@ pub struct HostRecord {
 #[derive(Clone)]
 pub(crate) struct RevokedPrincipal;
 
+/// An operator or reader for which a token was created.
+#[derive(Clone)]
+pub(crate) struct InvitedPrincipal;
+
 /// The lowest number that the next host, or the next further disk, may get.
 #[derive(Clone, Copy)]
 pub(crate) struct NextNumber {
@@ -210,5 +214,18 @@ impl StateRecord for NextNumber {
 
     fn take(reader: &mut Reader<'_>) -> Result<((), Self), &'static str> {
         Ok(((), Self { host: reader.count("next host")?, disk: reader.count("next disk")? }))
+    }
+}
+
+impl StateRecord for InvitedPrincipal {
+    type Key = Principal;
+    const TABLE: u8 = 56;
+
+    fn put<S: Sink>(&self, principal: &Principal, sink: &mut S) {
+        sink.bytes(principal.to_string().as_bytes());
+    }
+
+    fn take(reader: &mut Reader<'_>) -> Result<(Principal, Self), &'static str> {
+        Ok((principal(reader, "invited principal")?, Self))
     }
 }

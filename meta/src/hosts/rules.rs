@@ -2,17 +2,20 @@
 
 use super::records::{DISKS_PER_HOST_MAX, Joiner};
 use super::{
-    Grant, HostCommand, HostRecord, HostRefusal, NewHost, NextNumber, RevokedPrincipal, Stage, TokenRecord,
-    reserved_number, rotation,
+    Grant, HostCommand, HostRecord, HostRefusal, InvitedPrincipal, NewHost, NextNumber, RevokedPrincipal,
+    Stage, TokenRecord, reserved_number, rotation,
 };
 use crate::state::State;
 use mooseng_core::id::ServerId;
 use mooseng_core::identity::{Principal, Role};
+use mooseng_core::level::Level;
 use mooseng_core::time::WallTime;
 use mooseng_core::{plant, probe};
 use std::time::Duration;
 
 const TOKENS_MAX: usize = 1_000;
+/// Further operators and readers are admitted, but not recorded.
+const INVITED_MAX: usize = 4_096;
 /// These three count removed ones, too. They keep the list of revoked principals within one message.
 const HOSTS_MAX: usize = 4_096;
 const DISKS_MAX: usize = 20_000;
@@ -111,6 +114,13 @@ fn create_token(
         return Err(HostRefusal::TooMany("1,000 unexpired tokens"));
     }
     delete_tokens(state, |token| token.expires <= time);
+    if let Grant::Client(principal) = grant
+        && principal.role() != Role::Mount
+        && state.level() >= Level::ACLS
+        && state.invited.len() < INVITED_MAX
+    {
+        state.invited.insert(principal.clone(), InvitedPrincipal);
+    }
     if state.tokens.get(hash).is_none() {
         let expires = WallTime(time.0.saturating_add(lifetime.as_nanos() as i64));
         state.tokens.insert(*hash, TokenRecord { grant: grant.clone(), uses, expires, joiners: Vec::new() });

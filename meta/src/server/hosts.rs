@@ -240,7 +240,17 @@ impl<E: Env> Hosts<E> for HostsService<E> {
             revoke_identity_request::Subject::TokenHash(hash) => hosts_command::Kind::DeleteToken(hash),
             revoke_identity_request::Subject::Principal(principal) => hosts_command::Kind::Revoke(principal),
         };
-        self.server.commit_hosts(command.try_into()?).await?;
+        let command = command.try_into()?;
+        if let HostCommand::Revoke { principal } = &command
+            && !request.force
+            && self.server.confirmed_state().await?.1.is_stranger(principal)
+        {
+            let why = format!(
+                "principal: no token for {principal} is recorded; check the spelling, or pass --force"
+            );
+            return Err(Status::new(Code::Invalid, why));
+        }
+        self.server.commit_hosts(command).await?;
         Ok(RevokeIdentityReply {})
     }
 

@@ -42,6 +42,9 @@ enum CredentialCommand {
         /// Such as operator/anna. After a restore, also a host or server that `node ls` lacks, such as meta/8
         #[arg(value_parser = parse_revocable)]
         principal: Principal,
+        /// Accept a name for which the cluster has recorded no token, such as one from an outside CA
+        #[arg(long)]
+        force: bool,
     },
 }
 
@@ -71,13 +74,12 @@ pub(in crate::cli) fn run(matches: &ArgMatches) -> Result<(), CliError> {
             let words = invitation(leader, &grant, (1, lifetime), "mooseng credential fetch").await?;
             print_line(format_args!("on the computer of {principal}, {words}"))
         }),
-        CredentialCommand::Revoke { principal } => run_client(settings, async |env, settings| {
+        CredentialCommand::Revoke { principal, force } => run_client(settings, async |env, settings| {
             let subject = Some(revoke_identity_request::Subject::Principal(principal.to_string()));
-            let (leader, request) = (&mut Leader::new(&env, settings), RevokeIdentityRequest { subject });
+            let (leader, request) =
+                (&mut Leader::new(&env, settings), RevokeIdentityRequest { subject, force });
             call(leader, async |client, deadline| client.revoke_identity(&request, deadline).await).await?;
-            print_line(format_args!(
-                "{principal} is no longer admitted; check the spelling, because the cluster accepts any name here"
-            ))
+            print_line(format_args!("{principal} is no longer admitted"))
         }),
     }
 }

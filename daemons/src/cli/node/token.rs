@@ -35,8 +35,10 @@ pub(super) struct TokenOptions {
 pub(super) async fn run(leader: &mut Leader, options: &TokenOptions) -> Result<(), CliError> {
     if let Some(token) = &options.revoke {
         let hash = parse_token(token)?.secret.hash().to_vec().into();
-        let request =
-            RevokeIdentityRequest { subject: Some(revoke_identity_request::Subject::TokenHash(hash)) };
+        let request = RevokeIdentityRequest {
+            force: false,
+            subject: Some(revoke_identity_request::Subject::TokenHash(hash)),
+        };
         call(leader, async |client, deadline| client.revoke_identity(&request, deadline).await).await?;
         return print_line("the token is no longer valid; `mooseng node ls` shows which hosts have joined");
     }
