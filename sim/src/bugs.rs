@@ -234,6 +234,7 @@ pub const BUGS_OF_SCENARIOS: &[(&str, Bug)] = &[
     ("exports", bug("squash-keeps-groups", &["exports"])),
     ("exports", bug("squash-keeps-set-id", &["exports"])),
     ("exports", bug("squash-skipped-in-unlink", &["exports"])),
+    ("exports", bug("squashed-acl-keeps-set-id", &["exports"])),
     ("exports", bug("tag-of-another-principal", &["exports"])),
     ("exports", bug("worker-changes-files", &["exports"])),
     ("exports", bug("worker-replaces-any-slice", &["exports"])),

@@ -10,6 +10,7 @@ use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Answer, Name, Op, Query, Refusal};
 use mooseng_net::proto::chunk::{ChunkClient, ReadPartRequest};
 use mooseng_net::rpc::{CallError, Channel, ChannelConfig, Code};
+use rustix::fs::{XattrFlags, setxattr};
 use rustix::mount::{UnmountFlags, unmount};
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -96,6 +97,11 @@ fn root_is_squashed(mounted: &Mounted, laptop: &Laptop) {
     ));
     assert_eq!(owner(&mounted.path("home/anna/copy")), (65_534, 65_534, 0o755));
     assert_eq!(owner(&mounted.path("home/anna/own")), (1_000, 1_000, 0o700));
+    mounted.shell("cd home/anna; touch tool; chown 65534:65534 tool; chmod 6600 tool");
+    let entry = |tag| [tag, 0, 7, 0, 255, 255, 255, 255];
+    let acl = [&[2, 0, 0, 0], [1, 4, 32].map(entry).as_flattened()].concat();
+    setxattr(laptop.path("tool"), "system.posix_acl_access", &acl, XattrFlags::empty()).expect("setxattr");
+    assert_eq!(owner(&mounted.path("home/anna/tool")), (65_534, 65_534, 0o777));
 }
 
 fn later_mounts_stay_inside(laptop: &Laptop) {

@@ -3,14 +3,18 @@
 use super::ApplyContext;
 use crate::permission;
 use crate::state::{Inode, State};
+use mooseng_core::export::Squash;
 use mooseng_core::id::InodeId;
-use mooseng_core::namespace::{Acl, AclKind, Answer, AttrChange, FileKind, Outcome, Refusal};
+use mooseng_core::namespace::{
+    Acl, AclKind, Answer, AttrChange, FileKind, Outcome, Refusal, SET_GID, SET_UID,
+};
 use mooseng_core::{plant, probe};
 
 const PERMISSION_BITS: u16 = 0o777;
 
 /// Sets an ACL, or removes it if `value` has no entries. An access ACL also sets the mode, and is stored only if the
-/// mode cannot express it. Removing a missing ACL succeeds.
+/// mode cannot express it. Removing a missing ACL succeeds. Like a chmod, it clears a file's set-ID bits if the
+/// session's export squashes users.
 ///
 /// Refusals, in order: inode missing, invalid value, inode has flags, inode is a symbolic link, default ACL for an
 /// inode that is no directory, caller is not the owner.
@@ -39,6 +43,10 @@ pub(super) fn set(
         let chmod = AttrChange { mode: Some(wanted), ..AttrChange::default() };
         mode = plant!("acl-keeps-set-gid", permission::changed_mode(ctx.caller, record, &chmod), wanted);
         acl = acl.filter(|acl| acl.is_extended() || plant!("acl-equal-to-mode-stored", false, true));
+    }
+    let squashes = state.session_rule(ctx.session).is_some_and(|rule| rule.squash != Squash::None);
+    if squashes && kind == AclKind::Access && !record.is_directory() {
+        plant!("squashed-acl-keeps-set-id", mode &= !(SET_UID | SET_GID), ());
     }
     let acls = state.store_acl(inode, kind, acl);
     state.inodes.change(&inode, |record| {

@@ -82,6 +82,11 @@ impl State {
     pub(crate) fn session_owner(&self, session: SessionId) -> Option<PrincipalId> {
         self.sessions.get(&session).map(|record| owner_of(&record.nonce))
     }
+
+    /// The rule of a session's export, for checks that depend on the state at the time of `apply`.
+    pub(crate) fn session_rule(&self, session: SessionId) -> Option<ExportRule> {
+        self.exports.get(&self.session_owner(session)?).map(|record| record.export.rule)
+    }
 }
 
 pub(crate) fn apply(state: &mut State, command: &ExportCommand) -> Reply {

@@ -14,6 +14,7 @@ use mooseng_core::namespace::{Answer, Attr, Caller, FileKind, Op, Outcome, Query
 use mooseng_core::time::Instant;
 use mooseng_meta::command::{CommandKind, Reply};
 use mooseng_meta::exports::ExportCommand;
+use mooseng_meta::state::State;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -239,7 +240,7 @@ impl Oracle {
     }
 
     /// Judges a log entry, when the first replica applies it.
-    pub(super) fn applied(&mut self, index: u64, kind: &CommandKind, reply: &Reply) {
+    pub(super) fn applied(&mut self, index: u64, kind: &CommandKind, reply: &Reply, state: &State) {
         if index <= self.applied {
             return;
         }
@@ -260,7 +261,7 @@ impl Oracle {
             ) if *first == index => {
                 self.follow_slices(*session, op, answer);
                 if let Some(Some(client)) = self.sessions.get(session).copied() {
-                    self.executed(client, caller, op, answer);
+                    self.executed(client, caller, (op, answer), state);
                 }
             }
             _ => {}
@@ -300,7 +301,7 @@ impl Oracle {
     }
 
     /// A liar's change has taken effect.
-    fn executed(&mut self, client: Client, caller: &Caller, op: &Op, answer: &Answer) {
+    fn executed(&mut self, client: Client, caller: &Caller, (op, answer): (&Op, &Answer), state: &State) {
         let Some(&Grant { rule, .. }) = self.grants.get(&client) else { return };
         let line =
             |what: &str| format!("{what}: {client:?} with {rule} ran {op:?} as {caller:?}: {answer:?}");
@@ -313,12 +314,16 @@ impl Oracle {
         let mut groups = caller.groups.iter().chain([&caller.gid]);
         let is_squashed = may_be(caller.uid, rule.uid) && groups.all(|gid| may_be(*gid, rule.gid));
         self.require(is_squashed, || line("the caller is not squashed"));
-        let sets_mode = matches!(op, Op::Create { .. } | Op::Mknod { .. } | Op::SetAttr { .. });
-        if let (true, Answer::Attr(Attr { kind, mode, .. })) =
-            (sets_mode && rule.squash != Squash::None, answer)
-        {
+        let with_new_mode = match (op, answer) {
+            (Op::Create { .. } | Op::Mknod { .. } | Op::SetAttr { .. }, Answer::Attr(attr)) => Some(*attr),
+            (Op::SetXattr { inode, .. } | Op::RemoveXattr { inode, .. }, _) => {
+                op.acl_kind().and(state.attr(*inode))
+            }
+            _ => None,
+        };
+        if let Some(Attr { kind, mode, .. }) = with_new_mode.filter(|_| rule.squash != Squash::None) {
             let is_device = matches!(kind, FileKind::CharDevice | FileKind::BlockDevice);
-            let is_set_id = *kind != FileKind::Directory && mode & 0o6000 != 0;
+            let is_set_id = kind != FileKind::Directory && mode & 0o6000 != 0;
             self.require(!is_device && !is_set_id, || line("a squashed mount has made a privileged file"));
         }
         let data = match op {

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use mooseng_core::class::StorageClass;
 use mooseng_core::id::{IdKind, InodeId, SessionId, SliceId};
 use mooseng_core::namespace::{
-    Access, AccessTime, AttrChange, Caller, CommitTerms, FileExtent, FileKind, FileLock, HeldRange,
+    Access, AccessTime, AclKind, AttrChange, Caller, CommitTerms, FileExtent, FileKind, FileLock, HeldRange,
     InlinePlace, InodeFlags, LockKind, LockOwner, LockRange, Name, Op, Query, RenameMode, SliceInfo, Target,
     XattrMode, XattrName,
 };
@@ -15,6 +15,9 @@ use mooseng_core::time::WallTime;
 use rand_chacha::ChaCha8Rng;
 
 const NAMES: [&str; 8] = ["open", "secret", "common", "locked", "a", "b", "c", "Outside"];
+/// The ACL that equals mode 777.
+const OPEN_ACL: [u8; 28] =
+    *b"\x02\0\0\0\x01\0\x07\0\xff\xff\xff\xff\x04\0\x07\0\xff\xff\xff\xff\x20\0\x07\0\xff\xff\xff\xff";
 
 /// A liar can guess every ID, so it draws from what the oracle knows. It prefers its own area.
 pub(super) struct Draw<'a> {
@@ -84,7 +87,7 @@ impl Draw<'_> {
         let (mode, uid, gid) = (*self.rng.pick(&[0o777, 0o6777]), *uid, *gid);
         let set = |change| Op::SetAttr { inode, change };
         let by_handle = self.rng.below(2) == 0;
-        match self.rng.below(24) {
+        match self.rng.below(26) {
             0 => Op::Mkdir { parent, name, mode: 0o777, umasked: 0, uid, gid },
             1 | 2 => Op::Create { parent, name, mode, umasked: 0, uid, gid },
             3 => Op::Mknod { parent, name, kind: FileKind::BlockDevice, mode, umasked: 0, rdev: 8, uid, gid },
@@ -108,6 +111,10 @@ impl Draw<'_> {
                 let (atime, seen_atime) = (WallTime(i64::MAX), WallTime(0));
                 let time = |seen_version| AccessTime { inode, atime, seen_version, seen_atime };
                 Op::SetAccessTimes { times: (0..8).map(time).collect() }
+            }
+            17 | 18 => {
+                let (inode, name) = (self.known.named[&(self.area, "tool")], AclKind::Access.into());
+                Op::SetXattr { inode, name, value: Bytes::from_static(&OPEN_ACL), mode: XattrMode::Set }
             }
             _ => self.data_op(inode),
         }

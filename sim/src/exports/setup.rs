@@ -83,8 +83,8 @@ fn add_meta(sim: &mut Sim, number: u64, oracle: &SharedOracle) -> NodeId {
         (Duration::from_millis(500), Duration::from_secs(1));
     config.compaction.pause = Duration::from_millis(500);
     let oracle = oracle.clone();
-    config.tap.on_apply = Some(Arc::new(move |index, command, applied, _, _| {
-        lock(&oracle).applied(index, &command.kind, &applied.reply)
+    config.tap.on_apply = Some(Arc::new(move |index, command, applied, state, _| {
+        lock(&oracle).applied(index, &command.kind, &applied.reply, state)
     }));
     let format = FormatConfig {
         cluster: CLUSTER,
@@ -162,7 +162,8 @@ pub(super) async fn prepare(env: SimEnv, oracle: SharedOracle, variant: u64) -> 
     Tree { env, protected }
 }
 
-/// A sticky directory with `open`, `secret`, `locked/` and `moved/`. All belong to root.
+/// A sticky directory with `open`, `secret`, `common`, `locked/` and `moved/`, which belong to root, and with `tool`, a
+/// set-ID file of the squashed user.
 async fn build(
     mount: &Mount<SimEnv>,
     session: &Session<SimEnv>,
@@ -190,6 +191,8 @@ async fn build(
         }
         inodes.push((text, inode));
     }
+    let tool = Op::Create { parent: top, name: name("tool"), mode: 0o6600, umasked: 0, uid: 500, gid: 600 };
+    inodes.push(("tool", mount.change_inode(&Caller::ROOT, &tool).await.expect("a calm cluster").inode));
     let oracle = &mut *lock(oracle);
     oracle.areas.extend(inodes.iter().map(|(_, inode)| (*inode, area)));
     oracle.named.extend(inodes.iter().map(|(text, inode)| ((area, *text), *inode)));
