@@ -48,6 +48,11 @@ impl Export {
         let name = self.principal.name();
         name.rsplit_once('.').map_or(name, |(name, _suffix)| name)
     }
+
+    /// May its mount read every file of the cluster? Then it needs no tags for files.
+    pub fn shows_everything(&self) -> bool {
+        self.root == InodeId::ROOT && self.rule.squash == Squash::None
+    }
 }
 
 impl Default for ExportRule {

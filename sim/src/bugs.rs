@@ -212,6 +212,7 @@ pub const BUGS_OF_SCENARIOS: &[(&str, Bug)] = &[
     ("exports", bug("capability-without-rights", &["exports"])),
     ("exports", bug("capability-without-slice", &["exports"])),
     ("exports", bug("chunk-servers-share-a-key", &["exports"])),
+    ("exports", bug("closed-directory-skipped", &["exports"])),
     ("exports", bug("directory-outside-reached", &["exports"])),
     ("exports", bug("files-share-a-slice", &["exports"])),
     ("exports", bug("foreign-slice-committed", &["exports"])),

@@ -63,7 +63,8 @@ fn an_export_confines_its_mount_until_it_is_revoked() {
     let Some(mounted) = Mounted::start("an_export_confines_its_mount_until_it_is_revoked") else { return };
     mounted.shell(
         "mkdir -p home/anna/photos home/bob; head -c 200000 /dev/urandom > home/bob/diary; cd home/anna
-         echo cat > photos/cat; chown -R 1000:1000 .; chmod 777 .; echo key > secret; chmod 600 secret",
+         echo cat > photos/cat; chown -R 1000:1000 .; chmod 777 .; echo key > secret; chmod 600 secret
+         mkdir -p closed/below; chmod 700 closed",
     );
     let laptop = Laptop::start(&mounted, "laptop /home/anna rw squash=root");
     root_is_squashed(&mounted, &laptop);
@@ -154,6 +155,8 @@ fn a_hostile_client_reaches_nothing_outside(mounted: &Mounted, laptop: &Laptop) 
         {
             assert!(stale(session.mutate(&op).await.map(|reply| reply.outcome)), "{op:?}");
         }
+        let below = Query::ReadDir { directory: inode("home/anna/closed/below"), cookie: 0, limit: 9 };
+        assert_eq!(session.query(&below).await.expect("a reply").outcome, Err(Refusal::AccessDenied));
         let parent = session.query(&Query::Parent { directory: anna }).await.expect("a reply");
         assert_eq!(parent.outcome, Ok(Answer::Parent(anna)));
         let Ok(Answer::Map { slices, .. }) = operator.query(&map).await.expect("a reply").outcome else {

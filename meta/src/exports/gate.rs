@@ -3,6 +3,8 @@
 //! A mount reaches a directory if its export's root is among the ancestors, and a file if it has the file's tag. Any
 //! other inode is reported as stale, exactly like one that does not exist. The matches have no catch-all arm, so a
 //! new operation or request does not compile until it has a rule here.
+//!
+//! Directory numbers can be guessed, so some user of the export must be able to search each of those ancestors.
 
 use super::Requester;
 use super::requester::Admitted;
@@ -210,22 +212,24 @@ impl<'a> Gate<'a> {
 
     /// May a mount name this inode? A worker reaches none.
     fn reach(&self, inode: InodeId) -> Result<(), Refusal> {
-        let root = self.root().ok_or(Refusal::Stale)?;
-        if root == InodeId::ROOT {
+        let export = self.export.ok_or(Refusal::Stale)?;
+        if export.shows_everything() {
             return Ok(());
         }
         if inode.kind() == IdKind::File {
             return self.has_tag(Tagged::File(inode));
         }
-        let mut at = inode;
-        while at != root {
+        // The refusal to search comes last: it must not reveal a directory outside the export.
+        let (mut at, mut search) = (inode, Ok(()));
+        while at != export.root {
             if at == InodeId::ROOT {
                 return plant!("directory-outside-reached", Err(Refusal::Stale), Ok(()));
             }
             self.steps_left.set(self.steps_left.get().checked_sub(1).ok_or(Refusal::Stale)?);
             at = self.state.directory(at)?.parent();
+            search = search.and_then(|()| self.may_use(at, Access::EXECUTE));
         }
-        Ok(())
+        plant!("closed-directory-skipped", search, Ok(()))
     }
 
     fn has_tag(&self, tagged: Tagged) -> Result<(), Refusal> {
@@ -253,14 +257,16 @@ impl<'a> Gate<'a> {
         let (Some(Export { rule, .. }), Ok(record)) = (self.export, self.state.inode_with_acl(inode)) else {
             return Ok(());
         };
+        if rule.squash_uid(record.uid) == record.uid {
+            return Ok(());
+        }
         let is_denied = |(uid, gid)| {
             let caller = rule.squash_caller(&Caller { uid, gid, groups: vec![gid] });
             permission::may(&caller, record, access) == Err(Refusal::AccessDenied)
         };
         let by_mode = [(u32::MAX, record.gid), (record.uid, rule.gid)];
         let mut users = by_mode.into_iter().chain(record.acl.into_iter().flat_map(Acl::identities));
-        let denied = rule.squash_uid(record.uid) != record.uid && users.all(is_denied);
-        if denied { Err(Refusal::AccessDenied) } else { Ok(()) }
+        if users.all(is_denied) { Err(Refusal::AccessDenied) } else { Ok(()) }
     }
 }
 

@@ -86,7 +86,7 @@ impl Requester {
     fn prove(&self, inodes: impl Iterator<Item = InodeId>, slices: &[SliceInfo]) -> Option<Proofs> {
         let admitted = self.admitted();
         let (keys, mut proofs) = (admitted.keys?, Proofs::default());
-        let has_all = admitted.export.as_ref().is_some_and(|export| export.root == InodeId::ROOT);
+        let has_all = admitted.export.as_ref().is_some_and(Export::shows_everything);
         let files = inodes.filter(|inode| !has_all && inode.kind() == IdKind::File).map(Tagged::File);
         for tagged in files.chain(slices.iter().map(|info| Tagged::Slice(info.slice))) {
             proofs.add_tag(tagged, keys.tag_key.tag(self.id, tagged));

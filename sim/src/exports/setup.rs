@@ -162,8 +162,8 @@ pub(super) async fn prepare(env: SimEnv, oracle: SharedOracle, variant: u64) -> 
     Tree { env, protected }
 }
 
-/// A sticky directory with `open`, `secret`, `common`, `locked/` and `moved/`, which belong to root, and with `tool`, a
-/// set-ID file of the squashed user.
+/// A sticky directory with `open`, `secret`, `common`, `locked/below/` and `moved/`, which belong to root, and with
+/// `tool`, a set-ID file of the squashed user.
 async fn build(
     mount: &Mount<SimEnv>,
     session: &Session<SimEnv>,
@@ -176,6 +176,7 @@ async fn build(
     };
     let top = mkdir(InodeId::ROOT, &area.name(), 0o1777).await;
     let mut inodes = vec![("", top), ("locked", mkdir(top, "locked", 0o770).await)];
+    inodes.push(("below", mkdir(inodes[1].1, "below", 0o777).await));
     inodes.push(("moved", mkdir(top, "moved", 0o777).await));
     for (text, mode) in [("open", 0o644), ("secret", 0o660), ("common", 0o666)] {
         let created = mount.create(&Caller::ROOT, (top, name(text)), (mode, 0), READ_WRITE, true).await;
