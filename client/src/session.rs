@@ -340,11 +340,11 @@ impl<E: Env> Session<E> {
             let cluster = ClusterClient::new(client.channel().clone());
             cluster.next_job(&request, deadline).await
         });
-        let (NextJobReply { job, bytes, bytes_dead, scanning, proofs }, inline) = call.await?.reply;
+        let (NextJobReply { job, bytes, bytes_dead, scanning, awaited, proofs }, inline) = call.await?.reply;
         self.shared.keep_proofs(proofs);
 
         let job = job.map(|job| convert::job(job, inline)).transpose().map_err(malformed)?;
-        Ok(NextJob { job, bytes, bytes_dead, scanning })
+        Ok(NextJob { job, bytes, bytes_dead, scanning, awaited })
     }
 
     /// Ends the session, which releases its resources now instead of at expiry.

@@ -1,6 +1,7 @@
 //! Plans compaction jobs, in which workers move data to new slices. Jobs for inline slices ([`inline`])
-//! alternate with jobs for extents. Extents move for three reasons:
+//! alternate with jobs for extents. Extents move for four reasons:
 //!
+//! - a mount with an export waits to read them from a mixed slice ([`demands`]); these jobs come first;
 //! - most bytes of a slice are dead: it can be deleted when the live ones are elsewhere;
 //! - a slice is not stored in the file's storage class;
 //! - a file is heavily fragmented, and it is idle or the memory for extents runs short.
@@ -13,6 +14,7 @@
 //! extents of as many of the emptiest slices as fit, and leaves fuller slices to the next scan. This copies
 //! few bytes per freed slice, and every job frees slices.
 
+mod demands;
 mod inline;
 
 use crate::files::map_memory;
@@ -150,6 +152,7 @@ pub struct Planner {
     /// Work found by the scan: each item has the extents of one slice or one region.
     ready: VecDeque<(InodeId, Vec<FileExtent>)>,
     inline: inline::InlinePlanner,
+    demands: demands::Demands,
     assigned: BTreeMap<u64, Assignment>,
     last_job: u64,
 }
@@ -204,6 +207,9 @@ impl Planner {
     pub fn next(&mut self, state: &State, now: Instant, wall: WallTime) -> Option<CompactionJob> {
         self.assigned.retain(|_, assigned| assigned.until > now);
         self.inline.check_results(state, now);
+        if let Some(job) = plant!("demand-gets-no-job", self.demanded_job(state, now), None) {
+            return Some(self.assign(job, now));
+        }
         // The two kinds of job alternate, so failing jobs of one kind cannot starve the other.
         let inline_first = self.last_job.is_multiple_of(2);
         if inline_first && let Some(job) = self.inline_job(state, now) {
@@ -271,14 +277,7 @@ impl Planner {
                 break;
             }
         }
-        if extents.is_empty() {
-            return None;
-        }
-        let class = state.attr(inode)?.class;
-        extents.sort_unstable_by_key(|extent: &FileExtent| extent.offset);
-        let slices: BTreeSet<SliceId> = extents.iter().map(|extent| extent.slice).collect();
-        let slices = slices.into_iter().filter_map(|slice| state.slice(slice)).collect();
-        Some(CompactionJob { number: 0, inode, class, extents, slices })
+        job_of(state, inode, extents)
     }
 
     /// Scans the next extents. Stops after a file with work, or at the scan limit. Returns true if the scan
@@ -402,6 +401,18 @@ impl Planner {
         self.ready.extend(all.map(|extents| (self.inode, extents)));
         self.found_work |= !self.ready.is_empty();
     }
+}
+
+/// A job for these extents, not yet numbered.
+fn job_of(state: &State, inode: InodeId, mut extents: Vec<FileExtent>) -> Option<CompactionJob> {
+    if extents.is_empty() {
+        return None;
+    }
+    let class = state.attr(inode)?.class;
+    extents.sort_unstable_by_key(|extent| extent.offset);
+    let slices: BTreeSet<SliceId> = extents.iter().map(|extent| extent.slice).collect();
+    let slices = slices.into_iter().filter_map(|slice| state.slice(slice)).collect();
+    Some(CompactionJob { number: 0, inode, class, extents, slices })
 }
 
 fn fill_permille(live: &Live) -> u64 {

@@ -18,6 +18,7 @@ mod extent_table;
 mod inline;
 mod inode;
 mod lock;
+mod mixed;
 mod orphan;
 mod part_bytes;
 mod rebalance;
@@ -46,6 +47,7 @@ pub use inline::INLINE_RECORD_BYTES;
 pub(crate) use inline::Inline;
 pub(crate) use inode::{Inode, MODE_MASK};
 pub(crate) use lock::{LockRecord, LockTable};
+pub(crate) use mixed::SliceMark;
 pub(crate) use orphan::Orphan;
 pub use rebalance::{Rebalance, RebalancePhase};
 pub(crate) use record::{Reader, Sink, StateRecord};
@@ -125,6 +127,7 @@ tables::state! {
         rebalance: StateTable<Rebalance> = ACLS,
         rotation: StateTable<RotationRecord> = ACLS,
         invited: StateTable<InvitedPrincipal> = ACLS,
+        slice_marks: StateTable<SliceMark> = ACLS,
     }
     // Derived from the tables, so neither hashed nor in an image.
     indexes {

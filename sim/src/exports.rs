@@ -9,7 +9,9 @@
 
 mod honest;
 mod liar;
+mod mixing;
 mod oracle;
+mod origins;
 mod requests;
 mod setup;
 
@@ -68,6 +70,7 @@ fn play(sim: &mut Sim, seed: u64, oracle: &SharedOracle) -> Result<(), &'static 
     let admin = sim.env(cluster.admin);
     let prepare = setup::prepare(admin.clone(), oracle.clone(), rng.word());
     let tree = sim.run(cluster.admin, STEP_MAX, prepare).ok_or("the setup")?;
+    sim.spawn(cluster.admin, "mixing", mixing::work(admin.clone(), oracle.clone()));
     let workers = honest::start(sim, &cluster, oracle);
     let liar = Arc::new(futures::lock::Mutex::new(Liar::new(&sim.env(cluster.liar), oracle)));
     let attacker = liar.clone();

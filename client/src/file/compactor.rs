@@ -33,6 +33,8 @@ const DEAD_PERMILLE_HIGH: u64 = 333;
 const READS_MAX: usize = 4;
 /// The pause doubles with each consecutive failure, at most this many times.
 const FAILURES_MAX: u32 = 6;
+/// While mounts wait for jobs, an idle worker asks this many times as often.
+const AWAITED_SPEEDUP: u32 = 50;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct CompactorConfig {
@@ -77,7 +79,8 @@ impl CompactorConfig {
     /// has scanned all files.
     fn idle_for(&self, next: &NextJob) -> Duration {
         let is_urgent = dead_permille(next.bytes, next.bytes_dead) > DEAD_PERMILLE_LOW;
-        if next.scanning && is_urgent { self.pause_min } else { self.idle }
+        let idle = if next.awaited { self.idle / AWAITED_SPEEDUP } else { self.idle };
+        if next.scanning && is_urgent { self.pause_min } else { idle }
     }
 }
 
@@ -93,17 +96,17 @@ pub async fn run<E: Env, L: Leader>(env: E, config: CompactorConfig, store: Slic
         let started = env.clock().now();
         let next = leader.next_job(std::mem::take(&mut finished)).await;
         let mut pause = next.as_ref().map_or(config.idle, |next| config.idle_for(next));
-        if let Ok(NextJob { job: Some(job), bytes, bytes_dead, .. }) = next {
+        if let Ok(NextJob { job: Some(job), bytes, bytes_dead, awaited, .. }) = next {
             finished = job.number;
             match worker.execute(&job).await {
                 Ok(()) => {
                     probe!("a worker has compacted a file");
                     failures = 0;
                     // Inline jobs are not throttled: clients would otherwise have stored these data
-                    // themselves.
-                    let inline = job.stores_inline().then_some(config.pause_min);
+                    // themselves. Nor are jobs that a mount waits for.
+                    let unthrottled = (job.stores_inline() || awaited).then_some(config.pause_min);
                     let worked = env.clock().now().since(started);
-                    pause = inline.unwrap_or_else(|| config.pause(worked, bytes, bytes_dead));
+                    pause = unthrottled.unwrap_or_else(|| config.pause(worked, bytes, bytes_dead));
                 }
                 // The leader plans the job again if it is still worthwhile.
                 Err(_) => {
@@ -254,7 +257,7 @@ mod tests {
     fn a_worker_polls_quickly_during_a_scan_with_much_dead_data() {
         let config = CompactorConfig::default();
         let idle = |bytes_dead, scanning| {
-            config.idle_for(&NextJob { job: None, bytes: 1_000, bytes_dead, scanning })
+            config.idle_for(&NextJob { job: None, bytes: 1_000, bytes_dead, scanning, awaited: false })
         };
         assert_eq!(
             [idle(300, true), idle(300, false), idle(100, true)],

@@ -62,7 +62,7 @@ fn owner(path: &Path) -> (u32, u32, u32) {
 fn an_export_confines_its_mount_until_it_is_revoked() {
     let Some(mounted) = Mounted::start("an_export_confines_its_mount_until_it_is_revoked") else { return };
     mounted.shell(
-        "mkdir -p home/anna/photos home/bob; head -c 200000 /dev/urandom > home/bob/diary; cd home/anna
+        "mkdir -p home/anna/photos home/bob; dd if=/dev/urandom of=home/bob/diary bs=200000 count=1; cd home/anna
          echo cat > photos/cat; chown -R 1000:1000 .; chmod 777 .; echo key > secret; chmod 600 secret
          mkdir -p closed/below; chmod 700 closed",
     );
@@ -70,6 +70,7 @@ fn an_export_confines_its_mount_until_it_is_revoked() {
     root_is_squashed(&mounted, &laptop);
     later_mounts_stay_inside(&laptop);
     a_hostile_client_reaches_nothing_outside(&mounted, &laptop);
+    a_partial_copy_shows_only_its_range(&mounted, &laptop);
     all_users_are_squashed(&mounted);
     let listed = &mounted.cluster.json(&["access", "ls"])[0];
     assert_eq!((&listed["name"], &listed["path"]), (&"laptop".into(), &"/home/anna".into()));
@@ -126,23 +127,57 @@ fn all_users_are_squashed(mounted: &Mounted) {
     assert_eq!(owner(&mounted.path("home/anna/own/new")), (1_000, 1_000, 0o600));
 }
 
+/// A session of the operator, and one with the laptop's credential.
+async fn sessions(mounted: &Mounted, laptop: &Laptop) -> (Session<RealEnv>, RealEnv, Session<RealEnv>) {
+    let config =
+        SessionConfig { operation_timeout: WAIT_MAX, ..SessionConfig::new(mounted.cluster.servers()) };
+    let operator =
+        Session::open(&mounted.cluster.env("operator.pem"), config.clone()).await.expect("a session");
+    let env = RealEnv::without_disk().expect("an Env");
+    let credential =
+        mooseng::credentials::load(&laptop.files.path().join("mount.pem")).expect("a credential");
+    env.net().adopt(&credential).expect("adopt");
+    let session = Session::open(&env, config).await.expect("a session");
+    (operator, env, session)
+}
+
+fn inode_of(mounted: &Mounted, path: &str) -> InodeId {
+    InodeId::from_raw(fs::metadata(mounted.path(path)).expect("stat").ino()).expect("an inode")
+}
+
+/// A whole copy keeps sharing its slice.
+fn a_partial_copy_shows_only_its_range(mounted: &Mounted, laptop: &Laptop) {
+    mounted.shell("touch home/anna/part home/anna/whole");
+    let (source, parent) = (inode_of(mounted, "home/bob/diary"), inode_of(mounted, "home/anna"));
+    let diary = fs::read(mounted.path("home/bob/diary")).expect("read");
+    let runtime = support::runtime();
+    let (operator, _env, session) = runtime.block_on(sessions(mounted, laptop));
+    let ask =
+        |session: &Session<RealEnv>, query| runtime.block_on(session.query(&query)).expect("a reply").outcome;
+    let slices = |session, inode| match ask(session, Query::Map { inode, offset: 0, length: 1 << 20 }) {
+        Ok(Answer::Map { slices, .. }) => slices,
+        other => panic!("{other:?}"),
+    };
+    for (name, length, is_shared) in [("whole", 200_000, true), ("part", 150_000, false)] {
+        let inode = inode_of(mounted, &format!("home/anna/{name}"));
+        let copy = Op::CopyRange { source, source_offset: 0, inode, offset: 0, length };
+        runtime.block_on(operator.mutate(&copy)).expect("a reply").outcome.expect("a copy by reference");
+        assert!(fs::read(laptop.path(name)).expect("read") == diary[..length as usize]);
+        ask(&session, Query::Lookup { parent, name: Name::new(name).expect("a name") }).expect("its tag");
+        let shown = slices(&session, inode);
+        assert_eq!(shown.iter().map(|info| u64::from(info.length)).sum::<u64>(), length);
+        assert_eq!(shown == slices(&operator, source), is_shared);
+    }
+}
+
 /// It has the laptop's credential, and knows the numbers of all inodes and slices.
 fn a_hostile_client_reaches_nothing_outside(mounted: &Mounted, laptop: &Laptop) {
-    let inode =
-        |path| InodeId::from_raw(fs::metadata(mounted.path(path)).expect("stat").ino()).expect("an inode");
+    let inode = |path| inode_of(mounted, path);
     let (home, bob, diary, anna) =
         (inode("home"), inode("home/bob"), inode("home/bob/diary"), inode("home/anna"));
     let map = Query::Map { inode: diary, offset: 0, length: 1 };
     support::runtime().block_on(async {
-        let config =
-            SessionConfig { operation_timeout: WAIT_MAX, ..SessionConfig::new(mounted.cluster.servers()) };
-        let operator =
-            Session::open(&mounted.cluster.env("operator.pem"), config.clone()).await.expect("a session");
-        let env = RealEnv::without_disk().expect("an Env");
-        let credential =
-            mooseng::credentials::load(&laptop.files.path().join("mount.pem")).expect("a credential");
-        env.net().adopt(&credential).expect("adopt");
-        let session = Session::open(&env, config).await.expect("a session");
+        let (operator, env, session) = sessions(mounted, laptop).await;
         let stale = |result: Result<_, ClientError>| result == Ok(Err(Refusal::Stale));
         let listings =
             [InodeId::ROOT, home, bob].map(|directory| Query::ReadDir { directory, cookie: 0, limit: 9 });

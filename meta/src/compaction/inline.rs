@@ -2,7 +2,8 @@
 //! overwritten in that time. While they use more than half of their budget, they do not wait.
 //!
 //! A job takes slices of one slot and storage class, from any files, so that many small writes become one
-//! slice. If the cluster has exports, it takes those of one file only, because a capability covers a whole slice.
+//! slice. If the cluster has exports, it takes those of one file only, and a slice that files share alone. Otherwise
+//! the new slice would be mixed, and would have to be copied again.
 
 use super::{CompactionConfig, CompactionJob};
 use crate::state::{SliceState, State};
@@ -99,9 +100,10 @@ impl InlinePlanner {
             if committed > committed_max || has_failed || is_assigned(slice) {
                 continue;
             }
+            let is_alone = keeps_files_apart && state.slice_marks.get(&slice).is_some();
             match &scope {
                 Some(scope) if scope.slot != slice.slot() => break,
-                Some(scope) if scope.class != live.class => continue,
+                Some(scope) if scope.class != live.class || is_alone => continue,
                 Some(scope) if keeps_files_apart && state.file_of_inline(slice) != Some(scope.inode) => {
                     continue;
                 }
@@ -118,7 +120,7 @@ impl InlinePlanner {
                 break;
             }
             slices.extend(state.slice(slice));
-            if slices.len() == config.extents_max {
+            if slices.len() == config.extents_max || is_alone {
                 break;
             }
         }

@@ -10,6 +10,7 @@ use super::Requester;
 use super::requester::Admitted;
 use crate::files::request::ReadRequest;
 use crate::permission;
+use crate::query::EXTENTS_MAX;
 use crate::state::{SliceState, State};
 use mooseng_core::capability::{PartRight, Tagged};
 use mooseng_core::export::{Export, ExportRule, Squash};
@@ -208,6 +209,20 @@ impl<'a> Gate<'a> {
             | Query::ListXattr { .. } => {}
         }
         Ok(())
+    }
+
+    /// How many bytes of a range a map may show. It ends before a slice with bytes that the file never had.
+    /// `None` if the range begins with one.
+    pub(crate) fn map_length(&self, inode: InodeId, offset: u64, length: u64) -> Option<u64> {
+        if self.export.is_some_and(Export::shows_everything) {
+            return Some(length);
+        }
+        let mut extents =
+            self.state.extents_in(inode, offset, offset.saturating_add(length)).take(EXTENTS_MAX);
+        match extents.find(|extent| self.state.is_mixed_for(inode, extent.slice)) {
+            Some(mixed) => mixed.offset.checked_sub(offset).filter(|length| *length > 0),
+            None => Some(length),
+        }
     }
 
     /// May a mount name this inode? A worker reaches none.

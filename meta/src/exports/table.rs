@@ -108,6 +108,9 @@ fn grant(state: &mut State, export: &Export) -> Result<(), Refusal> {
     if state.exports.len() >= EXPORTS_MAX {
         return Err(Refusal::NoSpace);
     }
+    if state.exports.len() == 0 {
+        state.mark_all_inline();
+    }
     state.exports.insert(principal, ExportRecord { export: export.clone(), revoked: None });
     Ok(())
 }

@@ -72,7 +72,16 @@ impl<E: Env> FileStateMachine<E> {
             _ => Gate::of_session(state, requester, read.session),
         };
         let Some(gate) = gate else { return Some(ReadReply::UnknownSession) };
-        let outcome = match (gate.read(read.session, &mut read.request), &read.request) {
+        let checked = gate.read(read.session, &mut read.request);
+        if let (Ok(()), ReadRequest::Query { query: Query::Map { inode, offset, length }, .. }) =
+            (checked, &mut read.request)
+        {
+            let Some(shown) = gate.map_length(*inode, *offset, *length) else {
+                return Some(ReadReply::Mixed { inode: *inode, offset: *offset });
+            };
+            *length = plant!("map-continues-into-mixed-slice", shown, shown.max(*length));
+        }
+        let outcome = match (checked, &read.request) {
             (Err(refusal), _) => Err(refusal),
             (Ok(()), ReadRequest::Admit) => Ok(Answer::Done),
             // An export's root is its own parent.

@@ -145,6 +145,11 @@ pub enum ReadReply {
     /// Wraps a reply if the session must attach: the leader of this term does not know its open files.
     Unattached(Box<ReadReply>, u64),
     Recalls(Recalls),
+    /// A map would begin with a mixed slice, so a worker must copy the file's bytes first.
+    Mixed {
+        inode: InodeId,
+        offset: u64,
+    },
     UnknownSession,
 }
 

@@ -206,10 +206,11 @@ impl<E: Env> MetaServer<E> {
             let mut planner = planner.lock().unwrap_or_else(PoisonError::into_inner);
             planner.lead(term);
             planner.finished(request.finished);
-            (planner.next_for(request.session, &state, now, wall), planner.is_scanning(now))
+            let job = planner.next_for(request.session, &state, now, wall);
+            (job, planner.is_scanning(now), planner.is_awaited(now))
         };
         let scan_bytes = self.config.compaction.scan_max * EXTENT_BYTES as usize;
-        let (mut job, scanning) = self.env.compute(scan_bytes, plan).await;
+        let (mut job, scanning, awaited) = self.env.compute(scan_bytes, plan).await;
         // A worker's new slices must be as redundant as the old ones. Lost parts do not count.
         self.with_registry(|registry| {
             let slices = job.iter_mut().flat_map(|job| &mut job.slices);
@@ -218,7 +219,8 @@ impl<E: Env> MetaServer<E> {
         let proofs = requester.zip(job.as_ref()).and_then(|(worker, job)| worker.prove_job(job));
         let (job, body) = job.map(convert::put_job).unzip();
         let body = body.filter(|bytes| !bytes.is_empty()).map_or(Body::Empty, Body::Bytes);
-        Ok((NextJobReply { job, bytes: usage.stored, bytes_dead: usage.dead, scanning, proofs }, body))
+        let (bytes, bytes_dead) = (usage.stored, usage.dead);
+        Ok((NextJobReply { job, bytes, bytes_dead, scanning, awaited, proofs }, body))
     }
 }
 

@@ -10,7 +10,7 @@ use crate::files::lock_waits::WaitRequest;
 use crate::files::opens::{AttachTarget, OpenUpdate};
 use crate::files::request::{ChangeReply, ClientState, ReadReply, ReadRequest};
 use crate::generation::SessionOrigin;
-use mooseng_core::env::Env;
+use mooseng_core::env::{Clock, Env};
 use mooseng_core::id::SessionId;
 use mooseng_core::lease::Poll;
 use mooseng_core::namespace::{Op, Query, RequestFate};
@@ -23,7 +23,7 @@ use mooseng_net::proto::metadata::{
     WaitForLockRequest,
 };
 use mooseng_net::rpc::{Call, Code, Status};
-use std::sync::Arc;
+use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 #[derive(Clone)]
@@ -247,6 +247,13 @@ impl<E: Env> Metadata<E> for MetadataService<E> {
                     attach_term,
                     proofs,
                 })
+            }
+            (ReadReply::Mixed { inode, offset }, _) => {
+                let now = self.server.env.clock().now();
+                self.server.planner.lock().unwrap_or_else(PoisonError::into_inner).demand(inode, offset, now);
+                Err(Status::overloaded(
+                    "a chunk server must first copy the data out of a slice with other data",
+                ))
             }
             _ => Err(unknown_session()),
         }

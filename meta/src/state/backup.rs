@@ -163,6 +163,7 @@ impl State {
             return;
         }
         self.held.remove(&slice);
+        self.slice_marks.remove(&slice);
         if let Some(live) = self.live.remove(&slice) {
             probe!("a held slice becomes garbage");
             self.usage.held -= u64::from(live.stored());

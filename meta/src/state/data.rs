@@ -286,6 +286,7 @@ impl State {
         if self.hold(slice) {
             return;
         }
+        self.slice_marks.remove(&slice);
         let live = self.live.remove(&slice);
         assert!(live.is_some(), "{slice:?} is released but not live");
         if let Some(live) = live {

@@ -61,7 +61,7 @@ impl State {
         self.extents_of_inline(slice).map(|key| key.inode).find(|inode| self.inodes.get(inode).is_some())
     }
 
-    fn extents_of_inline(&self, slice: SliceId) -> impl Iterator<Item = ExtentKey> + '_ {
+    pub(super) fn extents_of_inline(&self, slice: SliceId) -> impl Iterator<Item = ExtentKey> + '_ {
         let first = ExtentKey { inode: InodeId::default(), end: 0 };
         let walk = self.inline_extents.iter_from(&(slice, first));
         walk.take_while(move |((of, _), ())| *of == slice).map(|((_, key), ())| *key)

@@ -1,8 +1,8 @@
 //! Hard mounts with exports that do normal work. Whatever fails around them, no call may fail until the revocation.
 
-use super::SharedOracle;
 use super::oracle::{Area, Client};
 use super::setup::{self, Cluster, FILE_BYTES, READ_WRITE, name, session_config};
+use super::{SharedOracle, mixing};
 use crate::lock;
 use crate::machine::{Sim, SimEnv};
 use futures::channel::oneshot;
@@ -59,9 +59,7 @@ async fn work(env: SimEnv, admin: SimEnv, number: u8, oracle: &SharedOracle) -> 
     (config.file.map_age, config.file.ahead_bytes_max) = (Duration::from_secs(60), 0);
     let mount = Mount::open(&env, config).await?;
     let (root, area) = (mount.root(), lock(oracle).grants[&Client::Honest(number)].area);
-    let given = mount.lookup(&USER, root, name("open")).await?.inode;
-    let given =
-        mount.open_file(&USER, given, AccessMode { read: true, ..AccessMode::default() }).await?.handle;
+    let given = open(&mount, "open").await?;
     let created = mount.create(&USER, (root, name("log")), (0o600, 0), READ_WRITE, true).await;
     expect(
         (area == Area::ReadOnly) == (created == Err(Refusal::ReadOnly.into())),
@@ -93,7 +91,26 @@ async fn work(env: SimEnv, admin: SimEnv, number: u8, oracle: &SharedOracle) -> 
         }
         sleep(&env, PAUSE).await;
     }
+    read_mixed(&mount, area).await?;
     Ok(Honest { env, admin, handle: log.map_or(given, |(_, handle)| handle), mount })
+}
+
+async fn open(mount: &Mount<SimEnv>, text: &str) -> Result<HandleId, FsError> {
+    let inode = mount.lookup(&USER, mount.root(), name(text)).await?.inode;
+    Ok(mount.open_file(&USER, inode, AccessMode { read: true, ..AccessMode::default() }).await?.handle)
+}
+
+/// Reads the files whose slices have bytes from outside the export.
+async fn read_mixed(mount: &Mount<SimEnv>, area: Area) -> Result<(), FsError> {
+    let run = |byte| vec![byte; mixing::BYTES as usize];
+    for (text, contents) in
+        [("note", run(area.byte())), ("excerpt", [run(0), run(Area::Outside.byte())].concat())]
+    {
+        let handle = open(mount, text).await?;
+        expect(mount.read(handle, 0, 1 << 20).await? == contents, "a file with a mixed slice is intact")?;
+        mount.release(handle).await?;
+    }
+    Ok(())
 }
 
 /// Saves a file as an editor does, and finds it in a listing.

@@ -4,6 +4,7 @@
 //! clients, and the log, which also has the changes whose replies were lost.
 
 use super::KEY_EPOCH;
+use super::origins::Origins;
 use crate::machine::Control;
 use crate::oracle::{Promise, Violation};
 use mooseng_core::capability::PartAccess;
@@ -66,6 +67,7 @@ pub(super) struct Oracle {
     pub(super) named: BTreeMap<(Area, &'static str), InodeId>,
     /// The file into which each slice was committed.
     pub(super) slices: BTreeMap<SliceId, InodeId>,
+    origins: Origins,
     /// The session to which each slice was granted.
     pub(super) granted: BTreeMap<SliceId, SessionId>,
     /// `None` is the operator.
@@ -108,6 +110,7 @@ impl Oracle {
             areas: BTreeMap::from([(InodeId::ROOT, Area::Outside)]),
             named: BTreeMap::new(),
             slices: BTreeMap::new(),
+            origins: Origins::default(),
             granted: BTreeMap::new(),
             sessions: BTreeMap::new(),
             job_slices: BTreeSet::new(),
@@ -188,6 +191,23 @@ impl Oracle {
         let reads = matches!(query, Query::Map { .. } | Query::ReadDir { .. } | Query::Lookup { .. });
         let is_closed = reads && self.is_closed_to(sent.client, query.inode());
         self.require(!is_closed || outcome.is_err(), || format!("{sent:?} has read as root: {query:?}"));
+        // A map has the bytes of inline slices.
+        if let Ok(Answer::Map { slices, .. }) = outcome {
+            slices.iter().for_each(|info| self.shown(sent.client, info.slice));
+        }
+    }
+
+    /// A client can read a whole slice.
+    fn shown(&mut self, client: Client, slice: SliceId) {
+        let is_visible = |file| match client {
+            Client::Worker => self.job_slices.contains(&slice),
+            _ => !self.is_foreign(client, file) && !self.is_closed_to(client, file),
+        };
+        if let Some(at) = self.origins.hidden_byte(slice, is_visible) {
+            self.require(false, || {
+                format!("{client:?} can read byte {at} of {slice:?}, which none of its files has had")
+            });
+        }
     }
 
     pub(super) fn changed(&mut self, sent: Sent, op: &Op, outcome: &Outcome) {
@@ -209,12 +229,7 @@ impl Oracle {
 
     /// The leader has issued a capability.
     pub(super) fn issued(&mut self, client: Client, access: PartAccess, mac: u64) {
-        let is_foreign = match self.slices.get(&access.slice) {
-            Some(_) if client == Client::Worker => !self.job_slices.contains(&access.slice),
-            Some(file) => self.is_foreign(client, *file) || self.is_closed_to(client, *file),
-            None => false,
-        };
-        self.require(!is_foreign, || format!("{client:?} got a capability for a foreign slice: {access:?}"));
+        self.shown(client, access.slice);
         self.capabilities.insert((client, access, mac), self.epochs.keys().last().copied().unwrap_or(0));
     }
 
@@ -261,6 +276,7 @@ impl Oracle {
                 Reply::Outcome { outcome: Ok(answer), index: first },
             ) if *first == index => {
                 self.follow_slices(*session, op, answer);
+                self.origins.follow(op, state);
                 if let Some(Some(client)) = self.sessions.get(session).copied() {
                     self.executed(client, caller, (op, answer), state);
                 }
@@ -279,16 +295,12 @@ impl Oracle {
                 self.require(is_own, || format!("{session} has committed another session's slice: {op:?}"));
                 self.slices.extend(slices.iter().map(|info| (info.slice, *inode)));
             }
-            (Op::StoreInline { places, .. }, _) => {
+            (Op::StoreInline { places, .. }, _) if !self.grants.is_empty() => {
                 self.compactions += 1;
-                // A copy by reference gives a slice a second file, which the liars do in the shared area.
-                let files = places.iter().filter_map(|place| self.slices.get(&place.inline));
                 let files: BTreeSet<_> =
-                    files.filter(|file| self.areas.get(file) != Some(&Area::Shared)).collect();
+                    places.iter().filter_map(|place| self.slices.get(&place.inline)).collect();
                 let is_mixed = files.len() > 1;
-                self.require(!is_mixed, || {
-                    format!("one capability covers the data of several files: {op:?}")
-                });
+                self.require(!is_mixed, || format!("a job mixes files, although there are exports: {op:?}"));
             }
             (
                 Op::Mkdir { parent, .. } | Op::Create { parent, .. } | Op::Mknod { parent, .. },

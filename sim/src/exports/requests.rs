@@ -68,10 +68,14 @@ impl Draw<'_> {
 
     pub(super) fn query(&mut self, session: SessionId) -> Query {
         let (inode, directory) = (self.inode(IdKind::File), self.inode(IdKind::Directory));
-        match self.rng.below(15) {
+        match self.rng.below(20) {
             0 | 1 => Query::Lookup { parent: directory, name: self.name() },
             2..=4 => Query::ReadDir { directory, cookie: 0, limit: 100 },
             5..=8 => Query::Map { inode, offset: 0, length: 1 << 20 },
+            15..=19 => {
+                let inode = self.known.named[&(self.area, *self.rng.pick(&["note", "note", "excerpt"]))];
+                Query::Map { inode, offset: self.rng.below(2) * self.rng.below(800), length: 1 << 20 }
+            }
             9 => Query::Parent { directory },
             10 => Query::GetAttr { inode: self.any_inode() },
             11 => Query::Access { inode: self.any_inode(), access: Access::READ },

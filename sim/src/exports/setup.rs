@@ -1,7 +1,7 @@
 //! The servers of the scenario, and what the operator does: it builds the tree, grants, revokes and verifies.
 
 use super::oracle::{Area, Client, Grant};
-use super::{KEY_EPOCH, STEP_MAX, SharedOracle};
+use super::{KEY_EPOCH, STEP_MAX, SharedOracle, mixing};
 use crate::lock;
 use crate::machine::{NodeConfig, NodeId, Sim, SimEnv};
 use mooseng_chunk::ChunkServerConfig;
@@ -138,12 +138,14 @@ pub(super) async fn prepare(env: SimEnv, oracle: SharedOracle, variant: u64) -> 
     let mount = Mount::open(&env, config).await.expect("a calm cluster");
     let session = Session::open(&env, session_config()).await.expect("a calm cluster");
     lock(&oracle).sessions.insert(session.id(), None);
-    let mut protected = Vec::new();
+    let (mut inodes, mut protected) = (Vec::new(), Vec::new());
     for area in Area::ALL {
-        let inodes = build(&mount, &session, area, &oracle).await;
-        for inode in inodes.into_iter().filter(|_| matches!(area, Area::Outside | Area::ReadOnly)) {
-            protected.push(mount.getattr(&Caller::ROOT, inode).await.expect("it was just created"));
-        }
+        let built = build(&mount, area, &oracle).await;
+        inodes.extend(built.into_iter().filter(|_| matches!(area, Area::Outside | Area::ReadOnly)));
+    }
+    mixing::prepare(&env, &session, &oracle).await;
+    for inode in inodes {
+        protected.push(mount.getattr(&Caller::ROOT, inode).await.expect("it was just created"));
     }
     mount.close().await.expect("a calm cluster");
     let rule = |writable, squash| ExportRule { writable, squash, uid: 500, gid: 600 };
@@ -164,12 +166,7 @@ pub(super) async fn prepare(env: SimEnv, oracle: SharedOracle, variant: u64) -> 
 
 /// A sticky directory with `open`, `secret`, `common`, `locked/below/` and `moved/`, which belong to root, and with
 /// `tool`, a set-ID file of the squashed user.
-async fn build(
-    mount: &Mount<SimEnv>,
-    session: &Session<SimEnv>,
-    area: Area,
-    oracle: &SharedOracle,
-) -> Vec<InodeId> {
+async fn build(mount: &Mount<SimEnv>, area: Area, oracle: &SharedOracle) -> Vec<InodeId> {
     let mkdir = async |parent, text: &str, mode| {
         let op = Op::Mkdir { parent, name: name(text), mode, umasked: 0, uid: 0, gid: 0 };
         mount.change_inode(&Caller::ROOT, &op).await.expect("a calm cluster").inode
@@ -186,10 +183,6 @@ async fn build(
             .await
             .expect("a calm cluster");
         mount.release(handle).await.expect("a calm cluster");
-        let map = session.query(&Query::Map { inode, offset: 0, length: u64::MAX }).await;
-        if let Ok(Answer::Map { slices, .. }) = map.expect("a calm cluster").outcome {
-            lock(oracle).slices.extend(slices.iter().map(|info| (info.slice, inode)));
-        }
         inodes.push((text, inode));
     }
     let tool = Op::Create { parent: top, name: name("tool"), mode: 0o6600, umasked: 0, uid: 500, gid: 600 };

@@ -23,6 +23,8 @@ pub struct NextJob {
     pub bytes_dead: u64,
     /// The leader has not scanned all files yet.
     pub scanning: bool,
+    /// A mount has waited for a job in the last seconds.
+    pub awaited: bool,
 }
 
 /// The service that plans and commits compactions.

@@ -35,6 +35,9 @@ pub(in super::super) fn copy_range(
         return Err(Refusal::Unsupported);
     }
     probe!("a range is copied by reference");
+    if source != inode {
+        state.mark_copied(source, &extents);
+    }
     let end = offset + length;
     let cleared =
         plant!("copy-ignores-holes", clear(state, inode, offset, end), clear_under(state, inode, &extents));

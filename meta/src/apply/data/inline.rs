@@ -22,6 +22,7 @@ pub(in super::super) fn store_inline(
     }
     rules::check_stored(state, ctx.session, slice)?;
     state.make_live(slice);
+    state.mark_stored(slice.slice, places);
     for InlinePlace { inline, offset } in places {
         let length = state.live.get(inline).map_or(0, |live| u64::from(live.length));
         let fits = u64::from(*offset) + length <= u64::from(slice.length);

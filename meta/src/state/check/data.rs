@@ -125,6 +125,9 @@ pub(super) fn check_slices(state: &State) -> Result<(), String> {
     }
     check_usage(state)?;
     state.check_part_bytes()?;
+    if let Some((slice, _)) = state.slice_marks.iter().find(|(slice, _)| state.live.get(slice).is_none()) {
+        return Err(format!("{slice:?} has a mark, but is not live"));
+    }
     for (slice, _) in state.garbage.iter() {
         granted(*slice)?;
         if state.pending.get(slice).is_some() {

@@ -2,10 +2,14 @@
 //! removed.
 
 use super::{Shard, attr, named, stored};
-use crate::command::CommandKind;
+use crate::command::{CommandKind, Reply};
+use crate::exports::{self, ExportCommand};
 use crate::files::inline_budget::drop_bytes;
+use crate::image::{image, restore};
 use crate::state::{INLINE_RECORD_BYTES, SliceState, StateConfig, check};
 use bytes::Bytes;
+use mooseng_core::capability::Key;
+use mooseng_core::export::{Export, ExportRule};
 use mooseng_core::extent::INLINE_BYTES_MAX;
 use mooseng_core::id::{InodeId, SliceId, Slot};
 use mooseng_core::namespace::{Caller, CommitTerms, FileExtent, InlinePlace, NewSlice, Op, Outcome, Refusal};
@@ -228,4 +232,53 @@ fn copies_cannot_multiply_the_extents_of_an_inline_slice() {
         |number: u64| Op::CopyRange { source, source_offset: 0, inode, offset: number * 10, length: 5 };
     let refused = (0..200).find_map(|number| shard.run(2, copy(number)).err());
     assert_eq!(refused, Some(Refusal::Unsupported));
+}
+
+/// Stores two slices of a file, of which one is deleted during the job. Returns whether the result is mixed.
+fn is_mixed_after_a_deletion(before: impl Fn(&mut Shard), between: impl Fn(&mut Shard)) -> bool {
+    let (mut shard, file) = Shard::with_file();
+    before(&mut shard);
+    let slices = [shard.write_inline(file, 0, b"hello"), shard.write_inline(file, 5, b"world")];
+    between(&mut shard);
+    shard.truncate(file, 5).unwrap();
+    let (target, _) = shard.store(file, &slices, 10);
+    assert_eq!(check(&shard.state), Ok(()));
+    shard.state.is_mixed_for(file, target)
+}
+
+#[test]
+fn a_deleted_slice_may_be_of_any_file_unless_its_job_began_after_the_first_export() {
+    let grant = |shard: &mut Shard| {
+        let (principal, rule) = ("mount/a.1".parse().unwrap(), ExportRule::default());
+        let export = Export { principal, root: InodeId::ROOT, path: "/".into(), rule };
+        for command in
+            [ExportCommand::RotateKeys { epoch: 1, key: Key([1; 32]) }, ExportCommand::Grant(export)]
+        {
+            assert_eq!(exports::apply(&mut shard.state, &command), Reply::Done);
+        }
+    };
+    assert!(is_mixed_after_a_deletion(|_| {}, |_| {}));
+    assert!(is_mixed_after_a_deletion(|_| {}, grant));
+    assert!(!is_mixed_after_a_deletion(grant, |_| {}));
+}
+
+#[test]
+fn a_slice_is_mixed_for_the_files_that_never_had_all_of_it() {
+    let (mut shard, [file, copy], [hello, world]) = two_files();
+    let copy_range = |source, source_offset, inode, length| Op::CopyRange {
+        source,
+        source_offset,
+        inode,
+        offset: 200,
+        length,
+    };
+    let mixed = |shard: &Shard, slice| [file, copy].map(|inode| shard.state.is_mixed_for(inode, slice));
+    shard.run(2, copy_range(file, 6, copy, 4)).unwrap();
+    assert_eq!([mixed(&shard, hello), mixed(&shard, world)], [[false, false], [false, true]]);
+    shard.run(2, copy_range(copy, 200, file, 2)).unwrap();
+    let [hello, world] = [hello, world].map(|slice| shard.store(file, &[slice], 5).0);
+    shard.state = restore(image(&shard.state)).unwrap();
+    assert_eq!([mixed(&shard, hello), mixed(&shard, world)], [[false, false], [false, true]]);
+    [file, copy].into_iter().for_each(|inode| _ = shard.truncate(inode, 0));
+    assert_eq!((shard.state.slice_marks.len(), check(&shard.state)), (0, Ok(())));
 }
