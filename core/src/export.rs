@@ -1,8 +1,12 @@
 //! Exports: the directory that a mount may use, and how its user IDs are rewritten.
 
+mod operation;
+
+pub use operation::{Operation, Operations};
+
 use crate::id::InodeId;
 use crate::identity::Principal;
-use crate::namespace::Caller;
+use crate::namespace::{Caller, Refusal};
 use crate::plant;
 use bytes::Bytes;
 use std::fmt;
@@ -29,6 +33,7 @@ pub struct ExportRule {
     /// The IDs that replace squashed ones.
     pub uid: u32,
     pub gid: u32,
+    pub denied: Operations,
 }
 
 /// A directory that one principal may mount. It never changes: another rule needs another principal.
@@ -57,11 +62,22 @@ impl Export {
 
 impl Default for ExportRule {
     fn default() -> Self {
-        Self { writable: false, squash: Squash::Root, uid: ANONYMOUS_ID, gid: ANONYMOUS_ID }
+        Self {
+            writable: false,
+            squash: Squash::Root,
+            uid: ANONYMOUS_ID,
+            gid: ANONYMOUS_ID,
+            denied: Operations::default(),
+        }
     }
 }
 
 impl ExportRule {
+    /// Fails if the rule denies one of these operations.
+    pub fn permit(&self, operations: Operations) -> Result<(), Refusal> {
+        if self.denied.bits() & operations.bits() == 0 { Ok(()) } else { Err(Refusal::NotPermitted) }
+    }
+
     pub fn squash_uid(&self, uid: u32) -> u32 {
         if self.replaces(uid) { self.uid } else { uid }
     }
@@ -109,6 +125,9 @@ impl fmt::Display for ExportRule {
         write!(f, "{} squash={}", if self.writable { "rw" } else { "ro" }, self.squash.as_str())?;
         if (self.uid, self.gid) != (ANONYMOUS_ID, ANONYMOUS_ID) {
             write!(f, " uid={} gid={}", self.uid, self.gid)?;
+        }
+        if !self.denied.is_empty() {
+            write!(f, " deny={}", self.denied)?;
         }
         Ok(())
     }

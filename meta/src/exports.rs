@@ -4,6 +4,7 @@
 //! tags to the gate and new proofs back. Requests of operators have no requester, and pass no gate.
 
 mod gate;
+mod operations;
 mod requester;
 mod table;
 

@@ -214,6 +214,8 @@ pub const BUGS_OF_SCENARIOS: &[(&str, Bug)] = &[
     ("exports", bug("chunk-servers-share-a-key", &["exports"])),
     ("exports", bug("closed-directory-skipped", &["exports"])),
     ("exports", bug("demand-gets-no-job", &["exports"])),
+    ("exports", bug("denied-change-passes", &["exports"])),
+    ("exports", bug("denied-query-passes", &["exports"])),
     ("exports", bug("directory-outside-reached", &["exports"])),
     ("exports", bug("files-share-a-slice", &["exports"])),
     ("exports", bug("foreign-slice-committed", &["exports"])),

@@ -9,7 +9,7 @@ use crate::machine::RealEnv;
 use bytes::Bytes;
 use clap::{ArgMatches, Command, Subcommand};
 use mooseng_client::ClientError;
-use mooseng_core::export::{Export, ExportRule, Squash};
+use mooseng_core::export::{ANONYMOUS_ID, Export, ExportRule, Operation, Operations, Squash};
 use mooseng_net::proto::admin::AdminClient;
 use mooseng_net::proto::exports::{
     self as wire, ExportStatus, ExportsClient, GrantExportRequest, ListExportsRequest, RevokeExportRequest,
@@ -29,7 +29,8 @@ enum AccessCommand {
         name: String,
         /// A directory of the cluster
         path: NsPath,
-        /// ro (the default) or rw; squash=root (the default), all or none; uid=NUMBER and gid=NUMBER for squashed users
+        /// ro (the default) or rw; squash=root (the default), all or none; uid=NUMBER and gid=NUMBER for squashed users;
+        /// deny=OPERATIONS, such as deny=unlink:rmdir
         options: Vec<String>,
     },
     /// List the exports
@@ -94,15 +95,28 @@ fn parse_rule(options: &[String]) -> Result<ExportRule, String> {
             }
             Some(("uid", text)) => rule.uid = id(text)?,
             Some(("gid", text)) => rule.gid = id(text)?,
-            _ => return Err(format!("{option}: unknown option; use ro, rw, squash=, uid= or gid=")),
+            Some(("deny", text)) => {
+                rule.denied = rule.denied.iter().chain(parse_operations(text)?.iter()).collect()
+            }
+            _ => {
+                return Err(format!("{option}: unknown option; use ro, rw, squash=, uid=, gid= or deny=A:B"));
+            }
         }
     }
-    if rule.squash == Squash::None
-        && rule != (ExportRule { writable: rule.writable, squash: rule.squash, ..ExportRule::default() })
-    {
+    if rule.squash == Squash::None && (rule.uid, rule.gid) != (ANONYMOUS_ID, ANONYMOUS_ID) {
         return Err("uid, gid: squash=none replaces no IDs; use squash=root or squash=all".to_owned());
     }
     Ok(rule)
+}
+
+/// Reads names that are separated by colons.
+fn parse_operations(text: &str) -> Result<Operations, String> {
+    let parse = |name| {
+        Operation::ALL.into_iter().find(|operation| operation.name() == name).ok_or_else(|| {
+            format!("deny: unknown operation {name:?}; use some of {}", Operations::from_iter(Operation::ALL))
+        })
+    };
+    text.split(':').map(parse).collect()
 }
 
 async fn grant(leader: &mut Leader, name: String, path: &NsPath, options: &[String]) -> Result<(), CliError> {
@@ -113,6 +127,12 @@ async fn grant(leader: &mut Leader, name: String, path: &NsPath, options: &[Stri
     let reply =
         leader.call(async |admin, deadline| exports(&admin).grant_export(&request, deadline).await).await?;
     let export = export_of(reply.export)?;
+    if export.rule != rule {
+        let name = export.name();
+        return Err(CliError::Other(format!(
+            "deny: the leader is too old for it; run `mooseng access revoke {name}`, and upgrade the cluster"
+        )));
+    }
     let grant = Some(TokenGrant { kind: Some(Kind::Client(export.principal.to_string())) });
     let request = CreateTokenRequest { grant, uses: 1, lifetime_ms: TOKEN_HOURS * 3_600_000 };
     let create = async |admin: AdminClient<RealEnv>, deadline| {
@@ -186,6 +206,7 @@ fn export_json((export, status): &(Export, ExportStatus)) -> Value {
         "squash": export.rule.squash.as_str(),
         "uid": export.rule.uid,
         "gid": export.rule.gid,
+        "deny": export.rule.denied.iter().map(Operation::name).collect::<Vec<_>>(),
         "sessions": status.sessions,
     })
 }
@@ -199,7 +220,18 @@ mod tests {
         let parse = |text: &str| parse_rule(&text.split_whitespace().map(str::to_owned).collect::<Vec<_>>());
         assert_eq!(parse("").unwrap().to_string(), "ro squash=root");
         assert_eq!(parse("rw,squash=all uid=7 gid=8").unwrap().to_string(), "rw squash=all uid=7 gid=8");
-        for bad in ["rwx", "squash=some", "uid=anna", "gid=-1", "squash=none uid=7"] {
+        let denying = parse("squash=none deny=rmdir:unlink,deny=read").unwrap();
+        assert_eq!(denying.to_string(), "ro squash=none deny=unlink:rmdir:read");
+        for bad in [
+            "deny=",
+            "deny=rm",
+            "deny=unlink,rmdir",
+            "rwx",
+            "squash=some",
+            "uid=anna",
+            "gid=-1",
+            "squash=none uid=7",
+        ] {
             assert!(parse(bad).is_err(), "{bad}");
         }
     }

@@ -72,6 +72,7 @@ fn an_export_confines_its_mount_until_it_is_revoked() {
     a_hostile_client_reaches_nothing_outside(&mounted, &laptop);
     a_partial_copy_shows_only_its_range(&mounted, &laptop);
     all_users_are_squashed(&mounted);
+    denied_operations_fail(&mounted);
     let listed = &mounted.cluster.json(&["access", "ls"])[0];
     assert_eq!((&listed["name"], &listed["path"]), (&"laptop".into(), &"/home/anna".into()));
     let principal = listed["principal"].as_str().expect("a principal");
@@ -125,6 +126,28 @@ fn all_users_are_squashed(mounted: &Mounted) {
         "a\nb\n"
     );
     assert_eq!(owner(&mounted.path("home/anna/own/new")), (1_000, 1_000, 0o600));
+}
+
+fn denied_operations_fail(mounted: &Mounted) {
+    mounted.shell("mkdir -p box/empty; echo old > box/old");
+    let options = "rw squash=none deny=unlink:rmdir:move:read:truncate";
+    let scanner = Laptop::start(mounted, &format!("scanner /box {options}"));
+    assert!(mounted.cluster.run_ok(&["access", "ls"]).contains(options));
+    let path = |name| scanner.path(name);
+    fs::write(path("new"), "new").expect("write");
+    fs::rename(path("new"), path("scan")).expect("rename");
+    fs::create_dir(path("other")).expect("mkdir");
+    let results = [
+        fs::read(path("old")).map(drop),
+        fs::write(path("old"), ""),
+        fs::remove_file(path("old")),
+        fs::rename(path("scan"), path("old")),
+        fs::rename(path("scan"), path("empty/scan")),
+        fs::remove_dir(path("empty")),
+        fs::rename(path("other"), path("empty")),
+    ];
+    assert_eq!(results.map(errno), [Some(1); 7], "EPERM");
+    assert_eq!(mounted.shell("cat box/old box/scan"), "old\nnew");
 }
 
 /// A session of the operator, and one with the laptop's credential.

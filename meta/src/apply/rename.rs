@@ -4,6 +4,7 @@ use super::unlink::drop_link;
 use super::{ApplyContext, touch};
 use crate::permission;
 use crate::state::{EntryKey, EntryLookup, EntryRecord, Inode, State};
+use mooseng_core::export::{Operation, Operations};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Access, Answer, Name, Outcome, Refusal, RenameMode};
 use mooseng_core::{plant, probe};
@@ -20,8 +21,8 @@ struct ResolvedEntry {
 ///
 /// Refusals, in Linux's order: parent missing, not a directory or not searchable (the source's first); source
 /// missing; target exists (`Keep`) or is missing (`Exchange`); source is an ancestor of the target; target is
-/// an ancestor of the source; no permission; target of the wrong kind; too many links; target not empty; no
-/// free entry key.
+/// an ancestor of the source; no permission; target of the wrong kind; too many links; target not empty; the
+/// session's export denies the target's removal; no free entry key.
 pub(super) fn rename(
     state: &mut State,
     ctx: &ApplyContext<'_>,
@@ -57,6 +58,10 @@ pub(super) fn rename(
         }
         Some(target) => {
             check_replaced(state, &source, &target)?;
+            if let Some(rule) = state.session_rule(ctx.session) {
+                let removal = if target.inode.is_directory() { Operation::Rmdir } else { Operation::Unlink };
+                rule.permit(Operations::from_iter([removal]))?;
+            }
             replace(state, ctx, &source, &target);
         }
         None => {

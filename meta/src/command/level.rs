@@ -2,6 +2,7 @@
 //! replica of an older build would stop at it.
 
 use super::CommandKind;
+use crate::exports::ExportCommand;
 use mooseng_core::level::Level;
 use mooseng_core::namespace::Op;
 
@@ -12,6 +13,7 @@ impl CommandKind {
         match self {
             Self::Mutate { op, .. } => op_level(op),
             Self::Hosts(command) => command.level(),
+            Self::Export(ExportCommand::Grant(export)) if !export.rule.denied.is_empty() => Level::ACLS,
             Self::Export(_) => Level::HOSTS,
             Self::Backup(_) => Level::HOSTS,
             // The leader checks all servers before it proposes this.

@@ -6,8 +6,8 @@
 //!
 //! Directory numbers can be guessed, so some user of the export must be able to search each of those ancestors.
 
-use super::Requester;
 use super::requester::Admitted;
+use super::{Requester, operations};
 use crate::files::request::ReadRequest;
 use crate::permission;
 use crate::query::EXTENTS_MAX;
@@ -56,6 +56,7 @@ impl<'a> Gate<'a> {
         if !rule.writable && !is_allowed_read_only(op) {
             return Err(Refusal::ReadOnly);
         }
+        plant!("denied-change-passes", rule.permit(operations::of_change(op))?, ());
         if !matches!(op, Op::Unlink { .. }) || plant!("squash-skipped-in-unlink", true, false) {
             *caller = rule.squash_caller(caller);
         }
@@ -147,6 +148,9 @@ impl<'a> Gate<'a> {
     /// Checks a request that needs no log entry, and rewrites it by the export's rule.
     pub(crate) fn read(&self, session: SessionId, request: &mut ReadRequest) -> Result<(), Refusal> {
         let rule = self.export.map(|export| export.rule);
+        if let Some(rule) = rule {
+            plant!("denied-query-passes", rule.permit(operations::of_read(request))?, ());
+        }
         let may_write =
             || if rule.is_some_and(|rule| rule.writable) { Ok(()) } else { Err(Refusal::ReadOnly) };
         match request {

@@ -4,7 +4,7 @@ use crate::command::Reply;
 use crate::state::{Nonce, Reader, Sink, State, StateRecord};
 use bytes::Bytes;
 use mooseng_core::capability::{Key, PartAccess, PrincipalId};
-use mooseng_core::export::{Export, ExportRule, PATH_BYTES_MAX, Squash};
+use mooseng_core::export::{Export, ExportRule, Operations, PATH_BYTES_MAX, Squash};
 use mooseng_core::id::{InodeId, SessionId};
 use mooseng_core::identity::{Principal, Role};
 use mooseng_core::namespace::Refusal;
@@ -14,6 +14,9 @@ use mooseng_net::proto::exports::{self as proto, export_command::Kind};
 
 /// Max exports, including those that were revoked in this epoch or the one before.
 pub const EXPORTS_MAX: usize = 16_384;
+/// Flags of an export's record. With `DENIES`, its denied operations follow.
+const WRITABLE: u8 = 1;
+const DENIES: u8 = 2;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ExportCommand {
@@ -182,7 +185,11 @@ impl StateRecord for ExportRecord {
         sink.bytes(principal.name().as_bytes());
         sink.u64(root.raw());
         sink.long(path);
-        sink.u8(rule.writable.into());
+        let denies = !rule.denied.is_empty();
+        sink.u8((u8::from(rule.writable) * WRITABLE) | (u8::from(denies) * DENIES));
+        if denies {
+            sink.u32(rule.denied.bits());
+        }
         sink.bytes(rule.squash.as_str().as_bytes());
         sink.u32(rule.uid);
         sink.u32(rule.gid);
@@ -196,10 +203,13 @@ impl StateRecord for ExportRecord {
         let root = InodeId::from_raw(reader.u64("root of an export")?).ok_or("root of an export")?;
         let path = Some(reader.long("path of an export")?).filter(|path| path.len() <= PATH_BYTES_MAX);
         let path = Bytes::copy_from_slice(path.ok_or("path of an export")?);
-        let (writable, squash) = (reader.u8("writable")? != 0, reader.bytes("squash")?);
+        let flags = reader.u8("flags of an export")?;
+        let denied = if flags & DENIES == 0 { 0 } else { reader.u32("denied operations")? };
+        let denied = Operations::new(denied).ok_or("denied operations")?;
+        let (writable, squash) = (flags & WRITABLE != 0, reader.bytes("squash")?);
         let squash =
             Squash::ALL.into_iter().find(|known| known.as_str().as_bytes() == squash).ok_or("squash")?;
-        let rule = ExportRule { writable, squash, uid: reader.u32("uid")?, gid: reader.u32("gid")? };
+        let rule = ExportRule { writable, squash, uid: reader.u32("uid")?, gid: reader.u32("gid")?, denied };
         let revoked = Some(reader.count("epoch of a revocation")?).filter(|epoch| *epoch != 0);
         Ok((PrincipalId::of(&principal), Self { export: Export { principal, root, path, rule }, revoked }))
     }
@@ -225,18 +235,28 @@ impl StateRecord for AccessKeys {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::command::CommandKind;
     use crate::image::{image, restore};
     use crate::state::StateConfig;
+    use mooseng_core::level::Level;
 
     #[test]
     fn exports_revocations_and_keys_survive_an_image() {
-        let export = |name: &str, squash| Export {
+        let export = |name: &str, squash, denied| Export {
             principal: Principal::new(Role::Mount, name).unwrap(),
             root: InodeId::ROOT,
             path: "/".into(),
-            rule: ExportRule { writable: true, squash, uid: 7, gid: 8 },
+            rule: ExportRule {
+                writable: true,
+                squash,
+                uid: 7,
+                gid: 8,
+                denied: Operations::new(denied).unwrap(),
+            },
         };
-        let (old, new) = (export("a.1", Squash::All), export("a.2", Squash::None));
+        let (old, new) = (export("a.1", Squash::All, 0), export("a.2", Squash::None, 0x180));
+        let level = |export: &Export| CommandKind::Export(ExportCommand::Grant(export.clone())).level();
+        assert_eq!([level(&old), level(&new)], [Level::HOSTS, Level::ACLS]);
         let mut state = State::new(StateConfig::default());
         for (command, reply) in [
             (ExportCommand::RotateKeys { epoch: 1, key: Key([1; 32]) }, Reply::Done),

@@ -5,7 +5,7 @@ use super::table::{Field, enums};
 use crate::proto::exports as proto;
 use bytes::Bytes;
 use mooseng_core::capability::{Key, Tagged};
-use mooseng_core::export::{Export, ExportRule, PATH_BYTES_MAX, Squash};
+use mooseng_core::export::{Export, ExportRule, Operations, PATH_BYTES_MAX, Squash};
 use mooseng_core::id::{InodeId, SliceId};
 use mooseng_core::identity::{Principal, Role};
 
@@ -14,8 +14,8 @@ enums! {
 }
 
 impl From<ExportRule> for proto::ExportRule {
-    fn from(ExportRule { writable, squash, uid, gid }: ExportRule) -> Self {
-        Self { writable, squash: squash.put(), uid, gid }
+    fn from(ExportRule { writable, squash, uid, gid, denied }: ExportRule) -> Self {
+        Self { writable, squash: squash.put(), uid, gid, denied: denied.bits() }
     }
 }
 
@@ -23,8 +23,10 @@ impl TryFrom<proto::ExportRule> for ExportRule {
     type Error = Malformed;
 
     fn try_from(rule: proto::ExportRule) -> Result<Self, Malformed> {
-        let proto::ExportRule { writable, squash, uid, gid } = rule;
-        Ok(Self { writable, squash: Field::take("rule.squash", squash)?, uid, gid })
+        let proto::ExportRule { writable, squash, uid, gid, denied } = rule;
+        let denied = Operations::new(denied)
+            .ok_or_else(|| Malformed::new("rule.denied", "has an unknown operation"))?;
+        Ok(Self { writable, squash: Field::take("rule.squash", squash)?, uid, gid, denied })
     }
 }
 

@@ -9,10 +9,21 @@ use futures::channel::oneshot;
 use futures::future::join_all;
 use mooseng_client::mount::{AccessMode, FsError, HandleId, Mount, MountConfig, WriteMode};
 use mooseng_core::env::{Env, sleep};
+use mooseng_core::export::Operation;
 use mooseng_core::namespace::{Access, AttrChange, Caller, Op, Refusal, RenameMode};
 use mooseng_core::random::Rng;
 use std::time::Duration;
 
+/// All that the mounts need.
+pub(super) const OPERATIONS: [Operation; 7] = [
+    Operation::Create,
+    Operation::Unlink,
+    Operation::Rename,
+    Operation::Readdir,
+    Operation::Read,
+    Operation::Write,
+    Operation::Truncate,
+];
 const PAUSE: Duration = Duration::from_millis(150);
 /// A revoked session ends within this time: a lease, and a round of housekeeping.
 const SESSION_END_MAX: Duration = Duration::from_secs(3);

@@ -8,10 +8,10 @@ use super::origins::Origins;
 use crate::machine::Control;
 use crate::oracle::{Promise, Violation};
 use mooseng_core::capability::PartAccess;
-use mooseng_core::export::{ExportRule, Squash};
+use mooseng_core::export::{ExportRule, Operation, Squash};
 use mooseng_core::id::{InodeId, ServerId, SessionId, SliceId};
 use mooseng_core::identity::Principal;
-use mooseng_core::namespace::{Answer, Attr, Caller, FileKind, Op, Outcome, Query, Refusal};
+use mooseng_core::namespace::{AclKind, Answer, Attr, Caller, FileKind, Op, Outcome, Query, Refusal};
 use mooseng_core::time::Instant;
 use mooseng_meta::command::{CommandKind, Reply};
 use mooseng_meta::exports::ExportCommand;
@@ -191,6 +191,15 @@ impl Oracle {
         let reads = matches!(query, Query::Map { .. } | Query::ReadDir { .. } | Query::Lookup { .. });
         let is_closed = reads && self.is_closed_to(sent.client, query.inode());
         self.require(!is_closed || outcome.is_err(), || format!("{sent:?} has read as root: {query:?}"));
+        let shown = match outcome {
+            Ok(Answer::Map { .. }) => Some(Operation::Read),
+            Ok(Answer::Entries { .. }) => Some(Operation::Readdir),
+            _ => None,
+        };
+        let denied = self.grants.get(&sent.client).map(|grant| grant.rule.denied).unwrap_or_default();
+        self.require(!shown.is_some_and(|shown| denied.contains(shown)), || {
+            format!("{sent:?} is denied {denied}, but ran {query:?}")
+        });
         // A map has the bytes of inline slices.
         if let Ok(Answer::Map { slices, .. }) = outcome {
             slices.iter().for_each(|info| self.shown(sent.client, info.slice));
@@ -319,6 +328,8 @@ impl Oracle {
         let line =
             |what: &str| format!("{what}: {client:?} with {rule} ran {op:?} as {caller:?}: {answer:?}");
         self.require(rule.writable || !writes(op), || line("a read-only export is written"));
+        let is_denied = rule.denied.iter().any(|operation| is_done_by(operation, op));
+        self.require(!is_denied, || line("a denied operation is executed"));
         let may_be = |id: u32, anonymous: u32| match rule.squash {
             Squash::None => true,
             Squash::Root => id != 0,
@@ -347,6 +358,40 @@ impl Oracle {
         };
         let is_closed = data.iter().any(|inode| self.is_closed_to(client, *inode));
         self.require(!is_closed, || line("a squashed mount has used root's data"));
+    }
+}
+
+/// Does a change count as this operation?
+fn is_done_by(operation: Operation, op: &Op) -> bool {
+    let makes = |wanted| matches!(op, Op::Mknod { kind, .. } if *kind == wanted);
+    let change = if let Op::SetAttr { change, .. } = op { *change } else { Default::default() };
+    let names = op.names().into_iter().collect::<Option<Vec<_>>>();
+    match operation {
+        Operation::Create => matches!(op, Op::Create { .. }) || makes(FileKind::Regular),
+        Operation::Mkdir => matches!(op, Op::Mkdir { .. }),
+        Operation::Symlink => matches!(op, Op::Symlink { .. }),
+        Operation::Link => matches!(op, Op::Link { .. }),
+        Operation::Mkfifo => makes(FileKind::Fifo),
+        Operation::Mksock => makes(FileKind::Socket),
+        Operation::Mkdev => makes(FileKind::BlockDevice) || makes(FileKind::CharDevice),
+        Operation::Unlink => matches!(op, Op::Unlink { .. }),
+        Operation::Rmdir => matches!(op, Op::Rmdir { .. }),
+        Operation::Rename => names.is_some_and(|names| names[0].1 != names[1].1),
+        Operation::Move => names.is_some_and(|names| names[0].0 != names[1].0),
+        Operation::Readdir => false,
+        Operation::Read => matches!(op, Op::CopyRange { .. }),
+        Operation::Write => {
+            matches!(op, Op::Commit { .. } | Op::Punch { .. } | Op::Lengthen { .. } | Op::CopyRange { .. })
+        }
+        Operation::Truncate => change.size.is_some(),
+        Operation::Chmod => change.mode.is_some() || op.acl_kind() == Some(AclKind::Access),
+        Operation::Chown => change.uid.or(change.gid).is_some(),
+        Operation::Setxattr => {
+            matches!(op, Op::SetXattr { .. } | Op::RemoveXattr { .. }) && op.acl_kind().is_none()
+        }
+        Operation::Setfacl => op.acl_kind().is_some(),
+        Operation::Setclass => matches!(op, Op::SetClass { .. }),
+        Operation::Setflags => matches!(op, Op::SetFlags { .. }),
     }
 }
 

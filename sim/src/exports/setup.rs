@@ -1,7 +1,7 @@
 //! The servers of the scenario, and what the operator does: it builds the tree, grants, revokes and verifies.
 
 use super::oracle::{Area, Client, Grant};
-use super::{KEY_EPOCH, STEP_MAX, SharedOracle, mixing};
+use super::{KEY_EPOCH, STEP_MAX, SharedOracle, honest, mixing};
 use crate::lock;
 use crate::machine::{NodeConfig, NodeId, Sim, SimEnv};
 use mooseng_chunk::ChunkServerConfig;
@@ -10,7 +10,7 @@ use mooseng_client::file::compactor::{self, CompactorConfig, WorkerSession};
 use mooseng_client::mount::{AccessMode, AtimeMode, Mount, MountConfig, WriteMode};
 use mooseng_client::{Session, SessionConfig, WITHOUT_LIMIT};
 use mooseng_core::env::{Address, Clock, Env, sleep};
-use mooseng_core::export::{Export, ExportRule, Squash};
+use mooseng_core::export::{Export, ExportRule, Operation, Operations, Squash};
 use mooseng_core::id::{ClusterId, GroupId, InodeId, ReplicaId, ServerId};
 use mooseng_core::identity::Principal;
 use mooseng_core::namespace::{Answer, Attr, Caller, Name, Op, Query, RenameMode};
@@ -131,7 +131,7 @@ pub(super) struct Tree {
     protected: Vec<Attr>,
 }
 
-/// Builds each area, and grants the exports. The variant selects how the liars are squashed.
+/// Builds each area, and grants the exports. The variant selects how the liars are squashed, and what they are denied.
 pub(super) async fn prepare(env: SimEnv, oracle: SharedOracle, variant: u64) -> Tree {
     let mut config = MountConfig::new(session_config());
     (config.file.inline_bytes_max, config.atime.mode) = (0, AtimeMode::Never);
@@ -148,14 +148,24 @@ pub(super) async fn prepare(env: SimEnv, oracle: SharedOracle, variant: u64) -> 
         protected.push(mount.getattr(&Caller::ROOT, inode).await.expect("it was just created"));
     }
     mount.close().await.expect("a calm cluster");
-    let rule = |writable, squash| ExportRule { writable, squash, uid: 500, gid: 600 };
+    let rule =
+        |writable, squash| ExportRule { writable, squash, uid: 500, gid: 600, denied: Operations::default() };
     let squash = [Squash::Root, Squash::All][variant as usize % 2];
+    let drawn = Operation::ALL
+        .into_iter()
+        .filter(|operation| (variant >> (8 + 2 * *operation as u64)).is_multiple_of(4));
+    // The writer must get capabilities at the end.
+    let (reads, changes): (Vec<_>, Vec<_>) =
+        drawn.partition(|operation| matches!(operation, Operation::Read | Operation::Readdir));
+    let unused =
+        Operation::ALL.into_iter().filter(|operation| !honest::OPERATIONS.contains(operation)).collect();
+    let denying = |denied: Vec<Operation>, rule| ExportRule { denied: denied.into_iter().collect(), ..rule };
     for (client, area, rule) in [
-        (Client::Writer, Area::Shared, rule(true, squash)),
+        (Client::Writer, Area::Shared, denying(changes, rule(true, squash))),
         (Client::Thief, Area::Shared, rule(true, Squash::Root)),
-        (Client::Reader, Area::ReadOnly, rule(false, Squash::ALL[variant as usize % 3])),
+        (Client::Reader, Area::ReadOnly, denying(reads, rule(false, Squash::ALL[variant as usize % 3]))),
         (Client::Honest(0), Area::Home(0), rule(true, Squash::Root)),
-        (Client::Honest(1), Area::Home(1), rule(true, Squash::All)),
+        (Client::Honest(1), Area::Home(1), denying(unused, rule(true, Squash::All))),
         (Client::Honest(2), Area::ReadOnly, ExportRule::default()),
     ] {
         let principal = grant(&env, client, area, rule).await.principal;
