@@ -15,6 +15,7 @@ use crate::collect::is_deletable;
 use crate::registry::{Registry, ServerLiveness};
 use crate::repair::note_damaged;
 use crate::state::{SliceState, State};
+use mooseng_core::erasure::Layout;
 use mooseng_core::extent::SliceInfo;
 use mooseng_core::id::{PartId, ServerId};
 use mooseng_core::plant;
@@ -110,6 +111,12 @@ pub fn record_findings(
     findings.absent.iter().for_each(|part| note_damaged(state, registry, now, *part, server));
     let present: &[PartId] = plant!("part-that-is-back-stays-missing", &findings.present, &[]);
     present.iter().copied().filter(|part| !registry.listed_intact(*part, server, incarnation)).collect()
+}
+
+/// Is this a part of a live slice, with another length than its commit has claimed? It can be neither read nor moved.
+pub fn has_wrong_length(state: &State, part: PartId, length: u32) -> bool {
+    let live = state.live.get(&part.slice).filter(|live| live.servers.get(part.index).is_some());
+    live.is_some_and(|live| Layout::new(live.class, live.length).part_bytes(part.index) != length)
 }
 
 /// Does the state assign this part to this server?

@@ -27,7 +27,7 @@ enum FileCommand {
         #[arg(long)]
         json: bool,
     },
-    /// List the paths of files whose data are unreadable or at risk
+    /// List the paths of files whose data are unreadable, at risk or incomplete
     Ls(ls::LsOptions),
 }
 

@@ -4,10 +4,12 @@ use super::{Mounted, errno};
 use crate::binary::{failure, mooseng, stdout};
 use crate::support::{self, TempDir, WAIT_MAX, wait_until};
 use mooseng::machine::RealEnv;
+use mooseng_client::data::{SliceStore, SliceStoreConfig};
 use mooseng_client::{ClientError, Session, SessionConfig};
 use mooseng_core::env::{Address, Clock, Env, Net};
 use mooseng_core::id::InodeId;
-use mooseng_core::namespace::{Answer, Name, Op, Query, Refusal};
+use mooseng_core::namespace::{Answer, Attr, CommitTerms, FileExtent, Name, Op, Query, Refusal, SliceInfo};
+use mooseng_core::time::WallTime;
 use mooseng_net::proto::chunk::{ChunkClient, ReadPartRequest};
 use mooseng_net::rpc::{CallError, Channel, ChannelConfig, Code};
 use rustix::fs::{XattrFlags, setxattr};
@@ -233,4 +235,40 @@ fn a_hostile_client_reaches_nothing_outside(mounted: &Mounted, laptop: &Laptop) 
             );
         }
     });
+}
+
+#[test]
+fn status_names_a_file_with_false_parts() {
+    let Some(mounted) = Mounted::start("status_names_a_file_with_false_parts") else { return };
+    mounted.shell("mkdir box; touch box/absent box/short");
+    let laptop = Laptop::start(&mounted, "laptop /box rw squash=none");
+    let parent = inode_of(&mounted, "box");
+    support::runtime().block_on(async {
+        let (_, env, session) = sessions(&mounted, &laptop).await;
+        let run = async |op| session.mutate(&op).await.expect("a reply").outcome.expect("it is permitted");
+        let store = SliceStore::new(&env, SliceStoreConfig::default(), session.clone());
+        let lookup = |name| Query::Lookup { parent, name: Name::new(name).expect("a name") };
+        for name in ["absent", "short"] {
+            let found = session.query(&lookup(name)).await.expect("a reply").outcome;
+            let Ok(Answer::Attr(Attr { inode, class, .. })) = found else { panic!("{found:?}") };
+            let Answer::Slices { first, .. } = run(Op::GrantSlices { inode, count: 2 }).await else {
+                panic!()
+            };
+            let stored = store.write_slice(first, class, vec![7; 100].into()).await.expect("stored");
+            let slice = if name == "short" { first } else { first.plus(1).expect("granted") };
+            let slices = vec![SliceInfo { slice, length: 200, ..stored }];
+            let extents = vec![FileExtent { offset: 0, length: 200, slice, slice_offset: 0 }];
+            run(Op::Commit { inode, slices, extents, mtime: WallTime(1), terms: CommitTerms::default() })
+                .await;
+        }
+    });
+    let listed = || mounted.cluster.run_ok(&["file", "ls", "--incomplete"]);
+    wait_until("the leader finds both files", || listed().lines().count() == 2);
+    let status = || String::from_utf8(mounted.cluster.run(&["status"]).stdout).expect("UTF-8");
+    wait_until("`status` names one", || status().contains("/box/"));
+    mounted.cluster.run_ok(&["access", "revoke", "laptop"]);
+    mounted.shell("rm box/absent box/short");
+    wait_until("no slice lacks parts", || status().contains(" 0 unreadable") && listed().is_empty());
+    drop(laptop);
+    mounted.stop();
 }

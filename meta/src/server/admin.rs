@@ -196,6 +196,7 @@ impl<E: Env> Admin<E> for AdminService<E> {
         let wanted: fn(SliceHealth) -> bool = match request.filter() {
             FileFilter::Unreadable => SliceHealth::is_unreadable,
             FileFilter::AtRisk => |health| health == SliceHealth::AtRisk,
+            FileFilter::Incomplete => |health| health != SliceHealth::Complete,
             FileFilter::Unspecified => return Err(Status::new(Code::Invalid, "filter: missing or unknown")),
         };
         let TreePosition { cookies, offset } = request.from.unwrap_or_default();

@@ -1,4 +1,4 @@
-//! `mooseng file ls`: lists the paths of files whose data are unreadable or at risk.
+//! `mooseng file ls`: lists the paths of files whose data are unreadable, at risk or incomplete.
 
 use crate::cli::client::{ClientSettings, run_client};
 use crate::cli::failure::CliError;
@@ -16,13 +16,20 @@ pub(super) struct LsOptions {
     /// List files with data that have lost parts and cannot survive another loss
     #[arg(long, group = "filter")]
     at_risk: bool,
+    /// List files with data that lack any part. These hold up restarts with permission
+    #[arg(long, group = "filter")]
+    incomplete: bool,
     /// Print paths unescaped, and end each with a null byte, for `xargs -0`
     #[arg(long, short = '0')]
     null: bool,
 }
 
 pub(super) fn run(settings: ClientSettings, options: &LsOptions) -> Result<(), CliError> {
-    let filter = if options.unreadable { FileFilter::Unreadable } else { FileFilter::AtRisk };
+    let filter = match options {
+        LsOptions { unreadable: true, .. } => FileFilter::Unreadable,
+        LsOptions { incomplete: true, .. } => FileFilter::Incomplete,
+        _ => FileFilter::AtRisk,
+    };
     run_client(settings, async |env, settings| {
         let (mut leader, mut skipped) = (Leader::new(&env, settings), 0_u64);
         let mut request = FindFilesRequest { filter: filter as i32, from: None };

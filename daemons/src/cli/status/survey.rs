@@ -6,7 +6,9 @@ use crate::machine::RealEnv;
 use futures::future::join_all;
 use mooseng_core::env::{Address, Clock, Env};
 use mooseng_core::time::Instant;
-use mooseng_net::proto::admin::{AdminClient, HealthReply, HealthRequest, LeaderReport, MemberHealth};
+use mooseng_net::proto::admin::{
+    AdminClient, FileFilter, FindFilesRequest, HealthReply, HealthRequest, LeaderReport, MemberHealth,
+};
 use mooseng_net::proto::chunk::{ChunkClient, ChunkStatusReply, ChunkStatusRequest};
 use mooseng_net::proto::cluster::{
     ChunkServerLiveness, ClusterClient, GroupStatus, StatusReply, StatusRequest,
@@ -18,6 +20,8 @@ use std::time::Duration;
 
 /// Asks the configured servers, the members that they name, and the members that only the leader knows.
 const ROUNDS: usize = 3;
+/// The search for a file begins no further call after this time.
+const SEARCH_MAX: Duration = Duration::from_secs(1);
 
 /// The replies from one metadata server's address.
 pub(super) struct MetaReplies {
@@ -34,6 +38,17 @@ pub(super) struct Survey {
     pub(super) chunks: BTreeMap<u64, Result<ChunkStatusReply, CallError>>,
     /// Empty without a leader. The hosts of `mooseng up` are left out, because they are all one computer.
     pub(super) hosts: Vec<HostStatus>,
+    /// Present if slices lack parts although all chunk servers are alive. A client may have committed them so.
+    pub(super) incomplete: Option<IncompleteFile>,
+}
+
+/// The result of a short search for a file that lacks parts.
+pub(super) enum IncompleteFile {
+    Path(String),
+    /// The search has ended without one.
+    Nameless,
+    /// The tree is too large, or the credential may not see names.
+    Unknown,
 }
 
 impl MetaReplies {
@@ -100,6 +115,7 @@ impl Survey {
         let replies = join_all(replies).await;
         survey.chunks = replies.into_iter().collect();
         survey.hosts = survey.fetch_hosts(env, deadline()).await;
+        survey.incomplete = survey.find_incomplete(env, deadline()).await;
         for (replies, arrived) in survey.servers.iter_mut().zip(arrivals) {
             replies.age_by(env.clock().now().since(arrived));
         }
@@ -114,11 +130,35 @@ impl Survey {
         self.servers.retain(|replies| replies.server().is_none_or(|server| !numbers.contains(&server)));
     }
 
-    async fn fetch_hosts(&self, env: &RealEnv, deadline: Instant) -> Vec<HostStatus> {
+    fn leader_channel(&self, env: &RealEnv) -> Option<Channel<RealEnv>> {
         let leaders =
             self.servers.iter().filter_map(|replies| Some((replies.report()?.term, &replies.address)));
-        let Some((_, address)) = leaders.max() else { return Vec::new() };
-        let client = HostsClient::new(Channel::new(env, address.clone(), ChannelConfig::default()));
+        leaders.max().map(|(_, address)| Channel::new(env, address.clone(), ChannelConfig::default()))
+    }
+
+    async fn find_incomplete(&self, env: &RealEnv, deadline: Instant) -> Option<IncompleteFile> {
+        let report = self.report()?;
+        let are_alive =
+            report.chunk_servers.iter().all(|chunk| chunk.liveness() == ChunkServerLiveness::Alive);
+        report.slices.filter(|counts| are_alive && (counts.under_replicated > 0 || counts.lost > 0))?;
+        let (admin, end) = (AdminClient::new(self.leader_channel(env)?), env.clock().now() + SEARCH_MAX);
+        let mut request = FindFilesRequest { filter: FileFilter::Incomplete as i32, from: None };
+        while env.clock().now() < end
+            && let Ok(reply) = admin.find_files(&request, deadline).await
+        {
+            if let Some(path) = reply.paths.first() {
+                return Some(IncompleteFile::Path(String::from_utf8_lossy(path).into_owned()));
+            }
+            request.from = reply.next;
+            if request.from.is_none() {
+                return Some(IncompleteFile::Nameless);
+            }
+        }
+        Some(IncompleteFile::Unknown)
+    }
+
+    async fn fetch_hosts(&self, env: &RealEnv, deadline: Instant) -> Vec<HostStatus> {
+        let Some(client) = self.leader_channel(env).map(HostsClient::new) else { return Vec::new() };
         let mut hosts = Vec::<HostStatus>::new();
         loop {
             let request = ListHostsRequest { after: hosts.last().map_or(0, |last| last.number) };

@@ -1,6 +1,6 @@
 //! Tests the verdict and its text on made-up replies.
 
-use super::survey::{MetaReplies, Survey};
+use super::survey::{IncompleteFile, MetaReplies, Survey};
 use super::verdict::{Level, Verdict};
 use super::{json, text};
 use mooseng_core::env::Address;
@@ -312,6 +312,13 @@ fn only_counted_and_complete_data_are_healthy() {
         });
     }
     check(Level::Error, "2 slices cannot be read: too many parts", |survey| counts(survey).lost = 2);
+    for (file, phrase) in [
+        (IncompleteFile::Path("/a\n".to_owned()), "--incomplete` lists /a\\n and any other"),
+        (IncompleteFile::Unknown, "--incomplete` lists the files"),
+        (IncompleteFile::Nameless, "no listed file has them"),
+    ] {
+        check(Level::Warning, phrase, |survey| survey.incomplete = Some(file));
+    }
     check(Level::Healthy, "this count began 4 min ago", |survey| counts(survey).age_ms = 250_000);
 }
 

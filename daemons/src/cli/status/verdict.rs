@@ -64,6 +64,7 @@ impl Verdict {
         if let Some(report) = survey.report() {
             storage::judge_servers(of_chunk_servers, survey, report);
             storage::judge_data(of_data, report);
+            survey.incomplete.iter().for_each(|file| storage::judge_incomplete(of_data, file));
             report.backup.iter().for_each(|backup| storage::judge_backup(of_data, backup));
         } else {
             of_chunk_servers.facts.push("unknown without a leader".to_owned());

@@ -21,12 +21,13 @@ fn names(parts: &[ListedPart]) -> Vec<PartName> {
 }
 
 /// Converts a reply to a page, skipping parts with invalid ids.
-fn page(server: ServerId, after: Option<PartId>, reply: &InventoryReply) -> InventoryPage {
+fn page(state: &State, server: ServerId, after: Option<PartId>, reply: &InventoryReply) -> InventoryPage {
     let parts = reply.parts.iter().filter_map(|entry| {
         let slice = convert::slice("inventory.slice", entry.slice).ok()?;
         let index = convert::part_index("inventory.index", entry.index).ok()?;
         let (part, incarnation) = (PartId { slice, index }, entry.incarnation);
-        Some(ListedPart { part, incarnation, damaged: entry.damaged })
+        let damaged = entry.damaged || inventory::has_wrong_length(state, part, entry.length);
+        Some(ListedPart { part, incarnation, damaged })
     });
     InventoryPage { server, after, parts: parts.collect(), complete: reply.complete }
 }
@@ -54,7 +55,7 @@ impl<E: Env> MaintenanceRound<'_, E> {
             scan.go_to(next(Some(server)), self.now());
             return;
         };
-        let page = page(server, scan.after, &reply);
+        let page = page(&self.state, server, scan.after, &reply);
         let found = inventory::compare(&self.state, &page, config.slices_max);
         if !found.garbage.is_empty() {
             probe!("inventory scan finds garbage parts");

@@ -4,7 +4,7 @@ use super::Topic;
 use super::drain::{DrainState, drain_state};
 use crate::cli::output::{count, human_duration, human_estimate, human_size};
 use crate::cli::rebalance;
-use crate::cli::status::survey::Survey;
+use crate::cli::status::survey::{IncompleteFile, Survey};
 use mooseng_net::proto::admin::{ChunkServerHealth, LeaderReport, SliceHealthCounts};
 use mooseng_net::proto::backup::BackupReport;
 use mooseng_net::proto::cluster::ChunkServerLiveness;
@@ -174,6 +174,20 @@ pub(super) fn judge_data(topic: &mut Topic, report: &LeaderReport) {
         let slices = slices(under_replicated - repairing);
         topic.warn(format!("silent servers hold parts of {slices}; repair begins when they count as lost"));
     }
+}
+
+/// Names the remedy for slices that repair cannot complete. A hostile client can commit such slices.
+pub(super) fn judge_incomplete(topic: &mut Topic, file: &IncompleteFile) {
+    let remedy = "if repair cannot complete them, restore or remove them, and revoke an export that keeps writing such files";
+    let list = "`mooseng file ls --incomplete` lists";
+    topic.warn(match file {
+        IncompleteFile::Path(path) => {
+            format!("missing parts hold up restarts and drains: {list} {path} and any other such files; {remedy}")
+        }
+        IncompleteFile::Unknown => format!("missing parts hold up restarts and drains: {list} the files; {remedy}"),
+        IncompleteFile::Nameless => "missing parts hold up restarts and drains, but no listed file has them; if that \
+            lasts, end the session that keeps a removed file open (`mooseng session ls`), and take a new backup if you keep one".to_owned(),
+    });
 }
 
 pub(super) fn judge_backup(topic: &mut Topic, backup: &BackupReport) {
