@@ -1,10 +1,11 @@
 //! G9: the cluster recovers by itself after the last fault is healed. Every call gets a reply, every replica
 //! serves, and all replicas reach the same index. A change may wait or fail while the memory for file maps is
-//! full.
+//! full. The call through which a client learns of its eviction fails, too.
 
 use super::full_maps::FullMaps;
 use super::{Fact, FinalState, Observation, Oracle, Promise, Violation, seconds};
 use crate::history::{Ending, Operation};
+use mooseng_core::id::SessionId;
 use mooseng_core::time::Instant;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -17,11 +18,15 @@ pub struct Progress {
     maps: FullMaps,
     /// Max changes in flight in one session.
     window: u64,
+    evicted: BTreeSet<SessionId>,
+    /// Each client that has given up an evicted session, and when. An idle one may not know until its next renewal.
+    notices: BTreeSet<(usize, Instant)>,
 }
 
 impl Progress {
     pub fn new(clients: usize, limit: Duration) -> Self {
-        Self { clients, limit, healed: None, maps: FullMaps::new(u64::MAX), window: 1 }
+        let (evicted, notices) = Default::default();
+        Self { clients, limit, healed: None, maps: FullMaps::new(u64::MAX), window: 1, evicted, notices }
     }
 
     /// Sets the max extents per group and the max changes in flight per session.
@@ -46,10 +51,16 @@ impl Progress {
             {
                 None
             }
+            Ending::Unknown { at } if self.meets_eviction(operation, at) => None,
             // A call that began during recovery may fail.
             Ending::NotExecuted { at } | Ending::Unknown { at } => (operation.called >= healed + self.limit)
                 .then(|| format!("failed at {at}, {} after healing", seconds(at.since(healed)))),
         }
+    }
+
+    fn meets_eviction(&self, operation: &Operation, ended: Instant) -> bool {
+        let during = operation.called..=ended;
+        self.notices.iter().any(|(client, at)| *client == operation.client && during.contains(at))
     }
 
     fn check_caught_up(&self, end: &FinalState<'_>) -> Result<(), Violation> {
@@ -75,8 +86,13 @@ impl Oracle for Progress {
 
     fn observe(&mut self, seen: &Observation<'_>) -> Result<(), Violation> {
         self.maps.observe(seen);
-        if matches!(seen.fact, Fact::Healed) {
-            self.healed = Some(seen.at);
+        match seen.fact {
+            Fact::Healed => self.healed = Some(seen.at),
+            Fact::Eviction { session, .. } => _ = self.evicted.insert(session),
+            Fact::SessionLost { client, session, .. } if self.evicted.contains(&session) => {
+                self.notices.insert((client, seen.at));
+            }
+            _ => {}
         }
         Ok(())
     }
@@ -154,6 +170,27 @@ mod tests {
         script.wait(Duration::from_secs(1));
         script.history.end(number, Ending::Unknown { at: script.now });
         assert_eq!(verdict(oracle, &script, &[]).unwrap().operation, Some(number));
+    }
+
+    #[test]
+    fn an_eviction_excuses_only_the_call_that_finds_it() {
+        for (evicted, reported) in [(4, 2), (5, 1)] {
+            let mut script = Script::new();
+            let mut oracle = healed(&script);
+            script.mkdir(0, "a");
+            feed(&mut oracle, &script, Fact::Eviction { session: SessionId(evicted), is_accepted: true })
+                .unwrap();
+            script.wait(LIMIT * 2);
+            let (first, now) = (script.call_mkdir(0, "b"), script.now);
+            script.history.end(first, Ending::Unknown { at: now });
+            let lost =
+                Fact::SessionLost { client: 0, session: SessionId(4), notified: now, granted_until: now };
+            feed(&mut oracle, &script, lost).unwrap();
+            script.wait(Duration::from_secs(1));
+            let second = script.call_mkdir(0, "c");
+            script.history.end(second, Ending::Unknown { at: script.now });
+            assert_eq!(verdict(oracle, &script, &[]).unwrap().operation, Some(reported));
+        }
     }
 
     /// A punch is denied with `extents` of 64 extents in use. After `wait`, it and the next change fail. Returns the
