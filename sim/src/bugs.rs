@@ -221,6 +221,7 @@ pub const BUGS_OF_SCENARIOS: &[(&str, Bug)] = &[
     ("exports", bug("foreign-slice-committed", &["exports"])),
     ("exports", bug("grant-revives-certificate", &["exports"])),
     ("exports", bug("keys-outlive-the-leader", &["exports"])),
+    ("exports", bug("listing-replaces-search", &["exports"])),
     ("exports", bug("lock-wait-unchecked", &["exports"])),
     ("exports", bug("map-continues-into-mixed-slice", &["exports"])),
     ("exports", bug("map-skips-permissions", &["exports"])),

@@ -36,7 +36,8 @@ impl<'a> Gate<'a> {
     /// `None` if the requester is a mount without an export.
     pub(crate) fn new(state: &'a State, requester: &'a Requester) -> Option<Self> {
         let export = if requester.is_worker { None } else { Some(state.export(requester.id)?) };
-        *requester.admitted() = Admitted { export: export.cloned(), keys: state.keys().copied() };
+        *requester.admitted() =
+            Admitted { export: export.cloned(), keys: state.keys().copied(), lists_names_only: false };
         Some(Self { state, requester, export, steps_left: Cell::new(STEPS_MAX) })
     }
 
@@ -160,8 +161,15 @@ impl<'a> Gate<'a> {
                 .sessions_of(self.requester.id)
                 .nth(SESSIONS_MAX - 1)
                 .map_or(Ok(()), |_| Err(Refusal::NoSpace)),
-            ReadRequest::Query { caller, query, .. } => {
+            ReadRequest::Query { caller, query, attrs_wanted, .. } => {
                 self.reach(query.inode())?;
+                if matches!(query, Query::ReadDir { .. })
+                    && self.may_use(query.inode(), Access::EXECUTE).is_err()
+                {
+                    *attrs_wanted = false;
+                    self.requester.admitted().lists_names_only =
+                        plant!("listing-replaces-search", true, false);
+                }
                 *caller = rule.ok_or(Refusal::Stale)?.squash_caller(caller);
                 self.query(session, query)
             }

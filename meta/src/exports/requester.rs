@@ -28,6 +28,8 @@ pub struct Requester {
 pub(super) struct Admitted {
     pub(super) export: Option<Export>,
     pub(super) keys: Option<AccessKeys>,
+    /// The request lists a directory that the export may read, but not search.
+    pub(super) lists_names_only: bool,
 }
 
 impl Requester {
@@ -60,6 +62,7 @@ impl Requester {
     pub(crate) fn prove_reply(&self, outcome: &Outcome, attrs: &[Attr]) -> Option<Proofs> {
         let (shown, slices) = match outcome {
             Ok(Answer::Attr(attr)) => (vec![attr.inode], &[][..]),
+            Ok(Answer::Entries { .. }) if self.admitted().lists_names_only => (Vec::new(), &[][..]),
             Ok(Answer::Entries { entries, .. }) => {
                 (entries.iter().map(|entry| entry.inode).collect(), &[][..])
             }

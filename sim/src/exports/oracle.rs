@@ -149,10 +149,12 @@ impl Oracle {
         self.areas.get(&inode).is_some_and(|area| Some(*area) != own)
     }
 
-    /// Is this the `secret`, `locked` or `below` that only root and its group may use, and is the client squashed?
+    /// Is this one of the inodes that only root and its group may use, and is the client squashed?
     fn is_closed_to(&self, client: Client, inode: InodeId) -> bool {
         let is_closed = |grant: &Grant| {
-            ["secret", "locked", "below"].iter().any(|name| self.named[&(grant.area, *name)] == inode)
+            ["secret", "locked", "below", "entry"]
+                .iter()
+                .any(|name| self.named[&(grant.area, *name)] == inode)
         };
         self.grants.get(&client).is_some_and(|grant| grant.rule.squash != Squash::None && is_closed(grant))
     }

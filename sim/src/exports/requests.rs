@@ -73,7 +73,8 @@ impl Draw<'_> {
             2..=4 => Query::ReadDir { directory, cookie: 0, limit: 100 },
             5..=8 => Query::Map { inode, offset: 0, length: 1 << 20 },
             15..=19 => {
-                let inode = self.known.named[&(self.area, *self.rng.pick(&["note", "note", "excerpt"]))];
+                let inode =
+                    self.known.named[&(self.area, *self.rng.pick(&["note", "note", "excerpt", "entry"]))];
                 Query::Map { inode, offset: self.rng.below(2) * self.rng.below(800), length: 1 << 20 }
             }
             9 => Query::Parent { directory },

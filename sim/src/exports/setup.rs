@@ -174,8 +174,8 @@ pub(super) async fn prepare(env: SimEnv, oracle: SharedOracle, variant: u64) -> 
     Tree { env, protected }
 }
 
-/// A sticky directory with `open`, `secret`, `common`, `locked/below/` and `moved/`, which belong to root, and with
-/// `tool`, a set-ID file of the squashed user.
+/// A sticky directory with `open`, `secret`, `common`, `locked/below/`, `listed/entry` and `moved/`, which belong to
+/// root, and with `tool`, a set-ID file of the squashed user.
 async fn build(mount: &Mount<SimEnv>, area: Area, oracle: &SharedOracle) -> Vec<InodeId> {
     let mkdir = async |parent, text: &str, mode| {
         let op = Op::Mkdir { parent, name: name(text), mode, umasked: 0, uid: 0, gid: 0 };
@@ -185,8 +185,12 @@ async fn build(mount: &Mount<SimEnv>, area: Area, oracle: &SharedOracle) -> Vec<
     let mut inodes = vec![("", top), ("locked", mkdir(top, "locked", 0o770).await)];
     inodes.push(("below", mkdir(inodes[1].1, "below", 0o777).await));
     inodes.push(("moved", mkdir(top, "moved", 0o777).await));
-    for (text, mode) in [("open", 0o644), ("secret", 0o660), ("common", 0o666)] {
-        let created = mount.create(&Caller::ROOT, (top, name(text)), (mode, 0), READ_WRITE, true).await;
+    let listed = mkdir(top, "listed", 0o744).await;
+    inodes.push(("listed", listed));
+    for (parent, text, mode) in
+        [(top, "open", 0o644), (top, "secret", 0o660), (top, "common", 0o666), (listed, "entry", 0o666)]
+    {
+        let created = mount.create(&Caller::ROOT, (parent, name(text)), (mode, 0), READ_WRITE, true).await;
         let (Attr { inode, .. }, handle) = created.expect("a calm cluster");
         mount
             .write(handle, 0, &[area.byte(); FILE_BYTES], WriteMode::default())
