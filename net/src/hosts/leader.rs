@@ -30,6 +30,7 @@ pub struct LeaderRoute<E: Env> {
     members: MemberList,
     rng: ChaCha8Rng,
     timeout: Duration,
+    divides_timeout: bool,
 }
 
 impl<E: Env> LeaderRoute<E> {
@@ -37,12 +38,29 @@ impl<E: Env> LeaderRoute<E> {
     pub fn new(env: &E, servers: Vec<Address>, config: ChannelConfig, timeout: Duration) -> Self {
         let (channels, route) = (Channels::new(env.clone(), config), Route::new(servers, 0));
         let rng = env.rng("leader route", env.clock().now().as_nanos());
-        Self { env: env.clone(), channels, route, members: MemberList::default(), rng, timeout }
+        Self {
+            env: env.clone(),
+            channels,
+            route,
+            members: MemberList::default(),
+            rng,
+            timeout,
+            divides_timeout: false,
+        }
     }
 
     /// Prefers the servers in a list that another task keeps up to date.
     pub fn following(self, members: MemberList) -> Self {
         Self { members, ..self }
+    }
+
+    /// Gives each server an equal share of the timeout instead of 3 s, so that a longer timeout permits a slower call.
+    pub fn dividing_timeout(self) -> Self {
+        Self { divides_timeout: true, ..self }
+    }
+
+    fn attempt_max(&self) -> Duration {
+        if self.divides_timeout { self.timeout / self.route.servers() as u32 } else { ATTEMPT_MAX }
     }
 
     /// Tries one server after another. The call must be idempotent.
@@ -56,7 +74,7 @@ impl<E: Env> LeaderRoute<E> {
         let mut last = None;
         loop {
             let server = self.route.current().clone();
-            let deadline = end.min(self.env.clock().now() + ATTEMPT_MAX);
+            let deadline = end.min(self.env.clock().now() + self.attempt_max());
             let error = match call(self.channels.to(&server), deadline).await {
                 Ok(reply) => {
                     self.route.hit();
