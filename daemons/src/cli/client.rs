@@ -89,9 +89,9 @@ pub(super) fn run_client(
     })
 }
 
-pub(super) fn run_without_credential(
-    subcommand: impl AsyncFnOnce(RealEnv) -> Result<(), CliError>,
-) -> Result<(), CliError> {
+pub(super) fn run_without_credential<T>(
+    subcommand: impl AsyncFnOnce(RealEnv) -> Result<T, CliError>,
+) -> Result<T, CliError> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|error| CliError::Other(format!("cannot start the runtime: {error}")))?;
     runtime.block_on(async { subcommand(RealEnv::without_disk()?).await })

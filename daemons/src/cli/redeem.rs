@@ -37,15 +37,26 @@ pub(super) fn nonce(env: &RealEnv, path: &Path) -> Result<[u8; 16], CredentialEr
     Ok(nonce)
 }
 
+/// The file with the nonce of a token that was used. While it exists, this computer can use the token again.
+#[must_use]
+pub(super) struct Redemption(PathBuf);
+
+impl Redemption {
+    /// Call this when the command has succeeded.
+    pub(super) fn finish(self) {
+        let _ = fs::remove_file(self.0);
+    }
+}
+
 /// Saves the credential, with the addresses of the metadata servers, at the path that `target` chooses in `directory`.
-/// `role` is as for [`hosts::redeem`]. After any failure, this can be repeated with the same token.
+/// `role` is as for [`hosts::redeem`]. This can be repeated with the same token until [`Redemption::finish`].
 pub(super) async fn redeem(
     env: &RealEnv,
     (token, role): (&Token, Option<Role>),
     directory: &Path,
     target: impl FnOnce(&Enrolment) -> Result<PathBuf, CliError>,
     timeout: Duration,
-) -> Result<(Enrolment, PathBuf), CliError> {
+) -> Result<(Enrolment, PathBuf, Redemption), CliError> {
     let pending = directory.join(format!("redeeming-{}", to_hex(&token.secret.hash()[..8])));
     let enrolment = match hosts::redeem(env, token, nonce(env, &pending)?, role, timeout).await {
         Err(refused @ LeaderError::Refused(_)) => {
@@ -56,6 +67,5 @@ pub(super) async fn redeem(
     };
     let path = target(&enrolment)?;
     credentials::save_with_servers(&path, &enrolment.credential, &enrolment.members)?;
-    let _ = fs::remove_file(&pending);
-    Ok((enrolment, path))
+    Ok((enrolment, path, Redemption(pending)))
 }

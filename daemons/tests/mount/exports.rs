@@ -32,7 +32,11 @@ impl Laptop {
         let arguments: Vec<&str> = ["access", "grant"].into_iter().chain(grant.split(' ')).collect();
         let printed = mounted.cluster.run_ok(&arguments);
         let token = printed.split(' ').find(|word| word.starts_with("mooseng1.")).expect("a token");
+        // This attempt uses the token, and then cannot listen.
+        assert!(!laptop.mount(&[token, "--http", "192.0.2.1:9"], 0).status.success());
+        assert!(laptop.files.path().join("mount.pem").exists());
         let line = stdout(laptop.mount(&[token], 0));
+        assert!(!laptop.files.path().join("mount.pem.old").exists());
         assert!(line.starts_with(&format!("{} is mounted at ", arguments[3])), "{line}");
         assert!(!laptop.mount(&[token], 1).status.success(), "a token works once");
         laptop

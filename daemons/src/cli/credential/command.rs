@@ -104,7 +104,8 @@ fn fetch(token: &str, out: Option<PathBuf>, timeout: Duration) -> Result<(), Cli
         None => unused(directory().join(LocalAuthority::file_name(&principal(enrolment)?))),
     };
     run_without_credential(async |env| {
-        let (enrolment, path) = redeem(&env, (&token, None), &parent, target, timeout).await?;
+        let (enrolment, path, redemption) = redeem(&env, (&token, None), &parent, target, timeout).await?;
+        redemption.finish();
         print_line(format_args!(
             "the credential of {} is saved in {}",
             principal(&enrolment)?,

@@ -1,4 +1,5 @@
 //! `mooseng mount TOKEN MOUNTPOINT`: exchanges a token for a credential, saves that, and mounts in the background.
+//! Until it has mounted, the command can be repeated on this computer.
 
 use super::super::client::run_without_credential;
 use super::super::failure::CliError;
@@ -6,10 +7,11 @@ use super::super::output::{escaped, print_line};
 use super::super::{credential, redeem};
 use super::background;
 use super::request::MountRequest;
-use crate::stderr;
+use crate::machine::X509;
+use crate::{credentials, stderr};
 use mooseng_client::{Session, SessionConfig};
-use mooseng_core::env::Address;
-use mooseng_core::identity::Role;
+use mooseng_core::env::{Address, Authority};
+use mooseng_core::identity::{Credential, Role};
 use mooseng_net::hosts::{Enrolment, Token};
 use std::ffi::OsString;
 use std::path::Path;
@@ -19,17 +21,18 @@ pub(super) fn mount(token: &Token, request: &MountRequest, point: &Path) -> Resu
     let configured = credential::configured(&request.settings)?;
     let path = configured.clone().unwrap_or_else(|| credential::directory().join("mount.pem"));
     let path = std::path::absolute(&path).unwrap_or(path);
-    let target = |_: &Enrolment| {
+    let target = |enrolment: &Enrolment| {
         let earlier = path.with_extension("pem.old");
-        if std::fs::rename(&path, &earlier).is_ok() {
+        // A repetition must not replace the kept file by the credential of the first attempt.
+        if !holds_same_principal(&path, &enrolment.credential) && std::fs::rename(&path, &earlier).is_ok() {
             stderr::log(format_args!("the earlier credential is kept as {}", earlier.display()));
         }
         Ok(path.clone())
     };
     let (mut servers, mut exported) = (String::new(), String::new());
-    run_without_credential(async |env| {
+    let redemption = run_without_credential(async |env| {
         let (directory, timeout) = (path.parent().unwrap_or(&path), request.timeout);
-        let (enrolment, _) =
+        let (enrolment, _, redemption) =
             redeem::redeem(&env, (token, Some(Role::Mount)), directory, target, timeout).await?;
         servers = enrolment.members.iter().map(Address::as_str).collect::<Vec<_>>().join(",");
         credential::adopt(&env, &path)?;
@@ -39,7 +42,8 @@ pub(super) fn mount(token: &Token, request: &MountRequest, point: &Path) -> Resu
             .export()
             .map(|export| escaped(&String::from_utf8_lossy(&export.path)))
             .unwrap_or_default();
-        Ok(session.close().await?)
+        session.close().await?;
+        Ok(redemption)
     })?;
     let source = OsString::from(format!("{servers}:/"));
     let is_token = |argument: &OsString| argument.to_str().is_some_and(Token::is_meant);
@@ -48,8 +52,14 @@ pub(super) fn mount(token: &Token, request: &MountRequest, point: &Path) -> Resu
         .map(|argument| if is_token(&argument) { source.clone() } else { argument });
     let flag = [OsString::from("--credential"), path.into()].into_iter().filter(|_| configured.is_none());
     background::start(flag.chain(arguments))?;
+    redemption.finish();
     print_line(format_args!(
         "{exported} is mounted at {}; the credential is saved for later mounts",
         point.display()
     ))
+}
+
+fn holds_same_principal(path: &Path, new: &Credential) -> bool {
+    let principal = |of: &Credential| X509.read(&of.certificate).ok().map(|claims| claims.principal);
+    credentials::load(path).is_ok_and(|old| principal(&old) == principal(new))
 }
