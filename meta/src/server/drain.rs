@@ -8,6 +8,7 @@ use crate::repair::{StillNeeded, check_retirement};
 use crate::state::{Drain, State};
 use mooseng_core::env::{Clock, Env};
 use mooseng_core::id::{PartId, ServerId, SessionId};
+use mooseng_core::identity::Principal;
 use mooseng_core::level::Level;
 use mooseng_core::namespace::Refusal;
 use mooseng_core::probe;
@@ -65,13 +66,20 @@ impl<E: Env> MetaServer<E> {
         }
     }
 
-    /// Retires a registered chunk server. Succeeds if it is retired already.
+    /// Retires a registered chunk server, or that of a host's disk. Succeeds if it is retired already.
     pub(super) async fn retire_chunk_server(&self, server: ServerId, force: bool) -> Result<(), Status> {
         let mut state = self.current_state().await?;
         if state.server_mode(server).is_retired {
             return Ok(());
         }
-        state.chunk_server(server).ok_or_else(|| unknown(server))?;
+        if state.chunk_server(server).is_none() {
+            state.host_of(&Principal::chunk(server)).ok_or_else(|| unknown(server))?;
+            // It may register at any time. After a restore, it may also hold parts.
+            if !force {
+                let why = format!("server: {} has never registered; start it, or use --force", server.0);
+                return Err(Status::new(Code::Invalid, why));
+            }
+        }
         if state.level() < Level::HOSTS {
             return self.unregister_lost_server(state, server, force).await;
         }

@@ -99,8 +99,12 @@ fn may_renew(state: &State, caller: &Principal, subject: &Principal) -> bool {
         && (caller == subject || (caller.role() == renewer && is_own_host()))
 }
 
-fn host_status(number: ServerId, host: &HostRecord) -> HostStatus {
-    let disks = host.disks.iter().map(|(name, server)| HostDisk { name: name.to_string(), server: server.0 });
+fn host_status(state: &State, number: ServerId, host: &HostRecord) -> HostStatus {
+    let disks = host.disks.iter().map(|(name, server)| HostDisk {
+        name: name.to_string(),
+        server: server.0,
+        unregistered: state.chunk_server(*server).is_none() && !state.server_mode(*server).is_retired,
+    });
     HostStatus {
         number: number.0,
         name: host.name.to_string(),
@@ -257,7 +261,7 @@ impl<E: Env> Hosts<E> for HostsService<E> {
     async fn list_hosts(&self, _: Call, request: ListHostsRequest) -> Result<ListHostsReply, Status> {
         let (_, state) = self.server.confirmed_state().await?;
         let page = state.hosts().filter(|(number, _)| number.0 > request.after).take(PAGE_HOSTS_MAX);
-        Ok(ListHostsReply { hosts: page.map(|(number, host)| host_status(number, host)).collect() })
+        Ok(ListHostsReply { hosts: page.map(|(number, host)| host_status(&state, number, host)).collect() })
     }
 
     async fn remove_host(&self, _: Call, request: RemoveHostRequest) -> Result<RemoveHostReply, Status> {

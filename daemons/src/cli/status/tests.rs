@@ -151,6 +151,10 @@ fn check(level: Level, phrase: &str, fault: impl FnOnce(&mut Survey)) {
     assert!(text.split_whitespace().collect::<Vec<_>>().join(" ").contains(phrase), "{text}");
     assert!(text.lines().all(|line| line.chars().count() <= 80), "{text}");
     for command in text.split('`').skip(1).step_by(2) {
+        if let Some(unit) = command.strip_prefix("systemctl start ") {
+            assert!(["mooseng-meta", "mooseng-chunk@b"].contains(&unit), "{command:?}");
+            continue;
+        }
         assert!(crate::cli::command().try_get_matches_from(command.split(' ')).is_ok(), "{command:?}");
     }
 }
@@ -333,7 +337,8 @@ fn text_from_a_server_cannot_break_a_line() {
 }
 
 fn host_with_disk(server: u64) -> HostStatus {
-    let (disks, stage) = (vec![HostDisk { name: "b".into(), server }], HostStage::Member as i32);
+    let (disks, stage) =
+        (vec![HostDisk { name: "b".into(), server, unregistered: false }], HostStage::Member as i32);
     HostStatus { number: 4, name: "node4".into(), disks, stage, ..Default::default() }
 }
 
@@ -342,6 +347,19 @@ fn a_host_without_a_registered_server_is_a_warning() {
     check(Level::Warning, "node4 has joined, but has no registered chunk server", |survey| {
         survey.hosts.push(host_with_disk(104));
     });
+}
+
+#[test]
+fn a_disk_whose_server_has_never_registered_is_a_warning() {
+    // The second disk is retired unless it is unregistered.
+    for (unregistered, level, phrase) in
+        [(true, Level::Warning, "server 1001 of node4 has never registered"), (false, Level::Healthy, "")]
+    {
+        check(level, phrase, |survey| {
+            survey.hosts.push(host_with_disk(101));
+            survey.hosts[0].disks.push(HostDisk { name: "b".into(), server: 1_001, unregistered });
+        });
+    }
 }
 
 #[test]

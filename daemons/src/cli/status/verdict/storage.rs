@@ -8,7 +8,7 @@ use crate::cli::status::survey::{IncompleteFile, Survey};
 use mooseng_net::proto::admin::{ChunkServerHealth, LeaderReport, SliceHealthCounts};
 use mooseng_net::proto::backup::BackupReport;
 use mooseng_net::proto::cluster::ChunkServerLiveness;
-use mooseng_net::proto::hosts::HostStage;
+use mooseng_net::proto::hosts::{HostStage, HostStatus};
 use std::collections::BTreeMap;
 
 /// A chunk server with less free space than two of the largest parts counts as full.
@@ -18,6 +18,9 @@ const FRESH_MS_MAX: u64 = 5_000;
 
 pub(super) fn judge_servers(topic: &mut Topic, survey: &Survey, report: &LeaderReport) {
     let all = &report.chunk_servers;
+    for host in survey.hosts.iter().filter(|host| host.stage() == HostStage::Member) {
+        judge_disks(topic, report, host);
+    }
     if all.is_empty() {
         topic.facts.push("none".to_owned());
         return topic.warn("file data cannot be stored; start chunk servers with `mooseng chunk`");
@@ -47,20 +50,28 @@ pub(super) fn judge_servers(topic: &mut Topic, survey: &Survey, report: &LeaderR
         judge_mode(topic, report, chunk);
     }
     topic.facts.extend(rebalance::describe(report).filter(|_| rebalance::is_running(report)));
-    // The report omits retired disks too, so one missing disk proves nothing. `judge_host` covers metadata hosts.
-    for host in survey.hosts.iter().filter(|host| host.stage() == HostStage::Member && !host.metadata) {
-        let is_registered = host.disks.iter().any(|disk| all.iter().any(|chunk| chunk.server == disk.server));
-        if !is_registered && !host.disks.is_empty() {
-            let name = &host.name;
-            topic.warn(format!(
-                "{name} has joined, but has no registered chunk server; start its servers and read their logs, or \
-                 run `mooseng node remove {name}`"
-            ));
-        }
-    }
     let is_counted = all.iter().all(|chunk| chunk.liveness() != ChunkServerLiveness::Unspecified);
     if is_counted && alive().filter(|chunk| chunk.free > 0).count() < 2 {
         topic.warn("writes wait or fail, because two copies need two servers with space; start another one");
+    }
+}
+
+/// Judges the disks that the leader's report lacks.
+fn judge_disks(topic: &mut Topic, report: &LeaderReport, host: &HostStatus) {
+    let name = &host.name;
+    let is_registered = |server| report.chunk_servers.iter().any(|chunk| chunk.server == server);
+    if !host.metadata && !host.disks.is_empty() && !host.disks.iter().any(|disk| is_registered(disk.server)) {
+        return topic.warn(format!(
+            "{name} has joined, but has no registered chunk server; start its servers and read their logs, or run \
+             `mooseng node remove {name}`"
+        ));
+    }
+    for disk in host.disks.iter().filter(|disk| disk.unregistered) {
+        let (server, disk) = (disk.server, &disk.name);
+        topic.warn(format!(
+            "server {server} of {name} has never registered; run `systemctl start mooseng-chunk@{disk}` there and \
+             read its log, or remove it with `mooseng node retire {server} --force`"
+        ));
     }
 }
 
