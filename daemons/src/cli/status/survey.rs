@@ -5,6 +5,7 @@ use crate::cli::client::ClientSettings;
 use crate::machine::RealEnv;
 use futures::future::join_all;
 use mooseng_core::env::{Address, Clock, Env};
+use mooseng_core::placement::host_of;
 use mooseng_core::time::Instant;
 use mooseng_net::proto::admin::{
     AdminClient, FileFilter, FindFilesRequest, HealthReply, HealthRequest, LeaderReport, MemberHealth,
@@ -169,6 +170,14 @@ impl Survey {
         }
         hosts.retain(|host| host.address != crate::cli::up::ADDRESS);
         hosts
+    }
+
+    /// Whether hosts run the servers, as opposed to `mooseng up`. Without a leader, only the addresses show that.
+    pub(super) fn has_hosts(&self) -> bool {
+        let is_remote = |replies: &MetaReplies| {
+            ![crate::cli::up::ADDRESS, "localhost"].contains(&host_of(replies.address.as_str()))
+        };
+        !self.hosts.is_empty() || (self.report().is_none() && self.servers.iter().any(is_remote))
     }
 
     /// The host of a metadata or chunk server.

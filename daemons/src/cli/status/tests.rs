@@ -363,6 +363,21 @@ fn a_disk_whose_server_has_never_registered_is_a_warning() {
 }
 
 #[test]
+fn the_advice_fits_hosts_even_without_a_leader() {
+    check(Level::Error, "start them with `systemctl start mooseng-meta`", |survey| {
+        (0..2).for_each(|index| stop(survey, index));
+    });
+    check(Level::Error, "with `mooseng meta` or `mooseng up`", |survey| {
+        (0..3).for_each(|index| stop(survey, index));
+        survey.servers.iter_mut().for_each(|server| server.address = Address::new("127.0.0.1:9421"));
+    });
+    check(Level::Warning, "`mooseng node add-disk DIRECTORY`", |survey| {
+        survey.hosts.push(host_with_disk(101));
+        counts(survey).short_of_servers = 1;
+    });
+}
+
+#[test]
 fn the_advice_names_the_unit_of_a_known_disk() {
     let mut survey = healthy();
     survey.hosts.push(host_with_disk(101));

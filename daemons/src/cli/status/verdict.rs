@@ -63,7 +63,7 @@ impl Verdict {
         metadata::judge(of_metadata, survey);
         if let Some(report) = survey.report() {
             storage::judge_servers(of_chunk_servers, survey, report);
-            storage::judge_data(of_data, report);
+            storage::judge_data(of_data, survey, report);
             survey.incomplete.iter().for_each(|file| storage::judge_incomplete(of_data, file));
             report.backup.iter().for_each(|backup| storage::judge_backup(of_data, backup));
         } else {

@@ -23,10 +23,10 @@ pub(super) fn judge(topic: &mut Topic, survey: &Survey) {
     if replies().next().is_none() {
         topic.facts.push("no server answers".to_owned());
         topic.facts.extend(survey.servers.iter().filter_map(failure));
-        return topic.error(
-            "start the metadata servers with `mooseng meta` or `mooseng up`, or name them with \
-             `mooseng status --metadata HOST:PORT`",
-        );
+        let start = if survey.has_hosts() { start_command(survey) } else { "`mooseng meta` or `mooseng up`" };
+        return topic.error(format!(
+            "start the metadata servers with {start}, or name them with `mooseng status --metadata HOST:PORT`"
+        ));
     }
     if replies().map(|(_, status)| status.cluster).collect::<BTreeSet<_>>().len() > 1 {
         let each = replies()
@@ -51,6 +51,10 @@ pub(super) fn judge(topic: &mut Topic, survey: &Survey) {
     }
     survey.servers.iter().for_each(|server| judge_address(topic, survey, server));
     survey.hosts.iter().for_each(|host| judge_host(topic, survey, host));
+}
+
+fn start_command(survey: &Survey) -> &'static str {
+    if survey.has_hosts() { "`systemctl start mooseng-meta`" } else { "`mooseng meta`" }
 }
 
 /// Judges a host whose removal or start is not complete.
@@ -88,10 +92,11 @@ fn judge_quorum(topic: &mut Topic, survey: &Survey) {
     let (all, available) =
         (voters().count(), voters().filter(|voter| problem(survey, voter).is_none()).count());
     let (mut fact, needed) = (format!("{available} of {all} voters available"), all / 2 + 1);
+    let start = start_command(survey);
     match survey.report() {
         _ if all == 0 => {
             fact = "the voters are unknown".to_owned();
-            topic.error("no server reports a leader; start the voters with `mooseng meta`");
+            topic.error(format!("no server reports a leader; start the voters with {start}"));
         }
         None if survey
             .servers
@@ -104,9 +109,10 @@ fn judge_quorum(topic: &mut Topic, survey: &Survey) {
             topic.error(format!("no majority decides which state is right; {TIE_REMEDY}"));
         }
         _ if available < needed => {
-            topic
-                .error(format!("no quorum: it takes {needed} of the voters; start them with `mooseng meta`. If they are lost for \
-                 good, stop a survivor and run `mooseng cluster recover` on it"));
+            topic.error(format!(
+                "no quorum: it takes {needed} of the voters; start them with {start}. If they are lost for good, \
+                 stop a survivor and run `mooseng cluster recover` on it"
+            ));
         }
         None => topic
             .error("no leader answers; if `mooseng status --watch` shows none soon, read the servers' logs"),
@@ -125,7 +131,7 @@ fn judge_quorum(topic: &mut Topic, survey: &Survey) {
 
 /// Why a member is not available, and what helps.
 fn problem(survey: &Survey, member: &MemberHealth) -> Option<String> {
-    let silence = human_duration(member.silent_ms);
+    let (silence, start) = (human_duration(member.silent_ms), start_command(survey));
     let Some(replies) = survey.replies_of(member) else {
         return Some("has only just joined; run `mooseng status` again".to_owned());
     };
@@ -134,14 +140,9 @@ fn problem(survey: &Survey, member: &MemberHealth) -> Option<String> {
             if let Some(host) = survey.host_of(member.server) {
                 return Some(silent_host(host, member.silent_ms));
             }
-            return Some(format!(
-                "has been silent for {silence}; start it with `mooseng meta`, or replace it"
-            ));
+            return Some(format!("has been silent for {silence}; start it with {start}, or replace it"));
         }
         (Err(error), _) => {
-            let start = survey
-                .host_of(member.server)
-                .map_or("`mooseng meta`", |_| "`systemctl start mooseng-meta` on that host");
             return Some(format!("does not answer ({error}); start it with {start}, or check the network"));
         }
         (Ok(status), _) if status.server != member.server => {

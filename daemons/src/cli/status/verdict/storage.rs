@@ -23,7 +23,8 @@ pub(super) fn judge_servers(topic: &mut Topic, survey: &Survey, report: &LeaderR
     }
     if all.is_empty() {
         topic.facts.push("none".to_owned());
-        return topic.warn("file data cannot be stored; start chunk servers with `mooseng chunk`");
+        return topic
+            .warn(format!("file data cannot be stored; add chunk servers with {}", add_command(survey)));
     }
     let alive = || all.iter().filter(|chunk| chunk.liveness() == ChunkServerLiveness::Alive);
     // Servers on one disk share its space, and fail together. A disk of 0 is unknown.
@@ -53,6 +54,14 @@ pub(super) fn judge_servers(topic: &mut Topic, survey: &Survey, report: &LeaderR
     let is_counted = all.iter().all(|chunk| chunk.liveness() != ChunkServerLiveness::Unspecified);
     if is_counted && alive().filter(|chunk| chunk.free > 0).count() < 2 {
         topic.warn("writes wait or fail, because two copies need two servers with space; start another one");
+    }
+}
+
+fn add_command(survey: &Survey) -> &'static str {
+    if survey.has_hosts() {
+        "`mooseng node token` or `mooseng node add-disk DIRECTORY`"
+    } else {
+        "`mooseng chunk`"
     }
 }
 
@@ -130,7 +139,7 @@ fn problem(survey: &Survey, report: &LeaderReport, chunk: &ChunkServerHealth) ->
     })
 }
 
-pub(super) fn judge_data(topic: &mut Topic, report: &LeaderReport) {
+pub(super) fn judge_data(topic: &mut Topic, survey: &Survey, report: &LeaderReport) {
     let Some(counts) = &report.slices else {
         topic.facts.push("not counted yet".to_owned());
         let why = if report.counting { "is still counting" } else { "waits for heartbeats before it counts" };
@@ -174,8 +183,8 @@ pub(super) fn judge_data(topic: &mut Topic, report: &LeaderReport) {
         topic.warn(format!("one more failure can make {} unreadable; {list}", slices(at_risk)));
     }
     if short_of_servers > 0 {
-        let slices = slices(short_of_servers);
-        topic.warn(format!("too few servers are alive to complete {slices}; add one with `mooseng chunk`"));
+        let (slices, add) = (slices(short_of_servers), add_command(survey));
+        topic.warn(format!("too few servers are alive to complete {slices}; add one with {add}"));
     }
     if repairing > short_of_servers {
         let (slices, parts) = (slices(repairing - short_of_servers), count(report.repaired, "part"));
