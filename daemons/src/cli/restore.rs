@@ -1,6 +1,7 @@
 //! `mooseng restore`: starts a new metadata group from a backup, in an empty data directory.
 
 mod credentials;
+mod node;
 
 use super::failure::CliError;
 use super::output::{count, print_line};
@@ -14,6 +15,7 @@ use mooseng_core::id::ClusterId;
 use mooseng_core::time::WallTime;
 use mooseng_meta::server::{self, NewGroupConfig, is_wildcard};
 use mooseng_meta::state::check;
+use node::NodeSettings;
 use std::path::PathBuf;
 use std::time::Duration;
 use tokio::net::TcpStream;
@@ -56,18 +58,21 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
     let missing = credentials::find_missing(&state, server, credential::configured(&settings)?, &master_key)?;
     let group =
         NewGroupConfig { cluster, server, group: meta::FIRST_GROUP, address, journal: config.journal };
+    let node = NodeSettings::plan(&state, &group, &settings, &data)?;
     runtime()?.block_on(async {
         if !matches.get_flag("force") {
             refuse_if_running(&info.members).await?;
         }
         create_data_dir(&data)?;
         let env = RealEnv::start(&data)?;
-        // A restore cannot be repeated, so it comes last.
+        // A restore cannot be repeated, so it follows the steps that may fail.
         missing.map(|missing| missing.issue(&env)).transpose()?;
         let restored = server::restore(&env, group, state, time).await;
         restored.map_err(|error| CliError::Other(format!("{}: {error}", data.display())))
     })?;
     print_line(format_args!("restored {} of {cluster} as of {}", count(info.inodes, "inode"), utc(time)))?;
+    // Earlier, a refused restore would leave its settings for the next attempt.
+    node.map(|node| print_line(node.write()?)).transpose()?;
     print_line("next: start this server, point the chunk servers at it, mount again, and run `mooseng fsck`")
 }
 

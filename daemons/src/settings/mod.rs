@@ -196,6 +196,11 @@ impl RoleSettings {
         matches!(self.values.get(key), Some((_, Source::Default)))
     }
 
+    /// The value of a key as it was written.
+    pub fn text(&self, key: &'static str) -> Option<&str> {
+        self.values.get(key).map(|(text, _)| text.as_str())
+    }
+
     /// The value of a key that must be set.
     pub fn get<T: FromText>(&self, key: &'static str) -> Result<T, SettingsError> {
         self.find(key)?.ok_or_else(|| {

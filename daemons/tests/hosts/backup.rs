@@ -177,11 +177,18 @@ fn a_bare_host_needs_only_the_backup_and_the_master_key() {
     fs::write(new_keys.path().join("master.key"), "0".repeat(64)).expect("write");
     assert_fails(&restore(&new), "does not open the backup's CA");
     fs::write(new_keys.path().join("master.key"), master_key).expect("write");
-    stdout(restore(&new));
-    let _server = start(&new_keys, &new);
-    for keys in [&old_keys, &new_keys] {
-        assert!(call(keys, &new, &["ns", "ls", "/"]).contains("kept"));
-    }
+    let settings = format!("{}/node.toml", new_keys.as_str());
+    assert!(!Path::new(&settings).exists());
+    assert!(stdout(restore(&new)).contains(&format!("`mooseng meta --config {settings}`")));
+    // The usual members file belongs to this computer, not to the test.
+    let members = format!("{}/members", new_keys.as_str());
+    let configured =
+        |arguments: &[&str]| with(&new_keys, mooseng(&[arguments, &["--members-file", &members]].concat()));
+    let _server = KillOnDrop(configured(&["meta", "--config", &settings]).spawn().expect("spawn"));
+    assert!(call(&old_keys, &new, &["ns", "ls", "/"]).contains("kept"));
+    // A token needs the master key.
+    let token = stdout(configured(&["node", "token"]).output().expect("the binary starts"));
+    assert!(token.ends_with(&format!("@{}\n", new.address)), "{token}");
 }
 
 #[test]

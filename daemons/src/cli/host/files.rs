@@ -58,7 +58,7 @@ pub(in crate::cli) struct HostConfig {
     pub(in crate::cli) rack: String,
     pub(in crate::cli) address: String,
     pub(in crate::cli) has_metadata: bool,
-    pub(super) members: Vec<Address>,
+    pub(in crate::cli) members: Vec<Address>,
     pub(in crate::cli) disks: Vec<(DiskPlan, ServerId)>,
 }
 
@@ -170,7 +170,7 @@ impl HostFiles {
         self.settings.join(name)
     }
 
-    pub(super) fn node_settings(&self) -> PathBuf {
+    pub(in crate::cli) fn node_settings(&self) -> PathBuf {
         self.path(NODE)
     }
 
@@ -365,10 +365,24 @@ impl HostFiles {
         }
         self.write(STARTING, note)?;
         sync_ancestors(&self.settings)?;
-        publish(&self.node_settings(), &self.node_text(plan, &config))
+        let own = [("data", path_value(&plan.meta_data)), ("listen", plan.meta_address().as_str().into())];
+        publish(&self.node_settings(), &self.node_text(&config, &own))
     }
 
-    fn node_text(&self, plan: &HostPlan, config: &HostConfig) -> String {
+    /// Writes `node.toml` for a restored metadata server. `own` are keys of its section, and replace the usual ones.
+    pub(in crate::cli) fn install_restored(
+        &self,
+        config: &HostConfig,
+        own: &[(&'static str, Value)],
+    ) -> Result<(), CliError> {
+        if self.is_installed {
+            // It would take precedence, and lists the old group.
+            let _ = fs::remove_file(self.members_file());
+        }
+        publish(&self.node_settings(), &self.node_text(config, own))
+    }
+
+    fn node_text(&self, config: &HostConfig, own: &[(&'static str, Value)]) -> String {
         let (cluster, number) =
             (Value::from(config.cluster.0.to_string()), Value::from(config.number.0 as i64));
         let saved = ("members-file", path_value(&self.members_file()));
@@ -379,14 +393,11 @@ impl HostFiles {
             ("rack", config.rack.as_str().into()),
             ("address", config.address.as_str().into()),
         ];
-        let meta: [(&str, Value); 5] = [
-            ("server", number),
-            ("data", path_value(&plan.meta_data)),
-            ("listen", plan.meta_address().as_str().into()),
-            ("join", config.members_value()),
-            ("master-key", path_value(&self.master_key())),
-        ];
-        let meta = [meta, self.server_keys(config, &Principal::meta(config.number))].concat();
+        let mut usual =
+            vec![("join", config.members_value()), ("master-key", path_value(&self.master_key()))];
+        usual.extend(self.server_keys(config, &Principal::meta(config.number)));
+        usual.retain(|(name, _)| own.iter().all(|(other, _)| other != name));
+        let meta = [&[("server", number)], own, &usual].concat();
         let credential = ("credential", path_value(&self.host_credential(config.has_metadata)));
         let sections = [
             Some(section("node", &node)),

@@ -12,7 +12,7 @@ pub(super) use files::{
 pub(super) use options::{
     DiskPlan, HostOptions, HostPlan, check_empty, check_port, check_usable, is_content,
 };
-pub(super) use services::{leader, restart, start, start_disks};
+pub(super) use services::{leader, restart, start, start_disks, uses_systemd};
 
 use super::failure::CliError;
 use mooseng_meta::server::MetaServerError;

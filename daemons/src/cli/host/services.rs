@@ -34,7 +34,7 @@ pub(in crate::cli) fn leader(
     Ok(Leader::new(env, ClientSettings { servers, timeout: CALL_TIMEOUT, credential: None }))
 }
 
-pub(super) fn uses_systemd(files: &HostFiles) -> bool {
+pub(in crate::cli) fn uses_systemd(files: &HostFiles) -> bool {
     files.is_installed && Path::new("/run/systemd/system").exists()
 }
 

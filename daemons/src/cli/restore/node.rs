@@ -1,0 +1,69 @@
+//! Gives a restored host its `node.toml`, from its record in the backup and from the settings of the command.
+
+use crate::cli::failure::CliError;
+use crate::cli::host::{HostConfig, HostFiles, check_usable, failure_at, uses_systemd};
+use crate::cli::meta::SECTION;
+use crate::settings::RoleSettings;
+use mooseng_core::placement::host_of;
+use mooseng_meta::server::NewGroupConfig;
+use mooseng_meta::state::State;
+use std::path::Path;
+use toml::Value;
+
+/// The host's record provides these keys.
+const OF_RECORD: [&str; 2] = ["server", "cluster"];
+
+pub(super) struct NodeSettings {
+    files: HostFiles,
+    config: HostConfig,
+    own: Vec<(&'static str, Value)>,
+}
+
+impl NodeSettings {
+    /// Writes nothing. Returns `None` if the file exists, or the cluster has no hosts.
+    pub(super) fn plan(
+        state: &State,
+        group: &NewGroupConfig,
+        settings: &RoleSettings,
+        data: &Path,
+    ) -> Result<Option<Self>, CliError> {
+        let files = HostFiles::new(None)?;
+        let Some(host) = state.host(group.server).filter(|_| !files.is_member()) else { return Ok(None) };
+        let absolute = |path: &Path| std::path::absolute(path).map_err(failure_at(path));
+        check_usable(&files, &absolute(data)?)?;
+        let mut own = Vec::new();
+        for key in SECTION.keys.iter().filter(|key| !OF_RECORD.contains(&key.name)) {
+            let Some(mut text) = settings.text(key.name).map(str::to_owned) else { continue };
+            if ["FILE", "DIRECTORY"].contains(&key.value_name) {
+                text = absolute(Path::new(&text))?.display().to_string();
+            }
+            own.extend((!settings.is_default(key.name)).then(|| (key.name, text.into())));
+        }
+        let config = HostConfig {
+            cluster: group.cluster,
+            number: group.server,
+            name: host.name.to_string(),
+            rack: host.rack.to_string(),
+            address: host_of(group.address.as_str()).trim_matches(['[', ']']).to_owned(),
+            has_metadata: true,
+            members: vec![group.address.clone()],
+            disks: Vec::new(),
+        };
+        Ok(Some(Self { files, config, own }))
+    }
+
+    /// Returns a line that says how to start the server.
+    pub(super) fn write(self) -> Result<String, CliError> {
+        self.files.install_restored(&self.config, &self.own)?;
+        let path = self.files.node_settings();
+        let start = match uses_systemd(&self.files) {
+            true => "systemctl enable --now mooseng-meta".to_owned(),
+            false => format!("mooseng meta --config {}", path.display()),
+        };
+        Ok(format!(
+            "this host is {}, as {} says; start its server with `{start}`",
+            self.config.name,
+            path.display()
+        ))
+    }
+}
