@@ -3,24 +3,13 @@ import contextlib
 import os
 import signal
 import subprocess
-import time
+import sys
 from pathlib import Path
 
+sys.path.append(str(Path(__file__).resolve().parents[1]))
+from harness import WAIT_SECONDS_MAX, run, wait_until
+
 BOOT = Path(__file__).resolve().parent / "boot"
-WAIT_SECONDS_MAX = 240
-
-
-def run(*command):
-    return subprocess.run(command, check=True, stdout=subprocess.PIPE, text=True).stdout
-
-
-def wait_until(what, condition):
-    """Returns the first true result of `condition`."""
-    deadline = time.monotonic() + WAIT_SECONDS_MAX
-    while not (result := condition()):
-        assert time.monotonic() < deadline, f"timed out waiting until {what}"
-        time.sleep(0.2)
-    return result
 
 
 class Network(contextlib.ExitStack):

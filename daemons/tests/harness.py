@@ -1,0 +1,73 @@
+"""What the end-to-end scripts share: they run commands, wait for conditions, and write in the background."""
+import subprocess
+import threading
+import time
+
+WAIT_SECONDS_MAX = 300
+
+
+def run(*command, **options):
+    """Returns the standard output of a command that must succeed."""
+    return subprocess.run(command, check=True, stdout=subprocess.PIPE, text=True, **options).stdout
+
+
+def wait_until(what, condition):
+    """Returns the first true result of `condition`."""
+    deadline = time.monotonic() + WAIT_SECONDS_MAX
+    while not (result := condition()):
+        assert time.monotonic() < deadline, f"timed out waiting until {what}"
+        time.sleep(0.2)
+    return result
+
+
+class Writer(threading.Thread):
+    """Calls `step` with 0, 1, 2 and so on, until it is stopped or a step fails."""
+
+    def __init__(self, step, sleep_seconds=0.1):
+        super().__init__(daemon=True)
+        self.step, self.sleep_seconds = step, sleep_seconds
+        self.done, self.error, self.stopped = 0, None, False
+        self.start()
+
+    def run(self):
+        try:
+            while not self.stopped:
+                self.step(self.done)
+                self.done += 1
+                time.sleep(self.sleep_seconds)
+        except Exception as error:
+            self.error = error
+
+    def wait_for_progress(self, steps):
+        """Waits for this many further steps. Raises the error of a failed step."""
+        goal = self.done + steps
+        wait_until("a writer makes progress", lambda: self.error or self.done >= goal)
+        if self.error:
+            raise self.error
+
+    def finish(self, steps=0):
+        """Stops after this many further steps. Returns how many it has taken in all."""
+        self.wait_for_progress(steps)
+        self.stopped = True
+        self.join()
+        if self.error:
+            raise self.error
+        return self.done
+
+
+class Stopwatch:
+    """Remembers the longest of the calls that it has timed."""
+
+    def __init__(self):
+        self.seconds_max = 0.0
+
+    def time(self, call, *arguments):
+        began = time.monotonic()
+        result = call(*arguments)
+        self.seconds_max = max(self.seconds_max, time.monotonic() - began)
+        return result
+
+    def reset(self):
+        """Returns the longest time since the last reset."""
+        seconds, self.seconds_max = self.seconds_max, 0.0
+        return seconds
