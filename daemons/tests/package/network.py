@@ -53,6 +53,8 @@ def remove_cgroup(cgroup):
 class Host:
     def __init__(self, name, disk, cgroup):
         self.name, self.disk, self.cgroup, self.process, self.init = name, disk, cgroup, None, None
+        # Before systemd runs, a command would change the computer's own /etc and /usr.
+        self.has_own_files = False
 
     def boot(self):
         run("ip", "-n", self.name, "link", "set", "eth0", "up")
@@ -69,13 +71,14 @@ class Host:
 
     def is_running(self):
         assert self.process.poll() is None, f"{self.name} did not boot"
-        is_systemd = Path(f"/proc/{self.init}/comm").read_text() == "systemd\n"
-        return is_systemd and self.call("systemctl is-system-running").stdout.strip() in ("running", "degraded")
+        self.has_own_files = Path(f"/proc/{self.init}/comm").read_text() == "systemd\n"
+        return self.call("systemctl is-system-running").stdout.strip() in ("running", "degraded")
 
     def kill(self):
         """The host falls silent, and all its processes die."""
         if not self.process:
             return
+        self.has_own_files = False
         run("ip", "-n", self.name, "link", "set", "eth0", "down")
         if self.process.poll() is None:
             os.kill(self.init, signal.SIGKILL)
@@ -84,7 +87,11 @@ class Host:
         remove_cgroup(self.cgroup)
 
     def start(self, command, **options):
-        enter = ["nsenter", "--all", "--target", str(self.init), "sh", "-c", command]
+        # `--all` may skip the namespaces of a host that is dying.
+        namespaces = ["--mount", "--uts", "--ipc", "--net", "--pid", "--cgroup"]
+        enter = ["nsenter", *namespaces, "--target", str(self.init), "sh", "-c", command]
+        if not self.has_own_files:
+            enter = ["sh", "-c", f"echo {self.name} is down; exit 255"]
         return subprocess.Popen(enter, stdin=subprocess.DEVNULL, text=True, **options)
 
     def call(self, command):
@@ -92,11 +99,16 @@ class Host:
         output, _ = process.communicate(timeout=WAIT_SECONDS_MAX)
         return subprocess.CompletedProcess(command, process.returncode, output)
 
-    def shell(self, command, code=0):
-        """Runs a command as an administrator would, shows it, and checks its exit code."""
-        print(f"{self.name}# {command}", flush=True)
+    def show(self, command):
+        """Runs a command as an administrator would, and prints it with its output."""
+        print(f"{self.name}# {command}\n", end="", flush=True)
         result = self.call(command)
         print(result.stdout, end="", flush=True)
+        return result
+
+    def shell(self, command, code=0):
+        """Like `show`, but checks the exit code, and returns the output."""
+        result = self.show(command)
         assert result.returncode == code, f"exit code {result.returncode}, expected {code}"
         return result.stdout
 
