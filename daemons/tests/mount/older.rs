@@ -9,6 +9,7 @@ use crate::support::{TempDir, wait_for};
 use crate::{CHUNKS, chunk_port};
 use mooseng_core::level::Level;
 use rustix::fs::getxattr;
+use serde_json::{Value, json};
 use std::path::Path;
 use std::process::Command;
 
@@ -51,6 +52,10 @@ fn check_fixture(fixtures: &Path, name: &str) {
     let length = getxattr(mounted.path("tree/small"), "user.colour", &mut value[..]).expect("getxattr");
     assert_eq!(&value[..length], b"green");
     super::acls::acls_are_refused(&mounted);
+    let has_records = mounted.cluster.json(&["upgrade", "status"])["level"] != Level::BASE.get();
+    if has_records {
+        check_records(&mounted);
+    }
 
     // Modify the tree. Both old and new data must survive a restart.
     mounted.shell("echo new >> tree/numbers && tail -n 2 tree/deep/second-name > tree/new && sync tree/new");
@@ -71,7 +76,34 @@ fn check_fixture(fixtures: &Path, name: &str) {
     drop(point);
     assert_same(&manifest(fixtures, &mounted), &written);
     assert_eq!(mounted.cluster.json(&["upgrade", "status"])["level"], Level::NEWEST.get());
+    if has_records {
+        check_records(&mounted);
+    }
     mounted.stop();
+}
+
+/// `make` has written each kind of record twice: before the last snapshot, and after it.
+fn check_records(Mounted { cluster, .. }: &Mounted) {
+    let columns = |list: &Value, keys: &[&str]| -> Vec<Value> {
+        let rows = list.as_array().expect("a list").iter();
+        rows.map(|row| keys.iter().map(|key| row[*key].clone()).collect()).collect()
+    };
+    let hosts = columns(&cluster.json(&["node", "ls", "--all"]), &["name", "rack", "state"]);
+    assert_eq!(hosts[3..], [json!(["local4", "a", "removed"]), json!(["local5", "b", "removed"])]);
+    let mut exports = columns(&cluster.json(&["access", "ls"]), &["path", "writable", "squash", "gid"]);
+    exports.sort_by_key(Value::to_string);
+    assert_eq!(exports, ["/journal", "/snapshot"].map(|path| json!([path, true, "all", 1_001])));
+
+    let status =
+        wait_for("the cluster is healthy", || cluster.status(), |status| status["health"] == "HEALTHY");
+    let servers = columns(&status["chunk_servers"], &["server", "maintenance_ms_left"]);
+    assert!(servers.len() == 2 && servers.iter().all(|server| server[1].is_u64()), "{servers:?}");
+    // Without `--force`, this succeeds only for a server that is known to be retired.
+    cluster.run_ok(&["node", "retire", "103"]);
+    let file = cluster.directory().join("backup");
+    let backup = cluster.json(&["backup", "--verify", file.to_str().expect("UTF-8")]);
+    assert_eq!(status["backup"]["index"], backup["index"]);
+    assert!(status["backup"]["held_bytes"].as_u64() >= Some(100_000), "{}", status["backup"]);
 }
 
 fn start(data: TempDir) -> Mounted {
