@@ -229,9 +229,9 @@ fn a_chunk_server_that_cannot_help_is_a_warning() {
     check(Level::Warning, "has not reported", |survey| {
         set_liveness(survey, ChunkServerLiveness::Unspecified)
     });
-    check(Level::Warning, "does not answer", |survey| {
-        _ = survey.chunks.insert(102, Err(CallError::Deadline))
-    });
+    for phrase in ["does not answer", "still count as present"] {
+        check(Level::Warning, phrase, |survey| _ = survey.chunks.insert(102, Err(CallError::Deadline)));
+    }
     check(Level::Warning, "has found 1 damaged part", |survey| {
         survey.chunks.values_mut().flatten().for_each(|reply| reply.damaged = 1)
     });

@@ -167,6 +167,10 @@ pub(super) fn judge_data(topic: &mut Topic, survey: &Survey, report: &LeaderRepo
     if age_ms > FRESH_MS_MAX {
         topic.facts.push(format!("this count began {} ago", human_duration(age_ms)));
     }
+    // The leader needs 3 s to call them silent, and may still hear a server that this computer cannot reach.
+    if survey.chunks.values().any(Result::is_err) {
+        topic.facts.push("parts on servers that do not answer still count as present".to_owned());
+    }
     let list = "`mooseng file ls --unreadable` lists the files";
     if lost > 0 {
         topic.error(format!(
