@@ -15,4 +15,6 @@ mod session;
 mod window;
 
 pub use error::ClientError;
-pub use session::{Answered, Hold, NumberedChange, Session, SessionConfig, SessionLoss, WITHOUT_LIMIT};
+pub use session::{
+    Answered, Hold, LeaderSilence, NumberedChange, Session, SessionConfig, SessionLoss, WITHOUT_LIMIT,
+};

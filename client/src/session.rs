@@ -7,9 +7,11 @@ mod holding;
 mod keep_alive;
 mod locking;
 mod proofs;
+mod silence;
 
 pub use holding::Hold;
 pub(crate) use proofs::ProofStore;
+pub use silence::LeaderSilence;
 
 use crate::cache::{Cache, CacheConfig, CacheOwner, Granted};
 use crate::error::{ClientError, is_unsupported};
@@ -56,6 +58,7 @@ pub struct SessionConfig {
     pub servers: Vec<Address>,
     /// The metadata servers that a leader last reported. They take precedence.
     pub members: MemberList,
+    pub silence: LeaderSilence,
     /// How long an operation may take in all before it ends in
     /// [`ClientError::TimedOut`] or [`ClientError::NotReached`].
     pub operation_timeout: Duration,
@@ -77,6 +80,7 @@ impl SessionConfig {
         Self {
             servers,
             members: MemberList::default(),
+            silence: LeaderSilence::default(),
             operation_timeout: Duration::from_secs(60),
             attempt_timeout: Duration::from_millis(300),
             window: 128,
@@ -583,6 +587,7 @@ impl<'a, E: Env> RetryState<'a, E> {
         let wait = match classify(call(client, deadline).await) {
             Attempt::Answered(reply) => {
                 shared.lock().route.hit();
+                shared.config.silence.on_reply();
                 return Ok(Some(TimedReply { reply, at: now, attempts: self.attempts }));
             }
             Attempt::Fatal(error) => {
@@ -600,6 +605,9 @@ impl<'a, E: Env> RetryState<'a, E> {
             }
             Attempt::Missed { miss, why, maybe_executed } => {
                 self.last = format!("{server}: {why}");
+                if miss != Miss::Overloaded {
+                    shared.config.silence.on_miss(now, &self.last);
+                }
                 let earlier = plant!("refusal-clears-uncertain-attempt", self.maybe_executed, false);
                 self.maybe_executed = earlier || maybe_executed;
                 self.pause(&server, miss)

@@ -5,6 +5,7 @@ pub(super) mod fstab;
 mod health;
 mod log_file;
 mod request;
+mod silence;
 mod source;
 mod token;
 
@@ -148,6 +149,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
             Either::Right(((), _)) => return Ok(()),
         };
         role.set_mount(mount.clone());
+        tokio::spawn(silence::log_changes(env.clone(), request.config.session.silence.clone()));
         let served = async {
             let mounted = Mounted::start(&env, subtree, &place, &request.name, &request.options)?;
             let announced = announce_mount(&env, &request, &place, log_file.as_ref(), detached);
