@@ -64,7 +64,9 @@ impl<'a> Gate<'a> {
         // `map` cannot omit a field, because it changes the type of each.
         let mut reached = Vec::new();
         op.clone().map(|inode| reached.push(self.reach(inode)));
-        reached.into_iter().take(plant!("second-inode-unchecked", usize::MAX, 1)).try_for_each(|one| one)?;
+        let reached = reached.into_iter().take(plant!("second-inode-unchecked", usize::MAX, 1));
+        // `Stale` sorts before `AccessDenied`, so an inode outside the export always decides.
+        reached.filter_map(Result::err).min().map_or(Ok(()), Err)?;
         self.operation(rule, op)
     }
 

@@ -199,7 +199,7 @@ async fn build(mount: &Mount<SimEnv>, area: Area, oracle: &SharedOracle) -> Vec<
         mount.release(handle).await.expect("a calm cluster");
         inodes.push((text, inode));
     }
-    let tool = Op::Create { parent: top, name: name("tool"), mode: 0o6600, umasked: 0, uid: 500, gid: 600 };
+    let tool = Op::Create { parent: top, name: name("tool"), mode: 0o4600, umasked: 0, uid: 500, gid: 600 };
     inodes.push(("tool", mount.change_inode(&Caller::ROOT, &tool).await.expect("a calm cluster").inode));
     let oracle = &mut *lock(oracle);
     oracle.areas.extend(inodes.iter().map(|(_, inode)| (*inode, area)));
