@@ -29,8 +29,8 @@ enum AccessCommand {
         name: String,
         /// A directory of the cluster
         path: NsPath,
-        /// ro (the default) or rw; squash=root (the default), all or none; uid=NUMBER and gid=NUMBER for squashed users;
-        /// deny=OPERATIONS, such as deny=unlink:rmdir
+        /// ro (the default) or rw; squash=root (the default), all or none; uid=NUMBER and gid=NUMBER for squashed
+        /// users; deny=OPERATIONS, such as deny=unlink:rmdir
         options: Vec<String>,
     },
     /// List the exports

@@ -68,7 +68,8 @@ fn owner(path: &Path) -> (u32, u32, u32) {
 fn an_export_confines_its_mount_until_it_is_revoked() {
     let Some(mounted) = Mounted::start("an_export_confines_its_mount_until_it_is_revoked") else { return };
     mounted.shell(
-        "mkdir -p home/anna/photos home/bob; dd if=/dev/urandom of=home/bob/diary bs=200000 count=1; cd home/anna
+        "mkdir -p home/anna/photos home/bob
+         dd if=/dev/urandom of=home/bob/diary bs=200000 count=1 status=none; cd home/anna
          echo cat > photos/cat; chown -R 1000:1000 .; chmod 777 .; echo key > secret; chmod 600 secret
          mkdir -p closed/below; chmod 700 closed",
     );

@@ -202,15 +202,24 @@ pub(super) fn judge_data(topic: &mut Topic, survey: &Survey, report: &LeaderRepo
 
 /// Names the remedy for slices that repair cannot complete. A hostile client can commit such slices.
 pub(super) fn judge_incomplete(topic: &mut Topic, file: &IncompleteFile) {
-    let remedy = "if repair cannot complete them, restore or remove them, and revoke an export that keeps writing such files";
+    let remedy = "if repair cannot complete them, restore or remove them, and revoke an export that \
+                  keeps writing such files";
     let list = "`mooseng file ls --incomplete` lists";
     topic.warn(match file {
         IncompleteFile::Path(path) => {
-            format!("missing parts hold up restarts and drains: {list} {path} and any other such files; {remedy}")
+            format!(
+                "missing parts hold up restarts and drains: {list} {path} and any other such files; {remedy}"
+            )
         }
-        IncompleteFile::Unknown => format!("missing parts hold up restarts and drains: {list} the files; {remedy}"),
-        IncompleteFile::Nameless => "missing parts hold up restarts and drains, but no listed file has them; if that \
-            lasts, end the session that keeps a removed file open (`mooseng session ls`), and take a new backup if you keep one".to_owned(),
+        IncompleteFile::Unknown => {
+            format!("missing parts hold up restarts and drains: {list} the files; {remedy}")
+        }
+        IncompleteFile::Nameless => {
+            "missing parts hold up restarts and drains, but no listed file has them; if that \
+            lasts, end the session that keeps a removed file open (`mooseng session ls`), and take a \
+            new backup if you keep one"
+                .to_owned()
+        }
     });
 }
 
