@@ -15,6 +15,7 @@ use crate::state::{SliceState, State};
 use mooseng_core::capability::{PartRight, Tagged};
 use mooseng_core::export::{Export, ExportRule, Squash};
 use mooseng_core::id::{IdKind, InodeId, SessionId};
+use mooseng_core::level::Level;
 use mooseng_core::namespace::{Access, Acl, Caller, FileKind, Op, Query, Refusal, SET_GID, SET_UID};
 use mooseng_core::plant;
 use std::cell::Cell;
@@ -246,6 +247,10 @@ impl<'a> Gate<'a> {
             return Ok(());
         }
         if inode.kind() == IdKind::File {
+            // A leader of an older build gives an export of `/` no tags, and can lead until level 3.
+            if export.root == InodeId::ROOT && self.state.level() < Level::ACLS {
+                return Ok(());
+            }
             return self.has_tag(Tagged::File(inode));
         }
         // The refusal to search comes last: it must not reveal a directory outside the export.
