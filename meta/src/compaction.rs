@@ -1,7 +1,7 @@
 //! Plans compaction jobs, in which workers move data to new slices. Jobs for inline slices ([`inline`])
 //! alternate with jobs for extents. Extents move for four reasons:
 //!
-//! - a mount with an export waits to read them from a mixed slice ([`demands`]); these jobs come first;
+//! - a mount with an export waits to read them from a mixed slice ([`demands`]); these get two of three jobs;
 //! - most bytes of a slice are dead: it can be deleted when the live ones are elsewhere;
 //! - a slice is not stored in the file's storage class;
 //! - a file is heavily fragmented, and it is idle or the memory for extents runs short.
@@ -207,9 +207,20 @@ impl Planner {
     pub fn next(&mut self, state: &State, now: Instant, wall: WallTime) -> Option<CompactionJob> {
         self.assigned.retain(|_, assigned| assigned.until > now);
         self.inline.check_results(state, now);
-        if let Some(job) = plant!("demand-gets-no-job", self.demanded_job(state, now), None) {
-            return Some(self.assign(job, now));
+        // Other work goes first in every third job, so a demand that keeps failing cannot starve it.
+        if self.last_job.is_multiple_of(3) {
+            self.next_undemanded(state, now, wall).or_else(|| self.next_demanded(state, now))
+        } else {
+            self.next_demanded(state, now).or_else(|| self.next_undemanded(state, now, wall))
         }
+    }
+
+    fn next_demanded(&mut self, state: &State, now: Instant) -> Option<CompactionJob> {
+        let job: Option<CompactionJob> = plant!("demand-gets-no-job", self.demanded_job(state, now), None);
+        job.map(|job| self.assign(job, now))
+    }
+
+    fn next_undemanded(&mut self, state: &State, now: Instant, wall: WallTime) -> Option<CompactionJob> {
         // The two kinds of job alternate, so failing jobs of one kind cannot starve the other.
         let inline_first = self.last_job.is_multiple_of(2);
         if inline_first && let Some(job) = self.inline_job(state, now) {
