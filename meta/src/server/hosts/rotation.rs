@@ -5,6 +5,7 @@ use super::may_renew;
 use crate::group::handle::GroupView;
 use crate::hosts::{HostCommand, RotationProgress, RotationStage};
 use crate::server::MetaServer;
+use crate::state::State;
 use bytes::Bytes;
 use futures::future::{BoxFuture, join_all};
 use mooseng_core::env::{Authority, Clock, Env, sleep};
@@ -96,13 +97,17 @@ impl<E: Env> MetaServer<E> {
         Ok(())
     }
 
-    async fn advance_rotation(&self) -> Result<(), Status> {
+    async fn advance_rotation(self: &Arc<Self>) -> Result<(), Status> {
         let (_, view, state) = self.leading().await?;
         let version = state.authorities().map_or(0, |authorities| authorities.version);
         lock(&self.authority.progress).observe(view.answer.term, version, self.env.clock().now());
         let steps = state.rotation().steps;
         if state.rotation_stage() == RotationStage::Reissuing {
             self.spread_master_key(&view, steps).await;
+        }
+        // The last step deletes the new master key from the state. After a restore, no file may have that key yet.
+        if state.rotation_stage() == RotationStage::Dropping && self.has_old_master_key(&state) {
+            self.save_master_key(steps).await?;
         }
         let now = self.env.clock().now();
         if !lock(&self.authority.progress).may_advance(&state, &view.answer.members, now) {
@@ -121,6 +126,11 @@ impl<E: Env> MetaServer<E> {
             self.env.note(Event::Note("the CA and the master key are replaced".to_owned()));
         }
         Ok(())
+    }
+
+    fn has_old_master_key(&self, state: &State) -> bool {
+        let Some(stored) = self.authority.master_key() else { return false };
+        state.open_authority(self.env.authority(), &stored).is_ok_and(|(_, current)| current != stored)
     }
 
     async fn spread_master_key(&self, view: &GroupView, steps: u64) {
