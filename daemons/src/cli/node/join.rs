@@ -111,7 +111,10 @@ async fn return_to_cluster(
     let host =
         JoiningHost { name: name.clone(), rack: rack.clone(), address: address.clone(), number: number.0 };
     let (enrolment, mut leader) = match redeem(env, files, token, host, timeout).await {
-        Err(_) if is_unknown => return Err(config.already_joined(files)),
+        Err(error) if is_unknown => {
+            let advice = config.already_joined(files);
+            return Err(CliError::Other(format!("{error}; if the token is of another cluster: {advice}")));
+        }
         Ok((enrolment, _)) if enrolment.cluster != config.cluster => return Err(config.already_joined(files)),
         // An unfinished join has its files, and its token is not one for readmission.
         Err(_) if files.unfinished().is_some() => return Ok(()),
