@@ -26,7 +26,7 @@ pub enum ClientError {
     /// The session has reached its limit of open files.
     #[error("too many files are open under this session")]
     TooManyOpen,
-    /// The credential has no export, or its export was revoked.
+    /// The credential has no export, or it or its export was revoked.
     #[error("{what}")]
     Denied { what: String },
     /// The request needs newer servers, or a higher format level.

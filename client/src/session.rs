@@ -35,7 +35,7 @@ use mooseng_net::proto::cluster::{
 use mooseng_net::proto::metadata::{self as wire, MetadataClient};
 use mooseng_net::rpc::backoff::{RetryBudget, RetryConfig};
 use mooseng_net::rpc::route::{MemberList, Miss, Route};
-use mooseng_net::rpc::{CallError, Channel, ChannelConfig, Code};
+use mooseng_net::rpc::{CallError, Channel, ChannelConfig, Code, REMOVED};
 use rand_chacha::ChaCha8Rng;
 use std::collections::{BTreeMap, VecDeque};
 use std::future::Future;
@@ -666,6 +666,9 @@ fn classify<T>(result: Result<T, CallError>) -> Attempt<T> {
             _ if is_unsupported(status) => return Attempt::Fatal(ClientError::Unsupported { what: why }),
             _ => {}
         }
+    }
+    if matches!(&error, CallError::Unreachable(why) if why.contains(REMOVED)) {
+        return Attempt::Fatal(ClientError::Denied { what: REMOVED.to_owned() });
     }
     let maybe_executed = error.maybe_executed();
     let Some(miss) = Miss::of(&error) else { return Attempt::Fatal(ClientError::Refused { what: why }) };
