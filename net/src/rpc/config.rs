@@ -121,7 +121,7 @@ impl Default for ServerConfig {
                 bytes_max: 256 << 20,
             },
             control: Quota {
-                connections_max: 1024,
+                connections_max: 4096,
                 connection_calls_max: 1024,
                 calls_max: 8192,
                 one_way_max: 8192,
