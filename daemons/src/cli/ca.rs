@@ -75,6 +75,9 @@ async fn rotate(env: &RealEnv, settings: ClientSettings, force: bool) -> Result<
         let status = status(leader).await?;
         if status.steps >= end {
             print_line(format_args!("the CA is replaced by {}", to_hex(&status.fingerprint)))?;
+            if force {
+                print_line("admit each skipped host again with `mooseng node token --for NODE`")?;
+            }
             let key = "back up the new master.key of a metadata host now, and take a new backup";
             return print_line(format_args!("{key}; keep the old key for older backups"));
         }

@@ -19,8 +19,8 @@ pub use disk::{RealDisk, RealExtent, RealFile};
 pub use log::LogLevel;
 pub(crate) use net::describe_listen_error;
 pub use net::{Halves, Streams, Tcp, TcpNet, TcpReceiver, TcpSender};
-pub(crate) use tls::Handshakes;
 pub use tls::{Authenticated, Keyring, X509};
+pub(crate) use tls::{FOREIGN_SERVER, Handshakes};
 
 use crate::stderr;
 use log::Log;

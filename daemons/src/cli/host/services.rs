@@ -55,7 +55,11 @@ fn systemctl(arguments: &[&str], config: &HostConfig, with_metadata: bool) -> Re
 
 /// Makes running servers use new credentials now, instead of within a minute.
 pub(in crate::cli) fn restart(files: &HostFiles, config: &HostConfig) -> Result<(), CliError> {
-    if uses_systemd(files) { systemctl(&["try-restart"], config, config.has_metadata) } else { Ok(()) }
+    if uses_systemd(files) {
+        return systemctl(&["try-restart"], config, config.has_metadata);
+    }
+    crate::stderr::log(format_args!("if this host's servers are running, restart them"));
+    Ok(())
 }
 
 /// Like [`start`], for the chunk servers alone.

@@ -33,7 +33,7 @@ pub(super) fn find_missing(
     let Some(authorities) = state.authorities() else { return Ok(None) };
     let host = metadata_host(state, server)?;
     let (authority, _) = state.open_authority(&X509, &read_master_key(master_key)?).map_err(|_| {
-        CredentialError::new(master_key, "does not open the backup's CA; use the master key of this cluster")
+        CredentialError::new(master_key, "does not open the backup's CA; use the master key that the cluster had at the time of the backup")
     })?;
     let usual = |principal: &Principal| credential::directory().join(LocalAuthority::file_name(principal));
     let (meta, operator) = (Principal::meta(server), host.principal(server));
@@ -42,7 +42,11 @@ pub(super) fn find_missing(
         if !path.exists() {
             files.push((path, principal));
         } else if !credentials::load(&path)?.authorities.contains(&authority.certificate) {
-            return Err(CredentialError::new(&path, "belongs to another cluster; move it away").into());
+            return Err(CredentialError::new(
+                &path,
+                "is not from the backup's CA; move this host's .pem files away",
+            )
+            .into());
         }
     }
     let other = Some(Certificate(authorities.other)).filter(|other| !other.0.is_empty());

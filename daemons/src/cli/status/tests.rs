@@ -378,6 +378,19 @@ fn the_advice_fits_hosts_even_without_a_leader() {
 }
 
 #[test]
+fn a_refused_credential_is_no_lost_quorum() {
+    for refusing in [2, 3] {
+        check(Level::Error, "`mooseng node token --for NODE`", |survey| {
+            for index in 0..refusing {
+                stop(survey, index);
+                survey.servers[index].status =
+                    Err(CallError::Unreachable(crate::machine::FOREIGN_SERVER.into()));
+            }
+        });
+    }
+}
+
+#[test]
 fn the_advice_names_the_unit_of_a_known_disk() {
     let mut survey = healthy();
     survey.hosts.push(host_with_disk(101));

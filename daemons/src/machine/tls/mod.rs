@@ -29,6 +29,8 @@ use verifier::Verifier;
 const WRITE_BYTES_MAX: usize = 256 << 10;
 /// Max bytes that are still read from a refused caller.
 const REFUSED_BYTES_MAX: u64 = 16 << 10;
+/// Begins the error for a server whose certificate is from an unknown CA.
+pub(crate) const FOREIGN_SERVER: &str = "the server belongs to another cluster";
 
 static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
     use aws_lc_rs::cipher_suite::{
@@ -173,10 +175,10 @@ impl Keyring {
             (InvalidCertificate(CertificateError::Expired), _) => {
                 "the server's certificate has expired; renew it, or correct this host's clock".to_owned()
             }
-            (InvalidCertificate(_), _) => {
-                "the server belongs to another cluster; use its credential or token, or another address"
-                    .to_owned()
-            }
+            (InvalidCertificate(_), _) => format!(
+                "{FOREIGN_SERVER}; use its credential or token, or another address. After `mooseng ca rotate`, get a \
+                 new credential"
+            ),
             (AlertReceived(CertificateExpired), Some(Claims { principal, validity, .. })) => {
                 format!("the credential of {principal} expired at {}; get a new one", utc(validity.not_after))
             }

@@ -158,7 +158,9 @@ impl<E: Env> MetaServer<E> {
         else {
             return Err(unavailable(NO_STORE));
         };
-        let (_, new) = state.open_authority(self.env.authority(), &old).map_err(|why| unavailable(&why.0))?;
+        let opened = state.open_authority(self.env.authority(), &old);
+        let (_, new) =
+            opened.map_err(|why| unavailable(&format!("{why}; restart it with the current master.key")))?;
         if new == old {
             return Ok(());
         }

@@ -141,7 +141,9 @@ impl<E: Env> MetaServer<E> {
         let unusable = |why: &str| {
             Status::new(
                 Code::Unavailable,
-                format!("metadata server {own}: {why}; copy master.key from another metadata host"),
+                format!(
+                    "metadata server {own}: {why}; copy master.key from another metadata host, and restart it"
+                ),
             )
         };
         let stored = self.authority.master_key().ok_or_else(|| unusable("has no master key"))?;

@@ -3,12 +3,14 @@
 use super::Topic;
 use crate::cli::output::{human_duration, human_size, long_duration};
 use crate::cli::status::survey::{MetaReplies, Survey};
+use crate::machine::FOREIGN_SERVER;
 use mooseng_core::id::ClusterId;
 use mooseng_meta::group::hash_vote::TIE_REMEDY;
 use mooseng_net::proto::admin::MemberHealth;
 use mooseng_net::proto::cluster::{DiskSpaceLevel, GroupStatus, StatusReply};
 use mooseng_net::proto::hosts::{HostStage, HostStatus};
 use mooseng_net::proto::raft::ReplicaState;
+use mooseng_net::rpc::REMOVED;
 use std::collections::BTreeSet;
 
 /// A host that has been silent for less may only be restarting.
@@ -18,11 +20,17 @@ const UNCERTAIN_TAIL: &str = "cannot read its last journal write, and votes agai
     replied. If one is lost for good, restart this server with `mooseng meta --dead-replicas NUMBER`; that may lose \
     the changes in that write";
 
+const REFUSED: &str = "servers run, but do not accept this credential. Check the addresses, or get a new one on a \
+    working host: `mooseng node token --for NODE` for a host, `mooseng credential token operator/NAME` for a person";
+
 pub(super) fn judge(topic: &mut Topic, survey: &Survey) {
     let replies = || survey.servers.iter().filter_map(|server| Some((server, server.status.as_ref().ok()?)));
     if replies().next().is_none() {
         topic.facts.push("no server answers".to_owned());
         topic.facts.extend(survey.servers.iter().filter_map(failure));
+        if is_refused(survey) {
+            return topic.error(REFUSED);
+        }
         let start = if survey.has_hosts() { start_command(survey) } else { "`mooseng meta` or `mooseng up`" };
         return topic.error(format!(
             "start the metadata servers with {start}, or name them with `mooseng status --metadata HOST:PORT`"
@@ -51,6 +59,12 @@ pub(super) fn judge(topic: &mut Topic, survey: &Survey) {
     }
     survey.servers.iter().for_each(|server| judge_address(topic, survey, server));
     survey.hosts.iter().for_each(|host| judge_host(topic, survey, host));
+}
+
+/// Whether a server runs, but it and this command do not accept each other's certificates.
+fn is_refused(survey: &Survey) -> bool {
+    let mut failures = survey.servers.iter().filter_map(failure);
+    failures.any(|why| why.contains(FOREIGN_SERVER) || why.contains(REMOVED))
 }
 
 fn start_command(survey: &Survey) -> &'static str {
@@ -108,6 +122,7 @@ fn judge_quorum(topic: &mut Topic, survey: &Survey) {
         {
             topic.error(format!("no majority decides which state is right; {TIE_REMEDY}"));
         }
+        None if is_refused(survey) => topic.error(REFUSED),
         _ if available < needed => {
             topic.error(format!(
                 "no quorum: it takes {needed} of the voters; start them with {start}. If they are lost for good, \
