@@ -167,7 +167,10 @@ fn format_event(event: &Event) -> Option<String> {
         }
         Event::Fenced { group, replica, reason } => format!("{group}/{replica} is fenced: {reason}"),
         Event::WriteBackFailed { file, why, .. } => {
-            format!("{file:?}: write-back failed: {why}")
+            format!(
+                "inode {0}: write-back failed: {why}; `find MOUNTPOINT -inum {0}` names the file",
+                file.raw()
+            )
         }
         Event::DiskSpace { group, replica, short: true, free_bytes, reserved_bytes } => format!(
             "{group}/{replica}: disk nearly full: {free_bytes} bytes free, {reserved_bytes} reserved for \
