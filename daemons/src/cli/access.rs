@@ -99,7 +99,9 @@ fn parse_rule(options: &[String]) -> Result<ExportRule, String> {
                 rule.denied = rule.denied.iter().chain(parse_operations(text)?.iter()).collect()
             }
             _ => {
-                return Err(format!("{option}: unknown option; use ro, rw, squash=, uid=, gid= or deny=A:B"));
+                return Err(format!(
+                    "{option}: unknown option; use ro, rw, squash=, uid=, gid= or deny=A:B (with colons)"
+                ));
             }
         }
     }

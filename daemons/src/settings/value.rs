@@ -127,8 +127,10 @@ impl FromText for ByteSize {
 fn split_unit(text: &str) -> Result<(u64, &str), String> {
     let digits = text.find(|letter: char| !letter.is_ascii_digit()).unwrap_or(text.len());
     let (number, unit) = text.split_at(digits);
-    let number = number.parse().map_err(|_| "does not begin with a whole number".to_owned())?;
-    Ok((number, unit.trim()))
+    if number.is_empty() || unit.starts_with('.') {
+        return Err("does not begin with a whole number".to_owned());
+    }
+    Ok((number.parse().map_err(|_| "is too large".to_owned())?, unit.trim()))
 }
 
 /// A non-empty, comma-separated list. Order is preserved.

@@ -110,7 +110,9 @@ pub enum HostRefusal {
     TokenForOtherHost,
     #[error("name: another host has this name; choose one with --name, or use `mooseng node replace`")]
     NameTaken,
-    #[error("name: is reserved for hosts and servers; choose another")]
+    #[error(
+        "name: is reserved for hosts and servers; choose another, or end a host with `mooseng node remove`"
+    )]
     NameReserved,
     #[error("name: was revoked for good; choose another")]
     NameRevoked,

@@ -11,7 +11,7 @@ use crate::credentials::LocalAuthority;
 use crate::machine::X509;
 use clap::{ArgMatches, Command, Subcommand, ValueHint};
 use mooseng_core::env::Authority;
-use mooseng_core::identity::{Principal, Role};
+use mooseng_core::identity::Principal;
 use mooseng_meta::hosts::Grant;
 use mooseng_net::hosts::{Enrolment, LeaderError};
 use mooseng_net::proto::hosts::{RevokeIdentityRequest, revoke_identity_request};
@@ -54,9 +54,8 @@ fn parse_revocable(text: &str) -> Result<Principal, String> {
 }
 
 fn parse_person(text: &str) -> Result<Principal, String> {
-    let principal: Principal = text.parse().map_err(|error| format!("{error}"))?;
-    match principal.role() {
-        Role::Operator | Role::Reader => Ok(principal),
+    match text.split_once('/') {
+        Some(("operator" | "reader", _)) => text.parse().map_err(|error| format!("{error}")),
         _ => Err("use operator/NAME or reader/NAME".to_owned()),
     }
 }
