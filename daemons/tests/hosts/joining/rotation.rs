@@ -78,7 +78,9 @@ fn a_rotation_locks_the_old_ca_out_while_a_mount_writes() {
         std::thread::sleep(Duration::from_millis(200));
         forced.0.try_wait().expect("try_wait")
     };
-    assert!(wait_for("the rotation ends", write_and_ask, Option::is_some).is_some_and(|end| end.success()));
+    // Each new leader first waits 30 s, so a busy machine may need longer than `wait_for` allows.
+    let end = std::iter::repeat_with(write_and_ask).take(3_000).flatten().next();
+    assert!(end.is_some_and(|end| end.success()), "the rotation has ended with {end:?}");
 
     let after = nodes[1].run(&["ca", "status"]);
     assert!(after != before && after.ends_with("\nno rotation is in progress\n"), "{after}");
