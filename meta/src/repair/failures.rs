@@ -7,7 +7,7 @@ use super::{Order, Reason, Urgency};
 use mooseng_core::id::{ServerId, SliceId};
 use mooseng_core::plant;
 use mooseng_core::time::Instant;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// How long a failure is remembered.
@@ -59,8 +59,14 @@ impl Failures {
         assert_eq!(orders.len(), succeeded.len(), "every order has a result");
         let with_result =
             |result: bool| orders.iter().zip(succeeded).filter(move |(_, succeeded)| **succeeded == result);
+        let working: BTreeSet<ServerId> = with_result(true).map(|(order, _)| order.target).collect();
         for (order, _) in with_result(false) {
-            self.slices.entry((order.slice.slice, order.target)).or_default().repeat(now);
+            let failure = self.slices.entry((order.slice.slice, order.target)).or_default();
+            // A target that has done other orders may only have had too many, so the pause does not grow.
+            if working.contains(&order.target) {
+                failure.pauses = 0;
+            }
+            failure.repeat(now);
             // The sources may be too damaged, which is not the target's fault.
             if order.reason == Reason::Damaged {
                 continue;
@@ -70,9 +76,7 @@ impl Failures {
             failure.repeat(now);
         }
         // One success shows that a target works, even if other orders failed.
-        for (order, _) in with_result(true) {
-            self.targets.remove(&order.target);
-        }
+        self.targets.retain(|target, _| !working.contains(target));
         // A round's failures have the same time, so each scan forgets a whole round.
         while self.slices.len() > FAILURES_MAX {
             let oldest = self.slices.values().map(|failure| failure.at).min();

@@ -127,6 +127,22 @@ fn a_failed_move_is_repeated_after_growing_pauses() {
     assert_eq!(tried, [0, 1, 3, 7, 15, 31]);
 }
 
+#[test]
+fn a_target_that_takes_one_move_per_round_gets_the_others_without_growing_pauses() {
+    let mut cluster = Cluster::new();
+    (1..=8).for_each(|counter| _ = cluster.slice(counter, "copies=3", &[1, 2, 3]));
+    cluster.drain(1);
+    cluster.wait(60, &[1, 2, 3, 4]);
+    for left in (1..=8).rev() {
+        let orders = cluster.plan().orders;
+        assert_eq!(orders.len(), left);
+        cluster.state.assign_part(orders[0].slice.slice, orders[0].index, Some(orders[0].target));
+        let succeeded: Vec<bool> = (0..left).map(|index| index == 0).collect();
+        cluster.failures.record(&orders, &succeeded, cluster.now);
+        cluster.wait(1, &[1, 2, 3, 4]);
+    }
+}
+
 /// Repair fails 20 times a second for five seconds. Then the part's server returns, and the part only has to move.
 #[test]
 fn quick_failures_of_a_repair_delay_a_move_no_longer_than_they_lasted() {
