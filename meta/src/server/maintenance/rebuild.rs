@@ -15,6 +15,7 @@ use mooseng_core::identity::Principal;
 use mooseng_core::time::Instant;
 use mooseng_core::{plant, probe};
 use mooseng_net::proto::chunk::{PartOutcome, PartSource, RebuildPartRequest};
+use mooseng_net::rpc::CallError;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -25,6 +26,9 @@ const INLINE_SLICES_MAX: usize = 1_000;
 /// How often, and at which interval, the new location of a part is offered to an overloaded group.
 const COMMIT_TRIES: u32 = 10;
 const COMMIT_PAUSE: Duration = Duration::from_millis(50);
+/// How often, and at which interval, an order is offered to a full send queue. That is no failure of its target.
+const SEND_TRIES: u32 = 40;
+const SEND_PAUSE: Duration = Duration::from_millis(5);
 /// The size of a slice's record, which determines the cost of planning.
 const SLICE_BYTES: usize = 40;
 
@@ -131,7 +135,14 @@ impl<E: Env> MaintenanceRound<'_, E> {
             sources: order.from.iter().filter_map(source).collect(),
         };
         let deadline = self.now() + self.server.config.maintenance.rebuild_timeout;
-        let reply = client.rebuild(&request, deadline).await;
+        let mut reply = client.rebuild(&request, deadline).await;
+        for _ in 1..SEND_TRIES {
+            if !matches!(reply, Err(CallError::Overloaded)) {
+                break;
+            }
+            sleep(&self.server.env, SEND_PAUSE).await;
+            reply = client.rebuild(&request, deadline).await;
+        }
         let rebuilt = reply.is_ok_and(|reply| reply.outcome == PartOutcome::Done as i32);
         if !plant!("part-moved-before-rebuild", rebuilt, true) {
             probe!("a part could not be rebuilt");
