@@ -10,16 +10,16 @@ mod enabled {
     use std::collections::{BTreeMap, BTreeSet};
 
     thread_local! {
-        static ACTIVE: Cell<Option<&'static str>> = const { Cell::new(None) };
+        static ACTIVE: RefCell<Vec<String>> = const { RefCell::new(Vec::new()) };
         static REACHED: Cell<u64> = const { Cell::new(0) };
         static PLACES: RefCell<Option<BTreeSet<&'static str>>> = const { RefCell::new(None) };
         static PROBES: RefCell<BTreeMap<&'static str, u64>> = const { RefCell::new(BTreeMap::new()) };
         static NEW_PROBES: RefCell<Vec<&'static str>> = const { RefCell::new(Vec::new()) };
     }
 
-    /// Activates one planted bug, or none, on this thread and resets the hit count.
-    pub fn activate(name: Option<&'static str>) {
-        ACTIVE.set(name);
+    /// Activates exactly these planted bugs on this thread, and resets the hit count.
+    pub fn activate<'a>(names: impl IntoIterator<Item = &'a str>) {
+        ACTIVE.set(names.into_iter().map(str::to_owned).collect());
         REACHED.set(0);
     }
 
@@ -31,7 +31,7 @@ mod enabled {
         result
     }
 
-    /// How often the active bug was hit since its activation.
+    /// How often the active bugs were hit since their activation.
     pub fn reached() -> u64 {
         REACHED.get()
     }
@@ -45,7 +45,7 @@ mod enabled {
     /// Whether this bug is active. If so, counts a hit.
     pub fn active(name: &'static str) -> bool {
         PLACES.with_borrow_mut(|places| places.as_mut().map(|places| places.insert(name)));
-        let active = ACTIVE.get() == Some(name);
+        let active = ACTIVE.with_borrow(|active| active.iter().any(|active| active == name));
         if active {
             REACHED.set(REACHED.get() + 1);
         }

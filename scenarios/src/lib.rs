@@ -7,6 +7,7 @@ pub mod determinism;
 pub mod exhaustive;
 pub mod filter;
 pub mod output;
+pub mod search;
 pub mod source;
 pub mod story;
 pub mod sweep;

@@ -3,6 +3,8 @@
 
 use clap::{Args, Parser, Subcommand};
 use mooseng_scenarios::filter::TraceFilter;
+use mooseng_scenarios::search::Search;
+use mooseng_scenarios::source::PLANTED;
 use mooseng_scenarios::sweep::{Sweep, run_caught, shrink_counting};
 use mooseng_scenarios::{SCENARIOS, bench, bugs, determinism, draw, errln, exhaustive, outln, output};
 use mooseng_sim::oracle::Violation;
@@ -10,6 +12,7 @@ use mooseng_sim::plan::Plan;
 use mooseng_sim::run::{Report, RunOptions};
 use std::path::PathBuf;
 use std::process::ExitCode;
+use std::time::Duration;
 
 #[derive(Parser)]
 #[command(name = "cargo sim", about = "Run whole clusters in a deterministic simulator with fault injection")]
@@ -53,6 +56,8 @@ enum SimCommand {
         #[arg(long, default_value_t = cores())]
         threads: usize,
     },
+    /// Find the scenarios and oracles that catch new planted bugs.
+    Search(SearchArgs),
     /// Measure the simulator's speed relative to its bare executor.
     Bench {
         #[arg(long, default_value_t = 400)]
@@ -104,7 +109,7 @@ struct SweepArgs {
     /// The first seed.
     #[arg(long, default_value = "0", value_parser = parse_number)]
     from: u64,
-    /// Plant this bug.
+    /// Plant this bug, or several that are separated by commas.
     #[arg(long)]
     bug: Option<String>,
     #[arg(long)]
@@ -117,6 +122,28 @@ struct SweepArgs {
     /// Also fail if a fault kind was never injected or a probe never reached.
     #[arg(long)]
     complete: bool,
+}
+
+#[derive(Args)]
+struct SearchArgs {
+    /// The bugs, separated by commas. They need not be listed in sim/src/bugs.rs yet.
+    bugs: String,
+    /// The scenarios, separated by commas; all by default.
+    #[arg(long, value_parser = SCENARIOS, value_delimiter = ',', default_values = SCENARIOS, hide_default_value = true)]
+    scenarios: Vec<String>,
+    /// Max seeds of each scenario.
+    #[arg(long, default_value_t = 2_000)]
+    seeds: u64,
+    /// The first seed.
+    #[arg(long, default_value = "0", value_parser = parse_number)]
+    from: u64,
+    /// Max processor time of each scenario.
+    #[arg(long, default_value_t = 600)]
+    seconds: u64,
+    #[arg(long)]
+    json: bool,
+    #[arg(long, default_value_t = cores())]
+    threads: usize,
 }
 
 #[derive(Args)]
@@ -147,7 +174,7 @@ struct PlanSource {
     /// A plan file, instead of a seed.
     #[arg(long, conflicts_with = "seed")]
     plan: Option<PathBuf>,
-    /// Plant this bug.
+    /// Plant this bug, or several that are separated by commas.
     #[arg(long)]
     bug: Option<String>,
 }
@@ -196,6 +223,7 @@ fn dispatch(command: SimCommand) -> Result<bool, String> {
             }
             Ok(print_scores(&scores, json))
         }
+        SimCommand::Search(args) => search(args),
         SimCommand::Bench { seeds, json, threads } => {
             let speed = bench::measure(seeds, threads);
             print_as(json, &speed);
@@ -235,9 +263,24 @@ fn print_as<T: serde::Serialize + std::fmt::Display>(json: bool, value: &T) {
 
 fn planted(plan: Plan, bug: Option<&str>) -> Result<Plan, String> {
     let Some(bug) = bug else { return Ok(plan) };
-    let known = mooseng_sim::bugs::find(bug)
-        .ok_or_else(|| format!("unknown bug {bug:?}: `cargo sim bugs` lists them"))?;
-    Ok(plan.with_bug(known.name))
+    planted_names(bug)?;
+    Ok(plan.with_bug(bug))
+}
+
+/// Splits a list of bugs, and checks that the source has each.
+fn planted_names(bugs: &str) -> Result<Vec<String>, String> {
+    match bugs.split(',').find(|bug| !PLANTED.contains(bug)) {
+        Some(bug) => Err(format!("unknown bug {bug:?}: `cargo sim bugs` lists them")),
+        None => Ok(bugs.split(',').map(str::to_owned).collect()),
+    }
+}
+
+fn search(args: SearchArgs) -> Result<bool, String> {
+    let SearchArgs { bugs, scenarios, seeds, from, seconds, json, threads } = args;
+    let (bugs, seeds) = (planted_names(&bugs)?, from..from.saturating_add(seeds));
+    let catches = Search { bugs, scenarios, seeds, time_max: Duration::from_secs(seconds), threads }.run();
+    print_as(json, &catches);
+    Ok(catches.missed.is_empty())
 }
 
 fn sweep(args: &SweepArgs) -> Result<bool, String> {

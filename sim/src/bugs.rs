@@ -20,12 +20,6 @@ pub fn find(name: &str) -> Option<&'static Bug> {
     BUGS.iter().chain(CONTROLS).chain(others).find(|bug| bug.name == name)
 }
 
-/// Finds the name of any planted bug or control, including those that dedicated tests catch.
-pub fn find_name(name: &str) -> Option<&'static str> {
-    let elsewhere = || BUGS_ELSEWHERE.iter().map(|(bug, _)| *bug).find(|bug| *bug == name);
-    find(name).map(|bug| bug.name).or_else(elsewhere)
-}
-
 /// The planted bugs that the `swarm` scenario must catch.
 pub const BUGS: &[Bug] = &[
     bug("damaged-batch-taken-for-torn", PERSISTENCE_ORACLES),

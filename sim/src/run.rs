@@ -162,10 +162,9 @@ impl Report {
 
 /// Runs a plan under each of its schedules until one fails. A panic is a failure of the oracle `panic`.
 pub fn run(plan: &Plan, options: &RunOptions) -> Report {
-    let planted = plan.planted.as_deref().and_then(crate::bugs::find_name);
     let mut last = Report::default();
     for schedule in &plan.schedules {
-        plant::activate(planted);
+        plant::activate(plan.planted.iter().flat_map(|names| names.split(',')));
         drop(plant::take_probes());
 
         last = match plan.story.as_str() {

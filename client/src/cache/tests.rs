@@ -720,7 +720,7 @@ const PLANTED: &[(&str, Check)] = &[
 fn every_planted_bug_is_detected() {
     for (bug, check) in PLANTED {
         assert!(check(), "{bug}: check fails without the bug");
-        mooseng_core::plant::activate(Some(bug));
+        mooseng_core::plant::activate(Some(*bug));
         let passed = check();
         let reached = mooseng_core::plant::reached();
         mooseng_core::plant::activate(None);

@@ -144,7 +144,7 @@ fn every_part_has_its_own_server() -> bool {
 fn every_planted_bug_is_caught() {
     for (name, check) in PLANTED {
         assert!(check(), "the check for {name} fails without the bug");
-        plant::activate(Some(name));
+        plant::activate(Some(*name));
         let passed = check();
         let reached = plant::reached();
         plant::activate(None);

@@ -1,9 +1,11 @@
-//! The search for a planted bug skips the seeds that cannot catch it, and no others.
+//! The searches for planted bugs: which seeds they skip, and which bug they blame for a failure.
 
 use mooseng_scenarios::bugs::{Places, SearchConfig, score};
+use mooseng_scenarios::search::Search;
 use mooseng_sim::bugs::find;
 use mooseng_sim::plan::Plan;
 use mooseng_sim::run::{RunOptions, run};
+use std::time::Duration;
 
 const SEEDS: u64 = 12;
 
@@ -33,4 +35,15 @@ fn exactly_the_seeds_that_do_not_reach_a_bug_are_skipped() {
         known.iter().filter(|((_, seed), reached)| *seed < second.seeds && !reached.contains(name));
     assert_eq!(second.skipped, unreached.count() as u64);
     assert!(second.skipped > 0);
+}
+
+#[test]
+fn a_search_for_several_bugs_blames_only_those_that_fail_alone() {
+    let bugs = ["control-small-chunks", "link-keeps-ctime", "chown-keeps-setuid"].map(str::to_owned).to_vec();
+    let search =
+        Search { bugs, scenarios: vec!["swarm".into()], seeds: 0..40, time_max: Duration::MAX, threads: 1 };
+    let catches = search.run();
+    assert_eq!(Vec::from_iter(catches.missed.keys()), ["control-small-chunks"], "{catches}");
+    assert!(catches.missed["control-small-chunks"] > 0, "{catches}");
+    assert_eq!(catches.caught["link-keeps-ctime"].oracle, "times");
 }

@@ -269,7 +269,7 @@ mod tests {
         let mut planted = 0;
         for (bug, _) in own {
             planted += 1;
-            plant::activate(Some(bug));
+            plant::activate(Some(*bug));
             let found = store(3);
             plant::activate(None);
             assert!(found.is_err(), "{bug} was not found");

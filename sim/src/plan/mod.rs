@@ -52,7 +52,7 @@ pub struct Plan {
     pub seed: u64,
     /// Seeds for the task order. A plan fails if it fails under any of them.
     pub schedules: Vec<u64>,
-    /// The planted bug that is switched on.
+    /// The planted bugs that are switched on, separated by commas.
     pub planted: Option<String>,
     pub budget: FaultBudget,
     pub topology: Topology,
