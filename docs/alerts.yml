@@ -57,6 +57,11 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations: {summary: "{{ $value }} parts cannot leave draining servers. Run `mooseng status`."}
+      - alert: MooseNGRotationStuck
+        expr: mooseng_cluster_ca_rotation_stuck == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations: {summary: "The rotation of the CA is stuck. Run `mooseng status`."}
       - alert: MooseNGMountDisconnected
         expr: mooseng_mount_metadata_up == 0
         for: 1m

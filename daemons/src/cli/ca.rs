@@ -1,4 +1,4 @@
-//! `mooseng ca`: replaces the cluster's CA and master key, and shows how far that is.
+//! `mooseng ca`: replaces the cluster's CA and master key, and shows how far that is. Its words also serve `status`.
 
 use super::client::{ClientSettings, parse_subcommand, run_client, with_subcommands};
 use super::failure::CliError;
@@ -14,6 +14,7 @@ use mooseng_meta::hosts::RotationStage;
 use mooseng_net::hosts::to_hex;
 use mooseng_net::proto::hosts::{RotateAuthorityRequest, RotationStatusReply, RotationStatusRequest};
 use mooseng_net::rpc::route::MemberList;
+use serde_json::{Value, json};
 use std::time::Duration;
 
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -33,7 +34,11 @@ enum CaCommand {
         force: bool,
     },
     /// Show the CA, the step of a rotation, and the members that it waits for
-    Status,
+    Status {
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+    },
 }
 
 pub(super) fn command() -> Command {
@@ -44,8 +49,11 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
     let (settings, subcommand) = parse_subcommand(matches)?;
     run_client(settings, async |env, settings| match subcommand {
         CaCommand::Rotate { force } => rotate(&env, settings, force).await,
-        CaCommand::Status => {
+        CaCommand::Status { json } => {
             let status = status(&mut Leader::new(&env, settings)).await?;
+            if json {
+                return print_line(format_args!("{:#}", to_json(&status)));
+            }
             print_line(format_args!("CA {}", to_hex(&status.fingerprint)))?;
             print_line(step(&status))?;
             awaited(&status).into_iter().try_for_each(print_line)
@@ -96,7 +104,7 @@ async fn rotate(env: &RealEnv, settings: ClientSettings, force: bool) -> Result<
     }
 }
 
-fn step(status: &RotationStatusReply) -> String {
+pub(super) fn step(status: &RotationStatusReply) -> String {
     let step = match RotationStage::after(status.steps) {
         RotationStage::Idle => "no rotation is in progress",
         RotationStage::Announced => "step 1 of 3: the members learn the new CA",
@@ -106,11 +114,31 @@ fn step(status: &RotationStatusReply) -> String {
     format!("{step}{}", if status.forced { " (forced)" } else { "" })
 }
 
-fn awaited(status: &RotationStatusReply) -> Vec<String> {
+pub(super) fn awaited(status: &RotationStatusReply) -> Vec<String> {
     let lines = status.awaited.iter().map(|member| {
         let host = if member.host.is_empty() { String::new() } else { format!(" on {}", member.host) };
         escaped(&format!("waiting for {}{host}, which {}", member.principal, member.reason))
     });
     let more = status.awaited_count.saturating_sub(status.awaited.len() as u64);
     lines.chain((more > 0).then(|| format!("waiting for {more} more"))).collect()
+}
+
+/// From 1 to 3, or 0 if no rotation is in progress.
+pub(super) fn step_number(status: &RotationStatusReply) -> u64 {
+    status.steps % RotationStage::ALL.len() as u64
+}
+
+pub(super) fn to_json(status: &RotationStatusReply) -> Value {
+    let awaited = status.awaited.iter().map(|member| {
+        let host = (!member.host.is_empty()).then_some(&member.host);
+        json!({ "principal": member.principal, "host": host, "reason": member.reason })
+    });
+    json!({
+        "fingerprint": to_hex(&status.fingerprint),
+        "step": step_number(status),
+        "forced": status.forced,
+        "stuck": status.stuck,
+        "awaited": awaited.collect::<Vec<_>>(),
+        "awaited_count": status.awaited_count,
+    })
 }

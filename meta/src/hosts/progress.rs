@@ -11,6 +11,7 @@ use mooseng_core::id::ServerId;
 use mooseng_core::identity::Principal;
 use mooseng_core::plant;
 use mooseng_core::time::Instant;
+use mooseng_net::proto::hosts::Authorities;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -28,6 +29,8 @@ pub(crate) struct RotationProgress {
     listening: Instant,
     /// The version of the CAs, and when this leader first saw it.
     version: (u64, Instant),
+    /// When the term or the version last changed.
+    changed: Instant,
     /// The version and the time of each process's last report.
     reports: BTreeMap<Principal, BTreeMap<u64, (u64, Instant)>>,
     /// For the current version: whether each metadata server has stored the master key, or why not.
@@ -37,11 +40,23 @@ pub(crate) struct RotationProgress {
 impl RotationProgress {
     pub(crate) fn new(window: Duration) -> Self {
         let (reports, master_keys, zero) = (BTreeMap::new(), BTreeMap::new(), Instant::ZERO);
-        Self { window, term: 0, observed: zero, listening: zero, version: (0, zero), reports, master_keys }
+        Self {
+            window,
+            term: 0,
+            observed: zero,
+            listening: zero,
+            version: (0, zero),
+            changed: zero,
+            reports,
+            master_keys,
+        }
     }
 
     /// The leader calls this several times per window.
     pub(crate) fn observe(&mut self, term: u64, version: u64, now: Instant) {
+        if (term, version) != (self.term, self.version.0) {
+            self.changed = now;
+        }
         if term != self.term || now.since(self.observed) > self.window / 2 {
             (self.term, self.listening) = (term, now);
         }
@@ -99,6 +114,13 @@ impl RotationProgress {
         let silent = silent.filter(|_| plant!("rotation-skips-silent-servers", true, false));
         awaited.extend(silent.map(|principal| (principal, SILENT.to_owned())));
         awaited
+    }
+
+    /// Has this leader waited two windows for one step? A new leader, or a process that has ended, costs only one.
+    pub(crate) fn is_stuck(&self, state: &State, term: u64, now: Instant) -> bool {
+        let is_observed =
+            |current: Authorities| current.rotating && (term, current.version) == (self.term, self.version.0);
+        state.authorities().is_some_and(is_observed) && now.since(self.changed) >= 2 * self.window
     }
 
     /// A forced rotation skips silent members at once, and the others after one window. It never skips a majority of

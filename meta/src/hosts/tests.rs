@@ -207,4 +207,12 @@ fn a_forced_rotation_still_needs_a_majority_of_the_voters() {
         progress.report(Principal::meta(ServerId(server)), server, 1, now);
         assert_eq!(progress.may_advance(&cluster.state, &members, now), may_advance);
     }
+    let (version, late) = (cluster.state.authorities().unwrap().version, now + 2 * window);
+    progress.observe(2, version, now);
+    progress.observe(2, version, late);
+    let stuck = [(2, now + window), (2, late), (3, late)]
+        .map(|(term, at)| progress.is_stuck(&cluster.state, term, at));
+    assert_eq!(stuck, [false, true, false], "only a long wait of this leader counts");
+    cluster.apply(HostCommand::AdvanceRotation { steps: 1 }).unwrap();
+    assert!(!progress.is_stuck(&cluster.state, 2, late), "the next step has just begun");
 }

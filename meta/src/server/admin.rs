@@ -6,6 +6,7 @@ use crate::command::{CommandKind, RebalanceChange, Reply};
 use crate::files::request::ReadRequest;
 use crate::group::handle::{Denied, GroupView};
 use crate::health::{self, HealthPass, HealthView, SliceHealth};
+use crate::hosts::RotationStage;
 use crate::registry::{Registry, ServerSpace};
 use crate::repair::{RepairSpeed, awaited_server};
 use crate::state::{Rebalance, RebalancePhase, Setting, State};
@@ -94,6 +95,9 @@ impl<E: Env> AdminService<E> {
             rebalance: self.rebalance_report(&state, &registry, now),
             ..LeaderReport::default()
         };
+        if state.rotation_stage() != RotationStage::Idle {
+            report.rotation = Some(self.server.rotation_report(&group, &state)?);
+        }
         if let Some(view) = HealthView::new(&state, registry, now) {
             let (counter, bytes) =
                 (self.server.health.clone(), state.live.len().min(RECORDS_MAX) * RECORD_BYTES);

@@ -2,8 +2,8 @@
 //! reflect what clients see.
 
 use super::changes::HealthChanges;
-use crate::cli::rebalance;
 use crate::cli::status::space_warning;
+use crate::cli::{ca, rebalance};
 use crate::http::{Metrics, Monitored};
 use crate::machine::RealEnv;
 use futures::FutureExt;
@@ -152,6 +152,8 @@ fn cluster_metrics(health: &HealthReply) -> String {
         ("dead_bytes", report.bytes_dead),
         ("slices_garbage", report.garbage),
         ("slices_counted", u64::from(report.slices.is_some())),
+        ("ca_rotation_step", report.rotation.as_ref().map_or(0, ca::step_number)),
+        ("ca_rotation_stuck", u64::from(report.rotation.as_ref().is_some_and(|rotation| rotation.stuck))),
     ] {
         metrics.gauge(&format!("mooseng_cluster_{name}"), [value]);
     }

@@ -4,7 +4,7 @@ use super::survey::{MetaReplies, Survey};
 use super::verdict::Verdict;
 use crate::calendar::utc;
 use crate::cli::client::liveness_name;
-use crate::cli::rebalance;
+use crate::cli::{ca, rebalance};
 use mooseng_core::time::WallTime;
 use mooseng_net::proto::admin::{ChunkServerHealth, LeaderReport};
 use mooseng_net::proto::cluster::{DiskSpaceLevel, GroupStatus};
@@ -25,6 +25,7 @@ pub(super) fn report(survey: &Survey, verdict: &Verdict) -> Value {
         "slices": survey.report().and_then(slices),
         "backup": survey.report().and_then(backup),
         "rebalance": survey.report().and_then(rebalance::to_json),
+        "ca_rotation": survey.report().and_then(|report| report.rotation.as_ref()).map(ca::to_json),
     })
 }
 

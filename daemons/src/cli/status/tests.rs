@@ -9,7 +9,7 @@ use mooseng_net::proto::admin::{
 };
 use mooseng_net::proto::chunk::ChunkStatusReply;
 use mooseng_net::proto::cluster::{ChunkServerLiveness, DiskSpaceLevel, GroupStatus, StatusReply};
-use mooseng_net::proto::hosts::{HostDisk, HostStage, HostStatus};
+use mooseng_net::proto::hosts::{AwaitedMember, HostDisk, HostStage, HostStatus, RotationStatusReply};
 use mooseng_net::proto::raft::ReplicaState;
 use mooseng_net::rpc::{CallError, Status};
 
@@ -260,6 +260,26 @@ fn a_drain_is_a_warning_only_if_it_cannot_finish() {
         check(level, phrase, |survey| {
             let chunk = &mut report(survey).chunk_servers[0];
             (chunk.draining, chunk.drain) = (true, drain);
+        });
+    }
+}
+
+#[test]
+fn a_rotation_of_the_ca_is_a_warning_only_if_it_is_stuck() {
+    let member =
+        AwaitedMember { principal: "chunk/105".into(), host: "node5".into(), reason: "is off".into() };
+    let waiting = RotationStatusReply { steps: 6, awaited: vec![member], ..Default::default() };
+    let stuck = RotationStatusReply { stuck: true, ..waiting.clone() };
+    for (rotation, level, phrase) in [
+        (waiting, Level::Healthy, "the CA is being replaced, step 2 of 3"),
+        (stuck.clone(), Level::Warning, "stuck, waiting for chunk/105 on node5, which is off"),
+        (stuck.clone(), Level::Warning, "`mooseng ca rotate --force`"),
+        (RotationStatusReply { forced: true, ..stuck.clone() }, Level::Warning, "a majority of the voters"),
+        (RotationStatusReply { awaited: Vec::new(), ..stuck }, Level::Warning, "master.key"),
+    ] {
+        check(level, phrase, |survey| {
+            report(survey).rotation = Some(rotation);
+            assert_eq!(json::report(survey, &Verdict::of(survey))["ca_rotation"]["step"], 2);
         });
     }
 }

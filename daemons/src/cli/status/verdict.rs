@@ -62,6 +62,7 @@ impl Verdict {
         let [of_metadata, of_chunk_servers, of_data] = &mut topics;
         metadata::judge(of_metadata, survey);
         if let Some(report) = survey.report() {
+            report.rotation.iter().for_each(|rotation| metadata::judge_rotation(of_metadata, rotation));
             storage::judge_servers(of_chunk_servers, survey, report);
             storage::judge_data(of_data, survey, report);
             survey.incomplete.iter().for_each(|file| storage::judge_incomplete(of_data, file));

@@ -6,6 +6,7 @@ use crate::mount::can_mount;
 use crate::support::{KillOnDrop, TempDir, wait_for};
 use mooseng::credentials;
 use rustix::mount::{UnmountFlags, unmount};
+use serde_json::Value;
 use std::fs;
 use std::io::Write;
 use std::path::PathBuf;
@@ -70,6 +71,9 @@ fn a_rotation_locks_the_old_ca_out_while_a_mount_writes() {
     let is_held =
         |text: &String| text.contains("step 1 of 3") && text.contains("waiting for meta/3 on node3");
     wait_for("the rotation waits for node3", || nodes[1].run(&["ca", "status"]), is_held);
+    nodes[1].expect(1, &["the CA is being replaced, step 1 of 3"]);
+    let json: Value = serde_json::from_str(&nodes[1].run(&["ca", "status", "--json"])).expect("JSON");
+    assert!(json["step"] == 1 && json["forced"] == false, "{json}");
     drop(first);
     let (mut forced, mut written) = (rotate(&["ca", "rotate", "--force"]), 0_u8);
     let write_and_ask = || {

@@ -195,10 +195,21 @@ impl<E: Env> MetaServer<E> {
     }
 
     pub(super) async fn rotation_status(&self) -> Result<RotationStatusReply, Status> {
-        let (_, state) = self.confirmed_state().await?;
+        let (view, state) = self.confirmed_state().await?;
+        self.rotation_report(&view, &state)
+    }
+
+    pub(in crate::server) fn rotation_report(
+        &self,
+        view: &GroupView,
+        state: &State,
+    ) -> Result<RotationStatusReply, Status> {
         let signing = &state.authority().ok_or_else(super::signer::no_authority)?.certificate;
         let fingerprint = Bytes::copy_from_slice(&self.env.authority().fingerprint(signing).0);
-        let (record, awaited) = (state.rotation(), lock(&self.authority.progress).awaited(&state));
+        let (record, awaited) = (state.rotation(), lock(&self.authority.progress).awaited(state));
+        // Without a master key, no task takes the next step.
+        let stuck = (self.config.master_key.is_none() && state.rotation_stage() != RotationStage::Idle)
+            || lock(&self.authority.progress).is_stuck(state, view.answer.term, self.env.clock().now());
         let member = |(principal, reason): (Principal, String)| AwaitedMember {
             host: state.host_of(&principal).map(|(_, host)| host.name.to_string()).unwrap_or_default(),
             principal: principal.to_string(),
@@ -207,6 +218,7 @@ impl<E: Env> MetaServer<E> {
         Ok(RotationStatusReply {
             steps: record.steps,
             forced: record.is_forced,
+            stuck,
             fingerprint,
             awaited_count: awaited.len() as u64,
             awaited: awaited.into_iter().take(AWAITED_MAX).map(member).collect(),

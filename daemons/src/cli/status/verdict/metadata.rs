@@ -1,6 +1,7 @@
 //! Judges the metadata servers. A voter is available if it replies, can vote, and the leader hears it.
 
 use super::Topic;
+use crate::cli::ca;
 use crate::cli::output::{human_duration, human_size, long_duration};
 use crate::cli::status::survey::{MetaReplies, Survey};
 use crate::machine::FOREIGN_SERVER;
@@ -8,7 +9,7 @@ use mooseng_core::id::ClusterId;
 use mooseng_meta::group::hash_vote::TIE_REMEDY;
 use mooseng_net::proto::admin::MemberHealth;
 use mooseng_net::proto::cluster::{DiskSpaceLevel, GroupStatus, StatusReply};
-use mooseng_net::proto::hosts::{HostStage, HostStatus};
+use mooseng_net::proto::hosts::{HostStage, HostStatus, RotationStatusReply};
 use mooseng_net::proto::raft::ReplicaState;
 use mooseng_net::rpc::REMOVED;
 use std::collections::BTreeSet;
@@ -59,6 +60,25 @@ pub(super) fn judge(topic: &mut Topic, survey: &Survey) {
     }
     survey.servers.iter().for_each(|server| judge_address(topic, survey, server));
     survey.hosts.iter().for_each(|host| judge_host(topic, survey, host));
+}
+
+/// Like a drain, a rotation of the CA is a reason for a warning only if it is stuck.
+pub(super) fn judge_rotation(topic: &mut Topic, rotation: &RotationStatusReply) {
+    topic.facts.push(format!("the CA is being replaced, {}", ca::step(rotation)));
+    if !rotation.stuck {
+        return;
+    }
+    let Some(first) = ca::awaited(rotation).into_iter().next() else {
+        return topic.warn("the rotation of the CA is stuck; check the leader's master.key and its disk");
+    };
+    let remedy = if rotation.forced {
+        "it needs a majority of the voters, so start them and read their logs"
+    } else {
+        "start or remove them, or skip them with `mooseng ca rotate --force`"
+    };
+    topic.warn(format!(
+        "the rotation of the CA is stuck, {first}. `mooseng ca status` lists all such members; {remedy}"
+    ));
 }
 
 /// Whether a server runs, but it and this command do not accept each other's certificates.
