@@ -71,6 +71,7 @@ fn show(report: &LeaderReport, is_json: bool) -> Result<(), CliError> {
     lines.extend(report.rebalance.map(|RebalanceReport { parts_moved, bytes_moved, .. }| {
         format!("this leader has moved {} ({})", count(parts_moved, "part"), human_size(bytes_moved))
     }));
+    lines.extend(warning(report));
     lines.push(String::new());
     lines.extend(table(
         ["CHUNK", "RACK", "STATE", "DATA", "DISK", "FULL"],
@@ -134,6 +135,15 @@ pub(super) fn describe(report: &LeaderReport) -> Option<String> {
     Some(format!("rebalance {state}{}", range.unwrap_or_default()))
 }
 
+/// Names a server that keeps the rebalance from ending, and what helps.
+pub(super) fn warning(report: &LeaderReport) -> Option<String> {
+    let server = report.rebalance.map(|rebalance| rebalance.failing_server).filter(|server| *server != 0)?;
+    Some(format!(
+        "moves to server {server} keep failing; check its log, disk and network, or run \
+         `mooseng node drain {server}` or `mooseng rebalance stop`"
+    ))
+}
+
 pub(super) fn to_json(report: &LeaderReport) -> Option<Value> {
     let rebalance = report.rebalance?;
     Some(json!({
@@ -141,6 +151,7 @@ pub(super) fn to_json(report: &LeaderReport) -> Option<Value> {
         "state": rebalance.state().as_str_name().trim_start_matches("REBALANCE_STATE_").to_lowercase(),
         "threshold_percent": rebalance.threshold_percent,
         "awaited_server": (rebalance.awaited_server != 0).then_some(rebalance.awaited_server),
+        "failing_server": (rebalance.failing_server != 0).then_some(rebalance.failing_server),
         "parts_moved": rebalance.parts_moved,
         "bytes_moved": rebalance.bytes_moved,
     }))

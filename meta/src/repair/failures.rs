@@ -115,7 +115,7 @@ impl Failures {
         }
     }
 
-    fn keeps_failing(&self, target: ServerId) -> bool {
+    pub(super) fn keeps_failing(&self, target: ServerId) -> bool {
         self.targets.get(&target).is_some_and(|(in_a_row, _)| *in_a_row >= IN_A_ROW_MAX)
     }
 }

@@ -23,6 +23,8 @@ const RESERVE_DIVISOR: u64 = 20;
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct RebalancePlan {
     pub orders: Vec<Order>,
+    /// A server that takes part, but keeps failing its orders. The others go on, and the rebalance tries it again.
+    pub failing_target: Option<ServerId>,
     /// Where the next scan resumes; `None` restarts at the first slice.
     next: Option<SliceId>,
     /// A part of this batch can move, now or after the pause that follows a failure.
@@ -57,7 +59,8 @@ pub fn plan_rebalance(
     }
     let mut slices = state.slices_from(from);
     slices.by_ref().take(slices_max).for_each(|info| planner.plan_slice(info));
-    Some(RebalancePlan { next: slices.next().map(|info| info.slice), ..planner.plan })
+    let failing_target = planner.loads.keys().copied().find(|server| failures.keeps_failing(*server));
+    Some(RebalancePlan { failing_target, next: slices.next().map(|info| info.slice), ..planner.plan })
 }
 
 /// A live server that is not draining, after the moves planned so far.

@@ -66,11 +66,13 @@ impl<E: Env> AdminService<E> {
             RebalancePhase::Balanced => RebalanceState::Balanced,
             RebalancePhase::Blocked => RebalanceState::Blocked,
         };
+        let failing = progress.failing_target.filter(|_| state == RebalanceState::Moving);
         Some(RebalanceReport {
             state: state.into(),
             started,
             threshold_percent,
             awaited_server: awaited.map_or(0, |server| server.0),
+            failing_server: failing.map_or(0, |server| server.0),
             parts_moved: progress.rebalanced_parts,
             bytes_moved: progress.rebalanced_bytes,
         })

@@ -92,6 +92,8 @@ pub(super) struct MaintenanceProgress {
     /// The parts that rebalances have moved, and their size.
     pub(super) rebalanced_parts: u64,
     pub(super) rebalanced_bytes: u64,
+    /// The server that keeps failing the moves of the rebalance.
+    pub(super) failing_target: Option<ServerId>,
 }
 
 /// The position of the inventory scan.

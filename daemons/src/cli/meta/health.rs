@@ -171,6 +171,7 @@ fn rebalance_metrics(metrics: &mut Metrics, report: &LeaderReport) {
     metrics.gauge("mooseng_cluster_utilisation_min_ppm", range.map(|(min, _)| min));
     metrics.gauge("mooseng_cluster_utilisation_max_ppm", range.map(|(_, max)| max));
     metrics.gauge("mooseng_cluster_rebalance_running", [u64::from(rebalance::is_running(report))]);
+    metrics.gauge("mooseng_cluster_rebalance_failing", [u64::from(moved.failing_server != 0)]);
     metrics.add("mooseng_cluster_rebalance_parts_total", "counter", [(String::new(), moved.parts_moved)]);
     metrics.add("mooseng_cluster_rebalance_bytes_total", "counter", [(String::new(), moved.bytes_moved)]);
 }

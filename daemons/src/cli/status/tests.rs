@@ -5,7 +5,8 @@ use super::verdict::{Level, Verdict};
 use super::{json, text};
 use mooseng_core::env::Address;
 use mooseng_net::proto::admin::{
-    ChunkServerHealth, DrainProgress, HealthReply, LeaderReport, MemberHealth, SliceHealthCounts,
+    ChunkServerHealth, DrainProgress, HealthReply, LeaderReport, MemberHealth, RebalanceReport,
+    SliceHealthCounts,
 };
 use mooseng_net::proto::chunk::ChunkStatusReply;
 use mooseng_net::proto::cluster::{ChunkServerLiveness, DiskSpaceLevel, GroupStatus, StatusReply};
@@ -262,6 +263,13 @@ fn a_drain_is_a_warning_only_if_it_cannot_finish() {
             (chunk.draining, chunk.drain) = (true, drain);
         });
     }
+}
+
+#[test]
+fn a_server_that_fails_the_moves_of_a_rebalance_is_a_warning() {
+    check(Level::Warning, "moves to server 103 keep failing", |survey| {
+        report(survey).rebalance = Some(RebalanceReport { failing_server: 103, ..Default::default() });
+    });
 }
 
 #[test]

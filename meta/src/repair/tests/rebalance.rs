@@ -98,6 +98,21 @@ fn a_rebalance_waits_for_silent_servers_and_failed_moves_but_not_for_lost_server
 }
 
 #[test]
+fn a_failing_target_is_named_and_does_not_hold_up_the_others() {
+    let failing = |cluster: &Cluster| {
+        let plan =
+            plan_rebalance(&cluster.state, &cluster.registry, &cluster.failures, cluster.now, None, 50);
+        plan.unwrap().failing_target
+    };
+    let mut cluster = half_empty();
+    cluster.change_rebalance(START);
+    assert_eq!(failing(&cluster), None);
+    cluster.change_rebalance(RebalanceChange::Stop);
+    assert_eq!(cluster.rebalance(&[4]).1, RebalancePhase::Running);
+    assert_eq!((failing(&cluster), cluster.parts()), (Some(ServerId(4)), [120, 61, 61, 0, 59, 59]));
+}
+
+#[test]
 fn a_late_finish_ends_no_later_rebalance() {
     let mut cluster = Cluster::new();
     let too_low = RebalanceChange::Start { threshold_percent: 0 };

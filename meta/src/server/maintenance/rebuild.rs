@@ -4,7 +4,7 @@ use super::MaintenanceRound;
 use crate::command::{CommandKind, Reply};
 use crate::group::handle::Denied;
 use crate::registry::Registry;
-use crate::repair::{self, Failures, Order, Reason, RebalancePass, RepairPass, RepairRound};
+use crate::repair::{self, Failures, Order, Reason, RebalancePass, RebalancePlan, RepairPass, RepairRound};
 use crate::state::State;
 use futures::future::{join_all, ready};
 use futures::stream::{self, StreamExt};
@@ -50,7 +50,7 @@ impl<E: Env> MaintenanceRound<'_, E> {
         let mut plan = self.plan(repair::plan, registry.clone(), failures.clone(), now, from).await;
         let mut orders = pass.select(&mut plan, failures);
         self.server.with_progress(|progress| progress.is_repairing = !pass.is_idle());
-        let mut moves = None;
+        let mut moves: Option<RebalancePlan> = None;
         if let Some(record) = self.state.running_rebalance()
             && plant!("rebalance-before-repairs", pass.is_idle(), true)
         {
@@ -58,6 +58,8 @@ impl<E: Env> MaintenanceRound<'_, E> {
             moves = self.plan(repair::plan_rebalance, registry.clone(), failures.clone(), now, from).await;
             moves.iter_mut().for_each(|moves| orders.append(&mut moves.orders));
         }
+        let failing_target = moves.as_ref().and_then(|moves| moves.failing_target);
+        self.server.with_progress(|progress| progress.failing_target = failing_target);
         if let Some(hook) = &self.server.config.tap.on_repair {
             let (state, batch) = (&self.state, (from, plan.next));
             hook(&RepairRound { state, registry: &registry, now, batch, orders: &orders });

@@ -51,6 +51,9 @@ pub(super) fn judge_servers(topic: &mut Topic, survey: &Survey, report: &LeaderR
         judge_mode(topic, report, chunk);
     }
     topic.facts.extend(rebalance::describe(report).filter(|_| rebalance::is_running(report)));
+    if let Some(warning) = rebalance::warning(report) {
+        topic.warn(warning);
+    }
     let is_counted = all.iter().all(|chunk| chunk.liveness() != ChunkServerLiveness::Unspecified);
     if is_counted && alive().filter(|chunk| chunk.free > 0).count() < 2 {
         topic.warn("writes wait or fail, because two copies need two servers with space; start another one");
