@@ -667,7 +667,7 @@ fn classify<T>(result: Result<T, CallError>) -> Attempt<T> {
             _ => {}
         }
     }
-    if matches!(&error, CallError::Unreachable(why) if why.contains(REMOVED)) {
+    if error.is_removed() && !error.maybe_executed() {
         return Attempt::Fatal(ClientError::Denied { what: REMOVED.to_owned() });
     }
     let maybe_executed = error.maybe_executed();

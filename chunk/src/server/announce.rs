@@ -92,8 +92,7 @@ impl<E: Env> Announcer<E> {
 
     fn on_failure(&mut self, target: &Address, error: &CallError) -> Duration {
         // A removed host's own metadata server still answers, and would otherwise get the only warning.
-        let is_removed =
-            matches!(error, CallError::Unreachable(why) | CallError::Lost(why) if why.contains(REMOVED));
+        let is_removed = error.is_removed();
         let Some(miss) = Miss::of(error).filter(|_| !is_removed) else {
             let rejection = if is_removed {
                 format!("{REMOVED}; stop this chunk server")

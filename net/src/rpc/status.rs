@@ -172,6 +172,11 @@ impl CallError {
         CallError::Unreachable("the deadline passed before the call was sent".to_owned())
     }
 
+    /// True if the server has refused the connection because the caller was removed. The handshake has only a text.
+    pub fn is_removed(&self) -> bool {
+        matches!(self, CallError::Unreachable(why) | CallError::Lost(why) if why.contains(super::REMOVED))
+    }
+
     /// True if the call may have been executed despite the error.
     pub fn maybe_executed(&self) -> bool {
         match self {

@@ -11,7 +11,6 @@ use mooseng_net::proto::admin::MemberHealth;
 use mooseng_net::proto::cluster::{DiskSpaceLevel, GroupStatus, StatusReply};
 use mooseng_net::proto::hosts::{HostStage, HostStatus, RotationStatusReply};
 use mooseng_net::proto::raft::ReplicaState;
-use mooseng_net::rpc::REMOVED;
 use std::collections::BTreeSet;
 
 /// A host that has been silent for less may only be restarting.
@@ -83,8 +82,8 @@ pub(super) fn judge_rotation(topic: &mut Topic, rotation: &RotationStatusReply) 
 
 /// Whether a server runs, but it and this command do not accept each other's certificates.
 fn is_refused(survey: &Survey) -> bool {
-    let mut failures = survey.servers.iter().filter_map(failure);
-    failures.any(|why| why.contains(FOREIGN_SERVER) || why.contains(REMOVED))
+    let mut failures = survey.servers.iter().filter_map(|server| server.status.as_ref().err());
+    failures.any(|error| error.is_removed() || error.to_string().contains(FOREIGN_SERVER))
 }
 
 fn start_command(survey: &Survey) -> &'static str {
