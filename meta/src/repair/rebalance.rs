@@ -53,7 +53,7 @@ pub fn plan_rebalance(
 ) -> Option<RebalancePlan> {
     let rebalance = state.running_rebalance().filter(|_| awaited_server(state, registry, now).is_none())?;
     let mut planner = Planner::new(View { state, registry, now }, failures, rebalance);
-    let utilisations = || planner.loads.values().map(|load| load.utilisation);
+    let utilisations = || planner.loads.values().map(Load::utilisation);
     if utilisations().max().zip(utilisations().min()).is_none_or(|(max, min)| !planner.exceeds(max, min)) {
         return Some(RebalancePlan { is_balanced: true, ..RebalancePlan::default() });
     }
@@ -68,12 +68,17 @@ pub fn plan_rebalance(
 struct Load {
     bytes: u64,
     total: u64,
-    utilisation: u128,
     /// How many more bytes it may get.
     spare: u64,
     /// In one round, a server only gives or only takes. Then each order helps, even if others fail.
     gives: bool,
     takes: bool,
+}
+
+impl Load {
+    fn utilisation(&self) -> u128 {
+        utilisation(self.bytes, self.total)
+    }
 }
 
 /// In fixed point, with 48 fractional bits.
@@ -99,8 +104,7 @@ impl<'a> Planner<'a> {
             if is_alive && space.total > 0 && !view.state.server_mode(server).is_draining() {
                 let reserve = space.total / plant!("rebalance-fills-a-full-disk", RESERVE_DIVISOR, u64::MAX);
                 let (total, spare) = (space.total, space.free.saturating_sub(reserve));
-                let utilisation = utilisation(bytes, total);
-                loads.insert(server, Load { bytes, total, utilisation, spare, gives: false, takes: false });
+                loads.insert(server, Load { bytes, total, spare, gives: false, takes: false });
             }
         }
         Self { view, failures, threshold_percent, candidates, loads, plan: RebalancePlan::default() }
@@ -123,7 +127,7 @@ impl<'a> Planner<'a> {
         if sources.len() < info.parts.len() || bytes == 0 {
             return;
         }
-        sources.sort_by_key(|(.., load)| Reverse(load.utilisation));
+        sources.sort_by_key(|(.., load)| Reverse(load.utilisation()));
         for (index, source, load) in sources.into_iter().filter(|(.., load)| !load.takes) {
             let mut targets = self.targets(&info, (source, load), bytes);
             self.plan.can_move |= !targets.is_empty();
@@ -143,10 +147,12 @@ impl<'a> Planner<'a> {
         (source, own): (ServerId, Load),
         bytes: u64,
     ) -> Vec<(u128, ServerId)> {
+        let fuller = own.utilisation();
         let afterwards = utilisation(own.bytes.saturating_sub(bytes), own.total);
         let targets = self.candidates.servers.iter().filter(|target| target.usable).filter_map(|target| {
             let load = self.loads.get(&target.server).filter(|load| !load.gives && load.spare >= bytes)?;
-            let is_allowed = self.exceeds(own.utilisation, load.utilisation)
+            let emptier = load.utilisation();
+            let is_allowed = self.exceeds(fuller, emptier)
                 && utilisation(load.bytes + bytes, load.total) <= afterwards
                 && !info.parts.contains(&Some(target.server))
                 && plant!(
@@ -154,7 +160,7 @@ impl<'a> Planner<'a> {
                     self.candidates.keeps_spread(info, source, target),
                     true
                 );
-            is_allowed.then_some((load.utilisation, target.server))
+            is_allowed.then_some((emptier, target.server))
         });
         targets.collect()
     }
@@ -162,11 +168,9 @@ impl<'a> Planner<'a> {
     fn account(&mut self, source: ServerId, target: ServerId, bytes: u64) {
         self.loads.entry(source).and_modify(|load| {
             (load.bytes, load.gives) = (load.bytes.saturating_sub(bytes), true);
-            load.utilisation = utilisation(load.bytes, load.total);
         });
         self.loads.entry(target).and_modify(|load| {
             (load.bytes, load.spare, load.takes) = (load.bytes + bytes, load.spare - bytes, true);
-            load.utilisation = utilisation(load.bytes, load.total);
         });
     }
 }
