@@ -320,6 +320,13 @@ impl<E: Env> OpenFileSet<E> {
         join_all(self.all().iter().map(|file| file.flush())).await;
     }
 
+    /// The files that are open, or still have buffered data.
+    pub fn inodes(&self) -> Vec<InodeId> {
+        let table = self.table();
+        let open = table.entries.iter().filter(|(_, entry)| entry.file.strong_count() > 0);
+        open.map(|(inode, _)| *inode).collect()
+    }
+
     fn all(&self) -> Vec<Arc<SharedFile<E>>> {
         self.table().entries.values().filter_map(|entry| entry.file.upgrade()).collect()
     }

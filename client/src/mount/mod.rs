@@ -149,6 +149,11 @@ impl<E: Env> Mount<E> {
         self.open_files.lost_during(select(pin!(flush), pin!(give_up))).await
     }
 
+    /// The files that are open, or still have buffered data.
+    pub fn open_inodes(&self) -> Vec<InodeId> {
+        self.open_files.inodes()
+    }
+
     /// Reports the last access times and ends the session, which releases its resources immediately.
     pub async fn close(&self) -> Result<(), ClientError> {
         let _ = timeout(&self.env, REPORT_MAX, self.access_times.report()).await;

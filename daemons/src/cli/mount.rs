@@ -166,7 +166,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
             }
             sleep(FLUSH_MAX).await;
         };
-        finish(&mount, give_up).await?;
+        finish(&env, &mount, give_up).await?;
         served.inspect(|()| stderr::log(format_args!("{} is unmounted", place.path().display())))
     })
 }
@@ -203,7 +203,7 @@ async fn connect(env: &RealEnv, request: &MountRequest) -> Result<(Arc<Mount<Rea
     match subtree {
         Ok(subtree) => Ok((mount, subtree)),
         Err(error) => {
-            finish(&mount, sleep(FLUSH_MAX)).await?;
+            finish(env, &mount, sleep(FLUSH_MAX)).await?;
             Err(CliError::Other(format!("{directory}: {error}")))
         }
     }
@@ -245,11 +245,15 @@ fn announce_mount(
 }
 
 /// Stores buffered data until `give_up` resolves, and ends the session.
-async fn finish(mount: &Mount<RealEnv>, give_up: impl Future<Output = ()>) -> Result<(), CliError> {
+async fn finish(
+    env: &RealEnv,
+    mount: &Mount<RealEnv>,
+    give_up: impl Future<Output = ()>,
+) -> Result<(), CliError> {
     // Programs that were killed, or still have files open, leave dirty data behind.
     let lost = mount.flush_all(give_up).await;
     for inode in &lost {
-        stderr::log(format_args!("inode {}: buffered data could not be stored and are lost", inode.raw()));
+        stderr::log(env.file_line(*inode, "buffered data could not be stored and are lost"));
     }
     // Release the session's leases and locks now. If no server replies, they expire.
     let _ = timeout(CLOSE_MAX, mount.close()).await;

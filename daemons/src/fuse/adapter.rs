@@ -4,6 +4,7 @@ use super::contents::cache_flags;
 use super::convert::attributes;
 use super::errno::errno;
 use super::kernel::{Kernel, ReplyGuard};
+use super::paths::Paths;
 use super::process::Process;
 use super::subtree::Subtree;
 use crate::machine::{LogLevel, RealEnv};
@@ -60,18 +61,19 @@ pub(super) struct Adapter {
     env: RealEnv,
     pub(super) mount: MountRef,
     pub(super) kernel: Arc<Kernel>,
+    pub(super) paths: Arc<Paths>,
     /// The kernel allows shared `mmap` of direct I/O handles (`FUSE_DIRECT_IO_ALLOW_MMAP`).
     pub(super) maps_direct_handles: bool,
     pub(super) runtime: runtime::Handle,
 }
 
 impl Adapter {
-    pub(super) fn new(env: RealEnv, mount: MountRef, runtime: runtime::Handle) -> Self {
+    pub(super) fn new(env: RealEnv, mount: MountRef, paths: Arc<Paths>, runtime: runtime::Handle) -> Self {
         let kernel = Arc::new(Kernel::new(runtime.clone(), mount.numbers()));
         if let Some(cache) = mount.cache() {
             cache.set_listener(kernel.clone());
         }
-        Self { env, mount, kernel, maps_direct_handles: false, runtime }
+        Self { env, mount, kernel, paths, maps_direct_handles: false, runtime }
     }
 
     /// Runs `work` and replies with its result, or with EINTR if the caller gets a termination signal.
@@ -220,11 +222,12 @@ pub(super) type EntryKey = Result<(InodeId, Name), FsError>;
 pub(super) struct Replier {
     mount: MountRef,
     kernel: Arc<Kernel>,
+    paths: Arc<Paths>,
 }
 
 impl Adapter {
     pub(super) fn replier(&self) -> Replier {
-        Replier { mount: self.mount.clone(), kernel: self.kernel.clone() }
+        Replier { mount: self.mount.clone(), kernel: self.kernel.clone(), paths: self.paths.clone() }
     }
 }
 
@@ -325,8 +328,11 @@ impl Replier {
         attributes(self.mount.numbers(), attr)
     }
 
-    /// Returns the attribute TTL and the entry TTL.
+    /// Records an entry that the kernel receives. Returns the attribute TTL and the entry TTL.
     fn ttls(&self, guard: &mut ReplyGuard<'_>, entry_key: &EntryKey, attr: &Attr) -> (Duration, Duration) {
+        if let Ok(entry) = entry_key {
+            self.paths.record(entry, attr.inode, || self.mount.open_inodes());
+        }
         let attributes = self.attr_ttl(guard, attr).unwrap_or(NO_CACHE);
         let name = self.entry_ttl(guard, entry_key, Some(attr.inode)).unwrap_or(NO_CACHE);
         (attributes, name)

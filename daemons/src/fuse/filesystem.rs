@@ -233,6 +233,7 @@ impl Filesystem for Adapter {
         if let Ok((source, target, mode)) = &args {
             self.kernel.before_rename(source, target, *mode == RenameMode::Exchange);
         }
+        let (paths, renamed) = (self.paths.clone(), args.clone());
         let op = args.map(|((source_parent, source_name), (target_parent, target_name), mode)| Op::Rename {
             source_parent,
             source_name,
@@ -240,7 +241,13 @@ impl Filesystem for Adapter {
             target_name,
             mode,
         });
-        self.serve_change(request, op, reply);
+        let work = |mount: MountRef, caller, op| async move { mount.change(&caller, &op).await.map(drop) };
+        self.serve_with(request, op, work, move |result| {
+            if let (Ok(()), Ok((source, target, mode))) = (&result, renamed) {
+                paths.rename(source, target, mode == RenameMode::Exchange);
+            }
+            reply_empty(reply, result);
+        });
     }
 
     fn link(&self, request: &Request, ino: INodeNo, newparent: INodeNo, newname: &OsStr, reply: ReplyEntry) {

@@ -37,6 +37,11 @@ impl Subtree {
         Ok(Self { mount, numbers: InodeNumbers { root } })
     }
 
+    /// The mounted directory.
+    pub(super) fn directory(&self) -> InodeId {
+        self.numbers.root
+    }
+
     pub(super) fn numbers(&self) -> InodeNumbers {
         self.numbers
     }

@@ -6,11 +6,13 @@ use crate::calendar::utc;
 use crate::settings::FromText;
 use mooseng_core::env::Clock;
 use mooseng_core::event::Event;
+use mooseng_core::id::InodeId;
 use std::fmt::{self, Display};
 use std::io::Write;
-use std::sync::Arc;
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicU8, AtomicU64, AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
+use std::sync::{Arc, OnceLock};
 
 const LINES_MAX: usize = 1_024;
 
@@ -42,6 +44,24 @@ pub(super) struct Log {
     level: AtomicU8,
     lines: SyncSender<String>,
     counts: Arc<LineCounts>,
+    pub(super) files: FileNames,
+}
+
+type FindPath = Box<dyn Fn(InodeId) -> Option<PathBuf> + Send + Sync>;
+
+/// Names files in log lines. Only a mount knows paths.
+#[derive(Default)]
+pub(super) struct FileNames(pub(super) OnceLock<FindPath>);
+
+impl FileNames {
+    /// A line about a file. It always has the inode number, because another mount may have changed the path.
+    pub(super) fn line(&self, file: InodeId, what: impl Display) -> String {
+        let number = file.raw();
+        match self.0.get().and_then(|find| find(file)) {
+            Some(path) => format!("{}: {what} (inode {number})", path.to_string_lossy().escape_debug()),
+            None => format!("inode {number}: {what}; `find MOUNTPOINT -inum {number}` names the file"),
+        }
+    }
 }
 
 #[derive(Default)]
@@ -56,7 +76,7 @@ impl Log {
         let counts = Arc::new(LineCounts::default());
         let shared = counts.clone();
         std::thread::spawn(move || write_out(&source, &shared));
-        Self { level: AtomicU8::new(LogLevel::Info as u8), lines, counts }
+        Self { level: AtomicU8::new(LogLevel::Info as u8), lines, counts, files: FileNames::default() }
     }
 
     pub(super) fn set_level(&self, level: LogLevel) {
@@ -70,7 +90,7 @@ impl Log {
     pub(super) fn write(&self, event: &Event) {
         let level = level_of(event);
         if self.includes(level)
-            && let Some(line) = format_event(event)
+            && let Some(line) = format_event(event, &self.files)
         {
             self.write_line(level, line);
         }
@@ -118,7 +138,7 @@ fn level_of(event: &Event) -> LogLevel {
 }
 
 /// Formats an event; `None` for events too frequent to log.
-fn format_event(event: &Event) -> Option<String> {
+fn format_event(event: &Event, files: &FileNames) -> Option<String> {
     Some(match event {
         Event::LeaseRead { .. } | Event::Acknowledged { .. } | Event::Committed { .. } => return None,
         Event::Applied { group, replica, index, term, .. } => {
@@ -167,10 +187,7 @@ fn format_event(event: &Event) -> Option<String> {
         }
         Event::Fenced { group, replica, reason } => format!("{group}/{replica} is fenced: {reason}"),
         Event::WriteBackFailed { file, why, .. } => {
-            format!(
-                "inode {0}: write-back failed: {why}; `find MOUNTPOINT -inum {0}` names the file",
-                file.raw()
-            )
+            files.line(*file, format_args!("write-back failed: {why}"))
         }
         Event::DiskSpace { group, replica, short: true, free_bytes, reserved_bytes } => format!(
             "{group}/{replica}: disk nearly full: {free_bytes} bytes free, {reserved_bytes} reserved for \
@@ -191,16 +208,30 @@ mod tests {
     #[test]
     fn formats_events_and_skips_frequent_ones() {
         let (group, replica) = (GroupId(0), ReplicaId(3));
-        let elected = Event::Elected { group, replica, term: 7 };
-        assert_eq!(format_event(&elected).as_deref(), Some("g0/r3 became leader in term 7"));
+        let (elected, files) = (Event::Elected { group, replica, term: 7 }, FileNames::default());
+        assert_eq!(format_event(&elected, &files).as_deref(), Some("g0/r3 became leader in term 7"));
         let lease = Event::LeaseRead { group, replica, term: 7, applied: 1 };
-        assert_eq!(format_event(&lease), None);
+        assert_eq!(format_event(&lease, &files), None);
+    }
+
+    #[test]
+    fn a_failed_write_back_names_the_path_or_else_the_inode() {
+        let find: FindPath = Box::new(|inode| (inode.raw() == 7).then(|| "/db/a\nb".into()));
+        let files = FileNames(OnceLock::from(find));
+        let line = |raw| {
+            let file = InodeId::from_raw(raw).unwrap();
+            format_event(&Event::WriteBackFailed { file, loss: None, why: "full".to_owned() }, &files)
+                .unwrap()
+        };
+        assert_eq!(line(7), "/db/a\\nb: write-back failed: full (inode 7)");
+        assert!(line(8).starts_with("inode 8: write-back failed: full; "));
     }
 
     #[test]
     fn a_level_includes_the_more_severe_ones() {
         let (lines, written) = sync_channel(LINES_MAX);
-        let log = Log { level: AtomicU8::default(), lines, counts: Arc::default() };
+        let log =
+            Log { level: AtomicU8::default(), lines, counts: Arc::default(), files: FileNames::default() };
         let (group, replica) = (GroupId(0), ReplicaId(3));
         let events = [
             Event::Fenced { group, replica, reason: String::new() },
@@ -218,7 +249,12 @@ mod tests {
     #[test]
     fn debug_lines_do_not_displace_an_error() {
         let (lines, written) = sync_channel(LINES_MAX);
-        let log = Log { level: AtomicU8::new(LogLevel::Debug as u8), lines, counts: Arc::default() };
+        let log = Log {
+            level: AtomicU8::new(LogLevel::Debug as u8),
+            lines,
+            counts: Arc::default(),
+            files: FileNames::default(),
+        };
         (0..LINES_MAX).for_each(|_| log.write_line(LogLevel::Debug, "no such entry"));
         log.write_line(LogLevel::Error, "data are lost");
         assert!(written.try_iter().last().unwrap().ends_with("data are lost"));

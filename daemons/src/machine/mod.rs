@@ -26,12 +26,13 @@ use crate::stderr;
 use log::Log;
 use mooseng_core::env::Env;
 use mooseng_core::event::Event;
+use mooseng_core::id::InodeId;
 use pool::ThreadPool;
 use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::SeedableRng;
 use rustix::rand::{GetRandomFlags, getrandom};
 use std::fmt::Display;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tokio::runtime::Handle;
 
@@ -99,6 +100,16 @@ impl RealEnv {
     /// Logs a line with its time, without blocking.
     pub fn log(&self, level: LogLevel, line: impl Display) {
         self.0.log.write_line(level, line);
+    }
+
+    /// Lets log lines name paths. `find` must not wait for a server. Only the first call has an effect.
+    pub fn name_files_with(&self, find: impl Fn(InodeId) -> Option<PathBuf> + Send + Sync + 'static) {
+        let _ = self.0.log.files.0.set(Box::new(find));
+    }
+
+    /// A line about a file, which begins with its path if that is known.
+    pub fn file_line(&self, file: InodeId, what: impl Display) -> String {
+        self.0.log.files.line(file, what)
     }
 
     fn assemble(disk: RealDisk, halt: Halt) -> Result<Self, StartError> {

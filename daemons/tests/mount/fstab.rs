@@ -309,7 +309,9 @@ fn after_umount_a_hard_mount_keeps_its_data_until_all_servers_return() {
     wait_for_exit(&host, "/mnt/soft");
     let remaining = host.processes_with("/mnt/hard");
     resume(&servers);
-    assert!(host.shell("cat /run/soft.log").contains("files with lost data: 1"));
+    let log = host.shell("cat /run/soft.log");
+    assert!(log.contains("/mnt/soft/dropped: buffered data could not be stored"), "{log}");
+    assert!(log.contains("files with lost data: 1"), "{log}");
     assert_eq!(remaining.len(), 1, "the process stays until its data are stored");
     wait_for_exit(&host, "/mnt/hard");
     mount("state=/run/state", "again");
