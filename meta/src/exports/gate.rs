@@ -15,7 +15,6 @@ use crate::state::{SliceState, State};
 use mooseng_core::capability::{PartRight, Tagged};
 use mooseng_core::export::{Export, ExportRule, Squash};
 use mooseng_core::id::{IdKind, InodeId, SessionId};
-use mooseng_core::level::Level;
 use mooseng_core::namespace::{Access, Acl, Caller, FileKind, Op, Query, Refusal, SET_GID, SET_UID};
 use mooseng_core::plant;
 use std::cell::Cell;
@@ -247,11 +246,7 @@ impl<'a> Gate<'a> {
             return Ok(());
         }
         if inode.kind() == IdKind::File {
-            // A leader of an older build gives an export of `/` no tags, and can lead until level 3.
-            if export.root == InodeId::ROOT && self.state.level() < Level::ACLS {
-                return Ok(());
-            }
-            return self.has_tag(Tagged::File(inode));
+            return if export.needs_file_tags() { self.has_tag(Tagged::File(inode)) } else { Ok(()) };
         }
         // The refusal to search comes last: it must not reveal a directory outside the export.
         let (mut at, mut search) = (inode, Ok(()));
@@ -318,9 +313,41 @@ fn is_allowed_read_only(op: &Op) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::command::{CommandKind, Reply};
+    use crate::exports::ExportCommand;
+    use crate::fixtures::apply_next;
     use crate::state::{ServerMode, StateConfig};
-    use mooseng_core::id::ServerId;
+    use mooseng_core::capability::Key;
+    use mooseng_core::id::{ServerId, Slot};
     use mooseng_core::identity::Principal;
+    use mooseng_core::level::Level;
+
+    /// Grants a squashed export of `/`, and returns its mount, which has no tags.
+    fn grant_root(state: &mut State, name: &str) -> Requester {
+        let principal = format!("mount/{name}.5f1c09ab").parse().unwrap();
+        let export = Export { principal, root: InodeId::ROOT, path: "/".into(), rule: ExportRule::default() };
+        let export = export.granted_at(state.level()).unwrap();
+        assert_eq!(export.name(), name);
+        let mount = Requester::new(&export.principal, None).unwrap();
+        assert_eq!(apply_next(state, CommandKind::Export(ExportCommand::Grant(export))), Reply::Done);
+        mount
+    }
+
+    #[test]
+    fn an_export_of_the_root_needs_tags_only_if_it_was_granted_at_level_3() {
+        let mut state = State::new(StateConfig { level: Level::HOSTS, ..StateConfig::default() });
+        apply_next(
+            &mut state,
+            CommandKind::Export(ExportCommand::RotateKeys { epoch: 1, key: Key([1; 32]) }),
+        );
+        let file = InodeId::new(0, IdKind::File, Slot::default(), 7).unwrap();
+        let reach = |state: &State, mount: &Requester| Gate::new(state, mount).unwrap().reach(file);
+        let old = grant_root(&mut state, "old");
+        assert_eq!(reach(&state, &old), Ok(()));
+        apply_next(&mut state, CommandKind::RaiseLevel { level: Level::ACLS });
+        let new = grant_root(&mut state, "new");
+        assert_eq!([reach(&state, &old), reach(&state, &new)], [Ok(()), Err(Refusal::Stale)]);
+    }
 
     #[test]
     fn the_worker_of_a_retired_server_loses_its_rights() {

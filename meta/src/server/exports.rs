@@ -161,6 +161,7 @@ impl<E: Env> Exports<E> for ExportsService<E> {
             self.propose(self.server.draw_key(1)).await?;
         }
         let export = Export { principal, root, path, rule };
+        let export = export.granted_at(state.level()).map_err(|error| invalid(error.to_string()))?;
         match self.propose(ExportCommand::Grant(export.clone())).await? {
             Reply::Done => Ok(GrantExportReply { export: Some((&export).into()) }),
             Reply::Refused(Refusal::NoSpace) => Err(invalid(format!(
