@@ -345,3 +345,21 @@ fn a_shared_slice_is_copied_only_if_all_copies_together_use_less_than_half() {
         assert_eq!(copied.len(), jobs, "{copies} copies");
     }
 }
+
+/// No job changes the state, as if all of them failed.
+#[test]
+fn a_demand_that_keeps_failing_leaves_every_third_job_to_other_work() {
+    let mut files = Files::new(3);
+    let copied = extent(files.slice(file(1), 100, &[(0, 100, 0)]), 0, 10, 0);
+    files.state.insert_extent(file(2), &copied);
+    files.state.mark_copied(file(1), &[copied]);
+    files.slice(file(3), 100, &[(0, 10, 0)]);
+    let mut planner = Planner::new(SMALL);
+    let served = [1, 2, 3, 4, 5, 6].map(|seconds| {
+        planner.demand(file(2), 0, at_second(seconds));
+        let job = planner.next(&files.state, at_second(seconds), WRITTEN).unwrap();
+        planner.finished(job.number);
+        job.inode
+    });
+    assert_eq!(served, [3, 2, 2, 3, 2, 2].map(file));
+}
