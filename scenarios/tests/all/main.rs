@@ -8,6 +8,7 @@ mod exhaustive;
 mod group;
 mod lists;
 mod output;
+mod rotation;
 mod search;
 mod stories;
 mod swarm;

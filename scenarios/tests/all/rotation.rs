@@ -1,0 +1,63 @@
+//! A rotation of the CA in a state that a restore can leave.
+
+use crate::testbed::{Testbed, name, node};
+use mooseng_core::env::{Address, Authority, Env};
+use mooseng_core::identity::{MasterKey, Principal};
+use mooseng_meta::command::CommandKind;
+use mooseng_meta::hosts::{AuthorityRecord, HostCommand, NewHost, RotationStage};
+use mooseng_meta::server::{CertificateConfig, Founding, MasterKeyStore};
+use mooseng_meta::state::StateConfig;
+use mooseng_storage::JournalConfig;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+const NEW_KEY: [u8; 32] = [7; 32];
+
+/// Makes server 1 the only voter of a cluster with a CA. Returns the master key, and a command that replaces it.
+fn found(testbed: &mut Testbed) -> (MasterKey, HostCommand) {
+    let founded = testbed.sim.run_process(node(1), Duration::from_secs(30), |env| async move {
+        let mut founding =
+            Founding::new(&env, StateConfig::default(), CertificateConfig::default()).expect("a cluster");
+        let host = NewHost { name: "one".into(), rack: "a".into(), address: "one".into(), number: None };
+        let address = Address::new(format!("{}:9421", name(1)));
+        let (number, _) = founding.add_host(&host, Some(address)).expect("a host");
+        let journal = JournalConfig { segment_bytes: 1 << 20, ..JournalConfig::default() };
+        founding.write(env.clone(), number, journal).await.expect("an empty disk");
+        let credential = founding.issue(Principal::meta(number)).expect("a credential");
+        let (old, authority) = (founding.master_key.clone(), founding.authority.clone());
+        let sealed_key = env.authority().seal(&MasterKey(NEW_KEY), &authority.key.0).expect("seal");
+        let sealed_master_key = env.authority().seal(&old, &NEW_KEY).expect("seal");
+        let next = AuthorityRecord { certificate: authority.certificate, sealed_key };
+        (credential, old, HostCommand::BeginRotation { steps: 0, next, sealed_master_key })
+    });
+    let (credential, old, begin) = founded.expect("founding ends");
+    testbed.sim.install_credential(node(1), Some(&credential));
+    (old, begin)
+}
+
+#[test]
+fn a_leader_with_the_old_master_key_stores_the_new_one_before_the_last_step() {
+    let mut testbed = Testbed::formatted(1, 0, None);
+    let (old, begin) = found(&mut testbed);
+    // Without a master key, the server takes no step of its own.
+    testbed.start(1);
+    testbed.wait(3);
+    let advance = |steps| HostCommand::AdvanceRotation { steps };
+    for command in [begin, advance(1), advance(2)] {
+        let kind = CommandKind::Hosts(command);
+        assert_eq!(testbed.call(1, |handle| async move { handle.propose(kind).await.is_ok() }), Some(true));
+    }
+    let copy = testbed.call(1, |handle| async move { handle.copy().await }).and_then(Result::ok);
+    assert_eq!(copy.map(|(_, state)| state.rotation_stage()), Some(RotationStage::Dropping));
+    testbed.crash(1);
+
+    let stored = Arc::new(Mutex::new(old.0));
+    let file = stored.clone();
+    let store = MasterKeyStore::new(move |key| {
+        *file.lock().expect("no panic") = key.0;
+        std::future::ready(Ok(()))
+    });
+    testbed.start_with(1, |config| (config.master_key, config.master_key_store) = (Some(old), Some(store)));
+    testbed.wait(10);
+    assert_eq!(*stored.lock().expect("no panic"), NEW_KEY);
+}
