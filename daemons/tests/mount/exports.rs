@@ -26,9 +26,13 @@ struct Laptop {
 }
 
 impl Laptop {
+    fn new() -> Self {
+        Self { files: TempDir::fresh(), points: [TempDir::fresh(), TempDir::fresh()] }
+    }
+
     /// Grants an export, and mounts it with the command that the grant prints.
     fn start(mounted: &Mounted, grant: &str) -> Self {
-        let laptop = Self { files: TempDir::fresh(), points: [TempDir::fresh(), TempDir::fresh()] };
+        let laptop = Self::new();
         let arguments: Vec<&str> = ["access", "grant"].into_iter().chain(grant.split(' ')).collect();
         let printed = mounted.cluster.run_ok(&arguments);
         let token = printed.split(' ').find(|word| word.starts_with("mooseng1.")).expect("a token");
@@ -93,7 +97,24 @@ fn an_export_confines_its_mount_until_it_is_revoked() {
     assert_eq!(fs::read_to_string(again.path("photos/cat")).expect("read"), "cat\n");
     assert_eq!(errno(fs::write(again.path("late"), "")), Some(30), "EROFS");
     drop((laptop, again));
+    a_revoked_operator_is_refused(&mounted);
     mounted.stop();
+}
+
+/// The mount is soft, so that the test ends if it takes the refusals for an outage.
+fn a_revoked_operator_is_refused(mounted: &Mounted) {
+    let (laptop, printed) =
+        (Laptop::new(), mounted.cluster.run_ok(&["credential", "token", "operator/anna"]));
+    let token = printed.split_whitespace().find(|word| word.starts_with("mooseng1.")).expect("a token");
+    let file = format!("{}/anna.pem", laptop.files.as_str());
+    stdout(mooseng(&["credential", "fetch", token, "--out", &file]).output().expect("the binary starts"));
+    let source = format!("{}:/box", mounted.cluster.addresses());
+    stdout(laptop.mount(&[&source, "--background", "--credential", &file, "--soft"], 0));
+    let path = laptop.path("late");
+    let change = || fs::create_dir(&path).and_then(|()| fs::remove_dir(&path));
+    change().expect("the operator is admitted");
+    mounted.cluster.run_ok(&["credential", "revoke", "operator/anna"]);
+    wait_until("changes fail with EACCES", || errno(change()) == Some(13));
 }
 
 fn root_is_squashed(mounted: &Mounted, laptop: &Laptop) {
