@@ -71,6 +71,8 @@ pub struct SessionConfig {
     pub channel: ChannelConfig,
     /// Limits of the metadata cache; `None` disables it.
     pub cache: Option<CacheConfig>,
+    /// Keeps a connection to every metadata server. Otherwise the handshakes of all clients delay a new leader.
+    pub connects_ahead: bool,
     /// Describes this client to operators.
     pub client: Option<wire::ClientInfo>,
 }
@@ -87,6 +89,7 @@ impl SessionConfig {
             retries: RetryConfig::default(),
             channel: ChannelConfig::default(),
             cache: None,
+            connects_ahead: false,
             client: None,
         }
     }
@@ -771,11 +774,12 @@ impl<E: Env> SessionShared<E> {
             return Err(ClientError::SessionLost);
         }
         let server = inner.route.current().clone();
-        let channel = inner
-            .channels
-            .entry(server.clone())
-            .or_insert_with(|| Channel::new(&self.env, server.clone(), self.config.channel))
-            .clone();
+        let channel = self.channel(&mut inner, &server);
         Ok((server, MetadataClient::new(channel)))
+    }
+
+    fn channel(&self, inner: &mut SessionInner<E>, server: &Address) -> Channel<E> {
+        let new = || Channel::new(&self.env, server.clone(), self.config.channel);
+        inner.channels.entry(server.clone()).or_insert_with(new).clone()
     }
 }

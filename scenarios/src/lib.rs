@@ -69,8 +69,17 @@ pub const SCENARIOS: [&str; 25] = [
 /// The scenarios that cover all kinds of clients.
 const WITH_CLIENTS: [&str; 4] = ["cluster", "swarm", "mounts", "races"];
 
+/// The scenarios in which a third of the seeds have clients that connect to all metadata servers.
+const CONNECTING_AHEAD: [&str; 4] = ["failover", "flaps", "minority", "upgrades"];
+
 /// Generates the plan for a scenario and seed.
 pub fn draw(scenario: &str, seed: u64) -> Plan {
+    let mut plan = draw_story(scenario, seed);
+    plan.knobs.clients_connect_ahead = CONNECTING_AHEAD.contains(&scenario) && seed % 3 == 2;
+    plan
+}
+
+fn draw_story(scenario: &str, seed: u64) -> Plan {
     match scenario {
         "cluster" => Plan::draw(seed, &Weights::cluster()),
         "mounts" => Plan::draw(seed, &Weights::mounts()),

@@ -20,6 +20,9 @@ pub(super) async fn run<E: Env>(session: Weak<SessionShared<E>>, mut lifetime: D
     loop {
         let Some(shared) = session.upgrade() else { return };
         let env = shared.env.clone();
+        if shared.config.connects_ahead && !has_failed {
+            connect_ahead(&shared);
+        }
         drop(shared);
         let delay = plant!("keep-alive-sent-too-late", lifetime / 3, lifetime * 3 / 2);
         if !std::mem::take(&mut owes_client) {
@@ -42,5 +45,14 @@ pub(super) async fn run<E: Env>(session: Weak<SessionShared<E>>, mut lifetime: D
             Err(ClientError::SessionLost) => return,
             Err(_) => {}
         }
+    }
+}
+
+/// Keeps the connections to the leader's possible successors open.
+fn connect_ahead<E: Env>(shared: &SessionShared<E>) {
+    let mut inner = shared.lock();
+    let leader = inner.route.current().clone();
+    for server in inner.route.members().to_vec().iter().filter(|server| **server != leader) {
+        shared.channel(&mut inner, server).keep_open();
     }
 }

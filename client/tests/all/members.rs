@@ -3,8 +3,9 @@
 use crate::cluster::{add_chunk_servers, add_idle_node, add_metadata_servers, metadata, metadata_addresses};
 use mooseng_client::mount::{Mount, MountConfig};
 use mooseng_client::{Session, SessionConfig, WITHOUT_LIMIT};
-use mooseng_core::env::{Clock, Env};
+use mooseng_core::env::{Clock, Env, Net};
 use mooseng_core::id::InodeId;
+use mooseng_core::identity::{Principal, Role};
 use mooseng_core::namespace::{Caller, Name, Op};
 use mooseng_net::proto::admin::{AdminClient, ListSessionsRequest};
 use mooseng_net::proto::metadata::ClientInfo;
@@ -70,4 +71,31 @@ fn a_new_leader_gets_the_description_of_a_client() {
         clients
     };
     assert_eq!(sim.run(node, Duration::from_secs(9), list), Some(vec![client]));
+}
+
+/// The client's new connections have no rights, so it reaches the next leader only through an older one.
+fn survives_the_death_of(server: u64, connects_ahead: bool) -> bool {
+    let mut sim = Sim::new(3, MachineConfig::calm());
+    add_metadata_servers(&mut sim);
+    sim.run_for(Duration::from_secs(5));
+    let node = add_idle_node(&mut sim, "client");
+    let env = sim.env(node);
+    let config = SessionConfig { connects_ahead, ..SessionConfig::new(metadata_addresses()) };
+    let open = async move { Session::open(&env, config).await.unwrap() };
+    let session = sim.run(node, Duration::from_secs(9), open).unwrap();
+    // Servers close idle connections after ten minutes.
+    sim.run_for(Duration::from_secs(11 * 60));
+    let stranger = sim.issue(Principal::new(Role::Mount, "stranger").unwrap());
+    sim.env(node).net().adopt(&stranger).unwrap();
+    sim.apply(&Fault::Kill { node: format!("meta-{server}"), restart_ms: None }).unwrap();
+    let name = Name::new("new").unwrap();
+    let mkdir = Op::Mkdir { parent: InodeId::ROOT, name, mode: 0o755, umasked: 0, uid: 0, gid: 0 };
+    let ask = async move { session.mutate(&mkdir).await.is_ok_and(|answered| answered.outcome.is_ok()) };
+    sim.run(node, Duration::from_secs(9), ask).unwrap_or(false)
+}
+
+#[test]
+fn a_client_that_connects_ahead_needs_no_handshake_in_a_failover() {
+    assert!((1..=3).all(|server| survives_the_death_of(server, true)));
+    assert!(!(1..=3).all(|server| survives_the_death_of(server, false)));
 }

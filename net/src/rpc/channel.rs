@@ -48,6 +48,7 @@ impl<E: Env> Channel<E> {
             breaker: Breaker::new(config.breaker),
             liveness: PeerLiveness::new(config.liveness),
             sending: false,
+            is_spare: false,
             link: LinkState::Disconnected,
             peer: None,
             wanted: Roles::SERVERS,
@@ -71,6 +72,16 @@ impl<E: Env> Channel<E> {
     /// Why the last connection was refused, if a certificate was the reason. Retries will hardly change that.
     pub fn distrust(&self) -> Option<String> {
         self.guard.shared.lock().distrust.clone()
+    }
+
+    /// Opens the connection ahead of the first call, or pings the peer to keep it open. A failure delays no later
+    /// call.
+    pub fn keep_open(&self) {
+        let shared = &self.guard.shared;
+        let mut state = shared.lock();
+        state.is_spare |= state.link == LinkState::Disconnected;
+        state.table.ping();
+        shared.wake_link(state);
     }
 
     /// Calls a method and returns the reply's message and body. The deadline is sent with the call. Dropping
@@ -210,6 +221,8 @@ pub(super) struct ChannelState<X> {
     pub(super) liveness: PeerLiveness,
     /// A send is in progress and may be blocked.
     pub(super) sending: bool,
+    /// No call has used the link yet.
+    is_spare: bool,
     link: LinkState,
     /// The server's certificate, while connected.
     peer: Option<Claims>,
@@ -297,6 +310,7 @@ impl<E: Env> ChannelInner<E> {
 
     /// Ensures that a call of `method` reaches only a server whose role serves it.
     fn expect(&self, state: &mut ChannelState<ExtentOf<E>>, method: &Method) -> Result<(), CallError> {
+        state.is_spare = false;
         let Some(peer) = &state.peer else {
             state.wanted = state.wanted.intersection(method.served_by);
             return Ok(());
@@ -339,7 +353,7 @@ impl<E: Env> ChannelInner<E> {
         state.waker = None;
         state.liveness = PeerLiveness::new(self.config.liveness);
         state.sending = false;
-        if never_connected || calls_failed {
+        if !std::mem::take(&mut state.is_spare) && (never_connected || calls_failed) {
             state.failures = state.failures.saturating_add(1);
             let wait = state.wait(&self.env, &self.address, self.config.backoff);
             state.connect_after = now + wait;

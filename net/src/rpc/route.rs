@@ -130,6 +130,11 @@ impl Route {
         &self.servers[self.current]
     }
 
+    /// The servers that may become the leader.
+    pub fn members(&self) -> &[Address] {
+        &self.servers[..self.members]
+    }
+
     /// The number of servers in a round.
     pub fn servers(&self) -> usize {
         self.members

@@ -169,6 +169,7 @@ impl MetaServers {
             operation_timeout: Duration::from_millis(plan.knobs.deadline_ms),
             window: u64::from(plan.knobs.client_window),
             cache: (number < plan.knobs.clients_caching as usize).then(CacheConfig::default),
+            connects_ahead: plan.knobs.clients_connect_ahead,
             ..SessionConfig::new(servers)
         }
     }

@@ -69,6 +69,8 @@ pub struct Knobs {
     pub voter_dead_ms: u64,
     /// Clients start with the addresses of the spares, too. Otherwise they must learn them.
     pub clients_know_spares: bool,
+    /// Clients keep a connection to every metadata server, as mounts do.
+    pub clients_connect_ahead: bool,
     pub session_lifetime_ms: u64,
     pub deadline_ms: u64,
     pub cached_replies_max: u32,
@@ -134,6 +136,7 @@ impl Default for Knobs {
             journal_pinned_bytes_max: 64 << 20,
             voter_dead_ms: 60_000,
             clients_know_spares: true,
+            clients_connect_ahead: false,
             session_lifetime_ms: 60_000,
             deadline_ms: 10_000,
             cached_replies_max: 1_024,

@@ -58,6 +58,7 @@ impl MountRequest {
         let operation_timeout = if settings.get("soft")? { timeout } else { WITHOUT_LIMIT };
         let mut config = MountConfig::new(SessionConfig {
             operation_timeout,
+            connects_ahead: true,
             ..SessionConfig::new(credential::servers(&settings, "meta", &ROLES)?)
         });
         let options: KernelOptions = settings.find("options")?.unwrap_or_default();
