@@ -43,7 +43,7 @@ impl Rebuild {
 
     /// The length of the lost part.
     pub(crate) fn length(&self) -> u32 {
-        self.layout.part_bytes(self.wanted)
+        self.layout.part_bytes(plant!("rebuilt-part-gets-full-length", self.wanted, 0))
     }
 
     pub(crate) fn source_length(&self, index: u8) -> u32 {

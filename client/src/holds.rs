@@ -88,7 +88,7 @@ impl Holds {
         if self.open.len() >= OPENS_MAX && !self.open.contains_key(&inode) {
             return None;
         }
-        self.deferred.remove(&inode);
+        plant!("opened-file-stays-deferred", self.deferred.remove(&inode), false);
         let open = self.open.entry(inode).or_default();
         (open.count, open.writes) = (open.count + 1, open.writes || writes);
         open.follows_writer |= self.closed_writers.remove(&inode);

@@ -81,7 +81,8 @@ pub fn is_deletable(state: &State, slice: SliceId) -> bool {
     match state.slice_state(slice) {
         SliceState::Forgotten => true,
         SliceState::Pending(_) => plant!("pending-parts-deleted", false, true),
-        SliceState::Unknown | SliceState::Live | SliceState::Inline | SliceState::Garbage => false,
+        SliceState::Unknown => plant!("unknown-slice-taken-for-forgotten", false, true),
+        SliceState::Live | SliceState::Inline | SliceState::Garbage => false,
     }
 }
 

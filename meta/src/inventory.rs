@@ -63,7 +63,7 @@ pub struct Findings {
 /// Compares a page with up to `slices_max` slices of a state that was copied before the page was requested. A
 /// slice that the state does not know may have been granted since.
 pub fn compare(state: &State, page: &InventoryPage, slices_max: usize) -> Findings {
-    if page.parts.is_empty() && !page.complete {
+    if page.parts.is_empty() && plant!("empty-inventory-not-compared", !page.complete, true) {
         return Findings::default();
     }
     let mut slices = state.slices_from(page.after.map(|after| after.slice));

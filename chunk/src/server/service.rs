@@ -106,7 +106,8 @@ impl<E: Env> ChunkService<E> {
         self.server.env.spawn("delete parts", async move {
             let _guards = server.repair_gate.lock_all(targets.iter().map(|(part, _)| *part).collect()).await;
             let may_delete = |part| {
-                mark.incarnation == server.incarnation && server.rebuilt().may_delete(part, mark.rebuilds)
+                plant!("mark-of-earlier-process-deletes", mark.incarnation == server.incarnation, true)
+                    && server.rebuilt().may_delete(part, mark.rebuilds)
             };
             let (deletable, protected): (Vec<_>, Vec<_>) =
                 targets.iter().partition(|(part, _)| may_delete(*part));

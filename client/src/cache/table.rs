@@ -517,7 +517,14 @@ impl CacheTable {
             PollEffect::NewEpoch => self.claim(until, now),
             PollEffect::Recalled => {
                 // A returned lease is recalled again only if it was granted again.
-                (self.received, self.returned) = (reply.number, BTreeSet::new());
+                (self.received, self.returned) = (
+                    reply.number,
+                    plant!(
+                        "returned-leases-never-cleared",
+                        BTreeSet::new(),
+                        std::mem::take(&mut self.returned)
+                    ),
+                );
                 let mut dropped = reply.inodes.clone();
                 dropped.extend(self.refused_claims(reply.claims_granted, now));
                 for inode in &dropped {
@@ -536,7 +543,9 @@ impl CacheTable {
     /// Claims the delegations from a new leader and drops everything else. The old leases expire at `until`.
     fn claim(&mut self, until: Instant, now: Instant) -> Invalidation {
         // A lease that was returned before the data were stored is not held any more.
-        let recalled = self.recalled.iter().filter(|(_, recall)| now < recall.at + RETURN_MAX);
+        let recalled = self.recalled.iter().filter(|(_, recall)| {
+            plant!("recalled-files-not-claimed", now < recall.at + RETURN_MAX, now >= recall.at + RETURN_MAX)
+        });
         let mut inodes: BTreeMap<InodeId, u64> =
             recalled.map(|(inode, recall)| (*inode, recall.delegated_at)).collect();
         inodes.extend(&self.delegated);

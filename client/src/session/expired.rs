@@ -4,6 +4,7 @@ use super::{Answered, NumberedChange, Session, answered};
 use crate::error::ClientError;
 use mooseng_core::env::Env;
 use mooseng_core::namespace::RequestFate;
+use mooseng_core::plant;
 use mooseng_net::proto::metadata::{FindAnswerReply, FindAnswerRequest};
 
 impl<E: Env> NumberedChange<E> {
@@ -21,7 +22,11 @@ impl<E: Env> Session<E> {
         match call.await.map(|asked| asked.reply) {
             // An older server refuses the call.
             Ok(FindAnswerReply { known: false, .. })
-            | Err(ClientError::Refused { .. } | ClientError::Unsupported { .. }) => Ok(RequestFate::Unknown),
+            | Err(ClientError::Refused { .. } | ClientError::Unsupported { .. }) => Ok(plant!(
+                "unknown-fate-taken-for-unapplied",
+                RequestFate::Unknown,
+                RequestFate::NeverApplied
+            )),
             Ok(FindAnswerReply { outcome: None, .. }) => Ok(RequestFate::NeverApplied),
             Ok(FindAnswerReply { outcome, index, proofs, .. }) => {
                 self.shared.keep_proofs(proofs);

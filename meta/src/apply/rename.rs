@@ -181,7 +181,12 @@ fn replace(state: &mut State, ctx: &ApplyContext<'_>, source: &ResolvedEntry, ta
         probe!("rename replaced an empty directory");
     }
     update_moved_inode(state, ctx, source, target.parent);
-    touch_parents(state, ctx, (source.parent, -moved), (target.parent, 0));
+    touch_parents(
+        state,
+        ctx,
+        (source.parent, -moved),
+        (target.parent, plant!("replaced-directory-stays-counted", 0, moved)),
+    );
 }
 
 fn exchange(state: &mut State, ctx: &ApplyContext<'_>, source: &ResolvedEntry, target: &ResolvedEntry) {

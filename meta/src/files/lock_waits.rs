@@ -212,7 +212,9 @@ impl<R> LockWaits<R> {
                 continue;
             }
             let (was_its_turn, inode) = (waiter.is_its_turn, waiter.wait.inode);
-            self.remove(ticket);
+            if plant!("unused-lock-turn-never-ends", true, !was_its_turn) {
+                self.remove(ticket);
+            }
             if was_its_turn {
                 probe!("a lock was free for a waiter that did not take it");
                 answers.extend(self.wake(inode, state, now));

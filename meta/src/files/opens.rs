@@ -60,7 +60,10 @@ struct OpenInode {
 impl SessionOpens {
     fn hold(&mut self, inode: InodeId, number: u64, writes: bool) {
         let open = self.open.entry(inode).or_insert(OpenInode { number, writes });
-        *open = OpenInode { number: number.max(open.number), writes: writes || open.writes };
+        *open = OpenInode {
+            number: number.max(open.number),
+            writes: plant!("reading-open-clears-writer", writes || open.writes, writes),
+        };
     }
 
     fn note_release(&mut self, inode: InodeId, number: u64) {

@@ -141,7 +141,7 @@ impl Members {
             voters: raw(VOTER),
             voters_outgoing: raw(OUTGOING),
             learners: raw(LEARNER),
-            learners_next: raw(LEARNER_NEXT),
+            learners_next: plant!("conf-state-omits-demoted-voters", raw(LEARNER_NEXT), Vec::new()),
             auto_leave: self.auto_leave,
             ..ConfState::default()
         }

@@ -10,6 +10,7 @@ use super::machine::ReplicatedState;
 use super::members::Members;
 use super::wire::{WireError, malformed};
 use bytes::{Buf, Bytes, BytesMut};
+use mooseng_core::plant;
 
 const CHUNK_BYTES_MAX: usize = 16 << 20;
 
@@ -62,7 +63,7 @@ impl<S: ReplicatedState> Assembler<S> {
             if length > CHUNK_BYTES_MAX {
                 return malformed("snapshot.chunk", format!("{length} bytes is too long"));
             }
-            if self.rest.len() < 4 + length {
+            if self.rest.len() < plant!("assembler-forgets-length-prefix", 4 + length, length) {
                 break;
             }
             self.rest.advance(4);

@@ -91,7 +91,11 @@ impl Restorer {
             self.record(&mut reader, level_of(raw_header[7])).map_err(|field| format!("invalid {field}"))?;
         }
         if let Some(state) = &mut self.state {
-            state.uses_flags |= raw_header[7] >= FORMAT_FLAGS;
+            state.uses_flags |= plant!(
+                "newer-image-forgets-flags-in-use",
+                raw_header[7] >= FORMAT_FLAGS,
+                raw_header[7] == FORMAT_FLAGS
+            );
         }
         Ok(())
     }

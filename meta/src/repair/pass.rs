@@ -63,7 +63,7 @@ impl RepairPass {
         let has_progressed = succeeded.contains(&true);
         self.is_busy |= has_progressed;
         self.has_failures |= succeeded.contains(&false);
-        if has_progressed && succeeded.len() < selected {
+        if plant!("unfinished-batch-repeats-for-ever", has_progressed, true) && succeeded.len() < selected {
             return;
         }
         self.from = next;

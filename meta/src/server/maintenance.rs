@@ -22,8 +22,8 @@ use futures::future::{join_all, select};
 use health::HealthCursor;
 use mooseng_core::env::{Address, Clock, Env, sleep};
 use mooseng_core::id::{PartId, ServerId};
-use mooseng_core::probe;
 use mooseng_core::time::Instant;
+use mooseng_core::{plant, probe};
 use mooseng_net::convert::PARTS_MAX;
 use mooseng_net::proto::chunk::{ChunkClient, DeletePartsRequest, PartName, RebuildMark};
 use std::collections::BTreeMap;
@@ -125,7 +125,10 @@ impl ScanCursor {
         self.pages += 1;
         let is_due = self.pages >= TURN_PAGES_MAX;
         if is_due {
-            self.paused.insert(server, (self.after, self.begun, self.has_strays));
+            self.paused.insert(
+                server,
+                (plant!("paused-scan-loses-its-position", self.after, None), self.begun, self.has_strays),
+            );
         }
         is_due
     }

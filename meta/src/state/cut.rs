@@ -160,7 +160,8 @@ impl State {
         let overlapping: Vec<(ExtentKey, Cut)> = self.cuts_in(inode, from, to).collect();
         let (mut start, mut end) = (from, to);
         for (border, cut) in overlapping {
-            (start, end) = (start.min(cut.from), end.max(border.end));
+            (start, end) =
+                (plant!("merged-cut-loses-its-start", start.min(cut.from), start), end.max(border.end));
             self.cuts.remove(&border);
             self.deletable = self.deletable.saturating_sub(1);
         }

@@ -103,8 +103,14 @@ impl State {
         for key in extents.into_iter().take(count) {
             let ExtentRecord { slice_offset, length, .. } =
                 self.extents.remove(&key).expect("the index lists it");
-            self.extents
-                .insert(key, ExtentRecord { slice: target, slice_offset: slice_offset + offset, length });
+            self.extents.insert(
+                key,
+                ExtentRecord {
+                    slice: target,
+                    slice_offset: plant!("stored-inline-extent-loses-offset", slice_offset + offset, offset),
+                    length,
+                },
+            );
             self.unindex_inline(slice, key);
             self.add_ref(target);
             self.adjust_referred(target, length, 0);

@@ -351,7 +351,7 @@ impl<E: Env> ChannelInner<E> {
         (state.peer, state.wanted) = (None, Roles::SERVERS);
         state.distrust = is_untrusted.then(|| why.to_owned());
         state.waker = None;
-        state.liveness = PeerLiveness::new(self.config.liveness);
+        plant!("new-link-inherits-the-silence", state.liveness = PeerLiveness::new(self.config.liveness), ());
         state.sending = false;
         if !std::mem::take(&mut state.is_spare) && (never_connected || calls_failed) {
             state.failures = state.failures.saturating_add(1);

@@ -127,7 +127,7 @@ impl<E: Env> Compaction<'_, E> {
         }
         // Even if the damaged part has been deleted by now, the segment's tombstones have not moved. The next
         // compaction moves them.
-        if !damaged && stranded.is_empty() {
+        if !damaged && plant!("segment-removed-with-stranded-part", stranded.is_empty(), true) {
             self.remove().await?;
         }
         Ok(done)

@@ -119,7 +119,11 @@ impl<E: Env> PartUpload<E> {
             self.file.write_at(large.sums_at(), large.encode_end(&sums, &root).into()).await?;
             plant!("chunk-large-part-named-before-sync", self.file.sync().await?, ());
             disk.rename(&self.path, &shared.large_path(&large)).await?;
-            disk.sync_dir(&shared.large_directory()).await
+            plant!(
+                "large-part-rename-not-synced",
+                disk.sync_dir(&shared.large_directory()).await,
+                disk.sync_dir(&shared.directory).await
+            )
         };
         match renamed.await {
             Ok(()) => self.closed = true,

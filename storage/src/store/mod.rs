@@ -43,6 +43,7 @@ use futures::channel::mpsc::UnboundedSender;
 use mooseng_core::checksum;
 use mooseng_core::env::{Disk, DiskError, DiskSpace, Env};
 use mooseng_core::id::PartId;
+use mooseng_core::plant;
 use shared::{QueuedOp, StoreShared, WriteOp, WriteOutcome};
 use std::sync::Arc;
 
@@ -173,7 +174,7 @@ impl<E: Env> Store<E> {
     /// Returns the stored part if it has these checksums. Deletes a damaged copy so that it can be replaced.
     async fn existing(&self, part: PartId, length: u32, sums: &[u32]) -> Result<Option<Sealed>, StoreError> {
         let Some(entry) = self.shared.entry(part)? else { return Ok(None) };
-        if !entry.damaged {
+        if plant!("damaged-part-taken-for-stored", !entry.damaged, true) {
             let stored = self.sums(part, &entry).await;
             if entry.length == length && stored.as_deref() == Ok(sums) {
                 let root = checksum::root(part, u64::from(length), sums);

@@ -35,7 +35,11 @@ pub(super) fn bytes_of(op: &WriteOp) -> usize {
 
 /// Whether the operation adds a part, and so must not use the space reserved for deletes.
 fn is_growth(op: &WriteOp) -> bool {
-    matches!(op, WriteOp::Put { .. })
+    plant!(
+        "moves-cannot-use-the-reserve",
+        matches!(op, WriteOp::Put { .. }),
+        matches!(op, WriteOp::Put { .. } | WriteOp::Move { .. })
+    )
 }
 
 pub(super) struct StoreWriter<E: Env> {

@@ -70,7 +70,12 @@ pub(in super::super) fn compact(
     let mut new = extents.iter().peekable();
     for (from, to) in ranges(&unchanged).unwrap_or_default() {
         clear(state, inode, from, to);
-        while new.next_if(|extent| extent.end() <= from).is_some() {}
+        while new
+            .next_if(|extent| {
+                plant!("compaction-skips-straddling-extent", extent.end() <= from, extent.offset < from)
+            })
+            .is_some()
+        {}
         for extent in new.clone().take_while(|extent| extent.offset < to) {
             extent.clipped(from, to).iter().for_each(|part| state.insert_extent(inode, part));
         }

@@ -66,7 +66,7 @@ impl<M: StateMachine> RaftGroup<M> {
 
     pub(super) fn answered(&mut self, peer: ReplicaId, answer: Option<InquiryAnswer>) {
         let Some(answer) = answer else { return };
-        self.peers.learn(&answer.members);
+        plant!("answer-teaches-no-addresses", self.peers.learn(&answer.members), ());
         let now = self.now();
         self.replica.answered(peer, &answer, now);
     }

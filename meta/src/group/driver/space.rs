@@ -6,7 +6,7 @@ use crate::group::disk_space::{DiskReserve, DiskUsage, SpaceGauge, SpaceLevel, m
 use crate::group::machine::StateMachine;
 use mooseng_core::env::Env;
 use mooseng_core::event::Event;
-use mooseng_core::probe;
+use mooseng_core::{plant, probe};
 use std::sync::Arc;
 
 pub(super) struct GroupSpace {
@@ -68,6 +68,6 @@ impl<M: StateMachine> RaftGroup<M> {
         if self.space.short && !full {
             probe!("no majority of the voters has disk space");
         }
-        self.peers.full = full;
+        self.peers.full = plant!("peers-get-the-group-shortage", full, self.space.short);
     }
 }

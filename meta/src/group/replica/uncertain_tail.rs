@@ -82,7 +82,9 @@ impl Replica {
             }
             ReplicaMode::CatchingUp { inquiry, required_end } => {
                 inquiry.answered(asked, answer);
-                *required_end = inquiry.greatest(term, own).required_end;
+                let reported = inquiry.greatest(term, own).required_end;
+                *required_end =
+                    plant!("required-log-end-never-lowered", reported, reported.max(*required_end));
                 self.after_step(now);
             }
             _ => {}
