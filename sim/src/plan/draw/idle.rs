@@ -34,7 +34,11 @@ impl Plan {
         if rng.chance(250_000) {
             plan.machine = MachineConfig::draw(rng);
         }
-        rng.pick(&SCENES)(&mut plan, rng);
+        if seed % 16 == 7 {
+            unknown_leader(&mut plan, rng);
+        } else {
+            rng.pick(&SCENES)(&mut plan, rng);
+        }
         plan
     }
 
@@ -82,6 +86,23 @@ fn spare_joins(plan: &mut Plan, rng: &mut ChaCha8Rng) {
     if rng.chance(400_000) {
         let restart_ms = rng.between(down_ms, back_ms);
         voters[1..].iter().for_each(|voter| plan.inject(at(restart_ms), kill(voter, 20)));
+    }
+}
+
+/// One of five voters is down while another loses its disk, rejoins as a new replica and is elected.
+fn unknown_leader(plan: &mut Plan, rng: &mut ChaCha8Rng) {
+    let mut voters = [1, 2, 3, 4, 5].map(|one| NodeName::Server(one).to_string());
+    rng.shuffle(&mut voters);
+    let (down_ms, back_ms) = (rng.between(900, 1_500), rng.between(8_500, 9_800));
+    plan.topology.servers = 5;
+    plan.clients = vec![(0..rng.between(1, 8)).map(|number| step(400, mkdir("d", number))).collect()];
+    plan.inject(at(down_ms), kill(&voters[0], back_ms - down_ms));
+    let empty = Fault::Empty { node: voters[1].clone(), restart_ms: Some(20) };
+    plan.inject(at(down_ms + rng.between(100, 800)), empty);
+    // The other three lose each other, so only the new replica reaches a majority.
+    for one in [2, 3] {
+        let (left, right) = (vec![voters[one].clone()], voters[one + 1..].to_vec());
+        plan.inject(at(5_000), Fault::Partition { left, right, for_ms: Some(3_000) });
     }
 }
 
