@@ -127,6 +127,23 @@ mod tests {
     }
 
     #[test]
+    fn a_piece_may_end_just_before_the_end_of_a_chunk() {
+        let survives = || {
+            let bytes = frame(&Bytes::from_static(b"a long chunk")).to_vec();
+            let assemble = || {
+                let (head, tail) = bytes.split_at(bytes.len() - 1);
+                let mut assembler = Assembler::<Vec<u8>>::default();
+                assembler.piece(head).unwrap();
+                assembler.piece(tail).unwrap();
+                assembler.restorer
+            };
+            std::panic::catch_unwind(assemble).is_ok_and(|state| state == b"a long chunk")
+        };
+        assert!(survives());
+        assert!(!mooseng_core::plant::with_bug("assembler-forgets-length-prefix", survives));
+    }
+
+    #[test]
     fn truncated_image_or_wrong_hash_is_rejected() {
         let state = b"a state".to_vec();
         let bytes = image(&state);
