@@ -298,6 +298,22 @@ mod tests {
     }
 
     #[test]
+    fn a_joint_configuration_that_demotes_a_voter_survives_a_snapshot() {
+        let conf = ConfState {
+            voters: vec![1, 2],
+            voters_outgoing: vec![1, 2, 3],
+            learners: vec![4],
+            learners_next: vec![3],
+            auto_leave: true,
+            ..ConfState::default()
+        };
+        let encoded = three().after(&conf, &[newcomer(4, 4)]).unwrap().encode();
+        let restored = || Members::decode(encoded.clone()).unwrap().conf_state();
+        assert_eq!(restored(), conf);
+        assert_ne!(mooseng_core::plant::with_bug("conf-state-omits-demoted-voters", restored), conf);
+    }
+
+    #[test]
     fn members_without_roles_have_no_voters_and_round_trip() {
         let addresses = three().without_roles();
         assert_eq!((addresses.all_voters(), addresses.iter().count()), (vec![], 3));
