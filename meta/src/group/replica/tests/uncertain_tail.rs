@@ -136,8 +136,7 @@ fn fenced_replica_stops_participating() {
 }
 
 /// Only 1 has an entry, which was never acknowledged. 1 reports it to 3 and is then lost permanently.
-#[test]
-fn entry_only_on_a_lost_voter_does_not_block_elections() {
+fn lose_the_only_voter_with_an_entry() -> Group {
     let mut t = Group::with_a_leader(3);
     t.put(1, "a");
     t.ticks(3);
@@ -154,10 +153,21 @@ fn entry_only_on_a_lost_voter_does_not_block_elections() {
     assert_eq!(t.leader(), None, "3 waits for the entry of 1");
     assert_eq!(t.replica(3).inquiries(), [ReplicaId(1)], "and asks for it");
     t.inquire();
+    t
+}
+
+#[test]
+fn entry_only_on_a_lost_voter_does_not_block_elections() {
+    let mut t = lose_the_only_voter_with_an_entry();
     let leader = t.elect();
     t.put(leader, "b");
     t.ticks(4);
     assert_eq!((t.state(2), t.state(3)), ("a b".into(), "a b".into()));
+    mooseng_core::plant::with_bug("required-log-end-never-lowered", || {
+        let mut t = lose_the_only_voter_with_an_entry();
+        t.ticks(200);
+        assert_eq!(t.leader(), None, "the planted bug was not detected");
+    });
 }
 
 /// Only the learner receives leader 1's last entries: its promotion and, if `more`, one further entry. Then 1
