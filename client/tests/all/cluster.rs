@@ -63,13 +63,18 @@ fn server_config(number: u64) -> MetaServerConfig {
 }
 
 pub(crate) fn add_metadata_servers(sim: &mut Sim) {
+    add_tuned_metadata_servers(sim, |_| {});
+}
+
+pub(crate) fn add_tuned_metadata_servers(sim: &mut Sim, tune: fn(&mut MetaServerConfig)) {
     let voters: Vec<_> = (1..=METADATA_SERVERS)
         .map(|number| (ReplicaId(number), ServerId(number), metadata(number)))
         .collect();
     for number in 1..=METADATA_SERVERS {
         let node = sim.add_node(&format!("meta-{number}"), NodeConfig::default());
         sim.certify(node, Principal::meta(ServerId(number)));
-        let config = server_config(number);
+        let mut config = server_config(number);
+        tune(&mut config);
         let format = FormatConfig {
             cluster: CLUSTER,
             server: config.server,

@@ -84,6 +84,11 @@ impl MountWorld {
     pub(crate) fn with_timeout(seed: u64, mounts: usize, operation_timeout: Duration) -> Self {
         let mut sim = Sim::new(seed, MachineConfig::calm());
         add_metadata_servers(&mut sim);
+        Self::on(sim, mounts, operation_timeout)
+    }
+
+    /// Adds mounts to a simulation that has metadata servers.
+    pub(crate) fn on(mut sim: Sim, mounts: usize, operation_timeout: Duration) -> Self {
         let (mut nodes, mut hosts) = (Vec::new(), Vec::new());
         for number in 0..mounts {
             let node = add_idle_node(&mut sim, &format!("mount-{number}"));

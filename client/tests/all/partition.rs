@@ -1,6 +1,6 @@
 //! A hard mount that is partitioned for longer than its session timeout.
 
-use crate::cluster::{add_chunk_servers, metadata_addresses};
+use crate::cluster::{METADATA_SERVERS, add_chunk_servers, add_tuned_metadata_servers, metadata_addresses};
 use crate::locks::{Host, MountWorld, READ_AND_WRITE, fcntl};
 use futures::future::{BoxFuture, Either, FutureExt, select};
 use mooseng_client::WITHOUT_LIMIT;
@@ -9,7 +9,7 @@ use mooseng_client::mount::{FsError, HandleId, WriteMode};
 use mooseng_core::env::timeout;
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Caller, Name, Op, RenameMode};
-use mooseng_sim::machine::Fault;
+use mooseng_sim::machine::{Fault, MachineConfig, Sim};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -59,6 +59,40 @@ pub(crate) fn changes_are_applied_once() -> bool {
             Ok::<_, FsError>(host.mount.getattr(&Caller::ROOT, InodeId::ROOT).await?.links)
         };
         across_partition(&mut world, Duration::from_micros(step * 170), mkdirs, |_| {}) == Ok(22)
+    })
+}
+
+/// After the session of mount 0 has expired, all servers take a snapshot and restart. Snapshots omit its replies.
+fn forget_expired_sessions(world: &mut MountWorld) {
+    world.sim.run_for(Duration::from_secs(100));
+    world.run(1, |hosts| async move {
+        for number in 0..50 {
+            mkdir(&hosts[1], InodeId::ROOT, format!("other{number}")).await.unwrap();
+        }
+    });
+    world.sim.run_for(Duration::from_secs(2));
+    for number in 1..=METADATA_SERVERS {
+        world.sim.apply(&Fault::Kill { node: format!("meta-{number}"), restart_ms: Some(20) }).unwrap();
+    }
+}
+
+/// A `mkdir` that was repeated would find its own directory.
+pub(crate) fn a_change_of_unknown_fate_is_not_repeated() -> bool {
+    (0..8).all(|step| {
+        let mut sim = Sim::new(step, MachineConfig::calm());
+        add_tuned_metadata_servers(&mut sim, |config| config.driver.snapshot_every_entries = 16);
+        let mut world = MountWorld::on(sim, 2, WITHOUT_LIMIT);
+        let parent =
+            world.run(0, |hosts| async move { mkdir(&hosts[0], InodeId::ROOT, "own".into()).await.unwrap() });
+        let mkdirs = move |host: Arc<Host>| async move {
+            for number in 0..20 {
+                mkdir(&host, parent, format!("d{number}")).await?;
+            }
+            Ok::<_, FsError>(())
+        };
+        let delay = Duration::from_micros(step * 170);
+        let result = across_partition(&mut world, delay, mkdirs, forget_expired_sessions);
+        matches!(result, Ok(()) | Err(FsError::SessionLost))
     })
 }
 

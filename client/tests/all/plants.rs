@@ -33,6 +33,7 @@ const PLANTED: &[(&str, Check)] = &[
     ("append-at-the-known-end", an_append_goes_to_the_current_end),
     ("open-does-not-wait-for-write-back", an_open_sees_dirty_data_of_another_mount),
     ("applied-commit-repeated", partition::changes_are_applied_once),
+    ("unknown-fate-taken-for-unapplied", partition::a_change_of_unknown_fate_is_not_repeated),
     ("write-outlives-its-lock", partition::a_write_under_a_lost_lock_is_refused),
     ("fence-not-checked", partition::late_data_do_not_overwrite_newer_data),
     ("fence-not-logged", partition::late_data_do_not_overwrite_newer_data),
