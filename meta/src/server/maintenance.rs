@@ -273,4 +273,22 @@ mod tests {
         scan.go_to(Some(server), later);
         assert_eq!((scan.begun, scan.pages, scan.paused.len()), (begun, 0, 0));
     }
+
+    #[test]
+    fn a_paused_scan_continues_after_its_last_part() {
+        use mooseng_core::id::{SliceId, Slot};
+        let last = PartId { slice: SliceId::new(0, Slot::new(1).unwrap(), 7).unwrap(), index: 1 };
+        let resumed = || {
+            let (mut scan, server, now) = (ScanCursor::default(), ServerId(1), Instant::default());
+            scan.go_to(Some(server), now);
+            (scan.after, scan.has_strays) = (Some(last), true);
+            assert!((0..TURN_PAGES_MAX).any(|_| scan.pause_if_due(server)));
+            scan.go_to(Some(ServerId(2)), now);
+            assert_eq!((scan.after, scan.has_strays), (None, false));
+            scan.go_to(Some(server), now);
+            (scan.after, scan.has_strays)
+        };
+        assert_eq!(resumed(), (Some(last), true));
+        assert_eq!(mooseng_core::plant::with_bug("paused-scan-loses-its-position", resumed), (None, true));
+    }
 }
