@@ -87,3 +87,26 @@ impl RepairPass {
         self.is_busy
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use mooseng_core::id::Slot;
+
+    /// Whether a pass leaves a batch of three orders after a round with these results.
+    fn moves_on(succeeded: &[bool]) -> bool {
+        let next = SliceId::new(0, Slot::new(1).unwrap(), 7).unwrap();
+        let mut pass = RepairPass::default();
+        pass.end_batch(Some(next), 3, succeeded);
+        pass.begin_batch(BTreeSet::new()) == Some(next)
+    }
+
+    #[test]
+    fn an_unfinished_batch_is_repeated_only_after_progress() {
+        assert!(moves_on(&[true, false, true]));
+        assert!(!moves_on(&[true, false]));
+        assert!(moves_on(&[false, false]));
+        assert!(moves_on(&[]));
+        assert!(!plant::with_bug("unfinished-batch-repeats-for-ever", || moves_on(&[false, false])));
+    }
+}
