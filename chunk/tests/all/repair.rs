@@ -157,8 +157,9 @@ fn a_source_that_cannot_be_read_is_reported() {
 }
 
 /// Lists a part on server 2, rebuilds it there while it still exists, and deletes it using the stale listing.
-/// Returns the outcomes of that delete and of a second one that uses a fresh listing.
-fn delete_after_rebuild() -> (PartOutcome, PartOutcome) {
+/// Returns the outcomes of that delete, of one with a current count but another process's mark, and of one that uses
+/// a fresh listing.
+fn delete_after_rebuild() -> (PartOutcome, PartOutcome, PartOutcome) {
     let class: StorageClass = "copies=2".parse().unwrap();
     let mut fixture = Fixture::new(4, 2);
     fixture.run(|caller| async move {
@@ -183,17 +184,19 @@ fn delete_after_rebuild() -> (PartOutcome, PartOutcome) {
         assert_eq!((rebuilt.outcome(), rebuilt.incarnation), (PartOutcome::Done, before.0), "unchanged");
         let first = delete(before).await;
         let other_incarnation =
-            before.1.map(|mark| RebuildMark { incarnation: mark.incarnation ^ 1, ..mark });
-        assert_ne!(delete((before.0, other_incarnation)).await, PartOutcome::Done);
-        (first, delete(list().await).await)
+            list().await.1.map(|mark| RebuildMark { incarnation: mark.incarnation ^ 1, ..mark });
+        let second = delete((before.0, other_incarnation)).await;
+        (first, second, delete(list().await).await)
     })
 }
 
 #[test]
 fn a_stale_delete_does_not_remove_a_rebuilt_part() {
-    assert_eq!(delete_after_rebuild(), (PartOutcome::Conflict, PartOutcome::Done));
+    assert_eq!(delete_after_rebuild(), (PartOutcome::Conflict, PartOutcome::Conflict, PartOutcome::Done));
     let with_bug = plant::with_bug("chunk-delete-forgets-rebuilds", delete_after_rebuild);
     assert_eq!(with_bug.0, PartOutcome::Done, "the planted bug deletes a part that was just rebuilt");
+    let with_bug = plant::with_bug("mark-of-earlier-process-deletes", delete_after_rebuild);
+    assert_eq!(with_bug.1, PartOutcome::Done, "the planted bug accepts the mark of another process");
 }
 
 /// Counts the leaves of a damaged part that are not served, and checks the contents of the others.
