@@ -7,6 +7,7 @@ use std::time::Duration;
 
 pub(super) const NODE: &str = "disk";
 const UPTIME: Duration = Duration::from_secs(5);
+pub(super) const MIDWAY: Duration = Duration::from_secs(1);
 const INCARNATIONS: u32 = 3;
 const KINDS: [OperationKind; 4] =
     [OperationKind::Write, OperationKind::Sync, OperationKind::SyncDir, OperationKind::Names];
@@ -24,6 +25,8 @@ pub(super) struct FaultPoint {
 pub(super) struct Harness {
     sim: Sim,
     node: NodeId,
+    /// Faults to apply at `MIDWAY` in the first incarnation.
+    pub(super) midway: Vec<Fault>,
 }
 
 impl Harness {
@@ -38,7 +41,7 @@ impl Harness {
         let node = sim.add_node(NODE, NodeConfig::default());
         let formatted = sim.run_process(node, UPTIME, format);
         formatted.ok_or("formatting timed out")?.map_err(|error| format!("formatting: {error}"))?;
-        Ok(Self { sim, node })
+        Ok(Self { sim, node, midway: Vec::new() })
     }
 
     pub(super) fn power_cut() -> Fault {
@@ -63,7 +66,11 @@ impl Harness {
     {
         for _ in 0..INCARNATIONS {
             self.sim.boot(self.node, program.clone());
-            self.sim.run_for(UPTIME);
+            self.sim.run_for(MIDWAY);
+            for fault in std::mem::take(&mut self.midway) {
+                self.sim.apply(&fault).map_err(|error| error.to_string())?;
+            }
+            self.sim.run_for(UPTIME.saturating_sub(MIDWAY));
             if let Some(reason) = self.sim.halted(self.node) {
                 return Err(format!("the server halted: {reason}"));
             }

@@ -1,13 +1,14 @@
 //! Exhaustive crash test of the chunk store. Runs every short sequence of puts, deletions and compactions on
 //! the simulated disk, over three incarnations. Cuts power before, during and after each disk operation, and
-//! flips a bit in a segment before each read.
+//! flips a bit in a segment before each read. A few scenes add faults that last, or that must coincide.
 
-use super::harness::{FaultPoint, Harness, NODE};
+use super::harness::{FaultPoint, Harness, MIDWAY, NODE};
 use super::{SearchStats, sequences};
 use crate::lock;
 use crate::machine::{Fault, OperationKind, SimEnv, Spot as DiskSpot, Timing};
 use bytes::Bytes;
 use mooseng_core::checksum::leaves;
+use mooseng_core::env::sleep;
 use mooseng_core::id::{PartId, SliceId, Slot};
 use mooseng_storage::store::{DeleteOutcome, OpenedStore};
 use mooseng_storage::{Store, StoreConfig, StoreError};
@@ -17,6 +18,8 @@ use std::sync::{Arc, Mutex};
 const DIRECTORY: &str = "store";
 const SMALL_BYTES: usize = 2_000;
 const LARGE_BYTES: usize = 5_000;
+/// Seeds per scene. They vary what a power cut keeps, and which bits flip.
+const SCENE_SEEDS: u64 = 32;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum StoreStep {
@@ -72,8 +75,47 @@ enum Injection {
     Rot(u32),
 }
 
+/// Steps before and after faults that hit an idle store. Later incarnations only check its contents.
+#[derive(Clone, Debug)]
+struct StoreScene {
+    before: &'static [StoreStep],
+    faults: Vec<Fault>,
+    after: &'static [StoreStep],
+}
+
+fn scenes() -> Vec<StoreScene> {
+    use StoreStep::{Compact, Delete, Small};
+    let full = Fault::DiskFull { node: NODE.to_owned(), free_bytes: 0, for_ms: Some(3_000) };
+    vec![
+        // No table fits, so nothing syncs the directory after the writer has moved to a prepared segment.
+        StoreScene { before: &[Small], faults: vec![full.clone()], after: &[Small] },
+        // The tombstones fit the active segment, but the part that moves needs the reserve.
+        StoreScene { before: &[Small], faults: vec![full], after: &[Small, Delete, Compact] },
+    ]
+}
+
+fn play_scene(scene: &StoreScene, seed: u64) -> Result<(), String> {
+    let format = |env| async move { Store::<SimEnv>::format(&env, DIRECTORY, &config()).await };
+    let mut harness = Harness::begin(seed, format)?;
+    harness.midway.clone_from(&scene.faults);
+    let bit_rot = scene.faults.iter().any(|fault| matches!(fault, Fault::BitRot { .. }));
+    let expected = Arc::new(Mutex::new(StoreExpectations { bit_rot, ..StoreExpectations::default() }));
+    let (shared, before, after) = (expected.clone(), scene.before, scene.after);
+    let program = move |env| {
+        let is_first = lock(&shared).opens == 0;
+        let phases = if is_first { vec![before.to_vec(), after.to_vec()] } else { Vec::new() };
+        run_once(env, shared.clone(), phases)
+    };
+    harness.run(program, || lock(&expected).failure.take())
+}
+
 /// Tests all workloads of up to `longest` steps. An error describes the failure and how to reproduce it.
 pub fn store(longest: usize) -> Result<SearchStats, String> {
+    for scene in scenes() {
+        for seed in 0..SCENE_SEEDS {
+            play_scene(&scene, seed).map_err(|what| format!("{scene:?}, seed {seed}: {what}"))?;
+        }
+    }
     let mut stats = SearchStats::default();
     for steps in sequences(&STEPS, longest) {
         stats.workloads += 1;
@@ -110,23 +152,31 @@ fn play(steps: &[StoreStep], injection: Option<Injection>) -> Result<Harness, St
         }
     }
     let (shared, steps) = (expected.clone(), steps.to_vec());
-    harness
-        .run(move |env| run_once(env, shared.clone(), steps.clone()), || lock(&expected).failure.take())?;
+    harness.run(
+        move |env| run_once(env, shared.clone(), vec![steps.clone()]),
+        || lock(&expected).failure.take(),
+    )?;
     // The injected crash can keep one incarnation from opening the store.
     assert!(lock(&expected).opens >= 2, "the store was opened {} times", lock(&expected).opens);
     Ok(harness)
 }
 
-async fn run_once(env: SimEnv, expected: Arc<Mutex<StoreExpectations>>, steps: Vec<StoreStep>) {
+/// Opens the store and runs the steps of each phase. The pause between two phases lasts beyond `MIDWAY`.
+async fn run_once(env: SimEnv, expected: Arc<Mutex<StoreExpectations>>, phases: Vec<Vec<StoreStep>>) {
     let workload = async {
         let (store, opened) =
             Store::open(&env, DIRECTORY, config()).await.map_err(|error| error.to_string())?;
         lock(&expected).opens += 1;
         check_opened(&expected, &opened)?;
         check(&store, &expected).await?;
-        for step in steps {
-            run_step(&store, &expected, step).await?;
-            check(&store, &expected).await?;
+        for (number, steps) in phases.into_iter().enumerate() {
+            if number > 0 {
+                sleep(&env, MIDWAY * 2).await;
+            }
+            for step in steps {
+                run_step(&store, &expected, step).await?;
+                check(&store, &expected).await?;
+            }
         }
         Ok::<(), String>(())
     };
