@@ -86,7 +86,17 @@ struct StoreScene {
 fn scenes() -> Vec<StoreScene> {
     use StoreStep::{Compact, Delete, Small};
     let full = Fault::DiskFull { node: NODE.to_owned(), free_bytes: 0, for_ms: Some(3_000) };
+    let rot = |suffix: &str, from, to| {
+        let spot = DiskSpot { prefix: format!("{DIRECTORY}/{:020}.{suffix}", 1), from, to, newest: false };
+        Fault::BitRot { node: NODE.to_owned(), spot, sectors: 1 }
+    };
     vec![
+        // The first segment's table and its only live part rot, so compaction's scan omits that part.
+        StoreScene {
+            before: &[Small, Small, Delete],
+            faults: vec![rot("table", None, None), rot("segment", Some(1_024), Some(2_048))],
+            after: &[Compact],
+        },
         // No table fits, so nothing syncs the directory after the writer has moved to a prepared segment.
         StoreScene { before: &[Small], faults: vec![full.clone()], after: &[Small] },
         // The tombstones fit the active segment, but the part that moves needs the reserve.
@@ -106,7 +116,7 @@ fn play_scene(scene: &StoreScene, seed: u64) -> Result<(), String> {
         let phases = if is_first { vec![before.to_vec(), after.to_vec()] } else { Vec::new() };
         run_once(env, shared.clone(), phases)
     };
-    harness.run(program, || lock(&expected).failure.take())
+    crate::panic::catch(|| harness.run(program, || lock(&expected).failure.take()))?
 }
 
 /// Tests all workloads of up to `longest` steps. An error describes the failure and how to reproduce it.
