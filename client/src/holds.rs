@@ -320,6 +320,23 @@ mod tests {
     }
 
     #[test]
+    fn an_open_by_request_cancels_a_deferred_close() {
+        let stays_open = |end: fn(&mut Holds)| {
+            let mut holds = Holds::default();
+            holds.open(inode(7), false);
+            holds.granted(inode(7));
+            holds.close(inode(7), false, |may_defer| may_defer);
+            holds.open(inode(7), true);
+            end(&mut holds);
+            holds.is_open(inode(7)) && holds.release().is_none()
+        };
+        let ends: [fn(&mut Holds); 2] = [|holds| holds.end_deferred(inode(7)), |holds| _ = holds.attach()];
+        assert_eq!(ends.map(stays_open), [true; 2]);
+        let planted = mooseng_core::plant::with_bug("opened-file-stays-deferred", || ends.map(stays_open));
+        assert_eq!(planted, [false; 2], "planted bug not detected");
+    }
+
+    #[test]
     fn a_close_is_not_deferred_while_the_leader_may_count_a_writer() {
         let mut holds = Holds::default();
         let is_deferred = |holds: &mut Holds, writes| {
