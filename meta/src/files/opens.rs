@@ -434,6 +434,21 @@ mod tests {
     }
 
     #[test]
+    fn a_session_writes_in_whichever_order_its_opens_arrive() {
+        let is_writer = |order: [(u64, bool); 2]| {
+            let mut opens = two_sessions();
+            for (number, writes) in order {
+                assert_eq!(opens.open(update(ONE, number, 1), inode(1), writes), Ok(()));
+            }
+            opens.has_other_writer(TWO, inode(1))
+        };
+        let orders = [[(1, false), (2, true)], [(2, true), (1, false)], [(1, true), (2, false)]];
+        assert_eq!(orders.map(is_writer), [true; 3]);
+        let planted = with_bug("reading-open-clears-writer", || orders.map(is_writer));
+        assert_eq!(planted, [true, false, false], "the planted bug takes effect");
+    }
+
+    #[test]
     fn opens_per_session_are_bounded() {
         let mut opens = two_sessions();
         let many: Vec<u64> = (1..=OPENS_MAX as u64).collect();
