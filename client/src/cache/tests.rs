@@ -709,6 +709,16 @@ const PLANTED: &[(&str, Check)] = &[
         cached(&mut table, &lookup(parent, "a")).is_none()
     }),
     ("unleased-attributes-cached", || piggybacked_attr(true).is_none()),
+    ("recalled-files-not-claimed", || claimed_after_a_recall(1_000) == Some(DELEGATED_AT)),
+    ("returned-leases-never-cleared", || {
+        let (mut table, _, child) = with_a_file();
+        delegate(&mut table, child);
+        recall(&mut table, 20, &[child]);
+        table.returned(EPOCH, child);
+        delegate(&mut table, child);
+        table.on_poll(at(30), at(30), EPOCH, &recalls(5, &[child]));
+        table.poll(at(130)).returned.is_empty()
+    }),
     ("recalled-lease-kept", || {
         let (mut table, _, child) = with_a_file();
         recall(&mut table, 10, &[child]);
