@@ -245,6 +245,24 @@ impl State {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::fixtures::with_bug;
+    use crate::state::StateConfig;
+
+    #[test]
+    fn a_merged_cut_covers_both_ranges() {
+        let inode = InodeId::from_raw(0x0452_5000_0000_0002).expect("a file");
+        let merged = |(from, to): (u64, u64)| {
+            let mut state = State::new(StateConfig::default());
+            state.hide(inode, 20, 50);
+            state.hide(inode, from, to);
+            let cuts = state.cuts_in(inode, 0, u64::MAX);
+            cuts.map(|(border, cut)| (cut.from, border.end)).collect::<Vec<_>>()
+        };
+        let ranges = [(10, 30), (30, 40), (30, 70), (10, 70)];
+        assert_eq!(ranges.map(merged), [[(10, 50)], [(20, 50)], [(20, 70)], [(10, 70)]]);
+        let planted = with_bug("merged-cut-loses-its-start", || merged((30, 70)));
+        assert_eq!(planted, [(30, 70)], "the planted bug takes effect");
+    }
 
     /// The bytes match `docs/formats.md`.
     #[test]
