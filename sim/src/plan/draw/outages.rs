@@ -24,6 +24,7 @@ impl Plan {
         let mut scene = Scene::new("outages", seed);
         scene.vary_placement();
         let faults_end_ms = match scene.rng.weighted(&[3, 3, 3, 3, 3, 3, 3, 3, 3, 1]) {
+            _ if seed % 30 == 5 => scene.writes_into_a_cut(),
             0 => scene.crowded_racks(),
             1 => scene.write_in_an_outage(),
             2 => scene.read_in_an_outage(),
@@ -87,6 +88,28 @@ impl Scene {
             self.write(name, class);
         }
         START_MS + WRITTEN_MS
+    }
+
+    /// A fragmented file is truncated. While its extents are being deleted, commits of several extents use up the
+    /// deletion limit, and then overwrite new data within the cut.
+    fn writes_into_a_cut(&mut self) -> u64 {
+        const STRIDE: u64 = 100;
+        // Also the limit of cuts per file, at which a commit would wait.
+        let limit = self.rng.between(4, 6);
+        (self.plan.topology.chunk_servers, self.plan.knobs.deleted_extents_max) = (2, limit as u32);
+        let file = self.directory.clone().join("f1");
+        let put = |offset, length: u64| Action::Put { file: file.clone(), offset, length: length as u32 };
+        let fsync = || Action::Fsync { file: file.clone() };
+        let size = STRIDE * (limit + self.rng.below(3));
+        let inside = STRIDE * self.rng.between(150, 190) + self.rng.below(STRIDE);
+        let around = put(inside - self.rng.below(STRIDE), self.rng.between(STRIDE, 3 * STRIDE));
+        let mut actions = vec![Action::create(file.clone())];
+        actions.extend((0..200).map(|number| put(number * STRIDE, STRIDE / 2)));
+        actions.extend([fsync(), Action::Cut { file: file.clone(), size }, put(inside, 30), fsync()]);
+        actions.extend([put(0, size), around, fsync(), read_all(&file)]);
+        actions.push(Action::CloseFile { file });
+        self.plan.clients[0].extend(actions.into_iter().map(at_once));
+        WRITTEN_MS + 500
     }
 
     /// A server that a write needs is away, briefly or for longer than the write's timeout.
