@@ -25,6 +25,7 @@ impl Plan {
         scene.vary_placement();
         let faults_end_ms = match scene.rng.weighted(&[3, 3, 3, 3, 3, 3, 3, 3, 3, 1]) {
             _ if seed % 30 == 5 => scene.writes_into_a_cut(),
+            _ if seed % 30 == 15 => scene.unlink_after_a_reopen(),
             0 => scene.crowded_racks(),
             1 => scene.write_in_an_outage(),
             2 => scene.read_in_an_outage(),
@@ -234,6 +235,43 @@ impl Scene {
         let at_ms = START_MS + self.rng.below((ROUNDS - 1) * ROUND_MS);
         self.outage(at_ms, "leader".to_owned(), 1_000);
         START_MS + ROUNDS * ROUND_MS
+    }
+
+    /// A mount reads and closes a file, and opens it for writing. It goes on using it after another mount's unlink.
+    fn unlink_after_a_reopen(&mut self) -> u64 {
+        self.two_concurrent_mounts();
+        let (file, link) = (StepPath::in_root("f1"), StepPath::in_root("f2"));
+        let length = self.rng.between(1, 5_000) as u32;
+        self.push(0, Action::create(file.clone()));
+        self.push(0, Action::Put { file: file.clone(), offset: 0, length });
+        // A mount's `create` sets no label.
+        self.plan.clients[0]
+            .push(Step { label: Some(0), ..at_once(Action::link(file.clone(), link.clone())) });
+        self.push(0, Action::unlink(link));
+        self.push(0, Action::CloseFile { file: file.clone() });
+        self.wait_until(1, WRITTEN_MS);
+        for _ in 0..self.rng.between(1, 2) {
+            self.push(1, Action::Follow { file: file.clone() });
+            self.push(1, Action::CloseFile { file: file.clone() });
+        }
+        self.push(1, Action::OpenFile { file: file.clone() });
+        self.wait_until(0, WRITTEN_MS + 1_000);
+        self.push(0, Action::unlink(file));
+        let file = StepPath::labeled(0);
+        self.wait_until(1, WRITTEN_MS + 4_000);
+        self.push(1, Action::Put { file: file.clone(), offset: 100, length });
+        self.push(1, Action::Fsync { file: file.clone() });
+        self.push(1, read_all(&file));
+        self.push(1, Action::CloseFile { file });
+        WRITTEN_MS + 4_500
+    }
+
+    /// Without faults, no call of these mounts may fail, and each must see the other's writes at once.
+    fn two_concurrent_mounts(&mut self) {
+        let topology = &mut self.plan.topology;
+        (topology.chunk_servers, topology.mounts, topology.concurrent) = (2, true, true);
+        (self.plan.knobs.clients_caching, self.plan.knobs.uncacheable_ms) = (2, *self.rng.pick(&[0, 50]));
+        self.plan.clients.push(Vec::new());
     }
 
     /// The only server of a rack is down but not yet silent, so a write and then a move to it fail.
