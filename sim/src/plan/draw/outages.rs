@@ -26,6 +26,7 @@ impl Plan {
         let faults_end_ms = match scene.rng.weighted(&[3, 3, 3, 3, 3, 3, 3, 3, 3, 1]) {
             _ if seed % 30 == 5 => scene.writes_into_a_cut(),
             _ if seed % 30 == 15 => scene.unlink_after_a_reopen(),
+            _ if seed % 30 == 25 => scene.slow_write_back(),
             0 => scene.crowded_racks(),
             1 => scene.write_in_an_outage(),
             2 => scene.read_in_an_outage(),
@@ -135,6 +136,33 @@ impl Scene {
         self.wait_until(0, WRITTEN_MS + 10);
         self.push(0, read_all(&file));
         WRITTEN_MS + 2_000
+    }
+
+    /// A file is recalled repeatedly. The last write-back takes hundreds of commits, and so outlasts a poll.
+    fn slow_write_back(&mut self) -> u64 {
+        const ROUND_MS: u64 = 1_000;
+        let topology = &mut self.plan.topology;
+        // Only concurrent mounts without faults must see each other's writes at once.
+        (topology.chunk_servers, topology.mounts, topology.concurrent) = (2, true, true);
+        (self.plan.knobs.clients_caching, self.plan.knobs.uncacheable_ms) = (2, 0);
+        self.plan.knobs.data.commit_extents_max = 1;
+        self.plan.clients.push(Vec::new());
+        let file = StepPath::in_root("f1");
+        self.push(0, Action::create(file.clone()));
+        for (at_ms, writes) in [(WRITTEN_MS, 2), (WRITTEN_MS + ROUND_MS, self.rng.between(350, 450))] {
+            self.wait_until(0, at_ms);
+            self.push(0, Action::OpenFile { file: file.clone() });
+            for number in 0..writes {
+                self.push(0, Action::Put { file: file.clone(), offset: 100 * number, length: 50 });
+            }
+            let read_ms = at_ms + self.rng.between(5, 30);
+            self.wait_until(1, read_ms);
+            self.push(1, read_all(&file));
+            self.push(1, Action::CloseFile { file: file.clone() });
+            self.wait_until(0, at_ms + ROUND_MS / 2);
+            self.push(0, Action::CloseFile { file: file.clone() });
+        }
+        WRITTEN_MS + 2 * ROUND_MS
     }
 
     /// A server loses its disk, with parts of all indexes and lengths.
