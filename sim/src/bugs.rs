@@ -424,6 +424,24 @@ pub const BUGS_OF_SCENARIOS: &[(&str, Bug)] = &[
     ("mounts", bug("own-acl-change-stays-cached", &["mounts"])),
     ("mounts", bug("cached-acl-ignores-chmod", &["mounts"])),
     ("mounts", bug("inherited-acl-not-listed", &["mounts"])),
+    ("cluster", bug("compaction-skips-straddling-extent", &["linearizable"])),
+    ("repairs", bug("damaged-part-taken-for-stored", &["parts"])),
+    ("stripes", bug("empty-inventory-not-compared", &["parts"])),
+    ("exports", bug("large-part-rename-not-synced", &["exports"])),
+    ("attacks", bug("lock-owner-matched-without-session", &["locks"])),
+    ("evictions", bug("new-link-inherits-the-silence", &["progress"])),
+    ("recovery", bug("newer-image-forgets-flags-in-use", &["replicas"])),
+    ("backup", bug("peers-get-the-group-shortage", &["restored"])),
+    ("outages", bug("rebuilt-part-gets-full-length", &["parts"])),
+    ("failover", bug("replaced-directory-stays-counted", &["tree"])),
+    ("flaps", bug("reply-keeps-the-ping-outstanding", &["failover"])),
+    ("mounts", bug("stored-inline-extent-loses-offset", &["contents"])),
+    ("backup", bug("unknown-slice-taken-for-forgotten", &["fsck"])),
+    ("probes", bug("unused-lock-turn-never-ends", &["progress"])),
+    ("idle", bug("answer-teaches-no-addresses", &["catch-up", "progress", "replicas"])),
+    ("outages", bug("merged-cut-loses-its-start", DATA_ORACLES)),
+    ("outages", bug("opened-file-stays-deferred", MOUNT_ORACLES)),
+    ("outages", bug("returned-leases-never-cleared", MOUNT_ORACLES)),
 ];
 
 /// Bugs that random runs catch too rarely, each with a plan in `scenarios/corpus/` that catches it.
@@ -604,6 +622,18 @@ pub const BUGS_ELSEWHERE: &[(&str, &str)] = &[
     ("parity-from-stale-part", "client/tests/all/plants.rs"),
     ("read-skips-checksum", "client/tests/all/plants.rs"),
     ("two-parts-on-one-server", "client/tests/all/plants.rs"),
+    ("paused-scan-loses-its-position", "meta/src/server/maintenance.rs"),
+    ("unfinished-batch-repeats-for-ever", "meta/src/repair/pass.rs"),
+    ("mark-of-earlier-process-deletes", "chunk/tests/all/repair.rs"),
+    ("new-segment-name-not-synced", CHUNK_STORE),
+    ("moves-cannot-use-the-reserve", CHUNK_STORE),
+    ("segment-removed-with-stranded-part", CHUNK_STORE),
+    ("assembler-forgets-length-prefix", "meta/src/group/stream.rs"),
+    ("conf-state-omits-demoted-voters", "meta/src/group/members.rs"),
+    ("required-log-end-never-lowered", "meta/src/group/replica/tests/uncertain_tail.rs"),
+    ("unknown-fate-taken-for-unapplied", "client/tests/all/plants.rs"),
+    ("recalled-files-not-claimed", CACHE),
+    ("reading-open-clears-writer", "meta/src/files/opens.rs"),
 ];
 
 /// The probes that the `cluster` scenario must reach.
