@@ -1,6 +1,6 @@
 //! Large-file I/O: sequential and random, with one job and with several.
 
-use super::{Latencies, Scale, drop_caches, print_rate, random_bytes};
+use super::{Latencies, Scale, drop_caches, print_rate, random_bytes, wait_for_turn};
 use rustix::fs::OFlags;
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Write};
@@ -14,9 +14,12 @@ const JOBS: usize = 16;
 
 pub(crate) fn measure(base: &Path, scale: &Scale) -> io::Result<()> {
     let path = base.join("large");
+    wait_for_turn()?;
     sequential(&path, scale)?;
     random_reads(&path, scale)?;
+    wait_for_turn()?;
     random_writes(&path, scale)?;
+    wait_for_turn()?;
     appends(&base.join("log"), scale)?;
     std::fs::remove_file(path)
 }
@@ -83,12 +86,14 @@ fn random_writes(path: &Path, scale: &Scale) -> io::Result<()> {
     (0..count).try_for_each(|number| file.write_all_at(&contents, block(60, number, scale)))?;
     file.sync_data()?;
     print_rate("random_write_4k_one_fsync", count, start.elapsed());
+    wait_for_turn()?;
     let written = Latencies::of(scale.random / 4, |number| {
         file.write_all_at(&contents, block(70, number, scale))?;
         file.sync_data()
     })?;
     written.print_rate("random_write_4k_fsync");
     written.print_median("random_write_4k_fsync_p50");
+    wait_for_turn()?;
     let synchronous =
         OpenOptions::new().write(true).custom_flags(OFlags::SYNC.bits().cast_signed()).open(path)?;
     let each = scale.random / 4 / JOBS;

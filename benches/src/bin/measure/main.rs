@@ -2,7 +2,8 @@
 //! `name value unit` lines.
 //!
 //! `measure DIRECTORY [--quick | --bytes]` works in a temporary subdirectory. `--bytes` measures only
-//! large-file I/O. `benches/mount.sh` uses it to compare file systems.
+//! large-file I/O. `benches/mount.sh` uses it to compare file systems. With `MEASURE_IN_TURNS` set, it prints `waiting`
+//! between workloads and reads a line, so that `benches/builds.py` can alternate between clusters.
 
 #![allow(clippy::disallowed_methods, reason = "a benchmark measures the real world")]
 
@@ -122,8 +123,17 @@ pub(crate) fn print_seconds(name: &str, time: Duration) {
     println!("{name} {:.3} s", time.as_secs_f64());
 }
 
+pub(crate) fn wait_for_turn() -> io::Result<()> {
+    if std::env::var_os("MEASURE_IN_TURNS").is_some() {
+        println!("waiting");
+        io::stdin().read_line(&mut String::new())?;
+    }
+    Ok(())
+}
+
 /// Syncs and drops the kernel's caches, including those used by local servers. Needs root.
 pub(crate) fn drop_caches() -> io::Result<()> {
+    wait_for_turn()?;
     rustix::fs::sync();
     fs::write("/proc/sys/vm/drop_caches", "3")
 }

@@ -1,7 +1,7 @@
 //! Small-file operations: create, stat, list, read, rename and unlink, with one thread and with several. Each
 //! thread has its own directory.
 
-use super::{Latencies, Scale, drop_caches, print_rate, random_bytes};
+use super::{Latencies, Scale, drop_caches, print_rate, random_bytes, wait_for_turn};
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
@@ -21,9 +21,11 @@ pub(crate) fn measure(base: &Path, scale: &Scale) -> io::Result<()> {
     let each = files / THREADS;
     let all = each * THREADS;
 
+    wait_for_turn()?;
     let created = Latencies::of(files, |number| File::create_new(path(alone, number)).map(drop))?;
     created.print_rate("create_1_thread");
     created.print_median("create_p50");
+    wait_for_turn()?;
     let time = Latencies::parallel(THREADS, each, |thread, number| {
         File::create_new(path(&directories[thread], number)).map(drop)
     })?;
@@ -49,13 +51,17 @@ pub(crate) fn measure(base: &Path, scale: &Scale) -> io::Result<()> {
         return Err(io::Error::other(format!("{listed} of {files} files are listed")));
     }
 
+    wait_for_turn()?;
     let renamed = |from: &Path, to: &Path, number| fs::rename(path(from, number), path(to, number));
     Latencies::of(files, |number| renamed(alone, alone_moved, number))?.print_rate("rename_1_thread");
+    wait_for_turn()?;
     let time = Latencies::parallel(THREADS, each, |thread, number| {
         renamed(&directories[thread], &moved[thread], number)
     })?;
     print_rate("rename_8_threads", all, time);
+    wait_for_turn()?;
     Latencies::of(files, |number| fs::remove_file(path(alone_moved, number)))?.print_rate("unlink_1_thread");
+    wait_for_turn()?;
     let time =
         Latencies::parallel(THREADS, each, |thread, number| fs::remove_file(path(&moved[thread], number)))?;
     print_rate("unlink_8_threads", all, time);
@@ -68,9 +74,11 @@ fn small_contents(directories: &[PathBuf], scale: &Scale) -> io::Result<()> {
     let each = files / THREADS;
     let contents = random_bytes(SMALL_BYTES, 1);
     let write = |at: PathBuf| File::create_new(at)?.write_all(&contents);
+    wait_for_turn()?;
     let written = Latencies::of(files, |number| write(path(alone, number)))?;
     written.print_rate("create_write_4k_1_thread");
     written.print_median("create_write_4k_p50");
+    wait_for_turn()?;
     let time =
         Latencies::parallel(THREADS, each, |thread, number| write(path(&directories[thread], number)))?;
     print_rate("create_write_4k_8_threads", each * THREADS, time);

@@ -1,6 +1,6 @@
 //! Runs tar, grep and git on a tree of small files.
 
-use super::{Scale, drop_caches, print_seconds, random_bytes};
+use super::{Scale, drop_caches, print_seconds, random_bytes, wait_for_turn};
 use std::fs;
 use std::io;
 use std::path::Path;
@@ -21,11 +21,13 @@ pub(crate) fn measure(base: &Path, scale: &Scale) -> io::Result<()> {
 fn with_archive(base: &Path, archive: &Path) -> io::Result<()> {
     let tree = base.join("tree");
     fs::create_dir(&tree)?;
+    wait_for_turn()?;
     run("untar", &tree, "tar", &["--extract", "--no-same-owner", "--file", text(archive)?])?;
     drop_caches()?;
     let grep = ["--recursive", "--quiet", "no file says this", "."];
     run("grep_cold", &tree, "grep", &grep)?;
     run("grep_warm", &tree, "grep", &grep)?;
+    wait_for_turn()?;
     let start = Instant::now();
     program(&tree, "git", &["init", "--quiet"])?;
     program(&tree, "git", &["add", "--all"])?;
@@ -33,6 +35,7 @@ fn with_archive(base: &Path, archive: &Path) -> io::Result<()> {
     run("git_status", &tree, "git", &["status", "--short"])?;
     drop_caches()?;
     run("git_status_cold", &tree, "git", &["status", "--short"])?;
+    wait_for_turn()?;
     let start = Instant::now();
     fs::remove_dir_all(&tree)?;
     print_seconds("remove_tree", start.elapsed());
