@@ -456,6 +456,7 @@ pub const BUGS_OF_PLANS: &[(&str, Bug)] = &[
     ("creation-crosses-an-attachment.toml", bug("uncertain-create-released-late", &["open-files"])),
     ("attributes-asked-for-before-a-commit.toml", bug("attributes-older-than-commit", MOUNT_ORACLES)),
     ("creation-in-a-directory-that-is-gone.toml", bug("create-retried-in-removed-directory", MOUNT_ORACLES)),
+    ("sync-of-a-spare-segment-fails.toml", bug("length-of-spare-segment-trusted", &["promises"])),
     ("server-that-is-gone-takes-its-time.toml", bug("attempt-leaves-others-no-time", &["progress"])),
 ];
 

@@ -88,6 +88,9 @@ pub trait File: Clone + Send + Sync + 'static {
     fn write_at(&self, offset: u64, bytes: Bytes) -> impl Future<Output = Result<(), DiskError>> + Send;
 
     /// Makes every write that returned before this call durable, and the file's length with them.
+    ///
+    /// After a failure, reads may show bytes and a length that no later sync stores, even in another process. Only
+    /// writing them again, or [`File::set_len`], makes them count.
     fn sync(&self) -> impl Future<Output = Result<(), DiskError>> + Send;
 
     /// [`File::write_at`], then [`File::sync`]. Implementations may combine them: saving one thread handoff

@@ -128,11 +128,12 @@ pub(super) async fn prepare<E: Env>(
         Some(file) => (file, true),
         None => (disk.open(&spare, OpenMode::New).await?, false),
     };
-    if reused && file.length().await? != header.segment_bytes {
-        file.set_len(header.segment_bytes).await?;
-    }
     if reused {
         probe!("journal segment used again");
+        // Even a length that reads correctly may exist only in memory, if the last sync of this file failed.
+        if plant!("length-of-spare-segment-trusted", true, file.length().await? != header.segment_bytes) {
+            file.set_len(header.segment_bytes).await?;
+        }
     }
     // Zero a reused file, so that stale batches cannot be mistaken for new ones.
     let keeps_old_batches = plant!("journal-stale-epoch-accepted", false, reused);
