@@ -219,6 +219,11 @@ plain_id! {
     SessionId("n");
 }
 
+impl GroupId {
+    /// The group that keeps the cluster's own tables, and owns the root directory's slot.
+    pub const ROOT: GroupId = GroupId(1);
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

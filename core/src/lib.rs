@@ -20,4 +20,5 @@ pub mod namespace;
 pub mod placement;
 pub mod plant;
 pub mod random;
+pub mod slot_table;
 pub mod time;

@@ -1,0 +1,95 @@
+//! Which group owns each slot. The table does not know where a group's servers are.
+
+use crate::id::{GroupId, InodeId, SLOTS, Slot};
+
+/// One line of a [`SlotTable`].
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub struct Ownership {
+    pub group: GroupId,
+    /// Counts the slot's owners, from 1.
+    pub epoch: u64,
+}
+
+impl Ownership {
+    /// Every slot of a new cluster with one group.
+    const SOLE: Self = Self { group: GroupId::ROOT, epoch: 1 };
+}
+
+/// The owner of every slot. The default is the table of a cluster with one group.
+#[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
+pub struct SlotTable {
+    /// One line per slot, or none if all are [`Ownership::SOLE`].
+    lines: Vec<Ownership>,
+}
+
+impl SlotTable {
+    /// Deals the slots in turn to the groups 1 to `groups`. The root group gets the root directory's slot.
+    pub fn initial(groups: u16) -> Self {
+        if groups <= 1 {
+            return Self::default();
+        }
+        let first = InodeId::ROOT.slot().get();
+        let line = |slot: u16| {
+            let turn = (slot + SLOTS - first) % SLOTS;
+            Ownership { group: GroupId(GroupId::ROOT.0 + u64::from(turn % groups)), epoch: 1 }
+        };
+        Self { lines: (0..SLOTS).map(line).collect() }
+    }
+
+    /// Whether the root group has always owned every slot.
+    pub fn is_single(&self) -> bool {
+        self.lines.is_empty()
+    }
+
+    pub fn line(&self, slot: Slot) -> Ownership {
+        self.lines.get(usize::from(slot.get())).copied().unwrap_or(Ownership::SOLE)
+    }
+
+    pub fn owner(&self, slot: Slot) -> GroupId {
+        self.line(slot).group
+    }
+
+    pub fn epoch(&self, slot: Slot) -> u64 {
+        self.line(slot).epoch
+    }
+
+    /// The owner of the inode's slot. With one group, this does not hash a directory's id.
+    pub fn owner_of(&self, inode: InodeId) -> GroupId {
+        if self.is_single() { GroupId::ROOT } else { self.owner(inode.slot()) }
+    }
+
+    /// Replaces the slot's line if `line` has a greater epoch. Returns whether it did.
+    pub fn update(&mut self, slot: Slot, line: Ownership) -> bool {
+        let newer = line.epoch > self.epoch(slot);
+        if newer {
+            self.lines.resize(usize::from(SLOTS), Ownership::SOLE);
+            self.lines[usize::from(slot.get())] = line;
+        }
+        newer
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn slots_are_dealt_evenly_and_the_root_directory_is_in_the_root_group() {
+        for groups in [1, 2, 3, 7, 1000] {
+            let table = SlotTable::initial(groups);
+            let mut owned = vec![0; usize::from(groups)];
+            (0..SLOTS).filter_map(Slot::new).for_each(|slot| owned[table.owner(slot).0 as usize - 1] += 1);
+            assert!(owned.iter().all(|&count| count == SLOTS / groups || count == SLOTS / groups + 1));
+            assert_eq!((table.owner_of(InodeId::ROOT), table.is_single()), (GroupId::ROOT, groups == 1));
+        }
+    }
+
+    #[test]
+    fn only_a_greater_epoch_changes_a_line() {
+        let (mut table, slot) = (SlotTable::default(), Slot::new(9).unwrap());
+        let line = |group, epoch| Ownership { group: GroupId(group), epoch };
+        assert!(!table.update(slot, line(2, 1)) && table.is_single());
+        assert!(table.update(slot, line(2, 3)) && !table.update(slot, line(4, 2)));
+        assert_eq!((table.line(slot), table.line(Slot::default())), (line(2, 3), line(1, 1)));
+    }
+}
