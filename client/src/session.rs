@@ -23,7 +23,7 @@ use futures::channel::oneshot;
 use holding::{AttachReason, PendingCreate};
 use mooseng_core::env::{Address, Clock, Env, sleep, timeout};
 use mooseng_core::export::Export;
-use mooseng_core::id::SessionId;
+use mooseng_core::id::{InodeId, SessionId};
 use mooseng_core::namespace::{Answer, Caller, Op, Outcome, Query};
 use mooseng_core::random::Rng;
 use mooseng_core::time::Instant;
@@ -487,7 +487,7 @@ impl<E: Env> NumberedChange<E> {
         let mut guard = caching::ChangeGuard::begin(&self.shared, op);
         let mut request = wire::MutateRequest {
             session: self.shared.id.0,
-            slot: u32::from(op.slot().get()),
+            slot: u32::from(op.inodes()[0].map_or_else(|| op.slot(), InodeId::slot).get()),
             slot_table_version: 0,
             op: Some(op.into()),
             caller: write_caller(caller),

@@ -345,10 +345,11 @@ impl Op {
         }
     }
 
-    /// The slot that executes the operation: the parent directory's if an entry changes, otherwise the
-    /// inode's.
+    /// The slot whose group executes or coordinates the operation: that of the directory which gains or loses a
+    /// name (for a rename, the target's parent), otherwise the inode's.
     pub fn slot(&self) -> Slot {
         match (self, self.inodes()) {
+            (Op::Rename { target_parent, .. }, _) => target_parent.slot(),
             (_, [Some(inode), _]) => inode.slot(),
             (Op::AbandonSlices { slices }, _) => slices.first().map_or(Slot::default(), |slice| slice.slot()),
             (Op::StoreInline { slice, .. }, _) => slice.slice.slot(),
@@ -375,7 +376,7 @@ impl Op {
         )
     }
 
-    /// The inodes referenced by id. The first one determines the slot.
+    /// The inodes referenced by id.
     pub fn inodes(&self) -> [Option<InodeId>; 2] {
         match self {
             Op::Mkdir { parent, .. }
@@ -577,6 +578,8 @@ pub enum Answer {
     XattrNames(Vec<XattrName>),
     /// For GetLock: `None` if no lock conflicts.
     Lock(Option<FileLock>),
+    /// For Lookup, instead of `Attr`, if another group owns the inode. That group has its attributes.
+    Elsewhere { inode: InodeId, kind: FileKind },
 }
 
 /// Why a request failed. A refused request changes nothing. The FUSE layer maps each variant to an errno.

@@ -275,6 +275,7 @@ fn describe_outcome(outcome: &Outcome) -> String {
             crate::model::acl::print(value).unwrap_or_else(|| format!("{:?}", String::from_utf8_lossy(value)))
         }
         Ok(Answer::XattrNames(names)) => format!("{names:?}"),
+        Ok(Answer::Elsewhere { inode, .. }) => format!("{inode:?} in another group"),
         Ok(Answer::Lock(lock)) => lock.as_ref().map_or("nothing".to_owned(), describe_lock),
         Ok(Answer::Attr(attr)) => format!(
             "{:?}: {:?}, mode {:o}, {} links, {}:{}, {} bytes, version {}",

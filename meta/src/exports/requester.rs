@@ -62,6 +62,7 @@ impl Requester {
     pub(crate) fn prove_reply(&self, outcome: &Outcome, attrs: &[Attr]) -> Option<Proofs> {
         let (shown, slices) = match outcome {
             Ok(Answer::Attr(attr)) => (vec![attr.inode], &[][..]),
+            Ok(Answer::Elsewhere { inode, .. }) => (vec![*inode], &[][..]),
             Ok(Answer::Entries { .. }) if self.admitted().lists_names_only => (Vec::new(), &[][..]),
             Ok(Answer::Entries { entries, .. }) => {
                 (entries.iter().map(|entry| entry.inode).collect(), &[][..])

@@ -56,7 +56,8 @@ impl CachedOutcome {
                 | Answer::Parent(_)
                 | Answer::Value(_)
                 | Answer::XattrNames(_)
-                | Answer::Lock(_),
+                | Answer::Lock(_)
+                | Answer::Elsewhere { .. },
             ) => unreachable!("only queries return these answers"),
             Err(refusal) => Self::Refused(*refusal),
         }

@@ -37,6 +37,9 @@ impl From<&Outcome> for proto::Outcome {
             Ok(Answer::Lock(lock)) => {
                 Kind::Lock(proto::HeldLock { lock: lock.as_ref().map(proto::FileLock::from) })
             }
+            Ok(Answer::Elsewhere { inode, kind }) => {
+                Kind::Elsewhere(proto::Elsewhere { inode: inode.raw(), kind: kind.put() })
+            }
         };
         proto::Outcome { kind: Some(kind) }
     }
@@ -78,6 +81,10 @@ impl TryFrom<proto::Outcome> for Outcome {
                 Ok(Answer::XattrNames(names))
             }
             Kind::Lock(held) => Ok(Answer::Lock(held.lock.map(FileLock::try_from).transpose()?)),
+            Kind::Elsewhere(found) => Ok(Answer::Elsewhere {
+                inode: Field::take("elsewhere.inode", found.inode)?,
+                kind: Field::take("elsewhere.kind", found.kind)?,
+            }),
         })
     }
 }
