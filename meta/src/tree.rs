@@ -9,21 +9,22 @@
 
 mod check;
 mod node;
+mod slots;
 mod walk;
 
 #[cfg(test)]
 mod tests;
 
 use node::{Inserted, TreeNode};
-use std::sync::Arc;
+use slots::Slots;
 
 pub use walk::Walk;
 
 /// An ordered map that is cloned in constant time. `LEAF` is the max pairs per leaf, `FAN` the max children
 /// per branch.
 #[derive(Clone)]
-pub struct Tree<K, V, const LEAF: usize = 32, const FAN: usize = 32> {
-    root: Option<Arc<TreeNode<K, V>>>,
+pub struct Tree<K, V, const LEAF: usize = 32, const FAN: usize = 64> {
+    root: Option<TreeNode<K, V>>,
     length: usize,
 }
 
@@ -44,7 +45,7 @@ impl<K: Ord, V, const LEAF: usize, const FAN: usize> Tree<K, V, LEAF, FAN> {
     }
 
     pub fn get(&self, key: &K) -> Option<&V> {
-        let mut node = self.root.as_deref()?;
+        let mut node = self.root.as_ref()?;
         loop {
             match node {
                 TreeNode::Leaf(pairs) => {
@@ -62,18 +63,18 @@ impl<K: Ord, V, const LEAF: usize, const FAN: usize> Tree<K, V, LEAF, FAN> {
 
     /// The pair with the smallest key that is not smaller than `key`.
     pub fn first_from(&self, key: &K) -> Option<(&K, &V)> {
-        let mut node = self.root.as_deref()?;
+        let mut node = self.root.as_ref()?;
         let mut right = None;
         loop {
             match node {
                 TreeNode::Leaf(pairs) => {
-                    let at = node::count_before(pairs, |(other, _)| other < key);
+                    let at = node::position_of(pairs, key);
                     let pair = pairs.get(at).or_else(|| right.map(node::first_of))?;
                     return Some((&pair.0, &pair.1));
                 }
                 TreeNode::Branch(children) => {
                     let at = node::child_of(children, key);
-                    right = children.get(at + 1).map(|(_, child)| &**child).or(right);
+                    right = children.get(at + 1).map(|(_, child)| child).or(right);
                     node = &children[at].1;
                 }
             }
@@ -82,28 +83,28 @@ impl<K: Ord, V, const LEAF: usize, const FAN: usize> Tree<K, V, LEAF, FAN> {
 
     /// All pairs in order.
     pub fn iter(&self) -> Walk<'_, K, V> {
-        Walk::new(self.root.as_deref(), None)
+        Walk::new(self.root.as_ref(), None)
     }
 
     /// The pairs whose keys are not smaller than `key`, in order.
     pub fn iter_from(&self, key: &K) -> Walk<'_, K, V> {
-        Walk::new(self.root.as_deref(), Some(key))
+        Walk::new(self.root.as_ref(), Some(key))
     }
 }
 
 impl<K: Ord + Clone, V: Clone, const LEAF: usize, const FAN: usize> Tree<K, V, LEAF, FAN> {
     /// Returns a value for changing in place. No other clone sees the change.
     pub fn get_mut(&mut self, key: &K) -> Option<&mut V> {
-        let mut node = Arc::make_mut(self.root.as_mut()?);
+        let mut node = self.root.as_mut()?;
         loop {
             match node {
                 TreeNode::Leaf(pairs) => {
                     let at = node::search(pairs, key).ok()?;
-                    return Some(&mut pairs[at].1);
+                    return Some(&mut pairs.item_mut(at).1);
                 }
                 TreeNode::Branch(children) => {
                     let at = node::child_of(children, key);
-                    node = Arc::make_mut(&mut children[at].1);
+                    node = &mut children.item_mut(at).1;
                 }
             }
         }
@@ -112,17 +113,17 @@ impl<K: Ord + Clone, V: Clone, const LEAF: usize, const FAN: usize> Tree<K, V, L
     /// Inserts a value and returns the previous one.
     pub fn insert(&mut self, key: K, value: V) -> Option<V> {
         let Some(root) = &mut self.root else {
-            self.root = Some(Arc::new(TreeNode::Leaf(vec![(key, value)])));
+            self.root = Some(TreeNode::Leaf(Slots::new([(key, value)], 1)));
             self.length = 1;
             return None;
         };
-        match node::insert::<K, V, LEAF, FAN>(Arc::make_mut(root), key, value) {
+        match node::insert::<K, V, LEAF, FAN>(root, key, value) {
             Inserted::Replaced(before) => return Some(before),
             Inserted::Added => {}
             Inserted::Split(bound, right) => {
                 // The first child's bound is never read, so any key will do.
-                let children = vec![(bound.clone(), root.clone()), (bound, right)];
-                *root = Arc::new(TreeNode::Branch(children));
+                let children = [(bound.clone(), root.clone()), (bound, right)];
+                *root = TreeNode::Branch(Slots::new(children, 2));
             }
         }
         self.length += 1;
@@ -136,12 +137,11 @@ impl<K: Ord + Clone, V: Clone, const LEAF: usize, const FAN: usize> Tree<K, V, L
             return None;
         }
         let root = self.root.as_mut()?;
-        let value = node::remove::<K, V, LEAF, FAN>(Arc::make_mut(root), key);
+        let value = node::remove::<K, V, LEAF, FAN>(root, key);
         self.length -= 1;
         while let Some(root) = &self.root {
-            match &**root {
-                TreeNode::Leaf(pairs) if pairs.is_empty() => self.root = None,
-                TreeNode::Branch(children) if children.is_empty() => self.root = None,
+            match root {
+                _ if root.len() == 0 => self.root = None,
                 TreeNode::Branch(children) if children.len() == 1 => self.root = Some(children[0].1.clone()),
                 _ => break,
             }

@@ -30,7 +30,7 @@ pub(crate) enum EntryRecord {
     Long { kind: FileKind, name: Box<[u8]>, inode: InodeId },
 }
 
-const _: () = assert!(size_of::<(EntryKey, EntryRecord)>() == 48);
+const _: () = assert!(size_of::<Option<(EntryKey, EntryRecord)>>() == 48);
 
 /// The key of a name's existing entry, or the key that a new entry would get.
 pub(crate) enum EntryLookup {

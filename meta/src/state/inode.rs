@@ -41,7 +41,7 @@ pub(crate) struct Inode {
 }
 
 // This size determines the memory per empty file.
-const _: () = assert!(size_of::<Inode>() == 64);
+const _: () = assert!(size_of::<Option<(InodeId, Inode)>>() == 72);
 
 impl Inode {
     pub(crate) fn file(mode: u16, uid: u32, gid: u32, time: WallTime) -> Self {

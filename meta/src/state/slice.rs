@@ -73,7 +73,7 @@ pub(crate) struct Live {
     pub(crate) servers: PartServers,
 }
 
-const _: () = assert!(size_of::<(SliceId, Live)>() == 40);
+const _: () = assert!(size_of::<Option<(SliceId, Live)>>() == 40);
 
 /// A slice whose parts are being deleted.
 #[derive(Clone, PartialEq, Eq, Debug)]

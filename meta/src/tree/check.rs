@@ -16,7 +16,7 @@ impl<K: Ord, V, const LEAF: usize, const FAN: usize> Tree<K, V, LEAF, FAN> {
         let Some(root) = &self.root else {
             return if self.length == 0 { Ok(()) } else { Err("no root, but a nonzero length".into()) };
         };
-        if matches!(&**root, TreeNode::Branch(children) if children.len() < 2) {
+        if matches!(root, TreeNode::Branch(children) if children.len() < 2) {
             return Err("a root with a single child".into());
         }
         let mut seen = 0;
@@ -30,7 +30,7 @@ impl<K: Ord, V, const LEAF: usize, const FAN: usize> Tree<K, V, LEAF, FAN> {
     /// Memory used by the nodes in bytes, without the values' own allocations or nodes that clones have
     /// copied.
     pub fn footprint(&self) -> usize {
-        self.root.as_deref().map_or(0, footprint)
+        self.root.as_ref().map_or(0, footprint)
     }
 }
 
@@ -44,8 +44,8 @@ fn check_node<K: Ord, V, const LEAF: usize, const FAN: usize>(
     let within = |key: &K| low.is_none_or(|low| low <= key) && high.is_none_or(|high| key < high);
     match node {
         TreeNode::Leaf(pairs) => {
-            *seen += pairs.len();
-            let ascending = pairs.windows(2).all(|two| two[0].0 < two[1].0);
+            *seen += pairs.iter().count();
+            let ascending = pairs.iter().is_sorted_by(|left, right| left.0 < right.0);
             let size_ok = (1..=LEAF).contains(&pairs.len());
             let tight = pairs.capacity() <= LEAF;
             if !(ascending && size_ok && tight && pairs.iter().all(|(key, _)| within(key))) {
@@ -76,13 +76,10 @@ fn check_node<K: Ord, V, const LEAF: usize, const FAN: usize>(
 }
 
 fn footprint<K, V>(node: &TreeNode<K, V>) -> usize {
-    // An `Arc` keeps two counts beside its value.
-    let own = size_of::<TreeNode<K, V>>() + 2 * size_of::<usize>();
     match node {
-        TreeNode::Leaf(pairs) => own + pairs.capacity() * size_of::<(K, V)>(),
+        TreeNode::Leaf(pairs) => pairs.footprint(),
         TreeNode::Branch(children) => {
-            let pointers = children.capacity() * size_of::<(K, usize)>();
-            own + pointers + children.iter().map(|(_, child)| footprint(child)).sum::<usize>()
+            children.footprint() + children.iter().map(|(_, child)| footprint(child)).sum::<usize>()
         }
     }
 }

@@ -3,6 +3,7 @@
 use super::Tree;
 use mooseng_core::random::{self, Rng};
 use std::collections::BTreeMap;
+use std::num::NonZeroU64;
 
 /// Nodes so small that a hundred keys make a tree of many levels.
 type Small = Tree<u64, u64, 4, 4>;
@@ -68,7 +69,7 @@ fn behaves_as_a_btreemap_at_every_size() {
     for seed in 0..8 {
         random_walk::<4, 4>(seed, 6_000, 200);
         random_walk::<5, 7>(seed, 4_000, 60);
-        random_walk::<32, 32>(seed, 6_000, 3_000);
+        random_walk::<32, 64>(seed, 6_000, 3_000);
     }
 }
 
@@ -90,14 +91,16 @@ fn removing_an_absent_key_copies_nothing() {
     (0..100).for_each(|key| _ = tree.insert(key * 2, key));
     let clone = tree.clone();
     assert_eq!(tree.remove(&7), None);
-    let (root, shared) = (tree.root.as_ref().unwrap(), clone.root.as_ref().unwrap());
-    assert!(std::sync::Arc::ptr_eq(root, shared));
+    assert!(tree.iter().zip(clone.iter()).all(|(own, shared)| std::ptr::eq(own.1, shared.1)));
 }
+
+/// As with inodes, entries and slices, an `Option` of a pair is no larger than the pair.
+type Dense = Tree<u64, NonZeroU64>;
 
 /// Node bytes per 100 pairs. A pair itself has 16 bytes.
 fn footprint(keys: impl Iterator<Item = u64>) -> usize {
-    let mut tree: Tree<u64, u64> = Tree::default();
-    keys.for_each(|key| _ = tree.insert(key, key));
+    let mut tree = Dense::default();
+    keys.for_each(|key| _ = tree.insert(key, NonZeroU64::MIN));
     assert_eq!(tree.check(), Ok(()));
     tree.footprint() * 100 / tree.len()
 }
@@ -117,8 +120,8 @@ fn memory_overhead_is_small() {
 
 #[test]
 fn memory_shrinks_after_removals() {
-    let mut tree: Tree<u64, u64> = Tree::default();
-    (0..20_000).for_each(|key| _ = tree.insert(random::mix(key), key));
+    let mut tree = Dense::default();
+    (0..20_000).for_each(|key| _ = tree.insert(random::mix(key), NonZeroU64::MIN));
     (0..20_000).filter(|key| key % 10 != 0).for_each(|key| _ = tree.remove(&random::mix(key)));
     assert_eq!((tree.check(), tree.len()), (Ok(()), 2_000));
     let per_pair = tree.footprint() / tree.len();

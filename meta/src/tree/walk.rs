@@ -1,16 +1,15 @@
 //! In-order iteration over a tree.
 
-use super::node::{TreeNode, child_of};
-use std::sync::Arc;
+use super::node::{TreeNode, child_of, position_of};
 
 /// The pairs of a tree in ascending order, from a chosen key on.
 pub struct Walk<'a, K, V> {
-    leaf: std::slice::Iter<'a, (K, V)>,
+    leaf: std::slice::Iter<'a, Option<(K, V)>>,
     /// The unvisited children of each branch above the leaf.
     above: Vec<Children<'a, K, V>>,
 }
 
-type Children<'a, K, V> = std::slice::Iter<'a, (K, Arc<TreeNode<K, V>>)>;
+type Children<'a, K, V> = std::slice::Iter<'a, Option<(K, TreeNode<K, V>)>>;
 
 impl<'a, K: Ord, V> Walk<'a, K, V> {
     pub(super) fn new(root: Option<&'a TreeNode<K, V>>, from: Option<&K>) -> Self {
@@ -25,13 +24,13 @@ impl<'a, K: Ord, V> Walk<'a, K, V> {
         loop {
             match node {
                 TreeNode::Leaf(pairs) => {
-                    let at = from.map_or(0, |key| pairs.partition_point(|(other, _)| other < key));
-                    self.leaf = pairs[at..].iter();
+                    let at = from.map_or(0, |key| position_of(pairs, key));
+                    self.leaf = pairs.slots()[at..].iter();
                     return;
                 }
                 TreeNode::Branch(children) => {
                     let at = from.map_or(0, |key| child_of(children, key));
-                    self.above.push(children[at + 1..].iter());
+                    self.above.push(children.slots()[at + 1..].iter());
                     node = &children[at].1;
                 }
             }
@@ -44,12 +43,12 @@ impl<'a, K: Ord, V> Iterator for Walk<'a, K, V> {
 
     fn next(&mut self) -> Option<Self::Item> {
         loop {
-            if let Some((key, value)) = self.leaf.next() {
+            if let Some(Some((key, value))) = self.leaf.next() {
                 return Some((key, value));
             }
             match self.above.last_mut()?.next() {
-                Some((_, child)) => self.descend(child, None),
-                None => drop(self.above.pop()),
+                Some(Some((_, child))) => self.descend(child, None),
+                Some(None) | None => drop(self.above.pop()),
             }
         }
     }
