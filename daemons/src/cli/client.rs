@@ -5,7 +5,7 @@ use super::failure::CliError;
 use super::members_file::MEMBERS_FILE;
 use super::{SECTIONS, host, renewal, settings};
 use crate::machine::RealEnv;
-use crate::settings::{Section, key};
+use crate::settings::{RoleSettings, Section, SettingsError, key};
 use clap::{ArgMatches, Command, FromArgMatches, Subcommand};
 use mooseng_core::env::Address;
 use mooseng_core::identity::Role;
@@ -39,17 +39,26 @@ pub(super) struct ClientSettings {
 
 impl ClientSettings {
     pub(super) fn read(matches: &ArgMatches) -> Result<Self, CliError> {
-        let mut settings = settings(&SECTION, matches)?;
-        // Servers that are named explicitly may be those of another cluster.
-        if settings.file().is_none() && !settings.is_explicit("servers") {
-            settings = settings.with_file(host::default_settings().as_deref(), &SECTIONS)?;
-        }
+        let settings = with_default_file(settings(&SECTION, matches)?, "servers")?;
         Ok(Self {
             servers: credential::servers(&settings, "servers", &ROLES)?,
             timeout: settings.at_least("timeout", Duration::from_millis(1))?,
-            credential: credential::configured(&settings)?,
+            credential: credential::selected(&settings, "servers", &ROLES)?,
         })
     }
+}
+
+/// Adds this computer's settings file, if it has one. Servers that are named explicitly in `key` may be those of
+/// another cluster, so they exclude it.
+pub(super) fn with_default_file(
+    settings: RoleSettings,
+    key: &'static str,
+) -> Result<RoleSettings, SettingsError> {
+    let file = host::default_settings();
+    if settings.file().is_some() || settings.is_explicit(key) || !file.exists() {
+        return Ok(settings);
+    }
+    settings.with_file(Some(&file), &SECTIONS)
 }
 
 /// Builds a client command with the subcommands `V`.

@@ -1,5 +1,5 @@
-//! Finds and adopts the credential of a command. Without the setting `credential`, a client asks a running
-//! `mooseng up`, and then looks in /etc/mooseng. A server looks only there.
+//! Finds and adopts the credential of a command. Without the setting `credential`, it is in /etc/mooseng. A client
+//! asks a running `mooseng up` only if it was given its servers explicitly, or if that directory selects no cluster.
 
 mod command;
 
@@ -23,7 +23,7 @@ pub(super) const CREDENTIAL: SettingKey = key(
     "credential",
     "FILE",
     None,
-    "Certificate and key; by default that of `mooseng up`, or one in /etc/mooseng",
+    "Certificate and key; by default one in /etc/mooseng, or that of `mooseng up`",
 );
 
 pub(super) const HOST_CREDENTIAL: SettingKey = key(
@@ -51,16 +51,36 @@ pub(super) fn configured(settings: &RoleSettings) -> Result<Option<PathBuf>, Set
     Ok(settings.find::<String>(CREDENTIAL.name)?.map(PathBuf::from))
 }
 
+fn default_paths(roles: &[Role]) -> impl Iterator<Item = PathBuf> + Clone {
+    roles.iter().map(|role| directory().join(format!("{}.pem", role.as_str())))
+}
+
+/// The file that selects a client's cluster: the configured one, or else the directory's, unless a flag or variable
+/// sets the servers in `key`. A `mooseng up` at the same addresses may be another cluster, and must not replace it.
+pub(super) fn selected(
+    settings: &RoleSettings,
+    key: &'static str,
+    roles: &[Role],
+) -> Result<Option<PathBuf>, SettingsError> {
+    let configured = configured(settings)?;
+    if configured.is_some() || settings.is_explicit(key) {
+        return Ok(configured);
+    }
+    // A named directory without a credential gives an error.
+    let missing = || std::env::var_os(DIRECTORY_VARIABLE).and(default_paths(roles).next());
+    Ok(default_paths(roles).find(|path| path.exists()).or_else(missing))
+}
+
 /// The file of a client of `servers`. In the directory, it takes the first of `roles` that has one.
 pub(super) fn of_client(
-    configured: Option<PathBuf>,
+    selected: Option<PathBuf>,
     servers: &[Address],
     roles: &[Role],
 ) -> Result<PathBuf, CliError> {
-    let paths = roles.iter().map(|role| directory().join(format!("{}.pem", role.as_str())));
+    let paths = default_paths(roles);
     // A file that cannot be reached gives its own error.
     let installed = || paths.clone().find(|path| path.try_exists().unwrap_or(true));
-    configured.or_else(|| up::find_credential(servers)).or_else(installed).ok_or_else(|| {
+    selected.or_else(|| up::find_credential(servers)).or_else(installed).ok_or_else(|| {
         let first = paths.clone().next().unwrap_or_default();
         let remedy =
             "does not exist, and no `mooseng up` serves these addresses; start it, or pass --credential";
@@ -81,7 +101,7 @@ pub(super) fn servers(
         _ if settings.is_explicit(key) => Vec::new(),
         Some((_, members)) => members.get(),
         None if settings.is_default(key) => {
-            let path = of_client(self::configured(settings)?, &configured, roles);
+            let path = of_client(selected(settings, key, roles)?, &configured, roles);
             path.map(|path| credentials::servers(&path)).unwrap_or_default()
         }
         None => Vec::new(),

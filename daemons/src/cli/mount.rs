@@ -176,8 +176,8 @@ async fn connect(env: &RealEnv, request: &MountRequest) -> Result<(Arc<Mount<Rea
     let MountRequest { members_file: path, directory, timeout: limit, .. } = request;
     let mut config = request.config.clone();
     let SessionConfig { servers, members, .. } = &mut config.session;
-    let configured = credential::configured(&request.settings)?;
-    let file = credential::of_client(configured, servers, &ROLES)?;
+    let selected = credential::selected(&request.settings, "meta", &ROLES)?;
+    let file = credential::of_client(selected, servers, &ROLES)?;
     let adopted = credential::adopt(env, &file)?;
     let saved = members_file::load(path).map(|(_, saved)| saved.get()).unwrap_or_default();
     credential::check_accepted(env, &[servers.clone(), saved].concat()).await?;

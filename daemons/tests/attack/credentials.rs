@@ -4,12 +4,13 @@ use super::{issue, validity};
 use crate::Cluster;
 use crate::binary::{failure, mooseng};
 use crate::support::TempDir;
-use mooseng::credentials::save;
+use mooseng::credentials::{load, save, save_with_servers};
 use mooseng::machine::X509;
 use mooseng_core::env::Authority;
 use mooseng_core::id::ClusterId;
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::process::CommandExt;
+use std::path::Path;
 use std::process::Command;
 
 pub(super) fn commands_explain_a_bad_credential(cluster: &Cluster) {
@@ -57,7 +58,38 @@ pub(super) fn commands_explain_a_bad_credential(cluster: &Cluster) {
         status.stderr.is_empty() && !String::from_utf8_lossy(&status.stdout).contains("may not"),
         "{status:?}"
     );
+    up_does_not_replace_the_selected_credential(cluster, &commands, &path("foreign"));
     another_user_cannot_use_the_operators_credential(cluster, &directory);
+}
+
+/// The directory of the variable belongs to another cluster, whose addresses `up` serves now.
+fn up_does_not_replace_the_selected_credential(
+    cluster: &Cluster,
+    commands: &[(Vec<&str>, i32)],
+    foreign: &Path,
+) {
+    let (directory, servers) = (TempDir::fresh(), cluster.addresses());
+    let path = |name: &str| directory.path().join(name);
+    let expect = |reason: &str| {
+        for (command, exit_code) in commands {
+            let mut command = command.clone();
+            if command[0] == "mount" {
+                command.splice(1..1, ["--background", "--state", directory.as_str(), "mooseng:/"]);
+            }
+            let output = mooseng(&command).env("MOOSENG_CREDENTIALS", directory.path()).output();
+            let (code, text) = failure(output.expect("the binary starts"));
+            assert!(code == Some(*exit_code) && text.contains(reason), "{command:?}: {code:?}, {text}");
+        }
+    };
+    let settings = format!("[client]\nservers = '{servers}'\n[mount]\nmeta = '{servers}'\n");
+    std::fs::write(path("node.toml"), settings).expect("write");
+    expect(".pem: does not exist; ");
+    let foreign = load(foreign).expect("load");
+    save(&path("operator.pem"), &foreign).expect("save");
+    expect("the server belongs to another cluster");
+    std::fs::remove_file(path("node.toml")).expect("rm");
+    save_with_servers(&path("operator.pem"), &foreign, &cluster.servers()).expect("save");
+    expect("the server belongs to another cluster");
 }
 
 fn another_user_cannot_use_the_operators_credential(cluster: &Cluster, directory: &TempDir) {

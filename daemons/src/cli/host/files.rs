@@ -70,9 +70,9 @@ pub(in crate::cli) fn failure_at(path: &Path) -> impl FnOnce(io::Error) -> CliEr
     }
 }
 
-/// The settings file of this computer, if it has one.
-pub(in crate::cli) fn default_settings() -> Option<PathBuf> {
-    Some(credential::directory().join(NODE)).filter(|path| path.exists())
+/// The settings file of this computer. It may not exist.
+pub(in crate::cli) fn default_settings() -> PathBuf {
+    credential::directory().join(NODE)
 }
 
 pub(in crate::cli) fn load_master_key(path: &Path) -> Result<MasterKey, CliError> {

@@ -2,7 +2,7 @@
 
 use super::super::failure::CliError;
 use super::super::ns::path::NsPath;
-use super::super::{SECTIONS, credential, reload, settings};
+use super::super::{SECTIONS, client, credential, host, reload, settings};
 use super::source::MountSource;
 use super::{ROLES, SECTION};
 use crate::fuse::KernelOptions;
@@ -13,11 +13,9 @@ use mooseng_client::{SessionConfig, WITHOUT_LIMIT};
 use mooseng_core::checksum::crc32c;
 use mooseng_core::env::Address;
 use mooseng_core::id::ClusterId;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
-/// The settings of a `mooseng:/PATH` source, if this file exists and no other is given.
-pub(super) const DEFAULT_FILE: &str = "/etc/mooseng/node.toml";
 const TIMEO_MIN: Duration = Duration::from_secs(1);
 
 pub(super) struct MountRequest {
@@ -37,7 +35,7 @@ impl MountRequest {
     pub(super) fn read(matches: &ArgMatches) -> Result<Self, CliError> {
         let mut settings = settings(&SECTION, matches)?;
         let source: Option<&MountSource> = matches.get_one("source");
-        let default_file = Path::new(DEFAULT_FILE);
+        let default_file = host::default_settings();
         match source.map(|source| &source.servers) {
             Some(Some(_)) if matches.contains_id("meta") => {
                 let line = "meta: the source names the metadata servers, too; keep one of the two";
@@ -46,9 +44,9 @@ impl MountRequest {
             Some(Some(servers)) => settings.set_from_command_line("meta", servers.clone()),
             // A file that cannot be reached gives an error instead of the default servers.
             Some(None) if !matches.contains_id("config") && default_file.try_exists().unwrap_or(true) => {
-                settings = settings.with_file(Some(default_file), &SECTIONS)?;
+                settings = settings.with_file(Some(&default_file), &SECTIONS)?;
             }
-            _ => {}
+            _ => settings = client::with_default_file(settings, "meta")?,
         }
         Self::check(settings, source)
     }

@@ -3,7 +3,6 @@
 use super::options::{IGNORED, keys};
 use super::{EXIT_MOUNT_FAILED, EXIT_SYSTEM, EXIT_USAGE};
 use crate::cli::manual::{item, see_also};
-use crate::cli::mount::request::DEFAULT_FILE;
 use crate::cli::reload;
 use crate::fuse::KernelOptions;
 use crate::settings::SWITCH;
@@ -50,8 +49,11 @@ fn mount_options(page: &mut Roff) {
     let meaning = "As in mount(8). Set nosuid,nodev unless you trust every host that can reach the servers";
     item(page, &KernelOptions::names().collect::<Vec<_>>().join(", "), meaning);
     item(page, "remount", "Change the options above, except strictatime and dirsync. Ignores those below");
-    let meaning = format!("The settings file; by default {DEFAULT_FILE} for a mooseng:/PATH source");
-    item(page, "config=FILE", &meaning);
+    item(
+        page,
+        "config=FILE",
+        "The settings file; by default /etc/mooseng/node.toml for a mooseng:/PATH source",
+    );
     item(page, "hard", "The default: without servers, calls wait. The opposite of soft");
     for key in keys() {
         match (key.value_name, key.default) {
