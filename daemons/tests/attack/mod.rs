@@ -5,7 +5,7 @@ mod methods;
 mod traffic;
 mod wire;
 
-use crate::support::{self, WAIT_MAX, wait_for};
+use crate::support::{self, WAIT_MAX};
 use crate::{CHUNKS, Cluster, chunk_port, create_until, grpc_port};
 use mooseng::credentials::LocalAuthority;
 use mooseng::machine::{RealEnv, X509};
@@ -68,10 +68,12 @@ fn env_with(credential: &Credential) -> RealEnv {
 #[test]
 fn attackers_get_nothing_and_clients_go_on() {
     let cluster = Cluster::start();
-    let is_complete = |status: &serde_json::Value| {
-        status["chunk_servers"].as_array().is_some_and(|all| all.len() == CHUNKS as usize)
-    };
-    wait_for("the chunk servers register", || cluster.status(), is_complete);
+    let status = cluster.status();
+    assert_eq!(
+        status["chunk_servers"].as_array().map(Vec::len),
+        Some(CHUNKS as usize),
+        "`up` was ready too early"
+    );
     let processes = || (cluster.processes(), [101, 102].map(|server| cluster.chunk_process(server)));
     let (before, runtime) = (processes(), support::runtime());
     let _entered = runtime.enter();

@@ -40,7 +40,7 @@ pub(in crate::cli) async fn leader_health(leader: &mut Leader) -> Result<HealthR
 }
 
 /// All hosts, including removed ones.
-pub(super) async fn list(leader: &mut Leader) -> Result<Vec<HostStatus>, CliError> {
+pub(in crate::cli) async fn list(leader: &mut Leader) -> Result<Vec<HostStatus>, CliError> {
     let mut hosts = Vec::<HostStatus>::new();
     loop {
         let request = ListHostsRequest { after: hosts.last().map_or(0, |last| last.number) };

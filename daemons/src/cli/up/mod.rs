@@ -4,6 +4,7 @@
 //! before the first one starts, and the file `formed` records that. After that, a server without data has
 //! lost it: it joins as a new replica and never reuses its old replica ID.
 
+mod chunk_servers;
 mod claim;
 mod credentials;
 mod formed;
@@ -26,6 +27,8 @@ use crate::settings::{RoleSettings, Section, SettingsError, key};
 use crate::stderr;
 use claim::Port;
 use clap::{ArgMatches, Command};
+use futures::FutureExt;
+use futures::future::{pending, select};
 use mooseng_client::{Session, SessionConfig};
 use mooseng_core::env::Address;
 use mooseng_core::id::{ClusterId, ServerId};
@@ -35,6 +38,7 @@ use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
+use std::pin::pin;
 use std::time::Duration;
 use supervisor::{ProcessSpec, Supervisor, SupervisorConfig};
 
@@ -91,20 +95,21 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
         let stop = stop_signal()?;
         super::reload::ignore_user_signal()?;
         let addresses = cluster.voters.iter().map(|peer| peer.address.clone()).collect();
-        let report = tokio::spawn(report(
+        let report = report(
             addresses,
+            cluster.chunks.iter().map(|peer| peer.server).collect(),
             credentials::path(&cluster.data, &credentials::operator()),
             cluster.id,
             cluster.mount.clone(),
-        ));
+        );
         announce(format_args!(
             "starting {} metadata servers and {} chunk servers; data and logs are in {}",
             cluster.voters.len(),
             cluster.chunks.len(),
             cluster.data.display()
         ));
-        let result = supervisor.run(stop).await;
-        report.abort();
+        let (supervised, report) = (pin!(supervisor.run(stop)), pin!(report.then(|()| pending())));
+        let (result, _) = select(supervised, report).await.factor_first();
         result.map_err(CliError::Other)
     })
 }
@@ -112,6 +117,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
 /// Prints a line when the cluster is ready, and another when it is mounted.
 async fn report(
     servers: Vec<Address>,
+    chunks: Vec<ServerId>,
     operator: PathBuf,
     cluster: Option<ClusterId>,
     place: Option<MountPoint>,
@@ -121,12 +127,15 @@ async fn report(
     if let Err(error) = credential::adopt(&env, &operator) {
         return stderr::log(error);
     }
-    let mut config =
-        SessionConfig { operation_timeout: Duration::from_secs(3_600), ..SessionConfig::new(servers) };
+    let mut config = SessionConfig {
+        operation_timeout: Duration::from_secs(3_600),
+        ..SessionConfig::new(servers.clone())
+    };
     config.channel.cluster = cluster;
     if let Ok(session) = Session::open(&env, config).await {
-        announce(format_args!("ready: the namespace is served at {text}"));
         let _ = session.close().await;
+        chunk_servers::wait(&env, servers, chunks).await;
+        announce(format_args!("ready: the namespace is served at {text}"));
     }
     if let Some(place) = place {
         while !place.is_mounted() {
