@@ -100,6 +100,14 @@ fn percent(ppm: u64) -> String {
     format!("{:.1} %", ppm as f64 / 10_000.0)
 }
 
+fn percent_range(min_ppm: u64, max_ppm: u64) -> String {
+    match (percent(min_ppm), percent(max_ppm)) {
+        _ if max_ppm < 1_000 => "less than 0.1 %".to_owned(),
+        (min, max) if min == max => max,
+        (min, max) => format!("{min} to {max}"),
+    }
+}
+
 /// The lowest and the highest utilisation of the live servers that are not draining, in millionths.
 pub(super) fn utilisation_range(report: &LeaderReport) -> Option<(u64, u64)> {
     let stays =
@@ -122,7 +130,13 @@ pub(super) fn describe(report: &LeaderReport) -> Option<String> {
         RebalanceState::Unspecified | RebalanceState::Moving => "is moving parts".to_owned(),
         RebalanceState::WaitingForRepairs => "waits for repairs and drains".to_owned(),
         RebalanceState::WaitingForServer => {
-            format!("waits for server {}, which is silent or in maintenance", rebalance.awaited_server)
+            let server = rebalance.awaited_server;
+            let chunk = report.chunk_servers.iter().find(|chunk| chunk.server == server);
+            let why = match chunk.map(ChunkServerHealth::liveness) {
+                Some(ChunkServerLiveness::Unspecified) => "has not reported to the new leader yet",
+                _ => "is silent or in maintenance",
+            };
+            format!("waits for server {server}, which {why}")
         }
         RebalanceState::Stopped => "was stopped".to_owned(),
         RebalanceState::Balanced => {
@@ -130,8 +144,8 @@ pub(super) fn describe(report: &LeaderReport) -> Option<String> {
         }
         RebalanceState::Blocked => "ended, because no more parts could move".to_owned(),
     };
-    let range = utilisation_range(report)
-        .map(|(min, max)| format!("; servers are {} to {} full", percent(min), percent(max)));
+    let range =
+        utilisation_range(report).map(|(min, max)| format!("; servers are {} full", percent_range(min, max)));
     Some(format!("rebalance {state}{}", range.unwrap_or_default()))
 }
 
@@ -155,4 +169,35 @@ pub(super) fn to_json(report: &LeaderReport) -> Option<Value> {
         "parts_moved": rebalance.parts_moved,
         "bytes_moved": rebalance.bytes_moved,
     }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ChunkServerLiveness::{Alive, Silent, Unspecified};
+
+    #[test]
+    fn the_line_says_why_it_waits_and_how_full_the_servers_are() {
+        for (liveness, [min, max], expected) in [
+            (Unspecified, [0, 400], "has not reported to the new leader yet; servers are less than 0.1 %"),
+            (Silent, [50_000, 50_100], "is silent or in maintenance; servers are 5.0 %"),
+            (Silent, [0, 540_000], "is silent or in maintenance; servers are 0.0 % to 54.0 %"),
+        ] {
+            let chunks = [(1, liveness, 0), (2, Alive, min), (3, Alive, max)];
+            let chunks = chunks.map(|(server, liveness, part_bytes)| ChunkServerHealth {
+                server,
+                liveness: liveness as i32,
+                part_bytes,
+                total: 1_000_000,
+                ..Default::default()
+            });
+            let state = RebalanceState::WaitingForServer as i32;
+            let rebalance = Some(RebalanceReport { state, awaited_server: 1, ..Default::default() });
+            let report = LeaderReport { chunk_servers: chunks.into(), rebalance, ..Default::default() };
+            assert_eq!(
+                describe(&report),
+                Some(format!("rebalance waits for server 1, which {expected} full"))
+            );
+        }
+    }
 }
