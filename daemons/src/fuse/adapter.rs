@@ -17,7 +17,7 @@ use futures::FutureExt;
 use futures::future::{Either, select};
 use mooseng_client::mount::{FsError, HandleId, ListEntry};
 use mooseng_core::id::InodeId;
-use mooseng_core::namespace::{Attr, Caller, Name, Op, Refusal};
+use mooseng_core::namespace::{Attr, Caller, FileKind, Name, Op, Refusal};
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -237,6 +237,7 @@ impl Replier {
         let mut guard = self.kernel.begin_reply();
         match result {
             Ok(attr) => {
+                self.record_path(entry_key, &attr);
                 let (attr_ttl, entry_ttl) = self.ttls(&mut guard, entry_key, &attr);
                 reply.entry_with_ttls(&attr_ttl, &entry_ttl, &self.attributes(&attr), GENERATION);
             }
@@ -284,6 +285,7 @@ impl Replier {
         match result {
             Ok((attr, HandleId(handle))) => {
                 let mut guard = self.kernel.begin_reply();
+                self.record_path(entry_key, &attr);
                 let (attr_ttl, entry_ttl) = self.ttls(&mut guard, entry_key, &attr);
                 let (ttl, handle) = (attr_ttl.min(entry_ttl), FileHandle(handle));
                 reply.created(
@@ -311,7 +313,14 @@ impl Replier {
                 (self.mount.numbers().listed(directory, entry), OsStr::from_bytes(&entry.name));
             let (ttl, attr) = match attr {
                 Some(attr) => {
-                    let ttls = self.ttls(&mut guard, &self.mount.entry_key(directory, name), attr);
+                    let entry_key = self.mount.entry_key(directory, name);
+                    let ttls = self.ttls(&mut guard, &entry_key, attr);
+                    match entry_key {
+                        Ok(entry) if attr.kind != FileKind::Directory => {
+                            self.paths.record_listed(entry, attr.inode, || self.mount.open_inodes());
+                        }
+                        _ => self.record_path(&entry_key, attr),
+                    }
                     (ttls.0.min(ttls.1), self.attributes(attr))
                 }
                 // The kernel uses only the name of these entries.
@@ -328,11 +337,14 @@ impl Replier {
         attributes(self.mount.numbers(), attr)
     }
 
-    /// Records an entry that the kernel receives. Returns the attribute TTL and the entry TTL.
-    fn ttls(&self, guard: &mut ReplyGuard<'_>, entry_key: &EntryKey, attr: &Attr) -> (Duration, Duration) {
+    fn record_path(&self, entry_key: &EntryKey, attr: &Attr) {
         if let Ok(entry) = entry_key {
             self.paths.record(entry, attr.inode, || self.mount.open_inodes());
         }
+    }
+
+    /// Records an entry that the kernel receives. Returns the attribute TTL and the entry TTL.
+    fn ttls(&self, guard: &mut ReplyGuard<'_>, entry_key: &EntryKey, attr: &Attr) -> (Duration, Duration) {
         let attributes = self.attr_ttl(guard, attr).unwrap_or(NO_CACHE);
         let name = self.entry_ttl(guard, entry_key, Some(attr.inode)).unwrap_or(NO_CACHE);
         (attributes, name)

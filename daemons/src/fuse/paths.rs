@@ -1,7 +1,8 @@
 //! Remembers the names under which the kernel has reached inodes, so that log lines can name paths. It asks no
 //! server, so a path is the last one that this mount has seen.
 //!
-//! A request pays for one insertion. Finding a path scans the table, which only an error does.
+//! A request pays for one insertion. The files of a listing only join a queue, because few of them are ever written.
+//! Finding a path scans the table, which only an error does.
 
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::Name;
@@ -12,8 +13,10 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// Max names. A full table keeps half of them.
+/// Max names, apart from one queue of listed files. A full table keeps half of them.
 const NAMES_MAX: usize = 1 << 15;
+/// Max listed files in the queue. A full queue keeps half of them.
+const LISTED_MAX: usize = 1 << 14;
 /// Max names in a path. Renames on other mounts can leave a cycle in the table.
 const DEPTH_MAX: usize = 64;
 
@@ -31,6 +34,8 @@ pub(super) struct Paths {
 struct Table {
     /// The inode of each entry, and the number of the insertion that recorded it.
     entries: HashMap<Entry, (InodeId, u64)>,
+    /// Listed files that are not in `entries` yet, oldest first.
+    listed: Vec<(Entry, (InodeId, u64))>,
     insertions: u64,
 }
 
@@ -48,9 +53,29 @@ impl Paths {
         table.insert(entry.clone(), inode);
     }
 
+    /// Like [`Self::record`], but cheaper. The kernel may open a listed file without a lookup. Not for directories:
+    /// a full queue drops names that other paths would need.
+    pub(super) fn record_listed(
+        &self,
+        entry: Entry,
+        file: InodeId,
+        open_files: impl FnOnce() -> Vec<InodeId>,
+    ) {
+        let mut table = self.lock();
+        if table.entries.len() >= NAMES_MAX {
+            table.prune(open_files());
+        } else if table.listed.len() >= LISTED_MAX {
+            table.prune_listed(open_files());
+        }
+        table.insertions += 1;
+        let insertion = table.insertions;
+        table.listed.push((entry, (file, insertion)));
+    }
+
     /// Records a rename or an exchange that has succeeded.
     pub(super) fn rename(&self, source: Entry, target: Entry, exchanges: bool) {
         let mut table = self.lock();
+        table.insert_listed();
         let (moved, replaced) = (table.entries.remove(&source), table.entries.remove(&target));
         if let Some((inode, _)) = replaced.filter(|_| exchanges) {
             table.insert(source, inode);
@@ -62,7 +87,8 @@ impl Paths {
 
     /// The newest path of an inode, beginning with the mount point.
     pub(super) fn find(&self, mut inode: InodeId) -> Option<PathBuf> {
-        let (table, mut names) = (self.lock(), Vec::new());
+        let (mut table, mut names) = (self.lock(), Vec::new());
+        table.insert_listed();
         while inode != self.root {
             if names.len() == DEPTH_MAX {
                 return None;
@@ -88,8 +114,30 @@ impl Table {
         self.entries.insert(entry, (inode, self.insertions));
     }
 
+    /// Empties the queue into `entries`. A name that was recorded again since keeps its newer inode.
+    fn insert_listed(&mut self) {
+        for (entry, listed) in self.listed.drain(..) {
+            let known = self.entries.entry(entry).or_insert(listed);
+            if known.1 < listed.1 {
+                *known = listed;
+            }
+        }
+    }
+
+    /// Drops the closed files of the queue's older half. If that frees little, empties the queue.
+    fn prune_listed(&mut self, mut open_files: Vec<InodeId>) {
+        open_files.sort_unstable();
+        let (_, (_, middle)) = self.listed[LISTED_MAX / 2];
+        self.listed
+            .retain(|(_, (file, insertion))| *insertion >= middle || open_files.binary_search(file).is_ok());
+        if self.listed.len() > LISTED_MAX * 3 / 4 {
+            self.insert_listed();
+        }
+    }
+
     /// Keeps the newest path of each open file, and then those of the most recent inodes.
     fn prune(&mut self, open_files: Vec<InodeId>) {
+        self.insert_listed();
         let mut recent: Vec<(u64, InodeId, InodeId)> = self
             .entries
             .iter()
@@ -161,6 +209,30 @@ mod tests {
             assert!(paths.lock().entries.len() <= NAMES_MAX);
         }
         let expected = [Some("/mnt/db/open".into()), None, Some(PathBuf::from(format!("/mnt/many/{last}")))];
+        assert_eq!([3, 4, last].map(|raw| paths.find(inode(raw))), expected);
+    }
+
+    #[test]
+    fn listed_files_follow_renames_and_newer_names() {
+        let paths = paths_of(&[(1, "a", 9)]);
+        for (name, raw) in [("a", 2), ("b", 3), ("c", 4)] {
+            paths.record_listed(entry(1, name), inode(raw), Vec::new);
+        }
+        paths.record(&entry(1, "c"), inode(5), Vec::new);
+        paths.rename(entry(1, "b"), entry(1, "d"), false);
+        let expected = [Some("/mnt/a".into()), Some("/mnt/d".into()), None, Some("/mnt/c".into()), None];
+        assert_eq!([2, 3, 4, 5, 9].map(|raw| paths.find(inode(raw))), expected);
+    }
+
+    #[test]
+    fn a_long_listing_hashes_no_name_and_keeps_open_and_recent_files() {
+        let (paths, last) = (paths_of(&[(1, "many", 2)]), 2 * LISTED_MAX as u64);
+        for raw in 3..=last {
+            paths.record_listed(entry(2, &raw.to_string()), inode(raw), || vec![inode(3)]);
+            let table = paths.lock();
+            assert!(table.entries.len() == 1 && table.listed.len() <= LISTED_MAX);
+        }
+        let expected = [Some("/mnt/many/3".into()), None, Some(PathBuf::from(format!("/mnt/many/{last}")))];
         assert_eq!([3, 4, last].map(|raw| paths.find(inode(raw))), expected);
     }
 }
