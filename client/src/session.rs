@@ -583,7 +583,7 @@ impl<'a, E: Env> RetryState<'a, E> {
         }
         let (server, client) = shared.client()?;
         // Leave enough time to try every server.
-        let share = self.end.since(now) / shared.lock().route.servers() as u32;
+        let share = self.end.since(now) / shared.lock().route.members().len() as u32;
         let max = shared.config.attempt_timeout;
         let limit = plant!("attempt-leaves-others-no-time", max.min(share.max(ATTEMPT_MIN)), max);
         let deadline = self.end.min(now + limit);

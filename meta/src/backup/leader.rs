@@ -116,7 +116,7 @@ impl<E: Env> LeaderClient<E> {
         loop {
             let server = self.route.current().clone();
             // A server that hangs must leave time for the others.
-            let deadline = end.min(self.env.clock().now() + self.timeout / self.route.servers() as u32);
+            let deadline = end.min(self.env.clock().now() + self.timeout / self.route.members().len() as u32);
             let error = match call(BackupClient::new(self.channels.to(&server)), deadline).await {
                 Ok(reply) => {
                     self.route.hit();

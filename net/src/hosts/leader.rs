@@ -60,7 +60,7 @@ impl<E: Env> LeaderRoute<E> {
     }
 
     fn attempt_max(&self) -> Duration {
-        if self.divides_timeout { self.timeout / self.route.servers() as u32 } else { ATTEMPT_MAX }
+        if self.divides_timeout { self.timeout / self.route.members().len() as u32 } else { ATTEMPT_MAX }
     }
 
     /// Tries one server after another. The call must be idempotent.

@@ -135,11 +135,6 @@ impl Route {
         &self.servers[..self.members]
     }
 
-    /// The number of servers in a round.
-    pub fn servers(&self) -> usize {
-        self.members
-    }
-
     /// Records a successful call.
     pub fn hit(&mut self) {
         (self.misses, self.tried, self.has_succeeded) = (0, 0, true);
