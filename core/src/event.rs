@@ -159,6 +159,8 @@ pub enum LossCause {
     Fenced,
     /// The file no longer exists.
     Removed,
+    /// The data would exceed the quota of a directory.
+    OverQuota,
     /// The mount stopped retrying after this time.
     GaveUp(Duration),
     /// Any other error. This is a defect.

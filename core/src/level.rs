@@ -14,9 +14,11 @@ impl Level {
     pub const HOSTS: Self = Self(2);
     /// Adds POSIX ACLs.
     pub const ACLS: Self = Self(3);
+    /// Adds directory quotas.
+    pub const QUOTAS: Self = Self(4);
 
     /// The highest level of this build. New clusters start at it.
-    pub const NEWEST: Self = Self::ACLS;
+    pub const NEWEST: Self = Self::QUOTAS;
     /// The lowest level that this build reads and writes.
     pub const OLDEST: Self = Self::BASE;
 

@@ -7,6 +7,7 @@ mod caller;
 mod lock;
 mod name;
 mod permission;
+mod quota;
 mod xattr;
 
 pub use access_time::{ACCESS_TIMES_MAX, AccessTime};
@@ -18,6 +19,7 @@ pub use lock::{
 };
 pub use name::{NAME_BYTES_MAX, Name, TARGET_BYTES_MAX, Target};
 pub use permission::{InodeFlags, Permissions};
+pub use quota::{Allowance, Limit, Quota, QuotaLimits, Totals};
 pub use xattr::{
     XATTR_BYTES_MAX, XATTR_NAME_BYTES_MAX, XATTR_VALUE_BYTES_MAX, XattrMode, XattrName, XattrNamespace,
 };
@@ -280,6 +282,11 @@ pub enum Op<Node = InodeId> {
         inode: Node,
         flags: InodeFlags,
     },
+    /// Replaces the quota of a directory, or removes it if there is no limit. Only root may.
+    SetQuota {
+        directory: Node,
+        limits: QuotaLimits,
+    },
 }
 
 impl<Node> Op<Node> {
@@ -332,6 +339,7 @@ impl<Node> Op<Node> {
             Op::Unlock { inode, owner, range } => Op::Unlock { inode: node(inode), owner, range },
             Op::SetAccessTimes { times } => Op::SetAccessTimes { times },
             Op::SetFlags { inode, flags } => Op::SetFlags { inode: node(inode), flags },
+            Op::SetQuota { directory, limits } => Op::SetQuota { directory: node(directory), limits },
         }
     }
 }
@@ -396,6 +404,7 @@ impl Op {
             | Op::Lengthen { inode, .. }
             | Op::SetClass { inode, .. }
             | Op::SetFlags { inode, .. }
+            | Op::SetQuota { directory: inode, .. }
             | Op::SetXattr { inode, .. }
             | Op::RemoveXattr { inode, .. }
             | Op::Lock { inode, .. }
@@ -429,7 +438,7 @@ impl Op {
         }
     }
 
-    /// Whether client caches stay valid. Pending slices and locks are never cached, compaction does not
+    /// Whether client caches stay valid. Pending slices, locks and quotas are never cached, compaction does not
     /// change contents, and cached access times may be stale.
     pub fn changes_nothing_cached(&self) -> bool {
         matches!(
@@ -441,6 +450,7 @@ impl Op {
                 | Op::Lock { .. }
                 | Op::Unlock { .. }
                 | Op::SetAccessTimes { .. }
+                | Op::SetQuota { .. }
         )
     }
 }
@@ -499,6 +509,14 @@ pub enum Query<Node = InodeId> {
         session: SessionId,
         lock: FileLock,
     },
+    /// The totals and the quota of a directory that the caller may read.
+    Usage {
+        directory: Node,
+    },
+    /// The quotas above an inode that leave the least free, for statfs(2).
+    Space {
+        inode: Node,
+    },
 }
 
 impl Query {
@@ -524,6 +542,8 @@ impl<Node: Clone> Query<Node> {
             Query::GetXattr { inode, name } => Query::GetXattr { inode: node(inode), name },
             Query::ListXattr { inode } => Query::ListXattr { inode: node(inode) },
             Query::GetLock { inode, session, lock } => Query::GetLock { inode: node(inode), session, lock },
+            Query::Usage { directory } => Query::Usage { directory: node(directory) },
+            Query::Space { inode } => Query::Space { inode: node(inode) },
         }
     }
 
@@ -533,6 +553,8 @@ impl<Node: Clone> Query<Node> {
             Query::Lookup { parent: inode, .. }
             | Query::ReadDir { directory: inode, .. }
             | Query::Parent { directory: inode }
+            | Query::Usage { directory: inode }
+            | Query::Space { inode }
             | Query::GetAttr { inode }
             | Query::ReadLink { inode }
             | Query::Access { inode, .. }
@@ -559,7 +581,8 @@ pub enum Answer {
     /// For Mkdir, Create, Link, SetAttr, Symlink, Mknod, Commit, Compact, Punch, Lengthen, CopyRange (of the target),
     /// SetClass, SetFlags, Lock, Lookup, GetAttr and Access.
     Attr(Attr),
-    /// For Unlink, Rmdir, Rename, AbandonSlices, StoreInline, SetXattr, RemoveXattr, Unlock and SetAccessTimes.
+    /// For Unlink, Rmdir, Rename, AbandonSlices, StoreInline, SetXattr, RemoveXattr, Unlock, SetAccessTimes and
+    /// SetQuota.
     Done,
     /// For ReadDir. `end` marks the end of the listing.
     Entries { entries: Vec<DirEntry>, end: bool },
@@ -580,6 +603,10 @@ pub enum Answer {
     Lock(Option<FileLock>),
     /// For Lookup, instead of `Attr`, if another group owns the inode. That group has its attributes.
     Elsewhere { inode: InodeId, kind: FileKind },
+    /// For Usage.
+    Usage { totals: Totals, quota: Option<Quota> },
+    /// For Space: `None` if no quota limits it.
+    Space { bytes: Option<Allowance>, inodes: Option<Allowance> },
 }
 
 /// Why a request failed. A refused request changes nothing. The FUSE layer maps each variant to an errno.
@@ -645,6 +672,9 @@ pub enum Refusal {
     /// EROFS.
     #[error("the export is read-only")]
     ReadOnly,
+    /// EDQUOT.
+    #[error("the quota of a directory is exceeded")]
+    QuotaExceeded,
 }
 
 /// The outcome of an [`Op`] or a [`Query`].

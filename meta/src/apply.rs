@@ -12,6 +12,7 @@ mod flags;
 mod link;
 mod lock;
 mod maintenance;
+mod quota;
 mod rename;
 mod server_mode;
 mod unlink;
@@ -105,6 +106,7 @@ pub fn apply(state: &mut State, index: u64, command: &Command) -> Applied {
             maintenance::move_part(state, *slice, *index, *source, *target)
         }
     };
+    state.propagate(command.time);
     Applied { reply, effects }
 }
 
@@ -163,12 +165,13 @@ fn execute(state: &mut State, ctx: &ApplyContext<'_>, op: &Op) -> Outcome {
         Op::Unlock { inode, owner, range } => lock::unlock(state, ctx, *inode, *owner, *range),
         Op::SetAccessTimes { times } => attr::set_access_times(state, times),
         Op::SetFlags { inode, flags } => flags::set(state, ctx, *inode, *flags),
+        Op::SetQuota { directory, limits } => quota::set(state, ctx, *directory, *limits),
     }
 }
 
 /// Changes an inode and returns its new attributes.
 fn update(state: &mut State, inode: InodeId, change: impl FnOnce(&mut Inode)) -> Outcome {
-    state.inodes.change(&inode, change).map(|record| Answer::Attr(record.attr(inode))).ok_or(Refusal::Stale)
+    state.change_inode(inode, change).map(|record| Answer::Attr(record.attr(inode))).ok_or(Refusal::Stale)
 }
 
 /// Updates a directory's times and version after its entries changed, and adds `links` to its link count.

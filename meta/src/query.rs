@@ -72,7 +72,19 @@ pub fn query(state: &State, caller: &Caller, query: &Query) -> Outcome {
             let found = state.conflicting_lock(*inode, *session, lock);
             Ok(Answer::Lock(found.map(|(_, lock)| lock)))
         }
+        Query::Usage { directory } => {
+            permission::may(caller, state.directory(*directory)?, Access::READ)?;
+            Ok(Answer::Usage { totals: state.totals(*directory), quota: state.quota(*directory) })
+        }
+        Query::Space { inode } => space(state, *inode, InodeId::ROOT),
     }
+}
+
+/// Leaves out the quotas outside `top`: their use would reveal directories outside its export.
+pub(crate) fn space(state: &State, inode: InodeId, top: InodeId) -> Outcome {
+    state.inodes.get(&inode).ok_or(Refusal::Stale)?;
+    let [bytes, inodes] = state.allowances(inode, top);
+    Ok(Answer::Space { bytes, inodes })
 }
 
 /// Lists the entries with cookies greater than `cookie`, whether or not that cookie's entry still exists.

@@ -21,6 +21,7 @@ mod lock;
 mod mixed;
 mod orphan;
 mod part_bytes;
+mod quota;
 mod rebalance;
 mod record;
 mod server_mode;
@@ -30,6 +31,7 @@ mod slice;
 mod table;
 mod tables;
 mod target;
+mod totals;
 mod xattr;
 
 #[cfg(test)]
@@ -61,6 +63,7 @@ pub(crate) use slice::{Garbage, Live, PartServers, Pending, SliceCounter};
 pub(crate) use table::StateTable;
 pub(crate) use tables::{Table, TableVisitor};
 pub(crate) use target::SymlinkTarget;
+pub(crate) use totals::Amount;
 pub(crate) use xattr::{Xattr, XattrKey};
 
 use crate::exports::{AccessKeys, ExportRecord};
@@ -74,10 +77,12 @@ use digest::Digest;
 use extent_table::ExtentTable;
 use mooseng_core::id::{IdKind, InodeId, ReplicaId, ServerId, SessionId, SliceId, Slot};
 use mooseng_core::level::Level;
-use mooseng_core::namespace::{Acl, Attr, FileKind, Name, Refusal};
+use mooseng_core::namespace::{Acl, Attr, FileKind, Name, Quota, Refusal};
 use mooseng_core::time::Stamp;
 use mooseng_core::{plant, probe};
+use quota::OrphanLimit;
 use setting::SettingValue;
+use totals::Amounts;
 
 tables::state! {
     // In the order of an image, each with the level from which it may have records.
@@ -128,6 +133,8 @@ tables::state! {
         rotation: StateTable<RotationRecord> = ACLS,
         invited: StateTable<InvitedPrincipal> = ACLS,
         slice_marks: StateTable<SliceMark> = ACLS,
+        quotas: StateTable<Quota> = QUOTAS,
+        orphan_limits: StateTable<OrphanLimit> = QUOTAS,
     }
     // Derived from the tables, so neither hashed nor in an image.
     indexes {
@@ -139,6 +146,11 @@ tables::state! {
         nonces: Tree<Nonce, SessionId>,
         /// The bytes of the parts of live slices on each chunk server.
         part_bytes: Tree<ServerId, u64>,
+        /// The totals of directories, in two parts: see `totals`.
+        propagated: Amounts,
+        unpropagated: Amounts,
+        /// How many names a file has in a directory, besides the one that its inode points to.
+        further_names: Tree<(InodeId, InodeId), u32>,
     }
 }
 
@@ -376,7 +388,7 @@ impl State {
         answers.take_while(|(key, _)| key.session == session).count() + self.pending_count(session)
     }
 
-    /// Removes an unlinked inode with its symlink target, extended attributes, ACLs and locks.
+    /// Removes an unlinked inode with its symlink target, extended attributes, ACLs, locks and quota.
     pub(crate) fn remove_inode(&mut self, inode: InodeId) {
         let record = self.inodes.remove(&inode);
         for kind in record.iter().flat_map(|record| record.acls.kinds()) {
@@ -390,6 +402,11 @@ impl State {
             self.xattrs.remove(&key);
         }
         self.forget_locks(inode);
+        if inode.kind() == IdKind::Directory {
+            self.forget_totals(inode);
+            self.quotas.remove(&inode);
+        }
+        self.orphan_limits.remove(&inode);
     }
 
     /// The extended attributes of an inode, in the order of their names.

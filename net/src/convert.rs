@@ -8,6 +8,7 @@ mod field;
 mod lock;
 mod op;
 mod outcome;
+mod quota;
 mod table;
 
 pub use data::{

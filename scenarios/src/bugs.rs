@@ -8,7 +8,7 @@
 use crate::sweep::{run_caught, shrink_counting};
 use crate::{draw, errln};
 use mooseng_core::plant;
-use mooseng_sim::bugs::{BUGS, BUGS_OF_SCENARIOS, Bug, CONTROLS};
+use mooseng_sim::bugs::{BUGS, Bug, CONTROLS, bugs_of_scenarios};
 use mooseng_sim::oracle::Violation;
 use mooseng_sim::plan::Plan;
 use mooseng_sim::run::RunOptions;
@@ -66,7 +66,7 @@ pub struct Shrunk {
 /// Scores every bug, in list order.
 pub fn scoreboard(config: &SearchConfig) -> Vec<Score> {
     let wanted = |bug: &Bug| config.only.is_empty() || config.only.iter().any(|only| only == bug.name);
-    let others = BUGS_OF_SCENARIOS.iter().map(|(scenario, bug)| (bug, false, *scenario));
+    let others = bugs_of_scenarios().map(|(scenario, bug)| (bug, false, *scenario));
     let all: Vec<(&Bug, bool, &'static str)> = BUGS
         .iter()
         .map(|bug| (bug, false, SWARM))

@@ -1,6 +1,8 @@
 //! The planted bugs, controls and probes that test the simulator itself. A test checks these lists against
 //! the source. `swarm` must reach every probe that is not listed here.
 
+mod quota;
+
 /// A deliberate bug in the production code, disabled unless a run enables it.
 #[derive(Clone, Copy, Debug)]
 pub struct Bug {
@@ -16,8 +18,13 @@ const fn bug(name: &'static str, oracles: &'static [&'static str]) -> Bug {
 
 /// Finds a bug or control by name.
 pub fn find(name: &str) -> Option<&'static Bug> {
-    let others = BUGS_OF_SCENARIOS.iter().chain(BUGS_OF_PLANS).chain(BUGS_MISSED).map(|(_, bug)| bug);
+    let others = bugs_of_scenarios().chain(BUGS_OF_PLANS).chain(BUGS_MISSED).map(|(_, bug)| bug);
     BUGS.iter().chain(CONTROLS).chain(others).find(|bug| bug.name == name)
+}
+
+/// The bugs outside [`BUGS`] that random runs must catch, each with its scenario.
+pub fn bugs_of_scenarios() -> impl Iterator<Item = &'static (&'static str, Bug)> {
+    BUGS_OF_SCENARIOS.iter().chain(quota::BUGS)
 }
 
 /// The planted bugs that the `swarm` scenario must catch.
@@ -155,7 +162,7 @@ pub const BUGS: &[Bug] = &[
 ];
 
 /// Bugs that a scenario other than `swarm` must catch, because they need its faults, oracles or data path.
-pub const BUGS_OF_SCENARIOS: &[(&str, Bug)] = &[
+const BUGS_OF_SCENARIOS: &[(&str, Bug)] = &[
     ("beyond", bug("apply-reads-ambient-counter", &["invented"])),
     ("beyond", bug("lost-replica-not-reported", &["reported"])),
     ("hosts", bug("token-used-twice", &["tokens"])),

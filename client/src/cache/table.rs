@@ -164,7 +164,9 @@ impl CacheTable {
             Query::ReadLink { .. } => cached.target()?,
             Query::GetXattr { name, .. } => cached.xattr(caller, name)?,
             Query::ListXattr { .. } => cached.xattr_names(caller)?,
-            Query::Map { .. } | Query::GetLock { .. } => return None,
+            Query::Map { .. } | Query::GetLock { .. } | Query::Usage { .. } | Query::Space { .. } => {
+                return None;
+            }
         };
         Some((outcome, cached.index))
     }

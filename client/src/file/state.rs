@@ -530,9 +530,10 @@ impl FileState {
                 self.update(size);
             }
             Ok(None) => {}
-            Err(error @ (FileError::NoSpace { .. } | FileError::Refused(Refusal::NotPermitted)))
-                if is_write_through =>
-            {
+            Err(
+                error @ (FileError::NoSpace { .. }
+                | FileError::Refused(Refusal::NotPermitted | Refusal::QuotaExceeded)),
+            ) if is_write_through => {
                 self.record_refusal(number, error.clone());
                 self.record_failure(number, error);
             }

@@ -276,6 +276,7 @@ fn loss_cause(error: &FileError, retried_for: Duration) -> LossCause {
     match error {
         FileError::Fenced => LossCause::Fenced,
         FileError::Refused(Refusal::Stale) => LossCause::Removed,
+        FileError::Refused(Refusal::QuotaExceeded) => LossCause::OverQuota,
         FileError::TimedOut { .. }
         | FileError::NoSpace { .. }
         | FileError::SessionLost

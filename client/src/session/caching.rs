@@ -38,7 +38,7 @@ const UNSUPPORTED_PAUSE: Duration = Duration::from_secs(5);
 const BUGGIFY_DELAY: Duration = Duration::from_millis(700);
 
 pub(super) fn is_cacheable(query: &Query) -> bool {
-    !matches!(query, Query::Map { .. } | Query::GetLock { .. })
+    !matches!(query, Query::Map { .. } | Query::GetLock { .. } | Query::Usage { .. } | Query::Space { .. })
 }
 
 /// How much of a reply to cache.

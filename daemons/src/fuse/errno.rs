@@ -39,6 +39,7 @@ fn refused(refusal: Refusal) -> Errno {
         Refusal::TooManyLocks => Errno::ENOLCK,
         Refusal::Deadlock => Errno::EDEADLK,
         Refusal::ReadOnly => Errno::EROFS,
+        Refusal::QuotaExceeded => Errno::EDQUOT,
         // Internal to the protocol. Applications see these only if the client and the service are out of
         // sync.
         Refusal::NotPending
@@ -81,6 +82,7 @@ mod tests {
             (FsError::Refused(Refusal::NoSpace), 28),
             (FsError::NoSpace { what: String::new() }, 28),
             (FsError::Refused(Refusal::ReadOnly), 30),
+            (FsError::Refused(Refusal::QuotaExceeded), 122),
             (FsError::Refused(Refusal::TooManyLinks), 31),
             (FsError::Refused(Refusal::NameTooLong), 36),
             (FsError::Refused(Refusal::NotEmpty), 39),

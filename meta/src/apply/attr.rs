@@ -32,6 +32,7 @@ pub(super) fn set(state: &mut State, ctx: &ApplyContext<'_>, inode: InodeId, cha
         None => current,
     };
     if let Some(size) = change.size {
+        state.check_size(inode, size, ctx.time)?;
         data::truncate(state, inode, size);
     }
     update(state, inode, |record| {

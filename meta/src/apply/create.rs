@@ -2,7 +2,7 @@
 
 use super::{ApplyContext, acl, touch};
 use crate::permission;
-use crate::state::{EntryLookup, EntryRecord, Inode, State, SymlinkTarget};
+use crate::state::{Amount, EntryLookup, Inode, State, SymlinkTarget};
 use mooseng_core::id::{IdKind, InodeId};
 use mooseng_core::namespace::{AclKind, Answer, FileKind, Name, Outcome, Refusal, Target};
 use mooseng_core::{plant, probe};
@@ -67,7 +67,7 @@ pub(super) fn node(
 ///
 /// Refusals, in Linux's order: parent missing, parent not a directory, no search permission, name exists, no
 /// write permission, owner or group not the caller's, parent at its link limit, no free entry key, inode ids
-/// exhausted.
+/// exhausted, quota exceeded.
 fn create(
     state: &mut State,
     ctx: &ApplyContext<'_>,
@@ -110,14 +110,13 @@ fn create(
         );
         return Err(Refusal::NoSpace);
     };
+    state.check_gains(&[(parent, Amount::of(&inode))], ctx.time)?;
     state.reserve_id(id);
     if let Some(default_acl) = default_acl {
         acl::inherit(state, id, &mut inode, default_acl);
     }
     let attr = inode.attr(id);
-    let entry = state.entries.insert(key, EntryRecord::new(name, id, inode.kind));
-    let before = state.inodes.insert(id, inode);
-    assert!(entry.is_none() && before.is_none(), "entry key and inode id must be unused");
+    state.add_inode(key, name, id, inode);
     touch(state, ctx, parent, i32::from(is_directory));
     Ok(Answer::Attr(attr))
 }

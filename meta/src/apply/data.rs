@@ -76,6 +76,7 @@ pub(super) fn lengthen(state: &mut State, ctx: &ApplyContext<'_>, inode: InodeId
     if attr.size >= size {
         return Ok(Answer::Attr(attr));
     }
+    state.check_size(inode, size, ctx.time)?;
     update(state, inode, |record| {
         record.set_size(size);
         mark_written(record, ctx);

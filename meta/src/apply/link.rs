@@ -2,7 +2,7 @@
 
 use super::{ApplyContext, touch};
 use crate::permission;
-use crate::state::{EntryLookup, EntryRecord, State};
+use crate::state::{Amount, EntryLookup, State};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Answer, Name, Outcome, Refusal};
 use mooseng_core::{plant, probe};
@@ -11,7 +11,7 @@ use mooseng_core::{plant, probe};
 ///
 /// Refusals, in order: inode missing, parent missing, parent not a directory, no search permission, name
 /// exists, no write permission, inode has flags, inode is a directory, inode is an orphan, link limit reached, no
-/// free entry key.
+/// free entry key, quota exceeded.
 pub(super) fn link(
     state: &mut State,
     ctx: &ApplyContext<'_>,
@@ -42,8 +42,8 @@ pub(super) fn link(
         return Err(Refusal::TooManyLinks);
     }
     let key = key.ok_or(Refusal::NoSpace)?;
-    let before = state.entries.insert(key, EntryRecord::new(name, inode, kind));
-    assert!(before.is_none(), "the entry key must be unused");
+    plant!("link-ignores-quota", state.check_gains(&[(parent, Amount::of(record))], ctx.time)?, ());
+    state.add_entry(key, name, inode, kind);
     state.inodes.change(&inode, |record| {
         record.links += 1;
         record.changed(plant!("link-keeps-ctime", ctx.time, record.ctime));

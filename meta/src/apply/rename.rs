@@ -3,7 +3,7 @@
 use super::unlink::drop_link;
 use super::{ApplyContext, touch};
 use crate::permission;
-use crate::state::{EntryKey, EntryLookup, EntryRecord, Inode, State};
+use crate::state::{Amount, EntryKey, EntryLookup, Inode, State};
 use mooseng_core::export::{Operation, Operations};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Access, Answer, Name, Outcome, Refusal, RenameMode};
@@ -22,7 +22,7 @@ struct ResolvedEntry {
 /// Refusals, in Linux's order: parent missing, not a directory or not searchable (the source's first); source
 /// missing; target exists (`Keep`) or is missing (`Exchange`); source is an ancestor of the target; target is
 /// an ancestor of the source; no permission; target of the wrong kind; too many links; target not empty; the
-/// session's export denies the target's removal; no free entry key.
+/// session's export denies the target's removal; no free entry key; quota exceeded.
 pub(super) fn rename(
     state: &mut State,
     ctx: &ApplyContext<'_>,
@@ -54,6 +54,7 @@ pub(super) fn rename(
     match target {
         Some(target) if mode == RenameMode::Exchange => {
             check_links(state, &source, &target)?;
+            check_quotas(state, ctx, &source, target_parent, Some(&target), mode)?;
             exchange(state, ctx, &source, &target);
         }
         Some(target) => {
@@ -62,6 +63,7 @@ pub(super) fn rename(
                 let removal = if target.inode.is_directory() { Operation::Rmdir } else { Operation::Unlink };
                 rule.permit(Operations::from_iter([removal]))?;
             }
+            check_quotas(state, ctx, &source, target_parent, Some(&target), mode)?;
             replace(state, ctx, &source, &target);
         }
         None => {
@@ -69,6 +71,7 @@ pub(super) fn rename(
                 check_limit(state, source_parent, target_parent)?;
             }
             let EntryLookup::Free(key) = lookup else { return Err(Refusal::NoSpace) };
+            check_quotas(state, ctx, &source, target_parent, None, mode)?;
             move_to(state, ctx, &source, key, target_name);
         }
     }
@@ -161,10 +164,27 @@ fn check_replaced(state: &State, source: &ResolvedEntry, target: &ResolvedEntry)
     }
 }
 
+/// Checks the net change of each quota, so a rename within one is never refused.
+fn check_quotas(
+    state: &State,
+    ctx: &ApplyContext<'_>,
+    source: &ResolvedEntry,
+    target_parent: InodeId,
+    target: Option<&ResolvedEntry>,
+    mode: RenameMode,
+) -> Result<(), Refusal> {
+    if !state.has_quotas() {
+        return Ok(());
+    }
+    let moved = plant!("moved-tree-weighs-one-inode", state.weight(source.id), Amount::of(&source.inode));
+    let displaced = target.map(|target| state.weight(target.id)).unwrap_or_default();
+    let returned = if mode == RenameMode::Exchange { displaced } else { Amount::default() };
+    state.check_gains(&[(source.parent, returned + -moved), (target_parent, moved + -displaced)], ctx.time)
+}
+
 fn move_to(state: &mut State, ctx: &ApplyContext<'_>, source: &ResolvedEntry, key: EntryKey, name: &Name) {
-    let removed = state.entries.remove(&source.key);
-    let before = state.entries.insert(key, EntryRecord::new(name, source.id, source.inode.kind));
-    assert!(removed.is_some() && before.is_none(), "the source must exist and the target key be unused");
+    state.remove_entry(source.key);
+    state.add_entry(key, name, source.id, source.inode.kind);
     let moved = i32::from(source.inode.is_directory());
     update_moved_inode(state, ctx, source, key.directory);
     touch_parents(state, ctx, (source.parent, -moved), (key.directory, moved));
@@ -172,10 +192,9 @@ fn move_to(state: &mut State, ctx: &ApplyContext<'_>, source: &ResolvedEntry, ke
 
 /// Replaces the target. Its entry keeps its cookie, so a concurrent listing sees the name exactly once.
 fn replace(state: &mut State, ctx: &ApplyContext<'_>, source: &ResolvedEntry, target: &ResolvedEntry) {
-    let removed = state.entries.remove(&source.key);
-    let replaced = state.entries.change(&target.key, |entry| entry.point_to(source.id, source.inode.kind));
-    assert!(removed.is_some() && replaced.is_some(), "both entries must exist");
-    plant!("rename-replace-leaks-target", drop_link(state, ctx, target.id), ());
+    state.remove_entry(source.key);
+    state.repoint_entry(target.key, source.id, source.inode.kind);
+    plant!("rename-replace-leaks-target", drop_link(state, ctx, target.parent, target.id), ());
     let moved = i32::from(source.inode.is_directory());
     if moved == 1 {
         probe!("rename replaced an empty directory");
@@ -191,8 +210,8 @@ fn replace(state: &mut State, ctx: &ApplyContext<'_>, source: &ResolvedEntry, ta
 
 fn exchange(state: &mut State, ctx: &ApplyContext<'_>, source: &ResolvedEntry, target: &ResolvedEntry) {
     assert!(source.key != target.key && source.id != target.id, "entries and inodes must differ");
-    state.entries.change(&source.key, |entry| entry.point_to(target.id, target.inode.kind));
-    state.entries.change(&target.key, |entry| entry.point_to(source.id, source.inode.kind));
+    state.repoint_entry(source.key, target.id, target.inode.kind);
+    state.repoint_entry(target.key, source.id, source.inode.kind);
     let leaving = i32::from(source.inode.is_directory());
     let arriving = i32::from(target.inode.is_directory());
     if leaving + arriving == 2 && source.parent != target.parent {

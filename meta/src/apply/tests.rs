@@ -9,6 +9,7 @@ mod lock;
 mod model;
 mod permission;
 mod posix;
+mod quota;
 mod random;
 mod script;
 mod server_mode;

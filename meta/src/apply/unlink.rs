@@ -14,9 +14,8 @@ pub(super) fn file(state: &mut State, ctx: &ApplyContext<'_>, parent: InodeId, n
     if state.linked_inode(inode)?.is_directory() {
         return Err(Refusal::IsDirectory);
     }
-    let removed = state.entries.remove(&key);
-    assert!(removed.is_some(), "the entry must exist");
-    drop_link(state, ctx, inode);
+    state.remove_entry(key);
+    drop_link(state, ctx, parent, inode);
     touch(state, ctx, parent, 0);
     Ok(Answer::Done)
 }
@@ -30,9 +29,8 @@ pub(super) fn directory(state: &mut State, ctx: &ApplyContext<'_>, parent: Inode
     if !state.is_empty(inode) {
         plant!("rmdir-nonempty-allowed", return Err(Refusal::NotEmpty), ());
     }
-    let removed = state.entries.remove(&key);
-    assert!(removed.is_some(), "the entry must exist");
-    drop_link(state, ctx, inode);
+    state.remove_entry(key);
+    drop_link(state, ctx, parent, inode);
     touch(state, ctx, parent, -1);
     Ok(Answer::Done)
 }
@@ -53,7 +51,7 @@ fn find_removable(
 
 /// Drops a link after its entry was removed. A directory is deleted immediately. Any other inode that loses
 /// its last link remains as an orphan until no client has it open.
-pub(super) fn drop_link(state: &mut State, ctx: &ApplyContext<'_>, inode: InodeId) {
+pub(super) fn drop_link(state: &mut State, ctx: &ApplyContext<'_>, parent: InodeId, inode: InodeId) {
     if inode.kind() == IdKind::Directory {
         state.remove_inode(inode);
         return;
@@ -67,6 +65,7 @@ pub(super) fn drop_link(state: &mut State, ctx: &ApplyContext<'_>, inode: InodeI
         return;
     }
     state.orphans.insert(inode, Orphan);
+    state.limit_orphan(inode, parent);
 }
 
 /// Deletes orphans that no client has open according to the leader, with their extents. Ignores other inodes.

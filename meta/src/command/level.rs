@@ -48,6 +48,7 @@ impl CommandKind {
 
 fn op_level(op: &Op) -> Level {
     match op {
+        Op::SetQuota { .. } => Level::QUOTAS,
         _ if op.acl_kind().is_some() => Level::ACLS,
         Op::Mkdir { umasked: 1.., .. } | Op::Create { umasked: 1.., .. } | Op::Mknod { umasked: 1.., .. } => {
             Level::ACLS

@@ -118,6 +118,7 @@ impl<'a> Gate<'a> {
             }
             // They replace data without a trace in the file's attributes.
             Op::Compact { .. } | Op::StoreInline { .. } => return Err(Refusal::NotPermitted),
+            Op::SetQuota { .. } => return Err(Refusal::NotPermitted),
             Op::Unlink { .. }
             | Op::Rmdir { .. }
             | Op::Rename { .. }
@@ -220,6 +221,8 @@ impl<'a> Gate<'a> {
             | Query::Parent { .. }
             | Query::Access { .. }
             | Query::GetXattr { .. }
+            | Query::Usage { .. }
+            | Query::Space { .. }
             | Query::ListXattr { .. } => {}
         }
         Ok(())

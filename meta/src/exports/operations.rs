@@ -45,18 +45,20 @@ pub(super) fn of_change(op: &Op) -> Operations {
         },
         Op::SetClass { .. } => only(Operation::Setclass),
         Op::SetFlags { .. } => only(Operation::Setflags),
-        Op::AbandonSlices { .. } | Op::Lock { .. } | Op::Unlock { .. } | Op::SetAccessTimes { .. } => {
-            Operations::default()
-        }
+        Op::AbandonSlices { .. }
+        | Op::Lock { .. }
+        | Op::Unlock { .. }
+        | Op::SetAccessTimes { .. }
+        | Op::SetQuota { .. } => Operations::default(),
     }
 }
 
-/// Only maps and listings show contents. An open fails, too, so that programs get the error early.
+/// Only maps, listings and totals show contents. An open fails, too, so that programs get the error early.
 pub(super) fn of_read(request: &ReadRequest) -> Operations {
     match request {
         ReadRequest::Query { query, .. } => those([
             (matches!(query, Query::Map { .. }), Operation::Read),
-            (matches!(query, Query::ReadDir { .. }), Operation::Readdir),
+            (matches!(query, Query::ReadDir { .. } | Query::Usage { .. }), Operation::Readdir),
         ]),
         ReadRequest::Open { inode, access, writes, .. } if inode.kind() == IdKind::File => {
             those([(access.contains(Access::READ), Operation::Read), (*writes, Operation::Write)])

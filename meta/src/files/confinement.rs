@@ -6,7 +6,7 @@ use super::request::{ChangeReply, ClientState, PendingRead, ReadReply, ReadReque
 use crate::command::{CommandKind, Reply};
 use crate::exports::Gate;
 use crate::group::handle::Denied;
-use crate::query::query;
+use crate::query::{query, space};
 use crate::sessions::answered;
 use mooseng_core::env::Env;
 use mooseng_core::id::{InodeId, SessionId};
@@ -89,6 +89,9 @@ impl<E: Env> FileStateMachine<E> {
                 if gate.root() == Some(*directory) && plant!("parent-of-export-shown", true, false) =>
             {
                 query(state, caller, inner).map(|_| Answer::Parent(*directory))
+            }
+            (Ok(()), ReadRequest::Query { query: Query::Space { inode }, .. }) => {
+                space(state, *inode, gate.root().unwrap_or(InodeId::ROOT))
             }
             (Ok(()), _) => return None,
         };

@@ -11,14 +11,14 @@ use crate::registry::{Registry, ServerSpace};
 use crate::repair::{RepairSpeed, awaited_server};
 use crate::state::{Rebalance, RebalancePhase, Setting, State};
 use mooseng_core::env::{Clock, Env};
-use mooseng_core::id::{ServerId, SessionId};
+use mooseng_core::id::{InodeId, ServerId, SessionId};
 use mooseng_core::time::Instant;
 use mooseng_net::convert;
 use mooseng_net::proto::admin::{
     Admin, ChunkServerHealth, ClusterSetting, DrainProgress, EvictSessionReply, EvictSessionRequest,
-    FileFilter, FindFilesReply, FindFilesRequest, HealthReply, HealthRequest, LeaderReport,
-    ListSessionsReply, ListSessionsRequest, ListSettingsReply, ListSettingsRequest, MemberHealth,
-    RebalanceReport, RebalanceState, SetRebalanceReply, SetRebalanceRequest, SetSettingReply,
+    FileFilter, FindFilesReply, FindFilesRequest, HealthReply, HealthRequest, LeaderReport, ListQuotasReply,
+    ListQuotasRequest, ListSessionsReply, ListSessionsRequest, ListSettingsReply, ListSettingsRequest,
+    MemberHealth, RebalanceReport, RebalanceState, SetRebalanceReply, SetRebalanceRequest, SetSettingReply,
     SetSettingRequest, SliceHealthCounts, TreePosition,
 };
 use mooseng_net::proto::cluster::ChunkServerLiveness;
@@ -270,6 +270,16 @@ impl<E: Env> Admin<E> for AdminService<E> {
         };
         self.commit(CommandKind::Rebalance(change)).await?;
         Ok(SetRebalanceReply {})
+    }
+
+    async fn list_quotas(&self, _: Call, request: ListQuotasRequest) -> Result<ListQuotasReply, Status> {
+        let after =
+            if request.after == 0 { InodeId::default() } else { convert::inode("after", request.after)? };
+        self.confirm_leadership().await?;
+        let (_, _, state) = self.server.leading().await?;
+        Ok(ListQuotasReply {
+            directories: state.quota_directories(after).take(RECORDS_MAX).map(InodeId::raw).collect(),
+        })
     }
 
     async fn list_settings(&self, _: Call, _: ListSettingsRequest) -> Result<ListSettingsReply, Status> {

@@ -23,6 +23,7 @@ const DEFECTS_MAX: usize = 100_000;
 ///   every slice is live, pending (for an existing session), garbage or forgotten; a live slice counts
 ///   its extents, or is held for a backup; an inline slice has its data in the state;
 /// - each ACL belongs to an inode, whose summary matches it;
+/// - the totals of each directory match its entries; a grace period runs exactly while its soft limit is exceeded;
 /// - locks that conflict have one owner; their inode and their session exist;
 /// - no counter will reuse an id; every cached reply belongs to a session and is within its window;
 /// - the incremental hash equals the recomputed hash.
@@ -71,6 +72,10 @@ pub fn defects(state: &State) -> Vec<Defect> {
     data::check_extents(state, &mut defects);
     defects.add(None, data::check_inline(state));
     defects.add(None, data::check_slices(state));
+    // Any other defect of the tree would show here again.
+    if defects.0.is_empty() {
+        defects.add(None, state.check_totals().and_then(|()| state.check_quotas()));
+    }
     defects.0
 }
 

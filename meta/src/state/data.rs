@@ -265,6 +265,7 @@ impl State {
         self.usage = Usage { stored, dead: stored, inline: 0, held };
         self.rebuild_inline_index();
         self.rebuild_part_bytes();
+        self.rebuild_totals();
         let extents = self.extents.clone();
         for (_, extent) in extents.iter() {
             self.adjust_referred(extent.slice, extent.length, 0);

@@ -1,4 +1,4 @@
-//! The in-memory inode: 64 bytes plus an 8-byte id.
+//! The in-memory inode: 72 bytes plus an 8-byte id.
 
 use super::record::{Reader, Sink, StateRecord};
 use super::slice::take_class;
@@ -29,6 +29,8 @@ pub(crate) struct Inode {
     covered: u64,
     /// A directory's parent id, a device's number, or otherwise the size. No inode needs two of these.
     payload: u64,
+    /// The directory of one of a file's names, or 0. Derived, so neither hashed nor in an image.
+    named_in: u64,
     pub(crate) atime: WallTime,
     pub(crate) mtime: WallTime,
     pub(crate) ctime: WallTime,
@@ -41,7 +43,7 @@ pub(crate) struct Inode {
 }
 
 // This size determines the memory per empty file.
-const _: () = assert!(size_of::<Option<(InodeId, Inode)>>() == 72);
+const _: () = assert!(size_of::<Option<(InodeId, Inode)>>() == 80);
 
 impl Inode {
     pub(crate) fn file(mode: u16, uid: u32, gid: u32, time: WallTime) -> Self {
@@ -49,6 +51,7 @@ impl Inode {
             packed: 1 << VERSION_SHIFT | class_bits(StorageClass::default()),
             covered: 0,
             payload: 0,
+            named_in: 0,
             atime: time,
             mtime: time,
             ctime: time,
@@ -101,6 +104,14 @@ impl Inode {
     pub(crate) fn set_parent(&mut self, parent: InodeId) {
         assert!(self.is_directory(), "only a directory has a parent");
         self.payload = parent.raw();
+    }
+
+    pub(super) fn named_in(&self) -> Option<InodeId> {
+        InodeId::from_raw(self.named_in)
+    }
+
+    pub(super) fn set_named_in(&mut self, directory: Option<InodeId>) {
+        self.named_in = directory.map_or(0, InodeId::raw);
     }
 
     pub(crate) fn size(&self) -> u64 {
@@ -295,7 +306,24 @@ impl StateRecord for Inode {
         let class = take_class(reader)?;
         let packed = version << VERSION_SHIFT | u64::from(flags.bits()) << CLASS_BITS | class_bits(class);
         let covered = reader.u64("covered bytes")?;
-        Ok((id, Self { packed, covered, payload, atime, mtime, ctime, links, uid, gid, mode, kind, acls }))
+        Ok((
+            id,
+            Self {
+                packed,
+                covered,
+                payload,
+                named_in: 0,
+                atime,
+                mtime,
+                ctime,
+                links,
+                uid,
+                gid,
+                mode,
+                kind,
+                acls,
+            },
+        ))
     }
 }
 

@@ -57,7 +57,9 @@ impl CachedOutcome {
                 | Answer::Value(_)
                 | Answer::XattrNames(_)
                 | Answer::Lock(_)
-                | Answer::Elsewhere { .. },
+                | Answer::Elsewhere { .. }
+                | Answer::Usage { .. }
+                | Answer::Space { .. },
             ) => unreachable!("only queries return these answers"),
             Err(refusal) => Self::Refused(*refusal),
         }
@@ -242,7 +244,7 @@ fn take_attr(reader: &mut Reader<'_>) -> Result<Attr, &'static str> {
 }
 
 /// The encoding of refusals in images. It must never change.
-const REFUSALS: [(u8, Refusal); 23] = [
+const REFUSALS: [(u8, Refusal); 24] = [
     (1, Refusal::NotFound),
     (2, Refusal::Exists),
     (3, Refusal::NotDirectory),
@@ -266,6 +268,7 @@ const REFUSALS: [(u8, Refusal); 23] = [
     (16, Refusal::Locked),
     (17, Refusal::TooManyLocks),
     (18, Refusal::Deadlock),
+    (19, Refusal::QuotaExceeded),
 ];
 
 fn refusal_number(refusal: Refusal) -> u8 {

@@ -35,6 +35,7 @@ oneof! {
         "lock" => Lock { inode, lock }
         "set_access_times" => SetAccessTimes { times }
         "set_flags" => SetFlags { inode, flags }
+        "set_quota" => SetQuota { directory, limits }
     }
     put {
         Op::Commit { inode, slices, extents, mtime, terms } => proto::op::Kind::Commit(proto::Commit {
@@ -86,6 +87,8 @@ oneof! {
         "get_xattr" => GetXattr { inode, name }
         "list_xattr" => ListXattr { inode }
         "get_lock" => GetLock { inode, session, lock }
+        "usage" => Usage { directory }
+        "space" => Space { inode }
     }
     put {
         Query::Map { inode, offset, length } => {

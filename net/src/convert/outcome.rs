@@ -10,6 +10,10 @@ use mooseng_core::namespace::{Answer, DirEntry, FileLock, Outcome, Refusal, Xatt
 impl From<&Outcome> for proto::Outcome {
     fn from(outcome: &Outcome) -> Self {
         let kind = match outcome {
+            Err(refusal @ Refusal::QuotaExceeded) => {
+                let kind = Some(Kind::Refusal(Refusal::NoSpace.put()));
+                return proto::Outcome { kind, precise_refusal: refusal.put() };
+            }
             Err(refusal) => Kind::Refusal(refusal.put()),
             Ok(Answer::Attr(attr)) => Kind::Attr(attr.into()),
             Ok(Answer::Done) => Kind::Done(proto::Done {}),
@@ -40,8 +44,16 @@ impl From<&Outcome> for proto::Outcome {
             Ok(Answer::Elsewhere { inode, kind }) => {
                 Kind::Elsewhere(proto::Elsewhere { inode: inode.raw(), kind: kind.put() })
             }
+            Ok(Answer::Usage { totals, quota }) => Kind::Usage(proto::DirectoryUsage {
+                totals: Some(totals.into()),
+                quota: quota.as_ref().map(Into::into),
+            }),
+            Ok(Answer::Space { bytes, inodes }) => Kind::Space(proto::Allowances {
+                bytes: bytes.as_ref().map(Into::into),
+                inodes: inodes.as_ref().map(Into::into),
+            }),
         };
-        proto::Outcome { kind: Some(kind) }
+        proto::Outcome { kind: Some(kind), precise_refusal: 0 }
     }
 }
 
@@ -50,7 +62,10 @@ impl TryFrom<proto::Outcome> for Outcome {
 
     fn try_from(outcome: proto::Outcome) -> Result<Self, Malformed> {
         Ok(match required("outcome.kind", outcome.kind)? {
-            Kind::Refusal(raw) => Err(Field::take("outcome.refusal", raw)?),
+            Kind::Refusal(raw) => {
+                let precise = Field::take("outcome.precise_refusal", outcome.precise_refusal);
+                Err(precise.or_else(|_| Field::take("outcome.refusal", raw))?)
+            }
             Kind::Attr(attr) => Ok(Answer::Attr(attr.try_into()?)),
             Kind::Done(proto::Done {}) => Ok(Answer::Done),
             Kind::Entries(entries) => {
@@ -85,6 +100,14 @@ impl TryFrom<proto::Outcome> for Outcome {
                 inode: Field::take("elsewhere.inode", found.inode)?,
                 kind: Field::take("elsewhere.kind", found.kind)?,
             }),
+            Kind::Usage(usage) => Ok(Answer::Usage {
+                totals: required("usage.totals", usage.totals)?.try_into()?,
+                quota: usage.quota.map(TryInto::try_into).transpose()?,
+            }),
+            Kind::Space(space) => Ok(Answer::Space {
+                bytes: space.bytes.map(TryInto::try_into).transpose()?,
+                inodes: space.inodes.map(TryInto::try_into).transpose()?,
+            }),
         })
     }
 }
@@ -98,6 +121,6 @@ enums! {
         NotFound, Exists, NotDirectory, IsDirectory, NotEmpty, Invalid, NameTooLong, TooManyLinks, NotPermitted,
         Stale, NoSpace, NotPending, TooManyPending, ServerRetired,
         TooFragmented, Conflict, AccessDenied, NoAttribute, TooBig,
-        Unsupported, Locked, TooManyLocks, Deadlock, ReadOnly,
+        Unsupported, Locked, TooManyLocks, Deadlock, ReadOnly, QuotaExceeded,
     }
 }

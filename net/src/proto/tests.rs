@@ -60,7 +60,7 @@ fn mutate_reply_encoding_is_stable() {
         acls: 0,
         acl_mode: 0,
     };
-    let outcome = namespace::Outcome { kind: Some(namespace::outcome::Kind::Attr(attr)) };
+    let outcome = namespace::Outcome { kind: Some(namespace::outcome::Kind::Attr(attr)), precise_refusal: 0 };
     let reply = metadata::MutateReply { outcome: Some(outcome), index: 12, ..Default::default() };
     assert_eq!(
         hex(&reply),

@@ -1,7 +1,7 @@
 //! Checks the lists of planted bugs, controls and probes against the source.
 
 use mooseng_scenarios::source::{PLANTED, PROBES, other_probes, swarm_probes};
-use mooseng_sim::bugs::{BUGS, BUGS_ELSEWHERE, BUGS_MISSED, BUGS_OF_PLANS, BUGS_OF_SCENARIOS, CONTROLS};
+use mooseng_sim::bugs::{BUGS, BUGS_ELSEWHERE, BUGS_MISSED, BUGS_OF_PLANS, CONTROLS, bugs_of_scenarios};
 use std::collections::BTreeSet;
 use std::path::Path;
 
@@ -9,7 +9,7 @@ use std::path::Path;
 fn every_planted_bug_is_listed() {
     let shown = BUGS.iter().chain(CONTROLS).map(|bug| bug.name);
     let elsewhere = BUGS_ELSEWHERE.iter().map(|(bug, _)| *bug);
-    let others = BUGS_OF_SCENARIOS.iter().chain(BUGS_OF_PLANS).chain(BUGS_MISSED).map(|(_, bug)| bug.name);
+    let others = bugs_of_scenarios().chain(BUGS_OF_PLANS).chain(BUGS_MISSED).map(|(_, bug)| bug.name);
     let listed: BTreeSet<&str> = shown.chain(elsewhere).chain(others).collect();
     assert_eq!(PLANTED, Vec::from_iter(listed));
     assert!(BUGS.len() >= 15 && CONTROLS.len() >= 3);

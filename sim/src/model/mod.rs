@@ -25,6 +25,7 @@ pub mod multi_mount;
 mod observed;
 mod orphan;
 mod permission;
+mod quota;
 mod rules;
 mod tree;
 mod xattr;
@@ -41,9 +42,10 @@ use data::{Layer, Slices};
 use mooseng_core::class::StorageClass;
 use mooseng_core::id::{InodeId, SessionId, Slot};
 use mooseng_core::namespace::{
-    Answer, Caller, FileKind, Name, Op, Outcome, Query, Refusal, Target, XattrName,
+    Answer, Caller, FileKind, Name, Op, Outcome, Query, QuotaLimits, Refusal, Target, XattrName,
 };
 use observed::Observed;
+use quota::Verdict;
 use std::collections::BTreeMap;
 use std::fmt;
 
@@ -113,6 +115,10 @@ struct ModelNode {
     /// Regular files only, oldest first.
     layers: Vec<Layer>,
     xattrs: BTreeMap<XattrName, Bytes>,
+    /// Directories only.
+    limits: QuotaLimits,
+    /// Orphans only.
+    size_max: Option<u64>,
 }
 
 /// The state of the reference file system.
@@ -199,6 +205,14 @@ impl Model {
         if observed == Some(&Err(Refusal::Conflict)) && self.may_conflict(operation) {
             return Ok(());
         }
+        match (self.quota_verdict(key, caller, operation), observed) {
+            (Verdict::Refused, None) => return Ok(()),
+            (Verdict::Refused | Verdict::AllowedDuringGrace, Some(Err(Refusal::QuotaExceeded))) => {
+                return Ok(());
+            }
+            (Verdict::Refused, _) => return Err(Expected::Refused(vec![Refusal::QuotaExceeded])),
+            (Verdict::Allowed | Verdict::AllowedDuringGrace, _) => {}
+        }
         let named = operation.inodes().into_iter().flatten().filter_map(|inode| self.find(inode));
         let unseen = observed.is_none() && named.into_iter().any(|node| self.is_orphan(node));
         let before = unseen.then(|| self.slices.clone());
@@ -273,6 +287,12 @@ impl Model {
             }
             (Query::ListXattr { inode }, Ok(Answer::XattrNames(names))) => {
                 self.observe_xattr_names(caller, self.live(*inode), names)
+            }
+            (Query::Usage { directory }, Ok(Answer::Usage { totals, quota })) => {
+                self.observe_usage(*directory, *totals, *quota)
+            }
+            (Query::Space { inode }, Ok(Answer::Space { bytes, inodes })) => {
+                self.observe_space(*inode, [*bytes, *inodes])
             }
             // The lock oracle checks lock holders.
             (Query::GetLock { .. }, Ok(Answer::Lock(_))) => Ok(()),
@@ -387,6 +407,8 @@ impl ModelNode {
             entries: BTreeMap::new(),
             layers: Vec::new(),
             xattrs: BTreeMap::new(),
+            limits: QuotaLimits::default(),
+            size_max: None,
         }
     }
 }

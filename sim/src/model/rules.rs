@@ -68,6 +68,9 @@ impl Model {
             Op::SetFlags { inode, flags } => {
                 self.inode_refusals(*inode, |node| self.set_flags_refusals(caller, node, flags.bits()))
             }
+            Op::SetQuota { directory, limits } => {
+                self.directory_refusals(*directory, |_| Self::set_quota_refusals(caller, limits))
+            }
             data => [self.data_refusals(session, data), self.owner_refusals(caller, data)].concat(),
         };
         reasons.extend(self.flag_refusals(operation));
@@ -84,7 +87,7 @@ impl Model {
                 let is_missing = denied.is_empty() && self.child(parent, name).is_none();
                 if is_missing { vec![Refusal::NotFound] } else { denied }
             }),
-            Query::ReadDir { directory, .. } => {
+            Query::ReadDir { directory, .. } | Query::Usage { directory } => {
                 self.directory_refusals(*directory, |directory| self.list_refusals(caller, directory))
             }
             Query::Parent { directory } => {
@@ -100,9 +103,10 @@ impl Model {
             Query::GetXattr { inode, name } => {
                 self.inode_refusals(*inode, |node| self.get_xattr_refusals(caller, node, name))
             }
-            Query::GetAttr { inode } | Query::ListXattr { inode } | Query::GetLock { inode, .. } => {
-                self.inode_refusals(*inode, |_| vec![])
-            }
+            Query::GetAttr { inode }
+            | Query::ListXattr { inode }
+            | Query::GetLock { inode, .. }
+            | Query::Space { inode } => self.inode_refusals(*inode, |_| vec![]),
         }
     }
 
@@ -291,7 +295,7 @@ impl Model {
             Op::Unlink { parent, name } | Op::Rmdir { parent, name } => {
                 let parent = self.live(*parent);
                 let child = self.remove_entry(parent, name).child;
-                self.drop_name(child);
+                self.drop_name(parent, child);
                 None
             }
             Op::Rename { source_parent, source_name, target_parent, target_name, mode } => {
@@ -326,6 +330,10 @@ impl Model {
                 (node.immutable, node.append_only) = (flags.bits() & 1 != 0, flags.bits() & 2 != 0);
                 node.observed.attributes_change();
                 Some(key)
+            }
+            Op::SetQuota { directory, limits } => {
+                self.node(self.live(*directory)).limits = *limits;
+                None
             }
             data => {
                 self.clear_set_id_on_write(caller, data);
@@ -371,7 +379,7 @@ impl Model {
                 self.insert_entry(source.parent, source_name, existing, from.cookie);
                 self.node(existing).observed.attributes_may_change();
             }
-            (_, Some(existing)) => self.drop_name(existing.child),
+            (_, Some(existing)) => self.drop_name(target.parent, existing.child),
             (_, None) => {}
         }
     }
@@ -390,12 +398,13 @@ impl Model {
     }
 
     /// Handles the loss of a link. Deletes a directory, but keeps other inodes because they may be open.
-    fn drop_name(&mut self, node: NodeKey) {
+    fn drop_name(&mut self, parent: NodeKey, node: NodeKey) {
         if self.is_directory(node) {
             let gone = self.nodes.remove(&node).expect("the node exists");
             assert!(gone.entries.is_empty(), "removed a non-empty directory");
         } else {
             self.node(node).observed.attributes_change();
+            self.node(node).size_max = self.orphan_size_max(parent).filter(|_| self.is_orphan(node));
         }
     }
 

@@ -59,7 +59,7 @@ fn may_call(role: Role, method: &str) -> Option<bool> {
         ("Exports", _) => &[Operator],
         ("Admin", "Health") => &[Meta, Operator, Reader],
         ("Admin", "ListSessions" | "ListSettings") => &[Operator, Reader],
-        ("Admin", "SetSetting" | "SetRebalance") => &[Operator],
+        ("Admin", "SetSetting" | "SetRebalance" | "ListQuotas") => &[Operator],
         ("Metadata", "Recalls" | "WaitForLock") => &[Mount, Operator],
         ("Metadata", _) => &[Chunk, Mount, Operator],
         ("Chunk", "Put" | "Read" | "ReadMany" | "ReportBad") => &[Meta, Chunk, Mount, Operator],

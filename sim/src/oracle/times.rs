@@ -111,6 +111,7 @@ impl InodeTimes {
             | Op::AbandonSlices { .. }
             | Op::Compact { .. }
             | Op::StoreInline { .. }
+            | Op::SetQuota { .. }
             | Op::Lock { .. }
             | Op::Unlock { .. } => {}
         }

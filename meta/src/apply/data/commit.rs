@@ -13,7 +13,7 @@ use mooseng_core::{plant, probe};
 /// Adds written slices to a file.
 ///
 /// Refusals, in order: no such file, invalid arguments, slice not pending for this session, too few parts,
-/// file version mismatch.
+/// file version mismatch, quota exceeded.
 pub(in super::super) fn commit(
     state: &mut State,
     ctx: &ApplyContext<'_>,
@@ -31,8 +31,9 @@ pub(in super::super) fn commit(
         probe!("a file changed after a lost session wrote to it");
         plant!("fence-not-checked", return Err(Refusal::Conflict), ());
     }
-    let (cleared, added) = overlay(state, inode, slices, extents);
     let end = extents.iter().map(FileExtent::end).max().unwrap_or(0);
+    plant!("commit-ignores-quota", state.check_size(inode, end, ctx.time)?, ());
+    let (cleared, added) = overlay(state, inode, slices, extents);
     update(state, inode, |record| {
         record.set_covered((record.covered() + added).saturating_sub(cleared));
         record.set_size(record.size().max(end));

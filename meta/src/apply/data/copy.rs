@@ -34,11 +34,12 @@ pub(in super::super) fn copy_range(
     if !slices.all(|live| class.is_met_by(live.class, length_stored(live))) {
         return Err(Refusal::Unsupported);
     }
+    let end = offset + length;
+    state.check_size(inode, end, ctx.time)?;
     probe!("a range is copied by reference");
     if source != inode {
         state.mark_copied(source, &extents);
     }
-    let end = offset + length;
     let cleared =
         plant!("copy-ignores-holes", clear(state, inode, offset, end), clear_under(state, inode, &extents));
     for extent in &extents {

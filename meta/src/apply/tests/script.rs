@@ -7,6 +7,7 @@
 //!   touch /f [7|now] [handle]     write /f 10                truncate, through an open file
 //!   chattr /f 1                   1: immutable, 2: append-only
 //!   setfacl [-d] /f u::6,g::4,o::0
+//!   quota /a bytes=9 inodes=2     du /a 3 1 30               the expected files, directories and bytes
 //!   rmdir /a => NotEmpty          the expected refusal
 //!   as 5:6,7 rmdir /a             as user 5 with groups 6 and 7; root otherwise
 //!   lookup /a/f                   access /a/f 4              read /a
@@ -24,7 +25,7 @@ use crate::state::StateConfig;
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{
     Access, AclKind, Answer, Attr, AttrChange, Caller, FileKind, InodeFlags, Name, NewTime, Op, Outcome,
-    Query, Refusal, RenameMode, Target, XattrMode,
+    Query, Refusal, RenameMode, Target, Totals, XattrMode,
 };
 use mooseng_core::time::WallTime;
 
@@ -97,6 +98,10 @@ fn step(shard: &mut Shard, time: i64, line: &str) {
             assert_eq!(names(shard, path), expected, "line {time}: {line}");
             Ok(())
         }
+        ["du", path, ref expected @ ..] => walk(shard, path).map(|attr| {
+            let Totals { files, directories, bytes } = shard.state.totals(attr.inode);
+            assert_eq!(format!("{files} {directories} {bytes}"), expected.join(" "), "line {time}: {line}");
+        }),
         ["same", one, other] => {
             let of = |path| walk(shard, path).map(|attr| attr.inode);
             assert_eq!(of(one), of(other), "line {time}: {line}");
@@ -189,6 +194,9 @@ fn op(shard: &Shard, caller: &Caller, words: &[&str]) -> Result<Op, Refusal> {
         ["link", path, to] => {
             let (parent, name) = resolve(to)?;
             Op::Link { inode: inode(path)?, parent, name }
+        }
+        ["quota", path, words @ ..] => {
+            Op::SetQuota { directory: inode(path)?, limits: super::quota::limits(words) }
         }
         ["chattr", path, bits] => {
             Op::SetFlags { inode: inode(path)?, flags: InodeFlags::new(bits.parse().unwrap()).unwrap() }

@@ -56,7 +56,7 @@ pub fn covering(query: &Query, outcome: &Outcome) -> [Option<InodeId>; 2] {
         | Query::ListXattr { inode } => [Some(*inode), None],
         // Moving a directory counts as a change to the directory itself.
         Query::ReadDir { directory, .. } | Query::Parent { directory } => [Some(*directory), None],
-        // Maps and locks change without a recall, so no lease covers them.
-        Query::Map { .. } | Query::GetLock { .. } => [None, None],
+        // Maps, locks and totals change without a recall, so no lease covers them.
+        Query::Map { .. } | Query::GetLock { .. } | Query::Usage { .. } | Query::Space { .. } => [None, None],
     }
 }

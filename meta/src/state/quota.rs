@@ -1,0 +1,217 @@
+//! Directory quotas: their records, and the check that a change stays within them.
+//!
+//! While any quota exists, each command ends with all totals propagated.
+
+use super::inode::take_id;
+use super::record::{Reader, Sink, StateRecord};
+use super::totals::saturated;
+use super::{Amount, State};
+use mooseng_core::id::{IdKind, InodeId};
+use mooseng_core::namespace::{Allowance, Limit, Quota, QuotaLimits, Refusal};
+use mooseng_core::time::WallTime;
+use mooseng_core::{plant, probe};
+
+/// The size up to which a file may grow that lost its last name below a quota on bytes. No total counts such a file.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct OrphanLimit(u64);
+
+/// When the grace period ends if `used` is the use at `time`. `running` is the end of an earlier one.
+fn grace_end(limit: Limit, used: i128, running: Option<WallTime>, new: WallTime) -> Option<WallTime> {
+    let running = plant!("grace-restarts-with-each-change", running, None);
+    limit.soft.filter(|soft| used > i128::from(*soft)).map(|_| running.unwrap_or(new))
+}
+
+/// The quota as it is with this use at `time`.
+fn with_use(quota: Quota, used: Amount, time: WallTime) -> Quota {
+    let Quota { limits, bytes_grace_end, inodes_grace_end } = quota;
+    let new = WallTime(time.0.saturating_add(i64::from(limits.grace_seconds) * 1_000_000_000));
+    Quota {
+        limits,
+        bytes_grace_end: grace_end(limits.bytes, used.bytes, bytes_grace_end, new),
+        inodes_grace_end: grace_end(limits.inodes, used.inodes(), inodes_grace_end, new),
+    }
+}
+
+/// Does the quota forbid this gain? Use that does not grow is never refused, even above a limit.
+fn forbids(quota: Quota, used: Amount, gain: Amount, time: WallTime) -> bool {
+    let used = used + gain;
+    let Quota { limits, bytes_grace_end, inodes_grace_end } = with_use(quota, used, time);
+    let exceeds = |limit: Limit, used: i128, gain: i128, grace_end: Option<WallTime>| {
+        let is_late = plant!("soft-limit-never-enforced", grace_end.is_some_and(|end| end <= time), false);
+        let grows = plant!("full-quota-refuses-any-change", gain > 0, true);
+        grows && (is_late || limit.hard.is_some_and(|hard| used > i128::from(hard)))
+    };
+    exceeds(limits.bytes, used.bytes, gain.bytes, bytes_grace_end)
+        || exceeds(limits.inodes, used.inodes(), gain.inodes(), inodes_grace_end)
+}
+
+impl State {
+    pub(crate) fn has_quotas(&self) -> bool {
+        self.quotas.len() > 0
+    }
+
+    pub fn quota(&self, directory: InodeId) -> Option<Quota> {
+        self.quotas.get(&directory).copied()
+    }
+
+    /// The directories with a quota after `after`, in order.
+    pub fn quota_directories(&self, after: InodeId) -> impl Iterator<Item = InodeId> + '_ {
+        self.quotas
+            .iter_from(&after)
+            .map(|(directory, _)| *directory)
+            .filter(move |directory| *directory != after)
+    }
+
+    /// Replaces or removes a quota. As on Linux, this restarts a grace period.
+    pub(crate) fn set_quota(&mut self, directory: InodeId, limits: QuotaLimits, time: WallTime) {
+        if limits.is_unlimited() {
+            self.quotas.remove(&directory);
+        } else {
+            let quota = with_use(Quota { limits, ..Quota::default() }, self.amount_below(directory), time);
+            self.quotas.insert(directory, quota);
+        }
+    }
+
+    /// Starts or ends the grace periods of a directory whose totals have changed.
+    pub(super) fn update_grace(&mut self, directory: InodeId, time: WallTime) {
+        let Some(quota) = self.quota(directory) else { return };
+        let updated = with_use(quota, self.amount_below(directory), time);
+        if updated != quota {
+            probe!("a grace period starts or ends");
+            self.quotas.insert(directory, updated);
+        }
+    }
+
+    /// The quotas on these directories and above them, each with its use and with the sum of the gains below it.
+    fn quotas_above(
+        &self,
+        gains: &[(InodeId, Amount)],
+    ) -> impl Iterator<Item = (InodeId, Quota, Amount, Amount)> {
+        let gains = if self.has_quotas() { self.with_ancestors(gains) } else { Vec::new() };
+        gains.into_iter().filter_map(|(at, gain)| Some((at, self.quota(at)?, self.amount_below(at), gain)))
+    }
+
+    /// Refuses a change if what these directories gain together exceeds a quota. Call it before the change.
+    pub(crate) fn check_gains(&self, gains: &[(InodeId, Amount)], time: WallTime) -> Result<(), Refusal> {
+        let mut quotas = self.quotas_above(gains).take(plant!("outer-quota-ignored", usize::MAX, 1));
+        if quotas.any(|(_, quota, used, gain)| forbids(quota, used, gain, time)) {
+            probe!("a quota refuses a change");
+            return Err(Refusal::QuotaExceeded);
+        }
+        Ok(())
+    }
+
+    /// Refuses to extend a file to `size` beyond a quota above any of its names.
+    pub(crate) fn check_size(&self, file: InodeId, size: u64, time: WallTime) -> Result<(), Refusal> {
+        if !self.has_quotas() && self.orphan_limits.len() == 0 {
+            return Ok(());
+        }
+        let Some(growth @ 1..) = self.inodes.get(&file).and_then(|record| size.checked_sub(record.size()))
+        else {
+            return Ok(());
+        };
+        if self.orphan_limits.get(&file).is_some_and(|limit| size > limit.0) {
+            return Err(Refusal::QuotaExceeded);
+        }
+        self.check_gains(&self.growth(file, growth.into()), time)
+    }
+
+    /// Limits a file that has just lost its last name, in `directory`, to the bytes that are free there now.
+    pub(crate) fn limit_orphan(&mut self, file: InodeId, directory: InodeId) {
+        let start = [(directory, Amount::default())];
+        let free = self.quotas_above(&start).filter_map(|(_, quota, used, _)| {
+            let Limit { soft, hard } = quota.limits.bytes;
+            Some(saturated(i128::from(hard.or(soft)?) - used.bytes))
+        });
+        if let Some(free) = free.min() {
+            self.orphan_limits.insert(file, OrphanLimit(free));
+        }
+    }
+
+    /// The limits on bytes and on inodes that leave the least free at an inode. Quotas outside `top` are left out.
+    pub(crate) fn allowances(&self, inode: InodeId, top: InodeId) -> [Option<Allowance>; 2] {
+        let directories = match inode.kind() {
+            IdKind::Directory => vec![(inode, Amount::default())],
+            IdKind::File => self.growth(inode, 0),
+        };
+        let is_shown = |at| top == InodeId::ROOT || self.is_ancestor(top, at);
+        let allowance =
+            |limit: Limit, used| Some(Allowance { limit: limit.soft.or(limit.hard)?, used: saturated(used) });
+        let shown = self.quotas_above(&directories).filter(|(at, ..)| is_shown(*at));
+        let (bytes, inodes): (Vec<_>, Vec<_>) = shown
+            .map(|(_, Quota { limits, .. }, used, _)| {
+                (allowance(limits.bytes, used.bytes), allowance(limits.inodes, used.inodes()))
+            })
+            .unzip();
+        [bytes, inodes]
+            .map(|all| all.into_iter().flatten().min_by_key(|one| (one.free(), one.limit, one.used)))
+    }
+
+    pub(super) fn check_quotas(&self) -> Result<(), String> {
+        if self.has_quotas() && !self.unpropagated.is_empty() {
+            return Err("there are quotas, but the totals are not propagated".into());
+        }
+        for (directory, quota) in self.quotas.iter() {
+            if self.directory(*directory).is_err() {
+                return Err(format!("{directory:?} has a quota and is no directory"));
+            }
+            let expected = with_use(*quota, self.amount_below(*directory), WallTime(0));
+            let running = |quota: &Quota| [quota.bytes_grace_end.is_some(), quota.inodes_grace_end.is_some()];
+            if running(quota) != running(&expected) {
+                return Err(format!("the grace periods of {directory:?} do not match its totals"));
+            }
+        }
+        match self.orphan_limits.iter().find(|(file, _)| !self.is_orphan(**file)) {
+            Some((file, _)) => Err(format!("{file:?} has the limit of an orphan and is none")),
+            None => Ok(()),
+        }
+    }
+}
+
+impl StateRecord for Quota {
+    type Key = InodeId;
+    const TABLE: u8 = 108;
+
+    fn put<S: Sink>(&self, key: &InodeId, sink: &mut S) {
+        let QuotaLimits { bytes, inodes, grace_seconds } = self.limits;
+        sink.u64(key.raw());
+        sink.u32(grace_seconds);
+        for (limit, grace_end) in [(bytes, self.bytes_grace_end), (inodes, self.inodes_grace_end)] {
+            for value in [limit.soft, limit.hard, grace_end.map(|end| end.0.cast_unsigned())] {
+                sink.u8(value.is_some().into());
+                value.into_iter().for_each(|value| sink.u64(value));
+            }
+        }
+    }
+
+    fn take(reader: &mut Reader<'_>) -> Result<(InodeId, Self), &'static str> {
+        let directory = take_id(reader, "directory of a quota")?;
+        let grace_seconds = reader.u32("grace period")?;
+        let mut optional = |field| match reader.u8(field)? {
+            0 => Ok(None),
+            1 => reader.u64(field).map(Some),
+            _ => Err(field),
+        };
+        let mut resource = || -> Result<_, &'static str> {
+            let limit = Limit { soft: optional("soft limit")?, hard: optional("hard limit")? };
+            Ok((limit, optional("end of a grace period")?.map(|end| WallTime(end.cast_signed()))))
+        };
+        let ((bytes, bytes_grace_end), (inodes, inodes_grace_end)) = (resource()?, resource()?);
+        let limits = QuotaLimits { bytes, inodes, grace_seconds };
+        Ok((directory, Self { limits, bytes_grace_end, inodes_grace_end }))
+    }
+}
+
+impl StateRecord for OrphanLimit {
+    type Key = InodeId;
+    const TABLE: u8 = 109;
+
+    fn put<S: Sink>(&self, key: &InodeId, sink: &mut S) {
+        sink.u64(key.raw());
+        sink.u64(self.0);
+    }
+
+    fn take(reader: &mut Reader<'_>) -> Result<(InodeId, Self), &'static str> {
+        Ok((take_id(reader, "limited orphan")?, Self(reader.u64("limit of an orphan")?)))
+    }
+}

@@ -1,0 +1,336 @@
+//! The files, directories and bytes below each directory. Derived from entries and inodes, so every change of an entry
+//! or a size must go through this module.
+//!
+//! A change only adds to the `unpropagated` amount of its own directory. Propagation moves that to the directory's
+//! `propagated` amount, and hands it to the parent. So the exact total of a directory is its propagated amount plus
+//! the unpropagated amounts at and below it. Replicas differ in how far they have propagated, but never in this sum.
+//!
+//! An inode or a parent that is not in this state counts as empty.
+
+use super::{EntryKey, EntryRecord, Inode, State};
+use crate::tree::Tree;
+use mooseng_core::id::{IdKind, InodeId};
+use mooseng_core::namespace::{FileKind, Name, Totals};
+use mooseng_core::plant;
+use mooseng_core::time::WallTime;
+use std::collections::BTreeMap;
+use std::ops::{Add, Neg};
+
+/// Max directories with unpropagated amounts before a command moves this many up one level.
+const UNPROPAGATED_MAX: usize = 512;
+
+/// Totals, or a change of them. The bytes are wide, because each sparse file may have 2^63.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(crate) struct Amount {
+    files: i64,
+    directories: i64,
+    pub(super) bytes: i128,
+}
+
+impl Amount {
+    const DIRECTORY: Self = Self { files: 0, directories: 1, bytes: 0 };
+
+    /// What one name of an inode counts, without anything below it.
+    pub(crate) fn of(inode: &Inode) -> Self {
+        if inode.is_directory() { Self::DIRECTORY } else { Self::file(inode.size()) }
+    }
+
+    fn file(size: u64) -> Self {
+        Self { files: 1, directories: 0, bytes: size.into() }
+    }
+
+    pub(super) fn inodes(self) -> i128 {
+        (self.files + self.directories).into()
+    }
+}
+
+impl Add for Amount {
+    type Output = Self;
+
+    fn add(self, other: Self) -> Self {
+        let (files, directories) = (self.files + other.files, self.directories + other.directories);
+        Self { files, directories, bytes: self.bytes + other.bytes }
+    }
+}
+
+impl Neg for Amount {
+    type Output = Self;
+
+    fn neg(self) -> Self {
+        Self { files: -self.files, directories: -self.directories, bytes: -self.bytes }
+    }
+}
+
+pub(super) fn saturated(value: i128) -> u64 {
+    u64::try_from(value.max(0)).unwrap_or(u64::MAX)
+}
+
+/// Amounts by directory. None is zero.
+pub(super) type Amounts = Tree<InodeId, Amount>;
+
+fn add_to(amounts: &mut Amounts, directory: InodeId, amount: Amount) {
+    match amounts.get_mut(&directory) {
+        Some(sum) if *sum == -amount => _ = amounts.remove(&directory),
+        Some(sum) => *sum = *sum + amount,
+        None if amount == Amount::default() => {}
+        None => _ = amounts.insert(directory, amount),
+    }
+}
+
+fn pairs(amounts: &Amounts) -> Vec<(InodeId, Amount)> {
+    amounts.iter().map(|(directory, amount)| (*directory, *amount)).collect()
+}
+
+impl State {
+    pub fn totals(&self, directory: InodeId) -> Totals {
+        let Amount { files, directories, bytes } = self.amount_below(directory);
+        Totals {
+            files: saturated(files.into()),
+            directories: saturated(directories.into()),
+            bytes: saturated(bytes),
+        }
+    }
+
+    pub(super) fn amount_below(&self, directory: InodeId) -> Amount {
+        let unpropagated =
+            self.with_ancestors(&pairs(&self.unpropagated)).into_iter().find(|(at, _)| *at == directory);
+        let unpropagated = plant!("totals-omit-unpropagated-changes", unpropagated, None);
+        self.propagated_below(directory) + unpropagated.map(|(_, amount)| amount).unwrap_or_default()
+    }
+
+    fn propagated_below(&self, directory: InodeId) -> Amount {
+        self.propagated.get(&directory).copied().unwrap_or_default()
+    }
+
+    /// What one name of an inode counts, with the propagated amount below it.
+    pub(crate) fn weight(&self, inode: InodeId) -> Amount {
+        match inode.kind() {
+            IdKind::Directory => Amount::DIRECTORY + self.propagated_below(inode),
+            IdKind::File => Amount::file(self.inodes.get(&inode).map_or(0, Inode::size)),
+        }
+    }
+
+    /// Adds a new inode with its first name.
+    pub(crate) fn add_inode(&mut self, key: EntryKey, name: &Name, id: InodeId, mut inode: Inode) {
+        inode.set_named_in(Some(key.directory).filter(|_| !inode.is_directory()));
+        add_to(&mut self.unpropagated, key.directory, Amount::of(&inode));
+        let entry = self.entries.insert(key, EntryRecord::new(name, id, inode.kind));
+        let before = self.inodes.insert(id, inode);
+        assert!(entry.is_none() && before.is_none(), "entry key and inode id must be unused");
+    }
+
+    /// Adds a name of an existing inode.
+    pub(crate) fn add_entry(&mut self, key: EntryKey, name: &Name, inode: InodeId, kind: FileKind) {
+        let before = self.entries.insert(key, EntryRecord::new(name, inode, kind));
+        assert!(before.is_none(), "the entry key must be unused");
+        self.count_name(key.directory, inode);
+    }
+
+    pub(crate) fn remove_entry(&mut self, key: EntryKey) {
+        let removed = self.entries.remove(&key);
+        assert!(removed.is_some(), "the entry must exist");
+        removed.into_iter().for_each(|entry| self.uncount_name(key.directory, entry.inode()));
+    }
+
+    /// Points an entry to another inode. It keeps its cookie.
+    pub(crate) fn repoint_entry(&mut self, key: EntryKey, inode: InodeId, kind: FileKind) {
+        let mut before = None;
+        self.entries.change(&key, |entry| {
+            before = Some(entry.inode());
+            entry.point_to(inode, kind);
+        });
+        assert!(before.is_some(), "the entry must exist");
+        let before = plant!("replaced-name-stays-in-totals", before, None);
+        before.into_iter().for_each(|before| self.uncount_name(key.directory, before));
+        self.count_name(key.directory, inode);
+    }
+
+    /// Changes an inode, possibly its size, and returns a copy of it.
+    pub(crate) fn change_inode(&mut self, inode: InodeId, change: impl FnOnce(&mut Inode)) -> Option<Inode> {
+        let mut before = 0;
+        let changed = self.inodes.change(&inode, |record| {
+            before = record.size();
+            change(record);
+        });
+        let record = changed?.clone();
+        if record.size() != before {
+            let growth = i128::from(record.size()) - i128::from(before);
+            let further: Vec<_> = self.further_growth(inode, growth).collect();
+            let further = plant!("write-counted-under-one-name", further, Vec::new());
+            for (directory, amount) in first_growth(&record, growth).into_iter().chain(further) {
+                add_to(&mut self.unpropagated, directory, amount);
+            }
+        }
+        Some(record)
+    }
+
+    /// What each directory with a name of a file gains if the file grows by `bytes`.
+    pub(super) fn growth(&self, file: InodeId, bytes: i128) -> Vec<(InodeId, Amount)> {
+        let first = self.inodes.get(&file).and_then(|record| first_growth(record, bytes));
+        first.into_iter().chain(self.further_growth(file, bytes)).collect()
+    }
+
+    fn further_growth(&self, file: InodeId, bytes: i128) -> impl Iterator<Item = (InodeId, Amount)> + '_ {
+        let names = self.further_names.iter_from(&(file, InodeId::default()));
+        names.take_while(move |((of, _), _)| *of == file).map(move |((_, directory), count)| {
+            (*directory, Amount { bytes: bytes * i128::from(*count), ..Amount::default() })
+        })
+    }
+
+    fn count_name(&mut self, directory: InodeId, inode: InodeId) {
+        let weight = self.weight(inode);
+        add_to(&mut self.unpropagated, directory, weight);
+        if inode.kind() == IdKind::Directory {
+            return;
+        }
+        let had_name = self.inodes.change_derived(&inode, |record| {
+            let first = record.named_in();
+            record.set_named_in(first.or(Some(directory)));
+            first.is_some()
+        });
+        if had_name == Some(true) {
+            let count = self.further_names.get(&(inode, directory)).copied().unwrap_or(0);
+            self.further_names.insert((inode, directory), count + 1);
+        }
+    }
+
+    fn uncount_name(&mut self, directory: InodeId, inode: InodeId) {
+        let weight = self.weight(inode);
+        add_to(&mut self.unpropagated, directory, -weight);
+        if inode.kind() == IdKind::Directory || self.take_further_name(inode, directory) {
+            return;
+        }
+        let next = self.further_growth(inode, 0).next().map(|(directory, _)| directory);
+        next.into_iter().for_each(|directory| _ = self.take_further_name(inode, directory));
+        self.inodes.change_derived(&inode, |record| record.set_named_in(next));
+    }
+
+    /// Returns whether the file had a further name in the directory.
+    fn take_further_name(&mut self, file: InodeId, directory: InodeId) -> bool {
+        let count = self.further_names.remove(&(file, directory));
+        if let Some(count @ 2..) = count {
+            self.further_names.insert((file, directory), count - 1);
+        }
+        count.is_some()
+    }
+
+    /// Forgets a removed directory. Its two amounts cancel out, and its parent has subtracted the propagated one.
+    pub(super) fn forget_totals(&mut self, directory: InodeId) {
+        self.propagated.remove(&directory);
+        self.unpropagated.remove(&directory);
+    }
+
+    /// Ends a command. Quotas need exact totals at once. Without any, this does a bounded amount of work.
+    pub(crate) fn propagate(&mut self, time: WallTime) {
+        if self.has_quotas() {
+            self.propagate_all().into_iter().for_each(|(directory, _)| self.update_grace(directory, time));
+        } else if self.unpropagated.len() > UNPROPAGATED_MAX {
+            for (directory, amount) in self.take_unpropagated(UNPROPAGATED_MAX) {
+                add_to(&mut self.propagated, directory, amount);
+                self.parent_of(directory)
+                    .into_iter()
+                    .for_each(|parent| add_to(&mut self.unpropagated, parent, amount));
+            }
+        }
+    }
+
+    fn take_unpropagated(&mut self, count: usize) -> Vec<(InodeId, Amount)> {
+        let taken: Vec<_> = self.unpropagated.iter().take(count).map(|(at, amount)| (*at, *amount)).collect();
+        taken.iter().for_each(|(directory, _)| _ = self.unpropagated.remove(directory));
+        taken
+    }
+
+    /// Returns the changes of the propagated amounts.
+    fn propagate_all(&mut self) -> Vec<(InodeId, Amount)> {
+        let unpropagated = self.take_unpropagated(usize::MAX);
+        let changes = self.with_ancestors(&unpropagated);
+        changes.iter().for_each(|(directory, amount)| add_to(&mut self.propagated, *directory, *amount));
+        changes
+    }
+
+    fn parent_of(&self, directory: InodeId) -> Option<InodeId> {
+        let record = self.inodes.get(&directory).filter(|record| record.is_directory())?;
+        Some(record.parent()).filter(|parent| *parent != directory && self.inodes.get(parent).is_some())
+    }
+
+    /// Lists these directories and their ancestors once each, with the sum of the amounts at and below them. It visits
+    /// no directory twice, however many paths share it, and ends even at a cycle.
+    pub(super) fn with_ancestors(&self, amounts: &[(InodeId, Amount)]) -> Vec<(InodeId, Amount)> {
+        #[derive(Default)]
+        struct Visited {
+            parent: Option<InodeId>,
+            /// Subdirectories that have not added their sum yet.
+            awaited: u32,
+            sum: Amount,
+        }
+        let mut visited: BTreeMap<InodeId, Visited> = BTreeMap::new();
+        for (directory, amount) in amounts {
+            let (mut next, mut from_below) = (Some(*directory), 0);
+            while let Some(at) = next.take() {
+                let entry = visited.entry(at).or_insert_with(|| {
+                    next = self.parent_of(at);
+                    Visited { parent: next, ..Visited::default() }
+                });
+                entry.awaited += std::mem::replace(&mut from_below, 1);
+            }
+            visited.entry(*directory).and_modify(|entry| entry.sum = entry.sum + *amount);
+        }
+        let leaves = visited.iter().filter(|(_, entry)| entry.awaited == 0);
+        let mut complete: Vec<_> = leaves.map(|(at, entry)| (*at, entry.parent, entry.sum)).collect();
+        let mut sums = Vec::with_capacity(visited.len());
+        while let Some((at, parent, sum)) = complete.pop() {
+            sums.push((at, sum));
+            if let Some((parent, entry)) = parent.and_then(|parent| Some((parent, visited.get_mut(&parent)?)))
+            {
+                (entry.sum, entry.awaited) = (entry.sum + sum, entry.awaited - 1);
+                complete.extend((entry.awaited == 0).then_some((parent, entry.parent, entry.sum)));
+            }
+        }
+        sums
+    }
+
+    /// Counts all names of a state that has counted none.
+    pub(super) fn rebuild_totals(&mut self) {
+        for (key, entry) in self.entries.clone().iter() {
+            self.count_name(key.directory, entry.inode());
+        }
+        self.propagate_all();
+    }
+
+    pub(super) fn check_totals(&self) -> Result<(), String> {
+        // Each directory's own entries, less all that was counted for them. Nothing must be left.
+        let mut left = Amounts::default();
+        let mut names: BTreeMap<(InodeId, InodeId), i128> = BTreeMap::new();
+        for (key, entry) in self.entries.iter() {
+            add_to(&mut left, key.directory, self.weight(entry.inode()));
+            if self.inodes.get(&entry.inode()).is_some_and(|record| !record.is_directory()) {
+                *names.entry((entry.inode(), key.directory)).or_default() += 1;
+            }
+        }
+        for (directory, amount) in self.propagated.iter().chain(self.unpropagated.iter()) {
+            add_to(&mut left, *directory, -*amount);
+        }
+        if let Some((directory, amount)) = left.iter().next() {
+            return Err(format!("the totals of {directory:?} lack {amount:?}"));
+        }
+        for (file, record) in self.inodes.iter() {
+            record
+                .named_in()
+                .into_iter()
+                .for_each(|directory| *names.entry((*file, directory)).or_default() -= 1);
+        }
+        for (name, count) in self.further_names.iter() {
+            *names.entry(*name).or_default() -= i128::from(*count);
+        }
+        match names.into_iter().find(|(_, count)| *count != 0) {
+            Some(((file, directory), _)) => {
+                Err(format!("the names of {file:?} in {directory:?} are miscounted"))
+            }
+            None => Ok(()),
+        }
+    }
+}
+
+fn first_growth(file: &Inode, bytes: i128) -> Option<(InodeId, Amount)> {
+    file.named_in().map(|directory| (directory, Amount { bytes, ..Amount::default() }))
+}
