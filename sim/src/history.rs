@@ -1,7 +1,13 @@
 //! The input of the oracles: the calls of all clients, in true simulated time, and the log that the replicas
 //! reported as committed.
 
-use mooseng_core::id::SessionId;
+mod logs;
+mod owners;
+
+pub use logs::CommitLogs;
+pub use owners::Owners;
+
+use mooseng_core::id::{GroupId, SessionId};
 use mooseng_core::namespace::{Caller, Op, Outcome, Query};
 use mooseng_core::time::Instant;
 use std::collections::BTreeMap;
@@ -56,6 +62,8 @@ pub struct Operation {
     /// Set once a change has been assigned a request ID.
     pub request: Option<RequestId>,
     pub input: CallInput,
+    /// The group that must answer. The index in the reply belongs to its log.
+    pub group: GroupId,
     pub called: Instant,
     pub ending: Ending,
 }
@@ -126,9 +134,18 @@ impl fmt::Display for Operation {
 pub struct History {
     operations: Vec<Operation>,
     by_request: BTreeMap<RequestId, usize>,
+    owners: Owners,
 }
 
 impl History {
+    pub fn new(owners: Owners) -> Self {
+        Self { owners, ..Self::default() }
+    }
+
+    pub fn owners(&self) -> Owners {
+        self.owners
+    }
+
     /// Records the start of a call and returns its number.
     pub fn call(&mut self, client: usize, caller: Caller, input: CallInput, at: Instant) -> usize {
         let number = self.operations.len();
@@ -139,6 +156,7 @@ impl History {
             client,
             caller,
             request: None,
+            group: self.owners.of_call(&input),
             input,
             called: at,
             ending: Ending::Never,

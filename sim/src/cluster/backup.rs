@@ -229,8 +229,11 @@ impl<'a> BackupRun<'a> {
         let mut faults = FaultSchedule::new(&self.plan.faults);
         while let Some(next) = faults.next().filter(|next| *next < end) {
             self.sim.run_until(next);
-            let leader = self.leader().map(|(number, _)| number as usize - 1);
-            for due in faults.take(self.sim.now(), &Roles { servers: self.servers.names(), leader }) {
+            let mut roles = Roles::new(self.servers.names(), 1, 0);
+            if let Some((number, _)) = self.leader() {
+                roles.elected(GROUP, 0, number as usize - 1);
+            }
+            for due in faults.take(self.sim.now(), &roles) {
                 match due {
                     Due::Inject(fault) => self.fault(&fault),
                     Due::Arm(trigger) => self.sim.arm(trigger).expect("the node was added"),

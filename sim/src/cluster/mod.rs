@@ -22,7 +22,7 @@ mod workload;
 use crate::machine::{Fault, NodeId, OperationCounts, Sim};
 use crate::oracle::members::unfinished_change;
 use crate::oracle::parts::find_mismatch;
-use crate::oracle::{Fact, FinalChunkServer, FinalReplica, Judge, RunSettings, Violation};
+use crate::oracle::{Fact, FinalChunkServer, FinalReplica, Judge, RunSettings, Violation, union};
 use crate::panic;
 use crate::plan::{FaultBudget, Milestone, NodeName, Plan, WIRE_VERSION};
 use crate::run::{Reached, Report, RunOptions, RunTrace, shortened};
@@ -41,7 +41,7 @@ use mounts::SharedMounts;
 use old_names::OldNames;
 use operator::Operator;
 use record::RunRecord;
-use schedule::FaultSchedule;
+use schedule::{FaultSchedule, Roles};
 use servers::MetaServers;
 use std::sync::Arc;
 use std::time::Duration;
@@ -125,7 +125,8 @@ impl<'a> ClusterRun<'a> {
         if faults.awaits(Milestone::Probe) {
             sim.report_probes();
         }
-        let monitor = Monitor::new(record.clone(), faults, servers.names(), count, options.trace);
+        let roles = Roles::new(servers.names(), plan.topology.groups, plan.seed);
+        let monitor = Monitor::new(record.clone(), faults, roles, count, options.trace);
         let monitor = Arc::new(monitor);
         let observer = monitor.clone();
         sim.on_event(Box::new(move |observation, control| {
@@ -380,10 +381,13 @@ impl<'a> ClusterRun<'a> {
         loop {
             let replicas = self.servers.inspect(&mut self.sim);
             // The leader may commit entries of its own during the inspection.
-            let last = self.record.judge(|judge| judge.log().last());
-            let (now, all) = (self.sim.now(), replicas.len() == self.servers.running(&self.sim));
+            let last = |group| self.record.judge(|judge| judge.log(group).last());
+            let expected = self.servers.running(&self.sim) * self.plan.topology.groups as usize;
+            let (now, all) = (self.sim.now(), replicas.len() == expected);
             let caught_up = |replica: &FinalReplica| {
-                replica.applied >= last && replica.tree.garbage.is_empty() && replica.tree.hidden.is_empty()
+                replica.applied >= last(replica.group)
+                    && replica.tree.garbage.is_empty()
+                    && replica.tree.hidden.is_empty()
             };
             let orphans = replicas.iter().map(|replica| replica.tree.orphans().count()).sum();
             if orphans < orphans_before {
@@ -493,13 +497,13 @@ impl<'a> ClusterRun<'a> {
         let mut found = self.servers.snapshots(&mut self.sim);
         while !self.has_failed()
             && self.sim.now() < latest
-            && found.iter().any(|(_, stored)| stored.defect(false).is_some())
+            && found.iter().any(|(.., stored)| stored.defect(false).is_some())
         {
             self.run_until(self.sim.now() + PARTS_CONVERGE_STEP);
             found = self.servers.snapshots(&mut self.sim);
         }
-        for (node, stored) in &found {
-            self.record.report(Fact::Snapshots { node: *node, stored });
+        for (group, node, stored) in &found {
+            self.record.report_in(*group, Fact::Snapshots { node: *node, stored });
         }
     }
 
@@ -606,6 +610,9 @@ impl<'a> ClusterRun<'a> {
 }
 
 fn parts_match(replicas: &[FinalReplica], stored: &[FinalChunkServer]) -> bool {
+    if replicas.iter().any(|replica| replica.group != replicas[0].group) {
+        return union(replicas).is_none_or(|whole| find_mismatch(&whole, stored).is_none());
+    }
     let mut serving = replicas.iter().filter(|replica| replica.serving);
     serving.all(|replica| find_mismatch(replica, stored).is_none())
 }

@@ -11,6 +11,7 @@ use crate::oracle::{Down, Fact};
 use crate::plan::{Harm, Milestone, NodeName, harm};
 use crate::trace::{Line, LineKind};
 use mooseng_core::event::Event;
+use mooseng_core::id::GroupId;
 use mooseng_core::time::Instant;
 use std::collections::BTreeSet;
 use std::fmt::Display;
@@ -27,8 +28,6 @@ struct MonitorState {
     schedule: FaultSchedule,
     roles: Roles,
     chunk_servers: u32,
-    /// The highest term in which a leader was elected.
-    term: u64,
     /// Active faults, except those that only take one node down.
     active_faults: u32,
     /// Faults that still have an effect, except that a node is down.
@@ -40,8 +39,8 @@ struct MonitorState {
     swapped: BTreeSet<String>,
     /// Nodes whose wire version was changed.
     version_changed: BTreeSet<String>,
-    /// Running servers that cannot yet rule out that their log lost its tail.
-    uncertain: BTreeSet<NodeName>,
+    /// Running replicas that cannot yet rule out that their log lost its tail.
+    uncertain: BTreeSet<(NodeName, GroupId)>,
     healed: bool,
     /// Empty unless the run is traced.
     file_operations: Vec<Line>,
@@ -66,11 +65,10 @@ impl Monitor {
     pub(super) fn new(
         record: Arc<RunRecord>,
         schedule: FaultSchedule,
-        servers: Vec<String>,
+        roles: Roles,
         chunk_servers: u32,
         is_tracing: bool,
     ) -> Self {
-        let roles = Roles { servers, leader: None };
         let inner = MonitorState { schedule, roles, chunk_servers, ..MonitorState::default() };
         Self { record, inner: Mutex::new(inner), is_tracing }
     }
@@ -83,9 +81,9 @@ impl Monitor {
         self.lock().elections
     }
 
-    /// The metadata server that was elected last.
+    /// The metadata server that the root group elected last.
     pub(super) fn leader(&self) -> Option<u32> {
-        self.lock().roles.leader.map(|index| index as u32 + 1)
+        self.lock().roles.leader(GroupId::ROOT).map(|index| index as u32 + 1)
     }
 
     pub(super) fn swapped(&self) -> BTreeSet<String> {
@@ -202,16 +200,16 @@ impl Monitor {
     }
 
     fn on_logic_event(&self, at: Instant, node: NodeName, event: &Event) {
-        if let Event::Applied { index, term, request, .. } = event {
+        if let Event::Applied { group, index, term, request, .. } = event {
             let request = request.map(|(session, sequence)| RequestId { session, sequence });
             let entry = Committed { term: *term, request, outcome: None };
-            self.record.check(|judge| judge.committed(at, *index, &entry));
+            self.record.check(|judge| judge.committed(at, *group, *index, &entry));
         }
-        if let Event::Recovered { waits: true, .. } = event {
-            self.lock().uncertain.insert(node);
+        if let Event::Recovered { group, waits: true, .. } = event {
+            self.lock().uncertain.insert((node, *group));
         }
-        if let Event::Cleared { .. } | Event::Fenced { .. } = event {
-            self.lock().uncertain.remove(&node);
+        if let Event::Cleared { group, .. } | Event::Fenced { group, .. } = event {
+            self.lock().uncertain.remove(&(node, *group));
         }
         if let Event::MapsFull { .. } = event {
             self.record.count_map_denial();
@@ -227,19 +225,16 @@ impl Monitor {
     }
 
     fn track_election(&self, node: NodeName, event: &Event) {
-        let (Event::Elected { term, .. }, NodeName::Server(number)) = (event, node) else { return };
+        let (Event::Elected { group, term, .. }, NodeName::Server(number)) = (event, node) else { return };
         let inner = &mut *self.lock();
         inner.elections += 1;
-        if *term >= inner.term {
-            inner.term = *term;
-            inner.roles.leader = Some(number as usize - 1);
-        }
+        inner.roles.elected(*group, *term, number as usize - 1);
     }
 
     fn on_machine_event(&self, at: Instant, node: Option<NodeName>, event: &MachineEvent) {
         self.track_quiet(at, event);
         if let MachineEvent::Crashed | MachineEvent::Killed | MachineEvent::Halted { .. } = event {
-            self.lock().uncertain.retain(|other| Some(*other) != node);
+            self.lock().uncertain.retain(|(other, _)| Some(*other) != node);
         }
         if let (MachineEvent::Halted { reason }, Some(node)) = (event, node) {
             self.record.check(|judge| judge.observe(at, Fact::Upgrade(UpgradeFact::Halted { node, reason })));

@@ -9,7 +9,7 @@ use crate::model::contents::{ChangeId, ContentModel, DataChange, Tick};
 use crate::oracle::{Fact, Judge, Violation};
 use crate::plan::NodeName;
 use mooseng_client::{Answered, ClientError};
-use mooseng_core::id::{InodeId, SessionId};
+use mooseng_core::id::{GroupId, InodeId, SessionId};
 use mooseng_core::namespace::{Caller, FileLock};
 use mooseng_core::time::Instant;
 use mooseng_net::rpc::Load;
@@ -91,6 +91,12 @@ impl RunRecord {
     pub(super) fn report(&self, fact: Fact<'_>) {
         let now = self.now();
         self.check(|judge| judge.observe(now, fact));
+    }
+
+    /// Like [`Self::report`], for a fact that comes from one group.
+    pub(super) fn report_in(&self, group: GroupId, fact: Fact<'_>) {
+        let now = self.now();
+        self.check(|judge| judge.observe_in(now, group, fact));
     }
 
     pub(super) fn call(&self, client: usize, caller: &Caller, input: CallInput) -> usize {

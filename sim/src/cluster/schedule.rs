@@ -3,6 +3,8 @@
 
 use crate::machine::{Fault, Trigger};
 use crate::plan::{Milestone, PlannedFault, renamed};
+use mooseng_core::id::GroupId;
+use mooseng_core::random;
 use mooseng_core::time::Instant;
 use std::collections::BTreeMap;
 
@@ -11,21 +13,44 @@ use std::collections::BTreeMap;
 pub(super) struct Roles {
     /// Server names, in order.
     pub(super) servers: Vec<String>,
-    pub(super) leader: Option<usize>,
+    groups: u32,
+    seed: u64,
+    /// The highest term in which each group elected a leader, and that leader's position in `servers`.
+    leaders: BTreeMap<GroupId, (u64, usize)>,
 }
 
 impl Roles {
+    pub(super) fn new(servers: Vec<String>, groups: u32, seed: u64) -> Self {
+        Self { servers, groups, seed, leaders: BTreeMap::new() }
+    }
+
+    pub(super) fn elected(&mut self, group: GroupId, term: u64, server: usize) {
+        if self.leaders.get(&group).is_none_or(|(latest, _)| term >= *latest) {
+            self.leaders.insert(group, (term, server));
+        }
+    }
+
+    pub(super) fn leader(&self, group: GroupId) -> Option<usize> {
+        self.leaders.get(&group).map(|(_, server)| *server)
+    }
+
+    /// The group that a role without a number refers to. Faults that are due together get the same one.
+    fn random_group(&self, now: Instant) -> GroupId {
+        GroupId(1 + random::once(self.seed, "group of a role", 0, now.as_nanos()) % u64::from(self.groups))
+    }
+
     /// Resolves a plan's node or role name. `None` if no node has that role.
-    fn node(&self, name: &str) -> Option<String> {
-        if name == "leader" {
-            // Before the first election, use the first server so that the fault is not lost.
-            return self.servers.get(self.leader.unwrap_or(0)).cloned();
+    fn node(&self, name: &str, now: Instant) -> Option<String> {
+        let group = name.strip_prefix("leader-").and_then(|number| number.parse().ok()).map(GroupId);
+        // Before the first election, use the first server so that the fault is not lost.
+        let leader = self.leader(group.unwrap_or_else(|| self.random_group(now))).unwrap_or(0);
+        if name == "leader" || group.is_some() {
+            return self.servers.get(leader).cloned();
         }
         match name.strip_prefix("follower-").map(str::parse::<usize>) {
             None => Some(name.to_owned()),
             Some(Err(_)) => None,
             Some(Ok(number)) => {
-                let leader = self.leader.unwrap_or(0);
                 let followers = self.servers.iter().enumerate().filter(|(index, _)| *index != leader);
                 followers.map(|(_, server)| server.clone()).nth(number.checked_sub(1)?)
             }
@@ -110,16 +135,16 @@ impl FaultSchedule {
         while let Some(entry) = self.timed.first_entry().filter(|entry| entry.key().0 <= now) {
             let ((_, number), planned) = entry.remove_entry();
             self.due_times[number] = Some(now);
-            due.extend(resolve(&planned, roles));
+            due.extend(resolve(&planned, roles, now));
         }
         due
     }
 }
 
-fn resolve(planned: &PlannedFault, roles: &Roles) -> Option<Due> {
-    let fault = renamed(&planned.fault, &|name| roles.node(name))?;
+fn resolve(planned: &PlannedFault, roles: &Roles, now: Instant) -> Option<Due> {
+    let fault = renamed(&planned.fault, &|name| roles.node(name, now))?;
     let Some(operations) = &planned.when.then else { return Some(Due::Inject(fault)) };
-    let node = roles.node(&operations.node)?;
+    let node = roles.node(&operations.node, now)?;
     Some(Due::Arm(Trigger {
         node,
         kind: operations.kind,
@@ -142,7 +167,23 @@ mod tests {
     }
 
     fn roles(leader: usize) -> Roles {
-        Roles { servers: ["meta-1", "meta-2", "meta-3"].map(str::to_owned).to_vec(), leader: Some(leader) }
+        let mut roles = Roles::new(["meta-1", "meta-2", "meta-3"].map(str::to_owned).to_vec(), 1, 0);
+        roles.elected(GroupId(1), 1, leader);
+        roles
+    }
+
+    #[test]
+    fn a_leader_is_that_of_the_named_group_or_of_a_random_one() {
+        let mut roles = Roles { groups: 2, ..roles(1) };
+        roles.elected(GroupId(2), 5, 2);
+        roles.elected(GroupId(2), 4, 0);
+        let nodes = |name| {
+            let nodes = (0..64).filter_map(|now| roles.node(name, Instant::from_nanos(now)));
+            Vec::from_iter(std::collections::BTreeSet::from_iter(nodes))
+        };
+        assert_eq!(nodes("leader-1"), ["meta-2"]);
+        assert_eq!(nodes("leader-2"), ["meta-3"]);
+        assert_eq!(nodes("leader"), ["meta-2", "meta-3"]);
     }
 
     #[test]

@@ -37,7 +37,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-pub(super) const GROUP: GroupId = GroupId(1);
+pub(super) const GROUP: GroupId = GroupId::ROOT;
 pub(super) const CLUSTER: ClusterId = ClusterId(0x6d6f_6f73_656e_6721);
 const PORT: u16 = 9421;
 /// Timeouts for formatting a disk and for a reply from a group's task.
@@ -117,11 +117,11 @@ impl MetaServers {
     }
 
     pub(super) fn boot(&self, sim: &mut Sim, record: &Arc<RunRecord>) {
-        let on_apply = on_apply(sim.control().clone(), record.clone(), self.upgrades.clone());
+        let on_apply = on_apply(GROUP, sim.control().clone(), record.clone(), self.upgrades.clone());
         for (node, config) in self.nodes.iter().zip(&self.configs) {
             let (node, mut config) = (*node, config.clone());
             config.tap.on_apply = Some(on_apply.clone());
-            config.tap.on_repair = Some(on_repair(NodeName::Server(node.0 + 1), record.clone()));
+            config.tap.on_repair = Some(on_repair(GROUP, NodeName::Server(node.0 + 1), record.clone()));
             let (handles, record, upgrades) = (self.handles.clone(), record.clone(), self.upgrades.clone());
             sim.install(node, move |env| {
                 // Drop the handle of the previous incarnation.
@@ -209,7 +209,7 @@ impl MetaServers {
     }
 
     /// Lists the snapshots of every running replica that has one, and reads the newest.
-    pub(super) fn snapshots(&self, sim: &mut Sim) -> Vec<(NodeName, StoredSnapshots)> {
+    pub(super) fn snapshots(&self, sim: &mut Sim) -> Vec<(GroupId, NodeName, StoredSnapshots)> {
         let mut found = Vec::new();
         for (number, view, _) in self.copies(sim) {
             let (node, newest) = (self.nodes[number as usize - 1], view.snapshot);
@@ -229,7 +229,7 @@ impl MetaServers {
                 let partial = names.into_iter().find(|name| name.ends_with(".partial"));
                 StoredSnapshots { newest, restored: restored.map(drop), indexes, partial, overdue }
             });
-            found.extend(stored.map(|stored| (NodeName::Server(number), stored)));
+            found.extend(stored.map(|stored| (GROUP, NodeName::Server(number), stored)));
         }
         found
     }
@@ -293,29 +293,40 @@ fn final_replica(number: u32, view: &GroupView, state: &State) -> Option<FinalRe
 }
 
 /// Charges each replica for the work of a command. Reports the command when the first replica applies it.
-fn on_apply(control: Control, record: Arc<RunRecord>, upgrades: Option<Arc<Upgrades>>) -> ApplyHook {
+fn on_apply(
+    group: GroupId,
+    control: Control,
+    record: Arc<RunRecord>,
+    upgrades: Option<Arc<Upgrades>>,
+) -> ApplyHook {
     let reported = AtomicU64::new(0);
+    let is_single = record.judge(|judge| judge.history().owners().is_single());
     Arc::new(move |index, command, applied, state, extents_before| {
         control.charge(1 + state.extents_count().abs_diff(extents_before) as u64);
         if reported.fetch_max(index, Ordering::Relaxed) < index {
             upgrades.iter().for_each(|upgrades| upgrades.on_apply(state));
             let inodes: Vec<_> = state.attrs().collect();
-            record.report(Fact::Command { command, applied, inodes: &inodes });
+            record.report_in(group, Fact::Command { command, applied, inodes: &inodes });
             if let CommandKind::ServerMode { .. } = command.kind {
                 let (modes, slices) =
                     (state.server_modes().collect(), state.slices_from(None).collect::<Vec<_>>());
                 record.report(Fact::ServerModes { modes: &modes, slices: &slices });
             }
-            if let Reply::Outcome { outcome: outcome @ Err(Refusal::ServerRetired), index } = &applied.reply {
-                record.judge(|judge| judge.report_outcome(*index, outcome));
+            // The model cannot predict a participant's refusal either.
+            if let Reply::Outcome { outcome: outcome @ Err(reason), index } = &applied.reply
+                && (*reason == Refusal::ServerRetired || !is_single)
+            {
+                record.judge(|judge| judge.report_outcome(group, *index, outcome));
             }
         }
     })
 }
 
 /// Reports each round of repair.
-fn on_repair(node: NodeName, record: Arc<RunRecord>) -> RepairHook {
-    Arc::new(move |round| record.report(Fact::RepairPlanned { node, round: &PlannedRound::of(round) }))
+fn on_repair(group: GroupId, node: NodeName, record: Arc<RunRecord>) -> RepairHook {
+    Arc::new(move |round| {
+        record.report_in(group, Fact::RepairPlanned { node, round: &PlannedRound::of(round) })
+    })
 }
 
 /// Periodically samples a server's use of bounded resources.

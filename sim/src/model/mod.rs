@@ -26,6 +26,7 @@ mod observed;
 mod orphan;
 mod permission;
 mod quota;
+mod remote;
 mod rules;
 mod tree;
 mod xattr;
@@ -264,6 +265,13 @@ impl Model {
             (Query::Lookup { parent, name }, Ok(Answer::Attr(attr))) => {
                 let child = self.child(self.live(*parent), name);
                 self.observe(child.expect("a missing name is refused"), attr)
+            }
+            (Query::Lookup { parent, name }, Ok(Answer::Elsewhere { inode, kind })) => {
+                let child = self.child(self.live(*parent), name).expect("a missing name is refused");
+                match self.nodes[&child].kind {
+                    known if known == *kind => self.observe_id(child, *inode),
+                    known => wrong(format!("kind {known:?}, not {kind:?}")),
+                }
             }
             (Query::GetAttr { inode } | Query::Access { inode, .. }, Ok(Answer::Attr(attr))) => {
                 self.observe(self.live(*inode), attr)

@@ -28,6 +28,19 @@ pub struct TreeDump {
 }
 
 impl TreeDump {
+    /// Adds the state of another group.
+    pub fn extend(&mut self, other: Self) {
+        let Self { inodes, entries, extents, live, hidden, pending, garbage, sessions } = other;
+        self.inodes.extend(inodes);
+        self.entries.extend(entries);
+        self.extents.extend(extents);
+        self.live.extend(live);
+        self.hidden.extend(hidden);
+        self.pending.extend(pending);
+        self.garbage.extend(garbage);
+        self.sessions.extend(sessions);
+    }
+
     /// Inodes without links, kept because a client may have them open.
     pub fn orphans(&self) -> impl Iterator<Item = InodeId> + '_ {
         let orphans = self.inodes.iter().filter(|attr| attr.links == 0 && attr.kind != FileKind::Directory);

@@ -2,7 +2,7 @@
 //! of every serving replica that has applied its index. One replica may lag. If all of them lag, the change
 //! is lost.
 
-use super::{FinalReplica, FinalState, Oracle, Promise, Violation};
+use super::{FinalReplica, FinalState, Oracle, Promise, Violation, linearizable};
 use crate::history::{CallInput, History};
 use crate::model::{Model, ModelLimits};
 use mooseng_core::namespace::{Caller, Outcome, Query};
@@ -48,16 +48,18 @@ impl Durable {
         }
     }
 
-    /// Checks the replica's state against a replay of the log up to its applied index. Queries are replayed
-    /// too: if the reply to a create was lost, they reveal which inode it created.
-    fn check_state(&self, replica: &FinalReplica, end: &FinalState<'_>) -> Result<(), Violation> {
+    /// Replays the log up to the replica's applied index. Queries are replayed too: if the reply to a create was
+    /// lost, they reveal which inode it created. `None` after a wrong reply, which `linearizable` reports.
+    fn replay(&self, replica: &FinalReplica, end: &FinalState<'_>) -> Option<Model> {
+        // The union of several groups has applied the whole log, and only the witness can place their queries.
+        if !end.history.owners().is_single() {
+            return linearizable::final_model(end, self.limits);
+        }
         let mut model = Model::new(self.limits);
         let mut queries = queries(end.history).into_iter().peekable();
         for (index, entry) in end.log.iter().take_while(|(index, _)| *index <= replica.applied) {
             while let Some((_, caller, query, outcome)) = queries.next_if(|(seen, ..)| *seen < index) {
-                if model.check_query_as(caller, query, outcome).is_err() {
-                    return Ok(()); // `linearizable` reports wrong replies.
-                }
+                model.check_query_as(caller, query, outcome).ok()?;
             }
             let operation = entry.request.and_then(|request| end.history.of_request(request));
             let Some((operation, change)) = operation.and_then(|one| Some((one, one.change()?))) else {
@@ -66,10 +68,13 @@ impl Durable {
             let reply = operation.outcome().or(entry.outcome.as_ref());
             let session = operation.request.map(|request| request.session);
             let caller = &operation.caller;
-            if model.apply_as(session, caller, operation.model_key(), change, reply).is_err() {
-                return Ok(()); // `linearizable` reports wrong replies.
-            }
+            model.apply_as(session, caller, operation.model_key(), change, reply).ok()?;
         }
+        Some(model)
+    }
+
+    fn check_state(&self, replica: &FinalReplica, end: &FinalState<'_>) -> Result<(), Violation> {
+        let Some(mut model) = self.replay(replica, end) else { return Ok(()) };
         model.compare(&replica.tree).map_err(|expected| Violation {
             expected: Some(expected),
             ..self.violation(end.at, format!("the state of {} differs from the committed log", replica.node))

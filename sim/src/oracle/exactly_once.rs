@@ -1,7 +1,8 @@
-//! G7: a request takes effect once, however often it is sent.
+//! G7: a request takes effect once, however often it is sent, and only in the group that owns its slot.
 
 use super::{FinalState, Oracle, Promise, Violation};
-use crate::history::{Ending, RequestId};
+use crate::history::{Ending, Operation, RequestId};
+use mooseng_core::id::GroupId;
 use mooseng_core::time::Instant;
 use std::collections::BTreeMap;
 
@@ -11,6 +12,12 @@ pub struct ExactlyOnce;
 pub(super) fn duplicate_request(at: Instant, request: RequestId, number: usize, other: usize) -> Violation {
     let what = format!("operations {other} and {number} share the request ID {request}");
     ExactlyOnce.violation(at, what).of_operation(number)
+}
+
+/// The violation for a change that took effect in another group than its own.
+pub(super) fn wrong_group(at: Instant, operation: &Operation, group: GroupId) -> Violation {
+    let what = format!("{operation} took effect in {group}, but belongs to {}", operation.group);
+    ExactlyOnce.violation(at, what).of_operation(operation.number)
 }
 
 impl Oracle for ExactlyOnce {

@@ -1,5 +1,6 @@
-//! Runs all oracles behind one interface, and owns the history and the log that they share.
+//! Runs all oracles behind one interface, and owns the history and the logs that they share.
 
+use super::scope::{self, Scoped};
 use super::{
     Fact, FinalChunkServer, FinalReplica, FinalState, Observation, Oracle, Violation, bounded, catch_up,
     close_to_open, contents, data, drains, durable, early_repair, evictions, exactly_once, failover, fsynced,
@@ -8,11 +9,12 @@ use super::{
     reported, restarts, rights, sessions, snapshots, space, spin, state, steady, times, timestamps, tree,
     voters, writes_resume,
 };
-use crate::history::{CallInput, CommitLog, Committed, Ending, History, RequestId};
+use crate::history::{CallInput, CommitLog, CommitLogs, Committed, Ending, History, Owners, RequestId};
 use crate::model::ModelLimits;
 use crate::model::contents::{ContentModel, SeenRead};
 use crate::plan::{Action, NodeName, Plan};
 use mooseng_core::event::Event;
+use mooseng_core::id::GroupId;
 use mooseng_core::level::Level;
 use mooseng_core::namespace::{Caller, LINKS_MAX, Outcome};
 use mooseng_core::time::Instant;
@@ -48,6 +50,7 @@ pub struct RunSettings {
     /// Max changes in flight in one session. Both the client and the leader limit them.
     pub window: u64,
     pub servers: u32,
+    pub groups: u32,
     pub clients: usize,
     /// How soon a new leader must serve. `None` if the run's settings guarantee no limit.
     pub failover_max: Option<Duration>,
@@ -105,6 +108,7 @@ impl RunSettings {
             extents_max: plan.knobs.extent_bytes_max / EXTENT_BYTES,
             window: u64::from(plan.knobs.client_window.min(plan.knobs.cached_replies_max)),
             servers: plan.topology.servers,
+            groups: plan.topology.groups,
             clients: plan.clients.len(),
             poll_burst_max: spin::burst_max(plan.operations()),
             failover_max: promised.then_some(FAILOVER_MAX),
@@ -136,6 +140,7 @@ impl Default for RunSettings {
             extents_max: u64::MAX,
             window: 128,
             servers: 1,
+            groups: 1,
             clients: 1,
             failover_max: None,
             steady: false,
@@ -164,9 +169,9 @@ impl Default for RunSettings {
 /// but later violations may be consequences of the first.
 pub struct Judge {
     history: History,
-    log: CommitLog,
+    logs: CommitLogs,
     contents: ContentModel,
-    oracles: Vec<Box<dyn Oracle>>,
+    oracles: Vec<Scoped>,
     settings: RunSettings,
     failovers: failover::FailoverTimes,
 }
@@ -174,12 +179,13 @@ pub struct Judge {
 impl Judge {
     pub fn new(settings: &RunSettings) -> Self {
         let failovers = failover::FailoverTimes::default();
-        let (history, log, contents) = Default::default();
+        let owners = Owners::new(settings.groups);
+        let (logs, contents) = Default::default();
         Self {
-            history,
-            log,
+            history: History::new(owners),
+            logs,
             contents,
-            oracles: oracles(settings, &failovers),
+            oracles: scope::instances(owners, || oracles(settings, &failovers)),
             settings: settings.clone(),
             failovers,
         }
@@ -189,8 +195,8 @@ impl Judge {
         &self.history
     }
 
-    pub fn log(&self) -> &CommitLog {
-        &self.log
+    pub fn log(&self, group: GroupId) -> &CommitLog {
+        self.logs.of(group)
     }
 
     /// The duration of each failover that could be measured.
@@ -216,6 +222,10 @@ impl Judge {
 
     pub fn end(&mut self, at: Instant, number: usize, ending: Ending) -> Result<(), Violation> {
         self.history.end(number, ending);
+        let operation = &self.history.operations()[number];
+        if let (Some((_, _, index)), false) = (operation.answered(), self.history.owners().is_single()) {
+            self.logs.reveal(operation.group, index);
+        }
         self.observe(at, Fact::Ended { number })
     }
 
@@ -227,29 +237,64 @@ impl Judge {
             self.settings.fault_level = FaultLevel::Undetectable;
             let remaining = oracles(&self.settings, &self.failovers);
             let remaining: BTreeSet<&str> = remaining.iter().map(|oracle| oracle.identity().0).collect();
-            self.oracles.retain(|oracle| remaining.contains(oracle.identity().0));
+            self.oracles.retain(|scoped| remaining.contains(scoped.oracle.identity().0));
+        }
+        match *event {
+            _ if self.history.owners().is_single() => {}
+            Event::Elected { group, replica, term } => self.logs.elected(group, replica, term),
+            Event::Applied { group, replica, term, index, .. } => {
+                self.logs.applied(group, replica, term, index)
+            }
+            Event::DiskSpace { short: true, .. } => self.observe(at, Fact::GroupShortOfSpace)?,
+            _ => {}
         }
         self.observe(at, Fact::Event { node, event })
     }
 
     /// Records the contents of an entry that a replica applied. Complements `Event::Applied`.
-    pub fn committed(&mut self, at: Instant, index: u64, entry: &Committed) -> Result<(), Violation> {
-        match self.log.record(index, entry) {
+    pub fn committed(
+        &mut self,
+        at: Instant,
+        group: GroupId,
+        index: u64,
+        entry: &Committed,
+    ) -> Result<(), Violation> {
+        match self.logs.of_mut(group).record(index, entry) {
             Err(known) if self.settings.fault_level != FaultLevel::Undetectable => {
                 Err(replicas::disagreement(at, index, &known, entry))
             }
-            _ => Ok(()),
+            _ => match entry.request.and_then(|request| self.history.of_request(request)) {
+                Some(operation) if operation.group != group => {
+                    Err(exactly_once::wrong_group(at, operation, group))
+                }
+                _ => Ok(()),
+            },
         }
     }
 
     /// Records an outcome that the model cannot predict, because its client may never receive it.
-    pub fn report_outcome(&mut self, index: u64, outcome: &Outcome) {
-        self.log.report_outcome(index, outcome);
+    pub fn report_outcome(&mut self, group: GroupId, index: u64, outcome: &Outcome) {
+        self.logs.of_mut(group).report_outcome(index, outcome);
     }
 
     pub fn observe(&mut self, at: Instant, fact: Fact<'_>) -> Result<(), Violation> {
-        let seen = Observation { at, fact, history: &self.history };
-        self.oracles.iter_mut().try_for_each(|oracle| oracle.observe(&seen))
+        self.dispatch(at, None, fact)
+    }
+
+    /// Like [`Self::observe`], for a fact that comes from one group and does not name it.
+    pub fn observe_in(&mut self, at: Instant, group: GroupId, fact: Fact<'_>) -> Result<(), Violation> {
+        self.dispatch(at, Some(group), fact)
+    }
+
+    fn dispatch(&mut self, at: Instant, source: Option<GroupId>, fact: Fact<'_>) -> Result<(), Violation> {
+        let concerned = scope::concerned(&fact, source, &self.history);
+        let seen = Observation { at, fact, source, history: &self.history };
+        for scoped in &mut self.oracles {
+            if scoped.group.is_none() || concerned.is_none() || scoped.group == concerned {
+                scoped.oracle.observe(&seen).map_err(|violation| scoped.locate(violation))?;
+            }
+        }
+        Ok(())
     }
 
     /// The model of the expected file contents.
@@ -275,18 +320,21 @@ impl Judge {
         let end = FinalState {
             at,
             history: &self.history,
-            log: &self.log,
+            log: self.logs.of(GroupId::ROOT),
             replicas,
             chunk_servers,
             serving,
             quorum: self.settings.servers as usize / 2 + 1,
         };
-        self.oracles.iter_mut().filter_map(|oracle| oracle.finish(&end).err()).collect()
+        if !self.history.owners().is_single() {
+            return scope::finish(&mut self.oracles, &end, &self.logs);
+        }
+        self.oracles.iter_mut().filter_map(|scoped| scoped.oracle.finish(&end).err()).collect()
     }
 }
 
 /// Creates the oracles that apply under these settings.
-fn oracles(settings: &RunSettings, failovers: &failover::FailoverTimes) -> Vec<Box<dyn Oracle>> {
+pub(super) fn oracles(settings: &RunSettings, failovers: &failover::FailoverTimes) -> Vec<Box<dyn Oracle>> {
     // The most specific oracle comes first, because one bug often trips several. A malformed tree also
     // differs from the committed log, and a lost change also breaks linearizability.
     let mut oracles: Vec<Box<dyn Oracle>> =
@@ -394,12 +442,12 @@ mod tests {
             let cleared =
                 |vouched| Event::Cleared { group: GroupId(1), replica: ReplicaId(1), end: 7, vouched };
             let checks_durability =
-                |judge: &Judge| judge.oracles.iter().any(|oracle| oracle.identity().0 == "durable");
+                |judge: &Judge| judge.oracles.iter().any(|scoped| scoped.oracle.identity().0 == "durable");
             assert_eq!(judge.event(Instant::ZERO, NodeName::Server(1), &cleared(true)), Ok(()));
             assert!(checks_durability(&judge));
             assert_eq!(judge.event(Instant::ZERO, NodeName::Server(1), &cleared(false)), Ok(()));
             assert_eq!(checks_durability(&judge), expected);
-            assert!(judge.oracles.iter().any(|oracle| oracle.identity().0 == "tree"));
+            assert!(judge.oracles.iter().any(|scoped| scoped.oracle.identity().0 == "tree"));
         }
     }
 }

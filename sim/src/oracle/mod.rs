@@ -58,10 +58,12 @@ pub mod writes_resume;
 
 mod full_maps;
 mod judge;
+mod scope;
 #[cfg(test)]
 pub(crate) mod testing;
 
 pub use judge::{FaultLevel, Judge, RunSettings};
+pub use scope::union;
 
 use crate::history::{CommitLog, History};
 use crate::model::TreeDump;
@@ -155,6 +157,8 @@ pub enum Fact<'a> {
     Ended { number: usize },
     /// A change is about to fail, unexecuted, for lack of space.
     NoSpace { number: usize },
+    /// Some group is short of disk space. As a participant, it may refuse the changes of any other.
+    GroupShortOfSpace,
     /// A client started a new session, which has no open files yet.
     Session { client: usize, session: SessionId },
     /// A session opened an inode, or closed it if `open` is false. Opens are counted.
@@ -203,7 +207,7 @@ pub enum Fact<'a> {
     Snapshots { node: NodeName, stored: &'a snapshots::StoredSnapshots },
     /// The calls and bytes that count against one of a server's quotas.
     InFlight { node: NodeName, calls: usize, bytes: usize },
-    /// The first replica applied a command. `inodes` are all inodes afterwards, sorted by id.
+    /// The first replica applied a command. `inodes` are all inodes of its group afterwards, sorted by id.
     Command { command: &'a Command, applied: &'a Applied, inodes: &'a [Attr] },
     /// The live slices after repair has had its time, and the rack of each chunk server.
     Placed { slices: &'a [SliceInfo], racks: &'a BTreeMap<ServerId, String> },
@@ -230,6 +234,8 @@ pub enum Fact<'a> {
 pub struct Observation<'a> {
     pub at: Instant,
     pub fact: Fact<'a>,
+    /// The group that reported a command, a round of repair or its snapshots.
+    pub source: Option<GroupId>,
     pub history: &'a History,
 }
 

@@ -106,6 +106,10 @@ impl Oracle for FreeSpace {
                 self.short.remove(&node);
                 return Ok(());
             }
+            Fact::GroupShortOfSpace => {
+                self.ever_full = true;
+                return Ok(());
+            }
             Fact::NoSpace { number } => (number, self.check_refused(number, seen.history.operations())),
             Fact::Ended { number } => (number, self.check_accepted(&seen.history.operations()[number])),
             _ => return Ok(()),

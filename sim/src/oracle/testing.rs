@@ -233,7 +233,7 @@ impl Script {
 }
 
 pub(crate) fn feed(oracle: &mut impl Oracle, script: &Script, fact: Fact<'_>) -> Result<(), Violation> {
-    oracle.observe(&Observation { at: script.now, fact, history: &script.history })
+    oracle.observe(&Observation { at: script.now, fact, source: Some(GROUP), history: &script.history })
 }
 
 /// Feeds a command that was applied at the script's time and left these inodes.

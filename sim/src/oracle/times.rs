@@ -1,8 +1,11 @@
 //! G1: each command sets exactly the inode times that `docs/posix.md` lists, and leaves all others unchanged. The
 //! model cannot check this, because clients do not know the leader's clock.
+//!
+//! An inode of another group gets the command's time from a later entry of that group, unless it has a later time.
 
 use super::{Fact, FinalState, Observation, Oracle, Promise, Violation, find_inode};
-use mooseng_core::id::InodeId;
+use crate::history::Owners;
+use mooseng_core::id::{GroupId, InodeId};
 use mooseng_core::namespace::{Answer, Attr, Name, NewTime, Op, RenameMode};
 use mooseng_core::time::WallTime;
 use mooseng_meta::command::{CommandKind, Reply};
@@ -13,13 +16,71 @@ pub struct InodeTimes {
     /// All inodes, sorted by id. Only their times are predicted.
     inodes: Vec<Attr>,
     names: BTreeMap<(InodeId, Name), InodeId>,
-    /// The log index of the last request that took effect. A retry has a lower one.
-    executed: u64,
+    /// The log index of the last request that took effect in each group. A retry has a lower one.
+    executed: BTreeMap<GroupId, u64>,
+    owners: Owners,
+    /// The group of the current command.
+    group: GroupId,
+    deferred: Vec<Deferred>,
     /// Reported last: a wrong change usually has wrong times, too.
     first: Option<Violation>,
 }
 
+/// A time that a command has set for an inode of another group.
+struct Deferred {
+    inode: InodeId,
+    time: WallTime,
+    sets_mtime: bool,
+    /// The inode has had this time or a later one since, or is deleted.
+    is_reached: bool,
+}
+
 impl InodeTimes {
+    fn is_local(&self, inode: InodeId) -> bool {
+        self.owners.of_inode(inode) == self.group
+    }
+
+    fn touch(&mut self, inode: InodeId, time: WallTime, sets_mtime: bool) {
+        if !self.is_local(inode) {
+            return self.deferred.push(Deferred { inode, time, sets_mtime, is_reached: false });
+        }
+        self.set(Some(inode), |attr| {
+            (attr.mtime, attr.ctime) = (if sets_mtime { time } else { attr.mtime }, time)
+        });
+    }
+
+    /// Accepts the deferred times that the current group shows in `after`.
+    fn resolve(&mut self, after: &[Attr]) {
+        let mut deferred = std::mem::take(&mut self.deferred);
+        for one in &mut deferred {
+            let Deferred { inode, time, sets_mtime, .. } = *one;
+            let Some(shown) = find_inode(after, inode) else {
+                one.is_reached |= self.is_local(inode);
+                continue;
+            };
+            one.is_reached |= shown.ctime >= time && (!sets_mtime || shown.mtime >= time);
+            self.set(Some(inode), |attr| {
+                if shown.ctime == time {
+                    attr.ctime = attr.ctime.max(time);
+                }
+                if sets_mtime && shown.mtime == time {
+                    attr.mtime = attr.mtime.max(time);
+                }
+            });
+        }
+        self.deferred = deferred;
+    }
+
+    /// Replaces the inodes of the current group.
+    fn update(&mut self, after: &[Attr]) {
+        if self.owners.is_single() {
+            return after.clone_into(&mut self.inodes);
+        }
+        self.inodes.retain(|attr| self.owners.of_inode(attr.inode) != self.group);
+        self.inodes.extend_from_slice(after);
+        self.inodes.sort_by_key(|attr| attr.inode);
+    }
+
     fn set(&mut self, inode: Option<InodeId>, change: impl FnOnce(&mut Attr)) {
         if let Some(attr) = self.inodes.iter_mut().find(|attr| Some(attr.inode) == inode) {
             change(attr);
@@ -27,11 +88,11 @@ impl InodeTimes {
     }
 
     fn changed(&mut self, inode: Option<InodeId>, now: WallTime) {
-        self.set(inode, |attr| attr.ctime = now);
+        inode.into_iter().for_each(|inode| self.touch(inode, now, false));
     }
 
     fn modified(&mut self, inode: InodeId, now: WallTime) {
-        self.set(Some(inode), |attr| (attr.mtime, attr.ctime) = (now, now));
+        self.touch(inode, now, true);
     }
 
     /// Points a name at an inode, or removes it. Returns the inode that had the name.
@@ -60,6 +121,11 @@ impl InodeTimes {
             | Op::Symlink { parent, name, .. }
             | Op::Mknod { parent, name, .. } => {
                 let Answer::Attr(attr) = answer else { return };
+                // Another group has created its directory before this command.
+                if !self.is_local(attr.inode) {
+                    self.names.insert((*parent, name.clone()), attr.inode);
+                    return self.modified(*parent, now);
+                }
                 let at = self.inodes.partition_point(|other| other.inode < attr.inode);
                 self.inodes.insert(at, Attr { atime: now, mtime: now, ctime: now, ..*attr });
                 self.bind((parent, name), Some(attr.inode), now);
@@ -125,13 +191,15 @@ impl Oracle for InodeTimes {
 
     fn observe(&mut self, seen: &Observation<'_>) -> Result<(), Violation> {
         let Fact::Command { command, applied, inodes } = seen.fact else { return Ok(()) };
+        (self.owners, self.group) = (seen.history.owners(), seen.source.unwrap_or(GroupId::ROOT));
         if let (CommandKind::Mutate { op, .. }, Reply::Outcome { outcome: Ok(answer), index }) =
             (&command.kind, &applied.reply)
-            && *index > self.executed
+            && *index > self.executed.get(&self.group).copied().unwrap_or(0)
         {
-            self.executed = *index;
+            self.executed.insert(self.group, *index);
             self.execute(op, answer, command.time, inodes);
         }
+        self.resolve(inodes);
         let times = |attr: &Attr| [attr.atime.0, attr.mtime.0, attr.ctime.0];
         let mut pairs = inodes.iter().filter_map(|attr| Some((attr, find_inode(&self.inodes, attr.inode)?)));
         if self.first.is_none()
@@ -142,12 +210,17 @@ impl Oracle for InodeTimes {
             let expected = Some(format!("{:?}", times(expected)));
             self.first = Some(Violation { expected, ..self.violation(seen.at, what) });
         }
-        inodes.clone_into(&mut self.inodes);
+        self.update(inodes);
         Ok(())
     }
 
-    fn finish(&mut self, _: &FinalState<'_>) -> Result<(), Violation> {
-        self.first.take().map_or(Ok(()), Err)
+    fn finish(&mut self, end: &FinalState<'_>) -> Result<(), Violation> {
+        // Without a final state, some group has not caught up.
+        let lost = self.deferred.iter().find(|one| !one.is_reached && !end.replicas.is_empty());
+        let lost = lost.map(|Deferred { inode, time, .. }| {
+            self.violation(end.at, format!("{inode:?} never got the time {} from another group", time.0))
+        });
+        self.first.take().or(lost).map_or(Ok(()), Err)
     }
 }
 

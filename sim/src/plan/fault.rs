@@ -2,7 +2,8 @@
 //! sync after it was elected").
 //!
 //! A planned fault is a machine [`Fault`] that may also name a node by role: `leader`, `follower-1` (the
-//! other servers, in order), or `there` (the node that reached the fault's milestone).
+//! other servers, in order), or `there` (the node that reached the fault's milestone). With several
+//! groups, `leader` and `follower-1` refer to a random group, and `leader-2` is the leader of group 2.
 
 use crate::machine::{Fault, OperationKind, Timing};
 use serde::{Deserialize, Serialize};

@@ -15,8 +15,10 @@ use toml::{Table, Value};
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Topology {
-    /// Initial voters of the group.
+    /// Initial voters of each group.
     pub servers: u32,
+    /// Raft groups. Each has a replica on every metadata server.
+    pub groups: u32,
     /// Servers that stand by to replace one that lost its state.
     pub spares: u32,
     /// Chunk servers, and the number of racks that they are spread over round-robin.
@@ -30,7 +32,15 @@ pub struct Topology {
 
 impl Default for Topology {
     fn default() -> Self {
-        Self { servers: 3, spares: 0, chunk_servers: 0, racks: 1, mounts: false, concurrent: false }
+        Self {
+            servers: 3,
+            groups: 1,
+            spares: 0,
+            chunk_servers: 0,
+            racks: 1,
+            mounts: false,
+            concurrent: false,
+        }
     }
 }
 
@@ -110,6 +120,8 @@ pub struct Knobs {
     pub name_hash_bits: u32,
     /// The first inode number to allocate, so that a run can start near 2^32 or near the maximum.
     pub inode_start: u64,
+    /// The share of new directories that a leader places in another group, beyond its usual policy.
+    pub remote_directories_percent: u32,
 
     /// Knobs of the data path. They matter only with chunk servers.
     pub data: DataKnobs,
@@ -159,6 +171,7 @@ impl Default for Knobs {
             links_max: LINKS_MAX,
             name_hash_bits: 55,
             inode_start: 2,
+            remote_directories_percent: 0,
             data: DataKnobs::default(),
             upgrade: UpgradeKnobs::default(),
         }

@@ -16,6 +16,7 @@ use std::time::Duration;
 use toml::{Table, Value};
 
 const SERVERS_MAX: u32 = 64;
+const GROUPS_MAX: u32 = 6;
 const CLIENTS_MAX: usize = 256;
 const EVENTS_MAX: usize = 100_000;
 const END_MAX: Duration = Duration::from_secs(24 * 3600);
@@ -59,8 +60,11 @@ impl Plan {
             writeln!(text, "  {},", write_fault(planned))?;
         }
         writeln!(text, "]\n\n[topology]")?;
-        let Topology { servers, spares, chunk_servers, racks, mounts, concurrent } = self.topology;
+        let Topology { servers, groups, spares, chunk_servers, racks, mounts, concurrent } = self.topology;
         writeln!(text, "servers = {servers}\nspares = {spares}")?;
+        if groups > 1 {
+            writeln!(text, "groups = {groups}")?;
+        }
         if chunk_servers > 0 {
             writeln!(text, "chunk_servers = {chunk_servers}\nracks = {racks}")?;
         }
@@ -124,6 +128,7 @@ impl Plan {
     pub fn check(&self) -> Result<(), BadPlan> {
         self.check_limits()?;
         self.knobs.check()?;
+        self.check_groups()?;
         self.check_fault_nodes()?;
         self.check_steps()?;
         Ok(budget::check(self)?)
@@ -155,6 +160,27 @@ impl Plan {
             return Err("end: must be between faults_end and 24 hours".to_owned());
         }
         Ok(())
+    }
+
+    /// Several groups exclude the situations that the oracles can judge only for one.
+    fn check_groups(&self) -> Result<(), String> {
+        let problem = match self.topology.groups {
+            _ if self.knobs.remote_directories_percent > 100 => {
+                "knobs.remote_directories_percent: must be 0 to 100"
+            }
+            1 => return Ok(()),
+            groups if !(1..=GROUPS_MAX).contains(&groups) => {
+                return Err(format!("topology.groups: must be 1 to {GROUPS_MAX}"));
+            }
+            _ if self.budget != FaultBudget::Within => "budget: several groups need \"within\": use that",
+            _ if self.knobs.upgrade.level > 0 => "knobs.upgrade: needs one group: remove it",
+            // Leaders skip numbers when they place a directory, so the model cannot tell when they run out.
+            _ if self.knobs.inode_start > 1 << 43 => {
+                "knobs.inode_start: must be at most 2^43 with several groups"
+            }
+            _ => return Ok(()),
+        };
+        Err(problem.to_owned())
     }
 
     fn check_fault_nodes(&self) -> Result<(), String> {
@@ -261,6 +287,13 @@ impl Plan {
     }
 
     fn check_node(&self, name: &str) -> Result<(), String> {
+        if let Some(group) = name.strip_prefix("leader-") {
+            let groups = self.topology.groups;
+            let exists = group.parse().is_ok_and(|group: u32| (1..=groups).contains(&group));
+            return exists
+                .then_some(())
+                .ok_or_else(|| format!("there is no `{name}`: name a group from 1 to {groups}"));
+        }
         let followers = self.topology.servers.saturating_sub(1);
         let servers = self.topology.servers + self.topology.spares;
         let follower = name.strip_prefix("follower-").map(|number| number.parse::<u32>());

@@ -7,6 +7,7 @@
 //! for any order that explains the replies. It runs only on small histories.
 
 mod partition;
+mod refusals;
 mod search;
 mod witness;
 
@@ -18,7 +19,7 @@ mod tests;
 pub use search::{SearchResult, search};
 
 use super::{FinalState, Oracle, Promise, Violation};
-use crate::model::ModelLimits;
+use crate::model::{Model, ModelLimits};
 
 /// How many steps a search may take before it gives up without a verdict.
 const SEARCH_STEPS_MAX: usize = 20_000;
@@ -32,6 +33,11 @@ impl Linearizable {
     pub fn new(limits: impl Into<ModelLimits>, search_max: usize) -> Self {
         Self { limits: limits.into(), search_max }
     }
+}
+
+/// The model after all operations. `None` if the witness is invalid.
+pub(super) fn final_model(end: &FinalState<'_>, limits: ModelLimits) -> Option<Model> {
+    witness::check(end.history, end.log, limits).ok()
 }
 
 impl Oracle for Linearizable {

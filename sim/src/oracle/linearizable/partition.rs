@@ -213,7 +213,7 @@ fn touched(operation: &Operation, granted: &BTreeMap<SliceId, InodeId>) -> Vec<I
     };
     match operation.answered() {
         Some((_, Ok(Answer::Attr(attr)), _)) => touched.push(attr.inode),
-        Some((_, Ok(Answer::Parent(parent)), _)) => touched.push(*parent),
+        Some((_, Ok(Answer::Parent(inode) | Answer::Elsewhere { inode, .. }), _)) => touched.push(*inode),
         Some((_, Ok(Answer::Entries { entries, .. }), _)) => {
             touched.extend(entries.iter().map(|entry| entry.inode));
         }

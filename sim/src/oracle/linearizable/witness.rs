@@ -1,9 +1,14 @@
 //! Checks the execution order that the system reports against real time and the model. A reply from a
 //! client's cache is placed as early as real time allows, because the client claims that nothing has changed
 //! since.
+//!
+//! With several groups, the log is the merged one, and every query is placed that early. It cannot have seen a
+//! later change of another group, because a participant logs an effect before it shows it.
 
-use crate::history::{CallInput, CommitLog, History, Operation};
+use super::refusals::{Refusals, Refused};
+use crate::history::{CallInput, CommitLog, History, Operation, Owners};
 use crate::model::{Expected, Model, ModelLimits};
+use mooseng_core::namespace::{Answer, Outcome};
 use mooseng_core::time::Instant;
 
 /// The position of an operation in the order. A query sorts after the change with the same index.
@@ -13,9 +18,31 @@ struct WitnessPosition {
     is_query: bool,
 }
 
+#[derive(Clone, Copy)]
 struct Placed<'a> {
     operation: &'a Operation,
     position: WitnessPosition,
+    /// The highest index of the operations that completed before the call. Set by `place_early`.
+    earliest: u64,
+}
+
+impl<'a> Placed<'a> {
+    fn new(operation: &'a Operation, index: u64) -> Self {
+        let position = WitnessPosition { index, is_query: operation.change().is_none() };
+        Self { operation, position, earliest: 0 }
+    }
+
+    /// The outcome of a change, as a replica reported it.
+    fn reported<'b>(&self, log: &'b CommitLog) -> Option<&'b Outcome> {
+        log.get(self.position.index)?.outcome.as_ref()
+    }
+
+    fn refused(&self, log: &CommitLog) -> Option<Refused<'a>> {
+        let Self { operation, earliest, .. } = *self;
+        let change = operation.change()?;
+        let reason = *operation.outcome().or(self.reported(log))?.as_ref().err()?;
+        Some(Refused { operation, change, reason, earliest })
+    }
 }
 
 /// Why the reported order is invalid.
@@ -43,15 +70,25 @@ impl WitnessError {
     }
 }
 
-pub(super) fn check(history: &History, log: &CommitLog, limits: ModelLimits) -> Result<(), WitnessError> {
+/// Returns the model after all operations.
+pub(super) fn check(history: &History, log: &CommitLog, limits: ModelLimits) -> Result<Model, WitnessError> {
     if let Some(hole) = log.hole() {
         let what = format!("no replica reported the entry at index {hole}: the order is unknown");
         return Err(WitnessError { at: None, what, operation: None, expected: None });
     }
     let mut placed = execution_order(history, log)?;
-    place_cached(&mut placed);
+    let owners = history.owners();
+    if !owners.is_single() {
+        for group in owners.groups() {
+            let is_own = |one: &Placed<'_>| one.operation.group == group && !one.operation.is_cached();
+            check_real_time_order(&placed.iter().copied().filter(is_own).collect::<Vec<_>>())?;
+        }
+        place_early(&mut placed, |operation| operation.change().is_none());
+    } else if placed.iter().any(|one| one.operation.is_cached()) {
+        place_early(&mut placed, Operation::is_cached);
+    }
     check_real_time_order(&placed)?;
-    replay(&placed, log, limits)
+    replay(&placed, log, limits, owners)
 }
 
 /// Every operation that took effect, in execution order.
@@ -69,12 +106,12 @@ fn execution_order<'a>(history: &'a History, log: &CommitLog) -> Result<Vec<Plac
             return Err(WitnessError::of(operation, what));
         }
         index_of[operation.number] = Some(index);
-        placed.push(Placed { operation, position: WitnessPosition { index, is_query: false } });
+        placed.push(Placed::new(operation, index));
     }
     for operation in history.operations() {
         let Some((_, _, index)) = operation.answered() else { continue };
         if operation.change().is_none() {
-            placed.push(Placed { operation, position: WitnessPosition { index, is_query: true } });
+            placed.push(Placed::new(operation, index));
         } else if index_of[operation.number] != Some(index) {
             let committed = index_of[operation.number].map_or("nowhere".to_owned(), |at| at.to_string());
             let what = format!("{operation} returned index {index}, but took effect at index {committed}");
@@ -85,11 +122,8 @@ fn execution_order<'a>(history: &'a History, log: &CommitLog) -> Result<Vec<Plac
     Ok(placed)
 }
 
-/// Moves each cached reply after all operations that completed before its call.
-fn place_cached(placed: &mut [Placed<'_>]) {
-    if !placed.iter().any(|one| one.operation.is_cached()) {
-        return;
-    }
+/// Moves each reply that `is_movable` after all operations that completed before its call.
+fn place_early(placed: &mut [Placed<'_>], is_movable: impl Fn(&Operation) -> bool) {
     let mut by_call: Vec<usize> = (0..placed.len()).collect();
     by_call.sort_by_key(|one| placed[*one].operation.called);
     let answered = |one: &usize| Some((placed[*one].operation.answered()?.0, *one));
@@ -101,7 +135,8 @@ fn place_cached(placed: &mut [Placed<'_>]) {
         while let Some((_, earlier)) = completed.next_if(|(at, _)| *at < placed[one].operation.called) {
             furthest = furthest.max(placed[earlier].position.index);
         }
-        if placed[one].operation.is_cached() {
+        placed[one].earliest = furthest;
+        if is_movable(placed[one].operation) {
             placed[one].position.index = placed[one].position.index.max(furthest);
         }
     }
@@ -137,29 +172,42 @@ fn check_real_time_order(placed: &[Placed<'_>]) -> Result<(), WitnessError> {
     Ok(())
 }
 
-fn replay(placed: &[Placed<'_>], log: &CommitLog, limits: ModelLimits) -> Result<(), WitnessError> {
+fn replay(
+    placed: &[Placed<'_>],
+    log: &CommitLog,
+    limits: ModelLimits,
+    owners: Owners,
+) -> Result<Model, WitnessError> {
     let mut model = Model::new(limits);
+    let refused = placed.iter().filter(|_| !owners.is_single()).filter_map(|one| one.refused(log));
+    let mut refusals = Refusals::new(owners, refused.collect());
     for one in placed {
         let operation = one.operation;
         let reply = operation.outcome();
         let result = match &operation.input {
             CallInput::Change(change) => {
-                let reported = log.get(one.position.index).and_then(|entry| entry.outcome.as_ref());
+                let reported = one.reported(log);
                 if let (Some(reply), Some(reported)) = (reply, reported)
                     && reply != reported
                 {
                     let what = format!("{operation} got {reply:?}, but the replicas reported {reported:?}");
                     return Err(WitnessError::of(operation, what));
                 }
+                if refusals.before_change(&model, operation, one.position.index) {
+                    continue;
+                }
                 let session = operation.request.map(|request| request.session);
                 let caller = &operation.caller;
                 model.apply_as(session, caller, operation.model_key(), change, reply.or(reported))
             }
-            CallInput::Query(query) => {
-                model.check_query_as(&operation.caller, query, reply.expect("placed queries have a reply"))
-            }
+            CallInput::Query(query) => match reply.expect("placed queries have a reply") {
+                Ok(Answer::Elsewhere { inode, .. }) if owners.of_inode(*inode) == operation.group => {
+                    Err(Expected::Reply("the attributes, which this group has".to_owned()))
+                }
+                reply => model.check_query_as(&operation.caller, query, reply),
+            },
         };
         result.map_err(|expected| WitnessError::wrong_reply(operation, &expected))?;
     }
-    Ok(())
+    Ok(model)
 }

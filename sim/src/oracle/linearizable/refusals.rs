@@ -1,0 +1,45 @@
+//! A participant refuses a change without locking anything, and the coordinator logs the refusal later. Such a refusal
+//! must be right in some state between the call and its entry.
+
+use crate::history::{Operation, Owners};
+use crate::model::Model;
+use mooseng_core::namespace::{Op, Refusal};
+use std::collections::BTreeSet;
+
+/// A refused change whose entry the replay has not reached.
+pub(super) struct Refused<'a> {
+    pub(super) operation: &'a Operation,
+    pub(super) change: &'a Op,
+    pub(super) reason: Refusal,
+    /// The first position that real time allows.
+    pub(super) earliest: u64,
+}
+
+/// The refusals that the replay has yet to reach.
+pub(super) struct Refusals<'a> {
+    owners: Owners,
+    refused: Vec<Refused<'a>>,
+    /// The numbers of the operations whose refusal was right before their entry.
+    justified: BTreeSet<usize>,
+}
+
+impl<'a> Refusals<'a> {
+    pub(super) fn new(owners: Owners, refused: Vec<Refused<'a>>) -> Self {
+        Self { owners, refused, justified: BTreeSet::new() }
+    }
+
+    /// Tries the state before the change at `position`. Returns whether that change is a refusal that is justified.
+    pub(super) fn before_change(&mut self, model: &Model, next: &Operation, position: u64) -> bool {
+        self.refused.retain(|Refused { operation, change, reason, earliest }| {
+            let is_remote = |inode| self.owners.of_inode(inode) != operation.group;
+            if *earliest < position
+                && model.may_refuse_remotely(&operation.caller, change, *reason, is_remote)
+            {
+                self.justified.insert(operation.number);
+                return false;
+            }
+            operation.number != next.number
+        });
+        self.justified.remove(&next.number)
+    }
+}
