@@ -2,51 +2,48 @@
 //! sequence number, so that each change takes effect once.
 
 mod caching;
+mod change;
 mod expired;
 mod holding;
 mod keep_alive;
 mod locking;
 mod proofs;
+mod retry;
 mod silence;
 
+pub use change::NumberedChange;
 pub use holding::Hold;
 pub(crate) use proofs::ProofStore;
 pub use silence::LeaderSilence;
 
-use crate::cache::{Cache, CacheConfig, CacheOwner, Granted};
-use crate::error::{ClientError, is_unsupported};
+use crate::cache::{Cache, CacheConfig, CacheOwner};
+use crate::error::ClientError;
 use crate::file::compactor::NextJob;
 use crate::holds::Holds;
 use crate::window::Window;
 use caching::CacheMode;
 use futures::channel::oneshot;
-use holding::{AttachReason, PendingCreate};
-use mooseng_core::env::{Address, Clock, Env, sleep, timeout};
+use holding::AttachReason;
+use mooseng_core::env::{Address, Clock, Env, timeout};
 use mooseng_core::export::Export;
-use mooseng_core::id::{InodeId, SessionId};
-use mooseng_core::namespace::{Answer, Caller, Op, Outcome, Query};
+use mooseng_core::id::SessionId;
+use mooseng_core::namespace::{Caller, Op, Outcome, Query};
 use mooseng_core::random::Rng;
 use mooseng_core::time::Instant;
-use mooseng_core::{plant, probe};
-use mooseng_net::convert::{self, write_caller};
+use mooseng_net::convert;
 use mooseng_net::proto::cluster::{
     ChunkServersReply, ChunkServersRequest, ClusterClient, NextJobReply, NextJobRequest,
 };
 use mooseng_net::proto::metadata::{self as wire, MetadataClient};
 use mooseng_net::rpc::backoff::{RetryBudget, RetryConfig};
-use mooseng_net::rpc::route::{MemberList, Miss, Route};
-use mooseng_net::rpc::{CallError, Channel, ChannelConfig, Code, REMOVED};
+use mooseng_net::rpc::route::{MemberList, Route};
+use mooseng_net::rpc::{CallError, Channel, ChannelConfig};
 use rand_chacha::ChaCha8Rng;
+use retry::RetryState;
 use std::collections::{BTreeMap, VecDeque};
 use std::future::Future;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
-
-/// Min time per attempt when the remaining time is split among the servers.
-const ATTEMPT_MIN: Duration = Duration::from_millis(50);
-
-/// Max back pressure delay, whatever a server requests.
-const PAUSE_MAX: Duration = Duration::from_secs(2);
 
 /// A timeout that never expires.
 pub const WITHOUT_LIMIT: Duration = Duration::from_secs(100 * 365 * 24 * 60 * 60);
@@ -289,13 +286,7 @@ impl<E: Env> Session<E> {
     pub async fn begin(&self) -> Result<NumberedChange<E>, ClientError> {
         let end = self.shared.end();
         let sequence = self.shared.take_number(end).await?;
-        Ok(NumberedChange {
-            shared: self.shared.clone(),
-            sequence,
-            keeps_number: false,
-            uncertain: false,
-            end,
-        })
+        Ok(NumberedChange::new(self.shared.clone(), sequence, end))
     }
 
     /// Runs a linearizable query as root.
@@ -367,170 +358,6 @@ impl<E: Env> Session<E> {
     }
 }
 
-/// A change with an allocated sequence number. Dropping it releases the number; a request already sent then
-/// takes effect at most once.
-pub struct NumberedChange<E: Env> {
-    shared: Arc<SessionShared<E>>,
-    sequence: u64,
-    keeps_number: bool,
-    /// An attempt without a reply may have been applied.
-    uncertain: bool,
-    /// The deadline.
-    end: Instant,
-}
-
-impl<E: Env> NumberedChange<E> {
-    /// Returns the sequence number and pins it, even if the change is refused and retried.
-    pub fn keep_sequence(&mut self) -> u64 {
-        self.keeps_number = true;
-        self.sequence
-    }
-
-    /// Releases the sequence number and queues for a new one. Avoids a deadlock: this change may wait for
-    /// another client, which in turn waits for a write-back that needs a number here.
-    async fn queue_again(&mut self) -> Result<(), ClientError> {
-        if self.keeps_number {
-            return Ok(());
-        }
-        self.release_number();
-        self.sequence = self.shared.take_number(self.end).await?;
-        Ok(())
-    }
-
-    /// Lets the session's window of sequence numbers move past this change.
-    fn release_number(&mut self) {
-        if self.sequence != 0 {
-            self.shared.release_number(std::mem::take(&mut self.sequence));
-        }
-    }
-
-    /// Removes the timeout: retries until a reply arrives or the session is lost.
-    pub fn without_limit(mut self) -> Self {
-        self.end = self.shared.env.clock().now() + WITHOUT_LIMIT;
-        self
-    }
-
-    /// Executes the change as root.
-    pub async fn execute(mut self, op: &Op) -> Result<Answered, ClientError> {
-        self.execute_as(&Caller::ROOT, op).await
-    }
-
-    pub async fn execute_as(&mut self, caller: &Caller, op: &Op) -> Result<Answered, ClientError> {
-        Ok(self.send(caller, op, None).await?.0)
-    }
-
-    /// Creates and opens a file. The [`Hold`] keeps it open at the leader. Without one, the create failed or
-    /// the file must be opened separately.
-    pub async fn create_open_as(
-        &mut self,
-        caller: &Caller,
-        op: &Op,
-    ) -> Result<(Answered, Option<Hold<E>>), ClientError> {
-        let shared = self.shared.clone();
-        let creating = PendingCreate::begin(&shared);
-        let result = self.send(caller, op, Some(&creating)).await;
-        let hold = match &result {
-            Ok((Answered { outcome: Ok(Answer::Attr(attr)), .. }, true)) => creating.created(attr.inode),
-            Ok((Answered { outcome: Err(_), .. }, _))
-            | Err(ClientError::NotReached { .. } | ClientError::NoSpace { .. }) => {
-                creating.create_failed();
-                None
-            }
-            // An earlier attempt may have reached the leader.
-            Ok(_) | Err(_) => {
-                drop(creating);
-                None
-            }
-        };
-        if plant!("uncertain-create-released-late", hold.is_none(), false) {
-            // The leader may have recorded the file as open.
-            shared.sync_holds(None);
-        }
-        Ok((result?.0, hold))
-    }
-
-    /// Retries until a reply arrives. A change that certainly was not applied queues for a new sequence
-    /// number.
-    async fn send_with_retries(
-        &mut self,
-        mut request: wire::MutateRequest,
-    ) -> Result<TimedReply<wire::MutateReply>, ClientError> {
-        let shared = self.shared.clone();
-        let mut retry = RetryState::new(&shared, self.end);
-        loop {
-            request.sequence = self.sequence;
-            self.uncertain = retry.maybe_executed;
-            request.uncertain = self.uncertain;
-            let attempt = retry.attempt(|client, deadline| {
-                request.low_water = shared.lock().window.low_water();
-                let request = request.clone();
-                async move { client.mutate(&request, deadline).await }
-            });
-            if let Some(result) = attempt.await? {
-                return Ok(result);
-            }
-            if plant!("refused-change-keeps-its-place", !retry.maybe_executed, false) {
-                self.queue_again().await?;
-                retry.attempts = 0;
-            }
-        }
-    }
-
-    /// Returns the reply, and whether the leader registered the created file as open.
-    async fn send(
-        &mut self,
-        caller: &Caller,
-        op: &Op,
-        creating: Option<&PendingCreate<E>>,
-    ) -> Result<(Answered, bool), ClientError> {
-        let (hold_number, hold_low_water) = creating.map_or((0, 0), PendingCreate::numbers);
-        let mut guard = caching::ChangeGuard::begin(&self.shared, op);
-        let mut request = wire::MutateRequest {
-            session: self.shared.id.0,
-            slot: u32::from(op.inodes()[0].map_or_else(|| op.slot(), InodeId::slot).get()),
-            slot_table_version: 0,
-            op: Some(op.into()),
-            caller: write_caller(caller),
-            hold_number,
-            hold_low_water,
-            proofs: self.shared.proofs.op_tags(op),
-            ..wire::MutateRequest::default()
-        };
-        guard.describe(&mut request);
-        let result = self.send_with_retries(request).await;
-        match &result {
-            Err(ClientError::NotReached { .. } | ClientError::NoSpace { .. } | ClientError::StoreFirst) => {
-                guard.not_sent()
-            }
-            Err(ClientError::Unsupported { .. }) if !self.uncertain => guard.not_sent(),
-            _ => {}
-        }
-        let TimedReply { reply, attempts, .. } = result?;
-        self.shared.keep_proofs(reply.proofs);
-        if reply.pause_ms > 0 && !self.shared.is_recalled(op) {
-            // Only the writer waits: the session's other changes continue.
-            probe!("back pressure delays a commit");
-            self.release_number();
-            sleep(&self.shared.env, Duration::from_millis(reply.pause_ms).min(PAUSE_MAX)).await;
-        }
-        let answered = answered(reply.outcome, reply.index)?;
-        // A retry may get an old cached reply, so ignore its leases.
-        let mut granted = Granted::default();
-        if attempts == 1 {
-            granted = caching::granted(reply.lease_epoch, reply.leased, reply.attrs);
-            granted.delegation = reply.delegated.then_some(true);
-        }
-        guard.finish_change(op, &answered, &granted);
-        Ok((answered, reply.held))
-    }
-}
-
-impl<E: Env> Drop for NumberedChange<E> {
-    fn drop(&mut self) {
-        self.release_number();
-    }
-}
-
 fn answered(
     outcome: Option<mooseng_net::proto::namespace::Outcome>,
     index: u64,
@@ -544,140 +371,6 @@ fn malformed(why: impl std::fmt::Display) -> ClientError {
     ClientError::Refused { what: format!("malformed reply: {why}") }
 }
 
-/// The retry state of one call, which tries one server after another.
-struct RetryState<'a, E: Env> {
-    shared: &'a SessionShared<E>,
-    end: Instant,
-    attempts: u32,
-    /// Some attempt may have been executed. Later attempts never clear this.
-    maybe_executed: bool,
-    /// The leader has refused an attempt because of overload or lack of space.
-    was_refused: bool,
-    last: String,
-}
-
-impl<'a, E: Env> RetryState<'a, E> {
-    fn new(shared: &'a SessionShared<E>, end: Instant) -> Self {
-        shared.lock().budget.tried();
-        let last = "no attempt was made".to_owned();
-        Self { shared, end, attempts: 0, maybe_executed: false, was_refused: false, last }
-    }
-
-    /// Makes one attempt. On a retryable failure, backs off and returns `None`.
-    async fn attempt<T, F>(
-        &mut self,
-        call: impl FnOnce(MetadataClient<E>, Instant) -> F,
-    ) -> Result<Option<TimedReply<T>>, ClientError>
-    where
-        F: Future<Output = Result<T, CallError>> + Send,
-    {
-        let shared = self.shared;
-        self.attempts += 1;
-        let now = shared.env.clock().now();
-        if now >= self.end {
-            let last = std::mem::take(&mut self.last);
-            return Err(match self.maybe_executed {
-                true => ClientError::TimedOut { last },
-                false => ClientError::NotReached { last },
-            });
-        }
-        let (server, client) = shared.client()?;
-        // Leave enough time to try every server.
-        let share = self.end.since(now) / shared.lock().route.members().len() as u32;
-        let max = shared.config.attempt_timeout;
-        let limit = plant!("attempt-leaves-others-no-time", max.min(share.max(ATTEMPT_MIN)), max);
-        let deadline = self.end.min(now + limit);
-        let wait = match classify(call(client, deadline).await) {
-            Attempt::Answered(reply) => {
-                shared.lock().route.hit();
-                shared.config.silence.on_reply();
-                return Ok(Some(TimedReply { reply, at: now, attempts: self.attempts }));
-            }
-            Attempt::Fatal(error) => {
-                if error == ClientError::SessionLost {
-                    shared.mark_lost(shared.env.clock().now()).await;
-                }
-                return Err(error);
-            }
-            Attempt::NoSpace(what) if !self.maybe_executed => return Err(ClientError::NoSpace { what }),
-            // An earlier attempt may still be applied; only the log decides.
-            Attempt::NoSpace(why) => {
-                probe!("no space for the retry of an uncertain change");
-                self.last = format!("{server}: {why}");
-                self.pause(&server, Miss::Overloaded)
-            }
-            Attempt::Missed { miss, why, maybe_executed } => {
-                self.last = format!("{server}: {why}");
-                if miss != Miss::Overloaded {
-                    shared.config.silence.on_miss(now, &self.last);
-                }
-                let earlier = plant!("refusal-clears-uncertain-attempt", self.maybe_executed, false);
-                self.maybe_executed = earlier || maybe_executed;
-                self.pause(&server, miss)
-            }
-        };
-        // A change must not block the window beyond its deadline.
-        let wait = wait.min(self.end.since(shared.env.clock().now()));
-        if !wait.is_zero() {
-            sleep(&shared.env, wait).await;
-        }
-        Ok(None)
-    }
-
-    /// How long to wait before the next attempt.
-    ///
-    /// A call that is refused repeatedly leaves the last retry tokens to other calls. Otherwise one commit that waits
-    /// for space would delay every retry of the session.
-    fn pause(&mut self, server: &Address, miss: Miss) -> Duration {
-        let is_refused_again = miss == Miss::Overloaded && std::mem::replace(&mut self.was_refused, true);
-        self.shared.reroute(|inner| {
-            if is_refused_again && inner.budget.is_low() {
-                return inner.route.long_wait(&mut inner.rng);
-            }
-            inner.route.pause(server, miss, &mut inner.budget, &mut inner.rng)
-        })
-    }
-}
-
-/// The result of one attempt at one server.
-enum Attempt<T> {
-    Answered(T),
-    /// A retryable failure.
-    Missed {
-        miss: Miss,
-        why: String,
-        maybe_executed: bool,
-    },
-    /// Not executed, for lack of space.
-    NoSpace(String),
-    Fatal(ClientError),
-}
-
-fn classify<T>(result: Result<T, CallError>) -> Attempt<T> {
-    let error = match result {
-        Ok(reply) => return Attempt::Answered(reply),
-        Err(error) => error,
-    };
-    let why = error.to_string();
-    if let CallError::Status(status) = &error {
-        match status.code {
-            Code::UnknownSession => return Attempt::Fatal(ClientError::SessionLost),
-            // A leader never returns this while an earlier attempt may still be applied.
-            Code::StoreFirst => return Attempt::Fatal(ClientError::StoreFirst),
-            Code::NoSpace => return Attempt::NoSpace(why),
-            Code::Denied => return Attempt::Fatal(ClientError::Denied { what: status.message.clone() }),
-            _ if is_unsupported(status) => return Attempt::Fatal(ClientError::Unsupported { what: why }),
-            _ => {}
-        }
-    }
-    if error.is_removed() && !error.maybe_executed() {
-        return Attempt::Fatal(ClientError::Denied { what: REMOVED.to_owned() });
-    }
-    let maybe_executed = error.maybe_executed();
-    let Some(miss) = Miss::of(&error) else { return Attempt::Fatal(ClientError::Refused { what: why }) };
-    Attempt::Missed { miss, why, maybe_executed }
-}
-
 impl<E: Env> SessionShared<E> {
     fn lock(&self) -> MutexGuard<'_, SessionInner<E>> {
         // No code panics under this lock, and the maps would remain consistent if it did.
@@ -686,16 +379,6 @@ impl<E: Env> SessionShared<E> {
 
     fn holds(&self) -> MutexGuard<'_, Holds> {
         self.holds.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Does this commit write back a file whose delegation has ended? Another client waits only a few
-    /// seconds for this write-back, so back pressure must not delay it.
-    fn is_recalled(&self, op: &Op) -> bool {
-        let (Op::Commit { inode, terms, .. }, Some(cache_owner)) = (op, &self.cache_owner) else {
-            return false;
-        };
-        terms.delegated_since != 0
-            && cache_owner.cache().delegated_at(*inode, self.env.clock().now()).is_none()
     }
 
     /// The deadline of an operation that starts now.

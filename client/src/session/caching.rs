@@ -2,7 +2,8 @@
 //! [`crate::cache`] decides what is cached and for how long.
 
 use super::holding::AttachReason;
-use super::{Answered, Attempt, ProofStore, SessionShared, answered, classify};
+use super::retry::{Attempt, classify};
+use super::{Answered, ProofStore, SessionShared, answered};
 use crate::cache::{CacheOwner, Granted, PendingChange, PollReply};
 use crate::error::ClientError;
 use futures::channel::oneshot;

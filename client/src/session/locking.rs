@@ -1,6 +1,7 @@
 //! Waiting for a file lock in the leader's queue.
 
-use super::{Attempt, Session, SessionShared, answered, classify};
+use super::retry::{Attempt, classify};
+use super::{Session, SessionShared, answered};
 use crate::error::ClientError;
 use futures::future::{Either, select};
 use mooseng_core::env::{Clock, Env, sleep};
