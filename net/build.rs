@@ -25,6 +25,7 @@ const FILES: &[&str] = &[
     "mooseng/v1/raft.proto",
     "mooseng/v1/recovery.proto",
     "mooseng/v1/rpc.proto",
+    "mooseng/v1/slots.proto",
     "mooseng/v1/upgrade.proto",
 ];
 

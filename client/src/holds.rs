@@ -1,5 +1,6 @@
 //! Reference counts of the client's open files, and the numbered updates that report them to the leader. A
-//! session and its successors share one table.
+//! session and its successors share one table. The numbers are shared by all groups; an update lists only the inodes
+//! that `is_owned` selects, which are those of its group.
 //!
 //! Changing a count and numbering its update are one step, so a reopen that races with a release gets the
 //! higher number.
@@ -36,8 +37,8 @@ struct OpenCount {
 pub(crate) struct Released {
     pub(crate) number: u64,
     pub(crate) inodes: Vec<InodeId>,
-    /// Update numbers of creates whose replies never arrived.
-    pub(crate) created: Vec<u64>,
+    /// Update numbers of creates whose replies never arrived, with their directories.
+    pub(crate) created: BTreeMap<u64, InodeId>,
 }
 
 #[derive(Debug, Default)]
@@ -53,14 +54,14 @@ pub(crate) struct Holds {
     last: u64,
     /// Numbers of the updates in flight.
     in_flight: BTreeSet<u64>,
-    /// Numbers of the create-and-open requests in flight.
-    creating: BTreeSet<u64>,
+    /// Numbers of the create-and-open requests in flight, with their directories.
+    creating: BTreeMap<u64, InodeId>,
     /// Releases since the oldest create in flight, by number.
     released: BTreeMap<u64, BTreeSet<InodeId>>,
     /// Number of the last attach, which reports all open files.
     attached: u64,
     /// Creates without a reply. The leader may hold their files open, but the inode numbers are unknown here.
-    uncertain_creates: BTreeSet<u64>,
+    uncertain_creates: BTreeMap<u64, InodeId>,
 }
 
 impl Holds {
@@ -83,7 +84,7 @@ impl Holds {
     /// Counts an open and returns its update number. `None` if too many files are open.
     pub(crate) fn open(&mut self, inode: InodeId, writes: bool) -> Option<u64> {
         if self.open.len() > DEFERRED_MAX + DEFERRED_MAX / 2 {
-            self.end_all_deferred();
+            self.end_all_deferred(|_| true);
         }
         if self.open.len() >= OPENS_MAX && !self.open.contains_key(&inode) {
             return None;
@@ -122,9 +123,9 @@ impl Holds {
     }
 
     /// Returns the update number for a create that also opens the file.
-    pub(crate) fn begin_create(&mut self) -> u64 {
+    pub(crate) fn begin_create(&mut self, parent: InodeId) -> u64 {
         let number = self.begin_update();
-        self.creating.insert(number);
+        self.creating.insert(number, parent);
         number
     }
 
@@ -150,7 +151,7 @@ impl Holds {
     /// Ends a create without a file. `uncertain`: it may have taken effect, or still may.
     pub(crate) fn create_failed(&mut self, number: u64, uncertain: bool) {
         if plant!("lost-creation-held-for-ever", uncertain, false) {
-            self.uncertain_creates.insert(number);
+            self.uncertain_creates.extend(self.creating.get_key_value(&number));
         }
         self.end_create(number);
     }
@@ -158,7 +159,7 @@ impl Holds {
     fn end_create(&mut self, number: u64) {
         self.end_update(number);
         self.creating.remove(&number);
-        let oldest = self.creating.first().copied().unwrap_or(u64::MAX);
+        let oldest = self.creating.keys().next().copied().unwrap_or(u64::MAX);
         self.released = self.released.split_off(&oldest);
     }
 
@@ -212,8 +213,9 @@ impl Holds {
         }
     }
 
-    fn end_all_deferred(&mut self) {
-        std::mem::take(&mut self.deferred).into_iter().for_each(|inode| self.forget(inode));
+    fn end_all_deferred(&mut self, is_owned: impl Fn(InodeId) -> bool) {
+        let ended: Vec<_> = self.deferred.extract_if(.., |inode| is_owned(*inode)).collect();
+        ended.into_iter().for_each(|inode| self.forget(inode));
     }
 
     pub(crate) fn confirmed(&mut self, released: &Released) {
@@ -228,16 +230,17 @@ impl Holds {
         self.uncertain_creates.extend(&released.created);
     }
 
-    pub(crate) fn has_pending_release(&self) -> bool {
-        !self.to_release.is_empty() || !self.uncertain_creates.is_empty()
+    pub(crate) fn has_pending_release(&self, is_owned: impl Fn(InodeId) -> bool) -> bool {
+        self.to_release.iter().chain(self.uncertain_creates.values()).copied().any(is_owned)
     }
 
     /// Takes all pending releases as one numbered update.
-    pub(crate) fn release(&mut self) -> Option<Released> {
-        let mut to_release = std::mem::take(&mut self.to_release);
+    pub(crate) fn release(&mut self, is_owned: impl Fn(InodeId) -> bool) -> Option<Released> {
+        let mut to_release: BTreeSet<_> = self.to_release.extract_if(.., |inode| is_owned(*inode)).collect();
         // A reopened file is released at its next last close.
         to_release.retain(|inode| self.open.get_mut(inode).map(|open| open.granted = true).is_none());
-        let created: Vec<u64> = std::mem::take(&mut self.uncertain_creates).into_iter().collect();
+        let created: BTreeMap<_, _> =
+            self.uncertain_creates.extract_if(.., |_, parent| is_owned(*parent)).collect();
         if to_release.is_empty() && created.is_empty() {
             return None;
         }
@@ -249,18 +252,22 @@ impl Holds {
     }
 
     /// Returns an update number, all open files, and those open for writing.
-    pub(crate) fn attach(&mut self) -> (u64, Vec<InodeId>, Vec<InodeId>) {
-        self.end_all_deferred();
-        self.open.values_mut().for_each(|open| open.granted = true);
-        let all = self.open.keys().copied().collect();
-        let writes = self.open.iter().filter(|(_, open)| open.writes).map(|(inode, _)| *inode).collect();
+    pub(crate) fn attach(&mut self, is_owned: impl Fn(InodeId) -> bool) -> (u64, Vec<InodeId>, Vec<InodeId>) {
+        self.end_all_deferred(&is_owned);
+        let (mut all, mut writes) = (Vec::new(), Vec::new());
+        for (inode, open) in self.open.iter_mut().filter(|(inode, _)| is_owned(**inode)) {
+            open.granted = true;
+            all.push(*inode);
+            writes.extend(open.writes.then_some(*inode));
+        }
         self.attached = self.begin_update();
         (self.attached, all, writes)
     }
 
-    /// True if no file is open or being created.
-    pub(crate) fn is_empty(&self) -> bool {
-        self.open.len() == self.deferred.len() && self.creating.is_empty()
+    /// The files that are open, and the directories in which one is being created.
+    pub(crate) fn in_use(&self) -> impl Iterator<Item = InodeId> {
+        let open = self.open.keys().filter(|inode| !self.deferred.contains(inode));
+        open.chain(self.creating.values()).copied()
     }
 }
 
@@ -272,8 +279,28 @@ mod tests {
         InodeId::from_raw(raw).unwrap()
     }
 
+    fn all(_: InodeId) -> bool {
+        true
+    }
+
     fn released(number: u64, raw: u64) -> Option<Released> {
-        Some(Released { number, inodes: vec![inode(raw)], created: Vec::new() })
+        Some(Released { number, inodes: vec![inode(raw)], created: BTreeMap::new() })
+    }
+
+    #[test]
+    fn an_update_lists_only_the_inodes_of_its_group() {
+        let (mut holds, is_even) = (Holds::default(), |inode: InodeId| inode.raw().is_multiple_of(2));
+        (6..10).for_each(|raw| _ = holds.open(inode(raw), true));
+        (6..8).for_each(|raw| holds.close(inode(raw), true, |_| false));
+        let lost = holds.begin_create(inode(3));
+        holds.create_failed(lost, true);
+        assert_eq!(holds.attach(is_even), (6, vec![inode(8)], vec![inode(8)]));
+        assert_eq!(holds.release(is_even), released(7, 6));
+        assert!(!holds.has_pending_release(is_even));
+        assert_eq!(
+            holds.release(all).map(|rest| (rest.inodes, rest.created.len())),
+            Some((vec![inode(7)], 1))
+        );
     }
 
     #[test]
@@ -282,11 +309,11 @@ mod tests {
         assert_eq!((holds.open(inode(7), false), holds.open(inode(7), false)), (Some(1), Some(2)));
         holds.granted(inode(7));
         holds.close(inode(7), false, |_| false);
-        assert_eq!((holds.release(), holds.is_empty()), (None, false));
+        assert_eq!((holds.release(all), holds.in_use().count()), (None, 1));
         holds.close(inode(7), false, |_| false);
-        assert!(holds.is_empty() && holds.has_pending_release());
-        assert_eq!(holds.release(), released(3, 7));
-        assert_eq!(holds.release(), None);
+        assert!(holds.in_use().count() == 0 && holds.has_pending_release(all));
+        assert_eq!(holds.release(all), released(3, 7));
+        assert_eq!(holds.release(all), None);
     }
 
     #[test]
@@ -294,14 +321,14 @@ mod tests {
         let mut holds = Holds::default();
         holds.open(inode(7), false);
         holds.close(inode(7), false, |_| false);
-        assert_eq!(holds.release(), None);
+        assert_eq!(holds.release(all), None);
         holds.open(inode(7), false);
         holds.close(inode(7), true, |_| false);
         holds.open(inode(7), false);
-        assert_eq!(holds.release(), None, "it is open again");
-        holds.attach();
+        assert_eq!(holds.release(all), None, "it is open again");
+        holds.attach(all);
         holds.close(inode(7), false, |_| false);
-        assert_eq!(holds.release(), released(5, 7), "the attach reported it as open");
+        assert_eq!(holds.release(all), released(5, 7), "the attach reported it as open");
     }
 
     #[test]
@@ -314,9 +341,9 @@ mod tests {
         assert_eq!(holds.reopen(inode(7), || Some(())), Some(()));
         holds.end_deferred(inode(7));
         holds.close(inode(7), false, |may_defer| may_defer);
-        assert_eq!((holds.release(), holds.is_empty()), (None, true));
+        assert_eq!((holds.release(all), holds.in_use().count()), (None, 0));
         holds.end_deferred(inode(7));
-        assert_eq!((holds.reopen(inode(7), || Some(())), holds.release()), (None, released(2, 7)));
+        assert_eq!((holds.reopen(inode(7), || Some(())), holds.release(all)), (None, released(2, 7)));
     }
 
     #[test]
@@ -328,9 +355,9 @@ mod tests {
             holds.close(inode(7), false, |may_defer| may_defer);
             holds.open(inode(7), true);
             end(&mut holds);
-            holds.is_open(inode(7)) && holds.release().is_none()
+            holds.is_open(inode(7)) && holds.release(all).is_none()
         };
-        let ends: [fn(&mut Holds); 2] = [|holds| holds.end_deferred(inode(7)), |holds| _ = holds.attach()];
+        let ends: [fn(&mut Holds); 2] = [|holds| holds.end_deferred(inode(7)), |holds| _ = holds.attach(all)];
         assert_eq!(ends.map(stays_open), [true; 2]);
         let planted = mooseng_core::plant::with_bug("opened-file-stays-deferred", || ends.map(stays_open));
         assert_eq!(planted, [false; 2], "planted bug not detected");
@@ -343,14 +370,14 @@ mod tests {
             holds.open(inode(7), writes);
             holds.granted(inode(7));
             holds.close(inode(7), false, |may_defer| may_defer);
-            !holds.has_pending_release()
+            !holds.has_pending_release(all)
         };
         assert!(!is_deferred(&mut holds, true));
-        let overtaken = holds.release().expect("a release is pending");
+        let overtaken = holds.release(all).expect("a release is pending");
         assert!(!is_deferred(&mut holds, false));
         holds.confirmed(&overtaken);
         assert!(!is_deferred(&mut holds, false));
-        let last = holds.release().expect("a release is pending");
+        let last = holds.release(all).expect("a release is pending");
         holds.confirmed(&last);
         assert!(is_deferred(&mut holds, false));
     }
@@ -374,7 +401,7 @@ mod tests {
         holds.end_update(1);
         assert_eq!(holds.low_water(), 2);
         holds.end_update(2);
-        assert_eq!((holds.low_water(), holds.attach().0), (3, 3));
+        assert_eq!((holds.low_water(), holds.attach(all).0), (3, 3));
     }
 
     #[test]
@@ -390,29 +417,29 @@ mod tests {
     #[test]
     fn a_created_file_is_open_unless_an_attach_omitted_it() {
         let mut holds = Holds::default();
-        let first = holds.begin_create();
+        let first = holds.begin_create(InodeId::ROOT);
         assert_eq!(holds.low_water(), first);
         assert!(holds.created(inode(7), first));
         holds.close(inode(7), false, |_| false);
-        let second = holds.begin_create();
-        assert_eq!(holds.release(), released(3, 7), "the close of another file");
+        let second = holds.begin_create(InodeId::ROOT);
+        assert_eq!(holds.release(all), released(3, 7), "the close of another file");
         assert!(holds.created(inode(8), second));
-        let third = holds.begin_create();
-        holds.attach();
+        let third = holds.begin_create(InodeId::ROOT);
+        holds.attach(all);
         assert!(!holds.created(inode(9), third), "a later attach did not list it");
-        assert_eq!(holds.release(), released(6, 9));
-        assert_eq!(holds.release(), None);
+        assert_eq!(holds.release(all), released(6, 9));
+        assert_eq!(holds.release(all), None);
     }
 
     #[test]
     fn releases_are_remembered_only_while_they_can_race_with_a_create() {
         let mut holds = Holds::default();
-        let mut oldest = holds.begin_create();
+        let mut oldest = holds.begin_create(InodeId::ROOT);
         for raw in 1..=20 {
             holds.open(inode(raw), false);
             holds.close(inode(raw), true, |_| false);
-            let newer = holds.begin_create();
-            holds.release();
+            let newer = holds.begin_create(InodeId::ROOT);
+            holds.release(all);
             holds.create_failed(std::mem::replace(&mut oldest, newer), false);
             assert_eq!(holds.released.len(), 1, "one create is always in flight");
         }
@@ -422,11 +449,11 @@ mod tests {
 
     /// Another process on this mount opens and closes the new file before the create's reply arrives.
     fn close_before_create_reply(holds: &mut Holds) -> bool {
-        let number = holds.begin_create();
+        let number = holds.begin_create(InodeId::ROOT);
         holds.open(inode(7), false);
         holds.granted(inode(7));
         holds.close(inode(7), false, |_| false);
-        holds.release();
+        holds.release(all);
         holds.created(inode(7), number)
     }
 
@@ -442,14 +469,17 @@ mod tests {
     #[test]
     fn a_create_without_a_reply_is_released_by_its_number() {
         let mut holds = Holds::default();
-        let (lost, refused) = (holds.begin_create(), holds.begin_create());
+        let (lost, refused) = (holds.begin_create(InodeId::ROOT), holds.begin_create(InodeId::ROOT));
         holds.create_failed(refused, false);
-        assert!(!holds.has_pending_release());
+        assert!(!holds.has_pending_release(all));
         holds.create_failed(lost, true);
-        let update = holds.release().expect("a release is pending");
-        assert_eq!(update, Released { number: 3, inodes: Vec::new(), created: vec![lost] });
-        assert!(!holds.has_pending_release());
+        let update = holds.release(all).expect("a release is pending");
+        assert_eq!(
+            update,
+            Released { number: 3, inodes: Vec::new(), created: [(lost, InodeId::ROOT)].into() }
+        );
+        assert!(!holds.has_pending_release(all));
         holds.requeue(&update);
-        assert_eq!(holds.release().map(|update| update.created), Some(vec![lost]));
+        assert_eq!(holds.release(all).map(|update| update.created), Some([(lost, InodeId::ROOT)].into()));
     }
 }

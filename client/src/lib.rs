@@ -12,6 +12,7 @@ mod holds;
 pub mod mount;
 mod planted;
 mod session;
+mod slots;
 mod window;
 
 pub use error::ClientError;

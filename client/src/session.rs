@@ -1,13 +1,18 @@
 //! A session with the metadata service. It finds the leader, survives failover, and retries under the same
 //! sequence number, so that each change takes effect once.
+//!
+//! The root group opens, renews and ends the session. Every other request goes to the group that owns its slot.
 
 mod caching;
 mod change;
 mod expired;
 mod holding;
+mod jobs;
 mod keep_alive;
+mod link;
 mod locking;
 mod proofs;
+mod reading;
 mod retry;
 mod silence;
 
@@ -18,31 +23,27 @@ pub use silence::LeaderSilence;
 
 use crate::cache::{Cache, CacheConfig, CacheOwner};
 use crate::error::ClientError;
-use crate::file::compactor::NextJob;
 use crate::holds::Holds;
+use crate::slots::KnownSlots;
 use crate::window::Window;
-use caching::CacheMode;
 use futures::channel::oneshot;
-use holding::AttachReason;
+use link::{GroupLink, Target};
 use mooseng_core::env::{Address, Clock, Env, timeout};
 use mooseng_core::export::Export;
-use mooseng_core::id::SessionId;
-use mooseng_core::namespace::{Caller, Op, Outcome, Query};
+use mooseng_core::id::{GroupId, SessionId};
+use mooseng_core::namespace::{Caller, Op, Outcome};
 use mooseng_core::random::Rng;
 use mooseng_core::time::Instant;
-use mooseng_net::convert;
-use mooseng_net::proto::cluster::{
-    ChunkServersReply, ChunkServersRequest, ClusterClient, NextJobReply, NextJobRequest,
-};
+use mooseng_net::proto::cluster::{ChunkServersReply, ChunkServersRequest, ClusterClient};
 use mooseng_net::proto::metadata::{self as wire, MetadataClient};
-use mooseng_net::rpc::backoff::{RetryBudget, RetryConfig};
+use mooseng_net::rpc::backoff::RetryConfig;
 use mooseng_net::rpc::route::{MemberList, Route};
 use mooseng_net::rpc::{CallError, Channel, ChannelConfig};
 use rand_chacha::ChaCha8Rng;
 use retry::RetryState;
 use std::collections::{BTreeMap, VecDeque};
 use std::future::Future;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 /// A timeout that never expires.
@@ -96,6 +97,8 @@ impl SessionConfig {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Answered {
     pub outcome: Outcome,
+    /// The group that answered. Indexes of two groups cannot be compared.
+    pub group: GroupId,
     pub index: u64,
     /// Served from the cache: valid at `index` and unchanged since.
     pub cached: bool,
@@ -123,11 +126,14 @@ impl<E: Env> Clone for Session<E> {
 }
 
 struct SessionShared<E: Env> {
+    /// For the tasks that the session starts. Dangles until it is open.
+    this: Weak<Self>,
     env: E,
     config: SessionConfig,
     id: SessionId,
     export: Option<Export>,
     proofs: Arc<ProofStore>,
+    slots: KnownSlots,
     inner: Mutex<SessionInner<E>>,
     /// The open files. Locked after `inner`, never before it.
     holds: Arc<Mutex<Holds>>,
@@ -135,21 +141,26 @@ struct SessionShared<E: Env> {
     cache_owner: Option<CacheOwner>,
 }
 
+/// What a session passes on to its successor.
+#[derive(Clone, Default)]
+struct Inherited {
+    holds: Arc<Mutex<Holds>>,
+    proofs: Arc<ProofStore>,
+    slots: KnownSlots,
+}
+
 struct SessionInner<E: Env> {
-    route: Route,
-    /// Waiters to wake when the route switches to another server.
-    rerouted: Vec<oneshot::Sender<()>>,
+    links: BTreeMap<GroupId, GroupLink>,
+    /// One window for all groups: a change keeps its number when its slot moves.
     window: Window,
     /// Changes waiting for a sequence number, in order.
     waiting: VecDeque<oneshot::Sender<()>>,
+    /// Groups on the same server share its channel.
     channels: BTreeMap<Address, Channel<E>>,
     rng: ChaCha8Rng,
-    budget: RetryBudget,
     granted_until: Instant,
-    /// The leader needs the list of open files.
-    attach_wanted: Option<AttachReason>,
-    /// A task is reporting opens and closes to the leader.
-    syncing_holds: bool,
+    /// The group that was last asked for a compaction job.
+    asked_for_job: Option<GroupId>,
     lost: Option<SessionLoss>,
 }
 
@@ -162,13 +173,14 @@ impl<E: Env> SessionInner<E> {
         let granted_until = self.granted_until;
         self.lost.get_or_insert(SessionLoss { at, granted_until });
         // Wake long polls and lock waits.
-        self.rerouted.clear();
+        self.links.values_mut().for_each(|link| link.rerouted.clear());
     }
 }
 
 /// A reply, and the start time of the successful attempt.
 struct TimedReply<T> {
     reply: T,
+    group: GroupId,
     at: Instant,
     attempts: u32,
 }
@@ -185,14 +197,15 @@ impl<E: Env> Session<E> {
         config: SessionConfig,
         proofs: Arc<ProofStore>,
     ) -> Result<Self, ClientError> {
-        let cache = config.cache.map(Cache::new);
-        Self::open_with(env, config, (Arc::default(), proofs), cache, SessionId(0)).await
+        let inherited = Inherited { proofs, ..Inherited::default() };
+        let cache = config.cache.map(|limits| Cache::new(limits, inherited.slots.clone()));
+        Self::open_with(env, config, inherited, cache, SessionId(0)).await
     }
 
     async fn open_with(
         env: &E,
         config: SessionConfig,
-        (holds, proofs): (Arc<Mutex<Holds>>, Arc<ProofStore>),
+        Inherited { holds, proofs, slots }: Inherited,
         cache: Option<Cache>,
         predecessor: SessionId,
     ) -> Result<Self, ClientError> {
@@ -202,25 +215,24 @@ impl<E: Env> Session<E> {
         let mut route = Route::new(config.servers.clone(), rng.word());
         route.learn(&config.members);
         let inner = SessionInner {
-            route,
+            links: [(GroupId::ROOT, GroupLink::new(route, config.retries))].into(),
             window: Window::new(config.window),
-            rerouted: Vec::new(),
             waiting: VecDeque::new(),
             channels: BTreeMap::new(),
             rng,
-            budget: RetryBudget::new(config.retries),
             granted_until: Instant::ZERO,
-            attach_wanted: None,
-            syncing_holds: false,
+            asked_for_job: None,
             lost: None,
         };
         let (env, inner) = (env.clone(), Mutex::new(inner));
         let mut shared = SessionShared {
+            this: Weak::new(),
             env,
             config,
             id: SessionId(0),
             export: None,
             proofs,
+            slots,
             inner,
             holds,
             cache_owner: None,
@@ -236,6 +248,9 @@ impl<E: Env> Session<E> {
             .await?;
         shared.id = SessionId(reply.session);
         shared.export = reply.export.map(Export::try_from).transpose().map_err(malformed)?;
+        if let Some(map) = reply.slot_map {
+            shared.slots.update(|known| known.merge(map)).map_err(malformed)?;
+        }
         let lifetime = Duration::from_millis(reply.lifetime_ms);
         shared.lock().granted(at, lifetime);
         if let Some(cache) = cache {
@@ -243,10 +258,10 @@ impl<E: Env> Session<E> {
             invalidated.await;
             shared.cache_owner = Some(cache_owner);
         }
-        let session = Self { shared: Arc::new(shared) };
+        let session = Self { shared: Arc::new_cyclic(|this| SessionShared { this: this.clone(), ..shared }) };
         let (env, weak) = (&session.shared.env, Arc::downgrade(&session.shared));
         if session.shared.cache_owner.is_some() {
-            env.spawn("session recalls", caching::wait_for_recalls(weak.clone()));
+            env.spawn("session recalls", caching::wait_for_recalls(weak.clone(), GroupId::ROOT));
         }
         env.spawn("session keep-alive", keep_alive::run(weak, lifetime));
         Ok(session)
@@ -255,6 +270,10 @@ impl<E: Env> Session<E> {
     /// The metadata cache, if enabled. The next session inherits it.
     pub fn cache(&self) -> Option<&Cache> {
         self.shared.cache_owner.as_ref().map(CacheOwner::cache)
+    }
+
+    pub(crate) fn slots(&self) -> &KnownSlots {
+        &self.shared.slots
     }
 
     pub fn id(&self) -> SessionId {
@@ -289,36 +308,6 @@ impl<E: Env> Session<E> {
         Ok(NumberedChange::new(self.shared.clone(), sequence, end))
     }
 
-    /// Runs a linearizable query as root.
-    pub async fn query(&self, query: &Query) -> Result<Answered, ClientError> {
-        self.query_as(&Caller::ROOT, query).await
-    }
-
-    /// Runs a query as `caller`, from the cache if possible.
-    pub async fn query_as(&self, caller: &Caller, query: &Query) -> Result<Answered, ClientError> {
-        self.run_query(caller, query, CacheMode::Answer).await
-    }
-
-    /// Like [`Self::query_as`] for a listing. Usually caches the entries' attributes, too.
-    pub async fn list_as(&self, caller: &Caller, query: &Query) -> Result<Answered, ClientError> {
-        self.run_query(caller, query, CacheMode::Attributes).await
-    }
-
-    async fn run_query(
-        &self,
-        caller: &Caller,
-        query: &Query,
-        cache_mode: CacheMode,
-    ) -> Result<Answered, ClientError> {
-        let caller = &*self.shared.squashed(caller);
-        match &self.shared.cache_owner {
-            Some(cache_owner) if caching::is_cacheable(query) => {
-                self.shared.query_cached(cache_owner, caller, query, cache_mode).await
-            }
-            _ => Ok(self.shared.query(caller, query, CacheMode::Nothing).await?.0),
-        }
-    }
-
     /// The chunk servers, as the leader sees them. Also updates the list of metadata servers.
     pub async fn chunk_servers(&self) -> Result<ChunkServersReply, ClientError> {
         let call = self.shared.call(|client, deadline| async move {
@@ -327,22 +316,8 @@ impl<E: Env> Session<E> {
         });
         let reply = call.await?.reply;
         self.shared.config.members.set(&reply.members);
-        self.shared.lock().route.learn(&self.shared.config.members);
+        self.shared.with_link(GroupId::ROOT, |link, _| link.route.learn(&self.shared.config.members));
         Ok(reply)
-    }
-
-    /// Fetches the next compaction job. `finished` is the number of the previous job, or 0.
-    pub async fn next_job(&self, finished: u64) -> Result<NextJob, ClientError> {
-        let request = NextJobRequest { finished, session: self.shared.id.0 };
-        let call = self.shared.call(|client, deadline| async move {
-            let cluster = ClusterClient::new(client.channel().clone());
-            cluster.next_job(&request, deadline).await
-        });
-        let (NextJobReply { job, bytes, bytes_dead, scanning, awaited, proofs }, inline) = call.await?.reply;
-        self.shared.keep_proofs(proofs);
-
-        let job = job.map(|job| convert::job(job, inline)).transpose().map_err(malformed)?;
-        Ok(NextJob { job, bytes, bytes_dead, scanning, awaited })
     }
 
     /// Ends the session, which releases its resources now instead of at expiry.
@@ -360,11 +335,12 @@ impl<E: Env> Session<E> {
 
 fn answered(
     outcome: Option<mooseng_net::proto::namespace::Outcome>,
+    group: GroupId,
     index: u64,
 ) -> Result<Answered, ClientError> {
     let outcome = outcome.ok_or_else(|| malformed("it has no outcome"))?;
     let outcome = Outcome::try_from(outcome).map_err(malformed)?;
-    Ok(Answered { outcome, index, cached: false })
+    Ok(Answered { outcome, group, index, cached: false })
 }
 
 fn malformed(why: impl std::fmt::Display) -> ClientError {
@@ -386,7 +362,7 @@ impl<E: Env> SessionShared<E> {
         self.env.clock().now() + self.config.operation_timeout
     }
 
-    /// Tries one server after another until one replies or the deadline passes. The call must be idempotent.
+    /// Like [`Self::call_at`], for the root group.
     async fn call<T, F>(
         &self,
         mut call: impl FnMut(MetadataClient<E>, Instant) -> F,
@@ -394,7 +370,19 @@ impl<E: Env> SessionShared<E> {
     where
         F: Future<Output = Result<T, CallError>> + Send,
     {
-        let mut retry = RetryState::new(self, self.end());
+        self.call_at(Target::Group(GroupId::ROOT), |client, deadline, _| call(client, deadline)).await
+    }
+
+    /// Tries one server after another until one replies or the deadline passes. The call must be idempotent.
+    async fn call_at<T, F>(
+        &self,
+        target: Target,
+        mut call: impl FnMut(MetadataClient<E>, Instant, GroupId) -> F,
+    ) -> Result<TimedReply<T>, ClientError>
+    where
+        F: Future<Output = Result<T, CallError>> + Send,
+    {
+        let mut retry = RetryState::new(self, target, self.end());
         loop {
             if let Some(result) = retry.attempt(&mut call).await? {
                 return Ok(result);
@@ -432,33 +420,12 @@ impl<E: Env> SessionShared<E> {
         }
     }
 
-    fn reroute(&self, missed: impl FnOnce(&mut SessionInner<E>) -> Duration) -> Duration {
-        let inner = &mut *self.lock();
-        let before = inner.route.current().clone();
-        let wait = missed(inner);
-        if *inner.route.current() != before {
-            inner.rerouted.clear();
-        }
-        wait
-    }
-
     /// Marks the session as lost and clears its cache.
     async fn mark_lost(&self, at: Instant) {
         self.lock().mark_lost(at);
         if let Some(cache_owner) = &self.cache_owner {
             cache_owner.lost().await;
         }
-    }
-
-    /// The server to try next, and a client for it.
-    fn client(&self) -> Result<(Address, MetadataClient<E>), ClientError> {
-        let mut inner = self.lock();
-        if inner.lost.is_some() {
-            return Err(ClientError::SessionLost);
-        }
-        let server = inner.route.current().clone();
-        let channel = self.channel(&mut inner, &server);
-        Ok((server, MetadataClient::new(channel)))
     }
 
     fn channel(&self, inner: &mut SessionInner<E>, server: &Address) -> Channel<E> {

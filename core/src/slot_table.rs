@@ -36,6 +36,11 @@ impl SlotTable {
         Self { lines: (0..SLOTS).map(line).collect() }
     }
 
+    /// Returns `None` unless there is one line per slot.
+    pub fn from_lines(lines: Vec<Ownership>) -> Option<Self> {
+        (lines.len() == usize::from(SLOTS)).then_some(Self { lines })
+    }
+
     /// Whether the root group has always owned every slot.
     pub fn is_single(&self) -> bool {
         self.lines.is_empty()

@@ -16,7 +16,9 @@ pub use data::{
     slice, slice_info,
 };
 pub use export::{key, mount_principal};
-pub use field::{Malformed, NONCE_BYTES, count, inode, inodes, nonce, required, session, sessions, slot};
+pub use field::{
+    Malformed, NONCE_BYTES, count, group, inode, inodes, nonce, put_group, required, session, sessions, slot,
+};
 pub use op::{access, caller, write_caller};
 
 #[cfg(test)]

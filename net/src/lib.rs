@@ -8,6 +8,7 @@ pub mod hosts;
 pub mod process;
 pub mod proto;
 pub mod rpc;
+pub mod slot_map;
 
 #[cfg(test)]
 mod testing;

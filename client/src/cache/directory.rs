@@ -7,7 +7,7 @@ use mooseng_core::plant;
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
-/// Memory per entry in each of the two maps, excluding the name.
+/// Memory per entry in each of the maps, excluding the name.
 const ENTRY_BYTES: usize = 120;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -20,6 +20,8 @@ pub(super) enum NameState {
 #[derive(Debug, Default)]
 pub(super) struct CachedDir {
     names: BTreeMap<Name, NameState>,
+    /// The kinds of the entries whose inodes are in other groups.
+    elsewhere: BTreeMap<InodeId, FileKind>,
     /// Any name missing from `names` does not exist.
     names_complete: bool,
     /// By cookie, without a gap up to `listed_to`.
@@ -50,6 +52,17 @@ impl CachedDir {
 
     pub(super) fn insert(&mut self, name: &Name, child: Option<InodeId>) {
         self.set(name, child.map_or(NameState::Absent, NameState::Present));
+    }
+
+    pub(super) fn insert_elsewhere(&mut self, name: &Name, child: InodeId, kind: FileKind) {
+        self.insert(name, Some(child));
+        if self.elsewhere.insert(child, kind).is_none() {
+            self.bytes += ENTRY_BYTES;
+        }
+    }
+
+    pub(super) fn kind_elsewhere(&self, child: InodeId) -> Option<FileKind> {
+        self.elsewhere.get(&child).copied()
     }
 
     /// Invalidates a name that is about to change, and the whole listing.

@@ -3,6 +3,7 @@
 
 mod cached_inode;
 mod directory;
+mod invalidation;
 mod leases;
 mod owner;
 mod table;
@@ -10,17 +11,18 @@ mod table;
 #[cfg(test)]
 pub(crate) mod tests;
 
+pub use invalidation::Invalidation;
 pub use leases::{Granted, PollReply, Ticket};
 pub(crate) use owner::CacheOwner;
 pub use owner::{Cache, CacheListener, INVALIDATE_TIMEOUT};
-pub use table::{CacheTable, Invalidation, PendingChange};
+pub use table::{CacheTable, PendingChange};
 
-/// Cache size limits.
+/// Cache size limits. The groups in use get equal shares of the inodes and bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct CacheConfig {
     pub inodes_max: usize,
     pub bytes_max: usize,
-    /// Max leases held, including those on evicted inodes. Above this the client gives up all leases, before
+    /// Max leases held in one group, including those on evicted inodes. Above this the client gives up all leases, before
     /// the service stops granting them.
     pub leases_max: usize,
 }

@@ -1,14 +1,18 @@
 //! The cache shared by a session and its successors. One session owns it at a time, and its entries end with
 //! that session. Listeners such as the kernel are notified of invalidations.
+//!
+//! Each group in use has a table of its own, with the inodes that the group owns.
 
 use super::{CacheConfig, CacheTable, Granted, Invalidation, PendingChange, PollReply, Ticket};
 use crate::Answered;
+use crate::slots::KnownSlots;
 use futures::future::{BoxFuture, FutureExt, join_all, ready};
-use mooseng_core::id::InodeId;
+use mooseng_core::id::{GroupId, InodeId};
 use mooseng_core::lease::Poll;
 use mooseng_core::namespace::{Access, AccessTime, Attr, Caller, Name, Op, Query};
 use mooseng_core::time::Instant;
 use mooseng_core::{plant, probe};
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -34,7 +38,9 @@ pub struct Cache {
 }
 
 struct CacheState {
-    table: CacheTable,
+    config: CacheConfig,
+    slots: KnownSlots,
+    tables: BTreeMap<GroupId, CacheTable>,
     /// Identifies the session that owns the cache.
     owner_id: u64,
     /// The listeners: the kernel and the mount's open files.
@@ -42,9 +48,27 @@ struct CacheState {
     files: Option<Arc<dyn CacheListener>>,
 }
 
+impl CacheState {
+    fn table(&mut self, group: GroupId) -> &mut CacheTable {
+        let mut share = self.config;
+        if !self.tables.contains_key(&group) {
+            let groups = self.tables.len() + 1;
+            (share.inodes_max, share.bytes_max) =
+                (share.inodes_max.div_ceil(groups), share.bytes_max / groups);
+            self.tables.values_mut().for_each(|table| table.set_limits(share));
+        }
+        self.tables.entry(group).or_insert_with(|| CacheTable::new(group, share))
+    }
+
+    fn table_of(&mut self, inode: InodeId) -> &mut CacheTable {
+        self.table(self.slots.owner_of(inode))
+    }
+}
+
 impl Cache {
-    pub(crate) fn new(config: CacheConfig) -> Self {
-        let inner = CacheState { table: CacheTable::new(config), owner_id: 0, kernel: None, files: None };
+    pub(crate) fn new(config: CacheConfig, slots: KnownSlots) -> Self {
+        let inner =
+            CacheState { config, slots, tables: BTreeMap::new(), owner_id: 0, kernel: None, files: None };
         Self { inner: Arc::new(Mutex::new(inner)) }
     }
 
@@ -72,45 +96,63 @@ impl Cache {
         }
     }
 
+    /// Makes the kernel look up the names in these directories again.
+    #[must_use]
+    pub(crate) fn invalidate_kernel_names(&self, directories: Vec<InodeId>) -> BoxFuture<'static, ()> {
+        let kernel = self.lock().kernel.clone();
+        kernel
+            .map_or_else(|| ready(()).boxed(), |kernel| kernel.invalidate(Invalidation::Inodes(directories)))
+    }
+
+    /// For each group in use, a log index above those of all delegations so far.
+    pub(crate) fn above_delegations(&self) -> BTreeMap<GroupId, u64> {
+        self.lock()
+            .tables
+            .iter()
+            .map(|(group, table)| (*group, table.delegated_max().saturating_add(1)))
+            .collect()
+    }
+
     pub(crate) fn delegated_at(&self, inode: InodeId, now: Instant) -> Option<u64> {
-        self.lock().table.delegated_at(inode, now)
+        self.lock().table_of(inode).delegated_at(inode, now)
     }
 
     pub(crate) fn may_cache(&self, inode: InodeId, now: Instant) -> bool {
-        self.lock().table.may_cache(inode, now)
+        self.lock().table_of(inode).may_cache(inode, now)
     }
 
-    pub(crate) fn lease_generation(&self, now: Instant) -> Option<u64> {
-        self.lock().table.lease_generation(now)
+    pub(crate) fn lease_generation(&self, inode: InodeId, now: Instant) -> Option<u64> {
+        self.lock().table_of(inode).lease_generation(now)
     }
 
-    /// Term of the last leader that did not know this client's open files.
-    pub(crate) fn unattached_term(&self) -> u64 {
-        self.lock().table.unattached_term()
+    /// Term of the last leader of the inode's group that did not know this client's open files.
+    pub(crate) fn unattached_term(&self, inode: InodeId) -> u64 {
+        self.lock().table_of(inode).unattached_term()
     }
 
     /// The inode that a name last resolved to.
     pub(crate) fn resolve(&self, parent: InodeId, name: &Name) -> Option<InodeId> {
-        self.lock().table.resolve((parent, name))
+        self.lock().table_of(parent).resolve((parent, name))
     }
 
     pub(crate) fn attr(&self, inode: InodeId) -> Option<Attr> {
-        self.lock().table.attr(inode)
+        self.lock().table_of(inode).attr(inode)
     }
 
     /// Applies access times that this client has reported to the service.
     pub(crate) fn update_atimes(&self, times: &[AccessTime]) {
-        self.lock().table.update_atimes(times);
+        let mut inner = self.lock();
+        times.iter().for_each(|time| inner.table_of(time.inode).update_atimes(&[*time]));
     }
 
     /// How long these attributes remain valid; zero if they differ from the cache.
     pub fn attr_ttl(&self, attr: &Attr, now: Instant) -> Duration {
-        self.lock().table.attr_ttl(attr, now)
+        self.lock().table_of(attr.inode).attr_ttl(attr, now)
     }
 
     /// How long a positive or negative lookup result remains valid; zero if it differs from the cache.
     pub fn entry_ttl(&self, parent: InodeId, name: &Name, child: Option<InodeId>, now: Instant) -> Duration {
-        self.lock().table.entry_ttl(parent, name, child, now)
+        self.lock().table_of(parent).entry_ttl(parent, name, child, now)
     }
 
     /// Clears the cache and hands it to a new session. The future resolves once the kernel's caches are
@@ -121,22 +163,28 @@ impl Cache {
             inner.owner_id += 1;
             inner.owner_id
         };
-        let owner = CacheOwner { cache: self.clone(), owner_id };
+        let owner = CacheOwner { cache: self.clone(), owner_id, group: GroupId::ROOT };
         let invalidated = owner.lost();
         (owner, invalidated)
     }
 }
 
-/// A session's access to the cache. Has no effect once a later session owns the cache.
+/// A session's access to one group's table. Has no effect once a later session owns the cache.
 #[derive(Clone)]
 pub(crate) struct CacheOwner {
     cache: Cache,
     owner_id: u64,
+    group: GroupId,
 }
 
 impl CacheOwner {
     pub(crate) fn cache(&self) -> &Cache {
         &self.cache
+    }
+
+    /// The same session's access to another group's table.
+    pub(crate) fn of(&self, group: GroupId) -> Self {
+        Self { group, ..self.clone() }
     }
 
     /// `None` if another session owns the cache.
@@ -145,13 +193,14 @@ impl CacheOwner {
     }
 
     fn with<R>(&self, work: impl FnOnce(&mut CacheTable) -> R) -> Option<R> {
-        self.lock().map(|mut inner| work(&mut inner.table))
+        self.lock().map(|mut inner| work(inner.table(self.group)))
     }
 
     /// Runs an invalidation. The future resolves once all listeners have applied it.
     fn invalidate_with(&self, drop: impl FnOnce(&mut CacheTable) -> Invalidation) -> BoxFuture<'static, ()> {
         let Some(mut inner) = self.lock() else { return ready(()).boxed() };
-        let (dropped, listeners) = (drop(&mut inner.table), [inner.kernel.clone(), inner.files.clone()]);
+        let dropped = drop(inner.table(self.group)).within(self.group, inner.slots.map());
+        let listeners = [inner.kernel.clone(), inner.files.clone()];
         if dropped == Invalidation::Inodes(Vec::new()) {
             return ready(()).boxed();
         }
@@ -163,14 +212,17 @@ impl CacheOwner {
         .boxed()
     }
 
-    /// Clears this cache and the kernel's after a session loss. Does not wait for write-back: that needs the
-    /// next session, which waits for this future.
+    /// Clears all tables and the kernel's caches after a session loss. Does not wait for write-back: that needs
+    /// the next session, which waits for this future.
     #[must_use]
     pub(crate) fn lost(&self) -> BoxFuture<'static, ()> {
-        let reset = |mut inner: MutexGuard<'_, CacheState>| (inner.table.reset(), inner.kernel.clone());
-        match self.lock().map(reset) {
-            Some((dropped, Some(kernel))) => kernel.invalidate(dropped),
-            _ => ready(()).boxed(),
+        let reset = |mut inner: MutexGuard<'_, CacheState>| {
+            inner.tables.values_mut().for_each(|table| drop(table.reset()));
+            inner.kernel.clone()
+        };
+        match self.lock().and_then(reset) {
+            Some(kernel) => kernel.invalidate(Invalidation::Everything),
+            None => ready(()).boxed(),
         }
     }
 
@@ -178,11 +230,12 @@ impl CacheOwner {
     #[must_use]
     pub(crate) fn check_expiry(&self, now: Instant) -> BoxFuture<'static, ()> {
         let expired = |mut inner: MutexGuard<'_, CacheState>| {
-            inner.table.take_expiry(now).then(|| inner.kernel.clone()).flatten()
+            let kernel = inner.table(self.group).take_expiry(now).then(|| inner.kernel.clone()).flatten();
+            kernel.map(|kernel| (kernel, Invalidation::Everything.within(self.group, inner.slots.map())))
         };
-        let Some(kernel) = self.lock().and_then(expired) else { return ready(()).boxed() };
+        let Some((kernel, dropped)) = self.lock().and_then(expired) else { return ready(()).boxed() };
         probe!("leases expire while a client is disconnected");
-        plant!("pages-outlive-their-lease", kernel.invalidate(Invalidation::Everything), ready(()).boxed())
+        plant!("pages-outlive-their-lease", kernel.invalidate(dropped), ready(()).boxed())
     }
 
     /// When the leases expire.
@@ -206,7 +259,7 @@ impl CacheOwner {
     /// Invalidates everything that `op` may change. Call this before sending it.
     pub(crate) fn begin(&self, op: &Op) -> Option<PendingChange> {
         let (changing, kernel) =
-            self.lock().map(|mut inner| (inner.table.begin(op), inner.kernel.clone()))?;
+            self.lock().map(|mut inner| (inner.table(self.group).begin(op), inner.kernel.clone()))?;
         if let Some(kernel) = kernel {
             kernel.before_change(&changing.touched);
         }
@@ -220,6 +273,10 @@ impl CacheOwner {
         answered: &Answered,
         granted: &Granted,
     ) {
+        if answered.group != self.group {
+            // The slot has moved, and its former owner has recalled all leases on it.
+            return self.not_sent(changing);
+        }
         self.with(|table| table.finish_change(changing, op, answered, granted));
     }
 
@@ -237,7 +294,7 @@ impl CacheOwner {
         // A hold may outlive its session, and a later session may have the delegation.
         let mut inner = self.cache.lock();
         let is_owner = inner.owner_id == self.owner_id;
-        inner.table.closed(inode, may_defer && is_owner)
+        inner.table_of(inode).closed(inode, may_defer && is_owner)
     }
 
     pub(crate) fn reopen(
@@ -277,7 +334,8 @@ impl CacheOwner {
         reply: &PollReply,
     ) -> BoxFuture<'static, ()> {
         let Some(mut inner) = self.lock() else { return ready(()).boxed() };
-        let dropped = inner.table.on_poll(sent_at, now, epoch, reply);
+        let dropped = inner.table(self.group).on_poll(sent_at, now, epoch, reply);
+        let dropped = dropped.within(self.group, inner.slots.map());
         let (kernel, files) = (inner.kernel.clone(), inner.files.clone());
         if dropped == Invalidation::Inodes(Vec::new()) {
             return ready(()).boxed();
@@ -318,7 +376,7 @@ impl CacheOwner {
     }
 }
 
-/// A query in flight. If it is dropped, its reply is not cached.
+/// A query in flight. If it is dropped, or another group answers, its reply is not cached.
 pub(crate) struct PendingQuery<'a> {
     owner: &'a CacheOwner,
     ticket: Option<Ticket>,
@@ -326,7 +384,7 @@ pub(crate) struct PendingQuery<'a> {
 
 impl PendingQuery<'_> {
     pub(crate) fn insert(mut self, caller: &Caller, query: &Query, answered: &Answered, granted: &Granted) {
-        if let Some(ticket) = self.ticket.take() {
+        if let Some(ticket) = self.ticket.take_if(|_| answered.group == self.owner.group) {
             self.owner.with(|table| table.insert(ticket, caller, query, answered, granted));
         }
     }

@@ -1,4 +1,5 @@
-//! The replies that a session caches under its leases. Pure: the caller supplies times, replies and recalls.
+//! The replies that a session caches under one group's leases. Pure: the caller supplies times, replies and
+//! recalls.
 //!
 //! - Queries hit the cache only while the leases are valid.
 //! - A recalled inode is dropped before the recall is acknowledged.
@@ -6,12 +7,12 @@
 //!   inodes until its reply arrives. Their leases and other fields remain.
 //! - An abandoned change may still take effect at any time, so it clears the cache and gives up all leases.
 
-use super::CacheConfig;
 use super::cached_inode::CachedInode;
 use super::directory::NameState;
 use super::leases::{Granted, HeldLeases, PollEffect, PollReply, Ticket};
+use super::{CacheConfig, Invalidation};
 use crate::Answered;
-use mooseng_core::id::{IdKind, InodeId};
+use mooseng_core::id::{GroupId, IdKind, InodeId};
 use mooseng_core::lease::{CLAIMS_MAX, Poll};
 use mooseng_core::namespace::{Access, AccessTime, Answer, Attr, Caller, Name, Op, Outcome, Query, Refusal};
 use mooseng_core::time::Instant;
@@ -33,16 +34,6 @@ pub struct PendingChange {
     pub given_up: u64,
     /// The inodes it may affect, as far as the cache knows.
     pub touched: Vec<InodeId>,
-}
-
-/// The inodes to drop from a cache.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Invalidation {
-    Inodes(Vec<InodeId>),
-    Everything,
-    /// All except these files. Their leases, and those of files with unwritten data, are claimed from a new
-    /// leader.
-    AllBut(BTreeSet<InodeId>),
 }
 
 /// A file that was delegated until the leader recalled its lease. Data written to it may not be stored yet.
@@ -75,6 +66,8 @@ struct CacheSlot {
 
 #[derive(Debug, Default)]
 pub struct CacheTable {
+    /// All log indexes and lease epochs in the table are those of this group.
+    group: GroupId,
     config: CacheConfig,
     /// Time of the last query or poll reply.
     now: Instant,
@@ -83,6 +76,8 @@ pub struct CacheTable {
     /// Open files that may be cached and written back later while their lease lasts: no other client has them
     /// open for writing. See [`Self::delegated_at`].
     delegated: BTreeMap<InodeId, u64>,
+    /// The highest log index at which a file was ever delegated.
+    delegated_max: u64,
     /// Open files whose contents may be cached although other clients have them open for writing.
     read_leases: BTreeSet<InodeId>,
     /// Closed files that are still delegated, because the leader counts them as open. They have a slot.
@@ -114,8 +109,13 @@ pub struct CacheTable {
 }
 
 impl CacheTable {
-    pub fn new(config: CacheConfig) -> Self {
-        Self { config, ..Self::default() }
+    pub fn new(group: GroupId, config: CacheConfig) -> Self {
+        Self { group, config, ..Self::default() }
+    }
+
+    pub fn set_limits(&mut self, config: CacheConfig) {
+        self.config = config;
+        self.evict();
     }
 
     // Cache lookups.
@@ -133,7 +133,7 @@ impl CacheTable {
             }
         }
         probe!("answered from the cache");
-        Some(Answered { outcome, index, cached: true })
+        Some(Answered { outcome, group: self.group, index, cached: true })
     }
 
     fn cached_reply(&self, caller: &Caller, query: &Query) -> Option<(Outcome, u64)> {
@@ -181,6 +181,9 @@ impl CacheTable {
             (Ok(()), NameState::Unknown) => None,
             (Ok(()), NameState::Absent) => Some((Err(Refusal::NotFound), parent.index)),
             (Ok(()), NameState::Present(inode)) => {
+                if let Some(kind) = directory.kind_elsewhere(inode) {
+                    return Some((Ok(Answer::Elsewhere { inode, kind }), parent.index));
+                }
                 let child = self.cached(inode)?;
                 Some((Ok(Answer::Attr(child.recent_attr(self.now)?)), parent.index.max(child.index)))
             }
@@ -229,6 +232,10 @@ impl CacheTable {
         self.delegated.get(&inode).copied().filter(|_| plant!("write-lease-outlives-its-time", lasts, true))
     }
 
+    pub fn delegated_max(&self) -> u64 {
+        self.delegated_max
+    }
+
     /// May the contents of this open file be cached? Then no other client buffers or commits a write before a recall.
     pub fn may_cache(&self, inode: InodeId, now: Instant) -> bool {
         let leased = self.read_leases.contains(&inode) && !self.leases.time_left(now).is_zero();
@@ -250,6 +257,7 @@ impl CacheTable {
         match granted.delegation {
             Some(true) if leased.contains(&inode) => {
                 self.delegated.entry(inode).or_insert(index);
+                self.delegated_max = self.delegated_max.max(index);
             }
             // Replies grant no lease while a change of the file is in flight. An existing lease remains.
             Some(true) | None => {}
@@ -324,6 +332,9 @@ impl CacheTable {
             _ if !leased.contains(&queried) => {}
             (Query::Lookup { name, .. }, Ok(Answer::Attr(attr))) => {
                 self.edit(queried, *index, |cached| cached.directory().insert(name, Some(attr.inode)));
+            }
+            (Query::Lookup { name, .. }, Ok(Answer::Elsewhere { inode, kind })) => {
+                self.edit(queried, *index, |cached| cached.directory().insert_elsewhere(name, *inode, *kind));
             }
             (Query::Lookup { name, .. }, Err(Refusal::NotFound)) => {
                 self.edit(queried, *index, |cached| cached.directory().insert(name, None));

@@ -4,7 +4,7 @@ use super::cached_inode::ATTR_AGE_MAX;
 use super::*;
 use crate::Answered;
 use mooseng_core::class::StorageClass;
-use mooseng_core::id::{IdKind, InodeId, Slot};
+use mooseng_core::id::{GroupId, IdKind, InodeId, Slot};
 use mooseng_core::namespace::{
     Access, AccessTime, Answer, Attr, AttrChange, Caller, DirEntry, FileKind, Name, Op, Outcome, Query,
     Refusal, RenameMode, Target, XattrMode, XattrName,
@@ -67,7 +67,7 @@ fn user(uid: u32) -> Caller {
 }
 
 fn answered(outcome: Outcome, index: u64) -> Answered {
-    Answered { outcome, index, cached: false }
+    Answered { outcome, group: GroupId::ROOT, index, cached: false }
 }
 
 fn granted(inodes: &[InodeId]) -> Granted {
@@ -84,7 +84,7 @@ fn lookup(parent: InodeId, text: &'static str) -> Query {
 
 /// A table whose leases start at time 0.
 fn fresh() -> CacheTable {
-    let mut table = CacheTable::new(CacheConfig::default());
+    let mut table = CacheTable::new(GroupId::ROOT, CacheConfig::default());
     assert_eq!(poll_state(&table), (0, 0));
     assert_eq!(table.on_poll(at(0), at(0), 0, &recalls(3, &[])), Invalidation::Everything);
     assert_eq!(poll_state(&table), (EPOCH, 3));
@@ -131,7 +131,7 @@ fn with_a_file() -> (CacheTable, InodeId, InodeId) {
 fn replies_are_cached_until_the_leases_expire() {
     let (mut table, parent, child) = with_a_file();
     let answer = table.answer(&Caller::ROOT, &lookup(parent, "a"), at(1)).unwrap();
-    assert_eq!(answer, Answered { outcome: found(child), index: 10, cached: true });
+    assert_eq!(answer, Answered { outcome: found(child), group: GroupId::ROOT, index: 10, cached: true });
     assert_eq!(cached(&mut table, &lookup(parent, "none")), Some(Err(Refusal::NotFound)));
     assert_eq!(cached(&mut table, &lookup(parent, "other")), None);
     // Each clock may drift by 1%.
@@ -187,7 +187,7 @@ fn a_reply_without_a_lease_is_not_cached() {
     let reply = answered(found(parent), 10);
     table.insert(ticket, &Caller::ROOT, &Query::GetAttr { inode: parent }, &reply, &foreign);
     assert_eq!(cached_attr(&mut table, parent), None, "another epoch");
-    let mut without = CacheTable::new(CacheConfig::default());
+    let mut without = CacheTable::new(GroupId::ROOT, CacheConfig::default());
     insert(&mut without, &Query::GetAttr { inode: child }, found(child), &[child]);
     assert_eq!(cached_for(&mut without, &Caller::ROOT, &Query::GetAttr { inode: child }), None, "no epoch");
 }
@@ -660,7 +660,7 @@ fn xattr_values_and_name_lists_are_cached() {
 #[test]
 fn a_full_cache_evicts_the_oldest_unused_inode() {
     let config = CacheConfig { inodes_max: 3, bytes_max: 40_000, leases_max: 5 };
-    let mut table = CacheTable::new(config);
+    let mut table = CacheTable::new(GroupId::ROOT, config);
     table.on_poll(at(0), at(0), 0, &recalls(0, &[]));
     let query = |counter| Query::GetAttr { inode: file(counter) };
     let put = |table: &mut CacheTable, counter| {

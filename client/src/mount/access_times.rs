@@ -219,6 +219,19 @@ impl<E: Env> AccessTimes<E> {
         }
     }
 
+    /// Sends each group its share of the times. Returns whether all groups have applied theirs.
+    async fn send(&self, times: Vec<AccessTime>) -> bool {
+        let mut shares: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for time in times {
+            shares.entry(self.sessions.slots.owner_of(time.inode)).or_default().push(time);
+        }
+        let mut succeeded = true;
+        for times in shares.into_values() {
+            succeeded &= self.sessions.change(&Caller::ROOT, &Op::SetAccessTimes { times }).await.is_ok();
+        }
+        succeeded
+    }
+
     /// Reports all recorded times.
     pub(super) async fn report(&self) {
         let _reporting = self.reporting.lock().await;
@@ -232,8 +245,7 @@ impl<E: Env> AccessTimes<E> {
             let (Some(first), Some(last)) = (times.first(), times.last()) else { return };
             let first = first.inode;
             after = Some(last.inode);
-            let reported = self.sessions.change(&Caller::ROOT, &Op::SetAccessTimes { times }).await;
-            if reported.is_err() {
+            if !self.send(times).await {
                 return self.pending().drop_from(first);
             }
         }

@@ -85,7 +85,7 @@ impl<E: Env> Mount<E> {
         inode: InodeId,
         mode: AccessMode,
     ) -> Result<OpenResult, FsError> {
-        let (last_request, at) = (self.lease_request(), self.env.clock().wall());
+        let (last_request, at) = (self.lease_request(inode), self.env.clock().wall());
         let (attr, hold) = self.hold(caller, inode, mode).await?;
         if mode.write && !mode.append && attr.flags.contains(InodeFlags::APPEND_ONLY) {
             self.sessions.release(hold).await;
@@ -169,7 +169,7 @@ impl<E: Env> Mount<E> {
     ) -> Result<(Attr, HandleId), FsError> {
         let Caller { uid, gid, .. } = *caller;
         for _ in 0..CREATE_TRIES {
-            let last_request = self.lease_request();
+            let last_request = self.lease_request(parent);
             let op = Op::Create { parent, name: name.clone(), mode: permissions, umasked, uid, gid };
             match self.create_open(caller, &op, mode.write).await {
                 Ok(Some((attr, hold))) => {
@@ -225,11 +225,11 @@ impl<E: Env> Mount<E> {
                 return Ok(file.open.read(offset, length).await?);
             }
             self.prepare_access(file).await?;
-            let sharing_epoch = self.sessions.sharing_epoch();
+            let sharing_epoch = self.sessions.sharing_epoch(inode);
             let read = file.open.read(offset, length).await;
             // A leader that did not know that the file is open here may have delegated it to another client, whose
             // data it does not have.
-            if self.sessions.sharing_epoch() == sharing_epoch {
+            if self.sessions.sharing_epoch(inode) == sharing_epoch {
                 return Ok(read?);
             }
             probe!("a shared file is read again after a change of leader");

@@ -185,9 +185,9 @@ impl<E: Env> Mount<E> {
         self.sessions.cache()
     }
 
-    /// Changes when the mount's leases expire; `None` if it has none.
-    pub fn lease_generation(&self) -> Option<u64> {
-        self.cache()?.lease_generation(self.env.clock().now())
+    /// Changes when the mount's leases in the inode's group expire; `None` if it has none.
+    pub fn lease_generation(&self, inode: InodeId) -> Option<u64> {
+        self.cache()?.lease_generation(inode, self.env.clock().now())
     }
 
     /// For how long the kernel may cache these attributes. They may include buffered writes: the kernel drops them at

@@ -109,6 +109,10 @@ impl<E: Env> Mount<E> {
         let inode = target.open.inode();
         self.check_locks(source.open.inode(), &source.lockers)?;
         self.check_locks(inode, &target.lockers)?;
+        if !self.sessions.is_one_group(source.open.inode(), inode) {
+            // A group counts the references to its slices only among its own files.
+            return Err(FsError::Refused(Refusal::Unsupported));
+        }
         if target.mode.append {
             // Only a lease shows the current flags.
             self.lease_pages(target_handle).await?;
@@ -124,13 +128,13 @@ impl<E: Env> Mount<E> {
             if !attempts.is_due(source.open.version()) {
                 break;
             }
-            let (delegated, sharing_epoch) = (source.open.is_delegated(), self.sessions.sharing_epoch());
+            let (delegated, sharing_epoch) = (source.open.is_delegated(), self.sessions.sharing_epoch(inode));
             let copied =
                 source.open.copy_range(caller, offset, (&target.open, target_offset), length).await?;
             attempts.add(copied);
             // As with reads, a new leader may have delegated the source to another client. A copy within one
             // file is safe: that client writes back before the file changes.
-            if delegated || is_same && copied > 0 || self.sessions.sharing_epoch() == sharing_epoch {
+            if delegated || is_same && copied > 0 || self.sessions.sharing_epoch(inode) == sharing_epoch {
                 break;
             }
         }

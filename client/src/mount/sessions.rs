@@ -13,15 +13,17 @@ use super::{FsError, unexpected_reply};
 use crate::cache::Cache;
 use crate::holds::Holds;
 use crate::session::ProofStore;
+use crate::slots::KnownSlots;
 use crate::{Answered, ClientError, Hold, Session, SessionConfig};
 use futures::lock::Mutex;
 use mooseng_core::env::{Clock, Env};
 use mooseng_core::event::Event;
 use mooseng_core::export::{Export, Squash};
-use mooseng_core::id::InodeId;
+use mooseng_core::id::{GroupId, InodeId};
 use mooseng_core::namespace::{Access, Answer, Attr, Caller, Op, Outcome, Query, RequestFate};
 use mooseng_core::plant;
 use mooseng_net::proto::cluster::ChunkServersReply;
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, PoisonError};
 
@@ -42,11 +44,13 @@ pub(super) struct MountSessions<E: Env> {
     pub(super) env: E,
     pub(super) export: Option<Export>,
     pub(super) proofs: Arc<ProofStore>,
+    pub(super) slots: KnownSlots,
     current: Mutex<Current<E>>,
     /// How many sessions were lost so far.
     lost: AtomicU64,
-    /// The log index at which the mount last found a lost lock taken over. Data that were buffered before are fenced.
-    takeover_index: AtomicU64,
+    /// For each group, its log index when the mount last found a lost lock taken over. Data that were buffered before
+    /// are fenced.
+    takeover_indexes: std::sync::Mutex<BTreeMap<GroupId, u64>>,
     cache: Option<Cache>,
     holds: Arc<std::sync::Mutex<Holds>>,
     pages: std::sync::Mutex<PageVersions>,
@@ -62,9 +66,10 @@ impl<E: Env> MountSessions<E> {
             holds: session.holds(),
             export: session.export().cloned(),
             proofs: session.proofs().clone(),
+            slots: session.slots().clone(),
             current: Mutex::new(Current { session, takeover_queries: Vec::new(), evicted: false }),
             lost: AtomicU64::new(0),
-            takeover_index: AtomicU64::new(0),
+            takeover_indexes: std::sync::Mutex::default(),
             cache,
             pages,
             locks: OwnerTable::default(),
@@ -105,10 +110,10 @@ impl<E: Env> MountSessions<E> {
             }
             let Some(query) = takeover_queries.last() else { return Ok(session.clone()) };
             match session.query(query).await {
-                Ok(Answered { outcome, index, .. })
+                Ok(Answered { outcome, group, index, .. })
                     if *evicted || matches!(outcome, Ok(Answer::Lock(Some(_)))) =>
                 {
-                    plant!("takeover-not-fenced", self.fence(query.inode(), index), ());
+                    plant!("takeover-not-fenced", self.fence(query.inode(), group, index), ());
                     takeover_queries.clear();
                 }
                 Ok(_) => drop(takeover_queries.pop()),
@@ -118,8 +123,11 @@ impl<E: Env> MountSessions<E> {
         }
     }
 
-    fn fence(&self, locked: InodeId, index: u64) {
-        self.takeover_index.store(index, Ordering::Relaxed);
+    fn fence(&self, locked: InodeId, group: GroupId, index: u64) {
+        // A group logs the new session before it delegates to it, so later delegations have higher indexes.
+        let mut indexes = self.cache.as_ref().map(Cache::above_delegations).unwrap_or_default();
+        indexes.insert(group, index);
+        *self.takeover_indexes.lock().unwrap_or_else(PoisonError::into_inner) = indexes;
         let count = self.holds().fence_writers();
         self.env.note(Event::Note(format!(
             "another client may hold the lost lock on {locked:?}; writes to {count} open files fail until they are closed"
@@ -136,7 +144,10 @@ impl<E: Env> MountSessions<E> {
             _ => return Ok(()),
         };
         // Data that wait for space stay buffered after the last close.
-        let before_takeover = 1..self.takeover_index.load(Ordering::Relaxed);
+        let group = self.slots.owner_of(inode);
+        let takeover =
+            self.takeover_indexes.lock().unwrap_or_else(PoisonError::into_inner).get(&group).copied();
+        let before_takeover = 1..takeover.unwrap_or(0);
         let is_older =
             matches!(op, Op::Commit { terms, .. } if before_takeover.contains(&terms.delegated_since));
         let is_fenced = self.holds().is_fenced(inode) || plant!("closed-file-not-fenced", is_older, false);
@@ -151,12 +162,17 @@ impl<E: Env> MountSessions<E> {
         self.holds.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Changes whenever a file open here may have been delegated to another client: leases expired, or a
-    /// leader did not know this client's open files.
-    pub(super) fn sharing_epoch(&self) -> (u64, u64) {
-        let epoch = self.cache.as_ref().and_then(|cache| cache.lease_generation(self.env.clock().now()));
+    /// Changes whenever an open file of the inode's group may have been delegated to another client: leases expired,
+    /// or a leader did not know this client's open files.
+    pub(super) fn sharing_epoch(&self, inode: InodeId) -> (u64, u64) {
+        let epoch =
+            self.cache.as_ref().and_then(|cache| cache.lease_generation(inode, self.env.clock().now()));
         let epoch = epoch.unwrap_or_else(|| WITHOUT_LEASES | self.lost.load(Ordering::Relaxed));
-        (epoch, self.cache.as_ref().map_or(0, Cache::unattached_term))
+        (epoch, self.cache.as_ref().map_or(0, |cache| cache.unattached_term(inode)))
+    }
+
+    pub(super) fn is_one_group(&self, first: InodeId, second: InodeId) -> bool {
+        self.slots.owner_of(first) == self.slots.owner_of(second)
     }
 
     pub(super) fn is_read_only(&self, inode: InodeId) -> bool {
@@ -213,11 +229,22 @@ impl<E: Env> MountSessions<E> {
         self.retry(|session| async move { session.chunk_servers().await }).await
     }
 
-    /// Updates the page cache versions after a change.
+    /// Updates the kernel's caches after a change.
     fn changed(&self, op: &Op, outcome: &Outcome) {
         match (op, outcome) {
             // Pages of the target cached during the copy belong to the previous version.
             (Op::CopyRange { inode, .. }, _) => self.pages().invalidate(*inode),
+            // The kernel gives the new name the TTL of the old one, which came from another group's lease.
+            (Op::Rename { source_parent, target_parent, .. }, Ok(_))
+                if !self.is_one_group(*source_parent, *target_parent) =>
+            {
+                if let Some(cache) = &self.cache {
+                    self.env.spawn(
+                        "names forgotten",
+                        cache.invalidate_kernel_names(vec![*source_parent, *target_parent]),
+                    );
+                }
+            }
             (_, Ok(Answer::Attr(attr))) => self.pages().changed(attr.inode, attr.version),
             _ => {}
         }

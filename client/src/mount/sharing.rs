@@ -66,8 +66,10 @@ impl<E: Env> Mount<E> {
         if file.open.is_delegated() {
             return Ok(());
         }
-        let (last, now) =
-            (*file.last_request.lock().unwrap_or_else(PoisonError::into_inner), self.lease_request());
+        let (last, now) = (
+            *file.last_request.lock().unwrap_or_else(PoisonError::into_inner),
+            self.lease_request(file.open.inode()),
+        );
         // If the sharing epoch changed, the leader may not know that the file is open here.
         let is_recent = now.time < last.time + DELEGATION_PAUSE && now.sharing_epoch == last.sharing_epoch;
         let is_shared = is_recent && (last.met_other_writer || self.cache().is_none());
@@ -77,17 +79,17 @@ impl<E: Env> Mount<E> {
         self.request_lease(file).await
     }
 
-    /// A request that begins now.
-    pub(super) fn lease_request(&self) -> LeaseRequest {
+    /// A request to the inode's group that begins now.
+    pub(super) fn lease_request(&self, inode: InodeId) -> LeaseRequest {
         LeaseRequest {
             time: self.env.clock().now(),
-            sharing_epoch: self.sessions.sharing_epoch(),
+            sharing_epoch: self.sessions.sharing_epoch(inode),
             met_other_writer: false,
         }
     }
 
     async fn request_lease(&self, file: &MountFile<E>) -> Result<(), FsError> {
-        let request = self.lease_request();
+        let request = self.lease_request(file.open.inode());
         let (attr, met_other_writer) = self.open_again(file.open.inode()).await?;
         *file.committed.lock().unwrap_or_else(PoisonError::into_inner) = attr;
         *file.last_request.lock().unwrap_or_else(PoisonError::into_inner) =

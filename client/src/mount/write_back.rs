@@ -26,6 +26,11 @@ impl<E: Env> CacheListener for WriteBack<E> {
                 Invalidation::Everything => files.flush_all().await,
                 // The leader grants no leases that conflict with claims.
                 Invalidation::AllBut(_) => {}
+                Invalidation::InGroup { dropped, .. } if matches!(*dropped, Invalidation::AllBut(_)) => {}
+                Invalidation::InGroup { .. } => {
+                    let inodes = files.inodes().into_iter().filter(|inode| dropped.covers(*inode));
+                    join_all(inodes.map(|inode| files.flush(inode))).await;
+                }
             }
         }
         .boxed()

@@ -2,18 +2,18 @@
 //! [`crate::cache`] decides what is cached and for how long.
 
 use super::holding::AttachReason;
-use super::retry::{Attempt, classify};
-use super::{Answered, ProofStore, SessionShared, answered};
+use super::link::Target;
+use super::retry::Attempt;
+use super::{Answered, ProofStore, SessionShared, TimedReply, answered};
 use crate::cache::{CacheOwner, Granted, PendingChange, PollReply};
 use crate::error::ClientError;
-use futures::channel::oneshot;
 use futures::future::{Either, select};
 use mooseng_core::env::{Address, Clock, Env, sleep, timeout};
-use mooseng_core::id::{InodeId, SessionId};
+use mooseng_core::id::{GroupId, InodeId, SessionId};
 use mooseng_core::lease::Poll;
 use mooseng_core::namespace::{Caller, Op, Query};
 use mooseng_core::probe;
-use mooseng_net::convert::write_caller;
+use mooseng_net::convert::{put_group, write_caller};
 use mooseng_net::proto::metadata as wire;
 use mooseng_net::proto::namespace;
 use mooseng_net::rpc::route::Miss;
@@ -59,15 +59,19 @@ pub(super) fn granted(epoch: u64, leased: Vec<u64>, attrs: Vec<namespace::Attr>)
 
 /// Tracks a change in flight for the cache. Dropping it before the reply abandons the change, which may still
 /// take effect.
+///
+/// Only the table of the change's own group takes part. Other groups recall their leases from this session as from
+/// any other, and their polls do not wait for the change.
 pub(super) struct ChangeGuard<E: Env> {
     shared: Arc<SessionShared<E>>,
+    group: GroupId,
     changing: Option<PendingChange>,
 }
 
 impl<E: Env> ChangeGuard<E> {
-    pub(super) fn begin(shared: &Arc<SessionShared<E>>, op: &Op) -> Self {
-        let changing = shared.cache_owner.as_ref().and_then(|cache_owner| cache_owner.begin(op));
-        Self { shared: shared.clone(), changing }
+    pub(super) fn begin(shared: &Arc<SessionShared<E>>, group: GroupId, op: &Op) -> Self {
+        let changing = shared.cache_of(group).and_then(|cache_owner| cache_owner.begin(op));
+        Self { shared: shared.clone(), group, changing }
     }
 
     /// Adds the lease epoch and the invalidated inodes to the request.
@@ -75,12 +79,14 @@ impl<E: Env> ChangeGuard<E> {
         if let Some(changing) = &self.changing {
             request.lease_epoch = changing.epoch;
             request.given_up = changing.given_up;
-            request.dropped = changing.touched.iter().map(|inode| inode.raw()).collect();
+            let is_owned = self.shared.slots.owned_by(self.group);
+            request.dropped =
+                changing.touched.iter().filter(|inode| is_owned(**inode)).map(|inode| inode.raw()).collect();
         }
     }
 
-    fn take(&mut self) -> Option<(&CacheOwner, PendingChange)> {
-        Some((self.shared.cache_owner.as_ref()?, self.changing.take()?))
+    fn take(&mut self) -> Option<(CacheOwner, PendingChange)> {
+        Some((self.shared.cache_of(self.group)?, self.changing.take()?))
     }
 
     pub(super) fn finish_change(&mut self, op: &Op, answered: &Answered, granted: &Granted) {
@@ -106,13 +112,19 @@ impl<E: Env> Drop for ChangeGuard<E> {
     }
 }
 
-fn recalls_request(session: SessionId, poll: Poll, proofs: &ProofStore) -> wire::RecallsRequest {
+fn recalls_request(
+    session: SessionId,
+    group: GroupId,
+    poll: Poll,
+    proofs: &ProofStore,
+) -> wire::RecallsRequest {
     let proofs = poll.claims.as_ref().and_then(|claims| proofs.file_tags(claims.keys().copied()));
     let claiming = poll.claims.is_some();
     let claims = poll.claims.unwrap_or_default().into_iter();
     let (claims, claims_since) = claims.map(|(inode, since)| (inode.raw(), since)).unzip();
     wire::RecallsRequest {
         session: session.0,
+        group: put_group(group),
         epoch: poll.epoch,
         acknowledged: poll.acknowledged,
         given_up: poll.given_up,
@@ -149,18 +161,18 @@ impl PollHistory {
     }
 }
 
-/// Polls for recalls while the session has handles and owns the cache.
-pub(super) async fn wait_for_recalls<E: Env>(session: Weak<SessionShared<E>>) {
+/// Polls a group for recalls while the session has handles and owns the cache.
+pub(super) async fn wait_for_recalls<E: Env>(session: Weak<SessionShared<E>>, group: GroupId) {
     let mut history = PollHistory::default();
     loop {
         let Some(shared) = session.upgrade() else { return };
-        let Some(cache_owner) = shared.cache_owner.clone() else { return };
+        let Some(cache_owner) = shared.cache_of(group) else { return };
         let env = shared.env.clone();
         if env.buggify("recalls asked for late") {
             sleep(&env, BUGGIFY_DELAY).await;
         }
         let sent_at = env.clock().now();
-        let result = shared.poll(&cache_owner, &mut history).await;
+        let result = shared.poll(group, &cache_owner, &mut history).await;
         drop(shared);
         let wait = match result {
             PollResult::SessionLost => return,
@@ -174,15 +186,26 @@ pub(super) async fn wait_for_recalls<E: Env>(session: Weak<SessionShared<E>>) {
 }
 
 impl<E: Env> SessionShared<E> {
+    pub(super) fn cache_of(&self, group: GroupId) -> Option<CacheOwner> {
+        self.cache_owner.as_ref().map(|owner| owner.of(group))
+    }
+
+    /// The table of the group that owns the inode.
+    pub(super) fn cache_for(&self, inode: InodeId) -> Option<CacheOwner> {
+        self.cache_of(self.slots.owner_of(inode))
+    }
+
     pub(super) async fn query(
-        self: &Arc<Self>,
+        &self,
         caller: &Caller,
         query: &Query,
         cache_mode: CacheMode,
     ) -> Result<(Answered, Granted), ClientError> {
+        let slot = query.slot();
         let request = wire::QueryRequest {
             session: self.id.0,
-            slot: u32::from(query.slot().get()),
+            slot: u32::from(slot.get()),
+            group: 0,
             slot_table_version: 0,
             query: Some(query.into()),
             caller: write_caller(caller),
@@ -190,20 +213,23 @@ impl<E: Env> SessionShared<E> {
             attrs_wanted: cache_mode == CacheMode::Attributes,
             proofs: self.proofs.file_tags([query.inode()]),
         };
-        let call = self.call(|client, deadline| {
-            let request = request.clone();
+        let call = self.call_at(Target::Slot(slot), |client, deadline, group| {
+            let request = wire::QueryRequest { group: put_group(group), ..request.clone() };
             async move { client.query(&request, deadline).await }
         });
-        let reply = call.await?.reply;
+        let TimedReply { reply, group, .. } = call.await?;
         self.keep_proofs(reply.proofs);
         if reply.attach_wanted {
-            self.sync_holds(Some(AttachReason::Requested(reply.attach_term)));
+            self.sync_holds(group, Some(AttachReason::Requested(reply.attach_term)));
         }
-        Ok((answered(reply.outcome, reply.index)?, granted(reply.lease_epoch, reply.leased, reply.attrs)))
+        Ok((
+            answered(reply.outcome, group, reply.index)?,
+            granted(reply.lease_epoch, reply.leased, reply.attrs),
+        ))
     }
 
     pub(super) async fn query_cached(
-        self: &Arc<Self>,
+        &self,
         cache_owner: &CacheOwner,
         caller: &Caller,
         query: &Query,
@@ -225,7 +251,7 @@ impl<E: Env> SessionShared<E> {
     }
 
     /// Polls once and handles the recalls. The next poll acknowledges them.
-    async fn poll(self: &Arc<Self>, cache_owner: &CacheOwner, history: &mut PollHistory) -> PollResult {
+    async fn poll(&self, group: GroupId, cache_owner: &CacheOwner, history: &mut PollHistory) -> PollResult {
         let Some((mut poll, too_many_leases)) = cache_owner.poll(self.env.clock().now()) else {
             return PollResult::SessionLost;
         };
@@ -235,10 +261,10 @@ impl<E: Env> SessionShared<E> {
             (poll.epoch, poll.claims) = (0, None);
         }
         let epoch = poll.epoch;
-        let Ok((server, client)) = self.client() else { return PollResult::SessionLost };
-        let request = recalls_request(self.id, poll, &self.proofs);
+        let Ok((server, client)) = self.client(group) else { return PollResult::SessionLost };
+        let request = recalls_request(self.id, group, poll, &self.proofs);
         let sent_at = self.env.clock().now();
-        let rerouted = self.rerouted();
+        let rerouted = self.rerouted(group);
         // A deposed leader may hold the poll while its successor waits for this client.
         let deadline = sent_at + history.timeout(&server);
         let expiry = cache_owner.until().filter(|until| *until > sent_at);
@@ -247,9 +273,9 @@ impl<E: Env> SessionShared<E> {
             Either::Left((call, _)) => call,
             Either::Right(_) => return PollResult::PollAgain,
         };
-        match classify(call) {
+        match self.classify(call) {
             Attempt::Answered(reply) => {
-                self.lock().route.hit();
+                self.with_link(group, |link, _| link.route.hit());
                 *history = PollHistory { server: Some(server), timeouts: 0 };
                 let is_idle = reply.inodes.is_empty() && reply.epoch == epoch;
                 let recalls = PollReply {
@@ -263,10 +289,10 @@ impl<E: Env> SessionShared<E> {
                     sleep(&self.env, BUGGIFY_DELAY).await;
                 }
                 if reply.attach_term != 0 {
-                    self.sync_holds(Some(AttachReason::Requested(reply.attach_term)));
+                    self.sync_holds(group, Some(AttachReason::Requested(reply.attach_term)));
                 }
                 let invalidated = cache_owner.on_poll(sent_at, self.env.clock().now(), epoch, &recalls);
-                self.report_due_closes();
+                self.report_due_closes(cache_owner);
                 let renewal = (recalls.lease / 2).clamp(POLL_PAUSE, WRITE_BACK_MAX);
                 if recalls.epoch != epoch {
                     // The leader waits at most one lease duration for old leases.
@@ -288,7 +314,7 @@ impl<E: Env> SessionShared<E> {
                 history.server = None;
                 history.timeouts += u32::from(matches!(miss, Miss::Silent));
                 // Polls are cheap and sent one at a time, so they do not use the retry budget.
-                let wait = self.reroute(|inner| inner.route.miss(&server, miss, &mut inner.rng));
+                let wait = self.reroute(group, |link, rng| link.route.miss(&server, miss, rng));
                 // The kernel has to drop its pages when the leases end, also during the pause.
                 let next = self.env.clock().now() + wait.max(POLL_PAUSE);
                 self.env.clock().sleep_until(expiry.map_or(next, |until| until.min(next))).await;
@@ -296,14 +322,5 @@ impl<E: Env> SessionShared<E> {
                 PollResult::PollAgain
             }
         }
-    }
-
-    /// Resolves when the route switches to another server or the session is lost.
-    pub(super) fn rerouted(&self) -> oneshot::Receiver<()> {
-        let (sender, receiver) = oneshot::channel();
-        let mut inner = self.lock();
-        inner.rerouted.retain(|waiting| !waiting.is_canceled());
-        inner.rerouted.push(sender);
-        receiver
     }
 }

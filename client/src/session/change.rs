@@ -1,16 +1,17 @@
 //! One change, from the allocation of its sequence number to its reply.
 
 use super::holding::PendingCreate;
+use super::link::Target;
 use super::retry::RetryState;
 use super::{Answered, Hold, SessionShared, TimedReply, WITHOUT_LIMIT, answered, caching};
 use crate::cache::Granted;
 use crate::error::ClientError;
 use mooseng_core::env::{Clock, Env, sleep};
-use mooseng_core::id::InodeId;
+use mooseng_core::id::{GroupId, Slot};
 use mooseng_core::namespace::{Answer, Caller, Op};
 use mooseng_core::time::Instant;
 use mooseng_core::{plant, probe};
-use mooseng_net::convert::write_caller;
+use mooseng_net::convert::{put_group, write_caller};
 use mooseng_net::proto::metadata as wire;
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,6 +24,8 @@ const PAUSE_MAX: Duration = Duration::from_secs(2);
 pub struct NumberedChange<E: Env> {
     pub(super) shared: Arc<SessionShared<E>>,
     pub(super) sequence: u64,
+    /// Known once the change is sent.
+    pub(super) slot: Slot,
     keeps_number: bool,
     /// An attempt without a reply may have been applied.
     pub(super) uncertain: bool,
@@ -32,7 +35,7 @@ pub struct NumberedChange<E: Env> {
 
 impl<E: Env> NumberedChange<E> {
     pub(super) fn new(shared: Arc<SessionShared<E>>, sequence: u64, end: Instant) -> Self {
-        Self { shared, sequence, keeps_number: false, uncertain: false, end }
+        Self { shared, sequence, slot: Slot::default(), keeps_number: false, uncertain: false, end }
     }
 
     /// Returns the sequence number and pins it, even if the change is refused and retried.
@@ -82,7 +85,7 @@ impl<E: Env> NumberedChange<E> {
         op: &Op,
     ) -> Result<(Answered, Option<Hold<E>>), ClientError> {
         let shared = self.shared.clone();
-        let creating = PendingCreate::begin(&shared);
+        let creating = PendingCreate::begin(&shared, op);
         let result = self.send(caller, op, Some(&creating)).await;
         let hold = match &result {
             Ok((Answered { outcome: Ok(Answer::Attr(attr)), .. }, true)) => creating.created(attr.inode),
@@ -99,24 +102,29 @@ impl<E: Env> NumberedChange<E> {
         };
         if plant!("uncertain-create-released-late", hold.is_none(), false) {
             // The leader may have recorded the file as open.
-            shared.sync_holds(None);
+            shared.report_closes();
         }
         Ok((result?.0, hold))
     }
 
     /// Retries until a reply arrives. A change that certainly was not applied queues for a new sequence
-    /// number.
+    /// number. `leasing` is the group whose leases the request describes.
     async fn send_with_retries(
         &mut self,
         mut request: wire::MutateRequest,
+        leasing: GroupId,
     ) -> Result<TimedReply<wire::MutateReply>, ClientError> {
         let shared = self.shared.clone();
-        let mut retry = RetryState::new(&shared, self.end);
+        let mut retry = RetryState::new(&shared, Target::Slot(self.slot), self.end);
         loop {
             request.sequence = self.sequence;
             self.uncertain = retry.maybe_executed;
             request.uncertain = self.uncertain;
-            let attempt = retry.attempt(|client, deadline| {
+            let attempt = retry.attempt(|client, deadline, group| {
+                if group != leasing {
+                    (request.lease_epoch, request.given_up, request.dropped) = (0, 0, Vec::new());
+                }
+                request.group = put_group(group);
                 request.low_water = shared.lock().window.low_water();
                 let request = request.clone();
                 async move { client.mutate(&request, deadline).await }
@@ -139,10 +147,18 @@ impl<E: Env> NumberedChange<E> {
         creating: Option<&PendingCreate<E>>,
     ) -> Result<(Answered, bool), ClientError> {
         let (hold_number, hold_low_water) = creating.map_or((0, 0), PendingCreate::numbers);
-        let mut guard = caching::ChangeGuard::begin(&self.shared, op);
+        self.slot = op.slot();
+        let map = self.shared.slots.map();
+        let group = map.slots.owner(self.slot);
+        let slot = match op {
+            // The slot goes into the log. Released formats have the source's there.
+            Op::Rename { source_parent, .. } if map.slots.is_single() => source_parent.slot(),
+            _ => self.slot,
+        };
+        let mut guard = caching::ChangeGuard::begin(&self.shared, group, op);
         let mut request = wire::MutateRequest {
             session: self.shared.id.0,
-            slot: u32::from(op.inodes()[0].map_or_else(|| op.slot(), InodeId::slot).get()),
+            slot: u32::from(slot.get()),
             slot_table_version: 0,
             op: Some(op.into()),
             caller: write_caller(caller),
@@ -152,7 +168,7 @@ impl<E: Env> NumberedChange<E> {
             ..wire::MutateRequest::default()
         };
         guard.describe(&mut request);
-        let result = self.send_with_retries(request).await;
+        let result = self.send_with_retries(request, group).await;
         match &result {
             Err(ClientError::NotReached { .. } | ClientError::NoSpace { .. } | ClientError::StoreFirst) => {
                 guard.not_sent()
@@ -160,7 +176,7 @@ impl<E: Env> NumberedChange<E> {
             Err(ClientError::Unsupported { .. }) if !self.uncertain => guard.not_sent(),
             _ => {}
         }
-        let TimedReply { reply, attempts, .. } = result?;
+        let TimedReply { reply, group, attempts, .. } = result?;
         self.shared.keep_proofs(reply.proofs);
         if reply.pause_ms > 0 && !self.shared.is_recalled(op) {
             // Only the writer waits: the session's other changes continue.
@@ -168,7 +184,7 @@ impl<E: Env> NumberedChange<E> {
             self.release_number();
             sleep(&self.shared.env, Duration::from_millis(reply.pause_ms).min(PAUSE_MAX)).await;
         }
-        let answered = answered(reply.outcome, reply.index)?;
+        let answered = answered(reply.outcome, group, reply.index)?;
         // A retry may get an old cached reply, so ignore its leases.
         let mut granted = Granted::default();
         if attempts == 1 {

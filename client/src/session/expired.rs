@@ -1,24 +1,43 @@
 //! Finds the outcome of a change whose session expired before the reply arrived.
 
+use super::link::Target;
 use super::{Answered, NumberedChange, Session, answered};
 use crate::error::ClientError;
 use mooseng_core::env::Env;
+use mooseng_core::id::{SessionId, Slot};
 use mooseng_core::namespace::RequestFate;
 use mooseng_core::plant;
+use mooseng_net::convert::put_group;
 use mooseng_net::proto::metadata::{FindAnswerReply, FindAnswerRequest};
+
+/// A change that may have been applied under a lost session.
+#[derive(Clone, Copy)]
+pub(crate) struct Unanswered {
+    session: SessionId,
+    sequence: u64,
+    slot: Slot,
+}
 
 impl<E: Env> NumberedChange<E> {
     /// Ends a change that failed with [`ClientError::SessionLost`]. `None`: it certainly was not applied.
-    pub(crate) fn unanswered(self) -> Option<FindAnswerRequest> {
-        self.uncertain.then_some(FindAnswerRequest { session: self.shared.id.0, sequence: self.sequence })
+    pub(crate) fn unanswered(self) -> Option<Unanswered> {
+        self.uncertain.then_some(Unanswered {
+            session: self.shared.id,
+            sequence: self.sequence,
+            slot: self.slot,
+        })
     }
 }
 
 impl<E: Env> Session<E> {
     /// Queries the outcome of a change from an earlier session.
-    pub(crate) async fn find_answer(&self, request: FindAnswerRequest) -> Result<RequestFate, ClientError> {
-        let call =
-            self.shared.call(|client, deadline| async move { client.find_answer(&request, deadline).await });
+    pub(crate) async fn find_answer(&self, change: Unanswered) -> Result<RequestFate, ClientError> {
+        let call = self.shared.call_at(Target::Slot(change.slot), |client, deadline, group| {
+            let slot = (!self.shared.slots.map().slots.is_single()).then_some(change.slot.get().into());
+            let Unanswered { session, sequence, .. } = change;
+            let request = FindAnswerRequest { session: session.0, sequence, slot, group: put_group(group) };
+            async move { client.find_answer(&request, deadline).await }
+        });
         match call.await.map(|asked| asked.reply) {
             // An older server refuses the call.
             Ok(FindAnswerReply { known: false, .. })
@@ -30,7 +49,7 @@ impl<E: Env> Session<E> {
             Ok(FindAnswerReply { outcome: None, .. }) => Ok(RequestFate::NeverApplied),
             Ok(FindAnswerReply { outcome, index, proofs, .. }) => {
                 self.shared.keep_proofs(proofs);
-                answered(outcome, index)
+                answered(outcome, self.shared.group_at(Target::Slot(change.slot)), index)
                     .map(|Answered { outcome, .. }| RequestFate::Applied { outcome, index })
             }
             Err(error) => Err(error),

@@ -1,21 +1,23 @@
-//! Reports a session's open files to the leader, and reports them all again when the leader has lost the
-//! list.
+//! Reports a session's open files to the leaders of their groups, and reports them all again when a leader has
+//! lost the list.
 //!
 //! Destructors send nothing. A background task sends their releases and any unconfirmed ones. It starts on
 //! demand, at the latest with the next keep-alive.
 
 use super::caching::granted;
-use super::{Answered, Session, SessionShared, answered};
+use super::link::{GroupLink, Target};
+use super::{Answered, Inherited, Session, SessionShared, TimedReply, answered};
 use crate::cache::{CacheOwner, Granted};
 use crate::error::ClientError;
 use crate::holds::{Holds, Released};
 use mooseng_core::env::{Clock, Env, sleep};
-use mooseng_core::id::InodeId;
-use mooseng_core::namespace::{Access, Answer, Attr, Caller, Query, Refusal};
+use mooseng_core::id::{GroupId, InodeId};
+use mooseng_core::namespace::{Access, Answer, Attr, Caller, Op, Query, Refusal};
 use mooseng_core::plant;
-use mooseng_net::convert::write_caller;
+use mooseng_net::convert::{put_group, write_caller};
 use mooseng_net::proto::metadata::{self as wire, hold_request::What};
 use mooseng_net::proto::namespace as proto;
+use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -29,7 +31,7 @@ const BATCH_DELAY: Duration = Duration::from_millis(20);
 pub(super) enum AttachReason {
     /// The leader of this term requested it; 0 if the term is unknown.
     Requested(u64),
-    /// The files were opened under an earlier session.
+    /// The files were opened under an earlier session, or at an earlier owner of their slot.
     Unsolicited,
 }
 
@@ -106,8 +108,9 @@ pub(super) struct PendingCreate<E: Env> {
 }
 
 impl<E: Env> PendingCreate<E> {
-    pub(super) fn begin(shared: &Arc<SessionShared<E>>) -> Self {
-        let number = shared.holds().begin_create();
+    pub(super) fn begin(shared: &Arc<SessionShared<E>>, op: &Op) -> Self {
+        let [parent, _] = op.inodes();
+        let number = shared.holds().begin_create(parent.unwrap_or(InodeId::ROOT));
         Self { shared: shared.clone(), number, pending: true }
     }
 
@@ -172,9 +175,12 @@ impl<E: Env> Session<E> {
         // A delegation covers all handles of the file, and the leader may not know the others.
         let writes = writes || !self.shared.holds().is_read_only(inode);
         let open = wire::HoldOpen { inode: inode.raw(), access: u32::from(access.bits()), writes };
-        let pending = self.shared.cache_owner.as_ref().map(CacheOwner::begin_query);
-        let (answer, mut granted) =
-            self.shared.send_update(number, What::Open(open), write_caller(caller)).await?;
+        let cache_owner = self.shared.cache_for(inode);
+        let pending = cache_owner.as_ref().map(CacheOwner::begin_query);
+        let (answer, mut granted) = self
+            .shared
+            .send_update(Target::Slot(inode.slot()), number, What::Open(open), write_caller(caller))
+            .await?;
         if let Ok(Answer::Attr(attr)) = &answer.outcome {
             on_attr(attr);
         }
@@ -201,10 +207,10 @@ impl<E: Env> Session<E> {
         Ok((answer, Some(hold)))
     }
 
-    /// Releases a hold, and reports all closed files to the leader in the background.
+    /// Releases a hold, and reports all closed files to their leaders in the background.
     pub fn release(&self, hold: Hold<E>) {
         drop(hold);
-        self.shared.sync_holds(None);
+        self.shared.report_closes();
     }
 
     /// The table of open inodes, which later sessions share.
@@ -214,13 +220,11 @@ impl<E: Env> Session<E> {
 
     /// Opens a session to replace this lost one. Open files carry over if they still exist.
     pub async fn open_successor(&self) -> Result<Self, ClientError> {
-        let SessionShared { env, config, holds, proofs, .. } = &*self.shared;
+        let SessionShared { env, config, holds, proofs, slots, .. } = &*self.shared;
+        let inherited = Inherited { holds: holds.clone(), proofs: proofs.clone(), slots: slots.clone() };
         let cache = self.cache().cloned();
-        let session =
-            Self::open_with(env, config.clone(), (holds.clone(), proofs.clone()), cache, self.id()).await?;
-        if !self.shared.holds().is_empty() {
-            session.shared.sync_holds(Some(AttachReason::Unsolicited));
-        }
+        let session = Self::open_with(env, config.clone(), inherited, cache, self.id()).await?;
+        session.shared.attach_open_files(|_| true);
         Ok(session)
     }
 }
@@ -228,12 +232,13 @@ impl<E: Env> Session<E> {
 impl<E: Env> SessionShared<E> {
     /// Opens a file for reading without a request, if its last close is still deferred.
     fn reopen(&self, caller: &Caller, inode: InodeId, access: Access) -> Option<Answered> {
-        let cache_owner = self.cache_owner.as_ref()?;
+        let cache_owner = self.cache_for(inode)?;
         self.holds().reopen(inode, || cache_owner.reopen(caller, inode, access, self.env.clock().now()))
     }
 
     async fn send_update(
         &self,
+        target: Target,
         number: u64,
         what: What,
         caller: Option<proto::Caller>,
@@ -245,64 +250,92 @@ impl<E: Env> SessionShared<E> {
             What::Release(_) => &[],
         };
         let proofs = self.proofs.file_tags(named.iter().copied().filter_map(InodeId::from_raw));
-        let mut request =
-            wire::HoldRequest { session: self.id.0, number, low_water: 0, what: Some(what), caller, proofs };
-        let call = self.call(|client, deadline| {
+        let mut request = wire::HoldRequest {
+            session: self.id.0,
+            number,
+            low_water: 0,
+            what: Some(what),
+            caller,
+            proofs,
+            group: 0,
+        };
+        let call = self.call_at(target, |client, deadline, group| {
+            request.group = put_group(group);
             request.low_water = self.holds().low_water();
             let request = request.clone();
             async move { client.hold(&request, deadline).await }
         });
-        let reply = call.await?.reply;
+        let TimedReply { reply, group, .. } = call.await?;
         drop(guard);
         let mut granted = granted(reply.lease_epoch, reply.leased, Vec::new());
         granted.delegation = Some(reply.delegated);
-        Ok((answered(reply.outcome, reply.index)?, granted))
+        Ok((answered(reply.outcome, group, reply.index)?, granted))
     }
 
     /// Reports the deferred closes whose leases have ended.
-    pub(super) fn report_due_closes(self: &Arc<Self>) {
-        let due = self.cache_owner.as_ref().map(CacheOwner::take_due_closes).unwrap_or_default();
+    pub(super) fn report_due_closes(&self, cache_owner: &CacheOwner) {
+        let due = cache_owner.take_due_closes();
         if plant!("deferred-close-never-reported", !due.is_empty(), false) {
             due.into_iter().for_each(|inode| self.holds().end_deferred(inode));
-            self.sync_holds(None);
+            self.report_closes();
         }
     }
 
-    /// Starts the task that sends pending releases and, if needed, the list of open files. At most one runs
-    /// at a time.
-    pub(super) fn sync_holds(self: &Arc<Self>, attach_wanted: Option<AttachReason>) {
-        if let (Some(AttachReason::Requested(term)), Some(cache_owner)) = (attach_wanted, &self.cache_owner) {
+    /// Starts to send the pending releases of all groups in use.
+    pub(super) fn report_closes(&self) {
+        self.groups_in_use().into_iter().for_each(|group| self.sync_holds(group, None));
+    }
+
+    /// Reports the open files to those of their groups that `is_unaware` selects.
+    pub(super) fn attach_open_files(&self, is_unaware: impl Fn(&GroupId) -> bool) {
+        let groups: BTreeSet<GroupId> =
+            self.holds().in_use().map(|inode| self.slots.owner_of(inode)).collect();
+        for group in groups.into_iter().filter(is_unaware) {
+            self.sync_holds(group, Some(AttachReason::Unsolicited));
+        }
+    }
+
+    fn has_update(&self, group: GroupId, link: &GroupLink) -> bool {
+        link.attach_wanted.is_some() || self.holds().has_pending_release(self.slots.owned_by(group))
+    }
+
+    /// Starts the task that sends a group its pending releases and, if needed, the list of open files. At most one
+    /// runs at a time for each group.
+    pub(super) fn sync_holds(&self, group: GroupId, attach_wanted: Option<AttachReason>) {
+        let Some(shared) = self.this.upgrade() else { return };
+        if let (Some(AttachReason::Requested(term)), Some(cache_owner)) =
+            (attach_wanted, self.cache_of(group))
+        {
             cache_owner.set_unattached_term(term);
         }
-        {
-            let inner = &mut *self.lock();
-            inner.attach_wanted = attach_wanted.or(inner.attach_wanted);
-            if inner.syncing_holds || !(inner.attach_wanted.is_some() || self.holds().has_pending_release()) {
-                return;
-            }
-            inner.syncing_holds = true;
+        let starts = self.with_link(group, |link, _| {
+            link.attach_wanted = attach_wanted.or(link.attach_wanted);
+            self.has_update(group, link) && !std::mem::replace(&mut link.syncing_holds, true)
+        });
+        if !starts {
+            return;
         }
-        let shared = self.clone();
         self.env.spawn("session catches up", async move {
             if attach_wanted.is_none() {
                 // Batch consecutive closes.
                 sleep(&shared.env, BATCH_DELAY).await;
             }
             for _ in 0..ATTACH_TRIES_MAX {
-                if !shared.sync_holds_once().await {
+                if !shared.sync_holds_once(group).await {
                     break;
                 }
             }
-            shared.lock().syncing_holds = false;
+            shared.with_link(group, |link, _| link.syncing_holds = false);
         });
     }
 
     /// Sends one round of updates. Returns true if it succeeded and more are pending.
-    async fn sync_holds_once(&self) -> bool {
-        let attach = std::mem::take(&mut self.lock().attach_wanted);
+    async fn sync_holds_once(&self, group: GroupId) -> bool {
+        let (attach, target) =
+            (self.with_link(group, |link, _| link.attach_wanted.take()), Target::Group(group));
         let mut succeeded = true;
         if let Some(reason) = attach {
-            let (number, inodes, writes) = self.holds().attach();
+            let (number, inodes, writes) = self.holds().attach(self.slots.owned_by(group));
             let raw = |inodes: Vec<InodeId>| inodes.into_iter().map(InodeId::raw).collect();
             let (inodes, writes) = (raw(inodes), raw(writes));
             let (term, unsolicited) = match reason {
@@ -310,24 +343,25 @@ impl<E: Env> SessionShared<E> {
                 AttachReason::Unsolicited => (0, true),
             };
             let attach = wire::HoldAttach { inodes, term, unsolicited, writes };
-            let answer = self.send_update(number, What::Attach(attach), None).await;
+            let answer = self.send_update(target, number, What::Attach(attach), None).await;
             if matches!(&answer, Ok((answer, _)) if answer.outcome == Err(Refusal::Conflict)) {
-                self.lock().attach_wanted.get_or_insert(reason);
+                self.with_link(group, |link, _| link.attach_wanted = link.attach_wanted.or(Some(reason)));
             }
             succeeded &= answer.is_ok();
         }
-        let released = self.holds().release();
+        let released = self.holds().release(self.slots.owned_by(group));
         if let Some(released) = released {
-            let (number, made) = (released.number, released.created.clone());
+            let (number, made) = (released.number, released.created.keys().copied().collect());
             let inodes = released.inodes.iter().map(|inode| inode.raw()).collect();
             let mut guard = ReleaseGuard { shared: self, released };
-            let answer =
-                self.send_update(number, What::Release(wire::HoldRelease { inodes, made }), None).await;
+            let answer = self
+                .send_update(target, number, What::Release(wire::HoldRelease { inodes, made }), None)
+                .await;
             if answer.is_ok() {
                 self.holds().confirmed(&std::mem::take(&mut guard.released));
             }
             succeeded &= answer.is_ok();
         }
-        succeeded && (self.lock().attach_wanted.is_some() || self.holds().has_pending_release())
+        succeeded && self.with_link(group, |link, _| self.has_update(group, link))
     }
 }

@@ -1,13 +1,19 @@
-//! The task that renews a session.
+//! The task that renews a session at the root group, and the tasks that keep it known to the other groups.
 
 use super::holding::AttachReason;
+use super::link::Target;
 use super::{SessionShared, TimedReply};
 use crate::error::ClientError;
 use mooseng_core::env::{Env, sleep};
+use mooseng_core::id::GroupId;
 use mooseng_core::plant;
+use mooseng_net::convert::put_group;
 use mooseng_net::proto::metadata as wire;
 use std::sync::Weak;
 use std::time::Duration;
+
+/// How often a session without a cache asks a group whether it wants the list of open files.
+const CHECK_IN_PAUSE: Duration = Duration::from_secs(5);
 
 /// Keeps the session alive until its last handle is dropped or it is lost. Renews three times per lifetime,
 /// to tolerate two lost replies in a row.
@@ -30,7 +36,8 @@ pub(super) async fn run<E: Env>(session: Weak<SessionShared<E>>, mut lifetime: D
         }
         let Some(shared) = session.upgrade() else { return };
         let client = shared.config.client.as_ref().filter(|_| !is_client_known).cloned();
-        let request = &wire::KeepAliveRequest { session: shared.id.0, client };
+        let slot_map_version = shared.slots.map().version;
+        let request = &wire::KeepAliveRequest { session: shared.id.0, client, slot_map_version, group: 0 };
         let reply =
             shared.call(|client, deadline| async move { client.keep_alive(request, deadline).await }).await;
         has_failed = reply.is_err();
@@ -40,7 +47,8 @@ pub(super) async fn run<E: Env>(session: Weak<SessionShared<E>>, mut lifetime: D
                 owes_client = is_client_known && !reply.client_known && shared.config.client.is_some();
                 is_client_known = reply.client_known;
                 shared.lock().granted(at, lifetime);
-                shared.sync_holds(reply.attach_wanted.then_some(AttachReason::Requested(reply.attach_term)));
+                shared.on_alive(GroupId::ROOT, reply);
+                shared.report_closes();
             }
             Err(ClientError::SessionLost) => return,
             Err(_) => {}
@@ -48,11 +56,47 @@ pub(super) async fn run<E: Env>(session: Weak<SessionShared<E>>, mut lifetime: D
     }
 }
 
-/// Keeps the connections to the leader's possible successors open.
+/// Lets a new leader of a group other than the root group ask for the open files. With a cache, the polls do that.
+pub(super) async fn check_in<E: Env>(session: Weak<SessionShared<E>>, group: GroupId) {
+    while let Some(env) = session.upgrade().map(|shared| shared.env.clone()) {
+        sleep(&env, CHECK_IN_PAUSE).await;
+        let Some(shared) = session.upgrade() else { return };
+        let slot_map_version = shared.slots.map().version;
+        let request = &wire::KeepAliveRequest {
+            session: shared.id.0,
+            client: None,
+            slot_map_version,
+            group: put_group(group),
+        };
+        let call = shared.call_at(Target::Group(group), |client, deadline, _| async move {
+            client.keep_alive(request, deadline).await
+        });
+        match call.await {
+            Ok(TimedReply { reply, .. }) => shared.on_alive(group, reply),
+            Err(ClientError::SessionLost) => return,
+            Err(_) => {}
+        }
+    }
+}
+
+impl<E: Env> SessionShared<E> {
+    fn on_alive(&self, group: GroupId, reply: wire::KeepAliveReply) {
+        if let Some(map) = reply.slot_map {
+            // A malformed map changes nothing, and hints still lead to every slot.
+            let _ = self.learn(|known| known.merge(map));
+        }
+        self.sync_holds(group, reply.attach_wanted.then_some(AttachReason::Requested(reply.attach_term)));
+    }
+}
+
+/// Keeps the connections to the leaders' possible successors open.
 fn connect_ahead<E: Env>(shared: &SessionShared<E>) {
     let mut inner = shared.lock();
-    let leader = inner.route.current().clone();
-    for server in inner.route.members().to_vec().iter().filter(|server| **server != leader) {
+    let routes = inner.links.values().map(|link| &link.route);
+    let followers =
+        routes.flat_map(|route| route.members().iter().filter(move |server| *server != route.current()));
+    let followers: Vec<_> = followers.cloned().collect();
+    for server in &followers {
         shared.channel(&mut inner, server).keep_open();
     }
 }

@@ -1,12 +1,13 @@
 //! Waiting for a file lock in the leader's queue.
 
-use super::retry::{Attempt, classify};
+use super::retry::Attempt;
 use super::{Session, SessionShared, answered};
 use crate::error::ClientError;
 use futures::future::{Either, select};
 use mooseng_core::env::{Clock, Env, sleep};
-use mooseng_core::id::InodeId;
+use mooseng_core::id::{GroupId, InodeId};
 use mooseng_core::namespace::{FileLock, Outcome, Refusal};
+use mooseng_net::convert::put_group;
 use mooseng_net::proto::metadata as wire;
 use std::pin::pin;
 use std::time::Duration;
@@ -27,11 +28,14 @@ impl<E: Env> Session<E> {
     ) -> Result<Outcome, ClientError> {
         let (session, lock) = (self.id().0, Some(lock.into()));
         let proofs = self.shared.proofs.file_tags([inode]);
-        let request = wire::WaitForLockRequest { session, number, inode: inode.raw(), lock, proofs };
+        let mut request =
+            wire::WaitForLockRequest { session, number, inode: inode.raw(), lock, proofs, group: 0 };
         let env = &self.shared.env;
         loop {
             let sent_at = env.clock().now();
-            match self.shared.poll_lock(&request).await? {
+            let group = self.shared.slots.owner_of(inode);
+            request.group = put_group(group);
+            match self.shared.poll_lock(group, &request).await? {
                 Some(Err(Refusal::Locked)) | None => {}
                 Some(outcome) => return Ok(outcome),
             }
@@ -45,19 +49,23 @@ impl<E: Env> Session<E> {
 
 impl<E: Env> SessionShared<E> {
     /// `None`: this server did not reply; try again.
-    async fn poll_lock(&self, request: &wire::WaitForLockRequest) -> Result<Option<Outcome>, ClientError> {
-        let (server, client) = self.client()?;
-        let rerouted = self.rerouted();
+    async fn poll_lock(
+        &self,
+        group: GroupId,
+        request: &wire::WaitForLockRequest,
+    ) -> Result<Option<Outcome>, ClientError> {
+        let (server, client) = self.client(group)?;
+        let rerouted = self.rerouted(group);
         let deadline = self.env.clock().now() + CALL_TIMEOUT;
         let call = match select(pin!(client.wait_for_lock(request, deadline)), rerouted).await {
             Either::Left((call, _)) => call,
             // A new leader does not inherit the wait queues.
             Either::Right(_) => return Ok(None),
         };
-        match classify(call) {
+        match self.classify(call) {
             Attempt::Answered(reply) => {
-                self.lock().route.hit();
-                Ok(Some(answered(reply.outcome, 0)?.outcome))
+                self.with_link(group, |link, _| link.route.hit());
+                Ok(Some(answered(reply.outcome, group, 0)?.outcome))
             }
             Attempt::Fatal(error) => {
                 if error == ClientError::SessionLost {
@@ -70,7 +78,7 @@ impl<E: Env> SessionShared<E> {
                 Ok(None)
             }
             Attempt::Missed { miss, .. } => {
-                let wait = self.reroute(|inner| inner.route.miss(&server, miss, &mut inner.rng));
+                let wait = self.reroute(group, |link, rng| link.route.miss(&server, miss, rng));
                 sleep(&self.env, wait.max(PAUSE)).await;
                 Ok(None)
             }

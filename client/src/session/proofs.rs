@@ -2,6 +2,7 @@
 //!
 //! Tags do not expire, so a session's successor inherits them. An expired capability is requested again.
 
+use super::link::Target;
 use super::{Session, SessionShared};
 use crate::error::ClientError;
 use mooseng_core::capability::{PartAccess, PartRight, Tagged};
@@ -10,6 +11,7 @@ use mooseng_core::export::Export;
 use mooseng_core::id::{InodeId, ServerId, SliceId};
 use mooseng_core::namespace::{Caller, Op};
 use mooseng_core::plant;
+use mooseng_net::convert::put_group;
 use mooseng_net::proto::exports::{ExportsClient, GetCapabilityRequest, Proofs};
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -158,16 +160,21 @@ impl<E: Env> Session<E> {
 
     /// Requests a capability. `None`: the slice is not pending for this session, or its tag is missing.
     pub(crate) async fn fetch_capability(&self, access: PartAccess) -> Result<Option<u64>, ClientError> {
-        let request = &GetCapabilityRequest {
+        let request = GetCapabilityRequest {
             session: self.shared.id.0,
             slice: access.slice.raw(),
             server: access.server.0,
             write: access.right == PartRight::Write,
             proofs: self.shared.proofs.tags([Tagged::Slice(access.slice)]),
+            group: 0,
         };
-        let call = self.shared.call(|client, deadline| async move {
-            ExportsClient::new(client.channel().clone()).get_capability(request, deadline).await
-        });
+        let call =
+            self.shared.call_at(Target::Slot(access.slice.slot()), |client, deadline, group| {
+                let request = GetCapabilityRequest { group: put_group(group), ..request.clone() };
+                async move {
+                    ExportsClient::new(client.channel().clone()).get_capability(&request, deadline).await
+                }
+            });
         let reply = call.await?.reply;
         self.shared.keep_proofs(reply.proofs);
         self.shared.proofs.lock().capabilities.new.extend(reply.capability.map(|mac| (access, mac)));

@@ -1,13 +1,15 @@
 //! Attempts of one call at one server after another, and the meaning of their failures.
 
+use super::link::Target;
 use super::{SessionShared, TimedReply};
 use crate::error::{ClientError, is_unsupported};
 use mooseng_core::env::{Address, Clock, Env, sleep};
+use mooseng_core::id::GroupId;
 use mooseng_core::time::Instant;
 use mooseng_core::{plant, probe};
 use mooseng_net::proto::metadata::MetadataClient;
 use mooseng_net::rpc::route::Miss;
-use mooseng_net::rpc::{CallError, Code, REMOVED};
+use mooseng_net::rpc::{CallError, Code, REMOVED, Status};
 use std::time::Duration;
 
 /// Min time per attempt when the remaining time is split among the servers.
@@ -16,6 +18,7 @@ const ATTEMPT_MIN: Duration = Duration::from_millis(50);
 /// The retry state of one call, which tries one server after another.
 pub(super) struct RetryState<'a, E: Env> {
     shared: &'a SessionShared<E>,
+    target: Target,
     end: Instant,
     pub(super) attempts: u32,
     /// Some attempt may have been executed. Later attempts never clear this.
@@ -26,16 +29,16 @@ pub(super) struct RetryState<'a, E: Env> {
 }
 
 impl<'a, E: Env> RetryState<'a, E> {
-    pub(super) fn new(shared: &'a SessionShared<E>, end: Instant) -> Self {
-        shared.lock().budget.tried();
+    pub(super) fn new(shared: &'a SessionShared<E>, target: Target, end: Instant) -> Self {
+        shared.with_link(shared.group_at(target), |link, _| link.budget.tried());
         let last = "no attempt was made".to_owned();
-        Self { shared, end, attempts: 0, maybe_executed: false, was_refused: false, last }
+        Self { shared, target, end, attempts: 0, maybe_executed: false, was_refused: false, last }
     }
 
     /// Makes one attempt. On a retryable failure, backs off and returns `None`.
     pub(super) async fn attempt<T, F>(
         &mut self,
-        call: impl FnOnce(MetadataClient<E>, Instant) -> F,
+        call: impl FnOnce(MetadataClient<E>, Instant, GroupId) -> F,
     ) -> Result<Option<TimedReply<T>>, ClientError>
     where
         F: Future<Output = Result<T, CallError>> + Send,
@@ -50,17 +53,19 @@ impl<'a, E: Env> RetryState<'a, E> {
                 false => ClientError::NotReached { last },
             });
         }
-        let (server, client) = shared.client()?;
+        let group = shared.group_at(self.target);
+        let (server, client) = shared.client(group)?;
         // Leave enough time to try every server.
-        let share = self.end.since(now) / shared.lock().route.members().len() as u32;
+        let share =
+            self.end.since(now) / shared.with_link(group, |link, _| link.route.members().len()) as u32;
         let max = shared.config.attempt_timeout;
         let limit = plant!("attempt-leaves-others-no-time", max.min(share.max(ATTEMPT_MIN)), max);
         let deadline = self.end.min(now + limit);
-        let wait = match classify(call(client, deadline).await) {
+        let wait = match shared.classify(call(client, deadline, group).await) {
             Attempt::Answered(reply) => {
-                shared.lock().route.hit();
+                shared.with_link(group, |link, _| link.route.hit());
                 shared.config.silence.on_reply();
-                return Ok(Some(TimedReply { reply, at: now, attempts: self.attempts }));
+                return Ok(Some(TimedReply { reply, group, at: now, attempts: self.attempts }));
             }
             Attempt::Fatal(error) => {
                 if error == ClientError::SessionLost {
@@ -73,7 +78,7 @@ impl<'a, E: Env> RetryState<'a, E> {
             Attempt::NoSpace(why) => {
                 probe!("no space for the retry of an uncertain change");
                 self.last = format!("{server}: {why}");
-                self.pause(&server, Miss::Overloaded)
+                self.pause(group, &server, Miss::Overloaded)
             }
             Attempt::Missed { miss, why, maybe_executed } => {
                 self.last = format!("{server}: {why}");
@@ -82,7 +87,7 @@ impl<'a, E: Env> RetryState<'a, E> {
                 }
                 let earlier = plant!("refusal-clears-uncertain-attempt", self.maybe_executed, false);
                 self.maybe_executed = earlier || maybe_executed;
-                self.pause(&server, miss)
+                self.pause(group, &server, miss)
             }
         };
         // A change must not block the window beyond its deadline.
@@ -96,14 +101,14 @@ impl<'a, E: Env> RetryState<'a, E> {
     /// How long to wait before the next attempt.
     ///
     /// A call that is refused repeatedly leaves the last retry tokens to other calls. Otherwise one commit that waits
-    /// for space would delay every retry of the session.
-    fn pause(&mut self, server: &Address, miss: Miss) -> Duration {
+    /// for space would delay every retry in its group.
+    fn pause(&mut self, group: GroupId, server: &Address, miss: Miss) -> Duration {
         let is_refused_again = miss == Miss::Overloaded && std::mem::replace(&mut self.was_refused, true);
-        self.shared.reroute(|inner| {
-            if is_refused_again && inner.budget.is_low() {
-                return inner.route.long_wait(&mut inner.rng);
+        self.shared.reroute(group, |link, rng| {
+            if is_refused_again && link.budget.is_low() {
+                return link.route.long_wait(rng);
             }
-            inner.route.pause(server, miss, &mut inner.budget, &mut inner.rng)
+            link.route.pause(server, miss, &mut link.budget, rng)
         })
     }
 }
@@ -122,7 +127,26 @@ pub(super) enum Attempt<T> {
     Fatal(ClientError),
 }
 
-pub(super) fn classify<T>(result: Result<T, CallError>) -> Attempt<T> {
+impl<E: Env> SessionShared<E> {
+    /// Classifies a result, and learns from it if it says where a slot is.
+    pub(super) fn classify<T>(&self, result: Result<T, CallError>) -> Attempt<T> {
+        let Err(CallError::Status(status @ Status { code: Code::WrongGroup, owner: Some(hint), .. })) =
+            &result
+        else {
+            return classify(result);
+        };
+        let miss = match self.learn(|map| map.follow((**hint).clone())) {
+            // The server is right, so its group's route stays. The next attempt goes to the new owner.
+            Ok(true) => Miss::Overloaded,
+            // The server's map may be outdated.
+            Ok(false) => Miss::NotLeader(None),
+            Err(error) => return Attempt::Fatal(error),
+        };
+        Attempt::Missed { miss, why: status.to_string(), maybe_executed: false }
+    }
+}
+
+fn classify<T>(result: Result<T, CallError>) -> Attempt<T> {
     let error = match result {
         Ok(reply) => return Attempt::Answered(reply),
         Err(error) => error,

@@ -18,7 +18,6 @@ use futures::future::{BoxFuture, join, ready};
 use mooseng_client::cache::{CacheListener, INVALIDATE_TIMEOUT, Invalidation};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{AclKind, Attr, Name};
-use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
@@ -206,8 +205,7 @@ impl CacheListener for Kernel {
         let now = Instant::now();
         let stale = match invalidation {
             Invalidation::Inodes(inodes) => self.lock().take(&inodes, now),
-            Invalidation::Everything => self.lock().take_all_but(&BTreeSet::new(), now),
-            Invalidation::AllBut(kept) => self.lock().take_all_but(&kept, now),
+            many => self.lock().take_if(|inode| many.covers(inode), now),
         };
         let Some(notifier) = self.notifier.get().filter(|_| !stale.is_empty()).cloned() else {
             return ready(()).boxed();

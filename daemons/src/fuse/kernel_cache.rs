@@ -146,15 +146,15 @@ impl KernelCache {
         stale
     }
 
-    /// Removes and returns all names, and the attributes and pages of inodes not in `kept`.
-    pub(super) fn take_all_but(&mut self, kept: &BTreeSet<InodeId>, now: Instant) -> StaleItems {
+    /// Removes and returns the attributes, names and pages of the inodes that `is_stale` selects.
+    pub(super) fn take_if(&mut self, is_stale: impl Fn(InodeId) -> bool, now: Instant) -> StaleItems {
         let mut stale = StaleItems::default();
         let inodes: Vec<InodeId> =
-            self.attributes.keys().chain(&self.acls).copied().filter(|inode| !kept.contains(inode)).collect();
+            self.attributes.keys().chain(&self.acls).copied().filter(|inode| is_stale(*inode)).collect();
         inodes.into_iter().for_each(|inode| self.take_attributes_of(inode, now, &mut stale));
-        let parents: Vec<InodeId> = self.names.keys().copied().collect();
+        let parents: Vec<InodeId> = self.names.keys().copied().filter(|inode| is_stale(*inode)).collect();
         parents.into_iter().for_each(|parent| self.take_names_of(parent, now, &mut stale));
-        stale.contents = self.contents.extract_if(.., |inode| !kept.contains(inode)).collect();
+        stale.contents = self.contents.extract_if(.., |inode| is_stale(*inode)).collect();
         stale
     }
 
@@ -205,7 +205,7 @@ mod tests {
         assert!(cache.take(&[inode(1)], later).is_empty());
         cache.attributes(inode(3), later, SECOND);
         assert_eq!(cache.take_attributes(&[inode(3), inode(2)], later), [inode(3)]);
-        let all = cache.take_all_but(&BTreeSet::new(), later);
+        let all = cache.take_if(|_| true, later);
         assert_eq!((all.names, all.is_fresh), (vec![(inode(2), "c".into())], false));
         assert_eq!(cache.count, 0);
     }
@@ -215,8 +215,8 @@ mod tests {
         let (mut cache, now) = (KernelCache::default(), Instant::now());
         (1..4).for_each(|raw| cache.contents(inode(raw)));
         assert_eq!(cache.take(&[inode(2), inode(9)], now).contents, [inode(2)]);
-        assert_eq!(cache.take_all_but(&BTreeSet::new(), now).contents, [inode(1), inode(3)]);
-        assert!(cache.take_all_but(&BTreeSet::new(), now).is_empty());
+        assert_eq!(cache.take_if(|_| true, now).contents, [inode(1), inode(3)]);
+        assert!(cache.take_if(|_| true, now).is_empty());
     }
 
     #[test]
@@ -226,17 +226,17 @@ mod tests {
         assert!(cache.acl(inode(1)) && cache.acl(inode(2)));
         let later = start + 2 * SECOND;
         assert_eq!(cache.take(&[inode(1), inode(3)], later).attributes, [inode(1)]);
-        assert_eq!(cache.take_all_but(&BTreeSet::new(), later).attributes, [inode(2)]);
-        assert!(cache.take_all_but(&BTreeSet::new(), later).is_empty());
+        assert_eq!(cache.take_if(|_| true, later).attributes, [inode(2)]);
+        assert!(cache.take_if(|_| true, later).is_empty());
     }
 
     #[test]
     fn recent_replies_are_fresh() {
         let (mut cache, start) = (KernelCache::default(), Instant::now());
         cache.name(inode(1), "a".into(), start, SECOND);
-        assert!(cache.take_all_but(&BTreeSet::new(), start + IN_FLIGHT_MAX / 2).is_fresh);
+        assert!(cache.take_if(|_| true, start + IN_FLIGHT_MAX / 2).is_fresh);
         cache.name(inode(1), "a".into(), start, SECOND);
-        assert!(!cache.take_all_but(&BTreeSet::new(), start + IN_FLIGHT_MAX).is_fresh);
+        assert!(!cache.take_if(|_| true, start + IN_FLIGHT_MAX).is_fresh);
     }
 
     #[test]

@@ -212,7 +212,8 @@ impl<E: Env> Exports<E> for ExportsService<E> {
             (convert::session("session", request.session)?, convert::slice("slice", request.slice)?);
         let right = if request.write { PartRight::Write } else { PartRight::Read };
         let read = ReadRequest::Capability { slice, right };
-        match self.server.read(session, read, Some(requester.clone())).await?.0 {
+        let group = self.server.owning_group(request.group, || slice.slot())?;
+        match super::metadata::read_at(group, session, read, Some(requester.clone())).await?.0 {
             ReadReply::Outcome(Ok(_), ..) => {
                 let (capability, proofs) =
                     requester.capability(PartAccess { slice, server: ServerId(request.server), right });

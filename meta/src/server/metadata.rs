@@ -4,6 +4,7 @@ use super::MetaServer;
 use super::exports::{no_export, requester};
 use crate::command::{CommandKind, Reply};
 use crate::exports::Requester;
+use crate::files::FileServiceHandle;
 use crate::files::clients::ClientRecord;
 use crate::files::leases::Grant;
 use crate::files::lock_waits::WaitRequest;
@@ -31,25 +32,26 @@ pub(super) struct MetadataService<E: Env> {
     pub(super) server: Arc<MetaServer<E>>,
 }
 
-impl<E: Env> MetaServer<E> {
-    /// Sends a read to the group. Returns its reply, and the term for which the session must attach (0 if none).
-    pub(super) async fn read(
-        &self,
-        session: SessionId,
-        request: ReadRequest,
-        requester: Option<Arc<Requester>>,
-    ) -> Result<(ReadReply, u64), Status> {
-        Ok(match self.group()?.read_as(session, request, requester).await? {
-            ReadReply::Unattached(reply, term) => (*reply, term),
-            reply => (reply, 0),
-        })
-    }
+/// Sends a read to a group. Returns its reply, and the term for which the session must attach (0 if none).
+pub(super) async fn read_at(
+    group: FileServiceHandle,
+    session: SessionId,
+    request: ReadRequest,
+    requester: Option<Arc<Requester>>,
+) -> Result<(ReadReply, u64), Status> {
+    Ok(match group.read_as(session, request, requester).await? {
+        ReadReply::Unattached(reply, term) => (*reply, term),
+        reply => (reply, 0),
+    })
 }
 
 impl<E: Env> MetadataService<E> {
     /// Checks that a mount or a worker may open a session.
     async fn admit(&self, call: &Call, requester: &Arc<Requester>) -> Result<(), Status> {
-        match self.server.read(SessionId(0), ReadRequest::Admit, Some(requester.clone())).await?.0 {
+        match read_at(self.server.group()?, SessionId(0), ReadRequest::Admit, Some(requester.clone()))
+            .await?
+            .0
+        {
             ReadReply::Outcome(Ok(_), ..) => Ok(()),
             ReadReply::Outcome(Err(_), ..) => Err(Status::overloaded("the principal has too many sessions")),
             _ => Err(no_export(call)),
@@ -130,7 +132,8 @@ impl<E: Env> Metadata<E> for MetadataService<E> {
                 self.describe(session, call, request.client);
                 let lifetime_ms = milliseconds(self.server.config.files.session_lifetime);
                 let export = requester.and_then(|requester| requester.export()).as_ref().map(Into::into);
-                Ok(OpenSessionReply { session: session.0, lifetime_ms, index, export })
+                let slot_map = self.server.slot_map().newer_than(0);
+                Ok(OpenSessionReply { session: session.0, lifetime_ms, index, export, slot_map })
             }
             (reply, _) => Err(refused(&reply)),
         }
@@ -138,12 +141,20 @@ impl<E: Env> Metadata<E> for MetadataService<E> {
 
     async fn keep_alive(&self, call: Call, request: KeepAliveRequest) -> Result<KeepAliveReply, Status> {
         let session = convert::session("session", request.session)?;
-        match self.server.read(session, ReadRequest::KeepAlive, requester(&call, None)?).await? {
+        let (requester, group) = (requester(&call, None)?, self.server.named_group(request.group)?);
+        match read_at(group, session, ReadRequest::KeepAlive, requester).await? {
             (ReadReply::Alive { lifetime, is_client_known }, attach_term) => {
                 let client_known = is_client_known || request.client.is_some();
                 self.describe(session, call, request.client);
                 let lifetime_ms = milliseconds(lifetime);
-                Ok(KeepAliveReply { lifetime_ms, attach_wanted: attach_term != 0, attach_term, client_known })
+                let slot_map = self.server.slot_map().newer_than(request.slot_map_version);
+                Ok(KeepAliveReply {
+                    lifetime_ms,
+                    attach_wanted: attach_term != 0,
+                    attach_term,
+                    client_known,
+                    slot_map,
+                })
             }
             _ => Err(unknown_session()),
         }
@@ -168,6 +179,7 @@ impl<E: Env> Metadata<E> for MetadataService<E> {
         // Any other change would open an existing file for writing, without a check.
         let may_open = requester.is_none() || matches!(op, Op::Create { .. });
         let session = convert::session("session", request.session)?;
+        let group = self.server.owning_group(request.group, || op.slot());
         let kind = CommandKind::Mutate {
             session,
             sequence: convert::count("sequence", request.sequence)?,
@@ -187,7 +199,7 @@ impl<E: Env> Metadata<E> for MetadataService<E> {
         };
         let update = OpenUpdate { session, number: request.hold_number, low_water: request.hold_low_water };
         let open = (may_open && request.hold_number != 0).then_some(update);
-        match self.server.group()?.change(kind, client, open).await? {
+        match group?.change(kind, client, open).await? {
             ChangeReply { reply: Reply::Outcome { outcome, index }, granted, held, pause, .. } => {
                 let (lease_epoch, leased) = leased(&granted);
                 let attrs = granted.attrs.iter().map(Into::into).collect();
@@ -213,7 +225,11 @@ impl<E: Env> Metadata<E> for MetadataService<E> {
     async fn find_answer(&self, call: Call, request: FindAnswerRequest) -> Result<FindAnswerReply, Status> {
         let session = convert::session("session", request.session)?;
         let requester = requester(&call, None)?;
-        Ok(match self.server.group()?.find_answer(session, request.sequence, requester.clone()).await? {
+        let group = match request.slot.map(|slot| convert::slot("slot", slot)).transpose()? {
+            Some(slot) => self.server.owning_group(request.group, || slot)?,
+            None => self.server.named_group(request.group)?,
+        };
+        Ok(match group.find_answer(session, request.sequence, requester.clone()).await? {
             RequestFate::Applied { outcome, index } => {
                 let proofs = requester.and_then(|requester| requester.prove_reply(&outcome, &[]));
                 FindAnswerReply { known: true, outcome: Some((&outcome).into()), index, proofs }
@@ -228,9 +244,10 @@ impl<E: Env> Metadata<E> for MetadataService<E> {
         let session = convert::session("session", request.session)?;
         let caller = convert::caller("caller", request.caller)?;
         let QueryRequest { lease_wanted, attrs_wanted, .. } = request;
+        let group = self.server.owning_group(request.group, || query.slot());
         let read = ReadRequest::Query { caller, query, lease_wanted, attrs_wanted };
         let requester = requester(&call, request.proofs.as_ref())?;
-        match self.server.read(session, read, requester.clone()).await? {
+        match read_at(group?, session, read, requester.clone()).await? {
             (ReadReply::Outcome(outcome, index, granted), attach_term) => {
                 let proofs = requester.and_then(|requester| requester.prove_reply(&outcome, &granted.attrs));
                 let attach_wanted = attach_term != 0;
@@ -286,7 +303,12 @@ impl<E: Env> Metadata<E> for MetadataService<E> {
                 ReadRequest::Attach { update, inodes, writes, target }
             }
         };
-        match self.server.read(session, read, requester(&call, request.proofs.as_ref())?).await? {
+        let requester = requester(&call, request.proofs.as_ref())?;
+        let group = match &read {
+            ReadRequest::Open { inode, .. } => self.server.owning_group(request.group, || inode.slot())?,
+            _ => self.server.named_group(request.group)?,
+        };
+        match read_at(group, session, read, requester).await? {
             (ReadReply::Outcome(outcome, index, granted), _) => {
                 let (lease_epoch, leased) = leased(&granted);
                 let (outcome, delegated) = (Some((&outcome).into()), granted.delegated);
@@ -305,7 +327,10 @@ impl<E: Env> Metadata<E> for MetadataService<E> {
         let inode = convert::inode("inode", request.inode)?;
         let lock = convert::required("lock", request.lock)?.try_into()?;
         let read = ReadRequest::LockWait(WaitRequest { session, number: request.number, inode, lock });
-        match self.server.read(session, read, requester(&call, request.proofs.as_ref())?).await? {
+        let requester = requester(&call, request.proofs.as_ref())?;
+        match read_at(self.server.owning_group(request.group, || inode.slot())?, session, read, requester)
+            .await?
+        {
             (ReadReply::Outcome(outcome, ..), _) => Ok(WaitForLockReply { outcome: Some((&outcome).into()) }),
             _ => Err(unknown_session()),
         }
@@ -324,9 +349,8 @@ impl<E: Env> Metadata<E> for MetadataService<E> {
             returned,
             claims: request.claiming.then_some(claims),
         };
-        match self
-            .server
-            .read(session, ReadRequest::Recalls(poll), requester(&call, request.proofs.as_ref())?)
+        let requester = requester(&call, request.proofs.as_ref())?;
+        match read_at(self.server.named_group(request.group)?, session, ReadRequest::Recalls(poll), requester)
             .await?
         {
             (ReadReply::Recalls(recalls), attach_term) => {

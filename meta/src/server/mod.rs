@@ -14,6 +14,7 @@ mod chunk_servers;
 mod cluster;
 mod config;
 mod disk;
+mod dispatch;
 mod drain;
 mod exports;
 mod format;
@@ -58,6 +59,7 @@ use mooseng_net::proto::raft::RaftHandler;
 use mooseng_net::proto::recovery::RecoveryHandler;
 use mooseng_net::proto::upgrade::{ProcessHandler, UpgradeHandler};
 use mooseng_net::rpc::{self, Channels};
+use mooseng_net::slot_map::SlotMap;
 use mooseng_storage::{Identity, Role, StorageError};
 use rand_chacha::ChaCha8Rng;
 use replicas::ReplicaTable;
@@ -87,6 +89,7 @@ struct MetaServer<E: Env> {
     identity: Identity,
     channels: Channels<E>,
     replicas: ReplicaTable<E>,
+    slot_map: Arc<SlotMap>,
     admission: rpc::Admission,
     registry: Mutex<Registry>,
     progress: Mutex<MaintenanceProgress>,
@@ -139,6 +142,7 @@ pub async fn run<E: Env>(env: E, config: MetaServerConfig) -> Result<(), MetaSer
         identity,
         channels,
         replicas: ReplicaTable::new(&config.groups),
+        slot_map: Arc::default(),
         admission: admission.clone(),
         registry: Mutex::new(Registry::new(config.registry)),
         progress: Mutex::default(),

@@ -1,7 +1,7 @@
 //! Validation of single fields of incoming messages.
 
 use bytes::Bytes;
-use mooseng_core::id::{InodeId, SLOTS, SessionId, Slot};
+use mooseng_core::id::{GroupId, InodeId, SLOTS, SessionId, Slot};
 use mooseng_core::namespace::{Name, Target, XattrName};
 
 pub const NONCE_BYTES: usize = 16;
@@ -38,6 +38,16 @@ pub fn session(field: &'static str, raw: u64) -> Result<SessionId, Malformed> {
 pub fn slot(field: &'static str, raw: u32) -> Result<Slot, Malformed> {
     let slot = u16::try_from(raw).ok().and_then(Slot::new);
     slot.ok_or_else(|| Malformed::new(field, format!("slot {raw} is not below {SLOTS}")))
+}
+
+/// The group that a request names. Clients that know only one group send 0.
+pub fn group(raw: u64) -> GroupId {
+    if raw == 0 { GroupId::ROOT } else { GroupId(raw) }
+}
+
+/// The inverse of [`group`]. The root group takes no byte.
+pub fn put_group(group: GroupId) -> u64 {
+    if group == GroupId::ROOT { 0 } else { group.0 }
 }
 
 /// Validates a counter that starts at 1.

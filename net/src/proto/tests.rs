@@ -138,6 +138,7 @@ fn hello_and_status_encodings_are_stable() {
         code: rpc::StatusCode::NotLeader as i32,
         message: "no".into(),
         leader: "s2:9421".into(),
+        owner: None,
     };
     assert_eq!(hex(&detail), "080212026e6f1a0773323a39343231");
 }

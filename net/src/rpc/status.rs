@@ -1,6 +1,7 @@
 //! RPC errors and how callers should react to them.
 
 use crate::proto::rpc::{StatusCode, StatusDetail};
+use crate::proto::slots::SlotOwner;
 use mooseng_core::env::Address;
 
 /// Why a server failed a call.
@@ -67,15 +68,17 @@ pub struct Status {
     pub message: String,
     /// With `NotLeader`: the leader's address, if known.
     pub leader: Option<Address>,
+    /// With `WrongGroup`: where the slot is.
+    pub owner: Option<Box<SlotOwner>>,
 }
 
 impl Status {
     pub fn new(code: Code, message: impl Into<String>) -> Self {
-        Self { code, message: message.into(), leader: None }
+        Self { code, message: message.into(), leader: None, owner: None }
     }
 
     pub fn not_leader(leader: Option<Address>) -> Self {
-        Self { code: Code::NotLeader, message: "this server is not the leader".into(), leader }
+        Self { leader, ..Self::new(Code::NotLeader, "this server is not the leader") }
     }
 
     pub fn overloaded(what: &str) -> Self {
@@ -116,6 +119,7 @@ impl From<&Status> for StatusDetail {
             code: code as i32,
             message: status.message.clone(),
             leader: status.leader.as_ref().map_or_else(String::new, |leader| leader.as_str().to_owned()),
+            owner: status.owner.as_deref().cloned(),
         }
     }
 }
@@ -142,7 +146,7 @@ impl From<StatusDetail> for Status {
             Ok(StatusCode::Internal | StatusCode::Unspecified) | Err(_) => Code::Internal,
         };
         let leader = (!detail.leader.is_empty()).then(|| Address::new(detail.leader));
-        Self { code, message: detail.message, leader }
+        Self { code, message: detail.message, leader, owner: detail.owner.map(Box::new) }
     }
 }
 
@@ -233,7 +237,7 @@ mod tests {
     /// A caller that assumed otherwise could execute the request twice.
     #[test]
     fn an_unknown_code_counts_as_maybe_executed() {
-        let detail = StatusDetail { code: 77, message: "new".into(), leader: String::new() };
+        let detail = StatusDetail { code: 77, message: "new".into(), ..StatusDetail::default() };
         assert!(CallError::from(Status::from(detail)).maybe_executed());
     }
 }

@@ -306,6 +306,7 @@ impl Liar {
                 inode: inode.raw(),
                 lock: Some((&wanted).into()),
                 proofs,
+                group: 0,
             };
             client.wait_for_lock(&request, deadline).await?.outcome
         };
@@ -321,6 +322,7 @@ impl Liar {
             server: access.server.0,
             write: access.right == PartRight::Write,
             proofs: self.tags(sent.client, [Tagged::Slice(access.slice)], 8),
+            group: 0,
         };
         let (channel, deadline) = self.connect(sent.client);
         let reply = ExportsClient::new(channel).get_capability(&request, deadline).await?;
@@ -342,20 +344,23 @@ impl Liar {
                 drop(client.close_session(&wire::CloseSessionRequest { session: other.0 }, deadline).await)
             }
             1 => {
-                let request = wire::FindAnswerRequest { session: other.0, sequence: u64::MAX };
+                let request =
+                    wire::FindAnswerRequest { session: other.0, sequence: u64::MAX, ..Default::default() };
                 if client.find_answer(&request, deadline).await.is_ok_and(|reply| reply.known) {
                     lock(&self.oracle).served(Sent { session: other, ..sent });
                 }
             }
             2 if sent.client == Client::Worker => {
-                let request = NextJobRequest { finished: 0, session };
+                let request = NextJobRequest { finished: 0, session, group: 0 };
                 let (reply, _) = ClusterClient::new(channel).next_job(&request, deadline).await?;
                 let slices = reply.job.iter().flat_map(|job| &job.slices);
                 lock(&self.oracle).job_slices.extend(slices.filter_map(|info| SliceId::from_raw(info.slice)));
                 self.keep(sent.client, reply.proofs);
             }
             _ => {
-                client.keep_alive(&wire::KeepAliveRequest { session, client: None }, deadline).await?;
+                client
+                    .keep_alive(&wire::KeepAliveRequest { session, ..Default::default() }, deadline)
+                    .await?;
                 lock(&self.oracle).served(sent);
             }
         }

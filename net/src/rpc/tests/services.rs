@@ -61,7 +61,12 @@ struct Server {
 impl Metadata<TestEnv> for Server {
     async fn open_session(&self, _: Call, request: OpenSessionRequest) -> Result<OpenSessionReply, Status> {
         let nonce = convert::nonce("open_session.nonce", &request.nonce)?;
-        Ok(OpenSessionReply { session: u64::from(nonce[0]), lifetime_ms: 60_000, index: 3, export: None })
+        Ok(OpenSessionReply {
+            session: u64::from(nonce[0]),
+            lifetime_ms: 60_000,
+            index: 3,
+            ..Default::default()
+        })
     }
 
     async fn keep_alive(&self, _: Call, _: KeepAliveRequest) -> Result<KeepAliveReply, Status> {
@@ -135,7 +140,10 @@ fn two_services_share_a_server_and_a_connection() {
         let metadata = MetadataClient::new(channel.clone());
         let request = OpenSessionRequest { nonce: Bytes::from_static(&[9; 16]), ..Default::default() };
         let opened = metadata.open_session(&request, fixture.within(100)).await;
-        assert_eq!(opened, Ok(OpenSessionReply { session: 9, lifetime_ms: 60_000, index: 3, export: None }));
+        assert_eq!(
+            opened,
+            Ok(OpenSessionReply { session: 9, lifetime_ms: 60_000, index: 3, ..Default::default() })
+        );
         fixture.env.network().connect_as("meta/2", "meta/1");
         let raft = RaftClient::new(fixture.channel(ChannelConfig::default()));
         let request = FetchSnapshotRequest { bytes_max: 5, ..FetchSnapshotRequest::default() };

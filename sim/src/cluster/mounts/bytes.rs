@@ -37,7 +37,7 @@ impl MountClient {
     }
 
     pub(super) fn keep_open(&self, inode: InodeId, handle: HandleId) -> OpenHandle {
-        let (number, lease_generation) = (self.record().handle(), self.mount.lease_generation());
+        let (number, lease_generation) = (self.record().handle(), self.mount.lease_generation(inode));
         let open = OpenHandle { handle, number, lease_generation };
         self.followed.invalidate(|file| *file == inode);
         lock(&self.open).insert(inode, open);

@@ -63,11 +63,7 @@ impl CacheListener for FollowedFiles {
     }
 
     fn invalidate(&self, dropped: Invalidation) -> BoxFuture<'static, ()> {
-        let is_dropped = |inode: &InodeId| match &dropped {
-            Invalidation::Inodes(inodes) => inodes.contains(inode),
-            Invalidation::Everything => true,
-            Invalidation::AllBut(kept) => !kept.contains(inode),
-        };
+        let is_dropped = |inode: &InodeId| dropped.covers(*inode);
         self.invalidate(is_dropped);
         let files = self.files();
         let locked =
@@ -93,7 +89,7 @@ impl MountClient {
         self.check_no_writer_buffers(inode, false)?;
         let start = self.model_time();
         // A frozen mount cannot drop pages in time.
-        let lease_generation = self.mount.lease_generation();
+        let lease_generation = self.mount.lease_generation(inode);
         let pages = self
             .followed
             .with(inode, |file| file.pages.take().filter(|_| file.lease_generation == lease_generation));
@@ -111,7 +107,7 @@ impl MountClient {
         self.mount.lease_pages(handle).await.map_err(|_| StepError::Absent)?;
         let lease_generation = self
             .mount
-            .lease_generation()
+            .lease_generation(inode)
             .filter(|_| self.mount.may_cache(inode) && self.open_of(inode).is_none());
         self.followed.with(inode, |file| file.lease_generation = lease_generation);
         let bytes = self.read_followed(inode, handle).await?;
@@ -135,7 +131,8 @@ impl MountClient {
     /// Checks that no other mount may buffer writes to the file. This holds under a read lease, whatever the faults.
     /// If mounts take turns, it also holds right after any read.
     fn check_no_writer_buffers(&self, inode: InodeId, has_read: bool) -> Result<(), StepError> {
-        let is_in_turn = has_read && self.mounts.model.is_some() && self.mount.lease_generation().is_some();
+        let is_in_turn =
+            has_read && self.mounts.model.is_some() && self.mount.lease_generation(inode).is_some();
         let buffers = |client: &MountClient| {
             client.open_of(inode).is_some_and(|open| client.mount.is_delegated(open.handle))
         };

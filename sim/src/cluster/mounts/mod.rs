@@ -73,7 +73,7 @@ impl SharedMounts {
     /// Does the leader know for certain that another mount has this file open for writing? Then no write is buffered.
     fn is_shared(&self, file: InodeId, number: usize) -> bool {
         self.any_other(number, |client| {
-            let lease_generation = client.mount.lease_generation();
+            let lease_generation = client.mount.lease_generation(file);
             lease_generation.is_some()
                 && client.open_of(file).is_some_and(|open| open.lease_generation == lease_generation)
         })

@@ -358,7 +358,7 @@ impl Drop for OpenCall<'_> {
 /// Converts a call's result to its history entry.
 pub(crate) fn ending(at: Instant, result: &Result<Answered, ClientError>) -> Ending {
     match result {
-        Ok(Answered { outcome, index, cached }) => {
+        Ok(Answered { outcome, index, cached, .. }) => {
             Ending::Answered { at, outcome: outcome.clone(), index: *index, cached: *cached }
         }
         Err(ClientError::StoreFirst) => Ending::StoreFirst { at },

@@ -1,0 +1,53 @@
+//! Asks the groups in turn for compaction jobs.
+
+use super::link::Target;
+use super::{Session, malformed};
+use crate::error::ClientError;
+use crate::file::compactor::NextJob;
+use mooseng_core::env::Env;
+use mooseng_core::id::GroupId;
+use mooseng_net::convert::{self, put_group};
+use mooseng_net::proto::cluster::{ClusterClient, NextJobReply, NextJobRequest};
+
+impl<E: Env> Session<E> {
+    /// Fetches the next compaction job. `finished` is the number of the previous job, or 0.
+    ///
+    /// A round begins after the group that was asked last, so neither a busy group nor a failed one starves the others.
+    pub async fn next_job(&self, finished: u64) -> Result<NextJob, ClientError> {
+        let map = self.shared.slots.map();
+        if map.slots.is_single() {
+            return self.next_job_of(GroupId::ROOT, finished).await;
+        }
+        let last = self.shared.lock().asked_for_job;
+        if let Some(last) = last {
+            self.shared.with_link(last, |link, _| link.finished_job = finished);
+        }
+        let mut round: Vec<GroupId> = map.servers.keys().copied().collect();
+        round.sort_by_key(|group| Some(*group) <= last);
+        let mut idle = NextJob { job: None, bytes: 0, bytes_dead: 0, scanning: false, awaited: false };
+        for group in round {
+            self.shared.lock().asked_for_job = Some(group);
+            let finished = self.shared.with_link(group, |link, _| std::mem::take(&mut link.finished_job));
+            let next = self.next_job_of(group, finished).await?;
+            if next.job.is_some() {
+                return Ok(next);
+            }
+            idle.bytes = idle.bytes.saturating_add(next.bytes);
+            idle.bytes_dead = idle.bytes_dead.saturating_add(next.bytes_dead);
+            idle.scanning |= next.scanning;
+            idle.awaited |= next.awaited;
+        }
+        Ok(idle)
+    }
+
+    async fn next_job_of(&self, group: GroupId, finished: u64) -> Result<NextJob, ClientError> {
+        let request = NextJobRequest { finished, session: self.shared.id.0, group: put_group(group) };
+        let call = self.shared.call_at(Target::Group(group), |client, deadline, _| async move {
+            ClusterClient::new(client.channel().clone()).next_job(&request, deadline).await
+        });
+        let (NextJobReply { job, bytes, bytes_dead, scanning, awaited, proofs }, inline) = call.await?.reply;
+        self.shared.keep_proofs(proofs);
+        let job = job.map(|job| convert::job(job, inline)).transpose().map_err(malformed)?;
+        Ok(NextJob { job, bytes, bytes_dead, scanning, awaited })
+    }
+}

@@ -1,0 +1,141 @@
+//! A session's links to the groups that it uses. A link is created by the first request to its group.
+
+use super::holding::AttachReason;
+use super::{SessionInner, SessionShared, caching, keep_alive, malformed};
+use crate::error::ClientError;
+use futures::channel::oneshot;
+use mooseng_core::env::{Address, Env};
+use mooseng_core::id::{GroupId, Slot};
+use mooseng_core::random::Rng;
+use mooseng_net::convert::Malformed;
+use mooseng_net::proto::metadata::MetadataClient;
+use mooseng_net::rpc::backoff::{RetryBudget, RetryConfig};
+use mooseng_net::rpc::route::{MemberList, Route};
+use mooseng_net::slot_map::SlotMap;
+use rand_chacha::ChaCha8Rng;
+use std::time::Duration;
+
+/// Where a call goes.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Target {
+    Group(GroupId),
+    /// The slot's owner, which may change between attempts.
+    Slot(Slot),
+}
+
+pub(super) struct GroupLink {
+    pub(super) route: Route,
+    /// Waiters to wake when the route switches to another server.
+    pub(super) rerouted: Vec<oneshot::Sender<()>>,
+    pub(super) budget: RetryBudget,
+    /// The leader needs the list of open files.
+    pub(super) attach_wanted: Option<AttachReason>,
+    /// A task is reporting opens and closes to the leader.
+    pub(super) syncing_holds: bool,
+    /// The compaction job whose end the group has not been told, or 0.
+    pub(super) finished_job: u64,
+}
+
+impl GroupLink {
+    pub(super) fn new(route: Route, retries: RetryConfig) -> Self {
+        let budget = RetryBudget::new(retries);
+        Self {
+            route,
+            rerouted: Vec::new(),
+            budget,
+            attach_wanted: None,
+            syncing_holds: false,
+            finished_job: 0,
+        }
+    }
+}
+
+impl<E: Env> SessionShared<E> {
+    pub(super) fn group_at(&self, target: Target) -> GroupId {
+        match target {
+            Target::Group(group) => group,
+            Target::Slot(slot) => self.slots.map().slots.owner(slot),
+        }
+    }
+
+    pub(super) fn groups_in_use(&self) -> Vec<GroupId> {
+        self.lock().links.keys().copied().collect()
+    }
+
+    pub(super) fn with_link<R>(
+        &self,
+        group: GroupId,
+        work: impl FnOnce(&mut GroupLink, &mut ChaCha8Rng) -> R,
+    ) -> R {
+        let SessionInner { links, rng, .. } = &mut *self.lock();
+        let link = links.entry(group).or_insert_with(|| self.new_link(group, rng.word()));
+        work(link, rng)
+    }
+
+    /// Also starts the task through which a new leader of the group reaches this session.
+    fn new_link(&self, group: GroupId, start: u64) -> GroupLink {
+        match self.cache_owner {
+            Some(_) => self.env.spawn("session recalls", caching::wait_for_recalls(self.this.clone(), group)),
+            None => self.env.spawn("session checks in", keep_alive::check_in(self.this.clone(), group)),
+        }
+        let map = self.slots.map();
+        let servers = map.servers.get(&group).filter(|servers| !servers.is_empty());
+        GroupLink::new(
+            Route::new(servers.unwrap_or(&self.config.servers).clone(), start),
+            self.config.retries,
+        )
+    }
+
+    /// Changes the slot map, and reports open files to their new owners. Returns whether a slot has moved.
+    pub(super) fn learn(
+        &self,
+        change: impl FnOnce(&mut SlotMap) -> Result<(), Malformed>,
+    ) -> Result<bool, ClientError> {
+        let gained = self.slots.update(change).map_err(malformed)?;
+        let map = self.slots.map();
+        for (group, link) in &mut self.lock().links {
+            let members = MemberList::default();
+            members
+                .set(&map.servers.get(group).into_iter().flatten().map(Address::as_str).collect::<Vec<_>>());
+            link.route.learn(&members);
+        }
+        self.attach_open_files(|group| gained.contains(group));
+        Ok(!gained.is_empty())
+    }
+
+    /// The group's server to try next, and a client for it.
+    pub(super) fn client(&self, group: GroupId) -> Result<(Address, MetadataClient<E>), ClientError> {
+        let server = self.with_link(group, |link, _| link.route.current().clone());
+        let mut inner = self.lock();
+        if inner.lost.is_some() {
+            return Err(ClientError::SessionLost);
+        }
+        let channel = self.channel(&mut inner, &server);
+        Ok((server, MetadataClient::new(channel)))
+    }
+
+    pub(super) fn reroute(
+        &self,
+        group: GroupId,
+        missed: impl FnOnce(&mut GroupLink, &mut ChaCha8Rng) -> Duration,
+    ) -> Duration {
+        self.with_link(group, |link, rng| {
+            let before = link.route.current().clone();
+            let wait = missed(link, rng);
+            if *link.route.current() != before {
+                link.rerouted.clear();
+            }
+            wait
+        })
+    }
+
+    /// Resolves when the group's route switches to another server or the session is lost.
+    pub(super) fn rerouted(&self, group: GroupId) -> oneshot::Receiver<()> {
+        let (sender, receiver) = oneshot::channel();
+        self.with_link(group, |link, _| {
+            link.rerouted.retain(|waiting| !waiting.is_canceled());
+            link.rerouted.push(sender);
+        });
+        receiver
+    }
+}

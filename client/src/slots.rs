@@ -1,0 +1,42 @@
+//! The client's copy of the slot map. A session, its successors, their cache and their mount share one.
+
+use mooseng_core::id::{GroupId, InodeId};
+use mooseng_net::convert::Malformed;
+use mooseng_net::slot_map::SlotMap;
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+/// A handle; clones share the map. No other lock is taken under its lock.
+#[derive(Clone, Default)]
+pub(crate) struct KnownSlots(Arc<Mutex<Arc<SlotMap>>>);
+
+impl KnownSlots {
+    fn lock(&self) -> MutexGuard<'_, Arc<SlotMap>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn map(&self) -> Arc<SlotMap> {
+        self.lock().clone()
+    }
+
+    pub(crate) fn owner_of(&self, inode: InodeId) -> GroupId {
+        self.lock().slots.owner_of(inode)
+    }
+
+    /// A test for the inodes that `group` owns now.
+    pub(crate) fn owned_by(&self, group: GroupId) -> impl Fn(InodeId) -> bool + use<> {
+        let map = self.map();
+        move |inode| map.slots.owner_of(inode) == group
+    }
+
+    /// Changes the map. Returns the groups that have gained a slot.
+    pub(crate) fn update(
+        &self,
+        change: impl FnOnce(&mut SlotMap) -> Result<(), Malformed>,
+    ) -> Result<BTreeSet<GroupId>, Malformed> {
+        let mut map = self.lock();
+        let before = map.clone();
+        change(Arc::make_mut(&mut map))?;
+        Ok(map.new_owners(&before).collect())
+    }
+}

@@ -1,0 +1,118 @@
+//! Which group owns each slot, and where each group runs. Servers send this map to clients, whole or as the one line
+//! that a misdirected request needs. It does not know which replica leads.
+
+use crate::convert::{self, Malformed};
+use crate::proto::slots as wire;
+use crate::rpc::{Code, Status};
+use mooseng_core::env::Address;
+use mooseng_core::id::{GroupId, SLOTS, Slot};
+use mooseng_core::slot_table::{Ownership, SlotTable};
+use std::collections::BTreeMap;
+
+/// Max addresses kept per group.
+const SERVERS_MAX: usize = 32;
+
+/// The default is the map of a cluster with one group.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct SlotMap {
+    /// Grows with every change. At least 1 if there are several groups.
+    pub version: u64,
+    pub slots: SlotTable,
+    /// The addresses of each group's replicas.
+    pub servers: BTreeMap<GroupId, Vec<Address>>,
+}
+
+impl SlotMap {
+    /// The message for a client that has `version`, if it needs one.
+    pub fn newer_than(&self, version: u64) -> Option<wire::SlotMap> {
+        if self.slots.is_single() || self.version <= version {
+            return None;
+        }
+        let lines = all_slots().map(|slot| self.slots.line(slot));
+        let (owners, epochs) = lines.map(|line| (line.group.0, line.epoch)).unzip();
+        let groups = self.servers.keys().map(|group| self.put_servers(*group)).collect();
+        Some(wire::SlotMap { version: self.version, owners, epochs, groups })
+    }
+
+    /// Refuses a request to `group` unless that group owns the slot.
+    pub fn check_owner(&self, group: GroupId, slot: Slot) -> Result<(), Status> {
+        let Ownership { group: owner, epoch } = self.slots.line(slot);
+        if owner == group {
+            return Ok(());
+        }
+        let message = format!("slot {} belongs to {owner}, not to {group}", slot.get());
+        let hint = wire::SlotOwner { slot: slot.get().into(), epoch, owner: Some(self.put_servers(owner)) };
+        Err(Status { owner: Some(Box::new(hint)), ..Status::new(Code::WrongGroup, message) })
+    }
+
+    /// Adopts a newer map, except for the lines that a hint has already advanced further.
+    pub fn merge(&mut self, map: wire::SlotMap) -> Result<(), Malformed> {
+        if map.version <= self.version {
+            return Ok(());
+        }
+        let lines = map.owners.into_iter().zip(map.epochs);
+        let lines = lines.map(|(group, epoch)| Ownership { group: convert::group(group), epoch });
+        let mut slots = SlotTable::from_lines(lines.collect())
+            .ok_or_else(|| Malformed::new("slot_map.owners", "it needs one owner and one epoch per slot"))?;
+        for slot in all_slots() {
+            slots.update(slot, self.slots.line(slot));
+        }
+        (self.version, self.slots) = (map.version, slots);
+        map.groups.into_iter().for_each(|group| self.take_servers(group));
+        Ok(())
+    }
+
+    /// Adopts the hint of a `WrongGroup` status if its ownership epoch is greater.
+    pub fn follow(&mut self, hint: wire::SlotOwner) -> Result<(), Malformed> {
+        let (slot, owner) =
+            (convert::slot("owner.slot", hint.slot)?, convert::required("owner", hint.owner)?);
+        if self.slots.update(slot, Ownership { group: convert::group(owner.group), epoch: hint.epoch }) {
+            self.take_servers(owner);
+        }
+        Ok(())
+    }
+
+    /// The groups that own a slot which they do not own in `before`. A group may appear repeatedly.
+    pub fn new_owners(&self, before: &Self) -> impl Iterator<Item = GroupId> {
+        let moved = all_slots().filter(|slot| self.slots.owner(*slot) != before.slots.owner(*slot));
+        moved.map(|slot| self.slots.owner(slot))
+    }
+
+    fn put_servers(&self, group: GroupId) -> wire::GroupServers {
+        let servers = self.servers.get(&group).into_iter().flatten();
+        wire::GroupServers {
+            group: group.0,
+            servers: servers.map(|server| server.as_str().to_owned()).collect(),
+        }
+    }
+
+    fn take_servers(&mut self, listed: wire::GroupServers) {
+        let servers = listed.servers.into_iter().take(SERVERS_MAX).map(Address::new).collect();
+        self.servers.insert(convert::group(listed.group), servers);
+    }
+}
+
+fn all_slots() -> impl Iterator<Item = Slot> {
+    (0..SLOTS).filter_map(Slot::new)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_map_does_not_undo_a_newer_hint() {
+        let servers = [1, 2, 3].map(|group| (GroupId(group), vec![Address::new(format!("s{group}:1"))]));
+        let old = SlotMap { version: 1, slots: SlotTable::initial(2), servers: servers.into() };
+        let (mut moved, slot) = (old.clone(), Slot::default());
+        moved.slots.update(slot, Ownership { group: GroupId(3), epoch: 2 });
+        let hint = moved.check_owner(old.slots.owner(slot), slot).unwrap_err().owner.unwrap();
+        let mut known = SlotMap::default();
+        known.follow(*hint).unwrap();
+        known.merge(old.newer_than(0).unwrap()).unwrap();
+        assert_eq!(known, moved);
+        assert_eq!(known.new_owners(&old).collect::<Vec<_>>(), [GroupId(3)]);
+        assert_eq!((old.newer_than(1), SlotMap::default().newer_than(0)), (None, None));
+        assert!(known.merge(wire::SlotMap { version: 2, ..Default::default() }).is_err());
+    }
+}
