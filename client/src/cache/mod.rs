@@ -22,8 +22,8 @@ pub use table::{CacheTable, PendingChange};
 pub struct CacheConfig {
     pub inodes_max: usize,
     pub bytes_max: usize,
-    /// Max leases held in one group, including those on evicted inodes. Above this the client gives up all leases, before
-    /// the service stops granting them.
+    /// Max leases held in one group, including those on evicted inodes. Above this the client gives up all leases,
+    /// before the service stops granting them.
     pub leases_max: usize,
 }
 
