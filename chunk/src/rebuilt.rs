@@ -5,7 +5,7 @@
 //! same, so only the mark (the count of rebuilds) shows that the inventory is stale.
 
 use mooseng_core::id::PartId;
-use mooseng_core::plant;
+use mooseng_core::{limit, plant};
 use std::collections::BTreeMap;
 
 /// Max parts remembered. A mark older than an evicted entry cannot delete any part.
@@ -33,7 +33,7 @@ impl RecentRebuilds {
             self.order.remove(&before);
         }
         self.order.insert(self.count, part);
-        if self.last.len() > REMEMBERED_MAX
+        if self.last.len() > limit!(REMEMBERED_MAX, 1)
             && let Some((oldest, part)) = self.order.pop_first()
         {
             self.last.remove(&part);

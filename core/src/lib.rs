@@ -16,6 +16,7 @@ pub mod id;
 pub mod identity;
 pub mod lease;
 pub mod level;
+pub mod limit;
 pub mod namespace;
 pub mod placement;
 pub mod plant;

@@ -23,8 +23,8 @@ use mooseng_core::class::StorageClass;
 use mooseng_core::extent::{COMMIT_EXTENTS_MAX, CompactionJob, FileExtent, ranges};
 use mooseng_core::id::{InodeId, SliceId};
 use mooseng_core::namespace::Attr;
-use mooseng_core::plant;
 use mooseng_core::time::{Instant, WallTime};
+use mooseng_core::{limit, plant};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
@@ -305,9 +305,9 @@ impl Planner {
                     return false;
                 }
             }
-            let region = |extent: &FileExtent| extent.offset / REGION_BYTES;
+            let region = |extent: &FileExtent| extent.offset / limit!(REGION_BYTES, 16 << 10);
             if self.region.last().is_some_and(|last| region(last) != region(&extent))
-                || self.region.len() >= REGION_EXTENTS_MAX
+                || self.region.len() >= limit!(REGION_EXTENTS_MAX, 4)
             {
                 self.end_region(state);
             }

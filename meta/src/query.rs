@@ -8,7 +8,7 @@ use mooseng_core::namespace::{
     Access, Answer, Caller, DirEntry, FileExtent, FileKind, Name, Outcome, Query, Refusal, XattrName,
     XattrNamespace,
 };
-use mooseng_core::{plant, probe};
+use mooseng_core::{limit, plant, probe};
 use std::collections::BTreeSet;
 
 /// Max directory entries per reply, whatever the request's limit, so that the reply fits in a message.
@@ -89,7 +89,7 @@ pub(crate) fn space(state: &State, inode: InodeId, top: InodeId) -> Outcome {
 
 /// Lists the entries with cookies greater than `cookie`, whether or not that cookie's entry still exists.
 fn list(state: &State, directory: InodeId, cookie: u64, limit: u32) -> Outcome {
-    let limit = limit.min(ENTRIES_MAX) as usize;
+    let limit = limit.min(limit!(ENTRIES_MAX, 2)) as usize;
     let limit = plant!("control-short-listings", limit, limit.div_ceil(2));
     let after = plant!("readdir-cookie-by-position", cookie, 0);
     let skipped = plant!("readdir-cookie-by-position", 0, cookie);
@@ -116,13 +116,13 @@ fn map(state: &State, inode: InodeId, offset: u64, length: u64) -> Outcome {
         _ => return Err(Refusal::Invalid),
     }
     let mut end = offset.saturating_add(length);
-    let limit = plant!("control-short-maps", EXTENTS_MAX, 1);
+    let limit = plant!("control-short-maps", limit!(EXTENTS_MAX, 3), 1);
     let (mut extents, mut slices, mut inline) = (Vec::<FileExtent>::new(), BTreeSet::<SliceId>::new(), 0);
     for extent in state.extents_in(inode, offset, end).filter_map(|extent| extent.clipped(offset, end)) {
         if !slices.contains(&extent.slice) {
             inline += state.inline.get(&extent.slice).map_or(0, |record| record.bytes.len());
         }
-        if extents.len() == limit || (inline > INLINE_BYTES && !extents.is_empty()) {
+        if extents.len() == limit || (inline > limit!(INLINE_BYTES, 1) && !extents.is_empty()) {
             probe!("a map needs several replies");
             end = extent.offset;
             break;

@@ -7,7 +7,7 @@ use mooseng_core::env::{Address, Clock, DiskSpace, Env, sleep};
 use mooseng_core::event::Event;
 use mooseng_core::random::Rng;
 use mooseng_core::time::Instant;
-use mooseng_core::{plant, probe};
+use mooseng_core::{limit, plant, probe};
 use mooseng_net::convert::DAMAGED_MAX;
 use mooseng_net::proto::cluster::{
     ChunkHeartbeatRequest, ChunkSettings, ClusterClient, DamagedPart, RegisterChunkServerRequest,
@@ -149,7 +149,7 @@ impl<E: Env> Announcer<E> {
 
     async fn heartbeat(&mut self, target: &Address, reported: u64) -> Result<u64, CallError> {
         let DiskSpace { total, free } = self.space().await;
-        let found = self.server.store.quarantined_since(reported, DAMAGED_MAX);
+        let found = self.server.store.quarantined_since(reported, limit!(DAMAGED_MAX, 1));
         let reported = found.last().map_or(reported, |(number, _)| *number);
         let name = |part: &mooseng_core::id::PartId| DamagedPart {
             slice: part.slice.raw(),

@@ -5,7 +5,7 @@
 use super::{ChunkShared, is_fatal};
 use mooseng_core::env::{Clock, DiskError, DiskSpace, Env, sleep};
 use mooseng_core::event::Event;
-use mooseng_core::probe;
+use mooseng_core::{limit, probe};
 use mooseng_storage::store::Health;
 use mooseng_storage::{StorageError, StoreError};
 use std::sync::Arc;
@@ -35,7 +35,7 @@ pub(super) async fn scrub<E: Env>(server: Arc<ChunkShared<E>>) {
     loop {
         let (mut after, mut parts) = (None, 0);
         loop {
-            let (page, complete) = server.store.inventory(after, PAGE);
+            let (page, complete) = server.store.inventory(after, limit!(PAGE, 2));
             parts += page.len();
             for info in &page {
                 let cost = u64::from(info.length) + PART_COST_BYTES;

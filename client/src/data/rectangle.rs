@@ -11,6 +11,7 @@
 use bytes::Bytes;
 use mooseng_core::class::LEAF_BYTES;
 use mooseng_core::erasure::{Layout, Piece};
+use mooseng_core::limit;
 
 /// Max leaves of a part per request: 1 MiB.
 const LEAVES_MAX: u32 = 256;
@@ -36,8 +37,8 @@ pub(super) fn split(layout: &Layout, offset: u32, length: u32) -> Vec<Rectangle>
         if wanted.is_empty() {
             continue;
         }
-        for first in (pair[0]..pair[1]).step_by(LEAVES_MAX as usize) {
-            let end = (first + LEAVES_MAX).min(pair[1]);
+        for first in (pair[0]..pair[1]).step_by(limit!(LEAVES_MAX, 2) as usize) {
+            let end = (first + limit!(LEAVES_MAX, 2)).min(pair[1]);
             rectangles.push(Rectangle { first, end, wanted: wanted.clone() });
         }
     }

@@ -18,7 +18,7 @@ use mooseng_core::id::{PartId, ServerId};
 use mooseng_core::namespace::Refusal;
 use mooseng_core::random::Rng;
 use mooseng_core::time::Instant;
-use mooseng_core::{plant, probe};
+use mooseng_core::{limit, plant, probe};
 use mooseng_net::proto::chunk::{
     ChunkClient, PartOutcome, PutPartReply, PutPartRequest, ReadPartReply, ReadPartRequest, ReportBadRequest,
 };
@@ -133,7 +133,7 @@ impl<E: Env> ServerChannels<E> {
             .step_by(step)
             .map(|start| self.put_piece(&client, (server, capability), encoded, start, false))
             .collect();
-        let mut responses = stream::iter(puts).buffer_unordered(PUTS_MAX);
+        let mut responses = stream::iter(puts).buffer_unordered(limit!(PUTS_MAX, 1));
         while let Some(response) = responses.next().await {
             let outcome = response?.outcome();
             if outcome != PartOutcome::Done {

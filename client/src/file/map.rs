@@ -4,6 +4,7 @@ use super::service::RangeMap;
 use mooseng_core::class::CHUNK_BYTES;
 use mooseng_core::extent::{FileExtent, SliceInfo};
 use mooseng_core::id::SliceId;
+use mooseng_core::limit;
 use mooseng_core::time::Instant;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -71,7 +72,7 @@ impl MapCache {
             return (from, (from + 1).next_multiple_of(CHUNK_BYTES));
         };
         // Aligned, so that the maps of random reads do not overlap.
-        let window = (extent_bytes * QUERY_EXTENTS).next_power_of_two().min(CHUNK_BYTES);
+        let window = (extent_bytes * limit!(QUERY_EXTENTS, 2)).next_power_of_two().min(CHUNK_BYTES);
         (from / window * window, to.max(from + 1).next_multiple_of(window))
     }
 
@@ -89,7 +90,7 @@ impl MapCache {
             self.extents -= replaced.extents.len();
         }
         self.extents += map.extents.len();
-        while self.entries.len() >= MAPS_MAX || self.extents > EXTENTS_MAX {
+        while self.entries.len() >= limit!(MAPS_MAX, 2) || self.extents > EXTENTS_MAX {
             let oldest = self.entries.iter().min_by_key(|(_, (fetched, _))| *fetched).map(|(from, _)| *from);
             let Some((_, oldest)) = oldest.and_then(|from| self.entries.remove(&from)) else { break };
             self.extents -= oldest.extents.len();

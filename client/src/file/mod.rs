@@ -37,7 +37,7 @@ use mooseng_core::env::Env;
 use mooseng_core::extent::INLINE_BYTES_MAX;
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Attr, InodeFlags, without_set_id};
-use mooseng_core::plant;
+use mooseng_core::{limit, plant};
 use shared::{MountContext, SharedFile};
 use state::CommittedSize;
 use std::collections::BTreeMap;
@@ -125,7 +125,7 @@ struct FileTable<E: Env> {
 
 impl<E: Env> Default for FileTable<E> {
     fn default() -> Self {
-        Self { entries: BTreeMap::new(), prune_at: CLOSED_MAX }
+        Self { entries: BTreeMap::new(), prune_at: limit!(CLOSED_MAX, 2) }
     }
 }
 
@@ -145,7 +145,7 @@ impl<E: Env> FileTable<E> {
         let size = committed.filter(|committed| committed.version > size.version).unwrap_or(size);
         if self.entries.len() >= self.prune_at {
             self.entries.retain(|_, entry| entry.file.strong_count() > 0);
-            self.prune_at = (self.entries.len() * 2).max(CLOSED_MAX);
+            self.prune_at = (self.entries.len() * 2).max(limit!(CLOSED_MAX, 2));
         }
         let file = Arc::new(SharedFile::new(mount.clone(), inode, class, size));
         let committed = file.with(|state| state.committed());

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use futures::future::try_join_all;
 use mooseng_core::env::{Clock, Env, sleep};
 use mooseng_core::event::Event;
-use mooseng_core::{plant, probe};
+use mooseng_core::{limit, plant, probe};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -73,7 +73,7 @@ impl<E: Env> SharedFile<E> {
 
     async fn read_with_map(&self, map: &CachedMap, from: u64, to: u64) -> Result<Bytes, DataError> {
         let extents = map.in_range(from, to);
-        let spans = spans(&extents, GAP_BYTES_MAX);
+        let spans = spans(&extents, limit!(GAP_BYTES_MAX, 0));
         let ranges = spans.iter().map(|span| range_of(map, span)).collect::<Result<Vec<_>, _>>()?;
         let read = self.mount.store.read_many(&ranges).await?;
         if let ([extent], [bytes]) = (&extents[..], &read[..])

@@ -15,8 +15,8 @@ use mooseng_core::env::{Clock, Env, sleep};
 use mooseng_core::extent::{INLINE_BYTES_MAX, SIZE_MAX};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{AttrChange, Caller, Op};
-use mooseng_core::plant;
 use mooseng_core::time::Instant;
+use mooseng_core::{limit, plant};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -260,7 +260,7 @@ impl<E: Env> SharedFile<E> {
     pub(super) async fn flush_grouped(self: &Arc<Self>) -> Result<(), FileError> {
         let stays_open = |state: &FileState| {
             let is_small = (1..INLINE_BYTES_MAX as usize).contains(&state.dirty_bytes());
-            is_small && state.uploads() >= GROUP_COMMIT_UPLOADS && state.has_space().is_ok()
+            is_small && state.uploads() >= limit!(GROUP_COMMIT_UPLOADS, 1) && state.has_space().is_ok()
         };
         let Some(set) = self.with(|state| stays_open(state).then(|| state.await_open())) else {
             return self.flush().await;

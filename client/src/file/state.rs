@@ -22,7 +22,7 @@ use futures::channel::oneshot;
 use mooseng_core::extent::{COMMIT_EXTENTS_MAX, COMMIT_SLICES_MAX};
 use mooseng_core::namespace::{CommitTerms, Refusal};
 use mooseng_core::time::WallTime;
-use mooseng_core::{plant, probe};
+use mooseng_core::{limit, plant, probe};
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -213,7 +213,7 @@ impl FileState {
     }
 
     pub(super) fn has_too_many_sets(&self) -> bool {
-        self.changes.len() >= SETS_MAX
+        self.changes.len() >= limit!(SETS_MAX, 3)
     }
 
     /// Does the open set hold data written under a different delegation?

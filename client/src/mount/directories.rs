@@ -8,7 +8,7 @@ use futures::stream::{self, StreamExt, TryStreamExt};
 use mooseng_core::env::{Clock, Env};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Access, Answer, Attr, Caller, Name, Query, Refusal};
-use mooseng_core::{plant, probe};
+use mooseng_core::{limit, plant, probe};
 
 /// Entries per request.
 const PAGE_ENTRIES: u32 = 1_000;
@@ -115,7 +115,8 @@ impl<E: Env> Mount<E> {
                 }
                 ListStep::Fetch { cookie } => cookie,
             };
-            let query = Query::ReadDir { directory: listing.directory(), cookie, limit: PAGE_ENTRIES };
+            let query =
+                Query::ReadDir { directory: listing.directory(), cookie, limit: limit!(PAGE_ENTRIES, 3) };
             let answer = match attributes {
                 true => self.sessions.list(&directory.caller, &query).await,
                 false => self.sessions.query(&directory.caller, &query).await,

@@ -21,7 +21,7 @@ use mooseng_core::event::Event;
 use mooseng_core::export::{Export, Squash};
 use mooseng_core::id::{GroupId, InodeId};
 use mooseng_core::namespace::{Access, Answer, Attr, Caller, Op, Outcome, Query, RequestFate};
-use mooseng_core::plant;
+use mooseng_core::{limit, plant};
 use mooseng_net::proto::cluster::ChunkServersReply;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -60,7 +60,8 @@ pub(super) struct MountSessions<E: Env> {
 impl<E: Env> MountSessions<E> {
     pub(super) async fn open(env: &E, config: SessionConfig) -> Result<Self, ClientError> {
         let session = Session::open(env, config).await?;
-        let (cache, pages) = (session.cache().cloned(), std::sync::Mutex::new(PageVersions::new(PAGES_MAX)));
+        let (cache, pages) =
+            (session.cache().cloned(), std::sync::Mutex::new(PageVersions::new(limit!(PAGES_MAX, 2))));
         Ok(Self {
             env: env.clone(),
             holds: session.holds(),

@@ -9,7 +9,7 @@ use crate::state::{AnswerKey, CachedReply, State};
 use mooseng_core::capability::PrincipalId;
 use mooseng_core::id::SessionId;
 use mooseng_core::namespace::RequestFate;
-use mooseng_core::plant;
+use mooseng_core::{limit, plant};
 use std::collections::VecDeque;
 
 /// Max remembered sessions and replies together: about 8 MiB.
@@ -44,7 +44,7 @@ impl ExpiredSessions {
             low_water: session.low_water,
             answers,
         });
-        while self.records > RECORDS_MAX
+        while self.records > limit!(RECORDS_MAX, 1)
             && let Some(oldest) = self.sessions.pop_front()
         {
             self.records -= 1 + oldest.answers.len();

@@ -3,7 +3,7 @@
 use super::FileStateMachine;
 use crate::command::CommandKind;
 use mooseng_core::env::Env;
-use mooseng_core::{plant, probe};
+use mooseng_core::{limit, plant, probe};
 use std::cell::Cell;
 
 /// Max session or inode ids in one command.
@@ -18,7 +18,7 @@ const REPROPOSE_ROUNDS: u64 = 32;
 impl<E: Env> FileStateMachine<E> {
     /// Max ids that fit in one command.
     pub(super) fn ids_per_command(&self) -> usize {
-        (self.group.config().group.entry_bytes_max() / ID_BYTES_MAX).clamp(1, COMMAND_IDS_MAX)
+        (self.group.config().group.entry_bytes_max() / ID_BYTES_MAX).clamp(1, limit!(COMMAND_IDS_MAX, 4))
     }
 
     pub(super) fn expire_sessions(&mut self) {
@@ -30,7 +30,7 @@ impl<E: Env> FileStateMachine<E> {
         let sessions = self.contacts.expire(now, self.ids_per_command(), |session| {
             // Skip sessions that may still serve from their cache. Also bound the records that one entry
             // deletes.
-            if self.leasing.table.is_alive(session, now) || records.get() >= SESSION_RECORDS_MAX {
+            if self.leasing.table.is_alive(session, now) || records.get() >= limit!(SESSION_RECORDS_MAX, 1) {
                 return true;
             }
             records.set(records.get() + self.group.state.records_of(session));

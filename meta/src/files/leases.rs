@@ -31,7 +31,7 @@ use mooseng_core::id::{InodeId, SessionId};
 use mooseng_core::lease::{CLAIMS_MAX, Poll};
 use mooseng_core::namespace::Attr;
 use mooseng_core::time::Instant;
-use mooseng_core::{plant, probe};
+use mooseng_core::{limit, plant, probe};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
@@ -300,7 +300,7 @@ impl LeaseTable {
         };
         let until = now + lease + self.grace;
         entry.until = plant!("renewal-not-counted", until, if entry.confirmed { entry.until } else { until });
-        let pending = entry.recalls.iter().take(if entry.confirmed { RECALLS_MAX } else { 0 });
+        let pending = entry.recalls.iter().take(if entry.confirmed { limit!(RECALLS_MAX, 1) } else { 0 });
         let (mut number, mut inodes) = (entry.acknowledged, Vec::new());
         for (recall, inode) in pending {
             number = *recall;
@@ -333,7 +333,7 @@ impl LeaseTable {
         let mut granted = Grant { epoch, ..Grant::default() };
         for inode in inodes {
             let changing = plant!("lease-granted-while-changing", self.changes.is_touched(inode), false);
-            let full = entry.leases.len() >= LEASES_MAX && !entry.leases.contains_key(&inode);
+            let full = entry.leases.len() >= limit!(LEASES_MAX, 6) && !entry.leases.contains_key(&inode);
             if changing || full || entry.recalled.contains_key(&inode) || self.contended.contains_key(&inode)
             {
                 continue;
@@ -485,7 +485,7 @@ impl LeaseTable {
     fn grant_claims(&mut self, session: SessionId, poll: &Poll, now: Instant) -> bool {
         let waited_for = self.inherited.contains(&session) && now < self.inherited_until;
         let waited_for = plant!("late-claims-granted", waited_for, true);
-        let Some(claims) = poll.claims.as_ref().filter(|claims| claims.len() <= CLAIMS_MAX) else {
+        let Some(claims) = poll.claims.as_ref().filter(|claims| claims.len() <= limit!(CLAIMS_MAX, 2)) else {
             return false;
         };
         let Some(entry) = self.sessions.get_mut(&session) else { return false };

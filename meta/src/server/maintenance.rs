@@ -23,7 +23,7 @@ use health::HealthCursor;
 use mooseng_core::env::{Address, Clock, Env, sleep};
 use mooseng_core::id::{PartId, ServerId};
 use mooseng_core::time::Instant;
-use mooseng_core::{plant, probe};
+use mooseng_core::{limit, plant, probe};
 use mooseng_net::convert::PARTS_MAX;
 use mooseng_net::proto::chunk::{ChunkClient, DeletePartsRequest, PartName, RebuildMark};
 use std::collections::BTreeMap;
@@ -123,7 +123,7 @@ impl ScanCursor {
     /// Counts a page of an unfinished scan. If that ends the server's turn, saves the position and returns true.
     fn pause_if_due(&mut self, server: ServerId) -> bool {
         self.pages += 1;
-        let is_due = self.pages >= TURN_PAGES_MAX;
+        let is_due = self.pages >= limit!(TURN_PAGES_MAX, 2);
         if is_due {
             self.paused.insert(
                 server,

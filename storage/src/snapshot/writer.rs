@@ -7,7 +7,7 @@ use crate::error::StorageError;
 use bytes::{Buf, Bytes};
 use mooseng_core::env::{Disk, Env, File, OpenMode};
 use mooseng_core::id::GroupId;
-use mooseng_core::plant;
+use mooseng_core::{limit, plant};
 
 /// Bytes written between syncs. One large sync at the end would stall the journal's syncs.
 const SYNC_BYTES: usize = 4 << 20;
@@ -108,7 +108,7 @@ impl<E: Env> SnapshotWriter<E> {
         self.file.write_at(self.written, bytes.into()).await?;
         self.written += length as u64;
         self.unsynced += length;
-        if self.unsynced >= SYNC_BYTES {
+        if self.unsynced >= limit!(SYNC_BYTES, 1) {
             self.file.sync().await?;
             self.unsynced = 0;
         }

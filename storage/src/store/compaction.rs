@@ -16,7 +16,7 @@ use crate::segment::{SECTOR_BYTES_MIN, read, segment_name};
 use futures::channel::oneshot;
 use mooseng_core::checksum::{self, first_bad_leaf};
 use mooseng_core::env::{Disk, Env, File, OpenMode};
-use mooseng_core::{plant, probe};
+use mooseng_core::{limit, plant, probe};
 
 /// Bytes to queue for the writer before waiting for them to become durable.
 const MOVING_BYTES_MAX: usize = 4 << 20;
@@ -110,7 +110,7 @@ impl<E: Env> Compaction<'_, E> {
             if pending.buffered_bytes >= shared.config.batch_bytes_max.min(MOVING_BYTES_MAX) {
                 self.send(&mut pending)?;
             }
-            if pending.sent_bytes >= MOVING_BYTES_MAX {
+            if pending.sent_bytes >= limit!(MOVING_BYTES_MAX, 1) {
                 self.wait(&mut pending).await?;
             }
         }

@@ -10,7 +10,7 @@ use mooseng_core::checksum::{decode_checksums, first_bad_leaf, leaf, root};
 use mooseng_core::class::LEAF_BYTES;
 use mooseng_core::env::{Body, DiskError, Env, File};
 use mooseng_core::id::PartId;
-use mooseng_core::probe;
+use mooseng_core::{limit, probe};
 
 /// Bytes verified at once. A multiple of the leaf size.
 const VERIFY_BYTES: u32 = 1 << 20;
@@ -174,8 +174,9 @@ impl<E: Env> OpenPart<'_, E> {
                 return Err(self.quarantine("does not match its root hash"));
             }
         }
-        for offset in (0..entry.length).step_by(VERIFY_BYTES as usize) {
-            let data = self.data(offset, VERIFY_BYTES.min(entry.length - offset)).await?;
+        let step = limit!(VERIFY_BYTES, 2 * LEAF_BYTES);
+        for offset in (0..entry.length).step_by(step as usize) {
+            let data = self.data(offset, step.min(entry.length - offset)).await?;
             let first = u64::from(offset / LEAF_BYTES);
             if let Some(leaf) = first_bad_leaf(part, first, &data, &sums[first as usize..]) {
                 return Err(self.quarantine(&format!("has a checksum mismatch in leaf {leaf}")));

@@ -17,7 +17,7 @@ use futures::channel::mpsc::{UnboundedReceiver, UnboundedSender};
 use futures::channel::oneshot;
 use mooseng_core::env::{DiskError, Env, File};
 use mooseng_core::id::PartId;
-use mooseng_core::{plant, probe};
+use mooseng_core::{limit, plant, probe};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
@@ -86,7 +86,7 @@ impl<E: Env> StoreWriter<E> {
         let mut bytes: usize = self.waiting.iter().map(|item| item.bytes).sum();
         while !one_only
             && bytes < self.shared.config.batch_bytes_max
-            && self.waiting.len() < BATCH_RECORDS_MAX
+            && self.waiting.len() < limit!(BATCH_RECORDS_MAX, 2)
             && let Ok(item) = self.queue.try_recv()
         {
             bytes += item.bytes;

@@ -9,7 +9,7 @@ use crate::group::members::Newcomer;
 use crate::group::{members, records};
 use bytes::Bytes;
 use mooseng_core::time::Instant;
-use mooseng_core::{plant, probe};
+use mooseng_core::{limit, plant, probe};
 use protobuf::Message as _;
 use raft::eraftpb::{ConfChangeV2, ConfState, Entry, EntryType, Message, MessageType};
 use raft::{Changer, ProgressTracker, StateRole};
@@ -41,7 +41,7 @@ impl Replica {
         let skip_vote = vote_changed && plant!("vote-not-persisted", false, true);
         let needs_record = output.records.is_empty() && !skip_vote;
         if ready.must_sync() && (needs_record || !entries.is_empty()) {
-            for run in records::runs(&entries, self.config.record_bytes_max) {
+            for run in records::runs(&entries, limit!(self.config.record_bytes_max, 1)) {
                 let mut written = hard_state.clone();
                 let end = run.last().or(entries.first()).map(|entry| entry.index);
                 written.commit = end.map_or(written.commit, |end| written.commit.min(end));

@@ -8,7 +8,7 @@ use super::{Members, Offer, Output, RejectReason, Replica, ReplicaId, SnapshotFe
 use crate::group::records::{self, GroupCheckpoint};
 use bytes::Bytes;
 use mooseng_core::time::Instant;
-use mooseng_core::{plant, probe};
+use mooseng_core::{limit, plant, probe};
 use raft::eraftpb::{ConfState, HardState, Message};
 
 /// While a replica fetches a snapshot, up to `RETAIN_FACTOR * (trailing + RETAIN_EXTRA)` entries are
@@ -172,7 +172,7 @@ impl Replica {
         let receivers = self.snapshot_receivers().into_iter();
         let oldest = receivers.filter_map(|replica| Some(progress(replica.0)?.pending_snapshot)).min();
         oldest.map_or(u64::MAX, |oldest| {
-            oldest.max(index.saturating_sub(RETAIN_FACTOR * (trailing + RETAIN_EXTRA)))
+            oldest.max(index.saturating_sub(RETAIN_FACTOR * (trailing + limit!(RETAIN_EXTRA, 1))))
         })
     }
 
