@@ -37,8 +37,11 @@ use mooseng_sim::plan::{FaultBudget, Plan, Weights};
 /// - `hosts`: a cluster is formed by joining, and its hosts are replaced.
 /// - `preemption`: `cluster`, `swarm`, `mounts` or `races`, with tasks that wait while others run.
 /// - `evictions`: the same four, with an operator who evicts sessions.
+/// - `limits`: other scenarios, with small internal limits and slow tasks.
+/// - `churn`: metadata servers restart, take snapshots and change members all the time.
+/// - `sharing`: mounts with several threads compete for a few files while their leases are in danger.
 /// - `beyond`: faults that no replica can detect.
-pub const SCENARIOS: [&str; 25] = [
+pub const SCENARIOS: [&str; 28] = [
     "swarm",
     "cluster",
     "mounts",
@@ -62,12 +65,18 @@ pub const SCENARIOS: [&str; 25] = [
     "hosts",
     "preemption",
     "evictions",
+    "limits",
+    "churn",
+    "sharing",
     "beyond",
     "cluster-beyond",
 ];
 
 /// The scenarios that cover all kinds of clients.
 const WITH_CLIENTS: [&str; 4] = ["cluster", "swarm", "mounts", "races"];
+
+/// The scenarios that `limits` varies.
+const WITH_LIMITS: [&str; 6] = ["cluster", "swarm", "mounts", "races", "repairs", "drains"];
 
 /// The scenarios in which a third of the seeds have clients that connect to all metadata servers.
 const CONNECTING_AHEAD: [&str; 4] = ["failover", "flaps", "minority", "upgrades"];
@@ -107,6 +116,9 @@ fn draw_story(scenario: &str, seed: u64) -> Plan {
         "hosts" => Plan::hosts(seed),
         "preemption" => draw(WITH_CLIENTS[seed as usize % 4], seed).with_preemption(),
         "evictions" => draw(WITH_CLIENTS[seed as usize % 4], seed).with_evictions(),
+        "limits" => draw(WITH_LIMITS[seed as usize % WITH_LIMITS.len()], seed).with_small_limits(scenario),
+        "churn" => Plan::churn(seed),
+        "sharing" => Plan::sharing(seed),
         "beyond" => Plan::draw(seed, &Weights::beyond()),
         _ => Plan::swarm(seed),
     }

@@ -7,8 +7,8 @@ use crate::plan::{NodeName, Plan};
 use crate::timeline::Timeline;
 use crate::trace::Line;
 use crate::{cluster, exports};
-use mooseng_core::plant;
 use mooseng_core::time::Instant;
+use mooseng_core::{limit, plant};
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -165,6 +165,7 @@ pub fn run(plan: &Plan, options: &RunOptions) -> Report {
     let mut last = Report::default();
     for schedule in &plan.schedules {
         plant::activate(plan.planted.iter().flat_map(|names| names.split(',')));
+        limit::shrink(plan.seed, plan.knobs.small_limits_ppm);
         drop(plant::take_probes());
 
         last = match plan.story.as_str() {
@@ -178,6 +179,7 @@ pub fn run(plan: &Plan, options: &RunOptions) -> Report {
         last.bug_reached = plant::reached();
         last.probes = plant::take_probes();
         plant::activate(None);
+        limit::shrink(0, 0);
         if last.failure.is_some() {
             break;
         }

@@ -17,7 +17,9 @@ pub mod store;
 
 pub use error::StorageError;
 pub use identity::{Identity, Role};
-pub use journal::{Journal, JournalConfig, JournalRecord, Position, Recovered, StreamId, Tail};
+pub use journal::{
+    Journal, JournalChange, JournalConfig, JournalHook, JournalRecord, Position, Recovered, StreamId, Tail,
+};
 pub use snapshot::{Manifest, SnapshotReader, SnapshotWriter};
 pub use store::{Store, StoreConfig, StoreError};
 

@@ -65,6 +65,17 @@ pub enum GroupRecord {
     Fenced { reason: String },
 }
 
+impl GroupRecord {
+    /// The indexes of the entries that change the membership.
+    pub fn member_changes(&self) -> impl Iterator<Item = u64> + '_ {
+        let entries = if let Self::Append { entries, .. } = self { &entries[..] } else { &[] };
+        entries
+            .iter()
+            .filter(|entry| entry.get_entry_type() != EntryType::EntryNormal)
+            .map(|entry| entry.index)
+    }
+}
+
 fn begin(kind: u8, bytes: usize) -> Vec<u8> {
     let mut out = Vec::with_capacity(bytes + 2);
     out.extend_from_slice(&[VERSION, kind]);

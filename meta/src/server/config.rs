@@ -15,7 +15,7 @@ use mooseng_core::identity::MasterKey;
 use mooseng_net::process::ProcessConfig;
 use mooseng_net::rpc;
 use mooseng_net::rpc::route::MemberList;
-use mooseng_storage::JournalConfig;
+use mooseng_storage::{JournalConfig, JournalHook};
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -62,13 +62,14 @@ pub struct MetaServerConfig {
 }
 
 /// An optional hook through which oracles inspect replicas. When a group starts serving, it receives the
-/// group's handle and the server's admission control. `on_apply` receives every applied command, and
-/// `on_repair` every round of repair.
+/// group's handle and the server's admission control. `on_apply` receives every applied command,
+/// `on_repair` every round of repair, and `on_journal` every change of the journal.
 #[derive(Clone, Default)]
 pub struct Tap {
     on_start: Option<Arc<TapFn>>,
     pub on_apply: Option<ApplyHook>,
     pub on_repair: Option<RepairHook>,
+    pub on_journal: Option<JournalHook>,
 }
 
 type TapFn = dyn Fn(FileServiceHandle, rpc::Admission) + Send + Sync;

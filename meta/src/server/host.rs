@@ -32,8 +32,11 @@ pub(super) async fn groups<E: Env>(server: Arc<MetaServer<E>>) -> Result<(), Met
     for group in &server.config.groups {
         snapshot::remove_unfinished(&server.env, &disk::group_directory(*group)).await?;
     }
-    let (journal, recovered) =
+    let (mut journal, recovered) =
         disk::open_journal(&server.env, &server.config.journal, server.config.process.levels).await?;
+    if let Some(hook) = server.config.tap.on_journal.clone() {
+        journal.set_hook(hook, recovered.as_ref().map_or(&[], |recovered| &recovered.records[..]));
+    }
     let (mut records, tail) = match recovered {
         Some(recovered) => (by_stream(recovered.records), recovered.tail),
         None => (BTreeMap::new(), Tail::Clean),

@@ -129,6 +129,13 @@ fn faults_at_probes_violate_no_guarantee() {
 }
 
 #[test]
+fn small_limits_and_slow_tasks_violate_no_guarantee() {
+    for scenario in ["limits", "churn", "sharing"] {
+        assert!(sweep(12, scenario).faults["slow-task"] > 0, "{scenario}");
+    }
+}
+
+#[test]
 fn a_lost_leader_is_replaced_within_a_second() {
     let tally = sweep(100, "failover");
     assert!(tally.failovers_ms.len() >= 90, "only {} were measured", tally.failovers_ms.len());

@@ -3,12 +3,14 @@
 //! without the servers that died for good.
 
 mod attackers;
+mod audit;
 pub(crate) mod backup;
 mod chunks;
 mod compactors;
 mod drains;
 mod eviction;
 mod files;
+mod limits;
 mod monitor;
 mod mounts;
 mod old_names;
@@ -22,12 +24,13 @@ mod workload;
 use crate::machine::{Fault, NodeId, OperationCounts, Sim};
 use crate::oracle::members::unfinished_change;
 use crate::oracle::parts::find_mismatch;
-use crate::oracle::{Fact, FinalChunkServer, FinalReplica, Judge, RunSettings, Violation, union};
+use crate::oracle::{Fact, FaultLevel, FinalChunkServer, FinalReplica, Judge, RunSettings, Violation, union};
 use crate::panic;
 use crate::plan::{FaultBudget, Milestone, NodeName, Plan, WIRE_VERSION};
 use crate::run::{Reached, Report, RunOptions, RunTrace, shortened};
 use crate::trace::TraceRecorder;
 use attackers::Attackers;
+use audit::{DAMAGE_MARKS, STALE_CACHE};
 use chunks::{ChunkServers, Depth};
 use compactors::Compactors;
 use files::DataConfig;
@@ -198,11 +201,30 @@ impl<'a> ClusterRun<'a> {
             self.servers.check_states(&mut self.sim, &self.record);
             self.check_snapshots();
             self.read_all_files();
+            self.check_damage_marks();
             self.check_racks();
             self.lose_servers();
             failure = self.record.violation();
         }
-        failure
+        let is_audited = self.plan.fault_level() == FaultLevel::Tolerated && self.plan.clocks_within_bound();
+        failure.or_else(|| self.record.audits.finding().filter(|_| is_audited))
+    }
+
+    /// All parts are intact by now, so the leader must stop taking any for damaged.
+    fn check_damage_marks(&mut self) {
+        if self.plan.budget == FaultBudget::Beyond {
+            return;
+        }
+        let (record, since) = (self.record.clone(), self.sim.now());
+        let audits = &record.audits;
+        self.wait_until(PARTS_CONVERGE_MAX, PARTS_CONVERGE_STEP, |_| audits.damaged().is_none());
+        if let Some((at, part)) = audits.damaged().filter(|(at, _)| *at > since) {
+            audits.report(
+                DAMAGE_MARKS,
+                at,
+                Err(format!("the leader still takes the intact {part:?} for damaged")),
+            );
+        }
     }
 
     /// Boots all clients. The first one's machine also runs the workload of old names, and the attackers.
@@ -282,6 +304,7 @@ impl<'a> ClusterRun<'a> {
             return;
         }
         self.polls_at = now;
+        self.record.audits.report(STALE_CACHE, now, self.record.audits.caches().check_again(now));
         let nodes = self.server_names().len() + self.clients.len();
         for node in (0..nodes as u32).map(NodeId) {
             let polls = self.sim.polls(node);

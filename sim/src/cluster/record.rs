@@ -1,6 +1,7 @@
 //! The record of a run, shared by its clients and its monitor: the history, the inodes that labelled steps
 //! created, and the first violation.
 
+use super::audit::Audits;
 use super::workload::ending;
 use crate::history::{CallInput, Ending, RequestId};
 use crate::lock;
@@ -19,6 +20,7 @@ use std::sync::{Mutex, MutexGuard};
 
 pub(super) struct RunRecord {
     control: Control,
+    pub(super) audits: Audits,
     inner: Mutex<RecordState>,
     /// Wakes the run loop after a violation or a change to the fault schedule.
     wakeup: AtomicBool,
@@ -60,8 +62,17 @@ impl RunRecord {
         let (created, failed_files) = Default::default();
         let inner =
             RecordState { judge, violation: None, created, handles: 0, failed_files, failed_taken: 0 };
-        let (wakeup, acknowledged, checked, lock_waits, map_denials) = Default::default();
-        Self { control, inner: Mutex::new(inner), wakeup, acknowledged, checked, lock_waits, map_denials }
+        let (wakeup, acknowledged, checked, lock_waits, map_denials, audits) = Default::default();
+        Self {
+            control,
+            audits,
+            inner: Mutex::new(inner),
+            wakeup,
+            acknowledged,
+            checked,
+            lock_waits,
+            map_denials,
+        }
     }
 
     fn lock(&self) -> MutexGuard<'_, RecordState> {

@@ -1,6 +1,8 @@
 //! The metadata servers of a run: their configuration from the plan's knobs, formatting, and the final
 //! inspection of their state. Spares have empty disks and stay off until the operator starts them.
 
+use super::audit::STALE_CACHE;
+use super::limits;
 use super::record::RunRecord;
 use super::upgrades::Upgrades;
 use crate::lock;
@@ -12,7 +14,6 @@ use crate::oracle::{Fact, FinalReplica};
 use crate::plan::{Knobs, NodeName, Plan, WIRE_VERSION};
 use bytes::Bytes;
 use mooseng_client::SessionConfig;
-use mooseng_client::cache::CacheConfig;
 use mooseng_core::env::{Address, Disk, Env, sleep};
 use mooseng_core::event::Event;
 use mooseng_core::id::{ClusterId, GroupId, ReplicaId, ServerId};
@@ -30,7 +31,7 @@ use mooseng_meta::server::{self, FormatConfig, MetaServerConfig, Tap};
 use mooseng_meta::state::{State, StateConfig, check};
 use mooseng_net::rpc::hello::Versions;
 use mooseng_net::rpc::{Admission, ChannelConfig};
-use mooseng_storage::{JournalConfig, SnapshotReader, snapshot};
+use mooseng_storage::{JournalConfig, JournalHook, SnapshotReader, snapshot};
 use std::collections::BTreeMap;
 use std::error::Error;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -122,6 +123,7 @@ impl MetaServers {
             let (node, mut config) = (*node, config.clone());
             config.tap.on_apply = Some(on_apply.clone());
             config.tap.on_repair = Some(on_repair(GROUP, NodeName::Server(node.0 + 1), record.clone()));
+            config.tap.on_journal = Some(on_journal(NodeName::Server(node.0 + 1), record.clone()));
             let (handles, record, upgrades) = (self.handles.clone(), record.clone(), self.upgrades.clone());
             sim.install(node, move |env| {
                 // Drop the handle of the previous incarnation.
@@ -168,7 +170,7 @@ impl MetaServers {
             },
             operation_timeout: Duration::from_millis(plan.knobs.deadline_ms),
             window: u64::from(plan.knobs.client_window),
-            cache: (number < plan.knobs.clients_caching as usize).then(CacheConfig::default),
+            cache: (number < plan.knobs.clients_caching as usize).then(limits::cache_config),
             connects_ahead: plan.knobs.clients_connect_ahead,
             ..SessionConfig::new(servers)
         }
@@ -307,6 +309,8 @@ fn on_apply(
             upgrades.iter().for_each(|upgrades| upgrades.on_apply(state));
             let inodes: Vec<_> = state.attrs().collect();
             record.report_in(group, Fact::Command { command, applied, inodes: &inodes });
+            let (audits, now) = (&record.audits, record.now());
+            audits.report(STALE_CACHE, now, audits.caches().on_command(now, group, inodes));
             if let CommandKind::ServerMode { .. } = command.kind {
                 let (modes, slices) =
                     (state.server_modes().collect(), state.slices_from(None).collect::<Vec<_>>());
@@ -325,8 +329,14 @@ fn on_apply(
 /// Reports each round of repair.
 fn on_repair(group: GroupId, node: NodeName, record: Arc<RunRecord>) -> RepairHook {
     Arc::new(move |round| {
-        record.report_in(group, Fact::RepairPlanned { node, round: &PlannedRound::of(round) })
+        let round = &PlannedRound::of(round);
+        record.audits.on_repair(record.now(), round.first_damaged());
+        record.report_in(group, Fact::RepairPlanned { node, round });
     })
+}
+
+fn on_journal(node: NodeName, record: Arc<RunRecord>) -> JournalHook {
+    Arc::new(move |change| record.audits.on_journal(record.now(), node, change))
 }
 
 /// Periodically samples a server's use of bounded resources.
@@ -341,6 +351,7 @@ async fn measure(env: SimEnv, node: NodeId, handles: Handles, record: Arc<RunRec
         }
         if let Ok(view) = handle.view().await {
             record.measured(member, &view.loads);
+            record.audits.on_members(record.now(), member, (GROUP, view.applied), &view.answer.members);
         }
     }
 }
@@ -445,6 +456,7 @@ pub(super) fn server_config(plan: &Plan, number: u32) -> MetaServerConfig {
     group.lease = Duration::from_millis(if knobs.lease_reads { knobs.lease_ms } else { 0 });
     group.message_bytes_max = knobs.message_bytes_max;
     group.inflight_messages_max = knobs.inflight_messages_max as usize;
+    limits::shrink_server(&mut config);
     config
 }
 

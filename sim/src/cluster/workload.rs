@@ -37,7 +37,7 @@ pub(super) struct Client {
     /// Set if the clients are mounts.
     pub(super) mounts: Option<Arc<SharedMounts>>,
     /// How many steps run concurrently.
-    workers: u32,
+    pub(super) workers: u32,
     progress: Mutex<ClientProgress>,
     /// Held while opening the session, which all workers share.
     opening: futures::lock::Mutex<()>,
@@ -238,6 +238,7 @@ impl Client {
         }
         let session = self.progress().session.take();
         if let Some(session) = session {
+            self.monitor.record.audits.caches().forget(self.number);
             // The next step opens a new session even if this fails.
             let _ = session.close().await;
         }
@@ -315,6 +316,7 @@ impl Client {
             None => {
                 let session = Session::open(env, self.config(env)).await?;
                 self.monitor.record.report(Fact::Session { client: self.number, session: session.id() });
+                self.monitor.record.audits.caches().watch(self.number, env, session.cache());
                 self.progress().session = Some(session.clone());
                 session
             }

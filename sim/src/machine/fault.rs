@@ -25,6 +25,8 @@ pub enum Fault {
     SlowCpu { node: String, factor: u32, for_ms: Option<u64> },
     /// One in four times that a task is ready, it first waits up to `wait_us`, while the node's other tasks run.
     Preempt { node: String, wait_us: u64, for_ms: Option<u64> },
+    /// Like `Preempt`, but only for the tasks with this name. So the waits can be long without stopping the node.
+    SlowTask { node: String, task: String, wait_ms: u64, for_ms: Option<u64> },
 
     /// Drops all traffic from `source` to `target`. The other direction is unaffected.
     Cut { source: String, target: String, for_ms: Option<u64> },
@@ -122,6 +124,7 @@ impl Fault {
             Fault::Suspend { .. } => "suspend",
             Fault::SlowCpu { .. } => "slow-cpu",
             Fault::Preempt { .. } => "preempt",
+            Fault::SlowTask { .. } => "slow-task",
             Fault::Cut { .. } => "cut",
             Fault::Partition { .. } => "partition",
             Fault::Isolate { .. } => "isolate",
@@ -161,6 +164,7 @@ impl Fault {
             | Fault::Suspend { for_ms, .. }
             | Fault::SlowCpu { for_ms, .. }
             | Fault::Preempt { for_ms, .. }
+            | Fault::SlowTask { for_ms, .. }
             | Fault::Cut { for_ms, .. }
             | Fault::Partition { for_ms, .. }
             | Fault::Isolate { for_ms, .. }
@@ -196,6 +200,7 @@ impl Fault {
             | Fault::Suspend { node, .. }
             | Fault::SlowCpu { node, .. }
             | Fault::Preempt { node, .. }
+            | Fault::SlowTask { node, .. }
             | Fault::Isolate { node, .. }
             | Fault::Drift { node, .. }
             | Fault::ClockJump { node, .. }

@@ -88,6 +88,11 @@ impl SimWorld {
                 self.node_mut(node).preempt_ns = wait_us.saturating_mul(1_000);
                 true
             }
+            Fault::SlowTask { node, task, wait_ms, .. } => {
+                let node = self.named(node);
+                self.node_mut(node).slow_tasks.insert(task.clone(), wait_ms.saturating_mul(1_000_000));
+                true
+            }
             Fault::Cut { .. }
             | Fault::Partition { .. }
             | Fault::Isolate { .. }
@@ -301,6 +306,7 @@ impl SimWorld {
             }
             Fault::SlowCpu { .. } => host.cpu_factor = 1,
             Fault::Preempt { .. } => host.preempt_ns = 0,
+            Fault::SlowTask { task, .. } => _ = host.slow_tasks.remove(task),
             Fault::WallFreeze { .. } => host.clock.thaw_wall(),
             Fault::DiskFull { .. } => host.disk.damage.used_pages_max = u64::MAX,
             Fault::SwapDisks { right, restart_ms, .. } => {
@@ -342,6 +348,7 @@ impl SimWorld {
             let bound = self.config.clock.drift_ppm_max as i32;
             let host = self.node_mut(node);
             (host.pauses, host.suspensions, host.cpu_factor, host.preempt_ns) = (0, 0, 1, 0);
+            host.slow_tasks.clear();
             host.clock.thaw_wall();
             host.disk.damage = Default::default();
             if host.clock.drift_ppm().abs() > bound {

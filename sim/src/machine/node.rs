@@ -8,6 +8,7 @@ use super::slab::SlabKey;
 use super::trigger::OperationCounts;
 use futures::future::BoxFuture;
 use mooseng_core::identity::records::{Adopted, Keyring};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// A node's number, in the order in which nodes were added.
@@ -60,6 +61,8 @@ pub(crate) struct SimNode {
     pub(crate) cpu_factor: u32,
     /// Max wait of a ready task under a `Preempt` fault; otherwise 0.
     pub(crate) preempt_ns: u64,
+    /// The same under `SlowTask` faults, by the name of the task.
+    pub(crate) slow_tasks: BTreeMap<String, u64>,
     pub(crate) counts: OperationCounts,
     /// Number of polls of its tasks, over all incarnations.
     pub(crate) polls: u64,

@@ -279,7 +279,8 @@ impl Sim {
                 self.parked.push(key);
                 return true;
             }
-            let preempt_ns = world.node(task.node).preempt_ns;
+            let host = world.node(task.node);
+            let preempt_ns = host.slow_tasks.get(task.name).copied().unwrap_or(host.preempt_ns);
             if preempt_ns > 0 && !std::mem::replace(&mut task.is_due, true) {
                 let rng = self.rng.at(world.now);
                 let wait = if rng.chance(250_000) { rng.below(preempt_ns) } else { 0 };

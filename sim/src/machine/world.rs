@@ -194,6 +194,7 @@ impl SimWorld {
             held: Vec::new(),
             cpu_factor: 1,
             preempt_ns: 0,
+            slow_tasks: Default::default(),
             counts: Default::default(),
             polls: 0,
             boot: None,

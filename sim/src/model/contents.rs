@@ -95,6 +95,8 @@ struct ChangeEntry {
     returned: Option<Tick>,
     /// When the change became known to be durable and visible to later opens.
     durable_since: Option<Tick>,
+    /// A write through a mount: it is dropped rather than committed after a change that began after it returned.
+    keeps_order: bool,
 }
 
 impl ChangeEntry {
@@ -110,6 +112,11 @@ impl ChangeEntry {
             self.client == other.client && self.returned.is_some_and(|returned| returned <= other.begun);
         self.id < other.id
             && self.durable_since.is_some_and(|durable| program_order || durable <= other.begun)
+    }
+
+    /// Has `other` replaced this write, if it took effect at all? Its own mount may still buffer it, and show it.
+    fn is_fenced_by(&self, other: &ChangeEntry, read: &SeenRead<'_>) -> bool {
+        self.keeps_order && self.client != read.client && self.returned.is_some_and(|at| at <= other.begun)
     }
 
     /// The data of this write, starting at file offset `at`.
@@ -203,6 +210,7 @@ impl ContentModel {
             begun,
             returned: None,
             durable_since: None,
+            keeps_order: false,
         };
         self.files.entry(file).or_default().push(entry);
         self.last
@@ -212,6 +220,13 @@ impl ContentModel {
     pub fn returned(&mut self, file: InodeId, id: ChangeId, at: Tick) {
         if let Some(entry) = self.entry(file, id) {
             entry.returned = Some(at);
+        }
+    }
+
+    /// Records that a write is never committed over a later change, even if it is never synced.
+    pub fn keep_order(&mut self, file: InodeId, id: ChangeId) {
+        if let Some(entry) = self.entry(file, id) {
+            entry.keeps_order = true;
         }
     }
 
@@ -460,7 +475,9 @@ impl<'a> ByteSegment<'a> {
             .copied()
             .collect();
         let covering = changes.iter().filter(|entry| entry.change.covers(at)).copied();
-        let replaced = |write: &'a ChangeEntry| replaces.iter().find(|by| write.precedes(by)).copied();
+        let replaced = |write: &'a ChangeEntry| {
+            replaces.iter().find(|by| write.precedes(by) || write.is_fenced_by(by, read)).copied()
+        };
         // Try the newest write first: it is the most likely match.
         let mut covering: Vec<_> = covering.map(|write| (write, replaced(write))).collect();
         covering.reverse();

@@ -77,6 +77,10 @@ impl PlannedRound {
         }
     }
 
+    pub(crate) fn first_damaged(&self) -> Option<PartId> {
+        self.damaged.first().copied()
+    }
+
     pub(super) fn liveness(&self, server: ServerId) -> ServerLiveness {
         self.servers.get(&server).map_or(ServerLiveness::Lost, |(liveness, _)| *liveness)
     }

@@ -85,7 +85,7 @@ pub struct Knobs {
     pub deadline_ms: u64,
     pub cached_replies_max: u32,
     /// Max changes in flight per client, independent of the servers' reply cache, and the number of steps
-    /// that a client runs concurrently.
+    /// that a client runs concurrently. Mounts that take turns run one.
     pub client_window: u32,
     pub concurrent_steps: u32,
     /// The number of clients that cache metadata, starting from the first.
@@ -111,6 +111,9 @@ pub struct Knobs {
     pub rpc_one_way_calls_max: u32,
     /// Max frames in the send queue of one peer.
     pub rpc_queue_frames_max: u32,
+
+    /// The share of all `limit!`s that have their small value. The seed decides which.
+    pub small_limits_ppm: u32,
 
     /// The mean pause between two attacks; 0: no attackers.
     pub attack_pause_ms: u64,
@@ -167,6 +170,7 @@ impl Default for Knobs {
             rpc_calls_max: 8_192,
             rpc_one_way_calls_max: 8_192,
             rpc_queue_frames_max: 4_096,
+            small_limits_ppm: 0,
             attack_pause_ms: 0,
             links_max: LINKS_MAX,
             name_hash_bits: 55,

@@ -79,7 +79,7 @@ pub enum Action {
     /// Lists the whole directory, in pages of at most `page` entries.
     ReadDir { directory: StepPath, page: u32 },
     /// Locks a byte range for one of the client's lock owners. With `waits`, blocks for a while on a
-    /// conflict.
+    /// conflict. Through a mount, the thread is the owner.
     Lock { file: StepPath, lock: FileLock, waits: bool },
     /// Opens an inode in the session, without access to its data.
     Open { inode: StepPath },
@@ -199,9 +199,8 @@ impl Action {
             self,
             Action::Write { .. }
                 | Action::Compact { .. }
-                | Action::Change(Op::SetClass { .. } | Op::Unlock { .. })
+                | Action::Change(Op::SetClass { .. })
                 | Action::Query(Query::Map { .. })
-                | Action::Lock { .. }
                 | Action::Open { .. }
                 | Action::Close
                 | Action::LookAtOpen

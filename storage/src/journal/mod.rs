@@ -97,17 +97,38 @@ pub struct Recovered {
     pub tail: Tail,
 }
 
+/// What a [`JournalHook`] learns.
+#[derive(Clone, Copy, Debug)]
+pub enum JournalChange<'a> {
+    /// The journal was opened with these records.
+    Opened(&'a [JournalRecord]),
+    /// These records are durable. `position` is that of the first.
+    Appended {
+        stream: StreamId,
+        position: Position,
+        records: &'a [Bytes],
+    },
+    Released {
+        stream: StreamId,
+        below: Position,
+    },
+}
+
+/// Lets the simulator follow the contents of a journal.
+pub type JournalHook = Arc<dyn Fn(JournalChange<'_>) + Send + Sync>;
+
 /// A handle to an open journal. Its tasks run until the last handle is dropped and all queued appends are
 /// written.
 pub struct Journal<E: Env> {
     shared: Arc<JournalShared<FileOf<E>>>,
     /// Notifies the tasks when the last handle is dropped.
     _handles: Arc<shared::CloseGuard<FileOf<E>>>,
+    hook: Option<JournalHook>,
 }
 
 impl<E: Env> Clone for Journal<E> {
     fn clone(&self) -> Self {
-        Self { shared: self.shared.clone(), _handles: self._handles.clone() }
+        Self { shared: self.shared.clone(), _handles: self._handles.clone(), hook: self.hook.clone() }
     }
 }
 
@@ -140,6 +161,12 @@ impl<E: Env> Journal<E> {
         opening::open(env, directory, config, check).await
     }
 
+    /// Reports the recovered records to `hook`, and then the changes made through this handle and its later clones.
+    pub fn set_hook(&mut self, hook: JournalHook, recovered: &[JournalRecord]) {
+        hook(JournalChange::Opened(recovered));
+        self.hook = Some(hook);
+    }
+
     /// Appends records atomically: recovery returns all of them or none.
     ///
     /// The call itself queues them, in call order. Once they are durable, the future resolves to the position
@@ -150,7 +177,15 @@ impl<E: Env> Journal<E> {
         stream: StreamId,
         records: Vec<Bytes>,
     ) -> impl Future<Output = Result<Position, StorageError>> + Send + 'static {
-        self.shared.submit(JournalRequest::Records { stream, records })
+        let report = self.hook.clone().map(|hook| (hook, records.clone()));
+        let appended = self.shared.submit(JournalRequest::Records { stream, records });
+        async move {
+            let position = appended.await?;
+            if let Some((hook, records)) = report {
+                hook(JournalChange::Appended { stream, position, records: &records });
+            }
+            Ok(position)
+        }
     }
 
     /// Max size of one append, including a 16-byte header per record.
@@ -167,6 +202,9 @@ impl<E: Env> Journal<E> {
     /// Releases the records of `stream` before position `below`, so that their segments can be reused.
     /// Releases are not persisted: repeat them after opening.
     pub fn release(&self, stream: StreamId, below: Position) {
+        if let Some(hook) = &self.hook {
+            hook(JournalChange::Released { stream, below });
+        }
         self.shared.release(stream, below);
     }
 

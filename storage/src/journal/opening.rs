@@ -273,7 +273,7 @@ impl<'a, E: Env> JournalOpening<'a, E> {
         let shared = Arc::new(JournalShared::new(&self.config, log));
         self.start(&shared, segment, end, analysis.proven, issue);
         let guard = Arc::new(CloseGuard(shared.clone()));
-        Ok(Journal { shared, _handles: guard })
+        Ok(Journal { shared, _handles: guard, hook: None })
     }
 
     fn segment(&self, sequence: u64) -> Segment<FileOf<E>> {

@@ -27,7 +27,7 @@ pub(super) struct OpenHandle {
 }
 
 impl MountClient {
-    fn record(&self) -> &RunRecord {
+    pub(super) fn record(&self) -> &RunRecord {
         &self.mounts.monitor.record
     }
 
@@ -53,7 +53,7 @@ impl MountClient {
     }
 
     /// Returns the open file, opening it first if needed. It stays open.
-    async fn ensure_open(&self, inode: InodeId) -> Result<OpenHandle, StepError> {
+    pub(super) async fn ensure_open(&self, inode: InodeId) -> Result<OpenHandle, StepError> {
         match self.open_of(inode) {
             Some(open) => Ok(open),
             None => self.open_file(inode).await,
@@ -81,7 +81,7 @@ impl MountClient {
         let opened = opened.map_err(|_| StepError::Absent)?;
         let open = self.keep_open(inode, opened.handle);
         let ranges = self.pages().opened(inode, opened.keep_cache);
-        for (offset, bytes) in ranges {
+        for (offset, bytes) in ranges.into_iter().filter(|_| !self.mounts.has_threads) {
             self.trace(|| format!("keeps {} cached bytes at {offset} of {inode:?}", bytes.len()));
             self.judge_read(inode, start, (offset, bytes.len() as u64), &bytes, false)?;
         }
@@ -141,6 +141,9 @@ impl MountClient {
                 self.reserve(self.find(file).await?, *offset, *length).await
             }
             Action::Seek { file, offset, hole } => self.seek(self.find(file).await?, *offset, *hole).await,
+            Action::Lock { file, lock, waits } => {
+                self.lock_file(self.find(file).await?, lock.held, *waits).await
+            }
             _ => Ok(()),
         }
     }
@@ -164,11 +167,13 @@ impl MountClient {
 
     /// Closes the file after an error. The next action on it reopens it.
     async fn close_failed(&self, inode: InodeId, verb: &str, error: &FsError) -> StepError {
+        self.writes_failed(inode, error);
         self.force_close(inode).await;
         self.failed(inode, verb, error)
     }
 
     async fn force_close(&self, inode: InodeId) {
+        self.forget_lock(inode);
         // The kernel drops the pages of a failed write.
         self.pages().invalidate(inode);
         if let Some(open) = self.take_open(inode) {
@@ -207,6 +212,7 @@ impl MountClient {
         let before = self.env.clock().wall();
         let shared = self.mounts.is_shared(inode, self.number);
         let mode = WriteMode { append, drops_privileges: self.caller().uid != 0, ..WriteMode::default() };
+        self.write_begins(inode, id, open.number);
         let written = self.mount.write(open.handle, offset, &bytes, mode).await;
         let after = self.env.clock().wall();
         if let Err(error) = &written {
@@ -220,6 +226,7 @@ impl MountClient {
             contents.placed(inode, id, actual);
             contents.returned(inode, id, now);
         });
+        self.write_returned(inode, id, now);
         self.pages().add(inode, actual, &bytes);
         self.mounts.model(|model| model.wrote(self.number, inode, offset, &bytes, (before, after)));
         if actual != offset {
@@ -341,6 +348,7 @@ impl MountClient {
     fn record_synced(&self, inode: InodeId, open: OpenHandle, begun: Tick, verb: &str) {
         let now = self.record().tick();
         self.record().contents(|contents| contents.synced(inode, open.number, begun, now));
+        self.writes_ended(inode, begun);
         self.mounts.model(|model| model.flushed(self.number, inode));
         self.trace(|| format!("{verb} of {inode:?} is acknowledged"));
         if let Err(expected) = self.record().contents(|contents| contents.check_appends(inode)) {
@@ -367,7 +375,9 @@ impl MountClient {
     async fn close(&self, inode: InodeId, open: OpenHandle) -> Result<(), StepError> {
         let begun = self.record().tick();
         let in_flight = self.begin_io(inode);
-        let flushed = self.mount.flush(open.handle).await;
+        self.forget_lock(inode);
+        let flushed =
+            self.mount.flush(open.handle).await.inspect_err(|error| self.writes_failed(inode, error));
         let released = self.mount.release(open.handle).await;
         if let Err(error) = flushed.and(released) {
             return Err(self.failed(inode, "close", &error));
@@ -396,7 +406,7 @@ impl MountClient {
         last: bool,
     ) -> Result<(), StepError> {
         // A read sees all earlier commits, regardless of when the file was opened.
-        let start = self.model_time();
+        let (start, lease_generation) = (self.model_time(), self.mount.lease_generation(inode));
         self.record_read(inode);
         let result = self.mount.read(open.handle, offset, wanted as usize).await;
         let bytes = match result {
@@ -412,6 +422,7 @@ impl MountClient {
         };
         self.trace(|| format!("reads {} bytes at {offset} of {inode:?}", bytes.len()));
         self.pages().add(inode, offset, &bytes);
+        self.expect_buffered_writes(inode, start.0, lease_generation);
         self.judge_read(inode, start, (offset, wanted), &bytes, last)
     }
 

@@ -8,6 +8,7 @@ use super::MountClient;
 use crate::lock;
 use crate::machine::SimEnv;
 use crate::model::Expected;
+use crate::model::contents::Tick;
 use futures::future::{BoxFuture, FutureExt, join_all};
 use futures::lock::Mutex as AsyncMutex;
 use mooseng_client::cache::{CacheListener, INVALIDATE_TIMEOUT, Invalidation};
@@ -97,7 +98,7 @@ impl MountClient {
             self.judge_read(inode, start, (0, READ_BYTES), &pages, false)?;
         }
         if self.mounts.monitor.record.handle().is_multiple_of(2) {
-            let bytes = self.read_followed(inode, handle).await?;
+            let bytes = self.read_followed(inode, handle, start.0).await?;
             self.judge_read(inode, start, (0, READ_BYTES), &bytes, false)?;
         }
         let size = self.getattr(inode).await?;
@@ -105,18 +106,23 @@ impl MountClient {
         let page_lock = self.followed.with(inode, |file| file.page_lock.clone()).unwrap_or_default();
         let _locked = page_lock.lock().await;
         self.mount.lease_pages(handle).await.map_err(|_| StepError::Absent)?;
-        let lease_generation = self
-            .mount
-            .lease_generation(inode)
-            .filter(|_| self.mount.may_cache(inode) && self.open_of(inode).is_none());
+        let lease_generation = self.mount.lease_generation(inode).filter(|_| {
+            self.mount.may_cache(inode) && self.open_of(inode).is_none() && !self.mounts.has_threads
+        });
         self.followed.with(inode, |file| file.lease_generation = lease_generation);
-        let bytes = self.read_followed(inode, handle).await?;
+        let bytes = self.read_followed(inode, handle, start.0).await?;
         self.judge_read(inode, start, (0, READ_BYTES), &bytes, false)?;
         self.followed.with(inode, |file| file.pages = file.lease_generation.map(|_| bytes));
         Ok(())
     }
 
-    async fn read_followed(&self, inode: InodeId, handle: HandleId) -> Result<Vec<u8>, StepError> {
+    async fn read_followed(
+        &self,
+        inode: InodeId,
+        handle: HandleId,
+        began: Tick,
+    ) -> Result<Vec<u8>, StepError> {
+        let lease_generation = self.mount.lease_generation(inode);
         self.record_read(inode);
         let bytes = self.mount.read(handle, 0, READ_BYTES as usize).await;
         if let Err(error @ FsError::Io { .. }) = &bytes {
@@ -125,6 +131,7 @@ impl MountClient {
         let bytes = bytes.map_err(|error| self.failed(inode, "read", &error))?;
         self.trace(|| format!("reads {} bytes of {inode:?}", bytes.len()));
         self.check_no_writer_buffers(inode, true)?;
+        self.expect_buffered_writes(inode, began, lease_generation);
         Ok(bytes.to_vec())
     }
 

@@ -4,7 +4,9 @@
 //! continue in the background. If they run concurrently, file data is checked against earlier
 //! acknowledgements, and errors must be ones that a program can expect.
 
+mod buffered;
 mod bytes;
+mod claims;
 mod directories;
 mod follow;
 mod names;
@@ -19,6 +21,7 @@ use crate::model::multi_mount::{Generation, MountModel};
 use crate::model::{Expected, ModelLimits};
 use crate::oracle::Fact;
 use crate::plan::{Knobs, Plan, Step};
+use buffered::BufferedFiles;
 use bytes::OpenHandle;
 use directories::OpenListing;
 use follow::FollowedFiles;
@@ -27,7 +30,7 @@ use mooseng_client::mount::{FsError, Mount, MountConfig};
 use mooseng_core::env::{Clock, Env, sleep, timeout};
 use mooseng_core::event::Event;
 use mooseng_core::id::InodeId;
-use mooseng_core::namespace::{Answer, Attr, Caller, Op, Outcome, Query};
+use mooseng_core::namespace::{Answer, Attr, Caller, HeldRange, Op, Outcome, Query};
 use pages::PageCache;
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -52,14 +55,18 @@ pub(super) struct SharedMounts {
     may_lack_space: bool,
     /// Reads change access times.
     tracks_atime: bool,
-    /// Keyed by client number.
-    clients: Mutex<BTreeMap<usize, Weak<MountClient>>>,
+    /// Each mount has several threads. The model of the page cache needs a single one.
+    has_threads: bool,
+    /// Keyed by client number and thread.
+    clients: Mutex<BTreeMap<(usize, u32), Weak<MountClient>>>,
+    buffered: Mutex<BufferedFiles>,
     monitor: Arc<Monitor>,
 }
 
 impl SharedMounts {
     pub(super) fn new(plan: &Plan, limits: ModelLimits, monitor: Arc<Monitor>) -> Self {
-        let (turn, clients) = (Arc::default(), Mutex::default());
+        let (turn, clients, buffered) = Default::default();
+        let has_threads = plan.topology.concurrent && plan.knobs.concurrent_steps > 1;
         let model = (!plan.topology.concurrent).then(|| Mutex::new(MountModel::new(limits)));
         let calm = plan.topology.concurrent && plan.is_calm() && !plan.evicts();
         let tracks_atime = plan.knobs.data.atime_ms > 0;
@@ -67,7 +74,7 @@ impl SharedMounts {
             plan.faults.iter().any(|planned| matches!(planned.fault, Fault::DiskFull { .. }));
         let may_lack_space =
             disks_may_fill || plan.knobs.extent_bytes_max < Knobs::default().extent_bytes_max;
-        Self { turn, model, calm, may_lack_space, tracks_atime, clients, monitor }
+        Self { turn, model, calm, may_lack_space, tracks_atime, has_threads, clients, buffered, monitor }
     }
 
     /// Does the leader know for certain that another mount has this file open for writing? Then no write is buffered.
@@ -80,12 +87,17 @@ impl SharedMounts {
     }
 
     fn any_other(&self, number: usize, test: impl Fn(&MountClient) -> bool) -> bool {
-        let clients = lock(&self.clients);
-        let others = clients.iter().filter(|(other, _)| **other != number);
+        self.threads().iter().any(|client| client.number != number && test(client))
+    }
+
+    /// The threads of all mounts.
+    fn threads(&self) -> Vec<Arc<MountClient>> {
         // A crashed mount stays here until its next start. On a restarted clock, its leases never seem to expire.
-        others
-            .filter_map(|(_, client)| client.upgrade())
-            .any(|client| client.env.is_clock_valid() && test(&client))
+        lock(&self.clients)
+            .values()
+            .filter_map(Weak::upgrade)
+            .filter(|client| client.env.is_clock_valid())
+            .collect()
     }
 
     /// Calls `f` with the sequential model, if there is one.
@@ -97,7 +109,7 @@ impl SharedMounts {
     }
 }
 
-/// One incarnation of a mount.
+/// One thread of an incarnation of a mount.
 pub(super) struct MountClient {
     /// Held during each step. Shared by all mounts if they take turns, else private to this one.
     turn: Arc<futures::lock::Mutex<()>>,
@@ -105,15 +117,18 @@ pub(super) struct MountClient {
     env: SimEnv,
     /// The client number, or `CHECKER` for the final check.
     number: usize,
+    thread: u32,
     /// A longer write is not atomic, so it is split.
     write_bytes_max: u32,
     /// A longer append may be torn by another one.
     append_bytes_max: u32,
-    mount: Mount<SimEnv>,
+    mount: Arc<Mount<SimEnv>>,
     /// The user who runs the current step. All users share the open files, as if they had inherited them.
     caller: Mutex<Caller>,
     open: Mutex<BTreeMap<InodeId, OpenHandle>>,
     listed: Mutex<BTreeMap<InodeId, OpenListing>>,
+    /// The range of each file that was locked last, while it is certainly held.
+    locks: Mutex<BTreeMap<InodeId, HeldRange>>,
     /// Models the kernel's page cache.
     pages: Mutex<PageCache>,
     followed: Arc<FollowedFiles>,
@@ -181,11 +196,11 @@ impl MountClient {
         let config = MountConfig { session: SessionConfig { cache, ..config.session }, ..config };
         let mount = loop {
             match Mount::open(env, config.clone()).await {
-                Ok(mount) => break mount,
+                Ok(mount) => break Arc::new(mount),
                 Err(_) => sleep(env, MOUNT_PAUSE).await,
             }
         };
-        let (open, listed, pages) = Default::default();
+        let (open, listed, locks, pages) = Default::default();
         let write_bytes_max = u32::try_from(data.file.commit_bytes_max()).unwrap_or(u32::MAX);
         let slice_bytes_max = u32::try_from(data.file.slice_bytes_max).unwrap_or(u32::MAX);
         let append_bytes_max = write_bytes_max.min(slice_bytes_max);
@@ -200,15 +215,25 @@ impl MountClient {
             mounts,
             env,
             number,
+            thread: 0,
             write_bytes_max,
             append_bytes_max,
             mount,
             caller: Mutex::new(Caller::ROOT),
             open,
             listed,
+            locks,
             pages,
             followed,
         }
+    }
+
+    /// Another thread on this mount, with its own open files.
+    fn new_thread(&self, thread: u32) -> Self {
+        let (turn, open, listed, locks, pages) = Default::default();
+        let (mounts, env, mount) = (self.mounts.clone(), self.env.clone(), self.mount.clone());
+        let (caller, followed) = (Mutex::new(Caller::ROOT), Arc::new(FollowedFiles::new(&env)));
+        Self { turn, mounts, env, thread, mount, caller, open, listed, locks, pages, followed, ..*self }
     }
 
     fn caller(&self) -> Caller {
@@ -351,11 +376,21 @@ impl Client {
         let client = MountClient::mount(mounts, env, self.number, (&self.config(env), data)).await;
         let client = Arc::new(client);
         self.set_mount_client(&client);
-        lock(&mounts.clients).insert(self.number, Arc::downgrade(&client));
+        self.monitor.record.audits.caches().watch(self.number, env, client.mount.cache());
+        let count = if mounts.has_threads { self.workers } else { 1 };
+        let mut threads: Vec<_> = (1..count).map(|thread| Arc::new(client.new_thread(thread))).collect();
+        threads.insert(0, client);
+        lock(&mounts.clients)
+            .extend(threads.iter().map(|one| ((self.number, one.thread), Arc::downgrade(one))));
+        futures::future::join_all(threads.iter().map(|thread| self.run_thread(env, thread))).await;
+    }
+
+    async fn run_thread(&self, env: &SimEnv, client: &MountClient) {
         while let Some(step) = self.next_step(env).await {
             let _turn = client.turn.lock().await;
             // The judge already has the result.
             let _ = client.step(step).await;
+            client.mounts.threads().iter().for_each(|thread| thread.audit_open_files());
         }
         let _turn = client.turn.lock().await;
         client.close_all().await;

@@ -71,6 +71,7 @@ impl MountClient {
                 self.create(parent, name, (mode, umasked)).await
             }
             Op::SetAttr { inode, change } => self.setattr(inode, change).await,
+            Op::Unlock { inode, range, .. } => self.unlock_file(inode, range).await,
             Op::Punch { inode, offset, length } => self.punch(inode, offset, length).await,
             Op::CopyRange { source, source_offset, inode, offset, length } => {
                 self.copy((source, source_offset), (inode, offset), length).await

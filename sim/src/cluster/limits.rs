@@ -1,0 +1,27 @@
+//! Shrinks configured limits that have no knob of their own, as `limit!` does for constants.
+
+use mooseng_client::cache::CacheConfig;
+use mooseng_core::limit;
+use mooseng_meta::server::MetaServerConfig;
+use std::time::Duration;
+
+pub(super) fn shrink_server(config: &mut MetaServerConfig) {
+    let MetaServerConfig { driver, compaction, maintenance, .. } = config;
+    driver.batch_inputs_max = limit!(driver.batch_inputs_max, 2);
+    driver.persisting_max = limit!(driver.persisting_max, 4);
+    driver.log_trailing_entries = limit!(driver.log_trailing_entries, 0);
+    driver.fetch_bytes = limit!(driver.fetch_bytes, 1_000);
+    driver.recent_hashes_max = limit!(driver.recent_hashes_max, 8);
+    driver.group.apply_bytes_max = limit!(driver.group.apply_bytes_max, 1);
+    driver.group.promotion_lag_max = limit!(driver.group.promotion_lag_max, 2);
+    compaction.scan_max = limit!(compaction.scan_max, 8);
+    compaction.found_max = limit!(compaction.found_max, 3);
+    let defragmentation = (compaction.joins_min, compaction.quiet_min);
+    (compaction.joins_min, compaction.quiet_min) = limit!(defragmentation, (2, Duration::ZERO));
+    maintenance.rebuilds_max = limit!(maintenance.rebuilds_max, 2);
+}
+
+pub(super) fn cache_config() -> CacheConfig {
+    let cache = CacheConfig::default();
+    CacheConfig { inodes_max: limit!(cache.inodes_max, 4), leases_max: limit!(cache.leases_max, 24), ..cache }
+}
