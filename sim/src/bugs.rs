@@ -1,6 +1,7 @@
 //! The planted bugs, controls and probes that test the simulator itself. A test checks these lists against
 //! the source. `swarm` must reach every probe that is not listed here.
 
+mod audits;
 mod quota;
 
 /// A deliberate bug in the production code, disabled unless a run enables it.
@@ -24,7 +25,7 @@ pub fn find(name: &str) -> Option<&'static Bug> {
 
 /// The bugs outside [`BUGS`] that random runs must catch, each with its scenario.
 pub fn bugs_of_scenarios() -> impl Iterator<Item = &'static (&'static str, Bug)> {
-    BUGS_OF_SCENARIOS.iter().chain(quota::BUGS)
+    BUGS_OF_SCENARIOS.iter().chain(quota::BUGS).chain(audits::BUGS)
 }
 
 /// The planted bugs that the `swarm` scenario must catch.

@@ -200,6 +200,7 @@ impl<E: Env> MountLocks<E> {
 
     async fn undo(&self, held: &OwnerLocks<E>, change: RangeChange, before: &[HeldRange]) {
         for (range, to) in held_in(before, change.range) {
+            let to = plant!("cancelled-upgrade-drops-held-lock", to, None);
             // A downgrade from exclusive to shared is never refused.
             let _ = self.execute(held, RangeChange { range, to, ..change }).await;
         }

@@ -110,7 +110,7 @@ impl LeaseTable {
         for inode in inodes {
             let dropped = awaited && request.dropped.contains(&inode);
             let own = plant!("own-lease-not-recalled", dropped, true).then_some(request.session);
-            free &= self.recall_all(inode, own, now);
+            free = self.recall_all(inode, own, now) && plant!("only-last-inode-awaited", free, true);
         }
         free
     }

@@ -44,7 +44,9 @@ impl Replica {
             for run in records::runs(&entries, limit!(self.config.record_bytes_max, 1)) {
                 let mut written = hard_state.clone();
                 let end = run.last().or(entries.first()).map(|entry| entry.index);
-                written.commit = end.map_or(written.commit, |end| written.commit.min(end));
+                written.commit = end.map_or(written.commit, |end| {
+                    plant!("split-append-keeps-full-commit", written.commit.min(end), written.commit)
+                });
                 output.records.push(records::encode_append(&written, run));
             }
         }

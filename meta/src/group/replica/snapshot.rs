@@ -99,7 +99,13 @@ impl Replica {
         assert!(index > self.applied, "the snapshot must be ahead of the applied index");
         self.node.mut_store().install(index, term);
         self.node.mut_store().set_conf_state(members.conf_state());
-        self.set_members(members);
+        if plant!(
+            "install-skips-changes-of-learners",
+            true,
+            self.members.all_voters() != members.all_voters()
+        ) {
+            self.set_members(members);
+        }
         self.applied = index;
         self.installing = Some((ready, index));
         // Entries after the snapshot may be committed already. They follow in records of their own.
@@ -140,7 +146,7 @@ impl Replica {
         let (group, replica) = (self.group, self.own);
         let (index, term) = (offer.index, offer.term);
         self.node.mut_store().offer(offer);
-        let members = members.clone();
+        let members = plant!("checkpoint-has-current-members", members.clone(), self.members.clone());
         let checkpoint =
             GroupCheckpoint { group, replica, hard_state, index, term, members, installed: false };
         Some(records::encode_checkpoint(&checkpoint))
