@@ -68,7 +68,15 @@ impl BusyState {
     fn mutate(&mut self, op: Op) -> Option<InodeId> {
         self.sequence += 1;
         let (session, sequence, slot, caller) = (self.session, self.sequence, op.slot(), Caller::ROOT);
-        match self.apply(CommandKind::Mutate { session, sequence, low_water: sequence, slot, op, caller }) {
+        match self.apply(CommandKind::Mutate {
+            session,
+            sequence,
+            low_water: sequence,
+            slot,
+            op,
+            caller,
+            plan: None,
+        }) {
             Reply::Outcome { outcome: Ok(Answer::Attr(attr)), .. } => Some(attr.inode),
             Reply::Outcome { outcome: Ok(Answer::Done), .. } => None,
             other => panic!("unexpected reply: {other:?}"),

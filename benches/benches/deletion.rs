@@ -41,7 +41,15 @@ impl TimedState {
     fn mutate(&mut self, op: Op) -> Answer {
         self.sequence += 1;
         let (sequence, slot, session, caller) = (self.sequence, op.slot(), SessionId(1), Caller::ROOT);
-        match self.apply(CommandKind::Mutate { session, sequence, low_water: sequence, slot, op, caller }) {
+        match self.apply(CommandKind::Mutate {
+            session,
+            sequence,
+            low_water: sequence,
+            slot,
+            op,
+            caller,
+            plan: None,
+        }) {
             Reply::Outcome { outcome: Ok(answer), .. } => answer,
             other => panic!("unexpected reply: {other:?}"),
         }

@@ -16,9 +16,13 @@ impl Level {
     pub const ACLS: Self = Self(3);
     /// Adds directory quotas.
     pub const QUOTAS: Self = Self(4);
+    /// Adds several Raft groups. It is not released: only tests and the simulator enable it.
+    pub const GROUPS: Self = Self(5);
 
     /// The highest level of this build. New clusters start at it.
     pub const NEWEST: Self = Self::QUOTAS;
+    /// The highest level whose log entries and images this build can decode.
+    pub const DECODED: Self = if cfg!(feature = "planted") { Self::GROUPS } else { Self::NEWEST };
     /// The lowest level that this build reads and writes.
     pub const OLDEST: Self = Self::BASE;
 

@@ -9,6 +9,7 @@ mod attr;
 mod create;
 mod data;
 mod flags;
+mod groups;
 mod link;
 mod lock;
 mod maintenance;
@@ -22,26 +23,44 @@ mod xattr;
 mod tests;
 
 pub(crate) use data::file_to_cut;
+pub(crate) use groups::{DEPTH_MAX, Survey, Unprepared, intent_of, items_to_lock, wrong_group};
 
-use crate::command::{Applied, Command, CommandKind, Effect, Reply};
+use crate::command::{Applied, Command, CommandKind, Effect, Plan, Reply};
 use crate::sessions;
 use crate::state::{AllocatedReplica, Inode, State};
-use mooseng_core::id::{InodeId, ReplicaId, ServerId, SessionId};
+use mooseng_core::id::{GroupId, InodeId, ReplicaId, ServerId, SessionId};
 use mooseng_core::namespace::{Answer, Caller, Op, Outcome, Refusal};
 use mooseng_core::plant;
 use mooseng_core::time::WallTime;
 
 /// Time, region, session and credentials of the operation being applied.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy)]
 pub(crate) struct ApplyContext<'a> {
     pub(crate) time: WallTime,
     pub(crate) region: u8,
     pub(crate) session: SessionId,
     pub(crate) caller: &'a Caller,
+    /// The id that the leader has chosen for a new directory.
+    new_inode: Option<InodeId>,
+    /// With several groups, the only parent links that a rename may rely on.
+    paths: Option<&'a groups::Paths>,
 }
 
-/// Applies the command at log position `index`, which must exceed the last applied index.
+impl ApplyContext<'_> {
+    /// Is `above`, a child of one parent of a rename, the other parent `below` or one of its ancestors?
+    fn is_ancestor(&self, state: &State, above: InodeId, below: InodeId) -> Result<bool, Refusal> {
+        self.paths
+            .map_or_else(|| Ok(state.is_ancestor(above, below)), |paths| paths.is_ancestor(above, below))
+    }
+}
+
+/// Like [`apply_in_term`], for a command that decides no transaction across groups.
 pub fn apply(state: &mut State, index: u64, command: &Command) -> Applied {
+    apply_in_term(state, (index, 0), command)
+}
+
+/// Applies the command of the log entry with this index and Raft term. The index must exceed the last applied one.
+pub fn apply_in_term(state: &mut State, (index, term): (u64, u64), command: &Command) -> Applied {
     assert!(index > state.scalars.applied, "index {index} after {}", state.scalars.applied);
     state.scalars.applied = index;
     state.scalars.stamp = state.scalars.stamp.max(command.stamp);
@@ -54,6 +73,14 @@ pub fn apply(state: &mut State, index: u64, command: &Command) -> Applied {
         CommandKind::Export(command) => crate::exports::apply(state, command),
         CommandKind::Backup(step) => state.apply_backup(command.time, step),
         CommandKind::RaiseLevel { level } => maintenance::raise_level(state, *level),
+        CommandKind::Groups(command) => groups::apply(state, index, command, &mut effects),
+        CommandKind::OpenSession { .. }
+        | CommandKind::CloseSession { .. }
+        | CommandKind::ExpireSessions { .. }
+            if state.group() != GroupId::ROOT =>
+        {
+            Reply::WrongGroup { slot: InodeId::ROOT.slot() }
+        }
         CommandKind::OpenSession { nonce, caches } => sessions::open(state, *nonce, *caches, &mut effects),
         CommandKind::CloseSession { session } => {
             effects.extend(sessions::end(state, *session).then_some(Effect::SessionEnded(*session)));
@@ -71,20 +98,10 @@ pub fn apply(state: &mut State, index: u64, command: &Command) -> Applied {
             }
             Reply::Done
         }
-        CommandKind::Mutate { session, sequence, op, .. }
-            if waits_for_deletion(state, command.deleted_max, (*session, *sequence), op) =>
-        {
-            Reply::HasToWait
-        }
-        CommandKind::Mutate { session, sequence, low_water, slot: _, op, caller } => {
-            let (time, region) = (command.time, command.region);
-            let ctx = ApplyContext { time, region, session: *session, caller };
+        CommandKind::Mutate { session, sequence, low_water, slot: _, op, caller, plan } => {
             let request =
                 sessions::SessionRequest { session: *session, sequence: *sequence, low_water: *low_water };
-            sessions::execute_once(state, index, &request, |state| match command.deleted_max {
-                0 => data::execute_format_1(state, &ctx, op),
-                _ => execute(state, &ctx, op),
-            })
+            mutate(state, (index, term), command, &request, (op, caller, plan.as_deref()))
         }
         CommandKind::Hosts(hosts) => Reply::Hosts(crate::hosts::execute(state, command.time, hosts)),
         CommandKind::AllotReplica { server, nonce } => allot_replica(state, *server, *nonce),
@@ -108,6 +125,27 @@ pub fn apply(state: &mut State, index: u64, command: &Command) -> Applied {
     };
     state.propagate(command.time);
     Applied { reply, effects }
+}
+
+fn mutate(
+    state: &mut State,
+    (index, term): (u64, u64),
+    command: &Command,
+    request: &sessions::SessionRequest,
+    (op, caller, plan): (&Op, &Caller, Option<&Plan>),
+) -> Reply {
+    let (Command { time, region, deleted_max, .. }, session) = (command, request.session);
+    if waits_for_deletion(state, *deleted_max, (session, request.sequence), op) {
+        return Reply::HasToWait;
+    }
+    let ctx = ApplyContext { time: *time, region: *region, session, caller, new_inode: None, paths: None };
+    if state.is_partial() || plan.is_some() {
+        return groups::mutate(state, (index, term), request, &ctx, (op, plan.unwrap_or(&Plan::default())));
+    }
+    sessions::execute_once(state, index, request, |state| match deleted_max {
+        0 => data::execute_format_1(state, &ctx, op),
+        _ => execute(state, &ctx, op),
+    })
 }
 
 /// Must this request wait for cuts to be deleted? A retry of an executed request never waits.

@@ -3,6 +3,7 @@
 
 mod backup;
 mod codec;
+mod groups;
 mod level;
 mod rebalance;
 mod server_mode;
@@ -12,12 +13,13 @@ mod tests;
 
 pub use backup::BackupCommand;
 pub use codec::{DecodeError, FORMAT};
+pub use groups::{GroupCommand, Plan, Prepare, Resolution};
 pub use rebalance::RebalanceChange;
 pub use server_mode::ModeChange;
 
 use crate::exports::ExportCommand;
 use crate::hosts::{HostCommand, HostRefusal};
-use crate::state::{Nonce, Setting};
+use crate::state::{Evidence, Nonce, Setting};
 use mooseng_core::id::{InodeId, ReplicaId, ServerId, SessionId, SliceId, Slot};
 use mooseng_core::level::Level;
 use mooseng_core::namespace::{Caller, Op, Outcome, Refusal};
@@ -42,6 +44,7 @@ pub enum CommandKind {
     Noop,
     Export(ExportCommand),
     Backup(BackupCommand),
+    Groups(GroupCommand),
     /// Raises the format level, unless it is that high already.
     RaiseLevel {
         level: Level,
@@ -74,6 +77,7 @@ pub enum CommandKind {
         op: Op,
         /// The credentials for permission checks.
         caller: Caller,
+        plan: Option<Box<Plan>>,
     },
     /// Deletes orphans that no client has open according to the leader.
     Collect {
@@ -168,6 +172,13 @@ pub enum Reply {
     TooManySessions,
     /// The file has too many cuts awaiting deletion. Not executed: the client retries with the same sequence.
     HasToWait,
+    /// An intent is in the way, or the plan is outdated or missing. Not executed: the leader plans anew.
+    Again,
+    /// Another group owns the slot. Not executed.
+    WrongGroup {
+        slot: Slot,
+    },
+    Prepared(Evidence),
     /// A maintenance command was refused and changed nothing.
     Refused(Refusal),
 }

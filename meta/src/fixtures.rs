@@ -33,8 +33,10 @@ pub(crate) fn apply_next(state: &mut State, kind: CommandKind) -> Reply {
 /// Applies a new request of a session, as root.
 pub(crate) fn mutate(state: &mut State, session: SessionId, op: Op) -> Outcome {
     let (sequence, slot, caller) = (state.applied() + 1, op.slot(), Caller::ROOT);
-    match apply_next(state, CommandKind::Mutate { session, sequence, low_water: sequence, slot, op, caller })
-    {
+    match apply_next(
+        state,
+        CommandKind::Mutate { session, sequence, low_water: sequence, slot, op, caller, plan: None },
+    ) {
         Reply::Outcome { outcome, .. } => outcome,
         other => panic!("an outcome, not {other:?}"),
     }

@@ -61,7 +61,7 @@ fn level_of(format: u8) -> Level {
 }
 
 fn is_supported(format: u8) -> bool {
-    (FORMAT_OLDEST..=FORMAT).contains(&format)
+    (FORMAT_OLDEST..=newest_format(Level::DECODED)).contains(&format)
 }
 
 const MAGIC: &[u8; 7] = b"mng-img";

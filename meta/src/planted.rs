@@ -16,6 +16,7 @@ pub(crate) fn in_image(mut state: State) -> State {
     plant!("snapshot-without-counters", (), state.counters = StateTable::default());
     plant!("snapshot-drops-links", (), drop_links(&mut state));
     plant!("image-without-inline-data", (), state.inline = StateTable::default());
+    plant!("snapshot-without-intents", (), state.intents = StateTable::default());
     state
 }
 

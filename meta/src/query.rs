@@ -1,7 +1,7 @@
 //! Read-only queries on the state of a group. They return only what the caller may see.
 
 use crate::permission;
-use crate::state::{State, XattrKey};
+use crate::state::{Aspect, IntentId, Item, State, XattrKey};
 use bytes::Bytes;
 use mooseng_core::id::{InodeId, SliceId};
 use mooseng_core::namespace::{
@@ -23,7 +23,11 @@ pub fn query(state: &State, caller: &Caller, query: &Query) -> Outcome {
     match query {
         Query::Lookup { parent, name } => {
             permission::may_search(caller, state.directory(*parent)?)?;
-            let (_, inode) = state.find(*parent, name)?;
+            let (key, inode) = state.find(*parent, name)?;
+            if !state.owns(inode) {
+                let kind = state.entries.get(&key).ok_or(Refusal::NotFound)?.kind();
+                return Ok(Answer::Elsewhere { inode, kind });
+            }
             Ok(Answer::Attr(state.linked_inode(inode)?.attr(inode)))
         }
         Query::GetAttr { inode } => state.attr(*inode).map(Answer::Attr).ok_or(Refusal::Stale),
@@ -72,6 +76,7 @@ pub fn query(state: &State, caller: &Caller, query: &Query) -> Outcome {
             let found = state.conflicting_lock(*inode, *session, lock);
             Ok(Answer::Lock(found.map(|(_, lock)| lock)))
         }
+        Query::Usage { .. } if state.is_partial() => Err(Refusal::Unsupported),
         Query::Usage { directory } => {
             permission::may(caller, state.directory(*directory)?, Access::READ)?;
             Ok(Answer::Usage { totals: state.totals(*directory), quota: state.quota(*directory) })
@@ -85,6 +90,30 @@ pub(crate) fn space(state: &State, inode: InodeId, top: InodeId) -> Outcome {
     state.inodes.get(&inode).ok_or(Refusal::Stale)?;
     let [bytes, inodes] = state.allowances(inode, top);
     Ok(Answer::Space { bytes, inodes })
+}
+
+/// The intents whose transactions may have changed the result of a query already. If there are any, the result is
+/// valid only once their coordinators have confirmed that they were uncommitted.
+pub fn intents_met(state: &State, query: &Query) -> BTreeSet<IntentId> {
+    if plant!("read-ignores-intent", state.intents.len() == 0, true) {
+        return BTreeSet::new();
+    }
+    let (item, found) = match query {
+        Query::Lookup { parent, name } => (Item::name(*parent, name), state.find(*parent, name).ok()),
+        _ => (Item::contents(query.inode()), None),
+    };
+    // A change of a name changes the times and the version of its directory.
+    let depends_on_names = match query {
+        Query::Lookup { .. } | Query::GetAttr { .. } | Query::Access { .. } => true,
+        Query::ReadDir { .. } => plant!("listing-ignores-intents", true, false),
+        _ => false,
+    };
+    let found = found.map(|(_, inode)| Item::contents(inode));
+    let locks = found.iter().chain([&item]).flat_map(|item| state.blockers(item));
+    locks
+        .filter(|(held, _)| depends_on_names || held.aspect == Aspect::Whole)
+        .map(|(_, intent)| *intent)
+        .collect()
 }
 
 /// Lists the entries with cookies greater than `cookie`, whether or not that cookie's entry still exists.

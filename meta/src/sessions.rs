@@ -13,7 +13,7 @@
 use crate::command::{Effect, Reply};
 use crate::state::{AnswerKey, CachedOutcome, CachedReply, CachingSession, Nonce, SessionRecord, State};
 use mooseng_core::id::{SessionId, SliceId};
-use mooseng_core::namespace::Outcome;
+use mooseng_core::namespace::{Outcome, Refusal};
 use mooseng_core::{plant, probe};
 
 /// Identifies a request across retries.
@@ -34,7 +34,34 @@ pub(crate) fn open(state: &mut State, nonce: Nonce, caches: bool, effects: &mut 
         return Reply::TooManySessions;
     }
     let session = SessionId(state.scalars.next_session);
-    state.scalars.next_session += 1;
+    add(state, (session, nonce, caches), effects);
+    Reply::Session { session }
+}
+
+/// Copies a session of the root group into another group. A session that has ended there never returns: the map
+/// that lists it is older than the one by which it ended.
+pub(crate) fn register(
+    state: &mut State,
+    (session, nonce, caches): (SessionId, Nonce, bool),
+    map_index: u64,
+    effects: &mut Vec<Effect>,
+) -> Reply {
+    if state.has_session(session) {
+        return Reply::Done;
+    }
+    let is_outdated = state.membership.get(&()).is_some_and(|record| map_index < record.map_index);
+    if plant!("session-registered-by-old-map", is_outdated, false) || state.nonces.contains(&nonce) {
+        return Reply::Refused(Refusal::Conflict);
+    }
+    if state.sessions.len() as u64 >= state.config.sessions_max {
+        return Reply::TooManySessions;
+    }
+    add(state, (session, nonce, caches), effects);
+    Reply::Done
+}
+
+fn add(state: &mut State, (session, nonce, caches): (SessionId, Nonce, bool), effects: &mut Vec<Effect>) {
+    state.scalars.next_session = state.scalars.next_session.max(session.0 + 1);
     let before = state.sessions.insert(session, SessionRecord { nonce, low_water: 1 });
     assert!(before.is_none(), "{session:?} was allocated twice");
     state.nonces.insert(nonce, session);
@@ -42,7 +69,6 @@ pub(crate) fn open(state: &mut State, nonce: Nonce, caches: bool, effects: &mut 
         state.caching.insert(session, CachingSession);
     }
     effects.push(Effect::SessionOpened(session));
-    Reply::Session { session }
 }
 
 /// Removes a session with its cached replies, pending slices and locks. Returns false if it does not exist.

@@ -8,6 +8,7 @@ mod acl;
 mod backup;
 mod check;
 mod chunk_server;
+mod commit_record;
 mod config;
 mod cut;
 mod data;
@@ -15,9 +16,13 @@ mod digest;
 mod entry;
 mod extent;
 mod extent_table;
+mod fact;
+mod field;
 mod inline;
 mod inode;
+mod intent;
 mod lock;
+mod membership;
 mod mixed;
 mod orphan;
 mod part_bytes;
@@ -38,16 +43,21 @@ mod xattr;
 mod tests;
 
 pub(crate) use acl::InodeWithAcl;
-pub use check::{Defect, check, defects};
+pub use check::{Defect, check, defects, union};
 pub use chunk_server::{ChunkServerRecord, LOCATION_BYTES_MAX};
+pub use commit_record::CommitRecord;
+pub(crate) use commit_record::Edit;
 pub use config::StateConfig;
 pub(crate) use cut::Cut;
 pub use data::{SliceState, Usage};
 pub(crate) use entry::{EntryKey, EntryLookup, EntryRecord};
 pub(crate) use extent::{ExtentKey, ExtentRecord};
+pub use fact::{Evidence, Fact};
+pub(crate) use field::{Field, Keyed, fields};
 pub use inline::INLINE_RECORD_BYTES;
 pub(crate) use inline::Inline;
 pub(crate) use inode::{Inode, MODE_MASK};
+pub use intent::{Age, Aspect, CallId, Intent, IntentId, Item, TransactionId};
 pub(crate) use lock::{LockRecord, LockTable};
 pub(crate) use mixed::SliceMark;
 pub(crate) use orphan::Orphan;
@@ -75,6 +85,7 @@ use crate::tree::Tree;
 use backup::{BackupRecord, Held};
 use digest::Digest;
 use extent_table::ExtentTable;
+use membership::{Membership, Owners};
 use mooseng_core::id::{IdKind, InodeId, ReplicaId, ServerId, SessionId, SliceId, Slot};
 use mooseng_core::level::Level;
 use mooseng_core::namespace::{Acl, Attr, FileKind, Name, Quota, Refusal};
@@ -135,6 +146,10 @@ tables::state! {
         slice_marks: StateTable<SliceMark> = ACLS,
         quotas: StateTable<Quota> = QUOTAS,
         orphan_limits: StateTable<OrphanLimit> = QUOTAS,
+        /// One record, if the cluster has several groups.
+        membership: StateTable<Membership> = GROUPS,
+        intents: StateTable<Intent> = GROUPS,
+        commit_records: StateTable<CommitRecord> = GROUPS,
     }
     // Derived from the tables, so neither hashed nor in an image.
     indexes {
@@ -146,6 +161,11 @@ tables::state! {
         nonces: Tree<Nonce, SessionId>,
         /// The bytes of the parts of live slices on each chunk server.
         part_bytes: Tree<ServerId, u64>,
+        owners: Owners,
+        /// The items of all intents.
+        locked_items: Tree<(Item, IntentId), ()>,
+        /// Intents by the call that created them.
+        prepared_calls: Tree<CallId, IntentId>,
         /// The totals of directories, in two parts: see `totals`.
         propagated: Amounts,
         unpropagated: Amounts,
@@ -347,6 +367,11 @@ impl State {
         )
     }
 
+    /// The parent of a directory of this state. It may be in another group.
+    pub(crate) fn recorded_parent(&self, directory: InodeId) -> Option<InodeId> {
+        self.inodes.get(&directory).filter(|record| record.is_directory()).map(Inode::parent)
+    }
+
     /// Is `above` the directory `below` or one of its ancestors?
     pub(crate) fn is_ancestor(&self, above: InodeId, below: InodeId) -> bool {
         let mut at = below;
@@ -373,7 +398,7 @@ impl State {
     pub(crate) fn reserve_id(&mut self, id: InodeId) {
         let next = Counter(id.counter() + 1);
         let before = self.counters.insert(id.birth_slot().get(), next);
-        assert!(before.is_none_or(|before| before.0 == id.counter()), "ids are allocated in order");
+        assert!(before.is_none_or(|before| before.0 <= id.counter()), "ids are allocated in order");
     }
 
     /// The key of a session's oldest cached reply.

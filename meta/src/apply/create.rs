@@ -101,7 +101,7 @@ fn create(
     }
     let key = key.ok_or(Refusal::NoSpace)?;
     let kind = if is_directory { IdKind::Directory } else { IdKind::File };
-    let Some(id) = state.next_id(ctx.region, kind, parent.slot()) else {
+    let Some(id) = ctx.new_inode.or_else(|| state.next_id(ctx.region, kind, parent.slot())) else {
         probe!("inode counter exhausted");
         plant!(
             "enospc-leaves-half-an-inode",

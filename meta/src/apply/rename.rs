@@ -46,7 +46,7 @@ pub(super) fn rename(
         (_, RenameMode::Exchange) => return Err(Refusal::NotFound),
         (EntryLookup::Free(_) | EntryLookup::Full, _) => None,
     };
-    check_ancestry(state, &source, target_parent, target.as_ref(), mode)?;
+    check_ancestry(state, ctx, &source, target_parent, target.as_ref(), mode)?;
     if target.as_ref().is_some_and(|target| target.id == source.id) {
         return Ok(Answer::Done);
     }
@@ -81,6 +81,7 @@ pub(super) fn rename(
 /// Checks that neither source nor target is an ancestor of the other.
 fn check_ancestry(
     state: &State,
+    ctx: &ApplyContext<'_>,
     source: &ResolvedEntry,
     target_parent: InodeId,
     target: Option<&ResolvedEntry>,
@@ -90,12 +91,12 @@ fn check_ancestry(
     if source.parent == target_parent {
         return Ok(());
     }
-    if source.inode.is_directory() && state.is_ancestor(source.id, target_parent) {
+    if source.inode.is_directory() && ctx.is_ancestor(state, source.id, target_parent)? {
         probe!("rename would create a cycle");
         return plant!("rename-without-ancestor-check", Err(Refusal::Invalid), Ok(()));
     }
     let Some(target) = target.filter(|target| target.inode.is_directory()) else { return Ok(()) };
-    if state.is_ancestor(target.id, source.parent) {
+    if ctx.is_ancestor(state, target.id, source.parent)? {
         probe!("rename onto an ancestor");
         let exchange = mode == RenameMode::Exchange;
         return if exchange {

@@ -63,7 +63,10 @@ impl Shard {
     fn run_unchecked(&mut self, time: i64, op: Op) {
         self.sequence += 1;
         let (session, sequence, slot, caller) = (self.session, self.sequence, op.slot(), Caller::ROOT);
-        self.apply(time, CommandKind::Mutate { session, sequence, low_water: sequence, slot, op, caller });
+        self.apply(
+            time,
+            CommandKind::Mutate { session, sequence, low_water: sequence, slot, op, caller, plan: None },
+        );
     }
 
     /// Executes a new request as root.
@@ -78,7 +81,8 @@ impl Shard {
         let tree = |state: &State| (state.inodes.sum(), state.entries.sum(), state.counters.sum());
         let before = tree(&self.state);
         let (slot, caller) = (op.slot(), caller.clone());
-        let kind = CommandKind::Mutate { session, sequence, low_water: sequence, slot, op, caller };
+        let kind =
+            CommandKind::Mutate { session, sequence, low_water: sequence, slot, op, caller, plan: None };
         let mut applied = self.apply(time, kind.clone());
         while applied.reply == Reply::HasToWait {
             assert_eq!(self.apply(time, CommandKind::DeleteCut { first: None }).reply, Reply::Done);

@@ -69,11 +69,11 @@ pub(super) fn drop_link(state: &mut State, ctx: &ApplyContext<'_>, parent: Inode
 }
 
 /// Deletes orphans that no client has open according to the leader, with their extents. Ignores other inodes.
-/// An orphan with cuts may be left to the next command.
+/// An orphan with cuts or an intent may be left to the next command.
 pub(super) fn collect(state: &mut State, orphans: &[InodeId]) -> Reply {
     for inode in orphans {
         let deferred = state.deletable == 0 && state.cuts_in(*inode, 0, u64::MAX).next().is_some();
-        if !deferred && state.orphans.remove(inode).is_some() {
+        if !deferred && !state.is_locked(*inode) && state.orphans.remove(inode).is_some() {
             data::drop_extents(state, *inode);
             state.remove_inode(*inode);
         }

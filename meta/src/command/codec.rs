@@ -2,7 +2,7 @@
 //! come from disk.
 
 use super::{Command, CommandKind, ModeChange, RebalanceChange};
-use crate::state::Setting;
+use crate::state::{Field, Setting};
 use bytes::Bytes;
 use mooseng_core::id::{InodeId, ServerId, SessionId};
 use mooseng_core::level::Level;
@@ -17,7 +17,7 @@ use prost::Message;
 /// The newest command format this build supports. Format 2 added the deletion limit, 3 [`Op::Lengthen`], 4
 /// the `first` field of `DeleteCut`, 5 [`Op::CopyRange`], 6 [`Op::SetAccessTimes`], and 7 inline slices.
 /// Each further level has one format.
-pub const FORMAT: u32 = newest_format(Level::NEWEST);
+pub const FORMAT: u32 = newest_format(Level::DECODED);
 
 const fn newest_format(level: Level) -> u32 {
     6 + level.get() as u32
@@ -103,13 +103,29 @@ impl Command {
 }
 
 fn known_level(number: u32) -> Result<Level, Malformed> {
-    let level = Level::new(number).filter(|level| *level <= Level::NEWEST);
+    let level = Level::new(number).filter(|level| *level <= Level::DECODED);
     level.ok_or_else(|| Malformed::new("raise_level", format!("{number} is not a level of this build")))
 }
 
 fn known_setting(number: u32) -> Result<Setting, Malformed> {
     Setting::numbered(number)
         .ok_or_else(|| Malformed::new("set_setting", format!("{number} is not a setting")))
+}
+
+fn field<T: Field>(name: &'static str, bytes: &[u8]) -> Result<T, Malformed> {
+    T::from_bytes(bytes).map_err(|field| Malformed::new(name, format!("invalid {field}")))
+}
+
+fn decode_mutate(mutate: proto::MutateCommand) -> Result<CommandKind, Malformed> {
+    Ok(CommandKind::Mutate {
+        session: session("mutate.session", mutate.session)?,
+        sequence: mutate.sequence,
+        low_water: mutate.low_water,
+        slot: slot("mutate.slot", mutate.slot)?,
+        op: Op::try_from(required("mutate.op", mutate.op)?)?,
+        caller: caller("mutate.caller", mutate.caller)?,
+        plan: if mutate.plan.is_empty() { None } else { Some(Box::new(field("mutate.plan", &mutate.plan)?)) },
+    })
 }
 
 fn raw_ids(sessions: &[SessionId]) -> Vec<u64> {
@@ -123,6 +139,7 @@ fn encode_kind(kind: &CommandKind) -> proto::command_record::Kind {
         CommandKind::Hosts(command) => Kind::Hosts(command.into()),
         CommandKind::Export(command) => Kind::Export(command.into()),
         CommandKind::Backup(command) => Kind::Backup(command.into()),
+        CommandKind::Groups(command) => Kind::Groups(command.to_bytes()),
         CommandKind::RaiseLevel { level } => Kind::RaiseLevel(level.get().into()),
         CommandKind::OpenSession { nonce, caches } => {
             let open = proto::OpenSessionCommand { nonce: Bytes::copy_from_slice(nonce) };
@@ -137,7 +154,7 @@ fn encode_kind(kind: &CommandKind) -> proto::command_record::Kind {
         CommandKind::SetCaching { sessions, caches } => {
             Kind::SetCaching(proto::SetCachingCommand { sessions: raw_ids(sessions), caches: *caches })
         }
-        CommandKind::Mutate { session, sequence, low_water, slot, op, caller } => {
+        CommandKind::Mutate { session, sequence, low_water, slot, op, caller, plan } => {
             Kind::Mutate(proto::MutateCommand {
                 session: session.0,
                 sequence: *sequence,
@@ -145,6 +162,7 @@ fn encode_kind(kind: &CommandKind) -> proto::command_record::Kind {
                 slot: u32::from(slot.get()),
                 op: Some(op.into()),
                 caller: write_caller(caller),
+                plan: plan.as_deref().map(Field::to_bytes).unwrap_or_default(),
             })
         }
         CommandKind::AllotReplica { server, nonce } => Kind::AllotReplica(proto::AllotReplicaCommand {
@@ -208,14 +226,8 @@ fn decode_kind(kind: proto::command_record::Kind) -> Result<CommandKind, Malform
             let sessions = sessions("set_caching.sessions", set.sessions)?;
             CommandKind::SetCaching { sessions, caches: set.caches }
         }
-        Kind::Mutate(mutate) => CommandKind::Mutate {
-            session: session("mutate.session", mutate.session)?,
-            sequence: mutate.sequence,
-            low_water: mutate.low_water,
-            slot: slot("mutate.slot", mutate.slot)?,
-            op: Op::try_from(required("mutate.op", mutate.op)?)?,
-            caller: caller("mutate.caller", mutate.caller)?,
-        },
+        Kind::Mutate(mutate) => decode_mutate(mutate)?,
+        Kind::Groups(bytes) => CommandKind::Groups(field("groups", &bytes)?),
         Kind::AllotReplica(allot) => CommandKind::AllotReplica {
             server: ServerId(allot.server),
             nonce: nonce("allot_replica.nonce", &allot.nonce)?,

@@ -11,6 +11,7 @@ impl CommandKind {
     /// older build would skip the field and diverge.
     pub fn level(&self) -> Level {
         match self {
+            Self::Mutate { plan: Some(_), .. } | Self::Groups(_) => Level::GROUPS,
             Self::Mutate { op, .. } => op_level(op),
             Self::Hosts(command) => command.level(),
             Self::Export(ExportCommand::Grant(export)) if !export.rule.denied.is_empty() => Level::ACLS,

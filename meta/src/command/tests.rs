@@ -108,6 +108,7 @@ fn every_kind() -> Vec<CommandKind> {
         slot: op.slot(),
         op,
         caller: Caller { uid: 7, gid: 8, groups: vec![9, u32::MAX] },
+        plan: None,
     };
     let mut kinds = vec![
         CommandKind::Noop,

@@ -5,7 +5,7 @@ use super::request::{
     ChangeReply, ClientState, LEVEL_TOO_LOW, NO_SPACE, PendingChange, STORE_FIRST, TOO_LARGE,
 };
 use super::{ChangeInfo, FileServiceConfig, FileStateMachine, Proposal};
-use crate::apply::apply;
+use crate::apply::apply_in_term;
 use crate::command::{Command, CommandKind, Effect, Reply};
 use crate::exports::{Gate, Requester};
 use crate::group::handle::Denied;
@@ -196,7 +196,7 @@ impl<E: Env> FileStateMachine<E> {
             sessions.iter().for_each(|session| self.expired.remember(&self.group.state, *session));
         }
         let (before, extents_before) = (self.group.state.usage(), self.group.state.extents_count());
-        let applied = apply(&mut self.group.state, index, &command);
+        let applied = apply_in_term(&mut self.group.state, (index, term), &command);
         if let CommandKind::Hosts(_) = &command.kind {
             self.revoked.extend(self.group.state.revoked().cloned());
         }

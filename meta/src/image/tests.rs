@@ -53,6 +53,7 @@ fn populated(files: u64) -> State {
             slot: op.slot(),
             op,
             caller: Caller::ROOT,
+            plan: None,
         });
     }
     for (index, kind) in (1..).zip(kinds) {
@@ -122,6 +123,7 @@ fn data(seed: u64) -> Vec<CommandKind> {
             slot: op.slot(),
             op,
             caller: Caller::ROOT,
+            plan: None,
         })
         .collect();
     let (address, rack) = ("chunk-1:9422".into(), "left".into());
@@ -168,6 +170,7 @@ fn a_restored_state_applies_commands_like_the_original() {
             slot: op.slot(),
             op,
             caller: Caller::ROOT,
+            plan: None,
         };
         let command = Command { time: WallTime(1), stamp: Stamp(1), region: 0, deleted_max: u32::MAX, kind };
         let index = original.applied() + 1;
@@ -194,6 +197,7 @@ fn an_image_excludes_later_changes() {
             slot: op.slot(),
             op,
             caller: Caller::ROOT,
+            plan: None,
         };
         let index = state.applied() + 1;
         apply(
@@ -296,7 +300,7 @@ fn written_twice() -> Vec<CommandKind> {
     let ops = [Op::GrantSlices { inode, count: 3 }, commit(1, 100), commit(2, 200)];
     let mutate = |(sequence, op): (u64, Op)| {
         let (session, low_water, slot) = (SessionId(1), sequence, op.slot());
-        CommandKind::Mutate { session, sequence, low_water, slot, op, caller: Caller::ROOT }
+        CommandKind::Mutate { session, sequence, low_water, slot, op, caller: Caller::ROOT, plan: None }
     };
     let mut kinds: Vec<CommandKind> = (2..).zip(ops).map(mutate).collect();
     let (address, rack) = ("h:1".into(), "r".into());
@@ -324,6 +328,7 @@ fn the_bytes_of_a_small_image_are_pinned() {
         slot: op.slot(),
         op,
         caller: Caller::ROOT,
+        plan: None,
     };
     let allot = CommandKind::AllotReplica { server: ServerId(5), nonce: [4; 16] };
     let open = |nonce: u8, caches| CommandKind::OpenSession { nonce: [nonce; 16], caches };
@@ -407,8 +412,9 @@ fn an_unsupported_format_is_detected_from_the_prefix() {
     let whole: Bytes = image(&State::new(StateConfig::default())).next().expect("a first chunk");
     assert_eq!(unsupported_format(&whole[..PREFIX_BYTES]), None);
     let mut newer = whole[..PREFIX_BYTES].to_vec();
-    newer[PREFIX_BYTES - 1] = FORMAT + 1;
-    assert_eq!(unsupported_format(&newer), Some(FORMAT + 1));
+    let format = super::newest_format(Level::DECODED) + 1;
+    newer[PREFIX_BYTES - 1] = format;
+    assert_eq!(unsupported_format(&newer), Some(format));
     assert_eq!(unsupported_format(&newer[..PREFIX_BYTES - 1]), None, "truncation counts as damage");
     assert_eq!(unsupported_format(b"something else"), None);
 }

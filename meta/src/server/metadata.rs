@@ -187,6 +187,7 @@ impl<E: Env> Metadata<E> for MetadataService<E> {
             slot: convert::slot("slot", request.slot)?,
             op,
             caller: convert::caller("caller", request.caller)?,
+            plan: None,
         };
         let inodes = convert::inodes("dropped", request.dropped)?;
         let MutateRequest { given_up, uncertain, .. } = request;

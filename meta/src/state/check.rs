@@ -2,6 +2,9 @@
 //! everything, so it is too slow for the request path.
 
 mod data;
+mod union;
+
+pub use union::union;
 
 use super::{EntryKey, EntryRecord, Inode, State, SymlinkTarget, entry};
 use mooseng_core::id::InodeId;
@@ -27,6 +30,8 @@ const DEFECTS_MAX: usize = 100_000;
 /// - locks that conflict have one owner; their inode and their session exist;
 /// - no counter will reuse an id; every cached reply belongs to a session and is within its window;
 /// - the incremental hash equals the recomputed hash.
+///
+/// In one of several groups, names and their inodes may be apart. [`union`] checks what no single state shows.
 pub fn check(state: &State) -> Result<(), String> {
     defects(state).into_iter().next().map_or(Ok(()), |defect| Err(defect.text))
 }
@@ -61,22 +66,27 @@ pub fn defects(state: &State) -> Vec<Defect> {
     if state.hash() != state.hash_from_scratch() {
         defects.add(None, Err("the incremental hash differs from the recomputed hash".into()));
     }
-    let counts = check_entries(state, &mut defects);
-    for (id, record) in state.inodes.iter() {
-        defects.add(*id, check_inode(state, *id, record, counts.get(id).unwrap_or(&LinkCounts::default())));
-    }
+    check_namespace(state, &mut defects);
     for check in [check_owners, check_locks, check_targets, check_reachable, check_counters, check_sessions] {
         defects.add(None, check(state));
     }
     defects.add(None, state.check_acls());
+    defects.add(None, state.check_intents());
     data::check_extents(state, &mut defects);
     defects.add(None, data::check_inline(state));
     defects.add(None, data::check_slices(state));
     // Any other defect of the tree would show here again.
-    if defects.0.is_empty() {
+    if defects.0.is_empty() && !state.is_partial() {
         defects.add(None, state.check_totals().and_then(|()| state.check_quotas()));
     }
     defects.0
+}
+
+fn check_namespace(state: &State, defects: &mut Defects) {
+    let counts = check_entries(state, defects);
+    for (id, record) in state.inodes.iter() {
+        defects.add(*id, check_inode(state, *id, record, counts.get(id).unwrap_or(&LinkCounts::default())));
+    }
 }
 
 /// Checks that orphans and extended attributes have an inode.
@@ -120,14 +130,15 @@ fn check_entries(state: &State, defects: &mut Defects) -> BTreeMap<InodeId, Link
             return error("not a directory");
         }
         let inode = entry.inode();
-        let Some(record) = state.inodes.get(&inode) else { return error("dangling entry") };
-        if record.kind != entry.kind() {
-            return error("the kind differs from the inode's");
+        match state.inodes.get(&inode) {
+            None if state.owns(inode) => return error("dangling entry"),
+            Some(record) if record.kind != entry.kind() => return error("the kind differs from the inode's"),
+            _ => {}
         }
         let count = counts.entry(inode).or_default();
         count.names += 1;
         count.parent = Some(directory);
-        counts.entry(directory).or_default().subdirectories += u32::from(record.is_directory());
+        counts.entry(directory).or_default().subdirectories += u32::from(entry.kind() == FileKind::Directory);
         Ok(())
     };
     state.entries.iter().for_each(|(key, entry)| defects.add(key.directory, count_entry(*key, entry)));
@@ -136,8 +147,13 @@ fn check_entries(state: &State, defects: &mut Defects) -> BTreeMap<InodeId, Link
 
 fn check_inode(state: &State, id: InodeId, record: &Inode, count: &LinkCounts) -> Result<(), String> {
     let (names, links) = (count.names, record.links);
+    if !state.owns(id) {
+        return Err(format!("{id:?} belongs to another group"));
+    }
+    // Other groups may have further names.
+    let may_be_part_of = |expected: u32| state.is_partial() && names <= expected;
     if !record.is_directory() {
-        if names != links || (links == 0) != state.orphans.get(&id).is_some() {
+        if (names != links && !may_be_part_of(links)) || (links == 0) != state.orphans.get(&id).is_some() {
             return Err(format!("{id:?}: a file with {names} names has {links} links"));
         }
         return Ok(());
@@ -146,7 +162,7 @@ fn check_inode(state: &State, id: InodeId, record: &Inode, count: &LinkCounts) -
         if names != 0 || record.parent() != InodeId::ROOT {
             return Err(format!("the root directory has {names} names, parent {:?}", record.parent()));
         }
-    } else if names != 1 || count.parent != Some(record.parent()) {
+    } else if (names != 1 || count.parent != Some(record.parent())) && !may_be_part_of(1) {
         let (parent, in_directory) = (record.parent(), count.parent);
         return Err(format!(
             "{id:?}: a directory with {names} names, in {in_directory:?}, has parent {parent:?}"
@@ -188,6 +204,9 @@ fn check_targets(state: &State) -> Result<(), String> {
 }
 
 fn check_reachable(state: &State) -> Result<(), String> {
+    if state.is_partial() {
+        return Ok(());
+    }
     let directories = state.inodes.iter().filter(|(_, record)| record.is_directory()).count();
     let mut reached = BTreeSet::from([InodeId::ROOT]);
     let mut stack = vec![InodeId::ROOT];
@@ -209,7 +228,9 @@ fn check_reachable(state: &State) -> Result<(), String> {
 }
 
 fn check_counters(state: &State) -> Result<(), String> {
-    for (id, _) in state.inodes.iter().filter(|(id, _)| **id != InodeId::ROOT) {
+    for (id, _) in
+        state.inodes.iter().filter(|(id, _)| **id != InodeId::ROOT && state.owns_slot(id.birth_slot()))
+    {
         let next = state.counters.get(&id.birth_slot().get()).map_or(0, |counter| counter.0);
         if id.counter() >= next {
             return Err(format!("{id:?} exists, but its slot's next counter is {next}"));

@@ -258,6 +258,8 @@ impl State {
 
     /// Rebuilds the values derived from extents and slices, after an image is restored.
     pub(crate) fn rebuild_derived(&mut self) {
+        self.rebuild_owners();
+        self.rebuild_intent_indexes();
         let lengths = self.live.iter().map(|(_, live)| u64::from(live.stored()));
         let held = self.held.iter().filter_map(|(slice, _)| self.live.get(slice));
         let held = held.map(|live| u64::from(live.stored())).sum();

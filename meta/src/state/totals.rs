@@ -5,7 +5,7 @@
 //! `propagated` amount, and hands it to the parent. So the exact total of a directory is its propagated amount plus
 //! the unpropagated amounts at and below it. Replicas differ in how far they have propagated, but never in this sum.
 //!
-//! An inode or a parent that is not in this state counts as empty.
+//! The state of one of several groups keeps no totals.
 
 use super::{EntryKey, EntryRecord, Inode, State};
 use crate::tree::Tree;
@@ -112,8 +112,10 @@ impl State {
 
     /// Adds a new inode with its first name.
     pub(crate) fn add_inode(&mut self, key: EntryKey, name: &Name, id: InodeId, mut inode: Inode) {
-        inode.set_named_in(Some(key.directory).filter(|_| !inode.is_directory()));
-        add_to(&mut self.unpropagated, key.directory, Amount::of(&inode));
+        if !self.is_partial() {
+            inode.set_named_in(Some(key.directory).filter(|_| !inode.is_directory()));
+            add_to(&mut self.unpropagated, key.directory, Amount::of(&inode));
+        }
         let entry = self.entries.insert(key, EntryRecord::new(name, id, inode.kind));
         let before = self.inodes.insert(id, inode);
         assert!(entry.is_none() && before.is_none(), "entry key and inode id must be unused");
@@ -178,6 +180,9 @@ impl State {
     }
 
     fn count_name(&mut self, directory: InodeId, inode: InodeId) {
+        if self.is_partial() {
+            return;
+        }
         let weight = self.weight(inode);
         add_to(&mut self.unpropagated, directory, weight);
         if inode.kind() == IdKind::Directory {
@@ -195,6 +200,9 @@ impl State {
     }
 
     fn uncount_name(&mut self, directory: InodeId, inode: InodeId) {
+        if self.is_partial() {
+            return;
+        }
         let weight = self.weight(inode);
         add_to(&mut self.unpropagated, directory, -weight);
         if inode.kind() == IdKind::Directory || self.take_further_name(inode, directory) {
@@ -249,8 +257,8 @@ impl State {
     }
 
     fn parent_of(&self, directory: InodeId) -> Option<InodeId> {
-        let record = self.inodes.get(&directory).filter(|record| record.is_directory())?;
-        Some(record.parent()).filter(|parent| *parent != directory && self.inodes.get(parent).is_some())
+        self.recorded_parent(directory)
+            .filter(|parent| *parent != directory && self.inodes.get(parent).is_some())
     }
 
     /// Lists these directories and their ancestors once each, with the sum of the amounts at and below them. It visits

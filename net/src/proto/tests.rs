@@ -112,6 +112,7 @@ fn log_record_encoding_is_stable() {
         slot: 1317,
         op: Some(mkdir()),
         caller: None,
+        plan: Default::default(),
     };
     let record = log::CommandRecord {
         format: 1,

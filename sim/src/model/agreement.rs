@@ -56,7 +56,7 @@ impl RealShard {
         self.sequence += 1;
         let (session, sequence) = (self.session, self.sequence);
         let (low_water, slot, op, caller) = (sequence, op.slot(), op.clone(), caller.clone());
-        let kind = CommandKind::Mutate { session, sequence, low_water, slot, op, caller };
+        let kind = CommandKind::Mutate { session, sequence, low_water, slot, op, caller, plan: None };
         loop {
             match self.apply(kind.clone()) {
                 Reply::Outcome { outcome, .. } => return outcome,

@@ -258,7 +258,7 @@ pub(crate) fn apply(
 /// The command and the reply of a session's request.
 pub(crate) fn request(sequence: u64, op: Op, outcome: Outcome) -> (CommandKind, Reply) {
     let (session, slot, caller) = (SessionId(1), op.slot(), Caller::ROOT);
-    let kind = CommandKind::Mutate { session, sequence, low_water: 1, slot, op, caller };
+    let kind = CommandKind::Mutate { session, sequence, low_water: 1, slot, op, caller, plan: None };
     (kind, Reply::Outcome { outcome, index: sequence })
 }
 

@@ -70,6 +70,10 @@ fn check(
     (inode, offset): (InodeId, u64),
     length: u64,
 ) -> Result<(), Refusal> {
+    // No group refers to the slices of another. The kernel then copies the bytes.
+    if !state.owns(source) {
+        return Err(Refusal::Unsupported);
+    }
     let attr = check_file(state, source)?;
     // An orphan is deleted on last close, so a client that loses the reply could not find out whether the
     // copy happened.

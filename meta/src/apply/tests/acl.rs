@@ -100,6 +100,7 @@ fn a_lower_level_refuses_acls_and_logs_no_umask() {
         slot: op.slot(),
         op,
         caller: caller.clone(),
+        plan: None,
     };
     let remove = mutate(Op::RemoveXattr { inode: parent, name: AclKind::Default.into() });
     assert_eq!(shard.apply(1, remove).reply, Reply::Refused(Refusal::Unsupported));

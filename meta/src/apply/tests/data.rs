@@ -553,7 +553,18 @@ fn two_replicas_grant_the_same_slice_ids() {
         apply(
             state,
             index,
-            &command(1, CommandKind::Mutate { session, sequence, low_water, slot, op, caller: Caller::ROOT }),
+            &command(
+                1,
+                CommandKind::Mutate {
+                    session,
+                    sequence,
+                    low_water,
+                    slot,
+                    op,
+                    caller: Caller::ROOT,
+                    plan: None,
+                },
+            ),
         )
         .reply
     };

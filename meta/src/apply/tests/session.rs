@@ -16,7 +16,15 @@ fn shard() -> Shard {
 }
 
 fn request(session: SessionId, sequence: u64, low_water: u64, op: Op) -> CommandKind {
-    CommandKind::Mutate { session, sequence, low_water, slot: op.slot(), op, caller: Caller::ROOT }
+    CommandKind::Mutate {
+        session,
+        sequence,
+        low_water,
+        slot: op.slot(),
+        op,
+        caller: Caller::ROOT,
+        plan: None,
+    }
 }
 
 #[test]

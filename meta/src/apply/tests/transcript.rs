@@ -67,7 +67,15 @@ fn a_transcript_is_pinned() {
         .zip(ops())
         .map(|(sequence, op)| {
             let slot = op.slot();
-            CommandKind::Mutate { session, sequence, low_water: 1, slot, op, caller: Caller::ROOT }
+            CommandKind::Mutate {
+                session,
+                sequence,
+                low_water: 1,
+                slot,
+                op,
+                caller: Caller::ROOT,
+                plan: None,
+            }
         })
         .collect();
     kinds.push(CommandKind::AllotReplica { server: ServerId(3), nonce: [5; 16] });

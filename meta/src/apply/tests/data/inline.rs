@@ -182,7 +182,9 @@ fn a_retry_gets_the_first_outcome_with_or_without_inline_bytes() {
         let (session, sequence) = (shard.session, shard.sequence + 1);
         let mut attempt = |op: Op| {
             let (slot, low_water, caller) = (op.slot(), sequence, Caller::ROOT);
-            shard.apply(3, CommandKind::Mutate { session, sequence, low_water, slot, op, caller }).reply
+            shard
+                .apply(3, CommandKind::Mutate { session, sequence, low_water, slot, op, caller, plan: None })
+                .reply
         };
         let (first, second) = if is_first { (empty, whole) } else { (whole, empty) };
         let outcome = attempt(first);

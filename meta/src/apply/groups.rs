@@ -1,0 +1,102 @@
+//! Applies commands to the state of one of several groups. The rules of the operations are not here: this module
+//! decides whether an operation may run, and on which records.
+
+mod prepare;
+mod survey;
+mod view;
+
+pub(crate) use prepare::{Unprepared, intent_of, items_to_lock};
+pub(crate) use survey::{DEPTH_MAX, Paths, Survey};
+
+use super::ApplyContext;
+use crate::command::{Effect, GroupCommand, Plan, Reply};
+use crate::sessions::{self, SessionRequest};
+use crate::state::State;
+use mooseng_core::id::GroupId;
+use mooseng_core::namespace::{Op, Refusal};
+use mooseng_core::plant;
+
+pub(super) fn apply(
+    state: &mut State,
+    index: u64,
+    command: &GroupCommand,
+    effects: &mut Vec<Effect>,
+) -> Reply {
+    match command {
+        _ if !state.is_partial() => return Reply::Refused(Refusal::Invalid),
+        GroupCommand::RegisterSession { .. } | GroupCommand::EndSessions { .. }
+            if state.group() == GroupId::ROOT =>
+        {
+            return Reply::Refused(Refusal::Invalid);
+        }
+        GroupCommand::RegisterSession { session, nonce, caches, map_index } => {
+            return sessions::register(state, (*session, *nonce, *caches), *map_index, effects);
+        }
+        GroupCommand::EndSessions { sessions, map_index } => {
+            state.membership.change(&(), |record| record.map_index = record.map_index.max(*map_index));
+            for session in sessions {
+                effects.extend(sessions::end(state, *session).then_some(Effect::SessionEnded(*session)));
+            }
+        }
+        GroupCommand::Prepare(prepare) => return prepare::prepare(state, index, prepare),
+        GroupCommand::Resolve(resolution) => {
+            if let Some(intent) = intent_of(state, resolution) {
+                state.resolve(intent, resolution.commit.as_ref());
+            }
+        }
+        GroupCommand::Forget { intents } => {
+            for intent in intents {
+                state.commit_records.remove(intent);
+            }
+        }
+    }
+    Reply::Done
+}
+
+/// Executes a client's change, and so decides its transaction, if it has one.
+pub(super) fn mutate(
+    state: &mut State,
+    (index, term): (u64, u64),
+    request: &SessionRequest,
+    ctx: &ApplyContext<'_>,
+    (op, plan): (&Op, &Plan),
+) -> Reply {
+    if let Some(reply) = wrong_group(state, op) {
+        return reply;
+    }
+    let survey = Survey::new(state, op, plan);
+    let is_new = sessions::answered(state, request.session, request.sequence).is_none()
+        && !sessions::is_abandoned(state, request.session, request.sequence);
+    if is_new
+        && !(is_current(state, term, op, plan) && survey.is_complete() && survey.blockers(state).is_empty())
+    {
+        return Reply::Again;
+    }
+    let new_inode = plan.new_inode.filter(|_| matches!(op, Op::Mkdir { .. }));
+    let ctx = ApplyContext { new_inode, paths: survey.paths.as_ref(), ..*ctx };
+    sessions::execute_once(state, index, request, |state| match plan.transaction {
+        Some(transaction) => view::execute(state, &ctx, op, &survey, transaction),
+        None => super::execute(state, &ctx, op),
+    })
+}
+
+/// May this entry still use the plan's transaction and id?
+fn is_current(state: &State, term: u64, op: &Op, plan: &Plan) -> bool {
+    // A leader of a later term may have reported the transaction as aborted.
+    let may_decide = plan.transaction.map_or(plan.evidence.is_empty(), |transaction| {
+        transaction.group == state.group() && plant!("commit-in-later-term", transaction.term == term, true)
+    });
+    // Another group has reserved the id of a remote directory.
+    let has_id = || plan.new_inode.is_some_and(|id| !state.owns(id) || state.may_allocate(id));
+    may_decide && (!matches!(op, Op::Mkdir { .. }) || has_id())
+}
+
+/// The reply to an operation that another group must execute or coordinate.
+pub(crate) fn wrong_group(state: &State, op: &Op) -> Option<Reply> {
+    let slot = match (op, op.inodes()) {
+        (Op::SetAccessTimes { times }, _) => times.iter().find(|time| !state.owns(time.inode))?.inode.slot(),
+        (_, [Some(inode), None]) if state.owns(inode) => return None,
+        _ => Some(op.slot()).filter(|slot| !state.owns_slot(*slot))?,
+    };
+    Some(Reply::WrongGroup { slot })
+}

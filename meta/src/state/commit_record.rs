@@ -1,0 +1,115 @@
+//! Commit records: what a committed transaction changes at a participant. The coordinator keeps one for each intent
+//! with an effect, until the participant has applied it. An intent without a record changes nothing.
+
+use super::record::{Reader, Sink, StateRecord};
+use super::{EntryKey, EntryRecord, Field, Inode, IntentId, Keyed, Orphan, State, TransactionId, fields};
+use mooseng_core::id::InodeId;
+use mooseng_core::namespace::Acl;
+use mooseng_core::plant;
+use mooseng_core::time::WallTime;
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct CommitRecord {
+    pub transaction: TransactionId,
+    /// The time of the entry that decided the transaction.
+    pub time: WallTime,
+    pub(crate) edits: Vec<Edit>,
+}
+
+/// One effect of a transaction. Link counts are differences, because other names of a directory may change meanwhile.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) enum Edit {
+    PutEntry(Keyed<EntryRecord>),
+    RemoveEntry {
+        directory: InodeId,
+        cookie: u64,
+    },
+    /// An entry of the directory has changed.
+    Touch {
+        directory: InodeId,
+        links: i32,
+    },
+    /// The inode has gained, lost or changed a name. `parent` is that of a directory.
+    Relink {
+        inode: InodeId,
+        links: i32,
+        parent: Option<InodeId>,
+    },
+    CreateDirectory {
+        inode: Keyed<Inode>,
+        acls: Vec<Keyed<Acl>>,
+    },
+    DeleteDirectory(InodeId),
+}
+
+fields!(struct CommitRecord { transaction, time, edits });
+fields!(enum Edit {
+    1 => PutEntry(entry),
+    2 => RemoveEntry { directory, cookie },
+    3 => Touch { directory, links },
+    4 => Relink { inode, links, parent },
+    5 => CreateDirectory { inode, acls },
+    6 => DeleteDirectory(inode),
+});
+
+impl StateRecord for CommitRecord {
+    type Key = IntentId;
+    const TABLE: u8 = 119;
+
+    fn put<S: Sink>(&self, key: &IntentId, sink: &mut S) {
+        key.write(sink);
+        self.write(sink);
+    }
+
+    fn take(reader: &mut Reader<'_>) -> Result<(IntentId, Self), &'static str> {
+        Ok((IntentId::read(reader)?, Self::read(reader)?))
+    }
+}
+
+impl State {
+    pub fn commit_records(&self) -> impl Iterator<Item = (IntentId, &CommitRecord)> {
+        self.commit_records.iter().map(|(intent, record)| (*intent, record))
+    }
+
+    /// Removes an intent, and applies the effects of a committed transaction. Does nothing if the intent is gone.
+    pub(crate) fn resolve(&mut self, intent: IntentId, commit: Option<&CommitRecord>) {
+        if let (Some(_), Some(commit)) = (self.remove_intent(intent), commit) {
+            commit.edits.iter().for_each(|edit| self.edit(edit, commit.time));
+        }
+    }
+
+    pub(crate) fn edit(&mut self, edit: &Edit, time: WallTime) {
+        let change = |record: &mut Inode, links: i32| {
+            record.links = record.links.saturating_add_signed(links);
+            record.changed(plant!("effect-sets-time-back", time.max(record.ctime), time));
+        };
+        match edit {
+            Edit::PutEntry(entry) => self.entries.insert_keyed(entry),
+            Edit::RemoveEntry { directory, cookie } => {
+                self.entries.remove(&EntryKey { directory: *directory, cookie: *cookie });
+            }
+            Edit::Touch { directory, links } => {
+                self.inodes.change(directory, |record| {
+                    change(record, *links);
+                    record.mtime = record.ctime;
+                });
+            }
+            Edit::Relink { inode, links, parent } => {
+                let changed = self.inodes.change(inode, |record| {
+                    change(record, *links);
+                    if let Some(parent) = parent.filter(|_| record.is_directory()) {
+                        record.set_parent(parent);
+                    }
+                });
+                if changed.is_some_and(|record| record.links == 0) {
+                    self.orphans.insert(*inode, Orphan);
+                }
+            }
+            Edit::CreateDirectory { inode, acls } => {
+                self.inodes.insert_keyed(inode);
+                acls.iter().for_each(|acl| self.acls.insert_keyed(acl));
+            }
+            Edit::DeleteDirectory(inode) => self.remove_inode(*inode),
+        }
+    }
+}

@@ -1,0 +1,114 @@
+//! Which group a state belongs to, and which slots it owns. The state of a cluster's only group has no such record.
+
+use super::record::{Reader, Sink, StateRecord};
+use super::{Field, State, StateConfig, fields};
+use mooseng_core::id::{GroupId, IdKind, InodeId, SLOTS, Slot};
+use mooseng_core::level::Level;
+use mooseng_core::slot_table::SlotTable;
+use std::sync::Arc;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Membership {
+    group: GroupId,
+    /// The number of groups that the cluster began with. It determines the slot table.
+    groups: u16,
+    /// The root group's log index in the newest cluster map by which this group has ended sessions.
+    pub(crate) map_index: u64,
+}
+
+fields!(struct Membership { group, groups, map_index });
+
+impl Membership {
+    fn is_valid(self) -> bool {
+        self.groups <= SLOTS && (1..=u64::from(self.groups)).contains(&self.group.0)
+    }
+}
+
+impl StateRecord for Membership {
+    type Key = ();
+    const TABLE: u8 = 117;
+
+    fn put<S: Sink>(&self, (): &(), sink: &mut S) {
+        self.write(sink);
+    }
+
+    fn take(reader: &mut Reader<'_>) -> Result<((), Self), &'static str> {
+        let record = Self::read(reader)?;
+        if record.is_valid() { Ok(((), record)) } else { Err("number of the group") }
+    }
+}
+
+/// The slot table that follows from the [`Membership`], or `None` without one.
+#[derive(Clone, Default)]
+pub(crate) struct Owners(Option<Arc<SlotTable>>);
+
+impl Owners {
+    pub(super) fn footprint(&self) -> usize {
+        self.0.as_ref().map_or(0, |_| usize::from(SLOTS) * size_of::<(GroupId, u64)>())
+    }
+
+    pub(super) fn check(&self) -> Result<(), String> {
+        match &self.0 {
+            Some(table) if table.is_single() => Err("one of several groups owns every slot".into()),
+            _ => Ok(()),
+        }
+    }
+}
+
+impl State {
+    /// The first state of one of the groups 1 to `groups`. Only the root group has the root directory.
+    pub fn of_group(config: StateConfig, group: GroupId, groups: u16) -> Self {
+        let membership = Membership { group, groups, map_index: 0 };
+        assert!(membership.is_valid(), "{group} is not one of {groups} groups");
+        let mut state = Self::new(config);
+        if groups > 1 {
+            assert!(config.level >= Level::GROUPS, "several groups need level {}", Level::GROUPS);
+            state.membership.insert((), membership);
+            state.rebuild_owners();
+        }
+        if group != GroupId::ROOT {
+            state.inodes.remove(&InodeId::ROOT);
+        }
+        state
+    }
+
+    pub(super) fn rebuild_owners(&mut self) {
+        let table = self.membership.get(&()).map(|record| SlotTable::initial(record.groups));
+        self.owners = Owners(table.map(Arc::new));
+    }
+
+    pub fn group(&self) -> GroupId {
+        self.membership.get(&()).map_or(GroupId::ROOT, |record| record.group)
+    }
+
+    /// Is this the state of one of several groups?
+    pub fn is_partial(&self) -> bool {
+        self.owners.0.is_some()
+    }
+
+    /// The owner and the ownership epoch of each slot. `None` for a cluster's only group.
+    pub fn slot_table(&self) -> Option<&SlotTable> {
+        self.owners.0.as_deref()
+    }
+
+    pub fn owner_of(&self, inode: InodeId) -> GroupId {
+        self.slot_table().map_or(GroupId::ROOT, |table| table.owner_of(inode))
+    }
+
+    pub fn owns_slot(&self, slot: Slot) -> bool {
+        self.slot_table().is_none_or(|table| table.owner(slot) == self.group())
+    }
+
+    /// Would this group have the inode, if it existed? Every group knows that [`InodeId::UNUSED`] does not.
+    pub fn owns(&self, inode: InodeId) -> bool {
+        !self.is_partial() || inode == InodeId::UNUSED || self.owns_slot(inode.slot())
+    }
+
+    /// May a new directory of this group get this id?
+    pub(crate) fn may_allocate(&self, id: InodeId) -> bool {
+        let slot = id.birth_slot();
+        let is_unused =
+            self.next_id(0, IdKind::Directory, slot).is_some_and(|next| next.counter() <= id.counter());
+        id.kind() == IdKind::Directory && is_unused && self.owns_slot(slot) && self.owns(id)
+    }
+}
