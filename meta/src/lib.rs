@@ -24,5 +24,6 @@ pub mod repair;
 pub mod server;
 mod sessions;
 pub mod state;
+pub mod transaction;
 pub mod tree;
 pub mod upgrade;

@@ -2,6 +2,7 @@
 //! the source. `swarm` must reach every probe that is not listed here.
 
 mod audits;
+pub mod groups;
 mod quota;
 
 /// A deliberate bug in the production code, disabled unless a run enables it.

@@ -1,14 +1,16 @@
 //! Checks the lists of planted bugs, controls and probes against the source.
 
 use mooseng_scenarios::source::{PLANTED, PROBES, other_probes, swarm_probes};
-use mooseng_sim::bugs::{BUGS, BUGS_ELSEWHERE, BUGS_MISSED, BUGS_OF_PLANS, CONTROLS, bugs_of_scenarios};
+use mooseng_sim::bugs::{
+    BUGS, BUGS_ELSEWHERE, BUGS_MISSED, BUGS_OF_PLANS, CONTROLS, bugs_of_scenarios, groups,
+};
 use std::collections::BTreeSet;
 use std::path::Path;
 
 #[test]
 fn every_planted_bug_is_listed() {
     let shown = BUGS.iter().chain(CONTROLS).map(|bug| bug.name);
-    let elsewhere = BUGS_ELSEWHERE.iter().map(|(bug, _)| *bug);
+    let elsewhere = BUGS_ELSEWHERE.iter().chain(groups::BUGS_ELSEWHERE).map(|(bug, _)| *bug);
     let others = bugs_of_scenarios().chain(BUGS_OF_PLANS).chain(BUGS_MISSED).map(|(_, bug)| bug.name);
     let listed: BTreeSet<&str> = shown.chain(elsewhere).chain(others).collect();
     assert_eq!(PLANTED, Vec::from_iter(listed));
@@ -19,7 +21,7 @@ fn every_planted_bug_is_listed() {
 #[test]
 fn bugs_left_to_other_tests_appear_in_those_tests() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("scenarios/ is in the workspace");
-    for (bug, file) in BUGS_ELSEWHERE {
+    for (bug, file) in BUGS_ELSEWHERE.iter().chain(groups::BUGS_ELSEWHERE) {
         let text = std::fs::read_to_string(root.join(file)).expect("the test file exists");
         let seen = text.contains(&format!("\"{bug}\"")) || text.contains("BUGS_ELSEWHERE");
         assert!(seen, "{file} does not mention {bug}");

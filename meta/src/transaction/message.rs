@@ -1,0 +1,86 @@
+//! The messages between the leaders of two groups.
+
+use crate::command::{Prepare, Resolution};
+use crate::state::{CallId, Evidence, Field, IntentId, TransactionId, fields};
+use bytes::Bytes;
+use mooseng_core::id::InodeId;
+use mooseng_net::convert::Malformed;
+use std::collections::BTreeMap;
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Message {
+    /// Asks for the parents from a directory upwards, as far as the group owns them. This locks nothing.
+    Walk {
+        call: CallId,
+        directory: InodeId,
+    },
+    Parents {
+        call: CallId,
+        parents: BTreeMap<InodeId, InodeId>,
+    },
+    /// With `allocates`, the participant also reserves an id for a new directory.
+    Prepare {
+        prepare: Prepare,
+        allocates: bool,
+    },
+    Prepared {
+        call: CallId,
+        evidence: Evidence,
+    },
+    /// Refuses a `Walk` or a `Prepare`.
+    Declined {
+        call: CallId,
+        obstacle: Obstacle,
+    },
+    Resolve(Resolution),
+    /// The participant has applied a commit record.
+    Resolved(IntentId),
+    /// `query` names the evaluation of a read, which no reply to an earlier question may confirm.
+    GetOutcome {
+        transaction: TransactionId,
+        intent: IntentId,
+        query: Option<TransactionId>,
+    },
+    /// The transaction is pending if there is no resolution.
+    Outcome {
+        intent: IntentId,
+        query: Option<TransactionId>,
+        resolution: Option<Resolution>,
+    },
+}
+
+/// Why a group does not take a request now.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Obstacle {
+    /// An older transaction is in the way, the plan is outdated, or the group is overloaded.
+    Busy,
+    /// The group must recall leases first. The transaction releases its intents meanwhile.
+    Recalling,
+    /// The group does not own an item's slot.
+    WrongGroup,
+    /// The operation would grow a state whose disk is full, or no inode id is left. The change ends.
+    NoSpace,
+}
+
+fields!(enum Message {
+    1 => Walk { call, directory },
+    2 => Parents { call, parents },
+    3 => Prepare { prepare, allocates },
+    4 => Prepared { call, evidence },
+    5 => Declined { call, obstacle },
+    6 => Resolve(resolution),
+    7 => Resolved(intent),
+    8 => GetOutcome { transaction, intent, query },
+    9 => Outcome { intent, query, resolution },
+});
+fields!(enum Obstacle { 1 => Busy, 2 => Recalling, 3 => WrongGroup, 4 => NoSpace, });
+
+impl Message {
+    pub fn encode(&self) -> Bytes {
+        self.to_bytes()
+    }
+
+    pub fn decode(bytes: &[u8]) -> Result<Self, Malformed> {
+        Self::from_bytes(bytes).map_err(|field| Malformed::new("message", format!("invalid {field}")))
+    }
+}

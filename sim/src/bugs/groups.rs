@@ -1,0 +1,27 @@
+//! The planted bugs of several Raft groups.
+
+const MODEL: &str = "meta/src/transaction/tests.rs";
+
+/// The bugs that dedicated tests catch, each with the test's file.
+pub const BUGS_ELSEWHERE: &[(&str, &str)] = &[
+    ("aborted-before-log-is-applied", MODEL),
+    ("commit-in-later-term", MODEL),
+    ("commit-record-deleted-early", MODEL),
+    ("create-in-removed-directory", MODEL),
+    ("effect-sets-time-back", MODEL),
+    ("link-limit-ignores-intents", MODEL),
+    ("listing-ignores-intents", MODEL),
+    ("local-move-ignores-pins", MODEL),
+    ("path-not-pinned", MODEL),
+    ("pending-reported-as-aborted", MODEL),
+    ("pin-does-not-compare-parent", MODEL),
+    ("read-evaluated-after-outcome-query", MODEL),
+    ("read-ignores-intent", MODEL),
+    ("read-trusts-aborted-without-intent", MODEL),
+    ("resolve-ignores-intent-id", MODEL),
+    ("snapshot-without-intents", MODEL),
+    ("source-path-not-pinned", MODEL),
+    ("walk-passes-locked-directory", MODEL),
+    ("younger-transaction-waits", MODEL),
+    ("session-registered-by-old-map", "meta/src/transaction/tests/rules.rs"),
+];
