@@ -5,7 +5,7 @@ use crate::data::{ListedServer, server_source};
 use mooseng_core::class::StorageClass;
 use mooseng_core::env::Env;
 use mooseng_core::id::InodeId;
-use mooseng_core::namespace::{Caller, Query};
+use mooseng_core::namespace::{Allowance, Answer, Caller, Query};
 use std::collections::BTreeMap;
 
 /// Capacity of the live chunk servers in file bytes, that is, excluding redundancy.
@@ -32,12 +32,18 @@ pub struct MountStats {
 }
 
 impl<E: Env> Mount<E> {
-    /// Returns the capacity for the storage class of `inode`, and the inode counts.
+    /// Returns the capacity for the storage class of `inode`, and the inode counts. A quota above `inode` limits them.
     pub async fn space(&self, inode: InodeId) -> Result<(FsSpace, Inodes), FsError> {
         let class = self.query_attr(&Caller::ROOT, &Query::GetAttr { inode }).await?.class;
         let reply = self.sessions.server_statuses().await?;
         let inodes = Inodes { used: reply.inodes, free: reply.inodes_free };
-        Ok((space(&server_source::addressable(reply), class), inodes))
+        let cluster = (space(&server_source::addressable(reply), class), inodes);
+        match self.sessions.query(&Caller::ROOT, &Query::Space { inode }).await {
+            Ok(Answer::Space { bytes, inodes }) => Ok(within_quota(cluster, bytes, inodes)),
+            // An older metadata server rejects the query, and has no quotas.
+            Ok(_) | Err(FsError::Io { .. }) => Ok(cluster),
+            Err(error) => Err(error),
+        }
     }
 
     /// Fails if `bytes` of this storage class certainly do not fit.
@@ -59,6 +65,19 @@ impl<E: Env> Mount<E> {
             unwritten_bytes: self.open_files.unwritten_bytes(),
         }
     }
+}
+
+/// Shows each limit as the capacity. If the cluster has less free than a quota leaves, the capacity shrinks with it.
+fn within_quota(
+    (space, all): (FsSpace, Inodes),
+    bytes: Option<Allowance>,
+    inodes: Option<Allowance>,
+) -> (FsSpace, Inodes) {
+    let space = bytes.map_or(space, |bytes| {
+        let free = bytes.free().min(space.free);
+        FsSpace { total: bytes.used.min(bytes.limit) + free, free }
+    });
+    (space, inodes.map_or(all, |inodes| Inodes { used: inodes.used, free: inodes.free().min(all.free) }))
 }
 
 /// Converts disk bytes to file bytes by the class's ratio of data parts to all parts.

@@ -31,6 +31,7 @@ pub(super) static SECTION: Section = Section {
 
 const ROLES: [Role; 2] = [Role::Operator, Role::Reader];
 
+#[derive(Clone)]
 pub(super) struct ClientSettings {
     pub(super) servers: Vec<Address>,
     pub(super) timeout: Duration,

@@ -13,6 +13,7 @@ mod client;
 mod cluster;
 mod completion;
 mod credential;
+mod du;
 mod failure;
 mod file;
 mod fsck;
@@ -26,6 +27,7 @@ mod node;
 mod ns;
 mod output;
 mod process;
+mod quota;
 mod rebalance;
 mod redeem;
 mod reload;
@@ -66,6 +68,8 @@ const SUBCOMMANDS: &[Subcommand] = &[
     (ns::command, ns::run),
     (file::command, file::run),
     (class::command, class::run),
+    (du::command, du::run),
+    (quota::command, quota::run),
     (session::command, session::run),
     (access::command, access::run),
     (fsck::command, fsck::run),

@@ -14,6 +14,7 @@ mod locks;
 mod namespace;
 mod older;
 mod programs;
+mod quotas;
 mod verify;
 
 use crate::binary::mooseng;
@@ -174,6 +175,8 @@ fn basic_file_system_operations_work() {
     admin::a_mount_finds_the_servers_that_it_has_saved(&mounted);
     handles::handles_survive_inode_eviction(&mounted);
     admin::statfs_reports_capacity(&mounted);
+    quotas::totals_match_du_and_find(&mounted);
+    quotas::quotas_are_enforced(&mounted);
     admin::http_reports_health(&mounted);
     admin::mount_by_fstab(&mounted);
     admin::unmount_is_not_undone(&mounted);

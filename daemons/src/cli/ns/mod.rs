@@ -5,15 +5,17 @@ mod show;
 
 use super::client::{ClientSettings, parse_subcommand, run_client, with_subcommands};
 use super::failure::CliError;
+use super::leader::Leader;
 use super::output::print_line;
 use crate::machine::RealEnv;
 use clap::{ArgMatches, Args, Command, Subcommand};
 use mooseng_client::{Session, SessionConfig};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{
-    Answer, Attr, AttrChange, DirEntry, FileKind, Name, Op, Query, Refusal, RenameMode, Target,
+    Answer, Attr, AttrChange, DirEntry, FileKind, Name, Op, Query, Quota, Refusal, RenameMode, Target, Totals,
 };
 use path::NsPath;
+use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 
@@ -107,9 +109,9 @@ pub(super) fn with_namespace(
         let config = SessionConfig {
             operation_timeout: settings.timeout,
             client,
-            ..SessionConfig::new(settings.servers)
+            ..SessionConfig::new(settings.servers.clone())
         };
-        let namespace = Namespace { session: Session::open(&env, config).await? };
+        let namespace = Namespace { session: Session::open(&env, config).await?, env: env.clone(), settings };
         let result = subcommand(&namespace).await;
         // Only the subcommand's result matters. If closing fails, the session expires.
         let _ = namespace.session.close().await;
@@ -120,6 +122,8 @@ pub(super) fn with_namespace(
 /// Path-based access to the namespace.
 pub(super) struct Namespace {
     pub(super) session: Session<RealEnv>,
+    env: RealEnv,
+    settings: ClientSettings,
 }
 
 impl Namespace {
@@ -246,6 +250,54 @@ impl Namespace {
             attr = attr_of(self.query(path, query).await?)?;
         }
         Ok(attr)
+    }
+
+    /// Finds the path of a directory by listing its ancestors. `known` keeps the parent and name of every directory
+    /// that was listed.
+    pub(super) async fn path_of(
+        &self,
+        mut directory: InodeId,
+        known: &mut BTreeMap<InodeId, (InodeId, Name)>,
+    ) -> Result<NsPath, CliError> {
+        let (root, mut names) = (NsPath::default(), Vec::new());
+        while directory != InodeId::ROOT {
+            if !known.contains_key(&directory) {
+                let parent = match self.query(&root, Query::Parent { directory }).await? {
+                    Answer::Parent(parent) => parent,
+                    other => return Err(unexpected_reply(&other)),
+                };
+                let mut next = Some(0);
+                while let Some(cookie) = next {
+                    let (entries, end) = self.page(&root, parent, cookie).await?;
+                    next = entries.last().filter(|_| !end).map(|last| last.cookie);
+                    let directories = entries.into_iter().filter(|entry| entry.kind == FileKind::Directory);
+                    known.extend(directories.map(|entry| (entry.inode, (parent, entry.name))));
+                }
+            }
+            // Renames between two listings can hide a directory, or feign a cycle.
+            let found = known.get(&directory).filter(|_| names.len() < known.len());
+            let (parent, name) =
+                found.ok_or_else(|| CliError::Other("a directory has moved; try again".to_owned()))?;
+            names.push(name.clone());
+            directory = *parent;
+        }
+        names.reverse();
+        Ok(NsPath::new(names))
+    }
+
+    pub(super) async fn usage(
+        &self,
+        path: &NsPath,
+        directory: InodeId,
+    ) -> Result<(Totals, Option<Quota>), CliError> {
+        match self.query(path, Query::Usage { directory }).await? {
+            Answer::Usage { totals, quota } => Ok((totals, quota)),
+            other => Err(unexpected_reply(&other)),
+        }
+    }
+
+    pub(super) fn leader(&self) -> Leader {
+        Leader::new(&self.env, self.settings.clone())
     }
 
     /// Resolves a path to its parent directory and last component.

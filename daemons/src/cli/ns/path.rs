@@ -21,6 +21,10 @@ impl NsPath {
         Some((NsPath(parent.to_vec()), last.clone()))
     }
 
+    pub(in crate::cli) fn new(names: Vec<Name>) -> Self {
+        Self(names)
+    }
+
     /// All prefixes, from the root's child to the path itself.
     pub(in crate::cli) fn prefixes(&self) -> impl Iterator<Item = NsPath> {
         (1..=self.0.len()).map(|length| NsPath(self.0[..length].to_vec()))

@@ -1,0 +1,56 @@
+//! `mooseng du` against GNU du and find, and quotas as programs meet them.
+
+use super::Mounted;
+use crate::binary::failure;
+use serde_json::json;
+
+/// Runs a command that must fail with EDQUOT.
+const REFUSED: &str = r#"refused() { if out=$(LC_ALL=C "$@" 2>&1); then echo "$* passed" >&2; exit 1; fi
+                                     case $out in *"quota exceeded"*) ;; *) echo "$*: $out" >&2; exit 1; esac; }"#;
+
+pub(super) fn totals_match_du_and_find(mounted: &Mounted) {
+    let counted = mounted.shell(
+        "mkdir -p tree/a/b moved/c; seq 1 5000 > tree/a/f; ln tree/a/f tree/g; ln -s a/f tree/s; mkfifo tree/p
+         truncate -s 1E moved/c/sparse; mv moved tree/a; echo more >> tree/g; seq 9 > tree/gone; rm tree/gone
+         find tree ! -type d | wc -l; find tree -mindepth 1 -type d | wc -l; du -sbl tree | cut -f 1",
+    );
+    let counted: Vec<u64> = counted.lines().map(|line| line.parse().expect("a number")).collect();
+    let expected =
+        json!({ "path": "/tree", "files": counted[0], "directories": counted[1], "bytes": counted[2] });
+    assert_eq!(mounted.cluster.json(&["du", "/tree"]), expected);
+    assert_eq!(
+        mounted.cluster.run_ok(&["du", "/tree"]),
+        "FILES  DIRECTORIES  SIZE     PATH\n5      4            1.0 EiB  /tree\n"
+    );
+    mounted.shell("rm -r tree");
+}
+
+pub(super) fn quotas_are_enforced(mounted: &Mounted) {
+    let quota =
+        |words: &str| mounted.cluster.run(&["quota"].into_iter().chain(words.split(' ')).collect::<Vec<_>>());
+    let set = |words: &str| assert!(quota(&format!("set {words}")).status.success(), "{words}");
+    let shell = |script: &str| mounted.shell(&format!("{REFUSED}\n{script}"));
+    shell("mkdir -p q/inner big; head -c 600000 /dev/zero > big/f");
+    set("/q --bytes 1MiB");
+    set("/q --inodes 4");
+    set("/q/inner --soft-inodes 0");
+    assert!(failure(quota("set /q --soft-inodes 5")).1.contains("above its hard limit"));
+    // Without a count, only an error stops dd.
+    let shown = shell(
+        "head -c 524288 /dev/zero > q/inner/half; stat -f -c '%b %f %c %d' q; stat -f -c '%b %f' q/inner/half
+         refused dd if=/dev/zero of=q/endless bs=1M
+         refused dd if=/dev/zero of=q/endless bs=600000 count=1
+         refused truncate -s 2M q/endless; refused fallocate -l 2M q/endless
+         refused mv big q/; refused ln big/f q/link
+         dd if=/dev/urandom of=q/inner/half bs=4096 count=128 conv=notrunc,fsync status=none
+         mkdir q/last; refused mkdir q/more; refused touch q/more; mv q/last q/renamed",
+    );
+    assert_eq!(shown, "256 128 4 2\n256 128\n");
+    let listed = mounted.cluster.json(&["quota", "ls"]);
+    assert_eq!(listed[0]["inodes"], json!({ "used": 4, "soft": null, "hard": 4, "grace_end": null }));
+    assert!(listed[1]["path"] == "/q/inner" && listed[1]["inodes"]["grace_end"].is_string(), "{listed}");
+    assert!(quota("rm /q").status.success());
+    set("/q/inner --grace 0s");
+    shell("mv big q/; refused touch q/inner/late; rm -r q");
+    assert_eq!(mounted.cluster.json(&["quota", "ls"]), json!([]));
+}
