@@ -4,7 +4,7 @@
 //! may hold user data, all below the newest format level.
 
 use super::{Mounted, can_mount};
-use crate::binary::stdout;
+use crate::binary::{failure, stdout};
 use crate::support::{TempDir, wait_for};
 use crate::{CHUNKS, chunk_port};
 use mooseng_core::level::Level;
@@ -51,8 +51,29 @@ fn check_fixture(fixtures: &Path, name: &str) {
     let mut value = [0; 16];
     let length = getxattr(mounted.path("tree/small"), "user.colour", &mut value[..]).expect("getxattr");
     assert_eq!(&value[..length], b"green");
-    super::acls::acls_are_refused(&mounted);
-    let has_records = mounted.cluster.json(&["upgrade", "status"])["level"] != Level::BASE.get();
+    let level = mounted.cluster.json(&["upgrade", "status"])["level"].as_u64().expect("a level");
+    if level < Level::ACLS.get().into() {
+        super::acls::acls_are_refused(&mounted);
+    } else {
+        assert_eq!(
+            mounted.cluster.json(&["set"]),
+            json!({ "repair.rate": 64 << 20, "scrub.rate": 64 << 20 })
+        );
+        for directory in ["snapshot", "journal"] {
+            // A header and five entries.
+            assert_eq!(
+                getxattr(mounted.path(directory), "system.posix_acl_default", &mut [0; 64][..]),
+                Ok(44)
+            );
+        }
+    }
+    let files = mounted.shell("find . ! -type d | wc -l");
+    assert_eq!(mounted.cluster.json(&["du", "/"])["files"].to_string(), files.trim());
+    if level < Level::QUOTAS.get().into() {
+        let (_, line) = failure(mounted.cluster.run(&["quota", "set", "/", "--inodes", "1"]));
+        assert!(line.contains("run `mooseng upgrade finish`"), "{line}");
+    }
+    let has_records = level > Level::BASE.get().into();
     if has_records {
         check_records(&mounted);
     }
