@@ -234,6 +234,11 @@ impl OpGenerator {
         }
     }
 
+    fn quota_op(&mut self) -> Option<Op> {
+        let (directory, limits) = (self.id(), crate::plan::quotas::limits(12, 120, &mut self.rng));
+        self.rng.chance(150_000).then_some(Op::SetQuota { directory, limits })
+    }
+
     fn data_op(&mut self) -> Op {
         let inode = self.file();
         match self.rng.below(10) {
@@ -384,6 +389,19 @@ fn check_acls(state: &State, model: &mut Model, generator: &mut OpGenerator) -> 
     })
 }
 
+/// Compares the totals and quotas of a directory, and what `df` shows for an inode.
+fn check_totals(state: &State, model: &mut Model, generator: &mut OpGenerator) -> Result<(), String> {
+    let caller = generator.caller();
+    [Query::Usage { directory: generator.id() }, Query::Space { inode: generator.id() }]
+        .into_iter()
+        .try_for_each(|one| {
+            let outcome = query(state, &caller, &one);
+            model
+                .check_query_as(&caller, &one, &outcome)
+                .map_err(|why| format!("{one:?} gave {outcome:?}, not {why}"))
+        })
+}
+
 fn agree(seed: u64, config: StateConfig) -> [u32; 2] {
     let mut shard = RealShard::new(config);
     let mut model = Model::new(ModelLimits {
@@ -419,7 +437,12 @@ fn agree(seed: u64, config: StateConfig) -> [u32; 2] {
             let op = Op::SetFlags { inode: *flag_rng.pick(&generator.ids), flags };
             let _ = change(&mut shard, &mut model, &caller, 3_000 + number, &op);
         }
-        if seed >= 120 {
+        if seed >= 160 {
+            if let Some(op) = generator.quota_op() {
+                let _ = change(&mut shard, &mut model, &caller, 5_000 + number, &op);
+            }
+            assert_eq!(check_totals(&shard.state, &mut model, &mut generator), Ok(()), "seed {seed}");
+        } else if seed >= 120 {
             let (caller, op) = (generator.caller(), generator.acl_op());
             let outcome = change(&mut shard, &mut model, &caller, 4_000 + number, &op);
             generator.learn(&op, &outcome);
@@ -456,7 +479,7 @@ fn the_model_and_the_system_agree() {
         StateConfig::default(),
     ];
     let mut total = [0, 0];
-    for seed in 0..160 {
+    for seed in 0..200 {
         let counts = agree(seed, configs[seed as usize % configs.len()]);
         total = [total[0] + counts[0], total[1] + counts[1]];
     }

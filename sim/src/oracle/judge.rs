@@ -408,6 +408,7 @@ fn internal_oracles(settings: &RunSettings) -> Vec<Box<dyn Oracle>> {
     if settings.fault_level != FaultLevel::Undetectable {
         oracles.push(Box::new(snapshots::SnapshotFiles::default()));
         oracles.push(Box::new(times::InodeTimes::default()));
+        oracles.push(Box::new(super::totals::QuotaTotals::default()));
     }
     oracles.push(Box::new(quota::QuotaReturned));
     oracles.push(Box::new(repair_order::RepairOrder::default()));

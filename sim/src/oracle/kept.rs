@@ -24,9 +24,8 @@ impl Oracle for WritesKept {
         let how = match *cause {
             LossCause::GaveUp(after) if after < self.timeout => format!("after only {}", seconds(after)),
             LossCause::Unexpected => "without a valid cause".to_owned(),
-            LossCause::Fenced | LossCause::Removed | LossCause::OverQuota | LossCause::GaveUp(_) => {
-                return Ok(());
-            }
+            LossCause::OverQuota => "for a quota, but no plan limits the bytes of mounts".to_owned(),
+            LossCause::Fenced | LossCause::Removed | LossCause::GaveUp(_) => return Ok(()),
         };
         Err(self.violation(seen.at, format!("{node} dropped buffered data of {file:?} {how}: {why}")))
     }

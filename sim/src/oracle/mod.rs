@@ -51,6 +51,7 @@ pub mod state;
 pub mod steady;
 pub mod times;
 pub mod timestamps;
+pub mod totals;
 pub mod tree;
 pub mod upgrades;
 pub mod voters;

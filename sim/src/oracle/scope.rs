@@ -26,6 +26,7 @@ const PER_GROUP: &[&str] = &[
     "space",
     "steady",
     "timestamps",
+    "totals",
     "voters",
 ];
 

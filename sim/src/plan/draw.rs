@@ -21,6 +21,7 @@ mod old_names;
 mod outages;
 mod preemption;
 mod probes;
+pub(crate) mod quotas;
 mod races;
 mod recovery;
 mod repair_batches;

@@ -22,7 +22,7 @@ pub(crate) use budget::harm;
 pub use budget::{EXCLUDED, Exclusion, FaultBudget, Harm};
 pub use data::DataKnobs;
 #[cfg(test)]
-pub(crate) use draw::acls;
+pub(crate) use draw::{acls, quotas};
 pub use fault::{Milestone, OperationTrigger, PlannedFault, When, renamed};
 pub use knobs::{Differences, Knobs, Topology};
 pub use member::NodeName;

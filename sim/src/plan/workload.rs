@@ -200,7 +200,7 @@ impl Action {
             Action::Write { .. }
                 | Action::Compact { .. }
                 | Action::Change(Op::SetClass { .. })
-                | Action::Query(Query::Map { .. })
+                | Action::Query(Query::Map { .. } | Query::Usage { .. } | Query::Space { .. })
                 | Action::Open { .. }
                 | Action::Close
                 | Action::LookAtOpen

@@ -52,6 +52,9 @@ impl UnionFind {
 pub(super) fn partition(history: &History) -> Vec<Partition<'_>> {
     let operations: Vec<&Operation> =
         history.operations().iter().filter(|operation| !operation.is_not_executed()).collect();
+    if operations.iter().any(|operation| spans_a_tree(&operation.input)) {
+        return vec![Partition { initial: Vec::new(), operations }];
+    }
     let created = created_directories(&operations);
     let granted = granted(&operations);
     let touched = |operation: &Operation| touched(operation, &granted);
@@ -85,6 +88,14 @@ pub(super) fn partition(history: &History) -> Vec<Partition<'_>> {
         }
     }
     parts.into_values().collect()
+}
+
+/// Totals and quotas depend on everything below a directory.
+fn spans_a_tree(input: &CallInput) -> bool {
+    matches!(
+        input,
+        CallInput::Change(Op::SetQuota { .. }) | CallInput::Query(Query::Usage { .. } | Query::Space { .. })
+    )
 }
 
 /// Maps each slice to the file that it was granted for, according to the replies.

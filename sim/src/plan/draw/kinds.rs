@@ -6,11 +6,12 @@
 use super::super::{Action, StepPath};
 use super::mounts::MountDraw;
 use super::steps::{FILES, NAMES, StepDraw, xattr_name};
+use super::{acls, quotas};
 use MountStep::{One, Scene};
 use mooseng_core::class::{CHUNK_BYTES, StorageClass};
 use mooseng_core::namespace::{
-    Access, AttrChange, FileKind, FileLock, HeldRange, InodeFlags, LockKind, LockOwner, LockRange, Op, Query,
-    RenameMode, Target, XattrMode,
+    Access, AttrChange, Caller, FileKind, FileLock, HeldRange, InodeFlags, LockKind, LockOwner, LockRange,
+    Op, Query, RenameMode, Target, XattrMode,
 };
 use mooseng_core::random::{self, Rng};
 use rand_chacha::ChaCha8Rng;
@@ -19,6 +20,7 @@ use rand_chacha::ChaCha8Rng;
 type Kind<Draw> = (&'static str, u32, Draw);
 
 type SessionStep = fn(&mut StepDraw<'_>) -> Action;
+type SessionScene = fn(&mut ChaCha8Rng) -> Vec<(Caller, Action)>;
 type SessionExtra = fn(&mut ChaCha8Rng) -> Action;
 
 /// Adds several steps. The number is the mount whose turn it is.
@@ -213,9 +215,14 @@ pub(super) const SESSION_EXTRAS: &[Extra<SessionExtra>] = &[
     Extra { streams: ["plan: flags", "plan: set flags"], rates: &[0, 0, 0, 0, 60_000], draw: set_flags },
 ];
 
-/// Unlike the extras above, this has several steps, each with its own caller.
-pub(super) const SESSION_ACLS: Extra<()> =
-    Extra { streams: ["plan: ACLs", "plan: ACL scene"], rates: &[0, 0, 0, 0, 0, 50_000], draw: () };
+/// Unlike the extras above, these have several steps, each with its own caller.
+pub(super) const SESSION_SCENES: &[Extra<SessionScene>] = &[
+    Extra { streams: ["plan: ACLs", "plan: ACL scene"], rates: &[0, 0, 0, 0, 0, 50_000], draw: use_acls },
+    Extra { streams: QUOTA_STREAMS, rates: QUOTA_RATES, draw: quotas::session_scene },
+];
+
+const QUOTA_STREAMS: [&str; 2] = ["plan: quotas", "plan: quota scene"];
+const QUOTA_RATES: &[u32] = &[0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 40_000];
 
 pub(super) const MOUNT_EXTRAS: &[Extra<MountScene>] = &[
     Extra { streams: ["plan: copying", "plan: copy"], rates: &[0, 30_000, 100_000], draw: MountDraw::copy },
@@ -227,6 +234,7 @@ pub(super) const MOUNT_EXTRAS: &[Extra<MountScene>] = &[
         rates: &[0, 0, 0, 0, 0, 50_000],
         draw: MountDraw::use_acls,
     },
+    Extra { streams: QUOTA_STREAMS, rates: QUOTA_RATES, draw: MountDraw::meet_quotas },
 ];
 
 impl<Draw> Extra<Draw> {
@@ -267,6 +275,11 @@ fn mount_set_xattr(draw: &MountDraw, rng: &mut ChaCha8Rng) -> Action {
 
 fn permanent_file(rng: &mut ChaCha8Rng) -> StepPath {
     StepPath::in_root(rng.pick::<&str>(&FILES))
+}
+
+fn use_acls(rng: &mut ChaCha8Rng) -> Vec<(Caller, Action)> {
+    // Other steps use the first of these directories, too.
+    acls::scene(&StepPath::in_root(rng.pick::<&str>(&[NAMES[0], "shared", "shared"])), rng)
 }
 
 /// A few owners lock and unlock a few bytes of the permanent files.

@@ -352,6 +352,13 @@ impl MountDraw {
         self.push(sealer, Action::CloseFile { file });
     }
 
+    pub(super) fn meet_quotas(&mut self, mount: usize, rng: &mut ChaCha8Rng) {
+        // Only the sequential model knows when a name must be refused.
+        if !self.is_concurrent {
+            super::quotas::mount_scene(rng).into_iter().for_each(|action| self.push_later(mount, action));
+        }
+    }
+
     /// Like `cp`, from a file that was just written to.
     pub(super) fn copy(&mut self, mount: usize, rng: &mut ChaCha8Rng) {
         let directory = DIRECTORIES[rng.below(2) as usize];

@@ -1,8 +1,8 @@
 //! Draws the metadata workload. Clients share few names, so that their operations conflict.
 
 use super::super::{Action, Step, StepPath, Weights};
-use super::kinds::{self, SESSION, SESSION_ACLS, SESSION_EXTRAS};
-use super::{Pace, acls, random_subset};
+use super::kinds::{self, SESSION, SESSION_EXTRAS, SESSION_SCENES};
+use super::{Pace, random_subset};
 use bytes::Bytes;
 use mooseng_core::class::CHUNK_BYTES;
 use mooseng_core::namespace::{AttrChange, Caller, NewTime, Op, XATTR_VALUE_BYTES_MAX, XattrName};
@@ -86,26 +86,22 @@ pub(super) fn draw(seed: u64, weights: &Weights) -> Vec<Vec<Step>> {
             plan[client].push(Step::after(wait, action));
         }
         if !early {
-            plan[client].extend(acl_steps(seed, number));
+            plan[client].extend(scene_steps(seed, number));
         }
     }
     plan
 }
 
-/// The steps with ACLs that follow the step with this number, in the seeds that have any.
-fn acl_steps(seed: u64, number: u64) -> Vec<Step> {
-    let Some(mut rng) = SESSION_ACLS.follows(seed, SESSION_ACLS.rate(seed), number) else {
-        return Vec::new();
-    };
-    // Other steps use the first of these directories, too.
-    let directory = StepPath::in_root(rng.pick::<&str>(&[NAMES[0], "shared", "shared"]));
-    let scene = acls::scene(&directory, &mut rng).into_iter();
-    scene
-        .map(|(caller, action)| Step {
-            caller,
-            ..Step::after(Duration::from_micros(rng.below(3_000)), action)
-        })
-        .collect()
+/// The scenes that follow the step with this number, in the seeds that have any.
+fn scene_steps(seed: u64, number: u64) -> Vec<Step> {
+    let mut steps = Vec::new();
+    for scene in SESSION_SCENES {
+        let Some(mut rng) = scene.follows(seed, scene.rate(seed), number) else { continue };
+        for (caller, action) in (scene.draw)(&mut rng) {
+            steps.push(Step { caller, ..Step::after(Duration::from_micros(rng.below(3_000)), action) });
+        }
+    }
+    steps
 }
 
 /// Draws the caller of each step from separate random streams.

@@ -2,8 +2,8 @@
 
 use super::super::path::StepPath;
 use super::syntax::{
-    Attributes, Bits, ChunkName, Count, FullPath, Hidden, Is, Last, LockSyntax, Number, OctalMode, Owner,
-    Parent, Range, ServerName, Switch, Syntax, Umasked, Word, Words,
+    Attributes, Bits, ChunkName, Count, FullPath, Hidden, Is, Last, Limits, LockSyntax, Number, OctalMode,
+    Owner, Parent, Range, ServerName, Switch, Syntax, Umasked, Word, Words,
 };
 use super::{Action, MODE_DIRECTORY, MODE_FILE};
 use mooseng_core::namespace::{FileKind, Op, Query, RenameMode, XattrMode};
@@ -94,6 +94,7 @@ forms! { Op<StepPath> {
     "replace-xattr" => SetXattr { inode: FullPath, name: Word, value: Word, mode: Is(XattrMode::Replace) }
     "remove-xattr" => RemoveXattr { inode: FullPath, name: Word }
     "set-flags" => SetFlags { inode: FullPath, flags: Bits }
+    "set-quota" => SetQuota { directory: FullPath, limits: Limits }
     "unlock" => Unlock { inode: FullPath, owner: Owner, range: Range }
 }}
 
@@ -105,6 +106,8 @@ forms! { Query<StepPath> {
     "access" => Access { inode: FullPath, access: Bits }
     "get-xattr" => GetXattr { inode: FullPath, name: Word }
     "list-xattr" => ListXattr { inode: FullPath }
+    "usage" => Usage { directory: FullPath }
+    "space" => Space { inode: FullPath }
     "map" => Map { inode: FullPath, offset: OFFSET, length: Number("length", 1) }
 }}
 

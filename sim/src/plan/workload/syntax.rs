@@ -6,8 +6,8 @@ use crate::model::acl;
 use bytes::Bytes;
 use mooseng_core::class::{ParseClassError, StorageClass};
 use mooseng_core::namespace::{
-    Access, AttrChange, FileLock, HeldRange, InodeFlags, LockKind, LockOwner, LockRange, Name, NewTime,
-    Target, XATTR_BYTES_MAX, XattrName,
+    Access, AttrChange, FileLock, HeldRange, InodeFlags, Limit, LockKind, LockOwner, LockRange, Name,
+    NewTime, QuotaLimits, Target, XATTR_BYTES_MAX, XattrName,
 };
 use mooseng_core::time::WallTime;
 use std::fmt::Display;
@@ -182,6 +182,27 @@ impl Syntax<u32> for Count {
             0 => Err(format!("`{}=0`: ask for at least one", self.0)),
             count => Ok(count),
         }
+    }
+}
+
+/// `soft-bytes=1 bytes=2 soft-inodes=3 inodes=4 grace=5`. Each is optional.
+pub(super) struct Limits;
+
+impl Syntax<QuotaLimits> for Limits {
+    fn write(&self, limits: &QuotaLimits, line: &mut String) {
+        for (key, limit) in [("bytes", limits.bytes), ("inodes", limits.inodes)] {
+            push_value(line, &format!("soft-{key}"), limit.soft);
+            push_value(line, key, limit.hard);
+        }
+        push_value(line, "grace", Some(limits.grace_seconds).filter(|seconds| *seconds > 0));
+    }
+
+    fn read(&self, words: &mut Words<'_>) -> Result<QuotaLimits, String> {
+        Ok(QuotaLimits {
+            bytes: Limit { soft: words.number("soft-bytes")?, hard: words.number("bytes")? },
+            inodes: Limit { soft: words.number("soft-inodes")?, hard: words.number("inodes")? },
+            grace_seconds: words.number("grace")?.unwrap_or(0),
+        })
     }
 }
 

@@ -134,6 +134,8 @@ mod tests {
             "close-file /f",
             "cut @4 size=77",
             "set-class /a ec=4+2,strict",
+            "set-quota /a soft-bytes=1 bytes=2 inodes=0 grace=5",
+            "usage /a",
             "map @4 offset=67108864 length=5",
             "2ms: rmdir /a",
             "symlink /s ../b by=1001:1001",
