@@ -36,8 +36,10 @@ fn with_use(quota: Quota, used: Amount, time: WallTime) -> Quota {
 fn forbids(quota: Quota, used: Amount, gain: Amount, time: WallTime) -> bool {
     let used = used + gain;
     let Quota { limits, bytes_grace_end, inodes_grace_end } = with_use(quota, used, time);
+    // Without a grace period, a clock that steps back must not create one.
+    let has_ended = |end: WallTime| end <= time || limits.grace_seconds == 0;
     let exceeds = |limit: Limit, used: i128, gain: i128, grace_end: Option<WallTime>| {
-        let is_late = plant!("soft-limit-never-enforced", grace_end.is_some_and(|end| end <= time), false);
+        let is_late = plant!("soft-limit-never-enforced", grace_end.is_some_and(has_ended), false);
         let grows = plant!("full-quota-refuses-any-change", gain > 0, true);
         grows && (is_late || limit.hard.is_some_and(|hard| used > i128::from(hard)))
     };
