@@ -52,7 +52,7 @@ const RESEND: Duration = Duration::from_millis(100);
 /// How long the leader works on a request that its sender does not repeat.
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// Max waiting changes, max waiting reads, and max waiting `Prepare`s.
-const WAITING_MAX: usize = 4_096;
+pub(crate) const WAITING_MAX: usize = 4_096;
 
 /// The session and sequence number of a client's change.
 pub type RequestId = (SessionId, u64);

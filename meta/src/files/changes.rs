@@ -6,7 +6,7 @@ use super::request::{
 };
 use super::{ChangeInfo, FileServiceConfig, FileStateMachine, Proposal};
 use crate::apply::apply_in_term;
-use crate::command::{Command, CommandKind, Effect, Reply};
+use crate::command::{Command, CommandKind, Effect, GroupCommand, Reply};
 use crate::exports::{Gate, Requester};
 use crate::group::handle::Denied;
 use crate::group::machine::{AppliedEntry, StateMachine};
@@ -31,6 +31,9 @@ impl<E: Env> FileStateMachine<E> {
         let PendingChange { mut kind, client, open, reply } = change;
         if let Some(refusal) = self.confine_change(&mut kind, &client) {
             return drop(reply.send(refusal));
+        }
+        if let CommandKind::Mutate { op: Op::SetAccessTimes { times }, .. } = &mut kind {
+            times.retain(|time| self.group.state.owns(time.inode));
         }
         let leads = plant!("follower-answers-retries", self.group.leads(), true);
         if leads
@@ -168,7 +171,7 @@ impl<E: Env> FileStateMachine<E> {
 
     /// Advances the clock past the timestamps of earlier leaders, once per term. This cannot wait for
     /// `elected`: a request may arrive in the same batch of inputs as the deciding vote.
-    fn witness_log(&mut self) {
+    pub(super) fn witness_log(&mut self) {
         let replica = self.group.replica();
         if std::mem::replace(&mut self.clock_term, replica.term()) == replica.term() {
             return;
@@ -192,7 +195,9 @@ impl<E: Env> FileStateMachine<E> {
             plant!("old-build-applies-newer-entries", levels.check("the log", level)?, ());
         }
         let command = Command::decode(data).map_err(|error| error.to_string())?;
-        if let CommandKind::ExpireSessions { sessions } = &command.kind {
+        if let CommandKind::ExpireSessions { sessions }
+        | CommandKind::Groups(GroupCommand::EndSessions { sessions, .. }) = &command.kind
+        {
             sessions.iter().for_each(|session| self.expired.remember(&self.group.state, *session));
         }
         let (before, extents_before) = (self.group.state.usage(), self.group.state.extents_count());
@@ -214,8 +219,12 @@ impl<E: Env> FileStateMachine<E> {
             _ => (None, Duration::ZERO),
         };
         self.effects(&applied.effects, index, term);
-        self.wake_lock_waiters(&command.kind, &applied.reply, &applied.effects);
-        self.continue_deletion(command.kind);
+        if matches!(applied.reply, Reply::Again) {
+            self.transactions.again = Some(command.kind);
+        } else {
+            self.wake_lock_waiters(&command.kind, &applied.reply, &applied.effects);
+            self.continue_deletion(command.kind);
+        }
         Ok(AppliedEntry { output: (applied.reply, pause), request, stamp: Some(command.stamp) })
     }
 

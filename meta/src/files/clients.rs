@@ -7,7 +7,7 @@ use super::FileStateMachine;
 use crate::group::handle::Denied;
 use mooseng_core::env::{Address, Env};
 use mooseng_core::event::Event;
-use mooseng_core::id::SessionId;
+use mooseng_core::id::{GroupId, SessionId};
 use mooseng_core::identity::Principal;
 use mooseng_net::proto::admin::SessionStatus;
 use mooseng_net::proto::metadata::ClientInfo;
@@ -91,6 +91,19 @@ impl<E: Env> FileStateMachine<E> {
             self.group.env.note(Event::Note(line));
         }
         Ok(exists)
+    }
+
+    /// Evicts registered sessions that have ended at the root group.
+    pub(super) fn end_sessions(&mut self, sessions: Vec<SessionId>, map_index: u64) {
+        if !self.group.is_ready_leader() || self.group.state.group() == GroupId::ROOT {
+            return;
+        }
+        self.map_index = self.map_index.max(map_index);
+        for session in sessions {
+            if self.group.state.has_session(session) && self.contacts.evict(session) {
+                self.leasing.refuse_polls(session, &being_evicted());
+            }
+        }
     }
 }
 

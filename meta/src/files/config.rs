@@ -22,6 +22,8 @@ pub struct FileServiceConfig {
     pub back_pressure: BackPressureConfig,
     /// Timing of client leases.
     pub leases: LeasesConfig,
+    /// The share of new directories that go to another group than their parent. `None` uses the placement policy.
+    pub remote_directories_percent: Option<u8>,
 }
 
 impl Default for FileServiceConfig {
@@ -35,6 +37,7 @@ impl Default for FileServiceConfig {
             inline_bytes_max: 64 << 20,
             back_pressure: BackPressureConfig::default(),
             leases: LeasesConfig::default(),
+            remote_directories_percent: None,
         }
     }
 }
@@ -47,6 +50,9 @@ impl FileServiceConfig {
         }
         if self.region >= 64 {
             return Err("region: must be below 64".into());
+        }
+        if self.remote_directories_percent.is_some_and(|percent| percent > 100) {
+            return Err("remote_directories_percent: must be at most 100".into());
         }
         Ok(())
     }

@@ -57,6 +57,12 @@ impl Contacts {
         }
     }
 
+    /// Keeps all sessions but the evicted ones from expiring. Only the root group decides that a session is idle.
+    pub fn renew_unless_evicted(&mut self, now: Instant) {
+        let kept = self.last_contact.iter_mut().filter(|(session, _)| !self.evicted.contains(session));
+        kept.for_each(|(_, last_contact)| *last_contact = now);
+    }
+
     /// Whether the session's expiry has been proposed. If so, it must not be renewed.
     pub fn is_ending(&self, session: SessionId) -> bool {
         plant!("ending-session-kept-alive", self.ending.contains(&session), false)

@@ -1,8 +1,9 @@
 //! The leader's periodic work: it expires sessions, disables idle caching and collects orphans.
 
 use super::FileStateMachine;
-use crate::command::CommandKind;
+use crate::command::{CommandKind, GroupCommand};
 use mooseng_core::env::Env;
+use mooseng_core::id::GroupId;
 use mooseng_core::{limit, plant, probe};
 use std::cell::Cell;
 
@@ -27,6 +28,10 @@ impl<E: Env> FileStateMachine<E> {
         }
         let now = self.group.now();
         let records = Cell::new(0);
+        let is_root = self.group.state.group() == GroupId::ROOT;
+        if !is_root {
+            self.contacts.renew_unless_evicted(now);
+        }
         let sessions = self.contacts.expire(now, self.ids_per_command(), |session| {
             // Skip sessions that may still serve from their cache. Also bound the records that one entry
             // deletes.
@@ -38,7 +43,12 @@ impl<E: Env> FileStateMachine<E> {
         });
         if !sessions.is_empty() {
             probe!("sessions expire");
-            self.propose_own(CommandKind::ExpireSessions { sessions });
+            self.propose_own(match is_root {
+                true => CommandKind::ExpireSessions { sessions },
+                false => {
+                    CommandKind::Groups(GroupCommand::EndSessions { sessions, map_index: self.map_index })
+                }
+            });
         }
     }
 

@@ -152,6 +152,8 @@ pub struct LeaseTable {
     cooldowns: VecDeque<(Instant, InodeId)>,
     /// Contended inodes on which a change has timed out. Their cooldown lets its retry through.
     reserved: BTreeSet<InodeId>,
+    /// Inodes that are not leased before the given time, because a transaction will try again to lock them.
+    withheld: BTreeMap<InodeId, Instant>,
     /// Changes up to this log index may be untracked, so no lease is granted before it is applied.
     untracked_until: u64,
     /// Sessions with recalls that have not been sent yet.
@@ -334,8 +336,8 @@ impl LeaseTable {
         for inode in inodes {
             let changing = plant!("lease-granted-while-changing", self.changes.is_touched(inode), false);
             let full = entry.leases.len() >= limit!(LEASES_MAX, 6) && !entry.leases.contains_key(&inode);
-            if changing || full || entry.recalled.contains_key(&inode) || self.contended.contains_key(&inode)
-            {
+            let contended = self.contended.contains_key(&inode) || self.withheld.contains_key(&inode);
+            if changing || full || entry.recalled.contains_key(&inode) || contended {
                 continue;
             }
             entry.leases.entry(inode).or_insert(Lease { epoch, since: applied }).epoch = epoch;

@@ -12,6 +12,7 @@ use crate::apply::file_to_cut;
 use crate::command::{CommandKind, Reply};
 use crate::group::handle::{Denied, Responder};
 use crate::sessions::{answered, is_abandoned};
+use crate::transaction::needs_leader;
 use mooseng_core::env::Env;
 use mooseng_core::id::{InodeId, SessionId};
 use mooseng_core::lease::Poll;
@@ -53,9 +54,16 @@ pub struct ChangeInfo {
     pub(super) request: Option<(SessionId, u64)>,
     /// The file to which the change may add cuts.
     pub(super) file: Option<InodeId>,
+    /// Names a command of the transactions' leader; 0 for any other.
+    pub(super) ticket: u64,
 }
 
 impl ChangeInfo {
+    /// Describes a command of the leader itself that the lease table tracks.
+    pub(super) fn numbered(number: u64) -> Self {
+        Self { number, ..Self::default() }
+    }
+
     /// Describes a change that the lease table does not track yet.
     pub(super) fn new(kind: &CommandKind, open: Option<OpenUpdate>) -> Self {
         let untracked = Self { open, ..Self::default() };
@@ -102,6 +110,12 @@ impl Leasing {
         self.parked.len()
     }
 
+    /// Parks a change until the parked changes are retried, which happens at once.
+    pub(super) fn park(&mut self, proposal: Proposal) {
+        self.parked.push_back(proposal);
+        self.table.request_retry();
+    }
+
     pub(super) fn polls(&self) -> usize {
         self.waiting.len() + self.deferred.len()
     }
@@ -135,7 +149,8 @@ impl Leasing {
 impl<E: Env> FileStateMachine<E> {
     /// The changes that this leader has accepted and not applied yet.
     pub(super) fn changes_in_flight(&self) -> impl Iterator<Item = &ChangeInfo> {
-        self.changes_proposed().chain(self.leasing.parked.iter().map(|proposal| &proposal.change))
+        let parked = self.leasing.parked.iter().map(|proposal| &proposal.change);
+        self.changes_proposed().chain(parked).chain(self.transactions.changes())
     }
 
     /// The changes in flight that are not parked.
@@ -172,6 +187,9 @@ impl<E: Env> FileStateMachine<E> {
             let done = ChangeReply::cached(Reply::Outcome { outcome, index }, index);
             return drop(proposal.reply.send(Ok(done)));
         }
+        if self.transactions.has_change((session, sequence)) {
+            return self.coordinate((session, sequence), proposal);
+        }
         let given_up = is_abandoned(&self.group.state, session, sequence);
         if let Op::Lock { inode, lock } = op
             && !given_up
@@ -180,7 +198,8 @@ impl<E: Env> FileStateMachine<E> {
             probe!("a lock is reserved for its first waiter");
             return self.leasing.parked.push_back(proposal);
         }
-        if self.leasing.table.is_idle() || given_up {
+        // A session may begin to cache while a transaction is in progress, so several groups track every change.
+        if (self.leasing.table.is_idle() && !self.group.state.is_partial()) || given_up {
             self.leasing.table.finish(proposal.change.number);
             proposal.change = ChangeInfo::new(&proposal.kind, proposal.change.open);
             return self.proposals.push(proposal);
@@ -195,6 +214,9 @@ impl<E: Env> FileStateMachine<E> {
         let request = ClientChange { session, op, given_up, dropped: inodes };
         if !self.leasing.table.may_propose(proposal.change.number, &request, &self.group.state, now) {
             return self.leasing.parked.push_back(proposal);
+        }
+        if needs_leader(&self.group.state, op) {
+            return self.coordinate((session, sequence), proposal);
         }
         // Under an unbroken lease no other session has changed the file, so the commit needs no fence.
         if let CommandKind::Mutate { op: Op::Commit { inode, terms, .. }, .. } = &mut proposal.kind
@@ -292,6 +314,11 @@ impl<E: Env> FileStateMachine<E> {
         }
         // Collection deletes an inode without another recall, so it must not be leased.
         inodes.retain(|inode| !self.opens.is_collecting(*inode));
+        let state = &self.group.state;
+        // The resolution of an intent recalls nothing either.
+        if state.is_partial() && plant!("lease-granted-under-intent", true, false) {
+            inodes.retain(|inode| !state.is_locked(*inode));
+        }
         let now = self.group.now();
         self.leasing.table.grant(session, inodes, index, now)
     }
@@ -395,6 +422,7 @@ impl<E: Env> FileStateMachine<E> {
         self.reads.unpark();
         let now = self.group.now();
         self.time_out_parked(now);
+        self.leasing.table.expire_withheld(now);
         let Leasing { table, parked, waiting, deferred, .. } = &mut self.leasing;
         for (session, poll) in waiting.extract_if(.., |_, poll| poll.until <= now) {
             let recalls = ReadReply::Recalls(table.answer(session, now));

@@ -23,9 +23,10 @@ mod multimap;
 pub mod opens;
 mod reads;
 pub mod request;
+mod transactions;
 
 pub use config::FileServiceConfig;
-pub use request::FileServiceHandle;
+pub use request::{FileServiceHandle, Outbox};
 
 use crate::command::{Applied, Command, CommandKind, Reply};
 use crate::group::driver::RaftGroup;
@@ -44,7 +45,7 @@ use lock_waits::{LockWaits, WAITS_MAX};
 use mooseng_core::env::Env;
 use mooseng_core::id::SessionId;
 use mooseng_core::plant;
-use mooseng_core::time::HybridClock;
+use mooseng_core::time::{HybridClock, Instant};
 use mooseng_net::rpc::{Load, Revoked};
 use opens::Opens;
 use reads::PendingReads;
@@ -52,6 +53,7 @@ use request::{ChangeReply, FileRequest, ReadReply};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
+use transactions::Transactions;
 
 /// The name of the [`Load`] that counts sessions.
 pub const SESSIONS: &str = "sessions";
@@ -76,6 +78,9 @@ pub struct FileStateMachine<E: Env> {
     lock_waits: LockWaits<Responder<ReadReply>>,
     back_pressure: BackPressure,
     deletion: maps::Deletion,
+    transactions: Transactions,
+    /// The index of the newest cluster map by which the server has reported ended sessions.
+    map_index: u64,
     /// The principals that this server refuses.
     revoked: Revoked,
     on_apply: Option<ApplyHook>,
@@ -87,6 +92,7 @@ impl<E: Env> FileStateMachine<E> {
         config: FileServiceConfig,
         revoked: Revoked,
         on_apply: Option<ApplyHook>,
+        outbox: Outbox,
     ) -> Self {
         plant!("removal-forgotten-at-restart", revoked.extend(group.state.revoked().cloned()), ());
         let drift_ppm = group.config().group.drift_ppm;
@@ -104,6 +110,8 @@ impl<E: Env> FileStateMachine<E> {
             lock_waits: LockWaits::new(Responder::is_canceled, config.lock_calls_max),
             back_pressure: BackPressure::new(config.back_pressure),
             deletion: maps::Deletion::default(),
+            transactions: Transactions::new(outbox),
+            map_index: 0,
             revoked,
             on_apply,
             config,
@@ -143,6 +151,10 @@ impl<E: Env> StateMachine for FileStateMachine<E> {
             FileRequest::DescribeClient { session, client } => self.describe_client(session, *client),
             FileRequest::ListSessions { after, reply } => drop(reply.send(self.list_sessions(after))),
             FileRequest::Evict { session, reply } => drop(reply.send(self.evict(session))),
+            FileRequest::Deliver { sender, message, reply } => {
+                drop(reply.send(self.on_message(sender, *message)))
+            }
+            FileRequest::EndSessions { sessions, map_index } => self.end_sessions(sessions, map_index),
         }
     }
 
@@ -151,7 +163,8 @@ impl<E: Env> StateMachine for FileStateMachine<E> {
             FileRequest::Change(change) => drop(change.reply.send(Err(denied))),
             FileRequest::Read(read) => drop(read.reply.send(Err(denied))),
             FileRequest::FindAnswer { reply, .. } => drop(reply.send(Err(denied))),
-            FileRequest::DescribeClient { .. } => {}
+            FileRequest::DescribeClient { .. } | FileRequest::EndSessions { .. } => {}
+            FileRequest::Deliver { reply, .. } => drop(reply.send(Err(denied))),
             FileRequest::ListSessions { reply, .. } => drop(reply.send(Err(denied))),
             FileRequest::Evict { reply, .. } => drop(reply.send(Err(denied))),
         }
@@ -165,6 +178,12 @@ impl<E: Env> StateMachine for FileStateMachine<E> {
     }
 
     fn reply(&mut self, (sender, change): Self::Proposer, result: Result<(Self::Output, u64), Denied>) {
+        if change.ticket != 0 {
+            return self.on_proposal_ended(change, result.map(|((reply, _), _)| reply));
+        }
+        if let Ok(((Reply::Again, _), _)) = result {
+            return self.readmit(sender, change);
+        }
         if result.is_err() {
             self.leasing.table.finish(change.number);
         }
@@ -181,9 +200,12 @@ impl<E: Env> StateMachine for FileStateMachine<E> {
         if !self.skips_leader_check() {
             self.group.confirm_reads(&mut self.reads.queue);
         }
+        self.group.confirm_reads(&mut self.transactions.questions);
     }
 
     fn resume(&mut self) -> bool {
+        // First, so that a deferred `Prepare` gets ahead of the next change to its name.
+        self.resume_transactions();
         if !self.resume_polls() && !self.retry_parked() {
             self.finish_reads();
             // A poll may have returned a lease that a parked change waits for.
@@ -197,11 +219,20 @@ impl<E: Env> StateMachine for FileStateMachine<E> {
     }
 
     fn queued(&self) -> usize {
-        self.proposals.len() + self.leasing.parked()
+        self.proposals.len() + self.leasing.parked() + self.transactions.changes().len()
     }
 
     fn reads_confirmed(&mut self, rounds: &[(u64, u64)]) {
         self.reads.queue.confirm(rounds);
+        self.transactions.questions.confirm(rounds);
+    }
+
+    fn alarm(&self) -> Option<Instant> {
+        self.transactions.due()
+    }
+
+    fn wake(&mut self) {
+        self.drive(|leader, cx| leader.tick(cx));
     }
 
     fn tick(&mut self, paused: bool) {
@@ -237,6 +268,7 @@ impl<E: Env> StateMachine for FileStateMachine<E> {
     fn stepped_down(&mut self, denied: &Denied) {
         self.leasing.refuse(denied);
         self.deletion.refuse(denied);
+        self.transactions.refuse(denied);
         self.refuse_lock_waits(denied);
     }
 
@@ -268,6 +300,8 @@ impl<E: Env> StateMachine for FileStateMachine<E> {
             ("keep-alives in flight", self.reads.keep_alives, requests_max),
         ]
         .map(|(what, value, limit)| Load { what, value: value as u64, limit })
-        .to_vec()
+        .into_iter()
+        .chain(self.transactions.loads(requests_max as usize).into_iter().filter(|_| state.is_partial()))
+        .collect()
     }
 }

@@ -15,6 +15,14 @@ use mooseng_core::namespace::{Answer, Outcome, Query};
 use mooseng_core::time::Instant;
 use mooseng_core::{plant, probe};
 
+/// Whether the reply to a read may carry leases.
+#[derive(Clone, Copy)]
+pub(super) enum Leases {
+    Allowed,
+    /// The result may be older than the state.
+    Withheld,
+}
+
 #[derive(Default)]
 pub(super) struct PendingReads {
     pub(super) queue: ReadQueue<PendingRead>,
@@ -113,9 +121,22 @@ impl<E: Env> FileStateMachine<E> {
         }
     }
 
+    fn answer_read(&mut self, mut read: PendingRead, result: ReadReply, now: Instant) {
+        match self.query_under_intent(&mut read) {
+            Some((caller, query)) => self.wait_for_outcome(read, caller, query),
+            None => self.answer_valid_read(read, result, Leases::Allowed, now),
+        }
+    }
+
     /// Replies to a read. An open is parked until other sessions have written back and dropped their cache of
     /// the file.
-    fn answer_read(&mut self, read: PendingRead, result: ReadReply, now: Instant) {
+    pub(super) fn answer_valid_read(
+        &mut self,
+        read: PendingRead,
+        result: ReadReply,
+        leases: Leases,
+        now: Instant,
+    ) {
         if let (ReadRequest::Open { update, inode, writes, .. }, ReadReply::Outcome(Ok(_), ..)) =
             (&read.request, &result)
             && self.opens.open(*update, *inode, *writes).is_ok()
@@ -126,7 +147,7 @@ impl<E: Env> FileStateMachine<E> {
                 return self.reads.parked.push(read);
             }
         }
-        self.complete_read(read, result, now);
+        self.complete_read(read, result, leases, now);
     }
 
     fn evaluate(&self, read: &mut PendingRead) -> ReadReply {
@@ -163,7 +184,7 @@ impl<E: Env> FileStateMachine<E> {
         }
     }
 
-    fn complete_read(&mut self, read: PendingRead, result: ReadReply, now: Instant) {
+    fn complete_read(&mut self, read: PendingRead, result: ReadReply, leases: Leases, now: Instant) {
         self.reads.keep_alives -= usize::from(read.request.is_high_priority());
         if matches!(result, ReadReply::Alive { .. }) {
             if self.contacts.is_evicted(read.session) && plant!("evicted-session-renews-leases", true, false)
@@ -181,7 +202,10 @@ impl<E: Env> FileStateMachine<E> {
         let result = match result {
             ReadReply::Outcome(outcome, applied, _) => {
                 let outcome = outcome.and_then(|answer| self.update_opens(&read.request, answer, now));
-                let granted = self.grant_for_read(read.session, &read.request, &outcome);
+                let granted = match leases {
+                    Leases::Allowed => self.grant_for_read(read.session, &read.request, &outcome),
+                    Leases::Withheld => Grant::default(),
+                };
                 ReadReply::Outcome(outcome, applied, granted)
             }
             other => other,
@@ -220,10 +244,12 @@ impl<E: Env> FileStateMachine<E> {
             ReadRequest::Open { update, inode, writes, .. } => self.opens.open(*update, *inode, *writes)?,
             ReadRequest::Release { update, inodes, made } => self.opens.release(*update, inodes, made),
             ReadRequest::Attach { update, inodes, writes, target } => {
-                self.opens.attach(*update, *target, inodes, writes)?;
+                let inodes =
+                    Vec::from_iter(inodes.iter().copied().filter(|inode| self.group.state.owns(*inode)));
+                self.opens.attach(*update, *target, &inodes, writes)?;
                 // Another session may have been granted a delegation while these files were already open.
                 for inode in inodes {
-                    self.leasing.table.recall_for_open(&self.opens, update.session, *inode, now);
+                    self.leasing.table.recall_for_open(&self.opens, update.session, inode, now);
                 }
             }
             _ => {}

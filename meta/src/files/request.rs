@@ -9,8 +9,9 @@ use crate::exports::Requester;
 use crate::group::handle::{Denied, GroupHandle, Input, Responder};
 use crate::group::inbox::Lane;
 use crate::state::State;
+use crate::transaction::Message;
 use mooseng_core::capability::PartRight;
-use mooseng_core::id::{InodeId, SessionId, SliceId};
+use mooseng_core::id::{GroupId, InodeId, SessionId, SliceId};
 use mooseng_core::lease::Poll;
 use mooseng_core::namespace::{Access, Caller, Outcome, Query, RequestFate};
 use mooseng_net::proto::admin::SessionStatus;
@@ -53,6 +54,30 @@ pub enum FileRequest {
         session: SessionId,
         reply: Responder<bool>,
     },
+    Deliver {
+        sender: GroupId,
+        message: Box<Message>,
+        reply: Responder<()>,
+    },
+    EndSessions {
+        sessions: Vec<SessionId>,
+        map_index: u64,
+    },
+}
+
+/// Carries messages to the leaders of other groups. It never blocks, and may lose messages.
+#[derive(Clone)]
+pub struct Outbox(Arc<dyn Fn(GroupId, GroupId, Message) + Send + Sync>);
+
+impl Outbox {
+    /// `send` takes the sending group, the receiving group and the message.
+    pub fn new(send: impl Fn(GroupId, GroupId, Message) + Send + Sync + 'static) -> Self {
+        Self(Arc::new(send))
+    }
+
+    pub(super) fn send(&self, sender: GroupId, receiver: GroupId, message: Message) {
+        (self.0)(sender, receiver, message);
+    }
 }
 
 /// A command that the file service has not accepted yet.
@@ -129,6 +154,18 @@ impl FileServiceHandle {
     /// Starts to evict a session. Returns whether it exists.
     pub async fn evict(&self, session: SessionId) -> Result<bool, Denied> {
         self.ask(Lane::Request, |reply| Input::Request(FileRequest::Evict { session, reply })).await
+    }
+
+    /// Passes a message of the group `sender` to this group's leader. The load of clients does not hold it up.
+    pub async fn deliver(&self, sender: GroupId, message: Message) -> Result<(), Denied> {
+        let message = Box::new(message);
+        self.ask(Lane::Message, |reply| Input::Request(FileRequest::Deliver { sender, message, reply })).await
+    }
+
+    /// Reports sessions that the cluster map at `map_index` no longer has. The leader ends them once their leases have
+    /// expired. The caller repeats this until they are gone from the state.
+    pub fn end_sessions(&self, sessions: Vec<SessionId>, map_index: u64) {
+        self.notify(Input::Request(FileRequest::EndSessions { sessions, map_index }));
     }
 }
 

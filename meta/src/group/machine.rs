@@ -10,7 +10,7 @@ use bytes::Bytes;
 use mooseng_core::env::Env;
 use mooseng_core::id::SessionId;
 use mooseng_core::level::Level;
-use mooseng_core::time::Stamp;
+use mooseng_core::time::{Instant, Stamp};
 use mooseng_net::rpc::Load;
 
 /// The state that all replicas compute from the log. A clone must be cheap, because each snapshot takes one.
@@ -89,6 +89,13 @@ pub trait StateMachine: Sized + Send + 'static {
 
     /// Runs at every tick. `paused`: requests could not be served since the last one.
     fn tick(&mut self, _paused: bool) {}
+
+    /// When [`Self::wake`] must run next, if the service cannot wait for a tick.
+    fn alarm(&self) -> Option<Instant> {
+        None
+    }
+
+    fn wake(&mut self) {}
 
     /// Runs on the leader every `housekeeping_ticks`.
     fn housekeeping(&mut self) {}

@@ -200,6 +200,7 @@ fn new_service<E: Env>(
         files,
         server.admission.revoked.clone(),
         Some(server.images.clone().hook(server.config.tap.on_apply.clone())),
+        crate::files::Outbox::new(|_, _, _| {}),
     )
 }
 

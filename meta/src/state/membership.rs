@@ -81,6 +81,10 @@ impl State {
         self.membership.get(&()).map_or(GroupId::ROOT, |record| record.group)
     }
 
+    pub fn groups_count(&self) -> u16 {
+        self.membership.get(&()).map_or(1, |record| record.groups)
+    }
+
     /// Is this the state of one of several groups?
     pub fn is_partial(&self) -> bool {
         self.owners.0.is_some()

@@ -18,6 +18,8 @@ use std::time::Duration;
 const ROUNDS_MAX: u32 = 4;
 /// The pause after a first failed attempt. It doubles with each further one, up to [`RESEND`].
 const PAUSE: Duration = Duration::from_micros(250);
+/// How long a change waits for leases. Its client may need the place in its window to write back a recalled file.
+const RECALL_WAIT: Duration = Duration::from_millis(250);
 
 /// A client's change, from its arrival to its answer.
 pub(super) struct Change {
@@ -27,6 +29,7 @@ pub(super) struct Change {
     age: Age,
     /// The group for a new directory.
     placement: GroupId,
+    arrived: Instant,
     deadline: Instant,
     pause: Duration,
     attempt: Attempt,
@@ -91,7 +94,8 @@ impl Leader {
         } else {
             let attempt = self.begin(request, cx.now);
             let age = Age { stamp, first: attempt.id };
-            self.advance(cx, Change { request, kind, op, age, placement, deadline, pause: PAUSE, attempt });
+            let (arrived, pause) = (cx.now, PAUSE);
+            self.advance(cx, Change { request, kind, op, age, placement, arrived, deadline, pause, attempt });
         }
     }
 
@@ -193,6 +197,9 @@ impl Leader {
     fn give_way(&mut self, cx: &mut Context<'_>, change: Change, obstacle: Obstacle) {
         match obstacle {
             Obstacle::NoSpace => self.finish(cx, &change, Err(obstacle)),
+            Obstacle::Recalling if cx.now >= change.arrived + RECALL_WAIT => {
+                self.finish(cx, &change, Err(obstacle))
+            }
             Obstacle::Busy | Obstacle::Recalling | Obstacle::WrongGroup => self.restart(cx, change),
         }
     }

@@ -11,6 +11,10 @@ use mooseng_core::namespace::Op;
 use mooseng_core::time::Instant;
 use mooseng_core::{plant, probe};
 use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// How long the inodes of a declined `Prepare` are not leased. The next attempt comes sooner.
+const WITHHELD_FOR: Duration = Duration::from_secs(1);
 
 /// A change, its session, and the inodes that the client has invalidated for it.
 #[derive(Clone, Copy, Debug)]
@@ -44,9 +48,8 @@ impl Changes {
         self.touched.contains_key(&inode)
     }
 
-    fn track(&mut self, op: &Op) -> u64 {
+    fn track(&mut self, keys: Vec<Key>) -> u64 {
         self.last += 1;
-        let keys = keys(op);
         for key in &keys {
             self.names.insert(key.clone(), self.last);
         }
@@ -80,7 +83,34 @@ impl Changes {
 impl LeaseTable {
     /// Starts tracking a change. The returned number is valid until [`Self::finish`].
     pub fn track(&mut self, op: &Op) -> u64 {
-        self.changes.track(op)
+        self.changes.track(keys(op))
+    }
+
+    /// Starts tracking a `Prepare` that locks these inodes, if no session can hold a lease on any of them. Otherwise
+    /// recalls the leases, and grants no new ones while the transaction keeps trying.
+    pub fn track_prepare(&mut self, inodes: Vec<InodeId>, now: Instant) -> Option<u64> {
+        let leased = inodes.iter().filter(|inode| !self.is_free(**inode, now)).count();
+        let is_free = plant!("prepare-ignores-leases", leased == 0, true);
+        for inode in &inodes {
+            // Another participant may still decline this attempt.
+            if !is_free || self.withheld.contains_key(inode) {
+                self.withheld.insert(*inode, now + WITHHELD_FOR);
+            }
+        }
+        is_free.then(|| {
+            let number = self.changes.track(Vec::new());
+            self.changes.set_touched(number, inodes);
+            number
+        })
+    }
+
+    pub fn expire_withheld(&mut self, now: Instant) {
+        self.withheld.retain(|_, until| now < *until);
+    }
+
+    /// The change to this name whose turn it is.
+    pub fn first_change(&self, key: &Key) -> Option<u64> {
+        self.changes.names.get(key).next()
     }
 
     /// Returns whether the change may be proposed, and starts the recalls that it needs. Once it may, the
@@ -96,7 +126,17 @@ impl LeaseTable {
             probe!("change waits for another change to the same name");
             return false;
         }
-        let inodes = touched(state, request.op);
+        self.may_change(number, request, touched(state, request.op), now)
+    }
+
+    /// Like [`Self::may_propose`], for a change whose turn it is and that touches these inodes.
+    pub fn may_change(
+        &mut self,
+        number: u64,
+        request: &ClientChange<'_>,
+        inodes: Vec<InodeId>,
+        now: Instant,
+    ) -> bool {
         self.changes.set_touched(number, inodes.clone());
         if plant!("new-leader-ignores-old-leases", self.has_inherited_leases(now), false) {
             probe!("change waits for leases of an earlier leader");

@@ -18,6 +18,7 @@ const SKIP_ONE_IN: u64 = 5;
 
 enum WakeCause {
     Tick,
+    Alarm,
     Durable(WriteKind, u64),
     Inbox,
 }
@@ -28,8 +29,13 @@ pub async fn run<M: StateMachine>(mut machine: M) -> (String, Members) {
     let (env, interval) = (group.env.clone(), group.config.group.tick);
     group.begin();
     let mut timer = pin!(env.clock().sleep_until(env.clock().now() + interval));
+    let (mut alarm, mut alarm_at) = (pin!(None), None);
     loop {
         pump(&mut machine);
+        let due = machine.alarm();
+        if std::mem::replace(&mut alarm_at, due) != due {
+            alarm.set(due.map(|due| env.clock().sleep_until(due)));
+        }
         let group = machine.group();
         if group.halted {
             return futures::future::pending().await;
@@ -37,10 +43,15 @@ pub async fn run<M: StateMachine>(mut machine: M) -> (String, Members) {
         if let Some(reason) = group.ended.take() {
             return (reason, group.replica.members().clone());
         }
-        match poll_fn(|context| poll(group, context, timer.as_mut())).await {
+        match poll_fn(|context| poll(group, context, timer.as_mut(), alarm.as_mut().as_pin_mut())).await {
             WakeCause::Tick => {
                 tick(&mut machine);
                 timer.set(env.clock().sleep_until(env.clock().now() + interval));
+            }
+            WakeCause::Alarm => {
+                alarm.set(None);
+                alarm_at = None;
+                machine.wake();
             }
             WakeCause::Durable(durable, position) => group.durable(durable, position),
             WakeCause::Inbox => {}
@@ -53,6 +64,7 @@ fn poll<M: StateMachine>(
     group: &mut RaftGroup<M>,
     context: &mut Context<'_>,
     timer: Pin<&mut impl Future<Output = ()>>,
+    alarm: Option<Pin<&mut impl Future<Output = ()>>>,
 ) -> Poll<WakeCause> {
     match group.persisting.poll(context) {
         Poll::Ready(Ok((durable, position))) => return Poll::Ready(WakeCause::Durable(durable, position)),
@@ -64,6 +76,9 @@ fn poll<M: StateMachine>(
     }
     if timer.poll(context).is_ready() {
         return Poll::Ready(WakeCause::Tick);
+    }
+    if alarm.is_some_and(|alarm| alarm.poll(context).is_ready()) {
+        return Poll::Ready(WakeCause::Alarm);
     }
     if group.persisting.len() < group.config.persisting_max && group.inbox.poll(context).is_ready() {
         return Poll::Ready(WakeCause::Inbox);
