@@ -68,14 +68,7 @@ impl<E: Env> Mount<E> {
         }
         let end = offset.checked_add(length).filter(|_| length > 0);
         let end = end.ok_or(FsError::Refused(Refusal::Invalid))?;
-        if matches!(mode, Reserve::Punch | Reserve::Zero) {
-            // Earlier writes must be committed before the punch.
-            plant!("punch-overtakes-writes", file.open.fsync().await?, ());
-            let inode = file.open.inode();
-            let op = Op::Punch { inode, offset, length };
-            let attr = attr(self.sessions.change(caller, &op).await?)?;
-            self.open_files.on_local_change(inode, (&attr).into());
-        }
+        // Growth comes first: if a quota or a lack of space refuses it, the data must still be there.
         if matches!(mode, Reserve::Grow | Reserve::Zero) {
             // Another client may have truncated the file.
             let query = Query::GetAttr { inode: file.open.inode() };
@@ -86,6 +79,14 @@ impl<E: Env> Mount<E> {
                 self.check_space(committed.class, end - size.max(offset)).await?;
                 file.open.lengthen(caller, end).await?;
             }
+        }
+        if matches!(mode, Reserve::Punch | Reserve::Zero) {
+            // Earlier writes must be committed before the punch.
+            plant!("punch-overtakes-writes", file.open.fsync().await?, ());
+            let inode = file.open.inode();
+            let op = Op::Punch { inode, offset, length };
+            let attr = attr(self.sessions.change(caller, &op).await?)?;
+            self.open_files.on_local_change(inode, (&attr).into());
         }
         Ok(())
     }
