@@ -46,6 +46,8 @@ impl MountRequest {
             Some(None) if !matches.contains_id("config") && default_file.try_exists().unwrap_or(true) => {
                 settings = settings.with_file(Some(&default_file), &SECTIONS)?;
             }
+            // An explicit credential may be of another cluster, and names its own servers.
+            None if settings.is_explicit(credential::CREDENTIAL.name) => {}
             _ => settings = client::with_default_file(settings, "meta")?,
         }
         Self::check(settings, source)
