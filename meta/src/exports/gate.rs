@@ -324,11 +324,13 @@ mod tests {
     use mooseng_core::id::{ServerId, Slot};
     use mooseng_core::identity::Principal;
     use mooseng_core::level::Level;
+    use mooseng_core::namespace::QuotaLimits;
 
     /// Grants a squashed export of `/`, and returns its mount, which has no tags.
     fn grant_root(state: &mut State, name: &str) -> Requester {
         let principal = format!("mount/{name}.5f1c09ab").parse().unwrap();
-        let export = Export { principal, root: InodeId::ROOT, path: "/".into(), rule: ExportRule::default() };
+        let rule = ExportRule { writable: true, ..ExportRule::default() };
+        let export = Export { principal, root: InodeId::ROOT, path: "/".into(), rule };
         let export = export.granted_at(state.level()).unwrap();
         assert_eq!(export.name(), name);
         let mount = Requester::new(&export.principal, None).unwrap();
@@ -350,6 +352,22 @@ mod tests {
         apply_next(&mut state, CommandKind::RaiseLevel { level: Level::ACLS });
         let new = grant_root(&mut state, "new");
         assert_eq!([reach(&state, &old), reach(&state, &new)], [Ok(()), Err(Refusal::Stale)]);
+    }
+
+    #[test]
+    fn an_export_cannot_change_a_quota() {
+        let mut state = State::new(StateConfig::default());
+        apply_next(
+            &mut state,
+            CommandKind::Export(ExportCommand::RotateKeys { epoch: 1, key: Key([1; 32]) }),
+        );
+        let mount = grant_root(&mut state, "anna");
+        let mut op = Op::SetQuota { directory: InodeId::ROOT, limits: QuotaLimits::default() };
+        let mut caller = Caller::ROOT;
+        assert_eq!(
+            Gate::new(&state, &mount).unwrap().change(&mut caller, &mut op),
+            Err(Refusal::NotPermitted)
+        );
     }
 
     #[test]
