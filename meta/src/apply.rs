@@ -123,7 +123,8 @@ pub fn apply_in_term(state: &mut State, (index, term): (u64, u64), command: &Com
             maintenance::move_part(state, *slice, *index, *source, *target)
         }
     };
-    state.propagate(command.time);
+    state.update_grace_periods(command.time);
+    state.propagate();
     Applied { reply, effects }
 }
 

@@ -27,8 +27,10 @@ mod mixed;
 mod orphan;
 mod part_bytes;
 mod quota;
+mod quota_use;
 mod rebalance;
 mod record;
+mod recount;
 mod server_mode;
 mod session;
 mod setting;
@@ -74,6 +76,8 @@ pub(crate) use table::StateTable;
 pub(crate) use tables::{Table, TableVisitor};
 pub(crate) use target::SymlinkTarget;
 pub(crate) use totals::Amount;
+#[cfg(test)]
+pub(crate) use totals::STEPS;
 pub(crate) use xattr::{Xattr, XattrKey};
 
 use crate::exports::{AccessKeys, ExportRecord};
@@ -92,6 +96,7 @@ use mooseng_core::namespace::{Acl, Attr, FileKind, Name, Quota, Refusal};
 use mooseng_core::time::Stamp;
 use mooseng_core::{plant, probe};
 use quota::OrphanLimit;
+use recount::Recount;
 use setting::SettingValue;
 use totals::Amounts;
 
@@ -171,6 +176,16 @@ tables::state! {
         unpropagated: Amounts,
         /// How many names a file has in a directory, besides the one that its inode points to.
         further_names: Tree<(InodeId, InodeId), u32>,
+        /// The files whose size is not yet counted under all their names.
+        recounts: Tree<InodeId, Recount>,
+        /// The exact totals of the directories with a quota.
+        quota_use: Amounts,
+        /// The quotas whose use the current command has changed.
+        charged_quotas: Tree<InodeId, ()>,
+        /// A cache of the nearest quota at or above a directory.
+        nearest_quotas: Tree<InodeId, Option<InodeId>>,
+        /// A cache of how many names of a file with hard links have each nearest quota.
+        names_by_quota: Tree<(InodeId, Option<InodeId>), u32>,
     }
 }
 
@@ -429,7 +444,8 @@ impl State {
         self.forget_locks(inode);
         if inode.kind() == IdKind::Directory {
             self.forget_totals(inode);
-            self.quotas.remove(&inode);
+            self.nearest_quotas.remove(&inode);
+            self.remove_quota(inode);
         }
         self.orphan_limits.remove(&inode);
     }

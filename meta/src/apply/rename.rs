@@ -167,7 +167,7 @@ fn check_replaced(state: &State, source: &ResolvedEntry, target: &ResolvedEntry)
 
 /// Checks the net change of each quota, so a rename within one is never refused.
 fn check_quotas(
-    state: &State,
+    state: &mut State,
     ctx: &ApplyContext<'_>,
     source: &ResolvedEntry,
     target_parent: InodeId,
@@ -177,8 +177,14 @@ fn check_quotas(
     if !state.has_quotas() {
         return Ok(());
     }
-    let moved = plant!("moved-tree-weighs-one-inode", state.weight(source.id), Amount::of(&source.inode));
-    let displaced = target.map(|target| state.weight(target.id)).unwrap_or_default();
+    // The contents of a directory are costly to sum, and cancel out within one quota.
+    let crosses = state.nearest_quota(source.parent) != state.nearest_quota(target_parent);
+    let weight = |entry: &ResolvedEntry| {
+        let below = (crosses && entry.inode.is_directory()).then(|| state.amount_below(entry.id));
+        Amount::of(&entry.inode) + below.unwrap_or_default()
+    };
+    let moved = plant!("moved-tree-weighs-one-inode", weight(source), Amount::of(&source.inode));
+    let displaced = target.map(weight).unwrap_or_default();
     let returned = if mode == RenameMode::Exchange { displaced } else { Amount::default() };
     state.check_gains(&[(source.parent, returned + -moved), (target_parent, moved + -displaced)], ctx.time)
 }
@@ -225,6 +231,9 @@ fn exchange(state: &mut State, ctx: &ApplyContext<'_>, source: &ResolvedEntry, t
 
 /// Updates a renamed inode's ctime and version and, for a directory, its parent.
 fn update_moved_inode(state: &mut State, ctx: &ApplyContext<'_>, entry: &ResolvedEntry, parent: InodeId) {
+    if entry.inode.is_directory() {
+        state.charge_move(entry.id, entry.parent, parent);
+    }
     let changed = state.inodes.change(&entry.id, |inode| {
         inode.changed(ctx.time);
         if inode.is_directory() {

@@ -1,10 +1,9 @@
 //! Directory quotas: their records, and the check that a change stays within them.
-//!
-//! While any quota exists, each command ends with all totals propagated.
 
 use super::inode::take_id;
+use super::quota_use::Gains;
 use super::record::{Reader, Sink, StateRecord};
-use super::totals::saturated;
+use super::totals::{saturated, with_ancestors};
 use super::{Amount, State};
 use mooseng_core::id::{IdKind, InodeId};
 use mooseng_core::namespace::{Allowance, Limit, Quota, QuotaLimits, Refusal};
@@ -67,36 +66,46 @@ impl State {
     /// Replaces or removes a quota. As on Linux, this restarts a grace period.
     pub(crate) fn set_quota(&mut self, directory: InodeId, limits: QuotaLimits, time: WallTime) {
         if limits.is_unlimited() {
-            self.quotas.remove(&directory);
-        } else {
-            let quota = with_use(Quota { limits, ..Quota::default() }, self.amount_below(directory), time);
-            self.quotas.insert(directory, quota);
+            self.remove_quota(directory);
+            return;
+        }
+        if self.quota(directory).is_none() {
+            self.add_quota_use(directory);
+        }
+        self.quotas
+            .insert(directory, with_use(Quota { limits, ..Quota::default() }, self.use_of(directory), time));
+    }
+
+    /// Starts or ends grace periods at the end of a command, so that only its net change counts.
+    pub(crate) fn update_grace_periods(&mut self, time: WallTime) {
+        for (directory, ()) in std::mem::take(&mut self.charged_quotas).iter() {
+            let Some(quota) = self.quota(*directory) else { continue };
+            let updated = with_use(quota, self.use_of(*directory), time);
+            if updated != quota {
+                probe!("a grace period starts or ends");
+                self.quotas.insert(*directory, updated);
+            }
         }
     }
 
-    /// Starts or ends the grace periods of a directory whose totals have changed.
-    pub(super) fn update_grace(&mut self, directory: InodeId, time: WallTime) {
-        let Some(quota) = self.quota(directory) else { return };
-        let updated = with_use(quota, self.amount_below(directory), time);
-        if updated != quota {
-            probe!("a grace period starts or ends");
-            self.quotas.insert(directory, updated);
-        }
-    }
-
-    /// The quotas on these directories and above them, each with its use and with the sum of the gains below it.
-    fn quotas_above(
-        &self,
-        gains: &[(InodeId, Amount)],
-    ) -> impl Iterator<Item = (InodeId, Quota, Amount, Amount)> {
-        let gains = if self.has_quotas() { self.with_ancestors(gains) } else { Vec::new() };
-        gains.into_iter().filter_map(|(at, gain)| Some((at, self.quota(at)?, self.amount_below(at), gain)))
+    /// These quotas and all above them, each with its use and with the sum of the gains below it.
+    fn quotas_above(&mut self, gains: Gains) -> impl Iterator<Item = (Quota, Amount, Amount)> {
+        let gains = self.with_outer_quotas(gains);
+        gains.into_iter().filter_map(|(at, gain)| Some((self.quota(at)?, self.use_of(at), gain)))
     }
 
     /// Refuses a change if what these directories gain together exceeds a quota. Call it before the change.
-    pub(crate) fn check_gains(&self, gains: &[(InodeId, Amount)], time: WallTime) -> Result<(), Refusal> {
+    pub(crate) fn check_gains(&mut self, gains: &[(InodeId, Amount)], time: WallTime) -> Result<(), Refusal> {
+        if !self.has_quotas() {
+            return Ok(());
+        }
+        let gains = gains.iter().map(|(directory, gain)| (self.nearest_quota(*directory), *gain)).collect();
+        self.check_limits(gains, time)
+    }
+
+    fn check_limits(&mut self, gains: Gains, time: WallTime) -> Result<(), Refusal> {
         let mut quotas = self.quotas_above(gains).take(plant!("outer-quota-ignored", usize::MAX, 1));
-        if quotas.any(|(_, quota, used, gain)| forbids(quota, used, gain, time)) {
+        if quotas.any(|(quota, used, gain)| forbids(quota, used, gain, time)) {
             probe!("a quota refuses a change");
             return Err(Refusal::QuotaExceeded);
         }
@@ -104,7 +113,7 @@ impl State {
     }
 
     /// Refuses to extend a file to `size` beyond a quota above any of its names.
-    pub(crate) fn check_size(&self, file: InodeId, size: u64, time: WallTime) -> Result<(), Refusal> {
+    pub(crate) fn check_size(&mut self, file: InodeId, size: u64, time: WallTime) -> Result<(), Refusal> {
         if !self.has_quotas() && self.orphan_limits.len() == 0 {
             return Ok(());
         }
@@ -115,13 +124,17 @@ impl State {
         if self.orphan_limits.get(&file).is_some_and(|limit| size > limit.0) {
             return Err(Refusal::QuotaExceeded);
         }
-        self.check_gains(&self.growth(file, growth.into()), time)
+        if !self.has_quotas() {
+            return Ok(());
+        }
+        let gains = self.gains_of_growth(file, growth.into());
+        self.check_limits(gains, time)
     }
 
     /// Limits a file that has just lost its last name, in `directory`, to the bytes that are free there now.
     pub(crate) fn limit_orphan(&mut self, file: InodeId, directory: InodeId) {
-        let start = [(directory, Amount::default())];
-        let free = self.quotas_above(&start).filter_map(|(_, quota, used, _)| {
+        let start = vec![(self.nearest_quota(directory), Amount::default())];
+        let free = self.quotas_above(start).filter_map(|(quota, used, _)| {
             let Limit { soft, hard } = quota.limits.bytes;
             Some(saturated(i128::from(hard.or(soft)?) - used.bytes))
         });
@@ -133,15 +146,20 @@ impl State {
     /// The limits on bytes and on inodes that leave the least free at an inode. Quotas outside `top` are left out.
     pub(crate) fn allowances(&self, inode: InodeId, top: InodeId) -> [Option<Allowance>; 2] {
         let directories = match inode.kind() {
+            _ if !self.has_quotas() => Vec::new(),
             IdKind::Directory => vec![(inode, Amount::default())],
-            IdKind::File => self.growth(inode, 0),
+            IdKind::File => {
+                self.names_of(inode).map(|(directory, _)| (directory, Amount::default())).collect()
+            }
         };
         let is_shown = |at| top == InodeId::ROOT || self.is_ancestor(top, at);
         let allowance =
             |limit: Limit, used| Some(Allowance { limit: limit.soft.or(limit.hard)?, used: saturated(used) });
-        let shown = self.quotas_above(&directories).filter(|(at, ..)| is_shown(*at));
+        let above = with_ancestors(&directories, |at| self.parent_of(at)).into_iter();
+        let shown =
+            above.filter_map(|(at, _)| Some((self.quota(at).filter(|_| is_shown(at))?, self.use_of(at))));
         let (bytes, inodes): (Vec<_>, Vec<_>) = shown
-            .map(|(_, Quota { limits, .. }, used, _)| {
+            .map(|(Quota { limits, .. }, used)| {
                 (allowance(limits.bytes, used.bytes), allowance(limits.inodes, used.inodes()))
             })
             .unzip();
@@ -150,14 +168,11 @@ impl State {
     }
 
     pub(super) fn check_quotas(&self) -> Result<(), String> {
-        if self.has_quotas() && !self.unpropagated.is_empty() {
-            return Err("there are quotas, but the totals are not propagated".into());
-        }
         for (directory, quota) in self.quotas.iter() {
             if self.directory(*directory).is_err() {
                 return Err(format!("{directory:?} has a quota and is no directory"));
             }
-            let expected = with_use(*quota, self.amount_below(*directory), WallTime(0));
+            let expected = with_use(*quota, self.use_of(*directory), WallTime(0));
             let running = |quota: &Quota| [quota.bytes_grace_end.is_some(), quota.inodes_grace_end.is_some()];
             if running(quota) != running(&expected) {
                 return Err(format!("the grace periods of {directory:?} do not match its totals"));

@@ -4,6 +4,7 @@
 //! A change only adds to the `unpropagated` amount of its own directory. Propagation moves that to the directory's
 //! `propagated` amount, and hands it to the parent. So the exact total of a directory is its propagated amount plus
 //! the unpropagated amounts at and below it. Replicas differ in how far they have propagated, but never in this sum.
+//! The size of a file with hard links reaches its directories later still: see `recount`.
 //!
 //! The state of one of several groups keeps no totals.
 
@@ -12,7 +13,6 @@ use crate::tree::Tree;
 use mooseng_core::id::{IdKind, InodeId};
 use mooseng_core::namespace::{FileKind, Name, Totals};
 use mooseng_core::plant;
-use mooseng_core::time::WallTime;
 use std::collections::BTreeMap;
 use std::ops::{Add, Neg};
 
@@ -37,6 +37,11 @@ impl Amount {
 
     fn file(size: u64) -> Self {
         Self { files: 1, directories: 0, bytes: size.into() }
+    }
+
+    /// What a directory with this many names of a file gains if the file grows by `bytes`.
+    pub(super) fn growth(bytes: i128, names: u32) -> Self {
+        Self { bytes: bytes * i128::from(names), ..Self::default() }
     }
 
     pub(super) fn inodes(self) -> i128 {
@@ -68,7 +73,7 @@ pub(super) fn saturated(value: i128) -> u64 {
 /// Amounts by directory. None is zero.
 pub(super) type Amounts = Tree<InodeId, Amount>;
 
-fn add_to(amounts: &mut Amounts, directory: InodeId, amount: Amount) {
+pub(super) fn add_to(amounts: &mut Amounts, directory: InodeId, amount: Amount) {
     match amounts.get_mut(&directory) {
         Some(sum) if *sum == -amount => _ = amounts.remove(&directory),
         Some(sum) => *sum = *sum + amount,
@@ -81,6 +86,55 @@ fn pairs(amounts: &Amounts) -> Vec<(InodeId, Amount)> {
     amounts.iter().map(|(directory, amount)| (*directory, *amount)).collect()
 }
 
+/// Lists these directories and their ancestors once each, with the sum of the amounts at and below them. It visits
+/// no directory twice, however many paths share it, and ends even at a cycle.
+pub(super) fn with_ancestors(
+    amounts: &[(InodeId, Amount)],
+    mut parent_of: impl FnMut(InodeId) -> Option<InodeId>,
+) -> Vec<(InodeId, Amount)> {
+    #[derive(Default)]
+    struct Visited {
+        parent: Option<InodeId>,
+        /// Subdirectories that have not added their sum yet.
+        awaited: u32,
+        sum: Amount,
+    }
+    let mut visited: BTreeMap<InodeId, Visited> = BTreeMap::new();
+    for (directory, amount) in amounts {
+        let (mut next, mut from_below) = (Some(*directory), 0);
+        while let Some(at) = next.take() {
+            let entry = visited.entry(at).or_insert_with(|| {
+                next = parent_of(at);
+                Visited { parent: next, ..Visited::default() }
+            });
+            entry.awaited += std::mem::replace(&mut from_below, 1);
+        }
+        visited.entry(*directory).and_modify(|entry| entry.sum = entry.sum + *amount);
+    }
+    let leaves = visited.iter().filter(|(_, entry)| entry.awaited == 0);
+    let mut complete: Vec<_> = leaves.map(|(at, entry)| (*at, entry.parent, entry.sum)).collect();
+    let mut sums = Vec::with_capacity(visited.len());
+    while let Some((at, parent, sum)) = complete.pop() {
+        sums.push((at, sum));
+        if let Some((parent, entry)) = parent.and_then(|parent| Some((parent, visited.get_mut(&parent)?))) {
+            (entry.sum, entry.awaited) = (entry.sum + sum, entry.awaited - 1);
+            complete.extend((entry.awaited == 0).then_some((parent, entry.parent, entry.sum)));
+        }
+    }
+    sums
+}
+
+#[cfg(test)]
+thread_local! {
+    /// How many parent links and further names this thread has visited.
+    pub(crate) static STEPS: std::cell::Cell<usize> = const { std::cell::Cell::new(0) };
+}
+
+fn count_step() {
+    #[cfg(test)]
+    STEPS.set(STEPS.get() + 1);
+}
+
 impl State {
     pub fn totals(&self, directory: InodeId) -> Totals {
         let Amount { files, directories, bytes } = self.amount_below(directory);
@@ -91,22 +145,25 @@ impl State {
         }
     }
 
-    pub(super) fn amount_below(&self, directory: InodeId) -> Amount {
-        let unpropagated =
-            self.with_ancestors(&pairs(&self.unpropagated)).into_iter().find(|(at, _)| *at == directory);
+    /// The exact totals. This visits all directories that a change has yet to reach.
+    pub(crate) fn amount_below(&self, directory: InodeId) -> Amount {
+        let mut changes = pairs(&self.unpropagated);
+        changes.extend(self.uncounted_growth());
+        let sums = with_ancestors(&changes, |at| self.parent_of(at));
+        let unpropagated = sums.into_iter().find(|(at, _)| *at == directory);
         let unpropagated = plant!("totals-omit-unpropagated-changes", unpropagated, None);
         self.propagated_below(directory) + unpropagated.map(|(_, amount)| amount).unwrap_or_default()
     }
 
-    fn propagated_below(&self, directory: InodeId) -> Amount {
+    pub(super) fn propagated_below(&self, directory: InodeId) -> Amount {
         self.propagated.get(&directory).copied().unwrap_or_default()
     }
 
-    /// What one name of an inode counts, with the propagated amount below it.
-    pub(crate) fn weight(&self, inode: InodeId) -> Amount {
+    /// What a name in `directory` has added to its amounts so far.
+    fn weight(&self, directory: InodeId, inode: InodeId) -> Amount {
         match inode.kind() {
             IdKind::Directory => Amount::DIRECTORY + self.propagated_below(inode),
-            IdKind::File => Amount::file(self.inodes.get(&inode).map_or(0, Inode::size)),
+            IdKind::File => Amount::file(self.counted_size(inode, directory)),
         }
     }
 
@@ -119,6 +176,7 @@ impl State {
         let entry = self.entries.insert(key, EntryRecord::new(name, id, inode.kind));
         let before = self.inodes.insert(id, inode);
         assert!(entry.is_none() && before.is_none(), "entry key and inode id must be unused");
+        self.charge_name(key.directory, id, 1);
     }
 
     /// Adds a name of an existing inode.
@@ -126,6 +184,7 @@ impl State {
         let before = self.entries.insert(key, EntryRecord::new(name, inode, kind));
         assert!(before.is_none(), "the entry key must be unused");
         self.count_name(key.directory, inode);
+        self.charge_name(key.directory, inode, 1);
     }
 
     pub(crate) fn remove_entry(&mut self, key: EntryKey) {
@@ -145,6 +204,7 @@ impl State {
         let before = plant!("replaced-name-stays-in-totals", before, None);
         before.into_iter().for_each(|before| self.uncount_name(key.directory, before));
         self.count_name(key.directory, inode);
+        self.charge_name(key.directory, inode, 1);
     }
 
     /// Changes an inode, possibly its size, and returns a copy of it.
@@ -157,33 +217,44 @@ impl State {
         let record = changed?.clone();
         if record.size() != before {
             let growth = i128::from(record.size()) - i128::from(before);
-            let further: Vec<_> = self.further_growth(inode, growth).collect();
-            let further = plant!("write-counted-under-one-name", further, Vec::new());
-            for (directory, amount) in first_growth(&record, growth).into_iter().chain(further) {
-                add_to(&mut self.unpropagated, directory, amount);
+            self.charge_growth(inode, growth);
+            let is_linked = plant!("write-counted-under-one-name", self.has_further_names(inode), false);
+            if is_linked || self.recounts.contains(&inode) {
+                self.start_recount(inode, before, record.size());
+            } else if let Some(directory) = record.named_in() {
+                add_to(&mut self.unpropagated, directory, Amount::growth(growth, 1));
             }
         }
         Some(record)
     }
 
-    /// What each directory with a name of a file gains if the file grows by `bytes`.
-    pub(super) fn growth(&self, file: InodeId, bytes: i128) -> Vec<(InodeId, Amount)> {
-        let first = self.inodes.get(&file).and_then(|record| first_growth(record, bytes));
-        first.into_iter().chain(self.further_growth(file, bytes)).collect()
+    /// The directories with names of a file, and the number of names. One directory may appear twice.
+    pub(super) fn names_of(&self, file: InodeId) -> impl Iterator<Item = (InodeId, u32)> + '_ {
+        let first = self.inodes.get(&file).and_then(Inode::named_in);
+        first
+            .map(|directory| (directory, 1))
+            .into_iter()
+            .chain(self.further_names_from(file, InodeId::default()))
     }
 
-    fn further_growth(&self, file: InodeId, bytes: i128) -> impl Iterator<Item = (InodeId, Amount)> + '_ {
-        let names = self.further_names.iter_from(&(file, InodeId::default()));
-        names.take_while(move |((of, _), _)| *of == file).map(move |((_, directory), count)| {
-            (*directory, Amount { bytes: bytes * i128::from(*count), ..Amount::default() })
-        })
+    pub(super) fn further_names_from(
+        &self,
+        file: InodeId,
+        from: InodeId,
+    ) -> impl Iterator<Item = (InodeId, u32)> + '_ {
+        let names = self.further_names.iter_from(&(file, from)).inspect(|_| count_step());
+        names.take_while(move |((of, _), _)| *of == file).map(|((_, directory), count)| (*directory, *count))
+    }
+
+    pub(super) fn has_further_names(&self, file: InodeId) -> bool {
+        self.further_names.first_from(&(file, InodeId::default())).is_some_and(|((of, _), _)| *of == file)
     }
 
     fn count_name(&mut self, directory: InodeId, inode: InodeId) {
         if self.is_partial() {
             return;
         }
-        let weight = self.weight(inode);
+        let weight = self.weight(directory, inode);
         add_to(&mut self.unpropagated, directory, weight);
         if inode.kind() == IdKind::Directory {
             return;
@@ -203,12 +274,13 @@ impl State {
         if self.is_partial() {
             return;
         }
-        let weight = self.weight(inode);
+        let weight = self.weight(directory, inode);
         add_to(&mut self.unpropagated, directory, -weight);
+        self.charge_name(directory, inode, -1);
         if inode.kind() == IdKind::Directory || self.take_further_name(inode, directory) {
             return;
         }
-        let next = self.further_growth(inode, 0).next().map(|(directory, _)| directory);
+        let next = self.further_names_from(inode, InodeId::default()).next().map(|(directory, _)| directory);
         next.into_iter().for_each(|directory| _ = self.take_further_name(inode, directory));
         self.inodes.change_derived(&inode, |record| record.set_named_in(next));
     }
@@ -228,17 +300,17 @@ impl State {
         self.unpropagated.remove(&directory);
     }
 
-    /// Ends a command. Quotas need exact totals at once. Without any, this does a bounded amount of work.
-    pub(crate) fn propagate(&mut self, time: WallTime) {
-        if self.has_quotas() {
-            self.propagate_all().into_iter().for_each(|(directory, _)| self.update_grace(directory, time));
-        } else if self.unpropagated.len() > UNPROPAGATED_MAX {
-            for (directory, amount) in self.take_unpropagated(UNPROPAGATED_MAX) {
-                add_to(&mut self.propagated, directory, amount);
-                self.parent_of(directory)
-                    .into_iter()
-                    .for_each(|parent| add_to(&mut self.unpropagated, parent, amount));
-            }
+    /// Ends a command with a bounded amount of work. Recounts wait while they would add to a backlog.
+    pub(crate) fn propagate(&mut self) {
+        if self.unpropagated.len() <= UNPROPAGATED_MAX {
+            self.recount();
+            return;
+        }
+        for (directory, amount) in self.take_unpropagated(UNPROPAGATED_MAX) {
+            add_to(&mut self.propagated, directory, amount);
+            self.parent_of(directory)
+                .into_iter()
+                .for_each(|parent| add_to(&mut self.unpropagated, parent, amount));
         }
     }
 
@@ -248,53 +320,10 @@ impl State {
         taken
     }
 
-    /// Returns the changes of the propagated amounts.
-    fn propagate_all(&mut self) -> Vec<(InodeId, Amount)> {
-        let unpropagated = self.take_unpropagated(usize::MAX);
-        let changes = self.with_ancestors(&unpropagated);
-        changes.iter().for_each(|(directory, amount)| add_to(&mut self.propagated, *directory, *amount));
-        changes
-    }
-
-    fn parent_of(&self, directory: InodeId) -> Option<InodeId> {
+    pub(super) fn parent_of(&self, directory: InodeId) -> Option<InodeId> {
+        count_step();
         self.recorded_parent(directory)
             .filter(|parent| *parent != directory && self.inodes.get(parent).is_some())
-    }
-
-    /// Lists these directories and their ancestors once each, with the sum of the amounts at and below them. It visits
-    /// no directory twice, however many paths share it, and ends even at a cycle.
-    pub(super) fn with_ancestors(&self, amounts: &[(InodeId, Amount)]) -> Vec<(InodeId, Amount)> {
-        #[derive(Default)]
-        struct Visited {
-            parent: Option<InodeId>,
-            /// Subdirectories that have not added their sum yet.
-            awaited: u32,
-            sum: Amount,
-        }
-        let mut visited: BTreeMap<InodeId, Visited> = BTreeMap::new();
-        for (directory, amount) in amounts {
-            let (mut next, mut from_below) = (Some(*directory), 0);
-            while let Some(at) = next.take() {
-                let entry = visited.entry(at).or_insert_with(|| {
-                    next = self.parent_of(at);
-                    Visited { parent: next, ..Visited::default() }
-                });
-                entry.awaited += std::mem::replace(&mut from_below, 1);
-            }
-            visited.entry(*directory).and_modify(|entry| entry.sum = entry.sum + *amount);
-        }
-        let leaves = visited.iter().filter(|(_, entry)| entry.awaited == 0);
-        let mut complete: Vec<_> = leaves.map(|(at, entry)| (*at, entry.parent, entry.sum)).collect();
-        let mut sums = Vec::with_capacity(visited.len());
-        while let Some((at, parent, sum)) = complete.pop() {
-            sums.push((at, sum));
-            if let Some((parent, entry)) = parent.and_then(|parent| Some((parent, visited.get_mut(&parent)?)))
-            {
-                (entry.sum, entry.awaited) = (entry.sum + sum, entry.awaited - 1);
-                complete.extend((entry.awaited == 0).then_some((parent, entry.parent, entry.sum)));
-            }
-        }
-        sums
     }
 
     /// Counts all names of a state that has counted none.
@@ -302,7 +331,10 @@ impl State {
         for (key, entry) in self.entries.clone().iter() {
             self.count_name(key.directory, entry.inode());
         }
-        self.propagate_all();
+        let unpropagated = self.take_unpropagated(usize::MAX);
+        for (directory, amount) in with_ancestors(&unpropagated, |at| self.parent_of(at)) {
+            add_to(&mut self.propagated, directory, amount);
+        }
     }
 
     pub(super) fn check_totals(&self) -> Result<(), String> {
@@ -310,7 +342,7 @@ impl State {
         let mut left = Amounts::default();
         let mut names: BTreeMap<(InodeId, InodeId), i128> = BTreeMap::new();
         for (key, entry) in self.entries.iter() {
-            add_to(&mut left, key.directory, self.weight(entry.inode()));
+            add_to(&mut left, key.directory, self.weight(key.directory, entry.inode()));
             if self.inodes.get(&entry.inode()).is_some_and(|record| !record.is_directory()) {
                 *names.entry((entry.inode(), key.directory)).or_default() += 1;
             }
@@ -337,8 +369,4 @@ impl State {
             None => Ok(()),
         }
     }
-}
-
-fn first_growth(file: &Inode, bytes: i128) -> Option<(InodeId, Amount)> {
-    file.named_in().map(|directory| (directory, Amount { bytes, ..Amount::default() }))
 }
