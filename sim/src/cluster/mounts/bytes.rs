@@ -13,6 +13,7 @@ use crate::plan::Action;
 use mooseng_client::mount::{FsError, HandleId, Reserve, Seek, WriteMode};
 use mooseng_core::env::{Clock, Env};
 use mooseng_core::id::InodeId;
+use mooseng_core::limit;
 use mooseng_core::namespace::{Access, AttrChange, FileKind, Refusal};
 use std::sync::MutexGuard;
 
@@ -313,7 +314,10 @@ impl MountClient {
         record.contents(|contents| contents.copied(inode, id, copied, now));
         self.pages().invalidate(inode);
         self.trace(|| format!("change {id} copies {copied} bytes at {from} of {source:?} to {inode:?}"));
-        let (range, target) = ((source, from, length), (inode, offset));
+        // One call copies what one map reply covers. That is all of a file here, unless the run shrinks the reply.
+        let may_be_short = copied > 0 && ["EXTENTS_MAX", "INLINE_BYTES"].into_iter().any(limit::is_small);
+        let (range, target) =
+            ((source, from, if may_be_short { copied.min(length) } else { length }), (inode, offset));
         let verdict = self.mounts.model(|model| model.copied(self.number, range, target, copied));
         self.check(&("copy", range, target, copied), verdict)
     }
