@@ -446,7 +446,6 @@ const BUGS_OF_SCENARIOS: &[(&str, Bug)] = &[
     ("flaps", bug("reply-keeps-the-ping-outstanding", &["failover"])),
     ("mounts", bug("stored-inline-extent-loses-offset", &["contents"])),
     ("backup", bug("unknown-slice-taken-for-forgotten", &["fsck"])),
-    ("probes", bug("unused-lock-turn-never-ends", &["progress"])),
     ("idle", bug("answer-teaches-no-addresses", &["catch-up", "progress", "replicas"])),
     ("outages", bug("merged-cut-loses-its-start", DATA_ORACLES)),
     ("outages", bug("opened-file-stays-deferred", MOUNT_ORACLES)),
@@ -465,6 +464,7 @@ pub const BUGS_OF_PLANS: &[(&str, Bug)] = &[
     ("creation-crosses-an-attachment.toml", bug("uncertain-create-released-late", &["open-files"])),
     ("attributes-asked-for-before-a-commit.toml", bug("attributes-older-than-commit", MOUNT_ORACLES)),
     ("creation-in-a-directory-that-is-gone.toml", bug("create-retried-in-removed-directory", MOUNT_ORACLES)),
+    ("lock-waiter-dies-before-its-turn.toml", bug("unused-lock-turn-never-ends", &["progress"])),
     ("sync-of-a-spare-segment-fails.toml", bug("length-of-spare-segment-trusted", &["promises"])),
     ("server-that-is-gone-takes-its-time.toml", bug("attempt-leaves-others-no-time", &["progress"])),
 ];
