@@ -127,8 +127,7 @@ impl Leader {
         })
     }
 
-    /// Handles a message of the group `sender`. The driver must confirm its leadership before it passes on a
-    /// [`Message::GetOutcome`], as for any linearizable read.
+    /// Handles a message of the group `sender`. The driver must respect [`Message::needs_confirmed_leader`].
     pub fn receive(&mut self, cx: &mut Context<'_>, sender: GroupId, message: Message) {
         match message {
             Message::Walk { call, directory } => participant::walk(cx, call, directory),

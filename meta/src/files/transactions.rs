@@ -31,7 +31,7 @@ pub(super) struct Transactions {
     serial: u64,
     /// The `Prepare`s that wait until a change to their name is applied.
     deferred: Vec<Prepare>,
-    /// The `GetOutcome`s that wait for the confirmation of leadership.
+    /// The messages about outcomes that wait for the confirmation of leadership.
     pub(super) questions: ReadQueue<(GroupId, Message)>,
     /// The last command whose reply was `Again`.
     pub(super) again: Option<CommandKind>,
@@ -117,7 +117,7 @@ impl<E: Env> FileStateMachine<E> {
         if !self.leads_transactions() {
             return Err(self.group.not_leader());
         }
-        if !matches!(message, Message::GetOutcome { .. }) {
+        if !message.needs_confirmed_leader() {
             self.drive(|leader, cx| leader.receive(cx, sender, message));
         } else if self.transactions.questions.count() < self.group.config().requests_max {
             self.transactions.questions.waiting.push((sender, message));

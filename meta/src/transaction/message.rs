@@ -76,6 +76,18 @@ fields!(enum Message {
 fields!(enum Obstacle { 1 => Busy, 2 => Recalling, 3 => WrongGroup, 4 => NoSpace, });
 
 impl Message {
+    /// Must the receiver confirm its leadership first, as for a linearizable read?
+    ///
+    /// A read may trust an abort only if the intent still stands. A deposed leader cannot know that: its successor may
+    /// have applied the commit, whose record the coordinator has then deleted.
+    pub fn needs_confirmed_leader(&self) -> bool {
+        match self {
+            Self::GetOutcome { .. } => true,
+            Self::Outcome { query: Some(_), resolution: Some(resolution), .. } => resolution.commit.is_none(),
+            _ => false,
+        }
+    }
+
     pub fn encode(&self) -> Bytes {
         self.to_bytes()
     }
