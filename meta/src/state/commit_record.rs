@@ -74,14 +74,16 @@ impl State {
     /// Removes an intent, and applies the effects of a committed transaction. Does nothing if the intent is gone.
     pub(crate) fn resolve(&mut self, intent: IntentId, commit: Option<&CommitRecord>) {
         if let (Some(_), Some(commit)) = (self.remove_intent(intent), commit) {
-            commit.edits.iter().for_each(|edit| self.edit(edit, commit.time));
+            let ctime = |old| plant!("effect-sets-time-back", commit.time.max(old), commit.time);
+            commit.edits.iter().for_each(|edit| self.edit(edit, ctime));
         }
     }
 
-    pub(crate) fn edit(&mut self, edit: &Edit, time: WallTime) {
+    /// `ctime` gives the new ctime of a changed inode from its old one.
+    pub(crate) fn edit(&mut self, edit: &Edit, ctime: impl Fn(WallTime) -> WallTime) {
         let change = |record: &mut Inode, links: i32| {
             record.links = record.links.saturating_add_signed(links);
-            record.changed(plant!("effect-sets-time-back", time.max(record.ctime), time));
+            record.changed(ctime(record.ctime));
         };
         match edit {
             Edit::PutEntry(entry) => self.entries.insert_keyed(entry),

@@ -8,7 +8,7 @@ use crate::history::Owners;
 use mooseng_core::id::{GroupId, InodeId};
 use mooseng_core::namespace::{Answer, Attr, Name, NewTime, Op, RenameMode};
 use mooseng_core::time::WallTime;
-use mooseng_meta::command::{CommandKind, Reply};
+use mooseng_meta::command::{CommandKind, GroupCommand, Reply};
 use std::collections::BTreeMap;
 
 #[derive(Default)]
@@ -49,8 +49,9 @@ impl InodeTimes {
         });
     }
 
-    /// Accepts the deferred times that the current group shows in `after`.
-    fn resolve(&mut self, after: &[Attr]) {
+    /// Accepts the deferred times that the current group shows in `after`. `decided` is the time of the transaction
+    /// that the command resolves. It gives a directory whose ctime is later that ctime as its mtime.
+    fn resolve(&mut self, after: &[Attr], decided: Option<WallTime>) {
         let mut deferred = std::mem::take(&mut self.deferred);
         for one in &mut deferred {
             let Deferred { inode, time, sets_mtime, .. } = *one;
@@ -65,6 +66,9 @@ impl InodeTimes {
                 }
                 if sets_mtime && shown.mtime == time {
                     attr.mtime = attr.mtime.max(time);
+                }
+                if sets_mtime && decided == Some(time) && shown.mtime == attr.ctime.max(time) {
+                    attr.mtime = shown.mtime;
                 }
             });
         }
@@ -199,7 +203,11 @@ impl Oracle for InodeTimes {
             self.executed.insert(self.group, *index);
             self.execute(op, answer, command.time, inodes);
         }
-        self.resolve(inodes);
+        let decided = match &command.kind {
+            CommandKind::Groups(GroupCommand::Resolve(resolution)) => resolution.commit.as_ref(),
+            _ => None,
+        };
+        self.resolve(inodes, decided.map(|commit| commit.time));
         let times = |attr: &Attr| [attr.atime.0, attr.mtime.0, attr.ctime.0];
         let mut pairs = inodes.iter().filter_map(|attr| Some((attr, find_inode(&self.inodes, attr.inode)?)));
         if self.first.is_none()

@@ -5,7 +5,7 @@ use super::Survey;
 use crate::apply::ApplyContext;
 use crate::state::{Aspect, CommitRecord, Edit, IntentId, Item, Keyed, State, TransactionId};
 use mooseng_core::id::InodeId;
-use mooseng_core::namespace::{Op, Outcome};
+use mooseng_core::namespace::{Answer, Op, Outcome};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Applies the effects on this group's items, and writes commit records for the others.
@@ -22,7 +22,13 @@ pub(super) fn execute(
     let mut before = state.clone();
     survey.held.iter().for_each(|(_, fact)| before.assume(fact));
     let mut after = before.clone();
-    let answer = crate::apply::execute(&mut after, ctx, op)?;
+    let mut answer = crate::apply::execute(&mut after, ctx, op)?;
+    // The reply must show the time that the participant will keep.
+    if let Answer::Attr(attr) = &mut answer
+        && let Some(old) = before.inodes.get(&attr.inode).filter(|_| !state.owns(attr.inode))
+    {
+        attr.ctime = attr.ctime.max(old.ctime);
+    }
 
     let local = survey.local.iter().map(|item| (item, None));
     let items = local.chain(survey.held.iter().map(|(intent, fact)| (&fact.item, Some(*intent))));
@@ -39,7 +45,7 @@ pub(super) fn execute(
     drop((before, after));
     for (intent, edits) in edits {
         match intent {
-            None => edits.iter().for_each(|edit| state.edit(edit, ctx.time)),
+            None => edits.iter().for_each(|edit| state.edit(edit, |_| ctx.time)),
             Some(intent) => {
                 state.commit_records.insert(intent, CommitRecord { transaction, time: ctx.time, edits });
             }
