@@ -222,6 +222,10 @@ impl<E: Env> StateMachine for FileStateMachine<E> {
         self.proposals.len() + self.leasing.parked() + self.transactions.changes().len()
     }
 
+    fn exempt(&self) -> usize {
+        self.transactions.commands()
+    }
+
     fn reads_confirmed(&mut self, rounds: &[(u64, u64)]) {
         self.reads.queue.confirm(rounds);
         self.transactions.questions.confirm(rounds);

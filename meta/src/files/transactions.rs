@@ -63,8 +63,14 @@ impl Transactions {
         reads.into_values().for_each(|waiting| drop(waiting.read.reply.send(Err(denied.clone()))));
     }
 
-    pub(super) fn loads(&self, requests_max: usize) -> [Load; 3] {
+    pub(super) fn commands(&self) -> usize {
+        self.proposed.len()
+    }
+
+    pub(super) fn loads(&self, requests_max: usize) -> [Load; 4] {
         [
+            // A decision per waiting change, a `Resolve` per intent, and the `Prepare`s that were admitted.
+            ("commands of transactions", self.commands(), 2 * WAITING_MAX + requests_max),
             ("changes in transactions", self.changes.len(), WAITING_MAX),
             ("reads waiting for transactions", self.reads.len(), WAITING_MAX),
             ("outcome queries in flight", self.questions.count(), requests_max),

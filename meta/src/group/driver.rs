@@ -269,12 +269,12 @@ impl<M: StateMachine> RaftGroup<M> {
         }
     }
 
-    fn loads(&self, queued: usize) -> [Load; 3] {
+    fn loads(&self, in_flight: usize) -> [Load; 3] {
         let requests_max = self.config.requests_max;
         [
             ("queued requests", self.inbox.waiting(Lane::Request), requests_max),
             ("queued messages", self.inbox.waiting(Lane::Message), self.config.messages_max),
-            ("changes in flight", self.in_flight(queued), requests_max),
+            ("changes in flight", in_flight, requests_max),
         ]
         .map(|(what, value, limit)| Load { what, value: value as u64, limit: limit as u64 })
     }

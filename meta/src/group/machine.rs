@@ -84,6 +84,11 @@ pub trait StateMachine: Sized + Send + 'static {
         0
     }
 
+    /// The number of entries, queued or proposed, that have a limit of their own instead of that on changes.
+    fn exempt(&self) -> usize {
+        0
+    }
+
     /// A quorum has confirmed these rounds of a [`super::read_queue::ReadQueue`].
     fn reads_confirmed(&mut self, _rounds: &[(u64, u64)]) {}
 

@@ -196,8 +196,9 @@ fn disputed() -> Denied {
 }
 
 fn view<M: StateMachine>(machine: &mut M) -> GroupView {
-    let (mut loads, queued, group) = (machine.loads(), machine.queued(), machine.group());
-    loads.extend(group.loads(queued));
+    let (mut loads, queued, exempt) = (machine.loads(), machine.queued(), machine.exempt());
+    let group = machine.group();
+    loads.extend(group.loads(group.in_flight(queued).saturating_sub(exempt)));
     group.view(loads)
 }
 
