@@ -78,6 +78,9 @@ impl GarbageCollector {
 /// ([`GarbageCollector`]). A part of a live slice never qualifies, even on an unassigned server: it may just
 /// have been rebuilt there, so [`crate::inventory`] checks more before deleting it.
 pub fn is_deletable(state: &State, slice: SliceId) -> bool {
+    if !state.owns_slot(slice.slot()) {
+        return plant!("part-of-another-group-deleted", false, true);
+    }
     match state.slice_state(slice) {
         SliceState::Forgotten => true,
         SliceState::Pending(_) => plant!("pending-parts-deleted", false, true),

@@ -69,11 +69,11 @@ pub struct ServerSpace {
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Heartbeat {
-    at: Instant,
-    space: ServerSpace,
+pub struct Heartbeat {
+    pub at: Instant,
+    pub space: ServerSpace,
     /// The incarnation of the server process that sent it.
-    incarnation: u64,
+    pub incarnation: u64,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -119,6 +119,19 @@ impl Registry {
     /// Records a heartbeat of a registered server.
     pub fn record_heartbeat(&mut self, server: ServerId, incarnation: u64, space: ServerSpace, now: Instant) {
         self.heartbeats.insert(server, Heartbeat { at: now, space, incarnation });
+    }
+
+    pub fn heartbeat(&self, server: ServerId) -> Option<Heartbeat> {
+        self.heartbeats.get(&server).copied()
+    }
+
+    pub fn started(&self) -> Instant {
+        self.started
+    }
+
+    /// Replaces the heartbeats with those that the root group's leader has received since `started`.
+    pub fn adopt(&mut self, started: Instant, heartbeats: BTreeMap<ServerId, Heartbeat>) {
+        (self.started, self.heartbeats) = (started, heartbeats);
     }
 
     /// Records that a full scan of a server's inventory has found no stray part.

@@ -40,8 +40,9 @@ use mooseng_sim::plan::{FaultBudget, Plan, Weights};
 /// - `limits`: other scenarios, with small internal limits and slow tasks.
 /// - `churn`: metadata servers restart, take snapshots and change members all the time.
 /// - `sharing`: mounts with several threads compete for a few files while their leases are in danger.
+/// - `groups`: `swarm`, `cluster`, `mounts` or `races`, with two to six Raft groups.
 /// - `beyond`: faults that no replica can detect.
-pub const SCENARIOS: [&str; 28] = [
+pub const SCENARIOS: [&str; 29] = [
     "swarm",
     "cluster",
     "mounts",
@@ -68,6 +69,7 @@ pub const SCENARIOS: [&str; 28] = [
     "limits",
     "churn",
     "sharing",
+    "groups",
     "beyond",
     "cluster-beyond",
 ];
@@ -119,6 +121,7 @@ fn draw_story(scenario: &str, seed: u64) -> Plan {
         "limits" => draw(WITH_LIMITS[seed as usize % WITH_LIMITS.len()], seed).with_small_limits(scenario),
         "churn" => Plan::churn(seed),
         "sharing" => Plan::sharing(seed),
+        "groups" => Plan::groups(seed),
         "beyond" => Plan::draw(seed, &Weights::beyond()),
         _ => Plan::swarm(seed),
     }

@@ -3,7 +3,10 @@
 
 mod audits;
 pub mod groups;
+mod plans;
 mod quota;
+
+pub use plans::BUGS_OF_PLANS;
 
 /// A deliberate bug in the production code, disabled unless a run enables it.
 #[derive(Clone, Copy, Debug)]
@@ -26,7 +29,7 @@ pub fn find(name: &str) -> Option<&'static Bug> {
 
 /// The bugs outside [`BUGS`] that random runs must catch, each with its scenario.
 pub fn bugs_of_scenarios() -> impl Iterator<Item = &'static (&'static str, Bug)> {
-    BUGS_OF_SCENARIOS.iter().chain(quota::BUGS).chain(audits::BUGS)
+    BUGS_OF_SCENARIOS.iter().chain(quota::BUGS).chain(audits::BUGS).chain(groups::BUGS)
 }
 
 /// The planted bugs that the `swarm` scenario must catch.
@@ -452,23 +455,6 @@ const BUGS_OF_SCENARIOS: &[(&str, Bug)] = &[
     ("outages", bug("returned-leases-never-cleared", MOUNT_ORACLES)),
 ];
 
-/// Bugs that random runs catch too rarely, each with a plan in `scenarios/corpus/` that catches it.
-pub const BUGS_OF_PLANS: &[(&str, Bug)] = &[
-    ("caching-enabled-twice.toml", bug("enabling-caching-resets-leases", &["linearizable", "progress"])),
-    ("evicted-client-is-cut-off-with-its-cache.toml", bug("eviction-ignores-leases", CACHE_ORACLES)),
-    ("commits-fill-the-quota.toml", bug("busy-callers-starve-others", &["progress"])),
-    ("compaction-copies-a-damaged-part.toml", bug("chunk-compaction-checksums-corrupt-data", DATA_ORACLES)),
-    ("rebuilds-fail-under-readers.toml", bug("part-moved-before-rebuild", DATA_ORACLES)),
-    ("uploads-fill-their-buffer.toml", bug("refused-upload-keeps-its-bytes", &["panic"])),
-    ("snapshots-fail-on-a-full-disk.toml", bug("snapshot-tried-again-at-once", &["spin"])),
-    ("creation-crosses-an-attachment.toml", bug("uncertain-create-released-late", &["open-files"])),
-    ("attributes-asked-for-before-a-commit.toml", bug("attributes-older-than-commit", MOUNT_ORACLES)),
-    ("creation-in-a-directory-that-is-gone.toml", bug("create-retried-in-removed-directory", MOUNT_ORACLES)),
-    ("lock-waiter-dies-before-its-turn.toml", bug("unused-lock-turn-never-ends", &["progress"])),
-    ("sync-of-a-spare-segment-fails.toml", bug("length-of-spare-segment-trusted", &["promises"])),
-    ("server-that-is-gone-takes-its-time.toml", bug("attempt-leaves-others-no-time", &["progress"])),
-];
-
 /// Real bugs that nothing catches yet, each with what the simulator lacks.
 pub const BUGS_MISSED: &[(&str, Bug)] = &[];
 
@@ -700,6 +686,8 @@ pub const PROBES_ELSEWHERE: &[(&str, &str)] = &[
     ("a server speaks for the replica of another", "`attacks` reaches it"),
     ("claimed leases refused", "one seed in a hundred: the cache tests reach it"),
     ("rpc ping in place of a cancelled probe", "one seed in a thousand: the channel tests reach it"),
+    ("another server is asked for a session", "the scenario `groups` reaches it"),
+    ("a session ends in another group", "the scenario `groups` reaches it"),
     ("a join is repeated", "the scenario `hosts` reaches it"),
     ("a certificate is renewed", "the scenario `hosts` reaches it"),
     ("a certificate is extended after an outage", "the scenario `hosts` reaches it"),

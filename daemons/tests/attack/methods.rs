@@ -23,7 +23,8 @@ const RIGHTS: [(Role, &str); 5] = [
     (
         Role::Meta,
         "Raft. Chunk. Cluster.Status Cluster.ChunkServers Cluster.JoinReplica Admin.Health Hosts.Join Hosts.Renew \
-         Hosts.WallClock Hosts.AnnounceAddress Process. Upgrade.AskRestart Hosts.CheckAuthorities Hosts.SaveMasterKey",
+         Hosts.WallClock Hosts.AnnounceAddress Process. Upgrade.AskRestart Hosts.CheckAuthorities Hosts.SaveMasterKey \
+         Groups.",
     ),
     (
         Role::Chunk,

@@ -188,6 +188,7 @@ fn add_counts(report: &mut LeaderReport, pass: HealthPass, speed: RepairSpeed, n
 
 impl<E: Env> Admin<E> for AdminService<E> {
     async fn health(&self, _: Call, _: HealthRequest) -> Result<HealthReply, Status> {
+        self.server.require_one_group("health report")?;
         let group = self.server.group()?.view_despite_load().await?;
         if leads(&group) && !group.is_disputed {
             match self.leader_health().await {
@@ -199,6 +200,7 @@ impl<E: Env> Admin<E> for AdminService<E> {
     }
 
     async fn find_files(&self, _: Call, request: FindFilesRequest) -> Result<FindFilesReply, Status> {
+        self.server.require_one_group("search for damaged files")?;
         let wanted: fn(SliceHealth) -> bool = match request.filter() {
             FileFilter::Unreadable => SliceHealth::is_unreadable,
             FileFilter::AtRisk => |health| health == SliceHealth::AtRisk,
@@ -240,6 +242,7 @@ impl<E: Env> Admin<E> for AdminService<E> {
         _: Call,
         request: EvictSessionRequest,
     ) -> Result<EvictSessionReply, Status> {
+        self.server.require_one_group("eviction")?;
         let session = convert::session("session", request.session)?;
         self.confirm_leadership().await?;
         Ok(EvictSessionReply { exists: self.server.group()?.evict(session).await? })
@@ -259,6 +262,7 @@ impl<E: Env> Admin<E> for AdminService<E> {
         _: Call,
         request: SetRebalanceRequest,
     ) -> Result<SetRebalanceReply, Status> {
+        self.server.require_one_group("rebalance")?;
         let change = match request.threshold_percent {
             None => RebalanceChange::Stop,
             Some(threshold_percent) if Rebalance::THRESHOLDS_PERCENT.contains(&threshold_percent) => {
@@ -273,6 +277,7 @@ impl<E: Env> Admin<E> for AdminService<E> {
     }
 
     async fn list_quotas(&self, _: Call, request: ListQuotasRequest) -> Result<ListQuotasReply, Status> {
+        self.server.require_one_group("quotas")?;
         let after =
             if request.after == 0 { InodeId::default() } else { convert::inode("after", request.after)? };
         self.confirm_leadership().await?;

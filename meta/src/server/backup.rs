@@ -100,6 +100,7 @@ impl<E: Env> BackupService<E> {
 
 impl<E: Env> Backup<E> for BackupService<E> {
     async fn open_image(&self, _: Call, request: OpenImageRequest) -> Result<OpenImageReply, Status> {
+        self.server.require_one_group("backup, fsck")?;
         let MetaServer { env, images, config, identity, .. } = &*self.server;
         let (view, state) = self.server.confirmed_state().await?;
         if images.table().is_full(env.clock().now()) {
@@ -148,6 +149,7 @@ impl<E: Env> Backup<E> for BackupService<E> {
         _: Call,
         request: ChangeBackupRequest,
     ) -> Result<ChangeBackupReply, Status> {
+        self.server.require_one_group("backup")?;
         let index = request.index;
         let command = match request.step() {
             BackupStep::Confirm => BackupCommand::Confirm { index },
@@ -167,6 +169,7 @@ impl<E: Env> Backup<E> for BackupService<E> {
         _: Call,
         request: LocateSlicesRequest,
     ) -> Result<LocateSlicesReply, Status> {
+        self.server.require_one_group("fsck")?;
         if request.slices.len() > SLICES_MAX {
             return Err(Status::new(Code::Invalid, format!("slices: at most {SLICES_MAX} at once")));
         }

@@ -15,7 +15,7 @@ use mooseng_core::env::{Address, Body, Clock, Env};
 
 use mooseng_core::capability::PrincipalId;
 
-use mooseng_core::id::{PartId, ServerId, SessionId};
+use mooseng_core::id::{GroupId, PartId, ServerId, SessionId};
 use mooseng_core::identity::Role;
 use mooseng_core::{plant, probe};
 use mooseng_net::convert::{self, DAMAGED_MAX};
@@ -28,18 +28,30 @@ use mooseng_net::rpc::{BodyOf, Call, Code, Status};
 use std::sync::PoisonError;
 
 impl<E: Env> MetaServer<E> {
-    /// Returns the group's state if this server leads. Only the leader receives heartbeats.
+    /// Returns the root group's state if this server leads it. Only that leader receives heartbeats.
     pub(super) async fn leading(&self) -> Result<(FileServiceHandle, GroupView, State), Status> {
-        let handle = self.group()?;
+        self.leading_group(GroupId::ROOT, self.group()?).await
+    }
+
+    async fn leading_group(
+        &self,
+        group: GroupId,
+        handle: FileServiceHandle,
+    ) -> Result<(FileServiceHandle, GroupView, State), Status> {
         let (view, state) = handle.copy().await?;
         if !leads(&view) {
-            // A replica without a vote never gives up on its leader. Its redirects would keep callers from the new one.
-            let now = self.env.clock().now();
-            let leader = view.leader.clone().filter(|(leader, _)| view.silence(*leader, now).is_none());
-            return Err(Status::not_leader(leader.and_then(|(_, address)| address)));
+            return Err(self.redirect(&view));
         }
-        self.with_registry(|registry| registry.lead(view.answer.term, self.env.clock().now()));
+        self.tables(group).with_registry(|registry| registry.lead(view.answer.term, self.env.clock().now()));
         Ok((handle, view, state))
+    }
+
+    /// The reply of a replica that does not lead.
+    pub(super) fn redirect(&self, view: &GroupView) -> Status {
+        // A replica without a vote never gives up on its leader. Its redirects would keep callers from the new one.
+        let now = self.env.clock().now();
+        let leader = view.leader.clone().filter(|(leader, _)| view.silence(*leader, now).is_none());
+        Status::not_leader(leader.and_then(|(_, address)| address))
     }
 
     pub(super) async fn register_chunk_server(
@@ -118,6 +130,8 @@ impl<E: Env> MetaServer<E> {
         }
         let (handle, view, state) = self.leading().await?;
         check_generation(&state, request.generation)?;
+        // The other groups learn of their damaged parts from inventories.
+        damaged.retain(|part| state.owns_slot(part.slice.slot()));
         let registered = state.chunk_server(server).is_some();
         let now = self.env.clock().now();
         let (known, heartbeat) = self.with_registry(|registry| {
@@ -166,7 +180,7 @@ impl<E: Env> MetaServer<E> {
             each.collect()
         });
         let progress = self.with_progress(|progress| *progress);
-        let slices = progress.counts.map(|counts| SlicesStatus {
+        let slices = progress.counts.filter(|_| self.has_one_group()).map(|counts| SlicesStatus {
             live: counts.live,
             under_replicated: counts.under_replicated,
             at_risk: counts.at_risk,
@@ -178,7 +192,12 @@ impl<E: Env> MetaServer<E> {
             bytes_dead: state.usage().dead,
         });
         let disk_free = self.disk.total_and_free().map_or(0, |(_, free)| free);
-        let (inodes, inodes_free) = (state.inodes_count() as u64, view.space_level.inodes(disk_free));
+        let (mut inodes, inodes_free) = (state.inodes_count() as u64, view.space_level.inodes(disk_free));
+        for group in self.config.groups.iter().skip(1) {
+            if let Ok(handle) = self.replicas.serving(*group) {
+                inodes += handle.copy().await.map_or(0, |(_, state)| state.inodes_count() as u64);
+            }
+        }
         Ok(ChunkServersReply { servers, slices, inodes, inodes_free, members: addresses(&view) })
     }
 
@@ -188,8 +207,10 @@ impl<E: Env> MetaServer<E> {
         call: &Call,
         request: NextJobRequest,
     ) -> Result<(NextJobReply, BodyOf<E>), Status> {
-        let (_, view, state) = self.leading().await?;
-        let (requester, session) = (requester(call, None)?, SessionId(request.session));
+        let ((group, handle), session) = (self.named_group(request.group)?, SessionId(request.session));
+        let handle = self.with_session((group, handle), session).await?;
+        let (_, view, state) = self.leading_group(group, handle).await?;
+        let requester = requester(call, None)?;
         let is_registered =
             call.claims()?.principal.server().is_some_and(|server| state.chunk_server(server).is_some());
         if requester
@@ -199,7 +220,7 @@ impl<E: Env> MetaServer<E> {
             return Ok((NextJobReply::default(), Body::Empty));
         }
         let usage = state.usage();
-        let (planner, term) = (self.planner.clone(), view.answer.term);
+        let (planner, term) = (self.tables(group).planner.clone(), view.answer.term);
         let (now, wall) = (self.env.clock().now(), self.env.clock().wall());
         let state_copy = state.clone();
         let plan = move || {
@@ -212,7 +233,7 @@ impl<E: Env> MetaServer<E> {
         let scan_bytes = self.config.compaction.scan_max * EXTENT_BYTES as usize;
         let (mut job, scanning, awaited) = self.env.compute(scan_bytes, plan).await;
         // A worker's new slices must be as redundant as the old ones. Lost parts do not count.
-        self.with_registry(|registry| {
+        self.tables(group).with_registry(|registry| {
             let slices = job.iter_mut().flat_map(|job| &mut job.slices);
             slices.for_each(|info| forget_lost(&state_copy, registry, now, info));
         });

@@ -10,8 +10,9 @@ use crate::registry::RegistryConfig;
 use crate::repair::RepairHook;
 use crate::state::StateConfig;
 use mooseng_core::env::Address;
-use mooseng_core::id::{ClusterId, GroupId, ReplicaId, ServerId};
+use mooseng_core::id::{ClusterId, GroupId, ReplicaId, SLOTS, ServerId};
 use mooseng_core::identity::MasterKey;
+use mooseng_core::level::Level;
 use mooseng_net::process::ProcessConfig;
 use mooseng_net::rpc;
 use mooseng_net::rpc::route::MemberList;
@@ -30,7 +31,7 @@ pub struct MetaServerConfig {
     /// The address at which the other servers reach this one, if it is not `address`. If set, the server
     /// announces it, and the leader commits a change.
     pub advertise: Option<Address>,
-    /// The groups of which this server hosts replicas.
+    /// The groups of which this server hosts replicas. These must be all groups of the cluster, in order.
     pub groups: Vec<GroupId>,
     /// Servers to contact if this one has no replica, or has lost it.
     pub join: Option<Vec<Address>>,
@@ -62,7 +63,7 @@ pub struct MetaServerConfig {
 }
 
 /// An optional hook through which oracles inspect replicas. When a group starts serving, it receives the
-/// group's handle and the server's admission control. `on_apply` receives every applied command,
+/// group, its handle and the server's admission control. `on_apply` receives every applied command,
 /// `on_repair` every round of repair, and `on_journal` every change of the journal.
 #[derive(Clone, Default)]
 pub struct Tap {
@@ -72,16 +73,16 @@ pub struct Tap {
     pub on_journal: Option<JournalHook>,
 }
 
-type TapFn = dyn Fn(FileServiceHandle, rpc::Admission) + Send + Sync;
+type TapFn = dyn Fn(GroupId, FileServiceHandle, rpc::Admission) + Send + Sync;
 
 impl Tap {
-    pub fn new(hook: impl Fn(FileServiceHandle, rpc::Admission) + Send + Sync + 'static) -> Self {
+    pub fn new(hook: impl Fn(GroupId, FileServiceHandle, rpc::Admission) + Send + Sync + 'static) -> Self {
         Self { on_start: Some(Arc::new(hook)), ..Self::default() }
     }
 
-    pub(super) fn notify(&self, handle: &FileServiceHandle, admission: &rpc::Admission) {
+    pub(super) fn notify(&self, group: GroupId, handle: &FileServiceHandle, admission: &rpc::Admission) {
         if let Some(hook) = &self.on_start {
-            hook(handle.clone(), admission.clone());
+            hook(group, handle.clone(), admission.clone());
         }
     }
 }
@@ -127,12 +128,28 @@ impl MetaServerConfig {
         if self.groups.is_empty() {
             return Err("groups: at least one group is required".into());
         }
+        if self.groups != [GroupId::ROOT] {
+            self.check_several_groups()?;
+        }
         check_address(&self.address)?;
         self.advertise.as_ref().map_or(Ok(()), check_address)?;
         self.registry.check()?;
         self.compaction.check()?;
         self.files.check()?;
         self.driver.check()
+    }
+
+    fn check_several_groups(&self) -> Result<(), String> {
+        if self.groups.len() > usize::from(SLOTS)
+            || self.groups.iter().zip(1..).any(|(group, number)| group.0 != number)
+        {
+            return Err(format!("groups: must be numbered in order from 1, up to {SLOTS}"));
+        }
+        // Only the root group would have the keys and the hosts.
+        if self.key_epoch.is_some() || self.master_key.is_some() {
+            return Err("key_epoch, master_key: not supported with several metadata groups".into());
+        }
+        self.process.levels.check("a cluster of several groups", Level::GROUPS)
     }
 }
 
@@ -227,6 +244,10 @@ mod tests {
         assert_eq!(config.check(), Ok(()));
         config.driver.inquiry_ticks = 0;
         assert_eq!(config.check(), Err("inquiry_ticks: must be at least 1".into()));
+        config.groups.push(GroupId(2));
+        assert!(config.check().is_err_and(|line| line.starts_with("key_epoch")));
+        config.key_epoch = None;
+        assert!(config.check().is_err_and(|line| line.contains("has format level 5")));
         config.groups.clear();
         assert!(config.check().is_err_and(|line| line.starts_with("groups:")));
     }

@@ -2,28 +2,42 @@
 
 use super::MetaServer;
 use crate::files::FileServiceHandle;
+use crate::state::State;
 use mooseng_core::env::Env;
 use mooseng_core::id::{GroupId, Slot};
 use mooseng_net::convert;
+use mooseng_net::proto::slots as wire;
 use mooseng_net::rpc::{Code, Status};
 use mooseng_net::slot_map::SlotMap;
-use std::sync::Arc;
 
 impl<E: Env> MetaServer<E> {
-    /// This server's copy of the slot map.
-    pub(super) fn slot_map(&self) -> Arc<SlotMap> {
-        self.slot_map.clone()
+    /// The slot map for a client that has `version`, if it needs one.
+    pub(super) fn slot_map_since(&self, version: u64) -> Option<wire::SlotMap> {
+        if self.has_one_group() || version >= self.slot_map.version {
+            return None;
+        }
+        let servers = self.config.groups.iter().map(|group| (*group, self.config.members.get())).collect();
+        SlotMap { servers, ..self.slot_map.clone() }.newer_than(version)
+    }
+
+    /// Does the state of a group have the slot table by which this server dispatches requests?
+    pub(super) fn fits(&self, group: GroupId, state: &State) -> bool {
+        state
+            .slot_table()
+            .map_or(self.has_one_group(), |table| *table == self.slot_map.slots && state.group() == group)
     }
 
     /// The group that a request names. If it has no replica here, the client tries the group's next server.
-    pub(super) fn named_group(&self, named: u64) -> Result<FileServiceHandle, Status> {
-        match convert::group(named) {
+    pub(super) fn named_group(&self, named: u64) -> Result<(GroupId, FileServiceHandle), Status> {
+        let group = convert::group(named);
+        let handle = match group {
             GroupId::ROOT => self.group(),
             group => self.replicas.serving(group).map_err(|status| match status.code {
                 Code::NotHere => Status::not_leader(None),
                 _ => status,
             }),
-        }
+        };
+        Ok((group, handle?))
     }
 
     /// Like [`Self::named_group`], if that group owns the slot. With one group, the slot is not computed.
@@ -31,8 +45,8 @@ impl<E: Env> MetaServer<E> {
         &self,
         named: u64,
         slot: impl FnOnce() -> Slot,
-    ) -> Result<FileServiceHandle, Status> {
-        let map = self.slot_map();
+    ) -> Result<(GroupId, FileServiceHandle), Status> {
+        let map = &self.slot_map;
         if !map.slots.is_single() {
             map.check_owner(convert::group(named), slot())?;
         }

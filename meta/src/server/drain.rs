@@ -147,6 +147,7 @@ impl<E: Env> MetaServer<E> {
 
 impl<E: Env> drain::Drain<E> for DrainService<E> {
     async fn set_drain(&self, _: Call, request: SetDrainRequest) -> Result<SetDrainReply, Status> {
+        self.server.require_one_group("drain")?;
         let server = ServerId(convert::count("server", request.server)?);
         self.server.change_mode(server, ModeChange::Drain(Drain::parse("mode", request.mode)?)).await?;
         Ok(SetDrainReply {})
@@ -157,6 +158,7 @@ impl<E: Env> drain::Drain<E> for DrainService<E> {
         _: Call,
         request: SetMaintenanceRequest,
     ) -> Result<SetMaintenanceReply, Status> {
+        self.server.require_one_group("maintenance")?;
         let (server, duration_ms) =
             (ServerId(convert::count("server", request.server)?), request.duration_ms);
         if duration_ms > MAINTENANCE_MS_MAX {
@@ -174,6 +176,7 @@ impl<E: Env> drain::Drain<E> for DrainService<E> {
         _: Call,
         request: RetireChunkServerRequest,
     ) -> Result<RetireChunkServerReply, Status> {
+        self.server.require_one_group("removal of a chunk server")?;
         let server = ServerId(convert::count("server", request.server)?);
         let may_return = self.server.current_state().await?.level() < Level::HOSTS;
         self.server.retire_chunk_server(server, request.force).await?;
@@ -181,6 +184,7 @@ impl<E: Env> drain::Drain<E> for DrainService<E> {
     }
 
     async fn find_damage(&self, _: Call, request: FindDamageRequest) -> Result<FindDamageReply, Status> {
+        self.server.require_one_group("search for damage")?;
         if request.slices.len() > DAMAGE_SLICES_MAX {
             return Err(Status::new(Code::Invalid, format!("slices: at most {DAMAGE_SLICES_MAX} at once")));
         }

@@ -146,6 +146,7 @@ fn resolve(state: &State, path: &Bytes) -> Result<InodeId, Status> {
 
 impl<E: Env> Exports<E> for ExportsService<E> {
     async fn grant_export(&self, _: Call, request: GrantExportRequest) -> Result<GrantExportReply, Status> {
+        self.server.require_one_group("exports")?;
         let GrantExportRequest { name, path, rule } = request;
         let rule = ExportRule::try_from(convert::required("rule", rule)?)?;
         let principal = self.draw_principal(&name)?;
@@ -213,6 +214,7 @@ impl<E: Env> Exports<E> for ExportsService<E> {
         let right = if request.write { PartRight::Write } else { PartRight::Read };
         let read = ReadRequest::Capability { slice, right };
         let group = self.server.owning_group(request.group, || slice.slot())?;
+        let group = self.server.with_session(group, session).await?;
         match super::metadata::read_at(group, session, read, Some(requester.clone())).await?.0 {
             ReadReply::Outcome(Ok(_), ..) => {
                 let (capability, proofs) =

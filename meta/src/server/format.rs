@@ -9,6 +9,8 @@ use crate::group::stream;
 use crate::image;
 use crate::state::State;
 use mooseng_core::env::{Disk, Env};
+use mooseng_core::id::{GroupId, SLOTS};
+use mooseng_core::level::Level;
 use mooseng_storage::{Identity, Journal, Role, StreamId, snapshot};
 
 /// Index and term of every group's initial snapshot.
@@ -18,33 +20,50 @@ const GENESIS: (u64, u64) = (1, 1);
 /// an interrupted format can be repeated.
 pub async fn format<E: Env>(env: E, config: FormatConfig) -> Result<(), MetaServerError> {
     config.check().map_err(MetaServerError)?;
-    let state = State::new(config.state);
-    format_with(env, config, state).await
+    let states = vec![(config.group, State::new(config.state))];
+    format_with(env, config, states).await
 }
 
-/// Like [`format()`], with a first state that is not empty.
+/// Like [`format()`], for the groups 1 to `count`. All have the voters of `config`, which describes the root group.
+pub async fn format_groups<E: Env>(env: E, config: FormatConfig, count: u16) -> Result<(), MetaServerError> {
+    config.check().map_err(MetaServerError)?;
+    if !(1..=SLOTS).contains(&count) || (count > 1 && config.state.level < Level::GROUPS) {
+        let why = format!("groups: must be 1, or up to {SLOTS} from format level {}", Level::GROUPS);
+        return Err(MetaServerError(why));
+    }
+    let groups = (1..=u64::from(count)).map(GroupId);
+    let states = groups.map(|group| (group, State::of_group(config.state, group, count))).collect();
+    format_with(env, config, states).await
+}
+
+/// Like [`format()`], with the first state of each group.
 pub(super) async fn format_with<E: Env>(
     env: E,
     config: FormatConfig,
-    state: State,
+    states: Vec<(GroupId, State)>,
 ) -> Result<(), MetaServerError> {
     let replica = config.check().map_err(MetaServerError)?;
     if env.disk().list("").await?.iter().any(|name| name == "identity") {
         return Err(MetaServerError("identity: the data directory is formatted already".into()));
     }
-    let directory = disk::group_directory(config.group);
+    let groups: Vec<GroupId> = states.iter().map(|(group, _)| *group).collect();
     disk::empty(&env, disk::JOURNAL).await?;
-    disk::empty(&env, &directory).await?;
+    for group in &groups {
+        disk::empty(&env, &disk::group_directory(*group)).await?;
+    }
     Journal::<E>::format(&env, disk::JOURNAL, &config.journal).await?;
-    snapshot::open_directory(&env, &directory).await?;
     let members = Members::genesis(&config.voters);
-    let meta = stream::encode_meta(state.hash(), &members);
-    let id = (config.group, GENESIS.0, GENESIS.1);
-    write_image(&env, &directory, id, meta, state, image::CHUNK_BYTES).await.map_err(MetaServerError)?;
-    let checkpoint = GroupCheckpoint::first(config.group, replica, GENESIS, members);
+    for (group, state) in states {
+        let directory = disk::group_directory(group);
+        snapshot::open_directory(&env, &directory).await?;
+        let (id, meta) = ((group, GENESIS.0, GENESIS.1), stream::encode_meta(state.hash(), &members));
+        write_image(&env, &directory, id, meta, state, image::CHUNK_BYTES).await.map_err(MetaServerError)?;
+    }
     let (journal, _) = Journal::open(&env, disk::JOURNAL, config.journal).await?;
-    let stream = StreamId(config.group.0);
-    journal.append(stream, vec![encode_checkpoint(&checkpoint)]).await?;
+    for group in groups {
+        let checkpoint = GroupCheckpoint::first(group, replica, GENESIS, members.clone());
+        journal.append(StreamId(group.0), vec![encode_checkpoint(&checkpoint)]).await?;
+    }
     drop(journal);
     let identity = Identity { cluster: config.cluster, server: config.server };
     Ok(identity.format(&env, "", Role::Metadata).await?)

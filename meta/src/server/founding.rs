@@ -122,6 +122,6 @@ impl<E: Env> Founding<E> {
     ) -> Result<(), MetaServerError> {
         let (cluster, voters, state) = (self.cluster, self.voters.clone(), *self.state.config());
         let config = FormatConfig { cluster, server, group: FIRST_GROUP, voters, state, journal };
-        format::format_with(target, config, self.state.clone()).await
+        format::format_with(target, config, vec![(FIRST_GROUP, self.state.clone())]).await
     }
 }

@@ -50,12 +50,26 @@ pub(super) async fn groups<E: Env>(server: Arc<MetaServer<E>>) -> Result<(), Met
         }
         Tail::Damaged { why, .. } => plant!("damaged-journal-ignored", (true, Some(why)), (false, None)),
     };
-    let uncertain = is_uncertain.then(|| UncertainTail::new(&server.config.groups));
+    let mut uncertain = is_uncertain.then(|| UncertainTail::new(&server.config.groups));
+    let mut starts = Vec::new();
     for group in server.config.groups.clone() {
         let records = records.remove(&StreamId(group.0)).unwrap_or_default();
         let recovery = recover(group, records);
         check_listen_address(&server, group, &recovery)?;
-        let start = classify(recovery, damage.as_ref());
+        starts.push((group, classify(recovery, damage.as_ref())));
+    }
+    // The groups rejoin at different times. If the damage stayed on record until the last one has, a restart would
+    // fence the new replicas of the others.
+    if damage.is_some() && !server.has_one_group() {
+        for (group, start) in &mut starts {
+            let GroupStart::Lost(lost) = start else { continue };
+            rejoin::fence(&server.env, &journal, *group, lost).await?;
+            lost.fenced = true;
+        }
+        journal.resolve_tail().await?;
+        uncertain = None;
+    }
+    for (group, start) in starts {
         let supervisor = supervise(server.clone(), journal.clone(), group, start, uncertain.clone());
         server.env.spawn("group", supervisor);
     }
@@ -153,10 +167,16 @@ async fn supervise<E: Env>(
             }
             Err(LoadError::Failed(why)) => return env.halt(why),
         };
+        if manifest.is_some() && !server.fits(group, &state) {
+            let count = server.config.groups.len();
+            return env.halt(format!(
+                "groups: {directory} is not one of {count} groups; configure all that were formatted"
+            ));
+        }
         let mut service =
             new_service(&server, &journal, group, *recovered, (state, manifest), uncertain.clone());
         let handle = service.group().handle();
-        server.config.tap.notify(&handle, &server.admission);
+        server.config.tap.notify(group, &handle, &server.admission);
         server.replicas.set(group, HostedReplica::Serving(handle));
         let (why, members) = driver::run(service).await;
         start = lost_replica(why, members, true);
@@ -200,7 +220,7 @@ fn new_service<E: Env>(
         files,
         server.admission.revoked.clone(),
         Some(server.images.clone().hook(server.config.tap.on_apply.clone())),
-        crate::files::Outbox::new(|_, _, _| {}),
+        server.couriers.outbox(),
     )
 }
 

@@ -10,6 +10,7 @@ mod scan;
 
 use super::MetaServer;
 use super::chunk_servers::leads;
+use super::tables::LeaderTables;
 use crate::collect::GarbageCollector;
 use crate::command::{CommandKind, ModeChange};
 use crate::files::FileServiceHandle;
@@ -21,7 +22,7 @@ use backup::BackupCursor;
 use futures::future::{join_all, select};
 use health::HealthCursor;
 use mooseng_core::env::{Address, Clock, Env, sleep};
-use mooseng_core::id::{PartId, ServerId};
+use mooseng_core::id::{GroupId, PartId, ServerId};
 use mooseng_core::time::Instant;
 use mooseng_core::{limit, plant, probe};
 use mooseng_net::convert::PARTS_MAX;
@@ -146,20 +147,21 @@ struct Cursor {
     failures: Failures,
 }
 
-pub(super) async fn run<E: Env>(server: Arc<MetaServer<E>>) {
+pub(super) async fn run<E: Env>(server: Arc<MetaServer<E>>, group: GroupId) {
+    let tables = server.tables(group);
     let (mut cursor, mut pause) = (Cursor::default(), server.config.maintenance.pause);
     loop {
         sleep(&server.env, std::mem::replace(&mut pause, server.config.maintenance.pause)).await;
         server.close_idle_images().await;
-        let Ok(handle) = server.group() else { continue };
+        let Ok(handle) = server.replicas.serving(group) else { continue };
         let Ok((view, state)) = handle.copy().await else { continue };
         if !leads(&view) {
             cursor = Cursor::default();
-            server.with_progress(|progress| *progress = MaintenanceProgress::default());
+            tables.with_progress(|progress| *progress = MaintenanceProgress::default());
             continue;
         }
-        server.with_registry(|registry| registry.lead(view.answer.term, server.env.clock().now()));
-        let round = MaintenanceRound { server: &server, handle, state, term: view.answer.term };
+        tables.with_registry(|registry| registry.lead(view.answer.term, server.env.clock().now()));
+        let round = MaintenanceRound { server: &server, tables, handle, state, term: view.answer.term };
         round.count_down().await;
         round.abort_abandoned_backup(&mut cursor.backup).await;
         round.free_held_slices(&mut cursor.backup).await;
@@ -182,6 +184,7 @@ fn name(part: PartId, incarnation: u64) -> PartName {
 /// One round of maintenance, on a copy of the state.
 struct MaintenanceRound<'a, E: Env> {
     server: &'a MetaServer<E>,
+    tables: &'a LeaderTables,
     handle: FileServiceHandle,
     state: State,
     term: u64,
@@ -194,7 +197,7 @@ impl<E: Env> MaintenanceRound<'_, E> {
 
     fn is_alive(&self, server: ServerId) -> bool {
         self.state.chunk_server(server).is_some()
-            && self.server.with_registry(|registry| registry.liveness(server, self.now()))
+            && self.tables.with_registry(|registry| registry.liveness(server, self.now()))
                 == ServerLiveness::Alive
     }
 
@@ -207,7 +210,7 @@ impl<E: Env> MaintenanceRound<'_, E> {
 
     /// Records in the log how much is left of each maintenance period.
     async fn count_down(&self) {
-        let countdowns = self.server.with_registry(|registry| {
+        let countdowns = self.tables.with_registry(|registry| {
             registry.observe_maintenance(&self.state, self.now());
             registry.countdowns(&self.state, self.now())
         });

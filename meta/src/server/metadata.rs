@@ -132,7 +132,7 @@ impl<E: Env> Metadata<E> for MetadataService<E> {
                 self.describe(session, call, request.client);
                 let lifetime_ms = milliseconds(self.server.config.files.session_lifetime);
                 let export = requester.and_then(|requester| requester.export()).as_ref().map(Into::into);
-                let slot_map = self.server.slot_map().newer_than(0);
+                let slot_map = self.server.slot_map_since(0);
                 Ok(OpenSessionReply { session: session.0, lifetime_ms, index, export, slot_map })
             }
             (reply, _) => Err(refused(&reply)),
@@ -142,12 +142,13 @@ impl<E: Env> Metadata<E> for MetadataService<E> {
     async fn keep_alive(&self, call: Call, request: KeepAliveRequest) -> Result<KeepAliveReply, Status> {
         let session = convert::session("session", request.session)?;
         let (requester, group) = (requester(&call, None)?, self.server.named_group(request.group)?);
+        let group = self.server.with_session(group, session).await?;
         match read_at(group, session, ReadRequest::KeepAlive, requester).await? {
             (ReadReply::Alive { lifetime, is_client_known }, attach_term) => {
                 let client_known = is_client_known || request.client.is_some();
                 self.describe(session, call, request.client);
                 let lifetime_ms = milliseconds(lifetime);
-                let slot_map = self.server.slot_map().newer_than(request.slot_map_version);
+                let slot_map = self.server.slot_map_since(request.slot_map_version);
                 Ok(KeepAliveReply {
                     lifetime_ms,
                     attach_wanted: attach_term != 0,
@@ -200,7 +201,7 @@ impl<E: Env> Metadata<E> for MetadataService<E> {
         };
         let update = OpenUpdate { session, number: request.hold_number, low_water: request.hold_low_water };
         let open = (may_open && request.hold_number != 0).then_some(update);
-        match group?.change(kind, client, open).await? {
+        match self.server.with_session(group?, session).await?.change(kind, client, open).await? {
             ChangeReply { reply: Reply::Outcome { outcome, index }, granted, held, pause, .. } => {
                 let (lease_epoch, leased) = leased(&granted);
                 let attrs = granted.attrs.iter().map(Into::into).collect();
@@ -226,7 +227,7 @@ impl<E: Env> Metadata<E> for MetadataService<E> {
     async fn find_answer(&self, call: Call, request: FindAnswerRequest) -> Result<FindAnswerReply, Status> {
         let session = convert::session("session", request.session)?;
         let requester = requester(&call, None)?;
-        let group = match request.slot.map(|slot| convert::slot("slot", slot)).transpose()? {
+        let (_, group) = match request.slot.map(|slot| convert::slot("slot", slot)).transpose()? {
             Some(slot) => self.server.owning_group(request.group, || slot)?,
             None => self.server.named_group(request.group)?,
         };
@@ -248,7 +249,8 @@ impl<E: Env> Metadata<E> for MetadataService<E> {
         let group = self.server.owning_group(request.group, || query.slot());
         let read = ReadRequest::Query { caller, query, lease_wanted, attrs_wanted };
         let requester = requester(&call, request.proofs.as_ref())?;
-        match read_at(group?, session, read, requester.clone()).await? {
+        let group = self.server.with_session(group?, session).await?;
+        match read_at(group, session, read, requester.clone()).await? {
             (ReadReply::Outcome(outcome, index, granted), attach_term) => {
                 let proofs = requester.and_then(|requester| requester.prove_reply(&outcome, &granted.attrs));
                 let attach_wanted = attach_term != 0;
@@ -268,7 +270,8 @@ impl<E: Env> Metadata<E> for MetadataService<E> {
             }
             (ReadReply::Mixed { inode, offset }, _) => {
                 let now = self.server.env.clock().now();
-                self.server.planner.lock().unwrap_or_else(PoisonError::into_inner).demand(inode, offset, now);
+                let planner = &self.server.tables(convert::group(request.group)).planner;
+                planner.lock().unwrap_or_else(PoisonError::into_inner).demand(inode, offset, now);
                 Err(Status::overloaded(
                     "a chunk server must first copy the data out of a slice with other data",
                 ))
@@ -309,7 +312,7 @@ impl<E: Env> Metadata<E> for MetadataService<E> {
             ReadRequest::Open { inode, .. } => self.server.owning_group(request.group, || inode.slot())?,
             _ => self.server.named_group(request.group)?,
         };
-        match read_at(group, session, read, requester).await? {
+        match read_at(self.server.with_session(group, session).await?, session, read, requester).await? {
             (ReadReply::Outcome(outcome, index, granted), _) => {
                 let (lease_epoch, leased) = leased(&granted);
                 let (outcome, delegated) = (Some((&outcome).into()), granted.delegated);
@@ -329,9 +332,8 @@ impl<E: Env> Metadata<E> for MetadataService<E> {
         let lock = convert::required("lock", request.lock)?.try_into()?;
         let read = ReadRequest::LockWait(WaitRequest { session, number: request.number, inode, lock });
         let requester = requester(&call, request.proofs.as_ref())?;
-        match read_at(self.server.owning_group(request.group, || inode.slot())?, session, read, requester)
-            .await?
-        {
+        let group = self.server.owning_group(request.group, || inode.slot())?;
+        match read_at(self.server.with_session(group, session).await?, session, read, requester).await? {
             (ReadReply::Outcome(outcome, ..), _) => Ok(WaitForLockReply { outcome: Some((&outcome).into()) }),
             _ => Err(unknown_session()),
         }
@@ -351,9 +353,8 @@ impl<E: Env> Metadata<E> for MetadataService<E> {
             claims: request.claiming.then_some(claims),
         };
         let requester = requester(&call, request.proofs.as_ref())?;
-        match read_at(self.server.named_group(request.group)?, session, ReadRequest::Recalls(poll), requester)
-            .await?
-        {
+        let group = self.server.with_session(self.server.named_group(request.group)?, session).await?;
+        match read_at(group, session, ReadRequest::Recalls(poll), requester).await? {
             (ReadReply::Recalls(recalls), attach_term) => {
                 let inodes = recalls.inodes.iter().map(|inode| inode.raw()).collect();
                 let (epoch, number, lease_ms) = (recalls.epoch, recalls.number, milliseconds(recalls.lease));

@@ -19,6 +19,7 @@ mod drain;
 mod exports;
 mod format;
 mod founding;
+mod groups;
 mod host;
 mod hosts;
 mod maintenance;
@@ -29,30 +30,32 @@ mod rejoin;
 mod replaced;
 mod replicas;
 mod survivor;
+mod tables;
 mod upgrade;
 
 pub use address::{Reachability, is_wildcard, reachability};
 pub use config::{FormatConfig, MetaServerConfig, Tap};
-pub use format::format;
+pub use format::{format, format_groups};
 pub use founding::Founding;
 pub use hosts::{CertificateConfig, MasterKeyStore};
 pub use maintenance::MaintenanceConfig;
 pub use new_group::{NewGroupConfig, new_group, restore};
 pub use survivor::Survivor;
 
-use crate::compaction::{CompactionConfig, Planner};
 use crate::files::FileServiceHandle;
-use crate::files::map_memory::EXTENT_BYTES;
 use crate::group::disk_space::DiskUsage;
 use crate::health::HealthCounter;
 use crate::registry::Registry;
 use maintenance::MaintenanceProgress;
 use mooseng_core::env::{Address, DiskError, Env, Net};
+use mooseng_core::id::GroupId;
+use mooseng_core::slot_table::SlotTable;
 use mooseng_net::proto::admin::AdminHandler;
 use mooseng_net::proto::backup::BackupHandler;
 use mooseng_net::proto::cluster::ClusterHandler;
 use mooseng_net::proto::drain::DrainHandler;
 use mooseng_net::proto::exports::ExportsHandler;
+use mooseng_net::proto::groups::GroupsHandler;
 use mooseng_net::proto::hosts::HostsHandler;
 use mooseng_net::proto::metadata::MetadataHandler;
 use mooseng_net::proto::raft::RaftHandler;
@@ -63,7 +66,9 @@ use mooseng_net::slot_map::SlotMap;
 use mooseng_storage::{Identity, Role, StorageError};
 use rand_chacha::ChaCha8Rng;
 use replicas::ReplicaTable;
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
+use tables::LeaderTables;
 
 /// Why a server does not start, or stops: one line for an operator.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -89,13 +94,13 @@ struct MetaServer<E: Env> {
     identity: Identity,
     channels: Channels<E>,
     replicas: ReplicaTable<E>,
-    slot_map: Arc<SlotMap>,
+    /// Without the addresses of the groups.
+    slot_map: SlotMap,
+    couriers: groups::Couriers,
     admission: rpc::Admission,
-    registry: Mutex<Registry>,
-    progress: Mutex<MaintenanceProgress>,
+    tables: BTreeMap<GroupId, LeaderTables>,
     health: Arc<Mutex<HealthCounter>>,
     images: Arc<backup::Images>,
-    planner: Arc<Mutex<Planner>>,
     disk: Arc<DiskUsage>,
     /// Draws secrets and serial numbers.
     rng: Mutex<ChaCha8Rng>,
@@ -105,13 +110,18 @@ struct MetaServer<E: Env> {
 }
 
 impl<E: Env> MetaServer<E> {
-    /// The group that holds all slots and the chunk server registry. For now there is only one group.
+    /// The root group. It has the sessions and the chunk servers.
     fn group(&self) -> Result<FileServiceHandle, rpc::Status> {
-        self.replicas.serving(self.config.groups.first().copied().unwrap_or_default())
+        self.replicas.serving(GroupId::ROOT)
+    }
+
+    /// The tables of a group that this server hosts.
+    fn tables(&self, group: GroupId) -> &LeaderTables {
+        &self.tables[&group]
     }
 
     fn with_progress<T>(&self, access: impl FnOnce(&mut MaintenanceProgress) -> T) -> T {
-        access(&mut self.progress.lock().unwrap_or_else(PoisonError::into_inner))
+        self.tables(GroupId::ROOT).with_progress(access)
     }
 
     fn with_rng<T>(&self, access: impl FnOnce(&mut ChaCha8Rng) -> T) -> T {
@@ -119,7 +129,7 @@ impl<E: Env> MetaServer<E> {
     }
 
     fn with_registry<T>(&self, access: impl FnOnce(&mut Registry) -> T) -> T {
-        access(&mut self.registry.lock().unwrap_or_else(PoisonError::into_inner))
+        self.tables(GroupId::ROOT).with_registry(access)
     }
 }
 
@@ -134,21 +144,18 @@ pub async fn run<E: Env>(env: E, config: MetaServerConfig) -> Result<(), MetaSer
     let rpc_config = rpc::ServerConfig { cluster, ..config.rpc };
     let mut admission = rpc::Admission::new(&rpc_config);
     admission.revoked = config.revoked.clone().unwrap_or_default();
-    let inline_bytes_urgent = config.files.inline_bytes_max / 2;
-    let extents_urgent = config.files.extent_bytes_max / EXTENT_BYTES / 2;
-    let planner = Planner::new(CompactionConfig { inline_bytes_urgent, extents_urgent, ..config.compaction });
+    let slots = SlotTable::initial(config.groups.len() as u16);
     let server = Arc::new(MetaServer {
         env: env.clone(),
         identity,
         channels,
         replicas: ReplicaTable::new(&config.groups),
-        slot_map: Arc::default(),
+        slot_map: SlotMap { version: 1, slots, servers: BTreeMap::new() },
+        couriers: groups::Couriers::default(),
         admission: admission.clone(),
-        registry: Mutex::new(Registry::new(config.registry)),
-        progress: Mutex::default(),
+        tables: config.groups.iter().map(|group| (*group, LeaderTables::new(&config))).collect(),
         health: Arc::default(),
         images: Arc::default(),
-        planner: Arc::new(Mutex::new(planner)),
         disk: Arc::default(),
         rng: Mutex::new(env.rng("secrets", 0)),
         rotation: Mutex::default(),
@@ -157,7 +164,10 @@ pub async fn run<E: Env>(env: E, config: MetaServerConfig) -> Result<(), MetaSer
         config,
     });
     env.spawn("services", rpc::serve(env.clone(), listener, services(&server), rpc_config, admission));
-    env.spawn("maintenance", maintenance::run(server.clone()));
+    for group in &server.config.groups {
+        env.spawn("maintenance", maintenance::run(server.clone(), *group));
+    }
+    groups::start(&server);
     env.spawn("disk watched", disk::watch(env.clone(), server.disk.clone()));
     if let Some(address) = server.config.advertise.clone() {
         env.spawn("announce", hosts::announce(server.clone(), address));
@@ -186,6 +196,7 @@ fn services<E: Env>(server: &Arc<MetaServer<E>>) -> impl rpc::Handler<E> + use<E
     let upgrade = upgrade::UpgradeService { server: server.clone() };
     let rare = (rare, (ProcessHandler::new(upgrade.clone()), UpgradeHandler::new(upgrade)));
     let rare = (rare, RecoveryHandler::new(replaced::RecoveryService { server: server.clone() }));
+    let rare = (rare, GroupsHandler::new(groups::GroupsService { server: server.clone() }));
     (raft, (metadata, rpc::Boxed::new(rare)))
 }
 

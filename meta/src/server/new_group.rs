@@ -51,6 +51,9 @@ pub(super) async fn start_group<E: Env>(
     if !(1..=ADDRESS_BYTES_MAX).contains(&address.as_str().len()) {
         return Err(MetaServerError(format!("address: must have 1 to {ADDRESS_BYTES_MAX} bytes")));
     }
+    if state.is_partial() {
+        return Err(MetaServerError("recover, restore: not supported with several metadata groups".into()));
+    }
     let identity = Identity { cluster, server };
     let is_empty = match Identity::read(env, "", Role::Metadata).await {
         Ok(found) if found == identity => false,

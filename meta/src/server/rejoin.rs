@@ -21,7 +21,7 @@ use mooseng_net::proto::cluster::{ClusterClient, JoinReplicaRequest};
 use mooseng_net::proto::raft::{InquireRequest, RaftClient};
 use mooseng_net::rpc::Channels;
 use mooseng_net::rpc::{CallError, Code};
-use mooseng_storage::{Journal, StreamId};
+use mooseng_storage::{Journal, StorageError, StreamId};
 use std::time::Duration;
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
@@ -48,14 +48,7 @@ pub(super) async fn rejoin<E: Env>(
     lost: &LostReplica,
 ) -> Option<Box<RecoveredReplica>> {
     let env = &server.env;
-    plant!("lost-replica-not-reported", announce(env, group, lost), ());
-    let append = async |record| {
-        let appended = journal.append(StreamId(group.0), vec![record]).await;
-        appended.inspect_err(|error| env.halt(error.to_string())).ok()
-    };
-    if !lost.fenced {
-        append(encode_fenced(&lost.why)).await?;
-    }
+    fence(env, journal, group, lost).await.inspect_err(|error| env.halt(error.to_string())).ok()?;
     let seeds = seeds(&server.config, &lost.members);
     let obstacle = match (server.config.rejoin, seeds.is_empty()) {
         (true, false) => None,
@@ -73,12 +66,27 @@ pub(super) async fn rejoin<E: Env>(
         None => ask_replica(server, group, own_address(&server.config, lost), &seeds).await,
     };
     let bytes = encode_checkpoint(&GroupCheckpoint::first(group, replica, (0, 0), members));
-    let position = append(bytes.clone()).await?;
+    let appended = journal.append(StreamId(group.0), vec![bytes.clone()]).await;
+    let position = appended.inspect_err(|error| env.halt(error.to_string())).ok()?;
     probe!("replica rejoined");
     let Recovery::Replica(recovered) = recover(group, [(position.0, bytes)]) else {
         unreachable!("a fresh checkpoint always recovers")
     };
     Some(recovered)
+}
+
+/// Reports the loss, and records it in the journal unless it is there.
+pub(super) async fn fence<E: Env>(
+    env: &E,
+    journal: &Journal<E>,
+    group: GroupId,
+    lost: &LostReplica,
+) -> Result<(), StorageError> {
+    plant!("lost-replica-not-reported", announce(env, group, lost), ());
+    if !lost.fenced {
+        journal.append(StreamId(group.0), vec![encode_fenced(&lost.why)]).await?;
+    }
+    Ok(())
 }
 
 fn announce<E: Env>(env: &E, group: GroupId, lost: &LostReplica) {

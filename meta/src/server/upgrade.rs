@@ -115,6 +115,7 @@ impl<E: Env> Upgrade<E> for UpgradeService<E> {
     }
 
     async fn finish_upgrade(&self, _: Call, _: FinishUpgradeRequest) -> Result<FinishUpgradeReply, Status> {
+        self.server.require_one_group("upgrade")?;
         let server = &self.server;
         let _deciding = server.upgrade.deciding.lock().await;
         let (survey, _) = server.survey(None, SURVEY_TIMEOUT).await?;
@@ -134,6 +135,7 @@ impl<E: Env> Upgrade<E> for UpgradeService<E> {
     }
 
     async fn ask_restart(&self, _: Call, _: AskRestartRequest) -> Result<AskRestartReply, Status> {
+        self.server.require_one_group("rolling restart")?;
         self.server.leading().await?;
         if !self.server.upgrade.is_permitting.swap(true, Ordering::Relaxed) {
             self.server.env.spawn("permit restarts", restarts::run(self.server.clone()));

@@ -1,4 +1,4 @@
-//! Stories about one group of metadata servers: one property each.
+//! Stories about metadata servers: one property each.
 
 use mooseng_scenarios::story::Story;
 use mooseng_sim::machine::{Fault, OperationKind, Spot, Timing};
@@ -52,6 +52,29 @@ fn a_deposed_leader_serves_no_stale_reads() {
         .at(3_000, isolate("leader", 2_000))
         .at(7_000, isolate("leader", 2_000))
         .check();
+}
+
+/// Each round, one of the two moves must fail.
+#[test]
+fn clients_that_move_directories_into_one_another_make_no_cycle() {
+    let rounds = |own: &str, other: &str| -> Vec<String> {
+        let first = [format!("mkdir /{own}"), format!("mkdir /{own}/below")];
+        let round = |round| {
+            let (home, away) = (format!("/{own}"), format!("/{other}/below/{own}"));
+            let wait = format!("wait-until ms={}", 1_000 + 100 * round);
+            [wait, format!("rename {home} {away}"), format!("30ms: rename {away} {home}")]
+        };
+        first.into_iter().chain((0..20).flat_map(round)).collect()
+    };
+    let [one, other] = [rounds("a", "b"), rounds("b", "a")];
+    let reports = Story::new("directories move into one another")
+        .lasting(3, 9)
+        .with(|plan| (plan.topology.groups, plan.knobs.remote_directories_percent) = (3, 100))
+        .client(&Vec::from_iter(one.iter().map(String::as_str)))
+        .client(&Vec::from_iter(other.iter().map(String::as_str)))
+        .at(2_003, crash("leader-2", 500))
+        .check();
+    assert!(reports.iter().all(|report| report.acknowledged >= 100));
 }
 
 #[test]

@@ -136,6 +136,12 @@ fn small_limits_and_slow_tasks_violate_no_guarantee() {
 }
 
 #[test]
+fn several_groups_violate_no_guarantee() {
+    let probes = ["another server is asked for a session", "a session ends in another group"];
+    assert_reached(&sweep(32, "groups"), &probes);
+}
+
+#[test]
 fn a_lost_leader_is_replaced_within_a_second() {
     let tally = sweep(100, "failover");
     assert!(tally.failovers_ms.len() >= 90, "only {} were measured", tally.failovers_ms.len());

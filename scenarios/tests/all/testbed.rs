@@ -112,7 +112,7 @@ impl Testbed {
     pub(crate) fn start_with(&mut self, server: u64, adjust: impl FnOnce(&mut MetaServerConfig)) {
         let (mut config, seen) = (config(server), self.seen.clone());
         config.tap =
-            Tap::new(move |handle, _| _ = seen.lock().expect("no panic").handles.insert(server, handle));
+            Tap::new(move |_, handle, _| _ = seen.lock().expect("no panic").handles.insert(server, handle));
         adjust(&mut config);
         self.sim.boot(node(server), move |env| {
             let config = config.clone();

@@ -1,5 +1,15 @@
 //! The planted bugs of several Raft groups.
 
+use super::{Bug, bug};
+
+/// The bugs of servers that the scenario `groups` catches.
+pub(super) const BUGS: &[(&str, Bug)] = &[
+    ("groups", bug("chunk-servers-only-in-the-root-group", &["parts"])),
+    ("groups", bug("messages-stay-on-their-server", &["progress", "intents"])),
+    ("groups", bug("part-of-another-group-deleted", &["parts", "fsynced", "contents", "mounts"])),
+    ("groups", bug("session-ends-only-in-the-root-group", &["sessions"])),
+];
+
 const MODEL: &str = "meta/src/transaction/tests.rs";
 
 /// The bugs that dedicated tests catch, each with the test's file.

@@ -255,7 +255,7 @@ impl<'a> BackupRun<'a> {
         let copies = self.servers.copies(&mut self.sim).into_iter();
         let leaders =
             copies.filter(|(_, view, _)| view.leader.as_ref().map(|(id, _)| *id) == view.answer.replica);
-        leaders.max_by_key(|(_, view, _)| view.answer.term).map(|(number, _, state)| (number, state))
+        leaders.max_by_key(|(_, view, _)| view.answer.term).map(|((number, _), _, state)| (number, state))
     }
 
     fn state(&mut self) -> Result<State, Failure> {

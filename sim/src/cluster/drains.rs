@@ -11,6 +11,7 @@ use crate::plan::{Action, FaultBudget};
 use mooseng_client::SessionConfig;
 use mooseng_core::env::{Clock, Env, sleep};
 use mooseng_core::extent::SliceInfo;
+use mooseng_core::id::GroupId;
 use mooseng_core::time::Instant;
 use mooseng_meta::state::State;
 use mooseng_net::proto::admin::{AdminClient, ClusterSetting, SetRebalanceRequest, SetSettingRequest};
@@ -68,12 +69,12 @@ async fn call(channel: Channel<SimEnv>, action: &Action, deadline: Instant) -> R
 }
 
 impl ClusterRun<'_> {
-    /// Waits until the newest state satisfies `is_done`, and returns it. The pause before a failed move is repeated
-    /// can grow as long as the faults that made it fail.
-    fn wait_for_moves(&mut self, is_done: impl Fn(&State) -> bool) -> Option<State> {
+    /// Waits until the group's newest state satisfies `is_done`, and returns it. The pause before a failed move is
+    /// repeated can grow as long as the faults that made it fail.
+    fn wait_for_moves(&mut self, group: GroupId, is_done: impl Fn(&State) -> bool) -> Option<State> {
         let latest = self.sim.now() + self.plan.faults_end + PARTS_CONVERGE_MAX;
         while !self.has_failed() {
-            let state = self.servers.newest_state(&mut self.sim)?;
+            let state = self.servers.newest_state(&mut self.sim, group)?;
             if self.sim.now() >= latest || is_done(&state) {
                 return Some(state);
             }
@@ -95,7 +96,7 @@ impl ClusterRun<'_> {
                 && state.running_rebalance().is_none()
                 && state.slices_from(None).all(|info| find_movable(&info, &racks, &modes).is_none())
         };
-        let Some(state) = self.wait_for_moves(is_done) else { return };
+        let Some(state) = self.wait_for_moves(GroupId::ROOT, is_done) else { return };
         let slices: Vec<SliceInfo> = state.slices_from(None).collect();
         self.record.report(Fact::Drained { slices: &slices, racks: &racks });
         self.chunk_servers.retired =
@@ -134,8 +135,10 @@ impl ClusterRun<'_> {
             let (slices, racks) = placed(state);
             slices.iter().all(|info| find_crowded(info, &racks).is_none())
         };
-        if let Some((slices, racks)) = self.wait_for_moves(is_done).as_ref().map(placed) {
-            self.record.report(Fact::Placed { slices: &slices, racks: &racks });
+        for group in (1..=self.plan.topology.groups.into()).map(GroupId) {
+            if let Some((slices, racks)) = self.wait_for_moves(group, is_done).as_ref().map(placed) {
+                self.record.report(Fact::Placed { slices: &slices, racks: &racks });
+            }
         }
     }
 }

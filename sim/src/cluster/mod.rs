@@ -40,6 +40,7 @@ use mooseng_core::id::InodeId;
 
 use mooseng_core::time::Instant;
 use mooseng_core::{probe, random};
+use mooseng_meta::state::State;
 use mounts::SharedMounts;
 use old_names::OldNames;
 use operator::Operator;
@@ -191,6 +192,7 @@ impl<'a> ClusterRun<'a> {
         self.heal();
         self.run_until(end);
         self.wait_for_upgrade();
+        self.wait_for_calls();
         self.wait_for_replicas();
         self.wait_for_clients();
         self.finish_old_names(old_names);
@@ -402,6 +404,7 @@ impl<'a> ClusterRun<'a> {
         let mut replies_before = None;
         let clients_latest = progress_at + CLIENTS_MAX;
         loop {
+            let is_resolved = self.are_transactions_over();
             let replicas = self.servers.inspect(&mut self.sim);
             // The leader may commit entries of its own during the inspection.
             let last = |group| self.record.judge(|judge| judge.log(group).last());
@@ -424,7 +427,8 @@ impl<'a> ClusterRun<'a> {
             let collecting =
                 orphans > 0 && replicas.iter().all(|replica| self.clients_own_all_sessions(replica));
             let is_stable = |replica: &FinalReplica| unfinished_change(&replica.members, &replicas).is_none();
-            let converged = all && replicas.iter().all(|replica| caught_up(replica) && is_stable(replica));
+            let converged =
+                all && is_resolved && replicas.iter().all(|replica| caught_up(replica) && is_stable(replica));
             // Orphans left by then count as leaked. Lagging replicas still get their full time.
             let given_up = now >= progress_at + COLLECTING_MAX;
             let converge_max = CONVERGE_MAX + Duration::from_millis(self.plan.knobs.data.grace_ms);
@@ -435,6 +439,22 @@ impl<'a> ClusterRun<'a> {
             }
             self.run_until(now + CONVERGE_STEP);
         }
+    }
+
+    /// With several groups, a call may hang while all groups answer others. So it gets the time to exceed its limit.
+    fn wait_for_calls(&mut self) {
+        let is_answered =
+            |judge: &mut Judge| judge.history().operations().iter().all(|call| call.ended().is_some());
+        if self.plan.topology.groups > 1 {
+            self.wait_until(PROGRESS_MAX + CONVERGE_STEP, CONVERGE_STEP, |run| run.record.judge(is_answered));
+        }
+    }
+
+    fn are_transactions_over(&mut self) -> bool {
+        let is_over =
+            |state: &State| state.intents().next().is_none() && state.commit_records().next().is_none();
+        self.plan.topology.groups == 1
+            || self.servers.copies(&mut self.sim).iter().all(|(.., state)| is_over(state))
     }
 
     fn are_clients_idle(&self) -> bool {

@@ -176,10 +176,10 @@ impl Operator {
     /// The view of each running server, with its number.
     async fn views(&self, env: &SimEnv) -> Vec<(u32, GroupView)> {
         let handles: Vec<_> =
-            lock(&self.handles).iter().map(|(node, (handle, _))| (*node, handle.clone())).collect();
+            lock(&self.handles).iter().map(|(place, (handle, _))| (*place, handle.clone())).collect();
         let mut views = Vec::new();
-        for (node, handle) in handles {
-            if !self.control.is_up(node) {
+        for ((node, group), handle) in handles {
+            if group != GROUP || !self.control.is_up(node) {
                 continue;
             }
             let Ok(Ok(view)) = timeout(env, STATUS_TIMEOUT, handle.view()).await else { continue };

@@ -11,14 +11,14 @@ use crate::model::{TreeDump, TreeEntry};
 use crate::oracle::repair_order::PlannedRound;
 use crate::oracle::snapshots::StoredSnapshots;
 use crate::oracle::{Fact, FinalReplica};
-use crate::plan::{Knobs, NodeName, Plan, WIRE_VERSION};
+use crate::plan::{NodeName, Plan, WIRE_VERSION};
 use bytes::Bytes;
 use mooseng_client::SessionConfig;
 use mooseng_core::env::{Address, Disk, Env, sleep};
 use mooseng_core::event::Event;
 use mooseng_core::id::{ClusterId, GroupId, ReplicaId, ServerId};
 use mooseng_core::identity::Principal;
-use mooseng_core::level::Level;
+use mooseng_core::level::{Level, LevelRange};
 use mooseng_core::namespace::{Name, Refusal};
 use mooseng_meta::command::{CommandKind, Reply};
 use mooseng_meta::files::{ApplyHook, FileServiceHandle};
@@ -29,12 +29,12 @@ use mooseng_meta::group::stream;
 use mooseng_meta::repair::RepairHook;
 use mooseng_meta::server::{self, FormatConfig, MetaServerConfig, Tap};
 use mooseng_meta::state::{State, StateConfig, check};
+use mooseng_net::process::ProcessConfig;
 use mooseng_net::rpc::hello::Versions;
 use mooseng_net::rpc::{Admission, ChannelConfig};
 use mooseng_storage::{JournalConfig, JournalHook, SnapshotReader, snapshot};
 use std::collections::BTreeMap;
 use std::error::Error;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -49,8 +49,8 @@ const SNAPSHOT_READ_MAX: Duration = Duration::from_secs(10);
 /// How often each server's use of bounded resources is sampled.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Direct access to the state of each running server.
-pub(super) type Handles = Arc<Mutex<BTreeMap<NodeId, (FileServiceHandle, Admission)>>>;
+/// Direct access to the state of each running replica.
+pub(super) type Handles = Arc<Mutex<BTreeMap<(NodeId, GroupId), (FileServiceHandle, Admission)>>>;
 
 pub(super) struct MetaServers {
     nodes: Vec<NodeId>,
@@ -76,8 +76,8 @@ impl MetaServers {
             let (node, handles) = (*node, handles.clone());
             MetaServerConfig {
                 join: Some(addresses.iter().filter(|other| **other != address(number)).cloned().collect()),
-                tap: Tap::new(move |handle, admission| {
-                    lock(&handles).insert(node, (handle, admission));
+                tap: Tap::new(move |group, handle, admission| {
+                    lock(&handles).insert((node, group), (handle, admission));
                 }),
                 ..server_config(plan, number)
             }
@@ -109,30 +109,33 @@ impl MetaServers {
                 server: config.server,
                 group: GROUP,
                 voters: voters.clone(),
-                state: state_config(&plan.knobs),
+                state: state_config(plan),
                 journal: config.journal.clone(),
             };
-            let formatted = sim.run_process(*node, FORMAT_MAX, |env| server::format(env, format));
+            let groups = plan.topology.groups as u16;
+            let formatted =
+                sim.run_process(*node, FORMAT_MAX, |env| server::format_groups(env, format, groups));
             formatted.expect("formatting finishes").expect("an empty disk can be formatted");
         }
     }
 
     pub(super) fn boot(&self, sim: &mut Sim, record: &Arc<RunRecord>) {
-        let on_apply = on_apply(GROUP, sim.control().clone(), record.clone(), self.upgrades.clone());
+        let on_apply = on_apply(sim.control().clone(), record.clone(), self.upgrades.clone());
         for (node, config) in self.nodes.iter().zip(&self.configs) {
             let (node, mut config) = (*node, config.clone());
             config.tap.on_apply = Some(on_apply.clone());
-            config.tap.on_repair = Some(on_repair(GROUP, NodeName::Server(node.0 + 1), record.clone()));
+            config.tap.on_repair = Some(on_repair(NodeName::Server(node.0 + 1), record.clone()));
             config.tap.on_journal = Some(on_journal(NodeName::Server(node.0 + 1), record.clone()));
             let (handles, record, upgrades) = (self.handles.clone(), record.clone(), self.upgrades.clone());
             sim.install(node, move |env| {
-                // Drop the handle of the previous incarnation.
-                lock(&handles).remove(&node);
+                // Drop the handles of the previous incarnation.
+                lock(&handles).retain(|(other, _), _| *other != node);
                 let measuring = measure(env.clone(), node, handles.clone(), record.clone());
                 env.spawn("measured", measuring);
                 let process =
                     upgrades.as_ref().map(|upgrades| upgrades.start(&env, NodeName::Server(node.0 + 1)));
-                serve(env, MetaServerConfig { process: process.unwrap_or_default(), ..config.clone() })
+                let process = process.unwrap_or_else(|| first_process(config.groups.len() as u32));
+                serve(env, MetaServerConfig { process, ..config.clone() })
             });
         }
         for node in self.nodes.iter().take(self.voters) {
@@ -146,7 +149,7 @@ impl MetaServers {
             let (node, mut config, handles) = (*node, config.clone(), self.handles.clone());
             change(&mut config);
             sim.install(node, move |env| {
-                lock(&handles).remove(&node);
+                lock(&handles).retain(|(other, _), _| *other != node);
                 serve(env, config.clone())
             });
         }
@@ -195,17 +198,18 @@ impl MetaServers {
     /// Dumps the state of every running server.
     pub(super) fn inspect(&self, sim: &mut Sim) -> Vec<FinalReplica> {
         let copies = self.copies(sim);
-        copies.iter().filter_map(|(number, view, state)| final_replica(*number, view, state)).collect()
+        copies.iter().filter_map(|(place, view, state)| final_replica(*place, view, state)).collect()
     }
 
-    /// The state of the running server that has applied the most.
-    pub(super) fn newest_state(&self, sim: &mut Sim) -> Option<State> {
-        self.copies(sim).into_iter().map(|(_, _, state)| state).max_by_key(State::applied)
+    /// The state of the group's running replica that has applied the most.
+    pub(super) fn newest_state(&self, sim: &mut Sim, group: GroupId) -> Option<State> {
+        let own = self.copies(sim).into_iter().filter(|((_, other), ..)| *other == group);
+        own.map(|(_, _, state)| state).max_by_key(State::applied)
     }
 
     /// Checks the invariants of every running server's state.
     pub(super) fn check_states(&self, sim: &mut Sim, record: &RunRecord) {
-        for (number, _, state) in self.copies(sim) {
+        for ((number, _), _, state) in self.copies(sim) {
             record.report(Fact::StateChecked { node: NodeName::Server(number), result: &check(&state) });
         }
     }
@@ -213,12 +217,12 @@ impl MetaServers {
     /// Lists the snapshots of every running replica that has one, and reads the newest.
     pub(super) fn snapshots(&self, sim: &mut Sim) -> Vec<(GroupId, NodeName, StoredSnapshots)> {
         let mut found = Vec::new();
-        for (number, view, _) in self.copies(sim) {
+        for ((number, group), view, _) in self.copies(sim) {
             let (node, newest) = (self.nodes[number as usize - 1], view.snapshot);
             if newest == 0 || view.answer.health != ReplicaHealth::Serving || !sim.is_up(node) {
                 continue;
             }
-            let (env, directory) = (sim.env(node), format!("group-{}", GROUP.0));
+            let (env, directory) = (sim.env(node), format!("group-{}", group.0));
             let entries = view.applied - newest;
             let entries_max = self.configs[number as usize - 1].driver.snapshot_every_entries;
             let stored = sim.run(node, SNAPSHOT_READ_MAX, async move {
@@ -231,20 +235,22 @@ impl MetaServers {
                 let partial = names.into_iter().find(|name| name.ends_with(".partial"));
                 StoredSnapshots { newest, restored: restored.map(drop), indexes, partial, overdue }
             });
-            found.extend(stored.map(|stored| (GROUP, NodeName::Server(number), stored)));
+            found.extend(stored.map(|stored| (group, NodeName::Server(number), stored)));
         }
         found
     }
 
-    /// Copies the state of every running server. Servers are numbered from 1.
-    pub(super) fn copies(&self, sim: &mut Sim) -> Vec<(u32, GroupView, State)> {
+    /// Copies the state of every running replica, with its server and group. Servers are numbered from 1.
+    pub(super) fn copies(&self, sim: &mut Sim) -> Vec<((u32, GroupId), GroupView, State)> {
         let mut found = Vec::new();
         for (node, number) in self.nodes.iter().zip(1..) {
-            let handle = lock(&self.handles).get(node).map(|(handle, _)| handle.clone());
-            let Some(handle) = handle.filter(|_| sim.is_up(*node)) else { continue };
-            let copy = sim.run(*node, INSPECT_MAX, async move { handle.copy().await });
-            if let Some(Ok((view, state))) = copy {
-                found.push((number, view, state));
+            for (group, handle, _) in replicas_on(&self.handles, *node) {
+                if sim.is_up(*node)
+                    && let Some(Ok((view, state))) =
+                        sim.run(*node, INSPECT_MAX, async move { handle.copy().await })
+                {
+                    found.push(((number, group), view, state));
+                }
             }
         }
         found
@@ -263,7 +269,7 @@ async fn restore(env: &SimEnv, directory: &str, index: u64) -> Result<u64, Box<d
     Ok(manifest.bytes)
 }
 
-fn final_replica(number: u32, view: &GroupView, state: &State) -> Option<FinalReplica> {
+fn final_replica((number, group): (u32, GroupId), view: &GroupView, state: &State) -> Option<FinalReplica> {
     let replica = view.answer.replica?;
     let voter = view.answer.members.voters().contains(&replica);
     let entries = state.names().map(|(parent, name, inode)| TreeEntry {
@@ -273,7 +279,7 @@ fn final_replica(number: u32, view: &GroupView, state: &State) -> Option<FinalRe
     });
     Some(FinalReplica {
         node: NodeName::Server(number),
-        group: GROUP,
+        group,
         replica,
         applied: view.applied,
         hash: state.hash(),
@@ -295,22 +301,25 @@ fn final_replica(number: u32, view: &GroupView, state: &State) -> Option<FinalRe
 }
 
 /// Charges each replica for the work of a command. Reports the command when the first replica applies it.
-fn on_apply(
-    group: GroupId,
-    control: Control,
-    record: Arc<RunRecord>,
-    upgrades: Option<Arc<Upgrades>>,
-) -> ApplyHook {
-    let reported = AtomicU64::new(0);
+fn on_apply(control: Control, record: Arc<RunRecord>, upgrades: Option<Arc<Upgrades>>) -> ApplyHook {
+    let reported = Mutex::new(BTreeMap::<GroupId, u64>::new());
     let is_single = record.judge(|judge| judge.history().owners().is_single());
     Arc::new(move |index, command, applied, state, extents_before| {
         control.charge(1 + state.extents_count().abs_diff(extents_before) as u64);
-        if reported.fetch_max(index, Ordering::Relaxed) < index {
+        let group = state.group();
+        if lock(&reported).get(&group) < Some(&index) {
+            lock(&reported).insert(group, index);
             upgrades.iter().for_each(|upgrades| upgrades.on_apply(state));
             let inodes: Vec<_> = state.attrs().collect();
             record.report_in(group, Fact::Command { command, applied, inodes: &inodes });
             let (audits, now) = (&record.audits, record.now());
             audits.report(STALE_CACHE, now, audits.caches().on_command(now, group, inodes));
+            if !is_single {
+                let (intents, commit_records) = (state.intents(), state.commit_records());
+                let intents: Vec<_> =
+                    intents.map(|(id, _)| id).chain(commit_records.map(|(id, _)| id)).collect();
+                record.report_in(group, Fact::Unresolved { intents: &intents });
+            }
             if let CommandKind::ServerMode { .. } = command.kind {
                 let (modes, slices) =
                     (state.server_modes().collect(), state.slices_from(None).collect::<Vec<_>>());
@@ -327,9 +336,9 @@ fn on_apply(
 }
 
 /// Reports each round of repair.
-fn on_repair(group: GroupId, node: NodeName, record: Arc<RunRecord>) -> RepairHook {
+fn on_repair(node: NodeName, record: Arc<RunRecord>) -> RepairHook {
     Arc::new(move |round| {
-        let round = &PlannedRound::of(round);
+        let (group, round) = (round.state.group(), &PlannedRound::of(round));
         record.audits.on_repair(record.now(), round.first_damaged());
         record.report_in(group, Fact::RepairPlanned { node, round });
     })
@@ -344,16 +353,35 @@ async fn measure(env: SimEnv, node: NodeId, handles: Handles, record: Arc<RunRec
     let member = NodeName::Server(node.0 + 1);
     loop {
         sleep(&env, SAMPLE_INTERVAL).await;
-        let Some((handle, admission)) = lock(&handles).get(&node).cloned() else { continue };
+        let replicas = replicas_on(&handles, node);
+        let Some((_, _, admission)) = replicas.first() else { continue };
         record.measured(member, &admission.loads());
         for (calls, bytes) in admission.in_flight() {
             record.report(Fact::InFlight { node: member, calls, bytes });
         }
-        if let Ok(view) = handle.view().await {
+        for (group, handle, _) in replicas {
+            let Ok(view) = handle.view().await else { continue };
             record.measured(member, &view.loads);
-            record.audits.on_members(record.now(), member, (GROUP, view.applied), &view.answer.members);
+            record.audits.on_members(record.now(), member, (group, view.applied), &view.answer.members);
         }
     }
+}
+
+fn replicas_on(handles: &Handles, node: NodeId) -> Vec<(GroupId, FileServiceHandle, Admission)> {
+    let handles = lock(handles);
+    let own = handles.iter().filter(|((other, _), _)| *other == node);
+    own.map(|((_, group), (handle, admission))| (*group, handle.clone(), admission.clone())).collect()
+}
+
+/// The format level of a new cluster with this many groups.
+fn newest_level(groups: u32) -> Level {
+    if groups > 1 { Level::GROUPS } else { Level::NEWEST }
+}
+
+/// The process of a server that no upgrade changes.
+pub(super) fn first_process(groups: u32) -> ProcessConfig {
+    let levels = LevelRange { newest: newest_level(groups), ..LevelRange::default() };
+    ProcessConfig { levels, ..ProcessConfig::default() }
 }
 
 pub(super) fn node_config() -> NodeConfig {
@@ -381,7 +409,8 @@ pub(super) fn address(number: u32) -> Address {
     Address::new(format!("{}:{PORT}", name(number)))
 }
 
-fn state_config(knobs: &Knobs) -> StateConfig {
+fn state_config(plan: &Plan) -> StateConfig {
+    let knobs = &plan.knobs;
     StateConfig {
         name_hash_bits: knobs.name_hash_bits,
         first_counter: knobs.inode_start,
@@ -389,7 +418,7 @@ fn state_config(knobs: &Knobs) -> StateConfig {
         session_window: u64::from(knobs.cached_replies_max),
         sessions_max: knobs.sessions_max,
         commit_extents_max: knobs.data.commit_extents_max,
-        level: Level::new(knobs.upgrade.level).unwrap_or(Level::NEWEST),
+        level: Level::new(knobs.upgrade.level).unwrap_or(newest_level(plan.topology.groups)),
         ..StateConfig::default()
     }
 }
@@ -397,7 +426,7 @@ fn state_config(knobs: &Knobs) -> StateConfig {
 pub(super) fn server_config(plan: &Plan, number: u32) -> MetaServerConfig {
     let knobs = &plan.knobs;
     let mut config = MetaServerConfig::new(ServerId(u64::from(number)), address(number));
-    config.groups = vec![GROUP];
+    config.groups = (1..=plan.topology.groups.into()).map(GroupId).collect();
     // Only `recover` starts a new group beside the old one.
     config.replaced_check_pause =
         config.replaced_check_pause.filter(|_| plan.story == super::backup::RECOVER);
@@ -417,6 +446,8 @@ pub(super) fn server_config(plan: &Plan, number: u32) -> MetaServerConfig {
     driver.requests_max = knobs.requests_max as usize;
     driver.messages_max = knobs.messages_max as usize;
     files.session_lifetime = Duration::from_millis(knobs.session_lifetime_ms);
+    files.remote_directories_percent =
+        Some(knobs.remote_directories_percent as u8).filter(|percent| *percent > 0);
     files.deleted_max = knobs.deleted_extents_max;
     files.extent_bytes_max = knobs.extent_bytes_max;
     files.leases.lease = Duration::from_millis(knobs.cache_lease_ms);

@@ -215,7 +215,7 @@ impl Host {
             master_key_store: Some(self.master_key_store()),
             certificates,
             journal: journal(),
-            tap: Tap::new(move |handle, _| lock(&files).handle = Some(handle)),
+            tap: Tap::new(move |_, handle, _| lock(&files).handle = Some(handle)),
             ..MetaServerConfig::new(enrolment.host, address.clone())
         };
         (config.driver.snapshot_every_entries, config.driver.log_trailing_entries) = (12, 6);

@@ -404,6 +404,9 @@ fn internal_oracles(settings: &RunSettings) -> Vec<Box<dyn Oracle>> {
         oracles.push(Box::new(super::upgrades::Levels::new(level)));
         oracles.push(Box::new(super::permits::Permits::new(settings)));
     }
+    if settings.groups > 1 {
+        oracles.push(Box::new(super::intents::Intents::new(settings.calm)));
+    }
     oracles.push(Box::new(state::StateInvariants));
     if settings.fault_level != FaultLevel::Undetectable {
         oracles.push(Box::new(snapshots::SnapshotFiles::default()));

@@ -18,6 +18,7 @@ pub mod failover;
 pub mod fsynced;
 pub mod gone;
 pub mod incarnations;
+pub mod intents;
 pub mod invented;
 pub mod kept;
 pub mod leaders;
@@ -78,7 +79,7 @@ use mooseng_core::namespace::{Attr, FileLock};
 use mooseng_core::time::Instant;
 use mooseng_meta::command::{Applied, Command};
 use mooseng_meta::group::Members;
-use mooseng_meta::state::ServerMode;
+use mooseng_meta::state::{IntentId, ServerMode};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
@@ -210,6 +211,8 @@ pub enum Fact<'a> {
     InFlight { node: NodeName, calls: usize, bytes: usize },
     /// The first replica applied a command. `inodes` are all inodes of its group afterwards, sorted by id.
     Command { command: &'a Command, applied: &'a Applied, inodes: &'a [Attr] },
+    /// The intents and commit records of a group, after each of its commands.
+    Unresolved { intents: &'a [IntentId] },
     /// The live slices after repair has had its time, and the rack of each chunk server.
     Placed { slices: &'a [SliceInfo], racks: &'a BTreeMap<ServerId, String> },
     /// The first replica's state right after a command that changes the mode of a chunk server.

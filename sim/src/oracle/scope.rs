@@ -12,6 +12,7 @@ const PER_GROUP: &[&str] = &[
     "drains",
     "early-repair",
     "failover",
+    "intents",
     "leaders",
     "locks",
     "log-tail",

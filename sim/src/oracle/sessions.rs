@@ -1,20 +1,30 @@
 //! G5: no session ends before its lease expires. The client's cache, locks and open files are valid until
 //! then. The client times the lease on its own clock, from before it sent the request. This assumes that
 //! clocks stay within their documented drift bound. Only an operator's eviction may end a session earlier.
+//!
+//! A session that has ended in the root group must soon end in all other groups.
 
-use super::{Fact, Observation, Oracle, Promise, Violation, seconds};
-use mooseng_core::id::SessionId;
-use std::collections::BTreeSet;
+use super::{Fact, FinalState, Observation, Oracle, Promise, Violation, seconds};
+use mooseng_core::event::Event;
+use mooseng_core::id::{GroupId, SessionId};
+use mooseng_core::time::Instant;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// Enough for an election, and for the new leader to wait out the session's leases.
+const END_DELAY_MAX: Duration = Duration::from_secs(10);
 
 pub struct SessionExpiry {
     /// If clocks exceed their drift bound, lease expiry cannot be checked.
     clocks_within_bound: bool,
     evicted: BTreeSet<SessionId>,
+    /// When each session ended in the root group.
+    ended: BTreeMap<SessionId, Instant>,
 }
 
 impl SessionExpiry {
     pub fn new(clocks_within_bound: bool) -> Self {
-        Self { clocks_within_bound, evicted: BTreeSet::new() }
+        Self { clocks_within_bound, evicted: BTreeSet::new(), ended: BTreeMap::new() }
     }
 }
 
@@ -27,6 +37,12 @@ impl Oracle for SessionExpiry {
         if let Fact::Eviction { session, .. } = seen.fact {
             self.evicted.insert(session);
         }
+        if let Fact::Event { event: Event::SessionEnded { group: GroupId::ROOT, session, .. }, .. } =
+            seen.fact
+            && !seen.history.owners().is_single()
+        {
+            self.ended.entry(*session).or_insert(seen.at);
+        }
         let Fact::SessionLost { client, session, notified, granted_until } = seen.fact else { return Ok(()) };
         if notified >= granted_until || !self.clocks_within_bound || self.evicted.contains(&session) {
             return Ok(());
@@ -34,6 +50,17 @@ impl Oracle for SessionExpiry {
         let early = seconds(granted_until.since(notified));
         let what = format!("the session of client-{} was ended {early} too early", client + 1);
         Err(self.violation(seen.at, what))
+    }
+
+    fn finish(&mut self, end: &FinalState<'_>) -> Result<(), Violation> {
+        for session in end.replicas.iter().flat_map(|replica| &replica.tree.sessions) {
+            if let Some(at) = self.ended.get(session).filter(|at| end.at.since(**at) >= END_DELAY_MAX) {
+                let what =
+                    format!("{session} ended in the root group at {at}, but another group still has it");
+                return Err(self.violation(end.at, what));
+            }
+        }
+        Ok(())
     }
 }
 

@@ -9,6 +9,7 @@ mod drains;
 mod evictions;
 mod faults;
 mod files;
+mod groups;
 mod hosts;
 mod idle;
 pub(super) mod kinds;

@@ -123,7 +123,7 @@ pub struct Knobs {
     pub name_hash_bits: u32,
     /// The first inode number to allocate, so that a run can start near 2^32 or near the maximum.
     pub inode_start: u64,
-    /// The share of new directories that a leader places in another group, beyond its usual policy.
+    /// The share of new directories that a leader places in another group. With 0, it follows its usual policy.
     pub remote_directories_percent: u32,
 
     /// Knobs of the data path. They matter only with chunk servers.

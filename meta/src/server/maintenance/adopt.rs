@@ -55,7 +55,7 @@ impl<E: Env> MaintenanceRound<'_, E> {
         let Some(server) = server.filter(|server| self.state.chunk_server(*server).is_some()) else {
             return true;
         };
-        match self.server.with_registry(|registry| registry.liveness(server, self.now())) {
+        match self.tables.with_registry(|registry| registry.liveness(server, self.now())) {
             ServerLiveness::Lost => true,
             ServerLiveness::Silent => false,
             ServerLiveness::Alive => {

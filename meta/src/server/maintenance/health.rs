@@ -19,7 +19,7 @@ pub(super) struct HealthCursor {
 impl<E: Env> MaintenanceRound<'_, E> {
     /// Counts one batch of slices, and publishes the totals at the end of a pass.
     pub(super) fn count(&self, cursor: &mut HealthCursor) {
-        let registry = self.server.with_registry(|registry| registry.clone());
+        let registry = self.tables.with_registry(|registry| registry.clone());
         let slices_max = self.server.config.maintenance.slices_max;
         let batch = repair::count(&self.state, &registry, self.now(), cursor.from, slices_max);
         (cursor.from, cursor.lost) = (batch.next, cursor.lost.or(batch.lost.first().copied()));
@@ -28,7 +28,7 @@ impl<E: Env> MaintenanceRound<'_, E> {
             return;
         }
         let HealthCursor { counts, lost, .. } = std::mem::take(cursor);
-        let before = self.server.with_progress(|progress| progress.counts.replace(counts));
+        let before = self.tables.with_progress(|progress| progress.counts.replace(counts));
         if let Some(slice) = lost.filter(|_| before.is_none_or(|before| before.lost != counts.lost)) {
             probe!("a slice has too few parts to be read");
             let text = format!("{} slices have too few parts to be read, {slice} among them", counts.lost);
@@ -48,7 +48,7 @@ impl<E: Env> MaintenanceRound<'_, E> {
     pub(super) fn forget_stale_damage(&self, cursor: &HealthCursor) {
         if cursor.from.is_none() {
             let is_stale = |part, server| !inventory::is_assigned(&self.state, part, server);
-            self.server.with_registry(|registry| registry.forget(is_stale));
+            self.tables.with_registry(|registry| registry.forget(is_stale));
         }
     }
 }

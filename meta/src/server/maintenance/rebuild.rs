@@ -44,12 +44,12 @@ impl<E: Env> MaintenanceRound<'_, E> {
         rebalance: &mut RebalancePass,
         failures: &mut Failures,
     ) {
-        let (now, registry) = (self.now(), Arc::new(self.server.with_registry(|registry| registry.clone())));
+        let (now, registry) = (self.now(), Arc::new(self.tables.with_registry(|registry| registry.clone())));
         failures.expire(now);
         let from = pass.begin_batch(repair::lost_servers(&self.state, &registry, now));
         let mut plan = self.plan(repair::plan, registry.clone(), failures.clone(), now, from).await;
         let mut orders = pass.select(&mut plan, failures);
-        self.server.with_progress(|progress| progress.is_repairing = !pass.is_idle());
+        self.tables.with_progress(|progress| progress.is_repairing = !pass.is_idle());
         let mut moves: Option<RebalancePlan> = None;
         if let Some(record) = self.state.running_rebalance()
             && plant!("rebalance-before-repairs", pass.is_idle(), true)
@@ -59,7 +59,7 @@ impl<E: Env> MaintenanceRound<'_, E> {
             moves.iter_mut().for_each(|moves| orders.append(&mut moves.orders));
         }
         let failing_target = moves.as_ref().and_then(|moves| moves.failing_target);
-        self.server.with_progress(|progress| progress.failing_target = failing_target);
+        self.tables.with_progress(|progress| progress.failing_target = failing_target);
         if let Some(hook) = &self.server.config.tap.on_repair {
             let (state, batch) = (&self.state, (from, plan.next));
             hook(&RepairRound { state, registry: &registry, now, batch, orders: &orders });
@@ -155,7 +155,7 @@ impl<E: Env> MaintenanceRound<'_, E> {
         let stays =
             source.map_or(plant!("added-part-never-recorded", false, true), |source| source == order.target);
         if stays || self.commit(moved).await {
-            self.server.with_progress(|progress| {
+            self.tables.with_progress(|progress| {
                 match order.reason {
                     Reason::Missing | Reason::Damaged | Reason::Crowded => progress.repaired += 1,
                     Reason::Draining => {}
@@ -167,7 +167,7 @@ impl<E: Env> MaintenanceRound<'_, E> {
                 progress.speed.record(self.now());
             });
             let part = PartId { slice, index };
-            self.server.with_registry(|registry| {
+            self.tables.with_registry(|registry| {
                 registry.clear_damage(part, order.target);
                 source.into_iter().for_each(|source| registry.clear_damage(part, source));
             });

@@ -66,7 +66,7 @@ impl<E: Env> MaintenanceRound<'_, E> {
         }
         let now = self.now();
         let incarnation = reply.mark.map_or(0, |mark| mark.incarnation);
-        let suspect = self.server.with_registry(|registry| {
+        let suspect = self.tables.with_registry(|registry| {
             inventory::record_findings(&self.state, registry, now, (server, incarnation), &found)
         });
         self.verify_parts(server, &suspect).await;
@@ -76,7 +76,7 @@ impl<E: Env> MaintenanceRound<'_, E> {
         scan.has_strays |= !found.strays.is_empty();
         if scan.after.is_none() {
             if reply.complete && !scan.has_strays {
-                self.server.with_registry(|registry| registry.record_clean_scan(server));
+                self.tables.with_registry(|registry| registry.record_clean_scan(server));
             }
             scan.strays.finish_scan(server, scan.begun);
             let servers = self.state.chunk_servers().map(|(server, _)| server);
@@ -98,7 +98,7 @@ impl<E: Env> MaintenanceRound<'_, E> {
         mark: Option<RebuildMark>,
     ) -> Option<PartId> {
         let now = self.now();
-        let grace = self.server.with_registry(|registry| registry.config().lost_after);
+        let grace = self.tables.with_registry(|registry| registry.config().lost_after);
         let strays = &mut scan.strays;
         let seen = found.iter().filter(|listed| strays.observe(server, **listed, now, grace));
         let old: Vec<ListedPart> = seen.copied().collect();
@@ -110,7 +110,7 @@ impl<E: Env> MaintenanceRound<'_, E> {
         if !leads(&view) || view.answer.term != self.term {
             return None;
         }
-        let registry = self.server.with_registry(|registry| registry.clone());
+        let registry = self.tables.with_registry(|registry| registry.clone());
         let (mut deletable, mut rest) = (Vec::new(), None);
         for listed in &old {
             if inventory::can_delete_stray(&state, &registry, self.now(), listed.part, server)
@@ -159,7 +159,7 @@ impl<E: Env> MaintenanceRound<'_, E> {
         let end = self.now() + self.server.config.maintenance.pause;
         for part in parts {
             if self.verify_part(*part, server).await == Some(PartOutcome::Done) {
-                self.server.with_registry(|registry| registry.clear_damage(*part, server));
+                self.tables.with_registry(|registry| registry.clear_damage(*part, server));
             }
             if self.now() >= end {
                 return;

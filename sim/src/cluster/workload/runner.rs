@@ -12,7 +12,7 @@ use mooseng_core::env::timeout;
 use mooseng_core::id::{IdKind, InodeId, ServerId, SliceId};
 use mooseng_core::namespace::{
     Access, AccessTime, Answer, Caller, CommitTerms, FileExtent, FileLock, HeldRange, LockKind, LockOwner,
-    LockRange, NewSlice, Op, Query, Refusal,
+    LockRange, NewSlice, Op, Query, Refusal, RenameMode,
 };
 use mooseng_core::time::{Instant, WallTime};
 use std::collections::BTreeSet;
@@ -259,7 +259,13 @@ impl StepRunner<'_> {
     }
 
     pub(super) async fn final_check(&self, at: StepPath) -> Result<(), StepError> {
-        self.act(&Action::create(at), None).await?;
+        self.act(&Action::create(at.clone()), None).await?;
+        if !self.client.monitor.record.judge(|judge| judge.history().owners().is_single()) {
+            // The new directory is usually in another group.
+            let directory = StepPath::in_root(&format!("into-{}", self.client.number + 1));
+            self.act(&Action::mkdir(directory.clone()), None).await?;
+            self.act(&Action::rename(at, directory.join("moved"), RenameMode::Replace), None).await?;
+        }
         self.check_open_files().await?;
         while !self.client.progress().open.is_empty() {
             self.close();
@@ -289,9 +295,16 @@ impl StepRunner<'_> {
         OpenCall::begin(&self.client.monitor.record, self.client.number, &self.caller, input)
     }
 
+    /// A lookup of an inode of another group makes two calls.
     pub(crate) async fn query(&self, query: Query) -> Result<Answered, ClientError> {
+        let answered = self.read(query).await?;
+        let Ok(Answer::Elsewhere { inode, .. }) = answered.outcome else { return Ok(answered) };
+        self.read(Query::GetAttr { inode }).await
+    }
+
+    async fn read(&self, query: Query) -> Result<Answered, ClientError> {
         let call = self.call(CallInput::Query(query.clone()));
-        call.end(self.session.query_as(&self.caller, &query).await)
+        call.end(self.session.read_as(&self.caller, &query).await)
     }
 
     pub(crate) async fn change(&self, op: Op) -> Result<Answered, ClientError> {

@@ -32,8 +32,11 @@ impl<'a> Refusals<'a> {
     pub(super) fn before_change(&mut self, model: &Model, next: &Operation, position: u64) -> bool {
         self.refused.retain(|Refused { operation, change, reason, earliest }| {
             let is_remote = |inode| self.owners.of_inode(inode) != operation.group;
-            if *earliest < position
-                && model.may_refuse_remotely(&operation.caller, change, *reason, is_remote)
+            // A copy by reference stays within one group.
+            let is_remote_copy = matches!(change, Op::CopyRange { source, .. } if is_remote(*source));
+            if is_remote_copy && *reason == Refusal::Unsupported
+                || *earliest < position
+                    && model.may_refuse_remotely(&operation.caller, change, *reason, is_remote)
             {
                 self.justified.insert(operation.number);
                 return false;

@@ -1,0 +1,146 @@
+//! What a server does only in a cluster of several groups: it carries messages between their leaders, and copies the
+//! root group's sessions and chunk servers into the other groups that it leads.
+//!
+//! Every server hosts every group, and the slot table is fixed.
+
+mod chunk_servers;
+mod courier;
+mod sessions;
+
+pub(super) use courier::Couriers;
+
+use super::MetaServer;
+use super::chunk_servers::leads;
+use crate::files::FileServiceHandle;
+use crate::state::State;
+use futures::stream::{FuturesUnordered, StreamExt};
+use mooseng_core::env::{Address, Clock, Env, sleep};
+use mooseng_core::id::{GroupId, SessionId};
+use mooseng_core::time::Instant;
+use mooseng_net::proto::groups::{
+    FindSessionsReply, FindSessionsRequest, GroupMessages, Groups, GroupsClient, ListHeartbeatsReply,
+    ListHeartbeatsRequest,
+};
+use mooseng_net::rpc::{Call, CallError, Code, Status};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The pause between two comparisons with the root group.
+const FOLLOW_PAUSE: Duration = Duration::from_millis(200);
+const CALL_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Starts the tasks that only a cluster of several groups needs.
+pub(super) fn start<E: Env>(server: &Arc<MetaServer<E>>) {
+    if server.has_one_group() {
+        return;
+    }
+    courier::start(server);
+    server.env.spawn("sessions followed", follow_sessions(server.clone()));
+    server.env.spawn("heartbeats followed", follow_chunk_servers(server.clone()));
+}
+
+async fn follow_sessions<E: Env>(server: Arc<MetaServer<E>>) {
+    let mut cursors: BTreeMap<GroupId, SessionId> = BTreeMap::new();
+    loop {
+        sleep(&server.env, FOLLOW_PAUSE).await;
+        for led in server.led_groups().await {
+            server.end_sessions(&led, cursors.entry(led.state.group()).or_insert(SessionId(0))).await;
+        }
+    }
+}
+
+async fn follow_chunk_servers<E: Env>(server: Arc<MetaServer<E>>) {
+    loop {
+        sleep(&server.env, FOLLOW_PAUSE).await;
+        server.copy_chunk_servers(server.led_groups().await).await;
+    }
+}
+
+/// A group other than the root that this server leads, with a copy of its state.
+struct LedGroup {
+    handle: FileServiceHandle,
+    term: u64,
+    state: State,
+}
+
+impl<E: Env> MetaServer<E> {
+    pub(super) fn has_one_group(&self) -> bool {
+        self.config.groups.len() == 1
+    }
+
+    /// Refuses a service that would consider only the root group.
+    pub(super) fn require_one_group(&self, service: &str) -> Result<(), Status> {
+        if self.has_one_group() {
+            return Ok(());
+        }
+        Err(Status::new(Code::Invalid, format!("{service}: not supported with several metadata groups")))
+    }
+
+    async fn led_groups(&self) -> Vec<LedGroup> {
+        let mut led = Vec::new();
+        for group in self.config.groups.iter().skip(1) {
+            if let Ok(handle) = self.replicas.serving(*group)
+                && let Ok((view, state)) = handle.copy().await
+                && leads(&view)
+            {
+                led.push(LedGroup { handle, term: view.answer.term, state });
+            }
+        }
+        led
+    }
+
+    /// The other metadata servers.
+    fn peers(&self) -> Vec<Address> {
+        let mut peers = self.config.members.get();
+        peers.retain(|peer| *peer != self.config.address && Some(peer) != self.config.advertise.as_ref());
+        peers
+    }
+
+    /// Calls several servers at once. Returns the first reply that is useful.
+    async fn ask_any<T, F: Future<Output = Result<T, CallError>>>(
+        &self,
+        servers: Vec<Address>,
+        call: impl Fn(GroupsClient<E>, Instant) -> F,
+        is_useful: impl Fn(&T) -> bool,
+    ) -> Option<T> {
+        let deadline = self.env.clock().now() + CALL_TIMEOUT;
+        let mut calls = FuturesUnordered::new();
+        for server in servers {
+            calls.push(call(GroupsClient::new(self.channels.to(&server)), deadline));
+        }
+        while let Some(result) = calls.next().await {
+            if let Some(reply) = result.ok().filter(&is_useful) {
+                return Some(reply);
+            }
+        }
+        None
+    }
+}
+
+#[derive(Clone)]
+pub(super) struct GroupsService<E: Env> {
+    pub(super) server: Arc<MetaServer<E>>,
+}
+
+impl<E: Env> Groups<E> for GroupsService<E> {
+    async fn deliver(&self, _: Call, request: GroupMessages) {
+        self.server.receive(request).await;
+    }
+
+    async fn find_sessions(
+        &self,
+        _: Call,
+        request: FindSessionsRequest,
+    ) -> Result<FindSessionsReply, Status> {
+        self.server.find_sessions_here(&request).await
+    }
+
+    async fn list_heartbeats(
+        &self,
+        _: Call,
+        _: ListHeartbeatsRequest,
+    ) -> Result<ListHeartbeatsReply, Status> {
+        self.server.list_heartbeats().await
+    }
+}

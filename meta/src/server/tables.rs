@@ -1,0 +1,45 @@
+//! What a server keeps in memory for one group, beside the group's own task. Only a leader uses it.
+
+use super::MetaServerConfig;
+use super::maintenance::MaintenanceProgress;
+use crate::compaction::{CompactionConfig, Planner};
+use crate::files::map_memory::EXTENT_BYTES;
+use crate::registry::Registry;
+use mooseng_core::id::SessionId;
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+pub(super) struct LeaderTables {
+    registry: Mutex<Registry>,
+    progress: Mutex<MaintenanceProgress>,
+    pub(super) planner: Arc<Mutex<Planner>>,
+    /// Some sessions that the group has or had. The root group needs none.
+    registered: Mutex<BTreeSet<SessionId>>,
+}
+
+impl LeaderTables {
+    pub(super) fn new(config: &MetaServerConfig) -> Self {
+        let inline_bytes_urgent = config.files.inline_bytes_max / 2;
+        let extents_urgent = config.files.extent_bytes_max / EXTENT_BYTES / 2;
+        let planner =
+            Planner::new(CompactionConfig { inline_bytes_urgent, extents_urgent, ..config.compaction });
+        Self {
+            registry: Mutex::new(Registry::new(config.registry)),
+            progress: Mutex::default(),
+            planner: Arc::new(Mutex::new(planner)),
+            registered: Mutex::default(),
+        }
+    }
+
+    pub(super) fn with_progress<T>(&self, access: impl FnOnce(&mut MaintenanceProgress) -> T) -> T {
+        access(&mut self.progress.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    pub(super) fn with_registry<T>(&self, access: impl FnOnce(&mut Registry) -> T) -> T {
+        access(&mut self.registry.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    pub(super) fn registered(&self) -> MutexGuard<'_, BTreeSet<SessionId>> {
+        self.registered.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -1,0 +1,25 @@
+//! The planted bugs that plans of the corpus catch.
+
+use super::{Bug, CACHE_ORACLES, DATA_ORACLES, MOUNT_ORACLES, bug};
+
+/// Bugs that random runs catch too rarely, each with a plan in `scenarios/corpus/` that catches it.
+pub const BUGS_OF_PLANS: &[(&str, Bug)] = &[
+    ("caching-enabled-twice.toml", bug("enabling-caching-resets-leases", &["linearizable", "progress"])),
+    ("evicted-client-is-cut-off-with-its-cache.toml", bug("eviction-ignores-leases", CACHE_ORACLES)),
+    ("names-cross-groups.toml", bug("inode-of-remote-name-not-recalled", CACHE_ORACLES)),
+    ("names-cross-groups.toml", bug("lease-granted-under-intent", CACHE_ORACLES)),
+    ("names-cross-groups.toml", bug("prepare-ignores-leases", CACHE_ORACLES)),
+    ("names-cross-groups.toml", bug("prepare-overtakes-change-of-name", CACHE_ORACLES)),
+    ("names-cross-groups.toml", bug("new-session-taken-for-ended", &["sessions"])),
+    ("commits-fill-the-quota.toml", bug("busy-callers-starve-others", &["progress"])),
+    ("compaction-copies-a-damaged-part.toml", bug("chunk-compaction-checksums-corrupt-data", DATA_ORACLES)),
+    ("rebuilds-fail-under-readers.toml", bug("part-moved-before-rebuild", DATA_ORACLES)),
+    ("uploads-fill-their-buffer.toml", bug("refused-upload-keeps-its-bytes", &["panic"])),
+    ("snapshots-fail-on-a-full-disk.toml", bug("snapshot-tried-again-at-once", &["spin"])),
+    ("creation-crosses-an-attachment.toml", bug("uncertain-create-released-late", &["open-files"])),
+    ("attributes-asked-for-before-a-commit.toml", bug("attributes-older-than-commit", MOUNT_ORACLES)),
+    ("creation-in-a-directory-that-is-gone.toml", bug("create-retried-in-removed-directory", MOUNT_ORACLES)),
+    ("lock-waiter-dies-before-its-turn.toml", bug("unused-lock-turn-never-ends", &["progress"])),
+    ("sync-of-a-spare-segment-fails.toml", bug("length-of-spare-segment-trusted", &["promises"])),
+    ("server-that-is-gone-takes-its-time.toml", bug("attempt-leaves-others-no-time", &["progress"])),
+];
