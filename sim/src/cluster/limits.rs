@@ -5,7 +5,7 @@ use mooseng_core::limit;
 use mooseng_meta::server::MetaServerConfig;
 use std::time::Duration;
 
-pub(super) fn shrink_server(config: &mut MetaServerConfig) {
+pub(super) fn shrink_server(config: &mut MetaServerConfig, slice_bytes_max: u64) {
     let MetaServerConfig { driver, compaction, maintenance, .. } = config;
     driver.batch_inputs_max = limit!(driver.batch_inputs_max, 2);
     driver.persisting_max = limit!(driver.persisting_max, 4);
@@ -16,8 +16,10 @@ pub(super) fn shrink_server(config: &mut MetaServerConfig) {
     driver.group.promotion_lag_max = limit!(driver.group.promotion_lag_max, 2);
     compaction.scan_max = limit!(compaction.scan_max, 8);
     compaction.found_max = limit!(compaction.found_max, 3);
-    let defragmentation = (compaction.joins_min, compaction.quiet_min);
-    (compaction.joins_min, compaction.quiet_min) = limit!(defragmentation, (2, Duration::ZERO));
+    // Defragmentation ends only if a worker can store a region in at most `joins_min` slices.
+    if limit::is_small("REGION_BYTES") && slice_bytes_max.min(compaction.bytes_max.into()) >= 16 << 10 {
+        (compaction.joins_min, compaction.quiet_min) = (2, Duration::ZERO);
+    }
     maintenance.rebuilds_max = limit!(maintenance.rebuilds_max, 2);
 }
 

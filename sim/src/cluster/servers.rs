@@ -487,7 +487,7 @@ pub(super) fn server_config(plan: &Plan, number: u32) -> MetaServerConfig {
     group.lease = Duration::from_millis(if knobs.lease_reads { knobs.lease_ms } else { 0 });
     group.message_bytes_max = knobs.message_bytes_max;
     group.inflight_messages_max = knobs.inflight_messages_max as usize;
-    limits::shrink_server(&mut config);
+    limits::shrink_server(&mut config, data.slice_bytes_max);
     config
 }
 
