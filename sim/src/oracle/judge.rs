@@ -338,7 +338,7 @@ pub(super) fn oracles(settings: &RunSettings, failovers: &failover::FailoverTime
     // The most specific oracle comes first, because one bug often trips several. A malformed tree also
     // differs from the committed log, and a lost change also breaks linearizability.
     let mut oracles: Vec<Box<dyn Oracle>> =
-        vec![Box::new(bounded::Bounded), Box::new(spin::Spin::new(settings.poll_burst_max))];
+        vec![Box::new(bounded::Bounded), Box::new(spin::Spin::new(settings.poll_burst_max, settings.groups))];
     if settings.fault_level != FaultLevel::Undetectable {
         oracles.push(Box::new(leaders::Leaders::default()));
         oracles.push(Box::new(promises::Promises::default()));

@@ -10,7 +10,7 @@ use crate::plan::NodeName;
 use mooseng_core::time::Instant;
 use std::collections::BTreeMap;
 
-/// The sustained poll rate allowed per node, in simulated time.
+/// The sustained poll rate allowed per node, in simulated time. A metadata server gets it for each group.
 pub const POLLS_PER_SECOND: u64 = 2_000;
 /// The polls allowed in a burst, such as at startup, to catch up, or to fetch a snapshot.
 pub const POLLS_BURST: u64 = 10_000;
@@ -32,12 +32,13 @@ struct Bucket {
 
 pub struct Spin {
     level_max: u64,
+    groups: u32,
     buckets: BTreeMap<NodeName, Bucket>,
 }
 
 impl Spin {
-    pub fn new(level_max: u64) -> Self {
-        Self { level_max, buckets: BTreeMap::new() }
+    pub fn new(level_max: u64, groups: u32) -> Self {
+        Self { level_max, groups, buckets: BTreeMap::new() }
     }
 }
 
@@ -48,8 +49,10 @@ impl Oracle for Spin {
 
     fn observe(&mut self, seen: &Observation<'_>) -> Result<(), Violation> {
         let Fact::Polled { node, polls } = seen.fact else { return Ok(()) };
+        let replicas = if matches!(node, NodeName::Server(_)) { self.groups } else { 1 };
+        let rate = POLLS_PER_SECOND * u64::from(replicas);
         let bucket = self.buckets.entry(node).or_default();
-        let drained = seen.at.since(bucket.at).as_millis() as u64 * POLLS_PER_SECOND / 1_000;
+        let drained = seen.at.since(bucket.at).as_millis() as u64 * rate / 1_000;
         let taken = polls.saturating_sub(bucket.polls);
         let level = (bucket.level + taken).saturating_sub(drained);
         *bucket = Bucket { at: seen.at, polls, level };
@@ -58,7 +61,7 @@ impl Oracle for Spin {
         }
         let what = format!(
             "{node} is spinning: {taken} polls since the last check, {level} above the rate of \
-             {POLLS_PER_SECOND} per second (limit {})",
+             {rate} per second (limit {})",
             self.level_max
         );
         Err(self.violation(seen.at, what))
@@ -76,7 +79,7 @@ mod tests {
     /// Reports `polls_each` polls every 100 ms for a minute. Returns the first violation and its time.
     fn found(polls_each: u64, operations: u64) -> Option<(Duration, Violation)> {
         let mut script = Script::new();
-        let mut oracle = Spin::new(burst_max(operations));
+        let mut oracle = Spin::new(burst_max(operations), 1);
         (1..=600).find_map(|step| {
             script.wait(Duration::from_millis(100));
             let fact = Fact::Polled { node: NODE, polls: step * polls_each };
@@ -93,7 +96,7 @@ mod tests {
     #[test]
     fn a_burst_within_the_allowance_passes() {
         let mut script = Script::new();
-        let mut oracle = Spin::new(burst_max(100));
+        let mut oracle = Spin::new(burst_max(100), 1);
         for (millis, polls) in [(1, burst_max(100)), (1_000, burst_max(100) + 1_000)] {
             script.wait(Duration::from_millis(millis));
             assert_eq!(feed(&mut oracle, &script, Fact::Polled { node: NODE, polls }), Ok(()));
