@@ -83,9 +83,9 @@ pub(super) fn check(history: &History, log: &CommitLog, limits: ModelLimits) -> 
             let is_own = |one: &Placed<'_>| one.operation.group == group && !one.operation.is_cached();
             check_real_time_order(&placed.iter().copied().filter(is_own).collect::<Vec<_>>())?;
         }
-        place_early(&mut placed, |operation| operation.change().is_none());
+        place_early(&mut placed, owners, |operation| operation.change().is_none());
     } else if placed.iter().any(|one| one.operation.is_cached()) {
-        place_early(&mut placed, Operation::is_cached);
+        place_early(&mut placed, owners, Operation::is_cached);
     }
     check_real_time_order(&placed)?;
     replay(&placed, log, limits, owners)
@@ -122,17 +122,23 @@ fn execution_order<'a>(history: &'a History, log: &CommitLog) -> Result<Vec<Plac
     Ok(placed)
 }
 
-/// Moves each reply that `is_movable` after all operations that completed before its call.
-fn place_early(placed: &mut [Placed<'_>], is_movable: impl Fn(&Operation) -> bool) {
+/// Moves each reply that `is_movable` after all operations that completed before its call. With several groups, that
+/// includes the instant of the call: a lookup tells the model the ID that the next query asks another group for.
+fn place_early(placed: &mut [Placed<'_>], owners: Owners, is_movable: impl Fn(&Operation) -> bool) {
     let mut by_call: Vec<usize> = (0..placed.len()).collect();
     by_call.sort_by_key(|one| placed[*one].operation.called);
-    let answered = |one: &usize| Some((placed[*one].operation.answered()?.0, *one));
-    let mut by_reply: Vec<(Instant, usize)> = (0..placed.len()).filter_map(|one| answered(&one)).collect();
+    let answered =
+        |one: usize| Some((placed[one].operation.answered()?.0, placed[one].operation.called, one));
+    let mut by_reply: Vec<(Instant, Instant, usize)> = (0..placed.len()).filter_map(answered).collect();
     by_reply.sort_unstable();
     let mut completed = by_reply.into_iter().peekable();
     let mut furthest = 0;
     for one in by_call {
-        while let Some((_, earlier)) = completed.next_if(|(at, _)| *at < placed[one].operation.called) {
+        let called = placed[one].operation.called;
+        let precedes = |at: Instant, began: Instant| {
+            at < called || (!owners.is_single() && at == called && began < called)
+        };
+        while let Some((_, _, earlier)) = completed.next_if(|(at, began, _)| precedes(*at, *began)) {
             furthest = furthest.max(placed[earlier].position.index);
         }
         placed[one].earliest = furthest;
