@@ -24,7 +24,7 @@ pub use speed::RepairSpeed;
 
 use crate::registry::{Registry, ServerLiveness};
 use crate::state::State;
-use mooseng_core::id::{PartId, ServerId, SliceId};
+use mooseng_core::id::{GroupId, PartId, ServerId, SliceId};
 use mooseng_core::namespace::SliceInfo;
 use mooseng_core::placement::{Candidate, host_of};
 use mooseng_core::time::Instant;
@@ -214,11 +214,12 @@ struct View<'a> {
 }
 
 impl View<'_> {
-    /// A server that is not registered any more is lost.
+    /// A server that is not registered any more is lost. A group other than the root may not have copied it yet.
     fn liveness(&self, server: ServerId) -> ServerLiveness {
         match self.state.chunk_server(server) {
             Some(_) => self.registry.liveness(server, self.now),
-            None => ServerLiveness::Lost,
+            None if self.state.group() == GroupId::ROOT => ServerLiveness::Lost,
+            None => self.registry.liveness(server, self.now).max(ServerLiveness::Silent),
         }
     }
 

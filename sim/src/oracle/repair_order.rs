@@ -9,7 +9,7 @@ use super::{Fact, Observation, Oracle, Promise, Violation};
 use crate::plan::NodeName;
 use mooseng_core::event::Event;
 use mooseng_core::extent::SliceInfo;
-use mooseng_core::id::{PartId, ServerId, SliceId};
+use mooseng_core::id::{GroupId, PartId, ServerId, SliceId};
 use mooseng_core::probe;
 use mooseng_meta::registry::ServerLiveness;
 use mooseng_meta::repair::{Reason, RepairRound};
@@ -56,12 +56,19 @@ impl PlannedRound {
         let slices: Vec<SliceInfo> = state.slices_from(None).collect();
         let damaged =
             slices.iter().flat_map(parts).filter(|(part, server)| registry.is_damaged(*part, *server));
+        let uncopied = slices.iter().flat_map(parts).map(|(_, server)| server).filter(|server| {
+            state.group() != GroupId::ROOT
+                && state.chunk_server(*server).is_none()
+                && registry.liveness(*server, now) != ServerLiveness::Lost
+        });
+        let uncopied: Vec<_> = uncopied.map(|server| (server, (ServerLiveness::Silent, 0))).collect();
         let retired = state.server_modes().filter(|(_, mode)| mode.is_retired);
         let retired = retired.map(|(server, _)| (server, (ServerLiveness::Lost, 0)));
         Self {
             servers: state
                 .chunk_servers()
                 .map(|(server, _)| (server, status(server)))
+                .chain(uncopied)
                 .chain(retired)
                 .collect(),
             modes: state.server_modes().collect(),
