@@ -403,6 +403,10 @@ impl<'a> ClusterRun<'a> {
         // The count of replies at the last check, if a client was still at work then.
         let mut replies_before = None;
         let clients_latest = progress_at + CLIENTS_MAX;
+        // With one entry per round trip, a follower falls behind a long workload and needs time in proportion.
+        let is_throttled =
+            self.plan.knobs.message_bytes_max == 1 && self.plan.knobs.inflight_messages_max == 1;
+        let mut lag_before = 0;
         loop {
             let is_resolved = self.are_transactions_over();
             let replicas = self.servers.inspect(&mut self.sim);
@@ -420,7 +424,11 @@ impl<'a> ClusterRun<'a> {
                 (orphans_before, progress_at) = (orphans, now);
             }
             let replies = self.record.acknowledged();
-            if replies_before.is_some_and(|before| before < replies) && now < clients_latest {
+            let lag: u64 =
+                replicas.iter().map(|replica| last(replica.group).saturating_sub(replica.applied)).sum();
+            let catches_up = is_throttled && lag > 0 && lag < lag_before;
+            lag_before = lag;
+            if (catches_up || replies_before.is_some_and(|before| before < replies)) && now < clients_latest {
                 progress_at = now;
             }
             replies_before = (!self.are_clients_idle()).then_some(replies);
