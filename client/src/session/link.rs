@@ -32,7 +32,7 @@ pub(super) struct GroupLink {
     pub(super) attach_wanted: Option<AttachReason>,
     /// A task is reporting opens and closes to the leader.
     pub(super) syncing_holds: bool,
-    /// The compaction job whose end the group has not been told, or 0.
+    /// The finished compaction job that the worker has not reported to this group yet, or 0.
     pub(super) finished_job: u64,
 }
 

@@ -13,7 +13,7 @@ pub(super) struct LeaderTables {
     registry: Mutex<Registry>,
     progress: Mutex<MaintenanceProgress>,
     pub(super) planner: Arc<Mutex<Planner>>,
-    /// Some sessions that the group has or had. The root group needs none.
+    /// A cache of the sessions that this group has registered. The root group does not use it.
     registered: Mutex<BTreeSet<SessionId>>,
 }
 

@@ -10,7 +10,7 @@ use mooseng_core::namespace::{Allowance, Limit, Quota, QuotaLimits, Refusal};
 use mooseng_core::time::WallTime;
 use mooseng_core::{plant, probe};
 
-/// The size up to which a file may grow that lost its last name below a quota on bytes. No total counts such a file.
+/// Max size of an orphan whose last name was below a quota on bytes. No total counts an orphan.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct OrphanLimit(u64);
 

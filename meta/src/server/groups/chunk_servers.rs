@@ -51,7 +51,7 @@ impl<E: Env> MetaServer<E> {
         self.ask_any(servers, call, |_| true).await
     }
 
-    /// Without a reply from the root group, these leaders know as little as new ones: no server is alive or lost.
+    /// Updates these groups from the root group. Without its reply, their leaders count no server as alive or lost.
     pub(super) async fn copy_chunk_servers(&self, groups: Vec<LedGroup>) {
         if groups.is_empty() {
             return;
