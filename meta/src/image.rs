@@ -10,6 +10,8 @@
 //!            255 | hash u128                     once, last
 //! ```
 //!
+//! At level 5, the revision of the preview's formats (u32) precedes the first record.
+//!
 //! Records never span chunks. Code that stores or sends chunks can treat them as opaque.
 
 mod restore;
@@ -24,7 +26,7 @@ use crate::group::machine::ReplicatedState;
 use crate::state::{Sink, State, StateRecord, Table, TableVisitor};
 use bytes::Bytes;
 use mooseng_core::checksum::crc32c_of;
-use mooseng_core::level::Level;
+use mooseng_core::level::{Level, PREVIEW_REVISION};
 use mooseng_core::namespace::{XATTR_NAME_BYTES_MAX, XATTR_VALUE_BYTES_MAX};
 use mooseng_core::plant;
 use std::borrow::Borrow;
@@ -120,6 +122,9 @@ impl ImageChunks {
     /// Writes as many of the remaining records as fit into the chunk.
     fn fill(&mut self, out: &mut Vec<u8>) {
         if self.ordinal == 0 {
+            if self.state.level() == Level::GROUPS {
+                out.u32(PREVIEW_REVISION);
+            }
             out.u8(PREAMBLE);
             self.state.config.put(out);
             self.state.scalars.put(out);

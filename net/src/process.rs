@@ -142,12 +142,12 @@ impl Restart {
 
 impl From<LevelRange> for Levels {
     fn from(range: LevelRange) -> Self {
-        Self { oldest: range.oldest.get().into(), newest: range.newest.get().into() }
+        Self { oldest: range.oldest.get().into(), newest: range.newest.get().into(), preview: range.preview }
     }
 }
 
 impl Levels {
     pub fn contains(self, level: Level) -> bool {
-        (self.oldest..=self.newest).contains(&level.get().into())
+        (self.oldest..=self.newest).contains(&level.get().into()) || (self.preview && level == Level::GROUPS)
     }
 }

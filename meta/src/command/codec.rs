@@ -5,7 +5,7 @@ use super::{Command, CommandKind, ModeChange, RebalanceChange};
 use crate::state::{Field, Setting};
 use bytes::Bytes;
 use mooseng_core::id::{InodeId, ServerId, SessionId};
-use mooseng_core::level::Level;
+use mooseng_core::level::{Level, PREVIEW_REVISION, check_preview_revision};
 use mooseng_core::namespace::{NewSlice, Op};
 use mooseng_core::time::{Stamp, WallTime};
 use mooseng_net::convert::{
@@ -18,6 +18,7 @@ use prost::Message;
 /// the `first` field of `DeleteCut`, 5 [`Op::CopyRange`], 6 [`Op::SetAccessTimes`], and 7 inline slices.
 /// Each further level has one format.
 pub const FORMAT: u32 = newest_format(Level::DECODED);
+const FORMAT_PREVIEW: u32 = newest_format(Level::GROUPS);
 
 const fn newest_format(level: Level) -> u32 {
     6 + level.get() as u32
@@ -30,6 +31,9 @@ pub enum DecodeError {
     /// upgraded.
     #[error("command from a newer version ({0}): upgrade this server")]
     Newer(String),
+    /// Written in another revision of the preview's formats.
+    #[error("command {0}")]
+    Revision(String),
     #[error("malformed command: {0}")]
     Malformed(#[from] Malformed),
 }
@@ -37,8 +41,10 @@ pub enum DecodeError {
 impl Command {
     pub fn encode(&self) -> Bytes {
         assert!(self.region < 64, "the region must fit in six bits of an inode id");
+        let format = self.format();
         let record = proto::CommandRecord {
-            format: self.format(),
+            format,
+            preview_revision: if format == FORMAT_PREVIEW { PREVIEW_REVISION } else { 0 },
             time: self.time.0,
             stamp: self.stamp.0,
             region: u32::from(self.region),
@@ -85,6 +91,9 @@ impl Command {
                 "format {}, this build supports {FORMAT}",
                 record.format
             )));
+        }
+        if record.format == FORMAT_PREVIEW {
+            check_preview_revision(record.preview_revision).map_err(DecodeError::Revision)?;
         }
         count("command.format", u64::from(record.format))?;
         let region = u8::try_from(record.region).ok().filter(|region| *region < 64);

@@ -202,6 +202,16 @@ fn a_command_from_a_newer_build_asks_for_an_upgrade() {
     assert_eq!(error, "command from a newer version (unknown operation): upgrade this server");
 }
 
+#[test]
+fn a_command_of_another_revision_of_the_preview_is_refused() {
+    let raise = command(CommandKind::RaiseLevel { level: Level::GROUPS });
+    assert_eq!(Command::decode(raise.encode()).as_ref(), Ok(&raise));
+    let record = proto::CommandRecord::decode(raise.encode()).unwrap();
+    let other = proto::CommandRecord { preview_revision: 900, ..record }.encode_to_vec();
+    let error = Command::decode(other.into()).unwrap_err().to_string();
+    assert!(error.starts_with("command written in revision 900 of the preview"), "{error}");
+}
+
 /// An older build stops at a command that it would apply differently, and only there.
 #[test]
 fn commands_use_the_oldest_possible_format() {
@@ -244,7 +254,7 @@ fn malformed_input_never_panics() {
             // If damaged bytes decode, the result is still a valid command.
             Ok(command) => valid += u32::from(Command::decode(command.encode()) == Ok(command)),
             Err(DecodeError::Malformed(_)) => damaged += 1,
-            Err(DecodeError::Newer(_)) => {}
+            Err(DecodeError::Newer(_) | DecodeError::Revision(_)) => {}
         }
     }
     assert!(valid > 500 && damaged > 500, "{valid} valid, {damaged} damaged");

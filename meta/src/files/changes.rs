@@ -191,7 +191,7 @@ impl<E: Env> FileStateMachine<E> {
         data: Bytes,
     ) -> Result<AppliedEntry<(Reply, Duration)>, String> {
         let (levels, level) = (self.group.config().levels, Command::level_of(&data));
-        if level > levels.newest {
+        if level > levels.newest && !levels.contains(level) {
             plant!("old-build-applies-newer-entries", levels.check("the log", level)?, ());
         }
         let command = Command::decode(data).map_err(|error| error.to_string())?;

@@ -9,7 +9,7 @@ use crate::state::{
     CachingSession, Pending, Reader, Scalars, SessionRecord, State, StateConfig, StateRecord,
 };
 use bytes::Bytes;
-use mooseng_core::level::Level;
+use mooseng_core::level::{Level, check_preview_revision};
 use mooseng_core::plant;
 
 /// Why an image is refused.
@@ -86,9 +86,12 @@ impl Restorer {
         if *raw_header != header(raw_header[7], self.chunks, records) {
             return Err("damaged, or out of order".into());
         }
-        let mut reader = Reader::new(records);
+        let (mut reader, level) = (Reader::new(records), level_of(raw_header[7]));
+        if self.chunks == 0 && level == Level::GROUPS {
+            check_preview_revision(reader.u32("no revision")?)?;
+        }
         while !reader.is_empty() {
-            self.record(&mut reader, level_of(raw_header[7])).map_err(|field| format!("invalid {field}"))?;
+            self.record(&mut reader, level).map_err(|field| format!("invalid {field}"))?;
         }
         if let Some(state) = &mut self.state {
             state.uses_flags |= plant!(

@@ -396,6 +396,17 @@ fn an_image_has_the_format_of_its_level() {
 }
 
 #[test]
+fn an_image_of_another_revision_of_the_preview_is_refused() {
+    let state = State::new(StateConfig { level: Level::GROUPS, ..StateConfig::default() });
+    let chunk = image(&state).next().expect("a first chunk");
+    assert_eq!(restore([chunk.clone()]).unwrap().hash(), state.hash());
+    let records = [&900u32.to_le_bytes(), &chunk[HEADER_BYTES + 4..]].concat();
+    let other = [&header(chunk[PREFIX_BYTES - 1], 0, &records)[..], &records].concat();
+    let error = restore([other.into()]).err().expect("a refusal").to_string();
+    assert!(error.contains("written in revision 900 of the preview"), "{error}");
+}
+
+#[test]
 fn missing_inline_data_changes_the_hash() {
     let state = populated(9);
     let same = |bug| {

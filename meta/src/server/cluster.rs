@@ -121,7 +121,8 @@ impl<E: Env> Cluster<E> for ClusterService<E> {
         let handle = self.server.replicas.serving(GroupId(request.group))?;
         let level = handle.copy().await?.1.level();
         // Levels only rise, so a replica that lags can rule out only a build that is too old.
-        if request.levels.is_some_and(|levels| levels.newest < level.get().into()) {
+        if request.levels.is_some_and(|levels| levels.newest < level.get().into() && !levels.contains(level))
+        {
             return Ok(JoinReplicaReply { unsupported_level: level.get().into(), ..Default::default() });
         }
         let server = ServerId(request.server);

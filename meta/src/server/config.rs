@@ -247,6 +247,7 @@ mod tests {
         config.groups.push(GroupId(2));
         assert!(config.check().is_err_and(|line| line.starts_with("key_epoch")));
         config.key_epoch = None;
+        config.process.levels.preview = false;
         assert!(config.check().is_err_and(|line| line.contains("has format level 5")));
         config.groups.clear();
         assert!(config.check().is_err_and(|line| line.starts_with("groups:")));

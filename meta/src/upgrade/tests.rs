@@ -8,8 +8,8 @@ use mooseng_core::level::Level;
 use mooseng_net::proto::level::Levels;
 use mooseng_net::proto::upgrade::{ProcessReport, ServerKind, SurveyedServer};
 
-const OLD: Option<Levels> = Some(Levels { oldest: 1, newest: 1 });
-const NEW: Option<Levels> = Some(Levels { oldest: 1, newest: 2 });
+const OLD: Option<Levels> = Some(Levels { oldest: 1, newest: 1, preview: false });
+const NEW: Option<Levels> = Some(Levels { oldest: 1, newest: 2, preview: false });
 
 /// Voters 1 to 3, learner 4, and chunk servers 101 to 104 on the same hosts, in racks a, b, a and c. Server 1 leads.
 fn survey(next_levels: Option<Levels>) -> Survey {

@@ -121,6 +121,7 @@ fn log_record_encoding_is_stable() {
         region: 0,
         kind: Some(log::command_record::Kind::Mutate(mutate)),
         deleted_max: 0,
+        preview_revision: 0,
     };
     assert_eq!(
         hex(&record),

@@ -380,7 +380,7 @@ fn newest_level(groups: u32) -> Level {
 
 /// The process of a server that no upgrade changes.
 pub(super) fn first_process(groups: u32) -> ProcessConfig {
-    let levels = LevelRange { newest: newest_level(groups), ..LevelRange::default() };
+    let levels = LevelRange { preview: groups > 1, ..LevelRange::default() };
     ProcessConfig { levels, ..ProcessConfig::default() }
 }
 

@@ -46,7 +46,7 @@ struct Host {
 }
 
 fn build(newest: Level) -> LevelRange {
-    LevelRange { newest, ..LevelRange::default() }
+    LevelRange { newest, preview: false, ..LevelRange::default() }
 }
 
 impl Upgrades {
