@@ -15,9 +15,9 @@ use mooseng_core::plant;
 use mooseng_net::convert;
 use mooseng_net::proto::cluster::{
     ChunkHeartbeatReply, ChunkHeartbeatRequest, ChunkServersReply, ChunkServersRequest, Cluster,
-    DiskSpaceLevel, GroupStatus, JoinReplicaReply, JoinReplicaRequest, NextJobReply, NextJobRequest,
-    RegisterChunkServerReply, RegisterChunkServerRequest, RemoveReplicaReply, RemoveReplicaRequest,
-    StatusReply, StatusRequest, TransferLeaderReply, TransferLeaderRequest,
+    ClusterGroup, DiskSpaceLevel, GroupStatus, JoinReplicaReply, JoinReplicaRequest, NextJobReply,
+    NextJobRequest, RegisterChunkServerReply, RegisterChunkServerRequest, RemoveReplicaReply,
+    RemoveReplicaRequest, StatusReply, StatusRequest, TransferLeaderReply, TransferLeaderRequest,
 };
 use mooseng_net::proto::raft::ReplicaState;
 use mooseng_net::rpc::{BodyOf, Call, Code, Status};
@@ -39,10 +39,26 @@ impl<E: Env> ClusterService<E> {
                 GroupStatus { replica: replica.0, ..state(ReplicaState::Damaged) }
             }
             Some(HostedReplica::Serving(handle)) => match handle.view().await {
-                Ok(view) => group_status(group, &view),
+                Ok(view) => GroupStatus { inodes: self.inodes(&handle).await, ..group_status(group, &view) },
                 Err(_) => state(ReplicaState::Unspecified),
             },
         }
+    }
+
+    async fn inodes(&self, handle: &FileServiceHandle) -> Option<u64> {
+        if self.server.has_one_group() {
+            return None;
+        }
+        Some(handle.copy().await.ok()?.1.inodes_count() as u64)
+    }
+
+    fn cluster_groups(&self) -> Vec<ClusterGroup> {
+        let map = self.server.slot_map_since(0).unwrap_or_default();
+        let slots = |group| map.owners.iter().filter(|owner| **owner == group).count() as u32;
+        let groups = map.groups.into_iter();
+        groups
+            .map(|of| ClusterGroup { group: of.group, slots: slots(of.group), servers: of.servers })
+            .collect()
     }
 }
 
@@ -68,6 +84,7 @@ fn group_status(group: GroupId, view: &GroupView) -> GroupStatus {
         sessions: view.loads.iter().find(|load| load.what == SESSIONS).map_or(0, |load| load.value),
         state_hash: view.state_hash.to_le_bytes().to_vec().into(),
         disputed: view.is_disputed,
+        inodes: None,
         space_level: match view.space_level {
             SpaceLevel::Enough => DiskSpaceLevel::Enough,
             SpaceLevel::NearlyFull => DiskSpaceLevel::NearlyFull,
@@ -104,7 +121,8 @@ impl<E: Env> Cluster<E> for ClusterService<E> {
         let build = self.server.config.rpc.build.to_owned();
         let (disk_bytes, disk_bytes_free) = self.server.disk.total_and_free().unwrap_or_default();
         let (cluster, server) = (identity.cluster.0, identity.server.0);
-        Ok(StatusReply { cluster, server, build, groups, disk_bytes, disk_bytes_free })
+        let cluster_groups = self.cluster_groups();
+        Ok(StatusReply { cluster, server, build, groups, disk_bytes, disk_bytes_free, cluster_groups })
     }
 
     async fn join_replica(
