@@ -9,6 +9,11 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations: {summary: "No metadata leader answers. Run `mooseng status`."}
+      - alert: MooseNGGroupWithoutLeader
+        expr: max by (group) (mooseng_group_is_leader) == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations: {summary: "Metadata group {{ $labels.group }} has no leader. Run `mooseng group ls`."}
       - alert: MooseNGDataUnreadable
         expr: mooseng_cluster_slices_unavailable + mooseng_cluster_slices_lost > 0
         labels: {severity: critical}

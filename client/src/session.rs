@@ -39,6 +39,7 @@ use mooseng_net::proto::metadata::{self as wire, MetadataClient};
 use mooseng_net::rpc::backoff::RetryConfig;
 use mooseng_net::rpc::route::{MemberList, Route};
 use mooseng_net::rpc::{CallError, Channel, ChannelConfig};
+use mooseng_net::slot_map::SlotMap;
 use rand_chacha::ChaCha8Rng;
 use retry::RetryState;
 use std::collections::{BTreeMap, VecDeque};
@@ -274,6 +275,11 @@ impl<E: Env> Session<E> {
 
     pub(crate) fn slots(&self) -> &KnownSlots {
         &self.shared.slots
+    }
+
+    /// Which group owns each slot, as far as this session knows.
+    pub fn slot_map(&self) -> Arc<SlotMap> {
+        self.shared.slots.map()
     }
 
     pub fn id(&self) -> SessionId {

@@ -17,6 +17,7 @@ mod du;
 mod failure;
 mod file;
 mod fsck;
+mod group;
 mod host;
 mod leader;
 mod manual;
@@ -36,6 +37,7 @@ mod restart;
 mod restore;
 mod session;
 mod set;
+mod slot;
 mod status;
 mod up;
 mod upgrade;
@@ -64,6 +66,8 @@ const SUBCOMMANDS: &[Subcommand] = &[
     (status::command, status::run),
     (node::command, node::run),
     (rebalance::command, rebalance::run),
+    (group::command, group::run),
+    (slot::command, slot::run),
     (set::command, set::run),
     (ns::command, ns::run),
     (file::command, file::run),

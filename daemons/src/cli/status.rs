@@ -1,6 +1,7 @@
 //! `mooseng status`: asks all servers ([`survey`]), judges their replies ([`verdict`]), and prints the result. The
 //! exit code is the health, as monitoring plugins report it.
 
+mod groups;
 mod json;
 mod survey;
 #[cfg(test)]
@@ -8,6 +9,8 @@ mod tests;
 mod text;
 mod verdict;
 
+pub(super) use groups::{GroupSummary, summaries};
+pub(super) use survey::Survey;
 pub(super) use verdict::{DrainState, drain_state, space_warning};
 
 use super::client::{self, ClientSettings, run_client};
@@ -19,7 +22,6 @@ use clap::{Arg, ArgAction, ArgMatches, Command};
 use mooseng_core::env::{Clock, Env, sleep};
 use std::io::IsTerminal;
 use std::time::Duration;
-use survey::Survey;
 use verdict::{Level, Verdict};
 
 pub(super) const NAME: &str = "status";

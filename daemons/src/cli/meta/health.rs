@@ -99,8 +99,10 @@ fn ready(reply: &StatusReply) -> Result<(), String> {
 
 type Getter = fn(&GroupStatus) -> u64;
 
-const GAUGES: [(&str, Getter); 8] = [
+const GAUGES: [(&str, Getter); 10] = [
     ("term", |group| group.term),
+    ("has_leader", |group| u64::from(group.leader != 0)),
+    ("voters", |group| group.voters.len() as u64),
     ("is_leader", |group| u64::from(group.leader != 0 && group.leader == group.replica)),
     ("log_last_index", |group| group.last_index),
     ("log_commit_index", |group| group.commit),
@@ -115,12 +117,24 @@ fn metrics(reply: Option<&StatusReply>) -> String {
     metrics.gauge("mooseng_meta_up", [u64::from(reply.is_some())]);
     metrics.gauge("mooseng_meta_disk_bytes", reply.map(|reply| reply.disk_bytes));
     metrics.gauge("mooseng_meta_disk_free_bytes", reply.map(|reply| reply.disk_bytes_free));
+    let groups = || reply.iter().flat_map(|reply| &reply.groups);
     for (name, get) in GAUGES {
-        let groups = reply.iter().flat_map(|reply| &reply.groups);
-        let values = groups.map(|group| (format!("{{group=\"{}\"}}", group.group), get(group)));
+        let values = groups().map(|group| (group_label(group.group), get(group)));
         metrics.add(&format!("mooseng_group_{name}"), "gauge", values);
     }
+    let inodes = groups().filter_map(|group| Some((group_label(group.group), group.inodes?)));
+    metrics.add("mooseng_group_inodes", "gauge", inodes);
+    let groups = reply.iter().flat_map(|reply| &reply.cluster_groups);
+    metrics.add(
+        "mooseng_group_slots",
+        "gauge",
+        groups.map(|group| (group_label(group.group), group.slots.into())),
+    );
     metrics.into_text()
+}
+
+fn group_label(group: u64) -> String {
+    format!("{{group=\"{group}\"}}")
 }
 
 type CountGetter = fn(&SliceHealthCounts) -> u64;
@@ -235,6 +249,7 @@ mod tests {
         let text = metrics(Some(&reply(3)));
         for line in [
             "mooseng_meta_up 1",
+            "mooseng_group_has_leader{group=\"1\"} 1",
             "mooseng_group_is_leader{group=\"1\"} 1",
             "mooseng_group_log_applied_index{group=\"1\"} 40",
         ] {

@@ -1,5 +1,6 @@
 //! Formats the status as JSON, with raw numbers.
 
+use super::groups::{GroupSummary, summaries};
 use super::survey::{MetaReplies, Survey};
 use super::verdict::Verdict;
 use crate::calendar::utc;
@@ -21,6 +22,7 @@ pub(super) fn report(survey: &Survey, verdict: &Verdict) -> Value {
         "health": verdict.level().word(),
         "reasons": reasons.collect::<Vec<_>>(),
         "servers": survey.servers.iter().map(meta_server).collect::<Vec<_>>(),
+        "groups": summaries(survey).iter().map(GroupSummary::to_json).collect::<Vec<_>>(),
         "chunk_servers": chunks.map(|chunk| chunk_server(survey, chunk)).collect::<Vec<_>>(),
         "slices": survey.report().and_then(slices),
         "backup": survey.report().and_then(backup),

@@ -32,7 +32,7 @@ pub(super) struct MetaReplies {
 }
 
 #[derive(Default)]
-pub(super) struct Survey {
+pub(in crate::cli) struct Survey {
     /// The configured addresses come first.
     pub(super) servers: Vec<MetaReplies>,
     /// The replies of the chunk servers that the leader counts as alive, by server ID.
@@ -91,7 +91,7 @@ impl MetaReplies {
 }
 
 impl Survey {
-    pub(super) async fn take(env: &RealEnv, settings: &ClientSettings) -> Self {
+    pub(in crate::cli) async fn take(env: &RealEnv, settings: &ClientSettings) -> Self {
         let deadline = || env.clock().now() + settings.timeout;
         let (mut survey, mut addresses) = (Self::default(), settings.servers.clone());
         let mut arrivals = Vec::new();

@@ -9,7 +9,9 @@ use mooseng_net::proto::admin::{
     SliceHealthCounts,
 };
 use mooseng_net::proto::chunk::ChunkStatusReply;
-use mooseng_net::proto::cluster::{ChunkServerLiveness, DiskSpaceLevel, GroupStatus, StatusReply};
+use mooseng_net::proto::cluster::{
+    ChunkServerLiveness, ClusterGroup, DiskSpaceLevel, GroupStatus, StatusReply,
+};
 use mooseng_net::proto::hosts::{AwaitedMember, HostDisk, HostStage, HostStatus, RotationStatusReply};
 use mooseng_net::proto::raft::ReplicaState;
 use mooseng_net::rpc::{CallError, Status};
@@ -20,8 +22,16 @@ fn address(server: u64) -> String {
 
 fn meta_server(server: u64) -> MetaReplies {
     let (state, voters) = (ReplicaState::Serving as i32, vec![1, 2, 3]);
-    let group =
-        GroupStatus { replica: server, state, leader: 1, term: 4, applied: 77, voters, ..Default::default() };
+    let group = GroupStatus {
+        group: 1,
+        replica: server,
+        state,
+        leader: 1,
+        term: 4,
+        applied: 77,
+        voters,
+        ..Default::default()
+    };
     let status =
         StatusReply { cluster: 7, server, build: "0.1.0".into(), groups: vec![group], ..Default::default() };
     let member =
@@ -425,4 +435,32 @@ fn the_advice_names_the_unit_of_a_known_disk() {
     assert_eq!(Verdict::of(&survey).level(), Level::Healthy);
     set_liveness(&mut survey, ChunkServerLiveness::Silent);
     assert!(printed(&survey).contains("mooseng-chunk@b"));
+}
+
+/// Adds the groups 2 and 3 to a healthy cluster, and applies a fault to each server's replica of group 3.
+fn add_groups(survey: &mut Survey, fault: impl Fn(&mut GroupStatus)) {
+    for index in 0..3 {
+        let reply = status(survey, index);
+        let root = reply.groups[0].clone();
+        reply.groups.extend([2, 3].map(|group| GroupStatus { group, ..root.clone() }));
+        reply.cluster_groups = (1..=3).map(|group| ClusterGroup { group, ..Default::default() }).collect();
+        fault(&mut reply.groups[2]);
+    }
+}
+
+#[test]
+fn each_of_several_groups_is_judged() {
+    let check =
+        |level, phrase, fault: fn(&mut GroupStatus)| check(level, phrase, |survey| add_groups(survey, fault));
+    check(Level::Healthy, "3 of 3 have a leader; several groups are a preview", |_| {});
+    check(Level::Error, "no leader in group 3;", |replica| replica.leader = 0);
+    // Only the deposed leader names itself.
+    check(Level::Error, "no leader in group 3;", |replica| replica.leader = u64::from(replica.replica == 1));
+    check(Level::Error, "no quorum in group 3;", |replica| replica.set_state(ReplicaState::Absent));
+    check(Level::Warning, "a voter is missing in group 3;", |replica| {
+        replica.disputed = replica.replica == 2
+    });
+    check(Level::Warning, "a voter is missing in group 3;", |replica| {
+        replica.leader = u64::from(replica.replica != 2)
+    });
 }

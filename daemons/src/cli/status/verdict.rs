@@ -2,12 +2,14 @@
 //! no server or slice gives a reason against it.
 
 mod drain;
+mod groups;
 mod metadata;
 mod storage;
 
 pub(in crate::cli) use drain::{DrainState, drain_state};
 pub(in crate::cli) use metadata::space_warning;
 
+use super::groups::summaries;
 use super::survey::Survey;
 
 /// The values are the exit codes.
@@ -53,7 +55,7 @@ impl Topic {
 }
 
 pub(super) struct Verdict {
-    pub(super) topics: [Topic; 3],
+    pub(super) topics: Vec<Topic>,
 }
 
 impl Verdict {
@@ -70,6 +72,10 @@ impl Verdict {
         } else {
             of_chunk_servers.facts.push("unknown without a leader".to_owned());
             of_data.facts.push("unknown without a leader".to_owned());
+        }
+        let (mut topics, groups) = (Vec::from(topics), summaries(survey));
+        if groups.len() > 1 {
+            topics.insert(1, groups::judge(&groups));
         }
         topics.iter_mut().for_each(|topic| topic.reasons.sort_by_key(|(level, _)| std::cmp::Reverse(*level)));
         Self { topics }

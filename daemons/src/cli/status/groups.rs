@@ -1,0 +1,116 @@
+//! The state of each metadata group, from what its replicas report. Pure.
+
+use super::survey::Survey;
+use mooseng_core::id::{GroupId, SLOTS};
+use mooseng_net::proto::cluster::{ClusterGroup, GroupStatus};
+use mooseng_net::proto::raft::ReplicaState;
+use serde_json::{Value, json};
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(in crate::cli) enum GroupState {
+    Healthy,
+    /// It has a leader, but a voter does not follow it.
+    Degraded,
+    /// A majority of its voters runs, but has elected no leader.
+    NoLeader,
+    NoQuorum,
+}
+
+impl GroupState {
+    pub(in crate::cli) fn name(self) -> &'static str {
+        match self {
+            Self::Healthy => "healthy",
+            Self::Degraded => "degraded",
+            Self::NoLeader => "no leader",
+            Self::NoQuorum => "no quorum",
+        }
+    }
+}
+
+pub(in crate::cli) struct GroupSummary {
+    pub(in crate::cli) group: u64,
+    pub(in crate::cli) state: GroupState,
+    /// The server that leads.
+    pub(in crate::cli) leader: Option<u64>,
+    /// Unknown if no replica answers.
+    pub(in crate::cli) voters: Option<usize>,
+    pub(in crate::cli) voters_available: usize,
+    pub(in crate::cli) slots: u32,
+    pub(in crate::cli) inodes: Option<u64>,
+    /// The addresses of its replicas.
+    pub(in crate::cli) servers: Vec<String>,
+}
+
+/// All groups, according to the server that knows the most of the root group. Empty if no server answers.
+pub(in crate::cli) fn summaries(survey: &Survey) -> Vec<GroupSummary> {
+    let replies = survey.servers.iter().filter_map(|server| server.status.as_ref().ok());
+    let Some(newest) = replies.max_by_key(|reply| reply.groups.first().map(|root| root.applied)) else {
+        return Vec::new();
+    };
+    if newest.cluster_groups.is_empty() {
+        let servers = survey.members().iter().map(|member| member.address.clone()).collect();
+        return vec![GroupSummary::of(
+            survey,
+            ClusterGroup { group: GroupId::ROOT.0, slots: SLOTS.into(), servers },
+        )];
+    }
+    newest.cluster_groups.iter().map(|group| GroupSummary::of(survey, group.clone())).collect()
+}
+
+/// The replicas of a group that serve, each with its server. A server may have replied at two addresses.
+fn serving(survey: &Survey, group: u64) -> Vec<(u64, &GroupStatus)> {
+    let replies = survey.servers.iter().filter_map(|server| server.status.as_ref().ok());
+    let replicas = replies.flat_map(|reply| reply.groups.iter().map(|replica| (reply.server, replica)));
+    let mut replicas: Vec<_> = replicas
+        .filter(|(_, replica)| replica.group == group && replica.state() == ReplicaState::Serving)
+        .collect();
+    replicas.sort_by_key(|(server, _)| *server);
+    replicas.dedup_by_key(|(server, _)| *server);
+    replicas
+}
+
+impl GroupSummary {
+    fn of(survey: &Survey, ClusterGroup { group, slots, servers }: ClusterGroup) -> Self {
+        let replicas = serving(survey, group);
+        let newest = replicas.iter().map(|(_, replica)| *replica).max_by_key(|replica| replica.applied);
+        let voters = newest.map_or(&[][..], |replica| &replica.voters);
+        let running =
+            || replicas.iter().filter(|(_, other)| voters.contains(&other.replica) && !other.disputed);
+        let followers = |leader: &GroupStatus| {
+            running().filter(|(_, other)| (other.leader, other.term) == (leader.replica, leader.term)).count()
+        };
+        // A deposed leader still names itself.
+        let is_majority = |count: usize| count > voters.len() / 2;
+        let leader = running().find(|(_, own)| own.leader == own.replica && is_majority(followers(own)));
+        let voters_available = leader.map_or(running().count(), |(_, leader)| followers(leader));
+        let state = match leader {
+            Some(_) if voters_available == voters.len() => GroupState::Healthy,
+            Some(_) => GroupState::Degraded,
+            None if is_majority(voters_available) => GroupState::NoLeader,
+            None => GroupState::NoQuorum,
+        };
+        Self {
+            group,
+            state,
+            leader: leader.map(|(server, _)| *server),
+            voters: newest.map(|_| voters.len()),
+            voters_available,
+            slots,
+            inodes: newest.and_then(|replica| replica.inodes),
+            servers,
+        }
+    }
+
+    pub(in crate::cli) fn to_json(&self) -> Value {
+        json!({
+            "group": self.group,
+            "state": self.state.name(),
+            "leader": self.leader,
+            "voters": self.voters,
+            "voters_available": self.voters_available,
+            "slots": self.slots,
+            "inodes": self.inodes,
+            "servers": self.servers,
+        })
+    }
+}

@@ -1,0 +1,31 @@
+//! Judges the groups of a cluster that has several.
+
+use super::Topic;
+use crate::cli::status::groups::{GroupState, GroupSummary};
+
+pub(super) fn judge(groups: &[GroupSummary]) -> Topic {
+    let mut topic = Topic::new("groups");
+    let leading = groups.iter().filter(|group| group.leader.is_some()).count();
+    topic.facts.push(format!("{leading} of {} have a leader; several groups are a preview", groups.len()));
+    let named = |state| {
+        let numbers = groups.iter().filter(|group| group.state == state).map(|group| group.group.to_string());
+        match &numbers.collect::<Vec<_>>()[..] {
+            [] => None,
+            [one] => Some(format!("group {one}")),
+            several => Some(format!("groups {}", several.join(", "))),
+        }
+    };
+    if let Some(groups) = named(GroupState::NoQuorum) {
+        topic.error(format!("no quorum in {groups}; start the servers that `mooseng group ls` lists"));
+    }
+    if let Some(groups) = named(GroupState::NoLeader) {
+        topic.error(format!(
+            "no leader in {groups}; if `mooseng status --watch` shows none soon, read the servers' logs"
+        ));
+    }
+    if let Some(groups) = named(GroupState::Degraded) {
+        topic
+            .warn(format!("a voter is missing in {groups}; check the servers that `mooseng group ls` lists"));
+    }
+    topic
+}
