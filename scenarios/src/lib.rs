@@ -12,6 +12,7 @@ pub mod source;
 pub mod story;
 pub mod sweep;
 pub mod tally;
+pub mod variation;
 
 use mooseng_sim::plan::{FaultBudget, Plan, Weights};
 

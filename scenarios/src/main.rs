@@ -6,7 +6,8 @@ use mooseng_scenarios::filter::TraceFilter;
 use mooseng_scenarios::search::Search;
 use mooseng_scenarios::source::PLANTED;
 use mooseng_scenarios::sweep::{Sweep, run_caught, shrink_counting};
-use mooseng_scenarios::{SCENARIOS, bench, bugs, determinism, draw, errln, exhaustive, outln, output};
+use mooseng_scenarios::variation::Variation;
+use mooseng_scenarios::{SCENARIOS, bench, bugs, determinism, errln, exhaustive, outln, output};
 use mooseng_sim::oracle::Violation;
 use mooseng_sim::plan::Plan;
 use mooseng_sim::run::{Report, RunOptions};
@@ -109,6 +110,8 @@ struct SweepArgs {
     /// The first seed.
     #[arg(long, default_value = "0", value_parser = parse_number)]
     from: u64,
+    #[command(flatten)]
+    variation: Variation,
     /// Plant this bug, or several that are separated by commas.
     #[arg(long)]
     bug: Option<String>,
@@ -172,8 +175,10 @@ struct PlanSource {
     #[arg(long, value_parser = parse_number)]
     seed: Option<u64>,
     /// A plan file, instead of a seed.
-    #[arg(long, conflicts_with = "seed")]
+    #[arg(long, conflicts_with_all = ["seed", "groups"])]
     plan: Option<PathBuf>,
+    #[command(flatten)]
+    variation: Variation,
     /// Plant this bug, or several that are separated by commas.
     #[arg(long)]
     bug: Option<String>,
@@ -284,17 +289,18 @@ fn search(args: SearchArgs) -> Result<bool, String> {
 }
 
 fn sweep(args: &SweepArgs) -> Result<bool, String> {
-    let SweepArgs { ref scenario, seeds, from, until_found, complete, .. } = *args;
+    let SweepArgs { ref scenario, seeds, from, variation, until_found, complete, .. } = *args;
     let bug = args.bug.as_deref();
-    planted(draw(scenario, from), bug)?;
+    let plan = |seed| planted(variation.draw(scenario, seed)?, bug);
+    plan(from)?;
     let sweep = Sweep {
         first: from,
         count: seeds,
         threads: args.threads,
         until_found,
         progress: !args.json,
-        plan: &|seed| planted(draw(scenario, seed), bug).expect("the bug's name was checked"),
-        replay_line: &|seed, failure| replay_line(scenario, seed, bug, failure),
+        plan: &|seed| plan(seed).expect("the options were checked"),
+        replay_line: &|seed, failure| replay_line(args, seed, failure),
     };
     let tally = sweep.run();
     print_as(args.json, &tally);
@@ -309,11 +315,12 @@ fn sweep(args: &SweepArgs) -> Result<bool, String> {
 }
 
 /// The command that reproduces a failure.
-fn replay_line(scenario: &str, seed: u64, bug: Option<&str>, failure: &Violation) -> String {
-    let bug = bug.map(|name| format!(" --bug {name}")).unwrap_or_default();
+fn replay_line(args: &SweepArgs, seed: u64, failure: &Violation) -> String {
+    let SweepArgs { scenario, variation, bug, .. } = args;
+    let bug = bug.as_ref().map(|name| format!(" --bug {name}")).unwrap_or_default();
     let revision = commit().map(|commit| format!("commit {commit}, ")).unwrap_or_default();
     format!(
-        "cargo sim replay {scenario} --seed {seed:#x}{bug}   # {revision}at {}: {} {}",
+        "cargo sim replay {scenario} --seed {seed:#x}{variation}{bug}   # {revision}at {}: {} {}",
         failure.at, failure.promise, failure.oracle
     )
 }
@@ -333,7 +340,7 @@ impl PlanSource {
             return planted(plan, self.bug.as_deref());
         }
         let seed = self.seed.ok_or("specify --seed N or --plan FILE")?;
-        planted(draw(self.scenario.as_deref().unwrap_or("swarm"), seed), self.bug.as_deref())
+        planted(self.variation.draw(self.scenario.as_deref().unwrap_or("swarm"), seed)?, self.bug.as_deref())
     }
 }
 

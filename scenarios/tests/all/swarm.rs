@@ -1,22 +1,26 @@
 //! Thousands of seeds with random topology, limits, timings, faults and workloads.
 
-use mooseng_scenarios::draw;
 use mooseng_scenarios::sweep::Sweep;
 use mooseng_scenarios::tally::{Tally, percentile};
+use mooseng_scenarios::variation::{GroupCount, Variation};
 use mooseng_sim::bugs::{CLUSTER_PROBES, MOUNT_PROBES};
 
 /// Runs the first `count` seeds of a scenario. None may have a finding.
 fn sweep(count: u64, scenario: &str) -> Tally {
+    sweep_varied(count, scenario, Variation::default())
+}
+
+fn sweep_varied(count: u64, scenario: &str, variation: Variation) -> Tally {
     let sweep = Sweep {
         first: 0,
         count,
         threads: std::thread::available_parallelism().map_or(1, usize::from),
         until_found: false,
         progress: false,
-        plan: &|seed| draw(scenario, seed),
+        plan: &|seed| variation.draw(scenario, seed).expect("the scenario takes these options"),
         replay_line: &|seed, failure| {
             let (promise, oracle) = (&failure.promise, &failure.oracle);
-            format!("cargo sim replay {scenario} --seed {seed:#x}   # {promise} {oracle}")
+            format!("cargo sim replay {scenario} --seed {seed:#x}{variation}   # {promise} {oracle}")
         },
     };
     let tally = sweep.run();
@@ -139,6 +143,17 @@ fn small_limits_and_slow_tasks_violate_no_guarantee() {
 fn several_groups_violate_no_guarantee() {
     let probes = ["another server is asked for a session", "a session ends in another group"];
     assert_reached(&sweep(32, "groups"), &probes);
+}
+
+#[test]
+fn other_scenarios_run_with_several_groups() {
+    let variation = |count| Variation { groups: Some(count) };
+    for seed in 0..200 {
+        let plan = variation(GroupCount::Any).draw("swarm", seed).unwrap();
+        assert!(plan.check().is_ok() && (2..=6).contains(&plan.topology.groups), "seed {seed}");
+    }
+    assert!(variation(GroupCount::Any).draw("beyond", 0).is_err());
+    sweep_varied(2, "mounts", variation(GroupCount::Exactly(3)));
 }
 
 #[test]

@@ -27,7 +27,7 @@ pub use fault::{Milestone, OperationTrigger, PlannedFault, When, renamed};
 pub use knobs::{Differences, Knobs, Topology};
 pub use member::NodeName;
 pub use path::{Base, StepPath};
-pub use text::BadPlan;
+pub use text::{BadPlan, GROUPS_MAX};
 pub use upgrade::{UpgradeAction, UpgradeKnobs, UpgradeStep};
 pub use weights::Weights;
 pub use workload::{Action, Step};

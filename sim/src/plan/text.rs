@@ -16,7 +16,7 @@ use std::time::Duration;
 use toml::{Table, Value};
 
 const SERVERS_MAX: u32 = 64;
-const GROUPS_MAX: u32 = 6;
+pub const GROUPS_MAX: u32 = 32;
 const CLIENTS_MAX: usize = 256;
 const EVENTS_MAX: usize = 100_000;
 const END_MAX: Duration = Duration::from_secs(24 * 3600);

@@ -2,13 +2,29 @@
 
 use super::{faults, first_due_after};
 use crate::machine::Fault;
-use crate::plan::{Action, Plan, PlannedFault, Step, StepPath, Weights, When};
+use crate::plan::{Action, NodeName, Plan, PlannedFault, Step, StepPath, Weights, When};
 use mooseng_core::namespace::{Op, Query, RenameMode};
 use mooseng_core::random::{self, Rng};
 use std::time::Duration;
 
 /// The directories that clients move into one another, or create files in.
 const MOVED: [&str; 3] = ["m1", "m2", "m3"];
+
+/// The steps that several groups cannot execute yet.
+fn needs_one_group(action: &Action) -> bool {
+    matches!(
+        action,
+        Action::Change(Op::SetQuota { .. })
+            | Action::Query(Query::Usage { .. })
+            | Action::AddServer { .. }
+            | Action::RemoveServer { .. }
+            | Action::Evict { .. }
+            | Action::Drain { .. }
+            | Action::Maintain { .. }
+            | Action::Retire { .. }
+            | Action::Rebalance { .. }
+    )
+}
 
 impl Plan {
     /// Draws a plan with two to six groups, whose voters stay on the same servers.
@@ -20,27 +36,42 @@ impl Plan {
             _ => Weights::swarm(),
         };
         let story = "groups".to_owned();
-        let mut plan = Self::draw(seed, &Weights { story, spares_ppm: 0, late_client_ppm: 0, ..weights });
-        let rng = &mut random::stream(seed, "plan: groups", 0, 0);
-        plan.topology.groups = rng.between(2, 6) as u32;
-        plan.knobs.inode_start = plan.knobs.inode_start.min(1 << 43);
-        let needs_totals = |step: &Step| {
-            matches!(step.action, Action::Change(Op::SetQuota { .. }) | Action::Query(Query::Usage { .. }))
-        };
-        plan.clients.iter_mut().for_each(|steps| steps.retain(|step| !needs_totals(step)));
+        Self::draw(seed, &Weights { story, spares_ppm: 0, late_client_ppm: 0, ..weights }).with_groups(None)
+    }
+
+    /// Spreads a plan of one group over `count` groups, or over two to six. Adds steps and faults that span groups.
+    #[must_use]
+    pub fn with_groups(mut self, count: Option<u32>) -> Self {
+        let rng = &mut random::stream(self.seed, "plan: groups", 0, 0);
+        let drawn = rng.between(2, 6) as u32;
+        self.topology.groups = count.unwrap_or(drawn);
+        self.knobs.inode_start = self.knobs.inode_start.min(1 << 43);
+        self.clients.iter_mut().for_each(|steps| steps.retain(|step| !needs_one_group(&step.action)));
+        self.remove_unused_spares();
         // An ordinary plan keeps its knobs, so that its timings are checked.
-        if !plan.is_ordinary() {
-            plan.knobs.remote_directories_percent = *rng.pick(&[0, 10, 50, 100]);
+        if !self.is_ordinary() {
+            self.knobs.remote_directories_percent = *rng.pick(&[0, 10, 50, 100]);
         }
-        if plan.topology.chunk_servers == 0 {
-            plan.add_crossing_moves(rng);
-        } else if !plan.topology.mounts {
-            plan.scatter_files(rng);
+        if self.topology.chunk_servers == 0 {
+            self.add_crossing_moves(rng);
+        } else if !self.topology.mounts {
+            self.scatter_files(rng);
         }
-        if !plan.faults.is_empty() {
-            plan.add_cuts_between_leaders(rng);
+        if !self.faults.is_empty() {
+            self.add_cuts_between_leaders(rng);
         }
-        plan
+        self
+    }
+
+    /// Removes the spares and their faults, if no step adds a server.
+    fn remove_unused_spares(&mut self) {
+        if self.clients.iter().flatten().any(|step| matches!(step.action, Action::AddServer { .. })) {
+            return;
+        }
+        self.topology.spares = 0;
+        let servers = self.topology.servers;
+        let is_spare = |node: &&str| matches!(node.parse(), Ok(NodeName::Server(number)) if number > servers);
+        self.faults.retain(|planned| !planned.nodes().iter().any(is_spare));
     }
 
     /// Several times, all clients move a directory below the next one at once, and then back.

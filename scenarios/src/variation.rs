@@ -1,0 +1,57 @@
+//! The options that change the plans of a scenario. Without them, every seed keeps its plan.
+
+use crate::draw;
+use clap::Args;
+use mooseng_sim::plan::{GROUPS_MAX, Plan};
+use std::fmt;
+
+/// The scenarios whose runners or oracles know only one group.
+const OF_ONE_GROUP: [&str; 7] =
+    ["backup", "beyond", "cluster-beyond", "exports", "hosts", "recover", "upgrades"];
+
+#[derive(Args, Clone, Copy, Debug, Default)]
+pub struct Variation {
+    /// Run this many Raft groups. With `any`, each seed draws 2 to 6.
+    #[arg(long, value_name = "N|any", value_parser = parse_groups)]
+    pub groups: Option<GroupCount>,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub enum GroupCount {
+    Any,
+    Exactly(u32),
+}
+
+fn parse_groups(text: &str) -> Result<GroupCount, String> {
+    match text.parse() {
+        Ok(count @ 2..=GROUPS_MAX) => Ok(GroupCount::Exactly(count)),
+        _ if text == "any" => Ok(GroupCount::Any),
+        _ => Err(format!("use a number from 2 to {GROUPS_MAX}, or `any`")),
+    }
+}
+
+impl Variation {
+    /// Generates the plan for a scenario and seed. An error does not depend on the seed.
+    pub fn draw(self, scenario: &str, seed: u64) -> Result<Plan, String> {
+        let plan = draw(scenario, seed);
+        match self.groups {
+            None => Ok(plan),
+            Some(_) if OF_ONE_GROUP.contains(&scenario) || plan.topology.groups > 1 => Err(format!(
+                "groups: the scenario `{scenario}` sets its own number of groups: remove the option"
+            )),
+            Some(GroupCount::Any) => Ok(plan.with_groups(None)),
+            Some(GroupCount::Exactly(count)) => Ok(plan.with_groups(Some(count))),
+        }
+    }
+}
+
+/// The options as a command line has them, each after a space.
+impl fmt::Display for Variation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.groups {
+            None => Ok(()),
+            Some(GroupCount::Any) => write!(f, " --groups any"),
+            Some(GroupCount::Exactly(count)) => write!(f, " --groups {count}"),
+        }
+    }
+}
