@@ -62,6 +62,7 @@ pub(super) static SECTION: Section = Section {
         ),
         key("journal-segment", "SIZE", Some("64MiB"), "Size of the preallocated journal segments"),
         LOST_AFTER,
+        REMOTE_DIRECTORIES,
         key(
             "dead-replicas",
             "NUMBER,…",
@@ -84,6 +85,14 @@ pub(super) const LOST_AFTER: SettingKey = key(
     "TIME",
     Some("60s"),
     "After this long without a heartbeat, rebuild a chunk server's parts, or let a new voter replace an old one",
+);
+
+/// Also accepted by `mooseng up`.
+pub(super) const REMOTE_DIRECTORIES: SettingKey = key(
+    "remote-directories",
+    "NUMBER",
+    None,
+    "For tests of several groups: put this percentage of new directories in another group than their parent",
 );
 
 /// The group that a cluster begins with.
@@ -121,6 +130,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
         let reloader = Reloader::new(&settings, |settings| server_config(settings).map(drop))?;
         let env = RealEnv::start(&data)?;
         reloader.start(&env);
+        config.groups = server::stored_groups(&env).await?;
         let servers = (&[config.address.clone()][..], &config.members);
         credential::adopt_for_server(&env, &settings, &Principal::meta(config.server), servers)?;
         if let Some(path) = saved {
@@ -178,6 +188,7 @@ pub(super) fn server_config(settings: &RoleSettings) -> Result<MetaServerConfig,
     config.files.session_lifetime = settings.at_least("session-lifetime", Duration::from_secs(1))?;
     config.driver.snapshot_every_entries = settings.at_least("snapshot-every", 1)?;
     ByteSize(config.files.inline_bytes_max) = settings.get("inline-budget")?;
+    config.files.remote_directories_percent = remote_directories(settings)?;
     let dead: Vec<u64> = settings.find("dead-replicas")?.unwrap_or_default();
     config.driver.dead_replicas = dead.into_iter().map(ReplicaId).collect();
     config.journal = journal_config(settings)?;
@@ -194,6 +205,13 @@ pub(super) fn server_config(settings: &RoleSettings) -> Result<MetaServerConfig,
 /// Reads `lost-after`. It must be at least `silent_after`: a server is marked silent before it is lost.
 pub(super) fn lost_after(settings: &RoleSettings) -> Result<Duration, SettingsError> {
     settings.at_least(LOST_AFTER.name, RegistryConfig::default().silent_after)
+}
+
+pub(super) fn remote_directories(settings: &RoleSettings) -> Result<Option<u8>, SettingsError> {
+    match settings.find::<u64>(REMOTE_DIRECTORIES.name)? {
+        Some(101..) => Err(settings.invalid(REMOTE_DIRECTORIES.name, "is not a percentage", "0 to 100")),
+        percent => Ok(percent.map(|percent| percent as u8)),
+    }
 }
 
 pub(super) fn journal_config(settings: &RoleSettings) -> Result<JournalConfig, CliError> {

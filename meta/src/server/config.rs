@@ -145,10 +145,6 @@ impl MetaServerConfig {
         {
             return Err(format!("groups: must be numbered in order from 1, up to {SLOTS}"));
         }
-        // Only the root group would have the keys and the hosts.
-        if self.key_epoch.is_some() || self.master_key.is_some() {
-            return Err("key_epoch, master_key: not supported with several metadata groups".into());
-        }
         self.process.levels.check("a cluster of several groups", Level::GROUPS)
     }
 }
@@ -245,8 +241,6 @@ mod tests {
         config.driver.inquiry_ticks = 0;
         assert_eq!(config.check(), Err("inquiry_ticks: must be at least 1".into()));
         config.groups.push(GroupId(2));
-        assert!(config.check().is_err_and(|line| line.starts_with("key_epoch")));
-        config.key_epoch = None;
         config.process.levels.preview = false;
         assert!(config.check().is_err_and(|line| line.contains("has format level 5")));
         config.groups.clear();

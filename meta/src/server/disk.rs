@@ -36,6 +36,13 @@ pub(super) fn group_directory(group: GroupId) -> String {
     format!("group-{}", group.0)
 }
 
+/// The groups that have a directory on this disk. The root group is always among them.
+pub async fn stored_groups<E: Env>(env: &E) -> Result<Vec<GroupId>, MetaServerError> {
+    let names = env.disk().list("").await?;
+    let others = (2..).map(GroupId).take_while(|group| names.contains(&group_directory(*group)));
+    Ok([GroupId::ROOT].into_iter().chain(others).collect())
+}
+
 /// Measures the free space periodically.
 pub(super) async fn watch<E: Env>(env: E, measured: Arc<DiskUsage>) {
     loop {

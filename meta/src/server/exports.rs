@@ -78,7 +78,8 @@ impl<E: Env> MetaServer<E> {
     }
 
     fn key_epoch(&self, state: &State) -> Option<Duration> {
-        self.config.key_epoch.filter(|_| state.level() >= Level::HOSTS)
+        // Only the root group would have the keys, so the others could not repair or compact.
+        self.config.key_epoch.filter(|_| state.level() >= Level::HOSTS && !state.is_partial())
     }
 
     fn rotate_keys_if_due(&self, handle: &FileServiceHandle, state: &State) {

@@ -9,6 +9,7 @@ use mooseng_core::id::{ClusterId, GroupId, ReplicaId, ServerId};
 use mooseng_core::identity::{
     CertificateAuthority, Credential, IdentityError, MasterKey, Principal, Validity,
 };
+use mooseng_core::level::Level;
 use mooseng_core::random::Rng;
 use mooseng_net::hosts::{Token, TokenSecret, random_bytes};
 use mooseng_storage::JournalConfig;
@@ -26,7 +27,9 @@ pub struct Founding<E: Env> {
     env: E,
     rng: ChaCha8Rng,
     certificates: CertificateConfig,
+    /// The state of the root group.
     state: State,
+    groups: u16,
     voters: Vec<(ReplicaId, ServerId, Address)>,
 }
 
@@ -49,6 +52,19 @@ impl<E: Env> Founding<E> {
         state: StateConfig,
         certificates: CertificateConfig,
     ) -> Result<Self, MetaServerError> {
+        Self::of_groups(env, state, certificates, 1)
+    }
+
+    /// Like [`Self::new`], for 1 to 4,096 groups. Several groups get their format level, whichever `state` has.
+    pub fn of_groups(
+        env: &E,
+        mut state: StateConfig,
+        certificates: CertificateConfig,
+        groups: u16,
+    ) -> Result<Self, MetaServerError> {
+        if groups > 1 {
+            state.level = Level::GROUPS;
+        }
         let mut rng = env.rng("founding", 0);
         let (cluster, master_key) = (ClusterId(rng.between(1, u64::MAX)), MasterKey(random_bytes(&mut rng)));
         let start = certificates
@@ -58,7 +74,7 @@ impl<E: Env> Founding<E> {
         let authority =
             env.authority().create_authority(cluster, Validity::starting(start, AUTHORITY_LIFETIME))?;
         let sealed_key = env.authority().seal(&master_key, &authority.key.0)?;
-        let mut state = State::new(state);
+        let mut state = State::of_group(state, FIRST_GROUP, groups);
         state
             .authority
             .insert((), AuthorityRecord { certificate: authority.certificate.clone(), sealed_key });
@@ -70,6 +86,7 @@ impl<E: Env> Founding<E> {
             rng,
             certificates,
             state,
+            groups,
             voters: Vec::new(),
         })
     }
@@ -113,7 +130,7 @@ impl<E: Env> Founding<E> {
         Ok(self.env.authority().issue(&self.authority, &claims)?)
     }
 
-    /// Writes a voter's first replica to the disk of `target`. All voters must be written before any starts.
+    /// Writes a voter's first replicas to the disk of `target`. All voters must be written before any starts.
     pub async fn write(
         &self,
         target: E,
@@ -122,6 +139,9 @@ impl<E: Env> Founding<E> {
     ) -> Result<(), MetaServerError> {
         let (cluster, voters, state) = (self.cluster, self.voters.clone(), *self.state.config());
         let config = FormatConfig { cluster, server, group: FIRST_GROUP, voters, state, journal };
-        format::format_with(target, config, vec![(FIRST_GROUP, self.state.clone())]).await
+        let others = (2..=u64::from(self.groups)).map(GroupId);
+        let others = others.map(|group| (group, State::of_group(state, group, self.groups)));
+        let states = [(FIRST_GROUP, self.state.clone())].into_iter().chain(others).collect();
+        format::format_with(target, config, states).await
     }
 }

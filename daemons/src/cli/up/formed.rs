@@ -52,7 +52,7 @@ fn sync(path: &Path) -> Result<(), CliError> {
     File::open(path).and_then(|file| file.sync_all()).map_err(failure_at(path))
 }
 
-fn failure_at(path: &Path) -> impl FnOnce(io::Error) -> CliError {
+pub(super) fn failure_at(path: &Path) -> impl FnOnce(io::Error) -> CliError {
     move |error| CliError::Other(format!("{}: {error}", path.display()))
 }
 

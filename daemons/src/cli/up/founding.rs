@@ -14,9 +14,13 @@ use mooseng_storage::JournalConfig;
 pub(in crate::cli) const ADDRESS: &str = "127.0.0.1";
 
 impl Cluster {
-    pub(super) async fn found(&self) -> Result<ClusterId, CliError> {
-        let mut founding =
-            Founding::new(&RealEnv::without_disk()?, StateConfig::default(), CertificateConfig::default())?;
+    pub(super) async fn found(&self, groups: u16) -> Result<ClusterId, CliError> {
+        let mut founding = Founding::of_groups(
+            &RealEnv::without_disk()?,
+            StateConfig::default(),
+            CertificateConfig::default(),
+            groups,
+        )?;
         for index in 0..self.voters.len().max(self.chunks.len()) {
             let (name, rack) = (format!("local{}", index + 1).into(), RACKS[index % RACKS.len()].into());
             let host = NewHost { name, rack, address: ADDRESS.into(), number: None };

@@ -9,6 +9,7 @@ mod claim;
 mod credentials;
 mod formed;
 mod founding;
+mod groups;
 mod logs;
 mod supervisor;
 
@@ -17,7 +18,7 @@ pub(super) use founding::ADDRESS;
 
 use super::credential;
 use super::failure::CliError;
-use super::meta::{LOST_AFTER, lost_after};
+use super::meta::{LOST_AFTER, REMOTE_DIRECTORIES, lost_after, remote_directories};
 use super::output::announce;
 use super::process::{run_main, runtime, stop_signal};
 use super::settings;
@@ -48,6 +49,7 @@ pub(super) static SECTION: Section = Section {
         key("data", "DIRECTORY", Some("mooseng-data"), "Directory for all data and logs").with_alias("dir"),
         key("port", "NUMBER", Some("9421"), "First of the metadata servers' consecutive ports"),
         key("servers", "NUMBER", Some("3"), "Number of metadata servers: 1, 3 or 5"),
+        groups::GROUPS,
         key("chunks", "NUMBER", Some("6"), "Number of chunk servers"),
         key("chunk-port", "NUMBER", Some("9431"), "First of the chunk servers' consecutive ports"),
         key(
@@ -57,6 +59,7 @@ pub(super) static SECTION: Section = Section {
             "Serve gRPC on consecutive ports from this one, one per metadata server",
         ),
         LOST_AFTER,
+        REMOTE_DIRECTORIES,
         key(
             "mount",
             "DIRECTORY",
@@ -133,6 +136,9 @@ async fn report(
     };
     config.channel.cluster = cluster;
     if let Ok(session) = Session::open(&env, config).await {
+        if !session.slot_map().slots.is_single() {
+            announce("preview: a later version may be unable to read a cluster of several groups");
+        }
         let _ = session.close().await;
         chunk_servers::wait(&env, servers, chunks).await;
         announce(format_args!("ready: the namespace is served at {text}"));
@@ -172,12 +178,14 @@ struct Cluster {
     /// `None` if every metadata server has lost its disk.
     id: Option<ClusterId>,
     voters: Vec<Peer>,
+    groups: Option<u16>,
     mount: Option<MountPoint>,
     chunks: Vec<Peer>,
     /// The gRPC port of the first metadata server.
     grpc_port: Option<u64>,
     /// Passed unparsed to the metadata servers.
     lost_after: String,
+    remote_directories: Option<u8>,
 }
 
 impl Cluster {
@@ -197,6 +205,7 @@ impl Cluster {
             grpc_port.map(|port| check_ports(settings, "grpc-port", port, servers)).transpose()?;
         lost_after(settings)?;
         let lost_after = settings.get(LOST_AFTER.name)?;
+        let (groups, remote_directories) = (groups::requested(settings)?, remote_directories(settings)?);
         let ports = Self::read_ports(settings, servers, chunks.len() as u64)?;
         let data: PathBuf = settings.get("data")?;
         let point: Option<PathBuf> = settings.find("mount")?;
@@ -209,7 +218,18 @@ impl Cluster {
             mount = Self::default_mount(&data)?;
         }
         let voters = voters.collect();
-        Ok(Self { data, _lock: claim, id: None, voters, chunks, grpc_port, lost_after, mount })
+        Ok(Self {
+            data,
+            _lock: claim,
+            id: None,
+            voters,
+            groups,
+            chunks,
+            grpc_port,
+            lost_after,
+            remote_directories,
+            mount,
+        })
     }
 
     /// Lists all ports and checks that none is assigned twice.
@@ -270,11 +290,14 @@ impl Cluster {
     async fn format_once(&self) -> Result<Option<ClusterId>, CliError> {
         if let Some(addresses) = formed::read(&self.data)? {
             self.check_addresses(addresses.trim())?;
+            self.groups.map_or(Ok(()), |count| groups::check(&self.data, count))?;
             return Ok(self.read_id().await);
         }
         let directories: Vec<_> = self.voters.iter().map(|peer| self.directory(peer.server)).collect();
         formed::begin(&self.data, &directories, &self.addresses())?;
-        let cluster = self.found().await?;
+        let count = self.groups.unwrap_or(1);
+        groups::record(&self.data, count)?;
+        let cluster = self.found(count).await?;
         formed::finish(&self.data)?;
         Ok(Some(cluster))
     }
@@ -343,6 +366,10 @@ impl Cluster {
                 ("--join", others),
                 ("--journal-segment", segment),
                 ("--lost-after", lost_after),
+                (
+                    "--remote-directories",
+                    self.remote_directories.map_or(String::new(), |percent| percent.to_string()),
+                ),
                 ("--grpc", grpc.unwrap_or_default()),
             ];
             self.server_spec(&program, "meta", peer, &flags)
