@@ -5,6 +5,7 @@
 
 mod caching;
 mod change;
+mod closing;
 mod expired;
 mod holding;
 mod jobs;
@@ -324,18 +325,6 @@ impl<E: Env> Session<E> {
         self.shared.config.members.set(&reply.members);
         self.shared.with_link(GroupId::ROOT, |link, _| link.route.learn(&self.shared.config.members));
         Ok(reply)
-    }
-
-    /// Ends the session, which releases its resources now instead of at expiry.
-    pub async fn close(self) -> Result<(), ClientError> {
-        let request = wire::CloseSessionRequest { session: self.shared.id.0 };
-        self.shared
-            .call(|client, deadline| async move { client.close_session(&request, deadline).await })
-            .await?;
-        let now = self.shared.env.clock().now();
-        self.shared.lock().granted_until = now;
-        self.shared.mark_lost(now).await;
-        Ok(())
     }
 }
 

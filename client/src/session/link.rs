@@ -103,15 +103,19 @@ impl<E: Env> SessionShared<E> {
         Ok(!gained.is_empty())
     }
 
-    /// The group's server to try next, and a client for it.
+    /// Like [`Self::connect`], unless the session is lost.
     pub(super) fn client(&self, group: GroupId) -> Result<(Address, MetadataClient<E>), ClientError> {
-        let server = self.with_link(group, |link, _| link.route.current().clone());
-        let mut inner = self.lock();
-        if inner.lost.is_some() {
+        if self.lock().lost.is_some() {
             return Err(ClientError::SessionLost);
         }
-        let channel = self.channel(&mut inner, &server);
-        Ok((server, MetadataClient::new(channel)))
+        Ok(self.connect(group))
+    }
+
+    /// The group's server to try next, and a client for it.
+    pub(super) fn connect(&self, group: GroupId) -> (Address, MetadataClient<E>) {
+        let server = self.with_link(group, |link, _| link.route.current().clone());
+        let channel = self.channel(&mut self.lock(), &server);
+        (server, MetadataClient::new(channel))
     }
 
     pub(super) fn reroute(

@@ -23,6 +23,8 @@ pub(super) struct RetryState<'a, E: Env> {
     pub(super) attempts: u32,
     /// Some attempt may have been executed. Later attempts never clear this.
     pub(super) maybe_executed: bool,
+    /// The call is made although the session has ended.
+    pub(super) outlives_session: bool,
     /// The leader has refused an attempt because of overload or lack of space.
     was_refused: bool,
     last: String,
@@ -32,7 +34,16 @@ impl<'a, E: Env> RetryState<'a, E> {
     pub(super) fn new(shared: &'a SessionShared<E>, target: Target, end: Instant) -> Self {
         shared.with_link(shared.group_at(target), |link, _| link.budget.tried());
         let last = "no attempt was made".to_owned();
-        Self { shared, target, end, attempts: 0, maybe_executed: false, was_refused: false, last }
+        Self {
+            shared,
+            target,
+            end,
+            attempts: 0,
+            maybe_executed: false,
+            outlives_session: false,
+            was_refused: false,
+            last,
+        }
     }
 
     /// Makes one attempt. On a retryable failure, backs off and returns `None`.
@@ -54,7 +65,8 @@ impl<'a, E: Env> RetryState<'a, E> {
             });
         }
         let group = shared.group_at(self.target);
-        let (server, client) = shared.client(group)?;
+        let (server, client) =
+            if self.outlives_session { shared.connect(group) } else { shared.client(group)? };
         // Leave enough time to try every server.
         let share =
             self.end.since(now) / shared.with_link(group, |link, _| link.route.members().len()) as u32;

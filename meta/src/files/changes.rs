@@ -16,7 +16,7 @@ use bytes::Bytes;
 use futures::channel::oneshot;
 use mooseng_core::env::{Clock, Env};
 use mooseng_core::event::Event;
-use mooseng_core::id::{InodeId, SessionId};
+use mooseng_core::id::{GroupId, InodeId, SessionId};
 use mooseng_core::namespace::{Answer, Op, RequestFate};
 use mooseng_core::{plant, probe};
 use std::time::Duration;
@@ -31,6 +31,12 @@ impl<E: Env> FileStateMachine<E> {
         let PendingChange { mut kind, client, open, reply } = change;
         if let Some(refusal) = self.confine_change(&mut kind, &client) {
             return drop(reply.send(refusal));
+        }
+        // Only the root group ends a session. Another group follows soon, unless it has to wait for leases.
+        if let CommandKind::CloseSession { session } = kind
+            && self.group.state.group() != GroupId::ROOT
+        {
+            kind = CommandKind::SetCaching { sessions: vec![session], caches: false };
         }
         if let CommandKind::Mutate { op: Op::SetAccessTimes { times }, .. } = &mut kind {
             times.retain(|time| self.group.state.owns(time.inode));

@@ -168,7 +168,8 @@ impl<E: Env> Metadata<E> for MetadataService<E> {
     ) -> Result<CloseSessionReply, Status> {
         let session = convert::session("session", request.session)?;
         let client = ClientState { requester: requester(&call, None)?, ..ClientState::default() };
-        match self.server.group()?.change(CommandKind::CloseSession { session }, client, None).await?.reply {
+        let (_, group) = self.server.named_group(request.group)?;
+        match group.change(CommandKind::CloseSession { session }, client, None).await?.reply {
             Reply::Done | Reply::UnknownSession => Ok(CloseSessionReply {}),
             reply => Err(refused(&reply)),
         }

@@ -11,6 +11,10 @@ pub const BUGS_OF_PLANS: &[(&str, Bug)] = &[
     ("names-cross-groups.toml", bug("prepare-ignores-leases", CACHE_ORACLES)),
     ("names-cross-groups.toml", bug("prepare-overtakes-change-of-name", CACHE_ORACLES)),
     ("names-cross-groups.toml", bug("new-session-taken-for-ended", &["sessions"])),
+    (
+        "session-closes-with-leases-of-another-group.toml",
+        bug("closed-session-keeps-its-leases", &["failover"]),
+    ),
     ("commits-fill-the-quota.toml", bug("busy-callers-starve-others", &["progress"])),
     ("compaction-copies-a-damaged-part.toml", bug("chunk-compaction-checksums-corrupt-data", DATA_ORACLES)),
     ("rebuilds-fail-under-readers.toml", bug("part-moved-before-rebuild", DATA_ORACLES)),

@@ -341,7 +341,8 @@ impl Liar {
             (sent.session.0, lock(&self.oracle).sessions[&other] != Some(sent.client));
         match self.rng.below(4) {
             0 if is_foreign => {
-                drop(client.close_session(&wire::CloseSessionRequest { session: other.0 }, deadline).await)
+                let request = wire::CloseSessionRequest { session: other.0, group: 0 };
+                drop(client.close_session(&request, deadline).await);
             }
             1 => {
                 let request =
