@@ -23,7 +23,7 @@ mod xattr;
 mod tests;
 
 pub(crate) use data::file_to_cut;
-pub(crate) use groups::{DEPTH_MAX, Survey, Unprepared, intent_of, items_to_lock, wrong_group};
+pub(crate) use groups::{DEPTH_MAX, Survey, Unprepared, intent_of, items_to_lock, items_wanted, wrong_group};
 
 use crate::command::{Applied, Command, CommandKind, Effect, Plan, Reply};
 use crate::sessions;

@@ -98,22 +98,25 @@ pub fn intents_met(state: &State, query: &Query) -> BTreeSet<IntentId> {
     if plant!("read-ignores-intent", state.intents.len() == 0, true) {
         return BTreeSet::new();
     }
-    let (item, found) = match query {
-        Query::Lookup { parent, name } => (Item::name(*parent, name), state.find(*parent, name).ok()),
-        _ => (Item::contents(query.inode()), None),
-    };
     // A change of a name changes the times and the version of its directory.
     let depends_on_names = match query {
         Query::Lookup { .. } | Query::GetAttr { .. } | Query::Access { .. } => true,
         Query::ReadDir { .. } => plant!("listing-ignores-intents", true, false),
         _ => false,
     };
-    let found = found.map(|(_, inode)| Item::contents(inode));
-    let locks = found.iter().chain([&item]).flat_map(|item| state.blockers(item));
+    let items = items_read(state, query);
+    let locks = items.iter().flat_map(|item| state.blockers(item));
     locks
         .filter(|(held, _)| depends_on_names || held.aspect == Aspect::Whole)
         .map(|(_, intent)| *intent)
         .collect()
+}
+
+/// The items that the result of a query may depend on.
+pub(crate) fn items_read(state: &State, query: &Query) -> Vec<Item> {
+    let Query::Lookup { parent, name } = query else { return vec![Item::contents(query.inode())] };
+    let found = state.find(*parent, name).ok().map(|(_, inode)| Item::contents(inode));
+    found.into_iter().chain([Item::name(*parent, name)]).collect()
 }
 
 /// Lists the entries with cookies greater than `cookie`, whether or not that cookie's entry still exists.

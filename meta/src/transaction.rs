@@ -32,7 +32,7 @@ pub use placement::{GroupLoad, place};
 
 use crate::apply::{Survey, wrong_group};
 use crate::command::{CommandKind, GroupCommand, Plan, Reply};
-use crate::state::{CallId, IntentId, State, TransactionId};
+use crate::state::{CallId, IntentId, Item, State, TransactionId};
 use coordinator::Change;
 use mooseng_core::id::{GroupId, SessionId};
 use mooseng_core::namespace::{Op, Outcome};
@@ -111,6 +111,11 @@ pub fn needs_leader(state: &State, op: &Op) -> bool {
     }
 }
 
+/// Would a lock on `locked` keep others from using one of the `needed` items?
+fn conflict(needed: &[Item], locked: &[Item]) -> bool {
+    needed.iter().any(|item| locked.iter().any(|lock| item.conflicts_with(lock)))
+}
+
 impl Leader {
     /// Takes over the group's intents and commit records. Returns `None` unless the replica `knows_all`: it has
     /// applied every entry of earlier terms. `region` goes into the ids of new directories.
@@ -158,9 +163,9 @@ impl Leader {
             CommandKind::Groups(GroupCommand::Resolve(resolution)) => self.on_resolve_applied(cx, resolution),
             _ => return self.on_change_ended(cx, kind, Ok(reply)),
         }
+        self.review_reads(cx);
         self.review_prepares(cx);
         self.review_blocked_changes(cx);
-        self.review_reads(cx);
         false
     }
 

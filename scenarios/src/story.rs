@@ -78,8 +78,12 @@ impl Story {
         (0..SEEDS).map(|seed| self.run_seed(seed)).collect()
     }
 
+    pub fn plan(&self, seed: u64) -> Plan {
+        Plan { seed, ..self.plan.clone() }
+    }
+
     fn run_seed(&self, seed: u64) -> Report {
-        let plan = Plan { seed, ..self.plan.clone() };
+        let plan = self.plan(seed);
         let report = run_caught(&plan, &RunOptions::default());
         if let Some(failure) = &report.failure {
             panic!("{}, seed {seed}: {failure}\n{}", plan.story, plan.to_text());

@@ -5,7 +5,7 @@ mod prepare;
 mod survey;
 mod view;
 
-pub(crate) use prepare::{Unprepared, intent_of, items_to_lock};
+pub(crate) use prepare::{Unprepared, intent_of, items_to_lock, items_wanted};
 pub(crate) use survey::{DEPTH_MAX, Paths, Survey};
 
 use super::ApplyContext;

@@ -3,13 +3,14 @@
 //! Wait-die prevents deadlocks. A change that has intents waits only for younger ones; if an older one is in the
 //! way, it releases its intents and starts again.
 
-use super::{Context, Leader, Message, Obstacle, Output, RESEND, RequestId, TIMEOUT, WAITING_MAX};
+use super::{Context, Leader, Message, Obstacle, Output, RESEND, RequestId, TIMEOUT, WAITING_MAX, conflict};
 use crate::apply::{Survey, wrong_group};
 use crate::command::{CommandKind, Plan, Prepare, Reply};
 use crate::sessions::answered;
 use crate::state::{Age, CallId, Evidence, Item, TransactionId};
 use mooseng_core::id::{GroupId, InodeId};
 use mooseng_core::namespace::Op;
+use mooseng_core::plant;
 use mooseng_core::time::{Instant, Stamp};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -32,6 +33,8 @@ pub(super) struct Change {
     arrived: Instant,
     deadline: Instant,
     pause: Duration,
+    /// An intent in its own group has been in its way.
+    was_blocked: bool,
     attempt: Attempt,
 }
 
@@ -94,8 +97,10 @@ impl Leader {
         } else {
             let attempt = self.begin(request, cx.now);
             let age = Age { stamp, first: attempt.id };
-            let (arrived, pause) = (cx.now, PAUSE);
-            self.advance(cx, Change { request, kind, op, age, placement, arrived, deadline, pause, attempt });
+            let (arrived, pause, was_blocked) = (cx.now, PAUSE, false);
+            let change =
+                Change { request, kind, op, age, placement, arrived, deadline, pause, was_blocked, attempt };
+            self.advance(cx, change);
         }
     }
 
@@ -111,13 +116,14 @@ impl Leader {
         if let Some(reply) = wrong_group(state, &change.op).or_else(|| answered(state, session, sequence)) {
             return self.finish(cx, &change, Ok(reply));
         }
-        let Change { op, age, placement, attempt, .. } = &mut change;
+        let Change { op, age, placement, was_blocked, attempt, .. } = &mut change;
         let survey = Survey::new(state, op, &attempt.plan);
         let (blockers, path) =
             (survey.blockers(state), survey.paths.as_ref().map(|paths| paths.directories()));
         let Survey { local, missing, unknown, .. } = survey;
         attempt.local = local;
         if !blockers.is_empty() {
+            *was_blocked = plant!("prepares-starve-a-change", true, false);
             if !self.may_wait(cx, *age, &blockers) && !attempt.plan.evidence.is_empty() {
                 return self.restart(cx, change);
             }
@@ -189,7 +195,8 @@ impl Leader {
 
     fn restart(&mut self, cx: &mut Context<'_>, mut change: Change) {
         self.end(cx, &change.attempt);
-        change.attempt = self.begin(change.request, cx.now + change.pause);
+        let local = std::mem::take(&mut change.attempt.local);
+        change.attempt = Attempt { local, ..self.begin(change.request, cx.now + change.pause) };
         change.pause = RESEND.min(change.pause * 2);
         self.keep(change);
     }
@@ -272,14 +279,12 @@ impl Leader {
         true
     }
 
-    /// Does an older transaction that this group coordinates need one of these items? It has no intent here, so
+    /// Does an older change that this group coordinates need one of these items? It has no intent here, so
     /// younger ones could otherwise keep it from ever finishing.
-    pub(super) fn is_reserved(&self, items: &[Item], age: Age) -> bool {
-        let has_begun = |attempt: &Attempt| attempt.rounds > 0;
-        let older = self.changes.values().filter(|change| change.age < age && has_begun(&change.attempt));
-        older
-            .flat_map(|change| &change.attempt.local)
-            .any(|own| items.iter().any(|item| own.conflicts_with(item)))
+    pub(super) fn is_needed_by_change(&self, items: &[Item], age: Age) -> bool {
+        let has_begun = |change: &Change| change.attempt.rounds > 0 || change.was_blocked;
+        let mut older = self.changes.values().filter(|change| change.age < age && has_begun(change));
+        older.any(|change| conflict(&change.attempt.local, items))
     }
 
     fn take_changes(&mut self, is_wanted: impl Fn(&Change) -> bool) -> Vec<Change> {

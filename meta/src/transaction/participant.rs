@@ -1,9 +1,9 @@
 //! The participant: it logs intents for other groups' transactions, and finds out their outcomes.
 
-use super::{Context, GRACE, Leader, Message, Obstacle, RESEND, WAITING_MAX};
-use crate::apply::{DEPTH_MAX, Unprepared, intent_of, items_to_lock};
+use super::{Context, GRACE, Leader, Message, Obstacle, RESEND, WAITING_MAX, conflict};
+use crate::apply::{DEPTH_MAX, Unprepared, intent_of, items_to_lock, items_wanted};
 use crate::command::{GroupCommand, Prepare, Reply, Resolution};
-use crate::state::{Age, CallId, IntentId, TransactionId};
+use crate::state::{Age, CallId, IntentId, Item, TransactionId};
 use mooseng_core::id::InodeId;
 use mooseng_core::plant;
 use mooseng_core::time::Instant;
@@ -13,11 +13,13 @@ use std::time::Duration;
 /// The age at which the leader asks for the outcome of an intent that blocks no request.
 const INTENT_AGE_MAX: Duration = Duration::from_secs(1);
 
-/// A `Prepare` that waits for younger transactions, or for the log.
+/// A `Prepare` that waits for younger transactions, for a read, or for the log.
 pub(super) struct WaitingPrepare {
     prepare: Prepare,
     allocates: bool,
     is_proposed: bool,
+    /// Its items, once it has waited for an intent. Younger transactions may not lock them.
+    reserved: Vec<Item>,
     /// A coordinator that still needs it has repeated it by then.
     expires: Instant,
 }
@@ -83,7 +85,11 @@ impl Leader {
             Some(waiting) if waiting.is_proposed => waiting.expires = expires,
             _ => {
                 self.prepares.remove(&call);
-                self.review_prepare(cx, WaitingPrepare { prepare, allocates, is_proposed: false, expires });
+                let (is_proposed, reserved) = (false, Vec::new());
+                self.review_prepare(
+                    cx,
+                    WaitingPrepare { prepare, allocates, is_proposed, reserved, expires },
+                );
             }
         }
     }
@@ -99,15 +105,18 @@ impl Leader {
         let obstacle = match items_to_lock(state, &waiting.prepare) {
             _ if self.prepares.len() >= WAITING_MAX => Some(Obstacle::Busy),
             _ if waiting.allocates && waiting.prepare.new_inode.is_none() => Some(Obstacle::NoSpace),
-            Ok(items) if self.is_reserved(&items, age) => {
+            Ok(items) if self.is_reserved(&items, age, cx.now) => {
                 plant!("younger-transaction-waits", Some(Obstacle::Busy), None)
             }
+            // A read waits for no pending transaction, so one of any age may wait for a read.
+            Ok(items) if self.is_needed_by_read(&items) => None,
             Ok(_) => {
                 waiting.is_proposed = true;
                 cx.propose(GroupCommand::Prepare(waiting.prepare.clone()));
                 None
             }
             Err(Unprepared::Blocked(blockers)) => {
+                waiting.reserved = Vec::from_iter(items_wanted(state, &waiting.prepare));
                 (!self.may_wait(cx, age, &blockers)).then_some(Obstacle::Busy)
             }
             Err(Unprepared::Refused(_)) => Some(Obstacle::Busy),
@@ -117,6 +126,14 @@ impl Leader {
             Some(obstacle) => self.decline_prepare(cx, call, obstacle),
             None => drop(self.prepares.insert(call, waiting)),
         }
+    }
+
+    /// Does an older transaction need one of these items?
+    fn is_reserved(&self, items: &[Item], age: Age, now: Instant) -> bool {
+        let mut older =
+            self.prepares.values().filter(|waiting| waiting.prepare.age < age && now < waiting.expires);
+        let is_awaited = older.any(|waiting| conflict(&waiting.reserved, items));
+        plant!("prepares-starve-an-older-one", is_awaited, false) || self.is_needed_by_change(items, age)
     }
 
     /// Reviews the waiting `Prepare`s, the oldest first.

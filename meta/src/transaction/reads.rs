@@ -1,12 +1,13 @@
 //! Reads that meet an intent. They wait for its outcome to be logged, but never for a pending transaction.
 //!
 //! A result is valid if each intent that it met was uncommitted at some time after its evaluation. So the leader
-//! evaluates first, and asks then.
+//! evaluates first, and asks then. It evaluates again if an intent is resolved meanwhile. That could go on for ever in
+//! a busy directory, so `Prepare`s wait for a read that has lost an evaluation.
 
 use super::participant::ask;
-use super::{Context, GRACE, Leader, Obstacle, Output, RESEND, TIMEOUT, WAITING_MAX};
-use crate::query::{intents_met, query};
-use crate::state::{IntentId, State, TransactionId};
+use super::{Context, GRACE, Leader, Obstacle, Output, RESEND, TIMEOUT, WAITING_MAX, conflict};
+use crate::query::{intents_met, items_read, query};
+use crate::state::{IntentId, Item, State, TransactionId};
 use mooseng_core::namespace::{Caller, Outcome, Query};
 use mooseng_core::plant;
 use mooseng_core::time::Instant;
@@ -18,6 +19,8 @@ pub(super) struct Read {
     due: Instant,
     deadline: Instant,
     evaluation: Option<Evaluation>,
+    /// The items that no transaction may lock until the read ends.
+    reserved: Vec<Item>,
 }
 
 struct Evaluation {
@@ -44,7 +47,15 @@ impl Leader {
             return cx.outputs.push(Output::Read { id, result: Err(Obstacle::Busy) });
         }
         let (due, deadline) = (cx.now + GRACE, cx.now + TIMEOUT);
-        self.review_read(cx, id, Read { caller, query, due, deadline, evaluation: None });
+        self.review_read(
+            cx,
+            id,
+            Read { caller, query, due, deadline, evaluation: None, reserved: Vec::new() },
+        );
+    }
+
+    pub(super) fn is_needed_by_read(&self, items: &[Item]) -> bool {
+        self.reads.values().any(|read| conflict(&read.reserved, items))
     }
 
     pub(super) fn review_reads(&mut self, cx: &mut Context<'_>) {
@@ -62,6 +73,7 @@ impl Leader {
         };
         if read.evaluation.take_if(is_outdated).is_some() {
             read.due = cx.now;
+            plant!("prepares-starve-a-read", read.reserved = items_read(state, &read.query), ());
         }
         if read.evaluation.is_none() {
             let unconfirmed = intents_met(state, &read.query);
@@ -90,6 +102,7 @@ impl Leader {
         intent: IntentId,
         query: Option<TransactionId>,
     ) {
+        let mut frees_items = false;
         self.reads.retain(|id, read| {
             let is_confirmed = |evaluation: &mut Evaluation| {
                 Some(evaluation.id) == query
@@ -99,7 +112,11 @@ impl Leader {
             let Some(Evaluation { result, .. }) = read.evaluation.take_if(is_confirmed) else { return true };
             let result = plant!("read-evaluated-after-outcome-query", result, read.evaluate(cx.state));
             cx.outputs.push(Output::Read { id: *id, result: Ok(result) });
+            frees_items |= !read.reserved.is_empty();
             false
         });
+        if frees_items {
+            self.review_prepares(cx);
+        }
     }
 }

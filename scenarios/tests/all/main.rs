@@ -6,6 +6,7 @@ mod counter;
 mod determinism;
 mod exhaustive;
 mod group;
+mod group_stories;
 mod lists;
 mod output;
 mod rotation;

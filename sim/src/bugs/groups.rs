@@ -11,6 +11,7 @@ pub(super) const BUGS: &[(&str, Bug)] = &[
 ];
 
 const MODEL: &str = "meta/src/transaction/tests.rs";
+const STORIES: &str = "scenarios/tests/all/group_stories.rs";
 
 /// The bugs that dedicated tests catch, each with the test's file.
 pub const BUGS_ELSEWHERE: &[(&str, &str)] = &[
@@ -25,6 +26,9 @@ pub const BUGS_ELSEWHERE: &[(&str, &str)] = &[
     ("path-not-pinned", MODEL),
     ("pending-reported-as-aborted", MODEL),
     ("pin-does-not-compare-parent", MODEL),
+    ("prepares-starve-a-change", STORIES),
+    ("prepares-starve-a-read", STORIES),
+    ("prepares-starve-an-older-one", STORIES),
     ("read-evaluated-after-outcome-query", MODEL),
     ("read-ignores-intent", MODEL),
     ("read-trusts-aborted-without-intent", MODEL),

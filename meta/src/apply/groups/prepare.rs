@@ -44,17 +44,10 @@ pub(super) fn prepare(state: &mut State, index: u64, prepare: &Prepare) -> Reply
     Reply::Prepared(state.evidence(id))
 }
 
-/// The items that a `Prepare` would lock now.
-pub(crate) fn items_to_lock(state: &State, prepare: &Prepare) -> Result<Vec<Item>, Unprepared> {
-    let names = prepare.items.iter().filter(|item| matches!(item.aspect, Aspect::Name(_)));
-    if prepare.items.len() > ITEMS_MAX || names.count() > NAMES_MAX {
-        return Err(Unprepared::Refused(Refusal::Invalid));
-    }
+/// The items of a `Prepare`, with its new inode and the inode behind its name.
+pub(crate) fn items_wanted(state: &State, prepare: &Prepare) -> BTreeSet<Item> {
     let mut items = BTreeSet::from_iter(prepare.new_inode.map(Item::whole));
     for item in &prepare.items {
-        if !state.owns(item.inode) {
-            return Err(Unprepared::WrongGroup(item.inode.slot()));
-        }
         if let Aspect::Name(name) = &item.aspect
             && let Ok((_, inode)) = state.find(item.inode, name)
             && state.owns(inode)
@@ -63,6 +56,19 @@ pub(crate) fn items_to_lock(state: &State, prepare: &Prepare) -> Result<Vec<Item
         }
         items.insert(item.clone());
     }
+    items
+}
+
+/// The items that a `Prepare` would lock now.
+pub(crate) fn items_to_lock(state: &State, prepare: &Prepare) -> Result<Vec<Item>, Unprepared> {
+    let names = prepare.items.iter().filter(|item| matches!(item.aspect, Aspect::Name(_)));
+    if prepare.items.len() > ITEMS_MAX || names.count() > NAMES_MAX {
+        return Err(Unprepared::Refused(Refusal::Invalid));
+    }
+    if let Some(item) = prepare.items.iter().find(|item| !state.owns(item.inode)) {
+        return Err(Unprepared::WrongGroup(item.inode.slot()));
+    }
+    let items = items_wanted(state, prepare);
     let is_other = |id: &IntentId| {
         state.intents.get(id).is_some_and(|intent| intent.call.transaction != prepare.call.transaction)
     };

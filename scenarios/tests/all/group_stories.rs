@@ -1,0 +1,52 @@
+//! Stories about several Raft groups: one property each. Every new directory is in another group than its parent.
+
+use mooseng_scenarios::story::Story;
+use mooseng_sim::plan::Plan;
+use mooseng_sim::run::{RunOptions, run};
+
+fn story(name: &str, groups: u32) -> Story {
+    Story::new(name)
+        .lasting(2, 9)
+        .with(|plan| (plan.topology.groups, plan.knobs.remote_directories_percent) = (groups, 100))
+}
+
+/// Clients keep exchanging names of `@1` with names of the root, while another one runs `step` four times. Returns the
+/// most exchanges that one client began during one such step.
+fn most_overtakings(step: &str, bug: Option<&str>) -> usize {
+    let waiter = ["mkdir /a as @1", "wait-until ms=1505", step, step, step, step, "getattr /"];
+    let mut story = story("a directory is busy", 2).client(&waiter);
+    for client in 0..16 {
+        let (inner, outer) = (format!("@1/f{client}"), format!("/f{client}"));
+        let set_up = [
+            "wait-until ms=1400".to_owned(),
+            format!("create {inner}"),
+            format!("create {outer}"),
+            "wait-until ms=1500".to_owned(),
+            format!("{}us: getattr /", 1 + client * 110),
+        ];
+        let exchange = format!("exchange {inner} {outer}");
+        let steps = set_up.iter().chain(std::iter::repeat_n(&exchange, 16));
+        story = story.client(&Vec::from_iter(steps.map(String::as_str)));
+    }
+    let plan = Plan { planted: bug.map(str::to_owned), ..story.plan(0) };
+    let report = run(&plan, &RunOptions::default());
+    assert_eq!(report.failure, None);
+    let (waiter, others) = report.reached.steps.split_first().expect("there are clients");
+    let overtakings = waiter[2..].windows(2).flat_map(|step| {
+        others.iter().map(move |other| other.iter().filter(|at| step[0] < **at && **at < step[1]).count())
+    });
+    overtakings.max().expect("there are steps")
+}
+
+#[test]
+fn renames_across_groups_do_not_starve_their_directory() {
+    for (step, bug) in [
+        ("setattr @1 mode=700", "prepares-starve-a-change"),
+        ("rmdir /a", "prepares-starve-an-older-one"),
+        ("readdir @1", "prepares-starve-a-read"),
+    ] {
+        let (fair, unfair) = (most_overtakings(step, None), most_overtakings(step, Some(bug)));
+        println!("{step}: {fair}, {unfair}");
+        assert!(fair <= 4 && unfair > 4, "{step}: {fair} overtakings, and {unfair} with the bug");
+    }
+}
