@@ -68,7 +68,8 @@ pub struct Context<'a> {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Output {
-    /// Append this to the log, or call [`Leader::declined`]. Never wait for a client in between.
+    /// Append this to the log, or call [`Leader::declined`]. Never wait for a client in between. A `Forget` may
+    /// be too large for one entry, and can be split.
     Propose(CommandKind),
     Send {
         group: GroupId,

@@ -8,9 +8,6 @@ use mooseng_core::plant;
 use mooseng_core::time::Instant;
 use std::collections::BTreeMap;
 
-/// Max commit records per `Forget`.
-const FORGET_MAX: usize = 1_000;
-
 /// The commit records that are not proposed for deletion yet.
 pub(super) struct Confirmations {
     /// Those that no participant has confirmed, each with the time of its next `Resolve`.
@@ -51,9 +48,7 @@ impl Confirmations {
             true
         });
         if self.forget_at.take_if(|due| *due <= now).is_some() {
-            for intents in std::mem::take(&mut self.confirmed).chunks(FORGET_MAX) {
-                cx.propose(GroupCommand::Forget { intents: intents.to_vec() });
-            }
+            cx.propose(GroupCommand::Forget { intents: std::mem::take(&mut self.confirmed) });
         }
     }
 }

@@ -10,7 +10,7 @@ use crate::files::leases::touched::touched;
 use crate::files::request::ClientState;
 use crate::files::{ChangeInfo, FileStateMachine, Proposal};
 use crate::group::handle::Denied;
-use crate::state::{Aspect, Item, State};
+use crate::state::{Aspect, IntentId, Item, State};
 use crate::transaction::Obstacle;
 use futures::channel::oneshot;
 use mooseng_core::env::Env;
@@ -22,11 +22,20 @@ impl<E: Env> FileStateMachine<E> {
     pub(super) fn propose_for_leader(&mut self, kind: CommandKind) {
         let admitted = match kind {
             CommandKind::Groups(GroupCommand::Prepare(prepare)) => return self.propose_prepare(prepare),
+            CommandKind::Groups(GroupCommand::Forget { intents }) => return self.propose_forget(&intents),
             CommandKind::Mutate { .. } => self.admit_decision(&kind),
             // A `Resolve` or a `Forget` frees resources, so no limit applies.
             _ => Ok(ChangeInfo::default()),
         };
         self.queue_or_decline(kind, admitted);
+    }
+
+    fn propose_forget(&mut self, intents: &[IntentId]) {
+        // An intent is named by two ids.
+        for intents in intents.chunks(self.ids_per_command().div_ceil(2)) {
+            let kind = CommandKind::Groups(GroupCommand::Forget { intents: intents.to_vec() });
+            self.queue_or_decline(kind, Ok(ChangeInfo::default()));
+        }
     }
 
     pub(super) fn propose_prepare(&mut self, prepare: Prepare) {
