@@ -50,3 +50,12 @@ fn renames_across_groups_do_not_starve_their_directory() {
         assert!(fair <= 4 && unfair > 4, "{step}: {fair} overtakings, and {unfair} with the bug");
     }
 }
+
+/// A lone server leads all groups, so one connection carries all polls and keep-alives.
+#[test]
+fn a_client_that_polls_many_groups_keeps_its_session() {
+    let mut plan =
+        story("a client caches in many groups", 24).busy_client(96, &["mkdir /d#", "readdir /d#"]).plan(0);
+    (plan.topology.servers, plan.knobs.clients_caching, plan.knobs.session_lifetime_ms) = (1, 1, 2_000);
+    assert_eq!(run(&plan, &RunOptions::default()).failure, None);
+}
