@@ -21,18 +21,18 @@ pub struct InodeTimes {
     owners: Owners,
     /// The group of the current command.
     group: GroupId,
-    deferred: Vec<Deferred>,
+    /// The times that commands have set for inodes of other groups, each with whether it is also an mtime.
+    deferred: BTreeMap<(InodeId, WallTime), bool>,
+    unreached: Vec<Unreached>,
     /// Reported last: a wrong change usually has wrong times, too.
     first: Option<Violation>,
 }
 
-/// A time that a command has set for an inode of another group.
-struct Deferred {
+/// A deferred time whose inode still exists, and has had neither this time nor a later one.
+struct Unreached {
     inode: InodeId,
     time: WallTime,
     sets_mtime: bool,
-    /// The inode has had this time or a later one since, or is deleted.
-    is_reached: bool,
 }
 
 impl InodeTimes {
@@ -42,7 +42,8 @@ impl InodeTimes {
 
     fn touch(&mut self, inode: InodeId, time: WallTime, sets_mtime: bool) {
         if !self.is_local(inode) {
-            return self.deferred.push(Deferred { inode, time, sets_mtime, is_reached: false });
+            *self.deferred.entry((inode, time)).or_default() |= sets_mtime;
+            return self.unreached.push(Unreached { inode, time, sets_mtime });
         }
         self.set(Some(inode), |attr| {
             (attr.mtime, attr.ctime) = (if sets_mtime { time } else { attr.mtime }, time)
@@ -52,27 +53,26 @@ impl InodeTimes {
     /// Accepts the deferred times that the current group shows in `after`. `decided` is the time of the transaction
     /// that the command resolves. It gives a directory whose ctime is later that ctime as its mtime.
     fn resolve(&mut self, after: &[Attr], decided: Option<WallTime>) {
-        let mut deferred = std::mem::take(&mut self.deferred);
-        for one in &mut deferred {
-            let Deferred { inode, time, sets_mtime, .. } = *one;
-            let Some(shown) = find_inode(after, inode) else {
-                one.is_reached |= self.is_local(inode);
-                continue;
-            };
-            one.is_reached |= shown.ctime >= time && (!sets_mtime || shown.mtime >= time);
-            self.set(Some(inode), |attr| {
-                if shown.ctime == time {
-                    attr.ctime = attr.ctime.max(time);
-                }
-                if sets_mtime && shown.mtime == time {
-                    attr.mtime = attr.mtime.max(time);
-                }
-                if sets_mtime && decided == Some(time) && shown.mtime == attr.ctime.max(time) {
-                    attr.mtime = shown.mtime;
-                }
-            });
+        self.unreached.retain(|one| match find_inode(after, one.inode) {
+            Some(shown) => shown.ctime < one.time || one.sets_mtime && shown.mtime < one.time,
+            None => self.owners.of_inode(one.inode) != self.group,
+        });
+        for shown in after {
+            let sets_mtime = |time| self.deferred.get(&(shown.inode, time)).copied();
+            let Ok(at) = self.inodes.binary_search_by_key(&shown.inode, |attr| attr.inode) else { continue };
+            let attr = &mut self.inodes[at];
+            if sets_mtime(shown.ctime).is_some() {
+                attr.ctime = attr.ctime.max(shown.ctime);
+            }
+            if sets_mtime(shown.mtime) == Some(true) {
+                attr.mtime = attr.mtime.max(shown.mtime);
+            }
+            if decided
+                .is_some_and(|time| sets_mtime(time) == Some(true) && shown.mtime == attr.ctime.max(time))
+            {
+                attr.mtime = shown.mtime;
+            }
         }
-        self.deferred = deferred;
     }
 
     /// Replaces the inodes of the current group.
@@ -224,8 +224,8 @@ impl Oracle for InodeTimes {
 
     fn finish(&mut self, end: &FinalState<'_>) -> Result<(), Violation> {
         // Without a final state, some group has not caught up.
-        let lost = self.deferred.iter().find(|one| !one.is_reached && !end.replicas.is_empty());
-        let lost = lost.map(|Deferred { inode, time, .. }| {
+        let lost = self.unreached.first().filter(|_| !end.replicas.is_empty());
+        let lost = lost.map(|Unreached { inode, time, .. }| {
             self.violation(end.at, format!("{inode:?} never got the time {} from another group", time.0))
         });
         self.first.take().or(lost).map_or(Ok(()), Err)

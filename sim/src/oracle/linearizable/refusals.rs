@@ -4,6 +4,7 @@
 use crate::history::{Operation, Owners};
 use crate::model::Model;
 use mooseng_core::namespace::{Op, Refusal};
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 /// A refused change whose entry the replay has not reached.
@@ -18,25 +19,28 @@ pub(super) struct Refused<'a> {
 /// The refusals that the replay has yet to reach.
 pub(super) struct Refusals<'a> {
     owners: Owners,
+    /// Those that real time does not allow yet, the earliest last.
+    later: Vec<Refused<'a>>,
     refused: Vec<Refused<'a>>,
     /// The numbers of the operations whose refusal was right before their entry.
     justified: BTreeSet<usize>,
 }
 
 impl<'a> Refusals<'a> {
-    pub(super) fn new(owners: Owners, refused: Vec<Refused<'a>>) -> Self {
-        Self { owners, refused, justified: BTreeSet::new() }
+    pub(super) fn new(owners: Owners, mut later: Vec<Refused<'a>>) -> Self {
+        later.sort_by_key(|refused| Reverse(refused.earliest));
+        Self { owners, later, refused: Vec::new(), justified: BTreeSet::new() }
     }
 
     /// Tries the state before the change at `position`. Returns whether that change is a refusal that is justified.
     pub(super) fn before_change(&mut self, model: &Model, next: &Operation, position: u64) -> bool {
-        self.refused.retain(|Refused { operation, change, reason, earliest }| {
+        self.refused.extend(std::iter::from_fn(|| self.later.pop_if(|refused| refused.earliest < position)));
+        self.refused.retain(|Refused { operation, change, reason, .. }| {
             let is_remote = |inode| self.owners.of_inode(inode) != operation.group;
             // A copy by reference stays within one group.
             let is_remote_copy = matches!(change, Op::CopyRange { source, .. } if is_remote(*source));
             if is_remote_copy && *reason == Refusal::Unsupported
-                || *earliest < position
-                    && model.may_refuse_remotely(&operation.caller, change, *reason, is_remote)
+                || model.may_refuse_remotely(&operation.caller, change, *reason, is_remote)
             {
                 self.justified.insert(operation.number);
                 return false;
