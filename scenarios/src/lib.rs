@@ -15,6 +15,7 @@ pub mod tally;
 pub mod variation;
 
 use mooseng_sim::plan::{FaultBudget, Plan, Weights};
+use std::time::Duration;
 
 /// The scenarios for which plans can be generated.
 ///
@@ -42,8 +43,9 @@ use mooseng_sim::plan::{FaultBudget, Plan, Weights};
 /// - `churn`: metadata servers restart, take snapshots and change members all the time.
 /// - `sharing`: mounts with several threads compete for a few files while their leases are in danger.
 /// - `groups`: `swarm`, `cluster`, `mounts` or `races`, with two to six Raft groups.
+/// - `moves`: eight clients move directories into one another across groups.
 /// - `beyond`: faults that no replica can detect.
-pub const SCENARIOS: [&str; 29] = [
+pub const SCENARIOS: [&str; 30] = [
     "swarm",
     "cluster",
     "mounts",
@@ -71,6 +73,7 @@ pub const SCENARIOS: [&str; 29] = [
     "churn",
     "sharing",
     "groups",
+    "moves",
     "beyond",
     "cluster-beyond",
 ];
@@ -123,6 +126,7 @@ fn draw_story(scenario: &str, seed: u64) -> Plan {
         "churn" => Plan::churn(seed),
         "sharing" => Plan::sharing(seed),
         "groups" => Plan::groups(seed),
+        "moves" => Plan::moves(seed, Duration::from_secs(5)),
         "beyond" => Plan::draw(seed, &Weights::beyond()),
         _ => Plan::swarm(seed),
     }

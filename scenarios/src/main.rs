@@ -175,7 +175,7 @@ struct PlanSource {
     #[arg(long, value_parser = parse_number)]
     seed: Option<u64>,
     /// A plan file, instead of a seed.
-    #[arg(long, conflicts_with_all = ["seed", "groups"])]
+    #[arg(long, conflicts_with_all = ["seed", "groups", "seconds"])]
     plan: Option<PathBuf>,
     #[command(flatten)]
     variation: Variation,

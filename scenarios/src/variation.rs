@@ -4,6 +4,7 @@ use crate::draw;
 use clap::Args;
 use mooseng_sim::plan::{GROUPS_MAX, Plan};
 use std::fmt;
+use std::time::Duration;
 
 /// The scenarios whose runners or oracles know only one group.
 const OF_ONE_GROUP: [&str; 7] =
@@ -14,6 +15,9 @@ pub struct Variation {
     /// Run this many Raft groups. With `any`, each seed draws 2 to 6.
     #[arg(long, value_name = "N|any", value_parser = parse_groups)]
     pub groups: Option<GroupCount>,
+    /// For how many simulated seconds the clients of the scenario `moves` work.
+    #[arg(long, value_parser = clap::value_parser!(u64).range(1..=86_000))]
+    pub seconds: Option<u64>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -33,7 +37,13 @@ fn parse_groups(text: &str) -> Result<GroupCount, String> {
 impl Variation {
     /// Generates the plan for a scenario and seed. An error does not depend on the seed.
     pub fn draw(self, scenario: &str, seed: u64) -> Result<Plan, String> {
-        let plan = draw(scenario, seed);
+        let plan = match self.seconds {
+            None => draw(scenario, seed),
+            Some(seconds) if scenario == "moves" => Plan::moves(seed, Duration::from_secs(seconds)),
+            Some(_) => {
+                return Err("seconds: only the scenario `moves` has a length: remove the option".to_owned());
+            }
+        };
         match self.groups {
             None => Ok(plan),
             Some(_) if OF_ONE_GROUP.contains(&scenario) || plan.topology.groups > 1 => Err(format!(
@@ -48,6 +58,9 @@ impl Variation {
 /// The options as a command line has them, each after a space.
 impl fmt::Display for Variation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if let Some(seconds) = self.seconds {
+            write!(f, " --seconds {seconds}")?;
+        }
         match self.groups {
             None => Ok(()),
             Some(GroupCount::Any) => write!(f, " --groups any"),

@@ -146,8 +146,13 @@ fn several_groups_violate_no_guarantee() {
 }
 
 #[test]
+fn directory_moves_under_faults_keep_the_tree() {
+    sweep(2, "moves");
+}
+
+#[test]
 fn other_scenarios_run_with_several_groups() {
-    let variation = |count| Variation { groups: Some(count) };
+    let variation = |count| Variation { groups: Some(count), seconds: None };
     for seed in 0..200 {
         let plan = variation(GroupCount::Any).draw("swarm", seed).unwrap();
         assert!(plan.check().is_ok() && (2..=6).contains(&plan.topology.groups), "seed {seed}");

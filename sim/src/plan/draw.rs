@@ -17,6 +17,7 @@ mod late_client;
 mod limits;
 mod long_cut;
 mod mounts;
+mod moves;
 mod neighbours;
 mod old_names;
 mod outages;

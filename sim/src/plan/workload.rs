@@ -23,6 +23,8 @@ pub enum Action {
     Change(Op<StepPath>),
     /// One metadata query.
     Query(Query<StepPath>),
+    /// Moves a directory from wherever it is into `parent`. It has and keeps the name `name`.
+    Move { directory: StepPath, parent: StepPath, name: Name },
     /// Commits one new slice over a byte range of the file.
     Write { file: StepPath, offset: u64, length: u32 },
     /// Merges the extents of the file's first chunk into one slice.
@@ -198,6 +200,7 @@ impl Action {
         matches!(
             self,
             Action::Write { .. }
+                | Action::Move { .. }
                 | Action::Compact { .. }
                 | Action::Change(Op::SetClass { .. })
                 | Action::Query(Query::Map { .. } | Query::Usage { .. } | Query::Space { .. })

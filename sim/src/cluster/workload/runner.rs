@@ -12,7 +12,7 @@ use mooseng_core::env::timeout;
 use mooseng_core::id::{IdKind, InodeId, ServerId, SliceId};
 use mooseng_core::namespace::{
     Access, AccessTime, Answer, Caller, CommitTerms, FileExtent, FileLock, HeldRange, LockKind, LockOwner,
-    LockRange, NewSlice, Op, Query, Refusal, RenameMode,
+    LockRange, Name, NewSlice, Op, Query, Refusal, RenameMode,
 };
 use mooseng_core::time::{Instant, WallTime};
 use std::collections::BTreeSet;
@@ -65,6 +65,9 @@ impl StepRunner<'_> {
                 let (mtime, terms) = (WallTime(i64::from(*length)), CommitTerms::default());
                 self.change(Op::Commit { inode, slices, extents, mtime, terms }).await?
             }
+            Action::Move { directory, parent, name } => {
+                self.move_directory(self.find(directory).await?, self.find(parent).await?, name).await?
+            }
             Action::Compact { file } => self.compact(self.find(file).await?).await?,
             Action::ReportRead { inode, later } => {
                 self.report_read(self.find(inode).await?, i64::from(*later)).await?
@@ -116,6 +119,18 @@ impl StepRunner<'_> {
         };
         let parts = vec![Some(ServerId(101)), Some(ServerId(102))];
         Ok((vec![NewSlice::stored(slice, StorageClass::default(), length, parts)], slice))
+    }
+
+    async fn move_directory(
+        &self,
+        directory: InodeId,
+        target_parent: InodeId,
+        name: &Name,
+    ) -> Result<Answered, StepError> {
+        let found = self.query(Query::Parent { directory }).await?;
+        let Ok(Answer::Parent(source_parent)) = found.outcome else { return Err(StepError::Absent) };
+        let (source_name, target_name, mode) = (name.clone(), name.clone(), RenameMode::Replace);
+        Ok(self.change(Op::Rename { source_parent, source_name, target_parent, target_name, mode }).await?)
     }
 
     async fn compact(&self, inode: InodeId) -> Result<Answered, StepError> {

@@ -118,7 +118,7 @@ impl Plan {
         }
     }
 
-    fn add_cuts_between_leaders(&mut self, rng: &mut impl Rng) {
+    pub(super) fn add_cuts_between_leaders(&mut self, rng: &mut impl Rng) {
         let groups = u64::from(self.topology.groups);
         for _ in 0..rng.below(4) {
             let one = rng.below(groups);

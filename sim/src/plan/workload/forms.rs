@@ -113,6 +113,7 @@ forms! { Query<StepPath> {
 
 forms! { Action {
     "readdir" => ReadDir { directory: FullPath, page: Count("page", 64) }
+    "move" => Move { directory: FullPath, parent: Parent, name: Last }
     "write" => Write { file: FullPath, offset: OFFSET, length: Number("length", 1) }
     "compact" => Compact { file: FullPath }
     "lock" => Lock { file: FullPath, lock: LockSyntax, waits: Switch("wait") }
