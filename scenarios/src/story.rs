@@ -78,6 +78,12 @@ impl Story {
         (0..SEEDS).map(|seed| self.run_seed(seed)).collect()
     }
 
+    /// The oracle that first catches a planted bug, under any of the seeds.
+    pub fn catcher(&self, bug: &str) -> Option<&'static str> {
+        let failure = |seed| run_caught(&self.plan(seed).with_bug(bug), &RunOptions::default()).failure;
+        (0..SEEDS).find_map(failure).map(|failure| failure.oracle)
+    }
+
     pub fn plan(&self, seed: u64) -> Plan {
         Plan { seed, ..self.plan.clone() }
     }

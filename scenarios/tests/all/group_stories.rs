@@ -1,6 +1,7 @@
 //! Stories about several Raft groups: one property each. Every new directory is in another group than its parent.
 
 use mooseng_scenarios::story::Story;
+use mooseng_sim::machine::Fault;
 use mooseng_sim::plan::Plan;
 use mooseng_sim::run::{RunOptions, run};
 
@@ -8,6 +9,31 @@ fn story(name: &str, groups: u32) -> Story {
     Story::new(name)
         .lasting(2, 9)
         .with(|plan| (plan.topology.groups, plan.knobs.remote_directories_percent) = (groups, 100))
+}
+
+/// JuiceFS loses directories to these two moves (its bug 4800). They share no name, parent or moved directory.
+#[test]
+fn two_moves_that_would_form_a_cycle_do_not_both_succeed() {
+    let set_up = ["mkdir /a as @1", "mkdir /a/c as @2", "mkdir /b as @3", "mkdir /b/d", "mkdir /b/d/e as @4"];
+    let story = story("two moves would form a cycle", 3)
+        .client(&[&set_up[..], &["wait-until ms=1500", "rename /a @4/a"]].concat())
+        .client(&["wait-until ms=1400", "getattr @2", "wait-until ms=1500", "rename @3/d @2/d"]);
+    assert_eq!(story.catcher("path-not-pinned"), Some("tree"));
+    story.check();
+}
+
+/// The directory `@1` learns of each rename 20 ms after the root directory.
+#[test]
+fn a_reader_never_finds_a_renamed_file_under_both_names() {
+    let (source, target) = ("leader-1".to_owned(), "leader-2".to_owned());
+    let delay = Fault::SlowLink { source, target, extra_us: 20_000, bytes_per_second: None, for_ms: None };
+    let looks = ["4ms: lookup /f", "lookup @1/f"].repeat(30);
+    let story = story("a reader looks at both names", 2)
+        .client(&["mkdir /a as @1", "create @1/f", "wait-until ms=1500", "rename @1/f /f", "rename /f @1/f"])
+        .client(&[&["wait-until ms=1500"], &looks[..]].concat())
+        .at(1_450, delay);
+    assert_eq!(story.catcher("read-ignores-intent"), Some("linearizable"));
+    story.check();
 }
 
 /// Clients keep exchanging names of `@1` with names of the root, while another one runs `step` four times. Returns the
