@@ -4,6 +4,7 @@ use crate::command::{Prepare, Resolution};
 use crate::state::{CallId, Evidence, Field, IntentId, TransactionId, fields};
 use bytes::Bytes;
 use mooseng_core::id::InodeId;
+use mooseng_core::plant;
 use mooseng_net::convert::Malformed;
 use std::collections::BTreeMap;
 
@@ -82,8 +83,10 @@ impl Message {
     /// have applied the commit, whose record the coordinator has then deleted.
     pub fn needs_confirmed_leader(&self) -> bool {
         match self {
-            Self::GetOutcome { .. } => true,
-            Self::Outcome { query: Some(_), resolution: Some(resolution), .. } => resolution.commit.is_none(),
+            Self::GetOutcome { .. } => plant!("deposed-coordinator-reports-outcome", true, false),
+            Self::Outcome { query: Some(_), resolution: Some(resolution), .. } => {
+                resolution.commit.is_none() && plant!("deposed-participant-trusts-abort", true, false)
+            }
             _ => false,
         }
     }

@@ -19,6 +19,8 @@ pub const BUGS_ELSEWHERE: &[(&str, &str)] = &[
     ("commit-in-later-term", MODEL),
     ("commit-record-deleted-early", MODEL),
     ("create-in-removed-directory", MODEL),
+    ("deposed-coordinator-reports-outcome", MODEL),
+    ("deposed-participant-trusts-abort", MODEL),
     ("effect-sets-time-back", MODEL),
     ("link-limit-ignores-intents", MODEL),
     ("listing-ignores-intents", MODEL),

@@ -1,5 +1,7 @@
 //! A model of a cluster: real states and leaders, with a log that stands for Raft and an unreliable network.
 
+mod deposed;
+
 use super::oracle::Oracle;
 use super::workload::{self, Step, Workload};
 use crate::apply::apply_in_term;
@@ -10,6 +12,7 @@ use crate::query::{intents_met, query};
 use crate::state::{State, StateConfig, check};
 use crate::transaction::{Context, Leader, Message, Obstacle, Output, RequestId, needs_leader};
 use bytes::Bytes;
+use deposed::Deposed;
 use mooseng_core::id::{GroupId, SessionId};
 use mooseng_core::level::Level;
 use mooseng_core::namespace::Caller;
@@ -38,6 +41,7 @@ enum Event {
     },
     Commit(GroupId),
     Election,
+    DeposedTick,
 }
 
 struct Group {
@@ -61,6 +65,7 @@ pub(super) struct World {
     ticks: u64,
     events: BTreeMap<(Instant, u64), Event>,
     groups: Vec<Group>,
+    deposed: Vec<Deposed>,
     clients: BTreeMap<SessionId, Client>,
     workload: Workload,
     oracle: Oracle,
@@ -102,6 +107,7 @@ impl World {
             ticks: 100,
             events: BTreeMap::new(),
             groups: groups.collect(),
+            deposed: Vec::new(),
             clients: (1..=CLIENTS).map(|session| (SessionId(session), Client::default())).collect(),
             workload,
             oracle: Oracle::new(single),
@@ -195,10 +201,12 @@ impl World {
             Event::Request(request, caller, step) => return self.serve(request, caller, step),
             Event::Message { source, target, bytes } => {
                 let message = Message::decode(&bytes).unwrap();
+                self.deliver_to_deposed(source, target, &message)?;
                 return self.drive(target, |leader, cx| leader.receive(cx, source, message));
             }
             Event::Commit(group) => return self.commit(group),
             Event::Election => return self.elect(),
+            Event::DeposedTick => return self.tick_deposed(),
         }
         Ok(())
     }
@@ -359,9 +367,10 @@ impl World {
         let id = GroupId(self.rng.between(1, self.groups.len() as u64));
         let entries = self.group(id).log.len() as u64;
         let (kept, is_same_server) = (self.rng.between(0, entries), self.rng.below(2) == 0);
+        self.depose(id);
         let group = self.group(id);
         group.state = restore(image(&group.state)).map_err(|error| error.to_string())?;
-        (group.term, group.leader) = (group.term + 1, None);
+        group.term += 1;
         let lost = group.log.split_off(kept as usize);
         // A server that is elected again may still have proposals of its earlier term in a queue.
         lost.into_iter().filter(|_| is_same_server).for_each(|(_, kind)| self.append(id, kind));
