@@ -2,7 +2,7 @@
 #![allow(clippy::disallowed_methods, reason = "the runner shows how long it takes")]
 
 use crate::errln;
-use mooseng_sim::exhaustive::workloads;
+use mooseng_sim::exhaustive::{Groups, workloads};
 use std::fmt;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -25,8 +25,8 @@ impl fmt::Display for Totals {
 }
 
 /// Crashes each workload at every `stride`-th point. An error contains the failing plan.
-pub fn shard(longest: usize, stride: u64, threads: usize) -> Result<Totals, String> {
-    let all = workloads(longest);
+pub fn shard(groups: Groups, longest: usize, stride: u64, threads: usize) -> Result<Totals, String> {
+    let all = workloads(groups, longest);
     let next = AtomicUsize::new(0);
     let (totals, failure) = (Mutex::new(Totals::default()), Mutex::new(None));
     let last_report = Mutex::new(Instant::now());

@@ -8,6 +8,7 @@ use mooseng_scenarios::source::PLANTED;
 use mooseng_scenarios::sweep::{Sweep, run_caught, shrink_counting};
 use mooseng_scenarios::variation::Variation;
 use mooseng_scenarios::{SCENARIOS, bench, bugs, determinism, errln, exhaustive, outln, output};
+use mooseng_sim::exhaustive::Groups;
 use mooseng_sim::oracle::Violation;
 use mooseng_sim::plan::Plan;
 use mooseng_sim::run::{Report, RunOptions};
@@ -83,6 +84,9 @@ enum SimCommand {
         /// Crash the shard at every Nth crash point.
         #[arg(long, default_value_t = 20)]
         stride: u64,
+        /// Test only the changes that span two groups.
+        #[arg(long)]
+        two_groups: bool,
         #[arg(long, default_value_t = cores())]
         threads: usize,
     },
@@ -239,12 +243,16 @@ fn dispatch(command: SimCommand) -> Result<bool, String> {
             outln!("{}", result.as_ref().unwrap_or_else(|differs| differs));
             Ok(result.is_ok())
         }
-        SimCommand::Exhaustive { longest, stride, threads } => {
+        SimCommand::Exhaustive { longest, stride, two_groups: true, threads } => {
+            outln!("two groups: {}, all survived", exhaustive::shard(Groups::Two, longest, stride, threads)?);
+            Ok(true)
+        }
+        SimCommand::Exhaustive { longest, stride, two_groups: false, threads } => {
             let journal = mooseng_sim::exhaustive::journal(longest)?;
             outln!("journal: {} workloads, {} crashes, all survived", journal.workloads, journal.crashes);
             let store = mooseng_sim::exhaustive::store(longest)?;
             outln!("chunk store: {} workloads, {} crashes, all survived", store.workloads, store.crashes);
-            outln!("shard: {}, all survived", exhaustive::shard(longest, stride, threads)?);
+            outln!("shard: {}, all survived", exhaustive::shard(Groups::One, longest, stride, threads)?);
             Ok(true)
         }
         SimCommand::Plan { source } => {

@@ -81,6 +81,8 @@ pub struct Report {
     pub faults: BTreeMap<&'static str, u64>,
     pub probes: BTreeMap<&'static str, u64>,
     pub elections: u64,
+    /// How many servers lead a group in the end.
+    pub leading_servers: usize,
     /// Times from the loss of a leader to the next acknowledged change, with no other fault active.
     pub failovers: Vec<Duration>,
     pub simulated: Duration,

@@ -628,6 +628,7 @@ impl<'a> ClusterRun<'a> {
                 .filter(|(_, struck)| *struck > 0)
                 .collect(),
             elections: self.monitor.elections(),
+            leading_servers: self.monitor.leading_servers(),
             failovers,
             simulated: self.sim.now().since(Instant::ZERO),
             events: stats.polls + stats.events,

@@ -81,6 +81,10 @@ impl Monitor {
         self.lock().elections
     }
 
+    pub(super) fn leading_servers(&self) -> usize {
+        self.lock().roles.leading_servers()
+    }
+
     /// The metadata server that the root group elected last.
     pub(super) fn leader(&self) -> Option<u32> {
         self.lock().roles.leader(GroupId::ROOT).map(|index| index as u32 + 1)

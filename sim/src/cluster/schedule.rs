@@ -34,6 +34,12 @@ impl Roles {
         self.leaders.get(&group).map(|(_, server)| *server)
     }
 
+    pub(super) fn leading_servers(&self) -> usize {
+        (0..self.servers.len())
+            .filter(|server| self.leaders.values().any(|(_, leader)| leader == server))
+            .count()
+    }
+
     /// The group that a role without a number refers to. Faults that are due together get the same one.
     fn random_group(&self, now: Instant) -> GroupId {
         GroupId(1 + random::once(self.seed, "group of a role", 0, now.as_nanos()) % u64::from(self.groups))

@@ -7,7 +7,7 @@ mod shard;
 mod store;
 
 pub use journal::journal;
-pub use shard::{Workload, workloads};
+pub use shard::{Groups, Workload, workloads};
 pub use store::store;
 
 /// Number of workloads and crashes tested.
