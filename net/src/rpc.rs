@@ -37,7 +37,7 @@ mod table;
 pub use admission::{Admission, Load};
 pub use channel::Channel;
 pub use channels::Channels;
-pub use config::{ChannelConfig, Quota, ServerConfig};
+pub use config::{Capacity, ChannelConfig, ServerConfig};
 pub use method::{BodyOf, Boxed, Call, CallReply, ExtentOf, Handler, Incoming, Method, decode_request};
 pub use payload::Payload;
 pub use revoked::{REMOVED, Revoked};

@@ -1,11 +1,11 @@
 //! Admission control for connections and calls. The cluster's servers (control) and clients have separate
-//! quotas, so heartbeats get through under any client load.
+//! capacities, so heartbeats get through under any client load.
 //!
 //! At the connection limit, a new connection evicts the one that has been idle longest. This clears out
 //! connections of dead peers and lets many callers take turns, each for a minimum time. Does no I/O; the
 //! caller supplies the time.
 
-use super::config::{Quota, ServerConfig};
+use super::config::{Capacity, ServerConfig};
 use super::in_flight::Limits;
 use super::revoked::Revoked;
 use futures::channel::oneshot;
@@ -38,7 +38,7 @@ impl Admission {
         Self {
             clients: SlotPool::new(config.clients),
             control: SlotPool::new(config.control),
-            anonymous: SlotPool::new(Quota::ANONYMOUS),
+            anonymous: SlotPool::new(Capacity::ANONYMOUS),
             revoked: Revoked::default(),
         }
     }
@@ -51,19 +51,22 @@ impl Admission {
         }
     }
 
-    /// The calls and bytes that count against the quota of clients, and against that of servers.
+    /// The calls and bytes that count against the capacity of clients, and against that of servers.
     pub fn in_flight(&self) -> [(usize, usize); 2] {
         [&self.clients, &self.control].map(|pool| pool.limits.in_flight())
     }
 
     pub fn loads(&self) -> Vec<Load> {
         let of = |pool: &SlotPool, what: [&'static str; 2]| {
-            let calls =
-                Load { what: what[0], value: pool.limits.calls() as u64, limit: pool.quota.calls_max as u64 };
+            let calls = Load {
+                what: what[0],
+                value: pool.limits.calls() as u64,
+                limit: pool.capacity.calls_max as u64,
+            };
             let connections = Load {
                 what: what[1],
                 value: pool.lock().slots.len() as u64,
-                limit: pool.quota.connections_max as u64,
+                limit: pool.capacity.connections_max as u64,
             };
             [calls, connections]
         };
@@ -74,7 +77,7 @@ impl Admission {
 }
 
 pub(super) struct SlotPool {
-    quota: Quota,
+    capacity: Capacity,
     pub(super) limits: Arc<Limits>,
     inner: Mutex<AdmissionState>,
 }
@@ -106,23 +109,23 @@ pub(super) struct ConnectionSlot {
 }
 
 impl SlotPool {
-    fn new(quota: Quota) -> Arc<Self> {
-        let limits = Limits::new(quota);
-        Arc::new(Self { quota, limits, inner: Mutex::default() })
+    fn new(capacity: Capacity) -> Arc<Self> {
+        let limits = Limits::new(capacity);
+        Arc::new(Self { capacity, limits, inner: Mutex::default() })
     }
 
     fn lock(&self) -> MutexGuard<'_, AdmissionState> {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn quota(&self) -> Quota {
-        self.quota
+    pub(super) fn capacity(&self) -> Capacity {
+        self.capacity
     }
 
     /// Takes a free slot, evicting an idle connection if needed. `None` if neither is possible.
     pub(super) fn admit(self: &Arc<Self>, now: Instant) -> Option<ConnectionSlot> {
         let mut inner = self.lock();
-        if inner.slots.len() >= self.quota.connections_max {
+        if inner.slots.len() >= self.capacity.connections_max {
             let age_min = plant!("new-connections-evict-each-other", EVICTION_AGE_MIN, Duration::ZERO);
             let idle = inner.slots.iter().filter(|(_, one)| now.since(one.admitted_at) >= age_min);
             let idle = idle.filter_map(|(number, one)| Some((one.idle_since?, *number)));
@@ -163,7 +166,7 @@ mod tests {
     use super::*;
 
     fn admission(connections_max: usize) -> Admission {
-        let few = |quota: Quota| Quota { connections_max, ..quota };
+        let few = |capacity: Capacity| Capacity { connections_max, ..capacity };
         let usual = ServerConfig::default();
         Admission::new(&ServerConfig { clients: few(usual.clients), control: few(usual.control), ..usual })
     }

@@ -60,7 +60,7 @@ impl Default for ChannelConfig {
 
 /// A server's limits for one kind of caller: clients or other servers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Quota {
+pub struct Capacity {
     pub connections_max: usize,
     /// Max calls in flight, per connection and in total. One-way calls are counted separately. Each connection may
     /// exceed the totals with one call.
@@ -72,9 +72,9 @@ pub struct Quota {
     pub bytes_max: usize,
 }
 
-impl Quota {
+impl Capacity {
     /// The limits for callers without a certificate, which only join.
-    pub(super) const ANONYMOUS: Quota = Quota {
+    pub(super) const ANONYMOUS: Capacity = Capacity {
         connections_max: 64,
         connection_calls_max: 4,
         calls_max: 64,
@@ -90,9 +90,9 @@ pub struct ServerConfig {
     /// Callers from another cluster are rejected.
     pub cluster: Option<ClusterId>,
     pub build: &'static str,
-    pub clients: Quota,
-    /// The quota for other servers of the cluster.
-    pub control: Quota,
+    pub clients: Capacity,
+    /// The capacity for other servers of the cluster.
+    pub control: Capacity,
     /// Extra connections allowed for peers that have not completed the handshake.
     pub handshakes_max: usize,
     /// Caps the deadline of every call.
@@ -113,14 +113,14 @@ impl Default for ServerConfig {
             versions: Versions::default(),
             cluster: None,
             build: env!("CARGO_PKG_VERSION"),
-            clients: Quota {
+            clients: Capacity {
                 connections_max: 4096,
                 connection_calls_max: 1024,
                 calls_max: 8192,
                 one_way_max: 8192,
                 bytes_max: 256 << 20,
             },
-            control: Quota {
+            control: Capacity {
                 connections_max: 4096,
                 connection_calls_max: 1024,
                 calls_max: 8192,

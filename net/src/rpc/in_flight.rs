@@ -1,7 +1,7 @@
-//! The in-flight table of one server connection: tracks each call's deadline and its use of the quota. Does
+//! The in-flight table of one server connection: tracks each call's deadline and its use of the capacity. Does
 //! no I/O; the caller supplies the time.
 
-use super::config::Quota;
+use super::config::Capacity;
 use super::header::CALL_NUMBER_END;
 use futures::future::AbortHandle;
 use mooseng_core::time::Instant;
@@ -18,7 +18,7 @@ const CONNECTION_HIGH_PRIORITY_MAX: usize = 2 * 64 + 4;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum CallClass {
     Ordinary,
-    /// An ordinary call beyond the shared quota. Each connection may have one.
+    /// An ordinary call beyond the shared capacity. Each connection may have one.
     Reserved,
     OneWay,
     /// Counts only against a per-connection limit.
@@ -29,16 +29,16 @@ pub(super) enum CallClass {
 /// ordinary call may take long, and may itself wait for a one-way message.
 #[derive(Debug)]
 pub(super) struct Limits {
-    quota: Quota,
+    capacity: Capacity,
     calls: AtomicUsize,
     one_way: AtomicUsize,
     bytes: AtomicUsize,
 }
 
 impl Limits {
-    pub(super) fn new(quota: Quota) -> Arc<Self> {
+    pub(super) fn new(capacity: Capacity) -> Arc<Self> {
         let zero = || AtomicUsize::new(0);
-        Arc::new(Self { quota, calls: zero(), one_way: zero(), bytes: zero() })
+        Arc::new(Self { capacity, calls: zero(), one_way: zero(), bytes: zero() })
     }
 
     pub(super) fn calls(&self) -> usize {
@@ -53,8 +53,8 @@ impl Limits {
     /// The shared counter and limit of a class; `None` if it is limited only per connection.
     fn count(&self, class: CallClass) -> Option<(&AtomicUsize, usize)> {
         match class {
-            CallClass::Ordinary => Some((&self.calls, self.quota.calls_max)),
-            CallClass::OneWay => Some((&self.one_way, self.quota.one_way_max)),
+            CallClass::Ordinary => Some((&self.calls, self.capacity.calls_max)),
+            CallClass::OneWay => Some((&self.one_way, self.capacity.one_way_max)),
             CallClass::Reserved | CallClass::HighPriority => None,
         }
     }
@@ -67,8 +67,8 @@ impl Limits {
         let before = count.fetch_add(1, Ordering::Relaxed);
         let bytes_after = self.bytes.fetch_add(bytes, Ordering::Relaxed).saturating_add(bytes);
         // Always admit the first call; otherwise a body as large as the limit would never fit.
-        let has_slot = before < count_max || plant!("one-call-beyond-the-quota", false, before == count_max);
-        let fits = has_slot && (before == 0 || bytes_after <= self.quota.bytes_max);
+        let has_slot = before < count_max || plant!("one-call-beyond-capacity", false, before == count_max);
+        let fits = has_slot && (before == 0 || bytes_after <= self.capacity.bytes_max);
         permit.bytes = plant!("refused-call-keeps-its-bytes", bytes, if fits { bytes } else { 0 });
         fits.then_some(permit)
     }
@@ -96,8 +96,8 @@ pub(super) struct InFlightTable {
     /// Numbers of one-way, of high-priority and of reserved entries in `calls`.
     one_way: usize,
     high_priority: usize,
-    beyond_quota: usize,
-    /// The call that runs beyond the shared quota.
+    beyond_capacity: usize,
+    /// The call that runs beyond the shared capacity.
     reserved: Option<u64>,
     deadlines: BTreeSet<(Instant, u64)>,
 }
@@ -128,7 +128,7 @@ impl InFlightTable {
             calls: BTreeMap::new(),
             one_way: 0,
             high_priority: 0,
-            beyond_quota: 0,
+            beyond_capacity: 0,
             reserved: None,
             deadlines: BTreeSet::new(),
         }
@@ -154,7 +154,7 @@ impl InFlightTable {
         if self.calls.contains_key(&number) {
             return Err(AdmitError::NumberInUse);
         }
-        let calls_max = self.limits.quota.connection_calls_max;
+        let calls_max = self.limits.capacity.connection_calls_max;
         let (count, count_max) = match class {
             CallClass::Ordinary | CallClass::Reserved => {
                 (self.calls.len() - self.one_way - self.high_priority, calls_max)
@@ -166,7 +166,7 @@ impl InFlightTable {
             return Err(AdmitError::Overloaded);
         }
         let mut permit = self.limits.admit(class, bytes);
-        // Busy callers can keep the shared quota full for ever. They must not lock out the others.
+        // Busy callers can keep the shared capacity full for ever. They must not lock out the others.
         let has_reserve = plant!("busy-callers-starve-others", self.reserved.is_none(), false);
         if permit.is_none() && class == CallClass::Ordinary && has_reserve {
             probe!("rpc call admitted beyond the shared quota");
@@ -175,8 +175,8 @@ impl InFlightTable {
         let permit = permit.ok_or(AdmitError::Overloaded)?;
         self.one_way += usize::from(class == CallClass::OneWay);
         self.high_priority += usize::from(class == CallClass::HighPriority);
-        self.beyond_quota += usize::from(permit.class == CallClass::Reserved);
-        assert!(self.beyond_quota <= 1, "a connection runs at most one call beyond the shared quota");
+        self.beyond_capacity += usize::from(permit.class == CallClass::Reserved);
+        assert!(self.beyond_capacity <= 1, "a connection runs at most one call beyond the shared capacity");
         self.calls.insert(number, InFlightCall { deadline, abort, permit });
         self.deadlines.insert((deadline, number));
         Ok(())
@@ -191,7 +191,7 @@ impl InFlightTable {
         let InFlightCall { deadline, abort, permit } = self.calls.remove(&number)?;
         self.one_way -= usize::from(permit.class == CallClass::OneWay);
         self.high_priority -= usize::from(permit.class == CallClass::HighPriority);
-        self.beyond_quota -= usize::from(permit.class == CallClass::Reserved);
+        self.beyond_capacity -= usize::from(permit.class == CallClass::Reserved);
         self.reserved.take_if(|reserved| plant!("any-reply-frees-the-reserve", *reserved == number, true));
         self.deadlines.remove(&(deadline, number));
         Some(abort)
@@ -234,7 +234,7 @@ mod tests {
     }
 
     fn limits(calls_max: usize, connection_calls_max: usize) -> Arc<Limits> {
-        Limits::new(Quota {
+        Limits::new(Capacity {
             connections_max: 9,
             connection_calls_max,
             calls_max,
@@ -260,9 +260,9 @@ mod tests {
         assert_eq!(in_flight.admit(one_way[2], CallClass::OneWay, at(9), 1, handle()), Ok(()));
     }
 
-    /// A caller that has exhausted the quota must still be able to renew its session.
+    /// A caller that has exhausted the capacity must still be able to renew its session.
     #[test]
-    fn high_priority_calls_bypass_the_quota_up_to_their_own_limit() {
+    fn high_priority_calls_bypass_the_capacity_up_to_their_own_limit() {
         let mut in_flight = InFlightTable::new(limits(1, 1));
         let mut admit = |number, class| in_flight.admit(number, class, at(9), 90, handle());
         assert_eq!(admit(1, CallClass::Ordinary), Ok(()));
@@ -285,7 +285,7 @@ mod tests {
         assert_eq!(first.admit(2, CallClass::Ordinary, at(9), 40, handle()), Ok(()));
         assert_eq!(first.admit(3, CallClass::Ordinary, at(9), 1, handle()), Err(AdmitError::Overloaded));
         assert_eq!(second.admit(1, CallClass::Ordinary, at(9), 21, handle()), Ok(()));
-        assert_eq!(second.reserved, Some(1), "the bytes exceed the shared quota");
+        assert_eq!(second.reserved, Some(1), "the bytes exceed the shared capacity");
         assert_eq!(second.admit(2, CallClass::Ordinary, at(9), 21, handle()), Err(AdmitError::Overloaded));
         assert_eq!(second.admit(2, CallClass::Ordinary, at(9), 20, handle()), Ok(()));
         assert!(limits.admit(CallClass::Ordinary, 0).is_none());
@@ -296,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn each_connection_gets_one_call_while_others_fill_the_quota() {
+    fn each_connection_gets_one_call_while_others_fill_the_capacity() {
         let limits = limits(1, 9);
         let (mut busy, mut other) = (InFlightTable::new(limits.clone()), InFlightTable::new(limits.clone()));
         assert_eq!(busy.admit(1, CallClass::Ordinary, at(9), 100, handle()), Ok(()));

@@ -2,7 +2,7 @@
 //! refuse new calls, finish those in flight, and close.
 
 use super::admission::Admission;
-use super::config::{Quota, ServerConfig};
+use super::config::{Capacity, ServerConfig};
 use super::connection;
 use super::method::Handler;
 use super::peer_log::PeerLog;
@@ -41,10 +41,10 @@ pub async fn serve<E: Env, H: Handler<E>>(
         let who = conn.who().cloned();
         let (connections, connections_max) = match who {
             Some(_) => (&mut connections, connections_max),
-            None => (&mut anonymous, 2 * Quota::ANONYMOUS.connections_max),
+            None => (&mut anonymous, 2 * Capacity::ANONYMOUS.connections_max),
         };
         connections.retain(|connection| !connection.is_canceled());
-        // Quotas apply only after the hello. This check also bounds connections that have not sent one.
+        // Capacities apply only after the hello. This check also bounds connections that have not sent one.
         if connections.len() >= connections_max {
             drop(conn);
             continue;

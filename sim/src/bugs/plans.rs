@@ -15,7 +15,7 @@ pub const BUGS_OF_PLANS: &[(&str, Bug)] = &[
         "session-closes-with-leases-of-another-group.toml",
         bug("closed-session-keeps-its-leases", &["failover"]),
     ),
-    ("commits-fill-the-quota.toml", bug("busy-callers-starve-others", &["progress"])),
+    ("commits-fill-the-leader.toml", bug("busy-callers-starve-others", &["progress"])),
     ("compaction-copies-a-damaged-part.toml", bug("chunk-compaction-checksums-corrupt-data", DATA_ORACLES)),
     ("rebuilds-fail-under-readers.toml", bug("part-moved-before-rebuild", DATA_ORACLES)),
     ("uploads-fill-their-buffer.toml", bug("refused-upload-keeps-its-bytes", &["panic"])),

@@ -2,12 +2,12 @@
 
 use super::scope::{self, Scoped};
 use super::{
-    Fact, FinalChunkServer, FinalReplica, FinalState, Observation, Oracle, Violation, bounded, catch_up,
-    close_to_open, contents, data, drains, durable, early_repair, evictions, exactly_once, failover, fsynced,
-    gone, incarnations, invented, kept, leaders, linearizable, live_bytes, locks, log_tail, members, mounts,
-    needless_repair, open_files, parts, progress, promises, quota, racks, renewed, repair_order, replicas,
-    reported, restarts, rights, sessions, snapshots, space, spin, state, steady, times, timestamps, tree,
-    voters, writes_resume,
+    Fact, FinalChunkServer, FinalReplica, FinalState, Observation, Oracle, Violation, bounded, capacity,
+    catch_up, close_to_open, contents, data, drains, durable, early_repair, evictions, exactly_once,
+    failover, fsynced, gone, incarnations, invented, kept, leaders, linearizable, live_bytes, locks,
+    log_tail, members, mounts, needless_repair, open_files, parts, progress, promises, racks, renewed,
+    repair_order, replicas, reported, restarts, rights, sessions, snapshots, space, spin, state, steady,
+    times, timestamps, tree, voters, writes_resume,
 };
 use crate::history::{CallInput, CommitLog, CommitLogs, Committed, Ending, History, Owners, RequestId};
 use crate::model::ModelLimits;
@@ -413,7 +413,7 @@ fn internal_oracles(settings: &RunSettings) -> Vec<Box<dyn Oracle>> {
         oracles.push(Box::new(times::InodeTimes::default()));
         oracles.push(Box::new(super::totals::QuotaTotals::default()));
     }
-    oracles.push(Box::new(quota::QuotaReturned));
+    oracles.push(Box::new(capacity::CapacityReturned));
     oracles.push(Box::new(repair_order::RepairOrder::default()));
     if settings.fault_level != FaultLevel::Undetectable && settings.clocks_within_bound {
         oracles.push(Box::new(gone::Gone::default()));

@@ -5,6 +5,7 @@
 //! passes each observation to a [`Judge`] as it happens, and the final state at the end.
 
 pub mod bounded;
+pub mod capacity;
 pub mod catch_up;
 pub mod close_to_open;
 pub mod contents;
@@ -34,7 +35,6 @@ pub mod parts;
 pub mod permits;
 pub mod progress;
 pub mod promises;
-pub mod quota;
 pub mod racks;
 pub mod rebalance;
 pub mod renewed;
@@ -207,7 +207,7 @@ pub enum Fact<'a> {
     StateChecked { node: NodeName, result: &'a Result<(), String> },
     /// The snapshots on a replica's disk, when the cluster is healed and idle.
     Snapshots { node: NodeName, stored: &'a snapshots::StoredSnapshots },
-    /// The calls and bytes that count against one of a server's quotas.
+    /// The calls and bytes that count against a server's capacity for one kind of caller.
     InFlight { node: NodeName, calls: usize, bytes: usize },
     /// The first replica applied a command. `inodes` are all inodes of its group afterwards, sorted by id.
     Command { command: &'a Command, applied: &'a Applied, inodes: &'a [Attr] },

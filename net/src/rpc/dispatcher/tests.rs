@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::rpc::admission::Admission;
-use crate::rpc::config::Quota;
+use crate::rpc::config::Capacity;
 use bytes::Bytes;
 use mooseng_core::random::{Rng, stream};
 use prost::Message;
@@ -23,7 +23,11 @@ fn at(millis: u64) -> Instant {
 
 fn dispatcher(calls_max: usize) -> Dispatcher {
     let config = ServerConfig {
-        clients: Quota { connection_calls_max: calls_max, calls_max: 100, ..ServerConfig::default().clients },
+        clients: Capacity {
+            connection_calls_max: calls_max,
+            calls_max: 100,
+            ..ServerConfig::default().clients
+        },
         deadline_max: Duration::from_millis(500),
         drain_max: Duration::from_millis(50),
         idle_max: Duration::from_millis(1_000),

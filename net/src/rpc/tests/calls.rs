@@ -1,6 +1,6 @@
 //! Calls on a healthy connection: concurrency, deadlines and limits.
 
-use super::fixture::{ECHO, LEAD, NEWS, WAIT, with_client_quota, with_fixture, with_server};
+use super::fixture::{ECHO, LEAD, NEWS, WAIT, with_client_capacity, with_fixture, with_server};
 use crate::rpc::{CallError, ChannelConfig, Code, Method, ServerConfig};
 use bytes::Bytes;
 use futures::future::{join, join_all};
@@ -118,24 +118,27 @@ fn without_a_cancel_the_handler_is_aborted_at_the_deadline() {
 
 #[test]
 fn an_overloaded_server_refuses_calls_at_once() {
-    with_server(with_client_quota(|quota| quota.connection_calls_max = 2), async |fixture, channel| {
-        let calls = (0..3).map(|_| fixture.wait(&channel, 50, 1_000));
-        let results = join(join_all(calls), async {
-            fixture.pause(1).await;
-            fixture.wait(&channel, 1, 1_000).await
-        });
-        let (first, late) = results.await;
-        assert_eq!(first.iter().filter(|result| result.is_ok()).count(), 2);
-        assert_eq!(first[2], Err(CallError::Overloaded));
-        assert_eq!(late, Err(CallError::Overloaded));
-        assert!(fixture.wait(&channel, 1, 1_000).await.is_ok(), "capacity is free again");
-    });
+    with_server(
+        with_client_capacity(|capacity| capacity.connection_calls_max = 2),
+        async |fixture, channel| {
+            let calls = (0..3).map(|_| fixture.wait(&channel, 50, 1_000));
+            let results = join(join_all(calls), async {
+                fixture.pause(1).await;
+                fixture.wait(&channel, 1, 1_000).await
+            });
+            let (first, late) = results.await;
+            assert_eq!(first.iter().filter(|result| result.is_ok()).count(), 2);
+            assert_eq!(first[2], Err(CallError::Overloaded));
+            assert_eq!(late, Err(CallError::Overloaded));
+            assert!(fixture.wait(&channel, 1, 1_000).await.is_ok(), "capacity is free again");
+        },
+    );
 }
 
 #[test]
 fn the_limit_on_all_calls_holds_across_connections() {
     with_fixture(async |fixture| {
-        fixture.open(with_client_quota(|quota| quota.calls_max = 2)).await;
+        fixture.open(with_client_capacity(|capacity| capacity.calls_max = 2)).await;
         let channels: Vec<_> = (0..3).map(|_| fixture.channel(ChannelConfig::default())).collect();
         let calls = channels.iter().flat_map(|channel| (0..4).map(|_| fixture.wait(channel, 50, 1_000)));
         let results = join_all(calls).await;
@@ -165,21 +168,24 @@ fn one_way_messages_arrive_in_order_and_are_dropped_when_the_queue_is_full() {
 
 #[test]
 fn a_stalled_connection_applies_back_pressure() {
-    with_server(with_client_quota(|quota| quota.connection_calls_max = 4), async |fixture, channel| {
-        let echo = || channel.call(&ECHO, Bytes::new(), Body::Empty, fixture.within(500));
-        assert!(echo().await.is_ok());
-        let results = join(join_all((0..40).map(|_| echo())), async {
-            fixture.env.network().stall(true);
-            fixture.pause(100).await;
-            fixture.env.network().stall(false);
-        });
-        let (results, ()) = results.await;
-        assert!(
-            results.iter().all(|result| result.is_ok() || *result == Err(CallError::Overloaded)),
-            "{results:?}"
-        );
-        assert!(results.iter().any(|result| result.is_ok()));
-    });
+    with_server(
+        with_client_capacity(|capacity| capacity.connection_calls_max = 4),
+        async |fixture, channel| {
+            let echo = || channel.call(&ECHO, Bytes::new(), Body::Empty, fixture.within(500));
+            assert!(echo().await.is_ok());
+            let results = join(join_all((0..40).map(|_| echo())), async {
+                fixture.env.network().stall(true);
+                fixture.pause(100).await;
+                fixture.env.network().stall(false);
+            });
+            let (results, ()) = results.await;
+            assert!(
+                results.iter().all(|result| result.is_ok() || *result == Err(CallError::Overloaded)),
+                "{results:?}"
+            );
+            assert!(results.iter().any(|result| result.is_ok()));
+        },
+    );
 }
 
 #[test]

@@ -1,8 +1,8 @@
 //! Test fixture: a server with a few simple methods, and helpers to call it.
 
 use crate::rpc::{
-    Admission, Call, CallError, CallReply, Channel, ChannelConfig, ExtentOf, Handler, Incoming, Method,
-    Quota, ServerConfig, Status, serve,
+    Admission, Call, CallError, CallReply, Capacity, Channel, ChannelConfig, ExtentOf, Handler, Incoming,
+    Method, ServerConfig, Status, serve,
 };
 use crate::testing::TestEnv;
 use bytes::Bytes;
@@ -21,8 +21,8 @@ pub(super) static NEWS: Method = Method::open(3, "Lab.News", true);
 /// Fails with `NotLeader` and a leader hint.
 pub(super) static LEAD: Method = Method::open(4, "Lab.Lead", false);
 
-/// The default server config with a modified client quota.
-pub(super) fn with_client_quota(change: impl FnOnce(&mut Quota)) -> ServerConfig {
+/// The default server config with a modified client capacity.
+pub(super) fn with_client_capacity(change: impl FnOnce(&mut Capacity)) -> ServerConfig {
     let mut config = ServerConfig::default();
     change(&mut config.clients);
     config

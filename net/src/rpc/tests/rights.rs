@@ -1,6 +1,6 @@
-//! Who may call a method, which quota a caller gets, and which servers a caller accepts.
+//! Who may call a method, which capacity a caller gets, and which servers a caller accepts.
 
-use super::fixture::{ECHO, Fixture, with_client_quota, with_fixture};
+use super::fixture::{ECHO, Fixture, with_client_capacity, with_fixture};
 use crate::proto::chunk::chunk_methods;
 use crate::proto::raft::raft_methods;
 use crate::proto::rpc::Hello;
@@ -73,7 +73,7 @@ fn nothing_is_sent_to_a_server_of_another_number() {
 fn is_admitted(caller: &str) -> bool {
     with_fixture(async |fixture| {
         fixture.env.network().connect_as(caller, "meta/1");
-        fixture.open(with_client_quota(|quota| quota.connections_max = 0)).await;
+        fixture.open(with_client_capacity(|capacity| capacity.connections_max = 0)).await;
         let (mut sender, mut receiver) =
             fixture.env.net().connect(&Fixture::address()).await.unwrap().split();
         let hello = Hello { version_oldest: 1, version_newest: 99, control: true, ..Hello::default() };
@@ -85,7 +85,7 @@ fn is_admitted(caller: &str) -> bool {
 }
 
 #[test]
-fn the_quota_follows_from_the_certificate() {
+fn the_capacity_follows_from_the_certificate() {
     assert!(is_admitted("chunk/101") && is_admitted("meta/2") && !is_admitted("mount/a"));
     assert!(with_bug("control-flag-believed", || is_admitted("mount/a")));
 }

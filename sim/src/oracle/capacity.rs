@@ -1,12 +1,12 @@
-//! G10: a finished call returns its bytes to the server's quota. A leak would end in a server that refuses all calls.
+//! G10: a finished call returns its bytes to the server's capacity. After a leak, the server would refuse all calls.
 
 use super::{Fact, Observation, Oracle, Promise, Violation};
 
-pub struct QuotaReturned;
+pub struct CapacityReturned;
 
-impl Oracle for QuotaReturned {
+impl Oracle for CapacityReturned {
     fn identity(&self) -> (&'static str, Promise) {
-        ("quota", Promise(10))
+        ("capacity", Promise(10))
     }
 
     fn observe(&mut self, seen: &Observation<'_>) -> Result<(), Violation> {
@@ -25,7 +25,7 @@ mod tests {
     fn bytes_without_a_call_are_found() {
         let passes = [(0, 0), (1, 40), (0, 40)].map(|(calls, bytes)| {
             let fact = Fact::InFlight { node: NodeName::Server(1), calls, bytes };
-            feed(&mut QuotaReturned, &Script::new(), fact).is_ok()
+            feed(&mut CapacityReturned, &Script::new(), fact).is_ok()
         });
         assert_eq!(passes, [true, true, false]);
     }
