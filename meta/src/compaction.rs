@@ -29,7 +29,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 /// Size of the file regions for which fragmentation is measured.
-const REGION_BYTES: u64 = 1 << 20;
+pub const REGION_BYTES: u64 = 1 << 20;
 /// Max extents per region.
 const REGION_EXTENTS_MAX: usize = 4_096;
 /// The next scan starts at once when `1 / RESCAN_DIVISOR` of all data has become dead since the last one.

@@ -17,7 +17,7 @@ pub const ENTRIES_MAX: u32 = 1_000;
 pub const EXTENTS_MAX: usize = 512;
 /// Max inline bytes per reply, except that one slice always fits. Clients map more of a file than they read,
 /// so they may not need much of this data.
-const INLINE_BYTES: usize = 128 << 10;
+pub const INLINE_BYTES: usize = 128 << 10;
 
 pub fn query(state: &State, caller: &Caller, query: &Query) -> Outcome {
     match query {

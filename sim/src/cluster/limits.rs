@@ -2,8 +2,23 @@
 
 use mooseng_client::cache::CacheConfig;
 use mooseng_core::limit;
+use mooseng_meta::compaction::REGION_BYTES;
+use mooseng_meta::query::{EXTENTS_MAX, INLINE_BYTES};
 use mooseng_meta::server::MetaServerConfig;
 use std::time::Duration;
+
+/// Does this run shrink the constant? Only its name decides that, so the macro makes the compiler check the name.
+macro_rules! is_small {
+    ($constant:ident) => {{
+        let _ = $constant;
+        limit::is_small(stringify!($constant))
+    }};
+}
+
+/// Does this run shrink the replies to map queries?
+pub(super) fn has_short_maps() -> bool {
+    is_small!(EXTENTS_MAX) || is_small!(INLINE_BYTES)
+}
 
 pub(super) fn shrink_server(config: &mut MetaServerConfig, slice_bytes_max: u64) {
     let MetaServerConfig { driver, compaction, maintenance, .. } = config;
@@ -17,7 +32,7 @@ pub(super) fn shrink_server(config: &mut MetaServerConfig, slice_bytes_max: u64)
     compaction.scan_max = limit!(compaction.scan_max, 8);
     compaction.found_max = limit!(compaction.found_max, 3);
     // Defragmentation ends only if a worker can store a region in at most `joins_min` slices.
-    if limit::is_small("REGION_BYTES") && slice_bytes_max.min(compaction.bytes_max.into()) >= 16 << 10 {
+    if is_small!(REGION_BYTES) && slice_bytes_max.min(compaction.bytes_max.into()) >= 16 << 10 {
         (compaction.joins_min, compaction.quiet_min) = (2, Duration::ZERO);
     }
     maintenance.rebuilds_max = limit!(maintenance.rebuilds_max, 2);

@@ -1,5 +1,6 @@
 //! File data operations through a mount.
 
+use super::super::limits::has_short_maps;
 use super::super::record::RunRecord;
 use super::super::workload::StepError;
 use super::names::READ_AND_WRITE;
@@ -13,7 +14,6 @@ use crate::plan::Action;
 use mooseng_client::mount::{FsError, HandleId, Reserve, Seek, WriteMode};
 use mooseng_core::env::{Clock, Env};
 use mooseng_core::id::InodeId;
-use mooseng_core::limit;
 use mooseng_core::namespace::{Access, AttrChange, FileKind, Refusal};
 use std::sync::MutexGuard;
 
@@ -315,7 +315,7 @@ impl MountClient {
         self.pages().invalidate(inode);
         self.trace(|| format!("change {id} copies {copied} bytes at {from} of {source:?} to {inode:?}"));
         // One call copies what one map reply covers. That is all of a file here, unless the run shrinks the reply.
-        let may_be_short = copied > 0 && ["EXTENTS_MAX", "INLINE_BYTES"].into_iter().any(limit::is_small);
+        let may_be_short = copied > 0 && has_short_maps();
         let (range, target) =
             ((source, from, if may_be_short { copied.min(length) } else { length }), (inode, offset));
         let verdict = self.mounts.model(|model| model.copied(self.number, range, target, copied));
