@@ -101,6 +101,26 @@ fn a_bad_file_is_refused_in_one_line() {
 }
 
 #[test]
+fn sizes_may_have_fractions_and_short_units() {
+    for (text, bytes) in [
+        ("1.5GiB", 3 << 29),
+        ("1.5 GiB", 3 << 29),
+        ("10G", 10 << 30),
+        ("4k", 4096),
+        ("0.1K", 102),
+        ("0.0009765625KiB", 1),
+        ("2PiB", 2 << 50),
+        ("15.99999999999999999999999999999999999999999E", u64::MAX),
+    ] {
+        assert_eq!(ByteSize::from_text(text), Ok(ByteSize(bytes)), "{text}");
+    }
+    for bad in ["1.5", "1.5B", "1.G", ".5G", "1.5.0G", "1,5G", "1 .5G", "10GB", "1iB", "16E", "1e3"] {
+        assert!(ByteSize::from_text(bad).is_err(), "{bad}");
+    }
+    assert!(Duration::from_text("1.5s").is_err());
+}
+
+#[test]
 fn sizes_durations_and_addresses_are_parsed() {
     assert_eq!(ByteSize::from_text("64MiB"), Ok(ByteSize(64 << 20)));
     assert_eq!(ByteSize::from_text("512"), Ok(ByteSize(512)));

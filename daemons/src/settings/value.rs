@@ -88,14 +88,15 @@ impl FromText for Duration {
     const FORM: &'static str = "a duration in ms, s, m, h or d, like 250ms, 10s or 5m";
 
     fn from_text(text: &str) -> Result<Self, String> {
-        let (number, unit) = split_unit(text)?;
-        let millis = match unit {
+        let (number, unit) = split_number(text)?;
+        let millis = match unit.trim() {
             "ms" => 1,
             "s" => 1_000,
             "m" => 60_000,
             "h" => 3_600_000,
             "d" => 86_400_000,
             "" => return Err("has no unit".to_owned()),
+            _ if unit.starts_with('.') => return Err("does not begin with a whole number".to_owned()),
             other => return Err(format!("has the unknown unit `{other}`")),
         };
         let millis = number.checked_mul(millis).ok_or("is too long")?;
@@ -103,34 +104,51 @@ impl FromText for Duration {
     }
 }
 
-/// A number of bytes.
+/// A number of bytes. As for `truncate`, `G` means `GiB`. The result is rounded down.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ByteSize(pub u64);
 
 impl FromText for ByteSize {
-    const FORM: &'static str = "a size, like 4096, 64KiB, 64MiB or 1GiB";
+    const FORM: &'static str = "a size, like 4096, 64KiB, 1.5GiB or 10G";
 
     fn from_text(text: &str) -> Result<Self, String> {
-        let (number, unit) = split_unit(text)?;
-        let shift = match unit {
-            "" | "B" => 0,
-            "KiB" => 10,
-            "MiB" => 20,
-            "GiB" => 30,
-            "TiB" => 40,
-            other => return Err(format!("has the unknown unit `{other}`")),
-        };
-        number.checked_mul(1 << shift).map(ByteSize).ok_or("is too large".to_owned())
+        let (whole, rest) = split_number(text)?;
+        let (fraction, unit) = rest.strip_prefix('.').map_or(("", rest), split_digits);
+        let unit_bytes = unit_bytes(unit.trim())?;
+        if rest.starts_with('.') && fraction.is_empty() {
+            return Err("has no digit after the point".to_owned());
+        }
+        if unit_bytes == 1 && !fraction.is_empty() {
+            return Err("has a fraction of a byte".to_owned());
+        }
+        // From the last digit to the first, so that the sum stays below 10 units.
+        let part =
+            fraction.bytes().rfold(0, |part, digit| (u64::from(digit - b'0') * unit_bytes + part) / 10);
+        whole.checked_mul(unit_bytes).map(|bytes| ByteSize(bytes + part)).ok_or("is too large".to_owned())
     }
 }
 
-fn split_unit(text: &str) -> Result<(u64, &str), String> {
-    let digits = text.find(|letter: char| !letter.is_ascii_digit()).unwrap_or(text.len());
-    let (number, unit) = text.split_at(digits);
-    if number.is_empty() || unit.starts_with('.') {
-        return Err("does not begin with a whole number".to_owned());
+/// Refuses `GB` and the like: some programs mean powers of 1,000 by them, and others powers of 1,024.
+fn unit_bytes(unit: &str) -> Result<u64, String> {
+    if matches!(unit, "" | "B") {
+        return Ok(1);
     }
-    Ok((number.parse().map_err(|_| "is too large".to_owned())?, unit.trim()))
+    let prefix = unit.strip_suffix("iB").unwrap_or(unit);
+    let index = ["K", "M", "G", "T", "P", "E"].iter().position(|known| known.eq_ignore_ascii_case(prefix));
+    index.map(|index| 1024 << (10 * index)).ok_or_else(|| format!("has the unknown unit `{unit}`"))
+}
+
+/// Splits a text after the whole number that it begins with.
+fn split_number(text: &str) -> Result<(u64, &str), String> {
+    let (number, rest) = split_digits(text);
+    if number.is_empty() {
+        return Err("does not begin with a number".to_owned());
+    }
+    Ok((number.parse().map_err(|_| "is too large".to_owned())?, rest))
+}
+
+fn split_digits(text: &str) -> (&str, &str) {
+    text.split_at(text.find(|letter: char| !letter.is_ascii_digit()).unwrap_or(text.len()))
 }
 
 /// A non-empty, comma-separated list. Order is preserved.
