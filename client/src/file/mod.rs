@@ -1,9 +1,9 @@
-//! Open files: buffered writes, reads that see them, and sticky errors. [`crate::mount`] handles names,
+//! Open files: buffered writes, reads that see them, and their errors. [`crate::mount`] handles names,
 //! permissions and handle numbers; [`crate::data`] talks to chunk servers.
 //!
 //! The logic is in [`state`] (order of changes), [`dirty`] (buffered bytes), [`pack`] (runs to slices),
-//! [`map`] (extent map cache), [`read_ahead`] and [`budget`] (memory limits). [`shared`], [`write_back`] and
-//! [`reading`] do the I/O.
+//! [`losses`] (error reports), [`map`] (extent map cache), [`read_ahead`] and [`budget`] (memory limits).
+//! [`shared`], [`write_back`] and [`reading`] do the I/O.
 
 mod budget;
 pub mod compactor;
@@ -11,6 +11,7 @@ mod dirty;
 mod error;
 mod grants;
 mod inline;
+mod losses;
 mod map;
 mod open;
 mod pack;
@@ -32,6 +33,7 @@ use crate::data::SliceStore;
 use budget::MemoryBudget;
 use futures::future::join_all;
 use grants::Grants;
+use losses::Losses;
 use mooseng_core::class::StorageClass;
 use mooseng_core::env::Env;
 use mooseng_core::extent::INLINE_BYTES_MAX;
@@ -106,13 +108,14 @@ impl Default for FileConfig {
     }
 }
 
-/// Max closed files whose size and version are remembered. A reply to a query sent before the last close may
-/// be older than that version.
+/// Max closed files whose size, version and losses are remembered. A reply to a query sent before the last close
+/// may be older than that version.
 const CLOSED_MAX: usize = 16_384;
 
 struct FileEntry<E: Env> {
     file: Weak<SharedFile<E>>,
     committed: CommittedSize,
+    losses: Losses,
     /// The flags, and the version that had them. They include flags that this mount is about to set.
     flags: (InodeFlags, u64),
 }
@@ -143,14 +146,17 @@ impl<E: Env> FileTable<E> {
     ) -> Arc<SharedFile<E>> {
         let committed = self.entries.get(&inode).map(|entry| entry.committed.size());
         let size = committed.filter(|committed| committed.version > size.version).unwrap_or(size);
+        let losses = self.entries.get(&inode).map(|entry| entry.losses.clone()).unwrap_or_default();
+        losses.on_reopened();
         if self.entries.len() >= self.prune_at {
             self.entries.retain(|_, entry| entry.file.strong_count() > 0);
             self.prune_at = (self.entries.len() * 2).max(limit!(CLOSED_MAX, 2));
         }
         let file = Arc::new(SharedFile::new(mount.clone(), inode, class, size));
         let committed = file.with(|state| state.committed());
-        self.entries
-            .insert(inode, FileEntry { file: Arc::downgrade(&file), committed, flags: Default::default() });
+        file.with(|state| state.losses = losses.clone());
+        let entry = FileEntry { file: Arc::downgrade(&file), committed, losses, flags: Default::default() };
+        self.entries.insert(inode, entry);
         file
     }
 }
@@ -360,10 +366,10 @@ impl<E: Env> OpenFileSet<E> {
     /// Runs `flush`. Returns the files whose data it dropped or left uncommitted.
     pub async fn lost_during(&self, flush: impl Future) -> Vec<InodeId> {
         let before: Vec<_> =
-            self.all().into_iter().map(|file| (file.with(|state| state.errors()), file)).collect();
+            self.all().into_iter().map(|file| (file.with(|state| state.losses.count()), file)).collect();
         flush.await;
         let lost = before.iter().filter(|(errors, file)| {
-            file.with(|state| state.errors() > *errors || state.unwritten_bytes() > 0)
+            file.with(|state| state.losses.count() > *errors || state.unwritten_bytes() > 0)
         });
         lost.map(|(_, file)| file.inode).collect()
     }

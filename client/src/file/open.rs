@@ -4,6 +4,7 @@ use super::OpenFileSet;
 use super::budget::MemoryPermit;
 use super::dirty::{Run, gaps};
 use super::error::FileError;
+use super::losses::{Cursor, Losses};
 use super::read_ahead::ReadAhead;
 use super::service::Size;
 use super::shared::{AcceptedPiece, Blocked, MountContext, SharedFile, WritePiece};
@@ -31,8 +32,8 @@ const IDLE: Duration = Duration::from_secs(1);
 pub struct OpenFile<E: Env> {
     files: OpenFileSet<E>,
     file: Arc<SharedFile<E>>,
-    /// The file's error count at open. Earlier errors do not affect this handle.
-    errors_seen: u64,
+    losses: Losses,
+    cursor: Mutex<Cursor>,
     stream: Arc<Mutex<Stream>>,
 }
 
@@ -65,8 +66,8 @@ fn is_current(block: &Block, generation: u64) -> bool {
 
 impl<E: Env> OpenFile<E> {
     pub(super) fn new(files: OpenFileSet<E>, file: Arc<SharedFile<E>>) -> Self {
-        let errors_seen = file.with(|state| state.errors());
-        Self { files, file, errors_seen, stream: Arc::default() }
+        let losses = file.with(|state| state.losses.clone());
+        Self { files, file, cursor: Mutex::new(losses.open()), losses, stream: Arc::default() }
     }
 
     pub fn inode(&self) -> InodeId {
@@ -248,7 +249,7 @@ impl<E: Env> OpenFile<E> {
     /// Buffers a write, blocking while too many bytes are uncommitted. Programs on this mount see it
     /// immediately, others after its commit. `clear_set_id`: the writer is unprivileged.
     pub async fn write_as(&self, offset: u64, bytes: &[u8], clear_set_id: bool) -> Result<(), FileError> {
-        self.check_errors()?;
+        self.check_write().await?;
         if offset.checked_add(bytes.len() as u64).is_none_or(|end| end > SIZE_MAX) {
             return Err(FileError::TooLarge);
         }
@@ -276,7 +277,8 @@ impl<E: Env> OpenFile<E> {
         // Other clients that have the file open see the data when this returns.
         if plant!("shared-write-waits-in-memory", write_through || !self.is_delegated(), false) {
             probe!("a write to a shared file is committed at once");
-            self.fsync().await?;
+            self.commit().await?;
+            self.check_write().await?;
             self.file.with(|state| state.check_refusals(first_set, last_set))?;
         }
         Ok(())
@@ -284,7 +286,7 @@ impl<E: Env> OpenFile<E> {
 
     /// Appends bytes to the file. Returns their offset.
     pub async fn append(&self, bytes: &[u8], clear_set_id: bool) -> Result<u64, FileError> {
-        self.check_errors()?;
+        self.check_write().await?;
         let step = self.piece_bytes_max();
         let (mut start, mut last_set, mut rest) = (None, None, bytes);
         while !rest.is_empty() {
@@ -307,7 +309,8 @@ impl<E: Env> OpenFile<E> {
             rest = &rest[accepted..];
         }
         if plant!("shared-write-waits-in-memory", !self.is_delegated(), false) {
-            self.fsync().await?;
+            self.commit().await?;
+            self.check_write().await?;
         }
         Ok(start.unwrap_or_else(|| self.size()))
     }
@@ -336,17 +339,24 @@ impl<E: Env> OpenFile<E> {
                 None => released = Some(self.file.mount.unwritten.released()),
                 Some(released) => {
                     let _ = released.await;
-                    self.check_errors()?;
+                    self.check_write().await?;
                 }
             }
         }
     }
 
-    /// Waits until all earlier writes to the file, through any handle, are committed. Every call reports
-    /// failures since this handle was opened, as close(2) and fsync(2) require.
-    pub async fn fsync(&self) -> Result<(), FileError> {
+    /// Waits until all earlier writes to the file, through any handle, are committed, or dropped for a quota.
+    pub async fn commit(&self) -> Result<(), FileError> {
         self.file.flush_grouped().await?;
         self.check_errors()
+    }
+
+    /// Like [`Self::commit`], but also fails for a loss to a quota, until [`Self::report_loss`] has returned it.
+    pub async fn fsync(&self) -> Result<(), FileError> {
+        // A concurrent call must not take the error away from this one.
+        let cursor = *self.cursor();
+        self.file.flush_grouped().await?;
+        self.losses.check_close(cursor)
     }
 
     /// Starts the commit for an expected fsync. Does nothing during another commit, so that writes can group.
@@ -356,10 +366,9 @@ impl<E: Env> OpenFile<E> {
         }
     }
 
-    /// Returns a loss that no fsync(2) has reported yet, even one from before this handle was opened. PostgreSQL
-    /// relies on that: one process writes, and another one opens the file later to sync it.
+    /// Returns a loss to fsync(2) once, even one from before this handle was opened.
     pub fn report_loss(&self) -> Result<(), FileError> {
-        self.file.with(|state| state.report_error())
+        self.losses.report_to_fsync(&mut self.cursor())
     }
 
     /// Like [`OpenFile::fsync`]: closing a file makes its data durable.
@@ -399,7 +408,7 @@ impl<E: Env> OpenFile<E> {
         (target, target_offset): (&Self, u64),
         length: u64,
     ) -> Result<u64, FileError> {
-        target.check_errors()?;
+        target.check_write().await?;
         let (source, unsupported) = (self.inode(), FileError::Refused(Refusal::Unsupported));
         let is_short = length < self.file.mount.config.copy_bytes_min;
         if is_short && (offset > 0 || length < self.size()) {
@@ -433,7 +442,28 @@ impl<E: Env> OpenFile<E> {
     }
 
     fn check_errors(&self) -> Result<(), FileError> {
-        self.file.with(|state| state.error_since(self.errors_seen))
+        self.losses.check_usable(*self.cursor())
+    }
+
+    /// Fails once after a loss to a quota, and always after any other loss.
+    async fn check_write(&self) -> Result<(), FileError> {
+        self.check_errors()?;
+        if !self.losses.fails_write(*self.cursor()) {
+            return Ok(());
+        }
+        // The queued sets will probably be refused, too. One error covers them, so that the next write can succeed.
+        self.file.flush().await?;
+        self.losses.report_to_write(&mut self.cursor())
+    }
+
+    fn cursor(&self) -> MutexGuard<'_, Cursor> {
+        self.cursor.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl<E: Env> Drop for OpenFile<E> {
+    fn drop(&mut self) {
+        self.losses.close();
     }
 }
 

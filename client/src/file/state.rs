@@ -14,6 +14,7 @@
 
 use super::dirty::{Dirty, Run};
 use super::error::FileError;
+use super::losses::Losses;
 use super::map::MapCache;
 use super::service::{Delegation, Size};
 use super::shared::WritePiece;
@@ -87,8 +88,8 @@ type AppendSender = oneshot::Sender<Result<Size, FileError>>;
 struct Append {
     /// `None`: the append was refused before its turn, and its caller has the error.
     report: Option<AppendSender>,
-    /// The file's error count when the append was queued.
-    errors: u64,
+    /// The file's count of losses when the append was queued.
+    losses: u64,
 }
 
 /// The latest committed size and version known to this mount. Outlives the open file.
@@ -132,10 +133,7 @@ pub(super) struct FileState {
     /// The number of local and remote truncations that this mount has seen.
     pub(super) truncations: u64,
     pub(super) maps: MapCache,
-    errors: u64,
-    /// How many of the errors an fsync has reported.
-    errors_reported: u64,
-    error_last: Option<FileError>,
+    pub(super) losses: Losses,
     /// The write-through sets that found no space or an immutable file, as first and last numbers.
     /// Only their own writes fail.
     refused: VecDeque<(u64, u64, FileError)>,
@@ -377,7 +375,7 @@ impl FileState {
         self.open_clears_set_id |= piece.clear_set_id;
         self.queue(vec![Run { offset: 0, bytes: Bytes::copy_from_slice(piece.bytes) }], None);
         if let Some(change) = self.changes.back_mut() {
-            change.append = Some(Append { report: Some(report), errors: self.errors });
+            change.append = Some(Append { report: Some(report), losses: self.losses.count() });
         }
     }
 
@@ -446,7 +444,7 @@ impl FileState {
             return first.refused.clone();
         }
         if let Some(append) = &first.append {
-            return self.error_since(append.errors).err();
+            return self.losses.check_since(append.losses).err();
         }
         self.error_of(first.continues?).cloned()
     }
@@ -504,6 +502,9 @@ impl FileState {
         size: u64,
         outcome: Result<Option<Size>, FileError>,
     ) -> Result<Option<Size>, FileError> {
+        if matches!(outcome, Ok(Some(_))) {
+            self.losses.on_truncated(size);
+        }
         let discarded = self.discarded_from.take_if(|from| size <= *from).is_some();
         if plant!("failed-truncate-drops-tail", discarded, false) { outcome } else { outcome.or(Ok(None)) }
     }
@@ -513,6 +514,7 @@ impl FileState {
         let first = self.changes.pop_front();
         assert_eq!(first.as_ref().map(|first| first.number), Some(number), "changes finish in order");
         let is_write_through = first.as_ref().is_some_and(QueuedChange::is_write_through);
+        let offset = first.as_ref().and_then(|first| first.runs.first()).map_or(0, |run| run.offset);
         let (truncate_to, append) = first.map_or((None, None), |first| (first.truncate_to, first.append));
         if let Some(size) = truncate_to {
             outcome = self.truncated(size, outcome);
@@ -539,7 +541,7 @@ impl FileState {
             }
             Err(error) => {
                 self.record_failure(number, error.clone());
-                plant!("fsync-forgets-failed-flush", self.failed(error), drop(error));
+                plant!("fsync-forgets-failed-flush", self.failed(error, offset), drop(error));
             }
         }
         self.no_space = None;
@@ -578,29 +580,9 @@ impl FileState {
         refused.map_or(Ok(()), |(.., error)| Err(error.clone()))
     }
 
-    fn failed(&mut self, error: FileError) {
+    fn failed(&self, error: FileError, offset: u64) {
         probe!("write-back failed");
-        self.errors += 1;
-        self.error_last = Some(error);
-    }
-
-    /// The error count. A handle opened now does not report these errors.
-    pub(super) fn errors(&self) -> u64 {
-        self.errors
-    }
-
-    /// Returns the latest error if the error count exceeds `seen`.
-    pub(super) fn error_since(&self, seen: u64) -> Result<(), FileError> {
-        match &self.error_last {
-            Some(error) if self.errors > seen => Err(error.clone()),
-            _ => Ok(()),
-        }
-    }
-
-    /// Returns a failure that no fsync has reported yet, once.
-    pub(super) fn report_error(&mut self) -> Result<(), FileError> {
-        let reported = std::mem::replace(&mut self.errors_reported, self.errors);
-        self.error_since(reported)
+        self.losses.record(error, offset);
     }
 
     /// Records that this set waits for free space. New writes fail meanwhile; accepted ones stay buffered.

@@ -260,7 +260,7 @@ impl<E: Env> Mount<E> {
             false => file.open.write_as(offset, bytes, mode.drops_privileges).await.map(|()| offset)?,
         };
         if mode.sync {
-            self.check_flush(&file, file.open.fsync().await)?;
+            self.sync(&file).await?;
         } else if file.sync_pattern.lock().unwrap_or_else(PoisonError::into_inner).write(self.sync_streak_min)
         {
             probe!("a commit starts before its fsync");
@@ -297,8 +297,12 @@ impl<E: Env> Mount<E> {
     pub async fn fsync(&self, handle: HandleId) -> Result<(), FsError> {
         let file = self.files.get(handle)?;
         file.sync_pattern.lock().unwrap_or_else(PoisonError::into_inner).fsync();
+        self.sync(&file).await
+    }
+
+    async fn sync(&self, file: &MountFile<E>) -> Result<(), FsError> {
         let synced = file.open.fsync().await;
-        self.check_flush(&file, file.open.report_loss().and(synced))
+        self.check_flush(file, file.open.report_loss().and(synced))
     }
 
     /// Releases the handle. Flushes data written through a mapping after the last close; no program can see

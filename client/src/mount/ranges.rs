@@ -82,7 +82,7 @@ impl<E: Env> Mount<E> {
         }
         if matches!(mode, Reserve::Punch | Reserve::Zero) {
             // Earlier writes must be committed before the punch.
-            plant!("punch-overtakes-writes", file.open.fsync().await?, ());
+            plant!("punch-overtakes-writes", file.open.commit().await?, ());
             let inode = file.open.inode();
             let op = Op::Punch { inode, offset, length };
             let attr = attr(self.sessions.change(caller, &op).await?)?;
@@ -147,7 +147,7 @@ impl<E: Env> Mount<E> {
     pub async fn seek(&self, handle: HandleId, from: u64, whence: Seek) -> Result<Option<u64>, FsError> {
         let file = self.files.get(handle)?;
         self.prepare_access(&file).await?;
-        plant!("seek-misses-buffered-writes", file.open.fsync().await?, ());
+        plant!("seek-misses-buffered-writes", file.open.commit().await?, ());
         let inode = file.open.inode();
         let mut at = from;
         loop {

@@ -14,6 +14,7 @@ mod members;
 mod meta;
 mod partition;
 mod plants;
+mod quota;
 mod ranges;
 mod reading;
 mod server_ids;

@@ -1,8 +1,12 @@
 //! `mooseng du` against GNU du and find, and quotas as programs meet them.
 
-use super::Mounted;
+use super::{Mounted, errno};
 use crate::binary::failure;
 use serde_json::json;
+use std::fs::File;
+use std::os::unix::fs::FileExt;
+
+const EDQUOT: Option<i32> = Some(122);
 
 /// Runs a command that must fail with EDQUOT.
 const REFUSED: &str = r#"refused() { if out=$(LC_ALL=C "$@" 2>&1); then echo "$* passed" >&2; exit 1; fi
@@ -53,4 +57,24 @@ pub(super) fn quotas_are_enforced(mounted: &Mounted) {
     set("/q/inner --grace 0s");
     shell("mv big q/; refused touch q/inner/late; rm -r q");
     assert_eq!(mounted.cluster.json(&["quota", "ls"]), json!([]));
+}
+
+pub(super) fn a_program_recovers_from_dropped_data(mounted: &Mounted) {
+    mounted.shell("mkdir small");
+    mounted.cluster.run_ok(&["quota", "set", "/small", "--bytes", "0.5M"]);
+    let path = mounted.path("small/file");
+    let file = File::create(&path).expect("create");
+    let fill = || (0..1 << 16).find_map(|block: u64| errno(file.write_all_at(&[1; 1 << 16], block << 16)));
+    assert_eq!(fill(), EDQUOT);
+    file.set_len(0).expect("ftruncate");
+    file.write_all_at(b"fits", 0).expect("write");
+    let sync_later = || errno(File::open(&path).expect("open").sync_all());
+    assert_eq!(sync_later(), None, "the truncation has removed all dropped data");
+    // Only without a delegation, this call gets the error itself.
+    if file.write_all_at(b"far", 1 << 20).is_ok() {
+        assert_eq!([sync_later(), sync_later()], [EDQUOT, None]);
+        assert_eq!([errno(file.sync_all()), errno(file.sync_all())], [EDQUOT, None]);
+    }
+    drop(file);
+    assert_eq!(mounted.shell("cat small/file; rm -r small"), "fits");
 }

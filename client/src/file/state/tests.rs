@@ -70,11 +70,11 @@ fn errors_stick_to_handles_that_were_open() {
     let mut state = FileState::new(size(0, 1));
     write(&mut state, 0, b"lost", 0);
     let number = sealed(&mut state);
-    let opened_before = state.errors();
+    let opened_before = state.losses.count();
     state.finished(number, Err(FileError::SessionLost));
-    assert_eq!(state.error_since(opened_before), Err(FileError::SessionLost));
-    assert_eq!(state.error_since(opened_before), Err(FileError::SessionLost));
-    assert_eq!(state.error_since(state.errors()), Ok(()));
+    assert_eq!(state.losses.check_since(opened_before), Err(FileError::SessionLost));
+    assert_eq!(state.losses.check_since(opened_before), Err(FileError::SessionLost));
+    assert_eq!(state.losses.check_since(state.losses.count()), Ok(()));
     assert_eq!((state.size(), overlay(&state, 0, 4)), (0, b"....".to_vec()));
 }
 
@@ -124,9 +124,9 @@ fn a_failed_truncation_reports_discarded_data() {
         }
         state.finished(set, Ok(None));
         state.finished(truncations[0], Err(FileError::SessionLost));
-        assert_eq!(state.error_since(0), Ok(()), "the other truncation may still remove the data");
+        assert_eq!(state.losses.check_since(0), Ok(()), "the other truncation may still remove the data");
         state.finished(truncations[1], Err(FileError::SessionLost));
-        assert_eq!(state.error_since(0).is_err(), discards && bug.is_none());
+        assert_eq!(state.losses.check_since(0).is_err(), discards && bug.is_none());
     }
 }
 
@@ -399,7 +399,7 @@ fn a_refused_write_does_not_hide_an_earlier_loss() {
     let lost = sealed(&mut state);
     state.finished(lost, Err(FileError::Fenced));
     write_through(&mut state, false);
-    assert_eq!(state.report_error(), Err(FileError::Fenced));
+    assert_eq!(state.losses.report_to_fsync(&mut state.losses.open()), Err(FileError::Fenced));
 }
 
 #[test]
