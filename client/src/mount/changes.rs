@@ -2,7 +2,7 @@
 
 use super::{FsError, Mount, attr};
 use mooseng_core::env::Env;
-use mooseng_core::id::InodeId;
+use mooseng_core::id::{IdKind, InodeId};
 use mooseng_core::namespace::{Answer, Attr, Caller, Name, Op, Query};
 
 impl<E: Env> Mount<E> {
@@ -47,8 +47,16 @@ impl<E: Env> Mount<E> {
     /// Flushes the files that `op` refers to by number or by name, and then sends it.
     async fn change_after_writes(&self, caller: &Caller, op: &Op) -> Result<Answer, FsError> {
         let mut written: Vec<_> = op.inodes().into_iter().flatten().collect();
-        for (parent, name) in op.names().into_iter().flatten() {
-            written.extend(self.inode_to_flush(caller, parent, name).await?);
+        let [source, target] = op.names();
+        for (entry, other) in [(source, target), (target, source)] {
+            let Some((parent, name)) = entry else { continue };
+            let Some(inode) = self.inode_to_flush(caller, parent, name).await? else { continue };
+            written.push(inode);
+            if let Some((new_parent, _)) = other.filter(|(new_parent, _)| *new_parent != parent)
+                && inode.kind() == IdKind::Directory
+            {
+                self.flush_before_move(new_parent).await?;
+            }
         }
         written.retain(|inode| self.open_files.buffers_writes(*inode));
         // After an outage this change could overtake a commit, which would then fail with a version conflict.
@@ -69,6 +77,18 @@ impl<E: Env> Mount<E> {
             Answer::Attr(changed) => Ok(Answer::Attr(self.current_attr(changed).await)),
             other => Ok(other),
         }
+    }
+
+    /// Commits buffered data before a directory moves below a quota on bytes, so that the leader counts them. The mount
+    /// does not know which files are in the directory, so it flushes all.
+    async fn flush_before_move(&self, new_parent: InodeId) -> Result<(), FsError> {
+        if self.flushes_before_moves
+            && self.open_files.unwritten_bytes() > 0
+            && let [Some(_bytes), _] = self.allowances(new_parent).await?
+        {
+            self.open_files.flush_all().await;
+        }
+        Ok(())
     }
 
     /// Resolves a name that is about to change. Asks the leader only if this mount has unwritten data.

@@ -74,6 +74,8 @@ pub struct MountConfig {
     pub handles_max: usize,
     /// Min consecutive writes with their own fsync before commits start early.
     pub sync_streak_min: u8,
+    /// Commit buffered data before a directory moves into a quota. Finding the quota costs a query.
+    pub flushes_before_moves: bool,
 }
 
 impl MountConfig {
@@ -91,6 +93,7 @@ impl MountConfig {
             atime: AtimeConfig::default(),
             handles_max: 1 << 20,
             sync_streak_min: 16,
+            flushes_before_moves: true,
         }
     }
 }
@@ -107,6 +110,7 @@ pub struct Mount<E: Env> {
     access_times: Arc<AccessTimes<E>>,
     operation_timeout: Duration,
     sync_streak_min: u8,
+    flushes_before_moves: bool,
     /// When a refused ACL may be logged again.
     next_acl_note: Mutex<Instant>,
 }
@@ -128,6 +132,7 @@ impl<E: Env> Mount<E> {
             locks: MountLocks::new(env, sessions.clone(), open_files.clone()),
             operation_timeout,
             sync_streak_min: config.sync_streak_min,
+            flushes_before_moves: config.flushes_before_moves,
             access_times: AccessTimes::new(env, atime, sessions.clone()),
             next_acl_note: Mutex::default(),
             open_files,

@@ -38,10 +38,16 @@ impl<E: Env> Mount<E> {
         let reply = self.sessions.server_statuses().await?;
         let inodes = Inodes { used: reply.inodes, free: reply.inodes_free };
         let cluster = (space(&server_source::addressable(reply), class), inodes);
+        let [bytes, inodes] = self.allowances(inode).await?;
+        Ok(within_quota(cluster, bytes, inodes))
+    }
+
+    /// The tightest quotas on bytes and on inodes at `inode`.
+    pub(super) async fn allowances(&self, inode: InodeId) -> Result<[Option<Allowance>; 2], FsError> {
         match self.sessions.query(&Caller::ROOT, &Query::Space { inode }).await {
-            Ok(Answer::Space { bytes, inodes }) => Ok(within_quota(cluster, bytes, inodes)),
+            Ok(Answer::Space { bytes, inodes }) => Ok([bytes, inodes]),
             // An older metadata server rejects the query, and has no quotas.
-            Ok(_) | Err(FsError::Io { .. }) => Ok(cluster),
+            Ok(_) | Err(FsError::Io { .. }) => Ok([None, None]),
             Err(error) => Err(error),
         }
     }

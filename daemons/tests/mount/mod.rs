@@ -177,6 +177,7 @@ fn basic_file_system_operations_work() {
     admin::statfs_reports_capacity(&mounted);
     quotas::totals_match_du_and_find(&mounted);
     quotas::quotas_are_enforced(&mounted);
+    quotas::a_moved_directory_counts_with_its_buffered_data(&mounted);
     quotas::a_program_recovers_from_dropped_data(&mounted);
     admin::http_reports_health(&mounted);
     admin::mount_by_fstab(&mounted);

@@ -3,7 +3,7 @@
 use super::{Mounted, errno};
 use crate::binary::failure;
 use serde_json::json;
-use std::fs::File;
+use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 
 const EDQUOT: Option<i32> = Some(122);
@@ -77,4 +77,16 @@ pub(super) fn a_program_recovers_from_dropped_data(mounted: &Mounted) {
     }
     drop(file);
     assert_eq!(mounted.shell("cat small/file; rm -r small"), "fits");
+}
+
+pub(super) fn a_moved_directory_counts_with_its_buffered_data(mounted: &Mounted) {
+    mounted.shell("mkdir -p tight outside/below");
+    mounted.cluster.run_ok(&["quota", "set", "/tight", "--bytes", "1K"]);
+    let file = File::create(mounted.path("outside/below/file")).expect("create");
+    file.write_all_at(&[1; 2_000], 0).expect("write");
+    // Starting `mv` would close a copy of the descriptor, and so commit the data.
+    assert_eq!(errno(fs::rename(mounted.path("outside"), mounted.path("tight/inside"))), EDQUOT);
+    file.sync_all().expect("fsync");
+    drop(file);
+    mounted.shell("rm -r tight outside");
 }
