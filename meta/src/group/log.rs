@@ -11,12 +11,17 @@
 //! This module does no I/O.
 
 use super::members::Members;
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use mooseng_core::plant;
 use raft::eraftpb::{ConfState, Entry, HardState, Snapshot, SnapshotMetadata};
 use raft::{Error, GetEntriesContext, RaftState, Storage, StorageError};
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
+
+/// Max size of a block that holds the data of consecutive entries.
+const BLOCK_BYTES_MAX: usize = 64 << 10;
+/// Larger data keep their own allocation.
+const PACKED_BYTES_MAX: usize = 4 << 10;
 
 /// A durable snapshot, as offered to other replicas.
 #[derive(Clone, PartialEq, Debug, Default)]
@@ -32,6 +37,8 @@ pub struct Offer {
 pub struct RaftLog {
     base: (u64, u64),
     entries: VecDeque<Entry>,
+    /// The unused end of the newest block.
+    block: BytesMut,
     hard_state: HardState,
     conf_state: ConfState,
     offer: Option<Offer>,
@@ -86,7 +93,24 @@ impl RaftLog {
         assert!(first.index > self.base.0, "entry {} is in the snapshot {:?}", first.index, self.base);
         assert!(first.index <= self.last() + 1, "entry {} leaves a gap after {}", first.index, self.last());
         self.entries.truncate((first.index - self.base.0 - 1) as usize);
-        self.entries.extend(entries);
+        for mut entry in entries {
+            (entry.context, entry.data) = (self.pack(entry.context), self.pack(entry.data));
+            self.entries.push_back(entry);
+        }
+    }
+
+    /// Moves small data into a shared block. Otherwise compacting a long log would leave a hole per entry all over
+    /// the heap, and for seconds each allocation would miss the processor's cache. A short log uses small blocks.
+    fn pack(&mut self, data: Bytes) -> Bytes {
+        if !(1..=PACKED_BYTES_MAX).contains(&data.len()) {
+            return data;
+        }
+        if self.block.capacity() < data.len() {
+            self.block =
+                BytesMut::with_capacity((data.len() * (self.entries.len() + 1)).min(BLOCK_BYTES_MAX));
+        }
+        self.block.extend_from_slice(&data);
+        self.block.split().freeze()
     }
 
     /// Replaces all entries up to (index, term) with a snapshot. Later entries are kept only if the log
@@ -214,6 +238,17 @@ mod tests {
         let mut log = log();
         log.append(vec![entry(4, 3)]);
         assert_eq!((log.last(), log.last_term(), log.term_of(3)), (4, 3, Some(2)));
+    }
+
+    #[test]
+    fn small_entries_share_allocations_and_keep_their_data() {
+        let data = |index: u64| Bytes::from(vec![index as u8; if index == 500 { 100_000 } else { 100 }]);
+        let mut log = RaftLog::default();
+        log.append((1..=1_000).map(|index| Entry { data: data(index), ..entry(index, 1) }).collect());
+        assert!(log.iter().all(|entry| entry.data == data(entry.index)));
+        let pairs = log.iter().zip(log.iter().skip(1));
+        let gaps = pairs.filter(|(first, second)| first.data.as_ptr_range().end != second.data.as_ptr());
+        assert!(gaps.count() < 20);
     }
 
     #[test]
