@@ -121,11 +121,12 @@ fn step(max: usize) -> usize {
     (max / 8).max(1)
 }
 
-/// Counts the leading items that satisfy `is_before`, like `partition_point`. It compares every fourth item and
-/// then three more. In a large tree most nodes are not in the processor's cache: these loads overlap, while each
-/// step of a binary search waits for the one before.
+/// Counts the leading items that satisfy `is_before`, like `partition_point`. It compares every sixteenth item, then
+/// three at a distance of four, and then three neighbours. In a large tree most nodes are not in the processor's
+/// cache: the loads of a round overlap, while each step of a binary search waits for the one before.
 pub(super) fn count_before<T>(slots: &[Option<T>], is_before: impl Fn(&T) -> bool) -> usize {
     let is_before = |slot: &Option<T>| slot.as_ref().is_some_and(&is_before);
-    let start = 4 * slots.as_chunks::<4>().0.iter().filter(|four| is_before(&four[3])).count();
-    start + slots[start..].iter().take(3).filter(|slot| is_before(slot)).count()
+    let mut count = 16 * slots.as_chunks::<16>().0.iter().filter(|run| is_before(&run[15])).count();
+    count += 4 * slots[count..].as_chunks::<4>().0.iter().take(3).filter(|run| is_before(&run[3])).count();
+    count + slots[count..].iter().take(3).filter(|slot| is_before(slot)).count()
 }
