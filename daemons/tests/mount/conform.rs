@@ -35,15 +35,23 @@ fn system_calls_conform_to_posix() {
 /// be short.
 const PATH_BYTES: usize = 36;
 
-/// Runs the published suite (`cargo install pjdfstest`). Cases that remount read-only run first, because
-/// other cases leave files open, which prevents the remount.
 #[test]
 fn the_published_posix_suite_passes() {
-    let case = "the_published_posix_suite_passes";
+    run_published_suite("the_published_posix_suite_passes", &[]);
+}
+
+#[test]
+fn the_published_posix_suite_passes_with_several_groups() {
+    run_published_suite("the_published_posix_suite_passes_with_several_groups", &super::groups::OPTIONS);
+}
+
+/// Runs the published suite (`cargo install pjdfstest`). Cases that remount read-only run first, because
+/// other cases leave files open, which prevents the remount.
+fn run_published_suite(case: &str, options: &[&str]) {
     if !installed(case, &["pjdfstest"]) {
         return;
     }
-    let Some(mounted) = Mounted::start(case) else { return };
+    let Some(mounted) = Mounted::start_with(case, crate::CHUNKS, options) else { return };
     let name = "s".repeat(PATH_BYTES - 1 - mounted.point.path().as_os_str().len());
     let (other, programs) = (TempDir::fresh(), TempDir::fresh());
     // `mount -o remount` runs the `mooseng` that is installed.

@@ -7,6 +7,7 @@ mod conform;
 mod exports;
 mod flags;
 mod fstab;
+mod groups;
 mod handles;
 mod kills;
 mod leases;

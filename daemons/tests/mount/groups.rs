@@ -1,0 +1,141 @@
+//! A cluster of four metadata groups, in which every new directory is in another group than its parent.
+
+use super::{ExtraMount, Mounted};
+use crate::binary::{self, failure};
+use crate::support::{TempDir, wait_for, wait_until};
+use crate::{CHUNKS, Cluster, SERVERS, chunk_port, free_port};
+use rustix::process::{Signal, kill_process};
+use serde_json::Value;
+use std::fs;
+use std::io::Write;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+pub(super) const OPTIONS: [&str; 4] = ["--groups", "4", "--remote-directories", "100"];
+
+#[test]
+fn several_groups_survive_kills_and_restarts() {
+    let case = "several_groups_survive_kills_and_restarts";
+    let Some(mounted) = Mounted::start_with(case, CHUNKS, &OPTIONS) else { return };
+    mounted.shell("mkdir -p work/done");
+    commands_show_the_groups(&mounted.cluster);
+    let rounds = change_while_servers_die(&mounted);
+    check(&mounted, ExtraMount::start(&mounted.cluster, &[]).point.path(), rounds);
+    let port = mounted.cluster.port;
+    let mounted = Mounted::start_in(mounted.cluster.stop(), port, CHUNKS, &[]);
+    check(&mounted, mounted.point.path(), rounds);
+    mounted.stop();
+}
+
+#[test]
+fn one_server_runs_several_groups_and_keeps_their_number() {
+    let start = |data, port, groups: &[&str]| {
+        let options = [&["--servers", "1", "--chunks", "0", "--mount", "none"], groups].concat();
+        Cluster::start_with(data, port, &options, "preview: ")
+    };
+    let port = free_port();
+    let cluster = start(TempDir::fresh(), port, &OPTIONS);
+    cluster.run_ok(&["ns", "mkdir", "-p", "/a/b/c"]);
+    let data = cluster.stop();
+    let (first, chunks) = (port.to_string(), chunk_port(port).to_string());
+    let up = ["up", "--servers", "1", "--mount", "none", "--port", &first, "--chunk-port", &chunks];
+    let (_, line) = failure(binary::run(&[&up[..], &["--data", data.as_str(), "--groups", "2"]].concat()));
+    assert!(
+        line.ends_with("was created with --groups 4; omit the option, or choose another --data\n"),
+        "{line}"
+    );
+    let cluster = start(data, port, &["--groups", "4"]);
+    assert_eq!(cluster.run_ok(&["ns", "ls", "/a/b"]), "c\n");
+    cluster.stop();
+}
+
+/// Waits until each group has a leader that all voters follow, and returns the groups.
+fn healthy_groups(cluster: &Cluster) -> Vec<Value> {
+    let list = || serde_json::from_slice(&cluster.run(&["group", "ls", "--json"]).stdout).unwrap_or_default();
+    let are_healthy = |groups: &Vec<Value>| {
+        let is_healthy = |group: &Value| group["state"] == "healthy" && group["voters"] == SERVERS;
+        groups.len() == 4 && groups.iter().all(is_healthy)
+    };
+    wait_for("all groups are healthy", list, are_healthy)
+}
+
+fn commands_show_the_groups(cluster: &Cluster) {
+    assert!(healthy_groups(cluster).iter().all(|group| group["slots"] == 1_024));
+    let owned = cluster.json(&["slot", "ls"]);
+    let found = cluster.json(&["slot", "ls", "/", "/work", "/work/done"]);
+    let groups = [0, 1, 2].map(|index| {
+        let group = found[index]["group"].as_u64().expect("a number");
+        assert!(
+            owned[group as usize - 1]["slots"].as_array().expect("a list").contains(&found[index]["slot"])
+        );
+        group
+    });
+    assert!(groups[0] == 1 && groups[1] != 1 && groups[2] != groups[1], "{found}");
+    assert!(cluster.status_text().contains("several groups are a preview"));
+    assert_eq!(cluster.json(&["upgrade", "status"])["level"], 5);
+}
+
+fn contents(round: usize) -> String {
+    format!("round {round}\n").repeat(1 + round % 3 * 10_000)
+}
+
+/// All but the write involve several groups. A change that is lost or applied twice makes a call fail.
+fn change(work: &Path, round: usize) -> std::io::Result<()> {
+    let (outer, inner) = (work.join("outer"), work.join("outer/inner"));
+    fs::create_dir(&outer)?;
+    fs::create_dir(&inner)?;
+    let mut file = fs::File::create_new(outer.join("file"))?;
+    file.write_all(contents(round).as_bytes())?;
+    file.sync_all()?;
+    fs::hard_link(outer.join("file"), work.join(format!("link-{round}")))?;
+    fs::rename(outer.join("file"), inner.join("file"))?;
+    fs::rename(inner, work.join(format!("done/{round}")))?;
+    fs::remove_dir(outer)
+}
+
+/// Kills the leader of each group in turn, then all servers. Returns the number of rounds that were made meanwhile.
+fn change_while_servers_die(mounted: &Mounted) -> usize {
+    let (cluster, rounds) = (&mounted.cluster, &AtomicUsize::new(0));
+    let kill = move || {
+        for group in [Some(0), Some(1), Some(2), Some(3), None] {
+            let groups = healthy_groups(cluster);
+            let leader = group.and_then(|group: usize| cluster.process(groups[group]["leader"].as_u64()?));
+            for process in leader.map_or_else(|| cluster.processes(), |leader| vec![leader]) {
+                kill_process(process, Signal::KILL).expect("kill");
+            }
+            let before = rounds.load(Ordering::Relaxed);
+            wait_until("the changes continue", || rounds.load(Ordering::Relaxed) > before + 1);
+        }
+    };
+    std::thread::scope(|scope| {
+        let killer = scope.spawn(kill);
+        while !killer.is_finished() {
+            let round = rounds.load(Ordering::Relaxed);
+            change(&mounted.path("work"), round).unwrap_or_else(|error| panic!("round {round}: {error}"));
+            rounds.store(round + 1, Ordering::Relaxed);
+        }
+    });
+    rounds.load(Ordering::Relaxed)
+}
+
+/// Checks the tree through a mount that has nothing cached.
+fn check(mounted: &Mounted, point: &Path, rounds: usize) {
+    let stat = |name: String| fs::metadata(point.join("work").join(name)).expect("stat");
+    for round in 0..rounds {
+        let (file, link) = (stat(format!("done/{round}/file")), stat(format!("link-{round}")));
+        assert_eq!((file.ino(), file.nlink()), (link.ino(), 2), "round {round}");
+        let read = fs::read_to_string(point.join(format!("work/link-{round}"))).expect("read");
+        assert!(read == contents(round), "round {round} has other contents");
+    }
+    assert_eq!(fs::read_dir(point.join("work")).expect("readdir").count(), 1 + rounds);
+    assert_eq!(stat("done".to_owned()).nlink(), 2 + rounds as u64);
+    // No aborted transaction has left an inode.
+    let inodes = || {
+        let space = rustix::fs::statvfs(point).expect("statfs");
+        let listed =
+            healthy_groups(&mounted.cluster).iter().filter_map(|group| group["inodes"].as_u64()).sum();
+        [space.f_files - space.f_ffree, listed]
+    };
+    wait_for("`df` and `group ls` count all inodes", inodes, |counts| *counts == [3 + 2 * rounds as u64; 2]);
+}
