@@ -2,7 +2,7 @@
 
 use crate::testbed::{Testbed, change, name, node};
 use mooseng_core::env::{Disk, Env, File, OpenMode, sleep};
-use mooseng_core::id::ReplicaId;
+use mooseng_core::id::{GroupId, ReplicaId};
 use mooseng_core::plant;
 use mooseng_meta::command::CommandKind;
 use mooseng_meta::group::ambiguity::ReplicaHealth;
@@ -182,6 +182,30 @@ fn two_voters_recover_from_a_power_cut_while_the_third_is_dead() {
             let leader = group.commit(0).expect("a leader within 3 s");
             assert!((0..=acknowledged.load(Ordering::Relaxed)).all(|number| group.has(leader, number)));
         }
+    });
+}
+
+/// The changes fill ten segments, which the idle group shares.
+#[test]
+fn an_idle_group_lets_the_journal_free_its_segments() {
+    catches("idle-group-pins-the-journal", || {
+        let mut group = Testbed::with_groups(0, 1, None, 2);
+        for _ in 0..2 {
+            group.start_with(1, |config| {
+                (config.groups, config.driver.journal_pinned_bytes_max) = (vec![GroupId(1), GroupId(2)], 0);
+            });
+            group.wait(2);
+            for number in 0..1_280 {
+                group.commit(number % 8).expect("a leader");
+                group.sim.run_for(Duration::from_millis(2));
+            }
+            let env = group.sim.env(node(1));
+            let list = async move { env.disk().list("journal").await };
+            let files = group.sim.run(node(1), Duration::from_secs(1), list).unwrap().unwrap();
+            assert!(files.len() <= 7, "{files:?}");
+            group.crash(1);
+        }
+        assert!(group.seen().fenced.is_empty());
     });
 }
 

@@ -5,6 +5,7 @@ use mooseng_core::env::Address;
 use mooseng_core::event::Event;
 use mooseng_core::id::{ClusterId, GroupId, ReplicaId, ServerId};
 use mooseng_core::identity::Principal;
+use mooseng_core::level::Level;
 use mooseng_meta::command::CommandKind;
 use mooseng_meta::files::FileServiceHandle;
 use mooseng_meta::group::handle::GroupView;
@@ -59,6 +60,11 @@ pub(crate) fn change(number: u64) -> CommandKind {
 impl Testbed {
     /// Formats servers 1 to `voters`, and starts none. Server `wrong` gets a state that differs from the others.
     pub(crate) fn formatted(seed: u64, voters: u64, wrong: Option<u64>) -> Self {
+        Self::with_groups(seed, voters, wrong, 1)
+    }
+
+    /// Like [`Self::formatted`], with several groups. Calls go to the root group.
+    pub(crate) fn with_groups(seed: u64, voters: u64, wrong: Option<u64>, groups: u16) -> Self {
         let mut sim = Sim::new(seed, MachineConfig::calm());
         for server in 1..=SERVERS_MAX {
             let node = sim.add_node(&name(server), NodeConfig::default());
@@ -75,7 +81,8 @@ impl Testbed {
             }
         }));
         for server in 1..=voters {
-            let mut state = StateConfig::default();
+            let level = if groups > 1 { Level::GROUPS } else { Level::NEWEST };
+            let mut state = StateConfig { level, ..StateConfig::default() };
             state.sessions_max -= u64::from(wrong == Some(server));
             let format = FormatConfig {
                 cluster: ClusterId(1),
@@ -86,7 +93,7 @@ impl Testbed {
                 journal: config(server).journal,
             };
             testbed.sim.boot_idle(node(server));
-            let format = server::format(testbed.sim.env(node(server)), format);
+            let format = server::format_groups(testbed.sim.env(node(server)), format, groups);
             assert_eq!(testbed.sim.run(node(server), Duration::from_secs(30), format), Some(Ok(())));
             testbed.crash(server);
         }
@@ -111,8 +118,11 @@ impl Testbed {
 
     pub(crate) fn start_with(&mut self, server: u64, adjust: impl FnOnce(&mut MetaServerConfig)) {
         let (mut config, seen) = (config(server), self.seen.clone());
-        config.tap =
-            Tap::new(move |_, handle, _| _ = seen.lock().expect("no panic").handles.insert(server, handle));
+        config.tap = Tap::new(move |group, handle, _| {
+            if group == GroupId::ROOT {
+                seen.lock().expect("no panic").handles.insert(server, handle);
+            }
+        });
         adjust(&mut config);
         self.sim.boot(node(server), move |env| {
             let config = config.clone();

@@ -137,7 +137,7 @@ impl<M: StateMachine> RaftGroup<M> {
         }
         let behind = self.replica.applied() - self.replica.checkpoint();
         if behind == 0 {
-            return;
+            return self.unpin_journal();
         }
         let growth = LogGrowth {
             entries: behind,
@@ -148,6 +148,17 @@ impl<M: StateMachine> RaftGroup<M> {
         let due = self.replica.snapshot_wanted() || growth.needs_snapshot(&self.config, || self.is_awaited());
         if due || (behind > 8 && self.env.buggify("snapshot taken early")) {
             self.take_snapshot();
+        }
+    }
+
+    /// Moves an idle group's checkpoint to the end of the journal, which the other groups keep filling.
+    fn unpin_journal(&mut self) {
+        if self.journal.pinned_bytes(self.stream()) > self.config.journal_pinned_bytes_max
+            && let Some(record) =
+                plant!("idle-group-pins-the-journal", self.replica.repeat_checkpoint(), None)
+        {
+            self.snapshots.taking = true;
+            self.write(vec![record], WriteKind::Checkpoint { index: self.replica.checkpoint() });
         }
     }
 

@@ -137,6 +137,20 @@ impl Replica {
         if offer.index <= self.checkpoint.0 || superseded {
             return None;
         }
+        let (index, term) = (offer.index, offer.term);
+        self.node.mut_store().offer(offer);
+        let members = plant!("checkpoint-has-current-members", members.clone(), self.members.clone());
+        Some(self.checkpoint_record((index, term, members)))
+    }
+
+    /// Repeats the checkpoint, if the log ends with it and only that record keeps the journal from freeing space.
+    pub fn repeat_checkpoint(&self) -> Option<Bytes> {
+        let is_idle = self.last() == self.checkpoint.0 && self.announced.is_none();
+        let point = self.snapshot_point().filter(|_| is_idle && self.releasable() == self.checkpoint.1)?;
+        Some(self.checkpoint_record(point))
+    }
+
+    fn checkpoint_record(&self, (index, term, members): (u64, u64, Members)) -> Bytes {
         // Unstable entries are written after this record, so a crash may lose them. Do not mark them
         // committed.
         let mut hard_state = self.node.raft.hard_state();
@@ -144,12 +158,9 @@ impl Replica {
         hard_state.commit =
             hard_state.commit.min(plant!("checkpoint-commits-unwritten-entries", written, u64::MAX));
         let (group, replica) = (self.group, self.own);
-        let (index, term) = (offer.index, offer.term);
-        self.node.mut_store().offer(offer);
-        let members = plant!("checkpoint-has-current-members", members.clone(), self.members.clone());
         let checkpoint =
             GroupCheckpoint { group, replica, hard_state, index, term, members, installed: false };
-        Some(records::encode_checkpoint(&checkpoint))
+        records::encode_checkpoint(&checkpoint)
     }
 
     /// Makes an installed or recovered snapshot available to other replicas.
@@ -160,7 +171,7 @@ impl Replica {
     /// Compacts the log once the record from [`Replica::snapshot_taken`] is durable. Keeps `trailing` entries
     /// before the snapshot for followers that lag slightly.
     pub fn compacted(&mut self, index: u64, position: u64, trailing: u64) {
-        if index <= self.checkpoint.0 {
+        if (index, position) <= self.checkpoint {
             return;
         }
         self.checkpoint = (index, position);
