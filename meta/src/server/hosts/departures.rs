@@ -40,7 +40,9 @@ async fn round<E: Env>(server: &MetaServer<E>) -> Result<(), Status> {
                 server.with_registry(|registry| registry.may_hold_moved_parts(chunk, state.generation()));
             is_empty &= !is_unscanned && server.retire_chunk_server(chunk, false).await.is_ok();
         }
-        let has_replica = view.answer.members.iter().any(|(_, member)| member.server == number);
+        // Only the root group moves its votes, so the host would keep those in other groups.
+        let has_replica = view.answer.members.iter().any(|(_, member)| member.server == number)
+            || (host.metadata && state.is_partial());
         if is_empty && plant!("host-revoked-while-it-votes", !has_replica, true) {
             server.commit_hosts(HostCommand::Remove { host: number }).await?;
             probe!("a host is removed");
