@@ -10,5 +10,5 @@ mod table;
 
 pub(crate) use gate::Gate;
 pub use requester::Requester;
-pub(crate) use table::{AccessKeys, ExportRecord, apply, owner_of};
-pub use table::{EXPORTS_MAX, ExportCommand};
+pub use table::{AccessKeys, EXPORTS_MAX, ExportCommand};
+pub(crate) use table::{ExportRecord, apply, owner_of};

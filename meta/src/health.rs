@@ -3,10 +3,12 @@
 //!
 //! Pure. Only operators use the results; no decision of the cluster depends on them.
 
+mod sum;
 #[cfg(test)]
 mod tests;
 mod walk;
 
+pub use sum::sum;
 pub use walk::{FoundFiles, TreePosition, find_files};
 
 use crate::registry::{Registry, ServerLiveness};
@@ -14,6 +16,7 @@ use crate::repair::{DrainCounter, DrainCounts};
 use crate::state::{Drain, State};
 use mooseng_core::id::{PartId, ServerId, SliceId};
 use mooseng_core::namespace::SliceInfo;
+use mooseng_core::slot_table::SlotTable;
 use mooseng_core::time::Instant;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -50,6 +53,9 @@ pub struct HealthView {
 impl HealthView {
     /// Returns `None` while a new leader waits for a first heartbeat. It cannot judge that server's parts yet.
     pub fn new(state: &State, registry: Registry, now: Instant) -> Option<Self> {
+        if !state.servers_with_parts().all(|server| registry.knows(server)) {
+            return None;
+        }
         let known = |(server, _)| Some((server, registry.known_liveness(server, now)?));
         let mut servers: BTreeMap<_, _> = state.chunk_servers().map(known).collect::<Option<_>>()?;
         let mut away = BTreeSet::new();
@@ -119,6 +125,13 @@ pub struct HealthCounts {
     pub lost: u64,
 }
 
+impl HealthCounts {
+    /// The slices that lack a part.
+    pub fn incomplete(&self) -> u64 {
+        self.under_replicated.saturating_add(self.unavailable).saturating_add(self.lost)
+    }
+}
+
 /// The counts of one pass over the slices.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct HealthPass {
@@ -158,13 +171,14 @@ impl HealthPass {
     }
 }
 
-/// Counts all slices in batches. It discards its counts when the term, a server's liveness or a drain changes, so it
-/// never returns counts from before a failure.
+/// Counts all slices in batches. It discards its counts when the term, a server's liveness, a drain or the slots change,
+/// so it never returns counts from before a failure.
 #[derive(Default)]
 pub struct HealthCounter {
     term: u64,
     servers: BTreeMap<ServerId, ServerLiveness>,
     drains: BTreeMap<ServerId, Drain>,
+    slots: Option<SlotTable>,
     /// The pass under way, and its next slice.
     current: Option<(HealthPass, SliceId)>,
     complete: Option<HealthPass>,
@@ -176,9 +190,11 @@ impl HealthCounter {
         if self.term != view.registry.term()
             || self.servers != view.servers
             || self.drains != view.drains.drains
+            || self.slots.as_ref() != state.slot_table()
         {
             let (servers, drains) = (view.servers.clone(), view.drains.drains.clone());
-            *self = Self { term: view.registry.term(), servers, drains, ..Self::default() };
+            let slots = state.slot_table().cloned();
+            *self = Self { term: view.registry.term(), servers, drains, slots, ..Self::default() };
         }
         let (pass, from) = self.current.take().unzip();
         let mut pass = pass.unwrap_or(HealthPass { begun: view.now, ..HealthPass::default() });

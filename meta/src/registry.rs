@@ -1,19 +1,22 @@
 //! Chunk server registry: liveness, free space and damaged parts, as the leader learns them from heartbeats.
 //! It is not replicated: a new leader starts empty and declares no server lost before `lost_after` has
-//! passed.
+//! passed. The leaders of groups other than the root receive no heartbeats, and adopt a [`RootReport`] instead.
 //!
 //! Pure: the time is an argument.
 
 use crate::state::{Maintenance, ServerMode, State};
-use mooseng_core::id::{PartId, ServerId};
+use mooseng_core::id::{GroupId, PartId, ServerId};
 use mooseng_core::plant;
 use mooseng_core::time::Instant;
+use mooseng_net::proto::groups::DamageReceipt;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// Max damaged parts tracked, for repairable and unrepairable slices each. Reads and scrubs find the rest
 /// again.
 const DAMAGED_MAX: usize = 65_536;
+/// Max damaged parts that wait for the leader of one other group. Its inventory scan finds the rest.
+const RELAYED_MAX: usize = 4_096;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct RegistryConfig {
@@ -76,6 +79,16 @@ pub struct Heartbeat {
     pub incarnation: u64,
 }
 
+/// What the root group's leader knew at one time. It does not age: without a newer one, no server changes its liveness.
+#[derive(Clone, Debug, Default)]
+pub struct RootReport {
+    /// For how long that leader had received heartbeats.
+    pub listened: Duration,
+    /// A server that is not listed may have registered since.
+    pub silences: BTreeMap<ServerId, Duration>,
+    pub receipt: Option<DamageReceipt>,
+}
+
 #[derive(Clone, Debug, Default)]
 pub struct Registry {
     config: RegistryConfig,
@@ -92,6 +105,11 @@ pub struct Registry {
     maintenance_seen: BTreeMap<ServerId, (u64, Instant)>,
     /// The servers on which a full inventory scan has found no stray part.
     scanned_clean: BTreeSet<ServerId>,
+    /// `None` in the root group.
+    adopted: Option<RootReport>,
+    /// In the root group: reports of damaged parts for which their group has sent no receipt, each with its number.
+    relayed: BTreeMap<GroupId, BTreeMap<(ServerId, PartId), u64>>,
+    relayed_count: u64,
 }
 
 impl Registry {
@@ -116,6 +134,14 @@ impl Registry {
         }
     }
 
+    /// Like [`Self::lead`], for any group.
+    pub fn lead_group(&mut self, group: GroupId, term: u64, now: Instant) {
+        self.lead(term, now);
+        if group != GroupId::ROOT {
+            self.adopted.get_or_insert_default();
+        }
+    }
+
     /// Records a heartbeat of a registered server.
     pub fn record_heartbeat(&mut self, server: ServerId, incarnation: u64, space: ServerSpace, now: Instant) {
         self.heartbeats.insert(server, Heartbeat { at: now, space, incarnation });
@@ -129,9 +155,43 @@ impl Registry {
         self.started
     }
 
-    /// Replaces the heartbeats with those that the root group's leader has received since `started`.
-    pub fn adopt(&mut self, started: Instant, heartbeats: BTreeMap<ServerId, Heartbeat>) {
-        (self.started, self.heartbeats) = (started, heartbeats);
+    /// Replaces the heartbeats with those that the root group's leader has received.
+    pub fn adopt(&mut self, report: RootReport, heartbeats: BTreeMap<ServerId, Heartbeat>) {
+        (self.adopted, self.heartbeats) = (Some(report), heartbeats);
+    }
+
+    /// False if the server may have registered after the adopted report.
+    pub fn knows(&self, server: ServerId) -> bool {
+        self.adopted.as_ref().is_none_or(|report| report.silences.contains_key(&server))
+    }
+
+    /// Keeps the report of a damaged part for the group that owns its slot.
+    pub fn relay_damage(&mut self, group: GroupId, part: PartId, server: ServerId) {
+        let waiting = self.relayed.entry(group).or_default();
+        if waiting.len() < RELAYED_MAX {
+            self.relayed_count += 1;
+            waiting.insert((server, part), self.relayed_count);
+        }
+    }
+
+    /// Drops the reports that a group has received. Returns the others, and the receipt for them.
+    pub fn relayed_since(
+        &mut self,
+        group: GroupId,
+        receipt: Option<DamageReceipt>,
+    ) -> (Vec<(ServerId, PartId)>, DamageReceipt) {
+        let received =
+            receipt.filter(|receipt| receipt.term == self.term).map_or(0, |receipt| receipt.reports);
+        let waiting = self.relayed.get_mut(&group).map(|waiting| {
+            waiting.retain(|_, number| *number > received);
+            waiting.keys().copied().collect()
+        });
+        (waiting.unwrap_or_default(), DamageReceipt { term: self.term, reports: self.relayed_count })
+    }
+
+    /// The receipt for the reports of damage that this leader has adopted.
+    pub fn receipt(&self) -> Option<DamageReceipt> {
+        self.adopted.as_ref()?.receipt
     }
 
     /// Records that a full scan of a server's inventory has found no stray part.
@@ -216,7 +276,11 @@ impl Registry {
 
     /// The time since the server's last heartbeat, or else since the start of this leader's term.
     pub fn silence(&self, server: ServerId, now: Instant) -> Duration {
-        now.since(self.heartbeats.get(&server).map_or(self.started, |latest| latest.at))
+        let Some(report) = &self.adopted else {
+            return now.since(self.heartbeats.get(&server).map_or(self.started, |latest| latest.at));
+        };
+        let unknown = || plant!("late-server-taken-for-lost", Duration::ZERO, report.listened);
+        report.silences.get(&server).copied().unwrap_or_else(unknown)
     }
 
     pub fn liveness(&self, server: ServerId, now: Instant) -> ServerLiveness {
@@ -233,12 +297,13 @@ impl Registry {
     /// Like [`Self::liveness`], but `None` while a new leader waits for the server's first heartbeat.
     pub fn known_liveness(&self, server: ServerId, now: Instant) -> Option<ServerLiveness> {
         let is_known = self.heartbeats.contains_key(&server) || !self.awaits_first_heartbeats(now);
-        is_known.then(|| self.liveness(server, now))
+        (is_known && self.knows(server)).then(|| self.liveness(server, now))
     }
 
     /// Is this leader so new that a live server may not have reported to it yet?
     pub fn awaits_first_heartbeats(&self, now: Instant) -> bool {
-        now.since(self.started) < self.config.silent_after
+        self.adopted.as_ref().map_or(now.since(self.started), |report| report.listened)
+            < self.config.silent_after
     }
 
     /// Starts the clock of each maintenance record that is new to this leader.

@@ -218,7 +218,9 @@ impl View<'_> {
     fn liveness(&self, server: ServerId) -> ServerLiveness {
         match self.state.chunk_server(server) {
             Some(_) => self.registry.liveness(server, self.now),
-            None if self.state.group() == GroupId::ROOT => ServerLiveness::Lost,
+            None if self.state.group() == GroupId::ROOT || self.state.server_mode(server).is_retired => {
+                ServerLiveness::Lost
+            }
             None => self.registry.liveness(server, self.now).max(ServerLiveness::Silent),
         }
     }

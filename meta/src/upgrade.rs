@@ -3,6 +3,7 @@
 //! Both rest on a survey, in which the leader asks every server directly. Earlier reports never count, because a
 //! server may have changed its build since. Pure: `server/upgrade.rs` makes the calls.
 
+mod groups;
 mod restart;
 #[cfg(test)]
 mod tests;
@@ -12,7 +13,7 @@ pub use restart::{RestartPlanner, RestartStep, check_slices};
 use mooseng_core::id::ServerId;
 use mooseng_core::level::Level;
 use mooseng_core::plant;
-use mooseng_net::proto::upgrade::{ProcessReport, ServerKind, SurveyedServer};
+use mooseng_net::proto::upgrade::{GroupSurvey, ProcessReport, ServerKind, SurveyedServer};
 
 /// Max servers that a refusal names.
 const NAMED_MAX: usize = 8;
@@ -28,6 +29,8 @@ pub struct Survey {
     pub applied: u64,
     pub is_changing_voters: bool,
     pub servers: Vec<SurveyedServer>,
+    /// The groups other than the root.
+    pub groups: Vec<GroupSurvey>,
 }
 
 impl Survey {

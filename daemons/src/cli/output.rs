@@ -92,6 +92,12 @@ pub(super) fn count(number: u64, noun: &str) -> String {
     if number == 1 { format!("1 {noun}") } else { format!("{number} {noun}s") }
 }
 
+/// Names the metadata groups whose share a reply lacks, if any.
+pub(super) fn silent_groups(groups: &[u64]) -> Option<String> {
+    let names: Vec<String> = groups.iter().map(|group| format!("group {group}")).collect();
+    (!names.is_empty()).then(|| format!("no answer from {}", names.join(", ")))
+}
+
 /// Prints a line and ignores errors. For processes that must keep running if the pipe closes.
 pub(super) fn announce(line: impl Display) {
     let _ = print_line(line);

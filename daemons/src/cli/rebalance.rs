@@ -4,7 +4,7 @@ use super::client::{liveness_name, parse_subcommand, run_client, with_subcommand
 use super::failure::CliError;
 use super::leader::Leader;
 use super::node::report;
-use super::output::{count, human_size, or_dash, print_line, table};
+use super::output::{count, human_size, or_dash, print_line, silent_groups, table};
 use clap::{ArgMatches, Command, Subcommand};
 use mooseng_meta::state::Rebalance;
 use mooseng_net::proto::admin::{
@@ -126,6 +126,9 @@ pub(super) fn is_running(report: &LeaderReport) -> bool {
 /// One line on the current or last rebalance.
 pub(super) fn describe(report: &LeaderReport) -> Option<String> {
     let rebalance = report.rebalance?;
+    if let Some(silent) = silent_groups(&report.silent_groups) {
+        return Some(format!("the state of the rebalance is unknown: {silent}"));
+    }
     let state = match rebalance.state() {
         RebalanceState::Unspecified | RebalanceState::Moving => "is moving parts".to_owned(),
         RebalanceState::WaitingForRepairs => "waits for repairs and drains".to_owned(),

@@ -3,13 +3,14 @@
 use super::client::{parse_subcommand, run_client, with_subcommands};
 use super::failure::CliError;
 use super::leader::Leader;
-use super::output::{human_duration, or_dash, print_line, table};
+use super::output::{human_duration, or_dash, print_line, silent_groups, table};
 use super::process::host_name;
 use clap::{ArgMatches, Command, Subcommand, value_parser};
 use mooseng_core::level::LevelRange;
 use mooseng_net::proto::admin::{EvictSessionRequest, ListSessionsRequest, SessionStatus};
 use mooseng_net::proto::metadata::ClientInfo;
 use serde_json::{Value, json};
+use std::io::{self, Write};
 use std::path::Path;
 use std::time::Duration;
 
@@ -71,6 +72,9 @@ pub(super) async fn list(leader: &mut Leader) -> Result<Vec<SessionStatus>, CliE
         let page = leader.call(async |admin, deadline| admin.list_sessions(&request, deadline).await).await?;
         if page.sessions.is_empty() {
             return Ok(sessions);
+        }
+        if let Some(silent) = silent_groups(&page.silent_groups) {
+            let _ = writeln!(io::stderr(), "warning: {silent}, so locks and open files may be missing");
         }
         sessions.extend(page.sessions);
     }

@@ -3,7 +3,7 @@
 use super::{ExtraMount, Mounted};
 use crate::binary::{self, failure};
 use crate::support::{TempDir, wait_for, wait_until};
-use crate::{CHUNKS, Cluster, SERVERS, chunk_port, free_port};
+use crate::{Cluster, SERVERS, chunk_port, free_port};
 use rustix::process::{Signal, kill_process};
 use serde_json::Value;
 use std::fs;
@@ -13,6 +13,8 @@ use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 pub(super) const OPTIONS: [&str; 4] = ["--groups", "4", "--remote-directories", "100"];
+/// One more than a file has copies, so that one can be drained.
+const CHUNKS: u32 = 3;
 
 #[test]
 fn several_groups_survive_kills_and_restarts() {
@@ -21,6 +23,7 @@ fn several_groups_survive_kills_and_restarts() {
     mounted.shell("mkdir -p work/done");
     commands_show_the_groups(&mounted.cluster);
     let rounds = change_while_servers_die(&mounted);
+    a_drain_covers_all_groups(&mounted.cluster);
     check(&mounted, ExtraMount::start(&mounted.cluster, &[]).point.path(), rounds);
     let port = mounted.cluster.port;
     let mounted = Mounted::start_in(mounted.cluster.stop(), port, CHUNKS, &[]);
@@ -74,6 +77,15 @@ fn commands_show_the_groups(cluster: &Cluster) {
     assert!(groups[0] == 1 && groups[1] != 1 && groups[2] != groups[1], "{found}");
     assert!(cluster.status_text().contains("several groups are a preview"));
     assert_eq!(cluster.json(&["upgrade", "status"])["level"], 5);
+}
+
+fn a_drain_covers_all_groups(cluster: &Cluster) {
+    let status =
+        wait_for("the cluster is healthy", || cluster.status(), |status| status["health"] == "HEALTHY");
+    let number = status["chunk_servers"][0]["server"].to_string();
+    assert!(cluster.run_ok(&["node", "ls"]).contains(&number));
+    assert!(cluster.run_ok(&["node", "drain", &number, "--wait"]).contains("is drained"));
+    cluster.run_ok(&["node", "drain", &number, "--cancel"]);
 }
 
 fn contents(round: usize) -> String {

@@ -24,7 +24,9 @@ pub(super) fn apply(
 ) -> Reply {
     match command {
         _ if !state.is_partial() => return Reply::Refused(Refusal::Invalid),
-        GroupCommand::RegisterSession { .. } | GroupCommand::EndSessions { .. }
+        GroupCommand::RegisterSession { .. }
+        | GroupCommand::EndSessions { .. }
+        | GroupCommand::CopyKeys(_)
             if state.group() == GroupId::ROOT =>
         {
             return Reply::Refused(Refusal::Invalid);
@@ -38,6 +40,7 @@ pub(super) fn apply(
                 effects.extend(sessions::end(state, *session).then_some(Effect::SessionEnded(*session)));
             }
         }
+        GroupCommand::CopyKeys(keys) => state.copy_keys(*keys),
         GroupCommand::Prepare(prepare) => return prepare::prepare(state, index, prepare),
         GroupCommand::Resolve(resolution) => {
             if let Some(intent) = intent_of(state, resolution) {

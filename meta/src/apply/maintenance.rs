@@ -53,7 +53,7 @@ pub(super) fn forget(state: &mut State, slices: &[SliceId]) -> Reply {
 }
 
 /// Compare-and-swap on a part's location. Refused unless the part is on `source` and `target` holds no part
-/// of the slice and is not retired.
+/// of the slice and is neither retired nor sealed.
 pub(super) fn move_part(
     state: &mut State,
     slice: SliceId,
@@ -70,7 +70,7 @@ pub(super) fn move_part(
         probe!("a part move fails its compare-and-swap");
         plant!("move-part-without-compare", return Reply::Refused(Refusal::Conflict), ());
     }
-    if target.is_some_and(|target| state.server_mode(target).is_retired) {
+    if target.is_some_and(|target| state.server_mode(target).refuses_parts()) {
         return Reply::Refused(Refusal::ServerRetired);
     }
     target.into_iter().for_each(|target| state.note_new_part(target));

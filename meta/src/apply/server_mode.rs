@@ -2,7 +2,7 @@
 
 use crate::command::{ModeChange, Reply};
 use crate::state::{Drain, Maintenance, ServerMode, State};
-use mooseng_core::id::ServerId;
+use mooseng_core::id::{GroupId, ServerId};
 use mooseng_core::namespace::Refusal;
 use mooseng_core::plant;
 
@@ -45,6 +45,16 @@ fn changed_mode(state: &State, server: ServerId, change: ModeChange) -> Result<S
             Some(current) if current.since == since => Ok(maintained(left_ms)),
             _ => Err(Refusal::Conflict),
         },
+        ModeChange::Seal { .. } if state.group() == GroupId::ROOT => Ok(ServerMode { sealed: index, ..mode }),
+        ModeChange::Seal { since } => Ok(ServerMode { sealed: mode.sealed.max(since), ..mode }),
+        ModeChange::Unseal { map_index }
+            if plant!("late-unseal-ends-a-new-seal", map_index < mode.sealed, false) =>
+        {
+            Err(Refusal::Conflict)
+        }
+        ModeChange::Unseal { .. } => {
+            Ok(ServerMode { sealed: 0, changed: if mode.is_draining() { index } else { 0 }, ..mode })
+        }
         ModeChange::Retire { checked } => {
             let mut relevant =
                 state.server_modes().filter(|(other, mode)| *other == server || mode.is_retired);

@@ -1,5 +1,6 @@
 //! The commands that only a cluster of several groups has.
 
+use crate::exports::AccessKeys;
 use crate::state::{Age, CallId, CommitRecord, Evidence, Fact, IntentId, Item, Nonce, TransactionId, fields};
 use mooseng_core::id::{InodeId, SessionId};
 use std::collections::BTreeMap;
@@ -21,6 +22,8 @@ pub enum GroupCommand {
         sessions: Vec<SessionId>,
         map_index: u64,
     },
+    /// Copies the root group's keys of tags and capabilities.
+    CopyKeys(AccessKeys),
     Prepare(Prepare),
     Resolve(Resolution),
     /// Deletes the commit records of intents that are resolved.
@@ -73,6 +76,7 @@ impl Plan {
 fields!(enum GroupCommand {
     1 => RegisterSession { session, nonce, caches, map_index },
     2 => EndSessions { sessions, map_index },
+    60 => CopyKeys(keys),
     3 => Prepare(prepare),
     4 => Resolve(resolution),
     5 => Forget { intents },

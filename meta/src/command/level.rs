@@ -1,7 +1,7 @@
 //! The format level that each command needs. The leader proposes no command above the committed level, because a
 //! replica of an older build would stop at it.
 
-use super::CommandKind;
+use super::{CommandKind, ModeChange};
 use crate::exports::ExportCommand;
 use mooseng_core::level::Level;
 use mooseng_core::namespace::Op;
@@ -19,6 +19,9 @@ impl CommandKind {
             Self::Backup(_) => Level::HOSTS,
             // The leader checks all servers before it proposes this.
             Self::RaiseLevel { .. } => Level::BASE,
+            Self::ServerMode { change: ModeChange::Seal { .. } | ModeChange::Unseal { .. }, .. } => {
+                Level::GROUPS
+            }
             Self::ServerMode { .. } => Level::HOSTS,
             Self::SetSetting { .. } | Self::Rebalance(_) => Level::ACLS,
             Self::Noop

@@ -1,6 +1,8 @@
 //! The commands that start and end a rebalance, and their encoding.
 
+use crate::state::Rebalance;
 use mooseng_net::convert::{Malformed, required};
+use mooseng_net::proto::admin::SetRebalanceRequest;
 use mooseng_net::proto::log::rebalance_command::Change;
 use mooseng_net::proto::log::{NoopCommand, RebalanceCommand, RebalanceFinish};
 
@@ -30,5 +32,19 @@ impl RebalanceChange {
             Change::Stop(NoopCommand {}) => Self::Stop,
             Change::Finish(RebalanceFinish { started, is_balanced }) => Self::Finish { started, is_balanced },
         })
+    }
+}
+
+impl TryFrom<SetRebalanceRequest> for RebalanceChange {
+    type Error = Malformed;
+
+    fn try_from(request: SetRebalanceRequest) -> Result<Self, Malformed> {
+        match request.threshold_percent {
+            None => Ok(Self::Stop),
+            Some(threshold_percent) if Rebalance::THRESHOLDS_PERCENT.contains(&threshold_percent) => {
+                Ok(Self::Start { threshold_percent })
+            }
+            Some(_) => Err(Malformed::new("threshold_percent", "use a number from 1 to 100")),
+        }
     }
 }

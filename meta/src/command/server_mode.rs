@@ -22,6 +22,15 @@ pub enum ModeChange {
         checked: u64,
     },
     RetireByForce,
+    /// Refuses new parts on the server, while all groups are checked for its retirement. `since` is the log index of
+    /// the root group's own `Seal`, in which it is 0.
+    Seal {
+        since: u64,
+    },
+    /// Ends a seal that began at or before this log index of the root group. A `Retire` that relies on it fails.
+    Unseal {
+        map_index: u64,
+    },
 }
 
 impl ModeChange {
@@ -34,6 +43,8 @@ impl ModeChange {
             }
             Self::Retire { checked } => Change::RetireChecked(checked),
             Self::RetireByForce => Change::RetireByForce(NoopCommand {}),
+            Self::Seal { since } => Change::SealSince(since),
+            Self::Unseal { map_index } => Change::UnsealMapIndex(map_index),
         };
         ServerModeCommand { server: server.0, change: Some(change) }
     }
@@ -47,6 +58,8 @@ impl ModeChange {
             }
             Change::RetireChecked(checked) => Self::Retire { checked },
             Change::RetireByForce(NoopCommand {}) => Self::RetireByForce,
+            Change::SealSince(since) => Self::Seal { since },
+            Change::UnsealMapIndex(map_index) => Self::Unseal { map_index },
         };
         Ok((ServerId(count("server_mode.server", command.server)?), change))
     }

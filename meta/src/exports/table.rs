@@ -1,7 +1,7 @@
 //! The replicated exports and keys, and the commands that change them.
 
 use crate::command::Reply;
-use crate::state::{Nonce, Reader, Sink, State, StateRecord};
+use crate::state::{Field, Nonce, Reader, Sink, State, StateRecord};
 use bytes::Bytes;
 use mooseng_core::capability::{Key, PartAccess, PrincipalId};
 use mooseng_core::export::{Export, ExportRule, Operations, PATH_BYTES_MAX, Squash};
@@ -37,7 +37,7 @@ pub(crate) struct ExportRecord {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct AccessKeys {
+pub struct AccessKeys {
     pub(crate) epoch: u64,
     /// It never changes, so tags outlive sessions and leaders.
     pub(crate) tag_key: Key,
@@ -59,6 +59,13 @@ pub(crate) fn owner_of(nonce: &Nonce) -> PrincipalId {
 impl State {
     pub(crate) fn keys(&self) -> Option<&AccessKeys> {
         self.access_keys.get(&0)
+    }
+
+    /// Takes over the root group's keys, unless they are older.
+    pub(crate) fn copy_keys(&mut self, keys: AccessKeys) {
+        if self.keys().is_none_or(|own| own.epoch < keys.epoch) {
+            self.access_keys.insert(0, keys);
+        }
     }
 
     /// The export of a principal, unless it is revoked.
@@ -229,6 +236,16 @@ impl StateRecord for AccessKeys {
         let epoch = reader.count("key epoch")?;
         let mut key = || reader.bytes("key")?.try_into().map(Key).map_err(|_| "key");
         Ok((0, Self { epoch, tag_key: key()?, epoch_keys: [key()?, key()?, key()?] }))
+    }
+}
+
+impl Field for AccessKeys {
+    fn write<S: Sink>(&self, sink: &mut S) {
+        self.put(&0, sink);
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Result<Self, &'static str> {
+        Self::take(reader).map(|(_, keys)| keys)
     }
 }
 

@@ -38,6 +38,7 @@ use super::recent_hashes::RecentHashes;
 use super::replica::{LeaderRefusal, Replica};
 use mooseng_core::env::{Clock, Env};
 use mooseng_core::event::Event;
+use mooseng_core::id::GroupId;
 use mooseng_core::plant;
 use mooseng_core::time::Instant;
 use mooseng_net::rpc::route::MemberList;
@@ -218,7 +219,10 @@ impl<M: StateMachine> RaftGroup<M> {
     fn note_members(&self) {
         let (group, replica) = (self.replica.group(), self.replica.id());
         let members = self.replica.members();
-        self.member_list.set(&members.addresses());
+        // Every server is a member of the root group.
+        if group == GroupId::ROOT {
+            self.member_list.set(&members.addresses());
+        }
         let (voters, learners) = (members.voters(), members.learners());
         self.env.note(Event::Members { group, replica, voters, learners });
     }

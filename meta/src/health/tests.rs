@@ -166,7 +166,7 @@ fn the_walk_continues_when_its_directory_is_removed() {
     }
     let others = names.iter().filter(|text| **text != names[index]).map(|text| format!("/{text}/f"));
     assert_eq!(find_all(&cluster, SliceHealth::AtRisk, first.next.unwrap(), 2).0, others.collect::<Vec<_>>());
-    let invalid = TreePosition { cookies: vec![u64::MAX; 9], offset: u64::MAX };
+    let invalid = TreePosition { cookies: vec![u64::MAX; 9], offset: u64::MAX, ..TreePosition::default() };
     assert_eq!(find(&cluster, SliceHealth::AtRisk, &invalid, 9), FoundFiles::default());
 }
 

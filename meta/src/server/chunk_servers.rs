@@ -7,6 +7,7 @@ use crate::command::{CommandKind, Reply};
 use crate::exports::Gate;
 use crate::files::FileServiceHandle;
 use crate::files::map_memory::EXTENT_BYTES;
+use crate::files::request::ReadRequest;
 use crate::group::handle::GroupView;
 use crate::registry::{ServerLiveness, ServerSpace};
 use crate::repair::{forget_lost, note_damaged};
@@ -33,7 +34,18 @@ impl<E: Env> MetaServer<E> {
         self.leading_group(GroupId::ROOT, self.group()?).await
     }
 
-    async fn leading_group(
+    /// Like [`Self::leading`], for any group, and with every change that was acknowledged before this call.
+    pub(super) async fn confirmed(
+        &self,
+        group: GroupId,
+    ) -> Result<(FileServiceHandle, GroupView, State), Status> {
+        let handle = self.replicas.serving(group)?;
+        // A read barrier. Session 0 does not exist, but only a leader with a quorum replies.
+        handle.read(SessionId(0), ReadRequest::KeepAlive).await?;
+        self.leading_group(group, handle).await
+    }
+
+    pub(super) async fn leading_group(
         &self,
         group: GroupId,
         handle: FileServiceHandle,
@@ -42,7 +54,8 @@ impl<E: Env> MetaServer<E> {
         if !leads(&view) {
             return Err(self.redirect(&view));
         }
-        self.tables(group).with_registry(|registry| registry.lead(view.answer.term, self.env.clock().now()));
+        self.tables(group)
+            .with_registry(|registry| registry.lead_group(group, view.answer.term, self.env.clock().now()));
         Ok((handle, view, state))
     }
 
@@ -130,8 +143,6 @@ impl<E: Env> MetaServer<E> {
         }
         let (handle, view, state) = self.leading().await?;
         check_generation(&state, request.generation)?;
-        // The other groups learn of their damaged parts from inventories.
-        damaged.retain(|part| state.owns_slot(part.slice.slot()));
         let registered = state.chunk_server(server).is_some();
         let now = self.env.clock().now();
         let (known, heartbeat) = self.with_registry(|registry| {
@@ -139,7 +150,12 @@ impl<E: Env> MetaServer<E> {
             if known {
                 let space = ServerSpace { total, free, disk };
                 registry.record_heartbeat(server, incarnation, space, now);
-                damaged.into_iter().for_each(|part| note_damaged(&state, registry, now, part, server));
+                for part in damaged {
+                    match state.slot_table().map_or(GroupId::ROOT, |table| table.owner(part.slice.slot())) {
+                        GroupId::ROOT => note_damaged(&state, registry, now, part, server),
+                        owner => registry.relay_damage(owner, part, server),
+                    }
+                }
             }
             (known, registry.config().heartbeat)
         });

@@ -147,7 +147,7 @@ impl<E: Env> Cluster<E> for ClusterService<E> {
         let address = Address::new(request.address);
         // Only a cluster of hosts has a master key.
         if self.server.config.master_key.is_some() || is_wildcard(&address) {
-            self.server.leading().await?;
+            self.server.leading_group(GroupId(request.group), handle.clone()).await?;
             self.server.connect_back(Role::Meta, server, &address).await?;
         }
         let replica = allocate_replica(&handle, server, nonce).await?;

@@ -9,15 +9,21 @@ use mooseng_net::convert;
 use mooseng_net::proto::slots as wire;
 use mooseng_net::rpc::{Code, Status};
 use mooseng_net::slot_map::SlotMap;
+use std::sync::Arc;
 
 impl<E: Env> MetaServer<E> {
+    pub(super) fn slot_map(&self) -> Arc<SlotMap> {
+        let groups = self.config.groups.iter().filter(|_| !self.has_one_group());
+        let servers = groups.map(|group| (*group, self.config.members.get())).collect();
+        Arc::new(SlotMap { servers, ..self.slot_map.clone() })
+    }
+
     /// The slot map for a client that has `version`, if it needs one.
     pub(super) fn slot_map_since(&self, version: u64) -> Option<wire::SlotMap> {
         if self.has_one_group() || version >= self.slot_map.version {
             return None;
         }
-        let servers = self.config.groups.iter().map(|group| (*group, self.config.members.get())).collect();
-        SlotMap { servers, ..self.slot_map.clone() }.newer_than(version)
+        self.slot_map().newer_than(version)
     }
 
     /// Does the state of a group have the slot table by which this server dispatches requests?

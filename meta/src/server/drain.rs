@@ -1,17 +1,18 @@
-//! The `Drain` service: drains, maintains and retires chunk servers.
+//! The `Drain` service: drains, maintains and retires chunk servers. The root group logs each order, and the call
+//! returns when the other groups have copied it.
 
 use super::MetaServer;
+use super::groups::{Question, require_all_slots};
 use crate::command::{CommandKind, ModeChange, Reply};
-use crate::files::request::ReadRequest;
 use crate::registry::ServerLiveness;
 use crate::repair::{StillNeeded, check_retirement};
 use crate::state::{Drain, State};
 use mooseng_core::env::{Clock, Env};
-use mooseng_core::id::{PartId, ServerId, SessionId};
+use mooseng_core::id::{GroupId, PartId, ServerId, SliceId};
 use mooseng_core::identity::Principal;
 use mooseng_core::level::Level;
 use mooseng_core::namespace::Refusal;
-use mooseng_core::probe;
+use mooseng_core::{plant, probe};
 use mooseng_net::convert::{self, DAMAGE_SLICES_MAX};
 use mooseng_net::proto::cluster::DamagedPart;
 use mooseng_net::proto::drain::{
@@ -19,6 +20,7 @@ use mooseng_net::proto::drain::{
     SetDrainReply, SetDrainRequest, SetMaintenanceReply, SetMaintenanceRequest,
 };
 use mooseng_net::rpc::{Call, Code, Status};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// The longest maintenance period: 30 days.
@@ -38,6 +40,10 @@ fn unknown(server: ServerId) -> Status {
     )
 }
 
+fn changed(server: ServerId) -> Status {
+    Status::new(Code::Unavailable, format!("{server} changed during the check; try again"))
+}
+
 fn still_needed(ServerId(number): ServerId, why: StillNeeded) -> Status {
     let line = match why {
         StillNeeded::Parts(parts) => format!(
@@ -52,13 +58,14 @@ fn still_needed(ServerId(number): ServerId, why: StillNeeded) -> Status {
 }
 
 impl<E: Env> MetaServer<E> {
-    pub(super) async fn change_mode(&self, server: ServerId, change: ModeChange) -> Result<(), Status> {
-        match self.group()?.propose(CommandKind::ServerMode { server, change }).await?.0 {
-            Reply::Done => Ok(()),
+    /// Returns the change's index in the root group's log.
+    pub(super) async fn change_mode(&self, server: ServerId, change: ModeChange) -> Result<u64, Status> {
+        let (reply, index) = self.group()?.propose(CommandKind::ServerMode { server, change }).await?;
+        match reply {
+            Reply::Done if plant!("order-returns-before-all-groups", false, true) => Ok(index),
+            Reply::Done => self.ask_all(Question::Follow(true)).await.map(|_| index),
             Reply::Refused(Refusal::NotFound) => Err(unknown(server)),
-            Reply::Refused(Refusal::Conflict) => {
-                Err(Status::new(Code::Unavailable, format!("{server} changed during the check; try again")))
-            }
+            Reply::Refused(Refusal::Conflict) => Err(changed(server)),
             Reply::Refused(Refusal::NoSpace) => {
                 Err(Status::new(Code::Invalid, "server: the table of removed chunk servers is full"))
             }
@@ -69,8 +76,10 @@ impl<E: Env> MetaServer<E> {
     /// Retires a registered chunk server, or that of a host's disk. Succeeds if it is retired already.
     pub(super) async fn retire_chunk_server(&self, server: ServerId, force: bool) -> Result<(), Status> {
         let mut state = self.current_state().await?;
+        // This completes an earlier call, and names a silent group sooner than a check would.
+        let followed = self.ask_all(Question::Follow(true)).await;
         if state.server_mode(server).is_retired {
-            return Ok(());
+            return followed.map(drop);
         }
         if state.chunk_server(server).is_none() {
             state.host_of(&Principal::chunk(server)).ok_or_else(|| unknown(server))?;
@@ -84,17 +93,42 @@ impl<E: Env> MetaServer<E> {
             return self.unregister_lost_server(state, server, force).await;
         }
         if force {
-            return self.change_mode(server, ModeChange::RetireByForce).await;
+            return self.change_mode(server, ModeChange::RetireByForce).await.map(drop);
         }
-        // The log tracks new parts only of a draining server. The first check keeps a refusal from starting a drain.
-        if !state.server_mode(server).is_draining() {
-            self.check_retirement(state, server).await?;
+        followed?;
+        // The log tracks new parts only of a draining server. The first check keeps a refusal from starting a drain,
+        // or from sealing a server that writes may need.
+        let is_draining = state.server_mode(server).is_draining();
+        if !is_draining || state.is_partial() {
+            self.check_retirement(state.clone(), server).await?;
+        }
+        if !is_draining {
             self.change_mode(server, ModeChange::Drain(Drain::KeepSpread)).await?;
             state = self.current_state().await?;
         }
+        if state.is_partial() {
+            return self.seal_and_retire(server).await;
+        }
+        self.check_and_retire(state, server).await
+    }
+
+    /// The root group's log does not show the commits of other groups. So all groups refuse new parts on the server
+    /// before any is checked. Then no slot gains one, wherever it moves. If this fails, maintenance ends the seal.
+    async fn seal_and_retire(&self, server: ServerId) -> Result<(), Status> {
+        let tables = self.tables(GroupId::ROOT);
+        let _alone = tables.changing_modes.lock().await;
+        let since = self.change_mode(server, ModeChange::Seal { since: 0 }).await?;
+        let state = self.current_state().await?;
+        if state.server_mode(server).sealed != since {
+            return Err(changed(server));
+        }
+        self.check_and_retire(state, server).await
+    }
+
+    async fn check_and_retire(&self, state: State, server: ServerId) -> Result<(), Status> {
         let checked = state.applied();
         self.check_retirement(state, server).await?;
-        self.change_mode(server, ModeChange::Retire { checked }).await
+        self.change_mode(server, ModeChange::Retire { checked }).await.map(drop)
     }
 
     /// Level 1 cannot record a retirement, and a dead server prevents its rise. So this only drops the registration.
@@ -116,8 +150,18 @@ impl<E: Env> MetaServer<E> {
         Ok(())
     }
 
-    pub(super) async fn check_retirement(&self, state: State, server: ServerId) -> Result<(), Status> {
-        let (registry, now) = (self.with_registry(|registry| registry.clone()), self.env.clock().now());
+    async fn check_retirement(&self, root: State, server: ServerId) -> Result<(), Status> {
+        self.check_retirement_in(root.clone(), server).await?;
+        if plant!("retirement-checks-only-the-root-group", false, true) {
+            return Ok(());
+        }
+        require_all_slots(&root, &self.ask_all(Question::CheckRetirement(server.0)).await?)
+    }
+
+    /// Checks the slices of one group.
+    pub(super) async fn check_retirement_in(&self, state: State, server: ServerId) -> Result<(), Status> {
+        let registry = self.tables(state.group()).with_registry(|registry| registry.clone());
+        let now = self.env.clock().now();
         // A lost server cannot be scanned, so the operator decides.
         let is_unscanned = registry.may_hold_moved_parts(server, state.generation())
             && registry.liveness(server, now) != ServerLiveness::Lost;
@@ -138,16 +182,30 @@ impl<E: Env> MetaServer<E> {
         Ok(())
     }
 
-    /// The state after a read barrier. Session 0 does not exist, but only a leader with a quorum replies.
+    /// The parts of these slices that the leader of one group knows to be damaged.
+    pub(super) fn find_damage_in(&self, state: &State, slices: &[u64]) -> Result<Vec<DamagedPart>, Status> {
+        let (tables, mut parts) = (self.tables(state.group()), Vec::new());
+        for &raw in slices {
+            let Some(info) = state.slice(convert::slice("slices", raw)?) else { continue };
+            for (index, server) in (0..).zip(info.parts) {
+                let part = PartId { slice: info.slice, index };
+                if server
+                    .is_some_and(|server| tables.with_registry(|registry| registry.is_damaged(part, server)))
+                {
+                    parts.push(DamagedPart { slice: raw, index: index.into() });
+                }
+            }
+        }
+        Ok(parts)
+    }
+
     async fn current_state(&self) -> Result<State, Status> {
-        self.group()?.read(SessionId(0), ReadRequest::KeepAlive).await?;
-        Ok(self.leading().await?.2)
+        Ok(self.confirmed(GroupId::ROOT).await?.2)
     }
 }
 
 impl<E: Env> drain::Drain<E> for DrainService<E> {
     async fn set_drain(&self, _: Call, request: SetDrainRequest) -> Result<SetDrainReply, Status> {
-        self.server.require_one_group("drain")?;
         let server = ServerId(convert::count("server", request.server)?);
         self.server.change_mode(server, ModeChange::Drain(Drain::parse("mode", request.mode)?)).await?;
         Ok(SetDrainReply {})
@@ -158,7 +216,6 @@ impl<E: Env> drain::Drain<E> for DrainService<E> {
         _: Call,
         request: SetMaintenanceRequest,
     ) -> Result<SetMaintenanceReply, Status> {
-        self.server.require_one_group("maintenance")?;
         let (server, duration_ms) =
             (ServerId(convert::count("server", request.server)?), request.duration_ms);
         if duration_ms > MAINTENANCE_MS_MAX {
@@ -176,7 +233,6 @@ impl<E: Env> drain::Drain<E> for DrainService<E> {
         _: Call,
         request: RetireChunkServerRequest,
     ) -> Result<RetireChunkServerReply, Status> {
-        self.server.require_one_group("removal of a chunk server")?;
         let server = ServerId(convert::count("server", request.server)?);
         let may_return = self.server.current_state().await?.level() < Level::HOSTS;
         self.server.retire_chunk_server(server, request.force).await?;
@@ -184,21 +240,16 @@ impl<E: Env> drain::Drain<E> for DrainService<E> {
     }
 
     async fn find_damage(&self, _: Call, request: FindDamageRequest) -> Result<FindDamageReply, Status> {
-        self.server.require_one_group("search for damage")?;
         if request.slices.len() > DAMAGE_SLICES_MAX {
             return Err(Status::new(Code::Invalid, format!("slices: at most {DAMAGE_SLICES_MAX} at once")));
         }
-        let (state, mut parts) = (self.server.current_state().await?, Vec::new());
-        for raw in request.slices {
-            let Some(info) = state.slice(convert::slice("slices", raw)?) else { continue };
-            for (index, server) in (0..).zip(info.parts) {
-                let part = PartId { slice: info.slice, index };
-                if server.is_some_and(|server| {
-                    self.server.with_registry(|registry| registry.is_damaged(part, server))
-                }) {
-                    parts.push(DamagedPart { slice: raw, index: index.into() });
-                }
-            }
+        let state = self.server.current_state().await?;
+        let mut parts = self.server.find_damage_in(&state, &request.slices)?;
+        let owner = |raw: &u64| Some(state.slot_table()?.owner(SliceId::from_raw(*raw)?.slot()));
+        let others: BTreeSet<GroupId> =
+            request.slices.iter().filter_map(owner).filter(|group| *group != GroupId::ROOT).collect();
+        for group in others {
+            parts.extend(self.server.ask_group(group, Question::FindDamage(request.clone())).await?.damaged);
         }
         Ok(FindDamageReply { parts })
     }

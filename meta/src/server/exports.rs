@@ -78,8 +78,7 @@ impl<E: Env> MetaServer<E> {
     }
 
     fn key_epoch(&self, state: &State) -> Option<Duration> {
-        // Only the root group would have the keys, so the others could not repair or compact.
-        self.config.key_epoch.filter(|_| state.level() >= Level::HOSTS && !state.is_partial())
+        self.config.key_epoch.filter(|_| state.level() >= Level::HOSTS)
     }
 
     fn rotate_keys_if_due(&self, handle: &FileServiceHandle, state: &State) {

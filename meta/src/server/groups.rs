@@ -5,21 +5,24 @@
 
 mod chunk_servers;
 mod courier;
+mod leaders;
 mod sessions;
 
 pub(super) use courier::Couriers;
+pub(super) use leaders::{Question, cover_all_slots, require_all_slots};
 
 use super::MetaServer;
 use super::chunk_servers::leads;
 use crate::files::FileServiceHandle;
 use crate::state::State;
+use futures::future::join_all;
 use futures::stream::{FuturesUnordered, StreamExt};
 use mooseng_core::env::{Address, Clock, Env, sleep};
 use mooseng_core::id::{GroupId, SessionId};
 use mooseng_core::time::Instant;
 use mooseng_net::proto::groups::{
-    FindSessionsReply, FindSessionsRequest, GroupMessages, Groups, GroupsClient, ListHeartbeatsReply,
-    ListHeartbeatsRequest,
+    AskLeaderReply, AskLeaderRequest, FindSessionsReply, FindSessionsRequest, GroupMessages, Groups,
+    GroupsClient, ListHeartbeatsReply, ListHeartbeatsRequest,
 };
 use mooseng_net::rpc::{Call, CallError, Code, Status};
 use std::collections::BTreeMap;
@@ -29,6 +32,7 @@ use std::time::Duration;
 /// The pause between two comparisons with the root group.
 const FOLLOW_PAUSE: Duration = Duration::from_millis(200);
 const CALL_TIMEOUT: Duration = Duration::from_millis(500);
+const FULL_QUEUE_PAUSE: Duration = Duration::from_millis(5);
 
 /// Starts the tasks that only a cluster of several groups needs.
 pub(super) fn start<E: Env>(server: &Arc<MetaServer<E>>) {
@@ -53,14 +57,15 @@ async fn follow_sessions<E: Env>(server: Arc<MetaServer<E>>) {
 async fn follow_chunk_servers<E: Env>(server: Arc<MetaServer<E>>) {
     loop {
         sleep(&server.env, FOLLOW_PAUSE).await;
-        server.copy_chunk_servers(server.led_groups().await).await;
+        let others = server.replicas.groups().into_iter().filter(|group| *group != GroupId::ROOT);
+        // The next round repeats what has failed.
+        join_all(others.map(|group| server.follow_root(group))).await;
     }
 }
 
 /// A group other than the root that this server leads, with a copy of its state.
 struct LedGroup {
     handle: FileServiceHandle,
-    term: u64,
     state: State,
 }
 
@@ -84,7 +89,7 @@ impl<E: Env> MetaServer<E> {
                 && let Ok((view, state)) = handle.copy().await
                 && leads(&view)
             {
-                led.push(LedGroup { handle, term: view.answer.term, state });
+                led.push(LedGroup { handle, state });
             }
         }
         led
@@ -97,6 +102,23 @@ impl<E: Env> MetaServer<E> {
         peers
     }
 
+    /// Waits for room in the connection's queue. The calls for all groups share it, and are made at the same moment, so
+    /// the same groups would fail every time.
+    async fn call_peer<T, F: Future<Output = Result<T, CallError>>>(
+        &self,
+        server: Address,
+        deadline: Instant,
+        call: &impl Fn(GroupsClient<E>, Instant) -> F,
+    ) -> Result<T, CallError> {
+        loop {
+            match call(GroupsClient::new(self.channels.to(&server)), deadline).await {
+                Err(CallError::Overloaded) if self.env.clock().now() + FULL_QUEUE_PAUSE < deadline => {}
+                result => return result,
+            }
+            sleep(&self.env, FULL_QUEUE_PAUSE).await;
+        }
+    }
+
     /// Calls several servers at once. Returns the first reply that is useful.
     async fn ask_any<T, F: Future<Output = Result<T, CallError>>>(
         &self,
@@ -107,7 +129,7 @@ impl<E: Env> MetaServer<E> {
         let deadline = self.env.clock().now() + CALL_TIMEOUT;
         let mut calls = FuturesUnordered::new();
         for server in servers {
-            calls.push(call(GroupsClient::new(self.channels.to(&server)), deadline));
+            calls.push(self.call_peer(server, deadline, &call));
         }
         while let Some(result) = calls.next().await {
             if let Some(reply) = result.ok().filter(&is_useful) {
@@ -139,8 +161,12 @@ impl<E: Env> Groups<E> for GroupsService<E> {
     async fn list_heartbeats(
         &self,
         _: Call,
-        _: ListHeartbeatsRequest,
+        request: ListHeartbeatsRequest,
     ) -> Result<ListHeartbeatsReply, Status> {
-        self.server.list_heartbeats().await
+        self.server.list_heartbeats(request).await
+    }
+
+    async fn ask_leader(&self, _: Call, request: AskLeaderRequest) -> Result<AskLeaderReply, Status> {
+        self.server.answer(request).await
     }
 }

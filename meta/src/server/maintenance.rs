@@ -160,9 +160,14 @@ pub(super) async fn run<E: Env>(server: Arc<MetaServer<E>>, group: GroupId) {
             tables.with_progress(|progress| *progress = MaintenanceProgress::default());
             continue;
         }
-        tables.with_registry(|registry| registry.lead(view.answer.term, server.env.clock().now()));
+        tables
+            .with_registry(|registry| registry.lead_group(group, view.answer.term, server.env.clock().now()));
         let round = MaintenanceRound { server: &server, tables, handle, state, term: view.answer.term };
-        round.count_down().await;
+        // The other groups copy the modes of the chunk servers.
+        if group == GroupId::ROOT {
+            round.count_down().await;
+            round.end_abandoned_seals().await;
+        }
         round.abort_abandoned_backup(&mut cursor.backup).await;
         round.free_held_slices(&mut cursor.backup).await;
         round.collect(&mut cursor.collector).await;
@@ -220,6 +225,17 @@ impl<E: Env> MaintenanceRound<'_, E> {
                 .handle
                 .propose(CommandKind::ServerMode { server, change: ModeChange::CountDown(left) })
                 .await;
+        }
+    }
+
+    /// Returns servers to service whose retirement was refused, timed out, or began under another leader.
+    async fn end_abandoned_seals(&self) {
+        let Some(_idle) = self.tables.changing_modes.try_lock() else { return };
+        let change = ModeChange::Unseal { map_index: self.state.applied() };
+        let sealed = self.state.server_modes().filter(|(_, mode)| mode.sealed != 0);
+        for server in sealed.map(|(server, _)| server).collect::<Vec<_>>() {
+            // If the proposal fails, the next round repeats it.
+            let _ = self.handle.propose(CommandKind::ServerMode { server, change }).await;
         }
     }
 

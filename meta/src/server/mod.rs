@@ -20,6 +20,7 @@ mod exports;
 mod format;
 mod founding;
 mod groups;
+mod health;
 mod host;
 mod hosts;
 mod maintenance;
@@ -45,7 +46,6 @@ pub use survivor::Survivor;
 
 use crate::files::FileServiceHandle;
 use crate::group::disk_space::DiskUsage;
-use crate::health::HealthCounter;
 use crate::registry::Registry;
 use maintenance::MaintenanceProgress;
 use mooseng_core::env::{Address, DiskError, Env, Net};
@@ -100,7 +100,6 @@ struct MetaServer<E: Env> {
     couriers: groups::Couriers,
     admission: rpc::Admission,
     tables: BTreeMap<GroupId, LeaderTables>,
-    health: Arc<Mutex<HealthCounter>>,
     images: Arc<backup::Images>,
     disk: Arc<DiskUsage>,
     /// Draws secrets and serial numbers.
@@ -155,7 +154,6 @@ pub async fn run<E: Env>(env: E, config: MetaServerConfig) -> Result<(), MetaSer
         couriers: groups::Couriers::default(),
         admission: admission.clone(),
         tables: config.groups.iter().map(|group| (*group, LeaderTables::new(&config))).collect(),
-        health: Arc::default(),
         images: Arc::default(),
         disk: Arc::default(),
         rng: Mutex::new(env.rng("secrets", 0)),

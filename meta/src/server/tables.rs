@@ -4,6 +4,7 @@ use super::MetaServerConfig;
 use super::maintenance::MaintenanceProgress;
 use crate::compaction::{CompactionConfig, Planner};
 use crate::files::map_memory::EXTENT_BYTES;
+use crate::health::HealthCounter;
 use crate::registry::Registry;
 use mooseng_core::id::SessionId;
 use std::collections::BTreeSet;
@@ -13,6 +14,9 @@ pub(super) struct LeaderTables {
     registry: Mutex<Registry>,
     progress: Mutex<MaintenanceProgress>,
     pub(super) planner: Arc<Mutex<Planner>>,
+    pub(super) health: Arc<Mutex<HealthCounter>>,
+    /// The root group's leader holds this while it relies on a seal, and another while it copies the chunk servers.
+    pub(super) changing_modes: futures::lock::Mutex<()>,
     /// A cache of the sessions that this group has registered. The root group does not use it.
     registered: Mutex<BTreeSet<SessionId>>,
 }
@@ -27,6 +31,8 @@ impl LeaderTables {
             registry: Mutex::new(Registry::new(config.registry)),
             progress: Mutex::default(),
             planner: Arc::new(Mutex::new(planner)),
+            health: Arc::default(),
+            changing_modes: futures::lock::Mutex::new(()),
             registered: Mutex::default(),
         }
     }

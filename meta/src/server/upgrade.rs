@@ -3,6 +3,8 @@
 mod restarts;
 mod survey;
 
+pub(super) use survey::group_survey;
+
 use super::MetaServer;
 use super::chunk_servers::{addresses, leads};
 use crate::command::CommandKind;
@@ -11,12 +13,13 @@ use crate::group::handle::GroupView;
 use crate::upgrade::RestartPlanner;
 use mooseng_core::env::{Clock, Env};
 use mooseng_core::event::Event;
+use mooseng_core::id::GroupId;
 use mooseng_core::plant;
 use mooseng_core::random::Rng;
 use mooseng_net::proto::upgrade::{
     AskRestartReply, AskRestartRequest, DescribeProcessRequest, FinishUpgradeReply, FinishUpgradeRequest,
-    PermitRestartReply, PermitRestartRequest, Process, ProcessReport, Upgrade, UpgradeStatusReply,
-    UpgradeStatusRequest,
+    PermitRestartReply, PermitRestartRequest, Process, ProcessReport, ReplicaReport, Upgrade,
+    UpgradeStatusReply, UpgradeStatusRequest,
 };
 use mooseng_net::rpc::{Call, Status};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -54,16 +57,17 @@ impl UpgradeState {
 }
 
 impl<E: Env> MetaServer<E> {
-    /// The view of this server's replica, if it serves.
-    async fn serving_view(&self) -> Option<GroupView> {
-        let (view, _) = self.group().ok()?.copy().await.ok()?;
+    /// The view of this server's replica of a group, if it serves.
+    async fn serving_view(&self, group: GroupId) -> Option<GroupView> {
+        let (view, _) = self.replicas.serving(group).ok()?.copy().await.ok()?;
         (view.answer.health == ReplicaHealth::Serving).then_some(view)
     }
 
     /// Asks for permission whenever this server wants to restart. Never returns.
     pub(super) async fn ask_for_restart(&self) {
         let servers = || async {
-            let members = self.serving_view().await.map(|view| addresses(&view)).unwrap_or_default();
+            let members =
+                self.serving_view(GroupId::ROOT).await.map(|view| addresses(&view)).unwrap_or_default();
             members.into_iter().map(mooseng_core::env::Address::new).collect()
         };
         self.config.process.restart.ask(&self.env, &self.channels, servers).await;
@@ -84,9 +88,14 @@ impl<E: Env> Process<E> for UpgradeService<E> {
         let server = &self.server;
         let mut report = server.config.process.describe(request, server.env.clock().now())?;
         report.incarnation = server.upgrade.incarnation;
-        if let Some(view) = server.serving_view().await {
-            report.replica = view.answer.replica.map_or(0, |replica| replica.0);
-            (report.term, report.applied) = (view.answer.term, view.applied);
+        for group in server.replicas.groups() {
+            let Some(view) = server.serving_view(group).await else { continue };
+            let replica = view.answer.replica.map_or(0, |replica| replica.0);
+            let (term, applied) = (view.answer.term, view.applied);
+            match group {
+                GroupId::ROOT => (report.replica, report.term, report.applied) = (replica, term, applied),
+                _ => report.other_replicas.push(ReplicaReport { group: group.0, replica, term, applied }),
+            }
         }
         Ok(report)
     }
@@ -98,9 +107,11 @@ impl<E: Env> Process<E> for UpgradeService<E> {
     ) -> Result<PermitRestartReply, Status> {
         // This server may have been elected since the survey.
         let must_hand_over = |view: GroupView| leads(&view) && view.answer.members.voters().len() > 1;
-        let is_refused = self.server.serving_view().await.is_some_and(must_hand_over);
-        if plant!("leader-restarts-without-handover", is_refused, false) {
-            return Ok(PermitRestartReply { accepted: false });
+        for group in self.server.replicas.groups() {
+            let is_refused = self.server.serving_view(group).await.is_some_and(must_hand_over);
+            if plant!("leader-restarts-without-handover", is_refused, false) {
+                return Ok(PermitRestartReply { accepted: false });
+            }
         }
         Ok(self.server.config.process.restart.on_permit(request, self.server.env.clock().now()))
     }
@@ -115,7 +126,6 @@ impl<E: Env> Upgrade<E> for UpgradeService<E> {
     }
 
     async fn finish_upgrade(&self, _: Call, _: FinishUpgradeRequest) -> Result<FinishUpgradeReply, Status> {
-        self.server.require_one_group("upgrade")?;
         let server = &self.server;
         let _deciding = server.upgrade.deciding.lock().await;
         let (survey, _) = server.survey(None, SURVEY_TIMEOUT).await?;
@@ -125,6 +135,7 @@ impl<E: Env> Upgrade<E> for UpgradeService<E> {
         };
         let raised = level > survey.level;
         if raised {
+            server.require_one_group("upgrade")?;
             server.check_unchanged(&survey).await?;
             server.upgrade.planner().start_over();
             server.group()?.propose(CommandKind::RaiseLevel { level }).await?;
@@ -135,7 +146,6 @@ impl<E: Env> Upgrade<E> for UpgradeService<E> {
     }
 
     async fn ask_restart(&self, _: Call, _: AskRestartRequest) -> Result<AskRestartReply, Status> {
-        self.server.require_one_group("rolling restart")?;
         self.server.leading().await?;
         if !self.server.upgrade.is_permitting.swap(true, Ordering::Relaxed) {
             self.server.env.spawn("permit restarts", restarts::run(self.server.clone()));

@@ -11,6 +11,11 @@ impl State {
         self.part_bytes.get(&server).copied().unwrap_or(0)
     }
 
+    /// The servers to which the state assigns parts, registered or not.
+    pub(crate) fn servers_with_parts(&self) -> impl Iterator<Item = ServerId> + '_ {
+        self.part_bytes.iter().map(|(server, _)| *server)
+    }
+
     /// Assigns a part of a live slice to another server, or to none.
     pub(crate) fn assign_part(&mut self, slice: SliceId, index: u8, target: Option<ServerId>) {
         let Some(live) = self.live.get(&slice) else { return };

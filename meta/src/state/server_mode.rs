@@ -4,6 +4,7 @@
 use super::State;
 use super::record::{Reader, Sink, StateRecord};
 use mooseng_core::id::ServerId;
+use mooseng_core::plant;
 
 /// Whether a server's parts move to other servers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -28,13 +29,20 @@ pub struct ServerMode {
     pub drain: Drain,
     pub maintenance: Option<Maintenance>,
     pub is_retired: bool,
-    /// The log index at which the server was retired, began to drain, or last got a part while draining.
+    /// With several groups, the root group's log index from which the server gets no parts, or 0. A seal lasts while
+    /// the groups are checked for the server's retirement.
+    pub sealed: u64,
+    /// The log index at which the server was retired or began to drain, or last got a part or was unsealed since.
     pub(crate) changed: u64,
 }
 
 impl ServerMode {
     pub fn is_draining(&self) -> bool {
         self.drain != Drain::Off
+    }
+
+    pub fn refuses_parts(&self) -> bool {
+        self.is_retired || (self.sealed != 0 && plant!("sealed-server-takes-parts", true, false))
     }
 }
 
@@ -66,6 +74,8 @@ impl State {
 }
 
 const RETIRED: u8 = 3;
+/// A flag beside the mode. The index of the seal then ends the record.
+const SEALED: u8 = 0x80;
 
 impl StateRecord for ServerMode {
     type Key = ServerId;
@@ -73,15 +83,20 @@ impl StateRecord for ServerMode {
 
     fn put<S: Sink>(&self, key: &ServerId, sink: &mut S) {
         sink.u64(key.0);
-        sink.u8(if self.is_retired { RETIRED } else { self.drain as u8 });
+        let flag = if self.sealed == 0 { 0 } else { SEALED };
+        sink.u8(flag | if self.is_retired { RETIRED } else { self.drain as u8 });
         sink.u64(self.changed);
         sink.u64(self.maintenance.map_or(0, |maintenance| maintenance.since));
         sink.u64(self.maintenance.map_or(0, |maintenance| maintenance.left_ms));
+        if self.sealed != 0 {
+            sink.u64(self.sealed);
+        }
     }
 
     fn take(reader: &mut Reader<'_>) -> Result<(ServerId, Self), &'static str> {
         let server = ServerId(reader.u64("chunk server")?);
-        let (drain, is_retired) = match reader.u8("mode of a chunk server")? {
+        let mode = reader.u8("mode of a chunk server")?;
+        let (drain, is_retired) = match mode & !SEALED {
             0 => (Drain::Off, false),
             1 => (Drain::KeepSpread, false),
             2 => (Drain::IgnoreRacks, false),
@@ -91,6 +106,7 @@ impl StateRecord for ServerMode {
         let changed = reader.count("last change of a chunk server")?;
         let (since, left_ms) = (reader.count("start of maintenance")?, reader.u64("rest of maintenance")?);
         let maintenance = (left_ms > 0).then_some(Maintenance { since, left_ms });
-        Ok((server, Self { drain, maintenance, is_retired, changed }))
+        let sealed = if mode & SEALED == 0 { 0 } else { reader.u64("seal of a chunk server")? };
+        Ok((server, Self { drain, maintenance, is_retired, sealed, changed }))
     }
 }

@@ -1,13 +1,13 @@
 //! Chooses the server that may restart next. Only one restarts at a time, because a slice is committed with as few
 //! parts as survive the loss of one server. They go rack by rack and host by host, and the leader goes last.
 
-use super::{Survey, name};
+use super::{Survey, groups, name};
 use crate::health::HealthPass;
-use mooseng_core::id::{ReplicaId, ServerId};
+use mooseng_core::id::{GroupId, ReplicaId, ServerId};
 use mooseng_core::plant;
 use mooseng_core::time::Instant;
 use mooseng_net::proto::level::Levels;
-use mooseng_net::proto::upgrade::{ProcessReport, ServerKind, SurveyedServer};
+use mooseng_net::proto::upgrade::{GroupSurvey, ProcessReport, ServerKind, SurveyedServer};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ const STEADY_MIN: Duration = Duration::from_secs(1);
 const RESTART_MAX: Duration = Duration::from_secs(60);
 
 /// What the leader does after a survey.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Debug)]
 pub enum RestartStep {
     /// No server wants to restart.
     Idle,
@@ -28,6 +28,8 @@ pub enum RestartStep {
     /// Runs [`check_slices`], and passes the result on with the next survey.
     CheckSlices,
     HandOver(ReplicaId),
+    /// Like `HandOver`, for groups other than the root.
+    HandOverGroups(Vec<(GroupId, ReplicaId)>),
     Permit(Box<SurveyedServer>),
 }
 
@@ -38,6 +40,8 @@ struct Steady {
     /// The end of the leader's log at the start. A voter that has applied less is behind.
     last_index: u64,
     processes: Vec<(u64, Option<Levels>)>,
+    /// The other groups at the start.
+    groups: Vec<GroupSurvey>,
 }
 
 #[derive(Default)]
@@ -87,14 +91,20 @@ impl RestartPlanner {
             Ok(next) => next,
             Err(step) => return step,
         };
-        if let Some(step) = plant!("restart-while-a-server-is-away", absence(survey), None) {
+        if let Some(step) = plant!(
+            "restart-while-a-server-is-away",
+            absence(survey).or_else(|| groups::absence(survey)),
+            None
+        ) {
             return step;
         }
         let processes =
             survey.reports().map(|(_, report)| (report.incarnation, report.next_levels)).collect();
         let steady = steady.filter(|steady| steady.term == survey.term && steady.processes == processes);
-        let (term, last_index) = (survey.term, survey.last_index);
-        let steady = self.steady.insert(steady.unwrap_or(Steady { since: now, term, last_index, processes }));
+        let steady = steady.filter(|steady| groups::have_same_leaders(&steady.groups, &survey.groups));
+        let (term, last_index, groups) = (survey.term, survey.last_index, survey.groups.clone());
+        let steady =
+            self.steady.insert(steady.unwrap_or(Steady { since: now, term, last_index, processes, groups }));
         if now < steady.since + STEADY_MIN || survey.applied < steady.last_index {
             return RestartStep::Wait;
         }
@@ -104,10 +114,17 @@ impl RestartPlanner {
         if let Some((server, _)) = voters(survey).find(is_behind) {
             return RestartStep::Blocked(format!("{} is behind", name(server)));
         }
+        if let Some(why) = groups::lag(survey, &steady.groups) {
+            return RestartStep::Blocked(why);
+        }
         let Some(slices) = slices else { return RestartStep::CheckSlices };
         self.steady = None;
         if let Err(why) = slices {
             return RestartStep::Blocked(why);
+        }
+        let successors = groups::successors(survey, next);
+        if !successors.is_empty() && may_hand_over() {
+            return RestartStep::HandOverGroups(successors);
         }
         let others = voters(survey).filter(|(server, _)| !leads(survey, server));
         match others.max_by_key(|(_, report)| report.applied) {
@@ -168,8 +185,7 @@ fn absence(survey: &Survey) -> Option<RestartStep> {
 
 /// Fails if a slice lacks parts. `pass` must count a state from before the survey.
 pub fn check_slices(pass: &HealthPass, survey: &Survey) -> Result<(), String> {
-    let incomplete = pass.counts.under_replicated + pass.counts.unavailable + pass.counts.lost;
-    if incomplete > 0 {
+    if pass.counts.incomplete() > 0 {
         return Err("slices lack parts; see `mooseng status`".to_owned());
     }
     // The leader notices an emptied disk only when its scan gets there.

@@ -3,10 +3,12 @@
 use super::{RestartPlanner, RestartStep, Survey, check_slices};
 use crate::fixtures::{at_second, with_bug};
 use crate::health::HealthPass;
-use mooseng_core::id::{ReplicaId, ServerId};
+use mooseng_core::id::{GroupId, ReplicaId, ServerId};
 use mooseng_core::level::Level;
 use mooseng_net::proto::level::Levels;
-use mooseng_net::proto::upgrade::{ProcessReport, ServerKind, SurveyedServer};
+use mooseng_net::proto::upgrade::{
+    GroupSurvey, ProcessReport, ReplicaReport, ServerKind, SurveyedServer, SurveyedVoter,
+};
 
 const OLD: Option<Levels> = Some(Levels { oldest: 1, newest: 1, preview: false });
 const NEW: Option<Levels> = Some(Levels { oldest: 1, newest: 2, preview: false });
@@ -49,6 +51,7 @@ fn survey(next_levels: Option<Levels>) -> Survey {
         applied: 50,
         is_changing_voters: false,
         servers,
+        groups: Vec::new(),
     }
 }
 
@@ -150,4 +153,37 @@ fn a_permit_ends_when_its_server_is_back_or_after_a_minute() {
     assert!(is_restarting(1, Some(true)) && is_restarting(59, None));
     assert!(!is_restarting(1, Some(false)) && !is_restarting(60, None));
     assert_eq!(step_after(|survey| server(survey, 103).restarting = true), RestartStep::Wait);
+}
+
+#[test]
+fn a_restart_needs_the_quorum_of_every_group() {
+    // Group 2 has its voters on the servers 2 to 4, and server 3 leads it. Server 3 is the first to restart.
+    let step_with = |change: fn(&mut Survey)| {
+        let mut survey = survey(None);
+        report(&mut survey, 3).next_levels = NEW;
+        let voters = (2..=4).map(|server| SurveyedVoter { server, replica: 10 + server }).collect();
+        survey.groups =
+            vec![GroupSurvey { group: 2, leader: 3, term: 5, last_index: 9, voters, changing_voters: false }];
+        for server in 2..=4 {
+            let replica = ReplicaReport { group: 2, replica: 10 + server, term: 5, applied: 7 + server };
+            report(&mut survey, server).other_replicas = vec![replica];
+        }
+        change(&mut survey);
+        step(&survey)
+    };
+    assert_eq!(step_with(|_| {}), RestartStep::HandOverGroups(vec![(GroupId(2), ReplicaId(14))]));
+    assert!(matches!(step_with(|survey| survey.groups[0].leader = 2), RestartStep::Permit(_)));
+    assert_eq!(step_with(|survey| survey.groups[0].changing_voters = true), RestartStep::Wait);
+    let blocked = |why: &str| RestartStep::Blocked(why.to_owned());
+    assert_eq!(step_with(|survey| survey.groups[0].leader = 0), blocked("group 2 does not answer"));
+    // The root group would not wait for its lost learner.
+    let lose: fn(&mut Survey) = |survey| {
+        (server(survey, 4).lost, survey.groups[0].leader) = (true, 2);
+        server(survey, 4).report = None;
+    };
+    assert_eq!(step_with(lose), blocked("metadata server 4 is behind in group 2"));
+    assert!(matches!(
+        with_bug("restart-while-another-group-lags", || step_with(lose)),
+        RestartStep::Permit(_)
+    ));
 }

@@ -343,6 +343,9 @@ fn only_counted_and_complete_data_are_healthy() {
             (report(survey).slices, report(survey).counting) = (None, counting);
         });
     }
+    check(Level::Error, "no answer from group 2, group 5", |survey| {
+        (report(survey).slices, report(survey).silent_groups) = (None, vec![2, 5]);
+    });
     for (short_of_servers, phrase) in [(0, "repair is pending for 5 slices"), (5, "too few servers")] {
         check(Level::Warning, phrase, |survey| {
             *counts(survey) = SliceHealthCounts {

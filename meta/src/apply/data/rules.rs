@@ -60,7 +60,7 @@ pub(super) fn check_stored(state: &State, session: SessionId, info: &NewSlice) -
 
 /// A part on a retired server is lost, although its writer saw it become durable.
 fn check_parts(state: &State, info: &NewSlice) -> Result<(), Refusal> {
-    if info.parts.iter().flatten().any(|server| state.server_mode(*server).is_retired) {
+    if info.parts.iter().flatten().any(|server| state.server_mode(*server).refuses_parts()) {
         probe!("a commit names a retired chunk server");
         plant!("commit-accepts-retired-server", return Err(Refusal::ServerRetired), ());
     }

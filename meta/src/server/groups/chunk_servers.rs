@@ -1,85 +1,182 @@
 //! Copies the chunk servers from the root group's leader, which receives their heartbeats, into the other groups. Their
-//! addresses and racks go into each group's log, and their heartbeats into its leader's registry.
+//! addresses, racks, modes and keys go into each group's log. Their heartbeats and reports of damage go into its
+//! leader's registry.
 
-use super::{GroupsClient, LedGroup};
-use crate::command::CommandKind;
-use crate::registry::{Heartbeat, ServerSpace};
+use super::GroupsClient;
+use crate::command::{CommandKind, GroupCommand, ModeChange, Reply};
+use crate::exports::AccessKeys;
+use crate::registry::{Heartbeat, Registry, RootReport, ServerSpace};
+use crate::repair::note_damaged;
 use crate::server::MetaServer;
+use crate::state::{Drain, Field, State};
 use mooseng_core::env::{Clock, Env};
-use mooseng_core::id::ServerId;
+use mooseng_core::id::{GroupId, PartId, ServerId};
 use mooseng_core::plant;
 use mooseng_core::time::Instant;
+use mooseng_net::convert;
+use mooseng_net::proto::cluster::DamagedPart;
+use mooseng_net::proto::drain::DrainMode;
 use mooseng_net::proto::groups::{HeardServer, LastHeartbeat, ListHeartbeatsReply, ListHeartbeatsRequest};
-use mooseng_net::rpc::Status;
+use mooseng_net::rpc::{Code, Status};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-fn to_wire(heartbeat: Heartbeat, now: Instant) -> LastHeartbeat {
-    let Heartbeat { at, space: ServerSpace { total, free, disk }, incarnation } = heartbeat;
-    LastHeartbeat { age_ms: now.since(at).as_millis() as u64, incarnation, total, free, disk }
+/// What the root group's leader reports to the leader of another group.
+fn describe(
+    root: &State,
+    registry: &mut Registry,
+    request: ListHeartbeatsRequest,
+    now: Instant,
+) -> ListHeartbeatsReply {
+    let mut damaged: BTreeMap<ServerId, Vec<DamagedPart>> = BTreeMap::new();
+    let (relayed, receipt) = registry.relayed_since(GroupId(request.group), request.receipt);
+    for (server, part) in relayed {
+        damaged
+            .entry(server)
+            .or_default()
+            .push(DamagedPart { slice: part.slice.raw(), index: part.index.into() });
+    }
+    let servers = root.chunk_servers().map(|(server, record)| {
+        let mode = root.server_mode(server);
+        let heartbeat = registry.heartbeat(server).map(|Heartbeat { at, space, incarnation }| {
+            let ServerSpace { total, free, disk } = space;
+            LastHeartbeat { age_ms: now.since(at).as_millis() as u64, incarnation, total, free, disk }
+        });
+        HeardServer {
+            server: server.0,
+            address: record.address.to_string(),
+            rack: record.rack.to_string(),
+            heartbeat,
+            drain: DrainMode::from(mode.drain).into(),
+            maintenance_ms: mode.maintenance.map_or(0, |maintenance| maintenance.left_ms),
+            sealed: mode.sealed,
+            damaged: damaged.remove(&server).unwrap_or_default(),
+        }
+    });
+    ListHeartbeatsReply {
+        listened_ms: now.since(registry.started()).as_millis() as u64,
+        servers: servers.collect(),
+        index: root.applied(),
+        retired: root
+            .server_modes()
+            .filter(|(_, mode)| mode.is_retired)
+            .map(|(server, _)| server.0)
+            .collect(),
+        keys: root.keys().map(Field::to_bytes).unwrap_or_default(),
+        receipt: Some(receipt),
+    }
 }
 
-fn from_wire(heard: &HeardServer, now: Instant) -> Option<(ServerId, Heartbeat)> {
-    let LastHeartbeat { age_ms, incarnation, total, free, disk } = heard.heartbeat?;
-    let (at, space) = (now - Duration::from_millis(age_ms), ServerSpace { total, free, disk });
-    Some((ServerId(heard.server), Heartbeat { at, space, incarnation }))
+/// The commands that make a group's state agree with the root group's.
+fn differences(state: &State, root: &ListHeartbeatsReply) -> Vec<CommandKind> {
+    let mut commands = Vec::new();
+    if let Ok(keys) = AccessKeys::from_bytes(&root.keys)
+        && state.keys().is_none_or(|own| own.epoch < keys.epoch)
+        && plant!("keys-only-in-the-root-group", true, false)
+    {
+        commands.push(CommandKind::Groups(GroupCommand::CopyKeys(keys)));
+    }
+    for heard in &root.servers {
+        let (server, address, rack) = (ServerId(heard.server), heard.address.as_str(), heard.rack.as_str());
+        if state.chunk_server(server).is_none_or(|known| *known.address != *address || *known.rack != *rack)
+            && plant!("chunk-servers-only-in-the-root-group", true, false)
+        {
+            commands.push(CommandKind::RegisterServer { server, address: address.into(), rack: rack.into() });
+        }
+        let own = state.server_mode(server);
+        let changes = [
+            Drain::parse("drain", heard.drain)
+                .ok()
+                .filter(|drain| *drain != own.drain)
+                .map(ModeChange::Drain),
+            // Only the root group counts the period down.
+            (own.maintenance.is_some() != (heard.maintenance_ms > 0)
+                && plant!("maintenance-only-in-the-root-group", true, false))
+            .then_some(ModeChange::Maintain { duration_ms: heard.maintenance_ms }),
+            (own.sealed < heard.sealed).then_some(ModeChange::Seal { since: heard.sealed }),
+            (own.sealed != 0 && heard.sealed == 0).then_some(ModeChange::Unseal { map_index: root.index }),
+        ];
+        commands
+            .extend(changes.into_iter().flatten().map(|change| CommandKind::ServerMode { server, change }));
+    }
+    let retired =
+        root.retired.iter().copied().map(ServerId).filter(|server| !state.server_mode(*server).is_retired);
+    commands
+        .extend(retired.map(|server| CommandKind::ServerMode { server, change: ModeChange::RetireByForce }));
+    commands
 }
 
-impl<E: Env> MetaServer<E> {
-    pub(super) async fn list_heartbeats(&self) -> Result<ListHeartbeatsReply, Status> {
-        let (_, _, state) = self.leading().await?;
-        let now = self.env.clock().now();
-        Ok(self.with_registry(|registry| {
-            let servers = state.chunk_servers().map(|(server, record)| HeardServer {
-                server: server.0,
-                address: record.address.to_string(),
-                rack: record.rack.to_string(),
-                heartbeat: registry.heartbeat(server).map(|heartbeat| to_wire(heartbeat, now)),
-            });
-            let listened_ms = now.since(registry.started()).as_millis() as u64;
-            ListHeartbeatsReply { listened_ms, servers: servers.collect() }
-        }))
-    }
-
-    async fn fetch_heartbeats(&self) -> Option<ListHeartbeatsReply> {
-        let servers = match self.list_heartbeats().await {
-            Ok(reply) => return Some(reply),
-            Err(status) => status.leader.map_or_else(|| self.peers(), |leader| vec![leader]),
-        };
-        let call = |client: GroupsClient<E>, deadline| async move {
-            client.list_heartbeats(&ListHeartbeatsRequest {}, deadline).await
-        };
-        self.ask_any(servers, call, |_| true).await
-    }
-
-    /// Updates these groups from the root group. Without its reply, their leaders count no server as alive or lost.
-    pub(super) async fn copy_chunk_servers(&self, groups: Vec<LedGroup>) {
-        if groups.is_empty() {
-            return;
+/// Takes over the heartbeats and the reports of damage. `state` must be older than `root`. Then a server that has parts
+/// in it, and is not listed, is not registered at all.
+fn adopt(state: &State, registry: &mut Registry, root: &ListHeartbeatsReply, now: Instant) {
+    let listened = Duration::from_millis(root.listened_ms);
+    let mut silences: BTreeMap<_, _> = state.servers_with_parts().map(|server| (server, listened)).collect();
+    let mut heartbeats = BTreeMap::new();
+    for heard in &root.servers {
+        let server = ServerId(heard.server);
+        silences.insert(server, heard.heartbeat.map_or(listened, |last| Duration::from_millis(last.age_ms)));
+        if let Some(LastHeartbeat { incarnation, total, free, disk, .. }) = heard.heartbeat {
+            heartbeats
+                .insert(server, Heartbeat { at: now, space: ServerSpace { total, free, disk }, incarnation });
         }
-        let ListHeartbeatsReply { listened_ms, servers } = self.fetch_heartbeats().await.unwrap_or_default();
-        let now = self.env.clock().now();
-        for led in &groups {
-            self.tables(led.state.group()).with_registry(|registry| {
-                registry.lead(led.term, now);
-                let heartbeats = servers.iter().filter_map(|heard| from_wire(heard, now));
-                registry.adopt(now - Duration::from_millis(listened_ms), heartbeats.collect());
-            });
-        }
-        for led in &groups {
-            for HeardServer { server, address, rack, .. } in &servers {
-                let (server, address, rack) = (ServerId(*server), address.as_str(), rack.as_str());
-                let known = led.state.chunk_server(server);
-                if known.is_none_or(|known| *known.address != *address || *known.rack != *rack)
-                    && plant!("chunk-servers-only-in-the-root-group", true, false)
-                {
-                    let command =
-                        CommandKind::RegisterServer { server, address: address.into(), rack: rack.into() };
-                    // The next round repeats it.
-                    if led.handle.propose(command).await.is_err() {
-                        break;
-                    }
-                }
+    }
+    registry.adopt(RootReport { listened, silences, receipt: root.receipt }, heartbeats);
+    for heard in &root.servers {
+        for part in &heard.damaged {
+            if let (Ok(slice), Ok(index)) = (convert::slice("slice", part.slice), u8::try_from(part.index)) {
+                note_damaged(state, registry, now, PartId { slice, index }, ServerId(heard.server));
             }
         }
     }
 }
+
+impl<E: Env> MetaServer<E> {
+    pub(super) async fn list_heartbeats(
+        &self,
+        request: ListHeartbeatsRequest,
+    ) -> Result<ListHeartbeatsReply, Status> {
+        let (_, _, root) = self.confirmed(GroupId::ROOT).await?;
+        Ok(self.with_registry(|registry| describe(&root, registry, request, self.env.clock().now())))
+    }
+
+    async fn fetch_heartbeats(&self, group: GroupId) -> Option<ListHeartbeatsReply> {
+        let receipt = self.tables(group).with_registry(|registry| registry.receipt());
+        let request = ListHeartbeatsRequest { group: group.0, receipt };
+        let servers = match self.list_heartbeats(request).await {
+            Ok(reply) => return Some(reply),
+            Err(status) => status.leader.map_or_else(|| self.peers(), |leader| vec![leader]),
+        };
+        let call = |client: GroupsClient<E>, deadline| async move {
+            client.list_heartbeats(&request, deadline).await
+        };
+        self.ask_any(servers, call, |_| true).await
+    }
+
+    /// Updates a group that this server leads from the root group. Without a reply, it keeps what it knows.
+    pub(super) async fn follow_root(&self, group: GroupId) -> Result<(), Status> {
+        let (handle, tables) = (self.replicas.serving(group)?, self.tables(group));
+        // An older reply must not undo a newer one.
+        let _alone = tables.changing_modes.lock().await;
+        let (handle, view, state) = self.leading_group(group, handle).await?;
+        let root = self.fetch_heartbeats(group).await;
+        let root = root.ok_or_else(|| Status::new(Code::Unavailable, "the root group does not answer"))?;
+        // Repair must know of maintenance before it finds the server silent.
+        let mut copied = Ok(());
+        for command in differences(&state, &root) {
+            if !matches!(handle.propose(command).await, Ok((Reply::Done, _))) {
+                copied =
+                    Err(Status::new(Code::Unavailable, "the group has not logged its chunk servers yet"));
+                break;
+            }
+        }
+        tables.with_registry(|registry| {
+            if registry.term() == view.answer.term {
+                adopt(&state, registry, &root, self.env.clock().now());
+            }
+        });
+        copied
+    }
+}
+
+#[cfg(test)]
+mod tests;

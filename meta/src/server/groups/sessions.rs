@@ -3,7 +3,7 @@
 //! Any replica of the root group is a valid source, however far it lags: a session that has ended never returns, and a
 //! group refuses a registration from a state older than one by which it has ended sessions.
 
-use super::LedGroup;
+use super::{LedGroup, Question};
 use crate::command::{CommandKind, GroupCommand, Reply};
 use crate::files::FileServiceHandle;
 use crate::group::handle::Denied;
@@ -15,7 +15,10 @@ use mooseng_core::env::Env;
 use mooseng_core::id::{GroupId, SessionId};
 use mooseng_core::{plant, probe};
 use mooseng_net::convert;
-use mooseng_net::proto::groups::{FindSessionsReply, FindSessionsRequest, LiveSession};
+use mooseng_net::proto::admin::{ListSessionsReply, SessionStatus};
+use mooseng_net::proto::groups::{
+    EndedSession, FindSessionsReply, FindSessionsRequest, LiveSession, SessionRange,
+};
 use mooseng_net::rpc::{Code, Status};
 
 /// Max sessions in one lookup.
@@ -35,7 +38,89 @@ fn find(root: &State, sessions: &[u64]) -> FindSessionsReply {
     reply
 }
 
+/// The root group's log index below which a group registers no session.
+fn map_index(state: &State) -> u64 {
+    state.membership.get(&()).map_or(0, |record| record.map_index)
+}
+
+/// Lists a group's sessions in the range of one page of the root group.
+pub(super) async fn list(
+    handle: &FileServiceHandle,
+    range: SessionRange,
+) -> Result<Vec<SessionStatus>, Denied> {
+    let (mut sessions, mut after) = (Vec::new(), range.after);
+    while after < range.last {
+        let page = handle.list_sessions(SessionId(after)).await?;
+        after = page.last().map_or(range.last, |status| status.session);
+        sessions.extend(page.into_iter().filter(|status| status.session <= range.last));
+    }
+    Ok(sessions)
+}
+
 impl<E: Env> MetaServer<E> {
+    /// Adds the open files and locks in the other groups to a page of the root group's sessions.
+    pub(in crate::server) async fn complete_sessions(
+        &self,
+        mut sessions: Vec<SessionStatus>,
+    ) -> ListSessionsReply {
+        let mut silent_groups = Vec::new();
+        let (Some(first), Some(last)) = (sessions.first(), sessions.last()) else {
+            return ListSessionsReply::default();
+        };
+        let range = SessionRange { after: first.session - 1, last: last.session };
+        for (group, result) in self.ask_each(Question::ListSessions(range)).await {
+            let Ok(reply) = result else {
+                silent_groups.push(group.0);
+                sessions.iter_mut().for_each(|total| total.open_files = None);
+                continue;
+            };
+            for share in reply.sessions {
+                let Ok(index) = sessions.binary_search_by_key(&share.session, |total| total.session) else {
+                    continue;
+                };
+                let total = &mut sessions[index];
+                total.open_files =
+                    total.open_files.zip(share.open_files).map(|(one, other)| one.saturating_add(other));
+                total.locks = total.locks.saturating_add(share.locks);
+            }
+        }
+        ListSessionsReply { sessions, silent_groups }
+    }
+
+    /// Could any group still serve a session that the root group did not have a moment ago?
+    pub(in crate::server) async fn lingers(&self, session: SessionId) -> Result<bool, Status> {
+        if self.has_one_group() {
+            return Ok(false);
+        }
+        let (_, _, root) = self.leading().await?;
+        if find(&root, &[session.0]).ended.is_empty() {
+            return Ok(root.has_session(session));
+        }
+        let ended = EndedSession { session: session.0, map_index: root.applied() };
+        let lingers = self.ask_all(Question::EndSession(ended)).await?.iter().any(|reply| reply.has_session);
+        Ok(plant!("eviction-returns-before-all-groups", lingers, false))
+    }
+
+    /// Begins to end a session in a group other than the root. Returns false once it is gone and cannot return.
+    pub(super) async fn end_session(
+        &self,
+        handle: &FileServiceHandle,
+        mut state: State,
+        ended: EndedSession,
+    ) -> Result<bool, Status> {
+        let session = SessionId(ended.session);
+        // A registration from an older state of the root group may be on its way.
+        if !state.has_session(session) && map_index(&state) < ended.map_index {
+            let command = GroupCommand::EndSessions { sessions: Vec::new(), map_index: ended.map_index };
+            handle.propose(CommandKind::Groups(command)).await?;
+            state = handle.copy().await?.1;
+        }
+        if state.has_session(session) {
+            handle.end_sessions(vec![session], ended.map_index);
+        }
+        Ok(state.has_session(session))
+    }
+
     pub(super) async fn find_sessions_here(
         &self,
         request: &FindSessionsRequest,
@@ -50,7 +135,7 @@ impl<E: Env> MetaServer<E> {
     /// Looks up sessions of a group in a replica of the root group that knows them all, and whose state the group
     /// accepts. Tries this server's replica first.
     async fn find_sessions(&self, state: &State, sessions: Vec<u64>) -> Option<FindSessionsReply> {
-        let index_min = state.membership.get(&()).map_or(0, |record| record.map_index);
+        let index_min = map_index(state);
         let (count, request) = (sessions.len(), &FindSessionsRequest { sessions });
         let is_useful = |reply: &FindSessionsReply| {
             reply.index >= index_min && reply.live.len() + reply.ended.len() == count

@@ -2,12 +2,16 @@
 
 use crate::group::handle::Input;
 use crate::group::inbox::Lane;
-use crate::health::{HealthCounter, HealthView};
+use crate::health::{HealthCounter, HealthPass, HealthView};
 use crate::server::MetaServer;
+use crate::server::groups::{Question, require_all_slots};
 use crate::state::State;
 use crate::upgrade::{RestartStep, Survey, check_slices, name};
+use futures::future::join_all;
 use mooseng_core::env::{Clock, Env, sleep};
 use mooseng_core::event::Event;
+use mooseng_core::id::ServerId;
+use mooseng_core::plant;
 use mooseng_core::time::Instant;
 use mooseng_net::process::PERMIT_WINDOW;
 use mooseng_net::proto::upgrade::{PermitRestartRequest, SurveyId, SurveyedServer};
@@ -38,6 +42,13 @@ pub(super) async fn run<E: Env>(server: Arc<MetaServer<E>>) {
                 let (Ok(handle), target) = (server.group(), *target) else { break };
                 // If that fails, a later survey repeats it.
                 let _ = handle.ask(Lane::Report, |reply| Input::Transfer { target, reply }).await;
+            }
+            RestartStep::HandOverGroups(targets) => {
+                let mut calls = Vec::new();
+                for (group, target) in targets {
+                    calls.push(server.ask_group(*group, Question::HandOver(target.0)));
+                }
+                join_all(calls).await;
             }
         }
         drop(deciding);
@@ -73,8 +84,30 @@ impl<E: Env> MetaServer<E> {
         self.env.note(Event::Note(format!("{} may restart", name(next))));
     }
 
-    async fn check_slices(&self, state: State, survey: &Survey) -> Result<(), String> {
-        let (registry, now) = (self.with_registry(|registry| registry.clone()), self.env.clock().now());
+    async fn check_slices(&self, root: State, survey: &Survey) -> Result<(), String> {
+        let mut pass = self.count_slices(root.clone()).await?;
+        if survey.groups.is_empty() || plant!("restart-ignores-slices-of-other-groups", false, true) {
+            return check_slices(&pass, survey);
+        }
+        let replies = self.ask_all(Question::CountSlices(true)).await.map_err(|status| status.message)?;
+        require_all_slots(&root, &replies).map_err(|status| status.message)?;
+        for reply in replies {
+            pass.counts.under_replicated =
+                pass.counts.under_replicated.saturating_add(reply.incomplete_slices);
+            for share in reply.parts {
+                let parts = pass.parts.entry(ServerId(share.server)).or_default();
+                *parts = parts.saturating_add(share.parts);
+            }
+        }
+        // The other groups have counted parts that were stored after the first survey.
+        let (survey, _) = self.survey(None, SURVEY_TIMEOUT).await.map_err(|status| status.message)?;
+        check_slices(&pass, &survey)
+    }
+
+    /// Counts all slices of one group.
+    pub(in crate::server) async fn count_slices(&self, state: State) -> Result<HealthPass, String> {
+        let registry = self.tables(state.group()).with_registry(|registry| registry.clone());
+        let now = self.env.clock().now();
         let view = HealthView::new(&state, registry, now).ok_or("a chunk server has sent no heartbeat")?;
         let bytes = state.live.len().min(BATCH_SLICES) * SLICE_BYTES;
         let (input, mut counter) = (Arc::new((state, view)), HealthCounter::default());
@@ -82,7 +115,7 @@ impl<E: Env> MetaServer<E> {
             let input = input.clone();
             let count = move || (counter.advance(&input.0, &input.1, BATCH_SLICES), counter);
             match self.env.compute(bytes, count).await {
-                (Some(pass), _) => return check_slices(&pass, survey),
+                (Some(pass), _) => return Ok(pass),
                 (None, unfinished) => counter = unfinished,
             }
         }

@@ -1,18 +1,19 @@
 //! Asks every member and chunk server for its build.
 
-use crate::files::request::ReadRequest;
 use crate::group::handle::{Denied, GroupView};
 use crate::registry::ServerLiveness;
 use crate::server::MetaServer;
+use crate::server::groups::Question;
 use crate::state::State;
 use crate::upgrade::Survey;
-use futures::future::join_all;
+use futures::future::{join, join_all};
 use mooseng_core::env::{Address, Clock, Env};
-use mooseng_core::id::{ServerId, SessionId};
+use mooseng_core::id::{GroupId, ServerId};
 use mooseng_core::identity::Principal;
 use mooseng_core::placement::host_of;
 use mooseng_net::proto::upgrade::{
-    DescribeProcessRequest, ProcessClient, ProcessReport, ServerKind, SurveyId, SurveyedServer,
+    DescribeProcessRequest, GroupSurvey, ProcessClient, ProcessReport, ServerKind, SurveyId, SurveyedServer,
+    SurveyedVoter,
 };
 use mooseng_net::rpc::Status;
 use std::collections::BTreeMap;
@@ -29,9 +30,7 @@ impl<E: Env> MetaServer<E> {
         number: Option<u64>,
         timeout: Duration,
     ) -> Result<(Survey, State), Status> {
-        // A read barrier. Session 0 does not exist, but only a leader with a quorum replies.
-        self.group()?.read(SessionId(0), ReadRequest::KeepAlive).await?;
-        let (_, view, state) = self.leading().await?;
+        let (_, view, state) = self.confirmed(GroupId::ROOT).await?;
         let (term, deadline) = (view.answer.term, self.env.clock().now() + timeout);
         let request = &DescribeProcessRequest { survey: number.map(|number| SurveyId { term, number }) };
         let ask = |server: SurveyedServer| async move {
@@ -40,7 +39,14 @@ impl<E: Env> MetaServer<E> {
                 |report: &ProcessReport| report.host.len().max(report.build.len()) <= TEXT_BYTES_MAX;
             SurveyedServer { report: report.filter(is_valid), ..server }
         };
-        let mut servers = join_all(self.all_servers(&view, &state).into_iter().map(ask)).await;
+        let servers = join_all(self.all_servers(&view, &state).into_iter().map(ask));
+        let (mut servers, groups) = join(servers, self.ask_each(Question::Survey(true))).await;
+        let groups = groups.into_iter().map(|(group, reply)| {
+            reply
+                .ok()
+                .and_then(|reply| reply.survey)
+                .unwrap_or(GroupSurvey { group: group.0, ..GroupSurvey::default() })
+        });
         name_hosts(&mut servers);
         let mut survey = Survey {
             level: state.level(),
@@ -50,6 +56,7 @@ impl<E: Env> MetaServer<E> {
             applied: view.applied,
             is_changing_voters: view.is_changing_voters,
             servers,
+            groups: groups.collect(),
         };
         self.upgrade.planner().mark_restarting(&mut survey, self.env.clock().now());
         Ok((survey, state))
@@ -104,6 +111,21 @@ impl<E: Env> MetaServer<E> {
             }
         };
         members.chain(chunk_servers).map(with_host).collect()
+    }
+}
+
+/// Describes a group that this server leads.
+pub(in crate::server) fn group_survey(group: GroupId, leader: ServerId, view: &GroupView) -> GroupSurvey {
+    let voters = view.answer.members.iter().filter(|(_, member)| member.votes());
+    GroupSurvey {
+        group: group.0,
+        leader: leader.0,
+        term: view.answer.term,
+        last_index: view.answer.end.index,
+        changing_voters: view.is_changing_voters,
+        voters: voters
+            .map(|(replica, member)| SurveyedVoter { server: member.server.0, replica: replica.0 })
+            .collect(),
     }
 }
 

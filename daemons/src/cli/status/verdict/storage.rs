@@ -2,7 +2,7 @@
 
 use super::Topic;
 use super::drain::{DrainState, drain_state};
-use crate::cli::output::{count, human_duration, human_estimate, human_size};
+use crate::cli::output::{count, human_duration, human_estimate, human_size, silent_groups};
 use crate::cli::rebalance;
 use crate::cli::status::survey::{IncompleteFile, Survey};
 use mooseng_net::proto::admin::{ChunkServerHealth, LeaderReport, SliceHealthCounts};
@@ -145,6 +145,9 @@ fn problem(survey: &Survey, report: &LeaderReport, chunk: &ChunkServerHealth) ->
 pub(super) fn judge_data(topic: &mut Topic, survey: &Survey, report: &LeaderReport) {
     let Some(counts) = &report.slices else {
         topic.facts.push("not counted yet".to_owned());
+        if let Some(silent) = silent_groups(&report.silent_groups) {
+            return topic.error(format!("{silent}, so the health of the data is unknown"));
+        }
         let why = if report.counting { "is still counting" } else { "waits for heartbeats before it counts" };
         return topic.warn(format!("the leader {why}; follow it with `mooseng status --watch`"));
     };

@@ -1,0 +1,138 @@
+//! Adds up the health reports of several groups. Pure.
+
+use mooseng_core::id::GroupId;
+use mooseng_net::proto::admin::{
+    ChunkServerHealth, DrainProgress, LeaderReport, RebalanceReport, RebalanceState, SliceHealthCounts,
+};
+
+/// A sum has the last of these states that any group has.
+const REBALANCE_STATES: [RebalanceState; 7] = {
+    use RebalanceState::{
+        Balanced, Blocked, Moving, Stopped, Unspecified, WaitingForRepairs, WaitingForServer,
+    };
+    [Balanced, Blocked, Stopped, Unspecified, WaitingForServer, WaitingForRepairs, Moving]
+};
+
+/// Adds these fields of one message to those of another.
+macro_rules! add {
+    ($total:ident, $share:ident: $($field:ident),*) => {
+        $($total.$field = $total.$field.saturating_add($share.$field);)*
+    };
+}
+
+/// Adds the reports of the other groups to that of the root group. A count is absent unless every group has one, and
+/// the reports cover all slots.
+pub fn sum(
+    mut total: LeaderReport,
+    others: impl IntoIterator<Item = (GroupId, Option<LeaderReport>)>,
+    has_all_slots: bool,
+) -> LeaderReport {
+    for (group, share) in others {
+        total.silent_groups.extend(share.is_none().then_some(group.0));
+        let unknown =
+            || LeaderReport { rebalance: Some(RebalanceReport::default()), ..LeaderReport::default() };
+        add_report(&mut total, &share.unwrap_or_else(unknown));
+    }
+    if !has_all_slots {
+        add_report(&mut total, &LeaderReport { counting: true, ..LeaderReport::default() });
+    }
+    // Further calls would not complete the count.
+    total.counting &= total.silent_groups.is_empty();
+    total
+}
+
+fn add_report(total: &mut LeaderReport, share: &LeaderReport) {
+    add!(total, share: garbage, repaired, bytes, bytes_dead);
+    total.counting |= share.counting;
+    let repair = |report: &LeaderReport| {
+        let is_done = report.slices.is_some_and(|counts| counts.repairing == 0);
+        (is_done, report.repair_ms_left)
+    };
+    total.repair_ms_left = longer(repair(total), repair(share));
+    total.slices = total.slices.zip(share.slices).map(|(total, share)| add_counts(total, share));
+    if let (Some(total), Some(share)) = (&mut total.rebalance, share.rebalance) {
+        add_rebalance(total, share);
+    }
+    for chunk in &mut total.chunk_servers {
+        let found = share.chunk_servers.binary_search_by_key(&chunk.server, |other| other.server);
+        match found.ok().and_then(|index| share.chunk_servers.get(index)) {
+            Some(share) => add_server(chunk, share),
+            None => chunk.drain = None,
+        }
+    }
+}
+
+/// The estimate for two groups that work at the same time. Each is done, or may have an estimate.
+fn longer(one: (bool, Option<u64>), other: (bool, Option<u64>)) -> Option<u64> {
+    one.1.max(other.1).filter(|_| [one, other].iter().all(|(is_done, ms)| *is_done || ms.is_some()))
+}
+
+fn add_counts(mut total: SliceHealthCounts, share: SliceHealthCounts) -> SliceHealthCounts {
+    add!(total, share: live, under_replicated, at_risk, repairing, short_of_servers, unavailable, lost);
+    SliceHealthCounts { age_ms: total.age_ms.max(share.age_ms), ..total }
+}
+
+fn add_server(total: &mut ChunkServerHealth, share: &ChunkServerHealth) {
+    add!(total, share: parts_expected, part_bytes);
+    total.drain = total.drain.zip(share.drain).map(|(total, share)| add_drain(total, share));
+}
+
+fn add_drain(mut total: DrainProgress, share: DrainProgress) -> DrainProgress {
+    total.ms_left = longer((total.parts == 0, total.ms_left), (share.parts == 0, share.ms_left));
+    add!(total, share: parts, bytes, without_server, without_space, without_rack, unreadable);
+    total
+}
+
+fn add_rebalance(total: &mut RebalanceReport, share: RebalanceReport) {
+    let rank = |report: &RebalanceReport| REBALANCE_STATES.iter().position(|state| *state == report.state());
+    if rank(&share) > rank(total) {
+        (total.state, total.awaited_server) = (share.state, share.awaited_server);
+    }
+    total.failing_server = total.failing_server.max(share.failing_server);
+    add!(total, share: parts_moved, bytes_moved);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A group with ten slices, which has this many parts left on a draining server.
+    fn report(parts: u64, ms_left: Option<u64>, rebalance: RebalanceState) -> LeaderReport {
+        let drain = Some(DrainProgress { parts, ms_left, ..DrainProgress::default() });
+        LeaderReport {
+            chunk_servers: vec![ChunkServerHealth { server: 101, drain, ..ChunkServerHealth::default() }],
+            slices: Some(SliceHealthCounts { live: 10, ..SliceHealthCounts::default() }),
+            rebalance: Some(RebalanceReport { state: rebalance.into(), ..RebalanceReport::default() }),
+            ..LeaderReport::default()
+        }
+    }
+
+    #[test]
+    fn work_is_done_when_every_group_is_done() {
+        use RebalanceState::{Balanced, Moving};
+        let others = [
+            (GroupId(2), Some(report(3, Some(70), Moving))),
+            (GroupId(3), Some(report(4, Some(9), Balanced))),
+        ];
+        let mut expected = report(7, Some(70), Moving);
+        expected.slices.iter_mut().for_each(|counts| counts.live = 30);
+        assert_eq!(sum(report(0, None, Balanced), others.clone(), true), expected);
+        assert_eq!(
+            sum(report(0, None, Balanced), others, false).chunk_servers[0].drain,
+            None,
+            "a slot is moving"
+        );
+        assert_eq!(longer((false, None), (false, Some(5))), None);
+    }
+
+    #[test]
+    fn a_silent_group_is_named_and_leaves_no_count() {
+        let done = report(0, None, RebalanceState::Balanced);
+        let total = sum(done.clone(), [(GroupId(2), None), (GroupId(3), Some(done))], true);
+        assert_eq!(
+            (&total.silent_groups[..], total.slices, total.chunk_servers[0].drain),
+            (&[2][..], None, None)
+        );
+        assert_eq!(total.rebalance.unwrap().state(), RebalanceState::Unspecified);
+    }
+}
