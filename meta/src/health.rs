@@ -171,8 +171,8 @@ impl HealthPass {
     }
 }
 
-/// Counts all slices in batches. It discards its counts when the term, a server's liveness, a drain or the slots change,
-/// so it never returns counts from before a failure.
+/// Counts all slices in batches. It discards its counts when the term, a server's liveness, a drain or the slots
+/// change, so it never returns counts from before a failure.
 #[derive(Default)]
 pub struct HealthCounter {
     term: u64,

@@ -44,8 +44,9 @@ use std::time::Duration;
 /// - `sharing`: mounts with several threads compete for a few files while their leases are in danger.
 /// - `groups`: `swarm`, `cluster`, `mounts` or `races`, with two to six Raft groups.
 /// - `moves`: eight clients move directories into one another across groups.
+/// - `operators`: `drains`, `evictions`, `repairs` or restarts with permission, with two to six Raft groups.
 /// - `beyond`: faults that no replica can detect.
-pub const SCENARIOS: [&str; 30] = [
+pub const SCENARIOS: [&str; 31] = [
     "swarm",
     "cluster",
     "mounts",
@@ -74,6 +75,7 @@ pub const SCENARIOS: [&str; 30] = [
     "sharing",
     "groups",
     "moves",
+    "operators",
     "beyond",
     "cluster-beyond",
 ];
@@ -127,6 +129,7 @@ fn draw_story(scenario: &str, seed: u64) -> Plan {
         "sharing" => Plan::sharing(seed),
         "groups" => Plan::groups(seed),
         "moves" => Plan::moves(seed, Duration::from_secs(5)),
+        "operators" => Plan::operators(seed),
         "beyond" => Plan::draw(seed, &Weights::beyond()),
         _ => Plan::swarm(seed),
     }

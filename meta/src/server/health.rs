@@ -1,5 +1,5 @@
-//! The leader's report on servers and data, and its search for files whose data are in danger. Each group judges its own
-//! slices, and the root group's leader combines the results.
+//! The leader's report on servers and data, and its search for files whose data are in danger. Each group judges its
+//! own slices, and the root group's leader combines the results.
 
 use super::MetaServer;
 use super::chunk_servers::wire_liveness;

@@ -146,6 +146,11 @@ fn several_groups_violate_no_guarantee() {
 }
 
 #[test]
+fn orders_and_reports_cover_all_groups() {
+    sweep(8, "operators");
+}
+
+#[test]
 fn directory_moves_under_faults_keep_the_tree() {
     sweep(2, "moves");
 }

@@ -2,19 +2,32 @@
 
 use super::{Bug, bug};
 
-/// The bugs of servers that the scenario `groups` catches.
+/// The bugs of servers that the scenarios `groups` and `operators` catch.
 pub(super) const BUGS: &[(&str, Bug)] = &[
     ("groups", bug("chunk-servers-only-in-the-root-group", &["parts"])),
     ("groups", bug("messages-stay-on-their-server", &["progress", "intents"])),
     ("groups", bug("part-of-another-group-deleted", &["parts", "fsynced", "contents", "mounts"])),
     ("groups", bug("session-ends-only-in-the-root-group", &["sessions"])),
+    ("operators", bug("eviction-returns-before-all-groups", &["operators"])),
+    ("operators", bug("keys-only-in-the-root-group", &["drains", "parts", "racks", "rebalance"])),
+    ("operators", bug("maintenance-only-in-the-root-group", &["operators"])),
+    ("operators", bug("order-returns-before-all-groups", &["operators"])),
+    ("operators", bug("rebalance-only-in-the-root-group", &["operators"])),
+    ("operators", bug("restart-ignores-slices-of-other-groups", &["permits"])),
+    ("operators", bug("retirement-checks-only-the-root-group", &["drains"])),
+    ("operators", bug("walk-skips-files-of-other-groups", &["operators"])),
 ];
 
 const MODEL: &str = "meta/src/transaction/tests.rs";
 const STORIES: &str = "scenarios/tests/all/group_stories.rs";
+const CHUNK_SERVERS: &str = "meta/src/server/groups/chunk_servers/tests.rs";
 
 /// The bugs that dedicated tests catch, each with the test's file.
 pub const BUGS_ELSEWHERE: &[(&str, &str)] = &[
+    ("late-server-taken-for-lost", CHUNK_SERVERS),
+    ("late-unseal-ends-a-new-seal", CHUNK_SERVERS),
+    ("sealed-server-takes-parts", CHUNK_SERVERS),
+    ("restart-while-another-group-lags", "meta/src/upgrade/tests.rs"),
     ("aborted-before-log-is-applied", MODEL),
     ("commit-in-later-term", MODEL),
     ("commit-record-deleted-early", MODEL),

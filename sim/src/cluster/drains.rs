@@ -1,17 +1,19 @@
 //! The operator's orders for chunk servers, and the final checks of where parts lie.
 
 use super::chunks::server_id;
+use super::record::RunRecord;
 use super::{ClusterRun, PARTS_CONVERGE_MAX, PARTS_CONVERGE_STEP};
 use crate::machine::SimEnv;
 use crate::oracle::Fact;
 use crate::oracle::drains::find_movable;
+use crate::oracle::operators::{OperatorFact, standing_orders};
 use crate::oracle::racks::find_crowded;
 use crate::oracle::settings::RateInForce;
 use crate::plan::{Action, FaultBudget};
 use mooseng_client::SessionConfig;
 use mooseng_core::env::{Clock, Env, sleep};
 use mooseng_core::extent::SliceInfo;
-use mooseng_core::id::GroupId;
+use mooseng_core::id::{GroupId, ServerId};
 use mooseng_core::time::Instant;
 use mooseng_meta::state::State;
 use mooseng_net::proto::admin::{AdminClient, ClusterSetting, SetRebalanceRequest, SetSettingRequest};
@@ -19,6 +21,7 @@ use mooseng_net::proto::drain::{
     DrainClient, DrainMode, RetireChunkServerRequest, SetDrainRequest, SetMaintenanceRequest,
 };
 use mooseng_net::rpc::{CallError, Channel, Channels};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// For how long the operator repeats an order, the timeout of one attempt, and the pause after it.
@@ -27,14 +30,16 @@ const CALL_TIMEOUT: Duration = Duration::from_millis(500);
 const PAUSE: Duration = Duration::from_millis(50);
 
 /// Gives an order to one metadata server after another, until it succeeds or the time is up.
-pub(super) async fn order(env: &SimEnv, config: &SessionConfig, action: &Action) {
+pub(super) async fn order(env: &SimEnv, config: &SessionConfig, record: &RunRecord, action: &Action) {
     let channels = Channels::new(env.acting_as(super::operator::principal()), config.channel);
     let latest = env.clock().now() + ORDER_MAX;
     for address in config.servers.iter().cycle() {
-        if env.clock().now() >= latest
-            || call(channels.to(address), action, env.clock().now() + CALL_TIMEOUT).await.is_ok()
-        {
+        if env.clock().now() >= latest {
             return;
+        }
+        record.report_operator(OperatorFact::Ordering);
+        if call(channels.to(address), action, env.clock().now() + CALL_TIMEOUT).await.is_ok() {
+            return record.report_operator(OperatorFact::Ordered(action));
         }
         sleep(env, PAUSE).await;
     }
@@ -92,16 +97,26 @@ impl ClusterRun<'_> {
         let racks = self.chunk_servers.racks();
         let is_done = |state: &State| {
             let modes = state.server_modes().collect();
-            state.server_modes().all(|(_, mode)| mode.maintenance.is_none())
+            state.server_modes().all(|(_, mode)| mode.maintenance.is_none() && mode.sealed == 0)
                 && state.running_rebalance().is_none()
                 && state.slices_from(None).all(|info| find_movable(&info, &racks, &modes).is_none())
         };
         let Some(state) = self.wait_for_moves(GroupId::ROOT, is_done) else { return };
-        let slices: Vec<SliceInfo> = state.slices_from(None).collect();
-        self.record.report(Fact::Drained { slices: &slices, racks: &racks });
+        self.report_drained(&state, &racks);
+        let orders = standing_orders(state.server_modes());
+        for group in (2..=self.plan.topology.groups.into()).map(GroupId) {
+            let follows = |other: &State| is_done(other) && standing_orders(other.server_modes()) == orders;
+            let Some(other) = self.wait_for_moves(group, follows) else { return };
+            self.report_drained(&other, &racks);
+        }
         self.chunk_servers.retired =
             state.server_modes().filter(|(_, mode)| mode.is_retired).map(|(server, _)| server).collect();
         self.check_settings(&state);
+    }
+
+    fn report_drained(&self, state: &State, racks: &BTreeMap<ServerId, String>) {
+        let slices: Vec<SliceInfo> = state.slices_from(None).collect();
+        self.record.report_in(state.group(), Fact::Drained { slices: &slices, racks });
     }
 
     /// Reports the rates of the chunk servers, once they agree with `state` or have had their time.

@@ -10,6 +10,7 @@ mod compactors;
 mod drains;
 mod eviction;
 mod files;
+mod health;
 mod limits;
 mod monitor;
 mod mounts;
@@ -206,6 +207,7 @@ impl<'a> ClusterRun<'a> {
             self.check_damage_marks();
             self.check_racks();
             self.lose_servers();
+            self.check_health_report();
             failure = self.record.violation();
         }
         let is_audited = self.plan.fault_level() == FaultLevel::Tolerated && self.plan.clocks_within_bound();

@@ -7,6 +7,7 @@ use crate::history::{CallInput, Ending, RequestId};
 use crate::lock;
 use crate::machine::Control;
 use crate::model::contents::{ChangeId, ContentModel, DataChange, Tick};
+use crate::oracle::operators::OperatorFact;
 use crate::oracle::{Fact, Judge, Violation};
 use crate::plan::NodeName;
 use mooseng_client::{Answered, ClientError};
@@ -108,6 +109,17 @@ impl RunRecord {
     pub(super) fn report_in(&self, group: GroupId, fact: Fact<'_>) {
         let now = self.now();
         self.check(|judge| judge.observe_in(now, group, fact));
+    }
+
+    /// Reports what the operator does, if the cluster has several groups.
+    pub(super) fn report_operator(&self, fact: OperatorFact<'_>) {
+        if self.has_several_groups() {
+            self.report(Fact::Operator(fact));
+        }
+    }
+
+    pub(super) fn has_several_groups(&self) -> bool {
+        !self.judge(|judge| judge.history().owners().is_single())
     }
 
     pub(super) fn call(&self, client: usize, caller: &Caller, input: CallInput) -> usize {

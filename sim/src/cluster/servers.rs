@@ -11,7 +11,7 @@ use crate::model::{TreeDump, TreeEntry};
 use crate::oracle::repair_order::PlannedRound;
 use crate::oracle::snapshots::StoredSnapshots;
 use crate::oracle::{Fact, FinalReplica};
-use crate::plan::{NodeName, Plan, WIRE_VERSION};
+use crate::plan::{NodeName, Plan, WIRE_VERSION, operators};
 use bytes::Bytes;
 use mooseng_client::SessionConfig;
 use mooseng_core::env::{Address, Disk, Env, sleep};
@@ -45,6 +45,9 @@ const PORT: u16 = 9421;
 const FORMAT_MAX: Duration = Duration::from_secs(30);
 const INSPECT_MAX: Duration = Duration::from_millis(100);
 const SNAPSHOT_READ_MAX: Duration = Duration::from_secs(10);
+
+/// Short enough for several rotations in one run.
+const KEY_EPOCH: Duration = Duration::from_secs(10);
 
 /// How often each server's use of bounded resources is sampled.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(200);
@@ -303,7 +306,8 @@ fn final_replica((number, group): (u32, GroupId), view: &GroupView, state: &Stat
 /// Charges each replica for the work of a command. Reports the command when the first replica applies it.
 fn on_apply(control: Control, record: Arc<RunRecord>, upgrades: Option<Arc<Upgrades>>) -> ApplyHook {
     let reported = Mutex::new(BTreeMap::<GroupId, u64>::new());
-    let is_single = record.judge(|judge| judge.history().owners().is_single());
+    let states = Mutex::new(BTreeMap::<GroupId, State>::new());
+    let is_single = !record.has_several_groups();
     Arc::new(move |index, command, applied, state, extents_before| {
         control.charge(1 + state.extents_count().abs_diff(extents_before) as u64);
         let group = state.group();
@@ -319,11 +323,15 @@ fn on_apply(control: Control, record: Arc<RunRecord>, upgrades: Option<Arc<Upgra
                 let intents: Vec<_> =
                     intents.map(|(id, _)| id).chain(commit_records.map(|(id, _)| id)).collect();
                 record.report_in(group, Fact::Unresolved { intents: &intents });
+                lock(&states).insert(group, state.clone());
             }
             if let CommandKind::ServerMode { .. } = command.kind {
-                let (modes, slices) =
-                    (state.server_modes().collect(), state.slices_from(None).collect::<Vec<_>>());
-                record.report(Fact::ServerModes { modes: &modes, slices: &slices });
+                let (modes, mut slices): (_, Vec<_>) =
+                    (state.server_modes().collect(), state.slices_from(None).collect());
+                if group == GroupId::ROOT {
+                    slices.extend(lock(&states).values().skip(1).flat_map(|other| other.slices_from(None)));
+                }
+                record.report_in(group, Fact::ServerModes { modes: &modes, slices: &slices });
             }
             // The model cannot predict a participant's refusal either.
             if let Reply::Outcome { outcome: outcome @ Err(reason), index } = &applied.reply
@@ -440,8 +448,8 @@ pub(super) fn server_config(plan: &Plan, number: u32) -> MetaServerConfig {
     config.rpc.clients.calls_max = knobs.rpc_calls_max as usize;
     config.rpc.control.one_way_max = knobs.rpc_one_way_calls_max as usize;
     config.channel.queue_frames_max = knobs.rpc_queue_frames_max as usize;
-    // The scenario `exports` covers keys and capabilities.
-    config.key_epoch = None;
+    // The scenario `exports` covers keys and capabilities in one group.
+    config.key_epoch = (plan.story == operators::STORY).then_some(KEY_EPOCH);
     let (driver, files) = (&mut config.driver, &mut config.files);
     driver.requests_max = knobs.requests_max as usize;
     driver.messages_max = knobs.messages_max as usize;

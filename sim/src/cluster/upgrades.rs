@@ -12,6 +12,7 @@ use crate::oracle::upgrades::{UpgradeFact, is_level_refusal};
 use crate::plan::{NodeName, Plan, UpgradeAction, UpgradeKnobs, WIRE_VERSION};
 use futures::future::join_all;
 use mooseng_core::env::{Address, Clock, Env, sleep};
+use mooseng_core::id::GroupId;
 use mooseng_core::level::{Level, LevelRange};
 use mooseng_meta::state::State;
 use mooseng_net::process::{ProcessConfig, Restart};
@@ -35,8 +36,8 @@ pub(super) struct Upgrades {
     monitor: Arc<Monitor>,
     metadata: Vec<Address>,
     hosts: Mutex<BTreeMap<NodeName, Host>>,
-    /// The state after the latest command.
-    state: Mutex<Option<State>>,
+    /// The state of each group after its latest command.
+    states: Mutex<BTreeMap<GroupId, State>>,
     is_finished: AtomicBool,
 }
 
@@ -68,7 +69,7 @@ impl Upgrades {
             monitor: monitor.clone(),
             metadata,
             hosts: Mutex::new(hosts.collect()),
-            state: Mutex::default(),
+            states: Mutex::default(),
             is_finished: AtomicBool::new(false),
         }))
     }
@@ -82,7 +83,7 @@ impl Upgrades {
     }
 
     pub(super) fn on_apply(&self, state: &State) {
-        *lock(&self.state) = Some(state.clone());
+        lock(&self.states).insert(state.group(), state.clone());
     }
 
     /// Starts the installed build on a node that boots.
@@ -98,8 +99,8 @@ impl Upgrades {
         let (upgrades, waiting) = (self.clone(), restart.clone());
         env.spawn("restart", async move {
             waiting.permitted().await;
-            let state = lock(&upgrades.state).clone();
-            let slices: Vec<_> = state.iter().flat_map(|state| state.slices_from(None)).collect();
+            let states = lock(&upgrades.states).clone();
+            let slices: Vec<_> = states.values().flat_map(|state| state.slices_from(None)).collect();
             upgrades.report(UpgradeFact::Permitted { node, slices: &slices });
             upgrades.kill(node);
         });
@@ -123,12 +124,14 @@ impl Upgrades {
     }
 
     fn install(&self, mask: u32, level: Level) {
+        // Several groups have only one build. Installing it again restarts the servers.
+        let (level, is_only_build) = (level.max(self.old), self.old == Level::GROUPS);
         for node in self.select(mask) {
             let restart = {
                 let hosts = &mut *lock(&self.hosts);
                 let host = hosts.get_mut(&node).expect("every server has a host");
                 let is_change = std::mem::replace(&mut host.installed, level) != level;
-                is_change.then(|| host.restart.clone())
+                (is_change || is_only_build).then(|| host.restart.clone())
             };
             if let Some(restart) = restart.filter(|_| self.is_up(node)) {
                 self.report(UpgradeFact::Requested { node, level });
@@ -139,7 +142,9 @@ impl Upgrades {
 
     /// Must precede the restart of the servers that are down when faults heal.
     pub(super) fn install_everywhere(&self) {
-        self.install(u32::MAX, Level::NEWEST);
+        if self.old < Level::NEWEST {
+            self.install(u32::MAX, Level::NEWEST);
+        }
     }
 
     fn waiting(&self) -> Vec<NodeName> {
@@ -191,7 +196,7 @@ impl Upgrades {
 
     /// Asks for a change that needs level 2, while the cluster is below that. The leader must refuse it.
     async fn try_newer_command(&self, env: &SimEnv) {
-        if lock(&self.state).as_ref().is_some_and(|state| state.level() < Level::HOSTS) {
+        if lock(&self.states).values().any(|state| state.level() < Level::HOSTS) {
             let request = &SetMaintenanceRequest { server: Plan::FIRST_CHUNK_SERVER, duration_ms: 1 };
             let deadline = env.clock().now() + PAUSE;
             let clients: Vec<_> = self.channels(env).map(DrainClient::new).collect();
@@ -211,7 +216,7 @@ impl Upgrades {
             if let Ok(reply) =
                 client.finish_upgrade(&FinishUpgradeRequest {}, env.clock().now() + CALL_TIMEOUT).await
             {
-                return reply.level == u32::from(Level::NEWEST.get());
+                return reply.level >= u32::from(Level::NEWEST.get());
             }
         }
         false

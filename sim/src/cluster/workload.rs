@@ -140,7 +140,7 @@ impl Client {
                     self.operator.remove(env, server, || self.monitor.is_healed()).await;
                 }
                 _ if step.action.is_order() => {
-                    super::drains::order(env, &self.config(env), &step.action).await;
+                    super::drains::order(env, &self.config(env), &self.monitor.record, &step.action).await;
                 }
                 _ => return Some(step),
             }

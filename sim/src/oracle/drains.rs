@@ -25,6 +25,8 @@ pub struct Drains {
     registered: BTreeSet<ServerId>,
     draining: BTreeSet<ServerId>,
     retired: BTreeSet<ServerId>,
+    /// The servers that are retired or sealed.
+    closed: BTreeSet<ServerId>,
     /// When each maintenance period began, and its length.
     maintenance: BTreeMap<ServerId, (Instant, Duration)>,
     /// When a server last registered or changed its mode.
@@ -43,10 +45,12 @@ impl Drains {
 
     fn command(&mut self, at: Instant, kind: &CommandKind, reply: &Reply) -> Result<(), String> {
         match (kind, reply) {
-            (CommandKind::RegisterServer { server, .. }, Reply::Done)
-            | (CommandKind::MovePart { target: Some(server), .. }, Reply::Done)
-                if self.retired.contains(server) =>
+            (CommandKind::MovePart { target: Some(server), .. }, Reply::Done)
+                if self.closed.contains(server) =>
             {
+                return Err(format!("{server} takes no parts, but {kind:?} took effect"));
+            }
+            (CommandKind::RegisterServer { server, .. }, Reply::Done) if self.retired.contains(server) => {
                 return Err(format!("{server} is retired, but {kind:?} took effect"));
             }
             (CommandKind::RegisterServer { server, .. }, Reply::Done) => {
@@ -79,7 +83,10 @@ impl Drains {
                     return Err(format!("the maintenance of {server} ended after {after} of {length}"));
                 }
             }
+            ModeChange::Seal { .. } => _ = self.closed.insert(server),
+            ModeChange::Unseal { .. } => _ = self.closed.remove(&server),
             ModeChange::Retire { .. } | ModeChange::RetireByForce => {
+                self.closed.insert(server);
                 let is_new = self.retired.insert(server);
                 self.just_retired = (is_new && change != ModeChange::RetireByForce).then_some(server);
                 self.registered.remove(&server);
@@ -95,8 +102,10 @@ impl Drains {
         let on = |servers: &BTreeSet<ServerId>, info: &SliceInfo| {
             info.parts.iter().flatten().copied().find(|server| servers.contains(server))
         };
-        match (slices.iter().find_map(|info| on(&self.retired, info)), refusal) {
-            (Some(server), None) => return Err(format!("a commit has a part on {server}, which is retired")),
+        match (slices.iter().find_map(|info| on(&self.closed, info)), refusal) {
+            (Some(server), None) => {
+                return Err(format!("a commit has a part on {server}, which is retired or sealed"));
+            }
             (None, Some(Refusal::ServerRetired)) => {
                 return Err("a commit was refused without a retired server".into());
             }
@@ -190,6 +199,9 @@ impl Oracle for Drains {
             Fact::Event { event: Event::Elected { .. }, .. } => self.registered.is_empty(),
             _ => true,
         };
+        if let Fact::Operator(_) = seen.fact {
+            self.changed = seen.at;
+        }
         let checked = match seen.fact {
             Fact::Command { command, applied, .. } => match (&command.kind, &applied.reply) {
                 // A retry repeats the outcome of an earlier index.

@@ -1,10 +1,13 @@
 //! G9: a new leader declares no chunk server lost before the full timeout. Until then it moves a part only because of
 //! damage, a drain or a rebalance, or to another rack. Otherwise every election could start to rebuild whole servers.
+//!
+//! Only the root group's leader listens to chunk servers. So for the leader of another group, the time counts from the
+//! root group's last election before its own.
 
 use super::{Fact, Observation, Oracle, Promise, Violation, seconds};
 use crate::plan::NodeName;
 use mooseng_core::event::Event;
-use mooseng_core::id::ServerId;
+use mooseng_core::id::{GroupId, ServerId};
 use mooseng_core::time::Instant;
 use mooseng_meta::command::CommandKind;
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,7 +21,9 @@ pub struct EarlyRepair {
     racks: BTreeMap<ServerId, Box<str>>,
     /// The servers that have been draining or are retired.
     leaving: BTreeSet<ServerId>,
-    elected: BTreeMap<u64, Instant>,
+    /// Since when the leader of each group and term can have known of a silence.
+    elected: BTreeMap<(GroupId, u64), Instant>,
+    root_elected: Option<Instant>,
     /// The source of the move that is being applied. Only the event that follows has its term.
     source: Option<ServerId>,
 }
@@ -38,7 +43,12 @@ impl Oracle for EarlyRepair {
     fn observe(&mut self, seen: &Observation<'_>) -> Result<(), Violation> {
         match seen.fact {
             Fact::DiskFault { node: NodeName::Chunk(_), .. } => self.may_be_damaged = true,
-            Fact::Event { event: Event::Elected { term, .. }, .. } => _ = self.elected.insert(*term, seen.at),
+            Fact::Event { event: Event::Elected { group, term, .. }, .. } => {
+                if *group == GroupId::ROOT {
+                    self.root_elected = Some(seen.at);
+                }
+                self.elected.insert((*group, *term), self.root_elected.unwrap_or(seen.at));
+            }
             Fact::ServerModes { modes, .. } => {
                 let leaving = modes.iter().filter(|(_, mode)| mode.is_draining() || mode.is_retired);
                 self.leaving.extend(leaving.map(|(server, _)| *server));
@@ -58,8 +68,9 @@ impl Oracle for EarlyRepair {
                 }
                 _ => {}
             },
-            Fact::Event { event: Event::Applied { term, .. }, .. } => {
-                if let (Some(source), Some(elected)) = (self.source.take(), self.elected.get(term))
+            Fact::Event { event: Event::Applied { group, term, .. }, .. } => {
+                if let (Some(source), Some(elected)) =
+                    (self.source.take(), self.elected.get(&(*group, *term)))
                     && seen.at < *elected + self.lost_after
                 {
                     let after = seconds(seen.at.since(*elected));

@@ -406,6 +406,7 @@ fn internal_oracles(settings: &RunSettings) -> Vec<Box<dyn Oracle>> {
     }
     if settings.groups > 1 {
         oracles.push(Box::new(super::intents::Intents::new(settings.calm)));
+        oracles.push(Box::new(super::operators::Operators::default()));
     }
     oracles.push(Box::new(state::StateInvariants));
     if settings.fault_level != FaultLevel::Undetectable {

@@ -31,6 +31,7 @@ pub mod members;
 pub mod mounts;
 pub mod needless_repair;
 pub mod open_files;
+pub mod operators;
 pub mod parts;
 pub mod permits;
 pub mod progress;
@@ -215,7 +216,8 @@ pub enum Fact<'a> {
     Unresolved { intents: &'a [IntentId] },
     /// The live slices after repair has had its time, and the rack of each chunk server.
     Placed { slices: &'a [SliceInfo], racks: &'a BTreeMap<ServerId, String> },
-    /// The first replica's state right after a command that changes the mode of a chunk server.
+    /// The first replica's state right after a command that changes the mode of a chunk server. The root group's report
+    /// has the slices of all groups.
     ServerModes { modes: &'a BTreeMap<ServerId, ServerMode>, slices: &'a [SliceInfo] },
     /// The live slices after drains and maintenance have had their time, and the rack of each chunk server.
     Drained { slices: &'a [SliceInfo], racks: &'a BTreeMap<ServerId, String> },
@@ -225,6 +227,8 @@ pub enum Fact<'a> {
     Part { node: NodeName, part: PartId, step: incarnations::PartStep },
     /// A server replied to an attacker.
     Attacked { attack: rights::Attack, outcome: rights::Outcome },
+    /// What the operator of a cluster with several groups does and sees.
+    Operator(operators::OperatorFact<'a>),
     /// A step of an upgrade.
     Upgrade(upgrades::UpgradeFact<'a>),
     /// A leader planned a round of repair.

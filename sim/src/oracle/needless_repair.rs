@@ -41,7 +41,7 @@ impl Oracle for NeedlessRepair {
             Fact::WentDown { .. } | Fact::FaultBegan { .. } => true,
             // A new leader does not know which chunk servers are alive.
             Fact::Event { event: Event::Elected { .. }, .. } => !self.racks.is_empty(),
-            Fact::ServerModes { .. } => true,
+            Fact::ServerModes { .. } | Fact::Operator(_) => true,
             Fact::Command { command, .. } => matches!(command.kind, CommandKind::Rebalance(_)),
             _ => false,
         };

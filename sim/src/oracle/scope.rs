@@ -4,13 +4,11 @@ use super::{Fact, FinalReplica, FinalState, Oracle, Violation};
 use crate::history::{CommitLogs, History, Owners};
 use mooseng_core::event::Event;
 use mooseng_core::id::GroupId;
-use mooseng_meta::command::CommandKind;
 
 /// Each group has its own instance of these oracles.
 const PER_GROUP: &[&str] = &[
     "catch-up",
     "drains",
-    "early-repair",
     "failover",
     "intents",
     "leaders",
@@ -18,8 +16,10 @@ const PER_GROUP: &[&str] = &[
     "log-tail",
     "members",
     "needless-repair",
+    "permits",
     "progress",
     "promises",
+    "rebalance",
     "repair-order",
     "replicas",
     "restarts",
@@ -32,7 +32,7 @@ const PER_GROUP: &[&str] = &[
 ];
 
 /// These oracles judge only the root group. Those in neither list judge the whole cluster.
-const OF_ROOT_GROUP: &[&str] = &["evictions", "rebalance", "renewed", "settings"];
+const OF_ROOT_GROUP: &[&str] = &["evictions", "renewed", "settings"];
 
 /// An oracle, and the part of the cluster that it judges.
 pub(super) struct Scoped {
@@ -76,11 +76,6 @@ pub(super) fn concerned(fact: &Fact<'_>, source: Option<GroupId>, history: &Hist
             Some(history.operations()[number].group)
         }
         Fact::LockWaitBegan { inode, .. } => Some(history.owners().of_inode(inode)),
-        // Every group places and repairs parts by the root group's table of chunk servers.
-        Fact::Command { command, .. } => source.filter(|_| {
-            use CommandKind::{Rebalance, RegisterServer, ServerMode};
-            !matches!(command.kind, RegisterServer { .. } | ServerMode { .. } | Rebalance(_))
-        }),
         _ => source,
     }
 }

@@ -20,6 +20,7 @@ mod mounts;
 mod moves;
 mod neighbours;
 mod old_names;
+pub(crate) mod operators;
 mod outages;
 mod preemption;
 mod probes;

@@ -21,6 +21,7 @@ mod tests;
 pub(crate) use budget::harm;
 pub use budget::{EXCLUDED, Exclusion, FaultBudget, Harm};
 pub use data::DataKnobs;
+pub(crate) use draw::operators;
 #[cfg(test)]
 pub(crate) use draw::{acls, quotas};
 pub use fault::{Milestone, OperationTrigger, PlannedFault, When, renamed};

@@ -7,6 +7,7 @@ use super::workload::{Action, Step, read_duration, write_duration};
 use super::{NodeName, Plan, VERSION};
 use crate::machine::{Fault, MachineConfig, OperationKind, Timing};
 use mooseng_core::class::StorageClass;
+use mooseng_core::level::Level;
 use mooseng_core::namespace::Op;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -173,7 +174,9 @@ impl Plan {
                 return Err(format!("topology.groups: must be 1 to {GROUPS_MAX}"));
             }
             _ if self.budget != FaultBudget::Within => "budget: several groups need \"within\": use that",
-            _ if self.knobs.upgrade.level > 0 => "knobs.upgrade: needs one group: remove it",
+            _ if (1..Level::GROUPS.get().into()).contains(&self.knobs.upgrade.level) => {
+                "knobs.upgrade.level: several groups have no older level: use 5"
+            }
             // Leaders skip numbers when they place a directory, so the model cannot tell when they run out.
             _ if self.knobs.inode_start > 1 << 43 => {
                 "knobs.inode_start: must be at most 2^43 with several groups"

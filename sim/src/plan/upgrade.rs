@@ -71,6 +71,20 @@ impl Plan {
             rng.between(Level::OLDEST.get().into(), u64::from(Level::NEWEST.get()) - 1) as u32;
         plan
     }
+
+    /// Draws a plan for several groups. They have no older build, so all servers restart into the same one.
+    pub(super) fn restarts(seed: u64) -> Self {
+        let rng = &mut random::stream(seed, "plan: restarts", 0, 0);
+        let mut plan = Plan::draw(seed, &Weights { spares_ppm: 0, chunk_servers_max: 4, ..weights(16) });
+        let step = UpgradeStep {
+            wait_ms: rng.below(8_000),
+            action: UpgradeAction::InstallNew,
+            servers: ALL_SERVERS,
+        };
+        let (level, downtime_ms) = (Level::GROUPS.get().into(), *rng.pick(&[20, 300, 2_500]));
+        plan.knobs.upgrade = UpgradeKnobs { level, steps: vec![step], downtime_ms, pause_ms_max: 0 };
+        plan
+    }
 }
 
 fn weights(seconds: u64) -> Weights {

@@ -139,7 +139,8 @@ fn moving() -> Op {
 
 #[test]
 fn every_listed_oracle_exists() {
-    let names: Vec<_> = super::super::judge::oracles(&settings(), &Default::default())
+    let settings = RunSettings { old_level: Some(mooseng_core::level::Level::GROUPS), ..settings() };
+    let names: Vec<_> = super::super::judge::oracles(&settings, &Default::default())
         .iter()
         .map(|oracle| oracle.identity().0)
         .collect();

@@ -18,11 +18,6 @@ fn needs_one_group(action: &Action) -> bool {
             | Action::Query(Query::Usage { .. })
             | Action::AddServer { .. }
             | Action::RemoveServer { .. }
-            | Action::Evict { .. }
-            | Action::Drain { .. }
-            | Action::Maintain { .. }
-            | Action::Retire { .. }
-            | Action::Rebalance { .. }
     )
 }
 
