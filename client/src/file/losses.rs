@@ -2,8 +2,8 @@
 //! numbers the losses, and each handle has a [`Cursor`].
 //!
 //! A loss to a quota is reported once, so that a program can free space and go on. Any other loss makes the handles
-//! that were open unusable. While a file is open, only an fsync hides a loss from later handles: PostgreSQL writes in
-//! one process, and another one opens the file later to sync it.
+//! that were open unusable. Only an fsync hides a loss from later handles: PostgreSQL writes in one process, and
+//! another one opens the file later to sync it.
 
 use super::error::FileError;
 use mooseng_core::namespace::Refusal;
@@ -26,10 +26,8 @@ struct LossLog {
     /// The latest loss that no quota caused, and its number.
     fatal: Option<(u64, FileError)>,
     over_quota: VecDeque<QuotaLoss>,
-    /// The latest losses that any write and any fsync have reported.
-    write_reported: u64,
+    /// The latest loss that any fsync has reported.
     fsync_reported: u64,
-    handles: usize,
 }
 
 #[derive(Debug)]
@@ -104,21 +102,10 @@ impl Losses {
         self.log().check_all(seen)
     }
 
-    /// Adds a handle, and returns its cursor.
-    pub(super) fn open(&self) -> Cursor {
-        let mut log = self.log();
-        log.handles += 1;
+    /// The cursor of a new handle.
+    pub(super) fn cursor(&self) -> Cursor {
+        let log = self.log();
         Cursor { opened: log.count, write: log.count, fsync: log.fsync_reported }
-    }
-
-    /// Removes a handle. After the last one, a loss to a quota remains only if no write has reported it. A close does
-    /// not count as a report: a process that exits never sees its error.
-    pub(super) fn close(&self) {
-        let log = &mut *self.log();
-        log.handles -= 1;
-        if log.handles == 0 {
-            log.over_quota.retain(|loss| loss.number > log.write_reported);
-        }
     }
 
     /// Fails if a loss has made the handle unusable.
@@ -140,9 +127,8 @@ impl Losses {
     /// Reports a loss since the open to one write. An fsync still reports it: the writer may take it for the failure
     /// of that write alone, and the kernel may turn it into a short count.
     pub(super) fn report_to_write(&self, cursor: &mut Cursor) -> Result<(), FileError> {
-        let mut log = self.log();
-        let seen = std::mem::replace(&mut cursor.write, log.count);
-        log.check_all(seen).inspect_err(|_| log.write_reported = log.count)
+        let log = self.log();
+        log.check_all(std::mem::replace(&mut cursor.write, log.count))
     }
 
     /// Reports a loss to one fsync, even an older one that no fsync had reported when the handle was opened.

@@ -302,6 +302,13 @@ impl<E: Env> OpenFileSet<E> {
         }
     }
 
+    /// Forgets the losses that a truncation of a closed file has removed.
+    pub fn on_truncated(&self, inode: InodeId, size: u64) {
+        if let Some(entry) = self.table().entries.get(&inode).filter(|entry| entry.file.strong_count() == 0) {
+            entry.losses.on_truncated(size);
+        }
+    }
+
     /// Records the result of a change by this mount other than a write.
     pub fn on_local_change(&self, inode: InodeId, size: Size) {
         if let Some(file) = self.find(inode) {

@@ -67,7 +67,7 @@ fn is_current(block: &Block, generation: u64) -> bool {
 impl<E: Env> OpenFile<E> {
     pub(super) fn new(files: OpenFileSet<E>, file: Arc<SharedFile<E>>) -> Self {
         let losses = file.with(|state| state.losses.clone());
-        Self { files, file, cursor: Mutex::new(losses.open()), losses, stream: Arc::default() }
+        Self { files, file, cursor: Mutex::new(losses.cursor()), losses, stream: Arc::default() }
     }
 
     pub fn inode(&self) -> InodeId {
@@ -458,12 +458,6 @@ impl<E: Env> OpenFile<E> {
 
     fn cursor(&self) -> MutexGuard<'_, Cursor> {
         self.cursor.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-impl<E: Env> Drop for OpenFile<E> {
-    fn drop(&mut self) {
-        self.losses.close();
     }
 }
 

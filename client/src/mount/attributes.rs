@@ -51,7 +51,11 @@ impl<E: Env> Mount<E> {
             None if plant!("resize-overtakes-writes", self.open_files.size(inode).is_some(), false) => {
                 self.resize(caller, inode, size).await?
             }
-            None => return self.set(caller, inode, change).await,
+            None => {
+                let attr = self.set(caller, inode, change).await?;
+                self.open_files.on_truncated(inode, size);
+                return Ok(attr);
+            }
         }
         let rest = AttrChange { size: None, ..change };
         if rest == (AttrChange { by_handle: rest.by_handle, ..AttrChange::default() }) {

@@ -71,10 +71,9 @@ fn a_truncation_cancels_only_losses_that_it_removes_entirely() {
 }
 
 #[test]
-fn a_loss_outlives_the_last_close_unless_a_write_has_reported_it() {
+fn a_loss_outlives_the_last_close_even_if_a_write_has_reported_it() {
     // The write-back timer keeps the state of a closed file for a second.
-    for (is_reported, pause_seconds, expected) in [(false, 0, EDQUOT), (false, 2, EDQUOT), (true, 0, Ok(()))]
-    {
+    for (is_reported, pause_seconds) in [(false, 0), (false, 2), (true, 0), (true, 2)] {
         let mut cluster = Cluster::new(1, 3, FileConfig::default());
         let env = cluster.env();
         cluster.run(|mount| async move {
@@ -86,7 +85,7 @@ fn a_loss_outlives_the_last_close_unless_a_write_has_reported_it() {
             assert_eq!(file.flush().await, EDQUOT);
             drop(file);
             sleep(&env, Duration::from_secs(pause_seconds)).await;
-            assert_eq!(fsync(&open(&mount)).await, expected);
+            assert_eq!(fsync(&open(&mount)).await, EDQUOT);
         });
     }
 }

@@ -76,7 +76,10 @@ pub(super) fn a_program_recovers_from_dropped_data(mounted: &Mounted) {
         assert_eq!([errno(file.sync_all()), errno(file.sync_all())], [EDQUOT, None]);
     }
     drop(file);
-    assert_eq!(mounted.shell("cat small/file; rm -r small"), "fits");
+    assert_eq!(mounted.shell("cat small/file"), "fits");
+    let rewrite =
+        "head -c 2M /dev/zero >small/big 2>/dev/null || sleep 2; echo fits >small/big; sync small/big";
+    assert_eq!(mounted.shell(&format!("{rewrite} && cat small/big; rm -r small")), "fits\n");
 }
 
 pub(super) fn a_moved_directory_counts_with_its_buffered_data(mounted: &Mounted) {

@@ -399,7 +399,7 @@ fn a_refused_write_does_not_hide_an_earlier_loss() {
     let lost = sealed(&mut state);
     state.finished(lost, Err(FileError::Fenced));
     write_through(&mut state, false);
-    assert_eq!(state.losses.report_to_fsync(&mut state.losses.open()), Err(FileError::Fenced));
+    assert_eq!(state.losses.report_to_fsync(&mut state.losses.cursor()), Err(FileError::Fenced));
 }
 
 #[test]
