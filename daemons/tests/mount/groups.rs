@@ -26,7 +26,10 @@ fn several_groups_survive_kills_and_restarts() {
     a_drain_covers_all_groups(&mounted.cluster);
     check(&mounted, ExtraMount::start(&mounted.cluster, &[]).point.path(), rounds);
     let port = mounted.cluster.port;
-    let mounted = Mounted::start_in(mounted.cluster.stop(), port, CHUNKS, &[]);
+    let data = mounted.cluster.stop();
+    // The check waits until this server votes in all groups again.
+    fs::remove_dir_all(data.path().join("meta-2")).expect("remove");
+    let mounted = Mounted::start_in(data, port, CHUNKS, &[]);
     check(&mounted, mounted.point.path(), rounds);
     mounted.stop();
 }

@@ -1,5 +1,5 @@
-//! The number of metadata groups that a cluster begins with. The servers do not need it again: the file `groups`
-//! only lets a later `--groups` be checked.
+//! The number of metadata groups that a cluster begins with. The file `groups` keeps it for a server that has lost its
+//! disk, and lets a later `--groups` be checked.
 
 use super::formed::failure_at;
 use crate::cli::failure::CliError;
@@ -11,11 +11,11 @@ use std::path::Path;
 pub(super) const GROUPS: SettingKey =
     key("groups", "NUMBER", None, "Number of metadata groups of a new cluster: 1, or up to 6 as a preview");
 
-/// A connection has capacity for a client's polls of this many groups.
+/// Every server hosts every group, and idle groups send heartbeats.
 const GROUPS_MAX: u64 = 6;
 const FILE: &str = "groups";
 
-pub(super) fn requested(settings: &RoleSettings) -> Result<Option<u16>, SettingsError> {
+pub(in crate::cli) fn requested(settings: &RoleSettings) -> Result<Option<u16>, SettingsError> {
     match settings.find::<u64>(GROUPS.name)? {
         None => Ok(None),
         Some(count @ 1..=GROUPS_MAX) => Ok(Some(count as u16)),
@@ -29,19 +29,24 @@ pub(super) fn record(data: &Path, count: u16) -> Result<(), CliError> {
     fs::File::create(&path).and_then(write).map_err(failure_at(&path))
 }
 
-/// Fails unless the cluster was created with this many groups.
-pub(super) fn check(data: &Path, count: u16) -> Result<(), CliError> {
+/// The number of groups that the cluster was created with. Fails if `requested` is another one.
+pub(super) fn recorded(data: &Path, requested: Option<u16>) -> Result<u16, CliError> {
     let path = data.join(FILE);
-    let recorded = match fs::read_to_string(&path) {
+    let text = match fs::read_to_string(&path) {
         Err(error) if error.kind() == ErrorKind::NotFound => "1".to_owned(),
         text => text.map_err(failure_at(&path))?,
     };
-    if recorded.trim() == count.to_string() {
-        return Ok(());
+    let Ok(count) = text.trim().parse() else {
+        return Err(CliError::Other(format!(
+            "{}: is damaged; write the number of groups into it",
+            path.display()
+        )));
+    };
+    if requested.is_none_or(|requested| requested == count) {
+        return Ok(count);
     }
     Err(CliError::Other(format!(
-        "groups: the cluster in {} was created with --groups {}; omit the option, or choose another --data",
+        "groups: the cluster in {} was created with --groups {count}; omit the option, or choose another --data",
         data.display(),
-        recorded.trim().escape_debug()
     )))
 }

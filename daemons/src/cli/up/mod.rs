@@ -9,7 +9,7 @@ mod claim;
 mod credentials;
 mod formed;
 mod founding;
-mod groups;
+pub(super) mod groups;
 mod logs;
 mod supervisor;
 
@@ -290,7 +290,7 @@ impl Cluster {
     async fn format_once(&self) -> Result<Option<ClusterId>, CliError> {
         if let Some(addresses) = formed::read(&self.data)? {
             self.check_addresses(addresses.trim())?;
-            self.groups.map_or(Ok(()), |count| groups::check(&self.data, count))?;
+            groups::recorded(&self.data, self.groups)?;
             return Ok(self.read_id().await);
         }
         let directories: Vec<_> = self.voters.iter().map(|peer| self.directory(peer.server)).collect();
@@ -357,6 +357,7 @@ impl Cluster {
     fn process_specs(&self) -> Result<Vec<ProcessSpec>, CliError> {
         let program =
             std::env::current_exe().map_err(|error| CliError::Other(format!("executable path: {error}")))?;
+        let groups = groups::recorded(&self.data, None)?;
         let metadata = self.voters.iter().map(|peer| {
             let others = self.voters.iter().filter(|other| other.server != peer.server);
             let others = others.map(|peer| peer.address.as_str()).collect::<Vec<_>>().join(",");
@@ -364,6 +365,7 @@ impl Cluster {
             let grpc = self.grpc_port.map(|port| format!("127.0.0.1:{}", port + peer.server.0 - 1));
             let flags = [
                 ("--join", others),
+                ("--groups", if groups > 1 { groups.to_string() } else { String::new() }),
                 ("--journal-segment", segment),
                 ("--lost-after", lost_after),
                 (
