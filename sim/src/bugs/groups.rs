@@ -13,7 +13,6 @@ pub(super) const BUGS: &[(&str, Bug)] = &[
     ("operators", bug("maintenance-only-in-the-root-group", &["operators"])),
     ("operators", bug("order-returns-before-all-groups", &["operators"])),
     ("operators", bug("rebalance-only-in-the-root-group", &["operators"])),
-    ("operators", bug("restart-ignores-slices-of-other-groups", &["permits"])),
     ("operators", bug("retirement-checks-only-the-root-group", &["drains"])),
     ("operators", bug("walk-skips-files-of-other-groups", &["operators"])),
 ];
