@@ -185,24 +185,31 @@ fn two_voters_recover_from_a_power_cut_while_the_third_is_dead() {
     });
 }
 
-/// The changes fill ten segments, which the idle group shares.
+/// The numbers of the journal's segments on server 1.
+fn segments(group: &mut Testbed) -> Vec<u64> {
+    let env = group.sim.env(node(1));
+    let list = async move { env.disk().list("journal").await };
+    let names = group.sim.run(node(1), Duration::from_secs(1), list).expect("in time").expect("listed");
+    names.iter().filter_map(|name| name.strip_suffix(".segment")?.parse().ok()).collect()
+}
+
+/// Before and after a restart, the root group fills twelve segments, which the idle group shares.
 #[test]
 fn an_idle_group_lets_the_journal_free_its_segments() {
     catches("idle-group-pins-the-journal", || {
         let mut group = Testbed::with_groups(0, 1, None, 2);
-        for _ in 0..2 {
+        for last in [12, 24] {
             group.start_with(1, |config| {
                 (config.groups, config.driver.journal_pinned_bytes_max) = (vec![GroupId(1), GroupId(2)], 0);
             });
             group.wait(2);
-            for number in 0..1_280 {
-                group.commit(number % 8).expect("a leader");
-                group.sim.run_for(Duration::from_millis(2));
-            }
-            let env = group.sim.env(node(1));
-            let list = async move { env.disk().list("journal").await };
-            let files = group.sim.run(node(1), Duration::from_secs(1), list).unwrap().unwrap();
-            assert!(files.len() <= 7, "{files:?}");
+            let is_filled = (0..1_000).any(|_| {
+                (0..100).for_each(|_| _ = group.commit(0).expect("a leader"));
+                group.sim.run_for(Duration::from_millis(100));
+                segments(&mut group).iter().any(|number| *number >= last)
+            });
+            let kept = segments(&mut group);
+            assert!(is_filled && kept.len() <= 7, "{kept:?}");
             group.crash(1);
         }
         assert!(group.seen().fenced.is_empty());
