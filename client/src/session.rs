@@ -323,7 +323,8 @@ impl<E: Env> Session<E> {
         });
         let reply = call.await?.reply;
         self.shared.config.members.set(&reply.members);
-        self.shared.with_link(GroupId::ROOT, |link, _| link.route.learn(&self.shared.config.members));
+        // Every server hosts every group.
+        self.shared.lock().links.values_mut().for_each(|link| link.route.learn(&self.shared.config.members));
         Ok(reply)
     }
 }

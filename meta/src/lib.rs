@@ -16,6 +16,7 @@ pub mod health;
 pub mod hosts;
 pub mod image;
 pub mod inventory;
+mod leader_balance;
 mod permission;
 mod planted;
 pub mod query;

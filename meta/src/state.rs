@@ -21,6 +21,7 @@ mod field;
 mod inline;
 mod inode;
 mod intent;
+mod layout;
 mod lock;
 mod membership;
 mod mixed;
@@ -60,6 +61,7 @@ pub use inline::INLINE_RECORD_BYTES;
 pub(crate) use inline::Inline;
 pub(crate) use inode::{Inode, MODE_MASK};
 pub use intent::{Age, Aspect, CallId, Intent, IntentId, Item, TransactionId};
+pub use layout::{GROUPS_MAX, LayoutCommand};
 pub(crate) use lock::{LockRecord, LockTable};
 pub(crate) use mixed::SliceMark;
 pub(crate) use orphan::Orphan;
@@ -153,6 +155,8 @@ tables::state! {
         orphan_limits: StateTable<OrphanLimit> = QUOTAS,
         /// One record, if the cluster has several groups.
         membership: StateTable<Membership> = GROUPS,
+        added_groups: StateTable<layout::AddedGroup> = GROUPS,
+        placed_leaders: StateTable<layout::PlacedLeader> = GROUPS,
         intents: StateTable<Intent> = GROUPS,
         commit_records: StateTable<CommitRecord> = GROUPS,
     }

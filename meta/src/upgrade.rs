@@ -42,6 +42,11 @@ impl Survey {
     pub fn level_to_reach(&self) -> Result<Level, String> {
         let newest = self.reports().filter_map(|(_, report)| Level::new(report.levels?.newest));
         let Some(level) = newest.max().filter(|level| *level > self.level) else { return Ok(self.level) };
+        self.check_level(level).map(|()| level)
+    }
+
+    /// Fails, and names the servers, unless all are known to support a level.
+    pub fn check_level(&self, level: Level) -> Result<(), String> {
         let counts = |server: &&SurveyedServer| match server.kind() {
             ServerKind::Chunk => plant!("finish-ignores-chunk-servers", true, false),
             ServerKind::Learner => plant!("finish-ignores-learners", true, false),
@@ -54,7 +59,7 @@ impl Survey {
             obstacles.push(format!("and {more} more"));
         }
         if obstacles.is_empty() {
-            return Ok(level);
+            return Ok(());
         }
         Err(format!("not all servers support format level {level}: {}", obstacles.join(", ")))
     }

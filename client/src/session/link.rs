@@ -80,10 +80,10 @@ impl<E: Env> SessionShared<E> {
         }
         let map = self.slots.map();
         let servers = map.servers.get(&group).filter(|servers| !servers.is_empty());
-        GroupLink::new(
-            Route::new(servers.unwrap_or(&self.config.servers).clone(), start),
-            self.config.retries,
-        )
+        let mut route = Route::new(servers.unwrap_or(&self.config.servers).clone(), start);
+        // The map keeps its version when servers are replaced.
+        route.learn(&self.config.members);
+        GroupLink::new(route, self.config.retries)
     }
 
     /// Changes the slot map, and reports open files to their new owners. Returns whether a slot has moved.

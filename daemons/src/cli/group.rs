@@ -2,16 +2,43 @@
 
 use super::client::{ClientSettings, parse_subcommand, run_client, with_subcommands};
 use super::failure::CliError;
+use super::leader::Leader;
 use super::output::{or_dash, print_line, table};
 use super::status::{GroupSummary, Survey, summaries};
 use crate::machine::RealEnv;
 use clap::{ArgMatches, Command, Subcommand};
-use serde_json::Value;
+use mooseng_core::env::{Clock, Env, sleep};
+use mooseng_net::proto::admin::AdminClient;
+use mooseng_net::proto::groups::{AddGroupRequest, LayoutClient, MoveLeaderRequest};
+use serde_json::{Value, json};
+use std::time::Duration;
+
+const POLL_PAUSE: Duration = Duration::from_millis(100);
 
 #[derive(Subcommand)]
 enum GroupCommand {
     /// List the groups, with their leaders and sizes
     Ls {
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+    },
+    /// Add an empty group, which owns no slot
+    Add {
+        /// Let a cluster of one group enter the preview; there is no way back
+        #[arg(long)]
+        preview: bool,
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+    },
+    /// Make a server the leader of a group; the balancer leaves it there for an hour
+    Move {
+        /// The number of the group
+        group: u64,
+        /// The number of the metadata server
+        #[arg(long, value_name = "SERVER")]
+        to: u64,
         /// Print JSON
         #[arg(long)]
         json: bool,
@@ -26,7 +53,59 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
     let (settings, subcommand) = parse_subcommand(matches)?;
     run_client(settings, async |env, settings| match subcommand {
         GroupCommand::Ls { json } => list(&env, &settings, json).await,
+        GroupCommand::Add { preview, json } => match (add(&env, settings, preview).await?, json) {
+            (group, true) => print_line(format_args!("{:#}", json!({ "group": group }))),
+            (group, false) => print_line(format_args!("added group {group}; it owns no slot yet")),
+        },
+        GroupCommand::Move { group, to, json } => {
+            move_leader(&env, settings, MoveLeaderRequest { group, server: to }).await?;
+            match json {
+                true => print_line(format_args!("{:#}", json!({ "group": group, "leader": to }))),
+                false => print_line(format_args!("server {to} leads group {group}")),
+            }
+        }
     })
+}
+
+fn layout(admin: &AdminClient<RealEnv>) -> LayoutClient<RealEnv> {
+    LayoutClient::new(admin.channel().clone())
+}
+
+/// Adds a group, waits until it can take slots, and returns its number.
+async fn add(env: &RealEnv, settings: ClientSettings, preview: bool) -> Result<u64, CliError> {
+    let (timeout, mut leader) = (settings.timeout, Leader::new(env, settings));
+    let mut ask = async |group| {
+        let request = AddGroupRequest { group, preview };
+        leader.call(async |admin, deadline| layout(&admin).add_group(&request, deadline).await).await
+    };
+    let (group, end) = (ask(1).await?.groups.saturating_add(1), env.clock().now() + timeout);
+    while !ask(group).await?.ready {
+        if env.clock().now() >= end {
+            return Err(CliError::Other(format!(
+                "group {group} is added, but not ready yet; see `mooseng group ls`"
+            )));
+        }
+        sleep(env, POLL_PAUSE).await;
+    }
+    Ok(group)
+}
+
+async fn move_leader(
+    env: &RealEnv,
+    settings: ClientSettings,
+    request: MoveLeaderRequest,
+) -> Result<(), CliError> {
+    let (end, mut leader) = (env.clock().now() + settings.timeout, Leader::new(env, settings));
+    loop {
+        let reply = leader.call(async |admin, deadline| layout(&admin).move_leader(&request, deadline).await);
+        match reply.await?.leader {
+            server if server == request.server => return Ok(()),
+            server if env.clock().now() >= end => {
+                return Err(CliError::Other(format!("server {server} still leads; see `mooseng status`")));
+            }
+            _ => sleep(env, POLL_PAUSE).await,
+        }
+    }
 }
 
 /// Asks every server, so it also works without a leader.

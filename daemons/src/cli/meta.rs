@@ -62,12 +62,6 @@ pub(super) static SECTION: Section = Section {
         ),
         key("journal-segment", "SIZE", Some("64MiB"), "Size of the preallocated journal segments"),
         LOST_AFTER,
-        key(
-            "groups",
-            "NUMBER",
-            None,
-            "Number of the cluster's metadata groups; needed only after losing the disk",
-        ),
         REMOTE_DIRECTORIES,
         key(
             "dead-replicas",
@@ -136,9 +130,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
         let reloader = Reloader::new(&settings, |settings| server_config(settings).map(drop))?;
         let env = RealEnv::start(&data)?;
         reloader.start(&env);
-        if config.groups.len() == 1 {
-            config.groups = server::stored_groups(&env).await?;
-        }
+        config.groups = server::stored_groups(&env).await?;
         let servers = (&[config.address.clone()][..], &config.members);
         credential::adopt_for_server(&env, &settings, &Principal::meta(config.server), servers)?;
         if let Some(path) = saved {
@@ -196,7 +188,6 @@ pub(super) fn server_config(settings: &RoleSettings) -> Result<MetaServerConfig,
     config.files.session_lifetime = settings.at_least("session-lifetime", Duration::from_secs(1))?;
     config.driver.snapshot_every_entries = settings.at_least("snapshot-every", 1)?;
     ByteSize(config.files.inline_bytes_max) = settings.get("inline-budget")?;
-    config.groups = (1..=super::up::groups::requested(settings)?.unwrap_or(1).into()).map(GroupId).collect();
     config.files.remote_directories_percent = remote_directories(settings)?;
     let dead: Vec<u64> = settings.find("dead-replicas")?.unwrap_or_default();
     config.driver.dead_replicas = dead.into_iter().map(ReplicaId).collect();

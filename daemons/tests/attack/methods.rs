@@ -40,7 +40,8 @@ const RIGHTS: [(Role, &str); 5] = [
     ),
     (
         Role::Operator,
-        "Metadata. Admin. Drain. Cluster.Status Cluster.ChunkServers Cluster.RemoveReplica Cluster.TransferLeader Chunk.Put \
+        "Metadata. Admin. Drain. Layout. \
+         Cluster.Status Cluster.ChunkServers Cluster.RemoveReplica Cluster.TransferLeader Chunk.Put \
          Chunk.Read Chunk.ReadMany Chunk.ReportBad Chunk.Status Chunk.Inventory Hosts.Join Hosts.Renew Hosts.AddDisk \
          Hosts.CheckAuthorities Hosts.RotateAuthority Hosts.RotationStatus \
          Hosts.ListHosts Hosts.CreateToken Hosts.RevokeIdentity Hosts.RemoveHost Exports.GrantExport \

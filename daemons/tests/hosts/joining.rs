@@ -1,6 +1,7 @@
 //! Clusters that `cluster init` and `node join` build, as docs/hosts.md describes. Each host has a root directory and
 //! a loopback address of its own.
 
+mod groups;
 mod rotation;
 
 use crate::binary::{failure, mooseng, stdout};

@@ -35,6 +35,31 @@ fn several_groups_survive_kills_and_restarts() {
 }
 
 #[test]
+fn a_cluster_of_one_group_is_taken_over_while_a_mount_works() {
+    let case = "a_cluster_of_one_group_is_taken_over_while_a_mount_works";
+    let Some(mounted) = Mounted::start_with(case, CHUNKS, &OPTIONS[2..]) else { return };
+    let (cluster, add) = (&mounted.cluster, ["group", "add", "--preview"]);
+    mounted.shell("mkdir -p work/done");
+    cluster.run_ok(&["quota", "set", "/work", "--soft-inodes", "5"]);
+    assert!(failure(cluster.run(&add)).1.contains("do not support quotas"));
+    assert_eq!(cluster.json(&["upgrade", "status"])["level"], 4);
+    cluster.run_ok(&["quota", "rm", "/work"]);
+    let mut rounds = 0;
+    std::thread::scope(|scope| {
+        let adding = scope.spawn(|| (2..=4).for_each(|group| assert_eq!(cluster.json(&add)["group"], group)));
+        while !adding.is_finished() {
+            change(&mounted.path("work"), rounds).unwrap_or_else(|error| panic!("round {rounds}: {error}"));
+            rounds += 1;
+        }
+    });
+    let (port, data) = (cluster.port, mounted.cluster.stop());
+    fs::remove_dir_all(data.path().join("meta-2")).expect("remove");
+    let mounted = Mounted::start_in(data, port, CHUNKS, &[]);
+    check(&mounted, mounted.point.path(), rounds);
+    mounted.stop();
+}
+
+#[test]
 fn one_server_runs_several_groups_and_keeps_their_number() {
     let start = |data, port, groups: &[&str]| {
         let options = [&["--servers", "1", "--chunks", "0", "--mount", "none"], groups].concat();

@@ -41,6 +41,9 @@ pub(super) fn apply(
             }
         }
         GroupCommand::CopyKeys(keys) => state.copy_keys(*keys),
+        GroupCommand::Layout(command) => {
+            return state.apply_layout(command).map_or_else(Reply::Refused, |()| Reply::Done);
+        }
         GroupCommand::Prepare(prepare) => return prepare::prepare(state, index, prepare),
         GroupCommand::Resolve(resolution) => {
             if let Some(intent) = intent_of(state, resolution) {

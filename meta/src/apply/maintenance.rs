@@ -13,6 +13,9 @@ const SERVERS_MAX: usize = 10_000;
 
 /// Raises the format level. It never falls.
 pub(super) fn raise_level(state: &mut State, level: Level) -> Reply {
+    if level == Level::GROUPS && !state.is_partial() {
+        return state.take_over().map_or_else(Reply::Refused, |()| Reply::Done);
+    }
     state.config.level = state.level().max(level);
     Reply::Done
 }

@@ -24,6 +24,7 @@ pub enum GroupCommand {
     },
     /// Copies the root group's keys of tags and capabilities.
     CopyKeys(AccessKeys),
+    Layout(crate::state::LayoutCommand),
     Prepare(Prepare),
     Resolve(Resolution),
     /// Deletes the commit records of intents that are resolved.
@@ -77,6 +78,7 @@ fields!(enum GroupCommand {
     1 => RegisterSession { session, nonce, caches, map_index },
     2 => EndSessions { sessions, map_index },
     60 => CopyKeys(keys),
+    40 => Layout(command),
     3 => Prepare(prepare),
     4 => Resolve(resolution),
     5 => Forget { intents },

@@ -211,6 +211,9 @@ impl<E: Env> FileStateMachine<E> {
         if let CommandKind::Hosts(_) = &command.kind {
             self.revoked.extend(self.group.state.revoked().cloned());
         }
+        if let CommandKind::RaiseLevel { .. } | CommandKind::Groups(GroupCommand::Layout(_)) = &command.kind {
+            self.known_groups.observe(&self.group.state);
+        }
         if let Some(hook) = &self.on_apply {
             hook(index, &command, &applied, &self.group.state, extents_before);
         }

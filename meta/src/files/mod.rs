@@ -13,6 +13,7 @@ mod expired;
 mod housekeeping;
 mod inline;
 pub mod inline_budget;
+mod known_groups;
 pub mod leases;
 mod leasing;
 pub mod lock_waits;
@@ -26,6 +27,7 @@ pub mod request;
 mod transactions;
 
 pub use config::FileServiceConfig;
+pub use known_groups::KnownGroups;
 pub use request::{FileServiceHandle, Outbox};
 
 use crate::command::{Applied, Command, CommandKind, Reply};
@@ -81,6 +83,7 @@ pub struct FileStateMachine<E: Env> {
     transactions: Transactions,
     /// The index of the newest cluster map by which the server has reported ended sessions.
     map_index: u64,
+    known_groups: Arc<KnownGroups>,
     /// The principals that this server refuses.
     revoked: Revoked,
     on_apply: Option<ApplyHook>,
@@ -90,11 +93,13 @@ impl<E: Env> FileStateMachine<E> {
     pub fn new(
         group: RaftGroup<Self>,
         config: FileServiceConfig,
+        known_groups: Arc<KnownGroups>,
         revoked: Revoked,
         on_apply: Option<ApplyHook>,
         outbox: Outbox,
     ) -> Self {
         plant!("removal-forgotten-at-restart", revoked.extend(group.state.revoked().cloned()), ());
+        known_groups.observe(&group.state);
         let drift_ppm = group.config().group.drift_ppm;
         Self {
             group,
@@ -112,6 +117,7 @@ impl<E: Env> FileStateMachine<E> {
             deletion: maps::Deletion::default(),
             transactions: Transactions::new(outbox),
             map_index: 0,
+            known_groups,
             revoked,
             on_apply,
             config,
@@ -288,6 +294,7 @@ impl<E: Env> StateMachine for FileStateMachine<E> {
 
     fn installed(&mut self) {
         self.revoked.extend(self.group.state.revoked().cloned());
+        self.known_groups.observe(&self.group.state);
         self.clients.clear();
         self.contacts = Contacts::new(self.config.session_lifetime, self.group.config().group.drift_ppm);
     }

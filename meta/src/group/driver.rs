@@ -270,6 +270,7 @@ impl<M: StateMachine> RaftGroup<M> {
             space_level: self.space.level(),
             loads,
             heard: self.peers.last_heard(self.replica.members()),
+            successors: self.successors(),
         }
     }
 

@@ -4,7 +4,7 @@ use super::ambiguity::InquiryAnswer;
 use super::disk_space::SpaceLevel;
 use super::hash_vote::HashReport;
 use super::inbox::{Full, Inbox, Lane};
-use super::members::{Members, Newcomer};
+use super::members::{Members, Newcomer, Template};
 use futures::channel::oneshot;
 use mooseng_core::env::Address;
 use mooseng_core::id::{ReplicaId, ServerId};
@@ -73,6 +73,8 @@ pub struct GroupView {
     pub loads: Vec<Load>,
     /// When each other member was last heard, or else when this replica began to listen.
     pub heard: BTreeMap<ReplicaId, Instant>,
+    /// If this replica leads: the other voters that answer, have its log and have disk space.
+    pub successors: Vec<ReplicaId>,
 }
 
 impl GroupView {
@@ -131,6 +133,8 @@ pub enum Input<S, R> {
         request: MemberRequest,
         reply: Responder<u64>,
     },
+    /// The leader takes one step toward the members of the root group.
+    Follow(Box<Template>),
     Transfer {
         target: ReplicaId,
         reply: Responder<()>,

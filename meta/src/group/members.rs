@@ -12,9 +12,11 @@
 
 mod change;
 mod roster;
+mod template;
 
 pub use change::{MemberChange, Newcomer, ReplicaLiveness, decode_newcomers};
 pub use roster::{Roster, RosterEntry};
+pub use template::Template;
 
 use super::wire::{WireError, WireReader, malformed, put_string};
 use bytes::Bytes;

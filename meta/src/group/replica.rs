@@ -366,14 +366,10 @@ impl Replica {
         roster: Option<&Roster>,
         liveness: impl Fn(ReplicaId) -> ReplicaLiveness,
     ) -> Option<MemberChange> {
-        let raft = &self.node.raft;
-        if !self.is_ready_leader() || raft.has_pending_conf() {
+        if !self.may_change_members() {
             return None;
         }
-        let goal = raft.raft_log.last_index().saturating_sub(self.config.promotion_lag_max);
-        let caught_up = |replica: ReplicaId| {
-            raft.prs().get(replica.0).is_some_and(|progress| progress.matched >= goal.max(1))
-        };
+        let caught_up = |replica| self.has_caught_up(replica);
         match roster {
             Some(roster) => self.members.next_change_for(roster, self.own, caught_up, liveness),
             None => self.members.next_change(self.own, caught_up, liveness),

@@ -93,6 +93,7 @@ impl<E: Env> BackupService<E> {
         let (sender, mut receiver) = oneshot::channel();
         *self.server.images.begun() = Some(sender);
         let (_, index) = self.server.group()?.propose(CommandKind::Backup(BackupCommand::Begin)).await?;
+        self.server.require_one_group("backup")?;
         let state = receiver.try_recv().ok().flatten().filter(|state| state.applied() == index);
         Ok(state.ok_or_else(|| Denied::Unavailable("another backup began at the same time".into()))?)
     }

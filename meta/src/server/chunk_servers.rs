@@ -209,7 +209,7 @@ impl<E: Env> MetaServer<E> {
         });
         let disk_free = self.disk.total_and_free().map_or(0, |(_, free)| free);
         let (mut inodes, inodes_free) = (state.inodes_count() as u64, view.space_level.inodes(disk_free));
-        for group in self.config.groups.iter().skip(1) {
+        for group in self.replicas.groups().iter().skip(1) {
             if let Ok(handle) = self.replicas.serving(*group) {
                 inodes += handle.copy().await.map_or(0, |(_, state)| state.inodes_count() as u64);
             }

@@ -9,7 +9,7 @@ use crate::group::handle::{GroupView, Input, MemberRequest};
 use crate::group::inbox::Lane;
 use crate::group::members::{ADDRESS_BYTES_MAX, Newcomer};
 use mooseng_core::env::{Address, Env};
-use mooseng_core::id::{GroupId, ReplicaId, ServerId};
+use mooseng_core::id::{GroupId, ReplicaId, SLOTS, ServerId, Slot};
 use mooseng_core::identity::{Principal, Role};
 use mooseng_core::plant;
 use mooseng_net::convert;
@@ -53,12 +53,14 @@ impl<E: Env> ClusterService<E> {
     }
 
     fn cluster_groups(&self) -> Vec<ClusterGroup> {
-        let map = self.server.slot_map_since(0).unwrap_or_default();
-        let slots = |group| map.owners.iter().filter(|owner| **owner == group).count() as u32;
-        let groups = map.groups.into_iter();
-        groups
-            .map(|of| ClusterGroup { group: of.group, slots: slots(of.group), servers: of.servers })
-            .collect()
+        let map = self.server.slot_map();
+        let owners = || (0..SLOTS).filter_map(Slot::new).map(|slot| map.slots.owner(slot));
+        let groups = map.servers.iter().map(|(group, servers)| ClusterGroup {
+            group: group.0,
+            slots: owners().filter(|owner| owner == group).count() as u32,
+            servers: servers.iter().map(Address::to_string).collect(),
+        });
+        groups.collect()
     }
 }
 

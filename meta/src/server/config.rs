@@ -31,7 +31,7 @@ pub struct MetaServerConfig {
     /// The address at which the other servers reach this one, if it is not `address`. If set, the server
     /// announces it, and the leader commits a change.
     pub advertise: Option<Address>,
-    /// The groups of which this server hosts replicas. These must be all groups of the cluster, in order.
+    /// The result of [`super::stored_groups`]. The server learns of further groups from the root group.
     pub groups: Vec<GroupId>,
     /// Servers to contact if this one has no replica, or has lost it.
     pub join: Option<Vec<Address>>,
@@ -43,6 +43,8 @@ pub struct MetaServerConfig {
     pub rejoin: bool,
     /// The pause between two checks that no other member has started a new group; `None` disables them.
     pub replaced_check_pause: Option<std::time::Duration>,
+    /// The pause between two steps that spread the leaders of several groups; `None` disables them.
+    pub balance_pause: Option<Duration>,
     /// Opens the key of the CA. Without it, this server signs no certificates while it leads.
     pub master_key: Option<MasterKey>,
     /// Without it, this server cannot take part in a rotation of the CA.
@@ -106,6 +108,7 @@ impl MetaServerConfig {
             revoked: None,
             rejoin: true,
             replaced_check_pause: Some(std::time::Duration::from_secs(1)),
+            balance_pause: Some(Duration::from_secs(5)),
             master_key: None,
             master_key_store: None,
             certificates: CertificateConfig::default(),

@@ -36,11 +36,11 @@ pub(super) fn group_directory(group: GroupId) -> String {
     format!("group-{}", group.0)
 }
 
-/// The groups that have a directory on this disk. The root group is always among them.
+/// The groups up to the last that has a directory on this disk. The root group is always among them.
 pub async fn stored_groups<E: Env>(env: &E) -> Result<Vec<GroupId>, MetaServerError> {
     let names = env.disk().list("").await?;
-    let others = (2..).map(GroupId).take_while(|group| names.contains(&group_directory(*group)));
-    Ok([GroupId::ROOT].into_iter().chain(others).collect())
+    let numbers = names.iter().filter_map(|name| name.strip_prefix("group-")?.parse::<u16>().ok());
+    Ok((1..=numbers.fold(1, u16::max).into()).map(GroupId).collect())
 }
 
 /// Measures the free space periodically.

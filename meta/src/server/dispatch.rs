@@ -2,7 +2,6 @@
 
 use super::MetaServer;
 use crate::files::FileServiceHandle;
-use crate::state::State;
 use mooseng_core::env::Env;
 use mooseng_core::id::{GroupId, Slot};
 use mooseng_net::convert;
@@ -13,24 +12,18 @@ use std::sync::Arc;
 
 impl<E: Env> MetaServer<E> {
     pub(super) fn slot_map(&self) -> Arc<SlotMap> {
-        let groups = self.config.groups.iter().filter(|_| !self.has_one_group());
-        let servers = groups.map(|group| (*group, self.config.members.get())).collect();
-        Arc::new(SlotMap { servers, ..self.slot_map.clone() })
+        let groups = (1..=self.known_groups.last().map_or(0, |last| last.0)).map(GroupId);
+        let servers = groups.map(|group| (group, self.config.members.get())).collect();
+        let slots = self.known_groups.first_slots().cloned().unwrap_or_default();
+        Arc::new(SlotMap { version: 1, slots, servers })
     }
 
     /// The slot map for a client that has `version`, if it needs one.
     pub(super) fn slot_map_since(&self, version: u64) -> Option<wire::SlotMap> {
-        if self.has_one_group() || version >= self.slot_map.version {
+        if self.has_one_group() || version >= 1 {
             return None;
         }
         self.slot_map().newer_than(version)
-    }
-
-    /// Does the state of a group have the slot table by which this server dispatches requests?
-    pub(super) fn fits(&self, group: GroupId, state: &State) -> bool {
-        state
-            .slot_table()
-            .map_or(self.has_one_group(), |table| *table == self.slot_map.slots && state.group() == group)
     }
 
     /// The group that a request names. If it has no replica here, the client tries the group's next server.
@@ -52,9 +45,11 @@ impl<E: Env> MetaServer<E> {
         named: u64,
         slot: impl FnOnce() -> Slot,
     ) -> Result<(GroupId, FileServiceHandle), Status> {
-        let map = &self.slot_map;
-        if !map.slots.is_single() {
-            map.check_owner(convert::group(named), slot())?;
+        if let Some(slots) = self.known_groups.first_slots() {
+            let (group, slot) = (convert::group(named), slot());
+            if slots.owner(slot) != group {
+                self.slot_map().check_owner(group, slot)?;
+            }
         }
         self.named_group(named)
     }

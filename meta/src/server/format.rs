@@ -1,4 +1,4 @@
-//! Formats a data directory. This is the only way to create a group.
+//! Formats a data directory.
 
 use super::config::FormatConfig;
 use super::{MetaServerError, disk};
@@ -14,7 +14,7 @@ use mooseng_core::level::Level;
 use mooseng_storage::{Identity, Journal, Role, StreamId, snapshot};
 
 /// Index and term of every group's initial snapshot.
-const GENESIS: (u64, u64) = (1, 1);
+pub(super) const GENESIS: (u64, u64) = (1, 1);
 
 /// Initializes the data directory with this server's replica of a new group. The identity is written last, so
 /// an interrupted format can be repeated.
@@ -54,10 +54,7 @@ pub(super) async fn format_with<E: Env>(
     Journal::<E>::format(&env, disk::JOURNAL, &config.journal).await?;
     let members = Members::genesis(&config.voters);
     for (group, state) in states {
-        let directory = disk::group_directory(group);
-        snapshot::open_directory(&env, &directory).await?;
-        let (id, meta) = ((group, GENESIS.0, GENESIS.1), stream::encode_meta(state.hash(), &members));
-        write_image(&env, &directory, id, meta, state, image::CHUNK_BYTES).await.map_err(MetaServerError)?;
+        write_first_snapshot(&env, group, &members, state).await?;
     }
     let (journal, _) = Journal::open(&env, disk::JOURNAL, config.journal).await?;
     for group in groups {
@@ -67,4 +64,16 @@ pub(super) async fn format_with<E: Env>(
     drop(journal);
     let identity = Identity { cluster: config.cluster, server: config.server };
     Ok(identity.format(&env, "", Role::Metadata).await?)
+}
+
+pub(super) async fn write_first_snapshot<E: Env>(
+    env: &E,
+    group: GroupId,
+    members: &Members,
+    state: State,
+) -> Result<(), MetaServerError> {
+    let directory = disk::group_directory(group);
+    snapshot::open_directory(env, &directory).await?;
+    let (id, meta) = ((group, GENESIS.0, GENESIS.1), stream::encode_meta(state.hash(), members));
+    write_image(env, &directory, id, meta, state, image::CHUNK_BYTES).await.map(drop).map_err(MetaServerError)
 }

@@ -8,7 +8,7 @@ mod courier;
 mod leaders;
 mod sessions;
 
-pub(super) use courier::Couriers;
+pub(super) use courier::{Couriers, start_courier};
 pub(super) use leaders::{Question, cover_all_slots, require_all_slots};
 
 use super::MetaServer;
@@ -36,10 +36,6 @@ const FULL_QUEUE_PAUSE: Duration = Duration::from_millis(5);
 
 /// Starts the tasks that only a cluster of several groups needs.
 pub(super) fn start<E: Env>(server: &Arc<MetaServer<E>>) {
-    if server.has_one_group() {
-        return;
-    }
-    courier::start(server);
     server.env.spawn("sessions followed", follow_sessions(server.clone()));
     server.env.spawn("heartbeats followed", follow_chunk_servers(server.clone()));
 }
@@ -71,7 +67,7 @@ struct LedGroup {
 
 impl<E: Env> MetaServer<E> {
     pub(super) fn has_one_group(&self) -> bool {
-        self.config.groups.len() == 1
+        self.known_groups.last().is_none()
     }
 
     /// Refuses a service that would consider only the root group.
@@ -84,7 +80,7 @@ impl<E: Env> MetaServer<E> {
 
     async fn led_groups(&self) -> Vec<LedGroup> {
         let mut led = Vec::new();
-        for group in self.config.groups.iter().skip(1) {
+        for group in self.replicas.groups().iter().skip(1) {
             if let Ok(handle) = self.replicas.serving(*group)
                 && let Ok((view, state)) = handle.copy().await
                 && leads(&view)

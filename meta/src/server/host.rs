@@ -3,7 +3,7 @@
 use super::address::{Reachability, reachability};
 use super::rejoin::{self, LostReplica};
 use super::replicas::HostedReplica;
-use super::{MetaServer, MetaServerError, disk};
+use super::{MetaServer, MetaServerError, disk, layout};
 use crate::files::FileStateMachine;
 use crate::group::driver::{self, GroupInit, RaftGroup, UncertainTail};
 use crate::group::machine::StateMachine;
@@ -13,7 +13,7 @@ use crate::state::{State, StateConfig};
 use bytes::Bytes;
 use mooseng_core::env::{Clock, Env};
 use mooseng_core::event::Event;
-use mooseng_core::id::GroupId;
+use mooseng_core::id::{GroupId, SLOTS};
 use mooseng_core::{plant, probe};
 use mooseng_storage::{Journal, Manifest, SnapshotReader, StorageError, StreamId, Tail, snapshot};
 use std::collections::BTreeMap;
@@ -23,10 +23,12 @@ use std::sync::Arc;
 pub(super) enum GroupStart {
     Replica(Box<RecoveredReplica>),
     Lost(LostReplica),
+    /// The journal has no record of this group, which is not the root.
+    Unknown,
 }
 
-/// Opens the journal and starts every group.
-pub(super) async fn groups<E: Env>(server: Arc<MetaServer<E>>) -> Result<(), MetaServerError> {
+/// Opens the journal and starts every group that is on the disk.
+pub(super) async fn groups<E: Env>(server: Arc<MetaServer<E>>) -> Result<Journal<E>, MetaServerError> {
     disk::check_snapshot_formats(&server.env, &server.config).await?;
     // The journal may need the space that unfinished snapshots take.
     for group in &server.config.groups {
@@ -50,13 +52,20 @@ pub(super) async fn groups<E: Env>(server: Arc<MetaServer<E>>) -> Result<(), Met
         }
         Tail::Damaged { why, .. } => plant!("damaged-journal-ignored", (true, Some(why)), (false, None)),
     };
-    let mut uncertain = is_uncertain.then(|| UncertainTail::new(&server.config.groups));
+    let logged = records.keys().map(|stream| stream.0).filter(|number| *number <= SLOTS.into());
+    let last = GroupId(logged.fold(server.config.groups.len() as u64, u64::max));
+    if last != GroupId::ROOT {
+        server.known_groups.raise(last);
+    }
+    let groups: Vec<GroupId> = (1..=last.0).map(GroupId).collect();
+    let mut uncertain = is_uncertain.then(|| UncertainTail::new(&groups));
     let mut starts = Vec::new();
-    for group in server.config.groups.clone() {
+    for group in groups {
+        server.replicas.set(group, HostedReplica::Starting);
         let records = records.remove(&StreamId(group.0)).unwrap_or_default();
         let recovery = recover(group, records);
         check_listen_address(&server, group, &recovery)?;
-        starts.push((group, classify(recovery, damage.as_ref())));
+        starts.push((group, classify(group, recovery, damage.as_ref())));
     }
     // The groups rejoin at different times. If the damage stayed on record until the last one has, a restart would
     // fence the new replicas of the others.
@@ -73,7 +82,7 @@ pub(super) async fn groups<E: Env>(server: Arc<MetaServer<E>>) -> Result<(), Met
         let supervisor = supervise(server.clone(), journal.clone(), group, start, uncertain.clone());
         server.env.spawn("group", supervisor);
     }
-    Ok(())
+    Ok(journal)
 }
 
 /// Checks the listen address against the one in the membership. On a mismatch, the server would run but be
@@ -113,10 +122,11 @@ pub(super) fn by_stream(
     streams
 }
 
-fn classify(recovery: Recovery, damage: Option<&String>) -> GroupStart {
+fn classify(group: GroupId, recovery: Recovery, damage: Option<&String>) -> GroupStart {
     let lost =
         |old, members, why: String, fenced| GroupStart::Lost(LostReplica { old, members, why, fenced });
     match recovery {
+        Recovery::Absent if group != GroupId::ROOT && damage.is_none() => GroupStart::Unknown,
         Recovery::Absent => {
             let why = damage.map_or("there is none in the journal", String::as_str);
             lost(None, Default::default(), why.into(), false)
@@ -130,7 +140,7 @@ fn classify(recovery: Recovery, damage: Option<&String>) -> GroupStart {
 }
 
 /// Runs the group's replica on this server, and rejoins as a new one whenever it is lost.
-async fn supervise<E: Env>(
+pub(super) async fn supervise<E: Env>(
     server: Arc<MetaServer<E>>,
     journal: Journal<E>,
     group: GroupId,
@@ -141,6 +151,13 @@ async fn supervise<E: Env>(
     loop {
         let recovered = match start {
             GroupStart::Replica(recovered) => recovered,
+            GroupStart::Unknown => {
+                let Some(first) = Box::pin(layout::first_start(&server, &journal, group)).await else {
+                    return;
+                };
+                start = first;
+                continue;
+            }
             GroupStart::Lost(lost) => {
                 server.replicas.set(group, HostedReplica::Lost(lost.old));
                 let Some(joined) = rejoin::rejoin(&server, &journal, group, &lost).await else { return };
@@ -167,12 +184,6 @@ async fn supervise<E: Env>(
             }
             Err(LoadError::Failed(why)) => return env.halt(why),
         };
-        if manifest.is_some() && !server.fits(group, &state) {
-            let count = server.config.groups.len();
-            return env.halt(format!(
-                "groups: {directory} is not one of {count} groups; configure all that were formatted"
-            ));
-        }
         let mut service =
             new_service(&server, &journal, group, *recovered, (state, manifest), uncertain.clone());
         let handle = service.group().handle();
@@ -218,6 +229,7 @@ fn new_service<E: Env>(
     FileStateMachine::new(
         RaftGroup::new(env.clone(), config, init),
         files,
+        server.known_groups.clone(),
         server.admission.revoked.clone(),
         Some(server.images.clone().hook(server.config.tap.on_apply.clone())),
         server.couriers.outbox(),

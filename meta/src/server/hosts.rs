@@ -268,9 +268,6 @@ impl<E: Env> Hosts<E> for HostsService<E> {
         let (host, (_, state)) = (ServerId(request.host), self.server.confirmed_state().await?);
         let metadata: Vec<_> =
             state.member_hosts().filter(|(_, host)| host.metadata).map(|(number, _)| number).collect();
-        if metadata.contains(&host) {
-            self.server.require_one_group("removal of a metadata host")?;
-        }
         if metadata.len() == 3 && metadata.contains(&host) && !request.force {
             let why = "host: without it, only one metadata server would vote; use `mooseng node replace`, or --force";
             return Err(Status::new(Code::Invalid, why));

@@ -23,6 +23,7 @@ mod groups;
 mod health;
 mod host;
 mod hosts;
+mod layout;
 mod maintenance;
 mod metadata;
 mod new_group;
@@ -44,31 +45,28 @@ pub use maintenance::MaintenanceConfig;
 pub use new_group::{NewGroupConfig, new_group, restore};
 pub use survivor::Survivor;
 
-use crate::files::FileServiceHandle;
+use crate::files::{FileServiceHandle, KnownGroups};
 use crate::group::disk_space::DiskUsage;
 use crate::registry::Registry;
 use maintenance::MaintenanceProgress;
 use mooseng_core::env::{Address, DiskError, Env, Net};
-use mooseng_core::id::GroupId;
-use mooseng_core::slot_table::SlotTable;
+use mooseng_core::id::{GroupId, SLOTS};
 use mooseng_net::proto::admin::AdminHandler;
 use mooseng_net::proto::backup::BackupHandler;
 use mooseng_net::proto::cluster::ClusterHandler;
 use mooseng_net::proto::drain::DrainHandler;
 use mooseng_net::proto::exports::ExportsHandler;
-use mooseng_net::proto::groups::GroupsHandler;
+use mooseng_net::proto::groups::{GroupsHandler, LayoutHandler};
 use mooseng_net::proto::hosts::HostsHandler;
 use mooseng_net::proto::metadata::MetadataHandler;
 use mooseng_net::proto::raft::RaftHandler;
 use mooseng_net::proto::recovery::RecoveryHandler;
 use mooseng_net::proto::upgrade::{ProcessHandler, UpgradeHandler};
 use mooseng_net::rpc::{self, Channels};
-use mooseng_net::slot_map::SlotMap;
 use mooseng_storage::{Identity, Role, StorageError};
 use rand_chacha::ChaCha8Rng;
 use replicas::ReplicaTable;
-use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use tables::LeaderTables;
 
 /// Why a server does not start, or stops: one line for an operator.
@@ -95,11 +93,11 @@ struct MetaServer<E: Env> {
     identity: Identity,
     channels: Channels<E>,
     replicas: ReplicaTable<E>,
-    /// Without the addresses of the groups.
-    slot_map: SlotMap,
+    known_groups: Arc<KnownGroups>,
     couriers: groups::Couriers,
     admission: rpc::Admission,
-    tables: BTreeMap<GroupId, LeaderTables>,
+    /// By the number of the group.
+    tables: Vec<OnceLock<Box<LeaderTables>>>,
     images: Arc<backup::Images>,
     disk: Arc<DiskUsage>,
     /// Draws secrets and serial numbers.
@@ -117,7 +115,7 @@ impl<E: Env> MetaServer<E> {
 
     /// The tables of a group that this server hosts.
     fn tables(&self, group: GroupId) -> &LeaderTables {
-        &self.tables[&group]
+        self.tables[group.0 as usize].get_or_init(|| Box::new(LeaderTables::new(&self.config)))
     }
 
     fn with_progress<T>(&self, access: impl FnOnce(&mut MaintenanceProgress) -> T) -> T {
@@ -144,16 +142,15 @@ pub async fn run<E: Env>(env: E, config: MetaServerConfig) -> Result<(), MetaSer
     let rpc_config = rpc::ServerConfig { cluster, ..config.rpc };
     let mut admission = rpc::Admission::new(&rpc_config);
     admission.revoked = config.revoked.clone().unwrap_or_default();
-    let slots = SlotTable::initial(config.groups.len() as u16);
     let server = Arc::new(MetaServer {
         env: env.clone(),
         identity,
         channels,
         replicas: ReplicaTable::new(&config.groups),
-        slot_map: SlotMap { version: 1, slots, servers: BTreeMap::new() },
+        known_groups: Arc::default(),
         couriers: groups::Couriers::default(),
         admission: admission.clone(),
-        tables: config.groups.iter().map(|group| (*group, LeaderTables::new(&config))).collect(),
+        tables: (0..=SLOTS).map(|_| OnceLock::new()).collect(),
         images: Arc::default(),
         disk: Arc::default(),
         rng: Mutex::new(env.rng("secrets", 0)),
@@ -163,10 +160,7 @@ pub async fn run<E: Env>(env: E, config: MetaServerConfig) -> Result<(), MetaSer
         config,
     });
     env.spawn("services", rpc::serve(env.clone(), listener, services(&server), rpc_config, admission));
-    for group in &server.config.groups {
-        env.spawn("maintenance", maintenance::run(server.clone(), *group));
-    }
-    groups::start(&server);
+    env.spawn("maintenance", maintenance::run(server.clone(), GroupId::ROOT));
     env.spawn("disk watched", disk::watch(env.clone(), server.disk.clone()));
     if let Some(address) = server.config.advertise.clone() {
         env.spawn("announce", hosts::announce(server.clone(), address));
@@ -178,8 +172,8 @@ pub async fn run<E: Env>(env: E, config: MetaServerConfig) -> Result<(), MetaSer
     if let Some(pause) = server.config.replaced_check_pause {
         env.spawn("replaced check", replaced::watch(server.clone(), pause));
     }
-    host::groups(server.clone()).await?;
-    server.ask_for_restart().await;
+    let journal = host::groups(server.clone()).await?;
+    futures::future::join(server.ask_for_restart(), layout::host_all(&server, journal)).await;
     Ok(())
 }
 
@@ -196,6 +190,7 @@ fn services<E: Env>(server: &Arc<MetaServer<E>>) -> impl rpc::Handler<E> + use<E
     let rare = (rare, (ProcessHandler::new(upgrade.clone()), UpgradeHandler::new(upgrade)));
     let rare = (rare, RecoveryHandler::new(replaced::RecoveryService { server: server.clone() }));
     let rare = (rare, GroupsHandler::new(groups::GroupsService { server: server.clone() }));
+    let rare = (rare, LayoutHandler::new(layout::LayoutService { server: server.clone() }));
     (raft, (metadata, rpc::Boxed::new(rare)))
 }
 

@@ -57,6 +57,10 @@ impl<E: Env> Raft<E> for RaftService<E> {
     async fn inquire(&self, call: Call, request: InquireRequest) -> Result<InquireReply, Status> {
         let group = GroupId(request.group);
         let answer = match self.server.replicas.get(group) {
+            // This server may yet learn of the group, and create its first replica.
+            None if group > GroupId::ROOT => {
+                return Err(Status::new(Code::Unavailable, format!("{group} is not known here yet")));
+            }
             None => InquiryAnswer::without_log(None, ReplicaHealth::Absent),
             Some(HostedReplica::Lost(replica)) => {
                 plant!("lost-replica-refuses-inquiries", (), drop(self.server.replicas.serving(group)?));

@@ -49,6 +49,16 @@ pub(super) async fn rejoin<E: Env>(
 ) -> Option<Box<RecoveredReplica>> {
     let env = &server.env;
     fence(env, journal, group, lost).await.inspect_err(|error| env.halt(error.to_string())).ok()?;
+    let with_root;
+    let lost = match group {
+        GroupId::ROOT => lost,
+        // A group drops the replicas of a server that is no member of the root group.
+        _ => {
+            let (old, members, _) = Box::pin(server.root_replica_with(group)).await;
+            with_root = LostReplica { old: Some(old), members, why: String::new(), fenced: true };
+            &with_root
+        }
+    };
     let seeds = seeds(&server.config, &lost.members);
     let obstacle = match (server.config.rejoin, seeds.is_empty()) {
         (true, false) => None,
@@ -65,10 +75,20 @@ pub(super) async fn rejoin<E: Env>(
         Some(old) => (old, lost.members.without_roles()),
         None => ask_replica(server, group, own_address(&server.config, lost), &seeds).await,
     };
-    let bytes = encode_checkpoint(&GroupCheckpoint::first(group, replica, (0, 0), members));
+    let joined = begin_replica(env, journal, GroupCheckpoint::first(group, replica, (0, 0), members)).await?;
+    probe!("replica rejoined");
+    Some(joined)
+}
+
+/// Writes the first record of a replica. Returns `None` if the server has halted.
+pub(super) async fn begin_replica<E: Env>(
+    env: &E,
+    journal: &Journal<E>,
+    checkpoint: GroupCheckpoint,
+) -> Option<Box<RecoveredReplica>> {
+    let (group, bytes) = (checkpoint.group, encode_checkpoint(&checkpoint));
     let appended = journal.append(StreamId(group.0), vec![bytes.clone()]).await;
     let position = appended.inspect_err(|error| env.halt(error.to_string())).ok()?;
-    probe!("replica rejoined");
     let Recovery::Replica(recovered) = recover(group, [(position.0, bytes)]) else {
         unreachable!("a fresh checkpoint always recovers")
     };

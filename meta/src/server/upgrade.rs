@@ -14,6 +14,7 @@ use crate::upgrade::RestartPlanner;
 use mooseng_core::env::{Clock, Env};
 use mooseng_core::event::Event;
 use mooseng_core::id::GroupId;
+use mooseng_core::level::Level;
 use mooseng_core::plant;
 use mooseng_core::random::Rng;
 use mooseng_net::proto::upgrade::{
@@ -21,7 +22,7 @@ use mooseng_net::proto::upgrade::{
     PermitRestartReply, PermitRestartRequest, Process, ProcessReport, ReplicaReport, Upgrade,
     UpgradeStatusReply, UpgradeStatusRequest,
 };
-use mooseng_net::rpc::{Call, Status};
+use mooseng_net::rpc::{Call, Code, Status};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -61,6 +62,22 @@ impl<E: Env> MetaServer<E> {
     async fn serving_view(&self, group: GroupId) -> Option<GroupView> {
         let (view, _) = self.replicas.serving(group).ok()?.copy().await.ok()?;
         (view.answer.health == ReplicaHealth::Serving).then_some(view)
+    }
+
+    /// Raises a cluster of one group to the level of several groups.
+    pub(super) async fn enter_preview(&self) -> Result<(), Status> {
+        let _deciding = self.upgrade.deciding.lock().await;
+        let (survey, _) = self.survey(None, SURVEY_TIMEOUT).await?;
+        let refusal = |why| Status::new(Code::Invalid, format!("{why}; start or upgrade them"));
+        survey.check_level(Level::GROUPS).map_err(refusal)?;
+        self.check_unchanged(&survey).await?;
+        self.upgrade.planner().start_over();
+        self.commit_layout(CommandKind::RaiseLevel { level: Level::GROUPS }).await
+    }
+
+    /// Does a server wait for this leader's permission to restart?
+    pub(super) fn is_permitting_restarts(&self) -> bool {
+        self.upgrade.is_permitting.load(Ordering::Relaxed)
     }
 
     /// Asks for permission whenever this server wants to restart. Never returns.

@@ -20,7 +20,7 @@ fields!(struct Membership { group, groups, map_index });
 
 impl Membership {
     fn is_valid(self) -> bool {
-        self.groups <= SLOTS && (1..=u64::from(self.groups)).contains(&self.group.0)
+        (1..=SLOTS).contains(&self.groups) && (1..=u64::from(SLOTS)).contains(&self.group.0)
     }
 }
 
@@ -48,10 +48,7 @@ impl Owners {
     }
 
     pub(super) fn check(&self) -> Result<(), String> {
-        match &self.0 {
-            Some(table) if table.is_single() => Err("one of several groups owns every slot".into()),
-            _ => Ok(()),
-        }
+        Ok(())
     }
 }
 
@@ -59,7 +56,7 @@ impl State {
     /// The first state of one of the groups 1 to `groups`. Only the root group has the root directory.
     pub fn of_group(config: StateConfig, group: GroupId, groups: u16) -> Self {
         let membership = Membership { group, groups, map_index: 0 };
-        assert!(membership.is_valid(), "{group} is not one of {groups} groups");
+        assert!(membership.is_valid() && group.0 <= groups.into(), "{group} is not one of {groups} groups");
         let mut state = Self::new(config);
         if groups > 1 {
             assert!(config.level >= Level::GROUPS, "several groups need level {}", Level::GROUPS);
@@ -70,6 +67,20 @@ impl State {
             state.inodes.remove(&InodeId::ROOT);
         }
         state
+    }
+
+    /// The first state of a group that this root group has added at a log index. It owns no slot.
+    pub(super) fn of_added_group(&self, group: GroupId, map_index: u64) -> Self {
+        let mut state = Self::new(self.config);
+        state.inodes.remove(&InodeId::ROOT);
+        state.membership.insert((), Membership { group, groups: self.groups_count(), map_index });
+        state.rebuild_owners();
+        state
+    }
+
+    pub(super) fn become_root_group(&mut self) {
+        self.membership.insert((), Membership { group: GroupId::ROOT, groups: 1, map_index: 0 });
+        self.rebuild_owners();
     }
 
     pub(super) fn rebuild_owners(&mut self) {

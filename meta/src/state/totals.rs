@@ -215,7 +215,7 @@ impl State {
             change(record);
         });
         let record = changed?.clone();
-        if record.size() != before {
+        if record.size() != before && !self.is_partial() {
             let growth = i128::from(record.size()) - i128::from(before);
             self.charge_growth(inode, growth);
             let is_linked = plant!("write-counted-under-one-name", self.has_further_names(inode), false);

@@ -162,8 +162,14 @@ fn a_restart_needs_the_quorum_of_every_group() {
         let mut survey = survey(None);
         report(&mut survey, 3).next_levels = NEW;
         let voters = (2..=4).map(|server| SurveyedVoter { server, replica: 10 + server }).collect();
-        survey.groups =
-            vec![GroupSurvey { group: 2, leader: 3, term: 5, last_index: 9, voters, changing_voters: false }];
+        survey.groups = vec![GroupSurvey {
+            group: 2,
+            leader: 3,
+            term: 5,
+            last_index: 9,
+            voters,
+            ..GroupSurvey::default()
+        }];
         for server in 2..=4 {
             let replica = ReplicaReport { group: 2, replica: 10 + server, term: 5, applied: 7 + server };
             report(&mut survey, server).other_replicas = vec![replica];

@@ -1,5 +1,4 @@
-//! The number of metadata groups that a cluster begins with. The file `groups` keeps it for a server that has lost its
-//! disk, and lets a later `--groups` be checked.
+//! The number of metadata groups that a cluster begins with. The file `groups` keeps it, to check a later `--groups`.
 
 use super::formed::failure_at;
 use crate::cli::failure::CliError;
@@ -15,7 +14,7 @@ pub(super) const GROUPS: SettingKey =
 const GROUPS_MAX: u64 = 6;
 const FILE: &str = "groups";
 
-pub(in crate::cli) fn requested(settings: &RoleSettings) -> Result<Option<u16>, SettingsError> {
+pub(super) fn requested(settings: &RoleSettings) -> Result<Option<u16>, SettingsError> {
     match settings.find::<u64>(GROUPS.name)? {
         None => Ok(None),
         Some(count @ 1..=GROUPS_MAX) => Ok(Some(count as u16)),

@@ -9,7 +9,7 @@ mod claim;
 mod credentials;
 mod formed;
 mod founding;
-pub(super) mod groups;
+mod groups;
 mod logs;
 mod supervisor;
 
@@ -357,7 +357,6 @@ impl Cluster {
     fn process_specs(&self) -> Result<Vec<ProcessSpec>, CliError> {
         let program =
             std::env::current_exe().map_err(|error| CliError::Other(format!("executable path: {error}")))?;
-        let groups = groups::recorded(&self.data, None)?;
         let metadata = self.voters.iter().map(|peer| {
             let others = self.voters.iter().filter(|other| other.server != peer.server);
             let others = others.map(|peer| peer.address.as_str()).collect::<Vec<_>>().join(",");
@@ -365,7 +364,6 @@ impl Cluster {
             let grpc = self.grpc_port.map(|port| format!("127.0.0.1:{}", port + peer.server.0 - 1));
             let flags = [
                 ("--join", others),
-                ("--groups", if groups > 1 { groups.to_string() } else { String::new() }),
                 ("--journal-segment", segment),
                 ("--lost-after", lost_after),
                 (

@@ -10,7 +10,7 @@ use crate::files::{ChangeInfo, FileStateMachine, Proposal};
 use crate::group::handle::{Denied, Responder};
 use crate::transaction::{GroupLoad, Obstacle, RequestId, place};
 use mooseng_core::env::{Clock, Env};
-use mooseng_core::id::GroupId;
+use mooseng_core::id::{GroupId, SLOTS, Slot};
 use mooseng_core::namespace::Op;
 use mooseng_core::random::Rng;
 use mooseng_core::time::Stamp;
@@ -69,18 +69,21 @@ impl<E: Env> FileStateMachine<E> {
         self.drive(|leader, cx| leader.change(cx, kind, stamp, placement));
     }
 
-    /// The group for the directory that a change creates. All groups count as equally loaded.
+    /// The group for the directory that a change creates. A group gets its share of the slots as its chance.
     fn placement(&self, kind: &CommandKind, stamp: Stamp) -> GroupId {
         let (state, env) = (&self.group.state, &self.group.env);
-        let (own, count) = (state.group(), u64::from(state.groups_count()));
+        let own = state.group();
         let CommandKind::Mutate { op: Op::Mkdir { parent, .. }, .. } = kind else { return own };
         let draw = env.rng("placement", stamp.0).word();
+        let (Some(table), first) = (state.slot_table(), (draw >> 32) as u16 % SLOTS) else { return own };
+        let slots = (first..SLOTS).chain(0..first).filter_map(Slot::new);
+        let mut owners = slots.map(|slot| table.owner(slot));
         match self.config.remote_directories_percent {
             Some(percent) if draw % 100 >= u64::from(percent) => own,
-            Some(_) => GroupId((own.0 + draw / 100 % (count - 1)) % count + 1),
+            Some(_) => owners.find(|owner| *owner != own).unwrap_or(own),
             None => {
-                let load = |id| GroupLoad { group: GroupId(id), free: 1, is_overfull: false };
-                place(state, *parent, &Vec::from_iter((1..=count).map(load)), draw)
+                let drawn = owners.next().map(|group| GroupLoad { group, free: 1, is_overfull: false });
+                place(state, *parent, drawn.as_slice(), draw)
             }
         }
     }

@@ -3,12 +3,12 @@
 use super::{RaftGroup, Waiter};
 use crate::group::handle::{Denied, MemberRequest, Responder};
 use crate::group::machine::StateMachine;
-use crate::group::members::{MemberChange, Newcomer, ReplicaLiveness, Roster};
+use crate::group::members::{MemberChange, Newcomer, ReplicaLiveness, Roster, Template};
 use crate::group::replica::LeaderRefusal;
 use bytes::Bytes;
 use mooseng_core::env::Env;
 use mooseng_core::event::Event;
-use mooseng_core::id::ReplicaId;
+use mooseng_core::id::{GroupId, ReplicaId};
 use mooseng_core::time::Instant;
 use mooseng_core::{plant, probe};
 use raft::eraftpb::ConfChangeTransition;
@@ -33,19 +33,25 @@ impl<M: StateMachine> RaftGroup<M> {
         }
     }
 
-    pub(super) fn advance_membership(&mut self, roster: Option<&Roster>) {
+    pub(super) fn advance_membership(&mut self, roster: Option<&Roster>, template: Option<&Template>) {
         let now = self.now();
         let members = self.replica.members();
+        let is_root = self.replica.group() == GroupId::ROOT;
         // A leader that is to leave the voters lets one of them complete the change.
-        if roster.is_some() && !members.voters().contains(&self.replica.id()) {
+        if (roster.is_some() || !is_root) && !members.voters().contains(&self.replica.id()) {
             if self.replica.successor().is_some_and(|successor| self.hand_over_to(successor, now).is_ok()) {
                 probe!("a leaving leader hands over");
             }
             return;
         }
         let liveness = |replica| self.peers.liveness(replica, self.config.voter_dead_after, now);
-        let Some(change) = self.replica.next_change(roster, liveness).or_else(|| self.next_move(liveness))
-        else {
+        let caught_up = |replica| self.replica.has_caught_up(replica);
+        let change = match is_root {
+            true => self.replica.next_change(roster, liveness),
+            false if !self.replica.may_change_members() => None,
+            false => members.next_change_like(template, self.replica.id(), caught_up, liveness),
+        };
+        let Some(change) = change.or_else(|| self.next_move(liveness)) else {
             return;
         };
         // Exercises the rare case in which another leader has to leave the joint configuration.
@@ -57,9 +63,22 @@ impl<M: StateMachine> RaftGroup<M> {
         if proposed && matches!(change, MemberChange::Promote { .. }) {
             probe!("learner promoted");
         }
+        if proposed && !is_root && matches!(change, MemberChange::Reconfigure { .. }) {
+            probe!("a group follows the voters of the root group");
+        }
         if proposed && change == MemberChange::LeaveJoint {
             probe!("leaving the joint configuration proposed");
         }
+    }
+
+    pub(super) fn successors(&self) -> Vec<ReplicaId> {
+        let mut voters = if self.leads() { self.replica.members().voters() } else { Vec::new() };
+        voters.retain(|voter| {
+            self.peers.heard_within(*voter, self.config.group.leader_timeout(), self.now())
+                && self.replica.has_caught_up(*voter)
+                && !self.peers.is_full(*voter)
+        });
+        voters
     }
 
     /// The change that records an announced address. That of a silent member may be out of date.

@@ -114,7 +114,7 @@ fn tick<M: StateMachine>(machine: &mut M) {
         if !group.is_disputed() {
             machine.housekeeping();
             let roster = machine.roster();
-            machine.group().advance_membership(roster.as_ref());
+            machine.group().advance_membership(roster.as_ref(), None);
         }
     }
     let (queued, group) = (machine.queued(), machine.group());
@@ -173,6 +173,8 @@ fn input<M: StateMachine>(machine: &mut M, input: Input<M::State, M::Request>) {
         Input::Copy { reply } if group.is_disputed() => drop(reply.send(Err(disputed()))),
         Input::Request(request) => machine.request(request),
         Input::Membership { request, reply } => super::leading::change_members(machine, request, reply),
+        Input::Follow(_) if group.is_fenced() || group.is_disputed() || !group.leads() => {}
+        Input::Follow(template) => group.advance_membership(None, Some(&template)),
         Input::Transfer { target, reply } => {
             let _ = reply.send(group.hand_over_to(target, now).map_err(|refusal| group.denied(refusal)));
         }

@@ -94,6 +94,16 @@ impl Replica {
         self.holds_lease(now) && !self.holds_lease(now + self.config.lease / 2)
     }
 
+    pub fn may_change_members(&self) -> bool {
+        self.is_ready_leader() && !self.node.raft.has_pending_conf()
+    }
+
+    /// Whether another replica has almost all of this leader's log.
+    pub fn has_caught_up(&self, replica: ReplicaId) -> bool {
+        let goal = self.last().saturating_sub(self.config.promotion_lag_max);
+        self.node.raft.prs().get(replica.0).is_some_and(|progress| progress.matched >= goal.max(1))
+    }
+
     /// The most up-to-date active voter, as the target of a leadership transfer.
     pub fn successor(&self) -> Option<ReplicaId> {
         let raft = &self.node.raft;

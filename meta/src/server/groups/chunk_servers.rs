@@ -5,6 +5,8 @@
 use super::GroupsClient;
 use crate::command::{CommandKind, GroupCommand, ModeChange, Reply};
 use crate::exports::AccessKeys;
+use crate::group::handle::Input;
+use crate::group::members::{Members, Template};
 use crate::registry::{Heartbeat, Registry, RootReport, ServerSpace};
 use crate::repair::note_damaged;
 use crate::server::MetaServer;
@@ -56,6 +58,7 @@ fn describe(
     ListHeartbeatsReply {
         listened_ms: now.since(registry.started()).as_millis() as u64,
         servers: servers.collect(),
+        members: Default::default(),
         index: root.applied(),
         retired: root
             .server_modes()
@@ -135,8 +138,13 @@ impl<E: Env> MetaServer<E> {
         &self,
         request: ListHeartbeatsRequest,
     ) -> Result<ListHeartbeatsReply, Status> {
-        let (_, _, root) = self.confirmed(GroupId::ROOT).await?;
-        Ok(self.with_registry(|registry| describe(&root, registry, request, self.env.clock().now())))
+        let (_, view, root) = self.confirmed(GroupId::ROOT).await?;
+        let mut reply =
+            self.with_registry(|registry| describe(&root, registry, request, self.env.clock().now()));
+        if !view.is_changing_voters {
+            reply.members = view.answer.members.encode();
+        }
+        Ok(reply)
     }
 
     async fn fetch_heartbeats(&self, group: GroupId) -> Option<ListHeartbeatsReply> {
@@ -152,6 +160,11 @@ impl<E: Env> MetaServer<E> {
         self.ask_any(servers, call, |_| true).await
     }
 
+    /// The members of the root group according to its leader, unless they are changing.
+    pub(in crate::server) async fn root_members(&self, asker: GroupId) -> Option<Members> {
+        Members::decode(self.fetch_heartbeats(asker).await?.members).ok()
+    }
+
     /// Updates a group that this server leads from the root group. Without a reply, it keeps what it knows.
     pub(super) async fn follow_root(&self, group: GroupId) -> Result<(), Status> {
         let (handle, tables) = (self.replicas.serving(group)?, self.tables(group));
@@ -160,6 +173,9 @@ impl<E: Env> MetaServer<E> {
         let (handle, view, state) = self.leading_group(group, handle).await?;
         let root = self.fetch_heartbeats(group).await;
         let root = root.ok_or_else(|| Status::new(Code::Unavailable, "the root group does not answer"))?;
+        if let Ok(root) = Members::decode(root.members.clone()) {
+            handle.notify(Input::Follow(Box::new(Template { root, own: view.answer.members.clone() })));
+        }
         // Repair must know of maintenance before it finds the server silent.
         let mut copied = Ok(());
         for command in differences(&state, &root) {

@@ -44,12 +44,10 @@ impl Couriers {
     }
 }
 
-pub(super) fn start<E: Env>(server: &Arc<MetaServer<E>>) {
-    for group in &server.config.groups {
-        let (sender, receiver) = mpsc::channel(QUEUED_MAX);
-        server.couriers.queues().insert(*group, sender);
-        server.env.spawn("courier", run(server.clone(), *group, receiver));
-    }
+pub(in crate::server) fn start_courier<E: Env>(server: &Arc<MetaServer<E>>, group: GroupId) {
+    let (sender, receiver) = mpsc::channel(QUEUED_MAX);
+    server.couriers.queues().insert(group, sender);
+    server.env.spawn("courier", run(server.clone(), group, receiver));
 }
 
 async fn run<E: Env>(server: Arc<MetaServer<E>>, receiver: GroupId, queue: mpsc::Receiver<Letter>) {
@@ -104,7 +102,7 @@ impl<E: Env> MetaServer<E> {
     pub(super) async fn receive(&self, batch: GroupMessages) {
         let mut letters = Vec::new();
         for GroupMessage { sender, payload } in batch.messages.into_iter().take(BATCH_MAX) {
-            if self.tables.contains_key(&GroupId(sender))
+            if self.replicas.get(GroupId(sender)).is_some()
                 && let Ok(message) = Message::decode(&payload)
             {
                 letters.push((GroupId(sender), message));

@@ -1,5 +1,5 @@
 //! The leader's task that removes leaving hosts: it drains and retires their chunk servers, and then revokes them.
-//! The group moves their votes by itself.
+//! The groups move their votes by themselves.
 
 use crate::command::ModeChange;
 use crate::hosts::{HostCommand, Stage};
@@ -40,9 +40,8 @@ async fn round<E: Env>(server: &MetaServer<E>) -> Result<(), Status> {
                 server.with_registry(|registry| registry.may_hold_moved_parts(chunk, state.generation()));
             is_empty &= !is_unscanned && server.retire_chunk_server(chunk, false).await.is_ok();
         }
-        // Only the root group moves its votes, so the host would keep those in other groups.
         let has_replica = view.answer.members.iter().any(|(_, member)| member.server == number)
-            || (host.metadata && state.is_partial());
+            || (host.metadata && state.is_partial() && Box::pin(server.may_be_member(number)).await);
         if is_empty && plant!("host-revoked-while-it-votes", !has_replica, true) {
             server.commit_hosts(HostCommand::Remove { host: number }).await?;
             probe!("a host is removed");

@@ -8,7 +8,7 @@ use crate::state::State;
 use crate::upgrade::Survey;
 use futures::future::{join, join_all};
 use mooseng_core::env::{Address, Clock, Env};
-use mooseng_core::id::{GroupId, ServerId};
+use mooseng_core::id::{GroupId, ReplicaId, ServerId};
 use mooseng_core::identity::Principal;
 use mooseng_core::placement::host_of;
 use mooseng_net::proto::upgrade::{
@@ -116,16 +116,20 @@ impl<E: Env> MetaServer<E> {
 
 /// Describes a group that this server leads.
 pub(in crate::server) fn group_survey(group: GroupId, leader: ServerId, view: &GroupView) -> GroupSurvey {
-    let voters = view.answer.members.iter().filter(|(_, member)| member.votes());
+    let members = &view.answer.members;
+    let listed = |replicas: &[ReplicaId]| {
+        let found = members.iter().filter(|(replica, _)| replicas.contains(replica));
+        found.map(|(replica, member)| SurveyedVoter { server: member.server.0, replica: replica.0 }).collect()
+    };
     GroupSurvey {
         group: group.0,
         leader: leader.0,
         term: view.answer.term,
         last_index: view.answer.end.index,
         changing_voters: view.is_changing_voters,
-        voters: voters
-            .map(|(replica, member)| SurveyedVoter { server: member.server.0, replica: replica.0 })
-            .collect(),
+        voters: listed(&members.all_voters()),
+        learners: listed(&members.learners()),
+        successors: listed(&view.successors),
     }
 }
 

@@ -1,0 +1,43 @@
+//! A cluster of one group gets further ones, and then replaces its metadata hosts.
+
+use super::{Node, build, token_in};
+use crate::binary::failure;
+use crate::support::wait_for;
+use serde_json::Value;
+
+/// Waits until three groups are healthy on these hosts.
+fn wait_for_groups(nodes: &[Node]) {
+    let list =
+        || serde_json::from_slice(&nodes[0].output(&["group", "ls", "--json"]).stdout).unwrap_or_default();
+    let is_healthy = |group: &Value| group["state"] == "healthy" && group["voters"] == nodes.len();
+    wait_for("all groups are healthy", list, |groups: &Vec<Value>| {
+        groups.len() == 3 && groups.iter().all(is_healthy)
+    });
+}
+
+#[test]
+fn added_groups_follow_the_hosts() {
+    let (mut nodes, _) = build(3);
+    nodes[0].expect(0, &["3 of 3 voters"]);
+    nodes[0].run(&["ns", "mkdir", "/before"]);
+    let refusal = |node: &Node, arguments: &[&str]| failure(node.output(arguments)).1;
+    assert!(refusal(&nodes[0], &["group", "add"]).contains("pass --preview"));
+    assert_eq!(nodes[0].run(&["group", "add", "--preview"]), "added group 2; it owns no slot yet\n");
+    assert!(nodes[1].run(&["group", "add", "--json"]).contains("\"group\": 3"));
+    wait_for_groups(&nodes);
+    assert!(refusal(&nodes[0], &["group", "move", "4", "--to", "1"]).contains("there is no group 4"));
+    assert!(refusal(&nodes[0], &["group", "move", "2", "--to", "9"]).contains("server 9 has no vote"));
+
+    // A host that leads a group is removed, and a dead one is replaced.
+    assert_eq!(nodes[0].run(&["group", "move", "2", "--to", "1"]), "server 1 leads group 2\n");
+    nodes.extend([4, 5].map(Node::new));
+    let token = token_in(&nodes[2].run(&["node", "token"]));
+    nodes[3].join(&token, "a");
+    nodes[2].run(&["node", "remove", "node1", "--wait"]);
+    nodes[..2].iter_mut().for_each(|node| node.servers.clear());
+    let token = token_in(&nodes[2].run(&["node", "replace", "node2"]));
+    assert!(nodes[4].join(&token, "b").ends_with("node2 is no longer admitted"));
+    wait_for_groups(&nodes[2..]);
+    nodes[4].run(&["group", "move", "3", "--to", "5"]);
+    nodes[4].run(&["ns", "mkdir", "/before/after"]);
+}

@@ -1,0 +1,89 @@
+//! Moves the leadership of groups, for the operator and for [`LeaderBalancer`]. Only the root group's leader does.
+
+use super::invalid;
+use crate::group::handle::Input;
+use crate::group::inbox::Lane;
+use crate::leader_balance::LeaderBalancer;
+use crate::server::MetaServer;
+use crate::server::groups::Question;
+use crate::state::LayoutCommand;
+use futures::future::try_join_all;
+use mooseng_core::env::{Clock, Env, sleep};
+use mooseng_core::event::Event;
+use mooseng_core::id::{GroupId, ReplicaId, ServerId};
+use mooseng_core::{plant, probe};
+use mooseng_net::proto::upgrade::GroupSurvey;
+use mooseng_net::rpc::{Code, Status};
+use std::sync::Arc;
+use std::time::Duration;
+
+pub(super) async fn balance<E: Env>(server: Arc<MetaServer<E>>, pause: Duration) {
+    let mut balancer = LeaderBalancer::default();
+    loop {
+        sleep(&server.env, pause).await;
+        if server.balance_once(&mut balancer).await.is_none() {
+            balancer.interrupt();
+        }
+    }
+}
+
+impl<E: Env> MetaServer<E> {
+    /// Returns `None` if a group does not answer, or servers are restarting.
+    async fn balance_once(&self, balancer: &mut LeaderBalancer) -> Option<()> {
+        self.leading().await.ok()?;
+        let groups =
+            try_join_all(self.groups().into_iter().map(|group| self.survey_group(group))).await.ok()?;
+        let (_, _, root) = self.leading().await.ok().filter(|_| !self.is_permitting_restarts())?;
+        let is_placed = |survey: &GroupSurvey| {
+            let is_placed =
+                root.is_placed(GroupId(survey.group), ServerId(survey.leader), self.env.clock().wall());
+            plant!("balancer-undoes-a-move", is_placed, false)
+        };
+        if let Some((group, target)) = balancer.decide(groups, is_placed) {
+            self.hand_over(group, target.replica).await.ok()?;
+            probe!("the balancer moves a leader");
+            let line =
+                format!("group {} hands over to server {}, which leads fewer groups", group.0, target.server);
+            self.env.note(Event::Note(line));
+        }
+        Some(())
+    }
+
+    /// Begins a handover, unless the server leads the group. Returns the server that has led so far.
+    pub(super) async fn move_leader(&self, group: GroupId, server: u64) -> Result<u64, Status> {
+        let (_, _, root) = self.confirmed(GroupId::ROOT).await?;
+        if !(GroupId::ROOT..=root.last_group()).contains(&group) {
+            return Err(invalid(format!("group: there is no group {}; see `mooseng group ls`", group.0)));
+        }
+        let survey = self.survey_group(group).await?;
+        let Some(target) = survey.voters.iter().find(|voter| voter.server == server) else {
+            let voters: Vec<_> = survey.voters.iter().map(|voter| voter.server.to_string()).collect();
+            return Err(invalid(format!(
+                "to: server {server} has no vote; name one of {}",
+                voters.join(", ")
+            )));
+        };
+        if survey.leader != server && !survey.successors.contains(target) {
+            let why =
+                format!("to: server {server} is down, behind or short of disk space; see `mooseng status`");
+            return Err(Status::new(Code::Unavailable, why));
+        }
+        if group != GroupId::ROOT {
+            let time = self.env.clock().wall();
+            self.commit_layout(LayoutCommand::PlaceLeader { group, server, time }.into()).await?;
+        }
+        if survey.leader != server {
+            self.hand_over(group, target.replica).await?;
+            probe!("the operator moves a leader");
+        }
+        Ok(survey.leader)
+    }
+
+    async fn hand_over(&self, group: GroupId, replica: u64) -> Result<(), Status> {
+        if group != GroupId::ROOT {
+            return self.ask_group(group, Question::HandOver(replica)).await.map(drop);
+        }
+        let target = ReplicaId(replica);
+        Ok(self.group()?.ask(Lane::Report, |reply| Input::Transfer { target, reply }).await?)
+    }
+}

@@ -1,0 +1,181 @@
+//! The root group's table of groups. The groups that the cluster began with need no record. Numbers have no gaps.
+
+use super::record::{Reader, Sink, StateRecord};
+use super::{Field, State, fields};
+use crate::group::Members;
+use bytes::Bytes;
+use mooseng_core::id::{GroupId, ReplicaId, ServerId};
+use mooseng_core::level::Level;
+use mooseng_core::namespace::Refusal;
+use mooseng_core::plant;
+use mooseng_core::time::WallTime;
+
+/// No group is added beyond this number, because every server hosts every group.
+pub const GROUPS_MAX: u64 = 32;
+/// For how long the balancer leaves a leader where the operator has put it.
+const PLACEMENT_NANOS: u64 = 3_600 * 1_000_000_000;
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum LayoutCommand {
+    /// Adds the next group. Its first voters are the `founders`, with the replica IDs that they have in the root group.
+    CreateGroup { group: GroupId, founders: Members },
+    /// Records that the group has had a leader, and has copied the chunk servers.
+    StartGroup { group: GroupId },
+    /// Records that the operator wants this server to lead the group.
+    PlaceLeader { group: GroupId, server: u64, time: WallTime },
+}
+
+fields!(enum LayoutCommand {
+    1 => CreateGroup { group, founders },
+    2 => StartGroup { group },
+    3 => PlaceLeader { group, server, time },
+});
+
+impl Field for Members {
+    fn write<S: Sink>(&self, sink: &mut S) {
+        sink.long(&self.encode());
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Result<Self, &'static str> {
+        Self::decode(Bytes::copy_from_slice(reader.long("members")?)).map_err(|_| "members")
+    }
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct AddedGroup {
+    founders: Members,
+    /// The log index of `CreateGroup`.
+    created: u64,
+    is_ready: bool,
+}
+
+fields!(struct AddedGroup { founders, created, is_ready });
+
+impl StateRecord for AddedGroup {
+    type Key = GroupId;
+    const TABLE: u8 = 140;
+
+    fn put<S: Sink>(&self, group: &GroupId, sink: &mut S) {
+        group.write(sink);
+        self.write(sink);
+    }
+
+    fn take(reader: &mut Reader<'_>) -> Result<(GroupId, Self), &'static str> {
+        let group = Some(GroupId::read(reader)?).filter(|group| (2..=GROUPS_MAX).contains(&group.0));
+        Ok((group.ok_or("number of the group")?, Self::read(reader)?))
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct PlacedLeader {
+    server: u64,
+    time: WallTime,
+}
+
+fields!(struct PlacedLeader { server, time });
+
+impl StateRecord for PlacedLeader {
+    type Key = GroupId;
+    const TABLE: u8 = 141;
+
+    fn put<S: Sink>(&self, group: &GroupId, sink: &mut S) {
+        group.write(sink);
+        self.write(sink);
+    }
+
+    fn take(reader: &mut Reader<'_>) -> Result<(GroupId, Self), &'static str> {
+        Ok((GroupId::read(reader)?, Self::read(reader)?))
+    }
+}
+
+impl State {
+    /// The group with the highest number. Only the root group knows the added ones.
+    pub fn last_group(&self) -> GroupId {
+        let first = GroupId(self.groups_count().into());
+        self.added_groups.iter().map(|(group, _)| *group).fold(first, GroupId::max)
+    }
+
+    /// The groups that may take slots, according to the root group.
+    pub fn ready_groups(&self) -> impl Iterator<Item = GroupId> + '_ {
+        let all = (1..=self.last_group().0).map(GroupId);
+        all.filter(|group| self.added_groups.get(group).is_none_or(|added| added.is_ready))
+    }
+
+    /// Has the operator recently moved the group's leadership to this server?
+    pub(crate) fn is_placed(&self, group: GroupId, server: ServerId, now: WallTime) -> bool {
+        let placed = self.placed_leaders.get(&group);
+        placed.is_some_and(|placed| {
+            placed.server == server.0 && now.0.abs_diff(placed.time.0) < PLACEMENT_NANOS
+        })
+    }
+
+    /// The first replica of a group on a server, if that server's replica of the root group is a founder.
+    ///
+    /// Both share a journal. So a server that has lost the group's records has another ID in the root group.
+    pub(crate) fn first_replica(
+        &self,
+        group: GroupId,
+        (server, root_replica): (ServerId, ReplicaId),
+    ) -> Option<(ReplicaId, Members, State)> {
+        let AddedGroup { founders, created, .. } = self.added_groups.get(&group)?;
+        let (replica, _) = founders.iter().find(|(replica, member)| {
+            member.server == server && plant!("group-created-twice", *replica == root_replica, true)
+        })?;
+        let mut state = self.of_added_group(group, *created);
+        let unused = founders.iter().map(|(replica, _)| replica.0.saturating_add(1));
+        state.scalars.next_replica = unused.fold(state.scalars.next_replica, u64::max);
+        self.generation.keyed(()).iter().for_each(|generation| state.generation.insert_keyed(generation));
+        Some((replica, founders.clone(), state))
+    }
+
+    /// Why a cluster of one group cannot get further ones, with the remedy.
+    pub(crate) fn takeover_obstacle(&self) -> Option<&'static str> {
+        if self.level() < Level::NEWEST {
+            Some("several groups need the newest format level; run `mooseng upgrade finish`")
+        } else if self.exports.len() > 0 {
+            Some("several groups do not support exports; revoke them, and wait 20 minutes")
+        } else if self.quotas.len() + self.orphan_limits.len() > 0 {
+            Some(
+                "several groups do not support quotas; remove those in `mooseng quota ls`, and close deleted files",
+            )
+        } else if self.backups.len() + self.held.len() > 0 {
+            Some("several groups do not support backups; run `mooseng backup --release`, and wait a minute")
+        } else {
+            None
+        }
+    }
+
+    /// Makes a cluster's only group its root group, which owns all slots.
+    pub(crate) fn take_over(&mut self) -> Result<(), Refusal> {
+        if self.takeover_obstacle().is_some() {
+            return Err(Refusal::Unsupported);
+        }
+        self.config.level = Level::GROUPS;
+        self.become_root_group();
+        (self.propagated, self.unpropagated, self.further_names, self.recounts) = Default::default();
+        Ok(())
+    }
+
+    pub(crate) fn apply_layout(&mut self, command: &LayoutCommand) -> Result<(), Refusal> {
+        let last = self.last_group();
+        match *command {
+            _ if self.group() != GroupId::ROOT => return Err(Refusal::Invalid),
+            LayoutCommand::CreateGroup { group, ref founders } => {
+                if group.0 != last.0 + 1 || group.0 > GROUPS_MAX || founders.voters().is_empty() {
+                    return Err(Refusal::Conflict);
+                }
+                let added =
+                    AddedGroup { founders: founders.clone(), created: self.applied(), is_ready: false };
+                self.added_groups.insert(group, added);
+            }
+            LayoutCommand::StartGroup { group } => {
+                self.added_groups.change(&group, |added| added.is_ready = true).ok_or(Refusal::NotFound)?;
+            }
+            LayoutCommand::PlaceLeader { group, .. } if group > last => return Err(Refusal::NotFound),
+            LayoutCommand::PlaceLeader { group, server, time } => {
+                self.placed_leaders.insert(group, PlacedLeader { server, time });
+            }
+        }
+        Ok(())
+    }
+}
