@@ -43,10 +43,11 @@ use std::time::Duration;
 /// - `churn`: metadata servers restart, take snapshots and change members all the time.
 /// - `sharing`: mounts with several threads compete for a few files while their leases are in danger.
 /// - `groups`: `swarm`, `cluster`, `mounts` or `races`, with two to six Raft groups.
+/// - `layout`: an operator adds groups, moves their leaders and replaces their servers.
 /// - `moves`: eight clients move directories into one another across groups.
 /// - `operators`: `drains`, `evictions`, `repairs` or restarts with permission, with two to six Raft groups.
 /// - `beyond`: faults that no replica can detect.
-pub const SCENARIOS: [&str; 31] = [
+pub const SCENARIOS: [&str; 32] = [
     "swarm",
     "cluster",
     "mounts",
@@ -74,6 +75,7 @@ pub const SCENARIOS: [&str; 31] = [
     "churn",
     "sharing",
     "groups",
+    "layout",
     "moves",
     "operators",
     "beyond",
@@ -128,6 +130,7 @@ fn draw_story(scenario: &str, seed: u64) -> Plan {
         "churn" => Plan::churn(seed),
         "sharing" => Plan::sharing(seed),
         "groups" => Plan::groups(seed),
+        "layout" => Plan::layout(seed),
         "moves" => Plan::moves(seed, Duration::from_secs(5)),
         "operators" => Plan::operators(seed),
         "beyond" => Plan::draw(seed, &Weights::beyond()),

@@ -7,8 +7,7 @@ use std::fmt;
 use std::time::Duration;
 
 /// The scenarios whose runners or oracles know only one group.
-const OF_ONE_GROUP: [&str; 7] =
-    ["backup", "beyond", "cluster-beyond", "exports", "hosts", "recover", "upgrades"];
+const OF_ONE_GROUP: [&str; 6] = ["backup", "beyond", "cluster-beyond", "exports", "recover", "upgrades"];
 
 #[derive(Args, Clone, Copy, Debug, Default)]
 pub struct Variation {

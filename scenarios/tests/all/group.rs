@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 /// Runs a story, which must pass without the bug and fail with it.
-fn catches(bug: &'static str, story: fn()) {
+pub(crate) fn catches(bug: &'static str, story: fn()) {
     story();
     plant::activate(Some(bug));
     assert!(std::panic::catch_unwind(story).is_err(), "the story passes with {bug}");

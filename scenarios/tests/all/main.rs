@@ -7,6 +7,7 @@ mod determinism;
 mod exhaustive;
 mod group;
 mod group_stories;
+mod layout;
 mod lists;
 mod output;
 mod rotation;

@@ -146,6 +146,19 @@ fn several_groups_violate_no_guarantee() {
 }
 
 #[test]
+fn groups_are_added_and_follow_the_root_group() {
+    let probes = [
+        "a cluster of one group is taken over",
+        "a server learns of a group that it must join",
+        "a group follows the voters of the root group",
+        "the balancer moves a leader",
+        "the operator moves a leader",
+    ];
+    assert_reached(&sweep(16, "layout"), &probes);
+    sweep_varied(2, "hosts", Variation { groups: Some(GroupCount::Exactly(3)), seconds: None });
+}
+
+#[test]
 fn orders_and_reports_cover_all_groups() {
     sweep(8, "operators");
 }

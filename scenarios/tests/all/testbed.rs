@@ -23,6 +23,8 @@ pub(crate) struct Observations {
     handles: BTreeMap<u64, FileServiceHandle>,
     /// The servers whose replicas were fenced.
     pub(crate) fenced: Vec<u64>,
+    /// The server that each group has elected last.
+    pub(crate) leaders: BTreeMap<u64, u64>,
     /// The log lines of all servers.
     pub(crate) notes: Vec<String>,
 }
@@ -40,7 +42,7 @@ pub(crate) fn name(server: u64) -> String {
     format!("meta-{server}")
 }
 
-fn address(server: u64) -> Address {
+pub(crate) fn address(server: u64) -> Address {
     Address::new(format!("{}:9421", name(server)))
 }
 
@@ -75,6 +77,9 @@ impl Testbed {
         testbed.sim.on_event(Box::new(move |next, _| {
             if let (SimEvent::Logic(Event::Fenced { .. }), Some(node)) = (&next.event, next.node) {
                 seen.lock().expect("no panic").fenced.push(u64::from(node.0) + 1);
+            }
+            if let (SimEvent::Logic(Event::Elected { group, .. }), Some(node)) = (&next.event, next.node) {
+                seen.lock().expect("no panic").leaders.insert(group.0, u64::from(node.0) + 1);
             }
             if let SimEvent::Logic(Event::Note(line)) = &next.event {
                 seen.lock().expect("no panic").notes.push(line.clone());

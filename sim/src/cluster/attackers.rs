@@ -58,7 +58,10 @@ impl Attackers {
     /// Attacks until the faults heal.
     pub(super) async fn run(self: Arc<Self>, env: SimEnv) {
         let mut rng = env.rng("attackers", 0);
-        let is_used = |method: &Method| self.topology.groups > 1 || !method.name.starts_with("Groups.");
+        let is_used = |method: &Method| {
+            self.topology.groups > 1
+                || !["Groups.", "Layout."].iter().any(|name| method.name.starts_with(name))
+        };
         let methods: Vec<&'static Method> =
             METHODS.concat().into_iter().filter(|method| !method.one_way && is_used(method)).collect();
         while !self.monitor.is_healed() {

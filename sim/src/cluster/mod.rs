@@ -11,6 +11,7 @@ mod drains;
 mod eviction;
 mod files;
 mod health;
+mod layout;
 mod limits;
 mod monitor;
 mod mounts;
@@ -193,6 +194,7 @@ impl<'a> ClusterRun<'a> {
         self.heal();
         self.run_until(end);
         self.wait_for_upgrade();
+        self.check_layout();
         self.wait_for_calls();
         self.wait_for_replicas();
         self.wait_for_clients();
@@ -352,6 +354,7 @@ impl<'a> ClusterRun<'a> {
         self.follow_remedies();
         self.revive_if_needed();
         self.finish_removals();
+        self.finish_groups();
         // Booting takes a scheduler step. The final check must run in the new incarnation.
         self.run_until(now + PROGRESS_MAX);
         for (node, client) in &self.clients {

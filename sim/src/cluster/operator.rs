@@ -1,12 +1,13 @@
 //! The simulated operator. Starts spare metadata servers and permanently removes servers, without going below
 //! the initial number of voters. Reads the leader and membership directly, but requests changes by RPC.
 
+use super::layout::LayoutOperator;
 use super::servers::{GROUP, Handles, address, versions};
 use crate::lock;
 use crate::machine::{Control, Fault, SimEnv};
 use crate::plan::{NodeName, Plan, WIRE_VERSION};
 use mooseng_core::env::{Clock, Env, sleep, timeout};
-use mooseng_core::id::{ReplicaId, ServerId};
+use mooseng_core::id::{GroupId, ReplicaId, ServerId};
 use mooseng_core::identity::Principal;
 use mooseng_meta::group::Members;
 use mooseng_meta::group::ambiguity::ReplicaHealth;
@@ -14,7 +15,7 @@ use mooseng_meta::group::handle::GroupView;
 use mooseng_net::proto::cluster::{ClusterClient, RemoveReplicaRequest, TransferLeaderRequest};
 use mooseng_net::rpc::{Channel, ChannelConfig};
 use std::collections::BTreeSet;
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 /// Timeouts within one attempt, and the pause before the next.
@@ -31,6 +32,7 @@ pub(super) fn principal() -> Principal {
 }
 
 pub(super) struct Operator {
+    pub(super) layout: Arc<LayoutOperator>,
     control: Control,
     handles: Handles,
     /// Min voters that must remain.
@@ -47,6 +49,7 @@ struct LeaderView {
     leader: u32,
     term: u64,
     members: Members,
+    is_changing_voters: bool,
 }
 
 impl LeaderView {
@@ -73,7 +76,14 @@ impl Operator {
     pub(super) fn new(plan: &Plan, control: Control, handles: Handles) -> Self {
         let voters_min = plan.topology.servers as usize;
         let may_lose_members = plan.faults_end >= SILENCE_MAX;
-        Self { control, handles, voters_min, may_lose_members, leaving: Mutex::default() }
+        Self {
+            layout: Arc::new(LayoutOperator::new(plan)),
+            control,
+            handles,
+            voters_min,
+            may_lose_members,
+            leaving: Mutex::default(),
+        }
     }
 
     pub(super) fn add(&self, server: u32) {
@@ -117,8 +127,8 @@ impl Operator {
     /// Powers off the servers that the leader removed while they were silent, because they never learn of it. False
     /// if the members are not known yet.
     async fn switch_off_removed(&self, env: &SimEnv) -> bool {
-        let views = self.views(env).await;
-        let Some(group) = self.group(env).await.filter(|group| !group.members.is_joint()) else {
+        let views = self.views(env, GROUP).await;
+        let Some(group) = self.group(env, GROUP).await.filter(|group| !group.members.is_joint()) else {
             return false;
         };
         for (server, view) in views {
@@ -132,12 +142,15 @@ impl Operator {
 
     /// True if there is nothing left to do.
     async fn remove_once(&self, env: &SimEnv, server: u32) -> bool {
-        let Some(group) = self.group(env).await else { return false };
+        let Some(group) = self.group(env, GROUP).await else { return false };
         let replicas = group.replicas_on(server);
         let mut without = lock(&self.leaving).clone();
         let requested = !without.insert(server);
         if replicas.is_empty() {
             if requested {
+                if self.is_needed_by_other_groups(env, server).await {
+                    return false;
+                }
                 self.switch_off(server);
             }
             return true;
@@ -168,18 +181,30 @@ impl Operator {
         false
     }
 
+    /// The other groups follow the root group by themselves.
+    async fn is_needed_by_other_groups(&self, env: &SimEnv, server: u32) -> bool {
+        let groups: BTreeSet<GroupId> = lock(&self.handles).keys().map(|(_, group)| *group).collect();
+        for group in groups.into_iter().filter(|group| *group != GROUP) {
+            let view = self.group(env, group).await;
+            if view.is_none_or(|view| view.is_changing_voters || !view.replicas_on(server).is_empty()) {
+                return true;
+            }
+        }
+        false
+    }
+
     fn switch_off(&self, server: u32) {
         let node = NodeName::Server(server).to_string();
         self.control.apply(&Fault::Crash { node, restart_ms: None }).expect("the node was added");
     }
 
     /// The view of each running server, with its number.
-    async fn views(&self, env: &SimEnv) -> Vec<(u32, GroupView)> {
+    async fn views(&self, env: &SimEnv, wanted: GroupId) -> Vec<(u32, GroupView)> {
         let handles: Vec<_> =
             lock(&self.handles).iter().map(|(place, (handle, _))| (*place, handle.clone())).collect();
         let mut views = Vec::new();
         for ((node, group), handle) in handles {
-            if group != GROUP || !self.control.is_up(node) {
+            if group != wanted || !self.control.is_up(node) {
                 continue;
             }
             let Ok(Ok(view)) = timeout(env, STATUS_TIMEOUT, handle.view()).await else { continue };
@@ -189,13 +214,14 @@ impl Operator {
     }
 
     /// The group as seen by the leader with the highest term.
-    async fn group(&self, env: &SimEnv) -> Option<LeaderView> {
+    async fn group(&self, env: &SimEnv, group: GroupId) -> Option<LeaderView> {
         let mut found: Option<LeaderView> = None;
-        for (server, view) in self.views(env).await {
+        for (server, view) in self.views(env, group).await {
             let leads = view.leader.as_ref().map(|(leader, _)| *leader) == view.answer.replica;
             if leads && found.as_ref().is_none_or(|group| group.term < view.answer.term) {
                 let (leader, term, members) = (server, view.answer.term, view.answer.members);
-                found = Some(LeaderView { leader, term, members });
+                found =
+                    Some(LeaderView { leader, term, members, is_changing_voters: view.is_changing_voters });
             }
         }
         found

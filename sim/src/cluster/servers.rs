@@ -115,7 +115,7 @@ impl MetaServers {
                 state: state_config(plan),
                 journal: config.journal.clone(),
             };
-            let groups = plan.topology.groups as u16;
+            let groups = plan.first_groups() as u16;
             let formatted =
                 sim.run_process(*node, FORMAT_MAX, |env| server::format_groups(env, format, groups));
             formatted.expect("formatting finishes").expect("an empty disk can be formatted");
@@ -403,7 +403,14 @@ pub(super) fn versions(newest: u32) -> Versions {
 async fn serve(env: SimEnv, mut config: MetaServerConfig) {
     config.rpc.versions = versions(env.wire_version());
     config.channel.versions = config.rpc.versions;
-    if let Err(error) = server::run(env.clone(), config).await {
+    let run = async {
+        // Only its disk and the root group show a server its groups.
+        if config.groups.len() > 1 {
+            config.groups = server::stored_groups(&env).await?;
+        }
+        server::run(env.clone(), config).await
+    };
+    if let Err(error) = run.await {
         env.note(Event::Note(format!("the server failed to start: {error}")));
         env.halt(error.to_string());
     }
@@ -426,7 +433,7 @@ fn state_config(plan: &Plan) -> StateConfig {
         session_window: u64::from(knobs.cached_replies_max),
         sessions_max: knobs.sessions_max,
         commit_extents_max: knobs.data.commit_extents_max,
-        level: Level::new(knobs.upgrade.level).unwrap_or(newest_level(plan.topology.groups)),
+        level: Level::new(knobs.upgrade.level).unwrap_or(newest_level(plan.first_groups())),
         ..StateConfig::default()
     }
 }
@@ -435,6 +442,8 @@ pub(super) fn server_config(plan: &Plan, number: u32) -> MetaServerConfig {
     let knobs = &plan.knobs;
     let mut config = MetaServerConfig::new(ServerId(u64::from(number)), address(number));
     config.groups = (1..=plan.topology.groups.into()).map(GroupId).collect();
+    config.balance_pause =
+        Some(Duration::from_millis(knobs.leader_balance_ms)).filter(|pause| !pause.is_zero());
     // Only `recover` starts a new group beside the old one.
     config.replaced_check_pause =
         config.replaced_check_pause.filter(|_| plan.story == super::backup::RECOVER);

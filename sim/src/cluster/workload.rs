@@ -132,6 +132,16 @@ impl Client {
                     self.sleep_until(env, ms).await;
                 }
                 Action::AddServer { .. } | Action::Evict { .. } if self.monitor.is_healed() => {}
+                Action::AddGroup => {
+                    env.spawn("group added", self.operator.layout.clone().add_group(env.clone()))
+                }
+                Action::MoveLeader { .. } if self.monitor.is_healed() => {}
+                Action::MoveLeader { group, server } => {
+                    env.spawn(
+                        "leader moved",
+                        self.operator.layout.clone().move_leader(env.clone(), group, server),
+                    );
+                }
                 Action::AddServer { server } => self.operator.add(server),
                 Action::Evict { pick } => {
                     env.spawn("eviction", evict(env.clone(), self.monitor.clone(), pick))

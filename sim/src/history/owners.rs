@@ -9,11 +9,18 @@ use mooseng_core::namespace::Op;
 pub struct Owners {
     /// The number of groups beside the root group.
     others: u64,
+    /// How many of them are added later, without slots.
+    added: u64,
 }
 
 impl Owners {
     pub fn new(groups: u32) -> Self {
-        Self { others: u64::from(groups.saturating_sub(1)) }
+        Self { others: u64::from(groups.saturating_sub(1)), added: 0 }
+    }
+
+    #[must_use]
+    pub fn with_added(self, added: u32) -> Self {
+        Self { added: added.into(), ..self }
     }
 
     pub fn is_single(self) -> bool {
@@ -43,6 +50,6 @@ impl Owners {
             return GroupId::ROOT;
         }
         let turn = (slot().get() + SLOTS - InodeId::ROOT.slot().get()) % SLOTS;
-        GroupId(GroupId::ROOT.0 + u64::from(turn) % (self.others + 1))
+        GroupId(GroupId::ROOT.0 + u64::from(turn) % (self.others - self.added + 1))
     }
 }

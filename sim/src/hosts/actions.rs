@@ -29,6 +29,7 @@ impl HostsRun<'_> {
         let with_metadata = count - usize::from(count.is_multiple_of(2));
         let token = self.found(with_metadata.max(2) as u32 - 1);
         self.start_faults();
+        self.add_groups(self.plan.topology.groups.div_ceil(2))?;
         for _ in 1..with_metadata {
             let delay = Duration::from_millis(self.rng.below(400));
             self.pause(delay)?;
@@ -41,6 +42,7 @@ impl HostsRun<'_> {
         let mut voters = if count >= 7 { 5 } else { 3 };
         self.wait_for_voters(voters)?;
         self.start_load();
+        self.add_groups(self.plan.topology.groups)?;
         let spent = self.race_for_tokens()?;
         for _ in 0..self.plan.topology.spares {
             self.act(&mut voters)?;
@@ -209,7 +211,7 @@ impl HostsRun<'_> {
             if racks.iter().any(|(rack, votes)| !votes && in_rack(rack) + 2 <= crowded) {
                 return Err(format!("the voters crowd in one rack: {racks:?}"));
             }
-            Ok(voters)
+            run.compare_groups(members).map(|()| voters)
         })
     }
 

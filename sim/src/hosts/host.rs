@@ -7,7 +7,7 @@ use crate::machine::{NodeConfig, NodeId, Sim, SimEnv};
 use crate::plan::{NodeName, WIRE_VERSION};
 use mooseng_chunk::ChunkServerConfig;
 use mooseng_core::env::{Address, Authority, Env, Net, sleep};
-use mooseng_core::id::ServerId;
+use mooseng_core::id::{GroupId, ServerId};
 use mooseng_core::identity::{Credential, MasterKey};
 use mooseng_core::random::Rng;
 use mooseng_meta::files::FileServiceHandle;
@@ -17,6 +17,7 @@ use mooseng_net::proto::hosts::JoiningHost;
 use mooseng_net::rpc::ChannelConfig;
 use mooseng_net::rpc::route::MemberList;
 use mooseng_storage::JournalConfig;
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -46,6 +47,8 @@ pub(super) struct HostFiles {
     /// The operator has begun to remove it.
     pub(super) is_gone: bool,
     pub(super) handle: Option<FileServiceHandle>,
+    /// The replicas of the groups other than the root.
+    pub(super) other_handles: BTreeMap<GroupId, FileServiceHandle>,
 }
 
 #[derive(Clone)]
@@ -192,6 +195,7 @@ impl Host {
 
     async fn run_meta(self, env: SimEnv) {
         self.files().handle = None;
+        self.files().other_handles.clear();
         loop {
             let Some(token) = self.files().token.clone() else { break };
             if let Err(LeaderError::Refused(status)) = self.join(&env, &token).await {
@@ -215,13 +219,19 @@ impl Host {
             master_key_store: Some(self.master_key_store()),
             certificates,
             journal: journal(),
-            tap: Tap::new(move |_, handle, _| lock(&files).handle = Some(handle)),
+            tap: Tap::new(move |group, handle, _| match group {
+                GroupId::ROOT => lock(&files).handle = Some(handle),
+                _ => drop(lock(&files).other_handles.insert(group, handle)),
+            }),
             ..MetaServerConfig::new(enrolment.host, address.clone())
         };
         (config.driver.snapshot_every_entries, config.driver.log_trailing_entries) = (12, 6);
         let servers = (vec![address], config.members.clone());
         self.renew(&env, servers.clone(), |files| Some(&mut files.enrolment.as_mut()?.metadata.as_mut()?.0));
         self.renew(&env, servers, |files| Some(&mut files.enrolment.as_mut()?.credential));
+        if lock(&self.model).has_groups {
+            config.groups = server::stored_groups(&env).await.expect("this scenario has no disk errors");
+        }
         if let Err(error) = server::run(env.clone(), config).await {
             env.halt(error.to_string());
         }

@@ -6,6 +6,7 @@
 
 mod actions;
 mod faults;
+mod groups;
 mod host;
 mod model;
 mod outage;
@@ -47,6 +48,8 @@ struct HostsRun<'a> {
     hosts: Vec<Host>,
     /// How many of them have been started.
     started: usize,
+    /// How many groups are ready.
+    groups: u64,
     client: NodeId,
     /// Set once the cluster is founded.
     authority: Option<CertificateAuthority>,
@@ -58,12 +61,12 @@ pub(crate) fn run(plan: &Plan, schedule: u64, options: &RunOptions) -> Report {
     if options.trace {
         sim.record();
     }
-    let model = Arc::new(Mutex::new(Model::new(plan.machine.clock.wall_ns)));
+    let model = Arc::new(Mutex::new(Model::new(plan)));
     let mut rng = random::stream(plan.seed, "hosts: operator", 0, 0);
     let count = plan.topology.servers + plan.topology.spares;
     let hosts = (1..=count).map(|number| Host::install(&mut sim, number, &model, &mut rng)).collect();
     let client = sim.add_node(&NodeName::Client(1).to_string(), NodeConfig { wire_version: WIRE_VERSION });
-    let mut run = HostsRun { plan, sim, rng, model, hosts, started: 0, client, authority: None };
+    let mut run = HostsRun { plan, sim, rng, model, hosts, started: 0, groups: 1, client, authority: None };
     let failure = match panic::catch(|| run.execute()) {
         Ok(result) => result.err(),
         Err(message) => Some(Violation { at: run.sim.now(), ..Violation::panic(message) }),
@@ -123,7 +126,9 @@ impl HostsRun<'_> {
         {
             return Err("no leader has applied its whole log".into());
         }
-        lock(&self.model).check_leader(&view, &state, self.sim.now());
+        for view in self.other_leaders().values().chain([&view]) {
+            lock(&self.model).check_leader(view, &state, self.sim.now());
+        }
         Ok((view, state))
     }
 

@@ -15,7 +15,7 @@ use super::host::CERTIFICATES;
 use crate::machine::NodeId;
 use crate::oracle::{Promise, Violation};
 use mooseng_core::event::Event;
-use mooseng_core::id::ServerId;
+use mooseng_core::id::{GroupId, ServerId};
 use mooseng_core::identity::{Claims, Principal, Validity};
 use mooseng_core::time::{Instant, WallTime};
 use mooseng_meta::group::handle::GroupView;
@@ -50,16 +50,18 @@ pub(super) struct Model {
     /// The lifetimes with which metadata servers start.
     pub(super) certificates: CertificateConfig,
     pub(super) wall_ns: i64,
+    pub(super) has_groups: bool,
     tokens: BTreeMap<[u8; 32], TokenModel>,
     /// The joiner that has received each server number.
     numbers: BTreeMap<ServerId, Nonce>,
-    leaders: BTreeMap<u64, NodeId>,
-    hashes: BTreeMap<u64, u128>,
+    leaders: BTreeMap<(GroupId, u64), NodeId>,
+    hashes: BTreeMap<(GroupId, u64), u128>,
 }
 
 impl Model {
-    pub(super) fn new(wall_ns: i64) -> Self {
-        Self { wall_ns, certificates: CERTIFICATES, ..Self::default() }
+    pub(super) fn new(plan: &crate::plan::Plan) -> Self {
+        let (wall_ns, has_groups) = (plan.machine.clock.wall_ns, plan.topology.groups > 1);
+        Self { wall_ns, has_groups, certificates: CERTIFICATES, ..Self::default() }
     }
 
     pub(super) fn ensure(
@@ -85,6 +87,13 @@ impl Model {
     /// The leader, as long as faults are injected.
     pub(super) fn target(&self) -> Option<NodeId> {
         self.leader.filter(|_| !self.is_healed)
+    }
+
+    /// A group's last leader, and the highest index that any of its replicas has applied.
+    pub(super) fn newest(&self, group: GroupId) -> (Option<NodeId>, u64) {
+        let all = (group, 0)..(group, u64::MAX);
+        let leader = self.leaders.range(all.clone()).next_back().map(|(_, node)| *node);
+        (leader, self.hashes.range(all).next_back().map_or(0, |((_, index), _)| *index))
     }
 
     pub(super) fn elections(&self) -> u64 {
@@ -158,13 +167,13 @@ impl Model {
 
     pub(super) fn observe(&mut self, node: NodeId, event: &Event, at: Instant) {
         match event {
-            Event::Elected { term, .. } => {
-                let first = *self.leaders.entry(*term).or_insert(node);
+            Event::Elected { group, term, .. } => {
+                let first = *self.leaders.entry((*group, *term)).or_insert(node);
                 self.ensure(first == node, "leaders", at, || format!("term {term} has two leaders"));
-                self.leader = self.leaders.last_key_value().map(|(_, node)| *node);
+                self.leader = self.newest(GroupId::ROOT).0;
             }
-            Event::Applied { index, hash, .. } => {
-                let first = *self.hashes.entry(*index).or_insert(*hash);
+            Event::Applied { group, index, hash, .. } => {
+                let first = *self.hashes.entry((*group, *index)).or_insert(*hash);
                 self.ensure(first == *hash, "replicas", at, || format!("states differ after index {index}"));
             }
             Event::Members { voters, .. } => {

@@ -51,6 +51,8 @@ pub struct RunSettings {
     pub window: u64,
     pub servers: u32,
     pub groups: u32,
+    /// How many of the groups the operator adds.
+    pub added_groups: u32,
     pub clients: usize,
     /// How soon a new leader must serve. `None` if the run's settings guarantee no limit.
     pub failover_max: Option<Duration>,
@@ -109,6 +111,7 @@ impl RunSettings {
             window: u64::from(plan.knobs.client_window.min(plan.knobs.cached_replies_max)),
             servers: plan.topology.servers,
             groups: plan.topology.groups,
+            added_groups: plan.topology.groups - plan.first_groups(),
             clients: plan.clients.len(),
             poll_burst_max: spin::burst_max(plan.operations()),
             failover_max: promised.then_some(FAILOVER_MAX),
@@ -141,6 +144,7 @@ impl Default for RunSettings {
             window: 128,
             servers: 1,
             groups: 1,
+            added_groups: 0,
             clients: 1,
             failover_max: None,
             steady: false,
@@ -179,7 +183,7 @@ pub struct Judge {
 impl Judge {
     pub fn new(settings: &RunSettings) -> Self {
         let failovers = failover::FailoverTimes::default();
-        let owners = Owners::new(settings.groups);
+        let owners = Owners::new(settings.groups).with_added(settings.added_groups);
         let (logs, contents) = Default::default();
         Self {
             history: History::new(owners),

@@ -59,6 +59,7 @@ fn may_call(role: Role, method: &str) -> Option<bool> {
         ("Exports", _) => &[Operator],
         ("Admin", "Health") => &[Meta, Operator, Reader],
         ("Admin", "ListSessions" | "ListSettings") => &[Operator, Reader],
+        ("Layout", _) => &[Operator],
         ("Admin", "SetSetting" | "SetRebalance" | "ListQuotas") => &[Operator],
         ("Metadata", "Recalls" | "WaitForLock") => &[Mount, Operator],
         ("Metadata", _) => &[Chunk, Mount, Operator],

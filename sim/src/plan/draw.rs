@@ -14,6 +14,7 @@ mod hosts;
 mod idle;
 pub(super) mod kinds;
 mod late_client;
+mod layout;
 mod limits;
 mod long_cut;
 mod mounts;

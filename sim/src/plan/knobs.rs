@@ -125,6 +125,8 @@ pub struct Knobs {
     pub inode_start: u64,
     /// The share of new directories that a leader places in another group. With 0, it follows its usual policy.
     pub remote_directories_percent: u32,
+    /// The pause between two steps that spread the leaders of the groups. With 0, there are none.
+    pub leader_balance_ms: u64,
 
     /// Knobs of the data path. They matter only with chunk servers.
     pub data: DataKnobs,
@@ -176,6 +178,7 @@ impl Default for Knobs {
             name_hash_bits: 55,
             inode_start: 2,
             remote_directories_percent: 0,
+            leader_balance_ms: 0,
             data: DataKnobs::default(),
             upgrade: UpgradeKnobs::default(),
         }

@@ -169,6 +169,7 @@ impl Plan {
             _ if self.knobs.remote_directories_percent > 100 => {
                 "knobs.remote_directories_percent: must be 0 to 100"
             }
+            1.. if self.first_groups() == 0 => "topology.groups: must exceed the number of `add-group` steps",
             1 => return Ok(()),
             groups if !(1..=GROUPS_MAX).contains(&groups) => {
                 return Err(format!("topology.groups: must be 1 to {GROUPS_MAX}"));

@@ -65,6 +65,10 @@ pub enum Action {
     /// As an operator: removes a metadata server from its group if enough voters remain, and shuts it down
     /// permanently.
     RemoveServer { server: u32 },
+    /// As an operator: adds a group. The cluster begins with one group less for each of these steps.
+    AddGroup,
+    /// As an operator: makes a metadata server the leader of a group, if both exist.
+    MoveLeader { group: u32, server: u32 },
     /// As an operator: starts or cancels the drain of a chunk server.
     Drain { server: u32, drain: Drain },
     /// As an operator: puts a chunk server into maintenance for `ms`, or ends it with 0.

@@ -40,6 +40,9 @@ impl Plan {
         let rng = &mut random::stream(self.seed, "plan: groups", 0, 0);
         let drawn = rng.between(2, 6) as u32;
         self.topology.groups = count.unwrap_or(drawn);
+        if self.story == Self::HOSTS {
+            return self;
+        }
         self.knobs.inode_start = self.knobs.inode_start.min(1 << 43);
         self.clients.iter_mut().for_each(|steps| steps.retain(|step| !needs_one_group(&step.action)));
         self.remove_unused_spares();

@@ -140,6 +140,8 @@ forms! { Action {
     "evict" => Evict { pick: Number("pick", 0) }
     "add-server" => AddServer { server: ServerName }
     "remove-server" => RemoveServer { server: ServerName }
+    "add-group" => AddGroup {}
+    "move-leader" => MoveLeader { server: ServerName, group: Number("group", 1) }
     "drain" => Drain { server: ChunkName, drain: Is(Drain::KeepSpread) }
     "drain-anywhere" => Drain { server: ChunkName, drain: Is(Drain::IgnoreRacks) }
     "cancel-drain" => Drain { server: ChunkName, drain: Is(Drain::Off) }

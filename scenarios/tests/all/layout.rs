@@ -1,0 +1,129 @@
+//! Stories of added groups and of their leaders.
+
+use crate::group::catches;
+use crate::testbed::{Testbed, address, node};
+use mooseng_core::level::LevelRange;
+use mooseng_core::time::Instant;
+use mooseng_meta::command::{BackupCommand, CommandKind, Reply};
+use mooseng_net::hosts::LeaderRoute;
+use mooseng_net::process::Restart;
+use mooseng_net::proto::cluster::{ClusterClient, RemoveReplicaRequest};
+use mooseng_net::proto::groups::{AddGroupRequest, LayoutClient, MoveLeaderRequest};
+use mooseng_net::rpc::{CallError, Channel, ChannelConfig};
+use mooseng_sim::machine::SimEnv;
+use std::time::Duration;
+
+/// Calls the leader as an operator on server 1.
+fn call<T: Send + 'static, F: Future<Output = Result<T, CallError>> + Send>(
+    cluster: &mut Testbed,
+    call: impl Fn(Channel<SimEnv>, Instant) -> F + Send + Sync + 'static,
+) -> Result<T, String> {
+    let env = cluster.sim.env(node(1)).acting_as("operator/anna".parse().expect("a principal"));
+    let timeout = Duration::from_secs(5);
+    let mut route = LeaderRoute::new(&env, vec![address(1)], ChannelConfig::default(), timeout);
+    let result = cluster.sim.run(node(1), 2 * timeout, async move { route.call(call).await });
+    cluster.wait(1);
+    result.expect("in time").map_err(|error| error.to_string())
+}
+
+fn add(cluster: &mut Testbed, group: u64) -> Result<bool, String> {
+    let request = AddGroupRequest { group, preview: true };
+    call(cluster, move |channel, end| async move {
+        Ok(LayoutClient::new(channel).add_group(&request, end).await?.ready)
+    })
+}
+
+fn move_leader(cluster: &mut Testbed, group: u64, server: u64) {
+    let request = MoveLeaderRequest { group, server };
+    call(
+        cluster,
+        move |channel, end| async move { LayoutClient::new(channel).move_leader(&request, end).await },
+    )
+    .expect("a handover");
+    assert_eq!(cluster.seen().leaders[&group], server);
+}
+
+fn with_groups(count: u64) -> Testbed {
+    let mut cluster = Testbed::running(0, 3);
+    for group in 2..=count {
+        assert_eq!([add(&mut cluster, group), add(&mut cluster, group)], [Ok(false), Ok(true)]);
+    }
+    cluster
+}
+
+/// How many groups each server leads.
+fn led(cluster: &Testbed) -> [usize; 3] {
+    [1, 2, 3].map(|server| cluster.seen().leaders.values().filter(|leader| **leader == server).count())
+}
+
+#[test]
+fn a_takeover_waits_for_backups_and_older_builds() {
+    let mut cluster = Testbed::running(0, 3);
+    let is_done = |cluster: &mut Testbed, command| {
+        let leader = cluster.commit(0).expect("a leader");
+        matches!(
+            cluster.call(leader, |handle| async move { handle.propose(command).await }),
+            Some(Ok((Reply::Done, _)))
+        )
+    };
+    assert!(is_done(&mut cluster, CommandKind::Backup(BackupCommand::Begin)));
+    let leader = cluster.seen().leaders[&1];
+    let index = cluster.view(leader).applied;
+    assert!(is_done(&mut cluster, CommandKind::Backup(BackupCommand::Confirm { index })));
+    assert!(add(&mut cluster, 2).unwrap_err().contains("do not support backups"));
+    assert!(!is_done(&mut cluster, CommandKind::RaiseLevel { level: mooseng_core::level::Level::GROUPS }));
+    assert!(is_done(&mut cluster, CommandKind::Backup(BackupCommand::Release)));
+    for preview in [false, true] {
+        cluster.crash(3);
+        cluster.start_with(3, |config| config.process.levels.preview = preview);
+        cluster.wait(3);
+        assert_eq!(
+            add(&mut cluster, 2).map_err(|line| line.contains("format level 5")),
+            preview.then_some(false).ok_or(true)
+        );
+    }
+    assert!(!is_done(&mut cluster, CommandKind::Backup(BackupCommand::Begin)));
+    assert!(add(&mut cluster, 4).unwrap_err().contains("add group 3 first"));
+}
+
+#[test]
+fn leaders_spread_again_once_no_server_waits_to_restart() {
+    let (mut cluster, restart) = (with_groups(6), Restart::default());
+    cluster.wait(30);
+    assert_eq!(led(&cluster), [2, 2, 2]);
+    cluster.crash(3);
+    cluster.wait(2);
+    cluster.start_with(3, |config| config.process.restart = restart.clone());
+    restart.request(Some(LevelRange::default()));
+    cluster.wait(30);
+    assert_eq!(led(&cluster)[2], 0);
+    cluster.crash(3);
+    cluster.start(3);
+    cluster.wait(40);
+    assert_eq!(led(&cluster), [2, 2, 2]);
+}
+
+#[test]
+fn the_balancer_leaves_the_moves_of_an_operator() {
+    catches("balancer-undoes-a-move", || {
+        let mut cluster = with_groups(3);
+        [(1, 1), (2, 2), (3, 2), (1, 2)]
+            .into_iter()
+            .for_each(|(group, server)| move_leader(&mut cluster, group, server));
+        cluster.wait(30);
+        assert_eq!(led(&cluster), [0, 3, 0]);
+    });
+}
+
+#[test]
+fn a_member_of_the_root_group_replaces_its_removed_replica() {
+    let mut cluster = with_groups(2);
+    move_leader(&mut cluster, 2, 1);
+    let request = RemoveReplicaRequest { group: 2, replica: 3 };
+    call(&mut cluster, move |channel, end| async move {
+        ClusterClient::new(channel).remove_replica(&request, end).await
+    })
+    .expect("a removal");
+    cluster.wait(10);
+    move_leader(&mut cluster, 2, 3);
+}

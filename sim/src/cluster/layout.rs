@@ -1,0 +1,110 @@
+//! The operator's calls that add groups and move leaders, and the check of their result after healing.
+
+use super::servers::{address, versions};
+use super::{CONVERGE_STEP, ClusterRun, operator};
+use crate::machine::SimEnv;
+use crate::plan::{Plan, WIRE_VERSION};
+use mooseng_core::env::{Address, sleep};
+use mooseng_core::id::{GroupId, ServerId};
+use mooseng_meta::group::handle::GroupView;
+use mooseng_net::hosts::LeaderRoute;
+use mooseng_net::proto::groups::{AddGroupRequest, LayoutClient, MoveLeaderRequest};
+use mooseng_net::rpc::ChannelConfig;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
+
+const PAUSE: Duration = Duration::from_millis(100);
+/// The time for a call to each server.
+const ATTEMPT_MAX: Duration = Duration::from_millis(500);
+/// How long after the end of a plan the groups may still differ from the root group.
+const FOLLOWING_MAX: Duration = Duration::from_secs(5);
+
+pub(super) struct LayoutOperator {
+    servers: Vec<Address>,
+    /// The last group that a step has asked for, and the last that was reported as ready.
+    ordered: AtomicU32,
+    ready: AtomicU32,
+}
+
+impl LayoutOperator {
+    pub(super) fn new(plan: &Plan) -> Self {
+        let servers = (1..=plan.topology.servers + plan.topology.spares).map(address).collect();
+        Self { servers, ordered: plan.first_groups().into(), ready: plan.first_groups().into() }
+    }
+
+    fn route(&self, env: &SimEnv) -> LeaderRoute<SimEnv> {
+        let config = ChannelConfig { versions: versions(WIRE_VERSION), ..ChannelConfig::default() };
+        let timeout = ATTEMPT_MAX * self.servers.len() as u32;
+        LeaderRoute::new(&env.acting_as(operator::principal()), self.servers.clone(), config, timeout)
+            .dividing_timeout()
+    }
+
+    pub(super) async fn add_group(self: Arc<Self>, env: SimEnv) {
+        let last = self.ordered.fetch_add(1, Ordering::Relaxed) + 1;
+        self.add_groups(env, last).await;
+    }
+
+    /// Repeats its calls until the groups up to `last` are ready. Several of these may run at once.
+    async fn add_groups(self: Arc<Self>, env: SimEnv, last: u32) {
+        let mut route = self.route(&env);
+        for group in self.ready.load(Ordering::Relaxed) + 1..=last {
+            let request = &AddGroupRequest { group: group.into(), preview: true };
+            let call = |channel, end| async move { LayoutClient::new(channel).add_group(request, end).await };
+            while !route.call(call).await.is_ok_and(|reply| reply.ready) {
+                sleep(&env, PAUSE).await;
+            }
+            self.ready.fetch_max(group, Ordering::Relaxed);
+        }
+    }
+
+    pub(super) async fn move_leader(self: Arc<Self>, env: SimEnv, group: u32, server: u32) {
+        let request = &MoveLeaderRequest { group: group.into(), server: server.into() };
+        let call = |channel, end| async move { LayoutClient::new(channel).move_leader(request, end).await };
+        let _ = self.route(&env).call(call).await;
+    }
+}
+
+impl ClusterRun<'_> {
+    /// After healing: adds the groups that faults have prevented.
+    pub(super) fn finish_groups(&mut self) {
+        let groups = self.plan.topology.groups;
+        let Some((node, _)) = self.clients.first().filter(|_| self.plan.first_groups() < groups) else {
+            return;
+        };
+        let adding = self.operator.layout.clone().add_groups(self.sim.env(*node), groups);
+        self.sim.spawn(*node, "groups added", adding);
+    }
+
+    /// G9: all groups are ready, and have their voters on the same servers.
+    pub(super) fn check_layout(&mut self) {
+        let latest = self.sim.now() + FOLLOWING_MAX;
+        while self.plan.topology.groups > 1 && !self.has_failed() {
+            let Err(what) = self.compare_groups() else { return };
+            if self.sim.now() >= latest {
+                return self.record.audits.report(super::audit::LAYOUT, self.sim.now(), Err(what));
+            }
+            self.run_until(self.sim.now() + CONVERGE_STEP);
+        }
+    }
+
+    fn compare_groups(&mut self) -> Result<(), String> {
+        let ready = self.operator.layout.ready.load(Ordering::Relaxed);
+        if ready < self.plan.topology.groups {
+            return Err(format!("group {} is not ready", ready + 1));
+        }
+        let mut copies = self.servers.copies(&mut self.sim);
+        copies.sort_by_key(|(_, view, _)| view.applied);
+        let newest: BTreeMap<_, _> =
+            copies.iter().map(|((_, group), view, _)| (*group, voters(view))).collect();
+        match newest.values().all(|own| Some(own) == newest.get(&GroupId::ROOT)) {
+            true => Ok(()),
+            false => Err(format!("the groups vote on different servers: {newest:?}")),
+        }
+    }
+}
+
+fn voters(view: &GroupView) -> BTreeSet<ServerId> {
+    view.answer.members.iter().filter(|(_, member)| member.votes()).map(|(_, member)| member.server).collect()
+}
