@@ -312,7 +312,7 @@ impl<E: Env> SessionShared<E> {
             Attempt::Fatal(_) | Attempt::NoSpace(_) => PollResult::Unsupported,
             Attempt::Missed { miss, .. } => {
                 history.server = None;
-                history.timeouts += u32::from(matches!(miss, Miss::Silent));
+                history.timeouts += u32::from(matches!(miss, Miss::Silent | Miss::StaleConnection));
                 // Polls are cheap and sent one at a time, so they do not use the retry budget.
                 let wait = self.reroute(group, |link, rng| link.route.miss(&server, miss, rng));
                 // The kernel has to drop its pages when the leases end, also during the pause.

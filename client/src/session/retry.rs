@@ -180,5 +180,6 @@ fn classify<T>(result: Result<T, CallError>) -> Attempt<T> {
     }
     let maybe_executed = error.maybe_executed();
     let Some(miss) = Miss::of(&error) else { return Attempt::Fatal(ClientError::Refused { what: why }) };
+    let miss = if error.is_stale_connection() { Miss::StaleConnection } else { miss };
     Attempt::Missed { miss, why, maybe_executed }
 }

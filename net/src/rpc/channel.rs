@@ -230,7 +230,7 @@ pub(super) struct ChannelState<X> {
     wanted: Roles,
     distrust: Option<String>,
     /// Failed connections and connection attempts since the peer last replied.
-    failures: u32,
+    pub(super) failures: u32,
     pub(super) connect_after: Instant,
     /// The last line logged about this peer, to suppress repeats.
     last_line: String,

@@ -8,7 +8,7 @@ use super::header::{HEADER_BYTES, Header, Kind};
 use super::hello::{self, LocalHello};
 use super::liveness::LivenessAction;
 use super::method::ExtentOf;
-use super::status::Status;
+use super::status::{STALE, Status};
 use crate::proto::rpc::StatusDetail;
 use futures::future::{Either, select};
 use mooseng_core::env::{
@@ -189,6 +189,9 @@ async fn receive<E: Env>(
                 }
             }
             Ok(None) => return Disconnect::quiet("the peer closed the connection"),
+            Err(error @ NetError::Closed { .. }) if shared.lock().failures == 0 => {
+                return Disconnect::quiet(format!("{error}; {STALE}"));
+            }
             Err(error) => return error.into(),
         }
     }

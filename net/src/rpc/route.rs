@@ -47,6 +47,8 @@ pub enum Miss {
     NotLeader(Option<Address>),
     /// The server did not reply, or was unavailable.
     Silent,
+    /// See [`CallError::is_stale_connection`]. Only sessions distinguish this from silence.
+    StaleConnection,
     /// The server is the leader, but is overloaded or out of disk space.
     Overloaded,
 }
@@ -174,7 +176,16 @@ impl Route {
                 // Two servers may redirect to each other, so back off after two misses.
                 if self.misses <= 2 { Duration::ZERO } else { self.wait(rng) }
             }
-            Miss::NotLeader(_) | Miss::Silent => {
+            // During a search, this may be the new leader, and the next server the dead one. Without an earlier miss,
+            // it is the old leader that has stopped.
+            Miss::StaleConnection
+                if asked_current
+                    && self.misses > 1
+                    && plant!("stale-connection-taken-for-silence", true, false) =>
+            {
+                Duration::ZERO
+            }
+            Miss::NotLeader(_) | Miss::Silent | Miss::StaleConnection => {
                 if asked_current {
                     self.advance();
                 }

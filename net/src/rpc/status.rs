@@ -150,6 +150,9 @@ impl From<StatusDetail> for Status {
     }
 }
 
+/// Ends the text of [`CallError::Lost`] if the connection was reset, and no other has failed since the peer's last reply.
+pub(super) const STALE: &str = "the peer may have restarted";
+
 /// How a call failed, as its caller sees it.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum CallError {
@@ -179,6 +182,11 @@ impl CallError {
     /// True if the server has refused the connection because the caller was removed. The handshake has only a text.
     pub fn is_removed(&self) -> bool {
         matches!(self, CallError::Unreachable(why) | CallError::Lost(why) if why.contains(super::REMOVED))
+    }
+
+    /// True if the connection may date from before a restart of the peer. A new one is accepted or refused at once.
+    pub fn is_stale_connection(&self) -> bool {
+        matches!(self, CallError::Lost(why) if why.ends_with(STALE))
     }
 
     /// True if the call may have been executed despite the error.
