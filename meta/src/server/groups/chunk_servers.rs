@@ -2,7 +2,7 @@
 //! addresses, racks, modes and keys go into each group's log. Their heartbeats and reports of damage go into its
 //! leader's registry.
 
-use super::GroupsClient;
+use super::{CALL_TIMEOUT, FULL_QUEUE_PAUSE, GroupsClient};
 use crate::command::{CommandKind, GroupCommand, ModeChange, Reply};
 use crate::exports::AccessKeys;
 use crate::group::handle::Input;
@@ -11,7 +11,7 @@ use crate::registry::{Heartbeat, Registry, RootReport, ServerSpace};
 use crate::repair::note_damaged;
 use crate::server::MetaServer;
 use crate::state::{Drain, Field, State};
-use mooseng_core::env::{Clock, Env};
+use mooseng_core::env::{Clock, Env, sleep};
 use mooseng_core::id::{GroupId, PartId, ServerId};
 use mooseng_core::plant;
 use mooseng_core::time::Instant;
@@ -150,9 +150,20 @@ impl<E: Env> MetaServer<E> {
     async fn fetch_heartbeats(&self, group: GroupId) -> Option<ListHeartbeatsReply> {
         let receipt = self.tables(group).with_registry(|registry| registry.receipt());
         let request = ListHeartbeatsRequest { group: group.0, receipt };
-        let servers = match self.list_heartbeats(request).await {
-            Ok(reply) => return Some(reply),
-            Err(status) => status.leader.map_or_else(|| self.peers(), |leader| vec![leader]),
+        let deadline = self.env.clock().now() + CALL_TIMEOUT;
+        let servers = loop {
+            match self.list_heartbeats(request).await {
+                Ok(reply) => return Some(reply),
+                // All groups ask at the same time, so the same ones would fail again.
+                Err(status)
+                    if status.code == Code::Overloaded
+                        && self.env.clock().now() < deadline
+                        && plant!("overloaded-root-group-not-asked-again", true, false) =>
+                {
+                    sleep(&self.env, FULL_QUEUE_PAUSE).await;
+                }
+                Err(status) => break status.leader.map_or_else(|| self.peers(), |leader| vec![leader]),
+            }
         };
         let call = |client: GroupsClient<E>, deadline| async move {
             client.list_heartbeats(&request, deadline).await
