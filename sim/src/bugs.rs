@@ -456,10 +456,7 @@ const BUGS_OF_SCENARIOS: &[(&str, Bug)] = &[
 ];
 
 /// Real bugs that nothing catches yet, each with what the simulator lacks.
-pub const BUGS_MISSED: &[(&str, Bug)] = &[(
-    "a restart is requested while only a group other than the root has a slice at risk",
-    bug("restart-ignores-slices-of-other-groups", &["permits"]),
-)];
+pub const BUGS_MISSED: &[(&str, Bug)] = &[];
 
 // The oracles that may fire, by what a bug breaks.
 

@@ -17,6 +17,10 @@ pub const BUGS_OF_PLANS: &[(&str, Bug)] = &[
     ),
     ("connection-to-the-new-leader-is-stale.toml", bug("stale-connection-taken-for-silence", &["failover"])),
     ("groups-overload-the-root-group.toml", bug("overloaded-root-group-not-asked-again", &["operators"])),
+    (
+        "restart-beside-a-slice-at-risk-in-another-group.toml",
+        bug("restart-ignores-slices-of-other-groups", &["permits"]),
+    ),
     ("commits-fill-the-leader.toml", bug("busy-callers-starve-others", &["progress"])),
     ("compaction-copies-a-damaged-part.toml", bug("chunk-compaction-checksums-corrupt-data", DATA_ORACLES)),
     ("rebuilds-fail-under-readers.toml", bug("part-moved-before-rebuild", DATA_ORACLES)),
