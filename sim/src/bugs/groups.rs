@@ -27,6 +27,7 @@ const CHUNK_SERVERS: &str = "meta/src/server/groups/chunk_servers/tests.rs";
 pub const BUGS_ELSEWHERE: &[(&str, &str)] = &[
     ("late-server-taken-for-lost", CHUNK_SERVERS),
     ("late-unseal-ends-a-new-seal", CHUNK_SERVERS),
+    ("server-lost-before-its-maintenance-is-logged", CHUNK_SERVERS),
     ("sealed-server-takes-parts", CHUNK_SERVERS),
     ("restart-while-another-group-lags", "meta/src/upgrade/tests.rs"),
     ("balancer-undoes-a-move", "scenarios/tests/all/layout.rs"),

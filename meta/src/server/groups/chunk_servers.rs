@@ -117,7 +117,14 @@ fn adopt(state: &State, registry: &mut Registry, root: &ListHeartbeatsReply, now
     let mut heartbeats = BTreeMap::new();
     for heard in &root.servers {
         let server = ServerId(heard.server);
-        silences.insert(server, heard.heartbeat.map_or(listened, |last| Duration::from_millis(last.age_ms)));
+        let mut silence = heard.heartbeat.map_or(listened, |last| Duration::from_millis(last.age_ms));
+        // Repair must know of the maintenance before it finds the server lost.
+        if heard.maintenance_ms > 0 && state.server_mode(server).maintenance.is_none() {
+            let almost_lost = registry.config().lost_after.saturating_sub(Duration::from_millis(1));
+            silence =
+                plant!("server-lost-before-its-maintenance-is-logged", silence.min(almost_lost), silence);
+        }
+        silences.insert(server, silence);
         if let Some(LastHeartbeat { incarnation, total, free, disk, .. }) = heard.heartbeat {
             heartbeats
                 .insert(server, Heartbeat { at: now, space: ServerSpace { total, free, disk }, incarnation });
@@ -187,7 +194,6 @@ impl<E: Env> MetaServer<E> {
         if let Ok(root) = Members::decode(root.members.clone()) {
             handle.notify(Input::Follow(Box::new(Template { root, own: view.answer.members.clone() })));
         }
-        // Repair must know of maintenance before it finds the server silent.
         let mut copied = Ok(());
         for command in differences(&state, &root) {
             if !matches!(handle.propose(command).await, Ok((Reply::Done, _))) {

@@ -120,3 +120,21 @@ fn a_seal_keeps_parts_away_until_the_root_group_ends_it() {
     with_bug("late-unseal-ends-a-new-seal", || group.follow(&unsealed));
     assert!(moves(&group));
 }
+
+#[test]
+fn a_server_in_maintenance_is_not_lost_until_the_group_has_logged_that() {
+    let (mut root, mut group) = leaders();
+    root.change(ModeChange::Maintain { duration_ms: 900_000 });
+    let report = root.report(200);
+    let liveness = |group: &mut Leader| {
+        adopt(&group.0, &mut group.1, &report, at_second(200));
+        group.1.liveness(SERVERS[0], at_second(200))
+    };
+    assert_eq!(liveness(&mut group), ServerLiveness::Silent);
+    assert_eq!(
+        with_bug("server-lost-before-its-maintenance-is-logged", || liveness(&mut group)),
+        ServerLiveness::Lost
+    );
+    group.follow(&report);
+    assert_eq!(liveness(&mut group), ServerLiveness::Lost);
+}
