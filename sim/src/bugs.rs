@@ -528,6 +528,7 @@ pub const BUGS_ELSEWHERE: &[(&str, &str)] = &[
     ("torn-write-is-uncertain", "scenarios/tests/all/group.rs"),
     ("idle-group-never-rests", "scenarios/tests/all/group.rs"),
     ("idle-group-pins-the-journal", "scenarios/tests/all/group.rs"),
+    ("fenced-replica-keeps-callers-waiting", "scenarios/tests/all/group.rs"),
     ("dead-voter-stays", "scenarios/tests/all/group.rs"),
     ("uncertain-tail-resolved-twice", "meta/src/group/driver/uncertain_tail.rs"),
     ("checkpoint-commits-unwritten-entries", "meta/src/group/replica/tests/checkpoints.rs"),

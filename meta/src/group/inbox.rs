@@ -36,11 +36,12 @@ struct InboxQueue<T> {
     items: VecDeque<(Lane, T)>,
     /// The number of items in each lane.
     counts: [usize; LANES],
+    is_closed: bool,
 }
 
 impl<T> Inbox<T> {
     pub fn new(requests_max: usize, messages_max: usize) -> Self {
-        let queue = Mutex::new(InboxQueue { items: VecDeque::new(), counts: [0; LANES] });
+        let queue = Mutex::new(InboxQueue { items: VecDeque::new(), counts: [0; LANES], is_closed: false });
         Self {
             queue,
             waker: AtomicWaker::new(),
@@ -54,6 +55,9 @@ impl<T> Inbox<T> {
 
     pub fn put(&self, lane: Lane, item: T) -> Result<(), Full> {
         let mut queue = self.lock();
+        if queue.is_closed {
+            return Ok(());
+        }
         if queue.counts[lane as usize] >= self.limits[lane as usize] {
             plant!("refused-input-stays-counted", (), queue.counts[lane as usize] += 1);
             return Err(Full);
@@ -66,6 +70,12 @@ impl<T> Inbox<T> {
             self.waker.wake();
         }
         Ok(())
+    }
+
+    /// Drops all items, now and later, so that their senders stop waiting for replies.
+    pub fn close(&self) {
+        self.lock().is_closed = true;
+        while self.take().is_some() {}
     }
 
     /// The number of items in a lane.

@@ -6,6 +6,7 @@ use mooseng_core::id::{GroupId, ReplicaId};
 use mooseng_core::plant;
 use mooseng_meta::command::CommandKind;
 use mooseng_meta::group::ambiguity::ReplicaHealth;
+use mooseng_meta::group::handle::Input;
 use mooseng_sim::machine::{Fault, Spot};
 use mooseng_storage::snapshot;
 use std::sync::Arc;
@@ -34,6 +35,18 @@ fn only_the_replica_that_differs_from_a_majority_is_fenced() {
             let hashes = [1, 2, 3].map(|server| group.view(server).state_hash);
             assert_eq!(hashes, [hashes[0]; 3]);
         }
+    });
+}
+
+/// A round of maintenance keeps its handle for seconds. If it hung, the server would never repair again.
+#[test]
+fn calls_on_the_handle_of_a_fenced_replica_fail() {
+    catches("fenced-replica-keeps-callers-waiting", || {
+        let mut group = Testbed::running(0, 3);
+        let old = group.call(3, |handle| async move { handle }).expect("the replica runs");
+        old.notify(Input::Fence { replica: ReplicaId(3), reason: "a test".into() });
+        group.wait(1);
+        assert_eq!(group.call(3, |_| async move { old.copy().await.is_err() }), Some(true));
     });
 }
 

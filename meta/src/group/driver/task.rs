@@ -9,6 +9,7 @@ use crate::group::replica::{CommittedEntry, Notice, Output};
 use mooseng_core::env::{Clock, Env};
 use mooseng_core::event::Event;
 use mooseng_core::id::ReplicaId;
+use mooseng_core::plant;
 use std::future::{Future, poll_fn};
 use std::pin::{Pin, pin};
 use std::task::{Context, Poll};
@@ -41,6 +42,7 @@ pub async fn run<M: StateMachine>(mut machine: M) -> (String, Members) {
             return futures::future::pending().await;
         }
         if let Some(reason) = group.ended.take() {
+            plant!("fenced-replica-keeps-callers-waiting", group.inbox.close(), ());
             return (reason, group.replica.members().clone());
         }
         match poll_fn(|context| poll(group, context, timer.as_mut(), alarm.as_mut().as_pin_mut())).await {
