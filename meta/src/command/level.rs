@@ -1,7 +1,7 @@
 //! The format level that each command needs. The leader proposes no command above the committed level, because a
 //! replica of an older build would stop at it.
 
-use super::{CommandKind, ModeChange};
+use super::{CommandKind, ModeChange, RebalanceChange};
 use crate::exports::ExportCommand;
 use mooseng_core::level::Level;
 use mooseng_core::namespace::Op;
@@ -23,6 +23,7 @@ impl CommandKind {
                 Level::GROUPS
             }
             Self::ServerMode { .. } => Level::HOSTS,
+            Self::Rebalance(RebalanceChange::Copy(_)) => Level::GROUPS,
             Self::SetSetting { .. } | Self::Rebalance(_) => Level::ACLS,
             Self::Noop
             | Self::OpenSession { .. }

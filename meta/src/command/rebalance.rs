@@ -4,7 +4,7 @@ use crate::state::Rebalance;
 use mooseng_net::convert::{Malformed, required};
 use mooseng_net::proto::admin::SetRebalanceRequest;
 use mooseng_net::proto::log::rebalance_command::Change;
-use mooseng_net::proto::log::{NoopCommand, RebalanceCommand, RebalanceFinish};
+use mooseng_net::proto::log::{NoopCommand, RebalanceCommand, RebalanceFinish, RebalanceOrder};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RebalanceChange {
@@ -14,12 +14,15 @@ pub enum RebalanceChange {
     Stop,
     /// The leader ends the rebalance that started at this log index. Refused unless that one is still running.
     Finish { started: u64, is_balanced: bool },
+    /// Copies the root group's order. Refused unless it is news to this group.
+    Copy(RebalanceOrder),
 }
 
 impl RebalanceChange {
     pub(super) fn encode(self) -> RebalanceCommand {
         let change = match self {
             Self::Start { threshold_percent } => Change::StartThresholdPercent(threshold_percent),
+            Self::Copy(order) => Change::Copy(order),
             Self::Stop => Change::Stop(NoopCommand {}),
             Self::Finish { started, is_balanced } => Change::Finish(RebalanceFinish { started, is_balanced }),
         };
@@ -29,6 +32,7 @@ impl RebalanceChange {
     pub(super) fn decode(command: RebalanceCommand) -> Result<Self, Malformed> {
         Ok(match required("rebalance.change", command.change)? {
             Change::StartThresholdPercent(threshold_percent) => Self::Start { threshold_percent },
+            Change::Copy(order) => Self::Copy(order),
             Change::Stop(NoopCommand {}) => Self::Stop,
             Change::Finish(RebalanceFinish { started, is_balanced }) => Self::Finish { started, is_balanced },
         })

@@ -9,7 +9,6 @@ use crate::files::request::ReadRequest;
 use crate::state::Setting;
 use mooseng_core::env::Env;
 use mooseng_core::id::{InodeId, SessionId};
-use mooseng_core::plant;
 use mooseng_net::convert;
 use mooseng_net::proto::admin::{
     Admin, ClusterSetting, EvictSessionReply, EvictSessionRequest, FindFilesReply, FindFilesRequest,
@@ -94,9 +93,7 @@ impl<E: Env> Admin<E> for AdminService<E> {
     ) -> Result<SetRebalanceReply, Status> {
         self.commit(CommandKind::Rebalance(RebalanceChange::try_from(request)?)).await?;
         // Each group balances its own parts. If all of them are within the threshold, so is their sum.
-        if plant!("rebalance-only-in-the-root-group", true, false) {
-            self.server.ask_all(Question::SetRebalance(request)).await?;
-        }
+        self.server.ask_all(Question::Follow(true)).await?;
         Ok(SetRebalanceReply {})
     }
 

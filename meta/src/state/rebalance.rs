@@ -5,6 +5,7 @@ use super::record::{Reader, Sink, StateRecord};
 use crate::command::{RebalanceChange, Reply};
 use mooseng_core::namespace::Refusal;
 use mooseng_core::plant;
+use mooseng_net::proto::log::RebalanceOrder;
 use std::ops::RangeInclusive;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -21,7 +22,7 @@ pub enum RebalancePhase {
 /// The only record of its table.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Rebalance {
-    /// The log index of its start.
+    /// The index of its start in the root group's log.
     pub started: u64,
     /// By how much one server may be fuller than another, relative to that other one.
     pub threshold_percent: u32,
@@ -42,6 +43,16 @@ impl State {
         self.rebalance().filter(|rebalance| rebalance.phase == RebalancePhase::Running)
     }
 
+    pub(crate) fn rebalance_order(&self) -> Option<RebalanceOrder> {
+        let Rebalance { started, threshold_percent, phase } = self.rebalance()?;
+        Some(RebalanceOrder { started, threshold_percent, is_stopped: phase == RebalancePhase::Stopped })
+    }
+
+    pub(crate) fn lacks_rebalance_order(&self, order: RebalanceOrder) -> bool {
+        self.rebalance_order()
+            .is_none_or(|own| (own.started, own.is_stopped) < (order.started, order.is_stopped))
+    }
+
     pub(crate) fn apply_rebalance(&mut self, change: RebalanceChange) -> Reply {
         let record = match (change, self.running_rebalance()) {
             (RebalanceChange::Start { threshold_percent }, _) => {
@@ -50,7 +61,21 @@ impl State {
                 }
                 Rebalance { started: self.applied(), threshold_percent, phase: RebalancePhase::Running }
             }
-            (RebalanceChange::Stop, None) => return Reply::Done,
+            (RebalanceChange::Copy(order @ RebalanceOrder { started, threshold_percent, is_stopped }), _) => {
+                if started == 0 || !Rebalance::THRESHOLDS_PERCENT.contains(&threshold_percent) {
+                    return Reply::Refused(Refusal::Invalid);
+                }
+                if !self.lacks_rebalance_order(order) {
+                    return Reply::Refused(Refusal::Conflict);
+                }
+                let phase = if is_stopped { RebalancePhase::Stopped } else { RebalancePhase::Running };
+                Rebalance { started, threshold_percent, phase }
+            }
+            (RebalanceChange::Stop, None) => match self.rebalance() {
+                // Other groups may still be moving parts.
+                Some(ended) if self.is_partial() => Rebalance { phase: RebalancePhase::Stopped, ..ended },
+                _ => return Reply::Done,
+            },
             (RebalanceChange::Stop, Some(running)) => {
                 plant!(
                     "rebalance-not-stopped",

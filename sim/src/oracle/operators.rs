@@ -92,6 +92,9 @@ impl Operators {
             CommandKind::Rebalance(RebalanceChange::Start { threshold_percent }) => {
                 model.rebalance_percent = threshold_percent
             }
+            CommandKind::Rebalance(RebalanceChange::Copy(order)) => {
+                model.rebalance_percent = if order.is_stopped { 0 } else { order.threshold_percent }
+            }
             CommandKind::Rebalance(RebalanceChange::Stop) => model.rebalance_percent = 0,
             CommandKind::ServerMode { server, change: ModeChange::Retire { .. } }
                 if !model.mode(server).is_retired =>
@@ -142,6 +145,11 @@ impl Oracle for Operators {
                 Ok(())
             }
             Fact::Operator(fact) => self.operator(fact),
+            Fact::Drained { .. }
+                if self.groups[&group].rebalance_percent != self.groups[&GroupId::ROOT].rebalance_percent =>
+            {
+                Err(format!("{group} never gets the last order to rebalance"))
+            }
             Fact::Drained { .. } => {
                 let [own, root] = [group, GroupId::ROOT].map(|group| self.groups[&group].standing_orders());
                 let is_final = own == root && own.iter().all(|(.., sealed)| *sealed == 0);

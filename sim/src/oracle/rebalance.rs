@@ -165,8 +165,11 @@ impl Rebalances {
     }
 
     fn check_change(&mut self, change: RebalanceChange) -> Result<(), String> {
-        let was_running =
-            std::mem::replace(&mut self.is_running, matches!(change, RebalanceChange::Start { .. }));
+        let starts = match change {
+            RebalanceChange::Copy(order) => !order.is_stopped,
+            _ => matches!(change, RebalanceChange::Start { .. }),
+        };
+        let was_running = std::mem::replace(&mut self.is_running, starts);
         match change {
             RebalanceChange::Finish { .. } if !was_running => Err("a rebalance went on after its end".into()),
             RebalanceChange::Finish { started, is_balanced }

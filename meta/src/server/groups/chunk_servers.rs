@@ -1,9 +1,9 @@
 //! Copies the chunk servers from the root group's leader, which receives their heartbeats, into the other groups. Their
-//! addresses, racks, modes and keys go into each group's log. Their heartbeats and reports of damage go into its
-//! leader's registry.
+//! addresses, racks, modes and keys, and orders to rebalance, go into each group's log. Their heartbeats and reports of
+//! damage go into its leader's registry.
 
 use super::{CALL_TIMEOUT, FULL_QUEUE_PAUSE, GroupsClient};
-use crate::command::{CommandKind, GroupCommand, ModeChange, Reply};
+use crate::command::{CommandKind, GroupCommand, ModeChange, RebalanceChange, Reply};
 use crate::exports::AccessKeys;
 use crate::group::handle::Input;
 use crate::group::members::{Members, Template};
@@ -67,6 +67,7 @@ fn describe(
             .collect(),
         keys: root.keys().map(Field::to_bytes).unwrap_or_default(),
         receipt: Some(receipt),
+        rebalance: root.rebalance_order(),
     }
 }
 
@@ -106,6 +107,11 @@ fn differences(state: &State, root: &ListHeartbeatsReply) -> Vec<CommandKind> {
         root.retired.iter().copied().map(ServerId).filter(|server| !state.server_mode(*server).is_retired);
     commands
         .extend(retired.map(|server| CommandKind::ServerMode { server, change: ModeChange::RetireByForce }));
+    if let Some(order) = root.rebalance.filter(|order| state.lacks_rebalance_order(*order))
+        && plant!("rebalance-only-in-the-root-group", true, false)
+    {
+        commands.push(CommandKind::Rebalance(RebalanceChange::Copy(order)));
+    }
     commands
 }
 

@@ -2,7 +2,6 @@
 //!
 //! A question goes to all servers of a group at once. Only a leader with a quorum answers it.
 
-use crate::command::{CommandKind, RebalanceChange};
 use crate::group::handle::Input;
 use crate::group::inbox::Lane;
 use crate::server::MetaServer;
@@ -114,9 +113,6 @@ impl<E: Env> MetaServer<E> {
         let (handle, view, state) = self.confirmed(group).await?;
         let mut reply = AskLeaderReply::default();
         match question {
-            Question::SetRebalance(request) => {
-                handle.propose(CommandKind::Rebalance(RebalanceChange::try_from(request)?)).await?;
-            }
             Question::EndSession(ended) => {
                 reply.has_session = self.end_session(&handle, state, ended).await?
             }

@@ -138,3 +138,25 @@ fn a_server_in_maintenance_is_not_lost_until_the_group_has_logged_that() {
     group.follow(&report);
     assert_eq!(liveness(&mut group), ServerLiveness::Lost);
 }
+
+#[test]
+fn a_group_copies_each_order_to_rebalance_once() {
+    let (mut root, mut group) = leaders();
+    let order = |leader: &mut Leader, change| apply_next(&mut leader.0, CommandKind::Rebalance(change));
+    for ends_by_itself in [true, false] {
+        order(&mut root, RebalanceChange::Start { threshold_percent: 5 });
+        let finish = RebalanceChange::Finish { started: root.0.applied(), is_balanced: true };
+        order(&mut root, finish);
+        let late = root.report(100);
+        group.follow(&late);
+        assert!(group.0.running_rebalance().is_some(), "only the root group has finished");
+        if ends_by_itself {
+            order(&mut group, finish);
+        } else {
+            order(&mut root, RebalanceChange::Stop);
+        }
+        group.follow(&root.report(100));
+        order(&mut group, RebalanceChange::Copy(late.rebalance.unwrap()));
+        assert_eq!(group.0.running_rebalance(), None);
+    }
+}
