@@ -12,6 +12,7 @@ mod failures;
 mod pass;
 mod rebalance;
 mod speed;
+mod survivors;
 mod targets;
 #[cfg(test)]
 pub(crate) mod tests;
@@ -21,6 +22,7 @@ pub use failures::Failures;
 pub use pass::RepairPass;
 pub use rebalance::{RebalancePass, RebalancePlan, awaited_server, plan_rebalance};
 pub use speed::RepairSpeed;
+pub use survivors::Survivors;
 
 use crate::registry::{Registry, ServerLiveness};
 use crate::state::State;

@@ -3,17 +3,20 @@
 
 use super::MetaServer;
 use super::groups::{Question, require_all_slots};
+use super::maintenance::{name, page};
 use crate::command::{CommandKind, ModeChange, Reply};
 use crate::registry::ServerLiveness;
-use crate::repair::{StillNeeded, check_retirement};
+use crate::repair::{StillNeeded, Survivors, check_retirement};
 use crate::state::{Drain, State};
-use mooseng_core::env::{Clock, Env};
+use futures::stream::{FuturesUnordered, StreamExt};
+use mooseng_core::env::{Address, Clock, Env};
 use mooseng_core::id::{GroupId, PartId, ServerId, SliceId};
 use mooseng_core::identity::Principal;
 use mooseng_core::level::Level;
 use mooseng_core::namespace::Refusal;
 use mooseng_core::{plant, probe};
 use mooseng_net::convert::{self, DAMAGE_SLICES_MAX};
+use mooseng_net::proto::chunk::{ChunkClient, InventoryRequest};
 use mooseng_net::proto::cluster::DamagedPart;
 use mooseng_net::proto::drain::{
     self, FindDamageReply, FindDamageRequest, RetireChunkServerReply, RetireChunkServerRequest,
@@ -22,11 +25,14 @@ use mooseng_net::proto::drain::{
 use mooseng_net::rpc::{Call, Code, Status};
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// The longest maintenance period: 30 days.
 const MAINTENANCE_MS_MAX: u64 = 30 * 86_400_000;
 /// The size of a slice's record, which determines the cost of the check before a retirement.
 const SLICE_BYTES: usize = 40;
+/// Max time for the inventories that this check reads. A hostile server's inventory may never end.
+const INVENTORIES_MAX: Duration = Duration::from_secs(20);
 
 #[derive(Clone)]
 pub(super) struct DrainService<E: Env> {
@@ -166,8 +172,12 @@ impl<E: Env> MetaServer<E> {
         let is_unscanned = registry.may_hold_moved_parts(server, state.generation())
             && registry.liveness(server, now) != ServerLiveness::Lost;
         let bytes = state.live.len() * SLICE_BYTES;
-        let checked = self.env.compute(bytes, move || check_retirement(&state, &registry, now, server)).await;
-        checked.map_err(|why| {
+        let copy = state.clone();
+        let check = move || {
+            check_retirement(&copy, &registry, now, server)
+                .map(|()| Survivors::new(&copy, &registry, now, server))
+        };
+        let survivors = self.env.compute(bytes, check).await.map_err(|why| {
             probe!("a chunk server is still needed");
             still_needed(server, why)
         })?;
@@ -179,7 +189,53 @@ impl<E: Env> MetaServer<E> {
             );
             return Err(Status::new(Code::Invalid, why));
         }
-        Ok(())
+        match plant!("retirement-trusts-the-registry", self.count_unconfirmed(&state, survivors).await, 0) {
+            0 => Ok(()),
+            slices => {
+                let why = format!(
+                    "slices ({slices}) need chunk server {}, because the other servers have listed too few intact \
+                     parts; see `mooseng status`, or give up their data with --force",
+                    server.0
+                );
+                Err(Status::new(Code::Invalid, why))
+            }
+        }
+    }
+
+    /// Reads the inventories of the survivors' servers, until all slices are confirmed or the time is up.
+    async fn count_unconfirmed(&self, state: &State, mut survivors: Survivors) -> usize {
+        let (config, end) = (&self.config.maintenance, self.env.clock().now() + INVENTORIES_MAX);
+        let list = |server: ServerId, after: Option<PartId>, last: PartId| async move {
+            let address = Address::new(&*state.chunk_server(server)?.address);
+            let request = InventoryRequest {
+                after: after.map(|after| name(after, 0)),
+                limit: config.inventory_max,
+                server: server.0,
+            };
+            let client = ChunkClient::new(self.channels.to_server(&address, server));
+            let reply = client
+                .inventory(&request, end.min(self.env.clock().now() + config.call_timeout))
+                .await
+                .ok()?;
+            Some((page(state, server, after, &reply), last))
+        };
+        let mut calls = FuturesUnordered::new();
+        for (server, last) in survivors.servers() {
+            calls.push(list(server, None, last));
+        }
+        while survivors.unconfirmed() > 0
+            && let Some(result) = calls.next().await
+        {
+            let Some((page, last)) = result else { continue };
+            for listed in page.parts.iter().filter(|listed| !listed.damaged) {
+                survivors.listed_intact(page.server, listed.part);
+            }
+            let after = page.parts.last().map(|listed| listed.part);
+            if !page.complete && page.after < after && after < Some(last) {
+                calls.push(list(page.server, after, last));
+            }
+        }
+        survivors.unconfirmed()
     }
 
     /// The parts of these slices that the leader of one group knows to be damaged.

@@ -8,6 +8,8 @@ mod health;
 mod rebuild;
 mod scan;
 
+pub(super) use scan::page;
+
 use super::MetaServer;
 use super::chunk_servers::leads;
 use super::tables::LeaderTables;
@@ -182,7 +184,7 @@ pub(super) async fn run<E: Env>(server: Arc<MetaServer<E>>, group: GroupId) {
     }
 }
 
-fn name(part: PartId, incarnation: u64) -> PartName {
+pub(super) fn name(part: PartId, incarnation: u64) -> PartName {
     PartName { slice: part.slice.raw(), index: u32::from(part.index), incarnation }
 }
 

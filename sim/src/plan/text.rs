@@ -256,8 +256,12 @@ impl Plan {
                 .map_err(|line| format!("client: {line}"))?;
         }
         let is_forced = actions().any(|action| matches!(action, Action::Retire { force: true, .. }));
+        // The check before a retirement notices a disk that was emptied earlier, but no rot.
+        let mut harmful =
+            self.faults.iter().filter(|planned| super::harm(&planned.fault) != super::Harm::None);
+        let is_noticed = !is_forced && harmful.all(|planned| planned.fault.kind() == "empty");
         match self.retiring_chunk_servers() {
-            1.. if self.chunk_servers_damaged() > 0 => {
+            1.. if self.chunk_servers_damaged() > 0 && !is_noticed => {
                 Err("client: `retire` does not go with damage to chunk servers: remove either".to_owned())
             }
             2.. if is_forced => {

@@ -4,9 +4,9 @@ use super::{Cluster, assert_healthy, ordered_parts, targets};
 use crate::command::{CommandKind, ModeChange, Reply};
 use crate::fixtures::apply_next;
 use crate::health::{HealthCounter, HealthPass, HealthView};
-use crate::repair::{DrainCounts, StillNeeded, check_retirement};
+use crate::repair::{DrainCounts, StillNeeded, Survivors, check_retirement};
 use crate::state::{ChunkServerRecord, Drain, Maintenance};
-use mooseng_core::id::ServerId;
+use mooseng_core::id::{PartId, ServerId};
 
 const ALL: [u64; 6] = [1, 2, 3, 4, 5, 6];
 
@@ -110,6 +110,19 @@ fn a_server_is_retired_only_if_it_is_empty_or_lost_and_not_needed() {
     assert_eq!(check(&cluster, 1), Ok(()));
     cluster.wait(3, &[]);
     assert_eq!(check(&cluster, 1), Err(StillNeeded::Slices(1)));
+}
+
+#[test]
+fn a_survivor_counts_once_and_only_on_its_own_server() {
+    let mut cluster = Cluster::new();
+    cluster.slice(1, "ec=2+1", &[1, 2, 3]);
+    cluster.wait(60, &[2, 3]);
+    let mut survivors = Survivors::new(&cluster.state, &cluster.registry, cluster.now, ServerId(1));
+    let slice = survivors.servers()[0].1.slice;
+    for (server, index, unconfirmed) in [(2, 1, 1), (2, 1, 1), (2, 2, 1), (1, 0, 1), (3, 2, 0)] {
+        survivors.listed_intact(ServerId(server), PartId { slice, index });
+        assert_eq!(survivors.unconfirmed(), unconfirmed);
+    }
 }
 
 #[test]

@@ -21,7 +21,12 @@ fn names(parts: &[ListedPart]) -> Vec<PartName> {
 }
 
 /// Converts a reply to a page, skipping parts with invalid ids.
-fn page(state: &State, server: ServerId, after: Option<PartId>, reply: &InventoryReply) -> InventoryPage {
+pub(in crate::server) fn page(
+    state: &State,
+    server: ServerId,
+    after: Option<PartId>,
+    reply: &InventoryReply,
+) -> InventoryPage {
     let parts = reply.parts.iter().filter_map(|entry| {
         let slice = convert::slice("inventory.slice", entry.slice).ok()?;
         let index = convert::part_index("inventory.index", entry.index).ok()?;
