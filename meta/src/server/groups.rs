@@ -99,7 +99,8 @@ impl<E: Env> MetaServer<E> {
     }
 
     /// Waits for room in the connection's queue. The calls for all groups share it, and are made at the same moment, so
-    /// the same groups would fail every time.
+    /// the same groups would fail every time. Also repeats a call whose connection breaks: a retirement needs dozens of
+    /// calls in a row to succeed.
     async fn call_peer<T, F: Future<Output = Result<T, CallError>>>(
         &self,
         server: Address,
@@ -108,7 +109,8 @@ impl<E: Env> MetaServer<E> {
     ) -> Result<T, CallError> {
         loop {
             match call(GroupsClient::new(self.channels.to(&server)), deadline).await {
-                Err(CallError::Overloaded) if self.env.clock().now() + FULL_QUEUE_PAUSE < deadline => {}
+                Err(CallError::Overloaded | CallError::Lost(_))
+                    if self.env.clock().now() + FULL_QUEUE_PAUSE < deadline => {}
                 result => return result,
             }
             sleep(&self.env, FULL_QUEUE_PAUSE).await;

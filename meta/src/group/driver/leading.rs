@@ -3,7 +3,7 @@
 use super::{RaftGroup, Waiter};
 use crate::group::handle::{Denied, MemberRequest, Responder};
 use crate::group::machine::StateMachine;
-use crate::group::members::{MemberChange, Newcomer, ReplicaLiveness, Roster, Template};
+use crate::group::members::{MemberChange, Members, Newcomer, ReplicaLiveness, Roster, Template};
 use crate::group::replica::LeaderRefusal;
 use bytes::Bytes;
 use mooseng_core::env::Env;
@@ -52,7 +52,7 @@ impl<M: StateMachine> RaftGroup<M> {
             false => members.next_change_like(template, self.replica.id(), caught_up, liveness),
         };
         let Some(change) = change.or_else(|| self.next_move(liveness)) else {
-            return;
+            return template.into_iter().for_each(|template| self.hand_over_if_removed(&template.root));
         };
         // Exercises the rare case in which another leader has to leave the joint configuration.
         let explicit = matches!(change, MemberChange::Reconfigure { .. })
@@ -68,6 +68,18 @@ impl<M: StateMachine> RaftGroup<M> {
         }
         if proposed && change == MemberChange::LeaveJoint {
             probe!("leaving the joint configuration proposed");
+        }
+    }
+
+    /// Clients and the root group look for a leader only on the root group's servers.
+    fn hand_over_if_removed(&mut self, root: &Members) {
+        let stays =
+            |id: &ReplicaId| self.replica.members().get(*id).is_some_and(|member| root.is_on(member.server));
+        if !stays(&self.replica.id())
+            && let Some(successor) = self.successors().into_iter().find(stays)
+        {
+            // The next template repeats it.
+            let _ = self.hand_over_to(successor, self.now());
         }
     }
 
