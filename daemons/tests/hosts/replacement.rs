@@ -10,13 +10,23 @@ use std::path::Path;
 
 #[test]
 fn mounts_and_chunk_servers_outlive_all_configured_metadata_servers() {
-    if !can_mount("mounts_and_chunk_servers_outlive_all_configured_metadata_servers") {
+    replace_all("mounts_and_chunk_servers_outlive_all_configured_metadata_servers", 1);
+}
+
+#[test]
+fn several_groups_outlive_all_configured_metadata_servers() {
+    replace_all("several_groups_outlive_all_configured_metadata_servers", 4);
+}
+
+fn replace_all(case: &str, groups: u16) {
+    if !can_mount(case) {
         return;
     }
-    let mut site = Site::start("3s");
+    let mut site = Site::with_groups("3s", groups);
     let mount = site.mount();
     let mut writers = Writers::start(mount.point.path());
     for (index, number) in METADATA.zip(4..) {
+        site.wait_for_groups();
         writers.wait_for_more(5);
         site.hosts[index] = Host::with_forgetful_disk(number);
         site.start_host(index);

@@ -21,10 +21,14 @@ pub(super) struct Site {
 
 impl Site {
     pub(super) fn start(lost_after: &'static str) -> Self {
+        Self::with_groups(lost_after, 1)
+    }
+
+    pub(super) fn with_groups(lost_after: &'static str, groups: u16) -> Self {
         let hosts = [1, 2, 3, 101, 102].map(Host::with_forgetful_disk).into();
         let mut site = Self { hosts, configured: String::new(), lost_after, state: TempDir::fresh() };
         site.configured = site.addresses();
-        site.hosts[0].create_group();
+        super::group::create_several(&site.hosts[0].data(), &site.hosts[0].address, groups);
         (METADATA.start..CHUNKS.end).for_each(|index| site.start_host(index));
         site.hosts[METADATA].iter().for_each(Host::wait_for_three_voters);
         site.wait_for_chunk_servers(true);
@@ -62,6 +66,17 @@ impl Site {
         replicas(&wait_for("the metadata servers are the voters", groups, |groups| {
             groups.iter().all(|group| group["voters"] == Value::from(replicas(groups)))
         }))
+    }
+
+    /// Waits until the three metadata servers vote in every group.
+    pub(super) fn wait_for_groups(&self) {
+        let list = || super::run(&["group", "ls", "--json", "--metadata", &self.addresses()]).stdout;
+        let is_healthy = |group: &Value| group["state"] == "healthy" && group["voters"] == 3;
+        wait_for(
+            "all groups are healthy",
+            || serde_json::from_slice(&list()).unwrap_or_default(),
+            |groups: &Vec<Value>| !groups.is_empty() && groups.iter().all(is_healthy),
+        );
     }
 
     /// Waits until the leader counts all chunk servers as alive, or none.

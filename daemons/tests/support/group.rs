@@ -3,6 +3,7 @@
 use mooseng::machine::RealEnv;
 use mooseng_core::env::{Address, Env};
 use mooseng_core::id::{ClusterId, GroupId, ReplicaId, ServerId};
+use mooseng_core::level::Level;
 use mooseng_core::random::Rng;
 use mooseng_meta::server::{self, FormatConfig};
 use mooseng_storage::JournalConfig;
@@ -10,6 +11,10 @@ use std::path::Path;
 
 /// Writes the only voter, server 1, to a new directory. Returns the cluster's ID.
 pub(crate) fn create(data: &Path, address: &str) -> String {
+    create_several(data, address, 1)
+}
+
+pub(crate) fn create_several(data: &Path, address: &str, groups: u16) -> String {
     std::fs::create_dir_all(data).expect("mkdir");
     // Dropping the runtime releases the directory's lock.
     crate::support::runtime().block_on(async {
@@ -17,9 +22,10 @@ pub(crate) fn create(data: &Path, address: &str) -> String {
         let cluster = ClusterId(env.rng("cluster", 0).between(100, u64::MAX));
         let voters = vec![(ReplicaId(1), server, Address::new(address))];
         let journal = JournalConfig { segment_bytes: 1 << 20, ..JournalConfig::default() };
-        let config =
+        let mut config =
             FormatConfig { cluster, server, group: GroupId(1), voters, state: Default::default(), journal };
-        server::format(env, config).await.expect("a new group");
+        config.state.level = if groups > 1 { Level::GROUPS } else { Level::NEWEST };
+        server::format_groups(env, config, groups).await.expect("a new group");
         cluster.0.to_string()
     })
 }
