@@ -2,7 +2,7 @@
 
 use crate::group::catches;
 use crate::testbed::{Testbed, address, node};
-use mooseng_core::level::LevelRange;
+use mooseng_core::level::{Level, LevelRange};
 use mooseng_core::time::Instant;
 use mooseng_meta::command::{BackupCommand, CommandKind, Reply};
 use mooseng_net::hosts::LeaderRoute;
@@ -59,8 +59,16 @@ fn led(cluster: &Testbed) -> [usize; 3] {
 #[test]
 fn a_takeover_waits_for_backups_and_older_builds() {
     let mut cluster = Testbed::running(0, 3);
+    let restart = |cluster: &mut Testbed, preview| {
+        cluster.crash(3);
+        cluster.start_with(3, |config| config.process.levels.preview = preview);
+        cluster.wait(3);
+    };
+    restart(&mut cluster, false);
+    assert!(add(&mut cluster, 2).unwrap_err().contains("not all servers support format level 5"));
+    restart(&mut cluster, true);
     let is_done = |cluster: &mut Testbed, command| {
-        let leader = cluster.commit(0).expect("a leader");
+        let leader = cluster.seen().leaders[&1];
         matches!(
             cluster.call(leader, |handle| async move { handle.propose(command).await }),
             Some(Ok((Reply::Done, _)))
@@ -71,17 +79,9 @@ fn a_takeover_waits_for_backups_and_older_builds() {
     let index = cluster.view(leader).applied;
     assert!(is_done(&mut cluster, CommandKind::Backup(BackupCommand::Confirm { index })));
     assert!(add(&mut cluster, 2).unwrap_err().contains("do not support backups"));
-    assert!(!is_done(&mut cluster, CommandKind::RaiseLevel { level: mooseng_core::level::Level::GROUPS }));
+    assert!(!is_done(&mut cluster, CommandKind::RaiseLevel { level: Level::GROUPS }));
     assert!(is_done(&mut cluster, CommandKind::Backup(BackupCommand::Release)));
-    for preview in [false, true] {
-        cluster.crash(3);
-        cluster.start_with(3, |config| config.process.levels.preview = preview);
-        cluster.wait(3);
-        assert_eq!(
-            add(&mut cluster, 2).map_err(|line| line.contains("format level 5")),
-            preview.then_some(false).ok_or(true)
-        );
-    }
+    assert_eq!(add(&mut cluster, 2), Ok(false));
     assert!(!is_done(&mut cluster, CommandKind::Backup(BackupCommand::Begin)));
     assert!(add(&mut cluster, 4).unwrap_err().contains("add group 3 first"));
 }
