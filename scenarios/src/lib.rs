@@ -7,6 +7,7 @@ pub mod determinism;
 pub mod exhaustive;
 pub mod filter;
 pub mod output;
+pub mod scaling;
 pub mod search;
 pub mod source;
 pub mod story;

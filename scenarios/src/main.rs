@@ -3,6 +3,7 @@
 
 use clap::{Args, Parser, Subcommand};
 use mooseng_scenarios::filter::TraceFilter;
+use mooseng_scenarios::scaling::{Scaling, ScalingArgs};
 use mooseng_scenarios::search::Search;
 use mooseng_scenarios::source::PLANTED;
 use mooseng_scenarios::sweep::{Sweep, run_caught, shrink_counting};
@@ -69,6 +70,8 @@ enum SimCommand {
         #[arg(long, default_value_t = 1)]
         threads: usize,
     },
+    /// Measure creates per simulated second with 1, 2, 4 and 8 groups.
+    Scaling(ScalingArgs),
     /// Check that seeds replay identically in this process, a fresh one and another environment.
     Determinism {
         #[arg(long, default_value_t = 50)]
@@ -238,6 +241,7 @@ fn dispatch(command: SimCommand) -> Result<bool, String> {
             print_as(json, &speed);
             Ok(speed.findings == 0)
         }
+        SimCommand::Scaling(args) => scaling(&args),
         SimCommand::Determinism { seeds, from } => {
             let result = determinism::check(from, seeds);
             outln!("{}", result.as_ref().unwrap_or_else(|differs| differs));
@@ -294,6 +298,15 @@ fn search(args: SearchArgs) -> Result<bool, String> {
     let catches = Search { bugs, scenarios, seeds, time_max: Duration::from_secs(seconds), threads }.run();
     print_as(json, &catches);
     Ok(catches.missed.is_empty())
+}
+
+fn scaling(args: &ScalingArgs) -> Result<bool, String> {
+    let scaling = Scaling::measure(args)?;
+    print_as(args.json, &scaling);
+    if let Some(path) = &args.svg {
+        std::fs::write(path, scaling.svg()).map_err(|error| format!("{}: {error}", path.display()))?;
+    }
+    Ok(true)
 }
 
 fn sweep(args: &SweepArgs) -> Result<bool, String> {

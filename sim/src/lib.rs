@@ -18,6 +18,8 @@ pub mod shrink;
 pub mod timeline;
 pub mod trace;
 
+pub use cluster::scaling;
+
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// Locks a mutex and ignores poisoning: after a panic, the state is still needed to see how far the run got.

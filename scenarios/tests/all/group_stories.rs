@@ -4,6 +4,8 @@ use mooseng_scenarios::story::Story;
 use mooseng_sim::machine::Fault;
 use mooseng_sim::plan::Plan;
 use mooseng_sim::run::{RunOptions, run};
+use mooseng_sim::scaling::{Costs, Shape, measure};
+use std::time::Duration;
 
 fn story(name: &str, groups: u32) -> Story {
     Story::new(name)
@@ -84,4 +86,15 @@ fn a_client_that_polls_many_groups_keeps_its_session() {
         story("a client caches in many groups", 24).busy_client(96, &["mkdir /d#", "readdir /d#"]).plan(0);
     (plan.topology.servers, plan.knobs.clients_caching, plan.knobs.session_lifetime_ms) = (1, 1, 2_000);
     assert_eq!(run(&plan, &RunOptions::default()).failure, None);
+}
+
+/// With these costs, a core applies 10,000 entries a second.
+#[test]
+fn two_groups_create_twice_as_fast_if_each_has_a_core() {
+    for (cores, expected) in [(1, 10_000.0), (2, 20_000.0)] {
+        let (shape, costs) =
+            (Shape { groups: 2, servers: 1, cores }, Costs { entry_us: 100, operation_us: 0 });
+        let rate = measure(shape, costs, Duration::from_millis(400)).unwrap().creates_per_second;
+        assert!((0.85..1.1).contains(&(rate / expected)), "{cores} cores: {rate}");
+    }
 }

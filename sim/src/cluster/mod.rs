@@ -18,6 +18,7 @@ mod mounts;
 mod old_names;
 mod operator;
 mod record;
+pub mod scaling;
 mod schedule;
 mod servers;
 mod upgrades;

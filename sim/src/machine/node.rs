@@ -3,6 +3,7 @@
 use super::clock::NodeClock;
 use super::disk::NodeDisk;
 use super::env::SimEnv;
+use super::processor::Processor;
 use super::rng::TimedRng;
 use super::slab::SlabKey;
 use super::trigger::OperationCounts;
@@ -59,6 +60,7 @@ pub(crate) struct SimNode {
     /// Disk operations that came due while the node was suspended.
     pub(crate) held: Vec<SlabKey>,
     pub(crate) cpu_factor: u32,
+    pub(crate) processor: Option<Processor>,
     /// Max wait of a ready task under a `Preempt` fault; otherwise 0.
     pub(crate) preempt_ns: u64,
     /// The same under `SlowTask` faults, by the name of the task.

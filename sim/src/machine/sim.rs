@@ -7,6 +7,7 @@ use super::env::SimEnv;
 use super::fault::Fault;
 use super::node::{NodeConfig, NodeId};
 use super::observe::{MachineEvent, Observer, SimEvent};
+use super::processor::Processor;
 use super::rng::TimedRng;
 use super::slab::{Slab, SlabKey};
 use super::stats::Stats;
@@ -39,6 +40,7 @@ pub struct Sim {
     polls_per_instant_max: u32,
     polling: Option<(NodeId, &'static str)>,
     reports_probes: bool,
+    has_processors: bool,
 }
 
 impl Deref for Sim {
@@ -69,6 +71,7 @@ impl Sim {
             polls_per_instant_max,
             polling: None,
             reports_probes: false,
+            has_processors: false,
         }
     }
 
@@ -108,6 +111,17 @@ impl Sim {
     pub fn env(&self, node: NodeId) -> SimEnv {
         let epoch = self.shared.lock().node(node).epoch;
         SimEnv { shared: self.shared.clone(), node, epoch, keyring: None }
+    }
+
+    /// Makes the tasks of a node compete for cores.
+    pub fn set_processor(&mut self, node: NodeId, processor: Processor) {
+        self.shared.lock().node_mut(node).processor = Some(processor);
+        self.has_processors = true;
+    }
+
+    /// The work that the node's processor has done so far.
+    pub fn processor_time(&self, node: NodeId) -> Duration {
+        Duration::from_nanos(self.shared.lock().node(node).processor.as_ref().map_or(0, Processor::busy_ns))
     }
 
     /// Adds a task to a node's current process.
@@ -286,6 +300,7 @@ impl Sim {
                 let wait = if rng.chance(250_000) { rng.below(preempt_ns) } else { 0 };
                 task.busy_until = task.busy_until.max(world.now.saturating_add(wait));
             }
+            task.busy_until = task.busy_until.max(host.processor.as_ref().map_or(0, Processor::free_at));
             if task.busy_until > world.now {
                 // That event unparks all tasks, so a second one for each would multiply them.
                 if std::mem::replace(&mut task.unpark_at, task.busy_until) != task.busy_until {
@@ -332,10 +347,14 @@ impl Sim {
         let done = task.future.as_mut().poll(&mut Context::from_waker(&task.waker)).is_ready();
         self.polling = None;
         let shared = &self.control.shared;
-        if shared.steps.load(Ordering::Relaxed) > 0 {
-            let (steps, world) = (shared.steps.swap(0, Ordering::Relaxed), shared.lock());
+        if self.has_processors || shared.steps.load(Ordering::Relaxed) > 0 {
+            let (steps, mut world) = (shared.steps.swap(0, Ordering::Relaxed), shared.lock());
             let step_ns = world.config.step_ns.saturating_mul(u64::from(world.node(task.node).cpu_factor));
-            task.busy_until = world.now.saturating_add(steps.saturating_mul(step_ns));
+            let (now, steps_ns, host) = (world.now, steps.saturating_mul(step_ns), world.node_mut(task.node));
+            task.busy_until = match &mut host.processor {
+                Some(processor) => processor.charge(now, steps_ns, &host.counts),
+                None => now.saturating_add(steps_ns),
+            };
         }
         if self.reports_probes {
             for name in plant::take_new_probes() {

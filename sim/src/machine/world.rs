@@ -193,6 +193,7 @@ impl SimWorld {
             clock: NodeClock::new(self.now, uptime, drift_ppm, wall),
             held: Vec::new(),
             cpu_factor: 1,
+            processor: None,
             preempt_ns: 0,
             slow_tasks: Default::default(),
             counts: Default::default(),
