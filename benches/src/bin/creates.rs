@@ -4,6 +4,8 @@
 //! files, a million by default, and measures half as many more: a shorter run could fall between two snapshots. The
 //! baseline is the first twentieth of `FILES` on new clusters, before and after. A session makes the creates, so that
 //! the metadata servers are the bottleneck. With `--mount`, ten threads make the measured ones on a mount.
+//!
+//! `creates --groups BINARY [FILES]` instead compares new clusters of 1, 2 and 4 groups, with a tenth of `FILES` each.
 
 #![allow(
     clippy::disallowed_methods,
@@ -38,19 +40,29 @@ const FILL_STEPS: u64 = 20;
 const FULL_STEPS: u64 = 10;
 /// New clusters that are measured before the full one, and again after it.
 const EMPTY_CLUSTERS: u64 = 2;
+const GROUPS: [u32; 3] = [1, 2, 4];
+/// The numbers of groups take turns this often, because the speed of a host drifts.
+const GROUP_ROUNDS: usize = 5;
 
 fn main() -> ExitCode {
     let mut arguments: Vec<String> = std::env::args().skip(1).collect();
     let on_mount = arguments.extract_if(.., |argument| argument == "--mount").count() > 0;
+    let by_groups = arguments.extract_if(.., |argument| argument == "--groups").count() > 0;
     let files = arguments.get(1).map_or(Ok(1_000_000), |text| text.parse::<u64>());
     let files = files.ok().filter(|files| *files > 0 && files.is_multiple_of(STREAMS * FILL_STEPS));
     let (1..=2, Some(files)) = (arguments.len(), files) else {
         let multiple = STREAMS * FILL_STEPS;
-        eprintln!("usage: creates [--mount] BINARY [FILES], where FILES is a multiple of {multiple}");
+        eprintln!(
+            "usage: creates [--mount] [--groups] BINARY [FILES], where FILES is a multiple of {multiple}"
+        );
         return ExitCode::from(2);
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
-    match runtime.block_on(compare(&arguments[0], files / FILL_STEPS, on_mount)) {
+    let result = match by_groups {
+        true => runtime.block_on(compare_groups(&arguments[0], files / FILL_STEPS, on_mount)),
+        false => runtime.block_on(compare(&arguments[0], files / FILL_STEPS, on_mount)),
+    };
+    match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("creates: {error}");
@@ -64,9 +76,9 @@ async fn compare(binary: &str, step_files: u64, on_mount: bool) -> Result<()> {
     let (mut empty, mut full) = (Vec::new(), Vec::new());
     for cluster in 0..=2 * EMPTY_CLUSTERS {
         if cluster == EMPTY_CLUSTERS {
-            full = measure(binary, step_files, FILL_STEPS..FILL_STEPS + FULL_STEPS, on_mount).await?;
+            full = measure(binary, 1, step_files, FILL_STEPS..FILL_STEPS + FULL_STEPS, on_mount).await?;
         } else {
-            empty.extend(measure(binary, step_files, 0..1, on_mount).await?);
+            empty.extend(measure(binary, 1, step_files, 0..1, on_mount).await?);
         }
     }
     let rate = |steps: &[Duration]| {
@@ -80,14 +92,36 @@ async fn compare(binary: &str, step_files: u64, on_mount: bool) -> Result<()> {
     Ok(())
 }
 
+/// The first step of each cluster is not measured: the session still has to find the leaders.
+async fn compare_groups(binary: &str, step_files: u64, on_mount: bool) -> Result<()> {
+    println!("files before  creates/s  newest snapshot at");
+    let mut times = GROUPS.map(|_| Vec::new());
+    for _ in 0..GROUP_ROUNDS {
+        for (groups, times) in GROUPS.into_iter().zip(&mut times) {
+            println!("groups: {groups}");
+            times.extend(measure(binary, groups, step_files, 1..2, on_mount).await?);
+            times.sort();
+        }
+    }
+    let rates = times.map(|times| {
+        [GROUP_ROUNDS / 2, GROUP_ROUNDS - 1, 0].map(|at| step_files as f64 / times[at].as_secs_f64())
+    });
+    println!("groups  median creates/s      min      max  ratio");
+    for (groups, [median, min, max]) in GROUPS.into_iter().zip(rates) {
+        println!("{groups:6}  {median:16.0}  {min:7.0}  {max:7.0}  {:5.2}", median / rates[0][0]);
+    }
+    Ok(())
+}
+
 /// Creates files on a new cluster. Prints a line for each step, and returns the durations of the `measured` ones.
 async fn measure(
     binary: &str,
+    groups: u32,
     step_files: u64,
     measured: Range<u64>,
     on_mount: bool,
 ) -> Result<Vec<Duration>> {
-    let cluster = LocalCluster::start(binary, on_mount)?;
+    let cluster = LocalCluster::start(binary, groups, on_mount)?;
     let (env, credential) = (RealEnv::without_disk()?, cluster.data.join("credentials/operator.pem"));
     env.net().adopt(&mooseng::credentials::load(&credential)?)?;
     let servers: Vec<_> = (PORT..PORT + 3).map(|port| Address::new(format!("127.0.0.1:{port}"))).collect();
@@ -155,11 +189,14 @@ struct LocalCluster {
 }
 
 impl LocalCluster {
-    fn start(binary: &str, on_mount: bool) -> Result<Self> {
+    fn start(binary: &str, groups: u32, on_mount: bool) -> Result<Self> {
         let data = std::env::temp_dir().join(format!("mooseng-creates-{}", std::process::id()));
         std::fs::create_dir_all(data.join("mount"))?;
         let mut command = Command::new(binary);
         command.args(["up", "--chunks", "1", "--data"]).arg(&data);
+        if groups > 1 {
+            command.args(["--groups", &groups.to_string()]);
+        }
         command.arg("--mount").arg(if on_mount { data.join("mount") } else { "none".into() });
         command.args(["--port", &PORT.to_string(), "--chunk-port", &(PORT + 3).to_string()]);
         let up = command.stdout(Stdio::piped()).spawn().map_err(|error| format!("{binary}: {error}"))?;
