@@ -15,7 +15,8 @@ use bytes::Bytes;
 use file::Encoder;
 use leader::ImageDownload;
 use mooseng_core::env::Env;
-use mooseng_net::proto::backup::{BackupStep, ImageInfo};
+use mooseng_core::level::Level;
+use mooseng_net::proto::backup::{BackupStep, ImageInfo, OpenImageRequest};
 
 /// Bytes between syncs. One long sync at the end could make the leader abort the backup.
 const SYNC_BYTES: usize = 64 << 20;
@@ -38,7 +39,11 @@ pub async fn take<E: Env>(
     target: &mut impl BackupTarget,
     hold: bool,
 ) -> Result<ImageInfo, BackupError> {
-    let mut image = leader.open_image(hold).await?;
+    let mut image = leader.open_image(&OpenImageRequest { hold, group: 0 }).await?;
+    // The leader refuses only to hold data, because `fsck` needs the same image.
+    if image.info.level >= u32::from(Level::GROUPS.get()) {
+        return Err(BackupError("backup: not supported with several metadata groups".into()));
+    }
     let index = image.info.index;
     if let Err(error) = download(leader, &mut image, target).await {
         if hold {

@@ -4,20 +4,23 @@
 //! The inventories are newer than the image. A part that they lack may have been deleted or moved since, so it is only
 //! a suspect. It becomes a finding if its server reports the fault between two queries in which the leader assigns the
 //! part to that server.
+//!
+//! With several groups, each image is checked alone. The links between them are checked only if no group has logged
+//! anything since its image, so that all images show the same moment.
 
 mod findings;
 mod parts;
 #[cfg(test)]
 mod tests;
 
-pub use findings::{Finding, FindingKind, Findings};
+pub use findings::{Coverage, Finding, FindingKind, Findings};
 pub use parts::{DamagedSlice, PartFault};
 
 use crate::backup::{BackupError, LeaderClient};
 use crate::state::State;
 use futures::stream::{self, StreamExt};
 use mooseng_core::env::{Address, Env};
-use mooseng_core::id::{PartId, ServerId, SliceId};
+use mooseng_core::id::{GroupId, PartId, SLOTS, ServerId, SliceId, Slot};
 use mooseng_core::namespace::SliceInfo;
 use mooseng_core::{plant, probe};
 use mooseng_net::convert;
@@ -36,6 +39,7 @@ const VERIFYING_MAX: usize = 4;
 const ROUNDS_MAX: usize = 4;
 
 pub struct FsckReport {
+    /// That of the root group, with the inodes and bytes of all groups.
     pub info: ImageInfo,
     /// The slices on chunk servers, and their parts that were found intact.
     pub slices: u64,
@@ -47,18 +51,57 @@ pub struct FsckReport {
 
 /// Checks the cluster. With `verify`, the chunk servers read every part and compare its checksums.
 pub async fn run<E: Env>(leader: &mut LeaderClient<E>, verify: bool) -> Result<FsckReport, BackupError> {
-    let (info, state) = leader.fetch_state().await?;
-    let servers = state.chunk_servers().map(|(server, record)| (server, Address::new(&*record.address)));
-    let (table, silent) = (Mutex::new(PartTable::new(&state)), Mutex::default());
-    let mut check = PartCheck { leader, state: &state, addresses: servers.collect(), table, silent };
-    let listings: Vec<_> = check.addresses.keys().map(|server| check.list(*server, verify)).collect();
-    stream::iter(listings).buffer_unordered(SERVERS_MAX).count().await;
-    let (suspects, mut damaged) = (check.table().suspects(&state), Vec::new());
-    for batch in suspects.chunks(SLICES_MAX) {
-        damaged.extend(check.confirm(batch).await?);
+    let (info, states) = fetch_states(leader).await?;
+    let mut coverage = coverage(leader, &states).await?;
+    let (mut slices, mut parts, mut damaged, silent) = (0, 0, Vec::new(), &Mutex::default());
+    for state in &states {
+        let servers =
+            states[0].chunk_servers().map(|(server, record)| (server, Address::new(&*record.address)));
+        let (table, coverage) = (Mutex::new(PartTable::new(state)), &mut coverage);
+        let mut check = PartCheck { leader, state, addresses: servers.collect(), table, silent, coverage };
+        let listings: Vec<_> = check.addresses.keys().map(|server| check.list(*server, verify)).collect();
+        stream::iter(listings).buffer_unordered(SERVERS_MAX).count().await;
+        let suspects = check.table().suspects(state);
+        for batch in suspects.chunks(SLICES_MAX) {
+            damaged.extend(check.confirm(batch).await?);
+        }
+        let counts = check.table().counts();
+        (slices, parts) = (slices + counts.0, parts + counts.1);
     }
-    let (slices, parts) = check.table().counts();
-    Ok(FsckReport { info, slices, parts, findings: Findings::new(&state, &damaged), damaged })
+    Ok(FsckReport { info, slices, parts, findings: Findings::new(&states, &damaged, coverage), damaged })
+}
+
+/// The root group's state comes first.
+async fn fetch_states<E: Env>(leader: &mut LeaderClient<E>) -> Result<(ImageInfo, Vec<State>), BackupError> {
+    let (mut info, root) = leader.fetch_state(GroupId::ROOT).await?;
+    let others: Vec<GroupId> = root.ready_groups().filter(|group| *group != GroupId::ROOT).collect();
+    let mut states = vec![root];
+    for group in others {
+        let fetched = leader.fetch_state(group).await;
+        let (share, state) = fetched.map_err(|error| BackupError(format!("group {}: {error}", group.0)))?;
+        info.inodes = info.inodes.saturating_add(share.inodes);
+        info.bytes = info.bytes.saturating_add(share.bytes);
+        states.push(state);
+    }
+    Ok((info, states))
+}
+
+async fn coverage<E: Env>(leader: &mut LeaderClient<E>, states: &[State]) -> Result<Coverage, BackupError> {
+    let owners = |slot| states.iter().filter(|state| state.owns_slot(slot)).count();
+    if (0..SLOTS).filter_map(Slot::new).any(|slot| owners(slot) != 1) {
+        return Ok(Coverage::SlotsMoved);
+    }
+    // The last image sets the moment.
+    for state in &states[..states.len() - 1] {
+        if leader.locate(state.group(), &[]).await?.index != state.applied() {
+            return Ok(plant!(
+                "fsck-joins-images-of-different-moments",
+                Coverage::EachGroup,
+                Coverage::Complete
+            ));
+        }
+    }
+    Ok(Coverage::Complete)
 }
 
 struct PartCheck<'a, E: Env> {
@@ -67,7 +110,8 @@ struct PartCheck<'a, E: Env> {
     addresses: BTreeMap<ServerId, Address>,
     table: Mutex<PartTable>,
     /// The servers that did not answer. They are not asked again.
-    silent: Mutex<BTreeSet<ServerId>>,
+    silent: &'a Mutex<BTreeSet<ServerId>>,
+    coverage: &'a mut Coverage,
 }
 
 /// A slice's current record, and whether only a backup refers to it.
@@ -160,7 +204,10 @@ impl<E: Env> PartCheck<'_, E> {
         if plant!("fsck-trusts-its-image", false, true) {
             return Ok(slices.iter().filter_map(|id| Some((*id, (self.state.slice(*id)?, false)))).collect());
         }
-        let reply = self.leader.locate(slices).await?;
+        let reply = self.leader.locate(self.state.group(), slices).await?;
+        if reply.slot_moved {
+            *self.coverage = Coverage::SlotsMoved;
+        }
         if reply.slices.len() < slices.len() {
             probe!("a slice is deleted during fsck");
         }

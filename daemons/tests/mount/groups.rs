@@ -114,6 +114,7 @@ fn a_drain_covers_all_groups(cluster: &Cluster) {
     assert!(cluster.run_ok(&["node", "ls"]).contains(&number));
     assert!(cluster.run_ok(&["node", "drain", &number, "--wait"]).contains("is drained"));
     cluster.run_ok(&["node", "drain", &number, "--cancel"]);
+    wait_for("fsck is clean", || cluster.run(&["fsck", "--verify"]), |output| output.status.success());
 }
 
 fn contents(round: usize) -> String {

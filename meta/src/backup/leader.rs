@@ -4,8 +4,9 @@ use crate::image::Restorer;
 use crate::state::State;
 use bytes::Bytes;
 use mooseng_core::env::{Address, Clock, Env, sleep};
-use mooseng_core::id::SliceId;
+use mooseng_core::id::{GroupId, SliceId};
 use mooseng_core::time::Instant;
+use mooseng_net::convert::put_group;
 use mooseng_net::proto::backup::{
     BackupClient, BackupStep, ChangeBackupRequest, ImageInfo, LocateSlicesReply, LocateSlicesRequest,
     OpenImageRequest, ReadImageRequest,
@@ -51,17 +52,22 @@ impl<E: Env> LeaderClient<E> {
         self.change(BackupStep::Release, 0).await.map(drop)
     }
 
-    /// Fetches the leader's state, without a backup.
-    pub async fn fetch_state(&mut self) -> Result<(ImageInfo, State), BackupError> {
-        let (mut image, mut restorer) = (self.open_image(false).await?, Restorer::new());
+    /// Fetches the state of a group's leader, without a backup.
+    pub async fn fetch_state(&mut self, group: GroupId) -> Result<(ImageInfo, State), BackupError> {
+        let (mut image, mut restorer) = (
+            self.open_image(&OpenImageRequest { hold: false, group: put_group(group) }).await?,
+            Restorer::new(),
+        );
         while let Some(chunk) = self.next_chunk(&mut image).await? {
             restorer.chunk(&chunk).map_err(|error| BackupError(error.to_string()))?;
         }
         Ok((image.info, restorer.finish().map_err(|error| BackupError(error.to_string()))?))
     }
 
-    pub(super) async fn open_image(&mut self, hold: bool) -> Result<ImageDownload, BackupError> {
-        let request = &OpenImageRequest { hold };
+    pub(super) async fn open_image(
+        &mut self,
+        request: &OpenImageRequest,
+    ) -> Result<ImageDownload, BackupError> {
         let reply =
             self.call(|client, deadline| async move { client.open_image(request, deadline).await }).await?;
         let next = Some(ReadImageRequest { image: reply.image, ordinal: 0 });
@@ -87,8 +93,15 @@ impl<E: Env> LeaderClient<E> {
         Ok(reply.await?.done)
     }
 
-    pub(crate) async fn locate(&mut self, slices: &[SliceId]) -> Result<LocateSlicesReply, BackupError> {
-        let request = &LocateSlicesRequest { slices: slices.iter().map(|slice| slice.raw()).collect() };
+    pub(crate) async fn locate(
+        &mut self,
+        group: GroupId,
+        slices: &[SliceId],
+    ) -> Result<LocateSlicesReply, BackupError> {
+        let request = &LocateSlicesRequest {
+            group: put_group(group),
+            slices: slices.iter().map(|slice| slice.raw()).collect(),
+        };
         self.call(|client, deadline| async move { client.locate_slices(request, deadline).await }).await
     }
 

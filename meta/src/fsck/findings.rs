@@ -1,7 +1,7 @@
 //! Turns the defects of a state and its damaged slices into findings with paths and remedies. Pure.
 
 use super::{DamagedSlice, PartFault};
-use crate::state::{State, defects};
+use crate::state::{State, defects, union};
 use mooseng_core::id::{IdKind, InodeId, ServerId, SliceId};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,6 +20,18 @@ pub enum FindingKind {
     Backup,
     /// A chunk server did not answer.
     Server,
+    /// See [`Coverage`].
+    Unchecked,
+}
+
+/// What the images of several groups allow to check.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Coverage {
+    Complete,
+    /// They show different moments, so they may contradict each other.
+    EachGroup,
+    /// They may also lack files.
+    SlotsMoved,
 }
 
 impl FindingKind {
@@ -30,6 +42,7 @@ impl FindingKind {
             Self::Degraded => "degraded",
             Self::Backup => "backup",
             Self::Server => "server",
+            Self::Unchecked => "unchecked",
         }
     }
 
@@ -49,6 +62,7 @@ impl FindingKind {
             }
             Self::Backup => "take a new backup with `mooseng backup FILE`",
             Self::Server => "start the server, or wait until its parts are rebuilt elsewhere",
+            Self::Unchecked => "run `mooseng fsck` again while the cluster is idle",
         }
     }
 }
@@ -71,17 +85,18 @@ pub struct Findings {
 }
 
 impl Findings {
-    pub fn new(state: &State, damaged: &[DamagedSlice]) -> Self {
+    pub fn new(states: &[State], damaged: &[DamagedSlice], coverage: Coverage) -> Self {
         let mut findings = Self::default();
-        for defect in defects(state) {
+        for defect in states.iter().flat_map(defects) {
             findings.add(FindingKind::Metadata, defect.inode, defect.text);
         }
+        findings.add_links_between_groups(states, coverage);
         // A silent server would otherwise be reported for each of its files.
         let is_own_fault = |(_, fault): &(u8, PartFault)| !matches!(fault, PartFault::Unreachable(_));
         let notable =
             damaged.iter().filter(|slice| !slice.is_readable() || slice.faults.iter().any(is_own_fault));
         let (held, in_files): (Vec<_>, Vec<_>) = notable.partition(|slice| slice.is_held);
-        findings.add_files(state, &in_files);
+        findings.add_files(states, &in_files);
         if !held.is_empty() {
             let unreadable = held.iter().filter(|slice| !slice.is_readable()).count();
             let text = format!(
@@ -91,7 +106,7 @@ impl Findings {
             findings.add(FindingKind::Backup, None, text);
         }
         findings.add_servers(damaged);
-        findings.add_paths(state);
+        findings.add_paths(states);
         findings.listed.sort_by(|one, other| (one.kind, &one.path).cmp(&(other.kind, &other.path)));
         findings
     }
@@ -104,13 +119,33 @@ impl Findings {
         }
     }
 
+    fn add_links_between_groups(&mut self, states: &[State], coverage: Coverage) {
+        let unchecked = match coverage {
+            Coverage::EachGroup => "links between groups, because the metadata changed during the check",
+            Coverage::SlotsMoved => {
+                "links between groups and some files, because slots moved during the check"
+            }
+            Coverage::Complete => {
+                // A defect within a group would show here again.
+                if states[0].is_partial()
+                    && self.counts.is_empty()
+                    && let Err(text) = union(&Vec::from_iter(states))
+                {
+                    self.add(FindingKind::Metadata, None, text);
+                }
+                return;
+            }
+        };
+        self.add(FindingKind::Unchecked, None, unchecked.to_owned());
+    }
+
     /// Adds one finding per file, for its unreadable ranges or else for its degraded ones.
-    fn add_files(&mut self, state: &State, damaged: &[&DamagedSlice]) {
+    fn add_files(&mut self, states: &[State], damaged: &[&DamagedSlice]) {
         let slices: BTreeMap<SliceId, &DamagedSlice> =
             damaged.iter().map(|slice| (slice.info.slice, *slice)).collect();
         // The bytes of each file and kind, with the first offset and its slice.
         let mut files: BTreeMap<(InodeId, FindingKind), (u64, u64, &DamagedSlice)> = BTreeMap::new();
-        for (inode, extent) in state.extents() {
+        for (inode, extent) in states.iter().flat_map(State::extents) {
             let Some(&slice) = slices.get(&extent.slice) else { continue };
             let kind = if slice.is_readable() { FindingKind::Degraded } else { FindingKind::Unreadable };
             files.entry((inode, kind)).or_insert((0, extent.offset, slice)).0 += u64::from(extent.length);
@@ -145,13 +180,15 @@ impl Findings {
     }
 
     /// The state has no index from inodes to names, so this reads all entries once.
-    fn add_paths(&mut self, state: &State) {
+    fn add_paths(&mut self, states: &[State]) {
         let wanted: BTreeSet<InodeId> = self.listed.iter().filter_map(|finding| finding.inode).collect();
         if wanted.is_empty() {
             return;
         }
-        let names =
-            state.names().filter(|(.., inode)| inode.kind() == IdKind::Directory || wanted.contains(inode));
+        let names = states
+            .iter()
+            .flat_map(State::names)
+            .filter(|(.., inode)| inode.kind() == IdKind::Directory || wanted.contains(inode));
         let names = names.map(|(directory, name, inode)| (inode, (directory, name))).collect();
         for finding in &mut self.listed {
             finding.path = finding.inode.and_then(|inode| path(&names, inode));

@@ -1,7 +1,7 @@
 //! Damages a state and its parts, and checks the findings.
 
 use super::parts::PartTable;
-use super::{DamagedSlice, FindingKind, Findings, PartFault};
+use super::{Coverage, DamagedSlice, FindingKind, Findings, PartFault};
 use crate::backup::tests::{overwrite, with_file};
 use crate::fixtures::{create, mutate, name};
 use crate::state::State;
@@ -19,10 +19,13 @@ fn mkdir(state: &mut State, parent: InodeId, directory: &str) -> InodeId {
 
 /// Each finding as `kind path: text`.
 fn lines(state: &State, damaged: &[DamagedSlice]) -> Vec<String> {
-    let findings = Findings::new(state, damaged).listed.into_iter().map(|finding| {
-        let path = String::from_utf8(finding.path.unwrap_or_default()).unwrap();
-        format!("{} {path}: {}", finding.kind.name(), finding.text)
-    });
+    let findings = Findings::new(std::slice::from_ref(state), damaged, Coverage::Complete)
+        .listed
+        .into_iter()
+        .map(|finding| {
+            let path = String::from_utf8(finding.path.unwrap_or_default()).unwrap();
+            format!("{} {path}: {}", finding.kind.name(), finding.text)
+        });
     findings.collect()
 }
 

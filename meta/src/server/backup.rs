@@ -11,6 +11,7 @@ use crate::image::{CHUNK_BYTES, ImageChunks};
 use crate::state::State;
 use futures::channel::oneshot;
 use mooseng_core::env::{Body, Clock, Env};
+use mooseng_core::id::GroupId;
 use mooseng_core::random::Rng;
 use mooseng_core::time::WallTime;
 use mooseng_net::convert;
@@ -101,9 +102,11 @@ impl<E: Env> BackupService<E> {
 
 impl<E: Env> Backup<E> for BackupService<E> {
     async fn open_image(&self, _: Call, request: OpenImageRequest) -> Result<OpenImageReply, Status> {
-        self.server.require_one_group("backup, fsck")?;
+        if request.hold {
+            self.server.require_one_group("backup")?;
+        }
         let MetaServer { env, images, config, identity, .. } = &*self.server;
-        let (view, state) = self.server.confirmed_state().await?;
+        let (_, view, state) = self.server.confirmed(self.server.named_group(request.group)?.0).await?;
         if images.table().is_full(env.clock().now()) {
             return Err(Status::overloaded("too many backups and checks are running"));
         }
@@ -170,14 +173,20 @@ impl<E: Env> Backup<E> for BackupService<E> {
         _: Call,
         request: LocateSlicesRequest,
     ) -> Result<LocateSlicesReply, Status> {
-        self.server.require_one_group("fsck")?;
         if request.slices.len() > SLICES_MAX {
             return Err(Status::new(Code::Invalid, format!("slices: at most {SLICES_MAX} at once")));
         }
-        let (_, state) = self.server.confirmed_state().await?;
+        let (group, _) = self.server.named_group(request.group)?;
+        if group != GroupId::ROOT && !request.slices.is_empty() {
+            // With an outdated address, a chunk server would seem not to answer.
+            self.server.follow_root(group).await?;
+        }
+        let (_, _, state) = self.server.confirmed(group).await?;
         let (mut reply, mut servers) = (LocateSlicesReply::default(), BTreeSet::new());
+        reply.index = if state.is_partial() { state.applied() } else { 0 };
         for raw in request.slices {
             let slice = convert::slice("slices", raw)?;
+            reply.slot_moved |= !state.owns_slot(slice.slot());
             let Some(info) = state.slice(slice).filter(|info| !info.is_inline()) else { continue };
             servers.extend(info.parts.iter().copied().flatten());
             reply.slices.push(convert::put_slice_info(&info));

@@ -10,6 +10,7 @@ mod compactors;
 mod drains;
 mod eviction;
 mod files;
+mod fsck;
 mod health;
 mod layout;
 mod limits;
@@ -189,6 +190,7 @@ impl<'a> ClusterRun<'a> {
         let old_names = OldNames::new(self.plan, &self.monitor);
         self.boot_clients(old_names.clone());
         self.start_upgrade();
+        self.start_fsck();
         let faults_end = Instant::ZERO + self.plan.faults_end;
         let end = Instant::ZERO + self.plan.end.max(self.plan.faults_end);
         self.run_until(faults_end);
@@ -209,6 +211,7 @@ impl<'a> ClusterRun<'a> {
             self.read_all_files();
             self.check_damage_marks();
             self.check_racks();
+            self.check_fsck();
             self.lose_servers();
             self.check_health_report();
             failure = self.record.violation();

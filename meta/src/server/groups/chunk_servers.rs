@@ -190,7 +190,7 @@ impl<E: Env> MetaServer<E> {
     }
 
     /// Updates a group that this server leads from the root group. Without a reply, it keeps what it knows.
-    pub(super) async fn follow_root(&self, group: GroupId) -> Result<(), Status> {
+    pub(in crate::server) async fn follow_root(&self, group: GroupId) -> Result<(), Status> {
         let (handle, tables) = (self.replicas.serving(group)?, self.tables(group));
         // An older reply must not undo a newer one.
         let _alone = tables.changing_modes.lock().await;

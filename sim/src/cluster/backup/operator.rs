@@ -8,6 +8,7 @@ use bytes::Bytes;
 use futures::channel::oneshot;
 use futures::future::{pending, select};
 use mooseng_core::env::{Env, sleep};
+use mooseng_core::id::GroupId;
 use mooseng_core::random::Rng;
 use mooseng_core::time::Instant;
 use mooseng_meta::backup::{self, BackupError, BackupTarget, LeaderClient};
@@ -162,7 +163,7 @@ impl Operator {
     pub(super) async fn release(&self, group: Group) -> Result<(), String> {
         let mut client = self.client(group);
         // The group may have to elect a leader first.
-        let _ = client.fetch_state().await;
+        let _ = client.fetch_state(GroupId::ROOT).await;
         client.release().await.map_err(|error| error.to_string())
     }
 
