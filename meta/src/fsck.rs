@@ -6,7 +6,7 @@
 //! part to that server.
 //!
 //! With several groups, each image is checked alone. The links between them are checked only if no group has logged
-//! anything since its image, so that all images show the same moment.
+//! anything since its image, so that all images show the same time.
 
 mod findings;
 mod parts;
@@ -91,11 +91,11 @@ async fn coverage<E: Env>(leader: &mut LeaderClient<E>, states: &[State]) -> Res
     if (0..SLOTS).filter_map(Slot::new).any(|slot| owners(slot) != 1) {
         return Ok(Coverage::SlotsMoved);
     }
-    // The last image sets the moment.
+    // The last image sets the time.
     for state in &states[..states.len() - 1] {
         if leader.locate(state.group(), &[]).await?.index != state.applied() {
             return Ok(plant!(
-                "fsck-joins-images-of-different-moments",
+                "fsck-joins-images-of-different-times",
                 Coverage::EachGroup,
                 Coverage::Complete
             ));

@@ -28,7 +28,7 @@ pub enum FindingKind {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Coverage {
     Complete,
-    /// They show different moments, so they may contradict each other.
+    /// They show different times, so they may contradict each other.
     EachGroup,
     /// They may also lack files.
     SlotsMoved,

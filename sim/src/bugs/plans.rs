@@ -22,7 +22,7 @@ pub const BUGS_OF_PLANS: &[(&str, Bug)] = &[
         bug("restart-ignores-slices-of-other-groups", &["permits"]),
     ),
     ("retirement-before-damage-is-known.toml", bug("retirement-trusts-the-registry", DATA_ORACLES)),
-    ("fsck-beside-renames-across-groups.toml", bug("fsck-joins-images-of-different-moments", &["fsck"])),
+    ("fsck-beside-renames-across-groups.toml", bug("fsck-joins-images-of-different-times", &["fsck"])),
     ("commits-fill-the-leader.toml", bug("busy-callers-starve-others", &["progress"])),
     ("compaction-copies-a-damaged-part.toml", bug("chunk-compaction-checksums-corrupt-data", DATA_ORACLES)),
     ("rebuilds-fail-under-readers.toml", bug("part-moved-before-rebuild", DATA_ORACLES)),
