@@ -22,6 +22,8 @@ use std::time::Duration;
 const SPARE: &str = "spare";
 /// How long to wait for space on a full disk before trying again.
 const FULL_WAIT: Duration = Duration::from_millis(500);
+/// This many segments are retired before any is prepared, because a full disk needs their space.
+const RETIRED_FIRST: usize = 8;
 
 pub(super) struct Allocator<E: Env> {
     pub(super) env: E,
@@ -37,7 +39,7 @@ impl<E: Env> Allocator<E> {
         loop {
             let done = match self.shared.allocator_job().await {
                 AllocatorJob::End => return,
-                AllocatorJob::Retire(sequences) => self.retire(&sequences).await,
+                AllocatorJob::Retire(sequences) => self.retire(&sequences, &mut disk_full).await,
                 AllocatorJob::Prepare { sequence, base, proven } => {
                     self.prepare(sequence, base, proven, &mut disk_full).await
                 }
@@ -65,8 +67,15 @@ impl<E: Env> Allocator<E> {
         Ok(())
     }
 
-    async fn retire(&self, sequences: &[u64]) -> Result<(), StorageError> {
-        for sequence in sequences {
+    /// An idle group releases many segments at once. Appends must not wait until all are gone.
+    async fn retire(&self, sequences: &[u64], disk_full: &mut bool) -> Result<(), StorageError> {
+        for (retired, sequence) in sequences.iter().enumerate() {
+            if retired >= RETIRED_FIRST
+                && !*disk_full
+                && let Some((next, base, proven)) = self.shared.missing_segment()
+            {
+                self.prepare(next, base, proven, disk_full).await?;
+            }
             retire(&self.env, &self.directory, *sequence).await?;
         }
         Ok(())

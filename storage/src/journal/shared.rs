@@ -292,6 +292,13 @@ impl<F> JournalShared<F> {
         })
     }
 
+    /// The next segment's sequence, base and proven position, if the writer has none to continue in.
+    pub(super) fn missing_segment(&self) -> Option<(u64, Position, Position)> {
+        let inner = self.lock();
+        let is_missing = inner.log.prepared.is_empty() && !inner.is_finished();
+        is_missing.then_some((inner.log.next_sequence, inner.log.next_base, inner.log.end))
+    }
+
     /// Makes a prepared segment available to the writer.
     pub(super) fn add_prepared(&self, segment: Segment<F>) {
         let mut inner = self.lock();
