@@ -17,6 +17,7 @@ const FILES: &[&str] = &[
     "mooseng/v1/cluster.proto",
     "mooseng/v1/drain.proto",
     "mooseng/v1/groups.proto",
+    "mooseng/v1/slot_moves.proto",
     "mooseng/v1/hosts.proto",
     "mooseng/v1/exports.proto",
     "mooseng/v1/level.proto",

@@ -34,6 +34,7 @@ use mooseng_core::export::Export;
 use mooseng_core::id::{GroupId, SessionId};
 use mooseng_core::namespace::{Caller, Op, Outcome};
 use mooseng_core::random::Rng;
+use mooseng_core::slot_table::Ownership;
 use mooseng_core::time::Instant;
 use mooseng_net::proto::cluster::{ChunkServersReply, ChunkServersRequest, ClusterClient};
 use mooseng_net::proto::metadata::{self as wire, MetadataClient};
@@ -373,7 +374,7 @@ impl<E: Env> SessionShared<E> {
     async fn call_at<T, F>(
         &self,
         target: Target,
-        mut call: impl FnMut(MetadataClient<E>, Instant, GroupId) -> F,
+        mut call: impl FnMut(MetadataClient<E>, Instant, Ownership) -> F,
     ) -> Result<TimedReply<T>, ClientError>
     where
         F: Future<Output = Result<T, CallError>> + Send,

@@ -1,6 +1,7 @@
 //! The client's copy of the slot map. A session, its successors, their cache and their mount share one.
 
 use mooseng_core::id::{GroupId, InodeId};
+use mooseng_core::slot_table::Ownership;
 use mooseng_net::convert::Malformed;
 use mooseng_net::slot_map::SlotMap;
 use std::collections::BTreeSet;
@@ -21,6 +22,10 @@ impl KnownSlots {
 
     pub(crate) fn owner_of(&self, inode: InodeId) -> GroupId {
         self.lock().slots.owner_of(inode)
+    }
+
+    pub(crate) fn line_of(&self, inode: InodeId) -> Ownership {
+        self.lock().slots.line_of(inode)
     }
 
     /// A test for the inodes that `group` owns now.

@@ -220,7 +220,7 @@ plain_id! {
 }
 
 impl GroupId {
-    /// The group that keeps the cluster's own tables, and owns the root directory's slot.
+    /// The group that keeps the cluster's own tables. It is the first owner of the root directory's slot.
     pub const ROOT: GroupId = GroupId(1);
 }
 

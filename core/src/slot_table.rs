@@ -1,6 +1,10 @@
 //! Which group owns each slot. The table does not know where a group's servers are.
 
 use crate::id::{GroupId, InodeId, SLOTS, Slot};
+use crate::random::mix;
+
+/// The bits of a [position](Ownership::position) that hold the log index.
+const INDEX_BITS: u32 = 48;
 
 /// One line of a [`SlotTable`].
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -12,7 +16,24 @@ pub struct Ownership {
 
 impl Ownership {
     /// Every slot of a new cluster with one group.
-    const SOLE: Self = Self { group: GroupId::ROOT, epoch: 1 };
+    pub const SOLE: Self = Self { group: GroupId::ROOT, epoch: 1 };
+    /// A slot of this epoch cannot move again.
+    pub const EPOCH_MAX: u64 = 1 << (u64::BITS - INDEX_BITS);
+
+    /// How often the slot has moved.
+    pub fn moves(self) -> u64 {
+        self.epoch.saturating_sub(1)
+    }
+
+    /// Orders an index of this owner's log after those of all earlier owners. For the first owner, it is the index.
+    pub fn position(self, index: u64) -> u64 {
+        self.moves() << INDEX_BITS | index
+    }
+
+    /// The log index of a position, unless that belongs to another owner.
+    pub fn index_at(self, position: u64) -> Option<u64> {
+        (position >> INDEX_BITS == self.moves()).then_some(position & ((1 << INDEX_BITS) - 1))
+    }
 }
 
 /// The owner of every slot. The default is the table of a cluster with one group.
@@ -60,7 +81,28 @@ impl SlotTable {
 
     /// The owner of the inode's slot. With one group, this does not hash a directory's id.
     pub fn owner_of(&self, inode: InodeId) -> GroupId {
-        if self.is_single() { GroupId::ROOT } else { self.owner(inode.slot()) }
+        self.line_of(inode).group
+    }
+
+    pub fn line_of(&self, inode: InodeId) -> Ownership {
+        if self.is_single() { Ownership::SOLE } else { self.line(inode.slot()) }
+    }
+
+    /// The slots of a group, in order.
+    pub fn slots_of(&self, group: GroupId) -> impl Iterator<Item = Slot> {
+        (0..SLOTS).filter_map(Slot::new).filter(move |slot| self.owner(*slot) == group)
+    }
+
+    /// The lines of the slots that have moved.
+    pub fn moved(&self) -> impl Iterator<Item = (Slot, Ownership)> {
+        let lines = (0..).zip(&self.lines).filter(|(_, line)| line.moves() > 0);
+        lines.filter_map(|(slot, line)| Some((Slot::new(slot)?, *line)))
+    }
+
+    /// A hash of the slots that have moved to a group, with their epochs. It is 0 if there are none.
+    pub fn gains_hash(&self, group: GroupId) -> u64 {
+        let gains = self.moved().filter(|(_, line)| line.group == group);
+        gains.fold(0, |hash, (slot, line)| hash ^ mix(line.position(slot.get().into())))
     }
 
     /// Replaces the slot's line if `line` has a greater epoch. Returns whether it did.

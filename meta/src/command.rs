@@ -7,6 +7,7 @@ mod groups;
 mod level;
 mod rebalance;
 mod server_mode;
+mod slots;
 
 #[cfg(test)]
 mod tests;
@@ -16,13 +17,16 @@ pub use codec::{DecodeError, FORMAT};
 pub use groups::{GroupCommand, Plan, Prepare, Resolution};
 pub use rebalance::RebalanceChange;
 pub use server_mode::ModeChange;
+pub use slots::SlotCommand;
 
 use crate::exports::ExportCommand;
 use crate::hosts::{HostCommand, HostRefusal};
+use crate::state::Departure;
 use crate::state::{Evidence, Nonce, Setting};
 use mooseng_core::id::{InodeId, ReplicaId, ServerId, SessionId, SliceId, Slot};
 use mooseng_core::level::Level;
 use mooseng_core::namespace::{Caller, Op, Outcome, Refusal};
+use mooseng_core::slot_table::Ownership;
 use mooseng_core::time::{Stamp, WallTime};
 
 /// One log entry.
@@ -178,6 +182,16 @@ pub enum Reply {
     WrongGroup {
         slot: Slot,
     },
+    /// The leader's reply to a request for another owner of the slot. If `owner` is a later one, this group has
+    /// executed no copy of the request, and never will.
+    Redirect {
+        slot: Slot,
+        owner: Ownership,
+    },
+    /// The hash of the staged records.
+    Staged(u128),
+    /// The entry has removed these slots from the group, or added them.
+    SlotsMoved(Box<Departure>),
     Prepared(Evidence),
     /// A maintenance command was refused and changed nothing.
     Refused(Refusal),

@@ -24,6 +24,7 @@ pub mod registry;
 pub mod repair;
 pub mod server;
 mod sessions;
+pub mod slot_move;
 pub mod state;
 pub mod transaction;
 pub mod tree;

@@ -105,6 +105,8 @@ pub struct Registry {
     maintenance_seen: BTreeMap<ServerId, (u64, Instant)>,
     /// The servers on which a full inventory scan has found no stray part.
     scanned_clean: BTreeSet<ServerId>,
+    /// Identifies the slots that the group had gained when those scans began.
+    scanned_gains: u64,
     /// `None` in the root group.
     adopted: Option<RootReport>,
     /// In the root group: reports of damaged parts for which their group has sent no receipt, each with its number.
@@ -197,6 +199,17 @@ impl Registry {
     /// Records that a full scan of a server's inventory has found no stray part.
     pub fn record_clean_scan(&mut self, server: ServerId) {
         self.scanned_clean.insert(server);
+    }
+
+    /// After a restore, forgets the clean scans that have not covered the group's new slots. Returns whether it did.
+    pub fn outdate_scans(&mut self, state: &State) -> bool {
+        let table = state.slot_table().filter(|_| state.generation() != 0);
+        let gains = table.map_or(0, |table| table.gains_hash(state.group()));
+        let are_outdated = std::mem::replace(&mut self.scanned_gains, gains) != gains;
+        if are_outdated {
+            self.scanned_clean.clear();
+        }
+        are_outdated
     }
 
     /// Could this server hold parts that moved to it in the history that a restore has lost?

@@ -36,6 +36,8 @@ mod server_mode;
 mod session;
 mod setting;
 mod slice;
+mod slot_move;
+mod slot_records;
 mod table;
 mod tables;
 mod target;
@@ -74,6 +76,9 @@ pub(crate) use session::{
 };
 pub use setting::Setting;
 pub(crate) use slice::{Garbage, Live, PartServers, Pending, SliceCounter};
+pub(crate) use slot_move::{Arrival, Balancing, RecordEdit, StagedKey, StagedRecord};
+pub use slot_move::{Departure, MoveId, MoveOutcome};
+pub use slot_records::SlotSet;
 pub(crate) use table::StateTable;
 pub(crate) use tables::{Table, TableVisitor};
 pub(crate) use target::SymlinkTarget;
@@ -95,6 +100,7 @@ use membership::{Membership, Owners};
 use mooseng_core::id::{IdKind, InodeId, ReplicaId, ServerId, SessionId, SliceId, Slot};
 use mooseng_core::level::Level;
 use mooseng_core::namespace::{Acl, Attr, FileKind, Name, Quota, Refusal};
+use mooseng_core::slot_table::Ownership;
 use mooseng_core::time::Stamp;
 use mooseng_core::{plant, probe};
 use quota::OrphanLimit;
@@ -159,6 +165,15 @@ tables::state! {
         placed_leaders: StateTable<layout::PlacedLeader> = GROUPS,
         intents: StateTable<Intent> = GROUPS,
         commit_records: StateTable<CommitRecord> = GROUPS,
+        /// The owners of the slots that have moved. Only the lines of this group's own slots are always current.
+        moved_slots: StateTable<Ownership> = GROUPS,
+        /// One record, while slots move out of this group.
+        departure: StateTable<Departure> = GROUPS,
+        /// The last move from each other group.
+        arrivals: StateTable<Arrival> = GROUPS,
+        /// The records of the slots that are arriving. No request can read them.
+        staged: StateTable<StagedRecord> = GROUPS,
+        balancing: StateTable<Balancing> = GROUPS,
     }
     // Derived from the tables, so neither hashed nor in an image.
     indexes {
@@ -171,6 +186,8 @@ tables::state! {
         /// The bytes of the parts of live slices on each chunk server.
         part_bytes: Tree<ServerId, u64>,
         owners: Owners,
+        /// The directories of each slot, if the cluster has several groups.
+        slot_directories: Tree<(Slot, InodeId), ()>,
         /// The items of all intents.
         locked_items: Tree<(Item, IntentId), ()>,
         /// Intents by the call that created them.
@@ -447,6 +464,7 @@ impl State {
         }
         self.forget_locks(inode);
         if inode.kind() == IdKind::Directory {
+            self.unindex_directory(inode);
             self.forget_totals(inode);
             self.nearest_quotas.remove(&inode);
             self.remove_quota(inode);

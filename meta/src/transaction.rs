@@ -28,12 +28,14 @@ mod reads;
 mod tests;
 
 pub use message::{Message, Obstacle};
-pub use placement::{GroupLoad, place};
+pub use placement::place;
 
 use crate::apply::{Survey, wrong_group};
+use crate::command::SlotCommand;
 use crate::command::{CommandKind, GroupCommand, Plan, Reply};
 use crate::state::{CallId, IntentId, Item, State, TransactionId};
 use coordinator::Change;
+use mooseng_core::id::Slot;
 use mooseng_core::id::{GroupId, SessionId};
 use mooseng_core::namespace::{Op, Outcome};
 use mooseng_core::plant;
@@ -142,6 +144,11 @@ impl Leader {
             Message::Prepared { call, evidence } => self.on_prepared(cx, call, evidence),
             Message::Declined { call, obstacle } => self.on_declined(cx, call, obstacle),
             Message::Resolve(resolution) => self.on_resolve(cx, resolution),
+            Message::Moved { slot, owner } => {
+                if cx.state.may_learn(slot, owner) {
+                    cx.propose(GroupCommand::Slots(SlotCommand::Learn([(slot, owner)].into())));
+                }
+            }
             Message::Resolved(intent) => self.confirmations.confirm(cx, intent),
             Message::GetOutcome { transaction, intent, query } => {
                 self.on_get_outcome(cx, sender, (transaction, intent), query);
@@ -210,6 +217,11 @@ impl Leader {
 impl Context<'_> {
     fn send(&mut self, group: GroupId, message: Message) {
         self.outputs.push(Output::Send { group, message });
+    }
+
+    /// Corrects the slot table of the group that made a call.
+    fn report_owner(&mut self, call: CallId, slot: Slot) {
+        self.send(call.transaction.group, Message::Moved { slot, owner: self.state.ownership(slot) });
     }
 
     fn propose(&mut self, command: GroupCommand) {

@@ -34,22 +34,8 @@ impl SlotMap {
         Some(wire::SlotMap { version: self.version, owners, epochs, groups })
     }
 
-    /// Refuses a request to `group` unless that group owns the slot.
-    pub fn check_owner(&self, group: GroupId, slot: Slot) -> Result<(), Status> {
-        let Ownership { group: owner, epoch } = self.slots.line(slot);
-        if owner == group {
-            return Ok(());
-        }
-        let message = format!("slot {} belongs to {owner}, not to {group}", slot.get());
-        let hint = wire::SlotOwner { slot: slot.get().into(), epoch, owner: Some(self.put_servers(owner)) };
-        Err(Status { owner: Some(Box::new(hint)), ..Status::new(Code::WrongGroup, message) })
-    }
-
-    /// Adopts a newer map, except for the lines that a hint has already advanced further.
+    /// Adopts the newer lines of a map, and its addresses if the whole map is newer.
     pub fn merge(&mut self, map: wire::SlotMap) -> Result<(), Malformed> {
-        if map.version <= self.version {
-            return Ok(());
-        }
         let lines = map.owners.into_iter().zip(map.epochs);
         let lines = lines.map(|(group, epoch)| Ownership { group: convert::group(group), epoch });
         let mut slots = SlotTable::from_lines(lines.collect())
@@ -57,8 +43,11 @@ impl SlotMap {
         for slot in all_slots() {
             slots.update(slot, self.slots.line(slot));
         }
-        (self.version, self.slots) = (map.version, slots);
-        map.groups.into_iter().for_each(|group| self.take_servers(group));
+        self.slots = slots;
+        if map.version > self.version {
+            self.version = map.version;
+            map.groups.into_iter().for_each(|group| self.take_servers(group));
+        }
         Ok(())
     }
 
@@ -66,15 +55,13 @@ impl SlotMap {
     pub fn follow(&mut self, hint: wire::SlotOwner) -> Result<(), Malformed> {
         let (slot, owner) =
             (convert::slot("owner.slot", hint.slot)?, convert::required("owner", hint.owner)?);
-        if self.slots.update(slot, Ownership { group: convert::group(owner.group), epoch: hint.epoch }) {
-            self.take_servers(owner);
-        }
+        self.slots.update(slot, Ownership { group: convert::group(owner.group), epoch: hint.epoch });
         Ok(())
     }
 
-    /// The groups that own a slot which they do not own in `before`. A group may appear repeatedly.
+    /// The groups that have gained a slot since `before`. A group may appear repeatedly.
     pub fn new_owners(&self, before: &Self) -> impl Iterator<Item = GroupId> {
-        let moved = all_slots().filter(|slot| self.slots.owner(*slot) != before.slots.owner(*slot));
+        let moved = all_slots().filter(|slot| self.slots.line(*slot) != before.slots.line(*slot));
         moved.map(|slot| self.slots.owner(slot))
     }
 
@@ -96,6 +83,18 @@ fn all_slots() -> impl Iterator<Item = Slot> {
     (0..SLOTS).filter_map(Slot::new)
 }
 
+/// One line of the map, without the addresses of its group.
+pub fn put_line(slot: Slot, line: Ownership) -> wire::SlotOwner {
+    let owner = Some(wire::GroupServers { group: line.group.0, servers: Vec::new() });
+    wire::SlotOwner { slot: slot.get().into(), epoch: line.epoch, owner }
+}
+
+/// Refuses a request that names another owner of its slot than `line`.
+pub fn wrong_group(slot: Slot, line: Ownership) -> Status {
+    let message = format!("slot {} belongs to {} in epoch {}", slot.get(), line.group, line.epoch);
+    Status { owner: Some(Box::new(put_line(slot, line))), ..Status::new(Code::WrongGroup, message) }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -106,7 +105,7 @@ mod tests {
         let old = SlotMap { version: 1, slots: SlotTable::initial(2), servers: servers.into() };
         let (mut moved, slot) = (old.clone(), Slot::default());
         moved.slots.update(slot, Ownership { group: GroupId(3), epoch: 2 });
-        let hint = moved.check_owner(old.slots.owner(slot), slot).unwrap_err().owner.unwrap();
+        let hint = wrong_group(slot, moved.slots.line(slot)).owner.unwrap();
         let mut known = SlotMap::default();
         known.follow(*hint).unwrap();
         known.merge(old.newer_than(0).unwrap()).unwrap();

@@ -46,9 +46,10 @@ use std::time::Duration;
 /// - `groups`: `swarm`, `cluster`, `mounts` or `races`, with two to six Raft groups.
 /// - `layout`: an operator adds groups, moves their leaders and replaces their servers.
 /// - `moves`: eight clients move directories into one another across groups.
+/// - `slots`: operators and the balancer move slots between groups.
 /// - `operators`: `drains`, `evictions`, `repairs` or restarts with permission, with two to six Raft groups.
 /// - `beyond`: faults that no replica can detect.
-pub const SCENARIOS: [&str; 32] = [
+pub const SCENARIOS: [&str; 33] = [
     "swarm",
     "cluster",
     "mounts",
@@ -79,6 +80,7 @@ pub const SCENARIOS: [&str; 32] = [
     "layout",
     "moves",
     "operators",
+    "slots",
     "beyond",
     "cluster-beyond",
 ];
@@ -134,6 +136,7 @@ fn draw_story(scenario: &str, seed: u64) -> Plan {
         "layout" => Plan::layout(seed),
         "moves" => Plan::moves(seed, Duration::from_secs(5)),
         "operators" => Plan::operators(seed),
+        "slots" => Plan::slots(seed),
         "beyond" => Plan::draw(seed, &Weights::beyond()),
         _ => Plan::swarm(seed),
     }

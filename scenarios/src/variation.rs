@@ -14,6 +14,9 @@ pub struct Variation {
     /// Run this many Raft groups. With `any`, each seed draws 2 to 6.
     #[arg(long, value_name = "N|any", value_parser = parse_groups)]
     pub groups: Option<GroupCount>,
+    /// Keep moving slots between the groups.
+    #[arg(long)]
+    pub slot_moves: bool,
     /// For how many simulated seconds the clients of the scenario `moves` work.
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..=86_000))]
     pub seconds: Option<u64>,
@@ -43,13 +46,20 @@ impl Variation {
                 return Err("seconds: only the scenario `moves` has a length: remove the option".to_owned());
             }
         };
-        match self.groups {
+        let plan = match self.groups {
             None => Ok(plan),
             Some(_) if OF_ONE_GROUP.contains(&scenario) || plan.topology.groups > 1 => Err(format!(
                 "groups: the scenario `{scenario}` sets its own number of groups: remove the option"
             )),
             Some(GroupCount::Any) => Ok(plan.with_groups(None)),
             Some(GroupCount::Exactly(count)) => Ok(plan.with_groups(Some(count))),
+        }?;
+        match self.slot_moves {
+            true if plan.topology.groups == 1 => {
+                Err("slot-moves: the scenario has one group: add --groups".to_owned())
+            }
+            true => Ok(plan.with_slot_moves()),
+            false => Ok(plan),
         }
     }
 }
@@ -57,6 +67,9 @@ impl Variation {
 /// The options as a command line has them, each after a space.
 impl fmt::Display for Variation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.slot_moves {
+            write!(f, " --slot-moves")?;
+        }
         if let Some(seconds) = self.seconds {
             write!(f, " --seconds {seconds}")?;
         }

@@ -684,6 +684,11 @@ pub const MOUNT_PROBES: &[&str] = &[
 
 /// Probes that no scenario is required to reach, each with the reason.
 pub const PROBES_ELSEWHERE: &[(&str, &str)] = &[
+    ("a slot move is aborted", "`slots` reaches it"),
+    ("the target has logged the outcome of a move", "`slots` reaches it"),
+    ("the records of moving slots are staged", "`slots` reaches it"),
+    ("a group pauses for a slot move", "`slots` reaches it"),
+    ("slots are released", "`slots` reaches it"),
     ("rpc call denied", "`attacks` reaches it"),
     ("a server speaks for the replica of another", "`attacks` reaches it"),
     ("claimed leases refused", "one seed in a hundred: the cache tests reach it"),

@@ -3,11 +3,13 @@
 
 mod logs;
 mod owners;
+mod tenures;
 
 pub use logs::CommitLogs;
 pub use owners::Owners;
+pub use tenures::Tenures;
 
-use mooseng_core::id::{GroupId, SessionId};
+use mooseng_core::id::{GroupId, InodeId, SessionId, Slot};
 use mooseng_core::namespace::{Caller, Op, Outcome, Query};
 use mooseng_core::time::Instant;
 use std::collections::BTreeMap;
@@ -18,6 +20,17 @@ use std::fmt;
 pub enum CallInput {
     Change(Op),
     Query(Query),
+}
+
+impl CallInput {
+    /// The slot whose group answers. The group of the new name decides a rename.
+    pub fn slot(&self) -> Slot {
+        match self {
+            Self::Change(Op::Rename { target_parent, .. }) => target_parent.slot(),
+            Self::Change(change) => change.slot(),
+            Self::Query(query) => query.slot(),
+        }
+    }
 }
 
 /// The request ID of a change. It stays the same across retries.
@@ -62,8 +75,11 @@ pub struct Operation {
     /// Set once a change has been assigned a request ID.
     pub request: Option<RequestId>,
     pub input: CallInput,
-    /// The group that must answer. The index in the reply belongs to its log.
+
+    /// The group that executed or answered it, or else the owner of its slot when it began.
     pub group: GroupId,
+    /// Its index in that group's log, which a merged history keeps.
+    pub group_index: u64,
     pub called: Instant,
     pub ending: Ending,
 }
@@ -134,16 +150,37 @@ impl fmt::Display for Operation {
 pub struct History {
     operations: Vec<Operation>,
     by_request: BTreeMap<RequestId, usize>,
-    owners: Owners,
+    tenures: Tenures,
 }
 
 impl History {
     pub fn new(owners: Owners) -> Self {
-        Self { owners, ..Self::default() }
+        Self { tenures: Tenures::new(owners), ..Self::default() }
     }
 
     pub fn owners(&self) -> Owners {
-        self.owners
+        self.tenures.first
+    }
+
+    pub fn tenures(&self) -> &Tenures {
+        &self.tenures
+    }
+
+    /// Records that `group` has released or acquired a slot for `target` at a log index.
+    pub fn move_slot(&mut self, slot: Slot, (group, index): (GroupId, u64), target: GroupId) {
+        self.tenures.record(slot, (group, index), target);
+    }
+
+    /// Records where a call was executed or answered. Returns whether the group owned its slot then.
+    pub fn locate(&mut self, number: usize, (group, index): (GroupId, u64)) -> bool {
+        let operation = &mut self.operations[number];
+        (operation.group, operation.group_index) = (group, index);
+        self.tenures.owned_at(|| operation.input.slot(), (group, index))
+    }
+
+    /// Did another group own the inode when the call was executed?
+    pub fn is_remote(&self, operation: &Operation, inode: InodeId) -> bool {
+        !self.tenures.owned_at(|| inode.slot(), (operation.group, operation.group_index))
     }
 
     /// Records the start of a call and returns its number.
@@ -151,12 +188,15 @@ impl History {
         let number = self.operations.len();
         let last = self.operations.last().map_or(Instant::ZERO, |operation| operation.called);
         assert!(last <= at, "calls are recorded in time order");
+        let group = self.tenures.owner(|| input.slot());
         self.operations.push(Operation {
             number,
             client,
             caller,
             request: None,
-            group: self.owners.of_call(&input),
+
+            group,
+            group_index: 0,
             input,
             called: at,
             ending: Ending::Never,

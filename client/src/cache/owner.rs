@@ -113,8 +113,11 @@ impl Cache {
             .collect()
     }
 
+    /// The position in the history of the file's slot at which its current delegation began.
     pub(crate) fn delegated_at(&self, inode: InodeId, now: Instant) -> Option<u64> {
-        self.lock().table_of(inode).delegated_at(inode, now)
+        let mut inner = self.lock();
+        let line = inner.slots.line_of(inode);
+        inner.table(line.group).delegated_at(inode, now).map(|index| line.position(index))
     }
 
     pub(crate) fn may_cache(&self, inode: InodeId, now: Instant) -> bool {
@@ -273,10 +276,6 @@ impl CacheOwner {
         answered: &Answered,
         granted: &Granted,
     ) {
-        if answered.group != self.group {
-            // The slot has moved, and its former owner has recalled all leases on it.
-            return self.not_sent(changing);
-        }
         self.with(|table| table.finish_change(changing, op, answered, granted));
     }
 

@@ -23,6 +23,7 @@ use mooseng_core::id::{GroupId, InodeId};
 use mooseng_core::namespace::{Access, Answer, Attr, Caller, Op, Outcome, Query, RequestFate};
 use mooseng_core::{limit, plant};
 use mooseng_net::proto::cluster::ChunkServersReply;
+use mooseng_net::slot_map::SlotMap;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, PoisonError};
@@ -40,6 +41,22 @@ struct Current<E: Env> {
     evicted: bool,
 }
 
+/// When the mount last found a lost lock taken over. Data that were buffered before are fenced.
+#[derive(Default)]
+struct Takeover {
+    map: Arc<SlotMap>,
+    /// The log index of each group.
+    indexes: BTreeMap<GroupId, u64>,
+}
+
+impl Takeover {
+    /// That time in the history of the inode's slot.
+    fn position(&self, inode: InodeId) -> u64 {
+        let line = self.map.slots.line_of(inode);
+        line.position(self.indexes.get(&line.group).copied().unwrap_or(0))
+    }
+}
+
 pub(super) struct MountSessions<E: Env> {
     pub(super) env: E,
     pub(super) export: Option<Export>,
@@ -48,9 +65,7 @@ pub(super) struct MountSessions<E: Env> {
     current: Mutex<Current<E>>,
     /// How many sessions were lost so far.
     lost: AtomicU64,
-    /// For each group, its log index when the mount last found a lost lock taken over. Data that were buffered before
-    /// are fenced.
-    takeover_indexes: std::sync::Mutex<BTreeMap<GroupId, u64>>,
+    takeover: std::sync::Mutex<Takeover>,
     cache: Option<Cache>,
     holds: Arc<std::sync::Mutex<Holds>>,
     pages: std::sync::Mutex<PageVersions>,
@@ -70,7 +85,7 @@ impl<E: Env> MountSessions<E> {
             slots: session.slots().clone(),
             current: Mutex::new(Current { session, takeover_queries: Vec::new(), evicted: false }),
             lost: AtomicU64::new(0),
-            takeover_indexes: std::sync::Mutex::default(),
+            takeover: std::sync::Mutex::default(),
             cache,
             pages,
             locks: OwnerTable::default(),
@@ -128,7 +143,8 @@ impl<E: Env> MountSessions<E> {
         // A group logs the new session before it delegates to it, so later delegations have higher indexes.
         let mut indexes = self.cache.as_ref().map(Cache::above_delegations).unwrap_or_default();
         indexes.insert(group, index);
-        *self.takeover_indexes.lock().unwrap_or_else(PoisonError::into_inner) = indexes;
+        *self.takeover.lock().unwrap_or_else(PoisonError::into_inner) =
+            Takeover { map: self.slots.map(), indexes };
         let count = self.holds().fence_writers();
         self.env.note(Event::Note(format!(
             "another client may hold the lost lock on {locked:?}; writes to {count} open files fail until they are closed"
@@ -145,10 +161,7 @@ impl<E: Env> MountSessions<E> {
             _ => return Ok(()),
         };
         // Data that wait for space stay buffered after the last close.
-        let group = self.slots.owner_of(inode);
-        let takeover =
-            self.takeover_indexes.lock().unwrap_or_else(PoisonError::into_inner).get(&group).copied();
-        let before_takeover = 1..takeover.unwrap_or(0);
+        let before_takeover = 1..self.takeover.lock().unwrap_or_else(PoisonError::into_inner).position(inode);
         let is_older =
             matches!(op, Op::Commit { terms, .. } if before_takeover.contains(&terms.delegated_since));
         let is_fenced = self.holds().is_fenced(inode) || plant!("closed-file-not-fenced", is_older, false);

@@ -74,6 +74,16 @@ impl<E: Env> ChangeGuard<E> {
         Self { shared: shared.clone(), group, changing }
     }
 
+    /// Begins again in another group, because the last one has not executed the change. Returns false for the same one.
+    pub(super) fn move_to(&mut self, group: GroupId, op: &Op) -> bool {
+        let is_other = group != self.group;
+        if is_other {
+            self.not_sent();
+            *self = Self::begin(&self.shared, group, op);
+        }
+        is_other
+    }
+
     /// Adds the lease epoch and the invalidated inodes to the request.
     pub(super) fn describe(&self, request: &mut wire::MutateRequest) {
         if let Some(changing) = &self.changing {
@@ -213,8 +223,8 @@ impl<E: Env> SessionShared<E> {
             attrs_wanted: cache_mode == CacheMode::Attributes,
             proofs: self.proofs.file_tags([query.inode()]),
         };
-        let call = self.call_at(Target::Slot(slot), |client, deadline, group| {
-            let request = wire::QueryRequest { group: put_group(group), ..request.clone() };
+        let call = self.call_at(Target::Slot(slot), |client, deadline, owner| {
+            let request = wire::QueryRequest { group: put_group(owner.group), ..request.clone() };
             async move { client.query(&request, deadline).await }
         });
         let TimedReply { reply, group, .. } = call.await?;
@@ -277,6 +287,7 @@ impl<E: Env> SessionShared<E> {
             Attempt::Answered(reply) => {
                 self.with_link(group, |link, _| link.route.hit());
                 *history = PollHistory { server: Some(server), timeouts: 0 };
+                self.link_to(&reply.gaining_groups);
                 let is_idle = reply.inodes.is_empty() && reply.epoch == epoch;
                 let recalls = PollReply {
                     epoch: reply.epoch,
@@ -309,7 +320,7 @@ impl<E: Env> SessionShared<E> {
                 self.mark_lost(self.env.clock().now()).await;
                 PollResult::SessionLost
             }
-            Attempt::Fatal(_) | Attempt::NoSpace(_) => PollResult::Unsupported,
+            Attempt::Fatal(_) | Attempt::NoSpace(_) | Attempt::Redirected { .. } => PollResult::Unsupported,
             Attempt::Missed { miss, .. } => {
                 history.server = None;
                 history.timeouts += u32::from(matches!(miss, Miss::Silent | Miss::StaleConnection));

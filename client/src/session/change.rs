@@ -25,7 +25,9 @@ pub struct NumberedChange<E: Env> {
     pub(super) shared: Arc<SessionShared<E>>,
     pub(super) sequence: u64,
     /// Known once the change is sent.
-    pub(super) slot: Slot,
+    slot: Slot,
+    /// The group that may have applied it.
+    pub(super) group: GroupId,
     keeps_number: bool,
     /// An attempt without a reply may have been applied.
     pub(super) uncertain: bool,
@@ -35,7 +37,15 @@ pub struct NumberedChange<E: Env> {
 
 impl<E: Env> NumberedChange<E> {
     pub(super) fn new(shared: Arc<SessionShared<E>>, sequence: u64, end: Instant) -> Self {
-        Self { shared, sequence, slot: Slot::default(), keeps_number: false, uncertain: false, end }
+        Self {
+            shared,
+            sequence,
+            slot: Slot::default(),
+            group: GroupId::ROOT,
+            keeps_number: false,
+            uncertain: false,
+            end,
+        }
     }
 
     /// Returns the sequence number and pins it, even if the change is refused and retried.
@@ -108,23 +118,25 @@ impl<E: Env> NumberedChange<E> {
     }
 
     /// Retries until a reply arrives. A change that certainly was not applied queues for a new sequence
-    /// number. `leasing` is the group whose leases the request describes.
+    /// number.
     async fn send_with_retries(
         &mut self,
         mut request: wire::MutateRequest,
-        leasing: GroupId,
+        (op, guard): (&Op, &mut caching::ChangeGuard<E>),
     ) -> Result<TimedReply<wire::MutateReply>, ClientError> {
         let shared = self.shared.clone();
         let mut retry = RetryState::new(&shared, Target::Slot(self.slot), self.end);
+        retry.stays_with_owner = true;
         loop {
             request.sequence = self.sequence;
-            self.uncertain = retry.maybe_executed;
+            (self.uncertain, self.group) = (retry.maybe_executed, retry.owner.group);
             request.uncertain = self.uncertain;
-            let attempt = retry.attempt(|client, deadline, group| {
-                if group != leasing {
-                    (request.lease_epoch, request.given_up, request.dropped) = (0, 0, Vec::new());
+            let attempt = retry.attempt(|client, deadline, owner| {
+                // Otherwise the new owner would recall this client's lease, whose return may wait for this change.
+                if guard.move_to(owner.group, op) {
+                    guard.describe(&mut request);
                 }
-                request.group = put_group(group);
+                (request.group, request.slot_moves) = (put_group(owner.group), owner.moves());
                 request.low_water = shared.lock().window.low_water();
                 let request = request.clone();
                 async move { client.mutate(&request, deadline).await }
@@ -168,7 +180,7 @@ impl<E: Env> NumberedChange<E> {
             ..wire::MutateRequest::default()
         };
         guard.describe(&mut request);
-        let result = self.send_with_retries(request, group).await;
+        let result = self.send_with_retries(request, (op, &mut guard)).await;
         match &result {
             Err(ClientError::NotReached { .. } | ClientError::NoSpace { .. } | ClientError::StoreFirst) => {
                 guard.not_sent()

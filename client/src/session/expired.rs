@@ -4,7 +4,7 @@ use super::link::Target;
 use super::{Answered, NumberedChange, Session, answered};
 use crate::error::ClientError;
 use mooseng_core::env::Env;
-use mooseng_core::id::{SessionId, Slot};
+use mooseng_core::id::{GroupId, SessionId};
 use mooseng_core::namespace::RequestFate;
 use mooseng_core::plant;
 use mooseng_net::convert::put_group;
@@ -15,7 +15,7 @@ use mooseng_net::proto::metadata::{FindAnswerReply, FindAnswerRequest};
 pub(crate) struct Unanswered {
     session: SessionId,
     sequence: u64,
-    slot: Slot,
+    group: GroupId,
 }
 
 impl<E: Env> NumberedChange<E> {
@@ -24,7 +24,7 @@ impl<E: Env> NumberedChange<E> {
         self.uncertain.then_some(Unanswered {
             session: self.shared.id,
             sequence: self.sequence,
-            slot: self.slot,
+            group: self.group,
         })
     }
 }
@@ -32,10 +32,9 @@ impl<E: Env> NumberedChange<E> {
 impl<E: Env> Session<E> {
     /// Queries the outcome of a change from an earlier session.
     pub(crate) async fn find_answer(&self, change: Unanswered) -> Result<RequestFate, ClientError> {
-        let call = self.shared.call_at(Target::Slot(change.slot), |client, deadline, group| {
-            let slot = (!self.shared.slots.map().slots.is_single()).then_some(change.slot.get().into());
-            let Unanswered { session, sequence, .. } = change;
-            let request = FindAnswerRequest { session: session.0, sequence, slot, group: put_group(group) };
+        let call = self.shared.call_at(Target::Group(change.group), |client, deadline, _| {
+            let Unanswered { session, sequence, group } = change;
+            let request = FindAnswerRequest { session: session.0, sequence, group: put_group(group) };
             async move { client.find_answer(&request, deadline).await }
         });
         match call.await.map(|asked| asked.reply) {
@@ -49,7 +48,7 @@ impl<E: Env> Session<E> {
             Ok(FindAnswerReply { outcome: None, .. }) => Ok(RequestFate::NeverApplied),
             Ok(FindAnswerReply { outcome, index, proofs, .. }) => {
                 self.shared.keep_proofs(proofs);
-                answered(outcome, self.shared.group_at(Target::Slot(change.slot)), index)
+                answered(outcome, change.group, index)
                     .map(|Answered { outcome, .. }| RequestFate::Applied { outcome, index })
             }
             Err(error) => Err(error),

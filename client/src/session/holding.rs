@@ -258,15 +258,19 @@ impl<E: Env> SessionShared<E> {
             caller,
             proofs,
             group: 0,
+            slot_moves: 0,
         };
-        let call = self.call_at(target, |client, deadline, group| {
-            request.group = put_group(group);
+        let call = self.call_at(target, |client, deadline, owner| {
+            (request.group, request.slot_moves) = (put_group(owner.group), owner.moves());
             request.low_water = self.holds().low_water();
             let request = request.clone();
             async move { client.hold(&request, deadline).await }
         });
         let TimedReply { reply, group, .. } = call.await?;
         drop(guard);
+        if let Some(map) = reply.slot_map {
+            self.learn(|known| known.merge(map))?;
+        }
         let mut granted = granted(reply.lease_epoch, reply.leased, Vec::new());
         granted.delegation = Some(reply.delegated);
         Ok((answered(reply.outcome, group, reply.index)?, granted))
@@ -335,17 +339,28 @@ impl<E: Env> SessionShared<E> {
             (self.with_link(group, |link, _| link.attach_wanted.take()), Target::Group(group));
         let mut succeeded = true;
         if let Some(reason) = attach {
-            let (number, inodes, writes) = self.holds().attach(self.slots.owned_by(group));
+            let map = self.slots.map();
+            let (number, inodes, writes) = self.holds().attach(|inode| map.slots.owner_of(inode) == group);
             let raw = |inodes: Vec<InodeId>| inodes.into_iter().map(InodeId::raw).collect();
             let (inodes, writes) = (raw(inodes), raw(writes));
             let (term, unsolicited) = match reason {
                 AttachReason::Requested(term) => (term, false),
                 AttachReason::Unsolicited => (0, true),
             };
-            let attach = wire::HoldAttach { inodes, term, unsolicited, writes };
+            let attach = wire::HoldAttach {
+                inodes,
+                term,
+                unsolicited,
+                writes,
+                gains_hash: map.slots.gains_hash(group),
+            };
             let answer = self.send_update(target, number, What::Attach(attach), None).await;
             if matches!(&answer, Ok((answer, _)) if answer.outcome == Err(Refusal::Conflict)) {
-                self.with_link(group, |link, _| link.attach_wanted = link.attach_wanted.or(Some(reason)));
+                self.with_link(group, |link, _| {
+                    let newer =
+                        link.attach_wanted.filter(|newer| matches!(newer, AttachReason::Requested(_)));
+                    link.attach_wanted = newer.or(Some(reason));
+                });
             }
             succeeded &= answer.is_ok();
         }

@@ -85,6 +85,7 @@ impl<E: Env> SessionShared<E> {
             // A malformed map changes nothing, and hints still lead to every slot.
             let _ = self.learn(|known| known.merge(map));
         }
+        self.link_to(&reply.gaining_groups);
         self.sync_holds(group, reply.attach_wanted.then_some(AttachReason::Requested(reply.attach_term)));
     }
 }

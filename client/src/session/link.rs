@@ -4,9 +4,13 @@ use super::holding::AttachReason;
 use super::{SessionInner, SessionShared, caching, keep_alive, malformed};
 use crate::error::ClientError;
 use futures::channel::oneshot;
+use futures::future::join_all;
+use mooseng_core::env::Clock;
 use mooseng_core::env::{Address, Env};
 use mooseng_core::id::{GroupId, Slot};
+use mooseng_core::plant;
 use mooseng_core::random::Rng;
+use mooseng_core::slot_table::Ownership;
 use mooseng_net::convert::Malformed;
 use mooseng_net::proto::metadata::MetadataClient;
 use mooseng_net::rpc::backoff::{RetryBudget, RetryConfig};
@@ -51,10 +55,17 @@ impl GroupLink {
 }
 
 impl<E: Env> SessionShared<E> {
-    pub(super) fn group_at(&self, target: Target) -> GroupId {
+    pub(super) fn owner_at(&self, target: Target) -> Ownership {
         match target {
-            Target::Group(group) => group,
-            Target::Slot(slot) => self.slots.map().slots.owner(slot),
+            Target::Group(group) => Ownership { group, ..Ownership::SOLE },
+            Target::Slot(slot) => self.slots.map().slots.line(slot),
+        }
+    }
+
+    /// Creates the links to groups that have got this session with a slot. They may need its list of open files.
+    pub(super) fn link_to(&self, groups: &[u64]) {
+        for group in plant!("client-ignores-gaining-group", groups, &[]) {
+            self.with_link(GroupId(*group), |_, _| ());
         }
     }
 
@@ -86,11 +97,18 @@ impl<E: Env> SessionShared<E> {
         GroupLink::new(route, self.config.retries)
     }
 
-    /// Changes the slot map, and reports open files to their new owners. Returns whether a slot has moved.
+    /// Changes the slot map, and reports open files to their new owners.
     pub(super) fn learn(
         &self,
         change: impl FnOnce(&mut SlotMap) -> Result<(), Malformed>,
-    ) -> Result<bool, ClientError> {
+    ) -> Result<(), ClientError> {
+        // An expiry drops the inodes of its group, which no longer include a moved slot afterwards.
+        let (caches, now) = (
+            self.groups_in_use().into_iter().filter_map(|group| self.cache_of(group)),
+            self.env.clock().now(),
+        );
+        let expired = join_all(caches.map(|cache| cache.check_expiry(now)));
+        self.env.spawn("session forgets", async { drop(expired.await) });
         let gained = self.slots.update(change).map_err(malformed)?;
         let map = self.slots.map();
         for (group, link) in &mut self.lock().links {
@@ -100,7 +118,7 @@ impl<E: Env> SessionShared<E> {
             link.route.learn(&members);
         }
         self.attach_open_files(|group| gained.contains(group));
-        Ok(!gained.is_empty())
+        Ok(())
     }
 
     /// Like [`Self::connect`], unless the session is lost.

@@ -73,6 +73,7 @@ impl<E: Env> SessionShared<E> {
                 }
                 Err(error)
             }
+            Attempt::Redirected { .. } => Ok(None),
             Attempt::NoSpace(_) => {
                 sleep(&self.env, PAUSE).await;
                 Ok(None)

@@ -169,8 +169,8 @@ impl<E: Env> Session<E> {
             group: 0,
         };
         let call =
-            self.shared.call_at(Target::Slot(access.slice.slot()), |client, deadline, group| {
-                let request = GetCapabilityRequest { group: put_group(group), ..request.clone() };
+            self.shared.call_at(Target::Slot(access.slice.slot()), |client, deadline, owner| {
+                let request = GetCapabilityRequest { group: put_group(owner.group), ..request.clone() };
                 async move {
                     ExportsClient::new(client.channel().clone()).get_capability(&request, deadline).await
                 }

@@ -5,6 +5,7 @@ use super::{SessionShared, TimedReply};
 use crate::error::{ClientError, is_unsupported};
 use mooseng_core::env::{Address, Clock, Env, sleep};
 use mooseng_core::id::GroupId;
+use mooseng_core::slot_table::Ownership;
 use mooseng_core::time::Instant;
 use mooseng_core::{plant, probe};
 use mooseng_net::proto::metadata::MetadataClient;
@@ -15,13 +16,22 @@ use std::time::Duration;
 /// Min time per attempt when the remaining time is split among the servers.
 const ATTEMPT_MIN: Duration = Duration::from_millis(50);
 
+/// The first and the longest wait for a new owner to serve its slot.
+const ARRIVAL_WAIT_MIN: Duration = Duration::from_millis(1);
+const ARRIVAL_WAIT_MAX: Duration = Duration::from_millis(100);
+
 /// The retry state of one call, which tries one server after another.
 pub(super) struct RetryState<'a, E: Env> {
     shared: &'a SessionShared<E>,
     target: Target,
+    /// Where the last attempt went.
+    pub(super) owner: Ownership,
+    /// The call is a change. Only the group that may have executed it has its reply, so it must be repeated there.
+    pub(super) stays_with_owner: bool,
+    arrival_wait: Duration,
     end: Instant,
     pub(super) attempts: u32,
-    /// Some attempt may have been executed. Later attempts never clear this.
+    /// Some attempt may have been executed. Only a redirection by the slot's former owner clears this.
     pub(super) maybe_executed: bool,
     /// The call is made although the session has ended.
     pub(super) outlives_session: bool,
@@ -32,11 +42,15 @@ pub(super) struct RetryState<'a, E: Env> {
 
 impl<'a, E: Env> RetryState<'a, E> {
     pub(super) fn new(shared: &'a SessionShared<E>, target: Target, end: Instant) -> Self {
-        shared.with_link(shared.group_at(target), |link, _| link.budget.tried());
+        let owner = shared.owner_at(target);
+        shared.with_link(owner.group, |link, _| link.budget.tried());
         let last = "no attempt was made".to_owned();
         Self {
             shared,
             target,
+            owner,
+            stays_with_owner: false,
+            arrival_wait: ARRIVAL_WAIT_MIN,
             end,
             attempts: 0,
             maybe_executed: false,
@@ -49,7 +63,7 @@ impl<'a, E: Env> RetryState<'a, E> {
     /// Makes one attempt. On a retryable failure, backs off and returns `None`.
     pub(super) async fn attempt<T, F>(
         &mut self,
-        call: impl FnOnce(MetadataClient<E>, Instant, GroupId) -> F,
+        call: impl FnOnce(MetadataClient<E>, Instant, Ownership) -> F,
     ) -> Result<Option<TimedReply<T>>, ClientError>
     where
         F: Future<Output = Result<T, CallError>> + Send,
@@ -64,7 +78,10 @@ impl<'a, E: Env> RetryState<'a, E> {
                 false => ClientError::NotReached { last },
             });
         }
-        let group = shared.group_at(self.target);
+        if !(self.maybe_executed && plant!("retry-goes-to-new-owner", self.stays_with_owner, false)) {
+            self.owner = shared.owner_at(self.target);
+        }
+        let group = self.owner.group;
         let (server, client) =
             if self.outlives_session { shared.connect(group) } else { shared.client(group)? };
         // Leave enough time to try every server.
@@ -73,11 +90,15 @@ impl<'a, E: Env> RetryState<'a, E> {
         let max = shared.config.attempt_timeout;
         let limit = plant!("attempt-leaves-others-no-time", max.min(share.max(ATTEMPT_MIN)), max);
         let deadline = self.end.min(now + limit);
-        let wait = match shared.classify(call(client, deadline, group).await) {
+        let wait = match shared.classify(call(client, deadline, self.owner).await) {
             Attempt::Answered(reply) => {
                 shared.with_link(group, |link, _| link.route.hit());
                 shared.config.silence.on_reply();
                 return Ok(Some(TimedReply { reply, group, at: now, attempts: self.attempts }));
+            }
+            Attempt::Redirected { epoch } => {
+                self.last = format!("{server}: the slot is moving to another group");
+                self.follow_redirection(epoch)
             }
             Attempt::Fatal(error) => {
                 if error == ClientError::SessionLost {
@@ -110,6 +131,16 @@ impl<'a, E: Env> RetryState<'a, E> {
         Ok(None)
     }
 
+    /// Returns how long to wait after the group has named the slot's owner in `epoch`.
+    fn follow_redirection(&mut self, epoch: u64) -> Duration {
+        if epoch > self.owner.epoch {
+            self.maybe_executed = false;
+            return Duration::ZERO;
+        }
+        let longer = ARRIVAL_WAIT_MAX.min(self.arrival_wait * 5 / 4);
+        std::mem::replace(&mut self.arrival_wait, longer)
+    }
+
     /// How long to wait before the next attempt.
     ///
     /// A call that is refused repeatedly leaves the last retry tokens to other calls. Otherwise one commit that waits
@@ -134,6 +165,10 @@ pub(super) enum Attempt<T> {
         why: String,
         maybe_executed: bool,
     },
+    /// Not executed: the group knows another owner of the slot, in this ownership epoch.
+    Redirected {
+        epoch: u64,
+    },
     /// Not executed, for lack of space.
     NoSpace(String),
     Fatal(ClientError),
@@ -142,19 +177,11 @@ pub(super) enum Attempt<T> {
 impl<E: Env> SessionShared<E> {
     /// Classifies a result, and learns from it if it says where a slot is.
     pub(super) fn classify<T>(&self, result: Result<T, CallError>) -> Attempt<T> {
-        let Err(CallError::Status(status @ Status { code: Code::WrongGroup, owner: Some(hint), .. })) =
-            &result
-        else {
+        let Err(CallError::Status(Status { code: Code::WrongGroup, owner: Some(hint), .. })) = &result else {
             return classify(result);
         };
-        let miss = match self.learn(|map| map.follow((**hint).clone())) {
-            // The server is right, so its group's route stays. The next attempt goes to the new owner.
-            Ok(true) => Miss::Overloaded,
-            // The server's map may be outdated.
-            Ok(false) => Miss::NotLeader(None),
-            Err(error) => return Attempt::Fatal(error),
-        };
-        Attempt::Missed { miss, why: status.to_string(), maybe_executed: false }
+        self.learn(|map| map.follow((**hint).clone()))
+            .map_or_else(Attempt::Fatal, |()| Attempt::Redirected { epoch: hint.epoch })
     }
 }
 

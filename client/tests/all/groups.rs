@@ -14,7 +14,7 @@ use mooseng_core::time::WallTime;
 use mooseng_net::convert;
 use mooseng_net::proto::metadata::{hold_request::What, *};
 use mooseng_net::rpc::{self, Call, Code, Status};
-use mooseng_net::slot_map::SlotMap;
+use mooseng_net::slot_map::{SlotMap, wrong_group};
 use mooseng_sim::machine::{MachineConfig, Sim, SimEnv};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -108,7 +108,10 @@ impl Metadata<SimEnv> for Fake {
     async fn query(&self, _: Call, request: QueryRequest) -> Result<QueryReply, Status> {
         let (query, lease_epoch) = (Query::try_from(request.query.unwrap())?, self.epoch(request.group));
         let mut world = self.world();
-        world.map.check_owner(self.group, query.slot())?;
+        let owner = world.map.slots.line(query.slot());
+        if owner.group != self.group {
+            return Err(wrong_group(query.slot(), owner));
+        }
         world.reads.push(self.group);
         let outcome = match query {
             Query::Lookup { .. } => {

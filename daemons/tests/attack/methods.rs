@@ -24,7 +24,7 @@ const RIGHTS: [(Role, &str); 5] = [
         Role::Meta,
         "Raft. Chunk. Cluster.Status Cluster.ChunkServers Cluster.JoinReplica Admin.Health Hosts.Join Hosts.Renew \
          Hosts.WallClock Hosts.AnnounceAddress Process. Upgrade.AskRestart Hosts.CheckAuthorities Hosts.SaveMasterKey \
-         Groups.",
+         Groups. SlotMoves.Transfer",
     ),
     (
         Role::Chunk,
@@ -40,7 +40,7 @@ const RIGHTS: [(Role, &str); 5] = [
     ),
     (
         Role::Operator,
-        "Metadata. Admin. Drain. Layout. \
+        "Metadata. Admin. Drain. Layout. SlotMoves.MoveSlots SlotMoves.Balance \
          Cluster.Status Cluster.ChunkServers Cluster.RemoveReplica Cluster.TransferLeader Chunk.Put \
          Chunk.Read Chunk.ReadMany Chunk.ReportBad Chunk.Status Chunk.Inventory Hosts.Join Hosts.Renew Hosts.AddDisk \
          Hosts.CheckAuthorities Hosts.RotateAuthority Hosts.RotationStatus \

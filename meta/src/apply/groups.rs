@@ -2,6 +2,7 @@
 //! decides whether an operation may run, and on which records.
 
 mod prepare;
+mod slots;
 mod survey;
 mod view;
 
@@ -45,6 +46,7 @@ pub(super) fn apply(
             return state.apply_layout(command).map_or_else(Reply::Refused, |()| Reply::Done);
         }
         GroupCommand::Prepare(prepare) => return prepare::prepare(state, index, prepare),
+        GroupCommand::Slots(command) => return slots::apply(state, command).unwrap_or_else(Reply::Refused),
         GroupCommand::Resolve(resolution) => {
             if let Some(intent) = intent_of(state, resolution) {
                 state.resolve(intent, resolution.commit.as_ref());

@@ -1,5 +1,6 @@
 //! The commands that only a cluster of several groups has.
 
+use super::SlotCommand;
 use crate::exports::AccessKeys;
 use crate::state::{Age, CallId, CommitRecord, Evidence, Fact, IntentId, Item, Nonce, TransactionId, fields};
 use mooseng_core::id::{InodeId, SessionId};
@@ -27,6 +28,7 @@ pub enum GroupCommand {
     Layout(crate::state::LayoutCommand),
     Prepare(Prepare),
     Resolve(Resolution),
+    Slots(SlotCommand),
     /// Deletes the commit records of intents that are resolved.
     Forget {
         intents: Vec<IntentId>,
@@ -81,6 +83,7 @@ fields!(enum GroupCommand {
     40 => Layout(command),
     3 => Prepare(prepare),
     4 => Resolve(resolution),
+    20 => Slots(command),
     5 => Forget { intents },
 });
 fields!(struct Prepare { call, age, items, new_inode });

@@ -1,6 +1,7 @@
 //! Proposes commands, applies committed entries to the state, and replies to the proposers.
 
 use super::maps::Turn;
+use super::redirect::{redirect_admitted, redirect_change};
 use super::request::{
     ChangeReply, ClientState, LEVEL_TOO_LOW, NO_SPACE, PendingChange, STORE_FIRST, TOO_LARGE,
 };
@@ -9,6 +10,7 @@ use crate::apply::apply_in_term;
 use crate::command::{Command, CommandKind, Effect, GroupCommand, Reply};
 use crate::exports::{Gate, Requester};
 use crate::group::handle::Denied;
+use crate::group::handle::Responder;
 use crate::group::machine::{AppliedEntry, StateMachine};
 use crate::sessions::answered;
 use crate::state::Usage;
@@ -29,6 +31,13 @@ impl<E: Env> FileStateMachine<E> {
     /// applied more than a leader with a slow disk, whose lease reads would then miss an acknowledged change.
     pub(super) fn on_proposal(&mut self, change: PendingChange, turn: Turn) {
         let PendingChange { mut kind, client, open, reply } = change;
+        // A cached reply is only for a client that passes the checks below.
+        if self.group.leads()
+            && let Some(redirect) = redirect_change(&self.group.state, &kind, client.slot_moves)
+            && !matches!(redirect, Reply::Outcome { .. })
+        {
+            return drop(reply.send(Ok(ChangeReply::cached(redirect, 0))));
+        }
         if let Some(refusal) = self.confine_change(&mut kind, &client) {
             return drop(reply.send(refusal));
         }
@@ -72,7 +81,7 @@ impl<E: Env> FileStateMachine<E> {
         if leads {
             self.limit_inline_retry(&mut kind, &client);
         }
-        let change = ChangeInfo::new(&kind, open);
+        let change = ChangeInfo::new(&kind, open, client.slot_moves);
         self.admit(Proposal { kind, client, change, reply, arrived: self.group.now() });
     }
 
@@ -117,9 +126,16 @@ impl<E: Env> FileStateMachine<E> {
         if !self.group.leads() {
             return self.refuse_proposals(&self.group.not_leader());
         }
+        if self.is_paused() {
+            return;
+        }
         let mut entries = Vec::with_capacity(self.proposals.len());
         let mut disabling = Vec::new();
         for Proposal { mut kind, change, reply, .. } in std::mem::take(&mut self.proposals) {
+            if let Some(redirect) = redirect_admitted(&self.group.state, &kind, change.slot_moves) {
+                self.redirect_proposal(reply, change, redirect);
+                continue;
+            }
             let sessions_disabled = match &kind {
                 CommandKind::SetCaching { sessions, caches: false } => sessions.clone(),
                 _ => Vec::new(),
@@ -147,6 +163,15 @@ impl<E: Env> FileStateMachine<E> {
             self.leasing.table.cancel_disable(&disabling);
             proposers.into_iter().for_each(|proposer| self.reply(proposer, Err(denied.clone())));
         }
+    }
+
+    /// Answers a change whose slot has moved while it waited.
+    fn redirect_proposal(&mut self, sender: Responder<ChangeReply>, change: ChangeInfo, reply: Reply) {
+        if change.ticket != 0 {
+            return self.on_proposal_ended(change, Ok(reply));
+        }
+        self.leasing.table.finish(change.number);
+        let _ = sender.send(Ok(ChangeReply::cached(reply, 0)));
     }
 
     /// Refuses a command that needs a level above the committed one.
@@ -211,7 +236,11 @@ impl<E: Env> FileStateMachine<E> {
         if let CommandKind::Hosts(_) = &command.kind {
             self.revoked.extend(self.group.state.revoked().cloned());
         }
-        if let CommandKind::RaiseLevel { .. } | CommandKind::Groups(GroupCommand::Layout(_)) = &command.kind {
+        if let CommandKind::RaiseLevel { .. }
+        | CommandKind::Groups(
+            GroupCommand::Layout(_) | GroupCommand::Slots(_) | GroupCommand::RegisterSession { .. },
+        ) = &command.kind
+        {
             self.known_groups.observe(&self.group.state);
         }
         if let Some(hook) = &self.on_apply {
@@ -228,6 +257,7 @@ impl<E: Env> FileStateMachine<E> {
             _ => (None, Duration::ZERO),
         };
         self.effects(&applied.effects, index, term);
+        self.follow_slots(&command.kind, &applied.reply);
         if matches!(applied.reply, Reply::Again) {
             self.transactions.again = Some(command.kind);
         } else {

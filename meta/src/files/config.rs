@@ -24,6 +24,8 @@ pub struct FileServiceConfig {
     pub leases: LeasesConfig,
     /// The share of new directories that go to another group than their parent. `None` uses the placement policy.
     pub remote_directories_percent: Option<u8>,
+    /// A group is overfull only if it has this many records more than the mean.
+    pub overfull_records_min: usize,
 }
 
 impl Default for FileServiceConfig {
@@ -38,6 +40,7 @@ impl Default for FileServiceConfig {
             back_pressure: BackPressureConfig::default(),
             leases: LeasesConfig::default(),
             remote_directories_percent: None,
+            overfull_records_min: 100_000,
         }
     }
 }

@@ -1,7 +1,8 @@
 //! The leader's periodic work: it expires sessions, disables idle caching and collects orphans.
 
 use super::FileStateMachine;
-use crate::command::{CommandKind, GroupCommand};
+use super::handover::Handover;
+use crate::command::{CommandKind, GroupCommand, SlotCommand};
 use mooseng_core::env::Env;
 use mooseng_core::id::GroupId;
 use mooseng_core::{limit, plant, probe};
@@ -63,6 +64,15 @@ impl<E: Env> FileStateMachine<E> {
         }
     }
 
+    /// Logs the slot moves that this server's replicas of other groups have applied.
+    pub(super) fn learn_owners(&mut self) {
+        // A line is no longer than two ids.
+        let lines = self.known_groups.slots().news_for(&self.group.state, self.ids_per_command().div_ceil(2));
+        if !lines.is_empty() && !self.is_full() {
+            self.propose_own(SlotCommand::Learn(lines).into());
+        }
+    }
+
     pub(super) fn collect_orphans(&mut self) {
         if self.is_full() {
             return;
@@ -73,6 +83,7 @@ impl<E: Env> FileStateMachine<E> {
         self.opens.forget_collected(|inode| state.is_orphan(inode));
         let orphans =
             state.orphans_from(plant!("orphan-kept-for-ever", None, state.orphans_from(None).next()));
+        let orphans = orphans.filter(|orphan| !Handover::covers(self.handover.as_ref(), *orphan));
         // Clients may serve an orphan from their cache until its leases are recalled.
         let orphans = orphans.filter(|orphan| {
             leases.is_idle() || plant!("orphan-collected-under-a-lease", leases.is_free(*orphan, now), true)

@@ -1,13 +1,13 @@
 //! What a server's replicas have applied about the groups of the cluster. It only grows.
 
+use super::known_slots::KnownSlots;
 use crate::state::State;
 use futures::task::AtomicWaker;
 use mooseng_core::id::GroupId;
-use mooseng_core::slot_table::SlotTable;
 use std::collections::BTreeSet;
 use std::future::poll_fn;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::task::Poll;
 
 #[derive(Default)]
@@ -15,14 +15,14 @@ pub struct KnownGroups {
     /// The number of the last group, or 0 in a cluster of one group.
     last: AtomicU64,
     ready: Mutex<BTreeSet<GroupId>>,
-    first_slots: OnceLock<SlotTable>,
+    slots: Mutex<KnownSlots>,
     waiter: AtomicWaker,
 }
 
 impl KnownGroups {
     pub(super) fn observe(&self, state: &State) {
         if state.is_partial() {
-            self.first_slots.get_or_init(|| SlotTable::initial(state.groups_count()));
+            self.slots().observe(state);
             self.ready().extend(state.ready_groups());
             self.raise(state.last_group());
         }
@@ -44,9 +44,8 @@ impl KnownGroups {
         self.ready.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The slot table that the cluster began with.
-    pub(crate) fn first_slots(&self) -> Option<&SlotTable> {
-        self.first_slots.get()
+    pub(crate) fn slots(&self) -> MutexGuard<'_, KnownSlots> {
+        self.slots.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Resolves once the group is known as one of several. Only one task may wait.

@@ -26,6 +26,7 @@ pub use changes::ClientChange;
 use super::contacts::drift_margin;
 use super::multimap::MultiMap;
 use super::opens::Opens;
+use crate::state::SlotSet;
 use changes::Changes;
 use mooseng_core::id::{InodeId, SessionId};
 use mooseng_core::lease::{CLAIMS_MAX, Poll};
@@ -382,6 +383,14 @@ impl LeaseTable {
     /// Returns true if no session can hold a lease on the inode. Recalls any known leases.
     pub fn is_free(&mut self, inode: InodeId, now: Instant) -> bool {
         !self.has_inherited_leases(now) && self.recall_all(inode, None, now)
+    }
+
+    /// Like [`Self::is_free`], for all inodes of these slots.
+    pub fn recall_slots(&mut self, slots: &SlotSet, now: Instant) -> bool {
+        let inodes =
+            Vec::from_iter(self.holders.keys().copied().filter(|inode| slots.contains(&inode.slot())));
+        let leased = inodes.into_iter().filter(|inode| !self.recall_all(*inode, None, now)).count();
+        leased == 0 && !plant!("slot-moves-under-old-leases", self.has_inherited_leases(now), false)
     }
 
     /// Recalls the leases that conflict with an open: those of other sessions that may cache the file's

@@ -2,6 +2,7 @@
 //! recalls.
 
 use super::FileStateMachine;
+use super::handover::Handover;
 use super::inline_budget::inline_memory;
 use super::leases::{ClientChange, Grant, LeaseTable, PollAction, Recalls};
 use super::map_memory::added_max;
@@ -56,6 +57,8 @@ pub struct ChangeInfo {
     pub(super) file: Option<InodeId>,
     /// Names a command of the transactions' leader; 0 for any other.
     pub(super) ticket: u64,
+    /// As in [`ClientState`].
+    pub(super) slot_moves: u64,
 }
 
 impl ChangeInfo {
@@ -65,8 +68,8 @@ impl ChangeInfo {
     }
 
     /// Describes a change that the lease table does not track yet.
-    pub(super) fn new(kind: &CommandKind, open: Option<OpenUpdate>) -> Self {
-        let untracked = Self { open, ..Self::default() };
+    pub(super) fn new(kind: &CommandKind, open: Option<OpenUpdate>, slot_moves: u64) -> Self {
+        let untracked = Self { open, slot_moves, ..Self::default() };
         let CommandKind::Mutate { op, .. } = kind else { return untracked };
         Self {
             extents: added_max(op),
@@ -201,7 +204,8 @@ impl<E: Env> FileStateMachine<E> {
         // A session may begin to cache while a transaction is in progress, so several groups track every change.
         if (self.leasing.table.is_idle() && !self.group.state.is_partial()) || given_up {
             self.leasing.table.finish(proposal.change.number);
-            proposal.change = ChangeInfo::new(&proposal.kind, proposal.change.open);
+            proposal.change =
+                ChangeInfo::new(&proposal.kind, proposal.change.open, proposal.change.slot_moves);
             return self.proposals.push(proposal);
         }
         if proposal.change.number == 0 {
@@ -221,7 +225,12 @@ impl<E: Env> FileStateMachine<E> {
         // Under an unbroken lease no other session has changed the file, so the commit needs no fence.
         if let CommandKind::Mutate { op: Op::Commit { inode, terms, .. }, .. } = &mut proposal.kind
             && terms.delegated_since != 0
-            && self.leasing.table.is_held_since(session, *inode, terms.delegated_since, now)
+            && let Some(index) = plant!(
+                "former-delegation-counts-as-unbroken",
+                self.group.state.ownership(inode.slot()).index_at(terms.delegated_since),
+                Some(terms.delegated_since)
+            )
+            && self.leasing.table.is_held_since(session, *inode, index, now)
         {
             terms.version = None;
         }
@@ -314,6 +323,7 @@ impl<E: Env> FileStateMachine<E> {
         }
         // Collection deletes an inode without another recall, so it must not be leased.
         inodes.retain(|inode| !self.opens.is_collecting(*inode));
+        inodes.retain(|inode| !Handover::covers(self.handover.as_ref(), *inode));
         let state = &self.group.state;
         // The resolution of an intent recalls nothing either.
         if state.is_partial() && plant!("lease-granted-under-intent", true, false) {
@@ -454,7 +464,7 @@ impl<E: Env> FileStateMachine<E> {
         }
     }
 
-    fn reply_to_poll(&mut self, session: SessionId) {
+    pub(super) fn reply_to_poll(&mut self, session: SessionId) {
         let Some(poll) = self.leasing.waiting.remove(&session) else { return };
         let now = self.group.now();
         let recalls = self.leasing.table.answer(session, now);

@@ -10,10 +10,12 @@ mod config;
 mod confinement;
 pub mod contacts;
 mod expired;
+pub mod handover;
 mod housekeeping;
 mod inline;
 pub mod inline_budget;
 mod known_groups;
+mod known_slots;
 pub mod leases;
 mod leasing;
 pub mod lock_waits;
@@ -23,6 +25,7 @@ mod maps;
 mod multimap;
 pub mod opens;
 mod reads;
+mod redirect;
 pub mod request;
 mod transactions;
 
@@ -81,6 +84,7 @@ pub struct FileStateMachine<E: Env> {
     back_pressure: BackPressure,
     deletion: maps::Deletion,
     transactions: Transactions,
+    handover: Option<handover::Handover>,
     /// The index of the newest cluster map by which the server has reported ended sessions.
     map_index: u64,
     known_groups: Arc<KnownGroups>,
@@ -116,6 +120,7 @@ impl<E: Env> FileStateMachine<E> {
             back_pressure: BackPressure::new(config.back_pressure),
             deletion: maps::Deletion::default(),
             transactions: Transactions::new(outbox),
+            handover: None,
             map_index: 0,
             known_groups,
             revoked,
@@ -156,6 +161,7 @@ impl<E: Env> StateMachine for FileStateMachine<E> {
             }
             FileRequest::DescribeClient { session, client } => self.describe_client(session, *client),
             FileRequest::ListSessions { after, reply } => drop(reply.send(self.list_sessions(after))),
+            FileRequest::HandOver { id, step } => self.hand_over(id, step),
             FileRequest::Evict { session, reply } => drop(reply.send(self.evict(session))),
             FileRequest::Deliver { sender, message, reply } => {
                 drop(reply.send(self.on_message(sender, *message)))
@@ -172,6 +178,7 @@ impl<E: Env> StateMachine for FileStateMachine<E> {
             FileRequest::DescribeClient { .. } | FileRequest::EndSessions { .. } => {}
             FileRequest::Deliver { reply, .. } => drop(reply.send(Err(denied))),
             FileRequest::ListSessions { reply, .. } => drop(reply.send(Err(denied))),
+            FileRequest::HandOver { step, .. } => step.refuse(denied),
             FileRequest::Evict { reply, .. } => drop(reply.send(Err(denied))),
         }
     }
@@ -212,6 +219,12 @@ impl<E: Env> StateMachine for FileStateMachine<E> {
     fn resume(&mut self) -> bool {
         // First, so that a deferred `Prepare` gets ahead of the next change to its name.
         self.resume_transactions();
+        self.resume_handover();
+        if self.is_paused() {
+            self.finish_reads();
+            self.send_recalls();
+            return false;
+        }
         if !self.resume_polls() && !self.retry_parked() {
             self.finish_reads();
             // A poll may have returned a lease that a parked change waits for.
@@ -229,7 +242,7 @@ impl<E: Env> StateMachine for FileStateMachine<E> {
     }
 
     fn exempt(&self) -> usize {
-        self.transactions.commands()
+        self.transactions.commands() + usize::from(self.is_releasing())
     }
 
     fn reads_confirmed(&mut self, rounds: &[(u64, u64)]) {
@@ -257,6 +270,7 @@ impl<E: Env> StateMachine for FileStateMachine<E> {
     }
 
     fn housekeeping(&mut self) {
+        self.known_groups.observe(&self.group.state);
         // A proposed deletion may have been refused.
         self.deletion.in_flight = self.deletion.in_flight.saturating_sub(1);
         if self.group.is_ready_leader() {
@@ -264,6 +278,7 @@ impl<E: Env> StateMachine for FileStateMachine<E> {
             self.expire_sessions();
             self.disable_idle_caching();
             self.collect_orphans();
+            self.learn_owners();
         }
     }
 
@@ -276,6 +291,7 @@ impl<E: Env> StateMachine for FileStateMachine<E> {
     }
 
     fn stepped_down(&mut self, denied: &Denied) {
+        self.handover = None;
         self.leasing.refuse(denied);
         self.deletion.refuse(denied);
         self.transactions.refuse(denied);

@@ -13,6 +13,7 @@
 //! that the session has opened in between.
 
 use super::multimap::MultiMap;
+use crate::state::SlotSet;
 use mooseng_core::id::{InodeId, SessionId};
 use mooseng_core::namespace::{OPENS_MAX, Refusal};
 use mooseng_core::{plant, probe};
@@ -104,6 +105,26 @@ impl Opens {
         let Some(entry) = self.sessions.remove(&session) else { return };
         for inode in entry.open.into_keys() {
             plant!("ended-session-keeps-files-open", self.holders.remove(&inode, session), ());
+        }
+    }
+
+    /// Makes a session report its open inodes again, because the group has gained slots.
+    pub fn detach(&mut self, session: SessionId) {
+        self.sessions.entry(session).and_modify(|entry| entry.attached = false);
+    }
+
+    /// The sessions that may have an inode of these slots open.
+    pub fn sessions_in(&self, slots: &SlotSet) -> BTreeSet<SessionId> {
+        let open = self.holders.keys().filter(|inode| slots.contains(&inode.slot()));
+        open.flat_map(|inode| self.holders.get(inode)).chain(self.unattached()).collect()
+    }
+
+    /// Forgets the opens in slots that have moved away. Their releases go to the new owner.
+    pub fn forget_slots(&mut self, slots: &SlotSet) {
+        self.collecting.retain(|inode| !slots.contains(&inode.slot()));
+        for (session, entry) in &mut self.sessions {
+            let moved = entry.open.extract_if(.., |inode, _| slots.contains(&inode.slot()));
+            moved.for_each(|(inode, _)| self.holders.remove(&inode, *session));
         }
     }
 

@@ -2,15 +2,18 @@
 
 use super::FileStateMachine;
 use super::clients::being_evicted;
+use super::handover::Handover;
 use super::leases::Grant;
 use super::leases::touched::covering;
 use super::opens::Opens;
+use super::redirect::redirect_read;
 use super::request::{PendingRead, ReadReply, ReadRequest};
 use crate::group::handle::Denied;
 use crate::group::read_queue::ReadQueue;
 use crate::query::query;
 use mooseng_core::env::Env;
 use mooseng_core::id::{IdKind, InodeId, SessionId};
+use mooseng_core::namespace::Refusal;
 use mooseng_core::namespace::{Answer, Outcome, Query};
 use mooseng_core::time::Instant;
 use mooseng_core::{plant, probe};
@@ -137,6 +140,15 @@ impl<E: Env> FileStateMachine<E> {
         leases: Leases,
         now: Instant,
     ) {
+        if let Some(redirect) = redirect_read(&self.group.state, &read.request) {
+            return drop(read.reply.send(Ok(redirect)));
+        }
+        // The target of the move already has the list of sessions with open files.
+        if self.is_paused()
+            && read.request.opened().iter().any(|inode| Handover::covers(self.handover.as_ref(), *inode))
+        {
+            return self.reads.parked.push(read);
+        }
         if let (ReadRequest::Open { update, inode, writes, .. }, ReadReply::Outcome(Ok(_), ..)) =
             (&read.request, &result)
             && self.opens.open(*update, *inode, *writes).is_ok()
@@ -243,7 +255,11 @@ impl<E: Env> FileStateMachine<E> {
         match request {
             ReadRequest::Open { update, inode, writes, .. } => self.opens.open(*update, *inode, *writes)?,
             ReadRequest::Release { update, inodes, made } => self.opens.release(*update, inodes, made),
-            ReadRequest::Attach { update, inodes, writes, target } => {
+            ReadRequest::Attach { update, inodes, writes, target, gains_hash } => {
+                let state = &self.group.state;
+                if state.slot_table().is_some_and(|table| table.gains_hash(state.group()) != *gains_hash) {
+                    plant!("attach-by-old-slot-map", return Err(Refusal::Conflict), ());
+                }
                 let inodes =
                     Vec::from_iter(inodes.iter().copied().filter(|inode| self.group.state.owns(*inode)));
                 self.opens.attach(*update, *target, &inodes, writes)?;

@@ -1,6 +1,7 @@
 //! The requests that the file service takes, and their replies.
 
 use super::clients::ClientRecord;
+use super::handover::HandoverStep;
 use super::leases::{Grant, Recalls};
 use super::lock_waits::WaitRequest;
 use super::opens::{AttachTarget, OpenUpdate};
@@ -8,12 +9,15 @@ use crate::command::{CommandKind, Reply};
 use crate::exports::Requester;
 use crate::group::handle::{Denied, GroupHandle, Input, Responder};
 use crate::group::inbox::Lane;
+use crate::state::MoveId;
 use crate::state::State;
 use crate::transaction::Message;
 use mooseng_core::capability::PartRight;
+use mooseng_core::id::Slot;
 use mooseng_core::id::{GroupId, InodeId, SessionId, SliceId};
 use mooseng_core::lease::Poll;
 use mooseng_core::namespace::{Access, Caller, Outcome, Query, RequestFate};
+use mooseng_core::slot_table::Ownership;
 use mooseng_net::proto::admin::SessionStatus;
 use mooseng_net::rpc::Code;
 use std::collections::BTreeSet;
@@ -34,6 +38,10 @@ pub(super) const STORE_FIRST: Denied =
     Denied::Refused(Code::StoreFirst, "store the data on chunk servers first");
 
 pub enum FileRequest {
+    HandOver {
+        id: MoveId,
+        step: HandoverStep,
+    },
     Change(PendingChange),
     Read(PendingRead),
     FindAnswer {
@@ -146,6 +154,15 @@ impl FileServiceHandle {
         self.notify(Input::Request(FileRequest::DescribeClient { session, client: Box::new(client) }));
     }
 
+    /// Takes a step of a slot move at its source. The load of clients does not hold it up.
+    pub async fn hand_over<T>(
+        &self,
+        id: MoveId,
+        step: impl FnOnce(Responder<T>) -> HandoverStep,
+    ) -> Result<T, Denied> {
+        self.ask(Lane::Report, |reply| Input::Request(FileRequest::HandOver { id, step: step(reply) })).await
+    }
+
     /// Lists the next page of sessions.
     pub async fn list_sessions(&self, after: SessionId) -> Result<Vec<SessionStatus>, Denied> {
         self.ask(Lane::Request, |reply| Input::Request(FileRequest::ListSessions { after, reply })).await
@@ -182,6 +199,11 @@ pub enum ReadReply {
     /// Wraps a reply if the session must attach: the leader of this term does not know its open files.
     Unattached(Box<ReadReply>, u64),
     Recalls(Recalls),
+    /// The request is for another owner of the slot.
+    Redirect {
+        slot: Slot,
+        owner: Ownership,
+    },
     /// A map would begin with a mixed slice, so a worker must copy the file's bytes first.
     Mixed {
         inode: InodeId,
@@ -211,6 +233,8 @@ pub enum ReadRequest {
         access: Access,
         /// Opens for writing.
         writes: bool,
+        /// As in [`ClientState`].
+        slot_moves: u64,
     },
     Release {
         update: OpenUpdate,
@@ -224,6 +248,8 @@ pub enum ReadRequest {
         /// The subset of `inodes` that is open for writing.
         writes: BTreeSet<InodeId>,
         target: AttachTarget,
+        /// Of the slot table by which the client has selected the inodes.
+        gains_hash: u64,
     },
     /// Waits until a file lock is free.
     LockWait(WaitRequest),
@@ -234,6 +260,15 @@ pub enum ReadRequest {
 }
 
 impl ReadRequest {
+    /// The inodes that the request reports as open.
+    pub(super) fn opened(&self) -> &[InodeId] {
+        match self {
+            Self::Open { inode, .. } => std::slice::from_ref(inode),
+            Self::Attach { inodes, .. } => inodes,
+            _ => &[],
+        }
+    }
+
     /// True for requests that keep a session alive. They are few, and refusing them would worsen an overload.
     pub fn is_high_priority(&self) -> bool {
         matches!(self, Self::KeepAlive | Self::Recalls(_))
@@ -252,6 +287,8 @@ pub struct ClientState {
     pub inodes: Vec<InodeId>,
     /// An earlier attempt of this request may take effect.
     pub uncertain: bool,
+    /// How often the change's slot has moved, as far as the client knows.
+    pub slot_moves: u64,
 }
 
 /// The result of an applied command, or of a retry of one.

@@ -84,7 +84,7 @@ impl Transactions {
     }
 }
 
-/// After `WrongGroup`, the client's retry learns the owner from the server's slot map.
+/// After `WrongGroup`, the client's retry is redirected, or gets its cached reply.
 fn denial(obstacle: Obstacle) -> Denied {
     match obstacle {
         Obstacle::Busy | Obstacle::Recalling | Obstacle::WrongGroup => Denied::Overloaded,

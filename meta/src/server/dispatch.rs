@@ -3,7 +3,7 @@
 use super::MetaServer;
 use crate::files::FileServiceHandle;
 use mooseng_core::env::Env;
-use mooseng_core::id::{GroupId, Slot};
+use mooseng_core::id::GroupId;
 use mooseng_net::convert;
 use mooseng_net::proto::slots as wire;
 use mooseng_net::rpc::{Code, Status};
@@ -14,13 +14,13 @@ impl<E: Env> MetaServer<E> {
     pub(super) fn slot_map(&self) -> Arc<SlotMap> {
         let groups = (1..=self.known_groups.last().map_or(0, |last| last.0)).map(GroupId);
         let servers = groups.map(|group| (group, self.config.members.get())).collect();
-        let slots = self.known_groups.first_slots().cloned().unwrap_or_default();
-        Arc::new(SlotMap { version: 1, slots, servers })
+        let known = self.known_groups.slots();
+        Arc::new(SlotMap { version: known.moves.saturating_add(1), slots: known.table.clone(), servers })
     }
 
     /// The slot map for a client that has `version`, if it needs one.
     pub(super) fn slot_map_since(&self, version: u64) -> Option<wire::SlotMap> {
-        if self.has_one_group() || version >= 1 {
+        if self.has_one_group() || version > self.known_groups.slots().moves {
             return None;
         }
         self.slot_map().newer_than(version)
@@ -37,20 +37,5 @@ impl<E: Env> MetaServer<E> {
             }),
         };
         Ok((group, handle?))
-    }
-
-    /// Like [`Self::named_group`], if that group owns the slot. With one group, the slot is not computed.
-    pub(super) fn owning_group(
-        &self,
-        named: u64,
-        slot: impl FnOnce() -> Slot,
-    ) -> Result<(GroupId, FileServiceHandle), Status> {
-        if let Some(slots) = self.known_groups.first_slots() {
-            let (group, slot) = (convert::group(named), slot());
-            if slots.owner(slot) != group {
-                self.slot_map().check_owner(group, slot)?;
-            }
-        }
-        self.named_group(named)
     }
 }

@@ -166,7 +166,8 @@ impl<E: Env> MetaServer<E> {
 
     /// Checks the slices of one group.
     pub(super) async fn check_retirement_in(&self, state: State, server: ServerId) -> Result<(), Status> {
-        let registry = self.tables(state.group()).with_registry(|registry| registry.clone());
+        let mut registry = self.tables(state.group()).with_registry(|registry| registry.clone());
+        registry.outdate_scans(&state);
         let now = self.env.clock().now();
         // A lost server cannot be scanned, so the operator decides.
         let is_unscanned = registry.may_hold_moved_parts(server, state.generation())

@@ -213,7 +213,7 @@ impl<E: Env> Exports<E> for ExportsService<E> {
             (convert::session("session", request.session)?, convert::slice("slice", request.slice)?);
         let right = if request.write { PartRight::Write } else { PartRight::Read };
         let read = ReadRequest::Capability { slice, right };
-        let group = self.server.owning_group(request.group, || slice.slot())?;
+        let group = self.server.named_group(request.group)?;
         let group = self.server.with_session(group, session).await?;
         match super::metadata::read_at(group, session, read, Some(requester.clone())).await?.0 {
             ReadReply::Outcome(Ok(_), ..) => {

@@ -1,7 +1,7 @@
 //! What a server does only in a cluster of several groups: it carries messages between their leaders, and copies the
 //! root group's sessions and chunk servers into the other groups that it leads.
 //!
-//! Every server hosts every group, and the slot table is fixed.
+//! Every server hosts every group.
 
 mod chunk_servers;
 mod courier;
@@ -36,6 +36,7 @@ const FULL_QUEUE_PAUSE: Duration = Duration::from_millis(5);
 
 /// Starts the tasks that only a cluster of several groups needs.
 pub(super) fn start<E: Env>(server: &Arc<MetaServer<E>>) {
+    super::slots::start(server);
     server.env.spawn("sessions followed", follow_sessions(server.clone()));
     server.env.spawn("heartbeats followed", follow_chunk_servers(server.clone()));
 }
@@ -92,7 +93,7 @@ impl<E: Env> MetaServer<E> {
     }
 
     /// The other metadata servers.
-    fn peers(&self) -> Vec<Address> {
+    pub(super) fn peers(&self) -> Vec<Address> {
         let mut peers = self.config.members.get();
         peers.retain(|peer| *peer != self.config.address && Some(peer) != self.config.advertise.as_ref());
         peers

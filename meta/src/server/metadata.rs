@@ -14,6 +14,7 @@ use crate::generation::SessionOrigin;
 use mooseng_core::env::{Clock, Env};
 use mooseng_core::id::SessionId;
 use mooseng_core::lease::Poll;
+use mooseng_core::namespace::Refusal;
 use mooseng_core::namespace::{Op, Query, RequestFate};
 use mooseng_net::convert;
 use mooseng_net::proto::metadata::hold_request::What;
@@ -24,6 +25,7 @@ use mooseng_net::proto::metadata::{
     WaitForLockRequest,
 };
 use mooseng_net::rpc::{Call, Code, Status};
+use mooseng_net::slot_map::wrong_group;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
@@ -41,6 +43,7 @@ pub(super) async fn read_at(
 ) -> Result<(ReadReply, u64), Status> {
     Ok(match group.read_as(session, request, requester).await? {
         ReadReply::Unattached(reply, term) => (*reply, term),
+        ReadReply::Redirect { slot, owner } => return Err(wrong_group(slot, owner)),
         reply => (reply, 0),
     })
 }
@@ -82,6 +85,8 @@ fn refused(reply: &Reply) -> Status {
         Reply::AnswerGone => Status::new(Code::AnswerGone, "the reply is no longer cached"),
         Reply::TooManyInFlight => Status::overloaded("the session has too many requests in flight"),
         Reply::HasToWait => Status::overloaded("old extents of the file are still being deleted"),
+        Reply::Redirect { slot, owner } => wrong_group(*slot, *owner),
+        Reply::WrongGroup { .. } => Status::overloaded("a slot has just moved"),
         Reply::TooManySessions => Status::overloaded("the session limit is reached"),
         other => Status::new(Code::Internal, format!("unexpected reply: {other:?}")),
     }
@@ -155,6 +160,7 @@ impl<E: Env> Metadata<E> for MetadataService<E> {
                     attach_term,
                     client_known,
                     slot_map,
+                    gaining_groups: self.server.known_groups.slots().gaining_groups(session),
                 })
             }
             _ => Err(unknown_session()),
@@ -181,7 +187,7 @@ impl<E: Env> Metadata<E> for MetadataService<E> {
         // Any other change would open an existing file for writing, without a check.
         let may_open = requester.is_none() || matches!(op, Op::Create { .. });
         let session = convert::session("session", request.session)?;
-        let group = self.server.owning_group(request.group, || op.slot());
+        let group = self.server.named_group(request.group);
         let kind = CommandKind::Mutate {
             session,
             sequence: convert::count("sequence", request.sequence)?,
@@ -199,6 +205,7 @@ impl<E: Env> Metadata<E> for MetadataService<E> {
             given_up,
             inodes,
             uncertain,
+            slot_moves: request.slot_moves,
         };
         let update = OpenUpdate { session, number: request.hold_number, low_water: request.hold_low_water };
         let open = (may_open && request.hold_number != 0).then_some(update);
@@ -228,10 +235,7 @@ impl<E: Env> Metadata<E> for MetadataService<E> {
     async fn find_answer(&self, call: Call, request: FindAnswerRequest) -> Result<FindAnswerReply, Status> {
         let session = convert::session("session", request.session)?;
         let requester = requester(&call, None)?;
-        let (_, group) = match request.slot.map(|slot| convert::slot("slot", slot)).transpose()? {
-            Some(slot) => self.server.owning_group(request.group, || slot)?,
-            None => self.server.named_group(request.group)?,
-        };
+        let (_, group) = self.server.named_group(request.group)?;
         Ok(match group.find_answer(session, request.sequence, requester.clone()).await? {
             RequestFate::Applied { outcome, index } => {
                 let proofs = requester.and_then(|requester| requester.prove_reply(&outcome, &[]));
@@ -247,7 +251,7 @@ impl<E: Env> Metadata<E> for MetadataService<E> {
         let session = convert::session("session", request.session)?;
         let caller = convert::caller("caller", request.caller)?;
         let QueryRequest { lease_wanted, attrs_wanted, .. } = request;
-        let group = self.server.owning_group(request.group, || query.slot());
+        let group = self.server.named_group(request.group);
         let read = ReadRequest::Query { caller, query, lease_wanted, attrs_wanted };
         let requester = requester(&call, request.proofs.as_ref())?;
         let group = self.server.with_session(group?, session).await?;
@@ -292,6 +296,7 @@ impl<E: Env> Metadata<E> for MetadataService<E> {
                 inode: convert::inode("open.inode", open.inode)?,
                 access: convert::access("open.access", open.access)?,
                 writes: open.writes,
+                slot_moves: request.slot_moves,
             },
             What::Release(release) => {
                 let inodes = convert::inodes("release.inodes", release.inodes)?;
@@ -305,19 +310,18 @@ impl<E: Env> Metadata<E> for MetadataService<E> {
                     0 => AttachTarget::AnyTerm,
                     term => AttachTarget::Term(term),
                 };
-                ReadRequest::Attach { update, inodes, writes, target }
+                ReadRequest::Attach { update, inodes, writes, target, gains_hash: attach.gains_hash }
             }
         };
         let requester = requester(&call, request.proofs.as_ref())?;
-        let group = match &read {
-            ReadRequest::Open { inode, .. } => self.server.owning_group(request.group, || inode.slot())?,
-            _ => self.server.named_group(request.group)?,
-        };
+        let group = self.server.named_group(request.group)?;
         match read_at(self.server.with_session(group, session).await?, session, read, requester).await? {
             (ReadReply::Outcome(outcome, index, granted), _) => {
                 let (lease_epoch, leased) = leased(&granted);
+                let slot_map =
+                    (outcome == Err(Refusal::Conflict)).then(|| self.server.slot_map_since(0)).flatten();
                 let (outcome, delegated) = (Some((&outcome).into()), granted.delegated);
-                Ok(HoldReply { outcome, index, lease_epoch, leased, delegated })
+                Ok(HoldReply { outcome, index, lease_epoch, leased, delegated, slot_map })
             }
             _ => Err(unknown_session()),
         }
@@ -333,7 +337,7 @@ impl<E: Env> Metadata<E> for MetadataService<E> {
         let lock = convert::required("lock", request.lock)?.try_into()?;
         let read = ReadRequest::LockWait(WaitRequest { session, number: request.number, inode, lock });
         let requester = requester(&call, request.proofs.as_ref())?;
-        let group = self.server.owning_group(request.group, || inode.slot())?;
+        let group = self.server.named_group(request.group)?;
         match read_at(self.server.with_session(group, session).await?, session, read, requester).await? {
             (ReadReply::Outcome(outcome, ..), _) => Ok(WaitForLockReply { outcome: Some((&outcome).into()) }),
             _ => Err(unknown_session()),
@@ -360,7 +364,16 @@ impl<E: Env> Metadata<E> for MetadataService<E> {
                 let inodes = recalls.inodes.iter().map(|inode| inode.raw()).collect();
                 let (epoch, number, lease_ms) = (recalls.epoch, recalls.number, milliseconds(recalls.lease));
                 let claims_granted = recalls.claims_granted;
-                Ok(RecallsReply { epoch, number, inodes, lease_ms, attach_term, claims_granted })
+                let gaining_groups = self.server.known_groups.slots().gaining_groups(session);
+                Ok(RecallsReply {
+                    epoch,
+                    number,
+                    inodes,
+                    lease_ms,
+                    attach_term,
+                    claims_granted,
+                    gaining_groups,
+                })
             }
             _ => Err(unknown_session()),
         }

@@ -31,6 +31,7 @@ mod raft;
 mod rejoin;
 mod replaced;
 mod replicas;
+mod slots;
 mod survivor;
 mod tables;
 mod upgrade;
@@ -61,6 +62,7 @@ use mooseng_net::proto::hosts::HostsHandler;
 use mooseng_net::proto::metadata::MetadataHandler;
 use mooseng_net::proto::raft::RaftHandler;
 use mooseng_net::proto::recovery::RecoveryHandler;
+use mooseng_net::proto::slot_moves::SlotMovesHandler;
 use mooseng_net::proto::upgrade::{ProcessHandler, UpgradeHandler};
 use mooseng_net::rpc::{self, Channels};
 use mooseng_storage::{Identity, Role, StorageError};
@@ -191,6 +193,7 @@ fn services<E: Env>(server: &Arc<MetaServer<E>>) -> impl rpc::Handler<E> + use<E
     let rare = (rare, RecoveryHandler::new(replaced::RecoveryService { server: server.clone() }));
     let rare = (rare, GroupsHandler::new(groups::GroupsService { server: server.clone() }));
     let rare = (rare, LayoutHandler::new(layout::LayoutService { server: server.clone() }));
+    let rare = (rare, SlotMovesHandler::new(slots::SlotMovesService { server: server.clone() }));
     (raft, (metadata, rpc::Boxed::new(rare)))
 }
 

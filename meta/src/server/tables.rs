@@ -17,6 +17,8 @@ pub(super) struct LeaderTables {
     pub(super) health: Arc<Mutex<HealthCounter>>,
     /// The root group's leader holds this while it relies on a seal, and another while it copies the chunk servers.
     pub(super) changing_modes: futures::lock::Mutex<()>,
+    /// The task that drives a move out of this group holds this.
+    pub(super) moving_slots: futures::lock::Mutex<()>,
     /// A cache of the sessions that this group has registered. The root group does not use it.
     registered: Mutex<BTreeSet<SessionId>>,
 }
@@ -33,6 +35,7 @@ impl LeaderTables {
             planner: Arc::new(Mutex::new(planner)),
             health: Arc::default(),
             changing_modes: futures::lock::Mutex::new(()),
+            moving_slots: futures::lock::Mutex::new(()),
             registered: Mutex::default(),
         }
     }

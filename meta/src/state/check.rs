@@ -72,6 +72,7 @@ pub fn defects(state: &State) -> Vec<Defect> {
     }
     defects.add(None, state.check_acls());
     defects.add(None, state.check_intents());
+    defects.add(None, state.check_slot_records());
     data::check_extents(state, &mut defects);
     defects.add(None, data::check_inline(state));
     defects.add(None, data::check_slices(state));

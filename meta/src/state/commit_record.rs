@@ -109,6 +109,7 @@ impl State {
             }
             Edit::CreateDirectory { inode, acls } => {
                 self.inodes.insert_keyed(inode);
+                self.index_directory(inode.key);
                 acls.iter().for_each(|acl| self.acls.insert_keyed(acl));
             }
             Edit::DeleteDirectory(inode) => self.remove_inode(*inode),

@@ -3,7 +3,7 @@
 use super::inode::take_id;
 use super::record::{Reader, Sink, StateRecord};
 use bytes::Bytes;
-use mooseng_core::id::{GroupId, InodeId, SessionId};
+use mooseng_core::id::{GroupId, InodeId, SessionId, Slot};
 use mooseng_core::namespace::Name;
 use mooseng_core::time::{Stamp, WallTime};
 use std::collections::BTreeMap;
@@ -87,10 +87,15 @@ macro_rules! plain {
 
 plain! {
     bool: |value, sink| sink.u8(u8::from(*value)), |reader| reader.u8("flag").map(|byte| byte != 0);
+    u8: |value, sink| sink.u8(*value), |reader| reader.u8("number");
     u16: |value, sink| sink.u16(*value), |reader| reader.u16("number");
     u32: |value, sink| sink.u32(*value), |reader| reader.u32("number");
     u64: |value, sink| sink.u64(*value), |reader| reader.u64("number");
     i32: |value, sink| sink.u32(value.cast_unsigned()), |reader| reader.u32("number").map(u32::cast_signed);
+    u128: |value, sink| [*value, *value >> 64].into_iter().for_each(|half| sink.u64(half as u64)),
+        |reader| reader.u128("hash");
+    Bytes: |bytes, sink| sink.long(bytes), |reader| reader.long("bytes").map(Bytes::copy_from_slice);
+    Slot: |slot, sink| sink.u16(slot.get()), |reader| Slot::new(reader.u16("slot")?).ok_or("slot");
     GroupId: |id, sink| sink.u64(id.0), |reader| reader.u64("group").map(GroupId);
     SessionId: |id, sink| sink.u64(id.0), |reader| reader.count("session").map(SessionId);
     InodeId: |id, sink| sink.u64(id.raw()), |reader| take_id(reader, "inode id");

@@ -1,7 +1,7 @@
 //! Intents: the locks that a participant has logged for a transaction of another group, and what they block.
 
 use super::record::{Reader, Sink, StateRecord};
-use super::{Field, State, fields};
+use super::{Field, SlotSet, State, fields};
 use mooseng_core::id::{GroupId, InodeId};
 use mooseng_core::namespace::Name;
 use mooseng_core::plant;
@@ -119,6 +119,17 @@ impl State {
     /// May a transaction change this inode or its entries? If so, the leader must not grant a lease on it.
     pub fn is_locked(&self, inode: InodeId) -> bool {
         self.blockers(&Item::contents(inode)).next().is_some()
+    }
+
+    /// Does an intent lock an item of these slots? A move waits for that, so intents never change groups.
+    pub(crate) fn has_intents_in(&self, slots: &SlotSet) -> bool {
+        self.locked_items.iter().any(|((item, _), ())| self.relies_on(item, slots))
+    }
+
+    /// A directory that is being created also relies on the counter that its id came from.
+    pub(crate) fn relies_on(&self, item: &Item, slots: &SlotSet) -> bool {
+        slots.contains(&item.inode.slot())
+            || slots.contains(&item.inode.birth_slot()) && self.inodes.get(&item.inode).is_none()
     }
 
     fn locks_on(&self, inode: InodeId) -> impl Iterator<Item = &(Item, IntentId)> {

@@ -28,7 +28,7 @@ const FIRST_OWNER: LockOwner = LockOwner { kind: LockKind::Flock, number: 0 };
 
 impl LockKey {
     /// Before every lock of the inode.
-    fn first(inode: InodeId) -> Self {
+    pub(super) fn first(inode: InodeId) -> Self {
         Self { inode, session: SessionId(0), owner: FIRST_OWNER, first: 0 }
     }
 }
@@ -84,7 +84,7 @@ impl LockTable {
         true
     }
 
-    fn remove(&mut self, key: &LockKey) {
+    pub(super) fn remove(&mut self, key: &LockKey) {
         if self.table.remove(key).is_none() {
             return;
         }

@@ -4,7 +4,8 @@ use super::record::{Reader, Sink, StateRecord};
 use super::{Field, State, StateConfig, fields};
 use mooseng_core::id::{GroupId, IdKind, InodeId, SLOTS, Slot};
 use mooseng_core::level::Level;
-use mooseng_core::slot_table::SlotTable;
+use mooseng_core::plant;
+use mooseng_core::slot_table::{Ownership, SlotTable};
 use std::sync::Arc;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -70,7 +71,7 @@ impl State {
     }
 
     /// The first state of a group that this root group has added at a log index. It owns no slot.
-    pub(super) fn of_added_group(&self, group: GroupId, map_index: u64) -> Self {
+    pub(crate) fn of_added_group(&self, group: GroupId, map_index: u64) -> Self {
         let mut state = Self::new(self.config);
         state.inodes.remove(&InodeId::ROOT);
         state.membership.insert((), Membership { group, groups: self.groups_count(), map_index });
@@ -86,6 +87,26 @@ impl State {
     pub(super) fn rebuild_owners(&mut self) {
         let table = self.membership.get(&()).map(|record| SlotTable::initial(record.groups));
         self.owners = Owners(table.map(Arc::new));
+        self.moved_slots.clone().iter().for_each(|(slot, line)| self.set_owner(*slot, *line));
+        self.rebuild_slot_directories();
+    }
+
+    /// Records a slot's owner, unless a later one is known.
+    pub(crate) fn set_owner(&mut self, slot: Slot, line: Ownership) {
+        if self.owners.0.as_mut().is_some_and(|table| Arc::make_mut(table).update(slot, line)) {
+            self.moved_slots.insert(slot, line);
+        }
+    }
+
+    /// Is this news of a move between other groups? Only its own log entries change what a group owns.
+    pub(crate) fn may_learn(&self, slot: Slot, line: Ownership) -> bool {
+        let is_foreign =
+            plant!("slot-owned-before-it-arrives", line.group != self.group(), true) && !self.owns_slot(slot);
+        is_foreign && line.epoch > self.ownership(slot).epoch
+    }
+
+    pub fn ownership(&self, slot: Slot) -> Ownership {
+        self.slot_table().map_or(Ownership::SOLE, |table| table.line(slot))
     }
 
     pub fn group(&self) -> GroupId {

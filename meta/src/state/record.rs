@@ -66,6 +66,10 @@ impl<'a> Reader<'a> {
         self.remaining.is_empty()
     }
 
+    pub(crate) fn remaining(&self) -> &'a [u8] {
+        self.remaining
+    }
+
     fn array<const N: usize>(&mut self, field: &'static str) -> Result<[u8; N], &'static str> {
         let (prefix, rest) = self.remaining.split_first_chunk::<N>().ok_or(field)?;
         self.remaining = rest;

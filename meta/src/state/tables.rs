@@ -4,7 +4,7 @@ use super::extent_table::ExtentTable;
 use super::{ExtentKey, ExtentRecord, LockRecord, LockTable, State, StateRecord, StateTable};
 use std::borrow::Borrow;
 
-type KeyOf<T> = <<T as Table>::Record as StateRecord>::Key;
+pub(super) type KeyOf<T> = <<T as Table>::Record as StateRecord>::Key;
 
 /// The records of one type, as hashes and images see them.
 pub(crate) trait Table: 'static {
@@ -23,6 +23,10 @@ pub(crate) trait Table: 'static {
 
     /// Adds a record of an image. Returns whether its key is new.
     fn restore(&mut self, key: KeyOf<Self>, record: Self::Record) -> bool;
+
+    fn discard(&mut self, key: &KeyOf<Self>);
+
+    fn records_count(&self) -> usize;
 }
 
 /// Receives an accessor for each table, in the order of an image.
@@ -48,6 +52,14 @@ impl<R: StateRecord<Key: Send + Sync> + 'static> Table for StateTable<R> {
     fn restore(&mut self, key: R::Key, record: R) -> bool {
         self.insert(key, record).is_none()
     }
+
+    fn discard(&mut self, key: &KeyOf<Self>) {
+        self.remove(key);
+    }
+
+    fn records_count(&self) -> usize {
+        self.len()
+    }
 }
 
 impl Table for ExtentTable {
@@ -71,6 +83,14 @@ impl Table for ExtentTable {
     fn restore(&mut self, key: ExtentKey, record: ExtentRecord) -> bool {
         self.insert(key, record).is_none()
     }
+
+    fn discard(&mut self, key: &KeyOf<Self>) {
+        self.remove(key);
+    }
+
+    fn records_count(&self) -> usize {
+        self.len()
+    }
 }
 
 impl Table for LockTable {
@@ -93,6 +113,14 @@ impl Table for LockTable {
 
     fn restore(&mut self, key: KeyOf<Self>, record: LockRecord) -> bool {
         self.insert(key, record)
+    }
+
+    fn discard(&mut self, key: &KeyOf<Self>) {
+        self.remove(key);
+    }
+
+    fn records_count(&self) -> usize {
+        self.table().len()
     }
 }
 

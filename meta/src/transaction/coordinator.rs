@@ -207,7 +207,9 @@ impl Leader {
             Obstacle::Recalling if cx.now >= change.arrived + RECALL_WAIT => {
                 self.finish(cx, &change, Err(obstacle))
             }
-            Obstacle::Busy | Obstacle::Recalling | Obstacle::WrongGroup => self.restart(cx, change),
+            Obstacle::Busy | Obstacle::Recalling => self.restart(cx, change),
+            // The group for a new directory may have given away its last slot.
+            Obstacle::WrongGroup => self.restart(cx, Change { placement: cx.state.group(), ..change }),
         }
     }
 

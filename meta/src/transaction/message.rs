@@ -3,8 +3,9 @@
 use crate::command::{Prepare, Resolution};
 use crate::state::{CallId, Evidence, Field, IntentId, TransactionId, fields};
 use bytes::Bytes;
-use mooseng_core::id::InodeId;
+use mooseng_core::id::{InodeId, Slot};
 use mooseng_core::plant;
+use mooseng_core::slot_table::Ownership;
 use mooseng_net::convert::Malformed;
 use std::collections::BTreeMap;
 
@@ -34,6 +35,11 @@ pub enum Message {
         obstacle: Obstacle,
     },
     Resolve(Resolution),
+    /// Precedes the refusal of a call about a slot that the group does not own.
+    Moved {
+        slot: Slot,
+        owner: Ownership,
+    },
     /// The participant has applied a commit record.
     Resolved(IntentId),
     /// `query` names the evaluation of a read, which no reply to an earlier question may confirm.
@@ -71,6 +77,7 @@ fields!(enum Message {
     5 => Declined { call, obstacle },
     6 => Resolve(resolution),
     7 => Resolved(intent),
+    20 => Moved { slot, owner },
     8 => GetOutcome { transaction, intent, query },
     9 => Outcome { intent, query, resolution },
 });

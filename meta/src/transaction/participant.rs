@@ -44,6 +44,9 @@ impl Watch {
 }
 
 pub(super) fn walk(cx: &mut Context<'_>, call: CallId, mut directory: InodeId) {
+    if !cx.state.owns(directory) {
+        cx.report_owner(call, directory.slot());
+    }
     let mut parents = BTreeMap::new();
     while parents.len() < DEPTH_MAX
         && let Some(parent) = cx.state.recorded_parent(directory)
@@ -104,7 +107,11 @@ impl Leader {
         waiting.prepare.new_inode = waiting.allocates.then(|| self.allocator.choose(state)).flatten();
         let obstacle = match items_to_lock(state, &waiting.prepare) {
             _ if self.prepares.len() >= WAITING_MAX => Some(Obstacle::Busy),
-            _ if waiting.allocates && waiting.prepare.new_inode.is_none() => Some(Obstacle::NoSpace),
+            _ if waiting.allocates && waiting.prepare.new_inode.is_none() => {
+                let has_slots =
+                    state.slot_table().is_some_and(|table| table.slots_of(state.group()).next().is_some());
+                Some(if has_slots { Obstacle::NoSpace } else { Obstacle::WrongGroup })
+            }
             Ok(items) if self.is_reserved(&items, age, cx.now) => {
                 plant!("younger-transaction-waits", Some(Obstacle::Busy), None)
             }
@@ -120,7 +127,10 @@ impl Leader {
                 (!self.may_wait(cx, age, &blockers)).then_some(Obstacle::Busy)
             }
             Err(Unprepared::Refused(_)) => Some(Obstacle::Busy),
-            Err(Unprepared::WrongGroup(_)) => Some(Obstacle::WrongGroup),
+            Err(Unprepared::WrongGroup(slot)) => {
+                cx.report_owner(call, slot);
+                Some(Obstacle::WrongGroup)
+            }
         };
         match obstacle {
             Some(obstacle) => self.decline_prepare(cx, call, obstacle),

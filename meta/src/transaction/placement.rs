@@ -1,5 +1,6 @@
 //! Chooses the group and the id of a new directory. `apply` accepts any unused id, so this policy may change freely.
 
+use crate::slot_move::GroupSizes;
 use crate::state::State;
 use mooseng_core::id::{GroupId, IdKind, InodeId, SLOTS, Slot};
 use std::collections::BTreeMap;
@@ -7,34 +8,21 @@ use std::collections::BTreeMap;
 /// Max ids tried in one slot. A group with a single slot needs 4,096 tries on average.
 const TRIES_MAX: u64 = 32 * SLOTS as u64;
 
-/// What the cluster knows of a group's capacity.
-#[derive(Clone, Copy, Debug)]
-pub struct GroupLoad {
-    pub group: GroupId,
-    /// Its free capacity, in any unit.
-    pub free: u32,
-    /// It has far more than its share of records or requests.
-    pub is_overfull: bool,
-}
-
-/// The group for a new directory in `parent`. `draw` is a random number.
+/// The group for a new directory in `parent`. `drawn` lists groups in a random order.
 ///
 /// A directory stays with its parent, so that a subtree needs no transactions. The top two levels, and the new
-/// directories of an overfull group, go to any group that is not overfull, in proportion to its free capacity.
-pub fn place(state: &State, parent: InodeId, groups: &[GroupLoad], draw: u64) -> GroupId {
-    let own = state.group();
-    let is_near_root = state.recorded_parent(parent) == Some(InodeId::ROOT);
-    if !is_near_root && !groups.iter().any(|load| load.group == own && load.is_overfull) {
+/// directories of an overfull group, go to the first group that is not overfull.
+pub fn place(
+    state: &State,
+    parent: InodeId,
+    sizes: &GroupSizes,
+    drawn: impl IntoIterator<Item = GroupId>,
+) -> GroupId {
+    let (own, overfull) = (state.group(), sizes.overfull());
+    if state.recorded_parent(parent) != Some(InodeId::ROOT) && !overfull.contains(&own) {
         return own;
     }
-    let candidates = || groups.iter().filter(|load| !load.is_overfull);
-    let total: u64 = candidates().map(|load| u64::from(load.free)).sum();
-    let (point, mut end) = (draw % total.max(1), 0);
-    let chosen = candidates().find(|load| {
-        end += u64::from(load.free);
-        point < end
-    });
-    chosen.map_or(own, |load| load.group)
+    drawn.into_iter().find(|group| !overfull.contains(group)).unwrap_or(own)
 }
 
 /// Finds ids that hash to the group's own slots.

@@ -12,6 +12,7 @@ mod lists;
 mod output;
 mod rotation;
 mod search;
+mod slot_moves;
 mod stories;
 mod swarm;
 mod testbed;

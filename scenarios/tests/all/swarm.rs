@@ -155,7 +155,12 @@ fn groups_are_added_and_follow_the_root_group() {
         "the operator moves a leader",
     ];
     assert_reached(&sweep(16, "layout"), &probes);
-    sweep_varied(2, "hosts", Variation { groups: Some(GroupCount::Exactly(3)), seconds: None });
+    sweep_varied(2, "hosts", Variation { groups: Some(GroupCount::Exactly(3)), ..Variation::default() });
+}
+
+#[test]
+fn slots_move_under_faults() {
+    assert_reached(&sweep(22, "slots"), &["slots are released", "a slot move is aborted"]);
 }
 
 #[test]
@@ -170,7 +175,7 @@ fn directory_moves_under_faults_keep_the_tree() {
 
 #[test]
 fn other_scenarios_run_with_several_groups() {
-    let variation = |count| Variation { groups: Some(count), seconds: None };
+    let variation = |count| Variation { groups: Some(count), ..Variation::default() };
     for seed in 0..200 {
         let plan = variation(GroupCount::Any).draw("swarm", seed).unwrap();
         assert!(plan.check().is_ok() && (2..=6).contains(&plan.topology.groups), "seed {seed}");

@@ -17,9 +17,15 @@ pub(super) const BUGS: &[(&str, Bug)] = &[
     ("operators", bug("rebalance-only-in-the-root-group", &["operators"])),
     ("operators", bug("retirement-checks-only-the-root-group", &["drains"])),
     ("operators", bug("walk-skips-files-of-other-groups", &["operators"])),
+    ("slots", bug("interrupted-move-never-ends", &["progress", "slots", "moves-end"])),
+    ("slots", bug("leases-survive-slot-move", &["linearizable", "mounts", "stale-cache"])),
+    ("slots", bug("locks-do-not-move", &["slots"])),
+    ("slots", bug("pause-never-ends", &["progress", "moves-end"])),
 ];
 
 const MODEL: &str = "meta/src/transaction/tests.rs";
+const SLOT_MOVES: &str = "meta/src/slot_move/tests.rs";
+const MOVE_STORIES: &str = "scenarios/tests/all/slot_moves.rs";
 const STORIES: &str = "scenarios/tests/all/group_stories.rs";
 const CHUNK_SERVERS: &str = "meta/src/server/groups/chunk_servers/tests.rs";
 
@@ -57,5 +63,23 @@ pub const BUGS_ELSEWHERE: &[(&str, &str)] = &[
     ("source-path-not-pinned", MODEL),
     ("walk-passes-locked-directory", MODEL),
     ("younger-transaction-waits", MODEL),
+    ("attach-by-old-slot-map", MOVE_STORIES),
+    ("balancer-ignores-its-switch", MOVE_STORIES),
+    ("client-ignores-gaining-group", MOVE_STORIES),
+    ("former-delegation-counts-as-unbroken", MOVE_STORIES),
+    ("former-owner-keeps-opens", MOVE_STORIES),
+    ("new-owner-collects-too-early", MOVE_STORIES),
+    ("redirect-hides-cached-reply", MOVE_STORIES),
+    ("request-outlives-its-epoch", MOVE_STORIES),
+    ("retry-goes-to-new-owner", MOVE_STORIES),
+    ("slot-moves-under-old-leases", MOVE_STORIES),
+    ("abort-undoes-release", SLOT_MOVES),
+    ("acquire-accepts-other-epoch", SLOT_MOVES),
+    ("ended-session-arrives-with-its-locks", SLOT_MOVES),
+    ("late-forget-ends-next-move", SLOT_MOVES),
+    ("release-does-not-compare-hash", SLOT_MOVES),
+    ("slot-moves-without-shared-slices", SLOT_MOVES),
+    ("slot-owned-before-it-arrives", SLOT_MOVES),
+    ("stage-accepts-old-epoch", SLOT_MOVES),
     ("session-registered-by-old-map", "meta/src/transaction/tests/rules.rs"),
 ];

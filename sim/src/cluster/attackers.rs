@@ -60,7 +60,7 @@ impl Attackers {
         let mut rng = env.rng("attackers", 0);
         let is_used = |method: &Method| {
             self.topology.groups > 1
-                || !["Groups.", "Layout."].iter().any(|name| method.name.starts_with(name))
+                || !["Groups.", "Layout.", "SlotMoves."].iter().any(|name| method.name.starts_with(name))
         };
         let methods: Vec<&'static Method> =
             METHODS.concat().into_iter().filter(|method| !method.one_way && is_used(method)).collect();

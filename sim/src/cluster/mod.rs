@@ -22,6 +22,7 @@ mod record;
 pub mod scaling;
 mod schedule;
 mod servers;
+mod slot_moves;
 mod upgrades;
 mod workload;
 
@@ -41,6 +42,7 @@ use files::DataConfig;
 use monitor::Monitor;
 use mooseng_core::env::Env;
 use mooseng_core::id::InodeId;
+use slot_moves::SlotMover;
 
 use mooseng_core::time::Instant;
 use mooseng_core::{probe, random};
@@ -198,6 +200,7 @@ impl<'a> ClusterRun<'a> {
         self.run_until(end);
         self.wait_for_upgrade();
         self.check_layout();
+        self.finish_slot_moves();
         self.wait_for_calls();
         self.wait_for_replicas();
         self.wait_for_clients();
@@ -241,6 +244,8 @@ impl<'a> ClusterRun<'a> {
     fn boot_clients(&mut self, mut old_names: Option<Arc<OldNames>>) {
         let mut attackers = Attackers::new(self.plan, self.sim.control(), &self.monitor);
         for (node, client) in &self.clients {
+            let mover = SlotMover::new(self.plan, &self.monitor)
+                .filter(|_| *node <= self.clients[self.clients.len().min(2) - 1].0);
             let (client, old_names, attackers) = (client.clone(), old_names.take(), attackers.take());
             self.sim.boot(*node, move |env| {
                 if let Some(attackers) = attackers.clone() {
@@ -248,6 +253,9 @@ impl<'a> ClusterRun<'a> {
                 }
                 if let Some(old_names) = old_names.clone() {
                     env.spawn("old names", old_names.run(env.clone()));
+                }
+                if let Some(mover) = mover.clone() {
+                    env.spawn("slot mover", mover.run(env.clone()));
                 }
                 client.clone().run(env)
             });

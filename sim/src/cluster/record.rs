@@ -14,6 +14,7 @@ use mooseng_client::{Answered, ClientError};
 use mooseng_core::id::{GroupId, InodeId, SessionId};
 use mooseng_core::namespace::{Caller, FileLock};
 use mooseng_core::time::Instant;
+use mooseng_meta::state::State;
 use mooseng_net::rpc::Load;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -22,6 +23,8 @@ use std::sync::{Mutex, MutexGuard};
 pub(super) struct RunRecord {
     control: Control,
     pub(super) audits: Audits,
+    /// With several groups, the state of each after its last command.
+    pub(super) states: Mutex<BTreeMap<GroupId, State>>,
     inner: Mutex<RecordState>,
     /// Wakes the run loop after a violation or a change to the fault schedule.
     wakeup: AtomicBool,
@@ -67,6 +70,7 @@ impl RunRecord {
         Self {
             control,
             audits,
+            states: Mutex::default(),
             inner: Mutex::new(inner),
             wakeup,
             acknowledged,
@@ -136,7 +140,8 @@ impl RunRecord {
 
     pub(super) fn end(&self, number: usize, result: &Result<Answered, ClientError>) {
         let now = self.now();
-        if result.is_ok() {
+        if let Ok(Answered { group, index, .. }) = result {
+            self.check(|judge| judge.locate(now, number, (*group, *index)));
             self.acknowledged.fetch_add(1, Ordering::Relaxed);
         }
         if let Err(ClientError::NoSpace { .. }) = result {

@@ -306,7 +306,7 @@ fn final_replica((number, group): (u32, GroupId), view: &GroupView, state: &Stat
 /// Charges each replica for the work of a command. Reports the command when the first replica applies it.
 fn on_apply(control: Control, record: Arc<RunRecord>, upgrades: Option<Arc<Upgrades>>) -> ApplyHook {
     let reported = Mutex::new(BTreeMap::<GroupId, u64>::new());
-    let states = Mutex::new(BTreeMap::<GroupId, State>::new());
+
     let is_single = !record.has_several_groups();
     Arc::new(move |index, command, applied, state, extents_before| {
         control.charge(1 + state.extents_count().abs_diff(extents_before) as u64);
@@ -314,22 +314,28 @@ fn on_apply(control: Control, record: Arc<RunRecord>, upgrades: Option<Arc<Upgra
         if lock(&reported).get(&group) < Some(&index) {
             lock(&reported).insert(group, index);
             upgrades.iter().for_each(|upgrades| upgrades.on_apply(state));
+            let is_move = matches!(applied.reply, Reply::SlotsMoved(_));
+            if let Reply::SlotsMoved(departure) = &applied.reply {
+                super::slot_moves::report(&record, departure, [&lock(&record.states)[&group], state]);
+            }
             let inodes: Vec<_> = state.attrs().collect();
             record.report_in(group, Fact::Command { command, applied, inodes: &inodes });
             let (audits, now) = (&record.audits, record.now());
-            audits.report(STALE_CACHE, now, audits.caches().on_command(now, group, inodes));
+            audits.report(STALE_CACHE, now, audits.caches().on_command(now, group, inodes, is_move));
             if !is_single {
                 let (intents, commit_records) = (state.intents(), state.commit_records());
                 let intents: Vec<_> =
                     intents.map(|(id, _)| id).chain(commit_records.map(|(id, _)| id)).collect();
                 record.report_in(group, Fact::Unresolved { intents: &intents });
-                lock(&states).insert(group, state.clone());
+                lock(&record.states).insert(group, state.clone());
             }
             if let CommandKind::ServerMode { .. } = command.kind {
                 let (modes, mut slices): (_, Vec<_>) =
                     (state.server_modes().collect(), state.slices_from(None).collect());
                 if group == GroupId::ROOT {
-                    slices.extend(lock(&states).values().skip(1).flat_map(|other| other.slices_from(None)));
+                    slices.extend(
+                        lock(&record.states).values().skip(1).flat_map(|other| other.slices_from(None)),
+                    );
                 }
                 record.report_in(group, Fact::ServerModes { modes: &modes, slices: &slices });
             }
@@ -465,6 +471,7 @@ pub(super) fn server_config(plan: &Plan, number: u32) -> MetaServerConfig {
     files.session_lifetime = Duration::from_millis(knobs.session_lifetime_ms);
     files.remote_directories_percent =
         Some(knobs.remote_directories_percent as u8).filter(|percent| *percent > 0);
+    files.overfull_records_min = knobs.overfull_records_min as usize;
     files.deleted_max = knobs.deleted_extents_max;
     files.extent_bytes_max = knobs.extent_bytes_max;
     files.leases.lease = Duration::from_millis(knobs.cache_lease_ms);

@@ -1,8 +1,6 @@
-//! Which group must answer a call. Independent of the servers' slot table, which is under test.
+//! Which group owns a slot at first. Independent of the servers' slot table, which is under test.
 
-use super::CallInput;
 use mooseng_core::id::{GroupId, InodeId, SLOTS, Slot};
-use mooseng_core::namespace::Op;
 
 /// The slots of a new cluster are dealt to its groups in turn, starting with the slot of the root directory.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -35,17 +33,8 @@ impl Owners {
         self.of_slot(|| inode.slot())
     }
 
-    /// The group whose log index is in the reply. The group of the new name decides a rename.
-    pub fn of_call(self, input: &CallInput) -> GroupId {
-        self.of_slot(|| match input {
-            CallInput::Change(Op::Rename { target_parent, .. }) => target_parent.slot(),
-            CallInput::Change(change) => change.slot(),
-            CallInput::Query(query) => query.slot(),
-        })
-    }
-
     /// Takes a closure, because a directory's slot costs a hash that one group does not need.
-    fn of_slot(self, slot: impl FnOnce() -> Slot) -> GroupId {
+    pub(super) fn of_slot(self, slot: impl FnOnce() -> Slot) -> GroupId {
         if self.is_single() {
             return GroupId::ROOT;
         }

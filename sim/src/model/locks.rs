@@ -39,6 +39,11 @@ impl LockModel {
         self.claims.retain(|claim| claim.session != session);
     }
 
+    /// Drops all locks of some files.
+    pub fn forget(&mut self, is_gone: impl Fn(InodeId) -> bool) {
+        self.claims.retain(|claim| !is_gone(claim.inode));
+    }
+
     /// Returns the session of another owner that holds a conflicting lock, if any.
     pub fn conflicting_holder(
         &self,

@@ -16,7 +16,7 @@ pub(super) fn duplicate_request(at: Instant, request: RequestId, number: usize, 
 
 /// The violation for a change that took effect in another group than its own.
 pub(super) fn wrong_group(at: Instant, operation: &Operation, group: GroupId) -> Violation {
-    let what = format!("{operation} took effect in {group}, but belongs to {}", operation.group);
+    let what = format!("{operation} took effect in {group}, which did not own its slot");
     ExactlyOnce.violation(at, what).of_operation(operation.number)
 }
 

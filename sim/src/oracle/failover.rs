@@ -181,6 +181,7 @@ impl Oracle for Failover {
             Fact::Called { number } if seen.history.operations()[number].change().is_some() => {
                 self.writes.insert(number, seen.at);
             }
+            Fact::Redirected { number } => self.ended(seen.at, number, false),
             Fact::Ended { number } => {
                 let answered = seen.history.operations()[number].answered().is_some();
                 self.ended(seen.at, number, answered);

@@ -268,12 +268,37 @@ impl Judge {
                 Err(replicas::disagreement(at, index, &known, entry))
             }
             _ => match entry.request.and_then(|request| self.history.of_request(request)) {
-                Some(operation) if operation.group != group => {
-                    Err(exactly_once::wrong_group(at, operation, group))
-                }
-                _ => Ok(()),
+                Some(operation) => self.locate(at, operation.number, (group, index)),
+                None => Ok(()),
             },
         }
+    }
+
+    /// Records where a call was executed or answered. That group must have owned its slot.
+    pub fn locate(
+        &mut self,
+        at: Instant,
+        number: usize,
+        (group, index): (GroupId, u64),
+    ) -> Result<(), Violation> {
+        let addressed = self.history.operations()[number].group;
+        if addressed != group {
+            self.observe_in(at, addressed, Fact::Redirected { number })?;
+        }
+        match self.history.locate(number, (group, index)) {
+            true => Ok(()),
+            false => Err(exactly_once::wrong_group(at, &self.history.operations()[number], group)),
+        }
+    }
+
+    /// Records that a group has released or acquired slots.
+    pub fn slots_moved(&mut self, at: Instant, moved: &super::slots::SlotsMoved) -> Result<(), Violation> {
+        let checked = self.observe_in(at, moved.group, Fact::SlotsMoved(moved));
+        moved
+            .slots
+            .iter()
+            .for_each(|slot| self.history.move_slot(*slot, (moved.group, moved.index), moved.target));
+        checked
     }
 
     /// Records an outcome that the model cannot predict, because its client may never receive it.
@@ -411,6 +436,7 @@ fn internal_oracles(settings: &RunSettings) -> Vec<Box<dyn Oracle>> {
     if settings.groups > 1 {
         oracles.push(Box::new(super::intents::Intents::new(settings.calm)));
         oracles.push(Box::new(super::operators::Operators::default()));
+        oracles.push(Box::new(super::slots::SlotMoves::default()));
     }
     oracles.push(Box::new(state::StateInvariants));
     if settings.fault_level != FaultLevel::Undetectable {

@@ -3,6 +3,7 @@
 //!
 //! Replays the locks, unlocks and session ends of the committed log on the model in `sim/src/model/locks.rs`.
 
+use super::slots::SlotsMoved;
 use super::{Fact, FinalState, Observation, Oracle, Promise, Violation, seconds};
 use crate::model::locks::LockModel;
 use mooseng_core::event::Event;
@@ -33,6 +34,8 @@ pub struct FileLocks {
     applied: BTreeMap<u64, Instant>,
     ended: BTreeMap<u64, BTreeSet<SessionId>>,
     waits: BTreeMap<u64, Wait>,
+    /// By log index. The oracle `slots` checks that the locks which arrive are those which left.
+    moves: BTreeMap<u64, SlotsMoved>,
 }
 
 impl FileLocks {
@@ -65,6 +68,21 @@ impl FileLocks {
             }
         }
         None
+    }
+}
+
+/// Takes the locks of arriving slots, or drops the locks and waits of departing ones.
+fn follow_move(locks: &mut LockModel, waits: &mut [Wait], moved: &SlotsMoved, now: Instant) {
+    if moved.group == moved.target {
+        return moved
+            .contents
+            .locks
+            .iter()
+            .for_each(|(inode, session, lock)| locks.lock(*inode, *session, lock));
+    }
+    locks.forget(|inode| moved.slots.contains(&inode.slot()));
+    for wait in waits.iter_mut().filter(|wait| wait.from <= now && moved.slots.contains(&wait.inode.slot())) {
+        wait.to = Some(wait.to.map_or(now, |to| to.min(now)));
     }
 }
 
@@ -114,6 +132,7 @@ impl Oracle for FileLocks {
                 let wait = Wait { session, inode, lock, from: seen.at, to: None, free_since: None };
                 self.waits.insert(number, wait);
             }
+            Fact::SlotsMoved(moved) => _ = self.moves.insert(moved.index, moved.clone()),
             Fact::LockWaitEnded { number } => {
                 if let Some(wait) = self.waits.get_mut(&number) {
                     wait.to = Some(seen.at);
@@ -139,6 +158,8 @@ impl Oracle for FileLocks {
             now = self.applied.get(&index).copied().unwrap_or(now);
             let ended = self.ended.get(&index).into_iter().flatten();
             let ended = ended.map(|session| locks.end(*session)).count() > 0;
+            let moved =
+                self.moves.get(&index).inspect(|moved| follow_move(&mut locks, &mut waits, moved, now));
             let operation = entry.request.and_then(|request| end.history.of_request(request));
             let change = operation.and_then(|one| Some((one, one.change()?, one.request?.session)));
             let change = change.filter(|(_, op, _)| matches!(op, Op::Lock { .. } | Op::Unlock { .. }));
@@ -150,7 +171,7 @@ impl Oracle for FileLocks {
                     return Err(self.violation(end.at, what).of_operation(operation.number));
                 }
             }
-            if (ended || change.is_some())
+            if (ended || moved.is_some() || change.is_some())
                 && let Some(what) = self.update_waits(&mut waits, &locks, now)
             {
                 return overdue(self, what);

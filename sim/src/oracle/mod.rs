@@ -46,6 +46,7 @@ pub mod restarts;
 pub mod rights;
 pub mod sessions;
 pub mod settings;
+pub mod slots;
 pub mod snapshots;
 pub mod space;
 pub mod spin;
@@ -158,6 +159,8 @@ pub enum Fact<'a> {
     Called { number: usize },
     /// A call ended. Its result is in the history.
     Ended { number: usize },
+    /// A call has followed its slot to another group, which gets its further facts.
+    Redirected { number: usize },
     /// A change is about to fail, unexecuted, for lack of space.
     NoSpace { number: usize },
     /// Some group is short of disk space. As a participant, it may refuse the changes of any other.
@@ -229,6 +232,8 @@ pub enum Fact<'a> {
     Attacked { attack: rights::Attack, outcome: rights::Outcome },
     /// What the operator of a cluster with several groups does and sees.
     Operator(operators::OperatorFact<'a>),
+    /// The first replica of a group has released or acquired slots. The history does not show that yet.
+    SlotsMoved(&'a slots::SlotsMoved),
     /// A step of an upgrade.
     Upgrade(upgrades::UpgradeFact<'a>),
     /// A leader planned a round of repair.

@@ -75,7 +75,7 @@ pub(super) fn concerned(fact: &Fact<'_>, source: Option<GroupId>, history: &Hist
         Fact::Called { number } | Fact::Ended { number } | Fact::NoSpace { number } => {
             Some(history.operations()[number].group)
         }
-        Fact::LockWaitBegan { inode, .. } => Some(history.owners().of_inode(inode)),
+        Fact::LockWaitBegan { inode, .. } => Some(history.tenures().of_inode(inode)),
         _ => source,
     }
 }

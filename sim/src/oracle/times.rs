@@ -4,12 +4,14 @@
 //! An inode of another group gets the command's time from a later entry of that group, unless it has a later time.
 
 use super::{Fact, FinalState, Observation, Oracle, Promise, Violation, find_inode};
-use crate::history::Owners;
+use crate::history::Tenures;
+use mooseng_core::id::Slot;
 use mooseng_core::id::{GroupId, InodeId};
 use mooseng_core::namespace::{Answer, Attr, Name, NewTime, Op, RenameMode};
 use mooseng_core::time::WallTime;
 use mooseng_meta::command::{CommandKind, GroupCommand, Reply};
 use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 
 #[derive(Default)]
 pub struct InodeTimes {
@@ -18,7 +20,9 @@ pub struct InodeTimes {
     names: BTreeMap<(InodeId, Name), InodeId>,
     /// The log index of the last request that took effect in each group. A retry has a lower one.
     executed: BTreeMap<GroupId, u64>,
-    owners: Owners,
+    owners: Tenures,
+    /// The slots that no group has at present.
+    in_transit: BTreeSet<Slot>,
     /// The group of the current command.
     group: GroupId,
     /// The times that commands have set for inodes of other groups, each with whether it is also an mtime.
@@ -38,6 +42,7 @@ struct Unreached {
 impl InodeTimes {
     fn is_local(&self, inode: InodeId) -> bool {
         self.owners.of_inode(inode) == self.group
+            && (self.in_transit.is_empty() || !self.in_transit.contains(&inode.slot()))
     }
 
     fn touch(&mut self, inode: InodeId, time: WallTime, sets_mtime: bool) {
@@ -55,7 +60,9 @@ impl InodeTimes {
     fn resolve(&mut self, after: &[Attr], decided: Option<WallTime>) {
         self.unreached.retain(|one| match find_inode(after, one.inode) {
             Some(shown) => shown.ctime < one.time || one.sets_mtime && shown.mtime < one.time,
-            None => self.owners.of_inode(one.inode) != self.group,
+            None => {
+                self.owners.of_inode(one.inode) != self.group || self.in_transit.contains(&one.inode.slot())
+            }
         });
         for shown in after {
             let sets_mtime = |time| self.deferred.get(&(shown.inode, time)).copied();
@@ -77,10 +84,7 @@ impl InodeTimes {
 
     /// Replaces the inodes of the current group.
     fn update(&mut self, after: &[Attr]) {
-        if self.owners.is_single() {
-            return after.clone_into(&mut self.inodes);
-        }
-        self.inodes.retain(|attr| self.owners.of_inode(attr.inode) != self.group);
+        self.inodes = self.inodes.iter().filter(|attr| !self.is_local(attr.inode)).copied().collect();
         self.inodes.extend_from_slice(after);
         self.inodes.sort_by_key(|attr| attr.inode);
     }
@@ -195,7 +199,13 @@ impl Oracle for InodeTimes {
 
     fn observe(&mut self, seen: &Observation<'_>) -> Result<(), Violation> {
         let Fact::Command { command, applied, inodes } = seen.fact else { return Ok(()) };
-        (self.owners, self.group) = (seen.history.owners(), seen.source.unwrap_or(GroupId::ROOT));
+        self.group = seen.source.unwrap_or(GroupId::ROOT);
+        if let Reply::SlotsMoved(departure) = &applied.reply {
+            self.in_transit = &self.in_transit ^ &departure.slots();
+        }
+        if self.executed.is_empty() || matches!(applied.reply, Reply::SlotsMoved(_)) {
+            self.owners.clone_from(seen.history.tenures());
+        }
         if let (CommandKind::Mutate { op, .. }, Reply::Outcome { outcome: Ok(answer), index }) =
             (&command.kind, &applied.reply)
             && *index > self.executed.get(&self.group).copied().unwrap_or(0)

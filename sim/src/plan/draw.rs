@@ -32,6 +32,7 @@ mod repair_batches;
 mod repairs;
 mod scenes;
 mod sharing;
+mod slots;
 mod spares;
 mod steps;
 mod stripes;

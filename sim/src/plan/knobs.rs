@@ -127,6 +127,10 @@ pub struct Knobs {
     pub remote_directories_percent: u32,
     /// The pause between two steps that spread the leaders of the groups. With 0, there are none.
     pub leader_balance_ms: u64,
+    /// The operator's longest pause between two slot moves. With 0, it moves none.
+    pub slot_move_ms: u64,
+    /// A group is overfull only with this many records above the mean. It then gives slots away, at the leaders' pace.
+    pub overfull_records_min: u64,
 
     /// Knobs of the data path. They matter only with chunk servers.
     pub data: DataKnobs,
@@ -179,6 +183,8 @@ impl Default for Knobs {
             inode_start: 2,
             remote_directories_percent: 0,
             leader_balance_ms: 0,
+            slot_move_ms: 0,
+            overfull_records_min: 100_000,
             data: DataKnobs::default(),
             upgrade: UpgradeKnobs::default(),
         }

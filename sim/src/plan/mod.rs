@@ -105,7 +105,8 @@ impl Plan {
     /// Does the plan use default knobs on a calm machine? Timing guarantees apply only then.
     pub fn is_ordinary(&self) -> bool {
         // Both caching and non-caching clients count as ordinary.
-        let mut knobs = Knobs { clients_caching: 0, clients_connect_ahead: false, ..self.knobs.clone() };
+        let mut knobs =
+            Knobs { clients_caching: 0, clients_connect_ahead: false, slot_move_ms: 0, ..self.knobs.clone() };
         // The grace period does not matter either.
         knobs.data.grace_ms = Knobs::default().data.grace_ms;
         knobs == Knobs::default() && self.machine == MachineConfig::calm()

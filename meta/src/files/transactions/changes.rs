@@ -8,7 +8,7 @@ use crate::command::{CommandKind, Reply};
 use crate::files::request::{ChangeReply, ClientState};
 use crate::files::{ChangeInfo, FileStateMachine, Proposal};
 use crate::group::handle::{Denied, Responder};
-use crate::transaction::{GroupLoad, Obstacle, RequestId, place};
+use crate::transaction::{Obstacle, RequestId, place};
 use mooseng_core::env::{Clock, Env};
 use mooseng_core::id::{GroupId, SLOTS, Slot};
 use mooseng_core::namespace::Op;
@@ -81,10 +81,12 @@ impl<E: Env> FileStateMachine<E> {
         match self.config.remote_directories_percent {
             Some(percent) if draw % 100 >= u64::from(percent) => own,
             Some(_) => owners.find(|owner| *owner != own).unwrap_or(own),
-            None => {
-                let drawn = owners.next().map(|group| GroupLoad { group, free: 1, is_overfull: false });
-                place(state, *parent, drawn.as_slice(), draw)
-            }
+            None => place(
+                state,
+                *parent,
+                &self.known_groups.slots().sizes(self.config.overfull_records_min),
+                owners,
+            ),
         }
     }
 

@@ -24,6 +24,11 @@ impl<E: Env> FileStateMachine<E> {
             CommandKind::Groups(GroupCommand::Prepare(prepare)) => return self.propose_prepare(prepare),
             CommandKind::Groups(GroupCommand::Forget { intents }) => return self.propose_forget(&intents),
             CommandKind::Mutate { .. } => self.admit_decision(&kind),
+            CommandKind::Groups(GroupCommand::Slots(_))
+                if self.transactions.proposed.values().any(|other| *other == kind) =>
+            {
+                return;
+            }
             // A `Resolve` or a `Forget` frees resources, so no limit applies.
             _ => Ok(ChangeInfo::default()),
         };
@@ -66,9 +71,20 @@ impl<E: Env> FileStateMachine<E> {
             return Err(Obstacle::Busy);
         }
         let items = items_to_lock(&self.group.state, prepare).map_err(|_| Obstacle::Busy)?;
+        if self.is_leaving(&items) {
+            return Err(Obstacle::Busy);
+        }
         let changed = items.iter().filter(|item| !matches!(item.aspect, Aspect::Pin(_)));
         let inodes = changed.map(|item| item.inode).filter(|inode| Some(*inode) != prepare.new_inode);
-        let number = self.leasing.table.track_prepare(inodes.collect(), self.group.now());
+        // If the slot of a name's inode arrives before this entry, the intent locks that inode, too.
+        let state = &self.group.state;
+        let arriving = prepare.items.iter().filter_map(|item| match &item.aspect {
+            Aspect::Name(name) => {
+                Some(state.find(item.inode, name).ok()?.1).filter(|inode| !state.owns(*inode))
+            }
+            _ => None,
+        });
+        let number = self.leasing.table.track_prepare(inodes.chain(arriving).collect(), self.group.now());
         number.map(ChangeInfo::numbered).ok_or(Obstacle::Recalling)
     }
 

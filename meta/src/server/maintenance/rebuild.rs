@@ -151,6 +151,12 @@ impl<E: Env> MaintenanceRound<'_, E> {
             return false;
         }
         let (slice, index, source) = (order.slice.slice, order.index, order.source);
+        // Another owner of the slot may have deleted the new part as a stray.
+        if self.server.known_groups.slots().table.epoch(slice.slot())
+            > self.state.ownership(slice.slot()).epoch
+        {
+            return true;
+        }
         let moved = CommandKind::MovePart { slice, index, source, target: Some(order.target) };
         let stays =
             source.map_or(plant!("added-part-never-recorded", false, true), |source| source == order.target);

@@ -40,6 +40,9 @@ pub(in crate::server) fn page(
 impl<E: Env> MaintenanceRound<'_, E> {
     /// Scans one page of one server's inventory. The state must be copied before the page is requested.
     pub(super) async fn scan_inventory(&self, scan: &mut ScanCursor) {
+        if self.tables.with_registry(|registry| registry.outdate_scans(&self.state)) {
+            *scan = ScanCursor::default();
+        }
         let next = |after: Option<ServerId>| {
             let mut servers = self.state.chunk_servers().map(|(server, _)| server);
             servers.find(|server| Some(*server) > after && self.is_alive(*server))

@@ -4,9 +4,10 @@ use super::workload::rename;
 use crate::apply::DEPTH_MAX;
 use crate::command::{CommandKind, GroupCommand, Plan, Reply};
 use crate::fixtures::{apply_next, create, mutate, name, with_bug};
+use crate::slot_move::GroupSizes;
 use crate::state::{State, StateConfig, check};
 use crate::transaction::placement::Allocator;
-use crate::transaction::{GroupLoad, Message, place};
+use crate::transaction::{Message, place};
 use mooseng_core::id::{GroupId, IdKind, InodeId, SLOTS, SessionId, Slot};
 use mooseng_core::level::Level;
 use mooseng_core::namespace::{Caller, Op, Refusal, RenameMode};
@@ -109,13 +110,12 @@ fn a_move_spans_a_limited_number_of_levels() {
 fn only_the_top_levels_and_overfull_groups_place_directories_elsewhere() {
     let mut state = group(1);
     let chain = chain(&mut state, 2);
-    let remote = |parent, is_overfull| {
-        let own = GroupLoad { group: GroupId(1), free: 1, is_overfull };
-        let loads = [own, GroupLoad { group: GroupId(2), free: 3, is_overfull: false }];
-        (0..12).filter(|draw| place(&state, parent, &loads, *draw) == GroupId(2)).count()
+    let placed = |level: usize, records: [usize; 2], drawn: [u64; 2]| {
+        let sizes = GroupSizes { records: (1..).map(GroupId).zip(records).collect(), excess_min: 0 };
+        place(&state, chain[level], &sizes, drawn.map(GroupId)).0
     };
-    assert_eq!([0, 1, 2].map(|level| remote(chain[level], false)), [9, 9, 0]);
-    assert_eq!((remote(chain[2], true), place(&state, InodeId::ROOT, &[], 5)), (12, GroupId(1)));
+    assert_eq!([0, 1, 2].map(|level| placed(level, [125, 75], [2, 1])), [2, 2, 1]);
+    assert_eq!((placed(2, [126, 74], [1, 2]), placed(0, [74, 126], [2, 1])), (2, 1));
 }
 
 #[test]

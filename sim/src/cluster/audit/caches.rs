@@ -45,12 +45,18 @@ impl CacheAudit {
         at: Instant,
         group: GroupId,
         inodes: Vec<Attr>,
+        is_move: bool,
     ) -> Result<(), String> {
         let (before, known) = (self.inodes.insert(group, inodes).unwrap_or_default(), self.replaced.len());
         let mut after = self.inodes[&group].iter().peekable();
         for old in before {
             while after.next_if(|new| new.inode < old.inode).is_some() {}
             let new = after.next_if(|new| new.inode == old.inode);
+            if is_move {
+                // The new owner knows of no lease.
+                new.map_or_else(|| self.check(&old), |_| Ok(()))?;
+                continue;
+            }
             if new.is_none() {
                 self.removed.insert(old.inode);
             }

@@ -1,7 +1,7 @@
 //! A participant refuses a change without locking anything, and the coordinator logs the refusal later. Such a refusal
 //! must be right in some state between the call and its entry.
 
-use crate::history::{Operation, Owners};
+use crate::history::{History, Operation};
 use crate::model::Model;
 use mooseng_core::namespace::{Op, Refusal};
 use std::cmp::Reverse;
@@ -18,7 +18,7 @@ pub(super) struct Refused<'a> {
 
 /// The refusals that the replay has yet to reach.
 pub(super) struct Refusals<'a> {
-    owners: Owners,
+    history: &'a History,
     /// Those that real time does not allow yet, the earliest last.
     later: Vec<Refused<'a>>,
     refused: Vec<Refused<'a>>,
@@ -27,16 +27,16 @@ pub(super) struct Refusals<'a> {
 }
 
 impl<'a> Refusals<'a> {
-    pub(super) fn new(owners: Owners, mut later: Vec<Refused<'a>>) -> Self {
+    pub(super) fn new(history: &'a History, mut later: Vec<Refused<'a>>) -> Self {
         later.sort_by_key(|refused| Reverse(refused.earliest));
-        Self { owners, later, refused: Vec::new(), justified: BTreeSet::new() }
+        Self { history, later, refused: Vec::new(), justified: BTreeSet::new() }
     }
 
     /// Tries the state before the change at `position`. Returns whether that change is a refusal that is justified.
     pub(super) fn before_change(&mut self, model: &Model, next: &Operation, position: u64) -> bool {
         self.refused.extend(std::iter::from_fn(|| self.later.pop_if(|refused| refused.earliest < position)));
         self.refused.retain(|Refused { operation, change, reason, .. }| {
-            let is_remote = |inode| self.owners.of_inode(inode) != operation.group;
+            let is_remote = |inode| self.history.is_remote(operation, inode);
             // A copy by reference stays within one group.
             let is_remote_copy = matches!(change, Op::CopyRange { source, .. } if is_remote(*source));
             if is_remote_copy && *reason == Refusal::Unsupported

@@ -88,7 +88,7 @@ pub(super) fn check(history: &History, log: &CommitLog, limits: ModelLimits) -> 
         place_early(&mut placed, owners, Operation::is_cached);
     }
     check_real_time_order(&placed)?;
-    replay(&placed, log, limits, owners)
+    replay(&placed, log, limits, history)
 }
 
 /// Every operation that took effect, in execution order.
@@ -182,11 +182,11 @@ fn replay(
     placed: &[Placed<'_>],
     log: &CommitLog,
     limits: ModelLimits,
-    owners: Owners,
+    history: &History,
 ) -> Result<Model, WitnessError> {
     let mut model = Model::new(limits);
-    let refused = placed.iter().filter(|_| !owners.is_single()).filter_map(|one| one.refused(log));
-    let mut refusals = Refusals::new(owners, refused.collect());
+    let refused = placed.iter().filter(|_| !history.owners().is_single()).filter_map(|one| one.refused(log));
+    let mut refusals = Refusals::new(history, refused.collect());
     for one in placed {
         let operation = one.operation;
         let reply = operation.outcome();
@@ -207,7 +207,10 @@ fn replay(
                 model.apply_as(session, caller, operation.model_key(), change, reply.or(reported))
             }
             CallInput::Query(query) => match reply.expect("placed queries have a reply") {
-                Ok(Answer::Elsewhere { inode, .. }) if owners.of_inode(*inode) == operation.group => {
+                // A cached reply was checked when the client got it. The inode's slot may have arrived since.
+                Ok(Answer::Elsewhere { inode, .. })
+                    if !operation.is_cached() && !history.is_remote(operation, *inode) =>
+                {
                     Err(Expected::Reply("the attributes, which this group has".to_owned()))
                 }
                 reply => model.check_query_as(&operation.caller, query, reply),

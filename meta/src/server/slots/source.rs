@@ -1,0 +1,235 @@
+//! The leader of a move's source drives the protocol of [`crate::slot_move`].
+
+use crate::command::{Reply, SlotCommand};
+use crate::files::FileServiceHandle;
+use crate::files::handover::{HandoverStep, HandoverView};
+use crate::server::MetaServer;
+use crate::slot_move::Batch;
+use crate::state::{Departure, Field, MoveId, MoveOutcome, State};
+use bytes::Bytes;
+use futures::stream::{FuturesUnordered, StreamExt};
+use mooseng_core::env::{Clock, Env, sleep, timeout};
+use mooseng_core::event::Event;
+use mooseng_core::id::{GroupId, SessionId};
+use mooseng_core::time::Instant;
+use mooseng_core::{limit, probe};
+use mooseng_net::proto::slot_moves::{
+    MoveSlotsReply, SlotMovesClient, SlotTransferReply, SlotTransferRequest, StayingSlot,
+};
+use mooseng_net::rpc::{CallError, Code, Status};
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+const PIECE_BYTES_MAX: usize = 256 << 10;
+const SLOTS_MAX: usize = 256;
+/// An upper bound on a slot's share of a log entry.
+const LINE_BYTES: usize = 16;
+/// The typical size of a record, which determines the cost of a comparison.
+const RECORD_BYTES: usize = 64;
+/// Max rounds of edits without a pause, once the leases are returned. Clients may write faster than they are copied.
+const ROUNDS_MAX: u32 = 8;
+/// How often the leader checks whether the leases are returned.
+const RECALL_PAUSE: Duration = Duration::from_millis(10);
+/// The timeouts of the attempts at one call, in ms. The first are short, because the target's leader may be dead.
+const ATTEMPTS_MS: [u64; 10] = [100, 100, 100, 100, 100, 100, 200, 400, 800, 1_600];
+
+fn unavailable(why: impl Into<String>) -> Status {
+    Status::new(Code::Unavailable, why.into())
+}
+
+/// One attempt at a move, up to its decision.
+struct Sender<'a, E: Env> {
+    server: &'a MetaServer<E>,
+    handle: FileServiceHandle,
+    id: MoveId,
+    target: GroupId,
+    batch: &'a Batch,
+    /// The state whose records the target has staged, their hash there, and the number of pieces so far.
+    staged: Option<State>,
+    hash: u128,
+    pieces: u64,
+    registered: BTreeSet<SessionId>,
+}
+
+impl<E: Env> MetaServer<E> {
+    /// Moves the slots that `choose` selects, given the source's state and the max number of slots.
+    pub(super) async fn move_slots(
+        &self,
+        source: GroupId,
+        target: GroupId,
+        choose: impl FnOnce(&State, usize) -> Batch + Send + 'static,
+    ) -> Result<MoveSlotsReply, Status> {
+        let (handle, _, state) = self.leading_group(source, self.replicas.serving(source)?).await?;
+        let busy = || unavailable(format!("group {} is busy with another move", source.0));
+        let _alone = self
+            .tables(source)
+            .moving_slots
+            .try_lock()
+            .filter(|_| state.departure().is_none())
+            .ok_or_else(busy)?;
+        let slots_max = SLOTS_MAX.min(self.payload_bytes_max() / LINE_BYTES);
+        let batch = &self.env.compute(state.records_count(), move || choose(&state, slots_max)).await;
+        let staying = batch
+            .staying
+            .iter()
+            .map(|(slot, why)| StayingSlot { slot: slot.get().into(), reason: why.to_string() });
+        let reply = MoveSlotsReply { staying: staying.collect(), ..MoveSlotsReply::default() };
+        if batch.slots.is_empty() {
+            return Ok(reply);
+        }
+        let begin = SlotCommand::Begin { target, slots: batch.slots.iter().copied().collect() };
+        let (Reply::Done, index) = handle.propose(begin.into()).await? else { return Err(busy()) };
+        let (id, registered) = (MoveId { source, index }, BTreeSet::new());
+        let sender =
+            Sender { server: self, handle, id, target, batch, staged: None, hash: 0, pieces: 0, registered };
+        let paused = Box::pin(sender.run()).await;
+        let finished = Box::pin(self.conclude_move(source)).await;
+        let pause = paused.and_then(|paused| Ok(finished?.since(paused)))?;
+        let (count, records) = (batch.slots.len(), batch.records as u64);
+        self.env.note(Event::Note(format!(
+            "moved {count} slots with {records} records from group {} to group {}; changes paused for {} ms",
+            source.0,
+            target.0,
+            pause.as_millis()
+        )));
+        let moved = batch.slots.iter().map(|slot| slot.get().into()).collect();
+        Ok(MoveSlotsReply { moved, records, pause_us: pause.as_micros() as u64, ..reply })
+    }
+
+    /// Aborts the group's move if it is pending, and delivers its outcome. Returns when the target had logged that.
+    pub(super) async fn conclude_move(&self, source: GroupId) -> Result<Instant, Status> {
+        let (handle, mut departure) = self.departure_of(source).await?;
+        if departure.outcome == MoveOutcome::Pending {
+            probe!("a slot move is aborted");
+            handle.propose(SlotCommand::Abort(departure.id).into()).await?;
+            // A release may have been ahead in the log.
+            (_, departure) = self.departure_of(source).await?;
+        }
+        let (id, target) = (departure.id, departure.target.0);
+        let command = SlotCommand::Finish(departure).to_bytes();
+        self.transfer(&SlotTransferRequest { target, command, ..SlotTransferRequest::default() }).await?;
+        let finished = self.env.clock().now();
+        probe!("the target has logged the outcome of a move");
+        handle.propose(SlotCommand::Forget(id).into()).await?;
+        Ok(finished)
+    }
+
+    async fn departure_of(&self, source: GroupId) -> Result<(FileServiceHandle, Departure), Status> {
+        let (handle, _, state) = self.leading_group(source, self.replicas.serving(source)?).await?;
+        Ok((
+            handle,
+            state.departure().cloned().ok_or_else(|| unavailable("another leader has ended the move"))?,
+        ))
+    }
+
+    /// What surely fits into a log entry.
+    fn payload_bytes_max(&self) -> usize {
+        self.config.driver.group.entry_bytes_max().min(self.config.journal.batch_bytes_max) / 2
+    }
+
+    /// Repeats a call until the target's leader has logged it.
+    async fn transfer(&self, request: &SlotTransferRequest) -> Result<SlotTransferReply, Status> {
+        for limit in ATTEMPTS_MS.map(Duration::from_millis) {
+            let deadline = self.env.clock().now() + limit;
+            if let Ok(Some(result)) =
+                timeout(&self.env, limit, Box::pin(self.try_transfer(request, deadline))).await
+            {
+                return result;
+            }
+            self.env.clock().sleep_until(deadline).await;
+        }
+        Err(unavailable(format!("group {} does not answer, or is busy with another move", request.target)))
+    }
+
+    /// Returns `None` if another attempt may succeed.
+    async fn try_transfer(
+        &self,
+        request: &SlotTransferRequest,
+        deadline: Instant,
+    ) -> Option<Result<SlotTransferReply, Status>> {
+        let is_final = |status: &Status| matches!(status.code, Code::Invalid | Code::NoSpace);
+        let servers = match self.take_transfer(request).await {
+            Err(status) if !is_final(&status) => {
+                status.leader.map_or_else(|| self.peers(), |leader| vec![leader])
+            }
+            result => return Some(result),
+        };
+        let mut calls = FuturesUnordered::new();
+        for server in servers {
+            calls.push(async move {
+                SlotMovesClient::new(self.channels.to(&server)).transfer(request, deadline).await
+            });
+        }
+        loop {
+            match calls.next().await? {
+                Ok(reply) => return Some(Ok(reply)),
+                Err(CallError::Status(status)) if is_final(&status) => return Some(Err(status)),
+                Err(_) => {}
+            }
+        }
+    }
+}
+
+impl<E: Env> Sender<'_, E> {
+    /// Copies the slots, and releases them. Returns when the pause began.
+    async fn run(mut self) -> Result<Instant, Status> {
+        let (env, (_, state)) = (&self.server.env, self.handle.copy().await?);
+        self.send(HandoverView { state, sessions: BTreeSet::new(), is_leased: true }).await?;
+        probe!("the records of moving slots are staged");
+        // The leases of a dead client expire before this.
+        let latest = env.clock().now() + self.server.config.files.leases.lease * 2 + Duration::from_secs(1);
+        while self.handle.hand_over(self.id, HandoverStep::Recall).await?.is_leased {
+            if env.clock().now() >= latest {
+                return Err(unavailable("a client does not return its leases; see `mooseng session ls`"));
+            }
+            sleep(env, RECALL_PAUSE).await;
+        }
+        for _ in 0..ROUNDS_MAX {
+            if self.send(self.handle.hand_over(self.id, HandoverStep::Recall).await?).await? <= 1 {
+                break;
+            }
+        }
+        let paused = env.clock().now();
+        let view = self.handle.hand_over(self.id, HandoverStep::Pause).await?;
+        probe!("a group pauses for a slot move");
+        self.send(view).await?;
+        // The release would have to copy every node that it shares with this state.
+        self.staged = None;
+        let hash = self.hash;
+        let released = self.handle.hand_over(self.id, |reply| HandoverStep::Release { hash, reply }).await?;
+        if !matches!(released.reply, Reply::SlotsMoved(_)) {
+            return Err(unavailable("the slots have changed during their move"));
+        }
+        probe!("slots are released");
+        Ok(paused)
+    }
+
+    /// Brings the target's records and sessions up to date. Returns the number of pieces that this took.
+    async fn send(&mut self, HandoverView { state, sessions, .. }: HandoverView) -> Result<u64, Status> {
+        let (older, slots, first) =
+            (self.staged.replace(state.clone()), self.batch.slots.clone(), self.pieces);
+        let compare =
+            move || (Bytes::from(state.edits_since(older.as_ref(), &slots)), state.memory_of(&slots));
+        let (mut edits, (extents, inline_bytes)) =
+            self.server.env.compute(self.batch.records * RECORD_BYTES, compare).await;
+        let mut sessions = Vec::from_iter(
+            sessions.into_iter().filter(|session| self.registered.insert(*session)).map(|session| session.0),
+        );
+        let bytes_max = limit!(PIECE_BYTES_MAX, 1_000).min(self.server.payload_bytes_max());
+        // Even an empty piece shows that the target still has a leader, just before the slots depend on it.
+        while self.pieces == first || !edits.is_empty() {
+            let edits = edits.split_to(edits.len().min(bytes_max));
+            let request = SlotTransferRequest {
+                target: self.target.0,
+                command: SlotCommand::Stage { id: self.id, number: self.pieces, edits }.to_bytes(),
+                sessions: std::mem::take(&mut sessions),
+                extents,
+                inline_bytes,
+            };
+            let reply = self.server.transfer(&request).await?;
+            self.hash = u128::from_bytes(&reply.hash).map_err(|_| unavailable("the target sent no hash"))?;
+            self.pieces += 1;
+        }
+        Ok(self.pieces - first)
+    }
+}

@@ -1,0 +1,40 @@
+//! Decides which slots an overfull group gives to the smallest.
+//!
+//! A step moves at most half of their difference. So the target never ends up larger than the source, and no placement
+//! repeats.
+
+use super::{Batch, select};
+use crate::state::{SlotSet, State};
+use mooseng_core::id::{GroupId, Slot};
+use std::collections::BTreeMap;
+
+/// The number of records in each group.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct GroupSizes {
+    pub records: BTreeMap<GroupId, usize>,
+    /// A smaller excess over the mean is not worth the loss of locality.
+    pub excess_min: usize,
+}
+
+impl GroupSizes {
+    /// The groups with over 1.25 times the mean.
+    pub fn overfull(&self) -> Vec<GroupId> {
+        let mean = self.records.values().sum::<usize>() / self.records.len().max(1);
+        let limit = mean.saturating_add(self.excess_min.max(mean / 4));
+        self.records.iter().filter(|(_, records)| **records > limit).map(|(group, _)| *group).collect()
+    }
+
+    /// The smallest of these groups, and its size.
+    pub fn smallest(&self, groups: &[GroupId]) -> Option<(GroupId, usize)> {
+        let known = groups.iter().filter_map(|group| Some((*group, *self.records.get(group)?)));
+        known.min_by_key(|(_, records)| *records)
+    }
+}
+
+/// The slots that a group gives to one with `target_records`.
+pub fn plan_balance(state: &State, target_records: usize, slots_max: usize) -> Batch {
+    let with_files = state.counters.iter().filter_map(|(slot, _)| Slot::new(*slot));
+    let used: SlotSet =
+        with_files.chain(state.slot_directories.iter().map(|((slot, _), ())| *slot)).collect();
+    select(state, used, slots_max, state.records_count().saturating_sub(target_records) / 2)
+}

@@ -1,0 +1,249 @@
+//! Moves slots between two states by hand, with entries that are late, repeated or malformed.
+
+use super::*;
+use crate::command::{CommandKind, GroupCommand, Reply, SlotCommand};
+use crate::fixtures::{apply_next, create, mutate, name, with_bug};
+use crate::state::{Departure, MoveId, SliceState, StateConfig, check};
+use bytes::Bytes;
+use mooseng_core::id::{GroupId, InodeId, ServerId, SessionId, SliceId};
+use mooseng_core::namespace::{Answer, FileExtent, Op, Refusal, SliceInfo};
+use mooseng_core::time::WallTime;
+
+const SESSION: SessionId = SessionId(1);
+const CONFLICT: Reply = Reply::Refused(Refusal::Conflict);
+
+/// A group that was taken over with `count` directories of one file each, an empty group, and the files.
+fn groups(count: usize) -> (State, State, Vec<InodeId>) {
+    let mut source = State::new(StateConfig::default());
+    apply_next(&mut source, CommandKind::OpenSession { nonce: [1; 16], caches: false });
+    let mut add = |number: usize| {
+        let op = Op::Mkdir {
+            parent: InodeId::ROOT,
+            name: name(&number.to_string()),
+            mode: 0o755,
+            umasked: 0,
+            uid: 0,
+            gid: 0,
+        };
+        let Ok(Answer::Attr(directory)) = mutate(&mut source, SESSION, op) else { panic!("no directory") };
+        let file = create(&mut source, directory.inode, "file");
+        write(&mut source, file);
+        file
+    };
+    let files = (0..count).map(&mut add).collect();
+    source.take_over().unwrap();
+    let mut target = source.of_added_group(GroupId(2), 0);
+    let register =
+        GroupCommand::RegisterSession { session: SESSION, nonce: [1; 16], caches: false, map_index: 0 };
+    apply_next(&mut target, CommandKind::Groups(register));
+    (source, target, files)
+}
+
+/// Overwrites the file, and leaves a second slice pending.
+fn write(state: &mut State, inode: InodeId) -> SliceId {
+    let Ok(Answer::Slices { first: slice, .. }) = mutate(state, SESSION, Op::GrantSlices { inode, count: 2 })
+    else {
+        panic!("no slices")
+    };
+    let class = state.attr(inode).unwrap().class;
+    let parts = (1..=class.parts()).map(|server| Some(ServerId(server.into()))).collect();
+    let (slices, extents) = (
+        vec![SliceInfo::stored(slice, class, 100, parts)],
+        vec![FileExtent { offset: 0, length: 100, slice, slice_offset: 0 }],
+    );
+    mutate(
+        state,
+        SESSION,
+        Op::Commit { inode, slices, extents, mtime: WallTime(1), terms: Default::default() },
+    )
+    .unwrap();
+    slice
+}
+
+fn log(state: &mut State, command: SlotCommand) -> Reply {
+    apply_next(state, command.into())
+}
+
+fn begin(source: &mut State, target: &State, slots: &SlotSet) -> MoveId {
+    assert_eq!(
+        log(source, SlotCommand::Begin { target: target.group(), slots: slots.iter().copied().collect() }),
+        Reply::Done
+    );
+    source.departure().unwrap().id
+}
+
+/// Stages edits in pieces that split records, each piece twice. Returns the hash.
+fn stage(target: &mut State, id: MoveId, edits: &[u8]) -> u128 {
+    let (first, mut hash) = (target.arrivals.get(&id.source).map_or(0, |arrival| arrival.pieces), 0);
+    for (number, piece) in (first..).zip(edits.chunks(37)).flat_map(|piece| [piece; 2]) {
+        let Reply::Staged(staged) =
+            log(target, SlotCommand::Stage { id, number, edits: Bytes::copy_from_slice(piece) })
+        else {
+            panic!("not staged")
+        };
+        hash = staged;
+    }
+    hash
+}
+
+/// Begins a move and stages it. Returns its release.
+fn prepare(source: &mut State, target: &mut State, slots: &SlotSet) -> SlotCommand {
+    let id = begin(source, target, slots);
+    SlotCommand::Release { id, hash: stage(target, id, &source.edits_since(None, slots)), sessions: None }
+}
+
+fn conclude(source: &mut State, target: &mut State) -> Departure {
+    log(source, SlotCommand::Abort(source.departure().unwrap().id));
+    let departure = source.departure().unwrap().clone();
+    log(target, SlotCommand::Finish(departure.clone()));
+    log(source, SlotCommand::Forget(departure.id));
+    departure
+}
+
+fn move_slots(source: &mut State, target: &mut State, slots: &SlotSet) -> Departure {
+    let release = prepare(source, target, slots);
+    assert!(matches!(log(source, release), Reply::SlotsMoved(_)));
+    conclude(source, target)
+}
+
+/// The property must hold, and each of the bugs must break it.
+fn assert_guards(bugs: &[&'static str], holds: impl Fn() -> bool) {
+    assert!(holds());
+    bugs.iter().for_each(|bug| assert!(!with_bug(bug, &holds), "{bug}"));
+}
+
+#[test]
+fn a_slot_leaves_and_returns_with_all_its_records() {
+    let (mut source, mut target, files) = groups(5);
+    let slots = SlotSet::from([files[1].slot(), files[3].slot(), InodeId::ROOT.slot()]);
+    let (id, older) = (begin(&mut source, &target, &slots), source.clone());
+    stage(&mut target, id, &older.edits_since(None, &slots));
+    let slice = write(&mut source, files[1]);
+    let (before, edits) = (source.clone(), source.edits_since(Some(&older), &slots));
+    assert!(edits.len() < source.edits_since(None, &slots).len() / 2, "only the changes are sent");
+    let hash = stage(&mut target, id, &edits);
+    assert_eq!(target.attr(files[1]), None);
+    log(&mut source, SlotCommand::Release { id, hash, sessions: None });
+    conclude(&mut source, &mut target);
+    assert_eq!((check(&source), check(&target)), (Ok(()), Ok(())));
+    assert_eq!((source.attr(files[1]), target.attr(files[1])), (None, before.attr(files[1])));
+    assert_eq!(
+        (source.slice_state(slice), target.slice_state(slice)),
+        (SliceState::Unknown, SliceState::Live)
+    );
+    move_slots(&mut target, &mut source, &slots);
+    assert_eq!((source.hash_of(&slots), source.usage(), target.records_count()), (hash, before.usage(), 0));
+    assert_eq!((source.ownership(files[1].slot()).epoch, check(&source)), (3, Ok(())));
+}
+
+#[test]
+fn a_change_after_the_last_piece_prevents_the_release() {
+    assert_guards(&["release-does-not-compare-hash"], || {
+        let (mut source, mut target, files) = groups(1);
+        let release = prepare(&mut source, &mut target, &[files[0].slot()].into());
+        write(&mut source, files[0]);
+        log(&mut source, release) == CONFLICT
+    });
+}
+
+#[test]
+fn late_entries_of_an_aborted_move_do_not_affect_the_next() {
+    let bugs = [
+        "stage-accepts-old-epoch",
+        "acquire-accepts-other-epoch",
+        "late-forget-ends-next-move",
+        "abort-undoes-release",
+        "slot-owned-before-it-arrives",
+    ];
+    assert_guards(&bugs, || {
+        let (mut source, mut target, files) = groups(1);
+        let slots = [files[0].slot()].into();
+        let old_release = prepare(&mut source, &mut target, &slots);
+        let old = conclude(&mut source, &mut target);
+        if log(&mut target, SlotCommand::Stage { id: old.id, number: 0, edits: Bytes::new() }) != CONFLICT {
+            return false;
+        }
+        let release = prepare(&mut source, &mut target, &slots);
+        assert_eq!(log(&mut source, old_release), CONFLICT);
+        log(&mut source, SlotCommand::Forget(old.id));
+        log(&mut target, SlotCommand::Finish(old));
+        let Reply::SlotsMoved(departure) = log(&mut source, release) else { return false };
+        log(&mut target, SlotCommand::Learn(departure.lines().collect()));
+        conclude(&mut source, &mut target);
+        target.attr(files[0]).is_some()
+    });
+}
+
+#[test]
+fn an_ended_session_leaves_nothing_at_the_target() {
+    assert_guards(&["ended-session-arrives-with-its-locks"], || {
+        let (mut source, mut target, files) = groups(1);
+        apply_next(
+            &mut target,
+            CommandKind::Groups(GroupCommand::EndSessions { sessions: vec![SESSION], map_index: 9 }),
+        );
+        move_slots(&mut source, &mut target, &[files[0].slot()].into());
+        check(&target).is_ok() && !target.has_session(SESSION)
+    });
+}
+
+#[test]
+fn slots_that_share_slices_move_only_together() {
+    let (mut source, mut target, files) = groups(4);
+    for inode in [files[1], files[2]] {
+        mutate(
+            &mut source,
+            SESSION,
+            Op::CopyRange { source: files[0], source_offset: 0, inode, offset: 100, length: 50 },
+        )
+        .unwrap();
+    }
+    for file in &files[..2] {
+        assert_guards(&["slot-moves-without-shared-slices"], || {
+            let mut source = source.clone();
+            let release = prepare(&mut source, &mut target.clone(), &[file.slot()].into());
+            log(&mut source, release) == CONFLICT
+        });
+    }
+    assert_eq!(
+        select(&source, [files[2].slot()], 2, usize::MAX).staying,
+        [(files[2].slot(), Immovable::TooWidelyShared(2))]
+    );
+    let slots = select(&source, [files[2].slot()], 3, usize::MAX).slots;
+    assert_eq!(slots, files[..3].iter().map(|file| file.slot()).collect());
+    move_slots(&mut source, &mut target, &slots);
+    assert_eq!((check(&source), check(&target)), (Ok(()), Ok(())));
+}
+
+#[test]
+fn a_damaged_piece_changes_no_record() {
+    let (mut source, target, files) = groups(1);
+    let slots = [files[0].slot()].into();
+    let (id, edits) = (begin(&mut source, &target, &slots), source.edits_since(None, &slots));
+    for position in 0..edits.len() {
+        let (mut edits, mut target) = (edits.clone(), target.clone());
+        edits[position] ^= 0x41;
+        let hash = stage(&mut target, id, &edits);
+        let mut source = source.clone();
+        log(&mut source, SlotCommand::Release { id, hash, sessions: None });
+        conclude(&mut source, &mut target);
+        assert_eq!((check(&source), check(&target)), (Ok(()), Ok(())));
+        assert_eq!(source.hash_of(&slots).wrapping_add(target.hash_of(&slots)), groups(1).0.hash_of(&slots));
+    }
+}
+
+#[test]
+fn the_balancer_ends_with_no_group_overfull() {
+    let (mut source, mut target, _) = groups(40);
+    let sizes = |states: [&State; 2]| GroupSizes {
+        records: states.map(|state| (state.group(), state.records_count())).into(),
+        excess_min: 10,
+    };
+    while sizes([&source, &target]).overfull() == [GroupId::ROOT] {
+        let batch = plan_balance(&source, target.records_count(), 4);
+        move_slots(&mut source, &mut target, &batch.slots);
+        assert!(batch.records > 0 && target.records_count() <= source.records_count());
+    }
+    assert_eq!(sizes([&source, &target]).overfull(), []);
+    assert_eq!(plan_balance(&target, source.records_count(), 4), Batch::default());
+}

@@ -1,0 +1,268 @@
+//! The records of a set of slots: finds, compares, removes and inserts them, in time proportional to their number.
+//!
+//! The key of each such record begins with an inode or slice id. The files and slices of a slot are one range of ids
+//! in each region. Its directories are scattered, so an index lists them.
+
+mod keys;
+
+use super::record::{Reader, StateRecord};
+use super::table::hash;
+use super::tables::KeyOf;
+use super::{Field, INLINE_RECORD_BYTES, RecordEdit, StagedKey, StagedRecord, State, StateTable, Table};
+use keys::{IdRanges, SlotKey};
+use mooseng_core::id::{IdKind, InodeId, SessionId, Slot};
+use mooseng_core::plant;
+use std::borrow::Borrow;
+use std::collections::BTreeSet;
+
+pub type SlotSet = BTreeSet<Slot>;
+
+/// A table whose records move with their slots.
+trait MovingTable: Table<Record: StateRecord<Key: SlotKey> + PartialEq> {}
+
+impl<T: Table<Record: StateRecord<Key: SlotKey> + PartialEq>> MovingTable for T {}
+
+/// Evaluates an expression for each moving table of one or more states, and returns the results as an array.
+macro_rules! each_table {
+    ($bindings:tt => $body:expr) => {
+        each_table!(@tables $bindings, $body, inodes entries counters targets orphans xattrs acls orphan_limits locks
+            extents cuts live pending garbage slice_counters inline slice_marks)
+    };
+    (@tables $bindings:tt, $body:expr, $($table:ident)*) => { [$(each_table!(@one $bindings, $body, $table)),*] };
+    (@one ($($name:ident in $state:expr),*), $body:expr, $table:ident) => {{
+        $(let State { $table: $name, .. } = $state;)*
+        $body
+    }};
+}
+
+impl State {
+    /// The number of records in all slots of this group.
+    pub fn records_count(&self) -> usize {
+        each_table!((table in self) => table.records_count()).iter().sum()
+    }
+
+    pub fn records_in(&self, slots: &SlotSet) -> usize {
+        let ids = self.ids_in(slots);
+        each_table!((table in self) => ids.select(table).count()).iter().sum()
+    }
+
+    /// The number of the slots' extents, and their share of the inline budget.
+    pub(crate) fn memory_of(&self, slots: &SlotSet) -> (u64, u64) {
+        let ids = self.ids_in(slots);
+        let inline = ids
+            .select(&self.inline)
+            .map(|(_, inline)| inline.borrow().bytes.len() as u64 + INLINE_RECORD_BYTES);
+        (ids.select(&self.extents).count() as u64, inline.sum())
+    }
+
+    /// The sum of the hashes of the slots' records.
+    pub fn hash_of(&self, slots: &SlotSet) -> u128 {
+        let ids = self.ids_in(slots);
+        each_table!((table in self) => sum(table, &ids)).into_iter().fold(0, u128::wrapping_add)
+    }
+
+    /// Encodes the [`RecordEdit`]s that turn the slots' records in `older` into those of this state.
+    pub(crate) fn edits_since(&self, older: Option<&State>, slots: &SlotSet) -> Vec<u8> {
+        let (empty, mut edits) = (State::empty(self.config, self.scalars), Vec::new());
+        let older = older.unwrap_or(&empty);
+        let (old_ids, new_ids) = (older.ids_in(slots), self.ids_in(slots));
+        each_table!((old in older, new in self) => compare((old, &old_ids), (new, &new_ids), &mut edits));
+        edits
+    }
+
+    /// The hash of an encoded record, if it is valid and belongs to a slot of another group.
+    pub(crate) fn hash_of_foreign(&self, number: u8, record: &[u8]) -> Option<u128> {
+        let (slot, hash) =
+            each_table!((table in self) => identify(table, number, record)).into_iter().flatten().next()?;
+        (!self.owns_slot(slot)).then_some(hash)
+    }
+
+    /// The sessions that have locks or pending slices in the slots.
+    pub(crate) fn sessions_in(&self, slots: &SlotSet) -> BTreeSet<SessionId> {
+        let ids = self.ids_in(slots);
+        let locking = ids.select(&self.locks).map(|(key, _)| key.borrow().session);
+        locking.chain(ids.select(&self.pending).map(|(_, pending)| pending.borrow().session)).collect()
+    }
+
+    /// Does a file of these slots share a slice with a file of another slot?
+    pub(crate) fn shares_slices(&self, slots: &SlotSet) -> bool {
+        let ids = self.ids_in(slots);
+        let own = ids.select(&self.extents).try_fold(0, |count, (_, extent)| {
+            slots.contains(&extent.borrow().slice.slot()).then_some(count + 1)
+        });
+        own != Some(ids.select(&self.live).map(|(_, live)| u64::from(live.borrow().extents)).sum::<u64>())
+    }
+
+    /// Drops the records of slots that share no slice with others.
+    pub(crate) fn remove_slots(&mut self, slots: &SlotSet) {
+        let (ids, live) = (self.ids_in(slots), self.live.clone());
+        for (slice, record) in ids.select(&live) {
+            let (slice, record) = (*slice.borrow(), record.borrow());
+            self.usage.stored -= u64::from(record.stored());
+            self.usage.dead -= u64::from(record.dead());
+            self.remove_part_bytes(record);
+            if record.is_inline() {
+                Vec::from_iter(self.extents_of_inline(slice))
+                    .into_iter()
+                    .for_each(|key| self.unindex_inline(slice, key));
+                self.drop_inline(slice);
+            }
+        }
+        drop(live);
+        ids.keys(&self.pending).into_iter().for_each(|slice| self.take_pending(slice));
+        Vec::from_iter(self.directories_in(slots)).into_iter().for_each(|id| self.unindex_directory(id));
+        each_table!((table in &mut *self) => ids.keys(table).iter().for_each(|key| table.discard(key)));
+    }
+
+    /// Adds the staged records, which are those of `slots`. Leaves out the locks and slices of ended sessions.
+    pub(crate) fn insert_slots(&mut self, slots: &SlotSet, staged: &StateTable<StagedRecord>) {
+        for (id, inode) in decode::<super::Inode>(staged) {
+            self.index_directory(id);
+            self.uses_flags |= inode.attr(id).flags != Default::default();
+        }
+        each_table!((table in &mut *self) => insert(table, staged));
+        let ids = self.ids_in(slots);
+        for (slice, pending) in ids.select(&self.pending.clone()) {
+            self.pending_of.insert((pending.borrow().session, *slice.borrow()), ());
+        }
+        for session in self.sessions_in(slots) {
+            if !self.has_session(session) && plant!("ended-session-arrives-with-its-locks", true, false) {
+                self.release_locks(session);
+                Vec::from_iter(self.pending_slices(session))
+                    .into_iter()
+                    .for_each(|slice| self.take_pending(slice));
+            }
+        }
+        self.count_slices(&ids);
+    }
+
+    /// Adds inserted slices and extents to the values that are derived from them.
+    fn count_slices(&mut self, ids: &IdRanges) {
+        for (_, live) in ids.select(&self.live.clone()) {
+            let live = live.borrow();
+            self.usage.stored += u64::from(live.stored());
+            self.usage.dead += u64::from(live.dead());
+            self.usage.inline += u64::from(live.length - live.stored());
+            self.add_part_bytes(live);
+            live.servers.iter().flatten().for_each(|server| self.note_new_part(server));
+        }
+        // The age of an inline slice is an index of its group's log.
+        let index = self.applied();
+        for slice in ids.keys(&self.inline) {
+            self.inline.change(&slice, |inline| inline.index = index);
+        }
+        for (key, extent) in ids.select(&self.extents.clone()) {
+            let extent = extent.borrow();
+            self.index_inline(extent.slice, *key.borrow());
+            self.adjust_referred(extent.slice, extent.length, 0);
+        }
+    }
+
+    fn ids_in(&self, slots: &SlotSet) -> IdRanges {
+        IdRanges::new(slots, self.directories_in(slots))
+    }
+
+    fn directories_in(&self, slots: &SlotSet) -> impl Iterator<Item = InodeId> {
+        slots.iter().flat_map(|slot| {
+            let listed = self.slot_directories.iter_from(&(*slot, InodeId::default()));
+            listed.map_while(move |((other, id), ())| (other == slot).then_some(*id))
+        })
+    }
+
+    /// Adds an inode to the index of directories, if it belongs there.
+    pub(super) fn index_directory(&mut self, id: InodeId) {
+        if self.is_partial() && id.kind() == IdKind::Directory {
+            self.slot_directories.insert((id.slot(), id), ());
+        }
+    }
+
+    pub(super) fn unindex_directory(&mut self, id: InodeId) {
+        if self.is_partial() {
+            self.slot_directories.remove(&(id.slot(), id));
+        }
+    }
+
+    pub(super) fn rebuild_slot_directories(&mut self) {
+        if self.is_partial() {
+            self.inodes.clone().iter().for_each(|(id, _)| self.index_directory(*id));
+        }
+    }
+
+    /// Checks that the group has records only of its own slots, and that the index has exactly its directories.
+    pub(super) fn check_slot_records(&self) -> Result<(), String> {
+        if !self.is_partial() {
+            return Ok(());
+        }
+        let strays = each_table!((table in self) => slots_of(table).find(|slot| !self.owns_slot(*slot)));
+        if let Some(slot) = strays.into_iter().flatten().next() {
+            return Err(format!("slot {} belongs to another group, but has records here", slot.get()));
+        }
+        let directories = self.inodes.iter().filter(|(_, inode)| inode.is_directory());
+        let directories: BTreeSet<_> = directories.map(|(id, _)| (id.slot(), *id)).collect();
+        if !self.slot_directories.iter().map(|(key, ())| key).eq(&directories) {
+            return Err("the index of directories by slot differs from the inodes".into());
+        }
+        if self.staged.len() > 0 && self.arriving().is_none() {
+            return Err("records are staged without a move".into());
+        }
+        Ok(())
+    }
+}
+
+fn slots_of<T: MovingTable>(table: &T) -> impl Iterator<Item = Slot> {
+    table.records(None).map(|(key, _)| key.borrow().slot())
+}
+
+fn sum<T: MovingTable>(table: &T, ids: &IdRanges) -> u128 {
+    ids.select(table)
+        .map(|(key, record)| hash::<T::Record>(key.borrow(), record.borrow()))
+        .fold(0, u128::wrapping_add)
+}
+
+fn compare<T: MovingTable>(
+    (old, old_ids): (&T, &IdRanges),
+    (new, new_ids): (&T, &IdRanges),
+    edits: &mut Vec<u8>,
+) {
+    let (table, mut old) = (T::Record::TABLE, old_ids.select(old).peekable());
+    let remove = |key: &KeyOf<T>, record: &T::Record| RecordEdit::Remove { table, hash: hash(key, record) };
+    for (key, record) in new_ids.select(new) {
+        let (key, record, mut is_same) = (key.borrow(), record.borrow(), false);
+        while let Some((old_key, old_record)) = old.next_if(|(old_key, _)| old_key.borrow() <= key) {
+            is_same = (old_key.borrow(), old_record.borrow()) == (key, record);
+            if !is_same {
+                remove(old_key.borrow(), old_record.borrow()).write(edits);
+            }
+        }
+        if !is_same {
+            let mut bytes = Vec::new();
+            record.put(key, &mut bytes);
+            RecordEdit::Add { table, record: bytes.into() }.write(edits);
+        }
+    }
+    old.for_each(|(key, record)| remove(key.borrow(), record.borrow()).write(edits));
+}
+
+/// The slot and the hash of an encoded record, if it is one of this table.
+fn identify<T: MovingTable>(_: &T, number: u8, bytes: &[u8]) -> Option<(Slot, u128)> {
+    let (key, record) =
+        (number == T::Record::TABLE).then(|| T::Record::take(&mut Reader::new(bytes)))?.ok()?;
+    Some((key.slot(), hash(&key, &record)))
+}
+
+/// The staged records of one table. They were validated when they arrived.
+fn decode<R: StateRecord>(staged: &StateTable<StagedRecord>) -> impl Iterator<Item = (R::Key, R)> {
+    let own = staged
+        .iter_from(&StagedKey { table: R::TABLE, hash: 0 })
+        .take_while(|(key, _)| key.table == R::TABLE);
+    own.filter_map(|(_, record)| R::take(&mut Reader::new(&record.0)).ok())
+}
+
+/// Inserts in the order of the keys, which is faster and leaves the tree's nodes full.
+fn insert<T: MovingTable>(table: &mut T, staged: &StateTable<StagedRecord>) {
+    let mut records: Vec<_> = decode::<T::Record>(staged).collect();
+    records.sort_unstable_by(|(left, _), (right, _)| left.cmp(right));
+    for (key, record) in records {
+        table.restore(key, record);
+    }
+}

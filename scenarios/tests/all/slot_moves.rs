@@ -1,0 +1,288 @@
+//! Stories of clients whose slot moves. All their files are in the slot of the root directory.
+
+use crate::testbed::{Testbed, address, name};
+use mooseng_client::{Hold, Session, SessionConfig};
+use mooseng_core::env::{Clock, Env, timeout};
+use mooseng_core::id::{InodeId, ServerId};
+use mooseng_core::namespace::{
+    Access, Answer, Attr, Caller, CommitTerms, FileExtent, Name, Op, Outcome, Query, Refusal, SliceInfo,
+};
+use mooseng_core::plant::with_bug;
+use mooseng_net::hosts::LeaderRoute;
+use mooseng_net::proto::metadata::{MetadataClient, MutateRequest};
+use mooseng_net::proto::slot_moves::{MoveSlotsRequest, SlotBalanceRequest, SlotMovesClient};
+use mooseng_net::rpc::{Channel, ChannelConfig};
+use mooseng_sim::machine::{Fault, NodeConfig, NodeId, SimEnv};
+use std::time::Duration;
+
+const TIMEOUT: Duration = Duration::from_secs(20);
+/// In seconds: every session is renewed within this time.
+const RENEWAL: u64 = 30;
+
+/// Three servers with two groups, a client that caches, and an operator.
+struct Cluster {
+    testbed: Testbed,
+    client: Client,
+    operator: Client,
+}
+
+type Client = (NodeId, Session<SimEnv>);
+
+impl Cluster {
+    fn start() -> Self {
+        let mut testbed = Testbed::with_groups(0, 3, None, 2);
+        (1..=3)
+            .for_each(|server| testbed.start_with(server, |config| config.files.overfull_records_min = 20));
+        testbed.wait(3);
+        let [client, operator] =
+            [("client", Some(Default::default())), ("operator", None)].map(|(name, cache)| {
+                let node = testbed.sim.add_node(name, NodeConfig::default());
+                testbed.sim.boot_idle(node);
+                let (env, config) =
+                    (testbed.sim.env(node), SessionConfig { cache, ..SessionConfig::new(servers()) });
+                let session =
+                    testbed.sim.run(node, TIMEOUT, async move { Session::open(&env, config).await });
+                (node, session.expect("in time").expect("a session"))
+            });
+        testbed.wait(1);
+        Self { testbed, client, operator }
+    }
+
+    fn run<F: Future<Output: Send> + Send + 'static>(
+        &mut self,
+        (node, session): Client,
+        work: impl FnOnce(SimEnv, Session<SimEnv>) -> F,
+    ) -> F::Output {
+        let work = work(self.testbed.sim.env(node), session);
+        self.testbed.sim.run(node, 2 * TIMEOUT, work).expect("in time")
+    }
+
+    fn change(&mut self, client: Client, op: Op) -> Outcome {
+        self.run(client, |_, session| async move { session.mutate(&op).await }).expect("a reply").outcome
+    }
+
+    fn stat(&mut self, client: Client, inode: InodeId) -> Outcome {
+        self.run(client, |_, session| async move { session.query(&Query::GetAttr { inode }).await })
+            .expect("a reply")
+            .outcome
+    }
+
+    fn create_file(&mut self) -> Attr {
+        attr(self.change(self.client.clone(), create(InodeId::ROOT, "file")))
+    }
+
+    fn open_file(&mut self) -> Hold<SimEnv> {
+        let inode = self.create_file().inode;
+        let opened = self.run(self.client.clone(), |_, session| async move {
+            session.open_inode_as(&Caller::ROOT, inode, Access::READ, true).await
+        });
+        opened.expect("a reply").1.expect("the file is open")
+    }
+
+    fn close(&mut self, hold: Hold<SimEnv>) {
+        self.run(self.client.clone(), |_, session| async move { session.release(hold) });
+        self.testbed.wait(1);
+    }
+
+    /// The operator unlinks the file. Does it outlast a renewal of all sessions?
+    fn survives_unlink(&mut self, inode: InodeId) -> bool {
+        self.change(self.operator.clone(), Op::Unlink { parent: InodeId::ROOT, name: file_name("file") })
+            .expect("unlink");
+        self.testbed.wait(RENEWAL);
+        self.stat(self.operator.clone(), inode).is_ok()
+    }
+
+    fn move_to(&mut self, target: u64) {
+        let request =
+            MoveSlotsRequest { source: 3 - target, target, slots: vec![InodeId::ROOT.slot().get().into()] };
+        let reply = self.run(self.operator.clone(), |env, _| async move {
+            let request = &request;
+            route(&env)
+                    .call(|channel, end| async move {
+                        SlotMovesClient::new(channel).move_slots(request, end).await
+                    })
+                    .await
+        });
+        let reply = reply.expect("a move");
+        assert_eq!(reply.moved.len() + reply.elsewhere.len(), 1);
+    }
+
+    /// Switches the balancer, and returns whether a group is overfull.
+    fn balance(&mut self, on: bool) -> bool {
+        let reply = self.run(self.operator.clone(), |env, _| async move {
+            let request = &SlotBalanceRequest { on: Some(on) };
+            route(&env)
+                .call(|channel, end| async move { SlotMovesClient::new(channel).balance(request, end).await })
+                .await
+        });
+        reply.expect("a reply").groups.iter().any(|group| group.overfull)
+    }
+
+    fn leader(&self) -> u64 {
+        self.testbed.seen().leaders[&1]
+    }
+
+    fn restart_leader(&mut self) {
+        self.testbed.fault(&Fault::Crash { node: name(self.leader()), restart_ms: Some(100) });
+        self.testbed.wait(1);
+    }
+}
+
+fn servers() -> Vec<mooseng_core::env::Address> {
+    (1..=3).map(address).collect()
+}
+
+fn route(env: &SimEnv) -> LeaderRoute<SimEnv> {
+    LeaderRoute::new(env, servers(), ChannelConfig::default(), TIMEOUT)
+}
+
+fn file_name(text: &str) -> Name {
+    Name::new(text.as_bytes().to_vec()).expect("a name")
+}
+
+fn create(parent: InodeId, name: &str) -> Op {
+    Op::Create { parent, name: file_name(name), mode: 0o644, umasked: 0, uid: 0, gid: 0 }
+}
+
+fn mkdir(parent: InodeId) -> Op {
+    Op::Mkdir { parent, name: file_name("directory"), mode: 0o755, umasked: 0, uid: 0, gid: 0 }
+}
+
+fn attr(outcome: Outcome) -> Attr {
+    let Ok(Answer::Attr(attr)) = outcome else { panic!("{outcome:?}") };
+    attr
+}
+
+/// The story must end well, and each of the bugs must spoil it.
+fn check(bugs: &[&'static str], ends_well: fn(Cluster) -> bool) {
+    assert!(ends_well(Cluster::start()));
+    bugs.iter().for_each(|bug| assert!(!with_bug(bug, || ends_well(Cluster::start())), "{bug}"));
+}
+
+#[test]
+fn the_former_owner_answers_a_change_whose_reply_was_lost() {
+    check(&["redirect-hides-cached-reply", "retry-goes-to-new-owner"], |mut cluster| {
+        cluster.testbed.fault(&Fault::Cut {
+            source: name(cluster.leader()),
+            target: "client".into(),
+            for_ms: Some(1_000),
+        });
+        let waiting = cluster.run(cluster.client.clone(), |env, session| async move {
+            let mut change = Box::pin(async move { session.mutate(&create(InodeId::ROOT, "file")).await });
+            timeout(&env, Duration::from_millis(100), &mut change).await.is_err().then_some(change)
+        });
+        cluster.restart_leader();
+        cluster.move_to(2);
+        cluster.stat(cluster.client.clone(), InodeId::ROOT).expect("the client learns of the move");
+        cluster
+            .run(cluster.client.clone(), |_, _| waiting.expect("the reply is lost"))
+            .expect("a reply")
+            .outcome
+            .is_ok()
+    });
+}
+
+#[test]
+fn a_late_request_has_no_effect_after_its_slot_has_come_back() {
+    check(&["request-outlives-its-epoch"], |mut cluster| {
+        [2, 1].into_iter().for_each(|group| cluster.move_to(group));
+        let leader = address(cluster.leader());
+        cluster.run(cluster.client.clone(), |env, session| async move {
+            let op = Some((&create(InodeId::ROOT, "late")).into());
+            let request = MutateRequest {
+                session: session.id().0,
+                sequence: 1,
+                low_water: 1,
+                op,
+                ..Default::default()
+            };
+            let client = MetadataClient::new(Channel::new(&env, leader, ChannelConfig::default()));
+            client.mutate(&request, env.clock().now() + TIMEOUT).await.is_err()
+        })
+    });
+}
+
+#[test]
+fn the_file_of_an_idle_client_stays_open() {
+    check(&["new-owner-collects-too-early", "attach-by-old-slot-map"], |mut cluster| {
+        let hold = cluster.open_file();
+        cluster.move_to(2);
+        cluster.survives_unlink(hold.inode())
+    });
+}
+
+#[test]
+fn a_close_counts_wherever_it_arrives() {
+    check(&["client-ignores-gaining-group"], |mut cluster| {
+        let hold = cluster.open_file();
+        let inode = hold.inode();
+        cluster.move_to(2);
+        cluster.close(hold);
+        !cluster.survives_unlink(inode)
+    });
+    check(&["former-owner-keeps-opens"], |mut cluster| {
+        let hold = cluster.open_file();
+        let inode = hold.inode();
+        cluster.move_to(2);
+        cluster.testbed.wait(1);
+        cluster.close(hold);
+        cluster.move_to(1);
+        !cluster.survives_unlink(inode)
+    });
+}
+
+#[test]
+fn a_new_leader_moves_no_slot_under_the_leases_of_the_old_one() {
+    check(&["slot-moves-under-old-leases"], |mut cluster| {
+        let file = cluster.create_file();
+        cluster.testbed.fault(&Fault::Isolate { node: "client".into(), for_ms: None });
+        cluster.restart_leader();
+        cluster.move_to(2);
+        cluster.run(cluster.client.clone(), |env, session| async move {
+            session.cache().expect("a cache").attr_ttl(&file, env.clock().now()).is_zero()
+        })
+    });
+}
+
+#[test]
+fn a_lease_of_the_new_owner_does_not_vouch_for_older_buffered_data() {
+    check(&["former-delegation-counts-as-unbroken"], |mut cluster| {
+        (0..50).for_each(|_| _ = cluster.testbed.commit(0));
+        let Attr { inode, version, class, mtime, .. } = cluster.create_file();
+        let delegated_since = cluster.testbed.view(cluster.leader()).applied;
+        cluster.move_to(2);
+        cluster.change(cluster.operator.clone(), Op::Lengthen { inode, size: 1 }).expect("a later change");
+        let Ok(Answer::Slices { first: slice, .. }) =
+            cluster.change(cluster.client.clone(), Op::GrantSlices { inode, count: 1 })
+        else {
+            panic!("no slice")
+        };
+        cluster.testbed.wait(2);
+        cluster.stat(cluster.client.clone(), inode).expect("a new lease");
+        let slices = vec![SliceInfo::stored(slice, class, 1, vec![Some(ServerId(100)), Some(ServerId(101))])];
+        let extents = vec![FileExtent { offset: 0, length: 1, slice, slice_offset: 0 }];
+        let terms = CommitTerms { version: Some(version), delegated_since, ..CommitTerms::default() };
+        cluster.change(cluster.client.clone(), Op::Commit { inode, slices, extents, mtime, terms })
+            == Err(Refusal::Conflict)
+    });
+}
+
+#[test]
+fn the_balancer_relieves_an_overfull_group_unless_it_is_off() {
+    check(&["balancer-ignores-its-switch"], |mut cluster| {
+        cluster.balance(false);
+        let mut chain = vec![InodeId::ROOT];
+        (0..10).for_each(|level| {
+            chain.push(attr(cluster.change(cluster.operator.clone(), mkdir(chain[level]))).inode)
+        });
+        for number in 0..80 {
+            attr(
+                cluster.change(cluster.operator.clone(), create(chain[3 + number % 8], &number.to_string())),
+            );
+        }
+        cluster.testbed.wait(12);
+        let was_overfull = cluster.balance(true);
+        cluster.testbed.wait(12);
+        was_overfull && !cluster.balance(true)
+    });
+}
