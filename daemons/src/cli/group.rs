@@ -4,6 +4,7 @@ use super::client::{ClientSettings, parse_subcommand, run_client, with_subcomman
 use super::failure::CliError;
 use super::leader::Leader;
 use super::output::{or_dash, print_line, table};
+use super::slot::moving::Mover;
 use super::status::{GroupSummary, Survey, summaries};
 use crate::machine::RealEnv;
 use clap::{ArgMatches, Command, Subcommand};
@@ -11,6 +12,7 @@ use mooseng_core::env::{Clock, Env, sleep};
 use mooseng_net::proto::admin::AdminClient;
 use mooseng_net::proto::groups::{AddGroupRequest, LayoutClient, MoveLeaderRequest};
 use serde_json::{Value, json};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 const POLL_PAUSE: Duration = Duration::from_millis(100);
@@ -25,6 +27,17 @@ enum GroupCommand {
     },
     /// Add an empty group, which owns no slot
     Add {
+        /// Let a cluster of one group enter the preview; there is no way back
+        #[arg(long)]
+        preview: bool,
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+    },
+    /// Add a group, and move every second slot of GROUP to it
+    Split {
+        /// The number of the group
+        group: u64,
         /// Let a cluster of one group enter the preview; there is no way back
         #[arg(long)]
         preview: bool,
@@ -57,6 +70,16 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
             (group, true) => print_line(format_args!("{:#}", json!({ "group": group }))),
             (group, false) => print_line(format_args!("added group {group}; it owns no slot yet")),
         },
+        GroupCommand::Split { group, preview, json } => {
+            let mut mover = Mover::new(&env, settings.clone());
+            let half: BTreeSet<_> = mover.slots_of(group).await?.into_iter().skip(1).step_by(2).collect();
+            if half.is_empty() {
+                return Err(CliError::Other(format!(
+                    "group: {group} has fewer than two slots; see `mooseng slot ls`"
+                )));
+            }
+            mover.move_all(half, add(&env, settings, preview).await?).await?.report(json)
+        }
         GroupCommand::Move { group, to, json } => {
             move_leader(&env, settings, MoveLeaderRequest { group, server: to }).await?;
             match json {

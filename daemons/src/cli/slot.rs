@@ -1,6 +1,8 @@
 //! `mooseng slot`: the 4,096 slots into which the inodes are divided, and the groups that own them.
 
-use super::client::{parse_subcommand, with_subcommands};
+pub(super) mod moving;
+
+use super::client::{parse_subcommand, run_client, with_subcommands};
 use super::failure::CliError;
 use super::ns::path::NsPath;
 use super::ns::{Namespace, with_namespace};
@@ -8,8 +10,10 @@ use super::output::{print_line, table};
 use clap::{ArgMatches, Command, Subcommand};
 use mooseng_core::id::{GroupId, SLOTS, Slot};
 use mooseng_core::slot_table::SlotTable;
+use mooseng_net::proto::slot_moves::SlotBalanceReply;
+use moving::Mover;
 use serde_json::{Value, json};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Max ranges of one group in the table. JSON has all slots.
 const RANGES_MAX: usize = 8;
@@ -25,6 +29,54 @@ enum SlotCommand {
         #[arg(long)]
         json: bool,
     },
+    /// Move slots to another group while clients work
+    Move {
+        /// Numbers, ranges such as 16-31, or paths from the root of the file system
+        #[arg(value_name = "SLOT|PATH", required = true, value_parser = parse_slots)]
+        slots: Vec<SlotArgument>,
+        /// The number of the group
+        #[arg(long, value_name = "GROUP")]
+        to: u64,
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+    },
+    /// Show the sizes of the groups, or switch the automatic moves out of overfull groups on or off
+    Balance {
+        #[arg(value_parser = ["on", "off"])]
+        switch: Option<String>,
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+    },
+}
+
+#[derive(Clone)]
+enum SlotArgument {
+    Numbers(Vec<Slot>),
+    Path(NsPath),
+}
+
+fn parse_slots(text: &str) -> Result<SlotArgument, String> {
+    if text.starts_with('/') {
+        return text.parse::<NsPath>().map(SlotArgument::Path).map_err(|error| error.to_string());
+    }
+    let mut slots = Vec::new();
+    for range in text.split(',') {
+        let (first, last) = range.split_once('-').unwrap_or((range, range));
+        match (first.parse::<u16>(), last.parse()) {
+            (Ok(first), Ok(last)) if first <= last && last < SLOTS => {
+                slots.extend((first..=last).filter_map(Slot::new))
+            }
+            _ => {
+                return Err(format!(
+                    "use numbers from 0 to {}, a range such as 16-31, or a path that starts with /",
+                    SLOTS - 1
+                ));
+            }
+        }
+    }
+    Ok(SlotArgument::Numbers(slots))
 }
 
 pub(super) fn command() -> Command {
@@ -34,6 +86,17 @@ pub(super) fn command() -> Command {
 pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
     let (settings, subcommand) = parse_subcommand(matches)?;
     match subcommand {
+        SlotCommand::Move { slots, to, json } => with_namespace(settings, async |namespace| {
+            let slots = resolve(namespace, slots).await?;
+            let moved = Mover::new(&namespace.env, namespace.settings.clone()).move_all(slots, to).await?;
+            moved.report(json)
+        }),
+        SlotCommand::Balance { switch, json } => run_client(settings, async |env, settings| {
+            print_balance(
+                &Mover::new(&env, settings).balance(switch.map(|switch| switch == "on")).await?,
+                json,
+            )
+        }),
         SlotCommand::Ls { paths, json } => {
             with_namespace(settings, async |namespace| match paths.is_empty() {
                 true => list(&namespace.session.slot_map().slots, json),
@@ -41,6 +104,36 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
             })
         }
     }
+}
+
+async fn resolve(namespace: &Namespace, arguments: Vec<SlotArgument>) -> Result<BTreeSet<u32>, CliError> {
+    let mut slots = Vec::new();
+    for argument in arguments {
+        match argument {
+            SlotArgument::Numbers(numbers) => slots.extend(numbers),
+            SlotArgument::Path(path) => slots.push(namespace.find(&path).await?.inode.slot()),
+        }
+    }
+    Ok(slots.into_iter().map(|slot| slot.get().into()).collect())
+}
+
+fn print_balance(reply: &SlotBalanceReply, is_json: bool) -> Result<(), CliError> {
+    if is_json {
+        let groups = reply
+            .groups
+            .iter()
+            .map(|size| json!({ "group": size.group, "records": size.records, "overfull": size.overfull }));
+        return print_line(json!({ "on": reply.on, "groups": groups.collect::<Value>() }));
+    }
+    print_line(format_args!("automatic moves are {}", if reply.on { "on" } else { "off" }))?;
+    let rows = reply.groups.iter().map(|size| {
+        [
+            size.group.to_string(),
+            size.records.to_string(),
+            if size.overfull { "yes" } else { "no" }.to_owned(),
+        ]
+    });
+    table(["GROUP", "RECORDS", "OVERFULL"], rows).iter().try_for_each(print_line)
 }
 
 fn list(slots: &SlotTable, is_json: bool) -> Result<(), CliError> {

@@ -81,6 +81,45 @@ fn one_server_runs_several_groups_and_keeps_their_number() {
     cluster.stop();
 }
 
+#[test]
+fn one_group_is_split_and_its_slots_move_while_programs_work() {
+    let case = "one_group_is_split_and_its_slots_move_while_programs_work";
+    let Some(mounted) = Mounted::start_with(case, CHUNKS, &[]) else { return };
+    let (cluster, other) = (&mounted.cluster, ExtraMount::start(&mounted.cluster, &[]));
+    mounted.shell("mkdir -p work/done");
+    let [locked, mut orphan] =
+        ["locked", "orphan"].map(|name| fs::File::create_new(mounted.path(name)).expect("create"));
+    locked.lock().expect("lock");
+    orphan
+        .write_all(b"kept")
+        .and_then(|()| fs::remove_file(mounted.path("orphan")))
+        .expect("write and unlink");
+    let rounds = change_during(&mounted, |wait_for_changes| {
+        for (group, count) in [("1", 2_048), ("1", 1_024), ("2", 1_024)] {
+            wait_for_changes();
+            assert_eq!(
+                cluster.json(&["group", "split", group, "--preview"])["moved"].as_array().map(Vec::len),
+                Some(count)
+            );
+        }
+        for group in ["4", "1", "3"] {
+            cluster.run_ok(&["slot", "move", "/", "/work", "/work/done", "--to", group]);
+            assert_eq!(cluster.json(&["slot", "ls", "/work"])[0]["group"].to_string(), group);
+            wait_for_changes();
+        }
+    });
+    assert!(failure(cluster.run(&["slot", "move", "7", "--to", "9"])).1.contains("to: there is no group 9"));
+    assert_eq!(cluster.json(&["slot", "balance", "off"])["on"], false);
+    assert!(fs::File::open(other.point.path().join("locked")).expect("open").try_lock().is_err());
+    orphan.write_all(b" open").and_then(|()| orphan.sync_all()).expect("write");
+    assert_eq!(orphan.metadata().expect("stat").len(), 9);
+    drop((locked, orphan));
+    mounted.shell("rm locked");
+    check(&mounted, other.point.path(), rounds);
+    drop(other);
+    mounted.stop();
+}
+
 /// Waits until each group has a leader that all voters follow, and returns the groups.
 fn healthy_groups(cluster: &Cluster) -> Vec<Value> {
     let list = || serde_json::from_slice(&cluster.run(&["group", "ls", "--json"]).stdout).unwrap_or_default();
@@ -137,21 +176,29 @@ fn change(work: &Path, round: usize) -> std::io::Result<()> {
 
 /// Kills the leader of each group in turn, then all servers. Returns the number of rounds that were made meanwhile.
 fn change_while_servers_die(mounted: &Mounted) -> usize {
-    let (cluster, rounds) = (&mounted.cluster, &AtomicUsize::new(0));
-    let kill = move || {
+    let cluster = &mounted.cluster;
+    change_during(mounted, |wait_for_changes| {
         for group in [Some(0), Some(1), Some(2), Some(3), None] {
             let groups = healthy_groups(cluster);
             let leader = group.and_then(|group: usize| cluster.process(groups[group]["leader"].as_u64()?));
             for process in leader.map_or_else(|| cluster.processes(), |leader| vec![leader]) {
                 kill_process(process, Signal::KILL).expect("kill");
             }
-            let before = rounds.load(Ordering::Relaxed);
-            wait_until("the changes continue", || rounds.load(Ordering::Relaxed) > before + 1);
+            wait_for_changes();
         }
+    })
+}
+
+/// Makes rounds of changes until `operator` returns, and returns their number. The operator can wait for a whole round.
+fn change_during(mounted: &Mounted, operator: impl FnOnce(&dyn Fn()) + Send) -> usize {
+    let rounds = &AtomicUsize::new(0);
+    let wait_for_changes = || {
+        let before = rounds.load(Ordering::Relaxed);
+        wait_until("the changes continue", || rounds.load(Ordering::Relaxed) > before + 1);
     };
     std::thread::scope(|scope| {
-        let killer = scope.spawn(kill);
-        while !killer.is_finished() {
+        let operator = scope.spawn(|| operator(&wait_for_changes));
+        while !operator.is_finished() {
             let round = rounds.load(Ordering::Relaxed);
             change(&mounted.path("work"), round).unwrap_or_else(|error| panic!("round {round}: {error}"));
             rounds.store(round + 1, Ordering::Relaxed);

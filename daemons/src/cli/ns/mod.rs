@@ -122,8 +122,8 @@ pub(super) fn with_namespace(
 /// Path-based access to the namespace.
 pub(super) struct Namespace {
     pub(super) session: Session<RealEnv>,
-    env: RealEnv,
-    settings: ClientSettings,
+    pub(super) env: RealEnv,
+    pub(super) settings: ClientSettings,
 }
 
 impl Namespace {
