@@ -68,7 +68,13 @@ impl ClusterRun<'_> {
         let mut client = self.fsck_client(node);
         let report = self.sim.run(node, ATTEMPT_MAX, async move { fsck::run(&mut client, false).await });
         let report = report.ok_or("fsck does not end")?.map_err(|error| format!("fsck fails: {error}"))?;
-        let mut findings = report.findings.listed.iter();
+        // Plans without chunk servers commit slices that were never stored.
+        let has_data = !self.chunk_servers.is_empty();
+        let mut findings = report
+            .findings
+            .listed
+            .iter()
+            .filter(|finding| has_data || finding.kind != FindingKind::Unreadable);
         if let Some(finding) =
             findings.find(|finding| finding.kind.is_error() || finding.kind == FindingKind::Unchecked)
         {
