@@ -169,9 +169,10 @@ impl<E: Env> MetaServer<E> {
         let mut registry = self.tables(state.group()).with_registry(|registry| registry.clone());
         registry.outdate_scans(&state);
         let now = self.env.clock().now();
-        // A lost server cannot be scanned, so the operator decides.
+        // A lost server cannot be scanned, so the operator decides. With several groups that needs force, because the
+        // removal of a host checks only the root group's scans.
         let is_unscanned = registry.may_hold_moved_parts(server, state.generation())
-            && registry.liveness(server, now) != ServerLiveness::Lost;
+            && (state.is_partial() || registry.liveness(server, now) != ServerLiveness::Lost);
         let bytes = state.live.len() * SLICE_BYTES;
         let copy = state.clone();
         let check = move || {
