@@ -195,8 +195,8 @@ impl<E: Env> MetaServer<E> {
             0 => Ok(()),
             slices => {
                 let why = format!(
-                    "slices ({slices}) need chunk server {}, because the other servers have listed too few intact \
-                     parts; see `mooseng status`, or give up their data with --force",
+                    "slices ({slices}) may need chunk server {}: the other servers have listed too few intact parts \
+                     in time; try again, or wait until `mooseng status` shows that repair has finished",
                     server.0
                 );
                 Err(Status::new(Code::Invalid, why))
