@@ -109,9 +109,11 @@ impl<E: Env> SessionShared<E> {
         );
         let expired = join_all(caches.map(|cache| cache.check_expiry(now)));
         self.env.spawn("session forgets", async { drop(expired.await) });
+        let version = self.slots.map().version;
         let gained = self.slots.update(change).map_err(malformed)?;
         let map = self.slots.map();
-        for (group, link) in &mut self.lock().links {
+        // A redirection has no addresses, and those of an old map may be older than the routes.
+        for (group, link) in self.lock().links.iter_mut().filter(|_| map.version > version) {
             let members = MemberList::default();
             members
                 .set(&map.servers.get(group).into_iter().flatten().map(Address::as_str).collect::<Vec<_>>());
