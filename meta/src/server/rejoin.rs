@@ -49,6 +49,8 @@ pub(super) async fn rejoin<E: Env>(
 ) -> Option<Box<RecoveredReplica>> {
     let env = &server.env;
     fence(env, journal, group, lost).await.inspect_err(|error| env.halt(error.to_string())).ok()?;
+    // A member of the root group needs no permission for its first replica of another group.
+    let may_join = server.config.rejoin || (group != GroupId::ROOT && lost.old.is_none());
     let with_root;
     let lost = match group {
         GroupId::ROOT => lost,
@@ -60,7 +62,7 @@ pub(super) async fn rejoin<E: Env>(
         }
     };
     let seeds = seeds(&server.config, &lost.members);
-    let obstacle = match (server.config.rejoin, seeds.is_empty()) {
+    let obstacle = match (may_join, seeds.is_empty()) {
         (true, false) => None,
         (true, true) => Some(("no other server is known", "--join")),
         (false, false) => Some(("rejoin is off", "--rejoin=true")),
