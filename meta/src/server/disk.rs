@@ -13,6 +13,7 @@ use crate::group::disk_space::DiskUsage;
 use crate::group::recovery::{Recovery, recover};
 use crate::group::{records, stream};
 use crate::image;
+use crate::state::GROUPS_MAX;
 use mooseng_core::env::{Disk, DiskError, DiskSpace, Env, File, OpenMode, sleep};
 use mooseng_core::id::GroupId;
 use mooseng_core::level::LevelRange;
@@ -40,6 +41,8 @@ pub(super) fn group_directory(group: GroupId) -> String {
 pub async fn stored_groups<E: Env>(env: &E) -> Result<Vec<GroupId>, MetaServerError> {
     let names = env.disk().list("").await?;
     let numbers = names.iter().filter_map(|name| name.strip_prefix("group-")?.parse::<u16>().ok());
+    // A larger number is no group's: an operator may have named a copy after its date.
+    let numbers = numbers.filter(|number| u64::from(*number) <= GROUPS_MAX);
     Ok((1..=numbers.fold(1, u16::max).into()).map(GroupId).collect())
 }
 
