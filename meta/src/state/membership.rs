@@ -59,13 +59,13 @@ impl State {
         let membership = Membership { group, groups, map_index: 0 };
         assert!(membership.is_valid() && group.0 <= groups.into(), "{group} is not one of {groups} groups");
         let mut state = Self::new(config);
+        if group != GroupId::ROOT {
+            state.inodes.remove(&InodeId::ROOT);
+        }
         if groups > 1 {
             assert!(config.level >= Level::GROUPS, "several groups need level {}", Level::GROUPS);
             state.membership.insert((), membership);
             state.rebuild_owners();
-        }
-        if group != GroupId::ROOT {
-            state.inodes.remove(&InodeId::ROOT);
         }
         state
     }
