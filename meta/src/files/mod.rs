@@ -262,6 +262,10 @@ impl<E: Env> StateMachine for FileStateMachine<E> {
         if paused {
             self.contacts.wake(self.group.now());
         }
+        // Followers report too: the balancer reads the sizes of all groups on its own server.
+        if self.group.ticks().is_multiple_of(self.group.config().housekeeping_ticks) {
+            self.known_groups.observe(&self.group.state);
+        }
         if self.group.leads() {
             self.tick_leases();
             self.tick_lock_waits();
@@ -270,7 +274,6 @@ impl<E: Env> StateMachine for FileStateMachine<E> {
     }
 
     fn housekeeping(&mut self) {
-        self.known_groups.observe(&self.group.state);
         // A proposed deletion may have been refused.
         self.deletion.in_flight = self.deletion.in_flight.saturating_sub(1);
         if self.group.is_ready_leader() {
