@@ -150,8 +150,10 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
         };
         role.set_mount(mount.clone());
         tokio::spawn(silence::log_changes(env.clone(), request.config.session.silence.clone()));
+        let mut started = None;
         let served = async {
-            let mounted = Mounted::start(&env, subtree, &place, &request.name, &request.options)?;
+            let mounted =
+                started.insert(Mounted::start(&env, subtree, &place, &request.name, &request.options)?);
             let announced = announce_mount(&env, &request, &place, log_file.as_ref(), detached);
             if announced.is_ok() {
                 select(pin!(mounted.ended()), stop.clone()).await;
@@ -166,7 +168,11 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
             }
             sleep(FLUSH_MAX).await;
         };
-        finish(&env, &mount, give_up).await?;
+        let finished = finish(&env, &mount, give_up).await;
+        if let Some(mounted) = started {
+            mounted.prepare_exit().await;
+        }
+        finished?;
         served.inspect(|()| stderr::log(format_args!("{} is unmounted", place.path().display())))
     })
 }

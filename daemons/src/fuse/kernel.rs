@@ -53,8 +53,8 @@ impl Kernel {
     }
 
     /// Enables invalidations, and with them cacheable replies.
-    pub(super) fn connect(&self, notifier: Notifier) {
-        let _ = self.notifier.set(Arc::new(notifier));
+    pub(super) fn connect(&self, notifier: Arc<Notifier>) {
+        let _ = self.notifier.set(notifier);
     }
 
     /// Begins a cacheable reply. Send the reply before dropping the guard.

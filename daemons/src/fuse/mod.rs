@@ -86,6 +86,7 @@ pub struct Mounted {
     device: Option<String>,
     /// The open /dev/fuse.
     connection: OwnedFd,
+    notifier: Arc<Notifier>,
     /// Resolves when the FUSE session ends.
     ended: Shared<oneshot::Receiver<()>>,
 }
@@ -141,13 +142,14 @@ impl Mounted {
         let kernel = adapter.kernel.clone();
         let session = Session::new(adapter, &point, &config).map_err(failed)?;
         let connection = session.as_fd().try_clone_to_owned().map_err(failed)?;
-        kernel.connect(Notifier::new(connection.try_clone().map_err(failed)?));
+        let notifier = Arc::new(Notifier::new(connection.try_clone().map_err(failed)?));
+        kernel.connect(notifier.clone());
         let ended = watch(session.spawn().map_err(failed)?);
         let device = device_at(&point);
         if let Some(device) = &device {
             remount::follow(env.clone(), mount, device.clone(), keeps_access_times);
         }
-        Ok(Self { point, device, connection, ended })
+        Ok(Self { point, device, connection, notifier, ended })
     }
 
     /// Resolves when the file system is unmounted, or no longer served.
@@ -156,7 +158,7 @@ impl Mounted {
     }
 
     /// Unmounts. A busy mount is detached lazily; its open files fail once this process exits.
-    pub async fn end(self) {
+    pub async fn end(&self) {
         // After umount(8), the path leads to the file system below, or to a newer mount.
         if device_at(&self.point) != self.device || !(self.is_connected() || self.is_aborted().await) {
             return;
@@ -176,6 +178,12 @@ impl Mounted {
             _ => {}
         }
         let _ = tokio::time::timeout(UNMOUNT_TIMEOUT, self.ended()).await;
+    }
+
+    /// A notification may wait in the kernel for a request that only this process can answer. If the process exits
+    /// then, neither it nor the caller can ever end.
+    pub async fn prepare_exit(self) {
+        let _ = tokio::time::timeout(UNMOUNT_TIMEOUT, self.notifier.close()).await;
     }
 
     /// The kernel ends the connection before it reuses the device number.

@@ -16,6 +16,8 @@
 
 use fuser::INodeNo;
 use std::os::fd::OwnedFd;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
 const INVAL_INODE: i32 = 2;
 const INVAL_ENTRY: i32 = 3;
@@ -23,6 +25,7 @@ const HEADER_BYTES: usize = 16;
 /// The kernel revalidates the entry before its next use. Kernels before 6.2 ignore this flag and drop the
 /// entry.
 const EXPIRE_ONLY: u32 = 1;
+const CLOSE_POLL_PAUSE: Duration = Duration::from_millis(5);
 
 fn notification(code: i32, body: &[u8]) -> Vec<u8> {
     let length = (HEADER_BYTES + body.len()) as u32;
@@ -49,12 +52,21 @@ fn name(parent: INodeNo, name: &[u8]) -> Vec<u8> {
 
 /// Writes notifications to /dev/fuse.
 pub(super) struct Notifier {
-    device: OwnedFd,
+    /// Each write in flight has a clone. `None` once closed.
+    device: Mutex<Option<Arc<OwnedFd>>>,
 }
 
 impl Notifier {
     pub(super) fn new(device: OwnedFd) -> Self {
-        Self { device }
+        Self { device: Mutex::new(Some(Arc::new(device))) }
+    }
+
+    /// Sends no more notifications, and waits for those in flight.
+    pub(super) async fn close(&self) {
+        let Some(device) = self.device.lock().unwrap_or_else(PoisonError::into_inner).take() else { return };
+        while Arc::strong_count(&device) > 1 {
+            tokio::time::sleep(CLOSE_POLL_PAUSE).await;
+        }
     }
 
     /// Never blocks.
@@ -73,14 +85,34 @@ impl Notifier {
     }
 
     fn send(&self, notification: &[u8]) {
+        let Some(device) = self.device.lock().unwrap_or_else(PoisonError::into_inner).clone() else { return };
         // Errors are harmless: the kernel has not cached the item, or the mount is gone.
-        let _ = rustix::io::write(&self.device, notification);
+        let _ = rustix::io::write(&device, notification);
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use futures::FutureExt;
+    use std::io::Read;
+
+    #[test]
+    fn closing_waits_for_a_blocked_notification_and_sends_no_more() {
+        let (mut kernel, device) = std::io::pipe().unwrap();
+        let notifier = Arc::new(Notifier::new(device.into()));
+        let (sender, more_than_fits) = (notifier.clone(), 4 << 20);
+        std::thread::spawn(move || sender.send(&vec![0; more_than_fits]));
+        kernel.read_exact(&mut [0]).unwrap();
+        let runtime = tokio::runtime::Runtime::new().unwrap();
+        let _entered = runtime.enter();
+        let mut closing = std::pin::pin!(notifier.close());
+        assert_eq!(closing.as_mut().now_or_never(), None);
+        kernel.read_exact(&mut vec![0; more_than_fits - 1]).unwrap();
+        runtime.block_on(closing);
+        notifier.attributes(INodeNo(5));
+        assert_eq!(kernel.read(&mut [0]).unwrap(), 0);
+    }
 
     #[test]
     fn notifications_match_the_kernel_layout() {
