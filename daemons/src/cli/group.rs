@@ -78,7 +78,11 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
                     "group: {group} has fewer than two slots; see `mooseng slot ls`"
                 )));
             }
-            mover.move_all(half, add(&env, settings, preview).await?).await?.report(json)
+            let added = add(&env, settings, preview).await?;
+            if !json {
+                print_line(format_args!("added group {added}"))?;
+            }
+            mover.move_all(half, added).await?.report(json)
         }
         GroupCommand::Move { group, to, json } => {
             move_leader(&env, settings, MoveLeaderRequest { group, server: to }).await?;

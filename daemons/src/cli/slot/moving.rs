@@ -75,15 +75,29 @@ impl Mover {
         Ok(slots)
     }
 
-    /// Asks the target first, and then follows each slot to the owner that the last group has named.
+    /// An error says how far the move has come.
     pub(in crate::cli) async fn move_all(
         &mut self,
         slots: BTreeSet<u32>,
         target: u64,
     ) -> Result<Moved, CliError> {
         self.check_group("to", target).await?;
+        let (total, mut moved) = (slots.len(), Moved { target, ..Moved::default() });
+        match self.move_batches(slots, &mut moved).await {
+            Ok(()) => Ok(moved),
+            Err(error) if moved.slots.is_empty() => Err(error),
+            Err(error) => Err(CliError::Other(format!(
+                "{error}; at least {} of {total} slots have moved; continue with `mooseng slot move --to {target}`",
+                moved.slots.len()
+            ))),
+        }
+    }
+
+    /// Asks the target first, and then follows each slot to the owner that the last group has named.
+    async fn move_batches(&mut self, slots: BTreeSet<u32>, moved: &mut Moved) -> Result<(), CliError> {
+        let target = moved.target;
         let mut owners: BTreeMap<u32, u64> = slots.into_iter().map(|slot| (slot, target)).collect();
-        let (mut moved, mut progress_at) = (Moved { target, ..Moved::default() }, self.env.clock().now());
+        let mut progress_at = self.env.clock().now();
         let mut foreign = BTreeSet::new();
         while let Some((&first, &source)) = owners.first_key_value() {
             let slots = owners.iter().filter(|(_, owner)| **owner == source).map(|(slot, _)| *slot).collect();
@@ -112,7 +126,7 @@ impl Mover {
                 )));
             }
         }
-        Ok(moved)
+        Ok(())
     }
 }
 
