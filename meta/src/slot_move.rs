@@ -27,6 +27,9 @@ use mooseng_core::slot_table::Ownership;
 use std::cell::LazyCell;
 use std::collections::BTreeMap;
 
+/// Why a group refuses slots.
+pub const TARGET_IS_FULL: &str = "is short of disk space or memory; choose another, or try again later";
+
 /// A batch takes no further slots beyond this many records. The pause grows with them.
 const BATCH_RECORDS: usize = 8_192;
 /// Max records in one move. One log entry removes or inserts them all, and the replica sends no heartbeat meanwhile.

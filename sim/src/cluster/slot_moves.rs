@@ -12,10 +12,11 @@ use crate::plan::{Plan, WIRE_VERSION};
 use mooseng_core::env::{Address, Clock, Env, sleep};
 use mooseng_core::id::{GroupId, InodeId, SLOTS};
 use mooseng_core::random::Rng;
+use mooseng_meta::slot_move::TARGET_IS_FULL;
 use mooseng_meta::state::{Departure, State};
 use mooseng_net::hosts::{LeaderError, LeaderRoute};
 use mooseng_net::proto::slot_moves::{MoveSlotsRequest, SlotBalanceRequest, SlotMovesClient};
-use mooseng_net::rpc::{ChannelConfig, Code};
+use mooseng_net::rpc::ChannelConfig;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -78,7 +79,7 @@ impl SlotMover {
             .call(|channel, end| async move { SlotMovesClient::new(channel).balance(off, end).await })
             .await?;
         match move_slots(&mut route, self.draw(&mut env.rng("last slot move", 0))).await {
-            Err(LeaderError::Refused(status)) if status.code == Code::NoSpace => Ok(()),
+            Err(LeaderError::Refused(status)) if status.message.ends_with(TARGET_IS_FULL) => Ok(()),
             result => result,
         }
     }

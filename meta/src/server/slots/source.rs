@@ -147,7 +147,7 @@ impl<E: Env> MetaServer<E> {
         request: &SlotTransferRequest,
         deadline: Instant,
     ) -> Option<Result<SlotTransferReply, Status>> {
-        let is_final = |status: &Status| matches!(status.code, Code::Invalid | Code::NoSpace);
+        let is_final = |status: &Status| status.code == Code::Invalid;
         let servers = match self.take_transfer(request).await {
             Err(status) if !is_final(&status) => {
                 status.leader.map_or_else(|| self.peers(), |leader| vec![leader])

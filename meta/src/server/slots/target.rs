@@ -5,6 +5,7 @@ use crate::files::FileServiceHandle;
 use crate::files::map_memory::{EXTENT_BYTES, used};
 use crate::group::disk_space::SpaceLevel;
 use crate::server::MetaServer;
+use crate::slot_move::TARGET_IS_FULL;
 use crate::state::Field;
 use futures::future::join_all;
 use mooseng_core::env::Env;
@@ -31,11 +32,11 @@ impl<E: Env> MetaServer<E> {
                     || inline > self.config.files.inline_bytes_max
                     || used(&state).saturating_add(request.extents) > extents_max
                 {
-                    let why = format!(
-                        "group {} is short of disk space or memory; choose another, or try again later",
-                        group.0
-                    );
-                    return Err(Status::new(Code::NoSpace, why));
+                    // Callers would retry `NoSpace`, and each attempt begins a move.
+                    return Err(Status::new(
+                        Code::Invalid,
+                        format!("to: group {} {TARGET_IS_FULL}", group.0),
+                    ));
                 }
                 command
             }
