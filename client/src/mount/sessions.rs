@@ -185,6 +185,15 @@ impl<E: Env> MountSessions<E> {
         (epoch, self.cache.as_ref().map_or(0, |cache| cache.unattached_term(inode)))
     }
 
+    /// Has the inode's slot moved to a group in which the cache has no lease epoch?
+    pub(super) fn awaits_new_owner(&self, inode: InodeId) -> bool {
+        self.slots.line_of(inode).moves() > 0
+            && self
+                .cache
+                .as_ref()
+                .is_some_and(|cache| cache.lease_generation(inode, self.env.clock().now()).is_none())
+    }
+
     pub(super) fn is_one_group(&self, first: InodeId, second: InodeId) -> bool {
         self.slots.owner_of(first) == self.slots.owner_of(second)
     }

@@ -10,7 +10,7 @@
 
 use super::files::MountFile;
 use super::{AccessMode, FsError, HandleId, Mount};
-use mooseng_core::env::{Clock, Env};
+use mooseng_core::env::{Clock, Env, sleep};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Attr, Caller};
 use mooseng_core::time::Instant;
@@ -23,6 +23,9 @@ const DELEGATION_PAUSE: Duration = Duration::from_secs(1);
 
 /// Max requests for one read or write of a page cache. The leader refuses a lease while a commit is in flight.
 const LEASE_TRIES: u32 = 3;
+/// How long each of them waits for the first poll of a group, and how often it checks.
+const EPOCH_WAIT_MAX: Duration = Duration::from_millis(250);
+const EPOCH_PAUSE: Duration = Duration::from_millis(2);
 
 /// A handle's last request for a lease.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -51,9 +54,18 @@ impl<E: Env> Mount<E> {
             if self.may_cache(file.open.inode()) {
                 break;
             }
+            self.wait_for_epoch(file.open.inode()).await;
             self.request_lease(&file).await?;
         }
         Ok(())
+    }
+
+    /// The new owner of a slot grants no lease before it has answered this mount's first poll.
+    async fn wait_for_epoch(&self, inode: InodeId) {
+        let end = self.env.clock().now() + EPOCH_WAIT_MAX;
+        while self.sessions.awaits_new_owner(inode) && self.env.clock().now() < end {
+            sleep(&self.env, EPOCH_PAUSE).await;
+        }
     }
 
     /// Could another client buffer writes that programs here must see, because they have the file open?

@@ -165,6 +165,10 @@ impl Opens {
         others.filter(|other| own || self.writes(*other, inode)).collect()
     }
 
+    pub fn has_open(&self, session: SessionId, inode: InodeId) -> bool {
+        self.sessions.get(&session).is_some_and(|entry| entry.open.contains_key(&inode))
+    }
+
     /// Does another session have this file open for writing?
     pub fn has_other_writer(&self, session: SessionId, inode: InodeId) -> bool {
         self.holders.get(&inode).any(|other| other != session && self.writes(other, inode))

@@ -149,6 +149,14 @@ impl<E: Env> FileStateMachine<E> {
         {
             return self.reads.parked.push(read);
         }
+        // A client opens a file again to get a lease. Without one, a kernel's page cache may miss changes.
+        if let ReadRequest::Open { inode, .. } = read.request
+            && Handover::covers(self.handover.as_ref(), inode)
+            && self.opens.has_open(read.session, inode)
+            && self.leasing.table.is_caching(read.session)
+        {
+            return self.reads.parked.push(read);
+        }
         if let (ReadRequest::Open { update, inode, writes, .. }, ReadReply::Outcome(Ok(_), ..)) =
             (&read.request, &result)
             && self.opens.open(*update, *inode, *writes).is_ok()
