@@ -123,6 +123,7 @@ impl State {
         let entry = |host: &HostRecord| RosterEntry {
             rack: host.rack.clone(),
             is_leaving: host.stage != Stage::Member,
+            is_needed: false,
             successor: host.successor,
         };
         let servers =

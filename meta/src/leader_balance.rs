@@ -27,16 +27,15 @@ impl LeaderBalancer {
         self.before.clear();
     }
 
-    /// Chooses at most one handover. Its leader and its target must have been fit in the last round, too.
+    /// Chooses up to `count_max` handovers. Their leaders and targets must have been fit in the last round, too.
     pub(crate) fn decide(
         &mut self,
         groups: Vec<GroupSurvey>,
+        count_max: usize,
         is_placed: impl Fn(&GroupSurvey) -> bool,
-    ) -> Option<(GroupId, SurveyedVoter)> {
+    ) -> Vec<(GroupId, SurveyedVoter)> {
         self.round += 1;
         let before = std::mem::replace(&mut self.before, groups);
-        let groups = &self.before;
-        let led = |server| groups.iter().filter(|group| group.leader == server).count();
         let may_move = |(now, before): &(&GroupSurvey, &GroupSurvey)| {
             (now.group, now.term) == (before.group, before.term)
                 && now.group != GroupId::ROOT.0
@@ -44,14 +43,26 @@ impl LeaderBalancer {
                 && !is_placed(now)
                 && self.moved.get(&now.group).is_none_or(|round| self.round >= round + REST_ROUNDS)
         };
-        let moves = groups.iter().zip(&before).filter(may_move).flat_map(|(now, before)| {
+        let moves = self.before.iter().zip(&before).filter(may_move).flat_map(|(now, before)| {
             let targets = now.successors.iter().filter(|target| before.successors.contains(target));
-            targets.map(|target| (led(now.leader).saturating_sub(led(target.server)), now.group, *target))
+            targets.map(|target| (now.group, now.leader, *target))
         });
-        let gap_min = plant!("leaders-oscillate", 2, 1);
-        let (_, group, target) = moves.filter(|(gap, ..)| *gap >= gap_min).max_by_key(|(gap, ..)| *gap)?;
-        self.moved.insert(group, self.round);
-        Some((GroupId(group), target))
+        let (mut moves, mut led) = (Vec::from_iter(moves), BTreeMap::<u64, i64>::new());
+        self.before.iter().for_each(|group| *led.entry(group.leader).or_default() += 1);
+        let next = || {
+            let gap = |(_, source, target): &(u64, u64, SurveyedVoter)| {
+                led[source] - led.get(&target.server).unwrap_or(&0)
+            };
+            let gap_min = plant!("leaders-oscillate", 2, 1);
+            let (group, source, target) =
+                moves.iter().copied().max_by_key(gap).filter(|one| gap(one) >= gap_min)?;
+            moves.retain(|(other, ..)| *other != group);
+            *led.entry(source).or_default() -= 1;
+            *led.entry(target.server).or_default() += 1;
+            self.moved.insert(group, self.round);
+            Some((GroupId(group), target))
+        };
+        std::iter::from_fn(next).take(count_max).collect()
     }
 }
 
@@ -72,7 +83,7 @@ mod tests {
     fn balance(leaders: &mut [u64]) -> usize {
         let mut balancer = LeaderBalancer::default();
         let moves = (0..50).filter_map(|_| {
-            let (group, target) = balancer.decide(survey(leaders, &[1, 2, 3]), |_| false)?;
+            let (group, target) = balancer.decide(survey(leaders, &[1, 2, 3]), 1, |_| false).pop()?;
             leaders[group.0 as usize - 1] = target.server;
             Some(())
         });
@@ -96,7 +107,7 @@ mod tests {
         let mut balancer = LeaderBalancer::default();
         let moves = (0..20).filter(|round| {
             let running = if *round < 3 { &[1][..] } else { &[1, 2] };
-            balancer.decide(survey(&[1, 1], running), |_| false).is_some()
+            balancer.decide(survey(&[1, 1], running), 1, |_| false).pop().is_some()
         });
         assert_eq!(moves.collect::<Vec<_>>(), [4, 4 + REST_ROUNDS]);
     }

@@ -22,6 +22,7 @@ mod planted;
 pub mod query;
 pub mod registry;
 pub mod repair;
+mod replica_balance;
 pub mod server;
 mod sessions;
 pub mod slot_move;

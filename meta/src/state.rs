@@ -63,7 +63,7 @@ pub use inline::INLINE_RECORD_BYTES;
 pub(crate) use inline::Inline;
 pub(crate) use inode::{Inode, MODE_MASK};
 pub use intent::{Age, Aspect, CallId, Intent, IntentId, Item, TransactionId};
-pub use layout::{GROUPS_MAX, LayoutCommand};
+pub use layout::{GROUPS_MAX, LayoutCommand, Placement};
 pub(crate) use lock::{LockRecord, LockTable};
 pub(crate) use mixed::SliceMark;
 pub(crate) use orphan::Orphan;
@@ -163,6 +163,7 @@ tables::state! {
         membership: StateTable<Membership> = GROUPS,
         added_groups: StateTable<layout::AddedGroup> = GROUPS,
         placed_leaders: StateTable<layout::PlacedLeader> = GROUPS,
+        placements: StateTable<Placement> = GROUPS,
         intents: StateTable<Intent> = GROUPS,
         commit_records: StateTable<CommitRecord> = GROUPS,
         /// The owners of the slots that have moved. Only the lines of this group's own slots are always current.

@@ -49,7 +49,7 @@ use std::time::Duration;
 /// - `slots`: operators and the balancer move slots between groups.
 /// - `operators`: `drains`, `evictions`, `repairs` or restarts with permission, with two to six Raft groups.
 /// - `beyond`: faults that no replica can detect.
-pub const SCENARIOS: [&str; 33] = [
+pub const SCENARIOS: [&str; 34] = [
     "swarm",
     "cluster",
     "mounts",
@@ -78,6 +78,7 @@ pub const SCENARIOS: [&str; 33] = [
     "sharing",
     "groups",
     "layout",
+    "replicas",
     "moves",
     "operators",
     "slots",
@@ -134,6 +135,7 @@ fn draw_story(scenario: &str, seed: u64) -> Plan {
         "sharing" => Plan::sharing(seed),
         "groups" => Plan::groups(seed),
         "layout" => Plan::layout(seed),
+        "replicas" => Plan::replicas(seed),
         "moves" => Plan::moves(seed, Duration::from_secs(5)),
         "operators" => Plan::operators(seed),
         "slots" => Plan::slots(seed),

@@ -9,8 +9,10 @@ use super::status::{GroupSummary, Survey, summaries};
 use crate::machine::RealEnv;
 use clap::{ArgMatches, Command, Subcommand};
 use mooseng_core::env::{Clock, Env, sleep};
+use mooseng_core::random::Rng;
+use mooseng_meta::state::GROUPS_MAX;
 use mooseng_net::proto::admin::AdminClient;
-use mooseng_net::proto::groups::{AddGroupRequest, LayoutClient, MoveLeaderRequest};
+use mooseng_net::proto::groups::{AddGroupRequest, LayoutClient, MoveLeaderRequest, PlaceGroupRequest};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -27,6 +29,9 @@ enum GroupCommand {
     },
     /// Add an empty group, which owns no slot
     Add {
+        /// Add this many groups
+        #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..GROUPS_MAX))]
+        count: u64,
         /// Let a cluster of one group enter the preview; there is no way back
         #[arg(long)]
         preview: bool,
@@ -41,6 +46,20 @@ enum GroupCommand {
         /// Let a cluster of one group enter the preview; there is no way back
         #[arg(long)]
         preview: bool,
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+    },
+    /// Move the replicas of a group to other servers, and keep them there
+    Place {
+        /// The number of the group
+        group: u64,
+        /// The numbers of three or five metadata servers, as in 1,4,5
+        #[arg(long, value_name = "SERVERS", value_delimiter = ',', required_unless_present = "auto")]
+        on: Vec<u64>,
+        /// Let the balancer choose the servers again
+        #[arg(long, conflicts_with = "on")]
+        auto: bool,
         /// Print JSON
         #[arg(long)]
         json: bool,
@@ -66,10 +85,24 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
     let (settings, subcommand) = parse_subcommand(matches)?;
     run_client(settings, async |env, settings| match subcommand {
         GroupCommand::Ls { json } => list(&env, &settings, json).await,
-        GroupCommand::Add { preview, json } => match (add(&env, settings, preview).await?, json) {
-            (group, true) => print_line(format_args!("{:#}", json!({ "group": group }))),
-            (group, false) => print_line(format_args!("added group {group}; it owns no slot yet")),
+        GroupCommand::Add { count, preview, json } => match &add(&env, settings, count, preview).await?[..] {
+            groups if json => {
+                print_line(format_args!("{:#}", json!({ "group": groups.last(), "groups": groups })))
+            }
+            [group] => print_line(format_args!("added group {group}; it owns no slot yet")),
+            _ => print_line(format_args!("added {count} groups; they own no slots yet")),
         },
+        GroupCommand::Place { group, on, auto, json } => {
+            place(&env, settings, &PlaceGroupRequest { group, servers: on.clone() }).await?;
+            let servers = Vec::from_iter(on.iter().map(u64::to_string)).join(", ");
+            match (json, auto) {
+                (true, _) => print_line(format_args!("{:#}", json!({ "group": group, "pinned_to": on }))),
+                (false, true) => {
+                    print_line(format_args!("the balancer chooses the servers of group {group}"))
+                }
+                (false, false) => print_line(format_args!("group {group} runs on servers {servers}")),
+            }
+        }
         GroupCommand::Split { group, preview, json } => {
             let mut mover = Mover::new(&env, settings.clone());
             let half: BTreeSet<_> = mover.slots_of(group).await?.into_iter().skip(1).step_by(2).collect();
@@ -78,7 +111,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
                     "group: {group} has fewer than two slots; see `mooseng slot ls`"
                 )));
             }
-            let added = add(&env, settings, preview).await?;
+            let added = add(&env, settings, 1, preview).await?[0];
             if !json {
                 print_line(format_args!("added group {added}"))?;
             }
@@ -98,23 +131,61 @@ fn layout(admin: &AdminClient<RealEnv>) -> LayoutClient<RealEnv> {
     LayoutClient::new(admin.channel().clone())
 }
 
-/// Adds a group, waits until it can take slots, and returns its number.
-async fn add(env: &RealEnv, settings: ClientSettings, preview: bool) -> Result<u64, CliError> {
+/// Adds `count` groups, waits until they can take slots, and returns their numbers.
+async fn add(
+    env: &RealEnv,
+    settings: ClientSettings,
+    count: u64,
+    preview: bool,
+) -> Result<Vec<u64>, CliError> {
     let (timeout, mut leader) = (settings.timeout, Leader::new(env, settings));
+    let nonce = env.rng("added groups", 0).word();
     let mut ask = async |group| {
-        let request = AddGroupRequest { group, preview };
+        let request = AddGroupRequest { group, preview, nonce };
         leader.call(async |admin, deadline| layout(&admin).add_group(&request, deadline).await).await
     };
-    let (group, end) = (ask(1).await?.groups.saturating_add(1), env.clock().now() + timeout);
-    while !ask(group).await?.ready {
+    let (mut last, mut added) = (ask(1).await?.groups, Vec::new());
+    if last.saturating_add(count) > GROUPS_MAX {
+        return Err(CliError::Other(format!(
+            "count: the cluster has {last} of at most {GROUPS_MAX} groups; add fewer"
+        )));
+    }
+    while (added.len() as u64) < count {
+        last += 1;
+        if !ask(last).await?.taken {
+            added.push(last);
+        }
+    }
+    for &group in &added {
+        let end = env.clock().now() + timeout;
+        while !ask(group).await?.ready {
+            if env.clock().now() >= end {
+                return Err(CliError::Other(format!(
+                    "group {group} is added, but not ready yet; see `mooseng group ls`"
+                )));
+            }
+            sleep(env, POLL_PAUSE).await;
+        }
+    }
+    Ok(added)
+}
+
+async fn place(env: &RealEnv, settings: ClientSettings, request: &PlaceGroupRequest) -> Result<(), CliError> {
+    let (end, mut leader) = (env.clock().now() + settings.timeout, Leader::new(env, settings));
+    while !leader
+        .call(async |admin, deadline| layout(&admin).place_group(request, deadline).await)
+        .await?
+        .done
+    {
         if env.clock().now() >= end {
             return Err(CliError::Other(format!(
-                "group {group} is added, but not ready yet; see `mooseng group ls`"
+                "group {} is still moving; repeat the command to wait, or see `mooseng group ls`",
+                request.group
             )));
         }
         sleep(env, POLL_PAUSE).await;
     }
-    Ok(group)
+    Ok(())
 }
 
 async fn move_leader(
@@ -156,6 +227,6 @@ fn row(group: &GroupSummary) -> [String; 7] {
         or_dash(group.voters.map(|all| format!("{} of {all}", group.voters_available))),
         group.slots.to_string(),
         or_dash(group.inodes),
-        group.servers.join(","),
+        group.servers.join(",") + if group.is_pinned { " (pinned)" } else { "" },
     ]
 }

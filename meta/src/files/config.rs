@@ -26,6 +26,8 @@ pub struct FileServiceConfig {
     pub remote_directories_percent: Option<u8>,
     /// A group is overfull only if it has this many records more than the mean.
     pub overfull_records_min: usize,
+    /// A group other than the root may quiesce after this long without a request.
+    pub idle_after: Duration,
 }
 
 impl Default for FileServiceConfig {
@@ -41,6 +43,7 @@ impl Default for FileServiceConfig {
             leases: LeasesConfig::default(),
             remote_directories_percent: None,
             overfull_records_min: 100_000,
+            idle_after: Duration::from_secs(2),
         }
     }
 }

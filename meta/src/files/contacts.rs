@@ -89,6 +89,10 @@ impl Contacts {
         self.evicted.insert(session)
     }
 
+    pub fn has_evictions(&self) -> bool {
+        !self.evicted.is_empty()
+    }
+
     pub fn is_evicted(&self, session: SessionId) -> bool {
         self.evicted.contains(&session)
     }

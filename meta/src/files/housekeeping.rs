@@ -3,6 +3,7 @@
 use super::FileStateMachine;
 use super::handover::Handover;
 use crate::command::{CommandKind, GroupCommand, SlotCommand};
+use crate::group::machine::StateMachine;
 use mooseng_core::env::Env;
 use mooseng_core::id::GroupId;
 use mooseng_core::{limit, plant, probe};
@@ -64,7 +65,28 @@ impl<E: Env> FileStateMachine<E> {
         }
     }
 
-    /// Logs the slot moves that this server's replicas of other groups have applied.
+    /// Could a tick of this leader do anything?
+    pub(super) fn has_timed_work(&self) -> bool {
+        let state = &self.group.state;
+        let waiting = self.queued() + self.leasing.polls() + self.lock_waits.len();
+        waiting + self.reads.queries() + self.reads.keep_alives + self.transactions.questions.count() > 0
+            || !self.leasing.table.is_idle()
+            || self.contacts.has_evictions()
+            || self.handover.is_some()
+            || state.has_cuts()
+            || state.orphans_from(None).next().is_some()
+            || !self.known_groups.slots().news_for(state, 1).is_empty()
+    }
+
+    /// A session that came with a slot may not know this group. Other servers send its client here.
+    pub(super) fn report_awaited_sessions(&self) {
+        if self.group.state.arrivals.len() > 0 {
+            let sessions = self.opens.unattached().take(COMMAND_IDS_MAX).map(|session| session.0);
+            self.known_groups.reports().set_awaited(self.group.state.group(), sessions.collect());
+        }
+    }
+
+    /// Logs the moves between other groups that this server knows of.
     pub(super) fn learn_owners(&mut self) {
         // A line is no longer than two ids.
         let lines = self.known_groups.slots().news_for(&self.group.state, self.ids_per_command().div_ceil(2));

@@ -1,9 +1,11 @@
-//! What a server's replicas have applied about the groups of the cluster. It only grows.
+//! What a server knows about the groups of the cluster, from its own replicas and from the reports of leaders.
 
+use super::known_reports::KnownReports;
 use super::known_slots::KnownSlots;
 use crate::state::State;
 use futures::task::AtomicWaker;
-use mooseng_core::id::GroupId;
+use mooseng_core::id::{GroupId, SessionId};
+use mooseng_net::proto::groups::GroupReport;
 use std::collections::BTreeSet;
 use std::future::poll_fn;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -16,6 +18,7 @@ pub struct KnownGroups {
     last: AtomicU64,
     ready: Mutex<BTreeSet<GroupId>>,
     slots: Mutex<KnownSlots>,
+    reports: Mutex<KnownReports>,
     waiter: AtomicWaker,
 }
 
@@ -23,9 +26,29 @@ impl KnownGroups {
     pub(super) fn observe(&self, state: &State) {
         if state.is_partial() {
             self.slots().observe(state);
-            self.ready().extend(state.ready_groups());
+            if state.group() == GroupId::ROOT {
+                self.ready().extend(state.ready_groups());
+            }
             self.raise(state.last_group());
         }
+    }
+
+    /// Ignores a report about a group that is not known yet.
+    pub(crate) fn add_report(&self, report: GroupReport) {
+        let (last, records) = (self.last().map_or(0, |last| last.0), report.records);
+        let is_known = report.survey.as_ref().is_some_and(|survey| (2..=last).contains(&survey.group));
+        if let Some(group) = is_known.then(|| self.reports().insert(report)).flatten() {
+            self.slots().set_records(group, records.min(u32::MAX.into()) as usize);
+        }
+    }
+
+    /// The groups that may have got this session with a slot, and so without its client's knowledge.
+    pub(crate) fn gaining_groups(&self, session: SessionId) -> Vec<u64> {
+        self.reports().awaiting(session).map(|group| group.0).collect()
+    }
+
+    pub(crate) fn reports(&self) -> MutexGuard<'_, KnownReports> {
+        self.reports.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Records that the groups up to `last` exist.

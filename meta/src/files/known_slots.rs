@@ -1,10 +1,10 @@
-//! What a server's replicas have applied about the slots: their owners, their moves, and the sizes of the groups.
+//! What a server knows about the slots: their owners, their moves, and the sizes of the groups.
 //!
 //! Any replica may lag, so this only guides clients and policies. Each group's own state decides what it serves.
 
 use crate::slot_move::GroupSizes;
-use crate::state::{SessionRecord, State, StateTable};
-use mooseng_core::id::{GroupId, SessionId, Slot};
+use crate::state::State;
+use mooseng_core::id::{GroupId, Slot};
 use mooseng_core::slot_table::{Ownership, SlotTable};
 use std::collections::BTreeMap;
 
@@ -16,18 +16,19 @@ pub(crate) struct KnownSlots {
     pub(crate) moves: u64,
     /// False until the root group's replica has started.
     pub(crate) is_balancing: bool,
+    /// The root group has more replicas than the others.
+    pub(crate) is_root_wide: bool,
+    /// The replicas on this server.
     groups: BTreeMap<GroupId, GroupSummary>,
+    records: BTreeMap<GroupId, usize>,
 }
 
 #[derive(Default)]
 struct GroupSummary {
-    records: usize,
     is_departing: bool,
     /// The hash of its table of moved slots, and their number of moves.
     lines_hash: u128,
     moves: u64,
-    /// Empty unless slots have been sent to the group.
-    sessions: StateTable<SessionRecord>,
 }
 
 impl KnownSlots {
@@ -37,11 +38,10 @@ impl KnownSlots {
             self.table = SlotTable::initial(state.groups_count());
         }
         let summary = self.groups.entry(state.group()).or_default();
-        (summary.records, summary.is_departing) = (state.records_count(), state.departure().is_some());
+        summary.is_departing = state.departure().is_some();
+        self.records.insert(state.group(), state.records_count());
         if state.group() == GroupId::ROOT {
             self.is_balancing = state.is_balancing();
-        } else if state.arrivals.len() > 0 {
-            summary.sessions = state.sessions.clone();
         }
         if summary.lines_hash != state.moved_slots.sum() {
             state.moved_slots.iter().for_each(|(slot, line)| _ = self.table.update(*slot, *line));
@@ -52,17 +52,28 @@ impl KnownSlots {
     }
 
     /// The moves between other groups that a state does not know yet.
-    pub(super) fn news_for(&self, state: &State, count_max: usize) -> BTreeMap<Slot, Ownership> {
+    pub(crate) fn news_for(&self, state: &State, count_max: usize) -> BTreeMap<Slot, Ownership> {
         if self.groups.get(&state.group()).is_none_or(|summary| summary.moves == self.moves) {
             return BTreeMap::new();
         }
         self.table.moved().filter(|(slot, line)| state.may_learn(*slot, *line)).take(count_max).collect()
     }
 
-    /// The groups that may have got this session with a slot, and so without its client's knowledge.
-    pub(crate) fn gaining_groups(&self, session: SessionId) -> Vec<u64> {
-        let groups = self.groups.iter().filter(|(_, summary)| summary.sessions.get(&session).is_some());
-        groups.map(|(group, _)| group.0).collect()
+    /// Adopts the moves that another server knows of.
+    pub(crate) fn learn(&mut self, lines: impl Iterator<Item = (Slot, Ownership)>) {
+        if !self.groups.is_empty() && lines.filter(|(slot, line)| self.table.update(*slot, *line)).count() > 0
+        {
+            self.moves = count_moves(&self.table);
+        }
+    }
+
+    pub(super) fn set_records(&mut self, group: GroupId, records: usize) {
+        self.records.insert(group, records);
+    }
+
+    /// Forgets a replica that this server no longer has.
+    pub(crate) fn forget(&mut self, group: GroupId) {
+        self.groups.remove(&group);
     }
 
     /// The groups that have the record of a move.
@@ -72,7 +83,8 @@ impl KnownSlots {
 
     pub(crate) fn sizes(&self, excess_min: usize) -> GroupSizes {
         GroupSizes {
-            records: self.groups.iter().map(|(group, summary)| (*group, summary.records)).collect(),
+            records: self.records.clone(),
+            avoided: self.is_root_wide.then_some(GroupId::ROOT),
             excess_min,
         }
     }

@@ -15,6 +15,7 @@ mod housekeeping;
 mod inline;
 pub mod inline_budget;
 mod known_groups;
+mod known_reports;
 mod known_slots;
 pub mod leases;
 mod leasing;
@@ -48,7 +49,7 @@ use leases::LeaseTable;
 use leasing::{ChangeInfo, Leasing, Proposal};
 use lock_waits::{LockWaits, WAITS_MAX};
 use mooseng_core::env::Env;
-use mooseng_core::id::SessionId;
+use mooseng_core::id::{GroupId, SessionId};
 use mooseng_core::plant;
 use mooseng_core::time::{HybridClock, Instant};
 use mooseng_net::rpc::{Load, Revoked};
@@ -85,6 +86,8 @@ pub struct FileStateMachine<E: Env> {
     deletion: maps::Deletion,
     transactions: Transactions,
     handover: Option<handover::Handover>,
+    /// When the last request arrived, or this replica was elected.
+    used_at: Instant,
     /// The index of the newest cluster map by which the server has reported ended sessions.
     map_index: u64,
     known_groups: Arc<KnownGroups>,
@@ -121,6 +124,7 @@ impl<E: Env> FileStateMachine<E> {
             deletion: maps::Deletion::default(),
             transactions: Transactions::new(outbox),
             handover: None,
+            used_at: Instant::ZERO,
             map_index: 0,
             known_groups,
             revoked,
@@ -153,6 +157,11 @@ impl<E: Env> StateMachine for FileStateMachine<E> {
     }
 
     fn request(&mut self, request: FileRequest) {
+        // Monitoring sends read barriers all the time.
+        let is_barrier = matches!(&request, FileRequest::Read(read) if read.session == SessionId(0));
+        if self.group.state.is_partial() && !is_barrier {
+            self.used_at = self.group.now();
+        }
         match request {
             FileRequest::Change(change) => self.on_proposal(change, maps::Turn::Arrived),
             FileRequest::Read(read) => self.reads.push(read, self.group.config().requests_max),
@@ -273,6 +282,12 @@ impl<E: Env> StateMachine for FileStateMachine<E> {
         }
     }
 
+    fn is_idle(&self) -> bool {
+        let is_unused =
+            || self.group.now() >= self.used_at + self.config.idle_after && !self.has_timed_work();
+        self.group.state.group() != GroupId::ROOT && (!self.group.leads() || is_unused())
+    }
+
     fn housekeeping(&mut self) {
         // A proposed deletion may have been refused.
         self.deletion.in_flight = self.deletion.in_flight.saturating_sub(1);
@@ -282,12 +297,13 @@ impl<E: Env> StateMachine for FileStateMachine<E> {
             self.disable_idle_caching();
             self.collect_orphans();
             self.learn_owners();
+            self.report_awaited_sessions();
         }
     }
 
     fn elected(&mut self, term: u64) {
         let (state, now) = (&self.group.state, self.group.now());
-        self.deletion.in_flight = 0;
+        (self.deletion.in_flight, self.used_at) = (0, now);
         self.contacts.lead(state.sessions(), now);
         self.opens.lead(term, state.sessions());
         self.leasing.table.lead(term, state.caching_sessions(), now);
@@ -308,7 +324,11 @@ impl<E: Env> StateMachine for FileStateMachine<E> {
     }
 
     fn roster(&self) -> Option<Roster> {
-        self.group.state.roster()
+        let mut roster = self.group.state.roster()?;
+        for (server, entry) in roster.servers.iter_mut().filter(|(_, entry)| entry.is_leaving) {
+            entry.is_needed = self.known_groups.reports().may_host(*server, self.group.state.last_group());
+        }
+        Some(roster)
     }
 
     fn installed(&mut self) {

@@ -18,6 +18,7 @@ mod leading;
 mod peers;
 mod persisting;
 mod proposals;
+mod quiescing;
 mod reads;
 pub mod snapshots;
 mod space;
@@ -34,6 +35,7 @@ use super::hash_vote::HashVote;
 use super::inbox::{Inbox, Lane};
 use super::machine::{ReplicatedState, StateMachine};
 use super::members::MEMBERS_MAX;
+use super::quiescence::SharedPresence;
 use super::recent_hashes::RecentHashes;
 use super::replica::{LeaderRefusal, Replica};
 use mooseng_core::env::{Clock, Env};
@@ -47,6 +49,7 @@ use mooseng_storage::{Journal, Manifest, StreamId};
 use peers::Peers;
 use persisting::{Persisting, WriteKind};
 use proposals::Waiter;
+use quiescing::Activity;
 use snapshots::Snapshots;
 use space::GroupSpace;
 use std::collections::VecDeque;
@@ -69,6 +72,7 @@ pub struct GroupInit<E: Env, S> {
     pub segment_bytes: u64,
     /// Set if the journal's tail is uncertain. Shared by all groups of the journal.
     pub uncertain: Option<UncertainTail>,
+    pub presence: SharedPresence,
 }
 
 /// One replica with its state, journal and peers. A [`StateMachine`] owns it.
@@ -93,6 +97,8 @@ pub struct RaftGroup<M: StateMachine> {
     snapshots: Snapshots<M::State>,
     space: GroupSpace,
     uncertain: Option<UncertainTail>,
+    presence: SharedPresence,
+    activity: Activity,
     ticks: u64,
     last_tick: Instant,
     /// A clock that ignores jumps. Only a planted bug uses it.
@@ -128,6 +134,8 @@ impl<M: StateMachine> RaftGroup<M> {
             snapshots: Snapshots::new(init.directory, init.manifest),
             space: GroupSpace::new(init.disk, init.segment_bytes),
             uncertain: init.uncertain,
+            presence: init.presence,
+            activity: Activity::Busy,
             ticks: 0,
             last_tick,
             smooth: last_tick,

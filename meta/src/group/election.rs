@@ -56,6 +56,10 @@ impl VotePromise {
         self.heard = Some(now);
     }
 
+    pub fn last_heard(&self) -> Option<Instant> {
+        self.heard
+    }
+
     /// Whether a leader's message arrived within the last `span`.
     pub fn heard_within(&self, span: Duration, now: Instant) -> bool {
         self.heard.is_some_and(|heard| now < heard + span)

@@ -133,7 +133,9 @@ pub enum Input<S, R> {
         request: MemberRequest,
         reply: Responder<u64>,
     },
-    /// The leader takes one step toward the members of the root group.
+    /// A quiescent replica decides again whether it needs ticks.
+    Wake,
+    /// The leader takes one step toward the servers that the root group has chosen.
     Follow(Box<Template>),
     Transfer {
         target: ReplicaId,
@@ -183,6 +185,11 @@ impl<S, R> GroupHandle<S, R> {
     /// Delivers an input that has no reply, or drops it if the inbox is full.
     pub fn notify(&self, input: Input<S, R>) {
         let _ = self.0.put(Lane::Message, input);
+    }
+
+    /// Delivers [`Input::Wake`], even if the inbox is full.
+    pub fn wake(&self) {
+        let _ = self.0.put(Lane::Report, Input::Wake);
     }
 
     /// Delivers an input and waits for its reply.

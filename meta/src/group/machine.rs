@@ -102,6 +102,11 @@ pub trait StateMachine: Sized + Send + 'static {
 
     fn wake(&mut self) {}
 
+    /// True if the service needs no ticks until its next request. The group may then quiesce.
+    fn is_idle(&self) -> bool {
+        false
+    }
+
     /// Runs on the leader every `housekeeping_ticks`.
     fn housekeeping(&mut self) {}
 

@@ -20,6 +20,7 @@ pub mod lease;
 pub mod log;
 pub mod machine;
 pub mod members;
+pub mod quiescence;
 pub mod read_queue;
 pub mod recent_hashes;
 pub mod records;

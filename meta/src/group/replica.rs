@@ -471,6 +471,7 @@ impl Replica {
     }
 }
 
+mod idle;
 mod output;
 mod ready;
 mod resignation;

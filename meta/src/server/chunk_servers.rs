@@ -208,12 +208,8 @@ impl<E: Env> MetaServer<E> {
             bytes_dead: state.usage().dead,
         });
         let disk_free = self.disk.total_and_free().map_or(0, |(_, free)| free);
-        let (mut inodes, inodes_free) = (state.inodes_count() as u64, view.space_level.inodes(disk_free));
-        for group in self.replicas.groups().iter().skip(1) {
-            if let Ok(handle) = self.replicas.serving(*group) {
-                inodes += handle.copy().await.map_or(0, |(_, state)| state.inodes_count() as u64);
-            }
-        }
+        let inodes = self.known_groups.reports().inodes().saturating_add(state.inodes_count() as u64);
+        let inodes_free = view.space_level.inodes(disk_free);
         Ok(ChunkServersReply { servers, slices, inodes, inodes_free, members: addresses(&view) })
     }
 

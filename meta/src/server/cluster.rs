@@ -21,6 +21,7 @@ use mooseng_net::proto::cluster::{
 };
 use mooseng_net::proto::raft::ReplicaState;
 use mooseng_net::rpc::{BodyOf, Call, Code, Status};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 #[derive(Clone)]
@@ -33,13 +34,20 @@ impl<E: Env> ClusterService<E> {
         let state =
             |state: ReplicaState| GroupStatus { group: group.0, state: state as i32, ..Default::default() };
         match self.server.replicas.get(group) {
-            None | Some(HostedReplica::Lost(None)) => state(ReplicaState::Absent),
+            None | Some(HostedReplica::Absent | HostedReplica::Lost(None)) => state(ReplicaState::Absent),
             Some(HostedReplica::Starting) => state(ReplicaState::Unspecified),
             Some(HostedReplica::Lost(Some(replica))) => {
                 GroupStatus { replica: replica.0, ..state(ReplicaState::Damaged) }
             }
             Some(HostedReplica::Serving(handle)) => match handle.view().await {
-                Ok(view) => GroupStatus { inodes: self.inodes(&handle).await, ..group_status(group, &view) },
+                Ok(view) => {
+                    let quiescent = self.server.presence.lock().is_quiescent(group);
+                    GroupStatus {
+                        inodes: self.inodes(&handle).await,
+                        quiescent,
+                        ..group_status(group, &view)
+                    }
+                }
                 Err(_) => state(ReplicaState::Unspecified),
             },
         }
@@ -52,13 +60,30 @@ impl<E: Env> ClusterService<E> {
         Some(handle.copy().await.ok()?.1.inodes_count() as u64)
     }
 
-    fn cluster_groups(&self) -> Vec<ClusterGroup> {
-        let map = self.server.slot_map();
-        let owners = || (0..SLOTS).filter_map(Slot::new).map(|slot| map.slots.owner(slot));
-        let groups = map.servers.iter().map(|(group, servers)| ClusterGroup {
+    async fn cluster_groups(&self) -> Vec<ClusterGroup> {
+        if self.server.has_one_group() {
+            return Vec::new();
+        }
+        let (root, map) = (self.server.copy_root().await, self.server.slot_map());
+        let mut slots = BTreeMap::new();
+        (0..SLOTS)
+            .filter_map(Slot::new)
+            .for_each(|slot| *slots.entry(map.slots.owner(slot)).or_default() += 1);
+        let groups = map.servers.iter().map(|(group, all)| ClusterGroup {
             group: group.0,
-            slots: owners().filter(|owner| owner == group).count() as u32,
-            servers: servers.iter().map(Address::to_string).collect(),
+            slots: slots.get(group).copied().unwrap_or(0),
+            servers: self
+                .server
+                .reported_servers(*group)
+                .as_ref()
+                .unwrap_or(all)
+                .iter()
+                .map(Address::to_string)
+                .collect(),
+            pinned: root
+                .as_ref()
+                .and_then(|(_, root)| root.placement(*group))
+                .is_some_and(|one| one.is_pinned),
         });
         groups.collect()
     }
@@ -87,6 +112,7 @@ fn group_status(group: GroupId, view: &GroupView) -> GroupStatus {
         state_hash: view.state_hash.to_le_bytes().to_vec().into(),
         disputed: view.is_disputed,
         inodes: None,
+        quiescent: false,
         space_level: match view.space_level {
             SpaceLevel::Enough => DiskSpaceLevel::Enough,
             SpaceLevel::NearlyFull => DiskSpaceLevel::NearlyFull,
@@ -123,7 +149,7 @@ impl<E: Env> Cluster<E> for ClusterService<E> {
         let build = self.server.config.rpc.build.to_owned();
         let (disk_bytes, disk_bytes_free) = self.server.disk.total_and_free().unwrap_or_default();
         let (cluster, server) = (identity.cluster.0, identity.server.0);
-        let cluster_groups = self.cluster_groups();
+        let cluster_groups = self.cluster_groups().await;
         Ok(StatusReply { cluster, server, build, groups, disk_bytes, disk_bytes_free, cluster_groups })
     }
 

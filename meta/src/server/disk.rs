@@ -4,6 +4,7 @@
 //!   identity           the cluster and server that own the directory
 //!   journal/           the journal all groups share
 //!   group-1/           snapshots of group 1
+//!   group-2/dropped    marker: this server has deleted a replica of group 2
 //!   journal-is-void    marker: while it exists, the journal is invalid
 //! ```
 
@@ -67,6 +68,16 @@ pub(super) async fn empty<E: Env>(env: &E, directory: &str) -> Result<(), MetaSe
         remove_if_present(env, &format!("{directory}/{name}")).await?;
     }
     Ok(env.disk().sync_dir(directory).await?)
+}
+
+/// Creates an empty file in `directory`, durably.
+pub(super) async fn write_marker<E: Env>(env: &E, path: &str, directory: &str) -> Result<(), DiskError> {
+    match env.disk().open(path, OpenMode::New).await {
+        Ok(file) => file.sync().await?,
+        Err(DiskError::Exists { .. }) => {}
+        Err(error) => return Err(error),
+    }
+    env.disk().sync_dir(directory).await
 }
 
 async fn remove_if_present<E: Env>(env: &E, path: &str) -> Result<(), DiskError> {
@@ -184,12 +195,7 @@ pub(super) async fn check_snapshot_formats<E: Env>(
 /// look like a valid older journal.
 async fn replace_journal<E: Env>(env: &E, config: &JournalConfig) -> Result<(), MetaServerError> {
     let disk = env.disk();
-    match disk.open(VOID_MARKER, OpenMode::New).await {
-        Ok(file) => file.sync().await?,
-        Err(DiskError::Exists { .. }) => {}
-        Err(error) => return Err(error.into()),
-    }
-    disk.sync_dir("").await?;
+    write_marker(env, VOID_MARKER, "").await?;
     empty(env, JOURNAL).await?;
     Journal::<E>::format(env, JOURNAL, config).await?;
     remove_if_present(env, VOID_MARKER).await?;

@@ -26,13 +26,13 @@ impl<E: Env> MetaServer<E> {
         self.slot_map().newer_than(version)
     }
 
-    /// The group that a request names. If it has no replica here, the client tries the group's next server.
+    /// The group that a request names. If it has no replica here, the caller is sent to another server.
     pub(super) fn named_group(&self, named: u64) -> Result<(GroupId, FileServiceHandle), Status> {
         let group = convert::group(named);
         let handle = match group {
             GroupId::ROOT => self.group(),
             group => self.replicas.serving(group).map_err(|status| match status.code {
-                Code::NotHere => Status::not_leader(None),
+                Code::NotHere | Code::NotLeader => Status::not_leader(self.leader_hint(group)),
                 _ => status,
             }),
         };

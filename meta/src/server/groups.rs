@@ -1,11 +1,12 @@
 //! What a server does only in a cluster of several groups: it carries messages between their leaders, and copies the
 //! root group's sessions and chunk servers into the other groups that it leads.
 //!
-//! Every server hosts every group.
+//! Every server has a replica of the root group, and of some others.
 
 mod chunk_servers;
 mod courier;
 mod leaders;
+mod peers;
 mod sessions;
 
 pub(super) use courier::{Couriers, start_courier};
@@ -14,6 +15,7 @@ pub(super) use leaders::{Question, cover_all_slots, require_all_slots};
 use super::MetaServer;
 use super::chunk_servers::leads;
 use crate::files::FileServiceHandle;
+use crate::group::handle::GroupView;
 use crate::state::State;
 use futures::future::join_all;
 use futures::stream::{FuturesUnordered, StreamExt};
@@ -21,8 +23,8 @@ use mooseng_core::env::{Address, Clock, Env, sleep};
 use mooseng_core::id::{GroupId, SessionId};
 use mooseng_core::time::Instant;
 use mooseng_net::proto::groups::{
-    AskLeaderReply, AskLeaderRequest, FindSessionsReply, FindSessionsRequest, GroupMessages, Groups,
-    GroupsClient, ListHeartbeatsReply, ListHeartbeatsRequest,
+    AskLeaderReply, AskLeaderRequest, FindSessionsReply, FindSessionsRequest, GroupMessages, GroupReports,
+    Groups, GroupsClient, ListHeartbeatsReply, ListHeartbeatsRequest, ServerHeartbeat,
 };
 use mooseng_net::rpc::{Call, CallError, Code, Status};
 use std::collections::BTreeMap;
@@ -31,38 +33,51 @@ use std::time::Duration;
 
 /// The pause between two comparisons with the root group.
 const FOLLOW_PAUSE: Duration = Duration::from_millis(200);
+/// About how many quiescent replicas are due in one round.
+const QUIESCENT_PER_ROUND: usize = 24;
 const CALL_TIMEOUT: Duration = Duration::from_millis(500);
 const FULL_QUEUE_PAUSE: Duration = Duration::from_millis(5);
 
 /// Starts the tasks that only a cluster of several groups needs.
 pub(super) fn start<E: Env>(server: &Arc<MetaServer<E>>) {
     super::slots::start(server);
+    server.env.spawn("server heartbeats", peers::send_heartbeats(server.clone()));
+    server.env.spawn("groups reported", report(server.clone()));
     server.env.spawn("sessions followed", follow_sessions(server.clone()));
     server.env.spawn("heartbeats followed", follow_chunk_servers(server.clone()));
 }
 
 async fn follow_sessions<E: Env>(server: Arc<MetaServer<E>>) {
     let mut cursors: BTreeMap<GroupId, SessionId> = BTreeMap::new();
-    loop {
+    for round in 0.. {
         sleep(&server.env, FOLLOW_PAUSE).await;
-        for led in server.led_groups().await {
+        for led in server.copy_due_groups(round).await {
             server.end_sessions(&led, cursors.entry(led.state.group()).or_insert(SessionId(0))).await;
         }
     }
 }
 
 async fn follow_chunk_servers<E: Env>(server: Arc<MetaServer<E>>) {
-    loop {
+    for round in 0.. {
         sleep(&server.env, FOLLOW_PAUSE).await;
-        let others = server.replicas.groups().into_iter().filter(|group| *group != GroupId::ROOT);
         // The next round repeats what has failed.
-        join_all(others.map(|group| server.follow_root(group))).await;
+        join_all(server.due_groups(round).into_iter().map(|group| server.follow_root(group))).await;
+    }
+}
+
+/// Reports the groups that this server leads. It calls no other server, so none delays it.
+async fn report<E: Env>(server: Arc<MetaServer<E>>) {
+    for round in 0.. {
+        sleep(&server.env, FOLLOW_PAUSE).await;
+        let led = server.copy_due_groups(round).await;
+        server.send_reports(&led, server.copy_root().await.map(|(_, state)| state));
     }
 }
 
 /// A group other than the root that this server leads, with a copy of its state.
 struct LedGroup {
     handle: FileServiceHandle,
+    view: GroupView,
     state: State,
 }
 
@@ -79,14 +94,36 @@ impl<E: Env> MetaServer<E> {
         Err(Status::new(Code::Invalid, format!("{service}: not supported with several metadata groups")))
     }
 
-    async fn led_groups(&self) -> Vec<LedGroup> {
+    /// A copy of this server's replica of the root group, which may lag.
+    pub(super) async fn copy_root(&self) -> Option<(GroupView, State)> {
+        self.group().ok()?.copy().await.ok()
+    }
+
+    /// Does a round of periodic work include this group? The quiescent ones take turns, so that their number does not
+    /// raise the cost of a round.
+    pub(super) fn is_due(&self, group: GroupId, round: u64) -> bool {
+        let presence = self.presence.lock();
+        let rounds = presence.own().len().div_ceil(QUIESCENT_PER_ROUND) as u64;
+        !presence.is_quiescent(group) || (group.0 + round).is_multiple_of(rounds)
+    }
+
+    /// The groups other than the root that this server leads, and that are due.
+    fn due_groups(&self, round: u64) -> Vec<GroupId> {
+        let mut led = Vec::from_iter(
+            self.presence.lock().own().iter().filter(|(_, own)| own.leads).map(|(group, _)| *group),
+        );
+        led.retain(|group| self.is_due(*group, round));
+        led
+    }
+
+    async fn copy_due_groups(&self, round: u64) -> Vec<LedGroup> {
         let mut led = Vec::new();
-        for group in self.replicas.groups().iter().skip(1) {
-            if let Ok(handle) = self.replicas.serving(*group)
+        for group in self.due_groups(round) {
+            if let Ok(handle) = self.replicas.serving(group)
                 && let Ok((view, state)) = handle.copy().await
                 && leads(&view)
             {
-                led.push(LedGroup { handle, state });
+                led.push(LedGroup { handle, view, state });
             }
         }
         led
@@ -163,6 +200,16 @@ impl<E: Env> Groups<E> for GroupsService<E> {
         request: ListHeartbeatsRequest,
     ) -> Result<ListHeartbeatsReply, Status> {
         self.server.list_heartbeats(request).await
+    }
+
+    async fn send_heartbeat(&self, call: Call, heartbeat: ServerHeartbeat) {
+        if let Ok(sender) = super::raft::sender(&call) {
+            self.server.on_heartbeat(sender, heartbeat);
+        }
+    }
+
+    async fn send_reports(&self, _: Call, reports: GroupReports) {
+        self.server.on_reports(reports);
     }
 
     async fn ask_leader(&self, _: Call, request: AskLeaderRequest) -> Result<AskLeaderReply, Status> {

@@ -158,8 +158,16 @@ pub(super) async fn supervise<E: Env>(
                 start = first;
                 continue;
             }
-            GroupStart::Lost(lost) => {
+            GroupStart::Lost(mut lost) => {
                 server.replicas.set(group, HostedReplica::Lost(lost.old));
+                if group != GroupId::ROOT {
+                    if let Err(error) = retire(env, &journal, group, &mut lost, uncertain.take()).await {
+                        return env.halt(error.to_string());
+                    }
+                    if Box::pin(layout::drop_unless_placed(&server, &journal, group)).await {
+                        return;
+                    }
+                }
                 let Some(joined) = rejoin::rejoin(&server, &journal, group, &lost).await else { return };
                 if uncertain.take().is_some_and(|uncertain| uncertain.resolve(group))
                     && plant!("damage-stays-recorded-after-rejoin", true, false)
@@ -194,6 +202,24 @@ pub(super) async fn supervise<E: Env>(
     }
 }
 
+/// Fences a lost replica that may get no successor here. The journal's tail no longer matters to it.
+async fn retire<E: Env>(
+    env: &E,
+    journal: &Journal<E>,
+    group: GroupId,
+    lost: &mut LostReplica,
+    uncertain: Option<UncertainTail>,
+) -> Result<(), StorageError> {
+    if !lost.fenced {
+        rejoin::fence(env, journal, group, lost).await?;
+        lost.fenced = true;
+    }
+    if uncertain.is_some_and(|uncertain| uncertain.resolve(group)) {
+        journal.resolve_tail().await?;
+    }
+    Ok(())
+}
+
 fn new_service<E: Env>(
     server: &MetaServer<E>,
     journal: &Journal<E>,
@@ -224,6 +250,7 @@ fn new_service<E: Env>(
         directory: disk::group_directory(group),
         disk: server.disk.clone(),
         segment_bytes: server.config.journal.segment_bytes,
+        presence: server.presence.clone(),
         uncertain,
     };
     FileStateMachine::new(

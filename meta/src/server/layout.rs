@@ -1,24 +1,28 @@
-//! The set of groups and their leaders: the `Layout` service, and the tasks that start groups and spread their leaders.
+//! The groups, their servers and their leaders: the `Layout` service, and the tasks that start and spread groups.
 //! It knows nothing of slots.
 
 mod hosting;
 mod leadership;
+mod placement;
+mod removal;
 
 pub(super) use hosting::{first_start, host_all};
+pub(super) use removal::drop_unless_placed;
 
 use super::MetaServer;
 use super::groups::Question;
 use super::upgrade::group_survey;
 use crate::command::{CommandKind, GroupCommand, Reply};
 use crate::group::Members;
-use crate::state::{GROUPS_MAX, LayoutCommand};
+use crate::state::{GROUPS_MAX, LayoutCommand, State};
 use mooseng_core::env::{Clock, Env};
 use mooseng_core::event::Event;
 use mooseng_core::id::{GroupId, ServerId};
 use mooseng_core::probe;
 use mooseng_net::convert;
 use mooseng_net::proto::groups::{
-    AddGroupReply, AddGroupRequest, Layout, MoveLeaderReply, MoveLeaderRequest,
+    AddGroupReply, AddGroupRequest, Layout, MoveLeaderReply, MoveLeaderRequest, PlaceGroupReply,
+    PlaceGroupRequest,
 };
 use mooseng_net::proto::upgrade::GroupSurvey;
 use mooseng_net::rpc::{Call, Code, Status};
@@ -29,6 +33,15 @@ const PREVIEW: &str = "several groups are a preview with no way back, and a late
 
 fn invalid(why: impl Into<String>) -> Status {
     Status::new(Code::Invalid, why.into())
+}
+
+fn no_such_group(group: GroupId) -> Status {
+    invalid(format!("group: there is no group {}; see `mooseng group ls`", group.0))
+}
+
+/// How many groups a balancer moves at once.
+fn steps_max(root: &State) -> usize {
+    root.last_group().0.div_ceil(16) as usize
 }
 
 impl From<LayoutCommand> for CommandKind {
@@ -44,11 +57,17 @@ impl<E: Env> MetaServer<E> {
     }
 
     /// Creates a group unless it exists. Only the root group's leader can.
-    pub(super) async fn add_group(&self, group: GroupId, preview: bool) -> Result<AddGroupReply, Status> {
+    pub(super) async fn add_group(
+        &self,
+        group: GroupId,
+        preview: bool,
+        nonce: u64,
+    ) -> Result<AddGroupReply, Status> {
         let (_, _, state) = self.confirmed(GroupId::ROOT).await?;
         let groups = state.last_group().0;
         if group.0 <= groups {
-            return Ok(AddGroupReply { groups, ready: state.ready_groups().any(|ready| ready == group) });
+            let ready = state.ready_groups().any(|ready| ready == group);
+            return Ok(AddGroupReply { groups, ready, taken: !state.is_added_by(group, nonce) });
         }
         if group.0 > GROUPS_MAX {
             return Err(invalid(format!("group: a cluster has at most {GROUPS_MAX}; use one that exists")));
@@ -64,8 +83,8 @@ impl<E: Env> MetaServer<E> {
             probe!("a cluster of one group is taken over");
         }
         let founders = self.founders().await?;
-        self.commit_layout(LayoutCommand::CreateGroup { group, founders }.into()).await?;
-        Ok(AddGroupReply { groups: group.0, ready: false })
+        self.commit_layout(LayoutCommand::CreateGroup { group, founders, nonce }.into()).await?;
+        Ok(AddGroupReply { groups: group.0, ready: false, taken: false })
     }
 
     /// The voters of the root group. All must run, so that the new group tolerates a failure from its start.
@@ -130,7 +149,13 @@ pub(super) struct LayoutService<E: Env> {
 impl<E: Env> Layout<E> for LayoutService<E> {
     async fn add_group(&self, _: Call, request: AddGroupRequest) -> Result<AddGroupReply, Status> {
         let group = GroupId(convert::count("group", request.group)?);
-        Box::pin(self.server.add_group(group, request.preview)).await
+        Box::pin(self.server.add_group(group, request.preview, request.nonce)).await
+    }
+
+    async fn place_group(&self, _: Call, request: PlaceGroupRequest) -> Result<PlaceGroupReply, Status> {
+        Ok(PlaceGroupReply {
+            done: Box::pin(self.server.place_group(GroupId(request.group), &request.servers)).await?,
+        })
     }
 
     async fn move_leader(&self, _: Call, request: MoveLeaderRequest) -> Result<MoveLeaderReply, Status> {

@@ -152,8 +152,11 @@ struct Cursor {
 pub(super) async fn run<E: Env>(server: Arc<MetaServer<E>>, group: GroupId) {
     let tables = server.tables(group);
     let (mut cursor, mut pause) = (Cursor::default(), server.config.maintenance.pause);
-    loop {
+    for number in 0.. {
         sleep(&server.env, std::mem::replace(&mut pause, server.config.maintenance.pause)).await;
+        if !server.is_due(group, number) && !cursor.repair.is_busy() {
+            continue;
+        }
         server.close_idle_images().await;
         let Ok(handle) = server.replicas.serving(group) else { continue };
         let Ok((view, state)) = handle.copy().await else { continue };

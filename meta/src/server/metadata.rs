@@ -160,7 +160,7 @@ impl<E: Env> Metadata<E> for MetadataService<E> {
                     attach_term,
                     client_known,
                     slot_map,
-                    gaining_groups: self.server.known_groups.slots().gaining_groups(session),
+                    gaining_groups: self.server.known_groups.gaining_groups(session),
                 })
             }
             _ => Err(unknown_session()),
@@ -364,7 +364,7 @@ impl<E: Env> Metadata<E> for MetadataService<E> {
                 let inodes = recalls.inodes.iter().map(|inode| inode.raw()).collect();
                 let (epoch, number, lease_ms) = (recalls.epoch, recalls.number, milliseconds(recalls.lease));
                 let claims_granted = recalls.claims_granted;
-                let gaining_groups = self.server.known_groups.slots().gaining_groups(session);
+                let gaining_groups = self.server.known_groups.gaining_groups(session);
                 Ok(RecallsReply {
                     epoch,
                     number,

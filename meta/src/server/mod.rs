@@ -48,10 +48,11 @@ pub use survivor::Survivor;
 
 use crate::files::{FileServiceHandle, KnownGroups};
 use crate::group::disk_space::DiskUsage;
+use crate::group::quiescence::SharedPresence;
 use crate::registry::Registry;
 use maintenance::MaintenanceProgress;
 use mooseng_core::env::{Address, DiskError, Env, Net};
-use mooseng_core::id::{GroupId, SLOTS};
+use mooseng_core::id::{GroupId, SLOTS, ServerId};
 use mooseng_net::proto::admin::AdminHandler;
 use mooseng_net::proto::backup::BackupHandler;
 use mooseng_net::proto::cluster::ClusterHandler;
@@ -68,6 +69,7 @@ use mooseng_net::rpc::{self, Channels};
 use mooseng_storage::{Identity, Role, StorageError};
 use rand_chacha::ChaCha8Rng;
 use replicas::ReplicaTable;
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use tables::LeaderTables;
 
@@ -96,6 +98,11 @@ struct MetaServer<E: Env> {
     channels: Channels<E>,
     replicas: ReplicaTable<E>,
     known_groups: Arc<KnownGroups>,
+    presence: SharedPresence,
+    /// The members of the root group. Empty in a cluster of one group.
+    addresses: Mutex<BTreeMap<ServerId, Address>>,
+    /// Held from reading the placement of a group until its change is logged.
+    placing: futures::lock::Mutex<()>,
     couriers: groups::Couriers,
     admission: rpc::Admission,
     /// By the number of the group.
@@ -150,6 +157,9 @@ pub async fn run<E: Env>(env: E, config: MetaServerConfig) -> Result<(), MetaSer
         channels,
         replicas: ReplicaTable::new(&config.groups),
         known_groups: Arc::default(),
+        presence: SharedPresence::default(),
+        addresses: Mutex::default(),
+        placing: futures::lock::Mutex::new(()),
         couriers: groups::Couriers::default(),
         admission: admission.clone(),
         tables: (0..=SLOTS).map(|_| OnceLock::new()).collect(),

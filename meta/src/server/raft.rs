@@ -32,7 +32,7 @@ pub(super) struct RaftService<E: Env> {
 }
 
 /// The number in the caller's certificate.
-fn sender(call: &Call) -> Result<ServerId, Status> {
+pub(super) fn sender(call: &Call) -> Result<ServerId, Status> {
     call.claims()?.principal.server().ok_or_else(|| Status::new(Code::Denied, "only a server may do this"))
 }
 
@@ -61,7 +61,7 @@ impl<E: Env> Raft<E> for RaftService<E> {
             None if group > GroupId::ROOT => {
                 return Err(Status::new(Code::Unavailable, format!("{group} is not known here yet")));
             }
-            None => InquiryAnswer::without_log(None, ReplicaHealth::Absent),
+            None | Some(HostedReplica::Absent) => InquiryAnswer::without_log(None, ReplicaHealth::Absent),
             Some(HostedReplica::Lost(replica)) => {
                 plant!("lost-replica-refuses-inquiries", (), drop(self.server.replicas.serving(group)?));
                 InquiryAnswer::without_log(replica, ReplicaHealth::Damaged)

@@ -158,7 +158,7 @@ async fn ask_replica<E: Env>(
         levels: Some(server.config.process.levels.into()),
     };
     let mut next = rng.below(seeds.len() as u64) as usize;
-    let mut hint: Option<Address> = None;
+    let mut hint = server.leader_hint(group);
     let (mut is_reported, mut refusal) = (false, None);
     loop {
         let now = env.clock().now();
@@ -190,7 +190,7 @@ async fn ask_replica<E: Env>(
                 env.note(Event::Note(format!("{group}: waiting to join: {}", status.message)));
                 refusal = Some(status);
             }
-            _ => next += 1,
+            _ => (next, hint) = (next + 1, server.leader_hint(group).filter(|leader| *leader != address)),
         }
         let pause = PAUSE_MIN + Duration::from_millis(rng.below(PAUSE_JITTER_MS));
         sleep(env, pause).await;

@@ -18,6 +18,8 @@ pub(super) enum HostedReplica {
     Serving(FileServiceHandle),
     /// The replica is lost. The server may be rejoining.
     Lost(Option<ReplicaId>),
+    /// The group runs on other servers.
+    Absent,
 }
 
 pub(super) struct ReplicaTable<E: Env> {
@@ -49,8 +51,13 @@ impl<E: Env> ReplicaTable<E> {
         self.lock().get(&group).cloned()
     }
 
+    /// The groups that have a replica here, or need one.
     pub(super) fn groups(&self) -> Vec<GroupId> {
-        self.lock().keys().copied().collect()
+        self.lock()
+            .iter()
+            .filter(|(_, replica)| !matches!(replica, HostedReplica::Absent))
+            .map(|(group, _)| *group)
+            .collect()
     }
 
     /// Returns the group's handle if its replica is serving.
@@ -60,6 +67,7 @@ impl<E: Env> ReplicaTable<E> {
             Some(HostedReplica::Serving(handle)) => Ok(handle),
             Some(HostedReplica::Starting) => unavailable(format!("{group} is starting")),
             Some(HostedReplica::Lost(_)) => unavailable(format!("the replica of {group} is lost")),
+            Some(HostedReplica::Absent) => Err(Status::not_leader(None)),
             None => Err(Status::new(Code::NotHere, format!("no {group} on this server"))),
         }
     }

@@ -14,12 +14,15 @@ pub struct GroupSizes {
     pub records: BTreeMap<GroupId, usize>,
     /// A smaller excess over the mean is not worth the loss of locality.
     pub excess_min: usize,
+    /// A group whose changes cost more than those of the others. It gets no directories and no slots.
+    pub avoided: Option<GroupId>,
 }
 
 impl GroupSizes {
     /// The groups with over 1.25 times the mean.
     pub fn overfull(&self) -> Vec<GroupId> {
-        let mean = self.records.values().sum::<usize>() / self.records.len().max(1);
+        let takers = self.records.keys().filter(|group| Some(**group) != self.avoided).count();
+        let mean = self.records.values().sum::<usize>() / takers.max(1);
         let limit = mean.saturating_add(self.excess_min.max(mean / 4));
         self.records.iter().filter(|(_, records)| **records > limit).map(|(group, _)| *group).collect()
     }
@@ -27,7 +30,7 @@ impl GroupSizes {
     /// The smallest of these groups, and its size.
     pub fn smallest(&self, groups: &[GroupId]) -> Option<(GroupId, usize)> {
         let known = groups.iter().filter_map(|group| Some((*group, *self.records.get(group)?)));
-        known.min_by_key(|(_, records)| *records)
+        known.filter(|(group, _)| Some(*group) != self.avoided).min_by_key(|(_, records)| *records)
     }
 }
 

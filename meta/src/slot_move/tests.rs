@@ -236,6 +236,7 @@ fn a_damaged_piece_changes_no_record() {
 fn the_balancer_ends_with_no_group_overfull() {
     let (mut source, mut target, _) = groups(40);
     let sizes = |states: [&State; 2]| GroupSizes {
+        avoided: None,
         records: states.map(|state| (state.group(), state.records_count())).into(),
         excess_min: 10,
     };

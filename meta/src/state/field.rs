@@ -3,10 +3,10 @@
 use super::inode::take_id;
 use super::record::{Reader, Sink, StateRecord};
 use bytes::Bytes;
-use mooseng_core::id::{GroupId, InodeId, SessionId, Slot};
+use mooseng_core::id::{GroupId, InodeId, ServerId, SessionId, Slot};
 use mooseng_core::namespace::Name;
 use mooseng_core::time::{Stamp, WallTime};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// A value that takes at least one byte, so the input bounds the length of a list.
 pub(crate) trait Field: Sized {
@@ -97,6 +97,7 @@ plain! {
     Bytes: |bytes, sink| sink.long(bytes), |reader| reader.long("bytes").map(Bytes::copy_from_slice);
     Slot: |slot, sink| sink.u16(slot.get()), |reader| Slot::new(reader.u16("slot")?).ok_or("slot");
     GroupId: |id, sink| sink.u64(id.0), |reader| reader.u64("group").map(GroupId);
+    ServerId: |id, sink| sink.u64(id.0), |reader| reader.u64("server").map(ServerId);
     SessionId: |id, sink| sink.u64(id.0), |reader| reader.count("session").map(SessionId);
     InodeId: |id, sink| sink.u64(id.raw()), |reader| take_id(reader, "inode id");
     Stamp: |stamp, sink| sink.u64(stamp.0), |reader| reader.u64("stamp").map(Stamp);
@@ -126,6 +127,17 @@ impl<T: Field> Field for Vec<T> {
 
     fn read(reader: &mut Reader<'_>) -> Result<Self, &'static str> {
         (0..reader.u32("count")?).map(|_| T::read(reader)).collect()
+    }
+}
+
+impl<T: Field + Ord> Field for BTreeSet<T> {
+    fn write<S: Sink>(&self, sink: &mut S) {
+        sink.u32(self.len() as u32);
+        self.iter().for_each(|value| value.write(sink));
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Result<Self, &'static str> {
+        Vec::read(reader).map(Self::from_iter)
     }
 }
 

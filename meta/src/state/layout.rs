@@ -9,26 +9,30 @@ use mooseng_core::level::Level;
 use mooseng_core::namespace::Refusal;
 use mooseng_core::plant;
 use mooseng_core::time::WallTime;
+use std::collections::BTreeSet;
 
-/// No group is added beyond this number, because every server hosts every group.
-pub const GROUPS_MAX: u64 = 32;
+/// Max groups of a cluster. Each then has four slots on average.
+pub const GROUPS_MAX: u64 = 1_024;
 /// For how long the balancer leaves a leader where the operator has put it.
 const PLACEMENT_NANOS: u64 = 3_600 * 1_000_000_000;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum LayoutCommand {
     /// Adds the next group. Its first voters are the `founders`, with the replica IDs that they have in the root group.
-    CreateGroup { group: GroupId, founders: Members },
+    CreateGroup { group: GroupId, founders: Members, nonce: u64 },
     /// Records that the group has had a leader, and has copied the chunk servers.
     StartGroup { group: GroupId },
     /// Records that the operator wants this server to lead the group.
     PlaceLeader { group: GroupId, server: u64, time: WallTime },
+    /// Sets or removes the [`Placement`] of a group.
+    PlaceReplicas { group: GroupId, placement: Option<Placement> },
 }
 
 fields!(enum LayoutCommand {
-    1 => CreateGroup { group, founders },
+    1 => CreateGroup { group, founders, nonce },
     2 => StartGroup { group },
     3 => PlaceLeader { group, server, time },
+    4 => PlaceReplicas { group, placement },
 });
 
 impl Field for Members {
@@ -47,24 +51,10 @@ pub(crate) struct AddedGroup {
     /// The log index of `CreateGroup`.
     created: u64,
     is_ready: bool,
+    nonce: u64,
 }
 
-fields!(struct AddedGroup { founders, created, is_ready });
-
-impl StateRecord for AddedGroup {
-    type Key = GroupId;
-    const TABLE: u8 = 140;
-
-    fn put<S: Sink>(&self, group: &GroupId, sink: &mut S) {
-        group.write(sink);
-        self.write(sink);
-    }
-
-    fn take(reader: &mut Reader<'_>) -> Result<(GroupId, Self), &'static str> {
-        let group = Some(GroupId::read(reader)?).filter(|group| (2..=GROUPS_MAX).contains(&group.0));
-        Ok((group.ok_or("number of the group")?, Self::read(reader)?))
-    }
-}
+fields!(struct AddedGroup { founders, created, is_ready, nonce });
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct PlacedLeader {
@@ -74,21 +64,53 @@ pub(crate) struct PlacedLeader {
 
 fields!(struct PlacedLeader { server, time });
 
-impl StateRecord for PlacedLeader {
-    type Key = GroupId;
-    const TABLE: u8 = 141;
-
-    fn put<S: Sink>(&self, group: &GroupId, sink: &mut S) {
-        group.write(sink);
-        self.write(sink);
-    }
-
-    fn take(reader: &mut Reader<'_>) -> Result<(GroupId, Self), &'static str> {
-        Ok((GroupId::read(reader)?, Self::read(reader)?))
-    }
+/// The servers on which a group is to vote. A group without this record votes where the root group does.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Placement {
+    pub servers: BTreeSet<ServerId>,
+    /// The operator has chosen them. Only a server that leaves, or fails before it votes, is replaced.
+    pub is_pinned: bool,
 }
 
+fields!(struct Placement { servers, is_pinned });
+
+/// Declares tables with one record for each group other than the root.
+macro_rules! by_group {
+    ($($record:ty = $table:literal),*) => {$(
+        impl StateRecord for $record {
+            type Key = GroupId;
+            const TABLE: u8 = $table;
+
+            fn put<S: Sink>(&self, group: &GroupId, sink: &mut S) {
+                group.write(sink);
+                self.write(sink);
+            }
+
+            fn take(reader: &mut Reader<'_>) -> Result<(GroupId, Self), &'static str> {
+                let group = Some(GroupId::read(reader)?).filter(|group| (2..=GROUPS_MAX).contains(&group.0));
+                Ok((group.ok_or("number of the group")?, Self::read(reader)?))
+            }
+        }
+    )*};
+}
+
+by_group!(AddedGroup = 140, PlacedLeader = 141, Placement = 142);
+
 impl State {
+    pub fn placement(&self, group: GroupId) -> Option<&Placement> {
+        self.placements.get(&group)
+    }
+
+    /// The servers on which a group is to vote, given the members of this root group.
+    pub(crate) fn servers_of(&self, group: GroupId, root: &Members) -> BTreeSet<ServerId> {
+        self.placement(group).map_or_else(|| root.voting_servers(), |placement| placement.servers.clone())
+    }
+
+    /// Has the caller with this nonce added the group?
+    pub(crate) fn is_added_by(&self, group: GroupId, nonce: u64) -> bool {
+        self.added_groups.get(&group).is_some_and(|added| added.nonce == nonce)
+    }
+
     /// The group with the highest number. Only the root group knows the added ones.
     pub fn last_group(&self) -> GroupId {
         let first = GroupId(self.groups_count().into());
@@ -160,18 +182,32 @@ impl State {
         let last = self.last_group();
         match *command {
             _ if self.group() != GroupId::ROOT => return Err(Refusal::Invalid),
-            LayoutCommand::CreateGroup { group, ref founders } => {
+            LayoutCommand::CreateGroup { group, ref founders, nonce } => {
                 if group.0 != last.0 + 1 || group.0 > GROUPS_MAX || founders.voters().is_empty() {
                     return Err(Refusal::Conflict);
                 }
-                let added =
-                    AddedGroup { founders: founders.clone(), created: self.applied(), is_ready: false };
+                let added = AddedGroup {
+                    founders: founders.clone(),
+                    created: self.applied(),
+                    is_ready: false,
+                    nonce,
+                };
                 self.added_groups.insert(group, added);
             }
             LayoutCommand::StartGroup { group } => {
                 self.added_groups.change(&group, |added| added.is_ready = true).ok_or(Refusal::NotFound)?;
             }
-            LayoutCommand::PlaceLeader { group, .. } if group > last => return Err(Refusal::NotFound),
+            LayoutCommand::PlaceLeader { group, .. } | LayoutCommand::PlaceReplicas { group, .. }
+                if !(2..=last.0.min(GROUPS_MAX)).contains(&group.0) =>
+            {
+                return Err(Refusal::NotFound);
+            }
+            LayoutCommand::PlaceReplicas { group, placement: Some(ref placement) } => {
+                self.placements.insert(group, placement.clone());
+            }
+            LayoutCommand::PlaceReplicas { group, placement: None } => {
+                self.placements.remove(&group);
+            }
             LayoutCommand::PlaceLeader { group, server, time } => {
                 self.placed_leaders.insert(group, PlacedLeader { server, time });
             }

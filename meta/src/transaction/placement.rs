@@ -18,7 +18,8 @@ pub fn place(
     sizes: &GroupSizes,
     drawn: impl IntoIterator<Item = GroupId>,
 ) -> GroupId {
-    let (own, overfull) = (state.group(), sizes.overfull());
+    let (own, mut overfull) = (state.group(), sizes.overfull());
+    overfull.extend(sizes.avoided);
     if state.recorded_parent(parent) != Some(InodeId::ROOT) && !overfull.contains(&own) {
         return own;
     }

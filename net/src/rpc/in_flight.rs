@@ -10,9 +10,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// Max high-priority calls in flight per connection. A server may lead 64 groups. A client then needs a poll and its
+/// Max high-priority calls in flight per connection. A server may lead 1,024 groups. A client then needs a poll and its
 /// replacement for each, and keep-alives. The groups limit how many of these calls wait.
-const CONNECTION_HIGH_PRIORITY_MAX: usize = 2 * 64 + 4;
+const CONNECTION_HIGH_PRIORITY_MAX: usize = 2 * 1_024 + 4;
 
 /// Which limits a call counts against.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -267,10 +267,10 @@ mod tests {
         let mut admit = |number, class| in_flight.admit(number, class, at(9), 90, handle());
         assert_eq!(admit(1, CallClass::Ordinary), Ok(()));
         assert_eq!(admit(2, CallClass::Ordinary), Err(AdmitError::Overloaded));
-        let admitted = (3..999).filter(|number| admit(*number, CallClass::HighPriority).is_ok());
+        let admitted = (3..9_999).filter(|number| admit(*number, CallClass::HighPriority).is_ok());
         assert!(admitted.eq(3..3 + CONNECTION_HIGH_PRIORITY_MAX as u64));
         assert!(in_flight.finish(3));
-        assert_eq!(in_flight.admit(999, CallClass::HighPriority, at(9), 90, handle()), Ok(()));
+        assert_eq!(in_flight.admit(9_999, CallClass::HighPriority, at(9), 90, handle()), Ok(()));
         assert_eq!(in_flight.admit(2, CallClass::Ordinary, at(9), 1, handle()), Err(AdmitError::Overloaded));
         assert!(in_flight.finish(1));
         assert_eq!(in_flight.admit(2, CallClass::Ordinary, at(9), 1, handle()), Ok(()));

@@ -273,3 +273,24 @@ fn a_replica_with_a_damaged_tail_votes_again_once_the_dead_voter_is_replaced() {
         assert!(answer.members.votes(ReplicaId(1)) && !answer.members.votes(ReplicaId(5)));
     });
 }
+
+/// No quorum is left to replace these replicas, so their snapshots may be the only copies.
+#[test]
+fn snapshots_are_kept_when_all_journals_are_lost() {
+    let mut group = Testbed::formatted(0, 3, None);
+    for server in 1..=3 {
+        group.sim.boot_idle(node(server));
+        let env = group.sim.env(node(server));
+        let emptied = group.sim.run(node(server), Duration::from_secs(1), async move {
+            for name in env.disk().list("journal").await? {
+                env.disk().remove(&format!("journal/{name}")).await?;
+            }
+            env.disk().sync_dir("journal").await
+        });
+        assert_eq!(emptied, Some(Ok(())));
+        group.crash(server);
+        group.start(server);
+    }
+    group.wait(10);
+    (1..=3).for_each(|server| assert_eq!(group.list(server, "group-1"), [format!("{:020}.snapshot", 1)]));
+}

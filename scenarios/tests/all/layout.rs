@@ -8,7 +8,7 @@ use mooseng_meta::command::{BackupCommand, CommandKind, Reply};
 use mooseng_net::hosts::LeaderRoute;
 use mooseng_net::process::Restart;
 use mooseng_net::proto::cluster::{ClusterClient, RemoveReplicaRequest};
-use mooseng_net::proto::groups::{AddGroupRequest, LayoutClient, MoveLeaderRequest};
+use mooseng_net::proto::groups::{AddGroupRequest, LayoutClient, MoveLeaderRequest, PlaceGroupRequest};
 use mooseng_net::rpc::{CallError, Channel, ChannelConfig};
 use mooseng_sim::machine::SimEnv;
 use std::time::Duration;
@@ -27,7 +27,7 @@ fn call<T: Send + 'static, F: Future<Output = Result<T, CallError>> + Send>(
 }
 
 fn add(cluster: &mut Testbed, group: u64) -> Result<bool, String> {
-    let request = AddGroupRequest { group, preview: true };
+    let request = AddGroupRequest { group, preview: true, nonce: 1 };
     call(cluster, move |channel, end| async move {
         Ok(LayoutClient::new(channel).add_group(&request, end).await?.ready)
     })
@@ -41,6 +41,13 @@ fn move_leader(cluster: &mut Testbed, group: u64, server: u64) {
     )
     .expect("a handover");
     assert_eq!(cluster.seen().leaders[&group], server);
+}
+
+fn place(cluster: &mut Testbed, group: u64, servers: &'static [u64]) -> Result<bool, String> {
+    call(cluster, move |channel, end| async move {
+        let request = PlaceGroupRequest { group, servers: servers.into() };
+        Ok(LayoutClient::new(channel).place_group(&request, end).await?.done)
+    })
 }
 
 fn with_groups(count: u64) -> Testbed {
@@ -126,4 +133,54 @@ fn a_member_of_the_root_group_replaces_its_removed_replica() {
     .expect("a removal");
     cluster.wait(10);
     move_leader(&mut cluster, 2, 3);
+}
+
+#[test]
+fn a_second_caller_learns_that_the_group_is_not_its_own() {
+    let mut cluster = with_groups(2);
+    let taken = [1, 2].map(|nonce| {
+        let request = AddGroupRequest { group: 2, preview: true, nonce };
+        call(&mut cluster, move |channel, end| async move {
+            Ok(LayoutClient::new(channel).add_group(&request, end).await?.taken)
+        })
+    });
+    assert_eq!(taken, [Ok(false), Ok(true)]);
+}
+
+/// The founders restart after their journals have dropped the group's records. They must not found it again.
+#[test]
+fn a_group_leaves_all_its_founders_and_returns() {
+    catches("founder-returns-after-its-removal", || {
+        let mut cluster = with_groups(2);
+        (4..=6).for_each(|server| cluster.start(server));
+        cluster.wait(5);
+        for (group, servers, why) in [
+            (1, &[1, 2, 3][..], "name another"),
+            (3, &[1, 2, 3], "no group 3"),
+            (2, &[1, 1, 2], "different"),
+            (2, &[1, 2, 7], "server 7"),
+        ] {
+            assert!(place(&mut cluster, group, servers).unwrap_err().contains(why));
+        }
+        assert_eq!(place(&mut cluster, 2, &[4, 5, 6]), Ok(false));
+        cluster.wait(3);
+        let restart = |cluster: &mut Testbed| {
+            for server in 1..=3 {
+                cluster.crash(server);
+                cluster.start_with(server, |config| config.driver.snapshot_every_entries = 100);
+            }
+            cluster.wait(5);
+        };
+        restart(&mut cluster);
+        (0..1_500).for_each(|number| assert!(cluster.commit(number % 10).is_some()));
+        cluster.seen().fenced.clear();
+        restart(&mut cluster);
+        assert_eq!(
+            (cluster.list(1, "group-2"), cluster.seen().fenced.len()),
+            (vec!["dropped".to_owned()], 0)
+        );
+        assert_eq!(place(&mut cluster, 2, &[1, 2, 3]), Ok(false));
+        cluster.wait(3);
+        assert_eq!(place(&mut cluster, 2, &[1, 2, 3]), Ok(true));
+    });
 }

@@ -10,6 +10,7 @@ mod group_stories;
 mod layout;
 mod lists;
 mod output;
+mod quiescence;
 mod rotation;
 mod search;
 mod slot_moves;

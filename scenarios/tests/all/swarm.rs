@@ -159,6 +159,14 @@ fn groups_are_added_and_follow_the_root_group() {
 }
 
 #[test]
+fn replicas_move_under_faults() {
+    assert_reached(
+        &sweep(12, "replicas"),
+        &["a server deletes the replica of a moved group", "a quiescent replica wakes"],
+    );
+}
+
+#[test]
 fn slots_move_under_faults() {
     assert_reached(&sweep(22, "slots"), &["slots are released", "a slot move is aborted"]);
 }

@@ -1,7 +1,7 @@
 //! Metadata servers on the simulated machine, without clients and oracles. For faults that a plan cannot
 //! express, such as a server that never returns.
 
-use mooseng_core::env::Address;
+use mooseng_core::env::{Address, Disk, Env};
 use mooseng_core::event::Event;
 use mooseng_core::id::{ClusterId, GroupId, ReplicaId, ServerId};
 use mooseng_core::identity::Principal;
@@ -21,6 +21,8 @@ const SERVERS_MAX: u64 = 8;
 #[derive(Default)]
 pub(crate) struct Observations {
     handles: BTreeMap<u64, FileServiceHandle>,
+    /// By server and group.
+    other_handles: BTreeMap<(u64, u64), FileServiceHandle>,
     /// The servers whose replicas were fenced.
     pub(crate) fenced: Vec<u64>,
     /// The server that each group has elected last.
@@ -126,6 +128,8 @@ impl Testbed {
         config.tap = Tap::new(move |group, handle, _| {
             if group == GroupId::ROOT {
                 seen.lock().expect("no panic").handles.insert(server, handle);
+            } else {
+                seen.lock().expect("no panic").other_handles.insert((server, group.0), handle);
             }
         });
         adjust(&mut config);
@@ -164,6 +168,20 @@ impl Testbed {
     pub(crate) fn view(&mut self, server: u64) -> GroupView {
         let view = self.call(server, |handle| async move { handle.view().await });
         view.and_then(Result::ok).expect("the replica runs")
+    }
+
+    pub(crate) fn list(&mut self, server: u64, directory: &'static str) -> Vec<String> {
+        let env = self.sim.env(node(server));
+        let names = self
+            .sim
+            .run(node(server), Duration::from_secs(1), async move { env.disk().list(directory).await });
+        names.and_then(Result::ok).expect("the directory exists")
+    }
+
+    /// The view of a server's last replica of a group other than the root, if that runs.
+    pub(crate) fn view_of(&mut self, server: u64, group: u64) -> Option<GroupView> {
+        let handle = self.seen().other_handles.get(&(server, group))?.clone();
+        self.sim.run(node(server), Duration::from_secs(1), async move { handle.view().await })?.ok()
     }
 
     /// Commits a change. Returns the server that acknowledged it, if any.

@@ -10,6 +10,9 @@ pub(super) const BUGS: &[(&str, Bug)] = &[
     ("groups", bug("session-ends-only-in-the-root-group", &["sessions"])),
     ("layout", bug("group-created-twice", &["promises"])),
     ("layout", bug("voters-change-only-in-the-root-group", &["layout", "members", "progress"])),
+    ("replicas", bug("moved-group-keeps-its-snapshots", &["layout"])),
+    ("replicas", bug("moved-group-pins-the-journal", &["layout"])),
+    ("replicas", bug("replica-fenced-by-an-old-report", &["restarts", "layout", "progress"])),
     ("operators", bug("eviction-returns-before-all-groups", &["operators"])),
     ("operators", bug("keys-only-in-the-root-group", &["drains", "parts", "racks", "rebalance"])),
     ("operators", bug("maintenance-only-in-the-root-group", &["operators"])),
@@ -25,6 +28,7 @@ pub(super) const BUGS: &[(&str, Bug)] = &[
 
 const MODEL: &str = "meta/src/transaction/tests.rs";
 const SLOT_MOVES: &str = "meta/src/slot_move/tests.rs";
+const QUIESCENCE: &str = "scenarios/tests/all/quiescence.rs";
 const MOVE_STORIES: &str = "scenarios/tests/all/slot_moves.rs";
 const STORIES: &str = "scenarios/tests/all/group_stories.rs";
 const CHUNK_SERVERS: &str = "meta/src/server/groups/chunk_servers/tests.rs";
@@ -37,6 +41,14 @@ pub const BUGS_ELSEWHERE: &[(&str, &str)] = &[
     ("sealed-server-takes-parts", CHUNK_SERVERS),
     ("restart-while-another-group-lags", "meta/src/upgrade/tests.rs"),
     ("balancer-undoes-a-move", "scenarios/tests/all/layout.rs"),
+    ("founder-returns-after-its-removal", "scenarios/tests/all/layout.rs"),
+    ("move-waits-for-a-dead-server", "meta/src/replica_balance.rs"),
+    ("replicas-ignore-racks", "meta/src/replica_balance.rs"),
+    ("dead-leader-keeps-followers-quiescent", QUIESCENCE),
+    ("leader-quiesces-before-its-followers", QUIESCENCE),
+    ("leader-quiesces-without-quorum", QUIESCENCE),
+    ("restarted-leader-keeps-followers-quiescent", QUIESCENCE),
+    ("woken-follower-waits-a-whole-timeout", QUIESCENCE),
     ("leaders-oscillate", "meta/src/leader_balance.rs"),
     ("outdated-template-followed", "meta/src/group/members/template.rs"),
     ("aborted-before-log-is-applied", MODEL),

@@ -63,6 +63,10 @@ impl Audits {
         lock(&self.caches)
     }
 
+    pub(super) fn has_records(&self, node: NodeName, group: GroupId) -> bool {
+        lock(&self.journals).has_records(node, group)
+    }
+
     pub(super) fn on_journal(&self, at: Instant, node: NodeName, change: JournalChange<'_>) {
         let compared = lock(&self.members).on_journal(node, change);
         self.report(SAME_MEMBERS, at, compared);

@@ -1,15 +1,17 @@
-//! The operator's calls that add groups and move leaders, and the check of their result after healing.
+//! The operator's calls that add groups and move their leaders and replicas, and the check of their result after healing.
 
 use super::servers::{address, versions};
 use super::{CONVERGE_STEP, ClusterRun, operator};
-use crate::machine::SimEnv;
-use crate::plan::{Plan, WIRE_VERSION};
+use crate::lock;
+use crate::machine::{NodeId, SimEnv};
+use crate::plan::{NodeName, Plan, WIRE_VERSION};
 use mooseng_core::env::{Address, sleep};
 use mooseng_core::id::{GroupId, ServerId};
 use mooseng_meta::group::handle::GroupView;
 use mooseng_net::hosts::LeaderRoute;
-use mooseng_net::proto::groups::{AddGroupRequest, LayoutClient, MoveLeaderRequest};
+use mooseng_net::proto::groups::{AddGroupRequest, LayoutClient, MoveLeaderRequest, PlaceGroupRequest};
 use mooseng_net::rpc::ChannelConfig;
+use mooseng_storage::snapshot;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -50,13 +52,20 @@ impl LayoutOperator {
     async fn add_groups(self: Arc<Self>, env: SimEnv, last: u32) {
         let mut route = self.route(&env);
         for group in self.ready.load(Ordering::Relaxed) + 1..=last {
-            let request = &AddGroupRequest { group: group.into(), preview: true };
+            let request = &AddGroupRequest { group: group.into(), preview: true, nonce: 1 };
             let call = |channel, end| async move { LayoutClient::new(channel).add_group(request, end).await };
             while !route.call(call).await.is_ok_and(|reply| reply.ready) {
                 sleep(&env, PAUSE).await;
             }
             self.ready.fetch_max(group, Ordering::Relaxed);
         }
+    }
+
+    pub(super) async fn place(self: Arc<Self>, env: SimEnv, group: u32, omitted: Vec<u32>) {
+        let servers = (1..=self.servers.len() as u32).filter(|server| !omitted.contains(server));
+        let request = &PlaceGroupRequest { group: group.into(), servers: servers.map(u64::from).collect() };
+        let call = |channel, end| async move { LayoutClient::new(channel).place_group(request, end).await };
+        let _ = self.route(&env).call(call).await;
     }
 
     pub(super) async fn move_leader(self: Arc<Self>, env: SimEnv, group: u32, server: u32) {
@@ -77,7 +86,7 @@ impl ClusterRun<'_> {
         self.sim.spawn(*node, "groups added", adding);
     }
 
-    /// G9: all groups are ready, and have their voters on the same servers.
+    /// G9: all groups are ready, vote where they are placed, and have left nothing on other servers.
     pub(super) fn check_layout(&mut self) {
         let latest = self.sim.now() + FOLLOWING_MAX;
         while self.plan.topology.groups > 1 && !self.has_failed() {
@@ -98,10 +107,42 @@ impl ClusterRun<'_> {
         copies.sort_by_key(|(_, view, _)| view.applied);
         let newest: BTreeMap<_, _> =
             copies.iter().map(|((_, group), view, _)| (*group, voters(view))).collect();
-        match newest.values().all(|own| Some(own) == newest.get(&GroupId::ROOT)) {
-            true => Ok(()),
-            false => Err(format!("the groups vote on different servers: {newest:?}")),
+        let Some(root) = newest.get(&GroupId::ROOT) else {
+            return Err("the root group does not run".to_owned());
+        };
+        for (&group, own) in &newest {
+            let wanted = self.placement(group).unwrap_or(root.clone());
+            if *own != wanted || !own.is_subset(root) {
+                return Err(format!("{group} votes on {own:?} instead of {wanted:?}, among {root:?}"));
+            }
+            if let Some(server) = (root - own).into_iter().find(|server| self.keeps_data(*server, group)) {
+                return Err(format!("{server} keeps data of {group}, which has moved"));
+            }
         }
+        Ok(())
+    }
+
+    fn placement(&self, group: GroupId) -> Option<BTreeSet<ServerId>> {
+        Some(lock(&self.record.states).get(&GroupId::ROOT)?.placement(group)?.servers.clone())
+    }
+
+    fn keeps_data(&mut self, server: ServerId, group: GroupId) -> bool {
+        let node = NodeId(server.0 as u32 - 1);
+        if !self.sim.is_up(node) {
+            return false;
+        }
+        let env = self.sim.env(node);
+        let listed =
+            async move { snapshot::list(&env, &format!("group-{}", group.0)).await.unwrap_or_default() };
+        self.record.audits.has_records(NodeName::Server(node.0 + 1), group)
+            || self.sim.run(node, ATTEMPT_MAX, listed) != Some(Vec::new())
+    }
+
+    /// How many replicas should be running.
+    pub(super) fn replicas_expected(&self) -> usize {
+        let count =
+            |group| self.placement(GroupId(group)).map_or(self.servers.running(&self.sim), |all| all.len());
+        (1..=self.plan.topology.groups.into()).map(count).sum()
     }
 }
 

@@ -429,7 +429,7 @@ impl<'a> ClusterRun<'a> {
             let replicas = self.servers.inspect(&mut self.sim);
             // The leader may commit entries of its own during the inspection.
             let last = |group| self.record.judge(|judge| judge.log(group).last());
-            let expected = self.servers.running(&self.sim) * self.plan.topology.groups as usize;
+            let expected = self.replicas_expected();
             let (now, all) = (self.sim.now(), replicas.len() == expected);
             let caught_up = |replica: &FinalReplica| {
                 replica.applied >= last(replica.group)

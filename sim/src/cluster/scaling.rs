@@ -1,17 +1,15 @@
 //! Measures creates per simulated second on the real servers and sessions, without faults and oracles. Only the
 //! processor time is a model, which `docs/performance.md` describes.
 
+use super::layout::LayoutOperator;
 use super::servers::{MetaServers, node_config};
-use crate::lock;
 use crate::machine::{NodeId, Processor, Sim, SimEnv};
 use crate::plan::{NodeName, Plan};
 use futures::future::join_all;
 use mooseng_client::{Session, SessionConfig};
-use mooseng_core::id::{GroupId, InodeId, ReplicaId};
+use mooseng_core::id::{GroupId, InodeId};
 use mooseng_core::namespace::{Answer, Name, Op};
 use mooseng_meta::files::ApplyHook;
-use mooseng_meta::group::handle::Input;
-use mooseng_meta::group::inbox::Lane;
 use serde::Serialize;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -34,6 +32,7 @@ pub struct Costs {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
 pub struct Shape {
+    /// Without the root group, which has only the sessions and the root directory.
     pub groups: u32,
     pub servers: u32,
     /// Of each server.
@@ -53,7 +52,7 @@ pub struct Throughput {
 /// Measures for `length`, after half as long under the same load.
 pub fn measure(shape: Shape, costs: Costs, length: Duration) -> Result<Throughput, String> {
     let mut plan = Plan::quiet("scaling", 0);
-    (plan.topology.groups, plan.topology.servers) = (shape.groups, shape.servers);
+    (plan.topology.groups, plan.topology.servers) = (shape.groups + 1, shape.servers);
     plan.machine.step_ns = u64::from(costs.entry_us) * 1_000;
     let mut sim = Sim::new(plan.seed, plan.machine.clone());
     let servers = MetaServers::add(&mut sim, &plan);
@@ -66,13 +65,13 @@ pub fn measure(shape: Shape, costs: Costs, length: Duration) -> Result<Throughpu
         sim.set_processor(node, Processor::new(shape.cores, u64::from(costs.operation_us) * 1_000));
         sim.start(node);
     }
-    spread_leaders(&mut sim, &servers, shape);
+    spread_groups(&mut sim, &plan);
 
     let (mut clients, created) = (Vec::new(), Arc::new(AtomicU64::new(0)));
     for number in 0..SESSIONS_PER_GROUP * shape.groups {
         let node = sim.add_node(&NodeName::Client(number + 1).to_string(), node_config());
         sim.boot_idle(node);
-        let group = GroupId((1 + number % shape.groups).into());
+        let group = GroupId((2 + number % shape.groups).into());
         let opened = open(sim.env(node), servers.session_config(&plan, 0), group);
         clients.push((
             node,
@@ -102,16 +101,16 @@ pub fn measure(shape: Shape, costs: Costs, length: Duration) -> Result<Throughpu
     }
 }
 
-/// Hands the groups to the servers in turn.
-fn spread_leaders(sim: &mut Sim, servers: &MetaServers, shape: Shape) {
+/// Gives each group three servers and a leader in turn, as an operator would.
+fn spread_groups(sim: &mut Sim, plan: &Plan) {
     sim.run_for(SET_UP);
-    let handles = lock(&servers.handles()).clone();
-    for ((node, group), (handle, _)) in handles {
-        let target = ReplicaId(1 + (group.0 - 1) % u64::from(shape.servers));
-        // Followers refuse.
-        let transfer =
-            async move { handle.ask(Lane::Report, |reply| Input::Transfer { target, reply }).await };
-        sim.run(node, SET_UP, transfer);
+    let (operator, count) = (Arc::new(LayoutOperator::new(plan)), plan.topology.servers);
+    for group in 2..=plan.topology.groups {
+        let servers = [0, 1, 2].map(|rank| 1 + (group + rank) % count);
+        let omitted = Vec::from_iter((1..=count).filter(|server| !servers.contains(server)));
+        sim.run(NodeId(0), SET_UP, operator.clone().place(sim.env(NodeId(0)), group, omitted));
+        sim.run_for(SET_UP);
+        sim.run(NodeId(0), SET_UP, operator.clone().move_leader(sim.env(NodeId(0)), group, servers[0]));
     }
     sim.run_for(SET_UP);
 }

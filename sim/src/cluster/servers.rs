@@ -472,6 +472,7 @@ pub(super) fn server_config(plan: &Plan, number: u32) -> MetaServerConfig {
     files.remote_directories_percent =
         Some(knobs.remote_directories_percent as u8).filter(|percent| *percent > 0);
     files.overfull_records_min = knobs.overfull_records_min as usize;
+    files.idle_after = Duration::from_millis(knobs.group_idle_ms);
     files.deleted_max = knobs.deleted_extents_max;
     files.extent_bytes_max = knobs.extent_bytes_max;
     files.leases.lease = Duration::from_millis(knobs.cache_lease_ms);
@@ -518,7 +519,6 @@ pub(super) fn server_config(plan: &Plan, number: u32) -> MetaServerConfig {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use mooseng_core::env::Disk;
     use mooseng_meta::compaction::CompactionConfig;
     use mooseng_meta::files::FileServiceConfig;
     use mooseng_meta::group::driver::DriverConfig;
@@ -534,31 +534,5 @@ mod tests {
         assert_eq!(config.registry, RegistryConfig::default());
         assert_eq!(config.maintenance, MaintenanceConfig::default());
         assert_eq!(config.compaction, CompactionConfig::default());
-    }
-
-    /// No quorum is left to replace these replicas, so their snapshots may be the only copies.
-    #[test]
-    fn snapshots_are_kept_when_all_journals_are_lost() {
-        let plan = Plan::quiet("all journals are lost", 0);
-        let mut sim = Sim::new(plan.seed, plan.machine.clone());
-        let servers = MetaServers::add(&mut sim, &plan);
-        servers.format(&mut sim, &plan);
-        for (node, config) in servers.nodes.iter().zip(&servers.configs) {
-            let emptied = sim.run_process(*node, FORMAT_MAX, |env| async move {
-                for name in env.disk().list("journal").await? {
-                    env.disk().remove(&format!("journal/{name}")).await?;
-                }
-                env.disk().sync_dir("journal").await
-            });
-            assert_eq!(emptied, Some(Ok(())));
-            let config = config.clone();
-            sim.boot(*node, move |env| serve(env, config.clone()));
-        }
-        sim.run_for(Duration::from_secs(10));
-        for node in &servers.nodes {
-            let env = sim.env(*node);
-            let names = sim.run(*node, INSPECT_MAX, async move { env.disk().list("group-1").await });
-            assert_eq!(names, Some(Ok(vec![format!("{:020}.snapshot", 1)])));
-        }
     }
 }

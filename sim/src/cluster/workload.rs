@@ -135,7 +135,11 @@ impl Client {
                 Action::AddGroup => {
                     env.spawn("group added", self.operator.layout.clone().add_group(env.clone()))
                 }
-                Action::MoveLeader { .. } if self.monitor.is_healed() => {}
+                Action::MoveLeader { .. } | Action::PlaceGroup { .. } if self.monitor.is_healed() => {}
+                Action::PlaceGroup { group, first, second } => {
+                    let layout = self.operator.layout.clone();
+                    env.spawn("group placed", layout.place(env.clone(), group, vec![first, second]));
+                }
                 Action::MoveLeader { group, server } => {
                     env.spawn(
                         "leader moved",

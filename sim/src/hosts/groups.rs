@@ -16,8 +16,10 @@ impl HostsRun<'_> {
     pub(super) fn add_groups(&mut self, last: u32) -> Checked {
         for group in 2..=last.into() {
             self.wait(|run| {
-                let (mut leader, request) =
-                    (run.route(&run.operator(), CALL_TIMEOUT), AddGroupRequest { group, preview: true });
+                let (mut leader, request) = (
+                    run.route(&run.operator(), CALL_TIMEOUT),
+                    AddGroupRequest { group, preview: true, nonce: 1 },
+                );
                 let call = move |channel, end| async move {
                     LayoutClient::new(channel).add_group(&request, end).await
                 };
@@ -47,19 +49,25 @@ impl HostsRun<'_> {
         views
     }
 
-    /// Fails unless all groups have the servers, addresses and roles of the root group.
+    /// Fails unless all groups have as many voters as the root group, among its members, and no learners.
     pub(super) fn compare_groups(&mut self, root: &Members) -> Result<(), String> {
         let places = |members: &Members| {
-            let mut all: Vec<_> =
-                members.iter().map(|(_, one)| (one.server, one.address.clone(), one.votes())).collect();
+            let mut all: Vec<_> = members.iter().map(|(_, one)| (one.server, one.address.clone())).collect();
             all.sort();
             all
         };
         let views = self.other_leaders();
         (2..=self.groups).map(GroupId).try_for_each(|group| {
-            let view = views.get(&group).filter(|view| !view.is_changing_voters);
+            let view = views
+                .get(&group)
+                .filter(|view| !view.is_changing_voters && view.answer.members.learners().is_empty());
             match view.map(|view| places(&view.answer.members)) {
-                own if own == Some(places(root)) => Ok(()),
+                Some(own)
+                    if own.len() == root.voters().len()
+                        && own.iter().all(|one| places(root).contains(one)) =>
+                {
+                    Ok(())
+                }
                 own => Err(format!("{group} has {own:?}, and the root group {:?}", places(root))),
             }
         })

@@ -85,6 +85,8 @@ pub struct RunSettings {
     pub voter_dead_after: Duration,
     /// The metadata servers that the operator may remove.
     pub retiring: BTreeSet<NodeName>,
+    /// The groups whose replicas the operator may move.
+    pub placed: BTreeSet<GroupId>,
     /// The format level before an upgrade, if the run has one.
     pub old_level: Option<Level>,
     /// How long a client's step may take during that upgrade.
@@ -125,6 +127,7 @@ impl RunSettings {
             only_chunk_outages: plan.has_only_chunk_outages(),
             voter_dead_after: Duration::from_millis(plan.knobs.voter_dead_ms),
             retiring: retiring.collect(),
+            placed: plan.placed_groups(),
             old_level: Level::new(plan.knobs.upgrade.level),
             pause_max: Some(Duration::from_millis(plan.knobs.upgrade.pause_ms_max))
                 .filter(|max| !max.is_zero()),
@@ -163,6 +166,7 @@ impl Default for RunSettings {
             only_chunk_outages: false,
             voter_dead_after: Duration::from_secs(60),
             retiring: BTreeSet::new(),
+            placed: BTreeSet::new(),
             old_level: None,
             pause_max: None,
         }

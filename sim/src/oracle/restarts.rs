@@ -1,6 +1,7 @@
 //! G9: a restarted replica returns to service by itself.
 //!
-//! - It is fenced only after a fault has damaged a disk. Rejoining would hide that it could not read its own journal.
+//! - It is fenced only after a fault has damaged a disk, or a group other than the root has removed it.
+//!   Rejoining would hide that it could not read its own journal.
 //! - A healed group resolves its uncertain log tail without the help of a client's next change.
 //!
 //! Both are reported at the end, because they are also symptoms of the defects that other oracles name.
@@ -8,8 +9,9 @@
 use super::{Fact, FinalState, Observation, Oracle, Promise, Violation, seconds};
 use crate::plan::NodeName;
 use mooseng_core::event::Event;
+use mooseng_core::id::{GroupId, ReplicaId};
 use mooseng_core::time::Instant;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 #[derive(Default)]
@@ -20,6 +22,9 @@ pub struct Restarts {
     limit: Duration,
     healed: Option<Instant>,
     started: BTreeMap<NodeName, Instant>,
+    /// The members that each replica has reported last, and those that any has seen go.
+    views: BTreeMap<ReplicaId, BTreeSet<ReplicaId>>,
+    removed: BTreeSet<ReplicaId>,
     first: Option<Violation>,
 }
 
@@ -32,7 +37,18 @@ impl Restarts {
         match seen.fact {
             Fact::DiskFault { .. } => self.may_be_damaged = true,
             Fact::Healed => self.healed = Some(seen.at),
-            Fact::Event { node, event: Event::Recovered { .. } } => _ = self.started.insert(node, seen.at),
+            Fact::Event { node, event: Event::Recovered { replica, .. } } => {
+                self.started.insert(node, seen.at);
+                self.views.remove(replica);
+            }
+            Fact::Event { event: Event::Members { group, replica, voters, learners }, .. }
+                if *group != GroupId::ROOT =>
+            {
+                let members: BTreeSet<_> = voters.iter().chain(learners).copied().collect();
+                self.removed
+                    .extend(&self.views.insert(*replica, members.clone()).unwrap_or_default() - &members);
+            }
+            Fact::Event { event: Event::Fenced { replica, .. }, .. } if self.removed.contains(replica) => {}
             Fact::Event { node, event: Event::Fenced { reason, .. } } if !self.may_be_damaged => {
                 return Some(format!("{node} was fenced, although no disk was damaged: {reason}"));
             }

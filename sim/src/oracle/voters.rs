@@ -10,6 +10,7 @@
 use super::{Down, Fact, Observation, Oracle, Promise, RunSettings, Violation};
 use crate::plan::NodeName;
 use mooseng_core::event::Event;
+use mooseng_core::id::GroupId;
 use mooseng_core::id::ReplicaId;
 use mooseng_core::time::Instant;
 use std::collections::{BTreeMap, BTreeSet};
@@ -28,6 +29,8 @@ pub struct VoterChanges {
     dead_after: Duration,
     /// The servers that the operator may remove.
     retiring: BTreeSet<NodeName>,
+    /// The operator chooses the voters of these groups.
+    placed: BTreeSet<GroupId>,
     /// Only crashes delay messages and commits.
     is_prompt: bool,
     /// The server of each replica that has started.
@@ -46,6 +49,7 @@ impl VoterChanges {
         Self {
             dead_after: settings.voter_dead_after * 98 / 100,
             retiring: settings.retiring.clone(),
+            placed: settings.placed.clone(),
             is_prompt: settings.calm,
             ..Self::default()
         }
@@ -114,7 +118,8 @@ impl Oracle for VoterChanges {
                 self.leading_since.insert(node, seen.at);
             }
             Fact::Event { node, event: Event::SteppedDown { .. } } => self.leave_office(node, seen.at),
-            Fact::Event { node, event: Event::Members { voters, .. } } => {
+            Fact::Event { node, event: Event::Members { group, voters, .. } } => {
+                self.has_waited |= self.placed.contains(group);
                 return self
                     .check(node, voters, seen.at)
                     .map_or(Ok(()), |what| Err(self.violation(seen.at, what)));

@@ -127,6 +127,8 @@ pub struct Knobs {
     pub remote_directories_percent: u32,
     /// The pause between two steps that spread the leaders of the groups. With 0, there are none.
     pub leader_balance_ms: u64,
+    /// A group other than the root may quiesce after this long without a request.
+    pub group_idle_ms: u64,
     /// The operator's longest pause between two slot moves. With 0, it moves none.
     pub slot_move_ms: u64,
     /// A group is overfull only with this many records above the mean. It then gives slots away, at the leaders' pace.
@@ -183,6 +185,7 @@ impl Default for Knobs {
             inode_start: 2,
             remote_directories_percent: 0,
             leader_balance_ms: 0,
+            group_idle_ms: 2_000,
             slot_move_ms: 0,
             overfull_records_min: 100_000,
             data: DataKnobs::default(),

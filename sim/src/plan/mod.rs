@@ -107,7 +107,8 @@ impl Plan {
         // Both caching and non-caching clients count as ordinary.
         let mut knobs =
             Knobs { clients_caching: 0, clients_connect_ahead: false, slot_move_ms: 0, ..self.knobs.clone() };
-        // The grace period does not matter either.
+        // Neither do these delays matter.
+        knobs.group_idle_ms = Knobs::default().group_idle_ms;
         knobs.data.grace_ms = Knobs::default().data.grace_ms;
         knobs == Knobs::default() && self.machine == MachineConfig::calm()
     }

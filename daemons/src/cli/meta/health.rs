@@ -27,6 +27,9 @@ const CHANGES_PAUSE: Duration = Duration::from_secs(1);
 /// The pause while the leader has no valid count. Each call counts one batch of slices.
 const COUNTING_PAUSE: Duration = Duration::from_millis(10);
 
+/// Each look asks every group, so both pauses grow by their length for this many groups.
+const GROUPS_PER_PAUSE: u32 = 32;
+
 pub(super) struct MetaRole {
     env: RealEnv,
     client: ClusterClient<RealEnv>,
@@ -52,11 +55,14 @@ impl MetaRole {
 
     /// Logs one line for each change of the cluster's health. Never returns.
     pub(super) async fn log_changes(self: Arc<Self>) {
-        let (mut changes, mut is_counting) = (HealthChanges::default(), false);
+        let (mut changes, mut pause) = (HealthChanges::default(), CHANGES_PAUSE);
         loop {
-            sleep(&self.env, if is_counting { COUNTING_PAUSE } else { CHANGES_PAUSE }).await;
+            sleep(&self.env, pause).await;
             let (status, health) = self.status_and_health().await;
-            is_counting = health.iter().flat_map(|health| &health.report).any(|report| report.counting);
+            let is_counting = health.iter().flat_map(|health| &health.report).any(|report| report.counting);
+            let groups = status.as_ref().map_or(0, |status| status.cluster_groups.len()) as u32;
+            pause =
+                if is_counting { COUNTING_PAUSE } else { CHANGES_PAUSE } * (1 + groups / GROUPS_PER_PAUSE);
             if let (Some(group), Some(health)) =
                 (status.as_ref().and_then(|status| status.groups.first()), &health)
             {
@@ -99,7 +105,7 @@ fn ready(reply: &StatusReply) -> Result<(), String> {
 
 type Getter = fn(&GroupStatus) -> u64;
 
-const GAUGES: [(&str, Getter); 10] = [
+const GAUGES: [(&str, Getter); 11] = [
     ("term", |group| group.term),
     ("has_leader", |group| u64::from(group.leader != 0)),
     ("voters", |group| group.voters.len() as u64),
@@ -109,6 +115,7 @@ const GAUGES: [(&str, Getter); 10] = [
     ("log_applied_index", |group| group.applied),
     ("snapshot_index", |group| group.snapshot_index),
     ("sessions", |group| group.sessions),
+    ("quiescent", |group| u64::from(group.quiescent)),
     ("disk_full", |group| u64::from(group.space_level() > DiskSpaceLevel::Enough)),
 ];
 

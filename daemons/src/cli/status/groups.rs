@@ -39,6 +39,8 @@ pub(in crate::cli) struct GroupSummary {
     pub(in crate::cli) inodes: Option<u64>,
     /// The addresses of its replicas.
     pub(in crate::cli) servers: Vec<String>,
+    pub(in crate::cli) is_pinned: bool,
+    is_quiescent: bool,
 }
 
 /// All groups, according to the server that knows the most of the root group. Empty if no server answers.
@@ -51,7 +53,7 @@ pub(in crate::cli) fn summaries(survey: &Survey) -> Vec<GroupSummary> {
         let servers = survey.members().iter().map(|member| member.address.clone()).collect();
         return vec![GroupSummary::of(
             survey,
-            ClusterGroup { group: GroupId::ROOT.0, slots: SLOTS.into(), servers },
+            ClusterGroup { group: GroupId::ROOT.0, slots: SLOTS.into(), servers, pinned: false },
         )];
     }
     newest.cluster_groups.iter().map(|group| GroupSummary::of(survey, group.clone())).collect()
@@ -70,7 +72,7 @@ fn serving(survey: &Survey, group: u64) -> Vec<(u64, &GroupStatus)> {
 }
 
 impl GroupSummary {
-    fn of(survey: &Survey, ClusterGroup { group, slots, servers }: ClusterGroup) -> Self {
+    fn of(survey: &Survey, ClusterGroup { group, slots, servers, pinned }: ClusterGroup) -> Self {
         let replicas = serving(survey, group);
         let newest = replicas.iter().map(|(_, replica)| *replica).max_by_key(|replica| replica.applied);
         let voters = newest.map_or(&[][..], |replica| &replica.voters);
@@ -98,6 +100,8 @@ impl GroupSummary {
             slots,
             inodes: newest.and_then(|replica| replica.inodes),
             servers,
+            is_pinned: pinned,
+            is_quiescent: leader.is_some_and(|(_, leader)| leader.quiescent),
         }
     }
 
@@ -111,6 +115,8 @@ impl GroupSummary {
             "slots": self.slots,
             "inodes": self.inodes,
             "servers": self.servers,
+            "pinned": self.is_pinned,
+            "quiescent": self.is_quiescent,
         })
     }
 }

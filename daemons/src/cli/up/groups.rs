@@ -8,10 +8,10 @@ use std::io::{ErrorKind, Write};
 use std::path::Path;
 
 pub(super) const GROUPS: SettingKey =
-    key("groups", "NUMBER", None, "Number of metadata groups of a new cluster: 1, or up to 6 as a preview");
+    key("groups", "NUMBER", None, "Number of metadata groups of a new cluster: 1, or up to 64 as a preview");
 
-/// Every server hosts every group, and idle groups send heartbeats.
-const GROUPS_MAX: u64 = 6;
+/// Further groups can be added later.
+const GROUPS_MAX: u64 = 64;
 const FILE: &str = "groups";
 
 pub(super) fn requested(settings: &RoleSettings) -> Result<Option<u16>, SettingsError> {

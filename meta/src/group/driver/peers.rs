@@ -125,6 +125,21 @@ impl<E: Env> Peers<E> {
         }
     }
 
+    pub(super) fn on_server_heartbeat(&mut self, replica: ReplicaId, at: Instant) {
+        self.on_contact(replica, self.heard.get(&replica).map_or(at, |heard| at.max(*heard)));
+    }
+
+    /// When the replica was last heard, unless it is silent.
+    pub(super) fn heard_recently(&self, replica: ReplicaId, now: Instant) -> Option<Instant> {
+        self.heard.get(&replica).copied().filter(|at| now < *at + SILENT_AFTER)
+    }
+
+    /// Is an address still to be asked for, or to be logged?
+    pub(super) fn has_news(&self, members: &Members) -> bool {
+        let has_moved = |server, logged| self.announced.get(server).is_some_and(|address| address != logged);
+        self.saw_unknown || members.iter().any(|(_, member)| has_moved(&member.server, &member.address))
+    }
+
     /// A replica is alive only if it was heard after the newest member joined. Otherwise a replacement that
     /// starts right after the old server stops would become an additional voter.
     pub(super) fn liveness(&self, replica: ReplicaId, dead_after: Duration, now: Instant) -> ReplicaLiveness {

@@ -1,6 +1,7 @@
 //! The loop of a group's task. Every call of a state machine's hook starts here.
 
 use super::proposals::Waiter;
+use super::quiescing::{self, Activity};
 use super::{RaftGroup, WriteKind};
 use crate::group::Members;
 use crate::group::handle::{Denied, GroupView, Input};
@@ -17,6 +18,9 @@ use std::task::{Context, Poll};
 /// Buggify skips at most one in this many ticks.
 const SKIP_ONE_IN: u64 = 5;
 
+/// A quiescent replica checks its disk and its share of the journal once in this many ticks.
+const QUIESCENT_TICKS: u32 = 100;
+
 enum WakeCause {
     Tick,
     Alarm,
@@ -31,8 +35,17 @@ pub async fn run<M: StateMachine>(mut machine: M) -> (String, Members) {
     group.begin();
     let mut timer = pin!(env.clock().sleep_until(env.clock().now() + interval));
     let (mut alarm, mut alarm_at) = (pin!(None), None);
+    let mut has_ticked = false;
     loop {
         pump(&mut machine);
+        let before = machine.group().activity;
+        if has_ticked || before != Activity::Busy {
+            quiescing::update(&mut machine);
+        }
+        let is_quiescent = machine.group().activity == Activity::Quiescent;
+        if before == Activity::Quiescent && !is_quiescent {
+            timer.set(env.clock().sleep_until(env.clock().now() + interval));
+        }
         let due = machine.alarm();
         if std::mem::replace(&mut alarm_at, due) != due {
             alarm.set(due.map(|due| env.clock().sleep_until(due)));
@@ -43,9 +56,19 @@ pub async fn run<M: StateMachine>(mut machine: M) -> (String, Members) {
         }
         if let Some(reason) = group.ended.take() {
             plant!("fenced-replica-keeps-callers-waiting", group.inbox.close(), ());
+            group.presence.lock().remove(group.replica.group());
             return (reason, group.replica.members().clone());
         }
-        match poll_fn(|context| poll(group, context, timer.as_mut(), alarm.as_mut().as_pin_mut())).await {
+        let cause =
+            poll_fn(|context| poll(group, context, timer.as_mut(), alarm.as_mut().as_pin_mut())).await;
+        has_ticked = matches!(cause, WakeCause::Tick);
+        if is_quiescent {
+            group.refresh();
+        }
+        match cause {
+            WakeCause::Tick if is_quiescent => {
+                timer.set(env.clock().sleep_until(env.clock().now() + interval * QUIESCENT_TICKS))
+            }
             WakeCause::Tick => {
                 tick(&mut machine);
                 timer.set(env.clock().sleep_until(env.clock().now() + interval));
@@ -119,8 +142,10 @@ fn tick<M: StateMachine>(machine: &mut M) {
             machine.group().advance_membership(roster.as_ref(), None);
         }
     }
-    let (queued, group) = (machine.queued(), machine.group());
-    let compares = group.ticks.is_multiple_of(group.config.compare_ticks) && !group.is_full(queued);
+    let (queued, is_idle, group) = (machine.queued(), machine.is_idle(), machine.group());
+    let is_due =
+        group.ticks.is_multiple_of(group.config.compare_ticks) || (is_idle && group.replica.is_idle());
+    let compares = is_due && !group.is_full(queued);
     if compares && group.compared < group.replica.applied() {
         let noop = machine.noop();
         machine.group().propose_comparison(noop);
@@ -175,6 +200,7 @@ fn input<M: StateMachine>(machine: &mut M, input: Input<M::State, M::Request>) {
         Input::Copy { reply } if group.is_disputed() => drop(reply.send(Err(disputed()))),
         Input::Request(request) => machine.request(request),
         Input::Membership { request, reply } => super::leading::change_members(machine, request, reply),
+        Input::Wake => {}
         Input::Follow(_) if group.is_fenced() || group.is_disputed() || !group.leads() => {}
         Input::Follow(template) => group.advance_membership(None, Some(&template)),
         Input::Transfer { target, reply } => {

@@ -20,6 +20,8 @@ pub struct Roster {
 pub struct RosterEntry {
     pub rack: Box<str>,
     pub is_leaving: bool,
+    /// Although it is leaving, it stays a learner. Its replicas of other groups need this one.
+    pub is_needed: bool,
     /// The server that is to take its place.
     pub successor: Option<ServerId>,
 }
@@ -54,6 +56,10 @@ fn take_worst<'a>(chosen: &mut Vec<Candidate<'a>>, leader: ReplicaId) -> Option<
 impl Roster {
     fn is_leaving(&self, server: ServerId) -> bool {
         self.servers.get(&server).is_some_and(|entry| entry.is_leaving)
+    }
+
+    fn may_drop(&self, server: ServerId) -> bool {
+        self.servers.get(&server).is_some_and(|entry| entry.is_leaving && !entry.is_needed)
     }
 
     /// The successor of a server, if that is on the roster and stays.
@@ -136,8 +142,9 @@ impl Members {
             |learner: &Candidate<'_>| voters.iter().find(|voter| voter.server == learner.server);
         let is_superseded =
             |one: &Candidate<'_>| self.iter().any(|(id, new)| new.server == one.server && id > one.replica);
-        let is_needless =
-            |one: &&Candidate<'_>| is_superseded(one) || (one.is_leaving && older_voter(one).is_none());
+        let is_needless = |one: &&Candidate<'_>| {
+            is_superseded(one) || (roster.may_drop(one.server) && older_voter(one).is_none())
+        };
         if let Some(needless) = learners.iter().find(is_needless) {
             return Some(MemberChange::Remove(needless.replica));
         }
@@ -148,11 +155,14 @@ impl Members {
         {
             return Some(MemberChange::Promote { learner, replaced: vec![older] });
         }
+        let ready = ready.into_iter().filter(|one| !one.is_leaving).collect();
         let chosen = roster.choose(&voters, ready, roster.voters_wanted(self), leader)?;
         let promoted: Vec<_> =
             chosen.iter().filter(|one| !voters.contains(one)).map(|one| one.replica).collect();
-        let dropped = |is_leaving| {
-            let dropped = voters.iter().filter(|one| !chosen.contains(one) && one.is_leaving == is_leaving);
+        let dropped = |is_removed| {
+            let dropped = voters
+                .iter()
+                .filter(|one| !chosen.contains(one) && roster.may_drop(one.server) == is_removed);
             dropped.map(|one| one.replica).collect::<Vec<_>>()
         };
         let is_changed = !promoted.is_empty() || chosen.len() != voters.len();
@@ -182,6 +192,7 @@ mod tests {
         let entry = |word: &str| RosterEntry {
             rack: word[..1].into(),
             is_leaving: word.contains('-'),
+            is_needed: false,
             successor: word.split_once('-').and_then(|(_, next)| next.parse().ok()).map(ServerId),
         };
         let servers = words.iter().map(|(id, word)| (ServerId(*id), entry(word))).collect();

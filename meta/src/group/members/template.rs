@@ -1,20 +1,27 @@
-//! Makes the members of a group follow those of the root group, which alone chooses the servers that vote.
+//! Moves the members of a group to the servers that the root group has chosen for it.
 
 use super::{MemberChange, Members, ReplicaLiveness};
 use mooseng_core::id::{ReplicaId, ServerId};
 use mooseng_core::plant;
+use std::collections::BTreeSet;
 
-/// The members of the root group, as its leader has just reported them.
+/// What the root group's leader has just reported.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Template {
     pub root: Members,
-    /// The group's own members from before it asked. A later one may be on a server that `root` does not have yet.
+    /// The servers on which the group is to vote.
+    pub servers: BTreeSet<ServerId>,
+    /// The group's own members from before it asked. A later one may be on a server that was chosen since.
     pub own: Members,
 }
 
 impl Members {
     pub fn is_on(&self, server: ServerId) -> bool {
         self.iter().any(|(_, member)| member.server == server)
+    }
+
+    pub fn voting_servers(&self) -> BTreeSet<ServerId> {
+        self.iter().filter(|(_, member)| member.votes()).map(|(_, member)| member.server).collect()
     }
 
     fn voter_on(&self, server: ServerId) -> Option<ReplicaId> {
@@ -37,10 +44,10 @@ impl Members {
         let learners = || all().filter(|(replica, _)| !self.votes(*replica));
         let is_current =
             |template: &&Template| plant!("outdated-template-followed", template.own == *self, true);
-        let root = template.filter(is_current).map(|template| &template.root);
+        let wanted = template.filter(is_current).map(|template| &template.servers);
         let is_needless = |(learner, server): &(ReplicaId, ServerId)| {
             all().any(|(newer, host)| host == *server && newer > *learner)
-                || (root.is_some_and(|root| !root.is_on(*server)) && self.voter_on(*server).is_none())
+                || (wanted.is_some_and(|wanted| !wanted.contains(server)) && self.voter_on(*server).is_none())
         };
         if let Some((needless, _)) = learners().find(is_needless) {
             return Some(MemberChange::Remove(needless));
@@ -51,20 +58,19 @@ impl Members {
         {
             return Some(MemberChange::Promote { learner, replaced: vec![older] });
         }
-        let root = plant!("voters-change-only-in-the-root-group", root, None)?;
+        let wanted = plant!("voters-change-only-in-the-root-group", wanted, None)?;
         let replica_on =
             |server| self.voter_on(server).or_else(|| Some(ready().find(|(_, host)| *host == server)?.0));
-        let wanted = root.iter().filter(|(_, member)| member.votes());
-        let chosen: Vec<_> = wanted.map(|(_, member)| replica_on(member.server)).collect::<Option<_>>()?;
+        let chosen: Vec<_> = wanted.iter().copied().map(replica_on).collect::<Option<_>>()?;
         let promoted: Vec<_> = chosen.iter().copied().filter(|replica| !self.votes(*replica)).collect();
-        let dropped = |stays| -> Vec<_> {
-            let dropped = all().filter(|(replica, _)| self.votes(*replica) && !chosen.contains(replica));
-            dropped.filter(|(_, server)| root.is_on(*server) == stays).map(|(replica, _)| replica).collect()
-        };
-        let (demoted, removed) = (dropped(true), dropped(false));
+        let removed: Vec<_> = self.voters().into_iter().filter(|replica| !chosen.contains(replica)).collect();
         let has_quorum = 2 * chosen.iter().filter(|replica| is_alive(**replica)).count() > chosen.len();
-        let is_changed = promoted.len() + demoted.len() + removed.len() > 0;
-        (has_quorum && is_changed).then_some(MemberChange::Reconfigure { promoted, demoted, removed })
+        let is_changed = promoted.len() + removed.len() > 0;
+        (has_quorum && is_changed).then_some(MemberChange::Reconfigure {
+            promoted,
+            demoted: Vec::new(),
+            removed,
+        })
     }
 }
 
@@ -83,6 +89,11 @@ mod tests {
         Members { members: voters.iter().chain(learners).map(member).collect(), auto_leave: false }
     }
 
+    fn toward(servers: &[u64], own: &Members) -> Template {
+        let root = members(servers, &[]);
+        Template { servers: root.voting_servers(), root, own: own.clone() }
+    }
+
     fn next(own: &Members, template: &Template, dead: &[u64]) -> Option<MemberChange> {
         let liveness =
             |id: ReplicaId| if dead.contains(&id.0) { ReplicaLiveness::Dead } else { ReplicaLiveness::Alive };
@@ -92,22 +103,21 @@ mod tests {
     #[test]
     fn voters_change_in_one_step_once_all_new_ones_are_ready() {
         let own = members(&[1, 2, 3], &[4, 5]);
-        let template = Template { root: members(&[1, 4, 5], &[2]), own: own.clone() };
-        let [promoted, demoted, removed] =
-            [&[4, 5][..], &[2], &[3]].map(|ids| ids.iter().copied().map(ReplicaId).collect());
+        let template = toward(&[1, 4, 5], &own);
+        let [promoted, removed] = [[4, 5], [2, 3]].map(|ids| ids.map(ReplicaId).into());
         assert_eq!(
             next(&own, &template, &[3]),
-            Some(MemberChange::Reconfigure { promoted, demoted, removed })
+            Some(MemberChange::Reconfigure { promoted, demoted: Vec::new(), removed })
         );
         assert_eq!(next(&own, &template, &[5]), None);
-        let without_quorum = Template { root: members(&[2], &[1, 3, 4, 5]), ..template };
-        assert_eq!(next(&own, &without_quorum, &[2]), None);
+        let own = members(&[1, 2, 3], &[]);
+        assert_eq!(next(&own, &toward(&[2], &own), &[2]), None);
     }
 
     #[test]
     fn a_learner_that_joined_after_the_template_stays() {
         let (before, own) = (members(&[1, 2, 3], &[]), members(&[1, 2, 3], &[4]));
-        let template = Template { root: before.clone(), own: before };
+        let template = toward(&[1, 2, 3], &before);
         assert_eq!(next(&own, &template, &[]), None);
         plant::activate(Some("outdated-template-followed"));
         assert_eq!(next(&own, &template, &[]), Some(MemberChange::Remove(ReplicaId(4))));

@@ -59,6 +59,7 @@ fn describe(
         listened_ms: now.since(registry.started()).as_millis() as u64,
         servers: servers.collect(),
         members: Default::default(),
+        placement: Vec::new(),
         index: root.applied(),
         retired: root
             .server_modes()
@@ -156,6 +157,8 @@ impl<E: Env> MetaServer<E> {
             self.with_registry(|registry| describe(&root, registry, request, self.env.clock().now()));
         if !view.is_changing_voters {
             reply.members = view.answer.members.encode();
+            let servers = root.servers_of(GroupId(request.group), &view.answer.members);
+            reply.placement = servers.into_iter().map(|server| server.0).collect();
         }
         Ok(reply)
     }
@@ -184,9 +187,10 @@ impl<E: Env> MetaServer<E> {
         self.ask_any(servers, call, |_| true).await
     }
 
-    /// The members of the root group according to its leader, unless they are changing.
-    pub(in crate::server) async fn root_members(&self, asker: GroupId) -> Option<Members> {
-        Members::decode(self.fetch_heartbeats(asker).await?.members).ok()
+    /// Does the root group's leader want a replica of the group on this server? `None` if it cannot say.
+    pub(in crate::server) async fn ask_placement(&self, group: GroupId) -> Option<bool> {
+        let reply = self.fetch_heartbeats(group).await.filter(|reply| !reply.members.is_empty())?;
+        Some(reply.placement.contains(&self.identity.server.0))
     }
 
     /// Updates a group that this server leads from the root group. Without a reply, it keeps what it knows.
@@ -197,8 +201,13 @@ impl<E: Env> MetaServer<E> {
         let (handle, view, state) = self.leading_group(group, handle).await?;
         let root = self.fetch_heartbeats(group).await;
         let root = root.ok_or_else(|| Status::new(Code::Unavailable, "the root group does not answer"))?;
+        let servers = root.placement.iter().copied().map(ServerId).collect();
         if let Ok(root) = Members::decode(root.members.clone()) {
-            handle.notify(Input::Follow(Box::new(Template { root, own: view.answer.members.clone() })));
+            handle.notify(Input::Follow(Box::new(Template {
+                root,
+                servers,
+                own: view.answer.members.clone(),
+            })));
         }
         let mut copied = Ok(());
         for command in differences(&state, &root) {

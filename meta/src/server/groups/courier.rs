@@ -1,6 +1,7 @@
 //! Carries transaction messages to the leader of the receiving group. Any may be lost: the protocol repeats them.
 //!
-//! Each batch is first offered to this server's own replica. That either leads, or says which server does.
+//! Each batch is first offered to this server's own replica. That either leads, or says which server does. Without a
+//! replica, the servers' heartbeats do.
 
 use crate::files::Outbox;
 use crate::group::handle::Denied;
@@ -71,7 +72,7 @@ impl<E: Env> MetaServer<E> {
     /// Passes messages to this server's replica of a group.
     async fn offer(&self, receiver: GroupId, letters: Vec<Letter>) -> Vec<Result<(), Denied>> {
         let Ok(handle) = self.replicas.serving(receiver) else {
-            return vec![Err(Denied::NotLeader(None)); letters.len()];
+            return vec![Err(Denied::NotLeader(self.leader_hint(receiver))); letters.len()];
         };
         let mut deliveries = Vec::with_capacity(letters.len());
         for (sender, message) in letters {

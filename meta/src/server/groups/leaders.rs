@@ -7,8 +7,7 @@ use crate::group::inbox::Lane;
 use crate::server::MetaServer;
 use crate::server::upgrade::group_survey;
 use crate::state::State;
-use futures::future::join_all;
-use futures::stream::{FuturesUnordered, StreamExt};
+use futures::stream::{self, FuturesUnordered, StreamExt};
 use mooseng_core::env::{Clock, Env};
 use mooseng_core::id::{GroupId, ReplicaId, SLOTS, ServerId, Slot};
 use mooseng_net::convert;
@@ -17,6 +16,9 @@ use mooseng_net::proto::groups::{AskLeaderReply, AskLeaderRequest, GroupsClient,
 use mooseng_net::rpc::{CallError, Code, Status};
 use std::collections::BTreeSet;
 use std::time::Duration;
+
+/// Max groups that are asked at once.
+const ASKED_MAX: usize = 128;
 
 fn timeout(question: &Question) -> Duration {
     match question {
@@ -66,8 +68,9 @@ impl<E: Env> MetaServer<E> {
         let call =
             |client: GroupsClient<E>, deadline| async move { client.ask_leader(request, deadline).await };
         let mut calls = FuturesUnordered::new();
-        for server in self.slot_map().servers.get(&group).into_iter().flatten() {
-            calls.push(self.call_peer(server.clone(), deadline, &call));
+        let reported = self.leader_of(group).and_then(|_| self.reported_servers(group));
+        for server in reported.unwrap_or_else(|| self.config.members.get()) {
+            calls.push(self.call_peer(server, deadline, &call));
         }
         while let Some(result) = calls.next().await {
             match result {
@@ -85,11 +88,13 @@ impl<E: Env> MetaServer<E> {
         question: Question,
     ) -> Vec<(GroupId, Result<AskLeaderReply, Status>)> {
         let mut asked = Vec::new();
-        for &group in self.slot_map().servers.keys().filter(|group| **group != GroupId::ROOT) {
+        for group in (2..=self.known_groups.last().map_or(0, |last| last.0)).map(GroupId) {
             let question = question.clone();
             asked.push(async move { (group, self.ask_group(group, question).await) });
         }
-        join_all(asked).await
+        let mut replies: Vec<_> = stream::iter(asked).buffer_unordered(ASKED_MAX).collect().await;
+        replies.sort_by_key(|(group, _)| *group);
+        replies
     }
 
     /// Like [`Self::ask_each`], but fails unless all answer.

@@ -10,6 +10,7 @@ use mooseng_core::plant;
 use mooseng_net::proto::chunk::{ChunkClient, ChunkStatusRequest};
 use mooseng_net::proto::hosts::{AddressAnnouncement, HostsClient, WallClockRequest};
 use mooseng_net::rpc::{Call, Code, Status};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,13 +23,18 @@ const CONNECT_BACK_TIMEOUT: Duration = Duration::from_millis(400);
 /// Sends this server's address to all members, for as long as it runs. The leader alone would not do: the group may
 /// need this server to elect one, and a follower that lags behind could not reply to it.
 pub(in crate::server) async fn announce<E: Env>(server: Arc<MetaServer<E>>, address: Address) {
-    let own = server.identity.server;
+    let (own, mut is_announced) = (server.identity.server, BTreeSet::new());
     loop {
         let mut pause = START_PAUSE;
         for group in server.replicas.groups() {
+            // A group with an outdated address is not quiescent.
+            if is_announced.contains(&group) && server.presence.lock().is_quiescent(group) {
+                continue;
+            }
             let Ok(handle) = server.replicas.serving(group) else { continue };
             let Ok(view) = handle.view().await else { continue };
             pause = ANNOUNCE_INTERVAL;
+            is_announced.insert(group);
             handle.notify(Input::Announced { server: own, address: address.clone() });
             let announcement =
                 AddressAnnouncement { group: group.0, server: own.0, address: address.to_string() };

@@ -1,7 +1,7 @@
-//! Gives this server a replica of every group in the root group's table.
+//! Gives this server a replica of each group that the root group places on it.
 
+use super::removal;
 use crate::group::Members;
-use crate::group::handle::{GroupView, Input};
 use crate::group::records::GroupCheckpoint;
 use crate::server::format::{GENESIS, write_first_snapshot};
 use crate::server::host::{GroupStart, supervise};
@@ -9,18 +9,18 @@ use crate::server::rejoin::{LostReplica, begin_replica};
 use crate::server::replicas::HostedReplica;
 use crate::server::{MetaServer, groups, maintenance};
 use crate::state::State;
-use futures::future::join_all;
-use mooseng_core::env::{Clock, Env, sleep};
+use mooseng_core::env::{Env, sleep};
 use mooseng_core::event::Event;
 use mooseng_core::id::{GroupId, ReplicaId};
-use mooseng_core::probe;
+use mooseng_core::{plant, probe};
 use mooseng_storage::Journal;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 const PAUSE: Duration = Duration::from_millis(100);
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
-const MEMBER_CHECK_PAUSE: Duration = Duration::from_secs(2);
+const PLACEMENT_PAUSE: Duration = Duration::from_millis(200);
 
 /// Starts the tasks of each group when it becomes known. In a cluster of one group, this only waits.
 pub(in crate::server) async fn host_all<E: Env>(server: &Arc<MetaServer<E>>, journal: Journal<E>) {
@@ -35,7 +35,9 @@ fn host<E: Env>(server: &Arc<MetaServer<E>>, journal: &Journal<E>, group: GroupI
     groups::start_courier(server, group);
     if group == GroupId::ROOT {
         groups::start(server);
-        env.spawn("memberships checked", check_memberships(server.clone()));
+        env.spawn("memberships checked", removal::check_memberships(server.clone()));
+        env.spawn("placements followed", follow_placements(server.clone(), journal.clone()));
+        env.spawn("replicas balanced", super::placement::balance(server.clone()));
         if let Some(pause) = server.config.balance_pause {
             env.spawn("leaders balanced", super::leadership::balance(server.clone(), pause));
         }
@@ -51,7 +53,7 @@ fn host<E: Env>(server: &Arc<MetaServer<E>>, journal: &Journal<E>, group: GroupI
 
 /// Runs on every server, because any may come to lead the root group.
 async fn make_ready<E: Env>(server: Arc<MetaServer<E>>, group: GroupId) {
-    while !server.groups().contains(&group) {
+    while !server.known_groups.ready().contains(&group) {
         let _ = server.start_group(group).await;
         sleep(&server.env, PAUSE).await;
     }
@@ -67,16 +69,13 @@ pub(in crate::server) async fn first_start<E: Env>(
     group: GroupId,
 ) -> Option<GroupStart> {
     let (env, (root_replica, _, root)) = (&server.env, server.root_replica_with(group).await);
-    let Some((replica, members, state)) = root.first_replica(group, (server.identity.server, root_replica))
-    else {
+    let was_dropped =
+        removal::was_dropped(env, group).await.inspect_err(|error| env.halt(error.to_string())).ok()?;
+    let may_found = plant!("founder-returns-after-its-removal", !was_dropped, true);
+    let first = may_found.then(|| root.first_replica(group, (server.identity.server, root_replica)));
+    let Some((replica, members, state)) = first.flatten() else {
         probe!("a server learns of a group that it must join");
-        let why = "there is none in the journal".into();
-        return Some(GroupStart::Lost(LostReplica {
-            old: None,
-            members: Members::default(),
-            why,
-            fenced: false,
-        }));
+        return Some(without_replica());
     };
     drop(root);
     while let Err(error) = write_first_snapshot(env, group, &members, state.clone()).await {
@@ -88,44 +87,45 @@ pub(in crate::server) async fn first_start<E: Env>(
     begin_replica(env, journal, checkpoint).await.map(GroupStart::Replica)
 }
 
-/// A removed replica gets no notice. If its server is in the root group again, the group would wait for it for ever.
-async fn check_memberships<E: Env>(server: Arc<MetaServer<E>>) {
+/// Follows this server's replica of the root group: learns of the other servers, and joins the groups placed here.
+async fn follow_placements<E: Env>(server: Arc<MetaServer<E>>, journal: Journal<E>) {
     loop {
-        sleep(&server.env, MEMBER_CHECK_PAUSE).await;
-        let others = server.replicas.groups().into_iter().skip(1);
-        join_all(others.map(|group| server.fence_if_removed(group))).await;
+        sleep(&server.env, PLACEMENT_PAUSE).await;
+        let Some((view, root)) = server.copy_root().await else { continue };
+        let members = &view.answer.members;
+        let addresses =
+            BTreeMap::from_iter(members.iter().map(|(_, member)| (member.server, member.address.clone())));
+        server.known_groups.slots().is_root_wide = addresses.len() > members.voting_servers().len();
+        *server.addresses() = addresses;
+        for group in (2..=root.last_group().0).map(GroupId) {
+            if matches!(server.replicas.get(group), Some(HostedReplica::Absent))
+                && root.servers_of(group, members).contains(&server.identity.server)
+            {
+                server.replicas.set(group, HostedReplica::Lost(None));
+                server.env.spawn(
+                    "group",
+                    supervise(server.clone(), journal.clone(), group, without_replica(), None),
+                );
+            }
+        }
     }
+}
+
+fn without_replica() -> GroupStart {
+    let why = "the group is placed on this server, which now joins it".into();
+    GroupStart::Lost(LostReplica { old: None, members: Members::default(), why, fenced: true })
 }
 
 impl<E: Env> MetaServer<E> {
     /// Waits until this server's replica of the root group knows a group. Returns its ID, members and state.
     pub(in crate::server) async fn root_replica_with(&self, group: GroupId) -> (ReplicaId, Members, State) {
         loop {
-            if let Ok(handle) = self.group()
-                && let Ok((view, state)) = handle.copy().await
+            if let Some((view, state)) = self.copy_root().await
                 && let Some(replica) = view.answer.replica.filter(|_| state.last_group() >= group)
             {
                 return (replica, view.answer.members, state);
             }
             sleep(&self.env, PAUSE).await;
         }
-    }
-
-    async fn fence_if_removed(&self, group: GroupId) -> Option<()> {
-        let is_led = |view: &GroupView| {
-            view.leader
-                .as_ref()
-                .is_some_and(|(leader, _)| view.silence(*leader, self.env.clock().now()).is_none())
-        };
-        let handle = self.replicas.serving(group).ok()?;
-        let replica = handle.view_despite_load().await.ok().filter(|view| !is_led(view))?.answer.replica?;
-        let survey = self.survey_group(group).await.ok()?;
-        if survey.voters.iter().chain(&survey.learners).any(|member| member.replica == replica.0) {
-            return None;
-        }
-        if self.root_members(group).await?.is_on(self.identity.server) {
-            handle.notify(Input::Fence { replica, reason: "the group has removed this replica".into() });
-        }
-        Some(())
     }
 }

@@ -1,13 +1,12 @@
 //! Moves the leadership of groups, for the operator and for [`LeaderBalancer`]. Only the root group's leader does.
 
-use super::invalid;
+use super::{invalid, no_such_group, steps_max};
 use crate::group::handle::Input;
 use crate::group::inbox::Lane;
 use crate::leader_balance::LeaderBalancer;
 use crate::server::MetaServer;
 use crate::server::groups::Question;
 use crate::state::LayoutCommand;
-use futures::future::try_join_all;
 use mooseng_core::env::{Clock, Env, sleep};
 use mooseng_core::event::Event;
 use mooseng_core::id::{GroupId, ReplicaId, ServerId};
@@ -30,16 +29,22 @@ pub(super) async fn balance<E: Env>(server: Arc<MetaServer<E>>, pause: Duration)
 impl<E: Env> MetaServer<E> {
     /// Returns `None` if a group does not answer, or servers are restarting.
     async fn balance_once(&self, balancer: &mut LeaderBalancer) -> Option<()> {
-        self.leading().await.ok()?;
-        let groups =
-            try_join_all(self.groups().into_iter().map(|group| self.survey_group(group))).await.ok()?;
+        let mut groups = vec![self.survey_group(GroupId::ROOT).await.ok()?];
+        for group in self.groups().into_iter().skip(1) {
+            let leader = self.leader_of(group)?;
+            groups.push(
+                self.known_groups.reports().survey(group).filter(|survey| survey.leader == leader.0)?.clone(),
+            );
+        }
         let (_, _, root) = self.leading().await.ok().filter(|_| !self.is_permitting_restarts())?;
         let is_placed = |survey: &GroupSurvey| {
             let is_placed =
                 root.is_placed(GroupId(survey.group), ServerId(survey.leader), self.env.clock().wall());
             plant!("balancer-undoes-a-move", is_placed, false)
         };
-        if let Some((group, target)) = balancer.decide(groups, is_placed) {
+        for (group, target) in balancer.decide(groups, steps_max(&root), is_placed) {
+            // The report may be seconds old.
+            self.survey_group(group).await.ok().filter(|survey| survey.successors.contains(&target))?;
             self.hand_over(group, target.replica).await.ok()?;
             probe!("the balancer moves a leader");
             let line =
@@ -53,7 +58,7 @@ impl<E: Env> MetaServer<E> {
     pub(super) async fn move_leader(&self, group: GroupId, server: u64) -> Result<u64, Status> {
         let (_, _, root) = self.confirmed(GroupId::ROOT).await?;
         if !(GroupId::ROOT..=root.last_group()).contains(&group) {
-            return Err(invalid(format!("group: there is no group {}; see `mooseng group ls`", group.0)));
+            return Err(no_such_group(group));
         }
         let survey = self.survey_group(group).await?;
         let Some(target) = survey.voters.iter().find(|voter| voter.server == server) else {

@@ -111,7 +111,8 @@ fn only_the_top_levels_and_overfull_groups_place_directories_elsewhere() {
     let mut state = group(1);
     let chain = chain(&mut state, 2);
     let placed = |level: usize, records: [usize; 2], drawn: [u64; 2]| {
-        let sizes = GroupSizes { records: (1..).map(GroupId).zip(records).collect(), excess_min: 0 };
+        let sizes =
+            GroupSizes { records: (1..).map(GroupId).zip(records).collect(), ..GroupSizes::default() };
         place(&state, chain[level], &sizes, drawn.map(GroupId)).0
     };
     assert_eq!([0, 1, 2].map(|level| placed(level, [125, 75], [2, 1])), [2, 2, 1]);

@@ -24,6 +24,11 @@ struct Stream {
 }
 
 impl JournalAudit {
+    /// Does the node keep records of this group?
+    pub(super) fn has_records(&self, node: NodeName, group: GroupId) -> bool {
+        self.0.get(&(node, StreamId(group.0))).is_some_and(|stream| !stream.records.is_empty())
+    }
+
     pub(super) fn on_change(&mut self, node: NodeName, change: JournalChange<'_>) -> Result<(), String> {
         let (id, stream) = match change {
             JournalChange::Opened(records) => {
@@ -59,8 +64,9 @@ impl Stream {
     fn replay(&mut self, id: StreamId) -> Result<(), String> {
         let records = self.records.iter().map(|(position, record)| (*position, record.clone()));
         let why = match recover(GroupId(id.0), records) {
-            Recovery::Replica(_) => {
-                self.is_sound = true;
+            Recovery::Replica(replica) => {
+                // A group other than the root may move away, and release all records of its fenced replica.
+                self.is_sound = replica.fenced.is_none() || id.0 == GroupId::ROOT.0;
                 return Ok(());
             }
             Recovery::Absent => "no record is left".to_owned(),

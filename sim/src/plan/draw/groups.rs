@@ -58,6 +58,7 @@ impl Plan {
         if !self.faults.is_empty() {
             self.add_cuts_between_leaders(rng);
         }
+        self.knobs.group_idle_ms = *rng.pick(&[0, 200, 2_000]);
         self
     }
 

@@ -2,7 +2,9 @@
 
 use super::first_due_after;
 use crate::plan::{Action, Plan, Step, Weights, When};
+use mooseng_core::id::GroupId;
 use mooseng_core::random::{self, Rng};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 impl Plan {
@@ -30,6 +32,43 @@ impl Plan {
             plan.insert_before_a_fault(action, rng);
         }
         plan
+    }
+
+    /// Like [`Self::layout`], with two more servers, among which the operator moves the replicas of the groups.
+    pub fn replicas(seed: u64) -> Self {
+        let rng = &mut random::stream(seed, "plan: replicas", 0, 0);
+        let fits = |plan: &Self| matches!((plan.topology.servers, plan.topology.spares), (3 | 5, 0));
+        let mut drawn = std::iter::repeat_with(|| Self::layout(rng.word() >> 1));
+        let mut plan =
+            Self { seed, story: "replicas".to_owned(), ..drawn.find(fits).expect("the draws never end") };
+        plan.topology.spares = 2;
+        let last = plan.topology.servers + 2;
+        for _ in 0..rng.between(3, 10) {
+            let [group, first, step] = [(2, plan.topology.groups), (1, last), (1, last - 1)]
+                .map(|(min, max)| rng.between(min, max.into()) as u32);
+            plan.insert_before_a_fault(
+                Action::PlaceGroup { group, first, second: 1 + (first + step - 1) % last },
+                rng,
+            );
+        }
+        if rng.chance(300_000) {
+            plan.insert_before_a_fault(
+                Action::RemoveServer { server: rng.between(1, last.into()) as u32 },
+                rng,
+            );
+        }
+        let added = [last - 1, last].map(|server| Step::after(Duration::ZERO, Action::AddServer { server }));
+        plan.clients[0].splice(..0, added);
+        plan
+    }
+
+    /// The groups whose replicas the operator may move.
+    pub fn placed_groups(&self) -> BTreeSet<GroupId> {
+        let placed = |step: &Step| match step.action {
+            Action::PlaceGroup { group, .. } => Some(GroupId(group.into())),
+            _ => None,
+        };
+        self.clients.iter().flatten().filter_map(placed).collect()
     }
 
     fn insert_before_a_fault(&mut self, action: Action, rng: &mut impl Rng) {

@@ -1,0 +1,95 @@
+//! Stories of idle groups, which send no heartbeats of their own.
+
+use crate::group::catches;
+use crate::testbed::{Testbed, name};
+use mooseng_sim::machine::Fault;
+use std::time::Duration;
+
+fn idle_cluster(groups: u16) -> Testbed {
+    let mut cluster = Testbed::with_groups(0, 3, None, groups);
+    (1..=3).for_each(|server| cluster.start_with(server, |config| config.balance_pause = None));
+    cluster.wait(5);
+    cluster
+}
+
+fn led_by(cluster: &Testbed, server: u64) -> Vec<u64> {
+    cluster.seen().leaders.iter().filter(|(_, leader)| **leader == server).map(|(group, _)| *group).collect()
+}
+
+fn messages_per_second(cluster: &mut Testbed) -> u64 {
+    cluster.sim.take_stats();
+    cluster.wait(2);
+    cluster.sim.take_stats().frames / 2
+}
+
+/// With heartbeats of their own, they would send 40,000 messages a second.
+#[test]
+fn a_thousand_groups_send_few_messages_and_fail_over_within_a_second() {
+    let mut cluster = idle_cluster(1_000);
+    let rate = messages_per_second(&mut cluster);
+    println!("{rate} messages a second");
+    assert!(rate < 500 && cluster.seen().leaders.len() == 1_000 && led_by(&cluster, 1).len() > 200);
+    cluster.crash(1);
+    cluster.wait(1);
+    assert_eq!(led_by(&cluster, 1).len(), 0);
+    cluster.wait(4);
+    assert!(messages_per_second(&mut cluster) < 500);
+}
+
+fn lose_a_server() {
+    let mut cluster = idle_cluster(30);
+    cluster.crash(1);
+    // The longest election timeout, and two ticks.
+    cluster.sim.run_for(Duration::from_millis(800));
+    assert_eq!(led_by(&cluster, 1).len(), 0);
+}
+
+#[test]
+fn missing_heartbeats_wake_the_followers() {
+    catches("dead-leader-keeps-followers-quiescent", lose_a_server);
+}
+
+#[test]
+fn quiescence_does_not_delay_an_election() {
+    catches("woken-follower-waits-a-whole-timeout", lose_a_server);
+}
+
+/// No heartbeat is missing, because the server is back at once.
+#[test]
+fn a_restart_wakes_the_followers() {
+    catches("restarted-leader-keeps-followers-quiescent", || {
+        let mut cluster = idle_cluster(30);
+        let led = led_by(&cluster, 1);
+        cluster.seen().leaders.clear();
+        cluster.crash(1);
+        cluster.start(1);
+        cluster.sim.run_for(Duration::from_millis(450));
+        assert!(led.iter().any(|group| *group > 1 && cluster.seen().leaders.contains_key(group)));
+    });
+}
+
+#[test]
+fn an_isolated_leader_steps_down() {
+    catches("leader-quiesces-without-quorum", || {
+        let mut cluster = idle_cluster(2);
+        let leader = cluster.seen().leaders[&2];
+        let right = (1..=3).filter(|server| *server != leader).map(name).collect();
+        cluster.fault(&Fault::Partition { left: vec![name(leader)], right, for_ms: None });
+        cluster.wait(2);
+        assert_eq!(cluster.view_of(leader, 2).expect("it runs").leader, None);
+    });
+}
+
+#[test]
+fn a_returning_follower_catches_up() {
+    catches("leader-quiesces-before-its-followers", || {
+        let mut cluster = idle_cluster(2);
+        let former = cluster.seen().leaders[&2];
+        cluster.crash(former);
+        cluster.wait(10);
+        cluster.start(former);
+        cluster.wait(2);
+        let [one, two, three] = [1, 2, 3].map(|server| cluster.view_of(server, 2).expect("it runs").applied);
+        assert!(one == two && two == three);
+    });
+}
