@@ -76,7 +76,7 @@ pub fn query(state: &State, caller: &Caller, query: &Query) -> Outcome {
             let found = state.conflicting_lock(*inode, *session, lock);
             Ok(Answer::Lock(found.map(|(_, lock)| lock)))
         }
-        Query::Usage { .. } if state.is_partial() => Err(Refusal::Unsupported),
+
         Query::Usage { directory } => {
             permission::may(caller, state.directory(*directory)?, Access::READ)?;
             Ok(Answer::Usage { totals: state.totals(*directory), quota: state.quota(*directory) })

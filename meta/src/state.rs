@@ -6,6 +6,8 @@
 
 mod acl;
 mod backup;
+mod border;
+mod ceiling;
 mod check;
 mod chunk_server;
 mod commit_record;
@@ -48,6 +50,7 @@ mod xattr;
 mod tests;
 
 pub(crate) use acl::InodeWithAcl;
+pub use border::BorderViews;
 pub use check::{Defect, check, defects, union};
 pub use chunk_server::{ChunkServerRecord, LOCATION_BYTES_MAX};
 pub use commit_record::CommitRecord;
@@ -175,6 +178,9 @@ tables::state! {
         /// The records of the slots that are arriving. No request can read them.
         staged: StateTable<StagedRecord> = GROUPS,
         balancing: StateTable<Balancing> = GROUPS,
+        /// What the inodes of other groups with a name here hold, as last reported.
+        remote_contents: StateTable<Amount> = GROUPS,
+        ceilings: StateTable<ceiling::Ceiling> = GROUPS,
     }
     // Derived from the tables, so neither hashed nor in an image.
     indexes {
@@ -198,6 +204,8 @@ tables::state! {
         unpropagated: Amounts,
         /// How many names a file has in a directory, besides the one that its inode points to.
         further_names: Tree<(InodeId, InodeId), u32>,
+        /// How many names an inode of another group has in a directory.
+        remote_names: Tree<(InodeId, InodeId), u32>,
         /// The files whose size is not yet counted under all their names.
         recounts: Tree<InodeId, Recount>,
         /// The exact totals of the directories with a quota.
@@ -452,7 +460,7 @@ impl State {
 
     /// Removes an unlinked inode with its symlink target, extended attributes, ACLs, locks and quota.
     pub(crate) fn remove_inode(&mut self, inode: InodeId) {
-        let record = self.inodes.remove(&inode);
+        let record = self.keeping_names(inode, |state| state.inodes.remove(&inode));
         for kind in record.iter().flat_map(|record| record.acls.kinds()) {
             plant!("removed-inode-keeps-its-acl", self.acls.remove(&(inode, kind)), None);
         }
@@ -470,6 +478,7 @@ impl State {
             self.nearest_quotas.remove(&inode);
             self.remove_quota(inode);
         }
+        self.remove_ceilings(inode);
         self.orphan_limits.remove(&inode);
     }
 

@@ -7,7 +7,7 @@ use crate::{Cluster, SERVERS, chunk_port, free_port};
 use rustix::process::{Signal, kill_process};
 use serde_json::Value;
 use std::fs;
-use std::io::Write;
+use std::io::{Read, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -41,9 +41,7 @@ fn a_cluster_of_one_group_is_taken_over_while_a_mount_works() {
     let (cluster, add) = (&mounted.cluster, ["group", "add", "--preview"]);
     mounted.shell("mkdir -p work/done");
     cluster.run_ok(&["quota", "set", "/work", "--soft-inodes", "5"]);
-    assert!(failure(cluster.run(&add)).1.contains("do not support quotas"));
-    assert_eq!(cluster.json(&["upgrade", "status"])["level"], 4);
-    cluster.run_ok(&["quota", "rm", "/work"]);
+
     let mut rounds = 0;
     std::thread::scope(|scope| {
         let adding = scope.spawn(|| (2..=4).for_each(|group| assert_eq!(cluster.json(&add)["group"], group)));
@@ -117,6 +115,30 @@ fn one_group_is_split_and_its_slots_move_while_programs_work() {
     mounted.shell("rm locked");
     check(&mounted, other.point.path(), rounds);
     drop(other);
+    mounted.stop();
+}
+
+#[test]
+fn a_cached_reader_sees_each_append_while_the_slot_moves() {
+    let case = "a_cached_reader_sees_each_append_while_the_slot_moves";
+    let Some(mounted) = Mounted::start_with(case, CHUNKS, &OPTIONS) else { return };
+    let (cluster, other) = (&mounted.cluster, ExtraMount::start(&mounted.cluster, &[]));
+    mounted.shell("touch log");
+    // A reader that opens first uses the page cache.
+    let mut reader = fs::File::open(other.point.path().join("log")).expect("open");
+    let mut writer = fs::File::options().write(true).open(mounted.path("log")).expect("open");
+    std::thread::scope(|scope| {
+        let targets = ["2", "3", "4", "1"].repeat(10);
+        let moving = scope.spawn(|| {
+            targets.into_iter().for_each(|to| drop(cluster.run_ok(&["slot", "move", "/", "--to", to])))
+        });
+        for number in (0_u64..).take_while(|_| !moving.is_finished()) {
+            let mut seen = [0; 8];
+            writer.write_all(&number.to_le_bytes()).expect("write");
+            assert_eq!((reader.read(&mut seen).expect("read"), u64::from_le_bytes(seen)), (8, number));
+        }
+    });
+    drop((reader, writer, other));
     mounted.stop();
 }
 
@@ -226,4 +248,7 @@ fn check(mounted: &Mounted, point: &Path, rounds: usize) {
         [space.f_files - space.f_ffree, listed]
     };
     wait_for("`df` and `group ls` count all inodes", inodes, |counts| *counts == [3 + 2 * rounds as u64; 2]);
+    let bytes: usize = (0..rounds).map(|round| 2 * contents(round).len()).sum();
+    let expected = serde_json::json!({ "path": "/work", "files": 2 * rounds, "directories": 1 + rounds, "bytes": bytes });
+    wait_for("`du` counts all groups", || mounted.cluster.json(&["du", "/work"]), |shown| *shown == expected);
 }

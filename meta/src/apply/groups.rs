@@ -41,6 +41,7 @@ pub(super) fn apply(
                 effects.extend(sessions::end(state, *session).then_some(Effect::SessionEnded(*session)));
             }
         }
+        GroupCommand::Borders(views) => state.adopt_views(views),
         GroupCommand::CopyKeys(keys) => state.copy_keys(*keys),
         GroupCommand::Layout(command) => {
             return state.apply_layout(command).map_or_else(Reply::Refused, |()| Reply::Done);

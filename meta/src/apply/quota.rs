@@ -13,9 +13,7 @@ pub(super) fn set(
     limits: QuotaLimits,
 ) -> Outcome {
     state.directory(directory)?;
-    if state.is_partial() {
-        return Err(Refusal::Unsupported);
-    }
+
     if !ctx.caller.is_root() {
         return Err(Refusal::NotPermitted);
     }

@@ -174,7 +174,7 @@ fn check_quotas(
     target: Option<&ResolvedEntry>,
     mode: RenameMode,
 ) -> Result<(), Refusal> {
-    if !state.has_quotas() {
+    if !state.has_quotas() || state.may_share_a_quota_elsewhere(source.parent, target_parent) {
         return Ok(());
     }
     // The contents of a directory are costly to sum, and cancel out within one quota.

@@ -26,6 +26,8 @@ pub enum GroupCommand {
     /// Copies the root group's keys of tags and capabilities.
     CopyKeys(AccessKeys),
     Layout(crate::state::LayoutCommand),
+    /// Adopts totals and limits from another group.
+    Borders(crate::state::BorderViews),
     Prepare(Prepare),
     Resolve(Resolution),
     Slots(SlotCommand),
@@ -81,6 +83,7 @@ fields!(enum GroupCommand {
     2 => EndSessions { sessions, map_index },
     60 => CopyKeys(keys),
     40 => Layout(command),
+    6 => Borders(views),
     3 => Prepare(prepare),
     4 => Resolve(resolution),
     20 => Slots(command),

@@ -98,14 +98,16 @@ impl<E: Env> Admin<E> for AdminService<E> {
     }
 
     async fn list_quotas(&self, _: Call, request: ListQuotasRequest) -> Result<ListQuotasReply, Status> {
-        self.server.require_one_group("quotas")?;
-        let after =
-            if request.after == 0 { InodeId::default() } else { convert::inode("after", request.after)? };
         self.confirm_leadership().await?;
         let (_, _, state) = self.server.leading().await?;
-        Ok(ListQuotasReply {
-            directories: state.quota_directories(after).take(RECORDS_MAX).map(InodeId::raw).collect(),
-        })
+        let mut directories = quota_page(&state, request)?;
+        let replies = self.server.ask_all(Question::ListQuotas(request)).await?;
+        super::groups::require_all_slots(&state, &replies)?;
+        directories.extend(replies.into_iter().flat_map(|reply| reply.quota_directories));
+        directories.sort_unstable();
+        directories.dedup();
+        directories.truncate(RECORDS_MAX);
+        Ok(ListQuotasReply { directories })
     }
 
     async fn list_settings(&self, _: Call, _: ListSettingsRequest) -> Result<ListSettingsReply, Status> {
@@ -117,4 +119,12 @@ impl<E: Env> Admin<E> for AdminService<E> {
         };
         Ok(ListSettingsReply { settings: Setting::ALL.map(entry).into() })
     }
+}
+
+pub(super) fn quota_page(
+    state: &crate::state::State,
+    request: ListQuotasRequest,
+) -> Result<Vec<u64>, Status> {
+    let after = if request.after == 0 { InodeId::default() } else { convert::inode("after", request.after)? };
+    Ok(state.quota_directories(after).take(RECORDS_MAX).map(InodeId::raw).collect())
 }

@@ -3,6 +3,7 @@
 //!
 //! Every server has a replica of the root group, and of some others.
 
+mod borders;
 mod chunk_servers;
 mod courier;
 mod leaders;
@@ -23,8 +24,8 @@ use mooseng_core::env::{Address, Clock, Env, sleep};
 use mooseng_core::id::{GroupId, SessionId};
 use mooseng_core::time::Instant;
 use mooseng_net::proto::groups::{
-    AskLeaderReply, AskLeaderRequest, FindSessionsReply, FindSessionsRequest, GroupMessages, GroupReports,
-    Groups, GroupsClient, ListHeartbeatsReply, ListHeartbeatsRequest, ServerHeartbeat,
+    AskLeaderReply, AskLeaderRequest, BorderPage, FindSessionsReply, FindSessionsRequest, GroupMessages,
+    GroupReports, Groups, GroupsClient, ListHeartbeatsReply, ListHeartbeatsRequest, ServerHeartbeat,
 };
 use mooseng_net::rpc::{Call, CallError, Code, Status};
 use std::collections::BTreeMap;
@@ -41,6 +42,7 @@ const FULL_QUEUE_PAUSE: Duration = Duration::from_millis(5);
 /// Starts the tasks that only a cluster of several groups needs.
 pub(super) fn start<E: Env>(server: &Arc<MetaServer<E>>) {
     super::slots::start(server);
+    server.env.spawn("borders exchanged", borders::run(server.clone()));
     server.env.spawn("server heartbeats", peers::send_heartbeats(server.clone()));
     server.env.spawn("groups reported", report(server.clone()));
     server.env.spawn("sessions followed", follow_sessions(server.clone()));
@@ -210,6 +212,10 @@ impl<E: Env> Groups<E> for GroupsService<E> {
 
     async fn send_reports(&self, _: Call, reports: GroupReports) {
         self.server.on_reports(reports);
+    }
+
+    async fn exchange_borders(&self, _: Call, request: BorderPage) -> Result<BorderPage, Status> {
+        self.server.answer_borders(&request).await
     }
 
     async fn ask_leader(&self, _: Call, request: AskLeaderRequest) -> Result<AskLeaderReply, Status> {

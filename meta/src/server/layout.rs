@@ -7,6 +7,7 @@ mod placement;
 mod removal;
 
 pub(super) use hosting::{first_start, host_all};
+pub use removal::REMOVED;
 pub(super) use removal::drop_unless_placed;
 
 use super::MetaServer;

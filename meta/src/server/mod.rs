@@ -42,6 +42,7 @@ pub use disk::stored_groups;
 pub use format::{format, format_groups};
 pub use founding::Founding;
 pub use hosts::{CertificateConfig, MasterKeyStore};
+pub use layout::REMOVED;
 pub use maintenance::MaintenanceConfig;
 pub use new_group::{NewGroupConfig, new_group, restore};
 pub use survivor::Survivor;

@@ -1,12 +1,14 @@
 //! Commit records: what a committed transaction changes at a participant. The coordinator keeps one for each intent
 //! with an effect, until the participant has applied it. An intent without a record changes nothing.
 
+use super::Amount;
 use super::record::{Reader, Sink, StateRecord};
 use super::{EntryKey, EntryRecord, Field, Inode, IntentId, Keyed, Orphan, State, TransactionId, fields};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::Acl;
 use mooseng_core::plant;
 use mooseng_core::time::WallTime;
+use std::collections::BTreeMap;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct CommitRecord {
@@ -79,6 +81,26 @@ impl State {
         }
     }
 
+    /// What each directory gains by these edits. `remote` has the contents of other groups' inodes.
+    pub(crate) fn gains_by(
+        &self,
+        edits: &[Edit],
+        remote: &BTreeMap<InodeId, Amount>,
+    ) -> Vec<(InodeId, Amount)> {
+        let contents = self.contents();
+        let weight = |entry: Option<&EntryRecord>| {
+            let of =
+                |inode| Amount::named(inode, remote.get(&inode).copied().unwrap_or_else(|| contents(inode)));
+            entry.map(EntryRecord::inode).map(of).unwrap_or_default()
+        };
+        let entries = edits.iter().filter_map(|edit| match *edit {
+            Edit::PutEntry(ref entry) => Some((entry.key, Some(&entry.record))),
+            Edit::RemoveEntry { directory, cookie } => Some((EntryKey { directory, cookie }, None)),
+            _ => None,
+        });
+        entries.map(|(key, new)| (key.directory, weight(new) + -weight(self.entries.get(&key)))).collect()
+    }
+
     /// `ctime` gives the new ctime of a changed inode from its old one.
     pub(crate) fn edit(&mut self, edit: &Edit, ctime: impl Fn(WallTime) -> WallTime) {
         let change = |record: &mut Inode, links: i32| {
@@ -86,9 +108,9 @@ impl State {
             record.changed(ctime(record.ctime));
         };
         match edit {
-            Edit::PutEntry(entry) => self.entries.insert_keyed(entry),
+            Edit::PutEntry(entry) => self.replace_entry(entry.key, Some(entry.record.clone())),
             Edit::RemoveEntry { directory, cookie } => {
-                self.entries.remove(&EntryKey { directory: *directory, cookie: *cookie });
+                self.replace_entry(EntryKey { directory: *directory, cookie: *cookie }, None);
             }
             Edit::Touch { directory, links } => {
                 self.inodes.change(directory, |record| {
@@ -106,9 +128,11 @@ impl State {
                 if changed.is_some_and(|record| record.links == 0) {
                     self.orphans.insert(*inode, Orphan);
                 }
+                // It may have left its quotas. Those that still apply send their ceilings again.
+                self.remove_ceilings(*inode);
             }
             Edit::CreateDirectory { inode, acls } => {
-                self.inodes.insert_keyed(inode);
+                self.keeping_names(inode.key, |state| state.inodes.insert_keyed(inode));
                 self.index_directory(inode.key);
                 acls.iter().for_each(|acl| self.acls.insert_keyed(acl));
             }

@@ -1,5 +1,6 @@
 //! Facts: the records behind a locked item, which a participant reports to the coordinator.
 
+use super::Amount;
 use super::{Aspect, EntryKey, EntryRecord, Inode, IntentId, Item, Keyed, State, fields};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Acl, AclKind, Name};
@@ -12,6 +13,9 @@ pub struct Fact {
     access_acl: Option<Keyed<Acl>>,
     /// The entry of a name. For a whole directory it is the first entry, which shows that it is not empty.
     pub(crate) entry: Option<Keyed<EntryRecord>>,
+    /// What a whole inode holds, and whether a name is below a quota. Unlike the rest, these may change.
+    pub(crate) contents: Option<Amount>,
+    pub(crate) is_limited: bool,
 }
 
 /// The facts of one intent.
@@ -21,7 +25,7 @@ pub struct Evidence {
     pub facts: Vec<Fact>,
 }
 
-fields!(struct Fact { item, inode, access_acl, entry });
+fields!(struct Fact { item, inode, access_acl, entry, contents, is_limited });
 fields!(struct Evidence { intent, facts });
 
 impl State {
@@ -34,7 +38,16 @@ impl State {
     fn fact(&self, item: &Item) -> Fact {
         let (directory, item) = (item.inode, item.clone());
         let entry = match &item.aspect {
-            Aspect::Pin(_) => return Fact { item, inode: None, access_acl: None, entry: None },
+            Aspect::Pin(_) => {
+                return Fact {
+                    item,
+                    inode: None,
+                    access_acl: None,
+                    entry: None,
+                    contents: None,
+                    is_limited: false,
+                };
+            }
             Aspect::Name(name) => self.entry(directory, name),
             Aspect::Whole | Aspect::Contents => {
                 let first = self.entries_after(directory, 0).next();
@@ -42,15 +55,21 @@ impl State {
             }
         };
         let access_acl = self.acls.keyed((item.inode, AclKind::Access));
-        Fact { inode: self.inodes.keyed(item.inode), access_acl, entry, item }
+        let is_name = matches!(item.aspect, Aspect::Name(_));
+        let (contents, is_limited) =
+            ((!is_name).then(|| self.contents()(item.inode)), is_name && self.is_below_a_limit(directory));
+        let mut inode = self.inodes.keyed(item.inode);
+        inode.iter_mut().for_each(|inode| inode.record.set_named_in(None));
+        Fact { inode, access_acl, entry, contents, is_limited, item }
     }
 
     pub(crate) fn entry(&self, directory: InodeId, name: &Name) -> Option<Keyed<EntryRecord>> {
         self.entries.keyed(self.find(directory, name).ok()?.0)
     }
 
-    /// Adds the records of another group. Only a scratch copy of a state may do this.
+    /// Adds the records of another group. The state is a scratch copy from then on.
     pub(crate) fn assume(&mut self, fact: &Fact) {
+        self.is_scratch = true;
         fact.inode.iter().for_each(|inode| self.inodes.insert_keyed(inode));
         fact.access_acl.iter().for_each(|acl| self.acls.insert_keyed(acl));
         fact.entry.iter().for_each(|entry| self.entries.insert_keyed(entry));

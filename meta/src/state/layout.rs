@@ -156,10 +156,6 @@ impl State {
             Some("several groups need the newest format level; run `mooseng upgrade finish`")
         } else if self.exports.len() > 0 {
             Some("several groups do not support exports; revoke them, and wait 20 minutes")
-        } else if self.quotas.len() + self.orphan_limits.len() > 0 {
-            Some(
-                "several groups do not support quotas; remove those in `mooseng quota ls`, and close deleted files",
-            )
         } else if self.backups.len() + self.held.len() > 0 {
             Some("several groups do not support backups; run `mooseng backup --release`, and wait a minute")
         } else {
@@ -174,7 +170,7 @@ impl State {
         }
         self.config.level = Level::GROUPS;
         self.become_root_group();
-        (self.propagated, self.unpropagated, self.further_names, self.recounts) = Default::default();
+        self.record_names_of_directories();
         Ok(())
     }
 

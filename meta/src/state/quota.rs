@@ -48,7 +48,7 @@ fn forbids(quota: Quota, used: Amount, gain: Amount, time: WallTime) -> bool {
 
 impl State {
     pub(crate) fn has_quotas(&self) -> bool {
-        self.quotas.len() > 0
+        self.quotas.len() + self.ceilings.len() > 0 && !self.is_scratch
     }
 
     pub fn quota(&self, directory: InodeId) -> Option<Quota> {
@@ -104,6 +104,11 @@ impl State {
     }
 
     fn check_limits(&mut self, gains: Gains, time: WallTime) -> Result<(), Refusal> {
+        if self.ceilings.len() > 0 {
+            for (at, gain) in self.with_outer_quotas(gains.clone()) {
+                self.check_ceilings(at, self.use_of(at), gain)?;
+            }
+        }
         let mut quotas = self.quotas_above(gains).take(plant!("outer-quota-ignored", usize::MAX, 1));
         if quotas.any(|(quota, used, gain)| forbids(quota, used, gain, time)) {
             probe!("a quota refuses a change");
@@ -127,6 +132,7 @@ impl State {
         if !self.has_quotas() {
             return Ok(());
         }
+        self.check_ceilings(file, self.contents()(file), Amount::growth(growth.into(), 1))?;
         let gains = self.gains_of_growth(file, growth.into());
         self.check_limits(gains, time)
     }
@@ -145,6 +151,9 @@ impl State {
 
     /// The limits on bytes and on inodes that leave the least free at an inode. Quotas outside `top` are left out.
     pub(crate) fn allowances(&self, inode: InodeId, top: InodeId) -> [Option<Allowance>; 2] {
+        if self.is_partial() {
+            return self.shown_limits(inode);
+        }
         let directories = match inode.kind() {
             _ if !self.has_quotas() => Vec::new(),
             IdKind::Directory => vec![(inode, Amount::default())],

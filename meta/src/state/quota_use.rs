@@ -3,6 +3,8 @@
 //! A change goes from its directory straight to the nearest quota, and from there to the next one above. Two caches
 //! find these quotas. Replicas differ in what they have cached, but never in a result. Only a new or removed quota, and
 //! a directory that moves to another quota, clear the caches.
+//!
+//! With several groups, a directory with a `ceiling` counts as a quota here, and any directory move clears the caches.
 
 use super::totals::{add_to, with_ancestors};
 use super::{Amount, State};
@@ -28,7 +30,7 @@ impl State {
                 break *cached;
             }
             path.push(at);
-            if self.quota(at).is_some() {
+            if self.has_limit(at) {
                 break Some(at);
             }
             next = self.parent_of(at);
@@ -65,7 +67,7 @@ impl State {
         counts.take_while(move |((of, _), _)| *of == file).map(|((_, quota), count)| (*quota, *count))
     }
 
-    fn charge(&mut self, gains: Gains) {
+    pub(super) fn charge(&mut self, gains: Gains) {
         for (quota, gain) in self.with_outer_quotas(gains) {
             add_to(&mut self.quota_use, quota, gain);
             self.charged_quotas.insert(quota, ());
@@ -79,14 +81,20 @@ impl State {
         }
     }
 
-    /// Charges an added (1) or removed (-1) name, without anything below it.
+    /// Charges an added (1) or removed (-1) name. Only one of several groups includes what is below it.
     pub(super) fn charge_name(&mut self, directory: InodeId, inode: InodeId, sign: i32) {
         if !self.has_quotas() {
             return;
         }
         let quota = self.nearest_quota(directory);
-        let amount = self.inodes.get(&inode).map(Amount::of).unwrap_or_default();
+        let amount = match self.is_partial() {
+            true => Amount::named(inode, self.contents()(inode)),
+            false => self.inodes.get(&inode).map(Amount::of).unwrap_or_default(),
+        };
         self.charge(vec![(quota, if sign < 0 { -amount } else { amount })]);
+        if self.is_partial() && self.nearest_quotas.remove(&inode).is_some() && !self.is_empty(inode) {
+            self.clear_quota_caches();
+        }
         if self.cached_names(inode).next().is_some() {
             let count = self.names_by_quota.remove(&(inode, quota)).unwrap_or(0).saturating_add_signed(sign);
             if count > 0 {
@@ -98,7 +106,7 @@ impl State {
     /// Charges all that is below a directory to the quotas of its new parent. Call it just before the parent changes.
     pub(crate) fn charge_move(&mut self, directory: InodeId, from: InodeId, to: InodeId) {
         let (from, to) = (self.nearest_quota(from), self.nearest_quota(to));
-        if from != to {
+        if from != to && !self.is_partial() {
             let below = self.amount_below(directory);
             self.charge(vec![(from, -below), (to, below)]);
             self.clear_quota_caches();
@@ -107,6 +115,7 @@ impl State {
 
     /// Starts to keep the use of a directory that gets a quota.
     pub(super) fn add_quota_use(&mut self, directory: InodeId) {
+        self.quota_use.remove(&directory);
         let below = self.amount_below(directory);
         add_to(&mut self.quota_use, directory, below);
         self.clear_quota_caches();
@@ -114,6 +123,13 @@ impl State {
 
     pub(super) fn remove_quota(&mut self, directory: InodeId) {
         if self.quotas.remove(&directory).is_some() {
+            self.drop_unneeded_use(directory);
+        }
+    }
+
+    /// Call this after a directory has lost a quota or a ceiling.
+    pub(super) fn drop_unneeded_use(&mut self, directory: InodeId) {
+        if !self.has_limit(directory) {
             self.quota_use.remove(&directory);
             self.clear_quota_caches();
         }
@@ -123,23 +139,29 @@ impl State {
         (self.nearest_quotas, self.names_by_quota) = (Tree::default(), Tree::default());
     }
 
-    /// The totals must have just been rebuilt.
+    /// Takes the use of all quotas from the totals.
     pub(super) fn rebuild_quota_use(&mut self) {
-        for (directory, _) in self.quotas.clone().iter() {
-            let below = self.propagated_below(*directory);
-            add_to(&mut self.quota_use, *directory, below);
+        let uses = {
+            let contents = self.contents();
+            Vec::from_iter(self.limited_directories().into_iter().map(|at| (at, contents(at))))
+        };
+        self.quota_use = Tree::default();
+        self.clear_quota_caches();
+        for (directory, used) in uses {
+            add_to(&mut self.quota_use, directory, used);
+            self.charged_quotas.insert(directory, ());
         }
     }
 
     pub(super) fn check_quota_use(&self) -> Result<(), String> {
-        for at in self.quotas.iter().map(|(at, _)| *at).chain(self.quota_use.iter().map(|(at, _)| *at)) {
-            if self.quota(at).is_none() || self.use_of(at) != self.amount_below(at) {
+        for at in self.limited_directories().into_iter().chain(self.quota_use.iter().map(|(at, _)| *at)) {
+            if !self.has_limit(at) || self.use_of(at) != self.amount_below(at) {
                 return Err(format!("the use of a quota on {at:?} differs from its totals"));
             }
         }
         let cached = |directory: InodeId| self.nearest_quotas.get(&directory).copied();
         for (&at, &nearest) in self.nearest_quotas.iter() {
-            let expected = if self.quota(at).is_some() {
+            let expected = if self.has_limit(at) {
                 Some(Some(at))
             } else {
                 self.parent_of(at).map_or(Some(None), cached)

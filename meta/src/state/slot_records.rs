@@ -5,6 +5,7 @@
 
 mod keys;
 
+use super::Amount;
 use super::record::{Reader, StateRecord};
 use super::table::hash;
 use super::tables::KeyOf;
@@ -25,7 +26,7 @@ impl<T: Table<Record: StateRecord<Key: SlotKey> + PartialEq>> MovingTable for T 
 /// Evaluates an expression for each moving table of one or more states, and returns the results as an array.
 macro_rules! each_table {
     ($bindings:tt => $body:expr) => {
-        each_table!(@tables $bindings, $body, inodes entries counters targets orphans xattrs acls orphan_limits locks
+        each_table!(@tables $bindings, $body, inodes entries counters targets orphans xattrs acls quotas orphan_limits locks
             extents cuts live pending garbage slice_counters inline slice_marks)
     };
     (@tables $bindings:tt, $body:expr, $($table:ident)*) => { [$(each_table!(@one $bindings, $body, $table)),*] };
@@ -110,18 +111,61 @@ impl State {
         }
         drop(live);
         ids.keys(&self.pending).into_iter().for_each(|slice| self.take_pending(slice));
-        Vec::from_iter(self.directories_in(slots)).into_iter().for_each(|id| self.unindex_directory(id));
+
+        let staying = self.subtract_slots(slots, &ids);
         each_table!((table in &mut *self) => ids.keys(table).iter().for_each(|key| table.discard(key)));
+        for (directory, inode, contents) in staying {
+            self.remote_contents.insert(inode, contents);
+            plant!("moved-slot-leaves-the-totals", self.count_name(directory, inode), ());
+        }
+        self.rebuild_quota_use();
+    }
+
+    /// Takes the slots' inodes out of the totals. Returns their names in other slots, each with the inode's contents.
+    fn subtract_slots(&mut self, slots: &SlotSet, ids: &IdRanges) -> Vec<(InodeId, InodeId, Amount)> {
+        let (inodes, leaving) = (ids.keys(&self.inodes), BTreeSet::from_iter(self.directories_in(slots)));
+        let staying = {
+            let contents = self.contents();
+            let names = inodes
+                .iter()
+                .flat_map(|inode| self.directories_naming(*inode).map(|directory| (directory, *inode)));
+            Vec::from_iter(
+                names
+                    .filter(|(directory, _)| !leaving.contains(directory))
+                    .map(|(directory, inode)| (directory, inode, contents(inode))),
+            )
+        };
+        staying.iter().for_each(|(directory, inode, _)| self.subtract_name(*directory, *inode));
+        for (key, entry) in ids.select(&self.entries.clone()) {
+            self.subtract_name(key.borrow().directory, entry.borrow().inode());
+        }
+        for inode in inodes {
+            self.recounts.remove(&inode);
+            self.remove_ceilings(inode);
+        }
+        for directory in leaving {
+            self.forget_totals(directory);
+            self.unindex_directory(directory);
+        }
+        staying
     }
 
     /// Adds the staged records, which are those of `slots`. Leaves out the locks and slices of ended sessions.
     pub(crate) fn insert_slots(&mut self, slots: &SlotSet, staged: &StateTable<StagedRecord>) {
+        let mut names = Vec::new();
         for (id, inode) in decode::<super::Inode>(staged) {
+            names.extend(self.directories_naming(id).map(|directory| (directory, id)));
             self.index_directory(id);
             self.uses_flags |= inode.attr(id).flags != Default::default();
         }
+        names.iter().for_each(|(directory, inode)| self.subtract_name(*directory, *inode));
         each_table!((table in &mut *self) => insert(table, staged));
         let ids = self.ids_in(slots);
+        names.extend(
+            ids.select(&self.entries).map(|(key, entry)| (key.borrow().directory, entry.borrow().inode())),
+        );
+        names.into_iter().for_each(|(directory, inode)| self.count_name(directory, inode));
+        self.rebuild_quota_use();
         for (slice, pending) in ids.select(&self.pending.clone()) {
             self.pending_of.insert((pending.borrow().session, *slice.borrow()), ());
         }

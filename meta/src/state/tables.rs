@@ -143,6 +143,8 @@ macro_rules! state {
             pub(crate) deletable: u32,
             /// An inode may have flags. It is not hashed; the format of an image preserves it.
             pub(crate) uses_flags: bool,
+            /// This copy has records of other groups. It keeps no totals, and enforces no quota.
+            pub(crate) is_scratch: bool,
         }
 
         const _: () = tables::assert_distinct(&[$(<$table_type as Table>::Record::TABLE),*]);
@@ -158,6 +160,7 @@ macro_rules! state {
                     usage: Usage::default(),
                     deletable: u32::MAX,
                     uses_flags: false,
+                    is_scratch: false,
                 }
             }
 

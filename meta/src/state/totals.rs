@@ -6,13 +6,15 @@
 //! the unpropagated amounts at and below it. Replicas differ in how far they have propagated, but never in this sum.
 //! The size of a file with hard links reaches its directories later still: see `recount`.
 //!
-//! The state of one of several groups keeps no totals.
+//! One of several groups counts another group's inode by its last report: see `border`. There a directory counts
+//! under its name, not its parent link, because a transaction changes the two at different times.
 
 use super::{EntryKey, EntryRecord, Inode, State};
 use crate::tree::Tree;
 use mooseng_core::id::{IdKind, InodeId};
 use mooseng_core::namespace::{FileKind, Name, Totals};
 use mooseng_core::plant;
+use std::cell::LazyCell;
 use std::collections::BTreeMap;
 use std::ops::{Add, Neg};
 
@@ -22,8 +24,8 @@ const UNPROPAGATED_MAX: usize = 512;
 /// Totals, or a change of them. The bytes are wide, because each sparse file may have 2^63.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Amount {
-    files: i64,
-    directories: i64,
+    pub(super) files: i64,
+    pub(super) directories: i64,
     pub(super) bytes: i128,
 }
 
@@ -33,6 +35,20 @@ impl Amount {
     /// What one name of an inode counts, without anything below it.
     pub(crate) fn of(inode: &Inode) -> Self {
         if inode.is_directory() { Self::DIRECTORY } else { Self::file(inode.size()) }
+    }
+
+    /// What one name of an inode counts, if the inode holds `contents`.
+    pub(super) fn named(inode: InodeId, contents: Self) -> Self {
+        contents + if inode.kind() == IdKind::Directory { Self::DIRECTORY } else { Self::file(0) }
+    }
+
+    pub(super) fn times(self, count: u32) -> Self {
+        let factor = i64::from(count);
+        Self {
+            files: self.files * factor,
+            directories: self.directories * factor,
+            bytes: self.bytes * i128::from(count),
+        }
     }
 
     fn file(size: u64) -> Self {
@@ -147,12 +163,27 @@ impl State {
 
     /// The exact totals. This visits all directories that a change has yet to reach.
     pub(crate) fn amount_below(&self, directory: InodeId) -> Amount {
-        let mut changes = pairs(&self.unpropagated);
-        changes.extend(self.uncounted_growth());
-        let sums = with_ancestors(&changes, |at| self.parent_of(at));
-        let unpropagated = sums.into_iter().find(|(at, _)| *at == directory);
+        let unpropagated = self.pending_sums().into_iter().find(|(at, _)| *at == directory);
         let unpropagated = plant!("totals-omit-unpropagated-changes", unpropagated, None);
         self.propagated_below(directory) + unpropagated.map(|(_, amount)| amount).unwrap_or_default()
+    }
+
+    fn pending_sums(&self) -> Vec<(InodeId, Amount)> {
+        let mut changes = pairs(&self.unpropagated);
+        changes.extend(self.uncounted_growth());
+        with_ancestors(&changes, |at| self.parent_of(at))
+    }
+
+    /// Gives what an inode holds: a file's bytes, or all below a directory. Only the first full directory is costly.
+    pub(super) fn contents(&self) -> impl Fn(InodeId) -> Amount {
+        let pending = LazyCell::new(|| BTreeMap::from_iter(self.pending_sums()));
+        move |inode| match self.inodes.get(&inode) {
+            None => self.remote_contents_of(inode),
+            Some(record) if !record.is_directory() || self.is_empty(inode) => {
+                Amount::growth(record.size().into(), 1)
+            }
+            Some(_) => self.propagated_below(inode) + pending.get(&inode).copied().unwrap_or_default(),
+        }
     }
 
     pub(super) fn propagated_below(&self, directory: InodeId) -> Amount {
@@ -162,6 +193,7 @@ impl State {
     /// What a name in `directory` has added to its amounts so far.
     fn weight(&self, directory: InodeId, inode: InodeId) -> Amount {
         match inode.kind() {
+            _ if self.is_remote(inode) => Amount::named(inode, self.remote_contents_of(inode)),
             IdKind::Directory => Amount::DIRECTORY + self.propagated_below(inode),
             IdKind::File => Amount::file(self.counted_size(inode, directory)),
         }
@@ -169,8 +201,8 @@ impl State {
 
     /// Adds a new inode with its first name.
     pub(crate) fn add_inode(&mut self, key: EntryKey, name: &Name, id: InodeId, mut inode: Inode) {
-        if !self.is_partial() {
-            inode.set_named_in(Some(key.directory).filter(|_| !inode.is_directory()));
+        if !self.is_scratch {
+            inode.set_named_in(Some(key.directory).filter(|_| self.records_names(id)));
             add_to(&mut self.unpropagated, key.directory, Amount::of(&inode));
         }
         self.index_directory(id);
@@ -192,6 +224,17 @@ impl State {
         let removed = self.entries.remove(&key);
         assert!(removed.is_some(), "the entry must exist");
         removed.into_iter().for_each(|entry| self.uncount_name(key.directory, entry.inode()));
+    }
+
+    /// Adds, replaces or removes an entry, whatever its key holds now.
+    pub(super) fn replace_entry(&mut self, key: EntryKey, entry: Option<EntryRecord>) {
+        self.entries.remove(&key).into_iter().for_each(|old| self.uncount_name(key.directory, old.inode()));
+        if let Some(entry) = entry {
+            let inode = entry.inode();
+            self.entries.insert(key, entry);
+            self.count_name(key.directory, inode);
+            self.charge_name(key.directory, inode, 1);
+        }
     }
 
     /// Points an entry to another inode. It keeps its cookie.
@@ -216,7 +259,7 @@ impl State {
             change(record);
         });
         let record = changed?.clone();
-        if record.size() != before && !self.is_partial() {
+        if record.size() != before {
             let growth = i128::from(record.size()) - i128::from(before);
             self.charge_growth(inode, growth);
             let is_linked = plant!("write-counted-under-one-name", self.has_further_names(inode), false);
@@ -251,13 +294,21 @@ impl State {
         self.further_names.first_from(&(file, InodeId::default())).is_some_and(|((of, _), _)| *of == file)
     }
 
-    fn count_name(&mut self, directory: InodeId, inode: InodeId) {
-        if self.is_partial() {
+    /// Does this inode's record show where its names are?
+    fn records_names(&self, inode: InodeId) -> bool {
+        inode.kind() != IdKind::Directory || self.is_partial()
+    }
+
+    pub(super) fn count_name(&mut self, directory: InodeId, inode: InodeId) {
+        if self.is_scratch {
             return;
         }
         let weight = self.weight(directory, inode);
         add_to(&mut self.unpropagated, directory, weight);
-        if inode.kind() == IdKind::Directory {
+        if self.is_remote(inode) {
+            return self.count_remote_name(directory, inode, 1);
+        }
+        if !self.records_names(inode) {
             return;
         }
         let had_name = self.inodes.change_derived(&inode, |record| {
@@ -272,13 +323,20 @@ impl State {
     }
 
     fn uncount_name(&mut self, directory: InodeId, inode: InodeId) {
-        if self.is_partial() {
-            return;
+        if !self.is_scratch {
+            self.charge_name(directory, inode, -1);
+            self.subtract_name(directory, inode);
         }
+    }
+
+    /// The opposite of [`Self::count_name`]. Neither charges a quota.
+    pub(super) fn subtract_name(&mut self, directory: InodeId, inode: InodeId) {
         let weight = self.weight(directory, inode);
         add_to(&mut self.unpropagated, directory, -weight);
-        self.charge_name(directory, inode, -1);
-        if inode.kind() == IdKind::Directory || self.take_further_name(inode, directory) {
+        if self.is_remote(inode) {
+            return self.count_remote_name(directory, inode, -1);
+        }
+        if !self.records_names(inode) || self.take_further_name(inode, directory) {
             return;
         }
         let next = self.further_names_from(inode, InodeId::default()).next().map(|(directory, _)| directory);
@@ -312,6 +370,13 @@ impl State {
             self.parent_of(directory)
                 .into_iter()
                 .for_each(|parent| add_to(&mut self.unpropagated, parent, amount));
+            // Its slot may have arrived before the end of a transaction has removed a former name.
+            if self.is_partial() {
+                for (parent, count) in Vec::from_iter(self.further_names_from(directory, InodeId::default()))
+                {
+                    add_to(&mut self.unpropagated, parent, amount.times(count));
+                }
+            }
         }
     }
 
@@ -323,6 +388,9 @@ impl State {
 
     pub(super) fn parent_of(&self, directory: InodeId) -> Option<InodeId> {
         count_step();
+        if self.is_partial() {
+            return self.inodes.get(&directory)?.named_in();
+        }
         self.recorded_parent(directory)
             .filter(|parent| *parent != directory && self.inodes.get(parent).is_some())
     }
@@ -344,7 +412,7 @@ impl State {
         let mut names: BTreeMap<(InodeId, InodeId), i128> = BTreeMap::new();
         for (key, entry) in self.entries.iter() {
             add_to(&mut left, key.directory, self.weight(key.directory, entry.inode()));
-            if self.inodes.get(&entry.inode()).is_some_and(|record| !record.is_directory()) {
+            if self.records_names(entry.inode()) {
                 *names.entry((entry.inode(), key.directory)).or_default() += 1;
             }
         }
@@ -360,7 +428,12 @@ impl State {
                 .into_iter()
                 .for_each(|directory| *names.entry((*file, directory)).or_default() -= 1);
         }
-        for (name, count) in self.further_names.iter() {
+        if let Some((inode, _)) =
+            self.remote_contents.iter().find(|(inode, _)| self.remote_names_of(**inode).next().is_none())
+        {
+            return Err(format!("{inode:?} is counted, and has no name here"));
+        }
+        for (name, count) in self.further_names.iter().chain(self.remote_names.iter()) {
             *names.entry(*name).or_default() -= i128::from(*count);
         }
         match names.into_iter().find(|(_, count)| *count != 0) {

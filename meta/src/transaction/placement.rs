@@ -20,7 +20,10 @@ pub fn place(
 ) -> GroupId {
     let (own, mut overfull) = (state.group(), sizes.overfull());
     overfull.extend(sizes.avoided);
-    if state.recorded_parent(parent) != Some(InodeId::ROOT) && !overfull.contains(&own) {
+    // A quota is exact only within one group.
+    let is_top = parent == InodeId::ROOT
+        || state.recorded_parent(parent) == Some(InodeId::ROOT) && state.quota(parent).is_none();
+    if !is_top && !overfull.contains(&own) {
         return own;
     }
     drawn.into_iter().find(|group| !overfull.contains(group)).unwrap_or(own)

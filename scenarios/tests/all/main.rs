@@ -11,6 +11,7 @@ mod layout;
 mod lists;
 mod output;
 mod quiescence;
+mod quotas;
 mod rotation;
 mod search;
 mod slot_moves;

@@ -4,6 +4,7 @@ use super::{Bug, bug};
 
 /// The bugs of servers that the scenarios `groups` and `operators` catch.
 pub(super) const BUGS: &[(&str, Bug)] = &[
+    ("groups", bug("ceiling-counts-its-inode-twice", &["borders"])),
     ("groups", bug("chunk-servers-only-in-the-root-group", &["parts"])),
     ("groups", bug("messages-stay-on-their-server", &["progress", "intents"])),
     ("groups", bug("part-of-another-group-deleted", &["parts", "fsynced", "contents", "mounts"])),
@@ -23,6 +24,7 @@ pub(super) const BUGS: &[(&str, Bug)] = &[
     ("slots", bug("interrupted-move-never-ends", &["progress", "slots", "moves-end"])),
     ("slots", bug("leases-survive-slot-move", &["linearizable", "mounts", "stale-cache"])),
     ("slots", bug("locks-do-not-move", &["slots"])),
+    ("slots", bug("moved-slot-leaves-the-totals", &["borders", "state", "restarts", "snapshots"])),
     ("slots", bug("pause-never-ends", &["progress", "moves-end"])),
 ];
 
@@ -49,6 +51,8 @@ pub const BUGS_ELSEWHERE: &[(&str, &str)] = &[
     ("leader-quiesces-without-quorum", QUIESCENCE),
     ("restarted-leader-keeps-followers-quiescent", QUIESCENCE),
     ("woken-follower-waits-a-whole-timeout", QUIESCENCE),
+    ("quota-ends-at-its-group", "scenarios/tests/all/quotas.rs"),
+    ("rename-within-a-quota-refused", "scenarios/tests/all/quotas.rs"),
     ("leaders-oscillate", "meta/src/leader_balance.rs"),
     ("outdated-template-followed", "meta/src/group/members/template.rs"),
     ("aborted-before-log-is-applied", MODEL),

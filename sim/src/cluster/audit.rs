@@ -27,6 +27,7 @@ pub(super) const DAMAGE_MARKS: Audit = Audit("damage-marks", Promise(9));
 pub(super) const FSCK: Audit = Audit("fsck", Promise(9));
 pub(super) const MOVES_END: Audit = Audit("moves-end", Promise(9));
 pub(super) const LAYOUT: Audit = Audit("layout", Promise(9));
+pub(super) const BORDERS: Audit = Audit("borders", Promise(9));
 const REPLAY: Audit = Audit("replay", Promise(2));
 const SAME_MEMBERS: Audit = Audit("same-members", Promise(2));
 

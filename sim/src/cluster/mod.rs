@@ -5,6 +5,7 @@
 mod attackers;
 mod audit;
 pub(crate) mod backup;
+mod borders;
 mod chunks;
 mod compactors;
 mod drains;
@@ -206,6 +207,7 @@ impl<'a> ClusterRun<'a> {
         self.wait_for_clients();
         self.finish_old_names(old_names);
         self.finish_drains();
+        self.check_borders();
         let (replicas, stored) = self.converge();
         let mut failure = self.judge(&replicas, &stored);
         if failure.is_none() {

@@ -6,6 +6,7 @@ use crate::apply::ApplyContext;
 use crate::state::{Aspect, CommitRecord, Edit, IntentId, Item, Keyed, State, TransactionId};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Answer, Op, Outcome};
+use mooseng_core::plant;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Applies the effects on this group's items, and writes commit records for the others.
@@ -43,6 +44,13 @@ pub(super) fn execute(
     }
     // The copies share the state's nodes, which every edit would have to copy.
     drop((before, after));
+    let contents =
+        survey.held.iter().filter_map(|(_, fact)| Some((fact.item.inode, fact.contents?))).collect();
+    if let Some(own) =
+        edits.get(&None).filter(|_| state.has_quotas() && !may_stay_in_its_quota(state, op, survey))
+    {
+        state.check_gains(&state.gains_by(own, &contents), ctx.time)?;
+    }
     for (intent, edits) in edits {
         match intent {
             None => edits.iter().for_each(|edit| state.edit(edit, |_| ctx.time)),
@@ -51,7 +59,16 @@ pub(super) fn execute(
             }
         }
     }
+    contents.into_iter().for_each(|(inode, contents)| state.set_remote_contents(inode, contents));
     Ok(answer)
+}
+
+/// Is this a rename whose source may be below the same quota as its target, by way of another group?
+fn may_stay_in_its_quota(state: &State, op: &Op, survey: &Survey<'_>) -> bool {
+    let [Some((source, _)), Some((target, _))] = op.names() else { return false };
+    let is_limited = survey.held.iter().any(|(_, fact)| fact.is_limited);
+    plant!("rename-within-a-quota-refused", is_limited, false)
+        || state.may_share_a_quota_elsewhere(source, target)
 }
 
 fn entry_edit(before: &State, after: &State, item: &Item) -> Option<Edit> {

@@ -121,6 +121,10 @@ impl<E: Env> MetaServer<E> {
             Question::EndSession(ended) => {
                 reply.has_session = self.end_session(&handle, state, ended).await?
             }
+            Question::ListQuotas(request) => {
+                (reply.quota_directories, reply.slots) =
+                    (crate::server::admin::quota_page(&state, request)?, owned_slots(&state))
+            }
             Question::ListSessions(range) => reply.sessions = super::sessions::list(&handle, range).await?,
             Question::Survey(_) => reply.survey = Some(group_survey(group, self.identity.server, &view)),
             Question::HandOver(target) => {

@@ -16,6 +16,8 @@ use mooseng_storage::{Journal, Position, StreamId, snapshot};
 use std::sync::Arc;
 use std::time::Duration;
 
+/// The reason for the one fence that is no fault.
+pub const REMOVED: &str = "the group has removed this replica";
 const PAUSE: Duration = Duration::from_millis(500);
 /// This file outlasts a replica's journal records. Without it, a founder would create its first replica again.
 const MARKER: &str = "dropped";
@@ -92,7 +94,7 @@ impl<E: Env> MetaServer<E> {
         if !is_listed.unwrap_or(is_led(&view))
             && plant!("replica-fenced-by-an-old-report", self.is_removed(group, is_own).await, true)
         {
-            handle.notify(Input::Fence { replica, reason: "the group has removed this replica".into() });
+            handle.notify(Input::Fence { replica, reason: REMOVED.into() });
         }
         Some(())
     }

@@ -123,7 +123,7 @@ impl<E: Env> MetaServer<E> {
     }
 
     /// What surely fits into a log entry.
-    fn payload_bytes_max(&self) -> usize {
+    pub(in crate::server) fn payload_bytes_max(&self) -> usize {
         self.config.driver.group.entry_bytes_max().min(self.config.journal.batch_bytes_max) / 2
     }
 

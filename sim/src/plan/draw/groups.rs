@@ -3,19 +3,19 @@
 use super::{faults, first_due_after};
 use crate::machine::Fault;
 use crate::plan::{Action, NodeName, Plan, PlannedFault, Step, StepPath, Weights, When};
-use mooseng_core::namespace::{Op, Query, RenameMode};
+use mooseng_core::namespace::{Limit, Op, Query, QuotaLimits, RenameMode};
 use mooseng_core::random::{self, Rng};
 use std::time::Duration;
 
 /// The directories that clients move into one another, or create files in.
 const MOVED: [&str; 3] = ["m1", "m2", "m3"];
 
-/// The steps that several groups cannot execute yet.
+/// The steps whose model fits only one group. Across groups, totals and limits lag.
 fn needs_one_group(action: &Action) -> bool {
     matches!(
         action,
         Action::Change(Op::SetQuota { .. })
-            | Action::Query(Query::Usage { .. })
+            | Action::Query(Query::Usage { .. } | Query::Space { .. })
             | Action::AddServer { .. }
             | Action::RemoveServer { .. }
     )
@@ -59,7 +59,27 @@ impl Plan {
             self.add_cuts_between_leaders(rng);
         }
         self.knobs.group_idle_ms = *rng.pick(&[0, 200, 2_000]);
+        if !self.topology.mounts {
+            self.add_ample_quotas(rng);
+        }
         self
+    }
+
+    /// Sets and removes quotas that refuse nothing, but which the groups must pass on.
+    fn add_ample_quotas(&mut self, rng: &mut impl Rng) {
+        for steps in &mut self.clients {
+            for _ in 0..rng.below(4) {
+                let directory =
+                    MOVED.get(rng.below(5) as usize).map_or(StepPath::root(), |name| StepPath::in_root(name));
+                let inodes =
+                    Limit { soft: None, hard: rng.chance(800_000).then(|| 1_000_000 + rng.below(50)) };
+                let op = Op::SetQuota { directory, limits: QuotaLimits { inodes, ..QuotaLimits::default() } };
+                steps.insert(
+                    rng.below(steps.len() as u64 + 1) as usize,
+                    Step::after(Duration::ZERO, Action::Change(op)),
+                );
+            }
+        }
     }
 
     /// Removes the spares and their faults, if no step adds a server.

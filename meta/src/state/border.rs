@@ -1,0 +1,206 @@
+//! Totals across groups. A *border inode* belongs to one group, and has a name in another.
+//!
+//! The two leaders exchange their views of it in the background: the owner its contents, the other group its
+//! [`Ceiling`]. Each logs what differs. Views are absolute, so the next exchange corrects one that was lost or late.
+
+use super::ceiling::Ceiling;
+use super::record::{Reader, Sink, StateRecord};
+use super::totals::add_to;
+use super::{Amount, Field, State, fields};
+use mooseng_core::id::{GroupId, IdKind, InodeId};
+use mooseng_core::time::WallTime;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// No report has more files or directories, so sums cannot overflow.
+const COUNT_MAX: u64 = 1 << 40;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum BorderView {
+    Contents(Amount),
+    Ceiling(Ceiling),
+}
+
+/// What one group knows of some inodes at its border with another.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct BorderViews {
+    pub(crate) group: GroupId,
+    pub(crate) views: BTreeMap<InodeId, BorderView>,
+}
+
+fields!(enum BorderView {
+    1 => Contents(amount),
+    2 => Ceiling(ceiling),
+});
+fields!(struct BorderViews { group, views });
+
+impl Field for Amount {
+    fn write<S: Sink>(&self, sink: &mut S) {
+        [self.files, self.directories].into_iter().for_each(|count| sink.u64(count.cast_unsigned()));
+        self.bytes.cast_unsigned().write(sink);
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Result<Self, &'static str> {
+        let [files, directories] =
+            [u64::read(reader)?, u64::read(reader)?].map(|count| count.min(COUNT_MAX) as i64);
+        Ok(Self { files, directories, bytes: u128::read(reader)?.min(u128::from(COUNT_MAX) << 63) as i128 })
+    }
+}
+
+impl StateRecord for Amount {
+    type Key = InodeId;
+    const TABLE: u8 = 143;
+
+    fn put<S: Sink>(&self, inode: &InodeId, sink: &mut S) {
+        inode.write(sink);
+        self.write(sink);
+    }
+
+    fn take(reader: &mut Reader<'_>) -> Result<(InodeId, Self), &'static str> {
+        Ok((InodeId::read(reader)?, Self::read(reader)?))
+    }
+}
+
+impl State {
+    /// The views of up to `count_max` border inodes from `first` on, by the other group. Also returns the next inode.
+    pub(crate) fn border_pages(
+        &self,
+        first: InodeId,
+        count_max: usize,
+        time: WallTime,
+    ) -> (BTreeMap<GroupId, BorderViews>, Option<InodeId>) {
+        let mut inodes = distinct(
+            self.remote_names.iter_from(&(first, InodeId::default())).map(|((inode, _), _)| *inode),
+            count_max + 1,
+        );
+        let owned = self.ceilings.iter_from(&(first, GroupId(0))).map(|((inode, _), _)| *inode);
+        inodes.extend(distinct(owned, count_max + 1));
+        let mut pages = BTreeMap::new();
+        for (inode, view) in self.views_of(inodes.iter().copied().take(count_max), time).views {
+            let others = self.ceilings_of(inode).map(|(group, _)| group).chain([self.owner_of(inode)]);
+            for other in others.filter(|other| *other != self.group()) {
+                let page =
+                    pages.entry(other).or_insert(BorderViews { group: self.group(), views: BTreeMap::new() });
+                page.views.insert(inode, view);
+            }
+        }
+        (pages, inodes.into_iter().nth(count_max))
+    }
+
+    pub(crate) fn views_of(&self, inodes: impl IntoIterator<Item = InodeId>, time: WallTime) -> BorderViews {
+        let contents = self.contents();
+        let view = |inode| match self.is_remote(inode) {
+            true => (inode, BorderView::Ceiling(self.ceiling_for(inode, time))),
+            false => (inode, BorderView::Contents(contents(inode))),
+        };
+        BorderViews { group: self.group(), views: inodes.into_iter().map(view).collect() }
+    }
+
+    /// Would another group's view change this state?
+    pub(crate) fn is_news(&self, group: GroupId, inode: InodeId, view: BorderView) -> bool {
+        match view {
+            BorderView::Contents(amount) => {
+                self.remote_names_of(inode).next().is_some() && self.remote_contents_of(inode) != amount
+            }
+            BorderView::Ceiling(ceiling) => {
+                !self.is_remote(inode)
+                    && self.ceilings.get(&(inode, group)).copied().unwrap_or_default() != ceiling
+            }
+        }
+    }
+
+    pub(crate) fn adopt_views(&mut self, BorderViews { group, views }: &BorderViews) {
+        let mut has_other_limits = false;
+        for (&inode, &view) in views {
+            let had_limit = self.has_limit(inode);
+            match view {
+                _ if !self.is_news(*group, inode, view) => {}
+                BorderView::Contents(amount) => self.set_remote_contents(inode, amount),
+                BorderView::Ceiling(none) if none == Ceiling::default() => {
+                    _ = self.ceilings.remove(&(inode, *group))
+                }
+                BorderView::Ceiling(ceiling) => _ = self.ceilings.insert((inode, *group), ceiling),
+            }
+            has_other_limits |= inode.kind() == IdKind::Directory && had_limit != self.has_limit(inode);
+        }
+        if has_other_limits {
+            self.rebuild_quota_use();
+        }
+    }
+
+    /// An inode of this group's own slots counts as remote, too, while a transaction creates or deletes it.
+    pub(super) fn is_remote(&self, inode: InodeId) -> bool {
+        self.is_partial() && self.inodes.get(&inode).is_none()
+    }
+
+    pub(super) fn remote_contents_of(&self, inode: InodeId) -> Amount {
+        self.remote_contents.get(&inode).copied().unwrap_or_default()
+    }
+
+    /// The directories with names of a remote inode, and the number of names.
+    pub(super) fn remote_names_of(&self, inode: InodeId) -> impl Iterator<Item = (InodeId, u32)> {
+        let all = self.remote_names.iter_from(&(inode, InodeId::default()));
+        all.map_while(move |((of, directory), count)| (*of == inode).then_some((*directory, *count)))
+    }
+
+    pub(super) fn count_remote_name(&mut self, directory: InodeId, inode: InodeId, sign: i32) {
+        let count = self.remote_names.remove(&(inode, directory)).unwrap_or(0).saturating_add_signed(sign);
+        if count > 0 {
+            self.remote_names.insert((inode, directory), count);
+        } else if self.remote_names_of(inode).next().is_none() {
+            self.remote_contents.remove(&inode);
+        }
+    }
+
+    /// Does nothing unless the inode is remote and has a name here.
+    pub(crate) fn set_remote_contents(&mut self, inode: InodeId, contents: Amount) {
+        let gain = contents + -self.remote_contents_of(inode);
+        for (directory, count) in
+            Vec::from_iter(self.remote_names_of(inode).take_while(|_| gain != Amount::default()))
+        {
+            self.remote_contents.insert(inode, contents);
+            add_to(&mut self.unpropagated, directory, gain.times(count));
+            let quota = self.nearest_quota(directory);
+            self.charge(vec![(quota, gain.times(count))]);
+        }
+    }
+
+    /// The directory of each name that an inode has here.
+    pub(super) fn directories_naming(&self, inode: InodeId) -> impl Iterator<Item = InodeId> {
+        let names = self.names_of(inode).chain(self.remote_names_of(inode));
+        names.flat_map(|(directory, count)| std::iter::repeat_n(directory, count as usize))
+    }
+
+    /// Inserts or removes the record of an inode that may have names here.
+    pub(super) fn keeping_names<T>(&mut self, inode: InodeId, change: impl FnOnce(&mut Self) -> T) -> T {
+        if !self.is_partial() || self.is_scratch {
+            return change(self);
+        }
+        let names = Vec::from_iter(self.directories_naming(inode));
+        names.iter().for_each(|directory| self.subtract_name(*directory, inode));
+        let result = change(self);
+        names.iter().for_each(|directory| self.count_name(*directory, inode));
+        if !names.is_empty() {
+            self.rebuild_quota_use();
+        }
+        result
+    }
+
+    /// Prepares the totals of a cluster's only group for further groups.
+    pub(super) fn record_names_of_directories(&mut self) {
+        for ((_, directory), ()) in self.slot_directories.clone().iter() {
+            let parent = self.recorded_parent(*directory).filter(|parent| parent != directory);
+            self.inodes.change_derived(directory, |record| record.set_named_in(parent));
+        }
+    }
+}
+
+/// The first `count` different inodes.
+fn distinct(mut inodes: impl Iterator<Item = InodeId>, count: usize) -> BTreeSet<InodeId> {
+    let mut found = BTreeSet::new();
+    while found.len() < count
+        && let Some(inode) = inodes.next()
+    {
+        found.insert(inode);
+    }
+    found
+}

@@ -1,0 +1,185 @@
+//! Ceilings: what the quotas in another group leave to an inode that has its name there.
+//!
+//! A ceiling has each limit with the use *outside* the inode. So it stays exact while only the inode itself grows.
+//! Growth in several groups at once can exceed a limit, until the groups have exchanged their totals.
+
+use super::record::{Reader, Sink, StateRecord};
+use super::totals::{saturated, with_ancestors};
+use super::{Amount, Field, State, fields};
+use mooseng_core::id::{GroupId, IdKind, InodeId};
+use mooseng_core::namespace::{Allowance, Limit, Quota, Refusal};
+use mooseng_core::plant;
+use mooseng_core::time::WallTime;
+use std::collections::BTreeSet;
+
+/// The limits on one resource that leave the least free.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+struct Bounds {
+    enforced: Option<Allowance>,
+    /// For `df`, which shows a soft limit even during its grace period.
+    shown: Option<Allowance>,
+}
+
+/// The default has no limit.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(crate) struct Ceiling {
+    bytes: Bounds,
+    inodes: Bounds,
+}
+
+fields!(struct Allowance { limit, used });
+fields!(struct Bounds { enforced, shown });
+fields!(struct Ceiling { bytes, inodes });
+
+impl StateRecord for Ceiling {
+    /// With the group that names the inode.
+    type Key = (InodeId, GroupId);
+    const TABLE: u8 = 144;
+
+    fn put<S: Sink>(&self, (inode, group): &Self::Key, sink: &mut S) {
+        inode.write(sink);
+        group.write(sink);
+        self.write(sink);
+    }
+
+    fn take(reader: &mut Reader<'_>) -> Result<(Self::Key, Self), &'static str> {
+        Ok(((InodeId::read(reader)?, GroupId::read(reader)?), Self::read(reader)?))
+    }
+}
+
+impl Bounds {
+    fn unused(limit: Limit, is_grace_over: bool) -> Self {
+        let [enforced, shown] = [limit.soft.filter(|_| is_grace_over), limit.soft]
+            .map(|soft| soft.or(limit.hard).map(|limit| Allowance { limit, used: 0 }));
+        Self { enforced, shown }
+    }
+
+    fn plus(self, used: i128) -> Self {
+        let add = |one: Allowance| Allowance { used: saturated(i128::from(one.used) + used), ..one };
+        Self { enforced: self.enforced.map(add), shown: self.shown.map(add) }
+    }
+
+    fn tighter(self, other: Self) -> Self {
+        let rank = |one: &Allowance| (i128::from(one.limit) - i128::from(one.used), one.limit);
+        let min = |both: [Option<Allowance>; 2]| both.into_iter().flatten().min_by_key(rank);
+        Self { enforced: min([self.enforced, other.enforced]), shown: min([self.shown, other.shown]) }
+    }
+
+    fn is_exceeded(self) -> bool {
+        self.enforced.is_some_and(|one| one.used > one.limit)
+    }
+}
+
+impl Ceiling {
+    fn unused(Quota { limits, bytes_grace_end, inodes_grace_end }: Quota, time: WallTime) -> Self {
+        let is_over = |end: Option<WallTime>| limits.grace_seconds == 0 || end.is_some_and(|end| end <= time);
+        Self {
+            bytes: Bounds::unused(limits.bytes, is_over(bytes_grace_end)),
+            inodes: Bounds::unused(limits.inodes, is_over(inodes_grace_end)),
+        }
+    }
+
+    fn plus(self, used: Amount) -> Self {
+        Self { bytes: self.bytes.plus(used.bytes), inodes: self.inodes.plus(used.inodes()) }
+    }
+
+    fn tighter(self, other: Self) -> Self {
+        Self { bytes: self.bytes.tighter(other.bytes), inodes: self.inodes.tighter(other.inodes) }
+    }
+}
+
+impl State {
+    pub(super) fn ceilings_of(&self, inode: InodeId) -> impl Iterator<Item = (GroupId, Ceiling)> {
+        let all = self.ceilings.iter_from(&(inode, GroupId(0)));
+        all.map_while(move |((of, group), ceiling)| (*of == inode).then_some((*group, *ceiling)))
+    }
+
+    /// Has this directory a quota or a ceiling of its own?
+    pub(super) fn has_limit(&self, directory: InodeId) -> bool {
+        self.quota(directory).is_some() || self.ceilings_of(directory).next().is_some()
+    }
+
+    pub(super) fn limited_directories(&self) -> BTreeSet<InodeId> {
+        let with_ceiling = self
+            .ceilings
+            .iter()
+            .map(|((inode, _), _)| *inode)
+            .filter(|inode| inode.kind() == IdKind::Directory);
+        with_ceiling.chain(self.quotas.iter().map(|(directory, _)| *directory)).collect()
+    }
+
+    pub(super) fn remove_ceilings(&mut self, inode: InodeId) {
+        for (group, _) in Vec::from_iter(self.ceilings_of(inode)) {
+            self.ceilings.remove(&(inode, group));
+            self.drop_unneeded_use(inode);
+        }
+    }
+
+    pub(super) fn check_ceilings(&self, inode: InodeId, used: Amount, gain: Amount) -> Result<(), Refusal> {
+        let mut ceilings = self.ceilings_of(inode).map(|(_, ceiling)| ceiling.plus(used + gain));
+        let forbids = |one: Ceiling| {
+            gain.bytes > 0 && one.bytes.is_exceeded() || gain.inodes() > 0 && one.inodes.is_exceeded()
+        };
+        if ceilings.any(forbids) && plant!("quota-ends-at-its-group", true, false) {
+            Err(Refusal::QuotaExceeded)
+        } else {
+            Ok(())
+        }
+    }
+
+    /// These directories and all above them in this group, lower ones first. Empty if the group has no limits.
+    fn above(&self, directories: impl IntoIterator<Item = InodeId>) -> Vec<InodeId> {
+        let starts =
+            directories.into_iter().take_while(|_| self.has_quotas()).map(|at| (at, Amount::default()));
+        with_ancestors(&Vec::from_iter(starts), |at| self.parent_of(at))
+            .into_iter()
+            .map(|(at, _)| at)
+            .collect()
+    }
+
+    /// The tightest limits at and above some directories, with their whole use.
+    fn limits_above(&self, directories: impl IntoIterator<Item = InodeId>, time: WallTime) -> Ceiling {
+        let each = self.above(directories).into_iter().flat_map(|at| {
+            let own = self.quota(at).map(|quota| Ceiling::unused(quota, time));
+            self.ceilings_of(at)
+                .map(|(_, ceiling)| ceiling)
+                .chain(own)
+                .map(move |one| one.plus(self.use_of(at)))
+        });
+        each.fold(Ceiling::default(), Ceiling::tighter)
+    }
+
+    /// The ceiling that this group gives to an inode of another one.
+    pub(super) fn ceiling_for(&self, inode: InodeId, time: WallTime) -> Ceiling {
+        let limits = self.limits_above(self.remote_names_of(inode).map(|(directory, _)| directory), time);
+        plant!("ceiling-counts-its-inode-twice", limits.plus(-self.remote_contents_of(inode)), limits)
+    }
+
+    /// The limits on bytes and on inodes that `df` shows.
+    pub(super) fn shown_limits(&self, inode: InodeId) -> [Option<Allowance>; 2] {
+        let limits = match inode.kind() {
+            IdKind::Directory => self.limits_above([inode], WallTime(0)),
+            IdKind::File => {
+                let here =
+                    self.limits_above(self.names_of(inode).map(|(directory, _)| directory), WallTime(0));
+                self.ceilings_of(inode)
+                    .map(|(_, one)| one.plus(self.contents()(inode)))
+                    .fold(here, Ceiling::tighter)
+            }
+        };
+        [limits.bytes.shown, limits.inodes.shown]
+    }
+
+    pub(crate) fn is_below_a_limit(&self, directory: InodeId) -> bool {
+        self.above([directory]).into_iter().any(|at| self.has_limit(at))
+    }
+
+    /// Could a rename stay within a quota, although the path between its parents leaves this group? It is not checked
+    /// then, because a rename within a quota must always work.
+    pub(crate) fn may_share_a_quota_elsewhere(&self, source: InodeId, target: InodeId) -> bool {
+        self.is_partial()
+            && source != target
+            && self.is_below_a_limit(source)
+            && self.above([source]).last() != self.above([target]).last()
+    }
+}

@@ -1,0 +1,147 @@
+//! Stories of a quota whose directories are in three groups.
+
+use crate::group::catches;
+use crate::testbed::{Testbed, address};
+use mooseng_client::{Session, SessionConfig};
+use mooseng_core::id::InodeId;
+use mooseng_core::namespace::{Answer, AttrChange, Limit, Name, Op, QuotaLimits, Refusal, RenameMode};
+use mooseng_sim::machine::{NodeConfig, NodeId, SimEnv};
+use std::time::Duration;
+
+const TIMEOUT: Duration = Duration::from_secs(10);
+const EXCEEDED: Option<Refusal> = Some(Refusal::QuotaExceeded);
+
+/// `/top` has the quota. It, `/top/middle` and `/top/middle/bottom` are each in another group than their parent.
+struct Tree {
+    testbed: Testbed,
+    client: (NodeId, Session<SimEnv>),
+    path: Vec<InodeId>,
+}
+
+fn name(text: impl ToString) -> Name {
+    Name::new(text.to_string()).expect("a name")
+}
+
+impl Tree {
+    fn with(limits: QuotaLimits) -> Self {
+        let mut testbed = Testbed::with_groups(0, 3, None, 3);
+        (1..=3).for_each(|server| {
+            testbed.start_with(server, |config| config.files.remote_directories_percent = Some(100))
+        });
+        let node = testbed.sim.add_node("client", NodeConfig::default());
+        testbed.sim.boot_idle(node);
+        let (env, config) = (testbed.sim.env(node), SessionConfig::new((1..=3).map(address).collect()));
+        let session = testbed.sim.run(node, TIMEOUT, async move { Session::open(&env, config).await });
+        let mut tree = Self {
+            testbed,
+            client: (node, session.expect("in time").expect("a session")),
+            path: vec![InodeId::ROOT],
+        };
+        for (depth, text) in ["top", "middle", "bottom"].into_iter().enumerate() {
+            let made = tree.change(Op::Mkdir {
+                parent: tree.path[depth],
+                name: name(text),
+                mode: 0o755,
+                umasked: 0,
+                uid: 0,
+                gid: 0,
+            });
+            tree.path.push(made.expect("mkdir"));
+        }
+        tree.change(Op::SetQuota { directory: tree.path[1], limits }).expect("a quota");
+        tree.testbed.wait(2);
+        tree
+    }
+
+    fn with_inodes(hard: u64) -> Self {
+        Self::with(QuotaLimits { inodes: Limit { soft: None, hard: Some(hard) }, ..QuotaLimits::default() })
+    }
+
+    fn change(&mut self, op: Op) -> Result<InodeId, Refusal> {
+        let (node, session) = self.client.clone();
+        let reply = self.testbed.sim.run(node, TIMEOUT, async move { session.mutate(&op).await });
+        let answer = reply.expect("in time").expect("a reply").outcome?;
+        Ok(if let Answer::Attr(attr) = answer { attr.inode } else { InodeId::UNUSED })
+    }
+
+    fn create(&mut self, depth: usize, text: impl ToString) -> Result<InodeId, Refusal> {
+        self.change(Op::Create {
+            parent: self.path[depth],
+            name: name(text),
+            mode: 0o644,
+            umasked: 0,
+            uid: 0,
+            gid: 0,
+        })
+    }
+
+    /// Returns how many of 20 files fit.
+    fn fill(&mut self, depth: usize) -> usize {
+        let count = (0..20).filter(|number| self.create(depth, number).is_ok()).count();
+        self.testbed.wait(2);
+        count
+    }
+
+    fn rename(&mut self, text: &str, source: usize, target: usize) -> Option<Refusal> {
+        let (source_parent, target_parent, mode) =
+            (self.path[source], self.path[target], RenameMode::Replace);
+        let result = self.change(Op::Rename {
+            source_parent,
+            source_name: name(text),
+            target_parent,
+            target_name: name(text),
+            mode,
+        });
+        self.testbed.wait(2);
+        result.err()
+    }
+}
+
+#[test]
+fn one_writer_gets_exactly_what_is_free() {
+    catches("quota-ends-at-its-group", || {
+        let mut tree = Tree::with_inodes(10);
+        assert_eq!([3, 2, 1, 0].map(|depth| tree.fill(depth)), [8, 0, 0, 20]);
+        assert_eq!(tree.rename("bottom", 2, 0), None);
+        assert_eq!(tree.fill(3), 12);
+        assert_eq!(tree.rename("bottom", 0, 2), EXCEEDED);
+        assert_eq!(tree.fill(2), 9);
+    });
+}
+
+#[test]
+fn a_full_quota_allows_renames_within_it() {
+    catches("rename-within-a-quota-refused", || {
+        let mut tree = Tree::with_inodes(10);
+        tree.fill(3);
+        for (text, source, target) in [("0", 3, 2), ("0", 2, 1), ("0", 1, 3), ("bottom", 2, 1)] {
+            assert_eq!(tree.rename(text, source, target), None);
+        }
+    });
+}
+
+#[test]
+fn a_file_of_another_group_grows_only_within_the_quota() {
+    let mut tree =
+        Tree::with(QuotaLimits { bytes: Limit { soft: None, hard: Some(100) }, ..QuotaLimits::default() });
+    let inode = tree.create(0, "file").expect("create");
+    let resize = |tree: &mut Tree, size| {
+        tree.change(Op::SetAttr { inode, change: AttrChange { size: Some(size), ..AttrChange::default() } })
+            .err()
+    };
+    assert_eq!([resize(&mut tree, 101), tree.rename("file", 0, 1)], [None, EXCEEDED]);
+    assert_eq!([resize(&mut tree, 50), tree.rename("file", 0, 1)], [None, None]);
+    assert_eq!([resize(&mut tree, 101), resize(&mut tree, 100)], [EXCEEDED, None]);
+}
+
+#[test]
+fn a_grace_period_ends_in_all_groups() {
+    let mut tree = Tree::with(QuotaLimits {
+        inodes: Limit { soft: Some(5), hard: None },
+        grace_seconds: 20,
+        ..QuotaLimits::default()
+    });
+    assert_eq!((tree.fill(3), tree.create(3, "early").err()), (20, None));
+    tree.testbed.wait(30);
+    assert_eq!(tree.create(3, "late").err(), EXCEEDED);
+}
