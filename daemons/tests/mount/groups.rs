@@ -4,11 +4,11 @@ use super::{ExtraMount, Mounted};
 use crate::binary::{self, failure};
 use crate::support::{TempDir, wait_for, wait_until};
 use crate::{Cluster, SERVERS, chunk_port, free_port};
-use rustix::process::{Signal, kill_process};
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use std::fs;
-use std::io::{Read, Write};
-use std::os::unix::fs::MetadataExt;
+use std::io::Write;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -124,21 +124,32 @@ fn a_cached_reader_sees_each_append_while_the_slot_moves() {
     let Some(mounted) = Mounted::start_with(case, CHUNKS, &OPTIONS) else { return };
     let (cluster, other) = (&mounted.cluster, ExtraMount::start(&mounted.cluster, &[]));
     mounted.shell("touch log");
+    // The move waits for the lease of a hung mount.
+    let hung = ExtraMount::start(cluster, &[]);
+    fs::metadata(hung.point.path()).expect("stat");
+    let signal = |signal| kill_process(Pid::from_child(&hung.process), signal).expect("kill");
     // A reader that opens first uses the page cache.
-    let mut reader = fs::File::open(other.point.path().join("log")).expect("open");
-    let mut writer = fs::File::options().write(true).open(mounted.path("log")).expect("open");
+    let reader = fs::File::open(other.point.path().join("log")).expect("open");
+    let writer = fs::File::options().write(true).open(mounted.path("log")).expect("open");
     std::thread::scope(|scope| {
-        let targets = ["2", "3", "4", "1"].repeat(10);
         let moving = scope.spawn(|| {
-            targets.into_iter().for_each(|to| drop(cluster.run_ok(&["slot", "move", "/", "--to", to])))
+            signal(Signal::STOP);
+            let moved = cluster.run(&["slot", "move", "/", "--to", "2"]);
+            signal(Signal::CONT);
+            assert!(moved.status.success(), "{moved:?}");
         });
         for number in (0_u64..).take_while(|_| !moving.is_finished()) {
-            let mut seen = [0; 8];
-            writer.write_all(&number.to_le_bytes()).expect("write");
-            assert_eq!((reader.read(&mut seen).expect("read"), u64::from_le_bytes(seen)), (8, number));
+            let (offsets, mut seen) = ([0, 8 * number], [0; 8]);
+            offsets.into_iter().for_each(|at| writer.write_all_at(&number.to_le_bytes(), at).expect("write"));
+            for at in offsets {
+                assert_eq!(
+                    (reader.read_at(&mut seen, at).expect("read"), u64::from_le_bytes(seen)),
+                    (8, number)
+                );
+            }
         }
     });
-    drop((reader, writer, other));
+    drop((reader, writer, other, hung));
     mounted.stop();
 }
 
