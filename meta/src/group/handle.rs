@@ -152,6 +152,8 @@ pub enum Input<S, R> {
         server: ServerId,
         address: Address,
     },
+    /// The members according to some other replica.
+    Addresses(Members),
     /// A peer is fetching a piece of the snapshot at this index.
     Serving {
         index: u64,

@@ -8,7 +8,7 @@ mod removal;
 
 pub(super) use hosting::{first_start, host_all};
 pub use removal::REMOVED;
-pub(super) use removal::drop_unless_placed;
+pub(super) use removal::{drop_unless_placed, was_dropped};
 
 use super::MetaServer;
 use super::groups::Question;

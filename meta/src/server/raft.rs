@@ -1,5 +1,6 @@
 //! The `Raft` service: passes calls of other replicas to the group's task, and serves snapshots.
 
+use super::layout::was_dropped;
 use super::replicas::HostedReplica;
 use super::{MetaServer, disk};
 use crate::group::ambiguity::{InquiryAnswer, ReplicaHealth};
@@ -60,6 +61,10 @@ impl<E: Env> Raft<E> for RaftService<E> {
             // This server may yet learn of the group, and create its first replica.
             None if group > GroupId::ROOT => {
                 return Err(Status::new(Code::Unavailable, format!("{group} is not known here yet")));
+            }
+            // Its log is not lost: the asker must find the members that have it now.
+            Some(HostedReplica::Absent) if was_dropped(&self.server.env, group).await != Ok(false) => {
+                return Err(Status::new(Code::Unavailable, format!("{group} has moved")));
             }
             None | Some(HostedReplica::Absent) => InquiryAnswer::without_log(None, ReplicaHealth::Absent),
             Some(HostedReplica::Lost(replica)) => {

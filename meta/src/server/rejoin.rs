@@ -49,8 +49,9 @@ pub(super) async fn rejoin<E: Env>(
 ) -> Option<Box<RecoveredReplica>> {
     let env = &server.env;
     fence(env, journal, group, lost).await.inspect_err(|error| env.halt(error.to_string())).ok()?;
-    // A member of the root group needs no permission for its first replica of another group.
-    let may_join = server.config.rejoin || (group != GroupId::ROOT && lost.old.is_none());
+    // A member of the root group needs no permission to join another group, unless it has lost a replica.
+    let may_join = server.config.rejoin
+        || (group != GroupId::ROOT && (lost.old.is_none() || lost.why == super::REMOVED));
     let with_root;
     let lost = match group {
         GroupId::ROOT => lost,

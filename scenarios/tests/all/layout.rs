@@ -184,3 +184,20 @@ fn a_group_leaves_all_its_founders_and_returns() {
         assert_eq!(place(&mut cluster, 2, &[1, 2, 3]), Ok(true));
     });
 }
+
+#[test]
+fn a_voter_returns_after_all_its_peers_have_left() {
+    catches("returning-voter-asks-only-former-members", || {
+        let mut cluster = with_groups(2);
+        (4..=5).for_each(|server| cluster.start(server));
+        cluster.wait(5);
+        place(&mut cluster, 2, &[1, 2, 3]).expect("a placement");
+        [1, 2].into_iter().for_each(|group| move_leader(&mut cluster, group, 1));
+        cluster.crash(3);
+        place(&mut cluster, 2, &[3, 4, 5]).expect("a placement");
+        cluster.wait(5);
+        cluster.start(3);
+        cluster.wait(3);
+        move_leader(&mut cluster, 2, 3);
+    });
+}

@@ -53,6 +53,7 @@ pub const BUGS_ELSEWHERE: &[(&str, &str)] = &[
     ("woken-follower-waits-a-whole-timeout", QUIESCENCE),
     ("quota-ends-at-its-group", "scenarios/tests/all/quotas.rs"),
     ("rename-within-a-quota-refused", "scenarios/tests/all/quotas.rs"),
+    ("returning-voter-asks-only-former-members", "scenarios/tests/all/layout.rs"),
     ("leaders-oscillate", "meta/src/leader_balance.rs"),
     ("outdated-template-followed", "meta/src/group/members/template.rs"),
     ("aborted-before-log-is-applied", MODEL),

@@ -7,8 +7,8 @@ use crate::group::ambiguity::{InquiryAnswer, LogEnd, ReplicaHealth};
 use crate::group::handle::Input;
 use crate::group::inbox::Lane;
 use crate::group::machine::StateMachine;
-use mooseng_core::env::{Clock, Env};
-use mooseng_core::id::ReplicaId;
+use mooseng_core::env::{Address, Clock, Env};
+use mooseng_core::id::{GroupId, ReplicaId};
 use mooseng_core::plant;
 use mooseng_net::proto::raft::{InquireReply, InquireRequest, ReplicaState};
 use std::time::Duration;
@@ -36,6 +36,12 @@ impl<M: StateMachine> RaftGroup<M> {
             targets.extend(self.peers.all());
             targets.sort_unstable();
             targets.dedup();
+            // All members that this replica knows may have left.
+            if self.replica.group() != GroupId::ROOT
+                && plant!("returning-voter-asks-only-former-members", true, false)
+            {
+                self.member_list.get().iter().for_each(|server| self.ask_for_members(server));
+            }
         }
         for peer in targets {
             if self.config.dead_replicas.contains(&peer) {
@@ -61,6 +67,19 @@ impl<M: StateMachine> RaftGroup<M> {
             let deadline = env.clock().now() + timeout;
             let answer = client.inquire(&request, deadline).await.ok().and_then(|reply| parse_reply(&reply));
             let _ = inbox.put(Lane::Report, Input::Answered { peer, answer });
+        });
+    }
+
+    fn ask_for_members(&self, server: &Address) {
+        let (client, inbox) = (self.peers.client_at(server), self.inbox.clone());
+        let request = InquireRequest { group: self.replica.group().0, replica: 0 };
+        let deadline = self.env.clock().now() + self.inquiry_timeout();
+        self.env.spawn("members asked", async move {
+            if let Some(answer) =
+                client.inquire(&request, deadline).await.ok().and_then(|reply| parse_reply(&reply))
+            {
+                let _ = inbox.put(Lane::Report, Input::Addresses(answer.members));
+            }
         });
     }
 

@@ -96,6 +96,10 @@ impl<E: Env> Peers<E> {
         self.addresses.get(&replica).map(|(_, client)| client.clone())
     }
 
+    pub(super) fn client_at(&self, server: &Address) -> RaftClient<E> {
+        RaftClient::new(self.channels.to(server))
+    }
+
     pub(super) fn knows(&self, replica: ReplicaId) -> bool {
         replica == self.own || self.addresses.contains_key(&replica)
     }

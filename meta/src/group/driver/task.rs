@@ -201,6 +201,7 @@ fn input<M: StateMachine>(machine: &mut M, input: Input<M::State, M::Request>) {
         Input::Request(request) => machine.request(request),
         Input::Membership { request, reply } => super::leading::change_members(machine, request, reply),
         Input::Wake => {}
+        Input::Addresses(members) => group.peers.learn(&members),
         Input::Follow(_) if group.is_fenced() || group.is_disputed() || !group.leads() => {}
         Input::Follow(template) => group.advance_membership(None, Some(&template)),
         Input::Transfer { target, reply } => {

@@ -61,7 +61,7 @@ pub(in crate::server) async fn drop_unless_placed<E: Env>(
     }
 }
 
-pub(super) async fn was_dropped<E: Env>(env: &E, group: GroupId) -> Result<bool, DiskError> {
+pub(in crate::server) async fn was_dropped<E: Env>(env: &E, group: GroupId) -> Result<bool, DiskError> {
     match env.disk().open(&format!("{}/{MARKER}", group_directory(group)), OpenMode::Existing).await {
         Err(DiskError::NotFound { .. }) => Ok(false),
         opened => opened.map(|_| true),
