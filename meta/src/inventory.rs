@@ -14,10 +14,11 @@
 use crate::collect::is_deletable;
 use crate::registry::{Registry, ServerLiveness};
 use crate::repair::note_damaged;
+use crate::state::COUNTER_MAX;
 use crate::state::{SliceState, State};
 use mooseng_core::erasure::Layout;
 use mooseng_core::extent::SliceInfo;
-use mooseng_core::id::{PartId, ServerId};
+use mooseng_core::id::{PartId, ServerId, SliceId, Slot};
 use mooseng_core::plant;
 use mooseng_core::time::Instant;
 use std::collections::{BTreeMap, BTreeSet};
@@ -77,7 +78,8 @@ pub fn compare(state: &State, page: &InventoryPage, slices_max: usize) -> Findin
     let next = plant!("inventory-compared-past-its-page", ends.min(), ends.max());
     let follows = |part| plant!("inventory-cursor-taken-for-missing", part > page.after, part >= page.after);
     let is_covered = |part: PartId| follows(Some(part)) && next.is_none_or(|next| part <= next);
-    let mut findings = Findings { next, ..Findings::default() };
+    let mut findings =
+        Findings { next: next.map(|next| skip_foreign_slots(state, next)), ..Findings::default() };
     let covered = page.parts.iter().filter(|listed| is_covered(listed.part));
     for listed in covered.clone() {
         if is_deletable(state, listed.part.slice) {
@@ -196,6 +198,14 @@ impl StrayTracker {
         let last = |seen: &PartObservation| plant!("stray-forgotten-after-each-scan", seen.last, seen.first);
         self.parts.retain(|(other, _), observation| *other != server || last(observation) >= started);
     }
+}
+
+/// Moves a scan's position past the slots of other groups. Parts are listed in the order of their slots.
+fn skip_foreign_slots(state: &State, after: PartId) -> PartId {
+    let slots = (after.slice.slot().get()..).map_while(Slot::new);
+    let last = slots.take_while(|slot| !state.owns_slot(*slot)).last();
+    let slice = last.and_then(|slot| SliceId::new(after.slice.region(), slot, COUNTER_MAX));
+    slice.map_or(after, |slice| after.max(PartId { slice, index: 0 }))
 }
 
 #[cfg(test)]

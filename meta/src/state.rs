@@ -81,6 +81,7 @@ pub use setting::Setting;
 pub(crate) use slice::{Garbage, Live, PartServers, Pending, SliceCounter};
 pub(crate) use slot_move::{Arrival, Balancing, RecordEdit, StagedKey, StagedRecord};
 pub use slot_move::{Departure, MoveId, MoveOutcome};
+pub(crate) use slot_records::COUNTER_MAX;
 pub use slot_records::SlotSet;
 pub(crate) use table::StateTable;
 pub(crate) use tables::{Table, TableVisitor};

@@ -154,7 +154,7 @@ pub(super) async fn run<E: Env>(server: Arc<MetaServer<E>>, group: GroupId) {
     let (mut cursor, mut pause) = (Cursor::default(), server.config.maintenance.pause);
     for number in 0.. {
         sleep(&server.env, std::mem::replace(&mut pause, server.config.maintenance.pause)).await;
-        if !server.is_due(group, number) && !cursor.repair.is_busy() {
+        if !server.is_due(group, number) && !cursor.repair.is_busy() && !cursor.rebalance.is_busy() {
             continue;
         }
         server.close_idle_images().await;

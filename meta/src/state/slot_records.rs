@@ -5,6 +5,8 @@
 
 mod keys;
 
+pub(crate) use keys::COUNTER_MAX;
+
 use super::Amount;
 use super::record::{Reader, StateRecord};
 use super::table::hash;

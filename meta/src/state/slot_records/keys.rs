@@ -9,7 +9,8 @@ use mooseng_core::namespace::AclKind;
 use std::borrow::Borrow;
 use std::ops::RangeInclusive;
 
-const COUNTER_MAX: u64 = (1 << 44) - 1;
+/// The highest counter in the ID of an inode or a slice.
+pub(crate) const COUNTER_MAX: u64 = (1 << 44) - 1;
 
 /// A key that is ordered by an id first. A slice id has the layout of a file's.
 pub(super) trait SlotKey: Sized {
