@@ -457,6 +457,7 @@ fn each_of_several_groups_is_judged() {
         |level, phrase, fault: fn(&mut GroupStatus)| check(level, phrase, |survey| add_groups(survey, fault));
     check(Level::Healthy, "3 of 3 have a leader; several groups are a preview", |_| {});
     check(Level::Error, "no leader in group 3;", |replica| replica.leader = 0);
+    check(Level::Warning, "0 more may fail", |replica| replica.disputed = replica.replica == 2);
     // Only the deposed leader names itself.
     check(Level::Error, "no leader in group 3;", |replica| replica.leader = u64::from(replica.replica == 1));
     check(Level::Error, "no quorum in group 3;", |replica| replica.set_state(ReplicaState::Absent));

@@ -3,6 +3,7 @@
 use super::Topic;
 use crate::cli::ca;
 use crate::cli::output::{human_duration, human_size, long_duration};
+use crate::cli::status::summaries;
 use crate::cli::status::survey::{MetaReplies, Survey};
 use crate::machine::FOREIGN_SERVER;
 use mooseng_core::id::ClusterId;
@@ -156,11 +157,22 @@ fn judge_quorum(topic: &mut Topic, survey: &Survey) {
                 .map_or(format!("server {}", report.server), |host| host.name.clone());
             fact += &match report.changing_voters {
                 true => format!(", {name} leads; the voters are changing"),
-                false => format!(", {name} leads; {} more may fail", available - needed),
+                false => format!(
+                    ", {name} leads; {} more may fail",
+                    spare_voters(survey).fold(available - needed, usize::min)
+                ),
             }
         }
     }
     topic.facts.push(fact);
+}
+
+/// How many more voters each group other than the root can lose.
+fn spare_voters(survey: &Survey) -> impl Iterator<Item = usize> {
+    summaries(survey)
+        .into_iter()
+        .skip(1)
+        .map(|group| group.voters_available.saturating_sub(group.voters.unwrap_or(0) / 2 + 1))
 }
 
 /// Why a member is not available, and what helps.
