@@ -164,6 +164,7 @@ struct SessionInner<E: Env> {
     granted_until: Instant,
     /// The group that was last asked for a compaction job.
     asked_for_job: Option<GroupId>,
+    idle_groups: jobs::IdleGroups,
     lost: Option<SessionLoss>,
 }
 
@@ -225,6 +226,7 @@ impl<E: Env> Session<E> {
             rng,
             granted_until: Instant::ZERO,
             asked_for_job: None,
+            idle_groups: Default::default(),
             lost: None,
         };
         let (env, inner) = (env.clone(), Mutex::new(inner));
@@ -324,7 +326,7 @@ impl<E: Env> Session<E> {
         });
         let reply = call.await?.reply;
         self.shared.config.members.set(&reply.members);
-        // Every server hosts every group.
+        // Any server can name the leader of any group.
         self.shared.lock().links.values_mut().for_each(|link| link.route.learn(&self.shared.config.members));
         Ok(reply)
     }

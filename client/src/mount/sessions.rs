@@ -185,9 +185,9 @@ impl<E: Env> MountSessions<E> {
         (epoch, self.cache.as_ref().map_or(0, |cache| cache.unattached_term(inode)))
     }
 
-    /// Has the inode's slot moved to a group in which the cache has no lease epoch?
-    pub(super) fn awaits_new_owner(&self, inode: InodeId) -> bool {
-        self.slots.line_of(inode).moves() > 0
+    /// Is the inode in a group other than the root, in which the cache has no lease epoch?
+    pub(super) fn awaits_epoch(&self, inode: InodeId) -> bool {
+        self.slots.owner_of(inode) != GroupId::ROOT
             && self
                 .cache
                 .as_ref()

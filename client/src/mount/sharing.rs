@@ -60,10 +60,10 @@ impl<E: Env> Mount<E> {
         Ok(())
     }
 
-    /// The new owner of a slot grants no lease before it has answered this mount's first poll.
+    /// A group grants no lease before it has answered this mount's first poll.
     async fn wait_for_epoch(&self, inode: InodeId) {
         let end = self.env.clock().now() + EPOCH_WAIT_MAX;
-        while self.sessions.awaits_new_owner(inode) && self.env.clock().now() < end {
+        while self.sessions.awaits_epoch(inode) && self.env.clock().now() < end {
             sleep(&self.env, EPOCH_PAUSE).await;
         }
     }

@@ -13,6 +13,7 @@ use mooseng_core::id::{GroupId, InodeId, SessionId};
 use mooseng_core::lease::Poll;
 use mooseng_core::namespace::{Caller, Op, Query};
 use mooseng_core::probe;
+use mooseng_core::time::Instant;
 use mooseng_net::convert::{put_group, write_caller};
 use mooseng_net::proto::metadata as wire;
 use mooseng_net::proto::namespace;
@@ -183,6 +184,12 @@ pub(super) async fn wait_for_recalls<E: Env>(session: Weak<SessionShared<E>>, gr
         }
         let sent_at = env.clock().now();
         let result = shared.poll(group, &cache_owner, &mut history).await;
+        if matches!(result, PollResult::Idle)
+            && let Some(used_at) = shared.idle_since(group)
+            && Box::pin(shared.leave(group, &cache_owner, &mut history, used_at)).await
+        {
+            return;
+        }
         drop(shared);
         let wait = match result {
             PollResult::SessionLost => return,
@@ -258,6 +265,27 @@ impl<E: Env> SessionShared<E> {
         }
         pending.insert(caller, query, &answered, &granted);
         Ok(answered)
+    }
+
+    /// Gives up the leases in an idle group. Returns true if its link has ended.
+    async fn leave(
+        &self,
+        group: GroupId,
+        cache_owner: &CacheOwner,
+        history: &mut PollHistory,
+        used_at: Instant,
+    ) -> bool {
+        cache_owner.reset().await;
+        // The second poll confirms the new epoch, so no other client waits for the old leases.
+        for _ in 0..2 {
+            self.poll(group, cache_owner, history).await;
+        }
+        let has_ended = self.unlink(group, used_at);
+        if has_ended {
+            probe!("an idle link ends");
+            cache_owner.reset().await;
+        }
+        has_ended
     }
 
     /// Polls once and handles the recalls. The next poll acknowledges them.

@@ -299,7 +299,7 @@ impl<E: Env> SessionShared<E> {
         }
     }
 
-    fn has_update(&self, group: GroupId, link: &GroupLink) -> bool {
+    pub(super) fn has_update(&self, group: GroupId, link: &GroupLink) -> bool {
         link.attach_wanted.is_some() || self.holds().has_pending_release(self.slots.owned_by(group))
     }
 

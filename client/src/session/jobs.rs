@@ -8,6 +8,30 @@ use mooseng_core::env::Env;
 use mooseng_core::id::GroupId;
 use mooseng_net::convert::{self, put_group};
 use mooseng_net::proto::cluster::{ClusterClient, NextJobReply, NextJobRequest};
+use std::collections::BTreeSet;
+
+/// About how many idle groups one round asks.
+const IDLE_PER_ROUND: usize = 16;
+
+/// The groups without recent changes. They take turns.
+#[derive(Default)]
+pub(super) struct IdleGroups {
+    numbers: BTreeSet<u64>,
+    round: u64,
+}
+
+impl IdleGroups {
+    /// Keeps the group that was asked last, which may wait for a finished job.
+    fn thin_out(&mut self, groups: &mut Vec<GroupId>, last: Option<GroupId>) {
+        self.round += 1;
+        let rounds = self.numbers.len().div_ceil(IDLE_PER_ROUND) as u64;
+        groups.retain(|group| {
+            !self.numbers.contains(&group.0)
+                || Some(*group) == last
+                || group.0 % rounds == self.round % rounds
+        });
+    }
+}
 
 impl<E: Env> Session<E> {
     /// Fetches the next compaction job. `finished` is the number of the previous job, or 0.
@@ -23,6 +47,7 @@ impl<E: Env> Session<E> {
             self.shared.with_link(last, |link, _| link.finished_job = finished);
         }
         let mut round: Vec<GroupId> = map.servers.keys().copied().collect();
+        self.shared.lock().idle_groups.thin_out(&mut round, last);
         round.sort_by_key(|group| Some(*group) <= last);
         let mut idle = NextJob { job: None, bytes: 0, bytes_dead: 0, scanning: false, awaited: false };
         for group in round {
@@ -45,7 +70,11 @@ impl<E: Env> Session<E> {
         let call = self.shared.call_at(Target::Group(group), |client, deadline, _| async move {
             ClusterClient::new(client.channel().clone()).next_job(&request, deadline).await
         });
-        let (NextJobReply { job, bytes, bytes_dead, scanning, awaited, proofs }, inline) = call.await?.reply;
+        let (NextJobReply { job, bytes, bytes_dead, scanning, awaited, proofs, idle_groups }, inline) =
+            call.await?.reply;
+        if group == GroupId::ROOT {
+            self.shared.lock().idle_groups.numbers = idle_groups.into_iter().collect();
+        }
         self.shared.keep_proofs(proofs);
         let job = job.map(|job| convert::job(job, inline)).transpose().map_err(malformed)?;
         Ok(NextJob { job, bytes, bytes_dead, scanning, awaited })

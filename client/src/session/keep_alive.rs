@@ -61,6 +61,9 @@ pub(super) async fn check_in<E: Env>(session: Weak<SessionShared<E>>, group: Gro
     while let Some(env) = session.upgrade().map(|shared| shared.env.clone()) {
         sleep(&env, CHECK_IN_PAUSE).await;
         let Some(shared) = session.upgrade() else { return };
+        if !shared.take_check_in(group) {
+            continue;
+        }
         let slot_map_version = shared.slots.map().version;
         let request = &wire::KeepAliveRequest {
             session: shared.id.0,

@@ -11,6 +11,7 @@ use mooseng_core::id::{GroupId, Slot};
 use mooseng_core::plant;
 use mooseng_core::random::Rng;
 use mooseng_core::slot_table::Ownership;
+use mooseng_core::time::Instant;
 use mooseng_net::convert::Malformed;
 use mooseng_net::proto::metadata::MetadataClient;
 use mooseng_net::rpc::backoff::{RetryBudget, RetryConfig};
@@ -18,6 +19,10 @@ use mooseng_net::rpc::route::{MemberList, Route};
 use mooseng_net::slot_map::SlotMap;
 use rand_chacha::ChaCha8Rng;
 use std::time::Duration;
+
+/// A session with more links than this stops polling the groups that it has not used for a while. They can then quiesce.
+const POLLED_MAX: usize = 16;
+const IDLE_AFTER: Duration = Duration::from_secs(60);
 
 /// Where a call goes.
 #[derive(Clone, Copy, Debug)]
@@ -38,6 +43,10 @@ pub(super) struct GroupLink {
     pub(super) syncing_holds: bool,
     /// The finished compaction job that the worker has not reported to this group yet, or 0.
     pub(super) finished_job: u64,
+    /// When the last call began, or another group said that this one waits for the session.
+    pub(super) used_at: Instant,
+    /// It has said so since the last check-in.
+    is_awaited: bool,
 }
 
 impl GroupLink {
@@ -50,6 +59,8 @@ impl GroupLink {
             attach_wanted: None,
             syncing_holds: false,
             finished_job: 0,
+            used_at: Instant::ZERO,
+            is_awaited: false,
         }
     }
 }
@@ -62,11 +73,37 @@ impl<E: Env> SessionShared<E> {
         }
     }
 
-    /// Creates the links to groups that have got this session with a slot. They may need its list of open files.
+    /// Creates the links to groups that wait for this session's list of open files.
     pub(super) fn link_to(&self, groups: &[u64]) {
         for group in plant!("client-ignores-gaining-group", groups, &[]) {
-            self.with_link(GroupId(*group), |_, _| ());
+            let now = self.env.clock().now();
+            self.with_link(GroupId(*group), |link, _| (link.used_at, link.is_awaited) = (now, true));
         }
+    }
+
+    /// Should a session without a cache ask the group whether it wants the list of open files?
+    pub(super) fn take_check_in(&self, group: GroupId) -> bool {
+        self.with_link(group, |link, _| std::mem::take(&mut link.is_awaited))
+            || self.lock().links.len() <= POLLED_MAX
+    }
+
+    /// When a link was last used, if it should end.
+    pub(super) fn idle_since(&self, group: GroupId) -> Option<Instant> {
+        let (is_early, now) =
+            (group != GroupId::ROOT && self.env.buggify("idle link ends early"), self.env.clock().now());
+        let inner = self.lock();
+        let link = inner.links.get(&group).filter(|_| group != GroupId::ROOT)?;
+        let is_due = is_early || inner.links.len() > POLLED_MAX && now >= link.used_at + IDLE_AFTER;
+        (is_due && !self.holds().in_use().any(self.slots.owned_by(group))).then_some(link.used_at)
+    }
+
+    /// Removes a link, unless it has been used since, or has yet to report something.
+    pub(super) fn unlink(&self, group: GroupId, used_at: Instant) -> bool {
+        let links = &mut self.lock().links;
+        let is_idle = |link: &GroupLink| {
+            link.used_at == used_at && !link.syncing_holds && !self.has_update(group, link)
+        };
+        links.get(&group).is_some_and(is_idle) && links.remove(&group).is_some()
     }
 
     pub(super) fn groups_in_use(&self) -> Vec<GroupId> {

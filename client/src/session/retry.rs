@@ -82,6 +82,7 @@ impl<'a, E: Env> RetryState<'a, E> {
             self.owner = shared.owner_at(self.target);
         }
         let group = self.owner.group;
+        shared.with_link(group, |link, _| link.used_at = now);
         let (server, client) =
             if self.outlives_session { shared.connect(group) } else { shared.client(group)? };
         // Leave enough time to try every server.

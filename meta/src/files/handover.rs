@@ -180,9 +180,6 @@ impl<E: Env> FileStateMachine<E> {
                 plant!("new-owner-collects-too-early", self.opens.detach(session), ());
                 self.reply_to_poll(session);
             }
-            if self.group.leads() {
-                self.report_awaited_sessions();
-            }
         }
     }
 }

@@ -78,9 +78,9 @@ impl<E: Env> FileStateMachine<E> {
             || !self.known_groups.slots().news_for(state, 1).is_empty()
     }
 
-    /// A session that came with a slot may not know this group. Other servers send its client here.
+    /// A session may have come with a slot, or have stopped polling. The other groups send its client here.
     pub(super) fn report_awaited_sessions(&self) {
-        if self.group.state.arrivals.len() > 0 {
+        if self.group.state.group() != GroupId::ROOT {
             let sessions = self.opens.unattached().take(COMMAND_IDS_MAX).map(|session| session.0);
             self.known_groups.reports().set_awaited(self.group.state.group(), sessions.collect());
         }

@@ -42,7 +42,7 @@ impl KnownGroups {
         }
     }
 
-    /// The groups that may have got this session with a slot, and so without its client's knowledge.
+    /// The groups that wait for this session's list of open files. Its client may have no link to them.
     pub(crate) fn gaining_groups(&self, session: SessionId) -> Vec<u64> {
         self.reports().awaiting(session).map(|group| group.0).collect()
     }

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 pub(crate) struct KnownReports {
     /// Each with its number of inodes.
     surveys: BTreeMap<GroupId, (GroupSurvey, u64)>,
-    /// The sessions that have yet to report their open files. No list is empty.
+    /// The sessions that have yet to report their open files. Each list is sorted, and none is empty.
     awaited: BTreeMap<GroupId, Vec<u64>>,
 }
 
@@ -61,7 +61,7 @@ impl KnownReports {
     pub(super) fn awaiting(&self, session: SessionId) -> impl Iterator<Item = GroupId> {
         self.awaited
             .iter()
-            .filter(move |(_, sessions)| sessions.contains(&session.0))
+            .filter(move |(_, sessions)| sessions.binary_search(&session.0).is_ok())
             .map(|(group, _)| *group)
     }
 }

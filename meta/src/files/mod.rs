@@ -157,8 +157,9 @@ impl<E: Env> StateMachine for FileStateMachine<E> {
     }
 
     fn request(&mut self, request: FileRequest) {
-        // Monitoring sends read barriers all the time.
-        let is_barrier = matches!(&request, FileRequest::Read(read) if read.session == SessionId(0));
+        // Read barriers and the check-ins of sessions never cease.
+        let is_barrier =
+            matches!(&request, FileRequest::Read(read) if read.request == request::ReadRequest::KeepAlive);
         if self.group.state.is_partial() && !is_barrier {
             self.used_at = self.group.now();
         }
@@ -278,6 +279,7 @@ impl<E: Env> StateMachine for FileStateMachine<E> {
         if self.group.leads() {
             self.tick_leases();
             self.tick_lock_waits();
+            self.report_awaited_sessions();
             self.deletion.time_out(self.group.now(), self.leasing.table.config().hold());
         }
     }
@@ -297,7 +299,6 @@ impl<E: Env> StateMachine for FileStateMachine<E> {
             self.disable_idle_caching();
             self.collect_orphans();
             self.learn_owners();
-            self.report_awaited_sessions();
         }
     }
 

@@ -143,6 +143,17 @@ impl PresenceTable {
         self.quiescent.contains(&group)
     }
 
+    /// The numbers of the groups whose leaders are idle, on any running server.
+    pub fn idle_groups(&self) -> Vec<u64> {
+        let others =
+            self.peers.values().filter(|peer| peer.down_since.is_none()).flat_map(|peer| &peer.replicas);
+        others
+            .chain(&self.own)
+            .filter(|(_, one)| one.leads && one.idle_at.is_some())
+            .map(|(group, _)| group.0)
+            .collect()
+    }
+
     /// The running peer that leads a group in the latest term.
     pub fn leading_peer(&self, group: GroupId) -> Option<ServerId> {
         let running = self.peers.iter().filter(|(_, peer)| peer.down_since.is_none());

@@ -253,7 +253,9 @@ impl<E: Env> MetaServer<E> {
         let (job, body) = job.map(convert::put_job).unzip();
         let body = body.filter(|bytes| !bytes.is_empty()).map_or(Body::Empty, Body::Bytes);
         let (bytes, bytes_dead) = (usage.stored, usage.dead);
-        Ok((NextJobReply { job, bytes, bytes_dead, scanning, awaited, proofs }, body))
+        let idle_groups =
+            if group == GroupId::ROOT { self.presence.lock().idle_groups() } else { Vec::new() };
+        Ok((NextJobReply { job, bytes, bytes_dead, scanning, awaited, proofs, idle_groups }, body))
     }
 }
 

@@ -1,8 +1,11 @@
 //! Stories of idle groups, which send no heartbeats of their own.
 
 use crate::group::catches;
-use crate::testbed::{Testbed, name};
-use mooseng_sim::machine::Fault;
+use crate::testbed::{Testbed, address, name};
+use mooseng_client::{Session, SessionConfig};
+use mooseng_core::id::{IdKind, InodeId, Slot};
+use mooseng_core::namespace::Query;
+use mooseng_sim::machine::{Fault, NodeConfig};
 use std::time::Duration;
 
 fn idle_cluster(groups: u16) -> Testbed {
@@ -92,4 +95,25 @@ fn a_returning_follower_catches_up() {
         let [one, two, three] = [1, 2, 3].map(|server| cluster.view_of(server, 2).expect("it runs").applied);
         assert!(one == two && two == three);
     });
+}
+
+#[test]
+fn a_client_stops_polling_the_groups_that_it_no_longer_uses() {
+    let mut cluster = idle_cluster(64);
+    let node = cluster.sim.add_node("client", NodeConfig::default());
+    cluster.sim.boot_idle(node);
+    let (env, config) = (
+        cluster.sim.env(node),
+        SessionConfig { cache: Some(Default::default()), ..SessionConfig::new(vec![address(1)]) },
+    );
+    let _session = cluster.sim.run(node, Duration::from_secs(5), async move {
+        let session = Session::open(&env, config).await.expect("a session");
+        for inode in (0..64).filter_map(|slot| InodeId::new(0, IdKind::File, Slot::new(slot)?, 1)) {
+            session.query(&Query::GetAttr { inode }).await.expect("a reply");
+        }
+        session
+    });
+    let polled = messages_per_second(&mut cluster);
+    cluster.wait(70);
+    assert!(messages_per_second(&mut cluster) < polled / 2);
 }

@@ -71,6 +71,7 @@ pub const PROBES_ELSEWHERE: &[(&str, &str)] = &[
     ("a founder creates its replica", "the scenario `layout` reaches it"),
     ("a group follows the voters of the root group", "the scenario `layout` reaches it"),
     ("a server learns of a group that it must join", "the scenario `layout` reaches it"),
+    ("an idle link ends", "the scenario `groups` reaches it"),
     ("a quiescent replica wakes", "the scenario `replicas` reaches it"),
     ("a server deletes the replica of a moved group", "the scenario `replicas` reaches it"),
     ("the balancer moves a replica", "the scenario `replicas` reaches it"),
