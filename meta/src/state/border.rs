@@ -109,7 +109,7 @@ impl State {
     }
 
     pub(crate) fn adopt_views(&mut self, BorderViews { group, views }: &BorderViews) {
-        let mut has_other_limits = false;
+        let mut changed = BTreeSet::new();
         for (&inode, &view) in views {
             let had_limit = self.has_limit(inode);
             match view {
@@ -120,10 +120,12 @@ impl State {
                 }
                 BorderView::Ceiling(ceiling) => _ = self.ceilings.insert((inode, *group), ceiling),
             }
-            has_other_limits |= inode.kind() == IdKind::Directory && had_limit != self.has_limit(inode);
+            if inode.kind() == IdKind::Directory && had_limit != self.has_limit(inode) {
+                changed.insert(inode);
+            }
         }
-        if has_other_limits {
-            self.rebuild_quota_use();
+        if !changed.is_empty() {
+            self.reset_quota_use(changed);
         }
     }
 

@@ -111,8 +111,16 @@ impl State {
     pub(super) fn remove_ceilings(&mut self, inode: InodeId) {
         for (group, _) in Vec::from_iter(self.ceilings_of(inode)) {
             self.ceilings.remove(&(inode, group));
-            self.drop_unneeded_use(inode);
+            if inode.kind() == IdKind::Directory {
+                self.drop_unneeded_use(inode);
+            }
         }
+    }
+
+    /// The bytes that its ceilings leave to a directory, or allow a file in all.
+    pub(super) fn bytes_below_ceilings(&self, inode: InodeId) -> Option<u64> {
+        let bounds = self.ceilings_of(inode).map(|(_, ceiling)| ceiling.plus(self.use_of(inode)).bytes);
+        bounds.filter_map(|bytes| bytes.enforced.or(bytes.shown)).map(Allowance::free).min()
     }
 
     pub(super) fn check_ceilings(&self, inode: InodeId, used: Amount, gain: Amount) -> Result<(), Refusal> {

@@ -1,8 +1,8 @@
 //! Commit records: what a committed transaction changes at a participant. The coordinator keeps one for each intent
 //! with an effect, until the participant has applied it. An intent without a record changes nothing.
 
-use super::Amount;
 use super::record::{Reader, Sink, StateRecord};
+use super::{Amount, BorderViews};
 use super::{EntryKey, EntryRecord, Field, Inode, IntentId, Keyed, Orphan, State, TransactionId, fields};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::Acl;
@@ -42,6 +42,8 @@ pub(crate) enum Edit {
         acls: Vec<Keyed<Acl>>,
     },
     DeleteDirectory(InodeId),
+    /// The coordinator's ceiling for an inode whose names have changed there.
+    Limit(BorderViews),
 }
 
 fields!(struct CommitRecord { transaction, time, edits });
@@ -52,6 +54,7 @@ fields!(enum Edit {
     4 => Relink { inode, links, parent },
     5 => CreateDirectory { inode, acls },
     6 => DeleteDirectory(inode),
+    7 => Limit(views),
 });
 
 impl StateRecord for CommitRecord {
@@ -77,7 +80,7 @@ impl State {
     pub(crate) fn resolve(&mut self, intent: IntentId, commit: Option<&CommitRecord>) {
         if let (Some(_), Some(commit)) = (self.remove_intent(intent), commit) {
             let ctime = |old| plant!("effect-sets-time-back", commit.time.max(old), commit.time);
-            commit.edits.iter().for_each(|edit| self.edit(edit, ctime));
+            self.edit_all(&commit.edits, ctime);
         }
     }
 
@@ -102,7 +105,24 @@ impl State {
     }
 
     /// `ctime` gives the new ctime of a changed inode from its old one.
-    pub(crate) fn edit(&mut self, edit: &Edit, ctime: impl Fn(WallTime) -> WallTime) {
+    pub(crate) fn edit_all(&mut self, edits: &[Edit], ctime: impl Fn(WallTime) -> WallTime) {
+        let unlinked = Vec::from_iter(edits.iter().filter_map(|edit| match *edit {
+            Edit::Relink { inode, links: ..0, .. } => Some((inode, self.directories_naming(inode).next())),
+            _ => None,
+        }));
+        // An orphan's limit follows from its old ceiling.
+        let (limits, others): (Vec<_>, Vec<_>) =
+            edits.iter().partition(|edit| matches!(edit, Edit::Limit(_)));
+        others.into_iter().for_each(|edit| self.edit(edit, &ctime));
+        for (inode, directory) in unlinked {
+            if self.is_orphan(inode) {
+                self.limit_orphan(inode, directory);
+            }
+        }
+        limits.into_iter().for_each(|edit| self.edit(edit, &ctime));
+    }
+
+    fn edit(&mut self, edit: &Edit, ctime: impl Fn(WallTime) -> WallTime) {
         let change = |record: &mut Inode, links: i32| {
             record.links = record.links.saturating_add_signed(links);
             record.changed(ctime(record.ctime));
@@ -128,14 +148,13 @@ impl State {
                 if changed.is_some_and(|record| record.links == 0) {
                     self.orphans.insert(*inode, Orphan);
                 }
-                // It may have left its quotas. Those that still apply send their ceilings again.
-                self.remove_ceilings(*inode);
             }
             Edit::CreateDirectory { inode, acls } => {
                 self.keeping_names(inode.key, |state| state.inodes.insert_keyed(inode));
                 self.index_directory(inode.key);
                 acls.iter().for_each(|acl| self.acls.insert_keyed(acl));
             }
+            Edit::Limit(views) => self.adopt_views(views),
             Edit::DeleteDirectory(inode) => self.remove_inode(*inode),
         }
     }

@@ -138,13 +138,20 @@ impl State {
     }
 
     /// Limits a file that has just lost its last name, in `directory`, to the bytes that are free there now.
-    pub(crate) fn limit_orphan(&mut self, file: InodeId, directory: InodeId) {
-        let start = vec![(self.nearest_quota(directory), Amount::default())];
+    /// Without a `directory`, that name was in another group.
+    pub(crate) fn limit_orphan(&mut self, file: InodeId, directory: Option<InodeId>) {
+        if !self.has_quotas() {
+            return;
+        }
+        let start =
+            Vec::from_iter(directory.map(|directory| (self.nearest_quota(directory), Amount::default())));
+        let limited = self.with_outer_quotas(start.clone()).into_iter().map(|(at, _)| at);
+        let elsewhere = limited.chain([file]).filter_map(|at| self.bytes_below_ceilings(at)).min();
         let free = self.quotas_above(start).filter_map(|(quota, used, _)| {
             let Limit { soft, hard } = quota.limits.bytes;
             Some(saturated(i128::from(hard.or(soft)?) - used.bytes))
         });
-        if let Some(free) = free.min() {
+        if let Some(free) = free.chain(elsewhere).min() {
             self.orphan_limits.insert(file, OrphanLimit(free));
         }
     }

@@ -10,7 +10,7 @@ use super::totals::{add_to, with_ancestors};
 use super::{Amount, State};
 use crate::tree::Tree;
 use mooseng_core::id::InodeId;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Amounts by the nearest quota, if there is one.
 pub(super) type Gains = Vec<(Option<InodeId>, Amount)>;
@@ -141,11 +141,18 @@ impl State {
 
     /// Takes the use of all quotas from the totals.
     pub(super) fn rebuild_quota_use(&mut self) {
+        self.quota_use = Tree::default();
+        self.reset_quota_use(self.limited_directories());
+    }
+
+    /// Takes the use of these directories from the totals, or drops it if they have no limit.
+    pub(super) fn reset_quota_use(&mut self, mut directories: BTreeSet<InodeId>) {
+        directories.iter().for_each(|at| _ = self.quota_use.remove(at));
+        directories.retain(|at| self.has_limit(*at));
         let uses = {
             let contents = self.contents();
-            Vec::from_iter(self.limited_directories().into_iter().map(|at| (at, contents(at))))
+            Vec::from_iter(directories.into_iter().map(|at| (at, contents(at))))
         };
-        self.quota_use = Tree::default();
         self.clear_quota_caches();
         for (directory, used) in uses {
             add_to(&mut self.quota_use, directory, used);
@@ -154,8 +161,9 @@ impl State {
     }
 
     pub(super) fn check_quota_use(&self) -> Result<(), String> {
+        let contents = self.contents();
         for at in self.limited_directories().into_iter().chain(self.quota_use.iter().map(|(at, _)| *at)) {
-            if !self.has_limit(at) || self.use_of(at) != self.amount_below(at) {
+            if !self.has_limit(at) || self.use_of(at) != contents(at) {
                 return Err(format!("the use of a quota on {at:?} differs from its totals"));
             }
         }

@@ -152,6 +152,14 @@ impl State {
         staying
     }
 
+    /// Has a committed transaction yet to remove a name of an arriving directory? Totals allow it only one name.
+    pub(crate) fn has_former_name_of_staged(&self) -> bool {
+        let is_misnamed = |(id, inode): (InodeId, super::Inode)| {
+            inode.is_directory() && self.remote_names_of(id).any(|name| name != (inode.parent(), 1))
+        };
+        self.intents.len() > 0 && decode(&self.staged).any(is_misnamed)
+    }
+
     /// Adds the staged records, which are those of `slots`. Leaves out the locks and slices of ended sessions.
     pub(crate) fn insert_slots(&mut self, slots: &SlotSet, staged: &StateTable<StagedRecord>) {
         let mut names = Vec::new();

@@ -370,13 +370,6 @@ impl State {
             self.parent_of(directory)
                 .into_iter()
                 .for_each(|parent| add_to(&mut self.unpropagated, parent, amount));
-            // Its slot may have arrived before the end of a transaction has removed a former name.
-            if self.is_partial() {
-                for (parent, count) in Vec::from_iter(self.further_names_from(directory, InodeId::default()))
-                {
-                    add_to(&mut self.unpropagated, parent, amount.times(count));
-                }
-            }
         }
     }
 

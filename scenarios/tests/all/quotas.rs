@@ -132,6 +132,21 @@ fn a_file_of_another_group_grows_only_within_the_quota() {
     assert_eq!([resize(&mut tree, 101), tree.rename("file", 0, 1)], [None, EXCEEDED]);
     assert_eq!([resize(&mut tree, 50), tree.rename("file", 0, 1)], [None, None]);
     assert_eq!([resize(&mut tree, 101), resize(&mut tree, 100)], [EXCEEDED, None]);
+    tree.change(Op::Unlink { parent: tree.path[1], name: name("file") }).expect("unlink");
+    assert_eq!(resize(&mut tree, 101), EXCEEDED);
+}
+
+#[test]
+fn a_new_or_renamed_directory_is_limited_at_once() {
+    let mut tree = Tree::with_inodes(5);
+    let parent = tree.path[3];
+    let made = tree.change(Op::Mkdir { parent, name: name("new"), mode: 0o755, umasked: 0, uid: 0, gid: 0 });
+    tree.path.push(made.expect("mkdir"));
+    assert_eq!(tree.fill(4), 2);
+    let (source_name, target_name, mode) = (name("new"), name("renamed"), RenameMode::Replace);
+    tree.change(Op::Rename { source_parent: parent, source_name, target_parent: parent, target_name, mode })
+        .expect("rename");
+    assert_eq!(tree.fill(4), 0);
 }
 
 #[test]

@@ -137,6 +137,10 @@ fn finish(state: &mut State, departure: &Departure) -> Result<Reply, Refusal> {
         }
         _ => return Err(Refusal::Invalid),
     };
+    // The source repeats this until the transaction has ended.
+    if acquires && state.has_former_name_of_staged() {
+        return Err(Refusal::Conflict);
+    }
     state.arrivals.insert(id.source, Arrival { index: id.index, ..Arrival::default() });
     let staged = if is_staged { std::mem::take(&mut state.staged) } else { Default::default() };
     if !acquires {

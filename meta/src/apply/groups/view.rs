@@ -46,20 +46,19 @@ pub(super) fn execute(
     drop((before, after));
     let contents =
         survey.held.iter().filter_map(|(_, fact)| Some((fact.item.inode, fact.contents?))).collect();
-    if let Some(own) =
-        edits.get(&None).filter(|_| state.has_quotas() && !may_stay_in_its_quota(state, op, survey))
-    {
-        state.check_gains(&state.gains_by(own, &contents), ctx.time)?;
+    let own = edits.remove(&None).unwrap_or_default();
+    if state.has_quotas() && !may_stay_in_its_quota(state, op, survey) {
+        state.check_gains(&state.gains_by(&own, &contents), ctx.time)?;
     }
-    for (intent, edits) in edits {
-        match intent {
-            None => edits.iter().for_each(|edit| state.edit(edit, |_| ctx.time)),
-            Some(intent) => {
-                state.commit_records.insert(intent, CommitRecord { transaction, time: ctx.time, edits });
-            }
-        }
-    }
+    state.edit_all(&own, |_| ctx.time);
     contents.into_iter().for_each(|(inode, contents)| state.set_remote_contents(inode, contents));
+    for (intent, mut edits) in edits.into_iter().filter_map(|(intent, edits)| Some((intent?, edits))) {
+        if state.has_quotas() {
+            let facts = survey.held.iter().filter(|(of, fact)| *of == intent && fact.contents.is_some());
+            edits.push(Edit::Limit(state.views_of(facts.map(|(_, fact)| fact.item.inode), ctx.time)));
+        }
+        state.commit_records.insert(intent, CommitRecord { transaction, time: ctx.time, edits });
+    }
     Ok(answer)
 }
 
