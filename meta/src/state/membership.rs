@@ -49,7 +49,12 @@ impl Owners {
     }
 
     pub(super) fn check(&self) -> Result<(), String> {
-        Ok(())
+        let is_valid = |line: Ownership| {
+            (1..=u64::from(SLOTS)).contains(&line.group.0) && line.epoch <= Ownership::EPOCH_MAX
+        };
+        let invalid = self.0.iter().flat_map(|table| table.moved()).find(|(_, line)| !is_valid(*line));
+        invalid
+            .map_or(Ok(()), |(slot, line)| Err(format!("slot {} has the invalid owner {line:?}", slot.get())))
     }
 }
 
@@ -58,23 +63,21 @@ impl State {
     pub fn of_group(config: StateConfig, group: GroupId, groups: u16) -> Self {
         let membership = Membership { group, groups, map_index: 0 };
         assert!(membership.is_valid() && group.0 <= groups.into(), "{group} is not one of {groups} groups");
-        let mut state = Self::new(config);
-        if group != GroupId::ROOT {
-            state.inodes.remove(&InodeId::ROOT);
-        }
-        if groups > 1 {
-            assert!(config.level >= Level::GROUPS, "several groups need level {}", Level::GROUPS);
-            state.membership.insert((), membership);
-            state.rebuild_owners();
-        }
-        state
+        if groups > 1 { Self::of_member(config, membership) } else { Self::new(config) }
     }
 
     /// The first state of a group that this root group has added at a log index. It owns no slot.
     pub(crate) fn of_added_group(&self, group: GroupId, map_index: u64) -> Self {
-        let mut state = Self::new(self.config);
-        state.inodes.remove(&InodeId::ROOT);
-        state.membership.insert((), Membership { group, groups: self.groups_count(), map_index });
+        Self::of_member(self.config, Membership { group, groups: self.groups_count(), map_index })
+    }
+
+    fn of_member(config: StateConfig, membership: Membership) -> Self {
+        assert!(config.level >= Level::GROUPS, "several groups need level {}", Level::GROUPS);
+        let mut state = Self::new(config);
+        if membership.group != GroupId::ROOT {
+            state.inodes.remove(&InodeId::ROOT);
+        }
+        state.membership.insert((), membership);
         state.rebuild_owners();
         state
     }

@@ -256,6 +256,14 @@ impl State {
         if !self.slot_directories.iter().map(|(key, ())| key).eq(&directories) {
             return Err("the index of directories by slot differs from the inodes".into());
         }
+        if !self
+            .slot_table()
+            .into_iter()
+            .flat_map(|table| table.moved())
+            .eq(self.moved_slots.iter().map(|(slot, line)| (*slot, *line)))
+        {
+            return Err("the slot table differs from the records of moved slots".into());
+        }
         if self.staged.len() > 0 && self.arriving().is_none() {
             return Err("records are staged without a move".into());
         }
