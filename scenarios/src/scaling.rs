@@ -12,7 +12,7 @@ const GROUPS: [u32; 4] = [1, 2, 4, 8];
 const CORES_AMPLE: u32 = 16;
 /// The share of linear growth that MooseNG aims for.
 const TARGET: f64 = 0.85;
-const COLOURS: [&str; 3] = ["#0072b2", "#d55e00", "#009e73"];
+const COLOURS: [&str; 4] = ["#cc79a7", "#0072b2", "#d55e00", "#009e73"];
 
 #[derive(Args)]
 pub struct ScalingArgs {
@@ -63,12 +63,16 @@ impl Scaling {
             let points = shapes.map(|shape| measure(shape, costs, Duration::from_millis(ms)));
             points.collect::<Result<_, _>>().map(|points| Curve { name, points })
         };
+        let growing = |cores| {
+            curve(format!("a server of {cores} cores for each group, at least 3"), cores, |groups| {
+                groups.max(3)
+            })
+        };
         let curves = vec![
             curve(format!("3 servers of {CORES_AMPLE} cores"), CORES_AMPLE, |_| 3)?,
             curve(format!("3 servers of {cores} cores"), cores, |_| 3)?,
-            curve(format!("a server of {cores} cores for each group, at least 3"), cores, |groups| {
-                groups.max(3)
-            })?,
+            growing(cores)?,
+            growing(2 * cores)?,
         ];
         Ok(Self { costs, curves })
     }
