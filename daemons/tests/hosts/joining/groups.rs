@@ -41,3 +41,36 @@ fn added_groups_follow_the_hosts() {
     nodes[4].run(&["group", "move", "3", "--to", "5"]);
     nodes[4].run(&["ns", "mkdir", "/before/after"]);
 }
+
+#[test]
+fn groups_spread_over_five_hosts_and_leave_one_that_is_removed() {
+    let (mut nodes, _) = build(5);
+    nodes[0].expect(0, &["3 of 3 voters"]);
+    ["1", "1", "2"].into_iter().for_each(|group| drop(nodes[0].run(&["group", "split", group, "--preview"])));
+    let list = |node: &Node| -> Vec<Value> {
+        serde_json::from_slice(&node.output(&["group", "ls", "--json"]).stdout).unwrap_or_default()
+    };
+    let servers = |groups: &Vec<Value>| {
+        let each = groups.iter().skip(1).filter_map(|group| group["servers"].as_array()).flatten();
+        each.map(Value::to_string).collect::<std::collections::BTreeSet<_>>().len()
+    };
+    wait_for("the groups use all hosts", || list(&nodes[0]), |groups| servers(groups) == 5);
+    assert_eq!(nodes[0].run(&["group", "place", "2", "--on", "3,4,5"]), "group 2 runs on servers 3, 4, 5\n");
+    nodes[0].run(&["ns", "mkdir", "/work"]);
+    nodes[0].run(&["slot", "move", "/work", "--to", "2"]);
+    nodes[0].run(&["group", "move", "2", "--to", "5"]);
+    let made = std::thread::scope(|scope| {
+        let removing = scope.spawn(|| nodes[0].run(&["node", "remove", "node5", "--wait"]));
+        let numbers = (0..).take_while(|_| !removing.is_finished());
+        numbers.inspect(|number| drop(nodes[1].run(&["ns", "mkdir", &format!("/work/{number}")]))).count()
+    });
+    nodes[4].servers.clear();
+    let is_healthy = |group: &Value| group["state"] == "healthy" && group["voters"] == 3;
+    wait_for(
+        "all groups are healthy",
+        || list(&nodes[0]),
+        |groups| groups.len() == 4 && groups.iter().all(is_healthy),
+    );
+    assert_eq!(nodes[0].run(&["ns", "ls", "/work"]).lines().count(), made);
+    wait_for("fsck is clean", || nodes[0].output(&["fsck"]), |output| output.status.success());
+}
