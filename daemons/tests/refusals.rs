@@ -80,8 +80,8 @@ fn missing_or_invalid_settings_are_rejected() {
             r#"session-lifetime: "0s" (command line) is too small; use 1s or more"#,
         ),
         (&meta("--lost-after 1s"), r#"lost-after: "1s" (command line) is too small; use 3s or more"#),
-        ("up --groups 0", r#"groups: "0" (command line) is not supported; use 1 to 6"#),
-        ("up --groups 65540", r#"groups: "65540" (command line) is not supported; use 1 to 6"#),
+        ("up --groups 0", r#"groups: "0" (command line) is not supported; use 1 to 64"#),
+        ("up --groups 65540", r#"groups: "65540" (command line) is not supported; use 1 to 64"#),
         (
             "up --remote-directories 101",
             r#"remote-directories: "101" (command line) is not a percentage; use 0 to 100"#,
