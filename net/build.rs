@@ -43,6 +43,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let services = services::Services::read(&compiler.descriptor_pool())?;
     prost_build::Config::new()
         .bytes(["."])
+        .btree_map(["."])
         .service_generator(Box::new(services))
         .out_dir(&out)
         .compile_fds(files)?;

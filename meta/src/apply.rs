@@ -71,8 +71,8 @@ pub fn apply_in_term(state: &mut State, (index, term): (u64, u64), command: &Com
     let reply = match &command.kind {
         kind if kind.level() > state.level() => Reply::Refused(Refusal::Unsupported),
         CommandKind::Noop => Reply::Done,
-        // The leader may have proposed these before the cluster got several groups.
-        CommandKind::Export(ExportCommand::Grant(_)) | CommandKind::Backup(_) if state.is_partial() => {
+        // The leader may have proposed this before the cluster got several groups.
+        CommandKind::Export(ExportCommand::Grant(_)) if state.is_partial() => {
             Reply::Refused(Refusal::Unsupported)
         }
         CommandKind::Export(command) => crate::exports::apply(state, command),

@@ -3,6 +3,7 @@
 //!
 //! `state/backup.rs` decides which slices are held, and `server/backup.rs` serves the calls.
 
+pub(crate) mod cut;
 pub mod file;
 pub(crate) mod images;
 mod leader;
@@ -13,13 +14,16 @@ pub use leader::{BackupError, LeaderClient};
 
 use bytes::Bytes;
 use file::Encoder;
-use leader::ImageDownload;
-use mooseng_core::env::Env;
+use leader::{ImageDownload, RETRY_PAUSE};
+use mooseng_core::env::{Clock, Env, sleep};
 use mooseng_core::level::Level;
 use mooseng_net::proto::backup::{BackupStep, ImageInfo, OpenImageRequest};
+use std::time::Duration;
 
 /// Bytes between syncs. One long sync at the end could make the leader abort the backup.
 const SYNC_BYTES: usize = 64 << 20;
+/// How often the root group's finished image is read again. Its leader aborts a backup without an open image.
+const ATTEND_INTERVAL: Duration = Duration::from_secs(15);
 
 /// Where a backup is written. It has a temporary name until it is published.
 pub trait BackupTarget {
@@ -39,17 +43,10 @@ pub async fn take<E: Env>(
     target: &mut impl BackupTarget,
     hold: bool,
 ) -> Result<ImageInfo, BackupError> {
-    let mut image = leader.open_image(&OpenImageRequest { hold, group: 0 }).await?;
-    // The leader refuses only to hold data, because `fsck` needs the same image.
-    if image.info.level >= u32::from(Level::GROUPS.get()) {
-        return Err(BackupError("backup: not supported with several metadata groups".into()));
-    }
-    let index = image.info.index;
-    if let Err(error) = download(leader, &mut image, target).await {
-        if hold {
-            // If this fails, too, the leader aborts the backup after a while.
-            let _ = leader.change(BackupStep::Abort, index).await;
-        }
+    let (info, mut images) = open_images(leader, hold).await?;
+    let index = info.index;
+    if let Err(error) = download(leader, &info, &mut images, target).await {
+        abort(leader, &info).await;
         return Err(error);
     }
     if hold && !leader.change(BackupStep::Confirm, index).await? {
@@ -61,22 +58,79 @@ pub async fn take<E: Env>(
         let why = "the file is written, but its data were released meanwhile; run the backup again";
         return Err(BackupError(why.into()));
     }
-    Ok(image.info)
+    Ok(info)
 }
 
+/// Begins a backup. Returns its header, and the image of each group.
+async fn open_images<E: Env>(
+    leader: &mut LeaderClient<E>,
+    hold: bool,
+) -> Result<(ImageInfo, Vec<ImageDownload>), BackupError> {
+    let (mut request, end) =
+        (OpenImageRequest { hold, ..OpenImageRequest::default() }, leader.env.clock().now() + leader.timeout);
+    loop {
+        let first = leader.open_image(&request).await?;
+        if first.info.level < u32::from(Level::GROUPS.get()) {
+            return Ok((first.info.clone(), vec![first]));
+        }
+        let began = leader.env.clock().now();
+        match cut::open_images(leader, &first).await {
+            Ok(images) => {
+                let sum = |field: fn(&ImageInfo) -> u64| {
+                    images.iter().map(|image| field(&image.info)).fold(0, u64::saturating_add)
+                };
+                let (inodes, bytes, groups) =
+                    (sum(|info| info.inodes), sum(|info| info.bytes), images.len() as u32);
+                return Ok((
+                    ImageInfo { inodes, bytes, groups, time: images[0].info.time, ..first.info },
+                    images,
+                ));
+            }
+            Err(error) if leader.env.clock().now() >= end => {
+                abort(leader, &first.info).await;
+                return Err(error);
+            }
+            // Clients get at least as much time as the pause has taken.
+            Err(_) => sleep(&leader.env, leader.env.clock().now().since(began).max(RETRY_PAUSE)).await,
+        }
+        request.image = first.next.image;
+    }
+}
+
+/// If this fails, the leader aborts the backup after a while.
+async fn abort<E: Env>(leader: &mut LeaderClient<E>, info: &ImageInfo) {
+    if info.held {
+        let _ = leader.change(BackupStep::Abort, info.index).await;
+    }
+}
+
+/// Reads the images in turns, because a server closes an idle one.
 async fn download<E: Env>(
     leader: &LeaderClient<E>,
-    image: &mut ImageDownload,
+    info: &ImageInfo,
+    images: &mut [ImageDownload],
     target: &mut impl BackupTarget,
 ) -> Result<(), BackupError> {
     let (mut encoder, mut unsynced) = (Encoder::default(), 0);
-    target.append(encoder.header(&image.info)).await?;
-    while let Some(chunk) = leader.next_chunk(image).await? {
-        target.append(encoder.chunk(&chunk)).await?;
-        unsynced += chunk.len();
-        if unsynced >= SYNC_BYTES {
-            target.sync().await?;
-            unsynced = 0;
+    target.append(encoder.header(info)).await?;
+    let mut attended = leader.env.clock().now();
+    while images.iter().any(|image| !image.is_finished) {
+        if images[0].is_finished && leader.env.clock().now() >= attended + ATTEND_INTERVAL {
+            attended = leader.env.clock().now();
+            // If the backup is aborted nevertheless, its confirmation fails.
+            let _ = leader.next_chunk(&mut images[0]).await;
+        }
+        for (position, image) in (0..).zip(&mut *images) {
+            if image.is_finished {
+                continue;
+            }
+            let chunk = leader.next_chunk(image).await?;
+            target.append(encoder.chunk(position, &chunk)).await?;
+            unsynced += chunk.len();
+            if unsynced >= SYNC_BYTES {
+                target.sync().await?;
+                unsynced = 0;
+            }
         }
     }
     target.append(encoder.finish()).await?;

@@ -78,7 +78,7 @@ async fn fetch_states<E: Env>(leader: &mut LeaderClient<E>) -> Result<(ImageInfo
     let mut states = vec![root];
     for group in others {
         let fetched = leader.fetch_state(group).await;
-        let (share, state) = fetched.map_err(|error| BackupError(format!("group {}: {error}", group.0)))?;
+        let (share, state) = fetched.map_err(|error| error.in_group(group))?;
         info.inodes = info.inodes.saturating_add(share.inodes);
         info.bytes = info.bytes.saturating_add(share.bytes);
         states.push(state);

@@ -26,6 +26,7 @@ mod intent;
 mod layout;
 mod lock;
 mod membership;
+mod merge;
 mod mixed;
 mod orphan;
 mod part_bytes;
@@ -38,6 +39,7 @@ mod server_mode;
 mod session;
 mod setting;
 mod slice;
+mod slot_backups;
 mod slot_move;
 mod slot_records;
 mod table;
@@ -68,6 +70,7 @@ pub(crate) use inode::{Inode, MODE_MASK};
 pub use intent::{Age, Aspect, CallId, Intent, IntentId, Item, TransactionId};
 pub use layout::{GROUPS_MAX, LayoutCommand, Placement};
 pub(crate) use lock::{LockRecord, LockTable};
+pub use merge::merge;
 pub(crate) use mixed::SliceMark;
 pub(crate) use orphan::Orphan;
 pub use rebalance::{Rebalance, RebalancePhase};
@@ -79,6 +82,7 @@ pub(crate) use session::{
 };
 pub use setting::Setting;
 pub(crate) use slice::{Garbage, Live, PartServers, Pending, SliceCounter};
+pub use slot_backups::HeldBackups;
 pub(crate) use slot_move::{Arrival, Balancing, RecordEdit, StagedKey, StagedRecord};
 pub use slot_move::{Departure, MoveId, MoveOutcome};
 pub(crate) use slot_records::COUNTER_MAX;
@@ -182,6 +186,7 @@ tables::state! {
         /// What the inodes of other groups with a name here hold, as last reported.
         remote_contents: StateTable<Amount> = GROUPS,
         ceilings: StateTable<ceiling::Ceiling> = GROUPS,
+        slot_backups: StateTable<slot_backups::SlotBackups> = GROUPS,
     }
     // Derived from the tables, so neither hashed nor in an image.
     indexes {

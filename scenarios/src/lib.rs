@@ -34,6 +34,7 @@ use std::time::Duration;
 /// - `drains`: an operator drains, maintains, retires and rebalances chunk servers.
 /// - `exports`: mounts with exports, and hostile clients.
 /// - `backup`: backups and `fsck` under faults, then the loss of all metadata servers and a restore.
+/// - `group-backup`: the same with several groups, between which files and slots move.
 /// - `upgrades`: servers of two builds, restarts with permission, and a rise of the format level.
 /// - `recover`: a new group starts from the last of three metadata servers, and the others return.
 /// - `probes`: `swarm`, `cluster` or `mounts`, with more faults that hit at probes.
@@ -49,7 +50,7 @@ use std::time::Duration;
 /// - `slots`: operators and the balancer move slots between groups.
 /// - `operators`: `drains`, `evictions`, `repairs` or restarts with permission, with two to six Raft groups.
 /// - `beyond`: faults that no replica can detect.
-pub const SCENARIOS: [&str; 34] = [
+pub const SCENARIOS: [&str; 35] = [
     "swarm",
     "cluster",
     "mounts",
@@ -68,6 +69,7 @@ pub const SCENARIOS: [&str; 34] = [
     "exports",
     "recover",
     "backup",
+    "group-backup",
     "upgrades",
     "probes",
     "hosts",
@@ -123,6 +125,7 @@ fn draw_story(scenario: &str, seed: u64) -> Plan {
         "drains" => Plan::drains(seed),
         "exports" => Plan::quiet(mooseng_sim::exports::STORY, seed),
         "backup" => Plan::backup(seed),
+        "group-backup" => Plan::group_backup(seed),
         "upgrades" => Plan::upgrades(seed),
         "probes" => {
             draw(["swarm", "cluster", "swarm", "mounts"][seed as usize % 4], seed).with_faults_at_probes()

@@ -66,14 +66,31 @@ fn part_files(site: &Site) -> Vec<PathBuf> {
 
 #[test]
 fn a_restored_cluster_serves_the_files_of_its_backup() {
-    if !can_mount("a_restored_cluster_serves_the_files_of_its_backup") {
-        return;
+    if can_mount("a_restored_cluster_serves_the_files_of_its_backup") {
+        back_up_and_restore(&[], &[]);
     }
+}
+
+#[test]
+fn several_groups_are_restored_as_one() {
+    if can_mount("several_groups_are_restored_as_one") {
+        back_up_and_restore(
+            &["group add --count 2 --preview", "slot move / --to 2"],
+            &["slot move / --to 3"],
+        );
+    }
+}
+
+/// The operator runs some commands just before the backup, and others after it.
+fn back_up_and_restore(before: &[&str], after: &[&str]) {
     let (mut site, directory) = (Site::start("3s"), TempDir::fresh());
     let (old, file) = (site.mount(), &format!("{}/backup", directory.as_str()));
     let files = [("kept", 1), ("removed", 2), ("overwritten", 3), ("compacted", 4)];
     files.iter().for_each(|(name, seed)| write(&old.point.path().join(name), &contents(*seed, LENGTH)));
+    let operate = |line: &&str| drop(stdout(call(&site, &Vec::from_iter(line.split(' ')))));
+    before.iter().for_each(operate);
     let taken = stdout(call(&site, &["backup", file, "--json"]));
+    after.iter().for_each(operate);
     assert_eq!(fs::metadata(file).expect("stat").permissions().mode() & 0o777, 0o600);
     assert_eq!(stdout(run(&["backup", file, "--verify", "--json"])), taken);
     let (truncated, bytes) = (&format!("{file}.short"), fs::read(file).expect("read"));

@@ -41,6 +41,8 @@ pub(super) fn apply(
                 effects.extend(sessions::end(state, *session).then_some(Effect::SessionEnded(*session)));
             }
         }
+        GroupCommand::Cut { backup } => backup.iter().for_each(|backup| state.cut_backup(*backup)),
+        GroupCommand::EndBackups(held) => state.end_backups(held),
         GroupCommand::Borders(views) => state.adopt_views(views),
         GroupCommand::CopyKeys(keys) => state.copy_keys(*keys),
         GroupCommand::Layout(command) => {

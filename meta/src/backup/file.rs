@@ -5,44 +5,57 @@
 //!   chunks   (length u32 | chunk of the image) ... | 0 u32
 //!   trailer  Blake3 hash of all before
 //! ```
+//!
+//! A backup of several groups has version 2. Each chunk is then followed by the position of its image, as a u32.
 
 use super::BackupError;
 use crate::group::stream::frame;
 use crate::image::Restorer;
-use crate::state::State;
+use crate::state::{GROUPS_MAX, State, merge};
 use bytes::Bytes;
 use mooseng_core::checksum::crc32c_of;
+use mooseng_core::time::WallTime;
 use mooseng_net::proto::backup::ImageInfo;
 use prost::Message;
 use std::io::{ErrorKind, Read};
 
 const MAGIC: &[u8; 8] = b"MOOSEBAK";
-const VERSION: u32 = 1;
+
 /// Max length of the header's message, and of a chunk.
 const FRAME_BYTES_MAX: usize = 16 << 20;
+
+fn version_of(info: &ImageInfo) -> u32 {
+    if info.groups == 0 { 1 } else { 2 }
+}
 
 /// Produces the bytes of a file, in order.
 #[derive(Default)]
 pub(super) struct Encoder {
+    has_groups: bool,
     hasher: blake3::Hasher,
 }
 
 impl Encoder {
     pub(super) fn header(&mut self, info: &ImageInfo) -> Bytes {
-        let mut header = [&MAGIC[..], &VERSION.to_le_bytes(), &frame(&info.encode_to_vec())].concat();
+        self.has_groups = info.groups > 0;
+        let mut header =
+            [&MAGIC[..], &version_of(info).to_le_bytes(), &frame(&info.encode_to_vec())].concat();
         header.extend(crc32c_of(&[&header]).to_le_bytes());
         self.hasher.update(&header);
         header.into()
     }
 
-    pub(super) fn chunk(&mut self, chunk: &[u8]) -> Bytes {
-        let framed = frame(chunk);
+    pub(super) fn chunk(&mut self, image: u32, chunk: &[u8]) -> Bytes {
+        let mut framed = frame(chunk);
+        if self.has_groups && !chunk.is_empty() {
+            framed = [&framed[..], &image.to_le_bytes()].concat().into();
+        }
         self.hasher.update(&framed);
         framed
     }
 
     pub(super) fn finish(mut self) -> Bytes {
-        let end = self.chunk(&[]);
+        let end = self.chunk(0, &[]);
         [&end[..], self.hasher.finalize().as_bytes()].concat().into()
     }
 }
@@ -52,15 +65,26 @@ pub fn read_info(source: impl Read) -> Result<ImageInfo, BackupError> {
     Decoder { source, hasher: blake3::Hasher::new() }.header()
 }
 
-/// Reads and verifies the whole file.
+/// Reads and verifies the whole file. Several groups become one.
 pub fn read(source: impl Read) -> Result<(ImageInfo, State), BackupError> {
+    let (info, mut states) = read_groups(source)?;
+    let state = if info.groups == 0 { Ok(states.remove(0)) } else { merge(states, WallTime(info.time)) };
+    Ok((info, state.map_err(|why| damaged(&why))?))
+}
+
+/// Returns the state of each group, at least one.
+pub fn read_groups(source: impl Read) -> Result<(ImageInfo, Vec<State>), BackupError> {
     let mut decoder = Decoder { source, hasher: blake3::Hasher::new() };
-    let (info, mut restorer, mut refusal) = (decoder.header()?, Restorer::new(), None);
+    let (info, mut refusal) = (decoder.header()?, None);
+    let mut restorers =
+        Vec::from_iter((0..u64::from(info.groups).clamp(1, GROUPS_MAX)).map(|_| Restorer::new()));
     loop {
         let chunk = decoder.frame()?;
         if chunk.is_empty() {
             break;
         }
+        let image = if info.groups == 0 { 0 } else { decoder.u32()? as usize };
+        let restorer = restorers.get_mut(image).ok_or_else(|| damaged("a chunk belongs to no group"))?;
         // Keep reading: the hash shows whether the file is damaged, or from a newer version.
         refusal = refusal.or(restorer.chunk(&chunk).err());
     }
@@ -68,8 +92,8 @@ pub fn read(source: impl Read) -> Result<(ImageInfo, State), BackupError> {
     if decoder.bytes(blake3::OUT_LEN)? != hash.as_bytes() || decoder.bytes(1).is_ok() {
         return Err(damaged("it fails its checksum"));
     }
-    let state = refusal.map_or_else(|| restorer.finish(), Err);
-    Ok((info, state.map_err(|error| BackupError(error.to_string()))?))
+    let states = refusal.map_or_else(|| restorers.into_iter().map(Restorer::finish).collect(), Err);
+    Ok((info, states.map_err(|error| BackupError(error.to_string()))?))
 }
 
 fn damaged(why: &str) -> BackupError {
@@ -90,12 +114,13 @@ impl<R: Read> Decoder<R> {
         if self.u32()? != crc32c_of(&[MAGIC, &version.to_le_bytes(), &frame(&message)]) {
             return Err(damaged("its header fails its checksum"));
         }
-        if version != VERSION {
+        let info = ImageInfo::decode(&message[..]).map_err(|_| damaged("its header is malformed"));
+        if version != info.as_ref().map_or(1, version_of) {
             let why =
                 format!("the backup has format version {version}; use the version of MooseNG that wrote it");
             return Err(BackupError(why));
         }
-        ImageInfo::decode(&message[..]).map_err(|_| damaged("its header is malformed"))
+        info
     }
 
     fn frame(&mut self) -> Result<Vec<u8>, BackupError> {

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-/// Max open images.
+/// Max open images of one group.
 const IMAGES_MAX: usize = 3;
 /// If the table is full, a new image replaces one that has not been read for this long.
 const REPLACE_AFTER: Duration = Duration::from_secs(5);
@@ -93,6 +93,10 @@ impl ImageTable {
     /// The last chunk was read. The image stays open, because the reply may get lost.
     pub(crate) fn finish(&mut self, number: u64) {
         self.open.entry(number).and_modify(|image| image.is_finished = true);
+    }
+
+    pub(crate) fn close(&mut self, number: u64) -> Vec<SharedImage> {
+        Vec::from_iter(self.open.remove(&number).map(|image| image.reader))
     }
 
     /// Is an image of the state at this log index open?

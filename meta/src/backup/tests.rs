@@ -106,7 +106,7 @@ fn every_flipped_bit_and_truncation_of_a_file_is_detected() {
     let mut file = encoder.header(&info).to_vec();
     assert!(file.starts_with(b"MOOSEBAK\x01\0\0\0\x04\0\0\0\x08\x07\x20\x02"));
     let header_bytes = file.len();
-    image(&state).for_each(|chunk| file.extend(encoder.chunk(&chunk)));
+    image(&state).for_each(|chunk| file.extend(encoder.chunk(0, &chunk)));
     file.extend(encoder.finish());
     assert_eq!(read(&file[..]).map(|(info, state)| (info, state.hash())), Ok((info, state.hash())));
     assert!(read(&[&file[..], b"x"].concat()[..]).is_err());

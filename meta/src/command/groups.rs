@@ -25,6 +25,12 @@ pub enum GroupCommand {
     },
     /// Copies the root group's keys of tags and capabilities.
     CopyKeys(AccessKeys),
+    /// The leader pauses after this entry. The group holds its slices for `backup`.
+    Cut {
+        backup: Option<u64>,
+    },
+    /// Stops holding slices for the backups that have ended.
+    EndBackups(crate::state::HeldBackups),
     Layout(crate::state::LayoutCommand),
     /// Adopts totals and limits from another group.
     Borders(crate::state::BorderViews),
@@ -84,6 +90,8 @@ fields!(enum GroupCommand {
     60 => CopyKeys(keys),
     40 => Layout(command),
     6 => Borders(views),
+    7 => Cut { backup },
+    8 => EndBackups(held),
     3 => Prepare(prepare),
     4 => Resolve(resolution),
     20 => Slots(command),

@@ -131,7 +131,7 @@ impl<E: Env> FileStateMachine<E> {
         }
         let mut entries = Vec::with_capacity(self.proposals.len());
         let mut disabling = Vec::new();
-        for Proposal { mut kind, change, reply, .. } in std::mem::take(&mut self.proposals) {
+        for Proposal { mut kind, change, reply, .. } in self.take_proposals() {
             if let Some(redirect) = redirect_admitted(&self.group.state, &kind, change.slot_moves) {
                 self.redirect_proposal(reply, change, redirect);
                 continue;

@@ -112,7 +112,8 @@ impl<E: Env> FileStateMachine<E> {
 
     /// Completes the pause once the log is applied, or ends one that takes too long.
     pub(super) fn resume_handover(&mut self) {
-        let is_still = self.is_paused() && self.group.replica().applied() == self.group.replica().last();
+        let is_still =
+            self.is_paused_for_move() && self.group.replica().applied() == self.group.replica().last();
         let Some(mut handover) = self.handover.take() else { return };
         let now = self.group.now();
         handover.phase = match handover.phase {
@@ -133,7 +134,7 @@ impl<E: Env> FileStateMachine<E> {
     }
 
     /// Must proposals wait?
-    pub(super) fn is_paused(&self) -> bool {
+    pub(super) fn is_paused_for_move(&self) -> bool {
         let (Some(Handover { slots, phase, .. }), state) = (&self.handover, &self.group.state) else {
             return false;
         };

@@ -25,6 +25,7 @@ pub mod map_memory;
 mod maps;
 mod multimap;
 pub mod opens;
+mod pause;
 mod reads;
 mod redirect;
 pub mod request;
@@ -86,6 +87,8 @@ pub struct FileStateMachine<E: Env> {
     deletion: maps::Deletion,
     transactions: Transactions,
     handover: Option<handover::Handover>,
+    /// The latest end of the pause for a backup.
+    cut_until: Option<Instant>,
     /// When the last request arrived, or this replica was elected.
     used_at: Instant,
     /// The index of the newest cluster map by which the server has reported ended sessions.
@@ -124,6 +127,7 @@ impl<E: Env> FileStateMachine<E> {
             deletion: maps::Deletion::default(),
             transactions: Transactions::new(outbox),
             handover: None,
+            cut_until: None,
             used_at: Instant::ZERO,
             map_index: 0,
             known_groups,
@@ -171,6 +175,7 @@ impl<E: Env> StateMachine for FileStateMachine<E> {
             }
             FileRequest::DescribeClient { session, client } => self.describe_client(session, *client),
             FileRequest::ListSessions { after, reply } => drop(reply.send(self.list_sessions(after))),
+            FileRequest::EndCut => self.cut_until = None,
             FileRequest::HandOver { id, step } => self.hand_over(id, step),
             FileRequest::Evict { session, reply } => drop(reply.send(self.evict(session))),
             FileRequest::Deliver { sender, message, reply } => {
@@ -185,7 +190,7 @@ impl<E: Env> StateMachine for FileStateMachine<E> {
             FileRequest::Change(change) => drop(change.reply.send(Err(denied))),
             FileRequest::Read(read) => drop(read.reply.send(Err(denied))),
             FileRequest::FindAnswer { reply, .. } => drop(reply.send(Err(denied))),
-            FileRequest::DescribeClient { .. } | FileRequest::EndSessions { .. } => {}
+            FileRequest::DescribeClient { .. } | FileRequest::EndCut | FileRequest::EndSessions { .. } => {}
             FileRequest::Deliver { reply, .. } => drop(reply.send(Err(denied))),
             FileRequest::ListSessions { reply, .. } => drop(reply.send(Err(denied))),
             FileRequest::HandOver { step, .. } => step.refuse(denied),
@@ -230,6 +235,7 @@ impl<E: Env> StateMachine for FileStateMachine<E> {
         // First, so that a deferred `Prepare` gets ahead of the next change to its name.
         self.resume_transactions();
         self.resume_handover();
+        self.end_overdue_cut();
         if self.is_paused() {
             self.finish_reads();
             self.send_recalls();
@@ -311,7 +317,7 @@ impl<E: Env> StateMachine for FileStateMachine<E> {
     }
 
     fn stepped_down(&mut self, denied: &Denied) {
-        self.handover = None;
+        (self.handover, self.cut_until) = (None, None);
         self.leasing.refuse(denied);
         self.deletion.refuse(denied);
         self.transactions.refuse(denied);

@@ -144,7 +144,7 @@ impl<E: Env> FileStateMachine<E> {
             return drop(read.reply.send(Ok(redirect)));
         }
         // The target of the move already has the list of sessions with open files.
-        if self.is_paused()
+        if self.is_paused_for_move()
             && read.request.opened().iter().any(|inode| Handover::covers(self.handover.as_ref(), *inode))
         {
             return self.reads.parked.push(read);

@@ -42,6 +42,7 @@ pub enum FileRequest {
         id: MoveId,
         step: HandoverStep,
     },
+    EndCut,
     Change(PendingChange),
     Read(PendingRead),
     FindAnswer {
@@ -161,6 +162,11 @@ impl FileServiceHandle {
         step: impl FnOnce(Responder<T>) -> HandoverStep,
     ) -> Result<T, Denied> {
         self.ask(Lane::Report, |reply| Input::Request(FileRequest::HandOver { id, step: step(reply) })).await
+    }
+
+    /// Ends the pause for a backup.
+    pub fn end_cut(&self) {
+        self.notify(Input::Request(FileRequest::EndCut));
     }
 
     /// Lists the next page of sessions.

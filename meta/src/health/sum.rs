@@ -44,6 +44,9 @@ pub fn sum(
 fn add_report(total: &mut LeaderReport, share: &LeaderReport) {
     add!(total, share: garbage, repaired, bytes, bytes_dead);
     total.counting |= share.counting;
+    if let (Some(total), Some(share)) = (&mut total.backup, share.backup) {
+        add!(total, share: held_slices, held_bytes, held_unreadable);
+    }
     let repair = |report: &LeaderReport| {
         let is_done = report.slices.is_some_and(|counts| counts.repairing == 0);
         (is_done, report.repair_ms_left)

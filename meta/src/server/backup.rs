@@ -2,42 +2,35 @@
 
 use super::MetaServer;
 use super::chunk_servers::addresses;
-use crate::backup::images::{ImageReader, ImageTable, SharedImage};
-use crate::command::{BackupCommand, CommandKind, Reply};
-use crate::files::ApplyHook;
+use crate::backup::images::{ImageReader, SharedImage};
+use crate::command::{BackupCommand, CommandKind, GroupCommand, Reply};
+use crate::files::{ApplyHook, FileServiceHandle};
 use crate::fsck::SLICES_MAX;
 use crate::group::handle::Denied;
 use crate::image::{CHUNK_BYTES, ImageChunks};
-use crate::state::State;
+use crate::state::{Field, State};
 use futures::channel::oneshot;
 use mooseng_core::env::{Body, Clock, Env};
-use mooseng_core::id::GroupId;
+use mooseng_core::id::{GroupId, SLOTS, Slot};
 use mooseng_core::random::Rng;
 use mooseng_core::time::WallTime;
 use mooseng_net::convert;
 use mooseng_net::proto::backup::{
-    Backup, BackupReport, BackupStep, ChangeBackupReply, ChangeBackupRequest, ImageInfo, LocateSlicesReply,
-    LocateSlicesRequest, OpenImageReply, OpenImageRequest, ReadImageReply, ReadImageRequest, ServerAddress,
+    Backup, BackupReport, BackupStep, ChangeBackupReply, ChangeBackupRequest, CutRequest, EndCutRequest,
+    GroupShare, ImageInfo, LocateSlicesReply, LocateSlicesRequest, OpenImageReply, OpenImageRequest,
+    ReadImageReply, ReadImageRequest, ServerAddress,
 };
 use mooseng_net::rpc::{BodyOf, Call, Code, Status};
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// A server's open images.
+/// Receives the state at the next `Begin`. A later copy could refer to slices that the backup does not hold.
 #[derive(Default)]
-pub(super) struct Images {
-    table: Mutex<ImageTable>,
-    /// Receives the state at the next `Begin`. A later copy could refer to slices that the backup does not hold.
-    begun: Mutex<Option<oneshot::Sender<State>>>,
-}
+pub(super) struct BackupStart(Mutex<Option<oneshot::Sender<State>>>);
 
-impl Images {
-    pub(super) fn table(&self) -> MutexGuard<'_, ImageTable> {
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
+impl BackupStart {
     fn begun(&self) -> MutexGuard<'_, Option<oneshot::Sender<State>>> {
-        self.begun.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// A hook that copies the state at the start of a backup, and then calls `next`.
@@ -54,8 +47,11 @@ impl Images {
 }
 
 impl<E: Env> MetaServer<E> {
-    pub(super) async fn close_idle_images(&self) {
-        let idle = self.images.table().expire(self.env.clock().now(), self.config.maintenance.image_idle_max);
+    pub(super) async fn close_idle_images(&self, group: GroupId) {
+        let idle = self
+            .tables(group)
+            .images()
+            .expire(self.env.clock().now(), self.config.maintenance.image_idle_max);
         self.close_images(idle).await;
     }
 
@@ -92,25 +88,51 @@ impl<E: Env> BackupService<E> {
     /// Begins a backup, and returns its state.
     async fn begin(&self) -> Result<State, Status> {
         let (sender, mut receiver) = oneshot::channel();
-        *self.server.images.begun() = Some(sender);
+        *self.server.backup_start.begun() = Some(sender);
         let (_, index) = self.server.group()?.propose(CommandKind::Backup(BackupCommand::Begin)).await?;
-        self.server.require_one_group("backup")?;
+
         let state = receiver.try_recv().ok().flatten().filter(|state| state.applied() == index);
         Ok(state.ok_or_else(|| Denied::Unavailable("another backup began at the same time".into()))?)
     }
 }
 
+/// Pauses a group, and returns its state.
+async fn cut(handle: &FileServiceHandle, backup: Option<u64>) -> Result<State, Status> {
+    handle.propose(CommandKind::Groups(GroupCommand::Cut { backup })).await?;
+    let (_, state) = handle.copy().await?;
+    if backup.is_some_and(|backup| !state.is_held_by(backup)) {
+        return Err(Status::new(Code::Unavailable, "the pause has ended, or another backup has begun"));
+    }
+    Ok(state)
+}
+
+fn share(state: &State) -> GroupShare {
+    let others =
+        (state.group() == GroupId::ROOT).then(|| state.ready_groups().skip(1).map(|group| group.0).collect());
+    GroupShare {
+        hash: state.tables_sum().to_bytes(),
+        slots: (0..SLOTS).filter_map(Slot::new).filter(|slot| state.owns_slot(*slot)).count() as u32,
+        other_groups: others.unwrap_or_default(),
+    }
+}
+
 impl<E: Env> Backup<E> for BackupService<E> {
     async fn open_image(&self, _: Call, request: OpenImageRequest) -> Result<OpenImageReply, Status> {
-        if request.hold {
-            self.server.require_one_group("backup")?;
-        }
-        let MetaServer { env, images, config, identity, .. } = &*self.server;
-        let (_, view, state) = self.server.confirmed(self.server.named_group(request.group)?.0).await?;
-        if images.table().is_full(env.clock().now()) {
+        let MetaServer { env, config, identity, .. } = &*self.server;
+        let (group, _) = self.server.named_group(request.group)?;
+        let (handle, view, state) = self.server.confirmed(group).await?;
+        let tables = self.server.tables(group);
+        let replaced = tables.images().close(request.image);
+        self.server.close_images(replaced).await;
+        if tables.images().is_full(env.clock().now()) {
             return Err(Status::overloaded("too many backups and checks are running"));
         }
-        let state = if request.hold { self.begin().await? } else { state };
+        let state = match request.cut {
+            Some(CutRequest { backup }) => cut(&handle, backup).await?,
+            None if request.hold && group == GroupId::ROOT => self.begin().await?,
+            None => state,
+        };
+        let share = state.is_partial().then(|| share(&state));
         let info = ImageInfo {
             cluster: identity.cluster.0,
             time: env.clock().wall().0,
@@ -121,13 +143,25 @@ impl<E: Env> Backup<E> for BackupService<E> {
             bytes: state.usage().live(),
             members: addresses(&view),
             held: request.hold,
+            groups: 0,
         };
         let now = env.clock().now();
-        let image = env.rng("image", now.as_nanos() ^ info.index.rotate_left(32)).word();
+        let image = match request.image {
+            0 => env.rng("image", now.as_nanos() ^ info.index.rotate_left(32)).word(),
+            chosen => chosen,
+        };
+        let backup = request.cut.and_then(|cut| cut.backup).unwrap_or(info.index);
         let reader = ImageReader::new(ImageChunks::new(state, config.driver.image_chunk_bytes));
-        let closed = images.table().open(image, reader, info.index, now);
+        let closed = tables.images().open(image, reader, backup, now);
         self.server.close_images(closed).await;
-        Ok(OpenImageReply { image, info: Some(info) })
+        Ok(OpenImageReply { image, info: Some(info), share })
+    }
+
+    async fn end_cut(&self, _: Call, request: EndCutRequest) -> Result<GroupShare, Status> {
+        let (group, handle) = self.server.named_group(request.group)?;
+        let confirmed = self.server.confirmed(group).await;
+        handle.end_cut();
+        Ok(share(&confirmed?.2))
     }
 
     async fn read_image(
@@ -135,15 +169,17 @@ impl<E: Env> Backup<E> for BackupService<E> {
         _: Call,
         request: ReadImageRequest,
     ) -> Result<(ReadImageReply, BodyOf<E>), Status> {
-        let MetaServer { env, images, .. } = &*self.server;
-        let reader = images.table().get(request.image, env.clock().now());
+        let group =
+            if request.group == 0 { GroupId::ROOT } else { self.server.named_group(request.group)?.0 };
+        let (env, tables) = (&self.server.env, self.server.tables(group));
+        let reader = tables.images().get(request.image, env.clock().now());
         let reader = reader.ok_or_else(|| Status::new(Code::NotHere, "image: not open on this server"))?;
         let read = move || reader.lock().unwrap_or_else(PoisonError::into_inner).read(request.ordinal);
         let Some((chunk, last)) = env.compute(CHUNK_BYTES, read).await else {
             return Err(Status::new(Code::Invalid, "ordinal: must name the next chunk or the latest one"));
         };
         if last {
-            images.table().finish(request.image);
+            tables.images().finish(request.image);
         }
         Ok((ReadImageReply { last }, Body::Bytes(chunk)))
     }
@@ -153,7 +189,6 @@ impl<E: Env> Backup<E> for BackupService<E> {
         _: Call,
         request: ChangeBackupRequest,
     ) -> Result<ChangeBackupReply, Status> {
-        self.server.require_one_group("backup")?;
         let index = request.index;
         let command = match request.step() {
             BackupStep::Confirm => BackupCommand::Confirm { index },

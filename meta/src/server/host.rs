@@ -258,7 +258,7 @@ fn new_service<E: Env>(
         files,
         server.known_groups.clone(),
         server.admission.revoked.clone(),
-        Some(server.images.clone().hook(server.config.tap.on_apply.clone())),
+        Some(server.backup_start.clone().hook(server.config.tap.on_apply.clone())),
         server.couriers.outbox(),
     )
 }

@@ -157,7 +157,7 @@ pub(super) async fn run<E: Env>(server: Arc<MetaServer<E>>, group: GroupId) {
         if !server.is_due(group, number) && !cursor.repair.is_busy() && !cursor.rebalance.is_busy() {
             continue;
         }
-        server.close_idle_images().await;
+        server.close_idle_images(group).await;
         let Ok(handle) = server.replicas.serving(group) else { continue };
         let Ok((view, state)) = handle.copy().await else { continue };
         if !leads(&view) {
@@ -172,6 +172,7 @@ pub(super) async fn run<E: Env>(server: Arc<MetaServer<E>>, group: GroupId) {
         if group == GroupId::ROOT {
             round.count_down().await;
             round.end_abandoned_seals().await;
+            round.end_backups().await;
         }
         round.abort_abandoned_backup(&mut cursor.backup).await;
         round.free_held_slices(&mut cursor.backup).await;

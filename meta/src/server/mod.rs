@@ -108,7 +108,7 @@ struct MetaServer<E: Env> {
     admission: rpc::Admission,
     /// By the number of the group.
     tables: Vec<OnceLock<Box<LeaderTables>>>,
-    images: Arc<backup::Images>,
+    backup_start: Arc<backup::BackupStart>,
     disk: Arc<DiskUsage>,
     /// Draws secrets and serial numbers.
     rng: Mutex<ChaCha8Rng>,
@@ -164,7 +164,7 @@ pub async fn run<E: Env>(env: E, config: MetaServerConfig) -> Result<(), MetaSer
         couriers: groups::Couriers::default(),
         admission: admission.clone(),
         tables: (0..=SLOTS).map(|_| OnceLock::new()).collect(),
-        images: Arc::default(),
+        backup_start: Arc::default(),
         disk: Arc::default(),
         rng: Mutex::new(env.rng("secrets", 0)),
         rotation: Mutex::default(),

@@ -52,7 +52,9 @@ pub(super) async fn start_group<E: Env>(
         return Err(MetaServerError(format!("address: must have 1 to {ADDRESS_BYTES_MAX} bytes")));
     }
     if state.is_partial() {
-        return Err(MetaServerError("recover, restore: not supported with several metadata groups".into()));
+        return Err(MetaServerError(
+            "recover: not supported with several metadata groups; restore a backup".into(),
+        ));
     }
     let identity = Identity { cluster, server };
     let is_empty = match Identity::read(env, "", Role::Metadata).await {

@@ -2,6 +2,7 @@
 
 use super::MetaServerConfig;
 use super::maintenance::MaintenanceProgress;
+use crate::backup::images::ImageTable;
 use crate::compaction::{CompactionConfig, Planner};
 use crate::files::map_memory::EXTENT_BYTES;
 use crate::health::HealthCounter;
@@ -13,6 +14,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 pub(super) struct LeaderTables {
     registry: Mutex<Registry>,
     progress: Mutex<MaintenanceProgress>,
+    images: Mutex<ImageTable>,
     pub(super) planner: Arc<Mutex<Planner>>,
     pub(super) health: Arc<Mutex<HealthCounter>>,
     /// The root group's leader holds this while it relies on a seal, and another while it copies the chunk servers.
@@ -32,6 +34,7 @@ impl LeaderTables {
         Self {
             registry: Mutex::new(Registry::new(config.registry)),
             progress: Mutex::default(),
+            images: Mutex::default(),
             planner: Arc::new(Mutex::new(planner)),
             health: Arc::default(),
             changing_modes: futures::lock::Mutex::new(()),
@@ -46,6 +49,10 @@ impl LeaderTables {
 
     pub(super) fn with_registry<T>(&self, access: impl FnOnce(&mut Registry) -> T) -> T {
         access(&mut self.registry.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    pub(super) fn images(&self) -> MutexGuard<'_, ImageTable> {
+        self.images.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) fn registered(&self) -> MutexGuard<'_, BTreeSet<SessionId>> {

@@ -1,7 +1,8 @@
 //! Moves slots between two states by hand, with entries that are late, repeated or malformed.
 
 use super::*;
-use crate::command::{CommandKind, GroupCommand, Reply, SlotCommand};
+use crate::backup::tests::with_file;
+use crate::command::{BackupCommand, CommandKind, GroupCommand, Reply, SlotCommand};
 use crate::fixtures::{apply_next, create, mutate, name, with_bug};
 use crate::state::{Departure, MoveId, SliceState, StateConfig, check};
 use bytes::Bytes;
@@ -31,12 +32,18 @@ fn groups(count: usize) -> (State, State, Vec<InodeId>) {
         file
     };
     let files = (0..count).map(&mut add).collect();
+    let target = take_over(&mut source);
+    (source, target, files)
+}
+
+/// Returns a second, empty group.
+fn take_over(source: &mut State) -> State {
     source.take_over().unwrap();
     let mut target = source.of_added_group(GroupId(2), 0);
     let register =
         GroupCommand::RegisterSession { session: SESSION, nonce: [1; 16], caches: false, map_index: 0 };
     apply_next(&mut target, CommandKind::Groups(register));
-    (source, target, files)
+    target
 }
 
 /// Overwrites the file, and leaves a second slice pending.
@@ -247,4 +254,24 @@ fn the_balancer_ends_with_no_group_overfull() {
     }
     assert_eq!(sizes([&source, &target]).overfull(), []);
     assert_eq!(plan_balance(&target, source.records_count(), 4), Batch::default());
+}
+
+#[test]
+fn a_backup_of_one_group_holds_its_slices_in_other_groups_until_it_ends() {
+    assert_guards(&["takeover-releases-the-backup", "later-backup-taken-for-ended"], || {
+        let (mut source, file) = with_file();
+        let (slice, before) = (write(&mut source, file), source.held_backups());
+        apply_next(&mut source, CommandKind::Backup(BackupCommand::Begin));
+        let mut target = take_over(&mut source);
+        write(&mut source, file);
+        move_slots(&mut source, &mut target, &[file.slot()].into());
+        assert_eq!((check(&source), check(&target)), (Ok(()), Ok(())));
+        let (during, index) = (source.held_backups(), source.running_backup().unwrap());
+        apply_next(&mut source, CommandKind::Backup(BackupCommand::Abort { index }));
+        let needed = [before, during, source.held_backups()].map(|held| {
+            apply_next(&mut target, CommandKind::Groups(GroupCommand::EndBackups(held)));
+            target.held_from(None).eq([(slice, true)])
+        });
+        needed == [true, true, false]
+    });
 }

@@ -9,15 +9,18 @@
 //! A backup that began at log index I needs a slice if the slice was granted before I and lost its last extent after
 //! I. Such a slice is *held*: it stays in the table of live slices with one reference, so repair, drains and the
 //! inventory scan treat it like any other. A backup therefore costs nothing per slice until files change.
+//!
+//! With several groups, the root group keeps the stages, and `slot_backups` has the counters.
 
 use super::record::{Reader, Sink, StateRecord};
 use super::slice::take_slice;
-use super::{State, StateTable};
+use super::{HeldBackups, State, StateTable};
 use crate::command::{BackupCommand, Reply};
 use mooseng_core::id::{SLOTS, SliceId};
 use mooseng_core::namespace::Refusal;
 use mooseng_core::time::WallTime;
 use mooseng_core::{plant, probe};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -85,7 +88,7 @@ impl StateRecord for BackupRecord {
 /// A live slice that no extent refers to.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Held {
-    /// The log index at which it lost its last extent.
+    /// The root group's log index at which it lost its last extent.
     released: u64,
 }
 
@@ -134,7 +137,26 @@ impl State {
         held.map(|(slice, held)| (*slice, self.is_needed(*slice, held.released)))
     }
 
+    pub(crate) fn held_backups(&self) -> HeldBackups {
+        let mut held = HeldBackups { map_index: self.applied(), ranges: BTreeMap::new() };
+        held.ranges.extend(self.backups.iter().map(|(_, backup)| (backup.since, backup.index)));
+        held
+    }
+
+    /// Copies the counters of each backup to their slots, when the cluster gets several groups.
+    pub(super) fn divide_backups(&mut self) {
+        for (_, backup) in self.backups.clone().iter() {
+            for &(slot, counter) in backup.counters.iter() {
+                self.add_slot_backup(slot, backup.since, counter);
+                self.add_slot_backup(slot, backup.index, counter);
+            }
+        }
+    }
+
     fn is_needed(&self, slice: SliceId, released: u64) -> bool {
+        if self.is_partial() {
+            return self.is_needed_by_slot(slice, released);
+        }
         self.backups.iter().any(|(_stage, backup)| {
             plant!("running-backup-holds-nothing", true, *_stage == BackupStage::Newest)
                 && backup.needs(slice, released)
@@ -143,8 +165,8 @@ impl State {
 
     /// Holds a slice that has just lost its last extent, if a backup needs it. An inline slice is in the backup.
     pub(super) fn hold(&mut self, slice: SliceId) -> bool {
-        let released = self.applied();
-        if self.backups.len() == 0 || !self.is_needed(slice, released) {
+        let released = if self.is_partial() { self.index_after_backups(slice) } else { self.applied() };
+        if self.backups.len() + self.slot_backups.len() == 0 || !self.is_needed(slice, released) {
             return false;
         }
         let Some(live) = self.live.get(&slice).filter(|live| !live.is_inline()) else { return false };

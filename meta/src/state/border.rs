@@ -4,7 +4,8 @@
 //! [`Ceiling`]. Each logs what differs. Views are absolute, so the next exchange corrects one that was lost or late.
 
 use super::ceiling::Ceiling;
-use super::record::{Reader, Sink, StateRecord};
+use super::field::keyed_records;
+use super::record::{Reader, Sink};
 use super::totals::add_to;
 use super::{Amount, Field, State, fields};
 use mooseng_core::id::{GroupId, IdKind, InodeId};
@@ -46,19 +47,7 @@ impl Field for Amount {
     }
 }
 
-impl StateRecord for Amount {
-    type Key = InodeId;
-    const TABLE: u8 = 143;
-
-    fn put<S: Sink>(&self, inode: &InodeId, sink: &mut S) {
-        inode.write(sink);
-        self.write(sink);
-    }
-
-    fn take(reader: &mut Reader<'_>) -> Result<(InodeId, Self), &'static str> {
-        Ok((InodeId::read(reader)?, Self::read(reader)?))
-    }
-}
+keyed_records! { 143 => Amount: InodeId, }
 
 impl State {
     /// The views of up to `count_max` border inodes from `first` on, by the other group. Also returns the next inode.

@@ -1,9 +1,10 @@
 //! Commit records: what a committed transaction changes at a participant. The coordinator keeps one for each intent
 //! with an effect, until the participant has applied it. An intent without a record changes nothing.
 
-use super::record::{Reader, Sink, StateRecord};
+use super::field::keyed_records;
+
 use super::{Amount, BorderViews};
-use super::{EntryKey, EntryRecord, Field, Inode, IntentId, Keyed, Orphan, State, TransactionId, fields};
+use super::{EntryKey, EntryRecord, Inode, IntentId, Keyed, Orphan, State, TransactionId, fields};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::Acl;
 use mooseng_core::plant;
@@ -57,19 +58,7 @@ fields!(enum Edit {
     7 => Limit(views),
 });
 
-impl StateRecord for CommitRecord {
-    type Key = IntentId;
-    const TABLE: u8 = 119;
-
-    fn put<S: Sink>(&self, key: &IntentId, sink: &mut S) {
-        key.write(sink);
-        self.write(sink);
-    }
-
-    fn take(reader: &mut Reader<'_>) -> Result<(IntentId, Self), &'static str> {
-        Ok((IntentId::read(reader)?, Self::read(reader)?))
-    }
-}
+keyed_records! { 119 => CommitRecord: IntentId, }
 
 impl State {
     pub fn commit_records(&self) -> impl Iterator<Item = (IntentId, &CommitRecord)> {

@@ -181,3 +181,24 @@ impl<R: StateRecord> super::StateTable<R> {
         self.insert(keyed.key.clone(), keyed.record.clone());
     }
 }
+
+/// Implements [`StateRecord`] as the key, followed by the record.
+macro_rules! keyed_records {
+    ($($number:literal => $record:ty: $key:ty,)*) => {$(
+        impl $crate::state::StateRecord for $record {
+            type Key = $key;
+            const TABLE: u8 = $number;
+
+            fn put<S: $crate::state::Sink>(&self, key: &$key, sink: &mut S) {
+                $crate::state::Field::write(key, sink);
+                $crate::state::Field::write(self, sink);
+            }
+
+            fn take(reader: &mut $crate::state::Reader<'_>) -> Result<($key, Self), &'static str> {
+                Ok(($crate::state::Field::read(reader)?, $crate::state::Field::read(reader)?))
+            }
+        }
+    )*};
+}
+
+pub(super) use keyed_records;

@@ -1,7 +1,8 @@
 //! Intents: the locks that a participant has logged for a transaction of another group, and what they block.
 
-use super::record::{Reader, Sink, StateRecord};
-use super::{Field, SlotSet, State, fields};
+use super::field::keyed_records;
+
+use super::{SlotSet, State, fields};
 use mooseng_core::id::{GroupId, InodeId};
 use mooseng_core::namespace::Name;
 use mooseng_core::plant;
@@ -71,19 +72,7 @@ fields!(struct Item { inode, aspect });
 fields!(enum Aspect { 1 => Whole, 2 => Contents, 3 => Name(name), 4 => Pin(parent), });
 fields!(struct Intent { call, age, items });
 
-impl StateRecord for Intent {
-    type Key = IntentId;
-    const TABLE: u8 = 118;
-
-    fn put<S: Sink>(&self, key: &IntentId, sink: &mut S) {
-        key.write(sink);
-        self.write(sink);
-    }
-
-    fn take(reader: &mut Reader<'_>) -> Result<(IntentId, Self), &'static str> {
-        Ok((IntentId::read(reader)?, Self::read(reader)?))
-    }
-}
+keyed_records! { 118 => Intent: IntentId, }
 
 impl Item {
     pub(crate) fn whole(inode: InodeId) -> Self {

@@ -156,8 +156,6 @@ impl State {
             Some("several groups need the newest format level; run `mooseng upgrade finish`")
         } else if self.exports.len() > 0 {
             Some("several groups do not support exports; revoke them, and wait 20 minutes")
-        } else if self.backups.len() + self.held.len() > 0 {
-            Some("several groups do not support backups; run `mooseng backup --release`, and wait a minute")
         } else {
             None
         }
@@ -171,6 +169,7 @@ impl State {
         self.config.level = Level::GROUPS;
         self.become_root_group();
         self.record_names_of_directories();
+        plant!("takeover-releases-the-backup", self.divide_backups(), ());
         Ok(())
     }
 

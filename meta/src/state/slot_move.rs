@@ -1,7 +1,8 @@
 //! The records that two groups keep of a slot move. [`crate::slot_move`] describes the protocol.
 
-use super::record::{Reader, Sink, StateRecord};
-use super::{Field, SlotSet, State, fields};
+use super::field::keyed_records;
+
+use super::{SlotSet, State, fields};
 use bytes::Bytes;
 use mooseng_core::id::{GroupId, SessionId, Slot};
 use mooseng_core::slot_table::Ownership;
@@ -85,25 +86,6 @@ fields!(enum RecordEdit {
 pub(crate) struct StagedKey {
     pub(crate) table: u8,
     pub(crate) hash: u128,
-}
-
-/// Implements [`StateRecord`] as the key, followed by the record.
-macro_rules! keyed_records {
-    ($($number:literal => $record:ty: $key:ty,)*) => {$(
-        impl StateRecord for $record {
-            type Key = $key;
-            const TABLE: u8 = $number;
-
-            fn put<S: Sink>(&self, key: &$key, sink: &mut S) {
-                key.write(sink);
-                self.write(sink);
-            }
-
-            fn take(reader: &mut Reader<'_>) -> Result<($key, Self), &'static str> {
-                Ok((Field::read(reader)?, Field::read(reader)?))
-            }
-        }
-    )*};
 }
 
 keyed_records! {

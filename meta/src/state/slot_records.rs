@@ -29,7 +29,7 @@ impl<T: Table<Record: StateRecord<Key: SlotKey> + PartialEq>> MovingTable for T 
 macro_rules! each_table {
     ($bindings:tt => $body:expr) => {
         each_table!(@tables $bindings, $body, inodes entries counters targets orphans xattrs acls quotas orphan_limits locks
-            extents cuts live pending garbage slice_counters inline slice_marks)
+            extents cuts live pending garbage slice_counters inline slice_marks held slot_backups)
     };
     (@tables $bindings:tt, $body:expr, $($table:ident)*) => { [$(each_table!(@one $bindings, $body, $table)),*] };
     (@one ($($name:ident in $state:expr),*), $body:expr, $table:ident) => {{
@@ -42,6 +42,10 @@ impl State {
     /// The number of records in all slots of this group.
     pub fn records_count(&self) -> usize {
         each_table!((table in self) => table.records_count()).iter().sum()
+    }
+
+    pub(super) fn is_moving_table(&self, number: u8) -> bool {
+        each_table!((table in self) => number_of(table)).contains(&number)
     }
 
     pub fn records_in(&self, slots: &SlotSet) -> usize {
@@ -90,7 +94,9 @@ impl State {
     /// Does a file of these slots share a slice with a file of another slot?
     pub(crate) fn shares_slices(&self, slots: &SlotSet) -> bool {
         let ids = self.ids_in(slots);
-        let own = ids.select(&self.extents).try_fold(0, |count, (_, extent)| {
+        // A held slice counts one reference.
+        let held = ids.select(&self.held).count() as u64;
+        let own = ids.select(&self.extents).try_fold(held, |count, (_, extent)| {
             slots.contains(&extent.borrow().slice.slot()).then_some(count + 1)
         });
         own != Some(ids.select(&self.live).map(|(_, live)| u64::from(live.borrow().extents)).sum::<u64>())
@@ -101,8 +107,12 @@ impl State {
         let (ids, live) = (self.ids_in(slots), self.live.clone());
         for (slice, record) in ids.select(&live) {
             let (slice, record) = (*slice.borrow(), record.borrow());
-            self.usage.stored -= u64::from(record.stored());
-            self.usage.dead -= u64::from(record.dead());
+            if self.is_held(slice) {
+                self.usage.held -= u64::from(record.stored());
+            } else {
+                self.usage.stored -= u64::from(record.stored());
+                self.usage.dead -= u64::from(record.dead());
+            }
             self.remove_part_bytes(record);
             if record.is_inline() {
                 Vec::from_iter(self.extents_of_inline(slice))
@@ -188,14 +198,23 @@ impl State {
             }
         }
         self.count_slices(&ids);
+        plant!(
+            "moved-slot-loses-its-backups",
+            (),
+            ids.keys(&self.slot_backups).iter().for_each(|slot| self.slot_backups.discard(slot))
+        );
     }
 
     /// Adds inserted slices and extents to the values that are derived from them.
     fn count_slices(&mut self, ids: &IdRanges) {
-        for (_, live) in ids.select(&self.live.clone()) {
+        for (slice, live) in ids.select(&self.live.clone()) {
             let live = live.borrow();
-            self.usage.stored += u64::from(live.stored());
-            self.usage.dead += u64::from(live.dead());
+            if self.is_held(*slice.borrow()) {
+                self.usage.held += u64::from(live.stored());
+            } else {
+                self.usage.stored += u64::from(live.stored());
+                self.usage.dead += u64::from(live.dead());
+            }
             self.usage.inline += u64::from(live.length - live.stored());
             self.add_part_bytes(live);
             live.servers.iter().flatten().for_each(|server| self.note_new_part(server));
@@ -269,6 +288,10 @@ impl State {
         }
         Ok(())
     }
+}
+
+fn number_of<T: MovingTable>(_: &T) -> u8 {
+    T::Record::TABLE
 }
 
 fn slots_of<T: MovingTable>(table: &T) -> impl Iterator<Item = Slot> {

@@ -169,7 +169,8 @@ macro_rules! state {
                 0 $(+ self.$table.footprint())* $(+ self.$index.footprint())*
             }
 
-            fn tables_sum(&self) -> u128 {
+            /// The hash of all records. An entry that changes none of them leaves it as it is.
+            pub(crate) fn tables_sum(&self) -> u128 {
                 0_u128 $(.wrapping_add(Table::hash(&self.$table)))*
             }
 
@@ -185,6 +186,13 @@ macro_rules! state {
                     return Err(format!("{} has records at level {}", stringify!($table), self.level()));
                 })*
                 Ok(())
+            }
+
+            /// The indexes are invalid afterwards.
+            fn clear_tables_above(&mut self, level: Level) {
+                $(if Level::$level > level {
+                    self.$table = Default::default();
+                })*
             }
 
             pub(crate) fn visit_tables(visitor: &mut impl TableVisitor) {

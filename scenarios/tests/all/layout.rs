@@ -2,9 +2,8 @@
 
 use crate::group::catches;
 use crate::testbed::{Testbed, address, node};
-use mooseng_core::level::{Level, LevelRange};
+use mooseng_core::level::LevelRange;
 use mooseng_core::time::Instant;
-use mooseng_meta::command::{BackupCommand, CommandKind, Reply};
 use mooseng_net::hosts::LeaderRoute;
 use mooseng_net::process::Restart;
 use mooseng_net::proto::cluster::{ClusterClient, RemoveReplicaRequest};
@@ -64,7 +63,7 @@ fn led(cluster: &Testbed) -> [usize; 3] {
 }
 
 #[test]
-fn a_takeover_waits_for_backups_and_older_builds() {
+fn a_takeover_waits_for_older_builds() {
     let mut cluster = Testbed::running(0, 3);
     let restart = |cluster: &mut Testbed, preview| {
         cluster.crash(3);
@@ -74,22 +73,7 @@ fn a_takeover_waits_for_backups_and_older_builds() {
     restart(&mut cluster, false);
     assert!(add(&mut cluster, 2).unwrap_err().contains("not all servers support format level 5"));
     restart(&mut cluster, true);
-    let is_done = |cluster: &mut Testbed, command| {
-        let leader = cluster.seen().leaders[&1];
-        matches!(
-            cluster.call(leader, |handle| async move { handle.propose(command).await }),
-            Some(Ok((Reply::Done, _)))
-        )
-    };
-    assert!(is_done(&mut cluster, CommandKind::Backup(BackupCommand::Begin)));
-    let leader = cluster.seen().leaders[&1];
-    let index = cluster.view(leader).applied;
-    assert!(is_done(&mut cluster, CommandKind::Backup(BackupCommand::Confirm { index })));
-    assert!(add(&mut cluster, 2).unwrap_err().contains("do not support backups"));
-    assert!(!is_done(&mut cluster, CommandKind::RaiseLevel { level: Level::GROUPS }));
-    assert!(is_done(&mut cluster, CommandKind::Backup(BackupCommand::Release)));
     assert_eq!(add(&mut cluster, 2), Ok(false));
-    assert!(!is_done(&mut cluster, CommandKind::Backup(BackupCommand::Begin)));
     assert!(add(&mut cluster, 4).unwrap_err().contains("add group 3 first"));
 }
 

@@ -167,6 +167,11 @@ fn replicas_move_under_faults() {
 }
 
 #[test]
+fn a_backup_of_several_groups_is_restored() {
+    assert_reached(&sweep(16, "group-backup"), &["slots are released", "a slice is held for a backup"]);
+}
+
+#[test]
 fn slots_move_under_faults() {
     assert_reached(&sweep(22, "slots"), &["slots are released", "a slot move is aborted"]);
 }

@@ -30,7 +30,7 @@ use crate::trace::TraceRecorder;
 use crate::{lock, panic};
 use files::{Files, Tree};
 use mooseng_client::mount::MountConfig;
-use mooseng_core::id::{ServerId, SliceId};
+use mooseng_core::id::{GroupId, ServerId, SliceId};
 use mooseng_core::random::{self, Rng};
 use mooseng_core::time::{Instant, WallTime};
 use mooseng_meta::backup::file;
@@ -160,6 +160,7 @@ impl<'a> BackupRun<'a> {
         self.servers.install_with(&mut self.sim, |config| {
             config.tap.on_apply = Some(self.on_apply.clone());
             config.maintenance.image_idle_max = IMAGE_IDLE_MAX;
+            config.process.levels.preview |= self.plan.topology.groups > 1;
             // A new server must not join the old group.
             if NEW.contains(&(config.server.0 as u32)) {
                 config.join = Some(NEW.map(servers::address).collect());
@@ -212,7 +213,8 @@ impl<'a> BackupRun<'a> {
         let data = DataConfig::new(self.plan, chunks::rack(self.plan, 1), &session.channel);
         let config = MountConfig { store: data.store, file: data.file, ..MountConfig::new(session) };
         let (env, control) = (self.sim.env(self.client), self.sim.control().clone());
-        self.finish("restored", Files::mount(env, control, config, number)).map(Arc::new)
+        self.finish("restored", Files::mount(env, control, config, number, self.plan.topology.groups > 1))
+            .map(Arc::new)
     }
 
     /// The phase with faults. Returns the backup that has the operator's file name in the end.
@@ -226,11 +228,14 @@ impl<'a> BackupRun<'a> {
         });
         self.sim.spawn(self.client, "backups", self.operator.clone().take_backups(OLD, end));
         self.sim.spawn(self.client, "fsck", self.operator.clone().check_until(OLD, end));
+        if self.plan.topology.groups > 1 {
+            self.move_between_groups(files, end);
+        }
         let mut faults = FaultSchedule::new(&self.plan.faults);
         while let Some(next) = faults.next().filter(|next| *next < end) {
             self.sim.run_until(next);
             let mut roles = Roles::new(self.servers.names(), 1, 0);
-            if let Some((number, _)) = self.leader() {
+            if let Some((number, _)) = self.leader(GROUP) {
                 roles.elected(GROUP, 0, number as usize - 1);
             }
             for due in faults.take(self.sim.now(), &roles) {
@@ -250,16 +255,33 @@ impl<'a> BackupRun<'a> {
         })
     }
 
+    fn move_between_groups(&mut self, files: &Arc<Files>, end: Instant) {
+        let pace = (self.plan.topology.groups.into(), self.plan.knobs.slot_move_ms);
+        self.sim.spawn(
+            self.client,
+            "slot mover",
+            self.operator.clone().move_slots(OLD, files.slots(), pace, end),
+        );
+        self.sim.spawn(self.client, "samples", self.operator.clone().sample_backups(OLD, end));
+        let (files, verdict) = (files.clone(), self.verdict.clone());
+        self.sim.spawn(self.client, "renames", async move {
+            if let Err(error) = files.rename_until(end).await {
+                lock(&verdict).get_or_insert(("restored", format!("a rename fails: {error}")));
+            }
+        });
+    }
+
     /// The running server with the highest term that leads, and its state.
-    fn leader(&mut self) -> Option<(u32, State)> {
-        let copies = self.servers.copies(&mut self.sim).into_iter();
+    fn leader(&mut self, group: GroupId) -> Option<(u32, State)> {
+        let copies =
+            self.servers.copies(&mut self.sim).into_iter().filter(|((_, other), ..)| *other == group);
         let leaders =
             copies.filter(|(_, view, _)| view.leader.as_ref().map(|(id, _)| *id) == view.answer.replica);
         leaders.max_by_key(|(_, view, _)| view.answer.term).map(|((number, _), _, state)| (number, state))
     }
 
-    fn state(&mut self) -> Result<State, Failure> {
-        let (_, state) = self.leader().ok_or(("held", "there is no leader".to_owned()))?;
+    fn state(&mut self, group: GroupId) -> Result<State, Failure> {
+        let (_, state) = self.leader(group).ok_or(("held", "there is no leader".to_owned()))?;
         check(&state).map_err(|what| ("state", what))?;
         Ok(state)
     }
@@ -274,22 +296,27 @@ impl<'a> BackupRun<'a> {
 
     /// No backup may run for ever, and the held slices must be those of the saved one.
     fn check_held(&mut self, saved: &Saved) -> Result<(), Failure> {
-        let (_, backup) = file::read(&saved.bytes[..]).map_err(|error| ("restored", error.to_string()))?;
+        let (_, groups) =
+            file::read_groups(&saved.bytes[..]).map_err(|error| ("restored", error.to_string()))?;
         let is_exact = !self.operator.may_hold_more();
-        let is_foreign =
-            |slice| !matches!(backup.slice_state(slice), SliceState::Live | SliceState::Pending(_));
+        let needs = |backup: &State, slice| {
+            matches!(backup.slice_state(slice), SliceState::Live | SliceState::Pending(_))
+                && !backup.is_held(slice)
+        };
         self.eventually(|run| {
-            let state = run.state()?;
-            if let Some(index) = state.running_backup() {
-                return Err(("held", format!("the abandoned backup at index {index} still runs")));
-            }
-            let mut held = state.held_from(None).map(|(slice, _)| slice);
-            match held.find(|slice| is_exact && (is_foreign(*slice) || backup.is_held(*slice))) {
-                Some(slice) => {
-                    Err(("held", format!("{slice} is held, but the newest backup does not need it")))
+            for group in groups.iter().map(State::group) {
+                let state = run.state(group)?;
+                if let Some(index) = state.running_backup() {
+                    return Err(("held", format!("the abandoned backup at index {index} still runs")));
                 }
-                None => Ok(()),
+                let mut held = state.held_from(None).map(|(slice, _)| slice);
+                if let Some(slice) =
+                    held.find(|slice| is_exact && !groups.iter().any(|backup| needs(backup, *slice)))
+                {
+                    return Err(("held", format!("{slice} is held, but the newest backup does not need it")));
+                }
             }
+            Ok(())
         })
     }
 
@@ -365,7 +392,7 @@ impl<'a> BackupRun<'a> {
         let operator = self.operator.clone();
         self.finish("held", async move { operator.release(NEW).await })?;
         self.eventually(|run| {
-            let state = run.state()?;
+            let state = run.state(GROUP)?;
             let needed: BTreeSet<SliceId> = state.extents().map(|(_, extent)| extent.slice).collect();
             for server in run.chunk_servers.inspect(&mut run.sim, run.client, Depth::Inventory) {
                 if let Some((part, _)) = server.parts.iter().find(|(part, _)| !needed.contains(&part.slice)) {

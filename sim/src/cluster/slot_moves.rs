@@ -85,7 +85,10 @@ impl SlotMover {
     }
 }
 
-async fn move_slots(route: &mut LeaderRoute<SimEnv>, request: MoveSlotsRequest) -> Result<(), LeaderError> {
+pub(super) async fn move_slots(
+    route: &mut LeaderRoute<SimEnv>,
+    request: MoveSlotsRequest,
+) -> Result<(), LeaderError> {
     let request = &request;
     route
         .call(|channel, end| async move { SlotMovesClient::new(channel).move_slots(request, end).await })

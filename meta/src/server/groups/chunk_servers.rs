@@ -10,7 +10,7 @@ use crate::group::members::{Members, Template};
 use crate::registry::{Heartbeat, Registry, RootReport, ServerSpace};
 use crate::repair::note_damaged;
 use crate::server::MetaServer;
-use crate::state::{Drain, Field, State};
+use crate::state::{Drain, Field, HeldBackups, State};
 use mooseng_core::env::{Clock, Env, sleep};
 use mooseng_core::id::{GroupId, PartId, ServerId};
 use mooseng_core::plant;
@@ -69,6 +69,7 @@ fn describe(
         keys: root.keys().map(Field::to_bytes).unwrap_or_default(),
         receipt: Some(receipt),
         rebalance: root.rebalance_order(),
+        backups: root.held_backups().ranges,
     }
 }
 
@@ -112,6 +113,10 @@ fn differences(state: &State, root: &ListHeartbeatsReply) -> Vec<CommandKind> {
         && plant!("rebalance-only-in-the-root-group", true, false)
     {
         commands.push(CommandKind::Rebalance(RebalanceChange::Copy(order)));
+    }
+    let held = HeldBackups { map_index: root.index, ranges: root.backups.clone() };
+    if state.has_ended_backups(&held) && plant!("backup-ends-only-in-the-root-group", true, false) {
+        commands.push(CommandKind::Groups(GroupCommand::EndBackups(held)));
     }
     commands
 }

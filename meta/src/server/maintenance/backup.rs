@@ -1,7 +1,7 @@
 //! The leader's work for backups: aborts one that was abandoned, and frees the slices that no backup needs.
 
 use super::MaintenanceRound;
-use crate::command::{BackupCommand, CommandKind};
+use crate::command::{BackupCommand, CommandKind, GroupCommand};
 use mooseng_core::env::Env;
 use mooseng_core::event::Event;
 use mooseng_core::id::SliceId;
@@ -20,8 +20,7 @@ impl<E: Env> MaintenanceRound<'_, E> {
     /// Aborts the running backup if its image has been closed for a while. After an election it is open on another
     /// server, and the backup has that long to finish.
     pub(super) async fn abort_abandoned_backup(&self, cursor: &mut BackupCursor) {
-        let running =
-            self.state.running_backup().filter(|index| !self.server.images.table().has_index(*index));
+        let running = self.state.running_backup().filter(|index| !self.tables.images().has_index(*index));
         let earlier = cursor.unattended.filter(|(index, _)| Some(*index) == running);
         cursor.unattended = earlier.or(running.map(|index| (index, self.now())));
         let Some((index, since)) = cursor.unattended else { return };
@@ -31,6 +30,14 @@ impl<E: Env> MaintenanceRound<'_, E> {
         {
             probe!("an abandoned backup is aborted");
             self.server.env.note(Event::Note(format!("aborted the unfinished backup of log index {index}")));
+        }
+    }
+
+    /// Only for the root group. The others do this when they follow it.
+    pub(super) async fn end_backups(&self) {
+        let held = self.state.held_backups();
+        if self.state.has_ended_backups(&held) {
+            let _ = self.handle.propose(CommandKind::Groups(GroupCommand::EndBackups(held))).await;
         }
     }
 

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use mooseng_client::mount::{AccessMode, FsError, HandleId, Mount, MountConfig, WriteMode};
 use mooseng_core::env::{Env, sleep};
 use mooseng_core::id::InodeId;
-use mooseng_core::namespace::{AttrChange, Caller, Name, Op, Refusal};
+use mooseng_core::namespace::{AttrChange, Caller, Name, Op, Refusal, RenameMode};
 use mooseng_core::random::Rng;
 use mooseng_core::time::Instant;
 use rand_chacha::ChaCha8Rng;
@@ -19,6 +19,8 @@ const NAMES: u64 = 6;
 const CODED: u64 = 0;
 /// The first mount keeps this file open, and never writes it before the restore.
 const OPEN: u64 = NAMES;
+/// With several groups, the files are spread over this many further directories.
+const DIRECTORIES: u64 = 3;
 const ROOT: &Caller = &Caller::ROOT;
 const READ_AND_WRITE: AccessMode =
     AccessMode { read: true, write: true, execute: false, append: false, keeps_atime: false };
@@ -38,6 +40,7 @@ pub(super) struct Files {
     control: Control,
     mount: Mount<SimEnv>,
     open: HandleId,
+    directories: Vec<InodeId>,
     /// Locked during a step.
     rng: futures::lock::Mutex<ChaCha8Rng>,
     versions: Mutex<Vec<Version>>,
@@ -47,9 +50,25 @@ fn name(file: u64) -> Name {
     Name::new(format!("f{file}")).expect("a valid name")
 }
 
-async fn open(mount: &Mount<SimEnv>, file: u64) -> Result<(InodeId, HandleId), FsError> {
-    let (attr, handle) =
-        mount.create(ROOT, (InodeId::ROOT, name(file)), (0o644, 0), READ_AND_WRITE, false).await?;
+async fn ensure_directory(mount: &Mount<SimEnv>, name: Name) -> Result<InodeId, FsError> {
+    let op = Op::Mkdir { parent: InodeId::ROOT, name: name.clone(), mode: 0o755, umasked: 0, uid: 0, gid: 0 };
+    // It exists after a restore.
+    let _ = mount.change(ROOT, &op).await;
+    Ok(mount.lookup(ROOT, InodeId::ROOT, name).await?.inode)
+}
+
+fn parent(directories: &[InodeId], file: u64) -> InodeId {
+    directories[file as usize % directories.len()]
+}
+
+async fn open(
+    mount: &Mount<SimEnv>,
+    directories: &[InodeId],
+    file: u64,
+) -> Result<(InodeId, HandleId), FsError> {
+    let (attr, handle) = mount
+        .create(ROOT, (parent(directories, file), name(file)), (0o644, 0), READ_AND_WRITE, false)
+        .await?;
     Ok((attr.inode, handle))
 }
 
@@ -59,9 +78,15 @@ impl Files {
         control: Control,
         config: MountConfig,
         number: u64,
+        has_groups: bool,
     ) -> Result<Self, String> {
         let mount = Mount::open(&env, config).await.map_err(|error| format!("mount: {error}"))?;
-        let (_, open) = open(&mount, OPEN).await.map_err(|error| format!("open: {error}"))?;
+        let mut directories = vec![InodeId::ROOT];
+        for number in (0..DIRECTORIES).filter(|_| has_groups) {
+            let made = ensure_directory(&mount, name(100 + number)).await;
+            directories.push(made.map_err(|error| format!("mkdir: {error}"))?);
+        }
+        let (_, open) = open(&mount, &directories, OPEN).await.map_err(|error| format!("open: {error}"))?;
         let first =
             Version { tree: [(OPEN, Bytes::new())].into(), began: Instant::ZERO, ended: Instant::ZERO };
         Ok(Self {
@@ -70,6 +95,7 @@ impl Files {
             control,
             mount,
             open,
+            directories,
             versions: vec![first].into(),
         })
     }
@@ -97,6 +123,29 @@ impl Files {
         Ok(())
     }
 
+    pub(super) fn slots(&self) -> Vec<u32> {
+        self.directories.iter().map(|directory| directory.slot().get().into()).collect()
+    }
+
+    /// Keeps moving a directory. In images of different times, it has two names or none.
+    pub(super) async fn rename_until(&self, end: Instant) -> Result<(), FsError> {
+        let moved = || name(200);
+        ensure_directory(&self.mount, moved()).await?;
+        for turn in (0..).take_while(|_| self.control.now() < end) {
+            let [source_parent, target_parent] = [turn, turn + 1].map(|turn| parent(&self.directories, turn));
+            let op = Op::Rename {
+                source_parent,
+                source_name: moved(),
+                target_parent,
+                target_name: moved(),
+                mode: RenameMode::Replace,
+            };
+            self.mount.change(ROOT, &op).await?;
+            sleep(&self.env, Duration::from_millis(10)).await;
+        }
+        Ok(())
+    }
+
     /// Returns the number of steps so far.
     pub(super) async fn change_some(&self, count: u32) -> Result<u64, String> {
         for _ in 0..count {
@@ -113,11 +162,11 @@ impl Files {
         if tree.contains_key(&file) && rng.chance(120_000) {
             tree.remove(&file);
             return mount
-                .change(ROOT, &Op::Unlink { parent: InodeId::ROOT, name: name(file) })
+                .change(ROOT, &Op::Unlink { parent: parent(&self.directories, file), name: name(file) })
                 .await
                 .map(drop);
         }
-        let (inode, handle) = open(mount, file).await?;
+        let (inode, handle) = open(mount, &self.directories, file).await?;
         let mut bytes = tree.get(&file).map(|bytes| bytes.to_vec());
         match &mut bytes {
             None if file == CODED => {
@@ -167,7 +216,7 @@ impl Files {
     }
 
     async fn read(&self, file: u64) -> Result<Option<Bytes>, FsError> {
-        let attr = match self.mount.lookup(ROOT, InodeId::ROOT, name(file)).await {
+        let attr = match self.mount.lookup(ROOT, parent(&self.directories, file), name(file)).await {
             Err(FsError::Refused(Refusal::NotFound)) => return Ok(None),
             found => found?,
         };
@@ -183,7 +232,7 @@ impl Files {
         if written.is_ok() && self.mount.fsync(self.open).await.is_ok() {
             return Err("a mount from before the restore has written a file".into());
         }
-        match open(&self.mount, OPEN + 1).await {
+        match open(&self.mount, &self.directories, OPEN + 1).await {
             Err(error) if error.to_string().contains("mount again") => Ok(()),
             other => Err(format!("a mount from before the restore creates a file: {other:?}")),
         }

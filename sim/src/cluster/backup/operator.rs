@@ -1,6 +1,7 @@
 //! An operator who takes backups under one file name, and runs `fsck`. Some backups die or hit a full disk.
 
 use super::super::servers::address;
+use super::super::slot_moves::move_slots;
 use super::Verdict;
 use crate::lock;
 use crate::machine::{Control, SimEnv};
@@ -13,6 +14,9 @@ use mooseng_core::random::Rng;
 use mooseng_core::time::Instant;
 use mooseng_meta::backup::{self, BackupError, BackupTarget, LeaderClient};
 use mooseng_meta::fsck::{self, FindingKind, PartFault};
+use mooseng_meta::state::check;
+use mooseng_net::hosts::LeaderRoute;
+use mooseng_net::proto::slot_moves::MoveSlotsRequest;
 use mooseng_net::rpc::{ChannelConfig, Channels};
 use std::ops::RangeInclusive;
 use std::pin::pin;
@@ -49,6 +53,8 @@ pub(super) struct Operator {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Fate {
     Success,
+    /// It holds no data, and its file is only checked.
+    Discarded,
     DiskFull,
     DiesWriting,
     DiesBeforeRename,
@@ -85,12 +91,19 @@ impl BackupTarget for Target<'_> {
 
     async fn sync(&mut self) -> Result<(), BackupError> {
         sleep(&self.operator.env, self.delay).await;
-        self.operator.may_hold_more.store(true, Ordering::Relaxed);
+        self.operator.may_hold_more.fetch_or(self.fate != Fate::Discarded, Ordering::Relaxed);
         Ok(())
     }
 
     async fn publish(&mut self) -> Result<(), BackupError> {
         self.die_if(Fate::DiesBeforeRename).await;
+        let read = backup::file::read(&self.bytes[..]).map_err(|error| error.to_string());
+        if let Err(what) = read.and_then(|(_, state)| check(&state)) {
+            lock(&self.operator.verdict).get_or_insert(("restored", what));
+        }
+        if self.fate == Fate::Discarded {
+            return Ok(());
+        }
         let (bytes, opened) =
             (std::mem::take(&mut self.bytes).into(), self.opened.expect("a file has a header"));
         *lock(&self.operator.saved) = Some(Saved { bytes, began: self.began, opened });
@@ -126,7 +139,8 @@ impl Operator {
             opened: None,
         };
         let attempt = async {
-            if backup::take(&mut self.client(group), &mut target, true).await.is_ok() {
+            let hold = fate != Fate::Discarded;
+            if backup::take(&mut self.client(group), &mut target, hold).await.is_ok() && hold {
                 self.may_hold_more.store(false, Ordering::Relaxed);
             }
         };
@@ -148,6 +162,36 @@ impl Operator {
             ]);
             self.take_backup(group.clone(), fate, Duration::from_millis(*rng.pick(&[0, 500, 2_500]))).await;
             sleep(&self.env, Duration::from_millis(rng.below(1_500))).await;
+        }
+    }
+
+    /// Takes many further backups, so that some meet a transaction or a slot move.
+    pub(super) async fn sample_backups(self: Arc<Self>, group: Group, end: Instant) {
+        let mut rng = self.env.rng("sampled backups", 0);
+        while self.control.now() < end {
+            self.take_backup(group.clone(), Fate::Discarded, Duration::ZERO).await;
+            sleep(&self.env, Duration::from_micros(rng.below(200_000))).await;
+        }
+    }
+
+    /// Asks one group after another to pass on one of these slots.
+    pub(super) async fn move_slots(
+        self: Arc<Self>,
+        servers: Group,
+        slots: Vec<u32>,
+        (groups, pause_ms): (u64, u64),
+        end: Instant,
+    ) {
+        let mut route = LeaderRoute::new(&self.env, servers.map(address).collect(), self.channel, TIMEOUT)
+            .dividing_timeout();
+        let mut rng = self.env.rng("slot moves", 0);
+        for source in (1..=groups).cycle().take_while(|_| self.control.now() < end) {
+            let _ = move_slots(
+                &mut route,
+                MoveSlotsRequest { source, target: rng.between(1, groups), slots: vec![*rng.pick(&slots)] },
+            )
+            .await;
+            sleep(&self.env, Duration::from_millis(rng.between(1, pause_ms))).await;
         }
     }
 

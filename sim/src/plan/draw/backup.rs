@@ -42,6 +42,16 @@ impl Plan {
         plan
     }
 
+    /// Draws a plan of the scenario `backup` with several groups.
+    pub fn group_backup(seed: u64) -> Self {
+        let (rng, mut plan) = (&mut random::stream(seed, "plan: group backup", 0, 0), Self::backup(seed));
+        plan.topology.groups = rng.between(2, 4) as u32;
+        plan.knobs.slot_move_ms = *rng.pick(&[30, 300, 3_000]);
+        plan.knobs.group_idle_ms = *rng.pick(&[0, 2_000]);
+        plan.knobs.small_limits_ppm = *rng.pick(&[0, 600_000]);
+        plan
+    }
+
     /// Draws a plan of the scenario `recover`, whose runner injects the faults. The data that the lost changes delete
     /// are still there, so that all files of the survivor can be read.
     pub fn recover(seed: u64) -> Self {

@@ -1,0 +1,64 @@
+//! The *cut* of a backup: opens an image of each group, so that all show the same instant.
+//!
+//! ```text
+//! operator                           the leader of each group
+//! OpenImage -----------------------> log: Cut; holds back all proposals
+//!           <----------------------- the image, and the hash of its records
+//! when all have replied: EndCut ---> confirms that it leads; goes on
+//!           <----------------------- the hash of its records
+//! ```
+//!
+//! If no hash has changed, all groups had these states between the two rounds. The comparison protects the backup; the
+//! pause only lets it succeed.
+
+use super::leader::ImageDownload;
+use super::{BackupError, LeaderClient};
+use futures::FutureExt;
+use futures::stream::{self, StreamExt, TryStreamExt};
+use mooseng_core::env::Env;
+use mooseng_core::id::{GroupId, SLOTS};
+use mooseng_core::{limit, plant};
+use std::collections::BTreeMap;
+
+/// Max groups that are called at once.
+const CUT_CALLS_MAX: usize = 64;
+
+/// Replaces the root group's first image. The result begins with the root group.
+pub(super) async fn open_images<E: Env>(
+    leader: &LeaderClient<E>,
+    first: &ImageDownload,
+) -> Result<Vec<ImageDownload>, BackupError> {
+    let others = first.share.other_groups.iter().copied().map(GroupId);
+    let groups = Vec::from_iter([GroupId::ROOT].into_iter().chain(others));
+    // No group pauses while another has no leader.
+    let servers = all(&groups, groups.iter().map(|group| leader.find_leader(*group)).collect()).await?;
+    let leaders = Vec::from_iter(groups.iter().copied().zip(servers));
+    let images = all(&groups, leaders.iter().map(|one| leader.begin_cut(one, first)).collect()).await;
+    // Every pause ends, even if some calls fail.
+    let ended = all(&groups, leaders.iter().map(|one| leader.end_cut(one).map(Ok)).collect()).await?;
+    let (images, shares) = (images?, ended.into_iter().collect::<Result<Vec<_>, _>>()?);
+    let is_unchanged = images.iter().map(|image| &image.share).eq(&shares);
+    if plant!("cut-does-not-compare-hashes", !is_unchanged, false) {
+        return Err(BackupError("the groups did not all pause at once; see `mooseng status`".into()));
+    }
+    let slots: u64 = shares.iter().map(|share| u64::from(share.slots)).sum();
+    let is_complete = slots == u64::from(SLOTS) && shares[0].other_groups == first.share.other_groups;
+    if plant!("cut-misses-a-moving-slot", !is_complete, false) {
+        return Err(BackupError("slots are moving or groups are being added; run the backup again".into()));
+    }
+    Ok(images)
+}
+
+/// Makes one call for each group, and returns the results in order. The first failure ends the others.
+async fn all<T>(
+    groups: &[GroupId],
+    calls: Vec<impl Future<Output = Result<T, BackupError>>>,
+) -> Result<Vec<T>, BackupError> {
+    let mut named = Vec::new();
+    for (&group, call) in groups.iter().zip(calls) {
+        named.push(async move { Ok((group, call.await.map_err(|error| error.in_group(group))?)) });
+    }
+    let results: BTreeMap<GroupId, T> =
+        stream::iter(named).buffer_unordered(limit!(CUT_CALLS_MAX, 1)).try_collect().await?;
+    Ok(results.into_values().collect())
+}
