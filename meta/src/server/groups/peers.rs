@@ -70,7 +70,9 @@ impl<E: Env> MetaServer<E> {
     pub(super) fn send_reports(&self, led: &[LedGroup], root: Option<State>) {
         let news = root.map(|root| self.known_groups.slots().news_for(&root, MOVES_MAX));
         let mut moves = Vec::from_iter(news.into_iter().flatten().map(|(slot, line)| put_line(slot, line)));
-        for batch in led.chunks(REPORTS_MAX) {
+        // Moves are sent even if no group is due.
+        let alone = (led.is_empty() && !moves.is_empty()).then_some(led);
+        for batch in led.chunks(REPORTS_MAX).chain(alone) {
             let groups = batch.iter().map(|LedGroup { view, state, .. }| GroupReport {
                 survey: Some(group_survey(state.group(), self.identity.server, view)),
                 records: state.records_count() as u64,
