@@ -15,6 +15,7 @@ mod listing;
 mod locks;
 mod names;
 mod pages;
+mod quota_retries;
 mod ranges;
 mod service;
 mod sessions;

@@ -9,6 +9,7 @@
 
 use super::locks::OwnerTable;
 use super::pages::PageVersions;
+use super::quota_retries::{QuotaRetries, RETRY_PAUSE};
 use super::{FsError, unexpected_reply};
 use crate::cache::Cache;
 use crate::holds::Holds;
@@ -16,11 +17,12 @@ use crate::session::ProofStore;
 use crate::slots::KnownSlots;
 use crate::{Answered, ClientError, Hold, Session, SessionConfig};
 use futures::lock::Mutex;
-use mooseng_core::env::{Clock, Env};
+use mooseng_core::env::{Clock, Env, sleep};
 use mooseng_core::event::Event;
 use mooseng_core::export::{Export, Squash};
 use mooseng_core::id::{GroupId, InodeId};
 use mooseng_core::namespace::{Access, Answer, Attr, Caller, Op, Outcome, Query, RequestFate};
+use mooseng_core::time::Instant;
 use mooseng_core::{limit, plant};
 use mooseng_net::proto::cluster::ChunkServersReply;
 use mooseng_net::slot_map::SlotMap;
@@ -66,6 +68,7 @@ pub(super) struct MountSessions<E: Env> {
     /// How many sessions were lost so far.
     lost: AtomicU64,
     takeover: std::sync::Mutex<Takeover>,
+    quota_retries: std::sync::Mutex<QuotaRetries>,
     cache: Option<Cache>,
     holds: Arc<std::sync::Mutex<Holds>>,
     pages: std::sync::Mutex<PageVersions>,
@@ -86,6 +89,7 @@ impl<E: Env> MountSessions<E> {
             current: Mutex::new(Current { session, takeover_queries: Vec::new(), evicted: false }),
             lost: AtomicU64::new(0),
             takeover: std::sync::Mutex::default(),
+            quota_retries: std::sync::Mutex::default(),
             cache,
             pages,
             locks: OwnerTable::default(),
@@ -214,6 +218,7 @@ impl<E: Env> MountSessions<E> {
         op: &Op,
         opens: bool,
     ) -> Result<(Outcome, Option<Hold<E>>), ClientError> {
+        let mut refused = None;
         let (outcome, hold) = loop {
             let mut change = self.current().await?.begin().await?;
             self.check_fence(op)?;
@@ -221,6 +226,14 @@ impl<E: Env> MountSessions<E> {
                 true => change.create_open_as(caller, op).await,
                 false => change.execute_as(caller, op).await.map(|answered| (answered, None)),
             };
+            if result
+                .as_ref()
+                .is_ok_and(|(answered, _)| self.waits_for_quota(op, &answered.outcome, &mut refused))
+            {
+                drop(change);
+                sleep(&self.env, RETRY_PAUSE).await;
+                continue;
+            }
             if !matches!(result, Err(ClientError::SessionLost)) {
                 break result.map(|(answered, hold)| (answered.outcome, hold))?;
             }
@@ -233,6 +246,11 @@ impl<E: Env> MountSessions<E> {
         };
         self.changed(op, &outcome);
         Ok((outcome, hold))
+    }
+
+    fn waits_for_quota(&self, op: &Op, outcome: &Outcome, refused: &mut Option<Instant>) -> bool {
+        let retries = || self.quota_retries.lock().unwrap_or_else(PoisonError::into_inner);
+        !self.slots.map().slots.is_single() && retries().is_due(op, outcome, refused, self.env.clock().now())
     }
 
     /// Runs an idempotent call, and retries it under the next session if its session is lost.
