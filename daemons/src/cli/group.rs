@@ -90,7 +90,10 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
                 print_line(format_args!("{:#}", json!({ "group": groups.last(), "groups": groups })))
             }
             [group] => print_line(format_args!("added group {group}; it owns no slot yet")),
-            _ => print_line(format_args!("added {count} groups; they own no slots yet")),
+            groups => print_line(format_args!(
+                "added {count} groups, up to group {}; they own no slots yet",
+                or_dash(groups.last())
+            )),
         },
         GroupCommand::Place { group, on, auto, json } => {
             place(&env, settings, &PlaceGroupRequest { group, servers: on.clone() }).await?;
@@ -171,21 +174,31 @@ async fn add(
 }
 
 async fn place(env: &RealEnv, settings: ClientSettings, request: &PlaceGroupRequest) -> Result<(), CliError> {
-    let (end, mut leader) = (env.clock().now() + settings.timeout, Leader::new(env, settings));
-    while !leader
-        .call(async |admin, deadline| layout(&admin).place_group(request, deadline).await)
-        .await?
-        .done
-    {
-        if env.clock().now() >= end {
-            return Err(CliError::Other(format!(
-                "group {} is still moving; repeat the command to wait, or see `mooseng group ls`",
-                request.group
-            )));
-        }
+    let (group, end, mut leader) =
+        (request.group, env.clock().now() + settings.timeout, Leader::new(env, settings.clone()));
+    let mut ask = async || {
+        leader.call(async |admin, deadline| layout(&admin).place_group(request, deadline).await).await
+    };
+    let mut reply = ask().await?;
+    while !reply.done && env.clock().now() < end {
         sleep(env, POLL_PAUSE).await;
+        reply = ask().await.map_err(|error| {
+            CliError::Other(format!("group {group} is pinned, but may end up on other servers: {error}"))
+        })?;
     }
-    Ok(())
+    if reply.done {
+        return Ok(());
+    }
+    let groups = summaries(&Survey::take(env, &settings).await);
+    Err(CliError::Other(match groups.iter().find(|one| one.group == group && one.leader.is_none()) {
+        Some(one) => format!(
+            "group {group} has {}, and moves once its servers are back; see `mooseng group ls`",
+            one.state.name()
+        ),
+        None => {
+            format!("group {group} is still moving; repeat the command to wait, or see `mooseng group ls`")
+        }
+    }))
 }
 
 async fn move_leader(
@@ -215,11 +228,14 @@ async fn list(env: &RealEnv, settings: &ClientSettings, is_json: bool) -> Result
     if is_json {
         return print_line(format_args!("{:#}", groups.iter().map(GroupSummary::to_json).collect::<Value>()));
     }
-    let header = ["GROUP", "STATE", "LEADER", "VOTERS", "SLOTS", "INODES", "SERVERS"];
+    let header = ["GROUP", "STATE", "LEADER", "VOTERS", "SLOTS", "INODES", "RUNS ON", "SERVERS"];
     table(header, groups.iter().map(row)).iter().try_for_each(print_line)
 }
 
-fn row(group: &GroupSummary) -> [String; 7] {
+fn row(group: &GroupSummary) -> [String; 8] {
+    let name =
+        |(server, votes): &(u64, bool)| if *votes { server.to_string() } else { format!("({server})") };
+    let running = Vec::from_iter(group.running.iter().map(name)).join(",");
     [
         group.group.to_string(),
         group.state.name().to_owned(),
@@ -227,6 +243,7 @@ fn row(group: &GroupSummary) -> [String; 7] {
         or_dash(group.voters.map(|all| format!("{} of {all}", group.voters_available))),
         group.slots.to_string(),
         or_dash(group.inodes),
+        or_dash(Some(running).filter(|running| !running.is_empty())),
         group.servers.join(",") + if group.is_pinned { " (pinned)" } else { "" },
     ]
 }

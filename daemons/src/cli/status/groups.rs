@@ -39,6 +39,8 @@ pub(in crate::cli) struct GroupSummary {
     pub(in crate::cli) inodes: Option<u64>,
     /// The addresses of its replicas.
     pub(in crate::cli) servers: Vec<String>,
+    /// The server of each replica that answers, and whether it votes.
+    pub(in crate::cli) running: Vec<(u64, bool)>,
     pub(in crate::cli) is_pinned: bool,
     is_quiescent: bool,
 }
@@ -57,6 +59,19 @@ pub(in crate::cli) fn summaries(survey: &Survey) -> Vec<GroupSummary> {
         )];
     }
     newest.cluster_groups.iter().map(|group| GroupSummary::of(survey, group.clone())).collect()
+}
+
+/// In how many groups other than the root a server says that it votes.
+pub(in crate::cli) fn votes_of(survey: &Survey, server: u64) -> usize {
+    let reply =
+        survey.servers.iter().filter_map(|one| one.status.as_ref().ok()).find(|reply| reply.server == server);
+    reply.map_or(0, |reply| {
+        reply
+            .groups
+            .iter()
+            .filter(|own| own.voters.contains(&own.replica) && own.group != GroupId::ROOT.0)
+            .count()
+    })
 }
 
 /// The replicas of a group that serve, each with its server. A server may have replied at two addresses.
@@ -100,6 +115,7 @@ impl GroupSummary {
             slots,
             inodes: newest.and_then(|replica| replica.inodes),
             servers,
+            running: replicas.iter().map(|(server, own)| (*server, voters.contains(&own.replica))).collect(),
             is_pinned: pinned,
             is_quiescent: leader.is_some_and(|(_, leader)| leader.quiescent),
         }

@@ -123,5 +123,5 @@ fn check_fit(server: ServerId, candidate: Option<&Candidate>) -> Result<(), Stat
         Some(Candidate { is_down: true, .. }) => "does not answer",
         Some(_) => return Ok(()),
     };
-    Err(invalid(format!("on: server {} {why}; choose one from `mooseng status`", server.0)))
+    Err(invalid(format!("on: server {} {why}; choose one from `mooseng group ls`", server.0)))
 }

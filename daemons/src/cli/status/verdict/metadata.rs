@@ -3,6 +3,7 @@
 use super::Topic;
 use crate::cli::ca;
 use crate::cli::output::{human_duration, human_size, long_duration};
+use crate::cli::status::groups::votes_of;
 use crate::cli::status::summaries;
 use crate::cli::status::survey::{MetaReplies, Survey};
 use crate::machine::FOREIGN_SERVER;
@@ -53,6 +54,9 @@ pub(super) fn judge(topic: &mut Topic, survey: &Survey) {
             host.map_or(format!("server {} at {}", member.server, member.address), |host| host.name.clone());
         match problem(survey, member) {
             Some(problem) => topic.warn(format!("{name} {problem}")),
+            None if !member.votes && votes_of(survey, member.server) > 0 => {
+                topic.facts.push(format!("{name} votes in other groups than group 1; see `mooseng group ls`"))
+            }
             // The learner of a host stands by.
             None if member.votes || host.is_some() => {}
             None => topic.facts.push(format!("{name} copies the log and does not vote yet")),
