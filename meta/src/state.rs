@@ -53,6 +53,7 @@ mod tests;
 
 pub(crate) use acl::InodeWithAcl;
 pub use border::BorderViews;
+pub(crate) use ceiling::QuotaSet;
 pub use check::{Defect, check, defects, union};
 pub use chunk_server::{ChunkServerRecord, LOCATION_BYTES_MAX};
 pub use commit_record::CommitRecord;

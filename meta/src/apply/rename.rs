@@ -174,7 +174,7 @@ fn check_quotas(
     target: Option<&ResolvedEntry>,
     mode: RenameMode,
 ) -> Result<(), Refusal> {
-    if !state.has_quotas() || state.may_share_a_quota_elsewhere(source.parent, target_parent) {
+    if !state.has_quotas() {
         return Ok(());
     }
     // The contents of a directory are costly to sum, and cancel out within one quota.
@@ -186,7 +186,11 @@ fn check_quotas(
     let moved = plant!("moved-tree-weighs-one-inode", weight(source), Amount::of(&source.inode));
     let displaced = target.map(weight).unwrap_or_default();
     let returned = if mode == RenameMode::Exchange { displaced } else { Amount::default() };
-    state.check_gains(&[(source.parent, returned + -moved), (target_parent, moved + -displaced)], ctx.time)
+    // The path between the parents may leave this group.
+    let shared = (crosses && state.is_partial())
+        .then(|| state.shared_quotas(&state.quotas_over(source.parent), target_parent));
+    let gains = [(source.parent, returned + -moved), (target_parent, moved + -displaced)];
+    state.check_gains_except(&gains, &shared.unwrap_or_default(), ctx.time)
 }
 
 fn move_to(state: &mut State, ctx: &ApplyContext<'_>, source: &ResolvedEntry, key: EntryKey, name: &Name) {

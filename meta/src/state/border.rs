@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// No report has more files or directories, so sums cannot overflow.
 const COUNT_MAX: u64 = 1 << 40;
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum BorderView {
     Contents(Amount),
     Ceiling(Ceiling),
@@ -69,7 +69,7 @@ impl State {
             for other in others.filter(|other| *other != self.group()) {
                 let page =
                     pages.entry(other).or_insert(BorderViews { group: self.group(), views: BTreeMap::new() });
-                page.views.insert(inode, view);
+                page.views.insert(inode, view.clone());
             }
         }
         (pages, inodes.into_iter().nth(count_max))
@@ -85,29 +85,29 @@ impl State {
     }
 
     /// Would another group's view change this state?
-    pub(crate) fn is_news(&self, group: GroupId, inode: InodeId, view: BorderView) -> bool {
+    pub(crate) fn is_news(&self, group: GroupId, inode: InodeId, view: &BorderView) -> bool {
         match view {
             BorderView::Contents(amount) => {
-                self.remote_names_of(inode).next().is_some() && self.remote_contents_of(inode) != amount
+                self.remote_names_of(inode).next().is_some() && self.remote_contents_of(inode) != *amount
             }
             BorderView::Ceiling(ceiling) => {
                 !self.is_remote(inode)
-                    && self.ceilings.get(&(inode, group)).copied().unwrap_or_default() != ceiling
+                    && self.ceilings.get(&(inode, group)).unwrap_or(&Ceiling::default()) != ceiling
             }
         }
     }
 
     pub(crate) fn adopt_views(&mut self, BorderViews { group, views }: &BorderViews) {
         let mut changed = BTreeSet::new();
-        for (&inode, &view) in views {
+        for (&inode, view) in views {
             let had_limit = self.has_limit(inode);
             match view {
                 _ if !self.is_news(*group, inode, view) => {}
-                BorderView::Contents(amount) => self.set_remote_contents(inode, amount),
-                BorderView::Ceiling(none) if none == Ceiling::default() => {
+                BorderView::Contents(amount) => self.set_remote_contents(inode, *amount),
+                BorderView::Ceiling(none) if *none == Ceiling::default() => {
                     _ = self.ceilings.remove(&(inode, *group))
                 }
-                BorderView::Ceiling(ceiling) => _ = self.ceilings.insert((inode, *group), ceiling),
+                BorderView::Ceiling(ceiling) => _ = self.ceilings.insert((inode, *group), ceiling.clone()),
             }
             if inode.kind() == IdKind::Directory && had_limit != self.has_limit(inode) {
                 changed.insert(inode);

@@ -8,9 +8,16 @@ use super::totals::{saturated, with_ancestors};
 use super::{Amount, Field, State, fields};
 use mooseng_core::id::{GroupId, IdKind, InodeId};
 use mooseng_core::namespace::{Allowance, Limit, Quota, Refusal};
-use mooseng_core::plant;
 use mooseng_core::time::WallTime;
-use std::collections::BTreeSet;
+use mooseng_core::{limit, plant};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Max quotas that a ceiling tells apart. It combines further ones under [`OTHERS`].
+const NAMED_MAX: usize = 4;
+const OTHERS: InodeId = InodeId::UNUSED;
+
+/// The directories of some quotas.
+pub(crate) type QuotaSet = BTreeSet<InodeId>;
 
 /// The limits on one resource that leave the least free.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -22,14 +29,19 @@ struct Bounds {
 
 /// The default has no limit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(crate) struct Ceiling {
+struct Limits {
     bytes: Bounds,
     inodes: Bounds,
 }
 
+/// The limits of each quota, by its directory.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(crate) struct Ceiling(BTreeMap<InodeId, Limits>);
+
+fields!(struct Ceiling { 0 });
 fields!(struct Allowance { limit, used });
 fields!(struct Bounds { enforced, shown });
-fields!(struct Ceiling { bytes, inodes });
+fields!(struct Limits { bytes, inodes });
 
 impl StateRecord for Ceiling {
     /// With the group that names the inode.
@@ -70,7 +82,7 @@ impl Bounds {
     }
 }
 
-impl Ceiling {
+impl Limits {
     fn unused(Quota { limits, bytes_grace_end, inodes_grace_end }: Quota, time: WallTime) -> Self {
         let is_over = |end: Option<WallTime>| limits.grace_seconds == 0 || end.is_some_and(|end| end <= time);
         Self {
@@ -89,9 +101,13 @@ impl Ceiling {
 }
 
 impl State {
-    pub(super) fn ceilings_of(&self, inode: InodeId) -> impl Iterator<Item = (GroupId, Ceiling)> {
+    pub(super) fn ceilings_of(&self, inode: InodeId) -> impl Iterator<Item = (GroupId, &Ceiling)> {
         let all = self.ceilings.iter_from(&(inode, GroupId(0)));
-        all.map_while(move |((of, group), ceiling)| (*of == inode).then_some((*group, *ceiling)))
+        all.map_while(move |((of, group), ceiling)| (*of == inode).then_some((*group, ceiling)))
+    }
+
+    fn limits_of(&self, inode: InodeId) -> impl Iterator<Item = (InodeId, Limits)> {
+        self.ceilings_of(inode).flat_map(|(_, ceiling)| &ceiling.0).map(|(quota, limits)| (*quota, *limits))
     }
 
     /// Has this directory a quota or a ceiling of its own?
@@ -109,7 +125,7 @@ impl State {
     }
 
     pub(super) fn remove_ceilings(&mut self, inode: InodeId) {
-        for (group, _) in Vec::from_iter(self.ceilings_of(inode)) {
+        for group in Vec::from_iter(self.ceilings_of(inode).map(|(group, _)| group)) {
             self.ceilings.remove(&(inode, group));
             if inode.kind() == IdKind::Directory {
                 self.drop_unneeded_use(inode);
@@ -119,13 +135,20 @@ impl State {
 
     /// The bytes that its ceilings leave to a directory, or allow a file in all.
     pub(super) fn bytes_below_ceilings(&self, inode: InodeId) -> Option<u64> {
-        let bounds = self.ceilings_of(inode).map(|(_, ceiling)| ceiling.plus(self.use_of(inode)).bytes);
+        let bounds = self.limits_of(inode).map(|(_, limits)| limits.plus(self.use_of(inode)).bytes);
         bounds.filter_map(|bytes| bytes.enforced.or(bytes.shown)).map(Allowance::free).min()
     }
 
-    pub(super) fn check_ceilings(&self, inode: InodeId, used: Amount, gain: Amount) -> Result<(), Refusal> {
-        let mut ceilings = self.ceilings_of(inode).map(|(_, ceiling)| ceiling.plus(used + gain));
-        let forbids = |one: Ceiling| {
+    pub(super) fn check_ceilings(
+        &self,
+        inode: InodeId,
+        used: Amount,
+        gain: Amount,
+        exempt: &QuotaSet,
+    ) -> Result<(), Refusal> {
+        let applying = self.limits_of(inode).filter(|(quota, _)| !exempt.contains(quota));
+        let mut ceilings = applying.map(|(_, limits)| limits.plus(used + gain));
+        let forbids = |one: Limits| {
             gain.bytes > 0 && one.bytes.is_exceeded() || gain.inodes() > 0 && one.inodes.is_exceeded()
         };
         if ceilings.any(forbids) && plant!("quota-ends-at-its-group", true, false) {
@@ -145,49 +168,74 @@ impl State {
             .collect()
     }
 
-    /// The tightest limits at and above some directories, with their whole use.
+    /// The quotas at and above some directories, with their whole use. Lower ones come first.
+    fn each_limit_above(
+        &self,
+        directories: impl IntoIterator<Item = InodeId>,
+        time: WallTime,
+    ) -> impl Iterator<Item = (InodeId, Limits)> {
+        self.above(directories).into_iter().flat_map(move |at| {
+            let own = self.quota(at).map(|quota| (at, Limits::unused(quota, time)));
+            own.into_iter()
+                .chain(self.limits_of(at))
+                .map(move |(quota, limits)| (quota, limits.plus(self.use_of(at))))
+        })
+    }
+
     fn limits_above(&self, directories: impl IntoIterator<Item = InodeId>, time: WallTime) -> Ceiling {
-        let each = self.above(directories).into_iter().flat_map(|at| {
-            let own = self.quota(at).map(|quota| Ceiling::unused(quota, time));
-            self.ceilings_of(at)
-                .map(|(_, ceiling)| ceiling)
-                .chain(own)
-                .map(move |one| one.plus(self.use_of(at)))
-        });
-        each.fold(Ceiling::default(), Ceiling::tighter)
+        let mut all: BTreeMap<InodeId, Limits> = BTreeMap::new();
+        for (quota, limits) in self.each_limit_above(directories, time) {
+            let key =
+                if all.len() < limit!(NAMED_MAX, 1) || all.contains_key(&quota) { quota } else { OTHERS };
+            let known = all.entry(key).or_default();
+            *known = known.tighter(limits);
+        }
+        Ceiling(all)
     }
 
     /// The ceiling that this group gives to an inode of another one.
     pub(super) fn ceiling_for(&self, inode: InodeId, time: WallTime) -> Ceiling {
-        let limits = self.limits_above(self.remote_names_of(inode).map(|(directory, _)| directory), time);
-        plant!("ceiling-counts-its-inode-twice", limits.plus(-self.remote_contents_of(inode)), limits)
+        let mut ceiling =
+            self.limits_above(self.remote_names_of(inode).map(|(directory, _)| directory), time);
+        let inside =
+            plant!("ceiling-counts-its-inode-twice", self.remote_contents_of(inode), Amount::default());
+        ceiling.0.values_mut().for_each(|limits| *limits = limits.plus(-inside));
+        ceiling
     }
 
     /// The limits on bytes and on inodes that `df` shows.
     pub(super) fn shown_limits(&self, inode: InodeId) -> [Option<Allowance>; 2] {
-        let limits = match inode.kind() {
-            IdKind::Directory => self.limits_above([inode], WallTime(0)),
-            IdKind::File => {
-                let here =
-                    self.limits_above(self.names_of(inode).map(|(directory, _)| directory), WallTime(0));
-                self.ceilings_of(inode)
-                    .map(|(_, one)| one.plus(self.contents()(inode)))
-                    .fold(here, Ceiling::tighter)
-            }
+        let (directories, elsewhere) = match inode.kind() {
+            IdKind::Directory => (vec![inode], Vec::new()),
+            IdKind::File => (
+                self.names_of(inode).map(|(directory, _)| directory).collect(),
+                self.limits_of(inode).map(|(_, one)| one.plus(self.contents()(inode))).collect(),
+            ),
         };
+        let here = self.each_limit_above(directories, WallTime(0)).map(|(_, one)| one);
+        let limits = here.chain(elsewhere).fold(Limits::default(), Limits::tighter);
         [limits.bytes.shown, limits.inodes.shown]
     }
 
-    pub(crate) fn is_below_a_limit(&self, directory: InodeId) -> bool {
-        self.above([directory]).into_iter().any(|at| self.has_limit(at))
+    /// The quotas at and above a directory, in whichever group.
+    pub(crate) fn quotas_over(&self, directory: InodeId) -> QuotaSet {
+        self.each_limit_above([directory], WallTime(0)).map(|(quota, _)| quota).collect()
     }
 
-    /// Could a rename stay within a quota, although the path between its parents leaves this group? It is not checked
-    /// then, because a rename within a quota must always work.
-    pub(crate) fn may_share_a_quota_elsewhere(&self, source: InodeId, target: InodeId) -> bool {
-        self.is_partial()
-            && source != target
-            && self.is_below_a_limit(source)
-            && self.above([source]).last() != self.above([target]).last()
+    /// The same in a bounded size, for another group.
+    pub(super) fn reported_quotas(&self, directory: InodeId) -> QuotaSet {
+        self.limits_above([directory], WallTime(0)).0.into_keys().collect()
+    }
+
+    /// The quotas over a rename's target that may also be over its source. A rename within a quota must always work, and
+    /// this group may see only its gain.
+    pub(crate) fn shared_quotas(&self, source: &QuotaSet, target: InodeId) -> QuotaSet {
+        let may_be_shared = |quota: &InodeId| {
+            source.contains(quota) || source.contains(&OTHERS) || (*quota == OTHERS && !source.is_empty())
+        };
+        let may_be_shared = |quota: &InodeId| {
+            plant!("outer-quota-excuses-a-rename", may_be_shared(quota), !source.is_empty())
+        };
+        self.each_limit_above([target], WallTime(0)).map(|(quota, _)| quota).filter(may_be_shared).collect()
     }
 }

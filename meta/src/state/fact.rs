@@ -1,6 +1,7 @@
 //! Facts: the records behind a locked item, which a participant reports to the coordinator.
 
 use super::Amount;
+use super::QuotaSet;
 use super::{Aspect, EntryKey, EntryRecord, Inode, IntentId, Item, Keyed, State, fields};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Acl, AclKind, Name};
@@ -13,9 +14,9 @@ pub struct Fact {
     access_acl: Option<Keyed<Acl>>,
     /// The entry of a name. For a whole directory it is the first entry, which shows that it is not empty.
     pub(crate) entry: Option<Keyed<EntryRecord>>,
-    /// What a whole inode holds, and whether a name is below a quota. Unlike the rest, these may change.
+    /// What a whole inode holds, and the quotas over a name. Unlike the rest, these may change.
     pub(crate) contents: Option<Amount>,
-    pub(crate) is_limited: bool,
+    pub(crate) quotas: QuotaSet,
 }
 
 /// The facts of one intent.
@@ -25,7 +26,7 @@ pub struct Evidence {
     pub facts: Vec<Fact>,
 }
 
-fields!(struct Fact { item, inode, access_acl, entry, contents, is_limited });
+fields!(struct Fact { item, inode, access_acl, entry, contents, quotas });
 fields!(struct Evidence { intent, facts });
 
 impl State {
@@ -45,7 +46,7 @@ impl State {
                     access_acl: None,
                     entry: None,
                     contents: None,
-                    is_limited: false,
+                    quotas: QuotaSet::new(),
                 };
             }
             Aspect::Name(name) => self.entry(directory, name),
@@ -56,11 +57,13 @@ impl State {
         };
         let access_acl = self.acls.keyed((item.inode, AclKind::Access));
         let is_name = matches!(item.aspect, Aspect::Name(_));
-        let (contents, is_limited) =
-            ((!is_name).then(|| self.contents()(item.inode)), is_name && self.is_below_a_limit(directory));
+        let (contents, quotas) = (
+            (!is_name).then(|| self.contents()(item.inode)),
+            if is_name { self.reported_quotas(directory) } else { QuotaSet::new() },
+        );
         let mut inode = self.inodes.keyed(item.inode);
         inode.iter_mut().for_each(|inode| inode.record.set_named_in(None));
-        Fact { inode, access_acl, entry, contents, is_limited, item }
+        Fact { inode, access_acl, entry, contents, quotas, item }
     }
 
     pub(crate) fn entry(&self, directory: InodeId, name: &Name) -> Option<Keyed<EntryRecord>> {

@@ -1,5 +1,6 @@
 //! Directory quotas: their records, and the check that a change stays within them.
 
+use super::QuotaSet;
 use super::inode::take_id;
 use super::quota_use::Gains;
 use super::record::{Reader, Sink, StateRecord};
@@ -88,28 +89,38 @@ impl State {
         }
     }
 
-    /// These quotas and all above them, each with its use and with the sum of the gains below it.
-    fn quotas_above(&mut self, gains: Gains) -> impl Iterator<Item = (Quota, Amount, Amount)> {
-        let gains = self.with_outer_quotas(gains);
+    /// The quotas of these directories, each with its use and its gain.
+    fn quotas_among(&self, gains: Vec<(InodeId, Amount)>) -> impl Iterator<Item = (Quota, Amount, Amount)> {
         gains.into_iter().filter_map(|(at, gain)| Some((self.quota(at)?, self.use_of(at), gain)))
     }
 
     /// Refuses a change if what these directories gain together exceeds a quota. Call it before the change.
     pub(crate) fn check_gains(&mut self, gains: &[(InodeId, Amount)], time: WallTime) -> Result<(), Refusal> {
+        self.check_gains_except(gains, &QuotaSet::new(), time)
+    }
+
+    pub(crate) fn check_gains_except(
+        &mut self,
+        gains: &[(InodeId, Amount)],
+        exempt: &QuotaSet,
+        time: WallTime,
+    ) -> Result<(), Refusal> {
         if !self.has_quotas() {
             return Ok(());
         }
         let gains = gains.iter().map(|(directory, gain)| (self.nearest_quota(*directory), *gain)).collect();
-        self.check_limits(gains, time)
+        self.check_limits(gains, exempt, time)
     }
 
-    fn check_limits(&mut self, gains: Gains, time: WallTime) -> Result<(), Refusal> {
+    fn check_limits(&mut self, gains: Gains, exempt: &QuotaSet, time: WallTime) -> Result<(), Refusal> {
+        let mut gains = self.with_outer_quotas(gains);
         if self.ceilings.len() > 0 {
-            for (at, gain) in self.with_outer_quotas(gains.clone()) {
-                self.check_ceilings(at, self.use_of(at), gain)?;
+            for (at, gain) in &gains {
+                self.check_ceilings(*at, self.use_of(*at), *gain, exempt)?;
             }
         }
-        let mut quotas = self.quotas_above(gains).take(plant!("outer-quota-ignored", usize::MAX, 1));
+        gains.retain(|(at, _)| !exempt.contains(at));
+        let mut quotas = self.quotas_among(gains).take(plant!("outer-quota-ignored", usize::MAX, 1));
         if quotas.any(|(quota, used, gain)| forbids(quota, used, gain, time)) {
             probe!("a quota refuses a change");
             return Err(Refusal::QuotaExceeded);
@@ -132,9 +143,9 @@ impl State {
         if !self.has_quotas() {
             return Ok(());
         }
-        self.check_ceilings(file, self.contents()(file), Amount::growth(growth.into(), 1))?;
+        self.check_ceilings(file, self.contents()(file), Amount::growth(growth.into(), 1), &QuotaSet::new())?;
         let gains = self.gains_of_growth(file, growth.into());
-        self.check_limits(gains, time)
+        self.check_limits(gains, &QuotaSet::new(), time)
     }
 
     /// Limits a file that has just lost its last name, in `directory`, to the bytes that are free there now.
@@ -145,9 +156,10 @@ impl State {
         }
         let start =
             Vec::from_iter(directory.map(|directory| (self.nearest_quota(directory), Amount::default())));
-        let limited = self.with_outer_quotas(start.clone()).into_iter().map(|(at, _)| at);
+        let above = self.with_outer_quotas(start);
+        let limited = above.iter().map(|(at, _)| *at);
         let elsewhere = limited.chain([file]).filter_map(|at| self.bytes_below_ceilings(at)).min();
-        let free = self.quotas_above(start).filter_map(|(quota, used, _)| {
+        let free = self.quotas_among(above).filter_map(|(quota, used, _)| {
             let Limit { soft, hard } = quota.limits.bytes;
             Some(saturated(i128::from(hard.or(soft)?) - used.bytes))
         });

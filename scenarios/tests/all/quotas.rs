@@ -160,3 +160,16 @@ fn a_grace_period_ends_in_all_groups() {
     tree.testbed.wait(30);
     assert_eq!(tree.create(3, "late").err(), EXCEEDED);
 }
+
+#[test]
+fn a_quota_over_both_parents_excuses_no_other_one() {
+    catches("outer-quota-excuses-a-rename", || {
+        let mut tree = Tree::with_inodes(10);
+        let limits =
+            QuotaLimits { inodes: Limit { soft: None, hard: Some(1_000) }, ..QuotaLimits::default() };
+        tree.change(Op::SetQuota { directory: InodeId::ROOT, limits }).expect("a quota");
+        tree.create(0, "file").expect("create");
+        tree.fill(3);
+        assert_eq!([1, 2, 3].map(|target| tree.rename("file", 0, target)), [EXCEEDED; 3]);
+    });
+}

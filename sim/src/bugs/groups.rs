@@ -57,6 +57,7 @@ pub const BUGS_ELSEWHERE: &[(&str, &str)] = &[
     ("restarted-leader-keeps-followers-quiescent", QUIESCENCE),
     ("woken-follower-waits-a-whole-timeout", QUIESCENCE),
     ("quota-ends-at-its-group", "scenarios/tests/all/quotas.rs"),
+    ("outer-quota-excuses-a-rename", "scenarios/tests/all/quotas.rs"),
     ("rename-within-a-quota-refused", "scenarios/tests/all/quotas.rs"),
     ("returning-voter-asks-only-former-members", "scenarios/tests/all/layout.rs"),
     ("leaders-oscillate", "meta/src/leader_balance.rs"),

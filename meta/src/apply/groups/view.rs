@@ -3,7 +3,7 @@
 
 use super::Survey;
 use crate::apply::ApplyContext;
-use crate::state::{Aspect, CommitRecord, Edit, IntentId, Item, Keyed, State, TransactionId};
+use crate::state::{Aspect, CommitRecord, Edit, IntentId, Item, Keyed, QuotaSet, State, TransactionId};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Answer, Op, Outcome};
 use mooseng_core::plant;
@@ -47,8 +47,12 @@ pub(super) fn execute(
     let contents =
         survey.held.iter().filter_map(|(_, fact)| Some((fact.item.inode, fact.contents?))).collect();
     let own = edits.remove(&None).unwrap_or_default();
-    if state.has_quotas() && !may_stay_in_its_quota(state, op, survey) {
-        state.check_gains(&state.gains_by(&own, &contents), ctx.time)?;
+    if state.has_quotas() {
+        state.check_gains_except(
+            &state.gains_by(&own, &contents),
+            &shared_quotas(state, op, survey),
+            ctx.time,
+        )?;
     }
     state.edit_all(&own, |_| ctx.time);
     contents.into_iter().for_each(|(inode, contents)| state.set_remote_contents(inode, contents));
@@ -62,12 +66,13 @@ pub(super) fn execute(
     Ok(answer)
 }
 
-/// Is this a rename whose source may be below the same quota as its target, by way of another group?
-fn may_stay_in_its_quota(state: &State, op: &Op, survey: &Survey<'_>) -> bool {
-    let [Some((source, _)), Some((target, _))] = op.names() else { return false };
-    let is_limited = survey.held.iter().any(|(_, fact)| fact.is_limited);
-    plant!("rename-within-a-quota-refused", is_limited, false)
-        || state.may_share_a_quota_elsewhere(source, target)
+/// The quotas over both parents of a rename.
+fn shared_quotas(state: &State, op: &Op, survey: &Survey<'_>) -> QuotaSet {
+    let [Some((source, _)), Some((target, _))] = op.names() else { return QuotaSet::new() };
+    let (mut over_source, reported) =
+        (state.quotas_over(source), survey.held.iter().flat_map(|(_, fact)| &fact.quotas));
+    plant!("rename-within-a-quota-refused", over_source.extend(reported), ());
+    state.shared_quotas(&over_source, target)
 }
 
 fn entry_edit(before: &State, after: &State, item: &Item) -> Option<Edit> {

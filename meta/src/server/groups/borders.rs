@@ -17,7 +17,7 @@ use std::time::Duration;
 const PAUSE: Duration = Duration::from_millis(250);
 /// Max inodes of one group in a round, and an upper bound on the size of a view.
 const PAGE_MAX: usize = 2_048;
-const VIEW_BYTES: usize = 80;
+const VIEW_BYTES: usize = 400;
 /// A pass begins after this long even if no log has grown, because grace periods end without a log entry.
 const PASS_INTERVAL_MAX: Duration = Duration::from_secs(5);
 
@@ -117,7 +117,7 @@ impl<E: Env> MetaServer<E> {
 
     async fn log_news(&self, state: State, mut theirs: BorderViews) -> Result<(), Status> {
         let handle = self.replicas.serving(state.group())?;
-        theirs.views.retain(|inode, view| state.is_partial() && state.is_news(theirs.group, *inode, *view));
+        theirs.views.retain(|inode, view| state.is_partial() && state.is_news(theirs.group, *inode, view));
         drop(state);
         if !theirs.views.is_empty() {
             handle.propose(CommandKind::Groups(GroupCommand::Borders(theirs))).await?;
