@@ -26,7 +26,6 @@ pub(crate) use data::file_to_cut;
 pub(crate) use groups::{DEPTH_MAX, Survey, Unprepared, intent_of, items_to_lock, items_wanted, wrong_group};
 
 use crate::command::{Applied, Command, CommandKind, Effect, Plan, Reply};
-use crate::exports::ExportCommand;
 use crate::sessions;
 use crate::state::{AllocatedReplica, Inode, State};
 use mooseng_core::id::{GroupId, InodeId, ReplicaId, ServerId, SessionId};
@@ -71,10 +70,6 @@ pub fn apply_in_term(state: &mut State, (index, term): (u64, u64), command: &Com
     let reply = match &command.kind {
         kind if kind.level() > state.level() => Reply::Refused(Refusal::Unsupported),
         CommandKind::Noop => Reply::Done,
-        // The leader may have proposed this before the cluster got several groups.
-        CommandKind::Export(ExportCommand::Grant(_)) if state.is_partial() => {
-            Reply::Refused(Refusal::Unsupported)
-        }
         CommandKind::Export(command) => crate::exports::apply(state, command),
         CommandKind::Backup(step) => state.apply_backup(command.time, step),
         CommandKind::RaiseLevel { level } => maintenance::raise_level(state, *level),

@@ -5,10 +5,12 @@
 
 mod gate;
 mod operations;
+pub(crate) mod reach;
 mod requester;
 mod table;
 
 pub(crate) use gate::Gate;
+pub use reach::REACH_LIFETIME;
 pub use requester::Requester;
-pub use table::{AccessKeys, EXPORTS_MAX, ExportCommand};
+pub use table::{AccessKeys, EXPORTS_MAX, ExportCommand, ExportCopy};
 pub(crate) use table::{ExportRecord, apply, owner_of};

@@ -49,7 +49,7 @@ pub(crate) fn register(
     if state.has_session(session) {
         return Reply::Done;
     }
-    let is_outdated = state.membership.get(&()).is_some_and(|record| map_index < record.map_index);
+    let is_outdated = map_index < state.map_index();
     if plant!("session-registered-by-old-map", is_outdated, false) || state.nonces.contains(&nonce) {
         return Reply::Refused(Refusal::Conflict);
     }

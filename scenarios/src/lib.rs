@@ -33,6 +33,7 @@ use std::time::Duration;
 /// - `outages`: one scene on the data path, with no chunk server to spare.
 /// - `drains`: an operator drains, maintains, retires and rebalances chunk servers.
 /// - `exports`: mounts with exports, and hostile clients.
+/// - `group-exports`: the same with several groups, between which slots move.
 /// - `backup`: backups and `fsck` under faults, then the loss of all metadata servers and a restore.
 /// - `group-backup`: the same with several groups, between which files and slots move.
 /// - `upgrades`: servers of two builds, restarts with permission, and a rise of the format level.
@@ -50,7 +51,7 @@ use std::time::Duration;
 /// - `slots`: operators and the balancer move slots between groups.
 /// - `operators`: `drains`, `evictions`, `repairs` or restarts with permission, with two to six Raft groups.
 /// - `beyond`: faults that no replica can detect.
-pub const SCENARIOS: [&str; 35] = [
+pub const SCENARIOS: [&str; 36] = [
     "swarm",
     "cluster",
     "mounts",
@@ -67,6 +68,7 @@ pub const SCENARIOS: [&str; 35] = [
     "outages",
     "drains",
     "exports",
+    "group-exports",
     "recover",
     "backup",
     "group-backup",
@@ -123,6 +125,7 @@ fn draw_story(scenario: &str, seed: u64) -> Plan {
         "outages" => Plan::outages(seed),
         "recover" => Plan::recover(seed),
         "drains" => Plan::drains(seed),
+        "group-exports" => mooseng_sim::exports::with_groups(seed),
         "exports" => Plan::quiet(mooseng_sim::exports::STORY, seed),
         "backup" => Plan::backup(seed),
         "group-backup" => Plan::group_backup(seed),

@@ -39,11 +39,18 @@ const STEP_MAX: Duration = Duration::from_secs(60);
 
 type SharedOracle = Arc<Mutex<Oracle>>;
 
+/// The plan of the scenario `group-exports`.
+pub fn with_groups(seed: u64) -> Plan {
+    let mut plan = Plan::quiet(STORY, seed);
+    plan.topology.groups = 2 + (seed % 3) as u32;
+    plan
+}
+
 pub(crate) fn run(plan: &Plan, schedule: u64) -> Report {
     let mut machine = MachineConfig::calm();
     (machine.network.spike_ppm, machine.clock.drift_ppm_max) = (1_000, 1_000);
     let mut sim = Sim::with_schedule(plan.seed, schedule, machine);
-    let oracle = Arc::new(Mutex::new(Oracle::new(sim.control().clone())));
+    let oracle = Arc::new(Mutex::new(Oracle::new(sim.control().clone(), plan.topology.groups as u16)));
     let ended = play(&mut sim, plan.seed, &oracle);
     let mut oracle = lock(&oracle);
     if let Err(step) = ended {
@@ -71,6 +78,9 @@ fn play(sim: &mut Sim, seed: u64, oracle: &SharedOracle) -> Result<(), &'static 
     let prepare = setup::prepare(admin.clone(), oracle.clone(), rng.word());
     let tree = sim.run(cluster.admin, STEP_MAX, prepare).ok_or("the setup")?;
     sim.spawn(cluster.admin, "mixing", mixing::work(admin.clone(), oracle.clone()));
+    if lock(oracle).groups > 1 {
+        sim.spawn(cluster.admin, "slot mover", setup::keep_moving_slots(admin.clone(), oracle.clone()));
+    }
     let workers = honest::start(sim, &cluster, oracle);
     let liar = Arc::new(futures::lock::Mutex::new(Liar::new(&sim.env(cluster.liar), oracle)));
     let attacker = liar.clone();

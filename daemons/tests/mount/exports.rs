@@ -70,7 +70,19 @@ fn owner(path: &Path) -> (u32, u32, u32) {
 
 #[test]
 fn an_export_confines_its_mount_until_it_is_revoked() {
-    let Some(mounted) = Mounted::start("an_export_confines_its_mount_until_it_is_revoked") else { return };
+    Mounted::start("an_export_confines_its_mount_until_it_is_revoked")
+        .into_iter()
+        .for_each(confine_and_revoke);
+}
+
+#[test]
+fn an_export_confines_its_mount_in_all_groups() {
+    Mounted::start_with("an_export_confines_its_mount_in_all_groups", 3, &super::groups::OPTIONS)
+        .into_iter()
+        .for_each(confine_and_revoke);
+}
+
+fn confine_and_revoke(mounted: Mounted) {
     mounted.shell(
         "mkdir -p home/anna/photos home/bob
          dd if=/dev/urandom of=home/bob/diary bs=200000 count=1 status=none; cd home/anna
@@ -198,7 +210,8 @@ fn inode_of(mounted: &Mounted, path: &str) -> InodeId {
 
 /// A whole copy keeps sharing its slice.
 fn a_partial_copy_shows_only_its_range(mounted: &Mounted, laptop: &Laptop) {
-    mounted.shell("touch home/anna/part home/anna/whole");
+    // A copy by reference needs both files in one group.
+    mounted.shell("cd home/bob; touch part whole; mv part whole ../anna");
     let (source, parent) = (inode_of(mounted, "home/bob/diary"), inode_of(mounted, "home/anna"));
     let diary = fs::read(mounted.path("home/bob/diary")).expect("read");
     let runtime = support::runtime();

@@ -13,6 +13,7 @@ use super::ApplyContext;
 use crate::command::{Effect, GroupCommand, Plan, Reply};
 use crate::sessions::{self, SessionRequest};
 use crate::state::State;
+use mooseng_core::capability::PrincipalId;
 use mooseng_core::id::GroupId;
 use mooseng_core::namespace::{Op, Refusal};
 use mooseng_core::plant;
@@ -28,6 +29,8 @@ pub(super) fn apply(
         GroupCommand::RegisterSession { .. }
         | GroupCommand::EndSessions { .. }
         | GroupCommand::CopyKeys(_)
+        | GroupCommand::CopyExport(_)
+        | GroupCommand::RevokeExport { .. }
             if state.group() == GroupId::ROOT =>
         {
             return Reply::Refused(Refusal::Invalid);
@@ -36,7 +39,7 @@ pub(super) fn apply(
             return sessions::register(state, (*session, *nonce, *caches), *map_index, effects);
         }
         GroupCommand::EndSessions { sessions, map_index } => {
-            state.membership.change(&(), |record| record.map_index = record.map_index.max(*map_index));
+            state.raise_map_index(*map_index);
             for session in sessions {
                 effects.extend(sessions::end(state, *session).then_some(Effect::SessionEnded(*session)));
             }
@@ -45,6 +48,14 @@ pub(super) fn apply(
         GroupCommand::EndBackups(held) => state.end_backups(held),
         GroupCommand::Borders(views) => state.adopt_views(views),
         GroupCommand::CopyKeys(keys) => state.copy_keys(*keys),
+        GroupCommand::CopyExport(copy) => {
+            return state.adopt_export(copy).map_or_else(Reply::Refused, |()| Reply::Done);
+        }
+        GroupCommand::RevokeExport { principal, map_index } => {
+            state.raise_map_index(*map_index);
+            // Only the groups that the export has used have a copy.
+            let _ = state.revoke_export(PrincipalId(*principal));
+        }
         GroupCommand::Layout(command) => {
             return state.apply_layout(command).map_or_else(Reply::Refused, |()| Reply::Done);
         }

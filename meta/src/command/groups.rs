@@ -25,6 +25,12 @@ pub enum GroupCommand {
     },
     /// Copies the root group's keys of tags and capabilities.
     CopyKeys(AccessKeys),
+    CopyExport(Box<crate::exports::ExportCopy>),
+    /// Repeats a revocation that the root group has logged by `map_index`.
+    RevokeExport {
+        principal: u64,
+        map_index: u64,
+    },
     /// The leader pauses after this entry. The group holds its slices for `backup`.
     Cut {
         backup: Option<u64>,
@@ -88,6 +94,8 @@ fields!(enum GroupCommand {
     1 => RegisterSession { session, nonce, caches, map_index },
     2 => EndSessions { sessions, map_index },
     60 => CopyKeys(keys),
+    61 => CopyExport(copy),
+    62 => RevokeExport { principal, map_index },
     40 => Layout(command),
     6 => Borders(views),
     7 => Cut { backup },

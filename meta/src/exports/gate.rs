@@ -6,21 +6,21 @@
 //!
 //! Directory numbers can be guessed, so some user of the export must be able to search each of those ancestors.
 
+use super::reach::{Climb, ClimbEnd, STEPS_MAX, may_use};
 use super::requester::Admitted;
 use super::{Requester, operations};
 use crate::files::request::ReadRequest;
-use crate::permission;
-use crate::query::EXTENTS_MAX;
+use crate::query::{EXTENTS_MAX, space};
 use crate::state::{SliceState, State};
 use mooseng_core::capability::{PartRight, Tagged};
 use mooseng_core::export::{Export, ExportRule, Squash};
 use mooseng_core::id::{IdKind, InodeId, SessionId};
-use mooseng_core::namespace::{Access, Acl, Caller, FileKind, Op, Query, Refusal, SET_GID, SET_UID};
+use mooseng_core::namespace::{
+    Access, Answer, Caller, FileKind, Op, Outcome, Query, Refusal, SET_GID, SET_UID,
+};
 use mooseng_core::plant;
 use std::cell::Cell;
 
-/// Max parents that one request may visit. It bounds the time that a deep tree takes from the group's task.
-const STEPS_MAX: u32 = 16_384;
 /// Max sessions of one principal, so that it cannot lock out the others.
 const SESSIONS_MAX: usize = 256;
 
@@ -37,7 +37,7 @@ impl<'a> Gate<'a> {
     pub(crate) fn new(state: &'a State, requester: &'a Requester) -> Option<Self> {
         let export = if requester.is_worker { None } else { Some(state.export(requester.id)?) };
         *requester.admitted() =
-            Admitted { export: export.cloned(), keys: state.keys().copied(), lists_names_only: false };
+            Admitted { export: export.cloned(), keys: state.keys().copied(), ..Admitted::default() };
         Some(Self { state, requester, export, steps_left: Cell::new(STEPS_MAX) })
     }
 
@@ -182,13 +182,13 @@ impl<'a> Gate<'a> {
                 if *writes || access.contains(Access::WRITE) { may_write() } else { Ok(()) }
             }
             ReadRequest::Attach { inodes, writes, .. } => {
-                inodes.retain(|inode| self.reach(*inode).is_ok());
+                inodes.retain(|inode| self.surely_reaches(*inode));
                 writes.retain(|_| may_write().is_ok());
                 Ok(())
             }
             ReadRequest::Recalls(poll) => {
                 // Claims are granted all or none.
-                poll.claims.take_if(|claims| claims.keys().any(|inode| self.reach(*inode).is_err()));
+                poll.claims.take_if(|claims| claims.keys().any(|inode| !self.surely_reaches(*inode)));
                 Ok(())
             }
             ReadRequest::LockWait(wait) => {
@@ -242,6 +242,13 @@ impl<'a> Gate<'a> {
         }
     }
 
+    /// For a request that goes on without the inode, and so must not be repeated.
+    fn surely_reaches(&self, inode: InodeId) -> bool {
+        let reached = self.reach(inode);
+        self.requester.take_undecided();
+        reached.is_ok()
+    }
+
     /// May a mount name this inode? A worker reaches none.
     fn reach(&self, inode: InodeId) -> Result<(), Refusal> {
         let export = self.export.ok_or(Refusal::Stale)?;
@@ -251,17 +258,26 @@ impl<'a> Gate<'a> {
         if inode.kind() == IdKind::File {
             return if export.needs_file_tags() { self.has_tag(Tagged::File(inode)) } else { Ok(()) };
         }
-        // The refusal to search comes last: it must not reveal a directory outside the export.
-        let (mut at, mut search) = (inode, Ok(()));
-        while at != export.root {
-            if at == InodeId::ROOT {
-                return plant!("directory-outside-reached", Err(Refusal::Stale), Ok(()));
-            }
-            self.steps_left.set(self.steps_left.get().checked_sub(1).ok_or(Refusal::Stale)?);
-            at = self.state.directory(at)?.parent();
-            search = search.and_then(|()| self.may_use(at, Access::EXECUTE));
+        let Climb { end, is_closed } = Climb::above(self.state, export, inode, &self.steps_left);
+        match end {
+            ClimbEnd::ExportRoot => {}
+            ClimbEnd::ClusterRoot => return plant!("directory-outside-reached", Err(Refusal::Stale), Ok(())),
+            ClimbEnd::Nowhere => return Err(Refusal::Stale),
+            ClimbEnd::Undecided(why) => plant!("climb-ends-with-its-group", self.requester.verdict(why)?, ()),
         }
-        plant!("closed-directory-skipped", search, Ok(()))
+        // The refusal to search comes last: it must not reveal a directory outside the export.
+        if plant!("closed-directory-skipped", is_closed, false) { Err(Refusal::AccessDenied) } else { Ok(()) }
+    }
+
+    /// The limits that `df` shows: only those of quotas in the export.
+    pub(crate) fn space(&self, inode: InodeId) -> Outcome {
+        let answer = space(self.state, inode, self.root().unwrap_or(InodeId::ROOT))?;
+        if !self.state.is_partial() {
+            return Ok(answer);
+        }
+        let [bytes, inodes] =
+            self.state.shown_limits(inode, &|quota| self.reach(quota) != Err(Refusal::Stale));
+        Ok(Answer::Space { bytes, inodes })
     }
 
     fn has_tag(&self, tagged: Tagged) -> Result<(), Refusal> {
@@ -283,22 +299,8 @@ impl<'a> Gate<'a> {
         self.may_read(inode).or_else(|_| self.may_use(inode, Access::WRITE))
     }
 
-    /// Could any user of this export open the file with `access`? Requests on open files name no user, and a
-    /// hostile mount skips the open. As with NFS, the owner always may, because it could change the mode.
     fn may_use(&self, inode: InodeId, access: Access) -> Result<(), Refusal> {
-        let (Some(Export { rule, .. }), Ok(record)) = (self.export, self.state.inode_with_acl(inode)) else {
-            return Ok(());
-        };
-        if rule.squash_uid(record.uid) == record.uid {
-            return Ok(());
-        }
-        let is_denied = |(uid, gid)| {
-            let caller = rule.squash_caller(&Caller { uid, gid, groups: vec![gid] });
-            permission::may(&caller, record, access) == Err(Refusal::AccessDenied)
-        };
-        let by_mode = [(u32::MAX, record.gid), (record.uid, rule.gid)];
-        let mut users = by_mode.into_iter().chain(record.acl.into_iter().flat_map(Acl::identities));
-        if users.all(is_denied) { Err(Refusal::AccessDenied) } else { Ok(()) }
+        self.export.map_or(Ok(()), |export| may_use(self.state, &export.rule, inode, access))
     }
 }
 

@@ -1,13 +1,14 @@
 //! The restricted caller of one request: the tags that it presents, and the proofs that it gets with the reply.
 
 use super::AccessKeys;
+use super::reach::{Reached, Undecided};
 use crate::state::Nonce;
 use mooseng_core::capability::{PartAccess, PartRight, PrincipalId, Tagged, is_restricted};
 use mooseng_core::export::Export;
 use mooseng_core::extent::{CompactionJob, SliceInfo};
 use mooseng_core::id::{IdKind, InodeId, ServerId};
 use mooseng_core::identity::{Principal, Role};
-use mooseng_core::namespace::{Answer, Attr, Outcome};
+use mooseng_core::namespace::{Answer, Attr, Outcome, Refusal};
 use mooseng_net::proto::exports::{Capability, Proofs};
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -16,11 +17,19 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 #[derive(Debug)]
 pub struct Requester {
     pub(crate) id: PrincipalId,
-    pub(super) is_worker: bool,
+    pub(crate) is_worker: bool,
     /// The chunk server of a worker.
     pub(super) server: Option<ServerId>,
     pub(super) tags: BTreeMap<Tagged, u64>,
     admitted: Mutex<Admitted>,
+    verdicts: Mutex<Verdicts>,
+}
+
+/// What the server knows of directories in other groups: from its cache, and from climbs for this request.
+#[derive(Debug, Default)]
+pub(crate) struct Verdicts {
+    pub(crate) remembered: Option<Reached>,
+    pub(crate) found: Vec<(InodeId, Result<(), Refusal>)>,
 }
 
 /// What the gate has found in the state. The reply is completed with it, outside the group's task.
@@ -30,6 +39,8 @@ pub(super) struct Admitted {
     pub(super) keys: Option<AccessKeys>,
     /// The request lists a directory that the export may read, but not search.
     pub(super) lists_names_only: bool,
+    /// The gate could not decide, so the reply is void.
+    pub(super) undecided: Option<Undecided>,
 }
 
 impl Requester {
@@ -41,11 +52,39 @@ impl Requester {
             server: principal.server(),
             tags: proofs.into_iter().flat_map(Proofs::tags).collect(),
             admitted: Mutex::default(),
+            verdicts: Mutex::default(),
         })
     }
 
     pub(super) fn admitted(&self) -> MutexGuard<'_, Admitted> {
         self.admitted.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn verdicts(&self) -> MutexGuard<'_, Verdicts> {
+        self.verdicts.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The verdict on the rest of a climb. Without one, the request is refused and marked as undecided.
+    pub(super) fn verdict(&self, why: Undecided) -> Result<(), Refusal> {
+        if let Undecided::Border { directory, .. } = why {
+            let Verdicts { remembered, found } = &*self.verdicts();
+            if remembered.as_ref().is_some_and(|known| known.contains(directory)) {
+                return Ok(());
+            }
+            if let Some((_, verdict)) = found.iter().find(|(of, _)| *of == directory) {
+                return *verdict;
+            }
+        }
+        self.admitted().undecided = Some(why);
+        Err(Refusal::Stale)
+    }
+
+    pub(crate) fn is_undecided(&self) -> bool {
+        self.admitted().undecided.is_some()
+    }
+
+    pub(crate) fn take_undecided(&self) -> Option<Undecided> {
+        self.admitted().undecided.take()
     }
 
     pub(crate) fn export(&self) -> Option<Export> {

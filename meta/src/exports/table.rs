@@ -1,7 +1,7 @@
 //! The replicated exports and keys, and the commands that change them.
 
 use crate::command::Reply;
-use crate::state::{Field, Nonce, Reader, Sink, State, StateRecord};
+use crate::state::{Field, Keyed, Nonce, Reader, Sink, State, StateRecord, fields};
 use bytes::Bytes;
 use mooseng_core::capability::{Key, PartAccess, PrincipalId};
 use mooseng_core::export::{Export, ExportRule, Operations, PATH_BYTES_MAX, Squash};
@@ -45,6 +45,17 @@ pub struct AccessKeys {
     pub(crate) epoch_keys: [Key; 3],
 }
 
+/// What a group other than the root needs before it registers a session of an export.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ExportCopy {
+    export: Keyed<ExportRecord>,
+    keys: AccessKeys,
+    /// The root group's log index.
+    map_index: u64,
+}
+
+fields!(struct ExportCopy { export, keys, map_index });
+
 impl AccessKeys {
     pub(crate) fn capability(&self, principal: PrincipalId, access: PartAccess) -> u64 {
         self.epoch_keys[0].for_server(access.server).capability(principal, access.slice, access.right)
@@ -65,7 +76,41 @@ impl State {
     pub(crate) fn copy_keys(&mut self, keys: AccessKeys) {
         if self.keys().is_none_or(|own| own.epoch < keys.epoch) {
             self.access_keys.insert(0, keys);
+            forget_revoked(self, keys.epoch);
         }
+    }
+
+    pub(crate) fn export_copy(&self, session: SessionId) -> Option<ExportCopy> {
+        Some(ExportCopy {
+            export: self.exports.keyed(self.session_owner(session)?)?,
+            keys: *self.keys()?,
+            map_index: self.applied(),
+        })
+    }
+
+    /// Refuses a copy that may be older than a revocation.
+    pub(crate) fn adopt_export(&mut self, copy: &ExportCopy) -> Result<(), Refusal> {
+        if copy.map_index < self.map_index() {
+            return Err(Refusal::Conflict);
+        }
+        self.copy_keys(copy.keys);
+        if self.exports.get(&copy.export.key).is_none_or(|own| own.revoked.is_none()) {
+            self.add_export(copy.export.record.clone());
+        }
+        Ok(())
+    }
+
+    fn add_export(&mut self, record: ExportRecord) {
+        if self.exports.len() == 0 {
+            self.mark_all_inline();
+        }
+        self.exports.insert(PrincipalId::of(&record.export.principal), record);
+    }
+
+    pub(crate) fn revoke_export(&mut self, principal: PrincipalId) -> Result<(), Refusal> {
+        let epoch = self.keys().ok_or(Refusal::NotFound)?.epoch;
+        let revoke = |record: &mut ExportRecord| record.revoked = record.revoked.or(Some(epoch));
+        self.exports.change(&principal, revoke).map(drop).ok_or(Refusal::NotFound)
     }
 
     /// The export of a principal, unless it is revoked.
@@ -102,7 +147,7 @@ impl State {
 pub(crate) fn apply(state: &mut State, command: &ExportCommand) -> Reply {
     let result = match command {
         ExportCommand::Grant(export) => grant(state, export),
-        ExportCommand::Revoke(principal) => revoke(state, principal),
+        ExportCommand::Revoke(principal) => state.revoke_export(PrincipalId::of(principal)),
         ExportCommand::RotateKeys { epoch, key } => rotate_keys(state, *epoch, key),
     };
     result.map_or_else(Reply::Refused, |()| Reply::Done)
@@ -111,24 +156,17 @@ pub(crate) fn apply(state: &mut State, command: &ExportCommand) -> Reply {
 fn grant(state: &mut State, export: &Export) -> Result<(), Refusal> {
     let principal = PrincipalId::of(&export.principal);
     state.keys().ok_or(Refusal::Invalid)?;
-    state.directory(export.root)?;
+    if state.owns(export.root) {
+        state.directory(export.root)?;
+    }
     if state.exports.get(&principal).is_some() || state.export_named(export.name()).is_some() {
         return Err(Refusal::Exists);
     }
     if state.exports.len() >= EXPORTS_MAX {
         return Err(Refusal::NoSpace);
     }
-    if state.exports.len() == 0 {
-        state.mark_all_inline();
-    }
-    state.exports.insert(principal, ExportRecord { export: export.clone(), revoked: None });
+    state.add_export(ExportRecord { export: export.clone(), revoked: None });
     Ok(())
-}
-
-fn revoke(state: &mut State, principal: &Principal) -> Result<(), Refusal> {
-    let epoch = state.keys().ok_or(Refusal::NotFound)?.epoch;
-    let revoke = |record: &mut ExportRecord| record.revoked = record.revoked.or(Some(epoch));
-    state.exports.change(&PrincipalId::of(principal), revoke).map(drop).ok_or(Refusal::NotFound)
 }
 
 fn rotate_keys(state: &mut State, epoch: u64, key: &Key) -> Result<(), Refusal> {
@@ -144,6 +182,11 @@ fn rotate_keys(state: &mut State, epoch: u64, key: &Key) -> Result<(), Refusal> 
         _ => return Err(Refusal::Conflict),
     };
     state.access_keys.insert(0, keys);
+    forget_revoked(state, epoch);
+    Ok(())
+}
+
+fn forget_revoked(state: &mut State, epoch: u64) {
     let is_over = |record: &ExportRecord| {
         record.revoked.is_some_and(|revoked| plant!("revocation-forgotten-early", revoked + 2, 0) <= epoch)
     };
@@ -152,7 +195,6 @@ fn rotate_keys(state: &mut State, epoch: u64, key: &Key) -> Result<(), Refusal> 
     for principal in over {
         state.exports.remove(&principal);
     }
-    Ok(())
 }
 
 impl From<&ExportCommand> for proto::ExportCommand {

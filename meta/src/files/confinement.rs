@@ -6,10 +6,10 @@ use super::request::{ChangeReply, ClientState, PendingRead, ReadReply, ReadReque
 use crate::command::{CommandKind, Reply};
 use crate::exports::Gate;
 use crate::group::handle::Denied;
-use crate::query::{query, space};
+use crate::query::query;
 use crate::sessions::answered;
 use mooseng_core::env::Env;
-use mooseng_core::id::{InodeId, SessionId};
+use mooseng_core::id::{GroupId, InodeId, SessionId};
 use mooseng_core::namespace::{Answer, AttrChange, Op, Query, Refusal};
 use mooseng_core::plant;
 
@@ -42,7 +42,11 @@ impl<E: Env> FileStateMachine<E> {
         if answered(state, session, *sequence).is_some() {
             return None;
         }
-        match gate.change(caller, op).err()? {
+        let checked = gate.change(caller, op);
+        if requester.is_undecided() {
+            return Some(Err(Denied::Overloaded));
+        }
+        match checked.err()? {
             // These depend on the state, so another attempt may have passed. Then the log must decide: whichever
             // attempt is applied first gives the reply to both.
             Refusal::Stale | Refusal::AccessDenied if !is_final => {
@@ -60,8 +64,9 @@ impl<E: Env> FileStateMachine<E> {
             return true;
         };
         let gate = Gate::of_session(&self.group.state, requester, *session);
-        gate.is_some_and(|gate| gate.change(&mut caller.clone(), &mut op.clone()).is_ok())
-            || op.inodes()[0] == Some(InodeId::UNUSED)
+        gate.is_some_and(|gate| {
+            gate.change(&mut caller.clone(), &mut op.clone()).is_ok() && !requester.is_undecided()
+        }) || op.inodes()[0] == Some(InodeId::UNUSED)
     }
 
     /// Checks and rewrites a read. Returns the reply if the gate decides it.
@@ -90,9 +95,7 @@ impl<E: Env> FileStateMachine<E> {
             {
                 query(state, caller, inner).map(|_| Answer::Parent(*directory))
             }
-            (Ok(()), ReadRequest::Query { query: Query::Space { inode }, .. }) => {
-                space(state, *inode, gate.root().unwrap_or(InodeId::ROOT))
-            }
+            (Ok(()), ReadRequest::Query { query: Query::Space { inode }, .. }) => gate.space(*inode),
             (Ok(()), _) => return None,
         };
         Some(ReadReply::Outcome(outcome, self.group.replica().applied(), Grant::default()))
@@ -101,6 +104,9 @@ impl<E: Env> FileStateMachine<E> {
     /// Ends the sessions of revoked exports as soon as their leases have expired.
     pub(super) fn evict_revoked(&mut self) {
         let state = &self.group.state;
+        if state.group() != GroupId::ROOT {
+            return;
+        }
         let sessions: Vec<SessionId> =
             state.revoked_principals().flat_map(|principal| state.sessions_of(principal)).collect();
         for session in sessions {

@@ -1,16 +1,18 @@
 //! The `Exports` service, and the keys that the leader draws and gives to chunk servers.
 
 use super::MetaServer;
+use super::groups::Question;
 use crate::command::{CommandKind, Reply};
-use crate::exports::{EXPORTS_MAX, ExportCommand, Requester};
+use crate::exports::{EXPORTS_MAX, ExportCommand, ExportRecord, Requester};
 use crate::files::FileServiceHandle;
 use crate::files::request::{ReadReply, ReadRequest};
 use crate::state::State;
 use bytes::Bytes;
+use futures::future::join_all;
 use mooseng_core::capability::{Key, PartAccess, PartRight, PrincipalId};
 use mooseng_core::env::{Clock, Env};
 use mooseng_core::export::{Export, ExportRule, PATH_BYTES_MAX};
-use mooseng_core::id::{InodeId, ServerId, SessionId};
+use mooseng_core::id::{GroupId, IdKind, InodeId, ServerId, SessionId};
 use mooseng_core::identity::{Principal, Role};
 use mooseng_core::level::Level;
 use mooseng_core::namespace::{Name, Refusal};
@@ -22,6 +24,7 @@ use mooseng_net::proto::exports::{
     ExportStatus, Exports, GetCapabilityReply, GetCapabilityRequest, GrantExportReply, GrantExportRequest,
     ListExportsReply, ListExportsRequest, Proofs, RevokeExportReply, RevokeExportRequest, ServerKeys,
 };
+use mooseng_net::proto::groups::RevokedExport;
 use mooseng_net::rpc::{Call, Code, Status};
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
@@ -132,26 +135,40 @@ fn invalid(line: String) -> Status {
 }
 
 /// Finds the directory at an absolute path.
-fn resolve(state: &State, path: &Bytes) -> Result<InodeId, Status> {
+async fn resolve<E: Env>(server: &MetaServer<E>, state: &State, path: &Bytes) -> Result<InodeId, Status> {
     if !path.starts_with(b"/") || path.len() > PATH_BYTES_MAX {
         return Err(invalid(format!("path: must start with / and have at most {PATH_BYTES_MAX} bytes")));
     }
-    let mut names = path.split(|byte| *byte == b'/').filter(|name| !name.is_empty());
-    let found = names.try_fold(InodeId::ROOT, |parent, name| {
-        let (_, inode) = state.find(parent, &Name::new(name.to_vec())?)?;
-        state.directory(inode).map(|_| inode)
-    });
-    found.map_err(|refusal: Refusal| invalid(format!("path: {refusal}; name a directory of the cluster")))
+    let refused = |refusal: Refusal| invalid(format!("path: {refusal}; name a directory of the cluster"));
+    let mut at = InodeId::ROOT;
+    for name in Vec::from_iter(path.split(|byte| *byte == b'/').filter(|name| !name.is_empty())) {
+        let found = server.look_up(state, at, &Name::new(name.to_vec()).map_err(refused)?).await?;
+        at = found.ok_or_else(|| refused(Refusal::NotFound))?;
+        if at.kind() != IdKind::Directory {
+            return Err(refused(Refusal::NotDirectory));
+        }
+    }
+    Ok(at)
+}
+
+/// A directory of a group that does not answer counts as existing.
+async fn status<E: Env>(server: &MetaServer<E>, state: &State, record: &ExportRecord) -> ExportStatus {
+    let export = &record.export;
+    let removed = match state.owner_of(export.root) {
+        GroupId::ROOT => state.attr(export.root).is_none(),
+        owner => matches!(server.climb_from(export, export.root, owner).await, Ok(Err(Refusal::Stale))),
+    };
+    let sessions = state.sessions_of(PrincipalId::of(&export.principal)).count() as u64;
+    ExportStatus { export: Some(export.into()), sessions, revoked: record.revoked.is_some(), removed }
 }
 
 impl<E: Env> Exports<E> for ExportsService<E> {
     async fn grant_export(&self, _: Call, request: GrantExportRequest) -> Result<GrantExportReply, Status> {
-        self.server.require_one_group("exports")?;
         let GrantExportRequest { name, path, rule } = request;
         let rule = ExportRule::try_from(convert::required("rule", rule)?)?;
         let principal = self.draw_principal(&name)?;
         let state = self.current().await?;
-        let root = resolve(&state, &path)?;
+        let root = resolve(&self.server, &state, &path).await?;
         if let Some(export) = state.export_named(&name) {
             if (export.root, &export.path, export.rule) != (root, &path, rule) {
                 return Err(invalid(format!("name: {name} has another export; revoke it first")));
@@ -179,13 +196,13 @@ impl<E: Env> Exports<E> for ExportsService<E> {
             state.exports.iter().filter(|(_, record)| Some(&record.export.principal) > after.as_ref());
         let mut records: Vec<_> = records.collect();
         records.sort_unstable_by_key(|(_, record)| &record.export.principal);
-        let exports = records.into_iter().take(PAGE_EXPORTS_MAX).map(|(principal, record)| ExportStatus {
-            export: Some((&record.export).into()),
-            sessions: state.sessions_of(*principal).count() as u64,
-            revoked: record.revoked.is_some(),
-            removed: state.attr(record.export.root).is_none(),
-        });
-        Ok(ListExportsReply { exports: exports.collect() })
+        let page = Vec::from_iter(
+            records
+                .into_iter()
+                .take(PAGE_EXPORTS_MAX)
+                .map(|(_, record)| status(&self.server, &state, record)),
+        );
+        Ok(ListExportsReply { exports: join_all(page).await })
     }
 
     async fn revoke_export(
@@ -195,10 +212,19 @@ impl<E: Env> Exports<E> for ExportsService<E> {
     ) -> Result<RevokeExportReply, Status> {
         let principal = convert::mount_principal("principal", &request.principal)?;
         let (id, state) = (PrincipalId::of(&principal), self.current().await?);
+        let (mut map_index, mut sessions) = (state.applied(), state.sessions_of(id).count() as u64);
         if state.exports.get(&id).is_some_and(|record| record.revoked.is_none()) {
-            self.propose(ExportCommand::Revoke(principal)).await?;
+            map_index =
+                self.server.group()?.propose(CommandKind::Export(ExportCommand::Revoke(principal))).await?.1;
         }
-        Ok(RevokeExportReply { sessions: state.sessions_of(id).count() as u64 })
+        if state.is_partial() && plant!("export-revoked-only-in-the-root-group", true, false) {
+            let replies = self
+                .server
+                .ask_all(Question::RevokeExport(RevokedExport { principal: id.0, map_index }))
+                .await?;
+            sessions = sessions.max(replies.iter().any(|reply| reply.has_session).into());
+        }
+        Ok(RevokeExportReply { sessions })
     }
 
     async fn get_capability(

@@ -6,6 +6,7 @@
 mod borders;
 mod chunk_servers;
 mod courier;
+mod exports;
 mod leaders;
 mod peers;
 mod sessions;
@@ -27,7 +28,7 @@ use mooseng_net::proto::groups::{
     AskLeaderReply, AskLeaderRequest, BorderPage, FindSessionsReply, FindSessionsRequest, GroupMessages,
     GroupReports, Groups, GroupsClient, ListHeartbeatsReply, ListHeartbeatsRequest, ServerHeartbeat,
 };
-use mooseng_net::rpc::{Call, CallError, Code, Status};
+use mooseng_net::rpc::{Call, CallError, Status};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -86,14 +87,6 @@ struct LedGroup {
 impl<E: Env> MetaServer<E> {
     pub(super) fn has_one_group(&self) -> bool {
         self.known_groups.last().is_none()
-    }
-
-    /// Refuses a service that would consider only the root group.
-    pub(super) fn require_one_group(&self, service: &str) -> Result<(), Status> {
-        if self.has_one_group() {
-            return Ok(());
-        }
-        Err(Status::new(Code::Invalid, format!("{service}: not supported with several metadata groups")))
     }
 
     /// A copy of this server's replica of the root group, which may lag.

@@ -11,6 +11,7 @@ use crate::files::lock_waits::WaitRequest;
 use crate::files::opens::{AttachTarget, OpenUpdate};
 use crate::files::request::{ChangeReply, ClientState, ReadReply, ReadRequest};
 use crate::generation::SessionOrigin;
+use futures::TryFutureExt;
 use mooseng_core::env::{Clock, Env};
 use mooseng_core::id::SessionId;
 use mooseng_core::lease::Poll;
@@ -49,6 +50,18 @@ pub(super) async fn read_at(
 }
 
 impl<E: Env> MetadataService<E> {
+    /// Like [`read_at`], for a request that may name directories.
+    async fn read(
+        &self,
+        group: FileServiceHandle,
+        session: SessionId,
+        request: ReadRequest,
+        requester: Option<Arc<Requester>>,
+    ) -> Result<(ReadReply, u64), Status> {
+        let send = |request| read_at(group.clone(), session, request, requester.clone());
+        self.server.until_decided(requester.as_deref(), request, send).await
+    }
+
     /// Checks that a mount or a worker may open a session.
     async fn admit(&self, call: &Call, requester: &Arc<Requester>) -> Result<(), Status> {
         match read_at(self.server.group()?, SessionId(0), ReadRequest::Admit, Some(requester.clone()))
@@ -209,7 +222,9 @@ impl<E: Env> Metadata<E> for MetadataService<E> {
         };
         let update = OpenUpdate { session, number: request.hold_number, low_water: request.hold_low_water };
         let open = (may_open && request.hold_number != 0).then_some(update);
-        match self.server.with_session(group?, session).await?.change(kind, client, open).await? {
+        let group = &self.server.with_session(group?, session).await?;
+        let send = |(kind, client)| group.change(kind, client, open).err_into();
+        match self.server.until_decided(requester.as_deref(), (kind, client), send).await? {
             ChangeReply { reply: Reply::Outcome { outcome, index }, granted, held, pause, .. } => {
                 let (lease_epoch, leased) = leased(&granted);
                 let attrs = granted.attrs.iter().map(Into::into).collect();
@@ -255,7 +270,7 @@ impl<E: Env> Metadata<E> for MetadataService<E> {
         let read = ReadRequest::Query { caller, query, lease_wanted, attrs_wanted };
         let requester = requester(&call, request.proofs.as_ref())?;
         let group = self.server.with_session(group?, session).await?;
-        match read_at(group, session, read, requester.clone()).await? {
+        match self.read(group, session, read, requester.clone()).await? {
             (ReadReply::Outcome(outcome, index, granted), attach_term) => {
                 let proofs = requester.and_then(|requester| requester.prove_reply(&outcome, &granted.attrs));
                 let attach_wanted = attach_term != 0;
@@ -315,7 +330,7 @@ impl<E: Env> Metadata<E> for MetadataService<E> {
         };
         let requester = requester(&call, request.proofs.as_ref())?;
         let group = self.server.named_group(request.group)?;
-        match read_at(self.server.with_session(group, session).await?, session, read, requester).await? {
+        match self.read(self.server.with_session(group, session).await?, session, read, requester).await? {
             (ReadReply::Outcome(outcome, index, granted), _) => {
                 let (lease_epoch, leased) = leased(&granted);
                 let slot_map =
@@ -338,7 +353,7 @@ impl<E: Env> Metadata<E> for MetadataService<E> {
         let read = ReadRequest::LockWait(WaitRequest { session, number: request.number, inode, lock });
         let requester = requester(&call, request.proofs.as_ref())?;
         let group = self.server.named_group(request.group)?;
-        match read_at(self.server.with_session(group, session).await?, session, read, requester).await? {
+        match self.read(self.server.with_session(group, session).await?, session, read, requester).await? {
             (ReadReply::Outcome(outcome, ..), _) => Ok(WaitForLockReply { outcome: Some((&outcome).into()) }),
             _ => Err(unknown_session()),
         }
@@ -359,7 +374,7 @@ impl<E: Env> Metadata<E> for MetadataService<E> {
         };
         let requester = requester(&call, request.proofs.as_ref())?;
         let group = self.server.with_session(self.server.named_group(request.group)?, session).await?;
-        match read_at(group, session, ReadRequest::Recalls(poll), requester).await? {
+        match self.read(group, session, ReadRequest::Recalls(poll), requester).await? {
             (ReadReply::Recalls(recalls), attach_term) => {
                 let inodes = recalls.inodes.iter().map(|inode| inode.raw()).collect();
                 let (epoch, number, lease_ms) = (recalls.epoch, recalls.number, milliseconds(recalls.lease));

@@ -109,6 +109,7 @@ struct MetaServer<E: Env> {
     /// By the number of the group.
     tables: Vec<OnceLock<Box<LeaderTables>>>,
     backup_start: Arc<backup::BackupStart>,
+    reach_cache: Mutex<crate::exports::reach::ReachCache>,
     disk: Arc<DiskUsage>,
     /// Draws secrets and serial numbers.
     rng: Mutex<ChaCha8Rng>,
@@ -165,6 +166,7 @@ pub async fn run<E: Env>(env: E, config: MetaServerConfig) -> Result<(), MetaSer
         admission: admission.clone(),
         tables: (0..=SLOTS).map(|_| OnceLock::new()).collect(),
         backup_start: Arc::default(),
+        reach_cache: Mutex::default(),
         disk: Arc::default(),
         rng: Mutex::new(env.rng("secrets", 0)),
         rotation: Mutex::default(),

@@ -152,7 +152,12 @@ impl<E: Env> Upgrade<E> for UpgradeService<E> {
         };
         let raised = level > survey.level;
         if raised {
-            server.require_one_group("upgrade")?;
+            if !server.has_one_group() {
+                return Err(Status::new(
+                    Code::Invalid,
+                    "upgrade: not supported with several metadata groups",
+                ));
+            }
             server.check_unchanged(&survey).await?;
             server.upgrade.planner().start_over();
             server.group()?.propose(CommandKind::RaiseLevel { level }).await?;

@@ -204,16 +204,22 @@ impl State {
     }
 
     /// The limits on bytes and on inodes that `df` shows.
-    pub(super) fn shown_limits(&self, inode: InodeId) -> [Option<Allowance>; 2] {
+    pub(crate) fn shown_limits(
+        &self,
+        inode: InodeId,
+        is_shown: &dyn Fn(InodeId) -> bool,
+    ) -> [Option<Allowance>; 2] {
         let (directories, elsewhere) = match inode.kind() {
             IdKind::Directory => (vec![inode], Vec::new()),
             IdKind::File => (
                 self.names_of(inode).map(|(directory, _)| directory).collect(),
-                self.limits_of(inode).map(|(_, one)| one.plus(self.contents()(inode))).collect(),
+                self.limits_of(inode).map(|(quota, one)| (quota, one.plus(self.contents()(inode)))).collect(),
             ),
         };
-        let here = self.each_limit_above(directories, WallTime(0)).map(|(_, one)| one);
-        let limits = here.chain(elsewhere).fold(Limits::default(), Limits::tighter);
+        let all = self.each_limit_above(directories, WallTime(0)).chain(elsewhere);
+        let limits = all
+            .filter_map(|(quota, one)| is_shown(quota).then_some(one))
+            .fold(Limits::default(), Limits::tighter);
         [limits.bytes.shown, limits.inodes.shown]
     }
 

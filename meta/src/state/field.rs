@@ -119,6 +119,16 @@ impl<T: Field> Field for Option<T> {
     }
 }
 
+impl<T: Field> Field for Box<T> {
+    fn write<S: Sink>(&self, sink: &mut S) {
+        T::write(self, sink);
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Result<Self, &'static str> {
+        T::read(reader).map(Self::new)
+    }
+}
+
 impl<T: Field> Field for Vec<T> {
     fn write<S: Sink>(&self, sink: &mut S) {
         sink.u32(self.len() as u32);

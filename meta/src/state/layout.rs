@@ -152,13 +152,8 @@ impl State {
 
     /// Why a cluster of one group cannot get further ones, with the remedy.
     pub(crate) fn takeover_obstacle(&self) -> Option<&'static str> {
-        if self.level() < Level::NEWEST {
-            Some("several groups need the newest format level; run `mooseng upgrade finish`")
-        } else if self.exports.len() > 0 {
-            Some("several groups do not support exports; revoke them, and wait 20 minutes")
-        } else {
-            None
-        }
+        (self.level() < Level::NEWEST)
+            .then_some("several groups need the newest format level; run `mooseng upgrade finish`")
     }
 
     /// Makes a cluster's only group its root group, which owns all slots.

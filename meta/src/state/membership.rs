@@ -14,7 +14,7 @@ pub(crate) struct Membership {
     /// The number of groups that the cluster began with. It determines the slot table.
     groups: u16,
     /// The root group's log index in the newest cluster map by which this group has ended sessions.
-    pub(crate) map_index: u64,
+    map_index: u64,
 }
 
 fields!(struct Membership { group, groups, map_index });
@@ -114,6 +114,15 @@ impl State {
 
     pub fn group(&self) -> GroupId {
         self.membership.get(&()).map_or(GroupId::ROOT, |record| record.group)
+    }
+
+    /// The root group's log index below which this group registers no session.
+    pub(crate) fn map_index(&self) -> u64 {
+        self.membership.get(&()).map_or(0, |record| record.map_index)
+    }
+
+    pub(crate) fn raise_map_index(&mut self, index: u64) {
+        self.membership.change(&(), |record| record.map_index = record.map_index.max(index));
     }
 
     pub fn groups_count(&self) -> u16 {

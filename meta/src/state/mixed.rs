@@ -72,7 +72,7 @@ impl State {
     }
 
     /// A mixed slice keeps its mark: the source of a later copy may not have had all of its bytes.
-    fn mark(&mut self, slice: SliceId, mark: SliceMark) {
+    pub(super) fn mark(&mut self, slice: SliceId, mark: SliceMark) {
         let is_mixed = matches!(self.slice_marks.get(&slice), Some(SliceMark::Mixed { .. }));
         if !is_mixed && self.level() >= Level::ACLS {
             self.slice_marks.insert(slice, mark);

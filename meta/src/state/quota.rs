@@ -171,7 +171,7 @@ impl State {
     /// The limits on bytes and on inodes that leave the least free at an inode. Quotas outside `top` are left out.
     pub(crate) fn allowances(&self, inode: InodeId, top: InodeId) -> [Option<Allowance>; 2] {
         if self.is_partial() {
-            return self.shown_limits(inode);
+            return self.shown_limits(inode, &|_| true);
         }
         let directories = match inode.kind() {
             _ if !self.has_quotas() => Vec::new(),

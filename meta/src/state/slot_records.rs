@@ -223,6 +223,10 @@ impl State {
         let index = self.applied();
         for slice in ids.keys(&self.inline) {
             self.inline.change(&slice, |inline| inline.index = index);
+            // A job from a group without exports may combine it with the slices of other files.
+            if self.exports.len() > 0 {
+                self.mark(slice, super::SliceMark::Alone);
+            }
         }
         for (key, extent) in ids.select(&self.extents.clone()) {
             let extent = extent.borrow();

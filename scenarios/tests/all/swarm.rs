@@ -172,6 +172,11 @@ fn a_backup_of_several_groups_is_restored() {
 }
 
 #[test]
+fn exports_confine_clients_in_all_groups() {
+    assert_reached(&sweep(6, "group-exports"), &["slots are released"]);
+}
+
+#[test]
 fn slots_move_under_faults() {
     assert_reached(&sweep(22, "slots"), &["slots are released", "a slot move is aborted"]);
 }

@@ -23,7 +23,7 @@ mod record;
 pub mod scaling;
 mod schedule;
 mod servers;
-mod slot_moves;
+pub(crate) mod slot_moves;
 mod upgrades;
 mod workload;
 

@@ -85,7 +85,7 @@ impl SlotMover {
     }
 }
 
-pub(super) async fn move_slots(
+pub(crate) async fn move_slots(
     route: &mut LeaderRoute<SimEnv>,
     request: MoveSlotsRequest,
 ) -> Result<(), LeaderError> {

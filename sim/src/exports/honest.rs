@@ -99,6 +99,9 @@ async fn work(env: SimEnv, admin: SimEnv, number: u8, oracle: &SharedOracle) -> 
             mount.setattr(&USER, attr.inode, Some(handle), change).await?;
             expect(mount.read(handle, 0, 1 << 20).await? == contents, "the log has what was written")?;
             save(&mount, round).await?;
+            if number == 0 && lock(oracle).groups > 1 {
+                nest(&mount).await?;
+            }
         }
         sleep(&env, PAUSE).await;
     }
@@ -146,6 +149,33 @@ async fn save(mount: &Mount<SimEnv>, round: u8) -> Result<(), FsError> {
         saved.is_some_and(|saved| (saved.inode, saved.size) == (attr.inode, 10)),
         "the saved file is listed",
     )
+}
+
+/// Uses directories as soon as they are made or moved. Most are in another group than their parent.
+async fn nest(mount: &Mount<SimEnv>) -> Result<(), FsError> {
+    let mut path = vec![mount.root()];
+    for depth in 0..3 {
+        let op = Op::Mkdir {
+            parent: path[depth],
+            name: name("nest"),
+            mode: 0o755,
+            umasked: 0,
+            uid: USER.uid,
+            gid: USER.gid,
+        };
+        path.push(mount.change_inode(&USER, &op).await?.inode);
+    }
+    let (source_name, target_name, mode) = (name("nest"), name("lifted"), RenameMode::Keep);
+    mount
+        .change(
+            &USER,
+            &Op::Rename { source_parent: path[1], source_name, target_parent: path[0], target_name, mode },
+        )
+        .await?;
+    for (depth, text) in [(0, "nest"), (2, "nest"), (0, "lifted")] {
+        mount.change(&USER, &Op::Rmdir { parent: path[depth], name: name(text) }).await?;
+    }
+    Ok(())
 }
 
 /// After a revocation, calls fail with EACCES instead of hanging, and the session ends.

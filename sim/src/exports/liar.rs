@@ -8,12 +8,12 @@ use crate::lock;
 use crate::machine::{Control, Fault, SimEnv};
 use mooseng_core::capability::{PartAccess, PartRight, Tagged};
 use mooseng_core::env::{Body, Clock, Env, sleep};
-use mooseng_core::id::{IdKind, InodeId, ServerId, SessionId, SliceId};
+use mooseng_core::id::{GroupId, IdKind, InodeId, ServerId, SessionId, SliceId, Slot};
 use mooseng_core::identity::Principal;
 use mooseng_core::namespace::{Caller, Op, Outcome, Query};
 use mooseng_core::random::Rng;
 use mooseng_core::time::Instant;
-use mooseng_net::convert::write_caller;
+use mooseng_net::convert::{self, put_group, write_caller};
 use mooseng_net::proto::chunk::{
     ChunkClient, PutPartRequest, ReadManyRequest, ReadPartRequest, ReportBadRequest,
 };
@@ -40,7 +40,9 @@ pub(super) struct Liar {
     oracle: SharedOracle,
     rng: ChaCha8Rng,
     channels: BTreeMap<Client, Channels<SimEnv>>,
-    leader: u64,
+    /// The presumed leader of each group, and the group of the last request.
+    leaders: BTreeMap<GroupId, u64>,
+    group: GroupId,
     sessions: BTreeMap<Client, SessionId>,
     /// Numbers changes, opens and nonces.
     number: u64,
@@ -69,7 +71,8 @@ impl Liar {
             oracle,
             rng,
             channels: channels.into(),
-            leader: 1,
+            leaders: BTreeMap::new(),
+            group: GroupId::ROOT,
             sessions,
             number: 0,
             tags,
@@ -92,10 +95,12 @@ impl Liar {
         for client in [Client::Writer, Client::Thief] {
             while !kept.iter().any(|(holder, ..)| *holder == client) {
                 let before = self.capabilities.len();
-                let _ = self.open_session(client).await;
-                let _ = self
+                let opened = self.open_session(client).await;
+                self.note_if_several(client, opened);
+                let listed = self
                     .query(self.sent(client), Query::ReadDir { directory: top, cookie: 0, limit: 100 }, 0)
                     .await;
+                self.note_if_several(client, listed);
                 let sent =
                     self.query(self.sent(client), Query::Map { inode: file, offset: 0, length: 1 }, 0).await;
                 self.note(client, sent);
@@ -172,8 +177,17 @@ impl Liar {
             Err(CallError::Status(status)) if status.code == Code::UnknownSession => {
                 _ = self.sessions.remove(&client)
             }
-            Err(error) if Miss::of(&error).is_some() => self.leader = self.leader % METADATA_SERVERS + 1,
+            Err(error) if Miss::of(&error).is_some() => {
+                *self.leader() = *self.leader() % METADATA_SERVERS + 1
+            }
             _ => {}
+        }
+    }
+
+    /// With one group, the next request shows the same.
+    fn note_if_several(&mut self, client: Client, result: Result<(), CallError>) {
+        if lock(&self.oracle).groups > 1 {
+            self.note(client, result);
         }
     }
 
@@ -188,9 +202,20 @@ impl Liar {
         draw(&mut Draw { rng: &mut self.rng, known, area })
     }
 
-    fn connect(&mut self, client: Client) -> (Channel<SimEnv>, Instant) {
-        self.number += 1;
-        (self.channels[&client].to(&metadata(self.leader)), self.env.clock().now() + CALL_MAX)
+    fn leader(&mut self) -> &mut u64 {
+        self.leaders.entry(self.group).or_insert(1)
+    }
+
+    /// The group of a slot, as a request names it, and the number of the slot's moves.
+    fn owner(&self, slot: Slot) -> (u64, u64) {
+        let line = lock(&self.oracle).slots.line(slot);
+        (put_group(line.group), line.moves())
+    }
+
+    fn connect(&mut self, client: Client, group: u64) -> (Channel<SimEnv>, Instant) {
+        (self.number, self.group) = (self.number + 1, convert::group(group));
+        let leader = metadata(*self.leader());
+        (self.channels[&client].to(&leader), self.env.clock().now() + CALL_MAX)
     }
 
     /// The client's own tags. Where it has none, and one time in `steals`, another's or a guess.
@@ -235,7 +260,7 @@ impl Liar {
     }
 
     async fn open_session(&mut self, client: Client) -> Result<(), CallError> {
-        let (sent, (channel, deadline)) = (self.sent(client), self.connect(client));
+        let (sent, (channel, deadline)) = (self.sent(client), self.connect(client, 0));
         // Clients repeat each other's nonces.
         let nonce = u128::from(self.number / 64).to_le_bytes().to_vec().into();
         let request = wire::OpenSessionRequest { nonce, ..Default::default() };
@@ -252,11 +277,12 @@ impl Liar {
         let request = wire::QueryRequest {
             session: sent.session.0,
             query: Some((&query).into()),
+            group: self.owner(query.slot()).0,
             caller: write_caller(&caller),
             proofs: self.tags(sent.client, [Tagged::File(query.inode())], steals),
             ..Default::default()
         };
-        let (channel, deadline) = self.connect(sent.client);
+        let (channel, deadline) = self.connect(sent.client, request.group);
         let reply = MetadataClient::new(channel).query(&request, deadline).await?;
         lock(&self.oracle).queried(sent, &query, &outcome(reply.outcome));
         self.keep(sent.client, reply.proofs);
@@ -273,12 +299,15 @@ impl Liar {
             _ => Vec::new(),
         };
         op.clone().map(|inode| named.push(Tagged::File(inode)));
-        let (channel, deadline) = self.connect(sent.client);
+        let (group, slot_moves) = self.owner(op.slot());
+        let (channel, deadline) = self.connect(sent.client, group);
         let request = wire::MutateRequest {
             session: sent.session.0,
             sequence: self.number,
             low_water: self.number,
             op: Some((&op).into()),
+            group,
+            slot_moves,
             caller: write_caller(&caller),
             uncertain: self.rng.below(2) == 0,
             proofs: self.tags(sent.client, named, 8),
@@ -293,11 +322,13 @@ impl Liar {
     async fn open_or_lock(&mut self, sent: Sent) -> Result<(), CallError> {
         let (inode, wanted) = self.draw(sent.client, |draw| (draw.any_inode(), draw.lock()));
         let (proofs, writes) = (self.tags(sent.client, [Tagged::File(inode)], 8), wanted.held.exclusive);
-        let (channel, deadline) = self.connect(sent.client);
+        let (group, slot_moves) = self.owner(inode.slot());
+        let (channel, deadline) = self.connect(sent.client, group);
         let (client, session, number) = (MetadataClient::new(channel), sent.session.0, self.number);
         let reply = if self.rng.below(2) == 0 {
             let what = Some(What::Open(wire::HoldOpen { inode: inode.raw(), access: 0, writes }));
-            let request = wire::HoldRequest { session, number, what, proofs, ..Default::default() };
+            let request =
+                wire::HoldRequest { session, number, what, proofs, group, slot_moves, ..Default::default() };
             client.hold(&request, deadline).await?.outcome
         } else {
             let request = wire::WaitForLockRequest {
@@ -306,7 +337,7 @@ impl Liar {
                 inode: inode.raw(),
                 lock: Some((&wanted).into()),
                 proofs,
-                group: 0,
+                group,
             };
             client.wait_for_lock(&request, deadline).await?.outcome
         };
@@ -322,9 +353,9 @@ impl Liar {
             server: access.server.0,
             write: access.right == PartRight::Write,
             proofs: self.tags(sent.client, [Tagged::Slice(access.slice)], 8),
-            group: 0,
+            group: self.owner(access.slice.slot()).0,
         };
-        let (channel, deadline) = self.connect(sent.client);
+        let (channel, deadline) = self.connect(sent.client, request.group);
         let reply = ExportsClient::new(channel).get_capability(&request, deadline).await?;
         lock(&self.oracle).served(sent);
         reply.capability.into_iter().for_each(|mac| self.keep_capability((sent.client, access, mac)));
@@ -334,7 +365,7 @@ impl Liar {
 
     /// Renews, closes or asks about a session, or takes a job.
     async fn use_session(&mut self, sent: Sent) -> Result<(), CallError> {
-        let (channel, deadline) = self.connect(sent.client);
+        let (channel, deadline) = self.connect(sent.client, 0);
         let client = MetadataClient::new(channel.clone());
         let other = *self.rng.pick(&lock(&self.oracle).sessions.keys().copied().collect::<Vec<_>>());
         let (session, is_foreign) =

@@ -9,9 +9,10 @@ use crate::machine::Control;
 use crate::oracle::{Promise, Violation};
 use mooseng_core::capability::PartAccess;
 use mooseng_core::export::{ExportRule, Operation, Squash};
-use mooseng_core::id::{InodeId, ServerId, SessionId, SliceId};
+use mooseng_core::id::{GroupId, InodeId, ServerId, SessionId, SliceId};
 use mooseng_core::identity::Principal;
 use mooseng_core::namespace::{AclKind, Answer, Attr, Caller, FileKind, Op, Outcome, Query, Refusal};
+use mooseng_core::slot_table::SlotTable;
 use mooseng_core::time::Instant;
 use mooseng_meta::command::{CommandKind, Reply};
 use mooseng_meta::exports::ExportCommand;
@@ -78,7 +79,9 @@ pub(super) struct Oracle {
     capabilities: BTreeMap<(Client, PartAccess, u64), u64>,
     /// When each epoch began.
     epochs: BTreeMap<u64, Instant>,
-    applied: u64,
+    applied: BTreeMap<GroupId, u64>,
+    pub(super) groups: u16,
+    pub(super) slots: SlotTable,
     /// From when on all chunk servers hear the leader, except the one that is `cut` off.
     pub(super) calm_since: Option<Instant>,
     pub(super) cut: Option<(ServerId, Instant)>,
@@ -103,7 +106,7 @@ impl Area {
 }
 
 impl Oracle {
-    pub(super) fn new(control: Control) -> Self {
+    pub(super) fn new(control: Control, groups: u16) -> Self {
         Self {
             control,
             grants: BTreeMap::new(),
@@ -116,7 +119,9 @@ impl Oracle {
             job_slices: BTreeSet::new(),
             capabilities: BTreeMap::new(),
             epochs: BTreeMap::new(),
-            applied: 0,
+            applied: BTreeMap::new(),
+            groups,
+            slots: SlotTable::initial(groups),
             calm_since: None,
             cut: None,
             compactions: 0,
@@ -179,7 +184,7 @@ impl Oracle {
         let shown = match outcome {
             Ok(Answer::Attr(attr) | Answer::Map { attr, .. }) => vec![attr.inode],
             Ok(Answer::Entries { entries, .. }) => entries.iter().map(|entry| entry.inode).collect(),
-            Ok(Answer::Parent(parent)) => vec![*parent],
+            Ok(Answer::Parent(inode) | Answer::Elsewhere { inode, .. }) => vec![*inode],
             _ => Vec::new(),
         };
         let shows_foreign = shown.iter().any(|inode| self.is_foreign(sent.client, *inode));
@@ -268,11 +273,15 @@ impl Oracle {
 
     /// Judges a log entry, when the first replica applies it.
     pub(super) fn applied(&mut self, index: u64, kind: &CommandKind, reply: &Reply, state: &State) {
-        if index <= self.applied {
+        let applied = self.applied.entry(state.group()).or_default();
+        if index <= *applied {
             return;
         }
-        self.applied = index;
+        *applied = index;
         match (kind, reply) {
+            (_, Reply::SlotsMoved(departure)) => {
+                departure.lines().for_each(|(slot, line)| _ = self.slots.update(slot, line))
+            }
             (CommandKind::Export(ExportCommand::RotateKeys { epoch, .. }), Reply::Done) => {
                 self.epochs.insert(*epoch, self.control.now());
             }
@@ -310,7 +319,8 @@ impl Oracle {
                 self.compactions += 1;
                 let files: BTreeSet<_> =
                     places.iter().filter_map(|place| self.slices.get(&place.inline)).collect();
-                let is_mixed = files.len() > 1;
+                // A group that no export has used yet may mix files. `shown` judges who reads the slice.
+                let is_mixed = files.len() > 1 && self.groups == 1;
                 self.require(!is_mixed, || format!("a job mixes files, although there are exports: {op:?}"));
             }
             (

@@ -2,6 +2,7 @@
 
 use super::oracle::{Area, Client, Grant};
 use super::{KEY_EPOCH, STEP_MAX, SharedOracle, honest, mixing};
+use crate::cluster::slot_moves::move_slots;
 use crate::lock;
 use crate::machine::{NodeConfig, NodeId, Sim, SimEnv};
 use mooseng_chunk::ChunkServerConfig;
@@ -13,11 +14,16 @@ use mooseng_core::env::{Address, Clock, Env, sleep};
 use mooseng_core::export::{Export, ExportRule, Operation, Operations, Squash};
 use mooseng_core::id::{ClusterId, GroupId, InodeId, ReplicaId, ServerId};
 use mooseng_core::identity::Principal;
+use mooseng_core::level::Level;
 use mooseng_core::namespace::{Answer, Attr, Caller, Name, Op, Query, RenameMode};
+use mooseng_core::random::Rng;
 use mooseng_core::time::Instant;
+use mooseng_meta::exports::REACH_LIFETIME;
 use mooseng_meta::server::{self, FormatConfig, MetaServerConfig};
 use mooseng_meta::state::StateConfig;
+use mooseng_net::hosts::LeaderRoute;
 use mooseng_net::proto::exports::{ExportsClient, GrantExportRequest, RevokeExportRequest};
+use mooseng_net::proto::slot_moves::MoveSlotsRequest;
 use mooseng_net::rpc::{CallError, Channel, ChannelConfig};
 use mooseng_storage::StoreConfig;
 use std::sync::Arc;
@@ -74,6 +80,10 @@ fn add_meta(sim: &mut Sim, number: u64, oracle: &SharedOracle) -> NodeId {
     let node = sim.add_node(&format!("meta-{number}"), NodeConfig::default());
     sim.certify(node, Principal::meta(ServerId(number)));
     let mut config = MetaServerConfig::new(ServerId(number), metadata(number));
+    let groups = lock(oracle).groups;
+    config.groups = (1..=groups.into()).map(GroupId).collect();
+    config.process.levels.preview |= groups > 1;
+    config.files.remote_directories_percent = Some(80);
     config.key_epoch = Some(KEY_EPOCH);
     config.journal.segment_bytes = SEGMENT_BYTES;
     config.journal.batch_bytes_max = SEGMENT_BYTES as usize / 4;
@@ -91,10 +101,13 @@ fn add_meta(sim: &mut Sim, number: u64, oracle: &SharedOracle) -> NodeId {
         server: config.server,
         group: GroupId(1),
         voters: (1..=METADATA_SERVERS).map(|at| (ReplicaId(at), ServerId(at), metadata(at))).collect(),
-        state: StateConfig::default(),
+        state: StateConfig {
+            level: if groups > 1 { Level::GROUPS } else { Level::NEWEST },
+            ..StateConfig::default()
+        },
         journal: config.journal.clone(),
     };
-    let formatted = sim.run_process(node, STEP_MAX, |env| server::format(env, format));
+    let formatted = sim.run_process(node, STEP_MAX, |env| server::format_groups(env, format, groups));
     formatted.expect("formatting finishes").expect("an empty disk can be formatted");
     sim.boot(node, move |env| {
         let config = config.clone();
@@ -181,10 +194,16 @@ async fn build(mount: &Mount<SimEnv>, area: Area, oracle: &SharedOracle) -> Vec<
         let op = Op::Mkdir { parent, name: name(text), mode, umasked: 0, uid: 0, gid: 0 };
         mount.change_inode(&Caller::ROOT, &op).await.expect("a calm cluster").inode
     };
+    let sticky = if lock(oracle).groups > 1 { 0o1000 } else { 0 };
     let top = mkdir(InodeId::ROOT, &area.name(), 0o1777).await;
     let mut inodes = vec![("", top), ("locked", mkdir(top, "locked", 0o770).await)];
     inodes.push(("below", mkdir(inodes[1].1, "below", 0o777).await));
-    inodes.push(("moved", mkdir(top, "moved", 0o777).await));
+    inodes.push(("moved", mkdir(top, "moved", 0o777 | sticky).await));
+    if lock(oracle).groups > 1 {
+        // Only root may take it out of its parent.
+        let middle = mkdir(inodes[3].1, "middle", 0o755).await;
+        inodes.extend([("middle", middle), ("inner", mkdir(middle, "inner", 0o777).await)]);
+    }
     let listed = mkdir(top, "listed", 0o744).await;
     inodes.push(("listed", listed));
     for (parent, text, mode) in
@@ -253,9 +272,28 @@ pub(super) async fn move_out(env: &SimEnv, oracle: &SharedOracle) {
     };
     let session = Session::open(env, session_config()).await.expect("a calm cluster");
     let outcome = session.mutate(&op).await.expect("a calm cluster").outcome;
+    if lock(oracle).groups > 1 {
+        sleep(env, REACH_LIFETIME + Duration::from_millis(10)).await;
+    }
     let oracle = &mut *lock(oracle);
     oracle.require(outcome.is_ok(), || format!("a client has moved root's directory: {outcome:?}"));
-    oracle.areas.insert(named[&(Area::Shared, "moved")], Area::Outside);
+    let moved = ["moved", "middle", "inner"].into_iter().filter_map(|name| named.get(&(Area::Shared, name)));
+    oracle.areas.extend(moved.map(|inode| (*inode, Area::Outside)));
+}
+
+/// Moves the slots of known inodes until the cluster is calm.
+pub(super) async fn keep_moving_slots(env: SimEnv, oracle: SharedOracle) {
+    let mut route =
+        LeaderRoute::new(&env, session_config().servers, ChannelConfig::default(), Duration::from_secs(2))
+            .dividing_timeout();
+    let (mut rng, inodes) = (env.rng("slot moves", 0), Vec::from_iter(lock(&oracle).named.values().copied()));
+    while lock(&oracle).calm_since.is_none() {
+        let (slot, target) = (rng.pick(&inodes).slot(), rng.between(1, lock(&oracle).groups.into()));
+        let source = lock(&oracle).slots.owner(slot).0;
+        let _ =
+            move_slots(&mut route, MoveSlotsRequest { source, target, slots: vec![slot.get().into()] }).await;
+        sleep(&env, Duration::from_millis(rng.below(1_000))).await;
+    }
 }
 
 impl Tree {

@@ -2,11 +2,12 @@
 //!
 //! A question goes to all servers of a group at once. Only a leader with a quorum answers it.
 
+use super::exports;
 use crate::group::handle::Input;
 use crate::group::inbox::Lane;
 use crate::server::MetaServer;
 use crate::server::upgrade::group_survey;
-use crate::state::State;
+use crate::state::{Field, State};
 use futures::stream::{self, FuturesUnordered, StreamExt};
 use mooseng_core::env::{Clock, Env};
 use mooseng_core::id::{GroupId, ReplicaId, SLOTS, ServerId, Slot};
@@ -57,7 +58,7 @@ fn silent(groups: &[GroupId]) -> Status {
 }
 
 impl<E: Env> MetaServer<E> {
-    /// Asks the leader of a group other than the root. Fails with its refusal, or as unavailable.
+    /// Asks the leader of a group. Fails with its refusal, or as unavailable.
     pub(in crate::server) async fn ask_group(
         &self,
         group: GroupId,
@@ -112,7 +113,7 @@ impl<E: Env> MetaServer<E> {
 
     pub(super) async fn answer(&self, request: AskLeaderRequest) -> Result<AskLeaderReply, Status> {
         let (group, question) = (GroupId(request.group), convert::required("question", request.question)?);
-        if group == GroupId::ROOT {
+        if group == GroupId::ROOT && !matches!(question, Question::Climb(_)) {
             return Err(Status::new(Code::Invalid, "group: name a group other than the root"));
         }
         let (handle, view, state) = self.confirmed(group).await?;
@@ -124,6 +125,11 @@ impl<E: Env> MetaServer<E> {
             Question::ListQuotas(request) => {
                 (reply.quota_directories, reply.slots) =
                     (crate::server::admin::quota_page(&state, request)?, owned_slots(&state))
+            }
+            Question::Climb(question) => reply.climb = exports::climb(&state, question)?.to_bytes(),
+            Question::LookUp(question) => reply.inode = exports::look_up(&state, &question)?,
+            Question::RevokeExport(revoked) => {
+                reply.has_session = exports::revoke(&handle, state, revoked).await?
             }
             Question::ListSessions(range) => reply.sessions = super::sessions::list(&handle, range).await?,
             Question::Survey(_) => reply.survey = Some(group_survey(group, self.identity.server, &view)),

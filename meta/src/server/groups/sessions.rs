@@ -10,7 +10,7 @@ use crate::group::handle::Denied;
 use crate::server::MetaServer;
 use crate::server::chunk_servers::leads;
 use crate::server::metadata::unknown_session;
-use crate::state::State;
+use crate::state::{Field, State};
 use mooseng_core::env::Env;
 use mooseng_core::id::{GroupId, SessionId};
 use mooseng_core::{plant, probe};
@@ -30,17 +30,15 @@ fn find(root: &State, sessions: &[u64]) -> FindSessionsReply {
     for &session in sessions {
         if let Some(record) = root.sessions.get(&SessionId(session)) {
             let (nonce, caches) = (record.nonce.to_vec().into(), root.caches(SessionId(session)));
-            reply.live.push(LiveSession { session, nonce, caches });
+            // A group registers one session at a time.
+            let export = (sessions.len() == 1).then(|| root.export_copy(SessionId(session))).flatten();
+            let export = export.as_ref().map(Field::to_bytes).unwrap_or_default();
+            reply.live.push(LiveSession { session, nonce, caches, export });
         } else if plant!("new-session-taken-for-ended", session < root.scalars.next_session, true) {
             reply.ended.push(session);
         }
     }
     reply
-}
-
-/// The root group's log index below which a group registers no session.
-fn map_index(state: &State) -> u64 {
-    state.membership.get(&()).map_or(0, |record| record.map_index)
 }
 
 /// Lists a group's sessions in the range of one page of the root group.
@@ -110,7 +108,7 @@ impl<E: Env> MetaServer<E> {
     ) -> Result<bool, Status> {
         let session = SessionId(ended.session);
         // A registration from an older state of the root group may be on its way.
-        if !state.has_session(session) && map_index(&state) < ended.map_index {
+        if !state.has_session(session) && state.map_index() < ended.map_index {
             let command = GroupCommand::EndSessions { sessions: Vec::new(), map_index: ended.map_index };
             handle.propose(CommandKind::Groups(command)).await?;
             state = handle.copy().await?.1;
@@ -135,7 +133,7 @@ impl<E: Env> MetaServer<E> {
     /// Looks up sessions of a group in a replica of the root group that knows them all, and whose state the group
     /// accepts. Tries this server's replica first.
     async fn find_sessions(&self, state: &State, sessions: Vec<u64>) -> Option<FindSessionsReply> {
-        let index_min = map_index(state);
+        let index_min = state.map_index();
         let (count, request) = (sessions.len(), &FindSessionsRequest { sessions });
         let is_useful = |reply: &FindSessionsReply| {
             reply.index >= index_min && reply.live.len() + reply.ended.len() == count
@@ -176,17 +174,13 @@ impl<E: Env> MetaServer<E> {
             let found = self.find_sessions(&state, vec![session.0]).await.ok_or_else(|| {
                 Status::new(Code::Unavailable, "no reachable replica of the root group knows the session")
             })?;
-            let LiveSession { nonce, caches, .. } = found.live.first().ok_or_else(unknown_session)?;
+            let LiveSession { nonce, caches, export, .. } = found.live.first().ok_or_else(unknown_session)?;
+            if let Ok(copy) = Field::from_bytes(export) {
+                log_registration(handle, GroupCommand::CopyExport(copy)).await?;
+            }
             let (nonce, caches) = (convert::nonce("nonce", nonce)?, *caches);
             let command = GroupCommand::RegisterSession { session, nonce, caches, map_index: found.index };
-            match handle.propose(CommandKind::Groups(command)).await {
-                Ok((Reply::Done, _)) => {}
-                // Other sessions have ended meanwhile, or must end first.
-                Ok(_) => return Err(Status::overloaded("the group cannot register the session yet")),
-                // The client's own request was not executed.
-                Err(Denied::Uncertain) => return Err(Status::not_leader(None)),
-                Err(denied) => return Err(denied.into()),
-            }
+            log_registration(handle, command).await?;
         }
         let mut registered = self.tables(group).registered();
         if registered.len() as u64 >= state.config().sessions_max {
@@ -208,5 +202,16 @@ impl<E: Env> MetaServer<E> {
             probe!("a session ends in another group");
             led.handle.end_sessions(found.ended.into_iter().map(SessionId).collect(), found.index);
         }
+    }
+}
+
+async fn log_registration(handle: &FileServiceHandle, command: GroupCommand) -> Result<(), Status> {
+    match handle.propose(CommandKind::Groups(command)).await {
+        Ok((Reply::Done, _)) => Ok(()),
+        // Other sessions have ended meanwhile, or must end first.
+        Ok(_) => Err(Status::overloaded("the group cannot register the session yet")),
+        // The client's own request was not executed.
+        Err(Denied::Uncertain) => Err(Status::not_leader(None)),
+        Err(denied) => Err(denied.into()),
     }
 }
