@@ -86,11 +86,17 @@ pub(super) struct SlotPool {
 struct AdmissionState {
     next: u64,
     slots: BTreeMap<u64, SlotState>,
+    /// The hosts whose last connection was refused, and since when.
+    refused: BTreeMap<String, Instant>,
 }
 
 /// Min age of a connection before it can be evicted. Without it, mostly idle callers that outnumber the slots
 /// would evict each other before any makes progress.
 const EVICTION_AGE_MIN: Duration = Duration::from_millis(200);
+/// A host that was refused for this long evicts the oldest connection even if that is busy. All calls may be waiting
+/// for a lease that only this host can return.
+const STARVED_AFTER: Duration = Duration::from_millis(500);
+const REFUSED_HOSTS_MAX: usize = 4_096;
 
 struct SlotState {
     admitted_at: Instant,
@@ -123,21 +129,31 @@ impl SlotPool {
     }
 
     /// Takes a free slot, evicting an idle connection if needed. `None` if neither is possible.
-    pub(super) fn admit(self: &Arc<Self>, now: Instant) -> Option<ConnectionSlot> {
+    pub(super) fn admit(self: &Arc<Self>, host: &str, now: Instant) -> Option<ConnectionSlot> {
         let mut inner = self.lock();
         if inner.slots.len() >= self.capacity.connections_max {
             let age_min = plant!("new-connections-evict-each-other", EVICTION_AGE_MIN, Duration::ZERO);
+            let is_starved = inner.refused.get(host).is_some_and(|since| now.since(*since) >= STARVED_AFTER);
             let idle = inner.slots.iter().filter(|(_, one)| now.since(one.admitted_at) >= age_min);
             let idle = idle.filter_map(|(number, one)| Some((one.idle_since?, *number)));
-            let longest = idle.min().map(|(_, number)| number);
+            let oldest = inner
+                .slots
+                .first_key_value()
+                .filter(|(_, one)| is_starved && now.since(one.admitted_at) >= STARVED_AFTER);
+            let longest = idle.min().map(|(_, number)| number).or(oldest.map(|(number, _)| *number));
             if longest.is_none() {
                 probe!("rpc connection refused: too many");
+                if inner.refused.len() >= REFUSED_HOSTS_MAX {
+                    inner.refused.pop_first();
+                }
+                inner.refused.entry(host.to_owned()).or_insert(now);
             }
             let longest = longest?;
             probe!("rpc connection evicted for a new one");
             // This drops `_keep`, which signals the connection to close.
             inner.slots.remove(&longest);
         }
+        inner.refused.remove(host);
         let number = inner.next;
         inner.next += 1;
         let (keep, evicted) = oneshot::channel();
@@ -178,10 +194,13 @@ mod tests {
     #[test]
     fn servers_are_admitted_when_the_client_pool_is_full() {
         let admission = admission(2);
-        let clients = [admission.clients.admit(at(1)).unwrap(), admission.clients.admit(at(1)).unwrap()];
+        let clients = [
+            admission.clients.admit("host", at(1)).unwrap(),
+            admission.clients.admit("host", at(1)).unwrap(),
+        ];
         clients.iter().for_each(|client| client.idle(None));
-        assert!(admission.clients.admit(at(2)).is_none());
-        assert!(admission.control.admit(at(2)).is_some());
+        assert!(admission.clients.admit("host", at(2)).is_none());
+        assert!(admission.control.admit("host", at(2)).is_some());
         let connections = admission.loads().into_iter().find(|load| load.what == "client connections");
         assert_eq!(connections, Some(Load { what: "client connections", value: 2, limit: 2 }));
     }
@@ -189,8 +208,8 @@ mod tests {
     /// Does a connection that arrives this much later evict the first one?
     fn evicts(later: Duration) -> bool {
         let admission = admission(1);
-        let _slot = admission.clients.admit(at(1)).unwrap();
-        admission.clients.admit(at(1) + later).is_some()
+        let _slot = admission.clients.admit("host", at(1)).unwrap();
+        admission.clients.admit("host", at(1) + later).is_some()
     }
 
     #[test]
@@ -206,16 +225,19 @@ mod tests {
     fn the_longest_idle_connection_is_evicted_and_busy_ones_are_not() {
         let admission = admission(3);
         let pool = &admission.clients;
-        let mut slots: Vec<ConnectionSlot> = (1..=3).map(|second| pool.admit(at(second)).unwrap()).collect();
+        let mut slots: Vec<ConnectionSlot> =
+            (1..=3).map(|second| pool.admit("host", at(second)).unwrap()).collect();
         slots[0].idle(None);
         slots[1].idle(Some(at(9)));
-        let newcomer = pool.admit(at(10)).unwrap();
+        let newcomer = pool.admit("host", at(10)).unwrap();
         let mut is_evicted = |slot: usize| slots[slot].evicted.try_recv().is_err();
         assert_eq!([is_evicted(0), is_evicted(1), is_evicted(2)], [false, false, true]);
         drop(slots.pop());
         newcomer.idle(None);
         slots[1].idle(None);
-        assert!(pool.admit(at(12)).is_none(), "all connections are busy");
+        assert!(pool.admit("host", at(12)).is_none(), "all connections are busy");
+
         assert_eq!(slots.iter_mut().map(|slot| slot.evicted.try_recv()).collect::<Vec<_>>(), [Ok(None); 2]);
+        assert!(pool.admit("other", at(13)).is_none() && pool.admit("host", at(13)).is_some());
     }
 }

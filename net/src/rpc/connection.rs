@@ -7,7 +7,7 @@ use super::config::ServerConfig;
 use super::dispatcher::{Access, Dispatcher, FrameAction, Task};
 use super::hello::{self, LocalHello, Negotiated};
 use super::method::{CallReply, ExtentOf, Handler};
-use super::peer_log::PeerLog;
+use super::peer_log::{PeerLog, host_of};
 use super::reply_queue::ReplyQueue;
 use super::status::Status;
 use futures::channel::oneshot;
@@ -94,7 +94,8 @@ impl<E: Env, H: Handler<E>> ServerConnection<E, H> {
             }
             let is_believed = negotiated.control && plant!("control-flag-believed", false, true);
             let pool = if is_believed { &self.admission.control } else { self.admission.of(caller.as_ref()) };
-            let slot = pool.admit(self.env.clock().now()).ok_or("connection limit reached")?;
+            let slot =
+                pool.admit(host_of(&self.peer), self.env.clock().now()).ok_or("connection limit reached")?;
             Ok(Admitted { caller, pool, slot })
         };
         let admitted = negotiated.map(|negotiated| admit(&negotiated));

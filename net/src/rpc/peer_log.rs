@@ -39,7 +39,7 @@ impl LogWindow {
             (self.end, self.lines) = (now + WINDOW, BTreeMap::new());
         }
         // Ignore the port: it differs for each connection.
-        let host = peer.as_str().rsplit_once(':').map_or(peer.as_str(), |(host, _)| host);
+        let host = host_of(peer);
         let tracked = self.lines.contains_key(host) || self.lines.len() < HOSTS_MAX;
         let logged = if tracked { Some(self.lines.entry(host.to_owned()).or_default()) } else { None };
         if let Some(lines) = logged
@@ -84,6 +84,10 @@ impl PeerLog {
             }
         }
     }
+}
+
+pub(super) fn host_of(peer: &Address) -> &str {
+    peer.as_str().rsplit_once(':').map_or(peer.as_str(), |(host, _)| host)
 }
 
 #[cfg(test)]
