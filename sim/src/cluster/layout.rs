@@ -1,6 +1,8 @@
 //! The operator's calls that add groups and move their leaders and replicas, and the check of their result after healing.
 
+use super::record::RunRecord;
 use super::servers::{address, versions};
+use super::slot_moves::move_slots;
 use super::{CONVERGE_STEP, ClusterRun, operator};
 use crate::lock;
 use crate::machine::{NodeId, SimEnv};
@@ -8,8 +10,10 @@ use crate::plan::{NodeName, Plan, WIRE_VERSION};
 use mooseng_core::env::{Address, sleep};
 use mooseng_core::id::{GroupId, ServerId};
 use mooseng_meta::group::handle::GroupView;
+use mooseng_meta::state::State;
 use mooseng_net::hosts::LeaderRoute;
 use mooseng_net::proto::groups::{AddGroupRequest, LayoutClient, MoveLeaderRequest, PlaceGroupRequest};
+use mooseng_net::proto::slot_moves::MoveSlotsRequest;
 use mooseng_net::rpc::ChannelConfig;
 use mooseng_storage::snapshot;
 use std::collections::{BTreeMap, BTreeSet};
@@ -66,6 +70,18 @@ impl LayoutOperator {
         let request = &PlaceGroupRequest { group: group.into(), servers: servers.map(u64::from).collect() };
         let call = |channel, end| async move { LayoutClient::new(channel).place_group(request, end).await };
         let _ = self.route(&env).call(call).await;
+    }
+
+    pub(super) async fn gather_slots(&self, env: &SimEnv, record: &RunRecord, group: u32) {
+        let request = |state: &State| MoveSlotsRequest {
+            source: state.group().0,
+            target: group.into(),
+            slots: state.attrs().map(|attr| attr.inode.slot().get().into()).collect(),
+        };
+        let requests = Vec::from_iter(lock(&record.states).values().map(request));
+        for request in requests {
+            let _ = move_slots(&mut self.route(env), request).await;
+        }
     }
 
     pub(super) async fn move_leader(self: Arc<Self>, env: SimEnv, group: u32, server: u32) {

@@ -8,7 +8,7 @@ use super::{CONVERGE_STEP, ClusterRun, PROGRESS_MAX, operator};
 use crate::lock;
 use crate::machine::SimEnv;
 use crate::oracle::slots::{SlotContents, SlotsMoved};
-use crate::plan::{Plan, WIRE_VERSION};
+use crate::plan::{Action, Plan, WIRE_VERSION};
 use mooseng_core::env::{Address, Clock, Env, sleep};
 use mooseng_core::id::{GroupId, InodeId, SLOTS};
 use mooseng_core::random::Rng;
@@ -108,11 +108,26 @@ impl ClusterRun<'_> {
     /// G9: a move succeeds after healing, no record of a move remains, and all groups have the same slot table.
     pub(super) fn finish_slot_moves(&mut self) {
         let mover = SlotMover::new(self.plan, &self.monitor).filter(|_| !self.has_failed());
-        let (Some(mover), Some((node, _))) = (mover, self.clients.first()) else { return };
+        let (Some(mover), Some((node, _))) = (mover, self.clients.first()) else {
+            if self
+                .plan
+                .clients
+                .iter()
+                .flatten()
+                .any(|step| matches!(step.action, Action::GatherSlots { .. }))
+            {
+                self.await_end_of_moves(Ok(()));
+            }
+            return;
+        };
         let moved = match self.sim.run(*node, 3 * MOVE_MAX, mover.finish(self.sim.env(*node))) {
             Some(Ok(())) => Ok(()),
             other => Err(format!("a move after healing ends with {other:?}")),
         };
+        self.await_end_of_moves(moved);
+    }
+
+    fn await_end_of_moves(&mut self, moved: Result<(), String>) {
         self.wait_until(PROGRESS_MAX, CONVERGE_STEP, |run| run.check_moves_are_over().is_ok());
         self.record.audits.report(MOVES_END, self.sim.now(), moved.and(self.check_moves_are_over()));
     }

@@ -146,6 +146,9 @@ impl Client {
                         self.operator.layout.clone().move_leader(env.clone(), group, server),
                     );
                 }
+                Action::GatherSlots { group } => {
+                    Box::pin(self.operator.layout.gather_slots(env, &self.monitor.record, group)).await
+                }
                 Action::AddServer { server } => self.operator.add(server),
                 Action::Evict { pick } => {
                     env.spawn("eviction", evict(env.clone(), self.monitor.clone(), pick))

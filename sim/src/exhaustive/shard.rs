@@ -36,7 +36,7 @@ const STEPS: [&str; 16] = [
 /// Precedes the workloads of two groups. The directories and `/a/g` are in group 2, the root and `/f` in group 1.
 const SET_UP: [&str; 5] = ["mkdir /a", "mkdir /b", "create /f", "create /a/g", "wait-until ms=1500"];
 const SET_UP_END: Duration = Duration::from_millis(1_499);
-const STEPS_ACROSS_GROUPS: [&str; 13] = [
+const STEPS_ACROSS_GROUPS: [&str; 15] = [
     "mkdir /a/d",
     "rmdir /a/d",
     "rmdir /b",
@@ -50,6 +50,8 @@ const STEPS_ACROSS_GROUPS: [&str; 13] = [
     "link /a/g /g",
     "unlink /a/l",
     "unlink /g",
+    "gather-slots group=1",
+    "gather-slots group=2",
 ];
 /// The time after the last reply in which a transaction is resolved and forgotten.
 const FORGET_MAX: Duration = Duration::from_millis(105);
@@ -104,7 +106,7 @@ impl Workload {
         let (Self(groups, steps), start) = (self, self.start()?);
         let whole = check(&until(&start.plan, FAULTS_END), &RunOptions { trace: true })?;
         let (effective, over) = outcome(&whole, start.at);
-        if steps.len() > REFUSED_LENGTH_MAX && effective < steps.len() {
+        if steps.len() > REFUSED_LENGTH_MAX && effective + self.moves() < steps.len() {
             return Ok(None);
         }
         // Heartbeats never end, so the last reply ends the search.
@@ -124,6 +126,10 @@ impl Workload {
         Ok(Some(crashes))
     }
 
+    fn moves(&self) -> usize {
+        self.1.iter().filter(|step| step.starts_with("gather-slots")).count()
+    }
+
     fn start(&self) -> Result<Start, String> {
         let step = |step: &&str| step.parse::<Step>().expect("valid step syntax");
         let mut plan = Plan::quiet("exhaustive", 0);
@@ -133,6 +139,8 @@ impl Workload {
             return Ok(Start { plan, at: Duration::ZERO, counts: vec![OperationCounts::default(); SERVERS] });
         }
         plan.clients[0].splice(..0, SET_UP.iter().map(step));
+        // A move is not in the history, so a query marks its end.
+        plan.clients[0].extend((self.moves() > 0).then(|| step(&"lookup /a")));
         (plan.topology.groups, plan.knobs.remote_directories_percent) = (2, 100);
         for seed in 0..SEEDS_MAX {
             plan.seed = seed;

@@ -69,6 +69,8 @@ pub enum Action {
     AddGroup,
     /// As an operator: makes a metadata server the leader of a group, if both exist.
     MoveLeader { group: u32, server: u32 },
+    /// The operator moves the slots of all inodes to a group, and waits for that.
+    GatherSlots { group: u32 },
     /// The operator pins a group to all servers but two.
     PlaceGroup { group: u32, first: u32, second: u32 },
     /// As an operator: starts or cancels the drain of a chunk server.

@@ -141,6 +141,7 @@ forms! { Action {
     "add-server" => AddServer { server: ServerName }
     "remove-server" => RemoveServer { server: ServerName }
     "add-group" => AddGroup {}
+    "gather-slots" => GatherSlots { group: Number("group", 1) }
     "place-group-without" => PlaceGroup { first: ServerName, second: ServerName, group: Number("group", 2) }
     "move-leader" => MoveLeader { server: ServerName, group: Number("group", 1) }
     "drain" => Drain { server: ChunkName, drain: Is(Drain::KeepSpread) }
