@@ -13,6 +13,7 @@ pub mod model;
 pub mod oracle;
 pub mod panic;
 pub mod plan;
+pub mod programs;
 pub mod run;
 pub mod shrink;
 pub mod timeline;

@@ -24,6 +24,7 @@ use mooseng_net::proto::chunk::{
 use mooseng_net::proto::metadata::{MetadataClient, MutateRequest};
 use mooseng_net::rpc::{CallError, Channel, ChannelConfig, Code};
 use mooseng_sim::machine::{Fault, MachineConfig, NodeConfig, NodeId, Sim, SimEnv, Spot};
+use mooseng_sim::programs;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -87,10 +88,7 @@ pub(crate) fn add_tuned_metadata_servers(sim: &mut Sim, tune: fn(&mut MetaServer
         let env = sim.env(node);
         sim.run(node, Duration::from_secs(30), server::format(env, format)).unwrap().unwrap();
         sim.apply(&Fault::Kill { node: format!("meta-{number}"), restart_ms: None }).unwrap();
-        sim.boot(node, move |env| {
-            let config = config.clone();
-            async move { server::run(env, config).await.expect("the server starts") }
-        });
+        sim.boot(node, move |env| programs::meta_server(env, config.clone()));
     }
 }
 
@@ -101,10 +99,7 @@ pub(crate) fn add_chunk_servers(sim: &mut Sim, metadata: &[Address]) -> Vec<List
         (config.cluster, config.metadata) = (Some(CLUSTER), metadata.to_vec());
         let node = sim.add_node(&format!("chunk-{number}"), NodeConfig::default());
         sim.certify(node, Principal::chunk(ServerId(number)));
-        sim.boot(node, move |env| {
-            let config = config.clone();
-            async move { mooseng_chunk::run(env, config).await.expect("the server starts") }
-        });
+        sim.boot(node, move |env| programs::chunk_server(env, config.clone()));
         listing(number)
     };
     (1..=CHUNK_SERVERS).map(add).collect()

@@ -8,6 +8,7 @@ use mooseng_core::id::{ClusterId, ServerId};
 use mooseng_core::identity::Principal;
 use mooseng_net::proto::cluster::ChunkServerLiveness;
 use mooseng_sim::machine::{Fault, MachineConfig, NodeConfig, NodeId, Sim};
+use mooseng_sim::programs;
 use std::time::Duration;
 
 /// Longer than the leader needs to detect an unresponsive server.
@@ -20,10 +21,7 @@ fn add_chunk_server(sim: &mut Sim, name: &str, cluster: ClusterId) {
     config.metadata = metadata_addresses();
     let node = sim.add_node(name, NodeConfig::default());
     sim.certify(node, Principal::chunk(ServerId(101)));
-    sim.install(node, move |env| {
-        let config = config.clone();
-        async move { mooseng_chunk::run(env, config).await.expect("the server starts") }
-    });
+    sim.install(node, move |env| programs::chunk_server(env, config.clone()));
     sim.start(node);
 }
 

@@ -12,6 +12,7 @@ use mooseng_meta::group::handle::GroupView;
 use mooseng_meta::server::{self, FormatConfig, MetaServerConfig, Tap};
 use mooseng_meta::state::{LOCATION_BYTES_MAX, StateConfig};
 use mooseng_sim::machine::{Fault, MachineConfig, NodeConfig, NodeId, Sim, SimEvent};
+use mooseng_sim::programs;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -133,10 +134,7 @@ impl Testbed {
             }
         });
         adjust(&mut config);
-        self.sim.boot(node(server), move |env| {
-            let config = config.clone();
-            async move { server::run(env, config).await.expect("the server starts") }
-        });
+        self.sim.boot(node(server), move |env| programs::meta_server(env, config.clone()));
     }
 
     pub(crate) fn crash(&mut self, server: u64) {

@@ -5,6 +5,7 @@ use super::{KEY_EPOCH, STEP_MAX, SharedOracle, honest, mixing};
 use crate::cluster::slot_moves::move_slots;
 use crate::lock;
 use crate::machine::{NodeConfig, NodeId, Sim, SimEnv};
+use crate::programs;
 use mooseng_chunk::ChunkServerConfig;
 use mooseng_client::data::{SliceStore, SliceStoreConfig};
 use mooseng_client::file::compactor::{self, CompactorConfig, WorkerSession};
@@ -109,10 +110,7 @@ fn add_meta(sim: &mut Sim, number: u64, oracle: &SharedOracle) -> NodeId {
     };
     let formatted = sim.run_process(node, STEP_MAX, |env| server::format_groups(env, format, groups));
     formatted.expect("formatting finishes").expect("an empty disk can be formatted");
-    sim.boot(node, move |env| {
-        let config = config.clone();
-        async move { server::run(env, config).await.expect("the server starts") }
-    });
+    sim.boot(node, move |env| programs::meta_server(env, config.clone()));
     node
 }
 
@@ -132,8 +130,7 @@ fn add_chunk(sim: &mut Sim, server: ServerId) -> NodeId {
         let store = SliceStore::new(&env, SliceStoreConfig::default(), session.clone());
         let compaction = CompactorConfig { idle: Duration::from_millis(300), ..CompactorConfig::default() };
         env.spawn("compactor", compactor::run(env.clone(), compaction, store, session));
-        let config = config.clone();
-        async move { mooseng_chunk::run(env, config).await.expect("the server starts") }
+        programs::chunk_server(env, config.clone())
     });
     node
 }
