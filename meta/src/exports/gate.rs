@@ -108,6 +108,10 @@ impl<'a> Gate<'a> {
             | Op::Lengthen { inode, .. } => self.may_use(*inode, Access::WRITE)?,
             Op::CopyRange { source, inode, .. } => {
                 self.may_use(*source, Access::READ)?;
+                // Its slot may arrive before the copy is applied, and this group could not check it.
+                if !self.state.owns(*source) {
+                    *source = InodeId::UNUSED;
+                }
                 self.may_use(*inode, Access::WRITE)?;
             }
             Op::Lock { inode, .. } => self.may_lock(*inode)?,
@@ -271,12 +275,15 @@ impl<'a> Gate<'a> {
 
     /// The limits that `df` shows: only those of quotas in the export.
     pub(crate) fn space(&self, inode: InodeId) -> Outcome {
-        let answer = space(self.state, inode, self.root().unwrap_or(InodeId::ROOT))?;
+        let top = self.root().unwrap_or(InodeId::ROOT);
+        let answer = space(self.state, inode, top)?;
         if !self.state.is_partial() {
             return Ok(answer);
         }
-        let [bytes, inodes] =
-            self.state.shown_limits(inode, &|quota| self.reach(quota) != Err(Refusal::Stale));
+        let outer = self.state.quotas_over(top);
+        let is_shown =
+            |quota| quota == top || (!outer.contains(&quota) && self.reach(quota) != Err(Refusal::Stale));
+        let [bytes, inodes] = self.state.shown_limits(inode, &is_shown);
         Ok(Answer::Space { bytes, inodes })
     }
 

@@ -69,7 +69,9 @@ impl Climb {
             if at == InodeId::ROOT && at != export.root {
                 break ClimbEnd::ClusterRoot;
             }
-            if let Some(why) = undecided(state, at) {
+            // An export follows its root, wherever a transaction moves that.
+            let is_own_root = at == export.root && state.attr(at).is_some();
+            if let Some(why) = undecided(state, at).filter(|_| !is_own_root) {
                 break ClimbEnd::Undecided(why);
             }
             if at == export.root {

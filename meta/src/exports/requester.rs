@@ -9,6 +9,7 @@ use mooseng_core::extent::{CompactionJob, SliceInfo};
 use mooseng_core::id::{IdKind, InodeId, ServerId};
 use mooseng_core::identity::{Principal, Role};
 use mooseng_core::namespace::{Answer, Attr, Outcome, Refusal};
+use mooseng_core::time::Instant;
 use mooseng_net::proto::exports::{Capability, Proofs};
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -28,6 +29,8 @@ pub struct Requester {
 /// What the server knows of directories in other groups: from its cache, and from climbs for this request.
 #[derive(Debug, Default)]
 pub(crate) struct Verdicts {
+    /// A request that waits longer needs new verdicts.
+    pub(crate) until: Option<Instant>,
     pub(crate) remembered: Option<Reached>,
     pub(crate) found: Vec<(InodeId, Result<(), Refusal>)>,
 }
@@ -64,10 +67,17 @@ impl Requester {
         self.verdicts.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    pub(crate) fn expire_verdicts(&self, now: impl FnOnce() -> Instant) {
+        let mut verdicts = self.verdicts();
+        if verdicts.until.is_some_and(|until| now() >= until) {
+            *verdicts = Verdicts::default();
+        }
+    }
+
     /// The verdict on the rest of a climb. Without one, the request is refused and marked as undecided.
     pub(super) fn verdict(&self, why: Undecided) -> Result<(), Refusal> {
         if let Undecided::Border { directory, .. } = why {
-            let Verdicts { remembered, found } = &*self.verdicts();
+            let Verdicts { remembered, found, .. } = &*self.verdicts();
             if remembered.as_ref().is_some_and(|known| known.contains(directory)) {
                 return Ok(());
             }

@@ -25,6 +25,7 @@ impl<E: Env> FileStateMachine<E> {
             return Some(Err(self.group.not_leader()));
         }
 
+        requester.expire_verdicts(|| self.group.now());
         let is_final = self.group.holds_lease() && !client.uncertain;
         let state = &self.group.state;
         let reply = |reply| Some(Ok(ChangeReply::cached(reply, state.applied())));
@@ -63,6 +64,7 @@ impl<E: Env> FileStateMachine<E> {
         else {
             return true;
         };
+        requester.expire_verdicts(|| self.group.now());
         let gate = Gate::of_session(&self.group.state, requester, *session);
         gate.is_some_and(|gate| {
             gate.change(&mut caller.clone(), &mut op.clone()).is_ok() && !requester.is_undecided()
@@ -72,6 +74,7 @@ impl<E: Env> FileStateMachine<E> {
     /// Checks and rewrites a read. Returns the reply if the gate decides it.
     pub(super) fn confine_read(&self, read: &mut PendingRead) -> Option<ReadReply> {
         let (state, requester) = (&self.group.state, read.requester.as_deref()?);
+        requester.expire_verdicts(|| self.group.now());
         let gate = match read.request {
             ReadRequest::Admit => Gate::new(state, requester),
             _ => Gate::of_session(state, requester, read.session),

@@ -121,7 +121,10 @@ impl<E: Env> FileStateMachine<E> {
 
     /// Admits a change again, because a `Prepare` got ahead of it in the log. It keeps its place for its names.
     pub(in crate::files) fn readmit(&mut self, reply: Responder<ChangeReply>, change: ChangeInfo) {
-        let Some(kind) = self.transactions.again.take() else {
+        // A change of an export must pass its gate again.
+        let is_confined =
+            change.request.is_some_and(|(session, _)| self.group.state.session_rule(session).is_some());
+        let Some(kind) = self.transactions.again.take().filter(|_| !is_confined) else {
             self.leasing.table.finish(change.number);
             return drop(reply.send(Err(Denied::Overloaded)));
         };

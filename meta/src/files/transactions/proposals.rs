@@ -94,6 +94,14 @@ impl<E: Env> FileStateMachine<E> {
             return Err(Obstacle::Busy);
         };
         let waiting = self.transactions.changes.get(&(*session, *sequence)).ok_or(Obstacle::Busy)?;
+        if !self.is_still_confined(kind, &waiting.client) {
+            // The change ends, and the gate decides its retry.
+            self.transactions
+                .changes
+                .entry((*session, *sequence))
+                .and_modify(|waiting| waiting.refusal = Some(Denied::Overloaded));
+            return Err(Obstacle::NoSpace);
+        }
         let (change, client) = (waiting.change, &waiting.client);
         let request =
             ClientChange { session: *session, op, given_up: client.given_up, dropped: &client.inodes };

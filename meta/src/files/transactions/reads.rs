@@ -45,10 +45,15 @@ impl<E: Env> FileStateMachine<E> {
     }
 
     pub(super) fn answer_waiting_read(&mut self, id: u64, result: Result<(Outcome, u64), Obstacle>) {
-        let Some(WaitingRead { read, applied }) = self.transactions.reads.remove(&id) else { return };
+        let Some(WaitingRead { mut read, applied }) = self.transactions.reads.remove(&id) else { return };
         let result = match result {
             Ok(_) if !self.group.state.has_session(read.session) => ReadReply::UnknownSession,
-            Ok((outcome, index)) => ReadReply::Outcome(outcome, index.max(applied), Grant::default()),
+            // The directory may have left the export meanwhile.
+            Ok((outcome, index)) => self.confine_read(&mut read).unwrap_or(ReadReply::Outcome(
+                outcome,
+                index.max(applied),
+                Grant::default(),
+            )),
             Err(obstacle) => return drop(read.reply.send(Err(denial(obstacle)))),
         };
         self.answer_valid_read(read, result, Leases::Withheld, self.group.now());

@@ -5,7 +5,7 @@
 use super::Question;
 use crate::command::{CommandKind, GroupCommand};
 use crate::exports::Requester;
-use crate::exports::reach::{Climb, ClimbEnd, ReachCache, Undecided};
+use crate::exports::reach::{Climb, ClimbEnd, REACH_LIFETIME, ReachCache, Undecided};
 use crate::files::FileServiceHandle;
 use crate::server::MetaServer;
 use crate::state::{Field, State};
@@ -75,7 +75,9 @@ impl<E: Env> MetaServer<E> {
         else {
             return send(request).await;
         };
-        requester.verdicts().remembered = Some(self.reach_cache().of(requester.id, self.env.clock().now()));
+        let now = self.env.clock().now();
+        requester.verdicts().remembered = Some(self.reach_cache().of(requester.id, now));
+        requester.verdicts().until = Some(now + REACH_LIFETIME);
         for _ in 0..ATTEMPTS_MAX {
             let reply = send(request.clone()).await;
             match requester.take_undecided() {
@@ -90,7 +92,9 @@ impl<E: Env> MetaServer<E> {
         match (why, requester.export()) {
             (Undecided::Border { directory, owner }, Some(export)) => {
                 let verdict = self.climb_from(&export, directory, owner).await?;
-                requester.verdicts().found.push((directory, verdict));
+                let mut verdicts = requester.verdicts();
+                verdicts.found.push((directory, verdict));
+                verdicts.until.get_or_insert(self.env.clock().now() + REACH_LIFETIME);
             }
             _ => sleep(&self.env, PAUSE).await,
         }
