@@ -24,6 +24,9 @@ const SERVERS_SKIPPED_MIN: u64 = 1_000;
 /// A session number that is this far beyond the counter is from a later generation.
 const SESSIONS_AHEAD_MIN: u64 = 1 << 16;
 
+pub(crate) const GROUPS_REPLACED: &str =
+    "a restore has replaced the groups of this server; empty its data directory";
+
 /// The only record of its table. A cluster that was never restored has none.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Generation {

@@ -6,7 +6,7 @@ use crate::state::State;
 use futures::task::AtomicWaker;
 use mooseng_core::id::{GroupId, SessionId};
 use mooseng_net::proto::groups::GroupReport;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::future::poll_fn;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -19,6 +19,8 @@ pub struct KnownGroups {
     ready: Mutex<BTreeSet<GroupId>>,
     slots: Mutex<KnownSlots>,
     reports: Mutex<KnownReports>,
+    /// Of each replica on this server.
+    generations: Mutex<BTreeMap<GroupId, u64>>,
     waiter: AtomicWaker,
 }
 
@@ -31,6 +33,13 @@ impl KnownGroups {
             }
             self.raise(state.last_group());
         }
+    }
+
+    /// Records the generation of a replica. Returns whether another one on this server differs.
+    pub(super) fn mixes_generations(&self, state: &State) -> bool {
+        let mut generations = self.generations.lock().unwrap_or_else(PoisonError::into_inner);
+        generations.insert(state.group(), state.generation());
+        generations.values().any(|other| *other != state.generation())
     }
 
     /// Ignores a report about a group that is not known yet.

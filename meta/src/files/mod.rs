@@ -36,6 +36,7 @@ pub use known_groups::KnownGroups;
 pub use request::{FileServiceHandle, Outbox};
 
 use crate::command::{Applied, Command, CommandKind, Reply};
+use crate::generation::GROUPS_REPLACED;
 use crate::group::driver::RaftGroup;
 use crate::group::handle::{Denied, Responder};
 use crate::group::machine::{AppliedEntry, StateMachine};
@@ -109,7 +110,7 @@ impl<E: Env> FileStateMachine<E> {
         outbox: Outbox,
     ) -> Self {
         plant!("removal-forgotten-at-restart", revoked.extend(group.state.revoked().cloned()), ());
-        known_groups.observe(&group.state);
+        Self::observe_first_state(&group, &known_groups);
         let drift_ppm = group.config().group.drift_ppm;
         Self {
             group,
@@ -134,6 +135,16 @@ impl<E: Env> FileStateMachine<E> {
             revoked,
             on_apply,
             config,
+        }
+    }
+
+    /// Halts a server whose root replica has joined a restored cluster while it still has the old groups.
+    fn observe_first_state(group: &RaftGroup<Self>, known_groups: &KnownGroups) {
+        known_groups.observe(&group.state);
+        // A joining replica begins with an empty state.
+        let is_empty = group.state.applied() == 0 && !group.state.is_partial();
+        if !is_empty && known_groups.mixes_generations(&group.state) {
+            group.env.halt(GROUPS_REPLACED.to_owned());
         }
     }
 
@@ -340,7 +351,7 @@ impl<E: Env> StateMachine for FileStateMachine<E> {
 
     fn installed(&mut self) {
         self.revoked.extend(self.group.state.revoked().cloned());
-        self.known_groups.observe(&self.group.state);
+        Self::observe_first_state(&self.group, &self.known_groups);
         self.clients.clear();
         self.contacts = Contacts::new(self.config.session_lifetime, self.group.config().group.drift_ppm);
     }

@@ -2,6 +2,7 @@
 //! count the survivor as a member, so each of them keeps asking all members whether its group was replaced.
 
 use super::MetaServer;
+use crate::generation::GROUPS_REPLACED;
 use crate::group::handle::Input;
 use futures::future::join_all;
 use mooseng_core::env::{Clock, Env, sleep};
@@ -49,6 +50,14 @@ async fn ask_members<E: Env>(server: &MetaServer<E>, timeout: Duration) -> Optio
         let client = RecoveryClient::new(server.channels.to_server(&member.address, member.server));
         if client.check_replica(request, deadline).await.is_ok_and(|reply| reply.replaced) {
             probe!("a replica learns that its group was replaced");
+            // The other groups would go on beside the new root group.
+            if !server.has_one_group() {
+                return plant!(
+                    "old-groups-outlive-a-restore",
+                    server.env.halt(GROUPS_REPLACED.to_owned()),
+                    ()
+                );
+            }
             let reason = format!("{} has started a new group, which replaces this one", member.server);
             plant!("replaced-group-keeps-serving", handle.notify(Input::Fence { replica, reason }), ());
         }

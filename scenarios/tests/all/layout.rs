@@ -185,3 +185,21 @@ fn a_voter_returns_after_all_its_peers_have_left() {
         move_leader(&mut cluster, 2, 3);
     });
 }
+
+#[test]
+fn servers_with_old_groups_stop_after_a_restore() {
+    catches("old-groups-outlive-a-restore", || {
+        let mut cluster = with_groups(2);
+        cluster.restore(1);
+        cluster.start(1);
+        cluster.wait(5);
+        assert_eq!([1, 2, 3].map(|server| cluster.sim.is_up(node(server))), [true, false, false]);
+        // The restored cluster can get new servers and groups.
+        (4..=5).for_each(|server| {
+            cluster.start(server);
+            cluster.wait(10);
+            assert_eq!([add(&mut cluster, server - 2), add(&mut cluster, server - 2)], [Ok(false), Ok(true)]);
+        });
+        assert!((2..=3).all(|group| cluster.view_of(5, group).is_some_and(|view| view.leader.is_some())));
+    });
+}

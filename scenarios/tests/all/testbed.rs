@@ -6,12 +6,13 @@ use mooseng_core::event::Event;
 use mooseng_core::id::{ClusterId, GroupId, ReplicaId, ServerId};
 use mooseng_core::identity::Principal;
 use mooseng_core::level::Level;
+use mooseng_core::time::WallTime;
 use mooseng_meta::command::CommandKind;
 use mooseng_meta::files::FileServiceHandle;
 use mooseng_meta::group::handle::GroupView;
-use mooseng_meta::server::{self, FormatConfig, MetaServerConfig, Tap};
-use mooseng_meta::state::{LOCATION_BYTES_MAX, StateConfig};
-use mooseng_sim::machine::{Fault, MachineConfig, NodeConfig, NodeId, Sim, SimEvent};
+use mooseng_meta::server::{self, FormatConfig, MetaServerConfig, NewGroupConfig, Tap};
+use mooseng_meta::state::{LOCATION_BYTES_MAX, StateConfig, merge};
+use mooseng_sim::machine::{Fault, MachineConfig, NodeConfig, NodeId, Sim, SimEnv, SimEvent};
 use mooseng_sim::programs;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -180,6 +181,33 @@ impl Testbed {
     pub(crate) fn view_of(&mut self, server: u64, group: u64) -> Option<GroupView> {
         let handle = self.seen().other_handles.get(&(server, group))?.clone();
         self.sim.run(node(server), Duration::from_secs(1), async move { handle.view().await })?.ok()
+    }
+
+    /// Empties a server's disk, and restores the merged states of its idle replicas there.
+    pub(crate) fn restore(&mut self, server: u64) {
+        let mut handles = vec![self.seen().handles[&server].clone()];
+        handles.extend(
+            self.seen().other_handles.range((server, 0)..(server + 1, 0)).map(|(_, handle)| handle.clone()),
+        );
+        let copy = |handle: FileServiceHandle| {
+            self.sim.run(node(server), Duration::from_secs(1), async move { handle.copy().await })?.ok()
+        };
+        let state =
+            merge(handles.into_iter().filter_map(copy).map(|(_, state)| state).collect(), WallTime(0))
+                .expect("all groups");
+        self.fault(&Fault::Empty { node: name(server), restart_ms: None });
+        let group = NewGroupConfig {
+            cluster: ClusterId(1),
+            server: ServerId(server),
+            group: GroupId::ROOT,
+            address: address(server),
+            journal: config(server).journal,
+        };
+        let restore = |env: SimEnv| async move { server::restore(&env, group, state, WallTime(0)).await };
+        self.sim
+            .run_process(node(server), Duration::from_secs(30), restore)
+            .expect("in time")
+            .expect("a restore");
     }
 
     /// Commits a change. Returns the server that acknowledged it, if any.

@@ -66,6 +66,7 @@ pub const BUGS_ELSEWHERE: &[(&str, &str)] = &[
     ("rename-within-a-quota-refused", "scenarios/tests/all/quotas.rs"),
     ("returning-voter-asks-only-former-members", "scenarios/tests/all/layout.rs"),
     ("leaders-oscillate", "meta/src/leader_balance.rs"),
+    ("old-groups-outlive-a-restore", "scenarios/tests/all/layout.rs"),
     ("outdated-template-followed", "meta/src/group/members/template.rs"),
     ("aborted-before-log-is-applied", MODEL),
     ("commit-in-later-term", MODEL),

@@ -61,6 +61,7 @@ fn describe(
         members: Default::default(),
         placement: Vec::new(),
         index: root.applied(),
+        generation: root.generation(),
         retired: root
             .server_modes()
             .filter(|(_, mode)| mode.is_retired)
@@ -204,7 +205,7 @@ impl<E: Env> MetaServer<E> {
         // An older reply must not undo a newer one.
         let _alone = tables.changing_modes.lock().await;
         let (handle, view, state) = self.leading_group(group, handle).await?;
-        let root = self.fetch_heartbeats(group).await;
+        let root = self.fetch_heartbeats(group).await.filter(|root| root.generation == state.generation());
         let root = root.ok_or_else(|| Status::new(Code::Unavailable, "the root group does not answer"))?;
         let servers = root.placement.iter().copied().map(ServerId).collect();
         if let Ok(root) = Members::decode(root.members.clone()) {

@@ -26,7 +26,11 @@ const SESSIONS_MAX: usize = 1_024;
 
 /// Looks up sessions in a state of the root group.
 fn find(root: &State, sessions: &[u64]) -> FindSessionsReply {
-    let mut reply = FindSessionsReply { index: root.applied(), ..FindSessionsReply::default() };
+    let mut reply = FindSessionsReply {
+        index: root.applied(),
+        generation: root.generation(),
+        ..FindSessionsReply::default()
+    };
     for &session in sessions {
         if let Some(record) = root.sessions.get(&SessionId(session)) {
             let (nonce, caches) = (record.nonce.to_vec().into(), root.caches(SessionId(session)));
@@ -136,7 +140,9 @@ impl<E: Env> MetaServer<E> {
         let index_min = state.map_index();
         let (count, request) = (sessions.len(), &FindSessionsRequest { sessions });
         let is_useful = |reply: &FindSessionsReply| {
-            reply.index >= index_min && reply.live.len() + reply.ended.len() == count
+            reply.generation == state.generation()
+                && reply.index >= index_min
+                && reply.live.len() + reply.ended.len() == count
         };
         if let Some(reply) = self.find_sessions_here(request).await.ok().filter(is_useful) {
             return Some(reply);
