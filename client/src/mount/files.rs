@@ -86,7 +86,7 @@ impl<E: Env> Mount<E> {
         mode: AccessMode,
     ) -> Result<OpenResult, FsError> {
         let (last_request, at) = (self.lease_request(inode), self.env.clock().wall());
-        let (attr, hold) = self.hold(caller, inode, mode).await?;
+        let (attr, hold) = self.hold(caller, inode, (mode.access(), mode.write)).await?;
         if mode.write && !mode.append && attr.flags.contains(InodeFlags::APPEND_ONLY) {
             self.sessions.release(hold).await;
             return Err(FsError::Refused(Refusal::NotPermitted));
@@ -105,10 +105,10 @@ impl<E: Env> Mount<E> {
         &self,
         caller: &Caller,
         inode: InodeId,
-        mode: AccessMode,
+        (access, writes): (Access, bool),
     ) -> Result<(Attr, Hold<E>), FsError> {
         let on_attr = |attr: &Attr| self.open_files.update(attr);
-        let (answer, hold) = self.sessions.hold(caller, inode, (mode.access(), mode.write), on_attr).await?;
+        let (answer, hold) = self.sessions.hold(caller, inode, (access, writes), on_attr).await?;
         let committed = attr(answer)?;
         // Open files must get the service's attributes, never the locally adjusted ones.
         let local_size = plant!("open-trusts-local-size", None, self.open_files.size(inode));
@@ -129,8 +129,10 @@ impl<E: Env> Mount<E> {
             return Ok(Some((created, hold)));
         }
         // The creator gets the requested access regardless of the file's permissions.
-        let mode = AccessMode { write: writes, ..AccessMode::default() };
-        match self.hold(&Caller::ROOT, created.inode, mode).await {
+        // Root passes every check but that of the flags, unless it is squashed.
+        let is_root = plant!("created-file-opened-as-squashed-root", !self.sessions.is_squashed(), true);
+        let access = if writes && is_root { Access::WRITE } else { Access::default() };
+        match self.hold(&Caller::ROOT, created.inode, (access, writes)).await {
             Ok(held) => Ok(Some(held)),
             Err(FsError::Refused(Refusal::Stale)) => Ok(None),
             Err(error) => Err(error),

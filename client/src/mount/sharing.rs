@@ -9,7 +9,7 @@
 //! The mount asks by opening the file once more. The leader first recalls the leases that conflict.
 
 use super::files::MountFile;
-use super::{AccessMode, FsError, HandleId, Mount};
+use super::{FsError, HandleId, Mount};
 use mooseng_core::env::{Clock, Env, sleep};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Attr, Caller};
@@ -111,7 +111,7 @@ impl<E: Env> Mount<E> {
 
     /// Returns the attributes after other clients have flushed, and whether one of those may write.
     pub(super) async fn open_again(&self, inode: InodeId) -> Result<(Attr, bool), FsError> {
-        let (attr, hold) = self.hold(&Caller::ROOT, inode, AccessMode::default()).await?;
+        let (attr, hold) = self.hold(&Caller::ROOT, inode, Default::default()).await?;
         let has_other_writer = hold.has_other_writer;
         if has_other_writer && self.may_cache(inode) {
             probe!("a read lease is granted beside a writer");

@@ -19,6 +19,7 @@ pub(super) const BUGS: &[(&str, Bug)] = &[
     ("group-exports", bug("climb-ends-with-its-group", &["exports"])),
     ("group-exports", bug("climb-ignores-intents", &["exports"])),
     ("group-exports", bug("closed-directory-of-another-group-skipped", &["exports"])),
+    ("group-exports", bug("created-file-opened-as-squashed-root", &["exports"])),
     ("group-exports", bug("export-revoked-only-in-the-root-group", &["exports"])),
     ("group-exports", bug("reach-never-expires", &["exports"])),
     ("replicas", bug("moved-group-keeps-its-snapshots", &["layout"])),

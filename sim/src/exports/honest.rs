@@ -101,6 +101,7 @@ async fn work(env: SimEnv, admin: SimEnv, number: u8, oracle: &SharedOracle) -> 
             save(&mount, round).await?;
             if number == 0 && lock(oracle).groups > 1 {
                 nest(&mount).await?;
+                take_lock_files(&mount).await?;
             }
         }
         sleep(&env, PAUSE).await;
@@ -174,6 +175,17 @@ async fn nest(mount: &Mount<SimEnv>) -> Result<(), FsError> {
         .await?;
     for (depth, text) in [(0, "nest"), (2, "nest"), (0, "lifted")] {
         mount.change(&USER, &Op::Rmdir { parent: path[depth], name: name(text) }).await?;
+    }
+    Ok(())
+}
+
+/// Creates read-only files, as git does. If a fault takes the reply, the mount opens the file separately.
+async fn take_lock_files(mount: &Mount<SimEnv>) -> Result<(), FsError> {
+    for _ in 0..20 {
+        let (_, handle) =
+            mount.create(&USER, (mount.root(), name("lock")), (0o444, 0), READ_WRITE, true).await?;
+        mount.release(handle).await?;
+        mount.change(&USER, &Op::Unlink { parent: mount.root(), name: name("lock") }).await?;
     }
     Ok(())
 }
