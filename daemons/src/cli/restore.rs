@@ -71,6 +71,12 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
         restored.map_err(|error| CliError::Other(format!("{}: {error}", data.display())))
     })?;
     print_line(format_args!("restored {} of {cluster} as of {}", count(info.inodes, "inode"), utc(time)))?;
+    if info.groups > 1 {
+        print_line(format_args!(
+            "its {} groups are now one; `mooseng group split` divides it again",
+            info.groups
+        ))?;
+    }
     // Earlier, a refused restore would leave its settings for the next attempt.
     node.map(|node| print_line(node.write()?)).transpose()?;
     print_line("next: start this server, point the chunk servers at it, mount again, and run `mooseng fsck`")

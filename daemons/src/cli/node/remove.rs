@@ -46,21 +46,25 @@ pub(super) struct Departure {
     pub(super) health: HealthReply,
 }
 
-/// Waits until a host is removed, its drain is stuck, or `limit` has passed.
+/// Waits until a host is removed, its drain is stuck, a group stays silent, or `limit` has passed.
 pub(super) async fn follow(
     leader: &mut Leader,
     number: u64,
     limit: Option<Duration>,
 ) -> Result<Departure, CliError> {
-    let began = Instant::now();
+    let [began, mut all_answered] = [Instant::now(); 2];
     loop {
         let host = find(leader, &number.to_string()).await?;
         let departure = Departure { host, health: leader_health(leader).await? };
+        if departure.silent_group().is_none() {
+            all_answered = Instant::now();
+        }
         // A drain looks stuck until a new leader has heard the other servers.
         let is_stuck =
             began.elapsed() >= BRIEF_WAIT && departure.drains().any(|(state, _)| state == DrainState::Stuck);
         if departure.host.stage() == HostStage::Removed
             || is_stuck
+            || all_answered.elapsed() >= BRIEF_WAIT
             || limit.is_some_and(|limit| began.elapsed() >= limit)
         {
             return Ok(departure);
@@ -84,6 +88,10 @@ impl Departure {
         })
     }
 
+    fn silent_group(&self) -> Option<u64> {
+        self.health.report.as_ref()?.silent_groups.first().copied()
+    }
+
     pub(super) fn has_replica(&self) -> bool {
         self.health.members.iter().any(|member| member.server == self.host.number)
     }
@@ -94,8 +102,13 @@ impl Departure {
             return format!("{name} is no longer admitted");
         }
         let vote = self.has_replica().then(|| "its vote waits for another metadata server".to_owned());
-        let reasons: String =
-            vote.into_iter().chain(self.drains().map(|(_, text)| text)).map(|text| text + "; ").collect();
+        let silent = self.silent_group().map(|group| format!("group {group} does not answer"));
+        let reasons: String = silent
+            .or(vote)
+            .into_iter()
+            .chain(self.drains().map(|(_, text)| text))
+            .map(|text| text + "; ")
+            .collect();
         format!("{name} is leaving: {reasons}follow it with `mooseng node ls`")
     }
 }
