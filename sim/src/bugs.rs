@@ -103,7 +103,7 @@ pub const BUGS: &[Bug] = &[
     bug("snapshot-labelled-with-current-term", PERSISTENCE_ORACLES),
     bug("image-skips-record-at-chunk-end", &["progress", "snapshots"]),
     bug("lost-connection-keeps-queued-bytes", &["panic"]),
-    bug("closed-connection-keeps-its-slot", &["progress"]),
+    bug("closed-connection-keeps-its-slot", &["panic", "progress"]),
     bug("expired-call-reported-unsent", CALLS_ORACLES),
     bug("each-send-restarts-silence-timer", &["progress"]),
     bug("refused-keep-alives-stay-counted", &["panic"]),

@@ -103,7 +103,7 @@ struct SlotState {
     /// When the connection became idle; `None` while it has calls in flight, other than high-priority ones.
     idle_since: Option<Instant>,
     /// Dropping this closes the connection.
-    _keep: oneshot::Sender<()>,
+    keep: oneshot::Sender<()>,
 }
 
 /// A connection's slot in a pool. Freed on drop.
@@ -150,14 +150,15 @@ impl SlotPool {
             }
             let longest = longest?;
             probe!("rpc connection evicted for a new one");
-            // This drops `_keep`, which signals the connection to close.
-            inner.slots.remove(&longest);
+            // This drops `keep`, which signals the connection to close.
+            let is_open = inner.slots.remove(&longest).is_some_and(|evicted| !evicted.keep.is_canceled());
+            assert!(is_open, "a closed connection has returned its slot");
         }
         inner.refused.remove(host);
         let number = inner.next;
         inner.next += 1;
         let (keep, evicted) = oneshot::channel();
-        inner.slots.insert(number, SlotState { admitted_at: now, idle_since: Some(now), _keep: keep });
+        inner.slots.insert(number, SlotState { admitted_at: now, idle_since: Some(now), keep });
         Some(ConnectionSlot { pool: self.clone(), number, evicted })
     }
 }
