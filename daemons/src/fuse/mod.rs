@@ -26,6 +26,7 @@ mod paths;
 mod process;
 mod remount;
 mod subtree;
+mod watchdog;
 
 pub use mount_point::MountPoint;
 pub use options::KernelOptions;
@@ -147,6 +148,11 @@ impl Mounted {
         let ended = watch(session.spawn().map_err(failed)?);
         let device = device_at(&point);
         if let Some(device) = &device {
+            if let Err(error) = watchdog::start(device) {
+                stderr::log(format_args!(
+                    "no watchdog, so programs may hang if this process is killed: {error}"
+                ));
+            }
             remount::follow(env.clone(), mount, device.clone(), keeps_access_times);
         }
         Ok(Self { point, device, connection, notifier, ended })

@@ -1,7 +1,7 @@
 //! Mounts cache under leases and stay coherent with each other.
 
 use super::{ExtraMount, Mounted, errno, pause, resume};
-use crate::support::wait_until;
+use crate::support::{KillOnDrop, wait_until};
 use mooseng_core::random::{self, Rng};
 use rustix::fs::{Mode, OFlags};
 use rustix::process::{Signal, kill_process};
@@ -9,6 +9,7 @@ use std::fs;
 use std::io::{Read, Write};
 use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt, symlink};
 use std::path::Path;
+use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 #[test]
@@ -237,4 +238,40 @@ fn two_mounts_work_in_one_directory(mounted: &Mounted, there: &Path, kill_the_le
     let left = ROUNDS - ROUNDS.div_ceil(3);
     assert_eq!(fs::read_dir(&here).expect("readdir").count(), 2 * left);
     assert_eq!(fs::read_dir(&there).expect("readdir").count(), 2 * left);
+}
+
+/// The notification for a recall waits for a page whose read waits for the chunk servers.
+#[test]
+fn a_mount_that_is_killed_during_a_recall_frees_its_readers() {
+    let Some(mounted) =
+        Mounted::start_with("a_mount_that_is_killed_during_a_recall_frees_its_readers", 2, &[])
+    else {
+        return;
+    };
+    let mut second = ExtraMount::start(&mounted.cluster, &[]);
+    // A handle would bypass the page cache if another mount had just written the file.
+    mounted.shell(&format!(
+        "cd {}; head -c 1M /dev/urandom > file; dd if=file iflag=nocache count=0",
+        second.point.as_str()
+    ));
+    let chunk_servers = [101, 102].map(|server| mounted.cluster.chunk_process(server).expect("it runs"));
+    pause(&chunk_servers);
+    // How many threads of a process sleep uninterruptibly.
+    let blocked = |process: &Child| {
+        let threads = fs::read_dir(format!("/proc/{}/task", process.id())).expect("readdir").flatten();
+        let states = threads.flat_map(|thread| fs::read_to_string(thread.path().join("stat")));
+        states.filter(|stat| stat.contains(") D ")).count()
+    };
+    let reader =
+        Command::new("cat").arg(second.point.path().join("file")).stderr(Stdio::null()).spawn().expect("cat");
+    wait_until("the reader waits for a page", || blocked(&reader) > 0);
+    wait_until("a notification waits for the page", || {
+        mounted.shell("truncate -s +1 file");
+        blocked(&second.process) > 0
+    });
+    second.process.kill().expect("kill");
+    KillOnDrop(reader).wait_for_exit();
+    rustix::mount::unmount(second.point.path(), rustix::mount::UnmountFlags::DETACH).expect("unmount");
+    resume(&chunk_servers);
+    mounted.stop();
 }
