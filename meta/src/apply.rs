@@ -73,7 +73,7 @@ pub fn apply_in_term(state: &mut State, (index, term): (u64, u64), command: &Com
         CommandKind::Export(command) => crate::exports::apply(state, command),
         CommandKind::Backup(step) => state.apply_backup(command.time, step),
         CommandKind::RaiseLevel { level } => maintenance::raise_level(state, *level),
-        CommandKind::Groups(command) => groups::apply(state, index, command, &mut effects),
+        CommandKind::Groups(kind) => groups::apply(state, (index, command.time), kind, &mut effects),
         CommandKind::OpenSession { .. }
         | CommandKind::CloseSession { .. }
         | CommandKind::ExpireSessions { .. }

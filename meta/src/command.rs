@@ -176,6 +176,8 @@ pub enum Reply {
     TooManySessions,
     /// The file has too many cuts awaiting deletion. Not executed: the client retries with the same sequence.
     HasToWait,
+    /// The change fits its quotas, but not the allowances. Not executed: the leader claims one, and proposes it again.
+    NeedsAllowance(crate::state::Growth),
     /// An intent is in the way, or the plan is outdated or missing. Not executed: the leader plans anew.
     Again,
     /// Another group owns the slot. Not executed.

@@ -151,6 +151,9 @@ pub(crate) fn execute_once(
         return Reply::TooManyInFlight;
     }
     let outcome = execute(state);
+    if let Some(growth) = state.shortage.take() {
+        return Reply::NeedsAllowance(growth);
+    }
     let result = CachedOutcome::of(&outcome);
     state.answers.insert(AnswerKey { session, sequence }, CachedReply { index, result });
     Reply::Outcome { outcome, index }

@@ -5,6 +5,7 @@
 //! randomness, network or disk.
 
 mod acl;
+mod allowance;
 mod backup;
 mod border;
 mod ceiling;
@@ -52,6 +53,8 @@ mod xattr;
 mod tests;
 
 pub(crate) use acl::InodeWithAcl;
+pub use allowance::Growth;
+pub(crate) use allowance::Shortage;
 pub use border::BorderViews;
 pub(crate) use ceiling::QuotaSet;
 pub use check::{Defect, check, defects, union};
@@ -188,6 +191,9 @@ tables::state! {
         remote_contents: StateTable<Amount> = GROUPS,
         ceilings: StateTable<ceiling::Ceiling> = GROUPS,
         slot_backups: StateTable<slot_backups::SlotBackups> = GROUPS,
+        granted_allowances: StateTable<allowance::GrantedAllowance> = GROUPS,
+        held_allowances: StateTable<allowance::HeldAllowance> = GROUPS,
+        report_indexes: StateTable<allowance::ReportIndex> = GROUPS,
     }
     // Derived from the tables, so neither hashed nor in an image.
     indexes {

@@ -58,6 +58,21 @@ fn a_cluster_of_one_group_is_taken_over_while_a_mount_works() {
 }
 
 #[test]
+fn writers_in_several_groups_share_exactly_a_hard_limit() {
+    let case = "writers_in_several_groups_share_exactly_a_hard_limit";
+    let Some(mounted) = Mounted::start_with(case, CHUNKS, &OPTIONS) else { return };
+    mounted.shell("mkdir top");
+    mounted.cluster.run_ok(&["quota", "set", "/top", "--inodes", "300"]);
+    let count = mounted.shell(
+        "cd top; mkdir -p a/b/c d/e
+         for directory in $(find .); do (n=0; while mkfifo $directory/$n; do n=$((n + 1)); done) & done; wait
+         find . -mindepth 1 | wc -l",
+    );
+    assert_eq!(count, "300\n");
+    mounted.stop();
+}
+
+#[test]
 fn one_server_runs_several_groups_and_keeps_their_number() {
     let start = |data, port, groups: &[&str]| {
         let options = [&["--servers", "1", "--chunks", "0", "--mount", "none"], groups].concat();

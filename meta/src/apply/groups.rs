@@ -17,10 +17,11 @@ use mooseng_core::capability::PrincipalId;
 use mooseng_core::id::GroupId;
 use mooseng_core::namespace::{Op, Refusal};
 use mooseng_core::plant;
+use mooseng_core::time::WallTime;
 
 pub(super) fn apply(
     state: &mut State,
-    index: u64,
+    (index, time): (u64, WallTime),
     command: &GroupCommand,
     effects: &mut Vec<Effect>,
 ) -> Reply {
@@ -46,7 +47,7 @@ pub(super) fn apply(
         }
         GroupCommand::Cut { backup } => backup.iter().for_each(|backup| state.cut_backup(*backup)),
         GroupCommand::EndBackups(held) => state.end_backups(held),
-        GroupCommand::Borders(views) => state.adopt_views(views),
+        GroupCommand::Borders(views) => drop(state.adopt_page(views, time)),
         GroupCommand::CopyKeys(keys) => state.copy_keys(*keys),
         GroupCommand::CopyExport(copy) => {
             return state.adopt_export(copy).map_or_else(Reply::Refused, |()| Reply::Done);

@@ -258,6 +258,11 @@ impl<E: Env> FileStateMachine<E> {
         };
         self.effects(&applied.effects, index, term);
         self.follow_slots(&command.kind, &applied.reply);
+        if let Reply::NeedsAllowance(growth) = applied.reply
+            && self.group.is_ready_leader()
+        {
+            self.known_groups.add_shortage(self.group.state.group(), growth);
+        }
         if matches!(applied.reply, Reply::Again) {
             self.transactions.again = Some(command.kind);
         } else {

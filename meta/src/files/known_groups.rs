@@ -2,7 +2,7 @@
 
 use super::known_reports::KnownReports;
 use super::known_slots::KnownSlots;
-use crate::state::State;
+use crate::state::{Growth, State};
 use futures::task::AtomicWaker;
 use mooseng_core::id::{GroupId, SessionId};
 use mooseng_net::proto::groups::GroupReport;
@@ -11,6 +11,8 @@ use std::future::poll_fn;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::task::Poll;
+
+const SHORTAGES_MAX: usize = 64;
 
 #[derive(Default)]
 pub struct KnownGroups {
@@ -21,6 +23,8 @@ pub struct KnownGroups {
     reports: Mutex<KnownReports>,
     /// Of each replica on this server.
     generations: Mutex<BTreeMap<GroupId, u64>>,
+    /// The changes that need an allowance, until a call or a task claims it.
+    shortages: Mutex<Vec<(GroupId, Growth)>>,
     waiter: AtomicWaker,
 }
 
@@ -54,6 +58,17 @@ impl KnownGroups {
     /// The groups that wait for this session's list of open files. Its client may have no link to them.
     pub(crate) fn gaining_groups(&self, session: SessionId) -> Vec<u64> {
         self.reports().awaiting(session).map(|group| group.0).collect()
+    }
+
+    pub(super) fn add_shortage(&self, group: GroupId, growth: Growth) {
+        let mut shortages = self.shortages();
+        if shortages.len() < SHORTAGES_MAX && !shortages.contains(&(group, growth)) {
+            shortages.push((group, growth));
+        }
+    }
+
+    pub(crate) fn shortages(&self) -> MutexGuard<'_, Vec<(GroupId, Growth)>> {
+        self.shortages.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn reports(&self) -> MutexGuard<'_, KnownReports> {

@@ -3,6 +3,7 @@
 //!
 //! Every server has a replica of the root group, and of some others.
 
+mod allowances;
 mod borders;
 mod chunk_servers;
 mod courier;
@@ -11,6 +12,7 @@ mod leaders;
 mod peers;
 mod sessions;
 
+pub(super) use allowances::AllowanceClaims;
 pub(super) use courier::{Couriers, start_courier};
 pub(super) use leaders::{Question, cover_all_slots, require_all_slots};
 

@@ -98,6 +98,9 @@ fn refused(reply: &Reply) -> Status {
         Reply::AnswerGone => Status::new(Code::AnswerGone, "the reply is no longer cached"),
         Reply::TooManyInFlight => Status::overloaded("the session has too many requests in flight"),
         Reply::HasToWait => Status::overloaded("old extents of the file are still being deleted"),
+        Reply::NeedsAllowance(_) => {
+            Status::overloaded("other groups must first grant or return a part of the quota")
+        }
         Reply::Redirect { slot, owner } => wrong_group(*slot, *owner),
         Reply::WrongGroup { .. } => Status::overloaded("a slot has just moved"),
         Reply::TooManySessions => Status::overloaded("the session limit is reached"),
@@ -224,7 +227,8 @@ impl<E: Env> Metadata<E> for MetadataService<E> {
         let open = (may_open && request.hold_number != 0).then_some(update);
         let group = &self.server.with_session(group?, session).await?;
         let send = |(kind, client)| group.change(kind, client, open).err_into();
-        match self.server.until_decided(requester.as_deref(), (kind, client), send).await? {
+        let send = |change| self.server.until_decided(requester.as_deref(), change, send);
+        match self.server.with_allowance(convert::group(request.group), (kind, client), send).await? {
             ChangeReply { reply: Reply::Outcome { outcome, index }, granted, held, pause, .. } => {
                 let (lease_epoch, leased) = leased(&granted);
                 let attrs = granted.attrs.iter().map(Into::into).collect();

@@ -1,6 +1,7 @@
 //! What a server keeps in memory for one group, beside the group's own task. Only a leader uses it.
 
 use super::MetaServerConfig;
+use super::groups::AllowanceClaims;
 use super::maintenance::MaintenanceProgress;
 use crate::backup::images::ImageTable;
 use crate::compaction::{CompactionConfig, Planner};
@@ -23,6 +24,7 @@ pub(super) struct LeaderTables {
     pub(super) moving_slots: futures::lock::Mutex<()>,
     /// A cache of the sessions that this group has registered. The root group does not use it.
     registered: Mutex<BTreeSet<SessionId>>,
+    claims: Mutex<AllowanceClaims>,
 }
 
 impl LeaderTables {
@@ -40,6 +42,7 @@ impl LeaderTables {
             changing_modes: futures::lock::Mutex::new(()),
             moving_slots: futures::lock::Mutex::new(()),
             registered: Mutex::default(),
+            claims: Mutex::default(),
         }
     }
 
@@ -53,6 +56,10 @@ impl LeaderTables {
 
     pub(super) fn images(&self) -> MutexGuard<'_, ImageTable> {
         self.images.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn claims(&self) -> MutexGuard<'_, AllowanceClaims> {
+        self.claims.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) fn registered(&self) -> MutexGuard<'_, BTreeSet<SessionId>> {

@@ -3,12 +3,14 @@
 //! The two leaders exchange their views of it in the background: the owner its contents, the other group its
 //! [`Ceiling`]. Each logs what differs. Views are absolute, so the next exchange corrects one that was lost or late.
 
+use super::allowance::{AllowanceStep, Growth};
 use super::ceiling::Ceiling;
 use super::field::keyed_records;
 use super::record::{Reader, Sink};
 use super::totals::add_to;
-use super::{Amount, Field, State, fields};
+use super::{Amount, Field, QuotaSet, State, fields};
 use mooseng_core::id::{GroupId, IdKind, InodeId};
+use mooseng_core::plant;
 use mooseng_core::time::WallTime;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,14 +27,19 @@ pub(crate) enum BorderView {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct BorderViews {
     pub(crate) group: GroupId,
+    /// How far that group had applied its log.
+    pub(super) index: u64,
     pub(crate) views: BTreeMap<InodeId, BorderView>,
+    pub(crate) steps: BTreeMap<InodeId, AllowanceStep>,
+    /// The quotas below which claims get little more than they need. The receiving leader sets them.
+    pub(crate) scarce: QuotaSet,
 }
 
 fields!(enum BorderView {
     1 => Contents(amount),
     2 => Ceiling(ceiling),
 });
-fields!(struct BorderViews { group, views });
+fields!(struct BorderViews { group, index, views, steps, scarce });
 
 impl Field for Amount {
     fn write<S: Sink>(&self, sink: &mut S) {
@@ -41,9 +48,14 @@ impl Field for Amount {
     }
 
     fn read(reader: &mut Reader<'_>) -> Result<Self, &'static str> {
-        let [files, directories] =
-            [u64::read(reader)?, u64::read(reader)?].map(|count| count.min(COUNT_MAX) as i64);
-        Ok(Self { files, directories, bytes: u128::read(reader)?.min(u128::from(COUNT_MAX) << 63) as i128 })
+        Ok(Self::reported([u64::read(reader)?, u64::read(reader)?], u128::read(reader)?))
+    }
+}
+
+impl Amount {
+    pub(super) fn reported(counts: [u64; 2], bytes: u128) -> Self {
+        let [files, directories] = counts.map(|count| count.min(COUNT_MAX) as i64);
+        Self { files, directories, bytes: bytes.min(u128::from(COUNT_MAX) << 63) as i128 }
     }
 }
 
@@ -67,8 +79,7 @@ impl State {
         for (inode, view) in self.views_of(inodes.iter().copied().take(count_max), time).views {
             let others = self.ceilings_of(inode).map(|(group, _)| group).chain([self.owner_of(inode)]);
             for other in others.filter(|other| *other != self.group()) {
-                let page =
-                    pages.entry(other).or_insert(BorderViews { group: self.group(), views: BTreeMap::new() });
+                let page = pages.entry(other).or_insert_with(|| self.views_of([], time));
                 page.views.insert(inode, view.clone());
             }
         }
@@ -81,33 +92,82 @@ impl State {
             true => (inode, BorderView::Ceiling(self.ceiling_for(inode, time))),
             false => (inode, BorderView::Contents(contents(inode))),
         };
-        BorderViews { group: self.group(), views: inodes.into_iter().map(view).collect() }
+        let views = inodes.into_iter().map(view).collect();
+        BorderViews {
+            group: self.group(),
+            index: self.applied(),
+            views,
+            steps: BTreeMap::new(),
+            scarce: QuotaSet::new(),
+        }
+    }
+
+    /// The reply to another group's page. The news in its steps must be applied first.
+    pub(crate) fn reply_to(&mut self, page: &BorderViews, time: WallTime) -> BorderViews {
+        BorderViews { steps: self.answer_steps(page), ..self.views_of(page.views.keys().copied(), time) }
+    }
+
+    /// What to log of another group's page, and the growths for which its claims must wait.
+    pub(crate) fn news_in(
+        mut self,
+        page: &BorderViews,
+        time: WallTime,
+    ) -> (Option<BorderViews>, Vec<Growth>) {
+        let mut news = page.clone();
+        if !page.steps.is_empty() {
+            // A step relies on its view, which entries ahead in the log may turn into news.
+            let before = self.tables_sum();
+            self.scalars.applied += 1;
+            let waiting = self.adopt_page(page, time);
+            return ((self.tables_sum() != before).then_some(news), waiting);
+        }
+        news.views.retain(|inode, view| self.is_news(page, *inode, view));
+        ((!news.views.is_empty()).then_some(news), Vec::new())
+    }
+
+    /// Returns the growths for which claims must wait.
+    pub(crate) fn adopt_page(&mut self, page: &BorderViews, time: WallTime) -> Vec<Growth> {
+        self.adopt_views(page);
+        page.steps
+            .iter()
+            .filter_map(|(inode, step)| self.take_step(page, *inode, *step, time).err())
+            .collect()
     }
 
     /// Would another group's view change this state?
-    pub(crate) fn is_news(&self, group: GroupId, inode: InodeId, view: &BorderView) -> bool {
+    fn is_news(&self, page: &BorderViews, inode: InodeId, view: &BorderView) -> bool {
         match view {
             BorderView::Contents(amount) => {
-                self.remote_names_of(inode).next().is_some() && self.remote_contents_of(inode) != *amount
+                self.remote_names_of(inode).next().is_some()
+                    && self.remote_contents_of(inode) != *amount
+                    && !self.is_outdated(page)
             }
             BorderView::Ceiling(ceiling) => {
                 !self.is_remote(inode)
-                    && self.ceilings.get(&(inode, group)).unwrap_or(&Ceiling::default()) != ceiling
+                    && self.ceilings.get(&(inode, page.group)).unwrap_or(&Ceiling::default()) != ceiling
+                    && !self.predates_ceiling(page, inode)
             }
         }
     }
 
-    pub(crate) fn adopt_views(&mut self, BorderViews { group, views }: &BorderViews) {
+    pub(super) fn adopt_views(&mut self, page @ BorderViews { group, views, .. }: &BorderViews) {
         let mut changed = BTreeSet::new();
         for (&inode, view) in views {
             let had_limit = self.has_limit(inode);
             match view {
-                _ if !self.is_news(*group, inode, view) => {}
-                BorderView::Contents(amount) => self.set_remote_contents(inode, *amount),
-                BorderView::Ceiling(none) if *none == Ceiling::default() => {
-                    _ = self.ceilings.remove(&(inode, *group))
+                _ if !self.is_news(page, inode, view) => {}
+                BorderView::Contents(amount) => {
+                    self.set_remote_contents(inode, *amount);
+                    plant!("late-claim-revives-freed-bytes", self.note_report(page), ());
                 }
-                BorderView::Ceiling(ceiling) => _ = self.ceilings.insert((inode, *group), ceiling.clone()),
+                BorderView::Ceiling(none) if *none == Ceiling::default() => {
+                    self.ceilings.remove(&(inode, *group));
+                    self.held_allowances.remove(&(inode, *group));
+                }
+                BorderView::Ceiling(ceiling) => {
+                    self.ceilings.insert((inode, *group), ceiling.clone());
+                    self.note_ceiling(page, inode);
+                }
             }
             if inode.kind() == IdKind::Directory && had_limit != self.has_limit(inode) {
                 changed.insert(inode);

@@ -1,11 +1,11 @@
 //! Ceilings: what the quotas in another group leave to an inode that has its name there.
 //!
 //! A ceiling has each limit with the use *outside* the inode. So it stays exact while only the inode itself grows.
-//! Growth in several groups at once can exceed a limit, until the groups have exchanged their totals.
+//! For growth in several groups at once, see `allowance`.
 
-use super::record::{Reader, Sink, StateRecord};
+use super::field::keyed_records;
 use super::totals::{saturated, with_ancestors};
-use super::{Amount, Field, State, fields};
+use super::{Amount, State, fields};
 use mooseng_core::id::{GroupId, IdKind, InodeId};
 use mooseng_core::namespace::{Allowance, Limit, Quota, Refusal};
 use mooseng_core::time::WallTime;
@@ -43,19 +43,13 @@ fields!(struct Allowance { limit, used });
 fields!(struct Bounds { enforced, shown });
 fields!(struct Limits { bytes, inodes });
 
-impl StateRecord for Ceiling {
-    /// With the group that names the inode.
-    type Key = (InodeId, GroupId);
-    const TABLE: u8 = 144;
+// The key has the group that names the inode.
+keyed_records! { 144 => Ceiling: (InodeId, GroupId), }
 
-    fn put<S: Sink>(&self, (inode, group): &Self::Key, sink: &mut S) {
-        inode.write(sink);
-        group.write(sink);
-        self.write(sink);
-    }
-
-    fn take(reader: &mut Reader<'_>) -> Result<(Self::Key, Self), &'static str> {
-        Ok(((InodeId::read(reader)?, GroupId::read(reader)?), Self::read(reader)?))
+impl Ceiling {
+    /// Does it limit the bytes, and the inodes?
+    pub(super) fn is_enforced(&self) -> [bool; 2] {
+        [0, 1].map(|resource| self.0.values().any(|limits| limits.enforced()[resource].is_some()))
     }
 }
 
@@ -89,6 +83,15 @@ impl Limits {
             bytes: Bounds::unused(limits.bytes, is_over(bytes_grace_end)),
             inodes: Bounds::unused(limits.inodes, is_over(inodes_grace_end)),
         }
+    }
+
+    fn enforced(self) -> [Option<u64>; 2] {
+        [self.bytes, self.inodes].map(|bounds| Some(bounds.enforced?.limit))
+    }
+
+    fn forbid(self, used: Amount, gain: Amount) -> bool {
+        let Self { bytes, inodes } = self.plus(used + gain);
+        gain.bytes > 0 && bytes.is_exceeded() || gain.inodes() > 0 && inodes.is_exceeded()
     }
 
     fn plus(self, used: Amount) -> Self {
@@ -127,6 +130,7 @@ impl State {
     pub(super) fn remove_ceilings(&mut self, inode: InodeId) {
         for group in Vec::from_iter(self.ceilings_of(inode).map(|(group, _)| group)) {
             self.ceilings.remove(&(inode, group));
+            self.held_allowances.remove(&(inode, group));
             if inode.kind() == IdKind::Directory {
                 self.drop_unneeded_use(inode);
             }
@@ -146,16 +150,31 @@ impl State {
         gain: Amount,
         exempt: &QuotaSet,
     ) -> Result<(), Refusal> {
-        let applying = self.limits_of(inode).filter(|(quota, _)| !exempt.contains(quota));
-        let mut ceilings = applying.map(|(_, limits)| limits.plus(used + gain));
-        let forbids = |one: Limits| {
-            gain.bytes > 0 && one.bytes.is_exceeded() || gain.inodes() > 0 && one.inodes.is_exceeded()
-        };
-        if ceilings.any(forbids) && plant!("quota-ends-at-its-group", true, false) {
+        let mut applying = self.limits_of(inode).filter(|(quota, _)| !exempt.contains(quota));
+        if applying.any(|(_, limits)| limits.forbid(used, gain))
+            && plant!("quota-ends-at-its-group", true, false)
+        {
             Err(Refusal::QuotaExceeded)
         } else {
             Ok(())
         }
+    }
+
+    /// The limits on bytes and on inodes that a directory's own quota enforces.
+    pub(super) fn enforced_quota(&self, directory: InodeId, time: WallTime) -> [Option<u64>; 2] {
+        self.quota(directory).map(|quota| Limits::unused(quota, time).enforced()).unwrap_or_default()
+    }
+
+    /// Does the inode's own quota or ceiling forbid this gain?
+    pub(super) fn is_beyond_limits(
+        &self,
+        inode: InodeId,
+        used: Amount,
+        gain: Amount,
+        time: WallTime,
+    ) -> bool {
+        self.quota(inode).is_some_and(|quota| Limits::unused(quota, time).forbid(used, gain))
+            || self.check_ceilings(inode, used, gain, &QuotaSet::new()).is_err()
     }
 
     /// These directories and all above them in this group, lower ones first. Empty if the group has no limits.

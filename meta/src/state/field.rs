@@ -119,6 +119,17 @@ impl<T: Field> Field for Option<T> {
     }
 }
 
+impl<A: Field, B: Field> Field for (A, B) {
+    fn write<S: Sink>(&self, sink: &mut S) {
+        self.0.write(sink);
+        self.1.write(sink);
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Result<Self, &'static str> {
+        Ok((A::read(reader)?, B::read(reader)?))
+    }
+}
+
 impl<T: Field> Field for Box<T> {
     fn write<S: Sink>(&self, sink: &mut S) {
         T::write(self, sink);

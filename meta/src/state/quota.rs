@@ -109,10 +109,19 @@ impl State {
             return Ok(());
         }
         let gains = gains.iter().map(|(directory, gain)| (self.nearest_quota(*directory), *gain)).collect();
-        self.check_limits(gains, exempt, time)
+        self.check_limits(gains, exempt, exempt.is_empty(), time)
     }
 
-    fn check_limits(&mut self, gains: Gains, exempt: &QuotaSet, time: WallTime) -> Result<(), Refusal> {
+    /// Only a change with a single gain in the whole cluster needs allowances. Those for two gains might never fit at once.
+    fn check_limits(
+        &mut self,
+        mut gains: Gains,
+        exempt: &QuotaSet,
+        is_complete: bool,
+        time: WallTime,
+    ) -> Result<(), Refusal> {
+        gains.retain(|(quota, _)| quota.is_some());
+        let single = gains.first().copied().filter(|_| is_complete && gains.len() == 1);
         let mut gains = self.with_outer_quotas(gains);
         if self.ceilings.len() > 0 {
             for (at, gain) in &gains {
@@ -125,7 +134,9 @@ impl State {
             probe!("a quota refuses a change");
             return Err(Refusal::QuotaExceeded);
         }
-        Ok(())
+        drop(quotas);
+        let Some((Some(directory), gain)) = single else { return Ok(()) };
+        self.check_allowances(directory, gain, time)
     }
 
     /// Refuses to extend a file to `size` beyond a quota above any of its names.
@@ -143,9 +154,13 @@ impl State {
         if !self.has_quotas() {
             return Ok(());
         }
-        self.check_ceilings(file, self.contents()(file), Amount::growth(growth.into(), 1), &QuotaSet::new())?;
+        let (gain, ceilings) = (Amount::growth(growth.into(), 1), self.ceilings_of(file).count());
+        self.check_ceilings(file, self.contents()(file), gain, &QuotaSet::new())?;
+        if ceilings > 0 && self.inodes.get(&file).is_some_and(|record| record.links == 1) {
+            self.check_allowances(file, gain, time)?;
+        }
         let gains = self.gains_of_growth(file, growth.into());
-        self.check_limits(gains, &QuotaSet::new(), time)
+        self.check_limits(gains, &QuotaSet::new(), ceilings == 0, time)
     }
 
     /// Limits a file that has just lost its last name, in `directory`, to the bytes that are free there now.

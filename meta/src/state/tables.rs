@@ -145,6 +145,8 @@ macro_rules! state {
             pub(crate) uses_flags: bool,
             /// This copy has records of other groups. It keeps no totals, and enforces no quota.
             pub(crate) is_scratch: bool,
+            /// The change that is being applied must wait for an allowance. `None` between commands.
+            pub(crate) shortage: Option<Growth>,
         }
 
         const _: () = tables::assert_distinct(&[$(<$table_type as Table>::Record::TABLE),*]);
@@ -161,6 +163,7 @@ macro_rules! state {
                     deletable: u32::MAX,
                     uses_flags: false,
                     is_scratch: false,
+                    shortage: None,
                 }
             }
 

@@ -1,11 +1,14 @@
 //! Stories of a quota whose directories are in three groups.
 
 use crate::group::catches;
-use crate::testbed::{Testbed, address};
+use crate::testbed::{self, Testbed, address};
 use mooseng_client::{Session, SessionConfig};
+use mooseng_core::env::sleep;
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Answer, AttrChange, Limit, Name, Op, QuotaLimits, Refusal, RenameMode};
-use mooseng_sim::machine::{NodeConfig, NodeId, SimEnv};
+use mooseng_core::random::{self, Rng};
+use mooseng_sim::machine::{Fault, NodeConfig, NodeId, SimEnv};
+use std::sync::mpsc;
 use std::time::Duration;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -22,9 +25,21 @@ fn name(text: impl ToString) -> Name {
     Name::new(text.to_string()).expect("a name")
 }
 
+fn bytes(hard: u64) -> QuotaLimits {
+    QuotaLimits { bytes: Limit { soft: None, hard: Some(hard) }, ..QuotaLimits::default() }
+}
+
+fn resize(inode: InodeId, size: u64) -> Op {
+    Op::SetAttr { inode, change: AttrChange { size: Some(size), ..AttrChange::default() } }
+}
+
 impl Tree {
     fn with(limits: QuotaLimits) -> Self {
-        let mut testbed = Testbed::with_groups(0, 3, None, 3);
+        Self::of_seed(0, limits)
+    }
+
+    fn of_seed(seed: u64, limits: QuotaLimits) -> Self {
+        let mut testbed = Testbed::with_groups(seed, 3, None, 3);
         (1..=3).for_each(|server| {
             testbed.start_with(server, |config| config.files.remote_directories_percent = Some(100))
         });
@@ -122,13 +137,9 @@ fn a_full_quota_allows_renames_within_it() {
 
 #[test]
 fn a_file_of_another_group_grows_only_within_the_quota() {
-    let mut tree =
-        Tree::with(QuotaLimits { bytes: Limit { soft: None, hard: Some(100) }, ..QuotaLimits::default() });
+    let mut tree = Tree::with(bytes(100));
     let inode = tree.create(0, "file").expect("create");
-    let resize = |tree: &mut Tree, size| {
-        tree.change(Op::SetAttr { inode, change: AttrChange { size: Some(size), ..AttrChange::default() } })
-            .err()
-    };
+    let resize = |tree: &mut Tree, size| tree.change(resize(inode, size)).err();
     assert_eq!([resize(&mut tree, 101), tree.rename("file", 0, 1)], [None, EXCEEDED]);
     assert_eq!([resize(&mut tree, 50), tree.rename("file", 0, 1)], [None, None]);
     assert_eq!([resize(&mut tree, 101), resize(&mut tree, 100)], [EXCEEDED, None]);
@@ -171,5 +182,81 @@ fn a_quota_over_both_parents_excuses_no_other_one() {
         tree.create(0, "file").expect("create");
         tree.fill(3);
         assert_eq!([1, 2, 3].map(|target| tree.rename("file", 0, target)), [EXCEEDED; 3]);
+    });
+}
+
+/// Six writers append until they are refused. One of their files is in another group than its name.
+fn fill_at_once(seed: u64) {
+    let (mut tree, rng) = (Tree::of_seed(seed, bytes(600)), &mut random::stream(seed, "faults", 0, 0));
+    let files = [0, 1, 2, 2, 3, 3]
+        .into_iter()
+        .zip(0..)
+        .map(|(depth, text)| tree.create(depth, text).expect("create"));
+    let (files, (sender, sizes)) = (Vec::from_iter(files), mpsc::channel());
+    assert_eq!(tree.rename("0", 0, 1), None);
+    for inode in files {
+        let ((node, session), sender) = (tree.client.clone(), sender.clone());
+        let (env, pause) = (tree.testbed.sim.env(node), Duration::from_millis(rng.between(5, 80)));
+        tree.testbed.sim.spawn(node, "writer", async move {
+            let mut size = 0;
+            while session.mutate(&resize(inode, size + 1)).await.expect("a reply").outcome.is_ok() {
+                size += 1;
+                sleep(&env, pause).await;
+            }
+            sender.send(size).expect("the test waits");
+        });
+    }
+    for _ in 0..6 {
+        let (first, for_ms) = (rng.between(1, 3), Some(rng.between(50, 1_500)));
+        let [node, target] = [first, 1 + first % 3].map(testbed::name);
+        tree.testbed.fault(&match rng.below(4) {
+            0 => Fault::Crash { node, restart_ms: for_ms },
+            1 => Fault::Pause { node, for_ms },
+            2 => Fault::Clog { source: node, target, for_ms },
+            _ => Fault::Isolate { node, for_ms },
+        });
+        tree.testbed.wait(2);
+    }
+    tree.testbed.wait(10);
+    let sizes = Vec::from_iter(sizes.try_iter());
+    assert_eq!((sizes.len(), sizes.iter().sum()), (6, 600), "seed {seed}: {sizes:?}");
+}
+
+#[test]
+fn writers_in_all_groups_share_exactly_the_limit_under_faults() {
+    catches("growth-needs-no-allowance", || (0..20).for_each(fill_at_once));
+}
+
+#[test]
+fn a_busy_group_leaves_a_large_change_all_that_is_free() {
+    catches("spare-allowances-starve-a-change", || {
+        let mut tree = Tree::with(bytes(1_000_000));
+        let large = tree.create(1, "large").expect("create");
+        // The grants of the two files end at different times.
+        for text in ["one", "other"] {
+            let ((node, session), inode) = (tree.client.clone(), tree.create(2, text).expect("create"));
+            assert_eq!(tree.rename(text, 2, 1), None);
+            let env = tree.testbed.sim.env(node);
+            tree.testbed.sim.spawn(node, "writer", async move {
+                for size in [1, 0].into_iter().cycle() {
+                    session.mutate(&resize(inode, size)).await.expect("a reply").outcome.expect("room");
+                    sleep(&env, Duration::from_millis(2)).await;
+                }
+            });
+        }
+        tree.testbed.wait(1);
+        assert_eq!(tree.change(resize(large, 999_998)).err(), None);
+    });
+}
+
+#[test]
+fn a_change_gets_its_allowance_although_each_commit_outlasts_an_attempt() {
+    catches("only-a-waiting-call-claims", || {
+        let mut tree = Tree::with(bytes(100));
+        let inode = tree.create(2, "file").expect("create");
+        for node in (1..=3).map(testbed::name) {
+            tree.testbed.fault(&Fault::DiskSlow { node, factor: 4_000, for_ms: None });
+        }
+        assert_eq!(tree.change(resize(inode, 100)).err(), None);
     });
 }

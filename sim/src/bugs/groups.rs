@@ -41,6 +41,7 @@ pub(super) const BUGS: &[(&str, Bug)] = &[
 
 const MODEL: &str = "meta/src/transaction/tests.rs";
 const SLOT_MOVES: &str = "meta/src/slot_move/tests.rs";
+const ALLOWANCES: &str = "meta/src/state/allowance/tests.rs";
 const QUIESCENCE: &str = "scenarios/tests/all/quiescence.rs";
 const MOVE_STORIES: &str = "scenarios/tests/all/slot_moves.rs";
 const STORIES: &str = "scenarios/tests/all/group_stories.rs";
@@ -62,6 +63,15 @@ pub const BUGS_ELSEWHERE: &[(&str, &str)] = &[
     ("leader-quiesces-without-quorum", QUIESCENCE),
     ("restarted-leader-keeps-followers-quiescent", QUIESCENCE),
     ("woken-follower-waits-a-whole-timeout", QUIESCENCE),
+    ("claim-lowers-an-open-cap", ALLOWANCES),
+    ("late-claim-revives-freed-bytes", ALLOWANCES),
+    ("late-page-removes-a-ceiling", ALLOWANCES),
+    ("late-report-frees-used-quota", ALLOWANCES),
+    ("quota-allowance-spent-twice", ALLOWANCES),
+    ("return-ignores-grants-below", ALLOWANCES),
+    ("growth-needs-no-allowance", "scenarios/tests/all/quotas.rs"),
+    ("spare-allowances-starve-a-change", "scenarios/tests/all/quotas.rs"),
+    ("only-a-waiting-call-claims", "scenarios/tests/all/quotas.rs"),
     ("quota-ends-at-its-group", "scenarios/tests/all/quotas.rs"),
     ("outer-quota-excuses-a-rename", "scenarios/tests/all/quotas.rs"),
     ("rename-within-a-quota-refused", "scenarios/tests/all/quotas.rs"),
