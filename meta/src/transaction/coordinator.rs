@@ -201,8 +201,12 @@ impl Leader {
         self.keep(change);
     }
 
-    fn give_way(&mut self, cx: &mut Context<'_>, change: Change, obstacle: Obstacle) {
+    fn give_way(&mut self, cx: &mut Context<'_>, mut change: Change, obstacle: Obstacle) {
         match obstacle {
+            Obstacle::Recalling if plant!("intent-kept-during-recall", false, true) => {
+                (change.attempt.phase, change.attempt.due) = (Phase::Paused, cx.now + RESEND);
+                self.keep(change);
+            }
             Obstacle::NoSpace => self.finish(cx, &change, Err(obstacle)),
             Obstacle::Recalling if cx.now >= change.arrived + RECALL_WAIT => {
                 self.finish(cx, &change, Err(obstacle))

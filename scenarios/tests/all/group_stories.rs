@@ -79,6 +79,36 @@ fn renames_across_groups_do_not_starve_their_directory() {
     }
 }
 
+/// The first client hangs with a lease on the file. A rename learns of that only after it has locked the old name.
+#[test]
+fn a_rename_that_waits_for_a_lease_blocks_no_other_change() {
+    let story = story("a rename waits for a hung client", 2)
+        .lasting(8, 20)
+        .with(|plan| plan.knobs.clients_caching = 1)
+        .client(&[
+            "wait-until ms=2000",
+            "getattr /",
+            "wait-until ms=3000",
+            "getattr @2",
+            "wait-until ms=7000",
+        ])
+        .client(&[
+            "mkdir /a as @1",
+            "create /f as @2",
+            "rename /f @1/f",
+            "wait-until ms=3200",
+            "rename @1/f /f",
+        ])
+        .client(&["wait-until ms=3300", "setattr @1 mode=700", "getattr @1"])
+        .at(3_100, Fault::Pause { node: "client-1".to_owned(), for_ms: Some(3_000) });
+    let [sound, planted] = [None, Some("intent-kept-during-recall".to_owned())].map(|planted| {
+        let report = run(&Plan { planted, ..story.plan(0) }, &RunOptions::default());
+        assert_eq!(report.failure, None);
+        report.reached.steps[2][2].since(report.reached.steps[2][1])
+    });
+    assert!(sound < Duration::from_millis(100) && planted > Duration::from_secs(1), "{sound:?}, {planted:?}");
+}
+
 /// A lone server leads all groups, so one connection carries all polls and keep-alives.
 #[test]
 fn a_client_that_polls_many_groups_keeps_its_session() {

@@ -86,6 +86,7 @@ pub const BUGS_ELSEWHERE: &[(&str, &str)] = &[
     ("deposed-coordinator-reports-outcome", MODEL),
     ("deposed-participant-trusts-abort", MODEL),
     ("effect-sets-time-back", MODEL),
+    ("intent-kept-during-recall", STORIES),
     ("link-limit-ignores-intents", MODEL),
     ("listing-ignores-intents", MODEL),
     ("local-move-ignores-pins", MODEL),
