@@ -99,7 +99,7 @@ const WITH_LIMITS: [&str; 6] = ["cluster", "swarm", "mounts", "races", "repairs"
 /// The scenarios in which a third of the seeds have clients that connect to all metadata servers.
 const CONNECTING_AHEAD: [&str; 4] = ["failover", "flaps", "minority", "upgrades"];
 
-/// Generates the plan for a scenario and seed.
+/// Generates the plan for a scenario and seed, before its [`variation`].
 pub fn draw(scenario: &str, seed: u64) -> Plan {
     let mut plan = draw_story(scenario, seed);
     plan.knobs.clients_connect_ahead = CONNECTING_AHEAD.contains(&scenario) && seed % 3 == 2;

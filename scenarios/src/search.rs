@@ -4,8 +4,9 @@
 //! yet, and they share that cost. A failure counts for a bug only if the seed fails with that bug alone, and passes
 //! without it.
 
+use crate::errln;
 use crate::sweep::{run_caught, thread_time};
-use crate::{draw, errln};
+use crate::variation::Variation;
 use mooseng_core::plant;
 use mooseng_sim::oracle::Violation;
 use mooseng_sim::run::RunOptions;
@@ -101,7 +102,8 @@ impl Search {
 
 impl Trial {
     fn failure(&self, bugs: &str) -> Option<Violation> {
-        run_caught(&draw(&self.scenario, self.seed).with_bug(bugs), &RunOptions::default()).failure
+        let plan = Variation::default().draw(&self.scenario, self.seed).expect("there are no options");
+        run_caught(&plan.with_bug(bugs), &RunOptions::default()).failure
     }
 
     /// Finds a bug that fails this seed by itself.

@@ -1,4 +1,4 @@
-//! The options that change the plans of a scenario. Without them, every seed keeps its plan.
+//! The options that change the plans of a scenario.
 
 use crate::draw;
 use clap::Args;
@@ -8,6 +8,9 @@ use std::time::Duration;
 
 /// The scenarios whose runners or oracles know only one group.
 const OF_ONE_GROUP: [&str; 6] = ["backup", "beyond", "cluster-beyond", "exports", "recover", "upgrades"];
+
+/// In these scenarios, every eighth seed has several groups by default, and half of those move slots.
+const OF_ANY_GROUPS: [&str; 3] = ["swarm", "cluster", "mounts"];
 
 #[derive(Args, Clone, Copy, Debug, Default)]
 pub struct Variation {
@@ -30,9 +33,9 @@ pub enum GroupCount {
 
 fn parse_groups(text: &str) -> Result<GroupCount, String> {
     match text.parse() {
-        Ok(count @ 2..=GROUPS_MAX) => Ok(GroupCount::Exactly(count)),
+        Ok(count @ 1..=GROUPS_MAX) => Ok(GroupCount::Exactly(count)),
         _ if text == "any" => Ok(GroupCount::Any),
-        _ => Err(format!("use a number from 2 to {GROUPS_MAX}, or `any`")),
+        _ => Err(format!("use a number from 1 to {GROUPS_MAX}, or `any`")),
     }
 }
 
@@ -46,8 +49,12 @@ impl Variation {
                 return Err("seconds: only the scenario `moves` has a length: remove the option".to_owned());
             }
         };
+        let has_groups = OF_ANY_GROUPS.contains(&scenario) && !self.slot_moves;
         let plan = match self.groups {
+            None if has_groups && seed % 16 == 5 => Ok(plan.with_groups(None)),
+            None if has_groups && seed % 16 == 13 => Ok(plan.with_groups(None).with_slot_moves()),
             None => Ok(plan),
+            Some(GroupCount::Exactly(1)) if plan.topology.groups == 1 => Ok(plan),
             Some(_) if OF_ONE_GROUP.contains(&scenario) || plan.topology.groups > 1 => Err(format!(
                 "groups: the scenario `{scenario}` sets its own number of groups: remove the option"
             )),
@@ -56,7 +63,7 @@ impl Variation {
         }?;
         match self.slot_moves {
             true if plan.topology.groups == 1 => {
-                Err("slot-moves: the scenario has one group: add --groups".to_owned())
+                Err("slot-moves: plans of one group have none: add `--groups any`".to_owned())
             }
             true => Ok(plan.with_slot_moves()),
             false => Ok(plan),

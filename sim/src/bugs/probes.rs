@@ -50,17 +50,10 @@ pub const MOUNT_PROBES: &[&str] = &[
 
 /// Probes that no scenario is required to reach, each with the reason.
 pub const PROBES_ELSEWHERE: &[(&str, &str)] = &[
-    ("a slot move is aborted", "`slots` reaches it"),
-    ("the target has logged the outcome of a move", "`slots` reaches it"),
-    ("the records of moving slots are staged", "`slots` reaches it"),
-    ("a group pauses for a slot move", "`slots` reaches it"),
-    ("slots are released", "`slots` reaches it"),
     ("rpc call denied", "`attacks` reaches it"),
     ("a server speaks for the replica of another", "`attacks` reaches it"),
     ("claimed leases refused", "one seed in a hundred: the cache tests reach it"),
     ("rpc ping in place of a cancelled probe", "one seed in a thousand: the channel tests reach it"),
-    ("another server is asked for a session", "the scenario `groups` reaches it"),
-    ("a session ends in another group", "the scenario `groups` reaches it"),
     ("a join is repeated", "the scenario `hosts` reaches it"),
     ("a certificate is renewed", "the scenario `hosts` reaches it"),
     ("a certificate is extended after an outage", "the scenario `hosts` reaches it"),
@@ -69,10 +62,8 @@ pub const PROBES_ELSEWHERE: &[(&str, &str)] = &[
     ("a host is removed", "the scenario `hosts` reaches it"),
     ("a cluster of one group is taken over", "the scenario `layout` reaches it"),
     ("a founder creates its replica", "the scenario `layout` reaches it"),
-    ("a group follows the voters of the root group", "the scenario `layout` reaches it"),
     ("a server learns of a group that it must join", "the scenario `layout` reaches it"),
     ("an idle link ends", "the scenario `groups` reaches it"),
-    ("a quiescent replica wakes", "the scenario `replicas` reaches it"),
     ("a server deletes the replica of a moved group", "the scenario `replicas` reaches it"),
     ("the balancer moves a replica", "the scenario `replicas` reaches it"),
     ("the balancer moves a leader", "the scenario `layout` reaches it"),

@@ -2,7 +2,7 @@
 
 use super::{faults, first_due_after};
 use crate::machine::Fault;
-use crate::plan::{Action, NodeName, Plan, PlannedFault, Step, StepPath, Weights, When};
+use crate::plan::{Action, Plan, PlannedFault, Step, StepPath, Weights, When};
 use mooseng_core::namespace::{Limit, Op, Query, QuotaLimits, RenameMode};
 use mooseng_core::random::{self, Rng};
 use std::time::Duration;
@@ -14,10 +14,7 @@ const MOVED: [&str; 3] = ["m1", "m2", "m3"];
 fn needs_one_group(action: &Action) -> bool {
     matches!(
         action,
-        Action::Change(Op::SetQuota { .. })
-            | Action::Query(Query::Usage { .. } | Query::Space { .. })
-            | Action::AddServer { .. }
-            | Action::RemoveServer { .. }
+        Action::Change(Op::SetQuota { .. }) | Action::Query(Query::Usage { .. } | Query::Space { .. })
     )
 }
 
@@ -45,7 +42,6 @@ impl Plan {
         }
         self.knobs.inode_start = self.knobs.inode_start.min(1 << 43);
         self.clients.iter_mut().for_each(|steps| steps.retain(|step| !needs_one_group(&step.action)));
-        self.remove_unused_spares();
         // An ordinary plan keeps its knobs, so that its timings are checked.
         if !self.is_ordinary() {
             self.knobs.remote_directories_percent = *rng.pick(&[0, 10, 50, 100]);
@@ -80,17 +76,6 @@ impl Plan {
                 );
             }
         }
-    }
-
-    /// Removes the spares and their faults, if no step adds a server.
-    fn remove_unused_spares(&mut self) {
-        if self.clients.iter().flatten().any(|step| matches!(step.action, Action::AddServer { .. })) {
-            return;
-        }
-        self.topology.spares = 0;
-        let servers = self.topology.servers;
-        let is_spare = |node: &&str| matches!(node.parse(), Ok(NodeName::Server(number)) if number > servers);
-        self.faults.retain(|planned| !planned.nodes().iter().any(is_spare));
     }
 
     /// Several times, all clients move a directory below the next one at once, and then back.
