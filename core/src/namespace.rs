@@ -19,7 +19,7 @@ pub use lock::{
 };
 pub use name::{NAME_BYTES_MAX, Name, TARGET_BYTES_MAX, Target};
 pub use permission::{InodeFlags, Permissions};
-pub use quota::{Allowance, Limit, Quota, QuotaLimits, Totals};
+pub use quota::{Limit, LimitUse, Quota, QuotaLimits, Totals};
 pub use xattr::{
     XATTR_BYTES_MAX, XATTR_NAME_BYTES_MAX, XATTR_VALUE_BYTES_MAX, XattrMode, XattrName, XattrNamespace,
 };
@@ -606,7 +606,7 @@ pub enum Answer {
     /// For Usage.
     Usage { totals: Totals, quota: Option<Quota> },
     /// For Space: `None` if no quota limits it.
-    Space { bytes: Option<Allowance>, inodes: Option<Allowance> },
+    Space { bytes: Option<LimitUse>, inodes: Option<LimitUse> },
 }
 
 /// Why a request failed. A refused request changes nothing. The FUSE layer maps each variant to an errno.

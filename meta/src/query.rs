@@ -88,7 +88,7 @@ pub fn query(state: &State, caller: &Caller, query: &Query) -> Outcome {
 /// Leaves out the quotas outside `top`: their use would reveal directories outside its export.
 pub(crate) fn space(state: &State, inode: InodeId, top: InodeId) -> Outcome {
     state.inodes.get(&inode).ok_or(Refusal::Stale)?;
-    let [bytes, inodes] = state.allowances(inode, top);
+    let [bytes, inodes] = state.tightest_limits(inode, top);
     Ok(Answer::Space { bytes, inodes })
 }
 

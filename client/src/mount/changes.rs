@@ -84,7 +84,7 @@ impl<E: Env> Mount<E> {
     async fn flush_before_move(&self, new_parent: InodeId) -> Result<(), FsError> {
         if self.flushes_before_moves
             && self.open_files.unwritten_bytes() > 0
-            && let [Some(_bytes), _] = self.allowances(new_parent).await?
+            && let [Some(_bytes), _] = self.tightest_limits(new_parent).await?
         {
             self.open_files.flush_all().await;
         }

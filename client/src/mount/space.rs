@@ -5,7 +5,7 @@ use crate::data::{ListedServer, server_source};
 use mooseng_core::class::StorageClass;
 use mooseng_core::env::Env;
 use mooseng_core::id::InodeId;
-use mooseng_core::namespace::{Allowance, Answer, Caller, Query};
+use mooseng_core::namespace::{Answer, Caller, LimitUse, Query};
 use std::collections::BTreeMap;
 
 /// Capacity of the live chunk servers in file bytes, that is, excluding redundancy.
@@ -38,12 +38,12 @@ impl<E: Env> Mount<E> {
         let reply = self.sessions.server_statuses().await?;
         let inodes = Inodes { used: reply.inodes, free: reply.inodes_free };
         let cluster = (space(&server_source::addressable(reply), class), inodes);
-        let [bytes, inodes] = self.allowances(inode).await?;
+        let [bytes, inodes] = self.tightest_limits(inode).await?;
         Ok(within_quota(cluster, bytes, inodes))
     }
 
     /// The tightest quotas on bytes and on inodes at `inode`.
-    pub(super) async fn allowances(&self, inode: InodeId) -> Result<[Option<Allowance>; 2], FsError> {
+    pub(super) async fn tightest_limits(&self, inode: InodeId) -> Result<[Option<LimitUse>; 2], FsError> {
         match self.sessions.query(&Caller::ROOT, &Query::Space { inode }).await {
             Ok(Answer::Space { bytes, inodes }) => Ok([bytes, inodes]),
             // An older metadata server rejects the query, and has no quotas.
@@ -76,8 +76,8 @@ impl<E: Env> Mount<E> {
 /// Shows each limit as the capacity. If the cluster has less free than a quota leaves, the capacity shrinks with it.
 fn within_quota(
     (space, all): (FsSpace, Inodes),
-    bytes: Option<Allowance>,
-    inodes: Option<Allowance>,
+    bytes: Option<LimitUse>,
+    inodes: Option<LimitUse>,
 ) -> (FsSpace, Inodes) {
     let space = bytes.map_or(space, |bytes| {
         let free = bytes.free().min(space.free);

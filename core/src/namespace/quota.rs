@@ -58,12 +58,12 @@ pub struct Quota {
 
 /// A limit and its use, as `df` shows them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Allowance {
+pub struct LimitUse {
     pub limit: u64,
     pub used: u64,
 }
 
-impl Allowance {
+impl LimitUse {
     pub fn free(self) -> u64 {
         self.limit.saturating_sub(self.used)
     }

@@ -7,7 +7,7 @@ use super::field::keyed_records;
 use super::totals::{saturated, with_ancestors};
 use super::{Amount, State, fields};
 use mooseng_core::id::{GroupId, IdKind, InodeId};
-use mooseng_core::namespace::{Allowance, Limit, Quota, Refusal};
+use mooseng_core::namespace::{Limit, LimitUse, Quota, Refusal};
 use mooseng_core::time::WallTime;
 use mooseng_core::{limit, plant};
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,9 +22,9 @@ pub(crate) type QuotaSet = BTreeSet<InodeId>;
 /// The limits on one resource that leave the least free.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 struct Bounds {
-    enforced: Option<Allowance>,
+    enforced: Option<LimitUse>,
     /// For `df`, which shows a soft limit even during its grace period.
-    shown: Option<Allowance>,
+    shown: Option<LimitUse>,
 }
 
 /// The default has no limit.
@@ -39,7 +39,7 @@ struct Limits {
 pub(crate) struct Ceiling(BTreeMap<InodeId, Limits>);
 
 fields!(struct Ceiling { 0 });
-fields!(struct Allowance { limit, used });
+fields!(struct LimitUse { limit, used });
 fields!(struct Bounds { enforced, shown });
 fields!(struct Limits { bytes, inodes });
 
@@ -56,18 +56,18 @@ impl Ceiling {
 impl Bounds {
     fn unused(limit: Limit, is_grace_over: bool) -> Self {
         let [enforced, shown] = [limit.soft.filter(|_| is_grace_over), limit.soft]
-            .map(|soft| soft.or(limit.hard).map(|limit| Allowance { limit, used: 0 }));
+            .map(|soft| soft.or(limit.hard).map(|limit| LimitUse { limit, used: 0 }));
         Self { enforced, shown }
     }
 
     fn plus(self, used: i128) -> Self {
-        let add = |one: Allowance| Allowance { used: saturated(i128::from(one.used) + used), ..one };
+        let add = |one: LimitUse| LimitUse { used: saturated(i128::from(one.used) + used), ..one };
         Self { enforced: self.enforced.map(add), shown: self.shown.map(add) }
     }
 
     fn tighter(self, other: Self) -> Self {
-        let rank = |one: &Allowance| (i128::from(one.limit) - i128::from(one.used), one.limit);
-        let min = |both: [Option<Allowance>; 2]| both.into_iter().flatten().min_by_key(rank);
+        let rank = |one: &LimitUse| (i128::from(one.limit) - i128::from(one.used), one.limit);
+        let min = |both: [Option<LimitUse>; 2]| both.into_iter().flatten().min_by_key(rank);
         Self { enforced: min([self.enforced, other.enforced]), shown: min([self.shown, other.shown]) }
     }
 
@@ -140,7 +140,7 @@ impl State {
     /// The bytes that its ceilings leave to a directory, or allow a file in all.
     pub(super) fn bytes_below_ceilings(&self, inode: InodeId) -> Option<u64> {
         let bounds = self.limits_of(inode).map(|(_, limits)| limits.plus(self.use_of(inode)).bytes);
-        bounds.filter_map(|bytes| bytes.enforced.or(bytes.shown)).map(Allowance::free).min()
+        bounds.filter_map(|bytes| bytes.enforced.or(bytes.shown)).map(LimitUse::free).min()
     }
 
     pub(super) fn check_ceilings(
@@ -227,7 +227,7 @@ impl State {
         &self,
         inode: InodeId,
         is_shown: &dyn Fn(InodeId) -> bool,
-    ) -> [Option<Allowance>; 2] {
+    ) -> [Option<LimitUse>; 2] {
         let (directories, elsewhere) = match inode.kind() {
             IdKind::Directory => (vec![inode], Vec::new()),
             IdKind::File => (

@@ -7,7 +7,7 @@ use super::record::{Reader, Sink, StateRecord};
 use super::totals::{saturated, with_ancestors};
 use super::{Amount, State};
 use mooseng_core::id::{IdKind, InodeId};
-use mooseng_core::namespace::{Allowance, Limit, Quota, QuotaLimits, Refusal};
+use mooseng_core::namespace::{Limit, LimitUse, Quota, QuotaLimits, Refusal};
 use mooseng_core::time::WallTime;
 use mooseng_core::{plant, probe};
 
@@ -184,7 +184,7 @@ impl State {
     }
 
     /// The limits on bytes and on inodes that leave the least free at an inode. Quotas outside `top` are left out.
-    pub(crate) fn allowances(&self, inode: InodeId, top: InodeId) -> [Option<Allowance>; 2] {
+    pub(crate) fn tightest_limits(&self, inode: InodeId, top: InodeId) -> [Option<LimitUse>; 2] {
         if self.is_partial() {
             return self.shown_limits(inode, &|_| true);
         }
@@ -196,14 +196,14 @@ impl State {
             }
         };
         let is_shown = |at| top == InodeId::ROOT || self.is_ancestor(top, at);
-        let allowance =
-            |limit: Limit, used| Some(Allowance { limit: limit.soft.or(limit.hard)?, used: saturated(used) });
+        let limit_use =
+            |limit: Limit, used| Some(LimitUse { limit: limit.soft.or(limit.hard)?, used: saturated(used) });
         let above = with_ancestors(&directories, |at| self.parent_of(at)).into_iter();
         let shown =
             above.filter_map(|(at, _)| Some((self.quota(at).filter(|_| is_shown(at))?, self.use_of(at))));
         let (bytes, inodes): (Vec<_>, Vec<_>) = shown
             .map(|(Quota { limits, .. }, used)| {
-                (allowance(limits.bytes, used.bytes), allowance(limits.inodes, used.inodes()))
+                (limit_use(limits.bytes, used.bytes), limit_use(limits.inodes, used.inodes()))
             })
             .unzip();
         [bytes, inodes]

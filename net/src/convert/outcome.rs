@@ -48,7 +48,7 @@ impl From<&Outcome> for proto::Outcome {
                 totals: Some(totals.into()),
                 quota: quota.as_ref().map(Into::into),
             }),
-            Ok(Answer::Space { bytes, inodes }) => Kind::Space(proto::Allowances {
+            Ok(Answer::Space { bytes, inodes }) => Kind::Space(proto::TightestLimits {
                 bytes: bytes.as_ref().map(Into::into),
                 inodes: inodes.as_ref().map(Into::into),
             }),

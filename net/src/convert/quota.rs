@@ -4,7 +4,7 @@ use super::Malformed;
 use super::field::required;
 use super::table::{Field, fields, messages};
 use crate::proto::namespace as proto;
-use mooseng_core::namespace::{Allowance, Limit, Quota, QuotaLimits, Totals};
+use mooseng_core::namespace::{Limit, LimitUse, Quota, QuotaLimits, Totals};
 use mooseng_core::time::WallTime;
 
 messages! {
@@ -12,7 +12,7 @@ messages! {
     "limit" => Limit { soft, hard }
     "limits" => QuotaLimits { bytes, inodes, grace_seconds }
     "quota" => Quota { limits, bytes_grace_end, inodes_grace_end }
-    "allowance" => Allowance { limit, used }
+    "limit" => LimitUse { limit, used }
 }
 
 fields! {

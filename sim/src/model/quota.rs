@@ -4,7 +4,7 @@
 
 use super::{Expected, Model, NodeKey, wrong};
 use mooseng_core::id::InodeId;
-use mooseng_core::namespace::{Allowance, Caller, Limit, Op, Quota, QuotaLimits, Refusal, Totals};
+use mooseng_core::namespace::{Caller, Limit, LimitUse, Op, Quota, QuotaLimits, Refusal, Totals};
 
 /// What the quotas say about an operation that is otherwise valid.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -106,16 +106,16 @@ impl Model {
     }
 
     /// Of several limits that leave equally little, any may be shown.
-    pub(super) fn observe_space(&self, id: InodeId, shown: [Option<Allowance>; 2]) -> Result<(), Expected> {
+    pub(super) fn observe_space(&self, id: InodeId, shown: [Option<LimitUse>; 2]) -> Result<(), Expected> {
         for (resource, shown) in shown.into_iter().enumerate() {
             let uses = self.limited_above(self.live(id)).map(|limited| self.uses(limited)[resource]);
-            let all: Vec<Allowance> = uses
+            let all: Vec<LimitUse> = uses
                 .filter_map(|(limit, used)| {
-                    Some(Allowance { limit: limit.soft.or(limit.hard)?, used: clamped(used) })
+                    Some(LimitUse { limit: limit.soft.or(limit.hard)?, used: clamped(used) })
                 })
                 .collect();
             let least = all.iter().map(|one| one.free()).min();
-            if shown.map(Allowance::free) != least || shown.is_some_and(|shown| !all.contains(&shown)) {
+            if shown.map(LimitUse::free) != least || shown.is_some_and(|shown| !all.contains(&shown)) {
                 return wrong(format!("the tightest of {all:?}"));
             }
         }

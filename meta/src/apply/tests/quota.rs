@@ -9,7 +9,7 @@ use crate::state::{STEPS, SliceState, State, StateConfig, StateRecord, check};
 use mooseng_core::id::{IdKind, InodeId};
 use mooseng_core::level::Level;
 use mooseng_core::namespace::{
-    Allowance, Answer, AttrChange, FileExtent, Limit, Name, Op, Quota, QuotaLimits, Refusal, RenameMode,
+    Answer, AttrChange, FileExtent, Limit, LimitUse, Name, Op, Quota, QuotaLimits, Refusal, RenameMode,
     Totals,
 };
 use mooseng_core::random::{self, Rng};
@@ -269,7 +269,7 @@ fn space_shows_the_tightest_quota_within_the_top() {
     let script = "mkdir /a\ncreate /a/f\nsymlink /s abc\nquota / bytes=10\nquota /a soft-bytes=8 bytes=9";
     let shard = run_with(StateConfig::default(), script);
     let [directory, file] = ["/a", "/a/f"].map(|path| walk(&shard, path).unwrap().inode);
-    let shown = |limit, used| Ok(Answer::Space { bytes: Some(Allowance { limit, used }), inodes: None });
+    let shown = |limit, used| Ok(Answer::Space { bytes: Some(LimitUse { limit, used }), inodes: None });
     assert_eq!(space(&shard.state, file, InodeId::ROOT), shown(10, 3));
     assert_eq!(space(&shard.state, file, directory), shown(8, 0));
 }
