@@ -239,7 +239,7 @@ fn a_busy_group_leaves_a_large_change_all_that_is_free() {
             let env = tree.testbed.sim.env(node);
             tree.testbed.sim.spawn(node, "writer", async move {
                 for size in [1, 0].into_iter().cycle() {
-                    session.mutate(&resize(inode, size)).await.expect("a reply").outcome.expect("room");
+                    session.mutate(&resize(inode, size)).await.expect("a reply").outcome.expect("free space");
                     sleep(&env, Duration::from_millis(2)).await;
                 }
             });
@@ -259,4 +259,19 @@ fn a_change_gets_its_allowance_although_each_commit_outlasts_an_attempt() {
         }
         assert_eq!(tree.change(resize(inode, 100)).err(), None);
     });
+}
+
+/// The lower directories get nothing spare, so each claim climbs to the quota.
+#[test]
+fn a_claim_passes_twenty_groups_within_one_attempt() {
+    let mut tree = Tree::with_inodes(100);
+    let mut parent = tree.path[3];
+    for depth in 0..20 {
+        let began = tree.testbed.sim.now();
+        parent = tree
+            .change(Op::Mkdir { parent, name: name("d"), mode: 0o755, umasked: 0, uid: 0, gid: 0 })
+            .expect("mkdir");
+        let took = tree.testbed.sim.now().since(began);
+        assert!(took < Duration::from_millis(100), "{took:?} at depth {depth}");
+    }
 }

@@ -4,28 +4,32 @@ use crate::command::Reply;
 use crate::files::request::ChangeReply;
 use crate::server::MetaServer;
 use crate::state::{Growth, QuotaSet, Shortage, State};
-use mooseng_core::env::{Clock, Env, sleep};
+use futures::channel::oneshot;
+use futures::future::{FutureExt, Shared, join};
+use mooseng_core::env::{Clock, Env, sleep, timeout};
 use mooseng_core::id::{GroupId, InodeId};
 use mooseng_core::plant;
 use mooseng_core::time::Instant;
 use mooseng_net::rpc::Status;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 /// How long a change waits here. A client's attempt lasts a little longer, and is then repeated.
 const WAIT_MAX: Duration = Duration::from_millis(150);
-/// The first pause of a waiting change. Each further one is longer by half.
+/// The pause after a claim that was in vain. It doubles with each further one.
 const PAUSE_MIN: Duration = Duration::from_millis(1);
 /// For how long grants have nothing spare after a change had to wait for them. It outlasts a client's backoff.
 const SCARCE_FOR: Duration = Duration::from_secs(3);
 /// Max such quotas in a log entry.
 const SCARCE_MAX: usize = 16;
 
+type StepEnd = Shared<oneshot::Receiver<()>>;
+
 #[derive(Default)]
 pub(in crate::server) struct AllowanceClaims {
     /// Each has a border inode, and the group that names it.
-    in_flight: BTreeSet<(InodeId, GroupId)>,
+    in_flight: BTreeMap<(InodeId, GroupId), StepEnd>,
     /// Until when the claims below each quota get only what they need. Otherwise busy groups could starve a large change.
     scarce_until: BTreeMap<InodeId, Instant>,
 }
@@ -51,23 +55,33 @@ impl<E: Env> MetaServer<E> {
         if self.has_one_group() {
             return send(change).await;
         }
-        let (mut end, mut pause) = (None, PAUSE_MIN);
+        let mut since = None;
         loop {
             let reply = send(change.clone()).await?;
             let Reply::NeedsAllowance(growth) = reply.reply else { return Ok(reply) };
-            self.known_groups.shortages().retain(|other| *other != (group, growth));
-            loop {
-                let (state, now) = (Box::pin(self.led_state(group)).await?, self.env.clock().now());
-                if now + pause > *end.get_or_insert(now + WAIT_MAX) {
-                    return Ok(reply);
-                }
-                if !self.relieve(state, growth) {
-                    break;
-                }
-                sleep(&self.env, pause).await;
-                pause += pause / 2;
+            let since = *since.get_or_insert(self.env.clock().now());
+            if !Box::pin(self.await_allowance(group, growth, since)).await? {
+                return Ok(reply);
             }
         }
+    }
+
+    /// Returns whether a growth, which began to wait at `since`, need not wait any more.
+    pub(super) async fn await_allowance(
+        self: &Arc<Self>,
+        group: GroupId,
+        growth: Growth,
+        since: Instant,
+    ) -> Result<bool, Status> {
+        let (end, mut pause) = (since + WAIT_MAX, Duration::ZERO);
+        while self.env.clock().now() < end {
+            let Some(claim) = self.relieve(self.led_state(group).await?, growth) else { return Ok(true) };
+            let _ =
+                timeout(&self.env, end.since(self.env.clock().now()), join(claim, sleep(&self.env, pause)))
+                    .await;
+            pause = PAUSE_MIN.max(pause * 2);
+        }
+        Ok(false)
     }
 
     /// Acts for the changes whose calls have timed out in the log. On slow disks, all their retries would, too.
@@ -80,27 +94,29 @@ impl<E: Env> MetaServer<E> {
         }
     }
 
-    /// Takes the next step towards allowing a growth. Returns false if it need not wait.
-    pub(super) fn relieve(self: &Arc<Self>, mut state: State, growth: Growth) -> bool {
-        let (own, clock) = (state.group(), self.env.clock());
-        match state.shortage_of(growth, clock.wall()) {
-            None => return false,
-            Some(Shortage::Reserved(quota)) => {
-                self.tables(own).claims().scarce_until.insert(quota, clock.now() + SCARCE_FOR);
-            }
-            Some(Shortage::Cap { inode, group, wanted })
-                if self.tables(own).claims().in_flight.insert((inode, group)) =>
-            {
+    /// Takes the next step towards allowing a growth. `None` if it need not wait.
+    fn relieve(self: &Arc<Self>, mut state: State, growth: Growth) -> Option<StepEnd> {
+        let (own, clock, (running, end)) = (state.group(), self.env.clock(), oneshot::channel());
+        self.known_groups.shortages().retain(|other| *other != (own, growth));
+        let (shortage, end) = (state.shortage_of(growth, clock.wall())?, end.shared());
+        let mut claims = self.tables(own).claims();
+        match shortage {
+            Shortage::Reserved(quota) => _ = claims.scarce_until.insert(quota, clock.now() + SCARCE_FOR),
+            Shortage::Cap { inode, group, wanted } => {
+                if let Some(earlier) = claims.in_flight.get(&(inode, group)) {
+                    return Some(earlier.clone());
+                }
+                claims.in_flight.insert((inode, group), end.clone());
                 let (server, page) = (self.clone(), state.claim((inode, group), wanted, clock.wall()));
                 self.env.spawn("allowance claimed", async move {
                     if let Some(root) = server.root_group().await {
                         server.exchange(page, group, &root).await;
                     }
                     server.tables(own).claims().in_flight.remove(&(inode, group));
+                    drop(running);
                 });
             }
-            Some(Shortage::Cap { .. }) => {}
         }
-        true
+        Some(end)
     }
 }

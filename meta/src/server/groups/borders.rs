@@ -3,7 +3,7 @@
 use super::CALL_TIMEOUT;
 use crate::command::{CommandKind, GroupCommand};
 use crate::server::MetaServer;
-use crate::state::{BorderViews, Field, State};
+use crate::state::{BorderViews, Field, Growth, State};
 use futures::future::{join, join_all};
 use mooseng_core::env::{Address, Clock, Env, sleep, timeout};
 use mooseng_core::id::{GroupId, InodeId};
@@ -158,15 +158,21 @@ impl<E: Env> MetaServer<E> {
 
     pub(super) async fn answer_borders(self: &Arc<Self>, request: &BorderPage) -> Result<BorderPage, Status> {
         let (mut theirs, group) = (decode(request)?, GroupId(request.receiver));
-        let mut state = self.adopt(group, &mut theirs).await?;
+        let (mut state, waiting) = self.adopt(group, &mut theirs).await?;
+        // A page has at most one claim. This group may have to claim more itself.
+        if let Some(&growth) = waiting.first() {
+            drop(state);
+            self.await_allowance(group, growth, self.env.clock().now()).await?;
+            (state, _) = self.adopt(group, &mut theirs).await?;
+        }
         Ok(BorderPage {
             receiver: theirs.group.0,
             views: state.reply_to(&theirs, self.env.clock().wall()).to_bytes(),
         })
     }
 
-    /// Logs what is new in another group's page. Returns the state after that.
-    async fn adopt(self: &Arc<Self>, group: GroupId, theirs: &mut BorderViews) -> Result<State, Status> {
+    /// Logs what is new in another group's page. Returns the state after that, and the claims that must wait.
+    async fn adopt(&self, group: GroupId, theirs: &mut BorderViews) -> Result<(State, Vec<Growth>), Status> {
         let mut state = self.led_state(group).await?;
         let scarce = self.tables(group).claims().scarce(self.env.clock().now());
         theirs.scarce = plant!("spare-allowances-starve-a-change", scarce, Default::default());
@@ -176,7 +182,6 @@ impl<E: Env> MetaServer<E> {
             self.replicas.serving(group)?.propose(CommandKind::Groups(GroupCommand::Borders(news))).await?;
             state = self.led_state(group).await?;
         }
-        waiting.into_iter().for_each(|growth| _ = self.relieve(state.clone(), growth));
-        Ok(state)
+        Ok((state, waiting))
     }
 }
