@@ -16,6 +16,8 @@ pub const POLLS_PER_SECOND: u64 = 2_000;
 pub const POLLS_BURST: u64 = 10_000;
 /// The polls allowed per node for one client operation, including retries.
 pub const POLLS_PER_OPERATION: u64 = 50;
+/// A completed slot move has at least this many log entries. A plan does not show how many moves there will be.
+const OPERATIONS_PER_MOVE: u64 = 7;
 
 /// The bucket capacity for a run with this many operations.
 pub fn burst_max(operations: u64) -> u64 {
@@ -48,6 +50,11 @@ impl Oracle for Spin {
     }
 
     fn observe(&mut self, seen: &Observation<'_>) -> Result<(), Violation> {
+        if matches!(seen.fact, Fact::SlotsMoved(moved) if moved.group == moved.target) {
+            let polls = OPERATIONS_PER_MOVE * POLLS_PER_OPERATION;
+            let servers = self.buckets.iter_mut().filter(|(node, _)| matches!(node, NodeName::Server(_)));
+            servers.for_each(|(_, bucket)| bucket.level = bucket.level.saturating_sub(polls));
+        }
         let Fact::Polled { node, polls } = seen.fact else { return Ok(()) };
         let replicas = if matches!(node, NodeName::Server(_)) { self.groups } else { 1 };
         let rate = POLLS_PER_SECOND * u64::from(replicas);
