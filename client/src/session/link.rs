@@ -180,8 +180,14 @@ impl<E: Env> SessionShared<E> {
         group: GroupId,
         missed: impl FnOnce(&mut GroupLink, &mut ChaCha8Rng) -> Duration,
     ) -> Duration {
+        // All servers that this link knows may have been replaced. Those of the root group know the new ones.
+        let others = (group != GroupId::ROOT)
+            .then(|| self.with_link(GroupId::ROOT, |root, _| root.route.members().to_vec()));
         self.with_link(group, |link, rng| {
             let before = link.route.current().clone();
+            if let Some(others) = others {
+                plant!("link-keeps-replaced-servers", link.route.fall_back_on(&others), ());
+            }
             let wait = missed(link, rng);
             if *link.route.current() != before {
                 link.rerouted.clear();

@@ -121,6 +121,16 @@ impl Route {
         self.servers = servers;
     }
 
+    /// Makes these servers members, if all others have failed twice.
+    pub fn fall_back_on(&mut self, others: &[Address]) {
+        if self.tried >= 2 * self.members {
+            let added = others.iter().filter(|other| !self.members().contains(other));
+            let list = MemberList::default();
+            list.set(&Vec::from_iter(added.chain(self.members()).map(Address::as_str)));
+            self.learn(&list);
+        }
+    }
+
     fn advance(&mut self) {
         self.tried = self.tried.saturating_add(1);
         let is_outdated = self.tried > MEMBER_ROUNDS * self.members;

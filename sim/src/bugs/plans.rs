@@ -33,5 +33,6 @@ pub const BUGS_OF_PLANS: &[(&str, Bug)] = &[
     ("creation-in-a-directory-that-is-gone.toml", bug("create-retried-in-removed-directory", MOUNT_ORACLES)),
     ("lock-waiter-dies-before-its-turn.toml", bug("unused-lock-turn-never-ends", &["progress"])),
     ("sync-of-a-spare-segment-fails.toml", bug("length-of-spare-segment-trusted", &["promises"])),
+    ("servers-of-an-unused-group-are-replaced.toml", bug("link-keeps-replaced-servers", &["progress"])),
     ("server-that-is-gone-takes-its-time.toml", bug("attempt-leaves-others-no-time", &["progress"])),
 ];
