@@ -34,5 +34,9 @@ pub const BUGS_OF_PLANS: &[(&str, Bug)] = &[
     ("lock-waiter-dies-before-its-turn.toml", bug("unused-lock-turn-never-ends", &["progress"])),
     ("sync-of-a-spare-segment-fails.toml", bug("length-of-spare-segment-trusted", &["promises"])),
     ("servers-of-an-unused-group-are-replaced.toml", bug("link-keeps-replaced-servers", &["progress"])),
+    (
+        "write-to-a-directory-that-is-being-removed.toml",
+        bug("grant-sees-a-removed-directory", &["linearizable"]),
+    ),
     ("server-that-is-gone-takes-its-time.toml", bug("attempt-leaves-others-no-time", &["progress"])),
 ];

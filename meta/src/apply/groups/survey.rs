@@ -61,7 +61,9 @@ impl<'a> Survey<'a> {
             | Op::Mknod { parent, name, .. } => {
                 survey.local.push(Item::name(*parent, name));
             }
-            Op::GrantSlices { .. } | Op::Unlock { .. } => {}
+            // A file outlives the transaction that removes it, and a directory does not.
+            Op::GrantSlices { inode, .. } | Op::Unlock { inode, .. }
+                if inode.kind() == IdKind::File || plant!("grant-sees-a-removed-directory", false, true) => {}
             Op::SetAccessTimes { times } => {
                 survey.local.extend(times.iter().map(|time| Item::contents(time.inode)))
             }
