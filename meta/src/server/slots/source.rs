@@ -124,7 +124,10 @@ impl<E: Env> MetaServer<E> {
 
     /// What surely fits into a log entry.
     pub(in crate::server) fn payload_bytes_max(&self) -> usize {
-        self.config.driver.group.entry_bytes_max().min(self.config.journal.batch_bytes_max) / 2
+        let journal = &self.config.journal;
+        // The header of a segment takes up to half of it.
+        let append_bytes = journal.batch_bytes_max.min(journal.segment_bytes as usize / 2);
+        self.config.driver.group.entry_bytes_max().min(append_bytes) / 2
     }
 
     /// Repeats a call until the target's leader has logged it.
