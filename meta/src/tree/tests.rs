@@ -74,6 +74,29 @@ fn behaves_as_a_btreemap_at_every_size() {
 }
 
 #[test]
+fn runs_of_keys_are_inserted_and_removed_as_single_keys_are() {
+    let (mut rng, mut tree, mut model) = (random::stream(0, "runs", 0, 0), Small::default(), BTreeMap::new());
+    for step in 0..3_000 {
+        let (before, first) = ((tree.clone(), model.clone()), rng.below(300));
+        let keys = first.saturating_sub(rng.below(1 << (step % 10)))..first + rng.below(1 << (step % 10));
+        if rng.below(2) == 0 {
+            let new = keys.step_by(1 + step as usize % 3).filter(|key| !model.contains_key(key));
+            let pairs = Vec::from_iter(new.map(|key| (key, step)));
+            model.extend(pairs.clone());
+            tree.insert_sorted(pairs);
+        } else {
+            let mut seen = Vec::new();
+            tree.remove_while(&keys.start, |key, value| {
+                keys.contains(key).then(|| seen.push((*key, *value))).is_some()
+            });
+            assert!(model.extract_if(keys, |_, _| true).eq(seen));
+        }
+        assert_same(&tree, &model);
+        assert_same(&before.0, &before.1);
+    }
+}
+
+#[test]
 fn a_clone_shares_nodes_until_one_of_the_two_changes() {
     let mut tree = Small::default();
     (0..1_000).for_each(|key| _ = tree.insert(key, key));
