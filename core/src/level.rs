@@ -4,7 +4,7 @@
 use std::fmt;
 
 /// The revision of the formats of [`Level::GROUPS`]. Raise it with every change of them: builds convert nothing.
-pub const PREVIEW_REVISION: u32 = 4;
+pub const PREVIEW_REVISION: u32 = 5;
 
 /// Fails unless this build can read data of the preview that have this revision. The error is one line with the remedy.
 pub fn check_preview_revision(revision: u32) -> Result<(), String> {

@@ -84,6 +84,36 @@ impl ExtentTable {
         self.change(self.bound_of(raw(key))?, |pack| pack.remove(raw(key)))
     }
 
+    /// Inserts extents with new keys, in ascending order. Each pack is built once.
+    pub(super) fn insert_sorted(&mut self, extents: &[(ExtentKey, ExtentRecord)]) {
+        self.len += extents.len();
+        self.sum = extents.iter().map(|(key, extent)| hash(key, extent)).fold(self.sum, u128::wrapping_add);
+        let mut rest = extents.iter().map(|(key, extent)| encode(key, extent)).peekable();
+        while let Some(first) = rest.peek() {
+            let (bound, mut rows) = self
+                .bound_of(key_of(first))
+                .map_or((Key::MAX, Vec::new()), |bound| (bound, self.take(bound)));
+            rows.extend(std::iter::from_fn(|| rest.next_if(|row| key_of(row) <= bound)));
+            rows.sort_by_key(key_of);
+            assert!(rows.is_sorted_by(|left, right| key_of(left) < key_of(right)), "the keys are new");
+            self.put(bound, &rows);
+        }
+    }
+
+    /// Removes the extents from `first` on, until `is_removed` rejects a key.
+    pub(super) fn remove_while(&mut self, first: &ExtentKey, is_removed: impl Fn(&ExtentKey) -> bool) {
+        while let Some((key, _)) = self.iter_from(first).next().filter(|(key, _)| is_removed(key)) {
+            let bound = self.bound_of(raw(&key)).expect("a pack has the key");
+            let mut rows = self.take(bound);
+            let start = rows.partition_point(|row| key_of(row) < raw(&key));
+            let count = rows[start..].iter().take_while(|row| is_removed(&decode(**row).0)).count();
+            let hashes =
+                rows.drain(start..start + count).map(decode).map(|(key, extent)| hash(&key, &extent));
+            (self.len, self.sum) = (self.len - count, hashes.fold(self.sum, u128::wrapping_sub));
+            self.put(bound, &rows);
+        }
+    }
+
     fn bound_of(&self, key: Key) -> Option<Key> {
         self.packs.first_from(&key).map(|(bound, _)| *bound)
     }

@@ -3,18 +3,18 @@
 //! The key of each such record begins with an inode or slice id. The files and slices of a slot are one range of ids
 //! in each region. Its directories are scattered, so an index lists them.
 
+mod arrival;
+mod departure;
 mod keys;
 
 pub(crate) use keys::COUNTER_MAX;
 
-use super::Amount;
 use super::record::{Reader, StateRecord};
 use super::table::hash;
 use super::tables::KeyOf;
-use super::{Field, INLINE_RECORD_BYTES, RecordEdit, StagedKey, StagedRecord, State, StateTable, Table};
+use super::{Field, INLINE_RECORD_BYTES, RecordEdit, State, Table};
 use keys::{IdRanges, SlotKey};
 use mooseng_core::id::{IdKind, InodeId, SessionId, Slot};
-use mooseng_core::plant;
 use std::borrow::Borrow;
 use std::collections::BTreeSet;
 
@@ -37,6 +37,8 @@ macro_rules! each_table {
         $body
     }};
 }
+
+use each_table;
 
 impl State {
     /// The number of records in all slots of this group.
@@ -100,139 +102,6 @@ impl State {
             slots.contains(&extent.borrow().slice.slot()).then_some(count + 1)
         });
         own != Some(ids.select(&self.live).map(|(_, live)| u64::from(live.borrow().extents)).sum::<u64>())
-    }
-
-    /// Drops the records of slots that share no slice with others.
-    pub(crate) fn remove_slots(&mut self, slots: &SlotSet) {
-        let (ids, live) = (self.ids_in(slots), self.live.clone());
-        for (slice, record) in ids.select(&live) {
-            let (slice, record) = (*slice.borrow(), record.borrow());
-            if self.is_held(slice) {
-                self.usage.held -= u64::from(record.stored());
-            } else {
-                self.usage.stored -= u64::from(record.stored());
-                self.usage.dead -= u64::from(record.dead());
-            }
-            self.remove_part_bytes(record);
-            if record.is_inline() {
-                Vec::from_iter(self.extents_of_inline(slice))
-                    .into_iter()
-                    .for_each(|key| self.unindex_inline(slice, key));
-                self.drop_inline(slice);
-            }
-        }
-        drop(live);
-        ids.keys(&self.pending).into_iter().for_each(|slice| self.take_pending(slice));
-
-        let staying = self.subtract_slots(slots, &ids);
-        each_table!((table in &mut *self) => ids.keys(table).iter().for_each(|key| table.discard(key)));
-        for (directory, inode, contents) in staying {
-            self.remote_contents.insert(inode, contents);
-            plant!("moved-slot-leaves-the-totals", self.count_name(directory, inode), ());
-        }
-        self.rebuild_quota_use();
-    }
-
-    /// Takes the slots' inodes out of the totals. Returns their names in other slots, each with the inode's contents.
-    fn subtract_slots(&mut self, slots: &SlotSet, ids: &IdRanges) -> Vec<(InodeId, InodeId, Amount)> {
-        let (inodes, leaving) = (ids.keys(&self.inodes), BTreeSet::from_iter(self.directories_in(slots)));
-        let staying = {
-            let contents = self.contents();
-            let names = inodes
-                .iter()
-                .flat_map(|inode| self.directories_naming(*inode).map(|directory| (directory, *inode)));
-            Vec::from_iter(
-                names
-                    .filter(|(directory, _)| !leaving.contains(directory))
-                    .map(|(directory, inode)| (directory, inode, contents(inode))),
-            )
-        };
-        staying.iter().for_each(|(directory, inode, _)| self.subtract_name(*directory, *inode));
-        for (key, entry) in ids.select(&self.entries.clone()) {
-            self.subtract_name(key.borrow().directory, entry.borrow().inode());
-        }
-        for inode in inodes {
-            self.recounts.remove(&inode);
-            self.remove_ceilings(inode);
-        }
-        for directory in leaving {
-            self.forget_totals(directory);
-            self.unindex_directory(directory);
-        }
-        staying
-    }
-
-    /// Has a committed transaction yet to remove a name of an arriving directory? Totals allow it only one name.
-    pub(crate) fn has_former_name_of_staged(&self) -> bool {
-        let is_misnamed = |(id, inode): (InodeId, super::Inode)| {
-            inode.is_directory() && self.remote_names_of(id).any(|name| name != (inode.parent(), 1))
-        };
-        self.intents.len() > 0 && decode(&self.staged).any(is_misnamed)
-    }
-
-    /// Adds the staged records, which are those of `slots`. Leaves out the locks and slices of ended sessions.
-    pub(crate) fn insert_slots(&mut self, slots: &SlotSet, staged: &StateTable<StagedRecord>) {
-        let mut names = Vec::new();
-        for (id, inode) in decode::<super::Inode>(staged) {
-            names.extend(self.directories_naming(id).map(|directory| (directory, id)));
-            self.index_directory(id);
-            self.uses_flags |= inode.attr(id).flags != Default::default();
-        }
-        names.iter().for_each(|(directory, inode)| self.subtract_name(*directory, *inode));
-        each_table!((table in &mut *self) => insert(table, staged));
-        let ids = self.ids_in(slots);
-        names.extend(
-            ids.select(&self.entries).map(|(key, entry)| (key.borrow().directory, entry.borrow().inode())),
-        );
-        names.into_iter().for_each(|(directory, inode)| self.count_name(directory, inode));
-        self.rebuild_quota_use();
-        for (slice, pending) in ids.select(&self.pending.clone()) {
-            self.pending_of.insert((pending.borrow().session, *slice.borrow()), ());
-        }
-        for session in self.sessions_in(slots) {
-            if !self.has_session(session) && plant!("ended-session-arrives-with-its-locks", true, false) {
-                self.release_locks(session);
-                Vec::from_iter(self.pending_slices(session))
-                    .into_iter()
-                    .for_each(|slice| self.take_pending(slice));
-            }
-        }
-        self.count_slices(&ids);
-        plant!(
-            "moved-slot-loses-its-backups",
-            (),
-            ids.keys(&self.slot_backups).iter().for_each(|slot| self.slot_backups.discard(slot))
-        );
-    }
-
-    /// Adds inserted slices and extents to the values that are derived from them.
-    fn count_slices(&mut self, ids: &IdRanges) {
-        for (slice, live) in ids.select(&self.live.clone()) {
-            let live = live.borrow();
-            if self.is_held(*slice.borrow()) {
-                self.usage.held += u64::from(live.stored());
-            } else {
-                self.usage.stored += u64::from(live.stored());
-                self.usage.dead += u64::from(live.dead());
-            }
-            self.usage.inline += u64::from(live.length - live.stored());
-            self.add_part_bytes(live);
-            live.servers.iter().flatten().for_each(|server| self.note_new_part(server));
-        }
-        // The age of an inline slice is an index of its group's log.
-        let index = self.applied();
-        for slice in ids.keys(&self.inline) {
-            self.inline.change(&slice, |inline| inline.index = index);
-            // A job from a group without exports may combine it with the slices of other files.
-            if self.exports.len() > 0 {
-                self.mark(slice, super::SliceMark::Alone);
-            }
-        }
-        for (key, extent) in ids.select(&self.extents.clone()) {
-            let extent = extent.borrow();
-            self.index_inline(extent.slice, *key.borrow());
-            self.adjust_referred(extent.slice, extent.length, 0);
-        }
     }
 
     fn ids_in(&self, slots: &SlotSet) -> IdRanges {
@@ -337,21 +206,4 @@ fn identify<T: MovingTable>(_: &T, number: u8, bytes: &[u8]) -> Option<(Slot, u1
     let (key, record) =
         (number == T::Record::TABLE).then(|| T::Record::take(&mut Reader::new(bytes)))?.ok()?;
     Some((key.slot(), hash(&key, &record)))
-}
-
-/// The staged records of one table. They were validated when they arrived.
-fn decode<R: StateRecord>(staged: &StateTable<StagedRecord>) -> impl Iterator<Item = (R::Key, R)> {
-    let own = staged
-        .iter_from(&StagedKey { table: R::TABLE, hash: 0 })
-        .take_while(|(key, _)| key.table == R::TABLE);
-    own.filter_map(|(_, record)| R::take(&mut Reader::new(&record.0)).ok())
-}
-
-/// Inserts in the order of the keys, which is faster and leaves the tree's nodes full.
-fn insert<T: MovingTable>(table: &mut T, staged: &StateTable<StagedRecord>) {
-    let mut records: Vec<_> = decode::<T::Record>(staged).collect();
-    records.sort_unstable_by(|(left, _), (right, _)| left.cmp(right));
-    for (key, record) in records {
-        table.restore(key, record);
-    }
 }

@@ -65,6 +65,23 @@ impl<R: StateRecord> StateTable<R> {
         Some(before)
     }
 
+    /// Inserts records with new keys, in ascending order.
+    pub(super) fn insert_sorted(&mut self, records: Vec<(R::Key, R)>) {
+        self.sum = records.iter().map(|(key, record)| hash(key, record)).fold(self.sum, u128::wrapping_add);
+        self.tree.insert_sorted(records);
+    }
+
+    /// Removes the records from `first` on, until `is_removed` rejects a key.
+    pub(super) fn remove_while(&mut self, first: &R::Key, is_removed: impl Fn(&R::Key) -> bool) {
+        self.tree.remove_while(first, |key, record| {
+            is_removed(key).then(|| self.sum = self.sum.wrapping_sub(hash(key, record))).is_some()
+        });
+    }
+
+    pub(super) fn into_tree(self) -> Tree<R::Key, R> {
+        self.tree
+    }
+
     /// Updates a record and returns its new value; `None` if it does not exist.
     pub(crate) fn change(&mut self, key: &R::Key, change: impl FnOnce(&mut R)) -> Option<&R> {
         let record = self.tree.get_mut(key)?;

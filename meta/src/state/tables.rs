@@ -24,7 +24,11 @@ pub(crate) trait Table: 'static {
     /// Adds a record of an image. Returns whether its key is new.
     fn restore(&mut self, key: KeyOf<Self>, record: Self::Record) -> bool;
 
-    fn discard(&mut self, key: &KeyOf<Self>);
+    /// Adds records with new keys, in ascending order.
+    fn restore_sorted(&mut self, records: Vec<(KeyOf<Self>, Self::Record)>);
+
+    /// Removes the records from `first` on, until `is_removed` rejects a key.
+    fn discard_while(&mut self, first: &KeyOf<Self>, is_removed: impl Fn(&KeyOf<Self>) -> bool);
 
     fn records_count(&self) -> usize;
 }
@@ -53,8 +57,12 @@ impl<R: StateRecord<Key: Send + Sync> + 'static> Table for StateTable<R> {
         self.insert(key, record).is_none()
     }
 
-    fn discard(&mut self, key: &KeyOf<Self>) {
-        self.remove(key);
+    fn restore_sorted(&mut self, records: Vec<(KeyOf<Self>, Self::Record)>) {
+        self.insert_sorted(records);
+    }
+
+    fn discard_while(&mut self, first: &KeyOf<Self>, is_removed: impl Fn(&KeyOf<Self>) -> bool) {
+        self.remove_while(first, is_removed);
     }
 
     fn records_count(&self) -> usize {
@@ -84,8 +92,12 @@ impl Table for ExtentTable {
         self.insert(key, record).is_none()
     }
 
-    fn discard(&mut self, key: &KeyOf<Self>) {
-        self.remove(key);
+    fn restore_sorted(&mut self, records: Vec<(KeyOf<Self>, Self::Record)>) {
+        self.insert_sorted(&records);
+    }
+
+    fn discard_while(&mut self, first: &KeyOf<Self>, is_removed: impl Fn(&KeyOf<Self>) -> bool) {
+        self.remove_while(first, is_removed);
     }
 
     fn records_count(&self) -> usize {
@@ -115,8 +127,15 @@ impl Table for LockTable {
         self.insert(key, record)
     }
 
-    fn discard(&mut self, key: &KeyOf<Self>) {
-        self.remove(key);
+    fn restore_sorted(&mut self, records: Vec<(KeyOf<Self>, Self::Record)>) {
+        records.into_iter().for_each(|(key, record)| _ = self.insert(key, record));
+    }
+
+    fn discard_while(&mut self, first: &KeyOf<Self>, is_removed: impl Fn(&KeyOf<Self>) -> bool) {
+        let keys = self.table().iter_from(first).map(|(key, _)| *key).take_while(is_removed);
+        for key in Vec::from_iter(keys) {
+            self.remove(&key);
+        }
     }
 
     fn records_count(&self) -> usize {

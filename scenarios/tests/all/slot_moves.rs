@@ -2,7 +2,7 @@
 
 use crate::testbed::{Testbed, address, name};
 use mooseng_client::{Hold, Session, SessionConfig};
-use mooseng_core::env::{Clock, Env, timeout};
+use mooseng_core::env::{Clock, Env, sleep, timeout};
 use mooseng_core::id::{InodeId, ServerId};
 use mooseng_core::namespace::{
     Access, Answer, Attr, Caller, CommitTerms, FileExtent, Name, Op, Outcome, Query, Refusal, SliceInfo,
@@ -13,6 +13,7 @@ use mooseng_net::proto::metadata::{MetadataClient, MutateRequest};
 use mooseng_net::proto::slot_moves::{MoveSlotsRequest, SlotBalanceRequest, SlotMovesClient};
 use mooseng_net::rpc::{Channel, ChannelConfig};
 use mooseng_sim::machine::{Fault, NodeConfig, NodeId, SimEnv};
+use std::sync::mpsc;
 use std::time::Duration;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -34,16 +35,8 @@ impl Cluster {
         (1..=3)
             .for_each(|server| testbed.start_with(server, |config| config.files.overfull_records_min = 20));
         testbed.wait(3);
-        let [client, operator] =
-            [("client", Some(Default::default())), ("operator", None)].map(|(name, cache)| {
-                let node = testbed.sim.add_node(name, NodeConfig::default());
-                testbed.sim.boot_idle(node);
-                let (env, config) =
-                    (testbed.sim.env(node), SessionConfig { cache, ..SessionConfig::new(servers()) });
-                let session =
-                    testbed.sim.run(node, TIMEOUT, async move { Session::open(&env, config).await });
-                (node, session.expect("in time").expect("a session"))
-            });
+        let (client, operator) =
+            (connect(&mut testbed, "client", true), connect(&mut testbed, "operator", false));
         testbed.wait(1);
         Self { testbed, client, operator }
     }
@@ -126,6 +119,17 @@ impl Cluster {
         self.testbed.fault(&Fault::Crash { node: name(self.leader()), restart_ms: Some(100) });
         self.testbed.wait(1);
     }
+}
+
+fn connect(testbed: &mut Testbed, name: &str, caches: bool) -> Client {
+    let node = testbed.sim.add_node(name, NodeConfig::default());
+    testbed.sim.boot_idle(node);
+    let (env, config) = (
+        testbed.sim.env(node),
+        SessionConfig { cache: caches.then(Default::default), ..SessionConfig::new(servers()) },
+    );
+    let session = testbed.sim.run(node, TIMEOUT, async move { Session::open(&env, config).await });
+    (node, session.expect("in time").expect("a session"))
 }
 
 fn servers() -> Vec<mooseng_core::env::Address> {
@@ -285,4 +289,35 @@ fn the_balancer_relieves_an_overfull_group_unless_it_is_off() {
         cluster.testbed.wait(12);
         was_overfull && !cluster.balance(true)
     });
+}
+
+#[test]
+fn eight_writers_wait_less_than_50_ms_for_their_moving_slot() {
+    let (mut cluster, (sender, creates)) = (Cluster::start(), mpsc::channel());
+    cluster.balance(false);
+    for writer in 0..8 {
+        let (node, session) = connect(&mut cluster.testbed, &format!("writer{writer}"), true);
+        let (env, sender) = (cluster.testbed.sim.env(node), sender.clone());
+        cluster.testbed.sim.spawn(node, "writes", async move {
+            for number in 0..300 {
+                let start = env.clock().now();
+                let created = session.mutate(&create(InodeId::ROOT, &format!("{writer}-{number}"))).await;
+                sender
+                    .send((attr(created.expect("a reply").outcome).inode, env.clock().now().since(start)))
+                    .expect("send");
+                sleep(&env, Duration::from_millis(5)).await;
+            }
+        });
+    }
+    for group in [2, 1, 2, 1] {
+        cluster.testbed.sim.run_for(Duration::from_millis(200));
+        cluster.move_to(group);
+    }
+    let mut all = Vec::from_iter(creates.try_iter());
+    assert!(all.len() < 2_000, "the writers have outlasted the moves");
+    cluster.testbed.wait(3);
+    all.extend(creates.try_iter());
+    let longest = all.iter().map(|(_, wait)| *wait).max().expect("a create");
+    assert!(all.len() == 2_400 && longest < Duration::from_millis(50), "{} creates; {longest:?}", all.len());
+    assert!(all.into_iter().all(|(inode, _)| cluster.stat(cluster.operator.clone(), inode).is_ok()));
 }

@@ -147,6 +147,6 @@ fn finish(state: &mut State, departure: &Departure) -> Result<Reply, Refusal> {
         return Ok(Reply::Done);
     }
     departure.lines().for_each(|(slot, line)| state.set_owner(slot, line));
-    state.insert_slots(&departure.slots(), &staged);
+    state.insert_slots(&departure.slots(), staged);
     Ok(Reply::SlotsMoved(Box::new(departure.clone())))
 }

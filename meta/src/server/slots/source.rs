@@ -28,8 +28,9 @@ const LINE_BYTES: usize = 16;
 const RECORD_BYTES: usize = 64;
 /// Max rounds of edits without a pause, once the leases are returned. Clients may write faster than they are copied.
 const ROUNDS_MAX: u32 = 8;
-/// How often the leader checks whether the leases are returned.
-const RECALL_PAUSE: Duration = Duration::from_millis(10);
+/// How often the leader checks whether the leases are returned, at first and at last. Some clients wait meanwhile.
+const RECALL_PAUSE_MIN: Duration = Duration::from_millis(1);
+const RECALL_PAUSE_MAX: Duration = Duration::from_millis(10);
 /// The timeouts of the attempts at one call, in ms. The first are short, because the target's leader may be dead.
 const ATTEMPTS_MS: [u64; 10] = [100, 100, 100, 100, 100, 100, 200, 400, 800, 1_600];
 
@@ -181,11 +182,13 @@ impl<E: Env> Sender<'_, E> {
         probe!("the records of moving slots are staged");
         // The leases of a dead client expire before this.
         let latest = env.clock().now() + self.server.config.files.leases.lease * 2 + Duration::from_secs(1);
+        let mut pause = RECALL_PAUSE_MIN;
         while self.handle.hand_over(self.id, HandoverStep::Recall).await?.is_leased {
             if env.clock().now() >= latest {
                 return Err(unavailable("a client does not return its leases; see `mooseng session ls`"));
             }
-            sleep(env, RECALL_PAUSE).await;
+            sleep(env, pause).await;
+            pause = RECALL_PAUSE_MAX.min(pause * 5 / 4);
         }
         for _ in 0..ROUNDS_MAX {
             if self.send(self.handle.hand_over(self.id, HandoverStep::Recall).await?).await? <= 1 {

@@ -4,7 +4,8 @@ use super::{MovingTable, SlotSet};
 use crate::state::lock::LockKey;
 use crate::state::tables::KeyOf;
 use crate::state::{EntryKey, ExtentKey, XattrKey};
-use mooseng_core::id::{IdKind, InodeId, SliceId, Slot};
+use crate::tree::Tree;
+use mooseng_core::id::{GroupId, IdKind, InodeId, SliceId, Slot};
 use mooseng_core::namespace::AclKind;
 use std::borrow::Borrow;
 use std::ops::RangeInclusive;
@@ -13,7 +14,7 @@ use std::ops::RangeInclusive;
 pub(crate) const COUNTER_MAX: u64 = (1 << 44) - 1;
 
 /// A key that is ordered by an id first. A slice id has the layout of a file's.
-pub(super) trait SlotKey: Sized {
+pub(super) trait SlotKey: Ord + Clone {
     fn id(&self) -> InodeId;
 
     /// The lowest key with this id. `None` if no key has such an id.
@@ -47,6 +48,9 @@ slot_keys! {
     LockKey: |key| key.inode, |id| Some(LockKey::first(id));
     ExtentKey: |key| key.inode, |inode| Some(ExtentKey { inode, end: 0 });
     SliceId: |key| InodeId::from_raw(key.raw()).unwrap_or_default(), |id| SliceId::from_raw(id.raw());
+    (InodeId, InodeId): |key| key.0, |id| Some((id, InodeId::default()));
+    (InodeId, GroupId): |key| key.0, |id| Some((id, GroupId(0)));
+    (SliceId, ExtentKey): |key| key.0.id(), |id| SliceId::first(id).zip(ExtentKey::first(InodeId::default()));
     // A slot's counter counts as its first file.
     u16: |key| Slot::new(*key).and_then(|slot| InodeId::new(0, IdKind::File, slot, 1)).unwrap_or_default(),
         |id| Some(id.birth_slot().get()).filter(|key| key.id() == id);
@@ -74,17 +78,57 @@ impl IdRanges {
         &'a self,
         table: &'a T,
     ) -> impl Iterator<Item = (impl Borrow<KeyOf<T>>, impl Borrow<T::Record>)> {
-        let starts = self.0.iter().filter_map(|range| Some((range, KeyOf::<T>::first(*range.start())?)));
-        let walks = starts.map_while(|(range, first)| {
-            let mut walk = table.records(Some(first)).peekable();
-            // The table ends here, so the later ranges are empty, too.
-            walk.peek()?;
-            Some(walk.take_while(|(key, _)| key.borrow().id() <= *range.end()))
-        });
-        walks.flatten()
+        self.runs(|first: KeyOf<T>| table.records(Some(first))).flatten()
+    }
+
+    /// The directory and the inode of each name that an index has for these inodes.
+    pub(super) fn names_in(
+        &self,
+        index: &Tree<(InodeId, InodeId), u32>,
+    ) -> impl Iterator<Item = (InodeId, InodeId)> {
+        let counts = self.runs(|first: (InodeId, InodeId)| index.iter_from(&first)).flatten();
+        counts
+            .flat_map(|(&(inode, directory), count)| std::iter::repeat_n((directory, inode), *count as usize))
     }
 
     pub(super) fn keys<T: MovingTable>(&self, table: &T) -> Vec<KeyOf<T>> {
         self.select(table).map(|(key, _)| key.borrow().clone()).collect()
+    }
+
+    pub(super) fn contains(&self, id: InodeId) -> bool {
+        self.0.get(self.0.partition_point(|range| *range.end() < id)).is_some_and(|range| range.contains(&id))
+    }
+
+    pub(super) fn remove_from<T: MovingTable>(&self, table: &mut T) {
+        for first in self.first_keys(|first: KeyOf<T>| table.records(Some(first))) {
+            table.discard_while(&first, |key| self.contains(key.id()));
+        }
+    }
+
+    pub(super) fn remove_from_index<K: SlotKey, V: Clone>(&self, index: &mut Tree<K, V>) {
+        for first in self.first_keys(|first: K| index.iter_from(&first)) {
+            index.remove_while(&first, |key, _| self.contains(key.id()));
+        }
+    }
+
+    fn first_keys<K: SlotKey, B: Borrow<K>, V, I: Iterator<Item = (B, V)>>(
+        &self,
+        walk_from: impl Fn(K) -> I,
+    ) -> Vec<K> {
+        self.runs(walk_from).filter_map(|mut run| Some(run.next()?.0.borrow().clone())).collect()
+    }
+
+    /// The pairs of each range.
+    fn runs<K: SlotKey, B: Borrow<K>, V, I: Iterator<Item = (B, V)>>(
+        &self,
+        walk_from: impl Fn(K) -> I,
+    ) -> impl Iterator<Item = impl Iterator<Item = (B, V)>> {
+        let starts = self.0.iter().filter_map(|range| Some((K::first(*range.start())?, *range.end())));
+        starts.map_while(move |(first, last)| {
+            let mut walk = walk_from(first).peekable();
+            // The table ends here, so the later ranges are empty, too.
+            walk.peek()?;
+            Some(walk.take_while(move |(key, _)| key.borrow().id() <= last))
+        })
     }
 }
