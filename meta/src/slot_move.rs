@@ -16,7 +16,7 @@
 
 mod balance;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 
 pub use balance::{GroupSizes, plan_balance};
 

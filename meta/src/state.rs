@@ -113,7 +113,7 @@ use mooseng_core::id::{IdKind, InodeId, ReplicaId, ServerId, SessionId, SliceId,
 use mooseng_core::level::Level;
 use mooseng_core::namespace::{Acl, Attr, FileKind, Name, Quota, Refusal};
 use mooseng_core::slot_table::Ownership;
-use mooseng_core::time::Stamp;
+use mooseng_core::time::{Stamp, WallTime};
 use mooseng_core::{plant, probe};
 use quota::OrphanLimit;
 use recount::Recount;
@@ -275,6 +275,11 @@ impl State {
     /// The greatest stamp of the applied commands. A new leader's clock must observe it.
     pub fn stamp(&self) -> Stamp {
         self.scalars.stamp
+    }
+
+    /// The time of the last command, by its leader's clock.
+    pub(crate) fn time(&self) -> WallTime {
+        WallTime(i64::try_from(self.stamp().millis()).unwrap_or(0).saturating_mul(1_000_000))
     }
 
     /// The incrementally maintained hash. Equal states have equal hashes, regardless of their history.

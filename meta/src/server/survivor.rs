@@ -64,7 +64,7 @@ impl<E: Env> Survivor<E> {
         let (addresses, journal) = (addresses(&replica), (open, journal));
         let RecoveredReplica { log, fenced, .. } = *replica;
         let defect = fenced.map(|why| format!("it was fenced: {why}")).or(damage);
-        let time = WallTime(i64::try_from(state.stamp().millis()).unwrap_or(0).saturating_mul(1_000_000));
+        let time = state.time();
         Ok(Self {
             identity,
             term: log.last_term(),

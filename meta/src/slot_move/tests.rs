@@ -67,7 +67,7 @@ fn write(state: &mut State, inode: InodeId) -> SliceId {
     slice
 }
 
-fn log(state: &mut State, command: SlotCommand) -> Reply {
+pub(crate) fn log(state: &mut State, command: SlotCommand) -> Reply {
     apply_next(state, command.into())
 }
 
@@ -94,12 +94,12 @@ fn stage(target: &mut State, id: MoveId, edits: &[u8]) -> u128 {
 }
 
 /// Begins a move and stages it. Returns its release.
-fn prepare(source: &mut State, target: &mut State, slots: &SlotSet) -> SlotCommand {
+pub(crate) fn prepare(source: &mut State, target: &mut State, slots: &SlotSet) -> SlotCommand {
     let id = begin(source, target, slots);
     SlotCommand::Release { id, hash: stage(target, id, &source.edits_since(None, slots)), sessions: None }
 }
 
-fn conclude(source: &mut State, target: &mut State) -> Departure {
+pub(crate) fn conclude(source: &mut State, target: &mut State) -> Departure {
     log(source, SlotCommand::Abort(source.departure().unwrap().id));
     let departure = source.departure().unwrap().clone();
     log(target, SlotCommand::Finish(departure.clone()));

@@ -257,6 +257,9 @@ impl State {
 
     /// The answers to the steps of a page that this state has adopted.
     pub(super) fn answer_steps(&mut self, page: &BorderViews) -> BTreeMap<InodeId, AllowanceStep> {
+        if page.steps.is_empty() {
+            return BTreeMap::new();
+        }
         let reserved = plant!("return-ignores-grants-below", self.reserved(), BTreeMap::new());
         let answer = |key: (InodeId, GroupId), step: AllowanceStep| match step {
             AllowanceStep::Claim { .. } => self
@@ -340,7 +343,10 @@ impl State {
         let open = old.filter(|old| Some(old.id) != ended && plant!("claim-lowers-an-open-cap", true, false));
         let needed = open.map_or(wanted, |open| wanted.at_least(open.cap));
         let is_full = old.is_none() && self.granted_allowances.len() >= GRANTS_MAX;
-        if is_full || !self.is_remote(inode) || open.is_some_and(|open| open.cap == needed) {
+        // The name may be on its way to or from this group, with a slot.
+        let is_named =
+            plant!("group-without-the-name-grants", self.remote_names_of(inode).next().is_some(), true);
+        if is_full || !is_named || open.is_some_and(|open| open.cap == needed) {
             return Ok(());
         }
         let growth = Growth { inode, gain: needed + -old.map_or(contents, |old| contents.at_least(old.cap)) };

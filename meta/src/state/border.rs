@@ -21,6 +21,8 @@ const COUNT_MAX: u64 = 1 << 40;
 pub(crate) enum BorderView {
     Contents(Amount),
     Ceiling(Ceiling),
+    /// The group has neither the inode nor a name of it.
+    Unnamed,
 }
 
 /// What one group knows of some inodes at its border with another.
@@ -38,6 +40,7 @@ pub struct BorderViews {
 fields!(enum BorderView {
     1 => Contents(amount),
     2 => Ceiling(ceiling),
+    3 => Unnamed,
 });
 fields!(struct BorderViews { group, index, views, steps, scarce });
 
@@ -89,6 +92,7 @@ impl State {
     pub(crate) fn views_of(&self, inodes: impl IntoIterator<Item = InodeId>, time: WallTime) -> BorderViews {
         let contents = self.contents();
         let view = |inode| match self.is_remote(inode) {
+            true if self.remote_names_of(inode).next().is_none() => (inode, BorderView::Unnamed),
             true => (inode, BorderView::Ceiling(self.ceiling_for(inode, time))),
             false => (inode, BorderView::Contents(contents(inode))),
         };
@@ -147,7 +151,22 @@ impl State {
                     && self.ceilings.get(&(inode, page.group)).unwrap_or(&Ceiling::default()) != ceiling
                     && !self.predates_ceiling(page, inode)
             }
+            // If the parent should be there, its slot is moving, or this group has yet to learn where it went.
+            BorderView::Unnamed => {
+                self.ceilings.get(&(inode, page.group)).is_some()
+                    && self.group_of_parent(inode) != Some(page.group)
+                    && !self.predates_ceiling(page, inode)
+            }
         }
+    }
+
+    /// The group that should have the name of a directory.
+    pub(super) fn group_of_parent(&self, inode: InodeId) -> Option<GroupId> {
+        plant!(
+            "ceiling-ends-with-the-old-name",
+            self.recorded_parent(inode).map(|parent| self.owner_of(parent)),
+            None
+        )
     }
 
     pub(super) fn adopt_views(&mut self, page @ BorderViews { group, views, .. }: &BorderViews) {
@@ -160,9 +179,15 @@ impl State {
                     self.set_remote_contents(inode, *amount);
                     plant!("late-claim-revives-freed-bytes", self.note_report(page), ());
                 }
+                BorderView::Unnamed => {
+                    if let Some((ceiling, next)) =
+                        self.remove_ceiling((inode, *group)).zip(self.group_of_parent(inode))
+                    {
+                        self.assume_ceiling((inode, next), ceiling);
+                    }
+                }
                 BorderView::Ceiling(none) if *none == Ceiling::default() => {
-                    self.ceilings.remove(&(inode, *group));
-                    self.held_allowances.remove(&(inode, *group));
+                    _ = self.remove_ceiling((inode, *group))
                 }
                 BorderView::Ceiling(ceiling) => {
                     self.ceilings.insert((inode, *group), ceiling.clone());

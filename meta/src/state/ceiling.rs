@@ -47,6 +47,11 @@ fields!(struct Limits { bytes, inodes });
 keyed_records! { 144 => Ceiling: (InodeId, GroupId), }
 
 impl Ceiling {
+    fn without(mut self, inside: Amount) -> Self {
+        self.0.values_mut().for_each(|limits| *limits = limits.plus(-inside));
+        self
+    }
+
     /// Does it limit the bytes, and the inodes?
     pub(super) fn is_enforced(&self) -> [bool; 2] {
         [0, 1].map(|resource| self.0.values().any(|limits| limits.enforced()[resource].is_some()))
@@ -127,10 +132,14 @@ impl State {
         with_ceiling.chain(self.quotas.iter().map(|(directory, _)| *directory)).collect()
     }
 
+    pub(super) fn remove_ceiling(&mut self, key: (InodeId, GroupId)) -> Option<Ceiling> {
+        self.held_allowances.remove(&key);
+        self.ceilings.remove(&key)
+    }
+
     pub(super) fn remove_ceilings(&mut self, inode: InodeId) {
         for group in Vec::from_iter(self.ceilings_of(inode).map(|(group, _)| group)) {
-            self.ceilings.remove(&(inode, group));
-            self.held_allowances.remove(&(inode, group));
+            self.remove_ceiling((inode, group));
             if inode.kind() == IdKind::Directory {
                 self.drop_unneeded_use(inode);
             }
@@ -214,12 +223,35 @@ impl State {
 
     /// The ceiling that this group gives to an inode of another one.
     pub(super) fn ceiling_for(&self, inode: InodeId, time: WallTime) -> Ceiling {
-        let mut ceiling =
-            self.limits_above(self.remote_names_of(inode).map(|(directory, _)| directory), time);
+        let ceiling = self.limits_above(self.remote_names_of(inode).map(|(directory, _)| directory), time);
         let inside =
             plant!("ceiling-counts-its-inode-twice", self.remote_contents_of(inode), Amount::default());
-        ceiling.0.values_mut().for_each(|limits| *limits = limits.plus(-inside));
-        ceiling
+        ceiling.without(inside)
+    }
+
+    /// The ceilings that `group` would give to this group's inodes, if it had these names: a directory and an inode each.
+    pub(super) fn ceilings_of_names(
+        &self,
+        names: impl Iterator<Item = (InodeId, InodeId)>,
+        group: GroupId,
+    ) -> Vec<((InodeId, GroupId), Ceiling)> {
+        if !self.has_quotas() {
+            return Vec::new();
+        }
+        let (contents, mut above) = (self.contents(), BTreeMap::new());
+        let ceilings = names.filter_map(|(directory, inode)| {
+            let limits =
+                above.entry(directory).or_insert_with(|| self.limits_above([directory], self.time()));
+            (!limits.0.is_empty()).then(|| ((inode, group), limits.clone().without(contents(inode))))
+        });
+        ceilings.collect()
+    }
+
+    /// Limits an inode until another group sends its own view. Without an allowance, the next growth asks for that.
+    pub(super) fn assume_ceiling(&mut self, key: (InodeId, GroupId), ceiling: Ceiling) {
+        if key.1 != self.group() && self.ceilings.get(&key).is_none() {
+            self.ceilings.insert(key, ceiling);
+        }
     }
 
     /// The limits on bytes and on inodes that `df` shows.

@@ -2,7 +2,7 @@
 
 use super::field::keyed_records;
 
-use super::{SlotSet, State, fields};
+use super::{SlotSet, State, StateRecord, fields};
 use bytes::Bytes;
 use mooseng_core::id::{GroupId, SessionId, Slot};
 use mooseng_core::slot_table::Ownership;
@@ -94,6 +94,14 @@ keyed_records! {
     132 => Arrival: GroupId,
     133 => StagedRecord: StagedKey,
     134 => Balancing: GroupId,
+}
+
+impl RecordEdit {
+    pub(super) fn add<R: StateRecord>(key: &R::Key, record: &R) -> Self {
+        let mut bytes = Vec::new();
+        record.put(key, &mut bytes);
+        Self::Add { table: R::TABLE, record: bytes.into() }
+    }
 }
 
 impl Departure {

@@ -4,11 +4,13 @@
 //! in each region. Its directories are scattered, so an index lists them.
 
 mod arrival;
+mod border;
 mod departure;
 mod keys;
 
 pub(crate) use keys::COUNTER_MAX;
 
+use super::border::BorderView;
 use super::record::{Reader, StateRecord};
 use super::table::hash;
 use super::tables::KeyOf;
@@ -46,7 +48,7 @@ impl State {
         each_table!((table in self) => table.records_count()).iter().sum()
     }
 
-    pub(super) fn is_moving_table(&self, number: u8) -> bool {
+    pub(crate) fn is_moving_table(&self, number: u8) -> bool {
         each_table!((table in self) => number_of(table)).contains(&number)
     }
 
@@ -76,11 +78,15 @@ impl State {
         let older = older.unwrap_or(&empty);
         let (old_ids, new_ids) = (older.ids_in(slots), self.ids_in(slots));
         each_table!((old in older, new in self) => compare((old, &old_ids), (new, &new_ids), &mut edits));
+        self.compare_views(older, slots, &mut edits);
         edits
     }
 
-    /// The hash of an encoded record, if it is valid and belongs to a slot of another group.
+    /// The hash of an encoded record, if it is valid, and is a view or belongs to a slot of another group.
     pub(crate) fn hash_of_foreign(&self, number: u8, record: &[u8]) -> Option<u128> {
+        if number == BorderView::TABLE {
+            return BorderView::take(&mut Reader::new(record)).ok().map(|(key, view)| hash(&key, &view));
+        }
         let (slot, hash) =
             each_table!((table in self) => identify(table, number, record)).into_iter().flatten().next()?;
         (!self.owns_slot(slot)).then_some(hash)
@@ -193,9 +199,7 @@ fn compare<T: MovingTable>(
             }
         }
         if !is_same {
-            let mut bytes = Vec::new();
-            record.put(key, &mut bytes);
-            RecordEdit::Add { table, record: bytes.into() }.write(edits);
+            RecordEdit::add(key, record).write(edits);
         }
     }
     old.for_each(|(key, record)| remove(key.borrow(), record.borrow()).write(edits));

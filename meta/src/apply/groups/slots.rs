@@ -86,7 +86,8 @@ fn stage(state: &mut State, id: MoveId, number: u64, edits: &[u8]) -> Result<u12
 
 /// Returns the change of the hash. An invalid edit changes nothing, so the source will find that the hashes differ.
 fn edit_staged(state: &mut State, edit: RecordEdit) -> Option<u128> {
-    match edit {
+    let (RecordEdit::Add { table, .. } | RecordEdit::Remove { table, .. }) = edit;
+    let change = match edit {
         RecordEdit::Add { table, record } => {
             let hash = state.hash_of_foreign(table, &record)?;
             state.staged.insert(StagedKey { table, hash }, StagedRecord(record)).is_none().then_some(hash)
@@ -94,7 +95,8 @@ fn edit_staged(state: &mut State, edit: RecordEdit) -> Option<u128> {
         RecordEdit::Remove { table, hash } => {
             state.staged.remove(&StagedKey { table, hash }).map(|_| hash.wrapping_neg())
         }
-    }
+    };
+    change.filter(|_| state.is_moving_table(table))
 }
 
 fn release(
@@ -111,7 +113,7 @@ fn release(
     {
         return Err(Refusal::Conflict);
     }
-    state.remove_slots(&slots);
+    state.remove_slots(&slots, departure.target);
     departure.lines().for_each(|(slot, line)| state.set_owner(slot, line));
     departure.outcome = MoveOutcome::Released { hash, sessions };
     state.departure.insert(id.source, departure.clone());

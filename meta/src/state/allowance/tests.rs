@@ -1,9 +1,10 @@
 //! A model of three groups below one quota. Their pages are lost, repeated and reordered.
 
 use super::Shortage;
-use crate::command::{CommandKind, GroupCommand, Reply};
+use crate::command::{CommandKind, GroupCommand, Reply, SlotCommand};
 use crate::fixtures::{apply_next, create, mutate, name, with_bug};
 use crate::sessions;
+use crate::slot_move::tests::{conclude, log, prepare};
 use crate::state::{
     Amount, BorderViews, Edit, EntryKey, EntryRecord, Growth, Inode, Keyed, State, StateConfig,
 };
@@ -138,6 +139,40 @@ impl World {
         }
     }
 
+    /// Lets files try to grow, while pages overtake each other. `absent` is in neither group.
+    fn press(&mut self, rng: &mut impl Rng, absent: Option<usize>) {
+        for _ in 0..rng.below(30) {
+            match (rng.below(6), rng.below(self.files.len() as u64) as usize) {
+                (0, _) => self.send_round(rng.between(1, 3)),
+                (1 | 2, file) if Some(file) != absent => {
+                    _ = self.resize(file, self.files[file].2 + LIMIT / 10)
+                }
+                _ if self.network.is_empty() => {}
+                _ => {
+                    let packet = self.network.swap_remove(rng.below(self.network.len() as u64) as usize);
+                    self.deliver(packet);
+                }
+            }
+        }
+    }
+
+    /// Moves a file with its directory to another group. The third group learns of it late.
+    fn move_under_pressure(&mut self, rng: &mut impl Rng, file: usize) {
+        let (group, inode, _) = self.files[file];
+        let pair = [group.0 as usize - 1, (group.0 + rng.below(2)) as usize % 3];
+        let [source, target] = self.states.get_disjoint_mut(pair).unwrap();
+        let release = prepare(source, target, &[inode.slot()].into());
+        assert!(matches!(log(source, release), Reply::SlotsMoved(_)));
+        self.press(rng, Some(file));
+        let [source, target] = self.states.get_disjoint_mut(pair).unwrap();
+        let departure = conclude(source, target);
+        self.files[file].0 = departure.target;
+        self.press(rng, None);
+        for state in &mut self.states {
+            log(state, SlotCommand::Learn(departure.lines().collect()));
+        }
+    }
+
     fn resize_at_last(&mut self, file: usize, size: u64) -> Option<bool> {
         (0..=TREE.len()).find_map(|_| {
             self.deliver_all();
@@ -225,4 +260,49 @@ fn a_late_claim_for_an_inode_gets_no_freed_bytes() {
         world.used()
     };
     assert_eq!([used(), with_bug("late-claim-revives-freed-bytes", used)], [900, 1_800]);
+}
+
+#[test]
+fn a_full_quota_stays_full_while_slots_move() {
+    let holds = |seed| {
+        let (rng, mut world) = (&mut random::stream(seed, "moves", 0, 0), World::new());
+        let count = world.files.len() as u64;
+        for file in 0..world.files.len() {
+            world.resize_at_last(file, LIMIT / count);
+            world.rest();
+        }
+        for _ in 0..8 {
+            let file = rng.below(count) as usize;
+            world.move_under_pressure(rng, file);
+        }
+        let (used, file) = (world.used(), rng.between(1, count - 1) as usize);
+        world.resize(0, 0);
+        world.rest();
+        world.states.iter().for_each(|state| state.check_totals().and(state.check_quota_use()).unwrap());
+        used == LIMIT
+            && [1, 0].map(|excess| world.resize_at_last(file, 2 * LIMIT / count + excess))
+                == [Some(false), Some(true)]
+    };
+    assert_eq!((0..200).find(|seed| !holds(*seed)), None);
+    for bug in [
+        "ceiling-ends-with-the-old-name",
+        "moved-parent-lifts-its-quota",
+        "moved-slot-forgets-contents",
+        "moved-slot-loses-its-ceilings",
+    ] {
+        assert!(!with_bug(bug, || (0..200).all(holds)), "{bug}");
+    }
+}
+
+#[test]
+fn groups_share_the_rest_of_a_quota_while_a_slot_moves() {
+    let holds = |seed| {
+        let (rng, mut world) = (&mut random::stream(seed, "moves", 1, 0), World::new());
+        world.resize(0, LIMIT - LIMIT / 10);
+        world.rest();
+        world.move_under_pressure(rng, seed as usize % world.files.len());
+        world.used() <= LIMIT
+    };
+    assert_eq!((0..500).find(|seed| !holds(*seed)), None);
+    assert!(!with_bug("group-without-the-name-grants", || (0..500).all(holds)));
 }

@@ -44,6 +44,7 @@ impl State {
             ids.select(&self.entries).map(|(key, entry)| (key.borrow().directory, entry.borrow().inode())),
         );
         names.into_iter().for_each(|(directory, inode)| self.count_name(directory, inode));
+        self.adopt_staged_views(take(staged));
         self.rebuild_quota_use();
         self.count_slices(&ids);
         for session in self.sessions_in(slots) {

@@ -2,13 +2,13 @@
 
 use super::{IdRanges, SlotSet, each_table};
 use crate::state::State;
-use mooseng_core::id::InodeId;
+use mooseng_core::id::{GroupId, InodeId};
 use mooseng_core::plant;
 use std::borrow::Borrow;
 
 impl State {
     /// Drops the records of slots that share no slice with others.
-    pub(crate) fn remove_slots(&mut self, slots: &SlotSet) {
+    pub(crate) fn remove_slots(&mut self, slots: &SlotSet, target: GroupId) {
         let ids = self.ids_in(slots);
         let staying = {
             let contents = self.contents();
@@ -16,6 +16,7 @@ impl State {
                 self.names_leading_into(&ids).map(|(directory, inode)| (directory, inode, contents(inode))),
             )
         };
+        self.limit_staying_inodes(&ids, target);
         self.subtract_slices(&ids);
         self.subtract_inodes(slots, &ids);
         each_table!((table in &mut *self) => ids.remove_from(table));
