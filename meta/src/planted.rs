@@ -2,9 +2,11 @@
 
 #![allow(dead_code, unused_mut, reason = "unused in builds without planted bugs")]
 
-use crate::command::Reply;
+use crate::command::{Plan, Reply};
+use crate::sessions::SessionRequest;
 use crate::state::{
-    EntryKey, EntryRecord, Live, LockTable, SessionRecord, SliceState, State, StateTable, SymlinkTarget,
+    AnswerKey, Edit, EntryKey, EntryRecord, Inode, IntentId, Keyed, Live, LockTable, SessionRecord,
+    SliceState, State, StateTable, SymlinkTarget,
 };
 use mooseng_core::id::{IdKind, InodeId, SessionId, SliceId};
 use mooseng_core::namespace::{FileKind, Name, Outcome, Target};
@@ -70,4 +72,23 @@ pub(crate) fn has_cuts_in_files(state: &State) -> bool {
 pub(crate) fn references(state: &State, slice: SliceId) -> u32 {
     let has_one_page = |live: &Live| live.extents == 2 && live.referred <= 4_096;
     1 + u32::from(state.live.get(&slice).is_some_and(has_one_page))
+}
+
+/// Creates the remote directory of an aborted `mkdir`.
+pub(crate) fn keep_new_directory(state: &mut State, intent: IntentId, is_aborted: bool) {
+    let items =
+        state.intents.get(&intent).filter(|_| is_aborted).into_iter().flat_map(|intent| &intent.items);
+    if let Some(key) =
+        items.map(|item| item.inode).find(|id| id.kind() == IdKind::Directory && state.attr(*id).is_none())
+    {
+        let inode = Keyed { key, record: Inode::directory(InodeId::ROOT, 0o755, 0, 0, state.time()) };
+        state.edit_all(&[Edit::CreateDirectory { inode, acls: Vec::new() }], |time| time);
+    }
+}
+
+/// Forgets that a transaction was refused, so a repeated request runs again.
+pub(crate) fn forget_refusal(state: &mut State, request: &SessionRequest, plan: &Plan, reply: &Reply) {
+    if plan.transaction.is_some() && matches!(reply, Reply::Outcome { outcome: Err(_), .. }) {
+        state.answers.remove(&AnswerKey { session: request.session, sequence: request.sequence });
+    }
 }

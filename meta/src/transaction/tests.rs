@@ -69,6 +69,7 @@ fn a_removed_directory_gets_no_entry() {
 fn the_model_catches_the_planted_bugs() {
     let bugs = [
         ("aborted-before-log-is-applied", OBSERVED, 61),
+        ("aborted-mkdir-leaves-directory", CROSSING, 4),
         ("commit-in-later-term", OBSERVED, 833),
         ("commit-record-deleted-early", OBSERVED, 31),
         ("create-in-removed-directory", REMOVED, 2),
@@ -84,6 +85,7 @@ fn the_model_catches_the_planted_bugs() {
         ("read-evaluated-after-outcome-query", OBSERVED, 314),
         ("read-ignores-intent", OBSERVED, 2),
         ("read-trusts-aborted-without-intent", OBSERVED, 1753),
+        ("refusal-not-logged", CROSSING, 2),
         ("resolve-ignores-intent-id", TRIANGLE, 3),
         ("snapshot-without-intents", OBSERVED, 1),
         ("source-path-not-pinned", OVERTAKEN, 13),
