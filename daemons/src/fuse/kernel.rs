@@ -155,7 +155,7 @@ impl ReplyGuard<'_> {
     }
 
     pub(super) fn name(&mut self, parent: InodeId, name: &[u8], valid_for: Duration) -> Option<Duration> {
-        let ttl = self.ttl(valid_for)?;
+        let ttl = self.ttl(valid_for).filter(|_| self.cache.may_cache_names(parent, self.now))?;
         self.cache.name(parent, Bytes::copy_from_slice(name), self.now, valid_for);
         Some(ttl)
     }

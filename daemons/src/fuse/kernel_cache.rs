@@ -1,6 +1,7 @@
 //! Tracks what the kernel may have cached, so that it can be invalidated. Does no I/O. When the table is
 //! full, replies are not cacheable.
 
+use super::contention::Contention;
 use bytes::Bytes;
 use mooseng_core::id::InodeId;
 use std::collections::{BTreeMap, BTreeSet};
@@ -51,6 +52,7 @@ pub(super) struct KernelCache {
     /// Upper bound on the cached names and attributes.
     count: usize,
     pruned: Option<Instant>,
+    contention: Contention,
 }
 
 impl KernelCache {
@@ -107,6 +109,10 @@ impl KernelCache {
         self.uncached.contains(&inode)
     }
 
+    pub(super) fn may_cache_names(&self, parent: InodeId, now: Instant) -> bool {
+        !self.contention.is_contended(parent, now)
+    }
+
     pub(super) fn name(&mut self, parent: InodeId, name: Bytes, sent: Instant, ttl: Duration) {
         let until = sent + ttl;
         if self.names.entry(parent).or_default().insert(name, CachedItem { sent, until }).is_none() {
@@ -126,8 +132,9 @@ impl KernelCache {
         self.name(to.0, to.1.clone(), now, until - now);
     }
 
-    /// Removes the attributes of `inodes`, and returns the inodes for which they had not expired.
+    /// Removes the attributes of `inodes` before an own change. Returns the inodes for which they had not expired.
     pub(super) fn take_attributes(&mut self, inodes: &[InodeId], now: Instant) -> Vec<InodeId> {
+        self.contention.on_change(inodes, now);
         let mut stale = StaleItems::default();
         for inode in inodes {
             self.take_attributes_of(*inode, now, &mut stale);
@@ -141,6 +148,7 @@ impl KernelCache {
         for inode in inodes {
             self.take_attributes_of(*inode, now, &mut stale);
             self.take_names_of(*inode, now, &mut stale);
+            self.contention.on_recall(*inode, now);
             stale.contents.extend(self.contents.take(inode));
         }
         stale

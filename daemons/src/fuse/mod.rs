@@ -11,6 +11,7 @@
 
 mod acl;
 mod adapter;
+mod contention;
 mod contents;
 mod convert;
 mod errno;
