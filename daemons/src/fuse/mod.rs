@@ -150,9 +150,7 @@ impl Mounted {
         let device = device_at(&point);
         if let Some(device) = &device {
             if let Err(error) = watchdog::start(device) {
-                stderr::log(format_args!(
-                    "no watchdog, so programs may hang if this process is killed: {error}"
-                ));
+                watchdog::warn(&error);
             }
             remount::follow(env.clone(), mount, device.clone(), keeps_access_times);
         }

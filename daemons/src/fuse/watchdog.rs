@@ -3,16 +3,21 @@
 //! The kernel does that itself once the last thread has exited. But a notification may wait, unkillably, for a page or
 //! a directory that an unanswered request has locked. Then the process, the caller and all later callers hang for ever.
 
+use crate::stderr;
 use rustix::fs::{Mode, OFlags, open, openat};
 use rustix::mount::{FsMountFlags, FsOpenFlags, MountAttrFlags, fsconfig_create, fsmount, fsopen};
+use rustix::process::Signal;
+use std::convert::Infallible;
 use std::io;
 use std::os::fd::OwnedFd;
-use std::os::unix::process::CommandExt;
-use std::process::{Command, Stdio};
+use std::os::unix::process::{CommandExt, ExitStatusExt};
+use std::process::{Child, Command, Stdio};
 use std::sync::mpsc;
+use std::time::Duration;
 
 /// A shell is small, and survives `pkill -9 mooseng`. Its input ends only when all threads of this process have exited.
 const SCRIPT: &str = "trap '' HUP INT TERM; trap 'echo 1; exit' USR2; read -r _";
+const RESTART_PAUSE: Duration = Duration::from_millis(500);
 
 /// Starts the watchdog of the mount with this device number, as in `0:52`.
 pub(super) fn start(device: &str) -> io::Result<()> {
@@ -25,13 +30,32 @@ pub(super) fn start(device: &str) -> io::Result<()> {
     let (sender, started) = mpsc::channel();
     // The signal comes when the thread exits that has started the child.
     std::thread::spawn(move || match command.spawn() {
-        Ok(mut child) => {
-            let (_input, _) = (child.stdin.take(), sender.send(Ok(())));
-            let _ = child.wait();
+        Ok(child) => {
+            let _ = sender.send(Ok(()));
+            let Err(error) = supervise(child, &mut command);
+            warn(&error);
         }
         Err(error) => _ = sender.send(Err(io::Error::other(format!("setpriv: {error}")))),
     });
     started.recv().map_err(io::Error::other)?
+}
+
+/// Replaces a watchdog that was killed. One that ends by itself would do so again.
+fn supervise(mut child: Child, command: &mut Command) -> io::Result<Infallible> {
+    loop {
+        // `wait` would close the input.
+        let (_input, status) = (child.stdin.take(), child.wait()?);
+        if status.signal() != Some(Signal::KILL.as_raw()) {
+            return Err(io::Error::other(format!("setpriv has ended with {status}")));
+        }
+        // After an out-of-memory kill, a new process might fail at first.
+        std::thread::sleep(RESTART_PAUSE);
+        child = command.spawn()?;
+    }
+}
+
+pub(super) fn warn(error: &io::Error) {
+    stderr::log(format_args!("no watchdog, so programs may hang if this process is killed: {error}"));
 }
 
 /// The open file stays with this connection, even after the kernel has reused the device number.

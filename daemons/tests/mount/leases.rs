@@ -1,7 +1,7 @@
 //! Mounts cache under leases and stay coherent with each other.
 
 use super::{ExtraMount, Mounted, errno, pause, resume};
-use crate::support::{KillOnDrop, wait_until};
+use crate::support::{KillOnDrop, wait_for, wait_until};
 use mooseng_core::random::{self, Rng};
 use rustix::fs::{Mode, OFlags};
 use rustix::process::{Signal, kill_process};
@@ -249,6 +249,14 @@ fn a_mount_that_is_killed_during_a_recall_frees_its_readers() {
         return;
     };
     let mut second = ExtraMount::start(&mounted.cluster, &[]);
+    // The first watchdog is killed, so its replacement must do the work.
+    let watchdog = format!("pgrep -x -P {} sh || true", second.process.id());
+    let other_than = |old: &str| {
+        wait_for("a watchdog runs", || mounted.shell(&watchdog), |new| !new.is_empty() && new != old)
+    };
+    let first = other_than("");
+    mounted.shell(&format!("kill -9 {first}"));
+    other_than(&first);
     // A handle would bypass the page cache if another mount had just written the file.
     mounted.shell(&format!(
         "cd {}; head -c 1M /dev/urandom > file; dd if=file iflag=nocache count=0",
