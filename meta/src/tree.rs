@@ -24,6 +24,7 @@ pub use walk::Walk;
 /// per branch.
 #[derive(Clone)]
 pub struct Tree<K, V, const LEAF: usize = 32, const FAN: usize = 64> {
+    /// `None` until the first insertion. An empty leaf stays, because many small tables empty and refill all the time.
     root: Option<TreeNode<K, V>>,
     length: usize,
 }
@@ -138,7 +139,6 @@ impl<K: Ord + Clone, V: Clone, const LEAF: usize, const FAN: usize> Tree<K, V, L
         }
         let (_, value) = self.shrink_leaf(key, |pairs| pairs.remove::<LEAF>(node::position_of(pairs, key)));
         self.length -= 1;
-        assert_eq!(self.root.is_none(), self.length == 0, "a tree has a root unless it is empty");
         Some(value)
     }
 
@@ -169,19 +169,16 @@ impl<K: Ord + Clone, V: Clone, const LEAF: usize, const FAN: usize> Tree<K, V, L
                 break;
             }
         }
-        assert_eq!(self.root.is_none(), self.length == 0, "a tree has a root unless it is empty");
     }
 
     /// Lets `remove` take pairs from the leaf with this key, and then drops or merges nodes.
     fn shrink_leaf<T>(&mut self, key: &K, remove: impl FnOnce(&mut Slots<(K, V)>) -> T) -> T {
         let root = self.root.as_mut().expect("the tree has the key");
         let removed = node::shrink_leaf::<K, V, T, LEAF, FAN>(root, key, remove);
-        while let Some(root) = &self.root {
-            match root {
-                _ if root.len() == 0 => self.root = None,
-                TreeNode::Branch(children) if children.len() == 1 => self.root = Some(children[0].1.clone()),
-                _ => break,
-            }
+        while let TreeNode::Branch(children) = root
+            && children.len() == 1
+        {
+            *root = children[0].1.clone();
         }
         removed
     }

@@ -8,13 +8,15 @@ impl<K: Ord, V, const LEAF: usize, const FAN: usize> Tree<K, V, LEAF, FAN> {
     ///
     /// - keys ascend, and lie within the bounds of the branches above them;
     /// - all leaves lie at the same depth;
-    /// - no node is empty or over its limit, in pairs or in memory.
+    /// - only the root may be empty, and no node is over its limit, in pairs or in memory.
     ///
     /// There is no minimum fill. A removal merges neighbours that together fill at most half a node, and a
     /// node's memory shrinks with its contents, so underfull nodes are few and cheap.
     pub fn check(&self) -> Result<(), String> {
-        let Some(root) = &self.root else {
-            return if self.length == 0 { Ok(()) } else { Err("no root, but a nonzero length".into()) };
+        let Some(root) =
+            self.root.as_ref().filter(|root| !matches!(root, TreeNode::Leaf(pairs) if pairs.len() == 0))
+        else {
+            return if self.length == 0 { Ok(()) } else { Err("no pairs, but a nonzero length".into()) };
         };
         if matches!(root, TreeNode::Branch(children) if children.len() < 2) {
             return Err("a root with a single child".into());

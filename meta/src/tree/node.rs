@@ -37,12 +37,14 @@ pub(super) fn position_of<K: Ord, V>(pairs: &Slots<(K, V)>, key: &K) -> usize {
 }
 
 /// The position of a key in a leaf, or else the position where it belongs.
+#[inline]
 pub(super) fn search<K: Ord, V>(pairs: &Slots<(K, V)>, key: &K) -> Result<usize, usize> {
     let at = position_of(pairs, key);
     if pairs.get(at).is_some_and(|(other, _)| other == key) { Ok(at) } else { Err(at) }
 }
 
 /// The index of the child whose range contains the key.
+#[inline]
 pub(super) fn child_of<K: Ord, C>(children: &Slots<(K, C)>, key: &K) -> usize {
     count_before(&children.slots()[1..], |(bound, _)| bound <= key)
 }

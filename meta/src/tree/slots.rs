@@ -69,7 +69,7 @@ impl<T: Clone> Slots<T> {
             if length == self.capacity() {
                 // Ascending keys will fill the node.
                 let more = if at == length { 2 * step(MAX) } else { step(MAX) };
-                *self = Self::new(self.drain(0), (length + more).min(MAX));
+                *self = self.split_off(0, (length + more).min(MAX));
             }
             let moved = &mut Arc::make_mut(&mut self.0)[at..=length];
             moved.rotate_right(1);
@@ -83,8 +83,8 @@ impl<T: Clone> Slots<T> {
         // Splitting at the new item lets a run of ascending keys between other keys continue at the end of a
         // node. The clamp keeps both parts large enough to be worth their overhead.
         let split = at.clamp(MAX / 4, MAX - MAX / 4);
-        let mut right = Self::new(self.drain(split), MAX - split + if at > split { step(MAX) } else { 0 });
-        *self = Self::new(self.drain(0), split + 1);
+        let mut right = self.split_off(split, MAX - split + if at > split { step(MAX) } else { 0 });
+        *self = self.split_off(0, split + 1);
         if at <= split {
             self.insert::<MAX>(at, item);
         } else {
@@ -101,7 +101,7 @@ impl<T: Clone> Slots<T> {
         // Removing keys in ascending order will empty the node.
         let spare_max = if at == 0 { MAX / 2 } else { 2 * step(MAX) };
         if self.capacity() - (length - 1) > spare_max {
-            *self = Self::new(self.drain(0), length - 1 + step(MAX));
+            *self = self.split_off(0, length - 1 + step(MAX));
         }
         item
     }
@@ -110,25 +110,32 @@ impl<T: Clone> Slots<T> {
     pub(super) fn insert_all(&mut self, at: usize, items: impl ExactSizeIterator<Item = T>) {
         let (length, count) = (self.len(), items.len());
         if count > 0 {
-            *self = Self::new(self.drain(0).chain(items), length + count);
+            *self = Self::new(self.drain().chain(items), length + count);
             Arc::make_mut(&mut self.0)[at..].rotate_right(count);
         }
     }
 
     pub(super) fn remove_range(&mut self, range: Range<usize>) {
         let length = self.len() - range.len();
-        let kept = self.drain(0).enumerate().filter(|(at, _)| !range.contains(at));
+        let kept = self.drain().enumerate().filter(|(at, _)| !range.contains(at));
         *self = Self::new(kept.map(|(_, item)| item), length);
     }
 
     pub(super) fn append(&mut self, mut right: Self) {
         let length = self.len() + right.len();
-        *self = Self::new(self.drain(0).chain(right.drain(0)), length);
+        *self = Self::new(self.drain().chain(right.drain()), length);
     }
 
-    /// Moves out the items from `start` on.
-    fn drain(&mut self, start: usize) -> impl Iterator<Item = T> {
-        Arc::make_mut(&mut self.0)[start..].iter_mut().map_while(Option::take)
+    /// Moves the items from `start` on into a new node.
+    fn split_off(&mut self, start: usize, capacity: usize) -> Self {
+        let (length, mut new) = (self.len(), Arc::from_iter((0..capacity).map(|_| None)));
+        Arc::make_mut(&mut new)[..length - start]
+            .swap_with_slice(&mut Arc::make_mut(&mut self.0)[start..length]);
+        Self(new)
+    }
+
+    fn drain(&mut self) -> impl Iterator<Item = T> {
+        Arc::make_mut(&mut self.0).iter_mut().map_while(Option::take)
     }
 }
 
@@ -137,12 +144,12 @@ fn step(max: usize) -> usize {
     (max / 8).max(1)
 }
 
-/// Counts the leading items that satisfy `is_before`, like `partition_point`. It compares every sixteenth item, then
-/// three at a distance of four, and then three neighbours. In a large tree most nodes are not in the processor's
-/// cache: the loads of a round overlap, while each step of a binary search waits for the one before.
+/// Counts the leading items that satisfy `is_before`, like `partition_point`. It compares every eighth item, and then
+/// neighbours. In a large tree most nodes are not in the processor's cache: these loads overlap, while each step of a
+/// binary search waits for the one before.
+#[inline(always)]
 pub(super) fn count_before<T>(slots: &[Option<T>], is_before: impl Fn(&T) -> bool) -> usize {
     let is_before = |slot: &Option<T>| slot.as_ref().is_some_and(&is_before);
-    let mut count = 16 * slots.as_chunks::<16>().0.iter().filter(|run| is_before(&run[15])).count();
-    count += 4 * slots[count..].as_chunks::<4>().0.iter().take(3).filter(|run| is_before(&run[3])).count();
-    count + slots[count..].iter().take(3).filter(|slot| is_before(slot)).count()
+    let start = 8 * slots.as_chunks::<8>().0.iter().take_while(|run| is_before(&run[7])).count();
+    start + slots[start..].iter().take_while(|slot| is_before(slot)).count()
 }
