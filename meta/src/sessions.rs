@@ -132,7 +132,8 @@ pub(crate) fn execute_once(
         );
     };
     // A client whose low water mark is above its own request wants no reply to it.
-    if sequence < record.low_water.max(low_water) {
+    let lowest = record.low_water.max(low_water);
+    if sequence < lowest {
         probe!("request below the low water mark");
         return Reply::AnswerGone;
     }
@@ -144,8 +145,6 @@ pub(crate) fn execute_once(
         probe!("answer served from the table");
         plant!("retry-applied-twice", return answer, drop(answer));
     }
-    let lowest = state.sessions.get(&session).map_or(0, |record| record.low_water);
-    assert!(sequence >= lowest, "requests below the low water mark returned earlier");
     if sequence - lowest >= state.config.session_window {
         probe!("session window full");
         return Reply::TooManyInFlight;

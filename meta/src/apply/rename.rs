@@ -194,8 +194,7 @@ fn check_quotas(
 }
 
 fn move_to(state: &mut State, ctx: &ApplyContext<'_>, source: &ResolvedEntry, key: EntryKey, name: &Name) {
-    state.remove_entry(source.key);
-    state.add_entry(key, name, source.id, source.inode.kind);
+    state.move_entry([source.key, key], name, source.id, source.inode.kind);
     let moved = i32::from(source.inode.is_directory());
     update_moved_inode(state, ctx, source, key.directory);
     touch_parents(state, ctx, (source.parent, -moved), (key.directory, moved));

@@ -226,6 +226,23 @@ impl State {
         removed.into_iter().for_each(|entry| self.uncount_name(key.directory, entry.inode()));
     }
 
+    /// Gives an entry another key and name. Within a directory, that changes no total.
+    pub(crate) fn move_entry(
+        &mut self,
+        [old, new]: [EntryKey; 2],
+        name: &Name,
+        inode: InodeId,
+        kind: FileKind,
+    ) {
+        if old.directory != new.directory {
+            self.remove_entry(old);
+            return self.add_entry(new, name, inode, kind);
+        }
+        let (removed, before) =
+            (self.entries.remove(&old), self.entries.insert(new, EntryRecord::new(name, inode, kind)));
+        assert!(removed.is_some() && before.is_none(), "only the old entry key must be in use");
+    }
+
     /// Adds, replaces or removes an entry, whatever its key holds now.
     pub(super) fn replace_entry(&mut self, key: EntryKey, entry: Option<EntryRecord>) {
         self.entries.remove(&key).into_iter().for_each(|old| self.uncount_name(key.directory, old.inode()));
