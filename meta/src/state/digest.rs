@@ -67,9 +67,7 @@ impl Sink for Digest {
             self.word(u64::from_le_bytes(*word));
         }
         if !rest.is_empty() {
-            let mut last = [0; 8];
-            last[..rest.len()].copy_from_slice(rest);
-            self.word(u64::from_le_bytes(last));
+            self.word(rest.iter().rfold(0, |word, byte| word << 8 | u64::from(*byte)));
         }
     }
 }

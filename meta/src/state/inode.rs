@@ -265,6 +265,7 @@ impl StateRecord for Inode {
     type Key = InodeId;
     const TABLE: u8 = 1;
 
+    #[inline]
     fn put<S: Sink>(&self, key: &InodeId, sink: &mut S) {
         sink.u64(key.raw());
         sink.u8(kind_number(self.kind));

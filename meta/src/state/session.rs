@@ -146,6 +146,7 @@ impl StateRecord for CachedReply {
     type Key = AnswerKey;
     const TABLE: u8 = 5;
 
+    #[inline]
     fn put<S: Sink>(&self, key: &AnswerKey, sink: &mut S) {
         sink.u64(key.session.0);
         sink.u64(key.sequence);
