@@ -100,6 +100,13 @@ fn check_fixture(fixtures: &Path, name: &str) {
     if has_records {
         check_records(&mounted);
     }
+
+    // It also becomes a cluster of several groups, without a restart.
+    let add = || mounted.cluster.run(&["group", "add", "--preview"]);
+    wait_for("all servers answer", add, |output| output.status.success());
+    let move_half = || mounted.cluster.run(&["slot", "move", "0-2047", "--to", "2"]);
+    wait_for("the slots have moved", move_half, |output| output.status.success());
+    assert_same(&manifest(fixtures, &mounted), &written);
     mounted.stop();
 }
 
@@ -129,7 +136,7 @@ fn check_records(Mounted { cluster, .. }: &Mounted) {
 
 fn start(data: TempDir) -> Mounted {
     assert_eq!(chunk_port(PORT), 9_524, "the fixtures' chunk server port");
-    Mounted::start_in(data, PORT, CHUNKS, &[])
+    Mounted::start_in(data, PORT, CHUNKS, &["--groups", "1"])
 }
 
 fn manifest(fixtures: &Path, mounted: &Mounted) -> String {

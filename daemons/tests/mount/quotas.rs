@@ -2,7 +2,9 @@
 
 use super::{Mounted, errno};
 use crate::binary::failure;
+use crate::support::wait_for;
 use serde_json::json;
+use std::fmt::Debug;
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 
@@ -11,6 +13,16 @@ const EDQUOT: Option<i32> = Some(122);
 /// Runs a command that must fail with EDQUOT.
 const REFUSED: &str = r#"refused() { if out=$(LC_ALL=C "$@" 2>&1); then echo "$* passed" >&2; exit 1; fi
                                      case $out in *"quota exceeded"*) ;; *) echo "$*: $out" >&2; exit 1; esac; }"#;
+
+/// One group shows totals and limits at once, and several after a delay.
+#[track_caller]
+fn assert_shows<T: PartialEq<U> + Debug, U: Debug>(mounted: &Mounted, read: impl Fn() -> T, expected: U) {
+    let first = read();
+    if mounted.cluster.json(&["group", "ls"])[1].is_null() {
+        return assert_eq!(first, expected);
+    }
+    wait_for("the groups have exchanged their totals", read, |shown| *shown == expected);
+}
 
 pub(super) fn totals_match_du_and_find(mounted: &Mounted) {
     let counted = mounted.shell(
@@ -21,7 +33,7 @@ pub(super) fn totals_match_du_and_find(mounted: &Mounted) {
     let counted: Vec<u64> = counted.lines().map(|line| line.parse().expect("a number")).collect();
     let expected =
         json!({ "path": "/tree", "files": counted[0], "directories": counted[1], "bytes": counted[2] });
-    assert_eq!(mounted.cluster.json(&["du", "/tree"]), expected);
+    assert_shows(mounted, || mounted.cluster.json(&["du", "/tree"]), expected);
     assert_eq!(
         mounted.cluster.run_ok(&["du", "/tree"]),
         "FILES  DIRECTORIES  SIZE     PATH\n5      4            1.0 EiB  /tree\n"
@@ -39,17 +51,18 @@ pub(super) fn quotas_are_enforced(mounted: &Mounted) {
     set("/q --inodes 4");
     set("/q/inner --soft-inodes 0");
     assert!(failure(quota("set /q --soft-inodes 5")).1.contains("above its hard limit"));
+    shell("head -c 524288 /dev/zero > q/inner/half");
+    let df = || shell("stat -f -c '%b %f %c %d' q; stat -f -c '%b %f' q/inner/half");
+    assert_shows(mounted, df, "256 128 4 2\n256 128\n");
     // Without a count, only an error stops dd.
-    let shown = shell(
-        "head -c 524288 /dev/zero > q/inner/half; stat -f -c '%b %f %c %d' q; stat -f -c '%b %f' q/inner/half
-         refused dd if=/dev/zero of=q/endless bs=1M
+    shell(
+        "refused dd if=/dev/zero of=q/endless bs=1M
          refused dd if=/dev/zero of=q/endless bs=600000 count=1
          refused truncate -s 2M q/endless; refused fallocate -l 2M q/endless
          refused mv big q/; refused ln big/f q/link
          dd if=/dev/urandom of=q/inner/half bs=4096 count=128 conv=notrunc,fsync status=none
          mkdir q/last; refused mkdir q/more; refused touch q/more; mv q/last q/renamed",
     );
-    assert_eq!(shown, "256 128 4 2\n256 128\n");
     let listed = mounted.cluster.json(&["quota", "ls"]);
     assert_eq!(listed[0]["inodes"], json!({ "used": 4, "soft": null, "hard": 4, "grace_end": null }));
     assert!(listed[1]["path"] == "/q/inner" && listed[1]["inodes"]["grace_end"].is_string(), "{listed}");
@@ -83,12 +96,13 @@ pub(super) fn a_program_recovers_from_dropped_data(mounted: &Mounted) {
 }
 
 pub(super) fn a_moved_directory_counts_with_its_buffered_data(mounted: &Mounted) {
-    mounted.shell("mkdir -p tight outside/below");
+    // At this depth, a directory is in the group of its parent.
+    mounted.shell("mkdir -p tight outside/moved/below");
     mounted.cluster.run_ok(&["quota", "set", "/tight", "--bytes", "1K"]);
-    let file = File::create(mounted.path("outside/below/file")).expect("create");
+    let file = File::create(mounted.path("outside/moved/below/file")).expect("create");
     file.write_all_at(&[1; 2_000], 0).expect("write");
     // Starting `mv` would close a copy of the descriptor, and so commit the data.
-    assert_eq!(errno(fs::rename(mounted.path("outside"), mounted.path("tight/inside"))), EDQUOT);
+    assert_eq!(errno(fs::rename(mounted.path("outside/moved"), mounted.path("tight/inside"))), EDQUOT);
     file.sync_all().expect("fsync");
     drop(file);
     mounted.shell("rm -r tight outside");
