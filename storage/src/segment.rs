@@ -73,12 +73,12 @@ pub(crate) async fn fill<F: File>(file: &F, header: &[u8], length: u64) -> Resul
     let zeros = Bytes::from(vec![0; length.min(PIECE_BYTES) as usize]);
     let mut first = BytesMut::from(&zeros[..]);
     first[..header.len()].copy_from_slice(header);
-    file.write_at(0, first.freeze()).await?;
+    file.write_filler(0, first.freeze()).await?;
     let mut offset = zeros.len() as u64;
     while offset < length {
         let piece = zeros.slice(..(length - offset).min(PIECE_BYTES) as usize);
         let next = offset + piece.len() as u64;
-        file.write_at(offset, piece).await?;
+        file.write_filler(offset, piece).await?;
         if (next / PIECE_BYTES).is_multiple_of(PIECES_PER_SYNC) {
             file.sync().await?;
         }

@@ -87,6 +87,11 @@ pub trait File: Clone + Send + Sync + 'static {
     /// crash may keep any subset of their sectors until `sync` has returned.
     fn write_at(&self, offset: u64, bytes: Bytes) -> impl Future<Output = Result<(), DiskError>> + Send;
 
+    /// Like [`File::write_at`], for bytes that many small writes will replace.
+    fn write_filler(&self, offset: u64, bytes: Bytes) -> impl Future<Output = Result<(), DiskError>> + Send {
+        self.write_at(offset, bytes)
+    }
+
     /// Makes every write that returned before this call durable, and the file's length with them.
     ///
     /// After a failure, reads may show bytes and a length that no later sync stores, even in another process. Only

@@ -131,6 +131,12 @@ pub async fn write_durably_behaves_like_write_at<E: Env>(env: E) {
     assert_eq!(file.length().await, Ok(150));
 }
 
+pub async fn write_filler_behaves_like_write_at<E: Env>(env: E) {
+    let file = create_file(&env, "file", pattern(1, 100)).await;
+    assert_eq!(file.write_filler(50, pattern(2, 100_000)).await, Ok(()));
+    assert_same(&file.read_at(50, 200_000).await.expect("reads"), &pattern(2, 100_000), "all of it");
+}
+
 pub async fn out_of_range_offsets_fail_cleanly<E: Env>(env: E) {
     let file = create_file(&env, "file", pattern(1, 100)).await;
     for offset in [u64::MAX, u64::MAX - 1, 1 << 63] {

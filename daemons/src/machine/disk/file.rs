@@ -16,6 +16,8 @@ use std::sync::Arc;
 pub(in crate::machine) const CACHED_READ_BYTES_MAX: usize = 64 << 10;
 /// Larger reads check the file's length before allocating.
 const UNCHECKED_READ_BYTES_MAX: usize = 1 << 20;
+/// Linux caches a large write in one large folio. Each later write or sync of a block then visits all blocks of it.
+const FILLER_BYTES_MAX: usize = 32 << 10;
 
 /// State shared by all handles and extents of an open file. Dropping the last one closes the file.
 pub(super) struct FileInner {
@@ -114,6 +116,14 @@ impl File for RealFile {
 
     async fn write_at(&self, offset: u64, bytes: Bytes) -> Result<(), DiskError> {
         self.run(move |handle| handle.write_at(offset, &bytes)).await
+    }
+
+    async fn write_filler(&self, offset: u64, bytes: Bytes) -> Result<(), DiskError> {
+        self.run(move |handle| {
+            let mut pieces = bytes.chunks(FILLER_BYTES_MAX).zip((0..).step_by(FILLER_BYTES_MAX));
+            pieces.try_for_each(|(piece, start)| handle.write_at(offset + start, piece))
+        })
+        .await
     }
 
     async fn write_durably(&self, offset: u64, bytes: Bytes) -> Result<(), DiskError> {
