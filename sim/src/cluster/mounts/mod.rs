@@ -410,6 +410,8 @@ impl Client {
     pub(super) async fn read_all_files_as_mount(self: &Arc<Self>, env: &SimEnv, data: &DataConfig) -> bool {
         let Some(mounts) = &self.mounts else { return true };
         let client = MountClient::mount(mounts, env, CHECKER, (&self.config(env), data)).await;
+        // After long waits for space, other mounts may still have steps left.
+        let _turn = client.turn.lock().await;
         client.check_tree().await;
         let finished = client.read_all_files().await;
         let _ = client.mount.close().await;
