@@ -339,9 +339,9 @@ fn on_apply(control: Control, record: Arc<RunRecord>, upgrades: Option<Arc<Upgra
                 }
                 record.report_in(group, Fact::ServerModes { modes: &modes, slices: &slices });
             }
-            // The model cannot predict a participant's refusal either.
+            // The model cannot predict a retirement, the end of a grace period, or a participant's refusal.
             if let Reply::Outcome { outcome: outcome @ Err(reason), index } = &applied.reply
-                && (*reason == Refusal::ServerRetired || !is_single)
+                && (matches!(reason, Refusal::ServerRetired | Refusal::QuotaExceeded) || !is_single)
             {
                 record.judge(|judge| judge.report_outcome(group, *index, outcome));
             }
