@@ -97,13 +97,14 @@ pub(super) fn tail(end: &WalkEnd, issue: Option<&TailIssue>) -> Tail {
     }
 }
 
-/// Picks the more severe of two issues, or the earlier one if they are of the same kind.
+/// Picks the more severe of two issues. Of two ambiguous tails, the earlier one counts. New damage always counts,
+/// because it may have destroyed the record that the known issue was resolved.
 fn merge(end: &WalkEnd, known: Option<&TailIssue>) -> Option<TailIssue> {
     let WalkEnd::Uncertain(fresh) = end else {
         return known.filter(|_| plant!("second-restart-forgets-tail-issue", true, false)).cloned();
     };
     match known {
-        Some(known) if known.kind >= fresh.kind => Some(known.clone()),
+        Some(known) if fresh.kind == TailIssueKind::Ambiguous => Some(known.clone()),
         _ => Some(fresh.clone()),
     }
 }

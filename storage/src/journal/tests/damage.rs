@@ -215,3 +215,22 @@ fn damage_is_reported_until_resolved() {
     let resolved = reopen(&machine, &fixture.config);
     assert_eq!((resolved.tail, resolved.records), (Tail::Clean, third.records));
 }
+
+/// Seed 0x25b4 of `swarm`: new damage destroyed the record that the old one was resolved, and was reported as the old one.
+#[test]
+fn new_damage_is_not_reported_as_resolved_damage() {
+    let Fixture { machine, config, .. } = fixture();
+    machine.alter(&path(1), |bytes| bytes[5_000] ^= 1);
+    machine.finish(async {
+        let (journal, _) = open(&machine, &config).await;
+        journal.append(super::StreamId(9), vec![Bytes::from_static(b"second victim")]).await.unwrap();
+        journal.resolve_tail().await.unwrap();
+    });
+    for (name, image) in machine.dump() {
+        if let Some(offset) = image.windows(6).position(|bytes| bytes == b"victim") {
+            machine.alter(&name, |bytes| bytes[offset] ^= 1);
+        }
+    }
+    let tail = reopen(&machine, &config).tail;
+    assert!(matches!(tail, Tail::Damaged { at, .. } if at.0 > config.segment_bytes), "{tail:?}");
+}
