@@ -4,7 +4,7 @@ use super::*;
 use crate::backup::tests::with_file;
 use crate::command::{BackupCommand, CommandKind, GroupCommand, Reply, SlotCommand};
 use crate::fixtures::{apply_next, create, mutate, name, with_bug};
-use crate::state::{Departure, MoveId, SliceState, StateConfig, check};
+use crate::state::{Departure, MoveId, MoveOutcome, SliceState, StateConfig, check};
 use bytes::Bytes;
 use mooseng_core::id::{GroupId, InodeId, ServerId, SessionId, SliceId};
 use mooseng_core::namespace::{Answer, FileExtent, Op, Refusal, SliceInfo};
@@ -274,4 +274,18 @@ fn a_backup_of_one_group_holds_its_slices_in_other_groups_until_it_ends() {
         });
         needed == [true, true, false]
     });
+}
+
+#[test]
+fn staged_records_of_other_slots_are_dropped() {
+    let (mut source, mut target, files) = groups(2);
+    let [first, second] = [0, 1].map(|number| SlotSet::from([files[number].slot()]));
+    let (edits, release) = (source.edits_since(None, &second), prepare(&mut source, &mut target, &first));
+    let Reply::SlotsMoved(departure) = log(&mut source, release) else { panic!("not released") };
+    let outcome = MoveOutcome::Released { hash: stage(&mut target, departure.id, &edits), sessions: None };
+    log(&mut target, SlotCommand::Finish(Departure { outcome, ..*departure }));
+    conclude(&mut source, &mut target);
+    assert!(target.attr(files[0]).is_some() && target.records_in(&second) == 0);
+    move_slots(&mut source, &mut target, &second);
+    check(&target).unwrap();
 }

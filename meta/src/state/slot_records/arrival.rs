@@ -1,6 +1,6 @@
 //! Turns staged records into the group's own, with all that is derived from them. Clients wait meanwhile.
 
-use super::{IdRanges, SlotSet, each_table};
+use super::{IdRanges, SlotKey, SlotSet, each_table};
 use crate::state::{
     Inline, Inode, Reader, SliceMark, StagedKey, StagedRecord, State, StateRecord, StateTable, Table,
 };
@@ -21,10 +21,13 @@ impl State {
         self.intents.len() > 0 && inodes.map_while(|(key, record)| decode(key, record)).any(is_misnamed)
     }
 
-    /// Adds the staged records, which are those of `slots`. Leaves out the locks and slices of ended sessions.
+    /// Adds the staged records of `slots`. Leaves out the locks and slices of ended sessions.
+    ///
+    /// Only a faulty source stages other records. They are dropped, because no later move would take them away.
     pub(crate) fn insert_slots(&mut self, slots: &SlotSet, staged: StateTable<StagedRecord>) {
         let staged = &mut staged.into_tree();
-        let inodes = take::<Inode>(staged);
+        let mut inodes = take::<Inode>(staged);
+        inodes.retain(|(id, _)| slots.contains(&id.slot()));
         for (id, inode) in &inodes {
             self.index_directory(*id);
             self.uses_flags |= inode.attr(*id).flags != Default::default();
@@ -35,10 +38,11 @@ impl State {
         self.inodes.insert_sorted(inodes);
         // The age of an inline slice is an index of its old group's log. Here it counts as old, so that a series of
         // moves cannot keep it from the chunk servers.
-        let inline =
-            take::<Inline>(staged).into_iter().map(|(slice, inline)| (slice, Inline { index: 0, ..inline }));
+        let inline = take_within::<Inline>(staged, &ids)
+            .into_iter()
+            .map(|(slice, inline)| (slice, Inline { index: 0, ..inline }));
         self.inline.insert_sorted(inline.collect());
-        each_table!((table in &mut *self) => table.restore_sorted(take(staged)));
+        each_table!((table in &mut *self) => table.restore_sorted(take_within(staged, &ids)));
 
         names.extend(
             ids.select(&self.entries).map(|(key, entry)| (key.borrow().directory, entry.borrow().inode())),
@@ -98,6 +102,12 @@ fn first_key<R: StateRecord>() -> StagedKey {
 /// `None` for a record of another table. Each was validated when it arrived.
 fn decode<R: StateRecord>(key: &StagedKey, record: &StagedRecord) -> Option<(R::Key, R)> {
     (key.table == R::TABLE).then(|| R::take(&mut Reader::new(&record.0)))?.ok()
+}
+
+fn take_within<R: StateRecord<Key: SlotKey>>(staged: &mut Staged, ids: &IdRanges) -> Vec<(R::Key, R)> {
+    let mut records = take::<R>(staged);
+    records.retain(|(key, _)| ids.contains(key.id()));
+    records
 }
 
 /// Removes the staged records of one table, and returns them in the order of their keys.
