@@ -78,7 +78,7 @@ impl State {
         let older = older.unwrap_or(&empty);
         let (old_ids, new_ids) = (older.ids_in(slots), self.ids_in(slots));
         each_table!((old in older, new in self) => compare((old, &old_ids), (new, &new_ids), &mut edits));
-        self.compare_views(older, slots, &mut edits);
+        self.compare_views(&new_ids, (older, &old_ids), &mut edits);
         edits
     }
 

@@ -1,7 +1,7 @@
 //! Keeps totals and quotas in force while slots move. A move draws a new border, so the source gives both sides their
 //! first views of it. They are staged with the records, but outside their hash: the next exchange corrects them.
 
-use super::{IdRanges, SlotSet};
+use super::IdRanges;
 use crate::state::border::BorderView;
 use crate::state::field::keyed_records;
 use crate::state::table::hash;
@@ -30,8 +30,13 @@ impl State {
     }
 
     /// Encodes the edits that turn the views for the target in `older` into those of this state.
-    pub(super) fn compare_views(&self, older: &State, slots: &SlotSet, edits: &mut Vec<u8>) {
-        let [old, new] = [older, self].map(|state| state.views_for_target(&state.ids_in(slots)));
+    pub(super) fn compare_views(
+        &self,
+        ids: &IdRanges,
+        (older, old_ids): (&State, &IdRanges),
+        edits: &mut Vec<u8>,
+    ) {
+        let (old, new) = (older.views_for_target(old_ids), self.views_for_target(ids));
         for (key, view) in old.iter().filter(|(key, view)| new.get(key) != Some(view)) {
             RecordEdit::Remove { table: BorderView::TABLE, hash: hash(key, view) }.write(edits);
         }
@@ -56,8 +61,8 @@ impl State {
     }
 
     /// The source limits its inodes whose names go to `target`. It must rebuild the use of its quotas afterwards.
-    pub(super) fn limit_staying_inodes(&mut self, ids: &IdRanges, target: GroupId) {
-        let names = self.names_leading_out(ids).filter(|(_, inode)| !self.is_remote(*inode));
+    pub(super) fn limit_staying_inodes(&mut self, leading_out: &[(InodeId, InodeId)], target: GroupId) {
+        let names = leading_out.iter().copied().filter(|(_, inode)| !self.is_remote(*inode));
         for (key, ceiling) in self.ceilings_of_names(names, target) {
             plant!("moved-parent-lifts-its-quota", self.assume_ceiling(key, ceiling), ());
         }

@@ -10,15 +10,15 @@ impl State {
     /// Drops the records of slots that share no slice with others.
     pub(crate) fn remove_slots(&mut self, slots: &SlotSet, target: GroupId) {
         let ids = self.ids_in(slots);
+        let leading_in = Vec::from_iter(self.names_leading_into(&ids));
         let staying = {
             let contents = self.contents();
-            Vec::from_iter(
-                self.names_leading_into(&ids).map(|(directory, inode)| (directory, inode, contents(inode))),
-            )
+            Vec::from_iter(leading_in.iter().map(|&(directory, inode)| (directory, inode, contents(inode))))
         };
-        self.limit_staying_inodes(&ids, target);
+        let leading_out = Vec::from_iter(self.names_leading_out(&ids));
+        self.limit_staying_inodes(&leading_out, target);
         self.subtract_slices(&ids);
-        self.subtract_inodes(slots, &ids);
+        self.subtract_inodes(slots, &ids, [leading_in, leading_out].concat());
         each_table!((table in &mut *self) => ids.remove_from(table));
         for (directory, inode, contents) in staying {
             self.remote_contents.insert(inode, contents);
@@ -65,11 +65,11 @@ impl State {
     }
 
     /// Takes the inodes out of the totals. A name whose directory and inode both leave affects nothing that stays.
-    fn subtract_inodes(&mut self, slots: &SlotSet, ids: &IdRanges) {
+    fn subtract_inodes(&mut self, slots: &SlotSet, ids: &IdRanges, mut crossing: Vec<(InodeId, InodeId)>) {
         let without_inode =
             ids.names_in(&self.remote_names).filter(|(directory, _)| ids.contains(*directory));
-        let names = self.names_leading_into(ids).chain(self.names_leading_out(ids)).chain(without_inode);
-        for (directory, inode) in Vec::from_iter(names) {
+        crossing.extend(without_inode);
+        for (directory, inode) in crossing {
             self.subtract_name(directory, inode);
         }
         ids.remove_from_index(&mut self.further_names);
