@@ -407,9 +407,11 @@ impl State {
 
     /// Counts all names of a state that has counted none.
     pub(super) fn rebuild_totals(&mut self) {
-        for (key, entry) in self.entries.clone().iter() {
-            self.count_name(key.directory, entry.inode());
-        }
+        // In the order of the entries, nearly every access to an inode would miss the processor's cache.
+        let mut names =
+            Vec::from_iter(self.entries.iter().map(|(key, entry)| (entry.inode(), key.directory)));
+        names.sort_unstable();
+        names.into_iter().for_each(|(inode, directory)| self.count_name(directory, inode));
         let unpropagated = self.take_unpropagated(usize::MAX);
         for (directory, amount) in with_ancestors(&unpropagated, |at| self.parent_of(at)) {
             add_to(&mut self.propagated, directory, amount);
