@@ -23,6 +23,8 @@ const SESSIONS_MAX: usize = 32;
 
 /// The steps of a handover, in order.
 pub enum HandoverStep {
+    /// Changes nothing.
+    View(Responder<HandoverView>),
     /// Recalls the leases, and grants no more. It may be repeated.
     Recall(Responder<HandoverView>),
     /// The reply comes once the state no longer changes.
@@ -62,7 +64,7 @@ enum Phase {
 impl HandoverStep {
     pub(super) fn refuse(self, denied: Denied) {
         match self {
-            Self::Recall(reply) | Self::Pause(reply) => drop(reply.send(Err(denied))),
+            Self::View(reply) | Self::Recall(reply) | Self::Pause(reply) => drop(reply.send(Err(denied))),
             Self::Release { reply, .. } => drop(reply.send(Err(denied))),
         }
     }
@@ -79,6 +81,9 @@ impl<E: Env> FileStateMachine<E> {
             return step.refuse(Denied::Uncertain);
         };
         let (slots, now) = (departure.slots(), self.group.now());
+        if let HandoverStep::View(reply) = step {
+            return drop(reply.send(Ok(HandoverView { is_leased: true, ..self.handover_view(&slots) })));
+        }
         let phase = self.handover.take().map_or(Phase::Recalling, |handover| handover.phase);
         let is_free = plant!("leases-survive-slot-move", self.leasing.table.recall_slots(&slots, now), true);
         let phase = match (step, phase) {

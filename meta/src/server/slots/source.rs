@@ -26,8 +26,10 @@ const SLOTS_MAX: usize = 256;
 const LINE_BYTES: usize = 16;
 /// The typical size of a record, which determines the cost of a comparison.
 const RECORD_BYTES: usize = 64;
-/// Max rounds of edits without a pause, once the leases are returned. Clients may write faster than they are copied.
+/// Max rounds of edits in a row. Clients may write faster than they are copied.
 const ROUNDS_MAX: u32 = 8;
+/// The edits of this many log entries may be left for the pause.
+const LAG_ENTRIES_MAX: u64 = 256;
 /// How often the leader checks whether the leases are returned, at first and at last. Some clients wait meanwhile.
 const RECALL_PAUSE_MIN: Duration = Duration::from_millis(1);
 const RECALL_PAUSE_MAX: Duration = Duration::from_millis(10);
@@ -177,25 +179,14 @@ impl<E: Env> MetaServer<E> {
 impl<E: Env> Sender<'_, E> {
     /// Copies the slots, and releases them. Returns when the pause began.
     async fn run(mut self) -> Result<Instant, Status> {
-        let (env, (_, state)) = (&self.server.env, self.handle.copy().await?);
-        self.send(HandoverView { state, sessions: BTreeSet::new(), is_leased: true }).await?;
+        self.catch_up().await?;
         probe!("the records of moving slots are staged");
-        // The leases of a dead client expire before this.
-        let latest = env.clock().now() + self.server.config.files.leases.lease * 2 + Duration::from_secs(1);
-        let mut pause = RECALL_PAUSE_MIN;
-        while self.handle.hand_over(self.id, HandoverStep::Recall).await?.is_leased {
-            if env.clock().now() >= latest {
-                return Err(unavailable("a client does not return its leases; see `mooseng session ls`"));
-            }
-            sleep(env, pause).await;
-            pause = RECALL_PAUSE_MAX.min(pause * 5 / 4);
+        // From here on, the users of open files wait. So another round must save more than it costs.
+        if !self.is_nearly_staged(self.recall_leases().await?) {
+            probe!("moving slots have changed much during the recall");
+            self.catch_up().await?;
         }
-        for _ in 0..ROUNDS_MAX {
-            if self.send(self.handle.hand_over(self.id, HandoverStep::Recall).await?).await? <= 1 {
-                break;
-            }
-        }
-        let paused = env.clock().now();
+        let paused = self.server.env.clock().now();
         let view = self.handle.hand_over(self.id, HandoverStep::Pause).await?;
         probe!("a group pauses for a slot move");
         self.send(view).await?;
@@ -210,6 +201,48 @@ impl<E: Env> Sender<'_, E> {
         Ok(paused)
     }
 
+    /// Sends edits until those of one round fit into one piece.
+    async fn catch_up(&mut self) -> Result<(), Status> {
+        for _ in 0..ROUNDS_MAX {
+            if self.send(self.handle.hand_over(self.id, HandoverStep::View).await?).await? <= 1 {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    async fn recall_leases(&self) -> Result<HandoverView, Status> {
+        let (env, mut pause) = (&self.server.env, RECALL_PAUSE_MIN);
+        // The leases of a dead client expire before this.
+        let latest = env.clock().now() + self.server.config.files.leases.lease * 2 + Duration::from_secs(1);
+        loop {
+            match self.handle.hand_over(self.id, HandoverStep::Recall).await? {
+                view if !view.is_leased => return Ok(view),
+                _ if env.clock().now() >= latest => {
+                    return Err(unavailable("a client does not return its leases; see `mooseng session ls`"));
+                }
+                _ => {}
+            }
+            sleep(env, pause).await;
+            pause = RECALL_PAUSE_MAX.min(pause * 5 / 4);
+        }
+    }
+
+    /// Can the pause send the rest quickly? A recall makes clients commit their buffers, and one entry can be large.
+    fn is_nearly_staged(&self, HandoverView { state, sessions, .. }: HandoverView) -> bool {
+        let is_close = |staged: &State| {
+            let records = state.records_count().abs_diff(staged.records_count());
+            let inline_bytes = state.inline_memory().abs_diff(staged.inline_memory()) as usize;
+            state.applied() <= staged.applied() + limit!(LAG_ENTRIES_MAX, 2)
+                && records * RECORD_BYTES + inline_bytes <= self.piece_bytes_max()
+        };
+        sessions.is_subset(&self.registered) && self.staged.as_ref().is_some_and(is_close)
+    }
+
+    fn piece_bytes_max(&self) -> usize {
+        limit!(PIECE_BYTES_MAX, 1_000).min(self.server.payload_bytes_max())
+    }
+
     /// Brings the target's records and sessions up to date. Returns the number of pieces that this took.
     async fn send(&mut self, HandoverView { state, sessions, .. }: HandoverView) -> Result<u64, Status> {
         let (older, slots, first) =
@@ -221,7 +254,7 @@ impl<E: Env> Sender<'_, E> {
         let mut sessions = Vec::from_iter(
             sessions.into_iter().filter(|session| self.registered.insert(*session)).map(|session| session.0),
         );
-        let bytes_max = limit!(PIECE_BYTES_MAX, 1_000).min(self.server.payload_bytes_max());
+        let bytes_max = self.piece_bytes_max();
         // Even an empty piece shows that the target still has a leader, just before the slots depend on it.
         while self.pieces == first || !edits.is_empty() {
             let edits = edits.split_to(edits.len().min(bytes_max));
