@@ -23,6 +23,7 @@ use mooseng_core::extent::{CompactionJob, FileExtent, GRANT_MAX, NewSlice, Slice
 use mooseng_core::id::{InodeId, SliceId};
 use mooseng_core::namespace::{Caller, InlinePlace, Op};
 use mooseng_core::probe;
+use std::collections::VecDeque;
 use std::time::Duration;
 
 /// Thresholds for the share of dead data. Up to the low one, a worker runs at its minimum duty cycle: the
@@ -33,6 +34,8 @@ const DEAD_PERMILLE_HIGH: u64 = 333;
 const READS_MAX: usize = 4;
 /// The pause doubles with each consecutive failure, at most this many times.
 const FAILURES_MAX: u32 = 6;
+/// Max failed jobs whose slices wait for their release. Further slices are freed when the session ends.
+const UNRELEASED_MAX: usize = 1_024;
 /// While mounts wait for jobs, an idle worker asks this many times as often.
 const AWAITED_SPEEDUP: u32 = 50;
 
@@ -90,15 +93,15 @@ fn dead_permille(bytes: u64, dead: u64) -> u64 {
 
 /// Runs jobs until the future is dropped.
 pub async fn run<E: Env, L: Leader>(env: E, config: CompactorConfig, store: SliceStore<E>, leader: L) {
-    let worker = Worker { config, store, leader: &leader };
+    let mut worker = Worker { config, store, leader: &leader, unreleased: VecDeque::new() };
     let (mut finished, mut failures) = (0, 0);
     loop {
         let started = env.clock().now();
         let next = leader.next_job(std::mem::take(&mut finished)).await;
         let mut pause = next.as_ref().map_or(config.idle, |next| config.idle_for(next));
-        if let Ok(NextJob { job: Some(job), bytes, bytes_dead, awaited, .. }) = next {
+        if let Ok(NextJob { job: Some(ref job), bytes, bytes_dead, awaited, .. }) = next {
             finished = job.number;
-            match worker.execute(&job).await {
+            match worker.execute(job).await {
                 Ok(()) => {
                     probe!("a worker has compacted a file");
                     failures = 0;
@@ -115,6 +118,10 @@ pub async fn run<E: Env, L: Leader>(env: E, config: CompactorConfig, store: Slic
                     failures = FAILURES_MAX.min(failures + 1);
                 }
             }
+        } else if next.is_ok()
+            && let Some(slices) = worker.unreleased.pop_front()
+        {
+            worker.release(slices).await;
         }
         sleep(&env, pause).await;
     }
@@ -124,10 +131,12 @@ struct Worker<'a, E: Env> {
     config: CompactorConfig,
     store: SliceStore<E>,
     leader: &'a dyn FileService,
+    /// The slices of failed jobs whose release has timed out. An idle worker tries again.
+    unreleased: VecDeque<Vec<SliceId>>,
 }
 
 impl<E: Env> Worker<'_, E> {
-    async fn execute(&self, job: &CompactionJob) -> Result<(), FileError> {
+    async fn execute(&mut self, job: &CompactionJob) -> Result<(), FileError> {
         if job.stores_inline() {
             let granted = self.grant(job.inode, 1).await?;
             let result = self.store_inline(job, granted[0]).await;
@@ -147,15 +156,21 @@ impl<E: Env> Worker<'_, E> {
 
     /// Releases the granted slice ids if the job failed.
     async fn release_on_error(
-        &self,
+        &mut self,
         granted: Vec<SliceId>,
         result: Result<(), FileError>,
     ) -> Result<(), FileError> {
         if result.as_ref().is_err_and(|error| *error != FileError::SessionLost) {
-            // If this fails, the slices are freed when the session ends.
-            let _ = self.leader.abandon(granted).await;
+            self.release(granted).await;
         }
         result
+    }
+
+    async fn release(&mut self, slices: Vec<SliceId>) {
+        let result = self.leader.abandon(slices.clone()).await;
+        if matches!(result, Err(FileError::TimedOut { .. })) && self.unreleased.len() < UNRELEASED_MAX {
+            self.unreleased.push_back(slices);
+        }
     }
 
     /// Concatenates the job's inline slices and stores them as one slice.
