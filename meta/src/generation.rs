@@ -22,7 +22,7 @@ const COUNTER_END: u64 = 1 << 44;
 /// Server numbers jump by this, and by one for each second since the state's last change.
 const SERVERS_SKIPPED_MIN: u64 = 1_000;
 /// A session number that is this far beyond the counter is from a later generation.
-const SESSIONS_AHEAD_MIN: u64 = 1 << 16;
+pub(crate) const SESSIONS_AHEAD_MIN: u64 = 1 << 16;
 
 pub(crate) const GROUPS_REPLACED: &str =
     "a restore has replaced the groups of this server; empty its data directory";

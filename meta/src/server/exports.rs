@@ -248,7 +248,7 @@ impl<E: Env> Exports<E> for ExportsService<E> {
                 Ok(GetCapabilityReply { capability: Some(capability), proofs })
             }
             ReadReply::Outcome(Err(_), ..) => Ok(GetCapabilityReply::default()),
-            _ => Err(super::metadata::unknown_session()),
+            _ => Err(self.server.refuse_session(session).await),
         }
     }
 }

@@ -10,13 +10,14 @@ use crate::files::leases::Grant;
 use crate::files::lock_waits::WaitRequest;
 use crate::files::opens::{AttachTarget, OpenUpdate};
 use crate::files::request::{ChangeReply, ClientState, ReadReply, ReadRequest};
-use crate::generation::SessionOrigin;
+use crate::generation::{SESSIONS_AHEAD_MIN, SessionOrigin};
 use futures::TryFutureExt;
 use mooseng_core::env::{Clock, Env};
 use mooseng_core::id::SessionId;
 use mooseng_core::lease::Poll;
 use mooseng_core::namespace::Refusal;
 use mooseng_core::namespace::{Op, Query, RequestFate};
+use mooseng_core::plant;
 use mooseng_net::convert;
 use mooseng_net::proto::metadata::hold_request::What;
 use mooseng_net::proto::metadata::{
@@ -94,7 +95,6 @@ pub(super) fn unknown_session() -> Status {
 /// Converts a general refusal, or an unexpected reply, to a status.
 fn refused(reply: &Reply) -> Status {
     match reply {
-        Reply::UnknownSession => unknown_session(),
         Reply::AnswerGone => Status::new(Code::AnswerGone, "the reply is no longer cached"),
         Reply::TooManyInFlight => Status::overloaded("the session has too many requests in flight"),
         Reply::HasToWait => Status::overloaded("old extents of the file are still being deleted"),
@@ -118,6 +118,21 @@ fn milliseconds(lifetime: Duration) -> u64 {
 
 pub(super) const REPLACED: &str =
     "a restore has replaced this server's group; stop it, and empty its data directory";
+
+impl<E: Env> MetaServer<E> {
+    /// The reply for a session that a group does not have. Only its own generation, or a later one, may end a session.
+    pub(super) async fn refuse_session(&self, session: SessionId) -> Status {
+        if plant!("replaced-group-ends-later-session", session.0 < SESSIONS_AHEAD_MIN, true) {
+            return unknown_session();
+        }
+        let origin = async { Ok(self.group()?.copy().await?.1.session_origin(session)) };
+        match Box::pin(origin).await {
+            Ok(SessionOrigin::Later) => Status::new(Code::Unavailable, REPLACED),
+            Ok(_) => unknown_session(),
+            Err(status) => status,
+        }
+    }
+}
 
 impl<E: Env> MetadataService<E> {
     /// A mount must stay in its generation, because its caches and buffered data belong to that history.
@@ -179,7 +194,7 @@ impl<E: Env> Metadata<E> for MetadataService<E> {
                     gaining_groups: self.server.known_groups.gaining_groups(session),
                 })
             }
-            _ => Err(unknown_session()),
+            _ => Err(self.server.refuse_session(session).await),
         }
     }
 
@@ -247,6 +262,9 @@ impl<E: Env> Metadata<E> for MetadataService<E> {
                     proofs,
                 })
             }
+            ChangeReply { reply: Reply::UnknownSession, .. } => {
+                Err(self.server.refuse_session(session).await)
+            }
             ChangeReply { reply, .. } => Err(refused(&reply)),
         }
     }
@@ -300,7 +318,7 @@ impl<E: Env> Metadata<E> for MetadataService<E> {
                     "a chunk server must first copy the data out of a slice with other data",
                 ))
             }
-            _ => Err(unknown_session()),
+            _ => Err(self.server.refuse_session(session).await),
         }
     }
 
@@ -342,7 +360,7 @@ impl<E: Env> Metadata<E> for MetadataService<E> {
                 let (outcome, delegated) = (Some((&outcome).into()), granted.delegated);
                 Ok(HoldReply { outcome, index, lease_epoch, leased, delegated, slot_map })
             }
-            _ => Err(unknown_session()),
+            _ => Err(self.server.refuse_session(session).await),
         }
     }
 
@@ -359,7 +377,7 @@ impl<E: Env> Metadata<E> for MetadataService<E> {
         let group = self.server.named_group(request.group)?;
         match self.read(self.server.with_session(group, session).await?, session, read, requester).await? {
             (ReadReply::Outcome(outcome, ..), _) => Ok(WaitForLockReply { outcome: Some((&outcome).into()) }),
-            _ => Err(unknown_session()),
+            _ => Err(self.server.refuse_session(session).await),
         }
     }
 
@@ -394,7 +412,7 @@ impl<E: Env> Metadata<E> for MetadataService<E> {
                     gaining_groups,
                 })
             }
-            _ => Err(unknown_session()),
+            _ => Err(self.server.refuse_session(session).await),
         }
     }
 }

@@ -1,15 +1,17 @@
 //! Stories of added groups and of their leaders.
 
 use crate::group::catches;
-use crate::testbed::{Testbed, address, node};
+use crate::slot_moves::connect;
+use crate::testbed::{Testbed, address, name, node};
 use mooseng_core::level::LevelRange;
 use mooseng_core::time::Instant;
 use mooseng_net::hosts::LeaderRoute;
 use mooseng_net::process::Restart;
 use mooseng_net::proto::cluster::{ClusterClient, RemoveReplicaRequest};
 use mooseng_net::proto::groups::{AddGroupRequest, LayoutClient, MoveLeaderRequest, PlaceGroupRequest};
+use mooseng_net::proto::metadata::{KeepAliveRequest, MetadataClient};
 use mooseng_net::rpc::{CallError, Channel, ChannelConfig};
-use mooseng_sim::machine::SimEnv;
+use mooseng_sim::machine::{Fault, SimEnv};
 use std::time::Duration;
 
 /// Calls the leader as an operator on server 1.
@@ -201,5 +203,26 @@ fn servers_with_old_groups_stop_after_a_restore() {
             assert_eq!([add(&mut cluster, server - 2), add(&mut cluster, server - 2)], [Ok(false), Ok(true)]);
         });
         assert!((2..=3).all(|group| cluster.view_of(5, group).is_some_and(|view| view.leader.is_some())));
+    });
+}
+
+#[test]
+fn a_replaced_group_ends_no_session_of_its_successor() {
+    catches("replaced-group-ends-later-session", || {
+        let (mut old, mut new) = (Testbed::running(0, 3), with_groups(2));
+        (2..=3).for_each(|server| new.fault(&Fault::Isolate { node: name(server), for_ms: None }));
+        new.restore(1);
+        new.start(1);
+        new.wait(5);
+        let session = connect(&mut new, "client", false).1.id().0;
+        let [own, later] = [9, session].map(|session| {
+            call(&mut old, move |channel, end| async move {
+                MetadataClient::new(channel)
+                    .keep_alive(&KeepAliveRequest { session, ..Default::default() }, end)
+                    .await
+            })
+            .is_err_and(|error| error.contains("no such session"))
+        });
+        assert!(own && !later);
     });
 }

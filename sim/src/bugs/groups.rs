@@ -55,6 +55,7 @@ pub const BUGS_ELSEWHERE: &[(&str, &str)] = &[
     ("sealed-server-takes-parts", CHUNK_SERVERS),
     ("restart-while-another-group-lags", "meta/src/upgrade/tests.rs"),
     ("balancer-undoes-a-move", "scenarios/tests/all/layout.rs"),
+    ("replaced-group-ends-later-session", "scenarios/tests/all/layout.rs"),
     ("founder-returns-after-its-removal", "scenarios/tests/all/layout.rs"),
     ("move-waits-for-a-dead-server", "meta/src/replica_balance.rs"),
     ("replicas-ignore-racks", "meta/src/replica_balance.rs"),

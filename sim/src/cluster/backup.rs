@@ -391,19 +391,9 @@ impl<'a> BackupRun<'a> {
     fn check_collected(&mut self) -> Result<(), Failure> {
         let operator = self.operator.clone();
         self.finish("held", async move { operator.release(NEW).await })?;
-        self.wait_for_collection(true)?;
-        // A worker that has met the old group in mid-job has given up its session. Its slice is pending until that expires.
-        self.wait_for_collection(false).or_else(|_| {
-            self.sim.run_for(servers::server_config(self.plan, *NEW.start()).files.session_lifetime);
-            self.wait_for_collection(false)
-        })
-    }
-
-    fn wait_for_collection(&mut self, spares_pending: bool) -> Result<(), Failure> {
         self.eventually(|run| {
             let state = run.state(GROUP)?;
-            let mut needed: BTreeSet<SliceId> = state.extents().map(|(_, extent)| extent.slice).collect();
-            needed.extend(state.pending().filter(|_| spares_pending).map(|(slice, _)| slice));
+            let needed: BTreeSet<SliceId> = state.extents().map(|(_, extent)| extent.slice).collect();
             for server in run.chunk_servers.inspect(&mut run.sim, run.client, Depth::Inventory) {
                 if let Some((part, _)) = server.parts.iter().find(|(part, _)| !needed.contains(&part.slice)) {
                     return Err(("held", format!("{} keeps {part}, which no file needs", server.node)));
