@@ -42,6 +42,7 @@ use std::time::Duration;
 /// - `hosts`: a cluster is formed by joining, and its hosts are replaced.
 /// - `preemption`: `cluster`, `swarm`, `mounts` or `races`, with tasks that wait while others run.
 /// - `evictions`: the same four, with an operator who evicts sessions.
+/// - `distance`: the same four, with clients that are far from all servers.
 /// - `limits`: other scenarios, with small internal limits and slow tasks.
 /// - `churn`: metadata servers restart, take snapshots and change members all the time.
 /// - `sharing`: mounts with several threads compete for a few files while their leases are in danger.
@@ -51,7 +52,7 @@ use std::time::Duration;
 /// - `slots`: operators and the balancer move slots between groups.
 /// - `operators`: `drains`, `evictions`, `repairs` or restarts with permission, with two to six Raft groups.
 /// - `beyond`: faults that no replica can detect.
-pub const SCENARIOS: [&str; 36] = [
+pub const SCENARIOS: [&str; 37] = [
     "swarm",
     "cluster",
     "mounts",
@@ -77,6 +78,7 @@ pub const SCENARIOS: [&str; 36] = [
     "hosts",
     "preemption",
     "evictions",
+    "distance",
     "limits",
     "churn",
     "sharing",
@@ -109,6 +111,9 @@ pub fn draw(scenario: &str, seed: u64) -> Plan {
 fn draw_story(scenario: &str, seed: u64) -> Plan {
     match scenario {
         "cluster" => Plan::draw(seed, &Weights::cluster()),
+        "mounts" if seed % 5 == 4 => {
+            Plan::draw(seed, &Weights { spares_ppm: 500_000, ..Weights::mounts() }).with_clock_faults()
+        }
         "mounts" => Plan::draw(seed, &Weights::mounts()),
         "races" => Plan::draw(seed, &Weights::races()),
         "stripes" => Plan::stripes(seed, FaultBudget::Within),
@@ -136,6 +141,7 @@ fn draw_story(scenario: &str, seed: u64) -> Plan {
         "hosts" => Plan::hosts(seed),
         "preemption" => draw(WITH_CLIENTS[seed as usize % 4], seed).with_preemption(),
         "evictions" => draw(WITH_CLIENTS[seed as usize % 4], seed).with_evictions(),
+        "distance" => draw(WITH_CLIENTS[seed as usize % 4], seed).with_distant_clients(),
         "limits" => draw(WITH_LIMITS[seed as usize % WITH_LIMITS.len()], seed).with_small_limits(scenario),
         "churn" => Plan::churn(seed),
         "sharing" => Plan::sharing(seed),

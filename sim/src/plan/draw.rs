@@ -5,6 +5,8 @@ pub(crate) mod acls;
 mod attacks;
 mod backup;
 mod churn;
+mod clocks;
+mod distance;
 mod drains;
 mod evictions;
 mod faults;
