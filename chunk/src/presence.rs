@@ -1,5 +1,5 @@
 //! Decides what to send to the metadata leader next: a registration, or a heartbeat that lists damaged parts.
-//! When the term changes, all damaged parts are reported again. No I/O.
+//! When a group gets a new leader or new slots, all damaged parts are reported again. No I/O.
 
 use mooseng_core::plant;
 
@@ -19,6 +19,8 @@ pub(crate) struct Presence {
     term: u64,
     /// Sequence number of the last damaged part reported to that leader.
     reported: u64,
+    /// The leader's round when the reports last began again.
+    damage_round: u64,
 }
 
 impl Presence {
@@ -46,6 +48,14 @@ impl Presence {
         self.observe_term(term);
     }
 
+    /// Handles the round in the reply to a heartbeat that had nothing left to report. An earlier restart could keep
+    /// the last parts from ever being reported.
+    pub(crate) fn on_all_reported(&mut self, damage_round: u64) {
+        if std::mem::replace(&mut self.damage_round, damage_round) != damage_round {
+            self.reported = 0;
+        }
+    }
+
     fn observe_term(&mut self, term: u64) {
         if term != self.term {
             self.term = term;
@@ -57,6 +67,17 @@ impl Presence {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn each_round_repeats_the_reports_once() {
+        let mut presence = Presence::default();
+        presence.registered(4);
+        for (round, reported) in [(0, 9), (1, 0), (1, 9)] {
+            presence.on_heartbeat_reply(4, true, 9);
+            presence.on_all_reported(round);
+            assert_eq!(presence.next(), Announcement::Heartbeat { reported });
+        }
+    }
 
     #[test]
     fn every_damaged_part_is_reported_to_every_leader() {

@@ -87,6 +87,13 @@ pub struct RootReport {
     /// A server that is not listed may have registered since.
     pub silences: BTreeMap<ServerId, Duration>,
     pub receipt: Option<DamageReceipt>,
+    /// Identifies the slots that the group had gained.
+    pub gains: u64,
+}
+
+/// Identifies the slots that have moved to a group.
+pub(crate) fn gains(state: &State) -> u64 {
+    state.slot_table().map_or(0, |table| table.gains_hash(state.group()))
 }
 
 #[derive(Clone, Debug, Default)]
@@ -112,6 +119,8 @@ pub struct Registry {
     /// In the root group: reports of damaged parts for which their group has sent no receipt, each with its number.
     relayed: BTreeMap<GroupId, BTreeMap<(ServerId, PartId), u64>>,
     relayed_count: u64,
+    /// How often a group has asked without a receipt, and so lacked the older reports.
+    fresh_starts: u64,
 }
 
 impl Registry {
@@ -182,6 +191,7 @@ impl Registry {
         group: GroupId,
         receipt: Option<DamageReceipt>,
     ) -> (Vec<(ServerId, PartId)>, DamageReceipt) {
+        self.fresh_starts += u64::from(receipt.is_none());
         let received =
             receipt.filter(|receipt| receipt.term == self.term).map_or(0, |receipt| receipt.reports);
         let waiting = self.relayed.get_mut(&group).map(|waiting| {
@@ -191,9 +201,16 @@ impl Registry {
         (waiting.unwrap_or_default(), DamageReceipt { term: self.term, reports: self.relayed_count })
     }
 
-    /// The receipt for the reports of damage that this leader has adopted.
-    pub fn receipt(&self) -> Option<DamageReceipt> {
-        self.adopted.as_ref()?.receipt
+    /// Grows whenever the chunk servers must repeat their reports of damage. The new owner of a slot and the root
+    /// group learn of a move at different times, so both count.
+    pub fn damage_round(&self, root: &State) -> u64 {
+        let moves = root.moved_slots.iter().map(|(_, line)| line.moves());
+        plant!("new-owner-misses-older-damage", self.fresh_starts + moves.sum::<u64>(), 0)
+    }
+
+    /// The receipt for the reports of damage that this leader has adopted, unless it has gained slots since.
+    pub fn receipt(&self, state: &State) -> Option<DamageReceipt> {
+        self.adopted.as_ref().filter(|report| report.gains == gains(state))?.receipt
     }
 
     /// Records that a full scan of a server's inventory has found no stray part.
@@ -203,8 +220,7 @@ impl Registry {
 
     /// After a restore, forgets the clean scans that have not covered the group's new slots. Returns whether it did.
     pub fn outdate_scans(&mut self, state: &State) -> bool {
-        let table = state.slot_table().filter(|_| state.generation() != 0);
-        let gains = table.map_or(0, |table| table.gains_hash(state.group()));
+        let gains = if state.generation() == 0 { 0 } else { gains(state) };
         let are_outdated = std::mem::replace(&mut self.scanned_gains, gains) != gains;
         if are_outdated {
             self.scanned_clean.clear();

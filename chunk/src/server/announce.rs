@@ -187,6 +187,9 @@ impl<E: Env> Announcer<E> {
         self.server.config.members.set(&reply.members);
         self.route.learn(&self.server.config.members);
         self.presence.on_heartbeat_reply(reply.term, reply.known, reported);
+        if found.is_empty() {
+            self.presence.on_all_reported(reply.damage_round);
+        }
         if self.server.generation.follow(&self.server.env, reply.generation).await {
             // The new group counts its terms anew, and may know this server at an old address.
             self.presence = Presence::default();

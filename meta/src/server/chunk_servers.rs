@@ -167,6 +167,7 @@ impl<E: Env> MetaServer<E> {
         Ok(ChunkHeartbeatReply {
             revoked,
             keys,
+            damage_round: self.with_registry(|registry| registry.damage_round(&state)),
             generation: state.generation(),
             settings: chunk_settings(&state),
             known,

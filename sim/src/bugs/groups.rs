@@ -50,6 +50,7 @@ const CHUNK_SERVERS: &str = "meta/src/server/groups/chunk_servers/tests.rs";
 /// The bugs that dedicated tests catch, each with the test's file.
 pub const BUGS_ELSEWHERE: &[(&str, &str)] = &[
     ("late-server-taken-for-lost", CHUNK_SERVERS),
+    ("new-owner-misses-older-damage", CHUNK_SERVERS),
     ("late-unseal-ends-a-new-seal", CHUNK_SERVERS),
     ("server-lost-before-its-maintenance-is-logged", CHUNK_SERVERS),
     ("sealed-server-takes-parts", CHUNK_SERVERS),

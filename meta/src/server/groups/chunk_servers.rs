@@ -7,7 +7,7 @@ use crate::command::{CommandKind, GroupCommand, ModeChange, RebalanceChange, Rep
 use crate::exports::AccessKeys;
 use crate::group::handle::Input;
 use crate::group::members::{Members, Template};
-use crate::registry::{Heartbeat, Registry, RootReport, ServerSpace};
+use crate::registry::{Heartbeat, Registry, RootReport, ServerSpace, gains};
 use crate::repair::note_damaged;
 use crate::server::MetaServer;
 use crate::state::{Drain, Field, HeldBackups, State};
@@ -18,7 +18,9 @@ use mooseng_core::time::Instant;
 use mooseng_net::convert;
 use mooseng_net::proto::cluster::DamagedPart;
 use mooseng_net::proto::drain::DrainMode;
-use mooseng_net::proto::groups::{HeardServer, LastHeartbeat, ListHeartbeatsReply, ListHeartbeatsRequest};
+use mooseng_net::proto::groups::{
+    DamageReceipt, HeardServer, LastHeartbeat, ListHeartbeatsReply, ListHeartbeatsRequest,
+};
 use mooseng_net::rpc::{Code, Status};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -143,7 +145,7 @@ fn adopt(state: &State, registry: &mut Registry, root: &ListHeartbeatsReply, now
                 .insert(server, Heartbeat { at: now, space: ServerSpace { total, free, disk }, incarnation });
         }
     }
-    registry.adopt(RootReport { listened, silences, receipt: root.receipt }, heartbeats);
+    registry.adopt(RootReport { listened, silences, receipt: root.receipt, gains: gains(state) }, heartbeats);
     for heard in &root.servers {
         for part in &heard.damaged {
             if let (Ok(slice), Ok(index)) = (convert::slice("slice", part.slice), u8::try_from(part.index)) {
@@ -169,8 +171,11 @@ impl<E: Env> MetaServer<E> {
         Ok(reply)
     }
 
-    async fn fetch_heartbeats(&self, group: GroupId) -> Option<ListHeartbeatsReply> {
-        let receipt = self.tables(group).with_registry(|registry| registry.receipt());
+    async fn fetch_heartbeats(
+        &self,
+        group: GroupId,
+        receipt: Option<DamageReceipt>,
+    ) -> Option<ListHeartbeatsReply> {
         let request = ListHeartbeatsRequest { group: group.0, receipt };
         let deadline = self.env.clock().now() + CALL_TIMEOUT;
         let servers = loop {
@@ -195,7 +200,11 @@ impl<E: Env> MetaServer<E> {
 
     /// Does the root group's leader want a replica of the group on this server? `None` if it cannot say.
     pub(in crate::server) async fn ask_placement(&self, group: GroupId) -> Option<bool> {
-        let reply = self.fetch_heartbeats(group).await.filter(|reply| !reply.members.is_empty())?;
+        // This receipt confirms no report, and asks for none again.
+        let reply = self
+            .fetch_heartbeats(group, Some(DamageReceipt::default()))
+            .await
+            .filter(|reply| !reply.members.is_empty())?;
         Some(reply.placement.contains(&self.identity.server.0))
     }
 
@@ -205,7 +214,9 @@ impl<E: Env> MetaServer<E> {
         // An older reply must not undo a newer one.
         let _alone = tables.changing_modes.lock().await;
         let (handle, view, state) = self.leading_group(group, handle).await?;
-        let root = self.fetch_heartbeats(group).await.filter(|root| root.generation == state.generation());
+        let receipt = tables.with_registry(|registry| registry.receipt(&state));
+        let root =
+            self.fetch_heartbeats(group, receipt).await.filter(|root| root.generation == state.generation());
         let root = root.ok_or_else(|| Status::new(Code::Unavailable, "the root group does not answer"))?;
         let servers = root.placement.iter().copied().map(ServerId).collect();
         if let Ok(root) = Members::decode(root.members.clone()) {

@@ -9,7 +9,7 @@ use mooseng_core::class::StorageClass;
 use mooseng_core::id::{SliceId, Slot};
 use mooseng_core::level::Level;
 use mooseng_core::namespace::{Refusal, SliceInfo};
-use mooseng_net::proto::groups::DamageReceipt;
+use mooseng_core::slot_table::Ownership;
 
 const GROUP: GroupId = GroupId(2);
 const SERVERS: [ServerId; 3] = [ServerId(1), ServerId(2), ServerId(3)];
@@ -88,10 +88,29 @@ fn damage_reaches_the_group_of_its_slot() {
     let part = group.store(SERVERS[0]);
     root.1.relay_damage(GroupId(3), PartId { index: 1, ..part }, SERVERS[0]);
     root.1.relay_damage(GROUP, part, SERVERS[0]);
-    let _lost = root.report_since(group.1.receipt(), 100);
-    group.follow(&root.report_since(group.1.receipt(), 100));
-    assert!(root.report_since(group.1.receipt(), 100).servers[0].damaged.is_empty());
+    let _lost = root.report_since(group.1.receipt(&group.0), 100);
+    group.follow(&root.report_since(group.1.receipt(&group.0), 100));
+    assert!(root.report_since(group.1.receipt(&group.0), 100).servers[0].damaged.is_empty());
     assert_eq!([0, 1].map(|index| group.1.is_damaged(PartId { index, ..part }, SERVERS[0])), [true, false]);
+}
+
+#[test]
+fn a_new_leader_and_a_moved_slot_each_begin_one_round_of_damage_reports() {
+    let (slot, line) = (Slot::default(), Ownership { group: GROUP, epoch: Ownership::SOLE.epoch + 1 });
+    let rounds = || {
+        let (mut root, mut group) = leaders();
+        [0, 1, 2, 3, 4].map(|step| {
+            match step {
+                1 => group.1.lead_group(GROUP, 2, at_second(0)),
+                2 => root.0.set_owner(slot, line),
+                3 => group.0.set_owner(slot, line),
+                _ => {}
+            }
+            group.follow(&root.report_since(group.1.receipt(&group.0), 100));
+            root.1.damage_round(&root.0)
+        })
+    };
+    assert_eq!([rounds(), with_bug("new-owner-misses-older-damage", rounds)], [[1, 2, 3, 4, 4], [0; 5]]);
 }
 
 #[test]
