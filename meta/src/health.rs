@@ -11,12 +11,11 @@ mod walk;
 pub use sum::sum;
 pub use walk::{FoundFiles, TreePosition, find_files};
 
-use crate::registry::{Registry, ServerLiveness};
+use crate::registry::{Registry, ServerLiveness, gains};
 use crate::repair::{DrainCounter, DrainCounts};
 use crate::state::{Drain, State};
-use mooseng_core::id::{PartId, ServerId, SliceId};
+use mooseng_core::id::{PartId, SLOTS, ServerId, SliceId, Slot};
 use mooseng_core::namespace::SliceInfo;
-use mooseng_core::slot_table::SlotTable;
 use mooseng_core::time::Instant;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -171,14 +170,15 @@ impl HealthPass {
     }
 }
 
-/// Counts all slices in batches. It discards its counts when the term, a server's liveness, a drain or the slots
+/// Counts all slices in batches. It discards its counts when the term, a server's liveness, a drain or its slots
 /// change, so it never returns counts from before a failure.
 #[derive(Default)]
 pub struct HealthCounter {
     term: u64,
     servers: BTreeMap<ServerId, ServerLiveness>,
     drains: BTreeMap<ServerId, Drain>,
-    slots: Option<SlotTable>,
+    /// The number of the group's slots, and the hash of those that it has gained.
+    slots: (usize, u64),
     /// The pass under way, and its next slice.
     current: Option<(HealthPass, SliceId)>,
     complete: Option<HealthPass>,
@@ -187,13 +187,14 @@ pub struct HealthCounter {
 impl HealthCounter {
     /// Counts up to `slices_max` more slices. Returns the last complete pass, if it is still valid.
     pub fn advance(&mut self, state: &State, view: &HealthView, slices_max: usize) -> Option<HealthPass> {
+        let owned = (0..SLOTS).filter_map(Slot::new).filter(|slot| state.owns_slot(*slot));
+        let slots = (if state.is_partial() { owned.count() } else { 0 }, gains(state));
         if self.term != view.registry.term()
             || self.servers != view.servers
             || self.drains != view.drains.drains
-            || self.slots.as_ref() != state.slot_table()
+            || self.slots != slots
         {
             let (servers, drains) = (view.servers.clone(), view.drains.drains.clone());
-            let slots = state.slot_table().cloned();
             *self = Self { term: view.registry.term(), servers, drains, slots, ..Self::default() };
         }
         let (pass, from) = self.current.take().unzip();
