@@ -18,7 +18,7 @@ mod balance;
 #[cfg(test)]
 pub(crate) mod tests;
 
-pub use balance::{GroupSizes, plan_balance};
+pub use balance::{GroupSizes, Setbacks, plan_balance};
 
 use crate::state::{SlotSet, State};
 use mooseng_core::id::Slot;

@@ -5,9 +5,10 @@ mod target;
 
 use super::MetaServer;
 use crate::command::SlotCommand;
-use crate::slot_move::{plan_balance, select};
+use crate::slot_move::{Setbacks, plan_balance, select};
 use futures::channel::oneshot;
 use mooseng_core::env::{Env, sleep};
+use mooseng_core::event::Event;
 use mooseng_core::id::{GroupId, SLOTS, Slot};
 use mooseng_core::plant;
 use mooseng_net::convert;
@@ -17,6 +18,7 @@ use mooseng_net::proto::slot_moves::{
 };
 use mooseng_net::rpc::{Call, Code, Status};
 use mooseng_net::slot_map::put_line;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -50,15 +52,33 @@ async fn resume_moves<E: Env>(server: Arc<MetaServer<E>>) {
 /// Moves one batch per `pause` out of each overfull group that this server leads.
 async fn balance<E: Env>(server: Arc<MetaServer<E>>, pause: Duration) {
     let sizes = || server.known_groups.slots().sizes(server.config.files.overfull_records_min);
+    let mut setbacks: BTreeMap<GroupId, Setbacks> = BTreeMap::new();
     loop {
         sleep(&server.env, pause).await;
         for source in sizes().overfull() {
             let is_on = plant!("balancer-ignores-its-switch", server.known_groups.slots().is_balancing, true);
-            if is_on && let Some((target, records)) = sizes().smallest(&server.groups()) {
+            let setbacks = setbacks.entry(source).or_default();
+            let is_idle = server.tables(source).moving_slots.try_lock().is_some();
+            if is_on
+                && is_idle
+                && setbacks.is_due()
+                && let Some((target, records)) = sizes().smallest(&server.groups())
+            {
+                let first = setbacks.first_slot();
                 let moving = server.move_slots(source, target, move |state, slots_max| {
-                    plan_balance(state, records, slots_max)
+                    plan_balance(state, records, slots_max, first)
                 });
-                let _ = Box::pin(moving).await;
+                match Box::pin(moving).await {
+                    Ok(_) => setbacks.on_success(),
+                    Err(status) if server.leader_of(source) == Some(server.identity.server) => {
+                        setbacks.on_failure();
+                        let (group, why) = (source.0, status.message);
+                        server
+                            .env
+                            .note(Event::Note(format!("cannot move slots out of group {group}: {why}")));
+                    }
+                    Err(_) => {}
+                }
             }
         }
     }

@@ -5,7 +5,7 @@
 
 use super::{Batch, select};
 use crate::state::{SlotSet, State};
-use mooseng_core::id::{GroupId, Slot};
+use mooseng_core::id::{GroupId, SLOTS, Slot};
 use std::collections::BTreeMap;
 
 /// The number of records in each group.
@@ -34,10 +34,45 @@ impl GroupSizes {
     }
 }
 
-/// The slots that a group gives to one with `target_records`.
-pub fn plan_balance(state: &State, target_records: usize, slots_max: usize) -> Batch {
+/// The failed moves of one group. An attempt holds up clients, so the next one comes later and takes other slots.
+#[derive(Debug, Default)]
+pub struct Setbacks {
+    /// The rounds of the balancer that the last failure has cost, and those that are still to skip.
+    penalty: u32,
+    skipped: u32,
+    first_slot: u16,
+}
+
+impl Setbacks {
+    const PENALTY_MAX: u32 = 63;
+    /// The golden section of the slots, which spreads the attempts evenly.
+    const STRIDE: u16 = 2_531;
+
+    /// Counts a round. Returns whether the group may try a move in it.
+    pub fn is_due(&mut self) -> bool {
+        let left = self.skipped.saturating_sub(1);
+        std::mem::replace(&mut self.skipped, left) == 0
+    }
+
+    pub fn first_slot(&self) -> Slot {
+        Slot::new(self.first_slot).unwrap_or_default()
+    }
+
+    pub fn on_success(&mut self) {
+        self.penalty = 0;
+    }
+
+    pub fn on_failure(&mut self) {
+        let penalty = Self::PENALTY_MAX.min(self.penalty * 2 + 1);
+        *self = Self { penalty, skipped: penalty, first_slot: (self.first_slot + Self::STRIDE) % SLOTS };
+    }
+}
+
+/// The slots that a group gives to one with `target_records`. It prefers those from `first` on.
+pub fn plan_balance(state: &State, target_records: usize, slots_max: usize, first: Slot) -> Batch {
     let with_files = state.counters.iter().filter_map(|(slot, _)| Slot::new(*slot));
     let used: SlotSet =
         with_files.chain(state.slot_directories.iter().map(|((slot, _), ())| *slot)).collect();
-    select(state, used, slots_max, state.records_count().saturating_sub(target_records) / 2)
+    let wanted = used.range(first..).chain(used.range(..first)).copied();
+    select(state, wanted, slots_max, state.records_count().saturating_sub(target_records) / 2)
 }

@@ -248,12 +248,12 @@ fn the_balancer_ends_with_no_group_overfull() {
         excess_min: 10,
     };
     while sizes([&source, &target]).overfull() == [GroupId::ROOT] {
-        let batch = plan_balance(&source, target.records_count(), 4);
+        let batch = plan_balance(&source, target.records_count(), 4, Slot::default());
         move_slots(&mut source, &mut target, &batch.slots);
         assert!(batch.records > 0 && target.records_count() <= source.records_count());
     }
     assert_eq!(sizes([&source, &target]).overfull(), []);
-    assert_eq!(plan_balance(&target, source.records_count(), 4), Batch::default());
+    assert_eq!(plan_balance(&target, source.records_count(), 4, Slot::default()), Batch::default());
 }
 
 #[test]
@@ -288,4 +288,18 @@ fn staged_records_of_other_slots_are_dropped() {
     assert!(target.attr(files[0]).is_some() && target.records_in(&second) == 0);
     move_slots(&mut source, &mut target, &second);
     check(&target).unwrap();
+}
+
+#[test]
+fn after_a_failed_move_the_balancer_waits_longer_and_takes_other_slots() {
+    let ((source, ..), mut setbacks) = (groups(40), Setbacks::default());
+    let (mut rounds, mut slots) = (Vec::new(), SlotSet::new());
+    for round in 0..40 {
+        if setbacks.is_due() {
+            rounds.push(round);
+            slots.extend(plan_balance(&source, 0, 1, setbacks.first_slot()).slots);
+            setbacks.on_failure();
+        }
+    }
+    assert_eq!((rounds, slots.len()), (vec![0, 2, 6, 14, 30], 5));
 }
