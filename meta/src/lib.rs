@@ -5,6 +5,7 @@ pub mod backup;
 pub mod collect;
 pub mod command;
 pub mod compaction;
+pub mod deadlock;
 pub mod exports;
 pub mod files;
 #[cfg(test)]

@@ -13,6 +13,7 @@
 //! queue cannot block each other. The reply channel is generic, and time is an argument.
 
 use super::multimap::MultiMap;
+use crate::deadlock::{EDGES_MAX, WaitEdge};
 use crate::state::State;
 use mooseng_core::id::{InodeId, SessionId};
 use mooseng_core::namespace::{Answer, FileLock, LockKind, LockOwner, Outcome, Refusal};
@@ -54,6 +55,8 @@ struct LockWaiter<R> {
     reply: Option<R>,
     /// The lock is reserved for this waiter.
     is_its_turn: bool,
+    /// The wait closes a cycle through other groups, so its next call fails.
+    is_deadlocked: bool,
     /// The deadline of the pending call. Without a call, the time at which the waiter is removed.
     until: Instant,
 }
@@ -88,13 +91,15 @@ impl<R> LockWaits<R> {
 
     /// Starts or resumes a wait. Returns the replies that are due.
     pub fn wait(&mut self, wait: WaitRequest, reply: R, state: &State, now: Instant) -> Vec<(R, Outcome)> {
-        if plant!("deadlock-not-seen", self.closes_cycle(&wait, state), false) {
+        let known = self.by_number.get(&(wait.session, wait.number)).copied();
+        let is_deadlocked =
+            known.and_then(|ticket| self.waiters.get(&ticket)).is_some_and(|waiter| waiter.is_deadlocked);
+        if is_deadlocked || plant!("deadlock-not-seen", self.closes_cycle(&wait, state), false) {
             probe!("two owners wait for each other's locks");
             self.forget_number(wait.session, wait.number);
             return vec![(reply, Err(Refusal::Deadlock))];
         }
         let hold = if self.waiters.len() < self.calls_max { CALL_TIMEOUT } else { Duration::ZERO };
-        let known = self.by_number.get(&(wait.session, wait.number)).copied();
         if let Some(waiter) = known.and_then(|ticket| self.waiters.get_mut(&ticket))
             && waiter.wait == wait
         {
@@ -115,7 +120,10 @@ impl<R> LockWaits<R> {
     fn add(&mut self, wait: WaitRequest, reply: R, until: Instant) {
         let ticket = self.next;
         self.next += 1;
-        self.waiters.insert(ticket, LockWaiter { wait, reply: Some(reply), is_its_turn: false, until });
+        self.waiters.insert(
+            ticket,
+            LockWaiter { wait, reply: Some(reply), is_its_turn: false, is_deadlocked: false, until },
+        );
         self.by_number.insert((wait.session, wait.number), ticket);
         self.by_file.insert(wait.inode, ticket);
         self.by_owner.insert(wait.owner(), ticket);
@@ -234,6 +242,31 @@ impl<R> LockWaits<R> {
     pub fn clear(&mut self) -> Vec<R> {
         let waiters = std::mem::replace(self, Self::new(self.is_canceled, self.calls_max)).waiters;
         waiters.into_values().filter_map(|waiter| waiter.reply).collect()
+    }
+
+    /// This group's part of the wait-for graph.
+    pub fn edges(&self, state: &State) -> Vec<WaitEdge> {
+        let waiting =
+            self.waiters.values().filter(|waiter| !waiter.reply.as_ref().is_some_and(self.is_canceled));
+        let waits = waiting.map(|waiter| waiter.wait).filter(|wait| wait.lock.owner.kind == LockKind::Fcntl);
+        let edges = waits.take(EDGES_MAX).flat_map(|WaitRequest { session, number, inode, lock }| {
+            state.conflicting_locks(inode, session, lock).map(move |(holder, held)| WaitEdge {
+                waiter: (session, lock.owner.number),
+                number,
+                holder: (holder, held.owner.number),
+            })
+        });
+        edges.take(EDGES_MAX).collect()
+    }
+
+    /// Fails a wait that closes a cycle through other groups. Returns the reply, if a call is pending.
+    pub fn fail(&mut self, victim: &WaitEdge) -> Option<(R, Outcome)> {
+        let ticket = *self.by_number.get(&(victim.waiter.0, victim.number))?;
+        let waiter = self.waiters.get_mut(&ticket).filter(|waiter| !waiter.is_its_turn)?;
+        waiter.is_deadlocked = true;
+        let reply = waiter.reply.take()?;
+        self.remove(ticket);
+        Some((reply, Err(Refusal::Deadlock)))
     }
 
     /// Would this wait close a cycle in the wait-for graph? As on Linux, only fcntl locks are checked.

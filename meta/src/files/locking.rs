@@ -5,6 +5,7 @@ use super::leases::Grant;
 use super::lock_waits::WaitRequest;
 use super::request::ReadReply;
 use crate::command::{CommandKind, Effect, Reply};
+use crate::deadlock::WaitEdge;
 use crate::group::handle::{Denied, Responder};
 use mooseng_core::env::Env;
 use mooseng_core::id::SessionId;
@@ -40,6 +41,11 @@ impl<E: Env> FileStateMachine<E> {
             }
             _ => return,
         };
+        self.answer_lock_waits(answers);
+    }
+
+    pub(super) fn break_deadlocks(&mut self, victims: &[WaitEdge]) {
+        let answers = victims.iter().filter_map(|victim| self.lock_waits.fail(victim)).collect();
         self.answer_lock_waits(answers);
     }
 

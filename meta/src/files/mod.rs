@@ -172,10 +172,10 @@ impl<E: Env> StateMachine for FileStateMachine<E> {
     }
 
     fn request(&mut self, request: FileRequest) {
-        // Read barriers and the check-ins of sessions never cease.
+        // Read barriers, the check-ins of sessions and the surveys of other groups may never cease.
         let is_barrier =
             matches!(&request, FileRequest::Read(read) if read.request == request::ReadRequest::KeepAlive);
-        if self.group.state.is_partial() && !is_barrier {
+        if self.group.state.is_partial() && !is_barrier && !matches!(request, FileRequest::ListLockWaits(_)) {
             self.used_at = self.group.now();
         }
         match request {
@@ -186,6 +186,10 @@ impl<E: Env> StateMachine for FileStateMachine<E> {
             }
             FileRequest::DescribeClient { session, client } => self.describe_client(session, *client),
             FileRequest::ListSessions { after, reply } => drop(reply.send(self.list_sessions(after))),
+            FileRequest::ListLockWaits(reply) => {
+                drop(reply.send(Ok(self.lock_waits.edges(&self.group.state))))
+            }
+            FileRequest::BreakDeadlocks(victims) => self.break_deadlocks(&victims),
             FileRequest::EndCut => self.cut_until = None,
             FileRequest::HandOver { id, step } => self.hand_over(id, step),
             FileRequest::Evict { session, reply } => drop(reply.send(self.evict(session))),
@@ -201,7 +205,11 @@ impl<E: Env> StateMachine for FileStateMachine<E> {
             FileRequest::Change(change) => drop(change.reply.send(Err(denied))),
             FileRequest::Read(read) => drop(read.reply.send(Err(denied))),
             FileRequest::FindAnswer { reply, .. } => drop(reply.send(Err(denied))),
-            FileRequest::DescribeClient { .. } | FileRequest::EndCut | FileRequest::EndSessions { .. } => {}
+            FileRequest::ListLockWaits(reply) => drop(reply.send(Err(denied))),
+            FileRequest::BreakDeadlocks(_)
+            | FileRequest::DescribeClient { .. }
+            | FileRequest::EndCut
+            | FileRequest::EndSessions { .. } => {}
             FileRequest::Deliver { reply, .. } => drop(reply.send(Err(denied))),
             FileRequest::ListSessions { reply, .. } => drop(reply.send(Err(denied))),
             FileRequest::HandOver { step, .. } => step.refuse(denied),

@@ -6,6 +6,7 @@ use super::leases::{Grant, Recalls};
 use super::lock_waits::WaitRequest;
 use super::opens::{AttachTarget, OpenUpdate};
 use crate::command::{CommandKind, Reply};
+use crate::deadlock::WaitEdge;
 use crate::exports::Requester;
 use crate::group::handle::{Denied, GroupHandle, Input, Responder};
 use crate::group::inbox::Lane;
@@ -43,6 +44,8 @@ pub enum FileRequest {
         step: HandoverStep,
     },
     EndCut,
+    ListLockWaits(Responder<Vec<WaitEdge>>),
+    BreakDeadlocks(Vec<WaitEdge>),
     Change(PendingChange),
     Read(PendingRead),
     FindAnswer {
@@ -167,6 +170,15 @@ impl FileServiceHandle {
     /// Ends the pause for a backup.
     pub fn end_cut(&self) {
         self.notify(Input::Request(FileRequest::EndCut));
+    }
+
+    pub async fn list_lock_waits(&self) -> Result<Vec<WaitEdge>, Denied> {
+        self.ask(Lane::Request, |reply| Input::Request(FileRequest::ListLockWaits(reply))).await
+    }
+
+    /// Fails these waits, unless the group is overloaded.
+    pub fn break_deadlocks(&self, victims: Vec<WaitEdge>) {
+        self.notify(Input::Request(FileRequest::BreakDeadlocks(victims)));
     }
 
     /// Lists the next page of sessions.

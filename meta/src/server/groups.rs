@@ -7,6 +7,7 @@ mod allowances;
 mod borders;
 mod chunk_servers;
 mod courier;
+mod deadlocks;
 mod exports;
 mod leaders;
 mod peers;

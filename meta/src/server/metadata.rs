@@ -15,8 +15,7 @@ use futures::TryFutureExt;
 use mooseng_core::env::{Clock, Env};
 use mooseng_core::id::SessionId;
 use mooseng_core::lease::Poll;
-use mooseng_core::namespace::Refusal;
-use mooseng_core::namespace::{Op, Query, RequestFate};
+use mooseng_core::namespace::{LockKind, Op, Query, Refusal, RequestFate};
 use mooseng_core::plant;
 use mooseng_net::convert;
 use mooseng_net::proto::metadata::hold_request::What;
@@ -376,7 +375,12 @@ impl<E: Env> Metadata<E> for MetadataService<E> {
         let requester = requester(&call, request.proofs.as_ref())?;
         let group = self.server.named_group(request.group)?;
         match self.read(self.server.with_session(group, session).await?, session, read, requester).await? {
-            (ReadReply::Outcome(outcome, ..), _) => Ok(WaitForLockReply { outcome: Some((&outcome).into()) }),
+            (ReadReply::Outcome(outcome, ..), _) => {
+                if outcome == Err(Refusal::Locked) && lock.owner.kind == LockKind::Fcntl {
+                    self.server.search_deadlocks(convert::group(request.group));
+                }
+                Ok(WaitForLockReply { outcome: Some((&outcome).into()) })
+            }
             _ => Err(self.server.refuse_session(session).await),
         }
     }

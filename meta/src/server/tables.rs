@@ -22,6 +22,7 @@ pub(super) struct LeaderTables {
     pub(super) changing_modes: futures::lock::Mutex<()>,
     /// The task that drives a move out of this group holds this.
     pub(super) moving_slots: futures::lock::Mutex<()>,
+    pub(super) searching_deadlocks: futures::lock::Mutex<()>,
     /// A cache of the sessions that this group has registered. The root group does not use it.
     registered: Mutex<BTreeSet<SessionId>>,
     claims: Mutex<AllowanceClaims>,
@@ -41,6 +42,7 @@ impl LeaderTables {
             health: Arc::default(),
             changing_modes: futures::lock::Mutex::new(()),
             moving_slots: futures::lock::Mutex::new(()),
+            searching_deadlocks: futures::lock::Mutex::new(()),
             registered: Mutex::default(),
             claims: Mutex::default(),
         }

@@ -1,11 +1,12 @@
-//! Stories of clients whose slot moves. All their files are in the slot of the root directory.
+//! Stories of clients whose slot moves. Their files are in the slot of the root directory.
 
 use crate::testbed::{Testbed, address, name};
 use mooseng_client::{Hold, Session, SessionConfig};
 use mooseng_core::env::{Clock, Env, sleep, timeout};
 use mooseng_core::id::{InodeId, ServerId};
 use mooseng_core::namespace::{
-    Access, Answer, Attr, Caller, CommitTerms, FileExtent, Name, Op, Outcome, Query, Refusal, SliceInfo,
+    Access, Answer, Attr, Caller, CommitTerms, FileExtent, FileLock, HeldRange, LockKind, LockOwner,
+    LockRange, Name, Op, Outcome, Query, Refusal, SliceInfo,
 };
 use mooseng_core::plant::with_bug;
 use mooseng_net::hosts::LeaderRoute;
@@ -86,8 +87,12 @@ impl Cluster {
     }
 
     fn move_to(&mut self, target: u64) {
+        self.move_slot(InodeId::ROOT, target);
+    }
+
+    fn move_slot(&mut self, directory: InodeId, target: u64) {
         let request =
-            MoveSlotsRequest { source: 3 - target, target, slots: vec![InodeId::ROOT.slot().get().into()] };
+            MoveSlotsRequest { source: 3 - target, target, slots: vec![directory.slot().get().into()] };
         let reply = self.run(self.operator.clone(), |env, _| async move {
             let request = &request;
             route(&env)
@@ -320,4 +325,36 @@ fn eight_writers_wait_less_than_50_ms_for_their_moving_slot() {
     let longest = all.iter().map(|(_, wait)| *wait).max().expect("a create");
     assert!(all.len() == 2_400 && longest < Duration::from_millis(50), "{} creates; {longest:?}", all.len());
     assert!(all.into_iter().all(|(inode, _)| cluster.stat(cluster.operator.clone(), inode).is_ok()));
+}
+
+/// Each client locks a file, and waits for the other's. A leader fails meanwhile.
+#[test]
+fn a_deadlock_across_groups_fails_one_waiter() {
+    check(&["deadlock-across-groups-not-seen"], |mut cluster| {
+        let clients = [cluster.client.clone(), cluster.operator.clone()];
+        let directory = attr(cluster.change(clients[0].clone(), mkdir(InodeId::ROOT))).inode;
+        let files = [InodeId::ROOT, directory]
+            .map(|parent| attr(cluster.change(clients[0].clone(), create(parent, "file"))).inode);
+        cluster.move_slot(directory, 2);
+        cluster.move_to(1);
+        let (owner, range) = (LockOwner { kind: LockKind::Fcntl, number: 1 }, LockRange::ALL);
+        let (lock, (sender, outcomes)) =
+            (FileLock { owner, held: HeldRange { range, exclusive: true, pid: 1 } }, mpsc::channel());
+        for (client, inode) in clients.clone().into_iter().zip(files) {
+            cluster.change(client, Op::Lock { inode, lock }).expect("a lock");
+        }
+        for (own, (node, session)) in clients.into_iter().enumerate() {
+            assert!(outcomes.try_recv().is_err(), "a long wait alone is no deadlock");
+            let sender = sender.clone();
+            cluster.testbed.sim.spawn(node, "waits", async move {
+                sender
+                    .send(session.wait_for_lock(1, files[1 - own], &lock).await.expect("a reply"))
+                    .expect("send");
+                session.mutate(&Op::Unlock { inode: files[own], owner, range }).await.expect("a reply");
+            });
+            cluster.restart_leader();
+            cluster.testbed.wait(7);
+        }
+        outcomes.try_iter().eq([Err(Refusal::Deadlock), Ok(Answer::Done)])
+    });
 }

@@ -169,3 +169,18 @@ fn a_shared_lock_overtakes_an_exclusive_waiter() {
     assert_eq!(queue.wait(3, 0, shared, 30), [(30, YOUR_TURN)], "else they could wait for each other");
     assert_eq!(queue.waits.clear(), [20]);
 }
+
+#[test]
+fn a_deadlock_across_groups_fails_the_pending_call_or_else_the_next() {
+    let (mut queue, lock) = (Queue::new(), lock(LockKind::Fcntl, 0, true));
+    assert!(
+        queue.lock(1, 0, lock)
+            && queue.wait(2, 0, lock, 2).is_empty()
+            && queue.wait(3, 0, lock, 3).is_empty()
+    );
+    let edges = queue.waits.edges(&queue.state);
+    assert_eq!(queue.waits.fail(&edges[0]), Some((2, Err(Refusal::Deadlock))));
+    assert_eq!((queue.advance(CALL_TIMEOUT), queue.waits.fail(&edges[1])), (vec![(3, NOT_YET)], None));
+    assert_eq!(queue.wait(3, 0, lock, 4), [(4, Err(Refusal::Deadlock))]);
+    assert!(queue.waits.is_empty());
+}

@@ -113,7 +113,7 @@ impl<E: Env> MetaServer<E> {
 
     pub(super) async fn answer(&self, request: AskLeaderRequest) -> Result<AskLeaderReply, Status> {
         let (group, question) = (GroupId(request.group), convert::required("question", request.question)?);
-        if group == GroupId::ROOT && !matches!(question, Question::Climb(_)) {
+        if group == GroupId::ROOT && !matches!(question, Question::Climb(_) | Question::ListLockWaits(_)) {
             return Err(Status::new(Code::Invalid, "group: name a group other than the root"));
         }
         let (handle, view, state) = self.confirmed(group).await?;
@@ -132,6 +132,7 @@ impl<E: Env> MetaServer<E> {
                 reply.has_session = exports::revoke(&handle, state, revoked).await?
             }
             Question::ListSessions(range) => reply.sessions = super::sessions::list(&handle, range).await?,
+            Question::ListLockWaits(_) => reply.lock_waits = super::deadlocks::list(&handle).await?,
             Question::Survey(_) => reply.survey = Some(group_survey(group, self.identity.server, &view)),
             Question::HandOver(target) => {
                 handle
