@@ -52,3 +52,6 @@ pub(super) fn redirect_read(state: &State, request: &ReadRequest) -> Option<Read
     (!is_owner(state, slot, slot_moves.unwrap_or(owner.moves())))
         .then_some(ReadReply::Redirect { slot, owner })
 }
+
+#[cfg(test)]
+mod tests;

@@ -10,11 +10,11 @@ use mooseng_core::id::{GroupId, InodeId, ServerId, SessionId, SliceId};
 use mooseng_core::namespace::{Answer, FileExtent, Op, Refusal, SliceInfo};
 use mooseng_core::time::WallTime;
 
-const SESSION: SessionId = SessionId(1);
+pub(crate) const SESSION: SessionId = SessionId(1);
 const CONFLICT: Reply = Reply::Refused(Refusal::Conflict);
 
 /// A group that was taken over with `count` directories of one file each, an empty group, and the files.
-fn groups(count: usize) -> (State, State, Vec<InodeId>) {
+pub(crate) fn groups(count: usize) -> (State, State, Vec<InodeId>) {
     let mut source = State::new(StateConfig::default());
     apply_next(&mut source, CommandKind::OpenSession { nonce: [1; 16], caches: false });
     let mut add = |number: usize| {
@@ -107,7 +107,7 @@ pub(crate) fn conclude(source: &mut State, target: &mut State) -> Departure {
     departure
 }
 
-fn move_slots(source: &mut State, target: &mut State, slots: &SlotSet) -> Departure {
+pub(crate) fn move_slots(source: &mut State, target: &mut State, slots: &SlotSet) -> Departure {
     let release = prepare(source, target, slots);
     assert!(matches!(log(source, release), Reply::SlotsMoved(_)));
     conclude(source, target)
