@@ -1,6 +1,6 @@
 //! `mooseng du` against GNU du and find, and quotas as programs meet them.
 
-use super::{Mounted, errno};
+use super::{ExtraMount, Mounted, errno};
 use crate::binary::failure;
 use crate::support::wait_for;
 use serde_json::json;
@@ -54,6 +54,11 @@ pub(super) fn quotas_are_enforced(mounted: &Mounted) {
     shell("head -c 524288 /dev/zero > q/inner/half");
     let df = || shell("stat -f -c '%b %f %c %d' q; stat -f -c '%b %f' q/inner/half");
     assert_shows(mounted, df, "256 128 4 2\n256 128\n");
+    let part = ExtraMount::start_with(&[&format!("{}:/q", mounted.cluster.addresses())]);
+    let df =
+        shell(&format!("df -k --output=size,avail,itotal {} | tail -1 | xargs", part.point.path().display()));
+    assert_eq!(df, "1024 512 4\n", "a mounted subdirectory shows its quota");
+    drop(part);
     // Without a count, only an error stops dd.
     shell(
         "refused dd if=/dev/zero of=q/endless bs=1M
