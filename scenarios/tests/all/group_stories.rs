@@ -128,3 +128,31 @@ fn two_groups_create_twice_as_fast_if_each_has_a_core() {
         assert!((0.85..1.1).contains(&(rate / expected)), "{cores} cores: {rate}");
     }
 }
+
+/// The leader of group 2 fails at 1,505 ms, while each of four clients repeats `steps`. `%` is the client's number.
+fn check_workers(name: &str, steps: &[&str], reader: &[&str]) {
+    let start = ["mkdir /new as @1", "mkdir /new/tmp as @2", "wait-until ms=1500"];
+    let mut story = story(name, 2).client(&[&start, &reader.repeat(12)[..]].concat());
+    for client in 0..4 {
+        let own =
+            ["wait-until ms=1500"].iter().chain(steps).map(|step| step.replace('%', &client.to_string()));
+        story = story.busy_client(4, &Vec::from_iter(Vec::from_iter(own).iter().map(String::as_str)));
+    }
+    story.at(1_505, Fault::Crash { node: "leader-2".to_owned(), restart_ms: Some(200) }).check();
+}
+
+/// As in Spark, several attempts at a task rename their directories to the same name, and only one may succeed.
+#[test]
+fn tasks_commit_their_directories_into_one() {
+    check_workers(
+        "tasks commit",
+        &["mkdir @2/t#a%", "create @2/t#a%/part", "rename @2/t#a% @1/t#"],
+        &["2ms: readdir @1"],
+    );
+}
+
+#[test]
+fn a_mail_spool_spans_two_groups() {
+    let deliver = ["create @2/m#c%", "link @2/m#c% @1/m#c%", "unlink @2/m#c%", "rename @1/m#c0 /m#c%"];
+    check_workers("mail is delivered", &deliver, &["2ms: readdir @1", "readdir /"]);
+}

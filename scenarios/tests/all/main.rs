@@ -9,6 +9,7 @@ mod group;
 mod group_stories;
 mod layout;
 mod lists;
+mod local_cost;
 mod output;
 mod quiescence;
 mod quotas;

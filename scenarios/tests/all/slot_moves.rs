@@ -126,7 +126,7 @@ impl Cluster {
     }
 }
 
-fn connect(testbed: &mut Testbed, name: &str, caches: bool) -> Client {
+pub(crate) fn connect(testbed: &mut Testbed, name: &str, caches: bool) -> Client {
     let node = testbed.sim.add_node(name, NodeConfig::default());
     testbed.sim.boot_idle(node);
     let (env, config) = (
@@ -145,19 +145,19 @@ fn route(env: &SimEnv) -> LeaderRoute<SimEnv> {
     LeaderRoute::new(env, servers(), ChannelConfig::default(), TIMEOUT)
 }
 
-fn file_name(text: &str) -> Name {
+pub(crate) fn file_name(text: &str) -> Name {
     Name::new(text.as_bytes().to_vec()).expect("a name")
 }
 
-fn create(parent: InodeId, name: &str) -> Op {
+pub(crate) fn create(parent: InodeId, name: &str) -> Op {
     Op::Create { parent, name: file_name(name), mode: 0o644, umasked: 0, uid: 0, gid: 0 }
 }
 
-fn mkdir(parent: InodeId) -> Op {
+pub(crate) fn mkdir(parent: InodeId) -> Op {
     Op::Mkdir { parent, name: file_name("directory"), mode: 0o755, umasked: 0, uid: 0, gid: 0 }
 }
 
-fn attr(outcome: Outcome) -> Attr {
+pub(crate) fn attr(outcome: Outcome) -> Attr {
     let Ok(Answer::Attr(attr)) = outcome else { panic!("{outcome:?}") };
     attr
 }
