@@ -47,6 +47,11 @@ impl<E: Env> Mount<E> {
         self.cache().is_some_and(|cache| cache.may_cache(inode, self.env.clock().now()))
     }
 
+    /// Can an open handle read or map the file? This visits all handles.
+    pub fn has_reader(&self, inode: InodeId) -> bool {
+        self.files.find(|file| file.open.inode() == inode && (file.mode.read || file.mode.execute)).is_some()
+    }
+
     /// Asks for a lease on behalf of a page cache, if there is none. The leader may refuse: see [`Self::may_cache`].
     pub async fn lease_pages(&self, handle: HandleId) -> Result<(), FsError> {
         let file = self.files.get(handle)?;

@@ -9,13 +9,16 @@ use super::adapter::{Adapter, MountRef};
 use super::convert::open_mode;
 use super::errno::errno;
 use super::kernel::Kernel;
+use super::locked_pages::pages_of;
 use bytes::Bytes;
 use fuser::{
     Errno, FileHandle, FopenFlags, INodeNo, LockOwner, OpenFlags, ReplyData, ReplyOpen, ReplyWrite, Request,
 };
 use futures::FutureExt;
 use mooseng_client::mount::{FsError, HandleId, WriteMode};
+use mooseng_core::id::InodeId;
 use rustix::fs::OFlags;
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -54,10 +57,21 @@ impl FileIo {
     }
 
     /// Requests a lease if the page cache needs one. Returns whether to drop the pages after the reply.
-    async fn lease(self, mount: &MountRef, kernel: &Kernel) -> Result<bool, FsError> {
+    /// Meanwhile, a recall need not wait for the pages of the bytes that `locked` returns.
+    async fn lease(
+        self,
+        mount: &MountRef,
+        kernel: &Kernel,
+        locked: impl FnOnce(InodeId) -> Option<Range<u64>>,
+    ) -> Result<bool, FsError> {
         match self.route {
             IoRoute::Direct => return Ok(false),
-            IoRoute::Cached => mount.lease_pages(self.handle).await?,
+            IoRoute::Cached => {
+                let locked =
+                    Some(mount.inode(self.inode)?).filter(|inode| !mount.may_cache(*inode)).and_then(locked);
+                let _waiting = locked.map(|bytes| kernel.locked_pages.add(pages_of(self.inode.0, bytes)));
+                mount.lease_pages(self.handle).await?;
+            }
             IoRoute::Mapped => {}
         }
         // Record first, then check: a recall that ends the lease after the check must find the pages.
@@ -87,7 +101,8 @@ impl Adapter {
     pub(super) fn read_file(&self, request: &Request, io: FileIo, size: u32, reply: ReplyData) {
         self.kernel.page_reads(io.inode).fetch_add(usize::from(io.route == IoRoute::Cached), Relaxed);
         let work = move |mount: MountRef, _, kernel: Arc<Kernel>| async move {
-            let drops_pages = io.lease(&mount, &kernel).await?;
+            let drops_pages =
+                io.lease(&mount, &kernel, |_| Some(io.offset..io.offset + u64::from(size))).await?;
             Ok((mount.read(io.handle, io.offset, size as usize).await?, drops_pages))
         };
         let kernel = self.kernel.clone();
@@ -124,7 +139,10 @@ impl Adapter {
             }
         }
         let work = move |mount: MountRef, _, (kernel, data): (Arc<Kernel>, Bytes)| async move {
-            let drops_pages = io.lease(&mount, &kernel).await?;
+            // Only the last page can be locked. It may be valid instead, which matters to readers and mappings.
+            let end = io.offset + u64::from(length);
+            let last = |inode| (!mount.has_reader(inode)).then(|| end.saturating_sub(1)..end);
+            let drops_pages = io.lease(&mount, &kernel, last).await?;
             // The kernel caches an append where it thinks that the file ends.
             let is_misplaced = mount.write(io.handle, io.offset, &data, mode).await? != io.offset;
             Ok(drops_pages || is_misplaced)

@@ -9,26 +9,30 @@
 //! The entries then expire once the directory is unlocked or their TTL ends.
 
 use super::kernel_cache::{KernelCache, StaleItems};
+use super::locked_pages::{LockedPages, unlocked};
 use super::notifier::Notifier;
 use super::subtree::InodeNumbers;
 use bytes::Bytes;
 use fuser::INodeNo;
 use futures::FutureExt;
-use futures::future::{BoxFuture, join, ready};
+use futures::future::{BoxFuture, join, ready, select};
 use mooseng_client::cache::{CacheListener, INVALIDATE_TIMEOUT, Invalidation};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{AclKind, Attr, Name};
+use std::pin::pin;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::runtime;
-use tokio::task::JoinSet;
+use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{sleep, timeout};
 
 /// The kernel may apply a recent reply just after its invalidation, so that is repeated after this delay.
 const REPEAT_AFTER: Duration = Duration::from_millis(5);
 /// If dropping one file's pages takes this long, the remaining files do not wait for it.
 const STUCK_AFTER: Duration = Duration::from_millis(10);
+/// How often a recall checks whether it waits for locked pages.
+const LOCKED_PAUSE: Duration = Duration::from_millis(2);
 /// Number of read counters, shared by all files. Prime, because inode numbers follow a pattern.
 const READ_COUNTERS: usize = 1_021;
 
@@ -38,6 +42,7 @@ pub(super) struct Kernel {
     /// Replies are not cacheable until this is set.
     notifier: OnceLock<Arc<Notifier>>,
     cache: Mutex<KernelCache>,
+    pub(super) locked_pages: Arc<LockedPages>,
     page_reads: [AtomicUsize; READ_COUNTERS],
 }
 
@@ -48,6 +53,7 @@ impl Kernel {
             numbers,
             notifier: OnceLock::new(),
             cache: Mutex::default(),
+            locked_pages: Arc::default(),
             page_reads: [const { AtomicUsize::new(0) }; _],
         }
     }
@@ -193,6 +199,28 @@ async fn drop_pages(notifier: Arc<Notifier>, numbers: InodeNumbers, files: Arc<[
     while workers.join_next().await.is_some() {}
 }
 
+/// Ends once [`drop_pages`] is blocked only by [`LockedPages`], because all other pages are gone.
+async fn drop_unlocked_pages(notifier: Arc<Notifier>, locked_pages: Arc<LockedPages>, files: Arc<[u64]>) {
+    loop {
+        sleep(LOCKED_PAUSE).await;
+        let locked = locked_pages.of(&files);
+        if locked.is_empty() {
+            continue;
+        }
+        let (notifier, files) = (notifier.clone(), files.clone());
+        let dropped = spawn_blocking(move || {
+            for file in files.iter() {
+                for (offset, length) in unlocked(*file, &locked) {
+                    notifier.contents(INodeNo(*file), offset, length);
+                }
+            }
+        });
+        if timeout(STUCK_AFTER, dropped).await.is_ok() {
+            return;
+        }
+    }
+}
+
 impl CacheListener for Kernel {
     fn before_change(&self, inodes: &[InodeId]) {
         let stale = self.lock().take_attributes(inodes, Instant::now());
@@ -212,6 +240,8 @@ impl CacheListener for Kernel {
         };
         let (files, is_fresh) = (Arc::<[InodeId]>::from(&stale.contents[..]), stale.is_fresh);
         let (for_pages, numbers) = (notifier.clone(), self.numbers);
+        let kernel_files = files.iter().map(|file| numbers.number(*file).0).collect();
+        let unlocked_dropped = drop_unlocked_pages(notifier.clone(), self.locked_pages.clone(), kernel_files);
         let dropped = self.runtime.spawn(async move {
             drop_pages(for_pages.clone(), numbers, files.clone()).await;
             if is_fresh {
@@ -227,7 +257,7 @@ impl CacheListener for Kernel {
             }
         });
         async move {
-            let _ = timeout(INVALIDATE_TIMEOUT, join(expired, dropped)).await;
+            let _ = timeout(INVALIDATE_TIMEOUT, join(expired, select(dropped, pin!(unlocked_dropped)))).await;
         }
         .boxed()
     }

@@ -18,6 +18,7 @@ mod errno;
 mod filesystem;
 mod kernel;
 mod kernel_cache;
+mod locked_pages;
 mod locks;
 mod mount_point;
 mod mount_table;
