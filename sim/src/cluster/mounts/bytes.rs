@@ -15,7 +15,9 @@ use mooseng_client::mount::{FsError, HandleId, Reserve, Seek, WriteMode};
 use mooseng_core::env::{Clock, Env};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Access, AttrChange, FileKind, Refusal};
+use mooseng_core::time::WallTime;
 use std::sync::MutexGuard;
+use std::time::Duration;
 
 /// An open file. A mount has one handle per file at a time.
 #[derive(Clone, Copy)]
@@ -210,12 +212,12 @@ impl MountClient {
         let bytes = bytes_of(id, offset, length as usize);
         self.trace(|| format!("change {id} writes {length} bytes at {offset} of {inode:?}"));
         let in_flight = self.begin_io(inode);
-        let before = self.env.clock().wall();
+        let (before, started) = (self.env.clock().wall(), self.env.clock().now());
         let shared = self.mounts.is_shared(inode, self.number);
         let mode = WriteMode { append, drops_privileges: self.caller().uid != 0, ..WriteMode::default() };
         self.write_begins(inode, id, open.number);
         let written = self.mount.write(open.handle, offset, &bytes, mode).await;
-        let after = self.env.clock().wall();
+        let span = wall_span(before, self.env.clock().wall(), self.env.clock().now().since(started));
         if let Err(error) = &written {
             return Err(self.close_failed(inode, "write", error).await);
         }
@@ -229,7 +231,7 @@ impl MountClient {
         });
         self.write_returned(inode, id, now);
         self.pages().add(inode, actual, &bytes);
-        self.mounts.model(|model| model.wrote(self.number, inode, offset, &bytes, (before, after)));
+        self.mounts.model(|model| model.wrote(self.number, inode, offset, &bytes, span));
         if actual != offset {
             // Another append, with an unknown outcome, may have landed since the size was read.
             self.mounts.model(|model| model.mark_data_uncertain(inode));
@@ -489,5 +491,15 @@ impl MountClient {
             self.force_close(inode).await;
         }
         true
+    }
+}
+
+/// The times that a wall clock may have shown between two readings. If it has stepped back, they lie beyond both.
+fn wall_span(before: WallTime, after: WallTime, elapsed: Duration) -> (WallTime, WallTime) {
+    /// Half of the smallest step of a fault.
+    const STEP_NS_MIN: i64 = 500_000_000;
+    match elapsed.as_nanos() as i64 - (after.0 - before.0) {
+        step @ STEP_NS_MIN.. => (WallTime(before.0 - step), WallTime(after.0 + step)),
+        _ => (before, after),
     }
 }
