@@ -180,7 +180,9 @@ impl<E: Env> FileStateMachine<E> {
         let Reply::SlotsMoved(departure) = reply else { return };
         if departure.target != self.group.state.group() {
             plant!("former-owner-keeps-opens", self.opens.forget_slots(&departure.slots()), ());
-            self.refuse_lock_waits(&Denied::Overloaded);
+            for reply in self.lock_waits.remove_slots(&departure.slots()) {
+                let _ = reply.send(Err(Denied::Overloaded));
+            }
         } else if let MoveOutcome::Released { sessions, .. } = &departure.outcome {
             for session in sessions.clone().unwrap_or_else(|| self.group.state.sessions().collect()) {
                 plant!("new-owner-collects-too-early", self.opens.detach(session), ());

@@ -14,7 +14,7 @@
 
 use super::multimap::MultiMap;
 use crate::deadlock::{EDGES_MAX, WaitEdge};
-use crate::state::State;
+use crate::state::{SlotSet, State};
 use mooseng_core::id::{InodeId, SessionId};
 use mooseng_core::namespace::{Answer, FileLock, LockKind, LockOwner, Outcome, Refusal};
 use mooseng_core::time::Instant;
@@ -235,6 +235,13 @@ impl<R> LockWaits<R> {
     pub fn ended(&mut self, session: SessionId) -> Vec<R> {
         let of_session = self.by_number.range((session, 0)..=(session, u64::MAX));
         let tickets: Vec<u64> = of_session.map(|(_, ticket)| *ticket).collect();
+        tickets.into_iter().filter_map(|ticket| self.remove(ticket)).collect()
+    }
+
+    /// Removes the waiters for files that have left the group, and returns their pending calls.
+    pub fn remove_slots(&mut self, slots: &SlotSet) -> Vec<R> {
+        let moved = self.waiters.iter().filter(|(_, waiter)| slots.contains(&waiter.wait.inode.slot()));
+        let tickets: Vec<u64> = moved.map(|(ticket, _)| *ticket).collect();
         tickets.into_iter().filter_map(|ticket| self.remove(ticket)).collect()
     }
 

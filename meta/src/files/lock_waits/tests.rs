@@ -184,3 +184,11 @@ fn a_deadlock_across_groups_fails_the_pending_call_or_else_the_next() {
     assert_eq!(queue.wait(3, 0, lock, 4), [(4, Err(Refusal::Deadlock))]);
     assert!(queue.waits.is_empty());
 }
+
+#[test]
+fn a_move_ends_only_the_waits_in_its_slots() {
+    let (mut queue, lock) = (Queue::new(), lock(LockKind::Fcntl, 0, true));
+    assert!(queue.lock(1, 0, lock) && queue.wait(2, 0, lock, 2).is_empty());
+    assert!(queue.waits.remove_slots(&[Default::default()].into()).is_empty());
+    assert_eq!(queue.waits.remove_slots(&[queue.files[0].slot()].into()), [2]);
+}
