@@ -11,10 +11,10 @@ mod walk;
 pub use sum::sum;
 pub use walk::{FoundFiles, TreePosition, find_files};
 
-use crate::registry::{Registry, ServerLiveness, gains};
+use crate::registry::{Registry, ServerLiveness};
 use crate::repair::{DrainCounter, DrainCounts};
 use crate::state::{Drain, State};
-use mooseng_core::id::{PartId, SLOTS, ServerId, SliceId, Slot};
+use mooseng_core::id::{PartId, ServerId, SliceId};
 use mooseng_core::namespace::SliceInfo;
 use mooseng_core::time::Instant;
 use std::collections::{BTreeMap, BTreeSet};
@@ -187,8 +187,7 @@ pub struct HealthCounter {
 impl HealthCounter {
     /// Counts up to `slices_max` more slices. Returns the last complete pass, if it is still valid.
     pub fn advance(&mut self, state: &State, view: &HealthView, slices_max: usize) -> Option<HealthPass> {
-        let owned = (0..SLOTS).filter_map(Slot::new).filter(|slot| state.owns_slot(*slot));
-        let slots = (if state.is_partial() { owned.count() } else { 0 }, gains(state));
+        let slots = (if state.is_partial() { state.owned_slots().count() } else { 0 }, state.slot_gains());
         if self.term != view.registry.term()
             || self.servers != view.servers
             || self.drains != view.drains.drains

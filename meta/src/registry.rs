@@ -91,11 +91,6 @@ pub struct RootReport {
     pub gains: u64,
 }
 
-/// Identifies the slots that have moved to a group.
-pub(crate) fn gains(state: &State) -> u64 {
-    state.slot_table().map_or(0, |table| table.gains_hash(state.group()))
-}
-
 #[derive(Clone, Debug, Default)]
 pub struct Registry {
     config: RegistryConfig,
@@ -210,7 +205,7 @@ impl Registry {
 
     /// The receipt for the reports of damage that this leader has adopted, unless it has gained slots since.
     pub fn receipt(&self, state: &State) -> Option<DamageReceipt> {
-        self.adopted.as_ref().filter(|report| report.gains == gains(state))?.receipt
+        self.adopted.as_ref().filter(|report| report.gains == state.slot_gains())?.receipt
     }
 
     /// Records that a full scan of a server's inventory has found no stray part.
@@ -220,7 +215,7 @@ impl Registry {
 
     /// After a restore, forgets the clean scans that have not covered the group's new slots. Returns whether it did.
     pub fn outdate_scans(&mut self, state: &State) -> bool {
-        let gains = if state.generation() == 0 { 0 } else { gains(state) };
+        let gains = if state.generation() == 0 { 0 } else { state.slot_gains() };
         let are_outdated = std::mem::replace(&mut self.scanned_gains, gains) != gains;
         if are_outdated {
             self.scanned_clean.clear();

@@ -147,6 +147,15 @@ impl State {
         self.slot_table().is_none_or(|table| table.owner(slot) == self.group())
     }
 
+    pub(crate) fn owned_slots(&self) -> impl Iterator<Item = Slot> {
+        (0..SLOTS).filter_map(Slot::new).filter(|slot| self.owns_slot(*slot))
+    }
+
+    /// Identifies the slots that have moved to this group.
+    pub(crate) fn slot_gains(&self) -> u64 {
+        self.slot_table().map_or(0, |table| table.gains_hash(self.group()))
+    }
+
     /// Would this group have the inode, if it existed? Every group knows that [`InodeId::UNUSED`] does not.
     pub fn owns(&self, inode: InodeId) -> bool {
         !self.is_partial() || inode == InodeId::UNUSED || self.owns_slot(inode.slot())

@@ -7,7 +7,7 @@ use crate::command::{CommandKind, GroupCommand, ModeChange, RebalanceChange, Rep
 use crate::exports::AccessKeys;
 use crate::group::handle::Input;
 use crate::group::members::{Members, Template};
-use crate::registry::{Heartbeat, Registry, RootReport, ServerSpace, gains};
+use crate::registry::{Heartbeat, Registry, RootReport, ServerSpace};
 use crate::repair::note_damaged;
 use crate::server::MetaServer;
 use crate::state::{Drain, Field, HeldBackups, State};
@@ -145,7 +145,10 @@ fn adopt(state: &State, registry: &mut Registry, root: &ListHeartbeatsReply, now
                 .insert(server, Heartbeat { at: now, space: ServerSpace { total, free, disk }, incarnation });
         }
     }
-    registry.adopt(RootReport { listened, silences, receipt: root.receipt, gains: gains(state) }, heartbeats);
+    registry.adopt(
+        RootReport { listened, silences, receipt: root.receipt, gains: state.slot_gains() },
+        heartbeats,
+    );
     for heard in &root.servers {
         for part in &heard.damaged {
             if let (Ok(slice), Ok(index)) = (convert::slice("slice", part.slice), u8::try_from(part.index)) {

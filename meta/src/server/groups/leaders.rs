@@ -32,8 +32,7 @@ fn timeout(question: &Question) -> Duration {
 }
 
 fn owned_slots(state: &State) -> Vec<u32> {
-    let owned = (0..SLOTS).filter_map(Slot::new).filter(|slot| state.owns_slot(*slot));
-    owned.map(|slot| slot.get().into()).collect()
+    state.owned_slots().map(|slot| slot.get().into()).collect()
 }
 
 /// Has some group read each slot? One that moves between two groups may be in neither of their states.
