@@ -251,10 +251,13 @@ impl<R> LockWaits<R> {
         waiters.into_values().filter_map(|waiter| waiter.reply).collect()
     }
 
+    fn is_waiting(&self, waiter: &LockWaiter<R>) -> bool {
+        !waiter.reply.as_ref().is_some_and(self.is_canceled)
+    }
+
     /// This group's part of the wait-for graph.
     pub fn edges(&self, state: &State) -> Vec<WaitEdge> {
-        let waiting =
-            self.waiters.values().filter(|waiter| !waiter.reply.as_ref().is_some_and(self.is_canceled));
+        let waiting = self.waiters.values().filter(|waiter| self.is_waiting(waiter));
         let waits = waiting.map(|waiter| waiter.wait).filter(|wait| wait.lock.owner.kind == LockKind::Fcntl);
         let edges = waits.take(EDGES_MAX).flat_map(|WaitRequest { session, number, inode, lock }| {
             state.conflicting_locks(inode, session, lock).map(move |(holder, held)| WaitEdge {
@@ -292,8 +295,7 @@ impl<R> LockWaits<R> {
                 }
                 if seen.insert(holder) {
                     let waiters = self.by_owner.get(&holder).filter_map(|ticket| self.waiters.get(&ticket));
-                    let waiting =
-                        waiters.filter(|waiter| !waiter.reply.as_ref().is_some_and(self.is_canceled));
+                    let waiting = waiters.filter(|waiter| self.is_waiting(waiter));
                     open.extend(waiting.map(|waiter| waiter.wait));
                 }
             }
