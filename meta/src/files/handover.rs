@@ -25,8 +25,8 @@ const SESSIONS_MAX: usize = 32;
 pub enum HandoverStep {
     /// Changes nothing.
     View(Responder<HandoverView>),
-    /// Recalls the leases, and grants no more. It may be repeated.
-    Recall(Responder<HandoverView>),
+    /// Recalls the leases, and grants no more. The reply is `None` while a client still has one.
+    Recall(Responder<Option<HandoverView>>),
     /// The reply comes once the state no longer changes.
     Pause(Responder<HandoverView>),
     Release {
@@ -39,7 +39,6 @@ pub struct HandoverView {
     pub state: State,
     /// The sessions that have locks or pending slices in the slots, or may have files open there.
     pub sessions: BTreeSet<SessionId>,
-    pub is_leased: bool,
 }
 
 pub(super) struct Handover {
@@ -64,7 +63,8 @@ enum Phase {
 impl HandoverStep {
     pub(super) fn refuse(self, denied: Denied) {
         match self {
-            Self::View(reply) | Self::Recall(reply) | Self::Pause(reply) => drop(reply.send(Err(denied))),
+            Self::View(reply) | Self::Pause(reply) => drop(reply.send(Err(denied))),
+            Self::Recall(reply) => drop(reply.send(Err(denied))),
             Self::Release { reply, .. } => drop(reply.send(Err(denied))),
         }
     }
@@ -82,13 +82,13 @@ impl<E: Env> FileStateMachine<E> {
         };
         let (slots, now) = (departure.slots(), self.group.now());
         if let HandoverStep::View(reply) = step {
-            return drop(reply.send(Ok(HandoverView { is_leased: true, ..self.handover_view(&slots) })));
+            return drop(reply.send(Ok(self.handover_view(&slots))));
         }
         let phase = self.handover.take().map_or(Phase::Recalling, |handover| handover.phase);
         let is_free = plant!("leases-survive-slot-move", self.leasing.table.recall_slots(&slots, now), true);
         let phase = match (step, phase) {
             (HandoverStep::Recall(reply), phase) => {
-                let _ = reply.send(Ok(HandoverView { is_leased: !is_free, ..self.handover_view(&slots) }));
+                let _ = reply.send(Ok(is_free.then(|| self.handover_view(&slots))));
                 phase
             }
             (HandoverStep::Pause(reply), Phase::Recalling) if is_free => {
@@ -112,7 +112,7 @@ impl<E: Env> FileStateMachine<E> {
     fn handover_view(&self, slots: &SlotSet) -> HandoverView {
         let (state, mut sessions) = (self.group.state.clone(), self.opens.sessions_in(slots));
         plant!("locks-do-not-move", sessions.extend(state.sessions_in(slots)), ());
-        HandoverView { state, sessions, is_leased: false }
+        HandoverView { state, sessions }
     }
 
     /// Completes the pause once the log is applied, or ends one that takes too long.

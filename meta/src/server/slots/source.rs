@@ -217,11 +217,11 @@ impl<E: Env> Sender<'_, E> {
         let latest = env.clock().now() + self.server.config.files.leases.lease * 2 + Duration::from_secs(1);
         loop {
             match self.handle.hand_over(self.id, HandoverStep::Recall).await? {
-                view if !view.is_leased => return Ok(view),
-                _ if env.clock().now() >= latest => {
+                Some(view) => return Ok(view),
+                None if env.clock().now() >= latest => {
                     return Err(unavailable("a client does not return its leases; see `mooseng session ls`"));
                 }
-                _ => {}
+                None => {}
             }
             sleep(env, pause).await;
             pause = RECALL_PAUSE_MAX.min(pause * 5 / 4);
@@ -229,7 +229,7 @@ impl<E: Env> Sender<'_, E> {
     }
 
     /// Can the pause send the rest quickly? A recall makes clients commit their buffers, and one entry can be large.
-    fn is_nearly_staged(&self, HandoverView { state, sessions, .. }: HandoverView) -> bool {
+    fn is_nearly_staged(&self, HandoverView { state, sessions }: HandoverView) -> bool {
         let is_close = |staged: &State| {
             let records = state.records_count().abs_diff(staged.records_count());
             let inline_bytes = state.inline_memory().abs_diff(staged.inline_memory()) as usize;
@@ -244,7 +244,7 @@ impl<E: Env> Sender<'_, E> {
     }
 
     /// Brings the target's records and sessions up to date. Returns the number of pieces that this took.
-    async fn send(&mut self, HandoverView { state, sessions, .. }: HandoverView) -> Result<u64, Status> {
+    async fn send(&mut self, HandoverView { state, sessions }: HandoverView) -> Result<u64, Status> {
         let (older, slots, first) =
             (self.staged.replace(state.clone()), self.batch.slots.clone(), self.pieces);
         let compare =
