@@ -1,7 +1,7 @@
 //! Stories of added groups and of their leaders.
 
 use crate::group::catches;
-use crate::slot_moves::connect;
+use crate::testbed::client::connect;
 use crate::testbed::{Testbed, address, name, node};
 use mooseng_core::level::LevelRange;
 use mooseng_core::time::Instant;

@@ -1,7 +1,7 @@
 //! Counts what changes within one group cost, in a cluster of one group and in one of four.
 
-use crate::slot_moves::{attr, connect, create, file_name, mkdir};
 use crate::testbed::Testbed;
+use crate::testbed::client::{attr, connect, create, file_name, mkdir};
 use mooseng_core::id::{GroupId, InodeId};
 use mooseng_core::namespace::{Limit, Op, QuotaLimits};
 use mooseng_storage::journal::JournalChange;

@@ -1,23 +1,23 @@
 //! Stories of clients whose slot moves. Their files are in the slot of the root directory.
 
+use crate::testbed::client::{Client, TIMEOUT, attr, connect, create, file_name, mkdir, servers};
 use crate::testbed::{Testbed, address, name};
-use mooseng_client::{Hold, Session, SessionConfig};
+use mooseng_client::{Hold, Session};
 use mooseng_core::env::{Clock, Env, sleep, timeout};
 use mooseng_core::id::{InodeId, ServerId};
 use mooseng_core::namespace::{
     Access, Answer, Attr, Caller, CommitTerms, FileExtent, FileLock, HeldRange, LockKind, LockOwner,
-    LockRange, Name, Op, Outcome, Query, Refusal, SliceInfo,
+    LockRange, Op, Outcome, Query, Refusal, SliceInfo,
 };
 use mooseng_core::plant::with_bug;
 use mooseng_net::hosts::LeaderRoute;
 use mooseng_net::proto::metadata::{MetadataClient, MutateRequest};
 use mooseng_net::proto::slot_moves::{MoveSlotsRequest, SlotBalanceRequest, SlotMovesClient};
 use mooseng_net::rpc::{Channel, ChannelConfig};
-use mooseng_sim::machine::{Fault, NodeConfig, NodeId, SimEnv};
+use mooseng_sim::machine::{Fault, SimEnv};
 use std::sync::mpsc;
 use std::time::Duration;
 
-const TIMEOUT: Duration = Duration::from_secs(20);
 /// In seconds: every session is renewed within this time.
 const RENEWAL: u64 = 30;
 
@@ -27,8 +27,6 @@ struct Cluster {
     client: Client,
     operator: Client,
 }
-
-type Client = (NodeId, Session<SimEnv>);
 
 impl Cluster {
     fn start() -> Self {
@@ -126,40 +124,8 @@ impl Cluster {
     }
 }
 
-pub(crate) fn connect(testbed: &mut Testbed, name: &str, caches: bool) -> Client {
-    let node = testbed.sim.add_node(name, NodeConfig::default());
-    testbed.sim.boot_idle(node);
-    let (env, config) = (
-        testbed.sim.env(node),
-        SessionConfig { cache: caches.then(Default::default), ..SessionConfig::new(servers()) },
-    );
-    let session = testbed.sim.run(node, TIMEOUT, async move { Session::open(&env, config).await });
-    (node, session.expect("in time").expect("a session"))
-}
-
-fn servers() -> Vec<mooseng_core::env::Address> {
-    (1..=3).map(address).collect()
-}
-
 fn route(env: &SimEnv) -> LeaderRoute<SimEnv> {
     LeaderRoute::new(env, servers(), ChannelConfig::default(), TIMEOUT)
-}
-
-pub(crate) fn file_name(text: &str) -> Name {
-    Name::new(text.as_bytes().to_vec()).expect("a name")
-}
-
-pub(crate) fn create(parent: InodeId, name: &str) -> Op {
-    Op::Create { parent, name: file_name(name), mode: 0o644, umasked: 0, uid: 0, gid: 0 }
-}
-
-pub(crate) fn mkdir(parent: InodeId) -> Op {
-    Op::Mkdir { parent, name: file_name("directory"), mode: 0o755, umasked: 0, uid: 0, gid: 0 }
-}
-
-pub(crate) fn attr(outcome: Outcome) -> Attr {
-    let Ok(Answer::Attr(attr)) = outcome else { panic!("{outcome:?}") };
-    attr
 }
 
 /// The story must end well, and each of the bugs must spoil it.

@@ -1,5 +1,7 @@
-//! Metadata servers on the simulated machine, without clients and oracles. For faults that a plan cannot
+//! Metadata servers on the simulated machine, without workloads and oracles. For faults that a plan cannot
 //! express, such as a server that never returns.
+
+pub(crate) mod client;
 
 use mooseng_core::env::{Address, Disk, Env};
 use mooseng_core::event::Event;
