@@ -63,7 +63,7 @@ impl<E: Env> FileStateMachine<E> {
             probe!("growth refused for lack of disk space");
             return drop(reply.send(Err(NO_SPACE)));
         }
-        if self.is_full() {
+        if self.is_full_for(&kind) {
             probe!("too many changes in flight");
             return drop(reply.send(Err(Denied::Overloaded)));
         }
@@ -95,7 +95,7 @@ impl<E: Env> FileStateMachine<E> {
     /// Queues an internal command, whose reply is discarded.
     pub(super) fn propose_own(&mut self, kind: CommandKind) {
         let (reply, _) = oneshot::channel();
-        let (client, change) = (ClientState::default(), ChangeInfo::default());
+        let (client, change) = (ClientState::default(), ChangeInfo::new(&kind, None, 0));
         self.proposals.push(Proposal { kind, client, change, reply, arrived: self.group.now() });
     }
 

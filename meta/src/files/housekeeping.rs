@@ -91,8 +91,12 @@ impl<E: Env> FileStateMachine<E> {
     pub(super) fn learn_owners(&mut self) {
         // A line is no longer than two ids.
         let lines = self.known_groups.slots().news_for(&self.group.state, self.ids_per_command().div_ceil(2));
-        if !lines.is_empty() && !self.is_full() {
-            self.propose_own(SlotCommand::Learn(lines).into());
+        if lines.is_empty() {
+            return;
+        }
+        let kind = SlotCommand::Learn(lines).into();
+        if !self.is_full_for(&kind) {
+            self.propose_own(kind);
         }
     }
 

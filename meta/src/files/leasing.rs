@@ -59,6 +59,8 @@ pub struct ChangeInfo {
     pub(super) ticket: u64,
     /// As in [`ClientState`].
     pub(super) slot_moves: u64,
+    /// The command comes from the work between groups, which has its own limit.
+    pub(super) is_between_groups: bool,
 }
 
 impl ChangeInfo {
@@ -69,7 +71,8 @@ impl ChangeInfo {
 
     /// Describes a change that the lease table does not track yet.
     pub(super) fn new(kind: &CommandKind, open: Option<OpenUpdate>, slot_moves: u64) -> Self {
-        let untracked = Self { open, slot_moves, ..Self::default() };
+        let is_between_groups = matches!(kind, CommandKind::Groups(_));
+        let untracked = Self { open, slot_moves, is_between_groups, ..Self::default() };
         let CommandKind::Mutate { op, .. } = kind else { return untracked };
         Self {
             extents: added_max(op),
@@ -154,6 +157,20 @@ impl<E: Env> FileStateMachine<E> {
     pub(super) fn changes_in_flight(&self) -> impl Iterator<Item = &ChangeInfo> {
         let parked = self.leasing.parked.iter().map(|proposal| &proposal.change);
         self.changes_proposed().chain(parked).chain(self.transactions.changes())
+    }
+
+    pub(super) fn commands_between_groups(&self) -> usize {
+        self.changes_in_flight().filter(|change| change.is_between_groups).count()
+    }
+
+    /// Must this command be refused, because too many are in flight? Waiting changes do not count against a command
+    /// between groups: they may wait for just that, such as the end of a slot move.
+    pub(super) fn is_full_for(&self, kind: &CommandKind) -> bool {
+        let goes_first = matches!(kind, CommandKind::Groups(_)) && !self.leasing.early;
+        if goes_first && plant!("waiting-changes-block-a-move", true, false) {
+            return self.group.is_full(self.proposals.len());
+        }
+        self.is_full()
     }
 
     /// The changes in flight that are not parked.

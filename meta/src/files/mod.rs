@@ -277,7 +277,7 @@ impl<E: Env> StateMachine for FileStateMachine<E> {
     }
 
     fn exempt(&self) -> usize {
-        self.transactions.commands() + usize::from(self.is_releasing())
+        self.transactions.commands() + self.commands_between_groups() + usize::from(self.is_releasing())
     }
 
     fn reads_confirmed(&mut self, rounds: &[(u64, u64)]) {
@@ -366,6 +366,9 @@ impl<E: Env> StateMachine for FileStateMachine<E> {
 
     fn loads(&self) -> Vec<Load> {
         let (state, requests_max) = (&self.group.state, self.group.config().requests_max as u64);
+        let value = self.commands_between_groups() as u64;
+        let between_groups = Load { what: "commands between groups", value, limit: requests_max };
+        let of_groups = self.transactions.loads(requests_max as usize).into_iter().chain([between_groups]);
         [
             (SESSIONS, state.sessions_count(), state.config().sessions_max),
             ("cached replies", state.answers_count(), state.answers_max()),
@@ -377,7 +380,7 @@ impl<E: Env> StateMachine for FileStateMachine<E> {
         ]
         .map(|(what, value, limit)| Load { what, value: value as u64, limit })
         .into_iter()
-        .chain(self.transactions.loads(requests_max as usize).into_iter().filter(|_| state.is_partial()))
+        .chain(of_groups.filter(|_| state.is_partial()))
         .collect()
     }
 }

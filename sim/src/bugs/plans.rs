@@ -38,5 +38,6 @@ pub const BUGS_OF_PLANS: &[(&str, Bug)] = &[
         "write-to-a-directory-that-is-being-removed.toml",
         bug("grant-sees-a-removed-directory", &["linearizable"]),
     ),
+    ("renames-wait-for-an-arriving-slot.toml", bug("waiting-changes-block-a-move", &["progress"])),
     ("server-that-is-gone-takes-its-time.toml", bug("attempt-leaves-others-no-time", &["progress"])),
 ];
