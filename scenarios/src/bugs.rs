@@ -71,7 +71,7 @@ pub fn scoreboard(config: &SearchConfig) -> Vec<Score> {
         .iter()
         .map(|bug| (bug, false, SWARM))
         .chain(others)
-        .chain(CONTROLS.iter().map(|bug| (bug, true, SWARM)))
+        .chain(CONTROLS.iter().map(|(scenario, bug)| (bug, true, *scenario)))
         .filter(|(bug, ..)| wanted(bug))
         .collect();
     let next = AtomicUsize::new(0);

@@ -26,8 +26,9 @@ const fn bug(name: &'static str, oracles: &'static [&'static str]) -> Bug {
 
 /// Finds a bug or control by name.
 pub fn find(name: &str) -> Option<&'static Bug> {
-    let others = bugs_of_scenarios().chain(BUGS_OF_PLANS).chain(BUGS_MISSED).map(|(_, bug)| bug);
-    BUGS.iter().chain(CONTROLS).chain(others).find(|bug| bug.name == name)
+    let others =
+        bugs_of_scenarios().chain(BUGS_OF_PLANS).chain(BUGS_MISSED).chain(CONTROLS).map(|(_, bug)| bug);
+    BUGS.iter().chain(others).find(|bug| bug.name == name)
 }
 
 /// The bugs outside [`BUGS`] that random runs must catch, each with its scenario.
@@ -497,12 +498,13 @@ const DATA_ORACLES: &[&str] = &["contents", "close-to-open", "fsynced", "parts"]
 /// Like `DATA_ORACLES`, or a mount's reply is wrong.
 const MOUNT_ORACLES: &[&str] = &["mounts", "contents", "close-to-open", "fsynced", "parts"];
 
-/// Harmless planted changes. Reporting one is a false positive.
-pub const CONTROLS: &[Bug] = &[
-    bug("control-emptiness-by-listing", &[]),
-    bug("control-short-listings", &[]),
-    bug("control-short-maps", &[]),
-    bug("control-small-chunks", &[]),
+/// Harmless planted changes, each with its scenario. Reporting one is a false positive.
+pub const CONTROLS: &[(&str, Bug)] = &[
+    ("groups", bug("control-every-read-queries-the-outcome", &[])),
+    ("swarm", bug("control-emptiness-by-listing", &[])),
+    ("swarm", bug("control-short-listings", &[])),
+    ("swarm", bug("control-short-maps", &[])),
+    ("swarm", bug("control-small-chunks", &[])),
 ];
 
 const BOUNDS: &str = "meta/src/apply/tests/bounds.rs";

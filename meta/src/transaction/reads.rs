@@ -46,7 +46,8 @@ impl Leader {
         if self.reads.len() >= WAITING_MAX {
             return cx.outputs.push(Output::Read { id, result: Err(Obstacle::Busy) });
         }
-        let (due, deadline) = (cx.now + GRACE, cx.now + TIMEOUT);
+        let due = plant!("control-every-read-queries-the-outcome", cx.now + GRACE, cx.now);
+        let deadline = cx.now + TIMEOUT;
         self.review_read(
             cx,
             id,

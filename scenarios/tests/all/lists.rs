@@ -9,9 +9,10 @@ use std::path::Path;
 
 #[test]
 fn every_planted_bug_is_listed() {
-    let shown = BUGS.iter().chain(CONTROLS).map(|bug| bug.name);
+    let shown = BUGS.iter().map(|bug| bug.name);
     let elsewhere = BUGS_ELSEWHERE.iter().chain(groups::BUGS_ELSEWHERE).map(|(bug, _)| *bug);
-    let others = bugs_of_scenarios().chain(BUGS_OF_PLANS).chain(BUGS_MISSED).map(|(_, bug)| bug.name);
+    let others =
+        bugs_of_scenarios().chain(BUGS_OF_PLANS).chain(BUGS_MISSED).chain(CONTROLS).map(|(_, bug)| bug.name);
     let listed: BTreeSet<&str> = shown.chain(elsewhere).chain(others).collect();
     assert_eq!(PLANTED, Vec::from_iter(listed));
     assert!(BUGS.len() >= 15 && CONTROLS.len() >= 3);
