@@ -1,15 +1,23 @@
-//! Counts what changes within one group cost, in a cluster of one group and in one of four.
+//! Counts what changes within one group cost, in a cluster of one group and in one of four. Also times
+//! changes across groups.
 
 use crate::testbed::Testbed;
-use crate::testbed::client::{attr, connect, create, file_name, mkdir};
+use crate::testbed::client::{Client, TIMEOUT, attr, connect, create, file_name, mkdir};
+use mooseng_client::Answered;
 use mooseng_core::id::{GroupId, InodeId};
-use mooseng_core::namespace::{Limit, Op, QuotaLimits};
+use mooseng_core::namespace::{Limit, Op, QuotaLimits, RenameMode};
 use mooseng_storage::journal::JournalChange;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 const FILES: u32 = 300;
+
+fn mutate(testbed: &mut Testbed, (node, session): &Client, op: Op) -> Answered {
+    let session = session.clone();
+    let reply = testbed.sim.run(*node, TIMEOUT, async move { session.mutate(&op).await });
+    reply.expect("in time").expect("a reply")
+}
 
 /// The messages, syncs and log bytes of all nodes per create or unlink, including all work in the background.
 fn cost(groups: u16, has_quota: bool) -> [f64; 3] {
@@ -27,12 +35,8 @@ fn cost(groups: u16, has_quota: bool) -> [f64; 3] {
         });
     }
     testbed.wait(3);
-    let (node, session) = connect(&mut testbed, "client", true);
-    let change = |testbed: &mut Testbed, op: Op| {
-        let session = session.clone();
-        let reply = testbed.sim.run(node, Duration::from_secs(9), async move { session.mutate(&op).await });
-        reply.expect("in time").expect("a reply")
-    };
+    let client = connect(&mut testbed, "client", true);
+    let change = |testbed: &mut Testbed, op| mutate(testbed, &client, op);
     let parent = attr(change(&mut testbed, mkdir(InodeId::ROOT)).outcome).inode;
     let limits = QuotaLimits {
         inodes: Limit { soft: None, hard: has_quota.then_some(1 << 20) },
@@ -61,5 +65,39 @@ fn a_change_within_one_group_costs_no_more_beside_other_groups() {
         let [one, four] = [1, 4].map(|groups| cost(groups, has_quota));
         println!("quota: {has_quota}; one group: {one:.2?}; four groups: {four:.2?}");
         assert!(one.iter().zip(four).all(|(one, four)| four < one * 1.05));
+    }
+}
+
+/// The median time of a rename from a new directory into the root directory. Two servers lead the two groups.
+fn rename_time(remote_percent: u8, caches: bool) -> Duration {
+    let mut testbed = Testbed::with_groups(0, 3, None, 2);
+    for server in 1..=3 {
+        testbed.start_with(server, |config| config.files.remote_directories_percent = Some(remote_percent));
+    }
+    testbed.wait(30);
+    let leaders = testbed.seen().leaders.clone();
+    assert_ne!(leaders[&1], leaders[&2]);
+    let client = connect(&mut testbed, "client", caches);
+    let source_parent = attr(mutate(&mut testbed, &client, mkdir(InodeId::ROOT)).outcome).inode;
+    let mut times = Vec::from_iter((0..FILES).map(|number| {
+        let name = number.to_string();
+        mutate(&mut testbed, &client, create(source_parent, &name)).outcome.expect("a file");
+        let (source_name, target_name, began) = (file_name(&name), file_name(&name), testbed.sim.now());
+        let (target_parent, mode) = (InodeId::ROOT, RenameMode::Replace);
+        let rename = Op::Rename { source_parent, source_name, target_parent, target_name, mode };
+        mutate(&mut testbed, &client, rename).outcome.expect("a rename");
+        testbed.sim.now().since(began)
+    }));
+    times.sort();
+    times[times.len() / 2]
+}
+
+/// It takes two commits instead of one, and may first recall the client's leases.
+#[test]
+fn a_rename_across_groups_waits_for_no_timer() {
+    for caches in [true, false] {
+        let [within, across] = [0, 100].map(|percent| rename_time(percent, caches));
+        println!("caching: {caches}; within a group: {within:?}; across groups: {across:?}");
+        assert!(within < across && across < within * 4);
     }
 }
