@@ -4,7 +4,7 @@
 //! from a server that returned, or it was just rebuilt and its location is not committed yet. It may be
 //! deleted if the *current* state of a confirmed leader still does not assign it to the server, the server
 //! listed it before that confirmation, and the server has not replied to a rebuild with it since. This is
-//! safe because only the leader that ordered a rebuild commits the location, and only after the reply:
+//! safe because only the leader that ordered a rebuild commits the location, in that term and after the reply:
 //! - This or an earlier leader got the reply before the listing: its proposal is in the state or
 //!   never will be, because this leader orders no rebuilds during the check.
 //! - A later leader ordered the rebuild: it was elected after this one was confirmed, so the reply

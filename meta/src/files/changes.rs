@@ -1,7 +1,7 @@
 //! Proposes commands, applies committed entries to the state, and replies to the proposers.
 
 use super::maps::Turn;
-use super::redirect::{redirect_admitted, redirect_change};
+use super::redirect::{planned_slot_moves, redirect_admitted, redirect_change};
 use super::request::{
     ChangeReply, ClientState, LEVEL_TOO_LOW, NO_SPACE, PendingChange, STORE_FIRST, TOO_LARGE,
 };
@@ -131,7 +131,7 @@ impl<E: Env> FileStateMachine<E> {
         }
         let mut entries = Vec::with_capacity(self.proposals.len());
         let mut disabling = Vec::new();
-        for Proposal { mut kind, change, reply, .. } in self.take_proposals() {
+        for Proposal { mut kind, client, change, reply, .. } in self.take_proposals() {
             if let Some(redirect) = redirect_admitted(&self.group.state, &kind, change.slot_moves) {
                 self.redirect_proposal(reply, change, redirect);
                 continue;
@@ -143,7 +143,7 @@ impl<E: Env> FileStateMachine<E> {
             if self.group.is_ready_leader() {
                 kind.lower_to(self.group.state.level());
             }
-            if let Some(denied) = self.level_refusal(&kind) {
+            if let Some(denied) = self.level_refusal(&kind).or_else(|| self.plan_refusal(&kind, &client)) {
                 self.reply((reply, change), Err(denied));
                 continue;
             }
@@ -183,6 +183,15 @@ impl<E: Env> FileStateMachine<E> {
                 false => Denied::Unavailable("the new leader has not applied its log yet".into()),
             }
         })
+    }
+
+    /// Refuses a command from an outdated plan. Another leader may have deleted a rebuilt part as a stray.
+    fn plan_refusal(&self, kind: &CommandKind, client: &ClientState) -> Option<Denied> {
+        let term = client.planned_in?;
+        let is_current = plant!("repair-outlives-its-term", self.group.replica().term() == term, true)
+            && planned_slot_moves(&self.group.state, kind) == client.slot_moves;
+        (!is_current)
+            .then(|| Denied::Unavailable("the leader has changed since the command was planned".into()))
     }
 
     pub(super) fn refuse_proposals(&mut self, denied: &Denied) {

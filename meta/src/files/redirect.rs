@@ -39,6 +39,12 @@ pub(super) fn redirect_admitted(state: &State, kind: &CommandKind, slot_moves: u
     redirect_change(state, kind, slot_moves)
 }
 
+/// How often the slot has moved that a command of maintenance depends on.
+pub(super) fn planned_slot_moves(state: &State, kind: &CommandKind) -> u64 {
+    let CommandKind::MovePart { slice, .. } = kind else { return 0 };
+    plant!("repair-outlives-its-epoch", state.ownership(slice.slot()).moves(), 0)
+}
+
 pub(super) fn redirect_read(state: &State, request: &ReadRequest) -> Option<ReadReply> {
     let (slot, slot_moves) = match request {
         _ if !state.is_partial() => return None,

@@ -5,6 +5,7 @@ use super::handover::HandoverStep;
 use super::leases::{Grant, Recalls};
 use super::lock_waits::WaitRequest;
 use super::opens::{AttachTarget, OpenUpdate};
+use super::redirect::planned_slot_moves;
 use crate::command::{CommandKind, Reply};
 use crate::deadlock::WaitEdge;
 use crate::exports::Requester;
@@ -108,6 +109,19 @@ impl FileServiceHandle {
     pub async fn propose(&self, kind: CommandKind) -> Result<(Reply, u64), Denied> {
         let done = self.change(kind, ClientState::default(), None).await?;
         Ok((done.reply, done.index))
+    }
+
+    /// Proposes a command that the leader of `term` has planned on `state`. It is denied if another leader or another
+    /// owner of its slot may have acted since.
+    pub async fn propose_planned(
+        &self,
+        kind: CommandKind,
+        term: u64,
+        state: &State,
+    ) -> Result<Reply, Denied> {
+        let slot_moves = planned_slot_moves(state, &kind);
+        let client = ClientState { planned_in: Some(term), slot_moves, ..ClientState::default() };
+        Ok(self.change(kind, client, None).await?.reply)
     }
 
     /// Proposes a client's command. If `open` is set, the inode that the change creates is also opened.
@@ -307,6 +321,8 @@ pub struct ClientState {
     pub uncertain: bool,
     /// How often the change's slot has moved, as far as the client knows.
     pub slot_moves: u64,
+    /// The only term in which the command may enter the log.
+    pub planned_in: Option<u64>,
 }
 
 /// The result of an applied command, or of a retry of one.

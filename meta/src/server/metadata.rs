@@ -236,6 +236,7 @@ impl<E: Env> Metadata<E> for MetadataService<E> {
             inodes,
             uncertain,
             slot_moves: request.slot_moves,
+            planned_in: None,
         };
         let update = OpenUpdate { session, number: request.hold_number, low_water: request.hold_low_water };
         let open = (may_open && request.hold_number != 0).then_some(update);

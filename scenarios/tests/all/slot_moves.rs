@@ -4,12 +4,13 @@ use crate::testbed::client::{Client, TIMEOUT, attr, connect, create, file_name, 
 use crate::testbed::{Testbed, address, name};
 use mooseng_client::{Hold, Session};
 use mooseng_core::env::{Clock, Env, sleep, timeout};
-use mooseng_core::id::{InodeId, ServerId};
+use mooseng_core::id::{InodeId, ServerId, SliceId};
 use mooseng_core::namespace::{
     Access, Answer, Attr, Caller, CommitTerms, FileExtent, FileLock, HeldRange, LockKind, LockOwner,
     LockRange, Op, Outcome, Query, Refusal, SliceInfo,
 };
 use mooseng_core::plant::with_bug;
+use mooseng_meta::command::CommandKind;
 use mooseng_net::hosts::LeaderRoute;
 use mooseng_net::proto::metadata::{MetadataClient, MutateRequest};
 use mooseng_net::proto::slot_moves::{MoveSlotsRequest, SlotBalanceRequest, SlotMovesClient};
@@ -174,6 +175,33 @@ fn a_late_request_has_no_effect_after_its_slot_has_come_back() {
             let client = MetadataClient::new(Channel::new(&env, leader, ChannelConfig::default()));
             client.mutate(&request, env.clock().now() + TIMEOUT).await.is_err()
         })
+    });
+}
+
+/// Does `event` keep the location of a part that was rebuilt before it out of the log?
+fn ends_repair(mut cluster: Cluster, event: fn(&mut Cluster)) -> bool {
+    let copy = cluster.testbed.call(cluster.leader(), |handle| async move { handle.copy().await });
+    let (view, state) = copy.expect("in time").expect("a state");
+    let (term, slice) = (view.answer.term, SliceId::new(0, InodeId::ROOT.slot(), 1).expect("an id"));
+    let is_logged = |cluster: &mut Cluster| {
+        let (state, target) = (state.clone(), Some(ServerId(9)));
+        let kind = CommandKind::MovePart { slice, index: 0, source: None, target };
+        let reply = cluster
+            .testbed
+            .call(cluster.leader(), |handle| async move { handle.propose_planned(kind, term, &state).await });
+        reply.expect("in time").is_ok()
+    };
+    assert!(is_logged(&mut cluster));
+    event(&mut cluster);
+    cluster.testbed.wait(1);
+    !is_logged(&mut cluster)
+}
+
+#[test]
+fn a_late_repair_has_no_effect_after_another_leader_or_owner() {
+    check(&["repair-outlives-its-term"], |cluster| ends_repair(cluster, Cluster::restart_leader));
+    check(&["repair-outlives-its-epoch"], |cluster| {
+        ends_repair(cluster, |cluster| [2, 1].into_iter().for_each(|group| cluster.move_to(group)))
     });
 }
 

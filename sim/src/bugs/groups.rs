@@ -120,6 +120,8 @@ pub const BUGS_ELSEWHERE: &[(&str, &str)] = &[
     ("former-owner-keeps-opens", MOVE_STORIES),
     ("new-owner-collects-too-early", MOVE_STORIES),
     ("redirect-hides-cached-reply", MOVE_STORIES),
+    ("repair-outlives-its-epoch", MOVE_STORIES),
+    ("repair-outlives-its-term", MOVE_STORIES),
     ("request-outlives-its-epoch", MOVE_STORIES),
     ("retry-goes-to-new-owner", MOVE_STORIES),
     ("deadlock-across-groups-not-seen", MOVE_STORIES),

@@ -151,12 +151,6 @@ impl<E: Env> MaintenanceRound<'_, E> {
             return false;
         }
         let (slice, index, source) = (order.slice.slice, order.index, order.source);
-        // Another owner of the slot may have deleted the new part as a stray.
-        if self.server.known_groups.slots().table.epoch(slice.slot())
-            > self.state.ownership(slice.slot()).epoch
-        {
-            return true;
-        }
         let moved = CommandKind::MovePart { slice, index, source, target: Some(order.target) };
         let stays =
             source.map_or(plant!("added-part-never-recorded", false, true), |source| source == order.target);
@@ -184,9 +178,9 @@ impl<E: Env> MaintenanceRound<'_, E> {
     /// Proposes a change, and returns whether it took effect. If not, the next pass plans it again.
     pub(super) async fn commit(&self, command: CommandKind) -> bool {
         for _ in 0..COMMIT_TRIES {
-            match self.handle.propose(command.clone()).await {
+            match self.handle.propose_planned(command.clone(), self.term, &self.state).await {
                 Err(Denied::Overloaded) => sleep(&self.server.env, COMMIT_PAUSE).await,
-                result => return matches!(result, Ok((Reply::Done, _))),
+                result => return matches!(result, Ok(Reply::Done)),
             }
         }
         false
