@@ -288,13 +288,9 @@ impl Replier {
                 self.record_path(entry_key, &attr);
                 let (attr_ttl, entry_ttl) = self.ttls(&mut guard, entry_key, &attr);
                 let (ttl, handle) = (attr_ttl.min(entry_ttl), FileHandle(handle));
-                reply.created(
-                    &ttl,
-                    &self.attributes(&attr),
-                    GENERATION,
-                    handle,
-                    cache_flags(open_flags, false),
-                );
+                let attributes = self.attributes(&attr);
+                self.kernel.reloads.open(attributes.ino.0);
+                reply.created(&ttl, &attributes, GENERATION, handle, cache_flags(open_flags, false));
             }
             Err(error) => reply.error(error),
         }

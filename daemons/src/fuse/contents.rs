@@ -20,7 +20,7 @@ use mooseng_core::id::InodeId;
 use rustix::fs::OFlags;
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::Ordering::SeqCst;
 
 /// The target of a read or write.
 #[derive(Clone, Copy)]
@@ -48,6 +48,31 @@ impl IoRoute {
 }
 
 impl FileIo {
+    fn bytes(self, length: u32) -> Range<u64> {
+        self.offset..self.offset + u64::from(length)
+    }
+
+    /// Reads again if a write has overtaken the read. No further one can: the kernel keeps the pages locked.
+    async fn read(self, mount: &MountRef, kernel: &Kernel, size: u32) -> Result<Bytes, FsError> {
+        let is_cached = self.route == IoRoute::Cached;
+        let mut is_overtaken =
+            is_cached.then(|| kernel.reloads.begin_read(self.inode.0, self.bytes(size))).flatten();
+        loop {
+            let bytes = mount.read(self.handle, self.offset, size as usize).await?;
+            if !is_overtaken.take().is_some_and(|flag| flag.load(SeqCst)) {
+                return Ok(bytes);
+            }
+        }
+    }
+
+    fn finish_write(self, kernel: &Kernel, length: u32, reply: impl FnOnce() + Send + 'static) {
+        if self.route == IoRoute::Cached {
+            kernel.end_write(self.inode, self.bytes(length), reply)
+        } else {
+            reply()
+        }
+    }
+
     /// The kernel keeps a mapped page as clean if its write-back fails. Readers must not see it.
     fn fail_write(self, kernel: &Kernel, reply: ReplyWrite, error: Errno) {
         reply.error(error);
@@ -87,8 +112,10 @@ impl Adapter {
         let work = move |mount: MountRef, caller| async move {
             mount.open_file(&caller, mount.inode(inode)?, mode).await
         };
+        let reloads = self.kernel.reloads.clone();
         self.serve(request, work, move |result| match result {
             Ok(file) => {
+                reloads.open(inode.0);
                 let mut reply_flags =
                     cache_flags(flags.0, file.has_other_writer && may_bypass && !mode.execute);
                 reply_flags.set(FopenFlags::FOPEN_KEEP_CACHE, file.keep_cache);
@@ -99,11 +126,9 @@ impl Adapter {
     }
 
     pub(super) fn read_file(&self, request: &Request, io: FileIo, size: u32, reply: ReplyData) {
-        self.kernel.page_reads(io.inode).fetch_add(usize::from(io.route == IoRoute::Cached), Relaxed);
         let work = move |mount: MountRef, _, kernel: Arc<Kernel>| async move {
-            let drops_pages =
-                io.lease(&mount, &kernel, |_| Some(io.offset..io.offset + u64::from(size))).await?;
-            Ok((mount.read(io.handle, io.offset, size as usize).await?, drops_pages))
+            let drops_pages = io.lease(&mount, &kernel, |_| Some(io.bytes(size))).await?;
+            Ok((io.read(&mount, &kernel, size).await?, drops_pages))
         };
         let kernel = self.kernel.clone();
         self.serve_with(request, Ok(kernel.clone()), work, move |result| match result {
@@ -128,19 +153,21 @@ impl Adapter {
     ) {
         let length = data.len() as u32;
         self.kernel.caches_pages(io.inode);
-        let reads = self.kernel.page_reads(io.inode).load(Relaxed);
         // Most writes are buffered at once, without a copy for a task. Repeating a part of one below is harmless.
         if !mode.append && !mode.sync && self.mount.is_delegated(io.handle) {
             let _runtime = self.runtime.enter();
             match self.mount.write(io.handle, io.offset, data, mode).now_or_never() {
-                Some(Ok(_)) => return reply.written(length),
+                Some(Ok(_)) => return io.finish_write(&self.kernel, length, move || reply.written(length)),
                 Some(Err(error)) => return io.fail_write(&self.kernel, reply, errno(&error)),
                 None => {}
             }
         }
+        if io.route == IoRoute::Cached {
+            self.kernel.reloads.delay_write(io.inode.0);
+        }
         let work = move |mount: MountRef, _, (kernel, data): (Arc<Kernel>, Bytes)| async move {
             // Only the last page can be locked. It may be valid instead, which matters to readers and mappings.
-            let end = io.offset + u64::from(length);
+            let end = io.bytes(length).end;
             let last = |inode| (!mount.has_reader(inode)).then(|| end.saturating_sub(1)..end);
             let drops_pages = io.lease(&mount, &kernel, last).await?;
             // The kernel caches an append where it thinks that the file ends.
@@ -149,16 +176,12 @@ impl Adapter {
         };
         let kernel = self.kernel.clone();
         let respond = move |result| match result {
-            Ok(drops_pages) => {
-                // A recall may have dropped the written pages meanwhile, and a read may have loaded the old ones.
-                let is_reloaded = kernel.page_reads(io.inode).load(Relaxed) != reads;
+            Ok(drops_pages) => io.finish_write(&kernel.clone(), length, move || {
                 reply.written(length);
                 if drops_pages {
                     kernel.drop_contents(io.inode, || {});
-                } else if is_reloaded && io.route == IoRoute::Cached {
-                    kernel.drop_range(io.inode, io.offset, length.into(), || {});
                 }
-            }
+            }),
             Err(error) => io.fail_write(&kernel, reply, error),
         };
         self.serve_with(request, Ok((self.kernel.clone(), Bytes::copy_from_slice(data))), work, respond);

@@ -440,13 +440,14 @@ impl Filesystem for Adapter {
     fn release(
         &self,
         request: &Request,
-        _ino: INodeNo,
+        ino: INodeNo,
         fh: FileHandle,
         _flags: OpenFlags,
         _lock_owner: Option<LockOwner>,
         _flush: bool,
         reply: ReplyEmpty,
     ) {
+        self.kernel.reloads.release(ino.0);
         let work = move |mount: MountRef, _| async move { mount.release(HandleId(fh.0)).await };
         self.serve_until(request, std::future::pending(), work, |result| reply_empty(reply, result));
     }

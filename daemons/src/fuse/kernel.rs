@@ -9,8 +9,9 @@
 //! The entries then expire once the directory is unlocked or their TTL ends.
 
 use super::kernel_cache::{KernelCache, StaleItems};
-use super::locked_pages::{LockedPages, unlocked};
+use super::locked_pages::{LockedPages, pages_of, unlocked};
 use super::notifier::Notifier;
+use super::reloads::Reloads;
 use super::subtree::InodeNumbers;
 use bytes::Bytes;
 use fuser::INodeNo;
@@ -19,11 +20,13 @@ use futures::future::{BoxFuture, join, ready, select};
 use mooseng_client::cache::{CacheListener, INVALIDATE_TIMEOUT, Invalidation};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{AclKind, Attr, Name};
+use std::ops::Range;
 use std::pin::pin;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::runtime;
+use tokio::sync::oneshot;
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{sleep, timeout};
 
@@ -33,8 +36,8 @@ const REPEAT_AFTER: Duration = Duration::from_millis(5);
 const STUCK_AFTER: Duration = Duration::from_millis(10);
 /// How often a recall checks whether it waits for locked pages.
 const LOCKED_PAUSE: Duration = Duration::from_millis(2);
-/// Number of read counters, shared by all files. Prime, because inode numbers follow a pattern.
-const READ_COUNTERS: usize = 1_021;
+/// How long a write waits for the drop of pages that it should not keep locked. Linux before 5.13 may do that.
+const RELOADED_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) struct Kernel {
     runtime: runtime::Handle,
@@ -43,7 +46,7 @@ pub(super) struct Kernel {
     notifier: OnceLock<Arc<Notifier>>,
     cache: Mutex<KernelCache>,
     pub(super) locked_pages: Arc<LockedPages>,
-    page_reads: [AtomicUsize; READ_COUNTERS],
+    pub(super) reloads: Arc<Reloads>,
 }
 
 impl Kernel {
@@ -54,7 +57,7 @@ impl Kernel {
             notifier: OnceLock::new(),
             cache: Mutex::default(),
             locked_pages: Arc::default(),
-            page_reads: [const { AtomicUsize::new(0) }; _],
+            reloads: Arc::default(),
         }
     }
 
@@ -90,9 +93,21 @@ impl Kernel {
         }
     }
 
-    /// Counts the reads that fill the page cache of this file, and of a few others.
-    pub(super) fn page_reads(&self, inode: INodeNo) -> &AtomicUsize {
-        &self.page_reads[inode.0 as usize % READ_COUNTERS]
+    /// Ends a cached write with `reply`. First drops its pages if a read may have loaded their old bytes.
+    pub(super) fn end_write(&self, inode: INodeNo, bytes: Range<u64>, reply: impl FnOnce() + Send + 'static) {
+        if !self.reloads.end_write(inode.0, &bytes) {
+            return reply();
+        }
+        let (reloads, (sender, dropped)) = (self.reloads.clone(), oneshot::channel());
+        self.drop_range(inode, bytes.start, bytes.end - bytes.start, || _ = sender.send(()));
+        // A partial page may stay locked until the reply, but then no read has loaded it.
+        let is_whole = pages_of(inode.0, bytes.clone()).1 == bytes;
+        self.runtime.spawn(async move {
+            let _ = timeout(if is_whole { RELOADED_TIMEOUT } else { INVALIDATE_TIMEOUT }, dropped).await;
+            // This drop must not count against the next write.
+            reloads.end_write(inode.0, &bytes);
+            reply();
+        });
     }
 
     pub(super) fn may_have_pages(&self, number: INodeNo) -> bool {

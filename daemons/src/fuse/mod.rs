@@ -26,6 +26,7 @@ mod notifier;
 mod options;
 mod paths;
 mod process;
+mod reloads;
 mod remount;
 mod subtree;
 mod watchdog;
@@ -145,7 +146,8 @@ impl Mounted {
         let kernel = adapter.kernel.clone();
         let session = Session::new(adapter, &point, &config).map_err(failed)?;
         let connection = session.as_fd().try_clone_to_owned().map_err(failed)?;
-        let notifier = Arc::new(Notifier::new(connection.try_clone().map_err(failed)?));
+        let notifier =
+            Arc::new(Notifier::new(connection.try_clone().map_err(failed)?, kernel.reloads.clone()));
         kernel.connect(notifier.clone());
         let ended = watch(session.spawn().map_err(failed)?);
         let device = device_at(&point);

@@ -14,6 +14,7 @@
 //!
 //! Integers are in native byte order, and 8 bytes wide unless noted.
 
+use super::reloads::Reloads;
 use fuser::INodeNo;
 use std::os::fd::OwnedFd;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -54,11 +55,12 @@ fn name(parent: INodeNo, name: &[u8]) -> Vec<u8> {
 pub(super) struct Notifier {
     /// Each write in flight has a clone. `None` once closed.
     device: Mutex<Option<Arc<OwnedFd>>>,
+    reloads: Arc<Reloads>,
 }
 
 impl Notifier {
-    pub(super) fn new(device: OwnedFd) -> Self {
-        Self { device: Mutex::new(Some(Arc::new(device))) }
+    pub(super) fn new(device: OwnedFd, reloads: Arc<Reloads>) -> Self {
+        Self { device: Mutex::new(Some(Arc::new(device))), reloads }
     }
 
     /// Sends no more notifications, and waits for those in flight.
@@ -76,7 +78,8 @@ impl Notifier {
 
     /// Blocks until in-flight reads and writes of cached pages complete.
     pub(super) fn contents(&self, inode: INodeNo, offset: u64, length: u64) {
-        self.send(&contents(inode, offset, length));
+        self.reloads
+            .dropping(inode.0, (offset, length) == (0, 0), || self.send(&contents(inode, offset, length)));
     }
 
     /// Blocks while an operation holds the directory's lock.
@@ -100,7 +103,7 @@ mod tests {
     #[test]
     fn closing_waits_for_a_blocked_notification_and_sends_no_more() {
         let (mut kernel, device) = std::io::pipe().unwrap();
-        let notifier = Arc::new(Notifier::new(device.into()));
+        let notifier = Arc::new(Notifier::new(device.into(), Arc::default()));
         let (sender, more_than_fits) = (notifier.clone(), 4 << 20);
         std::thread::spawn(move || sender.send(&vec![0; more_than_fits]));
         kernel.read_exact(&mut [0]).unwrap();

@@ -1,0 +1,155 @@
+//! Finds the pages that a read may have loaded in the middle of a write. Does no I/O.
+//!
+//! The kernel updates and unlocks a page before it sends the write. If the mount then drops that page, a read can load
+//! the old bytes, even before the write arrives. A file has one cached write at a time. So it is enough to watch for
+//! a drop and then a read since the previous one.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+/// Max reads that are kept apart for a file. Further ones widen the last.
+const READS_MAX: usize = 64;
+
+/// The files that are open or whose pages are being dropped, by the kernel's number.
+#[derive(Default)]
+pub(super) struct Reloads(Mutex<BTreeMap<u64, WatchedFile>>);
+
+#[derive(Default)]
+struct WatchedFile {
+    handles: usize,
+    drops_running: usize,
+    /// Pages may have been dropped since the last write.
+    is_dropped: bool,
+    /// The reads after that drop.
+    reads: Vec<Read>,
+    last_read: u64,
+}
+
+struct Read {
+    number: u64,
+    bytes: Range<u64>,
+    is_overtaken: Arc<AtomicBool>,
+}
+
+impl Reloads {
+    pub(super) fn open(&self, file: u64) {
+        self.update(file, |file| file.handles += 1);
+    }
+
+    pub(super) fn release(&self, file: u64) {
+        self.update(file, |file| file.handles = file.handles.saturating_sub(1));
+    }
+
+    /// Runs `drop_pages`, which may block. If it drops the whole file, earlier reads no longer count.
+    pub(super) fn dropping(&self, file: u64, is_whole: bool, drop_pages: impl FnOnce()) {
+        let earlier = self.update(file, |file| {
+            file.drops_running += 1;
+            file.is_dropped = true;
+            file.last_read
+        });
+        drop_pages();
+        self.update(file, |file| {
+            file.drops_running -= 1;
+            file.reads.retain(|read| !is_whole || read.number > earlier);
+        });
+    }
+
+    /// While a write waits, the kernel may also drop pages on its own.
+    pub(super) fn delay_write(&self, file: u64) {
+        self.update(file, |file| file.is_dropped = true);
+    }
+
+    /// If a write could overtake this read, returns a flag that tells whether one has.
+    pub(super) fn begin_read(&self, file: u64, bytes: Range<u64>) -> Option<Arc<AtomicBool>> {
+        self.update(file, |file| {
+            if !file.is_dropped {
+                return None;
+            }
+            file.last_read += 1;
+            let number = file.last_read;
+            match file.reads.get_mut(READS_MAX - 1) {
+                Some(last) => {
+                    last.number = number;
+                    last.bytes = last.bytes.start.min(bytes.start)..last.bytes.end.max(bytes.end);
+                }
+                None => file.reads.push(Read { number, bytes, is_overtaken: Arc::default() }),
+            }
+            file.reads.last().map(|read| read.is_overtaken.clone())
+        })
+    }
+
+    /// Call this once reads return the written bytes, and before the reply. Returns whether old ones may be cached.
+    pub(super) fn end_write(&self, file: u64, bytes: &Range<u64>) -> bool {
+        self.update(file, |file| {
+            file.is_dropped = file.drops_running > 0;
+            let mut reads = std::mem::take(&mut file.reads);
+            reads.retain(|read| read.bytes.start < bytes.end && bytes.start < read.bytes.end);
+            reads.iter().for_each(|read| read.is_overtaken.store(true, SeqCst));
+            !reads.is_empty()
+        })
+    }
+
+    fn update<T>(&self, number: u64, change: impl FnOnce(&mut WatchedFile) -> T) -> T {
+        let mut files = self.lock();
+        let file = files.entry(number).or_default();
+        let result = change(file);
+        if file.handles + file.drops_running == 0 {
+            files.remove(&number);
+        }
+        result
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, WatchedFile>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Runs steps on an open file: `d` drops it, `r` reads its first page and `o` another one, `w` writes the first.
+    fn is_reloaded_after(steps: &str) -> bool {
+        let reloads = Reloads::default();
+        reloads.open(1);
+        steps.chars().for_each(|step| match step {
+            'd' => reloads.dropping(1, true, || {}),
+            'r' => _ = reloads.begin_read(1, 0..4_096),
+            'o' => _ = reloads.begin_read(1, 4_096..8_192),
+            _ => _ = reloads.end_write(1, &(0..8)),
+        });
+        reloads.end_write(1, &(0..8))
+    }
+
+    #[test]
+    fn only_a_drop_and_a_read_since_the_last_write_count() {
+        assert_eq!(["dr", "dro", "wdr", "drdr"].map(is_reloaded_after), [true; 4]);
+        assert_eq!(["r", "rd", "do", "dwr", "drw", "drd"].map(is_reloaded_after), [false; 6]);
+    }
+
+    #[test]
+    fn a_write_overtakes_only_the_reads_of_its_bytes() {
+        let reloads = Reloads::default();
+        reloads.open(1);
+        reloads.delay_write(1);
+        let flags = [0..4, 8..12, 4..8].map(|bytes| reloads.begin_read(1, bytes).unwrap());
+        assert!(reloads.end_write(1, &(4..8)));
+        assert_eq!(flags.map(|flag| flag.load(SeqCst)), [false, false, true]);
+        assert!(is_reloaded_after(&format!("d{}ro", "o".repeat(READS_MAX))));
+    }
+
+    #[test]
+    fn a_slow_drop_counts_for_every_write_that_it_overlaps() {
+        let reloads = Reloads::default();
+        reloads.dropping(1, true, || {
+            reloads.open(1);
+            assert!(!reloads.end_write(1, &(0..8)));
+            reloads.begin_read(1, 0..4_096);
+        });
+        assert!(reloads.end_write(1, &(0..8)));
+        reloads.release(1);
+        assert!(reloads.lock().is_empty());
+    }
+}
