@@ -2,7 +2,7 @@
 //! changes across groups.
 
 use crate::testbed::Testbed;
-use crate::testbed::client::{Client, TIMEOUT, attr, connect, create, file_name, mkdir};
+use crate::testbed::client::{Client, attr, connect, create, file_name, mkdir};
 use mooseng_client::Answered;
 use mooseng_core::id::{GroupId, InodeId};
 use mooseng_core::namespace::{Limit, Op, QuotaLimits, RenameMode};
@@ -15,7 +15,7 @@ const FILES: u32 = 300;
 
 fn mutate(testbed: &mut Testbed, (node, session): &Client, op: Op) -> Answered {
     let session = session.clone();
-    let reply = testbed.sim.run(*node, TIMEOUT, async move { session.mutate(&op).await });
+    let reply = testbed.sim.run(*node, Duration::from_secs(9), async move { session.mutate(&op).await });
     reply.expect("in time").expect("a reply")
 }
 
