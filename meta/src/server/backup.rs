@@ -11,7 +11,7 @@ use crate::image::{CHUNK_BYTES, ImageChunks};
 use crate::state::{Field, State};
 use futures::channel::oneshot;
 use mooseng_core::env::{Body, Clock, Env};
-use mooseng_core::id::{GroupId, SLOTS, Slot};
+use mooseng_core::id::GroupId;
 use mooseng_core::random::Rng;
 use mooseng_core::time::WallTime;
 use mooseng_net::convert;
@@ -111,7 +111,7 @@ fn share(state: &State) -> GroupShare {
         (state.group() == GroupId::ROOT).then(|| state.ready_groups().skip(1).map(|group| group.0).collect());
     GroupShare {
         hash: state.tables_sum().to_bytes(),
-        slots: (0..SLOTS).filter_map(Slot::new).filter(|slot| state.owns_slot(*slot)).count() as u32,
+        slots: state.owned_slots().count() as u32,
         other_groups: others.unwrap_or_default(),
     }
 }
