@@ -4,7 +4,9 @@ use super::holding::AttachReason;
 use super::link::Target;
 use super::{SessionShared, TimedReply};
 use crate::error::ClientError;
-use mooseng_core::env::{Env, sleep};
+use futures::StreamExt;
+use futures::channel::mpsc;
+use mooseng_core::env::{Env, sleep, timeout};
 use mooseng_core::id::GroupId;
 use mooseng_core::plant;
 use mooseng_net::convert::put_group;
@@ -48,6 +50,8 @@ pub(super) async fn run<E: Env>(session: Weak<SessionShared<E>>, mut lifetime: D
                 is_client_known = reply.client_known;
                 shared.lock().granted(at, lifetime);
                 shared.on_alive(GroupId::ROOT, reply);
+                // Not after a check-in: its reply may name the same groups again.
+                shared.check_in_where_awaited();
                 shared.report_closes();
             }
             Err(ClientError::SessionLost) => return,
@@ -57,9 +61,15 @@ pub(super) async fn run<E: Env>(session: Weak<SessionShared<E>>, mut lifetime: D
 }
 
 /// Lets a new leader of a group other than the root group ask for the open files. With a cache, the polls do that.
-pub(super) async fn check_in<E: Env>(session: Weak<SessionShared<E>>, group: GroupId) {
+pub(super) async fn check_in<E: Env>(
+    session: Weak<SessionShared<E>>,
+    group: GroupId,
+    mut due: mpsc::Receiver<()>,
+) {
     while let Some(env) = session.upgrade().map(|shared| shared.env.clone()) {
-        sleep(&env, CHECK_IN_PAUSE).await;
+        if let Ok(None) = timeout(&env, CHECK_IN_PAUSE, due.next()).await {
+            return;
+        }
         let Some(shared) = session.upgrade() else { return };
         if !shared.take_check_in(group) {
             continue;

@@ -3,7 +3,7 @@
 use super::holding::AttachReason;
 use super::{SessionInner, SessionShared, caching, keep_alive, malformed};
 use crate::error::ClientError;
-use futures::channel::oneshot;
+use futures::channel::{mpsc, oneshot};
 use futures::future::join_all;
 use mooseng_core::env::Clock;
 use mooseng_core::env::{Address, Env};
@@ -47,6 +47,8 @@ pub(super) struct GroupLink {
     pub(super) used_at: Instant,
     /// It has said so since the last check-in.
     is_awaited: bool,
+    /// Ends the pause before the next check-in.
+    check_in: Option<mpsc::Sender<()>>,
 }
 
 impl GroupLink {
@@ -61,6 +63,7 @@ impl GroupLink {
             finished_job: 0,
             used_at: Instant::ZERO,
             is_awaited: false,
+            check_in: None,
         }
     }
 }
@@ -78,6 +81,16 @@ impl<E: Env> SessionShared<E> {
         for group in plant!("client-ignores-gaining-group", groups, &[]) {
             let now = self.env.clock().now();
             self.with_link(GroupId(*group), |link, _| (link.used_at, link.is_awaited) = (now, true));
+        }
+    }
+
+    /// Checks in with the groups that wait for this session now. They delete no orphan until then.
+    pub(super) fn check_in_where_awaited(&self) {
+        let links = &mut self.lock().links;
+        for check_in in links.values_mut().filter(|link| link.is_awaited).flat_map(|link| &mut link.check_in)
+        {
+            // If the channel is full, a check-in is due already.
+            let _ = plant!("awaited-session-checks-in-late", check_in.try_send(()), Ok(()));
         }
     }
 
@@ -122,16 +135,20 @@ impl<E: Env> SessionShared<E> {
 
     /// Also starts the task through which a new leader of the group reaches this session.
     fn new_link(&self, group: GroupId, start: u64) -> GroupLink {
-        match self.cache_owner {
-            Some(_) => self.env.spawn("session recalls", caching::wait_for_recalls(self.this.clone(), group)),
-            None => self.env.spawn("session checks in", keep_alive::check_in(self.this.clone(), group)),
-        }
+        let check_in = if self.cache_owner.is_some() {
+            self.env.spawn("session recalls", caching::wait_for_recalls(self.this.clone(), group));
+            None
+        } else {
+            let (check_in, due) = mpsc::channel(0);
+            self.env.spawn("session checks in", keep_alive::check_in(self.this.clone(), group, due));
+            Some(check_in)
+        };
         let map = self.slots.map();
         let servers = map.servers.get(&group).filter(|servers| !servers.is_empty());
         let mut route = Route::new(servers.unwrap_or(&self.config.servers).clone(), start);
         // The map keeps its version when servers are replaced.
         route.learn(&self.config.members);
-        GroupLink::new(route, self.config.retries)
+        GroupLink { check_in, ..GroupLink::new(route, self.config.retries) }
     }
 
     /// Changes the slot map, and reports open files to their new owners.

@@ -39,5 +39,6 @@ pub const BUGS_OF_PLANS: &[(&str, Bug)] = &[
         bug("grant-sees-a-removed-directory", &["linearizable"]),
     ),
     ("renames-wait-for-an-arriving-slot.toml", bug("waiting-changes-block-a-move", &["progress"])),
+    ("new-owner-waits-for-an-idle-session.toml", bug("awaited-session-checks-in-late", &["open-files"])),
     ("server-that-is-gone-takes-its-time.toml", bug("attempt-leaves-others-no-time", &["progress"])),
 ];
