@@ -10,6 +10,7 @@ use super::convert::open_mode;
 use super::errno::errno;
 use super::kernel::Kernel;
 use super::locked_pages::pages_of;
+use super::reloads::Thread;
 use bytes::Bytes;
 use fuser::{
     Errno, FileHandle, FopenFlags, INodeNo, LockOwner, OpenFlags, ReplyData, ReplyOpen, ReplyWrite, Request,
@@ -29,6 +30,7 @@ pub(super) struct FileIo {
     pub(super) handle: HandleId,
     pub(super) offset: u64,
     pub(super) route: IoRoute,
+    pub(super) thread: Thread,
 }
 
 /// How a read or write uses the page cache.
@@ -55,8 +57,9 @@ impl FileIo {
     /// Reads again if a write has overtaken the read. No further one can: the kernel keeps the pages locked.
     async fn read(self, mount: &MountRef, kernel: &Kernel, size: u32) -> Result<Bytes, FsError> {
         let is_cached = self.route == IoRoute::Cached;
-        let mut is_overtaken =
-            is_cached.then(|| kernel.reloads.begin_read(self.inode.0, self.bytes(size))).flatten();
+        let mut is_overtaken = is_cached
+            .then(|| kernel.reloads.begin_read(self.inode.0, self.thread, self.bytes(size)))
+            .flatten();
         loop {
             let bytes = mount.read(self.handle, self.offset, size as usize).await?;
             if !is_overtaken.take().is_some_and(|flag| flag.load(SeqCst)) {
@@ -67,7 +70,7 @@ impl FileIo {
 
     fn finish_write(self, kernel: &Kernel, length: u32, reply: impl FnOnce() + Send + 'static) {
         if self.route == IoRoute::Cached {
-            kernel.end_write(self.inode, self.bytes(length), reply)
+            kernel.end_write(self.inode, self.thread, self.bytes(length), reply)
         } else {
             reply()
         }

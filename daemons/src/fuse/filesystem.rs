@@ -383,7 +383,9 @@ impl Filesystem for Adapter {
         lock_owner: Option<LockOwner>,
         reply: ReplyData,
     ) {
-        let io = FileIo { inode: ino, handle: HandleId(fh.0), offset, route: IoRoute::of(lock_owner) };
+        let thread = request.pid().try_into().ok();
+        let io =
+            FileIo { inode: ino, handle: HandleId(fh.0), offset, route: IoRoute::of(lock_owner), thread };
         self.read_file(request, io, size, reply);
     }
 
@@ -402,7 +404,8 @@ impl Filesystem for Adapter {
         // Write-back of a mapped page goes to its own offset, even with O_APPEND.
         let mapped = write_flags.contains(WriteFlags::FUSE_WRITE_CACHE);
         let route = if mapped { IoRoute::Mapped } else { IoRoute::of(lock_owner) };
-        let io = FileIo { inode: ino, handle: HandleId(fh.0), offset, route };
+        let thread = request.pid().try_into().ok();
+        let io = FileIo { inode: ino, handle: HandleId(fh.0), offset, route, thread };
         let open_flags = OFlags::from_bits_retain(flags.0.cast_unsigned());
         let mode = WriteMode {
             append: flags.0 & O_APPEND != 0 && !mapped,

@@ -11,7 +11,7 @@
 use super::kernel_cache::{KernelCache, StaleItems};
 use super::locked_pages::{LockedPages, pages_of, unlocked};
 use super::notifier::Notifier;
-use super::reloads::Reloads;
+use super::reloads::{Reloads, Thread};
 use super::subtree::InodeNumbers;
 use bytes::Bytes;
 use fuser::INodeNo;
@@ -94,8 +94,14 @@ impl Kernel {
     }
 
     /// Ends a cached write with `reply`. First drops its pages if a read may have loaded their old bytes.
-    pub(super) fn end_write(&self, inode: INodeNo, bytes: Range<u64>, reply: impl FnOnce() + Send + 'static) {
-        if !self.reloads.end_write(inode.0, &bytes) {
+    pub(super) fn end_write(
+        &self,
+        inode: INodeNo,
+        thread: Thread,
+        bytes: Range<u64>,
+        reply: impl FnOnce() + Send + 'static,
+    ) {
+        if !self.reloads.end_write(inode.0, thread, &bytes) {
             return reply();
         }
         let (reloads, (sender, dropped)) = (self.reloads.clone(), oneshot::channel());
@@ -105,7 +111,7 @@ impl Kernel {
         self.runtime.spawn(async move {
             let _ = timeout(if is_whole { RELOADED_TIMEOUT } else { INVALIDATE_TIMEOUT }, dropped).await;
             // This drop must not count against the next write.
-            reloads.end_write(inode.0, &bytes);
+            reloads.end_write(inode.0, thread, &bytes);
             reply();
         });
     }

@@ -2,15 +2,19 @@
 //!
 //! The kernel updates and unlocks a page before it sends the write. If the mount then drops that page, a read can load
 //! the old bytes, even before the write arrives. A file has one cached write at a time. So it is enough to watch for
-//! a drop and then a read since the previous one.
+//! a drop and then another thread's read since the previous one.
 
 use std::collections::BTreeMap;
+use std::num::NonZeroU32;
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// Max reads that are kept apart for a file. Further ones widen the last.
-const READS_MAX: usize = 64;
+/// Max reads that are kept apart for a file. Further ones widen the last, which can delay one write for nothing.
+const READS_MAX: usize = 1_024;
+
+/// The thread that made a request. The kernel does not name threads outside the mount's PID namespace.
+pub(super) type Thread = Option<NonZeroU32>;
 
 /// The files that are open or whose pages are being dropped, by the kernel's number.
 #[derive(Default)]
@@ -29,6 +33,7 @@ struct WatchedFile {
 
 struct Read {
     number: u64,
+    thread: Thread,
     bytes: Range<u64>,
     is_overtaken: Arc<AtomicBool>,
 }
@@ -62,7 +67,7 @@ impl Reloads {
     }
 
     /// If a write could overtake this read, returns a flag that tells whether one has.
-    pub(super) fn begin_read(&self, file: u64, bytes: Range<u64>) -> Option<Arc<AtomicBool>> {
+    pub(super) fn begin_read(&self, file: u64, thread: Thread, bytes: Range<u64>) -> Option<Arc<AtomicBool>> {
         self.update(file, |file| {
             if !file.is_dropped {
                 return None;
@@ -72,19 +77,21 @@ impl Reloads {
             match file.reads.get_mut(READS_MAX - 1) {
                 Some(last) => {
                     last.number = number;
+                    last.thread = thread.filter(|_| last.thread == thread);
                     last.bytes = last.bytes.start.min(bytes.start)..last.bytes.end.max(bytes.end);
                 }
-                None => file.reads.push(Read { number, bytes, is_overtaken: Arc::default() }),
+                None => file.reads.push(Read { number, thread, bytes, is_overtaken: Arc::default() }),
             }
             file.reads.last().map(|read| read.is_overtaken.clone())
         })
     }
 
     /// Call this once reads return the written bytes, and before the reply. Returns whether old ones may be cached.
-    pub(super) fn end_write(&self, file: u64, bytes: &Range<u64>) -> bool {
+    pub(super) fn end_write(&self, file: u64, thread: Thread, bytes: &Range<u64>) -> bool {
         self.update(file, |file| {
             file.is_dropped = file.drops_running > 0;
             let mut reads = std::mem::take(&mut file.reads);
+            reads.retain(|read| thread.is_none() || read.thread != thread);
             reads.retain(|read| read.bytes.start < bytes.end && bytes.start < read.bytes.end);
             reads.iter().for_each(|read| read.is_overtaken.store(true, SeqCst));
             !reads.is_empty()
@@ -116,11 +123,11 @@ mod tests {
         reloads.open(1);
         steps.chars().for_each(|step| match step {
             'd' => reloads.dropping(1, true, || {}),
-            'r' => _ = reloads.begin_read(1, 0..4_096),
-            'o' => _ = reloads.begin_read(1, 4_096..8_192),
-            _ => _ = reloads.end_write(1, &(0..8)),
+            'r' => _ = reloads.begin_read(1, None, 0..4_096),
+            'o' => _ = reloads.begin_read(1, None, 4_096..8_192),
+            _ => _ = reloads.end_write(1, None, &(0..8)),
         });
-        reloads.end_write(1, &(0..8))
+        reloads.end_write(1, None, &(0..8))
     }
 
     #[test]
@@ -134,10 +141,25 @@ mod tests {
         let reloads = Reloads::default();
         reloads.open(1);
         reloads.delay_write(1);
-        let flags = [0..4, 8..12, 4..8].map(|bytes| reloads.begin_read(1, bytes).unwrap());
-        assert!(reloads.end_write(1, &(4..8)));
+        let flags = [0..4, 8..12, 4..8].map(|bytes| reloads.begin_read(1, None, bytes).unwrap());
+        assert!(reloads.end_write(1, None, &(4..8)));
         assert_eq!(flags.map(|flag| flag.load(SeqCst)), [false, false, true]);
         assert!(is_reloaded_after(&format!("d{}ro", "o".repeat(READS_MAX))));
+    }
+
+    #[test]
+    fn a_thread_cannot_read_in_the_middle_of_its_own_write() {
+        let reloads = Reloads::default();
+        reloads.open(1);
+        let is_reloaded_by = |readers: &[u32]| {
+            reloads.delay_write(1);
+            readers.iter().for_each(|reader| _ = reloads.begin_read(1, NonZeroU32::new(*reader), 0..8));
+            reloads.end_write(1, NonZeroU32::new(7), &(0..8))
+        };
+        let own = [7; READS_MAX + 1];
+        assert!(!is_reloaded_by(&own));
+        assert!(is_reloaded_by(&[7, 8]));
+        assert!(is_reloaded_by(&[&own[..], &[8, 7]].concat()));
     }
 
     #[test]
@@ -145,10 +167,10 @@ mod tests {
         let reloads = Reloads::default();
         reloads.dropping(1, true, || {
             reloads.open(1);
-            assert!(!reloads.end_write(1, &(0..8)));
-            reloads.begin_read(1, 0..4_096);
+            assert!(!reloads.end_write(1, None, &(0..8)));
+            reloads.begin_read(1, None, 0..4_096);
         });
-        assert!(reloads.end_write(1, &(0..8)));
+        assert!(reloads.end_write(1, None, &(0..8)));
         reloads.release(1);
         assert!(reloads.lock().is_empty());
     }
