@@ -1,7 +1,7 @@
 //! Runs FUSE requests and turns their results into replies.
 
 use super::contents::cache_flags;
-use super::convert::attributes;
+use super::convert::{attributes, open_mode};
 use super::errno::errno;
 use super::kernel::{Kernel, ReplyGuard};
 use super::paths::Paths;
@@ -289,7 +289,7 @@ impl Replier {
                 let (attr_ttl, entry_ttl) = self.ttls(&mut guard, entry_key, &attr);
                 let (ttl, handle) = (attr_ttl.min(entry_ttl), FileHandle(handle));
                 let attributes = self.attributes(&attr);
-                self.kernel.reloads.open(attributes.ino.0);
+                self.kernel.reloads.open(attributes.ino.0, open_mode(open_flags).write);
                 reply.created(&ttl, &attributes, GENERATION, handle, cache_flags(open_flags, false));
             }
             Err(error) => reply.error(error),

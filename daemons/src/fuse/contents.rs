@@ -115,14 +115,16 @@ impl Adapter {
         let work = move |mount: MountRef, caller| async move {
             mount.open_file(&caller, mount.inode(inode)?, mode).await
         };
-        let reloads = self.kernel.reloads.clone();
+        let kernel = self.kernel.clone();
         self.serve(request, work, move |result| match result {
             Ok(file) => {
-                reloads.open(inode.0);
+                // If the kernel dropped the pages itself, a write through another handle would not know.
+                let drops_pages = kernel.reloads.open(inode.0, mode.write) && !file.keep_cache;
                 let mut reply_flags =
                     cache_flags(flags.0, file.has_other_writer && may_bypass && !mode.execute);
-                reply_flags.set(FopenFlags::FOPEN_KEEP_CACHE, file.keep_cache);
-                reply.opened(FileHandle(file.handle.0), reply_flags);
+                reply_flags.set(FopenFlags::FOPEN_KEEP_CACHE, file.keep_cache || drops_pages);
+                let send = move || reply.opened(FileHandle(file.handle.0), reply_flags);
+                if drops_pages { kernel.drop_contents(inode, send) } else { send() }
             }
             Err(error) => reply.error(error),
         });

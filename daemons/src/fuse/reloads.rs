@@ -23,6 +23,8 @@ pub(super) struct Reloads(Mutex<BTreeMap<u64, WatchedFile>>);
 #[derive(Default)]
 struct WatchedFile {
     handles: usize,
+    /// Stays set until all handles are released.
+    has_writer: bool,
     drops_running: usize,
     /// Pages may have been dropped since the last write.
     is_dropped: bool,
@@ -39,8 +41,14 @@ struct Read {
 }
 
 impl Reloads {
-    pub(super) fn open(&self, file: u64) {
-        self.update(file, |file| file.handles += 1);
+    /// Returns whether another handle may write to the file.
+    pub(super) fn open(&self, file: u64, may_write: bool) -> bool {
+        self.update(file, |file| {
+            file.handles += 1;
+            let has_other_writer = file.has_writer;
+            file.has_writer |= may_write;
+            has_other_writer
+        })
     }
 
     pub(super) fn release(&self, file: u64) {
@@ -120,7 +128,7 @@ mod tests {
     /// Runs steps on an open file: `d` drops it, `r` reads its first page and `o` another one, `w` writes the first.
     fn is_reloaded_after(steps: &str) -> bool {
         let reloads = Reloads::default();
-        reloads.open(1);
+        reloads.open(1, true);
         steps.chars().for_each(|step| match step {
             'd' => reloads.dropping(1, true, || {}),
             'r' => _ = reloads.begin_read(1, None, 0..4_096),
@@ -139,7 +147,7 @@ mod tests {
     #[test]
     fn a_write_overtakes_only_the_reads_of_its_bytes() {
         let reloads = Reloads::default();
-        reloads.open(1);
+        reloads.open(1, true);
         reloads.delay_write(1);
         let flags = [0..4, 8..12, 4..8].map(|bytes| reloads.begin_read(1, None, bytes).unwrap());
         assert!(reloads.end_write(1, None, &(4..8)));
@@ -150,7 +158,7 @@ mod tests {
     #[test]
     fn a_thread_cannot_read_in_the_middle_of_its_own_write() {
         let reloads = Reloads::default();
-        reloads.open(1);
+        reloads.open(1, true);
         let is_reloaded_by = |readers: &[u32]| {
             reloads.delay_write(1);
             readers.iter().for_each(|reader| _ = reloads.begin_read(1, NonZeroU32::new(*reader), 0..8));
@@ -163,10 +171,18 @@ mod tests {
     }
 
     #[test]
+    fn an_open_learns_of_earlier_writers() {
+        let reloads = Reloads::default();
+        assert_eq!([false, true, false].map(|may_write| reloads.open(1, may_write)), [false, false, true]);
+        (0..3).for_each(|_| reloads.release(1));
+        assert!(!reloads.open(1, false));
+    }
+
+    #[test]
     fn a_slow_drop_counts_for_every_write_that_it_overlaps() {
         let reloads = Reloads::default();
         reloads.dropping(1, true, || {
-            reloads.open(1);
+            reloads.open(1, true);
             assert!(!reloads.end_write(1, None, &(0..8)));
             reloads.begin_read(1, None, 0..4_096);
         });
