@@ -23,25 +23,33 @@ const GRACE_SECONDS: u32 = 7 * 86_400;
 enum QuotaCommand {
     /// Limit the bytes or inodes below a directory; limits that are not named stay as they are
     Set {
+        /// The directory
         path: NsPath,
         #[command(flatten)]
         change: LimitsChange,
+        /// Print JSON
         #[arg(long)]
         json: bool,
     },
     /// Show the limits of a directory, and its use
     Get {
+        /// The directory
         path: NsPath,
+        /// Print JSON
         #[arg(long)]
         json: bool,
     },
     /// List all directories that have a quota
     Ls {
+        /// Print JSON
         #[arg(long)]
         json: bool,
     },
     /// Remove all limits of a directory
-    Rm { path: NsPath },
+    Rm {
+        /// The directory
+        path: NsPath,
+    },
 }
 
 #[derive(Args)]
@@ -126,8 +134,13 @@ async fn execute(namespace: &Namespace, subcommand: QuotaCommand) -> Result<(), 
     };
     let directory = namespace.find(&path).await?.inode;
     if let Some(change) = change {
-        set(namespace, &path, directory, change.applied_to(namespace.usage(&path, directory).await?.1))
-            .await?;
+        let limits = change.applied_to(namespace.usage(&path, directory).await?.1);
+        if change.grace.is_some() && limits.is_unlimited() {
+            return Err(CliError::Other(format!(
+                "grace: {path} would have no limit; add --soft-bytes or --soft-inodes"
+            )));
+        }
+        set(namespace, &path, directory, limits).await?;
     }
     let (totals, quota) = namespace.usage(&path, directory).await?;
     let report = Report { path: path.to_string(), totals, quota };

@@ -72,6 +72,7 @@ pub(super) fn quotas_are_enforced(mounted: &Mounted) {
     assert_eq!(listed[0]["inodes"], json!({ "used": 4, "soft": null, "hard": 4, "grace_end": null }));
     assert!(listed[1]["path"] == "/q/inner" && listed[1]["inodes"]["grace_end"].is_string(), "{listed}");
     assert!(quota("rm /q").status.success());
+    assert!(!quota("set /q --grace 1s").status.success(), "a grace period needs a limit");
     set("/q/inner --grace 0s");
     shell("mv big q/; refused touch q/inner/late; rm -r q");
     assert_eq!(mounted.cluster.json(&["quota", "ls"]), json!([]));
