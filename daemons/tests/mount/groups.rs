@@ -172,7 +172,9 @@ fn a_cached_reader_sees_each_append_while_the_slot_moves() {
 fn healthy_groups(cluster: &Cluster) -> Vec<Value> {
     let list = || serde_json::from_slice(&cluster.run(&["group", "ls", "--json"]).stdout).unwrap_or_default();
     let are_healthy = |groups: &Vec<Value>| {
-        let is_healthy = |group: &Value| group["state"] == "healthy" && group["voters"] == SERVERS;
+        let is_healthy = |group: &Value| {
+            group["state"] == "healthy" && group["voters"] == SERVERS && group["runs_on"][0]["voter"] == true
+        };
         groups.len() == 4 && groups.iter().all(is_healthy)
     };
     wait_for("all groups are healthy", list, are_healthy)

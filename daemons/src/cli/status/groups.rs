@@ -122,6 +122,7 @@ impl GroupSummary {
     }
 
     pub(in crate::cli) fn to_json(&self) -> Value {
+        let runs_on = self.running.iter().map(|(server, votes)| json!({ "server": server, "voter": votes }));
         json!({
             "group": self.group,
             "state": self.state.name(),
@@ -130,6 +131,7 @@ impl GroupSummary {
             "voters_available": self.voters_available,
             "slots": self.slots,
             "inodes": self.inodes,
+            "runs_on": Value::from_iter(runs_on),
             "servers": self.servers,
             "pinned": self.is_pinned,
             "quiescent": self.is_quiescent,
