@@ -289,7 +289,7 @@ impl Replier {
                 let (attr_ttl, entry_ttl) = self.ttls(&mut guard, entry_key, &attr);
                 let (ttl, handle) = (attr_ttl.min(entry_ttl), FileHandle(handle));
                 let attributes = self.attributes(&attr);
-                self.kernel.reloads.open(attributes.ino.0, open_mode(open_flags).write);
+                self.kernel.reloads.open(attributes.ino.0, handle.0, open_mode(open_flags), false);
                 reply.created(&ttl, &attributes, GENERATION, handle, cache_flags(open_flags, false));
             }
             Err(error) => reply.error(error),

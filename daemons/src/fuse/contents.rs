@@ -56,6 +56,7 @@ impl FileIo {
 
     /// Reads again if a write has overtaken the read. No further one can: the kernel keeps the pages locked.
     async fn read(self, mount: &MountRef, kernel: &Kernel, size: u32) -> Result<Bytes, FsError> {
+        kernel.reloads.end_open(self.inode.0, self.handle.0);
         let is_cached = self.route == IoRoute::Cached;
         let mut is_overtaken = is_cached
             .then(|| kernel.reloads.begin_read(self.inode.0, self.thread, self.bytes(size)))
@@ -70,6 +71,7 @@ impl FileIo {
 
     fn finish_write(self, kernel: &Kernel, length: u32, reply: impl FnOnce() + Send + 'static) {
         if self.route == IoRoute::Cached {
+            kernel.reloads.end_open(self.inode.0, self.handle.0);
             kernel.end_write(self.inode, self.thread, self.bytes(length), reply)
         } else {
             reply()
@@ -115,16 +117,14 @@ impl Adapter {
         let work = move |mount: MountRef, caller| async move {
             mount.open_file(&caller, mount.inode(inode)?, mode).await
         };
-        let kernel = self.kernel.clone();
+        let reloads = self.kernel.reloads.clone();
         self.serve(request, work, move |result| match result {
             Ok(file) => {
-                // If the kernel dropped the pages itself, a write through another handle would not know.
-                let drops_pages = kernel.reloads.open(inode.0, mode.write) && !file.keep_cache;
+                reloads.open(inode.0, file.handle.0, mode, file.keep_cache);
                 let mut reply_flags =
                     cache_flags(flags.0, file.has_other_writer && may_bypass && !mode.execute);
-                reply_flags.set(FopenFlags::FOPEN_KEEP_CACHE, file.keep_cache || drops_pages);
-                let send = move || reply.opened(FileHandle(file.handle.0), reply_flags);
-                if drops_pages { kernel.drop_contents(inode, send) } else { send() }
+                reply_flags.set(FopenFlags::FOPEN_KEEP_CACHE, file.keep_cache);
+                reply.opened(FileHandle(file.handle.0), reply_flags);
             }
             Err(error) => reply.error(error),
         });

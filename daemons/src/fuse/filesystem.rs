@@ -450,7 +450,7 @@ impl Filesystem for Adapter {
         _flush: bool,
         reply: ReplyEmpty,
     ) {
-        self.kernel.reloads.release(ino.0);
+        self.kernel.reloads.release(ino.0, fh.0);
         let work = move |mount: MountRef, _| async move { mount.release(HandleId(fh.0)).await };
         self.serve_until(request, std::future::pending(), work, |result| reply_empty(reply, result));
     }

@@ -2,8 +2,10 @@
 //!
 //! The kernel updates and unlocks a page before it sends the write. If the mount then drops that page, a read can load
 //! the old bytes, even before the write arrives. A file has one cached write at a time. So it is enough to watch for
-//! a drop and then another thread's read since the previous one.
+//! a drop and then a read since the previous one.
 
+use super::locked_pages::pages_of;
+use mooseng_client::mount::AccessMode;
 use std::collections::BTreeMap;
 use std::num::NonZeroU32;
 use std::ops::Range;
@@ -26,6 +28,8 @@ struct WatchedFile {
     /// Stays set until all handles are released.
     has_writer: bool,
     drops_running: usize,
+    /// The handles whose open may still drop the pages, each with the last read before it.
+    dropping_opens: BTreeMap<u64, u64>,
     /// Pages may have been dropped since the last write.
     is_dropped: bool,
     /// The reads after that drop.
@@ -41,17 +45,29 @@ struct Read {
 }
 
 impl Reloads {
-    /// Returns whether another handle may write to the file.
-    pub(super) fn open(&self, file: u64, may_write: bool) -> bool {
+    /// Call this before the reply. Without `keeps_cache`, the kernel drops the pages at some time after it.
+    pub(super) fn open(&self, file: u64, handle: u64, mode: AccessMode, keeps_cache: bool) {
         self.update(file, |file| {
+            if file.has_writer && !keeps_cache {
+                file.dropping_opens.insert(handle, file.last_read);
+                file.is_dropped = true;
+            }
             file.handles += 1;
-            let has_other_writer = file.has_writer;
-            file.has_writer |= may_write;
-            has_other_writer
-        })
+            file.has_writer |= mode.write;
+        });
     }
 
-    pub(super) fn release(&self, file: u64) {
+    /// A request through a handle shows that its open has dropped the pages. Earlier reads no longer count.
+    pub(super) fn end_open(&self, file: u64, handle: u64) {
+        self.update(file, |file| {
+            if let Some(earlier) = file.dropping_opens.remove(&handle) {
+                file.reads.retain(|read| read.number > earlier);
+            }
+        });
+    }
+
+    pub(super) fn release(&self, file: u64, handle: u64) {
+        self.end_open(file, handle);
         self.update(file, |file| file.handles = file.handles.saturating_sub(1));
     }
 
@@ -96,8 +112,11 @@ impl Reloads {
 
     /// Call this once reads return the written bytes, and before the reply. Returns whether old ones may be cached.
     pub(super) fn end_write(&self, file: u64, thread: Thread, bytes: &Range<u64>) -> bool {
+        // Between two pages, the writer itself may read: its buffer can be a mapping of this file.
+        let first_page = pages_of(file, bytes.start..bytes.start + 1).1;
+        let thread = thread.filter(|_| bytes.end <= first_page.end);
         self.update(file, |file| {
-            file.is_dropped = file.drops_running > 0;
+            file.is_dropped = file.drops_running + file.dropping_opens.len() > 0;
             let mut reads = std::mem::take(&mut file.reads);
             reads.retain(|read| thread.is_none() || read.thread != thread);
             reads.retain(|read| read.bytes.start < bytes.end && bytes.start < read.bytes.end);
@@ -124,11 +143,17 @@ impl Reloads {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::fuse::convert::open_mode;
+    use rustix::fs::OFlags;
+
+    fn writer() -> AccessMode {
+        open_mode(OFlags::RDWR.bits().cast_signed())
+    }
 
     /// Runs steps on an open file: `d` drops it, `r` reads its first page and `o` another one, `w` writes the first.
     fn is_reloaded_after(steps: &str) -> bool {
         let reloads = Reloads::default();
-        reloads.open(1, true);
+        reloads.open(1, 1, writer(), false);
         steps.chars().for_each(|step| match step {
             'd' => reloads.dropping(1, true, || {}),
             'r' => _ = reloads.begin_read(1, None, 0..4_096),
@@ -147,7 +172,7 @@ mod tests {
     #[test]
     fn a_write_overtakes_only_the_reads_of_its_bytes() {
         let reloads = Reloads::default();
-        reloads.open(1, true);
+        reloads.open(1, 1, writer(), false);
         reloads.delay_write(1);
         let flags = [0..4, 8..12, 4..8].map(|bytes| reloads.begin_read(1, None, bytes).unwrap());
         assert!(reloads.end_write(1, None, &(4..8)));
@@ -156,9 +181,9 @@ mod tests {
     }
 
     #[test]
-    fn a_thread_cannot_read_in_the_middle_of_its_own_write() {
+    fn a_thread_cannot_read_while_it_writes_one_page() {
         let reloads = Reloads::default();
-        reloads.open(1, true);
+        reloads.open(1, 1, writer(), false);
         let is_reloaded_by = |readers: &[u32]| {
             reloads.delay_write(1);
             readers.iter().for_each(|reader| _ = reloads.begin_read(1, NonZeroU32::new(*reader), 0..8));
@@ -168,26 +193,37 @@ mod tests {
         assert!(!is_reloaded_by(&own));
         assert!(is_reloaded_by(&[7, 8]));
         assert!(is_reloaded_by(&[&own[..], &[8, 7]].concat()));
+        reloads.delay_write(1);
+        reloads.begin_read(1, NonZeroU32::new(7), 0..8);
+        assert!(reloads.end_write(1, NonZeroU32::new(7), &(0..1 << 20)));
     }
 
     #[test]
-    fn an_open_learns_of_earlier_writers() {
+    fn an_open_counts_as_a_drop_until_its_handle_is_used() {
         let reloads = Reloads::default();
-        assert_eq!([false, true, false].map(|may_write| reloads.open(1, may_write)), [false, false, true]);
-        (0..3).for_each(|_| reloads.release(1));
-        assert!(!reloads.open(1, false));
+        let is_reloaded = || {
+            reloads.begin_read(1, None, 0..8);
+            reloads.end_write(1, None, &(0..8))
+        };
+        reloads.open(1, 1, writer(), false);
+        reloads.open(1, 2, writer(), true);
+        assert!(!is_reloaded());
+        reloads.open(1, 3, writer(), false);
+        assert!(is_reloaded() && is_reloaded());
+        reloads.end_open(1, 3);
+        assert!(is_reloaded() && !is_reloaded());
     }
 
     #[test]
     fn a_slow_drop_counts_for_every_write_that_it_overlaps() {
         let reloads = Reloads::default();
         reloads.dropping(1, true, || {
-            reloads.open(1, true);
+            reloads.open(1, 1, writer(), false);
             assert!(!reloads.end_write(1, None, &(0..8)));
             reloads.begin_read(1, None, 0..4_096);
         });
         assert!(reloads.end_write(1, None, &(0..8)));
-        reloads.release(1);
+        reloads.release(1, 1);
         assert!(reloads.lock().is_empty());
     }
 }
