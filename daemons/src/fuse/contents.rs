@@ -71,7 +71,6 @@ impl FileIo {
 
     fn finish_write(self, kernel: &Kernel, length: u32, reply: impl FnOnce() + Send + 'static) {
         if self.route == IoRoute::Cached {
-            kernel.reloads.end_open(self.inode.0, self.handle.0);
             kernel.end_write(self.inode, self.thread, self.bytes(length), reply)
         } else {
             reply()

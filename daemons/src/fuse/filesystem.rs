@@ -414,6 +414,9 @@ impl Filesystem for Adapter {
             // O_SYNC includes the bit of O_DSYNC.
             sync: route == IoRoute::Direct && open_flags.intersects(OFlags::SYNC),
         };
+        if !mapped {
+            self.kernel.reloads.end_open(ino.0, fh.0);
+        }
         match route != IoRoute::Direct || open_flags.contains(OFlags::DIRECT) {
             true => self.write_file(request, io, data, mode, reply),
             false => self.write_uncached(request, io, data, mode, reply),
