@@ -13,18 +13,18 @@ use mooseng_core::slot_table::SlotTable;
 use mooseng_net::proto::slot_moves::SlotBalanceReply;
 use moving::Mover;
 use serde_json::{Value, json};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 /// Max ranges of one group in the table. JSON has all slots.
 const RANGES_MAX: usize = 8;
 
 #[derive(Subcommand)]
 enum SlotCommand {
-    /// List the slots of each group, or show the slot and the group of each PATH
+    /// List the slots of each group, or show the group of each SLOT or PATH
     Ls {
-        /// Files or directories, from the root of the file system
-        #[arg(value_name = "PATH")]
-        paths: Vec<NsPath>,
+        /// Numbers, ranges such as 16-31, or paths from the root of the file system
+        #[arg(value_name = "SLOT|PATH", value_parser = parse_slots)]
+        slots: Vec<SlotArgument>,
         /// Print JSON
         #[arg(long)]
         json: bool,
@@ -87,7 +87,8 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
     let (settings, subcommand) = parse_subcommand(matches)?;
     match subcommand {
         SlotCommand::Move { slots, to, json } => with_namespace(settings, async |namespace| {
-            let slots = resolve(namespace, slots).await?;
+            let slots =
+                resolve(namespace, slots).await?.into_iter().map(|(slot, _)| slot.get().into()).collect();
             let moved = Mover::new(&namespace.env, namespace.settings.clone()).move_all(slots, to).await?;
             moved.report(json)
         }),
@@ -97,24 +98,30 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
                 json,
             )
         }),
-        SlotCommand::Ls { paths, json } => {
-            with_namespace(settings, async |namespace| match paths.is_empty() {
+        SlotCommand::Ls { slots, json } => {
+            with_namespace(settings, async |namespace| match slots.is_empty() {
                 true => list(&namespace.session.slot_map().slots, json),
-                false => locate(namespace, &paths, json).await,
+                false => locate(namespace, slots, json).await,
             })
         }
     }
 }
 
-async fn resolve(namespace: &Namespace, arguments: Vec<SlotArgument>) -> Result<BTreeSet<u32>, CliError> {
+/// Each slot, with the path that selects it.
+async fn resolve(
+    namespace: &Namespace,
+    arguments: Vec<SlotArgument>,
+) -> Result<Vec<(Slot, Option<String>)>, CliError> {
     let mut slots = Vec::new();
     for argument in arguments {
         match argument {
-            SlotArgument::Numbers(numbers) => slots.extend(numbers),
-            SlotArgument::Path(path) => slots.push(namespace.find(&path).await?.inode.slot()),
+            SlotArgument::Numbers(numbers) => slots.extend(numbers.into_iter().map(|slot| (slot, None))),
+            SlotArgument::Path(path) => {
+                slots.push((namespace.find(&path).await?.inode.slot(), Some(path.to_string())))
+            }
         }
     }
-    Ok(slots.into_iter().map(|slot| slot.get().into()).collect())
+    Ok(slots)
 }
 
 fn print_balance(reply: &SlotBalanceReply, is_json: bool) -> Result<(), CliError> {
@@ -161,18 +168,19 @@ fn ranges(slots: &[u16]) -> String {
     texts.collect::<Vec<_>>().join(",")
 }
 
-async fn locate(namespace: &Namespace, paths: &[NsPath], is_json: bool) -> Result<(), CliError> {
+async fn locate(namespace: &Namespace, arguments: Vec<SlotArgument>, is_json: bool) -> Result<(), CliError> {
     let mut found = Vec::new();
-    for path in paths {
-        let slot = namespace.find(path).await?.inode.slot();
-        found.push((slot.get(), namespace.session.slot_map().slots.owner(slot).0, path.to_string()));
+    for (slot, path) in resolve(namespace, arguments).await? {
+        found.push((slot.get(), namespace.session.slot_map().slots.owner(slot).0, path));
     }
     if is_json {
         let each =
             found.iter().map(|(slot, group, path)| json!({ "path": path, "slot": slot, "group": group }));
         return print_line(each.collect::<Value>());
     }
-    let rows = found.into_iter().map(|(slot, group, path)| [slot.to_string(), group.to_string(), path]);
+    let rows = found
+        .into_iter()
+        .map(|(slot, group, path)| [slot.to_string(), group.to_string(), path.unwrap_or_else(|| "-".into())]);
     table(["SLOT", "GROUP", "PATH"], rows).iter().try_for_each(print_line)
 }
 

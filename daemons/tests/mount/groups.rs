@@ -184,6 +184,7 @@ fn commands_show_the_groups(cluster: &Cluster) {
     assert!(healthy_groups(cluster).iter().all(|group| group["slots"] == 1_024));
     let owned = cluster.json(&["slot", "ls"]);
     let found = cluster.json(&["slot", "ls", "/", "/work", "/work/done"]);
+    assert_eq!(cluster.json(&["slot", "ls", &found[1]["slot"].to_string()])[0]["group"], found[1]["group"]);
     let groups = [0, 1, 2].map(|index| {
         let group = found[index]["group"].as_u64().expect("a number");
         assert!(

@@ -142,6 +142,7 @@ impl Moved {
         }
         let pause_ms = pause_us_max.div_ceil(1_000);
         match slots.len() {
+            0 if staying.is_empty() => print_line(format_args!("group {target} already has these slots"))?,
             0 => print_line(format_args!("moved no slot to group {target}"))?,
             1 => {
                 print_line(format_args!("moved 1 slot to group {target}; changes paused for {pause_ms} ms"))?
