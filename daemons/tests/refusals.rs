@@ -331,7 +331,7 @@ fn mismatched_metadata_directories_are_rejected() {
         "identity: not found; run `mooseng cluster init` or `mooseng node join` first. If this server has lost its \
          disk, name another one with --join",
     );
-    group::create(&data, "127.0.0.1:9999");
+    group::create(&data, "127.0.0.1:9999", 1);
     assert_fails(
         &meta("2"),
         "identity: the data directory belongs to s1, not to s2; point each server at its own",
@@ -453,7 +453,7 @@ fn a_newer_snapshot_is_rejected_and_left_intact() {
     let directory = TempDir::fresh();
     let path = directory.as_str();
     let address = support::address().to_string();
-    group::create(directory.path(), &address);
+    group::create(directory.path(), &address, 1);
     let run =
         |arguments: &[&str]| stdout(run(&[arguments, &["--servers", &address, "--timeout", "5m"]].concat()));
     let server = start_single(path, &address);
@@ -497,7 +497,7 @@ fn a_port_in_use_is_reported() {
     let path = directory.as_str();
     let taken = TcpListener::bind("127.0.0.1:0").expect("a port");
     let address = taken.local_addr().expect("local address").to_string();
-    group::create(directory.path(), &address);
+    group::create(directory.path(), &address, 1);
     assert_fails(
         &["meta", "--data", path, "--server", "1", "--listen", &address],
         &format!("{address}: cannot listen: the port is in use; free it, or choose another"),

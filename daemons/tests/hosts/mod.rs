@@ -67,7 +67,7 @@ impl Host {
 
     /// Makes this server the only voter of a new cluster, and returns its ID.
     fn create_group(&self) -> String {
-        group::create(&self.data(), &self.address)
+        group::create(&self.data(), &self.address, default_groups())
     }
 
     /// Starts a metadata server.
@@ -93,19 +93,32 @@ impl Host {
         self.server = None;
     }
 
-    /// This metadata server's view of its group; null if it does not respond.
-    fn group(&self) -> Value {
-        status(&self.address)["servers"][0]["groups"][0].clone()
+    /// This metadata server's view of its groups; null if it does not respond.
+    fn groups(&self) -> Value {
+        status(&self.address)["servers"][0]["groups"].take()
     }
 
-    /// Waits until this server is one of three voters.
+    /// Its view of the root group.
+    fn group(&self) -> Value {
+        self.groups()[0].clone()
+    }
+
+    /// Waits until this server is one of three voters in each of its groups.
     fn wait_for_three_voters(&self) {
         let is_voter = |group: &Value| {
             group["voters"]
                 .as_array()
                 .is_some_and(|voters| voters.len() == 3 && voters.contains(&group["replica"]))
         };
-        wait_for("the server is one of three voters", || self.group(), is_voter);
+        wait_for(
+            "the server is one of three voters",
+            || self.groups(),
+            |groups| {
+                groups
+                    .as_array()
+                    .is_some_and(|all| all.len() >= default_groups().into() && all.iter().all(is_voter))
+            },
+        );
     }
 }
 
@@ -117,6 +130,11 @@ impl Drop for Host {
             eprintln!("log of server {}:\n{}", self.number, self.log());
         }
     }
+}
+
+/// The variable of `mooseng up` also applies here, so that one setting runs all tests with several groups.
+fn default_groups() -> u16 {
+    std::env::var("MOOSENG_UP_GROUPS").map_or(1, |text| text.parse().expect("MOOSENG_UP_GROUPS is a number"))
 }
 
 fn status(servers: &str) -> Value {

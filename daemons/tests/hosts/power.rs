@@ -37,10 +37,20 @@ fn two_voters_serve_after_power_cuts_while_the_third_is_gone() {
 
 #[test]
 fn synced_files_survive_power_cuts_of_all_servers() {
-    if !can_mount("synced_files_survive_power_cuts_of_all_servers") {
-        return;
+    if can_mount("synced_files_survive_power_cuts_of_all_servers") {
+        cut_all(Site::start("60s"));
     }
-    let mut site = Site::start("60s");
+}
+
+#[test]
+fn several_groups_survive_power_cuts_of_all_servers() {
+    if can_mount("several_groups_survive_power_cuts_of_all_servers") {
+        cut_all(Site::with_groups("60s", 4));
+    }
+}
+
+fn cut_all(mut site: Site) {
+    site.wait_for_groups();
     let voters = site.wait_for_voters();
     let mount = site.mount();
     let mut writers = Writers::start(mount.point.path());

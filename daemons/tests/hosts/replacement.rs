@@ -10,7 +10,7 @@ use std::path::Path;
 
 #[test]
 fn mounts_and_chunk_servers_outlive_all_configured_metadata_servers() {
-    replace_all("mounts_and_chunk_servers_outlive_all_configured_metadata_servers", 1);
+    replace_all("mounts_and_chunk_servers_outlive_all_configured_metadata_servers", super::default_groups());
 }
 
 #[test]

@@ -21,14 +21,14 @@ pub(super) struct Site {
 
 impl Site {
     pub(super) fn start(lost_after: &'static str) -> Self {
-        Self::with_groups(lost_after, 1)
+        Self::with_groups(lost_after, super::default_groups())
     }
 
     pub(super) fn with_groups(lost_after: &'static str, groups: u16) -> Self {
         let hosts = [1, 2, 3, 101, 102].map(Host::with_forgetful_disk).into();
         let mut site = Self { hosts, configured: String::new(), lost_after, state: TempDir::fresh() };
         site.configured = site.addresses();
-        super::group::create_several(&site.hosts[0].data(), &site.hosts[0].address, groups);
+        super::group::create(&site.hosts[0].data(), &site.hosts[0].address, groups);
         (METADATA.start..CHUNKS.end).for_each(|index| site.start_host(index));
         site.hosts[METADATA].iter().for_each(Host::wait_for_three_voters);
         site.wait_for_chunk_servers(true);

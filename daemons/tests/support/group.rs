@@ -10,11 +10,7 @@ use mooseng_storage::JournalConfig;
 use std::path::Path;
 
 /// Writes the only voter, server 1, to a new directory. Returns the cluster's ID.
-pub(crate) fn create(data: &Path, address: &str) -> String {
-    create_several(data, address, 1)
-}
-
-pub(crate) fn create_several(data: &Path, address: &str, groups: u16) -> String {
+pub(crate) fn create(data: &Path, address: &str, groups: u16) -> String {
     std::fs::create_dir_all(data).expect("mkdir");
     // Dropping the runtime releases the directory's lock.
     crate::support::runtime().block_on(async {
