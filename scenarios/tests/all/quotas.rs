@@ -97,18 +97,24 @@ impl Tree {
         count
     }
 
+    /// Renames, and waits until all groups know the new totals.
     fn rename(&mut self, text: &str, source: usize, target: usize) -> Option<Refusal> {
+        let refusal = self.rename_at_once(text, source, target);
+        self.testbed.wait(2);
+        refusal
+    }
+
+    fn rename_at_once(&mut self, text: &str, source: usize, target: usize) -> Option<Refusal> {
         let (source_parent, target_parent, mode) =
             (self.path[source], self.path[target], RenameMode::Replace);
-        let result = self.change(Op::Rename {
+        self.change(Op::Rename {
             source_parent,
             source_name: name(text),
             target_parent,
             target_name: name(text),
             mode,
-        });
-        self.testbed.wait(2);
-        result.err()
+        })
+        .err()
     }
 }
 
@@ -133,6 +139,26 @@ fn a_full_quota_allows_renames_within_it() {
             assert_eq!(tree.rename(text, source, target), None);
         }
     });
+}
+
+/// A renamed file frees its source's allowance before the quota's group learns of the target's gain.
+#[test]
+fn renames_within_a_quota_exceed_it_for_less_than_a_second() {
+    for (source, target) in [(1, 2), (1, 3), (2, 1), (2, 3), (3, 1), (3, 2)] {
+        let mut tree = Tree::with_inodes(10);
+        let (began, mut created) = (tree.testbed.sim.now(), Vec::new());
+        while tree.testbed.sim.now().since(began) < Duration::from_secs(5) {
+            let text = created.len().to_string();
+            if tree.create(source, &text).is_ok() {
+                created.push(tree.testbed.sim.now());
+                assert_eq!(tree.rename_at_once(&text, source, target), None);
+            }
+        }
+        // The quota has two directories, so the eighth file fills it.
+        let late = created[created.len() - 1].since(created[7]);
+        println!("from {source} to {target}: {} files, the last one {late:?} late", created.len());
+        assert!(late < Duration::from_secs(1));
+    }
 }
 
 #[test]
