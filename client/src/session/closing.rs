@@ -13,12 +13,16 @@ use mooseng_net::proto::metadata::{CloseSessionRequest, MetadataClient};
 
 impl<E: Env> Session<E> {
     /// Ends the session, which releases its resources now instead of at expiry.
+    ///
+    /// After an error, the session is left to expire. Otherwise any open file would keep it alive for ever.
     pub async fn close(self) -> Result<(), ClientError> {
         let shared = &self.shared;
-        shared.close_at(GroupId::ROOT).await?;
+        let closed = shared.close_at(GroupId::ROOT).await;
+        plant!("failed-close-keeps-the-session", (), closed.clone()?);
         let now = shared.env.clock().now();
         shared.lock().granted_until = now;
         shared.mark_lost(now).await;
+        closed?;
         // The other groups cannot tell a close from an expiry, after which the client may still use its cache.
         if shared.cache_owner.is_some() && plant!("closed-session-keeps-its-leases", true, false) {
             let others = shared.groups_in_use().into_iter().filter(|group| *group != GroupId::ROOT);
