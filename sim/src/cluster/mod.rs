@@ -563,10 +563,8 @@ impl<'a> ClusterRun<'a> {
 
     /// Reports each replica's snapshots. Waits first if a replica may be replacing its snapshot.
     fn check_snapshots(&mut self) {
-        if self.plan.topology.groups > 1 {
-            // Only an idle replica keeps its snapshot while we read those of all the others.
-            self.wait_until(CLIENTS_MAX, PARTS_CONVERGE_STEP, Self::are_clients_idle);
-        }
+        // Only an idle replica keeps its snapshot while we read those of all the others.
+        self.wait_until(CLIENTS_MAX, PARTS_CONVERGE_STEP, Self::are_clients_idle);
         let latest = self.sim.now() + CONVERGE_MAX;
         let mut found = self.servers.snapshots(&mut self.sim);
         while !self.has_failed()
