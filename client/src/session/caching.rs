@@ -12,8 +12,8 @@ use mooseng_core::env::{Address, Clock, Env, sleep, timeout};
 use mooseng_core::id::{GroupId, InodeId, SessionId};
 use mooseng_core::lease::Poll;
 use mooseng_core::namespace::{Caller, Op, Query};
-use mooseng_core::probe;
 use mooseng_core::time::Instant;
+use mooseng_core::{plant, probe};
 use mooseng_net::convert::{put_group, write_caller};
 use mooseng_net::proto::metadata as wire;
 use mooseng_net::proto::namespace;
@@ -307,6 +307,8 @@ impl<E: Env> SessionShared<E> {
         let deadline = sent_at + history.timeout(&server);
         let expiry = cache_owner.until().filter(|until| *until > sent_at);
         let deadline = expiry.map_or(deadline, |until| deadline.min(until));
+        let is_cut_short =
+            history.server.as_ref() == Some(&server) && deadline < sent_at + POLL_TIMEOUT_FIRST;
         let call = match select(pin!(client.recalls(&request, deadline)), rerouted).await {
             Either::Left((call, _)) => call,
             Either::Right(_) => return PollResult::PollAgain,
@@ -315,40 +317,23 @@ impl<E: Env> SessionShared<E> {
             Attempt::Answered(reply) => {
                 self.with_link(group, |link, _| link.route.hit());
                 *history = PollHistory { server: Some(server), timeouts: 0 };
-                self.link_to(&reply.gaining_groups);
-                let is_idle = reply.inodes.is_empty() && reply.epoch == epoch;
-                let recalls = PollReply {
-                    epoch: reply.epoch,
-                    claims_granted: reply.claims_granted,
-                    number: reply.number,
-                    inodes: reply.inodes.into_iter().filter_map(InodeId::from_raw).collect(),
-                    lease: Duration::from_millis(reply.lease_ms),
-                };
-                if self.env.buggify("recall dealt with late") {
-                    sleep(&self.env, BUGGIFY_DELAY).await;
-                }
-                if reply.attach_term != 0 {
-                    self.sync_holds(group, Some(AttachReason::Requested(reply.attach_term)));
-                }
-                let invalidated = cache_owner.on_poll(sent_at, self.env.clock().now(), epoch, &recalls);
-                self.report_due_closes(cache_owner);
-                let renewal = (recalls.lease / 2).clamp(POLL_PAUSE, WRITE_BACK_MAX);
-                if recalls.epoch != epoch {
-                    // The leader waits at most one lease duration for old leases.
-                    let _ = timeout(&self.env, recalls.lease, invalidated).await;
-                } else if timeout(&self.env, renewal, invalidated).await.is_err() {
-                    // The next poll renews the leases, and names the recalls again.
-                    probe!("write-back for another client takes long");
-                    return PollResult::PollAgain;
-                }
-                cache_owner.acknowledge(recalls.epoch, recalls.number);
-                if is_idle { PollResult::Idle } else { PollResult::PollAgain }
+                self.handle_recalls(group, cache_owner, (sent_at, epoch), reply).await
             }
             Attempt::Fatal(ClientError::SessionLost) => {
                 self.mark_lost(self.env.clock().now()).await;
                 PollResult::SessionLost
             }
             Attempt::Fatal(_) | Attempt::NoSpace(_) | Attempt::Redirected { .. } => PollResult::Unsupported,
+            // The leases ended before the leader could reply. Leaving it would send all calls on a detour.
+            Attempt::Missed { miss: Miss::Silent, .. }
+                if is_cut_short
+                    && self.env.clock().now() >= deadline
+                    && plant!("end-of-lease-taken-for-silence", true, false) =>
+            {
+                history.server = None;
+                cache_owner.check_expiry(self.env.clock().now()).await;
+                PollResult::PollAgain
+            }
             Attempt::Missed { miss, .. } => {
                 history.server = None;
                 history.timeouts += u32::from(matches!(miss, Miss::Silent | Miss::StaleConnection));
@@ -361,5 +346,43 @@ impl<E: Env> SessionShared<E> {
                 PollResult::PollAgain
             }
         }
+    }
+
+    /// Handles the reply to a poll that was sent at this time and in this epoch.
+    async fn handle_recalls(
+        &self,
+        group: GroupId,
+        cache_owner: &CacheOwner,
+        (sent_at, epoch): (Instant, u64),
+        reply: wire::RecallsReply,
+    ) -> PollResult {
+        self.link_to(&reply.gaining_groups);
+        let is_idle = reply.inodes.is_empty() && reply.epoch == epoch;
+        let recalls = PollReply {
+            epoch: reply.epoch,
+            claims_granted: reply.claims_granted,
+            number: reply.number,
+            inodes: reply.inodes.into_iter().filter_map(InodeId::from_raw).collect(),
+            lease: Duration::from_millis(reply.lease_ms),
+        };
+        if self.env.buggify("recall dealt with late") {
+            sleep(&self.env, BUGGIFY_DELAY).await;
+        }
+        if reply.attach_term != 0 {
+            self.sync_holds(group, Some(AttachReason::Requested(reply.attach_term)));
+        }
+        let invalidated = cache_owner.on_poll(sent_at, self.env.clock().now(), epoch, &recalls);
+        self.report_due_closes(cache_owner);
+        let renewal = (recalls.lease / 2).clamp(POLL_PAUSE, WRITE_BACK_MAX);
+        if recalls.epoch != epoch {
+            // The leader waits at most one lease duration for old leases.
+            let _ = timeout(&self.env, recalls.lease, invalidated).await;
+        } else if timeout(&self.env, renewal, invalidated).await.is_err() {
+            // The next poll renews the leases, and names the recalls again.
+            probe!("write-back for another client takes long");
+            return PollResult::PollAgain;
+        }
+        cache_owner.acknowledge(recalls.epoch, recalls.number);
+        if is_idle { PollResult::Idle } else { PollResult::PollAgain }
     }
 }

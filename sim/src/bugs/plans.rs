@@ -41,5 +41,6 @@ pub const BUGS_OF_PLANS: &[(&str, Bug)] = &[
     ("renames-wait-for-an-arriving-slot.toml", bug("waiting-changes-block-a-move", &["progress"])),
     ("new-owner-waits-for-an-idle-session.toml", bug("awaited-session-checks-in-late", &["open-files"])),
     ("close-of-a-session-times-out.toml", bug("failed-close-keeps-the-session", &["progress"])),
+    ("lease-ends-during-a-poll.toml", bug("end-of-lease-taken-for-silence", &["progress"])),
     ("server-that-is-gone-takes-its-time.toml", bug("attempt-leaves-others-no-time", &["progress"])),
 ];
