@@ -101,13 +101,11 @@ impl Kernel {
         bytes: Range<u64>,
         reply: impl FnOnce() + Send + 'static,
     ) {
-        if !self.reloads.end_write(inode.0, thread, &bytes) {
-            return reply();
-        }
+        let Some(stale) = self.reloads.end_write(inode.0, thread, &bytes) else { return reply() };
         let (reloads, (sender, dropped)) = (self.reloads.clone(), oneshot::channel());
-        self.drop_range(inode, bytes.start, bytes.end - bytes.start, || _ = sender.send(()));
+        self.drop_range(inode, stale.start, stale.end - stale.start, || _ = sender.send(()));
         // A partial page may stay locked until the reply, but then no read has loaded it.
-        let is_whole = pages_of(inode.0, bytes.clone()).1 == bytes;
+        let is_whole = pages_of(inode.0, stale.clone()).1 == stale;
         self.runtime.spawn(async move {
             let _ = timeout(if is_whole { RELOADED_TIMEOUT } else { INVALIDATE_TIMEOUT }, dropped).await;
             // This drop must not count against the next write.

@@ -110,8 +110,8 @@ impl Reloads {
         })
     }
 
-    /// Call this once reads return the written bytes, and before the reply. Returns whether old ones may be cached.
-    pub(super) fn end_write(&self, file: u64, thread: Thread, bytes: &Range<u64>) -> bool {
+    /// Call this once reads return the written bytes, and before the reply. Returns where old ones may be cached.
+    pub(super) fn end_write(&self, file: u64, thread: Thread, bytes: &Range<u64>) -> Option<Range<u64>> {
         // Between two pages, the writer itself may read: its buffer can be a mapping of this file.
         let first_page = pages_of(file, bytes.start..bytes.start + 1).1;
         let thread = thread.filter(|_| bytes.end <= first_page.end);
@@ -121,7 +121,9 @@ impl Reloads {
             reads.retain(|read| thread.is_none() || read.thread != thread);
             reads.retain(|read| read.bytes.start < bytes.end && bytes.start < read.bytes.end);
             reads.iter().for_each(|read| read.is_overtaken.store(true, SeqCst));
-            !reads.is_empty()
+            let overlaps =
+                reads.iter().map(|read| read.bytes.start.max(bytes.start)..read.bytes.end.min(bytes.end));
+            overlaps.reduce(|all, one| all.start.min(one.start)..all.end.max(one.end))
         })
     }
 
@@ -160,7 +162,7 @@ mod tests {
             'o' => _ = reloads.begin_read(1, None, 4_096..8_192),
             _ => _ = reloads.end_write(1, None, &(0..8)),
         });
-        reloads.end_write(1, None, &(0..8))
+        reloads.end_write(1, None, &(0..8)).is_some()
     }
 
     #[test]
@@ -175,9 +177,20 @@ mod tests {
         reloads.open(1, 1, writer(), false);
         reloads.delay_write(1);
         let flags = [0..4, 8..12, 4..8].map(|bytes| reloads.begin_read(1, None, bytes).unwrap());
-        assert!(reloads.end_write(1, None, &(4..8)));
+        assert!(reloads.end_write(1, None, &(4..8)).is_some());
         assert_eq!(flags.map(|flag| flag.load(SeqCst)), [false, false, true]);
         assert!(is_reloaded_after(&format!("d{}ro", "o".repeat(READS_MAX))));
+    }
+
+    /// The kernel may keep the last page locked until the reply, so dropping it would wait for a timeout.
+    #[test]
+    fn a_write_drops_no_page_beyond_those_that_were_read() {
+        let reloads = Reloads::default();
+        reloads.open(1, 1, writer(), false);
+        reloads.delay_write(1);
+        reloads.begin_read(1, None, 4_096..8_192);
+        reloads.begin_read(1, None, 0..4_096);
+        assert_eq!(reloads.end_write(1, None, &(3_000..9_000)), Some(3_000..8_192));
     }
 
     #[test]
@@ -187,7 +200,7 @@ mod tests {
         let is_reloaded_by = |readers: &[u32]| {
             reloads.delay_write(1);
             readers.iter().for_each(|reader| _ = reloads.begin_read(1, NonZeroU32::new(*reader), 0..8));
-            reloads.end_write(1, NonZeroU32::new(7), &(0..8))
+            reloads.end_write(1, NonZeroU32::new(7), &(0..8)).is_some()
         };
         let own = [7; READS_MAX + 1];
         assert!(!is_reloaded_by(&own));
@@ -195,7 +208,7 @@ mod tests {
         assert!(is_reloaded_by(&[&own[..], &[8, 7]].concat()));
         reloads.delay_write(1);
         reloads.begin_read(1, NonZeroU32::new(7), 0..8);
-        assert!(reloads.end_write(1, NonZeroU32::new(7), &(0..1 << 20)));
+        assert!(reloads.end_write(1, NonZeroU32::new(7), &(0..1 << 20)).is_some());
     }
 
     #[test]
@@ -203,7 +216,7 @@ mod tests {
         let reloads = Reloads::default();
         let is_reloaded = || {
             reloads.begin_read(1, None, 0..8);
-            reloads.end_write(1, None, &(0..8))
+            reloads.end_write(1, None, &(0..8)).is_some()
         };
         reloads.open(1, 1, writer(), false);
         reloads.open(1, 2, writer(), true);
@@ -219,10 +232,10 @@ mod tests {
         let reloads = Reloads::default();
         reloads.dropping(1, true, || {
             reloads.open(1, 1, writer(), false);
-            assert!(!reloads.end_write(1, None, &(0..8)));
+            assert!(reloads.end_write(1, None, &(0..8)).is_none());
             reloads.begin_read(1, None, 0..4_096);
         });
-        assert!(reloads.end_write(1, None, &(0..8)));
+        assert!(reloads.end_write(1, None, &(0..8)).is_some());
         reloads.release(1, 1);
         assert!(reloads.lock().is_empty());
     }
