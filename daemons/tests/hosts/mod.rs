@@ -95,7 +95,7 @@ impl Host {
 
     /// This metadata server's view of its groups; null if it does not respond.
     fn groups(&self) -> Value {
-        status(&self.address)["servers"][0]["groups"].take()
+        status(&self.address)["servers"][0]["groups"].clone()
     }
 
     /// Its view of the root group.
