@@ -2,8 +2,9 @@
 //!
 //! `creates [--mount] BINARY [FILES]` starts its own clusters in the temporary directory. It fills one with `FILES`
 //! files, a million by default, and measures half as many more: a shorter run could fall between two snapshots. The
-//! baseline is the first twentieth of `FILES` on new clusters, before and after. A session makes the creates, so that
-//! the metadata servers are the bottleneck. With `--mount`, ten threads make the measured ones on a mount.
+//! speed of a host drifts, so this takes ten rounds, and in each a new cluster gets as many files. The result is the
+//! total of several such passes. A session makes the creates, so that the metadata servers are the bottleneck. With
+//! `--mount`, ten threads make the measured ones on a mount.
 //!
 //! `creates --groups BINARY [FILES]` instead compares new clusters of 1, 2 and 4 groups, with a tenth of `FILES` each.
 
@@ -16,30 +17,31 @@
 use futures::future::try_join_all;
 use mooseng::machine::RealEnv;
 use mooseng_client::{Session, SessionConfig};
-use mooseng_core::env::{Address, Clock, Env, Net};
+use mooseng_core::env::{Address, Env, Net};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Answer, Name, Op};
-use mooseng_net::proto::cluster::{ClusterClient, StatusRequest};
-use mooseng_net::rpc::{Channel, ChannelConfig};
 use rustix::process::{Pid, Signal, kill_process};
 use std::fs::File;
 use std::io::{BufRead, BufReader};
-use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitCode, Stdio};
 use std::time::{Duration, Instant};
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 
+/// A cluster uses four ports.
 const PORT: u16 = 9781;
+const EMPTY_PORT: u16 = PORT + 4;
 /// Creates in flight. In each step, each of these streams fills a new directory.
 const STREAMS: u64 = 100;
 /// On a mount, this many threads share the streams.
 const THREADS: usize = 10;
 const FILL_STEPS: u64 = 20;
-const FULL_STEPS: u64 = 10;
-/// New clusters that are measured before the full one, and again after it.
-const EMPTY_CLUSTERS: u64 = 2;
+const ROUNDS: u64 = 10;
+const PASSES: u64 = 3;
+const WARM_UP_FILES: u64 = 1_000;
+const IDLE_MIN: Duration = Duration::from_millis(8);
+const BUSY_MAX: Duration = Duration::from_secs(60);
 const GROUPS: [u32; 3] = [1, 2, 4];
 /// The numbers of groups take turns this often, because the speed of a host drifts.
 const GROUP_ROUNDS: usize = 5;
@@ -72,19 +74,32 @@ fn main() -> ExitCode {
 }
 
 async fn compare(binary: &str, step_files: u64, on_mount: bool) -> Result<()> {
-    println!("files before  creates/s  newest snapshot at");
-    let (mut empty, mut full) = (Vec::new(), Vec::new());
-    for cluster in 0..=2 * EMPTY_CLUSTERS {
-        if cluster == EMPTY_CLUSTERS {
-            full = measure(binary, 1, step_files, FILL_STEPS..FILL_STEPS + FULL_STEPS, on_mount).await?;
-        } else {
-            empty.extend(measure(binary, 1, step_files, 0..1, on_mount).await?);
+    let rate = |steps: u64, time: Duration| (steps * step_files) as f64 / time.as_secs_f64();
+    let (mut empty_total, mut full_total) = (Duration::ZERO, Duration::ZERO);
+    println!("files before  creates/s  when empty  ratio");
+    for _ in 0..PASSES {
+        let mut full = Creator::start(binary, PORT, 1, on_mount).await?;
+        for _ in 0..FILL_STEPS {
+            full.step(step_files, false).await?;
         }
+        for round in 0..ROUNDS {
+            let mut empty = Creator::start(binary, EMPTY_PORT, 1, on_mount).await?;
+            empty.step(WARM_UP_FILES, on_mount).await?;
+            wait_for_idle_host().await?;
+            let empty_time = empty.step(step_files, on_mount).await?;
+            wait_for_idle_host().await?;
+            // Otherwise the full cluster could write its snapshots between the rounds.
+            let full_time = full.step(step_files, on_mount).await? + wait_for_idle_host().await?;
+            empty.session.close().await?;
+            (empty_total, full_total) = (empty_total + empty_time, full_total + full_time);
+            let (before, full, empty) =
+                ((FILL_STEPS + round) * step_files, rate(1, full_time), rate(1, empty_time));
+            println!("{before:12}  {full:9.0}  {empty:10.0}  {:5.2}", full / empty);
+        }
+        full.session.close().await?;
     }
-    let rate = |steps: &[Duration]| {
-        (step_files * steps.len() as u64) as f64 / steps.iter().sum::<Duration>().as_secs_f64()
-    };
-    let (empty, full, files) = (rate(&empty), rate(&full), step_files * FILL_STEPS);
+    let [empty, full] = [empty_total, full_total].map(|time| rate(PASSES * ROUNDS, time));
+    let files = step_files * FILL_STEPS;
     println!(
         "empty: {empty:.0} creates/s; from {files} files on: {full:.0} creates/s; ratio {:.2}",
         full / empty
@@ -94,12 +109,13 @@ async fn compare(binary: &str, step_files: u64, on_mount: bool) -> Result<()> {
 
 /// The first step of each cluster is not measured: the session still has to find the leaders.
 async fn compare_groups(binary: &str, step_files: u64, on_mount: bool) -> Result<()> {
-    println!("files before  creates/s  newest snapshot at");
     let mut times = GROUPS.map(|_| Vec::new());
     for _ in 0..GROUP_ROUNDS {
         for (groups, times) in GROUPS.into_iter().zip(&mut times) {
-            println!("groups: {groups}");
-            times.extend(measure(binary, groups, step_files, 1..2, on_mount).await?);
+            let mut creator = Creator::start(binary, PORT, groups, on_mount).await?;
+            creator.step(step_files, false).await?;
+            times.push(creator.step(step_files, on_mount).await?);
+            creator.session.close().await?;
             times.sort();
         }
     }
@@ -113,39 +129,53 @@ async fn compare_groups(binary: &str, step_files: u64, on_mount: bool) -> Result
     Ok(())
 }
 
-/// Creates files on a new cluster. Prints a line for each step, and returns the durations of the `measured` ones.
-async fn measure(
-    binary: &str,
-    groups: u32,
-    step_files: u64,
-    measured: Range<u64>,
-    on_mount: bool,
-) -> Result<Vec<Duration>> {
-    let cluster = LocalCluster::start(binary, groups, on_mount)?;
-    let (env, credential) = (RealEnv::without_disk()?, cluster.data.join("credentials/operator.pem"));
-    env.net().adopt(&mooseng::credentials::load(&credential)?)?;
-    let servers: Vec<_> = (PORT..PORT + 3).map(|port| Address::new(format!("127.0.0.1:{port}"))).collect();
-    let first = ClusterClient::new(Channel::new(&env, servers[0].clone(), ChannelConfig::default()));
-    let session = Session::open(&env, SessionConfig::new(servers)).await?;
-    let mut times = Vec::new();
-    for step in 0..measured.end {
-        let began = Instant::now();
-        let names: Vec<String> = (0..STREAMS).map(|stream| format!("{step}-{stream}")).collect();
-        let files = step_files / STREAMS;
-        if on_mount && measured.contains(&step) {
-            let mount = cluster.data.join("mount");
+/// Creates files on a cluster of its own.
+struct Creator {
+    session: Session<RealEnv>,
+    cluster: LocalCluster,
+    steps: u64,
+}
+
+impl Creator {
+    async fn start(binary: &str, port: u16, groups: u32, on_mount: bool) -> Result<Self> {
+        let cluster = LocalCluster::start(binary, port, groups, on_mount)?;
+        let (env, credential) = (RealEnv::without_disk()?, cluster.data.join("credentials/operator.pem"));
+        env.net().adopt(&mooseng::credentials::load(&credential)?)?;
+        let servers = (port..port + 3).map(|port| Address::new(format!("127.0.0.1:{port}"))).collect();
+        let session = Session::open(&env, SessionConfig::new(servers)).await?;
+        // The disk must finish with the start of this cluster, and with the removal of the last one.
+        rustix::fs::syncfs(File::open(&cluster.data)?)?;
+        Ok(Self { session, cluster, steps: 0 })
+    }
+
+    /// Creates files in new directories.
+    async fn step(&mut self, files: u64, on_mount: bool) -> Result<Duration> {
+        self.steps += 1;
+        let names: Vec<String> = (0..STREAMS).map(|stream| format!("{}-{stream}", self.steps)).collect();
+        let (began, files) = (Instant::now(), files / STREAMS);
+        if on_mount {
+            let mount = self.cluster.data.join("mount");
             tokio::task::spawn_blocking(move || fill_on_mount(&mount, &names, files)).await??;
         } else {
-            try_join_all(names.into_iter().map(|name| fill_directory(&session, name, files))).await?;
+            try_join_all(names.into_iter().map(|name| fill_directory(&self.session, name, files))).await?;
         }
-        let time = began.elapsed();
-        let status = first.status(&StatusRequest {}, env.clock().now() + Duration::from_secs(60)).await?;
-        let snapshot = status.groups.first().map_or(0, |group| group.snapshot_index);
-        println!("{:12}  {:9.0}  {snapshot:18}", step * step_files, step_files as f64 / time.as_secs_f64());
-        times.push(time);
+        Ok(began.elapsed())
     }
-    session.close().await?;
-    Ok(times.split_off(measured.start as usize))
+}
+
+/// Waits until no other thread runs or waits for a disk. Returns how long the host was busy.
+async fn wait_for_idle_host() -> Result<Duration> {
+    let (began, mut busy) = (Instant::now(), Duration::ZERO);
+    while began.elapsed() < busy + IDLE_MIN {
+        if !std::fs::read_to_string("/proc/stat")?.contains("procs_running 1\nprocs_blocked 0\n") {
+            busy = began.elapsed();
+        }
+        if busy > BUSY_MAX {
+            return Err("the host stays busy: stop other programs".into());
+        }
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+    Ok(busy)
 }
 
 fn fill_on_mount(mount: &Path, names: &[String], files: u64) -> std::io::Result<()> {
@@ -189,8 +219,8 @@ struct LocalCluster {
 }
 
 impl LocalCluster {
-    fn start(binary: &str, groups: u32, on_mount: bool) -> Result<Self> {
-        let data = std::env::temp_dir().join(format!("mooseng-creates-{}", std::process::id()));
+    fn start(binary: &str, port: u16, groups: u32, on_mount: bool) -> Result<Self> {
+        let data = std::env::temp_dir().join(format!("mooseng-creates-{}-{port}", std::process::id()));
         std::fs::create_dir_all(data.join("mount"))?;
         let mut command = Command::new(binary);
         command.args(["up", "--chunks", "1", "--data"]).arg(&data);
@@ -198,7 +228,7 @@ impl LocalCluster {
             command.args(["--groups", &groups.to_string()]);
         }
         command.arg("--mount").arg(if on_mount { data.join("mount") } else { "none".into() });
-        command.args(["--port", &PORT.to_string(), "--chunk-port", &(PORT + 3).to_string()]);
+        command.args(["--port", &port.to_string(), "--chunk-port", &(port + 3).to_string()]);
         let up = command.stdout(Stdio::piped()).spawn().map_err(|error| format!("{binary}: {error}"))?;
         let mut cluster = Self { up, data };
         let lines = BufReader::new(cluster.up.stdout.as_mut().expect("piped")).lines();
