@@ -5,10 +5,12 @@
 
 use crate::envelope::UNREADABLE;
 use crate::error::StorageError;
+use crate::field::is_zero;
 use bytes::{Bytes, BytesMut};
 use mooseng_core::env::{DiskError, Env, File};
 use mooseng_core::probe;
 use mooseng_core::random::Rng;
+use std::sync::LazyLock;
 
 pub(crate) const SECTOR_BYTES_MIN: u32 = 512;
 const SECTOR_BYTES_MAX: u32 = 65_536;
@@ -70,13 +72,13 @@ pub(crate) fn new_id<E: Env>(env: &E, purpose: &'static str, directory: &str) ->
 /// Writes the header and zero-fills up to `length`. The caller must sync.
 pub(crate) async fn fill<F: File>(file: &F, header: &[u8], length: u64) -> Result<(), StorageError> {
     assert!(header.len() as u64 <= length.min(PIECE_BYTES), "a header of {} bytes in {length}", header.len());
-    let zeros = Bytes::from(vec![0; length.min(PIECE_BYTES) as usize]);
-    let mut first = BytesMut::from(&zeros[..]);
+    static ZEROS: LazyLock<Bytes> = LazyLock::new(|| vec![0; PIECE_BYTES as usize].into());
+    let mut offset = length.min(PIECE_BYTES);
+    let mut first = BytesMut::zeroed(offset as usize);
     first[..header.len()].copy_from_slice(header);
     file.write_filler(0, first.freeze()).await?;
-    let mut offset = zeros.len() as u64;
     while offset < length {
-        let piece = zeros.slice(..(length - offset).min(PIECE_BYTES) as usize);
+        let piece = ZEROS.slice(..(length - offset).min(PIECE_BYTES) as usize);
         let next = offset + piece.len() as u64;
         file.write_filler(offset, piece).await?;
         if (next / PIECE_BYTES).is_multiple_of(PIECES_PER_SYNC) {
@@ -90,37 +92,84 @@ pub(crate) async fn fill<F: File>(file: &F, header: &[u8], length: u64) -> Resul
 /// Reads a range, filling unreadable sectors and bytes past the end of the file with `UNREADABLE`. A failed
 /// read is bisected down to the bad sectors, so a few of them cost a few reads in a file of any size.
 pub(crate) async fn read<F: File>(file: &F, offset: u64, length: u64) -> Result<Bytes, StorageError> {
-    let end = offset + length;
     let mut image = BytesMut::with_capacity(length as usize);
-    let mut retries: Vec<(u64, u64)> = Vec::new();
-    while let Some((at, piece)) = retries.pop().or_else(|| {
-        let at = offset + image.len() as u64;
-        (at < end).then(|| (at, (end - at).min(READ_BYTES)))
-    }) {
-        match file.read_at(at, piece as usize).await {
-            Ok(bytes) => {
-                image.extend_from_slice(&bytes);
-                image.resize((at + piece - offset) as usize, UNREADABLE);
+    read_pieces(file, offset, length, |bytes| image.extend_from_slice(bytes)).await?;
+    assert_eq!(image.len() as u64, length, "every byte of the range is accounted for");
+    Ok(image.freeze())
+}
+
+/// Like [`read`] for a whole segment, but leaves out most of the zeros at its end. Keeps whole sectors.
+pub(crate) async fn read_used<F: File>(file: &F, length: u64) -> Result<Bytes, StorageError> {
+    const UNIT_BYTES: usize = SECTOR_BYTES_MAX as usize;
+    let (mut image, mut offset) = (Vec::new(), 0);
+    let add = |bytes: &[u8]| {
+        for unit in bytes.chunks(UNIT_BYTES) {
+            if !is_zero(unit) {
+                image.resize(offset, 0);
+                image.extend_from_slice(unit);
             }
+            offset += unit.len();
+        }
+    };
+    read_pieces(file, 0, length, add).await?;
+    assert_eq!(offset as u64, length, "every byte of the segment is accounted for");
+    image.resize(image.len().next_multiple_of(UNIT_BYTES).min(offset), 0);
+    Ok(image.into_boxed_slice().into())
+}
+
+/// Passes all bytes of a range to `add`, in order.
+async fn read_pieces<F: File>(
+    file: &F,
+    mut offset: u64,
+    length: u64,
+    mut add: impl FnMut(&[u8]),
+) -> Result<(), StorageError> {
+    let end = offset + length;
+    let mut retries: Vec<u64> = Vec::new();
+    while offset < end {
+        let piece = retries.pop().unwrap_or((end - offset).min(READ_BYTES));
+        let bytes = match file.read_at(offset, piece as usize).await {
+            Ok(bytes) => bytes,
             Err(DiskError::Io { .. }) if piece <= READ_BYTES_MIN => {
                 probe!("sector unreadable");
-                image.resize((at + piece - offset) as usize, UNREADABLE);
+                Bytes::new()
             }
             Err(DiskError::Io { .. }) => {
                 let half = (piece / 2).next_multiple_of(READ_BYTES_MIN);
-                retries.push((at + half, piece - half));
-                retries.push((at, half));
+                retries.extend([piece - half, half]);
+                continue;
             }
             Err(error) => return Err(error.into()),
-        }
+        };
+        add(&bytes);
+        add(&vec![UNREADABLE; piece as usize - bytes.len()]);
+        offset += piece;
     }
-    assert_eq!(image.len() as u64, length, "every byte of the range is accounted for");
-    Ok(image.freeze())
+    Ok(())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::testing::Machine;
+    use mooseng_core::env::{Disk, OpenMode};
+
+    #[test]
+    fn only_zeros_at_the_end_are_left_out() {
+        let machine = Machine::new(1);
+        machine.finish(async {
+            let (file, length) = (machine.disk().open("a", OpenMode::New).await.unwrap(), (2 << 20) + 512);
+            fill(&file, b"header", length).await.unwrap();
+            for (offset, used) in
+                [(65_535, 1 << 16), (65_536, 2 << 16), (1 << 20, 17 << 16), (length - 1, length)]
+            {
+                file.write_at(offset, Bytes::from_static(b"x")).await.unwrap();
+                assert_eq!(read_used(&file, length).await.unwrap(), read(&file, 0, used).await.unwrap());
+            }
+            file.set_len(200_001).await.unwrap();
+            assert_eq!(read_used(&file, length).await.unwrap(), read(&file, 0, length).await.unwrap());
+        });
+    }
 
     #[test]
     fn only_valid_segment_names_parse() {

@@ -12,7 +12,8 @@ use crate::envelope::EnvelopeError;
 use crate::error::StorageError;
 use crate::field::join;
 use crate::segment::{
-    SECTOR_BYTES_MIN, SEGMENT_BYTES_MAX, check_sector_bytes, new_id, read, segment_name, sequence_of,
+    SECTOR_BYTES_MIN, SEGMENT_BYTES_MAX, check_sector_bytes, new_id, read, read_used, segment_name,
+    sequence_of,
 };
 use bytes::Bytes;
 use mooseng_core::env::{Disk, Env, File, OpenMode};
@@ -190,7 +191,11 @@ impl<'a, E: Env> JournalOpening<'a, E> {
         if length != header.segment_bytes {
             probe!("journal segment of another length");
         }
-        let image = read(&file, 0, header.segment_bytes).await?;
+        // Only a batch without stamps can end with sectors of zeros.
+        let image = match header.stamped {
+            true => read_used(&file, header.segment_bytes).await?,
+            false => read(&file, 0, header.segment_bytes).await?,
+        };
         self.next_base = header.end();
         self.found.insert(sequence, Some(Scan::new(header.clone(), &image)));
         self.headers.insert(sequence, header);

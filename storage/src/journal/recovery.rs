@@ -48,10 +48,11 @@ pub(super) struct Scan {
 }
 
 impl Scan {
-    /// Scans a segment image, which must have the length stated in the header.
+    /// Scans a segment image. It may lack sectors of zeros at its end.
     pub(super) fn new(header: SegmentHeader, image: &Bytes) -> Self {
-        assert_eq!(image.len() as u64, header.segment_bytes, "an image is a whole segment");
         let sector = header.sector_bytes as usize;
+        assert!(image.len() as u64 <= header.segment_bytes, "an image is at most a segment");
+        assert!(image.len().is_multiple_of(sector), "an image has whole sectors");
         let mut scan = Self {
             header,
             batches: Vec::new(),
