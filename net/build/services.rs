@@ -196,8 +196,9 @@ fn write_handler(service: &Service, methods: &[(&Method, Options)], text: &mut S
     ));
     for (method, options) in methods {
         let body = if options.request_body { ", incoming.body" } else { "" };
+        // Without the box, each call would move a future as large as that of the largest method.
         let call = format!(
-            "self.service.{}(incoming.call, crate::rpc::decode_request(\"{name}.{}\", incoming.message)?{body}).await",
+            "Box::pin(self.service.{}(incoming.call, crate::rpc::decode_request(\"{name}.{}\", incoming.message)?{body})).await",
             method.name, method.proto_name
         );
         let arm = match (options.one_way, options.reply_body) {

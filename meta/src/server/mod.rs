@@ -207,7 +207,7 @@ fn services<E: Env>(server: &Arc<MetaServer<E>>) -> impl rpc::Handler<E> + use<E
     let rare = (rare, GroupsHandler::new(groups::GroupsService { server: server.clone() }));
     let rare = (rare, LayoutHandler::new(layout::LayoutService { server: server.clone() }));
     let rare = (rare, SlotMovesHandler::new(slots::SlotMovesService { server: server.clone() }));
-    (raft, (metadata, rpc::Boxed::new(rare)))
+    (raft, (metadata, rare))
 }
 
 /// Reads and checks the data directory's identity. An empty directory is initialized only if `join` is set.

@@ -142,7 +142,7 @@ impl<E: Env, H: Handler<E>> ServerConnection<E, H> {
                     match self.on_frame(&mut dispatcher, arrival) {
                         Ok(FrameAction::Nothing) => {}
                         Ok(FrameAction::Send(frame)) => replies.push(frame),
-                        Ok(FrameAction::Execute(task)) => running.push(execute(self.handler.clone(), task)),
+                        Ok(FrameAction::Execute(task)) => running.push(execute(&self.handler, task)),
                         Err(end) => return Poll::Ready(end),
                     }
                     continue;
@@ -189,7 +189,7 @@ impl<E: Env, H: Handler<E>> ServerConnection<E, H> {
     }
 }
 
-async fn execute<E: Env, H: Handler<E>>(handler: H, task: Task) -> Completion<E> {
+async fn execute<E: Env, H: Handler<E>>(handler: &H, task: Task) -> Completion<E> {
     let work = handler.handle(task.method, task.incoming);
     (task.number, Abortable::new(work, task.abort).await)
 }

@@ -4,12 +4,12 @@ use super::payload::Payload;
 use super::status::{Code, Status};
 use crate::convert::Malformed;
 use bytes::Bytes;
+use futures::future::Either;
 use mooseng_core::env::{Address, Body, Disk, Env, Extent};
 use mooseng_core::identity::{Claims, Principal, Roles};
 use mooseng_core::time::Instant;
 use prost::Message;
 use std::future::Future;
-use std::sync::Arc;
 
 /// The environment's disk extent type, from which a reply body can be sent.
 pub type ExtentOf<E> = <<E as Env>::Disk as Disk>::Extent;
@@ -129,45 +129,16 @@ impl<E: Env, A: Handler<E>, B: Handler<E>> Handler<E> for (A, B) {
         if self.0.serves(method) { self.0.callers(method) } else { self.1.callers(method) }
     }
 
-    async fn handle(&self, method: u32, incoming: Incoming) -> Result<CallReply<ExtentOf<E>>, Status> {
-        if self.0.serves(method) {
-            self.0.handle(method, incoming).await
-        } else {
-            self.1.handle(method, incoming).await
-        }
-    }
-}
-
-/// A handler for rare calls. Each call clones the server's handler and moves a future as large as that of its largest
-/// method. Inside this, a handler adds only a pointer to both.
-#[derive(Clone)]
-pub struct Boxed<H>(Arc<H>);
-
-impl<H> Boxed<H> {
-    pub fn new(handler: H) -> Self {
-        Self(Arc::new(handler))
-    }
-}
-
-impl<E: Env, H: Handler<E>> Handler<E> for Boxed<H> {
-    fn serves(&self, method: u32) -> bool {
-        self.0.serves(method)
-    }
-
-    fn is_high_priority(&self, method: u32) -> bool {
-        self.0.is_high_priority(method)
-    }
-
-    fn callers(&self, method: u32) -> Roles {
-        self.0.callers(method)
-    }
-
     fn handle(
         &self,
         method: u32,
         incoming: Incoming,
     ) -> impl Future<Output = Result<CallReply<ExtentOf<E>>, Status>> + Send {
-        Box::pin(self.0.handle(method, incoming))
+        if self.0.serves(method) {
+            Either::Left(self.0.handle(method, incoming))
+        } else {
+            Either::Right(self.1.handle(method, incoming))
+        }
     }
 }
 
