@@ -1,6 +1,6 @@
 //! Encoding primitives for a group's binary formats: little-endian integers and length-prefixed strings.
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 
 /// A decoding error that names the invalid field.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -24,31 +24,29 @@ impl WireReader {
         Self { bytes }
     }
 
-    fn take(&mut self, field: &'static str, count: usize) -> Result<Bytes, WireError> {
+    fn require(&self, field: &'static str, count: usize) -> Result<(), WireError> {
         if self.bytes.len() < count {
             return malformed(field, format!("{count} bytes needed, {} left", self.bytes.len()));
         }
-        Ok(self.bytes.split_to(count))
+        Ok(())
     }
 
     pub(super) fn read_u8(&mut self, field: &'static str) -> Result<u8, WireError> {
-        Ok(self.take(field, 1)?[0])
+        self.require(field, 1).map(|()| self.bytes.get_u8())
     }
 
     pub(super) fn read_u32(&mut self, field: &'static str) -> Result<u32, WireError> {
-        let raw = self.take(field, 4)?;
-        Ok(u32::from_le_bytes(std::array::from_fn(|index| raw[index])))
+        self.require(field, 4).map(|()| self.bytes.get_u32_le())
     }
 
     pub(super) fn read_u64(&mut self, field: &'static str) -> Result<u64, WireError> {
-        let raw = self.take(field, 8)?;
-        Ok(u64::from_le_bytes(std::array::from_fn(|index| raw[index])))
+        self.require(field, 8).map(|()| self.bytes.get_u64_le())
     }
 
     /// Reads a string with a u32 length prefix.
     pub(super) fn string(&mut self, field: &'static str) -> Result<Bytes, WireError> {
-        let length = self.read_u32(field)?;
-        self.take(field, length as usize)
+        let length = self.read_u32(field)? as usize;
+        self.require(field, length).map(|()| self.bytes.split_to(length))
     }
 
     pub(super) fn is_empty(&self) -> bool {
