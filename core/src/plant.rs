@@ -11,6 +11,8 @@ mod enabled {
 
     thread_local! {
         static ACTIVE: RefCell<Vec<String>> = const { RefCell::new(Vec::new()) };
+        /// Set once this thread has used `ACTIVE` or `PLACES`. Most threads never do.
+        static IN_USE: Cell<bool> = const { Cell::new(false) };
         static REACHED: Cell<u64> = const { Cell::new(0) };
         static PLACES: RefCell<Option<BTreeSet<&'static str>>> = const { RefCell::new(None) };
         static PROBES: RefCell<BTreeMap<&'static str, u64>> = const { RefCell::new(BTreeMap::new()) };
@@ -20,6 +22,7 @@ mod enabled {
     /// Activates exactly these planted bugs on this thread, and resets the hit count.
     pub fn activate<'a>(names: impl IntoIterator<Item = &'a str>) {
         ACTIVE.set(names.into_iter().map(str::to_owned).collect());
+        IN_USE.set(IN_USE.get() || ACTIVE.with_borrow(|active| !active.is_empty()));
         REACHED.set(0);
     }
 
@@ -38,12 +41,19 @@ mod enabled {
 
     /// Runs `test`, and returns the names of the planted bugs whose places it reached, active or not.
     pub fn with_places<T>(test: impl FnOnce() -> T) -> (T, BTreeSet<&'static str>) {
+        IN_USE.set(true);
         PLACES.set(Some(BTreeSet::new()));
         (test(), PLACES.take().expect("calls are not nested"))
     }
 
     /// Whether this bug is active. If so, counts a hit.
+    #[inline]
     pub fn active(name: &'static str) -> bool {
+        IN_USE.get() && reach(name)
+    }
+
+    #[cold]
+    fn reach(name: &'static str) -> bool {
         PLACES.with_borrow_mut(|places| places.as_mut().map(|places| places.insert(name)));
         let active = ACTIVE.with_borrow(|active| active.iter().any(|active| active == name));
         if active {

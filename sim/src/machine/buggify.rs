@@ -16,7 +16,8 @@ struct Point {
 
 pub(crate) struct Points {
     seed: u64,
-    points: BTreeMap<&'static str, Point>,
+    /// By the length of the name first, which saves most comparisons of text.
+    points: BTreeMap<(usize, &'static str), Point>,
 }
 
 impl Points {
@@ -35,7 +36,7 @@ impl Points {
         fire_ppm: u32,
     ) -> bool {
         let seed = self.seed;
-        let state = self.points.entry(point).or_insert_with(|| Point {
+        let state = self.points.entry((point.len(), point)).or_insert_with(|| Point {
             enabled: TimedRng::new(seed, point, 0, u64::MAX).chance(point_ppm),
             count: PointCount::default(),
             rngs: Vec::new(),
@@ -53,7 +54,7 @@ impl Points {
     }
 
     pub(crate) fn counts(&self) -> BTreeMap<&'static str, PointCount> {
-        self.points.iter().map(|(name, point)| (*name, point.count)).collect()
+        self.points.iter().map(|((_, name), point)| (*name, point.count)).collect()
     }
 
     pub(crate) fn reset_counts(&mut self) {

@@ -1,7 +1,8 @@
 //! The contents of one file, stored sparsely in copy-on-write pages of 4 KiB.
 
 use super::pages::Pages;
-use std::sync::Arc;
+use bytes::Bytes;
+use std::sync::{Arc, LazyLock};
 
 pub(crate) const PAGE_BYTES: u64 = 4096;
 /// The unit of atomic writes.
@@ -62,6 +63,14 @@ impl DiskImage {
             at += take as u64;
         }
         bytes
+    }
+
+    /// Reads without a copy if the range has only pages of zeros, as most of a new segment does.
+    pub(crate) fn read_zeros(&self, offset: u64, len: usize) -> Option<Bytes> {
+        static ZEROS: LazyLock<Bytes> = LazyLock::new(|| vec![0; 1 << 20].into());
+        let end = offset.checked_add(len as u64).filter(|end| *end <= self.length && len <= ZEROS.len())?;
+        let mut pages = offset / PAGE_BYTES..end.div_ceil(PAGE_BYTES);
+        pages.all(|number| self.pages.get(number).is_none_or(Option::is_none)).then(|| ZEROS.slice(..len))
     }
 
     /// Writes, grows as needed, and adds the sectors that were touched to `touched`.

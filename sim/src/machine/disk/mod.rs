@@ -16,6 +16,7 @@ pub(crate) use operation::DiskOperation;
 
 use super::rng::TimedRng;
 use super::slab::{Slab, SlabKey};
+use bytes::Bytes;
 use damage::DiskDamage;
 use image::{DiskImage, PAGE_BYTES, Sectors};
 use mooseng_core::env::{DiskError, DiskSpace};
@@ -207,7 +208,7 @@ impl NodeDisk {
         Ok(())
     }
 
-    fn read(&self, key: SlabKey, path: &str, offset: u64, len: usize) -> Result<Vec<u8>, DiskError> {
+    fn read(&self, key: SlabKey, path: &str, offset: u64, len: usize) -> Result<Bytes, DiskError> {
         let file = self.file(key, path)?;
         if !file.unreadable.is_empty() {
             let end = offset.saturating_add(len as u64).div_ceil(image::SECTOR_BYTES);
@@ -215,9 +216,14 @@ impl NodeDisk {
                 return Err(names::io(path, "input/output error: a sector cannot be read"));
             }
         }
+        if self.damage.misplaced.is_empty()
+            && let Some(zeros) = file.live.read_zeros(offset, len)
+        {
+            return Ok(zeros);
+        }
         let mut bytes = file.live.read(offset, len);
         self.damage.misplaced.iter().for_each(|block| block.replace_in(key, offset, &mut bytes));
-        Ok(bytes)
+        Ok(bytes.into())
     }
 
     fn set_length(&mut self, key: SlabKey, path: &str, length: u64) -> Result<(), DiskError> {

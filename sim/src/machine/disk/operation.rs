@@ -221,7 +221,7 @@ impl SimWorld {
                     offset = elsewhere;
                 }
                 let disk = &self.nodes[node.0 as usize].disk;
-                disk.read(file, path, offset, len).map(|bytes| DiskReply::Bytes(bytes.into()))
+                disk.read(file, path, offset, len).map(DiskReply::Bytes)
             }
             DiskOp::Write { file, offset, bytes } => self.perform_write(node, path, file, offset, &bytes),
             DiskOp::Sync { file } => self.perform_sync(node, path, file),
@@ -426,6 +426,6 @@ impl SimWorld {
             let what = "the file is shorter than the extent".to_string();
             return Err(DiskError::Io { path: path.to_string(), what });
         }
-        Ok(bytes.into())
+        Ok(bytes)
     }
 }
