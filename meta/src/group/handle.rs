@@ -145,7 +145,7 @@ pub enum Input<S, R> {
         reply: Responder<GroupView>,
     },
     Copy {
-        reply: Responder<(GroupView, S)>,
+        reply: Responder<Box<(GroupView, S)>>,
     },
     /// A server, which may be this one, is reachable at this address.
     Announced {
@@ -216,6 +216,6 @@ impl<S, R> GroupHandle<S, R> {
 
     /// Returns the status and a cheap copy-on-write clone of the current state.
     pub async fn copy(&self) -> Result<(GroupView, S), Denied> {
-        self.ask(Lane::Report, |reply| Input::Copy { reply }).await
+        self.ask(Lane::Report, |reply| Input::Copy { reply }).await.map(|copy| *copy)
     }
 }

@@ -208,7 +208,9 @@ fn input<M: StateMachine>(machine: &mut M, input: Input<M::State, M::Request>) {
             let _ = reply.send(group.hand_over_to(target, now).map_err(|refusal| group.denied(refusal)));
         }
         Input::View { reply } => drop(reply.send(Ok(view(machine)))),
-        Input::Copy { reply } => drop(reply.send(Ok((view(machine), machine.group().state.clone())))),
+        Input::Copy { reply } => {
+            drop(reply.send(Ok(Box::new((view(machine), machine.group().state.clone())))))
+        }
         Input::Announced { server, address } => {
             group.peers.announced(group.replica.members(), server, address)
         }
