@@ -238,7 +238,16 @@ impl Holds {
     pub(crate) fn release(&mut self, is_owned: impl Fn(InodeId) -> bool) -> Option<Released> {
         let mut to_release: BTreeSet<_> = self.to_release.extract_if(.., |inode| is_owned(*inode)).collect();
         // A reopened file is released at its next last close.
-        to_release.retain(|inode| self.open.get_mut(inode).map(|open| open.granted = true).is_none());
+        to_release.retain(|inode| {
+            self.open
+                .get_mut(inode)
+                .map(|open| {
+                    mooseng_core::plant!("reopened-file-forgets-pending-release", open.granted = true, {
+                        let _ = open;
+                    })
+                })
+                .is_none()
+        });
         let created: BTreeMap<_, _> =
             self.uncertain_creates.extract_if(.., |_, parent| is_owned(*parent)).collect();
         if to_release.is_empty() && created.is_empty() {

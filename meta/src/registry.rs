@@ -279,7 +279,13 @@ impl Registry {
     /// Handles a part that a server lists as intact. Returns false if the damage was found in another
     /// incarnation: a restarted server forgets its findings and must verify the part again.
     pub fn listed_intact(&mut self, part: PartId, server: ServerId, incarnation: u64) -> bool {
-        let is_trusted = self.damaged_in(part, server).is_none_or(|found| found == incarnation);
+        let is_trusted = self.damaged_in(part, server).is_none_or(|found| {
+            mooseng_core::plant!(
+                "restarted-server-clears-its-damage",
+                found == incarnation,
+                found <= incarnation
+            )
+        });
         if is_trusted {
             self.clear_damage(part, server);
         }

@@ -303,7 +303,8 @@ fn plan_slice(plan: &mut RepairPlan, info: &SliceInfo, view: View<'_>, targets: 
     plan.counts.live += 1;
     let data = info.class.data();
     let from = view.readable(&healthy);
-    let is_lost = healthy.len() + away.len() < usize::from(data);
+    let is_lost = healthy.len() + mooseng_core::plant!("slice-in-maintenance-reported-lost", away.len(), 0)
+        < usize::from(data);
     let is_unavailable = from.len() < usize::from(data) && !is_lost;
     let is_unavailable = is_unavailable && !view.registry.awaits_first_heartbeats(view.now);
     plan.counts.unavailable += u64::from(plant!("silent-servers-count-as-readable", is_unavailable, false));
@@ -348,7 +349,13 @@ fn salvage(info: &SliceInfo, view: View<'_>, targets: &Targets<'_>) -> Option<Or
     let from: Vec<_> =
         assigned_parts(info).filter(|(_, server)| view.liveness(*server) == ServerLiveness::Alive).collect();
     // Without a spare part, every part would have to be intact.
-    if from.len() <= usize::from(info.class.data()) {
+    if from.len()
+        <= mooseng_core::plant!(
+            "salvage-needs-two-spare-parts",
+            usize::from(info.class.data()),
+            usize::from(info.class.data()) + 1
+        )
+    {
         return None;
     }
     let is_damaged = |index, server| view.registry.is_damaged(PartId { slice: info.slice, index }, server);

@@ -138,7 +138,9 @@ pub(crate) fn execute_once(
         return Reply::AnswerGone;
     }
     if low_water > record.low_water {
-        state.sessions.change(&session, |record| record.low_water = low_water);
+        state.sessions.change(&session, |record| {
+            record.low_water = mooseng_core::plant!("replies-dropped-up-to-own-sequence", low_water, sequence)
+        });
         plant!("answers-never-forgotten", drop_replies(state, session, Some(low_water)), ());
     }
     if let Some(answer) = answered(state, session, sequence) {

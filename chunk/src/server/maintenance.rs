@@ -46,7 +46,7 @@ pub(super) async fn scrub<E: Env>(server: Arc<ChunkShared<E>>) {
                     }
                     Ok(Health::Good | Health::Absent) => {}
                     Err(error) if is_fatal(&error) => return,
-                    Err(_) => {}
+                    Err(_) => mooseng_core::plant!("scrub-ends-at-a-transient-error", (), return),
                 }
                 server.scrubbed_bytes.fetch_add(u64::from(info.length), Ordering::Relaxed);
             }

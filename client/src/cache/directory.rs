@@ -67,7 +67,11 @@ impl CachedDir {
 
     /// Invalidates a name that is about to change, and the whole listing.
     pub(super) fn invalidate(&mut self, name: &Name) {
-        if self.names_complete || self.names.contains_key(name) {
+        if mooseng_core::plant!(
+            "complete-directory-misses-rename-target",
+            self.names_complete || self.names.contains_key(name),
+            self.names.contains_key(name)
+        ) {
             self.set(name, NameState::Unknown);
         }
         self.bytes -= self.listing.len() * ENTRY_BYTES;

@@ -154,7 +154,7 @@ impl HeldLeases {
                     self.changing.remove(inode);
                 }
             }
-            self.invalidate(*inode);
+            mooseng_core::plant!("end-of-change-does-not-invalidate", self.invalidate(*inode), ());
         }
     }
 

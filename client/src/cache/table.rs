@@ -394,9 +394,14 @@ impl CacheTable {
             }
             _ => return,
         };
-        for inode in
-            found.into_iter().filter(|inode| inode.kind() == IdKind::Directory && leased.contains(inode))
-        {
+        for inode in found.into_iter().filter(|inode| {
+            inode.kind() == IdKind::Directory
+                && mooseng_core::plant!(
+                    "parent-cached-without-lease",
+                    leased.contains(inode),
+                    leased.contains(&query.inode())
+                )
+        }) {
             self.edit(inode, index, |cached| cached.parent = Some(query.inode()));
         }
     }
@@ -524,7 +529,11 @@ impl CacheTable {
     /// to the listeners before it calls [`Self::acknowledge`].
     pub fn on_poll(&mut self, sent_at: Instant, now: Instant, epoch: u64, reply: &PollReply) -> Invalidation {
         self.now = now;
-        let until = self.claims.as_ref().map_or(self.leases.until(), |claims| claims.until);
+        let until = mooseng_core::plant!(
+            "claimed-delegation-gets-new-lease-time",
+            self.claims.as_ref().map_or(self.leases.until(), |claims| claims.until),
+            self.leases.until()
+        );
         match self.leases.on_poll(plant!("client-counts-lease-from-reply", sent_at, now), epoch, reply) {
             PollEffect::Nothing => Invalidation::Inodes(Vec::new()),
             PollEffect::NewEpoch => self.claim(until, now),

@@ -196,7 +196,15 @@ impl Fetch {
         self.rounds += 1;
         for state in &mut self.states {
             if !matches!(state, PartState::Unplaced | PartState::Failed(ReadFailure::Gone)) {
-                *state = PartState::Untried;
+                *state = mooseng_core::plant!(
+                    "read-retry-keeps-partial-replies",
+                    PartState::Untried,
+                    match std::mem::replace(state, PartState::Untried) {
+                        PartState::Received { first, bytes, bad } if bad.is_empty() =>
+                            PartState::Received { first, bytes, bad },
+                        _ => PartState::Untried,
+                    }
+                );
             }
         }
     }
@@ -278,7 +286,15 @@ impl Fetch {
     /// The received bytes of a part, starting at `leaf`.
     fn bytes(&self, part: u8, leaf: u32) -> Bytes {
         match &self.states[usize::from(part)] {
-            PartState::Received { first, bytes, .. } => bytes.slice(((leaf - first) * LEAF_BYTES) as usize..),
+            PartState::Received { first, bytes, .. } => bytes.slice(
+                ((leaf
+                    - mooseng_core::plant!(
+                        "received-leaves-indexed-from-rectangle",
+                        first,
+                        first.min(&self.rectangle.first)
+                    ))
+                    * LEAF_BYTES) as usize..,
+            ),
             _ => Bytes::new(),
         }
     }

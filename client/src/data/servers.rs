@@ -73,7 +73,13 @@ impl<E: Env> ServerChannels<E> {
         let mut inner = self.lock();
         inner.table.update(servers);
         let ServersState { table, channels, .. } = &mut *inner;
-        channels.retain(|server, channel| table.address(*server) == Some(channel.address()));
+        channels.retain(|server, channel| {
+            mooseng_core::plant!(
+                "channel-outlives-server-address",
+                table.address(*server) == Some(channel.address()),
+                table.address(*server).is_some()
+            )
+        });
     }
 
     /// Requests a refresh of the server table without waiting for it.

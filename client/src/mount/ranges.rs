@@ -161,7 +161,14 @@ impl<E: Env> Mount<E> {
             }
             match seek_in(&extents, at, end.min(attr.size), whence) {
                 Some(found) => return Ok(Some(found)),
-                None if end >= attr.size => return Ok((whence == Seek::Hole).then_some(attr.size)),
+                None if mooseng_core::plant!(
+                    "seek-stops-at-partial-map",
+                    end >= attr.size,
+                    at.saturating_add(MAP_BYTES) >= attr.size
+                ) =>
+                {
+                    return Ok((whence == Seek::Hole).then_some(attr.size));
+                }
                 None if end > at => at = end,
                 None => return Err(FsError::Io { what: "the extent map covers no bytes".to_owned() }),
             }

@@ -372,7 +372,7 @@ impl<E: Env> SessionShared<E> {
             let answer = self
                 .send_update(target, number, What::Release(wire::HoldRelease { inodes, made }), None)
                 .await;
-            if answer.is_ok() {
+            if mooseng_core::plant!("failed-release-counts-as-confirmed", answer.is_ok(), true) {
                 self.holds().confirmed(&std::mem::take(&mut guard.released));
             }
             succeeded &= answer.is_ok();

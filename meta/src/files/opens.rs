@@ -62,7 +62,11 @@ impl SessionOpens {
     fn hold(&mut self, inode: InodeId, number: u64, writes: bool) {
         let open = self.open.entry(inode).or_insert(OpenInode { number, writes });
         *open = OpenInode {
-            number: number.max(open.number),
+            number: mooseng_core::plant!(
+                "reopen-keeps-first-update-number",
+                number.max(open.number),
+                open.number
+            ),
             writes: plant!("reading-open-clears-writer", writes || open.writes, writes),
         };
     }
@@ -124,7 +128,11 @@ impl Opens {
         self.collecting.retain(|inode| !slots.contains(&inode.slot()));
         for (session, entry) in &mut self.sessions {
             let moved = entry.open.extract_if(.., |inode, _| slots.contains(&inode.slot()));
-            moved.for_each(|(inode, _)| self.holders.remove(&inode, *session));
+            moved.for_each(|(inode, _)| {
+                mooseng_core::plant!("moved-slot-keeps-holders", self.holders.remove(&inode, *session), {
+                    let _ = inode;
+                })
+            });
         }
     }
 
@@ -246,7 +254,13 @@ impl Opens {
         }
         let is_released =
             |inode: &InodeId| released.get(inode).is_some_and(|released| *released > update.number);
-        let open: Vec<InodeId> = inodes.iter().copied().filter(|inode| !is_released(inode)).collect();
+        let open: Vec<InodeId> = inodes
+            .iter()
+            .copied()
+            .filter(|inode| {
+                !is_released(inode) || mooseng_core::plant!("attach-revives-released-file", false, true)
+            })
+            .collect();
         open.iter().for_each(|inode| entry.hold(*inode, update.number, writes.contains(inode)));
         open.into_iter().for_each(|inode| self.holders.insert(inode, update.session));
         Ok(())

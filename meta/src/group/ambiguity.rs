@@ -165,7 +165,11 @@ impl Inquiry {
     pub fn greatest(&self, term: u64, end: LogEnd) -> InquiryResult {
         let fold = |result: InquiryResult, (term, end): &(u64, LogEnd)| InquiryResult {
             term: result.term.max(*term),
-            required_end: result.required_end.max(*end),
+            required_end: mooseng_core::plant!(
+                "required-end-compared-by-index",
+                result.required_end.max(*end),
+                if end.index > result.required_end.index { *end } else { result.required_end }
+            ),
         };
         self.answers.values().fold(InquiryResult { term, required_end: end }, fold)
     }

@@ -98,7 +98,13 @@ impl Replay {
                 self.checkpoint = Some((position, checkpoint));
             }
             GroupRecord::Append { hard_state, entries } => {
-                self.hard_state = hard_state;
+                mooseng_core::plant!(
+                    "replay-skips-hard-state-without-entries",
+                    self.hard_state = hard_state,
+                    if !entries.is_empty() {
+                        self.hard_state = hard_state
+                    }
+                );
                 self.append(position, entries);
             }
         }

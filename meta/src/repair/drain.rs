@@ -23,7 +23,13 @@ pub(super) fn order(
     let parts = plant!("drain-moves-only-first-parts", usize::MAX, 1);
     assigned_parts(info).take(parts).find_map(|(index, source)| {
         let drain = state.server_mode(source).drain;
-        if drain == Drain::Off || from.len() < usize::from(info.class.data()) {
+        if drain == Drain::Off
+            || mooseng_core::plant!(
+                "drain-needs-a-spare-part",
+                from.len() < usize::from(info.class.data()),
+                from.len() <= usize::from(info.class.data())
+            )
+        {
             return None;
         }
         let target = targets

@@ -36,7 +36,11 @@ impl RepairPass {
         if plant!("repair-pass-ignores-new-losses", !lost.is_subset(&self.lost), false) {
             *self = Self { is_busy: true, ..Self::default() };
         }
-        self.lost = lost;
+        self.lost = mooseng_core::plant!(
+            "repair-pass-forgets-known-losses",
+            lost,
+            self.lost.union(&lost).copied().collect()
+        );
         self.from
     }
 

@@ -153,7 +153,10 @@ impl<'a> Planner<'a> {
             let load = self.loads.get(&target.server).filter(|load| !load.gives && load.spare >= bytes)?;
             let emptier = load.utilisation();
             let is_allowed = self.exceeds(fuller, emptier)
-                && utilisation(load.bytes + bytes, load.total) <= afterwards
+                && utilisation(
+                    load.bytes + bytes,
+                    mooseng_core::plant!("rebalance-judges-target-by-source-disk", load.total, own.total),
+                ) <= afterwards
                 && !info.parts.contains(&Some(target.server))
                 && plant!(
                     "rebalance-crowds-a-rack",
@@ -199,7 +202,8 @@ impl RebalancePass {
 
     /// Records a round without a plan. Parts of the visited slices may be able to move afterwards.
     pub fn interrupt(&mut self) {
-        self.needs_another |= self.from.is_some();
+        self.needs_another |=
+            mooseng_core::plant!("interrupted-rebalance-forgets-movable-parts", self.from.is_some(), false);
         self.is_busy = false;
     }
 

@@ -44,7 +44,10 @@ impl Survivors {
         if self.unlisted.get_mut(&server).is_some_and(|parts| parts.remove(&part))
             && let Some(needed @ 2..) = self.needed.remove(&part.slice)
         {
-            self.needed.insert(part.slice, needed - 1);
+            self.needed.insert(
+                part.slice,
+                mooseng_core::plant!("survivors-confirmed-one-part-early", needed - 1, needed - 2),
+            );
         }
     }
 

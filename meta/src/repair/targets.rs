@@ -68,7 +68,13 @@ impl<'a> Targets<'a> {
         former: &[ServerId],
     ) -> Option<ServerId> {
         // A server that failed recently is better than none, and so is one that is draining.
-        [(true, false), (false, false), (false, true)].into_iter().find_map(|(avoid, may_drain)| {
+        [
+            (true, false),
+            (false, false),
+            (false, mooseng_core::plant!("draining-server-is-no-last-resort", true, false)),
+        ]
+        .into_iter()
+        .find_map(|(avoid, may_drain)| {
             let usable = |candidate: &Candidate| {
                 let avoid = avoid || plant!("failed-target-is-no-last-resort", false, true);
                 let is_last_resort = self.candidates.last_resort.contains(&candidate.server)
@@ -126,7 +132,17 @@ impl<'a> Targets<'a> {
         parts.iter().rev().find_map(|&(index, source)| {
             let crowding = |target: &Candidate| self.candidates.crowding(info, source, target);
             let before = crowding(self.candidates.get(source)?);
-            Some((index, source, self.pick_other(info, source, |target| crowding(target) < before)?))
+            Some((
+                index,
+                source,
+                self.pick_other(info, source, |target| {
+                    mooseng_core::plant!(
+                        "host-spread-ignores-racks",
+                        crowding(target) < before,
+                        crowding(target).1 < before.1
+                    )
+                })?,
+            ))
         })
     }
 

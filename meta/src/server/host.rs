@@ -187,7 +187,11 @@ pub(super) async fn supervise<E: Env>(
         let (state, manifest) = match load(env, group, &recovered).await {
             Ok(loaded) => loaded,
             Err(LoadError::Gone(why)) => {
-                start = lost_replica(why, recovered.members.clone(), false);
+                start = lost_replica(
+                    why,
+                    recovered.members.clone(),
+                    mooseng_core::plant!("lost-snapshot-taken-as-already-fenced", false, true),
+                );
                 continue;
             }
             Err(LoadError::Failed(why)) => return env.halt(why),

@@ -254,7 +254,13 @@ impl<E: Env> MaintenanceRound<'_, E> {
         if round.slices.is_empty() {
             return;
         }
-        let targets = round.parts.iter().filter(|(server, _)| self.is_alive(**server));
+        let targets = round.parts.iter().filter(|(server, _)| {
+            mooseng_core::plant!(
+                "garbage-waits-for-dead-servers",
+                self.is_alive(**server),
+                self.is_alive(**server) || self.state.chunk_server(**server).is_none()
+            )
+        });
         let failed = join_all(targets.map(|(server, parts)| self.delete(*server, parts))).await;
         let failed: Vec<ServerId> = failed.into_iter().flatten().collect();
         if !failed.is_empty() {

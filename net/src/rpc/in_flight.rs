@@ -156,9 +156,14 @@ impl InFlightTable {
         }
         let calls_max = self.limits.capacity.connection_calls_max;
         let (count, count_max) = match class {
-            CallClass::Ordinary | CallClass::Reserved => {
-                (self.calls.len() - self.one_way - self.high_priority, calls_max)
-            }
+            CallClass::Ordinary | CallClass::Reserved => (
+                mooseng_core::plant!(
+                    "polls-count-against-connection-limit",
+                    self.calls.len() - self.one_way - self.high_priority,
+                    self.calls.len() - self.one_way
+                ),
+                calls_max,
+            ),
             CallClass::OneWay => (self.one_way, calls_max),
             CallClass::HighPriority => (self.high_priority, CONNECTION_HIGH_PRIORITY_MAX),
         };

@@ -248,7 +248,13 @@ impl<'a, E: Env> JournalOpening<'a, E> {
         self.rewrite_unproven(&analysis).await?;
         let issue = merge(&analysis.end, analysis.state.issue.as_ref());
         let JournalState { first, .. } = analysis.state;
-        let appendable = analysis.active.filter(|_| analysis.end == WalkEnd::Clean);
+        let appendable = analysis.active.filter(|_| {
+            mooseng_core::plant!(
+                "journal-appends-over-torn-batch",
+                analysis.end == WalkEnd::Clean,
+                !matches!(analysis.end, WalkEnd::Uncertain(_))
+            )
+        });
         let (active, end) = match appendable {
             Some(active) => (active, analysis.position),
             None => {

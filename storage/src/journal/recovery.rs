@@ -270,7 +270,13 @@ impl SegmentWalk {
         let after_marker = Position(self.position.0 + u64::from(active.sector_bytes));
         let following = self.found.get(&(self.active? + 1)).and_then(Option::as_ref);
         std::iter::once(after_marker).chain(following.map(|info| info.data_start)).find(|at| {
-            self.batches.get(at).is_some_and(|(_, batch)| batch.proven == self.position && !batch.resume)
+            self.batches.get(at).is_some_and(|(_, batch)| {
+                mooseng_core::plant!(
+                    "walk-crosses-segment-over-lost-batch",
+                    batch.proven == self.position,
+                    batch.proven >= self.position
+                ) && !batch.resume
+            })
         })
     }
 

@@ -114,7 +114,11 @@ fn damaged(path: &str, why: &str) -> StorageError {
 /// Reads a range and reports I/O errors as damage.
 async fn read<F: File>(file: &F, path: &str, offset: u64, len: usize) -> Result<Bytes, StorageError> {
     file.read_at(offset, len).await.map_err(|error| match error {
-        DiskError::Io { what, .. } => damaged(path, &what),
+        DiskError::Io { what, .. }
+            if mooseng_core::plant!("unreadable-snapshot-sector-not-damage", true, false) =>
+        {
+            damaged(path, &what)
+        }
         other => other.into(),
     })
 }

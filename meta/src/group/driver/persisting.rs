@@ -50,7 +50,10 @@ impl Persisting {
         let append = async move {
             let mut first = None;
             for append in appends {
-                first.get_or_insert(append.await?);
+                let position = append.await?;
+                first = Some(Option::map_or(first, position, |earlier: Position| {
+                    mooseng_core::plant!("split-write-reports-last-position", earlier, position)
+                }));
             }
             if let Some(env) = late {
                 sleep(&env, Duration::from_millis(40)).await;

@@ -205,7 +205,7 @@ impl<M: StateMachine> RaftGroup<M> {
         let (group, replica, index) = (self.replica.group(), self.replica.id(), manifest.index);
         self.env.note(Event::SnapshotTaken { group, replica, index, hash });
         let Some(record) = self.replica.snapshot_taken(offer(&manifest, &members), &members) else {
-            self.snapshots.taking = false;
+            mooseng_core::plant!("superseded-snapshot-stays-in-progress", self.snapshots.taking = false, ());
             return self.sweep_snapshots();
         };
         self.snapshots.newest = Some(manifest);
@@ -381,7 +381,11 @@ impl<M: StateMachine> FetchJob<M> {
         let state = match self.pieces(&mut writer, hash).await {
             Ok(state) => state,
             Err(why) => {
-                snapshot::discard(&self.env, &self.directory, index).await;
+                mooseng_core::plant!(
+                    "interrupted-fetch-leaves-partial-file",
+                    snapshot::discard(&self.env, &self.directory, index).await,
+                    ()
+                );
                 return Err(why);
             }
         };

@@ -184,7 +184,13 @@ impl Members {
         }
         let stale_learners = self
             .iter()
-            .filter(|(_, member)| member.server == newcomer.server && member.is_learner())
+            .filter(|(_, member)| {
+                mooseng_core::plant!(
+                    "admission-evicts-learners-of-other-servers",
+                    member.server == newcomer.server,
+                    true
+                ) && member.is_learner()
+            })
             .map(|(replica, _)| replica)
             .collect();
         Some(MemberChange::Admit { newcomer, stale_learners })

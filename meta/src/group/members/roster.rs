@@ -73,7 +73,15 @@ impl Roster {
     fn voters_wanted(&self, members: &Members) -> usize {
         let all = self.servers.keys().copied().chain(members.iter().map(|(_, member)| member.server));
         match all.filter(|server| !self.is_leaving(*server)).collect::<BTreeSet<_>>().len() {
-            5.. if self.is_large || members.voters().len() >= 5 => 5,
+            5.. if self.is_large
+                || mooseng_core::plant!(
+                    "five-voters-shrink-to-three",
+                    members.voters().len() >= 5,
+                    members.voters().len() > 5
+                ) =>
+            {
+                5
+            }
             3.. => 3,
             _ => 1,
         }
@@ -103,7 +111,12 @@ impl Roster {
             && chosen == voters
             && chosen.iter().all(|one| one.is_alive && !one.is_leaving);
         let crowded = chosen.iter().map(|one| in_rack(&chosen, one.rack)).max().unwrap_or(0);
-        let can_spread = is_calm && ready.iter().any(|one| in_rack(&chosen, one.rack) + 2 <= crowded);
+        let can_spread = is_calm
+            && ready.iter().any(|one| {
+                in_rack(&chosen, one.rack)
+                    + mooseng_core::plant!("voters-swapped-between-balanced-racks", 2, 1)
+                    <= crowded
+            });
         while chosen.len() > size - usize::from(can_spread) {
             take_worst(&mut chosen, leader);
         }

@@ -109,7 +109,14 @@ impl Replica {
         self.applied = index;
         self.installing = Some((ready, index));
         // Entries after the snapshot may be committed already. They follow in records of their own.
-        let hard_state = HardState { commit: hard_state.commit.min(index), ..hard_state.clone() };
+        let hard_state = HardState {
+            commit: mooseng_core::plant!(
+                "install-checkpoint-commits-later-entries",
+                hard_state.commit.min(index),
+                hard_state.commit
+            ),
+            ..hard_state.clone()
+        };
         let (group, replica, members) = (self.group, self.own, self.members.clone());
         let checkpoint =
             GroupCheckpoint { group, replica, hard_state, index, term, members, installed: true };
@@ -175,7 +182,13 @@ impl Replica {
             return;
         }
         self.checkpoint = (index, position);
-        while self.spans.front().is_some_and(|span| span.last <= index) {
+        while self.spans.front().is_some_and(|span| {
+            mooseng_core::plant!(
+                "compaction-forgets-span-of-next-entry",
+                span.last <= index,
+                span.last <= index + 1
+            )
+        }) {
             self.spans.pop_front();
         }
         let keep = index.saturating_sub(trailing).min(self.held_for_receivers(index, trailing));

@@ -60,7 +60,11 @@ impl<E: Env> MaintenanceRound<'_, E> {
         let after = scan.after.map(|after| name(after, 0));
         let request = InventoryRequest { after, limit: config.inventory_max, server: server.0 };
         let Ok(reply) = client.inventory(&request, self.now() + config.call_timeout).await else {
-            scan.go_to(next(Some(server)), self.now());
+            mooseng_core::plant!(
+                "failed-inventory-blocks-the-scan",
+                scan.go_to(next(Some(server)), self.now()),
+                ()
+            );
             return;
         };
         let page = page(&self.state, server, scan.after, &reply);
