@@ -15,10 +15,16 @@ pub mod sweep;
 pub mod tally;
 pub mod variation;
 
+use mooseng_sim::components;
 use mooseng_sim::plan::{FaultBudget, Plan, Weights};
 use std::time::Duration;
 
-/// The scenarios for which plans can be generated.
+/// All scenarios for which plans can be generated.
+pub fn scenarios() -> Vec<&'static str> {
+    OF_CLUSTERS.into_iter().chain(components::all().map(|component| component.name)).collect()
+}
+
+/// The scenarios that run whole clusters.
 ///
 /// - `swarm`: metadata only. `cluster`: with file data.
 /// - `mounts`, `races`: through mounts, one at a time or concurrently.
@@ -52,7 +58,7 @@ use std::time::Duration;
 /// - `slots`: operators and the balancer move slots between groups.
 /// - `operators`: `drains`, `evictions`, `repairs` or restarts with permission, with two to six Raft groups.
 /// - `beyond`: faults that no replica can detect.
-pub const SCENARIOS: [&str; 37] = [
+const OF_CLUSTERS: [&str; 37] = [
     "swarm",
     "cluster",
     "mounts",
@@ -152,6 +158,6 @@ fn draw_story(scenario: &str, seed: u64) -> Plan {
         "operators" => Plan::operators(seed),
         "slots" => Plan::slots(seed),
         "beyond" => Plan::draw(seed, &Weights::beyond()),
-        _ => Plan::swarm(seed),
+        _ => components::find(scenario).map_or_else(|| Plan::swarm(seed), |component| component.plan(seed)),
     }
 }

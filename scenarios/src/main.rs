@@ -8,7 +8,7 @@ use mooseng_scenarios::search::Search;
 use mooseng_scenarios::source::PLANTED;
 use mooseng_scenarios::sweep::{Sweep, run_caught, shrink_counting};
 use mooseng_scenarios::variation::Variation;
-use mooseng_scenarios::{SCENARIOS, bench, bugs, determinism, errln, exhaustive, outln, output};
+use mooseng_scenarios::{bench, bugs, determinism, errln, exhaustive, outln, output, scenarios};
 use mooseng_sim::exhaustive::Groups;
 use mooseng_sim::oracle::Violation;
 use mooseng_sim::plan::Plan;
@@ -110,7 +110,7 @@ enum SimCommand {
 
 #[derive(Args)]
 struct SweepArgs {
-    #[arg(value_parser = SCENARIOS)]
+    #[arg(value_parser = scenarios())]
     scenario: String,
     #[arg(long, default_value_t = 1_000)]
     seeds: u64,
@@ -139,7 +139,7 @@ struct SearchArgs {
     /// The bugs, separated by commas. They need not be listed in sim/src/bugs.rs yet.
     bugs: String,
     /// The scenarios, separated by commas; all by default.
-    #[arg(long, value_parser = SCENARIOS, value_delimiter = ',', default_values = SCENARIOS, hide_default_value = true)]
+    #[arg(long, value_parser = scenarios(), value_delimiter = ',', default_values = scenarios(), hide_default_value = true)]
     scenarios: Vec<String>,
     /// Max seeds of each scenario.
     #[arg(long, default_value_t = 2_000)]
@@ -177,7 +177,7 @@ struct ReplayArgs {
 
 #[derive(Args)]
 struct PlanSource {
-    #[arg(value_parser = SCENARIOS)]
+    #[arg(value_parser = scenarios())]
     scenario: Option<String>,
     #[arg(long, value_parser = parse_number)]
     seed: Option<u64>,

@@ -2,6 +2,7 @@
 
 use crate::draw;
 use clap::Args;
+use mooseng_sim::components;
 use mooseng_sim::plan::{GROUPS_MAX, Plan};
 use std::fmt;
 use std::time::Duration;
@@ -50,12 +51,13 @@ impl Variation {
             }
         };
         let has_groups = OF_ANY_GROUPS.contains(&scenario) && !self.slot_moves;
+        let is_fixed = OF_ONE_GROUP.contains(&scenario) || components::find(scenario).is_some();
         let plan = match self.groups {
             None if has_groups && seed % 16 == 5 => Ok(plan.with_groups(None)),
             None if has_groups && seed % 16 == 13 => Ok(plan.with_groups(None).with_slot_moves()),
             None => Ok(plan),
             Some(GroupCount::Exactly(1)) if plan.topology.groups == 1 => Ok(plan),
-            Some(_) if OF_ONE_GROUP.contains(&scenario) || plan.topology.groups > 1 => Err(format!(
+            Some(_) if is_fixed || plan.topology.groups > 1 => Err(format!(
                 "groups: the scenario `{scenario}` sets its own number of groups: remove the option"
             )),
             Some(GroupCount::Any) => Ok(plan.with_groups(None)),

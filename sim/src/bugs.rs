@@ -11,6 +11,9 @@ pub use probes::{CLUSTER_PROBES, MOUNT_PROBES, PROBES_ELSEWHERE};
 
 pub use plans::BUGS_OF_PLANS;
 
+use crate::components::{self, Component};
+use std::sync::LazyLock;
+
 /// A deliberate bug in the production code, disabled unless a run enables it.
 #[derive(Clone, Copy, Debug)]
 pub struct Bug {
@@ -33,7 +36,9 @@ pub fn find(name: &str) -> Option<&'static Bug> {
 
 /// The bugs outside [`BUGS`] that random runs must catch, each with its scenario.
 pub fn bugs_of_scenarios() -> impl Iterator<Item = &'static (&'static str, Bug)> {
-    BUGS_OF_SCENARIOS.iter().chain(quota::BUGS).chain(audits::BUGS).chain(groups::BUGS)
+    static OF_COMPONENTS: LazyLock<Vec<(&str, Bug)>> =
+        LazyLock::new(|| components::all().flat_map(Component::bugs).collect());
+    BUGS_OF_SCENARIOS.iter().chain(quota::BUGS).chain(audits::BUGS).chain(groups::BUGS).chain(&*OF_COMPONENTS)
 }
 
 /// The planted bugs that the `swarm` scenario must catch.

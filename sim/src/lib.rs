@@ -4,6 +4,7 @@
 
 pub mod bugs;
 mod cluster;
+pub mod components;
 pub mod exhaustive;
 pub mod exports;
 pub mod history;

@@ -6,7 +6,7 @@ use crate::oracle::Violation;
 use crate::plan::{NodeName, Plan};
 use crate::timeline::Timeline;
 use crate::trace::Line;
-use crate::{cluster, exports};
+use crate::{cluster, components, exports};
 use mooseng_core::time::Instant;
 use mooseng_core::{limit, plant};
 use serde::Serialize;
@@ -176,7 +176,10 @@ pub fn run(plan: &Plan, options: &RunOptions) -> Report {
             cluster::backup::SCENARIO | cluster::backup::RECOVER => {
                 cluster::backup::run(plan, *schedule, options)
             }
-            _ => cluster::run(plan, *schedule, options),
+            story => match components::find(story) {
+                Some(component) => component.run(plan, *schedule, options),
+                None => cluster::run(plan, *schedule, options),
+            },
         };
         last.bug_reached = plant::reached();
         last.probes = plant::take_probes();

@@ -1,0 +1,5 @@
+//! TODO
+
+use super::Component;
+
+pub(super) const ALL: &[Component] = &[];
