@@ -1,5 +1,49 @@
-//! TODO
+//! The two sides of RPC, and the choice of the server to call.
+//!
+//! Each side runs alone, and the driver plays its peers. Frames take no time, so a model predicts each frame and each
+//! result, and its exact time.
 
-use super::Component;
+mod channel;
+mod network;
+mod packet;
 
-pub(super) const ALL: &[Component] = &[];
+use super::{Checked, Component, ensure};
+use crate::machine::MachineConfig;
+use crate::oracle::Promise;
+use mooseng_core::random::Rng;
+use rand_chacha::ChaCha8Rng;
+use std::fmt::Debug;
+use std::time::Duration;
+
+pub(super) const ALL: &[Component] = &[
+    Component {
+        name: "rpc-channel",
+        promise: Promise(6),
+        machine: without_drift,
+        play: channel::play,
+        bugs: &["reply-stops-silence-timer"],
+    },
+];
+
+fn without_drift(_: &mut ChaCha8Rng) -> MachineConfig {
+    let mut config = MachineConfig::calm();
+    config.clock.drift_ppm_max = 0;
+    config
+}
+
+/// A kind of step of the driver `D`, and its weight.
+type Action<D> = (fn(&mut D), usize);
+
+/// Repeats each item by its weight and a factor of this seed. An item with a weight below 4 may be missing.
+fn mix<T: Copy>(rng: &mut ChaCha8Rng, items: &[(T, usize)]) -> Vec<T> {
+    items.iter().flat_map(|(item, weight)| vec![*item; weight * *rng.pick(&[1, 1, 4, 12]) / 4]).collect()
+}
+
+fn pick_ms(rng: &mut ChaCha8Rng, choices: &[u64]) -> Duration {
+    Duration::from_millis(*rng.pick(choices))
+}
+
+fn same<T: PartialEq + Debug>(what: &str, found: T, expected: T) -> Checked {
+    ensure!(found == expected, "{what}: found {found:?}, expected {expected:?}");
+    Ok(())
+}
