@@ -6,6 +6,7 @@
 mod channel;
 mod network;
 mod packet;
+mod server;
 
 use super::{Checked, Component, ensure};
 use crate::machine::MachineConfig;
@@ -22,6 +23,13 @@ pub(super) const ALL: &[Component] = &[
         machine: without_drift,
         play: channel::play,
         bugs: &["reply-stops-silence-timer"],
+    },
+    Component {
+        name: "rpc-server",
+        promise: Promise(10),
+        machine: without_drift,
+        play: server::play,
+        bugs: &["polls-count-against-connection-limit", "refusal-restarts-starvation-clock"],
     },
 ];
 
