@@ -6,6 +6,7 @@
 mod channel;
 mod network;
 mod packet;
+mod route;
 mod server;
 
 use super::{Checked, Component, ensure};
@@ -30,6 +31,13 @@ pub(super) const ALL: &[Component] = &[
         machine: without_drift,
         play: server::play,
         bugs: &["polls-count-against-connection-limit", "refusal-restarts-starvation-clock"],
+    },
+    Component {
+        name: "rpc-route",
+        promise: Promise(6),
+        machine: without_drift,
+        play: route::play,
+        bugs: &[],
     },
 ];
 
