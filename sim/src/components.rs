@@ -6,6 +6,7 @@
 
 mod consensus;
 mod data_path;
+mod membership;
 mod repair;
 mod rpc;
 mod sessions;
@@ -37,7 +38,9 @@ pub struct Component {
 }
 
 pub fn all() -> impl Iterator<Item = &'static Component> {
-    [storage::ALL, consensus::ALL, rpc::ALL, sessions::ALL, repair::ALL, data_path::ALL].into_iter().flatten()
+    [storage::ALL, consensus::ALL, membership::ALL, rpc::ALL, sessions::ALL, repair::ALL, data_path::ALL]
+        .into_iter()
+        .flatten()
 }
 
 pub fn find(name: &str) -> Option<&'static Component> {
