@@ -72,8 +72,8 @@ impl State {
         each_table!((table in self) => sum(table, &ids)).into_iter().fold(0, u128::wrapping_add)
     }
 
-    /// Encodes the [`RecordEdit`]s that turn the slots' records in `older` into those of this state.
-    pub(crate) fn edits_since(&self, older: Option<&State>, slots: &SlotSet) -> Vec<u8> {
+    /// Encodes the edits that turn the slots' records in `older` into those of this state.
+    pub fn edits_since(&self, older: Option<&State>, slots: &SlotSet) -> Vec<u8> {
         let (empty, mut edits) = (State::empty(self.config, self.scalars), Vec::new());
         let older = older.unwrap_or(&empty);
         let (old_ids, new_ids) = (older.ids_in(slots), self.ids_in(slots));

@@ -3,6 +3,8 @@
 //! The scenarios build on each other in this order. A model may use a component that an earlier scenario checks.
 
 mod placement;
+mod registry;
+mod workload;
 
 use super::{Checked, Component, Trial, ensure};
 use crate::machine::MachineConfig;
@@ -14,6 +16,7 @@ use std::time::Duration;
 
 pub(super) const ALL: &[Component] = &[
     scenario("part-placement", placement::play, &[]),
+    scenario("chunk-registry", registry::play, &["restarted-server-clears-its-damage"]),
 ];
 
 const fn scenario(
