@@ -2,8 +2,12 @@
 //!
 //! The scenarios build on each other in this order. A model may use a component that an earlier scenario checks.
 
+mod cluster;
+mod inventory;
+mod passes;
 mod placement;
 mod registry;
+mod rules;
 mod workload;
 
 use super::{Checked, Component, Trial, ensure};
@@ -17,6 +21,7 @@ use std::time::Duration;
 pub(super) const ALL: &[Component] = &[
     scenario("part-placement", placement::play, &[]),
     scenario("chunk-registry", registry::play, &["restarted-server-clears-its-damage"]),
+    scenario("inventories", inventory::play, &[]),
 ];
 
 const fn scenario(
