@@ -6,6 +6,8 @@ mod cluster;
 mod inventory;
 mod passes;
 mod placement;
+mod planner;
+mod rebalance;
 mod registry;
 mod rules;
 mod workload;
@@ -22,6 +24,21 @@ pub(super) const ALL: &[Component] = &[
     scenario("part-placement", placement::play, &[]),
     scenario("chunk-registry", registry::play, &["restarted-server-clears-its-damage"]),
     scenario("inventories", inventory::play, &[]),
+    scenario(
+        "repair-planner",
+        planner::play,
+        &[
+            "slice-in-maintenance-reported-lost",
+            "salvage-needs-two-spare-parts",
+            "drain-needs-a-spare-part",
+            "survivors-confirmed-one-part-early",
+            "repair-pass-forgets-known-losses",
+            "interrupted-rebalance-forgets-movable-parts",
+            "rebalance-judges-target-by-source-disk",
+            "draining-server-is-no-last-resort",
+            "host-spread-ignores-racks",
+        ],
+    ),
 ];
 
 const fn scenario(
