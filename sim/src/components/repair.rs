@@ -4,6 +4,7 @@
 
 mod cluster;
 mod inventory;
+mod leader;
 mod passes;
 mod placement;
 mod planner;
@@ -39,6 +40,14 @@ pub(super) const ALL: &[Component] = &[
             "host-spread-ignores-racks",
         ],
     ),
+    Component {
+        machine: leader::machine,
+        ..scenario(
+            "maintenance-loop",
+            leader::play,
+            &["failed-inventory-blocks-the-scan", "garbage-waits-for-dead-servers"],
+        )
+    },
 ];
 
 const fn scenario(
