@@ -79,6 +79,8 @@ enum PartState {
         bad: BTreeSet<u32>,
     },
     Failed(ReadFailure),
+    /// The server has none of the requested leaves, but may have others of the rectangle.
+    RangeGone,
 }
 
 pub(super) struct Fetch {
@@ -150,7 +152,13 @@ impl Fetch {
     pub(super) fn on_reply(&mut self, read: &PartRead, reply: Result<PartData, ReadFailure>) -> Vec<u32> {
         let index = usize::from(read.part.index);
         let first = read.offset / LEAF_BYTES;
+        let whole = self.length_of(read.part.index, self.rectangle.first, self.rectangle.end);
+        let is_partial = plant!("damaged-range-rules-out-its-part", (read.length as usize) < whole, false);
         match reply {
+            Err(ReadFailure::Gone) if is_partial => {
+                self.states[index] = PartState::RangeGone;
+                Vec::new()
+            }
             Err(failure) => {
                 self.states[index] = PartState::Failed(failure);
                 Vec::new()
@@ -377,7 +385,9 @@ impl Fetch {
                 PartState::Received { bad, .. } if bad.is_empty() => return None,
                 PartState::Received { bad, .. } => format!("has {} bad leaves", bad.len()),
                 PartState::Failed(ReadFailure::Unavailable) => "is unavailable".to_owned(),
-                PartState::Failed(ReadFailure::Gone) => "is missing or damaged".to_owned(),
+                PartState::Failed(ReadFailure::Gone) | PartState::RangeGone => {
+                    "is missing or damaged".to_owned()
+                }
             };
             Some(format!("part {index} on {server} {what}"))
         };
