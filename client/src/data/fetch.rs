@@ -91,7 +91,7 @@ pub(super) struct Fetch {
     states: Vec<PartState>,
     /// All parts, the best first.
     order: Vec<u8>,
-    /// Retries so far.
+    /// Retries for corrupt data so far.
     rounds: u32,
 }
 
@@ -201,7 +201,8 @@ impl Fetch {
     /// Starts a new round after getting stuck. Intact parts are read again too, because their earlier reads
     /// may have covered only the leaves that were missing then.
     pub(super) fn retry(&mut self) {
-        self.rounds += 1;
+        let is_outage = matches!(self.status(), FetchStatus::Stuck { retry: RetryReason::Unavailable, .. });
+        self.rounds += plant!("outage-uses-up-corrupt-retries", u32::from(!is_outage), 1);
         for state in &mut self.states {
             if !matches!(state, PartState::Unplaced | PartState::Failed(ReadFailure::Gone)) {
                 *state = mooseng_core::plant!(

@@ -211,7 +211,7 @@ fn data_corrupted_in_transit_are_read_again() {
     assert!(described, "{what}");
     stored.unavailable.clear();
     stored.gone.insert(1);
-    for _ in 0..CORRUPT_RETRIES_MAX {
+    for _ in 0..=CORRUPT_RETRIES_MAX {
         fetch.retry();
         assert!(!stored.drive(&mut fetch, &mut rng));
     }
