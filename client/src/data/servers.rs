@@ -42,8 +42,8 @@ pub(super) struct ServerChannels<E: Env> {
     pub(super) salt: u64,
     pub(super) authorizer: Option<Arc<dyn Authorizer>>,
     inner: Mutex<ServersState<E>>,
-    /// Requests a refresh of the server table.
-    refresh: mpsc::Sender<()>,
+    /// Requests a refresh of the server table. Each clone of the sender would add a place to the queue.
+    refresh: Mutex<mpsc::Sender<()>>,
 }
 
 struct ServersState<E: Env> {
@@ -66,7 +66,7 @@ impl<E: Env> ServerChannels<E> {
         let salt = rng.word();
         let (table, channels, reported, lost) = Default::default();
         let inner = Mutex::new(ServersState { table, channels, reported, lost, rng });
-        Self { env: env.clone(), config, salt, authorizer, inner, refresh }
+        Self { env: env.clone(), config, salt, authorizer, inner, refresh: Mutex::new(refresh) }
     }
 
     pub(super) fn update(&self, servers: Vec<ListedServer>) {
@@ -84,8 +84,9 @@ impl<E: Env> ServerChannels<E> {
 
     /// Requests a refresh of the server table without waiting for it.
     pub(super) fn request_refresh(&self) {
+        let mut refresh = self.refresh.lock().unwrap_or_else(PoisonError::into_inner);
         // A full queue means that a refresh is already pending.
-        let _ = self.refresh.clone().try_send(());
+        let _ = plant!("refresh-requests-pile-up", refresh.try_send(()), refresh.clone().try_send(()));
     }
 
     /// Calls `f` with the table and the current time.
