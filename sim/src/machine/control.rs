@@ -8,6 +8,7 @@ use super::observe::MachineEvent;
 use super::stats::Stats;
 use super::trigger::{OperationCounts, Trigger};
 use super::world::SharedWorld;
+use mooseng_core::env::DiskError;
 use mooseng_core::time::Instant;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -51,6 +52,11 @@ impl Control {
         let node = world.find(&trigger.node)?;
         world.triggers.arm(node, trigger);
         Ok(())
+    }
+
+    /// Makes the node fail to open the paths that begin with `prefix`. `None` ends that.
+    pub fn set_open_error(&self, node: NodeId, prefix: &'static str, error: Option<DiskError>) {
+        self.shared.lock().node_mut(node).disk.damage.open_error = error.map(|error| (prefix, error));
     }
 
     /// Permanently ends all active, pending and random faults. Links, clocks, disks and CPUs work normally

@@ -5,6 +5,7 @@ use super::image::{PAGE_BYTES, SECTOR_BYTES, Sectors};
 use super::neighbours::MisplacedBlock;
 use super::{FileNode, NodeDisk};
 use crate::machine::slab::SlabKey;
+use mooseng_core::env::DiskError;
 use mooseng_core::random::Rng;
 
 /// A disk's active and pending faults.
@@ -19,6 +20,8 @@ pub(crate) struct DiskDamage {
     pub(crate) failing_syncs: Vec<String>,
     pub(crate) misdirected_writes: Vec<String>,
     pub(crate) misdirected_reads: Vec<String>,
+    /// Opening a path with this prefix fails with this error.
+    pub(crate) open_error: Option<(&'static str, DiskError)>,
     pub(crate) misplaced: Vec<MisplacedBlock>,
 }
 
@@ -32,6 +35,7 @@ impl Default for DiskDamage {
             failing_syncs: Vec::new(),
             misdirected_writes: Vec::new(),
             misdirected_reads: Vec::new(),
+            open_error: None,
             misplaced: Vec::new(),
         }
     }

@@ -103,6 +103,11 @@ impl NodeDisk {
     }
 
     fn open(&mut self, path: &str, new: bool) -> Result<(SlabKey, Arc<()>), DiskError> {
+        if let Some((prefix, error)) = &self.damage.open_error
+            && path.starts_with(prefix)
+        {
+            return Err(error.clone());
+        }
         let key = match self.tree.find(path)? {
             Some(_) if new => return Err(DiskError::Exists { path: path.into() }),
             Some(NameTarget::Directory(_)) => return Err(names::io(path, "it is a directory")),
