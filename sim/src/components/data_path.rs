@@ -1,5 +1,29 @@
-//! TODO
+//! The path of file data: a client's reads and writes of slices against modelled chunk servers, and a chunk server
+//! against modelled clients, sources and leaders.
+
+mod driver;
+mod peers;
+mod reads;
+mod slices;
+mod source;
 
 use super::Component;
+use crate::oracle::Promise;
+use driver::machine;
 
-pub(super) const ALL: &[Component] = &[];
+pub(super) const ALL: &[Component] = &[
+    Component {
+        name: "slice-reads",
+        promise: Promise(4),
+        machine,
+        play: reads::play,
+        bugs: &[
+            "read-retry-keeps-partial-replies",
+            "received-leaves-indexed-from-rectangle",
+            "channel-outlives-server-address",
+            "damaged-range-rules-out-its-part",
+            "outage-uses-up-corrupt-retries",
+            "refresh-requests-pile-up",
+        ],
+    },
+];

@@ -1,5 +1,4 @@
-//! With lost, corrupt, slow or unavailable parts, a read returns only correct bytes. It succeeds whenever
-//! enough parts are intact at every position.
+//! Examples of reads with corrupt, slow or unavailable parts. The scenario `slice-reads` draws random ones.
 
 use super::*;
 use crate::data::encode::encode;
@@ -66,22 +65,6 @@ impl StoredSlice {
         Fetch::new(self.slice, self.layout, rectangle, &self.servers(), order)
     }
 
-    /// Reads a range as the driver does; `None` if some rectangle is stuck.
-    fn read(&self, offset: u32, length: u32, rng: &mut impl Rng) -> Option<Bytes> {
-        let mut strips = Vec::new();
-        for rectangle in split(&self.layout, offset, length) {
-            let expected = self.is_recoverable(&rectangle);
-            let mut fetch = self.fetch(rectangle, rng);
-            let done = self.drive(&mut fetch, rng);
-            assert_eq!(done, expected, "{}", fetch.describe());
-            if !done {
-                return None;
-            }
-            strips.extend(fetch.finish());
-        }
-        Some(join(&self.layout, offset, length, &strips))
-    }
-
     /// Replies in random order, sometimes only after hedged reads were sent.
     fn drive(&self, fetch: &mut Fetch, rng: &mut impl Rng) -> bool {
         let mut in_flight: Vec<PartRead> = Vec::new();
@@ -99,60 +82,6 @@ impl StoredSlice {
             }
         }
     }
-
-    fn is_recoverable(&self, rectangle: &Rectangle) -> bool {
-        let class = self.layout.class();
-        (rectangle.first..rectangle.end).all(|leaf| {
-            let available = |part: &u8| {
-                let empty = leaf * LEAF_BYTES >= self.layout.part_bytes(*part);
-                let lost = self.gone.contains(part) || self.unavailable.contains(part);
-                empty || !lost && !self.corrupt.contains(&(*part, leaf))
-            };
-            let left = (0..class.parts()).filter(available).count();
-            left >= usize::from(class.data()) || !class.is_copies() && rectangle.wanted.iter().all(available)
-        })
-    }
-}
-
-#[test]
-fn recoverable_ranges_read_correctly_and_others_fail() {
-    let mut whole = 0;
-    let mut stuck = 0;
-    for seed in 0..600 {
-        let mut rng = stream(seed, "fetch", 0, 0);
-        let (class, length) = *rng.pick(&[
-            ("copies=1", 9_000),
-            ("copies=3", 30_000),
-            ("ec=4+2", 100_000),
-            ("ec=3+1", 20_481),
-            ("ec=2+2", 8_193),
-        ]);
-        let mut stored = StoredSlice::new(class, length, &mut rng);
-        let parts = stored.layout.class().parts();
-        let one = |rng: &mut rand_chacha::ChaCha8Rng| rng.below(u64::from(parts)) as u8;
-        for _ in 0..rng.below(3) {
-            let part = one(&mut rng);
-            if rng.chance(500_000) {
-                stored.gone.insert(part)
-            } else {
-                stored.unavailable.insert(part)
-            };
-        }
-        for _ in 0..rng.below(8) {
-            stored.corrupt.insert((one(&mut rng), rng.below(8) as u32));
-        }
-        let offset = rng.below(u64::from(length)) as u32;
-        let wanted = rng.between(1, u64::from(length)) as u32;
-        match stored.read(offset, wanted, &mut rng) {
-            Some(bytes) => {
-                let end = length.min(offset + wanted) as usize;
-                assert_eq!(bytes, stored.bytes[offset as usize..end], "seed {seed}");
-                whole += 1;
-            }
-            None => stuck += 1,
-        }
-    }
-    assert!(whole > 200 && stuck > 50, "{whole} whole, {stuck} stuck");
 }
 
 fn full_rectangle(stored: &StoredSlice) -> Rectangle {
