@@ -6,6 +6,7 @@ mod peers;
 mod reads;
 mod slices;
 mod source;
+mod writes;
 
 use super::Component;
 use crate::oracle::Promise;
@@ -26,4 +27,5 @@ pub(super) const ALL: &[Component] = &[
             "refresh-requests-pile-up",
         ],
     },
+    Component { name: "slice-writes", promise: Promise(3), machine, play: writes::play, bugs: &[] },
 ];
