@@ -4,8 +4,10 @@
 mod driver;
 mod peers;
 mod reads;
+mod server;
 mod slices;
 mod source;
+mod uploads;
 mod writes;
 
 use super::Component;
@@ -28,4 +30,11 @@ pub(super) const ALL: &[Component] = &[
         ],
     },
     Component { name: "slice-writes", promise: Promise(3), machine, play: writes::play, bugs: &[] },
+    Component {
+        name: "chunk-uploads",
+        promise: Promise(3),
+        machine,
+        play: uploads::play,
+        bugs: &["active-upload-expires"],
+    },
 ];
