@@ -4,6 +4,7 @@
 mod driver;
 mod peers;
 mod reads;
+mod rebuilds;
 mod server;
 mod slices;
 mod source;
@@ -37,4 +38,5 @@ pub(super) const ALL: &[Component] = &[
         play: uploads::play,
         bugs: &["active-upload-expires"],
     },
+    Component { name: "chunk-rebuilds", promise: Promise(9), machine, play: rebuilds::play, bugs: &[] },
 ];
