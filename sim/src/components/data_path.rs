@@ -2,6 +2,8 @@
 //! against modelled clients, sources and leaders.
 
 mod driver;
+mod heartbeats;
+mod leader;
 mod peers;
 mod reads;
 mod rebuilds;
@@ -39,4 +41,11 @@ pub(super) const ALL: &[Component] = &[
         bugs: &["active-upload-expires"],
     },
     Component { name: "chunk-rebuilds", promise: Promise(9), machine, play: rebuilds::play, bugs: &[] },
+    Component {
+        name: "chunk-heartbeats",
+        promise: Promise(9),
+        machine,
+        play: heartbeats::play,
+        bugs: &["revoked-count-survives-a-restore", "scrub-ends-at-a-transient-error"],
+    },
 ];
