@@ -38,7 +38,7 @@ pub(super) const ALL: &[Component] = &[
         promise: Promise(3),
         machine,
         play: uploads::play,
-        bugs: &["active-upload-expires"],
+        bugs: &["active-upload-expires", "cancelled-upload-leaves-its-file"],
     },
     Component { name: "chunk-rebuilds", promise: Promise(9), machine, play: rebuilds::play, bugs: &[] },
     Component {

@@ -37,10 +37,18 @@ impl<E: Env> Drop for PartUpload<E> {
 }
 
 impl<E: Env> Store<E> {
-    /// Starts uploading a large part.
+    /// Starts uploading a large part. A separate task creates the file, and discards it if the call is cancelled.
     pub async fn upload(&self) -> Result<PartUpload<E>, StoreError> {
-        let shared = &self.shared;
         self.check_free_space().await?;
+        plant!("cancelled-upload-leaves-its-file", (), return self.clone().create_upload().await);
+        let (done, created) = oneshot::channel();
+        let creation = self.clone().create_upload();
+        self.shared.env.spawn("store upload", async move { drop(done.send(creation.await)) });
+        created.await.unwrap_or_else(|_| Err(self.shared.stopped_error()))
+    }
+
+    async fn create_upload(self) -> Result<PartUpload<E>, StoreError> {
+        let shared = &self.shared;
         let number = shared.lock().next_tick();
         let path = join(&shared.large_directory(), &format!("{INCOMING}{number:020}"));
         let file = match shared.env.disk().open(&path, OpenMode::New).await {
@@ -48,7 +56,7 @@ impl<E: Env> Store<E> {
             Err(DiskError::NoSpace { .. }) => return Err(StoreError::NoSpace),
             Err(error) => return Err(error.into()),
         };
-        Ok(PartUpload { store: self.clone(), file, path, closed: false })
+        Ok(PartUpload { store: self, file, path, closed: false })
     }
 
     /// Fails with `NoSpace` if the disk is too full for new parts.
@@ -139,8 +147,10 @@ impl<E: Env> PartUpload<E> {
 
     /// Removes the temporary file.
     pub async fn discard(mut self) -> Result<(), StoreError> {
+        let removed = remove_if_exists(&self.store.shared.env, &self.path).await;
+        // Only a cancelled call leaves the file to the allocator, which halts at an error.
         self.closed = true;
-        Ok(remove_if_exists(&self.store.shared.env, &self.path).await?)
+        Ok(removed?)
     }
 
     fn halt(&self, error: DiskError) -> StoreError {

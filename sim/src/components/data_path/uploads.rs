@@ -13,7 +13,7 @@ use bytes::Bytes;
 use futures::future::join_all;
 use mooseng_chunk::ChunkServerConfig;
 use mooseng_core::class::SLICE_BYTES_MAX;
-use mooseng_core::env::{Disk, DiskError};
+use mooseng_core::env::DiskError;
 use mooseng_core::id::PartId;
 use mooseng_core::random::Rng;
 use mooseng_core::time::Instant;
@@ -264,14 +264,6 @@ impl UploadTrial {
         server.on_sealed(part, content.clone(), &reply.root, reply.incarnation)?;
         server.check_read(whole(part)).await?;
         driver.sleep(EXPIRED_AFTER).await;
-        if may_cancel { self.remove_abandoned_files().await } else { Ok(()) }
-    }
-
-    /// A known gap: if a put is cancelled while the store creates or discards its file, that stays until a restart.
-    async fn remove_abandoned_files(&self) -> Checked {
-        for path in self.server.files(UPLOAD_FILES).await? {
-            self.server.disk().remove(&path).await.map_err(needless)?;
-        }
         Ok(())
     }
 
