@@ -182,6 +182,9 @@ impl<E: Env> Store<E> {
             }
             // Unreadable checksums do not prove a conflict, so the part is replaced.
             if stored != Err(StoreError::Damaged) && self.verify(part).await? == Health::Good {
+                if stored == Err(StoreError::Absent) && plant!("moved-part-taken-for-conflict", true, false) {
+                    return Err(StoreError::Busy("the part was moved during the comparison"));
+                }
                 return Err(StoreError::Conflict);
             }
         }
