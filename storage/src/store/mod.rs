@@ -200,6 +200,10 @@ impl<E: Env> Store<E> {
             return Ok(None);
         }
         let Some(entry) = self.shared.entry(part)? else { return Ok(None) };
+        // The part may have been replaced during its verification.
+        if entry.length != length && plant!("replaced-part-found-intact", true, false) {
+            return Ok(None);
+        }
         let sums = self.sums(part, &entry).await?;
         let root = checksum::root(part, u64::from(length), &sums);
         Ok(Some(Sealed { root, incarnation: entry.incarnation }))
