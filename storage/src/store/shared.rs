@@ -15,6 +15,7 @@ use futures::channel::oneshot;
 use mooseng_core::env::{Clock, Env};
 use mooseng_core::event::Event;
 use mooseng_core::id::PartId;
+use mooseng_core::plant;
 use mooseng_core::random::{Rng, mix};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -262,6 +263,11 @@ impl<E: Env> StoreShared<E> {
         }
         let file = open_if_exists(&self.env, &path).await?.ok_or(StoreError::Absent)?;
         let mut state = self.lock();
+        // The file may have been removed meanwhile. A cached handle would keep its space in use.
+        let is_current = state.index.get(part).is_some_and(|current| current.is_same(entry));
+        if !is_current && plant!("removed-file-stays-open", true, false) {
+            return Ok(file);
+        }
         let tick = state.next_tick();
         if state.files.len() >= self.config.files_open_max
             && let Some(oldest) = state.files.iter().min_by_key(|(_, (_, used))| *used).map(|(key, _)| *key)
