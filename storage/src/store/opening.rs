@@ -251,7 +251,9 @@ impl<'a, E: Env> StoreOpening<'a, E> {
         let mut next_sequence = last + 1;
         let mut prepared = self.unused_segments(&mut next_sequence).await?;
         let written = self.scanned.keys().next_back().copied();
-        if let Some(written) = written {
+        // Damage can make a prepared segment look written. The last batch is then in an earlier one.
+        let last_batch = self.scanned.keys().rfind(|sequence| self.scanned[*sequence].scan.last.is_some());
+        if let Some(written) = plant!("damaged-spare-hides-last-batch", last_batch.copied(), written) {
             plant!("store-trusts-unsynced-last-batch", self.rewrite_last_batch(written).await?, ());
         }
         // Keep appending to the last written segment if its tail is clean and it has the configured size.
