@@ -263,6 +263,10 @@ impl<'a, E: Env> StoreOpening<'a, E> {
         let is_prepared = |sequence| prepared.iter().any(|segment| segment.header.sequence == sequence);
         let newest = self.sequences.iter().rev().find(|sequence| !is_prepared(**sequence)).copied();
         let resumed = written.filter(|written| Some(*written) == newest && fits(&self.scanned[written]));
+        // An unreadable table may become readable again, and would then hide the appended records.
+        let resumed = resumed.filter(|resumed| {
+            plant!("segment-resumed-behind-its-table", !self.tables.contains(resumed), true)
+        });
         let (segment, end, records) = match resumed.and_then(|sequence| self.scanned.remove(&sequence)) {
             Some(Scanned { file, header, scan, .. }) => {
                 let end = header.align_up(scan.used);
