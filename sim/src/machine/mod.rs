@@ -42,6 +42,7 @@ mod tests;
 pub use bench::{PingLoad, PingResult, bench};
 pub use config::{ClockConfig, DiskConfig, MachineConfig, NanosRange, NetworkConfig};
 pub use control::{Control, ResourceUsage};
+pub(crate) use disk::{FileEdit, FileView};
 pub use disk::{SimExtent, SimFile};
 pub use env::SimEnv;
 pub use fault::{Fault, Spot};

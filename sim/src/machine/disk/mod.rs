@@ -6,12 +6,14 @@
 mod damage;
 mod file;
 mod image;
+mod inspect;
 mod names;
 mod neighbours;
 mod operation;
 mod pages;
 
 pub use file::{SimExtent, SimFile};
+pub(crate) use inspect::{FileEdit, FileView};
 pub(crate) use operation::DiskOperation;
 
 use super::rng::TimedRng;
