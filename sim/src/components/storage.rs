@@ -4,6 +4,7 @@ mod fields;
 mod host;
 mod journal;
 mod journal_image;
+mod snapshot;
 
 use super::Component;
 use crate::oracle::Promise;
@@ -20,5 +21,12 @@ pub(super) const ALL: &[Component] = &[
             "idle-marker-written-past-full-segment",
             "walk-crosses-segment-over-lost-batch",
         ],
+    },
+    Component {
+        name: "snapshot-files",
+        promise: Promise(2),
+        machine: host::machine,
+        play: snapshot::play,
+        bugs: &["unreadable-snapshot-sector-not-damage"],
     },
 ];
