@@ -5,6 +5,11 @@ mod host;
 mod journal;
 mod journal_image;
 mod snapshot;
+mod store;
+mod store_audit;
+mod store_faults;
+mod store_image;
+mod store_model;
 
 use super::Component;
 use crate::oracle::Promise;
@@ -28,5 +33,17 @@ pub(super) const ALL: &[Component] = &[
         machine: host::machine,
         play: snapshot::play,
         bugs: &["unreadable-snapshot-sector-not-damage"],
+    },
+    Component {
+        name: "store-files",
+        promise: Promise(3),
+        machine: host::machine,
+        play: store::play,
+        bugs: &[
+            "restart-forgets-old-copies",
+            "listed-large-parts-not-synced",
+            "moved-part-taken-for-conflict",
+            "replaced-part-found-intact",
+        ],
     },
 ];
