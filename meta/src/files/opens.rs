@@ -75,7 +75,8 @@ impl SessionOpens {
         if self.attached || self.released.len() >= OPENS_MAX {
             self.released_last = self.released_last.max(number);
         } else {
-            self.released.insert(inode, number);
+            let latest = self.released.entry(inode).or_default();
+            *latest = plant!("late-release-hides-newer-one", number.max(*latest), number);
         }
     }
 }
