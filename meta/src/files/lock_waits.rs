@@ -213,6 +213,10 @@ impl<R> LockWaits<R> {
         let mut answers = Vec::new();
         for ticket in due {
             let Some(waiter) = self.waiters.get_mut(&ticket) else { continue };
+            // The end of an earlier turn in this loop may have begun this waiter's turn.
+            if plant!("new-lock-turn-ends-at-once", now < waiter.until, false) {
+                continue;
+            }
             // A canceled call gets no grace period: if its client still wanted the lock, it would have retried.
             if let Some(reply) = waiter.reply.take_if(|reply| !(self.is_canceled)(reply)) {
                 waiter.until = now + RETRY_TIMEOUT;
