@@ -24,7 +24,7 @@ struct ExpiredSession {
 }
 
 #[derive(Default)]
-pub(super) struct ExpiredSessions {
+pub struct ExpiredSessions {
     /// The oldest first.
     sessions: VecDeque<ExpiredSession>,
     records: usize,
@@ -32,7 +32,7 @@ pub(super) struct ExpiredSessions {
 
 impl ExpiredSessions {
     /// Remembers a session that the next log entry expires.
-    pub(super) fn remember(&mut self, state: &State, id: SessionId) {
+    pub fn remember(&mut self, state: &State, id: SessionId) {
         let Some(session) = state.sessions.get(&id) else { return };
         let answers = state.answers.iter_from(&AnswerKey { session: id, sequence: 0 });
         let own = answers.take_while(|(key, _)| key.session == id);
@@ -52,7 +52,7 @@ impl ExpiredSessions {
     }
 
     /// `asker`: the principal that must have opened the session, unless an operator asks.
-    pub(super) fn fate(&self, id: SessionId, sequence: u64, asker: Option<PrincipalId>) -> RequestFate {
+    pub fn fate(&self, id: SessionId, sequence: u64, asker: Option<PrincipalId>) -> RequestFate {
         let session = self.sessions.iter().rfind(|session| session.id == id);
         let is_own = |session: &&ExpiredSession| asker.is_none_or(|asker| asker == session.owner);
         let session = session.filter(|session| plant!("answer-of-another-principal", is_own(session), true));

@@ -9,7 +9,7 @@ pub mod clients;
 mod config;
 mod confinement;
 pub mod contacts;
-mod expired;
+pub mod expired;
 pub mod handover;
 mod housekeeping;
 mod inline;

@@ -1,5 +1,29 @@
-//! TODO
+//! Sessions, leases, open files and locks, at the leader and at the client.
+//!
+//! The pure tables run beside models. Sessions and mounts run against a small real cluster.
 
-use super::Component;
+mod replies;
+mod support;
 
-pub(super) const ALL: &[Component] = &[];
+use super::{Checked, Component, Trial};
+use crate::machine::MachineConfig;
+use crate::oracle::Promise;
+
+pub(super) const ALL: &[Component] = &[
+    calm(
+        "session-replies",
+        Promise(7),
+        replies::play,
+        &["replies-dropped-up-to-own-sequence", "fate-at-low-water-unknown"],
+    ),
+];
+
+/// A scenario whose only faults are those of its driver, so that it can check how long calls take.
+const fn calm(
+    name: &'static str,
+    promise: Promise,
+    play: fn(&mut Trial) -> Checked,
+    bugs: &'static [&'static str],
+) -> Component {
+    Component { name, promise, machine: |_| MachineConfig::calm(), play, bugs }
+}
