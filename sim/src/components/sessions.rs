@@ -2,6 +2,7 @@
 //!
 //! The pure tables run beside models. Sessions and mounts run against a small real cluster.
 
+mod inline_budget;
 mod replies;
 mod support;
 
@@ -16,6 +17,7 @@ pub(super) const ALL: &[Component] = &[
         replies::play,
         &["replies-dropped-up-to-own-sequence", "fate-at-low-water-unknown"],
     ),
+    calm("inline-budget", Promise(3), inline_budget::play, &["inline-counts-all-voters"]),
 ];
 
 /// A scenario whose only faults are those of its driver, so that it can check how long calls take.
