@@ -3,6 +3,7 @@
 //! The pure tables run beside models. Sessions and mounts run against a small real cluster.
 
 mod inline_budget;
+mod lock_queues;
 mod replies;
 mod support;
 
@@ -18,6 +19,12 @@ pub(super) const ALL: &[Component] = &[
         &["replies-dropped-up-to-own-sequence", "fate-at-low-water-unknown"],
     ),
     calm("inline-budget", Promise(3), inline_budget::play, &["inline-counts-all-voters"]),
+    calm(
+        "lock-queues",
+        Promise(13),
+        lock_queues::play,
+        &["cancelled-wait-closes-cycle", "new-lock-turn-ends-at-once"],
+    ),
 ];
 
 /// A scenario whose only faults are those of its driver, so that it can check how long calls take.
