@@ -4,6 +4,7 @@
 
 mod inline_budget;
 mod lock_queues;
+mod opens;
 mod replies;
 mod support;
 
@@ -24,6 +25,17 @@ pub(super) const ALL: &[Component] = &[
         Promise(13),
         lock_queues::play,
         &["cancelled-wait-closes-cycle", "new-lock-turn-ends-at-once"],
+    ),
+    calm(
+        "open-table",
+        Promise(8),
+        opens::play,
+        &[
+            "reopen-keeps-first-update-number",
+            "moved-slot-keeps-holders",
+            "attach-revives-released-file",
+            "late-release-hides-newer-one",
+        ],
     ),
 ];
 
