@@ -34,15 +34,15 @@ struct OpenCount {
 
 /// An update that reports closed files to the leader.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub(crate) struct Released {
-    pub(crate) number: u64,
-    pub(crate) inodes: Vec<InodeId>,
+pub struct Released {
+    pub number: u64,
+    pub inodes: Vec<InodeId>,
     /// Update numbers of creates whose replies never arrived, with their directories.
-    pub(crate) created: BTreeMap<u64, InodeId>,
+    pub created: BTreeMap<u64, InodeId>,
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Holds {
+pub struct Holds {
     /// An open counts from before its request is sent.
     open: BTreeMap<InodeId, OpenCount>,
     /// The entries of `open` whose last close is deferred.
@@ -72,17 +72,17 @@ impl Holds {
     }
 
     /// The lowest update number in flight.
-    pub(crate) fn low_water(&self) -> u64 {
+    pub fn low_water(&self) -> u64 {
         self.in_flight.first().copied().unwrap_or(self.last + 1)
     }
 
     /// Ends an update that completed or was cancelled.
-    pub(crate) fn end_update(&mut self, number: u64) {
+    pub fn end_update(&mut self, number: u64) {
         self.in_flight.remove(&number);
     }
 
     /// Counts an open and returns its update number. `None` if too many files are open.
-    pub(crate) fn open(&mut self, inode: InodeId, writes: bool) -> Option<u64> {
+    pub fn open(&mut self, inode: InodeId, writes: bool) -> Option<u64> {
         if self.open.len() > DEFERRED_MAX + DEFERRED_MAX / 2 {
             self.end_all_deferred(|_| true);
         }
@@ -97,33 +97,33 @@ impl Holds {
     }
 
     /// A leader has granted an open for writing.
-    pub(crate) fn granted_writes(&mut self, inode: InodeId) {
+    pub fn granted_writes(&mut self, inode: InodeId) {
         if let Some(open) = self.open.get_mut(&inode) {
             open.is_writer = true;
         }
     }
 
-    pub(crate) fn is_open(&self, inode: InodeId) -> bool {
+    pub fn is_open(&self, inode: InodeId) -> bool {
         self.open.contains_key(&inode)
     }
 
     /// Is the file open, with no open for writing that a leader has granted?
-    pub(crate) fn is_read_only(&self, inode: InodeId) -> bool {
+    pub fn is_read_only(&self, inode: InodeId) -> bool {
         self.open.get(&inode).is_some_and(|open| !open.is_writer)
     }
 
     /// Fences all files that are open for writing. Returns their number.
-    pub(crate) fn fence_writers(&mut self) -> usize {
+    pub fn fence_writers(&mut self) -> usize {
         self.open.values_mut().for_each(|open| open.is_fenced = open.is_writer);
         self.open.values().filter(|open| open.is_fenced).count()
     }
 
-    pub(crate) fn is_fenced(&self, inode: InodeId) -> bool {
+    pub fn is_fenced(&self, inode: InodeId) -> bool {
         self.open.get(&inode).is_some_and(|open| open.is_fenced)
     }
 
     /// Returns the update number for a create that also opens the file.
-    pub(crate) fn begin_create(&mut self, parent: InodeId) -> u64 {
+    pub fn begin_create(&mut self, parent: InodeId) -> u64 {
         let number = self.begin_update();
         self.creating.insert(number, parent);
         number
@@ -131,7 +131,7 @@ impl Holds {
 
     /// Handles a successful create-and-open. Returns false if the file must be opened again, for example
     /// because a later update reported it as closed.
-    pub(crate) fn created(&mut self, inode: InodeId, number: u64) -> bool {
+    pub fn created(&mut self, inode: InodeId, number: u64) -> bool {
         let released = self.released.range(number..).any(|(_, released)| released.contains(&inode));
         let released = plant!("release-races-with-create", released, false);
         let full = self.open.len() >= OPENS_MAX && !self.open.contains_key(&inode);
@@ -149,7 +149,7 @@ impl Holds {
     }
 
     /// Ends a create without a file. `uncertain`: it may have taken effect, or still may.
-    pub(crate) fn create_failed(&mut self, number: u64, uncertain: bool) {
+    pub fn create_failed(&mut self, number: u64, uncertain: bool) {
         if plant!("lost-creation-held-for-ever", uncertain, false) {
             self.uncertain_creates.extend(self.creating.get_key_value(&number));
         }
@@ -163,7 +163,7 @@ impl Holds {
         self.released = self.released.split_off(&oldest);
     }
 
-    pub(crate) fn granted(&mut self, inode: InodeId) {
+    pub fn granted(&mut self, inode: InodeId) {
         if let Some(open) = self.open.get_mut(&inode) {
             open.granted = true;
         }
@@ -172,7 +172,7 @@ impl Holds {
     /// Counts a close. `uncertain`: the leader may have granted the open without a reply arriving.
     ///
     /// At the last close, `on_last` learns whether the close may be deferred, and returns whether it is.
-    pub(crate) fn close(&mut self, inode: InodeId, uncertain: bool, on_last: impl FnOnce(bool) -> bool) {
+    pub fn close(&mut self, inode: InodeId, uncertain: bool, on_last: impl FnOnce(bool) -> bool) {
         let has_capacity = self.open.len() <= DEFERRED_MAX;
         let Some(open) = self.open.get_mut(&inode) else { return };
         open.count -= 1;
@@ -198,7 +198,7 @@ impl Holds {
     }
 
     /// Counts an open of a file whose close is deferred, if `check` allows it.
-    pub(crate) fn reopen<T>(&mut self, inode: InodeId, check: impl FnOnce() -> Option<T>) -> Option<T> {
+    pub fn reopen<T>(&mut self, inode: InodeId, check: impl FnOnce() -> Option<T>) -> Option<T> {
         let open = self.open.get_mut(&inode).filter(|open| open.count == 0)?;
         let allowed = check()?;
         open.count = 1;
@@ -207,7 +207,7 @@ impl Holds {
     }
 
     /// Queues the release of a file, if its close is deferred.
-    pub(crate) fn end_deferred(&mut self, inode: InodeId) {
+    pub fn end_deferred(&mut self, inode: InodeId) {
         if self.deferred.remove(&inode) {
             self.forget(inode);
         }
@@ -218,24 +218,24 @@ impl Holds {
         ended.into_iter().for_each(|inode| self.forget(inode));
     }
 
-    pub(crate) fn confirmed(&mut self, released: &Released) {
+    pub fn confirmed(&mut self, released: &Released) {
         for inode in released.inodes.iter().filter(|inode| !self.to_release.contains(inode)) {
             self.closed_writers.remove(inode);
         }
     }
 
     /// Queues a release again that the leader did not confirm.
-    pub(crate) fn requeue(&mut self, released: &Released) {
+    pub fn requeue(&mut self, released: &Released) {
         self.to_release.extend(&released.inodes);
         self.uncertain_creates.extend(&released.created);
     }
 
-    pub(crate) fn has_pending_release(&self, is_owned: impl Fn(InodeId) -> bool) -> bool {
+    pub fn has_pending_release(&self, is_owned: impl Fn(InodeId) -> bool) -> bool {
         self.to_release.iter().chain(self.uncertain_creates.values()).copied().any(is_owned)
     }
 
     /// Takes all pending releases as one numbered update.
-    pub(crate) fn release(&mut self, is_owned: impl Fn(InodeId) -> bool) -> Option<Released> {
+    pub fn release(&mut self, is_owned: impl Fn(InodeId) -> bool) -> Option<Released> {
         let mut to_release: BTreeSet<_> = self.to_release.extract_if(.., |inode| is_owned(*inode)).collect();
         // A reopened file is released at its next last close.
         to_release.retain(|inode| {
@@ -261,7 +261,7 @@ impl Holds {
     }
 
     /// Returns an update number, all open files, and those open for writing.
-    pub(crate) fn attach(&mut self, is_owned: impl Fn(InodeId) -> bool) -> (u64, Vec<InodeId>, Vec<InodeId>) {
+    pub fn attach(&mut self, is_owned: impl Fn(InodeId) -> bool) -> (u64, Vec<InodeId>, Vec<InodeId>) {
         self.end_all_deferred(&is_owned);
         let (mut all, mut writes) = (Vec::new(), Vec::new());
         for (inode, open) in self.open.iter_mut().filter(|(inode, _)| is_owned(**inode)) {
@@ -274,7 +274,7 @@ impl Holds {
     }
 
     /// The files that are open, and the directories in which one is being created.
-    pub(crate) fn in_use(&self) -> impl Iterator<Item = InodeId> {
+    pub fn in_use(&self) -> impl Iterator<Item = InodeId> {
         let open = self.open.keys().filter(|inode| !self.deferred.contains(inode));
         open.chain(self.creating.values()).copied()
     }

@@ -8,7 +8,7 @@ pub mod cache;
 pub mod data;
 mod error;
 pub mod file;
-mod holds;
+pub mod holds;
 pub mod mount;
 mod planted;
 mod session;

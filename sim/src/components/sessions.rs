@@ -2,6 +2,7 @@
 //!
 //! The pure tables run beside models. Sessions and mounts run against a small real cluster.
 
+mod holds;
 mod inline_budget;
 mod lock_queues;
 mod opens;
@@ -37,6 +38,7 @@ pub(super) const ALL: &[Component] = &[
             "late-release-hides-newer-one",
         ],
     ),
+    calm("hold-table", Promise(8), holds::play, &["reopened-file-forgets-pending-release"]),
 ];
 
 /// A scenario whose only faults are those of its driver, so that it can check how long calls take.
