@@ -2,6 +2,7 @@
 //!
 //! The pure tables run beside models. Sessions and mounts run against a small real cluster.
 
+mod cache;
 mod holds;
 mod inline_budget;
 mod lock_queues;
@@ -39,6 +40,17 @@ pub(super) const ALL: &[Component] = &[
         ],
     ),
     calm("hold-table", Promise(8), holds::play, &["reopened-file-forgets-pending-release"]),
+    calm(
+        "cache-table",
+        Promise(5),
+        cache::play,
+        &[
+            "complete-directory-misses-rename-target",
+            "end-of-change-does-not-invalidate",
+            "parent-cached-without-lease",
+            "truncated-recall-batch-numbered-as-whole",
+        ],
+    ),
 ];
 
 /// A scenario whose only faults are those of its driver, so that it can check how long calls take.
