@@ -3,6 +3,7 @@
 //! The pure tables run beside models. Sessions and mounts run against a small real cluster.
 
 mod cache;
+mod delegations;
 mod holds;
 mod inline_budget;
 mod lock_queues;
@@ -51,6 +52,7 @@ pub(super) const ALL: &[Component] = &[
             "truncated-recall-batch-numbered-as-whole",
         ],
     ),
+    calm("delegation-table", Promise(5), delegations::play, &["claimed-delegation-gets-new-lease-time"]),
 ];
 
 /// A scenario whose only faults are those of its driver, so that it can check how long calls take.
