@@ -3,6 +3,8 @@
 //! The pure tables run beside models. Sessions and mounts run against a small real cluster.
 
 mod cache;
+mod calls;
+mod cluster;
 mod delegations;
 mod holds;
 mod inline_budget;
@@ -53,6 +55,7 @@ pub(super) const ALL: &[Component] = &[
         ],
     ),
     calm("delegation-table", Promise(5), delegations::play, &["claimed-delegation-gets-new-lease-time"]),
+    calm("session-calls", Promise(5), calls::play, &["failed-release-counts-as-confirmed"]),
 ];
 
 /// A scenario whose only faults are those of its driver, so that it can check how long calls take.
