@@ -9,6 +9,7 @@ mod delegations;
 mod holds;
 mod inline_budget;
 mod lock_queues;
+mod lost_locks;
 mod mount_locks;
 mod opens;
 mod replies;
@@ -58,6 +59,7 @@ pub(super) const ALL: &[Component] = &[
     calm("delegation-table", Promise(5), delegations::play, &["claimed-delegation-gets-new-lease-time"]),
     calm("session-calls", Promise(5), calls::play, &["failed-release-counts-as-confirmed"]),
     calm("lock-calls", Promise(13), mount_locks::play, &["owner-forgotten-with-request-queued"]),
+    calm("lost-session", Promise(13), lost_locks::play, &["lock-loss-during-read-unnoticed"]),
 ];
 
 /// A scenario whose only faults are those of its driver, so that it can check how long calls take.
