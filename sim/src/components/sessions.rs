@@ -10,6 +10,7 @@ mod holds;
 mod inline_budget;
 mod lock_queues;
 mod lost_locks;
+mod mount_files;
 mod mount_locks;
 mod opens;
 mod replies;
@@ -60,6 +61,7 @@ pub(super) const ALL: &[Component] = &[
     calm("session-calls", Promise(5), calls::play, &["failed-release-counts-as-confirmed"]),
     calm("lock-calls", Promise(13), mount_locks::play, &["owner-forgotten-with-request-queued"]),
     calm("lost-session", Promise(13), lost_locks::play, &["lock-loss-during-read-unnoticed"]),
+    calm("file-calls", Promise(5), mount_files::play, &["seek-stops-at-partial-map"]),
 ];
 
 /// A scenario whose only faults are those of its driver, so that it can check how long calls take.
