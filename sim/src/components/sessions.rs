@@ -5,6 +5,7 @@
 mod cache;
 mod calls;
 mod cluster;
+mod contacts;
 mod delegations;
 mod holds;
 mod inline_budget;
@@ -27,6 +28,7 @@ pub(super) const ALL: &[Component] = &[
         replies::play,
         &["replies-dropped-up-to-own-sequence", "fate-at-low-water-unknown"],
     ),
+    calm("session-contacts", Promise(5), contacts::play, &[]),
     calm("inline-budget", Promise(3), inline_budget::play, &["inline-counts-all-voters"]),
     calm(
         "lock-queues",
