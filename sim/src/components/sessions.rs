@@ -9,6 +9,7 @@ mod contacts;
 mod delegations;
 mod holds;
 mod inline_budget;
+mod leases;
 mod lock_queues;
 mod lost_locks;
 mod mount_files;
@@ -48,6 +49,7 @@ pub(super) const ALL: &[Component] = &[
         ],
     ),
     calm("hold-table", Promise(8), holds::play, &["reopened-file-forgets-pending-release"]),
+    calm("lease-table", Promise(5), leases::play, &[]),
     calm(
         "cache-table",
         Promise(5),
