@@ -3,7 +3,7 @@
 //! without the servers that died for good.
 
 mod attackers;
-mod audit;
+pub(crate) mod audit;
 pub(crate) mod backup;
 mod borders;
 mod chunks;
@@ -22,7 +22,7 @@ mod operator;
 mod record;
 pub mod scaling;
 mod schedule;
-mod servers;
+pub(crate) mod servers;
 pub(crate) mod slot_moves;
 mod upgrades;
 mod workload;

@@ -39,7 +39,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 pub(super) const GROUP: GroupId = GroupId::ROOT;
-pub(super) const CLUSTER: ClusterId = ClusterId(0x6d6f_6f73_656e_6721);
+pub(crate) const CLUSTER: ClusterId = ClusterId(0x6d6f_6f73_656e_6721);
 const PORT: u16 = 9421;
 /// Timeouts for formatting a disk and for a reply from a group's task.
 const FORMAT_MAX: Duration = Duration::from_secs(30);
@@ -393,7 +393,7 @@ fn newest_level(groups: u32) -> Level {
 }
 
 /// The process of a server that no upgrade changes.
-pub(super) fn first_process(groups: u32) -> ProcessConfig {
+pub(crate) fn first_process(groups: u32) -> ProcessConfig {
     let levels = LevelRange { preview: groups > 1, ..LevelRange::default() };
     ProcessConfig { levels, ..ProcessConfig::default() }
 }
@@ -406,7 +406,7 @@ pub(super) fn versions(newest: u32) -> Versions {
     Versions { oldest: newest.saturating_sub(1).max(1), newest }
 }
 
-async fn serve(env: SimEnv, mut config: MetaServerConfig) {
+pub(crate) async fn serve(env: SimEnv, mut config: MetaServerConfig) {
     config.rpc.versions = versions(env.wire_version());
     config.channel.versions = config.rpc.versions;
     let run = async {
@@ -426,7 +426,7 @@ fn name(number: u32) -> String {
     NodeName::Server(number).to_string()
 }
 
-pub(super) fn address(number: u32) -> Address {
+pub(crate) fn address(number: u32) -> Address {
     Address::new(format!("{}:{PORT}", name(number)))
 }
 

@@ -1,5 +1,52 @@
-//! TODO
+//! Scenarios of consensus: the small rules of a group, its pure replicas, and the servers that run them.
 
-use super::Component;
+mod replicas;
 
-pub(super) const ALL: &[Component] = &[];
+use super::{Checked, Component, ensure};
+use crate::machine::MachineConfig;
+use crate::oracle::Promise;
+use mooseng_core::env::Address;
+use mooseng_core::id::{ReplicaId, ServerId};
+use mooseng_core::random::Rng;
+use mooseng_meta::group::Members;
+use std::fmt::Debug;
+
+pub(super) const ALL: &[Component] = &[
+    Component {
+        name: "raft-replicas",
+        promise: Promise(2),
+        machine: |_| MachineConfig::calm(),
+        play: replicas::play,
+        bugs: &[
+            "replay-skips-hard-state-without-entries",
+            "install-checkpoint-commits-later-entries",
+            "compaction-forgets-span-of-next-entry",
+        ],
+    },
+];
+
+fn same<T: PartialEq + Debug>(what: &str, actual: T, expected: T) -> Checked {
+    ensure!(actual == expected, "{what}: got {actual:?}, expected {expected:?}");
+    Ok(())
+}
+
+fn one_in(rng: &mut impl Rng, times: u64) -> bool {
+    rng.below(times) == 0
+}
+
+/// Each voter is on the server with its number.
+fn founders(numbers: impl IntoIterator<Item = u64>) -> Vec<(ReplicaId, ServerId, Address)> {
+    numbers.into_iter().map(|number| (ReplicaId(number), ServerId(number), address(number))).collect()
+}
+
+fn address(server: u64) -> Address {
+    crate::cluster::servers::address(server as u32)
+}
+
+/// Does a majority of the voters agree, and one of the outgoing voters too?
+fn has_quorum(members: &Members, agrees: impl Fn(u64) -> bool) -> bool {
+    let conf = members.conf_state();
+    let is_majority =
+        |voters: &[u64]| 2 * voters.iter().filter(|voter| agrees(**voter)).count() > voters.len();
+    is_majority(&conf.voters) && (conf.voters_outgoing.is_empty() || is_majority(&conf.voters_outgoing))
+}
