@@ -1,6 +1,7 @@
 //! Scenarios of consensus: the small rules of a group, its pure replicas, and the servers that run them.
 
 mod replicas;
+mod rules;
 
 use super::{Checked, Component, ensure};
 use crate::machine::MachineConfig;
@@ -22,6 +23,13 @@ pub(super) const ALL: &[Component] = &[
             "install-checkpoint-commits-later-entries",
             "compaction-forgets-span-of-next-entry",
         ],
+    },
+    Component {
+        name: "raft-rules",
+        promise: Promise(2),
+        machine: |_| MachineConfig::calm(),
+        play: rules::play,
+        bugs: &["required-end-compared-by-index"],
     },
 ];
 
