@@ -3,7 +3,7 @@
 //! An audit does not end the run. Its finding counts only if no oracle has one, because the harm to a client says more.
 
 mod caches;
-mod journals;
+pub(crate) mod journals;
 mod members;
 
 use crate::lock;

@@ -2,6 +2,7 @@
 
 mod replicas;
 mod rules;
+mod servers;
 
 use super::{Checked, Component, ensure};
 use crate::machine::MachineConfig;
@@ -30,6 +31,21 @@ pub(super) const ALL: &[Component] = &[
         machine: |_| MachineConfig::calm(),
         play: rules::play,
         bugs: &["required-end-compared-by-index"],
+    },
+    Component {
+        name: "raft-servers",
+        promise: Promise(2),
+        machine: servers::machine,
+        play: servers::play,
+        bugs: &[
+            "split-write-reports-last-position",
+            "superseded-snapshot-stays-in-progress",
+            "interrupted-fetch-leaves-partial-file",
+            "joiner-asks-only-admitting-leader-for-members",
+            "lost-snapshot-taken-as-already-fenced",
+            "damaged-snapshot-stays-open",
+            "starting-replica-answers-as-absent",
+        ],
     },
 ];
 

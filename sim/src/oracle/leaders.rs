@@ -23,7 +23,7 @@ pub struct Leaders {
 
 impl Leaders {
     /// Checks an election, vote, acknowledgement or commit against the other events of its term.
-    fn check_term(&mut self, event: &Event) -> Result<(), String> {
+    pub(crate) fn check_term(&mut self, event: &Event) -> Result<(), String> {
         match event {
             Event::Elected { group, replica, term } => {
                 let first = *self.by_term.entry((*group, *term)).or_insert(*replica);

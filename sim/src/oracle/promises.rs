@@ -49,7 +49,7 @@ pub struct Promises {
 }
 
 impl Promises {
-    fn check_event(&mut self, node: NodeName, event: &Event) -> Result<(), String> {
+    pub(crate) fn check_event(&mut self, node: NodeName, event: &Event) -> Result<(), String> {
         match event {
             Event::Voted { group, replica, term, candidate } => {
                 let promised = self.by_replica.entry((*group, *replica)).or_default();

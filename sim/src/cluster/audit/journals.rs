@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 const RECORDS_MAX: usize = 16;
 
 #[derive(Default)]
-pub(super) struct JournalAudit(BTreeMap<(NodeName, StreamId), Stream>);
+pub(crate) struct JournalAudit(BTreeMap<(NodeName, StreamId), Stream>);
 
 #[derive(Default)]
 struct Stream {
@@ -29,7 +29,7 @@ impl JournalAudit {
         self.0.get(&(node, StreamId(group.0))).is_some_and(|stream| !stream.records.is_empty())
     }
 
-    pub(super) fn on_change(&mut self, node: NodeName, change: JournalChange<'_>) -> Result<(), String> {
+    pub(crate) fn on_change(&mut self, node: NodeName, change: JournalChange<'_>) -> Result<(), String> {
         let (id, stream) = match change {
             JournalChange::Opened(records) => {
                 self.0.retain(|(other, _), _| *other != node);
