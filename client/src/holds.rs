@@ -135,7 +135,13 @@ impl Holds {
         let released = self.released.range(number..).any(|(_, released)| released.contains(&inode));
         let released = plant!("release-races-with-create", released, false);
         let full = self.open.len() >= OPENS_MAX && !self.open.contains_key(&inode);
-        let open = !released && !full && self.attached < number;
+        let open = !released
+            && !full
+            && mooseng_core::plant!(
+                "create-overtaken-by-attach-counts-as-open",
+                self.attached < number,
+                true
+            );
         if open {
             self.deferred.remove(&inode);
             let open = self.open.entry(inode).or_default();

@@ -103,7 +103,13 @@ impl<'a> Racks<'a> {
             .iter()
             .filter_map(|(domain, servers)| servers.last().map(|best| (*domain, held(*domain), best)))
             .min_by(|(_, left_held, left), (_, right_held, right)| {
-                left_held.cmp(right_held).then(left.0.order(&right.0)).then(left.1.cmp(&right.1))
+                (crate::plant!(
+                    "hosts-ranked-before-racks",
+                    left_held.cmp(right_held),
+                    (left_held.1, left_held.0).cmp(&(right_held.1, right_held.0))
+                ))
+                .then(left.0.order(&right.0))
+                .then(left.1.cmp(&right.1))
             })?;
         let (_, server) = self.free.get_mut(&domain)?.pop()?;
         self.hold(domain);

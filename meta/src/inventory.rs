@@ -203,7 +203,11 @@ impl StrayTracker {
 /// Moves a scan's position past the slots of other groups. Parts are listed in the order of their slots.
 fn skip_foreign_slots(state: &State, after: PartId) -> PartId {
     let slots = (after.slice.slot().get()..).map_while(Slot::new);
-    let last = slots.take_while(|slot| !state.owns_slot(*slot)).last();
+    let last = mooseng_core::plant!(
+        "scan-skips-own-slots-between-foreign-ones",
+        slots.take_while(|slot| !state.owns_slot(*slot)).last(),
+        slots.filter(|slot| !state.owns_slot(*slot)).last()
+    );
     let slice = last.and_then(|slot| SliceId::new(after.slice.region(), slot, COUNTER_MAX));
     slice.map_or(after, |slice| after.max(PartId { slice, index: 0 }))
 }

@@ -295,7 +295,11 @@ impl Registry {
     /// Clears the damage record of a part that was rebuilt or verified.
     pub fn clear_damage(&mut self, part: PartId, server: ServerId) {
         self.damaged.remove(&(part, server));
-        self.beyond_repair.remove(&(part, server));
+        mooseng_core::plant!(
+            "unrepairable-mark-never-cleared",
+            self.beyond_repair.remove(&(part, server)),
+            None::<u64>
+        );
     }
 
     /// Drops the damage records that match the predicate.
@@ -343,7 +347,11 @@ impl Registry {
             let Some(Maintenance { since, .. }) = mode.maintenance else { continue };
             let seen = self.maintenance_seen.entry(server).or_insert((since, now));
             if seen.0 < since {
-                *seen = (since, now);
+                *seen = mooseng_core::plant!(
+                    "renewed-maintenance-keeps-old-clock",
+                    (since, now),
+                    (since, seen.1)
+                );
             }
         }
     }

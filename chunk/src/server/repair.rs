@@ -200,7 +200,11 @@ impl RebuildJob {
             Err(_) => return Err(SourceFault::Unreadable),
         };
         if reply.outcome() == PartOutcome::Damaged {
-            return Err(SourceFault::Damaged);
+            return Err(mooseng_core::plant!(
+                "damaged-reply-excludes-source-for-good",
+                SourceFault::Damaged,
+                SourceFault::Unreadable
+            ));
         }
         let left = source_length - offset;
         let wanted = plant!("short-source-taken-for-unreadable", length.min(left), length) as usize;

@@ -171,7 +171,7 @@ impl<E: Env> Session<E> {
         }
         let number = self.shared.holds().open(inode, writes).ok_or(ClientError::TooManyOpen)?;
         let mut hold = Hold::new(&self.shared, inode);
-        hold.uncertain = true;
+        hold.uncertain = mooseng_core::plant!("cancelled-open-not-released", true, false);
         // A delegation covers all handles of the file, and the leader may not know the others.
         let writes = writes || !self.shared.holds().is_read_only(inode);
         let open = wire::HoldOpen { inode: inode.raw(), access: u32::from(access.bits()), writes };

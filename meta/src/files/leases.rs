@@ -341,7 +341,13 @@ impl LeaseTable {
             if changing || full || entry.recalled.contains_key(&inode) || contended {
                 continue;
             }
-            entry.leases.entry(inode).or_insert(Lease { epoch, since: applied }).epoch = epoch;
+            mooseng_core::plant!(
+                "regranted-lease-keeps-old-epoch",
+                entry.leases.entry(inode).or_insert(Lease { epoch, since: applied }).epoch = epoch,
+                {
+                    entry.leases.entry(inode).or_insert(Lease { epoch, since: applied });
+                }
+            );
             self.holders.insert(inode, session);
             granted.inodes.push(inode);
         }

@@ -133,7 +133,11 @@ impl Inquiry {
         if answer.health == ReplicaHealth::Serving {
             self.serving.extend(answer.replica);
         }
-        self.answers.insert(asked, (0, LogEnd::default()));
+        mooseng_core::plant!(
+            "reply-of-replacement-leaves-voter-unanswered",
+            self.answers.insert(asked, (0, LogEnd::default())),
+            None
+        );
         self.answers.insert(answer.replica.unwrap_or(asked), reported);
         if has_log && answer.commit > self.members_index && !answer.members.is_empty() {
             self.members_index = answer.commit;

@@ -199,7 +199,11 @@ impl Members {
         for (replica, member) in &self.members {
             out.extend_from_slice(&replica.0.to_le_bytes());
             out.extend_from_slice(&member.server.0.to_le_bytes());
-            out.push(member.roles);
+            out.push(mooseng_core::plant!(
+                "encoded-members-lose-promotion-flag",
+                member.roles,
+                member.roles & !AUTO_PROMOTE
+            ));
             put_string(&mut out, member.address.as_str().as_bytes());
         }
         out.into()

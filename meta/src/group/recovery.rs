@@ -133,7 +133,10 @@ impl Replay {
 
     fn append(&mut self, position: u64, entries: Vec<Entry>) {
         let (Some(first), Some(last)) = (entries.first(), entries.last()) else { return };
-        self.spans.push_back(EntrySpan { last: last.index, position });
+        self.spans.push_back(EntrySpan {
+            last: mooseng_core::plant!("recovered-span-ends-at-first-entry", last.index, first.index),
+            position,
+        });
         let start = self.entries.front().map_or(first.index, |entry| entry.index);
         let next = start + self.entries.len() as u64;
         if first.index < start || first.index > next {

@@ -151,7 +151,11 @@ impl<E: Env, H: Handler<E>> ServerConnection<E, H> {
                 if gone || dispatcher.should_close(clock.now(), replies.is_flushed()) {
                     return Poll::Ready(CloseReason::Done);
                 }
-                if !was_full || replies.is_full() {
+                if mooseng_core::plant!(
+                    "drained-reply-queue-does-not-resume-reading",
+                    !was_full || replies.is_full(),
+                    !was_full || replies.is_full() || replies.is_flushed()
+                ) {
                     return Poll::Pending;
                 }
             }

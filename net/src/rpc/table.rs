@@ -233,7 +233,14 @@ impl<X: Extent> CallTable<X> {
             .iter()
             .position(|outgoing| matches!(outgoing, Outgoing::Call { number, .. } if *number == wanted));
         let outgoing = index.and_then(|index| self.queue.remove(index)).expect("an unsent call is queued");
-        self.queue_bytes -= outgoing.bytes();
+        self.queue_bytes -= mooseng_core::plant!(
+            "unqueued-call-keeps-its-bytes",
+            outgoing.bytes(),
+            match &outgoing {
+                Outgoing::Call { payload, .. } => payload.head_bytes(),
+                _ => 0,
+            }
+        );
     }
 }
 

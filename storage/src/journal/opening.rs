@@ -105,7 +105,15 @@ fn merge(end: &WalkEnd, known: Option<&TailIssue>) -> Option<TailIssue> {
         return known.filter(|_| plant!("second-restart-forgets-tail-issue", true, false)).cloned();
     };
     match known {
-        Some(known) if fresh.kind == TailIssueKind::Ambiguous => Some(known.clone()),
+        Some(known)
+            if mooseng_core::plant!(
+                "known-ambiguity-hides-new-damage",
+                fresh.kind == TailIssueKind::Ambiguous,
+                fresh.kind == TailIssueKind::Ambiguous || known.kind == TailIssueKind::Ambiguous
+            ) =>
+        {
+            Some(known.clone())
+        }
         _ => Some(fresh.clone()),
     }
 }

@@ -242,7 +242,9 @@ impl<F> JournalShared<F> {
     pub(super) fn synced(&self, end: Position, records: &[(StreamId, Position)], first: Option<u64>) {
         let mut inner = self.lock();
         let active = inner.log.active;
-        for (stream, position) in records {
+        for (stream, position) in
+            records.iter().take(mooseng_core::plant!("batch-pins-only-its-first-record", usize::MAX, 1))
+        {
             inner.log.pins.add(active, *stream, *position);
         }
         inner.log.end = end;

@@ -31,7 +31,19 @@ pub fn touched(state: &State, op: &Op) -> Vec<InodeId> {
         let target = plant!("replaced-inode-not-recalled", target, None);
         let resolve =
             |(parent, name): (InodeId, &Name)| state.find(parent, name).ok().map(|(_, inode)| inode);
-        touched.extend([source, target].into_iter().flatten().filter_map(resolve));
+        touched.extend(
+            [
+                mooseng_core::plant!(
+                    "renamed-inode-not-recalled",
+                    source,
+                    source.filter(|_| !matches!(op, Op::Rename { .. }))
+                ),
+                target,
+            ]
+            .into_iter()
+            .flatten()
+            .filter_map(resolve),
+        );
     }
     touched.sort_unstable();
     touched.dedup();

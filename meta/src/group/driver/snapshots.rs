@@ -233,7 +233,13 @@ impl<M: StateMachine> RaftGroup<M> {
         let newest = self.replica.checkpoint() + plant!("sweep-removes-newest-snapshot", 0, 1);
         self.env.spawn("snapshots swept", async move {
             let indexes = snapshot::list(&env, &directory).await.unwrap_or_default();
-            for index in indexes.into_iter().filter(|index| *index < newest && Some(*index) != served) {
+            for index in indexes.into_iter().filter(|index| {
+                mooseng_core::plant!(
+                    "sweep-removes-snapshots-ahead-of-checkpoint",
+                    *index < newest,
+                    *index != newest
+                ) && Some(*index) != served
+            }) {
                 // A failed removal is retried after the next snapshot.
                 let _ = snapshot::remove(&env, &directory, index).await;
             }

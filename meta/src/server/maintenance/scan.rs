@@ -162,7 +162,13 @@ impl<E: Env> MaintenanceRound<'_, E> {
             let from = Vec::new();
             self.rebuild(&Order { reason, spare: 0, slice, index, source, target: server, from }).await;
         }
-        found.iter().all(|found| *found == Some(PartOutcome::Done))
+        found.iter().all(|found| {
+            mooseng_core::plant!(
+                "stray-deleted-without-all-verdicts",
+                *found == Some(PartOutcome::Done),
+                found.is_none_or(|found| found == PartOutcome::Done)
+            )
+        })
     }
 
     /// Verifies parts that were damaged or missing before the server restarted. If time runs out, a later
