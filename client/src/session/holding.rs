@@ -355,7 +355,8 @@ impl<E: Env> SessionShared<E> {
                 gains_hash: map.slots.gains_hash(group),
             };
             let answer = self.send_update(target, number, What::Attach(attach), None).await;
-            if matches!(&answer, Ok((answer, _)) if answer.outcome == Err(Refusal::Conflict)) {
+            // A leader repeats its own request, but cannot know that an unsolicited list got lost.
+            if answer.as_ref().map_or(unsolicited, |(answer, _)| answer.outcome == Err(Refusal::Conflict)) {
                 self.with_link(group, |link, _| {
                     let newer =
                         link.attach_wanted.filter(|newer| matches!(newer, AttachReason::Requested(_)));
