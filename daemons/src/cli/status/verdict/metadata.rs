@@ -19,8 +19,8 @@ use std::collections::BTreeSet;
 const RESTART_MS_MAX: u64 = 600_000;
 
 const UNCERTAIN_TAIL: &str = "cannot read its last journal write, and votes again when all other voters have \
-    replied. If one is lost for good, restart this server with `mooseng meta --dead-replicas NUMBER`; that may lose \
-    the changes in that write";
+    replied. If one, or its data, is lost for good, restart this server with `mooseng meta --dead-replicas NUMBER`; \
+    that may lose the changes in that write";
 
 const REFUSED: &str = "servers run, but do not accept this credential. Check the addresses, or get a new one on a \
     working host: `mooseng node token --for NODE` for a host, `mooseng credential token operator/NAME` for a person";
