@@ -21,10 +21,12 @@ use crate::run::{Report, RunOptions, RunTrace, shortened};
 use crate::trace::{Line, LineKind, TraceRecorder};
 use crate::{lock, panic};
 use mooseng_core::event::Event;
-use mooseng_core::random;
+use mooseng_core::random::{self, Rng};
 use mooseng_core::time::Instant;
 use rand_chacha::ChaCha8Rng;
+use std::fmt::Debug;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 /// The scenario of a component. Its oracle has the same name.
 pub struct Component {
@@ -59,6 +61,19 @@ macro_rules! ensure {
     };
 }
 use ensure;
+
+pub(crate) fn same<T: PartialEq + Debug>(what: impl Debug, actual: T, expected: T) -> Checked {
+    ensure!(actual == expected, "{what:?}: {actual:?}, but the model has {expected:?}");
+    Ok(())
+}
+
+fn one_in(rng: &mut impl Rng, count: u64) -> bool {
+    rng.below(count) == 0
+}
+
+fn pick_ms(rng: &mut impl Rng, choices: &[u64]) -> Duration {
+    Duration::from_millis(*rng.pick(choices))
+}
 
 /// One run. The driver of a pure component leaves the machine without nodes.
 struct Trial {

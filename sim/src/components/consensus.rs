@@ -4,14 +4,12 @@ mod replicas;
 mod rules;
 mod servers;
 
-use super::{Checked, Component, ensure};
+use super::{Component, one_in, same};
 use crate::machine::MachineConfig;
 use crate::oracle::Promise;
 use mooseng_core::env::Address;
 use mooseng_core::id::{ReplicaId, ServerId};
-use mooseng_core::random::Rng;
 use mooseng_meta::group::Members;
-use std::fmt::Debug;
 
 pub(super) const ALL: &[Component] = &[
     Component {
@@ -48,15 +46,6 @@ pub(super) const ALL: &[Component] = &[
         ],
     },
 ];
-
-fn same<T: PartialEq + Debug>(what: &str, actual: T, expected: T) -> Checked {
-    ensure!(actual == expected, "{what}: got {actual:?}, expected {expected:?}");
-    Ok(())
-}
-
-fn one_in(rng: &mut impl Rng, times: u64) -> bool {
-    rng.below(times) == 0
-}
 
 /// Each voter is on the server with its number.
 fn founders(numbers: impl IntoIterator<Item = u64>) -> Vec<(ReplicaId, ServerId, Address)> {

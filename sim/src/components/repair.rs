@@ -13,13 +13,12 @@ mod registry;
 mod rules;
 mod workload;
 
-use super::{Checked, Component, Trial, ensure};
+use super::{Checked, Component, Trial, ensure, one_in, pick_ms, same};
 use crate::machine::MachineConfig;
 use crate::oracle::Promise;
 use mooseng_core::random::Rng;
 use rand_chacha::ChaCha8Rng;
 use std::fmt::Debug;
-use std::time::Duration;
 
 pub(super) const ALL: &[Component] = &[
     scenario("part-placement", placement::play, &[]),
@@ -58,14 +57,9 @@ const fn scenario(
     Component { name, promise: Promise(9), machine: |_| MachineConfig::calm(), play, bugs }
 }
 
-fn agree<T: PartialEq + Debug>(what: &str, actual: T, expected: T) -> Checked {
-    ensure!(actual == expected, "{what}: {actual:?}, but the model has {expected:?}");
-    Ok(())
-}
-
 /// Compares long lists, and shows only their first difference.
-fn agree_each<T: PartialEq + Debug>(what: &str, actual: &[T], expected: &[T]) -> Checked {
-    (0..=actual.len()).try_for_each(|at| agree(what, actual.get(at), expected.get(at)))
+fn same_each<T: PartialEq + Debug>(what: &str, actual: &[T], expected: &[T]) -> Checked {
+    (0..=actual.len()).try_for_each(|at| same(what, actual.get(at), expected.get(at)))
 }
 
 /// Draws the mix of a run from the usual weights of its actions. It always has the first action.
@@ -73,14 +67,6 @@ fn draw_weights<const N: usize>(rng: &mut ChaCha8Rng, usual: [u32; N]) -> [u32; 
     let mut weights = usual.map(|weight| weight * rng.pick(&[0, 1, 1, 4]));
     weights[0] = usual[0];
     weights
-}
-
-fn one_in(rng: &mut ChaCha8Rng, count: u64) -> bool {
-    rng.below(count) == 0
-}
-
-fn pick_millis(rng: &mut ChaCha8Rng, millis: &[u64]) -> Duration {
-    Duration::from_millis(*rng.pick(millis))
 }
 
 fn pick_any<T>(rng: &mut ChaCha8Rng, items: impl Iterator<Item = T>) -> Option<T> {

@@ -9,13 +9,11 @@ mod packet;
 mod route;
 mod server;
 
-use super::{Checked, Component, ensure};
+use super::{Component, pick_ms, same};
 use crate::machine::MachineConfig;
 use crate::oracle::Promise;
 use mooseng_core::random::Rng;
 use rand_chacha::ChaCha8Rng;
-use std::fmt::Debug;
-use std::time::Duration;
 
 pub(super) const ALL: &[Component] = &[
     Component {
@@ -53,13 +51,4 @@ type Action<D> = (fn(&mut D), usize);
 /// Repeats each item by its weight and a factor of this seed. An item with a weight below 4 may be missing.
 fn mix<T: Copy>(rng: &mut ChaCha8Rng, items: &[(T, usize)]) -> Vec<T> {
     items.iter().flat_map(|(item, weight)| vec![*item; weight * *rng.pick(&[1, 1, 4, 12]) / 4]).collect()
-}
-
-fn pick_ms(rng: &mut ChaCha8Rng, choices: &[u64]) -> Duration {
-    Duration::from_millis(*rng.pick(choices))
-}
-
-fn same<T: PartialEq + Debug>(what: &str, found: T, expected: T) -> Checked {
-    ensure!(found == expected, "{what}: found {found:?}, expected {expected:?}");
-    Ok(())
 }

@@ -198,7 +198,7 @@ impl Group {
         for (id, member) in leader.members().iter() {
             let replica = &self.processes[&id.0].replica;
             if replica.fenced().is_none() {
-                same(&format!("index applied by {id}"), replica.applied(), leader.last())?;
+                same(format!("index applied by {id}"), replica.applied(), leader.last())?;
                 same("address", &member.address, &address(member.server.0))?;
                 same("live leader", replica.live_leader(self.now), Some(leader.id()))?;
                 ensure!(!self.hosts[&id.0].has_uncertain_tail, "the tail of {id} stays uncertain");

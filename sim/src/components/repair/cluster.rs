@@ -2,7 +2,7 @@
 
 use super::rules::{FREE_BYTES_MIN, View, located};
 use super::workload::{Log, Workload};
-use super::{draw_weights, one_in, pick_any, pick_millis};
+use super::{draw_weights, one_in, pick_any, pick_ms};
 use mooseng_core::id::{PartId, ServerId};
 use mooseng_core::random::Rng;
 use mooseng_core::time::Instant;
@@ -32,7 +32,7 @@ impl Cluster {
         if one_in(rng, 3) {
             state = workload.move_to_group(state, rng.between(3, 5) as u16);
         }
-        let lost_after = pick_millis(rng, &[3_000, 6_000, 60_000]);
+        let lost_after = pick_ms(rng, &[3_000, 6_000, 60_000]);
         let registry = Registry::new(RegistryConfig { lost_after, ..RegistryConfig::default() });
         let (now, running, racks, hosts) =
             (Instant::ZERO, BTreeMap::new(), rng.between(1, 4), rng.between(1, 12));
@@ -54,7 +54,7 @@ impl Cluster {
     pub(super) fn step(&mut self, rng: &mut ChaCha8Rng) {
         let server = *rng.pick(&self.workload.servers);
         match rng.weighted(&self.weights) {
-            0 => self.wait(pick_millis(rng, &[500, 1_000, 1_000, 2_000, 3_000, 4_000, 60_000, 240_000])),
+            0 => self.wait(pick_ms(rng, &[500, 1_000, 1_000, 2_000, 3_000, 4_000, 60_000, 240_000])),
             1 => self.workload.step(&mut self.state, rng),
             2 => _ = self.running.remove(&server),
             3 => _ = self.running.insert(server, draw_space(rng)),

@@ -5,7 +5,7 @@ use super::cluster::Cluster;
 use super::registry::{DAMAGED_MAX, filler_parts};
 use super::rules::{View, parts_on};
 use super::workload::Log;
-use super::{Checked, Trial, agree, one_in, pick_any, pick_millis};
+use super::{Checked, Trial, one_in, pick_any, pick_ms, same};
 use mooseng_core::erasure::Layout;
 use mooseng_core::id::{PartId, ServerId, SliceId, Slot};
 use mooseng_core::random::Rng;
@@ -23,19 +23,19 @@ const COUNTER_MAX: u64 = (1 << 44) - 1;
 
 pub(super) fn play(Trial { rng, log, .. }: &mut Trial) -> Checked {
     let mut cluster = Cluster::new(rng);
-    let mut garbage = Garbage { grace: pick_millis(rng, &[0, 2_000, 4_000, 8_000]), ..Garbage::default() };
+    let mut garbage = Garbage { grace: pick_ms(rng, &[0, 2_000, 4_000, 8_000]), ..Garbage::default() };
     if one_in(rng, 50) {
         filler_parts().take(DAMAGED_MAX).for_each(|part| cluster.registry.mark_damaged(part, ServerId(99)));
     }
     for _ in 0..60 {
         cluster.step(rng);
         cluster.workload.step(&mut cluster.state, rng);
-        cluster.wait(pick_millis(rng, &[0, 500, 1_000]));
+        cluster.wait(pick_ms(rng, &[0, 500, 1_000]));
         garbage.collect(&mut cluster, rng)?;
         let (page, slices_max) = (draw_page(&cluster, rng), *rng.pick(&[1, 2, 3, 5, 100]));
         log.step(|| format!("{page:?} is compared with {slices_max} slices"));
         let findings = inventory::compare(&cluster.state, &page, slices_max);
-        agree("the findings", &findings, &expected_findings(&cluster.state, &page, slices_max))?;
+        same("the findings", &findings, &expected_findings(&cluster.state, &page, slices_max))?;
         page.parts.iter().try_for_each(|listed| check_part(cluster.view(), listed.part, page.server))?;
         if one_in(rng, 3) {
             check_recording(&mut cluster, page.server, rng.between(1, 2), &findings)?;
@@ -99,15 +99,15 @@ fn expected_findings(state: &State, page: &InventoryPage, slices_max: usize) -> 
 
 fn check_part(view @ View { state, registry, now }: View<'_>, part: PartId, server: ServerId) -> Checked {
     let is_assigned = parts_on(state, server).any(|other| other == part);
-    agree("the part is assigned", inventory::is_assigned(state, part, server), is_assigned)?;
+    same("the part is assigned", inventory::is_assigned(state, part, server), is_assigned)?;
     let info = state.slice(part.slice).filter(|info| !info.is_inline());
     let is_complete = info.as_ref().is_some_and(|info| view.readable(info).len() == info.parts.len());
     let is_deletable = inventory::can_delete_stray(state, registry, now, part, server);
-    agree("the stray may be deleted", is_deletable, is_complete && !is_assigned)?;
+    same("the stray may be deleted", is_deletable, is_complete && !is_assigned)?;
     let right = part_length(state, part);
     let are_wrong =
         [0, 1, 2].map(|more| inventory::has_wrong_length(state, part, right.unwrap_or(1) + more - 1));
-    agree("lengths are wrong", are_wrong, [right.is_some(), false, right.is_some()])
+    same("lengths are wrong", are_wrong, [right.is_some(), false, right.is_some()])
 }
 
 /// `None` unless a live slice has such a part.
@@ -135,27 +135,27 @@ fn check_recording(
     let mut suspect = findings.present.clone();
     suspect.retain(|part| !expected.listed_intact(*part, server, incarnation));
     let Cluster { state, registry, now, .. } = cluster;
-    agree(
+    same(
         "the parts to verify",
         inventory::record_findings(state, registry, *now, (server, incarnation), findings),
         suspect,
     )?;
     parts_on(state, server).try_for_each(|part| {
-        agree("a part is damaged", registry.is_damaged(part, server), expected.is_damaged(part, server))
+        same("a part is damaged", registry.is_damaged(part, server), expected.is_damaged(part, server))
     })
 }
 
 /// A stray is old once the same incarnation of it has been in every scan for the grace period.
 fn check_strays(rng: &mut ChaCha8Rng) -> Checked {
     let (mut tracker, mut now, grace) =
-        (StrayTracker::default(), Instant::ZERO, pick_millis(rng, &[1_000, 3_000]));
+        (StrayTracker::default(), Instant::ZERO, pick_ms(rng, &[1_000, 3_000]));
     let (filled, filler) = (if one_in(rng, 100) { STRAYS_MAX - 2 } else { 0 }, ServerId(3));
     for part in filler_parts().take(filled) {
         tracker.observe(filler, ListedPart { part, incarnation: 1, damaged: false }, now, grace);
     }
     let mut seen = BTreeMap::<(ServerId, PartId), Vec<(u64, Instant)>>::new();
     for _ in 0..100 {
-        now = now + pick_millis(rng, &[0, 0, 1_000]);
+        now = now + pick_ms(rng, &[0, 0, 1_000]);
         let (server, part) =
             (ServerId(rng.between(1, 2)), pick_any(rng, filler_parts().take(2)).expect("two parts"));
         match rng.below(16) {
@@ -168,7 +168,7 @@ fn check_strays(rng: &mut ChaCha8Rng) -> Checked {
                 seen.retain(|key, _| key.0 == server);
             }
             2 | 3 => {
-                let start = now - pick_millis(rng, &[0, 1_000, 2_000]);
+                let start = now - pick_ms(rng, &[0, 1_000, 2_000]);
                 tracker.finish_scan(server, start);
                 seen.retain(|key, listings| key.0 != server || listings.iter().any(|(_, at)| *at >= start));
             }
@@ -183,7 +183,7 @@ fn check_strays(rng: &mut ChaCha8Rng) -> Checked {
                     now,
                     grace,
                 );
-                agree("the stray is old", is_old, now.since(listings[0].1) >= grace)?;
+                same("the stray is old", is_old, now.since(listings[0].1) >= grace)?;
                 if filled + seen.len() > STRAYS_MAX {
                     seen.remove(&(server, part));
                 }
@@ -227,8 +227,8 @@ impl Garbage {
                     .extend(servers.iter().flatten().all(|server| !failed.contains(server)).then_some(slice));
             }
         }
-        agree("the garbage", &round, &expected)?;
-        agree("the deleted slices", &round.deleted(&failed), &deleted)?;
+        same("the garbage", &round, &expected)?;
+        same("the deleted slices", &round.deleted(&failed), &deleted)?;
         self.last = round.slices.last().copied();
         cluster.state.commit(CommandKind::ForgetSlices { slices: deleted });
         Ok(())

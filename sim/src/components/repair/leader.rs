@@ -11,7 +11,7 @@ mod transcript;
 
 use super::cluster::draw_space;
 use super::workload::{Log, Workload};
-use super::{Checked, Trial, agree, draw_weights, ensure, one_in, pick_millis};
+use super::{Checked, Trial, draw_weights, ensure, one_in, pick_ms, same};
 use crate::lock;
 use crate::machine::{Fault, MachineConfig, NanosRange, NodeId, Sim, SimEnv};
 use crate::plan::NodeName;
@@ -115,20 +115,20 @@ pub(super) fn play(trial: &mut Trial) -> Checked {
 fn draw_config(rng: &mut ChaCha8Rng) -> MetaServerConfig {
     let mut config = MetaServerConfig::new(ServerId(1), Address::new(format!("{LEADER}:9421")));
     config.maintenance = MaintenanceConfig {
-        pause: pick_millis(rng, &[100, 250]),
+        pause: pick_ms(rng, &[100, 250]),
         garbage_max: *rng.pick(&[1, 2, 100]),
-        grace: pick_millis(rng, &[0, 1_000, 3_000]),
+        grace: pick_ms(rng, &[0, 1_000, 3_000]),
         inventory_max: *rng.pick(&[2, 4, 100]),
         slices_max: *rng.pick(&[2, 5, 100]),
         repair_slices_max: *rng.pick(&[2, 5, 100]),
-        repair_time: pick_millis(rng, &[2, 100, 2_000]),
+        repair_time: pick_ms(rng, &[2, 100, 2_000]),
         rebuilds_max: rng.between(1, 3) as usize,
         call_timeout: Duration::from_millis(300),
-        rebuild_timeout: pick_millis(rng, &[500, 1_500]),
-        image_idle_max: pick_millis(rng, &[1_000, 5_000]),
+        rebuild_timeout: pick_ms(rng, &[500, 1_500]),
+        image_idle_max: pick_ms(rng, &[1_000, 5_000]),
     };
     config.registry.silent_after = Duration::from_secs(1);
-    config.registry.lost_after = pick_millis(rng, &[1_500, 4_000]);
+    config.registry.lost_after = pick_ms(rng, &[1_500, 4_000]);
     (config.replaced_check_pause, config.key_epoch, config.files.session_lifetime) = (None, None, HOUR);
     // Every call must reach its chunk server, which records it.
     config.channel.breaker.failures_max = u32::MAX;
@@ -258,7 +258,7 @@ impl Driver<'_> {
         let reply = self.run(node, async move { client.health(&HealthRequest {}, deadline).await });
         let report =
             reply.ok().and_then(|reply| reply.report?.rebalance).ok_or("the rebalance is not reported")?;
-        agree("the rebalance", &report, &lock(&self.world).model.rebalance_report(report))
+        same("the rebalance", &report, &lock(&self.world).model.rebalance_report(report))
     }
 
     fn state(&self) -> State {

@@ -1,6 +1,6 @@
 //! Places slices on random servers. Racks come first, then hosts, and then scores that follow the weights.
 
-use super::{Checked, Trial, agree, ensure, one_in};
+use super::{Checked, Trial, ensure, one_in, same};
 use mooseng_core::class::StorageClass;
 use mooseng_core::id::{ServerId, SliceId};
 use mooseng_core::placement::{Candidate, Placement, host_of, place};
@@ -25,11 +25,11 @@ pub(super) fn play(Trial { rng, log, .. }: &mut Trial) -> Checked {
         let data = rng.between(1, parts.into()) as u8;
         let class = StorageClass::new(data, parts - data, false).expect("a valid class");
         let placement = place(slice, class, &listed, &taken);
-        agree("the placement is complete", placement.is_complete(), !placement.servers.contains(&None))?;
-        agree("the placement", placement, expected(slice, parts, &servers, &taken))?;
+        same("the placement is complete", placement.is_complete(), !placement.servers.contains(&None))?;
+        same("the placement", placement, expected(slice, parts, &servers, &taken))?;
     }
     let host = *rng.pick(&["name", "10.0.0.1", "[fe80::1]"]);
-    agree("the hosts", [host_of(&format!("{host}:9422")), host_of("name")], [host, "name"])?;
+    same("the hosts", [host_of(&format!("{host}:9422")), host_of("name")], [host, "name"])?;
     check_shares(rng)
 }
 

@@ -6,7 +6,7 @@ use super::passes::{FailureHistory, Passes};
 use super::rebalance::Rebalancing;
 use super::rules::{View, located, part_bytes};
 use super::workload::{Log, start_rebalance};
-use super::{Checked, Trial, agree, agree_each, draw_weights, ensure, one_in, pick_millis};
+use super::{Checked, Trial, draw_weights, ensure, one_in, pick_ms, same, same_each};
 use mooseng_core::id::{PartId, ServerId};
 use mooseng_core::random::Rng;
 use mooseng_core::time::Instant;
@@ -66,16 +66,16 @@ impl Planners {
         history.expire(now);
         let expected = model.begin(view, history, self.slices_max);
         let from = pass.begin_batch(repair::lost_servers(state, registry, now));
-        agree("the first slice of the batch", from, model.from)?;
+        same("the first slice of the batch", from, model.from)?;
         let mut plan = repair::plan(state, registry, failures, now, from, self.slices_max);
-        agree_each("a repair", &pass.select(&mut plan, failures), &expected)?;
-        agree("repair is idle", pass.is_idle(), model.is_idle())?;
-        agree("the plan", &plan, &view.count(from, self.slices_max))?;
+        same_each("a repair", &pass.select(&mut plan, failures), &expected)?;
+        same("repair is idle", pass.is_idle(), model.is_idle())?;
+        same("the plan", &plan, &view.count(from, self.slices_max))?;
         let results = self.execute(rng, &expected)?;
         let (pass, model) = &mut self.repair;
         pass.end_batch(plan.next, expected.len(), &results);
         model.end(expected.len(), &results);
-        agree("repair is busy", pass.is_busy(), model.is_busy())
+        same("repair is busy", pass.is_busy(), model.is_busy())
     }
 
     fn rebalance(&mut self, rng: &mut ChaCha8Rng) -> Checked {
@@ -84,14 +84,14 @@ impl Planners {
         let expected = model.begin(view, &self.failures.1, self.slices_max);
         let from = state.running_rebalance().and_then(|record| pass.begin_batch(record));
         let plan = repair::plan_rebalance(state, registry, &self.failures.0, now, from, self.slices_max);
-        agree("the rebalance goes on", plan.is_some(), expected.is_some())?;
+        same("the rebalance goes on", plan.is_some(), expected.is_some())?;
         let is_skipped = plan.is_none();
         if let Some((plan, expected)) = plan.zip(expected) {
-            agree_each("a move", &plan.orders, &expected)?;
-            agree("the failing target", plan.failing_target, model.failing_target)?;
+            same_each("a move", &plan.orders, &expected)?;
+            same("the failing target", plan.failing_target, model.failing_target)?;
             let results = self.execute(rng, &expected)?;
             let finish = self.rebalance.0.end_batch(&plan, expected.len(), &results);
-            agree("the end of the rebalance", finish, self.rebalance.1.end(expected.len(), &results))?;
+            same("the end of the rebalance", finish, self.rebalance.1.end(expected.len(), &results))?;
             if let Some(finish) = finish.filter(|_| one_in(rng, 2)) {
                 self.cluster.state.commit(CommandKind::Rebalance(finish));
             }
@@ -103,7 +103,7 @@ impl Planners {
             pass.interrupt();
             model.skip_round();
         }
-        agree("the rebalance is busy", pass.is_busy(), model.is_busy)
+        same("the rebalance is busy", pass.is_busy(), model.is_busy)
     }
 
     /// Starts most orders, and returns their results.
@@ -147,7 +147,7 @@ impl Planners {
 
 /// Checks what `status` and compaction learn about the slices.
 fn check_reports(view @ View { state, registry, now }: View<'_>) -> Checked {
-    agree("the counts", repair::count(state, registry, now, None, 100), view.count(None, 100))?;
+    same("the counts", repair::count(state, registry, now, None, 100), view.count(None, 100))?;
     let counter = DrainCounter::new(state, registry, now);
     let (mut actual, mut expected) = (BTreeMap::new(), BTreeMap::<_, DrainCounts>::new());
     for mut info in state.slices_from(None) {
@@ -164,14 +164,14 @@ fn check_reports(view @ View { state, registry, now }: View<'_>) -> Checked {
             }
             let reasons =
                 [counts.unreadable, counts.without_server, counts.without_rack, counts.without_space];
-            agree("the blocked parts", counts.blocked(), reasons.iter().sum())?;
+            same("the blocked parts", counts.blocked(), reasons.iter().sum())?;
         }
         let may_return = |server| view.is_maintained(server) || view.liveness(server) != ServerLiveness::Lost;
         let kept = Vec::from_iter(located(&info).filter(|(_, server)| may_return(*server)));
         repair::forget_lost(state, registry, now, &mut info);
-        agree("the parts that are not lost", located(&info).collect(), kept)?;
+        same("the parts that are not lost", located(&info).collect(), kept)?;
     }
-    agree("the progress of drains", actual, expected)
+    same("the progress of drains", actual, expected)
 }
 
 /// Checks whether a server may be retired, while the others list their parts in any order, and twice.
@@ -188,12 +188,12 @@ fn check_retirement(
         (ServerLiveness::Lost, unreadable) => Err(StillNeeded::Slices(unreadable as u64)),
         _ => Err(StillNeeded::Parts(held.len() as u64)),
     };
-    agree("the retirement", repair::check_retirement(state, registry, now, server), expected)?;
+    same("the retirement", repair::check_retirement(state, registry, now, server), expected)?;
     let mut survivors = Survivors::new(state, registry, now, server);
     let parts = readable.iter().flat_map(|info| {
         view.readable(info).into_iter().map(|(index, holder)| (holder, PartId { slice: info.slice, index }))
     });
-    agree("the servers to ask", survivors.servers(), BTreeMap::from_iter(parts).into_iter().collect())?;
+    same("the servers to ask", survivors.servers(), BTreeMap::from_iter(parts).into_iter().collect())?;
     let mut unconfirmed = readable.len();
     for info in &held {
         let (mut unlisted, mut listed) = (view.readable(info), 0);
@@ -207,7 +207,7 @@ fn check_retirement(
                 listed += 1;
                 unconfirmed -= usize::from(listed == info.class.data());
             }
-            agree("the unconfirmed slices", survivors.unconfirmed(), unconfirmed)?;
+            same("the unconfirmed slices", survivors.unconfirmed(), unconfirmed)?;
         }
     }
     Ok(())
@@ -217,7 +217,7 @@ fn check_retirement(
 fn check_speed(rng: &mut ChaCha8Rng) -> Checked {
     let (mut speed, mut now) = (RepairSpeed::default(), Instant::ZERO);
     for _ in 0..2 {
-        let (start, [first, second]) = (now, [(); 2].map(|()| pick_millis(rng, &[500, 1_000, 4_000])));
+        let (start, [first, second]) = (now, [(); 2].map(|()| pick_ms(rng, &[500, 1_000, 4_000])));
         speed.record(now);
         while now.since(start).as_secs() < 900 {
             let interval = if now.since(start).as_secs() < 300 { first } else { second };
@@ -234,7 +234,7 @@ fn check_speed(rng: &mut ChaCha8Rng) -> Checked {
         }
         for (seconds, is_known) in [(30, true), (1, false)] {
             now = now + Duration::from_secs(seconds);
-            agree("the speed is known", speed.estimate_ms(10, now).is_some(), is_known)?;
+            same("the speed is known", speed.estimate_ms(10, now).is_some(), is_known)?;
         }
     }
     Ok(())

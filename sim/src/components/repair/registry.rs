@@ -3,7 +3,7 @@
 
 use super::placement::slice_id;
 use super::workload::{Log, first_state, gain_slots};
-use super::{Checked, Trial, agree, agree_each, draw_weights, ensure, one_in, pick_any, pick_millis};
+use super::{Checked, Trial, draw_weights, ensure, one_in, pick_any, pick_ms, same, same_each};
 use mooseng_core::id::{GroupId, PartId, ServerId, Slot};
 use mooseng_core::random::Rng;
 use mooseng_core::time::{Instant, WallTime};
@@ -60,7 +60,7 @@ pub(super) fn play(Trial { rng, log, .. }: &mut Trial) -> Checked {
         let part = pick_any(rng, parts()).expect("there are parts");
         log.step(|| format!("action {action} for {part:?} on {server} at {}", driver.now));
         match action {
-            0 => driver.now = driver.now + pick_millis(rng, &SPANS_MS),
+            0 => driver.now = driver.now + pick_ms(rng, &SPANS_MS),
             1 => driver.hear(rng, server),
             2 => driver.change_damage(rng, part, server)?,
             3 => driver.relay(rng, part, server)?,
@@ -85,10 +85,10 @@ pub(super) fn filler_parts() -> impl Iterator<Item = PartId> {
 impl Driver {
     fn new(rng: &mut ChaCha8Rng) -> Checked<Self> {
         let registry = loop {
-            let [heartbeat, silent_after, lost_after] = [(); 3].map(|()| pick_millis(rng, &SPANS_MS));
+            let [heartbeat, silent_after, lost_after] = [(); 3].map(|()| pick_ms(rng, &SPANS_MS));
             let config = RegistryConfig { heartbeat, silent_after, lost_after };
             let is_valid = !heartbeat.is_zero() && [2 * heartbeat, silent_after, lost_after].is_sorted();
-            agree("the timeouts are valid", config.check().is_ok(), is_valid)?;
+            same("the timeouts are valid", config.check().is_ok(), is_valid)?;
             if is_valid {
                 break Registry::new(config);
             }
@@ -134,11 +134,11 @@ impl Driver {
         let Some(report) = &mut self.term.report else {
             return self.registry.record_heartbeat(server, incarnation, space, self.now);
         };
-        let mut silences = BTreeMap::from(SERVERS.map(|server| (server, pick_millis(rng, &SPANS_MS))));
+        let mut silences = BTreeMap::from(SERVERS.map(|server| (server, pick_ms(rng, &SPANS_MS))));
         silences.retain(|_, _| !one_in(rng, 5));
         self.term.heartbeats.retain(|server, _| silences.contains_key(server) && !one_in(rng, 5));
         let receipt = Some(DamageReceipt { term: 1, reports: rng.word() });
-        *report = RootReport { listened: pick_millis(rng, &SPANS_MS), silences, receipt, gains: self.gains };
+        *report = RootReport { listened: pick_ms(rng, &SPANS_MS), silences, receipt, gains: self.gains };
         self.registry.adopt(report.clone(), self.term.heartbeats.clone());
     }
 
@@ -164,11 +164,7 @@ impl Driver {
                 let incarnation = rng.between(1, 3);
                 term.damage.retain(|key, (found, _)| (*key, *found) != ((part, server), incarnation));
                 let is_intact = !term.damage.contains_key(&(part, server));
-                agree(
-                    "the listing is trusted",
-                    registry.listed_intact(part, server, incarnation),
-                    is_intact,
-                )?;
+                same("the listing is trusted", registry.listed_intact(part, server, incarnation), is_intact)?;
             }
             3 => {
                 registry.clear_damage(part, server);
@@ -204,12 +200,12 @@ impl Driver {
         let round = self.registry.damage_round(&self.state);
         let (reports, next) = self.registry.relayed_since(group, receipt);
         self.receipts.push(next);
-        agree(
+        same(
             "servers repeat their reports",
             self.registry.damage_round(&self.state) > round,
             receipt.is_none(),
         )?;
-        agree_each("a relayed report", &reports, &Vec::from_iter(waiting.keys().copied()))
+        same_each("a relayed report", &reports, &Vec::from_iter(waiting.keys().copied()))
     }
 
     fn maintain(&mut self, rng: &mut ChaCha8Rng, server: ServerId) -> Checked {
@@ -233,12 +229,12 @@ impl Driver {
             let (start, length) =
                 (*self.term.periods.get(&since).unwrap_or(&self.now), Duration::from_millis(left_ms));
             let left = (start + length).since(self.now);
-            agree("the rest of maintenance", self.registry.maintenance_left(server, record, self.now), left)?;
+            same("the rest of maintenance", self.registry.maintenance_left(server, record, self.now), left)?;
             if self.now >= start + length.min(self.registry.config().lost_after) {
                 due.push((server, Maintenance { since, left_ms: left.as_millis() as u64 }));
             }
         }
-        agree("the countdowns", self.registry.countdowns(&self.state, self.now), due)
+        same("the countdowns", self.registry.countdowns(&self.state, self.now), due)
     }
 
     /// A new slot outdates the receipt for damage and, after a restore, the clean scans.
@@ -255,13 +251,13 @@ impl Driver {
             );
         }
         let are_outdated = self.state.generation() > 0 && self.term.scanned_gains != self.gains;
-        agree("the scans are outdated", self.registry.outdate_scans(&self.state), are_outdated)?;
+        same("the scans are outdated", self.registry.outdate_scans(&self.state), are_outdated)?;
         self.term.scanned_gains = self.gains;
         self.term.clean.retain(|_| !are_outdated);
         self.registry.record_clean_scan(server);
         self.term.clean.insert(server);
         let report = self.term.report.as_ref().filter(|report| report.gains == self.gains);
-        agree("the receipt", self.registry.receipt(&self.state), report.and_then(|report| report.receipt))
+        same("the receipt", self.registry.receipt(&self.state), report.and_then(|report| report.receipt))
     }
 
     fn check(&self, server: ServerId) -> Checked {
@@ -277,26 +273,26 @@ impl Driver {
             _ if silence < config.lost_after => Silent,
             _ => Lost,
         };
-        agree("the silence", registry.silence(server, now), silence)?;
-        agree("the liveness", registry.liveness(server, now), liveness)?;
-        agree("the leader is new", registry.awaits_first_heartbeats(now), is_new)?;
+        same("the silence", registry.silence(server, now), silence)?;
+        same("the liveness", registry.liveness(server, now), liveness)?;
+        same("the leader is new", registry.awaits_first_heartbeats(now), is_new)?;
         let known = known_silence.filter(|_| heartbeat.is_some() || !is_new).map(|_| liveness);
-        agree("the known liveness", registry.known_liveness(server, now), known)?;
+        same("the known liveness", registry.known_liveness(server, now), known)?;
         let mode = self.state.server_mode(server);
         let shown = if liveness == Lost && mode.maintenance.is_some() { Silent } else { liveness };
-        agree("the liveness for operators", liveness.during(mode), shown)?;
-        agree("the space", registry.space(server), heartbeat.map(|last| last.space).unwrap_or_default())?;
+        same("the liveness for operators", liveness.during(mode), shown)?;
+        same("the space", registry.space(server), heartbeat.map(|last| last.space).unwrap_or_default())?;
         let is_same = heartbeat.map(|last| last.incarnation == 2);
-        agree("the incarnation is current", registry.is_current(server, 2), is_same != Some(false))?;
-        agree(
+        same("the incarnation is current", registry.is_current(server, 2), is_same != Some(false))?;
+        same(
             "the id is taken",
             registry.is_taken(server, 2, now),
             is_same != Some(true) && silence < config.silent_after,
         )?;
         let unscanned = [0, 1].map(|generation| registry.may_hold_moved_parts(server, generation));
-        agree("the server may hold moved parts", unscanned, [false, !term.clean.contains(&server)])?;
+        same("the server may hold moved parts", unscanned, [false, !term.clean.contains(&server)])?;
         parts().try_for_each(|part| {
-            agree(
+            same(
                 "a part is damaged",
                 registry.is_damaged(part, server),
                 term.damage.contains_key(&(part, server)),

@@ -1,6 +1,8 @@
 //! Draws, comparisons and set-up that the scenarios of sessions share.
 
-use crate::components::{Checked, Trial, ensure};
+pub(super) use crate::components::same;
+
+use crate::components::{Checked, Trial};
 use mooseng_core::id::{IdKind, InodeId, SessionId, Slot};
 use mooseng_core::namespace::{
     Answer, Caller, FileLock, HeldRange, LockKind, LockOwner, LockRange, Name, Op, Outcome,
@@ -11,7 +13,6 @@ use mooseng_meta::apply::apply;
 use mooseng_meta::command::{Applied, Command, CommandKind, Reply};
 use mooseng_meta::state::{State, StateConfig};
 use rand_chacha::ChaCha8Rng;
-use std::fmt::Debug;
 use std::time::Duration;
 
 /// Drawn locks lie within this many bytes.
@@ -79,11 +80,6 @@ pub(super) trait Draw: Rng {
 impl Draw for ChaCha8Rng {}
 
 pub(super) const SESSIONS: [SessionId; 3] = [SessionId(1), SessionId(2), SessionId(3)];
-
-pub(super) fn same<T: PartialEq + Debug>(what: impl Debug, actual: T, expected: T) -> Checked {
-    ensure!(actual == expected, "{what:?}: {actual:?}, but the model has {expected:?}");
-    Ok(())
-}
 
 /// Could two different owners not hold these locks together?
 pub(super) fn collide(one: &FileLock, other: &FileLock) -> bool {

@@ -78,9 +78,9 @@ impl Cluster<'_> {
         for server in self.running() {
             let view = self.view(server, group)?;
             let replica = view.answer.replica.ok_or("a view names no replica")?;
-            same(&format!("health of server {server}"), view.answer.health, ReplicaHealth::Serving)?;
+            same(format!("health of server {server}"), view.answer.health, ReplicaHealth::Serving)?;
             same("disk space", view.space_level, SpaceLevel::Enough)?;
-            same(&format!("index applied by server {server}"), view.applied, first.answer.end.index)?;
+            same(format!("index applied by server {server}"), view.applied, first.answer.end.index)?;
             same("final hash", view.state_hash, first.state_hash)?;
             same("members", &view.answer.members, members)?;
             same("leader", view.leader.map(|(leader, _)| leader), first.answer.replica)?;

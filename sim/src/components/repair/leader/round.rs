@@ -4,7 +4,7 @@
 use super::super::passes::{FailureHistory, Passes};
 use super::super::rebalance::Rebalancing;
 use super::super::rules::{View, located, part_bytes};
-use super::super::{Checked, agree, agree_each, ensure};
+use super::super::{Checked, ensure, same, same_each};
 use super::chunk_server::address;
 use super::scan::Scans;
 use super::transcript::{Entry, Request, Transcript, rounded};
@@ -78,7 +78,7 @@ impl LoopModel {
             "the model does not expect {:?}",
             replay.transcript.entries[0]
         );
-        agree("the time of the plan", rounded(round.now), replay.now)?;
+        same("the time of the plan", rounded(round.now), replay.now)?;
         self.count(view, config.slices_max);
         self.check_registry(view)?;
         self.failures.expire(view.now);
@@ -91,8 +91,8 @@ impl LoopModel {
             self.rebalancing.skip_round();
         }
         self.health.1 *= usize::from(orders.is_empty());
-        agree("the batch", round.batch, (self.passes.from, self.passes.next))?;
-        agree_each("an order", round.orders, &self.planned.insert((rounded(view.now), orders, are_moves)).1)
+        same("the batch", round.batch, (self.passes.from, self.passes.next))?;
+        same_each("an order", round.orders, &self.planned.insert((rounded(view.now), orders, are_moves)).1)
     }
 
     fn count(&mut self, view: View<'_>, slices_max: usize) {
@@ -114,7 +114,7 @@ impl LoopModel {
         ensure!(self.counts.is_none() || deleted.is_none(), "the damage of {deleted:?} is never forgotten");
         for info in state.slices_from(None) {
             for key in located(&info).map(|(index, server)| (PartId { slice: info.slice, index }, server)) {
-                agree(
+                same(
                     "the damage",
                     (key, registry.is_damaged(key.0, key.1)),
                     (key, self.damage.contains_key(&key)),
@@ -122,7 +122,7 @@ impl LoopModel {
             }
         }
         view.servers().try_for_each(|server| {
-            agree(
+            same(
                 "a scan was clean",
                 !registry.may_hold_moved_parts(server, 1),
                 self.scans.clean.contains(&server),
@@ -134,10 +134,10 @@ impl LoopModel {
         let Some(expected) = self.counts else { return Ok(()) };
         let SlicesStatus { live, under_replicated, at_risk, lost, unavailable, repaired, .. } =
             status.ok_or("the slices are not counted")?;
-        agree("the counts", SliceCounts { live, under_replicated, at_risk, unavailable, lost }, expected)?;
+        same("the counts", SliceCounts { live, under_replicated, at_risk, unavailable, lost }, expected)?;
         let repairs =
             self.rebuilt.iter().filter(|(reason, _)| !matches!(reason, Reason::Draining | Reason::Rebalance));
-        agree("the repaired parts", repaired, repairs.count() as u64)
+        same("the repaired parts", repaired, repairs.count() as u64)
     }
 
     /// Replaces the fields that the loop determines.
