@@ -25,6 +25,23 @@ fn another_thread_and_a_recorded_trace_change_nothing() {
     assert_eq!(here, there);
 }
 
+/// A pure component has no events, so this compares the steps of its driver.
+#[test]
+fn a_component_repeats_its_steps() {
+    for plan in mooseng_sim::components::all().map(|component| component.plan(1)) {
+        let again = Plan::from_text(&plan.to_text()).expect("a serialized plan parses");
+        let [first, second] = [&plan, &again].map(|plan| run(plan, &RunOptions { trace: true }));
+        let untraced = run(&plan, &RunOptions::default());
+        assert_eq!(
+            (first.trace_hash, first.operations),
+            (untraced.trace_hash, untraced.operations),
+            "{}",
+            plan.story
+        );
+        assert!(first.trace.unwrap().lines == second.trace.unwrap().lines, "{}", plan.story);
+    }
+}
+
 #[test]
 fn different_seeds_produce_different_traces() {
     let hash = |seed| run(&Plan::swarm(seed), &RunOptions::default()).trace_hash;

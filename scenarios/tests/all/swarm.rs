@@ -55,6 +55,13 @@ fn random_faults_lose_no_acknowledged_file_data() {
 }
 
 #[test]
+fn components_match_their_models() {
+    for component in mooseng_sim::components::all() {
+        assert!(sweep(200, component.name).operations > 0, "{} takes no steps", component.name);
+    }
+}
+
+#[test]
 fn mounts_see_changes_of_other_mounts() {
     let tally = sweep(700, "mounts");
     assert!(percentile(&tally.acknowledged_each, 50) > 300, "too few operations: {tally}");
