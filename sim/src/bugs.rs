@@ -520,6 +520,8 @@ const INLINE: &str = "meta/src/apply/tests/data/inline.rs";
 
 const CHUNK_STORE: &str = "sim/src/exhaustive/store.rs";
 
+const STORE_REGRESSIONS: &str = "storage/src/store/tests/regressions.rs";
+
 const CACHE: &str = "client/src/cache/tests.rs";
 
 /// Planted bugs that dedicated tests catch, each with the file of those tests.
@@ -636,6 +638,9 @@ pub const BUGS_ELSEWHERE: &[(&str, &str)] = &[
     ("new-segment-name-not-synced", CHUNK_STORE),
     ("moves-cannot-use-the-reserve", CHUNK_STORE),
     ("segment-removed-with-stranded-part", CHUNK_STORE),
+    ("segment-resumed-behind-its-table", STORE_REGRESSIONS),
+    ("damaged-spare-hides-last-batch", STORE_REGRESSIONS),
+    ("removed-file-stays-open", STORE_REGRESSIONS),
     ("assembler-forgets-length-prefix", "meta/src/group/stream.rs"),
     ("conf-state-omits-demoted-voters", "meta/src/group/members.rs"),
     ("required-log-end-never-lowered", "meta/src/group/replica/tests/uncertain_tail.rs"),

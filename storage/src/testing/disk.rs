@@ -4,10 +4,11 @@
 use super::{Dump, Machine};
 use crate::field::ancestors;
 use bytes::Bytes;
-use mooseng_core::env::{Disk, DiskError, DiskSpace, Extent, File, OpenMode};
+use mooseng_core::env::{Disk, DiskError, DiskSpace, Extent, File, OpenMode, sleep};
 use mooseng_core::random::Rng;
 use rand_chacha::ChaCha8Rng;
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 /// The atomic write unit.
 pub(crate) const SECTOR: usize = 512;
@@ -61,6 +62,8 @@ pub(crate) struct DiskImages {
     pub(crate) unreadable: BTreeSet<(String, usize)>,
     /// Disk capacity: max total size of all files.
     pub(crate) bytes_max: Option<usize>,
+    /// The next open returns this long after it has found its file.
+    pub(crate) next_open_delay: Option<Duration>,
 }
 
 fn parent(path: &str) -> &str {
@@ -119,6 +122,21 @@ impl DiskImages {
 
     fn find(&self, path: &str) -> Result<u64, DiskError> {
         self.live.0.get(path).copied().ok_or_else(|| DiskError::NotFound { path: path.to_owned() })
+    }
+
+    fn open(&mut self, path: &str, mode: OpenMode) -> Result<u64, DiskError> {
+        let file = match (self.find(path), mode) {
+            (Ok(file), OpenMode::Existing) => file,
+            (Ok(_), OpenMode::New) => return Err(DiskError::Exists { path: path.to_owned() }),
+            (Err(error), OpenMode::Existing) => return Err(error),
+            (Err(_), OpenMode::New) => {
+                let file = self.files.len() as u64;
+                self.files.insert(file, FileImage::default());
+                self.change(path, NameChange::Add(path.to_owned(), file));
+                file
+            }
+        };
+        Ok(file)
     }
 
     pub(super) fn lose_power(&mut self, rng: &mut ChaCha8Rng) {
@@ -201,18 +219,11 @@ impl Disk for Machine {
 
     async fn open(&self, path: &str, mode: OpenMode) -> Result<TestFile, DiskError> {
         self.operate(false).await?;
-        let images = &mut self.state().images;
-        let file = match (images.find(path), mode) {
-            (Ok(file), OpenMode::Existing) => file,
-            (Ok(_), OpenMode::New) => return Err(DiskError::Exists { path: path.to_owned() }),
-            (Err(error), OpenMode::Existing) => return Err(error),
-            (Err(_), OpenMode::New) => {
-                let file = images.files.len() as u64;
-                images.files.insert(file, FileImage::default());
-                images.change(path, NameChange::Add(path.to_owned(), file));
-                file
-            }
-        };
+        let file = self.state().images.open(path, mode)?;
+        let delay = self.state().images.next_open_delay.take();
+        if let Some(delay) = delay {
+            sleep(self, delay).await;
+        }
         Ok(TestFile { machine: self.clone(), path: path.to_owned(), file })
     }
 

@@ -5,4 +5,5 @@ mod crash;
 mod damage;
 mod format;
 mod fuzz;
+mod regressions;
 mod workload;

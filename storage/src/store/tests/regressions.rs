@@ -1,0 +1,83 @@
+//! Rare races and restarts that random runs do not reach.
+
+use super::workload::{config, formatted, opened, part, put, with_store};
+use crate::store::{Health, StoreConfig};
+use crate::testing::{Faults, MachineEnd};
+use futures::future::join;
+use mooseng_core::env::sleep;
+use mooseng_core::plant::with_bug;
+use std::time::Duration;
+
+/// Long enough for all background work to finish.
+const PAUSE: Duration = Duration::from_secs(1);
+
+#[track_caller]
+fn holds_only_without(bug: &'static str, property: impl Fn() -> bool) {
+    assert!(property(), "fails without a planted bug");
+    assert!(!with_bug(bug, property), "{bug} is not caught");
+}
+
+#[test]
+fn a_table_that_becomes_readable_again_hides_no_part() {
+    holds_only_without("segment-resumed-behind-its-table", || {
+        let machine = formatted(1, &config());
+        with_store(&machine, async |store| put(&store, part(1), 500).await.unwrap());
+        // Like a crash right after a rotation, this leaves the last written segment with a table.
+        machine.finish(async {
+            let _store = opened(&machine, &StoreConfig { segment_bytes: 32 << 10, ..config() }).await;
+            sleep(&machine, PAUSE).await;
+        });
+        let table = "store/00000000000000000001.table".to_owned();
+        machine.with_images(|images| images.unreadable.insert((table, 0)));
+        with_store(&machine, async |store| put(&store, part(2), 500).await.unwrap());
+        machine.with_images(|images| images.unreadable.clear());
+        with_store(&machine, async |store| store.verify(part(2)).await == Ok(Health::Good))
+    });
+}
+
+#[test]
+fn the_last_batch_becomes_durable_although_a_prepared_segment_is_damaged() {
+    holds_only_without("damaged-spare-hides-last-batch", || {
+        let machine = formatted(1, &config());
+        with_store(&machine, async |_store| sleep(&machine, PAUSE).await);
+        // Opening syncs two directories. The third sync fails and leaves the batch in the page cache.
+        let faults = Faults { fail_sync_at: Some(2), ..Faults::default() };
+        let end = machine.run(faults, async { put(&opened(&machine, &config()).await, part(1), 500).await });
+        assert!(matches!(end, MachineEnd::Halted(_)), "{end:?}");
+        machine.alter("store/00000000000000000002.segment", |bytes| bytes[5_000] ^= 1);
+        with_store(&machine, async |store| put(&store, part(1), 500).await.unwrap());
+        machine.lose_power();
+        with_store(&machine, async |store| store.verify(part(1)).await == Ok(Health::Good))
+    });
+}
+
+#[test]
+fn a_file_that_is_removed_while_it_is_opened_is_not_cached() {
+    holds_only_without("removed-file-stays-open", || {
+        let machine = formatted(1, &config());
+        with_store(&machine, async |store| {
+            put(&store, part(1), 10_000).await.unwrap();
+            let entry = store.shared.entry(part(1)).unwrap().unwrap();
+            sleep(&machine, PAUSE).await;
+            machine.with_images(|images| images.next_open_delay = Some(2 * PAUSE));
+            let delete = async {
+                sleep(&machine, PAUSE).await;
+                store.delete(&[(part(1), 0)]).await.unwrap();
+            };
+            join(store.read_whole(part(1)), delete).await.0.unwrap();
+            store.shared.file(part(1), &entry).await.is_err()
+        })
+    });
+}
+
+#[test]
+fn compaction_skips_a_part_that_is_larger_than_new_segments() {
+    let before = StoreConfig { segment_bytes: 64 << 10, small_bytes_max: 20_000, ..config() };
+    let machine = formatted(1, &before);
+    machine.finish(async { put(&opened(&machine, &before).await, part(1), 20_000).await.unwrap() });
+    with_store(&machine, async |store| {
+        assert_eq!(store.compact().await.unwrap().segments, 0);
+        store.delete(&[(part(1), 0)]).await.unwrap();
+        assert_eq!(store.compact().await.unwrap().segments, 1);
+    });
+}
