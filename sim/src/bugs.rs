@@ -641,6 +641,7 @@ pub const BUGS_ELSEWHERE: &[(&str, &str)] = &[
     ("segment-resumed-behind-its-table", STORE_REGRESSIONS),
     ("damaged-spare-hides-last-batch", STORE_REGRESSIONS),
     ("removed-file-stays-open", STORE_REGRESSIONS),
+    ("moved-part-not-found-intact", STORE_REGRESSIONS),
     ("assembler-forgets-length-prefix", "meta/src/group/stream.rs"),
     ("conf-state-omits-demoted-voters", "meta/src/group/members.rs"),
     ("required-log-end-never-lowered", "meta/src/group/replica/tests/uncertain_tail.rs"),

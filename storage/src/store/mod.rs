@@ -194,6 +194,17 @@ impl<E: Env> Store<E> {
 
     /// Returns the stored part if it has this length and passes verification.
     pub async fn find_intact(&self, part: PartId, length: u32) -> Result<Option<Sealed>, StoreError> {
+        for _ in 0..reading::LOOKUPS_MAX {
+            match self.try_find_intact(part, length).await {
+                Err(StoreError::Absent) if plant!("moved-part-not-found-intact", true, false) => {}
+                found => return found,
+            }
+        }
+        Err(StoreError::Busy("the part is being moved by compaction"))
+    }
+
+    /// Fails with `Absent` if the part's file is removed after the verification.
+    async fn try_find_intact(&self, part: PartId, length: u32) -> Result<Option<Sealed>, StoreError> {
         if self.shared.entry(part)?.is_none_or(|entry| entry.length != length)
             || self.verify(part).await? != Health::Good
         {

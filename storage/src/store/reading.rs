@@ -15,7 +15,7 @@ use mooseng_core::{limit, probe};
 /// Bytes verified at once. A multiple of the leaf size.
 const VERIFY_BYTES: u32 = 1 << 20;
 /// Max attempts to open a part that compaction keeps moving.
-const LOOKUPS_MAX: usize = 4;
+pub(super) const LOOKUPS_MAX: usize = 4;
 
 /// A range of a part.
 #[derive(Clone, Debug)]

@@ -3,9 +3,11 @@
 use super::workload::{config, formatted, opened, part, put, with_store};
 use crate::store::{Health, StoreConfig};
 use crate::testing::{Faults, MachineEnd};
+use futures::FutureExt;
 use futures::future::join;
 use mooseng_core::env::sleep;
 use mooseng_core::plant::with_bug;
+use std::pin::pin;
 use std::time::Duration;
 
 /// Long enough for all background work to finish.
@@ -80,4 +82,28 @@ fn compaction_skips_a_part_that_is_larger_than_new_segments() {
         store.delete(&[(part(1), 0)]).await.unwrap();
         assert_eq!(store.compact().await.unwrap().segments, 1);
     });
+}
+
+#[test]
+fn a_part_is_found_intact_while_it_moves() {
+    let is_found = |steps_before_move| {
+        let machine = formatted(1, &config());
+        machine.finish(async {
+            let store = opened(&machine, &StoreConfig { files_open_max: 1, ..config() }).await;
+            for number in 0..3 {
+                put(&store, part(number), 6_000).await.unwrap();
+            }
+            store.delete(&[(part(1), 0)]).await.unwrap();
+            let mut find = pin!(store.find_intact(part(0), 6_000));
+            for _ in 0..steps_before_move {
+                assert_eq!(find.as_mut().now_or_never(), None);
+                // Evicts the handle of the first segment.
+                store.verify(part(2)).await.unwrap();
+                sleep(&machine, PAUSE).await;
+            }
+            assert_eq!(store.compact().await.unwrap().parts_moved, 1);
+            matches!(find.await, Ok(Some(_)))
+        })
+    };
+    holds_only_without("moved-part-not-found-intact", || (0..=5).all(is_found));
 }
