@@ -271,22 +271,25 @@ impl<'a, E: Env> StoreOpening<'a, E> {
             Some(Scanned { file, header, scan, .. }) => {
                 let end = header.align_up(scan.used);
                 let records = plant!("resumed-segment-forgets-its-parts", scan.records, Vec::new());
-                (StoreSegment { file, header }, end, records)
+                (Some(StoreSegment { file, header }), end, records)
             }
             None => {
                 let segment = match prepared.pop_front() {
-                    Some(segment) => segment,
+                    Some(segment) => Some(segment),
                     None => self.new_segment(store, &mut next_sequence).await?,
                 };
-                let end = segment.header.data_start();
+                let end = segment.as_ref().map_or(0, |segment| segment.header.data_start());
                 (segment, end, Vec::new())
             }
         };
         let mut index = Index::build(&self.records, large);
         self.unreadable.iter().for_each(|sequence| index.add_unreadable(*sequence));
-        index.add_segment(segment.header.sequence);
+        if let Some(segment) = &segment {
+            index.add_segment(segment.header.sequence);
+        }
+        let active = segment.as_ref().map_or(next_sequence - 1, |segment| segment.header.sequence);
         (self.opened.parts, self.opened.segments) = (index.len() as u64, index.segments() as u64);
-        let state = StoreState::new(index, prepared, next_sequence, segment.header.sequence);
+        let state = StoreState::new(index, prepared, next_sequence, active);
         let directory = self.directory.to_owned();
         let shared =
             Arc::new(StoreShared::new(self.env.clone(), directory, self.config.clone(), store, state));
@@ -300,7 +303,7 @@ impl<'a, E: Env> StoreOpening<'a, E> {
     fn start(
         self,
         shared: Arc<StoreShared<E>>,
-        segment: StoreSegment<FileOf<E>>,
+        segment: Option<StoreSegment<FileOf<E>>>,
         end: u64,
         records: Vec<SegmentRecord>,
     ) -> Store<E> {
@@ -355,15 +358,23 @@ impl<'a, E: Env> StoreOpening<'a, E> {
         Ok(prepared)
     }
 
+    /// Returns `None` if the disk is full: the store must still open and serve reads.
     async fn new_segment(
         &self,
         store: [u8; 16],
         next_sequence: &mut u32,
-    ) -> Result<StoreSegment<FileOf<E>>, StorageError> {
+    ) -> Result<Option<StoreSegment<FileOf<E>>>, StorageError> {
         let header = allocator::header(self.env, &self.config, store, *next_sequence);
-        let file = allocator::prepare(self.env, self.directory, &header).await?;
+        let file = match allocator::prepare(self.env, self.directory, &header).await {
+            Err(StorageError::Disk(DiskError::NoSpace { .. }))
+                if plant!("full-store-does-not-open", true, false) =>
+            {
+                return Ok(None);
+            }
+            file => file?,
+        };
         *next_sequence += 1;
-        Ok(StoreSegment { file, header })
+        Ok(Some(StoreSegment { file, header }))
     }
 
     /// Rewrites and syncs the last batch before any reply depends on it. The batch may exist only in the page

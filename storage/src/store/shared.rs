@@ -93,7 +93,7 @@ pub(super) struct StoreState<F> {
     /// Prepared segments, in order.
     pub(super) prepared: VecDeque<StoreSegment<F>>,
     pub(super) next_sequence: u32,
-    /// The segment being written.
+    /// The segment being written, or else the newest one. It is never compacted.
     pub(super) active: u32,
     queued_bytes: usize,
     /// Parts that are being written or deleted.

@@ -46,7 +46,8 @@ pub(super) struct StoreWriter<E: Env> {
     pub(super) shared: Arc<StoreShared<E>>,
     pub(super) queue: UnboundedReceiver<QueuedOp>,
     pub(super) jobs: UnboundedSender<StoreAllocatorJob>,
-    pub(super) segment: StoreSegment<FileOf<E>>,
+    /// `None` until the first rotation if opening found no space for a segment.
+    pub(super) segment: Option<StoreSegment<FileOf<E>>>,
     /// Offset of the next batch.
     pub(super) end: u64,
     /// All records in the active segment.
@@ -96,8 +97,8 @@ impl<E: Env> StoreWriter<E> {
     }
 
     async fn commit(&mut self) -> Result<(), StorageError> {
-        let early =
-            self.end > self.segment.header.data_start() && self.shared.env.buggify("store rotates early");
+        let is_used = self.segment.as_ref().is_some_and(|segment| self.end > segment.header.data_start());
+        let early = is_used && self.shared.env.buggify("store rotates early");
         let mut items = if early { Vec::new() } else { self.take_batch() };
         if items.is_empty() && !self.rotate().await? {
             return Ok(());
@@ -106,7 +107,7 @@ impl<E: Env> StoreWriter<E> {
             items = self.take_batch();
         }
         self.shared.dequeued(items.iter().map(|item| item.bytes).sum());
-        let header = self.segment.header.clone();
+        let header = self.active().header.clone();
         let mut encoder = StoreBatchEncoder::new(&header, self.end);
         let effects = self.resolve(items, &mut encoder);
         if encoder.is_empty() {
@@ -119,7 +120,7 @@ impl<E: Env> StoreWriter<E> {
         if plant!("chunk-ack-before-sync", false, true) {
             return self.planted_early_reply(bytes, records, effects).await;
         }
-        match self.segment.file.write_durably(self.end, bytes).await {
+        match self.active().file.write_durably(self.end, bytes).await {
             Ok(()) => self.finish(&records, effects),
             Err(DiskError::NoSpace { .. }) => {
                 probe!("store found no space inside a segment");
@@ -133,9 +134,14 @@ impl<E: Env> StoreWriter<E> {
         Ok(())
     }
 
+    fn active(&self) -> &StoreSegment<FileOf<E>> {
+        self.segment.as_ref().expect("a writer without a segment rotates first")
+    }
+
     /// Takes as many waiting operations, in order, as fit in the segment and in one batch.
     fn take_batch(&mut self) -> Vec<QueuedOp> {
-        let left = (self.segment.header.segment_bytes - self.end) as usize;
+        let Some(segment) = &self.segment else { return Vec::new() };
+        let left = (segment.header.segment_bytes - self.end) as usize;
         let mut sum = BATCH_HEADER_BYTES;
         let mut count = 0;
         for item in &self.waiting {
@@ -204,7 +210,7 @@ impl<E: Env> StoreWriter<E> {
 
     /// Updates the index and replies to the callers, after the batch is durable.
     fn finish(&self, records: &[SegmentRecord], effects: Effects) {
-        let sequence = self.segment.header.sequence;
+        let sequence = self.active().header.sequence;
         let mut state = self.shared.lock();
         for record in records {
             match record {
@@ -246,15 +252,18 @@ impl<E: Env> StoreWriter<E> {
             Err(error) => return Err(error),
         };
         probe!("store segment rotated");
-        let full = std::mem::replace(&mut self.segment, segment);
+        let used = std::mem::replace(&mut self.end, segment.header.data_start());
+        let full = self.segment.replace(segment);
         let records = std::mem::take(&mut self.records);
-        let used = std::mem::replace(&mut self.end, self.segment.header.data_start());
         {
             let mut state = self.shared.lock();
-            state.active = self.segment.header.sequence;
-            state.index.add_segment(self.segment.header.sequence);
+            state.active = self.active().header.sequence;
+            state.index.add_segment(self.active().header.sequence);
         }
-        let _ = self.jobs.unbounded_send(StoreAllocatorJob::Full { header: full.header, used, records });
+        let _ = self.jobs.unbounded_send(match full {
+            Some(full) => StoreAllocatorJob::Full { header: full.header, used, records },
+            None => StoreAllocatorJob::Prepare,
+        });
         Ok(true)
     }
 
@@ -265,9 +274,9 @@ impl<E: Env> StoreWriter<E> {
         records: Vec<SegmentRecord>,
         effects: Effects,
     ) -> Result<(), StorageError> {
-        self.segment.file.write_at(self.end, bytes.clone()).await?;
+        self.active().file.write_at(self.end, bytes.clone()).await?;
         self.finish(&records, effects);
-        self.segment.file.sync().await?;
+        self.active().file.sync().await?;
         self.end += bytes.len() as u64;
         self.records.extend(records);
         Ok(())

@@ -92,14 +92,8 @@ fn open(host: &mut Host<'_>, config: &StoreConfig, model: &mut StoreModel) -> Ch
     let expected = image.recover();
     let (store, opened) = match host.run(async move { Store::open(&env, DIRECTORY, config).await })? {
         Err(_) if !expected.is_readable && !model.damaged_files.is_empty() => return Ok(None),
-        Err(StorageError::Disk(DiskError::NoSpace { path })) if host.is_full => {
-            let image = StoreImage::read(host);
-            let last = image.segments.values().next_back().filter(|segment| segment.table.is_none());
-            let is_unused = last.and_then(|segment| image.scan(segment)) == Some((Vec::new(), false));
-            ensure!(
-                !is_unused || path.ends_with(".segment") || !model.damaged_files.is_empty(),
-                "opening does not use a prepared segment"
-            );
+        // Rewriting the last batch can need space. A new segment can wait.
+        Err(StorageError::Disk(DiskError::NoSpace { path })) if host.is_full && !path.ends_with("spare") => {
             host.set_full(false);
             return Ok(None);
         }
@@ -121,7 +115,9 @@ fn open(host: &mut Host<'_>, config: &StoreConfig, model: &mut StoreModel) -> Ch
     let active =
         image.segments.values().nth(opened.segments as usize - 1).filter(|it| !it.records.is_empty());
     let table = active.map(|segment| segment.path.replace(".segment", ".table"));
-    ensure!(table.is_none_or(|table| !image.files.contains_key(&table)), "the active segment has a table");
+    // On a full disk, there may be no active segment.
+    let has_table = table.is_some_and(|table| image.files.contains_key(&table));
+    ensure!(!has_table || host.is_full, "the active segment has a table");
     model.check_tombstones(&image)?;
     model.observe(parts, true)?;
     model.learn_hidden(&image);

@@ -1,7 +1,7 @@
 //! Rare races and restarts that random runs do not reach.
 
-use super::workload::{config, formatted, opened, part, put, with_store};
-use crate::store::{Health, StoreConfig};
+use super::workload::{DIRECTORY, config, formatted, opened, part, put, with_store};
+use crate::store::{Health, Store, StoreConfig, StoreError};
 use crate::testing::{Faults, MachineEnd};
 use futures::FutureExt;
 use futures::future::join;
@@ -106,4 +106,31 @@ fn a_part_is_found_intact_while_it_moves() {
         })
     };
     holds_only_without("moved-part-not-found-intact", || (0..=5).all(is_found));
+}
+
+#[test]
+fn a_store_opens_without_space_for_a_segment() {
+    holds_only_without("full-store-does-not-open", || {
+        let machine = formatted(1, &config());
+        machine.with_images(|images| images.bytes_max = Some(20_000));
+        with_store(&machine, async |store| put(&store, part(1), 500).await.unwrap());
+        // A torn write closes the only segment.
+        machine.alter("store/00000000000000000001.segment", |bytes| bytes[2_000] ^= 1);
+        // The first restart scans the segment, and the second reads its table.
+        let opens = [false, true].into_iter().all(|frees_space| {
+            machine.finish(async {
+                let Ok((store, _)) = Store::open(&machine, DIRECTORY, config()).await else { return false };
+                assert_eq!(store.verify(part(1)).await, Ok(Health::Good));
+                assert_eq!(put(&store, part(2), 500).await, Err(StoreError::NoSpace));
+                sleep(&machine, PAUSE).await;
+                if frees_space {
+                    machine.with_images(|images| images.bytes_max = None);
+                    put(&store, part(2), 500).await.unwrap();
+                }
+                true
+            })
+        });
+        machine.lose_power();
+        opens && with_store(&machine, async |store| store.usage().parts == 2)
+    });
 }
