@@ -150,9 +150,10 @@ impl<'a> Cluster<'a> {
         self.trial.log.checked()
     }
 
-    /// Repeats a check until it passes, for up to `ms`.
+    /// Repeats a check until it passes, for up to `ms`. During a disk stall, that time counts from its end.
     fn within<T>(&mut self, ms: u64, check: impl Fn(&mut Self) -> Checked<T>) -> Checked<T> {
-        let end = self.trial.sim.now() + Duration::from_millis(ms);
+        let (now, stalled_until) = (self.trial.sim.now(), lock(&self.watcher).stalled_until);
+        let end = stalled_until.map_or(now, |until| until.max(now)) + Duration::from_millis(ms);
         loop {
             match check(self) {
                 Err(_) if self.trial.sim.now() < end => self.wait(130)?,

@@ -5,12 +5,13 @@ use crate::cluster::audit::journals::JournalAudit;
 use crate::components::consensus::same;
 use crate::components::{Checked, StepLog, Trial, ensure};
 use crate::lock;
-use crate::machine::{MachineEvent, SimEvent};
+use crate::machine::{Fault, MachineEvent, SimEvent};
 use crate::oracle::leaders::Leaders;
 use crate::oracle::promises::Promises;
 use crate::plan::NodeName;
 use mooseng_core::event::Event;
 use mooseng_core::id::{GroupId, ReplicaId};
+use mooseng_core::time::Instant;
 use mooseng_meta::command::CommandKind;
 use mooseng_meta::files::FileServiceHandle;
 use mooseng_meta::group::handle::Denied;
@@ -18,6 +19,7 @@ use mooseng_meta::server::Tap;
 use mooseng_storage::JournalChange;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 /// What ends with a server's process.
 #[derive(Default)]
@@ -45,6 +47,8 @@ pub(super) struct Watcher {
     uncertain: BTreeSet<(u32, GroupId)>,
     /// Servers whose disks may refuse writes.
     pub(super) may_halt: BTreeSet<u32>,
+    /// When the last disk stall ends. Healing does not release an operation that is already stalled.
+    pub(super) stalled_until: Option<Instant>,
     /// The victim computes a wrong state.
     pub(super) has_diverged: bool,
     /// The latest term, and the server that leads it.
@@ -75,7 +79,7 @@ impl Watcher {
         let (shared, log) = (watcher.clone(), trial.log.clone());
         trial.sim.on_event(Box::new(move |timed, _| {
             let Some(node) = timed.node else { return };
-            let result = lock(&shared).on_event(node.0, &timed.event);
+            let result = lock(&shared).on_event(node.0, timed.time, &timed.event);
             log.report(result.map_err(|why| format!("server {}: {why}", node.0)));
         }));
         watcher
@@ -101,11 +105,14 @@ impl Watcher {
         self.journals.on_change(NodeName::Server(server), change)
     }
 
-    fn on_event(&mut self, server: u32, event: &SimEvent) -> Checked {
+    fn on_event(&mut self, server: u32, now: Instant, event: &SimEvent) -> Checked {
         match event {
             SimEvent::Machine(MachineEvent::Booted { .. }) => {
                 self.processes.remove(&server);
                 self.transitions.push(server);
+            }
+            SimEvent::Machine(MachineEvent::Fault(Fault::DiskStall { for_ms, .. })) => {
+                self.stalled_until = self.stalled_until.max(Some(now + Duration::from_millis(*for_ms)));
             }
             SimEvent::Machine(MachineEvent::Halted { reason }) => {
                 ensure!(self.may_halt.contains(&server), "it halts: {reason}")
