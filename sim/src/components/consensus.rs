@@ -43,6 +43,7 @@ pub(super) const ALL: &[Component] = &[
             "lost-snapshot-taken-as-already-fenced",
             "damaged-snapshot-stays-open",
             "starting-replica-answers-as-absent",
+            "vanished-partial-snapshot-halts-server",
         ],
     },
 ];

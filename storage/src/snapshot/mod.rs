@@ -30,7 +30,7 @@ use crate::disk::{create_dir_durably, list_if_exists, remove_if_exists};
 use crate::error::StorageError;
 use crate::field::join;
 use mooseng_core::env::{Disk, Env};
-use mooseng_core::probe;
+use mooseng_core::{plant, probe};
 
 const SUFFIX: &str = ".snapshot";
 const PARTIAL_SUFFIX: &str = ".snapshot.partial";
@@ -56,11 +56,17 @@ pub async fn open_directory<E: Env>(env: &E, directory: &str) -> Result<(), Stor
     remove_unfinished(env, directory).await
 }
 
-/// Removes all partial snapshots, if the directory exists. No writer may be active.
+/// Removes all partial snapshots, if the directory exists. An active writer may fail as a result.
 pub async fn remove_unfinished<E: Env>(env: &E, directory: &str) -> Result<(), StorageError> {
     let names = list_if_exists(env, directory).await?;
     for name in names.iter().filter(|name| index_of(name, PARTIAL_SUFFIX).is_some()) {
-        env.disk().remove(&join(directory, name)).await?;
+        // A fenced replica's writer may have renamed or discarded the file since the listing.
+        let path = join(directory, name);
+        plant!(
+            "vanished-partial-snapshot-halts-server",
+            remove_if_exists(env, &path).await?,
+            env.disk().remove(&path).await?
+        );
         probe!("snapshot torn temp cleaned");
     }
     Ok(())
