@@ -25,7 +25,7 @@ pub struct Presence {
 #[derive(Clone, Copy, Debug)]
 pub struct Partner {
     pub server: ServerId,
-    /// False for a follower that has not acknowledged the whole log.
+    /// False for a follower that has not acknowledged the whole log, or whose last message reported a full disk.
     pub has_log: bool,
     /// When its last Raft message arrived, unless that is long ago.
     pub heard: Option<Instant>,

@@ -44,6 +44,7 @@ pub(super) const ALL: &[Component] = &[
             "damaged-snapshot-stays-open",
             "starting-replica-answers-as-absent",
             "vanished-partial-snapshot-halts-server",
+            "leader-quiesces-with-stale-full-disk",
         ],
     },
 ];

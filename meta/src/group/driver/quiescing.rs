@@ -4,7 +4,7 @@ use super::RaftGroup;
 use crate::group::machine::StateMachine;
 use crate::group::quiescence::{Partner, Presence};
 use mooseng_core::id::{GroupId, ReplicaId, ServerId};
-use mooseng_core::probe;
+use mooseng_core::{plant, probe};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Activity {
@@ -22,9 +22,13 @@ pub(super) fn update<M: StateMachine>(machine: &mut M) {
     let is_idle = machine.group().is_idle() && machine.is_idle();
     let group = machine.group();
     let (now, idle_at) = (group.now(), is_idle.then(|| group.replica.last()));
+    // Only a Raft message reports that a disk has space again, so the leader must keep sending heartbeats.
+    let is_full = |replica: ReplicaId| {
+        plant!("leader-quiesces-with-stale-full-disk", group.peers.is_full(replica), false)
+    };
     let partners = group.partners().into_iter().map(|(replica, server)| Partner {
         server,
-        has_log: !group.leads() || group.replica.has_whole_log(replica),
+        has_log: !group.leads() || (group.replica.has_whole_log(replica) && !is_full(replica)),
         heard: group.peers.heard_recently(replica, now),
     });
     let (own, partners) = (Presence { idle_at, ..group.own_presence() }, Vec::from_iter(partners));
