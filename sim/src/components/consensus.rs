@@ -45,6 +45,7 @@ pub(super) const ALL: &[Component] = &[
             "starting-replica-answers-as-absent",
             "vanished-partial-snapshot-halts-server",
             "leader-quiesces-with-stale-full-disk",
+            "overwritten-entries-pin-the-journal",
         ],
     },
 ];

@@ -153,7 +153,14 @@ impl<M: StateMachine> RaftGroup<M> {
 
     /// Moves an idle group's checkpoint to the end of the journal, which the other groups keep filling.
     fn unpin_journal(&mut self) {
-        if self.journal.pinned_bytes(self.stream()) > self.config.journal_pinned_bytes_max
+        let pins_too_much =
+            |group: &Self| group.journal.pinned_bytes(group.stream()) > group.config.journal_pinned_bytes_max;
+        if pins_too_much(self)
+            && plant!("overwritten-entries-pin-the-journal", self.replica.forget_overwritten_entries(), false)
+        {
+            self.release();
+        }
+        if pins_too_much(self)
             && let Some(record) =
                 plant!("idle-group-pins-the-journal", self.replica.repeat_checkpoint(), None)
         {

@@ -150,6 +150,17 @@ impl Replica {
         Some(self.checkpoint_record((index, term, members)))
     }
 
+    /// Forgets the records of overwritten entries, if the log ends with the checkpoint. Returns whether there were any.
+    ///
+    /// Their indexes lie beyond the end of the log, so no snapshot of an idle group ever covers them.
+    pub fn forget_overwritten_entries(&mut self) -> bool {
+        let has_any = self.last() == self.checkpoint.0 && self.releasable() < self.checkpoint.1;
+        if has_any {
+            self.spans.clear();
+        }
+        has_any
+    }
+
     /// Repeats the checkpoint, if the log ends with it and only that record keeps the journal from freeing space.
     pub fn repeat_checkpoint(&self) -> Option<Bytes> {
         let is_idle = self.last() == self.checkpoint.0 && self.announced.is_none();
