@@ -46,6 +46,7 @@ pub(super) const ALL: &[Component] = &[
             "vanished-partial-snapshot-halts-server",
             "leader-quiesces-with-stale-full-disk",
             "overwritten-entries-pin-the-journal",
+            "abandoned-learner-stays",
         ],
     },
 ];

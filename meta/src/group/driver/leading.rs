@@ -1,7 +1,7 @@
 //! Membership changes and leadership transfers.
 
 use super::{RaftGroup, Waiter};
-use crate::group::handle::{Denied, MemberRequest, Responder};
+use crate::group::handle::{Denied, MemberRequest, Responder, SILENT_AFTER};
 use crate::group::machine::StateMachine;
 use crate::group::members::{MemberChange, Members, Newcomer, ReplicaLiveness, Roster, Template};
 use crate::group::replica::LeaderRefusal;
@@ -51,7 +51,8 @@ impl<M: StateMachine> RaftGroup<M> {
             false if !self.replica.may_change_members() => None,
             false => members.next_change_like(template, self.replica.id(), caught_up, liveness),
         };
-        let Some(change) = change.or_else(|| self.next_move(liveness)) else {
+        let change = change.or_else(|| self.next_move(liveness));
+        let Some(change) = change.or_else(|| self.abandoned_learner(now).map(MemberChange::Remove)) else {
             return template.into_iter().for_each(|template| self.hand_over_if_removed(&template.root));
         };
         // Exercises the rare case in which another leader has to leave the joint configuration.
@@ -91,6 +92,25 @@ impl<M: StateMachine> RaftGroup<M> {
                 && !self.peers.is_full(*voter)
         });
         voters
+    }
+
+    /// A silent learner whose server runs its old voter again, because the journal lost the fence record.
+    ///
+    /// A voter that stays fenced cannot acknowledge the entry that admits its replacement.
+    fn abandoned_learner(&self, now: Instant) -> Option<ReplicaId> {
+        let members = self.replica.members();
+        let may_remove = self.replica.may_change_members() && !members.is_joint();
+        if !may_remove || plant!("abandoned-learner-stays", false, true) {
+            return None;
+        }
+        let server_of = |id: ReplicaId| members.get(id).map(|member| member.server);
+        members.learners().into_iter().find(|learner| {
+            let is_back = |voter: ReplicaId| {
+                server_of(voter) == server_of(*learner) && self.replica.has_whole_log(voter)
+            };
+            members.voters().into_iter().any(is_back)
+                && self.peers.last_heard(members).get(learner).is_some_and(|at| now >= *at + SILENT_AFTER)
+        })
     }
 
     /// The change that records an announced address. That of a silent member may be out of date.
