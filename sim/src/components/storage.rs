@@ -44,6 +44,7 @@ pub(super) const ALL: &[Component] = &[
             "listed-large-parts-not-synced",
             "moved-part-taken-for-conflict",
             "replaced-part-found-intact",
+            "replaced-part-taken-for-conflict",
         ],
     },
 ];

@@ -185,6 +185,12 @@ impl<E: Env> Store<E> {
                 if stored == Err(StoreError::Absent) && plant!("moved-part-taken-for-conflict", true, false) {
                     return Err(StoreError::Busy("the part was moved during the comparison"));
                 }
+                // Verifying a newer copy does not prove that the compared checksums were intact.
+                let is_replaced =
+                    self.shared.entry(part)?.is_none_or(|now| now.incarnation != entry.incarnation);
+                if is_replaced && plant!("replaced-part-taken-for-conflict", true, false) {
+                    return Err(StoreError::Busy("the part was replaced during the comparison"));
+                }
                 return Err(StoreError::Conflict);
             }
         }
