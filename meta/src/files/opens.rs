@@ -48,6 +48,8 @@ struct SessionOpens {
     released: BTreeMap<InodeId, u64>,
     /// The highest update number of any release not in `released`. An older attach is refused.
     released_last: u64,
+    /// The inodes of releases above the low water mark, by update number. An older open may still arrive.
+    recent_releases: BTreeMap<u64, Vec<InodeId>>,
     open: BTreeMap<InodeId, OpenInode>,
 }
 
@@ -69,6 +71,25 @@ impl SessionOpens {
             ),
             writes: plant!("reading-open-clears-writer", writes || open.writes, writes),
         };
+    }
+
+    /// Remembers a release while an older update is in flight, up to `OPENS_MAX` inodes in total.
+    fn note_recent_release(&mut self, inodes: &[InodeId], number: u64) {
+        let low_water = self.low_water;
+        self.recent_releases.retain(|released, _| *released > low_water);
+        if number <= low_water || inodes.is_empty() {
+            return;
+        }
+        let count: usize = self.recent_releases.values().map(Vec::len).sum();
+        if count + inodes.len() <= OPENS_MAX {
+            self.recent_releases.entry(number).or_default().extend_from_slice(inodes);
+        }
+    }
+
+    fn is_released_after(&self, inode: InodeId, number: u64) -> bool {
+        self.recent_releases
+            .range(number..)
+            .any(|(released, inodes)| *released > number && inodes.contains(&inode))
     }
 
     fn note_release(&mut self, inode: InodeId, number: u64) {
@@ -158,6 +179,12 @@ impl Opens {
             return Err(Refusal::Stale);
         }
         let entry = self.accept(update).ok_or(Refusal::Stale)?;
+        // The client has cancelled this open and sends no second release.
+        if entry.is_released_after(inode, update.number)
+            && plant!("late-open-revives-released-file", true, false)
+        {
+            return Err(Refusal::Stale);
+        }
         if entry.open.len() >= OPENS_MAX && !entry.open.contains_key(&inode) {
             return Err(Refusal::NoSpace);
         }
@@ -202,6 +229,7 @@ impl Opens {
     /// created those, but never received their ids.
     pub fn release(&mut self, update: OpenUpdate, inodes: &[InodeId], made: &[u64]) {
         let Some(entry) = self.accept(update) else { return };
+        entry.note_recent_release(inodes, update.number);
         for inode in inodes {
             entry.note_release(*inode, update.number);
         }

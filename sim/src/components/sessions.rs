@@ -46,6 +46,7 @@ pub(super) const ALL: &[Component] = &[
             "moved-slot-keeps-holders",
             "attach-revives-released-file",
             "late-release-hides-newer-one",
+            "late-open-revives-released-file",
         ],
     ),
     calm("hold-table", Promise(8), holds::play, &["reopened-file-forgets-pending-release"]),

@@ -16,6 +16,8 @@ struct ModelSession {
     low_water: u64,
     /// The numbers of all releases. The leader need not remember their files once the session is attached.
     releases: Vec<(u64, Option<InodeId>)>,
+    /// Every released file with the number of its release. An older open of that file is refused.
+    closed: Vec<(u64, InodeId)>,
 }
 
 #[derive(Default)]
@@ -89,7 +91,10 @@ impl Driver {
         if !counts || self.collecting.contains(&inode) {
             return same(update, result, Err(Refusal::Stale));
         }
-        self.receive(update);
+        if self.receive(update).closed.iter().any(|(number, file)| *file == inode && *number > update.number)
+        {
+            return same(update, result, Err(Refusal::Stale));
+        }
         self.hold(update, inode, writes);
         same(update, result, Ok(()))
     }
@@ -99,7 +104,8 @@ impl Driver {
         let made = rng.subset(update.number.saturating_sub(3)..update.number);
         self.table.release(update, &inodes, &made);
         if counts {
-            let ModelSession { is_attached, releases, .. } = self.receive(update);
+            let ModelSession { is_attached, releases, closed, .. } = self.receive(update);
+            closed.extend(inodes.iter().map(|inode| (update.number, *inode)));
             releases.extend(inodes.iter().map(|inode| (update.number, (!*is_attached).then_some(*inode))));
             self.open.retain(|(session, inode), (number, _)| {
                 *session != update.session
