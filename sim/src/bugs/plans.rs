@@ -23,6 +23,7 @@ pub const BUGS_OF_PLANS: &[(&str, Bug)] = &[
     ),
     ("retirement-before-damage-is-known.toml", bug("retirement-trusts-the-registry", DATA_ORACLES)),
     ("fsck-beside-renames-across-groups.toml", bug("fsck-joins-images-of-different-times", &["fsck"])),
+    ("groups-share-an-uncertain-tail.toml", bug("first-group-resolves-shared-tail", &["log-tail"])),
     ("commits-fill-the-leader.toml", bug("busy-callers-starve-others", &["progress"])),
     ("compaction-copies-a-damaged-part.toml", bug("chunk-compaction-checksums-corrupt-data", DATA_ORACLES)),
     ("rebuilds-fail-under-readers.toml", bug("part-moved-before-rebuild", DATA_ORACLES)),
@@ -42,5 +43,6 @@ pub const BUGS_OF_PLANS: &[(&str, Bug)] = &[
     ("new-owner-waits-for-an-idle-session.toml", bug("awaited-session-checks-in-late", &["open-files"])),
     ("close-of-a-session-times-out.toml", bug("failed-close-keeps-the-session", &["progress"])),
     ("lease-ends-during-a-poll.toml", bug("end-of-lease-taken-for-silence", &["progress"])),
+    ("orphan-read-while-it-is-collected.toml", bug("collecting-orphan-leased", CACHE_ORACLES)),
     ("server-that-is-gone-takes-its-time.toml", bug("attempt-leaves-others-no-time", &["progress"])),
 ];

@@ -18,6 +18,8 @@ pub(super) const ALL: &[Component] = &[
         machine: |_| MachineConfig::calm(),
         play: replicas::play,
         bugs: &[
+            "recovered-span-ends-at-first-entry",
+            "lost-vote-not-used-up",
             "replay-skips-hard-state-without-entries",
             "install-checkpoint-commits-later-entries",
             "compaction-forgets-span-of-next-entry",
@@ -28,7 +30,11 @@ pub(super) const ALL: &[Component] = &[
         promise: Promise(2),
         machine: |_| MachineConfig::calm(),
         play: rules::play,
-        bugs: &["required-end-compared-by-index"],
+        bugs: &[
+            "reply-of-replacement-leaves-voter-unanswered",
+            "inquiry-reply-ends-log-in-current-term",
+            "required-end-compared-by-index",
+        ],
     },
     Component {
         name: "raft-servers",
@@ -36,6 +42,7 @@ pub(super) const ALL: &[Component] = &[
         machine: servers::machine,
         play: servers::play,
         bugs: &[
+            "sweep-removes-snapshots-ahead-of-checkpoint",
             "split-write-reports-last-position",
             "superseded-snapshot-stays-in-progress",
             "interrupted-fetch-leaves-partial-file",

@@ -40,7 +40,17 @@ pub(super) const ALL: &[Component] = &[
         play: uploads::play,
         bugs: &["active-upload-expires", "cancelled-upload-leaves-its-file"],
     },
-    Component { name: "chunk-rebuilds", promise: Promise(9), machine, play: rebuilds::play, bugs: &[] },
+    Component {
+        name: "chunk-rebuilds",
+        promise: Promise(9),
+        machine,
+        play: rebuilds::play,
+        bugs: &[
+            "damaged-reply-excludes-source-for-good",
+            "idle-time-buys-repair-rate",
+            "evicted-rebuild-loses-its-protection",
+        ],
+    },
     Component {
         name: "chunk-heartbeats",
         promise: Promise(9),

@@ -26,6 +26,7 @@ pub(super) const ALL: &[Component] = &[Component {
     machine: |_| MachineConfig::calm(),
     play,
     bugs: &[
+        "encoded-members-lose-promotion-flag",
         "admission-evicts-learners-of-other-servers",
         "five-voters-shrink-to-three",
         "group-never-only-shrinks",

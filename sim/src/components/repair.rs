@@ -21,9 +21,17 @@ use rand_chacha::ChaCha8Rng;
 use std::fmt::Debug;
 
 pub(super) const ALL: &[Component] = &[
-    scenario("part-placement", placement::play, &[]),
-    scenario("chunk-registry", registry::play, &["restarted-server-clears-its-damage"]),
-    scenario("inventories", inventory::play, &[]),
+    scenario("part-placement", placement::play, &["hosts-ranked-before-racks"]),
+    scenario(
+        "chunk-registry",
+        registry::play,
+        &["renewed-maintenance-keeps-old-clock", "restarted-server-clears-its-damage"],
+    ),
+    scenario(
+        "inventories",
+        inventory::play,
+        &["young-garbage-snapshot-used", "scan-skips-own-slots-between-foreign-ones"],
+    ),
     scenario(
         "repair-planner",
         planner::play,
@@ -44,7 +52,12 @@ pub(super) const ALL: &[Component] = &[
         ..scenario(
             "maintenance-loop",
             leader::play,
-            &["failed-inventory-blocks-the-scan", "garbage-waits-for-dead-servers"],
+            &[
+                "unrepairable-mark-never-cleared",
+                "stray-deleted-without-all-verdicts",
+                "failed-inventory-blocks-the-scan",
+                "garbage-waits-for-dead-servers",
+            ],
         )
     },
 ];

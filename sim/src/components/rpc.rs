@@ -21,14 +21,18 @@ pub(super) const ALL: &[Component] = &[
         promise: Promise(6),
         machine: without_drift,
         play: channel::play,
-        bugs: &["reply-stops-silence-timer"],
+        bugs: &["unqueued-call-keeps-its-bytes", "reply-stops-silence-timer"],
     },
     Component {
         name: "rpc-server",
         promise: Promise(10),
         machine: without_drift,
         play: server::play,
-        bugs: &["polls-count-against-connection-limit", "refusal-restarts-starvation-clock"],
+        bugs: &[
+            "drained-reply-queue-does-not-resume-reading",
+            "polls-count-against-connection-limit",
+            "refusal-restarts-starvation-clock",
+        ],
     },
     Component {
         name: "rpc-route",

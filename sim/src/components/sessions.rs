@@ -49,13 +49,24 @@ pub(super) const ALL: &[Component] = &[
             "late-open-revives-released-file",
         ],
     ),
-    calm("hold-table", Promise(8), holds::play, &["reopened-file-forgets-pending-release"]),
-    calm("lease-table", Promise(5), leases::play, &[]),
+    calm(
+        "hold-table",
+        Promise(8),
+        holds::play,
+        &["create-overtaken-by-attach-counts-as-open", "reopened-file-forgets-pending-release"],
+    ),
+    calm(
+        "lease-table",
+        Promise(5),
+        leases::play,
+        &["renamed-inode-not-recalled", "regranted-lease-keeps-old-epoch"],
+    ),
     calm(
         "cache-table",
         Promise(5),
         cache::play,
         &[
+            "hidden-trusted-xattr-cached-as-missing",
             "complete-directory-misses-rename-target",
             "end-of-change-does-not-invalidate",
             "parent-cached-without-lease",
@@ -63,10 +74,24 @@ pub(super) const ALL: &[Component] = &[
         ],
     ),
     calm("delegation-table", Promise(5), delegations::play, &["claimed-delegation-gets-new-lease-time"]),
-    calm("session-calls", Promise(5), calls::play, &["failed-release-counts-as-confirmed"]),
+    calm(
+        "session-calls",
+        Promise(5),
+        calls::play,
+        &[
+            "parked-duplicate-stays-tracked",
+            "cancelled-open-not-released",
+            "failed-release-counts-as-confirmed",
+        ],
+    ),
     calm("lock-calls", Promise(13), mount_locks::play, &["owner-forgotten-with-request-queued"]),
     calm("lost-session", Promise(13), lost_locks::play, &["lock-loss-during-read-unnoticed"]),
-    calm("file-calls", Promise(5), mount_files::play, &["seek-stops-at-partial-map"]),
+    calm(
+        "file-calls",
+        Promise(5),
+        mount_files::play,
+        &["own-change-skips-foreign-version", "seek-stops-at-partial-map"],
+    ),
 ];
 
 /// A scenario whose only faults are those of its driver, so that it can check how long calls take.

@@ -21,6 +21,9 @@ pub(super) const ALL: &[Component] = &[
         machine: host::machine,
         play: journal::play,
         bugs: &[
+            "recycled-segment-rename-not-synced",
+            "known-ambiguity-hides-new-damage",
+            "batch-pins-only-its-first-record",
             "journal-appends-over-torn-batch",
             "resolved-tail-issue-written-again",
             "idle-marker-written-past-full-segment",
@@ -40,6 +43,7 @@ pub(super) const ALL: &[Component] = &[
         machine: host::machine,
         play: store::play,
         bugs: &[
+            "refused-write-stays-in-queue-budget",
             "restart-forgets-old-copies",
             "listed-large-parts-not-synced",
             "moved-part-taken-for-conflict",
