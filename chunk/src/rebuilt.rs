@@ -37,7 +37,7 @@ impl RecentRebuilds {
             && let Some((oldest, part)) = self.order.pop_first()
         {
             self.last.remove(&part);
-            self.evicted = mooseng_core::plant!("evicted-rebuild-loses-its-protection", oldest, oldest - 1);
+            self.evicted = plant!("evicted-rebuild-loses-its-protection", oldest, oldest - 1);
         }
     }
 

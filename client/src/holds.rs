@@ -137,11 +137,7 @@ impl Holds {
         let full = self.open.len() >= OPENS_MAX && !self.open.contains_key(&inode);
         let open = !released
             && !full
-            && mooseng_core::plant!(
-                "create-overtaken-by-attach-counts-as-open",
-                self.attached < number,
-                true
-            );
+            && plant!("create-overtaken-by-attach-counts-as-open", self.attached < number, true);
         if open {
             self.deferred.remove(&inode);
             let open = self.open.entry(inode).or_default();
@@ -248,7 +244,7 @@ impl Holds {
             self.open
                 .get_mut(inode)
                 .map(|open| {
-                    mooseng_core::plant!("reopened-file-forgets-pending-release", open.granted = true, {
+                    plant!("reopened-file-forgets-pending-release", open.granted = true, {
                         let _ = open;
                     })
                 })

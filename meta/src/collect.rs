@@ -52,9 +52,11 @@ impl GarbageCollector {
         while self.snapshots.get(1).is_some_and(|(time, _)| now >= *time + grace) {
             self.snapshots.pop_front();
         }
-        let Some((_, old)) = self.snapshots.front().filter(|(time, _)| {
-            mooseng_core::plant!("young-garbage-snapshot-used", now >= *time + grace, now >= *time)
-        }) else {
+        let Some((_, old)) = self
+            .snapshots
+            .front()
+            .filter(|(time, _)| plant!("young-garbage-snapshot-used", now >= *time + grace, now >= *time))
+        else {
             return Round::default();
         };
         let mut round = Round::default();

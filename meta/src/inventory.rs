@@ -203,7 +203,7 @@ impl StrayTracker {
 /// Moves a scan's position past the slots of other groups. Parts are listed in the order of their slots.
 fn skip_foreign_slots(state: &State, after: PartId) -> PartId {
     let slots = (after.slice.slot().get()..).map_while(Slot::new);
-    let last = mooseng_core::plant!(
+    let last = plant!(
         "scan-skips-own-slots-between-foreign-ones",
         slots.take_while(|slot| !state.owns_slot(*slot)).last(),
         slots.filter(|slot| !state.owns_slot(*slot)).last()

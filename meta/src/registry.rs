@@ -280,11 +280,7 @@ impl Registry {
     /// incarnation: a restarted server forgets its findings and must verify the part again.
     pub fn listed_intact(&mut self, part: PartId, server: ServerId, incarnation: u64) -> bool {
         let is_trusted = self.damaged_in(part, server).is_none_or(|found| {
-            mooseng_core::plant!(
-                "restarted-server-clears-its-damage",
-                found == incarnation,
-                found <= incarnation
-            )
+            plant!("restarted-server-clears-its-damage", found == incarnation, found <= incarnation)
         });
         if is_trusted {
             self.clear_damage(part, server);
@@ -295,11 +291,7 @@ impl Registry {
     /// Clears the damage record of a part that was rebuilt or verified.
     pub fn clear_damage(&mut self, part: PartId, server: ServerId) {
         self.damaged.remove(&(part, server));
-        mooseng_core::plant!(
-            "unrepairable-mark-never-cleared",
-            self.beyond_repair.remove(&(part, server)),
-            None::<u64>
-        );
+        plant!("unrepairable-mark-never-cleared", self.beyond_repair.remove(&(part, server)), None::<u64>);
     }
 
     /// Drops the damage records that match the predicate.
@@ -347,11 +339,7 @@ impl Registry {
             let Some(Maintenance { since, .. }) = mode.maintenance else { continue };
             let seen = self.maintenance_seen.entry(server).or_insert((since, now));
             if seen.0 < since {
-                *seen = mooseng_core::plant!(
-                    "renewed-maintenance-keeps-old-clock",
-                    (since, now),
-                    (since, seen.1)
-                );
+                *seen = plant!("renewed-maintenance-keeps-old-clock", (since, now), (since, seen.1));
             }
         }
     }

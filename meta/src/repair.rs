@@ -303,8 +303,8 @@ fn plan_slice(plan: &mut RepairPlan, info: &SliceInfo, view: View<'_>, targets: 
     plan.counts.live += 1;
     let data = info.class.data();
     let from = view.readable(&healthy);
-    let is_lost = healthy.len() + mooseng_core::plant!("slice-in-maintenance-reported-lost", away.len(), 0)
-        < usize::from(data);
+    let is_lost =
+        healthy.len() + plant!("slice-in-maintenance-reported-lost", away.len(), 0) < usize::from(data);
     let is_unavailable = from.len() < usize::from(data) && !is_lost;
     let is_unavailable = is_unavailable && !view.registry.awaits_first_heartbeats(view.now);
     plan.counts.unavailable += u64::from(plant!("silent-servers-count-as-readable", is_unavailable, false));
@@ -350,7 +350,7 @@ fn salvage(info: &SliceInfo, view: View<'_>, targets: &Targets<'_>) -> Option<Or
         assigned_parts(info).filter(|(_, server)| view.liveness(*server) == ServerLiveness::Alive).collect();
     // Without a spare part, every part would have to be intact.
     if from.len()
-        <= mooseng_core::plant!(
+        <= plant!(
             "salvage-needs-two-spare-parts",
             usize::from(info.class.data()),
             usize::from(info.class.data()) + 1

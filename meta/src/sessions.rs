@@ -139,7 +139,7 @@ pub(crate) fn execute_once(
     }
     if low_water > record.low_water {
         state.sessions.change(&session, |record| {
-            record.low_water = mooseng_core::plant!("replies-dropped-up-to-own-sequence", low_water, sequence)
+            record.low_water = plant!("replies-dropped-up-to-own-sequence", low_water, sequence)
         });
         plant!("answers-never-forgotten", drop_replies(state, session, Some(low_water)), ());
     }

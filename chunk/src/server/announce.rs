@@ -193,8 +193,7 @@ impl<E: Env> Announcer<E> {
         if self.server.generation.follow(&self.server.env, reply.generation).await {
             // The new group counts its terms anew, and may know this server at an old address.
             self.presence = Presence::default();
-            self.revoked_count =
-                mooseng_core::plant!("revoked-count-survives-a-restore", 0, self.revoked_count);
+            self.revoked_count = plant!("revoked-count-survives-a-restore", 0, self.revoked_count);
         }
         Ok(if reply.known { reply.heartbeat_ms } else { 0 })
     }

@@ -5,7 +5,7 @@
 use super::{ChunkShared, is_fatal};
 use mooseng_core::env::{Clock, DiskError, DiskSpace, Env, sleep};
 use mooseng_core::event::Event;
-use mooseng_core::{limit, probe};
+use mooseng_core::{limit, plant, probe};
 use mooseng_storage::store::Health;
 use mooseng_storage::{StorageError, StoreError};
 use std::sync::Arc;
@@ -46,7 +46,7 @@ pub(super) async fn scrub<E: Env>(server: Arc<ChunkShared<E>>) {
                     }
                     Ok(Health::Good | Health::Absent) => {}
                     Err(error) if is_fatal(&error) => return,
-                    Err(_) => mooseng_core::plant!("scrub-ends-at-a-transient-error", (), return),
+                    Err(_) => plant!("scrub-ends-at-a-transient-error", (), return),
                 }
                 server.scrubbed_bytes.fetch_add(u64::from(info.length), Ordering::Relaxed);
             }

@@ -200,7 +200,7 @@ impl RebuildJob {
             Err(_) => return Err(SourceFault::Unreadable),
         };
         if reply.outcome() == PartOutcome::Damaged {
-            return Err(mooseng_core::plant!(
+            return Err(plant!(
                 "damaged-reply-excludes-source-for-good",
                 SourceFault::Damaged,
                 SourceFault::Unreadable

@@ -43,11 +43,8 @@ impl RepairGate {
             env.clock().sleep_until(*paid_until).await;
         }
         let time = self.rate.time_for(u64::from(bytes) + REBUILD_COST_BYTES);
-        *paid_until = mooseng_core::plant!(
-            "idle-time-buys-repair-rate",
-            env.clock().now().max(*paid_until),
-            *paid_until
-        ) + time;
+        *paid_until =
+            plant!("idle-time-buys-repair-rate", env.clock().now().max(*paid_until), *paid_until) + time;
     }
 
     pub(super) async fn lock(&self, part: PartId) -> MutexGuard<'_, ()> {

@@ -85,7 +85,7 @@ impl<E: Env> Uploads<E> {
     fn slot(&self, part: PartId, now: Instant) -> Result<Arc<AsyncMutex<UploadState<E>>>, StoreError> {
         let mut parts = self.lock();
         if let Some(slot) = parts.get_mut(&part) {
-            mooseng_core::plant!("active-upload-expires", slot.last_used = now, ());
+            plant!("active-upload-expires", slot.last_used = now, ());
             return Ok(slot.upload.clone());
         }
         if parts.len() >= self.uploads_max {

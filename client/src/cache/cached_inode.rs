@@ -147,7 +147,7 @@ impl CachedInode {
     pub(super) fn insert_xattr(&mut self, caller: &Caller, name: &XattrName, value: Option<Bytes>) {
         // The service reports trusted attributes as missing to non-root callers.
         if name.space() == XattrNamespace::Trusted
-            && mooseng_core::plant!("hidden-trusted-xattr-cached-as-missing", !caller.is_root(), false)
+            && plant!("hidden-trusted-xattr-cached-as-missing", !caller.is_root(), false)
         {
             return;
         }

@@ -67,7 +67,7 @@ impl CachedDir {
 
     /// Invalidates a name that is about to change, and the whole listing.
     pub(super) fn invalidate(&mut self, name: &Name) {
-        if mooseng_core::plant!(
+        if plant!(
             "complete-directory-misses-rename-target",
             self.names_complete || self.names.contains_key(name),
             self.names.contains_key(name)

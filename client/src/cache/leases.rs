@@ -154,7 +154,7 @@ impl HeldLeases {
                     self.changing.remove(inode);
                 }
             }
-            mooseng_core::plant!("end-of-change-does-not-invalidate", self.invalidate(*inode), ());
+            plant!("end-of-change-does-not-invalidate", self.invalidate(*inode), ());
         }
     }
 

@@ -396,7 +396,7 @@ impl CacheTable {
         };
         for inode in found.into_iter().filter(|inode| {
             inode.kind() == IdKind::Directory
-                && mooseng_core::plant!(
+                && plant!(
                     "parent-cached-without-lease",
                     leased.contains(inode),
                     leased.contains(&query.inode())
@@ -529,7 +529,7 @@ impl CacheTable {
     /// to the listeners before it calls [`Self::acknowledge`].
     pub fn on_poll(&mut self, sent_at: Instant, now: Instant, epoch: u64, reply: &PollReply) -> Invalidation {
         self.now = now;
-        let until = mooseng_core::plant!(
+        let until = plant!(
             "claimed-delegation-gets-new-lease-time",
             self.claims.as_ref().map_or(self.leases.until(), |claims| claims.until),
             self.leases.until()

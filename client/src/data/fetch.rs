@@ -205,7 +205,7 @@ impl Fetch {
         self.rounds += plant!("outage-uses-up-corrupt-retries", u32::from(!is_outage), 1);
         for state in &mut self.states {
             if !matches!(state, PartState::Unplaced | PartState::Failed(ReadFailure::Gone)) {
-                *state = mooseng_core::plant!(
+                *state = plant!(
                     "read-retry-keeps-partial-replies",
                     PartState::Untried,
                     match std::mem::replace(state, PartState::Untried) {
@@ -297,7 +297,7 @@ impl Fetch {
         match &self.states[usize::from(part)] {
             PartState::Received { first, bytes, .. } => bytes.slice(
                 ((leaf
-                    - mooseng_core::plant!(
+                    - plant!(
                         "received-leaves-indexed-from-rectangle",
                         first,
                         first.min(&self.rectangle.first)

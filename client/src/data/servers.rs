@@ -74,7 +74,7 @@ impl<E: Env> ServerChannels<E> {
         inner.table.update(servers);
         let ServersState { table, channels, .. } = &mut *inner;
         channels.retain(|server, channel| {
-            mooseng_core::plant!(
+            plant!(
                 "channel-outlives-server-address",
                 table.address(*server) == Some(channel.address()),
                 table.address(*server).is_some()

@@ -204,11 +204,7 @@ impl<E: Env> Mount<E> {
         let (file, at) = (self.files.get(handle)?, self.env.clock().wall());
         let bytes = self.read_file(&file, offset, length).await?;
         // The read may have waited for longer than its lock lasted.
-        mooseng_core::plant!(
-            "lock-loss-during-read-unnoticed",
-            self.check_locks(file.open.inode(), &file.lockers)?,
-            ()
-        );
+        plant!("lock-loss-during-read-unnoticed", self.check_locks(file.open.inode(), &file.lockers)?, ());
         self.record_file_read(&file, at);
         Ok(bytes)
     }

@@ -152,7 +152,7 @@ impl<E: Env> MountLocks<E> {
     fn leave(&self, key: Key, held: Arc<OwnerLocks<E>>) {
         let mut table = self.table();
         // The table and this task each hold one reference.
-        if Arc::strong_count(&held) <= mooseng_core::plant!("owner-forgotten-with-request-queued", 2, 3)
+        if Arc::strong_count(&held) <= plant!("owner-forgotten-with-request-queued", 2, 3)
             && held.state().ranges.is_empty()
         {
             table.remove(&key);

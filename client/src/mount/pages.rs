@@ -63,11 +63,7 @@ impl PageVersions {
     pub(super) fn changed(&mut self, inode: InodeId, version: u64) {
         if let Some(cached) = self.files.get_mut(&inode)
             && cached.version.is_some_and(|before| {
-                mooseng_core::plant!(
-                    "own-change-skips-foreign-version",
-                    before + 1 == version,
-                    before < version
-                )
+                plant!("own-change-skips-foreign-version", before + 1 == version, before < version)
             })
         {
             cached.version = Some(version);

@@ -161,7 +161,7 @@ impl<E: Env> Mount<E> {
             }
             match seek_in(&extents, at, end.min(attr.size), whence) {
                 Some(found) => return Ok(Some(found)),
-                None if mooseng_core::plant!(
+                None if plant!(
                     "seek-stops-at-partial-map",
                     end >= attr.size,
                     at.saturating_add(MAP_BYTES) >= attr.size

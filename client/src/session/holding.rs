@@ -171,7 +171,7 @@ impl<E: Env> Session<E> {
         }
         let number = self.shared.holds().open(inode, writes).ok_or(ClientError::TooManyOpen)?;
         let mut hold = Hold::new(&self.shared, inode);
-        hold.uncertain = mooseng_core::plant!("cancelled-open-not-released", true, false);
+        hold.uncertain = plant!("cancelled-open-not-released", true, false);
         // A delegation covers all handles of the file, and the leader may not know the others.
         let writes = writes || !self.shared.holds().is_read_only(inode);
         let open = wire::HoldOpen { inode: inode.raw(), access: u32::from(access.bits()), writes };
@@ -373,7 +373,7 @@ impl<E: Env> SessionShared<E> {
             let answer = self
                 .send_update(target, number, What::Release(wire::HoldRelease { inodes, made }), None)
                 .await;
-            if mooseng_core::plant!("failed-release-counts-as-confirmed", answer.is_ok(), true) {
+            if plant!("failed-release-counts-as-confirmed", answer.is_ok(), true) {
                 self.holds().confirmed(&std::mem::take(&mut guard.released));
             }
             succeeded &= answer.is_ok();

@@ -57,11 +57,7 @@ impl ExpiredSessions {
         let is_own = |session: &&ExpiredSession| asker.is_none_or(|asker| asker == session.owner);
         let session = session.filter(|session| plant!("answer-of-another-principal", is_own(session), true));
         let Some(session) = session.filter(|session| {
-            mooseng_core::plant!(
-                "fate-at-low-water-unknown",
-                sequence >= session.low_water,
-                sequence > session.low_water
-            )
+            plant!("fate-at-low-water-unknown", sequence >= session.low_water, sequence > session.low_water)
         }) else {
             return RequestFate::Unknown;
         };

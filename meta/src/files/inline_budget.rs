@@ -39,7 +39,7 @@ pub fn inline_memory(op: &Op) -> u64 {
 /// Do this many voters make the op's inline slices as durable as their storage classes require?
 pub fn is_safe(voters: usize, op: &Op) -> bool {
     let Op::Commit { slices, .. } = op else { return true };
-    let copies = mooseng_core::plant!("inline-counts-all-voters", voters / 2 + 1, voters);
+    let copies = plant!("inline-counts-all-voters", voters / 2 + 1, voters);
     let survives = |info: &SliceInfo| copies > usize::from(info.class.losses_at_commit());
     plant!("inline-ignores-class", slices.iter().filter(|info| info.is_inline()).all(survives), true)
 }

@@ -306,7 +306,7 @@ impl LeaseTable {
         let pending = entry.recalls.iter().take(if entry.confirmed { limit!(RECALLS_MAX, 1) } else { 0 });
         let (mut number, mut inodes) = (entry.acknowledged, Vec::new());
         for (recall, inode) in pending {
-            number = mooseng_core::plant!("truncated-recall-batch-numbered-as-whole", *recall, entry.number);
+            number = plant!("truncated-recall-batch-numbered-as-whole", *recall, entry.number);
             inodes.push(*inode);
         }
         Recalls { epoch: entry.epoch, claims_granted: entry.claims_granted, number, inodes, lease }
@@ -341,7 +341,7 @@ impl LeaseTable {
             if changing || full || entry.recalled.contains_key(&inode) || contended {
                 continue;
             }
-            mooseng_core::plant!(
+            plant!(
                 "regranted-lease-keeps-old-epoch",
                 entry.leases.entry(inode).or_insert(Lease { epoch, since: applied }).epoch = epoch,
                 {

@@ -203,7 +203,7 @@ impl<E: Env> FileStateMachine<E> {
         // A parked or delayed duplicate of an applied request changes nothing. So no recall is needed, even
         // if its client has cached the inodes again.
         if let Some(Reply::Outcome { outcome, index }) = answered(&self.group.state, session, sequence) {
-            mooseng_core::plant!(
+            plant!(
                 "parked-duplicate-stays-tracked",
                 self.leasing.table.finish(proposal.change.number),
                 Vec::new()
@@ -343,11 +343,7 @@ impl<E: Env> FileStateMachine<E> {
             return Grant::default();
         }
         // Collection deletes an inode without another recall, so it must not be leased.
-        mooseng_core::plant!(
-            "collecting-orphan-leased",
-            inodes.retain(|inode| !self.opens.is_collecting(*inode)),
-            ()
-        );
+        plant!("collecting-orphan-leased", inodes.retain(|inode| !self.opens.is_collecting(*inode)), ());
         inodes.retain(|inode| !Handover::covers(self.handover.as_ref(), *inode));
         let state = &self.group.state;
         // The resolution of an intent recalls nothing either.

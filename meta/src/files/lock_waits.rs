@@ -300,7 +300,7 @@ impl<R> LockWaits<R> {
                 if seen.insert(holder) {
                     let waiters = self.by_owner.get(&holder).filter_map(|ticket| self.waiters.get(&ticket));
                     let waiting = waiters.filter(|waiter| {
-                        mooseng_core::plant!("cancelled-wait-closes-cycle", self.is_waiting(waiter), true)
+                        plant!("cancelled-wait-closes-cycle", self.is_waiting(waiter), true)
                     });
                     open.extend(waiting.map(|waiter| waiter.wait));
                 }

@@ -64,11 +64,7 @@ impl SessionOpens {
     fn hold(&mut self, inode: InodeId, number: u64, writes: bool) {
         let open = self.open.entry(inode).or_insert(OpenInode { number, writes });
         *open = OpenInode {
-            number: mooseng_core::plant!(
-                "reopen-keeps-first-update-number",
-                number.max(open.number),
-                open.number
-            ),
+            number: plant!("reopen-keeps-first-update-number", number.max(open.number), open.number),
             writes: plant!("reading-open-clears-writer", writes || open.writes, writes),
         };
     }
@@ -151,7 +147,7 @@ impl Opens {
         for (session, entry) in &mut self.sessions {
             let moved = entry.open.extract_if(.., |inode, _| slots.contains(&inode.slot()));
             moved.for_each(|(inode, _)| {
-                mooseng_core::plant!("moved-slot-keeps-holders", self.holders.remove(&inode, *session), {
+                plant!("moved-slot-keeps-holders", self.holders.remove(&inode, *session), {
                     let _ = inode;
                 })
             });
@@ -286,9 +282,7 @@ impl Opens {
         let open: Vec<InodeId> = inodes
             .iter()
             .copied()
-            .filter(|inode| {
-                !is_released(inode) || mooseng_core::plant!("attach-revives-released-file", false, true)
-            })
+            .filter(|inode| !is_released(inode) || plant!("attach-revives-released-file", false, true))
             .collect();
         open.iter().for_each(|inode| entry.hold(*inode, update.number, writes.contains(inode)));
         open.into_iter().for_each(|inode| self.holders.insert(inode, update.session));

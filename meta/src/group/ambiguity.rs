@@ -133,7 +133,7 @@ impl Inquiry {
         if answer.health == ReplicaHealth::Serving {
             self.serving.extend(answer.replica);
         }
-        mooseng_core::plant!(
+        plant!(
             "reply-of-replacement-leaves-voter-unanswered",
             self.answers.insert(asked, (0, LogEnd::default())),
             None
@@ -169,7 +169,7 @@ impl Inquiry {
     pub fn greatest(&self, term: u64, end: LogEnd) -> InquiryResult {
         let fold = |result: InquiryResult, (term, end): &(u64, LogEnd)| InquiryResult {
             term: result.term.max(*term),
-            required_end: mooseng_core::plant!(
+            required_end: plant!(
                 "required-end-compared-by-index",
                 result.required_end.max(*end),
                 if end.index > result.required_end.index { *end } else { result.required_end }

@@ -199,7 +199,7 @@ impl Members {
         for (replica, member) in &self.members {
             out.extend_from_slice(&replica.0.to_le_bytes());
             out.extend_from_slice(&member.server.0.to_le_bytes());
-            out.push(mooseng_core::plant!(
+            out.push(plant!(
                 "encoded-members-lose-promotion-flag",
                 member.roles,
                 member.roles & !AUTO_PROMOTE

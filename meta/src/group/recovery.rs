@@ -98,7 +98,7 @@ impl Replay {
                 self.checkpoint = Some((position, checkpoint));
             }
             GroupRecord::Append { hard_state, entries } => {
-                mooseng_core::plant!(
+                plant!(
                     "replay-skips-hard-state-without-entries",
                     self.hard_state = hard_state,
                     if !entries.is_empty() {
@@ -134,7 +134,7 @@ impl Replay {
     fn append(&mut self, position: u64, entries: Vec<Entry>) {
         let (Some(first), Some(last)) = (entries.first(), entries.last()) else { return };
         self.spans.push_back(EntrySpan {
-            last: mooseng_core::plant!("recovered-span-ends-at-first-entry", last.index, first.index),
+            last: plant!("recovered-span-ends-at-first-entry", last.index, first.index),
             position,
         });
         let start = self.entries.front().map_or(first.index, |entry| entry.index);

@@ -24,7 +24,7 @@ pub(super) fn order(
     assigned_parts(info).take(parts).find_map(|(index, source)| {
         let drain = state.server_mode(source).drain;
         if drain == Drain::Off
-            || mooseng_core::plant!(
+            || plant!(
                 "drain-needs-a-spare-part",
                 from.len() < usize::from(info.class.data()),
                 from.len() <= usize::from(info.class.data())

@@ -36,11 +36,8 @@ impl RepairPass {
         if plant!("repair-pass-ignores-new-losses", !lost.is_subset(&self.lost), false) {
             *self = Self { is_busy: true, ..Self::default() };
         }
-        self.lost = mooseng_core::plant!(
-            "repair-pass-forgets-known-losses",
-            lost,
-            self.lost.union(&lost).copied().collect()
-        );
+        self.lost =
+            plant!("repair-pass-forgets-known-losses", lost, self.lost.union(&lost).copied().collect());
         self.from
     }
 

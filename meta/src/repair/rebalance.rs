@@ -155,7 +155,7 @@ impl<'a> Planner<'a> {
             let is_allowed = self.exceeds(fuller, emptier)
                 && utilisation(
                     load.bytes + bytes,
-                    mooseng_core::plant!("rebalance-judges-target-by-source-disk", load.total, own.total),
+                    plant!("rebalance-judges-target-by-source-disk", load.total, own.total),
                 ) <= afterwards
                 && !info.parts.contains(&Some(target.server))
                 && plant!(
@@ -203,7 +203,7 @@ impl RebalancePass {
     /// Records a round without a plan. Parts of the visited slices may be able to move afterwards.
     pub fn interrupt(&mut self) {
         self.needs_another |=
-            mooseng_core::plant!("interrupted-rebalance-forgets-movable-parts", self.from.is_some(), false);
+            plant!("interrupted-rebalance-forgets-movable-parts", self.from.is_some(), false);
         self.is_busy = false;
     }
 

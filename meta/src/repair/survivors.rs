@@ -7,6 +7,7 @@ use super::View;
 use crate::registry::Registry;
 use crate::state::State;
 use mooseng_core::id::{PartId, ServerId, SliceId};
+use mooseng_core::plant;
 use mooseng_core::time::Instant;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -44,10 +45,8 @@ impl Survivors {
         if self.unlisted.get_mut(&server).is_some_and(|parts| parts.remove(&part))
             && let Some(needed @ 2..) = self.needed.remove(&part.slice)
         {
-            self.needed.insert(
-                part.slice,
-                mooseng_core::plant!("survivors-confirmed-one-part-early", needed - 1, needed - 2),
-            );
+            self.needed
+                .insert(part.slice, plant!("survivors-confirmed-one-part-early", needed - 1, needed - 2));
         }
     }
 

@@ -68,28 +68,24 @@ impl<'a> Targets<'a> {
         former: &[ServerId],
     ) -> Option<ServerId> {
         // A server that failed recently is better than none, and so is one that is draining.
-        [
-            (true, false),
-            (false, false),
-            (false, mooseng_core::plant!("draining-server-is-no-last-resort", true, false)),
-        ]
-        .into_iter()
-        .find_map(|(avoid, may_drain)| {
-            let usable = |candidate: &Candidate| {
-                let avoid = avoid || plant!("failed-target-is-no-last-resort", false, true);
-                let is_last_resort = self.candidates.last_resort.contains(&candidate.server)
-                    && plant!("repair-fills-draining-server", may_drain, true);
-                (candidate.usable || is_last_resort)
-                    && !(avoid && self.failures.avoid(info.slice, candidate.server))
-            };
-            let placed =
-                self.place(info, taken, |candidate| usable(candidate) && !former.contains(&candidate.server));
-            // Fall back to the part's old server: its disk may have been replaced.
-            let same = || self.candidates.get(source?).filter(|candidate| usable(candidate));
-            placed.or_else(|| {
-                plant!("part-never-rebuilt-in-place", same(), None).map(|candidate| candidate.server)
+        [(true, false), (false, false), (false, plant!("draining-server-is-no-last-resort", true, false))]
+            .into_iter()
+            .find_map(|(avoid, may_drain)| {
+                let usable = |candidate: &Candidate| {
+                    let avoid = avoid || plant!("failed-target-is-no-last-resort", false, true);
+                    let is_last_resort = self.candidates.last_resort.contains(&candidate.server)
+                        && plant!("repair-fills-draining-server", may_drain, true);
+                    (candidate.usable || is_last_resort)
+                        && !(avoid && self.failures.avoid(info.slice, candidate.server))
+                };
+                let placed = self
+                    .place(info, taken, |candidate| usable(candidate) && !former.contains(&candidate.server));
+                // Fall back to the part's old server: its disk may have been replaced.
+                let same = || self.candidates.get(source?).filter(|candidate| usable(candidate));
+                placed.or_else(|| {
+                    plant!("part-never-rebuilt-in-place", same(), None).map(|candidate| candidate.server)
+                })
             })
-        })
     }
 
     /// Chooses a part of a healthy slice that should move. Returns its index, its server and its target. Each move
@@ -136,7 +132,7 @@ impl<'a> Targets<'a> {
                 index,
                 source,
                 self.pick_other(info, source, |target| {
-                    mooseng_core::plant!(
+                    plant!(
                         "host-spread-ignores-racks",
                         crowding(target) < before,
                         crowding(target).1 < before.1

@@ -190,7 +190,7 @@ pub(super) async fn supervise<E: Env>(
                 start = lost_replica(
                     why,
                     recovered.members.clone(),
-                    mooseng_core::plant!("lost-snapshot-taken-as-already-fenced", false, true),
+                    plant!("lost-snapshot-taken-as-already-fenced", false, true),
                 );
                 continue;
             }

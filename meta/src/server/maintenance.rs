@@ -255,7 +255,7 @@ impl<E: Env> MaintenanceRound<'_, E> {
             return;
         }
         let targets = round.parts.iter().filter(|(server, _)| {
-            mooseng_core::plant!(
+            plant!(
                 "garbage-waits-for-dead-servers",
                 self.is_alive(**server),
                 self.is_alive(**server) || self.state.chunk_server(**server).is_none()

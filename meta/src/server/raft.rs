@@ -72,7 +72,7 @@ impl<E: Env> Raft<E> for RaftService<E> {
                 InquiryAnswer::without_log(replica, ReplicaHealth::Damaged)
             }
             Some(HostedReplica::Starting) => {
-                mooseng_core::plant!(
+                plant!(
                     "starting-replica-answers-as-absent",
                     return Err(Status::new(Code::Unavailable, format!("{group} is starting"))),
                     InquiryAnswer::without_log(None, ReplicaHealth::Absent)
@@ -106,11 +106,7 @@ impl<E: Env> Raft<E> for RaftService<E> {
         let handle = self.server.replicas.serving(group)?;
         let gone = |error: StorageError| {
             if matches!(error, StorageError::Damaged { .. }) {
-                mooseng_core::plant!(
-                    "damaged-snapshot-stays-open",
-                    self.server.replicas.drop_snapshot(group, index),
-                    ()
-                );
+                plant!("damaged-snapshot-stays-open", self.server.replicas.drop_snapshot(group, index), ());
                 handle.notify(Input::SnapshotDamaged { index });
             }
             Status::new(Code::NotHere, error.to_string())

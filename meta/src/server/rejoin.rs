@@ -209,7 +209,7 @@ async fn ask_members<E: Env>(
     let env = &server.env;
     let request = InquireRequest { group: group.0, replica: 0 };
     loop {
-        for address in std::iter::once(leader).chain(mooseng_core::plant!(
+        for address in std::iter::once(leader).chain(plant!(
             "joiner-asks-only-admitting-leader-for-members",
             seeds,
             &seeds[..0]

@@ -146,7 +146,7 @@ impl SlotPool {
                 if inner.refused.len() >= REFUSED_HOSTS_MAX {
                     inner.refused.pop_first();
                 }
-                mooseng_core::plant!(
+                plant!(
                     "refusal-restarts-starvation-clock",
                     inner.refused.entry(host.to_owned()).or_insert(now),
                     inner.refused.entry(host.to_owned()).and_modify(|since| *since = now).or_insert(now)

@@ -267,11 +267,7 @@ impl<X: Extent> ChannelState<X> {
         self.liveness.on_receive();
         // The peer may die with calls or a send still outstanding, so restart the silence timer. A peer that
         // is only slow replies to the ping.
-        if mooseng_core::plant!(
-            "reply-stops-silence-timer",
-            self.sending || self.table.expects_replies(),
-            self.sending
-        ) {
+        if plant!("reply-stops-silence-timer", self.sending || self.table.expects_replies(), self.sending) {
             self.liveness.on_send(now);
         }
         self.failures = 0;

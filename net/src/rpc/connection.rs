@@ -151,7 +151,7 @@ impl<E: Env, H: Handler<E>> ServerConnection<E, H> {
                 if gone || dispatcher.should_close(clock.now(), replies.is_flushed()) {
                     return Poll::Ready(CloseReason::Done);
                 }
-                if mooseng_core::plant!(
+                if plant!(
                     "drained-reply-queue-does-not-resume-reading",
                     !was_full || replies.is_full(),
                     !was_full || replies.is_full() || replies.is_flushed()

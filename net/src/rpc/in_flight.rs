@@ -157,7 +157,7 @@ impl InFlightTable {
         let calls_max = self.limits.capacity.connection_calls_max;
         let (count, count_max) = match class {
             CallClass::Ordinary | CallClass::Reserved => (
-                mooseng_core::plant!(
+                plant!(
                     "polls-count-against-connection-limit",
                     self.calls.len() - self.one_way - self.high_priority,
                     self.calls.len() - self.one_way

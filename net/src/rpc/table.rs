@@ -233,7 +233,7 @@ impl<X: Extent> CallTable<X> {
             .iter()
             .position(|outgoing| matches!(outgoing, Outgoing::Call { number, .. } if *number == wanted));
         let outgoing = index.and_then(|index| self.queue.remove(index)).expect("an unsent call is queued");
-        self.queue_bytes -= mooseng_core::plant!(
+        self.queue_bytes -= plant!(
             "unqueued-call-keeps-its-bytes",
             outgoing.bytes(),
             match &outgoing {

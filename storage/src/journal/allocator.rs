@@ -165,11 +165,7 @@ pub(super) async fn retire<E: Env>(env: &E, directory: &str, sequence: u64) -> R
     let has_spare = open_if_exists(env, &spare).await?.is_some();
     let retired = if has_spare { disk.remove(&name).await } else { disk.rename(&name, &spare).await };
     match retired {
-        Ok(()) => mooseng_core::plant!(
-            "recycled-segment-rename-not-synced",
-            Ok(disk.sync_dir(directory).await?),
-            Ok(())
-        ),
+        Ok(()) => plant!("recycled-segment-rename-not-synced", Ok(disk.sync_dir(directory).await?), Ok(())),
         // Some segments below the first needed one never got a durable name.
         Err(DiskError::NotFound { .. }) => Ok(()),
         Err(error) => Err(error.into()),

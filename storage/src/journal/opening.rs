@@ -106,7 +106,7 @@ fn merge(end: &WalkEnd, known: Option<&TailIssue>) -> Option<TailIssue> {
     };
     match known {
         Some(known)
-            if mooseng_core::plant!(
+            if plant!(
                 "known-ambiguity-hides-new-damage",
                 fresh.kind == TailIssueKind::Ambiguous,
                 fresh.kind == TailIssueKind::Ambiguous || known.kind == TailIssueKind::Ambiguous
@@ -257,7 +257,7 @@ impl<'a, E: Env> JournalOpening<'a, E> {
         let issue = merge(&analysis.end, analysis.state.issue.as_ref());
         let JournalState { first, .. } = analysis.state;
         let appendable = analysis.active.filter(|_| {
-            mooseng_core::plant!(
+            plant!(
                 "journal-appends-over-torn-batch",
                 analysis.end == WalkEnd::Clean,
                 !matches!(analysis.end, WalkEnd::Uncertain(_))

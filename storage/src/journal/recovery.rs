@@ -271,7 +271,7 @@ impl SegmentWalk {
         let following = self.found.get(&(self.active? + 1)).and_then(Option::as_ref);
         std::iter::once(after_marker).chain(following.map(|info| info.data_start)).find(|at| {
             self.batches.get(at).is_some_and(|(_, batch)| {
-                mooseng_core::plant!(
+                plant!(
                     "walk-crosses-segment-over-lost-batch",
                     batch.proven == self.position,
                     batch.proven >= self.position

@@ -8,6 +8,7 @@ use super::{JournalConfig, Position, StreamId};
 use crate::error::StorageError;
 use bytes::Bytes;
 use futures::channel::oneshot;
+use mooseng_core::plant;
 use std::collections::VecDeque;
 use std::future::{Future, poll_fn};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -243,7 +244,7 @@ impl<F> JournalShared<F> {
         let mut inner = self.lock();
         let active = inner.log.active;
         for (stream, position) in
-            records.iter().take(mooseng_core::plant!("batch-pins-only-its-first-record", usize::MAX, 1))
+            records.iter().take(plant!("batch-pins-only-its-first-record", usize::MAX, 1))
         {
             inner.log.pins.add(active, *stream, *position);
         }

@@ -74,7 +74,7 @@ impl<E: Env, F: File> Writer<E, F> {
         loop {
             let has_space = batcher::left(&self.segment.header, self.offset()) > 0;
             if self.proven <= self.proven_written
-                || mooseng_core::plant!("idle-marker-written-past-full-segment", !has_space, false)
+                || plant!("idle-marker-written-past-full-segment", !has_space, false)
             {
                 return Some(self.shared.work().await);
             }
@@ -129,7 +129,7 @@ impl<E: Env, F: File> Writer<E, F> {
         let end = Position(self.end.0 + batch.bytes.len() as u64);
         (self.end, self.proven) = (end, end);
         let first = batch.state.map(|state| {
-            mooseng_core::plant!("resolved-tail-issue-written-again", self.issue = state.issue, ());
+            plant!("resolved-tail-issue-written-again", self.issue = state.issue, ());
             state.first
         });
         self.shared.synced(end, &batch.records, first);

@@ -10,7 +10,7 @@ use crate::envelope::EnvelopeError;
 use crate::error::StorageError;
 use bytes::{Bytes, BytesMut};
 use mooseng_core::env::{DiskError, Env, File};
-use mooseng_core::probe;
+use mooseng_core::{plant, probe};
 
 /// An open snapshot. It stays readable after its file is removed.
 pub struct SnapshotReader<E: Env> {
@@ -114,9 +114,7 @@ fn damaged(path: &str, why: &str) -> StorageError {
 /// Reads a range and reports I/O errors as damage.
 async fn read<F: File>(file: &F, path: &str, offset: u64, len: usize) -> Result<Bytes, StorageError> {
     file.read_at(offset, len).await.map_err(|error| match error {
-        DiskError::Io { what, .. }
-            if mooseng_core::plant!("unreadable-snapshot-sector-not-damage", true, false) =>
-        {
+        DiskError::Io { what, .. } if plant!("unreadable-snapshot-sector-not-damage", true, false) => {
             damaged(path, &what)
         }
         other => other.into(),

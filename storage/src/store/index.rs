@@ -156,7 +156,7 @@ impl Index {
     fn replay_put(&mut self, sequence: u32, put: &Put) {
         let same = self.parts.get(&put.part).filter(|entry| entry.incarnation == put.incarnation);
         if let Some(Location::Segment { sequence: older, .. }) = same.map(IndexEntry::location) {
-            mooseng_core::plant!(
+            plant!(
                 "restart-forgets-old-copies",
                 self.old_copies.entry(put.part).or_default().push(older),
                 self.old_copies.entry(put.part).or_default().push(sequence)

@@ -65,7 +65,7 @@ pub(super) async fn open<E: Env>(
     let large = opening.list_large().await?;
     // The listed directory entries may not be durable yet.
     env.disk().sync_dir(directory).await?;
-    mooseng_core::plant!(
+    plant!(
         "listed-large-parts-not-synced",
         env.disk().sync_dir(&join(directory, LARGE_DIRECTORY)).await?,
         ()

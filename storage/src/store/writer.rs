@@ -241,11 +241,7 @@ impl<E: Env> StoreWriter<E> {
             Err(StorageError::Disk(DiskError::NoSpace { .. })) => {
                 probe!("store found no space for a segment");
                 let Some(item) = self.waiting.pop_front() else { return Ok(false) };
-                mooseng_core::plant!(
-                    "refused-write-stays-in-queue-budget",
-                    self.shared.dequeued(item.bytes),
-                    ()
-                );
+                plant!("refused-write-stays-in-queue-budget", self.shared.dequeued(item.bytes), ());
                 let _ = item.done.send(Err(StoreError::NoSpace));
                 return Ok(false);
             }

@@ -33,7 +33,7 @@ pub fn touched(state: &State, op: &Op) -> Vec<InodeId> {
             |(parent, name): (InodeId, &Name)| state.find(parent, name).ok().map(|(_, inode)| inode);
         touched.extend(
             [
-                mooseng_core::plant!(
+                plant!(
                     "renamed-inode-not-recalled",
                     source,
                     source.filter(|_| !matches!(op, Op::Rename { .. }))

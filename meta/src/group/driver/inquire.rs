@@ -108,11 +108,7 @@ pub fn to_reply(answer: &InquiryAnswer) -> InquireReply {
     InquireReply {
         term: answer.term,
         last_index: answer.end.index,
-        last_term: mooseng_core::plant!(
-            "inquiry-reply-ends-log-in-current-term",
-            answer.end.term,
-            answer.term
-        ),
+        last_term: plant!("inquiry-reply-ends-log-in-current-term", answer.end.term, answer.term),
         state: ReplicaState::from(answer.health) as i32,
         voters: raw(answer.members.voters()),
         learners: raw(answer.members.learners()),

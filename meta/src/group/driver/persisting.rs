@@ -3,6 +3,7 @@
 
 use bytes::Bytes;
 use mooseng_core::env::{Env, sleep};
+use mooseng_core::plant;
 use mooseng_storage::{Journal, Position, StorageError, StreamId};
 use std::collections::VecDeque;
 use std::future::Future;
@@ -52,7 +53,7 @@ impl Persisting {
             for append in appends {
                 let position = append.await?;
                 first = Some(Option::map_or(first, position, |earlier: Position| {
-                    mooseng_core::plant!("split-write-reports-last-position", earlier, position)
+                    plant!("split-write-reports-last-position", earlier, position)
                 }));
             }
             if let Some(env) = late {

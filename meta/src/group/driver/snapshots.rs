@@ -212,7 +212,7 @@ impl<M: StateMachine> RaftGroup<M> {
         let (group, replica, index) = (self.replica.group(), self.replica.id(), manifest.index);
         self.env.note(Event::SnapshotTaken { group, replica, index, hash });
         let Some(record) = self.replica.snapshot_taken(offer(&manifest, &members), &members) else {
-            mooseng_core::plant!("superseded-snapshot-stays-in-progress", self.snapshots.taking = false, ());
+            plant!("superseded-snapshot-stays-in-progress", self.snapshots.taking = false, ());
             return self.sweep_snapshots();
         };
         self.snapshots.newest = Some(manifest);
@@ -241,11 +241,8 @@ impl<M: StateMachine> RaftGroup<M> {
         self.env.spawn("snapshots swept", async move {
             let indexes = snapshot::list(&env, &directory).await.unwrap_or_default();
             for index in indexes.into_iter().filter(|index| {
-                mooseng_core::plant!(
-                    "sweep-removes-snapshots-ahead-of-checkpoint",
-                    *index < newest,
-                    *index != newest
-                ) && Some(*index) != served
+                plant!("sweep-removes-snapshots-ahead-of-checkpoint", *index < newest, *index != newest)
+                    && Some(*index) != served
             }) {
                 // A failed removal is retried after the next snapshot.
                 let _ = snapshot::remove(&env, &directory, index).await;
@@ -394,7 +391,7 @@ impl<M: StateMachine> FetchJob<M> {
         let state = match self.pieces(&mut writer, hash).await {
             Ok(state) => state,
             Err(why) => {
-                mooseng_core::plant!(
+                plant!(
                     "interrupted-fetch-leaves-partial-file",
                     snapshot::discard(&self.env, &self.directory, index).await,
                     ()

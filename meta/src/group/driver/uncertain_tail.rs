@@ -19,7 +19,7 @@ impl UncertainTail {
         let mut groups = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let removed =
             plant!("uncertain-tail-resolved-twice", groups.remove(&group), groups.pop_first().is_some());
-        removed && mooseng_core::plant!("first-group-resolves-shared-tail", groups.is_empty(), true)
+        removed && plant!("first-group-resolves-shared-tail", groups.is_empty(), true)
     }
 }
 

@@ -185,11 +185,8 @@ impl Members {
         let stale_learners = self
             .iter()
             .filter(|(_, member)| {
-                mooseng_core::plant!(
-                    "admission-evicts-learners-of-other-servers",
-                    member.server == newcomer.server,
-                    true
-                ) && member.is_learner()
+                plant!("admission-evicts-learners-of-other-servers", member.server == newcomer.server, true)
+                    && member.is_learner()
             })
             .map(|(replica, _)| replica)
             .collect();

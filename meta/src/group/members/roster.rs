@@ -74,7 +74,7 @@ impl Roster {
         let all = self.servers.keys().copied().chain(members.iter().map(|(_, member)| member.server));
         match all.filter(|server| !self.is_leaving(*server)).collect::<BTreeSet<_>>().len() {
             5.. if self.is_large
-                || mooseng_core::plant!(
+                || plant!(
                     "five-voters-shrink-to-three",
                     members.voters().len() >= 5,
                     members.voters().len() > 5
@@ -113,9 +113,7 @@ impl Roster {
         let crowded = chosen.iter().map(|one| in_rack(&chosen, one.rack)).max().unwrap_or(0);
         let can_spread = is_calm
             && ready.iter().any(|one| {
-                in_rack(&chosen, one.rack)
-                    + mooseng_core::plant!("voters-swapped-between-balanced-racks", 2, 1)
-                    <= crowded
+                in_rack(&chosen, one.rack) + plant!("voters-swapped-between-balanced-racks", 2, 1) <= crowded
             });
         while chosen.len() > size - usize::from(can_spread) {
             take_worst(&mut chosen, leader);

@@ -65,11 +65,8 @@ impl Members {
         let promoted: Vec<_> = chosen.iter().copied().filter(|replica| !self.votes(*replica)).collect();
         let removed: Vec<_> = self.voters().into_iter().filter(|replica| !chosen.contains(replica)).collect();
         let has_quorum = 2 * chosen.iter().filter(|replica| is_alive(**replica)).count() > chosen.len();
-        let is_changed = mooseng_core::plant!(
-            "group-never-only-shrinks",
-            promoted.len() + removed.len() > 0,
-            !promoted.is_empty()
-        );
+        let is_changed =
+            plant!("group-never-only-shrinks", promoted.len() + removed.len() > 0, !promoted.is_empty());
         (has_quorum && is_changed).then_some(MemberChange::Reconfigure {
             promoted,
             demoted: Vec::new(),

@@ -110,7 +110,7 @@ impl Replica {
         self.installing = Some((ready, index));
         // Entries after the snapshot may be committed already. They follow in records of their own.
         let hard_state = HardState {
-            commit: mooseng_core::plant!(
+            commit: plant!(
                 "install-checkpoint-commits-later-entries",
                 hard_state.commit.min(index),
                 hard_state.commit
@@ -194,11 +194,7 @@ impl Replica {
         }
         self.checkpoint = (index, position);
         while self.spans.front().is_some_and(|span| {
-            mooseng_core::plant!(
-                "compaction-forgets-span-of-next-entry",
-                span.last <= index,
-                span.last <= index + 1
-            )
+            plant!("compaction-forgets-span-of-next-entry", span.last <= index, span.last <= index + 1)
         }) {
             self.spans.pop_front();
         }

@@ -106,7 +106,7 @@ impl Replica {
         }
         // Use up this term's vote: vote for itself without campaigning.
         if raft.vote == raft::INVALID_ID {
-            mooseng_core::plant!("lost-vote-not-used-up", raft.vote = raft.id, ());
+            plant!("lost-vote-not-used-up", raft.vote = raft.id, ());
         }
         self.mode = ReplicaMode::CatchingUp { inquiry, required_end: result.required_end };
         self.after_step(now);

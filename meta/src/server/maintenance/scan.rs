@@ -60,11 +60,7 @@ impl<E: Env> MaintenanceRound<'_, E> {
         let after = scan.after.map(|after| name(after, 0));
         let request = InventoryRequest { after, limit: config.inventory_max, server: server.0 };
         let Ok(reply) = client.inventory(&request, self.now() + config.call_timeout).await else {
-            mooseng_core::plant!(
-                "failed-inventory-blocks-the-scan",
-                scan.go_to(next(Some(server)), self.now()),
-                ()
-            );
+            plant!("failed-inventory-blocks-the-scan", scan.go_to(next(Some(server)), self.now()), ());
             return;
         };
         let page = page(&self.state, server, scan.after, &reply);
@@ -163,7 +159,7 @@ impl<E: Env> MaintenanceRound<'_, E> {
             self.rebuild(&Order { reason, spare: 0, slice, index, source, target: server, from }).await;
         }
         found.iter().all(|found| {
-            mooseng_core::plant!(
+            plant!(
                 "stray-deleted-without-all-verdicts",
                 *found == Some(PartOutcome::Done),
                 found.is_none_or(|found| found == PartOutcome::Done)
