@@ -71,6 +71,11 @@ fn one_in(rng: &mut impl Rng, count: u64) -> bool {
     rng.below(count) == 0
 }
 
+/// Varies weights for one run. Each but the first may become 0.
+fn swarm<const N: usize>(rng: &mut impl Rng, weights: [u32; N]) -> [u32; N] {
+    std::array::from_fn(|at| weights[at] * if at == 0 { 1 } else { *rng.pick(&[0, 1, 1, 3]) })
+}
+
 fn pick_ms(rng: &mut impl Rng, choices: &[u64]) -> Duration {
     Duration::from_millis(*rng.pick(choices))
 }

@@ -69,11 +69,6 @@ impl Driver {
     pub(super) fn pick<T: Clone>(&mut self, items: &[T]) -> T {
         self.rng.pick(items).clone()
     }
-
-    /// This seed's weights of operations. Any but the first may be switched off.
-    pub(super) fn swarm<const N: usize>(&mut self, usual: [u32; N]) -> [u32; N] {
-        std::array::from_fn(|at| usual[at] * if at == 0 { 1 } else { self.pick(&[0, 1, 1, 3]) })
-    }
 }
 
 pub(super) fn idle_node(trial: &mut Trial, name: NodeName) -> SimEnv {

@@ -8,7 +8,7 @@ use super::leader::{self, LeaderFault, Learned, MEMBERS, ModelGroup, OLDER_IGNOR
 use super::peers::body;
 use super::server::*;
 use super::slices::{draw_bytes, part_id};
-use crate::components::{Checked, Trial, ensure};
+use crate::components::{Checked, Trial, ensure, swarm};
 use crate::lock;
 use crate::machine::{Fault, Spot};
 use bytes::Bytes;
@@ -84,7 +84,8 @@ impl HeartbeatTrial {
         }
         // The first heartbeat brings the list of members.
         self.driver.sleep(PAUSE).await;
-        let (weights, changes) = (self.driver.swarm([10, 4, 4, 3, 2, 2]), self.driver.swarm([1; 6]));
+        let weights = swarm(&mut self.driver.rng, [10, 4, 4, 3, 2, 2]);
+        let changes = swarm(&mut self.driver.rng, [1; 6]);
         for _ in 0..4 {
             for _ in 0..self.driver.rng.between(1, 8) {
                 match self.driver.rng.weighted(&weights) {

@@ -7,7 +7,7 @@ use super::driver::{Driver, SLACK, drive, ms};
 use super::peers::{PeerFault, PeerTraffic, Peers, Symptom};
 use super::slices::{LEAF, ModelSlice, clip, draw_length};
 use super::source::{BACKOFF_MAX, ModelSource};
-use crate::components::{Checked, Trial, ensure};
+use crate::components::{Checked, Trial, ensure, swarm};
 use crate::machine::SimEnv;
 use bytes::Bytes;
 use mooseng_client::data::{DataError, SliceRange, SliceStore, SliceStoreConfig};
@@ -86,7 +86,7 @@ struct ReadTrial {
 
 impl ReadTrial {
     async fn run(mut self) -> Checked {
-        let weights = self.driver.swarm([6, 1, 2, 2, 1, 1, 1]);
+        let weights = swarm(&mut self.driver.rng, [6, 1, 2, 2, 1, 1, 1]);
         let mut slices = [self.draw_slice(), self.draw_slice()];
         self.driver.sleep(SLACK).await;
         for _ in 0..16 {

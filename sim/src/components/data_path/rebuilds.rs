@@ -7,7 +7,7 @@ use super::driver::{Driver, SLACK, drive, ms};
 use super::peers::{PeerFault, Peers, Symptom};
 use super::server::*;
 use super::slices::{LEAF, ModelSlice, part_id};
-use crate::components::{Checked, Trial, ensure};
+use crate::components::{Checked, Trial, ensure, swarm};
 use crate::machine::Fault;
 use futures::future::{join_all, join3};
 use mooseng_chunk::ChunkServerConfig;
@@ -66,7 +66,7 @@ async fn call(server: &TestedServer, request: &RebuildPartRequest) -> Result<Reb
 impl RebuildTrial {
     async fn run(mut self) -> Checked {
         self.server.start(&self.driver).await;
-        let weights = self.driver.swarm([10, 5, 3, 2, 1, 1, 1]);
+        let weights = swarm(&mut self.driver.rng, [10, 5, 3, 2, 1, 1, 1]);
         let slices = [2, 4, 5].map(|leaves_max| ModelSlice::draw(&mut self.driver, leaves_max));
         let mut wanted = (&slices[0], 0);
         for _ in 0..24 {

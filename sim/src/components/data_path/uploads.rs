@@ -7,7 +7,7 @@ use super::driver::{Driver, SLACK, drive, ms};
 use super::peers::body;
 use super::server::*;
 use super::slices::{LEAF, clip, draw_bytes, draw_length, part_id};
-use crate::components::{Checked, Trial, ensure};
+use crate::components::{Checked, Trial, ensure, swarm};
 use crate::machine::Fault;
 use bytes::Bytes;
 use futures::future::join_all;
@@ -77,7 +77,7 @@ struct UploadTrial {
 impl UploadTrial {
     async fn run(mut self) -> Checked {
         self.server.start(&self.driver).await;
-        let weights = self.driver.swarm([14, 3, 4, 3, 2, 2, 1, 1, 2]);
+        let weights = swarm(&mut self.driver.rng, [14, 3, 4, 3, 2, 2, 1, 1, 2]);
         for _ in 0..50 {
             let (part, bytes) = self.driver.pick(&self.contents);
             match self.driver.rng.weighted(&weights) {

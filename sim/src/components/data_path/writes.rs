@@ -7,7 +7,7 @@ use super::driver::{Driver, SLACK, drive, ms};
 use super::peers::{PeerCall, PeerFault, Peers, Symptom};
 use super::slices::{LEAF, ModelSlice, draw_class, draw_length};
 use super::source::{BACKOFF_MAX, ModelSource};
-use crate::components::{Checked, Trial, ensure};
+use crate::components::{Checked, Trial, ensure, swarm};
 use crate::machine::SimEnv;
 use mooseng_client::ClientError;
 use mooseng_client::data::{DataError, ListedServer, SliceRange, SliceStore, SliceStoreConfig};
@@ -79,7 +79,8 @@ fn has_space(listed: &ListedServer) -> bool {
 
 impl WriteTrial {
     async fn run(mut self) -> Checked {
-        let (changes, faults) = (self.driver.swarm([6, 1, 1, 1, 1]), self.driver.swarm([12, 1, 1, 2, 1]));
+        let changes = swarm(&mut self.driver.rng, [6, 1, 1, 1, 1]);
+        let faults = swarm(&mut self.driver.rng, [12, 1, 1, 2, 1]);
         let first = self.write_to_new_servers().await?;
         for _ in 0..16 {
             if self.driver.one_in(3) {

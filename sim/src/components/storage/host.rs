@@ -3,7 +3,7 @@
 //! Drivers run outside the node and advance the machine turn by turn, so they see every state of their component.
 
 use super::fields::is_zero;
-use crate::components::{Checked, StepLog, Trial, ensure};
+use crate::components::{Checked, StepLog, Trial, ensure, swarm};
 use crate::lock;
 use crate::machine::{
     Fault, FileEdit, FileView, MachineConfig, MachineEvent, NanosRange, NodeId, OperationKind, Sim, SimEnv,
@@ -86,7 +86,7 @@ impl<'a> Host<'a> {
         count: u32,
         mut drive: impl FnMut(&mut Self) -> Checked,
     ) -> Checked {
-        let faults = self.swarm([2, 2, 2, 2]);
+        let faults = swarm(self.rng, [2, 2, 2, 2]);
         if self.one_in(3) {
             let wait_us = *self.rng.pick(&[100, 5_000]);
             self.apply(|node| Fault::Preempt { node, wait_us, for_ms: None });
@@ -231,11 +231,6 @@ impl<'a> Host<'a> {
     pub(super) fn up_to(&mut self, limits: &[usize]) -> usize {
         let limit = *self.rng.pick(limits);
         self.rng.between(0, limit as u64) as usize
-    }
-
-    /// Varies weights for one run. Each but the first may become 0.
-    pub(super) fn swarm<const N: usize>(&mut self, weights: [u32; N]) -> [u32; N] {
-        std::array::from_fn(|at| weights[at] * if at == 0 { 1 } else { *self.rng.pick(&[0, 1, 1, 3]) })
     }
 
     /// Random bytes, none of which looks unwritten or unreadable.

@@ -5,7 +5,7 @@
 
 use super::host::{Damage, Host, IDLE};
 use super::journal_image::{DATA_BYTES, JournalImage, Verdict};
-use crate::components::{Checked, Trial, ensure};
+use crate::components::{Checked, Trial, ensure, swarm};
 use crate::machine::{OperationKind, SimEnv};
 use crate::plan::NodeName;
 use bytes::Bytes;
@@ -30,7 +30,7 @@ pub(super) fn play(trial: &mut Trial) -> Checked {
         ensure!(formatted.is_err() == exists, "formatting returned {formatted:?}");
         host.stop()?;
     }
-    let (weights, damage_ppm) = (host.swarm([12, 5, 1, 1, 2]), *host.rng.pick(&[0, 150_000, 400_000]));
+    let (weights, damage_ppm) = (swarm(host.rng, [12, 5, 1, 1, 2]), *host.rng.pick(&[0, 150_000, 400_000]));
     let (mut model, streams) = (JournalModel::default(), host.rng.between(1, 3));
     host.incarnations(16, |host| {
         if host.one_in(8) {

@@ -3,7 +3,7 @@
 
 use super::fields::number;
 use super::host::{Damage, Host};
-use crate::components::{Checked, Trial, ensure};
+use crate::components::{Checked, Trial, ensure, swarm};
 use crate::machine::{FileEdit, SimEnv};
 use crate::plan::NodeName;
 use bytes::Bytes;
@@ -33,7 +33,7 @@ struct SnapshotModel {
 pub(super) fn play(trial: &mut Trial) -> Checked {
     let mut host = Host::new(trial, NodeName::Server(1), DIRECTORY);
     let mut models = INDEXES.map(|index| SnapshotModel { index, current: None, possible: vec![None] });
-    let weights = host.swarm([5, 1, 3, 1]);
+    let weights = swarm(host.rng, [5, 1, 3, 1]);
     host.incarnations(5, |host| {
         let env = host.env();
         let opened = host.run(async move { snapshot::open_directory(&env, DIRECTORY).await })?;

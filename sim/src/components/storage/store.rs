@@ -7,7 +7,7 @@ use super::host::{Host, IDLE, SECTOR_BYTES};
 use super::store_faults::damage;
 use super::store_image::{DIRECTORY, LEAF_BYTES, StoreImage};
 use super::store_model::{PartQuery, StoreCall, StoreModel, StoreReply, StoreResult, brief};
-use crate::components::{Checked, Trial, ensure};
+use crate::components::{Checked, Trial, ensure, swarm};
 use crate::machine::{Fault, SimEnv};
 use crate::plan::NodeName;
 use bytes::Bytes;
@@ -47,7 +47,7 @@ pub(super) fn play(trial: &mut Trial) -> Checked {
     let mix = StoreMix {
         parts: *host.rng.pick(&[2, 6, 12, 24, 40]),
         large_ppm: *host.rng.pick(&[0, 100_000, 500_000]),
-        weights: host.swarm([24, 10, 6, 10, 5, 2, 3, 5, 2, 1, 4, 6]),
+        weights: swarm(host.rng, [24, 10, 6, 10, 5, 2, 3, 5, 2, 1, 4, 6]),
         damages: host.one_in(2),
         cancels: host.one_in(3),
         is_sparse: host.one_in(5),

@@ -85,7 +85,7 @@ impl Turn<'_> {
             self.keep_house()?;
         }
         while !ticks && self.now >= self.group.hosts[&self.id].stalled_until && self.finish_write()? {
-            if self.one_in(4) {
+            if one_in(&mut self.group.rng, 4) {
                 break;
             }
             self.pump()?;
@@ -97,10 +97,6 @@ impl Turn<'_> {
         self.finish_snapshots()?;
         self.request()?;
         self.pump()
-    }
-
-    fn one_in(&mut self, times: u64) -> bool {
-        one_in(&mut self.group.rng, times)
     }
 
     fn is_disturbed(&mut self) -> bool {
@@ -135,7 +131,7 @@ impl Turn<'_> {
             self.group.appends.extend((!sent.message.entries.is_empty()).then(|| sent.clone()));
             if self.reaches(sent.target.0) {
                 self.group.host(sent.target.0).inbox.push(sent);
-            } else if self.one_in(4) {
+            } else if one_in(&mut self.group.rng, 4) {
                 self.own.replica.unreachable(sent.target, self.now);
             }
         }
@@ -197,14 +193,14 @@ impl Turn<'_> {
     }
 
     fn finish_snapshots(&mut self) -> Checked {
-        if self.one_in(8)
+        if one_in(&mut self.group.rng, 8)
             && let Some((index, term, members)) = self.own.taking.take()
         {
             let record = self.own.replica.snapshot_taken(offer(index, term, &members), &members);
             self.note(|| format!("has taken snapshot {index}"));
             self.write(Vec::from_iter(record), Some(index))?;
         }
-        if self.one_in(8)
+        if one_in(&mut self.group.rng, 8)
             && let Some(fetch) = self.own.fetches.pop_front()
         {
             let members = Members::decode(fetch.manifest).map_err(|error| error.to_string())?;
@@ -227,12 +223,12 @@ impl Turn<'_> {
 
     fn keep_house(&mut self) -> Checked {
         for asked in self.own.replica.inquiries() {
-            if self.reaches(asked.0) && self.one_in(2) {
+            if self.reaches(asked.0) && one_in(&mut self.group.rng, 2) {
                 self.note(|| format!("asks {asked}"));
                 self.inquire(asked)?;
             }
         }
-        if self.one_in(6) {
+        if one_in(&mut self.group.rng, 6) {
             let replica = &mut self.own.replica;
             replica.snapshot_receivers().into_iter().for_each(|id| replica.snapshot_unfetched(id, self.now));
             if replica.may_change_members() && replica.members().is_joint() {
@@ -253,7 +249,7 @@ impl Turn<'_> {
                 let newest = self.group.entries.keys().next_back().copied().unwrap_or(0);
                 self.own.reads.extend(self.own.replica.read(self.now).map(|ticket| (ticket, newest)));
             }
-            6 if self.one_in(3) => return self.transfer(other),
+            6 if one_in(&mut self.group.rng, 3) => return self.transfer(other),
             _ => {}
         }
         Ok(())
