@@ -182,14 +182,14 @@ impl<E: Env> Store<E> {
             }
             // Unreadable checksums do not prove a conflict, so the part is replaced.
             if stored != Err(StoreError::Damaged) && self.verify(part).await? == Health::Good {
-                if stored == Err(StoreError::Absent) && plant!("moved-part-taken-for-conflict", true, false) {
-                    return Err(StoreError::Busy("the part was moved during the comparison"));
-                }
-                // Verifying a newer copy does not prove that the compared checksums were intact.
-                let is_replaced =
-                    self.shared.entry(part)?.is_none_or(|now| now.incarnation != entry.incarnation);
-                if is_replaced && plant!("replaced-part-taken-for-conflict", true, false) {
-                    return Err(StoreError::Busy("the part was replaced during the comparison"));
+                // A conflict needs checksums that were read from the verified copy.
+                let is_same_copy = self.shared.entry(part)?.is_some_and(|now| now.is_same(&entry));
+                let is_conflict = match stored {
+                    Ok(_) => plant!("replaced-part-taken-for-conflict", is_same_copy, true),
+                    Err(_) => plant!("moved-part-taken-for-conflict", false, true),
+                };
+                if !is_conflict {
+                    return Err(StoreError::Busy("the stored part could not be compared"));
                 }
                 return Err(StoreError::Conflict);
             }

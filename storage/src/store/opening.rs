@@ -344,9 +344,18 @@ impl<'a, E: Env> StoreOpening<'a, E> {
             if !entry.get().scan.is_unused() || sequence + 1 != *next_sequence - prepared.len() as u32 {
                 break;
             }
+            // An unreadable table may become readable again, and would then hide the new records.
+            if self.tables.contains(&sequence) {
+                break;
+            }
+            let header = &entry.get().header;
+            wrong_size |= (header.segment_bytes, header.sector_bytes) != wanted;
+            // Opening needs one readable segment, and a crash or a full disk may prevent its replacement.
+            if wrong_size && self.records.len() == 1 {
+                break;
+            }
             let Scanned { file, header, .. } = entry.remove();
             self.records.retain(|(other, _)| *other != sequence);
-            wrong_size |= (header.segment_bytes, header.sector_bytes) != wanted;
             prepared.push_front(StoreSegment { file, header });
         }
         while wrong_size && let Some(segment) = prepared.pop_back() {

@@ -64,6 +64,8 @@ pub(crate) struct DiskImages {
     pub(crate) bytes_max: Option<usize>,
     /// The next open returns this long after it has found its file.
     pub(crate) next_open_delay: Option<Duration>,
+    /// The next open fails with an I/O error.
+    pub(crate) next_open_fails: bool,
 }
 
 fn parent(path: &str) -> &str {
@@ -125,6 +127,9 @@ impl DiskImages {
     }
 
     fn open(&mut self, path: &str, mode: OpenMode) -> Result<u64, DiskError> {
+        if std::mem::take(&mut self.next_open_fails) {
+            return Err(DiskError::Io { path: path.to_owned(), what: "too many open files".to_owned() });
+        }
         let file = match (self.find(path), mode) {
             (Ok(file), OpenMode::Existing) => file,
             (Ok(_), OpenMode::New) => return Err(DiskError::Exists { path: path.to_owned() }),

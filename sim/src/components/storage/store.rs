@@ -58,7 +58,7 @@ pub(super) fn play(trial: &mut Trial) -> Checked {
     }
     let mut model = StoreModel::default();
     host.incarnations(12, |host| {
-        // Opening replaces unused segments of another size, which is safe only if a used one exists.
+        // The settings change only after a segment has filled, so that the store mixes segment sizes.
         if host.one_in(6) && host.files().keys().any(|path| path.ends_with(".table")) {
             config = draw_config(host, small_bytes_max);
         }
@@ -112,8 +112,7 @@ fn open(host: &mut Host<'_>, config: &StoreConfig, model: &mut StoreModel) -> Ch
     for path in reported.iter().filter(|path| !model.damaged_files.contains_key(*path)) {
         ensure!(path.ends_with(".segment") && image.files.contains_key(path), "a crash has destroyed {path}");
     }
-    let active =
-        image.segments.values().nth(opened.segments as usize - 1).filter(|it| !it.records.is_empty());
+    let active = image.segments.values().nth(opened.segments as usize - 1);
     let table = active.map(|segment| segment.path.replace(".segment", ".table"));
     // On a full disk, there may be no active segment.
     let has_table = table.is_some_and(|table| image.files.contains_key(&table));

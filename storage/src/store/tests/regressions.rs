@@ -38,6 +38,22 @@ fn a_table_that_becomes_readable_again_hides_no_part() {
 }
 
 #[test]
+fn an_empty_segment_with_an_unreadable_table_is_not_reused() {
+    let machine = formatted(1, &config());
+    with_store(&machine, async |_store| sleep(&machine, PAUSE).await);
+    // A read error makes the last prepared segment look written, so it gets an empty table.
+    let segment = "store/00000000000000000003.segment".to_owned();
+    machine.with_images(|images| images.unreadable.insert((segment, 5)));
+    with_store(&machine, async |_store| sleep(&machine, PAUSE).await);
+    let table = "store/00000000000000000003.table".to_owned();
+    assert!(machine.dump().contains_key(&table));
+    machine.with_images(|images| images.unreadable = [(table, 0)].into());
+    with_store(&machine, async |store| put(&store, part(1), 500).await.unwrap());
+    machine.with_images(|images| images.unreadable.clear());
+    with_store(&machine, async |store| assert_eq!(store.verify(part(1)).await, Ok(Health::Good)));
+}
+
+#[test]
 fn the_last_batch_becomes_durable_although_a_prepared_segment_is_damaged() {
     holds_only_without("damaged-spare-hides-last-batch", || {
         let machine = formatted(1, &config());
@@ -109,6 +125,19 @@ fn a_part_is_found_intact_while_it_moves() {
 }
 
 #[test]
+fn an_io_error_during_a_repeated_put_is_not_a_conflict() {
+    let machine = formatted(1, &config());
+    with_store(&machine, async |store| {
+        let incarnation = put(&store, part(1), 500).await.unwrap();
+        sleep(&machine, PAUSE).await;
+        machine.with_images(|images| images.next_open_fails = true);
+        let repeated = put(&store, part(1), 500).await;
+        assert!(matches!(repeated, Err(StoreError::Busy(_))), "{repeated:?}");
+        assert_eq!(put(&store, part(1), 500).await, Ok(incarnation));
+    });
+}
+
+#[test]
 fn a_store_opens_without_space_for_a_segment() {
     holds_only_without("full-store-does-not-open", || {
         let machine = formatted(1, &config());
@@ -133,4 +162,19 @@ fn a_store_opens_without_space_for_a_segment() {
         machine.lose_power();
         opens && with_store(&machine, async |store| store.usage().parts == 2)
     });
+}
+
+#[test]
+fn a_full_store_with_only_large_parts_survives_a_new_segment_size() {
+    let machine = formatted(1, &config());
+    machine.with_images(|images| images.bytes_max = Some(70_000));
+    with_store(&machine, async |store| put(&store, part(1), 10_000).await.unwrap());
+    // The first restart removes unused segments, and has no space for a new one.
+    for _ in 0..2 {
+        machine.finish(async {
+            let store = opened(&machine, &StoreConfig { segment_bytes: 64 << 10, ..config() }).await;
+            assert_eq!(store.verify(part(1)).await, Ok(Health::Good));
+            sleep(&machine, PAUSE).await;
+        });
+    }
 }
