@@ -50,6 +50,8 @@ struct SessionOpens {
     released_last: u64,
     /// The inodes of releases above the low water mark, by update number. An older open may still arrive.
     recent_releases: BTreeMap<u64, Vec<InodeId>>,
+    /// The update numbers of released creates, from the low water mark on. They may still be applied.
+    cancelled_creates: BTreeSet<u64>,
     open: BTreeMap<InodeId, OpenInode>,
 }
 
@@ -80,6 +82,14 @@ impl SessionOpens {
         if count + inodes.len() <= OPENS_MAX {
             self.recent_releases.entry(number).or_default().extend_from_slice(inodes);
         }
+    }
+
+    /// Remembers up to `OPENS_MAX` cancelled creates, until the low water mark passes them.
+    fn note_cancelled_creates(&mut self, numbers: &[u64]) {
+        let low_water = self.low_water;
+        self.cancelled_creates.retain(|number| *number >= low_water);
+        let free = OPENS_MAX - self.cancelled_creates.len();
+        self.cancelled_creates.extend(numbers.iter().filter(|number| **number >= low_water).take(free));
     }
 
     fn is_released_after(&self, inode: InodeId, number: u64) -> bool {
@@ -176,7 +186,7 @@ impl Opens {
         }
         let entry = self.accept(update).ok_or(Refusal::Stale)?;
         // The client has cancelled this open and sends no second release.
-        if entry.is_released_after(inode, update.number)
+        if (entry.is_released_after(inode, update.number) || entry.cancelled_creates.contains(&update.number))
             && plant!("late-open-revives-released-file", true, false)
         {
             return Err(Refusal::Stale);
@@ -226,6 +236,7 @@ impl Opens {
     pub fn release(&mut self, update: OpenUpdate, inodes: &[InodeId], made: &[u64]) {
         let Some(entry) = self.accept(update) else { return };
         entry.note_recent_release(inodes, update.number);
+        entry.note_cancelled_creates(made);
         for inode in inodes {
             entry.note_release(*inode, update.number);
         }
@@ -471,6 +482,18 @@ mod tests {
         opens.release(update(ONE, 8, 7), &[], &[5, 6]);
         assert_eq!(collectable(&opens), [1, 3]);
         assert_eq!(opens.open(update(ONE, 6, 7), inode(3), true), Err(Refusal::Stale), "stale update");
+    }
+
+    #[test]
+    fn a_create_that_is_applied_after_its_release_opens_nothing() {
+        let mut opens = two_sessions();
+        // Update 4 is in flight, so the low water mark stays below the create.
+        opens.release(update(ONE, 6, 4), &[], &[5]);
+        assert_eq!(opens.open(update(ONE, 5, 4), inode(1), true), Err(Refusal::Stale));
+        assert_eq!(opens.open(update(ONE, 4, 4), inode(2), true), Ok(()));
+        assert_eq!(collectable(&opens), [1, 3]);
+        opens.release(update(ONE, 7, 7), &[], &[]);
+        assert!(opens.sessions[&ONE].cancelled_creates.is_empty());
     }
 
     #[test]

@@ -18,6 +18,8 @@ struct ModelSession {
     releases: Vec<(u64, Option<InodeId>)>,
     /// Every released file with the number of its release. An older open of that file is refused.
     closed: Vec<(u64, InodeId)>,
+    /// The numbers of all released creates. An open with such a number is refused.
+    cancelled: BTreeSet<u64>,
 }
 
 #[derive(Default)]
@@ -91,7 +93,9 @@ impl Driver {
         if !counts || self.collecting.contains(&inode) {
             return same(update, result, Err(Refusal::Stale));
         }
-        if self.receive(update).closed.iter().any(|(number, file)| *file == inode && *number > update.number)
+        let model = self.receive(update);
+        if model.cancelled.contains(&update.number)
+            || model.closed.iter().any(|(number, file)| *file == inode && *number > update.number)
         {
             return same(update, result, Err(Refusal::Stale));
         }
@@ -104,7 +108,8 @@ impl Driver {
         let made = rng.subset(update.number.saturating_sub(3)..update.number);
         self.table.release(update, &inodes, &made);
         if counts {
-            let ModelSession { is_attached, releases, closed, .. } = self.receive(update);
+            let ModelSession { is_attached, releases, closed, cancelled, .. } = self.receive(update);
+            cancelled.extend(&made);
             closed.extend(inodes.iter().map(|inode| (update.number, *inode)));
             releases.extend(inodes.iter().map(|inode| (update.number, (!*is_attached).then_some(*inode))));
             self.open.retain(|(session, inode), (number, _)| {
