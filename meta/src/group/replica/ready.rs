@@ -165,16 +165,7 @@ impl Replica {
 
     /// Applies a committed membership change. All replicas ignore an invalid one.
     fn change_members(&mut self, data: &Bytes, output: &mut Output) {
-        let Ok(change) = ConfChangeV2::parse_from_bytes(data) else { return };
-        let Ok(newcomers) = members::decode_newcomers(change.get_context().to_vec().into()) else { return };
-        let is_known = |replica: u64| {
-            let replica = ReplicaId(replica);
-            self.members.get(replica).is_some()
-                || newcomers.iter().any(|newcomer| newcomer.replica == replica)
-        };
-        if !change.get_changes().iter().all(|change| is_known(change.node_id)) {
-            return;
-        }
+        let Some((change, newcomers)) = decode_change(data, &self.members) else { return };
         let Some(next) = self.members_after(&change, &newcomers) else { return };
         let Ok(conf) = self.node.apply_conf_change(&change) else { return };
         self.node.mut_store().set_conf_state(conf);
@@ -192,6 +183,17 @@ impl Replica {
         probe!("members changed");
         output.notices.push(Notice::Members);
     }
+}
+
+/// Decodes a configuration entry. `None` if it is malformed, or names an unknown replica.
+pub(super) fn decode_change(data: &[u8], current: &Members) -> Option<(ConfChangeV2, Vec<Newcomer>)> {
+    let change = ConfChangeV2::parse_from_bytes(data).ok()?;
+    let newcomers = members::decode_newcomers(change.get_context().to_vec().into()).ok()?;
+    let is_known = |replica: ReplicaId| {
+        current.get(replica).is_some() || newcomers.iter().any(|newcomer| newcomer.replica == replica)
+    };
+    let is_valid = change.get_changes().iter().all(|change| is_known(ReplicaId(change.node_id)));
+    is_valid.then_some((change, newcomers))
 }
 
 /// Applies a change to a copy of raft-rs's tracker. Returns the new configuration, or `None` if the change is invalid.

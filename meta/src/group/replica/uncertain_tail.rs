@@ -1,8 +1,7 @@
 //! Recovery from an uncertain log tail, and fencing. See [`super::super::ambiguity`].
 
-use super::ready::dry_run;
+use super::ready::{decode_change, dry_run};
 use super::{Inquiry, InquiryAnswer, LogEnd, Members, Notice, Replica, ReplicaHealth, ReplicaMode};
-use crate::group::members::decode_newcomers;
 use mooseng_core::id::ReplicaId;
 use mooseng_core::time::Instant;
 use mooseng_core::{plant, probe};
@@ -184,8 +183,7 @@ impl Replica {
 
 /// The members after a configuration entry. `None` if the entry is invalid, so that all replicas ignore it.
 fn replay_change(tracker: &mut ProgressTracker, members: &Members, entry: &Entry) -> Option<Members> {
-    let change = ConfChangeV2::parse_from_bytes(&entry.data).ok()?;
-    let newcomers = decode_newcomers(change.get_context().to_vec().into()).ok()?;
+    let (change, newcomers) = decode_change(&entry.data, members)?;
     members.after(&dry_run(tracker, &change)?, &newcomers)
 }
 
@@ -193,4 +191,28 @@ fn replay_change(tracker: &mut ProgressTracker, members: &Members, entry: &Entry
 fn may_change_quorum(entry: &Entry) -> bool {
     entry.get_entry_type() != EntryType::EntryNormal
         && ConfChangeV2::parse_from_bytes(&entry.data).is_ok_and(|change| change.enter_joint().is_none())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::group::fixtures::members;
+    use crate::group::members::MemberChange;
+    use raft::eraftpb::ConfChangeTransition::{Auto, Explicit};
+
+    #[test]
+    fn an_inquiry_ignores_the_removal_of_a_non_member() {
+        let mut tracker = ProgressTracker::new(1);
+        for learner in [1, 2, 3].map(ReplicaId) {
+            let change = MemberChange::Promote { learner, replaced: Vec::new() };
+            dry_run(&mut tracker, &change.conf_change(Auto)).unwrap();
+        }
+        let mut remove = |replica, leave| {
+            let data = MemberChange::Remove(ReplicaId(replica)).conf_change(leave).write_to_bytes().unwrap();
+            let entry = Entry { data: data.into(), ..Entry::default() };
+            replay_change(&mut tracker, &members(&[1, 2, 3]), &entry).map(|next| next.voters().len())
+        };
+        assert_eq!(remove(9, Explicit), None);
+        assert_eq!(remove(3, Auto), Some(2), "a joint configuration would refuse this change");
+    }
 }
