@@ -155,9 +155,10 @@ impl<M: StateMachine> RaftGroup<M> {
     fn unpin_journal(&mut self) {
         let pins_too_much =
             |group: &Self| group.journal.pinned_bytes(group.stream()) > group.config.journal_pinned_bytes_max;
-        if pins_too_much(self)
-            && plant!("overwritten-entries-pin-the-journal", self.replica.forget_overwritten_entries(), false)
-        {
+        if !pins_too_much(self) {
+            return;
+        }
+        if plant!("overwritten-entries-pin-the-journal", self.replica.forget_overwritten_entries(), false) {
             self.release();
         }
         if pins_too_much(self)
