@@ -530,6 +530,7 @@ pub const BUGS_ELSEWHERE: &[(&str, &str)] = &[
     ("finish-ignores-learners", "meta/src/upgrade/tests.rs"),
     ("new-write-passes-waiting-ones", "scenarios/tests/all/stories.rs"),
     ("snapshot-ignores-state-size", "meta/src/group/driver/snapshots.rs"),
+    ("vanished-partial-snapshot-halts-server", "sim/src/machine/tests/snapshots.rs"),
     ("snapshot-block-number-ignored", "sim/src/machine/tests/neighbours.rs"),
     ("change-of-voters-not-completed", "meta/src/group/replica/tests/basic.rs"),
     ("replaced-voter-awaited", "scenarios/tests/all/group.rs"),

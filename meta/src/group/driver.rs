@@ -107,7 +107,7 @@ pub struct RaftGroup<M: StateMachine> {
     compared: u64,
     /// The server is halting, so the task does no more work.
     halted: bool,
-    /// Once set, [`run`] returns this reason.
+    /// Once set, [`run`] waits for the snapshot writers and returns this reason.
     ended: Option<String>,
 }
 

@@ -126,3 +126,31 @@ fn a_group_replicates_a_counter_and_takes_snapshots_of_it() {
     });
     assert_eq!(finished, Some(()));
 }
+
+/// The next replica may write a snapshot with the same index, and thus to the same file.
+#[test]
+fn a_fenced_replica_waits_for_its_snapshot_writer() {
+    // One of these counts starts a snapshot just before the fence.
+    for count in 1..=4 {
+        let mut sim = Sim::new(0, MachineConfig::calm());
+        let node = sim.add_node("counter", NodeConfig::default());
+        sim.boot_idle(node);
+        let env = sim.env(node);
+        let finished = sim.run(node, Duration::from_secs(30), async move {
+            let group = new_group(&env).await;
+            let (handle, client) = (group.handle(), env.clone());
+            env.spawn("client", async move {
+                sleep(&client, Duration::from_secs(2)).await;
+                for _ in 0..count {
+                    handle.ask(Lane::Request, |reply| Input::Request((1, reply))).await.unwrap();
+                }
+                handle.notify(Input::Fence { replica: ReplicaId(1), reason: "a test".into() });
+            });
+            driver::run(Counter(group)).await;
+            let newest = snapshot::list(&env, "snapshots").await.unwrap().pop();
+            sleep(&env, Duration::from_secs(1)).await;
+            assert_eq!(snapshot::list(&env, "snapshots").await.unwrap().pop(), newest);
+        });
+        assert_eq!(finished, Some(()));
+    }
+}

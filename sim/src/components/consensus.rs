@@ -50,7 +50,6 @@ pub(super) const ALL: &[Component] = &[
             "lost-snapshot-taken-as-already-fenced",
             "damaged-snapshot-stays-open",
             "starting-replica-answers-as-absent",
-            "vanished-partial-snapshot-halts-server",
             "leader-quiesces-with-stale-full-disk",
             "overwritten-entries-pin-the-journal",
             "abandoned-learner-stays",

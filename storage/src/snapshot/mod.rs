@@ -60,7 +60,7 @@ pub async fn open_directory<E: Env>(env: &E, directory: &str) -> Result<(), Stor
 pub async fn remove_unfinished<E: Env>(env: &E, directory: &str) -> Result<(), StorageError> {
     let names = list_if_exists(env, directory).await?;
     for name in names.iter().filter(|name| index_of(name, PARTIAL_SUFFIX).is_some()) {
-        // A fenced replica's writer may have renamed or discarded the file since the listing.
+        // An active writer may have renamed or discarded the file since the listing.
         let path = join(directory, name);
         plant!(
             "vanished-partial-snapshot-halts-server",

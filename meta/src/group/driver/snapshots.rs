@@ -33,6 +33,8 @@ pub(super) struct Snapshots<S> {
     /// The newest durable snapshot that the journal points to.
     newest: Option<Manifest>,
     taking: bool,
+    /// The number of tasks that take or fetch a snapshot and have not reported their result.
+    pub(super) writers: usize,
     /// The newest snapshot is damaged on disk, so it can serve neither a peer nor a restart.
     damaged: bool,
     /// After a failure, no snapshot is taken before this time.
@@ -53,6 +55,7 @@ impl<S> Snapshots<S> {
             directory,
             newest,
             taking: false,
+            writers: 0,
             damaged: false,
             retry_at: Instant::ZERO,
             fetching: None,
@@ -186,6 +189,7 @@ impl<M: StateMachine> RaftGroup<M> {
         let (directory, group) = (self.snapshots.directory.clone(), self.replica.group());
         let chunk_bytes = self.config.image_chunk_bytes;
         let state = self.state.clone();
+        self.snapshots.writers += 1;
         self.env.spawn("snapshot", async move {
             let hash = state.hash();
             let meta = stream::encode_meta(hash, &members);
@@ -293,6 +297,7 @@ impl<M: StateMachine> RaftGroup<M> {
             levels: self.config.levels,
             inbox: self.inbox.clone(),
         };
+        self.snapshots.writers += 1;
         self.env.spawn("snapshot fetched", async move {
             let result = job.run().await;
             job.report(result);

@@ -54,7 +54,10 @@ pub async fn run<M: StateMachine>(mut machine: M) -> (String, Members) {
         if group.halted {
             return futures::future::pending().await;
         }
-        if let Some(reason) = group.ended.take() {
+        // The next replica may write a snapshot with the same index, and thus to the same file.
+        if group.snapshots.writers == 0
+            && let Some(reason) = group.ended.take()
+        {
             plant!("fenced-replica-keeps-callers-waiting", group.inbox.close(), ());
             group.presence.lock().remove(group.replica.group());
             return (reason, group.replica.members().clone());
@@ -167,6 +170,9 @@ fn drain<M: StateMachine>(machine: &mut M) {
 fn input<M: StateMachine>(machine: &mut M, input: Input<M::State, M::Request>) {
     let group = machine.group();
     let now = group.now();
+    if matches!(input, Input::SnapshotTaken(_) | Input::Fetched { .. }) {
+        group.snapshots.writers -= 1;
+    }
     match input {
         // No record may follow the fence record in the journal.
         Input::Step { .. }

@@ -9,6 +9,7 @@ mod executor;
 mod fuzz;
 mod neighbours;
 mod network;
+mod snapshots;
 mod trigger;
 
 use super::{Control, Fault, MachineConfig, NodeConfig, NodeId, Sim, SimEnv};
