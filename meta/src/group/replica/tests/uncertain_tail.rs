@@ -63,6 +63,62 @@ fn replica_keeps_inquiring_until_every_voter_replies() {
     assert_eq!(t.leader(), None);
 }
 
+/// Five voters commit "a". Leader 1 dies. The `uncertain` voters restart and get three of four replies.
+fn five_voters_with_one_dead(uncertain: &[u64]) -> Group {
+    let mut t = Group::with_a_leader(5);
+    t.put(1, "a");
+    t.crash(1);
+    for &id in uncertain {
+        t.restart_uncertain(id, 0);
+    }
+    t.delivered.clear();
+    t.inquire();
+    for &id in uncertain {
+        assert_eq!(t.replica(id).inquiries(), [ReplicaId(1)], "{id}");
+    }
+    t
+}
+
+/// Three replies are not enough: 5 may have lost its vote for 1, in a term that only 1 knows.
+#[test]
+fn three_of_five_voters_commit_while_an_uncertain_one_waits() {
+    let mut t = five_voters_with_one_dead(&[5]);
+    let leader = t.elect();
+    t.put(leader, "b");
+    t.ticks(6);
+    for id in 2..=4 {
+        assert_eq!(t.state(id), "a b", "{id}");
+    }
+    let was_asked = t.delivered.iter().any(|(_, sent)| {
+        sent.target == ReplicaId(5) && sent.message.get_msg_type() == MessageType::MsgRequestVote
+    });
+    assert!(was_asked, "a candidate requests the vote of 5");
+    assert!(t.delivered.iter().all(|(source, _)| *source != 5), "5 must not vote");
+    assert!(t.replica(5).is_inquiring());
+}
+
+#[test]
+fn two_uncertain_voters_of_five_block_elections_until_the_dead_one_is_declared_lost() {
+    let mut t = five_voters_with_one_dead(&[4, 5]);
+    for _ in 0..200 {
+        t.inquire();
+        t.ticks(1);
+        assert_eq!(t.leader(), None, "only 2 and 3 may vote");
+    }
+    // The driver supplies this answer for each voter that the operator lists in `dead_replicas`.
+    let (now, lost) = (t.now, InquiryAnswer::without_log(Some(ReplicaId(1)), ReplicaHealth::Damaged));
+    for id in [4, 5] {
+        t.replica(id).answered(ReplicaId(1), &lost, now);
+    }
+    t.run_until_idle();
+    let leader = t.elect();
+    t.put(leader, "b");
+    t.ticks(6);
+    for id in 2..=5 {
+        assert_eq!(t.state(id), "a b", "{id}");
+    }
+}
+
 #[test]
 fn all_replicas_recover_after_a_cluster_wide_power_failure() {
     let mut t = Group::with_a_leader(3);
