@@ -213,6 +213,23 @@ fn a_hedged_read_bypasses_a_slow_server() {
     assert!(slowest < Duration::from_millis(100), "{slowest:?}");
 }
 
+/// The silent server never replies. The dead one resets its connections.
+#[test]
+fn a_read_bypasses_a_silent_and_a_dead_server() {
+    let data = bytes(200_000);
+    for (silent, dead) in [(1, 2), (2, 1), (1, 3), (3, 1), (2, 3), (3, 2)] {
+        let mut world = ChunkWorld::new(7, 3);
+        let info = write(&mut world, 1, "copies=3", &data).unwrap();
+        assert_eq!(part_servers(&info).len(), 3, "all parts are placed");
+        world.sim.apply(&Fault::Isolate { node: format!("chunk-{silent}"), for_ms: None }).unwrap();
+        world.kill(dead);
+        let (case, start) = (format!("{silent} is silent, {dead} is dead"), world.sim.now());
+        assert_eq!(read(&mut world, &info, 0, u32::MAX).expect(&case), data, "{case}");
+        let elapsed = world.sim.now().since(start);
+        assert!(elapsed < Duration::from_secs(3), "{case}: {elapsed:?}");
+    }
+}
+
 /// Corruption in transit looks like bit rot, so the client retries the read.
 #[test]
 fn a_read_corrupted_in_transit_is_retried() {
