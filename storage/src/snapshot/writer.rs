@@ -9,8 +9,8 @@ use mooseng_core::env::{Disk, Env, File, OpenMode};
 use mooseng_core::id::GroupId;
 use mooseng_core::{limit, plant};
 
-/// Bytes written between syncs. One large sync at the end would stall the journal's syncs.
-const SYNC_BYTES: usize = 4 << 20;
+/// Bytes written between syncs. The journal's syncs wait for each of them.
+const SYNC_BYTES: usize = 1 << 20;
 
 /// A snapshot being written. Dropping it before [`SnapshotWriter::finish`] leaves a partial file, which
 /// [`super::discard`] and [`super::open_directory`] remove.
@@ -71,8 +71,8 @@ impl<E: Env> SnapshotWriter<E> {
         if whole > 0 {
             let mut blocks = Vec::with_capacity(whole * (BLOCK_BYTES + BLOCK_HEADER_BYTES));
             for _ in 0..whole {
-                self.rest.extend_from_slice(&piece.split_to(BLOCK_BYTES - self.rest.len()));
-                self.block(&mut blocks);
+                let tail = piece.split_to(BLOCK_BYTES - self.rest.len());
+                self.block(&tail, &mut blocks);
             }
             self.put(blocks).await?;
         }
@@ -85,7 +85,7 @@ impl<E: Env> SnapshotWriter<E> {
     pub async fn finish(mut self) -> Result<Manifest, StorageError> {
         let mut end = Vec::new();
         if !self.rest.is_empty() {
-            self.block(&mut end);
+            self.block(&[], &mut end);
         }
         let footer = Footer { bytes: self.bytes, root: *self.hasher.finalize().as_bytes() };
         end.extend_from_slice(&footer.encode());
@@ -97,8 +97,15 @@ impl<E: Env> SnapshotWriter<E> {
         Ok(self.header.into_manifest(&footer))
     }
 
-    fn block(&mut self, blocks: &mut Vec<u8>) {
-        encode_block(self.blocks, &self.rest, blocks);
+    /// Encodes the buffered bytes and `tail` as one block.
+    fn block(&mut self, tail: &[u8], blocks: &mut Vec<u8>) {
+        let data = if self.rest.is_empty() {
+            tail
+        } else {
+            self.rest.extend_from_slice(tail);
+            &self.rest
+        };
+        encode_block(self.blocks, data, blocks);
         self.blocks += 1;
         self.rest.clear();
     }
