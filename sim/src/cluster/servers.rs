@@ -232,7 +232,7 @@ impl MetaServers {
                 let indexes = snapshot::list(&env, &directory).await.unwrap_or_default();
                 let restored = restore(&env, &directory, newest).await.map_err(|error| error.to_string());
                 let is_due =
-                    |bytes: &u64| entries >= entries_max && entries * ENTRY_BYTES as u64 >= bytes / 2;
+                    |bytes: &u64| entries >= entries_max && entries * ENTRY_BYTES as u64 >= bytes * 3 / 4;
                 let overdue = restored.as_ref().is_ok_and(is_due).then_some(entries);
                 let names = env.disk().list(&directory).await.unwrap_or_default();
                 let partial = names.into_iter().find(|name| name.ends_with(".partial"));

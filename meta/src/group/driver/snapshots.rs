@@ -25,8 +25,8 @@ use std::time::Duration;
 const PIECE_TRIES_MAX: u32 = 5;
 /// Delay after a failed snapshot. On a full disk an immediate retry would fail again.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
-/// A snapshot may be this many times as large as the journal since the previous one.
-const AMPLIFICATION_MAX: u64 = 2;
+/// The next snapshot waits until the journal has this percentage of the last one's size.
+const JOURNAL_PERCENT_MIN: u64 = 75;
 
 pub(super) struct Snapshots<S> {
     directory: String,
@@ -101,7 +101,7 @@ impl LogGrowth {
     /// postponed until the journal is larger than the snapshot.
     fn needs_snapshot(&self, config: &DriverConfig, is_awaited: impl Fn() -> bool) -> bool {
         let bytes_max = config.journal_pinned_bytes_max;
-        let proportional = self.journal_bytes >= self.snapshot_bytes / AMPLIFICATION_MAX;
+        let proportional = self.journal_bytes >= self.snapshot_bytes * JOURNAL_PERCENT_MIN / 100;
         let due = (self.entries >= config.snapshot_every_entries || self.journal_bytes > bytes_max)
             && (proportional || !self.spacious || plant!("snapshot-ignores-state-size", false, true));
         due && (self.journal_bytes > bytes_max.max(self.snapshot_bytes) || !is_awaited())
@@ -498,16 +498,17 @@ mod tests {
 
     #[test]
     fn a_snapshot_is_postponed_while_a_replica_catches_up() {
-        let due = |entries, journal_bytes, awaited| is_due(1_900, (entries, journal_bytes), awaited);
+        let due = |entries, journal_bytes, awaited| is_due(1_200, (entries, journal_bytes), awaited);
         assert!(!due(9, 1_000, false) && due(10, 950, false) && due(1, 1_001, false));
-        assert!(!due(10, 950, true) && !due(1_000, 1_900, true));
-        assert!(due(1_000, 1_901, true), "the journal is larger than the snapshot");
+        assert!(!due(10, 950, true) && !due(1_000, 1_200, true));
+        assert!(due(1_000, 1_201, true), "the journal is larger than the snapshot");
     }
 
     #[test]
-    fn a_snapshot_waits_until_the_journal_has_half_its_size() {
+    fn a_snapshot_waits_until_the_journal_has_three_quarters_of_its_size() {
         for bytes in [800, 5_000, 1 << 30] {
-            assert!(!is_due(bytes, (1 << 20, bytes / 2 - 1), false) && is_due(bytes, (10, bytes / 2), false));
+            let due = bytes / 4 * 3;
+            assert!(!is_due(bytes, (1 << 20, due - 1), false) && is_due(bytes, (10, due), false));
         }
         plant::activate(Some("snapshot-ignores-state-size"));
         assert!(is_due(1 << 30, (10, 100), false));

@@ -129,10 +129,10 @@ impl Cluster<'_> {
         let process = watcher.process(server);
         let released = process.released.get(&group.0).ok_or("releases no records")?;
         let pinned = process.journal_end.saturating_sub(*released);
-        let pinned_max = (2 * self.config.journal.segment_bytes).max(bytes / 2);
+        let pinned_max = (2 * self.config.journal.segment_bytes).max(bytes * 3 / 4);
         ensure!(pinned <= pinned_max, "pins {pinned} bytes of the journal");
         let is_due =
-            |entries: &u64| *entries >= self.config.driver.snapshot_every_entries && pinned >= bytes / 2;
+            |entries: &u64| *entries >= self.config.driver.snapshot_every_entries && pinned >= bytes * 3 / 4;
         let overdue = Some(view.applied - view.snapshot).filter(is_due);
         let partial = names.into_iter().find(|name| name.ends_with(".partial"));
         let stored = StoredSnapshots { newest: view.snapshot, restored: Ok(()), indexes, partial, overdue };
