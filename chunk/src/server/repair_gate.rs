@@ -1,13 +1,17 @@
 //! Decides when a rebuild may run: it limits the rate of repairs, and keeps other work on the same slice away.
+//! Waiting rebuilds start in order of urgency, whichever metadata group has sent them.
 
 use super::rate::Rate;
 use futures::lock::{Mutex, MutexGuard};
-use mooseng_core::env::{Clock, Env};
+use mooseng_core::env::{Clock, Env, timeout};
 use mooseng_core::id::PartId;
 use mooseng_core::plant;
 use mooseng_core::random::mix;
 use mooseng_core::time::Instant;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::future::poll_fn;
+use std::sync::PoisonError;
+use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 /// The number of slice locks, and so the max number of concurrent rebuilds.
@@ -19,8 +23,7 @@ const BURST: Duration = Duration::from_millis(20);
 
 pub(super) struct RepairGate {
     pub(super) rate: Rate,
-    /// When the rebuilds so far will have used up their share of the rate.
-    paid_until: Mutex<Instant>,
+    queue: std::sync::Mutex<Queue>,
     /// Each serializes the rebuilds, verifications and deletions of strays of some slices.
     locks: [Mutex<()>; LOCKS],
     verifying: Mutex<()>,
@@ -30,21 +33,43 @@ impl RepairGate {
     pub(super) fn new(bytes_per_second: u64) -> Self {
         Self {
             rate: Rate::new("repair.rate", bytes_per_second),
-            paid_until: Mutex::default(),
+            queue: std::sync::Mutex::default(),
             locks: std::array::from_fn(|_| Mutex::new(())),
             verifying: Mutex::new(()),
         }
     }
 
-    /// Waits until the rate allows a rebuild that reads `bytes`. A cancelled wait costs nothing.
-    pub(super) async fn pace<E: Env>(&self, env: &E, bytes: u32) {
-        let mut paid_until = self.paid_until.lock().await;
-        if plant!("repair-rate-ignored", *paid_until > env.clock().now() + BURST, false) {
-            env.clock().sleep_until(*paid_until).await;
+    /// Waits until the rate allows a rebuild that reads `bytes`. Returns false if `wait_max` passes first.
+    /// A wait that expires or is cancelled costs nothing.
+    pub(super) async fn pace<E: Env>(
+        &self,
+        env: &E,
+        bytes: u32,
+        urgency: u32,
+        wait_max: Option<Duration>,
+    ) -> bool {
+        let waiter = Waiter::new(self, plant!("repair-urgency-ignored", urgency, 0));
+        if waiter.try_start(env.clock().now(), bytes) {
+            return true;
         }
-        let time = self.rate.time_for(u64::from(bytes) + REBUILD_COST_BYTES);
-        *paid_until =
-            plant!("idle-time-buys-repair-rate", env.clock().now().max(*paid_until), *paid_until) + time;
+        let turn = async {
+            loop {
+                let paid_until = poll_fn(|context| waiter.poll_first(context)).await;
+                if waiter.try_start(env.clock().now(), bytes) {
+                    return true;
+                }
+                // A more urgent rebuild may take the first place during this sleep.
+                env.clock().sleep_until(paid_until).await;
+            }
+        };
+        match wait_max {
+            Some(wait_max) => timeout(env, wait_max, turn).await.is_ok(),
+            None => turn.await,
+        }
+    }
+
+    fn queue(&self) -> std::sync::MutexGuard<'_, Queue> {
+        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) async fn lock(&self, part: PartId) -> MutexGuard<'_, ()> {
@@ -64,6 +89,69 @@ impl RepairGate {
             guards.push(self.locks[number].lock().await);
         }
         guards
+    }
+}
+
+/// The rebuilds that wait for the rate. The RPC server's limit on calls bounds their number.
+#[derive(Default)]
+struct Queue {
+    /// When the rebuilds so far will have used up their share of the rate.
+    paid_until: Instant,
+    arrivals: u64,
+    /// Sorted by urgency, then by arrival.
+    waiters: BTreeMap<(u32, u64), Option<Waker>>,
+}
+
+/// A place in the queue. Dropping it wakes the first of the other waiters.
+struct Waiter<'a> {
+    gate: &'a RepairGate,
+    key: (u32, u64),
+}
+
+impl<'a> Waiter<'a> {
+    fn new(gate: &'a RepairGate, urgency: u32) -> Self {
+        let mut queue = gate.queue();
+        queue.arrivals += 1;
+        let key = (urgency, queue.arrivals);
+        queue.waiters.insert(key, None);
+        Self { gate, key }
+    }
+
+    fn is_first(&self, queue: &Queue) -> bool {
+        queue.waiters.keys().next() == Some(&self.key)
+    }
+
+    /// Returns the time of the next turn once this waiter is the first.
+    fn poll_first(&self, context: &Context<'_>) -> Poll<Instant> {
+        let mut queue = self.gate.queue();
+        if self.is_first(&queue) {
+            return Poll::Ready(queue.paid_until);
+        }
+        queue.waiters.insert(self.key, Some(context.waker().clone()));
+        Poll::Pending
+    }
+
+    /// Takes the turn if it is due. The rebuild's size delays only the next turn, so any size can start at any rate.
+    fn try_start(&self, now: Instant, bytes: u32) -> bool {
+        let mut queue = self.gate.queue();
+        if !self.is_first(&queue) || plant!("repair-rate-ignored", queue.paid_until > now + BURST, false) {
+            return false;
+        }
+        let start = plant!("idle-time-buys-repair-rate", now.max(queue.paid_until), queue.paid_until);
+        queue.paid_until = start + self.gate.rate.time_for(u64::from(bytes) + REBUILD_COST_BYTES);
+        true
+    }
+}
+
+impl Drop for Waiter<'_> {
+    fn drop(&mut self) {
+        let mut queue = self.gate.queue();
+        queue.waiters.remove(&self.key);
+        let first = queue.waiters.values_mut().next().and_then(Option::take);
+        drop(queue);
+        if let Some(waker) = first {
+            waker.wake();
+        }
     }
 }
 

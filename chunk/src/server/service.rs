@@ -22,6 +22,7 @@ use mooseng_storage::store::{DeleteOutcome, Health, Sealed};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 pub(super) struct ChunkService<E: Env> {
     pub(super) server: Arc<ChunkShared<E>>,
@@ -296,7 +297,11 @@ impl<E: Env> Chunk<E> for ChunkService<E> {
         self.check_target(request.server)?;
         let part = part(request.slice, request.index)?;
         let job = RebuildJob::parse(&request, part)?;
-        self.server.repair_gate.pace(&self.server.env, request.slice_length).await;
+        let RebuildPartRequest { slice_length, urgency, wait_ms_max, .. } = request;
+        let wait_max = (wait_ms_max > 0).then(|| Duration::from_millis(u64::from(wait_ms_max)));
+        if !self.server.repair_gate.pace(&self.server.env, slice_length, urgency, wait_max).await {
+            return Ok(RebuildPartReply { outcome: PartOutcome::Busy.into(), ..Default::default() });
+        }
         let _guard = self.server.repair_gate.lock(part).await;
         job.execute(&self.server).await
     }

@@ -49,6 +49,7 @@ fn rebuild_request(class: StorageClass, server: u64, index: u8, sources: &[u8]) 
         class: class.to_raw(),
         slice_length: LENGTH,
         sources: sources.iter().map(source).collect(),
+        ..Default::default()
     }
 }
 
@@ -295,4 +296,30 @@ fn rebuilds_keep_to_the_repair_rate() {
     };
     assert!((3_900..4_100).contains(&elapsed()));
     assert!(plant::with_bug("repair-rate-ignored", elapsed) < 100);
+}
+
+/// A slice of 64 MiB takes a turn of 640 ms at the default rate. The first waiter gives up before its turn.
+#[test]
+fn rebuilds_start_by_urgency_and_then_by_arrival() {
+    let turns = || {
+        Fixture::new(1, 1).run(|caller| async move {
+            let (caller, start) = (&caller, caller.env.clock().now());
+            let mut calls = Vec::new();
+            for (after_ms, urgency, wait_ms_max) in
+                [(0, 9, 1), (50, 0, 300), (100, 7, 0), (150, 7, 4_000), (200, 1, 4_000)]
+            {
+                let request = rebuild_request(StorageClass::default(), 1, 0, &[]);
+                let request = RebuildPartRequest { slice_length: 64 << 20, urgency, wait_ms_max, ..request };
+                calls.push(async move {
+                    sleep(&caller.env, Duration::from_millis(after_ms)).await;
+                    let outcome = rebuild(caller, 1, request).await.outcome();
+                    let turn = (caller.env.clock().now().since(start).as_millis() + 320) / 640;
+                    (outcome != PartOutcome::Busy).then_some(turn)
+                });
+            }
+            join_all(calls).await
+        })
+    };
+    assert_eq!(turns(), [Some(0), None, Some(2), Some(3), Some(1)]);
+    assert_eq!(plant::with_bug("repair-urgency-ignored", turns), [Some(0), None, Some(1), Some(2), Some(3)]);
 }

@@ -115,6 +115,21 @@ impl Failures {
         }
     }
 
+    /// Ranks an order among those of all groups at its target. The smallest is first; the values are protocol.
+    /// An order that keeps failing is last during its pauses, because it could use up the whole rate.
+    pub(crate) fn urgency_at_target(&self, order: &Order, now: Instant) -> u32 {
+        let failure = self.slices.get(&(order.slice.slice, order.target));
+        let base: u32 = match order.reason {
+            _ if failure.is_some_and(|failure| failure.pauses > 1 && failure.is_backing_off(now)) => 5_000,
+            Reason::Missing => 0,
+            Reason::Damaged => 1_000,
+            Reason::Draining => 2_000,
+            Reason::Crowded => 3_000,
+            Reason::Rebalance => 4_000,
+        };
+        base + u32::from(order.spare)
+    }
+
     pub(super) fn keeps_failing(&self, target: ServerId) -> bool {
         self.targets.get(&target).is_some_and(|(in_a_row, _)| *in_a_row >= IN_A_ROW_MAX)
     }

@@ -1,4 +1,4 @@
-//! Orders repairs across the whole cluster, although the planner sees only one batch of slices at a time.
+//! Orders repairs across all slices of a group, although the planner sees only one batch of slices at a time.
 //!
 //! A pass visits all slices. It executes the orders that reach its threshold of urgency, and defers the others. The
 //! most urgent deferred order sets the threshold of the next pass. So the memory needed does not depend on the
@@ -76,6 +76,11 @@ impl RepairPass {
             let (is_busy, was_idle) = (self.has_untried, !self.has_orders);
             *self = Self { threshold, is_repeat, is_busy, was_idle, lost, ..Self::default() };
         }
+    }
+
+    /// Ends a round in which all targets were busy. The next one offers the same batch, without the usual pause.
+    pub fn repeat_batch(&mut self) {
+        self.is_busy = true;
     }
 
     /// Has no slice needed a repair or a move, for a whole pass and since?

@@ -222,6 +222,7 @@ impl ServerCalls<'_> {
                 server: server_id(other + 1).0,
                 capability: 0,
             }],
+            ..Default::default()
         };
         if let Ok(reply) = self.client.rebuild(&request, self.deadline()).await
             && reply.outcome() == PartOutcome::Done

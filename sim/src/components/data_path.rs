@@ -48,6 +48,7 @@ pub(super) const ALL: &[Component] = &[
         bugs: &[
             "damaged-reply-excludes-source-for-good",
             "idle-time-buys-repair-rate",
+            "repair-urgency-ignored",
             "evicted-rebuild-loses-its-protection",
         ],
     },

@@ -1,4 +1,4 @@
-//! G9: repair takes the slices most at risk first, in the whole cluster.
+//! G9: repair takes the slices most at risk first, among all those of a group.
 //!
 //! The oracle gets the leader's knowledge of servers and damage, and computes the risk itself. The leader must not
 //! order a rebuild while it passes over a slice that can bear fewer losses. A slice counts once it was in a batch, or

@@ -47,7 +47,7 @@ impl<E: Env> MaintenanceRound<'_, E> {
         probe!("a moved part is adopted");
         // A rebuild without sources only verifies the part, and protects it from a delayed deletion.
         let (reason, index, from) = (Reason::Missing, part.index, Vec::new());
-        self.rebuild(&Order { reason, spare: 0, slice, index, source, target: server, from }).await;
+        self.assign_stray(&Order { reason, spare: 0, slice, index, source, target: server, from }).await;
     }
 
     /// Is the part missing or damaged on this server, or the server lost?

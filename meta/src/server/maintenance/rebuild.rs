@@ -29,6 +29,8 @@ const COMMIT_PAUSE: Duration = Duration::from_millis(50);
 /// How often, and at which interval, an order is offered to a full send queue. That is no failure of its target.
 const SEND_TRIES: u32 = 40;
 const SEND_PAUSE: Duration = Duration::from_millis(5);
+/// How long an order waits for its target's repair rate. The rest of the timeout is for the rebuild.
+const WAIT_MS_MAX: u32 = 5_000;
 /// The size of a slice's record, which determines the cost of planning.
 const SLICE_BYTES: usize = 40;
 
@@ -66,13 +68,21 @@ impl<E: Env> MaintenanceRound<'_, E> {
         }
         drop(registry);
         let (selected, end) = (orders.len(), self.now() + self.server.config.maintenance.repair_time);
-        let mut queues: BTreeMap<ServerId, Vec<Order>> = BTreeMap::new();
-        orders.into_iter().for_each(|order| queues.entry(order.target).or_default().push(order));
+        let misses_parts = orders.iter().any(|order| order.reason == Reason::Missing);
+        let mut queues: BTreeMap<ServerId, Vec<(Order, u32)>> = BTreeMap::new();
+        for order in orders {
+            let urgency = failures.urgency_at_target(&order, now);
+            queues.entry(order.target).or_default().push((order, urgency));
+        }
         let results = join_all(queues.into_values().map(|queue| self.rebuild_queue(queue, end))).await;
         let (started, succeeded): (Vec<Order>, Vec<bool>) = results.into_iter().flatten().unzip();
         failures.record(&started, &succeeded, self.now());
         let Some(moves) = moves else {
             rebalance.interrupt();
+            // Less urgent orders may wait for hours, so they must not hold up the other batches.
+            if misses_parts && started.is_empty() {
+                return pass.repeat_batch();
+            }
             return pass.end_batch(plan.next, selected, &succeeded);
         };
         pass.end_batch(plan.next, 0, &[]);
@@ -99,22 +109,29 @@ impl<E: Env> MaintenanceRound<'_, E> {
 
     /// Starts the orders of one target until `end`, and returns their results. It also stops after a few failures.
     /// Otherwise a dead target would fail all its slices, and the planner would rank them last.
-    async fn rebuild_queue(&self, queue: Vec<Order>, end: Instant) -> Vec<(Order, bool)> {
+    async fn rebuild_queue(&self, queue: Vec<(Order, u32)>, end: Instant) -> Vec<(Order, bool)> {
         let (rebuilds_max, failed) = (self.server.config.maintenance.rebuilds_max, &AtomicUsize::new(0));
         let may_start = move || self.now() < end && failed.load(Ordering::Relaxed) < rebuilds_max;
-        let rebuilds =
-            stream::iter(queue).take_while(move |_| ready(may_start())).map(move |order| async move {
-                let succeeded = self.rebuild(&order).await;
+        let rebuilds = stream::iter(queue).take_while(move |_| ready(may_start())).map(
+            move |(order, urgency)| async move {
+                let succeeded = self.rebuild(&order, urgency, WAIT_MS_MAX).await?;
                 failed.fetch_add(usize::from(!succeeded), Ordering::Relaxed);
-                (order, succeeded)
-            });
-        rebuilds.buffer_unordered(rebuilds_max).collect().await
+                Some((order, succeeded))
+            },
+        );
+        let results: Vec<Option<(Order, bool)>> = rebuilds.buffer_unordered(rebuilds_max).collect().await;
+        results.into_iter().flatten().collect()
+    }
+
+    /// Assigns a stray part to the target, which only verifies it. The order ranks first, and waits for its turn.
+    pub(super) async fn assign_stray(&self, order: &Order) {
+        self.rebuild(order, 0, 0).await;
     }
 
     /// Rebuilds a part on the target server, then commits its location. Returns whether the rebuild
-    /// succeeded.
-    pub(super) async fn rebuild(&self, order: &Order) -> bool {
-        let Some(client) = self.client(order.target) else { return false };
+    /// succeeded, or `None` if the target was too busy to start it.
+    async fn rebuild(&self, order: &Order, urgency: u32, wait_ms_max: u32) -> Option<bool> {
+        let Some(client) = self.client(order.target) else { return Some(false) };
         let address =
             |server: ServerId| self.state.chunk_server(server).map(|record| record.address.to_string());
         let target = PrincipalId::of(&Principal::chunk(order.target));
@@ -135,6 +152,8 @@ impl<E: Env> MaintenanceRound<'_, E> {
             class: order.slice.class.to_raw(),
             slice_length: order.slice.length,
             sources: order.from.iter().filter_map(source).collect(),
+            urgency,
+            wait_ms_max,
         };
         let deadline = self.now() + self.server.config.maintenance.rebuild_timeout;
         let mut reply = client.rebuild(&request, deadline).await;
@@ -145,10 +164,13 @@ impl<E: Env> MaintenanceRound<'_, E> {
             sleep(&self.server.env, SEND_PAUSE).await;
             reply = client.rebuild(&request, deadline).await;
         }
+        if reply.as_ref().is_ok_and(|reply| reply.outcome == PartOutcome::Busy as i32) {
+            return None;
+        }
         let rebuilt = reply.is_ok_and(|reply| reply.outcome == PartOutcome::Done as i32);
         if !plant!("part-moved-before-rebuild", rebuilt, true) {
             probe!("a part could not be rebuilt");
-            return false;
+            return Some(false);
         }
         let (slice, index, source) = (order.slice.slice, order.index, order.source);
         let moved = CommandKind::MovePart { slice, index, source, target: Some(order.target) };
@@ -172,7 +194,7 @@ impl<E: Env> MaintenanceRound<'_, E> {
                 source.into_iter().for_each(|source| registry.clear_damage(part, source));
             });
         }
-        true
+        Some(true)
     }
 
     /// Proposes a change, and returns whether it took effect. If not, the next pass plans it again.

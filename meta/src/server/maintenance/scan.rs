@@ -156,7 +156,7 @@ impl<E: Env> MaintenanceRound<'_, E> {
         if is_bad && !slice.parts.contains(&Some(server)) {
             let (reason, source) = (Reason::Missing, slice.parts[usize::from(index)]);
             let from = Vec::new();
-            self.rebuild(&Order { reason, spare: 0, slice, index, source, target: server, from }).await;
+            self.assign_stray(&Order { reason, spare: 0, slice, index, source, target: server, from }).await;
         }
         found.iter().all(|found| {
             plant!(

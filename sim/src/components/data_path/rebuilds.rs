@@ -94,6 +94,7 @@ impl RebuildTrial {
             self.driver.sleep(ms(200)).await;
             ensure!(self.server.files(UPLOAD_FILES).await?.is_empty(), "a rebuild leaves its file behind");
         }
+        self.check_order(&slices[0]).await?;
         self.rebuild_on_bad_disk().await
     }
 
@@ -115,6 +116,7 @@ impl RebuildTrial {
             class: slice.class.to_raw(),
             slice_length: slice.bytes.len() as u32,
             sources: sources.collect(),
+            ..Default::default()
         }
     }
 
@@ -273,6 +275,43 @@ impl RebuildTrial {
         for reply in others.into_iter().chain([first]) {
             self.on_rebuilt(slice, index, reply.map_err(needless)?).await?;
         }
+        Ok(())
+    }
+
+    /// Waiting rebuilds start by urgency, then by arrival. One that gives up is busy, and delays no other.
+    async fn check_order(&mut self, slice: &ModelSlice) -> Checked {
+        const TURN_MS: u64 = 200;
+        // Without sources, a rebuild ends early in its turn and stores nothing.
+        let request = RebuildPartRequest {
+            server: SERVER,
+            slice: part_id(1, 0).slice.raw(),
+            class: slice.class.to_raw(),
+            slice_length: (TURN_MS * BYTES_PER_MS - 16_384) as u32,
+            ..Default::default()
+        };
+        let waiters: [(u32, u32); 4] =
+            std::array::from_fn(|_| (self.driver.pick(&[0, 1, 4_000]), self.driver.pick(&[0, 30, 5_000])));
+        let (driver, server, began) = (&self.driver, &self.server, self.driver.now());
+        driver.log.step(|| format!("queue rebuilds with these urgencies and waits: {waiters:?}"));
+        call(server, &request).await.map_err(needless)?;
+        let (mut calls, mut expected) = (Vec::new(), Vec::new());
+        for (at, (urgency, wait_ms_max)) in waiters.into_iter().enumerate() {
+            let request = RebuildPartRequest { urgency, wait_ms_max, ..request.clone() };
+            calls.push(async move {
+                driver.sleep(SLACK * at as u32).await;
+                let outcome = call(server, &request).await.ok().map(|reply| reply.outcome());
+                (outcome, driver.now().since(began).as_millis() as u64 / TURN_MS)
+            });
+            let turn = (0..waiters.len())
+                .filter(|&other| waiters[other].1 != 30 && (waiters[other].0, other) <= (urgency, at))
+                .count();
+            expected.push(match wait_ms_max {
+                30 => (Some(PartOutcome::Busy), 0),
+                _ => (Some(PartOutcome::TooFewSources), turn as u64),
+            });
+        }
+        let found = join_all(calls).await;
+        ensure!(found == expected, "{waiters:?} end in the turns {found:?}, not {expected:?}");
         Ok(())
     }
 

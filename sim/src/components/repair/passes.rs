@@ -42,18 +42,14 @@ impl FailureHistory {
         self.relevant(slice, target).next().is_some()
     }
 
-    /// Each failure outside a pause starts one of twice the length.
     pub(super) fn is_paused(&self, slice: SliceId, target: ServerId, now: Instant) -> bool {
-        self.relevant(slice, target).any(|times| {
-            let (mut end, mut seconds) = (Instant::ZERO, 1);
-            for &time in times {
-                if time >= end {
-                    (end, seconds) =
-                        (time + Duration::from_secs(seconds), PAUSE_SECONDS_MAX.min(2 * seconds));
-                }
-            }
-            now < end
-        })
+        self.relevant(slice, target).any(|times| now < last_pause(times).0)
+    }
+
+    /// Is the slice itself in its second or a later pause?
+    pub(super) fn is_paused_again(&self, slice: SliceId, target: ServerId, now: Instant) -> bool {
+        let pause = self.0.get(&(target, Some(slice))).map(|times| last_pause(times));
+        pause.is_some_and(|(end, seconds)| now < end && seconds > 1)
     }
 
     /// 0 for an order without failures, more if its slice has failed, and most if its target keeps failing.
@@ -68,12 +64,25 @@ impl FailureHistory {
     }
 }
 
+/// The end and the seconds of the last pause. Each failure outside a pause starts one of twice the length.
+fn last_pause(failures: &[Instant]) -> (Instant, u64) {
+    let (mut end, mut seconds) = (Instant::ZERO, 0_u64);
+    for &time in failures {
+        if time >= end {
+            seconds = (2 * seconds).clamp(1, PAUSE_SECONDS_MAX);
+            end = time + Duration::from_secs(seconds);
+        }
+    }
+    (end, seconds)
+}
+
 /// What happened in one pass.
 #[derive(Default)]
 struct Pass {
     /// The least urgent reason and number of spare parts for which it executes orders.
     threshold: (Reason, u8),
     is_retry: bool,
+    has_waited: bool,
     planned: usize,
     /// The urgency of each deferred order, and its rank by failures.
     deferred: Vec<((Reason, u8), u8)>,
@@ -130,14 +139,21 @@ impl Passes {
         }
     }
 
+    /// All targets were busy, so the batch gets another round.
+    pub(super) fn wait(&mut self) {
+        self.current.has_waited = true;
+    }
+
     pub(super) fn is_idle(&self) -> bool {
         self.previous.as_ref().is_some_and(|previous| previous.planned + self.current.planned == 0)
     }
 
-    /// Repair hurries after a loss, after a success, and to reach orders that it has never tried.
+    /// Repair hurries after a loss, after a success, after busy targets, and to reach orders that it has never tried.
     pub(super) fn is_busy(&self) -> bool {
         let has_untried = |pass: &Pass| pass.deferred.iter().any(|(_, rank)| *rank == 0);
-        self.previous.as_ref().map_or(self.has_seen_loss, has_untried) || self.current.results.contains(&true)
+        self.previous.as_ref().map_or(self.has_seen_loss, has_untried)
+            || self.current.results.contains(&true)
+            || self.current.has_waited
     }
 }
 

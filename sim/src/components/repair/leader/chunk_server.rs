@@ -236,8 +236,11 @@ impl ChunkServer {
         } else {
             &[1, 2, 3]
         }));
+        let may_be_busy = matches!(&request, Request::Rebuild(request) if request.wait_ms_max > 0);
         let reply = if fails {
             Err(Status::new(Code::Internal, "the disk fails"))
+        } else if may_be_busy && is_slow && rng.below(3) == 0 {
+            Ok((PartOutcome::Busy, InventoryReply::default()))
         } else {
             Ok(self.execute(&request))
         };

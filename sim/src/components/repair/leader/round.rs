@@ -18,7 +18,9 @@ use mooseng_meta::repair::{Order, Reason, RepairRound, SliceCounts};
 use mooseng_meta::server::MaintenanceConfig;
 use mooseng_meta::state::State;
 use mooseng_net::proto::admin::{RebalanceReport, RebalanceState};
-use mooseng_net::proto::chunk::{DeletePartsRequest, PartName, PartSource, RebuildMark, RebuildPartRequest};
+use mooseng_net::proto::chunk::{
+    DeletePartsRequest, PartName, PartOutcome, PartSource, RebuildMark, RebuildPartRequest,
+};
 use mooseng_net::proto::cluster::SlicesStatus;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -40,6 +42,8 @@ pub(super) struct LoopModel {
     rebalancing: Rebalancing,
     /// The time and the orders of the last plan, and whether they belong to a rebalance.
     planned: Option<(Instant, Vec<Order>, bool)>,
+    /// The slice and the target of each of those orders that was planned in the pause after repeated failures.
+    paused: BTreeSet<(SliceId, ServerId)>,
     is_repairing: bool,
     /// The reason and the size of each part that was rebuilt.
     rebuilt: Vec<(Reason, u64)>,
@@ -90,6 +94,9 @@ impl LoopModel {
         if !are_moves {
             self.rebalancing.skip_round();
         }
+        let keys = orders.iter().map(|order| (order.slice.slice, order.target));
+        self.paused =
+            keys.filter(|&(slice, target)| self.failures.is_paused_again(slice, target, view.now)).collect();
         self.health.1 *= usize::from(orders.is_empty());
         same("the batch", round.batch, (self.passes.from, self.passes.next))?;
         same_each("an order", round.orders, &self.planned.insert((rounded(view.now), orders, are_moves)).1)
@@ -164,7 +171,11 @@ impl Replay<'_> {
         let results = self.concurrently(targets, |replay, target| replay.work_off(&orders, target))?.concat();
         self.model.failures.record(&results, self.now);
         let results = Vec::from_iter(results.iter().map(|(_, succeeded)| *succeeded));
-        self.model.passes.end(orders.len(), if are_moves { &[] } else { &results });
+        if results.is_empty() && orders.iter().any(|order| order.reason == Reason::Missing) {
+            self.model.passes.wait();
+        } else {
+            self.model.passes.end(orders.len(), if are_moves { &[] } else { &results });
+        }
         if are_moves && let Some(finish) = self.model.rebalancing.end(orders.len(), &results) {
             self.commit(CommandKind::Rebalance(finish))?;
         }
@@ -186,8 +197,8 @@ impl Replay<'_> {
                 break;
             }
             let succeeded = self.rebuild(order)?;
-            results.push((order.clone(), succeeded));
-            failed_at.extend((!succeeded).then_some(self.now));
+            results.extend(succeeded.map(|succeeded| (order.clone(), succeeded)));
+            failed_at.extend((succeeded == Some(false)).then_some(self.now));
             failed_at.sort();
             free_at[0] = self.now;
             free_at.sort();
@@ -197,14 +208,17 @@ impl Replay<'_> {
     }
 
     pub(super) fn has_started(&self, order: &Order) -> bool {
-        self.transcript.find(self.now, &rebuild_request(order)).is_some()
+        self.transcript.find(self.now, &rebuild_request(order, self.model)).is_some()
     }
 
     /// The log gets a new location only after the target has the part. Only then is the damage gone.
-    pub(super) fn rebuild(&mut self, order: &Order) -> Checked<bool> {
+    /// A busy target yields no result.
+    pub(super) fn rebuild(&mut self, order: &Order) -> Checked<Option<bool>> {
         let (slice, index, source, target) =
             (order.slice.slice, order.index, order.source, Some(order.target));
-        let is_rebuilt = self.call(rebuild_request(order))?.is_done();
+        let request = rebuild_request(order, self.model);
+        let entry = self.call(request)?;
+        let is_rebuilt = entry.is_done();
         if is_rebuilt
             && (source == target || self.commit(CommandKind::MovePart { slice, index, source, target })?)
         {
@@ -213,7 +227,7 @@ impl Replay<'_> {
                 self.model.damage.remove(&(PartId { slice, index }, server));
             }
         }
-        Ok(is_rebuilt)
+        Ok((entry.outcome != Some(PartOutcome::Busy)).then_some(is_rebuilt))
     }
 
     fn count_down(&mut self) -> Checked {
@@ -324,7 +338,11 @@ impl Replay<'_> {
     }
 }
 
-fn rebuild_request(Order { slice, index, target, from, .. }: &Order) -> Request {
+fn rebuild_request(order: &Order, model: &LoopModel) -> Request {
+    let Order { reason, spare, slice, index, target, from, .. } = order;
+    let level = if model.paused.contains(&(slice.slice, *target)) { 5 } else { *reason as u32 };
+    let (urgency, wait_ms_max) =
+        if from.is_empty() { (0, 0) } else { (1_000 * level + u32::from(*spare), 5_000) };
     let source = |&(index, server): &(u8, ServerId)| PartSource {
         index: index.into(),
         address: address(server),
@@ -338,6 +356,8 @@ fn rebuild_request(Order { slice, index, target, from, .. }: &Order) -> Request 
         class: slice.class.to_raw(),
         slice_length: slice.length,
         sources: from.iter().map(source).collect(),
+        urgency,
+        wait_ms_max,
     })
 }
 
