@@ -1,11 +1,12 @@
 #!/usr/bin/env bash
 # Measures how fast a cluster rebuilds the parts of a dead chunk server, and what that costs a program.
 #
-#     benches/repair.sh BINARY [FILES [KIB]]     6,000 files of 100 KiB by default; needs root and /dev/fuse
+#     benches/repair.sh BINARY [FILES [KIB [MIB_PER_SECOND]]]     needs root and /dev/fuse
 #
-# The program appends 4 KiB with fsync, ten times a second, before and during the repair.
+# By default, 720 files of 1,024 KiB and a rate of 8 MiB/s give about 15 s of repair. Before and during it, the program
+# reads 4 KiB at random with O_DIRECT, and writes 1 MiB with fsync. The achieved rate assumes one slice per file.
 set -euo pipefail
-[ -x "${1:-}" ] || { echo 'usage: repair.sh BINARY [FILES [KIB]]' >&2; exit 2; }
+[ -x "${1:-}" ] || { echo 'usage: repair.sh BINARY [FILES [KIB [MIB_PER_SECOND]]]' >&2; exit 2; }
 work=$(mktemp -d)
 mkdir "$work/mount"
 "$1" up --port 9741 --chunk-port 9751 --chunks 4 --lost-after 5s --data "$work/data" --mount "$work/mount" \
@@ -14,38 +15,67 @@ cluster=$!
 trap 'kill $cluster; wait $cluster || true; rm -rf "$work"' EXIT
 timeout 60 bash -c "until mountpoint --quiet '$work/mount'; do sleep 0.1; done" || { cat "$work/log" >&2; exit 1; }
 
-python3 - "$1" "$work/mount" $cluster "${2:-6000}" "${3:-100}" <<'PYTHON'
-import concurrent.futures, json, os, pathlib, signal, statistics, subprocess, sys, time
+python3 - "$1" "$work/mount" $cluster "${2:-720}" "${3:-1024}" "${4:-8}" <<'PYTHON'
+import concurrent.futures, json, mmap, os, pathlib, random, signal, statistics, subprocess, sys, time
 
-binary, mount, cluster, files, kib = sys.argv[1], pathlib.Path(sys.argv[2]), sys.argv[3], *map(int, sys.argv[4:])
-contents = os.urandom(kib << 10)
-with concurrent.futures.ThreadPoolExecutor(8) as pool:
-    list(pool.map(lambda number: (mount / str(number)).write_bytes(contents), range(files)))
-log = os.open(mount / "log", os.O_WRONLY | os.O_CREAT | os.O_APPEND)
+binary, mount, cluster = sys.argv[1], pathlib.Path(sys.argv[2]), sys.argv[3]
+files, kib, rate = map(int, sys.argv[4:])
+contents, block, page = os.urandom(kib << 10), os.urandom(1 << 20), mmap.mmap(-1, 4096)
+metadata = ["--metadata", "127.0.0.1:9741"]
+subprocess.run([binary, "set", "repair.rate", f"{rate}MiB/s", *metadata], check=True)
+
+
+def write(name, data):
+    """Returns the latency of a synced write in ms."""
+    with open(mount / str(name), "wb", buffering=0) as file:
+        start = time.monotonic()
+        file.write(data)
+        os.fsync(file)
+        return (time.monotonic() - start) * 1000
+
+
+def read():
+    """Returns the latency of a direct read in ms."""
+    file = os.open(mount / str(random.randrange(files)), os.O_RDONLY | os.O_DIRECT)
+    start = time.monotonic()
+    os.preadv(file, [page], random.randrange(max(kib // 4, 1)) * 4096)
+    latency = (time.monotonic() - start) * 1000
+    os.close(file)
+    return latency
 
 
 def sample():
-    """Returns the latency of one append in ms, and the slice counts."""
-    time.sleep(0.1)
-    start = time.monotonic()
-    os.write(log, contents[:4096])
-    os.fsync(log)
-    latency = (time.monotonic() - start) * 1000
-    status = subprocess.run([binary, "status", "--json", "--metadata", "127.0.0.1:9741"], capture_output=True)
-    return latency, json.loads(status.stdout)["slices"] or sample()[1]
+    time.sleep(0.03)
+    return read(), write("probe", block)
 
 
-before = [sample()[0] for _ in range(30)]
+def slices():
+    time.sleep(0.05)
+    status = subprocess.run([binary, "status", "--json", *metadata], capture_output=True)
+    return json.loads(status.stdout)["slices"] or slices()
+
+
+with concurrent.futures.ThreadPoolExecutor(8) as pool:
+    list(pool.map(lambda number: write(number, contents), range(files)))
+before = [sample() for _ in range(150)]
 victim = int(subprocess.check_output(["pgrep", "-P", cluster, "-f", " chunk --"]).split()[0])
 os.kill(victim, signal.SIGSTOP)
-while not (last := sample())[1]["repairing"]:
-    pass
-start, during = time.monotonic(), []
-while (last := sample())[1]["repairing"]:
-    during.append(last[0])
-seconds, parts = time.monotonic() - start, last[1]["repaired"]
-os.kill(victim, signal.SIGCONT)
+try:
+    while not (first := slices())["repaired"]:
+        pass
+    start, during = time.monotonic(), []
+    while not during or (last := slices())["repairing"]:
+        during += [sample() for _ in range(5)]
+    seconds, parts = time.monotonic() - start, last["repaired"] - first["repaired"]
+finally:
+    os.kill(victim, signal.SIGCONT)
+# Three targets remain. Each counts 16 KiB extra per part.
+achieved = parts * (kib + 16) / 1024 / seconds / 3
 print(f"{parts} parts in {seconds:.1f} s: {parts / seconds:.0f} a second")
-for name, latencies in ("before", before), ("during", during + [last[0]]):
-    print(f"append {name}: median {statistics.median(latencies):.1f} ms, max {max(latencies):.1f} ms")
+print(f"rate per target: {achieved:.1f} of {rate} MiB/s, ratio {achieved / rate:.2f}")
+for column, probe in enumerate(["read", "write"]):
+    for name, samples in ("before", before), ("during", during):
+        latencies = [row[column] for row in samples]
+        median, p99 = statistics.median(latencies), statistics.quantiles(latencies, n=100, method="inclusive")[98]
+        print(f"{probe} {name}: median {median:.2f} ms, p99 {p99:.2f} ms, {len(latencies)} samples")
 PYTHON
