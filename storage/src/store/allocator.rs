@@ -77,12 +77,22 @@ async fn refill<E: Env>(shared: &StoreShared<E>) -> Result<(), StorageError> {
         match prepare_next(shared, count < RESERVE).await {
             Ok(()) => {}
             Err(StorageError::Disk(DiskError::NoSpace { path })) => {
+                shared.lock().is_reserve_missing = count < RESERVE;
                 shared.note(format!("{path}: no space for the next segment of the chunk store"));
                 return Ok(());
             }
             Err(error) => return Err(error),
         }
     }
+}
+
+/// Prepares the reserve if an earlier attempt found no space for it.
+pub(super) async fn restore_reserve<E: Env>(shared: &StoreShared<E>) -> Result<(), StorageError> {
+    let _preparing = shared.preparing.lock().await;
+    if shared.lock().is_reserve_missing {
+        prepare_next(shared, true).await?;
+    }
+    Ok(())
 }
 
 /// Returns the next segment to write. Deletes and moves set `reserve` to allow taking the last one.
@@ -119,6 +129,7 @@ async fn prepare_next<E: Env>(shared: &StoreShared<E>, reserve: bool) -> Result<
     let file = prepare(&shared.env, &shared.directory, &header).await?;
     let mut state = shared.lock();
     state.next_sequence += 1;
+    state.is_reserve_missing = false;
     state.prepared.push_back(StoreSegment { file, header });
     Ok(())
 }

@@ -92,6 +92,8 @@ pub(super) struct StoreState<F> {
     pub(super) index: Index,
     /// Prepared segments, in order.
     pub(super) prepared: VecDeque<StoreSegment<F>>,
+    /// No segment is prepared, and the disk had no space for one. The active segment is then the reserve.
+    pub(super) is_reserve_missing: bool,
     pub(super) next_sequence: u32,
     /// The segment being written, or else the newest one. It is never compacted.
     pub(super) active: u32,
@@ -115,6 +117,7 @@ impl<F> StoreState<F> {
         Self {
             index,
             prepared,
+            is_reserve_missing: false,
             next_sequence,
             active,
             queued_bytes: 0,

@@ -97,6 +97,10 @@ impl<E: Env> StoreWriter<E> {
     }
 
     async fn commit(&mut self) -> Result<(), StorageError> {
+        self.protect_reserve().await?;
+        if self.waiting.is_empty() {
+            return Ok(());
+        }
         let is_used = self.segment.as_ref().is_some_and(|segment| self.end > segment.header.data_start());
         let early = is_used && self.shared.env.buggify("store rotates early");
         let mut items = if early { Vec::new() } else { self.take_batch() };
@@ -132,6 +136,30 @@ impl<E: Env> StoreWriter<E> {
         self.end = end;
         self.records.extend(records);
         Ok(())
+    }
+
+    /// Refuses the waiting puts if the active segment is the last space for deletes and compaction.
+    async fn protect_reserve(&mut self) -> Result<(), StorageError> {
+        let is_missing = self.shared.lock().is_reserve_missing;
+        if !is_missing || !self.waiting.iter().any(|item| is_growth(&item.op)) {
+            return Ok(());
+        }
+        match allocator::restore_reserve(&self.shared).await {
+            Err(StorageError::Disk(DiskError::NoSpace { .. })) => {
+                let (puts, others): (VecDeque<_>, VecDeque<_>) =
+                    self.waiting.drain(..).partition(|item| is_growth(&item.op));
+                self.waiting = others;
+                puts.into_iter().for_each(|item| self.refuse(item));
+                Ok(())
+            }
+            restored => restored,
+        }
+    }
+
+    /// Fails a queued operation with `NoSpace`.
+    fn refuse(&self, item: QueuedOp) {
+        plant!("refused-write-stays-in-queue-budget", self.shared.dequeued(item.bytes), ());
+        let _ = item.done.send(Err(StoreError::NoSpace));
     }
 
     fn active(&self) -> &StoreSegment<FileOf<E>> {
@@ -241,8 +269,7 @@ impl<E: Env> StoreWriter<E> {
             Err(StorageError::Disk(DiskError::NoSpace { .. })) => {
                 probe!("store found no space for a segment");
                 let Some(item) = self.waiting.pop_front() else { return Ok(false) };
-                plant!("refused-write-stays-in-queue-budget", self.shared.dequeued(item.bytes), ());
-                let _ = item.done.send(Err(StoreError::NoSpace));
+                self.refuse(item);
                 return Ok(false);
             }
             Err(error) => return Err(error),

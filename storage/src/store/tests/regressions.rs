@@ -141,8 +141,15 @@ fn an_io_error_during_a_repeated_put_is_not_a_conflict() {
 fn a_store_opens_without_space_for_a_segment() {
     holds_only_without("full-store-does-not-open", || {
         let machine = formatted(1, &config());
-        machine.with_images(|images| images.bytes_max = Some(20_000));
-        with_store(&machine, async |store| put(&store, part(1), 500).await.unwrap());
+        with_store(&machine, async |store| {
+            put(&store, part(1), 500).await.unwrap();
+            sleep(&machine, PAUSE).await;
+        });
+        machine.with_images(|images| {
+            images.lose("store/00000000000000000002.segment");
+            images.lose("store/00000000000000000003.segment");
+            images.bytes_max = Some(20_000);
+        });
         // A torn write closes the only segment.
         machine.alter("store/00000000000000000001.segment", |bytes| bytes[2_000] ^= 1);
         // The first restart scans the segment, and the second reads its table.
@@ -161,6 +168,29 @@ fn a_store_opens_without_space_for_a_segment() {
         });
         machine.lose_power();
         opens && with_store(&machine, async |store| store.usage().parts == 2)
+    });
+}
+
+#[test]
+fn puts_do_not_use_the_reserve_after_a_torn_write() {
+    let machine = formatted(1, &config());
+    // The disk fits the active segment and the reserve.
+    machine.with_images(|images| images.bytes_max = Some(40_000));
+    with_store(&machine, async |store| {
+        put(&store, part(0), 500).await.unwrap();
+        sleep(&machine, PAUSE).await;
+    });
+    // A torn write closes the active segment, so the reserve replaces it.
+    machine.alter("store/00000000000000000001.segment", |bytes| bytes[2_000] ^= 1);
+    with_store(&machine, async |store| {
+        sleep(&machine, PAUSE).await;
+        // At one sector each, these puts would fill the segment.
+        for number in 1..40 {
+            assert_eq!(put(&store, part(number), 100).await, Err(StoreError::NoSpace));
+        }
+        store.delete(&[(part(0), 0)]).await.unwrap();
+        assert_eq!(store.compact().await.unwrap().segments, 1);
+        put(&store, part(1), 100).await.unwrap();
     });
 }
 
