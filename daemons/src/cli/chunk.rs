@@ -148,7 +148,7 @@ fn server_config(settings: &RoleSettings) -> Result<ChunkServerConfig, CliError>
     }
     config.repair_bytes_per_second = size("repair-rate")?;
     if config.repair_bytes_per_second < 4 << 20 {
-        return Err(settings.invalid("repair-rate", "would let rebuilds time out", "4MiB or more").into());
+        return Err(settings.invalid("repair-rate", "would nearly stop repair", "4MiB or more").into());
     }
     config.scrub_pause = settings.at_least("scrub-pause", Duration::from_secs(1))?;
     if settings.get::<u64>("compaction")? > 100 {

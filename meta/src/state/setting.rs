@@ -44,7 +44,7 @@ impl Setting {
     /// Validates a value. The error is one line for the operator.
     pub fn check(self, value: u64) -> Result<(), String> {
         let (mebibytes_min, harm) = match self {
-            Self::RepairRate => (4, "would let rebuilds time out"),
+            Self::RepairRate => (4, "would nearly stop repair"),
             Self::ScrubRate => (1, "would nearly stop scrubbing"),
         };
         if value >= mebibytes_min << 20 {

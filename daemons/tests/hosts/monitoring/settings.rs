@@ -10,7 +10,7 @@ fn a_setting_reaches_running_and_restarted_chunk_servers_until_it_is_reset() {
     for (arguments, phrase) in [
         (["set", "repair.speed", "9MiB/s"], "no setting `repair.speed`; use one of repair.rate, scrub.rate"),
         (["set", "repair.rate", "fast"], "repair.rate: `fast` does not begin with a number; write a rate"),
-        (["set", "repair.rate", "1MiB/s"], "would let rebuilds time out; use 4MiB/s or more"),
+        (["set", "repair.rate", "1MiB/s"], "would nearly stop repair; use 4MiB/s or more"),
     ] {
         cluster.expect_refusal(&arguments, phrase);
     }
