@@ -9,7 +9,7 @@ use crate::lock;
 use crate::machine::{Control, NodeConfig, NodeId, Sim, SimEnv};
 use crate::model::{TreeDump, TreeEntry};
 use crate::oracle::repair_order::PlannedRound;
-use crate::oracle::snapshots::StoredSnapshots;
+use crate::oracle::snapshots::{StoredSnapshots, log_bytes_due};
 use crate::oracle::{Fact, FinalReplica};
 use crate::plan::{NodeName, Plan, WIRE_VERSION, operators};
 use bytes::Bytes;
@@ -231,8 +231,9 @@ impl MetaServers {
             let stored = sim.run(node, SNAPSHOT_READ_MAX, async move {
                 let indexes = snapshot::list(&env, &directory).await.unwrap_or_default();
                 let restored = restore(&env, &directory, newest).await.map_err(|error| error.to_string());
-                let is_due =
-                    |bytes: &u64| entries >= entries_max && entries * ENTRY_BYTES as u64 >= bytes * 3 / 4;
+                let is_due = |bytes: &u64| {
+                    entries >= entries_max && entries * ENTRY_BYTES as u64 >= log_bytes_due(*bytes)
+                };
                 let overdue = restored.as_ref().is_ok_and(is_due).then_some(entries);
                 let names = env.disk().list(&directory).await.unwrap_or_default();
                 let partial = names.into_iter().find(|name| name.ends_with(".partial"));

@@ -45,6 +45,11 @@ impl StoredSnapshots {
     }
 }
 
+/// The bytes of log after a snapshot that are enough for the next one.
+pub(crate) fn log_bytes_due(snapshot_bytes: u64) -> u64 {
+    snapshot_bytes * 3 / 4
+}
+
 #[derive(Default)]
 pub struct SnapshotFiles {
     /// A fault may have damaged a disk. Swaps can carry the damage to any server.

@@ -5,7 +5,7 @@ use crate::components::consensus::{one_in, same};
 use crate::components::{Checked, ensure};
 use crate::lock;
 use crate::machine::{Fault, NodeId, SimEnv};
-use crate::oracle::snapshots::StoredSnapshots;
+use crate::oracle::snapshots::{StoredSnapshots, log_bytes_due};
 use mooseng_core::env::{Clock, Disk, Env};
 use mooseng_core::id::GroupId;
 use mooseng_core::time::Instant;
@@ -129,10 +129,11 @@ impl Cluster<'_> {
         let process = watcher.process(server);
         let released = process.released.get(&group.0).ok_or("releases no records")?;
         let pinned = process.journal_end.saturating_sub(*released);
-        let pinned_max = (2 * self.config.journal.segment_bytes).max(bytes * 3 / 4);
+        let pinned_max = (2 * self.config.journal.segment_bytes).max(log_bytes_due(bytes));
         ensure!(pinned <= pinned_max, "pins {pinned} bytes of the journal");
-        let is_due =
-            |entries: &u64| *entries >= self.config.driver.snapshot_every_entries && pinned >= bytes * 3 / 4;
+        let is_due = |entries: &u64| {
+            *entries >= self.config.driver.snapshot_every_entries && pinned >= log_bytes_due(bytes)
+        };
         let overdue = Some(view.applied - view.snapshot).filter(is_due);
         let partial = names.into_iter().find(|name| name.ends_with(".partial"));
         let stored = StoredSnapshots { newest: view.snapshot, restored: Ok(()), indexes, partial, overdue };
