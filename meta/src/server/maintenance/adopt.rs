@@ -5,7 +5,6 @@ use super::MaintenanceRound;
 use crate::command::CommandKind;
 use crate::inventory::ListedPart;
 use crate::registry::ServerLiveness;
-use crate::repair::{Order, Reason};
 use futures::future::join_all;
 use mooseng_core::env::Env;
 use mooseng_core::id::{PartId, ServerId};
@@ -45,9 +44,7 @@ impl<E: Env> MaintenanceRound<'_, E> {
             }
         }
         probe!("a moved part is adopted");
-        // A rebuild without sources only verifies the part, and protects it from a delayed deletion.
-        let (reason, index, from) = (Reason::Missing, part.index, Vec::new());
-        self.assign_stray(&Order { reason, spare: 0, slice, index, source, target: server, from }).await;
+        self.assign_stray(slice, part.index, server).await;
     }
 
     /// Is the part missing or damaged on this server, or the server lost?

@@ -10,6 +10,7 @@ use futures::future::{join_all, ready};
 use futures::stream::{self, StreamExt};
 use mooseng_core::capability::{PartAccess, PartRight, PrincipalId};
 use mooseng_core::env::{Env, sleep};
+use mooseng_core::extent::SliceInfo;
 use mooseng_core::id::{PartId, ServerId, SliceId};
 use mooseng_core::identity::Principal;
 use mooseng_core::time::Instant;
@@ -124,8 +125,10 @@ impl<E: Env> MaintenanceRound<'_, E> {
     }
 
     /// Assigns a stray part to the target, which only verifies it. The order ranks first, and waits for its turn.
-    pub(super) async fn assign_stray(&self, order: &Order) {
-        self.rebuild(order, 0, 0).await;
+    pub(super) async fn assign_stray(&self, slice: SliceInfo, index: u8, target: ServerId) {
+        // A rebuild without sources also protects the part from a delayed deletion.
+        let (reason, source, from) = (Reason::Missing, slice.parts[usize::from(index)], Vec::new());
+        self.rebuild(&Order { reason, spare: 0, slice, index, source, target, from }, 0, 0).await;
     }
 
     /// Rebuilds a part on the target server, then commits its location. Returns whether the rebuild

@@ -4,7 +4,6 @@
 use super::{MaintenanceRound, ScanCursor, name};
 use crate::files::request::ReadRequest;
 use crate::inventory::{self, InventoryPage, ListedPart};
-use crate::repair::{Order, Reason};
 use crate::server::chunk_servers::leads;
 use crate::state::State;
 use futures::future::join_all;
@@ -154,9 +153,7 @@ impl<E: Env> MaintenanceRound<'_, E> {
         let assigned = found.get(usize::from(index)).copied().flatten();
         let is_bad = matches!(assigned, Some(PartOutcome::Damaged | PartOutcome::Absent));
         if is_bad && !slice.parts.contains(&Some(server)) {
-            let (reason, source) = (Reason::Missing, slice.parts[usize::from(index)]);
-            let from = Vec::new();
-            self.assign_stray(&Order { reason, spare: 0, slice, index, source, target: server, from }).await;
+            self.assign_stray(slice, index, server).await;
         }
         found.iter().all(|found| {
             plant!(
