@@ -118,9 +118,8 @@ impl Failures {
     /// Ranks an order among those of all groups at its target. The smallest is first; the values are protocol.
     /// An order that keeps failing is last during its pauses, because it could use up the whole rate.
     pub(crate) fn urgency_at_target(&self, order: &Order, now: Instant) -> u32 {
-        let failure = self.slices.get(&(order.slice.slice, order.target));
         let base: u32 = match order.reason {
-            _ if failure.is_some_and(|failure| failure.pauses > 1 && failure.is_backing_off(now)) => 5_000,
+            _ if self.ranks_last(order, now) => 5_000,
             Reason::Missing => 0,
             Reason::Damaged => 1_000,
             Reason::Draining => 2_000,
@@ -130,7 +129,39 @@ impl Failures {
         base + u32::from(order.spare)
     }
 
+    /// Should a pass wait for this order if its target is busy? A less urgent one could wait behind other groups' work
+    /// for minutes or hours, and must not hold up the other batches.
+    pub(crate) fn holds_batch(&self, order: &Order, now: Instant) -> bool {
+        order.reason == Reason::Missing && !self.ranks_last(order, now)
+    }
+
+    fn ranks_last(&self, order: &Order, now: Instant) -> bool {
+        let failure = self.slices.get(&(order.slice.slice, order.target));
+        failure.is_some_and(|failure| failure.pauses > 1 && failure.is_backing_off(now))
+    }
+
     pub(super) fn keeps_failing(&self, target: ServerId) -> bool {
         self.targets.get(&target).is_some_and(|(in_a_row, _)| *in_a_row >= IN_A_ROW_MAX)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use mooseng_core::extent::SliceInfo;
+
+    #[test]
+    fn an_order_that_ranks_last_does_not_hold_its_batch() {
+        let (slice, parts) = (SliceId::from_raw(1).unwrap(), vec![None, Some(ServerId(1))]);
+        let slice = SliceInfo::stored(slice, "copies=2".parse().unwrap(), 9, parts);
+        let (reason, target, from) = (Reason::Missing, ServerId(2), vec![(1, ServerId(1))]);
+        let orders = [Order { reason, spare: 0, slice, index: 0, source: None, target, from }];
+        let at = |seconds| Instant::ZERO + Duration::from_secs(seconds);
+        let mut failures = Failures::default();
+        failures.record(&orders, &[false], at(0));
+        assert!(failures.holds_batch(&orders[0], at(0)));
+        failures.record(&orders, &[false], at(1));
+        assert!(!failures.holds_batch(&orders[0], at(2)));
+        assert!(failures.holds_batch(&orders[0], at(3)));
     }
 }

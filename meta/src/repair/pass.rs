@@ -16,6 +16,8 @@ type Level = (Reason, u8);
 pub struct RepairPass {
     /// The first slice of the current batch.
     from: Option<SliceId>,
+    /// The rebuilds that have failed in this batch since its last success.
+    failures_in_a_row: usize,
     threshold: Level,
     /// The most urgent order that this pass has deferred, and whether any of them has never been tried.
     deferred: Option<Level>,
@@ -62,6 +64,7 @@ impl RepairPass {
     /// which everything fails does not hold up the others, but its pass is repeated once before the threshold rises.
     pub fn end_batch(&mut self, next: Option<SliceId>, selected: usize, succeeded: &[bool]) {
         let has_progressed = succeeded.contains(&true);
+        self.failures_in_a_row = 0;
         self.is_busy |= has_progressed;
         self.has_failures |= succeeded.contains(&false);
         if plant!("unfinished-batch-repeats-for-ever", has_progressed, true) && succeeded.len() < selected {
@@ -78,9 +81,16 @@ impl RepairPass {
         }
     }
 
-    /// Ends a round in which all targets were busy. The next one offers the same batch, without the usual pause.
-    pub fn repeat_batch(&mut self) {
-        self.is_busy = true;
+    /// Keeps the batch after a round with busy targets and no success. If it returns false, call [`Self::end_batch`].
+    /// It gives up at `failures_max` failures, because failing orders use up the rate and so keep their targets busy.
+    pub fn repeat_batch(&mut self, selected: usize, succeeded: &[bool], failures_max: usize) -> bool {
+        let failures = self.failures_in_a_row + succeeded.len();
+        let repeats = !succeeded.contains(&true) && succeeded.len() < selected && failures < failures_max;
+        if repeats {
+            (self.failures_in_a_row, self.is_busy) = (failures, true);
+            self.has_failures |= !succeeded.is_empty();
+        }
+        repeats
     }
 
     /// Has no slice needed a repair or a move, for a whole pass and since?
@@ -105,6 +115,19 @@ mod tests {
         let mut pass = RepairPass::default();
         pass.end_batch(Some(next), 3, succeeded);
         pass.begin_batch(BTreeSet::new()) == Some(next)
+    }
+
+    #[test]
+    fn a_batch_with_busy_orders_is_repeated_until_too_many_fail() {
+        let mut pass = RepairPass::default();
+        assert!(!pass.repeat_batch(1, &[false], 2));
+        assert!(!pass.repeat_batch(3, &[true], 2));
+        assert!(pass.repeat_batch(3, &[false], 2));
+        assert!(pass.is_busy());
+        assert!(pass.repeat_batch(3, &[], 2));
+        assert!(!pass.repeat_batch(3, &[false], 2));
+        pass.end_batch(None, 3, &[true]);
+        assert!(pass.repeat_batch(2, &[false], 2));
     }
 
     #[test]

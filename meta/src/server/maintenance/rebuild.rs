@@ -69,7 +69,7 @@ impl<E: Env> MaintenanceRound<'_, E> {
         }
         drop(registry);
         let (selected, end) = (orders.len(), self.now() + self.server.config.maintenance.repair_time);
-        let misses_parts = orders.iter().any(|order| order.reason == Reason::Missing);
+        let holds_batch = orders.iter().any(|order| failures.holds_batch(order, now));
         let mut queues: BTreeMap<ServerId, Vec<(Order, u32)>> = BTreeMap::new();
         for order in orders {
             let urgency = failures.urgency_at_target(&order, now);
@@ -80,9 +80,9 @@ impl<E: Env> MaintenanceRound<'_, E> {
         failures.record(&started, &succeeded, self.now());
         let Some(moves) = moves else {
             rebalance.interrupt();
-            // Less urgent orders may wait for hours, so they must not hold up the other batches.
-            if misses_parts && started.is_empty() {
-                return pass.repeat_batch();
+            let failures_max = self.server.config.maintenance.rebuilds_max;
+            if holds_batch && pass.repeat_batch(selected, &succeeded, failures_max) {
+                return;
             }
             return pass.end_batch(plan.next, selected, &succeeded);
         };

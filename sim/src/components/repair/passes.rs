@@ -93,6 +93,8 @@ struct Pass {
 pub(super) struct Passes {
     pub(super) from: Option<SliceId>,
     pub(super) next: Option<SliceId>,
+    /// The failures in the rounds for which this batch has waited.
+    failed_while_waiting: usize,
     current: Pass,
     /// The last complete pass since the last loss of a server.
     previous: Option<Pass>,
@@ -124,6 +126,7 @@ impl Passes {
     }
 
     pub(super) fn end(&mut self, selected: usize, results: &[bool]) {
+        self.failed_while_waiting = 0;
         self.current.results.extend(results);
         if repeats_batch(selected, results) {
             return;
@@ -139,9 +142,18 @@ impl Passes {
         }
     }
 
-    /// All targets were busy, so the batch gets another round.
-    pub(super) fn wait(&mut self) {
-        self.current.has_waited = true;
+    /// Gives a batch with busy orders and no success another round, unless too many orders have failed meanwhile.
+    pub(super) fn wait(&mut self, selected: usize, results: &[bool], failures_max: usize) -> bool {
+        if results.contains(&true) || results.len() == selected {
+            return false;
+        }
+        self.failed_while_waiting += results.len();
+        let waits = self.failed_while_waiting < failures_max;
+        if waits {
+            self.current.has_waited = true;
+            self.current.results.extend(results);
+        }
+        waits
     }
 
     pub(super) fn is_idle(&self) -> bool {

@@ -171,9 +171,10 @@ impl Replay<'_> {
         let results = self.concurrently(targets, |replay, target| replay.work_off(&orders, target))?.concat();
         self.model.failures.record(&results, self.now);
         let results = Vec::from_iter(results.iter().map(|(_, succeeded)| *succeeded));
-        if results.is_empty() && orders.iter().any(|order| order.reason == Reason::Missing) {
-            self.model.passes.wait();
-        } else {
+        let is_urgent = orders.iter().any(|order| {
+            order.reason == Reason::Missing && !self.model.paused.contains(&(order.slice.slice, order.target))
+        });
+        if !is_urgent || !self.model.passes.wait(orders.len(), &results, self.config.rebuilds_max) {
             self.model.passes.end(orders.len(), if are_moves { &[] } else { &results });
         }
         if are_moves && let Some(finish) = self.model.rebalancing.end(orders.len(), &results) {
