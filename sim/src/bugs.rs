@@ -644,6 +644,7 @@ pub const BUGS_ELSEWHERE: &[(&str, &str)] = &[
     ("removed-file-stays-open", STORE_REGRESSIONS),
     ("moved-part-not-found-intact", STORE_REGRESSIONS),
     ("full-store-does-not-open", STORE_REGRESSIONS),
+    ("deleted-part-taken-for-damaged", STORE_REGRESSIONS),
     ("assembler-forgets-length-prefix", "meta/src/group/stream.rs"),
     ("conf-state-omits-demoted-voters", "meta/src/group/members.rs"),
     ("required-log-end-never-lowered", "meta/src/group/replica/tests/uncertain_tail.rs"),

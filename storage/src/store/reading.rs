@@ -10,7 +10,7 @@ use mooseng_core::checksum::{decode_checksums, first_bad_leaf, leaf, root};
 use mooseng_core::class::LEAF_BYTES;
 use mooseng_core::env::{Body, DiskError, Env, File};
 use mooseng_core::id::PartId;
-use mooseng_core::{limit, probe};
+use mooseng_core::{limit, plant, probe};
 
 /// Bytes verified at once. A multiple of the leaf size.
 const VERIFY_BYTES: u32 = 1 << 20;
@@ -124,6 +124,16 @@ impl<E: Env> Store<E> {
         for _ in 0..LOOKUPS_MAX {
             let entry = self.shared.entry(part)?.ok_or(StoreError::Absent)?;
             match self.open_part(part, &entry).await {
+                // A deleted part stays in the index until the removal of its file is durable.
+                Err(StoreError::Absent)
+                    if plant!(
+                        "deleted-part-taken-for-damaged",
+                        self.shared.is_removing(part, &entry),
+                        false
+                    ) =>
+                {
+                    return Err(StoreError::Absent);
+                }
                 Err(StoreError::Absent) if self.shared.entry(part)? == Some(entry) => {
                     return Err(self.quarantine(part, &entry, "is missing its file"));
                 }

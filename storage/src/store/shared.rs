@@ -182,6 +182,11 @@ impl<E: Env> StoreShared<E> {
         Ok(Reservation { shared: self.clone(), part })
     }
 
+    /// Is the file of this large part being removed?
+    pub(super) fn is_removing(&self, part: PartId, entry: &IndexEntry) -> bool {
+        entry.location() == Location::Large && self.lock().reserved.contains(&part)
+    }
+
     /// Returns a random nonzero incarnation, unique on this server with high probability.
     pub(super) fn incarnation(&self) -> u64 {
         let tick = self.lock().next_tick();

@@ -123,9 +123,7 @@ impl StoreModel {
         }
         for info in &parts {
             let new = key(info);
-            // The file of a large part disappears before its entry does.
-            let may_be_damaged = self.harmed.contains(&new) || self.is_being_deleted(new);
-            ensure!(!info.damaged || may_be_damaged, "{new:?} is quarantined needlessly");
+            ensure!(!info.damaged || self.harmed.contains(&new), "{new:?} is quarantined needlessly");
             if let Some(data) = self.contents.get(&new) {
                 let stays = self.parts().iter().any(|old| key(old) == new);
                 ensure!(stays || (is_restart && self.revivable.contains(&new)), "{new:?} has returned");
@@ -207,11 +205,16 @@ impl StoreModel {
 
     fn answers(&self, query: PartQuery, state: Option<&PartInfo>, result: &StoreResult) -> bool {
         use StoreReply::{Data, Health as Verified, Sealed as Found};
-        let Some(info) = state else {
-            return matches!(result, Err(StoreError::Absent) | Ok(Verified(Health::Absent) | Found(None)));
-        };
+        let is_absent =
+            matches!(result, Err(StoreError::Absent) | Ok(Verified(Health::Absent) | Found(None)));
+        let Some(info) = state else { return is_absent };
         let (data, is_harmed) =
             (&self.contents[&key(info)], info.damaged || self.harmed.contains(&key(info)));
+        // The file of a large part disappears before its entry does.
+        let is_being_replaced = is_harmed && self.offers(info.part).next().is_some();
+        if is_absent && (self.is_being_deleted(key(info)) || is_being_replaced) {
+            return true;
+        }
         let range = |offset: u32, length: u32| {
             let end = (offset as usize + length as usize).next_multiple_of(LEAF_BYTES).min(data.len());
             let data = data.slice(end.min(offset as usize)..end);

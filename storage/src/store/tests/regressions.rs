@@ -89,6 +89,26 @@ fn a_file_that_is_removed_while_it_is_opened_is_not_cached() {
 }
 
 #[test]
+fn a_read_during_a_deletion_reports_no_damage() {
+    let sees_no_damage = |seed| {
+        let machine = formatted(seed, &config());
+        with_store(&machine, async |store| {
+            let parts = Vec::from_iter((0..8).map(|number| (part(number), 0)));
+            for (part, _) in &parts {
+                put(&store, *part, 10_000).await.unwrap();
+            }
+            let read = async {
+                // Takes long enough for the first file to disappear.
+                store.verify(part(7)).await.unwrap();
+                store.verify(part(0)).await
+            };
+            join(store.delete(&parts), read).await.1 != Ok(Health::Bad)
+        })
+    };
+    holds_only_without("deleted-part-taken-for-damaged", || (1..=20).all(sees_no_damage));
+}
+
+#[test]
 fn compaction_skips_a_part_that_is_larger_than_new_segments() {
     let before = StoreConfig { segment_bytes: 64 << 10, small_bytes_max: 20_000, ..config() };
     let machine = formatted(1, &before);
