@@ -5,6 +5,7 @@ use super::redirect::{planned_slot_moves, redirect_admitted, redirect_change};
 use super::request::{
     ChangeReply, ClientState, LEVEL_TOO_LOW, NO_SPACE, PendingChange, STORE_FIRST, TOO_LARGE,
 };
+use super::starvation::Claimant;
 use super::{ChangeInfo, FileServiceConfig, FileStateMachine, Proposal};
 use crate::apply::apply_in_term;
 use crate::command::{Command, CommandKind, Effect, GroupCommand, Reply};
@@ -63,8 +64,10 @@ impl<E: Env> FileStateMachine<E> {
             probe!("growth refused for lack of disk space");
             return drop(reply.send(Err(NO_SPACE)));
         }
-        if self.is_full_for(&kind) {
+        let claimant = self.claimant(&kind);
+        if self.lacks_capacity(&kind, claimant, turn) {
             probe!("too many changes in flight");
+            self.starvation.on_refused(claimant, self.group.now());
             return drop(reply.send(Err(Denied::Overloaded)));
         }
         if self.group.leads()
@@ -81,8 +84,30 @@ impl<E: Env> FileStateMachine<E> {
         if leads {
             self.limit_inline_retry(&mut kind, &client);
         }
+        self.starvation.on_accepted(claimant);
         let change = ChangeInfo::new(&kind, open, client.slot_moves);
         self.admit(Proposal { kind, client, change, reply, arrived: self.group.now() });
+    }
+
+    fn claimant(&self, kind: &CommandKind) -> Claimant {
+        match kind {
+            CommandKind::Mutate { session, .. } if self.group.state.sessions.get(session).is_some() => {
+                Claimant::Session(*session)
+            }
+            CommandKind::OpenSession { .. } => Claimant::NewSessions,
+            CommandKind::Groups(_) => Claimant::OtherGroups,
+            _ => Claimant::Others,
+        }
+    }
+
+    /// Are too many changes in flight, or is the remaining capacity reserved for starving claimants?
+    fn lacks_capacity(&self, kind: &CommandKind, claimant: Claimant, turn: Turn) -> bool {
+        // Only new requests yield. A resumed write has passed this check before, and requests may wait for other commands.
+        if kind.request().is_none() || turn == Turn::Resumed {
+            return self.is_full_for(kind);
+        }
+        let reserved = plant!("refused-session-starves", self.starvation.reserved_against(claimant), 0);
+        self.group.is_full_with_reserve(self.queued(), reserved)
     }
 
     /// Must this change be refused, because it would use the disk space that the group reserves?

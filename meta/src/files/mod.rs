@@ -29,6 +29,7 @@ mod pause;
 mod reads;
 mod redirect;
 pub mod request;
+mod starvation;
 mod transactions;
 
 pub use config::FileServiceConfig;
@@ -58,6 +59,7 @@ use mooseng_net::rpc::{Load, Revoked};
 use opens::Opens;
 use reads::PendingReads;
 use request::{ChangeReply, FileRequest, ReadReply};
+use starvation::{Claimant, Starvation};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -85,6 +87,7 @@ pub struct FileStateMachine<E: Env> {
     leasing: Leasing,
     lock_waits: LockWaits<Responder<ReadReply>>,
     back_pressure: BackPressure,
+    starvation: Starvation,
     deletion: maps::Deletion,
     transactions: Transactions,
     handover: Option<handover::Handover>,
@@ -125,6 +128,7 @@ impl<E: Env> FileStateMachine<E> {
             leasing: Leasing::new(LeaseTable::new(config.leases, drift_ppm)),
             lock_waits: LockWaits::new(Responder::is_canceled, config.lock_calls_max),
             back_pressure: BackPressure::new(config.back_pressure),
+            starvation: Starvation::default(),
             deletion: maps::Deletion::default(),
             transactions: Transactions::new(outbox),
             handover: None,
@@ -297,6 +301,7 @@ impl<E: Env> StateMachine for FileStateMachine<E> {
         if paused {
             self.contacts.wake(self.group.now());
         }
+        self.starvation.expire(self.group.now());
         // Followers report too: the balancer reads the sizes of all groups on its own server.
         if self.group.ticks().is_multiple_of(self.group.config().housekeeping_ticks) {
             self.known_groups.observe(&self.group.state);
@@ -319,6 +324,10 @@ impl<E: Env> StateMachine for FileStateMachine<E> {
         // A proposed deletion may have been refused.
         self.deletion.in_flight = self.deletion.in_flight.saturating_sub(1);
         if self.group.is_ready_leader() {
+            match self.is_full() {
+                true => self.starvation.on_refused(Claimant::Housekeeping, self.group.now()),
+                false => self.starvation.on_accepted(Claimant::Housekeeping),
+            }
             self.evict_revoked();
             self.expire_sessions();
             self.disable_idle_caching();

@@ -25,6 +25,7 @@ pub const BUGS_OF_PLANS: &[(&str, Bug)] = &[
     ("fsck-beside-renames-across-groups.toml", bug("fsck-joins-images-of-different-times", &["fsck"])),
     ("groups-share-an-uncertain-tail.toml", bug("first-group-resolves-shared-tail", &["log-tail"])),
     ("commits-fill-the-leader.toml", bug("busy-callers-starve-others", &["progress"])),
+    ("busy-sessions-fill-the-group.toml", bug("refused-session-starves", &["progress"])),
     ("compaction-copies-a-damaged-part.toml", bug("chunk-compaction-checksums-corrupt-data", DATA_ORACLES)),
     ("rebuilds-fail-under-readers.toml", bug("part-moved-before-rebuild", DATA_ORACLES)),
     ("uploads-fill-their-buffer.toml", bug("refused-upload-keeps-its-bytes", &["panic"])),

@@ -55,7 +55,13 @@ impl<M: StateMachine> RaftGroup<M> {
     /// Is the limit of changes in flight reached? Changes may fill only half of the disk queue, so that a
     /// stalled journal does not block requests that need no journal.
     pub fn is_full(&self, queued: usize) -> bool {
-        self.in_flight(queued) >= self.config.requests_max
-            || self.persisting.len() > self.config.persisting_max / 2
+        self.is_full_with_reserve(queued, 0)
+    }
+
+    /// Like [`Self::is_full`], but keeps capacity for `reserved` changes free, up to half of each limit.
+    pub fn is_full_with_reserve(&self, queued: usize, reserved: usize) -> bool {
+        let lower = |limit: usize| limit - reserved.min(limit / 2);
+        self.in_flight(queued) >= lower(self.config.requests_max)
+            || self.persisting.len() > lower(self.config.persisting_max / 2)
     }
 }
