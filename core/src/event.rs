@@ -141,6 +141,10 @@ pub enum Event {
         free_bytes: u64,
         reserved_bytes: u64,
     },
+    /// The server's disk has made no progress for 10 s (`is_stalled`), or answers again.
+    DiskStalled {
+        is_stalled: bool,
+    },
     /// The leader delays or refuses a request, because the memory for file maps has no space for its extents.
     MapsFull {
         session: SessionId,

@@ -167,6 +167,8 @@ pub fn describe_event(event: &Event) -> String {
             format!("disk is nearly full: {free_bytes} bytes are free, {reserved_bytes} are reserved")
         }
         Event::DiskSpace { free_bytes, .. } => format!("disk has space again: {free_bytes} bytes are free"),
+        Event::DiskStalled { is_stalled: true } => "disk has not answered for 10 s".to_owned(),
+        Event::DiskStalled { is_stalled: false } => "disk answers again".to_owned(),
         Event::MapsFull { session, sequence, extents } => {
             format!("no map memory for {session}.{sequence}: {extents} extents are in use")
         }

@@ -130,6 +130,7 @@ fn level_of(event: &Event) -> LogLevel {
         // Notes have no level, and most of them report a problem.
         Event::Note(_)
         | Event::DiskSpace { .. }
+        | Event::DiskStalled { .. }
         | Event::SnapshotFetchFailed { .. }
         | Event::Recovered { waits: true, .. }
         | Event::Cleared { .. } => LogLevel::Warning,
@@ -197,6 +198,10 @@ fn format_event(event: &Event, files: &FileNames) -> Option<String> {
         Event::DiskSpace { group, replica, short: false, free_bytes, .. } => {
             format!("{group}/{replica}: disk has space again: {free_bytes} bytes free")
         }
+        Event::DiskStalled { is_stalled: true } => {
+            "the disk has not answered for 10 s; this server stays out of service until it does".to_owned()
+        }
+        Event::DiskStalled { is_stalled: false } => "the disk answers again".to_owned(),
         Event::Note(line) => line.clone(),
     })
 }

@@ -387,6 +387,7 @@ fn milestone(event: &Event) -> Option<Milestone> {
         | Event::WriteBackFailed { .. }
         | Event::SessionEnded { .. }
         | Event::DiskSpace { .. }
+        | Event::DiskStalled { .. }
         | Event::MapsFull { .. }
         | Event::SnapshotFetchFailed { .. }
         | Event::Note(_) => return None,

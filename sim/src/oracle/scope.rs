@@ -99,7 +99,10 @@ fn group_of_event(event: &Event) -> Option<GroupId> {
         | Event::Fenced { group, .. }
         | Event::SessionEnded { group, .. }
         | Event::DiskSpace { group, .. } => Some(group),
-        Event::WriteBackFailed { .. } | Event::MapsFull { .. } | Event::Note(_) => None,
+        Event::WriteBackFailed { .. }
+        | Event::DiskStalled { .. }
+        | Event::MapsFull { .. }
+        | Event::Note(_) => None,
     }
 }
 
