@@ -627,6 +627,7 @@ pub const BUGS_ELSEWHERE: &[(&str, &str)] = &[
     ("chunk-delete-forgets-rebuilds", "chunk/tests/all/repair.rs"),
     ("chunk-index-forgets-large-part", CHUNK_STORE),
     ("chunk-large-part-named-before-sync", CHUNK_STORE),
+    ("chunk-hung-disk-stays-alive", "chunk/tests/all/announce.rs"),
     ("chunk-rebuild-trusts-sources", "chunk/tests/all/repair.rs"),
     ("chunk-server-registers-once", "chunk/tests/all/announce.rs"),
     ("chunk-takes-torn-part", CHUNK_STORE),

@@ -1,7 +1,7 @@
 //! Registers with the metadata leader and sends it heartbeats with the free space. [`crate::presence`]
 //! chooses the message and [`Route`] the recipient.
 
-use super::ChunkShared;
+use super::{ChunkShared, stall};
 use crate::presence::{Announcement, Presence};
 use mooseng_core::env::{Address, Clock, DiskSpace, Env, sleep};
 use mooseng_core::event::Event;
@@ -19,6 +19,7 @@ use mooseng_net::rpc::{CallError, Channel, REMOVED};
 use rand_chacha::ChaCha8Rng;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// Bounds on the heartbeat interval that a leader can request.
@@ -74,6 +75,11 @@ pub(super) async fn announce<E: Env>(server: Arc<ChunkShared<E>>) {
 impl<E: Env> Announcer<E> {
     /// Sends the next message and returns the delay until the one after it.
     async fn send_next(&mut self) -> Duration {
+        if self.server.is_stalled.load(Ordering::Relaxed)
+            && plant!("chunk-hung-disk-stays-alive", true, false)
+        {
+            return stall::POLL_PAUSE;
+        }
         let target = self.route.current().clone();
         let result = match self.presence.next() {
             Announcement::Register => self.register(&target).await,

@@ -43,7 +43,7 @@ pub struct ChunkServerConfig {
     pub scrub_bytes_per_second: u64,
     pub scrub_pause: Duration,
     pub compact_pause: Duration,
-    /// The pause between two checks that the disk accepts new files; `None` disables them.
+    /// The pause between two checks that the disk answers and accepts new files; `None` disables them.
     pub write_check_pause: Option<Duration>,
     /// Max bytes that rebuilds on this server read per second.
     pub repair_bytes_per_second: u64,

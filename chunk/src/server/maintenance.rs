@@ -2,7 +2,9 @@
 //! is writable. None of them decides that a part is garbage. Every loop pauses between rounds, regardless of the
 //! configuration.
 
+use super::stall::{next_sync, watch};
 use super::{ChunkShared, is_fatal};
+use futures::future::join;
 use mooseng_core::env::{Clock, DiskError, DiskSpace, Env, sleep};
 use mooseng_core::event::Event;
 use mooseng_core::{limit, plant, probe};
@@ -89,16 +91,20 @@ pub(super) async fn expire_uploads<E: Env>(server: Arc<ChunkShared<E>>) {
 }
 
 /// Finds out whether the disk refuses new files although it has free space, as when it is read-only or out of inodes.
-/// The server then reports no free space, so that it gets no new parts.
+/// The server then reports no free space, so that it gets no new parts. The same check detects a disk that hangs.
 pub(super) async fn check_writes<E: Env>(server: Arc<ChunkShared<E>>, pause: Duration) {
     loop {
-        let created = async { server.store.upload().await?.discard().await };
+        let created = async {
+            let upload = watch(&server, server.store.upload()).await?;
+            watch(&server, upload.discard()).await
+        };
         let error = match created.await {
             Ok(()) => None,
             Err(error) if is_fatal(&error) => return,
             Err(StoreError::NoSpace) => {
                 let has_space = |space: DiskSpace| space.free > server.config.store.free_bytes_min;
-                server.store.space().await.is_ok_and(has_space).then(|| "out of inodes or quota".to_owned())
+                let space = watch(&server, server.store.space()).await;
+                space.is_ok_and(has_space).then(|| "out of inodes or quota".to_owned())
             }
             // The file's name differs each time.
             Err(StoreError::Storage(StorageError::Disk(DiskError::Io { what, .. }))) => Some(what),
@@ -110,7 +116,7 @@ pub(super) async fn check_writes<E: Env>(server: Arc<ChunkShared<E>>, pause: Dur
                 None => "the disk no longer refuses writes".to_owned(),
             }));
         }
-        sleep(&server.env, pause.max(PAUSE_MIN)).await;
+        join(sleep(&server.env, pause.max(PAUSE_MIN)), watch(&server, next_sync(&server))).await;
     }
 }
 

@@ -10,6 +10,7 @@ mod rate;
 mod repair;
 mod repair_gate;
 mod service;
+mod stall;
 mod uploads;
 
 pub use config::ChunkServerConfig;
@@ -27,7 +28,7 @@ use mooseng_net::rpc;
 use mooseng_storage::{Identity, StorageError, Store, StoreError};
 use rate::Rate;
 use repair_gate::RepairGate;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use uploads::Uploads;
 
@@ -58,6 +59,8 @@ struct ChunkShared<E: Env> {
     incarnation: u64,
     /// Why the disk refused a new file at the last check.
     write_error: Mutex<Option<String>>,
+    /// Whether the disk hangs.
+    is_stalled: AtomicBool,
     scrubs: AtomicU64,
     scrubbed_bytes: AtomicU64,
 }
@@ -107,6 +110,7 @@ pub async fn run<E: Env>(env: E, mut config: ChunkServerConfig) -> Result<(), Ch
         keys: Mutex::default(),
         incarnation,
         write_error: Mutex::default(),
+        is_stalled: AtomicBool::new(false),
         scrubs: AtomicU64::new(0),
         scrubbed_bytes: AtomicU64::new(0),
     });

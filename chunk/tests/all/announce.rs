@@ -1,13 +1,16 @@
 //! Tests registration and heartbeats against two fake metadata servers.
 
-use crate::fixture::{Caller, address, config, name, part};
+use crate::fixture::{Caller, address, bytes, config, name, part};
 use mooseng_chunk::{ChunkServerConfig, run};
 use mooseng_core::env::{Address, Env, Net};
+use mooseng_core::event::Event;
 use mooseng_core::identity::Principal;
 use mooseng_core::plant;
 use mooseng_net::proto::cluster::*;
 use mooseng_net::rpc::{self, Call, Code, Status};
-use mooseng_sim::machine::{Fault, MachineConfig, NodeConfig, NodeId, Sim, SimEnv, Spot};
+use mooseng_sim::machine::{
+    Fault, MachineConfig, NanosRange, NodeConfig, NodeId, Sim, SimEnv, SimEvent, Spot,
+};
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -116,7 +119,11 @@ struct Story {
 
 impl Story {
     fn new(seed: u64) -> Self {
-        let mut sim = Sim::new(seed, MachineConfig::calm());
+        Self::on_machine(seed, MachineConfig::calm())
+    }
+
+    fn on_machine(seed: u64, machine: MachineConfig) -> Self {
+        let mut sim = Sim::new(seed, machine);
         let meta = Arc::new(Mutex::new(MetaState { leader: 2, term: 1, ..MetaState::default() }));
         for id in 1..=2 {
             let node = sim.add_node(&format!("meta-{id}"), NodeConfig::default());
@@ -148,6 +155,36 @@ impl Story {
         self.sim.run_for(Duration::from_secs(seconds));
         let meta = self.meta.lock().unwrap();
         MetaState { registrations: meta.registrations.clone(), heartbeats: meta.heartbeats.clone(), ..*meta }
+    }
+
+    /// From now on, each sync takes `seconds`. Other disk operations take at most a hundredth of that.
+    fn with_slow_syncs(seconds: u32) -> Self {
+        let mut machine = MachineConfig::calm();
+        machine.disk.sync_ns = NanosRange::new(10_000_000, 10_001_000);
+        let story = Self::on_machine(4, machine);
+        story.sim.apply(&Fault::DiskSlow { node: name(1), factor: seconds * 100, for_ms: None }).unwrap();
+        story
+    }
+
+    /// Sends a put, and waits up to 5 s for any result.
+    fn try_put(&mut self, number: u64, length: usize) {
+        let (env, part) = (self.sim.env(self.client), part(number, 0));
+        let put = async move {
+            let _ = Caller::new(env, 1).put(1, part, bytes(part, length)).await;
+        };
+        self.sim.run(self.client, Duration::from_secs(60), put).expect("the put ends");
+    }
+
+    /// Collects `is_stalled` of all later events.
+    fn record_stalls(&mut self) -> Arc<Mutex<Vec<bool>>> {
+        let stalls = Arc::new(Mutex::new(Vec::new()));
+        let recorded = stalls.clone();
+        self.sim.on_event(Box::new(move |next, _| {
+            if let SimEvent::Logic(Event::DiskStalled { is_stalled }) = &next.event {
+                recorded.lock().unwrap().push(*is_stalled);
+            }
+        }));
+        stalls
     }
 
     fn change(&self, change: impl FnOnce(&mut MetaState)) {
@@ -228,4 +265,54 @@ fn damage_is_reported_to_every_leader() {
     assert_eq!(second.0, first.0, "the next leader receives the same reports");
     let [first, second] = plant::with_bug("chunk-damage-reported-to-one-leader", damage_reports);
     assert!(first.0 != second.0, "the planted bug hides damage from the new leader");
+}
+
+#[test]
+fn a_stalled_disk_is_reported_once_and_the_server_returns() {
+    let mut story = Story::new(4);
+    let stalls = story.record_stalls();
+    story.sim.apply(&Fault::DiskStall { node: name(1), for_ms: 30_000 }).unwrap();
+    story.after(9);
+    assert!(stalls.lock().unwrap().is_empty());
+    assert!(story.after(7).heartbeats.is_empty());
+    assert_eq!(*stalls.lock().unwrap(), [true]);
+    assert!(!story.after(15).heartbeats.is_empty());
+    assert_eq!(*stalls.lock().unwrap(), [true, false]);
+}
+
+/// Whether heartbeats stop while the sync of a part hangs, although the disk still reports its free space.
+fn is_silent_while_a_sync_hangs(length: usize) -> bool {
+    let mut story = Story::with_slow_syncs(30);
+    story.try_put(1, length);
+    story.after(12);
+    let is_silent = story.after(10).heartbeats.is_empty();
+    assert!(!story.after(8).heartbeats.is_empty(), "the server returns");
+    is_silent
+}
+
+#[test]
+fn heartbeats_stop_while_a_sync_hangs() {
+    assert!(is_silent_while_a_sync_hangs(1_500));
+    assert!(is_silent_while_a_sync_hangs(20_000), "a large part");
+    assert!(!plant::with_bug("chunk-hung-disk-stays-alive", || is_silent_while_a_sync_hangs(1_500)));
+}
+
+#[test]
+fn a_slow_and_busy_disk_is_not_stalled() {
+    let mut story = Story::with_slow_syncs(8);
+    let stalls = story.record_stalls();
+    (1..=8).for_each(|number| story.try_put(number, 1_500));
+    assert!(stalls.lock().unwrap().is_empty());
+}
+
+/// The pause begins while the check waits for the disk, and ends 2 s before the disk answers.
+#[test]
+fn a_pause_does_not_count_toward_a_stall() {
+    let mut story = Story::new(5);
+    let stalls = story.record_stalls();
+    story.sim.apply(&Fault::DiskStall { node: name(1), for_ms: 28_000 }).unwrap();
+    story.after(6);
+    story.sim.apply(&Fault::Pause { node: name(1), for_ms: Some(20_000) }).unwrap();
+    story.after(30);
+    assert!(stalls.lock().unwrap().is_empty());
 }

@@ -125,11 +125,11 @@ impl<E: Env> PartUpload<E> {
         let disk = shared.env.disk();
         let renamed = async {
             self.file.write_at(large.sums_at(), large.encode_end(&sums, &root).into()).await?;
-            plant!("chunk-large-part-named-before-sync", self.file.sync().await?, ());
+            plant!("chunk-large-part-named-before-sync", shared.count_sync(self.file.sync()).await?, ());
             disk.rename(&self.path, &shared.large_path(&large)).await?;
             plant!(
                 "large-part-rename-not-synced",
-                disk.sync_dir(&shared.large_directory()).await,
+                shared.count_sync(disk.sync_dir(&shared.large_directory())).await,
                 disk.sync_dir(&shared.directory).await
             )
         };

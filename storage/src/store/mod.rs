@@ -112,6 +112,13 @@ pub struct StoreUsage {
     pub segments: u64,
 }
 
+/// Counts the syncs of batches and large parts since the store was opened.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct SyncCounts {
+    pub begun: u64,
+    pub ended: u64,
+}
+
 type ExtentOf<E> = <<E as Env>::Disk as Disk>::Extent;
 
 /// A handle to an open store. The store runs until the last handle is dropped and all queued writes have
@@ -257,6 +264,10 @@ impl<E: Env> Store<E> {
             damaged: index.quarantine.len(),
             segments: index.segments() as u64,
         }
+    }
+
+    pub fn syncs(&self) -> SyncCounts {
+        self.shared.lock().syncs
     }
 
     /// Total and free bytes of the whole disk.

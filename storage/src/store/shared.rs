@@ -4,7 +4,7 @@
 use super::index::{Index, IndexEntry, Location};
 use super::layout::StoreSegmentHeader;
 use super::table::LargeFile;
-use super::{StoreConfig, StoreError};
+use super::{StoreConfig, StoreError, SyncCounts};
 use crate::disk::{FileOf, open_if_exists};
 use crate::error::StorageError;
 use crate::field::join;
@@ -18,6 +18,7 @@ use mooseng_core::id::PartId;
 use mooseng_core::plant;
 use mooseng_core::random::{Rng, mix};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::future::Future;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// The store's subdirectory for large parts.
@@ -97,6 +98,7 @@ pub(super) struct StoreState<F> {
     pub(super) next_sequence: u32,
     /// The segment being written, or else the newest one. It is never compacted.
     pub(super) active: u32,
+    pub(super) syncs: SyncCounts,
     queued_bytes: usize,
     /// Parts that are being written or deleted.
     reserved: BTreeSet<PartId>,
@@ -120,6 +122,7 @@ impl<F> StoreState<F> {
             is_reserve_missing: false,
             next_sequence,
             active,
+            syncs: SyncCounts::default(),
             queued_bytes: 0,
             reserved: BTreeSet::new(),
             stopped: None,
@@ -217,6 +220,14 @@ impl<E: Env> StoreShared<E> {
 
     pub(super) fn dequeued(&self, bytes: usize) {
         self.lock().queued_bytes -= bytes;
+    }
+
+    /// Runs and counts a sync. The caller must not be cancelled, or the sync seems to hang.
+    pub(super) async fn count_sync<T>(&self, sync: impl Future<Output = T>) -> T {
+        self.lock().syncs.begun += 1;
+        let result = sync.await;
+        self.lock().syncs.ended += 1;
+        result
     }
 
     /// Stops the store and the server, because the on-disk state is unknown.

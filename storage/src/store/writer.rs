@@ -124,7 +124,7 @@ impl<E: Env> StoreWriter<E> {
         if plant!("chunk-ack-before-sync", false, true) {
             return self.planted_early_reply(bytes, records, effects).await;
         }
-        match self.active().file.write_durably(self.end, bytes).await {
+        match self.shared.count_sync(self.active().file.write_durably(self.end, bytes)).await {
             Ok(()) => self.finish(&records, effects),
             Err(DiskError::NoSpace { .. }) => {
                 probe!("store found no space inside a segment");
