@@ -129,6 +129,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
     run_server(config.process.restart.clone(), async {
         let reloader = Reloader::new(&settings, |settings| server_config(settings).map(drop))?;
         let env = RealEnv::start(&data)?;
+        env.halt_on_removal(&data, &["identity", "journal"]);
         reloader.start(&env);
         config.groups = server::stored_groups(&env).await?;
         let servers = (&[config.address.clone()][..], &config.members);

@@ -12,6 +12,7 @@ mod disk;
 mod log;
 mod net;
 mod pool;
+mod removal;
 mod tls;
 
 pub use clock::BootClock;

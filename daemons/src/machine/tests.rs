@@ -53,6 +53,17 @@ fn directories_on_one_file_system_share_its_id() {
 }
 
 #[test]
+fn an_emptied_data_directory_halts_the_server() {
+    run(|env, path, halted| async move {
+        std::fs::write(path.join("identity"), "").unwrap();
+        env.halt_on_removal(&path, &["never-created", "identity"]);
+        std::fs::remove_file(path.join("identity")).unwrap();
+        let reason = halted.recv_timeout(WAIT_MAX).unwrap();
+        assert!(reason.contains("/identity: was removed or moved"), "{reason}");
+    });
+}
+
+#[test]
 fn a_start_waits_for_the_previous_user_of_its_directory() {
     run(|_, _, _| async move {
         let directory = TempDir::fresh();
