@@ -152,7 +152,10 @@ impl<E: Env> MetaServer<E> {
         let now = self.env.clock().wall();
         if plant!("leader-signs-by-a-jumped-clock", !self.is_confirmed_time(view, now).await, false) {
             probe!("no voter confirms the leader's clock");
-            let why = format!("no other voter confirms the clock of metadata server {own}; check the clocks");
+            let why = format!(
+                "no other voter answers metadata server {own}, or none agrees with its clock; check the quorum \
+                 with `mooseng status`, then the clocks"
+            );
             return Err(Status::new(Code::Unavailable, why));
         }
         Ok(Signer { server: self, authority, master_key, now })
