@@ -317,10 +317,14 @@ impl SegmentWalk {
         if let Some((position, _)) = self.batches.range(at..).next() {
             return ambiguous(format!("a batch at {position} lies beyond a hole at {at}"));
         }
-        let malformed = self.found.values().flatten().filter_map(|info| info.malformed).max();
-        match malformed.filter(|malformed| *malformed >= at) {
+        let malformed =
+            self.found.values().flatten().filter_map(|info| Some((info.malformed?, info.sector_bytes))).max();
+        match malformed.filter(|(start, _)| *start >= at) {
             Some(_) if plant!("torn-write-is-uncertain", self.is_torn(), false) => WalkEnd::Torn,
-            Some(malformed) => ambiguous(format!("unreadable bytes between {at} and {malformed}")),
+            Some((start, sector_bytes)) => {
+                let end = Position(start.0 + u64::from(sector_bytes));
+                ambiguous(format!("unreadable bytes between {at} and {end}"))
+            }
             None => WalkEnd::Clean,
         }
     }

@@ -108,7 +108,8 @@ fn a_flipped_bit_never_causes_silent_loss() {
                     damaged += 1;
                 }
                 Some(_) => {
-                    assert!(matches!(tail, Tail::Ambiguous { .. }), "{what}");
+                    let Tail::Ambiguous { after, why } = &tail else { panic!("{what}") };
+                    assert!(!why.ends_with(&format!("between {after} and {after}")), "{what}");
                     ambiguous += 1;
                 }
                 None => {}
