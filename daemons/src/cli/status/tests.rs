@@ -387,6 +387,14 @@ fn host_with_disk(server: u64) -> HostStatus {
 fn a_host_without_a_registered_server_is_a_warning() {
     check(Level::Warning, "node4 has joined, but has no registered chunk server", |survey| {
         survey.hosts.push(host_with_disk(104));
+        survey.hosts[0].disks[0].unregistered = true;
+    });
+}
+
+#[test]
+fn a_host_with_only_retired_disks_needs_a_new_one() {
+    check(Level::Warning, "node4 has only retired disks; run `mooseng node add-disk", |survey| {
+        survey.hosts.push(host_with_disk(104));
     });
 }
 

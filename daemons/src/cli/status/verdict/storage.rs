@@ -73,6 +73,12 @@ fn judge_disks(topic: &mut Topic, report: &LeaderReport, host: &HostStatus) {
     let name = &host.name;
     let is_registered = |server| report.chunk_servers.iter().any(|chunk| chunk.server == server);
     if !host.metadata && !host.disks.is_empty() && !host.disks.iter().any(|disk| is_registered(disk.server)) {
+        if !host.disks.iter().any(|disk| disk.unregistered) {
+            return topic.warn(format!(
+                "{name} has only retired disks; run `mooseng node add-disk DIRECTORY` there, or \
+                 `mooseng node remove {name}`"
+            ));
+        }
         return topic.warn(format!(
             "{name} has joined, but has no registered chunk server; start its servers and read their logs, or run \
              `mooseng node remove {name}`"
