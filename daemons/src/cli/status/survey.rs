@@ -168,7 +168,7 @@ impl Survey {
                 _ => break,
             }
         }
-        hosts.retain(|host| host.address != crate::cli::up::ADDRESS);
+        hosts.retain(|host| !crate::cli::up::is_own_host(&host.name, &host.address));
         hosts
     }
 

@@ -12,6 +12,13 @@ use mooseng_storage::JournalConfig;
 
 /// The address of all hosts.
 pub(in crate::cli) const ADDRESS: &str = "127.0.0.1";
+/// A host's name is this prefix and its number.
+const NAME_PREFIX: &str = "local";
+
+/// Whether `mooseng up` has created this host. `cluster init` may use the same address.
+pub(in crate::cli) fn is_own_host(name: &str, address: &str) -> bool {
+    address == ADDRESS && name.strip_prefix(NAME_PREFIX).is_some_and(|number| number.parse::<u64>().is_ok())
+}
 
 impl Cluster {
     pub(super) async fn found(&self, groups: u16) -> Result<ClusterId, CliError> {
@@ -22,7 +29,8 @@ impl Cluster {
             groups,
         )?;
         for index in 0..self.voters.len().max(self.chunks.len()) {
-            let (name, rack) = (format!("local{}", index + 1).into(), RACKS[index % RACKS.len()].into());
+            let (name, rack) =
+                (format!("{NAME_PREFIX}{}", index + 1).into(), RACKS[index % RACKS.len()].into());
             let host = NewHost { name, rack, address: ADDRESS.into(), number: None };
             let (number, _) =
                 founding.add_host(&host, self.voters.get(index).map(|peer| peer.address.clone()))?;
@@ -43,5 +51,19 @@ impl Cluster {
             written.map_err(|error| CliError::Other(format!("{}: {error}", directory.display())))?;
         }
         Ok(founding.cluster)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_address_alone_does_not_identify_a_host_of_up() {
+        assert_eq!(
+            ["local1", "n1", "localhost"].map(|name| is_own_host(name, ADDRESS)),
+            [true, false, false]
+        );
+        assert!(!is_own_host("local1", "10.0.0.1"));
     }
 }

@@ -14,7 +14,7 @@ mod logs;
 mod supervisor;
 
 pub(super) use credentials::find_credential;
-pub(super) use founding::ADDRESS;
+pub(super) use founding::{ADDRESS, is_own_host};
 
 use super::credential;
 use super::failure::CliError;
