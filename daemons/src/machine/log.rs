@@ -165,8 +165,8 @@ fn format_event(event: &Event, files: &FileNames) -> Option<String> {
             format!("{group}/{replica} can vote again: its log is complete up to index {end}")
         }
         Event::Cleared { group, replica, end, vouched: false } => format!(
-            "{group}/{replica} can vote again: its log is complete up to index {end}, but no majority could confirm \
-             whether its journal tail was a torn write (never acknowledged) or corruption (entries lost)"
+            "{group}/{replica} can vote again: its log ends at index {end}, but acknowledged changes may be lost: \
+             too few voters have an intact log to confirm that its unreadable journal write held none"
         ),
         Event::Elected { group, replica, term } => format!("{group}/{replica} became leader in term {term}"),
         Event::SteppedDown { group, replica, term } => {

@@ -39,6 +39,9 @@
 //! 6. It is safe to count this replica's acknowledgements of *new* entries meanwhile. They are synced
 //!    here, and Raft's log matching check ensures that all earlier entries of the leader precede them.
 //!
+//! If this replica and the damaged or absent voters form a quorum, step 1 does not hold. The driver then withholds
+//! the reply that completes that quorum, until the voter has its log again or an operator declares it lost.
+//!
 //! After a cluster-wide power failure, all voters may be inquiring at once. Each replies with the log end it
 //! recovered. Every acknowledged entry is covered by some reply, all replicas compute the same required log
 //! end, and the replica whose log ends there is the first that may campaign.

@@ -43,6 +43,7 @@ pub(super) async fn groups<E: Env>(server: Arc<MetaServer<E>>) -> Result<Journal
         Some(recovered) => (by_stream(recovered.records), recovered.tail),
         None => (BTreeMap::new(), Tail::Clean),
     };
+    let is_unreadable = !matches!(tail, Tail::Clean);
     let (is_uncertain, damage) = match tail {
         // Treating a clean tail as uncertain is always safe, and costs only a few inquiries.
         Tail::Clean => (server.env.buggify("intact log tail taken as uncertain"), None),
@@ -58,7 +59,7 @@ pub(super) async fn groups<E: Env>(server: Arc<MetaServer<E>>) -> Result<Journal
         server.known_groups.raise(last);
     }
     let groups: Vec<GroupId> = (1..=last.0).map(GroupId).collect();
-    let mut uncertain = is_uncertain.then(|| UncertainTail::new(&groups));
+    let mut uncertain = is_uncertain.then(|| UncertainTail::new(&groups, is_unreadable));
     let mut starts = Vec::new();
     for group in groups {
         server.replicas.set(group, HostedReplica::Starting);

@@ -258,6 +258,36 @@ fn only_an_operator_gives_up_on_the_voter_that_could_confirm_a_damaged_tail() {
     assert!(group.has(leader, 1));
 }
 
+/// Starts a group in which server 1 has a damaged tail, and server 3 an empty disk.
+fn damaged_and_emptied(voters: u64) -> Testbed {
+    let mut group = Testbed::running(0, voters);
+    group.commit(1).expect("a leader");
+    group.crash(3);
+    group.fault(&Fault::Empty { node: name(3), restart_ms: None });
+    damage_tail(&mut group, 1);
+    group.start_with(3, |config| config.rejoin = false);
+    group.start(1);
+    group.wait(10);
+    group
+}
+
+#[test]
+fn an_emptied_voter_does_not_confirm_a_damaged_tail() {
+    let mut group = damaged_and_emptied(3);
+    assert_eq!(group.commit(2), None);
+    assert_eq!(group.seen().notes.iter().filter(|note| note.contains("`--dead-replicas 3`")).count(), 1);
+    group.crash(1);
+    group.start_with(1, |config| config.driver.dead_replicas = vec![ReplicaId(3)]);
+    group.wait(10);
+    let leader = group.commit(2).expect("a leader");
+    assert!(group.has(leader, 1));
+}
+
+#[test]
+fn a_damaged_tail_and_an_emptied_voter_of_five_need_no_operator() {
+    assert_eq!(damaged_and_emptied(5).view(1).answer.health, ReplicaHealth::Serving);
+}
+
 #[test]
 fn a_replica_with_a_damaged_tail_votes_again_once_the_dead_voter_is_replaced() {
     catches("replaced-voter-awaited", || {

@@ -8,6 +8,7 @@ use crate::group::handle::Input;
 use crate::group::inbox::Lane;
 use crate::group::machine::StateMachine;
 use mooseng_core::env::{Address, Clock, Env};
+use mooseng_core::event::Event;
 use mooseng_core::id::{GroupId, ReplicaId};
 use mooseng_core::plant;
 use mooseng_net::proto::raft::{InquireReply, InquireRequest, ReplicaState};
@@ -86,8 +87,39 @@ impl<M: StateMachine> RaftGroup<M> {
     pub(super) fn answered(&mut self, peer: ReplicaId, answer: Option<InquiryAnswer>) {
         let Some(answer) = answer else { return };
         plant!("answer-teaches-no-addresses", self.peers.learn(&answer.members), ());
+        if self.keeps_waiting(peer, &answer) {
+            return;
+        }
         let now = self.now();
         self.replica.answered(peer, &answer, now);
+    }
+
+    /// Whether a reply without a log counts as no reply. If this replica and the lost voters form a quorum, they
+    /// may have held all copies of an acknowledged entry. Only an operator knows whether a disk can return.
+    fn keeps_waiting(&mut self, peer: ReplicaId, answer: &InquiryAnswer) -> bool {
+        let Some(tail) = self.uncertain.as_mut().filter(|tail| tail.is_unreadable) else { return false };
+        let Some(members) = self.replica.inquired_members() else { return false };
+        let has_log = matches!(answer.health, ReplicaHealth::Serving | ReplicaHealth::Waiting);
+        if has_log || self.config.dead_replicas.contains(&peer) {
+            tail.lost.remove(&peer);
+            return false;
+        }
+        // If a newer configuration makes the peer a voter, the inquiry must ask it again.
+        if !members.all_voters().contains(&peer) {
+            return self.replica.is_inquiring();
+        }
+        let (group, own, is_new) = (self.replica.group(), self.replica.id(), tail.lost.insert(peer));
+        tail.lost.extend(answer.replica);
+        let waits =
+            members.quorum(|voter| (voter == own || tail.lost.contains(&voter)).then_some(())).is_some();
+        if waits && is_new {
+            self.env.note(Event::Note(format!(
+                "{group}/{own} cannot read its last journal write, and {peer} has lost its log. Bring that data \
+                 back, or restart this server with `--dead-replicas {}` added, which may lose acknowledged changes",
+                peer.0
+            )));
+        }
+        waits
     }
 }
 

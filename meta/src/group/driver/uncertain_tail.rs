@@ -1,22 +1,29 @@
 //! Tracks which groups have not yet resolved the uncertain tail of their shared journal.
 
-use mooseng_core::id::GroupId;
+use mooseng_core::id::{GroupId, ReplicaId};
 use mooseng_core::plant;
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
 
 #[derive(Clone, Debug)]
-pub struct UncertainTail(Arc<Mutex<BTreeSet<GroupId>>>);
+pub struct UncertainTail {
+    groups: Arc<Mutex<BTreeSet<GroupId>>>,
+    /// False if `buggify` takes an intact tail as uncertain.
+    pub(super) is_unreadable: bool,
+    /// The peers whose last reply had no log. Each group has its own set.
+    pub(super) lost: BTreeSet<ReplicaId>,
+}
 
 impl UncertainTail {
-    pub fn new(groups: &[GroupId]) -> Self {
-        Self(Arc::new(Mutex::new(groups.iter().copied().collect())))
+    pub fn new(groups: &[GroupId], is_unreadable: bool) -> Self {
+        let groups = Arc::new(Mutex::new(groups.iter().copied().collect()));
+        Self { groups, is_unreadable, lost: BTreeSet::new() }
     }
 
     /// Marks a group as resolved. Returns true if it was the last. Idempotent: a group resolves the tail when
     /// it has caught up, and again if it is fenced later and rejoins.
     pub fn resolve(&self, group: GroupId) -> bool {
-        let mut groups = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut groups = self.groups.lock().unwrap_or_else(PoisonError::into_inner);
         let removed =
             plant!("uncertain-tail-resolved-twice", groups.remove(&group), groups.pop_first().is_some());
         removed && plant!("first-group-resolves-shared-tail", groups.is_empty(), true)
@@ -30,7 +37,7 @@ mod tests {
     #[test]
     fn a_group_resolves_the_tail_only_for_itself() {
         let results = || {
-            let tail = UncertainTail::new(&[GroupId(1), GroupId(2)]);
+            let tail = UncertainTail::new(&[GroupId(1), GroupId(2)], true);
             [1, 1, 2, 2].map(|group| tail.resolve(GroupId(group)))
         };
         assert_eq!(results(), [false, false, true, false]);
