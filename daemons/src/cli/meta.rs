@@ -67,7 +67,7 @@ pub(super) static SECTION: Section = Section {
             "dead-replicas",
             "NUMBER,…",
             None,
-            "Do not wait for these voters to confirm a damaged journal tail; may lose its changes",
+            "Replica IDs of lost voters that need not confirm a damaged journal tail; may lose its changes",
         ),
         key("cluster", "NUMBER", None, "ID of the cluster that this server must belong to"),
         key("master-key", "FILE", None, "The key that protects the cluster's CA"),

@@ -289,6 +289,19 @@ fn a_damaged_tail_and_an_emptied_voter_of_five_need_no_operator() {
 }
 
 #[test]
+fn a_dead_replica_that_is_no_voter_is_reported() {
+    let mut group = Testbed::formatted(0, 3, None);
+    group.start_with(1, |config| config.driver.dead_replicas = vec![ReplicaId(3), ReplicaId(9)]);
+    group.wait(3);
+    let mut notes = group.seen().notes.clone();
+    notes.retain(|note| note.starts_with("dead-replicas"));
+    assert_eq!(
+        notes,
+        ["dead-replicas: 9 is not among the other known voters of g1, whose replica IDs are [2, 3]"]
+    );
+}
+
+#[test]
 fn a_replica_with_a_damaged_tail_votes_again_once_the_dead_voter_is_replaced() {
     catches("replaced-voter-awaited", || {
         let mut group = Testbed::running(0, 5);

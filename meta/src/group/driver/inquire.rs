@@ -24,6 +24,9 @@ impl<M: StateMachine> RaftGroup<M> {
             return;
         }
         self.request_hashes();
+        if self.ticks == self.config.inquiry_ticks {
+            self.check_dead_replicas();
+        }
         if let Some(members) = self.replica.inquired_members() {
             self.peers.learn(members);
         }
@@ -50,6 +53,20 @@ impl<M: StateMachine> RaftGroup<M> {
             } else {
                 self.send_inquiry(peer);
             }
+        }
+    }
+
+    /// Warns of IDs that name no other voter. They are no error: a newer configuration or another group may have them.
+    fn check_dead_replicas(&self) {
+        let members = self.replica.inquired_members().unwrap_or(self.replica.members());
+        let mut others = members.all_voters();
+        others.retain(|voter| *voter != self.replica.id());
+        for dead in self.config.dead_replicas.iter().filter(|dead| !others.contains(dead)) {
+            let (group, ids) = (self.replica.group(), Vec::from_iter(others.iter().map(|voter| voter.0)));
+            self.env.note(Event::Note(format!(
+                "dead-replicas: {} is not among the other known voters of {group}, whose replica IDs are {ids:?}",
+                dead.0
+            )));
         }
     }
 
