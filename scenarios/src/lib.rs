@@ -32,6 +32,7 @@ pub fn scenarios() -> Vec<&'static str> {
 /// - `failover`, `flaps`: one long or short failure at a time, with default settings.
 /// - `attacks`: `swarm` or `cluster`, with attackers and with clocks that jump beyond all certificates.
 /// - `stalls`: ten minutes of load on stalling disks.
+/// - `hung-disks`: `failover`, `cluster` or `swarm`, with disks that answer nothing for up to 15 s.
 /// - `minority`: `swarm` or `cluster`, but a minority of the metadata servers dies for good.
 /// - `recovery`: a second fault hits the recovery from the first.
 /// - `idle`: one scene on a cluster that is otherwise idle.
@@ -58,7 +59,7 @@ pub fn scenarios() -> Vec<&'static str> {
 /// - `slots`: operators and the balancer move slots between groups.
 /// - `operators`: `drains`, `evictions`, `repairs` or restarts with permission, with two to six Raft groups.
 /// - `beyond`: faults that no replica can detect.
-const OF_CLUSTERS: [&str; 37] = [
+const OF_CLUSTERS: [&str; 38] = [
     "swarm",
     "cluster",
     "mounts",
@@ -68,6 +69,7 @@ const OF_CLUSTERS: [&str; 37] = [
     "flaps",
     "attacks",
     "stalls",
+    "hung-disks",
     "minority",
     "recovery",
     "idle",
@@ -130,6 +132,7 @@ fn draw_story(scenario: &str, seed: u64) -> Plan {
         "stalls" => Plan::draw(seed, &Weights::stalls()),
         "minority" if seed % 4 == 3 => Plan::draw(seed, &Weights::cluster().with_dead_minority()),
         "minority" => Plan::draw(seed, &Weights::swarm().with_dead_minority()),
+        "hung-disks" => Plan::hung_disks(seed),
         "recovery" => Plan::recovery(seed),
         "idle" => Plan::idle(seed),
         "repairs" => Plan::repairs(seed),

@@ -272,6 +272,8 @@ const BUGS_OF_SCENARIOS: &[(&str, Bug)] = &[
     ("upgrades", bug("restart-while-a-server-is-away", &["permits"])),
     ("upgrades", bug("leader-restarts-without-handover", &["permits"])),
     ("upgrades", bug("restart-asked-for-once", &["permits"])),
+    ("hung-disks", bug("leader-with-hung-disk-stays", &["failover"])),
+    ("hung-disks", bug("stalled-replica-stays-silent", &["progress"])),
     ("flaps", bug("leader-never-resigns", &["failover"])),
     ("failover", bug("caching-never-disabled", &["failover"])),
     ("cluster", bug("commit-needs-no-spare-part", &["linearizable"])),

@@ -5,6 +5,7 @@ mod backup;
 mod disk;
 #[path = "../support/group.rs"]
 mod group;
+mod hung_disk;
 mod joining;
 mod monitoring;
 mod power;

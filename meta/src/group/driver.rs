@@ -13,6 +13,7 @@
 
 mod config;
 pub mod divergence;
+mod failing_disk;
 pub mod inquire;
 mod leading;
 mod peers;
@@ -38,6 +39,7 @@ use super::members::MEMBERS_MAX;
 use super::quiescence::SharedPresence;
 use super::recent_hashes::RecentHashes;
 use super::replica::{LeaderRefusal, Replica};
+use failing_disk::DiskDelays;
 use mooseng_core::env::{Clock, Env};
 use mooseng_core::event::Event;
 use mooseng_core::id::GroupId;
@@ -87,6 +89,7 @@ pub struct RaftGroup<M: StateMachine> {
     peers: Peers<M::Env>,
     member_list: MemberList,
     persisting: Persisting,
+    disk_delays: DiskDelays,
     /// Proposed under (index, term) and not applied yet.
     waiting: VecDeque<(u64, u64, Waiter<M::Proposer>)>,
     recent_hashes: RecentHashes,
@@ -127,6 +130,7 @@ impl<M: StateMachine> RaftGroup<M> {
             replica,
             journal: init.journal,
             persisting: Persisting::default(),
+            disk_delays: DiskDelays::default(),
             waiting: VecDeque::new(),
             recent_hashes,
             hash_vote: None,
@@ -208,6 +212,7 @@ impl<M: StateMachine> RaftGroup<M> {
     }
 
     fn durable(&mut self, durable: WriteKind, position: u64) {
+        self.on_disk_progress();
         match durable {
             WriteKind::Output => {
                 let (now, before) = (self.now(), self.replica.checkpoint());
@@ -274,6 +279,7 @@ impl<M: StateMachine> RaftGroup<M> {
             snapshot: self.replica.checkpoint(),
             state_hash: self.state.hash(),
             is_disputed: self.is_disputed(),
+            is_disk_stalled: self.is_disk_stalled(),
             is_changing_voters: self.replica.is_changing_voters(),
             space_level: self.space.level(),
             loads,

@@ -66,6 +66,8 @@ pub struct GroupView {
     pub state_hash: u128,
     /// The state differs from that of another replica, and no majority has confirmed it.
     pub is_disputed: bool,
+    /// The disk has finished no write for so long that the replica ignores the group.
+    pub is_disk_stalled: bool,
     /// An election may still need a majority of the old voters.
     pub is_changing_voters: bool,
     pub space_level: SpaceLevel,

@@ -111,6 +111,7 @@ fn group_status(group: GroupId, view: &GroupView) -> GroupStatus {
         sessions: view.loads.iter().find(|load| load.what == SESSIONS).map_or(0, |load| load.value),
         state_hash: view.state_hash.to_le_bytes().to_vec().into(),
         disputed: view.is_disputed,
+        disk_stalled: view.is_disk_stalled,
         inodes: None,
         quiescent: false,
         space_level: match view.space_level {

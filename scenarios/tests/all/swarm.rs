@@ -218,6 +218,16 @@ fn a_lost_leader_is_replaced_within_a_second() {
 }
 
 #[test]
+fn a_hung_disk_does_not_stop_its_group() {
+    let tally = sweep(40, "hung-disks");
+    assert!(tally.failovers_ms.len() >= 8, "only {} were measured", tally.failovers_ms.len());
+    assert_reached(
+        &tally,
+        &["a leader with a failing disk hands over", "a replica with a hung disk falls silent"],
+    );
+}
+
+#[test]
 fn disk_stalls_cause_no_election() {
     let tally = sweep(2, "stalls");
     assert_eq!(tally.elections, 2);

@@ -299,7 +299,7 @@ impl Monitor {
     fn began(&self, fault: &Fault) -> Option<Fact<'static>> {
         match classify(fault) {
             FaultClass::Lifecycle => None,
-            FaultClass::CutOff(node) => Some(Fact::WentDown { node, how: Down::CutOff }),
+            FaultClass::Outage(node, how) => Some(Fact::WentDown { node, how }),
             FaultClass::Other => {
                 if let Fault::SwapDisks { left, right, for_ms: None, .. } = fault {
                     self.lock().swapped.extend([left.clone(), right.clone()]);
@@ -316,7 +316,7 @@ impl Monitor {
     fn ended(&self, fault: &Fault) -> Option<Fact<'static>> {
         match classify(fault) {
             FaultClass::Lifecycle => None,
-            FaultClass::CutOff(node) => Some(Fact::CameUp { node }),
+            FaultClass::Outage(node, _) => Some(Fact::CameUp { node }),
             FaultClass::Other => {
                 let mut inner = self.lock();
                 inner.active_faults = inner.active_faults.saturating_sub(1);
@@ -330,11 +330,13 @@ impl Monitor {
 enum FaultClass {
     /// The machine reports the node's new state in a separate event.
     Lifecycle,
-    CutOff(NodeName),
+    Outage(NodeName, Down),
     Other,
 }
 
 fn classify(fault: &Fault) -> FaultClass {
+    let outage =
+        |node: &str, how| node.parse().map_or(FaultClass::Other, |node| FaultClass::Outage(node, how));
     match fault {
         Fault::Crash { .. }
         | Fault::Die { .. }
@@ -342,7 +344,8 @@ fn classify(fault: &Fault) -> FaultClass {
         | Fault::Restart { .. }
         | Fault::Pause { .. }
         | Fault::Suspend { .. } => FaultClass::Lifecycle,
-        Fault::Isolate { node, .. } => node.parse().map_or(FaultClass::Other, FaultClass::CutOff),
+        Fault::Isolate { node, .. } => outage(node, Down::CutOff),
+        Fault::DiskStall { node, for_ms: HANG_MS_MIN.. } => outage(node, Down::DiskHung),
         _ => FaultClass::Other,
     }
 }
@@ -362,6 +365,8 @@ fn is_instantaneous(fault: &Fault) -> bool {
 
 /// A disk stall up to this long must not cause a leader change.
 const STALL_MS_MAX: u64 = 200;
+/// A disk stall of this length is a failure of its server.
+const HANG_MS_MIN: u64 = 9_000;
 
 /// Whether the fault justifies a leader change.
 fn excuses(fault: &Fault) -> bool {

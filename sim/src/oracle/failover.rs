@@ -22,6 +22,9 @@ const CLIENT_GRACE: Duration = Duration::from_secs(7);
 /// A failover is measured only if a client issues a write this soon after the leader fails.
 const WRITE_WITHIN: Duration = Duration::from_millis(100);
 
+/// A leader may take this long to tell a hung disk from a slow one.
+const DISK_GRACE: Duration = Duration::from_secs(1);
+
 /// The measured failover times, shared with the judge, which publishes them.
 #[derive(Clone, Default)]
 pub struct FailoverTimes(Arc<Mutex<Vec<Duration>>>);
@@ -109,7 +112,8 @@ impl Failover {
     fn check_deadline(&self, at: Instant) -> Result<(), Violation> {
         let (Some(limit), Some(outage)) = (self.limit, &self.outage) else { return Ok(()) };
         let Some(since) = self.waiting_since(outage) else { return Ok(()) };
-        if at.since(since) <= limit {
+        let grace = if outage.how == Down::DiskHung { DISK_GRACE } else { Duration::ZERO };
+        if at.since(since) <= limit + grace {
             return Ok(());
         }
         let what = format!(

@@ -146,6 +146,8 @@ pub enum Down {
     Paused,
     /// Partitioned from all other servers.
     CutOff,
+    /// Its disk answers nothing for many seconds.
+    DiskHung,
     /// It stopped itself.
     Halted,
 }

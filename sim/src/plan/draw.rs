@@ -13,6 +13,7 @@ mod faults;
 mod files;
 mod groups;
 mod hosts;
+mod hung_disks;
 mod idle;
 pub(super) mod kinds;
 mod late_client;

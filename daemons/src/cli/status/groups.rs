@@ -91,8 +91,11 @@ impl GroupSummary {
         let replicas = serving(survey, group);
         let newest = replicas.iter().map(|(_, replica)| *replica).max_by_key(|replica| replica.applied);
         let voters = newest.map_or(&[][..], |replica| &replica.voters);
-        let running =
-            || replicas.iter().filter(|(_, other)| voters.contains(&other.replica) && !other.disputed);
+        let running = || {
+            replicas.iter().filter(|(_, other)| {
+                voters.contains(&other.replica) && !other.disputed && !other.disk_stalled
+            })
+        };
         let followers = |leader: &GroupStatus| {
             running().filter(|(_, other)| (other.leader, other.term) == (leader.replica, leader.term)).count()
         };

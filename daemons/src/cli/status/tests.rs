@@ -190,6 +190,9 @@ fn no_answer_no_quorum_and_no_leader_are_errors() {
 
 #[test]
 fn two_voters_with_different_states_are_an_error_with_a_remedy() {
+    check(Level::Warning, "disk that does not answer", |survey| {
+        status(survey, 1).groups[0].disk_stalled = true
+    });
     check(Level::Warning, "has another state", |survey| status(survey, 1).groups[0].disputed = true);
     let mut survey = healthy();
     stop(&mut survey, 2);

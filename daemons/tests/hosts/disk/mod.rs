@@ -64,6 +64,15 @@ impl ForgetfulDisk {
         self.shared.lock().planned = Some(outcome);
     }
 
+    /// Finishes the stalled syncs, and stalls no more.
+    pub(super) fn resume(&self) {
+        let mut disk = self.shared.lock();
+        disk.planned = None;
+        for (ino, reply) in std::mem::take(&mut disk.stalled) {
+            disk.sync(ino, reply);
+        }
+    }
+
     pub(super) fn has_stalled_sync(&self) -> bool {
         !self.shared.lock().stalled.is_empty()
     }

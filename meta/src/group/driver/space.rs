@@ -13,15 +13,15 @@ pub(super) struct GroupSpace {
     disk: Arc<DiskUsage>,
     segment_bytes: u64,
     gauge: SpaceGauge,
-    /// The local disk is too full, or no majority of the voters has free space.
-    short: bool,
+    /// No majority of the voters has free space.
+    is_majority_short: bool,
     /// The local disk has space for a long journal between snapshots.
     pub(super) spacious: bool,
 }
 
 impl GroupSpace {
     pub(super) fn new(disk: Arc<DiskUsage>, segment_bytes: u64) -> Self {
-        Self { disk, segment_bytes, gauge: SpaceGauge::default(), short: false, spacious: false }
+        Self { disk, segment_bytes, gauge: SpaceGauge::default(), is_majority_short: false, spacious: false }
     }
 
     pub(super) fn level(&self) -> SpaceLevel {
@@ -32,12 +32,17 @@ impl GroupSpace {
     pub(super) fn is_full(&self) -> bool {
         self.level() != SpaceLevel::Enough
     }
+
+    /// Would another leader let the state grow?
+    pub(super) fn is_full_in_minority(&self) -> bool {
+        self.is_full() && !self.is_majority_short
+    }
 }
 
 impl<M: StateMachine> RaftGroup<M> {
     /// Must the state stop growing, because of the local disk or those of other voters?
     pub fn is_short_of_space(&self) -> bool {
-        self.space.short
+        self.space.is_full() || self.space.is_majority_short
     }
 
     pub(super) fn update_space(&mut self) {
@@ -64,10 +69,10 @@ impl<M: StateMachine> RaftGroup<M> {
         let (own, voters) = (self.replica.id(), self.replica.members().voters());
         let short =
             voters.iter().filter(|voter| **voter == own && full || self.peers.is_full(**voter)).count();
-        self.space.short = full || !majority_has_space(voters.len(), short);
-        if self.space.short && !full {
+        self.space.is_majority_short = !majority_has_space(voters.len(), short);
+        if self.space.is_majority_short && !full {
             probe!("no majority of the voters has disk space");
         }
-        self.peers.full = plant!("peers-get-the-group-shortage", full, self.space.short);
+        self.peers.full = plant!("peers-get-the-group-shortage", full, self.is_short_of_space());
     }
 }

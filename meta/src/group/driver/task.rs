@@ -127,9 +127,13 @@ fn tick<M: StateMachine>(machine: &mut M) {
     if paused {
         group.peers.listening_since = now;
     }
-    group.replica.tick(now);
+    // A leader must notice that it hears no quorum. A campaign would only wait for the disk.
+    if group.leads() || !group.is_disk_stalled() {
+        group.replica.tick(now);
+    }
     group.inquire();
     group.update_space();
+    group.watch_disk(now);
     group.report_lease();
     machine.tick(paused);
     let group = machine.group();
@@ -189,6 +193,7 @@ fn input<M: StateMachine>(machine: &mut M, input: Input<M::State, M::Request>) {
         Input::CompareHash { sender, theirs, reply } if group.peers.is_forged(theirs.replica, sender) => {
             drop(reply.send(Err(FORGED)))
         }
+        Input::Step { .. } if group.is_disk_stalled() => {}
         Input::Step { message, sent, echo, full, .. } => {
             group.peers.on_message(ReplicaId(message.from), full, now);
             group.step(message, sent, echo, now);

@@ -11,7 +11,7 @@ impl Replica {
             && self.pending.is_empty()
             && matches!(self.mode, ReplicaMode::Serving)
             && self.leader().is_some_and(|leader| self.members.votes(leader))
-            && self.node.raft.lead_transferee.is_none()
+            && !self.is_handing_over()
             && !self.is_changing_voters()
             && self.members.learners().is_empty()
     }

@@ -104,6 +104,20 @@ impl Replica {
         self.node.raft.prs().get(replica.0).is_some_and(|progress| progress.matched >= goal.max(1))
     }
 
+    /// Whether another replica has all that this leader has committed.
+    pub fn has_committed_log(&self, replica: ReplicaId) -> bool {
+        self.node.raft.prs().get(replica.0).is_some_and(|progress| progress.matched >= self.committed())
+    }
+
+    /// Whether the other voters have committed entries that are not durable here, and so cannot be applied here.
+    pub fn commits_ahead_of_disk(&self) -> bool {
+        self.committed() > self.node.raft.raft_log.persisted
+    }
+
+    pub fn is_handing_over(&self) -> bool {
+        self.node.raft.lead_transferee.is_some()
+    }
+
     /// The most up-to-date active voter, as the target of a leadership transfer.
     pub fn successor(&self) -> Option<ReplicaId> {
         let raft = &self.node.raft;

@@ -198,6 +198,11 @@ fn problem(survey: &Survey, member: &MemberHealth) -> Option<String> {
         (Ok(status), _) if status.server != member.server => {
             return Some(format!("is gone: server {} has its address, and will replace it", status.server));
         }
+        (Ok(status), _) if status.groups.iter().any(|group| group.disk_stalled) => {
+            return Some(
+                "has a disk that does not answer; check `dmesg` there, or replace the server".to_owned(),
+            );
+        }
         (Ok(_), None) => return Some("is starting".to_owned()),
         (Ok(_), Some(group)) => group,
     };

@@ -110,6 +110,13 @@ impl Cluster<'_> {
             self.inject(Fault::DiskFull { node: name(*server), free_bytes, for_ms: None });
         }
         self.check_growth(&full)?;
+        self.wait(1_200)?;
+        let has_majority = 2 * full.len() < self.servers as usize;
+        ensure!(
+            !has_majority || !full.contains(&self.leader(ROOT)),
+            "the leader keeps leading on a full disk"
+        );
+        self.check_growth(&full)?;
         self.heal();
         self.check_growth(&[])
     }
