@@ -229,6 +229,24 @@ fn a_voter_that_cannot_help_is_a_warning() {
 }
 
 #[test]
+fn a_damaged_journal_write_names_the_lost_replica_and_no_recovery() {
+    let emptied: fn(&mut Survey) = |survey| status(survey, 2).groups[0].set_state(ReplicaState::Absent);
+    let stopped: fn(&mut Survey) = |survey| stop(survey, 2);
+    for lose in [emptied, stopped] {
+        check(Level::Error, "`mooseng meta --config FILE --dead-replicas 1001`", |survey| {
+            for server in &mut survey.servers {
+                server.health.as_mut().unwrap().members[2].replica = 1_001;
+            }
+            health(survey).report = None;
+            status(survey, 1).groups[0].set_state(ReplicaState::Waiting);
+            status(survey, 1).groups[0].leader = 0;
+            lose(survey);
+            assert!(!printed(survey).contains("cluster recover"));
+        });
+    }
+}
+
+#[test]
 fn an_outdated_or_second_address_does_not_change_the_level() {
     check(Level::Healthy, "10.0.0.4:9421 does not answer", |survey| {
         survey.servers.push(meta_server(4));

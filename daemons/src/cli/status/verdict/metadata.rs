@@ -18,10 +18,6 @@ use std::collections::BTreeSet;
 /// A host that has been silent for less may only be restarting.
 const RESTART_MS_MAX: u64 = 600_000;
 
-const UNCERTAIN_TAIL: &str = "cannot read its last journal write, and votes again when all other voters have \
-    replied. If one, or its data, is lost for good, restart this server with `mooseng meta --dead-replicas NUMBER`; \
-    that may lose the changes in that write";
-
 const REFUSED: &str = "servers run, but do not accept this credential. Check the addresses, or get a new one on a \
     working host: `mooseng node token --for NODE` for a host, `mooseng credential token operator/NAME` for a person";
 
@@ -130,6 +126,7 @@ fn judge_quorum(topic: &mut Topic, survey: &Survey) {
     let (all, available) =
         (voters().count(), voters().filter(|voter| problem(survey, voter).is_none()).count());
     let (mut fact, needed) = (format!("{available} of {all} voters available"), all / 2 + 1);
+    let waiting = voters().filter(|voter| state_of(survey, voter) == ReplicaState::Waiting).count();
     let start = start_command(survey);
     match survey.report() {
         _ if all == 0 => {
@@ -147,6 +144,10 @@ fn judge_quorum(topic: &mut Topic, survey: &Survey) {
             topic.error(format!("no majority decides which state is right; {TIE_REMEDY}"));
         }
         None if is_refused(survey) => topic.error(REFUSED),
+        _ if available < needed && available + waiting >= needed => topic.error(format!(
+            "no quorum: it takes {needed} of the voters; enough of them run, but not all can vote yet. Follow the \
+             warnings below"
+        )),
         _ if available < needed => {
             topic.error(format!(
                 "no quorum: it takes {needed} of the voters; start them with {start}. If they are lost for good, \
@@ -179,6 +180,45 @@ fn spare_voters(survey: &Survey) -> impl Iterator<Item = usize> {
         .map(|group| group.voters_available.saturating_sub(group.voters.unwrap_or(0) / 2 + 1))
 }
 
+/// The state of the replica on a member's server. `Absent` if that server does not answer.
+fn state_of(survey: &Survey, member: &MemberHealth) -> ReplicaState {
+    match survey.replies_of(member).filter(|replies| replies.server() == Some(member.server)) {
+        Some(replies) => replies.group().map_or(ReplicaState::Unspecified, GroupStatus::state),
+        None => ReplicaState::Absent,
+    }
+}
+
+/// What helps a replica with an uncertain log tail. Without a leader, a voter may still be listed as a learner.
+fn uncertain_tail(survey: &Survey) -> String {
+    let (names, ids): (Vec<String>, Vec<String>) = survey
+        .members()
+        .iter()
+        .filter(|member| matches!(state_of(survey, member), ReplicaState::Absent | ReplicaState::Damaged))
+        .map(|member| {
+            (format!("replica {} on server {}", member.replica, member.server), member.replica.to_string())
+        })
+        .unzip();
+    let (condition, ids) = if ids.is_empty() {
+        (
+            "If one is lost for good, take its ID from the REPLICA column of `mooseng status -v`".to_owned(),
+            "ID".to_owned(),
+        )
+    } else {
+        (
+            format!(
+                "Bring back {}; is the disk mounted? Only if the data are lost for good",
+                names.join(" and ")
+            ),
+            ids.join(","),
+        )
+    };
+    format!(
+        "cannot read its last journal write, and votes again when all other voters have reported their logs. \
+         {condition}, stop this server and run `mooseng meta --config FILE --dead-replicas {ids}` as its user, with \
+         its usual settings (/etc/mooseng/node.toml on a host). That may lose the acknowledged changes in that write"
+    )
+}
+
 /// Why a member is not available, and what helps.
 fn problem(survey: &Survey, member: &MemberHealth) -> Option<String> {
     let (silence, start) = (human_duration(member.silent_ms), start_command(survey));
@@ -208,7 +248,7 @@ fn problem(survey: &Survey, member: &MemberHealth) -> Option<String> {
     };
     Some(match group.state() {
         ReplicaState::Unspecified => "is starting, or overloaded".to_owned(),
-        ReplicaState::Waiting if group.leader == 0 => UNCERTAIN_TAIL.to_owned(),
+        ReplicaState::Waiting if group.leader == 0 => uncertain_tail(survey),
         ReplicaState::Waiting => "does not vote until the group has confirmed its log".to_owned(),
         ReplicaState::Serving if group.disputed => {
             "has another state than a second server, and waits for the hashes of a majority".to_owned()
