@@ -80,6 +80,10 @@ fn missing_or_invalid_settings_are_rejected() {
             r#"session-lifetime: "0s" (command line) is too small; use 1s or more"#,
         ),
         (&meta("--lost-after 1s"), r#"lost-after: "1s" (command line) is too small; use 3s or more"#),
+        (
+            "chunk --data x --server 101 --listen a:1 --metadata a:2 --repair-rate 3MiB",
+            r#"repair-rate: "3MiB" (command line) would nearly stop repair; use 4MiB or more"#,
+        ),
         ("up --groups 0", r#"groups: "0" (command line) is not supported; use 1 to 64"#),
         ("up --groups 65540", r#"groups: "65540" (command line) is not supported; use 1 to 64"#),
         (

@@ -22,6 +22,7 @@ use clap::{ArgMatches, Command};
 use mooseng_chunk::{ChunkServerConfig, run as serve};
 use mooseng_core::env::Address;
 use mooseng_core::identity::Principal;
+use mooseng_meta::state::Setting;
 use rustix::process::Signal;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -148,8 +149,9 @@ fn server_config(settings: &RoleSettings) -> Result<ChunkServerConfig, CliError>
         return Err(settings.invalid("scrub-rate", "would disable scrubbing", "1KiB or more").into());
     }
     config.repair_bytes_per_second = size("repair-rate")?;
-    if config.repair_bytes_per_second < 4 << 20 {
-        return Err(settings.invalid("repair-rate", "would nearly stop repair", "4MiB or more").into());
+    let (mebibytes_min, harm) = Setting::RepairRate.lower_bound();
+    if config.repair_bytes_per_second < mebibytes_min << 20 {
+        return Err(settings.invalid("repair-rate", harm, &format!("{mebibytes_min}MiB or more")).into());
     }
     config.scrub_pause = settings.at_least("scrub-pause", Duration::from_secs(1))?;
     if settings.get::<u64>("compaction")? > 100 {

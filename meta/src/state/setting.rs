@@ -41,12 +41,17 @@ impl Setting {
         Self::ALL.into_iter().find(|setting| *setting as u32 == number)
     }
 
-    /// Validates a value. The error is one line for the operator.
-    pub fn check(self, value: u64) -> Result<(), String> {
-        let (mebibytes_min, harm) = match self {
+    /// The lowest valid rate in MiB/s, and the harm of a lower one.
+    pub fn lower_bound(self) -> (u64, &'static str) {
+        match self {
             Self::RepairRate => (4, "would nearly stop repair"),
             Self::ScrubRate => (1, "would nearly stop scrubbing"),
-        };
+        }
+    }
+
+    /// Validates a value. The error is one line for the operator.
+    pub fn check(self, value: u64) -> Result<(), String> {
+        let (mebibytes_min, harm) = self.lower_bound();
         if value >= mebibytes_min << 20 {
             return Ok(());
         }
