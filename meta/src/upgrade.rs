@@ -10,7 +10,7 @@ mod tests;
 
 pub use restart::{RestartPlanner, RestartStep, check_slices};
 
-use mooseng_core::id::ServerId;
+use mooseng_core::id::{ReplicaId, ServerId};
 use mooseng_core::level::Level;
 use mooseng_core::plant;
 use mooseng_net::proto::upgrade::{GroupSurvey, ProcessReport, ServerKind, SurveyedServer};
@@ -28,6 +28,8 @@ pub struct Survey {
     pub last_index: u64,
     pub applied: u64,
     pub is_changing_voters: bool,
+    /// The other voters that could lead at once. One with a full disk would hand the leadership back.
+    pub successors: Vec<ReplicaId>,
     pub servers: Vec<SurveyedServer>,
     /// The groups other than the root.
     pub groups: Vec<GroupSurvey>,

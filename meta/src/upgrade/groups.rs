@@ -39,9 +39,11 @@ pub(super) fn successors(survey: &Survey, next: &SurveyedServer) -> Vec<(GroupId
         survey.groups.iter().filter(|group| next.kind() != ServerKind::Chunk && group.leader == next.server);
     let successor = |group: &GroupSurvey| {
         let others = group.voters.iter().filter(|voter| voter.server != next.server);
-        let (_, replica) = others
-            .filter_map(|voter| reports(survey, group, voter))
-            .max_by_key(|(process, replica)| (process.next_levels.is_none(), replica.applied))?;
+        let can_lead = |replica| group.successors.iter().any(|voter| voter.replica == replica);
+        let (_, replica) =
+            others.filter_map(|voter| reports(survey, group, voter)).max_by_key(|(process, replica)| {
+                (can_lead(replica.replica), process.next_levels.is_none(), replica.applied)
+            })?;
         Some((GroupId(group.group), ReplicaId(replica.replica)))
     };
     led.filter_map(successor).collect()

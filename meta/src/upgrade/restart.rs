@@ -127,7 +127,8 @@ impl RestartPlanner {
             return RestartStep::HandOverGroups(successors);
         }
         let others = voters(survey).filter(|(server, _)| !leads(survey, server));
-        match others.max_by_key(|(_, report)| report.applied) {
+        let can_lead = |server: &SurveyedServer| survey.successors.contains(&ReplicaId(server.replica));
+        match others.max_by_key(|(server, report)| (can_lead(server), report.applied)) {
             Some((successor, _)) if leads(survey, next) && may_hand_over() => {
                 RestartStep::HandOver(ReplicaId(successor.replica))
             }

@@ -50,6 +50,7 @@ fn survey(next_levels: Option<Levels>) -> Survey {
         last_index: 50,
         applied: 50,
         is_changing_voters: false,
+        successors: Vec::new(),
         servers,
         groups: Vec::new(),
     }
@@ -103,6 +104,8 @@ fn servers_restart_rack_by_rack_and_the_leader_hands_over_last() {
     }
     assert_eq!(order, [3, 103, 2, 102, 4, 104, 101]);
     assert_eq!(step(&survey), RestartStep::HandOver(ReplicaId(2)));
+    survey.successors = vec![ReplicaId(3)];
+    assert_eq!(step(&survey), RestartStep::HandOver(ReplicaId(3)), "the disk of the other voter is full");
     survey.servers.truncate(1);
     assert!(matches!(step(&survey), RestartStep::Permit(_)), "a sole voter has no successor");
     report(&mut survey, 1).next_levels = None;

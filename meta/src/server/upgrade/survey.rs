@@ -55,6 +55,7 @@ impl<E: Env> MetaServer<E> {
             last_index: view.answer.end.index,
             applied: view.applied,
             is_changing_voters: view.is_changing_voters,
+            successors: view.successors.clone(),
             servers,
             groups: groups.collect(),
         };
