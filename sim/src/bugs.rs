@@ -273,7 +273,7 @@ const BUGS_OF_SCENARIOS: &[(&str, Bug)] = &[
     ("upgrades", bug("leader-restarts-without-handover", &["permits"])),
     ("upgrades", bug("restart-asked-for-once", &["permits"])),
     ("hung-disks", bug("leader-with-hung-disk-stays", &["failover"])),
-    ("hung-disks", bug("stalled-replica-stays-silent", &["progress"])),
+    ("hung-disks", bug("stalled-replica-stays-silent", &["catch-up", "progress"])),
     ("flaps", bug("leader-never-resigns", &["failover"])),
     ("failover", bug("caching-never-disabled", &["failover"])),
     ("cluster", bug("commit-needs-no-spare-part", &["linearizable"])),

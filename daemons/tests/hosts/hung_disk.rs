@@ -1,4 +1,5 @@
-//! The leader's disk stops answering while programs write and sync files on a mount.
+//! The leader's disk stops answering while programs write and sync files on a mount. The scenario `hung-disks` times the
+//! failover.
 
 use super::disk::Interrupted;
 use super::site::{METADATA, Site};
@@ -24,13 +25,15 @@ fn programs_continue_while_the_disk_of_the_leader_hangs() {
         group["leader"].is_u64() && group["leader"] == group["replica"]
     };
     let leader = wait_for("a server leads", || METADATA.into_iter().find(leads), Option::is_some);
-    let disk = site.hosts[leader.expect("a leader")].disk();
+    let host = &site.hosts[leader.expect("a leader")];
+    let disk = host.disk();
     let report = || status(&site.addresses()).to_string();
 
     disk.stall(Interrupted::Lost);
     wait_for("status names the disk", report, |report| report.contains("disk that does not answer"));
     writers.wait_for_more(FILES);
     writers.stop();
+    assert!(host.log().contains("the disk has not answered"), "{}", host.log());
 
     disk.resume();
     wait_for("the server is back", report, |report| report.contains(r#""reasons":[]"#));

@@ -5,6 +5,7 @@
 //! commands may.
 
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 /// Estimated disk usage of an inode and its name: a journal record, plus its share of two snapshots while the
 /// newer one is being written.
@@ -32,15 +33,31 @@ impl SpaceLevel {
 pub struct DiskUsage {
     total: AtomicU64,
     free: AtomicU64,
+    stall_ms: AtomicU64,
 }
 
 impl Default for DiskUsage {
     fn default() -> Self {
-        Self { total: AtomicU64::new(u64::MAX), free: AtomicU64::new(u64::MAX) }
+        Self { total: AtomicU64::new(u64::MAX), free: AtomicU64::new(u64::MAX), stall_ms: AtomicU64::new(0) }
     }
 }
 
 impl DiskUsage {
+    /// For how long the writes of any group have waited without one becoming durable.
+    pub(super) fn stall(&self) -> Duration {
+        Duration::from_millis(self.stall_ms.load(Ordering::Relaxed))
+    }
+
+    /// Records the wait of one group. Returns the previous [`Self::stall`].
+    pub(super) fn extend_stall(&self, wait: Duration) -> Duration {
+        Duration::from_millis(self.stall_ms.fetch_max(wait.as_millis() as u64, Ordering::Relaxed))
+    }
+
+    /// Returns the previous [`Self::stall`].
+    pub(super) fn end_stall(&self) -> Duration {
+        Duration::from_millis(self.stall_ms.swap(0, Ordering::Relaxed))
+    }
+
     pub fn set(&self, total: u64, free: u64) {
         self.total.store(total, Ordering::Relaxed);
         self.free.store(free, Ordering::Relaxed);

@@ -58,6 +58,8 @@ pub struct Failover {
     /// Until when a client failure excuses a slow failover.
     grace_until: Instant,
     client_failed: bool,
+    /// A disk may hang beyond the end of its server's other faults, so no later failure counts as the only one.
+    has_disk_hung: bool,
     outage: Option<Outage>,
     /// The start times of the changes in flight.
     writes: BTreeMap<usize, Instant>,
@@ -73,6 +75,7 @@ impl Failover {
             healthy_since: Some(Instant::ZERO),
             grace_until: Instant::ZERO,
             client_failed: false,
+            has_disk_hung: false,
             outage: None,
             writes: BTreeMap::new(),
         }
@@ -87,7 +90,8 @@ impl Failover {
             self.client_failed = true;
             return;
         }
-        let only_failure = self.outage.is_none() && self.down.is_empty();
+        let only_failure = self.outage.is_none() && self.down.is_empty() && !self.has_disk_hung;
+        self.has_disk_hung |= how == Down::DiskHung;
         self.outage = (self.leader == Some(node) && healthy && only_failure).then_some(Outage {
             since: at,
             how,

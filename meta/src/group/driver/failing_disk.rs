@@ -9,6 +9,7 @@ use super::RaftGroup;
 use crate::group::machine::StateMachine;
 use mooseng_core::env::Env;
 use mooseng_core::event::Event;
+use mooseng_core::id::ReplicaId;
 use mooseng_core::time::Instant;
 use mooseng_core::{plant, probe};
 use std::time::Duration;
@@ -19,61 +20,67 @@ const STALLED_AFTER: Duration = Duration::from_secs(10);
 
 #[derive(Default)]
 pub(super) struct DiskDelays {
-    /// For how long writes have waited without any becoming durable.
-    stall: Duration,
+    /// For how long this group's writes have waited without one becoming durable.
+    wait: Duration,
     /// For how long the disk has been full while a majority of the voters had space.
     shortage: Duration,
 }
 
 impl<M: StateMachine> RaftGroup<M> {
+    pub(super) fn is_disk_slow(&self) -> bool {
+        self.space.disk.stall() >= HAND_OVER_AFTER
+    }
+
     /// Must the replica ignore Raft messages? It could only pile up their entries in memory.
     pub(super) fn is_disk_stalled(&self) -> bool {
-        self.disk_delays.stall >= STALLED_AFTER
+        self.space.disk.stall() >= STALLED_AFTER
     }
 
     pub(super) fn on_disk_progress(&mut self) {
-        if self.is_disk_stalled() {
+        self.disk_delays.wait = Duration::ZERO;
+        let stays = self.is_disk_stalled() && plant!("stalled-replica-stays-silent", false, true);
+        if !stays && self.space.disk.end_stall() >= STALLED_AFTER {
             self.env.note(Event::DiskStalled { is_stalled: false });
-        }
-        if plant!("stalled-replica-stays-silent", true, !self.is_disk_stalled()) {
-            self.disk_delays.stall = Duration::ZERO;
         }
     }
 
     /// Runs once per tick.
     pub(super) fn watch_disk(&mut self, now: Instant) {
-        let (tick, was_stalled) = (self.config.group.tick, self.is_disk_stalled());
-        let DiskDelays { stall, shortage } = &mut self.disk_delays;
-        if self.persisting.len() > 0 {
-            *stall += tick;
-        }
+        let (tick, DiskDelays { wait, shortage }) = (self.config.group.tick, &mut self.disk_delays);
         *shortage = if self.space.is_full_in_minority() { *shortage + tick } else { Duration::ZERO };
-        let is_slow = *stall >= HAND_OVER_AFTER && self.replica.commits_ahead_of_disk();
-        let is_full = *shortage >= HAND_OVER_AFTER;
-        if self.is_disk_stalled() && !was_stalled {
-            probe!("a replica with a hung disk falls silent");
-            self.env.note(Event::DiskStalled { is_stalled: true });
+        if self.persisting.len() > 0 {
+            *wait += tick;
+            if self.space.disk.extend_stall(*wait) < STALLED_AFTER && *wait >= STALLED_AFTER {
+                probe!("a replica with a hung disk falls silent");
+                self.env.note(Event::DiskStalled { is_stalled: true });
+            }
         }
-        if is_slow && plant!("leader-with-hung-disk-stays", true, false) {
-            self.hand_over_because("its disk does not answer", now);
-        } else if is_full {
-            self.hand_over_because("its disk is nearly full", now);
+        if !self.leads() || self.is_fenced() || self.replica.is_handing_over() {
+            return;
+        }
+        if self.is_disk_slow()
+            && self.replica.commits_ahead_of_disk()
+            && plant!("leader-with-hung-disk-stays", true, false)
+        {
+            // Even a voter with a full disk does better.
+            let successor = self.ready_successor().or_else(|| self.replica.successor());
+            self.hand_over_because("its disk does not answer", successor, now);
+        } else if self.disk_delays.shortage >= HAND_OVER_AFTER {
+            self.hand_over_because("its disk is nearly full", self.ready_successor(), now);
         }
     }
 
-    fn hand_over_because(&mut self, reason: &str, now: Instant) {
-        if self.is_fenced() || self.replica.is_handing_over() {
-            return;
-        }
-        // A transfer blocks changes, so it must not wait for a voter that is behind.
-        let successor = self.successors().into_iter().find(|voter| self.replica.has_committed_log(*voter));
+    /// A transfer blocks changes, so it must not wait for a voter that is behind.
+    fn ready_successor(&self) -> Option<ReplicaId> {
+        self.successors().into_iter().find(|voter| self.replica.has_committed_log(*voter))
+    }
+
+    fn hand_over_because(&mut self, reason: &str, successor: Option<ReplicaId>, now: Instant) {
         if successor.is_some_and(|successor| self.hand_over_to(successor, now).is_ok()) {
             probe!("a leader with a failing disk hands over");
             self.disk_delays.shortage = Duration::ZERO;
-            self.env.note(Event::Note(format!(
-                "{}: this server hands over, because {reason}",
-                self.replica.group()
-            )));
+            let group = self.replica.group();
+            self.env.note(Event::Note(format!("{group}: this server hands over, because {reason}")));
         }
     }
 }

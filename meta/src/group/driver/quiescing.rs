@@ -61,6 +61,7 @@ impl<M: StateMachine> RaftGroup<M> {
             && (!self.leads() || self.compared >= self.replica.applied())
             && self.hash_vote.is_none()
             && !self.space.is_full()
+            && !self.is_disk_slow()
             && !self.peers.has_news(self.replica.members())
     }
 

@@ -10,7 +10,7 @@ use mooseng_core::{plant, probe};
 use std::sync::Arc;
 
 pub(super) struct GroupSpace {
-    disk: Arc<DiskUsage>,
+    pub(super) disk: Arc<DiskUsage>,
     segment_bytes: u64,
     gauge: SpaceGauge,
     /// No majority of the voters has free space.

@@ -22,6 +22,7 @@ impl Plan {
         let mut plan =
             Self::draw(seed, &Weights { story, faults_end: FAULTS_END, end, long_cut_ppm: 0, ..base });
         let rng = &mut random::stream(seed, "plan: hung disks", 0, 0);
+        plan.knobs.data.write_check_ms = if plan.topology.chunk_servers > 0 { 500 } else { 0 };
         let servers = (1..=plan.topology.servers).map(NodeName::Server);
         let others = servers.chain((1..=plan.topology.chunk_servers).map(NodeName::Chunk));
         let mut nodes = vec!["leader".to_owned()];

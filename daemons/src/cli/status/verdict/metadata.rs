@@ -126,7 +126,10 @@ fn judge_quorum(topic: &mut Topic, survey: &Survey) {
     let (all, available) =
         (voters().count(), voters().filter(|voter| problem(survey, voter).is_none()).count());
     let (mut fact, needed) = (format!("{available} of {all} voters available"), all / 2 + 1);
-    let waiting = voters().filter(|voter| state_of(survey, voter) == ReplicaState::Waiting).count();
+    let waits = |voter: &&MemberHealth| {
+        state_of(survey, voter) == ReplicaState::Waiting || is_disk_stalled(survey, voter)
+    };
+    let waiting = voters().filter(waits).count();
     let start = start_command(survey);
     match survey.report() {
         _ if all == 0 => {
@@ -188,6 +191,10 @@ fn state_of(survey: &Survey, member: &MemberHealth) -> ReplicaState {
     }
 }
 
+fn is_disk_stalled(survey: &Survey, member: &MemberHealth) -> bool {
+    survey.replies_of(member).and_then(MetaReplies::group).is_some_and(|group| group.disk_stalled)
+}
+
 /// What helps a replica with an uncertain log tail. Without a leader, a voter may still be listed as a learner.
 fn uncertain_tail(survey: &Survey) -> String {
     let (names, ids): (Vec<String>, Vec<String>) = survey
@@ -238,7 +245,7 @@ fn problem(survey: &Survey, member: &MemberHealth) -> Option<String> {
         (Ok(status), _) if status.server != member.server => {
             return Some(format!("is gone: server {} has its address, and will replace it", status.server));
         }
-        (Ok(status), _) if status.groups.iter().any(|group| group.disk_stalled) => {
+        (Ok(_), Some(group)) if group.disk_stalled => {
             return Some(
                 "has a disk that does not answer; check `dmesg` there, or replace the server".to_owned(),
             );
