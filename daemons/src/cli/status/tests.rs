@@ -129,7 +129,7 @@ metadata       2 of 3 voters available, server 1 leads; 0 more may fail
 chunk servers  2 of 3 alive, 3.0 TiB of 4.0 TiB free
                servers 102, 103 share a disk
                warning: server 101 at 10.0.0.101:9421 has been silent for 12 s;
-                 start it with `mooseng chunk`
+                 start it with `mooseng chunk`, or read its log if it runs
 data           90 slices under-replicated, 90 at risk, 1 unreadable
                348.0 MiB in 183 slices, 92.0 MiB reclaimable
                error: 1 slice cannot be read until silent servers return;
@@ -189,10 +189,17 @@ fn no_answer_no_quorum_and_no_leader_are_errors() {
 }
 
 #[test]
-fn two_voters_with_different_states_are_an_error_with_a_remedy() {
+fn a_hung_disk_is_named() {
     check(Level::Warning, "disk that does not answer", |survey| {
         status(survey, 1).groups[0].disk_stalled = true
     });
+    check(Level::Error, "enough of them run", |survey| {
+        (1..3).for_each(|index| status(survey, index).groups[0].disk_stalled = true)
+    });
+}
+
+#[test]
+fn two_voters_with_different_states_are_an_error_with_a_remedy() {
     check(Level::Warning, "has another state", |survey| status(survey, 1).groups[0].disputed = true);
     let mut survey = healthy();
     stop(&mut survey, 2);

@@ -246,9 +246,7 @@ fn problem(survey: &Survey, member: &MemberHealth) -> Option<String> {
             return Some(format!("is gone: server {} has its address, and will replace it", status.server));
         }
         (Ok(_), Some(group)) if group.disk_stalled => {
-            return Some(
-                "has a disk that does not answer; check `dmesg` there, or replace the server".to_owned(),
-            );
+            return Some("has a disk that does not answer; read the kernel log of its host".to_owned());
         }
         (Ok(_), None) => return Some("is starting".to_owned()),
         (Ok(_), Some(group)) => group,

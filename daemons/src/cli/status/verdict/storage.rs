@@ -119,7 +119,7 @@ fn problem(survey: &Survey, report: &LeaderReport, chunk: &ChunkServerHealth) ->
     Some(match (chunk.liveness(), survey.chunks.get(&chunk.server)) {
         (ChunkServerLiveness::Unspecified, _) => "has not reported to the new leader yet".to_owned(),
         (ChunkServerLiveness::Silent, _) => {
-            format!("has been silent for {silence}; start it with {start}")
+            format!("has been silent for {silence}; start it with {start}, or read its log if it runs")
         }
         (ChunkServerLiveness::Lost, _) => {
             let retire = format!("`mooseng node retire {}`", chunk.server);
