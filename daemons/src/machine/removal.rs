@@ -10,6 +10,8 @@ use std::time::Duration;
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// A path counts as removed if this many checks in a row do not find it.
 const MISSES_MIN: u32 = 2;
+/// See `meta/src/server/disk.rs`.
+const VOID_MARKER: &str = "journal-is-void";
 
 impl RealEnv {
     /// Halts if one of `names` disappears from `data`. The server may create them later, but must never remove them.
@@ -21,7 +23,7 @@ impl RealEnv {
             while state.strong_count() > 0 {
                 std::thread::sleep(CHECK_INTERVAL);
                 for watched in &mut paths {
-                    if watched.record(watched.path.try_exists())
+                    if watched.record(is_present(&watched.path))
                         && let Some(state) = state.upgrade()
                     {
                         return (state.halt)(&format!(
@@ -36,6 +38,14 @@ impl RealEnv {
     }
 }
 
+/// An empty directory counts as missing, unless a marker beside it shows that the server is replacing its files.
+fn is_present(path: &Path) -> io::Result<bool> {
+    if !path.is_dir() {
+        return path.try_exists();
+    }
+    Ok(path.read_dir()?.next().is_some() || path.with_file_name(VOID_MARKER).try_exists()?)
+}
+
 struct WatchedPath {
     path: PathBuf,
     has_existed: bool,
@@ -44,7 +54,7 @@ struct WatchedPath {
 
 impl WatchedPath {
     fn new(path: PathBuf) -> Self {
-        Self { has_existed: path.exists(), path, misses: 0 }
+        Self { has_existed: matches!(is_present(&path), Ok(true)), path, misses: 0 }
     }
 
     /// Records a check, and returns whether the path was removed. An error proves nothing.

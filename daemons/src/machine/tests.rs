@@ -64,6 +64,16 @@ fn an_emptied_data_directory_halts_the_server() {
 }
 
 #[test]
+fn an_emptied_journal_halts_the_server() {
+    run(|env, path, halted| async move {
+        std::fs::create_dir_all(path.join("journal/segment")).unwrap();
+        env.halt_on_removal(&path, &["journal"]);
+        std::fs::remove_dir(path.join("journal/segment")).unwrap();
+        assert!(halted.recv_timeout(WAIT_MAX).unwrap().contains("/journal: was removed"));
+    });
+}
+
+#[test]
 fn a_start_waits_for_the_previous_user_of_its_directory() {
     run(|_, _, _| async move {
         let directory = TempDir::fresh();
