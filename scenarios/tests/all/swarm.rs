@@ -219,7 +219,7 @@ fn a_lost_leader_is_replaced_within_a_second() {
 
 #[test]
 fn a_hung_disk_does_not_stop_its_group() {
-    let tally = sweep(40, "hung-disks");
+    let tally = sweep(60, "hung-disks");
     assert!(tally.failovers_ms.len() >= 8, "only {} were measured", tally.failovers_ms.len());
     assert_reached(
         &tally,
