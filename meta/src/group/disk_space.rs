@@ -43,7 +43,7 @@ impl Default for DiskUsage {
 }
 
 impl DiskUsage {
-    /// For how long the writes of any group have waited without one becoming durable.
+    /// For how long the writes of any group have waited without an answer from the disk.
     pub(super) fn stall(&self) -> Duration {
         Duration::from_millis(self.stall_ms.load(Ordering::Relaxed))
     }

@@ -2,9 +2,10 @@
 
 use crate::testbed::{Testbed, change, name, node};
 use mooseng_core::env::{Disk, Env, File, OpenMode, sleep};
-use mooseng_core::id::{GroupId, ReplicaId};
+use mooseng_core::id::{GroupId, ReplicaId, SessionId};
 use mooseng_core::plant;
 use mooseng_meta::command::CommandKind;
+use mooseng_meta::files::request::ReadRequest;
 use mooseng_meta::group::ambiguity::ReplicaHealth;
 use mooseng_meta::group::handle::Input;
 use mooseng_sim::machine::{Fault, Spot};
@@ -226,6 +227,37 @@ fn an_idle_group_lets_the_journal_free_its_segments() {
             group.crash(1);
         }
         assert!(group.seen().fenced.is_empty());
+    });
+}
+
+/// Starts three voters. Returns them with the leader and the followers.
+fn leader_and_followers() -> (Testbed, u64, [u64; 2]) {
+    let mut group = Testbed::running(0, 3);
+    let leader = group.commit(1).expect("a leader");
+    (group, leader, [leader % 3 + 1, (leader + 1) % 3 + 1])
+}
+
+#[test]
+fn a_replica_whose_journal_waits_for_space_falls_silent_only_if_its_disk_hangs() {
+    catches("full-disk-taken-for-hung", || {
+        let (mut group, leader, followers) = leader_and_followers();
+        for server in followers {
+            group.fault(&Fault::DiskFull { node: name(server), free_bytes: 0, for_ms: Some(50_000) });
+        }
+        assert!((0..5_000).any(|_| group.commit(0).is_none()), "the journals fill up");
+        group.wait(15);
+        assert_eq!(followers.map(|server| group.view(server).is_disk_stalled), [false, false]);
+        group.fault(&Fault::DiskStall { node: name(followers[0]), for_ms: 15_000 });
+        group.wait(12);
+        assert_eq!(followers.map(|server| group.view(server).is_disk_stalled), [true, false]);
+        group.wait(5);
+        assert!(!group.view(followers[0]).is_disk_stalled, "a refusal is an answer");
+        let reads = group.call(leader, |handle| async move {
+            handle.read(SessionId(0), ReadRequest::KeepAlive).await.is_ok()
+        });
+        assert_eq!((reads, group.commit(2)), (Some(true), None));
+        group.wait(25);
+        assert!(followers.iter().all(|server| group.has(*server, 2)), "they catch up once they have space");
     });
 }
 

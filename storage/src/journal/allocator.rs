@@ -63,6 +63,8 @@ impl<E: Env> Allocator<E> {
         let header = header(&self.env, &self.config, self.journal, sequence, base, proven);
         if let Some(file) = try_prepare(&self.env, &self.directory, &header, disk_full).await? {
             self.shared.add_prepared(Segment { file, header });
+        } else {
+            self.shared.on_no_space();
         }
         Ok(())
     }

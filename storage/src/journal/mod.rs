@@ -213,6 +213,13 @@ impl<E: Env> Journal<E> {
         self.shared.pinned_bytes(stream)
     }
 
+    /// How often the disk had no space for a segment that the writer was waiting for.
+    ///
+    /// While appends wait for space, this grows about twice a second. While they wait for the disk, it does not.
+    pub fn space_refusals(&self) -> u64 {
+        self.shared.space_refusals()
+    }
+
     /// Durably records that the groups have handled the tail reported by `open`. Once this returns, later
     /// opens no longer report it.
     pub async fn resolve_tail(&self) -> Result<(), StorageError> {

@@ -72,6 +72,9 @@ struct SharedJournalState<F> {
     /// Why the journal stopped, if it has.
     stopped: Option<String>,
     closed: bool,
+    /// The writer has no I/O in flight, and waits for the allocator.
+    awaits_segment: bool,
+    space_refusals: u64,
     log: LogState<F>,
     writer: Option<Waker>,
     allocator: Option<Waker>,
@@ -127,6 +130,8 @@ impl<F> JournalShared<F> {
             queue_bytes: 0,
             stopped: None,
             closed: false,
+            awaits_segment: false,
+            space_refusals: 0,
             log,
             writer: None,
             allocator: None,
@@ -265,6 +270,7 @@ impl<F> JournalShared<F> {
     {
         poll_fn(|context| {
             let mut inner = self.lock();
+            inner.awaits_segment = inner.log.prepared.is_empty();
             if let Some(segment) = inner.log.prepared.pop_front() {
                 inner.log.active = segment.header.sequence;
                 wake(&mut inner.allocator);
@@ -310,6 +316,18 @@ impl<F> JournalShared<F> {
         inner.log.next_base = segment.header.end();
         inner.log.prepared.push_back(segment);
         wake(&mut inner.writer);
+    }
+
+    /// Records that the disk had no space for a segment.
+    pub(super) fn on_no_space(&self) {
+        let mut inner = self.lock();
+        if inner.awaits_segment {
+            inner.space_refusals += 1;
+        }
+    }
+
+    pub(super) fn space_refusals(&self) -> u64 {
+        self.lock().space_refusals
     }
 
     /// Stops the journal and fails all queued and future requests.

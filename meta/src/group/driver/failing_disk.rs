@@ -2,6 +2,7 @@
 //!
 //! Heartbeats do not wait for the disk, so such a leader would never be replaced. It hands over instead, if the other
 //! voters can work without it. A replica whose disk stays hung falls silent, and the group treats it as cut off.
+//! A replica whose journal waits for space still answers heartbeats, so that reads continue.
 //!
 //! Time counts in ticks, so that a pause of the process does not look like a stall of its disk.
 
@@ -20,8 +21,12 @@ const STALLED_AFTER: Duration = Duration::from_secs(10);
 
 #[derive(Default)]
 pub(super) struct DiskDelays {
-    /// For how long this group's writes have waited without one becoming durable.
+    /// For how long this group's writes have waited without an answer from the disk.
     wait: Duration,
+    /// For how long they had waited before that, while the disk answered only that it has no space.
+    space_wait: Duration,
+    /// The journal's count at the last tick.
+    space_refusals: u64,
     /// For how long the disk has been full while a majority of the voters had space.
     shortage: Duration,
 }
@@ -36,7 +41,17 @@ impl<M: StateMachine> RaftGroup<M> {
         self.space.disk.stall() >= STALLED_AFTER
     }
 
+    /// Must the replica ignore new entries, because its journal has long been waiting for space?
+    pub(super) fn is_journal_full(&self) -> bool {
+        self.disk_delays.space_wait >= STALLED_AFTER
+    }
+
     pub(super) fn on_disk_progress(&mut self) {
+        self.disk_delays.space_wait = Duration::ZERO;
+        self.on_disk_answer();
+    }
+
+    fn on_disk_answer(&mut self) {
         self.disk_delays.wait = Duration::ZERO;
         let stays = self.is_disk_stalled() && plant!("stalled-replica-stays-silent", false, true);
         if !stays && self.space.disk.end_stall() >= STALLED_AFTER {
@@ -46,7 +61,8 @@ impl<M: StateMachine> RaftGroup<M> {
 
     /// Runs once per tick.
     pub(super) fn watch_disk(&mut self, now: Instant) {
-        let (tick, DiskDelays { wait, shortage }) = (self.config.group.tick, &mut self.disk_delays);
+        self.watch_space_refusals();
+        let (tick, DiskDelays { wait, shortage, .. }) = (self.config.group.tick, &mut self.disk_delays);
         *shortage = if self.space.is_full_in_minority() { *shortage + tick } else { Duration::ZERO };
         if self.persisting.len() > 0 {
             *wait += tick;
@@ -58,16 +74,37 @@ impl<M: StateMachine> RaftGroup<M> {
         if !self.leads() || self.is_fenced() || self.replica.is_handing_over() {
             return;
         }
-        if self.is_disk_slow()
+        if let Some(reason) = self.write_obstacle()
             && self.replica.commits_ahead_of_disk()
             && plant!("leader-with-hung-disk-stays", true, false)
         {
             // Even a voter with a full disk does better.
             let successor = self.ready_successor().or_else(|| self.replica.successor());
-            self.hand_over_because("its disk does not answer", successor, now);
+            self.hand_over_because(reason, successor, now);
         } else if self.disk_delays.shortage >= HAND_OVER_AFTER {
             self.hand_over_because("its disk is nearly full", self.ready_successor(), now);
         }
+    }
+
+    fn watch_space_refusals(&mut self) {
+        let (refusals, delays) = (self.journal.space_refusals(), &mut self.disk_delays);
+        let is_refused = std::mem::replace(&mut delays.space_refusals, refusals) != refusals;
+        // A refusal from before the wait does not show that the disk still answers.
+        if is_refused && !delays.wait.is_zero() && plant!("full-disk-taken-for-hung", true, false) {
+            delays.space_wait += delays.wait;
+            self.on_disk_answer();
+        }
+    }
+
+    /// Why this leader's writes wait, if that is worth a change of leader.
+    fn write_obstacle(&self) -> Option<&'static str> {
+        let DiskDelays { wait, space_wait, .. } = self.disk_delays;
+        if space_wait.is_zero() {
+            return self.is_disk_slow().then_some("its disk does not answer");
+        }
+        // Journals often fill up together. Then no successor can be elected, and an attempt would stop reads.
+        let others_keep_up = self.replica.committed() == self.replica.last();
+        (others_keep_up && space_wait + wait >= HAND_OVER_AFTER).then_some("its journal waits for space")
     }
 
     /// A transfer blocks changes, so it must not wait for a voter that is behind.

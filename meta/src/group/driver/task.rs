@@ -11,6 +11,7 @@ use mooseng_core::env::{Clock, Env};
 use mooseng_core::event::Event;
 use mooseng_core::id::ReplicaId;
 use mooseng_core::plant;
+use raft::eraftpb::MessageType;
 use std::future::{Future, poll_fn};
 use std::pin::{Pin, pin};
 use std::task::{Context, Poll};
@@ -128,7 +129,7 @@ fn tick<M: StateMachine>(machine: &mut M) {
         group.peers.listening_since = now;
     }
     // A leader must notice that it hears no quorum. A campaign would only wait for the disk.
-    if group.leads() || !group.is_disk_stalled() {
+    if group.leads() || !(group.is_disk_stalled() || group.is_journal_full()) {
         group.replica.tick(now);
     }
     group.inquire();
@@ -196,7 +197,9 @@ fn input<M: StateMachine>(machine: &mut M, input: Input<M::State, M::Request>) {
         Input::Step { .. } if group.is_disk_stalled() => {}
         Input::Step { message, sent, echo, full, .. } => {
             group.peers.on_message(ReplicaId(message.from), full, now);
-            group.step(message, sent, echo, now);
+            if !group.is_journal_full() || message.get_msg_type() != MessageType::MsgAppend {
+                group.step(message, sent, echo, now);
+            }
         }
         Input::Fence { replica, .. } if group.is_fenced() || replica != group.replica.id() => {}
         Input::Fence { reason, .. } => group.fence(reason),
