@@ -545,6 +545,7 @@ pub const BUGS_ELSEWHERE: &[(&str, &str)] = &[
     ("idle-group-pins-the-journal", "scenarios/tests/all/group.rs"),
     ("fenced-replica-keeps-callers-waiting", "scenarios/tests/all/group.rs"),
     ("dead-voter-stays", "scenarios/tests/all/group.rs"),
+    ("full-leader-fails-growth-at-once", "scenarios/tests/all/group.rs"),
     ("full-disk-taken-for-hung", "scenarios/tests/all/group.rs"),
     ("uncertain-tail-resolved-twice", "meta/src/group/driver/uncertain_tail.rs"),
     ("checkpoint-commits-unwritten-entries", "meta/src/group/replica/tests/checkpoints.rs"),

@@ -60,9 +60,9 @@ impl<E: Env> FileStateMachine<E> {
             probe!("retry served from the reply cache");
             return drop(reply.send(Ok(ChangeReply::cached(known, index))));
         }
-        if leads && self.lacks_disk_space(&kind) {
+        if leads && let Some(denied) = self.disk_refusal(&kind) {
             probe!("growth refused for lack of disk space");
-            return drop(reply.send(Err(NO_SPACE)));
+            return drop(reply.send(Err(denied)));
         }
         let claimant = self.claimant(&kind);
         if self.lacks_capacity(&kind, claimant, turn) {
@@ -110,11 +110,14 @@ impl<E: Env> FileStateMachine<E> {
         self.group.is_full_with_reserve(self.queued(), reserved)
     }
 
-    /// Must this change be refused, because it would use the disk space that the group reserves?
-    fn lacks_disk_space(&self, kind: &CommandKind) -> bool {
-        let CommandKind::Mutate { op, .. } = kind else { return false };
+    /// The refusal of a change that would use the disk space that the group reserves.
+    fn disk_refusal(&self, kind: &CommandKind) -> Option<Denied> {
+        let CommandKind::Mutate { op, .. } = kind else { return None };
         let grows = plant!("unlink-refused-on-a-full-disk", op.grows(), true);
-        grows && plant!("growth-taken-on-a-full-disk", self.group.is_short_of_space(), false)
+        let is_refused =
+            grows && plant!("growth-taken-on-a-full-disk", self.group.is_short_of_space(), false);
+        let waits = op.grows() && self.group.expects_leader_with_space();
+        is_refused.then_some(if waits { Denied::Overloaded } else { NO_SPACE })
     }
 
     /// Queues an internal command, whose reply is discarded.

@@ -2,12 +2,14 @@
 
 use crate::testbed::{Testbed, change, name, node};
 use mooseng_core::env::{Disk, Env, File, OpenMode, sleep};
-use mooseng_core::id::{GroupId, ReplicaId, SessionId};
+use mooseng_core::id::{GroupId, InodeId, ReplicaId, SessionId};
+use mooseng_core::namespace::{Caller, Name, Op};
 use mooseng_core::plant;
 use mooseng_meta::command::CommandKind;
 use mooseng_meta::files::request::ReadRequest;
 use mooseng_meta::group::ambiguity::ReplicaHealth;
-use mooseng_meta::group::handle::Input;
+use mooseng_meta::group::handle::{Denied, Input};
+use mooseng_net::rpc::Code;
 use mooseng_sim::machine::{Fault, Spot};
 use mooseng_storage::snapshot;
 use std::sync::Arc;
@@ -258,6 +260,35 @@ fn a_replica_whose_journal_waits_for_space_falls_silent_only_if_its_disk_hangs()
         assert_eq!((reads, group.commit(2)), (Some(true), None));
         group.wait(25);
         assert!(followers.iter().all(|server| group.has(*server, 2)), "they catch up once they have space");
+    });
+}
+
+/// Why the server keeps a change that grows the state out of its log, if it does.
+fn growth_refusal(group: &mut Testbed, server: u64) -> Option<Denied> {
+    let root = InodeId::ROOT;
+    let op = Op::Link { inode: root, parent: root, name: Name::new(b"a".to_vec()).expect("a valid name") };
+    let (session, slot, caller) = (SessionId(1), root.slot(), Caller::ROOT);
+    let command = CommandKind::Mutate { session, sequence: 1, low_water: 1, slot, op, caller, plan: None };
+    group.call(server, |handle| async move { handle.propose(command).await.err() }).expect("a reply")
+}
+
+#[test]
+fn growth_waits_for_a_full_leader_to_hand_over_but_not_for_ever() {
+    catches("full-leader-fails-growth-at-once", || {
+        let (mut group, leader, followers) = leader_and_followers();
+        // Handovers fail until a follower has stored the last entry.
+        for server in followers {
+            group.fault(&Fault::DiskStall { node: name(server), for_ms: 8_000 });
+        }
+        assert_eq!(group.commit(2), None);
+        group.fault(&Fault::DiskFull { node: name(leader), free_bytes: 0, for_ms: None });
+        group.wait(1);
+        assert_eq!(growth_refusal(&mut group, leader), Some(Denied::Overloaded));
+        group.wait(3);
+        assert!(matches!(growth_refusal(&mut group, leader), Some(Denied::Refused(Code::NoSpace, _))));
+        group.wait(7);
+        let successor = group.commit(3).expect("a leader");
+        assert_eq!(growth_refusal(&mut group, successor), None);
     });
 }
 

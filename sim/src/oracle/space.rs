@@ -1,22 +1,33 @@
 //! G10: a full disk is reported to clients. Changes that grow the tree are refused while the leader's disk is
 //! full, and only then. Changes that free space are never refused for lack of space. Changes that add extents
-//! are refused only while the memory for file maps is full.
+//! are refused only while the memory for file maps is full. While a majority of the voters has space, growth must
+//! wait for a handover before it fails.
 
 use super::full_maps::{FullMaps, extents_added};
 use super::{Fact, Observation, Oracle, Promise, Violation};
 use crate::history::{Ending, Operation};
 use crate::plan::NodeName;
 use mooseng_core::event::Event;
+use mooseng_core::id::ReplicaId;
 use mooseng_core::namespace::Op;
 use mooseng_core::time::Instant;
 use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// A full leader lets growth wait for 3 s, but its clock may run fast.
+const GROWTH_WAIT_MIN: Duration = Duration::from_secs(2);
 
 pub struct FreeSpace {
     maps: FullMaps,
     /// The servers that report a full disk, and since when.
     short: BTreeMap<NodeName, Instant>,
-    /// Whether any disk was ever full. A node that learned of it may not know yet that space is free again.
-    ever_full: bool,
+    /// The replicas whose disks were ever full, with the start of a shortage that has not ended. A node that learned
+    /// of one may not know yet that space is free again.
+    ever_full: BTreeMap<(NodeName, ReplicaId), Option<Instant>>,
+    /// The size of the smallest set of voters so far.
+    voters_min: usize,
+    /// An earlier shortage has outlasted the wait for a handover, or any of several groups was short.
+    is_excused: bool,
     /// The latest term. `leader` is its leader and the time of the election.
     term: u64,
     leader: Option<(NodeName, Instant)>,
@@ -41,14 +52,27 @@ fn grows(operation: &Op) -> bool {
 impl FreeSpace {
     pub fn new(extents_max: u64) -> Self {
         let maps = FullMaps::new(extents_max);
-        Self { maps, short: BTreeMap::new(), ever_full: false, term: 0, leader: None }
+        Self {
+            maps,
+            short: BTreeMap::new(),
+            ever_full: BTreeMap::new(),
+            voters_min: usize::MAX,
+            is_excused: false,
+            term: 0,
+            leader: None,
+        }
+    }
+
+    fn has_long_shortage(&self, at: Instant) -> bool {
+        self.ever_full.values().flatten().any(|since| at.since(*since) >= GROWTH_WAIT_MIN)
     }
 
     /// Checks that a refusal for lack of space was justified.
-    fn check_refused(&self, number: usize, operations: &[Operation]) -> Result<(), String> {
+    fn check_refused(&self, at: Instant, number: usize, operations: &[Operation]) -> Result<(), String> {
         let operation = &operations[number];
         let grows = operation.change().is_some_and(grows);
-        if grows && self.ever_full {
+        let may_lack_majority = 2 * self.ever_full.len() >= self.voters_min;
+        if grows && (may_lack_majority || self.is_excused || self.has_long_shortage(at)) {
             return Ok(());
         }
         if extents_added(operation) > 0 {
@@ -57,6 +81,11 @@ impl FreeSpace {
         }
         if !grows {
             return Err(format!("{operation} was refused for lack of space, but it needs none"));
+        }
+        if !self.ever_full.is_empty() {
+            return Err(format!(
+                "{operation} was refused for lack of space, but it should wait for a handover"
+            ));
         }
         Err(format!("{operation} was refused for lack of space, but no disk was full"))
     }
@@ -74,12 +103,20 @@ impl FreeSpace {
 
     fn event(&mut self, at: Instant, node: NodeName, event: &Event) {
         match event {
-            Event::DiskSpace { short: true, .. } => {
-                self.ever_full = true;
+            Event::DiskSpace { short: true, replica, .. } => {
+                self.ever_full.entry((node, *replica)).or_default().get_or_insert(at);
                 self.short.entry(node).or_insert(at);
             }
+            Event::DiskSpace { short: false, replica, .. } => {
+                self.is_excused |= self.has_long_shortage(at);
+                self.ever_full.insert((node, *replica), None);
+                self.short.remove(&node);
+            }
+            Event::Members { voters, .. } if !voters.is_empty() => {
+                self.voters_min = self.voters_min.min(voters.len())
+            }
             // A restarted replica has not checked its free space yet.
-            Event::DiskSpace { short: false, .. } | Event::Recovered { .. } => drop(self.short.remove(&node)),
+            Event::Recovered { .. } => drop(self.short.remove(&node)),
             Event::Elected { term, .. } if *term > self.term => {
                 self.term = *term;
                 self.leader = Some((node, at));
@@ -107,10 +144,12 @@ impl Oracle for FreeSpace {
                 return Ok(());
             }
             Fact::GroupShortOfSpace => {
-                self.ever_full = true;
+                self.is_excused = true;
                 return Ok(());
             }
-            Fact::NoSpace { number } => (number, self.check_refused(number, seen.history.operations())),
+            Fact::NoSpace { number } => {
+                (number, self.check_refused(seen.at, number, seen.history.operations()))
+            }
             Fact::Ended { number } => (number, self.check_accepted(&seen.history.operations()[number])),
             _ => return Ok(()),
         };
@@ -124,9 +163,8 @@ mod tests {
     use super::super::testing::{GROUP, Script, feed};
     use super::*;
     use crate::history::CallInput;
-    use mooseng_core::id::{InodeId, ReplicaId};
+    use mooseng_core::id::InodeId;
     use mooseng_core::namespace::Name;
-    use std::time::Duration;
 
     const NODE: NodeName = NodeName::Server(1);
 
@@ -151,6 +189,7 @@ mod tests {
     fn refusing_a_change_that_needs_no_space_is_found() {
         let mut script = Script::new();
         let mut oracle = full(&mut script);
+        script.wait(GROWTH_WAIT_MIN);
         let grown = script.call_mkdir(0, "a");
         assert_eq!(feed(&mut oracle, &script, Fact::NoSpace { number: grown }), Ok(()));
         let name = Name::new(b"a".to_vec()).unwrap();
@@ -158,6 +197,22 @@ mod tests {
         let violation = feed(&mut oracle, &script, Fact::NoSpace { number: freed }).unwrap_err();
         assert_eq!((violation.oracle, violation.operation), ("space", Some(freed)));
         assert!(violation.what.ends_with("but it needs none"), "{violation}");
+    }
+
+    #[test]
+    fn an_early_refusal_is_found_if_a_majority_has_space() {
+        for (count, is_allowed) in [(1, true), (2, true), (3, false)] {
+            let mut script = Script::new();
+            let mut oracle = full(&mut script);
+            let (voters, learners) = ((1..=count).map(ReplicaId).collect(), Vec::new());
+            report(
+                &mut oracle,
+                &script,
+                &Event::Members { group: GROUP, replica: ReplicaId(1), voters, learners },
+            );
+            let number = script.call_mkdir(0, "a");
+            assert_eq!(feed(&mut oracle, &script, Fact::NoSpace { number }).is_ok(), is_allowed);
+        }
     }
 
     #[test]

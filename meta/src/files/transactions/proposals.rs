@@ -64,7 +64,11 @@ impl<E: Env> FileStateMachine<E> {
 
     fn admit_prepare(&mut self, prepare: &Prepare) -> Result<ChangeInfo, Obstacle> {
         if prepare.new_inode.is_some() && self.group.is_short_of_space() {
-            return Err(Obstacle::NoSpace);
+            return Err(if self.group.expects_leader_with_space() {
+                Obstacle::Busy
+            } else {
+                Obstacle::NoSpace
+            });
         }
         // Waiting changes do not count. Otherwise two full groups would wait for each other.
         if self.group.is_full(self.proposals.len()) {

@@ -18,6 +18,8 @@ use std::time::Duration;
 /// A shorter stall or shortage is not worth a change of leader.
 const HAND_OVER_AFTER: Duration = Duration::from_secs(1);
 const STALLED_AFTER: Duration = Duration::from_secs(10);
+/// For how long a full leader lets growth wait for a successor. Enough for two attempts to hand over.
+const GROWTH_WAIT_MAX: Duration = Duration::from_secs(3);
 
 #[derive(Default)]
 pub(super) struct DiskDelays {
@@ -29,9 +31,18 @@ pub(super) struct DiskDelays {
     space_refusals: u64,
     /// For how long the disk has been full while a majority of the voters had space.
     shortage: Duration,
+    /// For how long this replica has led during a shortage. Neither a failed handover nor a new term resets it.
+    growth_wait: Duration,
 }
 
 impl<M: StateMachine> RaftGroup<M> {
+    /// Should refused growth be retried, because a voter with disk space is about to lead?
+    pub fn expects_leader_with_space(&self) -> bool {
+        self.space.is_full_in_minority()
+            && self.disk_delays.growth_wait < GROWTH_WAIT_MAX
+            && plant!("full-leader-fails-growth-at-once", true, false)
+    }
+
     pub(super) fn is_disk_slow(&self) -> bool {
         self.space.disk.stall() >= HAND_OVER_AFTER
     }
@@ -62,6 +73,7 @@ impl<M: StateMachine> RaftGroup<M> {
     /// Runs once per tick.
     pub(super) fn watch_disk(&mut self, now: Instant) {
         self.watch_space_refusals();
+        self.count_growth_wait(now);
         let (tick, DiskDelays { wait, shortage, .. }) = (self.config.group.tick, &mut self.disk_delays);
         *shortage = if self.space.is_full_in_minority() { *shortage + tick } else { Duration::ZERO };
         if self.persisting.len() > 0 {
@@ -83,6 +95,15 @@ impl<M: StateMachine> RaftGroup<M> {
             self.hand_over_because(reason, successor, now);
         } else if self.disk_delays.shortage >= HAND_OVER_AFTER {
             self.hand_over_because("its disk is nearly full", self.ready_successor(), now);
+        }
+    }
+
+    fn count_growth_wait(&mut self, now: Instant) {
+        let is_successor = |leader: ReplicaId| leader != self.replica.id() && !self.peers.is_full(leader);
+        if !self.space.is_full() || self.replica.live_leader(now).is_some_and(is_successor) {
+            self.disk_delays.growth_wait = Duration::ZERO;
+        } else if self.leads() && self.space.is_full_in_minority() {
+            self.disk_delays.growth_wait += self.config.group.tick;
         }
     }
 

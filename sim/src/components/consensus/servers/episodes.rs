@@ -100,7 +100,7 @@ impl Cluster<'_> {
         Ok(())
     }
 
-    /// The state may grow only while the leader and a majority have disk space.
+    /// The state may grow only while the leader and a majority have disk space. Growth fails only without a majority.
     pub(super) fn fill_disks(&mut self) -> Checked {
         self.within(4_000, Self::check_idle)?;
         let full: Vec<u32> = (1..=self.servers).filter(|_| one_in(&mut self.trial.rng, 2)).collect();
@@ -134,7 +134,10 @@ impl Cluster<'_> {
         let command =
             CommandKind::Mutate { session, sequence: 1, low_water: 1, slot, op, caller, plan: None };
         let result = self.call(leader, async move { handle.propose(command).await })?;
-        let is_short = full.contains(&leader) || 2 * full.len() > self.servers as usize;
+        let is_short = 2 * full.len() > self.servers as usize;
+        if full.contains(&leader) {
+            same("growth waits for a successor", matches!(result, Err(Denied::Overloaded)), !is_short)?;
+        }
         same("growth refused", matches!(result, Err(Denied::Refused(Code::NoSpace, _))), is_short)
     }
 
