@@ -263,6 +263,19 @@ fn a_replica_whose_journal_waits_for_space_falls_silent_only_if_its_disk_hangs()
     });
 }
 
+/// No majority has its reserve, but both followers have space for another segment.
+#[test]
+fn a_leader_whose_journal_waits_for_space_hands_over() {
+    let (mut group, leader, followers) = leader_and_followers();
+    for (server, free_bytes) in [(leader, 0), (followers[0], 1 << 20)] {
+        group.fault(&Fault::DiskFull { node: name(server), free_bytes, for_ms: None });
+    }
+    assert!((0..5_000).any(|_| group.commit(0) != Some(leader)), "the journal fills up");
+    group.wait(3);
+    assert!(group.commit(2).is_some());
+    assert!(group.seen().notes.iter().any(|note| note.ends_with("because its journal waits for space")));
+}
+
 /// Why the server keeps a change that grows the state out of its log, if it does.
 fn growth_refusal(group: &mut Testbed, server: u64) -> Option<Denied> {
     let root = InodeId::ROOT;
