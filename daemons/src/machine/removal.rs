@@ -2,6 +2,7 @@
 //! the server would otherwise acknowledge changes that end with its process.
 
 use super::RealEnv;
+use mooseng_meta::server::VOID_MARKER;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -10,8 +11,6 @@ use std::time::Duration;
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// A path counts as removed if this many checks in a row do not find it.
 const MISSES_MIN: u32 = 2;
-/// See `meta/src/server/disk.rs`.
-const VOID_MARKER: &str = "journal-is-void";
 
 impl RealEnv {
     /// Halts if one of `names` disappears from `data`. The server may create them later, but must never remove them.

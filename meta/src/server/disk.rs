@@ -32,7 +32,8 @@ pub(super) const JOURNAL: &str = "journal";
 const MEASURE_INTERVAL: Duration = Duration::from_millis(250);
 const VERSION_REMEDY: &str = "start the version of MooseNG that wrote it";
 const NEWER_REMEDY: &str = "install a newer version of MooseNG";
-const VOID_MARKER: &str = "journal-is-void";
+/// The file that exists while the server replaces its journal.
+pub const VOID_MARKER: &str = "journal-is-void";
 
 pub(super) fn group_directory(group: GroupId) -> String {
     format!("group-{}", group.0)

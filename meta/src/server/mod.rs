@@ -38,7 +38,7 @@ mod upgrade;
 
 pub use address::{Reachability, is_wildcard, reachability};
 pub use config::{FormatConfig, MetaServerConfig, Tap};
-pub use disk::stored_groups;
+pub use disk::{VOID_MARKER, stored_groups};
 pub use format::{format, format_groups};
 pub use founding::Founding;
 pub use hosts::{CertificateConfig, MasterKeyStore};
