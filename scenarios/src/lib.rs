@@ -19,6 +19,10 @@ use mooseng_sim::components;
 use mooseng_sim::plan::{FaultBudget, Plan, Weights};
 use std::time::Duration;
 
+/// Seeds run faster than with glibc's allocator. It is set here, so that the tests use it too.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 /// All scenarios for which plans can be generated.
 pub fn scenarios() -> Vec<&'static str> {
     OF_CLUSTERS.into_iter().chain(components::all().map(|component| component.name)).collect()
