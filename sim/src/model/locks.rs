@@ -3,6 +3,7 @@
 
 use mooseng_core::id::{InodeId, SessionId};
 use mooseng_core::namespace::{FileLock, LockOwner, LockRange};
+use std::collections::BTreeSet;
 
 /// A lock of a byte range, or an unlock if `exclusive` is `None`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -56,12 +57,17 @@ impl LockModel {
                 && claim.owner.kind == lock.owner.kind
                 && (claim.session, claim.owner) != (session, lock.owner)
         };
-        let range = lock.held.range;
-        for byte in self.boundaries(inode, range) {
-            for claim in self.claims.iter().filter(others) {
-                let held = self.held(inode, (claim.session, claim.owner), byte);
+        let mut owners = Vec::new();
+        for owner in self.claims.iter().filter(others).map(|claim| (claim.session, claim.owner)) {
+            if !owners.contains(&owner) {
+                owners.push(owner);
+            }
+        }
+        for byte in self.boundaries(inode, lock.held.range) {
+            for &(holder, owner) in &owners {
+                let held = self.held(inode, (holder, owner), byte);
                 if held.is_some_and(|exclusive| exclusive || lock.held.exclusive) {
-                    return Some(claim.session);
+                    return Some(holder);
                 }
             }
         }
@@ -76,7 +82,7 @@ impl LockModel {
     }
 
     /// The offsets in `range` at which the lock state can change.
-    fn boundaries(&self, inode: InodeId, range: LockRange) -> Vec<u64> {
+    fn boundaries(&self, inode: InodeId, range: LockRange) -> BTreeSet<u64> {
         let claims = self.claims.iter().filter(|claim| claim.inode == inode);
         let ends = claims.flat_map(|claim| [claim.range.first(), claim.range.last().saturating_add(1)]);
         let inside = ends.filter(|byte| (range.first()..=range.last()).contains(byte));
