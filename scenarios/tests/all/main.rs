@@ -11,6 +11,7 @@ mod layout;
 mod lists;
 mod local_cost;
 mod output;
+mod plans;
 mod quiescence;
 mod quotas;
 mod rotation;
