@@ -69,8 +69,14 @@ pub(crate) fn new_id<E: Env>(env: &E, purpose: &'static str, directory: &str) ->
     (u128::from(rng.word()) | u128::from(rng.word()) << 64).to_le_bytes()
 }
 
-/// Writes the header and zero-fills up to `length`. The caller must sync.
-pub(crate) async fn fill<F: File>(file: &F, header: &[u8], length: u64) -> Result<(), StorageError> {
+/// Writes the header and zero-fills up to `length`. Calls `on_sync` after each sync on the way. The caller must sync
+/// the end.
+pub(crate) async fn fill<F: File>(
+    file: &F,
+    header: &[u8],
+    length: u64,
+    on_sync: impl Fn(),
+) -> Result<(), StorageError> {
     assert!(header.len() as u64 <= length.min(PIECE_BYTES), "a header of {} bytes in {length}", header.len());
     static ZEROS: LazyLock<Bytes> = LazyLock::new(|| vec![0; PIECE_BYTES as usize].into());
     let mut offset = length.min(PIECE_BYTES);
@@ -83,6 +89,7 @@ pub(crate) async fn fill<F: File>(file: &F, header: &[u8], length: u64) -> Resul
         file.write_filler(offset, piece).await?;
         if (next / PIECE_BYTES).is_multiple_of(PIECES_PER_SYNC) {
             file.sync().await?;
+            on_sync();
         }
         offset = next;
     }
@@ -159,7 +166,7 @@ mod tests {
         let machine = Machine::new(1);
         machine.finish(async {
             let (file, length) = (machine.disk().open("a", OpenMode::New).await.unwrap(), (2 << 20) + 512);
-            fill(&file, b"header", length).await.unwrap();
+            fill(&file, b"header", length, || ()).await.unwrap();
             for (offset, used) in
                 [(65_535, 1 << 16), (65_536, 2 << 16), (1 << 20, 17 << 16), (length - 1, length)]
             {

@@ -30,10 +30,10 @@ pub(super) async fn watch<E: Env, T>(server: &ChunkShared<E>, operation: impl Fu
     }
 }
 
-/// Waits until a sync ends, if any is running. On a hung disk, the kernel's cache may still serve all other calls.
+/// Waits until a sync ends, if a write needs one. On a hung disk, the kernel's cache may still serve all other calls.
 pub(super) async fn next_sync<E: Env>(server: &ChunkShared<E>) {
     let before = server.store.syncs();
-    while before.begun > before.ended && server.store.syncs().ended == before.ended {
+    while server.store.syncs().is_waiting() && server.store.syncs().ended == before.ended {
         sleep(&server.env, POLL_PAUSE).await;
     }
 }

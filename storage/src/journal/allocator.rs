@@ -149,7 +149,7 @@ pub(super) async fn prepare<E: Env>(
     // Zero a reused file, so that stale batches cannot be mistaken for new ones.
     let keeps_old_batches = plant!("journal-stale-epoch-accepted", false, reused);
     let length = if keeps_old_batches { u64::from(header.sector_bytes) } else { header.segment_bytes };
-    fill(&file, &header.encode(), length).await?;
+    fill(&file, &header.encode(), length, || ()).await?;
     file.sync().await?;
     disk.rename(&spare, &join(directory, &segment_name(header.sequence))).await?;
     plant!("journal-missing-sync-dir", disk.sync_dir(directory).await?, ());

@@ -126,7 +126,8 @@ async fn prepare_next<E: Env>(shared: &StoreShared<E>, reserve: bool) -> Result<
         return Err(DiskError::NoSpace { path: shared.segment_path(sequence) }.into());
     }
     let header = header(&shared.env, &shared.config, shared.store, sequence);
-    let file = prepare(&shared.env, &shared.directory, &header).await?;
+    let file = prepare(&shared.env, &shared.directory, &header, || shared.count_ended_sync()).await?;
+    shared.count_ended_sync();
     let mut state = shared.lock();
     state.next_sequence += 1;
     state.is_reserve_missing = false;
@@ -151,13 +152,14 @@ pub(super) async fn prepare<E: Env>(
     env: &E,
     directory: &str,
     header: &StoreSegmentHeader,
+    on_sync: impl Fn(),
 ) -> Result<FileOf<E>, StorageError> {
     let disk = env.disk();
     let spare = join(directory, SPARE);
     remove_if_exists(env, &spare).await?;
     let file = disk.open(&spare, OpenMode::New).await?;
     let filled = async {
-        fill(&file, &header.encode(), header.segment_bytes).await?;
+        fill(&file, &header.encode(), header.segment_bytes, on_sync).await?;
         Ok(file.sync().await?)
     };
     if let Err(error) = filled.await {

@@ -112,11 +112,20 @@ pub struct StoreUsage {
     pub segments: u64,
 }
 
-/// Counts the syncs of batches and large parts since the store was opened.
+/// Counts the syncs of batches, large parts and new segments since the store was opened.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct SyncCounts {
-    pub begun: u64,
+    begun: u64,
     pub ended: u64,
+    /// The writer waits while a segment is prepared.
+    awaits_segment: bool,
+}
+
+impl SyncCounts {
+    /// Does a write wait for the disk?
+    pub fn is_waiting(&self) -> bool {
+        self.begun > self.ended || self.awaits_segment
+    }
 }
 
 type ExtentOf<E> = <<E as Env>::Disk as Disk>::Extent;

@@ -50,7 +50,7 @@ pub(super) async fn format<E: Env>(
         });
     }
     let store = new_id(env, "chunk store", directory);
-    allocator::prepare(env, directory, &allocator::header(env, config, store, 1)).await?;
+    allocator::prepare(env, directory, &allocator::header(env, config, store, 1), || ()).await?;
     Ok(())
 }
 
@@ -374,7 +374,7 @@ impl<'a, E: Env> StoreOpening<'a, E> {
         next_sequence: &mut u32,
     ) -> Result<Option<StoreSegment<FileOf<E>>>, StorageError> {
         let header = allocator::header(self.env, &self.config, store, *next_sequence);
-        let file = match allocator::prepare(self.env, self.directory, &header).await {
+        let file = match allocator::prepare(self.env, self.directory, &header, || ()).await {
             Err(StorageError::Disk(DiskError::NoSpace { .. }))
                 if plant!("full-store-does-not-open", true, false) =>
             {

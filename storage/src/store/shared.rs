@@ -230,6 +230,21 @@ impl<E: Env> StoreShared<E> {
         result
     }
 
+    /// Counts a sync of a new segment, so that a long wait for it on a slow disk does not look like a hang.
+    pub(super) fn count_ended_sync(&self) {
+        let mut state = self.lock();
+        state.syncs.begun += 1;
+        state.syncs.ended += 1;
+    }
+
+    /// Runs the writer's wait for a segment. Its end is no progress: even a hung disk may report that it is full.
+    pub(super) async fn await_segment<T>(&self, wait: impl Future<Output = T>) -> T {
+        self.lock().syncs.awaits_segment = true;
+        let result = wait.await;
+        self.lock().syncs.awaits_segment = false;
+        result
+    }
+
     /// Stops the store and the server, because the on-disk state is unknown.
     pub(super) fn halt(&self, error: &StorageError) {
         let why = format!("chunk store {}: {error}", self.directory);

@@ -144,7 +144,7 @@ impl<E: Env> StoreWriter<E> {
         if !is_missing || !self.waiting.iter().any(|item| is_growth(&item.op)) {
             return Ok(());
         }
-        match allocator::restore_reserve(&self.shared).await {
+        match self.shared.await_segment(allocator::restore_reserve(&self.shared)).await {
             Err(StorageError::Disk(DiskError::NoSpace { .. })) => {
                 let (puts, others): (VecDeque<_>, VecDeque<_>) =
                     self.waiting.drain(..).partition(|item| is_growth(&item.op));
@@ -264,7 +264,7 @@ impl<E: Env> StoreWriter<E> {
     /// returns false.
     async fn rotate(&mut self) -> Result<bool, StorageError> {
         let growth = self.waiting.front().is_some_and(|item| is_growth(&item.op));
-        let segment = match allocator::next_segment(&self.shared, !growth).await {
+        let segment = match self.shared.await_segment(allocator::next_segment(&self.shared, !growth)).await {
             Ok(segment) => segment,
             Err(StorageError::Disk(DiskError::NoSpace { .. })) => {
                 probe!("store found no space for a segment");

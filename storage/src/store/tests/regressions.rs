@@ -89,6 +89,38 @@ fn a_file_that_is_removed_while_it_is_opened_is_not_cached() {
 }
 
 #[test]
+fn a_write_that_waits_for_a_segment_waits_for_the_disk() {
+    let machine = formatted(1, &config());
+    with_store(&machine, async |store| {
+        sleep(&machine, PAUSE).await;
+        let hung_allocator = store.shared.preparing.lock().await;
+        let puts = async {
+            for number in 0..8 {
+                put(&store, part(number), 6_000).await.unwrap();
+            }
+        };
+        let check = async {
+            sleep(&machine, PAUSE).await;
+            assert!(store.syncs().is_waiting());
+            drop(hung_allocator);
+        };
+        join(puts, check).await;
+        assert!(!store.syncs().is_waiting());
+    });
+}
+
+#[test]
+fn filling_a_large_segment_shows_progress() {
+    let config = StoreConfig { segment_bytes: 8 << 20, ..config() };
+    let machine = formatted(1, &config);
+    machine.finish(async {
+        let store = opened(&machine, &config).await;
+        sleep(&machine, PAUSE).await;
+        assert_eq!(store.syncs().ended, 4, "two segments, each after 8 MiB and when it is complete");
+    });
+}
+
+#[test]
 fn a_read_during_a_deletion_reports_no_damage() {
     let sees_no_damage = |seed| {
         let machine = formatted(seed, &config());
