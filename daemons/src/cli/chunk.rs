@@ -91,7 +91,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
     run_server(config.process.restart.clone(), async {
         let reloader = Reloader::new(&settings, |settings| server_config(settings).map(drop))?;
         let env = RealEnv::start(&data)?;
-        env.halt_on_removal(&data, &["identity"]);
+        env.halt_on_removal(&data, &["identity", "store"]);
         reloader.start(&env);
         let path = members_file::configured(&settings)?.unwrap_or_else(|| data.join("metadata-servers"));
         config.members = members_file::load(&path).map(|(_, members)| members).unwrap_or_default();

@@ -264,3 +264,17 @@ fn truncating_a_store_file_loses_only_its_parts() {
         assert_eq!(caller.read(PARTS + 1).await, Some(bytes(PARTS + 1)));
     });
 }
+
+#[test]
+fn a_server_that_loses_its_store_halts() {
+    let directory = TempDir::fresh();
+    let (address, store) = (support::address(), directory.path().join("store"));
+    // The second process has no segment to prepare, so no failed write halts it.
+    let first = start_server(directory.path(), &address);
+    support::wait_until("all segments are prepared", || store.join("00000000000000000003.segment").exists());
+    drop(first);
+    let server = start_server(directory.path(), &address);
+    crate::runtime().block_on(async { assert_eq!(Caller::new(&address).read(1).await, None) });
+    std::fs::rename(&store, directory.path().join("moved")).expect("rename");
+    server.wait_for_exit();
+}
