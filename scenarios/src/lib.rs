@@ -37,6 +37,7 @@ pub fn scenarios() -> Vec<&'static str> {
 /// - `attacks`: `swarm` or `cluster`, with attackers and with clocks that jump beyond all certificates.
 /// - `stalls`: ten minutes of load on stalling disks.
 /// - `hung-disks`: `failover`, `cluster` or `swarm`, with disks that answer nothing for up to 15 s.
+/// - `full-disks`: `swarm`, with most metadata disks full at the same time.
 /// - `minority`: `swarm` or `cluster`, but a minority of the metadata servers dies for good.
 /// - `recovery`: a second fault hits the recovery from the first.
 /// - `idle`: one scene on a cluster that is otherwise idle.
@@ -63,7 +64,7 @@ pub fn scenarios() -> Vec<&'static str> {
 /// - `slots`: operators and the balancer move slots between groups.
 /// - `operators`: `drains`, `evictions`, `repairs` or restarts with permission, with two to six Raft groups.
 /// - `beyond`: faults that no replica can detect.
-const OF_CLUSTERS: [&str; 38] = [
+const OF_CLUSTERS: [&str; 39] = [
     "swarm",
     "cluster",
     "mounts",
@@ -74,6 +75,7 @@ const OF_CLUSTERS: [&str; 38] = [
     "attacks",
     "stalls",
     "hung-disks",
+    "full-disks",
     "minority",
     "recovery",
     "idle",
@@ -137,6 +139,7 @@ fn draw_story(scenario: &str, seed: u64) -> Plan {
         "minority" if seed % 4 == 3 => Plan::draw(seed, &Weights::cluster().with_dead_minority()),
         "minority" => Plan::draw(seed, &Weights::swarm().with_dead_minority()),
         "hung-disks" => Plan::hung_disks(seed),
+        "full-disks" => Plan::full_disks(seed),
         "recovery" => Plan::recovery(seed),
         "idle" => Plan::idle(seed),
         "repairs" => Plan::repairs(seed),

@@ -228,6 +228,13 @@ fn a_hung_disk_does_not_stop_its_group() {
 }
 
 #[test]
+fn full_metadata_disks_violate_no_guarantee() {
+    let probes =
+        ["no majority of the voters has disk space", "no space for the retry of an uncertain change"];
+    assert_reached(&sweep(60, "full-disks"), &probes);
+}
+
+#[test]
 fn disk_stalls_cause_no_election() {
     let tally = sweep(2, "stalls");
     assert_eq!(tally.elections, 2);

@@ -68,6 +68,7 @@ pub const PROBES_ELSEWHERE: &[(&str, &str)] = &[
     ("the balancer moves a replica", "the scenario `replicas` reaches it"),
     ("the balancer moves a leader", "the scenario `layout` reaches it"),
     ("the operator moves a leader", "the scenario `layout` reaches it"),
+    ("no space for the retry of an uncertain change", "the scenario `full-disks` reaches it"),
     ("a replica with a hung disk falls silent", "the scenario `hung-disks` reaches it"),
     ("a leaving leader hands over", "the scenario `hosts` reaches it"),
     ("no voter confirms the leader's clock", "the scenario `hosts` reaches it"),

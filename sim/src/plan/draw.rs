@@ -11,6 +11,7 @@ mod drains;
 mod evictions;
 mod faults;
 mod files;
+mod full_disks;
 mod groups;
 mod hosts;
 mod hung_disks;
