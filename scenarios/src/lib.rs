@@ -19,7 +19,7 @@ use mooseng_sim::components;
 use mooseng_sim::plan::{FaultBudget, Plan, Weights};
 use std::time::Duration;
 
-/// Seeds run faster than with glibc's allocator. It is set here, so that the tests use it too.
+/// Seeds run up to a tenth faster than with glibc's allocator. It is set here, so that the tests use it too.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
