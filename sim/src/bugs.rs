@@ -597,6 +597,8 @@ pub const BUGS_ELSEWHERE: &[(&str, &str)] = &[
     ("repair-ranks-only-within-a-batch", "meta/src/repair/tests.rs"),
     ("repair-pass-ignores-new-losses", "meta/src/repair/tests.rs"),
     ("repair-rate-ignored", "chunk/tests/all/repair.rs"),
+    ("repair-pause-without-limit", "chunk/tests/all/repair_share.rs"),
+    ("rebuild-counts-as-client", "chunk/tests/all/repair_share.rs"),
     ("member-list-not-learned", "client/tests/all/plants.rs"),
     ("reopen-skips-permissions", "client/tests/all/plants.rs"),
     ("deferred-close-never-reported", "client/tests/all/plants.rs"),

@@ -207,6 +207,7 @@ impl<E: Env> Announcer<E> {
     fn follow(&self, settings: ChunkSettings) {
         let changes = [
             self.server.repair_gate.rate.follow(settings.repair_bytes_per_second),
+            self.server.repair_gate.share().follow(settings.repair_share_percent),
             self.server.scrub_rate.follow(settings.scrub_bytes_per_second),
         ];
         changes.into_iter().flatten().for_each(|line| self.server.env.note(Event::Note(line)));

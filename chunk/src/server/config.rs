@@ -47,6 +47,8 @@ pub struct ChunkServerConfig {
     pub write_check_pause: Option<Duration>,
     /// Max bytes that rebuilds on this server read per second.
     pub repair_bytes_per_second: u64,
+    /// Max share of the time in which rebuilds run while clients use this server or their sources.
+    pub repair_share_percent: u32,
     /// Leaves of each part that a rebuild holds in memory at once.
     pub rebuild_window_leaves: NonZeroU16,
     /// Timeout for one read from another server during a rebuild.
@@ -54,6 +56,9 @@ pub struct ChunkServerConfig {
 }
 
 impl ChunkServerConfig {
+    /// The default of `repair_share_percent`.
+    pub const REPAIR_SHARE_PERCENT: u32 = 25;
+
     pub fn new(server: ServerId, address: Address) -> Self {
         Self {
             cluster: None,
@@ -77,6 +82,7 @@ impl ChunkServerConfig {
             compact_pause: Duration::from_secs(5),
             write_check_pause: Some(Duration::from_secs(5)),
             repair_bytes_per_second: 100 << 20,
+            repair_share_percent: Self::REPAIR_SHARE_PERCENT,
             rebuild_window_leaves: NonZeroU16::new(256).expect("256 is not 0"),
             source_timeout: Duration::from_secs(10),
         }
@@ -98,6 +104,9 @@ impl ChunkServerConfig {
         }
         if self.repair_bytes_per_second == 0 {
             return Err("repair_bytes_per_second: 0 would stop repairs; use 1 or more".into());
+        }
+        if !(1..=100).contains(&self.repair_share_percent) {
+            return Err("repair_share_percent: out of range; use 1 to 100".into());
         }
         if self.uploads_max == 0 {
             return Err("uploads_max: 0 would reject all large parts; use 1 or more".into());

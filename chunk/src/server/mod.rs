@@ -9,6 +9,7 @@ mod process;
 mod rate;
 mod repair;
 mod repair_gate;
+mod repair_share;
 mod service;
 mod stall;
 mod uploads;
@@ -97,7 +98,7 @@ pub async fn run<E: Env>(env: E, mut config: ChunkServerConfig) -> Result<(), Ch
     let incarnation = env.rng("chunk server life", env.clock().now().as_nanos()).word();
     let server = Arc::new(ChunkShared {
         env: env.clone(),
-        repair_gate: RepairGate::new(config.repair_bytes_per_second),
+        repair_gate: RepairGate::new(config.repair_bytes_per_second, config.repair_share_percent),
         scrub_rate: Rate::new("scrub.rate", config.scrub_bytes_per_second),
         sources: rpc::Channels::new(env.clone(), config.channel),
         config,

@@ -63,7 +63,10 @@ impl RebuildJob {
         mut self,
         server: &ChunkShared<E>,
     ) -> Result<RebuildPartReply, Status> {
+        let started = server.env.clock().now();
         let result = self.rebuild_part(server).await;
+        let ended = server.env.clock().now();
+        server.repair_gate.share().charge(started, ended);
         let failed = self.rebuild.failed().map(u32::from).collect();
         let mut reply = RebuildPartReply { failed, ..Default::default() };
         let outcome = match result {
@@ -199,6 +202,10 @@ impl RebuildJob {
             }
             Err(_) => return Err(SourceFault::Unreadable),
         };
+        if reply.protects_clients {
+            let now = server.env.clock().now();
+            server.repair_gate.share().on_source_clients(now);
+        }
         if reply.outcome() == PartOutcome::Damaged {
             return Err(plant!(
                 "damaged-reply-excludes-source-for-good",

@@ -1,7 +1,8 @@
-//! Decides when a rebuild may run: it limits the rate of repairs, and keeps other work on the same slice away.
-//! Waiting rebuilds start in order of urgency, whichever metadata group has sent them.
+//! Decides when a rebuild may run: it limits the rate of repairs and their share of the time, and keeps other work on
+//! the same slice away. Waiting rebuilds start in order of urgency, whichever metadata group has sent them.
 
 use super::rate::Rate;
+use super::repair_share::RepairShare;
 use futures::lock::{Mutex, MutexGuard};
 use mooseng_core::env::{Clock, Env, timeout};
 use mooseng_core::id::PartId;
@@ -24,22 +25,25 @@ const BURST: Duration = Duration::from_millis(20);
 pub(super) struct RepairGate {
     pub(super) rate: Rate,
     queue: std::sync::Mutex<Queue>,
+    /// Locked after `queue`, if both are needed.
+    share: std::sync::Mutex<RepairShare>,
     /// Each serializes the rebuilds, verifications and deletions of strays of some slices.
     locks: [Mutex<()>; LOCKS],
     verifying: Mutex<()>,
 }
 
 impl RepairGate {
-    pub(super) fn new(bytes_per_second: u64) -> Self {
+    pub(super) fn new(bytes_per_second: u64, share_percent: u32) -> Self {
         Self {
             rate: Rate::new("repair.rate", bytes_per_second),
             queue: std::sync::Mutex::default(),
+            share: std::sync::Mutex::new(RepairShare::new(share_percent)),
             locks: std::array::from_fn(|_| Mutex::new(())),
             verifying: Mutex::new(()),
         }
     }
 
-    /// Waits until the rate allows a rebuild that reads `bytes`. Returns false if `wait_max` passes first.
+    /// Waits until the rate and the share allow a rebuild that reads `bytes`. Returns false if `wait_max` passes first.
     /// A wait that expires or is cancelled costs nothing.
     pub(super) async fn pace<E: Env>(
         &self,
@@ -54,18 +58,22 @@ impl RepairGate {
         }
         let turn = async {
             loop {
-                let paid_until = poll_fn(|context| waiter.poll_first(context)).await;
+                let next_turn = poll_fn(|context| waiter.poll_first(context)).await;
                 if waiter.try_start(env.clock().now(), bytes) {
                     return true;
                 }
                 // A more urgent rebuild may take the first place during this sleep.
-                env.clock().sleep_until(paid_until).await;
+                env.clock().sleep_until(next_turn).await;
             }
         };
         match wait_max {
             Some(wait_max) => timeout(env, wait_max, turn).await.is_ok(),
             None => turn.await,
         }
+    }
+
+    pub(super) fn share(&self) -> std::sync::MutexGuard<'_, RepairShare> {
+        self.share.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn queue(&self) -> std::sync::MutexGuard<'_, Queue> {
@@ -92,7 +100,7 @@ impl RepairGate {
     }
 }
 
-/// The rebuilds that wait for the rate. The RPC server's limit on calls bounds their number.
+/// The rebuilds that wait for their turn. The RPC server's limit on calls bounds their number.
 #[derive(Default)]
 struct Queue {
     /// When the rebuilds so far will have used up their share of the rate.
@@ -125,7 +133,7 @@ impl<'a> Waiter<'a> {
     fn poll_first(&self, context: &Context<'_>) -> Poll<Instant> {
         let mut queue = self.gate.queue();
         if self.is_first(&queue) {
-            return Poll::Ready(queue.paid_until);
+            return Poll::Ready(queue.paid_until.max(self.gate.share().pause_end()));
         }
         queue.waiters.insert(self.key, Some(context.waker().clone()));
         Poll::Pending
@@ -135,6 +143,9 @@ impl<'a> Waiter<'a> {
     fn try_start(&self, now: Instant, bytes: u32) -> bool {
         let mut queue = self.gate.queue();
         if !self.is_first(&queue) || plant!("repair-rate-ignored", queue.paid_until > now + BURST, false) {
+            return false;
+        }
+        if now < self.gate.share().pause_end() {
             return false;
         }
         let start = plant!("idle-time-buys-repair-rate", now.max(queue.paid_until), queue.paid_until);

@@ -13,6 +13,7 @@ use mooseng_core::class::LEAF_BYTES;
 use mooseng_core::env::{Body, Clock, Env, FRAME_BODY_BYTES_MAX};
 use mooseng_core::extent::{READ_MANY_RANGE_BYTES_MAX, READ_MANY_RANGES_MAX};
 use mooseng_core::id::{PartId, SliceId};
+use mooseng_core::identity::Role;
 use mooseng_core::{plant, probe};
 use mooseng_net::convert::{PARTS_MAX, part_index};
 use mooseng_net::proto::chunk::*;
@@ -86,6 +87,17 @@ impl<E: Env> ChunkService<E> {
         self.server.keys().check(principal, (part.slice, right), capability, self.server.env.clock().now())
     }
 
+    /// Records a read or write. Returns true if the caller is a chunk server that should leave time for clients.
+    fn record_use(&self, call: &Call) -> bool {
+        let now = self.server.env.clock().now();
+        let is_client = call.who.as_ref().is_some_and(|claims| claims.principal.role() != Role::Chunk);
+        let mut share = self.server.repair_gate.share();
+        if plant!("rebuild-counts-as-client", is_client, true) {
+            share.on_client(now);
+        }
+        !is_client && share.protects_clients(now)
+    }
+
     /// Rejects requests meant for another server, such as the previous owner of this address.
     fn check_target(&self, server: u64) -> Result<(), Status> {
         let own = self.server.config.server.0;
@@ -154,6 +166,7 @@ impl<E: Env> Chunk<E> for ChunkService<E> {
         // The leader ignores parts with a higher index in an inventory, so it would never delete them.
         part_index("index", request.index)?;
         self.check_capability(&call, part, PartRight::Write, request.capability)?;
+        self.record_use(&call);
         let sums = decode_checksums(&request.sums);
         if !request.sums.len().is_multiple_of(4) || !is_valid_run(request.offset, body.len(), sums.len()) {
             return Err(invalid("sums: expected one checksum per leaf of an aligned range within a slice"));
@@ -183,6 +196,7 @@ impl<E: Env> Chunk<E> for ChunkService<E> {
     async fn read(&self, call: Call, request: ReadPartRequest) -> Result<(ReadPartReply, BodyOf<E>), Status> {
         let part = part_to_read(&request)?;
         self.check_capability(&call, part, PartRight::Read, request.capability)?;
+        let protects_clients = self.record_use(&call);
         let length = request.length.min(FRAME_BODY_BYTES_MAX as u32);
         match self.server.store.read(part, request.offset, length).await {
             Ok(range) => {
@@ -190,6 +204,7 @@ impl<E: Env> Chunk<E> for ChunkService<E> {
                     outcome: PartOutcome::Done.into(),
                     part_length: range.part_length,
                     sums: encode_checksums(&range.sums).into(),
+                    protects_clients,
                 };
                 Ok((reply, range.data))
             }
@@ -220,6 +235,7 @@ impl<E: Env> Chunk<E> for ChunkService<E> {
             );
             reads.push(self.server.store.read_bytes(part, range.offset, range.length));
         }
+        self.record_use(&call);
         let (data, sums): (Vec<Bytes>, Vec<Vec<u32>>) =
             join_all(reads).await.into_iter().map(Result::unwrap_or_default).unzip();
         let lengths = data.iter().map(|bytes| bytes.len() as u32).collect();
@@ -325,6 +341,7 @@ impl<E: Env> Chunk<E> for ChunkService<E> {
             scrubbed_bytes: scrubbed_bytes.load(Ordering::Relaxed),
             repair_bytes_per_second: self.server.repair_gate.rate.bytes_per_second(),
             scrub_bytes_per_second: self.server.scrub_rate.bytes_per_second(),
+            client_share_percent: 100 - self.server.repair_gate.share().percent(),
         })
     }
 }

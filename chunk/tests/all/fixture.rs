@@ -52,6 +52,10 @@ pub(crate) fn name(server: u64) -> String {
 
 impl Fixture {
     pub(crate) fn new(seed: u64, count: u64) -> Self {
+        Self::with_config(seed, count, config)
+    }
+
+    pub(crate) fn with_config(seed: u64, count: u64, config: fn(u64) -> ChunkServerConfig) -> Self {
         let mut sim = Sim::new(seed, MachineConfig::calm());
         for server in 1..=count {
             let node = sim.add_node(&name(server), NodeConfig::default());

@@ -5,4 +5,5 @@ mod announce;
 mod crash;
 mod fixture;
 mod repair;
+mod repair_share;
 mod service;

@@ -12,7 +12,7 @@ use mooseng_net::proto::chunk::*;
 use mooseng_sim::machine::{Fault, Spot};
 use std::time::Duration;
 
-const LENGTH: u32 = 200_000;
+pub(crate) const LENGTH: u32 = 200_000;
 
 fn rot(server: u64, prefix: &str) -> Fault {
     let spot = Spot { prefix: prefix.into(), from: Some(0), to: Some(40_000), newest: false };
@@ -35,7 +35,12 @@ fn parts(class: StorageClass) -> Vec<Bytes> {
     data.into_iter().chain(parity.into_iter().map(Bytes::from)).collect()
 }
 
-fn rebuild_request(class: StorageClass, server: u64, index: u8, sources: &[u8]) -> RebuildPartRequest {
+pub(crate) fn rebuild_request(
+    class: StorageClass,
+    server: u64,
+    index: u8,
+    sources: &[u8],
+) -> RebuildPartRequest {
     let source = |index: &u8| PartSource {
         index: u32::from(*index),
         address: address(u64::from(*index) + 1).to_string(),
@@ -53,7 +58,7 @@ fn rebuild_request(class: StorageClass, server: u64, index: u8, sources: &[u8]) 
     }
 }
 
-async fn rebuild(caller: &Caller, server: u64, request: RebuildPartRequest) -> RebuildPartReply {
+pub(crate) async fn rebuild(caller: &Caller, server: u64, request: RebuildPartRequest) -> RebuildPartReply {
     caller.client(server).rebuild(&request, caller.deadline()).await.unwrap()
 }
 

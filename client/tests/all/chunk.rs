@@ -63,6 +63,7 @@ impl Server {
             outcome: PartOutcome::Done.into(),
             part_length: bytes.len() as u32,
             sums: checksum::encode_checksums(&checksums[from / 4_096..to.div_ceil(4_096)]).into(),
+            protects_clients: false,
         };
         let bytes = bytes.slice(from..to);
         state.read_bytes += bytes.len() as u64;

@@ -58,6 +58,12 @@ pub(super) static SECTION: Section = Section {
             Some("100MiB"),
             "Max bytes per second that this server reads to rebuild parts, unless the cluster has set repair.rate",
         ),
+        key(
+            "repair-share",
+            "PERCENT",
+            Some("25"),
+            "Max share of time spent rebuilding parts while clients work, unless the cluster has set repair.share",
+        ),
         key("free-space", "SIZE", Some("64MiB"), "Disk space to keep free"),
         key(
             "compaction",
@@ -153,6 +159,12 @@ fn server_config(settings: &RoleSettings) -> Result<ChunkServerConfig, CliError>
     if config.repair_bytes_per_second < mebibytes_min << 20 {
         return Err(settings.invalid("repair-rate", harm, &format!("{mebibytes_min}MiB or more")).into());
     }
+    config.repair_share_percent = match settings.get::<u64>("repair-share")? {
+        percent @ 1..=100 => percent as u32,
+        _ => {
+            return Err(settings.invalid("repair-share", "is out of range", "a number from 1 to 100").into());
+        }
+    };
     config.scrub_pause = settings.at_least("scrub-pause", Duration::from_secs(1))?;
     if settings.get::<u64>("compaction")? > 100 {
         return Err(settings.invalid("compaction", "is out of range", "a number from 0 to 100").into());

@@ -14,8 +14,9 @@ use serde_json::Value;
 const DEFAULT: &str = "default";
 const SETTINGS_HELP: &str = "\
 Settings:
-  repair.rate  How fast each chunk server reads to rebuild or move parts; overrides its --repair-rate
-  scrub.rate   How fast each chunk server verifies its parts; overrides its --scrub-rate";
+  repair.rate   How fast each chunk server reads to rebuild or move parts; overrides its --repair-rate
+  repair.share  How much of the time it may do so while clients use it; overrides its --repair-share
+  scrub.rate    How fast each chunk server verifies its parts; overrides its --scrub-rate";
 
 pub(super) fn command() -> Command {
     let value = Arg::new("value").value_name("VALUE");
@@ -24,7 +25,7 @@ pub(super) fn command() -> Command {
         .after_help(SETTINGS_HELP)
         .arg(Arg::new("name").value_name("NAME").help("A setting; without it, all are listed"))
         .arg(
-            value.help("A rate such as 200MiB/s, or `default` to reset it; without it, the setting is shown"),
+            value.help("Such as 200MiB/s or 25%, or `default` to reset it; without it, the setting is shown"),
         )
         .arg(Arg::new("json").long("json").action(ArgAction::SetTrue).help("Print JSON"));
     client::SECTION.flags(command)
@@ -58,18 +59,25 @@ fn parse(setting: Setting, text: &str) -> Result<ClusterSetting, String> {
     if text == DEFAULT {
         return Ok(ClusterSetting { name, value: None });
     }
-    let ByteSize(value) = ByteSize::from_text(text.strip_suffix("/s").unwrap_or(text)).map_err(|why| {
-        format!(
-            "{name}: `{}` {}; write a rate such as 200MiB/s, or `{DEFAULT}`",
-            escaped(text),
-            escaped(&why)
-        )
+    let (value, example) = if setting == Setting::RepairShare {
+        let percent = text.strip_suffix('%').unwrap_or(text).parse::<u64>();
+        (percent.map_err(|_| "is not a whole number".to_owned()), "a share such as 25%")
+    } else {
+        let rate = ByteSize::from_text(text.strip_suffix("/s").unwrap_or(text));
+        (rate.map(|ByteSize(bytes)| bytes), "a rate such as 200MiB/s")
+    };
+    let value = value.map_err(|why| {
+        format!("{name}: `{}` {}; write {example}, or `{DEFAULT}`", escaped(text), escaped(&why))
     })?;
     setting.check(value)?;
     Ok(ClusterSetting { name, value: Some(value) })
 }
 
 fn row(ClusterSetting { name, value }: ClusterSetting) -> [String; 2] {
-    let own = || format!("{DEFAULT} (each server's own)");
-    [name, value.map_or_else(own, |rate| format!("{}/s", human_size(rate)))]
+    let shown = match value {
+        None => format!("{DEFAULT} (each server's own)"),
+        Some(percent) if name == Setting::RepairShare.name() => format!("{percent}%"),
+        Some(rate) => format!("{}/s", human_size(rate)),
+    };
+    [name, shown]
 }

@@ -57,7 +57,7 @@ fn check_fixture(fixtures: &Path, name: &str) {
     } else {
         assert_eq!(
             mounted.cluster.json(&["set"]),
-            json!({ "repair.rate": 64 << 20, "scrub.rate": 64 << 20 })
+            json!({ "repair.rate": 64 << 20, "scrub.rate": 64 << 20, "repair.share": null })
         );
         for directory in ["snapshot", "journal"] {
             // A header and five entries.

@@ -3,6 +3,7 @@
 
 use super::{CommandKind, ModeChange, RebalanceChange};
 use crate::exports::ExportCommand;
+use crate::state::Setting;
 use mooseng_core::level::Level;
 use mooseng_core::namespace::Op;
 
@@ -24,6 +25,7 @@ impl CommandKind {
             }
             Self::ServerMode { .. } => Level::HOSTS,
             Self::Rebalance(RebalanceChange::Copy(_)) => Level::GROUPS,
+            Self::SetSetting { setting: Setting::RepairShare, .. } => Level::QUOTAS,
             Self::SetSetting { .. } | Self::Rebalance(_) => Level::ACLS,
             Self::Noop
             | Self::OpenSession { .. }

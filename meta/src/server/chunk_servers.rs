@@ -264,6 +264,7 @@ fn chunk_settings(state: &State) -> Option<ChunkSettings> {
     let settings = ChunkSettings {
         repair_bytes_per_second: state.setting(Setting::RepairRate).unwrap_or(0),
         scrub_bytes_per_second: state.setting(Setting::ScrubRate).unwrap_or(0),
+        repair_share_percent: state.setting(Setting::RepairShare).unwrap_or(0) as u32,
     };
     (settings != ChunkSettings::default()).then_some(settings)
 }

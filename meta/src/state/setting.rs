@@ -7,22 +7,25 @@ use crate::command::Reply;
 use mooseng_core::namespace::Refusal;
 use mooseng_core::plant;
 
-/// Each is a rate in bytes per second. The numbers are in the log and in images, so a new one needs a new level.
+/// Rates are in bytes per second. The numbers are in the log and in images, so a new one needs a new level.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Setting {
     /// How fast each chunk server reads to rebuild or move parts.
     RepairRate = 1,
     /// How fast each chunk server verifies its parts.
     ScrubRate = 2,
+    /// The percentage of the time in which a chunk server may rebuild parts while clients use it.
+    RepairShare = 3,
 }
 
 impl Setting {
-    pub const ALL: [Self; 2] = [Self::RepairRate, Self::ScrubRate];
+    pub const ALL: [Self; 3] = [Self::RepairRate, Self::ScrubRate, Self::RepairShare];
 
     pub fn name(self) -> &'static str {
         match self {
             Self::RepairRate => "repair.rate",
             Self::ScrubRate => "scrub.rate",
+            Self::RepairShare => "repair.share",
         }
     }
 
@@ -41,21 +44,27 @@ impl Setting {
         Self::ALL.into_iter().find(|setting| *setting as u32 == number)
     }
 
-    /// The lowest valid rate in MiB/s, and the harm of a lower one.
+    /// The lowest valid value in MiB/s or percent, and the harm of a lower one.
     pub fn lower_bound(self) -> (u64, &'static str) {
         match self {
             Self::RepairRate => (4, "would nearly stop repair"),
             Self::ScrubRate => (1, "would nearly stop scrubbing"),
+            Self::RepairShare => (1, "would stop repair"),
         }
     }
 
     /// Validates a value. The error is one line for the operator.
     pub fn check(self, value: u64) -> Result<(), String> {
-        let (mebibytes_min, harm) = self.lower_bound();
-        if value >= mebibytes_min << 20 {
-            return Ok(());
+        let (name, (min, harm)) = (self.name(), self.lower_bound());
+        match self {
+            Self::RepairShare if !(min..=100).contains(&value) => {
+                Err(format!("{name}: {value}% is out of range; use {min}% to 100%"))
+            }
+            Self::RepairRate | Self::ScrubRate if value < min << 20 => {
+                Err(format!("{name}: {value} bytes per second {harm}; use {min}MiB/s or more"))
+            }
+            _ => Ok(()),
         }
-        Err(format!("{}: {value} bytes per second {harm}; use {mebibytes_min}MiB/s or more", self.name()))
     }
 }
 
@@ -111,9 +120,20 @@ mod tests {
         assert_eq!(set(&mut state, Some(4 << 20)), Reply::Done);
         assert_eq!(set(&mut state, Some((4 << 20) - 1)), Reply::Refused(Refusal::Invalid));
         let mut state = restore(image(&state)).unwrap();
-        assert_eq!(Setting::ALL.map(|setting| state.setting(setting)), [Some(4 << 20), None]);
+        assert_eq!(Setting::ALL.map(|setting| state.setting(setting)), [Some(4 << 20), None, None]);
         assert_eq!((set(&mut state, None), state.setting(Setting::RepairRate)), (Reply::Done, None));
         let mut older = State::new(StateConfig { level: Level::HOSTS, ..StateConfig::default() });
         assert_eq!(set(&mut older, Some(4 << 20)), Reply::Refused(Refusal::Unsupported));
+    }
+
+    #[test]
+    fn the_repair_share_is_a_percentage_and_needs_level_4() {
+        let share = |value| CommandKind::SetSetting { setting: Setting::RepairShare, value: Some(value) };
+        let mut state = State::new(StateConfig::default());
+        let accepted = [0, 1, 100, 101].map(|value| apply_next(&mut state, share(value)) == Reply::Done);
+        assert_eq!(accepted, [false, true, true, false]);
+        assert_eq!(restore(image(&state)).unwrap().setting(Setting::RepairShare), Some(100));
+        let mut older = State::new(StateConfig { level: Level::ACLS, ..StateConfig::default() });
+        assert_eq!(apply_next(&mut older, share(50)), Reply::Refused(Refusal::Unsupported));
     }
 }

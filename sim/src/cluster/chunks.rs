@@ -153,6 +153,8 @@ impl ChunkServers {
                 reply.repair_bytes_per_second,
             ));
             found.push(rate(Setting::ScrubRate, config.scrub_bytes_per_second, reply.scrub_bytes_per_second));
+            let share = 100_u64.saturating_sub(reply.client_share_percent.into());
+            found.push(rate(Setting::RepairShare, config.repair_share_percent.into(), share));
         }
         found
     }
@@ -261,6 +263,7 @@ fn config(plan: &Plan, number: u32, metadata: Vec<Address>) -> ChunkServerConfig
         compact_pause: millis(data.compact_pause_ms),
         upload_idle_max: millis(data.upload_idle_ms),
         write_check_pause: (data.write_check_ms > 0).then(|| millis(data.write_check_ms)),
+        repair_share_percent: data.repair_share_percent,
         upload_bytes_max: data.upload_bytes_max as usize,
         rebuild_window_leaves: data.rebuild_window_leaves.try_into().expect("the knobs are checked"),
         ..ChunkServerConfig::new(server_id(number), address(number))

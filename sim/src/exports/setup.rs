@@ -118,6 +118,7 @@ fn add_chunk(sim: &mut Sim, server: ServerId) -> NodeId {
     let node = sim.add_node(&format!("chunk-{}", server.0), NodeConfig::default());
     sim.certify(node, Principal::chunk(server));
     let mut config = ChunkServerConfig::new(server, chunk(server));
+    config.repair_share_percent = 100;
     config.store = StoreConfig {
         segment_bytes: SEGMENT_BYTES,
         small_bytes_max: 32 << 10,

@@ -249,6 +249,7 @@ impl Host {
         };
         env.net().adopt(&credential).expect("the credential is valid");
         let mut config = ChunkServerConfig::new(server, self.chunk_address());
+        config.repair_share_percent = 100;
         (config.cluster, config.rack) = (Some(enrolment.cluster), self.description().rack);
         (config.metadata, config.members) = (enrolment.members.clone(), self.files().members.clone());
         config.metadata.extend(enrolment.metadata.is_some().then(|| self.address()));

@@ -1,5 +1,6 @@
 //! Knobs of the data path: open files, chunk servers, and the leader's background maintenance of parts.
 
+use mooseng_chunk::ChunkServerConfig;
 use mooseng_core::random::Rng;
 use mooseng_net::convert::PARTS_MAX;
 use serde::{Deserialize, Serialize};
@@ -7,8 +8,8 @@ use serde::{Deserialize, Serialize};
 const LEAF: u64 = 4_096;
 
 /// The defaults match the daemons, with these exceptions. Write sets are smaller. Segments are smaller,
-/// because zero-filling them would dominate a run. Access times, inline writes and write checks are off, as
-/// they were when most corpus plans were recorded.
+/// because zero-filling them would dominate a run. Access times, inline writes, write checks and the repair
+/// share are off, as they were when most corpus plans were recorded.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct DataKnobs {
@@ -45,6 +46,8 @@ pub struct DataKnobs {
     /// Max bytes that the uploads of a chunk server buffer, and the leaves that a rebuild reads at once.
     pub upload_bytes_max: u64,
     pub rebuild_window_leaves: u16,
+    /// Each chunk server's own value of `repair.share`.
+    pub repair_share_percent: u32,
     /// The first chunk server starts in a rack of its own, and moves to its proper rack when faults heal.
     pub changes_rack: bool,
     /// Max slices that a round of the leader's maintenance loop checks, and max parts that it lists.
@@ -118,6 +121,7 @@ impl Default for DataKnobs {
             store_again_pause_ms: 0,
             upload_bytes_max: 256 << 20,
             rebuild_window_leaves: 256,
+            repair_share_percent: 100,
             changes_rack: false,
             checked_slices_max: 20_000,
             inventory_parts_max: PARTS_MAX as u32,
@@ -212,6 +216,13 @@ impl DataKnobs {
         self.pressure_pause_ms_max = *rng.pick(&[2, 10]);
     }
 
+    /// Gives a third of the seeds the daemons' repair share.
+    pub(super) fn choose_repair_share(&mut self, seed: u64) {
+        if seed % 3 == 2 {
+            self.repair_share_percent = ChunkServerConfig::REPAIR_SHARE_PERCENT;
+        }
+    }
+
     /// Validates the knobs. The error names the first invalid one and its remedy.
     pub(super) fn check(&self) -> Result<(), String> {
         let at_least_one = [
@@ -241,6 +252,9 @@ impl DataKnobs {
         ];
         if let Some((name, _)) = at_least_one.iter().find(|(_, value)| *value == 0) {
             return Err(format!("knobs.data.{name}: must be at least 1"));
+        }
+        if !(1..=100).contains(&self.repair_share_percent) {
+            return Err("knobs.data.repair_share_percent: must be 1 to 100".to_owned());
         }
         if !self.put_bytes_max.is_multiple_of(LEAF) {
             return Err(format!("knobs.data.put_bytes_max: must be a multiple of {LEAF}"));

@@ -45,7 +45,7 @@ impl Monitored for ChunkRole {
 
 type Getter = fn(&ChunkStatusReply) -> u64;
 
-const METRICS: [(&str, &str, Getter); 11] = [
+const METRICS: [(&str, &str, Getter); 12] = [
     ("disk_bytes", "gauge", |reply| reply.total),
     ("disk_free_bytes", "gauge", |reply| reply.free),
     ("disk_refuses_writes", "gauge", |reply| u64::from(!reply.write_error.is_empty())),
@@ -56,6 +56,7 @@ const METRICS: [(&str, &str, Getter); 11] = [
     ("scrubs_total", "counter", |reply| reply.scrubs),
     ("scrubbed_bytes_total", "counter", |reply| reply.scrubbed_bytes),
     ("repair_limit_bytes_per_second", "gauge", |reply| reply.repair_bytes_per_second),
+    ("repair_share_percent", "gauge", |reply| 100_u64.saturating_sub(reply.client_share_percent.into())),
     ("scrub_limit_bytes_per_second", "gauge", |reply| reply.scrub_bytes_per_second),
 ];
 

@@ -11,20 +11,32 @@ fn a_setting_reaches_running_and_restarted_chunk_servers_until_it_is_reset() {
         (["set", "repair.speed", "9MiB/s"], "no setting `repair.speed`; use one of repair.rate, scrub.rate"),
         (["set", "repair.rate", "fast"], "repair.rate: `fast` does not begin with a number; write a rate"),
         (["set", "repair.rate", "1MiB/s"], "would nearly stop repair; use 4MiB/s or more"),
+        (["set", "repair.share", "101"], "repair.share: 101% is out of range; use 1% to 100%"),
+        (["set", "repair.share", "half"], "`half` is not a whole number; write a share"),
     ] {
         cluster.expect_refusal(&arguments, phrase);
     }
-    assert_eq!(cluster.json(&["set"]), json!({ "repair.rate": null, "scrub.rate": null }));
+    assert_eq!(
+        cluster.json(&["set"]),
+        json!({ "repair.rate": null, "scrub.rate": null, "repair.share": null })
+    );
 
     assert!(stdout(cluster.run(&["set", "repair.rate", "200MiB/s"])).contains("repair.rate  200.0 MiB/s"));
     cluster.expect_metric("mooseng_chunk_repair_limit_bytes_per_second 209715200");
     cluster.expect_log("repair.rate is now 209715200 bytes per second");
 
+    cluster.expect_metric("mooseng_chunk_repair_share_percent 25");
+    assert!(stdout(cluster.run(&["set", "repair.share", "40%"])).contains("repair.share  40%"));
+    cluster.expect_metric("mooseng_chunk_repair_share_percent 40");
+
     stdout(cluster.run(&["set", "scrub.rate", "2MiB"]));
     cluster.hosts.iter_mut().for_each(|host| host.stop());
     (0..3).for_each(|index| cluster.start_host(index));
     cluster.expect(0, &["2 of 2 alive"]);
-    assert_eq!(cluster.json(&["set"]), json!({ "repair.rate": 200 << 20, "scrub.rate": 2 << 20 }));
+    assert_eq!(
+        cluster.json(&["set"]),
+        json!({ "repair.rate": 200 << 20, "scrub.rate": 2 << 20, "repair.share": 40 })
+    );
     cluster.expect_metric("mooseng_chunk_scrub_limit_bytes_per_second 2097152");
 
     assert_eq!(cluster.json(&["set", "repair.rate", "default"]), json!({ "repair.rate": null }));

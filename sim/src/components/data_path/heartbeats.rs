@@ -141,7 +141,11 @@ impl HeartbeatTrial {
             _ => {
                 let [repair_bytes_per_second, scrub_bytes_per_second] =
                     [(); 2].map(|()| driver.pick(&[0, 60_000, 1 << 30]));
-                let settings = ChunkSettings { repair_bytes_per_second, scrub_bytes_per_second };
+                let settings = ChunkSettings {
+                    repair_bytes_per_second,
+                    scrub_bytes_per_second,
+                    repair_share_percent: 0,
+                };
                 (reply.settings, reply.heartbeat_ms) =
                     (driver.pick(&[None, Some(settings), Some(settings)]), driver.pick(&[100, 200]));
             }

@@ -254,7 +254,12 @@ impl PeerService {
         }
         state.traffic.leaves_read += leaves;
         (
-            ReadPartReply { outcome: PartOutcome::Done.into(), part_length: held.bytes.len() as u32, sums },
+            ReadPartReply {
+                outcome: PartOutcome::Done.into(),
+                part_length: held.bytes.len() as u32,
+                sums,
+                protects_clients: false,
+            },
             bytes.into(),
         )
     }

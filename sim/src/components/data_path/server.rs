@@ -60,6 +60,7 @@ impl TestedServer {
             channel: Peers::channel_config(),
             scrub_bytes_per_second: 1,
             write_check_pause: None,
+            repair_share_percent: 100,
             ..ChunkServerConfig::new(ServerId(SERVER), Address::new(format!("{HOST}:9422")))
         }
     }

@@ -23,6 +23,7 @@ impl Plan {
             number => scene(seed, number),
         };
         plan.story = "drains".to_owned();
+        plan.knobs.data.choose_repair_share(seed);
         plan.knobs.data.write_check_ms = *rng.pick(&[0, 500, 5_000]);
         plan
     }
@@ -61,8 +62,10 @@ fn with_operator(mut plan: Plan, rng: &mut impl Rng) -> Plan {
     }
     let later = &mut random::stream(plan.seed, "plan: settings", 0, 0);
     for _ in 0..later.below(3) {
-        let set =
-            Action::Set { setting: *later.pick(&Setting::ALL), value: *later.pick(&[0, 8 << 20, 200 << 20]) };
+        let set = Action::Set {
+            setting: *later.pick(&[Setting::RepairRate, Setting::ScrubRate]),
+            value: *later.pick(&[0, 8 << 20, 200 << 20]),
+        };
         actions.insert(later.below(actions.len() as u64) as usize, set);
     }
     for _ in 0..later.below(3) {

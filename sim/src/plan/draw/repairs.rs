@@ -18,6 +18,7 @@ impl Plan {
             with_small_batches(seed, rng)
         };
         plan.story = "repairs".to_owned();
+        plan.knobs.data.choose_repair_share(seed);
         plan.knobs.data.rebuild_window_leaves = *rng.pick(&[1, 4, plan.knobs.data.rebuild_window_leaves]);
         plan.knobs.data.changes_rack = rng.chance(250_000);
         if rng.chance(250_000) {

@@ -151,6 +151,7 @@ forms! { Action {
     "retire" => Retire { server: ChunkName, force: Switch("force") }
     "rebalance" => Rebalance { percent: Number("percent", 0) }
     "set-repair-rate" => Set { setting: Is(Setting::RepairRate), value: Number("bytes", 0) }
+    "set-repair-share" => Set { setting: Is(Setting::RepairShare), value: Number("percent", 0) }
     "set-scrub-rate" => Set { setting: Is(Setting::ScrubRate), value: Number("bytes", 0) }
 }}
 
