@@ -53,9 +53,6 @@ impl RepairGate {
         wait_max: Option<Duration>,
     ) -> bool {
         let waiter = Waiter::new(self, plant!("repair-urgency-ignored", urgency, 0));
-        if waiter.try_start(env.clock().now(), bytes) {
-            return true;
-        }
         let turn = async {
             loop {
                 let next_turn = poll_fn(|context| waiter.poll_first(context)).await;
