@@ -273,7 +273,7 @@ fn a_wrong_fuse_device_is_rejected() {
     std::fs::write(&file, "").expect("write");
     std::fs::create_dir(&point).expect("create");
     let with = |prepare: &str| {
-        let script = format!("{prepare} && exec {} mount {}", env!("CARGO_BIN_EXE_mooseng"), point.display());
+        let script = format!("{prepare} && exec {} mount {}", binary::path(), point.display());
         let found = Command::new("unshare").args(["-m", "sh", "-ec", &script]).output().ok()?;
         Some(failure(found))
     };

@@ -99,7 +99,7 @@ fn another_user_cannot_use_the_operators_credential(cluster: &Cluster, directory
         return eprintln!("skipped: commands of another user: not root");
     }
     // That user may be unable to reach the build directory.
-    let (binary, copy) = (env!("CARGO_BIN_EXE_mooseng"), directory.path().join("mooseng"));
+    let (binary, copy) = (crate::binary::path(), directory.path().join("mooseng"));
     assert!(Command::new("install").arg(binary).arg(&copy).status().expect("install").success());
     let mut command = Command::new(copy);
     command.args(["ns", "mkdir", "/stolen", "--metadata", &cluster.addresses()]).uid(65_534).gid(65_534);

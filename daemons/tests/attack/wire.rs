@@ -27,7 +27,7 @@ fn another_host_sees_neither_files_nor_metrics() {
     let directory = TempDir::fresh();
     let mut hosts = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/attack/two-hosts"));
     hosts
-        .args([env!("CARGO_BIN_EXE_mooseng"), directory.as_str()])
+        .args([crate::binary::path().as_str(), directory.as_str()])
         .stdin(Stdio::piped())
         .stdout(Stdio::piped());
     let mut hosts = hosts.spawn().expect("bash");

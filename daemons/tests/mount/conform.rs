@@ -55,7 +55,7 @@ fn run_published_suite(case: &str, options: &[&str]) {
     let name = "s".repeat(PATH_BYTES - 1 - mounted.point.path().as_os_str().len());
     let (other, programs) = (TempDir::fresh(), TempDir::fresh());
     // `mount -o remount` runs the `mooseng` that is installed.
-    symlink(env!("CARGO_BIN_EXE_mooseng"), programs.path().join("mooseng")).expect("a link");
+    symlink(crate::binary::path(), programs.path().join("mooseng")).expect("a link");
     let run = |remounts: bool, which: &str| {
         let settings = format!(
             "[features]\nposix_fallocate = {{}}\nrename_ctime = {{}}\nutime_now = {{}}\nutimensat = {{}}\n\

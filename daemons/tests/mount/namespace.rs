@@ -41,15 +41,7 @@ impl MountNamespace {
         let syslog = UnixDatagram::bind(directory.path().join("syslog")).expect("bind");
         syslog.set_nonblocking(true).expect("fcntl");
         let mut holder = Command::new("unshare");
-        holder.args([
-            "--mount",
-            "--propagation",
-            "private",
-            "sh",
-            "-euc",
-            SETUP,
-            env!("CARGO_BIN_EXE_mooseng"),
-        ]);
+        holder.args(["--mount", "--propagation", "private", "sh", "-euc", SETUP, &crate::binary::path()]);
         holder.current_dir(directory.path()).stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut holder = KillOnDrop(holder.spawn().expect("unshare"));
         let line = BufReader::new(holder.0.stdout.take().expect("piped")).lines().next();

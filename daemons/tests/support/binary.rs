@@ -10,6 +10,11 @@ use std::process::{Command, Output};
 /// The default credentials of all commands, instead of /etc/mooseng. All tests share them.
 const CREDENTIALS: &str = concat!(env!("CARGO_TARGET_TMPDIR"), "/credentials");
 
+/// The binary to test: Cargo's unoptimised one, unless `MOOSENG_BINARY` has the absolute path of another.
+pub(crate) fn path() -> String {
+    std::env::var("MOOSENG_BINARY").unwrap_or_else(|_| env!("CARGO_BIN_EXE_mooseng").to_owned())
+}
+
 /// The file of a principal's credential, from the CA of the servers that tests start one by one.
 pub(crate) fn credential(principal: &str) -> PathBuf {
     std::fs::create_dir_all(CREDENTIALS).expect("mkdir");
@@ -24,7 +29,7 @@ pub(crate) fn credential(principal: &str) -> PathBuf {
 
 /// A server gets a credential for its `--server`. A client gets an operator's, unless it finds that of `up`.
 pub(crate) fn mooseng(arguments: &[&str]) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_mooseng"));
+    let mut command = Command::new(path());
     let number =
         arguments.windows(2).find(|pair| pair[0] == "--server").and_then(|pair| pair[1].parse::<u64>().ok());
     credential(&match (arguments, number) {
