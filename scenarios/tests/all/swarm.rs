@@ -4,6 +4,10 @@ use mooseng_scenarios::sweep::Sweep;
 use mooseng_scenarios::tally::{Tally, percentile};
 use mooseng_scenarios::variation::{GroupCount, Variation};
 use mooseng_sim::bugs::{CLUSTER_PROBES, MOUNT_PROBES};
+use std::sync::{Mutex, PoisonError};
+
+/// One sweep uses all cores. Two that share a core evict each other's cache, which costs about a sixth of the seeds.
+static CORES: Mutex<()> = Mutex::new(());
 
 /// Runs the first `count` seeds of a scenario. None may have a finding.
 fn sweep(count: u64, scenario: &str) -> Tally {
@@ -23,6 +27,7 @@ fn sweep_varied(count: u64, scenario: &str, variation: Variation) -> Tally {
             format!("cargo sim replay {scenario} --seed {seed:#x}{variation}   # {promise} {oracle}")
         },
     };
+    let _cores = CORES.lock().unwrap_or_else(PoisonError::into_inner);
     let tally = sweep.run();
     println!("{tally}");
     assert_eq!(tally.seeds, count);
