@@ -520,7 +520,7 @@ const COPIES: &str = "meta/src/apply/tests/data/copy.rs";
 
 const INLINE: &str = "meta/src/apply/tests/data/inline.rs";
 
-const CHUNK_STORE: &str = "sim/src/exhaustive/store.rs";
+const CHUNK_STORE: &str = "scenarios/tests/all/exhaustive.rs";
 
 const STORE_REGRESSIONS: &str = "storage/src/store/tests/regressions.rs";
 

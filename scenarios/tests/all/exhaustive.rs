@@ -1,6 +1,8 @@
-//! A sample of the exhaustive crash test of a shard. As a unit test of `sim`, it would compile the cluster twice.
+//! Samples of the exhaustive crash tests. As unit tests of `sim`, they would compile the cluster twice.
 
-use mooseng_sim::exhaustive::{Groups, Workload, workloads};
+use mooseng_core::plant;
+use mooseng_sim::bugs::BUGS_ELSEWHERE;
+use mooseng_sim::exhaustive::{Groups, Workload, store, workloads};
 
 #[test]
 fn crashes_of_every_single_operation_are_survived() {
@@ -25,4 +27,26 @@ fn long_workloads_with_a_refused_step_are_skipped() {
     assert_eq!(left_out.check(1, u64::MAX), Ok(None));
     let tried = Workload(Groups::One, vec!["mkdir /a", "create /b", "rename /b /a/x"]);
     assert_eq!(tried.check(1, u64::MAX), Ok(Some(0)));
+}
+
+#[test]
+fn every_crash_of_every_small_workload_of_the_store_is_survived() {
+    let stats = store(2).unwrap();
+    assert_eq!(stats.workloads, 4 + 16);
+    assert!(stats.crashes > 1_000, "{stats:?}");
+}
+
+/// The search must fail with each of these bugs.
+#[test]
+fn planted_bugs_of_the_store_are_found() {
+    let own = BUGS_ELSEWHERE.iter().filter(|(_, seen_by)| file!().ends_with(seen_by));
+    let mut planted = 0;
+    for (bug, _) in own {
+        planted += 1;
+        plant::activate(Some(*bug));
+        let found = store(3);
+        plant::activate(None);
+        assert!(found.is_err(), "{bug} was not found");
+    }
+    assert!(planted >= 7, "{planted} bugs");
 }

@@ -308,32 +308,3 @@ async fn check(store: &Store<SimEnv>, expected: &Mutex<StoreExpectations>) -> Re
     }
     Ok(())
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::bugs::BUGS_ELSEWHERE;
-    use mooseng_core::plant;
-
-    #[test]
-    fn every_crash_of_every_small_workload_is_survived() {
-        let stats = store(2).unwrap();
-        assert_eq!(stats.workloads, 4 + 16);
-        assert!(stats.crashes > 1_000, "{stats:?}");
-    }
-
-    /// The search must fail with each of these bugs.
-    #[test]
-    fn planted_bugs_of_the_store_are_found() {
-        let own = BUGS_ELSEWHERE.iter().filter(|(_, seen_by)| file!().ends_with(seen_by));
-        let mut planted = 0;
-        for (bug, _) in own {
-            planted += 1;
-            plant::activate(Some(*bug));
-            let found = store(3);
-            plant::activate(None);
-            assert!(found.is_err(), "{bug} was not found");
-        }
-        assert!(planted >= 7, "{planted} bugs");
-    }
-}
