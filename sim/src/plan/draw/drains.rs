@@ -72,6 +72,10 @@ fn with_operator(mut plan: Plan, rng: &mut impl Rng) -> Plan {
         let rebalance = Action::Rebalance { percent: *later.pick(&[0, 1, 5, 30]) };
         actions.insert(later.between(0, actions.len() as u64) as usize, rebalance);
     }
+    if later.chance(250_000) {
+        let set = Action::Set { setting: Setting::RepairShare, value: *later.pick(&[0, 10, 50, 100]) };
+        actions.insert(later.below(actions.len() as u64) as usize, set);
+    }
     let pause_ms_max = 2 * plan.faults_end.as_millis() as u64 / actions.len() as u64;
     let step = |action| Step::after(Duration::from_millis(rng.below(pause_ms_max)), action);
     plan.clients.push(actions.into_iter().map(step).collect());
