@@ -7,7 +7,7 @@ use std::time::Duration;
 
 /// A client counts for this long after a read or write.
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(1);
-/// The longest pause. Without a limit, one wait for a silent source would stall repair.
+/// The longest pause after a rebuild. Without a limit, one wait for a silent source would stall repair.
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
