@@ -547,6 +547,7 @@ pub const BUGS_ELSEWHERE: &[(&str, &str)] = &[
     ("dead-voter-stays", "scenarios/tests/all/group.rs"),
     ("full-leader-fails-growth-at-once", "scenarios/tests/all/group.rs"),
     ("full-disk-taken-for-hung", "scenarios/tests/all/group.rs"),
+    ("full-disk-takes-no-snapshot", "scenarios/tests/all/group.rs"),
     ("uncertain-tail-resolved-twice", "meta/src/group/driver/uncertain_tail.rs"),
     ("checkpoint-commits-unwritten-entries", "meta/src/group/replica/tests/checkpoints.rs"),
     ("old-state-deleted-before-catch-up", "scenarios/tests/all/group.rs"),

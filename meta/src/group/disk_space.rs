@@ -4,12 +4,17 @@
 //! journal cannot shrink. Changes that grow the namespace may not use the reserve. Deletions and internal
 //! commands may.
 
+use mooseng_core::time::Instant;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 /// Estimated disk usage of an inode and its name: a journal record, plus its share of two snapshots while the
 /// newer one is being written.
 const INODE_BYTES: u64 = 512;
+/// The time between snapshots during a shortage, in addition to the estimated time of writing one.
+const SHORTAGE_INTERVAL: Duration = Duration::from_secs(10);
+/// A low estimate of how fast a snapshot is written.
+const SNAPSHOT_BYTES_PER_MS: u64 = 10_000;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum SpaceLevel {
@@ -34,11 +39,18 @@ pub struct DiskUsage {
     total: AtomicU64,
     free: AtomicU64,
     stall_ms: AtomicU64,
+    /// The reserve covers only one snapshot, so groups take turns during a [`Shortage`].
+    turn_end_ns: AtomicU64,
 }
 
 impl Default for DiskUsage {
     fn default() -> Self {
-        Self { total: AtomicU64::new(u64::MAX), free: AtomicU64::new(u64::MAX), stall_ms: AtomicU64::new(0) }
+        Self {
+            total: AtomicU64::new(u64::MAX),
+            free: AtomicU64::new(u64::MAX),
+            stall_ms: AtomicU64::new(0),
+            turn_end_ns: AtomicU64::new(0),
+        }
     }
 }
 
@@ -125,6 +137,46 @@ impl SpaceGauge {
     }
 }
 
+/// Schedules one group's snapshots while its disk is nearly full.
+///
+/// Removals free no space before the next snapshot. With growth refused, the log may never get long enough for one.
+#[derive(Debug, Default)]
+pub(super) struct Shortage {
+    /// When the disk became nearly full, or when the last attempt ended since then.
+    start: Option<Instant>,
+    /// The applied index at the last attempt. If that state did not fit, writing it again would only fill the disk.
+    attempted: u64,
+}
+
+impl Shortage {
+    pub(super) fn observe(&mut self, is_full: bool, now: Instant) {
+        self.start = is_full.then(|| self.start.unwrap_or(now));
+    }
+
+    /// Takes the disk's turn if a snapshot is due. Returns whether it did.
+    pub(super) fn begin_attempt(
+        &mut self,
+        disk: &DiskUsage,
+        applied: u64,
+        snapshot_bytes: u64,
+        now: Instant,
+    ) -> bool {
+        let writing = Duration::from_millis(snapshot_bytes / SNAPSHOT_BYTES_PER_MS);
+        let take_turn = |end_ns: u64| (end_ns <= now.as_nanos()).then(|| (now + writing).as_nanos());
+        let begins = self.start.is_some_and(|start| now >= start + SHORTAGE_INTERVAL + writing)
+            && applied > self.attempted
+            && disk.turn_end_ns.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take_turn).is_ok();
+        if begins {
+            self.attempted = applied;
+        }
+        begins
+    }
+
+    pub(super) fn end_attempt(&mut self) {
+        self.start = None;
+    }
+}
+
 /// Does a majority of the voters have free space, if `short` of them have reported a full disk?
 pub fn majority_has_space(voters: usize, short: usize) -> bool {
     (voters - short) * 2 > voters
@@ -166,6 +218,34 @@ mod tests {
         assert_eq!(gauge.update(99, &RESERVE, true), Full, "no segment fits");
         assert_eq!(gauge.update(2_000, &RESERVE, true), Full, "unchanged during a snapshot");
         assert_eq!(gauge.update(2_000, &RESERVE, false), Enough);
+    }
+
+    /// Whether a group whose snapshot takes 100 s attempts another one.
+    fn attempts(group: &mut Shortage, disk: &DiskUsage, applied: u64, seconds: u64) -> bool {
+        let now = Instant::ZERO + Duration::from_secs(seconds);
+        group.observe(true, now);
+        group.begin_attempt(disk, applied, 1_000_000_000, now)
+    }
+
+    #[test]
+    fn a_shortage_causes_one_attempt_per_interval_and_state() {
+        let (disk, mut group) = (DiskUsage::default(), Shortage::default());
+        assert_eq!(
+            [0, 109, 110].map(|seconds| attempts(&mut group, &disk, 7, seconds)),
+            [false, false, true]
+        );
+        group.end_attempt();
+        let later = [(8, 300), (7, 410), (8, 410)]
+            .map(|(applied, seconds)| attempts(&mut group, &disk, applied, seconds));
+        assert_eq!(later, [false, false, true]);
+    }
+
+    #[test]
+    fn groups_take_turns_during_a_shortage() {
+        let (disk, mut groups) = (DiskUsage::default(), [Shortage::default(), Shortage::default()]);
+        let rounds = [0, 110, 209, 210]
+            .map(|seconds| groups.each_mut().map(|group| attempts(group, &disk, 7, seconds)));
+        assert_eq!(rounds, [[false, false], [true, false], [false, false], [false, true]]);
     }
 
     #[test]

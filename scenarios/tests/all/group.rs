@@ -305,6 +305,34 @@ fn growth_waits_for_a_full_leader_to_hand_over_but_not_for_ever() {
     });
 }
 
+/// The changes overwrite each other, so the state stays small while the journal grows.
+#[test]
+fn a_snapshot_ends_a_shortage_that_the_journal_has_caused() {
+    catches("full-disk-takes-no-snapshot", || {
+        let mut group = Testbed::running(0, 1);
+        group.fault(&Fault::DiskFull { node: name(1), free_bytes: 4 << 20, for_ms: None });
+        let is_refused = (0..200).any(|_| {
+            (0..20).for_each(|_| _ = group.commit(0).expect("a leader"));
+            group.wait(1);
+            growth_refusal(&mut group, 1).is_some()
+        });
+        assert!(is_refused, "the disk fills up");
+        group.wait(12);
+        assert_eq!(growth_refusal(&mut group, 1), None);
+    });
+}
+
+#[test]
+fn snapshots_that_keep_failing_are_logged_once() {
+    let mut group = Testbed::running(0, 1);
+    group.fault(&Fault::DiskFull { node: name(1), free_bytes: 0, for_ms: None });
+    for number in 1..4 {
+        group.commit(number).expect("a leader");
+        group.wait(15);
+    }
+    assert_eq!(group.seen().notes.iter().filter(|note| note.starts_with("a snapshot could not")).count(), 1);
+}
+
 /// Cuts a server's power and damages the unproven end of its journal.
 fn damage_tail(group: &mut Testbed, server: u64) {
     group.crash(server);

@@ -2,6 +2,7 @@
 //! and installs the leader's snapshots.
 
 use super::{DriverConfig, RaftGroup, WriteKind};
+use crate::group::disk_space::Shortage;
 use crate::group::handle::{FetchedSnapshot, Input, LocalSnapshot};
 use crate::group::inbox::{Inbox, Lane};
 use crate::group::log::Offer;
@@ -39,6 +40,9 @@ pub(super) struct Snapshots<S> {
     damaged: bool,
     /// After a failure, no snapshot is taken before this time.
     retry_at: Instant,
+    /// The last attempt failed. Further failures are not logged.
+    is_failing: bool,
+    shortage: Shortage,
     fetching: Option<u64>,
     /// The offer to fetch after the current one.
     next: Option<SnapshotFetch>,
@@ -58,6 +62,8 @@ impl<S> Snapshots<S> {
             writers: 0,
             damaged: false,
             retry_at: Instant::ZERO,
+            is_failing: false,
+            shortage: Shortage::default(),
             fetching: None,
             next: None,
             arrived: None,
@@ -130,8 +136,10 @@ impl<M: StateMachine> RaftGroup<M> {
     }
 
     pub(super) fn snapshot_if_due(&mut self) {
+        let now = self.env.clock().now();
+        self.snapshots.shortage.observe(self.space.is_full(), now);
         // A disputed state must not replace a snapshot that may be correct.
-        if self.snapshots.taking || self.is_disputed() || self.env.clock().now() < self.snapshots.retry_at {
+        if self.snapshots.taking || self.is_disputed() || now < self.snapshots.retry_at {
             return;
         }
         if self.snapshots.damaged {
@@ -148,10 +156,24 @@ impl<M: StateMachine> RaftGroup<M> {
             snapshot_bytes: self.snapshots.newest_bytes(),
             spacious: self.space.spacious,
         };
-        let due = self.replica.snapshot_wanted() || growth.needs_snapshot(&self.config, || self.is_awaited());
+        let due = self.replica.snapshot_wanted()
+            || growth.needs_snapshot(&self.config, || self.is_awaited())
+            || plant!("full-disk-takes-no-snapshot", self.claim_snapshot_for_space(now), false);
         if due || (behind > 8 && self.env.buggify("snapshot taken early")) {
             self.take_snapshot();
         }
+    }
+
+    /// A peer that is fetching would keep the old snapshot on disk, and might have to start over.
+    fn claim_snapshot_for_space(&mut self, now: Instant) -> bool {
+        let (applied, bytes) = (self.replica.applied(), self.snapshots.newest_bytes());
+        self.served_snapshot(now).is_none()
+            && self.snapshots.shortage.begin_attempt(&self.space.disk, applied, bytes, now)
+    }
+
+    /// The index of the snapshot that a peer is fetching.
+    fn served_snapshot(&self, now: Instant) -> Option<u64> {
+        self.snapshots.served.filter(|(_, at)| now < *at + self.config.fetch_timeout).map(|(index, _)| index)
     }
 
     /// Moves an idle group's checkpoint to the end of the journal, which the other groups keep filling.
@@ -203,6 +225,8 @@ impl<M: StateMachine> RaftGroup<M> {
     }
 
     pub(super) fn snapshot_taken(&mut self, result: Result<LocalSnapshot, String>) {
+        self.snapshots.shortage.end_attempt();
+        let was_failing = std::mem::replace(&mut self.snapshots.is_failing, result.is_err());
         let LocalSnapshot { manifest, hash, members } = match result {
             Ok(taken) => taken,
             // A full disk is not fatal: a later attempt may succeed.
@@ -210,7 +234,10 @@ impl<M: StateMachine> RaftGroup<M> {
                 self.snapshots.taking = plant!("failed-snapshot-blocks-later-ones", false, true);
                 let delay = plant!("snapshot-tried-again-at-once", RETRY_DELAY, Duration::ZERO);
                 self.snapshots.retry_at = self.env.clock().now() + delay;
-                return self.env.note(Event::Note(format!("a snapshot could not be taken: {why}")));
+                if !was_failing {
+                    self.env.note(Event::Note(format!("a snapshot could not be taken: {why}")));
+                }
+                return;
             }
         };
         plant!("damaged-snapshot-rewritten-for-ever", self.snapshots.damaged = false, ());
@@ -239,9 +266,7 @@ impl<M: StateMachine> RaftGroup<M> {
     /// Removes obsolete snapshots, except one that a peer is fetching.
     pub(super) fn sweep_snapshots(&self) {
         let (env, directory) = (self.env.clone(), self.snapshots.directory.clone());
-        let now = self.env.clock().now();
-        let timeout = self.config.fetch_timeout;
-        let served = self.snapshots.served.filter(|(_, at)| now < *at + timeout).map(|(index, _)| index);
+        let served = self.served_snapshot(self.env.clock().now());
         let newest = self.replica.checkpoint() + plant!("sweep-removes-newest-snapshot", 0, 1);
         self.env.spawn("snapshots swept", async move {
             let indexes = snapshot::list(&env, &directory).await.unwrap_or_default();
