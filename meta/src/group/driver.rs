@@ -280,6 +280,7 @@ impl<M: StateMachine> RaftGroup<M> {
             state_hash: self.state.hash(),
             is_disputed: self.is_disputed(),
             is_disk_stalled: self.is_disk_stalled(),
+            is_journal_full: self.is_journal_full(),
             is_changing_voters: self.replica.is_changing_voters(),
             space_level: self.space.level(),
             loads,

@@ -68,6 +68,8 @@ pub struct GroupView {
     pub is_disputed: bool,
     /// The disk has finished no write for so long that the replica ignores the group.
     pub is_disk_stalled: bool,
+    /// The journal has waited for space for so long that the replica ignores new entries.
+    pub is_journal_full: bool,
     /// An election may still need a majority of the old voters.
     pub is_changing_voters: bool,
     pub space_level: SpaceLevel,

@@ -112,6 +112,7 @@ fn group_status(group: GroupId, view: &GroupView) -> GroupStatus {
         state_hash: view.state_hash.to_le_bytes().to_vec().into(),
         disputed: view.is_disputed,
         disk_stalled: view.is_disk_stalled,
+        journal_full: view.is_journal_full,
         inodes: None,
         quiescent: false,
         space_level: match view.space_level {

@@ -249,6 +249,7 @@ fn a_replica_whose_journal_waits_for_space_falls_silent_only_if_its_disk_hangs()
         assert!((0..5_000).any(|_| group.commit(0).is_none()), "the journals fill up");
         group.wait(15);
         assert_eq!(followers.map(|server| group.view(server).is_disk_stalled), [false, false]);
+        assert_eq!(followers.map(|server| group.view(server).is_journal_full), [true, true]);
         group.fault(&Fault::DiskStall { node: name(followers[0]), for_ms: 15_000 });
         group.wait(12);
         assert_eq!(followers.map(|server| group.view(server).is_disk_stalled), [true, false]);
@@ -260,6 +261,7 @@ fn a_replica_whose_journal_waits_for_space_falls_silent_only_if_its_disk_hangs()
         assert_eq!((reads, group.commit(2)), (Some(true), None));
         group.wait(25);
         assert!(followers.iter().all(|server| group.has(*server, 2)), "they catch up once they have space");
+        assert_eq!(followers.map(|server| group.view(server).is_journal_full), [false, false]);
     });
 }
 

@@ -93,7 +93,10 @@ impl GroupSummary {
         let voters = newest.map_or(&[][..], |replica| &replica.voters);
         let running = || {
             replicas.iter().filter(|(_, other)| {
-                voters.contains(&other.replica) && !other.disputed && !other.disk_stalled
+                voters.contains(&other.replica)
+                    && !other.disputed
+                    && !other.disk_stalled
+                    && !other.journal_full
             })
         };
         let followers = |leader: &GroupStatus| {

@@ -199,6 +199,14 @@ fn a_hung_disk_is_named() {
 }
 
 #[test]
+fn a_voter_with_a_full_journal_is_not_available() {
+    check(Level::Warning, "0 more may fail", |survey| status(survey, 1).groups[0].journal_full = true);
+    check(Level::Error, "no space for its journal", |survey| {
+        (1..3).for_each(|index| status(survey, index).groups[0].journal_full = true)
+    });
+}
+
+#[test]
 fn two_voters_with_different_states_are_an_error_with_a_remedy() {
     check(Level::Warning, "has another state", |survey| status(survey, 1).groups[0].disputed = true);
     let mut survey = healthy();

@@ -16,7 +16,7 @@ pub(super) fn judge(groups: &[GroupSummary]) -> Topic {
         }
     };
     if let Some(groups) = named(GroupState::NoQuorum) {
-        topic.error(format!("no quorum in {groups}; start the servers that `mooseng group ls` lists"));
+        topic.error(format!("no quorum in {groups}; check the servers that `mooseng group ls` lists"));
     }
     if let Some(groups) = named(GroupState::NoLeader) {
         topic.error(format!(

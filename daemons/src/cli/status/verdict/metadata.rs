@@ -127,7 +127,7 @@ fn judge_quorum(topic: &mut Topic, survey: &Survey) {
         (voters().count(), voters().filter(|voter| problem(survey, voter).is_none()).count());
     let (mut fact, needed) = (format!("{available} of {all} voters available"), all / 2 + 1);
     let waits = |voter: &&MemberHealth| {
-        state_of(survey, voter) == ReplicaState::Waiting || is_disk_stalled(survey, voter)
+        state_of(survey, voter) == ReplicaState::Waiting || cannot_write(survey, voter)
     };
     let waiting = voters().filter(waits).count();
     let start = start_command(survey);
@@ -191,8 +191,16 @@ fn state_of(survey: &Survey, member: &MemberHealth) -> ReplicaState {
     }
 }
 
-fn is_disk_stalled(survey: &Survey, member: &MemberHealth) -> bool {
-    survey.replies_of(member).and_then(MetaReplies::group).is_some_and(|group| group.disk_stalled)
+fn cannot_write(survey: &Survey, member: &MemberHealth) -> bool {
+    survey.replies_of(member).is_some_and(|replies| {
+        replies.group().is_some_and(|group| group.disk_stalled)
+            || replies.status.as_ref().is_ok_and(is_journal_full)
+    })
+}
+
+/// All groups of a server share its journal, but only those that write notice.
+fn is_journal_full(status: &StatusReply) -> bool {
+    status.groups.iter().any(|group| group.journal_full)
 }
 
 /// What helps a replica with an uncertain log tail. Without a leader, a voter may still be listed as a learner.
@@ -248,6 +256,11 @@ fn problem(survey: &Survey, member: &MemberHealth) -> Option<String> {
         (Ok(_), Some(group)) if group.disk_stalled => {
             return Some("has a disk that does not answer; read the kernel log of its host".to_owned());
         }
+        (Ok(status), _) if is_journal_full(status) => {
+            return Some(
+                "has no space for its journal, and stores no changes; add space to its disk".to_owned(),
+            );
+        }
         (Ok(_), None) => return Some("is starting".to_owned()),
         (Ok(_), Some(group)) => group,
     };
@@ -292,7 +305,9 @@ fn judge_address(topic: &mut Topic, survey: &Survey, server: &MetaReplies) {
     }
     if let Some(warning) = space_warning(status) {
         let (free, total) = (human_size(status.disk_bytes_free), human_size(status.disk_bytes));
-        topic.warn(format!("{name}: {warning}: {free} of {total} free; add space, or remove files"));
+        // A removal needs the journal, too.
+        let remedy = if is_journal_full(status) { "add space" } else { "add space, or remove files" };
+        topic.warn(format!("{name}: {warning}: {free} of {total} free; {remedy}"));
     }
 }
 
