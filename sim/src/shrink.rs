@@ -144,13 +144,13 @@ impl Shrinker<'_> {
         }
         let count = if under == Under::OneSchedule { 1 } else { self.schedules.len() };
         for index in 0..count {
+            if self.runs_left <= self.runs_reserved {
+                return false;
+            }
             let schedule = self.schedules[index];
             let plan = Plan { schedules: vec![schedule], ..candidate.clone() };
             if !self.tried.insert(*blake3::hash(plan.to_text().as_bytes()).as_bytes()) {
                 continue;
-            }
-            if self.runs_left <= self.runs_reserved {
-                return false;
             }
             self.runs_left -= 1;
             let Report { failure, reached, .. } = (self.attempt)(&plan);
