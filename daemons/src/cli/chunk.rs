@@ -16,7 +16,7 @@ use super::restart::run_server;
 use super::settings;
 use crate::http;
 use crate::machine::RealEnv;
-use crate::settings::{ByteSize, RoleSettings, Section, key};
+use crate::settings::{ByteSize, Percent, RoleSettings, Section, key};
 use crate::stderr;
 use clap::{ArgMatches, Command};
 use mooseng_chunk::{ChunkServerConfig, run as serve};
@@ -159,8 +159,8 @@ fn server_config(settings: &RoleSettings) -> Result<ChunkServerConfig, CliError>
     if config.repair_bytes_per_second < mebibytes_min << 20 {
         return Err(settings.invalid("repair-rate", harm, &format!("{mebibytes_min}MiB or more")).into());
     }
-    config.repair_share_percent = match settings.get::<u64>("repair-share")? {
-        percent @ 1..=100 => percent as u32,
+    config.repair_share_percent = match settings.get::<Percent>("repair-share")? {
+        Percent(percent @ 1..=100) => percent as u32,
         _ => {
             return Err(settings.invalid("repair-share", "is out of range", "a number from 1 to 100").into());
         }

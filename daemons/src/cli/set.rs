@@ -4,7 +4,7 @@ use super::client::{self, ClientSettings, run_client};
 use super::failure::CliError;
 use super::leader::Leader;
 use super::output::{escaped, human_size, print_line, table};
-use crate::settings::{ByteSize, FromText};
+use crate::settings::{ByteSize, FromText, Percent};
 use clap::{Arg, ArgAction, ArgMatches, Command};
 use mooseng_meta::state::Setting;
 use mooseng_net::proto::admin::{ClusterSetting, ListSettingsRequest, SetSettingRequest};
@@ -60,8 +60,7 @@ fn parse(setting: Setting, text: &str) -> Result<ClusterSetting, String> {
         return Ok(ClusterSetting { name, value: None });
     }
     let (value, example) = if setting == Setting::RepairShare {
-        let percent = text.strip_suffix('%').unwrap_or(text).parse::<u64>();
-        (percent.map_err(|_| "is not a whole number".to_owned()), "a share such as 25%")
+        (Percent::from_text(text).map(|Percent(number)| number), Percent::FORM)
     } else {
         let rate = ByteSize::from_text(text.strip_suffix("/s").unwrap_or(text));
         (rate.map(|ByteSize(bytes)| bytes), "a rate such as 200MiB/s")

@@ -10,7 +10,7 @@
 mod file;
 mod value;
 
-pub use value::{ByteSize, FromText};
+pub use value::{ByteSize, FromText, Percent};
 
 use clap::{Arg, ArgMatches, Command, ValueHint};
 use file::ConfigFile;

@@ -38,6 +38,18 @@ impl FromText for u64 {
     }
 }
 
+/// A whole number, with or without a percent sign.
+pub struct Percent(pub u64);
+
+impl FromText for Percent {
+    const FORM: &'static str = "a share such as 25%";
+
+    fn from_text(text: &str) -> Result<Self, String> {
+        let number = text.strip_suffix('%').unwrap_or(text).parse();
+        number.map(Self).map_err(|_| "is not a whole number".to_owned())
+    }
+}
+
 impl FromText for bool {
     const FORM: &'static str = "true or false";
 
