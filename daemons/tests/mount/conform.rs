@@ -35,6 +35,10 @@ fn system_calls_conform_to_posix() {
 /// be short.
 const PATH_BYTES: usize = 36;
 
+/// A new mount namespace has copies of other tests' mounts, which would keep them alive after `umount`.
+const DETACH_OTHER_MOUNTS: &str =
+    "findmnt -rno TARGET -t fuse,fuse.mooseng | grep -Fxv $(pwd -P) | xargs -rn1 umount -lci 2>/dev/null";
+
 #[test]
 fn the_published_posix_suite_passes() {
     run_published_suite("the_published_posix_suite_passes", &[]);
@@ -64,7 +68,7 @@ fn run_published_suite(case: &str, options: &[&str]) {
         );
         let output = mounted.shell(&format!(
             "mkdir -p {name} && printf '{settings}' > settings.toml\n\
-             unshare -m sh -c 'mount --bind {} /usr/local/sbin && \
+             unshare -m sh -c '{DETACH_OTHER_MOUNTS}; mount --bind {} /usr/local/sbin && \
              pjdfstest -c settings.toml -p $PWD/{name} -s {} {which} 2>&1' || true",
             programs.path().display(),
             other.path().display()
