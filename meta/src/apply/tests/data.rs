@@ -317,9 +317,16 @@ fn extents_are_limited_per_commit_but_not_per_file() {
     let mut shard = Shard::new(StateConfig { commit_extents_max: 2, ..Default::default() });
     let file = shard.file("f");
     shard.write(file, 0, 10_000);
-    for number in 0..2_000 {
-        shard.write(file, number * 5, 2);
+    for round in 0..40 {
+        let first = shard.grant(file, 50);
+        for number in 0..50 {
+            let (offset, slice) = ((round * 50 + number) * 5, first.plus(number).unwrap());
+            let extents = vec![FileExtent { offset, length: 2, slice, slice_offset: 0 }];
+            let (slices, terms) = (vec![stored(slice, 2)], CommitTerms::default());
+            shard.run_unchecked(2, Op::Commit { inode: file, slices, extents, mtime: WallTime(77), terms });
+        }
     }
+    assert_eq!(shard.state.extents.len(), 4_000);
     let slice = shard.grant(file, 1);
     let extents =
         |count: u64| (0..count).map(|at| FileExtent { offset: at * 9, length: 3, slice, slice_offset: 0 });
