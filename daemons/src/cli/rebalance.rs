@@ -5,6 +5,7 @@ use super::failure::CliError;
 use super::leader::Leader;
 use super::node::report;
 use super::output::{count, human_size, or_dash, print_line, silent_groups, table};
+use crate::settings::{FromText, Percent};
 use clap::{ArgMatches, Command, Subcommand};
 use mooseng_meta::state::Rebalance;
 use mooseng_net::proto::admin::{
@@ -32,7 +33,7 @@ enum RebalanceCommand {
 }
 
 fn threshold_percent(text: &str) -> Result<u32, &'static str> {
-    let number = text.strip_suffix('%').unwrap_or(text).parse().ok();
+    let number = Percent::from_text(text).ok().and_then(|Percent(number)| u32::try_from(number).ok());
     number
         .filter(|number| Rebalance::THRESHOLDS_PERCENT.contains(number))
         .ok_or("write a whole number from 1 to 100")
