@@ -4,6 +4,6 @@
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-fn main() -> std::process::ExitCode {
-    mooseng::cli::run(std::env::args_os())
+fn main() {
+    mooseng::machine::exit(mooseng::cli::run(std::env::args_os()))
 }

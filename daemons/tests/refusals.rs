@@ -32,6 +32,7 @@ fn refusal(arguments: &[&str]) -> (Option<i32>, String) {
         std::thread::sleep(Duration::from_millis(2));
     }
     let Output { status, stdout, stderr } = process.wait_with_output().expect("wait");
+    assert!(status.code().is_some(), "{arguments:?}: {status}");
     assert!(stdout.is_empty(), "{arguments:?} printed {:?}", String::from_utf8_lossy(&stdout));
     let stderr = String::from_utf8(stderr).expect("UTF-8");
     let last = stderr.lines().last().unwrap_or_default().to_owned();
@@ -506,6 +507,18 @@ fn a_port_in_use_is_reported() {
         &["meta", "--data", path, "--server", "1", "--listen", &address],
         &format!("{address}: cannot listen: the port is in use; free it, or choose another"),
     );
+}
+
+/// The TLS library's exit handler turned one of 500 failed starts into SIGABRT.
+#[test]
+#[cfg(target_env = "gnu")]
+fn no_exit_handler_runs() {
+    for (argument, expected) in [("--version", 0), ("meta", 2)] {
+        let output = mooseng(&[argument]).env("LD_DEBUG", "files").output().expect("the binary starts");
+        let (code, loader_log) = failure(output);
+        assert_eq!(code, Some(expected));
+        assert!(loader_log.contains("calling init") && !loader_log.contains("calling fini"), "{loader_log}");
+    }
 }
 
 #[test]

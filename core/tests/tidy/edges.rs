@@ -32,6 +32,7 @@ const SYSTEM_CRATES: &[&str] = &[
     "nix",
     "rand",
     "rustix",
+    "signal-hook",
     "smol",
     "socket2",
     "tempfile",

@@ -49,7 +49,6 @@ use clap::{ArgMatches, Command};
 use failure::CliError;
 use mount::fstab;
 use std::ffi::OsString;
-use std::process::ExitCode;
 
 /// Every section that the configuration file may have.
 const SECTIONS: [&Section; 6] =
@@ -95,14 +94,14 @@ fn command() -> Command {
         .subcommands(SUBCOMMANDS.iter().map(|(command, _)| command()))
 }
 
-/// Runs a command line. The first argument is the program name.
-pub fn run(arguments: impl Iterator<Item = OsString>) -> ExitCode {
+/// Runs a command line. The first argument is the program name. Returns the exit code.
+pub fn run(arguments: impl Iterator<Item = OsString>) -> u8 {
     let arguments: Vec<OsString> = arguments.collect();
     if fstab::is_helper_call(&arguments) {
         return fstab::run(arguments);
     }
     let is_status = arguments.get(1).is_some_and(|name| name == status::NAME || name == fsck::NAME);
-    let exit = |code| ExitCode::from(if is_status && code != 0 { status::EXIT_UNKNOWN } else { code });
+    let exit = |code| if is_status && code != 0 { status::EXIT_UNKNOWN } else { code };
     let matches = match command().try_get_matches_from(arguments) {
         Ok(matches) => matches,
         Err(error) => return exit(report_usage(&error)),
@@ -111,8 +110,8 @@ pub fn run(arguments: impl Iterator<Item = OsString>) -> ExitCode {
     let subcommand = SUBCOMMANDS.iter().find(|(command, _)| command().get_name() == name);
     let (_, run) = subcommand.expect("clap accepts only known subcommands");
     match run(matches) {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(CliError::Reported { exit_code }) => ExitCode::from(exit_code),
+        Ok(()) => 0,
+        Err(CliError::Reported { exit_code }) => exit_code,
         Err(CliError::BrokenPipe) => exit(1),
         Err(failure) => {
             stderr::log(&failure);

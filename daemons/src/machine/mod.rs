@@ -38,7 +38,7 @@ use std::sync::Arc;
 use tokio::runtime::Handle;
 
 /// Exit code of a halted server: EX_SOFTWARE from sysexits.h.
-pub const HALTED: i32 = 70;
+pub const HALTED: u8 = 70;
 /// Smaller jobs run inline, which is cheaper than a thread switch.
 const COMPUTE_BYTES_MIN: usize = 256 << 10;
 
@@ -75,7 +75,7 @@ struct RealEnvState {
 impl RealEnv {
     /// Locks the data directory and starts. Must be called on a tokio runtime that outlives the `RealEnv`.
     pub fn start(data: &Path) -> Result<Self, StartError> {
-        Self::start_with(data, exit)
+        Self::start_with(data, log_and_exit)
     }
 
     /// Like [`Self::start`], but calls `halt` instead of exiting the process.
@@ -85,7 +85,7 @@ impl RealEnv {
 
     /// For a stateless process: every disk operation fails.
     pub fn without_disk() -> Result<Self, StartError> {
-        Self::assemble(RealDisk::absent(), Box::new(exit))
+        Self::assemble(RealDisk::absent(), Box::new(log_and_exit))
     }
 
     /// Identifies the file system of the data directory. Processes that share it get the same id. 0 if
@@ -130,9 +130,17 @@ impl RealEnv {
     }
 }
 
-fn exit(reason: &str) {
+/// Ends the process without running exit handlers or flushing standard output.
+///
+/// Other threads still run, because they may hang in a system call. After the TLS library's exit handler, a thread that
+/// starts its first handshake would abort the process.
+pub fn exit(code: u8) -> ! {
+    signal_hook::low_level::exit(code.into())
+}
+
+fn log_and_exit(reason: &str) {
     stderr::log(format_args!("stopped: {reason}"));
-    std::process::exit(HALTED)
+    exit(HALTED)
 }
 
 fn draw_seed() -> rustix::io::Result<[u8; 32]> {

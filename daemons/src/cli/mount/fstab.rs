@@ -21,7 +21,6 @@ use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use options::FstabOptions;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
-use std::process::ExitCode;
 
 const EXIT_USAGE: u8 = 1;
 const EXIT_SYSTEM: u8 = 2;
@@ -61,23 +60,24 @@ pub(in super::super) fn command() -> Command {
         .arg(valued("namespace", 'N', "NAMESPACE").hide(true))
 }
 
-pub(in super::super) fn run(arguments: Vec<OsString>) -> ExitCode {
+/// Returns the exit code.
+pub(in super::super) fn run(arguments: Vec<OsString>) -> u8 {
     let matches = match command().try_get_matches_from(arguments) {
         Ok(matches) => matches,
         Err(error) => {
             report_usage(&error);
-            return if error.use_stderr() { ExitCode::from(EXIT_USAGE) } else { ExitCode::SUCCESS };
+            return if error.use_stderr() { EXIT_USAGE } else { 0 };
         }
     };
-    let Err(failure) = mount(&matches) else { return ExitCode::SUCCESS };
+    let Err(failure) = mount(&matches) else { return 0 };
     if !matches!(failure, CliError::Reported { .. }) {
         stderr::log(&failure);
     }
-    ExitCode::from(match failure {
+    match failure {
         CliError::Settings(_) | CliError::Usage(_) => EXIT_USAGE,
         CliError::Spawn(_) => EXIT_SYSTEM,
         _ => EXIT_MOUNT_FAILED,
-    })
+    }
 }
 
 fn mount(matches: &ArgMatches) -> Result<(), CliError> {
