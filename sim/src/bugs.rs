@@ -543,6 +543,7 @@ pub const BUGS_ELSEWHERE: &[(&str, &str)] = &[
     ("torn-write-is-uncertain", "scenarios/tests/all/group.rs"),
     ("idle-group-never-rests", "scenarios/tests/all/group.rs"),
     ("idle-group-pins-the-journal", "scenarios/tests/all/group.rs"),
+    ("idle-group-stays-short-of-space", "scenarios/tests/all/group.rs"),
     ("fenced-replica-keeps-callers-waiting", "scenarios/tests/all/group.rs"),
     ("dead-voter-stays", "scenarios/tests/all/group.rs"),
     ("full-leader-fails-growth-at-once", "scenarios/tests/all/group.rs"),

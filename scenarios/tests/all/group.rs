@@ -8,6 +8,7 @@ use mooseng_core::plant;
 use mooseng_meta::command::CommandKind;
 use mooseng_meta::files::request::ReadRequest;
 use mooseng_meta::group::ambiguity::ReplicaHealth;
+use mooseng_meta::group::disk_space::SpaceLevel;
 use mooseng_meta::group::handle::{Denied, Input};
 use mooseng_net::rpc::Code;
 use mooseng_sim::machine::{Fault, Spot};
@@ -209,6 +210,16 @@ fn segments(group: &mut Testbed) -> Vec<u64> {
     names.iter().filter_map(|name| name.strip_suffix(".segment")?.parse().ok()).collect()
 }
 
+/// Commits changes in the root group until the journal has this segment.
+fn fill_journal(group: &mut Testbed, last: u64) {
+    let is_filled = (0..1_000).any(|_| {
+        (0..100).for_each(|_| _ = group.commit(0).expect("a leader"));
+        group.sim.run_for(Duration::from_millis(100));
+        segments(group).iter().any(|number| *number >= last)
+    });
+    assert!(is_filled, "the journal grows");
+}
+
 /// Before and after a restart, the root group fills twelve segments, which the idle group shares.
 #[test]
 fn an_idle_group_lets_the_journal_free_its_segments() {
@@ -219,16 +230,31 @@ fn an_idle_group_lets_the_journal_free_its_segments() {
                 (config.groups, config.driver.journal_pinned_bytes_max) = (vec![GroupId(1), GroupId(2)], 0);
             });
             group.wait(2);
-            let is_filled = (0..1_000).any(|_| {
-                (0..100).for_each(|_| _ = group.commit(0).expect("a leader"));
-                group.sim.run_for(Duration::from_millis(100));
-                segments(&mut group).iter().any(|number| *number >= last)
-            });
+            fill_journal(&mut group, last);
             let kept = segments(&mut group);
-            assert!(is_filled && kept.len() <= 7, "{kept:?}");
+            assert!(kept.len() <= 7, "{kept:?}");
             group.crash(1);
         }
         assert!(group.seen().fenced.is_empty());
+    });
+}
+
+/// The idle group has no entry after its snapshot, so the shortage causes no new one.
+#[test]
+fn an_idle_group_ends_a_shortage_that_another_group_has_caused() {
+    catches("idle-group-stays-short-of-space", || {
+        let mut group = Testbed::with_groups(0, 1, None, 2);
+        group.start_with(1, |config| {
+            (config.groups, config.driver.snapshot_every_entries) = (vec![GroupId(1), GroupId(2)], 1);
+        });
+        group.wait(2);
+        // The idle group takes its last snapshot meanwhile.
+        fill_journal(&mut group, 4);
+        group.wait(30);
+        fill_journal(&mut group, 24);
+        group.fault(&Fault::DiskFull { node: name(1), free_bytes: 4 << 20, for_ms: None });
+        group.wait(30);
+        assert_eq!(group.view_of(1, 2).expect("the replica runs").space_level, SpaceLevel::Enough);
     });
 }
 

@@ -178,8 +178,10 @@ impl<M: StateMachine> RaftGroup<M> {
 
     /// Moves an idle group's checkpoint to the end of the journal, which the other groups keep filling.
     fn unpin_journal(&mut self) {
-        let pins_too_much =
-            |group: &Self| group.journal.pinned_bytes(group.stream()) > group.config.journal_pinned_bytes_max;
+        let space_limit =
+            plant!("idle-group-stays-short-of-space", self.space.idle_pinned_bytes_max(), u64::MAX);
+        let bytes_max = self.config.journal_pinned_bytes_max.min(space_limit);
+        let pins_too_much = |group: &Self| group.journal.pinned_bytes(group.stream()) > bytes_max;
         if !pins_too_much(self) {
             return;
         }

@@ -9,6 +9,9 @@ use mooseng_core::event::Event;
 use mooseng_core::{plant, probe};
 use std::sync::Arc;
 
+/// Twice what the checkpoints of 1,024 groups take in the journal, so that they do not keep triggering each other.
+const SHORTAGE_PINNED_BYTES_MAX: u64 = 16 << 20;
+
 pub(super) struct GroupSpace {
     pub(super) disk: Arc<DiskUsage>,
     segment_bytes: u64,
@@ -31,6 +34,16 @@ impl GroupSpace {
     /// Is the local disk full or nearly full?
     pub(super) fn is_full(&self) -> bool {
         self.level() != SpaceLevel::Enough
+    }
+
+    /// Max journal bytes that the group may pin while idle. The reserve counts them, so they can keep it from growing.
+    pub(super) fn idle_pinned_bytes_max(&self) -> u64 {
+        match self.level() {
+            SpaceLevel::Enough => u64::MAX,
+            SpaceLevel::NearlyFull => SHORTAGE_PINNED_BYTES_MAX,
+            // Only freeing a segment helps now, and deletions need the rest of the journal.
+            SpaceLevel::Full => SHORTAGE_PINNED_BYTES_MAX.max(self.segment_bytes),
+        }
     }
 
     /// Would another leader let the state grow?
