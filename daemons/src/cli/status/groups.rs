@@ -2,7 +2,7 @@
 
 use super::survey::Survey;
 use mooseng_core::id::{GroupId, SLOTS};
-use mooseng_net::proto::cluster::{ClusterGroup, GroupStatus};
+use mooseng_net::proto::cluster::{ClusterGroup, GroupStatus, StatusReply};
 use mooseng_net::proto::raft::ReplicaState;
 use serde_json::{Value, json};
 
@@ -74,15 +74,20 @@ pub(in crate::cli) fn votes_of(survey: &Survey, server: u64) -> usize {
     })
 }
 
-/// The replicas of a group that serve, each with its server. A server may have replied at two addresses.
-fn serving(survey: &Survey, group: u64) -> Vec<(u64, &GroupStatus)> {
+/// All groups of a server share its journal, but only those that write notice.
+pub(super) fn is_journal_full(status: &StatusReply) -> bool {
+    status.groups.iter().any(|group| group.journal_full)
+}
+
+/// The replicas of a group that serve, each with its server's reply. A server may have replied at two addresses.
+fn serving(survey: &Survey, group: u64) -> Vec<(&StatusReply, &GroupStatus)> {
     let replies = survey.servers.iter().filter_map(|server| server.status.as_ref().ok());
-    let replicas = replies.flat_map(|reply| reply.groups.iter().map(|replica| (reply.server, replica)));
+    let replicas = replies.flat_map(|reply| reply.groups.iter().map(move |replica| (reply, replica)));
     let mut replicas: Vec<_> = replicas
         .filter(|(_, replica)| replica.group == group && replica.state() == ReplicaState::Serving)
         .collect();
-    replicas.sort_by_key(|(server, _)| *server);
-    replicas.dedup_by_key(|(server, _)| *server);
+    replicas.sort_by_key(|(reply, _)| reply.server);
+    replicas.dedup_by_key(|(reply, _)| reply.server);
     replicas
 }
 
@@ -92,11 +97,11 @@ impl GroupSummary {
         let newest = replicas.iter().map(|(_, replica)| *replica).max_by_key(|replica| replica.applied);
         let voters = newest.map_or(&[][..], |replica| &replica.voters);
         let running = || {
-            replicas.iter().filter(|(_, other)| {
+            replicas.iter().filter(|(reply, other)| {
                 voters.contains(&other.replica)
                     && !other.disputed
                     && !other.disk_stalled
-                    && !other.journal_full
+                    && !is_journal_full(reply)
             })
         };
         let followers = |leader: &GroupStatus| {
@@ -115,13 +120,16 @@ impl GroupSummary {
         Self {
             group,
             state,
-            leader: leader.map(|(server, _)| *server),
+            leader: leader.map(|(reply, _)| reply.server),
             voters: newest.map(|_| voters.len()),
             voters_available,
             slots,
             inodes: newest.and_then(|replica| replica.inodes),
             servers,
-            running: replicas.iter().map(|(server, own)| (*server, voters.contains(&own.replica))).collect(),
+            running: replicas
+                .iter()
+                .map(|(reply, own)| (reply.server, voters.contains(&own.replica)))
+                .collect(),
             is_pinned: pinned,
             is_quiescent: leader.is_some_and(|(_, leader)| leader.quiescent),
         }

@@ -496,6 +496,14 @@ fn add_groups(survey: &mut Survey, fault: impl Fn(&mut GroupStatus)) {
 }
 
 #[test]
+fn a_full_journal_counts_for_all_groups_of_its_server() {
+    let mut survey = healthy();
+    add_groups(&mut survey, |replica| replica.journal_full = replica.replica == 2);
+    let available: Vec<_> = super::summaries(&survey).iter().map(|group| group.voters_available).collect();
+    assert_eq!(available, [2, 2, 2]);
+}
+
+#[test]
 fn each_of_several_groups_is_judged() {
     let check =
         |level, phrase, fault: fn(&mut GroupStatus)| check(level, phrase, |survey| add_groups(survey, fault));

@@ -3,7 +3,7 @@
 use super::Topic;
 use crate::cli::ca;
 use crate::cli::output::{human_duration, human_size, long_duration};
-use crate::cli::status::groups::votes_of;
+use crate::cli::status::groups::{is_journal_full, votes_of};
 use crate::cli::status::summaries;
 use crate::cli::status::survey::{MetaReplies, Survey};
 use crate::machine::FOREIGN_SERVER;
@@ -196,11 +196,6 @@ fn cannot_write(survey: &Survey, member: &MemberHealth) -> bool {
         replies.group().is_some_and(|group| group.disk_stalled)
             || replies.status.as_ref().is_ok_and(is_journal_full)
     })
-}
-
-/// All groups of a server share its journal, but only those that write notice.
-fn is_journal_full(status: &StatusReply) -> bool {
-    status.groups.iter().any(|group| group.journal_full)
 }
 
 /// What helps a replica with an uncertain log tail. Without a leader, a voter may still be listed as a learner.
