@@ -85,6 +85,10 @@ fn missing_or_invalid_settings_are_rejected() {
             "chunk --data x --server 101 --listen a:1 --metadata a:2 --repair-rate 3MiB",
             r#"repair-rate: "3MiB" (command line) would nearly stop repair; use 4MiB or more"#,
         ),
+        (
+            "chunk --data x --server 101 --listen a:1 --metadata a:2 --repair-share 101%",
+            r#"repair-share: "101%" (command line) is out of range; use a number from 1 to 100"#,
+        ),
         ("up --groups 0", r#"groups: "0" (command line) is not supported; use 1 to 64"#),
         ("up --groups 65540", r#"groups: "65540" (command line) is not supported; use 1 to 64"#),
         (
