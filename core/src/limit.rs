@@ -1,33 +1,27 @@
 //! Limits that the simulator may shrink, because a short run never reaches their real values.
 //!
 //! `limit!(PAGES_MAX, 2)` evaluates to `PAGES_MAX`, or to 2 in a run that shrinks this limit. The small value must be
-//! just as correct, if slower. Without the feature `planted`, the macro compiles to the real value.
+//! just as correct, if slower. In a release build, the macro compiles to the real value.
 
-#[cfg(feature = "planted")]
-mod enabled {
-    use crate::random;
-    use std::cell::Cell;
+use crate::random;
+use std::cell::Cell;
 
-    thread_local! {
-        static SHRUNK: Cell<(u64, u32)> = const { Cell::new((0, 0)) };
-    }
-
-    /// Shrinks a share of all limits on this thread. The seed and a limit's name decide whether it is among them.
-    pub fn shrink(seed: u64, share_ppm: u32) {
-        SHRUNK.set((seed, share_ppm));
-    }
-
-    pub fn is_small(name: &str) -> bool {
-        let (seed, share_ppm) = SHRUNK.get();
-        share_ppm > 0 && random::once(seed, name, 0, 0) % 1_000_000 < u64::from(share_ppm)
-    }
+thread_local! {
+    static SHRUNK: Cell<(u64, u32)> = const { Cell::new((0, 0)) };
 }
 
-#[cfg(feature = "planted")]
-pub use enabled::{is_small, shrink};
+/// Shrinks a share of all limits on this thread. The seed and a limit's name decide whether it is among them.
+pub fn shrink(seed: u64, share_ppm: u32) {
+    SHRUNK.set((seed, share_ppm));
+}
+
+pub fn is_small(name: &str) -> bool {
+    let (seed, share_ppm) = SHRUNK.get();
+    share_ppm > 0 && random::once(seed, name, 0, 0) % 1_000_000 < u64::from(share_ppm)
+}
 
 /// `limit!(PAGES_MAX, 2)`: see the module.
-#[cfg(feature = "planted")]
+#[cfg(planted)]
 #[macro_export]
 macro_rules! limit {
     ($real:expr, $small:expr) => {
@@ -36,7 +30,7 @@ macro_rules! limit {
 }
 
 /// `limit!(PAGES_MAX, 2)`: see the module.
-#[cfg(not(feature = "planted"))]
+#[cfg(not(planted))]
 #[macro_export]
 macro_rules! limit {
     ($real:expr, $small:expr) => {

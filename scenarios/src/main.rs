@@ -205,6 +205,10 @@ fn parse_number(text: &str) -> Result<u64, String> {
 }
 
 fn main() -> ExitCode {
+    if !mooseng_core::plant::ENABLED {
+        errln!("cargo sim: this build has no planted bugs or probes; run `cargo sim`, without --release");
+        return ExitCode::from(2);
+    }
     match dispatch(Cli::parse().command) {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,

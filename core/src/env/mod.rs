@@ -9,7 +9,6 @@ mod disk;
 mod net;
 mod wait;
 
-#[cfg(feature = "contract")]
 pub mod contract;
 
 pub use authority::Authority;

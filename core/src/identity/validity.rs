@@ -72,7 +72,7 @@ mod tests {
             assert_eq!(peer.has_expired(own, WallTime(now)), expired, "{peer:?} at {now}");
         }
         assert!(between(60, 150).has_expired(None, WallTime(9_000)));
-        #[cfg(feature = "planted")]
+        #[cfg(planted)]
         {
             assert!(plant::with_bug("jumped-clock-locks-out", || between(60, 150)
                 .has_expired(own, WallTime(9_000))));

@@ -9,7 +9,8 @@ pub(crate) const LIBRARIES: &[&str] =
 
 /// Each package and the workspace packages it may depend on.
 const EDGES: &[(&str, &[&str])] = &[
-    ("mooseng-core", &[]),
+    ("mooseng-features", &[]),
+    ("mooseng-core", &["mooseng-features"]),
     ("mooseng-net", &["mooseng-core"]),
     ("mooseng-storage", &["mooseng-core"]),
     ("mooseng-meta", &["mooseng-core", "mooseng-net", "mooseng-storage"]),
@@ -110,7 +111,7 @@ fn the_model_calls_no_rule_of_the_product() {
 fn only_daemons_and_benches_use_system_crates() {
     let mut violations = Vec::new();
     for package in metadata().workspace_packages() {
-        if matches!(package.name.as_str(), "mooseng" | "mooseng-benches") {
+        if matches!(package.name.as_str(), "mooseng" | "mooseng-benches" | "mooseng-features") {
             continue;
         }
         for dependency in &package.dependencies {

@@ -3,6 +3,7 @@
 
 mod edges;
 mod entropy;
+mod features;
 mod source;
 mod words;
 

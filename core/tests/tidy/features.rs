@@ -1,0 +1,29 @@
+//! Checks that the logic is compiled only once, whichever packages a command selects.
+
+use std::collections::BTreeSet;
+use std::process::Command;
+
+/// The features of each crate that the selected packages need, as one line for each.
+fn features(selection: &[&str]) -> BTreeSet<String> {
+    let output = Command::new(env!("CARGO"))
+        .current_dir(crate::root())
+        .args(["tree", "--offline", "--prefix=none", "--format={p} {f}"])
+        .args(selection)
+        .output()
+        .expect("cargo starts");
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8_lossy(&output.stdout).lines().map(|line| line.replace(" (*)", "")).collect()
+}
+
+#[test]
+fn one_package_selects_the_features_of_the_workspace() {
+    let of_workspace = features(&["--workspace"]);
+    for package in crate::edges::LIBRARIES.iter().chain(&["mooseng-scenarios"]) {
+        let of_package = features(&["--edges=no-dev", "--package", package]);
+        let different: Vec<_> = of_package.difference(&of_workspace).collect();
+        assert!(
+            different.is_empty(),
+            "{package} selects fewer features; add them to core/features: {different:#?}"
+        );
+    }
+}
