@@ -54,7 +54,7 @@ fn bare(file: &File, commits: u64) -> Duration {
 }
 
 /// Times `commits` appends spread over `writers`, each with one append in flight.
-async fn commit(journal: &Journal<RealEnv>, writers: u64, commits: u64) -> Duration {
+async fn commit(journal: &Journal, writers: u64, commits: u64) -> Duration {
     let left = Arc::new(AtomicU64::new(commits));
     let bytes = Bytes::from(vec![7; RECORD_BYTES]);
     let start = Instant::now();
@@ -103,7 +103,7 @@ fn median(mut values: Vec<f64>) -> f64 {
 
 /// Alternates the bare loop and the journal and compares them per round, because disk speed varies on a
 /// shared machine.
-fn compare(file: &File, runtime: &Runtime, journal: &Journal<RealEnv>) {
+fn compare(file: &File, runtime: &Runtime, journal: &Journal) {
     let mut bare_rates = Vec::new();
     let mut ratios: [Vec<f64>; WRITERS.len()] = Default::default();
     for _ in 0..ROUNDS {

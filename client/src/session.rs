@@ -118,26 +118,26 @@ pub struct SessionLoss {
 }
 
 /// A handle; clones share the session.
-pub struct Session<E: Env> {
-    shared: Arc<SessionShared<E>>,
+pub struct Session {
+    shared: Arc<SessionShared>,
 }
 
-impl<E: Env> Clone for Session<E> {
+impl Clone for Session {
     fn clone(&self) -> Self {
         Self { shared: self.shared.clone() }
     }
 }
 
-struct SessionShared<E: Env> {
+struct SessionShared {
     /// For the tasks that the session starts. Dangles until it is open.
     this: Weak<Self>,
-    env: E,
+    env: Env,
     config: SessionConfig,
     id: SessionId,
     export: Option<Export>,
     proofs: Arc<ProofStore>,
     slots: KnownSlots,
-    inner: Mutex<SessionInner<E>>,
+    inner: Mutex<SessionInner>,
     /// The open files. Locked after `inner`, never before it.
     holds: Arc<Mutex<Holds>>,
     /// Locked after all others.
@@ -152,14 +152,14 @@ struct Inherited {
     slots: KnownSlots,
 }
 
-struct SessionInner<E: Env> {
+struct SessionInner {
     links: BTreeMap<GroupId, GroupLink>,
     /// One window for all groups: a change keeps its number when its slot moves.
     window: Window,
     /// Changes waiting for a sequence number, in order.
     waiting: VecDeque<oneshot::Sender<()>>,
     /// Groups on the same server share its channel.
-    channels: BTreeMap<Address, Channel<E>>,
+    channels: BTreeMap<Address, Channel>,
     rng: ChaCha8Rng,
     granted_until: Instant,
     /// The group that was last asked for a compaction job.
@@ -168,7 +168,7 @@ struct SessionInner<E: Env> {
     lost: Option<SessionLoss>,
 }
 
-impl<E: Env> SessionInner<E> {
+impl SessionInner {
     fn granted(&mut self, sent_at: Instant, lifetime: Duration) {
         self.granted_until = self.granted_until.max(sent_at + lifetime);
     }
@@ -189,15 +189,15 @@ struct TimedReply<T> {
     attempts: u32,
 }
 
-impl<E: Env> Session<E> {
+impl Session {
     /// Opens a session. The request carries a nonce, so retries open only one.
-    pub async fn open(env: &E, config: SessionConfig) -> Result<Self, ClientError> {
+    pub async fn open(env: &Env, config: SessionConfig) -> Result<Self, ClientError> {
         Self::open_keeping(env, config, Arc::default()).await
     }
 
     /// Opens a session that uses the proofs of earlier ones.
     pub(crate) async fn open_keeping(
-        env: &E,
+        env: &Env,
         config: SessionConfig,
         proofs: Arc<ProofStore>,
     ) -> Result<Self, ClientError> {
@@ -207,7 +207,7 @@ impl<E: Env> Session<E> {
     }
 
     async fn open_with(
-        env: &E,
+        env: &Env,
         config: SessionConfig,
         Inherited { holds, proofs, slots }: Inherited,
         cache: Option<Cache>,
@@ -312,7 +312,7 @@ impl<E: Env> Session<E> {
 
     /// Allocates the next change's sequence number, waiting while the window is full. The wait counts toward
     /// the change's timeout.
-    pub async fn begin(&self) -> Result<NumberedChange<E>, ClientError> {
+    pub async fn begin(&self) -> Result<NumberedChange, ClientError> {
         let end = self.shared.end();
         let sequence = self.shared.take_number(end).await?;
         Ok(NumberedChange::new(self.shared.clone(), sequence, end))
@@ -346,8 +346,8 @@ fn malformed(why: impl std::fmt::Display) -> ClientError {
     ClientError::Refused { what: format!("malformed reply: {why}") }
 }
 
-impl<E: Env> SessionShared<E> {
-    fn lock(&self) -> MutexGuard<'_, SessionInner<E>> {
+impl SessionShared {
+    fn lock(&self) -> MutexGuard<'_, SessionInner> {
         // No code panics under this lock, and the maps would remain consistent if it did.
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -364,7 +364,7 @@ impl<E: Env> SessionShared<E> {
     /// Like [`Self::call_at`], for the root group.
     async fn call<T, F>(
         &self,
-        mut call: impl FnMut(MetadataClient<E>, Instant) -> F,
+        mut call: impl FnMut(MetadataClient, Instant) -> F,
     ) -> Result<TimedReply<T>, ClientError>
     where
         F: Future<Output = Result<T, CallError>> + Send,
@@ -376,7 +376,7 @@ impl<E: Env> SessionShared<E> {
     async fn call_at<T, F>(
         &self,
         target: Target,
-        mut call: impl FnMut(MetadataClient<E>, Instant, Ownership) -> F,
+        mut call: impl FnMut(MetadataClient, Instant, Ownership) -> F,
     ) -> Result<TimedReply<T>, ClientError>
     where
         F: Future<Output = Result<T, CallError>> + Send,
@@ -427,7 +427,7 @@ impl<E: Env> SessionShared<E> {
         }
     }
 
-    fn channel(&self, inner: &mut SessionInner<E>, server: &Address) -> Channel<E> {
+    fn channel(&self, inner: &mut SessionInner, server: &Address) -> Channel {
         let new = || Channel::new(&self.env, server.clone(), self.config.channel);
         inner.channels.entry(server.clone()).or_insert_with(new).clone()
     }

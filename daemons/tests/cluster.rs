@@ -469,8 +469,8 @@ fn name(file: u64) -> Bytes {
 
 /// Returns the number of acknowledged files and the longest time between two acknowledgements.
 async fn create_until(
-    session: Session<RealEnv>,
-    witness: Session<RealEnv>,
+    session: Session,
+    witness: Session,
     stopped: std::sync::mpsc::Receiver<()>,
 ) -> (u64, Duration) {
     let (mut count, mut pause, mut last) = (0, Duration::ZERO, Instant::now());
@@ -489,7 +489,7 @@ async fn create_until(
     (count, pause)
 }
 
-async fn names(session: &Session<RealEnv>) -> BTreeSet<Bytes> {
+async fn names(session: &Session) -> BTreeSet<Bytes> {
     let mut names = BTreeSet::new();
     let mut cookie = 0;
     loop {

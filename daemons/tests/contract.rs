@@ -10,7 +10,7 @@ macro_rules! alone {
     ($name:ident, $case:path) => {
         #[test]
         fn $name() {
-            run_alone(|env| $case(env));
+            run_alone(|env| $case(env.handle()));
         }
     };
 }
@@ -22,16 +22,19 @@ macro_rules! pair {
 
             #[test]
             fn plain() {
-                run_pair(|env, address| $listen(env, address), |env, address| $dial(env, address));
+                run_pair(
+                    |env, address| $listen(env.handle(), address),
+                    |env, address| $dial(env.handle(), address),
+                );
             }
 
             #[test]
             fn encrypted() {
                 run_pair(
-                    |env, address| $listen(env, address),
+                    |env, address| $listen(env.handle(), address),
                     |env, address| {
-                        mooseng_core::env::Env::net(&env).encrypt_on_loopback();
-                        $dial(env, address)
+                        env.net().encrypt_on_loopback();
+                        $dial(env.handle(), address)
                     },
                 );
             }

@@ -13,8 +13,8 @@ use futures::future::{join_all, select};
 use mooseng_core::env::{Address, Body, Clock, Disk, Env, File, Net, OpenMode, sleep};
 use mooseng_core::identity::Roles;
 use mooseng_net::rpc::{
-    Admission, CallError, CallReply, Channel, ChannelConfig, Code, ExtentOf, Handler, Incoming, Method,
-    ServerConfig, Status, serve,
+    Admission, CallError, CallReply, Channel, ChannelConfig, Code, Handler, Incoming, Method, ServerConfig,
+    Status, serve,
 };
 use std::pin::pin;
 use std::sync::{Arc, Mutex};
@@ -33,18 +33,18 @@ fn pattern(len: usize) -> Bytes {
     Bytes::from_iter((0..len as u64).map(|index| mooseng_core::random::mix(index) as u8))
 }
 
-struct TestService<E: Env> {
-    file: <E::Disk as Disk>::File,
+struct TestService {
+    file: Arc<dyn File>,
     stop: Arc<Mutex<Option<oneshot::Sender<()>>>>,
 }
 
-impl<E: Env> Clone for TestService<E> {
+impl Clone for TestService {
     fn clone(&self) -> Self {
         Self { file: self.file.clone(), stop: self.stop.clone() }
     }
 }
 
-impl<E: Env> Handler<E> for TestService<E> {
+impl Handler for TestService {
     fn serves(&self, method: u32) -> bool {
         (1..=4).contains(&method)
     }
@@ -57,7 +57,7 @@ impl<E: Env> Handler<E> for TestService<E> {
         Roles::AUTHENTICATED
     }
 
-    async fn handle(&self, method: u32, incoming: Incoming) -> Result<CallReply<ExtentOf<E>>, Status> {
+    async fn handle(&self, method: u32, incoming: Incoming) -> Result<CallReply, Status> {
         let Incoming { message, body, .. } = incoming;
         match method {
             1 => Ok(CallReply::from_bytes(&message, Body::Bytes(body))),
@@ -82,11 +82,11 @@ impl<E: Env> Handler<E> for TestService<E> {
     }
 }
 
-async fn listen<E: Env>(env: E, address: Address) {
+async fn listen(env: Env, address: Address) {
     let file = env.disk().open("file", OpenMode::New).await.expect("a new file");
     file.write_at(0, pattern(FILE_BYTES)).await.expect("write");
     let (stop, stopped) = oneshot::channel();
-    let service = TestService::<E> { file, stop: Arc::new(Mutex::new(Some(stop))) };
+    let service = TestService { file, stop: Arc::new(Mutex::new(Some(stop))) };
     let listener = env.net().listen(&address).await.expect("the address is free");
     let config = ServerConfig::default();
     let serving = pin!(serve(env.clone(), listener, service, config, Admission::new(&config)));
@@ -94,9 +94,9 @@ async fn listen<E: Env>(env: E, address: Address) {
 }
 
 /// Retries until there is a reply, as the caller of an idempotent method would.
-async fn call_with_retry<E: Env>(
-    env: &E,
-    channel: &Channel<E>,
+async fn call_with_retry(
+    env: &Env,
+    channel: &Channel,
     method: &'static Method,
     message: Bytes,
     body: Bytes,
@@ -111,7 +111,7 @@ async fn call_with_retry<E: Env>(
     }
 }
 
-async fn many_calls<E: Env>(env: &E, channel: &Channel<E>) {
+async fn many_calls(env: &Env, channel: &Channel) {
     let echoes = (0..300_usize).map(|index| async move {
         let (message, body) = (pattern(index * 31), pattern(index * 997 % 70_000));
         let reply = call_with_retry(env, channel, &ECHO, message.clone(), body.clone()).await;
@@ -128,7 +128,7 @@ async fn many_calls<E: Env>(env: &E, channel: &Channel<E>) {
     futures::join!(join_all(echoes), join_all(pieces));
 }
 
-async fn dial<E: Env>(env: E, address: Address) {
+async fn dial(env: Env, address: Address) {
     let channel = Channel::new(&env, address, ChannelConfig::default());
     many_calls(&env, &channel).await;
     let past_end = Bytes::from([u32::MAX.to_le_bytes(), [1, 0, 0, 0]].concat());
@@ -140,7 +140,7 @@ async fn dial<E: Env>(env: E, address: Address) {
     stop(&env, &channel).await;
 }
 
-async fn stop<E: Env>(env: &E, channel: &Channel<E>) {
+async fn stop(env: &Env, channel: &Channel) {
     let deadline = env.clock().now() + Duration::from_secs(5);
     // The server stops whether or not the reply arrives.
     let _ = channel.call(&STOP, Bytes::new(), Body::Empty, deadline).await;
@@ -148,7 +148,7 @@ async fn stop<E: Env>(env: &E, channel: &Channel<E>) {
 
 #[test]
 fn calls_over_real_tcp() {
-    real::run_pair(listen, dial);
+    real::run_pair(|env, address| listen(env.handle(), address), |env, address| dial(env.handle(), address));
 }
 
 #[test]
@@ -157,7 +157,7 @@ fn calls_between_simulated_hosts() {
 }
 
 /// Waits for `ms` milliseconds, then partitions the two hosts for 1.5 s.
-async fn partition_after(env: &simulated::Host, ms: u64) {
+async fn partition_after(env: &Env, ms: u64) {
     sleep(env, Duration::from_millis(ms)).await;
     turmoil::partition(simulated::LISTENER, simulated::DIALLER);
     sleep(env, Duration::from_millis(1_500)).await;

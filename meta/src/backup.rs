@@ -38,8 +38,8 @@ pub trait BackupTarget {
 /// Takes a backup. With `hold`, the cluster keeps its data until the next one is complete.
 ///
 /// The program may die at any point. While the target's name may refer to either file, the data of both are held.
-pub async fn take<E: Env>(
-    leader: &mut LeaderClient<E>,
+pub async fn take(
+    leader: &mut LeaderClient,
     target: &mut impl BackupTarget,
     hold: bool,
 ) -> Result<ImageInfo, BackupError> {
@@ -62,8 +62,8 @@ pub async fn take<E: Env>(
 }
 
 /// Begins a backup. Returns its header, and the image of each group.
-async fn open_images<E: Env>(
-    leader: &mut LeaderClient<E>,
+async fn open_images(
+    leader: &mut LeaderClient,
     hold: bool,
 ) -> Result<(ImageInfo, Vec<ImageDownload>), BackupError> {
     let (mut request, end) =
@@ -98,15 +98,15 @@ async fn open_images<E: Env>(
 }
 
 /// If this fails, the leader aborts the backup after a while.
-async fn abort<E: Env>(leader: &mut LeaderClient<E>, info: &ImageInfo) {
+async fn abort(leader: &mut LeaderClient, info: &ImageInfo) {
     if info.held {
         let _ = leader.change(BackupStep::Abort, info.index).await;
     }
 }
 
 /// Reads the images in turns, because a server closes an idle one.
-async fn download<E: Env>(
-    leader: &LeaderClient<E>,
+async fn download(
+    leader: &LeaderClient,
     info: &ImageInfo,
     images: &mut [ImageDownload],
     target: &mut impl BackupTarget,

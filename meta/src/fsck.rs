@@ -50,7 +50,7 @@ pub struct FsckReport {
 }
 
 /// Checks the cluster. With `verify`, the chunk servers read every part and compare its checksums.
-pub async fn run<E: Env>(leader: &mut LeaderClient<E>, verify: bool) -> Result<FsckReport, BackupError> {
+pub async fn run(leader: &mut LeaderClient, verify: bool) -> Result<FsckReport, BackupError> {
     let (info, states) = fetch_states(leader).await?;
     let mut coverage = coverage(leader, &states).await?;
     let (mut slices, mut parts, mut damaged, silent) = (0, 0, Vec::new(), &Mutex::default());
@@ -72,7 +72,7 @@ pub async fn run<E: Env>(leader: &mut LeaderClient<E>, verify: bool) -> Result<F
 }
 
 /// The root group's state comes first.
-async fn fetch_states<E: Env>(leader: &mut LeaderClient<E>) -> Result<(ImageInfo, Vec<State>), BackupError> {
+async fn fetch_states(leader: &mut LeaderClient) -> Result<(ImageInfo, Vec<State>), BackupError> {
     let (mut info, root) = leader.fetch_state(GroupId::ROOT).await?;
     let others: Vec<GroupId> = root.ready_groups().filter(|group| *group != GroupId::ROOT).collect();
     let mut states = vec![root];
@@ -86,7 +86,7 @@ async fn fetch_states<E: Env>(leader: &mut LeaderClient<E>) -> Result<(ImageInfo
     Ok((info, states))
 }
 
-async fn coverage<E: Env>(leader: &mut LeaderClient<E>, states: &[State]) -> Result<Coverage, BackupError> {
+async fn coverage(leader: &mut LeaderClient, states: &[State]) -> Result<Coverage, BackupError> {
     let owners = |slot| states.iter().filter(|state| state.owns_slot(slot)).count();
     if (0..SLOTS).filter_map(Slot::new).any(|slot| owners(slot) != 1) {
         return Ok(Coverage::SlotsMoved);
@@ -104,8 +104,8 @@ async fn coverage<E: Env>(leader: &mut LeaderClient<E>, states: &[State]) -> Res
     Ok(Coverage::Complete)
 }
 
-struct PartCheck<'a, E: Env> {
-    leader: &'a mut LeaderClient<E>,
+struct PartCheck<'a> {
+    leader: &'a mut LeaderClient,
     state: &'a State,
     addresses: BTreeMap<ServerId, Address>,
     table: Mutex<PartTable>,
@@ -117,7 +117,7 @@ struct PartCheck<'a, E: Env> {
 /// A slice's current record, and whether only a backup refers to it.
 type Located = (SliceInfo, bool);
 
-impl<E: Env> PartCheck<'_, E> {
+impl PartCheck<'_> {
     fn table(&self) -> MutexGuard<'_, PartTable> {
         self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -126,7 +126,7 @@ impl<E: Env> PartCheck<'_, E> {
         self.silent.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn client(&self, server: ServerId) -> Option<ChunkClient<E>> {
+    fn client(&self, server: ServerId) -> Option<ChunkClient> {
         let address = self.addresses.get(&server).filter(|_| !self.silent().contains(&server))?;
         Some(ChunkClient::new(self.leader.channels.to_server(address, server)))
     }

@@ -63,7 +63,7 @@ fn reserved_number(principal: &Principal) -> Option<u64> {
 impl AuthorityRecord {
     fn open(
         &self,
-        crypto: &impl Authority,
+        crypto: &dyn Authority,
         master: &MasterKey,
     ) -> Result<CertificateAuthority, IdentityError> {
         let key = PrivateKey(crypto.open(master, &self.sealed_key)?);

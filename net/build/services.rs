@@ -141,10 +141,7 @@ fn write_methods(service: &Service, methods: &[(&Method, Options)], text: &mut S
 
 fn write_trait(service: &Service, methods: &[(&Method, Options)], text: &mut String) {
     comment(&service.comments, "", text);
-    text.push_str(&format!(
-        "pub trait {}<E: mooseng_core::env::Env>: Clone + Send + Sync + 'static {{\n",
-        service.name
-    ));
+    text.push_str(&format!("pub trait {}: Clone + Send + Sync + 'static {{\n", service.name));
     for (method, options) in methods {
         comment(&method.comments, "    ", text);
         let body = if options.request_body { ", body: bytes::Bytes" } else { "" };
@@ -152,7 +149,7 @@ fn write_trait(service: &Service, methods: &[(&Method, Options)], text: &mut Str
             "()".to_owned()
         } else {
             let reply = if options.reply_body {
-                format!("({}, crate::rpc::BodyOf<E>)", method.output_type)
+                format!("({}, mooseng_core::env::Body)", method.output_type)
             } else {
                 method.output_type.clone()
             };
@@ -180,18 +177,16 @@ fn write_handler(service: &Service, methods: &[(&Method, Options)], text: &mut S
         (matching(methods, all), matching(methods, |options| options.high_priority));
     text.push_str(&format!(
         "/// Dispatches RPCs to a [`{name}`].\n\
-         pub struct {name}Handler<E, S> {{\n    service: S,\n    env: std::marker::PhantomData<fn() -> E>,\n}}\n\n\
-         impl<E, S> {name}Handler<E, S> {{\n    pub fn new(service: S) -> Self {{\n        \
-         Self {{ service, env: std::marker::PhantomData }}\n    }}\n}}\n\n\
-         impl<E, S: Clone> Clone for {name}Handler<E, S> {{\n    fn clone(&self) -> Self {{\n        \
-         Self::new(self.service.clone())\n    }}\n}}\n\n\
-         impl<E: mooseng_core::env::Env, S: {name}<E>> crate::rpc::Handler<E> for {name}Handler<E, S> {{\n    \
+         #[derive(Clone)]\npub struct {name}Handler<S> {{\n    service: S,\n}}\n\n\
+         impl<S> {name}Handler<S> {{\n    pub fn new(service: S) -> Self {{\n        \
+         Self {{ service }}\n    }}\n}}\n\n\
+         impl<S: {name}> crate::rpc::Handler for {name}Handler<S> {{\n    \
          fn serves(&self, method: u32) -> bool {{\n        {numbers}\n    }}\n\n    \
          fn is_high_priority(&self, method: u32) -> bool {{\n        {high_priority}\n    }}\n\n    \
          fn callers(&self, method: u32) -> mooseng_core::identity::Roles {{\n        \
          crate::rpc::Method::callers_of({module}_methods::ALL, method)\n    }}\n\n    \
          async fn handle(&self, method: u32, incoming: crate::rpc::Incoming) \
-         -> Result<crate::rpc::CallReply<crate::rpc::ExtentOf<E>>, crate::rpc::Status> {{\n        \
+         -> Result<crate::rpc::CallReply, crate::rpc::Status> {{\n        \
          match method {{\n"
     ));
     for (method, options) in methods {
@@ -227,12 +222,10 @@ fn write_client(service: &Service, methods: &[(&Method, Options)], text: &mut St
     let name = &service.name;
     text.push_str(&format!(
         "/// Calls a [`{name}`] over a channel.\n\
-         pub struct {name}Client<E: mooseng_core::env::Env> {{\n    channel: crate::rpc::Channel<E>,\n}}\n\n\
-         impl<E: mooseng_core::env::Env> Clone for {name}Client<E> {{\n    fn clone(&self) -> Self {{\n        \
-         Self {{ channel: self.channel.clone() }}\n    }}\n}}\n\n\
-         impl<E: mooseng_core::env::Env> {name}Client<E> {{\n    \
-         pub fn new(channel: crate::rpc::Channel<E>) -> Self {{\n        Self {{ channel }}\n    }}\n\n    \
-         pub fn channel(&self) -> &crate::rpc::Channel<E> {{\n        &self.channel\n    }}\n"
+         #[derive(Clone)]\npub struct {name}Client {{\n    channel: crate::rpc::Channel,\n}}\n\n\
+         impl {name}Client {{\n    \
+         pub fn new(channel: crate::rpc::Channel) -> Self {{\n        Self {{ channel }}\n    }}\n\n    \
+         pub fn channel(&self) -> &crate::rpc::Channel {{\n        &self.channel\n    }}\n"
     ));
     for (method, options) in methods {
         text.push('\n');
@@ -253,7 +246,7 @@ fn write_client_method(service: &Service, method: &Method, options: &Options, te
         return;
     }
     let (parameter, body) = if options.request_body {
-        (", body: crate::rpc::BodyOf<E>", "body")
+        (", body: mooseng_core::env::Body", "body")
     } else {
         ("", "mooseng_core::env::Body::Empty")
     };

@@ -30,7 +30,7 @@ pub struct DiscoveryError {
 
 /// Queries all servers in parallel and retries until one replies. If that takes long, calls `report` once
 /// with the last error.
-pub async fn ask_cluster<E: Env>(env: &E, servers: &[Channel<E>], mut report: impl FnMut(&str)) -> ClusterId {
+pub async fn ask_cluster(env: &Env, servers: &[Channel], mut report: impl FnMut(&str)) -> ClusterId {
     let mut retry = DiscoveryRetry::new(env);
     loop {
         match ask_once(env, servers).await {
@@ -42,9 +42,9 @@ pub async fn ask_cluster<E: Env>(env: &E, servers: &[Channel<E>], mut report: im
 
 /// Like [`ask_cluster`], but also returns the replying server's address. Fails after `timeout`, or if none of
 /// the servers is a metadata server.
-pub async fn ask_cluster_within<E: Env>(
-    env: &E,
-    servers: &[Channel<E>],
+pub async fn ask_cluster_within(
+    env: &Env,
+    servers: &[Channel],
     timeout: Duration,
     mut report: impl FnMut(&str),
 ) -> Result<(Address, ClusterId), DiscoveryError> {
@@ -60,15 +60,15 @@ pub async fn ask_cluster_within<E: Env>(
 }
 
 /// State between rounds of queries.
-struct DiscoveryRetry<'e, E: Env> {
-    env: &'e E,
+struct DiscoveryRetry<'e> {
+    env: &'e Env,
     rng: ChaCha8Rng,
     began: Instant,
     reported: bool,
 }
 
-impl<'e, E: Env> DiscoveryRetry<'e, E> {
-    fn new(env: &'e E) -> Self {
+impl<'e> DiscoveryRetry<'e> {
+    fn new(env: &'e Env) -> Self {
         Self { env, rng: env.rng("ask for the cluster", 0), began: env.clock().now(), reported: false }
     }
 
@@ -86,9 +86,9 @@ impl<'e, E: Env> DiscoveryRetry<'e, E> {
 }
 
 /// Returns the first successful reply without waiting for the others.
-async fn ask_once<E: Env>(env: &E, servers: &[Channel<E>]) -> Result<(Address, ClusterId), DiscoveryError> {
+async fn ask_once(env: &Env, servers: &[Channel]) -> Result<(Address, ClusterId), DiscoveryError> {
     let end = env.clock().now() + CALL_TIMEOUT;
-    let ask = |channel: &Channel<E>| {
+    let ask = |channel: &Channel| {
         let (address, client) = (channel.address().clone(), ClusterClient::new(channel.clone()));
         async move { (address, client.status(&StatusRequest {}, end).await, client.channel().distrust()) }
     };
@@ -115,18 +115,16 @@ async fn ask_once<E: Env>(env: &E, servers: &[Channel<E>]) -> Result<(Address, C
 mod tests {
     use super::*;
     use crate::proto::cluster::StatusReply;
-    use crate::rpc::{
-        Admission, CallReply, ChannelConfig, ExtentOf, Handler, Incoming, ServerConfig, Status, serve,
-    };
+    use crate::rpc::{Admission, CallReply, ChannelConfig, Handler, Incoming, ServerConfig, Status, serve};
     use crate::testing::TestEnv;
-    use mooseng_core::env::{Body, Net};
+    use mooseng_core::env::{Body, Machine, Net};
     use mooseng_core::identity::Roles;
 
     /// A metadata server of the given cluster; `None`: another kind of server.
     #[derive(Clone)]
     struct KnownServer(Option<u64>);
 
-    impl Handler<TestEnv> for KnownServer {
+    impl Handler for KnownServer {
         fn serves(&self, _: u32) -> bool {
             self.0.is_some()
         }
@@ -139,7 +137,7 @@ mod tests {
             Roles::AUTHENTICATED
         }
 
-        async fn handle(&self, method: u32, _: Incoming) -> Result<CallReply<ExtentOf<TestEnv>>, Status> {
+        async fn handle(&self, method: u32, _: Incoming) -> Result<CallReply, Status> {
             let Some(cluster) = self.0 else { return Err(Status::unimplemented(method)) };
             Ok(CallReply::of(&StatusReply { cluster, ..StatusReply::default() }, Body::Empty))
         }
@@ -148,14 +146,13 @@ mod tests {
     async fn open(env: &TestEnv, name: &str, server: KnownServer) {
         let listener = env.net().listen(&Address::new(name)).await.unwrap();
         let (own, config) = (env.clone(), ServerConfig::default());
-        env.spawn(
-            "server",
-            async move { serve(own, listener, server, config, Admission::new(&config)).await },
-        );
+        env.env().spawn("server", async move {
+            serve(own.env(), listener, server, config, Admission::new(&config)).await
+        });
     }
 
-    fn channels(env: &TestEnv, names: &[&str]) -> Vec<Channel<TestEnv>> {
-        let to = |name: &&str| Channel::new(env, Address::new(*name), ChannelConfig::default());
+    fn channels(env: &TestEnv, names: &[&str]) -> Vec<Channel> {
+        let to = |name: &&str| Channel::new(&env.env(), Address::new(*name), ChannelConfig::default());
         names.iter().map(to).collect()
     }
 
@@ -166,9 +163,9 @@ mod tests {
             open(&env, "stranger", KnownServer(None)).await;
             open(&env, "meta", KnownServer(Some(7))).await;
             let all = channels(&env, &["absent", "stranger", "meta"]);
-            let result = ask_cluster_within(&env, &all, REPORT_AFTER, |line| panic!("{line}")).await;
+            let result = ask_cluster_within(&env.env(), &all, REPORT_AFTER, |line| panic!("{line}")).await;
             assert_eq!(result, Ok((Address::new("meta"), ClusterId(7))));
-            assert_eq!(ask_cluster(&env, &all, |line| panic!("{line}")).await, ClusterId(7));
+            assert_eq!(ask_cluster(&env.env(), &all, |line| panic!("{line}")).await, ClusterId(7));
         });
     }
 
@@ -178,7 +175,8 @@ mod tests {
         env.run(async {
             open(&env, "stranger", KnownServer(None)).await;
             let result =
-                ask_cluster_within(&env, &channels(&env, &["stranger"]), REPORT_AFTER * 9, |_| {}).await;
+                ask_cluster_within(&env.env(), &channels(&env, &["stranger"]), REPORT_AFTER * 9, |_| {})
+                    .await;
             let error = result.unwrap_err();
             assert!(error.wrong_kind && error.last.starts_with("stranger: not a metadata server; "));
             assert!(env.clock().now().since(Instant::ZERO) < REPORT_AFTER);
@@ -192,15 +190,16 @@ mod tests {
             let mut lines = Vec::new();
             let all = channels(&env, &["absent"]);
             let timeout = Duration::from_secs(5);
-            let error = ask_cluster_within(&env, &all, timeout, |line| lines.push(line.to_owned()))
+            let error = ask_cluster_within(&env.env(), &all, timeout, |line| lines.push(line.to_owned()))
                 .await
                 .unwrap_err();
             assert!(!error.wrong_kind && error.last.starts_with("absent: "), "{error:?}");
             assert_eq!(lines.len(), 1, "{lines:?}");
             let (late, servers) = (env.clone(), channels(&env, &["late"]));
-            let asking = ask_cluster(&env, &servers, |_| {});
+            let asker = env.env();
+            let asking = ask_cluster(&asker, &servers, |_| {});
             let opening = async {
-                sleep(&late, Duration::from_secs(20)).await;
+                sleep(&late.env(), Duration::from_secs(20)).await;
                 open(&late, "late", KnownServer(Some(9))).await;
             };
             let (result, ()) = futures::future::join(asking, opening).await;

@@ -101,7 +101,7 @@ impl Prefix {
 }
 
 /// The prefix of a frame, to be sent before its head and its body.
-pub fn encode_prefix<X: Extent>(frame: &Frame<X>) -> Result<[u8; PREFIX_BYTES], FrameError> {
+pub fn encode_prefix(frame: &Frame) -> Result<[u8; PREFIX_BYTES], FrameError> {
     let body_crc = match &frame.body {
         Body::Bytes(bytes) if !bytes.is_empty() && bytes.len() <= FRAME_BODY_BYTES_MAX => Some(crc32c(bytes)),
         Body::Empty | Body::Bytes(_) | Body::Checksummed(_) | Body::Extent(_) => None,
@@ -110,7 +110,7 @@ pub fn encode_prefix<X: Extent>(frame: &Frame<X>) -> Result<[u8; PREFIX_BYTES], 
 }
 
 /// Prefix and head in one piece; the body follows them on the wire.
-pub fn encode<X: Extent>(frame: &Frame<X>) -> Result<Bytes, FrameError> {
+pub fn encode(frame: &Frame) -> Result<Bytes, FrameError> {
     let prefix = encode_prefix(frame)?;
     let mut bytes = BytesMut::with_capacity(PREFIX_BYTES + frame.head.len());
     bytes.put_slice(&prefix);

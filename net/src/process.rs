@@ -121,10 +121,10 @@ impl Restart {
     }
 
     /// Once a restart is requested, keeps asking the metadata servers for it. Never returns.
-    pub async fn ask<E: Env, F: Future<Output = Vec<Address>>>(
+    pub async fn ask<F: Future<Output = Vec<Address>>>(
         &self,
-        env: &E,
-        channels: &Channels<E>,
+        env: &Env,
+        channels: &Channels,
         servers: impl Fn() -> F,
     ) {
         loop {

@@ -38,7 +38,7 @@ pub use admission::{Admission, Load};
 pub use channel::Channel;
 pub use channels::Channels;
 pub use config::{Capacity, ChannelConfig, ServerConfig};
-pub use method::{BodyOf, Call, CallReply, ExtentOf, Handler, Incoming, Method, decode_request};
+pub use method::{Call, CallReply, Handler, Incoming, Method, decode_request};
 pub use payload::Payload;
 pub use revoked::{REMOVED, Revoked};
 pub use server::serve;

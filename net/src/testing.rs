@@ -7,8 +7,9 @@ mod null_disk;
 
 pub(crate) use network::TestNet;
 
+use futures::future::BoxFuture;
 use futures::task::{ArcWake, waker_ref};
-use mooseng_core::env::{Clock, Env};
+use mooseng_core::env::{Authority, Clock, Disk, Env, Job, JobOutput, Machine, Net, async_trait};
 use mooseng_core::event::Event;
 use mooseng_core::identity::records::Records;
 use mooseng_core::random;
@@ -126,41 +127,37 @@ impl TestEnv {
     }
 }
 
-impl Env for TestEnv {
-    type Authority = Records;
-    type Clock = Self;
-    type Disk = NullDisk;
-    type Net = TestNet;
-
-    fn authority(&self) -> &Records {
+#[async_trait]
+impl Machine for TestEnv {
+    fn authority(&self) -> &dyn Authority {
         static RECORDS: Records = Records::new();
         &RECORDS
     }
 
-    fn clock(&self) -> &Self {
+    fn clock(&self) -> &dyn Clock {
         self
     }
 
-    fn disk(&self) -> &NullDisk {
+    fn disk(&self) -> &dyn Disk {
         &NullDisk
     }
 
-    fn net(&self) -> &TestNet {
-        &self.net
+    fn net(&self) -> &dyn Net {
+        &*self.net
     }
 
     fn rng(&self, purpose: &'static str, key: u64) -> ChaCha8Rng {
         random::stream(0, purpose, 0, key)
     }
 
-    fn spawn(&self, _name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
+    fn spawn(&self, _name: &'static str, task: BoxFuture<'static, ()>) {
         let mut scheduler = self.scheduler();
         let number = scheduler.task_next;
         scheduler.task_next += 1;
-        scheduler.tasks.insert(number, Box::pin(task));
+        scheduler.tasks.insert(number, task);
     }
 
-    async fn compute<T: Send + 'static>(&self, _bytes: usize, job: impl FnOnce() -> T + Send + 'static) -> T {
+    async fn compute(&self, _bytes: usize, job: Job) -> JobOutput {
         job()
     }
 
@@ -188,8 +185,8 @@ impl Clock for TestEnv {
         WallTime(0)
     }
 
-    fn sleep_until(&self, deadline: Instant) -> impl Future<Output = ()> + Send {
-        TestSleep { scheduler: self.scheduler.clone(), deadline: deadline.as_nanos(), timer: None }
+    fn sleep_until(&self, deadline: Instant) -> BoxFuture<'_, ()> {
+        Box::pin(TestSleep { scheduler: self.scheduler.clone(), deadline: deadline.as_nanos(), timer: None })
     }
 }
 

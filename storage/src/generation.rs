@@ -13,7 +13,7 @@ const NAME: &str = "generation";
 const NEW_NAME: &str = "generation.new";
 
 /// Reads the generation. Without a file, it is 0.
-pub async fn read<E: Env>(env: &E) -> Result<u64, StorageError> {
+pub async fn read(env: &Env) -> Result<u64, StorageError> {
     let Some(file) = open_if_exists(env, NAME).await? else { return Ok(0) };
     let bytes = file.read_at(0, GENERATION.bytes_max).await?;
     let body = GENERATION.open(&bytes).ok().and_then(|(body, _)| body.try_into().ok());
@@ -22,7 +22,7 @@ pub async fn read<E: Env>(env: &E) -> Result<u64, StorageError> {
 }
 
 /// Replaces the generation atomically.
-pub async fn write<E: Env>(env: &E, generation: u64) -> Result<(), StorageError> {
+pub async fn write(env: &Env, generation: u64) -> Result<(), StorageError> {
     remove_if_exists(env, NEW_NAME).await?;
     let file = env.disk().open(NEW_NAME, OpenMode::New).await?;
     file.write_durably(0, GENERATION.seal(&generation.to_le_bytes()).into()).await?;
@@ -33,17 +33,19 @@ pub async fn write<E: Env>(env: &E, generation: u64) -> Result<(), StorageError>
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{Faults, Machine};
+    use crate::testing::{Faults, TestMachine};
+    use mooseng_core::env::Machine;
 
     #[test]
     fn a_crash_leaves_the_old_or_the_new_generation() {
         let seen = (0..12).map(|crash_at| {
-            let machine = Machine::new(crash_at);
-            assert_eq!(machine.finish(read(&machine)), Ok(0));
-            assert_eq!(machine.finish(write(&machine, 5)), Ok(()));
-            let _ = machine.run(Faults { crash_at: Some(crash_at), ..Faults::default() }, write(&machine, 9));
+            let machine = TestMachine::new(crash_at);
+            assert_eq!(machine.finish(read(&machine.env())), Ok(0));
+            assert_eq!(machine.finish(write(&machine.env(), 5)), Ok(()));
+            let _ = machine
+                .run(Faults { crash_at: Some(crash_at), ..Faults::default() }, write(&machine.env(), 9));
             machine.lose_power();
-            machine.finish(read(&machine)).unwrap()
+            machine.finish(read(&machine.env())).unwrap()
         });
         assert_eq!(seen.collect::<std::collections::BTreeSet<u64>>(), [5, 9].into());
     }

@@ -100,7 +100,7 @@ impl Role {
 
 impl Identity {
     /// Writes the identity file into `directory`. Refused if it already has one.
-    pub async fn format<E: Env>(&self, env: &E, directory: &str, role: Role) -> Result<(), StorageError> {
+    pub async fn format(&self, env: &Env, directory: &str, role: Role) -> Result<(), StorageError> {
         let disk = env.disk();
         if !directory.is_empty() {
             create_dir_durably(env, directory).await?;
@@ -123,7 +123,7 @@ impl Identity {
     }
 
     /// Reads the identity of `directory`. Refused if it belongs to a server of another role.
-    pub async fn read<E: Env>(env: &E, directory: &str, role: Role) -> Result<Self, StorageError> {
+    pub async fn read(env: &Env, directory: &str, role: Role) -> Result<Self, StorageError> {
         let path = join(directory, NAME);
         let Some(file) = open_if_exists(env, &path).await? else {
             return Err(StorageError::Absent { file: path });
@@ -200,19 +200,20 @@ impl Identity {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{Faults, Machine, MachineEnd, hex};
+    use crate::testing::{Faults, MachineEnd, TestMachine, hex};
+    use mooseng_core::env::Machine;
 
     const IDENTITY_ONE: Identity = Identity { cluster: ClusterId(0xc1), server: ServerId(3) };
 
-    fn format(machine: &Machine, faults: Faults) -> MachineEnd<Result<(), StorageError>> {
-        machine.run(faults, IDENTITY_ONE.format(machine, "", Role::Metadata))
+    fn format(machine: &TestMachine, faults: Faults) -> MachineEnd<Result<(), StorageError>> {
+        machine.run(faults, IDENTITY_ONE.format(&machine.env(), "", Role::Metadata))
     }
 
-    fn read_as(machine: &Machine, role: Role) -> Result<Identity, StorageError> {
-        machine.finish(Identity::read(machine, "", role))
+    fn read_as(machine: &TestMachine, role: Role) -> Result<Identity, StorageError> {
+        machine.finish(Identity::read(&machine.env(), "", role))
     }
 
-    fn read(machine: &Machine) -> Result<Identity, StorageError> {
+    fn read(machine: &TestMachine) -> Result<Identity, StorageError> {
         read_as(machine, Role::Metadata)
     }
 
@@ -226,7 +227,7 @@ mod tests {
     fn format_is_atomic_at_every_crash_point() {
         let mut seen = [0, 0];
         for crash_at in 0..12 {
-            let machine = Machine::new(crash_at);
+            let machine = TestMachine::new(crash_at);
             let end = format(&machine, Faults { crash_at: Some(crash_at), ..Faults::default() });
             machine.lose_power();
             match read(&machine) {
@@ -251,7 +252,7 @@ mod tests {
 
     #[test]
     fn invalid_identity_files_are_refused() {
-        let machine = Machine::new(1);
+        let machine = TestMachine::new(1);
         let line = |bytes: &[u8]| {
             let machine = machine.copy(1);
             machine.with_images(|images| images.put("identity", bytes));
@@ -278,7 +279,7 @@ mod tests {
 
     #[test]
     fn either_copy_is_enough() {
-        let machine = Machine::new(1);
+        let machine = TestMachine::new(1);
         assert_eq!(format(&machine, Faults::default()), MachineEnd::Done(Ok(())));
         let whole = machine.dump()["identity"].clone();
         for at in 0..whole.len() {
@@ -296,7 +297,7 @@ mod tests {
     /// Same server ID, different role. Covers files with and without a stored role.
     #[test]
     fn a_server_of_another_role_is_refused() {
-        let machine = Machine::new(1);
+        let machine = TestMachine::new(1);
         assert_eq!(format(&machine, Faults::default()), MachineEnd::Done(Ok(())));
         let wanted =
             "identity: the data directory does not belong to a chunk server; point each server at its own";
@@ -314,7 +315,7 @@ mod tests {
 
     #[test]
     fn formatting_twice_is_refused() {
-        let machine = Machine::new(1);
+        let machine = TestMachine::new(1);
         assert_eq!(format(&machine, Faults::default()), MachineEnd::Done(Ok(())));
         let MachineEnd::Done(Err(error)) = format(&machine, Faults::default()) else {
             panic!("formatted twice")

@@ -10,7 +10,7 @@ use bytes::{Bytes, BytesMut};
 use mooseng_core::env::{DiskError, Env, File};
 use mooseng_core::probe;
 use mooseng_core::random::Rng;
-use std::sync::LazyLock;
+use std::sync::{Arc, LazyLock};
 
 pub(crate) const SECTOR_BYTES_MIN: u32 = 512;
 const SECTOR_BYTES_MAX: u32 = 65_536;
@@ -63,7 +63,7 @@ pub(crate) fn are_valid_sizes(segment_bytes: u64, sector_bytes: u32) -> bool {
 }
 
 /// Draws the random ID that all segments of a new journal or store carry.
-pub(crate) fn new_id<E: Env>(env: &E, purpose: &'static str, directory: &str) -> [u8; 16] {
+pub(crate) fn new_id(env: &Env, purpose: &'static str, directory: &str) -> [u8; 16] {
     let hash = blake3::hash(directory.as_bytes());
     let mut rng = env.rng(purpose, u64::from_le_bytes(std::array::from_fn(|at| hash.as_bytes()[at])));
     (u128::from(rng.word()) | u128::from(rng.word()) << 64).to_le_bytes()
@@ -71,8 +71,8 @@ pub(crate) fn new_id<E: Env>(env: &E, purpose: &'static str, directory: &str) ->
 
 /// Writes the header and zero-fills up to `length`. Calls `on_sync` after each sync on the way. The caller must sync
 /// the end.
-pub(crate) async fn fill<F: File>(
-    file: &F,
+pub(crate) async fn fill(
+    file: &Arc<dyn File>,
     header: &[u8],
     length: u64,
     on_sync: impl Fn(),
@@ -98,7 +98,7 @@ pub(crate) async fn fill<F: File>(
 
 /// Reads a range, filling unreadable sectors and bytes past the end of the file with `UNREADABLE`. A failed
 /// read is bisected down to the bad sectors, so a few of them cost a few reads in a file of any size.
-pub(crate) async fn read<F: File>(file: &F, offset: u64, length: u64) -> Result<Bytes, StorageError> {
+pub(crate) async fn read(file: &Arc<dyn File>, offset: u64, length: u64) -> Result<Bytes, StorageError> {
     let mut image = BytesMut::with_capacity(length as usize);
     read_pieces(file, offset, length, |bytes| image.extend_from_slice(bytes)).await?;
     assert_eq!(image.len() as u64, length, "every byte of the range is accounted for");
@@ -106,7 +106,7 @@ pub(crate) async fn read<F: File>(file: &F, offset: u64, length: u64) -> Result<
 }
 
 /// Like [`read`] for a whole segment, but leaves out most of the zeros at its end. Keeps whole sectors.
-pub(crate) async fn read_used<F: File>(file: &F, length: u64) -> Result<Bytes, StorageError> {
+pub(crate) async fn read_used(file: &Arc<dyn File>, length: u64) -> Result<Bytes, StorageError> {
     const UNIT_BYTES: usize = SECTOR_BYTES_MAX as usize;
     let (mut image, mut offset) = (Vec::new(), 0);
     let add = |bytes: &[u8]| {
@@ -125,8 +125,8 @@ pub(crate) async fn read_used<F: File>(file: &F, length: u64) -> Result<Bytes, S
 }
 
 /// Passes all bytes of a range to `add`, in order.
-async fn read_pieces<F: File>(
-    file: &F,
+async fn read_pieces(
+    file: &Arc<dyn File>,
     mut offset: u64,
     length: u64,
     mut add: impl FnMut(&[u8]),
@@ -158,12 +158,12 @@ async fn read_pieces<F: File>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::Machine;
-    use mooseng_core::env::{Disk, OpenMode};
+    use crate::testing::TestMachine;
+    use mooseng_core::env::{Disk, Machine, OpenMode};
 
     #[test]
     fn only_zeros_at_the_end_are_left_out() {
-        let machine = Machine::new(1);
+        let machine = TestMachine::new(1);
         machine.finish(async {
             let (file, length) = (machine.disk().open("a", OpenMode::New).await.unwrap(), (2 << 20) + 512);
             fill(&file, b"header", length, || ()).await.unwrap();

@@ -131,7 +131,7 @@ async fn compare_groups(binary: &str, step_files: u64, on_mount: bool) -> Result
 
 /// Creates files on a cluster of its own.
 struct Creator {
-    session: Session<RealEnv>,
+    session: Session,
     cluster: LocalCluster,
     steps: u64,
 }
@@ -191,7 +191,7 @@ fn fill_on_mount(mount: &Path, names: &[String], files: u64) -> std::io::Result<
     })
 }
 
-async fn fill_directory(session: &Session<RealEnv>, name: String, files: u64) -> Result<()> {
+async fn fill_directory(session: &Session, name: String, files: u64) -> Result<()> {
     let named = |text: String| Name::new(text).expect("a valid name");
     let op = Op::Mkdir { parent: InodeId::ROOT, name: named(name), mode: 0o755, umasked: 0, uid: 0, gid: 0 };
     let parent = match session.mutate(&op).await?.outcome {

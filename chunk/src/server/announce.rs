@@ -28,11 +28,11 @@ const INTERVAL_MAX: Duration = Duration::from_secs(60);
 /// Failures are logged only after this long, which is longer than an election.
 const WARN_AFTER: Duration = Duration::from_secs(3);
 
-struct Announcer<E: Env> {
-    server: Arc<ChunkShared<E>>,
+struct Announcer {
+    server: Arc<ChunkShared>,
     presence: Presence,
     route: Route,
-    channels: BTreeMap<Address, Channel<E>>,
+    channels: BTreeMap<Address, Channel>,
     budget: RetryBudget,
     rng: ChaCha8Rng,
     /// The last rejection logged, to avoid repeating it.
@@ -44,7 +44,7 @@ struct Announcer<E: Env> {
     revoked_count: u64,
 }
 
-pub(super) async fn announce<E: Env>(server: Arc<ChunkShared<E>>) {
+pub(super) async fn announce(server: Arc<ChunkShared>) {
     if server.config.metadata.is_empty() {
         return server.keys().update(&ServerKeys::default(), Instant::ZERO);
     }
@@ -72,7 +72,7 @@ pub(super) async fn announce<E: Env>(server: Arc<ChunkShared<E>>) {
     }
 }
 
-impl<E: Env> Announcer<E> {
+impl Announcer {
     /// Sends the next message and returns the delay until the one after it.
     async fn send_next(&mut self) -> Duration {
         if self.server.is_stalled.load(Ordering::Relaxed)
@@ -228,7 +228,7 @@ impl<E: Env> Announcer<E> {
         DiskSpace { total, free: free.saturating_sub(self.server.config.store.free_bytes_min) }
     }
 
-    fn client(&mut self, target: &Address) -> (ClusterClient<E>, Instant) {
+    fn client(&mut self, target: &Address) -> (ClusterClient, Instant) {
         let ChunkShared { env, config, .. } = &*self.server;
         let channel = self.channels.entry(target.clone());
         let channel = channel.or_insert_with(|| Channel::new(env, target.clone(), config.channel)).clone();

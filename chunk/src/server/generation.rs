@@ -15,7 +15,7 @@ pub(super) struct Generation {
 
 impl Generation {
     /// An unreadable file does not stop the server, because its next leader reports the generation again.
-    pub(super) async fn load<E: Env>(env: &E) -> Self {
+    pub(super) async fn load(env: &Env) -> Self {
         let stored = generation::read(env).await.unwrap_or_else(|_| {
             env.note(Event::Note("generation: unreadable; taking it from the next leader".to_owned()));
             0
@@ -28,7 +28,7 @@ impl Generation {
     }
 
     /// Follows a leader's generation, and returns whether it is new. If the disk is full, the next call stores it.
-    pub(super) async fn follow<E: Env>(&self, env: &E, reported: u64) -> bool {
+    pub(super) async fn follow(&self, env: &Env, reported: u64) -> bool {
         let reported = plant!("chunk-server-ignores-generation", reported, 0);
         let is_new = self.current.fetch_max(reported, Ordering::Relaxed) < reported;
         if is_new {

@@ -15,8 +15,8 @@ impl From<StorageError> for ChunkServerError {
 }
 
 /// Reads the data directory's identity, or creates it if absent. Refuses another server's directory.
-pub(super) async fn load_or_create<E: Env>(
-    env: &E,
+pub(super) async fn load_or_create(
+    env: &Env,
     config: &ChunkServerConfig,
 ) -> Result<Identity, ChunkServerError> {
     match Identity::read(env, "", Role::Chunks).await {
@@ -50,9 +50,9 @@ pub(super) async fn load_or_create<E: Env>(
     }
 }
 
-async fn ask_cluster<E: Env>(env: &E, config: &ChunkServerConfig) -> ClusterId {
+async fn ask_cluster(env: &Env, config: &ChunkServerConfig) -> ClusterId {
     let connect = |address: &Address| Channel::new(env, address.clone(), config.channel);
-    let servers: Vec<Channel<E>> = config.metadata.iter().map(connect).collect();
+    let servers: Vec<Channel> = config.metadata.iter().map(connect).collect();
     let log = |last: &str| {
         let server = config.server;
         let line = format!("{server} is waiting for the cluster ID from a metadata server; {last}");
@@ -63,15 +63,12 @@ async fn ask_cluster<E: Env>(env: &E, config: &ChunkServerConfig) -> ClusterId {
 
 /// Opens the store, creating it if absent. If an earlier store was lost, the inventory shows that its parts
 /// are missing.
-pub(super) async fn open_store<E: Env>(
-    env: &E,
-    config: &ChunkServerConfig,
-) -> Result<Store<E>, ChunkServerError> {
+pub(super) async fn open_store(env: &Env, config: &ChunkServerConfig) -> Result<Store, ChunkServerError> {
     match Store::open(env, STORE, config.store.clone()).await {
         Ok((store, _)) => Ok(store),
         Err(StorageError::Absent { .. }) => {
             env.note(Event::Note(format!("{} has no chunk store yet: creating one", config.server)));
-            Store::<E>::format(env, STORE, &config.store).await?;
+            Store::format(env, STORE, &config.store).await?;
             Ok(Store::open(env, STORE, config.store.clone()).await?.0)
         }
         Err(error) => Err(error.into()),

@@ -33,7 +33,7 @@ fn scrub_pause(pause: Duration, parts: usize) -> Duration {
 
 /// Verifies all parts in a loop. The store quarantines damaged parts and flags them in the inventory. It
 /// releases a quarantined part that verifies again, because the disk error may have been transient.
-pub(super) async fn scrub<E: Env>(server: Arc<ChunkShared<E>>) {
+pub(super) async fn scrub(server: Arc<ChunkShared>) {
     loop {
         let (mut after, mut parts) = (None, 0);
         loop {
@@ -63,7 +63,7 @@ pub(super) async fn scrub<E: Env>(server: Arc<ChunkShared<E>>) {
 }
 
 /// Reclaims the space of deleted parts.
-pub(super) async fn compact<E: Env>(server: Arc<ChunkShared<E>>) {
+pub(super) async fn compact(server: Arc<ChunkShared>) {
     loop {
         match server.store.compact().await {
             Ok(done) if done.segments > 0 => {
@@ -79,7 +79,7 @@ pub(super) async fn compact<E: Env>(server: Arc<ChunkShared<E>>) {
     }
 }
 
-pub(super) async fn expire_uploads<E: Env>(server: Arc<ChunkShared<E>>) {
+pub(super) async fn expire_uploads(server: Arc<ChunkShared>) {
     let idle_max = server.config.upload_idle_max;
     loop {
         sleep(&server.env, (idle_max / 2).max(PAUSE_MIN)).await;
@@ -92,7 +92,7 @@ pub(super) async fn expire_uploads<E: Env>(server: Arc<ChunkShared<E>>) {
 
 /// Finds out whether the disk refuses new files although it has free space, as when it is read-only or out of inodes.
 /// The server then reports no free space, so that it gets no new parts. The same check detects a disk that hangs.
-pub(super) async fn check_writes<E: Env>(server: Arc<ChunkShared<E>>, pause: Duration) {
+pub(super) async fn check_writes(server: Arc<ChunkShared>, pause: Duration) {
     loop {
         let created = async {
             let upload = watch(&server, server.store.upload()).await?;

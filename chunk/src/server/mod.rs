@@ -18,7 +18,7 @@ pub use config::ChunkServerConfig;
 
 use crate::keys::CapabilityKeys;
 use crate::rebuilt::RecentRebuilds;
-use futures::future::join;
+use futures::future::{BoxFuture, join};
 use generation::Generation;
 use mooseng_core::env::{Clock, Env, Net};
 use mooseng_core::event::Event;
@@ -42,17 +42,17 @@ const STORE: &str = "store";
 pub struct ChunkServerError(pub String);
 
 /// State shared by the server's tasks.
-struct ChunkShared<E: Env> {
-    env: E,
+struct ChunkShared {
+    env: Env,
     config: ChunkServerConfig,
     identity: Identity,
     generation: Generation,
-    store: Store<E>,
-    uploads: Uploads<E>,
+    store: Store,
+    uploads: Uploads,
     repair_gate: RepairGate,
     scrub_rate: Rate,
     /// Channels to the sources of rebuilds.
-    sources: rpc::Channels<E>,
+    sources: rpc::Channels,
     rebuilt: Mutex<RecentRebuilds>,
     revoked: rpc::Revoked,
     keys: Mutex<CapabilityKeys>,
@@ -66,7 +66,7 @@ struct ChunkShared<E: Env> {
     scrubbed_bytes: AtomicU64,
 }
 
-impl<E: Env> ChunkShared<E> {
+impl ChunkShared {
     fn keys(&self) -> MutexGuard<'_, CapabilityKeys> {
         self.keys.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -81,7 +81,13 @@ impl<E: Env> ChunkShared<E> {
 }
 
 /// Serves until the machine stops; returns only if it cannot start.
-pub async fn run<E: Env>(env: E, mut config: ChunkServerConfig) -> Result<(), ChunkServerError> {
+#[inline(never)]
+pub fn run(env: Env, config: ChunkServerConfig) -> BoxFuture<'static, Result<(), ChunkServerError>> {
+    // Without the box, each crate that awaits the server would compile it again.
+    Box::pin(start_and_serve(env, config))
+}
+
+async fn start_and_serve(env: Env, mut config: ChunkServerConfig) -> Result<(), ChunkServerError> {
     config.check().map_err(ChunkServerError)?;
     let identity = identity::load_or_create(&env, &config).await?;
     (config.rpc.cluster, config.channel.cluster) = (Some(identity.cluster), Some(identity.cluster));

@@ -8,7 +8,7 @@ use mooseng_net::proto::upgrade::{
 };
 use mooseng_net::rpc::{Call, Channels, Status};
 
-impl<E: Env> Process<E> for ChunkService<E> {
+impl Process for ChunkService {
     async fn describe_process(
         &self,
         _: Call,
@@ -29,7 +29,7 @@ impl<E: Env> Process<E> for ChunkService<E> {
 }
 
 /// Asks for permission whenever this server wants to restart. Never returns.
-pub(super) async fn ask_for_restart<E: Env>(server: &ChunkShared<E>) {
+pub(super) async fn ask_for_restart(server: &ChunkShared) {
     let ChunkShared { env, config, .. } = server;
     let servers = || async {
         let mut servers = [config.members.get(), config.metadata.clone()].concat();

@@ -59,10 +59,7 @@ impl RebuildJob {
         }
     }
 
-    pub(super) async fn execute<E: Env>(
-        mut self,
-        server: &ChunkShared<E>,
-    ) -> Result<RebuildPartReply, Status> {
+    pub(super) async fn execute(mut self, server: &ChunkShared) -> Result<RebuildPartReply, Status> {
         let started = server.env.clock().now();
         let result = self.rebuild_part(server).await;
         let ended = server.env.clock().now();
@@ -82,8 +79,8 @@ impl RebuildJob {
     }
 
     /// Rebuilds and stores the part. Returns `None` if too few sources are readable.
-    async fn rebuild_part<E: Env>(&mut self, server: &ChunkShared<E>) -> Result<Option<Sealed>, StoreError> {
-        let store: &Store<E> = &server.store;
+    async fn rebuild_part(&mut self, server: &ChunkShared) -> Result<Option<Sealed>, StoreError> {
+        let store: &Store = &server.store;
         let length = self.rebuild.length();
         if let Some(sealed) = store.find_intact(self.part, length).await? {
             return Ok(Some(sealed));
@@ -122,7 +119,7 @@ impl RebuildJob {
     }
 
     /// Reconstructs one window, leaf by leaf if too few sources are intact across all of it.
-    async fn window<E: Env>(&mut self, server: &ChunkShared<E>, offset: u32, length: u32) -> Option<Vec<u8>> {
+    async fn window(&mut self, server: &ChunkShared, offset: u32, length: u32) -> Option<Vec<u8>> {
         if let Some(bytes) = self.range(server, offset, length).await {
             return Some(bytes);
         }
@@ -134,7 +131,7 @@ impl RebuildJob {
     }
 
     /// Reconstructs one range, replacing sources that fail.
-    async fn range<E: Env>(&mut self, server: &ChunkShared<E>, offset: u32, length: u32) -> Option<Vec<u8>> {
+    async fn range(&mut self, server: &ChunkShared, offset: u32, length: u32) -> Option<Vec<u8>> {
         self.rebuild.begin_window();
         while let Some(picks) = self.rebuild.picks() {
             let reads = picks.iter().map(|index| self.fetch(server, *index, offset, length));
@@ -160,9 +157,9 @@ impl RebuildJob {
     }
 
     /// Reads a range of a source part and verifies every leaf.
-    async fn fetch<E: Env>(
+    async fn fetch(
         &self,
-        server: &ChunkShared<E>,
+        server: &ChunkShared,
         index: u8,
         offset: u32,
         length: u32,
@@ -232,7 +229,7 @@ impl RebuildJob {
 
 /// Asks a source to verify its part. A server that hits an unreadable sector sends the reply header and then
 /// closes the connection. The call runs in the background because the source may be waiting for this server.
-fn report<E: Env>(server: &ChunkShared<E>, source: ChunkClient<E>, part: PartId, capability: u64) {
+fn report(server: &ChunkShared, source: ChunkClient, part: PartId, capability: u64) {
     let request =
         ReportBadRequest { slice: part.slice.raw(), index: u32::from(part.index), leaf: 0, capability };
     let deadline = server.env.clock().now() + server.config.source_timeout;

@@ -45,13 +45,7 @@ impl RepairGate {
 
     /// Waits until the rate and the share allow a rebuild that reads `bytes`. Returns false if `wait_max` passes first.
     /// A wait that expires or is cancelled costs nothing.
-    pub(super) async fn pace<E: Env>(
-        &self,
-        env: &E,
-        bytes: u32,
-        urgency: u32,
-        wait_max: Option<Duration>,
-    ) -> bool {
+    pub(super) async fn pace(&self, env: &Env, bytes: u32, urgency: u32, wait_max: Option<Duration>) -> bool {
         let waiter = Waiter::new(self, plant!("repair-urgency-ignored", urgency, 0));
         let turn = async {
             loop {

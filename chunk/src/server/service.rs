@@ -17,7 +17,7 @@ use mooseng_core::identity::Role;
 use mooseng_core::{plant, probe};
 use mooseng_net::convert::{PARTS_MAX, part_index};
 use mooseng_net::proto::chunk::*;
-use mooseng_net::rpc::{BodyOf, Call, Code, Status};
+use mooseng_net::rpc::{Call, Code, Status};
 use mooseng_storage::StoreError;
 use mooseng_storage::store::{DeleteOutcome, Health, Sealed};
 use std::collections::BTreeMap;
@@ -25,11 +25,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-pub(super) struct ChunkService<E: Env> {
-    pub(super) server: Arc<ChunkShared<E>>,
+pub(super) struct ChunkService {
+    pub(super) server: Arc<ChunkShared>,
 }
 
-impl<E: Env> Clone for ChunkService<E> {
+impl Clone for ChunkService {
     fn clone(&self) -> Self {
         Self { server: self.server.clone() }
     }
@@ -72,7 +72,7 @@ fn status_of(error: StoreError) -> Status {
     }
 }
 
-impl<E: Env> ChunkService<E> {
+impl ChunkService {
     fn check_capability(
         &self,
         call: &Call,
@@ -159,7 +159,7 @@ impl<E: Env> ChunkService<E> {
     }
 }
 
-impl<E: Env> Chunk<E> for ChunkService<E> {
+impl Chunk for ChunkService {
     async fn put(&self, call: Call, request: PutPartRequest, body: Bytes) -> Result<PutPartReply, Status> {
         self.check_target(request.server)?;
         let part = part(request.slice, request.index)?;
@@ -193,7 +193,7 @@ impl<E: Env> Chunk<E> for ChunkService<E> {
         }
     }
 
-    async fn read(&self, call: Call, request: ReadPartRequest) -> Result<(ReadPartReply, BodyOf<E>), Status> {
+    async fn read(&self, call: Call, request: ReadPartRequest) -> Result<(ReadPartReply, Body), Status> {
         let part = part_to_read(&request)?;
         self.check_capability(&call, part, PartRight::Read, request.capability)?;
         let protects_clients = self.record_use(&call);
@@ -214,11 +214,7 @@ impl<E: Env> Chunk<E> for ChunkService<E> {
         }
     }
 
-    async fn read_many(
-        &self,
-        call: Call,
-        request: ReadManyRequest,
-    ) -> Result<(ReadManyReply, BodyOf<E>), Status> {
+    async fn read_many(&self, call: Call, request: ReadManyRequest) -> Result<(ReadManyReply, Body), Status> {
         let too_long = request.ranges.iter().any(|range| range.length > READ_MANY_RANGE_BYTES_MAX);
         if too_long || request.ranges.len() > READ_MANY_RANGES_MAX {
             return Err(invalid(format!(

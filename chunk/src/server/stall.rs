@@ -16,7 +16,7 @@ const TICK: Duration = Duration::from_secs(1);
 pub(super) const POLL_PAUSE: Duration = Duration::from_millis(100);
 
 /// Runs a disk operation, and reports a stall while neither it nor any sync ends. Only one may run at a time.
-pub(super) async fn watch<E: Env, T>(server: &ChunkShared<E>, operation: impl Future<Output = T>) -> T {
+pub(super) async fn watch<T>(server: &ChunkShared, operation: impl Future<Output = T>) -> T {
     let mut operation = pin!(operation);
     let mut ticks = 0;
     loop {
@@ -31,14 +31,14 @@ pub(super) async fn watch<E: Env, T>(server: &ChunkShared<E>, operation: impl Fu
 }
 
 /// Waits until a sync ends, if a write needs one. On a hung disk, the kernel's cache may still serve all other calls.
-pub(super) async fn next_sync<E: Env>(server: &ChunkShared<E>) {
+pub(super) async fn next_sync(server: &ChunkShared) {
     let before = server.store.syncs();
     while server.store.syncs().is_waiting() && server.store.syncs().ended == before.ended {
         sleep(&server.env, POLL_PAUSE).await;
     }
 }
 
-fn report<E: Env>(server: &ChunkShared<E>, is_stalled: bool) {
+fn report(server: &ChunkShared, is_stalled: bool) {
     if server.is_stalled.swap(is_stalled, Ordering::Relaxed) != is_stalled {
         server.env.note(Event::DiskStalled { is_stalled });
     }

@@ -22,48 +22,48 @@ pub(super) struct UploadPiece {
     pub(super) data: Bytes,
 }
 
-pub(super) struct Uploads<E: Env> {
-    store: Store<E>,
+pub(super) struct Uploads {
+    store: Store,
     small_bytes_max: usize,
     uploads_max: usize,
     bytes_max: usize,
     /// Bytes buffered in memory by all uploads.
     bytes: Arc<AtomicUsize>,
-    parts: Mutex<BTreeMap<PartId, UploadSlot<E>>>,
+    parts: Mutex<BTreeMap<PartId, UploadSlot>>,
 }
 
-struct UploadSlot<E: Env> {
+struct UploadSlot {
     /// The lock serializes puts.
-    upload: Arc<AsyncMutex<UploadState<E>>>,
+    upload: Arc<AsyncMutex<UploadState>>,
     last_used: Instant,
 }
 
-struct UploadState<E: Env> {
+struct UploadState {
     incoming: ReceivedRuns,
     buffered: BTreeMap<u32, Bytes>,
     /// This upload's share of `bytes`, released on drop.
     buffered_bytes: usize,
-    file: Option<PartUpload<E>>,
+    file: Option<PartUpload>,
     /// The upload was sealed or has expired.
     closed: bool,
     bytes: Arc<AtomicUsize>,
 }
 
-impl<E: Env> Drop for UploadState<E> {
+impl Drop for UploadState {
     fn drop(&mut self) {
         self.release_buffer();
     }
 }
 
-impl<E: Env> UploadState<E> {
+impl UploadState {
     fn release_buffer(&mut self) {
         self.bytes.fetch_sub(std::mem::take(&mut self.buffered_bytes), Ordering::Relaxed);
         self.buffered.clear();
     }
 }
 
-impl<E: Env> Uploads<E> {
-    pub(super) fn new(store: Store<E>, config: &ChunkServerConfig) -> Self {
+impl Uploads {
+    pub(super) fn new(store: Store, config: &ChunkServerConfig) -> Self {
         Self {
             store,
             small_bytes_max: config.store.small_bytes_max as usize,
@@ -74,7 +74,7 @@ impl<E: Env> Uploads<E> {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<PartId, UploadSlot<E>>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<PartId, UploadSlot>> {
         self.parts.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -82,7 +82,7 @@ impl<E: Env> Uploads<E> {
         self.lock().len()
     }
 
-    fn slot(&self, part: PartId, now: Instant) -> Result<Arc<AsyncMutex<UploadState<E>>>, StoreError> {
+    fn slot(&self, part: PartId, now: Instant) -> Result<Arc<AsyncMutex<UploadState>>, StoreError> {
         let mut parts = self.lock();
         if let Some(slot) = parts.get_mut(&part) {
             plant!("active-upload-expires", slot.last_used = now, ());
@@ -110,7 +110,7 @@ impl<E: Env> Uploads<E> {
         self.add_piece(&mut state, piece).await
     }
 
-    async fn add_piece(&self, state: &mut UploadState<E>, piece: UploadPiece) -> Result<(), StoreError> {
+    async fn add_piece(&self, state: &mut UploadState, piece: UploadPiece) -> Result<(), StoreError> {
         if state.closed {
             return Err(StoreError::Busy("the upload was just sealed or has expired"));
         }

@@ -2,15 +2,13 @@
 
 use crate::fixture::{Caller, address, bytes, config, name, part};
 use mooseng_chunk::{ChunkServerConfig, run};
-use mooseng_core::env::{Address, Env, Net};
+use mooseng_core::env::{Address, Body, Env, Net};
 use mooseng_core::event::Event;
 use mooseng_core::identity::Principal;
 use mooseng_core::plant;
 use mooseng_net::proto::cluster::*;
 use mooseng_net::rpc::{self, Call, Code, Status};
-use mooseng_sim::machine::{
-    Fault, MachineConfig, NanosRange, NodeConfig, NodeId, Sim, SimEnv, SimEvent, Spot,
-};
+use mooseng_sim::machine::{Fault, MachineConfig, NanosRange, NodeConfig, NodeId, Sim, SimEvent, Spot};
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -49,7 +47,7 @@ fn unsupported<T>() -> Result<T, Status> {
     Err(Status::new(Code::Invalid, "not implemented by the fake server"))
 }
 
-impl Cluster<SimEnv> for FakeMeta {
+impl Cluster for FakeMeta {
     async fn status(&self, _: Call, _: StatusRequest) -> Result<StatusReply, Status> {
         unsupported()
     }
@@ -102,11 +100,7 @@ impl Cluster<SimEnv> for FakeMeta {
         unsupported()
     }
 
-    async fn next_job(
-        &self,
-        _: Call,
-        _: NextJobRequest,
-    ) -> Result<(NextJobReply, rpc::BodyOf<SimEnv>), Status> {
+    async fn next_job(&self, _: Call, _: NextJobRequest) -> Result<(NextJobReply, rpc::Body), Status> {
         unsupported()
     }
 }
@@ -192,7 +186,7 @@ impl Story {
     }
 }
 
-async fn serve_fake(env: SimEnv, fake: FakeMeta) {
+async fn serve_fake(env: Env, fake: FakeMeta) {
     let listener = env.net().listen(&metadata(fake.id)).await.unwrap();
     let config = rpc::ServerConfig::default();
     let admission = rpc::Admission::new(&config);

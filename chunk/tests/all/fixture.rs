@@ -9,7 +9,7 @@ use mooseng_core::identity::Principal;
 use mooseng_core::random::mix;
 use mooseng_net::proto::chunk::*;
 use mooseng_net::rpc::{CallError, Channel, ChannelConfig};
-use mooseng_sim::machine::{Fault, MachineConfig, NodeConfig, NodeId, Sim, SimEnv};
+use mooseng_sim::machine::{Fault, MachineConfig, NodeConfig, NodeId, Sim};
 use mooseng_storage::StoreConfig;
 use std::future::Future;
 use std::time::Duration;
@@ -85,7 +85,7 @@ impl Fixture {
     }
 }
 
-async fn serve(env: SimEnv, config: ChunkServerConfig) {
+async fn serve(env: Env, config: ChunkServerConfig) {
     let error = run(env.clone(), config).await.unwrap_err();
     env.halt(error.to_string());
 }
@@ -93,8 +93,8 @@ async fn serve(env: SimEnv, config: ChunkServerConfig) {
 /// A client that addresses servers by ID.
 #[derive(Clone)]
 pub(crate) struct Caller {
-    pub(crate) env: SimEnv,
-    channels: Vec<Channel<SimEnv>>,
+    pub(crate) env: Env,
+    channels: Vec<Channel>,
 }
 
 pub(crate) fn part(number: u64, index: u8) -> PartId {
@@ -109,12 +109,12 @@ pub(crate) fn bytes(part: PartId, length: usize) -> Bytes {
 
 impl Caller {
     /// A client of the servers 1 to `count`.
-    pub(crate) fn new(env: SimEnv, count: u64) -> Self {
+    pub(crate) fn new(env: Env, count: u64) -> Self {
         let channel = |server| Channel::new(&env, address(server), ChannelConfig::default());
         Self { channels: (1..=count).map(channel).collect(), env }
     }
 
-    pub(crate) fn client(&self, server: u64) -> ChunkClient<SimEnv> {
+    pub(crate) fn client(&self, server: u64) -> ChunkClient {
         ChunkClient::new(self.channels[server as usize - 1].clone())
     }
 

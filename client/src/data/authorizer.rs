@@ -18,7 +18,7 @@ pub trait Authorizer: Send + Sync + 'static {
     fn fetch(&self, access: PartAccess) -> BoxFuture<'_, Result<Option<u64>, ClientError>>;
 }
 
-impl<E: Env> ServerChannels<E> {
+impl ServerChannels {
     /// The capability for a call that is not repeated if it fails.
     pub(super) fn known_capability(&self, access: PartAccess) -> u64 {
         self.authorizer.as_ref().and_then(|authorizer| authorizer.known(access)).unwrap_or(0)

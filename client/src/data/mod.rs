@@ -102,20 +102,20 @@ pub struct SliceRange<'a> {
 }
 
 /// Reads and writes slices. Clones share the channels and the server table.
-pub struct SliceStore<E: Env> {
-    servers: Arc<ServerChannels<E>>,
+pub struct SliceStore {
+    servers: Arc<ServerChannels>,
 }
 
-impl<E: Env> Clone for SliceStore<E> {
+impl Clone for SliceStore {
     fn clone(&self) -> Self {
         Self { servers: self.servers.clone() }
     }
 }
 
-impl<E: Env> SliceStore<E> {
+impl SliceStore {
     /// Refreshes the server table from `source` now, then periodically until the last clone is dropped.
     /// Connects to servers on first use.
-    pub fn new(env: &E, config: SliceStoreConfig, source: impl ServerSource) -> Self {
+    pub fn new(env: &Env, config: SliceStoreConfig, source: impl ServerSource) -> Self {
         assert!(
             config.put_bytes_max > 0 && config.put_bytes_max.is_multiple_of(4_096),
             "put_bytes_max must be a positive multiple of 4096"
@@ -312,8 +312,8 @@ fn read_inline(info: &SliceInfo, offset: u32, length: u32) -> Result<Bytes, Data
 }
 
 /// Refreshes the server table until the store is dropped: periodically, and on request at a limited rate.
-async fn refresh_table<E: Env>(
-    store: Weak<ServerChannels<E>>,
+async fn refresh_table(
+    store: Weak<ServerChannels>,
     source: impl ServerSource,
     mut refreshes: mpsc::Receiver<()>,
 ) {

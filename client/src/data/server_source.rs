@@ -10,7 +10,7 @@ use mooseng_core::id::ServerId;
 use mooseng_net::proto::cluster::{ChunkServerLiveness, ChunkServerStatus, ChunkServersReply};
 use std::sync::Arc;
 
-impl<E: Env> ServerSource for Session<E> {
+impl ServerSource for Session {
     async fn chunk_servers(&self) -> Result<Vec<ListedServer>, ClientError> {
         let reply = Session::chunk_servers(self).await?;
         Ok(addressable(reply))
@@ -21,7 +21,7 @@ impl<E: Env> ServerSource for Session<E> {
     }
 }
 
-impl<E: Env> Authorizer for Session<E> {
+impl Authorizer for Session {
     fn known(&self, access: PartAccess) -> Option<u64> {
         self.proofs().capability(access)
     }

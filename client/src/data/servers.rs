@@ -35,29 +35,29 @@ const PUTS_MAX: usize = 4;
 /// A part is resent to the same server once if the server lost some of it or the connection broke.
 const TRIES_MAX: u32 = 2;
 
-pub(super) struct ServerChannels<E: Env> {
-    pub(super) env: E,
+pub(super) struct ServerChannels {
+    pub(super) env: Env,
     pub(super) config: SliceStoreConfig,
     /// Spreads clients over equal copies.
     pub(super) salt: u64,
     pub(super) authorizer: Option<Arc<dyn Authorizer>>,
-    inner: Mutex<ServersState<E>>,
+    inner: Mutex<ServersState>,
     /// Requests a refresh of the server table. Each clone of the sender would add a place to the queue.
     refresh: Mutex<mpsc::Sender<()>>,
 }
 
-struct ServersState<E: Env> {
+struct ServersState {
     table: ServerTable,
-    channels: BTreeMap<ServerId, Channel<E>>,
+    channels: BTreeMap<ServerId, Channel>,
     reported: BTreeSet<PartId>,
     /// When a read of each part first failed with a lost connection.
     lost: BTreeMap<PartId, Instant>,
     rng: ChaCha8Rng,
 }
 
-impl<E: Env> ServerChannels<E> {
+impl ServerChannels {
     pub(super) fn new(
-        env: &E,
+        env: &Env,
         config: SliceStoreConfig,
         refresh: mpsc::Sender<()>,
         authorizer: Option<Arc<dyn Authorizer>>,
@@ -153,7 +153,7 @@ impl<E: Env> ServerChannels<E> {
 
     async fn put_piece(
         &self,
-        client: &ChunkClient<E>,
+        client: &ChunkClient,
         (server, capability): (ServerId, u64),
         encoded: &Encoded,
         start: usize,
@@ -272,7 +272,7 @@ impl<E: Env> ServerChannels<E> {
         });
     }
 
-    fn client(&self, server: ServerId) -> Result<ChunkClient<E>, CallError> {
+    fn client(&self, server: ServerId) -> Result<ChunkClient, CallError> {
         let mut inner = self.lock();
         let ServersState { table, channels, .. } = &mut *inner;
         let Some(address) = table.address(server).cloned() else {
@@ -284,7 +284,7 @@ impl<E: Env> ServerChannels<E> {
         Ok(ChunkClient::new(channels.entry(server).or_insert_with(connect).clone()))
     }
 
-    fn lock(&self) -> MutexGuard<'_, ServersState<E>> {
+    fn lock(&self) -> MutexGuard<'_, ServersState> {
         // No code panics under this lock, and the maps would stay consistent anyway.
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -92,7 +92,7 @@ fn dead_permille(bytes: u64, dead: u64) -> u64 {
 }
 
 /// Runs jobs until the future is dropped.
-pub async fn run<E: Env, L: Leader>(env: E, config: CompactorConfig, store: SliceStore<E>, leader: L) {
+pub async fn run<L: Leader>(env: Env, config: CompactorConfig, store: SliceStore, leader: L) {
     let mut worker = Worker { config, store, leader: &leader, unreleased: VecDeque::new() };
     let (mut finished, mut failures) = (0, 0);
     loop {
@@ -127,15 +127,15 @@ pub async fn run<E: Env, L: Leader>(env: E, config: CompactorConfig, store: Slic
     }
 }
 
-struct Worker<'a, E: Env> {
+struct Worker<'a> {
     config: CompactorConfig,
-    store: SliceStore<E>,
+    store: SliceStore,
     leader: &'a dyn FileService,
     /// The slices of failed jobs whose release has timed out. An idle worker tries again.
     unreleased: VecDeque<Vec<SliceId>>,
 }
 
-impl<E: Env> Worker<'_, E> {
+impl Worker<'_> {
     async fn execute(&mut self, job: &CompactionJob) -> Result<(), FileError> {
         if job.stores_inline() {
             let granted = self.grant(job.inode, 1).await?;

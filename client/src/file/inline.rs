@@ -19,7 +19,7 @@ use std::time::Duration;
 /// How long small writes of a storage class go to chunk servers first after the metadata service has refused one.
 const INLINE_BACKOFF: Duration = Duration::from_secs(1);
 
-impl<E: Env> SharedFile<E> {
+impl SharedFile {
     /// May this set be committed inline?
     pub(super) fn may_be_inline(&self, number: u64, class: StorageClass) -> bool {
         let (bytes_max, now) = (self.mount.config.inline_bytes_max, self.mount.env.clock().now());

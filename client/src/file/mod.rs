@@ -112,38 +112,38 @@ impl Default for FileConfig {
 /// may be older than that version.
 const CLOSED_MAX: usize = 16_384;
 
-struct FileEntry<E: Env> {
-    file: Weak<SharedFile<E>>,
+struct FileEntry {
+    file: Weak<SharedFile>,
     committed: CommittedSize,
     losses: Losses,
     /// The flags, and the version that had them. They include flags that this mount is about to set.
     flags: (InodeFlags, u64),
 }
 
-struct FileTable<E: Env> {
-    entries: BTreeMap<InodeId, FileEntry<E>>,
+struct FileTable {
+    entries: BTreeMap<InodeId, FileEntry>,
     /// Closed files are removed when there are this many entries.
     prune_at: usize,
 }
 
-impl<E: Env> Default for FileTable<E> {
+impl Default for FileTable {
     fn default() -> Self {
         Self { entries: BTreeMap::new(), prune_at: limit!(CLOSED_MAX, 2) }
     }
 }
 
-impl<E: Env> FileTable<E> {
-    fn find(&self, inode: InodeId) -> Option<Arc<SharedFile<E>>> {
+impl FileTable {
+    fn find(&self, inode: InodeId) -> Option<Arc<SharedFile>> {
         self.entries.get(&inode)?.file.upgrade()
     }
 
     fn add(
         &mut self,
-        mount: &Arc<MountContext<E>>,
+        mount: &Arc<MountContext>,
         inode: InodeId,
         class: StorageClass,
         size: Size,
-    ) -> Arc<SharedFile<E>> {
+    ) -> Arc<SharedFile> {
         let committed = self.entries.get(&inode).map(|entry| entry.committed.size());
         let size = committed.filter(|committed| committed.version > size.version).unwrap_or(size);
         let losses = self.entries.get(&inode).map(|entry| entry.losses.clone()).unwrap_or_default();
@@ -162,31 +162,31 @@ impl<E: Env> FileTable<E> {
 }
 
 /// The open files of a mount. Clones share them.
-pub struct OpenFileSet<E: Env> {
-    mount: Arc<MountContext<E>>,
-    open: Arc<Mutex<FileTable<E>>>,
+pub struct OpenFileSet {
+    mount: Arc<MountContext>,
+    open: Arc<Mutex<FileTable>>,
 }
 
 /// A weak reference to [`OpenFileSet`].
-pub struct WeakOpenFileSet<E: Env> {
-    mount: Weak<MountContext<E>>,
-    open: Weak<Mutex<FileTable<E>>>,
+pub struct WeakOpenFileSet {
+    mount: Weak<MountContext>,
+    open: Weak<Mutex<FileTable>>,
 }
 
-impl<E: Env> WeakOpenFileSet<E> {
-    pub fn upgrade(&self) -> Option<OpenFileSet<E>> {
+impl WeakOpenFileSet {
+    pub fn upgrade(&self) -> Option<OpenFileSet> {
         Some(OpenFileSet { mount: self.mount.upgrade()?, open: self.open.upgrade()? })
     }
 }
 
-impl<E: Env> Clone for OpenFileSet<E> {
+impl Clone for OpenFileSet {
     fn clone(&self) -> Self {
         Self { mount: self.mount.clone(), open: self.open.clone() }
     }
 }
 
-impl<E: Env> OpenFileSet<E> {
-    pub fn new(env: &E, config: FileConfig, store: SliceStore<E>, service: Arc<dyn FileService>) -> Self {
+impl OpenFileSet {
+    pub fn new(env: &Env, config: FileConfig, store: SliceStore, service: Arc<dyn FileService>) -> Self {
         assert!(
             config.flush_bytes <= config.file_unwritten_max.min(config.unwritten_max),
             "flush_bytes must not exceed file_unwritten_max or unwritten_max"
@@ -210,7 +210,7 @@ impl<E: Env> OpenFileSet<E> {
 
     /// Opens a file with freshly fetched attributes. Reads see the data of every close that preceded the
     /// fetch.
-    pub fn open(&self, inode: InodeId, class: StorageClass, size: Size) -> OpenFile<E> {
+    pub fn open(&self, inode: InodeId, class: StorageClass, size: Size) -> OpenFile {
         let file = {
             let mut open = self.table();
             match open.find(inode) {
@@ -340,19 +340,19 @@ impl<E: Env> OpenFileSet<E> {
         open.map(|(inode, _)| *inode).collect()
     }
 
-    fn all(&self) -> Vec<Arc<SharedFile<E>>> {
+    fn all(&self) -> Vec<Arc<SharedFile>> {
         self.table().entries.values().filter_map(|entry| entry.file.upgrade()).collect()
     }
 
-    pub fn downgrade(&self) -> WeakOpenFileSet<E> {
+    pub fn downgrade(&self) -> WeakOpenFileSet {
         WeakOpenFileSet { mount: Arc::downgrade(&self.mount), open: Arc::downgrade(&self.open) }
     }
 
-    fn table(&self) -> MutexGuard<'_, FileTable<E>> {
+    fn table(&self) -> MutexGuard<'_, FileTable> {
         self.open.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn find(&self, inode: InodeId) -> Option<Arc<SharedFile<E>>> {
+    fn find(&self, inode: InodeId) -> Option<Arc<SharedFile>> {
         self.table().find(inode)
     }
 

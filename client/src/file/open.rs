@@ -29,9 +29,9 @@ const READS_MAX: u32 = 8;
 /// A handle is idle after this long without a read.
 const IDLE: Duration = Duration::from_secs(1);
 
-pub struct OpenFile<E: Env> {
-    files: OpenFileSet<E>,
-    file: Arc<SharedFile<E>>,
+pub struct OpenFile {
+    files: OpenFileSet,
+    file: Arc<SharedFile>,
     losses: Losses,
     cursor: Mutex<Cursor>,
     stream: Arc<Mutex<Stream>>,
@@ -64,8 +64,8 @@ fn is_current(block: &Block, generation: u64) -> bool {
     plant!("read-ahead-outlives-its-map", block.generation == generation, true)
 }
 
-impl<E: Env> OpenFile<E> {
-    pub(super) fn new(files: OpenFileSet<E>, file: Arc<SharedFile<E>>) -> Self {
+impl OpenFile {
+    pub(super) fn new(files: OpenFileSet, file: Arc<SharedFile>) -> Self {
         let losses = file.with(|state| state.losses.clone());
         Self { files, file, cursor: Mutex::new(losses.cursor()), losses, stream: Arc::default() }
     }
@@ -465,7 +465,7 @@ impl<E: Env> OpenFile<E> {
 mod planted {
     use super::{Env, FileError, OpenFile};
 
-    pub(super) fn close_without_waiting<E: Env>(open: &OpenFile<E>) -> Result<(), FileError> {
+    pub(super) fn close_without_waiting(open: &OpenFile) -> Result<(), FileError> {
         open.file.start_write_back();
         open.check_errors()
     }

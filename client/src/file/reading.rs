@@ -23,7 +23,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// Max pieces of a map that are queried at once.
 const QUERIES_MAX: usize = 16;
 
-impl<E: Env> SharedFile<E> {
+impl SharedFile {
     /// Reads the committed bytes of a range. Holes read as zeros.
     pub(super) async fn read_committed(&self, from: u64, to: u64) -> Result<Bytes, FileError> {
         let mut parts = Vec::new();

@@ -90,7 +90,7 @@ impl dyn FileService + '_ {
     }
 }
 
-impl<E: Env> FileService for Session<E> {
+impl FileService for Session {
     fn change<'a>(&'a self, caller: &'a Caller, op: &'a Op) -> PendingAnswer<'a> {
         Box::pin(async move { Ok(self.mutate_as(caller, op).await?.outcome?) })
     }

@@ -27,10 +27,10 @@ const GROUP_COMMIT_UPLOADS: usize = 2;
 const UNPRIVILEGED: Caller = Caller { uid: 65_534, gid: 65_534, groups: Vec::new() };
 
 /// Resources shared by all files of a mount.
-pub(super) struct MountContext<E: Env> {
-    pub(super) env: E,
+pub(super) struct MountContext {
+    pub(super) env: Env,
     pub(super) config: FileConfig,
-    pub(super) store: SliceStore<E>,
+    pub(super) store: SliceStore,
     pub(super) service: Arc<dyn FileService>,
     pub(super) grants: Grants,
     pub(super) unwritten: Arc<MemoryBudget>,
@@ -39,8 +39,8 @@ pub(super) struct MountContext<E: Env> {
     pub(super) inline_backoff: Mutex<BTreeMap<StorageClass, Instant>>,
 }
 
-pub(super) struct SharedFile<E: Env> {
-    pub(super) mount: Arc<MountContext<E>>,
+pub(super) struct SharedFile {
+    pub(super) mount: Arc<MountContext>,
     pub(super) inode: InodeId,
     inner: Mutex<SharedFileState>,
 }
@@ -98,8 +98,8 @@ pub(super) enum Blocked {
     EndUnknown,
 }
 
-impl<E: Env> SharedFile<E> {
-    pub(super) fn new(mount: Arc<MountContext<E>>, inode: InodeId, class: StorageClass, size: Size) -> Self {
+impl SharedFile {
+    pub(super) fn new(mount: Arc<MountContext>, inode: InodeId, class: StorageClass, size: Size) -> Self {
         let state = FileState::new(size);
         let (permit, permits, timer) = (None, BTreeMap::new(), false);
         Self { mount, inode, inner: Mutex::new(SharedFileState { state, class, permit, permits, timer }) }

@@ -28,7 +28,7 @@ const EXTENTS_CHECKED_MAX: usize = 16;
 /// The slices (durable or inline) and extents of a set that is ready to commit.
 pub(super) type PreparedSet = (Vec<NewSlice>, Vec<FileExtent>);
 
-impl<E: Env> SharedFile<E> {
+impl SharedFile {
     /// Starts uploading sealed sets, up to the concurrency limit.
     pub(super) fn start_uploads(self: &Arc<Self>) {
         while let Some((number, class, runs)) = self.next_upload() {

@@ -158,10 +158,10 @@ impl PendingTimes {
 }
 
 /// A mount's access times that have not yet reached both the service and the cache.
-pub(super) struct AccessTimes<E: Env> {
-    env: E,
+pub(super) struct AccessTimes {
+    env: Env,
     config: AtimeConfig,
-    sessions: Arc<MountSessions<E>>,
+    sessions: Arc<MountSessions>,
     pending: Mutex<PendingTimes>,
     /// Reads record no times. Those of earlier reads are still shown and reported.
     paused: AtomicBool,
@@ -169,8 +169,8 @@ pub(super) struct AccessTimes<E: Env> {
     reporting: futures::lock::Mutex<()>,
 }
 
-impl<E: Env> AccessTimes<E> {
-    pub(super) fn new(env: &E, config: AtimeConfig, sessions: Arc<MountSessions<E>>) -> Arc<Self> {
+impl AccessTimes {
+    pub(super) fn new(env: &Env, config: AtimeConfig, sessions: Arc<MountSessions>) -> Arc<Self> {
         let (pending, reporting) = (Mutex::default(), futures::lock::Mutex::default());
         Arc::new(Self {
             env: env.clone(),
@@ -253,7 +253,7 @@ impl<E: Env> AccessTimes<E> {
 }
 
 /// Reports access times until none are pending or the mount is dropped.
-async fn report_in_rounds<E: Env>(times: Weak<AccessTimes<E>>) {
+async fn report_in_rounds(times: Weak<AccessTimes>) {
     loop {
         let Some(this) = times.upgrade() else { return };
         let (env, delay, woken) = (this.env.clone(), this.config.delay, this.pending().wait());

@@ -8,7 +8,7 @@ use mooseng_core::namespace::{
 };
 use mooseng_core::plant;
 
-impl<E: Env> Mount<E> {
+impl Mount {
     pub async fn getattr(&self, caller: &Caller, inode: InodeId) -> Result<Attr, FsError> {
         // The kernel ends a read at this size.
         if plant!("size-answered-before-flush", self.may_miss_writes(inode), false) {

@@ -5,7 +5,7 @@ use mooseng_core::env::Env;
 use mooseng_core::id::{IdKind, InodeId};
 use mooseng_core::namespace::{Answer, Attr, Caller, Name, Op, Query};
 
-impl<E: Env> Mount<E> {
+impl Mount {
     /// Makes a change that needs no handle. Data and locks change through the methods that take one.
     pub async fn change(&self, caller: &Caller, op: &Op) -> Result<Answer, FsError> {
         let attr = match op {

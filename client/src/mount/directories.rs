@@ -26,7 +26,7 @@ pub(super) struct OpenDir {
     listing: Mutex<Listing>,
 }
 
-impl<E: Env> Mount<E> {
+impl Mount {
     /// `keeps_atime`: listing it leaves its access time as it is (O_NOATIME).
     pub async fn opendir(
         &self,

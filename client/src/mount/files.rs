@@ -66,19 +66,19 @@ pub struct WriteMode {
     pub sync: bool,
 }
 
-pub(super) struct MountFile<E: Env> {
+pub(super) struct MountFile {
     pub(super) mode: AccessMode,
-    pub(super) open: OpenFile<E>,
+    pub(super) open: OpenFile,
     /// The leader's attributes as of the open or the last lease request.
     pub(super) committed: Mutex<Attr>,
     pub(super) last_request: Mutex<LeaseRequest>,
     /// Keeps the file alive even if it is unlinked. Taken on release.
-    hold: Mutex<Option<Hold<E>>>,
+    hold: Mutex<Option<Hold>>,
     pub(super) lockers: Lockers,
     sync_pattern: Mutex<SyncPattern>,
 }
 
-impl<E: Env> Mount<E> {
+impl Mount {
     pub async fn open_file(
         &self,
         caller: &Caller,
@@ -106,7 +106,7 @@ impl<E: Env> Mount<E> {
         caller: &Caller,
         inode: InodeId,
         (access, writes): (Access, bool),
-    ) -> Result<(Attr, Hold<E>), FsError> {
+    ) -> Result<(Attr, Hold), FsError> {
         let on_attr = |attr: &Attr| self.open_files.update(attr);
         let (answer, hold) = self.sessions.hold(caller, inode, (access, writes), on_attr).await?;
         let committed = attr(answer)?;
@@ -122,7 +122,7 @@ impl<E: Env> Mount<E> {
         caller: &Caller,
         op: &Op,
         writes: bool,
-    ) -> Result<Option<(Attr, Hold<E>)>, FsError> {
+    ) -> Result<Option<(Attr, Hold)>, FsError> {
         let (outcome, hold) = self.sessions.mutate(caller, op, true).await?;
         let created = attr(outcome?)?;
         if let Some(hold) = hold {
@@ -144,7 +144,7 @@ impl<E: Env> Mount<E> {
         &self,
         attr: &Attr,
         mode: AccessMode,
-        hold: Hold<E>,
+        hold: Hold,
         mut last_request: LeaseRequest,
     ) -> Result<HandleId, FsError> {
         if attr.kind == FileKind::Directory {
@@ -210,14 +210,14 @@ impl<E: Env> Mount<E> {
     }
 
     /// Updates the access time, unless the file was opened with O_NOATIME.
-    pub(super) fn record_file_read(&self, file: &MountFile<E>, at: WallTime) {
+    pub(super) fn record_file_read(&self, file: &MountFile, at: WallTime) {
         if !file.mode.keeps_atime {
             let committed = *file.committed.lock().unwrap_or_else(PoisonError::into_inner);
             self.record_read(committed, at);
         }
     }
 
-    async fn read_file(&self, file: &MountFile<E>, offset: u64, length: usize) -> Result<Bytes, FsError> {
+    async fn read_file(&self, file: &MountFile, offset: u64, length: usize) -> Result<Bytes, FsError> {
         let inode = file.open.inode();
         self.check_locks(inode, &file.lockers)?;
         self.sessions.pages().read_begins(inode);
@@ -289,7 +289,7 @@ impl<E: Env> Mount<E> {
     }
 
     /// Invalidates the cached pages and size if a flush failed, because they no longer match the file.
-    fn check_flush(&self, file: &MountFile<E>, flushed: Result<(), FileError>) -> Result<(), FsError> {
+    fn check_flush(&self, file: &MountFile, flushed: Result<(), FileError>) -> Result<(), FsError> {
         if flushed.is_err() {
             self.sessions.on_data_dropped(file.open.inode());
         }
@@ -302,7 +302,7 @@ impl<E: Env> Mount<E> {
         self.sync(&file).await
     }
 
-    async fn sync(&self, file: &MountFile<E>) -> Result<(), FsError> {
+    async fn sync(&self, file: &MountFile) -> Result<(), FsError> {
         let synced = file.open.fsync().await;
         self.check_flush(file, file.open.report_loss().and(synced))
     }
@@ -330,12 +330,12 @@ impl<E: Env> Mount<E> {
 }
 
 /// Tracks a read in flight.
-struct ReadGuard<'a, E: Env> {
-    mount: &'a Mount<E>,
+struct ReadGuard<'a> {
+    mount: &'a Mount,
     inode: InodeId,
 }
 
-impl<E: Env> Drop for ReadGuard<'_, E> {
+impl Drop for ReadGuard<'_> {
     fn drop(&mut self) {
         self.mount.sessions.pages().read_ends(self.inode);
     }

@@ -25,20 +25,20 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 type Key = (InodeId, LockOwner);
 
 /// One owner's locks on one file.
-struct OwnerLocks<E: Env> {
+struct OwnerLocks {
     /// Serializes changes. Held until the reply arrives.
     serial: futures::lock::Mutex<()>,
-    state: Mutex<LockState<E>>,
+    state: Mutex<LockState>,
 }
 
-struct LockState<E: Env> {
+struct LockState {
     ranges: Vec<HeldRange>,
     /// The locks end with this session.
-    session: Option<Session<E>>,
+    session: Option<Session>,
 }
 
-impl<E: Env> OwnerLocks<E> {
-    fn state(&self) -> MutexGuard<'_, LockState<E>> {
+impl OwnerLocks {
+    fn state(&self) -> MutexGuard<'_, LockState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -74,16 +74,16 @@ impl RangeChange {
 }
 
 /// The locks on this mount, by file and owner.
-pub(super) struct OwnerTable<E: Env>(Mutex<BTreeMap<Key, Arc<OwnerLocks<E>>>>);
+pub(super) struct OwnerTable(Mutex<BTreeMap<Key, Arc<OwnerLocks>>>);
 
-impl<E: Env> Default for OwnerTable<E> {
+impl Default for OwnerTable {
     fn default() -> Self {
         Self(Mutex::default())
     }
 }
 
-impl<E: Env> OwnerTable<E> {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<Key, Arc<OwnerLocks<E>>>> {
+impl OwnerTable {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<Key, Arc<OwnerLocks>>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -113,20 +113,20 @@ impl<E: Env> OwnerTable<E> {
 }
 
 /// The locks of a mount.
-pub(super) struct MountLocks<E: Env> {
-    env: E,
-    sessions: Arc<MountSessions<E>>,
-    files: OpenFileSet<E>,
+pub(super) struct MountLocks {
+    env: Env,
+    sessions: Arc<MountSessions>,
+    files: OpenFileSet,
     /// The last number assigned to a lock wait.
     wait_last: AtomicU64,
 }
 
-impl<E: Env> MountLocks<E> {
-    pub(super) fn new(env: &E, sessions: Arc<MountSessions<E>>, files: OpenFileSet<E>) -> Arc<Self> {
+impl MountLocks {
+    pub(super) fn new(env: &Env, sessions: Arc<MountSessions>, files: OpenFileSet) -> Arc<Self> {
         Arc::new(Self { env: env.clone(), sessions, files, wait_last: AtomicU64::new(0) })
     }
 
-    fn table(&self) -> MutexGuard<'_, BTreeMap<Key, Arc<OwnerLocks<E>>>> {
+    fn table(&self) -> MutexGuard<'_, BTreeMap<Key, Arc<OwnerLocks>>> {
         self.sessions.locks.lock()
     }
 
@@ -140,7 +140,7 @@ impl<E: Env> MountLocks<E> {
         owners.iter().filter_map(|owner| table.get(&(inode, *owner))).any(|held| held.is_lost())
     }
 
-    fn enter(&self, key: Key) -> Arc<OwnerLocks<E>> {
+    fn enter(&self, key: Key) -> Arc<OwnerLocks> {
         let new = || {
             let state = Mutex::new(LockState { ranges: Vec::new(), session: None });
             Arc::new(OwnerLocks { serial: futures::lock::Mutex::new(()), state })
@@ -149,7 +149,7 @@ impl<E: Env> MountLocks<E> {
     }
 
     /// Forgets an owner that holds nothing any more.
-    fn leave(&self, key: Key, held: Arc<OwnerLocks<E>>) {
+    fn leave(&self, key: Key, held: Arc<OwnerLocks>) {
         let mut table = self.table();
         // The table and this task each hold one reference.
         if Arc::strong_count(&held) <= plant!("owner-forgotten-with-request-queued", 2, 3)
@@ -164,7 +164,7 @@ impl<E: Env> MountLocks<E> {
     fn change(
         self: &Arc<Self>,
         change: RangeChange,
-    ) -> impl Future<Output = Result<Option<Attr>, FsError>> + use<E> {
+    ) -> impl Future<Output = Result<Option<Attr>, FsError>> + use<> {
         let (result_sender, result) = oneshot::channel();
         let (ack_sender, ack) = oneshot::channel();
         let locks = self.clone();
@@ -200,7 +200,7 @@ impl<E: Env> MountLocks<E> {
         }
     }
 
-    async fn undo(&self, held: &OwnerLocks<E>, change: RangeChange, before: &[HeldRange]) {
+    async fn undo(&self, held: &OwnerLocks, change: RangeChange, before: &[HeldRange]) {
         for (range, to) in held_in(before, change.range) {
             let to = plant!("cancelled-upgrade-drops-held-lock", to, None);
             // A downgrade from exclusive to shared is never refused.
@@ -209,7 +209,7 @@ impl<E: Env> MountLocks<E> {
     }
 
     /// Retries until a reply arrives or the session is lost.
-    async fn execute(&self, held: &OwnerLocks<E>, change: RangeChange) -> Result<Option<Attr>, FsError> {
+    async fn execute(&self, held: &OwnerLocks, change: RangeChange) -> Result<Option<Attr>, FsError> {
         let RangeChange { range, to, .. } = change;
         if held.is_lost() {
             if to.is_some() {
@@ -246,7 +246,7 @@ impl<E: Env> MountLocks<E> {
 
     /// Unlocks a range that was lost with a session. The next session first checks whether another client has
     /// taken it over.
-    async fn forget_lost(&self, held: &OwnerLocks<E>, range: LockRange) -> Result<Option<Attr>, FsError> {
+    async fn forget_lost(&self, held: &OwnerLocks, range: LockRange) -> Result<Option<Attr>, FsError> {
         let _ = self.sessions.current().await;
         held.update(range, None);
         Ok(None)
@@ -281,7 +281,7 @@ impl Lockers {
     }
 }
 
-impl<E: Env> Mount<E> {
+impl Mount {
     /// Locks a range of an open file. On a conflict, blocks without a timeout if `waits` is set, and
     /// otherwise fails with [`Refusal::Locked`]. Returns false if the caller's cached pages may be stale.
     pub async fn lock(&self, handle: HandleId, lock: FileLock, waits: bool) -> Result<bool, FsError> {

@@ -100,15 +100,15 @@ impl MountConfig {
 }
 
 /// A file system as one machine sees it.
-pub struct Mount<E: Env> {
-    env: E,
-    sessions: Arc<MountSessions<E>>,
+pub struct Mount {
+    env: Env,
+    sessions: Arc<MountSessions>,
     /// Per-inode state, shared by all handles of a file.
-    open_files: OpenFileSet<E>,
-    files: Handles<MountFile<E>>,
+    open_files: OpenFileSet,
+    files: Handles<MountFile>,
     directories: Handles<OpenDir>,
-    locks: Arc<MountLocks<E>>,
-    access_times: Arc<AccessTimes<E>>,
+    locks: Arc<MountLocks>,
+    access_times: Arc<AccessTimes>,
     operation_timeout: Duration,
     sync_streak_min: u8,
     flushes_before_moves: bool,
@@ -116,8 +116,8 @@ pub struct Mount<E: Env> {
     next_acl_note: Mutex<Instant>,
 }
 
-impl<E: Env> Mount<E> {
-    pub async fn open(env: &E, config: MountConfig) -> Result<Self, ClientError> {
+impl Mount {
+    pub async fn open(env: &Env, config: MountConfig) -> Result<Self, ClientError> {
         let operation_timeout = config.session.operation_timeout;
         let sessions = Arc::new(MountSessions::open(env, config.session).await?);
         let is_read_only = sessions.export.as_ref().is_some_and(|export| !export.rule.writable);

@@ -8,7 +8,7 @@ use mooseng_core::namespace::{Answer, Attr, Caller, Name, Query, Refusal};
 /// How many moves of a directory are followed while its parent is looked up.
 const MOVES_MAX: u32 = 8;
 
-impl<E: Env> Mount<E> {
+impl Mount {
     pub async fn lookup(&self, caller: &Caller, parent: InodeId, name: Name) -> Result<Attr, FsError> {
         self.query_attr(caller, &Query::Lookup { parent, name }).await
     }

@@ -52,7 +52,7 @@ impl CopyAttempts {
     }
 }
 
-impl<E: Env> Mount<E> {
+impl Mount {
     /// Implements fallocate(2). If it changes the file, it clears set-id bits unless the caller is root.
     pub async fn reserve(
         &self,

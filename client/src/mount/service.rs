@@ -12,7 +12,7 @@ use mooseng_core::namespace::{Caller, Op, Query};
 use mooseng_core::plant;
 use std::sync::Arc;
 
-impl<E: Env> ServerSource for Arc<MountSessions<E>> {
+impl ServerSource for Arc<MountSessions> {
     async fn chunk_servers(&self) -> Result<Vec<ListedServer>, ClientError> {
         ServerSource::chunk_servers(&self.current().await?).await
     }
@@ -22,7 +22,7 @@ impl<E: Env> ServerSource for Arc<MountSessions<E>> {
     }
 }
 
-impl<E: Env> Authorizer for MountSessions<E> {
+impl Authorizer for MountSessions {
     fn known(&self, access: PartAccess) -> Option<u64> {
         self.proofs.capability(access)
     }
@@ -32,7 +32,7 @@ impl<E: Env> Authorizer for MountSessions<E> {
     }
 }
 
-impl<E: Env> FileService for MountSessions<E> {
+impl FileService for MountSessions {
     fn change<'a>(&'a self, caller: &'a Caller, op: &'a Op) -> PendingAnswer<'a> {
         Box::pin(async move {
             if !caller.is_root() {

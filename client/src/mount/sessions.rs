@@ -35,8 +35,8 @@ const PAGES_MAX: usize = 65_536;
 /// Set in a sharing epoch when the mount holds no leases.
 const WITHOUT_LEASES: u64 = 1 << 63;
 
-struct Current<E: Env> {
-    session: Session<E>,
+struct Current {
+    session: Session,
     /// Queries for the locks of lost sessions. No change is sent before they are answered.
     takeover_queries: Vec<Query>,
     /// An operator has evicted the session of those locks.
@@ -59,12 +59,12 @@ impl Takeover {
     }
 }
 
-pub(super) struct MountSessions<E: Env> {
-    pub(super) env: E,
+pub(super) struct MountSessions {
+    pub(super) env: Env,
     pub(super) export: Option<Export>,
     pub(super) proofs: Arc<ProofStore>,
     pub(super) slots: KnownSlots,
-    current: Mutex<Current<E>>,
+    current: Mutex<Current>,
     /// How many sessions were lost so far.
     lost: AtomicU64,
     takeover: std::sync::Mutex<Takeover>,
@@ -72,11 +72,11 @@ pub(super) struct MountSessions<E: Env> {
     cache: Option<Cache>,
     holds: Arc<std::sync::Mutex<Holds>>,
     pages: std::sync::Mutex<PageVersions>,
-    pub(super) locks: OwnerTable<E>,
+    pub(super) locks: OwnerTable,
 }
 
-impl<E: Env> MountSessions<E> {
-    pub(super) async fn open(env: &E, config: SessionConfig) -> Result<Self, ClientError> {
+impl MountSessions {
+    pub(super) async fn open(env: &Env, config: SessionConfig) -> Result<Self, ClientError> {
         let session = Session::open(env, config).await?;
         let (cache, pages) =
             (session.cache().cloned(), std::sync::Mutex::new(PageVersions::new(limit!(PAGES_MAX, 2))));
@@ -116,7 +116,7 @@ impl<E: Env> MountSessions<E> {
     }
 
     /// Returns the current session. Opens a new one if the last was lost.
-    pub(super) async fn current(&self) -> Result<Session<E>, ClientError> {
+    pub(super) async fn current(&self) -> Result<Session, ClientError> {
         let Current { session, takeover_queries, evicted } = &mut *self.current.lock().await;
         loop {
             if let Some(loss) = session.loss() {
@@ -217,7 +217,7 @@ impl<E: Env> MountSessions<E> {
         caller: &Caller,
         op: &Op,
         opens: bool,
-    ) -> Result<(Outcome, Option<Hold<E>>), ClientError> {
+    ) -> Result<(Outcome, Option<Hold>), ClientError> {
         let mut refused = None;
         let (outcome, hold) = loop {
             let mut change = self.current().await?.begin().await?;
@@ -254,7 +254,7 @@ impl<E: Env> MountSessions<E> {
     }
 
     /// Runs an idempotent call, and retries it under the next session if its session is lost.
-    pub(super) async fn retry<T, F>(&self, call: impl Fn(Session<E>) -> F) -> Result<T, ClientError>
+    pub(super) async fn retry<T, F>(&self, call: impl Fn(Session) -> F) -> Result<T, ClientError>
     where
         F: Future<Output = Result<T, ClientError>>,
     {
@@ -307,9 +307,9 @@ impl<E: Env> MountSessions<E> {
         inode: InodeId,
         mode: (Access, bool),
         on_attr: impl Fn(&Attr) + Copy,
-    ) -> Result<(Answer, Hold<E>), FsError> {
+    ) -> Result<(Answer, Hold), FsError> {
         let open =
-            |session: Session<E>| async move { session.open_inode_with(caller, inode, mode, on_attr).await };
+            |session: Session| async move { session.open_inode_with(caller, inode, mode, on_attr).await };
         let (answer, hold) = self.retry(open).await?;
         let answer = answer.outcome?;
         let hold = hold.ok_or_else(|| unexpected_reply(&answer))?;
@@ -317,7 +317,7 @@ impl<E: Env> MountSessions<E> {
     }
 
     /// Releases a hold without waiting for the leader.
-    pub(super) async fn release(&self, hold: Hold<E>) {
+    pub(super) async fn release(&self, hold: Hold) {
         self.current.lock().await.session.release(hold);
     }
 }

@@ -36,7 +36,7 @@ pub(super) struct LeaseRequest {
     pub(super) met_other_writer: bool,
 }
 
-impl<E: Env> Mount<E> {
+impl Mount {
     /// May writes to an open file be buffered?
     pub fn is_delegated(&self, handle: HandleId) -> bool {
         self.files.get(handle).is_ok_and(|file| file.open.is_delegated())
@@ -79,7 +79,7 @@ impl<E: Env> Mount<E> {
     }
 
     /// Asks for a lease if the next read or write needs one, or could get a delegation.
-    pub(super) async fn prepare_access(&self, file: &MountFile<E>) -> Result<(), FsError> {
+    pub(super) async fn prepare_access(&self, file: &MountFile) -> Result<(), FsError> {
         if file.open.is_delegated() {
             return Ok(());
         }
@@ -105,7 +105,7 @@ impl<E: Env> Mount<E> {
         }
     }
 
-    async fn request_lease(&self, file: &MountFile<E>) -> Result<(), FsError> {
+    async fn request_lease(&self, file: &MountFile) -> Result<(), FsError> {
         let request = self.lease_request(file.open.inode());
         let (attr, met_other_writer) = self.open_again(file.open.inode()).await?;
         *file.committed.lock().unwrap_or_else(PoisonError::into_inner) = attr;

@@ -31,7 +31,7 @@ pub struct MountStats {
     pub unwritten_bytes: u64,
 }
 
-impl<E: Env> Mount<E> {
+impl Mount {
     /// Returns the capacity for the storage class of `inode`, and the inode counts. A quota above `inode` limits them.
     pub async fn space(&self, inode: InodeId) -> Result<(FsSpace, Inodes), FsError> {
         let class = self.query_attr(&Caller::ROOT, &Query::GetAttr { inode }).await?.class;

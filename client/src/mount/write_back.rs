@@ -7,9 +7,9 @@ use mooseng_core::env::Env;
 use mooseng_core::id::InodeId;
 use mooseng_core::plant;
 
-pub(super) struct WriteBack<E: Env>(pub(super) WeakOpenFileSet<E>);
+pub(super) struct WriteBack(pub(super) WeakOpenFileSet);
 
-impl<E: Env> CacheListener for WriteBack<E> {
+impl CacheListener for WriteBack {
     /// Nothing to do: a local change has already flushed the writes that must precede it.
     fn before_change(&self, _: &[InodeId]) {}
 

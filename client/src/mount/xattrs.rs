@@ -12,7 +12,7 @@ use std::time::Duration;
 /// Min time between two log lines about ACLs that the cluster does not support.
 const NOTE_PAUSE: Duration = Duration::from_secs(60);
 
-impl<E: Env> Mount<E> {
+impl Mount {
     pub async fn getxattr(&self, caller: &Caller, inode: InodeId, name: XattrName) -> Result<Bytes, FsError> {
         match name.acl_kind() {
             Some(kind) => Ok(self.acl(inode, kind).await?.1.ok_or(Refusal::NoAttribute)?),

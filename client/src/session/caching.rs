@@ -63,14 +63,14 @@ pub(super) fn granted(epoch: u64, leased: Vec<u64>, attrs: Vec<namespace::Attr>)
 ///
 /// Only the table of the change's own group takes part. Other groups recall their leases from this session as from
 /// any other, and their polls do not wait for the change.
-pub(super) struct ChangeGuard<E: Env> {
-    shared: Arc<SessionShared<E>>,
+pub(super) struct ChangeGuard {
+    shared: Arc<SessionShared>,
     group: GroupId,
     changing: Option<PendingChange>,
 }
 
-impl<E: Env> ChangeGuard<E> {
-    pub(super) fn begin(shared: &Arc<SessionShared<E>>, group: GroupId, op: &Op) -> Self {
+impl ChangeGuard {
+    pub(super) fn begin(shared: &Arc<SessionShared>, group: GroupId, op: &Op) -> Self {
         let changing = shared.cache_of(group).and_then(|cache_owner| cache_owner.begin(op));
         Self { shared: shared.clone(), group, changing }
     }
@@ -113,7 +113,7 @@ impl<E: Env> ChangeGuard<E> {
     }
 }
 
-impl<E: Env> Drop for ChangeGuard<E> {
+impl Drop for ChangeGuard {
     fn drop(&mut self) {
         if let Some((cache_owner, changing)) = self.take() {
             probe!("an abandoned change ends an epoch");
@@ -173,7 +173,7 @@ impl PollHistory {
 }
 
 /// Polls a group for recalls while the session has handles and owns the cache.
-pub(super) async fn wait_for_recalls<E: Env>(session: Weak<SessionShared<E>>, group: GroupId) {
+pub(super) async fn wait_for_recalls(session: Weak<SessionShared>, group: GroupId) {
     let mut history = PollHistory::default();
     loop {
         let Some(shared) = session.upgrade() else { return };
@@ -202,7 +202,7 @@ pub(super) async fn wait_for_recalls<E: Env>(session: Weak<SessionShared<E>>, gr
     }
 }
 
-impl<E: Env> SessionShared<E> {
+impl SessionShared {
     pub(super) fn cache_of(&self, group: GroupId) -> Option<CacheOwner> {
         self.cache_owner.as_ref().map(|owner| owner.of(group))
     }

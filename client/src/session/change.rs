@@ -21,8 +21,8 @@ const PAUSE_MAX: Duration = Duration::from_secs(2);
 
 /// A change with an allocated sequence number. Dropping it releases the number; a request already sent then
 /// takes effect at most once.
-pub struct NumberedChange<E: Env> {
-    pub(super) shared: Arc<SessionShared<E>>,
+pub struct NumberedChange {
+    pub(super) shared: Arc<SessionShared>,
     pub(super) sequence: u64,
     /// Known once the change is sent.
     slot: Slot,
@@ -35,8 +35,8 @@ pub struct NumberedChange<E: Env> {
     end: Instant,
 }
 
-impl<E: Env> NumberedChange<E> {
-    pub(super) fn new(shared: Arc<SessionShared<E>>, sequence: u64, end: Instant) -> Self {
+impl NumberedChange {
+    pub(super) fn new(shared: Arc<SessionShared>, sequence: u64, end: Instant) -> Self {
         Self {
             shared,
             sequence,
@@ -93,7 +93,7 @@ impl<E: Env> NumberedChange<E> {
         &mut self,
         caller: &Caller,
         op: &Op,
-    ) -> Result<(Answered, Option<Hold<E>>), ClientError> {
+    ) -> Result<(Answered, Option<Hold>), ClientError> {
         let shared = self.shared.clone();
         let creating = PendingCreate::begin(&shared, op);
         let result = self.send(caller, op, Some(&creating)).await;
@@ -122,7 +122,7 @@ impl<E: Env> NumberedChange<E> {
     async fn send_with_retries(
         &mut self,
         mut request: wire::MutateRequest,
-        (op, guard): (&Op, &mut caching::ChangeGuard<E>),
+        (op, guard): (&Op, &mut caching::ChangeGuard),
     ) -> Result<TimedReply<wire::MutateReply>, ClientError> {
         let shared = self.shared.clone();
         let mut retry = RetryState::new(&shared, Target::Slot(self.slot), self.end);
@@ -156,7 +156,7 @@ impl<E: Env> NumberedChange<E> {
         &mut self,
         caller: &Caller,
         op: &Op,
-        creating: Option<&PendingCreate<E>>,
+        creating: Option<&PendingCreate>,
     ) -> Result<(Answered, bool), ClientError> {
         let (hold_number, hold_low_water) = creating.map_or((0, 0), PendingCreate::numbers);
         self.slot = op.slot();
@@ -208,13 +208,13 @@ impl<E: Env> NumberedChange<E> {
     }
 }
 
-impl<E: Env> Drop for NumberedChange<E> {
+impl Drop for NumberedChange {
     fn drop(&mut self) {
         self.release_number();
     }
 }
 
-impl<E: Env> SessionShared<E> {
+impl SessionShared {
     /// Does this commit write back a file whose delegation has ended? Another client waits only a few
     /// seconds for this write-back, so back pressure must not delay it.
     fn is_recalled(&self, op: &Op) -> bool {

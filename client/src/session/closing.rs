@@ -11,7 +11,7 @@ use mooseng_core::plant;
 use mooseng_net::convert::put_group;
 use mooseng_net::proto::metadata::{CloseSessionRequest, MetadataClient};
 
-impl<E: Env> Session<E> {
+impl Session {
     /// Ends the session, which releases its resources now instead of at expiry.
     ///
     /// After an error, the session is left to expire. Otherwise any open file would keep it alive for ever.
@@ -33,10 +33,10 @@ impl<E: Env> Session<E> {
     }
 }
 
-impl<E: Env> SessionShared<E> {
+impl SessionShared {
     async fn close_at(&self, group: GroupId) -> Result<(), ClientError> {
         let request = CloseSessionRequest { session: self.id.0, group: put_group(group) };
-        let call = |client: MetadataClient<E>, deadline, _| async move {
+        let call = |client: MetadataClient, deadline, _| async move {
             client.close_session(&request, deadline).await
         };
         let mut retry = RetryState::new(self, Target::Group(group), self.end());

@@ -18,7 +18,7 @@ pub(crate) struct Unanswered {
     group: GroupId,
 }
 
-impl<E: Env> NumberedChange<E> {
+impl NumberedChange {
     /// Ends a change that failed with [`ClientError::SessionLost`]. `None`: it certainly was not applied.
     pub(crate) fn unanswered(self) -> Option<Unanswered> {
         self.uncertain.then_some(Unanswered {
@@ -29,7 +29,7 @@ impl<E: Env> NumberedChange<E> {
     }
 }
 
-impl<E: Env> Session<E> {
+impl Session {
     /// Queries the outcome of a change from an earlier session.
     pub(crate) async fn find_answer(&self, change: Unanswered) -> Result<RequestFate, ClientError> {
         let call = self.shared.call_at(Target::Group(change.group), |client, deadline, _| {

@@ -37,8 +37,8 @@ pub(super) enum AttachReason {
 
 /// One open reference to an inode. While the hold and its session live, the inode exists even if it is
 /// unlinked.
-pub struct Hold<E: Env> {
-    shared: Arc<SessionShared<E>>,
+pub struct Hold {
+    shared: Arc<SessionShared>,
     inode: InodeId,
     /// The leader may have granted the open, but no reply has arrived.
     uncertain: bool,
@@ -48,8 +48,8 @@ pub struct Hold<E: Env> {
     may_defer_close: bool,
 }
 
-impl<E: Env> Hold<E> {
-    fn new(shared: &Arc<SessionShared<E>>, inode: InodeId) -> Self {
+impl Hold {
+    fn new(shared: &Arc<SessionShared>, inode: InodeId) -> Self {
         Self {
             shared: shared.clone(),
             inode,
@@ -64,7 +64,7 @@ impl<E: Env> Hold<E> {
     }
 }
 
-impl<E: Env> Drop for Hold<E> {
+impl Drop for Hold {
     fn drop(&mut self) {
         let on_last = |may_defer: bool| {
             let cache_owner = self.shared.cache_owner.as_ref();
@@ -75,24 +75,24 @@ impl<E: Env> Drop for Hold<E> {
 }
 
 /// Keeps an update number in flight until dropped.
-struct UpdateGuard<'a, E: Env> {
-    shared: &'a SessionShared<E>,
+struct UpdateGuard<'a> {
+    shared: &'a SessionShared,
     number: u64,
 }
 
-impl<E: Env> Drop for UpdateGuard<'_, E> {
+impl Drop for UpdateGuard<'_> {
     fn drop(&mut self) {
         self.shared.holds().end_update(self.number);
     }
 }
 
 /// Queues an unconfirmed release again when dropped.
-struct ReleaseGuard<'a, E: Env> {
-    shared: &'a SessionShared<E>,
+struct ReleaseGuard<'a> {
+    shared: &'a SessionShared,
     released: Released,
 }
 
-impl<E: Env> Drop for ReleaseGuard<'_, E> {
+impl Drop for ReleaseGuard<'_> {
     fn drop(&mut self) {
         self.shared.holds().requeue(&self.released);
     }
@@ -100,15 +100,15 @@ impl<E: Env> Drop for ReleaseGuard<'_, E> {
 
 /// A create-and-open in flight. If it is dropped before the reply, the file may still be created and open, so
 /// a release is queued.
-pub(super) struct PendingCreate<E: Env> {
-    shared: Arc<SessionShared<E>>,
+pub(super) struct PendingCreate {
+    shared: Arc<SessionShared>,
     number: u64,
     /// The outcome is still unknown.
     pending: bool,
 }
 
-impl<E: Env> PendingCreate<E> {
-    pub(super) fn begin(shared: &Arc<SessionShared<E>>, op: &Op) -> Self {
+impl PendingCreate {
+    pub(super) fn begin(shared: &Arc<SessionShared>, op: &Op) -> Self {
         let [parent, _] = op.inodes();
         let number = shared.holds().begin_create(parent.unwrap_or(InodeId::ROOT));
         Self { shared: shared.clone(), number, pending: true }
@@ -120,7 +120,7 @@ impl<E: Env> PendingCreate<E> {
     }
 
     /// Handles a successful create-and-open. `None`: the file must be opened again.
-    pub(super) fn created(mut self, inode: InodeId) -> Option<Hold<E>> {
+    pub(super) fn created(mut self, inode: InodeId) -> Option<Hold> {
         self.pending = false;
         let open = self.shared.holds().created(inode, self.number);
         open.then(|| Hold::new(&self.shared, inode))
@@ -133,7 +133,7 @@ impl<E: Env> PendingCreate<E> {
     }
 }
 
-impl<E: Env> Drop for PendingCreate<E> {
+impl Drop for PendingCreate {
     fn drop(&mut self) {
         if self.pending {
             self.shared.holds().create_failed(self.number, true);
@@ -141,7 +141,7 @@ impl<E: Env> Drop for PendingCreate<E> {
     }
 }
 
-impl<E: Env> Session<E> {
+impl Session {
     /// Opens an inode if the caller has `access`. On success, returns its attributes and a hold. `writes`:
     /// open for writing.
     pub async fn open_inode_as(
@@ -150,7 +150,7 @@ impl<E: Env> Session<E> {
         inode: InodeId,
         access: Access,
         writes: bool,
-    ) -> Result<(Answered, Option<Hold<E>>), ClientError> {
+    ) -> Result<(Answered, Option<Hold>), ClientError> {
         self.open_inode_with(caller, inode, (access, writes), |_| {}).await
     }
 
@@ -162,7 +162,7 @@ impl<E: Env> Session<E> {
         inode: InodeId,
         (access, writes): (Access, bool),
         on_attr: impl Fn(&Attr),
-    ) -> Result<(Answered, Option<Hold<E>>), ClientError> {
+    ) -> Result<(Answered, Option<Hold>), ClientError> {
         let caller = &*self.shared.squashed(caller);
         if !writes && let Some(answer) = self.shared.reopen(caller, inode, access) {
             let mut hold = Hold::new(&self.shared, inode);
@@ -208,7 +208,7 @@ impl<E: Env> Session<E> {
     }
 
     /// Releases a hold, and reports all closed files to their leaders in the background.
-    pub fn release(&self, hold: Hold<E>) {
+    pub fn release(&self, hold: Hold) {
         drop(hold);
         self.shared.report_closes();
     }
@@ -229,7 +229,7 @@ impl<E: Env> Session<E> {
     }
 }
 
-impl<E: Env> SessionShared<E> {
+impl SessionShared {
     /// Opens a file for reading without a request, if its last close is still deferred.
     fn reopen(&self, caller: &Caller, inode: InodeId, access: Access) -> Option<Answered> {
         let cache_owner = self.cache_for(inode)?;

@@ -33,7 +33,7 @@ impl IdleGroups {
     }
 }
 
-impl<E: Env> Session<E> {
+impl Session {
     /// Fetches the next compaction job. `finished` is the number of the previous job, or 0.
     ///
     /// A round begins after the group that was asked last, so neither a busy group nor a failed one starves the others.

@@ -19,7 +19,7 @@ const CHECK_IN_PAUSE: Duration = Duration::from_secs(5);
 
 /// Keeps the session alive until its last handle is dropped or it is lost. Renews three times per lifetime,
 /// to tolerate two lost replies in a row.
-pub(super) async fn run<E: Env>(session: Weak<SessionShared<E>>, mut lifetime: Duration) {
+pub(super) async fn run(session: Weak<SessionShared>, mut lifetime: Duration) {
     /// Max delay after a failed renewal. With the usual delay, an outage of a third of the lifetime could end it.
     const RETRY_MAX: Duration = Duration::from_secs(1);
     let mut has_failed = false;
@@ -61,11 +61,7 @@ pub(super) async fn run<E: Env>(session: Weak<SessionShared<E>>, mut lifetime: D
 }
 
 /// Lets a new leader of a group other than the root group ask for the open files. With a cache, the polls do that.
-pub(super) async fn check_in<E: Env>(
-    session: Weak<SessionShared<E>>,
-    group: GroupId,
-    mut due: mpsc::Receiver<()>,
-) {
+pub(super) async fn check_in(session: Weak<SessionShared>, group: GroupId, mut due: mpsc::Receiver<()>) {
     while let Some(env) = session.upgrade().map(|shared| shared.env.clone()) {
         if let Ok(None) = timeout(&env, CHECK_IN_PAUSE, due.next()).await {
             return;
@@ -92,7 +88,7 @@ pub(super) async fn check_in<E: Env>(
     }
 }
 
-impl<E: Env> SessionShared<E> {
+impl SessionShared {
     fn on_alive(&self, group: GroupId, reply: wire::KeepAliveReply) {
         if let Some(map) = reply.slot_map {
             // A malformed map changes nothing, and hints still lead to every slot.
@@ -104,7 +100,7 @@ impl<E: Env> SessionShared<E> {
 }
 
 /// Keeps the connections to the leaders' possible successors open.
-fn connect_ahead<E: Env>(shared: &SessionShared<E>) {
+fn connect_ahead(shared: &SessionShared) {
     let mut inner = shared.lock();
     let routes = inner.links.values().map(|link| &link.route);
     let followers =

@@ -68,7 +68,7 @@ impl GroupLink {
     }
 }
 
-impl<E: Env> SessionShared<E> {
+impl SessionShared {
     pub(super) fn owner_at(&self, target: Target) -> Ownership {
         match target {
             Target::Group(group) => Ownership { group, ..Ownership::SOLE },
@@ -178,7 +178,7 @@ impl<E: Env> SessionShared<E> {
     }
 
     /// Like [`Self::connect`], unless the session is lost.
-    pub(super) fn client(&self, group: GroupId) -> Result<(Address, MetadataClient<E>), ClientError> {
+    pub(super) fn client(&self, group: GroupId) -> Result<(Address, MetadataClient), ClientError> {
         if self.lock().lost.is_some() {
             return Err(ClientError::SessionLost);
         }
@@ -186,7 +186,7 @@ impl<E: Env> SessionShared<E> {
     }
 
     /// The group's server to try next, and a client for it.
-    pub(super) fn connect(&self, group: GroupId) -> (Address, MetadataClient<E>) {
+    pub(super) fn connect(&self, group: GroupId) -> (Address, MetadataClient) {
         let server = self.with_link(group, |link, _| link.route.current().clone());
         let channel = self.channel(&mut self.lock(), &server);
         (server, MetadataClient::new(channel))

@@ -17,7 +17,7 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 /// Pause after an unsuccessful call.
 const PAUSE: Duration = Duration::from_millis(100);
 
-impl<E: Env> Session<E> {
+impl Session {
     /// Waits without a timeout until the lock is free; acquiring it takes a separate change. Refused as a
     /// deadlock if the owner would wait for itself. A call with the same `number` keeps its queue position.
     pub async fn wait_for_lock(
@@ -47,7 +47,7 @@ impl<E: Env> Session<E> {
     }
 }
 
-impl<E: Env> SessionShared<E> {
+impl SessionShared {
     /// `None`: this server did not reply; try again.
     async fn poll_lock(
         &self,

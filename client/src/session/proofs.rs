@@ -115,7 +115,7 @@ impl ProofStore {
     }
 }
 
-impl<E: Env> SessionShared<E> {
+impl SessionShared {
     /// Keeps the proofs of a reply.
     pub(super) fn keep_proofs(&self, proofs: Option<Proofs>) {
         let Some(proofs) = proofs else { return };
@@ -148,7 +148,7 @@ impl<E: Env> SessionShared<E> {
     }
 }
 
-impl<E: Env> Session<E> {
+impl Session {
     /// The export that confines this session. `None` for operators and compaction workers.
     pub fn export(&self) -> Option<&Export> {
         self.shared.export.as_ref()

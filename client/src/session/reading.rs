@@ -9,7 +9,7 @@ use mooseng_core::namespace::{Answer, Attr, Caller, Query, Refusal};
 /// Max repeats of a lookup whose inode lost its last name between the two reads.
 const LOOKUP_REPEATS_MAX: u32 = 8;
 
-impl<E: Env> Session<E> {
+impl Session {
     /// Runs a linearizable query as root.
     pub async fn query(&self, query: &Query) -> Result<Answered, ClientError> {
         self.query_as(&Caller::ROOT, query).await

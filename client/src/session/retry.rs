@@ -21,8 +21,8 @@ const ARRIVAL_WAIT_MIN: Duration = Duration::from_millis(1);
 const ARRIVAL_WAIT_MAX: Duration = Duration::from_millis(100);
 
 /// The retry state of one call, which tries one server after another.
-pub(super) struct RetryState<'a, E: Env> {
-    shared: &'a SessionShared<E>,
+pub(super) struct RetryState<'a> {
+    shared: &'a SessionShared,
     target: Target,
     /// Where the last attempt went.
     pub(super) owner: Ownership,
@@ -40,8 +40,8 @@ pub(super) struct RetryState<'a, E: Env> {
     last: String,
 }
 
-impl<'a, E: Env> RetryState<'a, E> {
-    pub(super) fn new(shared: &'a SessionShared<E>, target: Target, end: Instant) -> Self {
+impl<'a> RetryState<'a> {
+    pub(super) fn new(shared: &'a SessionShared, target: Target, end: Instant) -> Self {
         let owner = shared.owner_at(target);
         shared.with_link(owner.group, |link, _| link.budget.tried());
         let last = "no attempt was made".to_owned();
@@ -63,7 +63,7 @@ impl<'a, E: Env> RetryState<'a, E> {
     /// Makes one attempt. On a retryable failure, backs off and returns `None`.
     pub(super) async fn attempt<T, F>(
         &mut self,
-        call: impl FnOnce(MetadataClient<E>, Instant, Ownership) -> F,
+        call: impl FnOnce(MetadataClient, Instant, Ownership) -> F,
     ) -> Result<Option<TimedReply<T>>, ClientError>
     where
         F: Future<Output = Result<T, CallError>> + Send,
@@ -175,7 +175,7 @@ pub(super) enum Attempt<T> {
     Fatal(ClientError),
 }
 
-impl<E: Env> SessionShared<E> {
+impl SessionShared {
     /// Classifies a result, and learns from it if it says where a slot is.
     pub(super) fn classify<T>(&self, result: Result<T, CallError>) -> Attempt<T> {
         let Err(CallError::Status(Status { code: Code::WrongGroup, owner: Some(hint), .. })) = &result else {

@@ -4,15 +4,15 @@ use crate::cluster::metadata_addresses;
 use crate::locks::{Host, MountWorld, READ_AND_WRITE};
 use mooseng_client::mount::Reserve;
 use mooseng_client::{Session, SessionConfig};
+use mooseng_core::env::Env;
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Answer, Attr, AttrChange, Caller, Name, NewTime, Query};
-use mooseng_sim::machine::SimEnv;
 
 /// Long enough for a mount to report its reads.
 const REPORTED_MS: u64 = 7_000;
 
 /// A session that bypasses the mount and its cache.
-struct Uncached(Session<SimEnv>);
+struct Uncached(Session);
 
 impl Uncached {
     async fn new(host: &Host) -> Self {

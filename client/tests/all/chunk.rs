@@ -9,8 +9,8 @@ use mooseng_core::env::{Address, Body, Env, Net};
 use mooseng_core::id::{PartId, ServerId, SliceId};
 use mooseng_core::identity::Principal;
 use mooseng_net::proto::chunk::*;
-use mooseng_net::rpc::{Admission, BodyOf, Call, ServerConfig, Status, serve};
-use mooseng_sim::machine::{Fault, MachineConfig, NodeConfig, NodeId, Sim, SimEnv};
+use mooseng_net::rpc::{Admission, Call, ServerConfig, Status, serve};
+use mooseng_sim::machine::{Fault, MachineConfig, NodeConfig, NodeId, Sim};
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -110,7 +110,7 @@ fn part(slice: u64, index: u32) -> PartId {
     PartId { slice: SliceId::from_raw(slice).expect("a valid slice id"), index: index as u8 }
 }
 
-impl Chunk<SimEnv> for Server {
+impl Chunk for Server {
     async fn put(&self, _: Call, request: PutPartRequest, body: Bytes) -> Result<PutPartReply, Status> {
         let hangs = {
             let mut state = self.state();
@@ -125,11 +125,7 @@ impl Chunk<SimEnv> for Server {
         Ok(PutPartReply { outcome, ..PutPartReply::default() })
     }
 
-    async fn read(
-        &self,
-        _: Call,
-        request: ReadPartRequest,
-    ) -> Result<(ReadPartReply, BodyOf<SimEnv>), Status> {
+    async fn read(&self, _: Call, request: ReadPartRequest) -> Result<(ReadPartReply, Body), Status> {
         self.state().reads += 1;
         let is_held = self.state().held_reads.as_mut().map(|held| held.push(request.offset)).is_some();
         if is_held {
@@ -139,11 +135,7 @@ impl Chunk<SimEnv> for Server {
         Ok((reply, if bytes.is_empty() { Body::Empty } else { Body::Bytes(bytes) }))
     }
 
-    async fn read_many(
-        &self,
-        _: Call,
-        request: ReadManyRequest,
-    ) -> Result<(ReadManyReply, BodyOf<SimEnv>), Status> {
+    async fn read_many(&self, _: Call, request: ReadManyRequest) -> Result<(ReadManyReply, Body), Status> {
         self.state().reads += 1;
         let ranges = request.ranges.iter().map(|range| self.read_range(range));
         let (sums, data): (Vec<Bytes>, Vec<Bytes>) = ranges.map(|(reply, bytes)| (reply.sums, bytes)).unzip();
@@ -204,7 +196,7 @@ pub(crate) struct ChunkWorld {
     pub(crate) sim: Sim,
     pub(crate) servers: BTreeMap<u64, Server>,
     pub(crate) client: NodeId,
-    pub(crate) store: SliceStore<SimEnv>,
+    pub(crate) store: SliceStore,
     pub(crate) server_source: FixedServers,
 }
 
@@ -232,7 +224,7 @@ impl ChunkWorld {
     }
 
     /// Runs a task on the client to completion.
-    pub(crate) fn run<T, F>(&mut self, task: impl FnOnce(SliceStore<SimEnv>) -> F) -> T
+    pub(crate) fn run<T, F>(&mut self, task: impl FnOnce(SliceStore) -> F) -> T
     where
         T: Send + 'static,
         F: Future<Output = T> + Send + 'static,
@@ -251,7 +243,7 @@ impl ChunkWorld {
     }
 }
 
-async fn run(env: SimEnv, address: Address, handler: Server) {
+async fn run(env: Env, address: Address, handler: Server) {
     let listener = env.net().listen(&address).await.expect("the address is free");
     let config = ServerConfig::default();
     serve(env, listener, ChunkHandler::new(handler), config, Admission::new(&config)).await;

@@ -23,7 +23,7 @@ use mooseng_net::proto::chunk::{
 };
 use mooseng_net::proto::metadata::{MetadataClient, MutateRequest};
 use mooseng_net::rpc::{CallError, Channel, ChannelConfig, Code};
-use mooseng_sim::machine::{Fault, MachineConfig, NodeConfig, NodeId, Sim, SimEnv, Spot};
+use mooseng_sim::machine::{Fault, MachineConfig, NodeConfig, NodeId, Sim, Spot};
 use mooseng_sim::programs;
 use std::sync::Arc;
 use std::time::Duration;
@@ -107,16 +107,16 @@ pub(crate) fn add_chunk_servers(sim: &mut Sim, metadata: &[Address]) -> Vec<List
 
 /// The session and file layer of a mount, without its namespace layer.
 struct Mount {
-    session: Session<SimEnv>,
-    files: OpenFileSet<SimEnv>,
+    session: Session,
+    files: OpenFileSet,
 }
 
 impl Mount {
-    async fn new(env: SimEnv, servers: Vec<ListedServer>) -> Self {
+    async fn new(env: Env, servers: Vec<ListedServer>) -> Self {
         Self::with_slices(env, servers, 600_000).await
     }
 
-    async fn with_slices(env: SimEnv, servers: Vec<ListedServer>, slice_bytes_max: usize) -> Self {
+    async fn with_slices(env: Env, servers: Vec<ListedServer>, slice_bytes_max: usize) -> Self {
         let session = Session::open(&env, SessionConfig::new(metadata_addresses())).await.unwrap();
         let store = SliceStore::new(&env, SliceStoreConfig::default(), FixedServers(servers));
         let config = FileConfig { flush_bytes: 600_000, slice_bytes_max, ..FileConfig::default() };
@@ -130,7 +130,7 @@ impl Mount {
         }
     }
 
-    async fn create(&self, name: String, class: &str) -> OpenFile<SimEnv> {
+    async fn create(&self, name: String, class: &str) -> OpenFile {
         let name = Name::new(name).unwrap();
         let created = self
             .mutate(Op::Create { parent: InodeId::ROOT, name, mode: 0o600, umasked: 0, uid: 0, gid: 0 })
@@ -148,7 +148,7 @@ impl Mount {
         }
     }
 
-    fn open(&self, attr: Attr) -> OpenFile<SimEnv> {
+    fn open(&self, attr: Attr) -> OpenFile {
         self.files.open(attr.inode, attr.class, Size { bytes: attr.size, version: attr.version })
     }
 }
@@ -158,7 +158,7 @@ fn name(number: u64) -> String {
 }
 
 /// Writes and truncates a file at random, then closes it. Returns the expected contents.
-async fn write(env: SimEnv, mount: Arc<Mount>, number: u64) -> Vec<u8> {
+async fn write(env: Env, mount: Arc<Mount>, number: u64) -> Vec<u8> {
     let mut rng = env.rng("story", number);
     let class = ["ec=4+2", "copies=2", "copies=3"][number as usize % 3];
     let file = mount.create(name(number), class).await;
@@ -247,7 +247,7 @@ fn files_survive_faults_that_their_class_tolerates() {
 }
 
 /// Returns a chunk server's parts and the data of the first one.
-async fn stored_parts(env: &SimEnv, server: &ListedServer) -> (Vec<PartEntry>, Bytes) {
+async fn stored_parts(env: &Env, server: &ListedServer) -> (Vec<PartEntry>, Bytes) {
     let chunk = ChunkClient::new(Channel::new(env, server.address.clone(), ChannelConfig::default()));
     let deadline = env.clock().now() + Duration::from_secs(5);
     let parts = chunk.inventory(&InventoryRequest::default(), deadline).await.unwrap().parts;

@@ -11,12 +11,12 @@ use mooseng_core::env::{Env, sleep};
 use mooseng_core::id::{IdKind, InodeId, PartId, ServerId, Slot};
 use mooseng_core::namespace::{Caller, Refusal};
 use mooseng_core::random::{Rng, stream};
-use mooseng_sim::machine::{Fault, NodeId, SimEnv};
+use mooseng_sim::machine::{Fault, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-pub(crate) type TestFile = OpenFile<SimEnv>;
+pub(crate) type TestFile = OpenFile;
 
 pub(crate) struct Cluster {
     pub(crate) world: ChunkWorld,
@@ -28,7 +28,7 @@ pub(crate) struct Cluster {
 #[derive(Clone)]
 pub(crate) struct Mount {
     node: NodeId,
-    files: OpenFileSet<SimEnv>,
+    files: OpenFileSet,
     pub(crate) metadata: Arc<Mutex<MetaState>>,
 }
 
@@ -111,7 +111,7 @@ impl Cluster {
         self.mount.meta()
     }
 
-    pub(crate) fn env(&self) -> SimEnv {
+    pub(crate) fn env(&self) -> Env {
         self.world.sim.env(self.world.client)
     }
 }
@@ -125,7 +125,7 @@ fn random_bytes(rng: &mut impl Rng, length: usize) -> Vec<u8> {
 }
 
 /// Runs random operations and checks them against a byte vector, which it returns.
-async fn random_ops(env: SimEnv, mount: Mount, number: u64, steps: u32) -> Vec<u8> {
+async fn random_ops(env: Env, mount: Mount, number: u64, steps: u32) -> Vec<u8> {
     let mut rng = env.rng("operations", number);
     let class = ["copies=2", "copies=3", "ec=2+2"][number as usize % 3];
     let handles = [mount.open(number, class), mount.open(number, class)];

@@ -15,7 +15,7 @@ use mooseng_net::convert;
 use mooseng_net::proto::metadata::{hold_request::What, *};
 use mooseng_net::rpc::{self, Call, Code, Status};
 use mooseng_net::slot_map::{SlotMap, wrong_group};
-use mooseng_sim::machine::{MachineConfig, Sim, SimEnv};
+use mooseng_sim::machine::{MachineConfig, Sim};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -69,7 +69,7 @@ struct World {
 
 #[derive(Clone)]
 struct Fake {
-    env: SimEnv,
+    env: Env,
     group: GroupId,
     world: Arc<Mutex<World>>,
 }
@@ -99,7 +99,7 @@ fn unsupported<T>() -> Result<T, Status> {
     Err(Status::new(Code::Invalid, "not implemented by the fake server"))
 }
 
-impl Metadata<SimEnv> for Fake {
+impl Metadata for Fake {
     async fn open_session(&self, _: Call, _: OpenSessionRequest) -> Result<OpenSessionReply, Status> {
         let slot_map = self.world().map.newer_than(0);
         Ok(OpenSessionReply { session: 1, lifetime_ms: 600_000, slot_map, ..Default::default() })
@@ -183,9 +183,7 @@ impl Metadata<SimEnv> for Fake {
 }
 
 /// Runs `story` with a mount that has leases in both groups, and has cached the name `f` and its file.
-fn run<F: Future<Output = ()> + Send + 'static>(
-    story: impl FnOnce(Mount<SimEnv>, Fake) -> F + Send + 'static,
-) {
+fn run<F: Future<Output = ()> + Send + 'static>(story: impl FnOnce(Mount, Fake) -> F + Send + 'static) {
     let servers = [1, 2].map(|number| (GroupId(number), vec![metadata(number)])).into();
     let map = SlotMap { version: 1, slots: SlotTable::initial(2), servers };
     let world = Arc::new(Mutex::new(World { map, found: vec![file(6), file(7)], ..World::default() }));
@@ -219,7 +217,7 @@ fn run<F: Future<Output = ()> + Send + 'static>(
 }
 
 /// Returns the file's version, and the groups that were asked. Then lets a second pass.
-async fn look_up(mount: &Mount<SimEnv>, fake: &Fake) -> (u64, Vec<u64>) {
+async fn look_up(mount: &Mount, fake: &Fake) -> (u64, Vec<u64>) {
     let found = mount.lookup(&Caller::ROOT, InodeId::ROOT, Name::new("f").unwrap()).await.unwrap();
     assert_eq!(found.inode, file(7));
     sleep(&fake.env, SECOND).await;

@@ -10,7 +10,7 @@ use mooseng_core::namespace::{
     Attr, Caller, FileLock, HeldRange, LockKind, LockOwner, LockRange, Name, Refusal,
 };
 use mooseng_core::plant;
-use mooseng_sim::machine::{Fault, MachineConfig, NodeId, Sim, SimEnv};
+use mooseng_sim::machine::{Fault, MachineConfig, NodeId, Sim};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,13 +21,13 @@ const LOCKED: Result<bool, FsError> = Err(FsError::Refused(Refusal::Locked));
 
 /// A client host whose mount has the files `0` and `1` open.
 pub(crate) struct Host {
-    pub(crate) env: SimEnv,
-    pub(crate) mount: Mount<SimEnv>,
+    pub(crate) env: Env,
+    pub(crate) mount: Mount,
     pub(crate) files: [HandleId; 2],
 }
 
 impl Host {
-    async fn new(env: SimEnv, operation_timeout: Duration) -> Self {
+    async fn new(env: Env, operation_timeout: Duration) -> Self {
         let session = SessionConfig::new(metadata_addresses());
         let config = MountConfig::new(SessionConfig { operation_timeout, ..session });
         let mount = Mount::open(&env, config).await.unwrap();

@@ -9,7 +9,6 @@ use mooseng_core::id::{InodeId, PartId, SliceId};
 use mooseng_core::namespace::{Answer, Attr, AttrChange, Caller, CommitTerms, FileKind, Op, Query, Refusal};
 use mooseng_core::random::Rng;
 use mooseng_core::time::WallTime;
-use mooseng_sim::machine::SimEnv;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -48,13 +47,13 @@ pub(crate) struct MetaState {
 /// A handle for one mount.
 #[derive(Clone)]
 pub(crate) struct FakeMeta {
-    env: SimEnv,
+    env: Env,
     pub(crate) metadata: Arc<Mutex<MetaState>>,
     servers: BTreeMap<u64, Server>,
 }
 
 impl FakeMeta {
-    pub(crate) fn new(env: SimEnv, metadata: Arc<Mutex<MetaState>>, servers: BTreeMap<u64, Server>) -> Self {
+    pub(crate) fn new(env: Env, metadata: Arc<Mutex<MetaState>>, servers: BTreeMap<u64, Server>) -> Self {
         Self { env, metadata, servers }
     }
 

@@ -3,7 +3,7 @@
 use crate::cluster::{CLUSTER, add_idle_node, add_metadata_servers, metadata_addresses};
 use mooseng_chunk::ChunkServerConfig;
 use mooseng_client::{Session, SessionConfig};
-use mooseng_core::env::Address;
+use mooseng_core::env::{Address, Env};
 use mooseng_core::id::{ClusterId, ServerId};
 use mooseng_core::identity::Principal;
 use mooseng_net::proto::cluster::ChunkServerLiveness;
@@ -27,7 +27,7 @@ fn add_chunk_server(sim: &mut Sim, name: &str, cluster: ClusterId) {
 
 struct Observer {
     node: NodeId,
-    session: Session<mooseng_sim::machine::SimEnv>,
+    session: Session<mooseng_sim::machine::Env>,
 }
 
 impl Observer {

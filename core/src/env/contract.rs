@@ -27,15 +27,10 @@ pub mod task;
 use super::{
     Address, Body, Clock, Conn, Disk, Env, File, Frame, Listener, Net, NetError, OpenMode, Received, sleep,
 };
+use crate::env::{FrameReceiver, FrameSender};
 use bytes::Bytes;
+use std::sync::Arc;
 use std::time::Duration;
-
-type ExtentOf<E> = <<E as Env>::Disk as Disk>::Extent;
-type FileOf<E> = <<E as Env>::Disk as Disk>::File;
-type ConnOf<E> = <<E as Env>::Net as Net>::Conn;
-type ListenerOf<E> = <<E as Env>::Net as Net>::Listener;
-type SenderOf<E> = <ConnOf<E> as Conn>::Sender;
-type ReceiverOf<E> = <ConnOf<E> as Conn>::Receiver;
 
 /// Calls `$alone! { name, case }` or `$pair! { name, listening side, dialling side }` for each case.
 #[macro_export]
@@ -94,19 +89,19 @@ const QUIESCE_TIME: Duration = Duration::from_millis(100);
 /// Max connection attempts; the peer may not be listening yet.
 const TRIES_MAX: u32 = 1_000;
 
-async fn listen_at<E: Env>(env: &E, address: &Address) -> ListenerOf<E> {
+async fn listen_at(env: &Env, address: &Address) -> Box<dyn Listener> {
     env.net().listen(address).await.expect("listen")
 }
 
-async fn accept_one<E: Env>(env: &E, address: &Address) -> (SenderOf<E>, ReceiverOf<E>) {
-    accept_from::<E>(&mut listen_at(env, address).await).await
+async fn accept_one(env: &Env, address: &Address) -> (Box<dyn FrameSender>, Box<dyn FrameReceiver>) {
+    accept_from(&mut listen_at(env, address).await).await
 }
 
-async fn accept_from<E: Env>(listener: &mut ListenerOf<E>) -> (SenderOf<E>, ReceiverOf<E>) {
+async fn accept_from(listener: &mut Box<dyn Listener>) -> (Box<dyn FrameSender>, Box<dyn FrameReceiver>) {
     listener.accept().await.expect("accept").conn.split()
 }
 
-async fn dial_one<E: Env>(env: &E, address: &Address) -> (SenderOf<E>, ReceiverOf<E>) {
+async fn dial_one(env: &Env, address: &Address) -> (Box<dyn FrameSender>, Box<dyn FrameReceiver>) {
     for _ in 0..TRIES_MAX {
         match env.net().connect(address).await {
             Ok(conn) => return conn.split(),
@@ -118,7 +113,7 @@ async fn dial_one<E: Env>(env: &E, address: &Address) -> (SenderOf<E>, ReceiverO
 }
 
 /// Creates a file with these contents.
-async fn create_file<E: Env>(env: &E, path: &str, bytes: Bytes) -> FileOf<E> {
+async fn create_file(env: &Env, path: &str, bytes: Bytes) -> Arc<dyn File> {
     let file = env.disk().open(path, OpenMode::New).await.expect("create");
     file.write_at(0, bytes).await.expect("write");
     file
@@ -132,7 +127,7 @@ fn pattern(key: u64, len: usize) -> Bytes {
     Bytes::from(bytes)
 }
 
-fn frame<E: Env>(head: impl Into<Bytes>, body: Bytes) -> Frame<ExtentOf<E>> {
+fn frame(head: impl Into<Bytes>, body: Bytes) -> Frame {
     let body = if body.is_empty() { Body::Empty } else { Body::Bytes(body) };
     Frame { head: head.into(), body }
 }
@@ -158,9 +153,9 @@ fn expected(index: usize) -> Received {
     Received { head: pattern(key, head), body: pattern(key << 16, body) }
 }
 
-fn sent<E: Env>(index: usize) -> Frame<ExtentOf<E>> {
+fn sent(index: usize) -> Frame {
     let Received { head, body } = expected(index);
-    frame::<E>(head, body)
+    frame(head, body)
 }
 
 /// Compares without printing megabytes.

@@ -5,9 +5,11 @@
 //! with [`DiskError::Io`] and a one-line reason, without side effects or panics. So does an out-of-range
 //! offset or length, except that a read past the end of a file returns no bytes.
 
+use async_trait::async_trait;
 use bytes::Bytes;
+use std::any::Any;
 use std::fmt;
-use std::future::Future;
+use std::sync::Arc;
 
 /// A disk error. `NotFound`, `Exists` and `NoSpace` are expected results. If `sync` fails with `Io`, writes
 /// since the last successful sync cannot be trusted and the server must stop.
@@ -42,7 +44,7 @@ pub struct DiskSpace {
 /// A file range that can be sent without being read into memory. Its bytes must never change again.
 ///
 /// An extent pins its file: the space is not reused while the extent exists, even if the file is removed.
-pub trait Extent: Clone + Send + Sync + fmt::Debug + 'static {
+pub trait Extent: Any + Send + Sync + fmt::Debug {
     fn len(&self) -> u64;
 
     fn is_empty(&self) -> bool {
@@ -50,68 +52,70 @@ pub trait Extent: Clone + Send + Sync + fmt::Debug + 'static {
     }
 }
 
-pub trait Disk: Send + Sync + 'static {
-    type Extent: Extent;
-    type File: File<Extent = Self::Extent>;
-
-    fn open(&self, path: &str, mode: OpenMode) -> impl Future<Output = Result<Self::File, DiskError>> + Send;
-
-    /// Atomically replaces `target` with `source`. Durable only after `sync_dir` of both parent directories.
-    fn rename(&self, source: &str, target: &str) -> impl Future<Output = Result<(), DiskError>> + Send;
-
-    /// Unlinks a file. Open handles and extents stay valid.
-    fn remove(&self, path: &str) -> impl Future<Output = Result<(), DiskError>> + Send;
-
-    /// Creates a directory and its parents, like `mkdir -p`. Each is durable after `sync_dir` of its parent.
-    fn create_dir(&self, path: &str) -> impl Future<Output = Result<(), DiskError>> + Send;
-
-    /// Lists a directory, sorted bytewise. "" is the data directory.
-    fn list(&self, path: &str) -> impl Future<Output = Result<Vec<String>, DiskError>> + Send;
-
-    /// Makes the names in a directory durable.
-    fn sync_dir(&self, path: &str) -> impl Future<Output = Result<(), DiskError>> + Send;
-
-    fn space(&self) -> impl Future<Output = Result<DiskSpace, DiskError>> + Send;
+impl dyn Extent {
+    /// The machine's own type, from which its network sends. An extent never leaves its machine.
+    pub fn downcast<X: Extent>(&self) -> &X {
+        (self as &dyn Any).downcast_ref().expect("the extent is from this machine's disk")
+    }
 }
 
-/// An open file. Handles are cheap and shared.
+#[async_trait]
+pub trait Disk: Send + Sync + 'static {
+    async fn open(&self, path: &str, mode: OpenMode) -> Result<Arc<dyn File>, DiskError>;
+
+    /// Atomically replaces `target` with `source`. Durable only after `sync_dir` of both parent directories.
+    async fn rename(&self, source: &str, target: &str) -> Result<(), DiskError>;
+
+    /// Unlinks a file. Open handles and extents stay valid.
+    async fn remove(&self, path: &str) -> Result<(), DiskError>;
+
+    /// Creates a directory and its parents, like `mkdir -p`. Each is durable after `sync_dir` of its parent.
+    async fn create_dir(&self, path: &str) -> Result<(), DiskError>;
+
+    /// Lists a directory, sorted bytewise. "" is the data directory.
+    async fn list(&self, path: &str) -> Result<Vec<String>, DiskError>;
+
+    /// Makes the names in a directory durable.
+    async fn sync_dir(&self, path: &str) -> Result<(), DiskError>;
+
+    async fn space(&self) -> Result<DiskSpace, DiskError>;
+}
+
+/// An open file.
 ///
 /// A write whose future was dropped may still land later, even after a newer one.
-pub trait File: Clone + Send + Sync + 'static {
-    type Extent: Extent;
-
+#[async_trait]
+pub trait File: Send + Sync + 'static {
     /// Up to `len` bytes from `offset`; fewer only where the file ends.
-    fn read_at(&self, offset: u64, len: usize) -> impl Future<Output = Result<Bytes, DiskError>> + Send;
+    async fn read_at(&self, offset: u64, len: usize) -> Result<Bytes, DiskError>;
 
     /// Writes all of `bytes`, growing the file as needed. Other readers see them from now on; a
     /// crash may keep any subset of their sectors until `sync` has returned.
-    fn write_at(&self, offset: u64, bytes: Bytes) -> impl Future<Output = Result<(), DiskError>> + Send;
+    async fn write_at(&self, offset: u64, bytes: Bytes) -> Result<(), DiskError>;
 
     /// Like [`File::write_at`], for bytes that many small writes will replace.
-    fn write_filler(&self, offset: u64, bytes: Bytes) -> impl Future<Output = Result<(), DiskError>> + Send {
-        self.write_at(offset, bytes)
+    async fn write_filler(&self, offset: u64, bytes: Bytes) -> Result<(), DiskError> {
+        self.write_at(offset, bytes).await
     }
 
     /// Makes every write that returned before this call durable, and the file's length with them.
     ///
     /// After a failure, reads may show bytes and a length that no later sync stores, even in another process. Only
     /// writing them again, or [`File::set_len`], makes them count.
-    fn sync(&self) -> impl Future<Output = Result<(), DiskError>> + Send;
+    async fn sync(&self) -> Result<(), DiskError>;
 
     /// [`File::write_at`], then [`File::sync`]. Implementations may combine them: saving one thread handoff
     /// makes journal commits 20% faster.
-    fn write_durably(&self, offset: u64, bytes: Bytes) -> impl Future<Output = Result<(), DiskError>> + Send {
-        async move {
-            self.write_at(offset, bytes).await?;
-            self.sync().await
-        }
+    async fn write_durably(&self, offset: u64, bytes: Bytes) -> Result<(), DiskError> {
+        self.write_at(offset, bytes).await?;
+        self.sync().await
     }
 
-    fn length(&self) -> impl Future<Output = Result<u64, DiskError>> + Send;
+    async fn length(&self) -> Result<u64, DiskError>;
 
     /// Truncates the file or extends it with zeros.
-    fn set_len(&self, len: u64) -> impl Future<Output = Result<(), DiskError>> + Send;
+    async fn set_len(&self, len: u64) -> Result<(), DiskError>;
 
     /// Returns an immutable range to send as a frame body. The range must lie within the file.
-    fn extent(&self, offset: u64, len: u64) -> impl Future<Output = Result<Self::Extent, DiskError>> + Send;
+    async fn extent(&self, offset: u64, len: u64) -> Result<Arc<dyn Extent>, DiskError>;
 }

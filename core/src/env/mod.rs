@@ -1,76 +1,64 @@
-//! The interface to clock, disk, network and randomness. All logic is generic over [`Env`], a cheap handle
-//! that is cloned into every task. The simulator and the daemons implement it, and both must pass the same
-//! contract tests.
+//! The interface to clock, disk, network and randomness. All logic takes an [`Env`], a cheap handle on a
+//! [`Machine`]. The simulator and the daemons each implement that trait, and must pass the same [`contract`].
 //!
-//! Generics, not `dyn`: only static types tie a file's extent to the socket that sends it.
+//! `Env` is not a type parameter, so the logic is compiled once for all machines.
 
 mod authority;
 mod disk;
+mod machine;
 mod net;
 mod wait;
 
 pub mod contract;
 
+pub use async_trait::async_trait;
 pub use authority::Authority;
 pub use disk::{Disk, DiskError, DiskSpace, Extent, File, OpenMode};
+pub use machine::{Clock, Job, JobOutput, Machine};
 pub use net::{
     Accepted, Address, Body, Conn, FRAME_BODY_BYTES_MAX, FRAME_HEAD_BYTES_MAX, Frame, FrameReceiver,
     FrameSender, Listener, Net, NetError, Received,
 };
 pub use wait::{Elapsed, sleep, timeout, timeout_at};
 
-use crate::event::Event;
-use crate::time::{Instant, WallTime};
-use rand_chacha::ChaCha8Rng;
-use std::future::Future;
+use std::any::Any;
+use std::ops::Deref;
+use std::sync::Arc;
 
-/// A node's handle on its machine.
-pub trait Env: Clone + Send + Sync + 'static {
-    type Authority: Authority;
-    type Clock: Clock;
-    type Disk: Disk;
-    type Net: Net<Extent = <Self::Disk as Disk>::Extent>;
+/// A node's handle on its machine. It is cloned into every task.
+#[derive(Clone)]
+pub struct Env(Arc<dyn Machine>);
 
-    fn authority(&self) -> &Self::Authority;
-    fn clock(&self) -> &Self::Clock;
-    fn disk(&self) -> &Self::Disk;
-    fn net(&self) -> &Self::Net;
+impl Env {
+    pub fn new(machine: Arc<dyn Machine>) -> Self {
+        Self(machine)
+    }
 
-    /// Returns the random stream for (this node, `purpose`, `key`). It is deterministic in the simulator, and
-    /// seeded from system entropy in production.
-    fn rng(&self, purpose: &'static str, key: u64) -> ChaCha8Rng;
+    /// [`Machine::spawn`] for any future.
+    pub fn spawn(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
+        self.0.spawn(name, Box::pin(task));
+    }
 
-    /// Spawns a task that is dropped when its node stops. Its destructors must not do I/O.
-    fn spawn(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static);
-
-    /// Runs a pure, CPU-bound job over `bytes` bytes. Production runs it off the reactor thread; the
-    /// simulator charges virtual time.
-    fn compute<T: Send + 'static>(
+    /// [`Machine::compute`] for any result.
+    pub async fn compute<T: Send + 'static>(
         &self,
         bytes: usize,
         job: impl FnOnce() -> T + Send + 'static,
-    ) -> impl Future<Output = T> + Send;
+    ) -> T {
+        let output = self.0.compute(bytes, Box::new(|| Box::new(job()))).await;
+        *output.downcast().expect("a machine returns the output of its job")
+    }
 
-    /// Whether to take a rare but legal path at `point`. Always false in production.
-    fn buggify(&self, point: &'static str) -> bool;
-
-    /// Reports a state change.
-    fn note(&self, event: Event);
-
-    /// Stops this server, e.g. after a failed sync, with a one-line reason for the operator. The simulator
-    /// drops the node's tasks before the caller's next await returns.
-    fn halt(&self, reason: String);
+    /// The machine, if it is an `M`. Only its own crate knows that type.
+    pub fn machine<M: Machine>(&self) -> Option<&M> {
+        (&*self.0 as &dyn Any).downcast_ref()
+    }
 }
 
-/// A node's clocks.
-pub trait Clock: Send + Sync + 'static {
-    /// Monotonic, counting through suspensions (CLOCK_BOOTTIME). Clocks of two nodes may drift
-    /// apart within the documented bound.
-    fn now(&self) -> Instant;
+impl Deref for Env {
+    type Target = dyn Machine;
 
-    /// Wall time. It may jump, freeze or be wrong.
-    fn wall(&self) -> WallTime;
-
-    /// Resolves at or after `deadline`; at once if that has passed. Dropping it cancels it.
-    fn sleep_until(&self, deadline: Instant) -> impl Future<Output = ()> + Send;
+    fn deref(&self) -> &dyn Machine {
+        &*self.0
+    }
 }

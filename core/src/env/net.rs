@@ -2,9 +2,9 @@
 
 use super::disk::Extent;
 use crate::identity::{Claims, Credential, Fingerprint, IdentityError, Trust};
+use async_trait::async_trait;
 use bytes::Bytes;
 use std::fmt;
-use std::future::Future;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -62,16 +62,16 @@ pub enum NetError {
 
 /// The payload that follows a frame's head.
 #[derive(Clone, Debug)]
-pub enum Body<X> {
+pub enum Body {
     Empty,
     Bytes(Bytes),
     /// Bytes whose checksums are in the head. The receiver verifies those, so the frame has no body checksum.
     Checksummed(Bytes),
     /// Sent straight from disk. Only the receiver verifies the bytes.
-    Extent(X),
+    Extent(Arc<dyn Extent>),
 }
 
-impl<X: Extent> Body<X> {
+impl Body {
     pub fn len(&self) -> u64 {
         match self {
             Body::Empty => 0,
@@ -87,9 +87,9 @@ impl<X: Extent> Body<X> {
 
 /// An outgoing frame.
 #[derive(Clone, Debug)]
-pub struct Frame<X> {
+pub struct Frame {
     pub head: Bytes,
-    pub body: Body<X>,
+    pub body: Body,
 }
 
 /// An incoming frame. The head's checksum is verified, and so is the body's if it was sent as
@@ -100,11 +100,8 @@ pub struct Received {
     pub body: Bytes,
 }
 
+#[async_trait]
 pub trait Net: Send + Sync + 'static {
-    type Extent: Extent;
-    type Conn: Conn<Extent = Self::Extent>;
-    type Listener: Listener<Conn = Self::Conn>;
-
     /// Sets the identity of this process for all later connections, also those of existing listeners. Open
     /// connections stay, but see [`Conn::trust`]. An inconsistent credential changes nothing; an expired one is
     /// adopted.
@@ -114,48 +111,46 @@ pub trait Net: Send + Sync + 'static {
     fn identity(&self) -> Option<Claims>;
 
     /// Connects under the adopted credential. Succeeds only if both sides accept each other's certificate.
-    fn connect(&self, address: &Address) -> impl Future<Output = Result<Self::Conn, NetError>> + Send;
+    async fn connect(&self, address: &Address) -> Result<Box<dyn Conn>, NetError>;
 
     /// Connects without a certificate, to a server whose certificate the CA with this fingerprint has signed.
-    fn connect_anonymously(
+    async fn connect_anonymously(
         &self,
         address: &Address,
         authority: Fingerprint,
-    ) -> impl Future<Output = Result<Self::Conn, NetError>> + Send;
+    ) -> Result<Box<dyn Conn>, NetError>;
 
     /// Like [`Self::connect`], or with `anonymous` like [`Self::connect_anonymously`]. A network whose handshake
     /// takes several round trips sets `round_trip` to the duration of the first, as soon as that is over.
-    fn connect_timed(
+    async fn connect_timed(
         &self,
         address: &Address,
         anonymous: Option<Fingerprint>,
         round_trip: &OnceLock<Duration>,
-    ) -> impl Future<Output = Result<Self::Conn, NetError>> + Send {
+    ) -> Result<Box<dyn Conn>, NetError> {
         let _ = round_trip;
-        async move {
-            match anonymous {
-                None => self.connect(address).await,
-                Some(authority) => self.connect_anonymously(address, authority).await,
-            }
+
+        match anonymous {
+            None => self.connect(address).await,
+            Some(authority) => self.connect_anonymously(address, authority).await,
         }
     }
 
     /// A listener accepts callers with a valid certificate, and anonymous callers. Their handshakes may advance
     /// only during [`Listener::accept`].
-    fn listen(&self, address: &Address) -> impl Future<Output = Result<Self::Listener, NetError>> + Send;
+    async fn listen(&self, address: &Address) -> Result<Box<dyn Listener>, NetError>;
 }
 
 /// An incoming connection and its unauthenticated peer address.
-pub struct Accepted<C> {
-    pub conn: C,
+pub struct Accepted {
+    pub conn: Box<dyn Conn>,
     pub peer: Address,
 }
 
+#[async_trait]
 pub trait Listener: Send + 'static {
-    type Conn: Conn;
-
     /// The next connection. Cancel-safe.
-    fn accept(&mut self) -> impl Future<Output = Result<Accepted<Self::Conn>, NetError>> + Send;
+    async fn accept(&mut self) -> Result<Accepted, NetError>;
 
     /// The bound address, with the assigned port if port 0 was requested.
     fn address(&self) -> Address;
@@ -164,10 +159,6 @@ pub trait Listener: Send + 'static {
 /// A connection. It closes when both halves are dropped or one fails. Dropping the sender signals end of
 /// stream to the peer.
 pub trait Conn: Send + 'static {
-    type Extent: Extent;
-    type Sender: FrameSender<Extent = Self::Extent>;
-    type Receiver: FrameReceiver;
-
     /// The authenticated peer. `None` for an anonymous caller; a server is never anonymous.
     fn who(&self) -> Option<&Claims>;
 
@@ -177,18 +168,18 @@ pub trait Conn: Send + 'static {
         Trust::default()
     }
 
-    fn split(self) -> (Self::Sender, Self::Receiver);
+    fn split(self: Box<Self>) -> (Box<dyn FrameSender>, Box<dyn FrameReceiver>);
 }
 
+#[async_trait]
 pub trait FrameSender: Send + 'static {
-    type Extent: Extent;
-
     /// Queues a frame, waiting while the link is full. Oversized frames fail with [`NetError::TooLarge`].
     /// Dropping the future midway closes the connection, because no frame may follow a partial one.
-    fn send(&mut self, frame: Frame<Self::Extent>) -> impl Future<Output = Result<(), NetError>> + Send;
+    async fn send(&mut self, frame: Frame) -> Result<(), NetError>;
 }
 
+#[async_trait]
 pub trait FrameReceiver: Send + 'static {
     /// The next frame, or `None` if the peer closed cleanly. Cancel-safe.
-    fn recv(&mut self) -> impl Future<Output = Result<Option<Received>, NetError>> + Send;
+    async fn recv(&mut self) -> Result<Option<Received>, NetError>;
 }

@@ -72,7 +72,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
     })
 }
 
-fn exports(admin: &AdminClient<RealEnv>) -> ExportsClient<RealEnv> {
+fn exports(admin: &AdminClient) -> ExportsClient {
     ExportsClient::new(admin.channel().clone())
 }
 
@@ -137,7 +137,7 @@ async fn grant(leader: &mut Leader, name: String, path: &NsPath, options: &[Stri
     }
     let grant = Some(TokenGrant { kind: Some(Kind::Client(export.principal.to_string())) });
     let request = CreateTokenRequest { grant, uses: 1, lifetime_ms: TOKEN_HOURS * 3_600_000 };
-    let create = async |admin: AdminClient<RealEnv>, deadline| {
+    let create = async |admin: AdminClient, deadline| {
         HostsClient::new(admin.channel().clone()).create_token(&request, deadline).await
     };
     let token = leader
@@ -176,9 +176,8 @@ async fn revoke(leader: &mut Leader, name: &str) -> Result<(), CliError> {
     }
     for (export, _) in all {
         let request = RevokeExportRequest { principal: export.principal.to_string() };
-        let revoke = async |admin: AdminClient<RealEnv>, deadline| {
-            exports(&admin).revoke_export(&request, deadline).await
-        };
+        let revoke =
+            async |admin: AdminClient, deadline| exports(&admin).revoke_export(&request, deadline).await;
         while leader.call(&revoke).await?.sessions > 0 {
             tokio::time::sleep(REVOKE_PAUSE).await;
         }

@@ -66,8 +66,8 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
     })
 }
 
-pub(super) fn leader_client(env: &RealEnv, settings: ClientSettings) -> LeaderClient<RealEnv> {
-    let channels = Channels::new(env.clone(), ChannelConfig::default());
+pub(super) fn leader_client(env: &RealEnv, settings: ClientSettings) -> LeaderClient {
+    let channels = Channels::new(env.handle(), ChannelConfig::default());
     LeaderClient::new(env, channels, settings.servers, settings.timeout)
 }
 

@@ -121,7 +121,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
             config.metadata.clone(),
         ));
         compaction::start(&env, &config, compaction as u32);
-        run_until_signal(serve(env, config)).await
+        run_until_signal(serve(env.handle(), config)).await
     })
 }
 

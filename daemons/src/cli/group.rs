@@ -130,7 +130,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
     })
 }
 
-fn layout(admin: &AdminClient<RealEnv>) -> LayoutClient<RealEnv> {
+fn layout(admin: &AdminClient) -> LayoutClient {
     LayoutClient::new(admin.channel().clone())
 }
 

@@ -9,7 +9,7 @@ use mooseng_net::hosts::{LeaderError, LeaderRoute};
 use mooseng_net::proto::admin::AdminClient;
 use mooseng_net::rpc::{CallError, ChannelConfig};
 
-pub(super) struct Leader(LeaderRoute<RealEnv>);
+pub(super) struct Leader(LeaderRoute);
 
 impl Leader {
     pub(super) fn new(env: &RealEnv, ClientSettings { servers, timeout, .. }: ClientSettings) -> Self {
@@ -19,7 +19,7 @@ impl Leader {
     /// Tries one server after another until the timeout. The call must be idempotent.
     pub(super) async fn call<T>(
         &mut self,
-        call: impl AsyncFn(AdminClient<RealEnv>, Instant) -> Result<T, CallError>,
+        call: impl AsyncFn(AdminClient, Instant) -> Result<T, CallError>,
     ) -> Result<T, CliError> {
         let call = &call;
         let reply = self.0.call(|channel, end| async move { call(AdminClient::new(channel), end).await });

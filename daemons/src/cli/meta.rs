@@ -154,7 +154,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
             config.address,
             data.display()
         ));
-        run_until_signal(server::run(env, config)).await
+        run_until_signal(server::run(env.handle(), config)).await
     })
 }
 

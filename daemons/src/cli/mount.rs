@@ -178,7 +178,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
 }
 
 /// Opens a session and finds the directory to mount. Gives up after `timeo`, on a hard mount too.
-async fn connect(env: &RealEnv, request: &MountRequest) -> Result<(Arc<Mount<RealEnv>>, Subtree), CliError> {
+async fn connect(env: &RealEnv, request: &MountRequest) -> Result<(Arc<Mount>, Subtree), CliError> {
     let MountRequest { members_file: path, directory, timeout: limit, .. } = request;
     let mut config = request.config.clone();
     let SessionConfig { servers, members, .. } = &mut config.session;
@@ -251,11 +251,7 @@ fn announce_mount(
 }
 
 /// Stores buffered data until `give_up` resolves, and ends the session.
-async fn finish(
-    env: &RealEnv,
-    mount: &Mount<RealEnv>,
-    give_up: impl Future<Output = ()>,
-) -> Result<(), CliError> {
+async fn finish(env: &RealEnv, mount: &Mount, give_up: impl Future<Output = ()>) -> Result<(), CliError> {
     // Programs that were killed, or still have files open, leave dirty data behind.
     let lost = mount.flush_all(give_up).await;
     for inode in &lost {

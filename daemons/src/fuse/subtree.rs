@@ -17,13 +17,13 @@ use std::sync::Arc;
 
 /// A mount, seen from one of its directories.
 pub struct Subtree {
-    mount: Arc<Mount<RealEnv>>,
+    mount: Arc<Mount>,
     numbers: InodeNumbers,
 }
 
 impl Subtree {
     /// Looks up a directory below [`Mount::root`] with the permissions of this process. Does not follow symbolic links.
-    pub async fn find(mount: Arc<Mount<RealEnv>>, path: &[Name]) -> Result<Self, FsError> {
+    pub async fn find(mount: Arc<Mount>, path: &[Name]) -> Result<Self, FsError> {
         let groups = getgroups().unwrap_or_default().into_iter().map(|group| group.as_raw()).collect();
         let caller = Caller { uid: geteuid().as_raw(), gid: getegid().as_raw(), groups };
         let mut root = mount.root();
@@ -70,7 +70,7 @@ impl Subtree {
 }
 
 impl Deref for Subtree {
-    type Target = Mount<RealEnv>;
+    type Target = Mount;
 
     fn deref(&self) -> &Self::Target {
         &self.mount

@@ -21,9 +21,9 @@ const HOPS_MAX: usize = 3;
 #[derive(Clone)]
 pub(super) struct Proxy {
     pub(super) client: Claims,
-    local: Channel<RealEnv>,
+    local: Channel,
     /// Cached channel to the last known leader.
-    leader: Arc<Mutex<Option<Channel<RealEnv>>>>,
+    leader: Arc<Mutex<Option<Channel>>>,
     env: RealEnv,
 }
 
@@ -33,7 +33,7 @@ impl Proxy {
         Self { client, local, leader: Arc::default(), env }
     }
 
-    fn channel_to(&self, address: &Address) -> Channel<RealEnv> {
+    fn channel_to(&self, address: &Address) -> Channel {
         let mut leader = self.leader.lock().unwrap_or_else(PoisonError::into_inner);
         match &*leader {
             Some(channel) if channel.address() == address => channel.clone(),

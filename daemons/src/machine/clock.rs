@@ -1,5 +1,6 @@
 //! The kernel's clocks.
 
+use futures::future::BoxFuture;
 use mooseng_core::env::Clock;
 use mooseng_core::time::{Instant, WallTime};
 use rustix::time::{ClockId, Timespec, clock_gettime};
@@ -22,14 +23,16 @@ impl Clock for BootClock {
         WallTime(nanos_of(clock_gettime(ClockId::Realtime)))
     }
 
-    async fn sleep_until(&self, deadline: Instant) {
-        loop {
-            let left = deadline.since(self.now());
-            if left.is_zero() {
-                return;
+    fn sleep_until(&self, deadline: Instant) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            loop {
+                let left = deadline.since(self.now());
+                if left.is_zero() {
+                    return;
+                }
+                tokio::time::sleep(left.min(SLEEP_STEP_MAX)).await;
             }
-            tokio::time::sleep(left.min(SLEEP_STEP_MAX)).await;
-        }
+        })
     }
 }
 

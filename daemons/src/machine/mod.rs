@@ -24,8 +24,9 @@ pub use tls::{Authenticated, Keyring, X509};
 pub(crate) use tls::{FOREIGN_SERVER, Handshakes};
 
 use crate::stderr;
+use futures::future::BoxFuture;
 use log::Log;
-use mooseng_core::env::Env;
+use mooseng_core::env::{Authority, Clock, Disk, Env, Job, JobOutput, Machine, Net, async_trait};
 use mooseng_core::event::Event;
 use mooseng_core::id::InodeId;
 use pool::ThreadPool;
@@ -33,6 +34,7 @@ use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::SeedableRng;
 use rustix::rand::{GetRandomFlags, getrandom};
 use std::fmt::Display;
+use std::ops::Deref;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tokio::runtime::Handle;
@@ -56,13 +58,24 @@ pub enum StartError {
 const LOCK_WAIT: std::time::Duration = std::time::Duration::from_secs(5);
 
 /// The handler for `halt`. It must not return in production.
-type Halt = Box<dyn Fn(&str) + Send + Sync>;
+type Halt = Arc<dyn Fn(&str) + Send + Sync>;
 
-/// The host's environment, with one directory as its disk.
+/// The host's [`Env`], with one directory as its disk, and with the log and the keyring of the process.
 #[derive(Clone)]
-pub struct RealEnv(Arc<RealEnvState>);
+pub struct RealEnv {
+    machine: Arc<RealMachine>,
+    env: Env,
+}
 
-struct RealEnvState {
+impl Deref for RealEnv {
+    type Target = Env;
+
+    fn deref(&self) -> &Env {
+        &self.env
+    }
+}
+
+struct RealMachine {
     clock: BootClock,
     disk: RealDisk,
     net: TcpNet<Tcp>,
@@ -80,37 +93,46 @@ impl RealEnv {
 
     /// Like [`Self::start`], but calls `halt` instead of exiting the process.
     pub fn start_with(data: &Path, halt: impl Fn(&str) + Send + Sync + 'static) -> Result<Self, StartError> {
-        Self::assemble(RealDisk::open_within(data, LOCK_WAIT)?, Box::new(halt))
+        Self::assemble(RealDisk::open_within(data, LOCK_WAIT)?, Arc::new(halt))
     }
 
     /// For a stateless process: every disk operation fails.
     pub fn without_disk() -> Result<Self, StartError> {
-        Self::assemble(RealDisk::absent(), Box::new(log_and_exit))
+        Self::assemble(RealDisk::absent(), Arc::new(log_and_exit))
+    }
+
+    /// The handle that the logic takes.
+    pub fn handle(&self) -> Env {
+        self.env.clone()
+    }
+
+    pub fn net(&self) -> &TcpNet<Tcp> {
+        &self.machine.net
     }
 
     /// Identifies the file system of the data directory. Processes that share it get the same id. 0 if
     /// unknown.
     pub fn file_system(&self) -> u64 {
-        self.0.disk.file_system()
+        self.machine.disk.file_system()
     }
 
     pub fn set_log_level(&self, level: LogLevel) {
-        self.0.log.set_level(level);
+        self.machine.log.set_level(level);
     }
 
     /// Logs a line with its time, without blocking.
     pub fn log(&self, level: LogLevel, line: impl Display) {
-        self.0.log.write_line(level, line);
+        self.machine.log.write_line(level, line);
     }
 
     /// Lets log lines name paths. `find` must not wait for a server. Only the first call has an effect.
     pub fn name_files_with(&self, find: impl Fn(InodeId) -> Option<PathBuf> + Send + Sync + 'static) {
-        let _ = self.0.log.files.0.set(Box::new(find));
+        let _ = self.machine.log.files.0.set(Box::new(find));
     }
 
     /// A line about a file, which begins with its path if that is known.
     pub fn file_line(&self, file: InodeId, what: impl Display) -> String {
-        self.0.log.files.line(file, what)
+        self.machine.log.files.line(file, what)
     }
 
     fn assemble(disk: RealDisk, halt: Halt) -> Result<Self, StartError> {
@@ -118,7 +140,7 @@ impl RealEnv {
         let threads = std::thread::available_parallelism().map_or(1, |count| count.get());
         let (net, log) = (TcpNet::new(Tcp), Arc::new(Log::start()));
         net.keyring().log_refusals_to(log.clone());
-        Ok(Self(Arc::new(RealEnvState {
+        let machine = Arc::new(RealMachine {
             clock: BootClock,
             disk,
             net,
@@ -126,7 +148,8 @@ impl RealEnv {
             compute: ThreadPool::new(threads),
             log,
             halt,
-        })))
+        });
+        Ok(Self { env: Env::new(machine.clone()), machine })
     }
 }
 
@@ -152,26 +175,22 @@ fn draw_seed() -> rustix::io::Result<[u8; 32]> {
     Ok(seed)
 }
 
-impl Env for RealEnv {
-    type Authority = X509;
-    type Clock = BootClock;
-    type Disk = RealDisk;
-    type Net = TcpNet<Tcp>;
-
-    fn authority(&self) -> &X509 {
+#[async_trait]
+impl Machine for RealMachine {
+    fn authority(&self) -> &dyn Authority {
         &X509
     }
 
-    fn clock(&self) -> &BootClock {
-        &self.0.clock
+    fn clock(&self) -> &dyn Clock {
+        &self.clock
     }
 
-    fn disk(&self) -> &RealDisk {
-        &self.0.disk
+    fn disk(&self) -> &dyn Disk {
+        &self.disk
     }
 
-    fn net(&self) -> &TcpNet<Tcp> {
-        &self.0.net
+    fn net(&self) -> &dyn Net {
+        &self.net
     }
 
     fn rng(&self, _purpose: &'static str, _key: u64) -> ChaCha8Rng {
@@ -179,16 +198,16 @@ impl Env for RealEnv {
         ChaCha8Rng::from_seed(draw_seed().expect("getrandom succeeded at startup"))
     }
 
-    fn spawn(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
-        let guard = PanicGuard { env: self.clone(), name };
-        self.0.runtime.spawn(async move {
+    fn spawn(&self, name: &'static str, task: BoxFuture<'static, ()>) {
+        let guard = PanicGuard { halt: self.halt.clone(), name };
+        self.runtime.spawn(async move {
             let _guard = guard;
             task.await;
         });
     }
 
-    async fn compute<T: Send + 'static>(&self, bytes: usize, job: impl FnOnce() -> T + Send + 'static) -> T {
-        if bytes < COMPUTE_BYTES_MIN { job() } else { self.0.compute.run(job).await }
+    async fn compute(&self, bytes: usize, job: Job) -> JobOutput {
+        if bytes < COMPUTE_BYTES_MIN { job() } else { self.compute.run(job).await }
     }
 
     fn buggify(&self, _point: &'static str) -> bool {
@@ -196,24 +215,24 @@ impl Env for RealEnv {
     }
 
     fn note(&self, event: Event) {
-        self.0.log.write(&event);
+        self.log.write(&event);
     }
 
     fn halt(&self, reason: String) {
-        (self.0.halt)(&reason);
+        (self.halt)(&reason);
     }
 }
 
 /// Halts the server if a task panics: a partly running server is worse than a stopped one.
 struct PanicGuard {
-    env: RealEnv,
+    halt: Halt,
     name: &'static str,
 }
 
 impl Drop for PanicGuard {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            self.env.halt(format!("the task `{}` panicked: this is a bug", self.name));
+            (self.halt)(&format!("the task `{}` panicked: this is a bug", self.name));
         }
     }
 }

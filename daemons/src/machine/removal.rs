@@ -16,7 +16,7 @@ impl RealEnv {
     /// Halts if one of `names` disappears from `data`. The server may create them later, but must never remove them.
     pub fn halt_on_removal(&self, data: &Path, names: &[&str]) {
         let mut paths: Vec<_> = names.iter().map(|name| WatchedPath::new(data.join(name))).collect();
-        let state = Arc::downgrade(&self.0);
+        let state = Arc::downgrade(&self.machine);
         // A hung disk blocks only this thread.
         std::thread::spawn(move || {
             while state.strong_count() > 0 {

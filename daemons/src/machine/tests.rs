@@ -162,7 +162,10 @@ fn short_and_long_reads_return_the_written_bytes() {
             assert_eq!(file.read_at(offset as u64, len).await.as_deref(), Ok(expected), "{len} at {offset}");
         }
         let extent = file.extent(199_000, 1_000).await.expect("extent is within the file");
-        assert_eq!(extent.read_cached().as_deref().unwrap_or(&bytes[199_000..]), &bytes[199_000..]);
+        assert_eq!(
+            extent.downcast::<super::RealExtent>().read_cached().as_deref().unwrap_or(&bytes[199_000..]),
+            &bytes[199_000..]
+        );
         assert!(file.extent(199_000, 1_001).await.is_err());
     });
 }
@@ -203,20 +206,21 @@ fn halting_and_panicking_stop_the_server() {
     });
 }
 
-type Halves = (TcpSender<Tcp>, TcpReceiver<Tcp>);
+type Halves = (Box<dyn FrameSender>, Box<dyn FrameReceiver>);
 
 /// Returns a connection, and its peer as a raw socket.
 async fn connection(env: &RealEnv) -> (Halves, TcpStream) {
     adopt(env, "meta/1");
     let mut listener = env.net().listen(&Address::new("127.0.0.1:0")).await.unwrap();
     let address = listener.address();
-    let (accepted, peer) = futures::join!(listener.accept(), env.net().connect(&address));
+    let round_trip = std::sync::OnceLock::new();
+    let (accepted, peer) = futures::join!(listener.accept(), env.net().dial(&address, None, &round_trip));
     let peer = peer.unwrap().into_plain_socket();
     peer.set_read_timeout(Some(WAIT_MAX)).unwrap();
     (accepted.unwrap().conn.split(), peer)
 }
 
-fn small() -> Frame<RealExtent> {
+fn small() -> Frame {
     Frame { head: Bytes::from_static(b"head"), body: Body::Bytes(Bytes::from_static(b"body")) }
 }
 

@@ -68,7 +68,7 @@ fn may_call(role: Option<Role>, method: &Method) -> bool {
     method.callers.contains(role)
 }
 
-fn channel(env: &RealEnv, address: Address, config: ChannelConfig) -> Channel<RealEnv> {
+fn channel(env: &RealEnv, address: Address, config: ChannelConfig) -> Channel {
     let mut config = ChannelConfig { connect_max: WAIT_MAX, ..config };
     config.liveness.silence_max = WAIT_MAX;
     Channel::new(env, address, config)
@@ -76,7 +76,7 @@ fn channel(env: &RealEnv, address: Address, config: ChannelConfig) -> Channel<Re
 
 async fn call(
     env: &RealEnv,
-    channel: &Channel<RealEnv>,
+    channel: &Channel,
     method: &'static Method,
     message: Vec<u8>,
 ) -> Result<(), CallError> {

@@ -164,7 +164,7 @@ fn found(host: &Host, keys: &TempDir) -> String {
                 .expect("save");
         }
         let journal = JournalConfig { segment_bytes: 1 << 20, ..JournalConfig::default() };
-        founding.write(env, number, journal).await.expect("format");
+        founding.write(env.handle(), number, journal).await.expect("format");
         to_hex(&founding.master_key.0)
     })
 }

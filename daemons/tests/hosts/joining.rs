@@ -313,7 +313,7 @@ fn old_certificates_are_renewed_without_a_restart() {
         };
         let (number, host) = founding.add_host(&host, Some(Address::new(listen.as_str()))).expect("a host");
         let journal = JournalConfig { segment_bytes: 1 << 20, ..JournalConfig::default() };
-        founding.write(env.clone(), number, journal).await.expect("a replica");
+        founding.write(env.handle(), number, journal).await.expect("a replica");
         let began = WallTime(env.clock().wall().0 - 31 * 86_400 * 1_000_000_000);
         let principals = [Principal::meta(number), host, "operator/anna".parse().expect("a principal")];
         for (name, principal) in names.into_iter().zip(principals) {

@@ -29,7 +29,7 @@ pub(crate) async fn append_forever(directory: &Path) {
 }
 
 /// Keeps two appends in flight.
-async fn write(env: RealEnv, journal: Journal<RealEnv>, writer: u64, mut sequence: u64) {
+async fn write(env: RealEnv, journal: Journal, writer: u64, mut sequence: u64) {
     let stream = StreamId(writer);
     let mut rng = env.rng("appends", writer);
     let mut retained: VecDeque<(u64, Position)> = VecDeque::new();

@@ -68,7 +68,7 @@ fn bytes(number: u64) -> Bytes {
 #[derive(Clone)]
 struct Caller {
     env: RealEnv,
-    client: Arc<ChunkClient<RealEnv>>,
+    client: Arc<ChunkClient>,
 }
 
 impl Caller {

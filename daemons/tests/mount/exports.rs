@@ -191,7 +191,7 @@ fn denied_operations_fail(mounted: &Mounted) {
 }
 
 /// A session of the operator, and one with the laptop's credential.
-async fn sessions(mounted: &Mounted, laptop: &Laptop) -> (Session<RealEnv>, RealEnv, Session<RealEnv>) {
+async fn sessions(mounted: &Mounted, laptop: &Laptop) -> (Session, RealEnv, Session) {
     let config =
         SessionConfig { operation_timeout: WAIT_MAX, ..SessionConfig::new(mounted.cluster.servers()) };
     let operator =
@@ -216,8 +216,7 @@ fn a_partial_copy_shows_only_its_range(mounted: &Mounted, laptop: &Laptop) {
     let diary = fs::read(mounted.path("home/bob/diary")).expect("read");
     let runtime = support::runtime();
     let (operator, _env, session) = runtime.block_on(sessions(mounted, laptop));
-    let ask =
-        |session: &Session<RealEnv>, query| runtime.block_on(session.query(&query)).expect("a reply").outcome;
+    let ask = |session: &Session, query| runtime.block_on(session.query(&query)).expect("a reply").outcome;
     let slices = |session, inode| match ask(session, Query::Map { inode, offset: 0, length: 1 << 20 }) {
         Ok(Answer::Map { slices, .. }) => slices,
         other => panic!("{other:?}"),

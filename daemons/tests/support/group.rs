@@ -21,7 +21,7 @@ pub(crate) fn create(data: &Path, address: &str, groups: u16) -> String {
         let mut config =
             FormatConfig { cluster, server, group: GroupId(1), voters, state: Default::default(), journal };
         config.state.level = if groups > 1 { Level::GROUPS } else { Level::NEWEST };
-        server::format_groups(env, config, groups).await.expect("a new group");
+        server::format_groups(env.handle(), config, groups).await.expect("a new group");
         cluster.0.to_string()
     })
 }

@@ -53,7 +53,7 @@ pub(crate) fn runtime() -> Runtime {
 }
 
 /// Gives `env` a credential of a CA that exists only in this process.
-pub(crate) fn adopt(env: &impl Env, principal: &str) {
+pub(crate) fn adopt(env: &Env, principal: &str) {
     static AUTHORITY: OnceLock<CertificateAuthority> = OnceLock::new();
     let validity = Validity::starting(env.clock().wall(), Duration::from_secs(86_400));
     let authority =

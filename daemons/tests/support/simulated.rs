@@ -2,8 +2,9 @@
 //! is real and is tested elsewhere.
 
 use crate::support::TempDir;
+use futures::future::BoxFuture;
 use mooseng::machine::{BootClock, Halves, RealDisk, Streams, TcpNet, X509};
-use mooseng_core::env::{Address, Clock, Env};
+use mooseng_core::env::{Address, Authority, Clock, Disk, Env, Job, JobOutput, Machine, Net, async_trait};
 use mooseng_core::event::Event;
 use mooseng_core::time::{Instant, WallTime};
 use rand_chacha::ChaCha8Rng;
@@ -60,51 +61,46 @@ impl Clock for VirtualClock {
         BootClock.wall()
     }
 
-    async fn sleep_until(&self, deadline: Instant) {
-        tokio::time::sleep(deadline.since(self.now())).await;
+    fn sleep_until(&self, deadline: Instant) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            tokio::time::sleep(deadline.since(self.now())).await;
+        })
     }
 }
 
-#[derive(Clone)]
-pub(crate) struct Host(Arc<HostInner>);
-
-pub(crate) struct HostInner {
+struct Host {
     clock: VirtualClock,
     disk: RealDisk,
     net: TcpNet<Simulated>,
 }
 
-impl Env for Host {
-    type Authority = X509;
-    type Clock = VirtualClock;
-    type Disk = RealDisk;
-    type Net = TcpNet<Simulated>;
-
-    fn authority(&self) -> &X509 {
+#[async_trait]
+impl Machine for Host {
+    fn authority(&self) -> &dyn Authority {
         &X509
     }
 
-    fn clock(&self) -> &VirtualClock {
-        &self.0.clock
+    fn clock(&self) -> &dyn Clock {
+        &self.clock
     }
 
-    fn disk(&self) -> &RealDisk {
-        &self.0.disk
+    fn disk(&self) -> &dyn Disk {
+        &self.disk
     }
 
-    fn net(&self) -> &TcpNet<Simulated> {
-        &self.0.net
+    fn net(&self) -> &dyn Net {
+        &self.net
     }
 
     fn rng(&self, purpose: &'static str, key: u64) -> ChaCha8Rng {
         mooseng_core::random::stream(0, purpose, 0, key)
     }
 
-    fn spawn(&self, _name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
+    fn spawn(&self, _name: &'static str, task: BoxFuture<'static, ()>) {
         tokio::spawn(task);
     }
 
-    async fn compute<T: Send + 'static>(&self, _bytes: usize, job: impl FnOnce() -> T + Send + 'static) -> T {
+    async fn compute(&self, _bytes: usize, job: Job) -> JobOutput {
         job()
     }
 
@@ -120,17 +116,17 @@ impl Env for Host {
 }
 
 /// Creates the `Env`. Call it on the simulated host, whose clock it captures.
-pub(crate) fn host(disk: RealDisk) -> Host {
+pub(crate) fn host(disk: RealDisk) -> Env {
     let clock = VirtualClock { start: tokio::time::Instant::now() };
-    let host = Host(Arc::new(HostInner { clock, disk, net: TcpNet::new(Simulated) }));
+    let host = Env::new(Arc::new(Host { clock, disk, net: TcpNet::new(Simulated) }));
     crate::support::adopt(&host, "meta/1");
     host
 }
 
 /// Runs a listener and a dialler on two simulated hosts.
 pub(crate) fn run_pair<A, B>(
-    listen: impl FnOnce(Host, Address) -> A + 'static,
-    dial: impl FnOnce(Host, Address) -> B + 'static,
+    listen: impl FnOnce(Env, Address) -> A + 'static,
+    dial: impl FnOnce(Env, Address) -> B + 'static,
 ) where
     A: Future<Output = ()> + 'static,
     B: Future<Output = ()> + 'static,
@@ -157,7 +153,7 @@ pub(crate) fn run_pair<A, B>(
 /// Runs one side, then waits for the other. A finished host would ignore connections instead of refusing
 /// them.
 async fn on_host<F: Future<Output = ()>>(
-    side: impl FnOnce(Host, Address) -> F,
+    side: impl FnOnce(Env, Address) -> F,
     disk: RealDisk,
     address: Address,
     running: Arc<AtomicU32>,

@@ -24,8 +24,8 @@ use std::collections::BTreeMap;
 const CUT_CALLS_MAX: usize = 64;
 
 /// Replaces the root group's first image. The result begins with the root group.
-pub(super) async fn open_images<E: Env>(
-    leader: &LeaderClient<E>,
+pub(super) async fn open_images(
+    leader: &LeaderClient,
     first: &ImageDownload,
 ) -> Result<Vec<ImageDownload>, BackupError> {
     let others = first.share.other_groups.iter().copied().map(GroupId);

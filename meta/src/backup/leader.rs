@@ -55,17 +55,17 @@ impl ImageDownload {
     }
 }
 
-pub struct LeaderClient<E: Env> {
-    pub(crate) env: E,
-    pub(crate) channels: Channels<E>,
+pub struct LeaderClient {
+    pub(crate) env: Env,
+    pub(crate) channels: Channels,
     route: Route,
     rng: ChaCha8Rng,
     /// How long one call may take, with its retries.
     pub(super) timeout: Duration,
 }
 
-impl<E: Env> LeaderClient<E> {
-    pub fn new(env: &E, channels: Channels<E>, servers: Vec<Address>, timeout: Duration) -> Self {
+impl LeaderClient {
+    pub fn new(env: &Env, channels: Channels, servers: Vec<Address>, timeout: Duration) -> Self {
         let rng = env.rng("backup", env.clock().now().as_nanos());
         Self { env: env.clone(), channels, route: Route::new(servers, 0), rng, timeout }
     }
@@ -127,7 +127,7 @@ impl<E: Env> LeaderClient<E> {
         reply.map_err(|error| failed(server, &error).in_group(*group))
     }
 
-    fn client(&self, server: &Address) -> BackupClient<E> {
+    fn client(&self, server: &Address) -> BackupClient {
         BackupClient::new(self.channels.to(server))
     }
 
@@ -179,7 +179,7 @@ impl<E: Env> LeaderClient<E> {
     }
 
     /// Tries one server after another until the timeout.
-    async fn call<T, F>(&mut self, call: impl Fn(BackupClient<E>, Instant) -> F) -> Result<T, BackupError>
+    async fn call<T, F>(&mut self, call: impl Fn(BackupClient, Instant) -> F) -> Result<T, BackupError>
     where
         F: Future<Output = Result<T, CallError>>,
     {

@@ -24,7 +24,7 @@ use mooseng_core::namespace::{Answer, Op, RequestFate};
 use mooseng_core::{plant, probe};
 use std::time::Duration;
 
-impl<E: Env> FileStateMachine<E> {
+impl FileStateMachine {
     /// Accepts or refuses a proposal.
     ///
     /// A retry of an applied request gets its cached reply before any limit is checked. Otherwise an

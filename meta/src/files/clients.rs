@@ -45,7 +45,7 @@ pub(super) fn being_evicted() -> Denied {
     Denied::Unavailable("the session is being evicted".into())
 }
 
-impl<E: Env> FileStateMachine<E> {
+impl FileStateMachine {
     pub(super) fn describe_client(&mut self, session: SessionId, client: ClientRecord) {
         if self.group.state.has_session(session) {
             self.clients.insert(session, client);

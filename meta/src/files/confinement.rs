@@ -13,7 +13,7 @@ use mooseng_core::id::{GroupId, InodeId, SessionId};
 use mooseng_core::namespace::{Answer, AttrChange, Op, Query, Refusal};
 use mooseng_core::plant;
 
-impl<E: Env> FileStateMachine<E> {
+impl FileStateMachine {
     /// Checks and rewrites a command. Returns the reply if it must not be proposed.
     pub(super) fn confine_change(
         &self,

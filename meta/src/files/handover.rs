@@ -74,7 +74,7 @@ fn too_slow() -> Denied {
     Denied::Unavailable("the slots could not be handed over within the pause".into())
 }
 
-impl<E: Env> FileStateMachine<E> {
+impl FileStateMachine {
     pub(super) fn hand_over(&mut self, id: MoveId, step: HandoverStep) {
         let Some(departure) = self.group.state.pending_departure(id).filter(|_| self.group.is_ready_leader())
         else {

@@ -18,7 +18,7 @@ const SESSION_RECORDS_MAX: usize = 4_096;
 /// Housekeeping rounds after which orphans that still exist are proposed for collection again.
 const REPROPOSE_ROUNDS: u64 = 32;
 
-impl<E: Env> FileStateMachine<E> {
+impl FileStateMachine {
     /// Max ids that fit in one command.
     pub(super) fn ids_per_command(&self) -> usize {
         (self.group.config().group.entry_bytes_max() / ID_BYTES_MAX).clamp(1, limit!(COMMAND_IDS_MAX, 4))

@@ -8,7 +8,7 @@ use crate::group::handle::Denied;
 use mooseng_core::env::Env;
 use mooseng_core::probe;
 
-impl<E: Env> FileStateMachine<E> {
+impl FileStateMachine {
     /// Decides whether the leader refuses a commit's inline data. A retry may exceed the budget, because an
     /// earlier attempt may have been applied. But no commit may be less durable than its storage class requires.
     pub(super) fn inline_refusal(&self, kind: &CommandKind, client: &ClientState) -> Option<Denied> {

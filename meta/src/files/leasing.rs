@@ -152,7 +152,7 @@ impl Leasing {
     }
 }
 
-impl<E: Env> FileStateMachine<E> {
+impl FileStateMachine {
     /// The changes that this leader has accepted and not applied yet.
     pub(super) fn changes_in_flight(&self) -> impl Iterator<Item = &ChangeInfo> {
         let parked = self.leasing.parked.iter().map(|proposal| &proposal.change);

@@ -11,7 +11,7 @@ use mooseng_core::env::Env;
 use mooseng_core::id::SessionId;
 use mooseng_core::namespace::{Op, Outcome};
 
-impl<E: Env> FileStateMachine<E> {
+impl FileStateMachine {
     pub(super) fn wait_for_lock(&mut self, wait: WaitRequest, reply: Responder<ReadReply>) {
         let now = self.group.now();
         let answers = self.lock_waits.wait(wait, reply, &self.group.state, now);

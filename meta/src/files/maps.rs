@@ -79,7 +79,7 @@ impl Deletion {
     }
 }
 
-impl<E: Env> FileStateMachine<E> {
+impl FileStateMachine {
     /// Decides whether file maps force the leader to refuse a change:
     /// - *Overloaded*: changes in flight may fill the memory for extents.
     /// - *No space*: that memory is full, and neither deletion nor compaction is freeing any.

@@ -71,7 +71,7 @@ pub const SESSIONS: &str = "sessions";
 /// Receives each applied command with its log index, its result, the new state, and the earlier number of extents.
 pub type ApplyHook = Arc<dyn Fn(u64, &Command, &Applied, &State, usize) + Send + Sync>;
 
-pub struct FileStateMachine<E: Env> {
+pub struct FileStateMachine {
     group: RaftGroup<Self>,
     config: FileServiceConfig,
     /// The commands for the next batch of log entries.
@@ -103,7 +103,7 @@ pub struct FileStateMachine<E: Env> {
     on_apply: Option<ApplyHook>,
 }
 
-impl<E: Env> FileStateMachine<E> {
+impl FileStateMachine {
     pub fn new(
         group: RaftGroup<Self>,
         config: FileServiceConfig,
@@ -163,8 +163,7 @@ impl<E: Env> FileStateMachine<E> {
     }
 }
 
-impl<E: Env> StateMachine for FileStateMachine<E> {
-    type Env = E;
+impl StateMachine for FileStateMachine {
     type State = State;
     type Request = FileRequest;
     type Proposer = (Responder<ChangeReply>, ChangeInfo);

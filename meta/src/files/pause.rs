@@ -9,7 +9,7 @@ use std::time::Duration;
 /// The pause ends by itself, because the operator's program may die.
 const CUT_PAUSE_MAX: Duration = Duration::from_secs(1);
 
-impl<E: Env> FileStateMachine<E> {
+impl FileStateMachine {
     pub(super) fn is_paused(&self) -> bool {
         self.cut_until.is_some() || self.is_paused_for_move()
     }

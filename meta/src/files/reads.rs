@@ -81,7 +81,7 @@ pub(super) fn with_attach_request(opens: &Opens, session: SessionId, result: Rea
     if wanted { ReadReply::Unattached(Box::new(result), opens.term()) } else { result }
 }
 
-impl<E: Env> FileStateMachine<E> {
+impl FileStateMachine {
     /// True only under planted bugs, which serve reads without confirming leadership.
     pub(super) fn skips_leader_check(&self) -> bool {
         let keep_alives = self.reads.queue.waiting.iter().all(|read| read.request == ReadRequest::KeepAlive);

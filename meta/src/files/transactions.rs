@@ -92,7 +92,7 @@ fn denial(obstacle: Obstacle) -> Denied {
     }
 }
 
-impl<E: Env> FileStateMachine<E> {
+impl FileStateMachine {
     fn leads_transactions(&self) -> bool {
         self.transactions.leader.as_ref().is_some_and(|(_, term)| self.group.replica().leads() == Some(*term))
     }

@@ -58,13 +58,13 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 /// The initial state and resources of a group's task.
-pub struct GroupInit<E: Env, S> {
+pub struct GroupInit<S> {
     pub replica: Replica,
     pub state: S,
     /// The snapshot the state came from.
     pub manifest: Option<Manifest>,
-    pub journal: Journal<E>,
-    pub channels: Channels<E>,
+    pub journal: Journal,
+    pub channels: Channels,
     /// Receives the members' addresses. The server saves them outside its data directory, to rejoin after its loss.
     pub member_list: MemberList,
     /// The snapshot directory.
@@ -79,14 +79,14 @@ pub struct GroupInit<E: Env, S> {
 
 /// One replica with its state, journal and peers. A [`StateMachine`] owns it.
 pub struct RaftGroup<M: StateMachine> {
-    pub env: M::Env,
+    pub env: Env,
     /// Only [`StateMachine::apply`] may change it.
     pub state: M::State,
     config: DriverConfig,
     replica: Replica,
-    journal: Journal<M::Env>,
+    journal: Journal,
     inbox: Arc<Inbox<Input<M::State, M::Request>>>,
-    peers: Peers<M::Env>,
+    peers: Peers,
     member_list: MemberList,
     persisting: Persisting,
     disk_delays: DiskDelays,
@@ -115,7 +115,7 @@ pub struct RaftGroup<M: StateMachine> {
 }
 
 impl<M: StateMachine> RaftGroup<M> {
-    pub fn new(env: M::Env, config: DriverConfig, init: GroupInit<M::Env, M::State>) -> Self {
+    pub fn new(env: Env, config: DriverConfig, init: GroupInit<M::State>) -> Self {
         let GroupInit { replica, state, .. } = init;
         let mut recent_hashes = RecentHashes::new(config.recent_hashes_max);
         recent_hashes.begin(replica.applied(), state.hash());

@@ -46,7 +46,6 @@ pub struct AppliedEntry<T> {
 
 /// A service on top of a group. Hooks with a default are optional.
 pub trait StateMachine: Sized + Send + 'static {
-    type Env: Env;
     type State: ReplicatedState;
     /// A call that arrives through [`super::handle::GroupHandle::ask`].
     type Request: Send + 'static;

@@ -101,7 +101,7 @@ impl State {
     /// Opens the signing CA, and returns it with its master key. During a rotation, `master` may be the key before.
     pub fn open_authority(
         &self,
-        crypto: &impl Authority,
+        crypto: &dyn Authority,
         master: &MasterKey,
     ) -> Result<(CertificateAuthority, MasterKey), IdentityError> {
         let record = self.authority().ok_or_else(|| IdentityError::new("the metadata have no CA"))?;

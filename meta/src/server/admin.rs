@@ -20,11 +20,11 @@ use mooseng_net::rpc::{Call, Code, Status};
 use std::sync::Arc;
 
 #[derive(Clone)]
-pub(super) struct AdminService<E: Env> {
-    pub(super) server: Arc<MetaServer<E>>,
+pub(super) struct AdminService {
+    pub(super) server: Arc<MetaServer>,
 }
 
-impl<E: Env> AdminService<E> {
+impl AdminService {
     /// A read barrier. Session 0 does not exist, but only a leader with a quorum replies.
     async fn confirm_leadership(&self) -> Result<(), Status> {
         self.server.group()?.read(SessionId(0), ReadRequest::KeepAlive).await?;
@@ -40,7 +40,7 @@ impl<E: Env> AdminService<E> {
     }
 }
 
-impl<E: Env> Admin<E> for AdminService<E> {
+impl Admin for AdminService {
     async fn health(&self, _: Call, _: HealthRequest) -> Result<HealthReply, Status> {
         let group = self.server.group()?.view_despite_load().await?;
         if leads(&group) && !group.is_disputed {

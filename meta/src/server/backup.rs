@@ -20,7 +20,7 @@ use mooseng_net::proto::backup::{
     GroupShare, ImageInfo, LocateSlicesReply, LocateSlicesRequest, OpenImageReply, OpenImageRequest,
     ReadImageReply, ReadImageRequest, ServerAddress,
 };
-use mooseng_net::rpc::{BodyOf, Call, Code, Status};
+use mooseng_net::rpc::{Call, Code, Status};
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -46,7 +46,7 @@ impl BackupStart {
     }
 }
 
-impl<E: Env> MetaServer<E> {
+impl MetaServer {
     pub(super) async fn close_idle_images(&self, group: GroupId) {
         let idle = self
             .tables(group)
@@ -80,11 +80,11 @@ pub(super) fn report(state: &State, now: WallTime) -> BackupReport {
 }
 
 #[derive(Clone)]
-pub(super) struct BackupService<E: Env> {
-    pub(super) server: Arc<MetaServer<E>>,
+pub(super) struct BackupService {
+    pub(super) server: Arc<MetaServer>,
 }
 
-impl<E: Env> BackupService<E> {
+impl BackupService {
     /// Begins a backup, and returns its state.
     async fn begin(&self) -> Result<State, Status> {
         let (sender, mut receiver) = oneshot::channel();
@@ -116,7 +116,7 @@ fn share(state: &State) -> GroupShare {
     }
 }
 
-impl<E: Env> Backup<E> for BackupService<E> {
+impl Backup for BackupService {
     async fn open_image(&self, _: Call, request: OpenImageRequest) -> Result<OpenImageReply, Status> {
         let MetaServer { env, config, identity, .. } = &*self.server;
         let (group, _) = self.server.named_group(request.group)?;
@@ -164,11 +164,7 @@ impl<E: Env> Backup<E> for BackupService<E> {
         Ok(share(&confirmed?.2))
     }
 
-    async fn read_image(
-        &self,
-        _: Call,
-        request: ReadImageRequest,
-    ) -> Result<(ReadImageReply, BodyOf<E>), Status> {
+    async fn read_image(&self, _: Call, request: ReadImageRequest) -> Result<(ReadImageReply, Body), Status> {
         let group =
             if request.group == 0 { GroupId::ROOT } else { self.server.named_group(request.group)?.0 };
         let (env, tables) = (&self.server.env, self.server.tables(group));

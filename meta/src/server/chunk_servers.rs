@@ -25,10 +25,10 @@ use mooseng_net::proto::cluster::{
     ChunkSettings, NextJobReply, NextJobRequest, RegisterChunkServerReply, RegisterChunkServerRequest,
     SlicesStatus,
 };
-use mooseng_net::rpc::{BodyOf, Call, Code, Status};
+use mooseng_net::rpc::{Call, Code, Status};
 use std::sync::PoisonError;
 
-impl<E: Env> MetaServer<E> {
+impl MetaServer {
     /// Returns the root group's state if this server leads it. Only that leader receives heartbeats.
     pub(super) async fn leading(&self) -> Result<(FileServiceHandle, GroupView, State), Status> {
         self.leading_group(GroupId::ROOT, self.group()?).await
@@ -219,7 +219,7 @@ impl<E: Env> MetaServer<E> {
         &self,
         call: &Call,
         request: NextJobRequest,
-    ) -> Result<(NextJobReply, BodyOf<E>), Status> {
+    ) -> Result<(NextJobReply, Body), Status> {
         let ((group, handle), session) = (self.named_group(request.group)?, SessionId(request.session));
         let handle = self.with_session((group, handle), session).await?;
         let (_, view, state) = self.leading_group(group, handle).await?;

@@ -8,7 +8,7 @@ use crate::group::disk_space::SpaceLevel;
 use crate::group::handle::{GroupView, Input, MemberRequest};
 use crate::group::inbox::Lane;
 use crate::group::members::{ADDRESS_BYTES_MAX, Newcomer};
-use mooseng_core::env::{Address, Env};
+use mooseng_core::env::{Address, Body, Env};
 use mooseng_core::id::{GroupId, ReplicaId, SLOTS, ServerId, Slot};
 use mooseng_core::identity::{Principal, Role};
 use mooseng_core::plant;
@@ -20,16 +20,16 @@ use mooseng_net::proto::cluster::{
     RemoveReplicaRequest, StatusReply, StatusRequest, TransferLeaderReply, TransferLeaderRequest,
 };
 use mooseng_net::proto::raft::ReplicaState;
-use mooseng_net::rpc::{BodyOf, Call, Code, Status};
+use mooseng_net::rpc::{Call, Code, Status};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 #[derive(Clone)]
-pub(super) struct ClusterService<E: Env> {
-    pub(super) server: Arc<MetaServer<E>>,
+pub(super) struct ClusterService {
+    pub(super) server: Arc<MetaServer>,
 }
 
-impl<E: Env> ClusterService<E> {
+impl ClusterService {
     async fn status_of(&self, group: GroupId) -> GroupStatus {
         let state =
             |state: ReplicaState| GroupStatus { group: group.0, state: state as i32, ..Default::default() };
@@ -141,7 +141,7 @@ async fn allocate_replica(
     }
 }
 
-impl<E: Env> Cluster<E> for ClusterService<E> {
+impl Cluster for ClusterService {
     async fn status(&self, _: Call, _: StatusRequest) -> Result<StatusReply, Status> {
         let mut groups = Vec::new();
         for group in self.server.replicas.groups() {
@@ -233,11 +233,7 @@ impl<E: Env> Cluster<E> for ClusterService<E> {
         self.server.chunk_servers(&call).await
     }
 
-    async fn next_job(
-        &self,
-        call: Call,
-        request: NextJobRequest,
-    ) -> Result<(NextJobReply, BodyOf<E>), Status> {
+    async fn next_job(&self, call: Call, request: NextJobRequest) -> Result<(NextJobReply, Body), Status> {
         self.server.next_job(&call, request).await
     }
 }

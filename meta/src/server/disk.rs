@@ -40,7 +40,7 @@ pub(super) fn group_directory(group: GroupId) -> String {
 }
 
 /// The groups up to the last that has a directory on this disk. The root group is always among them.
-pub async fn stored_groups<E: Env>(env: &E) -> Result<Vec<GroupId>, MetaServerError> {
+pub async fn stored_groups(env: &Env) -> Result<Vec<GroupId>, MetaServerError> {
     let names = env.disk().list("").await?;
     let numbers = names.iter().filter_map(|name| name.strip_prefix("group-")?.parse::<u16>().ok());
     // A larger number is no group's: an operator may have named a copy after its date.
@@ -49,7 +49,7 @@ pub async fn stored_groups<E: Env>(env: &E) -> Result<Vec<GroupId>, MetaServerEr
 }
 
 /// Measures the free space periodically.
-pub(super) async fn watch<E: Env>(env: E, measured: Arc<DiskUsage>) {
+pub(super) async fn watch(env: Env, measured: Arc<DiskUsage>) {
     loop {
         if let Ok(DiskSpace { total, free }) = env.disk().space().await {
             measured.set(total, free);
@@ -59,7 +59,7 @@ pub(super) async fn watch<E: Env>(env: E, measured: Arc<DiskUsage>) {
 }
 
 /// Removes the files in a directory.
-pub(super) async fn empty<E: Env>(env: &E, directory: &str) -> Result<(), MetaServerError> {
+pub(super) async fn empty(env: &Env, directory: &str) -> Result<(), MetaServerError> {
     let names = match env.disk().list(directory).await {
         Ok(names) => names,
         Err(DiskError::NotFound { .. }) => return Ok(()),
@@ -72,7 +72,7 @@ pub(super) async fn empty<E: Env>(env: &E, directory: &str) -> Result<(), MetaSe
 }
 
 /// Creates an empty file in `directory`, durably.
-pub(super) async fn write_marker<E: Env>(env: &E, path: &str, directory: &str) -> Result<(), DiskError> {
+pub(super) async fn write_marker(env: &Env, path: &str, directory: &str) -> Result<(), DiskError> {
     match env.disk().open(path, OpenMode::New).await {
         Ok(file) => file.sync().await?,
         Err(DiskError::Exists { .. }) => {}
@@ -81,7 +81,7 @@ pub(super) async fn write_marker<E: Env>(env: &E, path: &str, directory: &str) -
     env.disk().sync_dir(directory).await
 }
 
-async fn remove_if_present<E: Env>(env: &E, path: &str) -> Result<(), DiskError> {
+async fn remove_if_present(env: &Env, path: &str) -> Result<(), DiskError> {
     match env.disk().remove(path).await {
         Err(DiskError::NotFound { .. }) => Ok(()),
         result => result,
@@ -90,11 +90,11 @@ async fn remove_if_present<E: Env>(env: &E, path: &str) -> Result<(), DiskError>
 
 /// Opens the journal. A missing or damaged one is replaced by an empty one, and `None` is returned with it:
 /// the records and the replica ids are lost.
-pub(super) async fn open_journal<E: Env>(
-    env: &E,
+pub(super) async fn open_journal(
+    env: &Env,
     config: &JournalConfig,
     levels: LevelRange,
-) -> Result<(Journal<E>, Option<Recovered>), MetaServerError> {
+) -> Result<(Journal, Option<Recovered>), MetaServerError> {
     let check = |records: &[JournalRecord]| {
         check_record_formats(records).and_then(|()| check_levels(records, levels))
     };
@@ -114,14 +114,14 @@ pub(super) async fn open_journal<E: Env>(
 }
 
 /// Opens the journal. Unlike [`open_journal`], it never replaces it.
-pub(super) async fn read_journal<E: Env>(
-    env: &E,
+pub(super) async fn read_journal(
+    env: &Env,
     config: &JournalConfig,
-) -> Result<(Journal<E>, Recovered), MetaServerError> {
+) -> Result<(Journal, Recovered), MetaServerError> {
     if env.disk().open(VOID_MARKER, OpenMode::Existing).await.is_ok() {
         return Err(MetaServerError(format!("{JOURNAL}: it was damaged, and is being replaced")));
     }
-    Ok(Journal::<E>::open_checked(env, JOURNAL, config.clone(), check_record_formats).await?)
+    Ok(Journal::open_checked(env, JOURNAL, config.clone(), check_record_formats).await?)
 }
 
 /// Fails if the journal contains a record in an unsupported format.
@@ -160,8 +160,8 @@ fn check_levels(journal: &[JournalRecord], supported: LevelRange) -> Result<(), 
 /// Refuses to start, without changing anything, if a snapshot has an unsupported format. Treating it as
 /// damage would fence a replica that another version can still read. Other defects are detected when the
 /// snapshot is loaded.
-pub(super) async fn check_snapshot_formats<E: Env>(
-    env: &E,
+pub(super) async fn check_snapshot_formats(
+    env: &Env,
     server: &MetaServerConfig,
 ) -> Result<(), MetaServerError> {
     for group in &server.groups {
@@ -194,11 +194,11 @@ pub(super) async fn check_snapshot_formats<E: Env>(
 
 /// Replaces the journal with an empty one. The marker is written first: after a crash, leftover files could
 /// look like a valid older journal.
-async fn replace_journal<E: Env>(env: &E, config: &JournalConfig) -> Result<(), MetaServerError> {
+async fn replace_journal(env: &Env, config: &JournalConfig) -> Result<(), MetaServerError> {
     let disk = env.disk();
     write_marker(env, VOID_MARKER, "").await?;
     empty(env, JOURNAL).await?;
-    Journal::<E>::format(env, JOURNAL, config).await?;
+    Journal::format(env, JOURNAL, config).await?;
     remove_if_present(env, VOID_MARKER).await?;
     Ok(disk.sync_dir("").await?)
 }

@@ -10,7 +10,7 @@ use mooseng_net::rpc::{Code, Status};
 use mooseng_net::slot_map::SlotMap;
 use std::sync::Arc;
 
-impl<E: Env> MetaServer<E> {
+impl MetaServer {
     pub(super) fn slot_map(&self) -> Arc<SlotMap> {
         let groups = (1..=self.known_groups.last().map_or(0, |last| last.0)).map(GroupId);
         let servers = groups.map(|group| (group, self.config.members.get())).collect();

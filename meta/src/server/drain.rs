@@ -35,8 +35,8 @@ const SLICE_BYTES: usize = 40;
 const INVENTORIES_MAX: Duration = Duration::from_secs(20);
 
 #[derive(Clone)]
-pub(super) struct DrainService<E: Env> {
-    pub(super) server: Arc<MetaServer<E>>,
+pub(super) struct DrainService {
+    pub(super) server: Arc<MetaServer>,
 }
 
 fn unknown(server: ServerId) -> Status {
@@ -63,7 +63,7 @@ fn still_needed(ServerId(number): ServerId, why: StillNeeded) -> Status {
     Status::new(Code::Invalid, line)
 }
 
-impl<E: Env> MetaServer<E> {
+impl MetaServer {
     /// Returns the change's index in the root group's log.
     pub(super) async fn change_mode(&self, server: ServerId, change: ModeChange) -> Result<u64, Status> {
         let (reply, index) = self.group()?.propose(CommandKind::ServerMode { server, change }).await?;
@@ -262,7 +262,7 @@ impl<E: Env> MetaServer<E> {
     }
 }
 
-impl<E: Env> drain::Drain<E> for DrainService<E> {
+impl drain::Drain for DrainService {
     async fn set_drain(&self, _: Call, request: SetDrainRequest) -> Result<SetDrainReply, Status> {
         let server = ServerId(convert::count("server", request.server)?);
         self.server.change_mode(server, ModeChange::Drain(Drain::parse("mode", request.mode)?)).await?;

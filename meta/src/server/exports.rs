@@ -44,8 +44,8 @@ pub(super) struct Rotation {
 }
 
 #[derive(Clone)]
-pub(super) struct ExportsService<E: Env> {
-    pub(super) server: Arc<MetaServer<E>>,
+pub(super) struct ExportsService {
+    pub(super) server: Arc<MetaServer>,
 }
 
 /// The caller of a request, unless it may do everything.
@@ -58,7 +58,7 @@ pub(super) fn no_export(call: &Call) -> Status {
     Status::new(Code::Denied, format!("{who} has no export; ask for a new token from `mooseng access grant`"))
 }
 
-impl<E: Env> MetaServer<E> {
+impl MetaServer {
     /// The keys for a heartbeat's reply. Heartbeats also drive the rotation, because only chunk servers need it.
     pub(super) fn server_keys(
         &self,
@@ -106,7 +106,7 @@ impl<E: Env> MetaServer<E> {
     }
 }
 
-impl<E: Env> ExportsService<E> {
+impl ExportsService {
     /// The state, with every change that was acknowledged before this call.
     async fn current(&self) -> Result<State, Status> {
         self.server.group()?.read(SessionId(0), ReadRequest::KeepAlive).await?;
@@ -135,7 +135,7 @@ fn invalid(line: String) -> Status {
 }
 
 /// Finds the directory at an absolute path.
-async fn resolve<E: Env>(server: &MetaServer<E>, state: &State, path: &Bytes) -> Result<InodeId, Status> {
+async fn resolve(server: &MetaServer, state: &State, path: &Bytes) -> Result<InodeId, Status> {
     if !path.starts_with(b"/") || path.len() > PATH_BYTES_MAX {
         return Err(invalid(format!("path: must start with / and have at most {PATH_BYTES_MAX} bytes")));
     }
@@ -152,7 +152,7 @@ async fn resolve<E: Env>(server: &MetaServer<E>, state: &State, path: &Bytes) ->
 }
 
 /// A directory of a group that does not answer counts as existing.
-async fn status<E: Env>(server: &MetaServer<E>, state: &State, record: &ExportRecord) -> ExportStatus {
+async fn status(server: &MetaServer, state: &State, record: &ExportRecord) -> ExportStatus {
     let export = &record.export;
     let removed = match state.owner_of(export.root) {
         GroupId::ROOT => state.attr(export.root).is_none(),
@@ -162,7 +162,7 @@ async fn status<E: Env>(server: &MetaServer<E>, state: &State, record: &ExportRe
     ExportStatus { export: Some(export.into()), sessions, revoked: record.revoked.is_some(), removed }
 }
 
-impl<E: Env> Exports<E> for ExportsService<E> {
+impl Exports for ExportsService {
     async fn grant_export(&self, _: Call, request: GrantExportRequest) -> Result<GrantExportReply, Status> {
         let GrantExportRequest { name, path, rule } = request;
         let rule = ExportRule::try_from(convert::required("rule", rule)?)?;

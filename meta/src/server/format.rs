@@ -18,14 +18,14 @@ pub(super) const GENESIS: (u64, u64) = (1, 1);
 
 /// Initializes the data directory with this server's replica of a new group. The identity is written last, so
 /// an interrupted format can be repeated.
-pub async fn format<E: Env>(env: E, config: FormatConfig) -> Result<(), MetaServerError> {
+pub async fn format(env: Env, config: FormatConfig) -> Result<(), MetaServerError> {
     config.check().map_err(MetaServerError)?;
     let states = vec![(config.group, State::new(config.state))];
     format_with(env, config, states).await
 }
 
 /// Like [`format()`], for the groups 1 to `count`. All have the voters of `config`, which describes the root group.
-pub async fn format_groups<E: Env>(env: E, config: FormatConfig, count: u16) -> Result<(), MetaServerError> {
+pub async fn format_groups(env: Env, config: FormatConfig, count: u16) -> Result<(), MetaServerError> {
     config.check().map_err(MetaServerError)?;
     if !(1..=SLOTS).contains(&count) || (count > 1 && config.state.level < Level::GROUPS) {
         let why = format!("groups: must be 1, or up to {SLOTS} from format level {}", Level::GROUPS);
@@ -37,8 +37,8 @@ pub async fn format_groups<E: Env>(env: E, config: FormatConfig, count: u16) -> 
 }
 
 /// Like [`format()`], with the first state of each group.
-pub(super) async fn format_with<E: Env>(
-    env: E,
+pub(super) async fn format_with(
+    env: Env,
     config: FormatConfig,
     states: Vec<(GroupId, State)>,
 ) -> Result<(), MetaServerError> {
@@ -51,7 +51,7 @@ pub(super) async fn format_with<E: Env>(
     for group in &groups {
         disk::empty(&env, &disk::group_directory(*group)).await?;
     }
-    Journal::<E>::format(&env, disk::JOURNAL, &config.journal).await?;
+    Journal::format(&env, disk::JOURNAL, &config.journal).await?;
     let members = Members::genesis(&config.voters);
     for (group, state) in states {
         write_first_snapshot(&env, group, &members, state).await?;
@@ -66,8 +66,8 @@ pub(super) async fn format_with<E: Env>(
     Ok(identity.format(&env, "", Role::Metadata).await?)
 }
 
-pub(super) async fn write_first_snapshot<E: Env>(
-    env: &E,
+pub(super) async fn write_first_snapshot(
+    env: &Env,
     group: GroupId,
     members: &Members,
     state: State,

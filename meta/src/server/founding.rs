@@ -20,11 +20,11 @@ pub(super) const AUTHORITY_LIFETIME: Duration = Duration::from_secs(100 * 365 * 
 const FIRST_GROUP: GroupId = GroupId(1);
 
 /// A cluster that exists only in memory so far.
-pub struct Founding<E: Env> {
+pub struct Founding {
     pub cluster: ClusterId,
     pub master_key: MasterKey,
     pub authority: CertificateAuthority,
-    env: E,
+    env: Env,
     rng: ChaCha8Rng,
     certificates: CertificateConfig,
     /// The state of the root group.
@@ -45,10 +45,10 @@ impl From<HostRefusal> for MetaServerError {
     }
 }
 
-impl<E: Env> Founding<E> {
+impl Founding {
     /// Draws the cluster's ID, its master key and its CA.
     pub fn new(
-        env: &E,
+        env: &Env,
         state: StateConfig,
         certificates: CertificateConfig,
     ) -> Result<Self, MetaServerError> {
@@ -57,7 +57,7 @@ impl<E: Env> Founding<E> {
 
     /// Like [`Self::new`], for 1 to 4,096 groups. Several groups get their format level, whichever `state` has.
     pub fn of_groups(
-        env: &E,
+        env: &Env,
         mut state: StateConfig,
         certificates: CertificateConfig,
         groups: u16,
@@ -133,7 +133,7 @@ impl<E: Env> Founding<E> {
     /// Writes a voter's first replicas to the disk of `target`. All voters must be written before any starts.
     pub async fn write(
         &self,
-        target: E,
+        target: Env,
         server: ServerId,
         journal: JournalConfig,
     ) -> Result<(), MetaServerError> {

@@ -44,7 +44,7 @@ const CALL_TIMEOUT: Duration = Duration::from_millis(500);
 const FULL_QUEUE_PAUSE: Duration = Duration::from_millis(5);
 
 /// Starts the tasks that only a cluster of several groups needs.
-pub(super) fn start<E: Env>(server: &Arc<MetaServer<E>>) {
+pub(super) fn start(server: &Arc<MetaServer>) {
     super::slots::start(server);
     server.env.spawn("borders exchanged", borders::run(server.clone()));
     server.env.spawn("server heartbeats", peers::send_heartbeats(server.clone()));
@@ -53,7 +53,7 @@ pub(super) fn start<E: Env>(server: &Arc<MetaServer<E>>) {
     server.env.spawn("heartbeats followed", follow_chunk_servers(server.clone()));
 }
 
-async fn follow_sessions<E: Env>(server: Arc<MetaServer<E>>) {
+async fn follow_sessions(server: Arc<MetaServer>) {
     let mut cursors: BTreeMap<GroupId, SessionId> = BTreeMap::new();
     for round in 0.. {
         sleep(&server.env, FOLLOW_PAUSE).await;
@@ -63,7 +63,7 @@ async fn follow_sessions<E: Env>(server: Arc<MetaServer<E>>) {
     }
 }
 
-async fn follow_chunk_servers<E: Env>(server: Arc<MetaServer<E>>) {
+async fn follow_chunk_servers(server: Arc<MetaServer>) {
     for round in 0.. {
         sleep(&server.env, FOLLOW_PAUSE).await;
         // The next round repeats what has failed.
@@ -72,7 +72,7 @@ async fn follow_chunk_servers<E: Env>(server: Arc<MetaServer<E>>) {
 }
 
 /// Reports the groups that this server leads. It calls no other server, so none delays it.
-async fn report<E: Env>(server: Arc<MetaServer<E>>) {
+async fn report(server: Arc<MetaServer>) {
     for round in 0.. {
         sleep(&server.env, FOLLOW_PAUSE).await;
         let led = server.copy_due_groups(round).await;
@@ -87,7 +87,7 @@ struct LedGroup {
     state: State,
 }
 
-impl<E: Env> MetaServer<E> {
+impl MetaServer {
     pub(super) fn has_one_group(&self) -> bool {
         self.known_groups.last().is_none()
     }
@@ -141,7 +141,7 @@ impl<E: Env> MetaServer<E> {
         &self,
         server: Address,
         deadline: Instant,
-        call: &impl Fn(GroupsClient<E>, Instant) -> F,
+        call: &impl Fn(GroupsClient, Instant) -> F,
     ) -> Result<T, CallError> {
         loop {
             match call(GroupsClient::new(self.channels.to(&server)), deadline).await {
@@ -157,7 +157,7 @@ impl<E: Env> MetaServer<E> {
     async fn ask_any<T, F: Future<Output = Result<T, CallError>>>(
         &self,
         servers: Vec<Address>,
-        call: impl Fn(GroupsClient<E>, Instant) -> F,
+        call: impl Fn(GroupsClient, Instant) -> F,
         is_useful: impl Fn(&T) -> bool,
     ) -> Option<T> {
         let deadline = self.env.clock().now() + CALL_TIMEOUT;
@@ -175,11 +175,11 @@ impl<E: Env> MetaServer<E> {
 }
 
 #[derive(Clone)]
-pub(super) struct GroupsService<E: Env> {
-    pub(super) server: Arc<MetaServer<E>>,
+pub(super) struct GroupsService {
+    pub(super) server: Arc<MetaServer>,
 }
 
-impl<E: Env> Groups<E> for GroupsService<E> {
+impl Groups for GroupsService {
     async fn deliver(&self, _: Call, request: GroupMessages) {
         self.server.receive(request).await;
     }

@@ -29,7 +29,7 @@ pub(super) const RECORDS_MAX: usize = 20_000;
 /// The approximate size of such a record. It determines whether the work runs on another thread.
 const RECORD_BYTES: usize = 48;
 
-impl<E: Env> MetaServer<E> {
+impl MetaServer {
     pub(super) async fn leader_health(&self) -> Result<HealthReply, Status> {
         let (_, group, state) = self.confirmed(GroupId::ROOT).await?;
         let members = members(&group, Some(self.env.clock().now()));

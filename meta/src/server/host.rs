@@ -28,7 +28,7 @@ pub(super) enum GroupStart {
 }
 
 /// Opens the journal and starts every group that is on the disk.
-pub(super) async fn groups<E: Env>(server: Arc<MetaServer<E>>) -> Result<Journal<E>, MetaServerError> {
+pub(super) async fn groups(server: Arc<MetaServer>) -> Result<Journal, MetaServerError> {
     disk::check_snapshot_formats(&server.env, &server.config).await?;
     // The journal may need the space that unfinished snapshots take.
     for group in &server.config.groups {
@@ -88,8 +88,8 @@ pub(super) async fn groups<E: Env>(server: Arc<MetaServer<E>>) -> Result<Journal
 
 /// Checks the listen address against the one in the membership. On a mismatch, the server would run but be
 /// unreachable.
-fn check_listen_address<E: Env>(
-    server: &MetaServer<E>,
+fn check_listen_address(
+    server: &MetaServer,
     group: GroupId,
     recovery: &Recovery,
 ) -> Result<(), MetaServerError> {
@@ -141,9 +141,9 @@ fn classify(group: GroupId, recovery: Recovery, damage: Option<&String>) -> Grou
 }
 
 /// Runs the group's replica on this server, and rejoins as a new one whenever it is lost.
-pub(super) async fn supervise<E: Env>(
-    server: Arc<MetaServer<E>>,
-    journal: Journal<E>,
+pub(super) async fn supervise(
+    server: Arc<MetaServer>,
+    journal: Journal,
     group: GroupId,
     mut start: GroupStart,
     mut uncertain: Option<UncertainTail>,
@@ -208,9 +208,9 @@ pub(super) async fn supervise<E: Env>(
 }
 
 /// Fences a lost replica that may get no successor here. The journal's tail no longer matters to it.
-async fn retire<E: Env>(
-    env: &E,
-    journal: &Journal<E>,
+async fn retire(
+    env: &Env,
+    journal: &Journal,
     group: GroupId,
     lost: &mut LostReplica,
     uncertain: Option<UncertainTail>,
@@ -225,14 +225,14 @@ async fn retire<E: Env>(
     Ok(())
 }
 
-fn new_service<E: Env>(
-    server: &MetaServer<E>,
-    journal: &Journal<E>,
+fn new_service(
+    server: &MetaServer,
+    journal: &Journal,
     group: GroupId,
     recovered: RecoveredReplica,
     (state, manifest): (State, Option<Manifest>),
     uncertain: Option<UncertainTail>,
-) -> FileStateMachine<E> {
+) -> FileStateMachine {
     let env = &server.env;
     let mut config = server.config.driver.clone();
     config.levels = server.config.process.levels;
@@ -294,8 +294,8 @@ impl From<StorageError> for LoadError {
 
 /// Loads the state and manifest of the snapshot that the checkpoint points to. A replica that has just joined
 /// has no snapshot yet. Changes no file.
-pub(super) async fn load<E: Env>(
-    env: &E,
+pub(super) async fn load(
+    env: &Env,
     group: GroupId,
     recovered: &RecoveredReplica,
 ) -> Result<(State, Option<Manifest>), LoadError> {
@@ -329,7 +329,7 @@ pub(super) async fn load<E: Env>(
 }
 
 /// Removes all snapshots except the one at `index`, if there is one.
-async fn remove_other_snapshots<E: Env>(env: &E, directory: &str, index: u64) -> Result<(), StorageError> {
+async fn remove_other_snapshots(env: &Env, directory: &str, index: u64) -> Result<(), StorageError> {
     snapshot::open_directory(env, directory).await?;
     for other in snapshot::list(env, directory).await? {
         if other > index {

@@ -40,8 +40,8 @@ use std::sync::Arc;
 const PAGE_HOSTS_MAX: usize = 64;
 
 #[derive(Clone)]
-pub(super) struct HostsService<E: Env> {
-    pub(super) server: Arc<MetaServer<E>>,
+pub(super) struct HostsService {
+    pub(super) server: Arc<MetaServer>,
 }
 
 impl From<HostRefusal> for Status {
@@ -54,7 +54,7 @@ fn invalid(error: IdentityError) -> Status {
     Status::new(Code::Invalid, error.0)
 }
 
-impl<E: Env> MetaServer<E> {
+impl MetaServer {
     async fn commit_hosts(&self, command: HostCommand) -> Result<ServerId, Status> {
         match self.group()?.propose(CommandKind::Hosts(command)).await? {
             (Reply::Hosts(result), _) => Ok(result?),
@@ -121,7 +121,7 @@ fn host_status(state: &State, number: ServerId, host: &HostRecord) -> HostStatus
     }
 }
 
-impl<E: Env> Hosts<E> for HostsService<E> {
+impl Hosts for HostsService {
     async fn join(&self, _: Call, request: JoinRequest) -> Result<JoinReply, Status> {
         let server = &self.server;
         let hash = TokenSecret(convert::nonce("secret", &request.secret)?).hash();

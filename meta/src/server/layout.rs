@@ -51,7 +51,7 @@ impl From<LayoutCommand> for CommandKind {
     }
 }
 
-impl<E: Env> MetaServer<E> {
+impl MetaServer {
     /// The groups that are ready to take slots, in order. Empty in a cluster of one group.
     pub(super) fn groups(&self) -> Vec<GroupId> {
         self.known_groups.ready().iter().copied().collect()
@@ -143,11 +143,11 @@ impl<E: Env> MetaServer<E> {
 }
 
 #[derive(Clone)]
-pub(super) struct LayoutService<E: Env> {
-    pub(super) server: Arc<MetaServer<E>>,
+pub(super) struct LayoutService {
+    pub(super) server: Arc<MetaServer>,
 }
 
-impl<E: Env> Layout<E> for LayoutService<E> {
+impl Layout for LayoutService {
     async fn add_group(&self, _: Call, request: AddGroupRequest) -> Result<AddGroupReply, Status> {
         let group = GroupId(convert::count("group", request.group)?);
         Box::pin(self.server.add_group(group, request.preview, request.nonce)).await

@@ -149,7 +149,7 @@ struct Cursor {
     failures: Failures,
 }
 
-pub(super) async fn run<E: Env>(server: Arc<MetaServer<E>>, group: GroupId) {
+pub(super) async fn run(server: Arc<MetaServer>, group: GroupId) {
     let tables = server.tables(group);
     let (mut cursor, mut pause) = (Cursor::default(), server.config.maintenance.pause);
     for number in 0.. {
@@ -193,15 +193,15 @@ pub(super) fn name(part: PartId, incarnation: u64) -> PartName {
 }
 
 /// One round of maintenance, on a copy of the state.
-struct MaintenanceRound<'a, E: Env> {
-    server: &'a MetaServer<E>,
+struct MaintenanceRound<'a> {
+    server: &'a MetaServer,
     tables: &'a LeaderTables,
     handle: FileServiceHandle,
     state: State,
     term: u64,
 }
 
-impl<E: Env> MaintenanceRound<'_, E> {
+impl MaintenanceRound<'_> {
     fn now(&self) -> Instant {
         self.server.env.clock().now()
     }
@@ -212,7 +212,7 @@ impl<E: Env> MaintenanceRound<'_, E> {
                 == ServerLiveness::Alive
     }
 
-    fn client(&self, server: ServerId) -> Option<ChunkClient<E>> {
+    fn client(&self, server: ServerId) -> Option<ChunkClient> {
         let record = self.state.chunk_server(server)?;
         Some(ChunkClient::new(
             self.server.channels.to_server(&Address::new(record.address.to_string()), server),

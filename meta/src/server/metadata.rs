@@ -31,8 +31,8 @@ use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 #[derive(Clone)]
-pub(super) struct MetadataService<E: Env> {
-    pub(super) server: Arc<MetaServer<E>>,
+pub(super) struct MetadataService {
+    pub(super) server: Arc<MetaServer>,
 }
 
 /// Sends a read to a group. Returns its reply, and the term for which the session must attach (0 if none).
@@ -49,7 +49,7 @@ pub(super) async fn read_at(
     })
 }
 
-impl<E: Env> MetadataService<E> {
+impl MetadataService {
     /// Like [`read_at`], for a request that may name directories.
     async fn read(
         &self,
@@ -118,7 +118,7 @@ fn milliseconds(lifetime: Duration) -> u64 {
 pub(super) const REPLACED: &str =
     "a restore has replaced this server's group; stop it, and empty its data directory";
 
-impl<E: Env> MetaServer<E> {
+impl MetaServer {
     /// The reply for a session that a group does not have. Only its own generation, or a later one, may end a session.
     pub(super) async fn refuse_session(&self, session: SessionId) -> Status {
         if plant!("replaced-group-ends-later-session", session.0 < SESSIONS_AHEAD_MIN, true) {
@@ -133,7 +133,7 @@ impl<E: Env> MetaServer<E> {
     }
 }
 
-impl<E: Env> MetadataService<E> {
+impl MetadataService {
     /// A mount must stay in its generation, because its caches and buffered data belong to that history.
     async fn check_predecessor(&self, predecessor: SessionId) -> Result<(), Status> {
         match self.server.leading().await?.2.session_origin(predecessor) {
@@ -147,7 +147,7 @@ impl<E: Env> MetadataService<E> {
     }
 }
 
-impl<E: Env> Metadata<E> for MetadataService<E> {
+impl Metadata for MetadataService {
     async fn open_session(
         &self,
         call: Call,

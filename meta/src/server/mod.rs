@@ -51,6 +51,7 @@ use crate::files::{FileServiceHandle, KnownGroups};
 use crate::group::disk_space::DiskUsage;
 use crate::group::quiescence::SharedPresence;
 use crate::registry::Registry;
+use futures::future::BoxFuture;
 use maintenance::MaintenanceProgress;
 use mooseng_core::env::{Address, DiskError, Env, Net};
 use mooseng_core::id::{GroupId, SLOTS, ServerId};
@@ -92,12 +93,12 @@ impl From<StorageError> for MetaServerError {
 }
 
 /// State shared by a server's tasks and services.
-struct MetaServer<E: Env> {
-    env: E,
+struct MetaServer {
+    env: Env,
     config: MetaServerConfig,
     identity: Identity,
-    channels: Channels<E>,
-    replicas: ReplicaTable<E>,
+    channels: Channels,
+    replicas: ReplicaTable,
     known_groups: Arc<KnownGroups>,
     presence: SharedPresence,
     /// The members of the root group. Empty in a cluster of one group.
@@ -118,7 +119,7 @@ struct MetaServer<E: Env> {
     authority: hosts::AuthorityState,
 }
 
-impl<E: Env> MetaServer<E> {
+impl MetaServer {
     /// The root group. It has the sessions and the chunk servers.
     fn group(&self) -> Result<FileServiceHandle, rpc::Status> {
         self.replicas.serving(GroupId::ROOT)
@@ -143,7 +144,13 @@ impl<E: Env> MetaServer<E> {
 }
 
 /// Serves until the machine stops; returns only if it cannot start.
-pub async fn run<E: Env>(env: E, config: MetaServerConfig) -> Result<(), MetaServerError> {
+#[inline(never)]
+pub fn run(env: Env, config: MetaServerConfig) -> BoxFuture<'static, Result<(), MetaServerError>> {
+    // Without the box, each crate that awaits the server would compile it again.
+    Box::pin(start_and_serve(env, config))
+}
+
+async fn start_and_serve(env: Env, config: MetaServerConfig) -> Result<(), MetaServerError> {
     config.check().map_err(MetaServerError)?;
     let identity = identity(&env, &config, &Channels::new(env.clone(), config.channel)).await?;
     let cluster = Some(identity.cluster);
@@ -192,7 +199,7 @@ pub async fn run<E: Env>(env: E, config: MetaServerConfig) -> Result<(), MetaSer
     Ok(())
 }
 
-fn services<E: Env>(server: &Arc<MetaServer<E>>) -> impl rpc::Handler<E> + use<E> {
+fn services(server: &Arc<MetaServer>) -> impl rpc::Handler + use<> {
     let raft = RaftHandler::new(raft::RaftService { server: server.clone() });
     let metadata = MetadataHandler::new(metadata::MetadataService { server: server.clone() });
     let cluster = ClusterHandler::new(cluster::ClusterService { server: server.clone() });
@@ -211,10 +218,10 @@ fn services<E: Env>(server: &Arc<MetaServer<E>>) -> impl rpc::Handler<E> + use<E
 }
 
 /// Reads and checks the data directory's identity. An empty directory is initialized only if `join` is set.
-async fn identity<E: Env>(
-    env: &E,
+async fn identity(
+    env: &Env,
     config: &MetaServerConfig,
-    channels: &Channels<E>,
+    channels: &Channels,
 ) -> Result<Identity, MetaServerError> {
     match Identity::read(env, "", Role::Metadata).await {
         Ok(identity) if identity.server != config.server => Err(MetaServerError(format!(

@@ -32,20 +32,16 @@ pub struct NewGroupConfig {
 ///
 /// The data directory is empty, or belongs to this server, which must not be running. The last write takes effect, so
 /// an interrupted call can be repeated.
-pub async fn new_group<E: Env>(
-    env: &E,
-    config: NewGroupConfig,
-    state: State,
-) -> Result<u64, MetaServerError> {
+pub async fn new_group(env: &Env, config: NewGroupConfig, state: State) -> Result<u64, MetaServerError> {
     start_group(env, config, state, None).await
 }
 
 /// As [`new_group`]. `open` is the directory's journal, if the caller has opened it already.
-pub(super) async fn start_group<E: Env>(
-    env: &E,
+pub(super) async fn start_group(
+    env: &Env,
     config: NewGroupConfig,
     mut state: State,
-    open: Option<Journal<E>>,
+    open: Option<Journal>,
 ) -> Result<u64, MetaServerError> {
     let NewGroupConfig { cluster, server, group, address, journal } = config;
     if !(1..=ADDRESS_BYTES_MAX).contains(&address.as_str().len()) {
@@ -97,8 +93,8 @@ pub(super) async fn start_group<E: Env>(
 
 /// Starts a new group in an empty data directory from the state of a backup that was taken at `time`. The group holds
 /// the data of this backup, so it can be restored again.
-pub async fn restore<E: Env>(
-    env: &E,
+pub async fn restore(
+    env: &Env,
     config: NewGroupConfig,
     mut state: State,
     time: WallTime,

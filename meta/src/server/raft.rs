@@ -14,7 +14,7 @@ use mooseng_core::plant;
 use mooseng_net::proto::raft::{
     FetchSnapshotReply, FetchSnapshotRequest, InquireReply, InquireRequest, Raft, RaftMessage, StateHash,
 };
-use mooseng_net::rpc::{BodyOf, Call, Code, Status};
+use mooseng_net::rpc::{Call, Code, Status};
 use mooseng_storage::{SnapshotReader, StorageError};
 use protobuf::Message as _;
 use raft::eraftpb::Message;
@@ -28,8 +28,8 @@ const PIECE_BYTES_MAX: u32 = 4 << 20;
 const BUGGIFY_DELAY: Duration = Duration::from_millis(15);
 
 #[derive(Clone)]
-pub(super) struct RaftService<E: Env> {
-    pub(super) server: Arc<MetaServer<E>>,
+pub(super) struct RaftService {
+    pub(super) server: Arc<MetaServer>,
 }
 
 /// The number in the caller's certificate.
@@ -37,7 +37,7 @@ pub(super) fn sender(call: &Call) -> Result<ServerId, Status> {
     call.claims()?.principal.server().ok_or_else(|| Status::new(Code::Denied, "only a server may do this"))
 }
 
-impl<E: Env> Raft<E> for RaftService<E> {
+impl Raft for RaftService {
     async fn step(&self, call: Call, request: RaftMessage) {
         let Ok(sender) = sender(&call) else { return };
         let Some(HostedReplica::Serving(handle)) = self.server.replicas.get(GroupId(request.group)) else {
@@ -101,7 +101,7 @@ impl<E: Env> Raft<E> for RaftService<E> {
         &self,
         _: Call,
         request: FetchSnapshotRequest,
-    ) -> Result<(FetchSnapshotReply, BodyOf<E>), Status> {
+    ) -> Result<(FetchSnapshotReply, Body), Status> {
         let (group, index) = (GroupId(request.group), request.index);
         let handle = self.server.replicas.serving(group)?;
         let gone = |error: StorageError| {

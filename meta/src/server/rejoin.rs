@@ -41,9 +41,9 @@ pub(super) struct LostReplica {
 }
 
 /// Returns the new replica, or `None` if the server may not rejoin automatically or has halted.
-pub(super) async fn rejoin<E: Env>(
-    server: &MetaServer<E>,
-    journal: &Journal<E>,
+pub(super) async fn rejoin(
+    server: &MetaServer,
+    journal: &Journal,
     group: GroupId,
     lost: &LostReplica,
 ) -> Option<Box<RecoveredReplica>> {
@@ -84,9 +84,9 @@ pub(super) async fn rejoin<E: Env>(
 }
 
 /// Writes the first record of a replica. Returns `None` if the server has halted.
-pub(super) async fn begin_replica<E: Env>(
-    env: &E,
-    journal: &Journal<E>,
+pub(super) async fn begin_replica(
+    env: &Env,
+    journal: &Journal,
     checkpoint: GroupCheckpoint,
 ) -> Option<Box<RecoveredReplica>> {
     let (group, bytes) = (checkpoint.group, encode_checkpoint(&checkpoint));
@@ -99,9 +99,9 @@ pub(super) async fn begin_replica<E: Env>(
 }
 
 /// Reports the loss, and records it in the journal unless it is there.
-pub(super) async fn fence<E: Env>(
-    env: &E,
-    journal: &Journal<E>,
+pub(super) async fn fence(
+    env: &Env,
+    journal: &Journal,
     group: GroupId,
     lost: &LostReplica,
 ) -> Result<(), StorageError> {
@@ -112,7 +112,7 @@ pub(super) async fn fence<E: Env>(
     Ok(())
 }
 
-fn announce<E: Env>(env: &E, group: GroupId, lost: &LostReplica) {
+fn announce(env: &Env, group: GroupId, lost: &LostReplica) {
     let reason = lost.why.clone();
     match lost.old {
         Some(replica) if !lost.fenced => env.note(Event::Fenced { group, replica, reason }),
@@ -138,8 +138,8 @@ fn own_address<'a>(config: &'a MetaServerConfig, lost: &'a LostReplica) -> &'a A
 }
 
 /// Retries until the leader assigns a replica id. Returns the id and the group's members.
-async fn ask_replica<E: Env>(
-    server: &MetaServer<E>,
+async fn ask_replica(
+    server: &MetaServer,
     group: GroupId,
     own: &Address,
     seeds: &[Address],
@@ -200,12 +200,7 @@ async fn ask_replica<E: Env>(
 
 /// Retries until a server returns the members. Without their addresses, the new replica could not reply to
 /// the leader.
-async fn ask_members<E: Env>(
-    server: &MetaServer<E>,
-    group: GroupId,
-    leader: &Address,
-    seeds: &[Address],
-) -> Members {
+async fn ask_members(server: &MetaServer, group: GroupId, leader: &Address, seeds: &[Address]) -> Members {
     let env = &server.env;
     let request = InquireRequest { group: group.0, replica: 0 };
     loop {
@@ -226,7 +221,7 @@ async fn ask_members<E: Env>(
 }
 
 /// Retries until a server returns the cluster id.
-pub(super) async fn ask_cluster<E: Env>(env: &E, channels: &Channels<E>, seeds: &[Address]) -> ClusterId {
+pub(super) async fn ask_cluster(env: &Env, channels: &Channels, seeds: &[Address]) -> ClusterId {
     let servers: Vec<_> = seeds.iter().map(|seed| channels.to(seed)).collect();
     let log = |last: &str| {
         let line = format!("no replica here: waiting for a server to report the cluster id; {last}");

@@ -17,11 +17,11 @@ use std::time::Duration;
 const STARTING_PAUSE: Duration = Duration::from_millis(100);
 
 #[derive(Clone)]
-pub(super) struct RecoveryService<E: Env> {
-    pub(super) server: Arc<MetaServer<E>>,
+pub(super) struct RecoveryService {
+    pub(super) server: Arc<MetaServer>,
 }
 
-impl<E: Env> Recovery<E> for RecoveryService<E> {
+impl Recovery for RecoveryService {
     async fn check_replica(
         &self,
         _: Call,
@@ -33,14 +33,14 @@ impl<E: Env> Recovery<E> for RecoveryService<E> {
 }
 
 /// Fences this server's replica when a member reports a later generation. The server then joins as a new replica.
-pub(super) async fn watch<E: Env>(server: Arc<MetaServer<E>>, pause: Duration) {
+pub(super) async fn watch(server: Arc<MetaServer>, pause: Duration) {
     loop {
         let has_asked = ask_members(&server, pause).await.is_some();
         sleep(&server.env, if has_asked { pause } else { STARTING_PAUSE }).await;
     }
 }
 
-async fn ask_members<E: Env>(server: &MetaServer<E>, timeout: Duration) -> Option<()> {
+async fn ask_members(server: &MetaServer, timeout: Duration) -> Option<()> {
     let handle = server.group().ok()?;
     let answer = handle.copy().await.ok()?.0.answer;
     let (replica, deadline) = (answer.replica?, server.env.clock().now() + timeout);

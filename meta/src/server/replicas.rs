@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// A snapshot that is kept open while peers fetch it.
-pub(super) type OpenSnapshot<E> = Arc<(SnapshotReader<E>, Manifest)>;
+pub(super) type OpenSnapshot = Arc<(SnapshotReader, Manifest)>;
 
 #[derive(Clone)]
 pub(super) enum HostedReplica {
@@ -22,12 +22,12 @@ pub(super) enum HostedReplica {
     Absent,
 }
 
-pub(super) struct ReplicaTable<E: Env> {
+pub(super) struct ReplicaTable {
     replicas: Mutex<BTreeMap<GroupId, HostedReplica>>,
-    snapshots: Mutex<BTreeMap<GroupId, OpenSnapshot<E>>>,
+    snapshots: Mutex<BTreeMap<GroupId, OpenSnapshot>>,
 }
 
-impl<E: Env> ReplicaTable<E> {
+impl ReplicaTable {
     pub(super) fn new(groups: &[GroupId]) -> Self {
         let replicas = groups.iter().map(|group| (*group, HostedReplica::Starting)).collect();
         Self { replicas: Mutex::new(replicas), snapshots: Mutex::new(BTreeMap::new()) }
@@ -37,7 +37,7 @@ impl<E: Env> ReplicaTable<E> {
         self.replicas.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn snapshots(&self) -> MutexGuard<'_, BTreeMap<GroupId, OpenSnapshot<E>>> {
+    fn snapshots(&self) -> MutexGuard<'_, BTreeMap<GroupId, OpenSnapshot>> {
         self.snapshots.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -72,7 +72,7 @@ impl<E: Env> ReplicaTable<E> {
         }
     }
 
-    pub(super) fn snapshot(&self, group: GroupId, index: u64) -> Option<OpenSnapshot<E>> {
+    pub(super) fn snapshot(&self, group: GroupId, index: u64) -> Option<OpenSnapshot> {
         self.snapshots().get(&group).filter(|open| open.1.index == index).cloned()
     }
 
@@ -80,7 +80,7 @@ impl<E: Env> ReplicaTable<E> {
         self.snapshots().retain(|other, open| (*other, open.1.index) != (group, index));
     }
 
-    pub(super) fn keep_snapshot(&self, group: GroupId, open: OpenSnapshot<E>) {
+    pub(super) fn keep_snapshot(&self, group: GroupId, open: OpenSnapshot) {
         self.snapshots().insert(group, open);
     }
 }

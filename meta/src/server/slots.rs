@@ -25,14 +25,14 @@ use std::time::Duration;
 /// How often a server looks for interrupted moves. Released slots are unavailable until their move is resumed.
 const RESUME_PAUSE: Duration = Duration::from_millis(100);
 
-pub(super) fn start<E: Env>(server: &Arc<MetaServer<E>>) {
+pub(super) fn start(server: &Arc<MetaServer>) {
     server.env.spawn("moves watched", resume_moves(server.clone()));
     if let Some(pause) = server.config.balance_pause {
         server.env.spawn("slots balanced", balance(server.clone(), pause));
     }
 }
 
-async fn resume_moves<E: Env>(server: Arc<MetaServer<E>>) {
+async fn resume_moves(server: Arc<MetaServer>) {
     loop {
         sleep(&server.env, RESUME_PAUSE).await;
         let departing =
@@ -50,7 +50,7 @@ async fn resume_moves<E: Env>(server: Arc<MetaServer<E>>) {
 }
 
 /// Moves one batch per `pause` out of each overfull group that this server leads.
-async fn balance<E: Env>(server: Arc<MetaServer<E>>, pause: Duration) {
+async fn balance(server: Arc<MetaServer>, pause: Duration) {
     let sizes = || server.known_groups.slots().sizes(server.config.files.overfull_records_min);
     let mut setbacks: BTreeMap<GroupId, Setbacks> = BTreeMap::new();
     loop {
@@ -84,7 +84,7 @@ async fn balance<E: Env>(server: Arc<MetaServer<E>>, pause: Duration) {
     }
 }
 
-impl<E: Env> MetaServer<E> {
+impl MetaServer {
     async fn move_wanted(&self, request: MoveSlotsRequest) -> Result<MoveSlotsReply, Status> {
         let (source, target) = (GroupId(request.source), GroupId(request.target));
         let wanted = request.slots.iter().take(SLOTS.into()).map(|slot| convert::slot("slots", *slot));
@@ -110,11 +110,11 @@ impl<E: Env> MetaServer<E> {
 }
 
 #[derive(Clone)]
-pub(super) struct SlotMovesService<E: Env> {
-    pub(super) server: Arc<MetaServer<E>>,
+pub(super) struct SlotMovesService {
+    pub(super) server: Arc<MetaServer>,
 }
 
-impl<E: Env> SlotMoves<E> for SlotMovesService<E> {
+impl SlotMoves for SlotMovesService {
     async fn move_slots(&self, _: Call, request: MoveSlotsRequest) -> Result<MoveSlotsReply, Status> {
         // A caller that gives up must not prolong the pause.
         let (server, (sender, receiver)) = (self.server.clone(), oneshot::channel());

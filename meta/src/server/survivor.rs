@@ -18,7 +18,7 @@ use raft::eraftpb::{ConfChangeV2, EntryType};
 use std::collections::BTreeMap;
 
 /// What a stopped server knows.
-pub struct Survivor<E: Env> {
+pub struct Survivor {
     pub identity: Identity,
     /// The end of its log. Of several survivors, the one with the highest term, and then index, knows the most.
     pub term: u64,
@@ -30,14 +30,14 @@ pub struct Survivor<E: Env> {
     /// Why its state may be wrong, or older than its log suggests.
     pub defect: Option<String>,
     group: GroupId,
-    journal: (Journal<E>, JournalConfig),
+    journal: (Journal, JournalConfig),
     state: State,
 }
 
-impl<E: Env> Survivor<E> {
+impl Survivor {
     /// Loads the snapshot and applies the whole log. The replica may not have learned that its last entries were
     /// committed, and their clients may have been answered.
-    pub async fn read(env: &E, group: GroupId, journal: JournalConfig) -> Result<Self, MetaServerError> {
+    pub async fn read(env: &Env, group: GroupId, journal: JournalConfig) -> Result<Self, MetaServerError> {
         let unusable =
             |why: &str| MetaServerError(format!("{why}; recover from another server, or restore a backup"));
         let identity = Identity::read(env, "", Role::Metadata).await?;
@@ -79,7 +79,7 @@ impl<E: Env> Survivor<E> {
     }
 
     /// Makes this server, at `address`, the only voter of a new group. Returns the group's generation.
-    pub async fn recover(self, env: &E, address: Address) -> Result<u64, MetaServerError> {
+    pub async fn recover(self, env: &Env, address: Address) -> Result<u64, MetaServerError> {
         let (Identity { cluster, server }, group, (open, journal)) =
             (self.identity, self.group, self.journal);
         start_group(env, NewGroupConfig { cluster, server, group, address, journal }, self.state, Some(open))

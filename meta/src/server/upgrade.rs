@@ -42,7 +42,7 @@ pub(super) struct UpgradeState {
 }
 
 impl UpgradeState {
-    pub(super) fn new<E: Env>(env: &E) -> Self {
+    pub(super) fn new(env: &Env) -> Self {
         let incarnation = env.rng("metadata server life", env.clock().now().as_nanos()).word();
         let (planner, obstacle, is_permitting) = Default::default();
         Self { incarnation, deciding: futures::lock::Mutex::new(()), planner, obstacle, is_permitting }
@@ -57,7 +57,7 @@ impl UpgradeState {
     }
 }
 
-impl<E: Env> MetaServer<E> {
+impl MetaServer {
     /// The view of this server's replica of a group, if it serves.
     async fn serving_view(&self, group: GroupId) -> Option<GroupView> {
         let (view, _) = self.replicas.serving(group).ok()?.copy().await.ok()?;
@@ -92,11 +92,11 @@ impl<E: Env> MetaServer<E> {
 }
 
 #[derive(Clone)]
-pub(super) struct UpgradeService<E: Env> {
-    pub(super) server: Arc<MetaServer<E>>,
+pub(super) struct UpgradeService {
+    pub(super) server: Arc<MetaServer>,
 }
 
-impl<E: Env> Process<E> for UpgradeService<E> {
+impl Process for UpgradeService {
     async fn describe_process(
         &self,
         _: Call,
@@ -134,7 +134,7 @@ impl<E: Env> Process<E> for UpgradeService<E> {
     }
 }
 
-impl<E: Env> Upgrade<E> for UpgradeService<E> {
+impl Upgrade for UpgradeService {
     async fn upgrade_status(&self, _: Call, _: UpgradeStatusRequest) -> Result<UpgradeStatusReply, Status> {
         let (survey, _) = self.server.survey(None, SURVEY_TIMEOUT).await?;
         let obstacle = self.server.upgrade.obstacle().clone();

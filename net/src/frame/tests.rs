@@ -2,6 +2,7 @@
 
 use super::*;
 use mooseng_core::random::{Rng, stream};
+use std::sync::Arc;
 
 #[derive(Clone, Debug)]
 struct TestExtent(u64);
@@ -43,7 +44,7 @@ fn all_kinds_of_bodies_round_trip() {
         (Body::Empty, &b""[..]),
         (Body::Bytes(Bytes::from_static(b"bytes")), b"bytes"),
         (Body::Checksummed(Bytes::from_static(b"summed")), b"summed"),
-        (Body::Extent(TestExtent(6)), b"sealed"),
+        (Body::Extent(Arc::new(TestExtent(6))), b"sealed"),
     ];
     for (body, bytes) in bodies {
         let mut wire = encode(&Frame { head: head.clone(), body }).unwrap().to_vec();
@@ -79,7 +80,7 @@ fn every_flipped_bit_is_noticed() {
 /// An oversized length with a valid checksum is refused before anything is allocated.
 #[test]
 fn lengths_beyond_the_limits_are_refused_on_both_sides() {
-    let mut prefix = encode_prefix(&Frame { head: Bytes::new(), body: Body::<TestExtent>::Empty }).unwrap();
+    let mut prefix = encode_prefix(&Frame { head: Bytes::new(), body: Body::Empty }).unwrap();
     let seal = |prefix: &mut [u8; 24]| {
         let crc = crc32c(&prefix[..20]);
         prefix[20..].copy_from_slice(&crc.to_le_bytes());
@@ -93,17 +94,16 @@ fn lengths_beyond_the_limits_are_refused_on_both_sides() {
     assert_eq!(decode_prefix(&prefix), Err(FrameError::BodyTooLong { bytes: u64::from(u32::MAX) }));
 
     let long = Bytes::from(vec![0; FRAME_HEAD_BYTES_MAX + 1]);
-    let too_long = encode(&Frame { head: long, body: Body::<TestExtent>::Empty });
+    let too_long = encode(&Frame { head: long, body: Body::Empty });
     assert_eq!(too_long, Err(FrameError::HeadTooLong { bytes: 1_048_577 }));
-    let too_long = encode(&Frame { head: Bytes::new(), body: Body::Extent(TestExtent(1 << 40)) });
+    let too_long = encode(&Frame { head: Bytes::new(), body: Body::Extent(Arc::new(TestExtent(1 << 40))) });
     assert_eq!(too_long, Err(FrameError::BodyTooLong { bytes: 1 << 40 }));
 }
 
 #[test]
 fn unknown_magic_version_and_flags_have_distinct_errors() {
     let seal = |at: usize, byte: u8| {
-        let mut prefix =
-            encode_prefix(&Frame { head: Bytes::new(), body: Body::<TestExtent>::Empty }).unwrap();
+        let mut prefix = encode_prefix(&Frame { head: Bytes::new(), body: Body::Empty }).unwrap();
         prefix[at] = byte;
         let crc = crc32c(&prefix[..20]);
         prefix[20..].copy_from_slice(&crc.to_le_bytes());

@@ -24,8 +24,8 @@ pub struct Enrolment {
 }
 
 /// Joins as a host. A repetition with the same `nonce` gets the same host, without another use of the token.
-pub async fn join<E: Env>(
-    env: &E,
+pub async fn join(
+    env: &Env,
     token: &Token,
     nonce: [u8; 16],
     host: JoiningHost,
@@ -36,8 +36,8 @@ pub async fn join<E: Env>(
 
 /// Gets the credential of a client with this role; `None` stands for operator or reader. A token for another role
 /// stays unused.
-pub async fn redeem<E: Env>(
-    env: &E,
+pub async fn redeem(
+    env: &Env,
     token: &Token,
     nonce: [u8; 16],
     role: Option<Role>,
@@ -47,8 +47,8 @@ pub async fn redeem<E: Env>(
     enrol(env, token, nonce, JoinRequest { role, ..JoinRequest::default() }, timeout).await
 }
 
-async fn enrol<E: Env>(
-    env: &E,
+async fn enrol(
+    env: &Env,
     token: &Token,
     nonce: [u8; 16],
     request: JoinRequest,
@@ -79,10 +79,7 @@ async fn enrol<E: Env>(
 }
 
 /// Gets the number and the credential of a disk's chunk server. The caller must act under its host's credential.
-pub async fn add_disk<E: Env>(
-    leader: &mut LeaderRoute<E>,
-    name: &str,
-) -> Result<(ServerId, Credential), LeaderError> {
+pub async fn add_disk(leader: &mut LeaderRoute, name: &str) -> Result<(ServerId, Credential), LeaderError> {
     let (key, signing) = leader.env.authority().create_key()?;
     let request = &AddDiskRequest { name: name.to_owned(), request: signing.0 };
     let reply = leader

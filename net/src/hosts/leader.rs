@@ -23,9 +23,9 @@ pub enum LeaderError {
     Identity(#[from] IdentityError),
 }
 
-pub struct LeaderRoute<E: Env> {
-    pub(super) env: E,
-    channels: Channels<E>,
+pub struct LeaderRoute {
+    pub(super) env: Env,
+    channels: Channels,
     route: Route,
     members: MemberList,
     rng: ChaCha8Rng,
@@ -33,9 +33,9 @@ pub struct LeaderRoute<E: Env> {
     divides_timeout: bool,
 }
 
-impl<E: Env> LeaderRoute<E> {
+impl LeaderRoute {
     /// `servers` must not be empty. Each call gives up after `timeout`.
-    pub fn new(env: &E, servers: Vec<Address>, config: ChannelConfig, timeout: Duration) -> Self {
+    pub fn new(env: &Env, servers: Vec<Address>, config: ChannelConfig, timeout: Duration) -> Self {
         let (channels, route) = (Channels::new(env.clone(), config), Route::new(servers, 0));
         let rng = env.rng("leader route", env.clock().now().as_nanos());
         Self {
@@ -66,7 +66,7 @@ impl<E: Env> LeaderRoute<E> {
     /// Tries one server after another. The call must be idempotent.
     pub async fn call<T, F: Future<Output = Result<T, CallError>>>(
         &mut self,
-        call: impl Fn(Channel<E>, Instant) -> F,
+        call: impl Fn(Channel, Instant) -> F,
     ) -> Result<T, LeaderError> {
         let end = self.env.clock().now() + self.timeout;
         self.route.learn(&self.members);

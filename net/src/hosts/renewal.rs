@@ -47,8 +47,8 @@ impl Authorities {
 }
 
 /// Gets a new credential for the caller, or for the host of the calling server. The old one has these `authorities`.
-pub async fn renew<E: Env>(
-    leader: &mut LeaderRoute<E>,
+pub async fn renew(
+    leader: &mut LeaderRoute,
     principal: &Principal,
     authorities: &[Certificate],
 ) -> Result<Credential, LeaderError> {
@@ -65,8 +65,8 @@ pub async fn renew<E: Env>(
 
 /// Renews a stored credential whenever it is due, and at each step of a rotation. If it is the credential of this
 /// process, also adopts it. Once per `interval`, asks the leader and reads the wall clock, which may jump.
-pub async fn keep_renewed<E: Env>(
-    leader: LeaderRoute<E>,
+pub async fn keep_renewed(
+    leader: LeaderRoute,
     stored: Credential,
     interval: Duration,
     store: impl CredentialStore,
@@ -91,8 +91,8 @@ pub async fn keep_renewed<E: Env>(
     }
 }
 
-struct Renewal<E: Env, S> {
-    leader: LeaderRoute<E>,
+struct Renewal<S> {
+    leader: LeaderRoute,
     store: S,
     principal: Principal,
     process: u64,
@@ -102,7 +102,7 @@ struct Renewal<E: Env, S> {
     known: Authorities,
 }
 
-impl<E: Env, S: CredentialStore> Renewal<E, S> {
+impl<S: CredentialStore> Renewal<S> {
     fn is_outdated(&self) -> bool {
         self.known.outdates(&self.stored.authorities)
     }

@@ -1,17 +1,16 @@
 //! A timer for the earliest deadline. If that deadline goes away, the timer fires spuriously instead of being
 //! reset: deadlines change with every call, and a reset costs more than a check.
 
+use futures::future::BoxFuture;
 use mooseng_core::time::Instant;
-use std::future::Future;
-use std::pin::Pin;
 use std::task::{Context, Poll};
 
-pub(super) struct Alarm<F> {
+pub(super) struct Alarm<'a> {
     armed_for: Instant,
-    sleep: Option<Pin<Box<F>>>,
+    sleep: Option<BoxFuture<'a, ()>>,
 }
 
-impl<F: Future<Output = ()>> Alarm<F> {
+impl<'a> Alarm<'a> {
     pub(super) fn new() -> Self {
         Self { armed_for: Instant::MAX, sleep: None }
     }
@@ -20,11 +19,11 @@ impl<F: Future<Output = ()>> Alarm<F> {
     pub(super) fn poll_due(
         &mut self,
         due: Instant,
-        sleep_until: impl FnOnce(Instant) -> F,
+        sleep_until: impl FnOnce(Instant) -> BoxFuture<'a, ()>,
         context: &mut Context<'_>,
     ) -> bool {
         if due < self.armed_for {
-            self.sleep = Some(Box::pin(sleep_until(due)));
+            self.sleep = Some(sleep_until(due));
             self.armed_for = due;
         }
         match self.sleep.as_mut().map(|sleep| sleep.as_mut().poll(context)) {

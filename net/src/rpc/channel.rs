@@ -7,7 +7,7 @@ use super::breaker::{Breaker, FailureEffect};
 use super::config::ChannelConfig;
 use super::link;
 use super::liveness::PeerLiveness;
-use super::method::{BodyOf, ExtentOf, Method};
+use super::method::Method;
 use super::payload::Payload;
 use super::status::{CallError, Code, Status};
 use super::table::{CallResult, CallTable, fits};
@@ -25,24 +25,24 @@ use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker, ready};
 
-pub struct Channel<E: Env> {
-    guard: Arc<ChannelGuard<E>>,
+pub struct Channel {
+    guard: Arc<ChannelGuard>,
 }
 
-impl<E: Env> Clone for Channel<E> {
+impl Clone for Channel {
     fn clone(&self) -> Self {
         Self { guard: self.guard.clone() }
     }
 }
 
-impl<E: Env> Channel<E> {
+impl Channel {
     /// Does not connect until the first call.
-    pub fn new(env: &E, address: Address, config: ChannelConfig) -> Self {
+    pub fn new(env: &Env, address: Address, config: ChannelConfig) -> Self {
         Self::forwarding(env, address, config, None)
     }
 
     /// A metadata server's channel for the calls of `client`, which get only that client's rights.
-    pub fn forwarding(env: &E, address: Address, config: ChannelConfig, client: Option<Claims>) -> Self {
+    pub fn forwarding(env: &Env, address: Address, config: ChannelConfig, client: Option<Claims>) -> Self {
         let state = ChannelState {
             table: CallTable::new(&config),
             breaker: Breaker::new(config.breaker),
@@ -90,7 +90,7 @@ impl<E: Env> Channel<E> {
         &self,
         method: &'static Method,
         message: Bytes,
-        body: BodyOf<E>,
+        body: Body,
         deadline: Instant,
     ) -> Result<Received, CallError> {
         self.begin(method, Payload::from_bytes(&message), body, deadline)?.await
@@ -101,7 +101,7 @@ impl<E: Env> Channel<E> {
         &self,
         method: &'static Method,
         request: &M,
-        body: BodyOf<E>,
+        body: Body,
         deadline: Instant,
     ) -> Result<(R, Bytes), CallError> {
         let received = self.begin(method, Payload::of(request), body, deadline)?.await?;
@@ -124,7 +124,7 @@ impl<E: Env> Channel<E> {
     fn send_one_way(&self, method: &'static Method, payload: Payload) -> Result<(), CallError> {
         assert!(method.one_way, "{} is not one-way: use call", method.name);
         let shared = &self.guard.shared;
-        if !fits(&payload, &Body::<ExtentOf<E>>::Empty) {
+        if !fits(&payload, &Body::Empty) {
             return Err(too_large(method));
         }
         if shared.env.buggify("rpc-notify-lost") {
@@ -146,9 +146,9 @@ impl<E: Env> Channel<E> {
         &self,
         method: &'static Method,
         payload: Payload,
-        body: BodyOf<E>,
+        body: Body,
         deadline: Instant,
-    ) -> Result<CallFuture<E>, CallError> {
+    ) -> Result<CallFuture, CallError> {
         assert!(!method.one_way, "{} is one-way: use notify", method.name);
         let shared = &self.guard.shared;
         if !fits(&payload, &body) {
@@ -168,7 +168,7 @@ impl<E: Env> Channel<E> {
 }
 
 /// Releases the lock, then wakes the link's task.
-fn wake<X>(mut state: MutexGuard<'_, ChannelState<X>>) {
+fn wake(mut state: MutexGuard<'_, ChannelState>) {
     if let Some(waker) = state.waker.take() {
         drop(state);
         waker.wake();
@@ -195,11 +195,11 @@ fn too_large(method: &Method) -> CallError {
 }
 
 /// Shared by the clones of a channel. Dropping it closes the link.
-pub(super) struct ChannelGuard<E: Env> {
-    shared: Arc<ChannelInner<E>>,
+pub(super) struct ChannelGuard {
+    shared: Arc<ChannelInner>,
 }
 
-impl<E: Env> Drop for ChannelGuard<E> {
+impl Drop for ChannelGuard {
     fn drop(&mut self) {
         let mut state = self.shared.lock();
         state.closed = true;
@@ -207,16 +207,16 @@ impl<E: Env> Drop for ChannelGuard<E> {
     }
 }
 
-pub(super) struct ChannelInner<E: Env> {
-    pub(super) env: E,
+pub(super) struct ChannelInner {
+    pub(super) env: Env,
     pub(super) address: Address,
     pub(super) config: ChannelConfig,
     pub(super) forwarded: Option<Claims>,
-    state: Mutex<ChannelState<ExtentOf<E>>>,
+    state: Mutex<ChannelState>,
 }
 
-pub(super) struct ChannelState<X> {
-    pub(super) table: CallTable<X>,
+pub(super) struct ChannelState {
+    pub(super) table: CallTable,
     breaker: Breaker,
     pub(super) liveness: PeerLiveness,
     /// A send is in progress and may be blocked.
@@ -248,7 +248,7 @@ enum LinkState {
     Connected,
 }
 
-impl<X: Extent> ChannelState<X> {
+impl ChannelState {
     fn is_connected(&self) -> bool {
         self.link == LinkState::Connected
     }
@@ -276,7 +276,7 @@ impl<X: Extent> ChannelState<X> {
         }
     }
 
-    fn wait<E: Env>(&mut self, env: &E, address: &Address, backoff: BackoffConfig) -> std::time::Duration {
+    fn wait(&mut self, env: &Env, address: &Address, backoff: BackoffConfig) -> std::time::Duration {
         let key = u64::from(mooseng_core::checksum::crc32c(address.as_str().as_bytes()));
         let rng = self.rng.get_or_insert_with(|| env.rng("rpc backoff", key));
         backoff.wait(self.failures, rng)
@@ -289,13 +289,13 @@ impl<X: Extent> ChannelState<X> {
     }
 }
 
-impl<E: Env> ChannelInner<E> {
+impl ChannelInner {
     /// Ignores poisoning: no code panics under this lock, and the state would stay consistent if it did.
-    pub(super) fn lock(&self) -> MutexGuard<'_, ChannelState<ExtentOf<E>>> {
+    pub(super) fn lock(&self) -> MutexGuard<'_, ChannelState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn admit(&self, state: &mut ChannelState<ExtentOf<E>>, now: Instant) -> Result<(), CallError> {
+    fn admit(&self, state: &mut ChannelState, now: Instant) -> Result<(), CallError> {
         state.breaker.admit(now).map_err(|until| {
             if let Some(why) = &state.distrust {
                 return CallError::Unreachable(format!("{}: {why}", self.address));
@@ -309,7 +309,7 @@ impl<E: Env> ChannelInner<E> {
     }
 
     /// Ensures that a call of `method` reaches only a server whose role serves it.
-    fn expect(&self, state: &mut ChannelState<ExtentOf<E>>, method: &Method) -> Result<(), CallError> {
+    fn expect(&self, state: &mut ChannelState, method: &Method) -> Result<(), CallError> {
         state.is_spare = false;
         let Some(peer) = &state.peer else {
             state.wanted = state.wanted.intersection(method.served_by);
@@ -320,7 +320,7 @@ impl<E: Env> ChannelInner<E> {
     }
 
     /// Wakes the link's task after a frame was queued, or spawns it.
-    fn wake_link(self: &Arc<Self>, mut state: MutexGuard<'_, ChannelState<ExtentOf<E>>>) {
+    fn wake_link(self: &Arc<Self>, mut state: MutexGuard<'_, ChannelState>) {
         if state.link == LinkState::Disconnected {
             state.link = LinkState::Connecting;
             drop(state);
@@ -385,15 +385,15 @@ impl<E: Env> ChannelInner<E> {
 }
 
 /// A call in flight. Dropping it cancels the call.
-struct CallFuture<E: Env> {
+struct CallFuture {
     /// Keeps the channel open during the call.
-    guard: Arc<ChannelGuard<E>>,
+    guard: Arc<ChannelGuard>,
     number: u64,
     result: oneshot::Receiver<CallResult>,
     done: bool,
 }
 
-impl<E: Env> Future for CallFuture<E> {
+impl Future for CallFuture {
     type Output = CallResult;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<CallResult> {
@@ -404,7 +404,7 @@ impl<E: Env> Future for CallFuture<E> {
     }
 }
 
-impl<E: Env> Drop for CallFuture<E> {
+impl Drop for CallFuture {
     fn drop(&mut self) {
         if !self.done {
             self.guard.shared.abandon(self.number);

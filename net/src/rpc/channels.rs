@@ -14,28 +14,28 @@ type Target = (Address, Option<ServerId>);
 
 /// One channel per target. Clones share them.
 #[derive(Clone)]
-pub struct Channels<E: Env> {
-    env: E,
+pub struct Channels {
+    env: Env,
     config: ChannelConfig,
-    channels: Arc<Mutex<BTreeMap<Target, Channel<E>>>>,
+    channels: Arc<Mutex<BTreeMap<Target, Channel>>>,
 }
 
-impl<E: Env> Channels<E> {
-    pub fn new(env: E, config: ChannelConfig) -> Self {
+impl Channels {
+    pub fn new(env: Env, config: ChannelConfig) -> Self {
         Self { env, config, channels: Arc::default() }
     }
 
     /// A channel to whichever server of the right role listens at `address`.
-    pub fn to(&self, address: &Address) -> Channel<E> {
+    pub fn to(&self, address: &Address) -> Channel {
         self.get((address.clone(), None))
     }
 
     /// A channel to this server and no other.
-    pub fn to_server(&self, address: &Address, server: ServerId) -> Channel<E> {
+    pub fn to_server(&self, address: &Address, server: ServerId) -> Channel {
         self.get((address.clone(), Some(server)))
     }
 
-    fn get(&self, target: Target) -> Channel<E> {
+    fn get(&self, target: Target) -> Channel {
         let mut channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);
         if channels.len() >= CHANNELS_MAX && !channels.contains_key(&target) {
             channels.pop_first();

@@ -6,7 +6,7 @@ use super::alarm::Alarm;
 use super::config::ServerConfig;
 use super::dispatcher::{Access, Dispatcher, FrameAction, Task};
 use super::hello::{self, LocalHello, Negotiated};
-use super::method::{CallReply, ExtentOf, Handler};
+use super::method::{CallReply, Handler};
 use super::peer_log::{PeerLog, host_of};
 use super::reply_queue::ReplyQueue;
 use super::status::Status;
@@ -22,8 +22,8 @@ use std::future::{Future, poll_fn};
 use std::pin::{Pin, pin};
 use std::task::{Context, Poll};
 
-pub(super) struct ServerConnection<E, H> {
-    pub(super) env: E,
+pub(super) struct ServerConnection<H> {
+    pub(super) env: Env,
     pub(super) peer: Address,
     pub(super) who: Option<Claims>,
     pub(super) trust: Trust,
@@ -48,18 +48,16 @@ enum CloseReason {
 }
 
 type Arrival = Result<Option<Received>, NetError>;
-type SenderOf<E> = <<<E as Env>::Net as Net>::Conn as Conn>::Sender;
 /// A call's number and its result, unless it was aborted.
-type Completion<E> = (u64, Result<Result<CallReply<ExtentOf<E>>, Status>, Aborted>);
+type Completion = (u64, Result<Result<CallReply, Status>, Aborted>);
 
-impl<E: Env, H: Handler<E>> ServerConnection<E, H> {
+impl<H: Handler> ServerConnection<H> {
     /// Serves the connection until it closes. Once the sender of `drain` is dropped, refuses new calls and
     /// returns after the last call in flight.
-    pub(super) async fn run(self, conn: <E::Net as Net>::Conn, drain: oneshot::Receiver<()>) {
+    pub(super) async fn run(self, conn: Box<dyn Conn>, drain: oneshot::Receiver<()>) {
         let (mut sender, receiver) = conn.split();
-        let receive = |mut receiver: <<E::Net as Net>::Conn as Conn>::Receiver| async move {
-            Some((receiver.recv().await, receiver))
-        };
+        let receive =
+            |mut receiver: Box<dyn FrameReceiver>| async move { Some((receiver.recv().await, receiver)) };
         let mut frames = pin!(unfold(receiver, receive));
         let hello_max = self.config.hello_max;
         let end = match timeout(&self.env, hello_max, self.handshake(&mut sender, frames.as_mut())).await {
@@ -77,7 +75,7 @@ impl<E: Env, H: Handler<E>> ServerConnection<E, H> {
     /// even if the peer is incompatible or no slot is free, so that both sides can report the reason.
     async fn handshake(
         &self,
-        sender: &mut SenderOf<E>,
+        sender: &mut Box<dyn FrameSender>,
         mut frames: Pin<&mut impl Stream<Item = Arrival>>,
     ) -> Result<Admitted<'_>, CloseReason> {
         let first = match frames.next().await {
@@ -110,7 +108,7 @@ impl<E: Env, H: Handler<E>> ServerConnection<E, H> {
     async fn serve(
         &self,
         mut frames: Pin<&mut impl Stream<Item = Arrival>>,
-        sender: SenderOf<E>,
+        sender: Box<dyn FrameSender>,
         mut drain: oneshot::Receiver<()>,
         Admitted { caller, pool, mut slot }: Admitted<'_>,
     ) -> CloseReason {
@@ -126,7 +124,7 @@ impl<E: Env, H: Handler<E>> ServerConnection<E, H> {
                     dispatcher.drain(clock.now());
                 }
                 // Collect finished calls first: that frees capacity.
-                collect::<E>(&mut running, &mut dispatcher, &replies, context);
+                collect(&mut running, &mut dispatcher, &replies, context);
                 slot.idle(dispatcher.idle_since());
                 if Pin::new(&mut slot.evicted).poll(context).is_ready() {
                     return Poll::Ready(CloseReason::Done);
@@ -172,7 +170,7 @@ impl<E: Env, H: Handler<E>> ServerConnection<E, H> {
         &self,
         dispatcher: &mut Dispatcher,
         arrival: Option<Arrival>,
-    ) -> Result<FrameAction<ExtentOf<E>>, CloseReason> {
+    ) -> Result<FrameAction, CloseReason> {
         match arrival {
             // The caller learns the reason when it connects again.
             Some(Ok(Some(_))) if self.trust.is_withdrawn() => Err(CloseReason::Done),
@@ -193,16 +191,16 @@ impl<E: Env, H: Handler<E>> ServerConnection<E, H> {
     }
 }
 
-async fn execute<E: Env, H: Handler<E>>(handler: &H, task: Task) -> Completion<E> {
+async fn execute<H: Handler>(handler: &H, task: Task) -> Completion {
     let work = handler.handle(task.method, task.incoming);
     (task.number, Abortable::new(work, task.abort).await)
 }
 
 /// Queues the replies of finished calls.
-fn collect<E: Env>(
-    running: &mut FuturesUnordered<impl Future<Output = Completion<E>>>,
+fn collect(
+    running: &mut FuturesUnordered<impl Future<Output = Completion>>,
     dispatcher: &mut Dispatcher,
-    replies: &ReplyQueue<ExtentOf<E>>,
+    replies: &ReplyQueue,
     context: &mut Context<'_>,
 ) {
     while let Poll::Ready(Some((number, result))) = running.poll_next_unpin(context) {
@@ -214,11 +212,7 @@ fn collect<E: Env>(
     }
 }
 
-fn expire<X: mooseng_core::env::Extent>(
-    dispatcher: &mut Dispatcher,
-    replies: &ReplyQueue<X>,
-    now: mooseng_core::time::Instant,
-) {
+fn expire(dispatcher: &mut Dispatcher, replies: &ReplyQueue, now: mooseng_core::time::Instant) {
     while let Some(action) = dispatcher.expire(now) {
         if let FrameAction::Send(frame) = action {
             replies.push(frame);
@@ -227,7 +221,7 @@ fn expire<X: mooseng_core::env::Extent>(
 }
 
 /// Sends queued frames until a send fails.
-async fn send<S: FrameSender>(mut sender: S, replies: &ReplyQueue<S::Extent>) {
+async fn send(mut sender: Box<dyn FrameSender>, replies: &ReplyQueue) {
     loop {
         let frame = replies.next().await;
         if sender.send(frame).await.is_err() {

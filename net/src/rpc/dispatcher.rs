@@ -53,9 +53,9 @@ pub(super) struct Task {
 
 /// What to do about a frame.
 #[derive(Debug)]
-pub(super) enum FrameAction<X> {
+pub(super) enum FrameAction {
     Nothing,
-    Send(Frame<X>),
+    Send(Frame),
     Execute(Task),
 }
 
@@ -82,13 +82,13 @@ impl Dispatcher {
 
     /// Handles an incoming frame. An error describes a protocol violation. `force_overload` refuses all calls
     /// but those of high priority.
-    pub(super) fn on_frame<X: Extent>(
+    pub(super) fn on_frame(
         &mut self,
         now: Instant,
         received: Received,
         access: impl Fn(u32) -> Access,
         force_overload: bool,
-    ) -> Result<FrameAction<X>, String> {
+    ) -> Result<FrameAction, String> {
         self.last_received = now;
         let head = Header::decode(&received.head).map_err(|error| error.to_string())?;
         let Access { callers, high_priority } = access(head.method);
@@ -132,14 +132,14 @@ impl Dispatcher {
         Status::new(Code::Denied, format!("{who} may not do this; use a credential with the role {callers}"))
     }
 
-    fn on_call<X: Extent>(
+    fn on_call(
         &mut self,
         now: Instant,
         head: Header,
         received: Received,
         class: CallClass,
         force_overload: bool,
-    ) -> Result<FrameAction<X>, String> {
+    ) -> Result<FrameAction, String> {
         let number = head.number;
         let overloaded =
             || FrameAction::Send(refuse(number, &Status::overloaded("the server is overloaded")));
@@ -160,13 +160,13 @@ impl Dispatcher {
         }
     }
 
-    fn on_notify<X: Extent>(
+    fn on_notify(
         &mut self,
         now: Instant,
         head: Header,
         received: Received,
         force_overload: bool,
-    ) -> FrameAction<X> {
+    ) -> FrameAction {
         if self.drain_until.is_some() || force_overload {
             return FrameAction::Nothing;
         }
@@ -201,11 +201,7 @@ impl Dispatcher {
     }
 
     /// Completes a call. Returns the reply frame if the caller still waits for one.
-    pub(super) fn complete<X: Extent>(
-        &mut self,
-        number: u64,
-        result: Result<CallReply<X>, Status>,
-    ) -> Option<Frame<X>> {
+    pub(super) fn complete(&mut self, number: u64, result: Result<CallReply, Status>) -> Option<Frame> {
         if !self.in_flight.finish(number) || is_one_way(number) {
             return None;
         }
@@ -232,7 +228,7 @@ impl Dispatcher {
     }
 
     /// Aborts one call whose deadline has passed, and returns its error reply.
-    pub(super) fn expire<X: Extent>(&mut self, now: Instant) -> Option<FrameAction<X>> {
+    pub(super) fn expire(&mut self, now: Instant) -> Option<FrameAction> {
         let number = self.in_flight.expire(now)?;
         probe!("rpc deadline passed at the server");
         if is_one_way(number) {
@@ -263,7 +259,7 @@ impl Dispatcher {
     }
 }
 
-fn refuse<X>(number: u64, status: &Status) -> Frame<X> {
+fn refuse(number: u64, status: &Status) -> Frame {
     let payload = Payload::of(&StatusDetail::from(status));
     Frame { head: payload.into_head(&Header::for_call(Kind::Refusal, number)), body: Body::Empty }
 }

@@ -7,7 +7,6 @@ use super::config::ChannelConfig;
 use super::header::{HEADER_BYTES, Header, Kind};
 use super::hello::{self, LocalHello};
 use super::liveness::LivenessAction;
-use super::method::ExtentOf;
 use super::status::{STALE, Status};
 use crate::proto::rpc::StatusDetail;
 use futures::future::{Either, select};
@@ -63,7 +62,7 @@ impl From<NetError> for Disconnect {
 }
 
 /// Runs until the connection ends or the last handle to the channel is dropped.
-pub(super) async fn run<E: Env>(shared: Arc<ChannelInner<E>>) {
+pub(super) async fn run(shared: Arc<ChannelInner>) {
     let end = {
         let connection = pin!(connection(&shared));
         let clock = pin!(run_timers(&shared));
@@ -74,7 +73,7 @@ pub(super) async fn run<E: Env>(shared: Arc<ChannelInner<E>>) {
     shared.disconnected(&end.why, end.log, end.is_untrusted);
 }
 
-async fn connection<E: Env>(shared: &ChannelInner<E>) -> Disconnect {
+async fn connection(shared: &ChannelInner) -> Disconnect {
     let clock = shared.env.clock();
     let connect_after = shared.lock().connect_after;
     if connect_after > clock.now() {
@@ -100,8 +99,8 @@ async fn connection<E: Env>(shared: &ChannelInner<E>) -> Disconnect {
 
 /// Gives an attempt `connect_max`, plus the time of its round trips if the peer has answered the first. So a distant
 /// peer gets more time, and a dead or hung one nearby does not. The error is the limit that has passed.
-async fn limit_connect<E: Env, T>(
-    env: &E,
+async fn limit_connect<T>(
+    env: &Env,
     connect_max: Duration,
     round_trip: &OnceLock<Duration>,
     attempt: impl Future<Output = T>,
@@ -115,14 +114,13 @@ async fn limit_connect<E: Env, T>(
     timeout_at(env, began + limit, attempt).await.map_err(|_| limit)
 }
 
-type ConnOf<E> = <<E as Env>::Net as Net>::Conn;
-type Halves<E> = (<ConnOf<E> as Conn>::Sender, <ConnOf<E> as Conn>::Receiver);
+type Halves = (Box<dyn FrameSender>, Box<dyn FrameReceiver>);
 
 /// Connects, and exchanges hellos.
-async fn handshake<E: Env>(
-    shared: &ChannelInner<E>,
+async fn handshake(
+    shared: &ChannelInner,
     round_trip: &OnceLock<Duration>,
-) -> Result<(Claims, Trust, Halves<E>), Disconnect> {
+) -> Result<(Claims, Trust, Halves), Disconnect> {
     let ChannelConfig { versions, cluster, build, anonymous, .. } = shared.config;
     let ours =
         LocalHello { forwarded: shared.forwarded.clone(), ..LocalHello::new(versions, cluster, build) };
@@ -147,7 +145,7 @@ async fn handshake<E: Env>(
     }
 }
 
-async fn send<E: Env>(shared: &ChannelInner<E>, mut sender: <ConnOf<E> as Conn>::Sender) -> Disconnect {
+async fn send(shared: &ChannelInner, mut sender: Box<dyn FrameSender>) -> Disconnect {
     loop {
         let frame = next_frame(shared).await;
         if let Err(error) = sender.send(frame).await {
@@ -159,7 +157,7 @@ async fn send<E: Env>(shared: &ChannelInner<E>, mut sender: <ConnOf<E> as Conn>:
     }
 }
 
-fn next_frame<E: Env>(shared: &ChannelInner<E>) -> impl Future<Output = Frame<ExtentOf<E>>> {
+fn next_frame(shared: &ChannelInner) -> impl Future<Output = Frame> {
     poll_fn(|context| {
         let mut state = shared.lock();
         let now = shared.env.clock().now();
@@ -174,11 +172,7 @@ fn next_frame<E: Env>(shared: &ChannelInner<E>) -> impl Future<Output = Frame<Ex
     })
 }
 
-async fn receive<E: Env>(
-    shared: &ChannelInner<E>,
-    mut receiver: <ConnOf<E> as Conn>::Receiver,
-    trust: Trust,
-) -> Disconnect {
+async fn receive(shared: &ChannelInner, mut receiver: Box<dyn FrameReceiver>, trust: Trust) -> Disconnect {
     loop {
         match receiver.recv().await {
             Ok(Some(_)) if trust.is_withdrawn() => return Disconnect::quiet("a CA is no longer trusted"),
@@ -198,7 +192,7 @@ async fn receive<E: Env>(
 }
 
 /// Delivers a frame to its call. An error describes a protocol violation.
-fn deliver<E: Env>(shared: &ChannelInner<E>, mut received: Received) -> Result<(), String> {
+fn deliver(shared: &ChannelInner, mut received: Received) -> Result<(), String> {
     let head = Header::decode(&received.head).map_err(|error| error.to_string())?;
     received.head = received.head.slice(HEADER_BYTES..);
     let result = match head.kind {
@@ -227,7 +221,7 @@ fn deliver<E: Env>(shared: &ChannelInner<E>, mut received: Received) -> Result<(
 }
 
 /// Expires calls and sends pings. Returns when the peer is unresponsive or the channel is closed.
-async fn run_timers<E: Env>(shared: &ChannelInner<E>) -> Disconnect {
+async fn run_timers(shared: &ChannelInner) -> Disconnect {
     let clock = shared.env.clock();
     let mut alarm = Alarm::new();
     poll_fn(|context| {
@@ -247,7 +241,7 @@ async fn run_timers<E: Env>(shared: &ChannelInner<E>) -> Disconnect {
 }
 
 /// The next deadline (`Instant::MAX` if there is none), or `None` if the channel is closed.
-fn next_due<E: Env>(shared: &ChannelInner<E>, context: &Context<'_>) -> Option<Instant> {
+fn next_due(shared: &ChannelInner, context: &Context<'_>) -> Option<Instant> {
     let mut state = shared.lock();
     if state.closed {
         return None;
@@ -257,7 +251,7 @@ fn next_due<E: Env>(shared: &ChannelInner<E>, context: &Context<'_>) -> Option<I
     Some(dues.into_iter().flatten().min().unwrap_or(Instant::MAX))
 }
 
-fn on_timer<E: Env>(shared: &ChannelInner<E>, context: &Context<'_>) -> Option<Disconnect> {
+fn on_timer(shared: &ChannelInner, context: &Context<'_>) -> Option<Disconnect> {
     let now = shared.env.clock().now();
     let mut state = shared.lock();
     let expired = state.table.expire(now);
@@ -285,7 +279,7 @@ fn on_timer<E: Env>(shared: &ChannelInner<E>, context: &Context<'_>) -> Option<D
 mod tests {
     use super::*;
     use crate::testing::TestEnv;
-    use mooseng_core::env::sleep;
+    use mooseng_core::env::{Machine, sleep};
 
     /// Connects to a peer that answers first after `first_ms`, and is done after a further `rest_ms`.
     fn connect(first_ms: u64, rest_ms: u64) -> Result<(), u128> {
@@ -294,11 +288,11 @@ mod tests {
         env.run(async move {
             let round_trip = OnceLock::new();
             let attempt = async {
-                sleep(&own, first).await;
+                sleep(&own.env(), first).await;
                 round_trip.set(first).unwrap();
-                sleep(&own, Duration::from_millis(rest_ms)).await;
+                sleep(&own.env(), Duration::from_millis(rest_ms)).await;
             };
-            let end = limit_connect(&own, Duration::from_millis(500), &round_trip, attempt).await;
+            let end = limit_connect(&own.env(), Duration::from_millis(500), &round_trip, attempt).await;
             end.map_err(|limit| limit.as_millis())
         })
     }

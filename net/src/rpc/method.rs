@@ -11,11 +11,6 @@ use mooseng_core::time::Instant;
 use prost::Message;
 use std::future::Future;
 
-/// The environment's disk extent type, from which a reply body can be sent.
-pub type ExtentOf<E> = <<E as Env>::Disk as Disk>::Extent;
-/// The bulk data that follows a message.
-pub type BodyOf<E> = Body<ExtentOf<E>>;
-
 /// A method of a service. Its number is assigned in the .proto file and never changes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Method {
@@ -78,17 +73,17 @@ pub struct Incoming {
 
 /// An encoded reply.
 #[derive(Clone, Debug)]
-pub struct CallReply<X> {
+pub struct CallReply {
     pub(super) payload: Payload,
-    pub(super) body: Body<X>,
+    pub(super) body: Body,
 }
 
-impl<X: Extent> CallReply<X> {
-    pub fn of<M: Message>(message: &M, body: Body<X>) -> Self {
+impl CallReply {
+    pub fn of<M: Message>(message: &M, body: Body) -> Self {
         Self { payload: Payload::of(message), body }
     }
 
-    pub fn from_bytes(message: &[u8], body: Body<X>) -> Self {
+    pub fn from_bytes(message: &[u8], body: Body) -> Self {
         Self { payload: Payload::from_bytes(message), body }
     }
 
@@ -99,7 +94,7 @@ impl<X: Extent> CallReply<X> {
 }
 
 /// Executes calls. A pair of handlers is a handler that serves the methods of both.
-pub trait Handler<E: Env>: Clone + Send + Sync + 'static {
+pub trait Handler: Clone + Send + Sync + 'static {
     /// Does this handler implement the method?
     fn serves(&self, method: u32) -> bool;
 
@@ -113,10 +108,10 @@ pub trait Handler<E: Env>: Clone + Send + Sync + 'static {
         &self,
         method: u32,
         incoming: Incoming,
-    ) -> impl Future<Output = Result<CallReply<ExtentOf<E>>, Status>> + Send;
+    ) -> impl Future<Output = Result<CallReply, Status>> + Send;
 }
 
-impl<E: Env, A: Handler<E>, B: Handler<E>> Handler<E> for (A, B) {
+impl<A: Handler, B: Handler> Handler for (A, B) {
     fn serves(&self, method: u32) -> bool {
         self.0.serves(method) || self.1.serves(method)
     }
@@ -133,7 +128,7 @@ impl<E: Env, A: Handler<E>, B: Handler<E>> Handler<E> for (A, B) {
         &self,
         method: u32,
         incoming: Incoming,
-    ) -> impl Future<Output = Result<CallReply<ExtentOf<E>>, Status>> + Send {
+    ) -> impl Future<Output = Result<CallReply, Status>> + Send {
         if self.0.serves(method) {
             Either::Left(self.0.handle(method, incoming))
         } else {

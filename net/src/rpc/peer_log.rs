@@ -69,7 +69,7 @@ impl PeerLog {
     }
 
     /// Logs a line about `peer`, subject to the rate limit.
-    pub(super) fn log<E: Env>(&self, env: &E, peer: &Address, line: String) {
+    pub(super) fn log(&self, env: &Env, peer: &Address, line: String) {
         let decision = self.lock().decide(peer, &line, env.clock().now());
         match decision {
             LogDecision::Log => env.note(Event::Note(line)),

@@ -7,25 +7,25 @@ use std::future::{Future, poll_fn};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::task::Poll;
 
-pub(super) struct ReplyQueue<X> {
+pub(super) struct ReplyQueue {
     /// At this length the connection stops reading requests.
     frames_max: usize,
-    queue: Mutex<QueuedReplies<X>>,
+    queue: Mutex<QueuedReplies>,
 }
 
-struct QueuedReplies<X> {
-    frames: VecDeque<Frame<X>>,
+struct QueuedReplies {
+    frames: VecDeque<Frame>,
     /// The last dequeued frame is still being sent.
     sending: bool,
 }
 
-impl<X> ReplyQueue<X> {
+impl ReplyQueue {
     pub(super) fn new(frames_max: usize) -> Self {
         let queue = QueuedReplies { frames: VecDeque::new(), sending: false };
         Self { frames_max, queue: Mutex::new(queue) }
     }
 
-    pub(super) fn push(&self, frame: Frame<X>) {
+    pub(super) fn push(&self, frame: Frame) {
         self.lock().frames.push_back(frame);
     }
 
@@ -40,7 +40,7 @@ impl<X> ReplyQueue<X> {
     }
 
     /// Returns the next frame. Call it only after the previous one has been sent.
-    pub(super) fn next(&self) -> impl Future<Output = Frame<X>> {
+    pub(super) fn next(&self) -> impl Future<Output = Frame> {
         poll_fn(|_| {
             let mut queue = self.lock();
             let frame = queue.frames.pop_front();
@@ -49,7 +49,7 @@ impl<X> ReplyQueue<X> {
         })
     }
 
-    fn lock(&self) -> MutexGuard<'_, QueuedReplies<X>> {
+    fn lock(&self) -> MutexGuard<'_, QueuedReplies> {
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -14,9 +14,9 @@ use std::time::Duration;
 const PAUSE_AFTER_ERROR: Duration = Duration::from_millis(50);
 
 /// Serves connections within the limits of `admission` until the future is dropped.
-pub async fn serve<E: Env, H: Handler<E>>(
-    env: E,
-    mut listener: <E::Net as Net>::Listener,
+pub async fn serve<H: Handler>(
+    env: Env,
+    mut listener: Box<dyn Listener>,
     handler: H,
     config: ServerConfig,
     admission: Admission,

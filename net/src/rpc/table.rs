@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 pub(super) type CallResult = Result<Received, CallError>;
 
-pub(super) struct CallTable<X> {
+pub(super) struct CallTable {
     calls_max: usize,
     queue_frames_max: usize,
     queue_bytes_max: usize,
@@ -22,7 +22,7 @@ pub(super) struct CallTable<X> {
     number_next: u64,
     waiting: BTreeMap<u64, PendingCall>,
     deadlines: BTreeSet<(Instant, u64)>,
-    queue: VecDeque<Outgoing<X>>,
+    queue: VecDeque<Outgoing>,
     queue_bytes: usize,
 }
 
@@ -33,8 +33,8 @@ struct PendingCall {
     sent: bool,
 }
 
-enum Outgoing<X> {
-    Call { number: u64, method: u32, payload: Payload, body: Body<X> },
+enum Outgoing {
+    Call { number: u64, method: u32, payload: Payload, body: Body },
     Notify { method: u32, payload: Payload },
     Cancel { number: u64 },
     Ping,
@@ -47,7 +47,7 @@ pub(super) struct Expired {
     pub(super) unanswered: usize,
 }
 
-impl<X: Extent> CallTable<X> {
+impl CallTable {
     pub(super) fn new(config: &ChannelConfig) -> Self {
         Self {
             calls_max: config.calls_max,
@@ -66,7 +66,7 @@ impl<X: Extent> CallTable<X> {
         &mut self,
         method: u32,
         payload: Payload,
-        body: Body<X>,
+        body: Body,
         deadline: Instant,
     ) -> Result<(u64, oneshot::Receiver<CallResult>), CallError> {
         if self.waiting.len() >= self.calls_max {
@@ -91,7 +91,7 @@ impl<X: Extent> CallTable<X> {
     }
 
     /// Dequeues the next frame to send. A call's remaining time is computed from `now`.
-    pub(super) fn next_frame(&mut self, now: Instant) -> Option<Frame<X>> {
+    pub(super) fn next_frame(&mut self, now: Instant) -> Option<Frame> {
         let outgoing = self.queue.pop_front()?;
         self.queue_bytes -= outgoing.bytes();
         let (head, body) = match outgoing {
@@ -213,7 +213,7 @@ impl<X: Extent> CallTable<X> {
         (1..).find(|number| !self.waiting.contains_key(number)).unwrap_or(self.number_next)
     }
 
-    fn enqueue(&mut self, outgoing: Outgoing<X>) -> Result<(), CallError> {
+    fn enqueue(&mut self, outgoing: Outgoing) -> Result<(), CallError> {
         assert!(!self.queue.is_empty() || self.queue_bytes == 0, "an empty queue counts no bytes");
         let bytes = outgoing.bytes();
         let bytes_after = self.queue_bytes.saturating_add(bytes);
@@ -245,11 +245,11 @@ impl<X: Extent> CallTable<X> {
 }
 
 /// Do the payload and the body fit in one frame?
-pub(super) fn fits<X: Extent>(payload: &Payload, body: &Body<X>) -> bool {
+pub(super) fn fits(payload: &Payload, body: &Body) -> bool {
     payload.head_bytes() <= FRAME_HEAD_BYTES_MAX && body.len() <= FRAME_BODY_BYTES_MAX as u64
 }
 
-impl<X: Extent> Outgoing<X> {
+impl Outgoing {
     fn bytes(&self) -> usize {
         match self {
             // Sizes were checked before queueing, so the body length fits a usize.

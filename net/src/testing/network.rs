@@ -6,7 +6,7 @@ use futures::StreamExt;
 use futures::channel::mpsc;
 use mooseng_core::env::{
     Accepted, Address, Authority, Body, Conn, Frame, FrameReceiver, FrameSender, Listener, Net, NetError,
-    Received,
+    Received, async_trait,
 };
 use mooseng_core::identity::records::Records;
 use mooseng_core::identity::{Claims, Credential, Fingerprint, IdentityError, Validity};
@@ -24,7 +24,7 @@ pub(crate) struct TestNet {
 
 #[derive(Default)]
 struct NetState {
-    listeners: BTreeMap<Address, mpsc::UnboundedSender<Accepted<TestConn>>>,
+    listeners: BTreeMap<Address, mpsc::UnboundedSender<Accepted>>,
     pipes: Vec<Arc<TestPipe>>,
     connected: usize,
     /// The certificates of later connections, if they are not `operator/test` and `meta/1`.
@@ -106,7 +106,7 @@ impl TestNet {
         let (there, back) = (Arc::new(TestPipe::default()), Arc::new(TestPipe::default()));
         let conn = TestConn { sends: back.clone(), receives: there.clone(), who: caller };
         let peer = Address::new("caller");
-        listener.unbounded_send(Accepted { conn, peer }).map_err(|_| unreachable())?;
+        listener.unbounded_send(Accepted { conn: Box::new(conn), peer }).map_err(|_| unreachable())?;
         state.pipes.extend([there.clone(), back.clone()]);
         state.connected += 1;
         Ok(TestConn {
@@ -122,11 +122,8 @@ impl TestNet {
     }
 }
 
+#[async_trait]
 impl Net for TestNet {
-    type Extent = TestExtent;
-    type Conn = TestConn;
-    type Listener = TestListener;
-
     fn adopt(&self, credential: &Credential) -> Result<(), IdentityError> {
         self.state.lock().unwrap().caller = Some(Records::new().read(&credential.certificate)?);
         Ok(())
@@ -136,30 +133,33 @@ impl Net for TestNet {
         self.state.lock().unwrap().caller.clone().or_else(|| Some(claims("operator/test")))
     }
 
-    async fn connect(&self, address: &Address) -> Result<TestConn, NetError> {
-        self.dial(address, self.identity())
+    async fn connect(&self, address: &Address) -> Result<Box<dyn Conn>, NetError> {
+        Ok(Box::new(self.dial(address, self.identity())?))
     }
 
-    async fn connect_anonymously(&self, address: &Address, _: Fingerprint) -> Result<TestConn, NetError> {
-        self.dial(address, None)
+    async fn connect_anonymously(
+        &self,
+        address: &Address,
+        _: Fingerprint,
+    ) -> Result<Box<dyn Conn>, NetError> {
+        Ok(Box::new(self.dial(address, None)?))
     }
 
-    async fn listen(&self, address: &Address) -> Result<TestListener, NetError> {
+    async fn listen(&self, address: &Address) -> Result<Box<dyn Listener>, NetError> {
         let (sender, incoming) = mpsc::unbounded();
         self.state.lock().unwrap().listeners.insert(address.clone(), sender);
-        Ok(TestListener { address: address.clone(), incoming })
+        Ok(Box::new(TestListener { address: address.clone(), incoming }))
     }
 }
 
 pub(crate) struct TestListener {
     address: Address,
-    incoming: mpsc::UnboundedReceiver<Accepted<TestConn>>,
+    incoming: mpsc::UnboundedReceiver<Accepted>,
 }
 
+#[async_trait]
 impl Listener for TestListener {
-    type Conn = TestConn;
-
-    async fn accept(&mut self) -> Result<Accepted<TestConn>, NetError> {
+    async fn accept(&mut self) -> Result<Accepted, NetError> {
         let closed = || NetError::Closed { what: "the network was dropped".into() };
         self.incoming.next().await.ok_or_else(closed)
     }
@@ -176,16 +176,12 @@ pub(crate) struct TestConn {
 }
 
 impl Conn for TestConn {
-    type Extent = TestExtent;
-    type Sender = TestSender;
-    type Receiver = TestReceiver;
-
     fn who(&self) -> Option<&Claims> {
         self.who.as_ref()
     }
 
-    fn split(self) -> (TestSender, TestReceiver) {
-        (TestSender(self.sends), TestReceiver(self.receives))
+    fn split(self: Box<Self>) -> (Box<dyn FrameSender>, Box<dyn FrameReceiver>) {
+        (Box::new(TestSender(self.sends)), Box::new(TestReceiver(self.receives)))
     }
 }
 
@@ -197,10 +193,9 @@ impl Drop for TestSender {
     }
 }
 
+#[async_trait]
 impl FrameSender for TestSender {
-    type Extent = TestExtent;
-
-    async fn send(&mut self, frame: Frame<TestExtent>) -> Result<(), NetError> {
+    async fn send(&mut self, frame: Frame) -> Result<(), NetError> {
         poll_fn(|context| {
             let mut pipe = self.0.state.lock().unwrap();
             match &pipe.broken {
@@ -215,7 +210,8 @@ impl FrameSender for TestSender {
         .await?;
         let body = match frame.body {
             Body::Empty => Bytes::new(),
-            Body::Bytes(bytes) | Body::Checksummed(bytes) | Body::Extent(TestExtent(bytes)) => bytes,
+            Body::Bytes(bytes) | Body::Checksummed(bytes) => bytes,
+            Body::Extent(extent) => extent.downcast::<TestExtent>().0.clone(),
         };
         self.0.change(|pipe| {
             if !pipe.silent {
@@ -237,6 +233,7 @@ impl Drop for TestReceiver {
     }
 }
 
+#[async_trait]
 impl FrameReceiver for TestReceiver {
     async fn recv(&mut self) -> Result<Option<Received>, NetError> {
         poll_fn(|context| {

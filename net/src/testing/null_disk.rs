@@ -1,7 +1,8 @@
 //! An empty disk stub: this crate's tests need no storage.
 
 use bytes::Bytes;
-use mooseng_core::env::{Disk, DiskError, DiskSpace, Extent, File, OpenMode};
+use mooseng_core::env::{Disk, DiskError, DiskSpace, Extent, File, OpenMode, async_trait};
+use std::sync::Arc;
 
 #[derive(Clone)]
 pub(crate) struct NullDisk;
@@ -20,11 +21,9 @@ fn not_found<T>(path: &str) -> Result<T, DiskError> {
     Err(DiskError::NotFound { path: path.to_owned() })
 }
 
+#[async_trait]
 impl Disk for NullDisk {
-    type Extent = TestExtent;
-    type File = NullDisk;
-
-    async fn open(&self, path: &str, _mode: OpenMode) -> Result<NullDisk, DiskError> {
+    async fn open(&self, path: &str, _mode: OpenMode) -> Result<Arc<dyn File>, DiskError> {
         not_found(path)
     }
 
@@ -50,33 +49,5 @@ impl Disk for NullDisk {
 
     async fn space(&self) -> Result<DiskSpace, DiskError> {
         Ok(DiskSpace { total: 0, free: 0 })
-    }
-}
-
-impl File for NullDisk {
-    type Extent = TestExtent;
-
-    async fn read_at(&self, _offset: u64, _len: usize) -> Result<Bytes, DiskError> {
-        not_found("")
-    }
-
-    async fn write_at(&self, _offset: u64, _bytes: Bytes) -> Result<(), DiskError> {
-        not_found("")
-    }
-
-    async fn sync(&self) -> Result<(), DiskError> {
-        not_found("")
-    }
-
-    async fn length(&self) -> Result<u64, DiskError> {
-        not_found("")
-    }
-
-    async fn set_len(&self, _len: u64) -> Result<(), DiskError> {
-        not_found("")
-    }
-
-    async fn extent(&self, _offset: u64, _len: u64) -> Result<TestExtent, DiskError> {
-        not_found("")
     }
 }

@@ -1,10 +1,11 @@
 //! `Env` for madsim: a cheap handle that serves as a process's clock, disk and network. Once the process is
 //! dead, the handle does nothing and its futures never complete.
 
+use futures::future::BoxFuture;
 use crate::disk::Storage;
 use crate::host::{HostState, Process};
 use madsim::time::Sleep;
-use mooseng_core::env::{Clock, Env};
+use mooseng_core::env::{Authority, Machine, JobOutput, Net, Disk, Job, async_trait, Clock, Env};
 use mooseng_core::event::Event;
 use mooseng_core::identity::records::Records;
 use mooseng_core::random;
@@ -45,25 +46,22 @@ impl MadEnv {
     }
 }
 
-impl Env for MadEnv {
-    type Authority = Records;
-    type Clock = MadEnv;
-    type Disk = MadEnv;
-    type Net = MadEnv;
+#[async_trait]
+impl Machine for MadEnv {
 
-    fn authority(&self) -> &Records {
+    fn authority(&self) -> &dyn Authority {
         self.host().run_state().records()
     }
 
-    fn clock(&self) -> &MadEnv {
+    fn clock(&self) -> &dyn Clock {
         self
     }
 
-    fn disk(&self) -> &MadEnv {
+    fn disk(&self) -> &dyn Disk {
         self
     }
 
-    fn net(&self) -> &MadEnv {
+    fn net(&self) -> &dyn Net {
         self
     }
 
@@ -74,13 +72,13 @@ impl Env for MadEnv {
         random::stream(seed, purpose, host.number(), key)
     }
 
-    fn spawn(&self, _name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
+    fn spawn(&self, _name: &'static str, task: BoxFuture<'static, ()>) {
         if self.process.is_alive() {
             self.process.node().spawn(task);
         }
     }
 
-    async fn compute<T: Send + 'static>(&self, _bytes: usize, job: impl FnOnce() -> T + Send + 'static) -> T {
+    async fn compute(&self, _bytes: usize, job: Job) -> JobOutput {
         self.hang_if_dead().await;
         job()
     }
@@ -110,8 +108,8 @@ impl Clock for MadEnv {
         host.clock().wall(host.run_state().elapsed())
     }
 
-    fn sleep_until(&self, deadline: Instant) -> impl Future<Output = ()> + Send {
-        LocalSleep { env: self, deadline, sleep: None }
+    fn sleep_until(&self, deadline: Instant) -> BoxFuture<'_, ()> { Box::pin(
+        LocalSleep { env: self, deadline, sleep: None })
     }
 }
 

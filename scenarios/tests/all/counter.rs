@@ -11,7 +11,7 @@ use mooseng_meta::group::records::{GroupCheckpoint, encode_checkpoint};
 use mooseng_meta::group::recovery::{Recovery, recover};
 use mooseng_meta::group::{Members, Replica};
 use mooseng_net::rpc::Channels;
-use mooseng_sim::machine::{MachineConfig, NodeConfig, Sim, SimEnv};
+use mooseng_sim::machine::{MachineConfig, NodeConfig, Sim};
 use mooseng_storage::{Journal, JournalConfig, snapshot};
 use std::time::Duration;
 
@@ -42,7 +42,6 @@ impl ReplicatedState for Sum {
 struct Counter(RaftGroup<Self>);
 
 impl StateMachine for Counter {
-    type Env = SimEnv;
     type State = Sum;
     type Request = (u8, Responder<u8>);
     type Proposer = Responder<u8>;
@@ -77,7 +76,7 @@ impl StateMachine for Counter {
 }
 
 /// Creates a group with one voter.
-async fn new_group(env: &SimEnv) -> RaftGroup<Counter> {
+async fn new_group(env: &Env) -> RaftGroup<Counter> {
     let (group, replica) = (GroupId(1), ReplicaId(1));
     let members = Members::genesis(&[(replica, ServerId(1), Address::new("counter:1"))]);
     let first = GroupCheckpoint::first(group, replica, (1, 1), members);

@@ -3,6 +3,7 @@
 use crate::group::catches;
 use crate::testbed::client::connect;
 use crate::testbed::{Testbed, address, name, node};
+use mooseng_core::env::Env;
 use mooseng_core::level::LevelRange;
 use mooseng_core::time::Instant;
 use mooseng_net::hosts::LeaderRoute;
@@ -11,13 +12,13 @@ use mooseng_net::proto::cluster::{ClusterClient, RemoveReplicaRequest};
 use mooseng_net::proto::groups::{AddGroupRequest, LayoutClient, MoveLeaderRequest, PlaceGroupRequest};
 use mooseng_net::proto::metadata::{KeepAliveRequest, MetadataClient};
 use mooseng_net::rpc::{CallError, Channel, ChannelConfig};
-use mooseng_sim::machine::{Fault, SimEnv};
+use mooseng_sim::machine::Fault;
 use std::time::Duration;
 
 /// Calls the leader as an operator on server 1.
 fn call<T: Send + 'static, F: Future<Output = Result<T, CallError>> + Send>(
     cluster: &mut Testbed,
-    call: impl Fn(Channel<SimEnv>, Instant) -> F + Send + Sync + 'static,
+    call: impl Fn(Channel, Instant) -> F + Send + Sync + 'static,
 ) -> Result<T, String> {
     let env = cluster.sim.env(node(1)).acting_as("operator/anna".parse().expect("a principal"));
     let timeout = Duration::from_secs(5);

@@ -3,11 +3,11 @@
 use crate::group::catches;
 use crate::testbed::{self, Testbed, address};
 use mooseng_client::{Session, SessionConfig};
-use mooseng_core::env::sleep;
+use mooseng_core::env::{Env, sleep};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Answer, AttrChange, Limit, Name, Op, QuotaLimits, Refusal, RenameMode};
 use mooseng_core::random::{self, Rng};
-use mooseng_sim::machine::{Fault, NodeConfig, NodeId, SimEnv};
+use mooseng_sim::machine::{Fault, NodeConfig, NodeId};
 use std::sync::mpsc;
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ const EXCEEDED: Option<Refusal> = Some(Refusal::QuotaExceeded);
 /// `/top` has the quota. It, `/top/middle` and `/top/middle/bottom` are each in another group than their parent.
 struct Tree {
     testbed: Testbed,
-    client: (NodeId, Session<SimEnv>),
+    client: (NodeId, Session),
     path: Vec<InodeId>,
 }
 

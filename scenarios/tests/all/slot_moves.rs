@@ -15,7 +15,7 @@ use mooseng_net::hosts::LeaderRoute;
 use mooseng_net::proto::metadata::{MetadataClient, MutateRequest};
 use mooseng_net::proto::slot_moves::{MoveSlotsRequest, SlotBalanceRequest, SlotMovesClient};
 use mooseng_net::rpc::{Channel, ChannelConfig};
-use mooseng_sim::machine::{Fault, SimEnv};
+use mooseng_sim::machine::Fault;
 use std::sync::mpsc;
 use std::time::Duration;
 
@@ -44,7 +44,7 @@ impl Cluster {
     fn run<F: Future<Output: Send> + Send + 'static>(
         &mut self,
         (node, session): Client,
-        work: impl FnOnce(SimEnv, Session<SimEnv>) -> F,
+        work: impl FnOnce(Env, Session) -> F,
     ) -> F::Output {
         let work = work(self.testbed.sim.env(node), session);
         self.testbed.sim.run(node, 2 * TIMEOUT, work).expect("in time")
@@ -64,7 +64,7 @@ impl Cluster {
         attr(self.change(self.client.clone(), create(InodeId::ROOT, "file")))
     }
 
-    fn open_file(&mut self) -> Hold<SimEnv> {
+    fn open_file(&mut self) -> Hold {
         let inode = self.create_file().inode;
         let opened = self.run(self.client.clone(), |_, session| async move {
             session.open_inode_as(&Caller::ROOT, inode, Access::READ, true).await
@@ -72,7 +72,7 @@ impl Cluster {
         opened.expect("a reply").1.expect("the file is open")
     }
 
-    fn close(&mut self, hold: Hold<SimEnv>) {
+    fn close(&mut self, hold: Hold) {
         self.run(self.client.clone(), |_, session| async move { session.release(hold) });
         self.testbed.wait(1);
     }
@@ -125,7 +125,7 @@ impl Cluster {
     }
 }
 
-fn route(env: &SimEnv) -> LeaderRoute<SimEnv> {
+fn route(env: &Env) -> LeaderRoute {
     LeaderRoute::new(env, servers(), ChannelConfig::default(), TIMEOUT)
 }
 

@@ -14,7 +14,7 @@ use mooseng_meta::files::FileServiceHandle;
 use mooseng_meta::group::handle::GroupView;
 use mooseng_meta::server::{self, FormatConfig, MetaServerConfig, NewGroupConfig, Tap};
 use mooseng_meta::state::{LOCATION_BYTES_MAX, StateConfig, merge};
-use mooseng_sim::machine::{Fault, MachineConfig, NodeConfig, NodeId, Sim, SimEnv, SimEvent};
+use mooseng_sim::machine::{Fault, MachineConfig, NodeConfig, NodeId, Sim, SimEvent};
 use mooseng_sim::programs;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -205,7 +205,7 @@ impl Testbed {
             address: address(server),
             journal: config(server).journal,
         };
-        let restore = |env: SimEnv| async move { server::restore(&env, group, state, WallTime(0)).await };
+        let restore = |env: Env| async move { server::restore(&env, group, state, WallTime(0)).await };
         self.sim
             .run_process(node(server), Duration::from_secs(30), restore)
             .expect("in time")

@@ -5,7 +5,7 @@
 use super::monitor::Monitor;
 use super::servers::{GROUP, versions};
 use super::{chunks, servers};
-use crate::machine::{Control, SimEnv};
+use crate::machine::{Control, Simulated};
 use crate::oracle::Fact;
 use crate::oracle::rights::{Attack, Attacker, FORGED_TERM, Outcome};
 use crate::plan::{Plan, Topology};
@@ -56,7 +56,7 @@ impl Attackers {
     }
 
     /// Attacks until the faults heal.
-    pub(super) async fn run(self: Arc<Self>, env: SimEnv) {
+    pub(super) async fn run(self: Arc<Self>, env: Env) {
         let mut rng = env.rng("attackers", 0);
         let is_used = |method: &Method| {
             self.topology.groups > 1
@@ -82,7 +82,7 @@ impl Attackers {
     }
 
     /// A channel with the attacker's credential.
-    fn channel(&self, env: &SimEnv, attacker: Attacker, address: Address) -> Channel<SimEnv> {
+    fn channel(&self, env: &Env, attacker: Attacker, address: Address) -> Channel {
         let (env, tool) = (env.without_credential(), env.authority());
         let mut config = ChannelConfig { versions: versions(env.wire_version()), ..ChannelConfig::default() };
         let days = |from: i64, lifetime: u64| {
@@ -107,11 +107,11 @@ impl Attackers {
             tool.issue(&authority, &Claims { principal, validity, serial: 1 << 47 }).expect("a valid CA");
         // The attacker itself has no reason to distrust the servers.
         credential.authorities.push(self.authority.certificate.clone());
-        env.adopt(&credential).expect("a consistent credential");
+        env.net().adopt(&credential).expect("a consistent credential");
         Channel::new(&env, address, config)
     }
 
-    async fn call(&self, env: &SimEnv, method: &'static Method, rng: &mut ChaCha8Rng) {
+    async fn call(&self, env: &Env, method: &'static Method, rng: &mut ChaCha8Rng) {
         let role = *rng.pick(&Role::ALL);
         let attackers =
             [Attacker::Stranger, Attacker::Foreign(role), Attacker::Expired(role), Attacker::Member(role)];
@@ -128,7 +128,7 @@ impl Attackers {
     }
 
     /// A hostile server speaks for an honest one.
-    async fn lie(&self, env: &SimEnv, rng: &mut ChaCha8Rng) {
+    async fn lie(&self, env: &Env, rng: &mut ChaCha8Rng) {
         let address = self.metadata_server(rng);
         let client = |role| ClusterClient::new(self.channel(env, Attacker::Member(role), address));
         let server = chunks::server_id(1).0;
@@ -157,7 +157,7 @@ impl Attackers {
 
     /// Sends a Raft heartbeat of a far later term in the name of another replica: as a hostile metadata server, or as
     /// a chunk server that has the number of that replica's server.
-    async fn forge_heartbeat(&self, env: &SimEnv, rng: &mut ChaCha8Rng) {
+    async fn forge_heartbeat(&self, env: &Env, rng: &mut ChaCha8Rng) {
         let address = self.metadata_server(rng);
         let mut client = RaftClient::new(self.channel(env, Attacker::Member(Role::Meta), address.clone()));
         let reply = client.inquire(&InquireRequest { group: GROUP.0, replica: 0 }, deadline(env)).await;
@@ -195,7 +195,7 @@ impl Attackers {
     }
 }
 
-fn deadline(env: &SimEnv) -> Instant {
+fn deadline(env: &Env) -> Instant {
     env.clock().now() + CALL_MAX
 }
 

@@ -22,7 +22,7 @@ use super::files::DataConfig;
 use super::record::RunRecord;
 use super::schedule::{Due, FaultSchedule, Roles};
 use super::servers::{self, CLUSTER, GROUP, MetaServers};
-use crate::machine::{Fault, NodeId, Sim, SimEnv};
+use crate::machine::{Fault, NodeId, Sim};
 use crate::oracle::{Judge, Promise, RunSettings, Violation};
 use crate::plan::{NodeName, Plan};
 use crate::run::{Report, RunOptions, RunTrace, shortened};
@@ -30,6 +30,7 @@ use crate::trace::TraceRecorder;
 use crate::{lock, panic};
 use files::{Files, Tree};
 use mooseng_client::mount::MountConfig;
+use mooseng_core::env::Env;
 use mooseng_core::id::{GroupId, ServerId, SliceId};
 use mooseng_core::random::{self, Rng};
 use mooseng_core::time::{Instant, WallTime};
@@ -354,7 +355,7 @@ impl<'a> BackupRun<'a> {
         let (server, address) = (ServerId(first.into()), servers::address(first));
         let config = NewGroupConfig { cluster: CLUSTER, server, group: GROUP, address, journal };
         let restore =
-            |env: SimEnv| async move { server::restore(&env, config, state, WallTime(info.time)).await };
+            |env: Env| async move { server::restore(&env, config, state, WallTime(info.time)).await };
         let node = self.sim.node(&NodeName::Server(first).to_string()).expect("the node was added");
         let restored = self.sim.run_process(node, WAIT_MAX, restore).expect("the restore finishes");
         restored.map_err(|error| ("restored", error.to_string()))?;

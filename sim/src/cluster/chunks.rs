@@ -4,7 +4,7 @@
 use super::compactors::Compactors;
 use super::servers::{CLUSTER, first_process, node_config, versions};
 use super::upgrades::Upgrades;
-use crate::machine::{Fault, NodeId, Sim, SimEnv};
+use crate::machine::{Fault, NodeId, Sim, Simulated};
 use crate::oracle::FinalChunkServer;
 use crate::oracle::settings::RateInForce;
 use crate::plan::{NodeName, Plan, WIRE_VERSION};
@@ -176,7 +176,7 @@ impl ChunkServers {
     }
 }
 
-async fn serve(env: SimEnv, mut config: ChunkServerConfig) {
+async fn serve(env: Env, mut config: ChunkServerConfig) {
     config.rpc.versions = versions(env.wire_version());
     config.channel.versions = config.rpc.versions;
     if let Err(error) = mooseng_chunk::run(env.clone(), config).await {
@@ -185,12 +185,12 @@ async fn serve(env: SimEnv, mut config: ChunkServerConfig) {
     }
 }
 
-fn client(env: &SimEnv, address: Address) -> ChunkClient<SimEnv> {
+fn client(env: &Env, address: Address) -> ChunkClient {
     let config = ChannelConfig { versions: versions(WIRE_VERSION), ..ChannelConfig::default() };
     ChunkClient::new(Channel::new(env, address, config))
 }
 
-async fn list_parts(env: SimEnv, address: Address, depth: Depth) -> Option<Vec<(PartId, Option<u32>)>> {
+async fn list_parts(env: Env, address: Address, depth: Depth) -> Option<Vec<(PartId, Option<u32>)>> {
     let client = client(&env, address);
     let deadline = env.clock().now() + INSPECT_MAX;
     let reply = client.inventory(&InventoryRequest::default(), deadline).await.ok()?;
@@ -207,7 +207,7 @@ async fn list_parts(env: SimEnv, address: Address, depth: Depth) -> Option<Vec<(
     Some(stream::iter(checks).buffered(READS_MAX).collect().await)
 }
 
-async fn is_intact(env: &SimEnv, client: &ChunkClient<SimEnv>, part: PartId, entry: &PartEntry) -> bool {
+async fn is_intact(env: &Env, client: &ChunkClient, part: PartId, entry: &PartEntry) -> bool {
     let request = ReadPartRequest {
         slice: entry.slice,
         index: entry.index,

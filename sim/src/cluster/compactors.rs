@@ -6,7 +6,6 @@ use super::record::RunRecord;
 use super::workload::OpenCall;
 use crate::history::{CallInput, RequestId};
 use crate::lock;
-use crate::machine::SimEnv;
 use crate::plan::Plan;
 use futures::channel::oneshot;
 use futures::future::{pending, select};
@@ -14,6 +13,7 @@ use mooseng_client::data::SliceStore;
 use mooseng_client::file::compactor::{self, CompactorConfig, Leader, NextJob, WorkerSession};
 use mooseng_client::file::{Delegation, FileService, PendingAnswer};
 use mooseng_client::{Answered, ClientError, SessionConfig};
+use mooseng_core::env::Env;
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Caller, Op, Query};
 use mooseng_net::rpc::hello::Versions;
@@ -58,7 +58,7 @@ impl Compactors {
     }
 
     /// Runs one incarnation of the worker on chunk server `number` (from 1).
-    pub(super) async fn run(self: Arc<Self>, env: SimEnv, number: u32, versions: Versions) {
+    pub(super) async fn run(self: Arc<Self>, env: Env, number: u32, versions: Versions) {
         if self.stopping.load(Ordering::Relaxed) {
             return;
         }
@@ -108,7 +108,7 @@ impl Drop for RunningGuard<'_> {
 struct CompactionWorker {
     shared: Arc<Compactors>,
     client: usize,
-    session: WorkerSession<SimEnv>,
+    session: WorkerSession,
     /// Signalled when the worker stops.
     stop: Mutex<Option<oneshot::Sender<()>>>,
 }

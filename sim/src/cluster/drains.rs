@@ -3,7 +3,7 @@
 use super::chunks::server_id;
 use super::record::RunRecord;
 use super::{ClusterRun, PARTS_CONVERGE_MAX, PARTS_CONVERGE_STEP};
-use crate::machine::SimEnv;
+use crate::machine::Simulated;
 use crate::oracle::Fact;
 use crate::oracle::drains::find_movable;
 use crate::oracle::operators::{OperatorFact, standing_orders};
@@ -30,7 +30,7 @@ const CALL_TIMEOUT: Duration = Duration::from_millis(500);
 const PAUSE: Duration = Duration::from_millis(50);
 
 /// Gives an order to one metadata server after another, until it succeeds or the time is up.
-pub(super) async fn order(env: &SimEnv, config: &SessionConfig, record: &RunRecord, action: &Action) {
+pub(super) async fn order(env: &Env, config: &SessionConfig, record: &RunRecord, action: &Action) {
     let channels = Channels::new(env.acting_as(super::operator::principal()), config.channel);
     let latest = env.clock().now() + ORDER_MAX;
     for address in config.servers.iter().cycle() {
@@ -45,7 +45,7 @@ pub(super) async fn order(env: &SimEnv, config: &SessionConfig, record: &RunReco
     }
 }
 
-async fn call(channel: Channel<SimEnv>, action: &Action, deadline: Instant) -> Result<(), CallError> {
+async fn call(channel: Channel, action: &Action, deadline: Instant) -> Result<(), CallError> {
     let (admin, client) = (AdminClient::new(channel.clone()), DrainClient::new(channel));
     let server = action.chunk_server().map_or(0, |number| server_id(number).0);
     match *action {

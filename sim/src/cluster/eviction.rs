@@ -3,7 +3,7 @@
 use super::monitor::Monitor;
 use super::operator::principal;
 use super::servers::{address, versions};
-use crate::machine::SimEnv;
+use crate::machine::Simulated;
 use crate::oracle::Fact;
 use crate::oracle::operators::OperatorFact;
 use crate::plan::WIRE_VERSION;
@@ -20,7 +20,7 @@ const POLLS_MAX: u32 = 100;
 const POLL_PAUSE: Duration = Duration::from_millis(100);
 
 /// Tries once to evict the session at position `pick` of the leader's list, which wraps around.
-pub(super) async fn evict(env: SimEnv, monitor: Arc<Monitor>, pick: u32) {
+pub(super) async fn evict(env: Env, monitor: Arc<Monitor>, pick: u32) {
     let Some(leader) = monitor.leader() else { return };
     let config = ChannelConfig { versions: versions(WIRE_VERSION), ..ChannelConfig::default() };
     let admin = AdminClient::new(Channel::new(&env.acting_as(principal()), address(leader), config));

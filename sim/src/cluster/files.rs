@@ -3,7 +3,6 @@
 
 use super::workload::{Client, StepError, StepRunner};
 use crate::lock;
-use crate::machine::SimEnv;
 use crate::model::contents::{DataChange, Origin, SeenRead, Tick, bytes_of};
 use crate::oracle::Fact;
 use crate::plan::{Action, FaultBudget, Plan};
@@ -87,7 +86,7 @@ impl DataConfig {
 /// Sends the metadata requests of open files through the client's current session.
 struct SessionProxy {
     client: Arc<Client>,
-    env: SimEnv,
+    env: Env,
 }
 
 impl SessionProxy {
@@ -128,7 +127,7 @@ impl ServerSource for SessionProxy {
 }
 
 struct OpenedFile {
-    file: OpenFile<SimEnv>,
+    file: OpenFile,
     /// Unique among all opens of the run.
     handle: u64,
     /// When the open began.
@@ -142,14 +141,14 @@ struct OpenedFile {
 /// The open files of one client incarnation.
 pub(super) struct ClientFiles {
     client: Arc<Client>,
-    env: SimEnv,
-    files: mooseng_client::file::OpenFileSet<SimEnv>,
+    env: Env,
+    files: mooseng_client::file::OpenFileSet,
     open: Mutex<BTreeMap<InodeId, Arc<OpenedFile>>>,
     damaged_max: usize,
 }
 
 impl ClientFiles {
-    pub(super) fn new(client: &Arc<Client>, env: &SimEnv, config: &DataConfig) -> Self {
+    pub(super) fn new(client: &Arc<Client>, env: &Env, config: &DataConfig) -> Self {
         let proxy = || SessionProxy { client: client.clone(), env: env.clone() };
         let store = SliceStore::new(env, config.store.clone(), proxy());
         let files =

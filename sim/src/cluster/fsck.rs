@@ -4,9 +4,9 @@ use super::ClusterRun;
 use super::audit::FSCK;
 use super::operator::principal;
 use super::servers::versions;
-use crate::machine::{NodeId, SimEnv};
+use crate::machine::{NodeId, Simulated};
 use crate::plan::{WIRE_VERSION, operators};
-use mooseng_core::env::sleep;
+use mooseng_core::env::{Env, sleep};
 use mooseng_core::id::GroupId;
 use mooseng_core::time::Instant;
 use mooseng_meta::backup::LeaderClient;
@@ -24,7 +24,7 @@ const ATTEMPT_MAX: Duration = Duration::from_secs(60);
 const ATTEMPT_PAUSE: Duration = Duration::from_secs(1);
 
 impl ClusterRun<'_> {
-    fn fsck_client(&self, node: NodeId) -> LeaderClient<SimEnv> {
+    fn fsck_client(&self, node: NodeId) -> LeaderClient {
         let env = self.sim.env(node).acting_as(principal());
         let config = ChannelConfig { versions: versions(WIRE_VERSION), ..ChannelConfig::default() };
         LeaderClient::new(&env, Channels::new(env.clone(), config), self.servers.addresses(), CALL_TIMEOUT)

@@ -4,7 +4,7 @@
 use super::ClusterRun;
 use super::operator::principal;
 use super::servers::{address, versions};
-use crate::machine::{Fault, SimEnv};
+use crate::machine::{Fault, Simulated};
 use crate::oracle::operators::{DataLoss, OperatorFact};
 use crate::plan::{WIRE_VERSION, operators};
 use mooseng_core::env::{Clock, Env};
@@ -47,7 +47,7 @@ impl ClusterRun<'_> {
 }
 
 /// Makes the calls of `mooseng status` and `mooseng file ls --unreadable`.
-async fn ask(env: SimEnv, leader: u32) -> Option<DataLoss> {
+async fn ask(env: Env, leader: u32) -> Option<DataLoss> {
     let config = ChannelConfig { versions: versions(WIRE_VERSION), ..ChannelConfig::default() };
     let admin = AdminClient::new(Channel::new(&env.acting_as(principal()), address(leader), config));
     let deadline = env.clock().now() + TIMEOUT;

@@ -5,9 +5,9 @@ use super::servers::{address, versions};
 use super::slot_moves::move_slots;
 use super::{CONVERGE_STEP, ClusterRun, operator};
 use crate::lock;
-use crate::machine::{NodeId, SimEnv};
+use crate::machine::{NodeId, Simulated};
 use crate::plan::{NodeName, Plan, WIRE_VERSION};
-use mooseng_core::env::{Address, sleep};
+use mooseng_core::env::{Address, Env, sleep};
 use mooseng_core::id::{GroupId, ServerId};
 use mooseng_meta::group::handle::GroupView;
 use mooseng_meta::state::State;
@@ -40,20 +40,20 @@ impl LayoutOperator {
         Self { servers, ordered: plan.first_groups().into(), ready: plan.first_groups().into() }
     }
 
-    fn route(&self, env: &SimEnv) -> LeaderRoute<SimEnv> {
+    fn route(&self, env: &Env) -> LeaderRoute {
         let config = ChannelConfig { versions: versions(WIRE_VERSION), ..ChannelConfig::default() };
         let timeout = ATTEMPT_MAX * self.servers.len() as u32;
         LeaderRoute::new(&env.acting_as(operator::principal()), self.servers.clone(), config, timeout)
             .dividing_timeout()
     }
 
-    pub(super) async fn add_group(self: Arc<Self>, env: SimEnv) {
+    pub(super) async fn add_group(self: Arc<Self>, env: Env) {
         let last = self.ordered.fetch_add(1, Ordering::Relaxed) + 1;
         self.add_groups(env, last).await;
     }
 
     /// Repeats its calls until the groups up to `last` are ready. Several of these may run at once.
-    async fn add_groups(self: Arc<Self>, env: SimEnv, last: u32) {
+    async fn add_groups(self: Arc<Self>, env: Env, last: u32) {
         let mut route = self.route(&env);
         for group in self.ready.load(Ordering::Relaxed) + 1..=last {
             let request = &AddGroupRequest { group: group.into(), preview: true, nonce: 1 };
@@ -65,14 +65,14 @@ impl LayoutOperator {
         }
     }
 
-    pub(super) async fn place(self: Arc<Self>, env: SimEnv, group: u32, omitted: Vec<u32>) {
+    pub(super) async fn place(self: Arc<Self>, env: Env, group: u32, omitted: Vec<u32>) {
         let servers = (1..=self.servers.len() as u32).filter(|server| !omitted.contains(server));
         let request = &PlaceGroupRequest { group: group.into(), servers: servers.map(u64::from).collect() };
         let call = |channel, end| async move { LayoutClient::new(channel).place_group(request, end).await };
         let _ = self.route(&env).call(call).await;
     }
 
-    pub(super) async fn gather_slots(&self, env: &SimEnv, record: &RunRecord, group: u32) {
+    pub(super) async fn gather_slots(&self, env: &Env, record: &RunRecord, group: u32) {
         let request = |state: &State| MoveSlotsRequest {
             source: state.group().0,
             target: group.into(),
@@ -84,7 +84,7 @@ impl LayoutOperator {
         }
     }
 
-    pub(super) async fn move_leader(self: Arc<Self>, env: SimEnv, group: u32, server: u32) {
+    pub(super) async fn move_leader(self: Arc<Self>, env: Env, group: u32, server: u32) {
         let request = &MoveLeaderRequest { group: group.into(), server: server.into() };
         let call = |channel, end| async move { LayoutClient::new(channel).move_leader(request, end).await };
         let _ = self.route(&env).call(call).await;

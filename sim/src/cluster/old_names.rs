@@ -10,7 +10,7 @@ use super::chunks::{address, server_id};
 use super::monitor::Monitor;
 use super::servers::{CLUSTER, versions};
 use crate::lock;
-use crate::machine::SimEnv;
+use crate::machine::Simulated;
 use crate::oracle::Fact;
 use crate::oracle::incarnations::PartStep;
 use crate::plan::{NodeName, Plan};
@@ -63,10 +63,10 @@ struct Duplicate {
 /// The calls to one chunk server.
 struct ServerCalls<'a> {
     shared: &'a OldNames,
-    env: &'a SimEnv,
+    env: &'a Env,
     /// The index of the workload's parts on this server: 0 or 1.
     index: u8,
-    client: ChunkClient<SimEnv>,
+    client: ChunkClient,
     call_max: Duration,
     duplicates: Vec<Duplicate>,
 }
@@ -82,7 +82,7 @@ impl OldNames {
     }
 
     /// Sends requests until the faults heal, and then the remaining duplicates.
-    pub(super) async fn run(self: Arc<Self>, env: SimEnv) {
+    pub(super) async fn run(self: Arc<Self>, env: Env) {
         let mut rng = env.rng("old names", 0);
         let mut servers = self.servers(&env, CALL_MAX);
         while !self.monitor.is_healed() {
@@ -97,7 +97,7 @@ impl OldNames {
     }
 
     /// Checks the workload's parts once more, and deletes them.
-    pub(super) async fn finish(self: Arc<Self>, env: SimEnv) {
+    pub(super) async fn finish(self: Arc<Self>, env: Env) {
         for server in self.servers(&env, FINAL_CALL_MAX) {
             for _ in 0..FINAL_TRIES_MAX {
                 if server.list().await.is_some_and(|parts| parts.is_empty()) {
@@ -112,7 +112,7 @@ impl OldNames {
         }
     }
 
-    fn servers<'a>(&'a self, env: &'a SimEnv, call_max: Duration) -> [ServerCalls<'a>; 2] {
+    fn servers<'a>(&'a self, env: &'a Env, call_max: Duration) -> [ServerCalls<'a>; 2] {
         let (versions, cluster) = (versions(env.wire_version()), Some(CLUSTER));
         // Only a metadata server may delete and rebuild parts.
         let leader = env.acting_as(Principal::meta(mooseng_core::id::ServerId(99)));

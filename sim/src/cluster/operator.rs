@@ -4,7 +4,7 @@
 use super::layout::LayoutOperator;
 use super::servers::{GROUP, Handles, address, versions};
 use crate::lock;
-use crate::machine::{Control, Fault, SimEnv};
+use crate::machine::{Control, Fault, Simulated};
 use crate::plan::{NodeName, Plan, WIRE_VERSION};
 use mooseng_core::env::{Clock, Env, sleep, timeout};
 use mooseng_core::id::{GroupId, ReplicaId, ServerId};
@@ -96,7 +96,7 @@ impl Operator {
 
     /// Removes a server from its group and powers it off. Retries for a while if too few voters would remain,
     /// since a new server may be joining. Stops once `late` returns true.
-    pub(super) async fn remove(&self, env: &SimEnv, server: u32, late: impl Fn() -> bool) {
+    pub(super) async fn remove(&self, env: &Env, server: u32, late: impl Fn() -> bool) {
         let latest = env.clock().now() + REMOVING_MAX;
         while env.clock().now() < latest && !late() {
             if self.remove_once(env, server).await {
@@ -107,7 +107,7 @@ impl Operator {
     }
 
     /// After healing: completes all requested removals, and those that the leader has begun.
-    pub(super) async fn finish(&self, env: SimEnv) {
+    pub(super) async fn finish(&self, env: Env) {
         while self.may_lose_members && !self.switch_off_removed(&env).await {
             sleep(&env, PAUSE).await;
         }
@@ -126,7 +126,7 @@ impl Operator {
 
     /// Powers off the servers that the leader removed while they were silent, because they never learn of it. False
     /// if the members are not known yet.
-    async fn switch_off_removed(&self, env: &SimEnv) -> bool {
+    async fn switch_off_removed(&self, env: &Env) -> bool {
         let views = self.views(env, GROUP).await;
         let Some(group) = self.group(env, GROUP).await.filter(|group| !group.members.is_joint()) else {
             return false;
@@ -141,7 +141,7 @@ impl Operator {
     }
 
     /// True if there is nothing left to do.
-    async fn remove_once(&self, env: &SimEnv, server: u32) -> bool {
+    async fn remove_once(&self, env: &Env, server: u32) -> bool {
         let Some(group) = self.group(env, GROUP).await else { return false };
         let replicas = group.replicas_on(server);
         let mut without = lock(&self.leaving).clone();
@@ -182,7 +182,7 @@ impl Operator {
     }
 
     /// The other groups follow the root group by themselves.
-    async fn is_needed_by_other_groups(&self, env: &SimEnv, server: u32) -> bool {
+    async fn is_needed_by_other_groups(&self, env: &Env, server: u32) -> bool {
         let groups: BTreeSet<GroupId> = lock(&self.handles).keys().map(|(_, group)| *group).collect();
         for group in groups.into_iter().filter(|group| *group != GROUP) {
             let view = self.group(env, group).await;
@@ -199,7 +199,7 @@ impl Operator {
     }
 
     /// The view of each running server, with its number.
-    async fn views(&self, env: &SimEnv, wanted: GroupId) -> Vec<(u32, GroupView)> {
+    async fn views(&self, env: &Env, wanted: GroupId) -> Vec<(u32, GroupView)> {
         let handles: Vec<_> =
             lock(&self.handles).iter().map(|(place, (handle, _))| (*place, handle.clone())).collect();
         let mut views = Vec::new();
@@ -214,7 +214,7 @@ impl Operator {
     }
 
     /// The group as seen by the leader with the highest term.
-    async fn group(&self, env: &SimEnv, group: GroupId) -> Option<LeaderView> {
+    async fn group(&self, env: &Env, group: GroupId) -> Option<LeaderView> {
         let mut found: Option<LeaderView> = None;
         for (server, view) in self.views(env, group).await {
             let leads = view.leader.as_ref().map(|(leader, _)| *leader) == view.answer.replica;

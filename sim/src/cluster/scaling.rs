@@ -3,10 +3,11 @@
 
 use super::layout::LayoutOperator;
 use super::servers::{MetaServers, node_config};
-use crate::machine::{NodeId, Processor, Sim, SimEnv};
+use crate::machine::{NodeId, Processor, Sim, Simulated};
 use crate::plan::{NodeName, Plan};
 use futures::future::join_all;
 use mooseng_client::{Session, SessionConfig};
+use mooseng_core::env::Env;
 use mooseng_core::id::{GroupId, InodeId};
 use mooseng_core::namespace::{Answer, Name, Op};
 use mooseng_meta::files::ApplyHook;
@@ -120,7 +121,7 @@ fn name(text: String) -> Name {
 }
 
 /// Opens a session, and makes directories until one is in `group`.
-async fn open(env: SimEnv, config: SessionConfig, group: GroupId) -> Option<(Session<SimEnv>, InodeId)> {
+async fn open(env: Env, config: SessionConfig, group: GroupId) -> Option<(Session, InodeId)> {
     let session = Session::open(&env, config).await.ok()?;
     for attempt in 0..u32::MAX {
         let name = name(format!("{}-{attempt}", env.name()));
@@ -136,12 +137,12 @@ async fn open(env: SimEnv, config: SessionConfig, group: GroupId) -> Option<(Ses
     None
 }
 
-async fn create_one(session: &Session<SimEnv>, parent: InodeId, text: String) -> bool {
+async fn create_one(session: &Session, parent: InodeId, text: String) -> bool {
     let op = Op::Create { parent, name: name(text), mode: 0o644, umasked: 0, uid: 0, gid: 0 };
     session.mutate(&op).await.is_ok_and(|answered| answered.outcome.is_ok())
 }
 
-async fn create(session: &Session<SimEnv>, parent: InodeId, stream: u32, created: &AtomicU64) {
+async fn create(session: &Session, parent: InodeId, stream: u32, created: &AtomicU64) {
     let mut number = 0;
     while create_one(session, parent, format!("file-{stream}-{number}")).await {
         created.fetch_add(1, Ordering::Relaxed);

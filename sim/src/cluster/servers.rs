@@ -6,7 +6,7 @@ use super::limits;
 use super::record::RunRecord;
 use super::upgrades::Upgrades;
 use crate::lock;
-use crate::machine::{Control, NodeConfig, NodeId, Sim, SimEnv};
+use crate::machine::{Control, NodeConfig, NodeId, Sim, Simulated};
 use crate::model::{TreeDump, TreeEntry};
 use crate::oracle::repair_order::PlannedRound;
 use crate::oracle::snapshots::{StoredSnapshots, log_bytes_due};
@@ -262,7 +262,7 @@ impl MetaServers {
 }
 
 /// Restores a state from a snapshot, as a restart would. Returns the size of its image.
-async fn restore(env: &SimEnv, directory: &str, index: u64) -> Result<u64, Box<dyn Error + Send + Sync>> {
+async fn restore(env: &Env, directory: &str, index: u64) -> Result<u64, Box<dyn Error + Send + Sync>> {
     let (mut reader, manifest) = SnapshotReader::open(env, directory, index).await?;
     let (hash, _) = stream::decode_meta(&manifest.meta)?;
     let mut assembler = stream::Assembler::<State>::default();
@@ -364,7 +364,7 @@ fn on_journal(node: NodeName, record: Arc<RunRecord>) -> JournalHook {
 }
 
 /// Periodically samples a server's use of bounded resources.
-async fn measure(env: SimEnv, node: NodeId, handles: Handles, record: Arc<RunRecord>) {
+async fn measure(env: Env, node: NodeId, handles: Handles, record: Arc<RunRecord>) {
     let member = NodeName::Server(node.0 + 1);
     loop {
         sleep(&env, SAMPLE_INTERVAL).await;
@@ -407,7 +407,7 @@ pub(super) fn versions(newest: u32) -> Versions {
     Versions { oldest: newest.saturating_sub(1).max(1), newest }
 }
 
-pub(crate) async fn serve(env: SimEnv, mut config: MetaServerConfig) {
+pub(crate) async fn serve(env: Env, mut config: MetaServerConfig) {
     config.rpc.versions = versions(env.wire_version());
     config.channel.versions = config.rpc.versions;
     let run = async {

@@ -6,7 +6,7 @@ use super::record::RunRecord;
 use super::servers::{address, versions};
 use super::{CONVERGE_STEP, ClusterRun, PROGRESS_MAX, operator};
 use crate::lock;
-use crate::machine::SimEnv;
+use crate::machine::Simulated;
 use crate::oracle::slots::{SlotContents, SlotsMoved};
 use crate::plan::{Action, Plan, WIRE_VERSION};
 use mooseng_core::env::{Address, Clock, Env, sleep};
@@ -39,14 +39,14 @@ impl SlotMover {
         (groups > 1 && pause_ms > 0).then(|| Self { servers, groups, pause_ms, monitor: monitor.clone() })
     }
 
-    fn route(&self, env: &SimEnv, timeout: Duration) -> LeaderRoute<SimEnv> {
+    fn route(&self, env: &Env, timeout: Duration) -> LeaderRoute {
         let config = ChannelConfig { versions: versions(WIRE_VERSION), ..ChannelConfig::default() };
         LeaderRoute::new(&env.acting_as(operator::principal()), self.servers.clone(), config, timeout)
             .dividing_timeout()
     }
 
     /// Moves slots until the faults heal.
-    pub(super) async fn run(self, env: SimEnv) {
+    pub(super) async fn run(self, env: Env) {
         let (mut rng, mut route) =
             (env.rng("slot moves", env.clock().now().as_nanos()), self.route(&env, CALL_MAX));
         while !self.monitor.is_healed() {
@@ -73,7 +73,7 @@ impl SlotMover {
     }
 
     /// Stops the balancer, so that the final state is stable, and moves slots once more.
-    async fn finish(self, env: SimEnv) -> Result<(), LeaderError> {
+    async fn finish(self, env: Env) -> Result<(), LeaderError> {
         let (mut route, off) = (self.route(&env, MOVE_MAX), &SlotBalanceRequest { on: Some(false) });
         route
             .call(|channel, end| async move { SlotMovesClient::new(channel).balance(off, end).await })
@@ -86,7 +86,7 @@ impl SlotMover {
 }
 
 pub(crate) async fn move_slots(
-    route: &mut LeaderRoute<SimEnv>,
+    route: &mut LeaderRoute,
     request: MoveSlotsRequest,
 ) -> Result<(), LeaderError> {
     let request = &request;

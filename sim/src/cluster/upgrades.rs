@@ -6,7 +6,7 @@ use super::monitor::Monitor;
 use super::operator::principal;
 use super::servers::versions;
 use crate::lock;
-use crate::machine::{Control, Fault, SimEnv};
+use crate::machine::{Control, Fault, Simulated};
 use crate::oracle::Fact;
 use crate::oracle::upgrades::{UpgradeFact, is_level_refusal};
 use crate::plan::{NodeName, Plan, UpgradeAction, UpgradeKnobs, WIRE_VERSION};
@@ -87,7 +87,7 @@ impl Upgrades {
     }
 
     /// Starts the installed build on a node that boots.
-    pub(super) fn start(self: &Arc<Self>, env: &SimEnv, node: NodeName) -> ProcessConfig {
+    pub(super) fn start(self: &Arc<Self>, env: &Env, node: NodeName) -> ProcessConfig {
         let restart = Restart::default();
         let level = {
             let hosts = &mut *lock(&self.hosts);
@@ -154,7 +154,7 @@ impl Upgrades {
     }
 
     /// Runs the plan's steps, and then completes the upgrade on the healed cluster.
-    async fn run(self: Arc<Self>, env: SimEnv) {
+    async fn run(self: Arc<Self>, env: Env) {
         let env = env.acting_as(principal());
         for step in &self.knobs.steps {
             sleep(&env, Duration::from_millis(step.wait_ms)).await;
@@ -195,7 +195,7 @@ impl Upgrades {
     }
 
     /// Asks for a change that needs level 2, while the cluster is below that. The leader must refuse it.
-    async fn try_newer_command(&self, env: &SimEnv) {
+    async fn try_newer_command(&self, env: &Env) {
         if lock(&self.states).values().any(|state| state.level() < Level::HOSTS) {
             let request = &SetMaintenanceRequest { server: Plan::FIRST_CHUNK_SERVER, duration_ms: 1 };
             let deadline = env.clock().now() + PAUSE;
@@ -204,13 +204,13 @@ impl Upgrades {
         }
     }
 
-    fn channels(&self, env: &SimEnv) -> impl Iterator<Item = Channel<SimEnv>> {
+    fn channels(&self, env: &Env) -> impl Iterator<Item = Channel> {
         let config = ChannelConfig { versions: versions(WIRE_VERSION), ..ChannelConfig::default() };
         self.metadata.iter().map(move |address| Channel::new(env, address.clone(), config))
     }
 
     /// Asks each metadata server to finish the upgrade. Returns whether the cluster has the newest level.
-    async fn finish(&self, env: &SimEnv) -> bool {
+    async fn finish(&self, env: &Env) -> bool {
         for client in self.channels(env).map(UpgradeClient::new).collect::<Vec<_>>() {
             self.report(UpgradeFact::FinishCalled);
             if let Ok(reply) =

@@ -12,7 +12,7 @@ use super::mounts::{MountClient, SharedMounts};
 use super::operator::Operator;
 use super::servers::versions;
 use crate::lock;
-use crate::machine::SimEnv;
+use crate::machine::Simulated;
 use crate::oracle::Fact;
 use crate::oracle::upgrades::UpgradeFact;
 use crate::plan::{Action, Plan, Step, StepPath};
@@ -49,7 +49,7 @@ pub(super) struct Client {
 struct ClientProgress {
     /// The start time of each step started so far.
     begun: Vec<Instant>,
-    session: Option<Session<SimEnv>>,
+    session: Option<Session>,
     sessions_lost: u64,
     /// The mount of this incarnation.
     mount: Option<Arc<MountClient>>,
@@ -59,7 +59,7 @@ struct ClientProgress {
     /// is refused.
     slices: BTreeMap<InodeId, Vec<SliceId>>,
     /// One entry per open, with its session, oldest first.
-    open: Vec<(SessionId, Hold<SimEnv>)>,
+    open: Vec<(SessionId, Hold)>,
 }
 
 /// Why a step ended early. The client continues with the next one.
@@ -94,13 +94,13 @@ impl Client {
     }
 
     /// The session configuration, with this incarnation's wire version.
-    pub(super) fn config(&self, env: &SimEnv) -> SessionConfig {
+    pub(super) fn config(&self, env: &Env) -> SessionConfig {
         let mut config = self.config.clone();
         config.channel.versions = versions(env.wire_version());
         config
     }
 
-    fn data(&self, env: &SimEnv) -> Option<DataConfig> {
+    fn data(&self, env: &Env) -> Option<DataConfig> {
         self.data.as_ref().map(|data| data.with_versions(versions(env.wire_version())))
     }
 
@@ -118,7 +118,7 @@ impl Client {
     }
 
     /// Returns the next step that uses the file system, once it is due. Runs the other steps before it.
-    pub(super) async fn next_step(&self, env: &SimEnv) -> Option<&Step> {
+    pub(super) async fn next_step(&self, env: &Env) -> Option<&Step> {
         loop {
             drop(self.waiting.lock().await);
             let step = self.take_step()?;
@@ -165,7 +165,7 @@ impl Client {
     }
 
     /// Sleeps until `ms` after the start of the run.
-    async fn sleep_until(&self, env: &SimEnv, ms: u32) {
+    async fn sleep_until(&self, env: &Env, ms: u32) {
         let until = Instant::ZERO + Duration::from_millis(ms.into());
         sleep(env, until.since(self.monitor.record.now())).await;
     }
@@ -187,7 +187,7 @@ impl Client {
     }
 
     /// Runs one incarnation of the client.
-    pub(super) async fn run(self: Arc<Self>, env: SimEnv) {
+    pub(super) async fn run(self: Arc<Self>, env: Env) {
         // The previous incarnation's session and open files died with it.
         let (session, open, mount) = {
             let mut progress = self.progress();
@@ -211,7 +211,7 @@ impl Client {
     }
 
     /// Takes and runs steps until none are left.
-    async fn worker(&self, env: &SimEnv, files: Option<&ClientFiles>) {
+    async fn worker(&self, env: &Env, files: Option<&ClientFiles>) {
         while let Some(step) = self.next_step(env).await {
             let began = self.monitor.record.now();
             match step.action {
@@ -222,7 +222,7 @@ impl Client {
         }
     }
 
-    async fn execute(&self, env: &SimEnv, files: Option<&ClientFiles>, step: &Step) {
+    async fn execute(&self, env: &Env, files: Option<&ClientFiles>, step: &Step) {
         let Ok(runner) = self.runner(env, step.caller.clone()).await else { return };
         let act = async {
             match files {
@@ -263,7 +263,7 @@ impl Client {
 
     /// After healing: makes one change and reads the whole tree, which the oracles compare with all
     /// acknowledged changes.
-    pub(super) async fn final_check(self: Arc<Self>, env: SimEnv) {
+    pub(super) async fn final_check(self: Arc<Self>, env: Env) {
         if self.mounts.is_some() {
             return self.final_check_as_mount().await;
         }
@@ -279,7 +279,7 @@ impl Client {
     }
 
     /// Reads every file in full, as a fresh mount would. Returns true if it finished.
-    pub(super) async fn read_all_files(self: Arc<Self>, env: SimEnv) -> bool {
+    pub(super) async fn read_all_files(self: Arc<Self>, env: Env) -> bool {
         let Some(data) = self.data(&env) else { return true };
         let _traced = self.monitor.trace_file(self.number, &"read all files");
         if self.mounts.is_some() {
@@ -322,7 +322,7 @@ impl Client {
         });
     }
 
-    pub(super) async fn runner(&self, env: &SimEnv, caller: Caller) -> Result<StepRunner<'_>, ClientError> {
+    pub(super) async fn runner(&self, env: &Env, caller: Caller) -> Result<StepRunner<'_>, ClientError> {
         let _opening = self.opening.lock().await;
         if self.progress().session.as_ref().is_some_and(Session::is_lost) {
             self.forget_session();

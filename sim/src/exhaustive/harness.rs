@@ -1,7 +1,8 @@
 //! Harness for the single-disk searches. Boots a node three times and cuts power after each incarnation, in
 //! addition to the injected fault. Independent of the data that the node stores.
 
-use crate::machine::{Fault, MachineConfig, NodeConfig, NodeId, OperationKind, Sim, SimEnv, Timing, Trigger};
+use crate::machine::{Fault, MachineConfig, NodeConfig, NodeId, OperationKind, Sim, Timing, Trigger};
+use mooseng_core::env::Env;
 use std::future::Future;
 use std::time::Duration;
 
@@ -31,7 +32,7 @@ pub(super) struct Harness {
 
 impl Harness {
     /// Creates the node and formats its disk.
-    pub(super) fn begin<F, T, E>(seed: u64, format: impl FnOnce(SimEnv) -> F) -> Result<Self, String>
+    pub(super) fn begin<F, T, E>(seed: u64, format: impl FnOnce(Env) -> F) -> Result<Self, String>
     where
         F: Future<Output = Result<T, E>> + Send + 'static,
         T: Send + 'static,
@@ -58,7 +59,7 @@ impl Harness {
     /// Runs `program` once per incarnation, and calls `failure` after each run to collect its error.
     pub(super) fn run<F>(
         &mut self,
-        program: impl Fn(SimEnv) -> F + Clone + Send + Sync + 'static,
+        program: impl Fn(Env) -> F + Clone + Send + Sync + 'static,
         failure: impl Fn() -> Option<String>,
     ) -> Result<(), String>
     where

@@ -4,8 +4,8 @@
 use super::harness::{FaultPoint, Harness};
 use super::{SearchStats, sequences};
 use crate::lock;
-use crate::machine::SimEnv;
 use bytes::Bytes;
+use mooseng_core::env::Env;
 use mooseng_storage::{Journal, JournalConfig, Position, Recovered, StreamId, Tail};
 use std::sync::{Arc, Mutex};
 
@@ -72,7 +72,7 @@ pub fn journal(longest: usize) -> Result<SearchStats, String> {
 fn play(steps: &[JournalStep], crash: Option<FaultPoint>) -> Result<Harness, String> {
     let expected = Arc::<Mutex<JournalExpectations>>::default();
     let seed = crash.map_or(0, |point| u64::from(point.count));
-    let format = |env| async move { Journal::<SimEnv>::format(&env, DIRECTORY, &config()).await };
+    let format = |env| async move { Journal::format(&env, DIRECTORY, &config()).await };
     let mut harness = Harness::begin(seed, format)?;
     if let Some(point) = crash {
         harness.inject_at(point, Harness::power_cut())?;
@@ -85,7 +85,7 @@ fn play(steps: &[JournalStep], crash: Option<FaultPoint>) -> Result<Harness, Str
     Ok(harness)
 }
 
-async fn run_once(env: SimEnv, expected: Arc<Mutex<JournalExpectations>>, steps: Vec<JournalStep>) {
+async fn run_once(env: Env, expected: Arc<Mutex<JournalExpectations>>, steps: Vec<JournalStep>) {
     let opened = Journal::open(&env, DIRECTORY, config()).await;
     let journal = {
         let mut expected = lock(&expected);
@@ -133,7 +133,7 @@ async fn run_once(env: SimEnv, expected: Arc<Mutex<JournalExpectations>>, steps:
 }
 
 async fn append(
-    journal: &Journal<SimEnv>,
+    journal: &Journal,
     expected: &Mutex<JournalExpectations>,
     stream: u64,
     sizes: &[usize],

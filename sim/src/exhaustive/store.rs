@@ -5,10 +5,10 @@
 use super::harness::{FaultPoint, Harness, MIDWAY, NODE};
 use super::{SearchStats, sequences};
 use crate::lock;
-use crate::machine::{Fault, OperationKind, SimEnv, Spot as DiskSpot, Timing};
+use crate::machine::{Fault, OperationKind, Spot as DiskSpot, Timing};
 use bytes::Bytes;
 use mooseng_core::checksum::leaves;
-use mooseng_core::env::sleep;
+use mooseng_core::env::{Env, sleep};
 use mooseng_core::id::{PartId, SliceId, Slot};
 use mooseng_storage::store::{DeleteOutcome, OpenedStore};
 use mooseng_storage::{Store, StoreConfig, StoreError};
@@ -105,7 +105,7 @@ fn scenes() -> Vec<StoreScene> {
 }
 
 fn play_scene(scene: &StoreScene, seed: u64) -> Result<(), String> {
-    let format = |env| async move { Store::<SimEnv>::format(&env, DIRECTORY, &config()).await };
+    let format = |env| async move { Store::format(&env, DIRECTORY, &config()).await };
     let mut harness = Harness::begin(seed, format)?;
     harness.midway.clone_from(&scene.faults);
     let bit_rot = scene.faults.iter().any(|fault| matches!(fault, Fault::BitRot { .. }));
@@ -148,7 +148,7 @@ fn play(steps: &[StoreStep], injection: Option<Injection>) -> Result<Harness, St
         None => 0,
         Some(Injection::Crash(FaultPoint { count, .. }) | Injection::Rot(count)) => u64::from(count),
     };
-    let format = |env| async move { Store::<SimEnv>::format(&env, DIRECTORY, &config()).await };
+    let format = |env| async move { Store::format(&env, DIRECTORY, &config()).await };
     let mut harness = Harness::begin(seed, format)?;
     match injection {
         None => {}
@@ -172,7 +172,7 @@ fn play(steps: &[StoreStep], injection: Option<Injection>) -> Result<Harness, St
 }
 
 /// Opens the store and runs the steps of each phase. The pause between two phases lasts beyond `MIDWAY`.
-async fn run_once(env: SimEnv, expected: Arc<Mutex<StoreExpectations>>, phases: Vec<Vec<StoreStep>>) {
+async fn run_once(env: Env, expected: Arc<Mutex<StoreExpectations>>, phases: Vec<Vec<StoreStep>>) {
     let workload = async {
         let (store, opened) =
             Store::open(&env, DIRECTORY, config()).await.map_err(|error| error.to_string())?;
@@ -206,11 +206,7 @@ fn check_opened(expected: &Mutex<StoreExpectations>, opened: &OpenedStore) -> Re
     }
 }
 
-async fn run_step(
-    store: &Store<SimEnv>,
-    expected: &Mutex<StoreExpectations>,
-    step: StoreStep,
-) -> Result<(), String> {
+async fn run_step(store: &Store, expected: &Mutex<StoreExpectations>, step: StoreStep) -> Result<(), String> {
     match step {
         StoreStep::Small => {
             let puts = [(); 3].map(|()| put(store, expected, SMALL_BYTES));
@@ -259,11 +255,7 @@ fn bytes(part: PartId, length: usize) -> Bytes {
     bytes.into()
 }
 
-async fn put(
-    store: &Store<SimEnv>,
-    expected: &Mutex<StoreExpectations>,
-    length: usize,
-) -> Result<(), String> {
+async fn put(store: &Store, expected: &Mutex<StoreExpectations>, length: usize) -> Result<(), String> {
     let part = {
         let mut expected = lock(expected);
         let counter = expected.parts.len() as u64 + 1;
@@ -280,7 +272,7 @@ async fn put(
 }
 
 /// Checks the store against its expected contents.
-async fn check(store: &Store<SimEnv>, expected: &Mutex<StoreExpectations>) -> Result<(), String> {
+async fn check(store: &Store, expected: &Mutex<StoreExpectations>) -> Result<(), String> {
     let (parts, bit_rot) = {
         let expected = lock(expected);
         (expected.parts.clone(), expected.bit_rot)

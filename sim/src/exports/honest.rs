@@ -4,7 +4,7 @@ use super::oracle::{Area, Client};
 use super::setup::{self, Cluster, FILE_BYTES, READ_WRITE, name, session_config};
 use super::{SharedOracle, mixing};
 use crate::lock;
-use crate::machine::{Sim, SimEnv};
+use crate::machine::{Sim, Simulated};
 use futures::channel::oneshot;
 use futures::future::join_all;
 use mooseng_client::mount::{AccessMode, FsError, HandleId, Mount, MountConfig, WriteMode};
@@ -32,10 +32,10 @@ const DENIED: FsError = FsError::Refused(Refusal::AccessDenied);
 
 /// A mount, and a file that it keeps open during the whole run.
 pub(super) struct Honest {
-    env: SimEnv,
+    env: Env,
     /// The operator's program on the same host.
-    admin: SimEnv,
-    mount: Mount<SimEnv>,
+    admin: Env,
+    mount: Mount,
     handle: HandleId,
 }
 
@@ -64,7 +64,7 @@ fn expect(holds: bool, what: &str) -> Result<(), FsError> {
     if holds { Ok(()) } else { Err(FsError::Io { what: format!("it is not true that {what}") }) }
 }
 
-async fn work(env: SimEnv, admin: SimEnv, number: u8, oracle: &SharedOracle) -> Result<Honest, FsError> {
+async fn work(env: Env, admin: Env, number: u8, oracle: &SharedOracle) -> Result<Honest, FsError> {
     let mut config = MountConfig::new(session_config());
     // Maps outlive their capabilities, and every read asks a chunk server.
     (config.file.map_age, config.file.ahead_bytes_max) = (Duration::from_secs(60), 0);
@@ -110,13 +110,13 @@ async fn work(env: SimEnv, admin: SimEnv, number: u8, oracle: &SharedOracle) -> 
     Ok(Honest { env, admin, handle: log.map_or(given, |(_, handle)| handle), mount })
 }
 
-async fn open(mount: &Mount<SimEnv>, text: &str) -> Result<HandleId, FsError> {
+async fn open(mount: &Mount, text: &str) -> Result<HandleId, FsError> {
     let inode = mount.lookup(&USER, mount.root(), name(text)).await?.inode;
     Ok(mount.open_file(&USER, inode, AccessMode { read: true, ..AccessMode::default() }).await?.handle)
 }
 
 /// Reads the files whose slices have bytes from outside the export.
-async fn read_mixed(mount: &Mount<SimEnv>, area: Area) -> Result<(), FsError> {
+async fn read_mixed(mount: &Mount, area: Area) -> Result<(), FsError> {
     let run = |byte| vec![byte; mixing::BYTES as usize];
     for (text, contents) in
         [("note", run(area.byte())), ("excerpt", [run(0), run(Area::Outside.byte())].concat())]
@@ -129,7 +129,7 @@ async fn read_mixed(mount: &Mount<SimEnv>, area: Area) -> Result<(), FsError> {
 }
 
 /// Saves a file as an editor does, and finds it in a listing.
-async fn save(mount: &Mount<SimEnv>, round: u8) -> Result<(), FsError> {
+async fn save(mount: &Mount, round: u8) -> Result<(), FsError> {
     let (root, (source_name, target_name)) = (mount.root(), (name("new"), name("saved")));
     let (attr, handle) =
         mount.create(&Caller::ROOT, (root, source_name.clone()), (0o4600, 0), READ_WRITE, true).await?;
@@ -153,7 +153,7 @@ async fn save(mount: &Mount<SimEnv>, round: u8) -> Result<(), FsError> {
 }
 
 /// Uses directories as soon as they are made or moved. Most are in another group than their parent.
-async fn nest(mount: &Mount<SimEnv>) -> Result<(), FsError> {
+async fn nest(mount: &Mount) -> Result<(), FsError> {
     let mut path = vec![mount.root()];
     for depth in 0..3 {
         let op = Op::Mkdir {
@@ -180,7 +180,7 @@ async fn nest(mount: &Mount<SimEnv>) -> Result<(), FsError> {
 }
 
 /// Creates read-only files, as git does. If a fault takes the reply, the mount opens the file separately.
-async fn take_lock_files(mount: &Mount<SimEnv>) -> Result<(), FsError> {
+async fn take_lock_files(mount: &Mount) -> Result<(), FsError> {
     for _ in 0..20 {
         let (_, handle) =
             mount.create(&USER, (mount.root(), name("lock")), (0o444, 0), READ_WRITE, true).await?;

@@ -5,7 +5,7 @@ use super::requests::Draw;
 use super::setup::{self, CHUNK_SERVERS, METADATA_SERVERS, chunk, metadata};
 use super::{KEY_EPOCH, SharedOracle};
 use crate::lock;
-use crate::machine::{Control, Fault, SimEnv};
+use crate::machine::{Control, Fault, Simulated};
 use mooseng_core::capability::{PartAccess, PartRight, Tagged};
 use mooseng_core::env::{Body, Clock, Env, sleep};
 use mooseng_core::id::{GroupId, IdKind, InodeId, ServerId, SessionId, SliceId, Slot};
@@ -36,10 +36,10 @@ const CALL_MAX: Duration = Duration::from_millis(100);
 type Capability = (Client, PartAccess, u64);
 
 pub(super) struct Liar {
-    env: SimEnv,
+    env: Env,
     oracle: SharedOracle,
     rng: ChaCha8Rng,
-    channels: BTreeMap<Client, Channels<SimEnv>>,
+    channels: BTreeMap<Client, Channels>,
     /// The presumed leader of each group, and the group of the last request.
     leaders: BTreeMap<GroupId, u64>,
     group: GroupId,
@@ -55,7 +55,7 @@ fn outcome(wire: Option<namespace::Outcome>) -> Outcome {
 }
 
 impl Liar {
-    pub(super) fn new(env: &SimEnv, oracle: &SharedOracle) -> Self {
+    pub(super) fn new(env: &Env, oracle: &SharedOracle) -> Self {
         let channels = CLIENTS.map(|client| {
             let principal = match client {
                 Client::Worker => Principal::chunk(ServerId(1)),
@@ -89,7 +89,7 @@ impl Liar {
     }
 
     /// Keeps using capabilities while their epochs end, one is revoked, and a chunk server loses the leader.
-    pub(super) async fn outlast_rights(&mut self, admin: SimEnv, control: Control) {
+    pub(super) async fn outlast_rights(&mut self, admin: Env, control: Control) {
         let (top, file) = ["", "open"].map(|name| lock(&self.oracle).named[&(Area::Shared, name)]).into();
         let mut kept: Vec<Capability> = Vec::new();
         for client in [Client::Writer, Client::Thief] {
@@ -212,7 +212,7 @@ impl Liar {
         (put_group(line.group), line.moves())
     }
 
-    fn connect(&mut self, client: Client, group: u64) -> (Channel<SimEnv>, Instant) {
+    fn connect(&mut self, client: Client, group: u64) -> (Channel, Instant) {
         (self.number, self.group) = (self.number + 1, convert::group(group));
         let leader = metadata(*self.leader());
         (self.channels[&client].to(&leader), self.env.clock().now() + CALL_MAX)

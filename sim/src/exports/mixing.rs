@@ -4,7 +4,6 @@ use super::SharedOracle;
 use super::oracle::Area;
 use super::setup::{name, session_config};
 use crate::lock;
-use crate::machine::SimEnv;
 use mooseng_client::Session;
 use mooseng_core::class::StorageClass;
 use mooseng_core::env::{Env, sleep};
@@ -20,7 +19,7 @@ const PAUSE: Duration = Duration::from_millis(150);
 
 /// Gives each area a `note`, which a worker stores in one slice with the others, and an `excerpt`: a hole, and then a
 /// range of a file outside the exports.
-pub(super) async fn prepare(env: &SimEnv, session: &Session<SimEnv>, oracle: &SharedOracle) {
+pub(super) async fn prepare(env: &Env, session: &Session, oracle: &SharedOracle) {
     let run = async |op| session.mutate(&op).await.expect("a calm cluster").outcome.expect("root may do it");
     let named = lock(oracle).named.clone();
     let (outside, source) = (named[&(Area::Outside, "")], named[&(Area::Outside, "open")]);
@@ -62,7 +61,7 @@ pub(super) async fn prepare(env: &SimEnv, session: &Session<SimEnv>, oracle: &Sh
 }
 
 /// Writes to the notes outside and in the liars' area, and copies between them, until the cluster is calm.
-pub(super) async fn work(env: SimEnv, oracle: SharedOracle) {
+pub(super) async fn work(env: Env, oracle: SharedOracle) {
     let [outside, shared] = [Area::Outside, Area::Shared].map(|area| lock(&oracle).named[&(area, "note")]);
     let (mut rng, bytes) = (env.rng("mixing", 0), u64::from(BYTES));
     let is_calm = || lock(&oracle).calm_since.is_some();
@@ -82,7 +81,7 @@ pub(super) async fn work(env: SimEnv, oracle: SharedOracle) {
 }
 
 /// Commits one inline slice.
-async fn write(session: &Session<SimEnv>, inode: InodeId, offset: u64, byte: u8) -> Option<Answer> {
+async fn write(session: &Session, inode: InodeId, offset: u64, byte: u8) -> Option<Answer> {
     let granted = session.mutate(&Op::GrantSlices { inode, count: 1 }).await.ok()?.outcome;
     let Ok(Answer::Slices { first: slice, .. }) = granted else { return None };
     let stored = SliceInfo::stored(slice, StorageClass::default(), BYTES, Vec::new());

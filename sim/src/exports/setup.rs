@@ -4,7 +4,7 @@ use super::oracle::{Area, Client, Grant};
 use super::{KEY_EPOCH, STEP_MAX, SharedOracle, honest, mixing};
 use crate::cluster::slot_moves::move_slots;
 use crate::lock;
-use crate::machine::{NodeConfig, NodeId, Sim, SimEnv};
+use crate::machine::{NodeConfig, NodeId, Sim};
 use crate::programs;
 use mooseng_chunk::ChunkServerConfig;
 use mooseng_client::data::{SliceStore, SliceStoreConfig};
@@ -138,12 +138,12 @@ fn add_chunk(sim: &mut Sim, server: ServerId) -> NodeId {
 
 /// The inodes that no client may change.
 pub(super) struct Tree {
-    env: SimEnv,
+    env: Env,
     protected: Vec<Attr>,
 }
 
 /// Builds each area, and grants the exports. The variant selects how the liars are squashed, and what they are denied.
-pub(super) async fn prepare(env: SimEnv, oracle: SharedOracle, variant: u64) -> Tree {
+pub(super) async fn prepare(env: Env, oracle: SharedOracle, variant: u64) -> Tree {
     let mut config = MountConfig::new(session_config());
     (config.file.inline_bytes_max, config.atime.mode) = (0, AtimeMode::Never);
     let mount = Mount::open(&env, config).await.expect("a calm cluster");
@@ -187,7 +187,7 @@ pub(super) async fn prepare(env: SimEnv, oracle: SharedOracle, variant: u64) -> 
 
 /// A sticky directory with `open`, `secret`, `common`, `locked/below/`, `listed/entry` and `moved/`, which belong to
 /// root, and with `tool`, a set-ID file of the squashed user.
-async fn build(mount: &Mount<SimEnv>, area: Area, oracle: &SharedOracle) -> Vec<InodeId> {
+async fn build(mount: &Mount, area: Area, oracle: &SharedOracle) -> Vec<InodeId> {
     let mkdir = async |parent, text: &str, mode| {
         let op = Op::Mkdir { parent, name: name(text), mode, umasked: 0, uid: 0, gid: 0 };
         mount.change_inode(&Caller::ROOT, &op).await.expect("a calm cluster").inode
@@ -225,7 +225,7 @@ async fn build(mount: &Mount<SimEnv>, area: Area, oracle: &SharedOracle) -> Vec<
 }
 
 /// Tries one metadata server after another until the call succeeds.
-async fn call<T, F>(env: &SimEnv, call: impl Fn(ExportsClient<SimEnv>, Instant) -> F) -> T
+async fn call<T, F>(env: &Env, call: impl Fn(ExportsClient, Instant) -> F) -> T
 where
     F: Future<Output = Result<T, CallError>>,
 {
@@ -240,7 +240,7 @@ where
     }
 }
 
-pub(super) async fn grant(env: &SimEnv, client: Client, area: Area, rule: ExportRule) -> Export {
+pub(super) async fn grant(env: &Env, client: Client, area: Area, rule: ExportRule) -> Export {
     let name = format!("{client:?}").replace(['(', ')'], "");
     let request =
         &GrantExportRequest { name, path: format!("/{}", area.name()).into(), rule: Some(rule.into()) };
@@ -250,7 +250,7 @@ pub(super) async fn grant(env: &SimEnv, client: Client, area: Area, rule: Export
 }
 
 /// Returns the number of sessions that have not ended.
-pub(super) async fn revoke(env: &SimEnv, client: Client, oracle: &SharedOracle) -> u64 {
+pub(super) async fn revoke(env: &Env, client: Client, oracle: &SharedOracle) -> u64 {
     let request = &RevokeExportRequest { principal: lock(oracle).grants[&client].principal.to_string() };
     let reply =
         call(env, |client, deadline| async move { client.revoke_export(request, deadline).await }).await;
@@ -259,7 +259,7 @@ pub(super) async fn revoke(env: &SimEnv, client: Client, oracle: &SharedOracle) 
 }
 
 /// Moves a directory that the liars have used out of their export.
-pub(super) async fn move_out(env: &SimEnv, oracle: &SharedOracle) {
+pub(super) async fn move_out(env: &Env, oracle: &SharedOracle) {
     let named = lock(oracle).named.clone();
     let op = Op::Rename {
         source_parent: named[&(Area::Shared, "")],
@@ -280,7 +280,7 @@ pub(super) async fn move_out(env: &SimEnv, oracle: &SharedOracle) {
 }
 
 /// Moves the slots of known inodes until the cluster is calm.
-pub(super) async fn keep_moving_slots(env: SimEnv, oracle: SharedOracle) {
+pub(super) async fn keep_moving_slots(env: Env, oracle: SharedOracle) {
     let mut route =
         LeaderRoute::new(&env, session_config().servers, ChannelConfig::default(), Duration::from_secs(2))
             .dividing_timeout();

@@ -3,7 +3,7 @@
 use super::Shared;
 use super::model::{CLOCK_ERROR_MAX, Model, NOWHERE};
 use crate::lock;
-use crate::machine::{NodeConfig, NodeId, Sim, SimEnv};
+use crate::machine::{NodeConfig, NodeId, Sim, Simulated};
 use crate::plan::{NodeName, WIRE_VERSION};
 use mooseng_chunk::ChunkServerConfig;
 use mooseng_core::env::{Address, Authority, Env, Net, sleep};
@@ -67,7 +67,7 @@ type Place = fn(&mut HostFiles) -> Option<&mut Credential>;
 
 struct StoredCredential {
     host: Host,
-    env: SimEnv,
+    env: Env,
     place: Place,
 }
 
@@ -154,7 +154,7 @@ impl Host {
     }
 
     /// Repeats all of it after a timeout, as an operator would repeat the command.
-    async fn join(&self, env: &SimEnv, token: &Token) -> Result<(), LeaderError> {
+    async fn join(&self, env: &Env, token: &Token) -> Result<(), LeaderError> {
         let began = env.true_time();
         let enrolment = hosts::join(env, token, self.nonce, self.description(), CALL_TIMEOUT).await?;
         lock(&self.model).enrolled(token, self.nonce, &enrolment, began, env.true_time());
@@ -171,7 +171,7 @@ impl Host {
     }
 
     /// Keeps a stored credential fresh.
-    fn renew(&self, env: &SimEnv, (servers, members): (Vec<Address>, MemberList), stored: Place) {
+    fn renew(&self, env: &Env, (servers, members): (Vec<Address>, MemberList), stored: Place) {
         let current = stored(&mut self.files()).expect("the host has joined").clone();
         let leader =
             LeaderRoute::new(env, servers, ChannelConfig::default(), CALL_TIMEOUT).following(members);
@@ -193,7 +193,7 @@ impl Host {
         })
     }
 
-    async fn run_meta(self, env: SimEnv) {
+    async fn run_meta(self, env: Env) {
         self.files().handle = None;
         self.files().other_handles.clear();
         loop {
@@ -237,7 +237,7 @@ impl Host {
         }
     }
 
-    async fn run_chunk(self, env: SimEnv) {
+    async fn run_chunk(self, env: Env) {
         while self.files().token.is_some() {
             sleep(&env, PAUSE).await;
         }

@@ -13,7 +13,7 @@ mod outage;
 mod rotation;
 mod thieves;
 
-use crate::machine::{Fault, NodeConfig, NodeId, Sim, SimEnv};
+use crate::machine::{Fault, NodeConfig, NodeId, Sim, Simulated};
 use crate::oracle::Violation;
 use crate::plan::{NodeName, Plan, WIRE_VERSION};
 use crate::run::{Report, RunOptions, RunTrace, shortened};
@@ -133,7 +133,7 @@ impl HostsRun<'_> {
     }
 
     /// A program on the client's node, with a new certificate for this principal.
-    fn acting_as(&self, principal: Principal) -> SimEnv {
+    fn acting_as(&self, principal: Principal) -> Env {
         let env = self.sim.env(self.client).without_credential();
         let validity = Validity::starting(env.clock().wall(), Duration::from_secs(3_600));
         let authority = self.authority.as_ref().expect("the cluster is founded");
@@ -142,7 +142,7 @@ impl HostsRun<'_> {
         env
     }
 
-    fn operator(&self) -> SimEnv {
+    fn operator(&self) -> Env {
         self.acting_as("operator/root".parse().expect("a valid name"))
     }
 
@@ -150,7 +150,7 @@ impl HostsRun<'_> {
         self.hosts.iter().filter(|host| host.is_metadata_member()).map(Host::address).collect()
     }
 
-    fn route(&self, env: &SimEnv, timeout: Duration) -> LeaderRoute<SimEnv> {
+    fn route(&self, env: &Env, timeout: Duration) -> LeaderRoute {
         LeaderRoute::new(env, self.addresses(), ChannelConfig::default(), timeout)
     }
 

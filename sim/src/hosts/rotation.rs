@@ -5,7 +5,7 @@ use super::actions::HOUR;
 use super::host::{CERTIFICATES, Host};
 use super::{Checked, HostsRun, STEP_MAX, Shared};
 use crate::lock;
-use crate::machine::{Fault, SimEnv};
+use crate::machine::{Fault, Simulated};
 use futures::future::join_all;
 use mooseng_core::env::{Address, Authority, Clock, Env, Net};
 use mooseng_core::identity::{CertificateAuthority, Credential, MasterKey};
@@ -39,12 +39,12 @@ impl CredentialStore for ClientFile {
 }
 
 struct Thief {
-    env: SimEnv,
+    env: Env,
     credential: Credential,
     master_key: MasterKey,
     token: Token,
     /// Each with whether it leads to a metadata server.
-    channels: Vec<(Channel<SimEnv>, bool)>,
+    channels: Vec<(Channel, bool)>,
 }
 
 impl HostsRun<'_> {
@@ -90,7 +90,7 @@ impl HostsRun<'_> {
         self.wait_for_voters(voters).map(drop)
     }
 
-    fn issue(&mut self, principal: &str) -> (SimEnv, Credential) {
+    fn issue(&mut self, principal: &str) -> (Env, Credential) {
         let env = self.sim.env(self.client).without_credential();
         let principal = principal.parse().expect("a valid name");
         let lasting = CertificateConfig { client_lifetime: HOUR, ..CERTIFICATES };

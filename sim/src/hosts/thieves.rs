@@ -3,6 +3,7 @@
 use super::actions::HOUR;
 use super::{Checked, HostsRun};
 use crate::lock;
+use crate::machine::Simulated;
 use futures::future::join_all;
 use mooseng_core::env::{Address, Authority, Clock, Env, Net, timeout};
 use mooseng_core::identity::{Credential, Principal, Role};

@@ -1,12 +1,12 @@
 //! Benchmark of the simulator itself: hosts that only ping each other. The caller supplies the wall clock.
 
+use super::Simulated;
 use super::config::MachineConfig;
-use super::env::SimEnv;
 use super::node::NodeConfig;
 use super::sim::Sim;
 use bytes::Bytes;
 use mooseng_core::env::{
-    Address, Body, Conn, Env, Frame, FrameReceiver, FrameSender, Listener, Net, NetError, sleep,
+    Address, Body, Conn, Env, Frame, FrameReceiver, FrameSender, Listener, Machine, Net, NetError, sleep,
 };
 use std::time::Duration;
 
@@ -53,7 +53,7 @@ pub fn bench(seed: u64, load: PingLoad, wall_clock: impl Fn() -> Duration) -> Pi
     PingResult { wall, pings: sim.stats().frames / 2, trace_hash: sim.trace_hash() }
 }
 
-async fn echo(env: SimEnv) {
+async fn echo(env: Env) {
     let address = Address::new(format!("{}:7", env.name()));
     let Ok(mut listener) = env.net().listen(&address).await else { return };
     while let Ok(accepted) = listener.accept().await {
@@ -69,7 +69,7 @@ async fn echo(env: SimEnv) {
     }
 }
 
-async fn ping(env: SimEnv, target: Address, every: Duration) -> Result<(), NetError> {
+async fn ping(env: Env, target: Address, every: Duration) -> Result<(), NetError> {
     // The neighbour may not have begun to listen yet.
     sleep(&env, Duration::from_millis(1)).await;
     let (mut sender, mut receiver) = env.net().connect(&target).await?.split();

@@ -1,4 +1,4 @@
-//! The simulated `Env`: one cheap handle that is a node's clock, disk and network. Once its process has
+//! The simulated `Machine`: one cheap handle that is a node's clock, disk and network. Once its process has
 //! stopped, the handle does nothing and its futures never complete.
 
 use super::clock::NodeTimer;
@@ -7,7 +7,8 @@ use super::queue::Scheduled;
 use super::slab::SlabKey;
 use super::world::{SharedWorld, SimWorld, Spawned};
 use futures::FutureExt;
-use mooseng_core::env::{Clock, Env};
+use futures::future::BoxFuture;
+use mooseng_core::env::{Authority, Clock, Disk, Env, Job, JobOutput, Machine, Net, async_trait};
 use mooseng_core::event::Event;
 use mooseng_core::identity::records::{Keyring, Records};
 use mooseng_core::random;
@@ -19,7 +20,7 @@ use std::sync::{Arc, MutexGuard};
 use std::task::{Context, Poll};
 
 #[derive(Clone)]
-pub struct SimEnv {
+pub(crate) struct SimProcess {
     pub(crate) shared: Arc<SharedWorld>,
     pub(crate) node: NodeId,
     pub(crate) epoch: u32,
@@ -27,55 +28,28 @@ pub struct SimEnv {
     pub(crate) keyring: Option<Arc<Keyring>>,
 }
 
-impl SimEnv {
-    /// The node's name: the host part of its addresses.
-    pub fn name(&self) -> Arc<str> {
-        self.shared.lock().node(self.node).name.clone()
-    }
-
+impl SimProcess {
     /// Locks the world. `None` if this handle's process has stopped.
     pub(super) fn world(&self) -> Option<MutexGuard<'_, SimWorld>> {
         Some(self.shared.lock()).filter(|world| world.is_alive(self.node, self.epoch))
     }
-
-    /// Whether the node has neither lost power nor booted since this process started. A power cut restarts the clock.
-    pub fn is_clock_valid(&self) -> bool {
-        let world = self.shared.lock();
-        let node = world.node(self.node);
-        // A stop and a boot each begin an epoch.
-        node.powered && node.epoch <= self.epoch + 1
-    }
-
-    /// The wire protocol version that this node uses.
-    pub fn wire_version(&self) -> u32 {
-        self.shared.lock().node(self.node).config.wire_version
-    }
-
-    /// True time. Only for drivers and oracles: a real node cannot know it.
-    pub fn true_time(&self) -> Instant {
-        Instant::from_nanos(self.shared.lock().now)
-    }
 }
 
-impl Env for SimEnv {
-    type Authority = Records;
-    type Clock = SimEnv;
-    type Disk = SimEnv;
-    type Net = SimEnv;
-
-    fn authority(&self) -> &Records {
-        &self.shared.records
+#[async_trait]
+impl Machine for SimProcess {
+    fn authority(&self) -> &dyn Authority {
+        &*self.shared.records
     }
 
-    fn clock(&self) -> &SimEnv {
+    fn clock(&self) -> &dyn Clock {
         self
     }
 
-    fn disk(&self) -> &SimEnv {
+    fn disk(&self) -> &dyn Disk {
         self
     }
 
-    fn net(&self) -> &SimEnv {
+    fn net(&self) -> &dyn Net {
         self
     }
 
@@ -88,14 +62,13 @@ impl Env for SimEnv {
         random::stream(seed, purpose, u64::from(incarnation) << 32 | u64::from(self.node.0), key)
     }
 
-    fn spawn(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
-        let future = task.boxed();
+    fn spawn(&self, name: &'static str, future: BoxFuture<'static, ()>) {
         let Some(mut world) = self.world() else { return };
         world.actions.spawned.push(Spawned { node: self.node, epoch: self.epoch, name, future });
         world.actions.pending = true;
     }
 
-    async fn compute<T: Send + 'static>(&self, bytes: usize, job: impl FnOnce() -> T + Send + 'static) -> T {
+    async fn compute(&self, bytes: usize, job: Job) -> JobOutput {
         let deadline = {
             let world = self.shared.lock();
             let config = &world.config;
@@ -128,7 +101,7 @@ impl Env for SimEnv {
     }
 }
 
-impl Clock for SimEnv {
+impl Clock for SimProcess {
     fn now(&self) -> Instant {
         let world = self.shared.lock();
         Instant::from_nanos(world.node(self.node).clock.local(world.now))
@@ -139,13 +112,13 @@ impl Clock for SimEnv {
         WallTime(world.node(self.node).clock.wall(world.now))
     }
 
-    fn sleep_until(&self, deadline: Instant) -> impl Future<Output = ()> + Send {
-        SimSleep { env: self, deadline: deadline.as_nanos(), timer: None }
+    fn sleep_until(&self, deadline: Instant) -> BoxFuture<'_, ()> {
+        Box::pin(SimSleep { env: self, deadline: deadline.as_nanos(), timer: None })
     }
 }
 
 struct SimSleep<'a> {
-    env: &'a SimEnv,
+    env: &'a SimProcess,
     deadline: u64,
     timer: Option<SlabKey>,
 }

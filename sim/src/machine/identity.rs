@@ -1,7 +1,7 @@
 //! Credentials in the simulator. Every simulation has one CA, and a new node has a credential of an operator.
 
 use super::control::Control;
-use super::env::SimEnv;
+use super::env::SimProcess;
 use super::node::NodeId;
 use super::world::SimWorld;
 use mooseng_core::env::Authority;
@@ -72,19 +72,7 @@ impl Control {
     }
 }
 
-impl SimEnv {
-    /// A handle for another program on the same node. It has no credential until it adopts one.
-    pub fn without_credential(&self) -> SimEnv {
-        SimEnv { keyring: Some(Arc::default()), ..self.clone() }
-    }
-
-    /// A handle for another program on the same node, with a new credential.
-    pub fn acting_as(&self, principal: Principal) -> SimEnv {
-        let credential = self.shared.lock().issuer.issue(principal);
-        let adopted = Adopted::new(&credential).expect("a new credential is valid");
-        SimEnv { keyring: Some(Arc::new(Keyring::new(Some(adopted)))), ..self.clone() }
-    }
-
+impl SimProcess {
     pub(super) fn keyring(&self, world: &SimWorld) -> Arc<Keyring> {
         match &self.keyring {
             Some(keyring) => keyring.clone(),

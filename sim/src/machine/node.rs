@@ -2,12 +2,13 @@
 
 use super::clock::NodeClock;
 use super::disk::NodeDisk;
-use super::env::SimEnv;
+use super::env::SimProcess;
 use super::processor::Processor;
 use super::rng::TimedRng;
 use super::slab::SlabKey;
 use super::trigger::OperationCounts;
 use futures::future::BoxFuture;
+use mooseng_core::env::Env;
 use mooseng_core::identity::records::{Adopted, Keyring};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,12 +20,12 @@ pub struct NodeId(pub u32);
 /// Per-node settings.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct NodeConfig {
-    /// The wire protocol version that [`SimEnv::wire_version`] returns.
+    /// The wire protocol version that [`super::Simulated::wire_version`] returns.
     pub wire_version: u32,
 }
 
 /// Creates a process's main task. Called at every boot.
-pub(crate) type BootProcess = Arc<dyn Fn(SimEnv) -> BoxFuture<'static, ()> + Send + Sync>;
+pub(crate) type BootProcess = Arc<dyn Fn(Env) -> BoxFuture<'static, ()> + Send + Sync>;
 
 /// Why a process stops.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -3,7 +3,7 @@
 
 use super::config::MachineConfig;
 use super::control::Control;
-use super::env::SimEnv;
+use super::env::SimProcess;
 use super::fault::Fault;
 use super::node::{NodeConfig, NodeId};
 use super::observe::{MachineEvent, Observer, SimEvent};
@@ -16,6 +16,7 @@ use super::trace::{Tag, TraceLine};
 use super::world::{Deferred, SharedWorld, SimWorld, Spawned};
 use crate::lock;
 use futures::FutureExt;
+use mooseng_core::env::{Env, Machine};
 use mooseng_core::plant;
 use mooseng_core::random::Rng;
 use mooseng_core::time::Instant;
@@ -86,7 +87,7 @@ impl Sim {
     }
 
     /// Starts a node's process and stores `process` for restarts.
-    pub fn boot<F>(&mut self, node: NodeId, process: impl Fn(SimEnv) -> F + Send + Sync + 'static)
+    pub fn boot<F>(&mut self, node: NodeId, process: impl Fn(Env) -> F + Send + Sync + 'static)
     where
         F: Future<Output = ()> + Send + 'static,
     {
@@ -95,7 +96,7 @@ impl Sim {
     }
 
     /// Stores `process` without starting the node.
-    pub fn install<F>(&mut self, node: NodeId, process: impl Fn(SimEnv) -> F + Send + Sync + 'static)
+    pub fn install<F>(&mut self, node: NodeId, process: impl Fn(Env) -> F + Send + Sync + 'static)
     where
         F: Future<Output = ()> + Send + 'static,
     {
@@ -108,9 +109,9 @@ impl Sim {
     }
 
     /// The `Env` of a node's current process. It does nothing after that process stops.
-    pub fn env(&self, node: NodeId) -> SimEnv {
+    pub fn env(&self, node: NodeId) -> Env {
         let epoch = self.shared.lock().node(node).epoch;
-        SimEnv { shared: self.shared.clone(), node, epoch, keyring: None }
+        SimProcess { shared: self.shared.clone(), node, epoch, keyring: None }.env()
     }
 
     /// Makes the tasks of a node compete for cores.
@@ -167,7 +168,7 @@ impl Sim {
         &mut self,
         node: NodeId,
         limit: Duration,
-        task: impl FnOnce(SimEnv) -> F,
+        task: impl FnOnce(Env) -> F,
     ) -> Option<F::Output>
     where
         F: Future<Output: Send> + Send + 'static,
@@ -250,8 +251,8 @@ impl Sim {
             let Some(process) = world.node(node).boot.clone() else { return };
             (world.begin_incarnation(node), process)
         };
-        let env = SimEnv { shared: self.shared.clone(), node, epoch, keyring: None };
-        let main = process(env.clone());
+        let env = SimProcess { shared: self.shared.clone(), node, epoch, keyring: None };
+        let main = process(env.env());
         let future = async move {
             main.await;
             env.finished();
@@ -446,7 +447,7 @@ impl SharedWorld {
     }
 }
 
-impl SimEnv {
+impl SimProcess {
     /// Reports that the process's main task returned.
     fn finished(&self) {
         if let Some(mut world) = self.world() {

@@ -8,7 +8,7 @@ use super::layout::SegmentHeader;
 use super::shared::{AllocatorJob, JournalShared, Segment};
 use super::writer;
 use super::{JournalConfig, Position};
-use crate::disk::{FileOf, open_if_exists};
+use crate::disk::open_if_exists;
 use crate::error::StorageError;
 use crate::field::join;
 use crate::segment::{fill, segment_name};
@@ -25,15 +25,15 @@ const FULL_WAIT: Duration = Duration::from_millis(500);
 /// This many segments are retired before any is prepared, because a full disk needs their space.
 const RETIRED_FIRST: usize = 8;
 
-pub(super) struct Allocator<E: Env> {
-    pub(super) env: E,
+pub(super) struct Allocator {
+    pub(super) env: Env,
     pub(super) directory: String,
     pub(super) config: JournalConfig,
     pub(super) journal: [u8; 16],
-    pub(super) shared: Arc<JournalShared<FileOf<E>>>,
+    pub(super) shared: Arc<JournalShared>,
 }
 
-impl<E: Env> Allocator<E> {
+impl Allocator {
     pub(super) async fn run(self) {
         let mut disk_full = false;
         loop {
@@ -85,8 +85,8 @@ impl<E: Env> Allocator<E> {
 }
 
 /// Builds the header for a new segment.
-pub(super) fn header<E: Env>(
-    env: &E,
+pub(super) fn header(
+    env: &Env,
     config: &JournalConfig,
     journal: [u8; 16],
     sequence: u64,
@@ -102,12 +102,12 @@ pub(super) fn header<E: Env>(
 ///
 /// A full disk is not fatal: appends wait until releases free some space. `disk_full` tracks this state, so
 /// that its start and its end are each logged once.
-pub(super) async fn try_prepare<E: Env>(
-    env: &E,
+pub(super) async fn try_prepare(
+    env: &Env,
     directory: &str,
     header: &SegmentHeader,
     disk_full: &mut bool,
-) -> Result<Option<FileOf<E>>, StorageError> {
+) -> Result<Option<Arc<dyn File>>, StorageError> {
     match prepare(env, directory, header).await {
         Ok(file) => {
             if std::mem::take(disk_full) {
@@ -128,11 +128,11 @@ pub(super) async fn try_prepare<E: Env>(
 }
 
 /// Prepares a segment; when this returns it and its name are durable.
-pub(super) async fn prepare<E: Env>(
-    env: &E,
+pub(super) async fn prepare(
+    env: &Env,
     directory: &str,
     header: &SegmentHeader,
-) -> Result<FileOf<E>, StorageError> {
+) -> Result<Arc<dyn File>, StorageError> {
     let disk = env.disk();
     let spare = join(directory, SPARE);
     let (file, reused) = match open_if_exists(env, &spare).await? {
@@ -160,7 +160,7 @@ pub(super) async fn prepare<E: Env>(
 ///
 /// The rename must be durable before the file is overwritten. Otherwise recovery could find the old name with
 /// new contents and treat that as damage.
-pub(super) async fn retire<E: Env>(env: &E, directory: &str, sequence: u64) -> Result<(), StorageError> {
+pub(super) async fn retire(env: &Env, directory: &str, sequence: u64) -> Result<(), StorageError> {
     let disk = env.disk();
     let name = join(directory, &segment_name(sequence));
     let spare = join(directory, SPARE);

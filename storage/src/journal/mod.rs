@@ -22,7 +22,6 @@ mod writer;
 #[cfg(test)]
 mod tests;
 
-use crate::disk::FileOf;
 use crate::error::StorageError;
 use bytes::Bytes;
 use mooseng_core::env::Env;
@@ -119,22 +118,22 @@ pub type JournalHook = Arc<dyn Fn(JournalChange<'_>) + Send + Sync>;
 
 /// A handle to an open journal. Its tasks run until the last handle is dropped and all queued appends are
 /// written.
-pub struct Journal<E: Env> {
-    shared: Arc<JournalShared<FileOf<E>>>,
+pub struct Journal {
+    shared: Arc<JournalShared>,
     /// Notifies the tasks when the last handle is dropped.
-    _handles: Arc<shared::CloseGuard<FileOf<E>>>,
+    _handles: Arc<shared::CloseGuard>,
     hook: Option<JournalHook>,
 }
 
-impl<E: Env> Clone for Journal<E> {
+impl Clone for Journal {
     fn clone(&self) -> Self {
         Self { shared: self.shared.clone(), _handles: self._handles.clone(), hook: self.hook.clone() }
     }
 }
 
-impl<E: Env> Journal<E> {
+impl Journal {
     /// Creates `directory` and an empty journal in it. Refused if a journal exists there.
-    pub async fn format(env: &E, directory: &str, config: &JournalConfig) -> Result<(), StorageError> {
+    pub async fn format(env: &Env, directory: &str, config: &JournalConfig) -> Result<(), StorageError> {
         opening::format(env, directory, config).await
     }
 
@@ -143,7 +142,7 @@ impl<E: Env> Journal<E> {
     /// The journal accepts appends even if the tail is not clean. Later opens report the same tail until
     /// [`Journal::resolve_tail`] has returned.
     pub async fn open(
-        env: &E,
+        env: &Env,
         directory: &str,
         config: JournalConfig,
     ) -> Result<(Self, Recovered), StorageError> {
@@ -153,7 +152,7 @@ impl<E: Env> Journal<E> {
     /// Like [`Journal::open`], but first passes all recovered records to `check`. If `check` fails, the disk
     /// is left unchanged.
     pub async fn open_checked(
-        env: &E,
+        env: &Env,
         directory: &str,
         config: JournalConfig,
         check: impl FnOnce(&[JournalRecord]) -> Result<(), StorageError> + Send,

@@ -7,7 +7,7 @@ use super::recovery::{Analysis, Scan, SegmentScans, WalkEnd, analyze};
 use super::shared::{CloseGuard, JournalShared, LogState, Segment};
 use super::writer::Writer;
 use super::{Journal, JournalConfig, JournalRecord, Position, Recovered, Tail};
-use crate::disk::{FileOf, create_dir_durably, list_if_exists};
+use crate::disk::{create_dir_durably, list_if_exists};
 use crate::envelope::EnvelopeError;
 use crate::error::StorageError;
 use crate::field::join;
@@ -42,11 +42,7 @@ impl JournalConfig {
     }
 }
 
-pub(super) async fn format<E: Env>(
-    env: &E,
-    directory: &str,
-    config: &JournalConfig,
-) -> Result<(), StorageError> {
+pub(super) async fn format(env: &Env, directory: &str, config: &JournalConfig) -> Result<(), StorageError> {
     config.check()?;
     create_dir_durably(env, directory).await?;
     if let Some(name) = env.disk().list(directory).await?.iter().find(|name| sequence_of(name).is_some()) {
@@ -62,12 +58,12 @@ pub(super) async fn format<E: Env>(
     Ok(())
 }
 
-pub(super) async fn open<E: Env>(
-    env: &E,
+pub(super) async fn open(
+    env: &Env,
     directory: &str,
     config: JournalConfig,
     check: impl FnOnce(&[JournalRecord]) -> Result<(), StorageError> + Send,
-) -> Result<(Journal<E>, Recovered), StorageError> {
+) -> Result<(Journal, Recovered), StorageError> {
     config.check()?;
     let mut opening = JournalOpening::read(env, directory, config).await?;
     let found = std::mem::take(&mut opening.found);
@@ -119,14 +115,14 @@ fn merge(end: &WalkEnd, known: Option<&TailIssue>) -> Option<TailIssue> {
 }
 
 /// A journal that has been read from disk, before its tasks start.
-struct JournalOpening<'a, E: Env> {
-    env: &'a E,
+struct JournalOpening<'a> {
+    env: &'a Env,
     directory: &'a str,
     config: JournalConfig,
     found: SegmentScans,
     /// The valid segment headers, by sequence.
     headers: BTreeMap<u64, SegmentHeader>,
-    files: BTreeMap<u64, FileOf<E>>,
+    files: BTreeMap<u64, Arc<dyn File>>,
     /// The segment contents that recovery analyzed.
     images: BTreeMap<u64, Bytes>,
     journal: [u8; 16],
@@ -135,8 +131,8 @@ struct JournalOpening<'a, E: Env> {
     next_base: Position,
 }
 
-impl<'a, E: Env> JournalOpening<'a, E> {
-    async fn read(env: &'a E, directory: &'a str, config: JournalConfig) -> Result<Self, StorageError> {
+impl<'a> JournalOpening<'a> {
+    async fn read(env: &'a Env, directory: &'a str, config: JournalConfig) -> Result<Self, StorageError> {
         let names = list_if_exists(env, directory).await?;
         let sequences: Vec<u64> = names.iter().filter_map(|name| sequence_of(name)).collect();
         let Some(last) = sequences.last().copied() else {
@@ -246,11 +242,7 @@ impl<'a, E: Env> JournalOpening<'a, E> {
     }
 
     /// Makes the recovery result durable and starts the tasks.
-    async fn activate(
-        mut self,
-        analysis: Analysis,
-        mut retire: Vec<u64>,
-    ) -> Result<Journal<E>, StorageError> {
+    async fn activate(mut self, analysis: Analysis, mut retire: Vec<u64>) -> Result<Journal, StorageError> {
         let mut pristine: VecDeque<u64> = analysis.pristine.iter().copied().collect();
         self.env.disk().sync_dir(self.directory).await?;
         self.rewrite_unproven(&analysis).await?;
@@ -296,14 +288,14 @@ impl<'a, E: Env> JournalOpening<'a, E> {
         Ok(Journal { shared, _handles: guard, hook: None })
     }
 
-    fn segment(&self, sequence: u64) -> Segment<FileOf<E>> {
+    fn segment(&self, sequence: u64) -> Segment {
         Segment { file: self.files[&sequence].clone(), header: self.headers[&sequence].clone() }
     }
 
     fn start(
         self,
-        shared: &Arc<JournalShared<FileOf<E>>>,
-        segment: Segment<FileOf<E>>,
+        shared: &Arc<JournalShared>,
+        segment: Segment,
         end: Position,
         proven_written: Position,
         issue: Option<TailIssue>,

@@ -8,6 +8,7 @@ use super::{JournalConfig, Position, StreamId};
 use crate::error::StorageError;
 use bytes::Bytes;
 use futures::channel::oneshot;
+use mooseng_core::env::File;
 use mooseng_core::plant;
 use std::collections::VecDeque;
 use std::future::{Future, poll_fn};
@@ -33,8 +34,8 @@ pub(super) struct Item {
 }
 
 /// A segment that is ready to be written.
-pub(super) struct Segment<F> {
-    pub(super) file: F,
+pub(super) struct Segment {
+    pub(super) file: Arc<dyn File>,
     pub(super) header: SegmentHeader,
 }
 
@@ -59,14 +60,14 @@ pub(super) enum AllocatorJob {
     End,
 }
 
-pub(super) struct JournalShared<F> {
+pub(super) struct JournalShared {
     pub(super) append_bytes_max: usize,
     batch_bytes_max: usize,
     queue_bytes_max: usize,
-    inner: Mutex<SharedJournalState<F>>,
+    inner: Mutex<SharedJournalState>,
 }
 
-struct SharedJournalState<F> {
+struct SharedJournalState {
     queue: VecDeque<Item>,
     queue_bytes: usize,
     /// Why the journal stopped, if it has.
@@ -75,13 +76,13 @@ struct SharedJournalState<F> {
     /// The writer has no I/O in flight, and waits for the allocator.
     awaits_segment: bool,
     space_refusals: u64,
-    log: LogState<F>,
+    log: LogState,
     writer: Option<Waker>,
     allocator: Option<Waker>,
     capacity_waiters: Vec<Waker>,
 }
 
-impl<F> SharedJournalState<F> {
+impl SharedJournalState {
     /// Whether the journal has stopped, or is closed and drained.
     fn is_finished(&self) -> bool {
         self.stopped.is_some() || (self.closed && self.queue.is_empty())
@@ -89,7 +90,7 @@ impl<F> SharedJournalState<F> {
 }
 
 /// Where the log ends, and which segments are needed, prepared or to be retired.
-pub(super) struct LogState<F> {
+pub(super) struct LogState {
     pub(super) pins: Pins,
     /// The segment being written.
     pub(super) active: u64,
@@ -98,7 +99,7 @@ pub(super) struct LogState<F> {
     /// The first needed segment, and the last persisted value of it.
     pub(super) first: u64,
     pub(super) first_written: u64,
-    pub(super) prepared: VecDeque<Segment<F>>,
+    pub(super) prepared: VecDeque<Segment>,
     pub(super) next_sequence: u64,
     pub(super) next_base: Position,
     pub(super) retire: Vec<u64>,
@@ -123,8 +124,8 @@ fn park<T>(waker: &mut Option<Waker>, context: &Context<'_>) -> Poll<T> {
     Poll::Pending
 }
 
-impl<F> JournalShared<F> {
-    pub(super) fn new(config: &JournalConfig, log: LogState<F>) -> Self {
+impl JournalShared {
+    pub(super) fn new(config: &JournalConfig, log: LogState) -> Self {
         let inner = SharedJournalState {
             queue: VecDeque::new(),
             queue_bytes: 0,
@@ -146,12 +147,12 @@ impl<F> JournalShared<F> {
     }
 
     /// Ignores poisoning: no update under the lock can be left half done by a panic.
-    fn lock(&self) -> MutexGuard<'_, SharedJournalState<F>> {
+    fn lock(&self) -> MutexGuard<'_, SharedJournalState> {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Queues a request at once. The future resolves when it is durable.
-    pub(super) fn submit(&self, request: JournalRequest) -> impl Future<Output = Outcome> + Send + use<F> {
+    pub(super) fn submit(&self, request: JournalRequest) -> impl Future<Output = Outcome> + Send + use<> {
         let queued = self.push(request);
         async move { queued?.await.unwrap_or_else(|_| Err(stopped("it closed before the sync"))) }
     }
@@ -205,10 +206,7 @@ impl<F> JournalShared<F> {
     }
 
     /// Resolves when there is something to write, or the journal is closed.
-    pub(super) fn work(&self) -> impl Future<Output = Work> + Send + '_
-    where
-        F: Send,
-    {
+    pub(super) fn work(&self) -> impl Future<Output = Work> + Send + '_ {
         poll_fn(|context| {
             let mut inner = self.lock();
             if !inner.queue.is_empty() {
@@ -264,10 +262,7 @@ impl<F> JournalShared<F> {
     }
 
     /// Waits for the next prepared segment. `None` if the journal shuts down first.
-    pub(super) fn next_segment(&self) -> impl Future<Output = Option<Segment<F>>> + Send + '_
-    where
-        F: Send,
-    {
+    pub(super) fn next_segment(&self) -> impl Future<Output = Option<Segment>> + Send + '_ {
         poll_fn(|context| {
             let mut inner = self.lock();
             inner.awaits_segment = inner.log.prepared.is_empty();
@@ -281,10 +276,7 @@ impl<F> JournalShared<F> {
     }
 
     /// Waits for the allocator's next job.
-    pub(super) fn allocator_job(&self) -> impl Future<Output = AllocatorJob> + Send + '_
-    where
-        F: Send,
-    {
+    pub(super) fn allocator_job(&self) -> impl Future<Output = AllocatorJob> + Send + '_ {
         poll_fn(|context| {
             let mut inner = self.lock();
             if inner.is_finished() {
@@ -309,7 +301,7 @@ impl<F> JournalShared<F> {
     }
 
     /// Makes a prepared segment available to the writer.
-    pub(super) fn add_prepared(&self, segment: Segment<F>) {
+    pub(super) fn add_prepared(&self, segment: Segment) {
         let mut inner = self.lock();
         assert_eq!(segment.header.sequence, inner.log.next_sequence, "segments are prepared in order");
         inner.log.next_sequence += 1;
@@ -354,9 +346,9 @@ impl<F> JournalShared<F> {
 }
 
 /// Closes the journal when the last handle is dropped.
-pub(super) struct CloseGuard<F>(pub(super) Arc<JournalShared<F>>);
+pub(super) struct CloseGuard(pub(super) Arc<JournalShared>);
 
-impl<F> Drop for CloseGuard<F> {
+impl Drop for CloseGuard {
     fn drop(&mut self) {
         self.0.close();
     }

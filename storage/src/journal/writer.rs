@@ -24,11 +24,11 @@ const IDLE: Duration = Duration::from_millis(20);
 
 type Timer = Pin<Box<dyn Future<Output = ()> + Send>>;
 
-pub(super) struct Writer<E: Env, F> {
-    pub(super) env: E,
+pub(super) struct Writer {
+    pub(super) env: Env,
     pub(super) directory: String,
-    pub(super) shared: Arc<JournalShared<F>>,
-    pub(super) segment: Segment<F>,
+    pub(super) shared: Arc<JournalShared>,
+    pub(super) segment: Segment,
     /// Where the next batch goes.
     pub(super) end: Position,
     /// The end of what is known to be durable.
@@ -50,7 +50,7 @@ struct EncodedBatch {
     state: Option<JournalState>,
 }
 
-impl<E: Env, F: File> Writer<E, F> {
+impl Writer {
     pub(super) async fn run(mut self) {
         loop {
             let done = match self.next_work().await {
@@ -211,7 +211,7 @@ fn check_sync(synced: Result<(), DiskError>) -> Result<(), DiskError> {
 }
 
 /// Stops the journal and the server after an allocator error.
-pub(super) fn halt<E: Env, F>(env: &E, shared: &JournalShared<F>, directory: &str, error: &StorageError) {
+pub(super) fn halt(env: &Env, shared: &JournalShared, directory: &str, error: &StorageError) {
     let why = format!("journal {directory}: {error}");
     shared.stop(&why);
     env.halt(format!("{why}; no segment can be prepared, so this server stops"));

@@ -51,13 +51,13 @@ fn index_of(name: &str, suffix: &str) -> Option<u64> {
 }
 
 /// Creates the directory if needed and removes partial snapshots. Call it once, before the first writer.
-pub async fn open_directory<E: Env>(env: &E, directory: &str) -> Result<(), StorageError> {
+pub async fn open_directory(env: &Env, directory: &str) -> Result<(), StorageError> {
     create_dir_durably(env, directory).await?;
     remove_unfinished(env, directory).await
 }
 
 /// Removes all partial snapshots, if the directory exists. An active writer may fail as a result.
-pub async fn remove_unfinished<E: Env>(env: &E, directory: &str) -> Result<(), StorageError> {
+pub async fn remove_unfinished(env: &Env, directory: &str) -> Result<(), StorageError> {
     let names = list_if_exists(env, directory).await?;
     for name in names.iter().filter(|name| index_of(name, PARTIAL_SUFFIX).is_some()) {
         // An active writer may have renamed or discarded the file since the listing.
@@ -74,17 +74,17 @@ pub async fn remove_unfinished<E: Env>(env: &E, directory: &str) -> Result<(), S
 
 /// Removes a partial snapshot, so that failed attempts do not fill the disk. Errors are ignored: opening the
 /// directory removes any leftovers.
-pub async fn discard<E: Env>(env: &E, directory: &str, index: u64) {
+pub async fn discard(env: &Env, directory: &str, index: u64) {
     let _ = env.disk().remove(&partial_path(directory, index)).await;
 }
 
 /// The indexes of the finished snapshots, in order.
-pub async fn list<E: Env>(env: &E, directory: &str) -> Result<Vec<u64>, StorageError> {
+pub async fn list(env: &Env, directory: &str) -> Result<Vec<u64>, StorageError> {
     Ok(list_if_exists(env, directory).await?.iter().filter_map(|name| index_of(name, SUFFIX)).collect())
 }
 
 /// Removes a snapshot if it exists. Open readers keep working. The removal is not synced: at worst an old
 /// snapshot reappears after a crash.
-pub async fn remove<E: Env>(env: &E, directory: &str, index: u64) -> Result<(), StorageError> {
+pub async fn remove(env: &Env, directory: &str, index: u64) -> Result<(), StorageError> {
     Ok(remove_if_exists(env, &path(directory, index)).await?)
 }

@@ -5,16 +5,17 @@ use super::layout::{
     decode_block,
 };
 use super::{Manifest, path};
-use crate::disk::{FileOf, open_if_exists};
+use crate::disk::open_if_exists;
 use crate::envelope::EnvelopeError;
 use crate::error::StorageError;
 use bytes::{Bytes, BytesMut};
 use mooseng_core::env::{DiskError, Env, File};
 use mooseng_core::{plant, probe};
+use std::sync::Arc;
 
 /// An open snapshot. It stays readable after its file is removed.
-pub struct SnapshotReader<E: Env> {
-    file: FileOf<E>,
+pub struct SnapshotReader {
+    file: Arc<dyn File>,
     path: String,
     offsets: Offsets,
     root: [u8; 32],
@@ -24,9 +25,9 @@ pub struct SnapshotReader<E: Env> {
     checked: bool,
 }
 
-impl<E: Env> SnapshotReader<E> {
+impl SnapshotReader {
     /// Opens the snapshot at `index` and returns its manifest. Blocks are verified as they are read.
-    pub async fn open(env: &E, directory: &str, index: u64) -> Result<(Self, Manifest), StorageError> {
+    pub async fn open(env: &Env, directory: &str, index: u64) -> Result<(Self, Manifest), StorageError> {
         let path = path(directory, index);
         let Some(file) = open_if_exists(env, &path).await? else {
             return Err(StorageError::Absent { file: path });
@@ -112,7 +113,7 @@ fn damaged(path: &str, why: &str) -> StorageError {
 }
 
 /// Reads a range and reports I/O errors as damage.
-async fn read<F: File>(file: &F, path: &str, offset: u64, len: usize) -> Result<Bytes, StorageError> {
+async fn read(file: &Arc<dyn File>, path: &str, offset: u64, len: usize) -> Result<Bytes, StorageError> {
     file.read_at(offset, len).await.map_err(|error| match error {
         DiskError::Io { what, .. } if plant!("unreadable-snapshot-sector-not-damage", true, false) => {
             damaged(path, &what)

@@ -4,8 +4,9 @@ use super::layout::{BLOCK_BYTES, FOOTER, FOOTER_BYTES, Footer, HEADER, SnapshotH
 use super::{Manifest, SnapshotReader, SnapshotWriter, list, open_directory, remove};
 use crate::envelope::Envelope;
 use crate::error::StorageError;
-use crate::testing::{Faults, Machine, MachineEnd, hex};
+use crate::testing::{Faults, MachineEnd, TestMachine, hex};
 use bytes::{Bytes, BytesMut};
+use mooseng_core::env::Machine;
 use mooseng_core::id::GroupId;
 use mooseng_core::random::{Rng, mix, stream};
 
@@ -16,18 +17,19 @@ fn image(len: usize) -> Bytes {
     (0..len as u64).map(|at| mix(at) as u8).collect::<Vec<u8>>().into()
 }
 
-async fn write(machine: &Machine, len: usize, piece: usize) -> Manifest {
-    open_directory(machine, DIRECTORY).await.unwrap();
+async fn write(machine: &TestMachine, len: usize, piece: usize) -> Manifest {
+    open_directory(&machine.env(), DIRECTORY).await.unwrap();
     let meta = Bytes::from_static(b"members");
-    let mut writer = SnapshotWriter::create(machine, DIRECTORY, GroupId(1), 42, 7, meta).await.unwrap();
+    let mut writer =
+        SnapshotWriter::create(&machine.env(), DIRECTORY, GroupId(1), 42, 7, meta).await.unwrap();
     for piece in image(len).chunks(piece) {
         writer.write(Bytes::copy_from_slice(piece)).await.unwrap();
     }
     writer.finish().await.unwrap()
 }
 
-async fn read(machine: &Machine) -> Result<(Manifest, Bytes), StorageError> {
-    let (mut reader, manifest) = SnapshotReader::open(machine, DIRECTORY, 42).await?;
+async fn read(machine: &TestMachine) -> Result<(Manifest, Bytes), StorageError> {
+    let (mut reader, manifest) = SnapshotReader::open(&machine.env(), DIRECTORY, 42).await?;
     let mut bytes = BytesMut::new();
     while let Some(piece) = reader.next().await? {
         bytes.extend_from_slice(&piece);
@@ -36,8 +38,8 @@ async fn read(machine: &Machine) -> Result<(Manifest, Bytes), StorageError> {
     Ok((manifest, bytes.freeze()))
 }
 
-fn written(len: usize) -> (Machine, Manifest) {
-    let machine = Machine::new(1);
+fn written(len: usize) -> (TestMachine, Manifest) {
+    let machine = TestMachine::new(1);
     let manifest = machine.finish(write(&machine, len, 10_000));
     (machine, manifest)
 }
@@ -54,7 +56,7 @@ fn an_image_round_trips_with_any_write_size() {
     for len in [0, 1, BLOCK_BYTES - 1, BLOCK_BYTES, BLOCK_BYTES + 1, 3 * BLOCK_BYTES, 200_000] {
         let mut roots = Vec::new();
         for piece in [1_000, BLOCK_BYTES, 1 << 20] {
-            let machine = Machine::new(1);
+            let machine = TestMachine::new(1);
             let manifest = machine.finish(write(&machine, len, piece));
             assert_eq!((manifest.group, manifest.index, manifest.term), (GroupId(1), 42, 7));
             assert_eq!((manifest.bytes, &manifest.meta[..]), (len as u64, &b"members"[..]));
@@ -71,7 +73,7 @@ fn read_at_returns_any_range() {
     let len = 200_000;
     let (machine, _) = written(len);
     machine.finish(async {
-        let (reader, _) = SnapshotReader::open(&machine, DIRECTORY, 42).await.unwrap();
+        let (reader, _) = SnapshotReader::open(&machine.env(), DIRECTORY, 42).await.unwrap();
         let mut rng = stream(1, "parts", 0, 0);
         for _ in 0..200 {
             let offset = rng.below(len as u64 + 10);
@@ -86,20 +88,20 @@ fn read_at_returns_any_range() {
 /// After a power loss at any point the snapshot is complete or absent, and partial files are removed.
 #[test]
 fn a_snapshot_is_complete_or_absent_after_a_crash() {
-    let whole = Machine::new(1);
+    let whole = TestMachine::new(1);
     whole.finish(write(&whole, 150_000, 50_000));
     let (operations, _) = whole.operations();
     let (mut complete, mut cleaned) = (0, 0);
     for crash_at in 0..operations {
         for seed in 0..4 {
-            let machine = Machine::new(seed);
+            let machine = TestMachine::new(seed);
             let faults = Faults { crash_at: Some(crash_at), ..Faults::default() };
             assert_eq!(machine.run(faults, write(&machine, 150_000, 50_000)), MachineEnd::Crashed);
             machine.lose_power();
             cleaned += machine.dump().len();
             let listed = machine.finish(async {
-                open_directory(&machine, DIRECTORY).await.unwrap();
-                list(&machine, DIRECTORY).await.unwrap()
+                open_directory(&machine.env(), DIRECTORY).await.unwrap();
+                list(&machine.env(), DIRECTORY).await.unwrap()
             });
             assert_eq!(machine.dump().len(), listed.len(), "nothing partial is left");
             match machine.finish(read(&machine)) {
@@ -201,22 +203,23 @@ fn swapped_blocks_are_detected() {
 
 #[test]
 fn an_unfinished_snapshot_is_replaced_and_an_old_one_removed() {
-    let machine = Machine::new(1);
+    let machine = TestMachine::new(1);
     machine.finish(async {
-        open_directory(&machine, DIRECTORY).await.unwrap();
-        let create = |term| SnapshotWriter::create(&machine, DIRECTORY, GroupId(1), 42, term, Bytes::new());
+        open_directory(&machine.env(), DIRECTORY).await.unwrap();
+        let env = machine.env();
+        let create = |term| SnapshotWriter::create(&env, DIRECTORY, GroupId(1), 42, term, Bytes::new());
         let mut dropped = create(1).await.unwrap();
         dropped.write(image(100_000)).await.unwrap();
         drop(dropped);
-        assert_eq!(list(&machine, DIRECTORY).await.unwrap(), []);
+        assert_eq!(list(&machine.env(), DIRECTORY).await.unwrap(), []);
         assert_eq!(create(2).await.unwrap().finish().await.unwrap().term, 2);
-        assert_eq!(list(&machine, DIRECTORY).await.unwrap(), [42]);
-        let (mut reader, _) = SnapshotReader::open(&machine, DIRECTORY, 42).await.unwrap();
-        remove(&machine, DIRECTORY, 42).await.unwrap();
-        remove(&machine, DIRECTORY, 42).await.unwrap();
-        assert_eq!(list(&machine, DIRECTORY).await.unwrap(), []);
+        assert_eq!(list(&machine.env(), DIRECTORY).await.unwrap(), [42]);
+        let (mut reader, _) = SnapshotReader::open(&machine.env(), DIRECTORY, 42).await.unwrap();
+        remove(&machine.env(), DIRECTORY, 42).await.unwrap();
+        remove(&machine.env(), DIRECTORY, 42).await.unwrap();
+        assert_eq!(list(&machine.env(), DIRECTORY).await.unwrap(), []);
         assert_eq!(reader.next().await.unwrap(), None, "an open snapshot can still be read");
-        assert_eq!(list(&machine, "elsewhere").await.unwrap(), []);
+        assert_eq!(list(&machine.env(), "elsewhere").await.unwrap(), []);
     });
 }
 

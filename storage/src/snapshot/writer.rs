@@ -2,22 +2,23 @@
 
 use super::layout::{BLOCK_BYTES, BLOCK_HEADER_BYTES, Footer, META_BYTES_MAX, SnapshotHeader, encode_block};
 use super::{Manifest, partial_path, path};
-use crate::disk::{FileOf, remove_if_exists};
+use crate::disk::remove_if_exists;
 use crate::error::StorageError;
 use bytes::{Buf, Bytes};
 use mooseng_core::env::{Disk, Env, File, OpenMode};
 use mooseng_core::id::GroupId;
 use mooseng_core::{limit, plant};
+use std::sync::Arc;
 
 /// Bytes written between syncs. The journal's syncs wait for each of them.
 const SYNC_BYTES: usize = 1 << 20;
 
 /// A snapshot being written. Dropping it before [`SnapshotWriter::finish`] leaves a partial file, which
 /// [`super::discard`] and [`super::open_directory`] remove.
-pub struct SnapshotWriter<E: Env> {
-    env: E,
+pub struct SnapshotWriter {
+    env: Env,
     directory: String,
-    file: FileOf<E>,
+    file: Arc<dyn File>,
     header: SnapshotHeader,
     hasher: blake3::Hasher,
     /// Image bytes received so far. `rest` buffers the unwritten remainder, less than a block.
@@ -29,10 +30,10 @@ pub struct SnapshotWriter<E: Env> {
     blocks: u64,
 }
 
-impl<E: Env> SnapshotWriter<E> {
+impl SnapshotWriter {
     /// Begins a snapshot of `group` at `index`. An unfinished one of the same index is replaced.
     pub async fn create(
-        env: &E,
+        env: &Env,
         directory: &str,
         group: GroupId,
         index: u64,

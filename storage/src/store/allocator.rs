@@ -6,7 +6,7 @@
 use super::layout::{SEQUENCE_MAX, SegmentRecord, StoreSegmentHeader};
 use super::shared::{StoreSegment, StoreShared};
 use super::table::SegmentTable;
-use crate::disk::{FileOf, remove_if_exists};
+use crate::disk::remove_if_exists;
 use crate::error::StorageError;
 use crate::field::join;
 use crate::segment::{fill, segment_name};
@@ -44,7 +44,7 @@ pub(super) fn table_of(name: &str) -> Option<u64> {
     crate::segment::numbered(name, TABLE_SUFFIX)
 }
 
-pub(super) async fn run<E: Env>(shared: Arc<StoreShared<E>>, mut jobs: UnboundedReceiver<StoreAllocatorJob>) {
+pub(super) async fn run(shared: Arc<StoreShared>, mut jobs: UnboundedReceiver<StoreAllocatorJob>) {
     let mut job = Some(StoreAllocatorJob::Prepare);
     while let Some(next) = job {
         let done = match next {
@@ -64,7 +64,7 @@ pub(super) async fn run<E: Env>(shared: Arc<StoreShared<E>>, mut jobs: Unbounded
 }
 
 /// Prepares segments until there are enough or the disk is full.
-async fn refill<E: Env>(shared: &StoreShared<E>) -> Result<(), StorageError> {
+async fn refill(shared: &StoreShared) -> Result<(), StorageError> {
     if shared.env.buggify("store prepares late") {
         sleep(&shared.env, Duration::from_millis(50)).await;
     }
@@ -87,7 +87,7 @@ async fn refill<E: Env>(shared: &StoreShared<E>) -> Result<(), StorageError> {
 }
 
 /// Prepares the reserve if an earlier attempt found no space for it.
-pub(super) async fn restore_reserve<E: Env>(shared: &StoreShared<E>) -> Result<(), StorageError> {
+pub(super) async fn restore_reserve(shared: &StoreShared) -> Result<(), StorageError> {
     let _preparing = shared.preparing.lock().await;
     if shared.lock().is_reserve_missing {
         prepare_next(shared, true).await?;
@@ -96,10 +96,7 @@ pub(super) async fn restore_reserve<E: Env>(shared: &StoreShared<E>) -> Result<(
 }
 
 /// Returns the next segment to write. Deletes and moves set `reserve` to allow taking the last one.
-pub(super) async fn next_segment<E: Env>(
-    shared: &StoreShared<E>,
-    reserve: bool,
-) -> Result<StoreSegment<FileOf<E>>, StorageError> {
+pub(super) async fn next_segment(shared: &StoreShared, reserve: bool) -> Result<StoreSegment, StorageError> {
     let keep = if reserve { 0 } else { RESERVE };
     loop {
         if let Some(segment) = take(shared, keep) {
@@ -112,13 +109,13 @@ pub(super) async fn next_segment<E: Env>(
     }
 }
 
-fn take<E: Env>(shared: &StoreShared<E>, keep: usize) -> Option<StoreSegment<FileOf<E>>> {
+fn take(shared: &StoreShared, keep: usize) -> Option<StoreSegment> {
     let prepared = &mut shared.lock().prepared;
     if prepared.len() > keep { prepared.pop_front() } else { None }
 }
 
 /// Prepares one more segment. The caller must hold `preparing`.
-async fn prepare_next<E: Env>(shared: &StoreShared<E>, reserve: bool) -> Result<(), StorageError> {
+async fn prepare_next(shared: &StoreShared, reserve: bool) -> Result<(), StorageError> {
     let sequence = shared.lock().next_sequence;
     let space = shared.env.disk().space().await?;
     let left_free = if reserve { 0 } else { shared.config.free_bytes_min };
@@ -135,8 +132,8 @@ async fn prepare_next<E: Env>(shared: &StoreShared<E>, reserve: bool) -> Result<
     Ok(())
 }
 
-pub(super) fn header<E: Env>(
-    env: &E,
+pub(super) fn header(
+    env: &Env,
     config: &super::StoreConfig,
     store: [u8; 16],
     sequence: u32,
@@ -148,12 +145,12 @@ pub(super) fn header<E: Env>(
 }
 
 /// Prepares a segment; when this returns, it and its name are durable.
-pub(super) async fn prepare<E: Env>(
-    env: &E,
+pub(super) async fn prepare(
+    env: &Env,
     directory: &str,
     header: &StoreSegmentHeader,
     on_sync: impl Fn(),
-) -> Result<FileOf<E>, StorageError> {
+) -> Result<Arc<dyn File>, StorageError> {
     let disk = env.disk();
     let spare = join(directory, SPARE);
     remove_if_exists(env, &spare).await?;
@@ -174,8 +171,8 @@ pub(super) async fn prepare<E: Env>(
 }
 
 /// Writes a segment's table, so that startup need not scan the segment. A missing table loses no data.
-pub(super) async fn write_table<E: Env>(
-    shared: &StoreShared<E>,
+pub(super) async fn write_table(
+    shared: &StoreShared,
     header: &StoreSegmentHeader,
     used: u64,
     records: Vec<SegmentRecord>,

@@ -17,6 +17,7 @@ use futures::channel::oneshot;
 use mooseng_core::checksum::{self, first_bad_leaf};
 use mooseng_core::env::{Disk, Env, File, OpenMode};
 use mooseng_core::{limit, plant, probe};
+use std::sync::Arc;
 
 /// Bytes to queue for the writer before waiting for them to become durable.
 const MOVING_BYTES_MAX: usize = 4 << 20;
@@ -42,7 +43,7 @@ struct PendingMoves {
     sent_bytes: usize,
 }
 
-impl<E: Env> Store<E> {
+impl Store {
     /// Compacts the segment with the fewest live bytes, if it is within the threshold.
     pub async fn compact(&self) -> Result<Compacted, StoreError> {
         let sequence = {
@@ -61,18 +62,18 @@ impl<E: Env> Store<E> {
 }
 
 /// A segment compaction in progress. Dropping it allows the next one to start.
-struct Compaction<'a, E: Env> {
-    store: &'a Store<E>,
+struct Compaction<'a> {
+    store: &'a Store,
     sequence: u32,
 }
 
-impl<E: Env> Drop for Compaction<'_, E> {
+impl Drop for Compaction<'_> {
     fn drop(&mut self) {
         self.store.shared.lock().index.end_move();
     }
 }
 
-impl<E: Env> Compaction<'_, E> {
+impl Compaction<'_> {
     async fn run(&self) -> Result<Compacted, StoreError> {
         let shared = &self.store.shared;
         let Ok(mut records) = self.records().await else {
@@ -257,7 +258,7 @@ impl<E: Env> Compaction<'_, E> {
 }
 
 /// Reads a segment table. Returns `None` if it is missing or corrupt.
-pub(super) async fn read_table<E: Env>(env: &E, path: &str) -> Result<Option<SegmentTable>, StorageError> {
+pub(super) async fn read_table(env: &Env, path: &str) -> Result<Option<SegmentTable>, StorageError> {
     let Some(file) = open_if_exists(env, path).await? else { return Ok(None) };
     let length = file.length().await?.min(super::table::TABLE.bytes_max as u64);
     let bytes = read(&file, 0, length).await?;
@@ -271,8 +272,8 @@ pub(super) async fn read_table<E: Env>(env: &E, path: &str) -> Result<Option<Seg
 }
 
 /// Reads a segment's header and contents. Returns `None` if the header is invalid.
-pub(super) async fn read_segment<F: File>(
-    file: &F,
+pub(super) async fn read_segment(
+    file: &Arc<dyn File>,
 ) -> Result<Option<(StoreSegmentHeader, bytes::Bytes)>, StorageError> {
     let start = read(file, 0, u64::from(SECTOR_BYTES_MIN)).await?;
     let Ok(header) = StoreSegmentHeader::decode(&start) else { return Ok(None) };

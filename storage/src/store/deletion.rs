@@ -14,7 +14,7 @@ use mooseng_core::plant;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-impl<E: Env> Store<E> {
+impl Store {
     /// Deletes each part if it has the given incarnation (0 matches any).
     pub async fn delete(&self, parts: &[(PartId, u64)]) -> Result<Vec<DeleteOutcome>, StoreError> {
         let mut outcomes = vec![DeleteOutcome::Absent; parts.len()];
@@ -64,10 +64,7 @@ impl<E: Env> Store<E> {
     }
 }
 
-async fn remove<E: Env>(
-    shared: &Arc<StoreShared<E>>,
-    parts: &BTreeMap<PartId, IndexEntry>,
-) -> Result<(), StoreError> {
+async fn remove(shared: &Arc<StoreShared>, parts: &BTreeMap<PartId, IndexEntry>) -> Result<(), StoreError> {
     let disk = shared.env.disk();
     for (part, entry) in parts {
         let path = shared.large_path(&large_file(*part, entry));

@@ -5,7 +5,7 @@ use super::allocator::StoreAllocatorJob;
 use super::index::{IndexEntry, Location};
 use super::shared::{Reservation, StoreShared, large_file};
 use super::{Sealed, Store, StoreError};
-use crate::disk::{FileOf, remove_if_exists};
+use crate::disk::remove_if_exists;
 use crate::error::StorageError;
 use crate::field::join;
 use bytes::Bytes;
@@ -14,20 +14,21 @@ use mooseng_core::checksum::root;
 use mooseng_core::env::{Disk, DiskError, Env, File, OpenMode};
 use mooseng_core::id::PartId;
 use mooseng_core::plant;
+use std::sync::Arc;
 
 /// Prefix of temporary upload files. Opening the store removes them.
 pub(super) const INCOMING: &str = "incoming-";
 
 /// An upload of a large part. If it is dropped, the allocator task eventually removes its file.
-pub struct PartUpload<E: Env> {
-    store: Store<E>,
-    file: FileOf<E>,
+pub struct PartUpload {
+    store: Store,
+    file: Arc<dyn File>,
     path: String,
     /// The temporary file was renamed or removed.
     closed: bool,
 }
 
-impl<E: Env> Drop for PartUpload<E> {
+impl Drop for PartUpload {
     fn drop(&mut self) {
         if !self.closed {
             let path = std::mem::take(&mut self.path);
@@ -36,9 +37,9 @@ impl<E: Env> Drop for PartUpload<E> {
     }
 }
 
-impl<E: Env> Store<E> {
+impl Store {
     /// Starts uploading a large part. A separate task creates the file, and discards it if the call is cancelled.
-    pub async fn upload(&self) -> Result<PartUpload<E>, StoreError> {
+    pub async fn upload(&self) -> Result<PartUpload, StoreError> {
         self.check_free_space().await?;
         plant!("cancelled-upload-leaves-its-file", (), return self.clone().create_upload().await);
         let (done, created) = oneshot::channel();
@@ -47,7 +48,7 @@ impl<E: Env> Store<E> {
         created.await.unwrap_or_else(|_| Err(self.shared.stopped_error()))
     }
 
-    async fn create_upload(self) -> Result<PartUpload<E>, StoreError> {
+    async fn create_upload(self) -> Result<PartUpload, StoreError> {
         let shared = &self.shared;
         let number = shared.lock().next_tick();
         let path = join(&shared.large_directory(), &format!("{INCOMING}{number:020}"));
@@ -68,7 +69,7 @@ impl<E: Env> Store<E> {
     }
 }
 
-impl<E: Env> PartUpload<E> {
+impl PartUpload {
     /// Writes a range of the part, in any order. The caller must have verified its checksums.
     pub async fn write(&self, offset: u32, data: Bytes) -> Result<(), StoreError> {
         match self.file.write_at(u64::from(offset), data).await {
@@ -111,7 +112,7 @@ impl<E: Env> PartUpload<E> {
         part: PartId,
         length: u32,
         sums: Vec<u32>,
-        _reserved: Reservation<E>,
+        _reserved: Reservation,
     ) -> Result<Sealed, StoreError> {
         let shared = self.store.shared.clone();
         if shared.entry(part)?.is_some() {
@@ -159,7 +160,7 @@ impl<E: Env> PartUpload<E> {
 }
 
 /// Stops the server after a failed write or sync.
-pub(super) fn halt<E: Env>(shared: &StoreShared<E>, error: DiskError) -> StoreError {
+pub(super) fn halt(shared: &StoreShared, error: DiskError) -> StoreError {
     let error = StorageError::from(error);
     shared.halt(&error);
     error.into()

@@ -128,31 +128,29 @@ impl SyncCounts {
     }
 }
 
-type ExtentOf<E> = <<E as Env>::Disk as Disk>::Extent;
-
 /// A handle to an open store. The store runs until the last handle is dropped and all queued writes have
 /// finished.
-pub struct Store<E: Env> {
-    shared: Arc<StoreShared<E>>,
+pub struct Store {
+    shared: Arc<StoreShared>,
     queue: UnboundedSender<QueuedOp>,
     jobs: UnboundedSender<StoreAllocatorJob>,
 }
 
-impl<E: Env> Clone for Store<E> {
+impl Clone for Store {
     fn clone(&self) -> Self {
         Self { shared: self.shared.clone(), queue: self.queue.clone(), jobs: self.jobs.clone() }
     }
 }
 
-impl<E: Env> Store<E> {
+impl Store {
     /// Creates `directory` and an empty store in it. Fails if a store already exists.
-    pub async fn format(env: &E, directory: &str, config: &StoreConfig) -> Result<(), StorageError> {
+    pub async fn format(env: &Env, directory: &str, config: &StoreConfig) -> Result<(), StorageError> {
         opening::format(env, directory, config).await
     }
 
     /// Opens the store in `directory` and reports its size and any damage.
     pub async fn open(
-        env: &E,
+        env: &Env,
         directory: &str,
         config: StoreConfig,
     ) -> Result<(Self, OpenedStore), StorageError> {

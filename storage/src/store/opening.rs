@@ -11,7 +11,7 @@ use super::shared::{LARGE_DIRECTORY, StoreSegment, StoreShared, StoreState};
 use super::table::LargeFile;
 use super::writer::StoreWriter;
 use super::{Store, StoreConfig};
-use crate::disk::{FileOf, create_dir_durably, list_if_exists, remove_if_exists};
+use crate::disk::{create_dir_durably, list_if_exists, remove_if_exists};
 use crate::envelope::EnvelopeError;
 use crate::error::StorageError;
 use crate::field::join;
@@ -35,11 +35,7 @@ pub struct OpenedStore {
     pub damage: Vec<Damage>,
 }
 
-pub(super) async fn format<E: Env>(
-    env: &E,
-    directory: &str,
-    config: &StoreConfig,
-) -> Result<(), StorageError> {
+pub(super) async fn format(env: &Env, directory: &str, config: &StoreConfig) -> Result<(), StorageError> {
     config.check()?;
     create_dir_durably(env, &join(directory, LARGE_DIRECTORY)).await?;
     if let Some(name) = env.disk().list(directory).await?.iter().find(|name| sequence_of(name).is_some()) {
@@ -54,11 +50,11 @@ pub(super) async fn format<E: Env>(
     Ok(())
 }
 
-pub(super) async fn open<E: Env>(
-    env: &E,
+pub(super) async fn open(
+    env: &Env,
     directory: &str,
     config: StoreConfig,
-) -> Result<(Store<E>, OpenedStore), StorageError> {
+) -> Result<(Store, OpenedStore), StorageError> {
     config.check()?;
     let mut opening = StoreOpening::new(env, directory, config);
     opening.list().await?;
@@ -77,28 +73,28 @@ pub(super) async fn open<E: Env>(
 }
 
 /// A scanned segment that has no table.
-struct Scanned<F> {
-    file: F,
+struct Scanned {
+    file: Arc<dyn File>,
     header: StoreSegmentHeader,
     image: Bytes,
     scan: SegmentScan,
 }
 
-struct StoreOpening<'a, E: Env> {
-    env: &'a E,
+struct StoreOpening<'a> {
+    env: &'a Env,
     directory: &'a str,
     config: StoreConfig,
     sequences: BTreeSet<u32>,
     tables: BTreeSet<u32>,
     store: Option<[u8; 16]>,
     records: Vec<(u32, Vec<SegmentRecord>)>,
-    scanned: BTreeMap<u32, Scanned<FileOf<E>>>,
+    scanned: BTreeMap<u32, Scanned>,
     unreadable: Vec<u32>,
     opened: OpenedStore,
 }
 
-impl<'a, E: Env> StoreOpening<'a, E> {
-    fn new(env: &'a E, directory: &'a str, config: StoreConfig) -> Self {
+impl<'a> StoreOpening<'a> {
+    fn new(env: &'a Env, directory: &'a str, config: StoreConfig) -> Self {
         Self {
             env,
             directory,
@@ -239,7 +235,7 @@ impl<'a, E: Env> StoreOpening<'a, E> {
     }
 
     /// Builds the index, picks the active segment and starts the background tasks.
-    async fn finish(mut self, large: &[LargeFile]) -> Result<(Store<E>, OpenedStore), StorageError> {
+    async fn finish(mut self, large: &[LargeFile]) -> Result<(Store, OpenedStore), StorageError> {
         let last = self.sequences.last().copied().unwrap_or(0).max(self.tables.last().copied().unwrap_or(0));
         let Some(store) = self.store else {
             return Err(StorageError::Refused {
@@ -257,7 +253,7 @@ impl<'a, E: Env> StoreOpening<'a, E> {
             plant!("store-trusts-unsynced-last-batch", self.rewrite_last_batch(written).await?, ());
         }
         // Keep appending to the last written segment if its tail is clean and it has the configured size.
-        let fits = |scanned: &Scanned<_>| {
+        let fits = |scanned: &Scanned| {
             scanned.scan.clean && scanned.header.segment_bytes == self.config.segment_bytes
         };
         let is_prepared = |sequence| prepared.iter().any(|segment| segment.header.sequence == sequence);
@@ -302,11 +298,11 @@ impl<'a, E: Env> StoreOpening<'a, E> {
 
     fn start(
         self,
-        shared: Arc<StoreShared<E>>,
-        segment: Option<StoreSegment<FileOf<E>>>,
+        shared: Arc<StoreShared>,
+        segment: Option<StoreSegment>,
         end: u64,
         records: Vec<SegmentRecord>,
-    ) -> Store<E> {
+    ) -> Store {
         let (queue, items) = mpsc::unbounded();
         let (jobs, job_receiver) = mpsc::unbounded();
         for Scanned { header, scan, .. } in self.scanned.into_values() {
@@ -335,7 +331,7 @@ impl<'a, E: Env> StoreOpening<'a, E> {
     async fn unused_segments(
         &mut self,
         next_sequence: &mut u32,
-    ) -> Result<VecDeque<StoreSegment<FileOf<E>>>, StorageError> {
+    ) -> Result<VecDeque<StoreSegment>, StorageError> {
         let wanted = (self.config.segment_bytes, self.config.sector_bytes);
         let mut prepared = VecDeque::new();
         let mut wrong_size = false;
@@ -372,7 +368,7 @@ impl<'a, E: Env> StoreOpening<'a, E> {
         &self,
         store: [u8; 16],
         next_sequence: &mut u32,
-    ) -> Result<Option<StoreSegment<FileOf<E>>>, StorageError> {
+    ) -> Result<Option<StoreSegment>, StorageError> {
         let header = allocator::header(self.env, &self.config, store, *next_sequence);
         let file = match allocator::prepare(self.env, self.directory, &header, || ()).await {
             Err(StorageError::Disk(DiskError::NoSpace { .. }))

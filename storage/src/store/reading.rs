@@ -3,14 +3,14 @@
 use super::index::{IndexEntry, Location};
 use super::layout::{area_bytes, leaf_count};
 use super::shared::large_file;
-use super::{ExtentOf, Store, StoreError};
-use crate::disk::FileOf;
+use super::{Store, StoreError};
 use bytes::{Bytes, BytesMut};
 use mooseng_core::checksum::{decode_checksums, first_bad_leaf, leaf, root};
 use mooseng_core::class::LEAF_BYTES;
 use mooseng_core::env::{Body, DiskError, Env, File};
 use mooseng_core::id::PartId;
 use mooseng_core::{limit, plant, probe};
+use std::sync::Arc;
 
 /// Bytes verified at once. A multiple of the leaf size.
 const VERIFY_BYTES: u32 = 1 << 20;
@@ -19,13 +19,13 @@ pub(super) const LOOKUPS_MAX: usize = 4;
 
 /// A range of a part.
 #[derive(Clone, Debug)]
-pub struct PartRange<X> {
+pub struct PartRange {
     pub part_length: u32,
     /// The checksum of each leaf in the range.
     pub sums: Vec<u32>,
     /// Whole leaves, except at the end of the part. A quarantined part is read into memory; others are sent
     /// directly from disk.
-    pub data: Body<X>,
+    pub data: Body,
 }
 
 /// The result of verifying a part.
@@ -38,24 +38,19 @@ pub enum Health {
 }
 
 /// A part's open file, with the offsets of its data and checksums. Failed reads quarantine the part.
-struct OpenPart<'a, E: Env> {
-    store: &'a Store<E>,
+struct OpenPart<'a> {
+    store: &'a Store,
     part: PartId,
     entry: IndexEntry,
-    file: FileOf<E>,
+    file: Arc<dyn File>,
     data_at: u64,
     sums_at: u64,
 }
 
-impl<E: Env> Store<E> {
+impl Store {
     /// Reads the leaves that a range touches. `offset` must be leaf-aligned. Readers verify each leaf, so a
     /// damaged part is served too, if any leaf of the range is intact.
-    pub async fn read(
-        &self,
-        part: PartId,
-        offset: u32,
-        length: u32,
-    ) -> Result<PartRange<ExtentOf<E>>, StoreError> {
+    pub async fn read(&self, part: PartId, offset: u32, length: u32) -> Result<PartRange, StoreError> {
         let open = self.find(part).await?;
         let (end, sums) = open.sums_of_range(offset, length).await?;
         let data = if sums.is_empty() {
@@ -120,7 +115,7 @@ impl<E: Env> Store<E> {
         self.open_part(part, entry).await?.sums().await
     }
 
-    async fn find(&self, part: PartId) -> Result<OpenPart<'_, E>, StoreError> {
+    async fn find(&self, part: PartId) -> Result<OpenPart<'_>, StoreError> {
         for _ in 0..LOOKUPS_MAX {
             let entry = self.shared.entry(part)?.ok_or(StoreError::Absent)?;
             match self.open_part(part, &entry).await {
@@ -146,12 +141,12 @@ impl<E: Env> Store<E> {
         Err(StoreError::Busy("the part is being moved by compaction"))
     }
 
-    async fn find_undamaged(&self, part: PartId) -> Result<OpenPart<'_, E>, StoreError> {
+    async fn find_undamaged(&self, part: PartId) -> Result<OpenPart<'_>, StoreError> {
         let open = self.find(part).await?;
         if open.entry.damaged { Err(StoreError::Damaged) } else { Ok(open) }
     }
 
-    async fn open_part(&self, part: PartId, entry: &IndexEntry) -> Result<OpenPart<'_, E>, StoreError> {
+    async fn open_part(&self, part: PartId, entry: &IndexEntry) -> Result<OpenPart<'_>, StoreError> {
         let file = self.shared.file(part, entry).await?;
         let (sums_at, data_at) = match entry.location() {
             Location::Segment { offset, .. } => {
@@ -172,7 +167,7 @@ impl<E: Env> Store<E> {
     }
 }
 
-impl<E: Env> OpenPart<'_, E> {
+impl OpenPart<'_> {
     async fn verify(&self) -> Result<(), StoreError> {
         let (part, entry, shared) = (self.part, &self.entry, &self.store.shared);
         let sums = self.sums().await?;

@@ -5,14 +5,14 @@ use super::index::{Index, IndexEntry, Location};
 use super::layout::StoreSegmentHeader;
 use super::table::LargeFile;
 use super::{StoreConfig, StoreError, SyncCounts};
-use crate::disk::{FileOf, open_if_exists};
+use crate::disk::open_if_exists;
 use crate::error::StorageError;
 use crate::field::join;
 use crate::segment::segment_name;
 use bytes::Bytes;
 use futures::channel::mpsc::UnboundedSender;
 use futures::channel::oneshot;
-use mooseng_core::env::{Clock, Env};
+use mooseng_core::env::{Clock, Env, File};
 use mooseng_core::event::Event;
 use mooseng_core::id::PartId;
 use mooseng_core::plant;
@@ -64,13 +64,13 @@ pub(super) struct QueuedOp {
 }
 
 /// A segment that is ready to be written.
-pub(super) struct StoreSegment<F> {
-    pub(super) file: F,
+pub(super) struct StoreSegment {
+    pub(super) file: Arc<dyn File>,
     pub(super) header: StoreSegmentHeader,
 }
 
-pub(super) struct StoreShared<E: Env> {
-    pub(super) env: E,
+pub(super) struct StoreShared {
+    pub(super) env: Env,
     pub(super) directory: String,
     pub(super) config: StoreConfig,
     /// The store's ID, chosen at random when it was formatted.
@@ -79,7 +79,7 @@ pub(super) struct StoreShared<E: Env> {
     pub(super) preparing: futures::lock::Mutex<()>,
     /// Held while tables are written and segments are removed.
     pub(super) housekeeping: futures::lock::Mutex<()>,
-    state: Mutex<StoreState<FileOf<E>>>,
+    state: Mutex<StoreState>,
 }
 
 /// A file that parts are read from.
@@ -89,10 +89,10 @@ pub(super) enum FileKey {
     Large(PartId, u64),
 }
 
-pub(super) struct StoreState<F> {
+pub(super) struct StoreState {
     pub(super) index: Index,
     /// Prepared segments, in order.
-    pub(super) prepared: VecDeque<StoreSegment<F>>,
+    pub(super) prepared: VecDeque<StoreSegment>,
     /// No segment is prepared, and the disk had no space for one. The active segment is then the reserve.
     pub(super) is_reserve_missing: bool,
     pub(super) next_sequence: u32,
@@ -105,14 +105,14 @@ pub(super) struct StoreState<F> {
     /// Why the store has stopped, if it has.
     stopped: Option<String>,
     /// LRU cache of open files, each with the tick of its last use.
-    files: BTreeMap<FileKey, (F, u64)>,
+    files: BTreeMap<FileKey, (Arc<dyn File>, u64)>,
     ticks: u64,
 }
 
-impl<F> StoreState<F> {
+impl StoreState {
     pub(super) fn new(
         index: Index,
-        prepared: VecDeque<StoreSegment<F>>,
+        prepared: VecDeque<StoreSegment>,
         next_sequence: u32,
         active: u32,
     ) -> Self {
@@ -142,31 +142,31 @@ impl<F> StoreState<F> {
 }
 
 /// A guard that keeps other requests from writing or deleting a part.
-pub(super) struct Reservation<E: Env> {
-    shared: Arc<StoreShared<E>>,
+pub(super) struct Reservation {
+    shared: Arc<StoreShared>,
     part: PartId,
 }
 
-impl<E: Env> Drop for Reservation<E> {
+impl Drop for Reservation {
     fn drop(&mut self) {
         self.shared.lock().reserved.remove(&self.part);
     }
 }
 
-impl<E: Env> StoreShared<E> {
+impl StoreShared {
     pub(super) fn new(
-        env: E,
+        env: Env,
         directory: String,
         config: StoreConfig,
         store: [u8; 16],
-        state: StoreState<FileOf<E>>,
+        state: StoreState,
     ) -> Self {
         let (preparing, housekeeping) = (futures::lock::Mutex::new(()), futures::lock::Mutex::new(()));
         Self { env, directory, config, store, preparing, housekeeping, state: Mutex::new(state) }
     }
 
     /// Locks the state. Ignores poisoning, because no change under the lock is left half done.
-    pub(super) fn lock(&self) -> MutexGuard<'_, StoreState<FileOf<E>>> {
+    pub(super) fn lock(&self) -> MutexGuard<'_, StoreState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -178,7 +178,7 @@ impl<E: Env> StoreShared<E> {
         }
     }
 
-    pub(super) fn reserve(self: &Arc<Self>, part: PartId) -> Result<Reservation<E>, StoreError> {
+    pub(super) fn reserve(self: &Arc<Self>, part: PartId) -> Result<Reservation, StoreError> {
         if !self.lock().reserved.insert(part) {
             return Err(StoreError::Busy("the part is being written or deleted"));
         }
@@ -279,7 +279,7 @@ impl<E: Env> StoreShared<E> {
     }
 
     /// Opens the file that holds a part. Fails with `Absent` if the file no longer exists.
-    pub(super) async fn file(&self, part: PartId, entry: &IndexEntry) -> Result<FileOf<E>, StoreError> {
+    pub(super) async fn file(&self, part: PartId, entry: &IndexEntry) -> Result<Arc<dyn File>, StoreError> {
         let (key, path) = match entry.location() {
             Location::Segment { sequence, .. } => (FileKey::Segment(sequence), self.segment_path(sequence)),
             Location::Large => {

@@ -9,7 +9,6 @@ use super::index::{DeletePlan, Location};
 use super::layout::{BATCH_HEADER_BYTES, RECORD_BYTES, SegmentRecord, StoreBatchEncoder, area_bytes};
 use super::shared::{QueuedOp, StoreSegment, StoreShared, WriteOp, WriteOutcome};
 use super::{StoreError, allocator};
-use crate::disk::FileOf;
 use crate::error::StorageError;
 use bytes::Bytes;
 use futures::StreamExt;
@@ -42,12 +41,12 @@ fn is_growth(op: &WriteOp) -> bool {
     )
 }
 
-pub(super) struct StoreWriter<E: Env> {
-    pub(super) shared: Arc<StoreShared<E>>,
+pub(super) struct StoreWriter {
+    pub(super) shared: Arc<StoreShared>,
     pub(super) queue: UnboundedReceiver<QueuedOp>,
     pub(super) jobs: UnboundedSender<StoreAllocatorJob>,
     /// `None` until the first rotation if opening found no space for a segment.
-    pub(super) segment: Option<StoreSegment<FileOf<E>>>,
+    pub(super) segment: Option<StoreSegment>,
     /// Offset of the next batch.
     pub(super) end: u64,
     /// All records in the active segment.
@@ -65,7 +64,7 @@ struct Effects {
     moved: BTreeMap<PartId, Location>,
 }
 
-impl<E: Env> StoreWriter<E> {
+impl StoreWriter {
     pub(super) async fn run(mut self) {
         while self.gather().await {
             if let Err(error) = self.commit().await {
@@ -162,7 +161,7 @@ impl<E: Env> StoreWriter<E> {
         let _ = item.done.send(Err(StoreError::NoSpace));
     }
 
-    fn active(&self) -> &StoreSegment<FileOf<E>> {
+    fn active(&self) -> &StoreSegment {
         self.segment.as_ref().expect("a writer without a segment rotates first")
     }
 

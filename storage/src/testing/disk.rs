@@ -1,13 +1,14 @@
 //! A test disk with two images of everything: the live one that readers see, and the durable one that
 //! survives a power loss.
 
-use super::{Dump, Machine};
+use super::{Dump, TestMachine};
 use crate::field::ancestors;
 use bytes::Bytes;
-use mooseng_core::env::{Disk, DiskError, DiskSpace, Extent, File, OpenMode, sleep};
+use mooseng_core::env::{Disk, DiskError, DiskSpace, Extent, File, Machine, OpenMode, async_trait, sleep};
 use mooseng_core::random::Rng;
 use rand_chacha::ChaCha8Rng;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The atomic write unit.
@@ -203,7 +204,7 @@ impl DiskImages {
 
 #[derive(Clone)]
 pub(crate) struct TestFile {
-    machine: Machine,
+    machine: TestMachine,
     path: String,
     file: u64,
 }
@@ -218,18 +219,16 @@ impl Extent for NoExtent {
     }
 }
 
-impl Disk for Machine {
-    type Extent = NoExtent;
-    type File = TestFile;
-
-    async fn open(&self, path: &str, mode: OpenMode) -> Result<TestFile, DiskError> {
+#[async_trait]
+impl Disk for TestMachine {
+    async fn open(&self, path: &str, mode: OpenMode) -> Result<Arc<dyn File>, DiskError> {
         self.operate(false).await?;
         let file = self.state().images.open(path, mode)?;
         let delay = self.state().images.next_open_delay.take();
         if let Some(delay) = delay {
-            sleep(self, delay).await;
+            sleep(&self.env(), delay).await;
         }
-        Ok(TestFile { machine: self.clone(), path: path.to_owned(), file })
+        Ok(Arc::new(TestFile { machine: self.clone(), path: path.to_owned(), file }))
     }
 
     async fn rename(&self, source: &str, target: &str) -> Result<(), DiskError> {
@@ -281,9 +280,8 @@ impl Disk for Machine {
     }
 }
 
+#[async_trait]
 impl File for TestFile {
-    type Extent = NoExtent;
-
     async fn read_at(&self, offset: u64, len: usize) -> Result<Bytes, DiskError> {
         self.machine.operate(false).await?;
         let images = &self.machine.state().images;
@@ -337,7 +335,7 @@ impl File for TestFile {
         Ok(())
     }
 
-    async fn extent(&self, _offset: u64, _len: u64) -> Result<NoExtent, DiskError> {
-        Ok(NoExtent)
+    async fn extent(&self, _offset: u64, _len: u64) -> Result<Arc<dyn Extent>, DiskError> {
+        Ok(Arc::new(NoExtent))
     }
 }

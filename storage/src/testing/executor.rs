@@ -1,7 +1,7 @@
 //! A single-threaded executor. Polls ready tasks in random order and advances time when none is ready.
 
 use super::disk::DiskImages;
-use super::{Faults, Machine};
+use super::{Faults, TestMachine};
 use futures::future::BoxFuture;
 use mooseng_core::env::DiskError;
 use mooseng_core::event::Event;
@@ -77,14 +77,14 @@ impl MachineState {
     }
 }
 
-pub(super) async fn sleep_until(machine: Machine, deadline: u64) {
+pub(super) async fn sleep_until(machine: TestMachine, deadline: u64) {
     let mut timer = TestTimer { machine, deadline, id: 0 };
     poll_fn(|context| timer.poll(context)).await;
 }
 
 /// A timer that is registered only once, however often it is polled.
 struct TestTimer {
-    machine: Machine,
+    machine: TestMachine,
     deadline: u64,
     /// 0 until the timer is registered.
     id: u64,
@@ -119,7 +119,7 @@ impl Wake for ReadyFlag {
     }
 }
 
-pub(super) fn run<T>(machine: &Machine, faults: Faults, main: impl Future<Output = T>) -> MachineEnd<T> {
+pub(super) fn run<T>(machine: &TestMachine, faults: Faults, main: impl Future<Output = T>) -> MachineEnd<T> {
     let left = {
         let mut state = machine.state();
         let MachineState { faults: current, operations, syncs, crashed, halted, spawned, timers, .. } =
@@ -160,7 +160,7 @@ pub(super) fn run<T>(machine: &Machine, faults: Faults, main: impl Future<Output
     panic!("the run exceeded POLLS_MAX");
 }
 
-fn pick(machine: &Machine, tasks: &[Option<Task<'_>>]) -> Option<usize> {
+fn pick(machine: &TestMachine, tasks: &[Option<Task<'_>>]) -> Option<usize> {
     let ready: Vec<usize> = (0..tasks.len())
         .filter(|index| tasks[*index].as_ref().is_some_and(|(_, flag)| flag.0.load(Ordering::Relaxed)))
         .collect();
@@ -176,7 +176,7 @@ fn poll(slot: &mut Option<Task<'_>>) {
     }
 }
 
-fn wake_next(machine: &Machine) {
+fn wake_next(machine: &TestMachine) {
     let mut state = machine.state();
     let ((deadline, _), waker) = state.timers.pop_first().expect("deadlock: no ready task or timer");
     state.now = state.now.max(deadline);

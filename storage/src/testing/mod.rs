@@ -11,7 +11,10 @@ pub(crate) use hex::hex;
 
 use disk::DiskImages;
 use executor::MachineState;
-use mooseng_core::env::{Clock, DiskError, Env, sleep};
+use futures::future::BoxFuture;
+use mooseng_core::env::{
+    Authority, Clock, Disk, DiskError, Env, Job, JobOutput, Machine, Net, async_trait, sleep,
+};
 use mooseng_core::event::Event;
 use mooseng_core::identity::records::Records;
 use mooseng_core::random::{self, Rng};
@@ -24,7 +27,7 @@ use std::time::Duration;
 
 /// A node whose disk persists across runs.
 #[derive(Clone)]
-pub(crate) struct Machine {
+pub(crate) struct TestMachine {
     seed: u64,
     state: Arc<Mutex<MachineState>>,
 }
@@ -40,7 +43,7 @@ pub(crate) struct Faults {
     pub(crate) buggify: u32,
 }
 
-impl Machine {
+impl TestMachine {
     pub(crate) fn new(seed: u64) -> Self {
         Self { seed, state: Arc::new(Mutex::new(MachineState::new(seed))) }
     }
@@ -105,33 +108,29 @@ impl Machine {
     /// Applies a random delay and any injected fault to the next disk operation.
     async fn operate(&self, sync: bool) -> Result<(), DiskError> {
         let delay = self.state().rng.between(1_000, 100_000);
-        sleep(self, Duration::from_nanos(delay)).await;
+        sleep(&self.env(), Duration::from_nanos(delay)).await;
         let outcome = self.state().operation(sync);
         let Some(result) = outcome else { return pending().await };
         result
     }
 }
 
-impl Env for Machine {
-    type Authority = Records;
-    type Clock = Self;
-    type Disk = Self;
-    type Net = net::NoNet;
-
-    fn authority(&self) -> &Records {
+#[async_trait]
+impl Machine for TestMachine {
+    fn authority(&self) -> &dyn Authority {
         static RECORDS: Records = Records::new();
         &RECORDS
     }
 
-    fn clock(&self) -> &Self {
+    fn clock(&self) -> &dyn Clock {
         self
     }
 
-    fn disk(&self) -> &Self {
+    fn disk(&self) -> &dyn Disk {
         self
     }
 
-    fn net(&self) -> &net::NoNet {
+    fn net(&self) -> &dyn Net {
         &net::NoNet
     }
 
@@ -139,11 +138,11 @@ impl Env for Machine {
         random::stream(self.seed, purpose, 0, key)
     }
 
-    fn spawn(&self, _name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
-        self.state().spawned.push(Box::pin(task));
+    fn spawn(&self, _name: &'static str, task: BoxFuture<'static, ()>) {
+        self.state().spawned.push(task);
     }
 
-    async fn compute<T: Send + 'static>(&self, _bytes: usize, job: impl FnOnce() -> T + Send + 'static) -> T {
+    async fn compute(&self, _bytes: usize, job: Job) -> JobOutput {
         job()
     }
 
@@ -162,7 +161,7 @@ impl Env for Machine {
     }
 }
 
-impl Clock for Machine {
+impl Clock for TestMachine {
     fn now(&self) -> Instant {
         Instant::from_nanos(self.state().now)
     }
@@ -171,8 +170,8 @@ impl Clock for Machine {
         WallTime(0)
     }
 
-    fn sleep_until(&self, deadline: Instant) -> impl Future<Output = ()> + Send {
-        executor::sleep_until(self.clone(), deadline.as_nanos())
+    fn sleep_until(&self, deadline: Instant) -> BoxFuture<'_, ()> {
+        Box::pin(executor::sleep_until(self.clone(), deadline.as_nanos()))
     }
 }
 

@@ -3,19 +3,14 @@
 use super::disk::NoExtent;
 use mooseng_core::env::{
     Accepted, Address, Conn, Frame, FrameReceiver, FrameSender, Listener, Net, NetError, Received,
+    async_trait,
 };
 use mooseng_core::identity::{Claims, Credential, Fingerprint, IdentityError};
 
 pub(crate) struct NoNet;
 
-/// An uninhabited type.
-pub(crate) enum Never {}
-
+#[async_trait]
 impl Net for NoNet {
-    type Extent = NoExtent;
-    type Conn = Never;
-    type Listener = Never;
-
     fn adopt(&self, _: &Credential) -> Result<(), IdentityError> {
         Err(IdentityError::new("there is no network"))
     }
@@ -24,55 +19,19 @@ impl Net for NoNet {
         None
     }
 
-    async fn connect_anonymously(&self, address: &Address, _: Fingerprint) -> Result<Never, NetError> {
+    async fn connect_anonymously(
+        &self,
+        address: &Address,
+        _: Fingerprint,
+    ) -> Result<Box<dyn Conn>, NetError> {
         self.connect(address).await
     }
 
-    async fn connect(&self, address: &Address) -> Result<Never, NetError> {
+    async fn connect(&self, address: &Address) -> Result<Box<dyn Conn>, NetError> {
         Err(NetError::Unreachable { address: address.clone(), what: "there is no network".to_owned() })
     }
 
-    async fn listen(&self, address: &Address) -> Result<Never, NetError> {
+    async fn listen(&self, address: &Address) -> Result<Box<dyn Listener>, NetError> {
         Err(NetError::Listen { address: address.clone(), what: "there is no network".to_owned() })
-    }
-}
-
-impl Listener for Never {
-    type Conn = Never;
-
-    async fn accept(&mut self) -> Result<Accepted<Never>, NetError> {
-        match *self {}
-    }
-
-    fn address(&self) -> Address {
-        match *self {}
-    }
-}
-
-impl Conn for Never {
-    type Extent = NoExtent;
-    type Sender = Never;
-    type Receiver = Never;
-
-    fn who(&self) -> Option<&Claims> {
-        match *self {}
-    }
-
-    fn split(self) -> (Never, Never) {
-        match self {}
-    }
-}
-
-impl FrameSender for Never {
-    type Extent = NoExtent;
-
-    async fn send(&mut self, _frame: Frame<NoExtent>) -> Result<(), NetError> {
-        match *self {}
-    }
-}
-
-impl FrameReceiver for Never {
-    async fn recv(&mut self) -> Result<Option<Received>, NetError> {
-        match *self {}
     }
 }

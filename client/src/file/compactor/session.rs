@@ -34,14 +34,14 @@ pub trait Leader: FileService {
 }
 
 /// A session that reopens when lost. Clones share it.
-pub struct WorkerSession<E: Env> {
-    env: E,
+pub struct WorkerSession {
+    env: Env,
     config: SessionConfig,
     proofs: Arc<ProofStore>,
-    current: Arc<Mutex<Option<Session<E>>>>,
+    current: Arc<Mutex<Option<Session>>>,
 }
 
-impl<E: Env> Clone for WorkerSession<E> {
+impl Clone for WorkerSession {
     fn clone(&self) -> Self {
         Self {
             env: self.env.clone(),
@@ -52,14 +52,14 @@ impl<E: Env> Clone for WorkerSession<E> {
     }
 }
 
-impl<E: Env> WorkerSession<E> {
+impl WorkerSession {
     /// Opens the session on first use.
-    pub fn new(env: &E, config: SessionConfig) -> Self {
+    pub fn new(env: &Env, config: SessionConfig) -> Self {
         Self { env: env.clone(), config, proofs: Arc::default(), current: Arc::default() }
     }
 
     /// Returns the current session, opening one if needed.
-    pub async fn current(&self) -> Result<Session<E>, ClientError> {
+    pub async fn current(&self) -> Result<Session, ClientError> {
         let mut current = self.current.lock().await;
         if let Some(session) = current.as_ref().filter(|session| !session.is_lost()) {
             return Ok(session.clone());
@@ -79,7 +79,7 @@ impl<E: Env> WorkerSession<E> {
     }
 }
 
-impl<E: Env> ServerSource for WorkerSession<E> {
+impl ServerSource for WorkerSession {
     async fn chunk_servers(&self) -> Result<Vec<ListedServer>, ClientError> {
         ServerSource::chunk_servers(&self.current().await?).await
     }
@@ -89,7 +89,7 @@ impl<E: Env> ServerSource for WorkerSession<E> {
     }
 }
 
-impl<E: Env> Authorizer for WorkerSession<E> {
+impl Authorizer for WorkerSession {
     fn known(&self, access: PartAccess) -> Option<u64> {
         self.proofs.capability(access)
     }
@@ -99,7 +99,7 @@ impl<E: Env> Authorizer for WorkerSession<E> {
     }
 }
 
-impl<E: Env> FileService for WorkerSession<E> {
+impl FileService for WorkerSession {
     fn change<'a>(&'a self, caller: &'a Caller, op: &'a Op) -> PendingAnswer<'a> {
         Box::pin(async move { self.current().await?.change(caller, op).await })
     }
@@ -114,7 +114,7 @@ impl<E: Env> FileService for WorkerSession<E> {
     }
 }
 
-impl<E: Env> Leader for WorkerSession<E> {
+impl Leader for WorkerSession {
     async fn next_job(&self, finished: u64) -> Result<NextJob, ClientError> {
         self.current().await?.next_job(finished).await
     }

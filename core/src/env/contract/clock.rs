@@ -8,7 +8,7 @@ use std::future::{pending, ready};
 use std::pin::pin;
 use std::time::Duration;
 
-pub async fn time_is_monotonic<E: Env>(env: E) {
+pub async fn time_is_monotonic(env: Env) {
     let start = env.clock().now();
     let mut last = start;
     for round in 0..50 {
@@ -26,7 +26,7 @@ pub async fn time_is_monotonic<E: Env>(env: E) {
     );
 }
 
-pub async fn a_sleep_ends_at_its_deadline_or_later<E: Env>(env: E) {
+pub async fn a_sleep_ends_at_its_deadline_or_later(env: Env) {
     for micros in [1, 500, 1_000, 1_001, 7_300] {
         let deadline = env.clock().now() + Duration::from_micros(micros);
         env.clock().sleep_until(deadline).await;
@@ -35,14 +35,14 @@ pub async fn a_sleep_ends_at_its_deadline_or_later<E: Env>(env: E) {
     }
 }
 
-pub async fn a_deadline_that_has_passed_does_not_wait<E: Env>(env: E) {
+pub async fn a_deadline_that_has_passed_does_not_wait(env: Env) {
     env.clock().sleep_until(Instant::ZERO).await;
     env.clock().sleep_until(env.clock().now()).await;
     let done = timeout(&env, Duration::ZERO, ready(5)).await;
     assert_eq!(done, Ok(5), "ready work wins over an expired deadline");
 }
 
-pub async fn sleeps_do_not_wait_for_each_other<E: Env>(env: E) {
+pub async fn sleeps_do_not_wait_for_each_other(env: Env) {
     let clock = env.clock();
     let start = clock.now();
     // If the machine stalls past several deadlines, those sleeps may end in any order.
@@ -57,7 +57,7 @@ pub async fn sleeps_do_not_wait_for_each_other<E: Env>(env: E) {
     assert!(is_short_first, "a short sleep waited for a long one that began earlier");
 }
 
-pub async fn a_dropped_sleep_is_cancelled<E: Env>(env: E) {
+pub async fn a_dropped_sleep_is_cancelled(env: Env) {
     let start = env.clock().now();
     for _ in 0..100 {
         let result = timeout(&env, Duration::from_secs(3_600), ready(())).await;
@@ -71,7 +71,7 @@ pub async fn a_dropped_sleep_is_cancelled<E: Env>(env: E) {
     assert!(passed < Duration::from_secs(1_800), "a dropped sleep was waited for: {passed:?}");
 }
 
-pub async fn the_max_deadline_never_expires<E: Env>(env: E) {
+pub async fn the_max_deadline_never_expires(env: Env) {
     assert_eq!(timeout_at(&env, Instant::MAX, ready(1)).await, Ok(1));
     let forever = timeout_at(&env, Instant::MAX, pending::<()>());
     assert_eq!(timeout(&env, MILLISECOND, forever).await, Err(Elapsed), "Instant::MAX expired");

@@ -11,9 +11,9 @@ use bytes::Bytes;
 /// A send on a closed connection must fail within this many attempts.
 const SENDS_MAX: usize = 1_000;
 
-async fn assert_send_fails<E: Env>(env: &E, sender: &mut super::SenderOf<E>) {
+async fn assert_send_fails(env: &Env, sender: &mut Box<dyn FrameSender>) {
     for _ in 0..SENDS_MAX {
-        match sender.send(sent::<E>(4)).await {
+        match sender.send(sent(4)).await {
             Ok(()) => sleep(env, MILLISECOND).await,
             Err(error) => {
                 assert!(matches!(error, NetError::Closed { .. }), "{error}");
@@ -27,19 +27,19 @@ async fn assert_send_fails<E: Env>(env: &E, sender: &mut super::SenderOf<E>) {
 pub mod a_dropped_sender_ends_one_direction {
     use super::*;
 
-    pub async fn listen<E: Env>(env: E, address: Address) {
+    pub async fn listen(env: Env, address: Address) {
         let (mut sender, mut receiver) = accept_one(&env, &address).await;
         assert_received(receiver.recv().await, &expected(6), "the last frame");
         assert_eq!(receiver.recv().await, Ok(None), "end of stream");
         sleep(&env, QUIESCE_TIME).await;
         for index in 0..20 {
-            assert_eq!(sender.send(sent::<E>(index)).await, Ok(()), "the other direction stays open");
+            assert_eq!(sender.send(sent(index)).await, Ok(()), "the other direction stays open");
         }
     }
 
-    pub async fn dial<E: Env>(env: E, address: Address) {
+    pub async fn dial(env: Env, address: Address) {
         let (mut sender, mut receiver) = dial_one(&env, &address).await;
-        assert_eq!(sender.send(sent::<E>(6)).await, Ok(()));
+        assert_eq!(sender.send(sent(6)).await, Ok(()));
         drop(sender);
         for index in 0..20 {
             assert_received(receiver.recv().await, &expected(index), &format!("reply {index}"));
@@ -51,18 +51,18 @@ pub mod a_dropped_sender_ends_one_direction {
 pub mod send_fails_on_a_closed_connection {
     use super::*;
 
-    pub async fn listen<E: Env>(env: E, address: Address) {
+    pub async fn listen(env: Env, address: Address) {
         let (mut sender, mut receiver) = accept_one(&env, &address).await;
         assert_received(receiver.recv().await, &expected(3), "the only frame");
         assert_eq!(receiver.recv().await, Ok(None));
         assert_send_fails(&env, &mut sender).await;
-        let again = sender.send(sent::<E>(0)).await;
+        let again = sender.send(sent(0)).await;
         assert!(matches!(again, Err(NetError::Closed { .. })), "stays closed: {again:?}");
     }
 
-    pub async fn dial<E: Env>(env: E, address: Address) {
+    pub async fn dial(env: Env, address: Address) {
         let (mut sender, receiver) = dial_one(&env, &address).await;
-        assert_eq!(sender.send(sent::<E>(3)).await, Ok(()));
+        assert_eq!(sender.send(sent(3)).await, Ok(()));
         drop((sender, receiver));
     }
 }
@@ -72,10 +72,10 @@ pub mod send_fails_on_a_closed_connection {
 pub mod dropping_a_send_closes_the_connection {
     use super::*;
 
-    pub async fn listen<E: Env>(env: E, address: Address) {
+    pub async fn listen(env: Env, address: Address) {
         let mut listener = listen_at(&env, &address).await;
-        let (_sender, mut receiver) = accept_from::<E>(&mut listener).await;
-        let (mut signal, mut wait) = accept_from::<E>(&mut listener).await;
+        let (_sender, mut receiver) = accept_from(&mut listener).await;
+        let (mut signal, mut wait) = accept_from(&mut listener).await;
         assert_eq!(wait.recv().await.map(|found| found.is_some()), Ok(true), "the send was dropped");
         let mut count = 0;
         let end = loop {
@@ -87,16 +87,16 @@ pub mod dropping_a_send_closes_the_connection {
         };
         assert!(matches!(end, Err(NetError::Closed { .. })), "after {count} frames: {end:?}");
         let count = Bytes::from(count.to_string());
-        assert_eq!(signal.send(frame::<E>(count, Bytes::new())).await, Ok(()));
+        assert_eq!(signal.send(frame(count, Bytes::new())).await, Ok(()));
     }
 
-    pub async fn dial<E: Env>(env: E, address: Address) {
+    pub async fn dial(env: Env, address: Address) {
         let (mut sender, receiver) = dial_one(&env, &address).await;
         let (mut signal, mut wait) = dial_one(&env, &address).await;
         let accepted = fill(&env, &mut sender, BlockedSend::Cancel).await;
-        let after = sender.send(sent::<E>(0)).await;
+        let after = sender.send(sent(0)).await;
         assert!(matches!(after, Err(NetError::Closed { .. })), "no frame follows half a frame: {after:?}");
-        assert_eq!(signal.send(frame::<E>(Bytes::new(), Bytes::new())).await, Ok(()));
+        assert_eq!(signal.send(frame(Bytes::new(), Bytes::new())).await, Ok(()));
         let reply = wait.recv().await.expect("recv").expect("a frame");
         let count = std::str::from_utf8(&reply.head).ok().and_then(|count| count.parse::<u64>().ok());
         let count = count.expect("the peer sends a count");

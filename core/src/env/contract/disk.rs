@@ -5,7 +5,7 @@ use crate::env::DiskError;
 use bytes::Bytes;
 use futures::future::join_all;
 
-pub async fn reads_return_written_data<E: Env>(env: E) {
+pub async fn reads_return_written_data(env: Env) {
     let file = create_file(&env, "file", pattern(1, 10_000)).await;
     assert_same(&file.read_at(0, 10_000).await.expect("reads"), &pattern(1, 10_000), "all of it");
     file.write_at(4_000, pattern(2, 513)).await.expect("overwrites");
@@ -20,7 +20,7 @@ pub async fn reads_return_written_data<E: Env>(env: E) {
     assert_same(&again.read_at(0, 10_000).await.expect("reads"), &wanted, "through another handle");
 }
 
-pub async fn a_read_is_short_only_where_the_file_ends<E: Env>(env: E) {
+pub async fn a_read_is_short_only_where_the_file_ends(env: Env) {
     let file = create_file(&env, "file", pattern(1, 1_000)).await;
     for (offset, len, wanted) in [
         (0, 0, 0..0),
@@ -38,7 +38,7 @@ pub async fn a_read_is_short_only_where_the_file_ends<E: Env>(env: E) {
     }
 }
 
-pub async fn a_gap_reads_as_zeros<E: Env>(env: E) {
+pub async fn a_gap_reads_as_zeros(env: Env) {
     let file = create_file(&env, "file", Bytes::from_static(b"begin")).await;
     file.write_at(20_000, Bytes::from_static(b"end")).await.expect("writes beyond the end");
     assert_eq!(file.length().await, Ok(20_003));
@@ -48,7 +48,7 @@ pub async fn a_gap_reads_as_zeros<E: Env>(env: E) {
     assert_eq!(file.length().await, Ok(20_003), "an empty write does not extend the file");
 }
 
-pub async fn set_len_truncates_and_extends<E: Env>(env: E) {
+pub async fn set_len_truncates_and_extends(env: Env) {
     let file = create_file(&env, "file", pattern(1, 5_000)).await;
     file.set_len(100).await.expect("truncates");
     assert_eq!(file.length().await, Ok(100));
@@ -61,7 +61,7 @@ pub async fn set_len_truncates_and_extends<E: Env>(env: E) {
     assert_eq!(file.read_at(0, 1).await, Ok(Bytes::new()));
 }
 
-pub async fn handles_share_one_file<E: Env>(env: E) {
+pub async fn handles_share_one_file(env: Env) {
     let one = create_file(&env, "file", pattern(1, 100)).await;
     let two = env.disk().open("file", OpenMode::Existing).await.expect("opens twice");
     let three = one.clone();
@@ -73,7 +73,7 @@ pub async fn handles_share_one_file<E: Env>(env: E) {
     }
 }
 
-pub async fn buffers_are_owned<E: Env>(env: E) {
+pub async fn buffers_are_owned(env: Env) {
     let whole = pattern(1, 3_000);
     let file = create_file(&env, "file", whole.slice(1_000..2_000)).await;
     let before = file.read_at(0, 1_000).await.expect("reads");
@@ -86,7 +86,7 @@ pub async fn buffers_are_owned<E: Env>(env: E) {
     assert_same(&whole, &pattern(1, 3_000), "bytes that were written do not change");
 }
 
-pub async fn concurrent_writes_do_not_interfere<E: Env>(env: E) {
+pub async fn concurrent_writes_do_not_interfere(env: Env) {
     let file = create_file(&env, "file", Bytes::new()).await;
     let piece = 3_001;
     let writes = (0..40_u64).rev().map(|key| {
@@ -104,13 +104,13 @@ pub async fn concurrent_writes_do_not_interfere<E: Env>(env: E) {
     }
 }
 
-pub async fn a_large_write_is_complete<E: Env>(env: E) {
+pub async fn a_large_write_is_complete(env: Env) {
     let bytes = pattern(1, (5 << 20) + 17);
     let file = create_file(&env, "file", bytes.clone()).await;
     assert_same(&file.read_at(0, bytes.len()).await.expect("reads"), &bytes, "five megabytes");
 }
 
-pub async fn sync_succeeds<E: Env>(env: E) {
+pub async fn sync_succeeds(env: Env) {
     let file = create_file(&env, "file", pattern(1, 100)).await;
     assert_eq!(file.sync().await, Ok(()));
     assert_eq!(env.disk().sync_dir("").await, Ok(()));
@@ -121,7 +121,7 @@ pub async fn sync_succeeds<E: Env>(env: E) {
     assert_eq!(file.length().await, Ok(200));
 }
 
-pub async fn write_durably_behaves_like_write_at<E: Env>(env: E) {
+pub async fn write_durably_behaves_like_write_at(env: Env) {
     let file = create_file(&env, "file", pattern(1, 100)).await;
     assert_eq!(file.write_durably(50, pattern(2, 100)).await, Ok(()));
     assert_same(&file.read_at(0, 50).await.expect("reads"), &pattern(1, 100).slice(..50), "before it");
@@ -131,13 +131,13 @@ pub async fn write_durably_behaves_like_write_at<E: Env>(env: E) {
     assert_eq!(file.length().await, Ok(150));
 }
 
-pub async fn write_filler_behaves_like_write_at<E: Env>(env: E) {
+pub async fn write_filler_behaves_like_write_at(env: Env) {
     let file = create_file(&env, "file", pattern(1, 100)).await;
     assert_eq!(file.write_filler(50, pattern(2, 100_000)).await, Ok(()));
     assert_same(&file.read_at(50, 200_000).await.expect("reads"), &pattern(2, 100_000), "all of it");
 }
 
-pub async fn out_of_range_offsets_fail_cleanly<E: Env>(env: E) {
+pub async fn out_of_range_offsets_fail_cleanly(env: Env) {
     let file = create_file(&env, "file", pattern(1, 100)).await;
     for offset in [u64::MAX, u64::MAX - 1, 1 << 63] {
         let refused = file.write_at(offset, Bytes::from_static(b"xyz")).await;
@@ -149,7 +149,7 @@ pub async fn out_of_range_offsets_fail_cleanly<E: Env>(env: E) {
     assert_eq!(file.length().await, Ok(100), "the file is unchanged");
 }
 
-pub async fn free_space_is_at_most_total<E: Env>(env: E) {
+pub async fn free_space_is_at_most_total(env: Env) {
     let space = env.disk().space().await.expect("reports space");
     assert!(space.total > 0, "total is zero");
     assert!(space.free <= space.total, "{space:?}: free exceeds total");

@@ -1,13 +1,14 @@
 //! Contract for extents: file ranges that are sent without being read into memory.
 
 use super::{
-    Body, Disk, Env, ExtentOf, File, Frame, OpenMode, SIZES, assert_received, assert_same, create_file,
-    expected, pattern, sent,
+    Body, Disk, Env, File, Frame, OpenMode, SIZES, assert_received, assert_same, create_file, expected,
+    pattern, sent,
 };
 use crate::env::{Address, Extent, FRAME_BODY_BYTES_MAX, FrameReceiver, FrameSender, NetError, Received};
 use bytes::Bytes;
+use std::sync::Arc;
 
-pub async fn an_extent_lies_within_its_file<E: Env>(env: E) {
+pub async fn an_extent_lies_within_its_file(env: Env) {
     let file = create_file(&env, "file", pattern(1, 1_000)).await;
     for (offset, len) in [(0, 1_000), (0, 0), (1_000, 0), (999, 1), (300, 400)] {
         assert!(file.extent(offset, len).await.is_ok(), "{len} bytes from {offset} are in range");
@@ -19,7 +20,7 @@ pub async fn an_extent_lies_within_its_file<E: Env>(env: E) {
     }
 }
 
-pub async fn an_extent_reports_its_length<E: Env>(env: E) {
+pub async fn an_extent_reports_its_length(env: Env) {
     let file = create_file(&env, "file", pattern(1, 1_000)).await;
     let some = file.extent(10, 20).await.expect("in range");
     assert_eq!((some.len(), some.is_empty()), (20, false));
@@ -28,7 +29,7 @@ pub async fn an_extent_reports_its_length<E: Env>(env: E) {
     assert_eq!((none.len(), none.is_empty()), (0, true));
 }
 
-fn extent_frame<E: Env>(head: &'static str, extent: ExtentOf<E>) -> Frame<ExtentOf<E>> {
+fn extent_frame(head: &'static str, extent: Arc<dyn Extent>) -> Frame {
     Frame { head: Bytes::from_static(head.as_bytes()), body: Body::Extent(extent) }
 }
 
@@ -43,7 +44,7 @@ const RANGES: [(u64, u64); 8] =
 pub mod an_extent_arrives_as_it_was_written {
     use super::*;
 
-    pub async fn listen<E: Env>(env: E, address: Address) {
+    pub async fn listen(env: Env, address: Address) {
         let (_sender, mut receiver) = super::super::accept_one(&env, &address).await;
         let whole = pattern(1, 100_000);
         for (offset, len) in RANGES {
@@ -54,12 +55,12 @@ pub mod an_extent_arrives_as_it_was_written {
         assert_eq!(receiver.recv().await, Ok(None));
     }
 
-    pub async fn dial<E: Env>(env: E, address: Address) {
+    pub async fn dial(env: Env, address: Address) {
         let file = create_file(&env, "file", pattern(1, 100_000)).await;
         let (mut sender, _receiver) = super::super::dial_one(&env, &address).await;
         for (offset, len) in RANGES {
             let extent = file.extent(offset, len).await.expect("in range");
-            assert_eq!(sender.send(extent_frame::<E>("range", extent)).await, Ok(()));
+            assert_eq!(sender.send(extent_frame("range", extent)).await, Ok(()));
         }
         assert_same(&file.read_at(0, 100_000).await.expect("reads"), &pattern(1, 100_000), "the file");
     }
@@ -69,7 +70,7 @@ pub mod an_extent_arrives_as_it_was_written {
 pub mod an_extent_survives_file_removal {
     use super::*;
 
-    pub async fn listen<E: Env>(env: E, address: Address) {
+    pub async fn listen(env: Env, address: Address) {
         let (_sender, mut receiver) = super::super::accept_one(&env, &address).await;
         for _ in 0..2 {
             let wanted = received("pinned", pattern(1, 200_000).slice(7..150_007));
@@ -78,7 +79,7 @@ pub mod an_extent_survives_file_removal {
         assert_eq!(receiver.recv().await, Ok(None));
     }
 
-    pub async fn dial<E: Env>(env: E, address: Address) {
+    pub async fn dial(env: Env, address: Address) {
         let file = create_file(&env, "file", pattern(1, 200_000)).await;
         let extent = file.extent(7, 150_000).await.expect("in range");
         env.disk().remove("file").await.expect("removes");
@@ -89,7 +90,7 @@ pub mod an_extent_survives_file_removal {
         create_file(&env, "file", pattern(9, 200_000)).await;
         let (mut sender, _receiver) = super::super::dial_one(&env, &address).await;
         for _ in 0..2 {
-            assert_eq!(sender.send(extent_frame::<E>("pinned", extent.clone())).await, Ok(()));
+            assert_eq!(sender.send(extent_frame("pinned", extent.clone())).await, Ok(()));
         }
     }
 }
@@ -97,7 +98,7 @@ pub mod an_extent_survives_file_removal {
 pub mod extents_and_bytes_share_a_connection {
     use super::*;
 
-    pub async fn listen<E: Env>(env: E, address: Address) {
+    pub async fn listen(env: Env, address: Address) {
         let (_sender, mut receiver) = super::super::accept_one(&env, &address).await;
         for index in 0..2 * SIZES.len() {
             assert_received(receiver.recv().await, &expected(index), &format!("frame {index}"));
@@ -107,14 +108,14 @@ pub mod extents_and_bytes_share_a_connection {
         assert_eq!(receiver.recv().await, Ok(None));
     }
 
-    pub async fn dial<E: Env>(env: E, address: Address) {
+    pub async fn dial(env: Env, address: Address) {
         create_file(&env, "file", pattern(7, 70_000)).await;
         let file = env.disk().open("file", OpenMode::Existing).await.expect("the file exists");
         let (mut sender, _receiver) = super::super::dial_one(&env, &address).await;
         for index in 0..2 * SIZES.len() {
-            assert_eq!(sender.send(sent::<E>(index)).await, Ok(()));
+            assert_eq!(sender.send(sent(index)).await, Ok(()));
             let extent = file.extent(index as u64, 30_000 - index as u64).await.expect("in range");
-            assert_eq!(sender.send(extent_frame::<E>("between", extent)).await, Ok(()));
+            assert_eq!(sender.send(extent_frame("between", extent)).await, Ok(()));
         }
     }
 }
@@ -122,21 +123,21 @@ pub mod extents_and_bytes_share_a_connection {
 pub mod the_largest_extent_arrives {
     use super::*;
 
-    pub async fn listen<E: Env>(env: E, address: Address) {
+    pub async fn listen(env: Env, address: Address) {
         let (_sender, mut receiver) = super::super::accept_one(&env, &address).await;
         let wanted = received("largest", pattern(1, FRAME_BODY_BYTES_MAX));
         assert_received(receiver.recv().await, &wanted, "the largest extent");
         assert_eq!(receiver.recv().await, Ok(None));
     }
 
-    pub async fn dial<E: Env>(env: E, address: Address) {
+    pub async fn dial(env: Env, address: Address) {
         let file = create_file(&env, "file", pattern(1, FRAME_BODY_BYTES_MAX)).await;
         file.write_at(FRAME_BODY_BYTES_MAX as u64, Bytes::from_static(b"!")).await.expect("writes");
         let (mut sender, _receiver) = super::super::dial_one(&env, &address).await;
         let larger = file.extent(0, FRAME_BODY_BYTES_MAX as u64 + 1).await.expect("in range");
-        let refused = sender.send(extent_frame::<E>("larger", larger)).await;
+        let refused = sender.send(extent_frame("larger", larger)).await;
         assert!(matches!(refused, Err(NetError::TooLarge { .. })), "{refused:?}");
         let largest = file.extent(0, FRAME_BODY_BYTES_MAX as u64).await.expect("in range");
-        assert_eq!(sender.send(extent_frame::<E>("largest", largest)).await, Ok(()));
+        assert_eq!(sender.send(extent_frame("largest", largest)).await, Ok(()));
     }
 }

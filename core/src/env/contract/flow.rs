@@ -1,8 +1,8 @@
 //! Contract for back pressure and cancel safety.
 
 use super::{
-    Env, MILLISECOND, QUIESCE_TIME, SIZES, SenderOf, accept_from, accept_one, assert_received, dial_one,
-    expected, frame, listen_at, pattern, sent,
+    Env, MILLISECOND, QUIESCE_TIME, SIZES, accept_from, accept_one, assert_received, dial_one, expected,
+    frame, listen_at, pattern, sent,
 };
 use crate::env::{Address, FrameReceiver, FrameSender, Listener, Received, sleep, timeout};
 use bytes::Bytes;
@@ -19,9 +19,9 @@ pub(super) fn filler(index: u64) -> Received {
 }
 
 /// Sends fillers until a send blocks. Returns how many were accepted.
-pub(super) async fn fill<E: Env>(env: &E, sender: &mut SenderOf<E>, blocked: BlockedSend<'_>) -> u64 {
+pub(super) async fn fill(env: &Env, sender: &mut Box<dyn FrameSender>, blocked: BlockedSend<'_>) -> u64 {
     for index in 0..FILLERS_MAX {
-        let mut send = pin!(sender.send(frame::<E>(Bytes::new(), filler(index).body)));
+        let mut send = pin!(sender.send(frame(Bytes::new(), filler(index).body)));
         match timeout(env, 3 * QUIESCE_TIME, send.as_mut()).await {
             Ok(sent) => assert_eq!(sent, Ok(()), "filler {index}"),
             Err(_) => {
@@ -47,10 +47,10 @@ pub(super) enum BlockedSend<'a> {
 pub mod send_blocks_until_the_peer_reads {
     use super::*;
 
-    pub async fn listen<E: Env>(env: E, address: Address) {
+    pub async fn listen(env: Env, address: Address) {
         let mut listener = listen_at(&env, &address).await;
-        let (_sender, mut receiver) = accept_from::<E>(&mut listener).await;
-        let _signal = accept_from::<E>(&mut listener).await;
+        let (_sender, mut receiver) = accept_from(&mut listener).await;
+        let _signal = accept_from(&mut listener).await;
         let mut count = 0;
         while let Some(found) = receiver.recv().await.expect("all of it arrives") {
             assert_received(Ok(Some(found)), &filler(count), &format!("filler {count}"));
@@ -59,10 +59,10 @@ pub mod send_blocks_until_the_peer_reads {
         assert!(count >= 2, "only {count} fillers arrived");
     }
 
-    pub async fn dial<E: Env>(env: E, address: Address) {
+    pub async fn dial(env: Env, address: Address) {
         let (mut sender, _receiver) = dial_one(&env, &address).await;
         let accepted = fill(&env, &mut sender, BlockedSend::SignalAndWait(&address)).await;
-        let last = frame::<E>(Bytes::new(), filler(accepted).body);
+        let last = frame(Bytes::new(), filler(accepted).body);
         assert_eq!(sender.send(last).await, Ok(()), "the link is unblocked");
     }
 }
@@ -72,7 +72,7 @@ pub mod a_dropped_recv_loses_no_frame {
 
     const COUNT: usize = 2 * SIZES.len();
 
-    pub async fn listen<E: Env>(env: E, address: Address) {
+    pub async fn listen(env: Env, address: Address) {
         let (_sender, mut receiver) = accept_one(&env, &address).await;
         let (mut count, mut dropped) = (0, 0);
         loop {
@@ -89,10 +89,10 @@ pub mod a_dropped_recv_loses_no_frame {
         assert!(dropped > 0, "no recv was ever dropped, so the test is vacuous");
     }
 
-    pub async fn dial<E: Env>(env: E, address: Address) {
+    pub async fn dial(env: Env, address: Address) {
         let (mut sender, _receiver) = dial_one(&env, &address).await;
         for index in 0..COUNT {
-            assert_eq!(sender.send(sent::<E>(index)).await, Ok(()));
+            assert_eq!(sender.send(sent(index)).await, Ok(()));
             sleep(&env, (index as u32 % 4) * MILLISECOND).await;
         }
     }
@@ -103,7 +103,7 @@ pub mod a_dropped_accept_loses_no_connection {
 
     const CONNECTIONS: usize = 12;
 
-    pub async fn listen<E: Env>(env: E, address: Address) {
+    pub async fn listen(env: Env, address: Address) {
         let mut listener = listen_at(&env, &address).await;
         let (mut conns, mut dropped) = (Vec::new(), 0);
         while conns.len() < CONNECTIONS {
@@ -121,12 +121,12 @@ pub mod a_dropped_accept_loses_no_connection {
         assert!(dropped > 0, "no accept was ever dropped, so the test is vacuous");
     }
 
-    pub async fn dial<E: Env>(env: E, address: Address) {
+    pub async fn dial(env: Env, address: Address) {
         let mut conns = Vec::new();
         for index in 0..CONNECTIONS {
             let (mut sender, receiver) = dial_one(&env, &address).await;
             let name = Bytes::from(index.to_string());
-            assert_eq!(sender.send(frame::<E>(name, Bytes::new())).await, Ok(()));
+            assert_eq!(sender.send(frame(name, Bytes::new())).await, Ok(()));
             conns.push((sender, receiver));
             sleep(&env, (index as u32 % 4) * MILLISECOND).await;
         }

@@ -17,7 +17,7 @@ const COUNT: usize = 5 * SIZES.len();
 pub mod frames_arrive_whole_and_in_order {
     use super::*;
 
-    pub async fn listen<E: Env>(env: E, address: Address) {
+    pub async fn listen(env: Env, address: Address) {
         let (_sender, mut receiver) = accept_one(&env, &address).await;
         for index in 0..COUNT {
             assert_received(receiver.recv().await, &expected(index), &format!("frame {index}"));
@@ -25,10 +25,10 @@ pub mod frames_arrive_whole_and_in_order {
         assert_eq!(receiver.recv().await, Ok(None), "the sender is gone");
     }
 
-    pub async fn dial<E: Env>(env: E, address: Address) {
+    pub async fn dial(env: Env, address: Address) {
         let (mut sender, _receiver) = dial_one(&env, &address).await;
         for index in 0..COUNT {
-            assert_eq!(sender.send(sent::<E>(index)).await, Ok(()), "frame {index}");
+            assert_eq!(sender.send(sent(index)).await, Ok(()), "frame {index}");
         }
     }
 }
@@ -40,17 +40,17 @@ fn largest() -> Received {
 pub mod the_largest_frame_arrives {
     use super::*;
 
-    pub async fn listen<E: Env>(env: E, address: Address) {
+    pub async fn listen(env: Env, address: Address) {
         let (mut sender, mut receiver) = accept_one(&env, &address).await;
         assert_received(receiver.recv().await, &largest(), "request");
         let Received { head, body } = largest();
-        assert_eq!(sender.send(frame::<E>(head, body)).await, Ok(()));
+        assert_eq!(sender.send(frame(head, body)).await, Ok(()));
     }
 
-    pub async fn dial<E: Env>(env: E, address: Address) {
+    pub async fn dial(env: Env, address: Address) {
         let (mut sender, mut receiver) = dial_one(&env, &address).await;
         let Received { head, body } = largest();
-        assert_eq!(sender.send(frame::<E>(head, body)).await, Ok(()));
+        assert_eq!(sender.send(frame(head, body)).await, Ok(()));
         assert_received(receiver.recv().await, &largest(), "reply");
     }
 }
@@ -58,7 +58,7 @@ pub mod the_largest_frame_arrives {
 pub mod a_frame_too_large_is_refused_and_nothing_is_sent {
     use super::*;
 
-    pub async fn listen<E: Env>(env: E, address: Address) {
+    pub async fn listen(env: Env, address: Address) {
         let (_sender, mut receiver) = accept_one(&env, &address).await;
         for index in 0..3 {
             assert_received(receiver.recv().await, &expected(index), &format!("frame {index}"));
@@ -66,24 +66,24 @@ pub mod a_frame_too_large_is_refused_and_nothing_is_sent {
         assert_eq!(receiver.recv().await, Ok(None));
     }
 
-    pub async fn dial<E: Env>(env: E, address: Address) {
+    pub async fn dial(env: Env, address: Address) {
         let (mut sender, _receiver) = dial_one(&env, &address).await;
-        let head = |len| frame::<E>(vec![1; len], Bytes::new());
-        let body = |len| frame::<E>(Bytes::new(), Bytes::from(vec![1; len]));
+        let head = |len| frame(vec![1; len], Bytes::new());
+        let body = |len| frame(Bytes::new(), Bytes::from(vec![1; len]));
         let bad = [head(FRAME_HEAD_BYTES_MAX + 1), body(FRAME_BODY_BYTES_MAX + 1)];
         for (index, bad) in bad.into_iter().enumerate() {
-            assert_eq!(sender.send(sent::<E>(index)).await, Ok(()));
+            assert_eq!(sender.send(sent(index)).await, Ok(()));
             let refused = sender.send(bad).await;
             assert!(matches!(refused, Err(NetError::TooLarge { .. })), "{refused:?}");
         }
-        assert_eq!(sender.send(sent::<E>(2)).await, Ok(()), "the connection is still usable");
+        assert_eq!(sender.send(sent(2)).await, Ok(()), "the connection is still usable");
     }
 }
 
 pub mod frame_buffers_are_not_modified {
     use super::*;
 
-    pub async fn listen<E: Env>(env: E, address: Address) {
+    pub async fn listen(env: Env, address: Address) {
         let (_sender, mut receiver) = accept_one(&env, &address).await;
         let whole = pattern(1, 90_000);
         let mut frames = Vec::new();
@@ -98,12 +98,12 @@ pub mod frame_buffers_are_not_modified {
         }
     }
 
-    pub async fn dial<E: Env>(env: E, address: Address) {
+    pub async fn dial(env: Env, address: Address) {
         let (mut sender, _receiver) = dial_one(&env, &address).await;
         let whole = pattern(1, 90_000);
         for start in [0, 1, 30_000] {
             let (head, body) = (whole.slice(start..start + 5_000), whole.slice(start..start + 60_000));
-            assert_eq!(sender.send(frame::<E>(head, body)).await, Ok(()));
+            assert_eq!(sender.send(frame(head, body)).await, Ok(()));
         }
         assert_same(&whole, &pattern(1, 90_000), "sending changes nothing");
     }
@@ -116,25 +116,25 @@ pub mod both_directions_flow_at_once {
     const FRAMES: u64 = 24;
     const BYTES: usize = 1 << 20;
 
-    pub async fn listen<E: Env>(env: E, address: Address) {
+    pub async fn listen(env: Env, address: Address) {
         let (sender, receiver) = accept_one(&env, &address).await;
-        exchange::<E>(sender, receiver, [1, 2]).await;
+        exchange(sender, receiver, [1, 2]).await;
     }
 
-    pub async fn dial<E: Env>(env: E, address: Address) {
+    pub async fn dial(env: Env, address: Address) {
         let (sender, receiver) = dial_one(&env, &address).await;
-        exchange::<E>(sender, receiver, [2, 1]).await;
+        exchange(sender, receiver, [2, 1]).await;
     }
 
-    async fn exchange<E: Env>(
-        mut sender: super::super::SenderOf<E>,
-        mut receiver: super::super::ReceiverOf<E>,
+    async fn exchange(
+        mut sender: Box<dyn FrameSender>,
+        mut receiver: Box<dyn FrameReceiver>,
         [mine, theirs]: [u64; 2],
     ) {
         let send = async {
             for index in 0..FRAMES {
                 let body = pattern(mine << 8 | index, BYTES);
-                assert_eq!(sender.send(frame::<E>(Bytes::new(), body)).await, Ok(()));
+                assert_eq!(sender.send(frame(Bytes::new(), body)).await, Ok(()));
             }
         };
         let recv = async {
@@ -152,15 +152,15 @@ pub mod many_connections_work_concurrently {
 
     const CONNECTIONS: usize = 60;
 
-    pub async fn listen<E: Env>(env: E, address: Address) {
+    pub async fn listen(env: Env, address: Address) {
         let mut listener = listen_at(&env, &address).await;
         let mut conns = Vec::new();
         for _ in 0..CONNECTIONS {
-            conns.push(accept_from::<E>(&mut listener).await);
+            conns.push(accept_from(&mut listener).await);
         }
         let replies = conns.into_iter().map(|(mut sender, mut receiver)| async move {
             let request = receiver.recv().await.expect("recv").expect("a frame");
-            let reply = frame::<E>(request.body.clone(), request.head);
+            let reply = frame(request.body.clone(), request.head);
             assert_eq!(sender.send(reply).await, Ok(()));
             assert_eq!(receiver.recv().await, Ok(None));
             request.body
@@ -170,11 +170,11 @@ pub mod many_connections_work_concurrently {
     }
 
     /// Opens all connections before using any.
-    pub async fn dial<E: Env>(env: E, address: Address) {
+    pub async fn dial(env: Env, address: Address) {
         let conns = join_all((0..CONNECTIONS).map(|_| dial_one(&env, &address))).await;
         let calls = conns.into_iter().enumerate().map(|(index, (mut sender, mut receiver))| async move {
             let (head, body) = (pattern(1, 100), pattern(index as u64 + 2, 1_000 + index));
-            assert_eq!(sender.send(frame::<E>(head.clone(), body.clone())).await, Ok(()));
+            assert_eq!(sender.send(frame(head.clone(), body.clone())).await, Ok(()));
             let wanted = Received { head: body, body: head };
             assert_received(receiver.recv().await, &wanted, &format!("connection {index}"));
         });

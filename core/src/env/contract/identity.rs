@@ -1,7 +1,7 @@
 //! Contract for certificates, and for the identities at the ends of a connection. The harness gives both nodes a
 //! credential of one CA.
 
-use super::{ConnOf, Env, MILLISECOND, ReceiverOf, SenderOf, TRIES_MAX, frame, listen_at};
+use super::{Env, MILLISECOND, TRIES_MAX, frame, listen_at};
 use crate::env::{
     Address, Authority, Clock, Conn, FrameReceiver, FrameSender, Listener, Net, NetError, sleep,
 };
@@ -15,17 +15,17 @@ use bytes::Bytes;
 use std::time::Duration;
 
 /// Claims that are valid for 90 days, from `days` after now.
-fn claims<E: Env>(env: &E, principal: &str, days: i64) -> Claims {
+fn claims(env: &Env, principal: &str, days: i64) -> Claims {
     let start = WallTime(env.clock().wall().0 + days * 86_400_000_000_000);
     let validity = Validity::starting(start, Duration::from_secs(90 * 86_400));
     Claims { principal: principal.parse().expect("a principal"), validity, serial: u64::MAX - 7 }
 }
 
-fn new_authority<E: Env>(env: &E) -> CertificateAuthority {
+fn new_authority(env: &Env) -> CertificateAuthority {
     env.authority().create_authority(ClusterId(7), claims(env, "meta/1", -1).validity).expect("a CA")
 }
 
-fn adopt<E: Env>(env: &E, authority: &CertificateAuthority, claims: &Claims) {
+fn adopt(env: &Env, authority: &CertificateAuthority, claims: &Claims) {
     let credential = env.authority().issue(authority, claims).expect("a credential");
     assert_eq!(env.net().adopt(&credential), Ok(()));
     assert_eq!(env.net().identity().as_ref(), Some(claims));
@@ -38,7 +38,7 @@ fn damaged(bytes: &Bytes) -> impl Iterator<Item = Bytes> {
     (0..bytes.len()).map(|length| bytes.slice(..length)).chain([flipped.into()])
 }
 
-pub async fn a_certificate_holds_its_claims<E: Env>(env: E) {
+pub async fn a_certificate_holds_its_claims(env: Env) {
     let (tool, authority, claims) = (env.authority(), new_authority(&env), claims(&env, "mount/a.1", 0));
     let (_, request) = tool.create_key().expect("a key");
     let certificate = tool.sign(&authority, &request, &claims).expect("a certificate");
@@ -56,7 +56,7 @@ pub async fn a_certificate_holds_its_claims<E: Env>(env: E) {
     assert!(tool.sign(&CertificateAuthority { key: other.key, ..authority }, &request, &claims).is_err());
 }
 
-pub async fn only_the_master_key_opens_a_secret<E: Env>(env: E) {
+pub async fn only_the_master_key_opens_a_secret(env: Env) {
     let (tool, master, secret) = (env.authority(), MasterKey([1; 32]), b"the key of the CA");
     let sealed = tool.seal(&master, secret).expect("seal");
     assert!(!sealed.windows(secret.len()).any(|window| window == secret));
@@ -65,7 +65,7 @@ pub async fn only_the_master_key_opens_a_secret<E: Env>(env: E) {
     assert!(damaged(&sealed).all(|sealed| tool.open(&master, &sealed).is_err()));
 }
 
-pub async fn an_inconsistent_credential_is_not_adopted<E: Env>(env: E) {
+pub async fn an_inconsistent_credential_is_not_adopted(env: Env) {
     let issue =
         || env.authority().issue(&new_authority(&env), &claims(&env, "mount/a", 0)).expect("a credential");
     let (one, other, before) = (issue(), issue(), env.net().identity());
@@ -82,32 +82,32 @@ pub async fn an_inconsistent_credential_is_not_adopted<E: Env>(env: E) {
 pub mod each_side_knows_its_peer {
     use super::*;
 
-    async fn send<E: Env>(sender: &mut SenderOf<E>, bytes: impl Into<Bytes>) {
-        assert_eq!(sender.send(frame::<E>(bytes, Bytes::new())).await, Ok(()));
+    async fn send(sender: &mut Box<dyn FrameSender>, bytes: impl Into<Bytes>) {
+        assert_eq!(sender.send(frame(bytes, Bytes::new())).await, Ok(()));
     }
 
-    async fn receive<E: Env>(receiver: &mut ReceiverOf<E>) -> Bytes {
+    async fn receive(receiver: &mut Box<dyn FrameReceiver>) -> Bytes {
         receiver.recv().await.expect("recv").expect("a frame").head
     }
 
     /// Moves to a new CA while it listens, sends that CA to the caller, and then reports each accepted caller.
-    pub async fn listen<E: Env>(env: E, address: Address) {
+    pub async fn listen(env: Env, address: Address) {
         let mut listener = listen_at(&env, &address).await;
         let (mut sender, mut receiver) = listener.accept().await.expect("accept").conn.split();
         let authority = new_authority(&env);
         adopt(&env, &authority, &claims(&env, "meta/7", -1));
-        send::<E>(&mut sender, authority.certificate.0).await;
-        send::<E>(&mut sender, authority.key.0).await;
+        send(&mut sender, authority.certificate.0).await;
+        send(&mut sender, authority.key.0).await;
         let mut conns = Vec::new();
         for _ in 0..3 {
             let conn = listener.accept().await.expect("accept").conn;
-            send::<E>(&mut sender, format!("{:?}", conn.who())).await;
+            send(&mut sender, format!("{:?}", conn.who())).await;
             conns.push(conn);
         }
-        receive::<E>(&mut receiver).await;
+        receive(&mut receiver).await;
     }
 
-    async fn first_connection<E: Env>(env: &E, address: &Address) -> ConnOf<E> {
+    async fn first_connection(env: &Env, address: &Address) -> Box<dyn Conn> {
         for _ in 0..TRIES_MAX {
             match env.net().connect(address).await {
                 Ok(conn) => return conn,
@@ -117,16 +117,15 @@ pub mod each_side_knows_its_peer {
         panic!("no listener appeared at {address}")
     }
 
-    pub async fn dial<E: Env>(env: E, address: Address) {
+    pub async fn dial(env: Env, address: Address) {
         let (net, (mut sender, mut reports)) = (env.net(), first_connection(&env, &address).await.split());
-        let certificate = Certificate(receive::<E>(&mut reports).await);
-        let authority =
-            CertificateAuthority { certificate, key: PrivateKey(receive::<E>(&mut reports).await) };
+        let certificate = Certificate(receive(&mut reports).await);
+        let authority = CertificateAuthority { certificate, key: PrivateKey(receive(&mut reports).await) };
         let is_untrusted = |conn: Result<_, _>| matches!(conn, Err(NetError::Untrusted { .. }));
-        let mut assert_accepted = async |conn: Result<ConnOf<E>, NetError>, caller: Option<&Claims>| {
+        let mut assert_accepted = async |conn: Result<Box<dyn Conn>, NetError>, caller: Option<&Claims>| {
             let conn = conn.expect("a connection");
             assert_eq!(conn.who().map(|server| server.principal.to_string()).as_deref(), Some("meta/7"));
-            assert_eq!(receive::<E>(&mut reports).await, format!("{caller:?}"));
+            assert_eq!(receive(&mut reports).await, format!("{caller:?}"));
         };
         adopt(&env, &new_authority(&env), &claims(&env, "operator/foreign", -1));
         assert!(is_untrusted(net.connect(&address).await), "the caller does not trust the server");
@@ -145,6 +144,6 @@ pub mod each_side_knows_its_peer {
         }
         let trusted = env.authority().fingerprint(&authority.certificate);
         assert_accepted(net.connect_anonymously(&address, trusted).await, None).await;
-        send::<E>(&mut sender, "done").await;
+        send(&mut sender, "done").await;
     }
 }

@@ -4,7 +4,7 @@ use super::{Disk, Env, File, OpenMode, assert_same, create_file, pattern};
 use crate::env::DiskError;
 use bytes::Bytes;
 
-pub async fn open_modes_check_existence<E: Env>(env: E) {
+pub async fn open_modes_check_existence(env: Env) {
     let missing = env.disk().open("file", OpenMode::Existing).await.map(|_| ());
     assert_eq!(missing, Err(DiskError::NotFound { path: "file".to_owned() }));
     let file = create_file(&env, "file", pattern(1, 10)).await;
@@ -13,7 +13,7 @@ pub async fn open_modes_check_existence<E: Env>(env: E) {
     assert_eq!(file.length().await, Ok(10), "the existing file is unchanged");
 }
 
-pub async fn missing_names_are_not_found<E: Env>(env: E) {
+pub async fn missing_names_are_not_found(env: Env) {
     let disk = env.disk();
     let not_found = |path: &str| Err(DiskError::NotFound { path: path.to_owned() });
     assert_eq!(disk.open("no/file", OpenMode::New).await.map(|_| ()), not_found("no/file"));
@@ -29,7 +29,7 @@ pub async fn missing_names_are_not_found<E: Env>(env: E) {
     assert_eq!(disk.list("").await, Ok(vec!["file".to_owned()]));
 }
 
-pub async fn directories_nest<E: Env>(env: E) {
+pub async fn directories_nest(env: Env) {
     let disk = env.disk();
     assert_eq!(disk.create_dir("").await, Ok(()), "the data directory exists");
     disk.create_dir("a/b/c").await.expect("creates parents");
@@ -43,7 +43,7 @@ pub async fn directories_nest<E: Env>(env: E) {
     assert_eq!(disk.list("a/b/c").await, Ok(vec![]));
 }
 
-pub async fn a_list_is_sorted<E: Env>(env: E) {
+pub async fn a_list_is_sorted(env: Env) {
     env.disk().create_dir("many").await.expect("mkdir");
     let mut names: Vec<String> = (0..40).map(|index| format!("{}", index * 7 % 40)).collect();
     names.extend(["B", "a", "ä", "a.b", "a b", "~", "-"].map(str::to_owned));
@@ -54,7 +54,7 @@ pub async fn a_list_is_sorted<E: Env>(env: E) {
     assert_eq!(env.disk().list("many").await, Ok(names), "sorted bytewise");
 }
 
-pub async fn a_rename_replaces<E: Env>(env: E) {
+pub async fn a_rename_replaces(env: Env) {
     let old = create_file(&env, "target", pattern(1, 500)).await;
     let new = create_file(&env, "source", pattern(2, 100)).await;
     env.disk().rename("source", "target").await.expect("renames");
@@ -66,7 +66,7 @@ pub async fn a_rename_replaces<E: Env>(env: E) {
     assert_eq!(file.length().await, Ok(105), "the handle follows the renamed file");
 }
 
-pub async fn a_rename_moves_between_directories<E: Env>(env: E) {
+pub async fn a_rename_moves_between_directories(env: Env) {
     let disk = env.disk();
     disk.create_dir("one").await.expect("mkdir");
     disk.create_dir("two").await.expect("mkdir");
@@ -78,7 +78,7 @@ pub async fn a_rename_moves_between_directories<E: Env>(env: E) {
     assert_same(&file.read_at(0, 999).await.expect("reads"), &pattern(1, 100), "moved");
 }
 
-pub async fn a_removed_file_stays_open<E: Env>(env: E) {
+pub async fn a_removed_file_stays_open(env: Env) {
     let disk = env.disk();
     let old = create_file(&env, "file", pattern(1, 500)).await;
     disk.remove("file").await.expect("removes");
@@ -90,7 +90,7 @@ pub async fn a_removed_file_stays_open<E: Env>(env: E) {
     assert_eq!((old.length().await, new.length().await), (Ok(510), Ok(50)));
 }
 
-pub async fn the_wrong_file_type_is_an_error<E: Env>(env: E) {
+pub async fn the_wrong_file_type_is_an_error(env: Env) {
     let disk = env.disk();
     disk.create_dir("directory").await.expect("mkdir");
     create_file(&env, "file", pattern(1, 10)).await;
@@ -104,7 +104,7 @@ pub async fn the_wrong_file_type_is_an_error<E: Env>(env: E) {
     assert_eq!(disk.list("").await, Ok(vec!["directory".to_owned(), "file".to_owned()]));
 }
 
-pub async fn invalid_paths_are_errors<E: Env>(env: E) {
+pub async fn invalid_paths_are_errors(env: Env) {
     let disk = env.disk();
     create_file(&env, "file", pattern(1, 10)).await;
     for path in ["..", ".", "/", "/etc/passwd", "../file", "a/../file", "a//b", "./file", "file/", "a\0b"] {

@@ -1,22 +1,20 @@
 //! Contract for listening and connecting.
 
-use super::{
-    Env, ReceiverOf, SenderOf, accept_from, assert_received, dial_one, expected, frame, listen_at, sent,
-};
+use super::{Env, accept_from, assert_received, dial_one, expected, frame, listen_at, sent};
 use crate::env::{Address, FrameReceiver, FrameSender, Listener, Net, NetError};
 use bytes::Bytes;
 
 /// Waits for the peer's ready signal.
-async fn wait_ready<E: Env>(receiver: &mut ReceiverOf<E>) {
+async fn wait_ready(receiver: &mut Box<dyn FrameReceiver>) {
     let word = receiver.recv().await.expect("arrives");
     assert!(word.is_some(), "the other side is gone");
 }
 
-async fn signal_ready<E: Env>(sender: &mut SenderOf<E>) {
-    assert_eq!(sender.send(frame::<E>(Bytes::new(), Bytes::new())).await, Ok(()));
+async fn signal_ready(sender: &mut Box<dyn FrameSender>) {
+    assert_eq!(sender.send(frame(Bytes::new(), Bytes::new())).await, Ok(()));
 }
 
-async fn assert_unreachable<E: Env>(env: &E, address: &Address) {
+async fn assert_unreachable(env: &Env, address: &Address) {
     match env.net().connect(address).await {
         Err(NetError::Unreachable { address: named, what }) => {
             assert_eq!(&named, address, "the error names the address");
@@ -30,29 +28,29 @@ async fn assert_unreachable<E: Env>(env: &E, address: &Address) {
 pub mod port_zero_binds_a_free_port {
     use super::*;
 
-    pub async fn listen<E: Env>(env: E, address: Address) {
+    pub async fn listen(env: Env, address: Address) {
         let (host, _) = address.as_str().rsplit_once(':').expect("an address is host:port");
         let any = Address::new(format!("{host}:0"));
         let (mut one, mut two) = (listen_at(&env, &any).await, listen_at(&env, &any).await);
         assert_ne!(one.address(), two.address(), "each has a port of its own");
         let mut known = listen_at(&env, &address).await;
         assert_eq!(known.address(), address, "an explicit port is unchanged");
-        let (mut sender, _receiver) = accept_from::<E>(&mut known).await;
+        let (mut sender, _receiver) = accept_from(&mut known).await;
         for listener in [&mut one, &mut two] {
             let name = Bytes::from(listener.address().as_str().to_owned());
-            assert_eq!(sender.send(frame::<E>(name, Bytes::new())).await, Ok(()));
-            let (_sender, mut receiver) = accept_from::<E>(listener).await;
+            assert_eq!(sender.send(frame(name, Bytes::new())).await, Ok(()));
+            let (_sender, mut receiver) = accept_from(listener).await;
             assert_received(receiver.recv().await, &expected(1), "at the port it was given");
         }
     }
 
-    pub async fn dial<E: Env>(env: E, address: Address) {
+    pub async fn dial(env: Env, address: Address) {
         let (_sender, mut receiver) = dial_one(&env, &address).await;
         for _ in 0..2 {
             let received = receiver.recv().await.expect("recv").expect("a frame");
             let found = Address::new(std::str::from_utf8(&received.head).expect("an address is text"));
             let (mut sender, _receiver) = dial_one(&env, &found).await;
-            assert_eq!(sender.send(sent::<E>(1)).await, Ok(()));
+            assert_eq!(sender.send(sent(1)).await, Ok(()));
         }
     }
 }
@@ -60,7 +58,7 @@ pub mod port_zero_binds_a_free_port {
 pub mod an_address_in_use_is_refused {
     use super::*;
 
-    pub async fn listen<E: Env>(env: E, address: Address) {
+    pub async fn listen(env: Env, address: Address) {
         let mut first = listen_at(&env, &address).await;
         match env.net().listen(&address).await.map(|_| ()) {
             Err(NetError::Listen { address: named, what }) => {
@@ -69,24 +67,24 @@ pub mod an_address_in_use_is_refused {
             }
             other => panic!("the address was bound twice: {other:?}"),
         }
-        let (_sender, mut receiver) = accept_from::<E>(&mut first).await;
+        let (_sender, mut receiver) = accept_from(&mut first).await;
         assert_received(receiver.recv().await, &expected(1), "the first listener still works");
     }
 
-    pub async fn dial<E: Env>(env: E, address: Address) {
+    pub async fn dial(env: Env, address: Address) {
         let (mut sender, _receiver) = dial_one(&env, &address).await;
-        assert_eq!(sender.send(sent::<E>(1)).await, Ok(()));
+        assert_eq!(sender.send(sent(1)).await, Ok(()));
     }
 }
 
 pub mod connect_fails_without_a_listener {
     use super::*;
 
-    pub async fn listen<E: Env>(env: E, address: Address) {
+    pub async fn listen(env: Env, address: Address) {
         let _ = (env, address);
     }
 
-    pub async fn dial<E: Env>(env: E, address: Address) {
+    pub async fn dial(env: Env, address: Address) {
         assert_unreachable(&env, &address).await;
     }
 }
@@ -94,25 +92,25 @@ pub mod connect_fails_without_a_listener {
 pub mod dropping_a_listener_keeps_its_connections {
     use super::*;
 
-    pub async fn listen<E: Env>(env: E, address: Address) {
+    pub async fn listen(env: Env, address: Address) {
         let mut listener = listen_at(&env, &address).await;
-        let (mut sender, mut receiver) = accept_from::<E>(&mut listener).await;
+        let (mut sender, mut receiver) = accept_from(&mut listener).await;
         drop(listener);
-        signal_ready::<E>(&mut sender).await;
-        wait_ready::<E>(&mut receiver).await;
+        signal_ready(&mut sender).await;
+        wait_ready(&mut receiver).await;
         let mut again = listen_at(&env, &address).await;
-        signal_ready::<E>(&mut sender).await;
-        let (_sender, mut fresh) = accept_from::<E>(&mut again).await;
+        signal_ready(&mut sender).await;
+        let (_sender, mut fresh) = accept_from(&mut again).await;
         assert_received(fresh.recv().await, &expected(2), "through the second listener");
     }
 
-    pub async fn dial<E: Env>(env: E, address: Address) {
+    pub async fn dial(env: Env, address: Address) {
         let (mut sender, mut receiver) = dial_one(&env, &address).await;
-        wait_ready::<E>(&mut receiver).await;
+        wait_ready(&mut receiver).await;
         assert_unreachable(&env, &address).await;
-        signal_ready::<E>(&mut sender).await;
-        wait_ready::<E>(&mut receiver).await;
+        signal_ready(&mut sender).await;
+        wait_ready(&mut receiver).await;
         let (mut fresh, _receiver) = dial_one(&env, &address).await;
-        assert_eq!(fresh.send(sent::<E>(2)).await, Ok(()));
+        assert_eq!(fresh.send(sent(2)).await, Ok(()));
     }
 }

@@ -8,7 +8,7 @@ use futures::future::join_all;
 use futures::{SinkExt, StreamExt};
 use std::collections::BTreeSet;
 
-pub async fn a_spawned_task_runs<E: Env>(env: E) {
+pub async fn a_spawned_task_runs(env: Env) {
     let (done, wait) = oneshot::channel();
     let inner = env.clone();
     env.spawn("outer", async move {
@@ -22,7 +22,7 @@ pub async fn a_spawned_task_runs<E: Env>(env: E) {
 }
 
 /// The tasks form a chain that would deadlock if they ran sequentially.
-pub async fn spawned_tasks_run_concurrently<E: Env>(env: E) {
+pub async fn spawned_tasks_run_concurrently(env: Env) {
     let count: u64 = 20;
     let (mut first, mut source) = mpsc::channel(0);
     for step in 0..count {
@@ -46,7 +46,7 @@ pub async fn spawned_tasks_run_concurrently<E: Env>(env: E) {
     assert_eq!(source.next().await, None, "closing propagates through the chain");
 }
 
-pub async fn compute_returns_the_result<E: Env>(env: E) {
+pub async fn compute_returns_the_result(env: Env) {
     for bytes in [0, 1, 4_096, 16 << 20] {
         let owned = vec![3_u64; 100];
         assert_eq!(env.compute(bytes, move || owned.iter().sum::<u64>()).await, 300);
@@ -56,7 +56,7 @@ pub async fn compute_returns_the_result<E: Env>(env: E) {
     assert_eq!(join_all(jobs).await, squares, "every caller gets its own result");
 }
 
-pub async fn rng_streams_differ<E: Env>(env: E) {
+pub async fn rng_streams_differ(env: Env) {
     let keys = [("one", 0), ("one", 1), ("two", 0), ("two", 1), ("one", u64::MAX)];
     let first: BTreeSet<u64> = keys.iter().map(|(purpose, key)| env.rng(purpose, *key).word()).collect();
     assert_eq!(first.len(), keys.len(), "two streams start with the same value");
@@ -65,7 +65,7 @@ pub async fn rng_streams_differ<E: Env>(env: E) {
     assert_eq!(words.len(), 1_000, "a stream repeats itself");
 }
 
-pub async fn a_note_changes_nothing<E: Env>(env: E) {
+pub async fn a_note_changes_nothing(env: Env) {
     let before = env.clock().now();
     env.note(Event::Note("the contract is being tested".to_owned()));
     assert!(env.clock().now() >= before);

@@ -54,5 +54,6 @@ async fn work(env: RealEnv, server: ChunkServerConfig, busy_permille_max: u32) {
     let store = SliceStore::new(&env, store, leader.clone());
     let defaults = CompactorConfig::default();
     let busy_permille_min = defaults.busy_permille_min.min(busy_permille_max);
-    run(env, CompactorConfig { busy_permille_min, busy_permille_max, ..defaults }, store, leader).await;
+    run(env.handle(), CompactorConfig { busy_permille_min, busy_permille_max, ..defaults }, store, leader)
+        .await;
 }

@@ -14,7 +14,7 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) struct ChunkRole {
     env: RealEnv,
-    client: ChunkClient<RealEnv>,
+    client: ChunkClient,
 }
 
 impl ChunkRole {

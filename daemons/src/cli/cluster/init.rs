@@ -87,7 +87,7 @@ async fn found(env: &RealEnv, files: &HostFiles, plan: &HostPlan, uses: u32) -> 
         disks.push((server, founding.issue(Principal::chunk(server))?));
     }
     let token = founding.add_token(uses, TOKEN_LIFETIME)?;
-    founding.write(RealEnv::start(data)?, number, JournalConfig::default()).await?;
+    founding.write(RealEnv::start(data)?.handle(), number, JournalConfig::default()).await?;
     host::sync_ancestors(data)?;
     let enrolment = Enrolment {
         cluster: founding.cluster,

@@ -63,7 +63,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
     })
 }
 
-fn describe(survivor: &Survivor<RealEnv>) -> Result<(), CliError> {
+fn describe(survivor: &Survivor) -> Result<(), CliError> {
     let Survivor { identity, term, index, time, defect, .. } = survivor;
     print_line(format_args!("this is metadata server {} of {}", identity.server.0, identity.cluster))?;
     print_line(format_args!("its log ends in term {term} at index {index}, written at {}", utc(*time)))?;
@@ -71,7 +71,7 @@ fn describe(survivor: &Survivor<RealEnv>) -> Result<(), CliError> {
 }
 
 /// A server that runs may still have a quorum, or a longer log.
-async fn refuse_if_others_run(survivor: &Survivor<RealEnv>) -> Result<(), CliError> {
+async fn refuse_if_others_run(survivor: &Survivor) -> Result<(), CliError> {
     let others = survivor.addresses.iter().filter(|(server, _)| **server != survivor.identity.server);
     let probes = others.map(async |(server, address)| {
         let connected = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(address.as_str())).await;

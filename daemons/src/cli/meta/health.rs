@@ -32,7 +32,7 @@ const GROUPS_PER_PAUSE: u32 = 32;
 
 pub(super) struct MetaRole {
     env: RealEnv,
-    client: ClusterClient<RealEnv>,
+    client: ClusterClient,
 }
 
 impl MetaRole {

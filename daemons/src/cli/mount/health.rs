@@ -16,7 +16,7 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) struct MountRole {
     place: MountPoint,
     /// Set once the mount has a session.
-    mount: OnceLock<Arc<Mount<RealEnv>>>,
+    mount: OnceLock<Arc<Mount>>,
 }
 
 impl MountRole {
@@ -24,7 +24,7 @@ impl MountRole {
         Self { place, mount: OnceLock::new() }
     }
 
-    pub(super) fn set_mount(&self, mount: Arc<Mount<RealEnv>>) {
+    pub(super) fn set_mount(&self, mount: Arc<Mount>) {
         // Called only once.
         let _ = self.mount.set(mount);
     }

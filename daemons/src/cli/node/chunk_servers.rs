@@ -39,7 +39,7 @@ pub(in crate::cli) async fn report(leader: &mut Leader) -> Result<LeaderReport, 
 /// Calls the `Drain` service. A refusal explains itself, and is passed on as it is.
 pub(super) async fn call<T>(
     leader: &mut Leader,
-    call: impl AsyncFn(DrainClient<RealEnv>, Instant) -> Result<T, CallError>,
+    call: impl AsyncFn(DrainClient, Instant) -> Result<T, CallError>,
 ) -> Result<T, CliError> {
     let attempt = leader.call(async |admin, deadline| {
         match call(DrainClient::new(admin.channel().clone()), deadline).await {

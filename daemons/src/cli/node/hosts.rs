@@ -15,7 +15,7 @@ use std::time::Duration;
 /// Calls the `Hosts` service. A refusal explains itself, and is passed on as it is.
 pub(in crate::cli) async fn call<T>(
     leader: &mut Leader,
-    call: impl AsyncFn(HostsClient<RealEnv>, Instant) -> Result<T, CallError>,
+    call: impl AsyncFn(HostsClient, Instant) -> Result<T, CallError>,
 ) -> Result<T, CliError> {
     let attempt = leader.call(async |admin, deadline| {
         match call(HostsClient::new(admin.channel().clone()), deadline).await {

@@ -60,7 +60,7 @@ async fn redeem(
     token: &Token,
     host: JoiningHost,
     timeout: Duration,
-) -> Result<(Enrolment, LeaderRoute<RealEnv>), CliError> {
+) -> Result<(Enrolment, LeaderRoute), CliError> {
     let is_first_attempt = files.read(JOINING).is_none();
     let enrolment = match hosts::join(env, token, nonce(env, &files.path(JOINING))?, host, timeout).await {
         Err(refused @ LeaderError::Refused(_)) if is_first_attempt => {

@@ -121,7 +121,7 @@ pub(super) fn with_namespace(
 
 /// Path-based access to the namespace.
 pub(super) struct Namespace {
-    pub(super) session: Session<RealEnv>,
+    pub(super) session: Session,
     pub(super) env: RealEnv,
     pub(super) settings: ClientSettings,
 }

@@ -131,7 +131,7 @@ impl Survey {
         self.servers.retain(|replies| replies.server().is_none_or(|server| !numbers.contains(&server)));
     }
 
-    fn leader_channel(&self, env: &RealEnv) -> Option<Channel<RealEnv>> {
+    fn leader_channel(&self, env: &RealEnv) -> Option<Channel> {
         let leaders =
             self.servers.iter().filter_map(|replies| Some((replies.report()?.term, &replies.address)));
         leaders.max().map(|(_, address)| Channel::new(env, address.clone(), ChannelConfig::default()))

@@ -23,7 +23,7 @@ pub(in crate::cli) fn is_own_host(name: &str, address: &str) -> bool {
 impl Cluster {
     pub(super) async fn found(&self, groups: u16) -> Result<ClusterId, CliError> {
         let mut founding = Founding::of_groups(
-            &RealEnv::without_disk()?,
+            &RealEnv::without_disk()?.handle(),
             StateConfig::default(),
             CertificateConfig::default(),
             groups,
@@ -47,7 +47,7 @@ impl Cluster {
             let directory = self.directory(peer.server);
             create_data_dir(&directory)?;
             let journal = JournalConfig { segment_bytes: SEGMENT_BYTES, ..JournalConfig::default() };
-            let written = founding.write(RealEnv::start(&directory)?, peer.server, journal).await;
+            let written = founding.write(RealEnv::start(&directory)?.handle(), peer.server, journal).await;
             written.map_err(|error| CliError::Other(format!("{}: {error}", directory.display())))?;
         }
         Ok(founding.cluster)

@@ -3,7 +3,7 @@
 use super::{Root, disk_error, fdatasync};
 use crate::machine::pool::ThreadPool;
 use bytes::Bytes;
-use mooseng_core::env::{DiskError, Extent, File};
+use mooseng_core::env::{DiskError, Extent, File, async_trait};
 use rustix::buffer::spare_capacity;
 use rustix::fd::AsFd;
 use rustix::io::ReadWriteFlags;
@@ -104,9 +104,8 @@ impl RealFile {
     }
 }
 
+#[async_trait]
 impl File for RealFile {
-    type Extent = RealExtent;
-
     async fn read_at(&self, offset: u64, len: usize) -> Result<Bytes, DiskError> {
         match self.0.read_cached(offset, len) {
             Some(bytes) => Ok(bytes),
@@ -147,10 +146,10 @@ impl File for RealFile {
         self.run(move |handle| handle.file.set_len(len).map_err(|error| handle.disk_error(&error))).await
     }
 
-    async fn extent(&self, offset: u64, len: u64) -> Result<RealExtent, DiskError> {
+    async fn extent(&self, offset: u64, len: u64) -> Result<Arc<dyn Extent>, DiskError> {
         let length = self.length().await?;
         match offset.checked_add(len) {
-            Some(end) if end <= length => Ok(RealExtent { handle: self.0.clone(), offset, len }),
+            Some(end) if end <= length => Ok(Arc::new(RealExtent { handle: self.0.clone(), offset, len })),
             _ => Err(DiskError::Io {
                 path: self.0.path.clone(),
                 what: format!("{len} bytes at offset {offset} exceed the file length {length}"),

@@ -9,7 +9,7 @@ pub use file::{RealExtent, RealFile};
 use super::StartError;
 use super::pool::ThreadPool;
 use file::FileInner;
-use mooseng_core::env::{Disk, DiskError, DiskSpace, OpenMode};
+use mooseng_core::env::{self, Disk, DiskError, DiskSpace, OpenMode, async_trait};
 use mooseng_core::random::mix;
 use rustix::fs::{FlockOperation, Mode, OFlags, fdatasync, flock, fstatvfs, fsync};
 use std::collections::BTreeMap;
@@ -215,13 +215,11 @@ fn disk_error(path: &str, error: &io::Error) -> DiskError {
     }
 }
 
+#[async_trait]
 impl Disk for RealDisk {
-    type Extent = RealExtent;
-    type File = RealFile;
-
-    async fn open(&self, path: &str, mode: OpenMode) -> Result<RealFile, DiskError> {
+    async fn open(&self, path: &str, mode: OpenMode) -> Result<Arc<dyn env::File>, DiskError> {
         let pool = self.pool.clone();
-        self.run(path, move |root, path| {
+        let opening = self.run(path, move |root, path| {
             let full_path = root.full_path(path)?;
             let mut options = OpenOptions::new();
             options.read(true).write(true).create_new(mode == OpenMode::New);
@@ -231,8 +229,8 @@ impl Disk for RealDisk {
                 root.failures.clear(inode);
             }
             Ok(RealFile::new(FileInner { file, inode, path: path.to_owned(), root, pool }))
-        })
-        .await
+        });
+        Ok(Arc::new(opening.await?))
     }
 
     async fn rename(&self, source: &str, target: &str) -> Result<(), DiskError> {

@@ -15,7 +15,9 @@ use super::RealExtent;
 use super::tls::{Handshakes, Keyring};
 use buffers::Buffers;
 use futures::future::{Either, select};
-use mooseng_core::env::{Accepted, Address, Conn, Listener, Net, NetError};
+use mooseng_core::env::{
+    Accepted, Address, Conn, FrameReceiver, FrameSender, Listener, Net, NetError, async_trait,
+};
 use mooseng_core::identity::{Claims, Credential, Fingerprint, IdentityError, Trust};
 use secure::{REMOTE, Secured};
 use std::io;
@@ -54,51 +56,8 @@ impl<S: Streams> TcpNet<S> {
     pub fn encrypt_on_loopback(&self) {
         self.encrypts_on_loopback.store(true, Ordering::Relaxed);
     }
-}
 
-fn describe_stream_error(error: &io::Error) -> String {
-    match error.kind() {
-        io::ErrorKind::UnexpectedEof => "the peer closed the connection".to_owned(),
-        _ => error.to_string(),
-    }
-}
-
-/// Describes why listening failed, with a remedy.
-pub(crate) fn describe_listen_error(error: &io::Error) -> String {
-    match error.kind() {
-        io::ErrorKind::AddrInUse => "the port is in use; free it, or choose another".to_owned(),
-        io::ErrorKind::AddrNotAvailable => "the address is not local; use an address of this host".to_owned(),
-        io::ErrorKind::PermissionDenied => format!("{error}; use port 1024 or higher, or run as root"),
-        _ => format!("{error}; use a local address and port, like 127.0.0.1:9421"),
-    }
-}
-
-impl<S: Streams> Net for TcpNet<S> {
-    type Extent = RealExtent;
-    type Conn = TcpConn<S>;
-    type Listener = TcpListener<S>;
-
-    fn adopt(&self, credential: &Credential) -> Result<(), IdentityError> {
-        self.keyring.adopt(credential)
-    }
-
-    fn identity(&self) -> Option<Claims> {
-        self.keyring.claims()
-    }
-
-    async fn connect(&self, address: &Address) -> Result<TcpConn<S>, NetError> {
-        self.connect_timed(address, None, &OnceLock::new()).await
-    }
-
-    async fn connect_anonymously(
-        &self,
-        address: &Address,
-        authority: Fingerprint,
-    ) -> Result<TcpConn<S>, NetError> {
-        self.connect_timed(address, Some(authority), &OnceLock::new()).await
-    }
-
-    async fn connect_timed(
+    pub(super) async fn dial(
         &self,
         address: &Address,
         anonymous: Option<Fingerprint>,
@@ -125,30 +84,78 @@ impl<S: Streams> Net for TcpNet<S> {
             }),
         }
     }
+}
 
-    async fn listen(&self, address: &Address) -> Result<TcpListener<S>, NetError> {
+fn describe_stream_error(error: &io::Error) -> String {
+    match error.kind() {
+        io::ErrorKind::UnexpectedEof => "the peer closed the connection".to_owned(),
+        _ => error.to_string(),
+    }
+}
+
+/// Describes why listening failed, with a remedy.
+pub(crate) fn describe_listen_error(error: &io::Error) -> String {
+    match error.kind() {
+        io::ErrorKind::AddrInUse => "the port is in use; free it, or choose another".to_owned(),
+        io::ErrorKind::AddrNotAvailable => "the address is not local; use an address of this host".to_owned(),
+        io::ErrorKind::PermissionDenied => format!("{error}; use port 1024 or higher, or run as root"),
+        _ => format!("{error}; use a local address and port, like 127.0.0.1:9421"),
+    }
+}
+
+#[async_trait]
+impl<S: Streams> Net for TcpNet<S> {
+    fn adopt(&self, credential: &Credential) -> Result<(), IdentityError> {
+        self.keyring.adopt(credential)
+    }
+
+    fn identity(&self) -> Option<Claims> {
+        self.keyring.claims()
+    }
+
+    async fn connect(&self, address: &Address) -> Result<Box<dyn Conn>, NetError> {
+        self.connect_timed(address, None, &OnceLock::new()).await
+    }
+
+    async fn connect_anonymously(
+        &self,
+        address: &Address,
+        authority: Fingerprint,
+    ) -> Result<Box<dyn Conn>, NetError> {
+        self.connect_timed(address, Some(authority), &OnceLock::new()).await
+    }
+
+    async fn connect_timed(
+        &self,
+        address: &Address,
+        anonymous: Option<Fingerprint>,
+        round_trip: &OnceLock<Duration>,
+    ) -> Result<Box<dyn Conn>, NetError> {
+        Ok(Box::new(self.dial(address, anonymous, round_trip).await?))
+    }
+
+    async fn listen(&self, address: &Address) -> Result<Box<dyn Listener>, NetError> {
         let refuse = |what: String| NetError::Listen { address: address.clone(), what };
         let bound = self.streams.bind(address.as_str()).await;
         let (listener, port) = bound.map_err(|error| refuse(describe_listen_error(&error)))?;
         let host = address.as_str().rsplit_once(':').map_or(address.as_str(), |(host, _)| host);
         let address = Address::new(format!("{host}:{port}"));
         let (buffers, keyring) = (self.buffers.clone(), self.keyring.clone());
-        Ok(TcpListener { listener, address, buffers, keyring, handshakes: Handshakes::new() })
+        Ok(Box::new(TcpListener::<S> { listener, address, buffers, keyring, handshakes: Handshakes::new() }))
     }
 }
 
-pub struct TcpListener<S: Streams> {
+struct TcpListener<S: Streams> {
     listener: S::Listener,
     address: Address,
     buffers: Buffers,
     keyring: Keyring,
-    handshakes: Handshakes<Accepted<TcpConn<S>>>,
+    handshakes: Handshakes<Accepted>,
 }
 
+#[async_trait]
 impl<S: Streams> Listener for TcpListener<S> {
-    type Conn = TcpConn<S>;
-
-    async fn accept(&mut self) -> Result<Accepted<TcpConn<S>>, NetError> {
+    async fn accept(&mut self) -> Result<Accepted, NetError> {
         loop {
             let stream = match select(
                 pin!(self.handshakes.next()),
@@ -169,7 +176,7 @@ impl<S: Streams> Listener for TcpListener<S> {
             self.handshakes.start(peer.ip(), async move {
                 let trust = keyring.trust();
                 let secured = handshake.await.inspect_err(|error| keyring.log_refusal(peer, error)).ok()?;
-                let conn = TcpConn { secured, trust, buffers };
+                let conn = Box::new(TcpConn { secured, trust, buffers });
                 Some(Accepted { conn, peer: Address::new(peer.to_string()) })
             });
         }
@@ -201,17 +208,13 @@ fn is_out_of_resources(error: &io::Error) -> bool {
     matches!(Errno::from_io_error(error), Some(Errno::MFILE | Errno::NFILE | Errno::NOBUFS | Errno::NOMEM))
 }
 
-pub struct TcpConn<S: Streams> {
+pub(super) struct TcpConn<S: Streams> {
     secured: Secured<S>,
     trust: Trust,
     buffers: Buffers,
 }
 
 impl<S: Streams> Conn for TcpConn<S> {
-    type Extent = RealExtent;
-    type Sender = TcpSender<S>;
-    type Receiver = TcpReceiver<S>;
-
     fn who(&self) -> Option<&Claims> {
         self.secured.who.as_ref()
     }
@@ -220,12 +223,12 @@ impl<S: Streams> Conn for TcpConn<S> {
         self.trust.clone()
     }
 
-    fn split(self) -> (TcpSender<S>, TcpReceiver<S>) {
+    fn split(self: Box<Self>) -> (Box<dyn FrameSender>, Box<dyn FrameReceiver>) {
         let Secured { reader, writer, who } = self.secured;
         let closed = SocketCloseReason::default();
         (
-            TcpSender::new(writer, closed.clone()),
-            TcpReceiver::new(reader, closed, self.buffers, who.is_none()),
+            Box::new(TcpSender::new(writer, closed.clone())),
+            Box::new(TcpReceiver::new(reader, closed, self.buffers, who.is_none())),
         )
     }
 }

@@ -4,7 +4,7 @@ use super::buffers::{BUFFER_BYTES, Buffers, FRAME_BYTES_MIN};
 use super::secure::Reader;
 use super::{SocketCloseReason, Streams, describe_stream_error};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use mooseng_core::env::{FrameReceiver, NetError, Received};
+use mooseng_core::env::{FrameReceiver, NetError, Received, async_trait};
 use mooseng_net::frame::{self, FrameError, PREFIX_BYTES, Prefix};
 use tokio::io::AsyncReadExt;
 
@@ -122,6 +122,7 @@ impl<S: Streams> TcpReceiver<S> {
     }
 }
 
+#[async_trait]
 impl<S: Streams> FrameReceiver for TcpReceiver<S> {
     async fn recv(&mut self) -> Result<Option<Received>, NetError> {
         loop {

@@ -5,7 +5,7 @@ use super::stream::copy_extent;
 use super::{SocketCloseReason, Streams};
 use crate::machine::RealExtent;
 use bytes::{Buf, Bytes};
-use mooseng_core::env::{Body, Frame, FrameSender, NetError};
+use mooseng_core::env::{Body, Frame, FrameSender, NetError, async_trait};
 use mooseng_net::frame;
 use std::io;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
@@ -22,10 +22,9 @@ impl<S: Streams> TcpSender<S> {
     }
 }
 
+#[async_trait]
 impl<S: Streams> FrameSender for TcpSender<S> {
-    type Extent = RealExtent;
-
-    async fn send(&mut self, frame: Frame<RealExtent>) -> Result<(), NetError> {
+    async fn send(&mut self, frame: Frame) -> Result<(), NetError> {
         let head = frame::encode(&frame).map_err(|error| NetError::TooLarge { what: error.to_string() })?;
         self.closed.check()?;
         let writer = self.writer.take();
@@ -47,7 +46,7 @@ impl<S: Streams> FrameSender for TcpSender<S> {
     }
 }
 
-async fn write<S: Streams>(writer: &mut Writer<S>, head: Bytes, body: Body<RealExtent>) -> io::Result<()> {
+async fn write<S: Streams>(writer: &mut Writer<S>, head: Bytes, body: Body) -> io::Result<()> {
     match writer {
         Writer::Plain(writer) => match write_from_memory(writer, head, body).await? {
             Some(extent) => S::send_extent(writer, &extent).await,
@@ -66,14 +65,16 @@ async fn write<S: Streams>(writer: &mut Writer<S>, head: Bytes, body: Body<RealE
 async fn write_from_memory(
     writer: &mut (impl AsyncWrite + Unpin),
     head: Bytes,
-    body: Body<RealExtent>,
+    body: Body,
 ) -> io::Result<Option<RealExtent>> {
     let body = match body {
         Body::Empty => return writer.write_all(&head).await.map(|()| None),
         Body::Bytes(body) | Body::Checksummed(body) => body,
-        Body::Extent(extent) => match extent.read_cached() {
+        Body::Extent(extent) => match extent.downcast::<RealExtent>().read_cached() {
             Some(body) => body,
-            None => return writer.write_all(&head).await.map(|()| Some(extent)),
+            None => {
+                return writer.write_all(&head).await.map(|()| Some(extent.downcast::<RealExtent>().clone()));
+            }
         },
     };
     writer.write_all_buf(&mut head.chain(body)).await.map(|()| None)

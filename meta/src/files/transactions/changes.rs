@@ -44,7 +44,7 @@ impl Transactions {
     }
 }
 
-impl<E: Env> FileStateMachine<E> {
+impl FileStateMachine {
     /// Passes an admitted change to the leader. A copy of a request joins the one in progress.
     pub(in crate::files) fn coordinate(&mut self, request: RequestId, proposal: Proposal) {
         let Proposal { kind, client, change, reply, .. } = proposal;

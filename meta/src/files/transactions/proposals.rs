@@ -18,7 +18,7 @@ use mooseng_core::id::InodeId;
 use mooseng_core::namespace::Op;
 use mooseng_core::plant;
 
-impl<E: Env> FileStateMachine<E> {
+impl FileStateMachine {
     pub(super) fn propose_for_leader(&mut self, kind: CommandKind) {
         let admitted = match kind {
             CommandKind::Groups(GroupCommand::Prepare(prepare)) => return self.propose_prepare(prepare),

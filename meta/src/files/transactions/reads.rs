@@ -16,7 +16,7 @@ pub(super) struct WaitingRead {
     applied: u64,
 }
 
-impl<E: Env> FileStateMachine<E> {
+impl FileStateMachine {
     /// The query of a read whose result a transaction may have changed already.
     pub(in crate::files) fn query_under_intent(&self, read: &mut PendingRead) -> Option<(Caller, Query)> {
         let state = &self.group.state;

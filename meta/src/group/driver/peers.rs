@@ -22,12 +22,12 @@ use std::time::Duration;
 const LOST_ONE_IN: u64 = 7;
 
 /// The replicas a group's task knows how to reach.
-pub(super) struct Peers<E: Env> {
-    env: E,
-    channels: Channels<E>,
+pub(super) struct Peers {
+    env: Env,
+    channels: Channels,
     group: GroupId,
     own: ReplicaId,
-    addresses: BTreeMap<ReplicaId, (Address, RaftClient<E>)>,
+    addresses: BTreeMap<ReplicaId, (Address, RaftClient)>,
     /// The addresses that the members' servers have announced. They take precedence.
     pub(super) announced: BTreeMap<ServerId, Address>,
     servers: BTreeMap<ReplicaId, ServerId>,
@@ -46,8 +46,8 @@ pub(super) struct Peers<E: Env> {
     full_peers: BTreeSet<ReplicaId>,
 }
 
-impl<E: Env> Peers<E> {
-    pub(super) fn new(env: E, channels: Channels<E>, group: GroupId, own: ReplicaId) -> Self {
+impl Peers {
+    pub(super) fn new(env: Env, channels: Channels, group: GroupId, own: ReplicaId) -> Self {
         Self {
             env,
             channels,
@@ -92,11 +92,11 @@ impl<E: Env> Peers<E> {
         self.addresses.get(&replica).map(|(address, _)| address.clone())
     }
 
-    pub(super) fn client(&self, replica: ReplicaId) -> Option<RaftClient<E>> {
+    pub(super) fn client(&self, replica: ReplicaId) -> Option<RaftClient> {
         self.addresses.get(&replica).map(|(_, client)| client.clone())
     }
 
-    pub(super) fn client_at(&self, server: &Address) -> RaftClient<E> {
+    pub(super) fn client_at(&self, server: &Address) -> RaftClient {
         RaftClient::new(self.channels.to(server))
     }
 

@@ -36,10 +36,10 @@ impl Persisting {
 
     /// Queues each record as a separate append. Together they may exceed the journal's append limit, and each
     /// is valid without the later ones.
-    pub(super) fn begin<E: Env>(
+    pub(super) fn begin(
         &mut self,
-        env: &E,
-        journal: &Journal<E>,
+        env: &Env,
+        journal: &Journal,
         stream: StreamId,
         records: Vec<Bytes>,
         durable: WriteKind,

@@ -373,8 +373,8 @@ impl<M: StateMachine> RaftGroup<M> {
 }
 
 /// Writes a state to disk as the snapshot at `index`.
-pub async fn write_image<E: Env>(
-    env: &E,
+pub async fn write_image(
+    env: &Env,
     directory: &str,
     (group, index, term): (GroupId, u64, u64),
     meta: Bytes,
@@ -395,8 +395,8 @@ pub async fn write_image<E: Env>(
 }
 
 struct FetchJob<M: StateMachine> {
-    env: M::Env,
-    client: RaftClient<M::Env>,
+    env: Env,
+    client: RaftClient,
     directory: String,
     manifest: Manifest,
     piece_bytes: u32,
@@ -449,13 +449,13 @@ impl<M: StateMachine> FetchJob<M> {
 
     /// Planted bug: reports the snapshot before it is durable.
     #[allow(dead_code, reason = "only a planted bug does it")]
-    async fn report_early<T>(&self, writer: SnapshotWriter<M::Env>, fetched: FetchedSnapshot<M::State>) -> T {
+    async fn report_early<T>(&self, writer: SnapshotWriter, fetched: FetchedSnapshot<M::State>) -> T {
         self.report(Ok(fetched));
         let _ = writer.finish().await;
         futures::future::pending().await
     }
 
-    async fn pieces(&self, writer: &mut SnapshotWriter<M::Env>, hash: u128) -> Result<M::State, String> {
+    async fn pieces(&self, writer: &mut SnapshotWriter, hash: u128) -> Result<M::State, String> {
         let mut assembly = Assembler::default();
         let mut offset = 0;
         while offset < self.manifest.bytes {

@@ -41,7 +41,7 @@ impl AllowanceClaims {
     }
 }
 
-impl<E: Env> MetaServer<E> {
+impl MetaServer {
     /// Sends a change to its group, and sends it again once it has the allowance that it needs.
     pub(in crate::server) async fn with_allowance<
         R: Clone,

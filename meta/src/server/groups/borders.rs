@@ -53,7 +53,7 @@ pub(super) struct RootGroup {
     leader: Option<Address>,
 }
 
-pub(super) async fn run<E: Env>(server: Arc<MetaServer<E>>) {
+pub(super) async fn run(server: Arc<MetaServer>) {
     let mut passes: BTreeMap<GroupId, (Pass, RecentIndexes)> = BTreeMap::new();
     for round in 0.. {
         sleep(&server.env, PAUSE).await;
@@ -84,7 +84,7 @@ fn decode(page: &BorderPage) -> Result<BorderViews, Status> {
     views.ok_or_else(|| Status::new(Code::Invalid, "views: malformed, or too many"))
 }
 
-impl<E: Env> MetaServer<E> {
+impl MetaServer {
     pub(super) async fn root_group(&self) -> Option<RootGroup> {
         let (view, _) = self.copy_root().await?;
         Some(RootGroup { applied: view.applied, leader: view.leader.and_then(|(_, address)| address) })
@@ -146,7 +146,7 @@ impl<E: Env> MetaServer<E> {
         let request = &BorderPage { receiver: other.0, views: own.to_bytes() };
         let reply = match if other == GroupId::ROOT { root.leader.clone() } else { self.leader_hint(other) } {
             Some(leader) => {
-                let call = |client: GroupsClient<E>, deadline| async move {
+                let call = |client: GroupsClient, deadline| async move {
                     client.exchange_borders(request, deadline).await
                 };
                 self.ask_any(vec![leader], call, |_| true).await?

@@ -158,7 +158,7 @@ fn adopt(state: &State, registry: &mut Registry, root: &ListHeartbeatsReply, now
     }
 }
 
-impl<E: Env> MetaServer<E> {
+impl MetaServer {
     pub(super) async fn list_heartbeats(
         &self,
         request: ListHeartbeatsRequest,
@@ -195,9 +195,8 @@ impl<E: Env> MetaServer<E> {
                 Err(status) => break status.leader.map_or_else(|| self.peers(), |leader| vec![leader]),
             }
         };
-        let call = |client: GroupsClient<E>, deadline| async move {
-            client.list_heartbeats(&request, deadline).await
-        };
+        let call =
+            |client: GroupsClient, deadline| async move { client.list_heartbeats(&request, deadline).await };
         self.ask_any(servers, call, |_| true).await
     }
 

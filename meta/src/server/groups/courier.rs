@@ -45,13 +45,13 @@ impl Couriers {
     }
 }
 
-pub(in crate::server) fn start_courier<E: Env>(server: &Arc<MetaServer<E>>, group: GroupId) {
+pub(in crate::server) fn start_courier(server: &Arc<MetaServer>, group: GroupId) {
     let (sender, receiver) = mpsc::channel(QUEUED_MAX);
     server.couriers.queues().insert(group, sender);
     server.env.spawn("courier", run(server.clone(), group, receiver));
 }
 
-async fn run<E: Env>(server: Arc<MetaServer<E>>, receiver: GroupId, queue: mpsc::Receiver<Letter>) {
+async fn run(server: Arc<MetaServer>, receiver: GroupId, queue: mpsc::Receiver<Letter>) {
     let mut batches = queue.ready_chunks(BATCH_MAX);
     while let Some(letters) = batches.next().await {
         let results = server.offer(receiver, letters.clone()).await;
@@ -68,7 +68,7 @@ async fn run<E: Env>(server: Arc<MetaServer<E>>, receiver: GroupId, queue: mpsc:
     }
 }
 
-impl<E: Env> MetaServer<E> {
+impl MetaServer {
     /// Passes messages to this server's replica of a group.
     async fn offer(&self, receiver: GroupId, letters: Vec<Letter>) -> Vec<Result<(), Denied>> {
         let Ok(handle) = self.replicas.serving(receiver) else {

@@ -27,7 +27,7 @@ fn decode(LockWaitEdge { session, owner, number, holder_session, holder }: LockW
     WaitEdge { waiter: (SessionId(session), owner), number, holder: (SessionId(holder_session), holder) }
 }
 
-impl<E: Env> MetaServer<E> {
+impl MetaServer {
     /// Starts a search for the waits in this group that close a cycle, unless one is under way.
     pub(in crate::server) fn search_deadlocks(self: &Arc<Self>, group: GroupId) {
         if plant!("deadlock-across-groups-not-seen", self.has_one_group(), true) {

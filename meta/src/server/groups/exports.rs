@@ -59,7 +59,7 @@ pub(super) async fn revoke(
     Ok(state.sessions_of(PrincipalId(principal)).next().is_some())
 }
 
-impl<E: Env> MetaServer<E> {
+impl MetaServer {
     fn reach_cache(&self) -> MutexGuard<'_, ReachCache> {
         self.reach_cache.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -56,7 +56,7 @@ fn silent(groups: &[GroupId]) -> Status {
     Status::new(Code::Unavailable, format!("no answer from {}; see `mooseng status`", names.join(", ")))
 }
 
-impl<E: Env> MetaServer<E> {
+impl MetaServer {
     /// Asks the leader of a group. Fails with its refusal, or as unavailable.
     pub(in crate::server) async fn ask_group(
         &self,
@@ -65,8 +65,7 @@ impl<E: Env> MetaServer<E> {
     ) -> Result<AskLeaderReply, Status> {
         let deadline = self.env.clock().now() + timeout(&question);
         let request = &AskLeaderRequest { group: group.0, question: Some(question) };
-        let call =
-            |client: GroupsClient<E>, deadline| async move { client.ask_leader(request, deadline).await };
+        let call = |client: GroupsClient, deadline| async move { client.ask_leader(request, deadline).await };
         let mut calls = FuturesUnordered::new();
         let reported = self.leader_of(group).and_then(|_| self.reported_servers(group));
         for server in reported.unwrap_or_else(|| self.config.members.get()) {

@@ -20,7 +20,7 @@ use std::sync::{Arc, MutexGuard, PoisonError};
 const REPORTS_MAX: usize = 64;
 const MOVES_MAX: usize = 512;
 
-pub(super) async fn send_heartbeats<E: Env>(server: Arc<MetaServer<E>>) {
+pub(super) async fn send_heartbeats(server: Arc<MetaServer>) {
     let config = &server.config.driver.group;
     for tick in (0..config.heartbeat_ticks).cycle() {
         sleep(&server.env, config.tick).await;
@@ -41,12 +41,12 @@ pub(super) async fn send_heartbeats<E: Env>(server: Arc<MetaServer<E>>) {
     }
 }
 
-impl<E: Env> MetaServer<E> {
+impl MetaServer {
     pub(in crate::server) fn addresses(&self) -> MutexGuard<'_, BTreeMap<ServerId, Address>> {
         self.addresses.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn peer_clients(&self) -> Vec<GroupsClient<E>> {
+    fn peer_clients(&self) -> Vec<GroupsClient> {
         let peers =
             self.addresses().clone().into_iter().filter(|(server, _)| *server != self.identity.server);
         peers.map(|(server, address)| GroupsClient::new(self.channels.to_server(&address, server))).collect()

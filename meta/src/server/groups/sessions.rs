@@ -59,7 +59,7 @@ pub(super) async fn list(
     Ok(sessions)
 }
 
-impl<E: Env> MetaServer<E> {
+impl MetaServer {
     /// Adds the open files and locks in the other groups to a page of the root group's sessions.
     pub(in crate::server) async fn complete_sessions(
         &self,
@@ -148,7 +148,7 @@ impl<E: Env> MetaServer<E> {
             return Some(reply);
         }
         probe!("another server is asked for a session");
-        let call = |client: super::GroupsClient<E>, deadline| async move {
+        let call = |client: super::GroupsClient, deadline| async move {
             client.find_sessions(request, deadline).await
         };
         self.ask_any(self.peers(), call, is_useful).await

@@ -22,7 +22,7 @@ const CONNECT_BACK_TIMEOUT: Duration = Duration::from_millis(400);
 
 /// Sends this server's address to all members, for as long as it runs. The leader alone would not do: the group may
 /// need this server to elect one, and a follower that lags behind could not reply to it.
-pub(in crate::server) async fn announce<E: Env>(server: Arc<MetaServer<E>>, address: Address) {
+pub(in crate::server) async fn announce(server: Arc<MetaServer>, address: Address) {
     let (own, mut is_announced) = (server.identity.server, BTreeSet::new());
     loop {
         let mut pause = START_PAUSE;
@@ -47,7 +47,7 @@ pub(in crate::server) async fn announce<E: Env>(server: Arc<MetaServer<E>>, addr
     }
 }
 
-impl<E: Env> MetaServer<E> {
+impl MetaServer {
     pub(super) async fn on_announcement(&self, call: &Call, announcement: AddressAnnouncement) {
         let (server, address) = (ServerId(announcement.server), Address::new(announcement.address));
         if call.require(&Principal::meta(server)).is_ok()

@@ -17,7 +17,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(30);
 /// A round may visit all slices, so the pause is this many times as long.
 const PAUSE_FACTOR: u32 = 4;
 
-pub(in crate::server) async fn finish_departures<E: Env>(server: Arc<MetaServer<E>>) {
+pub(in crate::server) async fn finish_departures(server: Arc<MetaServer>) {
     loop {
         let began = server.env.clock().now();
         // The next round, or the next leader, repeats what has failed.
@@ -27,7 +27,7 @@ pub(in crate::server) async fn finish_departures<E: Env>(server: Arc<MetaServer<
 }
 
 /// Revokes a host only once the group needs nothing from it: refusing a voter could cost the quorum.
-async fn round<E: Env>(server: &MetaServer<E>) -> Result<(), Status> {
+async fn round(server: &MetaServer) -> Result<(), Status> {
     let (_, view, state) = server.leading().await?;
     for (number, host) in state.hosts().filter(|(_, host)| host.stage == Stage::Leaving) {
         let mut is_empty = true;

@@ -72,7 +72,7 @@ impl AuthorityState {
     }
 }
 
-pub(in crate::server) async fn finish_rotations<E: Env>(server: Arc<MetaServer<E>>) {
+pub(in crate::server) async fn finish_rotations(server: Arc<MetaServer>) {
     loop {
         // The next round, or the next leader, repeats what has failed.
         let _ = server.advance_rotation().await;
@@ -80,7 +80,7 @@ pub(in crate::server) async fn finish_rotations<E: Env>(server: Arc<MetaServer<E
     }
 }
 
-impl<E: Env> MetaServer<E> {
+impl MetaServer {
     pub(super) async fn begin_rotation(&self, request: RotateAuthorityRequest) -> Result<(), Status> {
         let (RotateAuthorityRequest { steps, force }, (view, state)) =
             (request, self.confirmed_state().await?);

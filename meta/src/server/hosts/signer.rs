@@ -82,14 +82,14 @@ impl CertificateConfig {
 }
 
 /// The opened CA, and a time that another voter has confirmed.
-pub(in crate::server) struct Signer<'a, E: Env> {
-    server: &'a MetaServer<E>,
+pub(in crate::server) struct Signer<'a> {
+    server: &'a MetaServer,
     authority: CertificateAuthority,
     master_key: MasterKey,
     now: WallTime,
 }
 
-impl<E: Env> Signer<'_, E> {
+impl Signer<'_> {
     pub(in crate::server) fn authority(&self) -> &Certificate {
         &self.authority.certificate
     }
@@ -128,14 +128,14 @@ pub(super) fn no_authority() -> Status {
     Status::new(Code::Unimplemented, "this cluster is older than join tokens, and has no CA in its state")
 }
 
-impl<E: Env> MetaServer<E> {
+impl MetaServer {
     /// The leader's state, with every change that was acknowledged before this call.
     pub(in crate::server) async fn confirmed_state(&self) -> Result<(GroupView, State), Status> {
         self.group()?.read(SessionId(0), ReadRequest::KeepAlive).await?;
         self.leading().await.map(|(_, view, state)| (view, state))
     }
 
-    pub(super) async fn signer(&self, view: &GroupView, state: &State) -> Result<Signer<'_, E>, Status> {
+    pub(super) async fn signer(&self, view: &GroupView, state: &State) -> Result<Signer<'_>, Status> {
         let own = self.identity.server.0;
         state.authority().ok_or_else(no_authority)?;
         let unusable = |why: &str| {

@@ -23,14 +23,14 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 const PLACEMENT_PAUSE: Duration = Duration::from_millis(200);
 
 /// Starts the tasks of each group when it becomes known. In a cluster of one group, this only waits.
-pub(in crate::server) async fn host_all<E: Env>(server: &Arc<MetaServer<E>>, journal: Journal<E>) {
+pub(in crate::server) async fn host_all(server: &Arc<MetaServer>, journal: Journal) {
     for group in (1..).map(GroupId) {
         server.known_groups.until_known(group).await;
         host(server, &journal, group);
     }
 }
 
-fn host<E: Env>(server: &Arc<MetaServer<E>>, journal: &Journal<E>, group: GroupId) {
+fn host(server: &Arc<MetaServer>, journal: &Journal, group: GroupId) {
     let env = &server.env;
     groups::start_courier(server, group);
     if group == GroupId::ROOT {
@@ -52,7 +52,7 @@ fn host<E: Env>(server: &Arc<MetaServer<E>>, journal: &Journal<E>, group: GroupI
 }
 
 /// Runs on every server, because any may come to lead the root group.
-async fn make_ready<E: Env>(server: Arc<MetaServer<E>>, group: GroupId) {
+async fn make_ready(server: Arc<MetaServer>, group: GroupId) {
     while !server.known_groups.ready().contains(&group) {
         let _ = server.start_group(group).await;
         sleep(&server.env, PAUSE).await;
@@ -63,9 +63,9 @@ async fn make_ready<E: Env>(server: Arc<MetaServer<E>>, group: GroupId) {
 ///
 /// The directory is durable before the first record. If an uncertain tail of the journal takes that record, the
 /// directory shows the group at the next start, and the replica begins as uncertain.
-pub(in crate::server) async fn first_start<E: Env>(
-    server: &MetaServer<E>,
-    journal: &Journal<E>,
+pub(in crate::server) async fn first_start(
+    server: &MetaServer,
+    journal: &Journal,
     group: GroupId,
 ) -> Option<GroupStart> {
     let (env, (root_replica, _, root)) = (&server.env, server.root_replica_with(group).await);
@@ -88,7 +88,7 @@ pub(in crate::server) async fn first_start<E: Env>(
 }
 
 /// Follows this server's replica of the root group: learns of the other servers, and joins the groups placed here.
-async fn follow_placements<E: Env>(server: Arc<MetaServer<E>>, journal: Journal<E>) {
+async fn follow_placements(server: Arc<MetaServer>, journal: Journal) {
     loop {
         sleep(&server.env, PLACEMENT_PAUSE).await;
         let Some((view, root)) = server.copy_root().await else { continue };
@@ -116,7 +116,7 @@ fn without_replica() -> GroupStart {
     GroupStart::Lost(LostReplica { old: None, members: Members::default(), why, fenced: true })
 }
 
-impl<E: Env> MetaServer<E> {
+impl MetaServer {
     /// Waits until this server's replica of the root group knows a group. Returns its ID, members and state.
     pub(in crate::server) async fn root_replica_with(&self, group: GroupId) -> (ReplicaId, Members, State) {
         loop {

@@ -16,7 +16,7 @@ use mooseng_net::rpc::{Code, Status};
 use std::sync::Arc;
 use std::time::Duration;
 
-pub(super) async fn balance<E: Env>(server: Arc<MetaServer<E>>, pause: Duration) {
+pub(super) async fn balance(server: Arc<MetaServer>, pause: Duration) {
     let mut balancer = LeaderBalancer::default();
     loop {
         sleep(&server.env, pause).await;
@@ -26,7 +26,7 @@ pub(super) async fn balance<E: Env>(server: Arc<MetaServer<E>>, pause: Duration)
     }
 }
 
-impl<E: Env> MetaServer<E> {
+impl MetaServer {
     /// Returns `None` if a group does not answer, or servers are restarting.
     async fn balance_once(&self, balancer: &mut LeaderBalancer) -> Option<()> {
         let mut groups = vec![self.survey_group(GroupId::ROOT).await.ok()?];

@@ -18,7 +18,7 @@ use std::time::Duration;
 
 const PAUSE: Duration = Duration::from_millis(500);
 
-pub(super) async fn balance<E: Env>(server: Arc<MetaServer<E>>) {
+pub(super) async fn balance(server: Arc<MetaServer>) {
     let mut balanced_at = server.env.clock().now();
     loop {
         sleep(&server.env, PAUSE).await;
@@ -36,7 +36,7 @@ fn voting_servers(survey: &GroupSurvey) -> BTreeSet<ServerId> {
     survey.voters.iter().map(|voter| ServerId(voter.server)).collect()
 }
 
-impl<E: Env> MetaServer<E> {
+impl MetaServer {
     fn candidates(&self, view: &GroupView, root: &State) -> BTreeMap<ServerId, Candidate> {
         let (roster, now) = (root.roster().unwrap_or_default(), self.env.clock().now());
         // Of two replicas on one server, the newer comes last.

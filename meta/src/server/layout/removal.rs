@@ -23,7 +23,7 @@ const PAUSE: Duration = Duration::from_millis(500);
 const MARKER: &str = "dropped";
 
 /// A removed replica gets no notice, so it asks once its leader's report omits it.
-pub(super) async fn check_memberships<E: Env>(server: Arc<MetaServer<E>>) {
+pub(super) async fn check_memberships(server: Arc<MetaServer>) {
     loop {
         sleep(&server.env, PAUSE).await;
         let others = server.replicas.groups().into_iter().skip(1);
@@ -33,9 +33,9 @@ pub(super) async fn check_memberships<E: Env>(server: Arc<MetaServer<E>>) {
 }
 
 /// Waits until a fenced or missing replica may be replaced, or may be deleted. Deletes it then, and returns true.
-pub(in crate::server) async fn drop_unless_placed<E: Env>(
-    server: &MetaServer<E>,
-    journal: &Journal<E>,
+pub(in crate::server) async fn drop_unless_placed(
+    server: &MetaServer,
+    journal: &Journal,
     group: GroupId,
 ) -> bool {
     loop {
@@ -61,7 +61,7 @@ pub(in crate::server) async fn drop_unless_placed<E: Env>(
     }
 }
 
-pub(in crate::server) async fn was_dropped<E: Env>(env: &E, group: GroupId) -> Result<bool, DiskError> {
+pub(in crate::server) async fn was_dropped(env: &Env, group: GroupId) -> Result<bool, DiskError> {
     match env.disk().open(&format!("{}/{MARKER}", group_directory(group)), OpenMode::Existing).await {
         Err(DiskError::NotFound { .. }) => Ok(false),
         opened => opened.map(|_| true),
@@ -72,7 +72,7 @@ fn has_member(survey: &GroupSurvey, is_meant: impl Fn(&SurveyedVoter) -> bool) -
     survey.voters.iter().chain(&survey.learners).any(is_meant)
 }
 
-impl<E: Env> MetaServer<E> {
+impl MetaServer {
     /// Does the group's leader confirm that it has no such member, and that no election can need one?
     async fn is_removed(&self, group: GroupId, is_meant: impl Fn(&SurveyedVoter) -> bool) -> bool {
         self.survey_group(group)
@@ -100,7 +100,7 @@ impl<E: Env> MetaServer<E> {
     }
 
     /// Frees the disk space of a fenced replica. Returns false if its state may be the best copy that is left.
-    async fn delete_replica(&self, journal: &Journal<E>, group: GroupId) -> Result<bool, MetaServerError> {
+    async fn delete_replica(&self, journal: &Journal, group: GroupId) -> Result<bool, MetaServerError> {
         let (env, directory, stream) = (&self.env, group_directory(group), StreamId(group.0));
         let snapshots = snapshot::list(env, &directory).await.unwrap_or_default();
         if snapshots.is_empty() && journal.pinned_bytes(stream) == 0 {

@@ -11,7 +11,7 @@ use mooseng_core::id::{PartId, ServerId};
 use mooseng_core::{plant, probe};
 use mooseng_net::proto::chunk::PartOutcome;
 
-impl<E: Env> MaintenanceRound<'_, E> {
+impl MaintenanceRound<'_> {
     /// Assigns strays to their server if the assigned part is gone. If time runs out, returns the last part that was
     /// checked.
     pub(super) async fn adopt_strays(&self, server: ServerId, strays: &[ListedPart]) -> Option<PartId> {

@@ -16,7 +16,7 @@ pub(super) struct BackupCursor {
     from: Option<SliceId>,
 }
 
-impl<E: Env> MaintenanceRound<'_, E> {
+impl MaintenanceRound<'_> {
     /// Aborts the running backup if its image has been closed for a while. After an election it is open on another
     /// server, and the backup has that long to finish.
     pub(super) async fn abort_abandoned_backup(&self, cursor: &mut BackupCursor) {

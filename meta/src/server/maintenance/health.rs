@@ -16,7 +16,7 @@ pub(super) struct HealthCursor {
     lost: Option<SliceId>,
 }
 
-impl<E: Env> MaintenanceRound<'_, E> {
+impl MaintenanceRound<'_> {
     /// Counts one batch of slices, and publishes the totals at the end of a pass.
     pub(super) fn count(&self, cursor: &mut HealthCursor) {
         let registry = self.tables.with_registry(|registry| registry.clone());

@@ -38,7 +38,7 @@ const SLICE_BYTES: usize = 40;
 /// Plans for a number of slices, from a first one.
 type Planner<T> = fn(&State, &Registry, &Failures, Instant, Option<SliceId>, usize) -> T;
 
-impl<E: Env> MaintenanceRound<'_, E> {
+impl MaintenanceRound<'_> {
     /// Repairs one batch of slices, or else rebalances one. No rebuild outlasts the round: [`crate::inventory`] relies
     /// on that.
     pub(super) async fn repair(

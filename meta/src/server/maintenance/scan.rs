@@ -36,7 +36,7 @@ pub(in crate::server) fn page(
     InventoryPage { server, after, parts: parts.collect(), complete: reply.complete }
 }
 
-impl<E: Env> MaintenanceRound<'_, E> {
+impl MaintenanceRound<'_> {
     /// Scans one page of one server's inventory. The state must be copied before the page is requested.
     pub(super) async fn scan_inventory(&self, scan: &mut ScanCursor) {
         if self.tables.with_registry(|registry| registry.outdate_scans(&self.state)) {

@@ -41,8 +41,8 @@ fn unavailable(why: impl Into<String>) -> Status {
 }
 
 /// One attempt at a move, up to its decision.
-struct Sender<'a, E: Env> {
-    server: &'a MetaServer<E>,
+struct Sender<'a> {
+    server: &'a MetaServer,
     handle: FileServiceHandle,
     id: MoveId,
     target: GroupId,
@@ -54,7 +54,7 @@ struct Sender<'a, E: Env> {
     registered: BTreeSet<SessionId>,
 }
 
-impl<E: Env> MetaServer<E> {
+impl MetaServer {
     /// Moves the slots that `choose` selects, given the source's state and the max number of slots.
     pub(super) async fn move_slots(
         &self,
@@ -176,7 +176,7 @@ impl<E: Env> MetaServer<E> {
     }
 }
 
-impl<E: Env> Sender<'_, E> {
+impl Sender<'_> {
     /// Copies the slots, and releases them. Returns when the pause began.
     async fn run(mut self) -> Result<Instant, Status> {
         self.catch_up().await?;

@@ -16,7 +16,7 @@ use mooseng_net::rpc::{Code, Status};
 /// Max sessions that are registered at once.
 const REGISTRATIONS_MAX: usize = 64;
 
-impl<E: Env> MetaServer<E> {
+impl MetaServer {
     pub(super) async fn take_transfer(
         &self,
         request: &SlotTransferRequest,

@@ -26,7 +26,7 @@ const SURVEY_TIMEOUT: Duration = Duration::from_millis(400);
 const BATCH_SLICES: usize = 20_000;
 const SLICE_BYTES: usize = 48;
 
-pub(super) async fn run<E: Env>(server: Arc<MetaServer<E>>) {
+pub(super) async fn run(server: Arc<MetaServer>) {
     let mut slices = None;
     loop {
         let deciding = server.upgrade.deciding.lock().await;
@@ -62,7 +62,7 @@ pub(super) async fn run<E: Env>(server: Arc<MetaServer<E>>) {
     server.upgrade.is_permitting.store(false, Ordering::Relaxed);
 }
 
-impl<E: Env> MetaServer<E> {
+impl MetaServer {
     fn set_obstacle(&self, why: &str) {
         let before = std::mem::replace(&mut *self.upgrade.obstacle(), why.to_owned());
         if before != why && !why.is_empty() {

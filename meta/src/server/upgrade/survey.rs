@@ -22,7 +22,7 @@ use std::time::Duration;
 /// Max bytes of each text in a report.
 const TEXT_BYTES_MAX: usize = 255;
 
-impl<E: Env> MetaServer<E> {
+impl MetaServer {
     /// Fails unless this server leads. A permit may follow if the survey has a `number`. Also returns the state from
     /// before the calls.
     pub(super) async fn survey(
@@ -74,7 +74,7 @@ impl<E: Env> MetaServer<E> {
         Err(Denied::Unavailable("the servers of the cluster have just changed".into()).into())
     }
 
-    pub(super) fn process_client(&self, server: &SurveyedServer) -> ProcessClient<E> {
+    pub(super) fn process_client(&self, server: &SurveyedServer) -> ProcessClient {
         ProcessClient::new(
             self.channels.to_server(&Address::new(server.address.clone()), ServerId(server.server)),
         )

@@ -8,15 +8,6 @@ use mooseng_core::random::{Rng, stream};
 use prost::Message;
 use std::time::Duration;
 
-#[derive(Clone, Debug)]
-struct TestExtent;
-
-impl Extent for TestExtent {
-    fn len(&self) -> u64 {
-        0
-    }
-}
-
 fn at(millis: u64) -> Instant {
     Instant::from_nanos(millis * 1_000_000)
 }
@@ -53,11 +44,11 @@ fn call(number: u64, left_millis: u64) -> Received {
     frame(head, b"ask")
 }
 
-fn feed(dispatcher: &mut Dispatcher, now: u64, received: Received) -> FrameAction<TestExtent> {
+fn feed(dispatcher: &mut Dispatcher, now: u64, received: Received) -> FrameAction {
     dispatcher.on_frame(at(now), received, access, false).unwrap()
 }
 
-fn task(action: FrameAction<TestExtent>) -> Task {
+fn task(action: FrameAction) -> Task {
     match action {
         FrameAction::Execute(task) => task,
         other => panic!("not admitted: {other:?}"),
@@ -65,7 +56,7 @@ fn task(action: FrameAction<TestExtent>) -> Task {
 }
 
 /// Returns the call number and status code of a refusal.
-fn refused(action: FrameAction<TestExtent>) -> (u64, Code) {
+fn refused(action: FrameAction) -> (u64, Code) {
     let FrameAction::Send(frame) = action else { panic!("not refused: {action:?}") };
     let head = Header::decode(&frame.head).unwrap();
     assert_eq!(head.kind, Kind::Refusal);
@@ -88,7 +79,7 @@ fn the_deadline_is_the_remaining_time_up_to_the_server_limit() {
 fn a_reply_carries_its_call_number() {
     let mut dispatcher = dispatcher(9);
     task(feed(&mut dispatcher, 0, call(4, 30)));
-    let reply = CallReply::<TestExtent>::from_bytes(b"reply", Body::Empty);
+    let reply = CallReply::from_bytes(b"reply", Body::Empty);
     let frame = dispatcher.complete(4, Ok(reply.clone())).unwrap();
     assert_eq!(Header::decode(&frame.head), Ok(Header::for_call(Kind::Reply, 4)));
     assert_eq!(&frame.head[HEADER_BYTES..], b"reply");
@@ -99,7 +90,7 @@ fn a_reply_carries_its_call_number() {
 fn a_reply_too_large_for_a_frame_becomes_a_refusal() {
     let mut dispatcher = dispatcher(9);
     task(feed(&mut dispatcher, 0, call(4, 30)));
-    let large = CallReply::<TestExtent>::from_bytes(&vec![0; 1 << 20], Body::Empty);
+    let large = CallReply::from_bytes(&vec![0; 1 << 20], Body::Empty);
     let frame = dispatcher.complete(4, Ok(large)).unwrap();
     assert_eq!(refused(FrameAction::Send(frame)), (4, Code::Internal));
 }
@@ -119,7 +110,7 @@ fn an_overloaded_server_admits_only_high_priority_calls() {
         b"ask",
     );
     task(dispatcher.on_frame(at(0), high_priority, access, true).unwrap());
-    dispatcher.complete::<TestExtent>(1, Err(Status::unimplemented(9)));
+    dispatcher.complete(1, Err(Status::unimplemented(9)));
     assert_eq!(
         refused(dispatcher.on_frame(at(0), call(3, 30), access, true).unwrap()),
         (3, Code::Overloaded)
@@ -135,7 +126,7 @@ fn a_connection_with_only_high_priority_calls_is_idle() {
     assert_eq!(dispatcher.idle_since(), Some(at(5)));
     task(feed(&mut dispatcher, 6, call(2, 30)));
     assert_eq!(dispatcher.idle_since(), None);
-    dispatcher.complete::<TestExtent>(2, Err(Status::unimplemented(9)));
+    dispatcher.complete(2, Err(Status::unimplemented(9)));
     assert_eq!(dispatcher.idle_since(), Some(at(6)));
 }
 
@@ -148,7 +139,7 @@ fn a_cancelled_call_is_aborted_without_a_reply() {
         FrameAction::Nothing
     ));
     assert!(task.abort.handle().is_aborted());
-    assert!(dispatcher.complete::<TestExtent>(4, Ok(CallReply::nothing())).is_none());
+    assert!(dispatcher.complete(4, Ok(CallReply::nothing())).is_none());
     // A cancel that races with the reply is not an error.
     assert!(matches!(
         feed(&mut dispatcher, 0, frame(Header::for_call(Kind::Cancel, 4), b"")),
@@ -160,9 +151,9 @@ fn a_cancelled_call_is_aborted_without_a_reply() {
 fn an_expired_call_is_aborted_with_a_deadline_error() {
     let mut dispatcher = dispatcher(9);
     let task = task(feed(&mut dispatcher, 0, call(4, 30)));
-    assert!(dispatcher.expire::<TestExtent>(at(29)).is_none());
+    assert!(dispatcher.expire(at(29)).is_none());
     assert_eq!(refused(dispatcher.expire(at(30)).unwrap()), (4, Code::Deadline));
-    assert!(dispatcher.expire::<TestExtent>(at(30)).is_none());
+    assert!(dispatcher.expire(at(30)).is_none());
     assert!(task.abort.handle().is_aborted());
 }
 
@@ -173,8 +164,8 @@ fn one_way_calls_get_no_reply_and_expire_at_the_max_deadline() {
     let first = task(feed(&mut dispatcher, 0, notify()));
     let second = task(feed(&mut dispatcher, 0, notify()));
     assert_ne!(first.number, second.number);
-    assert!(dispatcher.complete::<TestExtent>(first.number, Ok(CallReply::nothing())).is_none());
-    assert!(matches!(dispatcher.expire::<TestExtent>(at(500)), Some(FrameAction::Nothing)));
+    assert!(dispatcher.complete(first.number, Ok(CallReply::nothing())).is_none());
+    assert!(matches!(dispatcher.expire(at(500)), Some(FrameAction::Nothing)));
 }
 
 #[test]
@@ -184,7 +175,7 @@ fn draining_finishes_calls_in_flight_and_refuses_new_ones() {
     dispatcher.drain(at(10));
     assert_eq!(refused(feed(&mut dispatcher, 10, call(2, 30))), (2, Code::Unavailable));
     assert!(!dispatcher.should_close(at(10), true));
-    dispatcher.complete::<TestExtent>(1, Ok(CallReply::nothing()));
+    dispatcher.complete(1, Ok(CallReply::nothing()));
     assert!(
         !dispatcher.should_close(at(10), false)
             && dispatcher.should_close(at(10), true)
@@ -204,18 +195,16 @@ fn an_idle_connection_ends() {
 fn protocol_violations_are_errors() {
     let mut dispatcher = dispatcher(9);
     task(feed(&mut dispatcher, 0, call(1, 30)));
-    let twice = dispatcher.on_frame::<TestExtent>(at(0), call(1, 30), access, false).unwrap_err();
+    let twice = dispatcher.on_frame(at(0), call(1, 30), access, false).unwrap_err();
     assert_eq!(twice, "duplicate call number 1");
     for kind in [Kind::Hello, Kind::Reply, Kind::Refusal, Kind::Pong] {
         assert!(
-            dispatcher
-                .on_frame::<TestExtent>(at(0), frame(Header::for_call(kind, 1), b""), access, false)
-                .is_err(),
+            dispatcher.on_frame(at(0), frame(Header::for_call(kind, 1), b""), access, false).is_err(),
             "{kind:?}"
         );
     }
     let short = Received { head: Bytes::from_static(b"short"), body: Bytes::new() };
-    assert!(dispatcher.on_frame::<TestExtent>(at(0), short, access, false).is_err());
+    assert!(dispatcher.on_frame(at(0), short, access, false).is_err());
 }
 
 /// Arbitrary bytes yield an action or an error, never a panic.
@@ -239,14 +228,14 @@ fn malformed_input_never_panics() {
             }
             let length = if rng.chance(100_000) { rng.below(24) as usize } else { 24 };
             let received = Received { head: Bytes::copy_from_slice(&head[..length]), body: Bytes::new() };
-            match dispatcher.on_frame::<TestExtent>(at(now), received, access, rng.chance(50_000)) {
+            match dispatcher.on_frame(at(now), received, access, rng.chance(50_000)) {
                 Ok(action) => {
                     actions += 1;
                     admitted += usize::from(matches!(action, FrameAction::Execute(_)));
                 }
                 Err(_) => errors += 1,
             }
-            while dispatcher.expire::<TestExtent>(at(now)).is_some() {}
+            while dispatcher.expire(at(now)).is_some() {}
         }
         assert!(admitted <= 50);
     }

@@ -2,6 +2,7 @@
 
 use super::*;
 use mooseng_core::random::{Rng, stream};
+use std::sync::Arc;
 
 #[derive(Clone, Debug)]
 struct TestExtent(u64);
@@ -20,15 +21,15 @@ fn at(millis: u64) -> Instant {
     Instant::from_nanos(millis * 1_000_000)
 }
 
-fn table() -> CallTable<TestExtent> {
+fn table() -> CallTable {
     CallTable::new(&config())
 }
 
-fn begin(table: &mut CallTable<TestExtent>, deadline: u64) -> (u64, oneshot::Receiver<CallResult>) {
+fn begin(table: &mut CallTable, deadline: u64) -> (u64, oneshot::Receiver<CallResult>) {
     table.begin(7, Payload::from_bytes(b"ask"), Body::Empty, at(deadline)).unwrap()
 }
 
-fn sent(table: &mut CallTable<TestExtent>, now: u64) -> Option<Header> {
+fn sent(table: &mut CallTable, now: u64) -> Option<Header> {
     table.next_frame(at(now)).map(|frame| Header::decode(&frame.head).unwrap())
 }
 
@@ -117,8 +118,10 @@ fn a_cancel_is_sent_only_for_sent_calls() {
 fn calls_frames_and_bytes_are_limited() {
     let mut table = table();
     let ends: Vec<_> = (0..3).map(|_| begin(&mut table, 10)).collect();
-    let more = |table: &mut CallTable<TestExtent>, bytes: u64| {
-        table.begin(7, Payload::empty(), Body::Extent(TestExtent(bytes)), at(10)).map(|(number, _)| number)
+    let more = |table: &mut CallTable, bytes: u64| {
+        table
+            .begin(7, Payload::empty(), Body::Extent(Arc::new(TestExtent(bytes))), at(10))
+            .map(|(number, _)| number)
     };
     assert_eq!(more(&mut table, 0), Err(CallError::Overloaded), "a fourth call");
     assert_eq!(table.notify(1, Payload::empty()), Ok(()));

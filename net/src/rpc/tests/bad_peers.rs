@@ -5,7 +5,7 @@ use crate::rpc::header::{Header, Kind};
 use crate::rpc::hello::{LocalHello, Versions};
 use crate::rpc::{CallError, ChannelConfig, ServerConfig};
 use bytes::Bytes;
-use mooseng_core::env::{Body, Conn, Env, Frame, FrameReceiver, FrameSender, Listener, Net};
+use mooseng_core::env::{Body, Conn, Env, Frame, FrameReceiver, FrameSender, Listener, Machine, Net};
 
 fn versions(oldest: u32, newest: u32) -> Versions {
     Versions { oldest, newest }
@@ -44,15 +44,12 @@ fn a_version_mismatch_is_logged_on_both_sides() {
     });
 }
 
-type TestSender = <<crate::testing::TestNet as Net>::Conn as Conn>::Sender;
-type TestReceiver = <<crate::testing::TestNet as Net>::Conn as Conn>::Receiver;
-
-async fn send(sender: &mut TestSender, head: Bytes) {
+async fn send(sender: &mut Box<dyn FrameSender>, head: Bytes) {
     sender.send(Frame { head, body: Body::Empty }).await.unwrap();
 }
 
 /// Opens a raw connection to the server and completes the handshake.
-async fn connect_raw(fixture: &Fixture) -> (TestSender, TestReceiver) {
+async fn connect_raw(fixture: &Fixture) -> (Box<dyn FrameSender>, Box<dyn FrameReceiver>) {
     let (mut sender, mut receiver) = fixture.env.net().connect(&Fixture::address()).await.unwrap().split();
     send(&mut sender, LocalHello::new(Versions::default(), None, "by hand").head()).await;
     assert!(receiver.recv().await.unwrap().is_some(), "the server's hello");

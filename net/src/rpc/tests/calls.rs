@@ -4,7 +4,7 @@ use super::fixture::{ECHO, LEAD, NEWS, WAIT, with_client_capacity, with_fixture,
 use crate::rpc::{CallError, ChannelConfig, Code, Method, ServerConfig};
 use bytes::Bytes;
 use futures::future::{join, join_all};
-use mooseng_core::env::{Address, Body, FRAME_HEAD_BYTES_MAX, timeout};
+use mooseng_core::env::{Address, Body, FRAME_HEAD_BYTES_MAX, Machine, timeout};
 use std::time::Duration;
 
 #[test]
@@ -89,7 +89,7 @@ fn a_servers_own_limit_ends_a_call_that_would_wait_forever() {
 fn dropping_a_call_aborts_its_handler() {
     with_server(ServerConfig::default(), async |fixture, channel| {
         let timed_out =
-            timeout(&fixture.env, Duration::from_millis(10), fixture.wait(&channel, 500, 1_000)).await;
+            timeout(&fixture.env.env(), Duration::from_millis(10), fixture.wait(&channel, 500, 1_000)).await;
         assert!(timed_out.is_err());
         fixture.pause(1).await;
         assert_eq!(
@@ -107,7 +107,7 @@ fn without_a_cancel_the_handler_is_aborted_at_the_deadline() {
         fixture.open(ServerConfig::default()).await;
         let channel = fixture.channel(ChannelConfig::default());
         let timed_out =
-            timeout(&fixture.env, Duration::from_millis(10), fixture.wait(&channel, 500, 100)).await;
+            timeout(&fixture.env.env(), Duration::from_millis(10), fixture.wait(&channel, 500, 100)).await;
         assert!(timed_out.is_err());
         fixture.pause(80).await;
         assert_eq!(fixture.log(), ["waits 500 of 100"]);

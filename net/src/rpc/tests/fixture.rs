@@ -1,12 +1,12 @@
 //! Test fixture: a server with a few simple methods, and helpers to call it.
 
 use crate::rpc::{
-    Admission, Call, CallError, CallReply, Capacity, Channel, ChannelConfig, ExtentOf, Handler, Incoming,
-    Method, ServerConfig, Status, serve,
+    Admission, Call, CallError, CallReply, Capacity, Channel, ChannelConfig, Handler, Incoming, Method,
+    ServerConfig, Status, serve,
 };
 use crate::testing::TestEnv;
 use bytes::Bytes;
-use mooseng_core::env::{Address, Body, Clock, Env, Net, Received, sleep};
+use mooseng_core::env::{Address, Body, Clock, Env, Machine, Net, Received, sleep};
 use mooseng_core::identity::Roles;
 use mooseng_core::time::Instant;
 use std::sync::{Arc, Mutex};
@@ -35,7 +35,7 @@ pub(super) fn with_fixture<T>(test: impl AsyncFnOnce(Fixture) -> T) -> T {
 }
 
 /// Runs a test with a started server and a default channel to it.
-pub(super) fn with_server(config: ServerConfig, test: impl AsyncFnOnce(Fixture, Channel<TestEnv>)) {
+pub(super) fn with_server(config: ServerConfig, test: impl AsyncFnOnce(Fixture, Channel)) {
     with_fixture(async |fixture| {
         fixture.open(config).await;
         test(fixture.clone(), fixture.channel(ChannelConfig::default())).await;
@@ -82,13 +82,15 @@ impl Fixture {
     }
 
     /// Starts the server with another handler.
-    pub(super) async fn serve(&self, handler: impl Handler<TestEnv>, config: ServerConfig) {
+    pub(super) async fn serve(&self, handler: impl Handler, config: ServerConfig) {
         let listener = self.env.net().listen(&Self::address()).await.unwrap();
-        self.env.spawn("server", serve(self.env.clone(), listener, handler, config, Admission::new(&config)));
+        self.env
+            .env()
+            .spawn("server", serve(self.env.env(), listener, handler, config, Admission::new(&config)));
     }
 
-    pub(super) fn channel(&self, config: ChannelConfig) -> Channel<TestEnv> {
-        Channel::new(&self.env, Self::address(), config)
+    pub(super) fn channel(&self, config: ChannelConfig) -> Channel {
+        Channel::new(&self.env.env(), Self::address(), config)
     }
 
     pub(super) fn now_millis(&self) -> u64 {
@@ -100,13 +102,13 @@ impl Fixture {
     }
 
     pub(super) async fn pause(&self, millis: u64) {
-        sleep(&self.env, Duration::from_millis(millis)).await;
+        sleep(&self.env.env(), Duration::from_millis(millis)).await;
     }
 
     /// Calls WAIT.
     pub(super) async fn wait(
         &self,
-        channel: &Channel<TestEnv>,
+        channel: &Channel,
         millis: u64,
         timeout_ms: u64,
     ) -> Result<Received, CallError> {
@@ -115,7 +117,7 @@ impl Fixture {
     }
 }
 
-impl Handler<TestEnv> for Fixture {
+impl Handler for Fixture {
     fn serves(&self, method: u32) -> bool {
         (1..=4).contains(&method)
     }
@@ -128,7 +130,7 @@ impl Handler<TestEnv> for Fixture {
         Roles::AUTHENTICATED
     }
 
-    async fn handle(&self, method: u32, incoming: Incoming) -> Result<CallReply<ExtentOf<TestEnv>>, Status> {
+    async fn handle(&self, method: u32, incoming: Incoming) -> Result<CallReply, Status> {
         let Incoming { call: Call { deadline, .. }, message, body } = incoming;
         let text = String::from_utf8_lossy(&message).into_owned();
         match method {

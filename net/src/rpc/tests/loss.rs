@@ -9,10 +9,10 @@ use crate::rpc::{Admission, CallError, Channel, ChannelConfig, Code, ServerConfi
 use crate::testing::TestEnv;
 use bytes::Bytes;
 use futures::future::{join, join3, try_join};
-use mooseng_core::env::{Body, Conn, Env, Frame, FrameReceiver, FrameSender, Listener, Net};
+use mooseng_core::env::{Body, Conn, Env, Frame, FrameReceiver, FrameSender, Listener, Machine, Net};
 use std::time::Duration;
 
-async fn echo(fixture: &Fixture, channel: &Channel<TestEnv>) -> Result<(), CallError> {
+async fn echo(fixture: &Fixture, channel: &Channel) -> Result<(), CallError> {
     channel.call(&ECHO, Bytes::from_static(b"x"), Body::Empty, fixture.within(1_000)).await.map(|_| ())
 }
 
@@ -165,7 +165,7 @@ fn repeated_timeouts_open_the_breaker() {
 fn a_server_that_crashes_on_every_call_opens_the_breaker() {
     with_fixture(async |fixture| {
         let mut listener = fixture.env.net().listen(&Fixture::address()).await.unwrap();
-        fixture.env.spawn("falls over", async move {
+        fixture.env.env().spawn("falls over", async move {
             while let Ok(accepted) = listener.accept().await {
                 let (mut sender, mut receiver) = accepted.conn.split();
                 let head = LocalHello::new(Versions::default(), None, "falls over").head();
@@ -230,7 +230,7 @@ fn a_stopping_server_finishes_calls_in_flight() {
     with_fixture(async |fixture| {
         let listener = fixture.env.net().listen(&Fixture::address()).await.unwrap();
         let server = serve(
-            fixture.env.clone(),
+            fixture.env.env(),
             listener,
             fixture.clone(),
             ServerConfig::default(),

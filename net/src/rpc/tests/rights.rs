@@ -9,18 +9,14 @@ use crate::rpc::payload::Payload;
 use crate::rpc::{CallError, Channel, ChannelConfig, Code, Method, ServerConfig};
 use crate::testing::TestEnv;
 use bytes::Bytes;
-use mooseng_core::env::{Body, Conn, Env, Frame, FrameReceiver, FrameSender, Net};
+use mooseng_core::env::{Body, Conn, Env, Frame, FrameReceiver, FrameSender, Machine, Net};
 use mooseng_core::id::ServerId;
 use mooseng_core::identity::Fingerprint;
 use mooseng_core::plant::with_bug;
 use prost::Message;
 use std::time::Duration;
 
-async fn call(
-    fixture: &Fixture,
-    channel: &Channel<TestEnv>,
-    method: &'static Method,
-) -> Result<(), CallError> {
+async fn call(fixture: &Fixture, channel: &Channel, method: &'static Method) -> Result<(), CallError> {
     channel.call(method, Bytes::new(), Body::Empty, fixture.within(100)).await.map(drop)
 }
 
@@ -109,7 +105,8 @@ fn may_forward(peer: &str, client: &str) -> bool {
         let client = fixture.env.net().identity();
         fixture.env.network().connect_as(peer, "meta/1");
         fixture.open(ServerConfig::default()).await;
-        let channel = Channel::forwarding(&fixture.env, Fixture::address(), ChannelConfig::default(), client);
+        let channel =
+            Channel::forwarding(&fixture.env.env(), Fixture::address(), ChannelConfig::default(), client);
         call(&fixture, &channel, &ECHO).await.is_ok()
     })
 }

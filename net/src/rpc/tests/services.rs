@@ -13,7 +13,7 @@ use crate::proto::raft::{
     FetchSnapshotReply, FetchSnapshotRequest, InquireReply, InquireRequest, Raft, RaftClient, RaftHandler,
     RaftMessage, StateHash, raft_methods,
 };
-use crate::rpc::{BodyOf, Call, CallError, Channel, ChannelConfig, Code, ServerConfig, Status};
+use crate::rpc::{Call, CallError, Channel, ChannelConfig, Code, ServerConfig, Status};
 use crate::testing::TestEnv;
 use bytes::Bytes;
 use mooseng_core::env::Body;
@@ -58,7 +58,7 @@ struct Server {
     steps: Arc<Mutex<Vec<RaftMessage>>>,
 }
 
-impl Metadata<TestEnv> for Server {
+impl Metadata for Server {
     async fn open_session(&self, _: Call, request: OpenSessionRequest) -> Result<OpenSessionReply, Status> {
         let nonce = convert::nonce("open_session.nonce", &request.nonce)?;
         Ok(OpenSessionReply {
@@ -102,7 +102,7 @@ impl Metadata<TestEnv> for Server {
     }
 }
 
-impl Raft<TestEnv> for Server {
+impl Raft for Server {
     async fn step(&self, _: Call, request: RaftMessage) {
         self.steps.lock().unwrap().push(request);
     }
@@ -119,15 +119,15 @@ impl Raft<TestEnv> for Server {
         &self,
         _: Call,
         request: FetchSnapshotRequest,
-    ) -> Result<(FetchSnapshotReply, BodyOf<TestEnv>), Status> {
+    ) -> Result<(FetchSnapshotReply, Body), Status> {
         let reply = FetchSnapshotReply { total: 10, manifest: Bytes::from_static(b"manifest") };
         Ok((reply, Body::Bytes(Bytes::from(vec![7; request.bytes_max as usize]))))
     }
 }
 
-async fn open(fixture: &Fixture, server: &Server) -> Channel<TestEnv> {
-    let metadata = MetadataHandler::<TestEnv, _>::new(server.clone());
-    let raft = RaftHandler::<TestEnv, _>::new(server.clone());
+async fn open(fixture: &Fixture, server: &Server) -> Channel {
+    let metadata = MetadataHandler::<_>::new(server.clone());
+    let raft = RaftHandler::<_>::new(server.clone());
     fixture.serve((metadata, raft), ServerConfig::default()).await;
     fixture.channel(ChannelConfig::default())
 }

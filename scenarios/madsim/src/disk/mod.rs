@@ -6,7 +6,7 @@ use crate::env::MadEnv;
 use bytes::Bytes;
 use image::NodeId;
 use madsim::rand::Rng as _;
-use mooseng_core::env::{Clock, Disk, DiskError, DiskSpace, Extent, File, OpenMode};
+use mooseng_core::env::{async_trait, Clock, Disk, DiskError, DiskSpace, Extent, File, OpenMode};
 use mooseng_core::random::Rng;
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -54,14 +54,13 @@ impl MadEnv {
     }
 }
 
+#[async_trait]
 impl Disk for MadEnv {
-    type Extent = MadExtent;
-    type File = MadFile;
 
-    async fn open(&self, path: &str, mode: OpenMode) -> Result<MadFile, DiskError> {
+    async fn open(&self, path: &str, mode: OpenMode) -> Result<Arc<dyn File>, DiskError> {
         self.io_delay().await;
         let id = self.image().open(path, mode)?;
-        Ok(MadFile { env: self.clone(), id, path: path.into() })
+        Ok(Arc::new(MadFile { env: self.clone(), id, path: path.into() }))
     }
 
     async fn rename(&self, source: &str, target: &str) -> Result<(), DiskError> {
@@ -113,8 +112,8 @@ impl MadFile {
     }
 }
 
+#[async_trait]
 impl File for MadFile {
-    type Extent = MadExtent;
 
     async fn read_at(&self, offset: u64, len: usize) -> Result<Bytes, DiskError> {
         self.env.io_delay().await;
@@ -144,11 +143,11 @@ impl File for MadFile {
         self.env.image().set_len(self.id, len).map_err(|error| self.with_path(error))
     }
 
-    async fn extent(&self, offset: u64, len: u64) -> Result<MadExtent, DiskError> {
+    async fn extent(&self, offset: u64, len: u64) -> Result<Arc<dyn Extent>, DiskError> {
         self.env.hang_if_dead().await;
         let length = self.env.image().length(self.id);
         match offset.checked_add(len) {
-            Some(end) if end <= length => Ok(MadExtent { file: self.clone(), offset, len }),
+            Some(end) if end <= length => Ok(Arc::new(MadExtent { file: self.clone(), offset, len })),
             _ => {
                 let what = format!("{len} bytes at offset {offset} exceed the file size {length}");
                 Err(DiskError::Io { path: self.path.to_string(), what })

@@ -6,7 +6,7 @@ use crate::disk::MadExtent;
 use bytes::{Buf, Bytes};
 use futures::FutureExt;
 use madsim::net::{Receiver, Sender};
-use mooseng_core::env::{Body, Conn, Frame, FrameSender, NetError};
+use mooseng_core::env::{async_trait, FrameReceiver, Body, Conn, Frame, FrameSender, NetError};
 use mooseng_core::identity::Claims;
 use mooseng_core::identity::records::Dialler;
 use mooseng_core::time::WallTime;
@@ -78,17 +78,14 @@ pub struct MadConn {
 }
 
 impl Conn for MadConn {
-    type Extent = MadExtent;
-    type Sender = MadSender;
-    type Receiver = MadReceiver;
 
     fn who(&self) -> Option<&Claims> {
         self.who.as_ref()
     }
 
-    fn split(self) -> (MadSender, MadReceiver) {
+    fn split(self: Box<Self>) -> (Box<dyn FrameSender>, Box<dyn FrameReceiver>) {
         let sender = MadSender { end: self.end.clone(), window: self.sending };
-        (sender, MadReceiver::new(self.end, self.receiving, self.receiver))
+        (Box::new(sender), Box::new(MadReceiver::new(self.end, self.receiving, self.receiver)))
     }
 }
 
@@ -111,16 +108,16 @@ impl MadSender {
     }
 }
 
+#[async_trait]
 impl FrameSender for MadSender {
-    type Extent = MadExtent;
 
-    async fn send(&mut self, frame: Frame<MadExtent>) -> Result<(), NetError> {
+    async fn send(&mut self, frame: Frame) -> Result<(), NetError> {
         let head = frame::encode(&frame).map_err(|error| NetError::TooLarge { what: error.to_string() })?;
         self.end.check()?;
         let body = match frame.body {
             Body::Empty => Bytes::new(),
             Body::Bytes(bytes) | Body::Checksummed(bytes) => bytes,
-            Body::Extent(extent) => extent.read(),
+            Body::Extent(extent) => extent.downcast::<MadExtent>().read(),
         };
         let mut guard = SendGuard { end: &self.end, in_flight: true };
         let mut rest = head.chain(body);

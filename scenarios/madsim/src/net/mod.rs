@@ -14,7 +14,7 @@ use conn::{Greeting, MadConn, PendingConn};
 use futures::StreamExt;
 use futures::channel::mpsc;
 use madsim::net::{Endpoint, lookup_host};
-use mooseng_core::env::{Accepted, Address, Clock, Env, Listener, Net, NetError};
+use mooseng_core::env::{async_trait, Conn, Accepted, Address, Clock, Env, Listener, Net, NetError};
 use mooseng_core::identity::records::Dialler;
 use mooseng_core::identity::{Claims, Credential, Fingerprint, IdentityError};
 use std::collections::BTreeMap;
@@ -29,7 +29,7 @@ const BACKLOG: usize = 128;
 #[derive(Default)]
 pub(crate) struct Ports(Mutex<BTreeMap<SocketAddr, Arc<Port>>>);
 
-type Incoming = Accepted<MadConn>;
+type Incoming = Accepted;
 
 struct Port(Mutex<mpsc::Sender<Incoming>>);
 
@@ -111,14 +111,12 @@ async fn answer(env: MadEnv, mut pending: PendingConn, peer: SocketAddr, port: A
     }
     if let Some(conn) = pending.answer(env.process().keyring().handshake(&dialler, [wall, env.wall()])) {
         // A full backlog drops the connection, so the peer sees it closed.
-        let _ = inbox.try_send(Accepted { conn, peer: Address::new(peer.to_string()) });
+        let _ = inbox.try_send(Accepted { conn: Box::new(conn), peer: Address::new(peer.to_string()) });
     }
 }
 
+#[async_trait]
 impl Net for MadEnv {
-    type Extent = MadExtent;
-    type Conn = MadConn;
-    type Listener = MadListener;
 
     fn adopt(&self, credential: &Credential) -> Result<(), IdentityError> {
         self.process().keyring().adopt(credential)
@@ -128,20 +126,20 @@ impl Net for MadEnv {
         self.process().keyring().claims()
     }
 
-    async fn connect(&self, address: &Address) -> Result<MadConn, NetError> {
+    async fn connect(&self, address: &Address) -> Result<Box<dyn Conn>, NetError> {
         let dialler = self.process().keyring().dialler().expect("every process starts with a credential");
-        self.dial(address, dialler).await
+        Ok(Box::new(self.dial(address, dialler).await?))
     }
 
     async fn connect_anonymously(
         &self,
         address: &Address,
         authority: Fingerprint,
-    ) -> Result<MadConn, NetError> {
-        self.dial(address, Dialler::Anonymous(authority)).await
+    ) -> Result<Box<dyn Conn>, NetError> {
+        Ok(Box::new(self.dial(address, Dialler::Anonymous(authority)).await?))
     }
 
-    async fn listen(&self, address: &Address) -> Result<MadListener, NetError> {
+    async fn listen(&self, address: &Address) -> Result<Box<dyn Listener>, NetError> {
         self.hang_if_dead().await;
         self.assert_on_own_host();
         let refused =
@@ -149,7 +147,7 @@ impl Net for MadEnv {
         let at = resolve(address).await.map_err(refused)?;
         let (at, incoming) = self.bind_port(at).await.map_err(refused)?;
         let host = address.as_str().rsplit_once(':').map_or(address.as_str(), |(host, _)| host);
-        Ok(MadListener { incoming, address: Address::new(format!("{host}:{}", at.port())) })
+        Ok(Box::new(MadListener { incoming, address: Address::new(format!("{host}:{}", at.port())) }))
     }
 }
 
@@ -165,8 +163,8 @@ pub struct MadListener {
     address: Address,
 }
 
+#[async_trait]
 impl Listener for MadListener {
-    type Conn = MadConn;
 
     async fn accept(&mut self) -> Result<Incoming, NetError> {
         let gone =

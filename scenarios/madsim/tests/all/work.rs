@@ -54,7 +54,7 @@ fn padded_name(letter: &str, round: u32) -> String {
 
 pub(crate) struct Client {
     pub(crate) env: MadEnv,
-    session: Session<MadEnv>,
+    session: Session,
     pub(crate) model: Model,
 }
 

@@ -2,15 +2,15 @@
 
 use super::{Testbed, address};
 use mooseng_client::{Session, SessionConfig};
-use mooseng_core::env::Address;
+use mooseng_core::env::{Address, Env};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Answer, Attr, Name, Op, Outcome};
-use mooseng_sim::machine::{NodeConfig, NodeId, SimEnv};
+use mooseng_sim::machine::{NodeConfig, NodeId};
 use std::time::Duration;
 
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(20);
 
-pub(crate) type Client = (NodeId, Session<SimEnv>);
+pub(crate) type Client = (NodeId, Session);
 
 pub(crate) fn connect(testbed: &mut Testbed, name: &str, caches: bool) -> Client {
     let node = testbed.sim.add_node(name, NodeConfig::default());

@@ -1,9 +1,9 @@
 //! No client may hold attributes under a valid lease once a replica has applied a change to them, whether or not a
 //! program asks for them.
 
-use crate::machine::SimEnv;
+use crate::machine::Simulated;
 use mooseng_client::cache::Cache;
-use mooseng_core::env::Clock;
+use mooseng_core::env::{Clock, Env};
 use mooseng_core::id::{GroupId, InodeId};
 use mooseng_core::namespace::Attr;
 use mooseng_core::time::Instant;
@@ -16,7 +16,7 @@ const WATCHED_FOR: Duration = Duration::from_secs(1);
 #[derive(Default)]
 pub(in crate::cluster) struct CacheAudit {
     /// By client number.
-    caches: BTreeMap<usize, (SimEnv, Cache)>,
+    caches: BTreeMap<usize, (Env, Cache)>,
     /// Each group's inodes after its last command, sorted by id.
     inodes: BTreeMap<GroupId, Vec<Attr>>,
     /// Attributes that were replaced lately, and when.
@@ -26,7 +26,7 @@ pub(in crate::cluster) struct CacheAudit {
 
 impl CacheAudit {
     /// Sets the cache that a client uses from now on.
-    pub(in crate::cluster) fn watch(&mut self, client: usize, env: &SimEnv, cache: Option<&Cache>) {
+    pub(in crate::cluster) fn watch(&mut self, client: usize, env: &Env, cache: Option<&Cache>) {
         self.forget(client);
         self.caches.extend(cache.map(|cache| (client, (env.clone(), cache.clone()))));
     }
@@ -74,8 +74,8 @@ impl CacheAudit {
     }
 
     fn check(&self, old: &Attr) -> Result<(), String> {
-        let holds = |(env, cache): &(SimEnv, Cache)| {
-            !cache.attr_ttl(old, env.now()).is_zero() && env.is_clock_valid()
+        let holds = |(env, cache): &(Env, Cache)| {
+            !cache.attr_ttl(old, env.clock().now()).is_zero() && env.is_clock_valid()
         };
         let Some((client, _)) = self.caches.iter().find(|(_, watched)| holds(watched)) else { return Ok(()) };
         Err(format!(

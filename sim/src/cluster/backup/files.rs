@@ -1,7 +1,7 @@
 //! A mount that changes a few files, one atomic step at a time, and the model of those files after each step.
 
 use crate::lock;
-use crate::machine::{Control, SimEnv};
+use crate::machine::Control;
 use bytes::Bytes;
 use mooseng_client::mount::{AccessMode, FsError, HandleId, Mount, MountConfig, WriteMode};
 use mooseng_core::env::{Env, sleep};
@@ -36,9 +36,9 @@ struct Version {
 }
 
 pub(super) struct Files {
-    env: SimEnv,
+    env: Env,
     control: Control,
-    mount: Mount<SimEnv>,
+    mount: Mount,
     open: HandleId,
     directories: Vec<InodeId>,
     /// Locked during a step.
@@ -50,7 +50,7 @@ fn name(file: u64) -> Name {
     Name::new(format!("f{file}")).expect("a valid name")
 }
 
-async fn ensure_directory(mount: &Mount<SimEnv>, name: Name) -> Result<InodeId, FsError> {
+async fn ensure_directory(mount: &Mount, name: Name) -> Result<InodeId, FsError> {
     let op = Op::Mkdir { parent: InodeId::ROOT, name: name.clone(), mode: 0o755, umasked: 0, uid: 0, gid: 0 };
     // It exists after a restore.
     let _ = mount.change(ROOT, &op).await;
@@ -61,11 +61,7 @@ fn parent(directories: &[InodeId], file: u64) -> InodeId {
     directories[file as usize % directories.len()]
 }
 
-async fn open(
-    mount: &Mount<SimEnv>,
-    directories: &[InodeId],
-    file: u64,
-) -> Result<(InodeId, HandleId), FsError> {
+async fn open(mount: &Mount, directories: &[InodeId], file: u64) -> Result<(InodeId, HandleId), FsError> {
     let (attr, handle) = mount
         .create(ROOT, (parent(directories, file), name(file)), (0o644, 0), READ_AND_WRITE, false)
         .await?;
@@ -74,7 +70,7 @@ async fn open(
 
 impl Files {
     pub(super) async fn mount(
-        env: SimEnv,
+        env: Env,
         control: Control,
         config: MountConfig,
         number: u64,

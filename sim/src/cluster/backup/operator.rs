@@ -4,7 +4,7 @@ use super::super::servers::address;
 use super::super::slot_moves::move_slots;
 use super::Verdict;
 use crate::lock;
-use crate::machine::{Control, SimEnv};
+use crate::machine::Control;
 use bytes::Bytes;
 use futures::channel::oneshot;
 use futures::future::{pending, select};
@@ -38,7 +38,7 @@ pub(super) struct Saved {
 }
 
 pub(super) struct Operator {
-    env: SimEnv,
+    env: Env,
     control: Control,
     channel: ChannelConfig,
     verdict: Verdict,
@@ -113,7 +113,7 @@ impl BackupTarget for Target<'_> {
 }
 
 impl Operator {
-    pub(super) fn new(env: SimEnv, control: Control, channel: ChannelConfig, verdict: Verdict) -> Self {
+    pub(super) fn new(env: Env, control: Control, channel: ChannelConfig, verdict: Verdict) -> Self {
         let (running, saved, may_hold_more) = Default::default();
         Self { env, control, channel, verdict, running, saved, may_hold_more }
     }
@@ -122,7 +122,7 @@ impl Operator {
         self.may_hold_more.load(Ordering::Relaxed)
     }
 
-    fn client(&self, group: Group) -> LeaderClient<SimEnv> {
+    fn client(&self, group: Group) -> LeaderClient {
         let channels = Channels::new(self.env.clone(), self.channel);
         LeaderClient::new(&self.env, channels, group.map(address).collect(), TIMEOUT)
     }

@@ -6,8 +6,9 @@
 use super::files::{Files, Tree};
 use super::{BackupRun, Failure, OLD, WAIT_MAX};
 use crate::cluster::servers::{self, GROUP};
-use crate::machine::{Fault, SimEnv};
+use crate::machine::Fault;
 use crate::plan::NodeName;
+use mooseng_core::env::Env;
 use mooseng_core::random::Rng;
 use mooseng_meta::server::Survivor;
 use std::ops::RangeInclusive;
@@ -75,7 +76,7 @@ impl BackupRun<'_> {
     fn recover(&mut self) -> Result<u64, Failure> {
         let node = self.sim.node(&NodeName::Server(SURVIVOR).to_string()).expect("the node was added");
         let journal = servers::server_config(self.plan, SURVIVOR).journal;
-        let recover = |env: SimEnv| {
+        let recover = |env: Env| {
             let journal = journal.clone();
             async move {
                 Survivor::read(&env, GROUP, journal).await?.recover(&env, servers::address(SURVIVOR)).await

@@ -4,6 +4,7 @@
 use super::super::audit::Audit;
 use super::{MountClient, SharedMounts};
 use crate::lock;
+use crate::machine::Simulated;
 use crate::model::contents::{ChangeId, Tick};
 use crate::oracle::Promise;
 use mooseng_client::mount::FsError;

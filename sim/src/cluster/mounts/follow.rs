@@ -6,14 +6,13 @@
 use super::super::workload::StepError;
 use super::MountClient;
 use crate::lock;
-use crate::machine::SimEnv;
 use crate::model::Expected;
 use crate::model::contents::Tick;
 use futures::future::{BoxFuture, FutureExt, join_all};
 use futures::lock::Mutex as AsyncMutex;
 use mooseng_client::cache::{CacheListener, INVALIDATE_TIMEOUT, Invalidation};
 use mooseng_client::mount::{AccessMode, FsError, HandleId};
-use mooseng_core::env::timeout;
+use mooseng_core::env::{Env, timeout};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Access, FileKind};
 use mooseng_core::probe;
@@ -33,12 +32,12 @@ struct FollowedFile {
 
 /// The files that a mount follows.
 pub(super) struct FollowedFiles {
-    env: SimEnv,
+    env: Env,
     files: Mutex<BTreeMap<InodeId, FollowedFile>>,
 }
 
 impl FollowedFiles {
-    pub(super) fn new(env: &SimEnv) -> Self {
+    pub(super) fn new(env: &Env) -> Self {
         Self { env: env.clone(), files: Mutex::default() }
     }
 

@@ -16,7 +16,7 @@ use super::files::DataConfig;
 use super::monitor::Monitor;
 use super::workload::{Client, StepError};
 use crate::lock;
-use crate::machine::{Fault, SimEnv};
+use crate::machine::{Fault, Simulated};
 use crate::model::multi_mount::{Generation, MountModel};
 use crate::model::{Expected, ModelLimits};
 use crate::oracle::Fact;
@@ -114,7 +114,7 @@ pub(super) struct MountClient {
     /// Held during each step. Shared by all mounts if they take turns, else private to this one.
     turn: Arc<futures::lock::Mutex<()>>,
     mounts: Arc<SharedMounts>,
-    env: SimEnv,
+    env: Env,
     /// The client number, or `CHECKER` for the final check.
     number: usize,
     thread: u32,
@@ -122,7 +122,7 @@ pub(super) struct MountClient {
     write_bytes_max: u32,
     /// A longer append may be torn by another one.
     append_bytes_max: u32,
-    mount: Arc<Mount<SimEnv>>,
+    mount: Arc<Mount>,
     /// The user who runs the current step. All users share the open files, as if they had inherited them.
     caller: Mutex<Caller>,
     open: Mutex<BTreeMap<InodeId, OpenHandle>>,
@@ -179,7 +179,7 @@ fn keeps_data(op: &Op) -> bool {
 impl MountClient {
     async fn mount(
         mounts: &Arc<SharedMounts>,
-        env: &SimEnv,
+        env: &Env,
         number: usize,
         (session, data): (&SessionConfig, &DataConfig),
     ) -> Self {
@@ -373,7 +373,7 @@ impl MountClient {
 
 impl Client {
     /// Runs one incarnation of a mount client.
-    pub(super) async fn run_as_mount(self: &Arc<Self>, env: &SimEnv, data: &DataConfig) {
+    pub(super) async fn run_as_mount(self: &Arc<Self>, env: &Env, data: &DataConfig) {
         let Some(mounts) = &self.mounts else { return };
         let client = MountClient::mount(mounts, env, self.number, (&self.config(env), data)).await;
         let client = Arc::new(client);
@@ -387,7 +387,7 @@ impl Client {
         futures::future::join_all(threads.iter().map(|thread| self.run_thread(env, thread))).await;
     }
 
-    async fn run_thread(&self, env: &SimEnv, client: &MountClient) {
+    async fn run_thread(&self, env: &Env, client: &MountClient) {
         while let Some(step) = self.next_step(env).await {
             let _turn = client.turn.lock().await;
             // The judge already has the result.
@@ -407,7 +407,7 @@ impl Client {
     }
 
     /// Reads every file in full through a fresh mount. Returns true if it finished.
-    pub(super) async fn read_all_files_as_mount(self: &Arc<Self>, env: &SimEnv, data: &DataConfig) -> bool {
+    pub(super) async fn read_all_files_as_mount(self: &Arc<Self>, env: &Env, data: &DataConfig) -> bool {
         let Some(mounts) = &self.mounts else { return true };
         let client = MountClient::mount(mounts, env, CHECKER, (&self.config(env), data)).await;
         // After long waits for space, other mounts may still have steps left.

@@ -3,12 +3,11 @@
 use super::super::record::RunRecord;
 use super::{Client, StepError};
 use crate::history::{CallInput, Ending, RequestId};
-use crate::machine::SimEnv;
 use crate::oracle::Fact;
 use crate::plan::{Action, Base, StepPath, paths_of, with_inodes};
 use mooseng_client::{Answered, ClientError, Hold, Session};
 use mooseng_core::class::{CHUNK_BYTES, StorageClass};
-use mooseng_core::env::timeout;
+use mooseng_core::env::{Env, timeout};
 use mooseng_core::id::{IdKind, InodeId, ServerId, SliceId};
 use mooseng_core::namespace::{
     Access, AccessTime, Answer, Caller, CommitTerms, FileExtent, FileLock, HeldRange, LockKind, LockOwner,
@@ -34,9 +33,9 @@ const GID: u32 = 1_000;
 /// Executes steps on a client's session with the credentials of `caller`.
 pub(crate) struct StepRunner<'a> {
     pub(super) client: &'a Client,
-    pub(crate) session: Session<SimEnv>,
+    pub(crate) session: Session,
     pub(super) caller: Caller,
-    pub(super) env: SimEnv,
+    pub(super) env: Env,
 }
 
 impl StepRunner<'_> {
@@ -344,7 +343,7 @@ impl StepRunner<'_> {
     }
 
     /// Records an open that took effect before the client received the reply.
-    fn keep_open(&self, hold: Hold<SimEnv>) {
+    fn keep_open(&self, hold: Hold) {
         let session = self.session.id();
         self.client.monitor.record.report(Fact::OpenChanged { session, inode: hold.inode(), open: true });
         self.client.progress().open.push((session, hold));

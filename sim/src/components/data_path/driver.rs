@@ -1,10 +1,10 @@
 //! Runs a driver as one future beside the machine. It calls from a client node whose clock is exact.
 
 use crate::components::{Checked, StepLog, Trial, ensure};
-use crate::machine::{Control, Fault, MachineConfig, NanosRange, SimEnv};
+use crate::machine::{Control, Fault, MachineConfig, NanosRange};
 use crate::plan::NodeName;
 use futures::task::{ArcWake, waker};
-use mooseng_core::env::{Address, Clock, Net, sleep};
+use mooseng_core::env::{Address, Clock, Env, Net, sleep};
 use mooseng_core::random::{self, Rng};
 use mooseng_core::time::Instant;
 use mooseng_net::rpc::{self, Handler};
@@ -33,7 +33,7 @@ pub(super) fn machine(_: &mut ChaCha8Rng) -> MachineConfig {
 }
 
 pub(super) struct Driver {
-    pub(super) env: SimEnv,
+    pub(super) env: Env,
     pub(super) control: Control,
     pub(super) log: StepLog,
     pub(super) rng: ChaCha8Rng,
@@ -47,7 +47,7 @@ impl Driver {
     }
 
     pub(super) fn now(&self) -> Instant {
-        self.env.now()
+        self.env.clock().now()
     }
 
     pub(super) async fn sleep(&self, wait: Duration) {
@@ -71,14 +71,14 @@ impl Driver {
     }
 }
 
-pub(super) fn idle_node(trial: &mut Trial, name: NodeName) -> SimEnv {
+pub(super) fn idle_node(trial: &mut Trial, name: NodeName) -> Env {
     let node = trial.add_node(name);
     trial.sim.boot_idle(node);
     trial.sim.env(node)
 }
 
-pub(super) async fn serve(env: SimEnv, address: Address, handler: impl Handler<SimEnv>) {
-    let listener = env.listen(&address).await.expect("the address is free");
+pub(super) async fn serve(env: Env, address: Address, handler: impl Handler) {
+    let listener = env.net().listen(&address).await.expect("the address is free");
     let config = rpc::ServerConfig::default();
     rpc::serve(env, listener, handler, config, rpc::Admission::new(&config)).await;
 }

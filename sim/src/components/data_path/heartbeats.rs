@@ -10,7 +10,7 @@ use super::server::*;
 use super::slices::{draw_bytes, part_id};
 use crate::components::{Checked, Trial, ensure, swarm};
 use crate::lock;
-use crate::machine::{Fault, Spot};
+use crate::machine::{Fault, Simulated, Spot};
 use bytes::Bytes;
 use mooseng_chunk::ChunkServerConfig;
 use mooseng_core::capability::{Key, PartRight, PrincipalId};
@@ -343,7 +343,7 @@ impl HeartbeatTrial {
         let before = self.server.status().await?;
         self.driver.sleep(ms(WATCH_MS)).await;
         let (after, space) =
-            (self.server.status().await?, self.server.disk().space().await.map_err(needless)?);
+            (self.server.status().await?, self.server.env().disk().space().await.map_err(needless)?);
         let pass_ms = u64::from(PARTS) * (PART_BYTES + 4_096) * 1_000 / after.scrub_bytes_per_second;
         let (passes, due) = (after.scrubs - before.scrubs, WATCH_MS / (pass_ms + PAUSE.as_millis() as u64));
         ensure!((due..=due + 1).contains(&passes), "the scrubber makes {passes} passes, not {due}");

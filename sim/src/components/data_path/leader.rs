@@ -4,15 +4,15 @@ use super::driver::{SLACK, idle_node, ms, serve, unsupported};
 use super::slices::part_id;
 use crate::components::Trial;
 use crate::lock;
-use crate::machine::SimEnv;
+use crate::machine::Simulated;
 use crate::plan::NodeName;
-use mooseng_core::env::{Address, Env, sleep};
+use mooseng_core::env::{Address, Body, Env, sleep};
 use mooseng_core::id::{PartId, ServerId};
 use mooseng_core::identity::Principal;
 use mooseng_core::time::Instant;
 use mooseng_net::proto::cluster::*;
 use mooseng_net::proto::exports::ServerKeys;
-use mooseng_net::rpc::{BodyOf, Call, Code, Status};
+use mooseng_net::rpc::{Call, Code, Status};
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -111,7 +111,7 @@ pub(super) fn start(trial: &mut Trial, reply: ChunkHeartbeatReply) -> Arc<Mutex<
 
 #[derive(Clone)]
 struct ModelMember {
-    env: SimEnv,
+    env: Env,
     number: u64,
     group: Arc<Mutex<ModelGroup>>,
 }
@@ -141,7 +141,7 @@ impl ModelMember {
     }
 }
 
-impl Cluster<SimEnv> for ModelMember {
+impl Cluster for ModelMember {
     async fn register_chunk_server(
         &self,
         _: Call,
@@ -189,7 +189,7 @@ impl Cluster<SimEnv> for ModelMember {
         unsupported()
     }
 
-    async fn next_job(&self, _: Call, _: NextJobRequest) -> Result<(NextJobReply, BodyOf<SimEnv>), Status> {
+    async fn next_job(&self, _: Call, _: NextJobRequest) -> Result<(NextJobReply, Body), Status> {
         unsupported()
     }
 }

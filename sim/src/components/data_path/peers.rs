@@ -4,7 +4,7 @@ use super::driver::{Driver, idle_node, ms, serve, unsupported};
 use super::slices::{LEAF, ModelSlice, clip, part_id, sums};
 use crate::components::Trial;
 use crate::lock;
-use crate::machine::{Control, Fault, SimEnv};
+use crate::machine::{Control, Fault, Simulated};
 use crate::plan::NodeName;
 use bytes::Bytes;
 use futures::FutureExt;
@@ -17,7 +17,7 @@ use mooseng_core::placement::host_of;
 use mooseng_core::random::{Rng, mix};
 use mooseng_core::time::Instant;
 use mooseng_net::proto::chunk::*;
-use mooseng_net::rpc::{BodyOf, Call, ChannelConfig, Code, Status};
+use mooseng_net::rpc::{Call, ChannelConfig, Code, Status};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -112,7 +112,7 @@ impl PeerState {
 #[derive(Clone)]
 pub(super) struct Peers {
     state: Arc<Mutex<PeerState>>,
-    hosts: Arc<[SimEnv]>,
+    hosts: Arc<[Env]>,
     control: Control,
     pub(super) count: u64,
 }
@@ -192,7 +192,7 @@ impl Peers {
 #[derive(Clone)]
 struct PeerService {
     peers: Peers,
-    env: SimEnv,
+    env: Env,
     server: u64,
 }
 
@@ -291,11 +291,11 @@ impl PeerService {
     }
 }
 
-pub(super) fn body(bytes: Bytes) -> BodyOf<SimEnv> {
+pub(super) fn body(bytes: Bytes) -> Body {
     if bytes.is_empty() { Body::Empty } else { Body::Checksummed(bytes) }
 }
 
-impl Chunk<SimEnv> for PeerService {
+impl Chunk for PeerService {
     async fn put(&self, call: Call, request: PutPartRequest, body: Bytes) -> Result<PutPartReply, Status> {
         let part =
             self.authorize(part_id(request.slice, request.index), PartRight::Write, request.capability)?;
@@ -306,11 +306,7 @@ impl Chunk<SimEnv> for PeerService {
         Ok(PutPartReply { outcome: self.store(part, &request, body, symptom).into(), ..Default::default() })
     }
 
-    async fn read(
-        &self,
-        call: Call,
-        range: ReadPartRequest,
-    ) -> Result<(ReadPartReply, BodyOf<SimEnv>), Status> {
+    async fn read(&self, call: Call, range: ReadPartRequest) -> Result<(ReadPartReply, Body), Status> {
         let part = self.authorize(part_id(range.slice, range.index), PartRight::Read, range.capability)?;
         let (reply, bytes) = self.read_range(&range, self.begin(&call, part).await?);
         if reply.sums != sums(part, range.offset as usize, &bytes) {
@@ -319,11 +315,7 @@ impl Chunk<SimEnv> for PeerService {
         Ok((reply, body(bytes)))
     }
 
-    async fn read_many(
-        &self,
-        call: Call,
-        request: ReadManyRequest,
-    ) -> Result<(ReadManyReply, BodyOf<SimEnv>), Status> {
+    async fn read_many(&self, call: Call, request: ReadManyRequest) -> Result<(ReadManyReply, Body), Status> {
         let ranges = request.ranges;
         assert!(
             ranges.len() <= 64 && ranges.iter().all(|range| range.length <= 64 << 10),

@@ -8,9 +8,9 @@ use super::peers::{PeerFault, PeerTraffic, Peers, Symptom};
 use super::slices::{LEAF, ModelSlice, clip, draw_length};
 use super::source::{BACKOFF_MAX, ModelSource};
 use crate::components::{Checked, Trial, ensure, swarm};
-use crate::machine::SimEnv;
 use bytes::Bytes;
 use mooseng_client::data::{DataError, SliceRange, SliceStore, SliceStoreConfig};
+use mooseng_core::env::Env;
 use mooseng_core::extent::SliceInfo;
 use mooseng_core::id::{PartId, ServerId};
 use mooseng_core::random::Rng;
@@ -79,7 +79,7 @@ struct ReadTrial {
     driver: Driver,
     peers: Peers,
     source: ModelSource,
-    store: SliceStore<SimEnv>,
+    store: SliceStore,
     /// The parts whose servers have accepted a report.
     reported: BTreeSet<PartId>,
 }

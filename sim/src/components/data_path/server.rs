@@ -5,7 +5,7 @@ use super::peers::{Peers, body};
 use super::slices::{LEAF, clip, part_id, sums};
 use crate::components::{Checked, Trial, ensure};
 use crate::lock;
-use crate::machine::{Fault, NodeId, SimEnv};
+use crate::machine::{Fault, NodeId, Simulated};
 use crate::plan::NodeName;
 use bytes::Bytes;
 use mooseng_chunk::ChunkServerConfig;
@@ -36,11 +36,11 @@ pub(super) struct TestedServer {
     pub(super) node: NodeId,
     pub(super) config: ChunkServerConfig,
     /// Calls as a metadata server.
-    pub(super) client: ChunkClient<SimEnv>,
+    pub(super) client: ChunkClient,
     pub(super) parts: BTreeMap<PartId, ExpectedPart>,
-    caller: SimEnv,
+    caller: Env,
     /// The settings for the next start, and the latest process.
-    process: Arc<Mutex<(ChunkServerConfig, SimEnv)>>,
+    process: Arc<Mutex<(ChunkServerConfig, Env)>>,
 }
 
 impl TestedServer {
@@ -98,12 +98,12 @@ impl TestedServer {
         self.client = connect(&self.caller, &self.config);
     }
 
-    pub(super) fn disk(&self) -> SimEnv {
+    pub(super) fn env(&self) -> Env {
         lock(&self.process).1.clone()
     }
 
     pub(super) fn deadline(&self) -> Instant {
-        self.caller.now() + ms(10_000)
+        self.caller.clock().now() + ms(10_000)
     }
 
     pub(super) async fn status(&self) -> Checked<ChunkStatusReply> {
@@ -113,7 +113,7 @@ impl TestedServer {
     /// The paths that begin with `prefix`.
     pub(super) async fn files(&self, prefix: &str) -> Checked<Vec<String>> {
         let directory = prefix.rsplit_once('/').unwrap_or_default().0;
-        let names = self.disk().list(directory).await.map_err(needless)?;
+        let names = self.env().disk().list(directory).await.map_err(needless)?;
         Ok(names
             .iter()
             .map(|name| format!("{directory}/{name}"))
@@ -155,11 +155,11 @@ impl TestedServer {
     /// Damages a part that has a file of its own, or undoes that.
     pub(super) async fn flip_bit(&mut self, part: PartId) -> Checked {
         let paths = self.files(&format!("store/parts/{:016x}-{:02x}", part.slice.raw(), part.index)).await?;
-        let disk = self.disk();
+        let env = self.env();
         if let (Some(path), Some(expected)) = (paths.first(), self.parts.get_mut(&part)) {
             expected.is_rotten ^= true;
             let byte = vec![expected.bytes[0] ^ u8::from(expected.is_rotten)];
-            let file = disk.open(path, OpenMode::Existing).await.map_err(needless)?;
+            let file = env.disk().open(path, OpenMode::Existing).await.map_err(needless)?;
             file.write_durably(0, byte.into()).await.map_err(needless)?;
         }
         Ok(())
@@ -234,7 +234,7 @@ impl PutPiece {
     }
 }
 
-pub(super) fn connect(env: &SimEnv, config: &ChunkServerConfig) -> ChunkClient<SimEnv> {
+pub(super) fn connect(env: &Env, config: &ChunkServerConfig) -> ChunkClient {
     ChunkClient::new(Channel::new(env, config.address.clone(), config.channel))
 }
 

@@ -8,11 +8,10 @@ use super::peers::{PeerCall, PeerFault, Peers, Symptom};
 use super::slices::{LEAF, ModelSlice, draw_class, draw_length};
 use super::source::{BACKOFF_MAX, ModelSource};
 use crate::components::{Checked, Trial, ensure, swarm};
-use crate::machine::SimEnv;
 use mooseng_client::ClientError;
 use mooseng_client::data::{DataError, ListedServer, SliceRange, SliceStore, SliceStoreConfig};
 use mooseng_core::class::StorageClass;
-use mooseng_core::env::Clock;
+use mooseng_core::env::{Clock, Env};
 use mooseng_core::extent::SliceInfo;
 use mooseng_core::namespace::Refusal;
 use mooseng_core::placement::{Candidate, host_of, place};
@@ -65,7 +64,7 @@ struct WriteTrial {
     driver: Driver,
     peers: Peers,
     source: ModelSource,
-    store: SliceStore<SimEnv>,
+    store: SliceStore,
     table_age: Duration,
     shares_hosts: bool,
     /// As at the start of the operation.
@@ -159,7 +158,7 @@ impl WriteTrial {
         while let Some(suspect) = self.suspects.values().find(|suspect| suspect.until.contains(&start)) {
             start = suspect.until.end;
         }
-        driver.env.sleep_until(start).await;
+        driver.env.clock().sleep_until(start).await;
     }
 
     /// Returns the calls of the last operation, and updates the suspects.

@@ -13,10 +13,10 @@ use super::cluster::draw_space;
 use super::workload::{Log, Workload};
 use super::{Checked, Trial, draw_weights, ensure, one_in, pick_ms, same};
 use crate::lock;
-use crate::machine::{Fault, MachineConfig, NanosRange, NodeId, Sim, SimEnv};
+use crate::machine::{Fault, MachineConfig, NanosRange, NodeId, Sim};
 use crate::plan::NodeName;
 use chunk_server::{ChunkServer, Disks};
-use mooseng_core::env::Address;
+use mooseng_core::env::{Address, Env};
 use mooseng_core::id::{ClusterId, GroupId, ReplicaId, ServerId};
 use mooseng_core::identity::Principal;
 use mooseng_core::namespace::Op;
@@ -59,7 +59,7 @@ struct Driver<'a> {
     config: MetaServerConfig,
     /// The leader, an operator, and the chunk servers.
     nodes: Vec<NodeId>,
-    channels: BTreeMap<NodeId, Channel<SimEnv>>,
+    channels: BTreeMap<NodeId, Channel>,
     /// The chunk servers that send heartbeats.
     running: BTreeMap<ServerId, ServerSpace>,
     racks: u64,
@@ -265,7 +265,7 @@ impl Driver<'_> {
         lock(&self.world).transcript.state_at(Instant::MAX).clone()
     }
 
-    fn channel(&mut self, node: NodeId) -> Channel<SimEnv> {
+    fn channel(&mut self, node: NodeId) -> Channel {
         let connect = || Channels::new(self.sim.env(node), self.config.channel).to(&self.config.address);
         self.channels.entry(node).or_insert_with(connect).clone()
     }

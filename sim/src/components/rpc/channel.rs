@@ -12,7 +12,7 @@ use crate::plan::NodeName;
 use futures::future::{FutureExt, LocalBoxFuture};
 use model::{Cause, Link, Model, Outcome};
 use mooseng_core::env::{
-    Address, Body, Clock, Env, FRAME_BODY_BYTES_MAX, FRAME_HEAD_BYTES_MAX, NetError, Received,
+    Address, Body, Clock, Env, FRAME_BODY_BYTES_MAX, FRAME_HEAD_BYTES_MAX, Machine, NetError, Received,
 };
 use mooseng_core::id::{ClusterId, ServerId};
 use mooseng_core::identity::{Role, Roles};
@@ -39,7 +39,7 @@ const METHODS: &[(&Method, usize)] = &[
     (&Method { served_by: Roles::of(&[Role::Chunk]), ..Method::open(5, "Chunk.Call", false) }, 1),
 ];
 
-type Lookup = Box<dyn Fn() -> Channel<ScriptedEnv>>;
+type Lookup = Box<dyn Fn() -> Channel>;
 
 struct Driver<'a> {
     trial: &'a mut Trial,
@@ -124,10 +124,10 @@ fn open(
 ) -> Lookup {
     let address = Address::new("server:1");
     if forwards_for.is_some() {
-        let channel = Channel::forwarding(env, address, config, forwards_for.map(claims));
+        let channel = Channel::forwarding(&env.env(), address, config, forwards_for.map(claims));
         return Box::new(move || channel.clone());
     }
-    let channels = Channels::new(env.clone(), ChannelConfig { server: None, ..config });
+    let channels = Channels::new(env.env(), ChannelConfig { server: None, ..config });
     channels.to_server(&Address::new("server:2"), ServerId(1));
     let count = if rng.chance(20_000) { CHANNELS_MAX } else { 3 };
     for other in 2..count {

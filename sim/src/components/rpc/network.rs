@@ -4,12 +4,14 @@ use super::packet::Packet;
 use super::same;
 use crate::components::{Checked, Trial};
 use crate::lock;
-use crate::machine::{SimEnv, SimExtent};
+use crate::machine::SimExtent;
 use crate::plan::NodeName;
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use futures::{StreamExt, channel::mpsc};
 use mooseng_core::env::{
-    Accepted, Address, Clock, Conn, Env, Frame, FrameReceiver, FrameSender, Listener, Net, NetError, Received,
+    Accepted, Address, Authority, Clock, Conn, Disk, Env, Frame, FrameReceiver, FrameSender, Job, JobOutput,
+    Listener, Machine, Net, NetError, Received, async_trait,
 };
 use mooseng_core::event::Event;
 use mooseng_core::identity::{
@@ -129,10 +131,9 @@ impl Wire {
     }
 }
 
+#[async_trait]
 impl FrameSender for Wire {
-    type Extent = SimExtent;
-
-    async fn send(&mut self, frame: Frame<SimExtent>) -> Result<(), NetError> {
+    async fn send(&mut self, frame: Frame) -> Result<(), NetError> {
         lock(&self.0).sent.push(Packet::decode(&frame));
         self.wait_for(|wire| {
             if wire.is_broken {
@@ -145,6 +146,7 @@ impl FrameSender for Wire {
     }
 }
 
+#[async_trait]
 impl FrameReceiver for Wire {
     async fn recv(&mut self) -> Arrival {
         self.wait_for(|wire| wire.arrivals.pop_front()).await
@@ -158,10 +160,6 @@ pub(super) struct ScriptedConn {
 }
 
 impl Conn for ScriptedConn {
-    type Extent = SimExtent;
-    type Sender = Wire;
-    type Receiver = Wire;
-
     fn who(&self) -> Option<&Claims> {
         self.who.as_ref()
     }
@@ -170,18 +168,17 @@ impl Conn for ScriptedConn {
         self.trust.clone()
     }
 
-    fn split(self) -> (Wire, Wire) {
-        (self.wire.clone(), self.wire)
+    fn split(self: Box<Self>) -> (Box<dyn FrameSender>, Box<dyn FrameReceiver>) {
+        (Box::new(self.wire.clone()), Box::new(self.wire))
     }
 }
 
-pub(super) type AcceptResult = Result<Accepted<ScriptedConn>, NetError>;
+pub(super) type AcceptResult = Result<Accepted, NetError>;
 
 pub(super) struct ScriptedListener(pub(super) mpsc::UnboundedReceiver<AcceptResult>);
 
+#[async_trait]
 impl Listener for ScriptedListener {
-    type Conn = ScriptedConn;
-
     async fn accept(&mut self) -> AcceptResult {
         self.0.next().await.unwrap_or_else(|| Err(reset()))
     }
@@ -193,7 +190,7 @@ impl Listener for ScriptedListener {
 
 #[derive(Clone)]
 pub(super) struct ScriptedEnv {
-    node: SimEnv,
+    node: Env,
     /// The connection attempts that the driver has not taken yet.
     pub(super) dials: Arc<Mutex<Vec<Peer>>>,
 }
@@ -211,27 +208,28 @@ impl ScriptedEnv {
     }
 }
 
+#[async_trait]
 impl Net for ScriptedEnv {
-    type Extent = SimExtent;
-    type Conn = ScriptedConn;
-    type Listener = ScriptedListener;
-
     fn adopt(&self, credential: &Credential) -> Result<(), IdentityError> {
-        self.node.adopt(credential)
+        self.node.net().adopt(credential)
     }
 
     fn identity(&self) -> Option<Claims> {
-        self.node.identity()
+        self.node.net().identity()
     }
 
-    async fn connect(&self, _: &Address) -> Result<ScriptedConn, NetError> {
+    async fn connect(&self, _: &Address) -> Result<Box<dyn Conn>, NetError> {
         let (peer, mut conn) = Peer::new(None);
         lock(&self.dials).push(peer);
         conn.who = Some(conn.wire.wait_for(|wire| wire.dial_answer.take()).await?);
-        Ok(conn)
+        Ok(Box::new(conn))
     }
 
-    async fn connect_anonymously(&self, address: &Address, _: Fingerprint) -> Result<ScriptedConn, NetError> {
+    async fn connect_anonymously(
+        &self,
+        address: &Address,
+        _: Fingerprint,
+    ) -> Result<Box<dyn Conn>, NetError> {
         self.connect(address).await
     }
 
@@ -240,37 +238,33 @@ impl Net for ScriptedEnv {
         address: &Address,
         _: Option<Fingerprint>,
         round_trip: &OnceLock<Duration>,
-    ) -> Result<ScriptedConn, NetError> {
-        let began = self.node.now();
+    ) -> Result<Box<dyn Conn>, NetError> {
+        let began = self.node.clock().now();
         let conn = self.connect(address).await?;
-        round_trip.get_or_init(|| self.node.now().since(began));
+        round_trip.get_or_init(|| self.node.clock().now().since(began));
         Ok(conn)
     }
 
-    async fn listen(&self, _: &Address) -> Result<ScriptedListener, NetError> {
+    async fn listen(&self, _: &Address) -> Result<Box<dyn Listener>, NetError> {
         unreachable!("the driver creates the listener")
     }
 }
 
-impl Env for ScriptedEnv {
-    type Authority = <SimEnv as Env>::Authority;
-    type Clock = SimEnv;
-    type Disk = SimEnv;
-    type Net = Self;
-
-    fn authority(&self) -> &Self::Authority {
+#[async_trait]
+impl Machine for ScriptedEnv {
+    fn authority(&self) -> &dyn Authority {
         self.node.authority()
     }
 
-    fn clock(&self) -> &SimEnv {
-        &self.node
+    fn clock(&self) -> &dyn Clock {
+        self.node.clock()
     }
 
-    fn disk(&self) -> &SimEnv {
-        &self.node
+    fn disk(&self) -> &dyn Disk {
+        self.node.disk()
     }
 
-    fn net(&self) -> &Self {
+    fn net(&self) -> &dyn Net {
         self
     }
 
@@ -278,11 +272,11 @@ impl Env for ScriptedEnv {
         self.node.rng(purpose, key)
     }
 
-    fn spawn(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
+    fn spawn(&self, name: &'static str, task: BoxFuture<'static, ()>) {
         self.node.spawn(name, task);
     }
 
-    async fn compute<T: Send + 'static>(&self, _: usize, job: impl FnOnce() -> T + Send + 'static) -> T {
+    async fn compute(&self, _: usize, job: Job) -> JobOutput {
         job()
     }
 

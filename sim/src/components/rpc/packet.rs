@@ -46,7 +46,7 @@ impl Packet {
         Self::new(Kind::Refusal, number, Payload::of(detail).message())
     }
 
-    pub(super) fn decode(frame: &Frame<SimExtent>) -> Self {
+    pub(super) fn decode(frame: &Frame) -> Self {
         let header = Header::decode(&frame.head).expect("the component sends valid headers");
         let message = frame.head.slice(HEADER_BYTES..);
         match header.kind {

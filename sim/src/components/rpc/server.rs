@@ -12,7 +12,7 @@ use crate::plan::NodeName;
 use futures::channel::mpsc;
 use futures::future::{FutureExt, abortable};
 use model::{Class, HIGH_PRIORITY_CALLS_MAX, Handshake, Model, Pool, Who, refusal};
-use mooseng_core::env::{Accepted, Address, Body, Clock, Env, FRAME_BODY_BYTES_MAX};
+use mooseng_core::env::{Accepted, Address, Body, Clock, Env, FRAME_BODY_BYTES_MAX, Machine};
 use mooseng_core::id::ClusterId;
 use mooseng_core::random::Rng;
 use mooseng_net::proto::rpc::StatusCode;
@@ -83,9 +83,14 @@ pub(super) fn play(trial: &mut Trial) -> Checked {
     driver.trial.log.step(|| format!("{config:?}"));
     let service = |methods| Service { methods, started: driver.started.clone() };
     let handler = (service(0..2), service(2..4));
-    let (server, stop) =
-        abortable(serve(env.clone(), ScriptedListener(accepted), handler, config, driver.admission.clone()));
-    env.spawn("server", server.map(drop));
+    let (server, stop) = abortable(serve(
+        env.env(),
+        Box::new(ScriptedListener(accepted)),
+        handler,
+        config,
+        driver.admission.clone(),
+    ));
+    env.spawn("server", server.map(drop).boxed());
     for step in 0..600 {
         if step == 550 {
             driver.trial.log.step(|| "stop the server".into());
@@ -199,7 +204,7 @@ impl Driver<'_> {
         let address = Address::new(format!("[fd00::{host}]:{}", rng.below(60_000)));
         log.step(|| format!("{who:?} connects from {address}"));
         // A stopped server has no listener, so the connection is dropped.
-        self.listener.unbounded_send(Ok(Accepted { conn, peer: address.clone() })).ok();
+        self.listener.unbounded_send(Ok(Accepted { conn: Box::new(conn), peer: address.clone() })).ok();
         let until = self.model.now + self.model.config.hello_max;
         self.model.accept(Handshake { peer, who, host, address, until });
     }

@@ -7,7 +7,6 @@ use super::cluster::{Cluster, LEASE, LIFETIME, ROOT, States, needed, session_con
 use super::support::{Draw, create, inode_of, mkdir, name, same};
 use crate::components::{Checked, Trial, ensure};
 use crate::lock;
-use crate::machine::SimEnv;
 use futures::future::{BoxFuture, FutureExt};
 use mooseng_client::cache::{CacheConfig, CacheListener, Invalidation};
 use mooseng_client::{ClientError, Hold, Session, SessionConfig};
@@ -26,7 +25,7 @@ const PROMPT: Duration = Duration::from_millis(150);
 
 /// A kernel's cache: the version of each inode.
 #[derive(Clone)]
-struct Kernel(SimEnv, Arc<Mutex<BTreeMap<InodeId, u64>>>);
+struct Kernel(Env, Arc<Mutex<BTreeMap<InodeId, u64>>>);
 
 impl CacheListener for Kernel {
     fn before_change(&self, inodes: &[InodeId]) {
@@ -47,9 +46,9 @@ impl CacheListener for Kernel {
 }
 
 struct Client {
-    session: Mutex<Session<SimEnv>>,
+    session: Mutex<Session>,
     kernel: Kernel,
-    holds: Mutex<Vec<(SessionId, Hold<SimEnv>)>>,
+    holds: Mutex<Vec<(SessionId, Hold)>>,
     states: States,
     /// The names of creates that failed with the promise that they never take effect.
     never_created: Mutex<Vec<usize>>,
@@ -200,7 +199,7 @@ impl Client {
         }))
     }
 
-    fn session(&self) -> Session<SimEnv> {
+    fn session(&self) -> Session {
         lock(&self.session).clone()
     }
 

@@ -2,14 +2,14 @@
 
 use super::support::Draw;
 use crate::components::{Checked, Trial, ensure};
-use crate::machine::{Fault, NodeId, SimEnv};
+use crate::machine::{Fault, NodeId};
 use crate::plan::NodeName;
 use crate::{lock, programs};
 use mooseng_chunk::ChunkServerConfig;
 use mooseng_client::SessionConfig;
 use mooseng_client::mount::{AccessMode, Mount, MountConfig};
 use mooseng_core::class::StorageClass;
-use mooseng_core::env::Address;
+use mooseng_core::env::{Address, Env};
 use mooseng_core::id::{ClusterId, GroupId, InodeId, ReplicaId, ServerId, SessionId};
 use mooseng_core::identity::Principal;
 use mooseng_core::level::Level;
@@ -34,7 +34,7 @@ const CLUSTER: ClusterId = ClusterId(1);
 const SERVER: NodeName = NodeName::Server(1);
 const ADDRESS: &str = "meta-1:9421";
 
-pub(super) type SharedMount = Arc<Mount<SimEnv>>;
+pub(super) type SharedMount = Arc<Mount>;
 
 /// The newest state of each group.
 #[derive(Clone, Default)]

@@ -6,13 +6,14 @@ use super::fields::is_zero;
 use crate::components::{Checked, StepLog, Trial, ensure, swarm};
 use crate::lock;
 use crate::machine::{
-    Fault, FileEdit, FileView, MachineConfig, MachineEvent, NanosRange, NodeId, OperationKind, Sim, SimEnv,
-    SimEvent, Timing, Trigger,
+    Fault, FileEdit, FileView, MachineConfig, MachineEvent, NanosRange, NodeId, OperationKind, Sim, SimEvent,
+    Timing, Trigger,
 };
 use crate::plan::NodeName;
 use bytes::Bytes;
 use futures::channel::oneshot;
 use futures::future::{Either, select};
+use mooseng_core::env::Env;
 use mooseng_core::random::{Rng, mix};
 use mooseng_core::time::Instant;
 use rand_chacha::ChaCha8Rng;
@@ -151,7 +152,7 @@ impl<'a> Host<'a> {
         self.apply(|node| Fault::DiskFull { node, free_bytes, for_ms: None });
     }
 
-    pub(super) fn env(&self) -> SimEnv {
+    pub(super) fn env(&self) -> Env {
         self.sim.env(self.node)
     }
 

@@ -6,12 +6,13 @@
 use super::host::{Damage, Host, IDLE};
 use super::journal_image::{DATA_BYTES, JournalImage, Verdict};
 use crate::components::{Checked, Trial, ensure, swarm};
-use crate::machine::{OperationKind, SimEnv};
+use crate::machine::OperationKind;
 use crate::plan::NodeName;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::channel::oneshot;
 use futures::future::BoxFuture;
+use mooseng_core::env::Env;
 use mooseng_core::random::Rng;
 use mooseng_storage::{Journal, JournalConfig, JournalRecord, Position, StorageError, StreamId};
 use std::collections::{BTreeSet, VecDeque};
@@ -25,7 +26,7 @@ pub(super) fn play(trial: &mut Trial) -> Checked {
     let mut config = draw_config(&mut host);
     for exists in [false, true] {
         let config = config.clone();
-        let format = |env| async move { Journal::<SimEnv>::format(&env, DIRECTORY, &config).await };
+        let format = |env| async move { Journal::format(&env, DIRECTORY, &config).await };
         let formatted = host.sim.run_process(host.node, IDLE, format).ok_or("formatting never ends")?;
         ensure!(formatted.is_err() == exists, "formatting returned {formatted:?}");
         host.stop()?;
@@ -75,11 +76,7 @@ fn damage(host: &mut Host<'_>, model: &mut JournalModel) {
 }
 
 /// Opens the journal and checks the recovery. `None` if it rightly fails.
-fn open(
-    host: &mut Host<'_>,
-    config: &JournalConfig,
-    model: &mut JournalModel,
-) -> Checked<Option<Journal<SimEnv>>> {
+fn open(host: &mut Host<'_>, config: &JournalConfig, model: &mut JournalModel) -> Checked<Option<Journal>> {
     let changes = |host: &Host<'_>| host.count(OperationKind::Write) + host.count(OperationKind::Names);
     let (image, changes_before) = (JournalImage::read(&host.files()), changes(host));
     let (env, config, refuses) = (host.env(), config.clone(), host.one_in(16));
@@ -205,7 +202,7 @@ impl JournalModel {
 struct JournalDriver<'a, 'b> {
     host: &'a mut Host<'b>,
     model: &'a mut JournalModel,
-    journal: Journal<SimEnv>,
+    journal: Journal,
     config: JournalConfig,
     streams: u64,
     /// One for each queued request.

@@ -4,11 +4,11 @@
 use super::fields::number;
 use super::host::{Damage, Host};
 use crate::components::{Checked, Trial, ensure, swarm};
-use crate::machine::{FileEdit, SimEnv};
+use crate::machine::FileEdit;
 use crate::plan::NodeName;
 use bytes::Bytes;
 use mooseng_core::checksum::crc32c_of;
-use mooseng_core::env::DiskError;
+use mooseng_core::env::{DiskError, Env};
 use mooseng_core::id::GroupId;
 use mooseng_core::random::Rng;
 use mooseng_storage::{Manifest, SnapshotReader, SnapshotWriter, StorageError, snapshot};
@@ -65,7 +65,7 @@ pub(super) fn play(trial: &mut Trial) -> Checked {
     })
 }
 
-async fn read(env: SimEnv, index: u64) -> Result<Option<Contents>, StorageError> {
+async fn read(env: Env, index: u64) -> Result<Option<Contents>, StorageError> {
     let (mut reader, manifest) = match SnapshotReader::open(&env, DIRECTORY, index).await {
         Err(StorageError::Absent { .. }) => return Ok(None),
         opened => opened?,

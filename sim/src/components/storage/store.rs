@@ -8,12 +8,12 @@ use super::store_faults::damage;
 use super::store_image::{DIRECTORY, LEAF_BYTES, StoreImage};
 use super::store_model::{PartQuery, StoreCall, StoreModel, StoreReply, StoreResult, brief};
 use crate::components::{Checked, Trial, ensure, swarm};
-use crate::machine::{Fault, SimEnv};
+use crate::machine::{Fault, SimExtent};
 use crate::plan::NodeName;
 use bytes::Bytes;
 use futures::channel::oneshot;
 use mooseng_core::checksum::leaves;
-use mooseng_core::env::{Body, DiskError};
+use mooseng_core::env::{Body, DiskError, Env};
 use mooseng_core::id::{PartId, SliceId, Slot};
 use mooseng_core::random::Rng;
 use mooseng_storage::{StorageError, Store, StoreConfig, StoreError};
@@ -39,7 +39,7 @@ pub(super) fn play(trial: &mut Trial) -> Checked {
     let mut config = draw_config(&mut host, small_bytes_max);
     for exists in [false, true] {
         let config = config.clone();
-        let format = |env| async move { Store::<SimEnv>::format(&env, DIRECTORY, &config).await };
+        let format = |env| async move { Store::format(&env, DIRECTORY, &config).await };
         let formatted = host.sim.run_process(host.node, IDLE, format).ok_or("formatting never ends")?;
         ensure!(formatted.is_err() == exists, "formatting returned {formatted:?}");
         host.stop()?;
@@ -86,7 +86,7 @@ fn draw_config(host: &mut Host<'_>, small_bytes_max: u32) -> StoreConfig {
 }
 
 /// Opens the store and checks the recovery. `None` if it rightly fails.
-fn open(host: &mut Host<'_>, config: &StoreConfig, model: &mut StoreModel) -> Checked<Option<Store<SimEnv>>> {
+fn open(host: &mut Host<'_>, config: &StoreConfig, model: &mut StoreModel) -> Checked<Option<Store>> {
     host.log.step(|| format!("open with {config:?}"));
     let (image, env, config) = (StoreImage::read(host), host.env(), config.clone());
     let expected = image.recover();
@@ -151,7 +151,7 @@ pub(super) struct StoreDriver<'a, 'b> {
     pub(super) host: &'a mut Host<'b>,
     pub(super) model: &'a mut StoreModel,
     pub(super) mix: &'a StoreMix,
-    pub(super) store: Store<SimEnv>,
+    pub(super) store: Store,
     pub(super) config: StoreConfig,
     pub(super) state: DriverState,
 }
@@ -357,7 +357,7 @@ impl StoreDriver<'_, '_> {
     }
 }
 
-async fn perform(store: Store<SimEnv>, call: StoreCall) -> StoreResult {
+async fn perform(store: Store, call: StoreCall) -> StoreResult {
     let data = |(data, sums)| StoreReply::Data(sums, data);
     Ok(match call {
         StoreCall::Put(part, data) => {
@@ -371,7 +371,9 @@ async fn perform(store: Store<SimEnv>, call: StoreCall) -> StoreResult {
                 let bytes = match range.data {
                     Body::Empty => Bytes::new(),
                     Body::Bytes(bytes) | Body::Checksummed(bytes) => bytes,
-                    Body::Extent(extent) => extent.bytes().map_err(|_| StoreError::Damaged)?,
+                    Body::Extent(extent) => {
+                        extent.downcast::<SimExtent>().bytes().map_err(|_| StoreError::Damaged)?
+                    }
                 };
                 StoreReply::Data(range.sums, bytes)
             }

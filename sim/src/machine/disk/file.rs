@@ -1,18 +1,18 @@
 //! The `Disk`, `File` and `Extent` implementations that tasks use.
 
-use super::super::env::SimEnv;
+use super::super::env::SimProcess;
 use super::super::slab::SlabKey;
 use super::operation::{DiskFuture, DiskOp, DiskReply};
 use bytes::Bytes;
-use mooseng_core::env::{Disk, DiskError, DiskSpace, Extent, File, OpenMode};
+use mooseng_core::env::{Disk, DiskError, DiskSpace, Extent, File, OpenMode, async_trait};
 use std::fmt;
 use std::sync::Arc;
 
 #[derive(Clone)]
-pub struct SimFile(Arc<FileHandleState>);
+struct SimFile(Arc<FileHandleState>);
 
 struct FileHandleState {
-    env: SimEnv,
+    env: SimProcess,
     key: SlabKey,
     path: Arc<str>,
     pin: Arc<()>,
@@ -27,7 +27,7 @@ pub struct SimExtent {
 }
 
 impl SimExtent {
-    pub(crate) fn location(&self) -> (&SimEnv, SlabKey, &Arc<str>) {
+    pub(crate) fn location(&self) -> (&SimProcess, SlabKey, &Arc<str>) {
         (&self.handle.0.env, self.handle.0.key, &self.handle.0.path)
     }
 }
@@ -44,22 +44,20 @@ impl Extent for SimExtent {
     }
 }
 
-impl SimEnv {
+impl SimProcess {
     fn submit(&self, path: &str, work: DiskOp) -> DiskFuture {
         DiskFuture::new(self.clone(), path.into(), work)
     }
 }
 
-impl Disk for SimEnv {
-    type Extent = SimExtent;
-    type File = SimFile;
-
-    async fn open(&self, path: &str, mode: OpenMode) -> Result<SimFile, DiskError> {
+#[async_trait]
+impl Disk for SimProcess {
+    async fn open(&self, path: &str, mode: OpenMode) -> Result<Arc<dyn File>, DiskError> {
         let path: Arc<str> = path.into();
         let reply =
             DiskFuture::new(self.clone(), path.clone(), DiskOp::Open { new: mode == OpenMode::New }).await?;
         let DiskReply::Opened(key, pin) = reply else { unreachable!("Open returns a file") };
-        Ok(SimFile(Arc::new(FileHandleState { env: self.clone(), key, path, pin })))
+        Ok(Arc::new(SimFile(Arc::new(FileHandleState { env: self.clone(), key, path, pin }))))
     }
 
     async fn rename(&self, source: &str, target: &str) -> Result<(), DiskError> {
@@ -99,9 +97,8 @@ impl SimFile {
     }
 }
 
+#[async_trait]
 impl File for SimFile {
-    type Extent = SimExtent;
-
     async fn read_at(&self, offset: u64, len: usize) -> Result<Bytes, DiskError> {
         let DiskReply::Bytes(bytes) = self.submit(|file| DiskOp::Read { file, offset, len }).await? else {
             unreachable!("Read returns bytes")
@@ -128,13 +125,13 @@ impl File for SimFile {
         self.submit(|file| DiskOp::SetLength { file, length }).await.map(drop)
     }
 
-    async fn extent(&self, offset: u64, len: u64) -> Result<SimExtent, DiskError> {
+    async fn extent(&self, offset: u64, len: u64) -> Result<Arc<dyn Extent>, DiskError> {
         let length = self.length().await?;
         if offset.checked_add(len).is_none_or(|end| end > length) {
             let what = format!("{len} bytes at {offset} exceed the file length of {length}");
             return Err(DiskError::Io { path: self.0.path.to_string(), what });
         }
         assert!(Arc::strong_count(&self.0.pin) > 1, "the disk tracks every open file");
-        Ok(SimExtent { handle: self.clone(), offset, len })
+        Ok(Arc::new(SimExtent { handle: self.clone(), offset, len }))
     }
 }

@@ -12,7 +12,7 @@ mod neighbours;
 mod operation;
 mod pages;
 
-pub use file::{SimExtent, SimFile};
+pub use file::SimExtent;
 pub(crate) use inspect::{FileEdit, FileView};
 pub(crate) use operation::DiskOperation;
 

@@ -2,7 +2,7 @@
 //! drops its future, because disk I/O cannot be cancelled.
 
 use super::super::config::NanosRange;
-use super::super::env::SimEnv;
+use super::super::env::SimProcess;
 use super::super::node::NodeId;
 use super::super::observe::SimEvent;
 use super::super::queue::Scheduled;
@@ -361,7 +361,7 @@ impl SimWorld {
 
 /// A future that starts a disk operation and waits for its result.
 pub(super) struct DiskFuture {
-    env: SimEnv,
+    env: SimProcess,
     state: FutureState,
 }
 
@@ -373,7 +373,7 @@ enum FutureState {
 }
 
 impl DiskFuture {
-    pub(super) fn new(env: SimEnv, path: Arc<str>, op: DiskOp) -> Self {
+    pub(super) fn new(env: SimProcess, path: Arc<str>, op: DiskOp) -> Self {
         Self { env, state: FutureState::Idle(path, op) }
     }
 }

@@ -1,6 +1,6 @@
 //! Connection setup: listen, connect and the TCP handshake, which also checks both certificates.
 
-use super::super::env::SimEnv;
+use super::super::env::SimProcess;
 use super::super::node::NodeId;
 use super::super::queue::Scheduled;
 use super::super::slab::SlabKey;
@@ -10,7 +10,7 @@ use super::connection::{Endpoint, Stage, TcpConnection, TcpPipe};
 use super::stream::SimConn;
 use super::{EPHEMERAL_PORT_FIRST, Listening};
 use crate::machine::disk::SimExtent;
-use mooseng_core::env::{Accepted, Address, Listener, Net, NetError};
+use mooseng_core::env::{Accepted, Address, Conn, Listener, Net, NetError, async_trait};
 use mooseng_core::identity::records::Dialler;
 use mooseng_core::identity::{Claims, Credential, Fingerprint, IdentityError};
 use mooseng_core::time::WallTime;
@@ -18,8 +18,8 @@ use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::task::{Context, Poll, Waker};
 
-pub struct SimListener {
-    env: SimEnv,
+struct SimListener {
+    env: SimProcess,
     address: Address,
     port: u16,
     serial: u64,
@@ -39,11 +39,8 @@ fn parse(address: &Address) -> Option<(&str, u16)> {
     Some((host, port.parse().ok()?))
 }
 
-impl Net for SimEnv {
-    type Extent = SimExtent;
-    type Conn = SimConn;
-    type Listener = SimListener;
-
+#[async_trait]
+impl Net for SimProcess {
     fn adopt(&self, credential: &Credential) -> Result<(), IdentityError> {
         self.keyring(&self.shared.lock()).adopt(credential)
     }
@@ -52,25 +49,25 @@ impl Net for SimEnv {
         self.keyring(&self.shared.lock()).claims()
     }
 
-    async fn connect(&self, address: &Address) -> Result<SimConn, NetError> {
+    async fn connect(&self, address: &Address) -> Result<Box<dyn Conn>, NetError> {
         let dialler = self.world().map(|world| self.keyring(&world).dialler());
         let Some(dialler) = dialler else { return std::future::pending().await };
         let dialler = dialler.map_err(|why| untrusted_at(address, why))?;
         let mut connecting = Connecting { env: self, address, dialler, key: None };
-        poll_fn(|context| connecting.poll(context)).await
+        Ok(Box::new(poll_fn(|context| connecting.poll(context)).await?))
     }
 
     async fn connect_anonymously(
         &self,
         address: &Address,
         authority: Fingerprint,
-    ) -> Result<SimConn, NetError> {
+    ) -> Result<Box<dyn Conn>, NetError> {
         let mut connecting =
             Connecting { env: self, address, dialler: Dialler::Anonymous(authority), key: None };
-        poll_fn(|context| connecting.poll(context)).await
+        Ok(Box::new(poll_fn(|context| connecting.poll(context)).await?))
     }
 
-    async fn listen(&self, address: &Address) -> Result<SimListener, NetError> {
+    async fn listen(&self, address: &Address) -> Result<Box<dyn Listener>, NetError> {
         let refuse = |what: &str| NetError::Listen { address: address.clone(), what: what.into() };
         let mut world = self.shared.lock();
         let world = &mut *world;
@@ -94,14 +91,14 @@ impl Net for SimEnv {
             world.network.listeners.insert((self.node, port), listening);
         }
         let address = Address::new(format!("{host}:{port}"));
-        Ok(SimListener { env: self.clone(), address, port, serial })
+        Ok(Box::new(SimListener { env: self.clone(), address, port, serial }))
     }
 }
 
 /// A connection attempt. If it is dropped early, the peer may already have accepted the connection and will
 /// see a reset.
 struct Connecting<'a> {
-    env: &'a SimEnv,
+    env: &'a SimProcess,
     address: &'a Address,
     dialler: Dialler,
     key: Option<SlabKey>,
@@ -162,7 +159,7 @@ impl Drop for Connecting<'_> {
 impl SimWorld {
     fn begin_connecting(
         &mut self,
-        env: &SimEnv,
+        env: &SimProcess,
         (target, port): (NodeId, u16),
         dialler: Dialler,
         waker: &Waker,
@@ -288,10 +285,9 @@ impl SimWorld {
     }
 }
 
+#[async_trait]
 impl Listener for SimListener {
-    type Conn = SimConn;
-
-    async fn accept(&mut self) -> Result<Accepted<SimConn>, NetError> {
+    async fn accept(&mut self) -> Result<Accepted, NetError> {
         poll_fn(|context| self.poll_accept(context)).await
     }
 
@@ -301,7 +297,7 @@ impl Listener for SimListener {
 }
 
 impl SimListener {
-    fn poll_accept(&mut self, context: &mut Context<'_>) -> Poll<Result<Accepted<SimConn>, NetError>> {
+    fn poll_accept(&mut self, context: &mut Context<'_>) -> Poll<Result<Accepted, NetError>> {
         let mut guard = self.env.shared.lock();
         let world = &mut *guard;
         let Some(listening) = world.network.listeners.get_mut(&(self.env.node, self.port)) else {
@@ -316,7 +312,10 @@ impl SimListener {
             let peer = Address::new(format!("{}:{port}", world.node(source).name));
             let caller = connection.handshake.clone().and_then(Result::ok).and_then(|(_, caller)| caller);
             drop(guard);
-            return Poll::Ready(Ok(Accepted { conn: SimConn::new(&self.env, key, 1, caller), peer }));
+            return Poll::Ready(Ok(Accepted {
+                conn: Box::new(SimConn::new(&self.env, key, 1, caller)),
+                peer,
+            }));
         }
         world.actions.park(&mut listening.waker, context.waker());
         Poll::Pending

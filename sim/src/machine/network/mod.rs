@@ -8,9 +8,6 @@ mod link;
 mod packet;
 mod stream;
 
-pub use connect::SimListener;
-pub use stream::{SimConn, SimReceiver, SimSender};
-
 use super::config::NetworkConfig;
 use super::node::NodeId;
 use super::slab::{Slab, SlabKey};

@@ -1,7 +1,7 @@
 //! The sender and receiver halves of a connection, as tasks use them.
 
 use super::super::disk::SimExtent;
-use super::super::env::SimEnv;
+use super::super::env::SimProcess;
 use super::super::node::NodeId;
 use super::super::observe::SimEvent;
 use super::super::queue::Scheduled;
@@ -13,7 +13,7 @@ use super::packet::{Packet, PacketPayload, wire_bytes};
 use bytes::Bytes;
 use mooseng_core::env::{
     Body, Conn, FRAME_BODY_BYTES_MAX, FRAME_HEAD_BYTES_MAX, Frame, FrameReceiver, FrameSender, NetError,
-    Received,
+    Received, async_trait,
 };
 use mooseng_core::identity::{Claims, Trust};
 use mooseng_core::random::Rng;
@@ -24,28 +24,28 @@ use std::task::{Context, Poll, Waker};
 /// A process's handle to one side of a connection.
 #[derive(Clone)]
 struct Socket {
-    env: SimEnv,
+    env: SimProcess,
     key: SlabKey,
     side: u8,
 }
 
-pub struct SimConn {
+pub(super) struct SimConn {
     sender: SimSender,
     receiver: SimReceiver,
     who: Option<Claims>,
     trust: Trust,
 }
 
-pub struct SimSender(Socket);
+pub(super) struct SimSender(Socket);
 
-pub struct SimReceiver(Socket);
+pub(super) struct SimReceiver(Socket);
 
 fn closed(what: &str) -> NetError {
     NetError::Closed { what: what.into() }
 }
 
 impl SimConn {
-    pub(super) fn new(env: &SimEnv, key: SlabKey, side: u8, who: Option<Claims>) -> Self {
+    pub(super) fn new(env: &SimProcess, key: SlabKey, side: u8, who: Option<Claims>) -> Self {
         let socket = Socket { env: env.clone(), key, side };
         let trust = env.keyring(&env.shared.lock()).trust();
         Self { sender: SimSender(socket.clone()), receiver: SimReceiver(socket), who, trust }
@@ -53,10 +53,6 @@ impl SimConn {
 }
 
 impl Conn for SimConn {
-    type Extent = SimExtent;
-    type Sender = SimSender;
-    type Receiver = SimReceiver;
-
     fn who(&self) -> Option<&Claims> {
         self.who.as_ref()
     }
@@ -65,23 +61,22 @@ impl Conn for SimConn {
         self.trust.clone()
     }
 
-    fn split(self) -> (SimSender, SimReceiver) {
-        (self.sender, self.receiver)
+    fn split(self: Box<Self>) -> (Box<dyn FrameSender>, Box<dyn FrameReceiver>) {
+        (Box::new(self.sender), Box::new(self.receiver))
     }
 }
 
+#[async_trait]
 impl FrameSender for SimSender {
-    type Extent = SimExtent;
-
-    fn send(&mut self, frame: Frame<SimExtent>) -> impl Future<Output = Result<(), NetError>> + Send {
-        Sending { socket: &self.0, frame: Some(frame), waited: false }
+    async fn send(&mut self, frame: Frame) -> Result<(), NetError> {
+        Sending { socket: &self.0, frame: Some(frame), waited: false }.await
     }
 }
 
 /// The future of one `send`.
 struct Sending<'a> {
     socket: &'a Socket,
-    frame: Option<Frame<SimExtent>>,
+    frame: Option<Frame>,
     waited: bool,
 }
 
@@ -109,7 +104,7 @@ impl Drop for Sending<'_> {
 }
 
 impl Socket {
-    fn poll_send(&self, frame: &Frame<SimExtent>, waker: &Waker) -> Poll<Result<(), NetError>> {
+    fn poll_send(&self, frame: &Frame, waker: &Waker) -> Poll<Result<(), NetError>> {
         let (head, body) = (frame.head.len(), frame.body.len());
         if head > FRAME_HEAD_BYTES_MAX || body > FRAME_BODY_BYTES_MAX as u64 {
             let what = format!("a header of {head} bytes and a body of {body} bytes");
@@ -155,18 +150,12 @@ impl Socket {
 }
 
 impl SimWorld {
-    fn send(
-        &mut self,
-        socket: &Socket,
-        target: NodeId,
-        frame: &Frame<SimExtent>,
-        bytes: u64,
-    ) -> Result<(), NetError> {
+    fn send(&mut self, socket: &Socket, target: NodeId, frame: &Frame, bytes: u64) -> Result<(), NetError> {
         let (key, side, source, now) = (socket.key, socket.side, socket.env.node, self.now);
         let body = match &frame.body {
             Body::Empty => Bytes::new(),
             Body::Bytes(bytes) | Body::Checksummed(bytes) => bytes.clone(),
-            Body::Extent(extent) => match self.read_extent(extent) {
+            Body::Extent(extent) => match self.read_extent(extent.downcast()) {
                 Ok(bytes) => bytes,
                 Err(error) => {
                     // The header already announced a body that cannot be sent.
@@ -277,6 +266,7 @@ impl Drop for SimSender {
     }
 }
 
+#[async_trait]
 impl FrameReceiver for SimReceiver {
     async fn recv(&mut self) -> Result<Option<Received>, NetError> {
         poll_fn(|context| self.poll_recv(context)).await

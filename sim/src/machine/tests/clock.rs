@@ -2,6 +2,7 @@
 
 use super::super::{Fault, MachineConfig, NodeConfig, Sim};
 use super::{A, LIMIT, a, alone, inject, millis};
+use crate::machine::Simulated;
 use mooseng_core::env::{Clock, Env, sleep};
 use std::time::Duration;
 

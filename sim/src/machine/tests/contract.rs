@@ -1,8 +1,9 @@
 //! Runs the `Env` contract suite on calm and random configurations.
 
-use super::super::{MachineConfig, SimEnv};
+use super::super::MachineConfig;
 use super::{LIMIT, world_of};
-use mooseng_core::env::Address;
+use crate::machine::Simulated;
+use mooseng_core::env::{Address, Env};
 use mooseng_core::random::stream;
 use std::future::Future;
 
@@ -23,7 +24,7 @@ fn config(seed: u64) -> MachineConfig {
     config
 }
 
-fn alone<F: Future<Output = ()> + Send + 'static>(case: impl Fn(SimEnv) -> F) {
+fn alone<F: Future<Output = ()> + Send + 'static>(case: impl Fn(Env) -> F) {
     for seed in 0..SEEDS {
         let (mut sim, nodes) = world_of(seed, config(seed), &["one"]);
         let env = sim.env(nodes[0]);
@@ -31,7 +32,7 @@ fn alone<F: Future<Output = ()> + Send + 'static>(case: impl Fn(SimEnv) -> F) {
     }
 }
 
-fn pair<F, G>(listen: impl Fn(SimEnv, Address) -> F, dial: impl Fn(SimEnv, Address) -> G)
+fn pair<F, G>(listen: impl Fn(Env, Address) -> F, dial: impl Fn(Env, Address) -> G)
 where
     F: Future<Output = ()> + Send + 'static,
     G: Future<Output = ()> + Send + 'static,

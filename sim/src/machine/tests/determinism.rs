@@ -1,7 +1,8 @@
 //! The same seed produces the same run on any thread, and different seeds produce different runs.
 
-use super::super::{Fault, MachineConfig, NodeConfig, Sim, SimEnv};
+use super::super::{Fault, MachineConfig, NodeConfig, Sim};
 use super::{frame, millis};
+use crate::machine::Simulated;
 use bytes::Bytes;
 use mooseng_core::env::{
     Address, Conn, Disk, Env, File, FrameReceiver, FrameSender, Listener, Net, OpenMode, sleep, timeout,
@@ -9,7 +10,7 @@ use mooseng_core::env::{
 use mooseng_core::random::{Rng, stream};
 
 /// Appends each received frame to a file, syncs, and replies.
-async fn serve(env: SimEnv) {
+async fn serve(env: Env) {
     let address = Address::new(format!("{}:1", env.name()));
     let Ok(mut listener) = env.net().listen(&address).await else { return };
     let file = match env.disk().open("log", OpenMode::Existing).await {
@@ -38,7 +39,7 @@ async fn serve(env: SimEnv) {
 }
 
 /// Sends requests to random servers forever, with a timeout.
-async fn run_client(env: SimEnv, servers: u64) {
+async fn run_client(env: Env, servers: u64) {
     let mut rng = env.rng("ask", 0);
     loop {
         let target = Address::new(format!("server-{}:1", rng.below(servers)));

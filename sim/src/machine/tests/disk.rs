@@ -1,30 +1,31 @@
 //! Which disk states a power cut can and cannot leave behind.
 
-use super::super::{Fault, NodeId, Sim, SimEnv, SimFile};
+use super::super::{Fault, NodeId, Sim};
 use super::{A, LIMIT, alone, inject, run_on};
 use bytes::Bytes;
 use futures::FutureExt;
 use mooseng_core::env::{Disk, DiskError, Env, File, OpenMode, sleep};
 use std::collections::BTreeSet;
 use std::future::Future;
+use std::sync::Arc;
 use std::time::Duration;
 
 pub(super) const SEEDS: u64 = 60;
 
-pub(super) async fn create(env: &SimEnv, path: &str, byte: u8, len: usize) -> SimFile {
+pub(super) async fn create(env: &Env, path: &str, byte: u8, len: usize) -> Arc<dyn File> {
     let file = env.disk().open(path, OpenMode::New).await.unwrap();
     file.write_at(0, Bytes::from(vec![byte; len])).await.unwrap();
     file
 }
 
-pub(super) async fn create_durable(env: &SimEnv, path: &str, byte: u8, len: usize) -> SimFile {
+pub(super) async fn create_durable(env: &Env, path: &str, byte: u8, len: usize) -> Arc<dyn File> {
     let file = create(env, path, byte, len).await;
     file.sync().await.unwrap();
     env.disk().sync_dir("").await.unwrap();
     file
 }
 
-pub(super) async fn read_all(env: &SimEnv, path: &str) -> Result<Vec<u8>, DiskError> {
+pub(super) async fn read_all(env: &Env, path: &str) -> Result<Vec<u8>, DiskError> {
     let file = env.disk().open(path, OpenMode::Existing).await?;
     file.read_at(0, 1 << 20).await.map(Vec::from)
 }
@@ -32,7 +33,7 @@ pub(super) async fn read_all(env: &SimEnv, path: &str) -> Result<Vec<u8>, DiskEr
 /// Runs `before` on a node, injects a fault that restarts it, and reads the file `f`.
 pub(super) fn read_after<F>(
     seed: u64,
-    before: impl FnOnce(SimEnv) -> F,
+    before: impl FnOnce(Env) -> F,
     fault: Fault,
 ) -> Result<Vec<u8>, DiskError>
 where
@@ -66,7 +67,7 @@ fn synced_data_survives_every_crash() {
 fn a_name_that_was_not_synced_may_be_lost() {
     let kept: BTreeSet<bool> = (0..SEEDS)
         .map(|seed| {
-            let before = |env: SimEnv| async move {
+            let before = |env: Env| async move {
                 create(&env, "f", 3, 100).await.sync().await.unwrap();
             };
             let found = read_after(seed, before, crash());
@@ -83,14 +84,14 @@ fn a_name_that_was_not_synced_may_be_lost() {
 fn an_unsynced_removal_may_be_lost_and_a_rename_is_atomic() {
     let mut seen = BTreeSet::new();
     for seed in 0..SEEDS {
-        let before = |env: SimEnv| async move {
+        let before = |env: Env| async move {
             create_durable(&env, "removed", 1, 100).await;
             create_durable(&env, "final", 2, 600).await;
             create(&env, "new", 3, 600).await.sync().await.unwrap();
             env.disk().rename("new", "final").await.unwrap();
             env.disk().remove("removed").await.unwrap();
         };
-        let after = |env: SimEnv| async move {
+        let after = |env: Env| async move {
             (env.disk().list("").await.unwrap(), read_all(&env, "final").await.unwrap())
         };
         let mut sim = alone(seed);
@@ -110,7 +111,7 @@ fn an_unsynced_removal_may_be_lost_and_a_rename_is_atomic() {
 fn unsynced_sectors_survive_independently() {
     let (mut mixtures, mut corners) = (0, BTreeSet::new());
     for seed in 0..SEEDS {
-        let before = |env: SimEnv| async move {
+        let before = |env: Env| async move {
             let file = create_durable(&env, "f", 1, 8_192).await;
             file.write_at(0, Bytes::from(vec![2; 8_192])).await.unwrap();
         };
@@ -129,7 +130,7 @@ fn unsynced_sectors_survive_independently() {
 #[test]
 fn unsynced_writes_survive_a_kill() {
     for seed in 0..10 {
-        let before = |env: SimEnv| async move { drop(create(&env, "f", 4, 5_000).await) };
+        let before = |env: Env| async move { drop(create(&env, "f", 4, 5_000).await) };
         let kill = Fault::Kill { node: "a".into(), restart_ms: Some(1) };
         let kept = read_after(seed, before, kill);
         assert_eq!(kept, Ok(vec![4; 5_000]), "seed {seed}: the page cache survives a kill");
@@ -140,7 +141,7 @@ fn unsynced_writes_survive_a_kill() {
 fn an_in_flight_write_may_be_torn() {
     let mut lengths = BTreeSet::new();
     for seed in 0..SEEDS {
-        let before = |env: SimEnv| async move {
+        let before = |env: Env| async move {
             let file = create_durable(&env, "f", 1, 4_096).await;
             let env = env.clone();
             env.clone().spawn("writes", async move {
@@ -190,7 +191,7 @@ fn a_dropped_write_may_land_after_a_newer_one_or_never() {
 fn unsynced_growth_may_be_lost_but_exposes_no_foreign_bytes() {
     let mut lengths = BTreeSet::new();
     for seed in 0..SEEDS {
-        let before = |env: SimEnv| async move {
+        let before = |env: Env| async move {
             let file = create_durable(&env, "f", 1, 700).await;
             file.set_len(100).await.unwrap();
             file.write_at(900, Bytes::from(vec![2; 300])).await.unwrap();

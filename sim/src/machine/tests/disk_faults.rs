@@ -1,6 +1,6 @@
 //! The effect and targeting of each disk fault.
 
-use super::super::{Fault, NodeId, Sim, SimEnv, Spot};
+use super::super::{Fault, NodeId, Sim, Spot};
 use super::disk::{SEEDS, crash, create, create_durable, read_after, read_all, read_file};
 use super::{A, LIMIT, a, alone, control, inject, millis, run_on, world};
 use bytes::Bytes;
@@ -258,7 +258,7 @@ fn a_disk_is_slow_or_stalls() {
 fn background_write_back_persists_unsynced_data() {
     let mut versions = BTreeSet::new();
     for seed in 0..SEEDS {
-        let before = |env: SimEnv| async move {
+        let before = |env: Env| async move {
             let file = create_durable(&env, "f", 0, 4_096).await;
             for version in 1..200_u8 {
                 file.write_at(0, Bytes::from(vec![version; 4_096])).await.unwrap();

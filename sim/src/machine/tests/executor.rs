@@ -2,6 +2,7 @@
 
 use super::super::{Fault, MachineConfig, MachineEvent, NodeConfig, Sim, SimEvent};
 use super::{A, LIMIT, alone, inject, millis, run_on, world};
+use crate::machine::Simulated;
 use futures::StreamExt;
 use futures::channel::mpsc;
 use mooseng_core::env::{Clock, Env, sleep};

@@ -1,7 +1,8 @@
 //! Invariants that must hold under random configurations and random faults.
 
-use super::super::{Fault, MachineConfig, NodeConfig, ResourceUsage, Sim, SimEnv, SimFile, Spot};
+use super::super::{Fault, MachineConfig, NodeConfig, ResourceUsage, Sim, Spot};
 use super::{LIMIT, frame, millis};
+use crate::machine::Simulated;
 use bytes::Bytes;
 use futures::FutureExt;
 use mooseng_core::env::{
@@ -69,8 +70,8 @@ impl Allowed {
 
 /// Writes and drops writes at random in its own part of the file, syncs all of it, and keeps
 /// `allowed` up to date.
-async fn write_randomly(env: SimEnv, mut rng: ChaCha8Rng, part: Range<u64>, allowed: Arc<Mutex<Allowed>>) {
-    let file: SimFile = env.disk().open("f", OpenMode::Existing).await.unwrap();
+async fn write_randomly(env: Env, mut rng: ChaCha8Rng, part: Range<u64>, allowed: Arc<Mutex<Allowed>>) {
+    let file: Arc<dyn File> = env.disk().open("f", OpenMode::Existing).await.unwrap();
     loop {
         let first = rng.between(part.start, part.end - 1);
         let count = rng.between(1, 12).min(part.end - first);
@@ -158,7 +159,7 @@ fn a_crash_leaves_only_allowed_sector_values() {
 }
 
 /// Accepts connections and checks that each delivers 0, 1, 2, … until it ends.
-async fn check(env: SimEnv, arrived: Arc<Mutex<u64>>) {
+async fn check(env: Env, arrived: Arc<Mutex<u64>>) {
     let address = Address::new(format!("{}:1", env.name()));
     let Ok(mut listener) = env.net().listen(&address).await else { return };
     while let Ok(accepted) = listener.accept().await {
@@ -179,7 +180,7 @@ async fn check(env: SimEnv, arrived: Arc<Mutex<u64>>) {
     }
 }
 
-async fn count_to(env: &SimEnv, target: &Address, rng: &mut ChaCha8Rng) -> Result<(), NetError> {
+async fn count_to(env: &Env, target: &Address, rng: &mut ChaCha8Rng) -> Result<(), NetError> {
     let (mut sender, mut receiver) = env.net().connect(target).await?.split();
     for number in 0..rng.below(40) {
         let mut head = number.to_le_bytes().to_vec();
@@ -192,7 +193,7 @@ async fn count_to(env: &SimEnv, target: &Address, rng: &mut ChaCha8Rng) -> Resul
     Ok(())
 }
 
-async fn count(env: SimEnv) {
+async fn count(env: Env) {
     let mut rng = env.rng("count", 0);
     loop {
         let target = Address::new(format!("n{}:1", rng.below(4)));

@@ -12,9 +12,9 @@ mod network;
 mod snapshots;
 mod trigger;
 
-use super::{Control, Fault, MachineConfig, NodeConfig, NodeId, Sim, SimEnv};
+use super::{Control, Fault, MachineConfig, NodeConfig, NodeId, Sim};
 use bytes::Bytes;
-use mooseng_core::env::{Body, Frame};
+use mooseng_core::env::{Body, Env, Frame};
 use std::time::Duration;
 
 /// Nothing in these tests takes this long.
@@ -52,7 +52,7 @@ fn alone(seed: u64) -> Sim {
 }
 
 /// Runs a task on a node. Panics unless it finishes.
-fn run_on<F>(sim: &mut Sim, node: NodeId, task: impl FnOnce(SimEnv) -> F) -> F::Output
+fn run_on<F>(sim: &mut Sim, node: NodeId, task: impl FnOnce(Env) -> F) -> F::Output
 where
     F: Future<Output: Send> + Send + 'static,
 {
@@ -60,8 +60,8 @@ where
 }
 
 /// Lets a task control the simulation that runs it.
-fn control(env: &SimEnv) -> Control {
-    Control { shared: env.shared.clone() }
+fn control(env: &Env) -> Control {
+    Control { shared: super::simulated::process(env).shared.clone() }
 }
 
 /// Injects a fault, and then lets `wait_ms` pass.
@@ -70,7 +70,7 @@ fn inject(sim: &mut Sim, fault: Fault, wait_ms: u64) {
     sim.run_for(millis(wait_ms));
 }
 
-fn frame(text: &str) -> Frame<super::SimExtent> {
+fn frame(text: &str) -> Frame {
     Frame { head: Bytes::copy_from_slice(text.as_bytes()), body: Body::Empty }
 }
 

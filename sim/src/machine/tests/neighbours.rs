@@ -1,10 +1,10 @@
 //! Blocks that read as their neighbours are valid except for their position, and the storage layer rejects them.
 
-use super::super::{Fault, SimEnv};
+use super::super::Fault;
 use super::{A, a, alone, control, run_on};
 use bytes::Bytes;
 use mooseng_core::checksum::leaves;
-use mooseng_core::env::sleep;
+use mooseng_core::env::{Env, sleep};
 use mooseng_core::id::{GroupId, PartId, SliceId};
 use mooseng_core::plant::with_bug;
 use mooseng_storage::{SnapshotReader, SnapshotWriter, Store, StoreConfig, snapshot};
@@ -12,7 +12,7 @@ use std::time::Duration;
 
 const BLOCK_BYTES: usize = 64 << 10;
 
-fn misplace_all(env: &SimEnv) {
+fn misplace_all(env: &Env) {
     let fault =
         Fault::NeighbourReads { node: a(), prefix: String::new(), blocks: u32::MAX, for_ms: Some(1_000) };
     control(env).apply(&fault).unwrap();

@@ -1,8 +1,9 @@
 //! How network faults affect connections, and when each side notices.
 
-use super::super::{Fault, MachineConfig, NanosRange, NodeId, Sim, SimConn, SimEnv, SimReceiver, SimSender};
+use super::super::{Fault, MachineConfig, NanosRange, NodeId, Sim};
 use super::disk::create_durable;
 use super::{LIMIT, frame, millis, run_on, world, world_of};
+use crate::machine::Simulated;
 use bytes::Bytes;
 use mooseng_core::env::{
     Address, Body, Clock, Conn, Env, File, Frame, FrameReceiver, FrameSender, Listener, Net, NetError, sleep,
@@ -13,7 +14,7 @@ use std::time::Duration;
 
 const PORT: &str = "b:7";
 
-async fn dial(env: &SimEnv) -> (SimSender, SimReceiver) {
+async fn dial(env: &Env) -> (Box<dyn FrameSender>, Box<dyn FrameReceiver>) {
     loop {
         match env.net().connect(&Address::new(PORT)).await {
             Ok(conn) => return conn.split(),
@@ -22,7 +23,7 @@ async fn dial(env: &SimEnv) -> (SimSender, SimReceiver) {
     }
 }
 
-async fn accept(env: &SimEnv) -> (SimSender, SimReceiver) {
+async fn accept(env: &Env) -> (Box<dyn FrameSender>, Box<dyn FrameReceiver>) {
     let mut listener = env.net().listen(&Address::new(PORT)).await.unwrap();
     listener.accept().await.unwrap().conn.split()
 }
@@ -31,8 +32,8 @@ async fn accept(env: &SimEnv) -> (SimSender, SimReceiver) {
 struct Pair {
     sim: Sim,
     nodes: Vec<NodeId>,
-    a: (SimSender, SimReceiver),
-    b: (SimSender, SimReceiver),
+    a: (Box<dyn FrameSender>, Box<dyn FrameReceiver>),
+    b: (Box<dyn FrameSender>, Box<dyn FrameReceiver>),
 }
 
 fn pair_of(seed: u64, config: MachineConfig) -> Pair {
@@ -417,7 +418,7 @@ fn partitions_separate_groups_and_isolation_one_from_all() {
             sim.spawn(*node, "listen", async move {
                 let address = Address::new(format!("{}:7", env.name()));
                 let mut listener = env.net().listen(&address).await.unwrap();
-                let mut kept: Vec<SimConn> = Vec::new();
+                let mut kept: Vec<Box<dyn Conn>> = Vec::new();
                 while let Ok(accepted) = listener.accept().await {
                     kept.push(accepted.conn);
                 }

@@ -5,6 +5,7 @@ use super::super::{
 };
 use super::disk::{SEEDS, create_durable, read_all};
 use super::{A, LIMIT, alone, millis, run_on, world_of};
+use crate::machine::Simulated;
 use bytes::Bytes;
 use mooseng_core::env::{Env, File, sleep};
 use mooseng_core::event::Event;

@@ -2,10 +2,10 @@
 
 use super::workload::{DIRECTORY, Expected, Round, config, formatted, open, path, record, reopen, run_round};
 use crate::journal::{Journal, JournalConfig, Position, Recovered, StreamId, Tail};
-use crate::testing::{Faults, Machine, MachineEnd};
+use crate::testing::{Faults, MachineEnd, TestMachine};
 use bytes::Bytes;
 use futures::future::{join_all, poll_immediate};
-use mooseng_core::env::sleep;
+use mooseng_core::env::{Machine, sleep};
 use mooseng_core::event::Event;
 use std::pin::pin;
 use std::sync::Mutex;
@@ -24,8 +24,8 @@ fn numbers(recovered: &Recovered) -> Vec<u64> {
 /// Runs `body` on a new, open journal. Returns the machine too, for reopening.
 fn with_new_journal<T>(
     config: &JournalConfig,
-    body: impl AsyncFnOnce(&Machine, Journal<Machine>) -> T,
-) -> (Machine, T) {
+    body: impl AsyncFnOnce(&TestMachine, Journal) -> T,
+) -> (TestMachine, T) {
     let machine = formatted(1, config);
     let value = machine.finish(async {
         let (journal, _) = open(&machine, config).await;
@@ -38,7 +38,7 @@ fn with_new_journal<T>(
 fn appends_of_many_streams_share_syncs() {
     let (machine, ()) =
         with_new_journal(&JournalConfig { segment_bytes: 1 << 20, ..config() }, async |machine, journal| {
-            sleep(machine, Duration::from_secs(1)).await;
+            sleep(&machine.env(), Duration::from_secs(1)).await;
             let (_, before) = machine.operations();
             let appends = (0..64).map(|id| journal.append(StreamId(id), vec![Bytes::from_static(b"x")]));
             let positions: Vec<Position> = join_all(appends).await.into_iter().map(Result::unwrap).collect();
@@ -105,7 +105,7 @@ fn released_segments_are_reused() {
         for number in 200..260 {
             let position = journal.append(STREAM, vec![record(STREAM, number)]).await.unwrap();
             journal.release(STREAM, position);
-            sleep(machine, Duration::from_millis(5)).await;
+            sleep(&machine.env(), Duration::from_millis(5)).await;
         }
         let left = machine.dump();
         assert!(left.len() <= 4, "{:?}", left.keys());
@@ -122,7 +122,7 @@ fn an_idle_journal_proves_its_last_sync() {
     let (machine, position) = with_new_journal(&config(), async |machine, journal| {
         let position = journal.append(STREAM, vec![record(STREAM, 0)]).await.unwrap();
         let (_, syncs) = machine.operations();
-        sleep(machine, Duration::from_secs(1)).await;
+        sleep(&machine.env(), Duration::from_secs(1)).await;
         assert!(machine.operations().1 - syncs <= 2, "only the allocator may sync");
         position
     });
@@ -175,11 +175,11 @@ fn a_failed_sync_halts_the_server_before_its_append_is_acknowledged() {
 #[test]
 fn a_full_disk_makes_appends_wait_until_there_is_space() {
     with_new_journal(&config(), async |machine, journal| {
-        sleep(machine, Duration::from_secs(1)).await;
+        sleep(&machine.env(), Duration::from_secs(1)).await;
         machine.with_images(|images| images.bytes_max = Some(3 * 8_192));
         let appends = (0..60).map(|number| journal.append(STREAM, vec![record(STREAM, number)]));
         let mut all = pin!(join_all(appends.collect::<Vec<_>>()));
-        let waited = mooseng_core::env::timeout(machine, Duration::from_secs(5), &mut all).await;
+        let waited = mooseng_core::env::timeout(&machine.env(), Duration::from_secs(5), &mut all).await;
         assert!(waited.is_err(), "60 records need more than three segments");
         assert!(
             machine.notes().iter().any(|note| matches!(note, Event::Note(line) if line.contains("no space")))
@@ -201,7 +201,7 @@ fn a_torn_journal_opens_on_a_full_disk() {
         }
         let retired = machine.dump()[&first].clone();
         journal.release(STREAM, position);
-        sleep(machine, Duration::from_secs(1)).await;
+        sleep(&machine.env(), Duration::from_secs(1)).await;
         retired
     });
     machine.with_images(|images| {
@@ -220,8 +220,9 @@ fn a_torn_journal_opens_on_a_full_disk() {
             });
         }
         let tail = machine.finish(async {
-            let mut opening = pin!(Journal::open(&machine, DIRECTORY, config()));
-            match mooseng_core::env::timeout(&machine, Duration::from_secs(5), &mut opening).await {
+            let env = machine.env();
+            let mut opening = pin!(Journal::open(&env, DIRECTORY, config()));
+            match mooseng_core::env::timeout(&machine.env(), Duration::from_secs(5), &mut opening).await {
                 Ok(opened) => {
                     assert!(left_behind, "there is no space");
                     opened.unwrap().1.tail
@@ -281,7 +282,7 @@ fn an_acknowledged_tail_resolution_survives_a_crash() {
             assert!(matches!(recovered.tail, Tail::Ambiguous { .. }), "{recovered:?}");
             journal.resolve_tail().await.unwrap();
             resolved = true;
-            sleep(&machine, Duration::from_secs(1)).await;
+            sleep(&machine.env(), Duration::from_secs(1)).await;
         });
         machine.lose_power();
         let clean = reopen(&machine, &config).tail == Tail::Clean;
@@ -318,7 +319,7 @@ fn queued_appends_are_written_after_the_last_handle_is_dropped() {
             drop(other.append(STREAM, vec![record(STREAM, number)]));
         }
         drop(other);
-        sleep(machine, Duration::from_secs(2)).await;
+        sleep(&machine.env(), Duration::from_secs(2)).await;
     });
     assert_eq!(numbers(&reopen(&machine, &config())), (0..20).collect::<Vec<u64>>());
 }

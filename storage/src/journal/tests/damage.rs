@@ -6,14 +6,15 @@ use crate::journal::layout::SegmentHeader;
 use crate::journal::opening::tail;
 use crate::journal::recovery::{Scan, analyze};
 use crate::journal::{Journal, JournalConfig, JournalRecord, Position, Recovered, Tail};
-use crate::testing::{Faults, Machine};
+use crate::testing::{Faults, TestMachine};
 use bytes::Bytes;
+use mooseng_core::env::Machine;
 use mooseng_core::random::{Rng, stream};
 use std::sync::Mutex;
 
 /// A machine with a few segments of records, and their expected contents.
 struct Fixture {
-    machine: Machine,
+    machine: TestMachine,
     config: JournalConfig,
     records: Vec<JournalRecord>,
     /// The start and exclusive end of every batch that recovery needs.
@@ -49,10 +50,10 @@ fn fixture() -> Fixture {
 
 impl Fixture {
     /// Opens the journal on a copy of the machine, after applying `change` to it.
-    fn open_after(&self, change: impl FnOnce(&Machine)) -> Result<Recovered, StorageError> {
+    fn open_after(&self, change: impl FnOnce(&TestMachine)) -> Result<Recovered, StorageError> {
         let machine = self.machine.copy(7);
         change(&machine);
-        machine.finish(async { Ok(Journal::open(&machine, DIRECTORY, self.config.clone()).await?.1) })
+        machine.finish(async { Ok(Journal::open(&machine.env(), DIRECTORY, self.config.clone()).await?.1) })
     }
 
     fn open_altered(&self, sequence: u64, alter: impl Fn(&mut Vec<u8>)) -> Result<Recovered, StorageError> {

@@ -4,16 +4,17 @@ use super::workload::{DIRECTORY, Round, config, formatted, open, path, run_round
 use crate::error::StorageError;
 use crate::journal::layout::{SEGMENT, SegmentHeader};
 use crate::journal::{Journal, JournalConfig, StreamId};
-use crate::testing::{Faults, Machine};
+use crate::testing::{Faults, TestMachine};
 use bytes::Bytes;
 use mooseng_core::checksum::crc32c;
+use mooseng_core::env::Machine;
 use std::sync::Mutex;
 
-fn open_error(machine: &Machine, config: JournalConfig) -> StorageError {
-    machine.finish(async { Journal::open(machine, DIRECTORY, config).await.map(|_| ()).unwrap_err() })
+fn open_error(machine: &TestMachine, config: JournalConfig) -> StorageError {
+    machine.finish(async { Journal::open(&machine.env(), DIRECTORY, config).await.map(|_| ()).unwrap_err() })
 }
 
-fn error_message(machine: &Machine) -> String {
+fn error_message(machine: &TestMachine) -> String {
     let before = machine.dump();
     let error = open_error(machine, config());
     assert_eq!(machine.dump(), before, "nothing was changed");
@@ -22,7 +23,7 @@ fn error_message(machine: &Machine) -> String {
 
 #[test]
 fn opening_an_empty_directory_fails() {
-    let machine = Machine::new(1);
+    let machine = TestMachine::new(1);
     assert_eq!(
         error_message(&machine),
         "journal/00000000000000000001.segment: not found; format the data directory first"
@@ -82,7 +83,8 @@ fn a_failed_record_check_leaves_the_journal_unchanged() {
     machine.finish(async {
         let refused = StorageError::Config { field: "record", why: "of another kind".into() };
         let error = refused.clone();
-        let opened = Journal::open_checked(&machine, DIRECTORY, config(), move |records| {
+        let env = machine.env();
+        let opened = Journal::open_checked(&env, DIRECTORY, config(), move |records| {
             assert_eq!(records.iter().map(|record| &record.bytes[..]).collect::<Vec<_>>(), [b"one", b"two"]);
             Err(error)
         });
@@ -119,7 +121,7 @@ fn a_segment_under_another_name_is_refused() {
 #[test]
 fn formatting_twice_is_refused() {
     let machine = formatted(1, &config());
-    let error = machine.finish(Journal::format(&machine, DIRECTORY, &config())).unwrap_err();
+    let error = machine.finish(Journal::format(&machine.env(), DIRECTORY, &config())).unwrap_err();
     assert_eq!(
         error.to_string(),
         "journal/00000000000000000001.segment: a journal already exists; open it, or empty the data directory if \
@@ -176,7 +178,7 @@ fn random_bytes_are_never_recovered_as_records() {
             images.alter(&path(rng.between(1, 1)), |bytes| bytes[from..].copy_from_slice(&noise[from..]));
         });
         let opened =
-            machine.finish(async { Journal::open(&machine, DIRECTORY, config()).await.map(|it| it.1) });
+            machine.finish(async { Journal::open(&machine.env(), DIRECTORY, config()).await.map(|it| it.1) });
         match opened {
             Ok(recovered) => assert_eq!(recovered.records, []),
             Err(error) => assert!(matches!(error, StorageError::Refused { .. }), "{error}"),

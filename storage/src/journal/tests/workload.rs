@@ -2,10 +2,10 @@
 
 use crate::error::StorageError;
 use crate::journal::{Journal, JournalConfig, Position, Recovered, StreamId, Tail};
-use crate::testing::{Faults, Machine, MachineEnd};
+use crate::testing::{Faults, MachineEnd, TestMachine};
 use bytes::Bytes;
 use futures::future::join_all;
-use mooseng_core::env::{DiskError, Env};
+use mooseng_core::env::{DiskError, Env, Machine};
 use mooseng_core::random::{Rng, mix, stream};
 use std::collections::BTreeMap;
 use std::future::pending;
@@ -97,12 +97,12 @@ pub(super) struct Round {
 
 /// Opens the journal, checks the recovered records, and appends from several streams concurrently.
 pub(super) async fn work(
-    machine: &Machine,
+    machine: &TestMachine,
     expected: &Mutex<Expected>,
     config: &JournalConfig,
     round: &Round,
 ) -> Tail {
-    let (journal, recovered) = match Journal::open(machine, DIRECTORY, config.clone()).await {
+    let (journal, recovered) = match Journal::open(&machine.env(), DIRECTORY, config.clone()).await {
         Ok(opened) => opened,
         Err(error @ StorageError::Disk(DiskError::Io { .. })) => {
             // As a server does when its journal does not open.
@@ -120,8 +120,8 @@ pub(super) async fn work(
 }
 
 async fn write(
-    machine: &Machine,
-    journal: &Journal<Machine>,
+    machine: &TestMachine,
+    journal: &Journal,
     expected: &Mutex<Expected>,
     id: StreamId,
     round: &Round,
@@ -156,7 +156,7 @@ async fn write(
             release(journal, expected, id);
         }
         if rng.below(8) == 0 {
-            mooseng_core::env::sleep(machine, Duration::from_millis(rng.below(60))).await;
+            mooseng_core::env::sleep(&machine.env(), Duration::from_millis(rng.below(60))).await;
         }
     }
     for wait in waiting {
@@ -164,7 +164,7 @@ async fn write(
     }
 }
 
-fn release(journal: &Journal<Machine>, expected: &Mutex<Expected>, id: StreamId) {
+fn release(journal: &Journal, expected: &Mutex<Expected>, id: StreamId) {
     let mut expected = expected.lock().unwrap();
     let model = expected.streams.get_mut(&id).unwrap();
     if let Some((number, position)) = model.positions.last().copied() {
@@ -174,15 +174,15 @@ fn release(journal: &Journal<Machine>, expected: &Mutex<Expected>, id: StreamId)
 }
 
 /// A machine with an empty journal.
-pub(super) fn formatted(seed: u64, config: &JournalConfig) -> Machine {
-    let machine = Machine::new(seed);
-    machine.finish(Journal::format(&machine, DIRECTORY, config)).unwrap();
+pub(super) fn formatted(seed: u64, config: &JournalConfig) -> TestMachine {
+    let machine = TestMachine::new(seed);
+    machine.finish(Journal::format(&machine.env(), DIRECTORY, config)).unwrap();
     machine
 }
 
 /// Runs one round. Returns the tail reported at opening, if the round completes.
 pub(super) fn run_round(
-    machine: &Machine,
+    machine: &TestMachine,
     expected: &Mutex<Expected>,
     config: &JournalConfig,
     round: Round,
@@ -191,12 +191,12 @@ pub(super) fn run_round(
     machine.run(faults, work(machine, expected, config, &round))
 }
 
-pub(super) async fn open(machine: &Machine, config: &JournalConfig) -> (Journal<Machine>, Recovered) {
-    Journal::open(machine, DIRECTORY, config.clone()).await.unwrap()
+pub(super) async fn open(machine: &TestMachine, config: &JournalConfig) -> (Journal, Recovered) {
+    Journal::open(&machine.env(), DIRECTORY, config.clone()).await.unwrap()
 }
 
 /// Opens the journal, closes it and returns what was recovered.
-pub(super) fn reopen(machine: &Machine, config: &JournalConfig) -> Recovered {
+pub(super) fn reopen(machine: &TestMachine, config: &JournalConfig) -> Recovered {
     machine.finish(async { open(machine, config).await.1 })
 }
 

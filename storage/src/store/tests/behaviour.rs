@@ -5,7 +5,7 @@ use crate::store::{DeleteOutcome, Health, Sealed, Store, StoreConfig, StoreError
 use crate::testing::{Faults, MachineEnd};
 use futures::future::join_all;
 use mooseng_core::checksum::{leaves, root};
-use mooseng_core::env::{Body, sleep};
+use mooseng_core::env::{Body, Machine, sleep};
 use std::time::Duration;
 
 #[test]
@@ -82,7 +82,7 @@ fn concurrent_puts_share_a_sync() {
     let machine = formatted(1, &config);
     machine.finish(async {
         let _store = opened(&machine, &config).await;
-        sleep(&machine, Duration::from_secs(1)).await;
+        sleep(&machine.env(), Duration::from_secs(1)).await;
     });
     let opening = {
         machine.finish(async { drop(opened(&machine, &config).await) });
@@ -117,7 +117,7 @@ fn the_space_of_deleted_parts_is_reclaimed() {
         }
         assert_eq!(store.usage().parts, 12);
         assert!(store.usage().segments <= 6, "{:?}", store.usage());
-        sleep(&machine, Duration::from_secs(1)).await;
+        sleep(&machine.env(), Duration::from_secs(1)).await;
     });
     let names: Vec<String> = machine.dump().into_keys().collect();
     assert_eq!(names.iter().filter(|name| name.ends_with(".part")).count(), 6, "{names:?}");
@@ -129,7 +129,7 @@ fn the_space_of_deleted_parts_is_reclaimed() {
 fn a_full_disk_rejects_puts_until_parts_are_deleted() {
     let machine = formatted(1, &config());
     with_store(&machine, async |store| {
-        sleep(&machine, Duration::from_secs(1)).await;
+        sleep(&machine.env(), Duration::from_secs(1)).await;
         let used: usize = machine.dump().values().map(Vec::len).sum();
         machine.with_images(|images| images.bytes_max = Some(used + 30_000));
         let mut stored = Vec::new();
@@ -148,7 +148,7 @@ fn a_full_disk_rejects_puts_until_parts_are_deleted() {
         let outcomes = store.delete(&stored).await.unwrap();
         assert!(outcomes.iter().all(|outcome| *outcome == DeleteOutcome::Done));
         while store.compact().await.unwrap().segments > 0 {}
-        sleep(&machine, Duration::from_secs(1)).await;
+        sleep(&machine.env(), Duration::from_secs(1)).await;
         for number in 100..103 {
             put(&store, part(number), 5_000).await.unwrap();
         }
@@ -181,14 +181,14 @@ fn compaction_terminates() {
 fn format_refuses_an_existing_store_and_open_requires_one() {
     let machine = formatted(1, &config());
     machine.finish(async {
-        let again = Store::format(&machine, DIRECTORY, &config()).await.unwrap_err();
+        let again = Store::format(&machine.env(), DIRECTORY, &config()).await.unwrap_err();
         assert!(again.to_string().contains("a chunk store already exists; open it"), "{again}");
-        let Err(nothing) = Store::open(&machine, "elsewhere", config()).await else {
+        let Err(nothing) = Store::open(&machine.env(), "elsewhere", config()).await else {
             panic!("open created a store")
         };
         assert!(nothing.to_string().ends_with("not found; format the data directory first"), "{nothing}");
         let odd = StoreConfig { small_bytes_max: 20_000, ..config() };
-        let Err(refused) = Store::open(&machine, DIRECTORY, odd).await else { panic!("opened") };
+        let Err(refused) = Store::open(&machine.env(), DIRECTORY, odd).await else { panic!("opened") };
         assert!(refused.to_string().starts_with("small_bytes_max: a part of 20000 bytes"), "{refused}");
     });
 }
@@ -198,7 +198,7 @@ fn a_failed_sync_stops_the_server() {
     for length in [500, 10_000] {
         let machine = formatted(1, &config());
         with_store(&machine, async |store| {
-            sleep(&machine, Duration::from_secs(1)).await;
+            sleep(&machine.env(), Duration::from_secs(1)).await;
             drop(store);
         });
         let faults = Faults { fail_sync_at: Some(3), ..Faults::default() };

@@ -4,9 +4,9 @@
 use super::workload::{DIRECTORY, bytes, config, formatted, part, put, with_store};
 use crate::error::StorageError;
 use crate::store::{Health, Store, StoreError};
-use crate::testing::Machine;
+use crate::testing::TestMachine;
 use mooseng_core::checksum::{leaf, leaves};
-use mooseng_core::env::{Body, sleep};
+use mooseng_core::env::{Body, Machine, sleep};
 use std::time::Duration;
 
 const PARTS: u64 = 20;
@@ -14,23 +14,23 @@ const LENGTH: usize = 3_000;
 const LARGE: u64 = 100;
 
 /// Twenty small parts and a large one, in several segments with tables.
-fn filled() -> Machine {
+fn filled() -> TestMachine {
     let machine = formatted(1, &config());
     with_store(&machine, async |store| {
         for number in 0..PARTS {
             put(&store, part(number), LENGTH).await.unwrap();
         }
         put(&store, part(LARGE), 10_000).await.unwrap();
-        sleep(&machine, Duration::from_secs(1)).await;
+        sleep(&machine.env(), Duration::from_secs(1)).await;
     });
     machine
 }
 
 /// Opens the store and replaces its bad parts. Returns the counts of good, bad and absent parts, and the
 /// damage reported on opening.
-fn check_and_repair(machine: &Machine) -> ([u64; 3], Vec<String>) {
+fn check_and_repair(machine: &TestMachine) -> ([u64; 3], Vec<String>) {
     machine.finish(async {
-        let (store, opened) = Store::open(machine, DIRECTORY, config()).await.unwrap();
+        let (store, opened) = Store::open(&machine.env(), DIRECTORY, config()).await.unwrap();
         let mut counts = [0; 3];
         for number in (0..PARTS).chain([LARGE]) {
             let health = store.verify(part(number)).await.unwrap();
@@ -49,7 +49,7 @@ fn check_and_repair(machine: &Machine) -> ([u64; 3], Vec<String>) {
     })
 }
 
-fn find(machine: &Machine, path: &str, number: u64) -> usize {
+fn find(machine: &TestMachine, path: &str, number: u64) -> usize {
     let data = bytes(part(number), LENGTH);
     let image = machine.dump()[path].clone();
     image.windows(64).position(|window| window == &data[..64]).unwrap()
@@ -95,13 +95,13 @@ fn an_unreadable_part_does_not_block_compaction() {
 }
 
 /// Deletes all small parts except `kept`, then compacts until no candidate remains.
-async fn keep_only(store: &Store<Machine>, kept: &[u64]) {
+async fn keep_only(store: &Store, kept: &[u64]) {
     let gone = (0..PARTS).filter(|number| !kept.contains(number)).map(|number| (part(number), 0));
     store.delete(&gone.collect::<Vec<_>>()).await.unwrap();
     compact_all(store).await;
 }
 
-async fn compact_all(store: &Store<Machine>) {
+async fn compact_all(store: &Store) {
     let mut rounds = 0;
     while store.compact().await.unwrap().segments > 0 {
         rounds += 1;
@@ -283,8 +283,9 @@ fn another_stores_segment_is_refused() {
         images.lose(TABLE);
         images.alter(FIRST, |bytes| bytes.clone_from(&foreign));
     });
-    let error =
-        machine.finish(async { Store::open(&machine, DIRECTORY, config()).await.map(drop) }).unwrap_err();
+    let error = machine
+        .finish(async { Store::open(&machine.env(), DIRECTORY, config()).await.map(drop) })
+        .unwrap_err();
     assert!(matches!(error, StorageError::Refused { .. }), "{error}");
     assert!(error.to_string().contains("belongs to another chunk store"), "{error}");
 }
@@ -294,8 +295,9 @@ fn another_stores_segment_is_refused() {
 fn an_unreadable_store_is_refused_with_a_remedy() {
     let machine = formatted(1, &config());
     machine.alter(FIRST, |bytes| bytes.fill(0));
-    let error =
-        machine.finish(async { Store::open(&machine, DIRECTORY, config()).await.map(drop) }).unwrap_err();
+    let error = machine
+        .finish(async { Store::open(&machine.env(), DIRECTORY, config()).await.map(drop) })
+        .unwrap_err();
     assert_eq!(
         error.to_string(),
         format!(

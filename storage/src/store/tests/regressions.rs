@@ -5,7 +5,7 @@ use crate::store::{Health, Store, StoreConfig, StoreError};
 use crate::testing::{Faults, MachineEnd};
 use futures::FutureExt;
 use futures::future::join;
-use mooseng_core::env::sleep;
+use mooseng_core::env::{Machine, sleep};
 use mooseng_core::plant::with_bug;
 use std::pin::pin;
 use std::time::Duration;
@@ -27,7 +27,7 @@ fn a_table_that_becomes_readable_again_hides_no_part() {
         // Like a crash right after a rotation, this leaves the last written segment with a table.
         machine.finish(async {
             let _store = opened(&machine, &StoreConfig { segment_bytes: 32 << 10, ..config() }).await;
-            sleep(&machine, PAUSE).await;
+            sleep(&machine.env(), PAUSE).await;
         });
         let table = "store/00000000000000000001.table".to_owned();
         machine.with_images(|images| images.unreadable.insert((table, 0)));
@@ -40,11 +40,11 @@ fn a_table_that_becomes_readable_again_hides_no_part() {
 #[test]
 fn an_empty_segment_with_an_unreadable_table_is_not_reused() {
     let machine = formatted(1, &config());
-    with_store(&machine, async |_store| sleep(&machine, PAUSE).await);
+    with_store(&machine, async |_store| sleep(&machine.env(), PAUSE).await);
     // A read error makes the last prepared segment look written, so it gets an empty table.
     let segment = "store/00000000000000000003.segment".to_owned();
     machine.with_images(|images| images.unreadable.insert((segment, 5)));
-    with_store(&machine, async |_store| sleep(&machine, PAUSE).await);
+    with_store(&machine, async |_store| sleep(&machine.env(), PAUSE).await);
     let table = "store/00000000000000000003.table".to_owned();
     assert!(machine.dump().contains_key(&table));
     machine.with_images(|images| images.unreadable = [(table, 0)].into());
@@ -57,7 +57,7 @@ fn an_empty_segment_with_an_unreadable_table_is_not_reused() {
 fn the_last_batch_becomes_durable_although_a_prepared_segment_is_damaged() {
     holds_only_without("damaged-spare-hides-last-batch", || {
         let machine = formatted(1, &config());
-        with_store(&machine, async |_store| sleep(&machine, PAUSE).await);
+        with_store(&machine, async |_store| sleep(&machine.env(), PAUSE).await);
         // Opening syncs two directories. The third sync fails and leaves the batch in the page cache.
         let faults = Faults { fail_sync_at: Some(2), ..Faults::default() };
         let end = machine.run(faults, async { put(&opened(&machine, &config()).await, part(1), 500).await });
@@ -76,10 +76,10 @@ fn a_file_that_is_removed_while_it_is_opened_is_not_cached() {
         with_store(&machine, async |store| {
             put(&store, part(1), 10_000).await.unwrap();
             let entry = store.shared.entry(part(1)).unwrap().unwrap();
-            sleep(&machine, PAUSE).await;
+            sleep(&machine.env(), PAUSE).await;
             machine.with_images(|images| images.next_open_delay = Some(2 * PAUSE));
             let delete = async {
-                sleep(&machine, PAUSE).await;
+                sleep(&machine.env(), PAUSE).await;
                 store.delete(&[(part(1), 0)]).await.unwrap();
             };
             join(store.read_whole(part(1)), delete).await.0.unwrap();
@@ -92,7 +92,7 @@ fn a_file_that_is_removed_while_it_is_opened_is_not_cached() {
 fn a_write_that_waits_for_a_segment_waits_for_the_disk() {
     let machine = formatted(1, &config());
     with_store(&machine, async |store| {
-        sleep(&machine, PAUSE).await;
+        sleep(&machine.env(), PAUSE).await;
         let hung_allocator = store.shared.preparing.lock().await;
         let puts = async {
             for number in 0..8 {
@@ -100,7 +100,7 @@ fn a_write_that_waits_for_a_segment_waits_for_the_disk() {
             }
         };
         let check = async {
-            sleep(&machine, PAUSE).await;
+            sleep(&machine.env(), PAUSE).await;
             assert!(store.syncs().is_waiting());
             drop(hung_allocator);
         };
@@ -115,7 +115,7 @@ fn filling_a_large_segment_shows_progress() {
     let machine = formatted(1, &config);
     machine.finish(async {
         let store = opened(&machine, &config).await;
-        sleep(&machine, PAUSE).await;
+        sleep(&machine.env(), PAUSE).await;
         assert_eq!(store.syncs().ended, 4, "two segments, each after 8 MiB and when it is complete");
     });
 }
@@ -167,7 +167,7 @@ fn a_part_is_found_intact_while_it_moves() {
                 assert_eq!(find.as_mut().now_or_never(), None);
                 // Evicts the handle of the first segment.
                 store.verify(part(2)).await.unwrap();
-                sleep(&machine, PAUSE).await;
+                sleep(&machine.env(), PAUSE).await;
             }
             assert_eq!(store.compact().await.unwrap().parts_moved, 1);
             matches!(find.await, Ok(Some(_)))
@@ -181,7 +181,7 @@ fn an_io_error_during_a_repeated_put_is_not_a_conflict() {
     let machine = formatted(1, &config());
     with_store(&machine, async |store| {
         let incarnation = put(&store, part(1), 500).await.unwrap();
-        sleep(&machine, PAUSE).await;
+        sleep(&machine.env(), PAUSE).await;
         machine.with_images(|images| images.next_open_fails = true);
         let repeated = put(&store, part(1), 500).await;
         assert!(matches!(repeated, Err(StoreError::Busy(_))), "{repeated:?}");
@@ -195,7 +195,7 @@ fn a_store_opens_without_space_for_a_segment() {
         let machine = formatted(1, &config());
         with_store(&machine, async |store| {
             put(&store, part(1), 500).await.unwrap();
-            sleep(&machine, PAUSE).await;
+            sleep(&machine.env(), PAUSE).await;
         });
         machine.with_images(|images| {
             images.lose("store/00000000000000000002.segment");
@@ -207,10 +207,12 @@ fn a_store_opens_without_space_for_a_segment() {
         // The first restart scans the segment, and the second reads its table.
         let opens = [false, true].into_iter().all(|frees_space| {
             machine.finish(async {
-                let Ok((store, _)) = Store::open(&machine, DIRECTORY, config()).await else { return false };
+                let Ok((store, _)) = Store::open(&machine.env(), DIRECTORY, config()).await else {
+                    return false;
+                };
                 assert_eq!(store.verify(part(1)).await, Ok(Health::Good));
                 assert_eq!(put(&store, part(2), 500).await, Err(StoreError::NoSpace));
-                sleep(&machine, PAUSE).await;
+                sleep(&machine.env(), PAUSE).await;
                 if frees_space {
                     machine.with_images(|images| images.bytes_max = None);
                     put(&store, part(2), 500).await.unwrap();
@@ -230,12 +232,12 @@ fn puts_do_not_use_the_reserve_after_a_torn_write() {
     machine.with_images(|images| images.bytes_max = Some(40_000));
     with_store(&machine, async |store| {
         put(&store, part(0), 500).await.unwrap();
-        sleep(&machine, PAUSE).await;
+        sleep(&machine.env(), PAUSE).await;
     });
     // A torn write closes the active segment, so the reserve replaces it.
     machine.alter("store/00000000000000000001.segment", |bytes| bytes[2_000] ^= 1);
     with_store(&machine, async |store| {
-        sleep(&machine, PAUSE).await;
+        sleep(&machine.env(), PAUSE).await;
         // At one sector each, these puts would fill the segment.
         for number in 1..40 {
             assert_eq!(put(&store, part(number), 100).await, Err(StoreError::NoSpace));
@@ -256,7 +258,7 @@ fn a_full_store_with_only_large_parts_survives_a_new_segment_size() {
         machine.finish(async {
             let store = opened(&machine, &StoreConfig { segment_bytes: 64 << 10, ..config() }).await;
             assert_eq!(store.verify(part(1)).await, Ok(Health::Good));
-            sleep(&machine, PAUSE).await;
+            sleep(&machine.env(), PAUSE).await;
         });
     }
 }

@@ -2,10 +2,10 @@
 
 use crate::error::StorageError;
 use crate::store::{DeleteOutcome, Health, Store, StoreConfig, StoreError};
-use crate::testing::{Faults, Machine, MachineEnd};
+use crate::testing::{Faults, MachineEnd, TestMachine};
 use bytes::Bytes;
 use mooseng_core::checksum::leaves;
-use mooseng_core::env::{DiskError, Env};
+use mooseng_core::env::{DiskError, Env, Machine};
 use mooseng_core::id::{PartId, SliceId, Slot};
 use mooseng_core::random::{Rng, mix, stream};
 use std::collections::BTreeMap;
@@ -38,22 +38,22 @@ pub(super) fn bytes(part: PartId, length: usize) -> Bytes {
     (0..length).map(|at| mix(seed ^ (at as u64 / 8)).to_le_bytes()[at % 8]).collect()
 }
 
-pub(super) fn formatted(seed: u64, config: &StoreConfig) -> Machine {
-    let machine = Machine::new(seed);
-    machine.finish(Store::format(&machine, DIRECTORY, config)).unwrap();
+pub(super) fn formatted(seed: u64, config: &StoreConfig) -> TestMachine {
+    let machine = TestMachine::new(seed);
+    machine.finish(Store::format(&machine.env(), DIRECTORY, config)).unwrap();
     machine
 }
 
-pub(super) async fn opened(machine: &Machine, config: &StoreConfig) -> Store<Machine> {
-    Store::open(machine, DIRECTORY, config.clone()).await.unwrap().0
+pub(super) async fn opened(machine: &TestMachine, config: &StoreConfig) -> Store {
+    Store::open(&machine.env(), DIRECTORY, config.clone()).await.unwrap().0
 }
 
 /// Opens the store with the usual settings and runs `body` on it.
-pub(super) fn with_store<T>(machine: &Machine, body: impl AsyncFnOnce(Store<Machine>) -> T) -> T {
+pub(super) fn with_store<T>(machine: &TestMachine, body: impl AsyncFnOnce(Store) -> T) -> T {
     machine.finish(async { body(opened(machine, &config()).await).await })
 }
 
-pub(super) async fn put(store: &Store<Machine>, part: PartId, length: usize) -> Result<u64, StoreError> {
+pub(super) async fn put(store: &Store, part: PartId, length: usize) -> Result<u64, StoreError> {
     let data = bytes(part, length);
     let sums = leaves(part, 0, &data);
     Ok(store.put(part, sums, data).await?.incarnation)
@@ -71,8 +71,14 @@ pub(super) struct ExpectedPart {
 pub(super) type Expected = Arc<Mutex<BTreeMap<PartId, ExpectedPart>>>;
 
 /// Opens the store, checks it against the expected contents, and runs `steps` random operations.
-pub(super) async fn work(machine: Machine, expected: Expected, config: StoreConfig, seed: u64, steps: u64) {
-    let store = match Store::open(&machine, DIRECTORY, config).await {
+pub(super) async fn work(
+    machine: TestMachine,
+    expected: Expected,
+    config: StoreConfig,
+    seed: u64,
+    steps: u64,
+) {
+    let store = match Store::open(&machine.env(), DIRECTORY, config).await {
         Ok((store, opened)) => {
             // Torn writes are the only damage expected after a crash.
             let torn = |what: &str| what.contains("a torn write") || what.contains("torn or damaged");
@@ -116,7 +122,7 @@ pub(super) async fn work(machine: Machine, expected: Expected, config: StoreConf
     check(&store, &expected).await;
 }
 
-async fn tracked_put(store: &Store<Machine>, expected: &Expected, part: PartId, length: usize) {
+async fn tracked_put(store: &Store, expected: &Expected, part: PartId, length: usize) {
     let length = {
         let mut expected = expected.lock().unwrap();
         let entry = expected.entry(part).or_default();
@@ -127,7 +133,7 @@ async fn tracked_put(store: &Store<Machine>, expected: &Expected, part: PartId, 
     expected.lock().unwrap().entry(part).or_default().must_exist = true;
 }
 
-pub(super) async fn check(store: &Store<Machine>, expected: &Expected) {
+pub(super) async fn check(store: &Store, expected: &Expected) {
     let expected = expected.lock().unwrap().clone();
     let (stored, complete) = store.inventory(None, usize::MAX);
     assert!(complete && stored.is_sorted_by_key(|stored| stored.part));
@@ -150,7 +156,7 @@ pub(super) async fn check(store: &Store<Machine>, expected: &Expected) {
 }
 
 pub(super) fn run_round(
-    machine: &Machine,
+    machine: &TestMachine,
     expected: &Expected,
     config: &StoreConfig,
     seed: u64,

@@ -4,7 +4,7 @@ use super::{CALL_MAX, Cluster, STRANGER, VICTIM, name};
 use crate::components::consensus::{one_in, same};
 use crate::components::{Checked, ensure};
 use crate::lock;
-use crate::machine::{Fault, NodeId, SimEnv};
+use crate::machine::{Fault, NodeId};
 use crate::oracle::snapshots::{StoredSnapshots, log_bytes_due};
 use mooseng_core::env::{Clock, Disk, Env};
 use mooseng_core::id::GroupId;
@@ -18,7 +18,7 @@ use mooseng_net::rpc::{Channel, Channels};
 
 impl Cluster<'_> {
     /// A new channel from the stranger, and a deadline for its calls.
-    fn connect(&self, server: u32) -> (Channel<SimEnv>, Instant) {
+    fn connect(&self, server: u32) -> (Channel, Instant) {
         let env = self.trial.sim.env(STRANGER);
         let deadline = env.clock().now() + CALL_MAX / 2;
         (Channels::new(env, self.config.channel).to(&self.config_of(server).address), deadline)

@@ -5,9 +5,9 @@ use super::{CALL_MAX, Cluster, VICTIM, name};
 use crate::components::consensus::{address, one_in, same};
 use crate::components::{Checked, ensure};
 use crate::lock;
-use crate::machine::{Fault, NodeId, SimEnv};
+use crate::machine::{Fault, NodeId};
 use bytes::Bytes;
-use mooseng_core::env::Address;
+use mooseng_core::env::{Address, Env};
 use mooseng_core::id::{GroupId, InodeId, SessionId};
 use mooseng_core::namespace::{Caller, Name, Op};
 use mooseng_core::random::Rng;
@@ -23,7 +23,7 @@ use mooseng_storage::SnapshotReader;
 const ROOT: GroupId = GroupId::ROOT;
 
 /// Replaces a snapshot with an intact one of another state.
-async fn falsify(env: SimEnv, index: u64, state: State) -> Option<()> {
+async fn falsify(env: Env, index: u64, state: State) -> Option<()> {
     let (group, directory) = (state.group(), format!("group-{}", state.group().0));
     let (_, manifest) = SnapshotReader::open(&env, &directory, index).await.ok()?;
     let meta = stream::encode_meta(state.hash(), &stream::decode_meta(&manifest.meta).ok()?.1);

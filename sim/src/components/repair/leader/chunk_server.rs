@@ -8,11 +8,11 @@ use super::transcript::{Entry, Request, rounded};
 use super::{CLUSTER, World};
 use crate::components::StepLog;
 use crate::lock;
-use crate::machine::{NodeId, SimEnv};
+use crate::machine::NodeId;
 use crate::plan::NodeName;
 use bytes::Bytes;
 use mooseng_core::class::StorageClass;
-use mooseng_core::env::{Address, Env, Net, sleep};
+use mooseng_core::env::{Address, Body, Env, Net, sleep};
 use mooseng_core::erasure::Layout;
 use mooseng_core::id::{PartId, ServerId};
 use mooseng_core::identity::Principal;
@@ -22,7 +22,7 @@ use mooseng_core::time::Instant;
 use mooseng_meta::server::MaintenanceConfig;
 use mooseng_meta::state::{SliceState, State};
 use mooseng_net::proto::chunk::*;
-use mooseng_net::rpc::{self, Admission, BodyOf, Call, Code, ServerConfig, Status};
+use mooseng_net::rpc::{self, Admission, Call, Code, ServerConfig, Status};
 use rand_chacha::ChaCha8Rng;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -190,7 +190,7 @@ impl Disks {
 
 #[derive(Clone)]
 pub(super) struct ChunkServer {
-    env: SimEnv,
+    env: Env,
     server: ServerId,
     world: Arc<Mutex<World>>,
     config: MaintenanceConfig,
@@ -274,7 +274,7 @@ impl ChunkServer {
     }
 }
 
-impl Chunk<SimEnv> for ChunkServer {
+impl Chunk for ChunkServer {
     async fn delete(&self, _: Call, request: DeletePartsRequest) -> Result<DeletePartsReply, Status> {
         let outcomes = vec![PartOutcome::Done.into(); request.parts.len()];
         self.serve(Request::Delete(request)).await.map(|_| DeletePartsReply { outcomes })
@@ -298,15 +298,11 @@ impl Chunk<SimEnv> for ChunkServer {
         unreachable!("the leader writes no data")
     }
 
-    async fn read(&self, _: Call, _: ReadPartRequest) -> Result<(ReadPartReply, BodyOf<SimEnv>), Status> {
+    async fn read(&self, _: Call, _: ReadPartRequest) -> Result<(ReadPartReply, Body), Status> {
         unreachable!("the leader reads no data")
     }
 
-    async fn read_many(
-        &self,
-        _: Call,
-        _: ReadManyRequest,
-    ) -> Result<(ReadManyReply, BodyOf<SimEnv>), Status> {
+    async fn read_many(&self, _: Call, _: ReadManyRequest) -> Result<(ReadManyReply, Body), Status> {
         unreachable!("the leader reads no data")
     }
 

@@ -18,7 +18,7 @@ pub(super) const METHODS: [(Roles, bool); 4] = [
     (Roles::SERVERS, false),
 ];
 
-type HandlerResult = Result<CallReply<SimExtent>, Status>;
+type HandlerResult = Result<CallReply, Status>;
 
 pub(super) struct Execution {
     pub(super) method: u32,
@@ -33,7 +33,7 @@ pub(super) struct Service {
     pub(super) started: Arc<Mutex<Vec<Execution>>>,
 }
 
-impl Handler<ScriptedEnv> for Service {
+impl Handler for Service {
     fn serves(&self, method: u32) -> bool {
         self.methods.contains(&method)
     }
