@@ -95,7 +95,7 @@ pub(super) fn header(
 ) -> SegmentHeader {
     let epoch = env.rng("journal epoch", sequence).word();
     let (segment_bytes, sector_bytes) = (config.segment_bytes, config.sector_bytes);
-    SegmentHeader { journal, sequence, base, segment_bytes, sector_bytes, epoch, proven, stamped: true }
+    SegmentHeader { journal, sequence, base, segment_bytes, sector_bytes, epoch, proven }
 }
 
 /// Prepares a segment. If the disk is full, sleeps and returns `None`.

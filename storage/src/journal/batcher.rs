@@ -58,8 +58,7 @@ pub(super) fn left(header: &SegmentHeader, offset: u64) -> u64 {
         "a segment of {} bytes ends before {offset}",
         header.segment_bytes
     );
-    let left = header.segment_bytes - offset;
-    if header.stamped { stamp::capacity(left) } else { left }
+    stamp::capacity(header.segment_bytes - offset)
 }
 
 #[cfg(test)]

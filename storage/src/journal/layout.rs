@@ -31,7 +31,7 @@
 //! In the first batch of a segment it is exactly the previous end of the log. Flag 1, *resume*, marks the
 //! range between `proven` and this batch as abandoned, because it was damaged or ambiguous.
 //!
-//! In a segment of version 2, each 496 bytes of a batch are followed by a stamp (see [`super::stamp`]).
+//! Each 496 bytes of a batch are followed by a stamp (see [`super::stamp`]).
 //! `length` and the positions of records do not count the stamps.
 //!
 //! Records are packed without padding:
@@ -67,8 +67,6 @@ use mooseng_core::plant;
 
 pub(super) const SEGMENT: Envelope =
     Envelope { magic: b"MOOSEJNL", version: 2, name: "journal segment", bytes_max: 512 };
-/// A segment whose batches have no stamps. It is read and filled, but no new one is prepared.
-const SEGMENT_UNSTAMPED: Envelope = Envelope { version: 1, ..SEGMENT };
 
 pub(super) const BATCH_HEADER_BYTES: usize = 48;
 pub(super) const RECORD_HEADER_BYTES: usize = 16;
@@ -93,8 +91,6 @@ pub(super) struct SegmentHeader {
     pub(super) sector_bytes: u32,
     pub(super) epoch: u64,
     pub(super) proven: Position,
-    /// Its batches have stamps: the segment has version 2.
-    pub(super) stamped: bool,
 }
 
 impl SegmentHeader {
@@ -107,20 +103,16 @@ impl SegmentHeader {
         for word in [self.sequence, self.base.0, self.segment_bytes, self.epoch, self.proven.0] {
             body.extend_from_slice(&word.to_le_bytes());
         }
-        let format = if self.stamped { SEGMENT } else { SEGMENT_UNSTAMPED };
-        format.seal(&body)
+        SEGMENT.seal(&body)
     }
 
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, EnvelopeError> {
-        let ((body, _), stamped) = match SEGMENT.open(bytes) {
-            Err(EnvelopeError::Version(1)) => (SEGMENT_UNSTAMPED.open(bytes)?, false),
-            opened => (opened?, true),
-        };
-        let header = Self::decode_body(body, stamped).ok_or(EnvelopeError::Broken)?;
+        let (body, _) = SEGMENT.open(bytes)?;
+        let header = Self::decode_body(body).ok_or(EnvelopeError::Broken)?;
         if header.is_valid() { Ok(header) } else { Err(EnvelopeError::Broken) }
     }
 
-    fn decode_body(body: &[u8], stamped: bool) -> Option<Self> {
+    fn decode_body(body: &[u8]) -> Option<Self> {
         let mut fields = Fields::new(body);
         let sector_bytes = fields.u32()?;
         let zero = fields.u32()?;
@@ -133,7 +125,6 @@ impl SegmentHeader {
             segment_bytes: fields.u64()?,
             epoch: fields.u64()?,
             proven: Position(fields.u64()?),
-            stamped,
         };
         (zero == 0 && fields.rest().is_empty()).then_some(header)
     }
@@ -228,7 +219,6 @@ pub(super) struct BatchEncoder {
     position: Position,
     epoch: u64,
     proven: Position,
-    stamped: bool,
     flags: u32,
     records: u32,
     bytes: BytesMut,
@@ -239,7 +229,7 @@ impl BatchEncoder {
         assert!(proven <= position, "{proven:?} is proven by a batch at {position:?}");
         let mut bytes = BytesMut::with_capacity(BATCH_HEADER_BYTES + capacity + header.sector_bytes as usize);
         bytes.resize(BATCH_HEADER_BYTES, 0);
-        Self { position, epoch: header.epoch, proven, stamped: header.stamped, flags: 0, records: 0, bytes }
+        Self { position, epoch: header.epoch, proven, flags: 0, records: 0, bytes }
     }
 
     /// Marks the range between `proven` and this batch as abandoned.
@@ -273,10 +263,7 @@ impl BatchEncoder {
     /// Returns the encoded batch, padded to whole sectors.
     pub(super) fn finish(mut self, sector_bytes: u32) -> Bytes {
         let length = self.bytes.len();
-        if self.stamped {
-            self.bytes =
-                stamp::add(&self.bytes, self.epoch, self.position, self.proven, sector_bytes as usize);
-        }
+        self.bytes = stamp::add(&self.bytes, self.epoch, self.position, self.proven, sector_bytes as usize);
         self.bytes.resize(self.bytes.len().next_multiple_of(sector_bytes as usize), 0);
         let header = &mut self.bytes[..BATCH_HEADER_BYTES];
         header[8..16].copy_from_slice(&self.position.0.to_le_bytes());
@@ -308,7 +295,7 @@ impl JournalBatch {
         let belongs_here = plant!("journal-stale-epoch-accepted", is_expected, true);
         let (length, count) = (fields.u32()? as usize, fields.u32()?);
         let (flags, zero) = (fields.u32()?, fields.u32()?);
-        let stored = if header.stamped { stamp::stamped_bytes(length) } else { length };
+        let stored = stamp::stamped_bytes(length);
         let padded = stored.checked_next_multiple_of(header.sector_bytes as usize)?;
         let fits = length >= BATCH_HEADER_BYTES && padded <= left.len();
         if !belongs_here || !fits || flags & !FLAG_RESUME != 0 || zero != 0 {
@@ -325,7 +312,7 @@ impl JournalBatch {
             state: None,
             records: Vec::new(),
         };
-        let data = if header.stamped { stamp::remove(&left[..stored]) } else { image.slice(offset..) };
+        let data = stamp::remove(&left[..stored]);
         batch.decode_records(&data.slice(..length), count)?;
         Some(batch)
     }

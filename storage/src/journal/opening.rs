@@ -195,11 +195,7 @@ impl<'a> JournalOpening<'a> {
         if length != header.segment_bytes {
             probe!("journal segment of another length");
         }
-        // Only a batch without stamps can end with sectors of zeros.
-        let image = match header.stamped {
-            true => read_used(&file, header.segment_bytes).await?,
-            false => read(&file, 0, header.segment_bytes).await?,
-        };
+        let image = read_used(&file, header.segment_bytes).await?;
         self.next_base = header.end();
         self.found.insert(sequence, Some(Scan::new(header.clone(), &image)));
         self.headers.insert(sequence, header);

@@ -85,7 +85,7 @@ impl Scan {
         self.malformed = Some(Position(start));
         let blocks = (start..).step_by(BLOCK_BYTES).map(Position).zip(sector.chunks(BLOCK_BYTES));
         for (position, block) in blocks.filter(|(_, block)| !is_zero(block)) {
-            match stamp::decode(block, self.header.epoch, position).filter(|_| self.header.stamped) {
+            match stamp::decode(block, self.header.epoch, position) {
                 Some(batch) => *self.fragments.entry(batch).or_default() += 1,
                 None => self.unstamped = Some(position),
             }

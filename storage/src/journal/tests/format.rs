@@ -19,7 +19,6 @@ fn header() -> SegmentHeader {
         sector_bytes: 512,
         epoch: 0x1122_3344_5566_7788,
         proven: Position(0xbe00),
-        stamped: false,
     }
 }
 
@@ -68,8 +67,7 @@ fn batch_encoding() {
 
 #[test]
 fn stamped_batch_encoding() {
-    let header = SegmentHeader { stamped: true, ..header() };
-    assert_eq!((SegmentHeader::decode(&header.encode()), header.encode()[8]), (Ok(header.clone()), 2));
+    let header = header();
     let mut encoder = BatchEncoder::new(&header, header.data_start(), Position(0xbe00), 0);
     let position = encoder.record(StreamId(5), &[7; 600]);
     let batch = encoder.finish(512);
