@@ -1,5 +1,5 @@
 //! Measures how long one command blocks a replica that removes, truncates or overwrites a file of a million
-//! extents. Compares unbounded deletion, as in older builds, with a few thousand extents per command.
+//! extents. Compares unbounded deletion with a few thousand extents per command.
 
 #![allow(clippy::disallowed_methods, reason = "benchmarks use the real clock")]
 

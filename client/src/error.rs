@@ -1,7 +1,5 @@
 //! Errors that leave an operation without an outcome. A refusal by the namespace is an outcome, not an error.
 
-use mooseng_net::rpc::{Code, Status};
-
 /// A failed call to the metadata service, classified by how the caller can react.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ClientError {
@@ -35,10 +33,4 @@ pub enum ClientError {
     /// The service rejected the request permanently.
     #[error("the metadata service refused the request: {what}")]
     Refused { what: String },
-}
-
-/// Does this status mean [`ClientError::Unsupported`]? A server of an older build rejects the names of ACLs as invalid.
-pub(crate) fn is_unsupported(status: &Status) -> bool {
-    status.code == Code::Unimplemented
-        || (status.code == Code::Invalid && status.message.contains("_xattr.name: "))
 }

@@ -5,8 +5,7 @@ mod operation;
 pub use operation::{Operation, Operations};
 
 use crate::id::InodeId;
-use crate::identity::{IdentityError, Principal};
-use crate::level::Level;
+use crate::identity::Principal;
 use crate::namespace::{Caller, Refusal};
 use crate::plant;
 use bytes::Bytes;
@@ -16,9 +15,6 @@ use std::fmt;
 pub const ANONYMOUS_ID: u32 = 65_534;
 /// Max length of an export's path.
 pub const PATH_BYTES_MAX: usize = 4_096;
-
-/// Ends the principal of an export of `/` that needs tags for files. The rest of the suffix is hexadecimal.
-const TAGGED: char = 't';
 
 /// Which user and group IDs of a mount are replaced.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -61,21 +57,6 @@ impl Export {
     /// May its mount read every file of the cluster? Then it needs no tags for files.
     pub fn shows_everything(&self) -> bool {
         self.root == InodeId::ROOT && self.rule.squash == Squash::None
-    }
-
-    /// Completes a new export. Below level 3, an older build may lead, which gives an export of `/` no tags for files.
-    /// Its mounts can keep such files open for any time, so only a later grant can demand tags.
-    pub fn granted_at(mut self, level: Level) -> Result<Self, IdentityError> {
-        if self.root == InodeId::ROOT && !self.shows_everything() && level >= Level::ACLS {
-            let name = format!("{}{TAGGED}", self.principal.name());
-            self.principal = Principal::new(self.principal.role(), &name)?;
-        }
-        Ok(self)
-    }
-
-    /// Must its mount present a tag for each file? See [`Self::granted_at`].
-    pub fn needs_file_tags(&self) -> bool {
-        self.root != InodeId::ROOT || self.principal.name().ends_with(TAGGED)
     }
 }
 

@@ -645,9 +645,6 @@ pub enum Refusal {
     /// The client must store the slice again, on other servers.
     #[error("a part is on a chunk server that was removed")]
     ServerRetired,
-    /// Only occurs in replies cached by older versions. Files may now have any number of extents.
-    #[error("the chunk has too many extents")]
-    TooFragmented,
     /// A precondition failed. The client must read the current state again.
     #[error("the file is not in the expected state")]
     Conflict,

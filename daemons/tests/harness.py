@@ -11,6 +11,15 @@ def run(*command, **options):
     return subprocess.run(command, check=True, stdout=subprocess.PIPE, text=True, **options).stdout
 
 
+def make_newer_build(binary, copy):
+    """Writes a copy of the binary that also supports the format level for tests: see `own_levels` in its source."""
+    data, mark = binary.read_bytes(), b"mooseng test level: "
+    copy.write_bytes(data.replace(mark + b"0", mark + b"1"))
+    copy.chmod(0o755)
+    assert run(copy, "upgrade", "levels") != run(binary, "upgrade", "levels"), "the copy has no further level"
+    return copy
+
+
 def wait_until(what, condition):
     """Returns the first true result of `condition`."""
     deadline = time.monotonic() + WAIT_SECONDS_MAX

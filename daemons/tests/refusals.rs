@@ -534,7 +534,7 @@ fn unreachable_servers_are_reported() {
     assert!(line.starts_with(expected), "{line}");
 }
 
-/// A chunk server rejects a data directory of another server or in a newer format.
+/// A chunk server rejects a data directory of another server or in another format.
 #[test]
 fn mismatched_chunk_directories_are_rejected() {
     let directory = TempDir::fresh();
@@ -571,16 +571,32 @@ fn mismatched_chunk_directories_are_rejected() {
         "identity: the data directory does not belong to a metadata server; point each server at its own",
     );
     assert!(!directory.path().join("journal").exists(), "nothing is created");
-    // Rewrite both copies of the identity with a newer format version.
-    let identity = directory.path().join("identity");
+    assert_other_versions_are_rejected(directory.path(), &chunk("101", "5"));
+}
+
+#[test]
+fn a_metadata_directory_of_another_version_is_rejected_and_left_intact() {
+    let directory = TempDir::fresh();
+    let address = support::address().to_string();
+    group::create(directory.path(), &address, 1);
+    let meta = ["meta", "--data", directory.as_str(), "--server", "1", "--listen", &address];
+    assert_other_versions_are_rejected(directory.path(), &meta);
+}
+
+/// Gives both copies of the identity an older and then a newer format version.
+fn assert_other_versions_are_rejected(directory: &Path, server: &[&str]) {
+    let identity = directory.join("identity");
     let mut bytes = std::fs::read(&identity).expect("read");
-    for copy in [0, 4_096] {
-        bytes[copy + 8] = 2;
-        let checksum = crc32c(&bytes[copy..copy + 32]);
-        bytes[copy + 32..copy + 36].copy_from_slice(&checksum.to_le_bytes());
+    for version in [1, 3] {
+        for copy in [0, 4_096] {
+            bytes[copy + 8] = version;
+            let checksum = crc32c(&bytes[copy..copy + 32]);
+            bytes[copy + 32..copy + 36].copy_from_slice(&checksum.to_le_bytes());
+        }
+        std::fs::write(&identity, &bytes).expect("write");
+        let before = contents(directory);
+        let why = format!("this identity file has format version {version}, and this program knows 2");
+        assert_fails(server, &format!("identity: {why}; start the version of MooseNG that wrote it"));
+        assert!(contents(directory) == before, "the data directory was modified");
     }
-    std::fs::write(&identity, &bytes).expect("write");
-    let (code, line) = refusal(&chunk("101", "5"));
-    assert_eq!(code, Some(1), "{line}");
-    assert!(line.starts_with("mooseng: identity: ") && line.contains("version 2"), "{line}");
 }

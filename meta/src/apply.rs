@@ -64,12 +64,13 @@ pub fn apply_in_term(state: &mut State, (index, term): (u64, u64), command: &Com
     assert!(index > state.scalars.applied, "index {index} after {}", state.scalars.applied);
     state.scalars.applied = index;
     state.scalars.stamp = state.scalars.stamp.max(command.stamp);
-    let is_limited = plant!("deletion-without-limit", command.deleted_max > 0, false);
-    state.deletable = if is_limited { command.deleted_max } else { u32::MAX };
+    state.deletable = plant!("deletion-without-limit", command.deleted_max, u32::MAX);
     let mut effects = Vec::new();
     let reply = match &command.kind {
         kind if kind.level() > state.level() => Reply::Refused(Refusal::Unsupported),
+        kind if kind.needs_several_groups() && !state.is_partial() => Reply::Refused(Refusal::Unsupported),
         CommandKind::Noop => Reply::Done,
+        CommandKind::TakeOver => maintenance::take_over(state),
         CommandKind::Export(command) => crate::exports::apply(state, command),
         CommandKind::Backup(step) => state.apply_backup(command.time, step),
         CommandKind::RaiseLevel { level } => maintenance::raise_level(state, *level),
@@ -143,10 +144,7 @@ fn mutate(
     if state.is_partial() || plan.is_some() {
         return groups::mutate(state, (index, term), request, &ctx, (op, plan.unwrap_or(&Plan::default())));
     }
-    sessions::execute_once(state, index, request, |state| match deleted_max {
-        0 => data::execute_format_1(state, &ctx, op),
-        _ => execute(state, &ctx, op),
-    })
+    sessions::execute_once(state, index, request, |state| execute(state, &ctx, op))
 }
 
 /// Must this request wait for cuts to be deleted? A retry of an executed request never waits.

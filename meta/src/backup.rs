@@ -16,7 +16,6 @@ use bytes::Bytes;
 use file::Encoder;
 use leader::{ImageDownload, RETRY_PAUSE};
 use mooseng_core::env::{Clock, Env, sleep};
-use mooseng_core::level::Level;
 use mooseng_net::proto::backup::{BackupStep, ImageInfo, OpenImageRequest};
 use std::time::Duration;
 
@@ -70,7 +69,7 @@ async fn open_images(
         (OpenImageRequest { hold, ..OpenImageRequest::default() }, leader.env.clock().now() + leader.timeout);
     loop {
         let first = leader.open_image(&request).await?;
-        if first.info.level < u32::from(Level::GROUPS.get()) {
+        if !first.is_partial {
             return Ok((first.info.clone(), vec![first]));
         }
         let began = leader.env.clock().now();

@@ -13,7 +13,7 @@ mod slots;
 mod tests;
 
 pub use backup::BackupCommand;
-pub use codec::{DecodeError, FORMAT};
+pub use codec::DecodeError;
 pub use groups::{GroupCommand, Plan, Prepare, Resolution};
 pub use rebalance::RebalanceChange;
 pub use server_mode::ModeChange;
@@ -37,8 +37,7 @@ pub struct Command {
     pub stamp: Stamp,
     /// The originating region, below 64. It becomes part of new inode ids.
     pub region: u8,
-    /// Max extents this command deletes; later commands delete the rest. 0 marks an entry from an older
-    /// build: there is no limit, and the legacy rules in `apply/data/format_1.rs` apply.
+    /// Max extents this command deletes; later commands delete the rest. At least 1.
     pub deleted_max: u32,
     pub kind: CommandKind,
 }
@@ -49,6 +48,8 @@ pub enum CommandKind {
     Export(ExportCommand),
     Backup(BackupCommand),
     Groups(GroupCommand),
+    /// Makes a cluster's only group its root group, unless it is that already.
+    TakeOver,
     /// Raises the format level, unless it is that high already.
     RaiseLevel {
         level: Level,

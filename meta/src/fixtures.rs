@@ -2,18 +2,12 @@
 
 use crate::apply::apply;
 use crate::command::{Command, CommandKind, Reply};
-use crate::state::{State, StateConfig};
+use crate::state::State;
 use mooseng_core::id::{InodeId, SessionId};
-use mooseng_core::level::Level;
 use mooseng_core::namespace::{Answer, Caller, Name, Op, Outcome};
 pub(crate) use mooseng_core::plant::with_bug;
 use mooseng_core::time::{Instant, Stamp, WallTime};
 use std::time::Duration;
-
-/// The configuration of the builds that predate levels.
-pub(crate) fn base_config() -> StateConfig {
-    StateConfig { level: Level::BASE, ..StateConfig::default() }
-}
 
 pub(crate) fn at_second(seconds: u64) -> Instant {
     Instant::ZERO + Duration::from_secs(seconds)

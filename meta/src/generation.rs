@@ -9,7 +9,6 @@
 use crate::state::{Counter, Reader, Sink, SliceCounter, State, StateRecord, StateTable};
 use crate::{hosts, sessions};
 use mooseng_core::id::{ReplicaId, SLOTS, SessionId};
-use mooseng_core::level::Level;
 use mooseng_core::plant;
 use mooseng_core::time::{Stamp, WallTime};
 
@@ -108,7 +107,6 @@ pub fn advance(state: &mut State, now: WallTime) -> Result<u64, String> {
         *counter = moved(*counter);
     }
     scalars.stamp = scalars.stamp.max(Stamp::new(number, 0));
-    state.config.level = state.level().max(Level::HOSTS);
     state.generation.insert((), Generation { number, first_session: state.scalars.next_session });
     Ok(number)
 }
@@ -117,8 +115,9 @@ pub fn advance(state: &mut State, now: WallTime) -> Result<u64, String> {
 mod tests {
     use super::*;
     use crate::command::{CommandKind, Reply};
-    use crate::fixtures::{apply_next, base_config, create};
+    use crate::fixtures::{apply_next, create};
     use crate::image::{image, restore};
+    use crate::state::StateConfig;
     use crate::state::check;
     use mooseng_core::id::InodeId;
 
@@ -135,7 +134,7 @@ mod tests {
 
     #[test]
     fn sessions_of_other_generations_are_recognized() {
-        let mut old = State::new(base_config());
+        let mut old = State::new(StateConfig::default());
         let session = open_session(&mut old);
         create(&mut old, InodeId::ROOT, "file");
         let mut new = old.clone();
@@ -150,7 +149,7 @@ mod tests {
 
     #[test]
     fn a_wrong_clock_is_refused_and_changes_nothing() {
-        let mut state = State::new(base_config());
+        let mut state = State::new(StateConfig::default());
         advance(&mut state, at_day(900)).unwrap();
         let hash = state.hash();
         for time in [WallTime(-1), at_day(-1), at_day(899), at_day(900), at_day(70 * 366)] {

@@ -10,8 +10,6 @@
 //!            255 | hash u128                     once, last
 //! ```
 //!
-//! At level 5, the revision of the preview's formats (u32) precedes the first record.
-//!
 //! Records never span chunks. Code that stores or sends chunks can treat them as opaque.
 
 mod restore;
@@ -26,44 +24,41 @@ use crate::group::machine::ReplicatedState;
 use crate::state::{Sink, State, StateRecord, Table, TableVisitor};
 use bytes::Bytes;
 use mooseng_core::checksum::crc32c_of;
-use mooseng_core::level::{Level, PREVIEW_REVISION};
+use mooseng_core::level::Level;
 use mooseng_core::namespace::{XATTR_NAME_BYTES_MAX, XATTR_VALUE_BYTES_MAX};
 use mooseng_core::plant;
 use std::borrow::Borrow;
 use std::collections::VecDeque;
 
 /// The newest image format this build supports.
-pub const FORMAT: u8 = newest_format(Level::NEWEST);
-const FORMAT_FLAGS: u8 = 4;
-const FORMAT_INLINE: u8 = 3;
-const FORMAT_OLDEST: u8 = 2;
+pub const FORMAT: u8 = format_of(Level::NEWEST);
+/// Each level has one format. The numbers up to this one belong to development builds, and are refused.
+const FORMAT_OFFSET: u8 = 8;
 /// Length of the image prefix that identifies the format.
 pub const PREFIX_BYTES: usize = 8;
 
 /// Returns the format if `start` begins an image that this build cannot read.
 pub fn unsupported_format(start: &[u8]) -> Option<u8> {
     let format = start.strip_prefix(MAGIC)?.first()?;
-    (!is_supported(*format)).then_some(*format)
+    supported_level(*format).is_none().then_some(*format)
 }
 
 /// The level of the image that `start` begins, if it begins one.
 pub fn level(start: &[u8]) -> Option<Level> {
-    start.strip_prefix(MAGIC)?.first().map(|format| level_of(*format))
+    start.strip_prefix(MAGIC)?.first().and_then(|format| level_of(*format))
 }
 
-/// Each level above the first has one format. At the first, an image has the oldest of three formats that can
-/// express it.
-const fn newest_format(level: Level) -> u8 {
-    FORMAT_FLAGS + level.get() - 1
+const fn format_of(level: Level) -> u8 {
+    FORMAT_OFFSET + level.get()
 }
 
 /// The level of an image in this format.
-fn level_of(format: u8) -> Level {
-    Level::new(u32::from(format.saturating_sub(FORMAT_FLAGS)) + 1).unwrap_or(Level::BASE)
+fn level_of(format: u8) -> Option<Level> {
+    Level::new(format.checked_sub(FORMAT_OFFSET)?.into())
 }
 
-fn is_supported(format: u8) -> bool {
-    (FORMAT_OLDEST..=newest_format(Level::DECODED)).contains(&format)
+fn supported_level(format: u8) -> Option<Level> {
+    level_of(format).filter(|level| (Level::OLDEST..=Level::TEST).contains(level))
 }
 
 const MAGIC: &[u8; 7] = b"mng-img";
@@ -122,9 +117,6 @@ impl ImageChunks {
     /// Writes as many of the remaining records as fit into the chunk.
     fn fill(&mut self, out: &mut Vec<u8>) {
         if self.ordinal == 0 {
-            if self.state.level() == Level::GROUPS {
-                out.u32(PREVIEW_REVISION);
-            }
             out.u8(PREAMBLE);
             self.state.config.put(out);
             self.state.scalars.put(out);
@@ -204,14 +196,12 @@ impl Iterator for ImageChunks {
         self.fill(&mut chunk);
         let bytes_max = self.chunk_bytes.max(HEADER_BYTES + RECORD_BYTES_MAX);
         assert!(chunk.len() > HEADER_BYTES && chunk.len() <= bytes_max, "chunk size out of bounds");
-        let format = match &self.state {
-            _ if plant!("image-has-the-format-of-its-build", false, self.state.applied() > 0) => FORMAT,
-            state if state.level() > Level::BASE => newest_format(state.level()),
-            state if state.uses_flags => FORMAT_FLAGS,
-            state if state.inline.len() > 0 => FORMAT_INLINE,
-            _ => FORMAT_OLDEST,
-        };
-        let header = header(format, self.ordinal, &chunk[HEADER_BYTES..]);
+        let level = plant!(
+            "image-has-the-format-of-its-build",
+            self.state.level(),
+            if self.state.applied() > 0 { Level::TEST } else { self.state.level() }
+        );
+        let header = header(format_of(level), self.ordinal, &chunk[HEADER_BYTES..]);
         chunk[..HEADER_BYTES].copy_from_slice(&header);
         self.ordinal += 1;
         Some(Bytes::from(chunk))

@@ -121,79 +121,82 @@ use setting::SettingValue;
 use totals::Amounts;
 
 tables::state! {
-    // In the order of an image, each with the level from which it may have records.
+    // In the order of an image.
     tables {
-        inodes: StateTable<Inode> = BASE,
-        entries: StateTable<EntryRecord> = BASE,
+        inodes: StateTable<Inode>,
+        entries: StateTable<EntryRecord>,
         /// The next inode counter of every slot that has allocated an id.
-        counters: StateTable<Counter> = BASE,
-        sessions: StateTable<SessionRecord> = BASE,
-        answers: StateTable<CachedReply> = BASE,
-        replicas: StateTable<AllocatedReplica> = BASE,
+        counters: StateTable<Counter>,
+        sessions: StateTable<SessionRecord>,
+        answers: StateTable<CachedReply>,
+        replicas: StateTable<AllocatedReplica>,
         /// Symlink targets.
-        targets: StateTable<SymlinkTarget> = BASE,
-        orphans: StateTable<Orphan> = BASE,
-        xattrs: StateTable<Xattr> = BASE,
-        extents: ExtentTable = BASE,
+        targets: StateTable<SymlinkTarget>,
+        orphans: StateTable<Orphan>,
+        xattrs: StateTable<Xattr>,
+        extents: ExtentTable,
         /// Ranges of files whose extents are hidden and still to be deleted.
-        cuts: StateTable<Cut> = BASE,
-        live: StateTable<Live> = BASE,
-        pending: StateTable<Pending> = BASE,
-        garbage: StateTable<Garbage> = BASE,
+        cuts: StateTable<Cut>,
+        live: StateTable<Live>,
+        pending: StateTable<Pending>,
+        garbage: StateTable<Garbage>,
         /// The next counter of every slot that has granted slices.
-        slice_counters: StateTable<SliceCounter> = BASE,
-        chunk_servers: StateTable<ChunkServerRecord> = BASE,
+        slice_counters: StateTable<SliceCounter>,
+        chunk_servers: StateTable<ChunkServerRecord>,
         /// The sessions whose clients cache replies under leases.
-        caching: StateTable<CachingSession> = BASE,
-        locks: LockTable = BASE,
+        caching: StateTable<CachingSession>,
+        locks: LockTable,
         /// The bytes of live slices that are not on chunk servers yet.
-        inline: StateTable<Inline> = BASE,
+        inline: StateTable<Inline>,
         /// The chunk servers that are draining, in maintenance or retired.
-        server_modes: StateTable<ServerMode> = HOSTS,
-        authority: StateTable<AuthorityRecord> = HOSTS,
+        server_modes: StateTable<ServerMode>,
+        authority: StateTable<AuthorityRecord>,
         /// Join tokens, by the hash of their secret.
-        tokens: StateTable<TokenRecord> = HOSTS,
-        hosts: StateTable<HostRecord> = HOSTS,
-        revoked: StateTable<RevokedPrincipal> = HOSTS,
-        next_number: StateTable<NextNumber> = HOSTS,
-        exports: StateTable<ExportRecord> = HOSTS,
+        tokens: StateTable<TokenRecord>,
+        hosts: StateTable<HostRecord>,
+        revoked: StateTable<RevokedPrincipal>,
+        next_number: StateTable<NextNumber>,
+        exports: StateTable<ExportRecord>,
         /// One record, once the leader has drawn keys.
-        access_keys: StateTable<AccessKeys> = HOSTS,
-        backups: StateTable<BackupRecord> = HOSTS,
+        access_keys: StateTable<AccessKeys>,
+        backups: StateTable<BackupRecord>,
         /// The live slices that only a backup refers to.
-        held: StateTable<Held> = HOSTS,
-        generation: StateTable<Generation> = HOSTS,
-        acls: StateTable<Acl> = ACLS,
-        settings: StateTable<SettingValue> = ACLS,
-        rebalance: StateTable<Rebalance> = ACLS,
-        rotation: StateTable<RotationRecord> = ACLS,
-        invited: StateTable<InvitedPrincipal> = ACLS,
-        slice_marks: StateTable<SliceMark> = ACLS,
-        quotas: StateTable<Quota> = QUOTAS,
-        orphan_limits: StateTable<OrphanLimit> = QUOTAS,
+        held: StateTable<Held>,
+        generation: StateTable<Generation>,
+        acls: StateTable<Acl>,
+        settings: StateTable<SettingValue>,
+        rebalance: StateTable<Rebalance>,
+        rotation: StateTable<RotationRecord>,
+        invited: StateTable<InvitedPrincipal>,
+        slice_marks: StateTable<SliceMark>,
+        quotas: StateTable<Quota>,
+        orphan_limits: StateTable<OrphanLimit>,
+    }
+    // These follow. They are empty in a cluster's only group.
+    group_tables {
         /// One record, if the cluster has several groups.
-        membership: StateTable<Membership> = GROUPS,
-        added_groups: StateTable<layout::AddedGroup> = GROUPS,
-        placed_leaders: StateTable<layout::PlacedLeader> = GROUPS,
-        placements: StateTable<Placement> = GROUPS,
-        intents: StateTable<Intent> = GROUPS,
-        commit_records: StateTable<CommitRecord> = GROUPS,
+        membership: StateTable<Membership>,
+        added_groups: StateTable<layout::AddedGroup>,
+        placed_leaders: StateTable<layout::PlacedLeader>,
+        placements: StateTable<Placement>,
+        intents: StateTable<Intent>,
+        commit_records: StateTable<CommitRecord>,
         /// The owners of the slots that have moved. Only the lines of this group's own slots are always current.
-        moved_slots: StateTable<Ownership> = GROUPS,
+        moved_slots: StateTable<Ownership>,
         /// One record, while slots move out of this group.
-        departure: StateTable<Departure> = GROUPS,
+        departure: StateTable<Departure>,
         /// The last move from each other group.
-        arrivals: StateTable<Arrival> = GROUPS,
+        arrivals: StateTable<Arrival>,
         /// The records of the slots that are arriving. No request can read them.
-        staged: StateTable<StagedRecord> = GROUPS,
-        balancing: StateTable<Balancing> = GROUPS,
+        staged: StateTable<StagedRecord>,
+        balancing: StateTable<Balancing>,
         /// What the inodes of other groups with a name here hold, as last reported.
-        remote_contents: StateTable<Amount> = GROUPS,
-        ceilings: StateTable<ceiling::Ceiling> = GROUPS,
-        slot_backups: StateTable<slot_backups::SlotBackups> = GROUPS,
-        granted_allowances: StateTable<allowance::GrantedAllowance> = GROUPS,
-        held_allowances: StateTable<allowance::HeldAllowance> = GROUPS,
-        report_indexes: StateTable<allowance::ReportIndex> = GROUPS,
+        remote_contents: StateTable<Amount>,
+        ceilings: StateTable<ceiling::Ceiling>,
+        slot_backups: StateTable<slot_backups::SlotBackups>,
+        granted_allowances: StateTable<allowance::GrantedAllowance>,
+        held_allowances: StateTable<allowance::HeldAllowance>,
+        report_indexes: StateTable<allowance::ReportIndex>,
     }
     // Derived from the tables, so neither hashed nor in an image.
     indexes {
@@ -296,11 +299,8 @@ impl State {
         let mut digest = Digest::new(0);
         self.config.put(&mut digest);
         self.scalars.put(&mut digest);
-        // Builds that predate levels must compute the same hash.
-        if self.level() > Level::BASE {
-            digest.u8(self.level().get());
-        }
-        digest.finish().wrapping_add(tables)
+        let rises = u128::from(self.level().get() - 1);
+        digest.finish().wrapping_add(tables).wrapping_add(rises)
     }
 
     pub fn inodes_count(&self) -> usize {

@@ -48,7 +48,7 @@ impl Survey {
     }
 
     /// Fails, and names the servers, unless all are known to support a level.
-    pub fn check_level(&self, level: Level) -> Result<(), String> {
+    fn check_level(&self, level: Level) -> Result<(), String> {
         let counts = |server: &&SurveyedServer| match server.kind() {
             ServerKind::Chunk => plant!("finish-ignores-chunk-servers", true, false),
             ServerKind::Learner => plant!("finish-ignores-learners", true, false),

@@ -29,7 +29,7 @@ const ASK_INTERVAL: Duration = Duration::from_millis(500);
 pub struct ProcessConfig {
     /// The name of the host, for operators.
     pub host: String,
-    /// The simulator narrows this to play an older build.
+    /// Tests widen this to play a newer build.
     pub levels: LevelRange,
     pub restart: Restart,
 }
@@ -51,7 +51,7 @@ impl ProcessConfig {
         })
     }
 
-    /// Checks the level in a reply of the leader. Builds that predate levels send none.
+    /// Checks the level in a reply of the leader.
     pub fn check_cluster(&self, level: u32) -> Result<(), String> {
         Level::new(level).map_or(Ok(()), |level| self.levels.check("the cluster", level))
     }
@@ -142,12 +142,12 @@ impl Restart {
 
 impl From<LevelRange> for Levels {
     fn from(range: LevelRange) -> Self {
-        Self { oldest: range.oldest.get().into(), newest: range.newest.get().into(), preview: range.preview }
+        Self { oldest: range.oldest.get().into(), newest: range.newest.get().into() }
     }
 }
 
 impl Levels {
     pub fn contains(self, level: Level) -> bool {
-        (self.oldest..=self.newest).contains(&level.get().into()) || (self.preview && level == Level::GROUPS)
+        (self.oldest..=self.newest).contains(&level.get().into())
     }
 }

@@ -453,7 +453,6 @@ const BUGS_OF_SCENARIOS: &[(&str, Bug)] = &[
     ("exports", bug("large-part-rename-not-synced", &["exports"])),
     ("attacks", bug("lock-owner-matched-without-session", &["locks"])),
     ("evictions", bug("new-link-inherits-the-silence", &["progress"])),
-    ("recovery", bug("newer-image-forgets-flags-in-use", &["replicas"])),
     ("backup", bug("peers-get-the-group-shortage", &["restored"])),
     ("outages", bug("rebuilt-part-gets-full-length", &["parts"])),
     ("failover", bug("replaced-directory-stays-counted", &["tree"])),

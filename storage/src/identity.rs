@@ -11,8 +11,7 @@
 //! ```
 //!
 //! It is stored at offsets 0 and 4,096, so one bad sector destroys only one copy. The role starts 512 bytes
-//! after the start of each copy, where versions that predate roles do not look. It has its own envelope, with
-//! the magic `MOOSEROL`:
+//! after the start of each copy. It has its own envelope, with the magic `MOOSEROL`:
 //!
 //! ```text
 //!  0                                      8
@@ -21,7 +20,7 @@
 //! +--------------------------------------+
 //! ```
 //!
-//! All other bytes are zero. If the file has no role, it is inferred from the directory's contents.
+//! All other bytes are zero. If the role is damaged, it is inferred from the directory's contents.
 
 use crate::disk::{create_dir_durably, open_if_exists, remove_if_exists};
 use crate::envelope::{Envelope, EnvelopeError};
@@ -31,7 +30,7 @@ use bytes::Bytes;
 use mooseng_core::env::{Disk, DiskError, Env, File, OpenMode};
 use mooseng_core::id::{ClusterId, ServerId};
 
-const IDENTITY: Envelope = Envelope { magic: b"MOOSEIDN", version: 1, name: "identity file", bytes_max: 512 };
+const IDENTITY: Envelope = Envelope { magic: b"MOOSEIDN", version: 2, name: "identity file", bytes_max: 512 };
 const ROLE: Envelope = Envelope { magic: b"MOOSEROL", version: 1, name: "server role", bytes_max: 512 };
 /// Offset of the role within each copy.
 const ROLE_AT: usize = IDENTITY.bytes_max;
@@ -152,7 +151,7 @@ impl Identity {
         let role_matches = match stored_role {
             Ok(number) => number == role.number(),
             Err(EnvelopeError::Version(_)) => false,
-            // The file predates roles, or both copies are damaged.
+            // Both copies are damaged.
             Err(EnvelopeError::Broken | EnvelopeError::Foreign) => {
                 let names = env.disk().list(directory).await?;
                 let has = |role: Role| names.iter().any(|name| name == role.folder());
@@ -269,7 +268,7 @@ mod tests {
              and let the server join again as a new one"
         );
         let newer = Envelope { version: 9, ..IDENTITY }.seal(b"something else");
-        assert!(line(&newer).contains("has format version 9, and this program knows 1"));
+        assert!(line(&newer).contains("has format version 9, and this program knows 2"));
         for bit in 0..whole.len() * 8 {
             let mut flipped = whole.clone();
             flipped[bit / 8] ^= 1 << (bit % 8);
@@ -294,7 +293,7 @@ mod tests {
         assert_eq!(read(&machine), Ok(IDENTITY_ONE));
     }
 
-    /// Same server ID, different role. Covers files with and without a stored role.
+    /// Same server ID, different role. Covers files with an intact and a destroyed role.
     #[test]
     fn a_server_of_another_role_is_refused() {
         let machine = TestMachine::new(1);
@@ -303,10 +302,10 @@ mod tests {
             "identity: the data directory does not belong to a chunk server; point each server at its own";
         assert_eq!(read(&machine), Ok(IDENTITY_ONE));
         assert_eq!(read_as(&machine, Role::Chunks).unwrap_err().to_string(), wanted);
-        let mut old = IDENTITY_ONE.encode();
-        old.resize(COPY_AT, 0);
-        old.extend(IDENTITY_ONE.encode());
-        machine.with_images(|images| images.put("identity", &old));
+        let mut damaged = IDENTITY_ONE.encode();
+        damaged.resize(COPY_AT, 0);
+        damaged.extend(IDENTITY_ONE.encode());
+        machine.with_images(|images| images.put("identity", &damaged));
         assert_eq!(read_as(&machine, Role::Chunks), Ok(IDENTITY_ONE), "no role can be inferred");
         machine.with_images(|images| images.put("journal", b"a folder, in this world"));
         assert_eq!(read(&machine), Ok(IDENTITY_ONE));

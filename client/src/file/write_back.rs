@@ -202,7 +202,7 @@ impl SharedFile {
                 }
                 found.and(Err(FileError::SessionLost))
             }
-            // An older metadata server refuses inline data as invalid.
+            // A leader without memory for a retry drops its inline data, which makes the commit invalid.
             Err(FileError::StoreFirst | FileError::Refused(Refusal::Invalid)) if !inline.is_empty() => {
                 self.on_inline_refused(class.unwrap_or_default(), granted).await;
                 Err(FileError::StoreFirst)

@@ -24,10 +24,6 @@ impl Mount {
                 self.open_files.expect_flags(*inode, *flags);
                 self.change_attr(caller, op).await.inspect(|attr| self.open_files.update_flags(attr))
             }
-            _ if op.acl_kind().is_some() => {
-                let changed = self.change_after_writes(caller, op).await;
-                return changed.inspect_err(|error| self.explain_acl_failure(op, error));
-            }
             _ => return self.change_after_writes(caller, op).await,
         };
         attr.map(Answer::Attr)

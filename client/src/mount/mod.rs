@@ -48,11 +48,11 @@ use mooseng_core::env::{Clock, Env, sleep, timeout};
 use mooseng_core::export::Export;
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Answer, Attr, Caller, Name, Query};
-use mooseng_core::time::{Instant, WallTime};
+use mooseng_core::time::WallTime;
 use mooseng_core::{plant, probe};
 use sessions::MountSessions;
 use std::pin::pin;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 use write_back::WriteBack;
 
@@ -112,8 +112,6 @@ pub struct Mount {
     operation_timeout: Duration,
     sync_streak_min: u8,
     flushes_before_moves: bool,
-    /// When a refused ACL may be logged again.
-    next_acl_note: Mutex<Instant>,
 }
 
 impl Mount {
@@ -135,7 +133,6 @@ impl Mount {
             sync_streak_min: config.sync_streak_min,
             flushes_before_moves: config.flushes_before_moves,
             access_times: AccessTimes::new(env, atime, sessions.clone()),
-            next_acl_note: Mutex::default(),
             open_files,
             sessions,
             files: Handles::new(config.handles_max),

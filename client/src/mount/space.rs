@@ -46,7 +46,7 @@ impl Mount {
     pub(super) async fn tightest_limits(&self, inode: InodeId) -> Result<[Option<LimitUse>; 2], FsError> {
         match self.sessions.query(&Caller::ROOT, &Query::Space { inode }).await {
             Ok(Answer::Space { bytes, inodes }) => Ok([bytes, inodes]),
-            // An older metadata server rejects the query, and has no quotas.
+            // If the quotas are unknown, only the cluster's space counts.
             Ok(_) | Err(FsError::Io { .. }) => Ok([None, None]),
             Err(error) => Err(error),
         }

@@ -3,14 +3,8 @@
 use super::{FsError, Mount, attr, unexpected_reply};
 use bytes::Bytes;
 use mooseng_core::env::{Clock, Env};
-use mooseng_core::event::Event;
 use mooseng_core::id::InodeId;
-use mooseng_core::namespace::{Acl, AclKind, Answer, Attr, Caller, Op, Query, Refusal, XattrName};
-use std::sync::PoisonError;
-use std::time::Duration;
-
-/// Min time between two log lines about ACLs that the cluster does not support.
-const NOTE_PAUSE: Duration = Duration::from_secs(60);
+use mooseng_core::namespace::{AclKind, Answer, Attr, Caller, Query, Refusal, XattrName};
 
 impl Mount {
     pub async fn getxattr(&self, caller: &Caller, inode: InodeId, name: XattrName) -> Result<Bytes, FsError> {
@@ -36,22 +30,6 @@ impl Mount {
     /// Does this mount have a lease on an inode that still has these committed attributes?
     pub fn is_leased(&self, committed: &Attr) -> bool {
         self.cache().is_some_and(|cache| !cache.attr_ttl(committed, self.env.clock().now()).is_zero())
-    }
-
-    /// Logs the remedy if the cluster is too old for an ACL. Stays silent for one that only sets the mode: programs
-    /// such as cp(1) try that for every file, and then use chmod.
-    pub(super) fn explain_acl_failure(&self, op: &Op, error: &FsError) {
-        let (Op::SetXattr { value, .. }, FsError::Unsupported) = (op, error) else { return };
-        let Ok(Some(acl)) = Acl::decode(value) else { return };
-        let (now, mut next) =
-            (self.env.clock().now(), self.next_acl_note.lock().unwrap_or_else(PoisonError::into_inner));
-        if (acl.is_extended() || op.acl_kind() == Some(AclKind::Default)) && now >= *next {
-            *next = now + NOTE_PAUSE;
-            let remedy = "upgrade all servers, then run `mooseng upgrade finish`";
-            self.env.note(Event::Note(format!(
-                "cannot set an ACL: the cluster's format level is too low; {remedy}"
-            )));
-        }
     }
 
     async fn query_xattr(&self, caller: &Caller, inode: InodeId, name: XattrName) -> Result<Bytes, FsError> {

@@ -38,7 +38,7 @@ impl Session {
             async move { client.find_answer(&request, deadline).await }
         });
         match call.await.map(|asked| asked.reply) {
-            // An older server refuses the call.
+            // A refusal of this call says nothing about the change.
             Ok(FindAnswerReply { known: false, .. })
             | Err(ClientError::Refused { .. } | ClientError::Unsupported { .. }) => Ok(plant!(
                 "unknown-fate-taken-for-unapplied",

@@ -2,7 +2,7 @@
 
 use super::link::Target;
 use super::{SessionShared, TimedReply};
-use crate::error::{ClientError, is_unsupported};
+use crate::error::ClientError;
 use mooseng_core::env::{Address, Clock, Env, sleep};
 use mooseng_core::id::GroupId;
 use mooseng_core::slot_table::Ownership;
@@ -199,7 +199,7 @@ fn classify<T>(result: Result<T, CallError>) -> Attempt<T> {
             Code::StoreFirst => return Attempt::Fatal(ClientError::StoreFirst),
             Code::NoSpace => return Attempt::NoSpace(why),
             Code::Denied => return Attempt::Fatal(ClientError::Denied { what: status.message.clone() }),
-            _ if is_unsupported(status) => return Attempt::Fatal(ClientError::Unsupported { what: why }),
+            Code::Unimplemented => return Attempt::Fatal(ClientError::Unsupported { what: why }),
             _ => {}
         }
     }

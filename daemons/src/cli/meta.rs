@@ -126,6 +126,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
     exit_with_parent(matches, Signal::KILL)?;
     raise_open_files_limit();
     config.process.host = settings.find(HOST.name)?.unwrap_or_else(host_name);
+    config.process.levels = super::upgrade::own_levels();
     run_server(config.process.restart.clone(), async {
         let reloader = Reloader::new(&settings, |settings| server_config(settings).map(drop))?;
         let env = RealEnv::start(&data)?;

@@ -157,9 +157,6 @@ async fn set(
         CliError::Refused { refusal: Refusal::Invalid, .. } => {
             CliError::Other(format!("{path}: a soft limit is above its hard limit; change one of them"))
         }
-        CliError::Refused { refusal: Refusal::Unsupported, .. } => {
-            CliError::Other("quotas need format level 4; run `mooseng upgrade finish`".to_owned())
-        }
         other => other,
     })
 }

@@ -6,7 +6,6 @@ use super::leader::Leader;
 use super::output::{human_duration, or_dash, print_line, silent_groups, table};
 use super::process::host_name;
 use clap::{ArgMatches, Command, Subcommand, value_parser};
-use mooseng_core::level::LevelRange;
 use mooseng_net::proto::admin::{EvictSessionRequest, ListSessionsRequest, SessionStatus};
 use mooseng_net::proto::metadata::ClientInfo;
 use serde_json::{Value, json};
@@ -58,7 +57,7 @@ pub(super) fn client_info(program: &str, mount_point: Option<&Path>) -> ClientIn
     ClientInfo {
         program: program.to_owned(),
         build: env!("CARGO_PKG_VERSION").to_owned(),
-        levels: Some(LevelRange::default().into()),
+        levels: Some(super::upgrade::own_levels().into()),
         host: host_name(),
         process: std::process::id(),
         mount_point: mount_point.map(|path| path.display().to_string()).unwrap_or_default(),

@@ -8,14 +8,13 @@ use super::leader::Leader;
 use super::output::{escaped, print_line};
 use super::session;
 use clap::{ArgMatches, Command, Subcommand};
-use mooseng_core::level::{Level, LevelRange, PREVIEW_REVISION};
+use mooseng_core::level::{Level, LevelRange};
 use mooseng_net::proto::upgrade::{FinishUpgradeRequest, UpgradeClient, UpgradeStatusRequest};
 use std::path::Path;
 use std::process::Stdio;
 
 const NAME: &str = "upgrade";
 const LEVELS: &str = "levels";
-const PREVIEW: &str = "preview";
 
 #[derive(Subcommand)]
 enum UpgradeCommand {
@@ -29,9 +28,6 @@ enum UpgradeCommand {
     Finish,
     /// Print the oldest and the newest format level that this program supports
     Levels,
-    /// Print the revision of the preview's formats that this program supports
-    #[command(hide = true)]
-    Preview,
 }
 
 pub(super) fn command() -> Command {
@@ -39,11 +35,10 @@ pub(super) fn command() -> Command {
 }
 
 pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
-    // Servers of other builds call these, without the settings of a client. The output must never change.
-    match matches.subcommand_name() {
-        Some(LEVELS) => return print_line(format_args!("{} {}", Level::OLDEST, Level::NEWEST)),
-        Some(PREVIEW) => return print_line(PREVIEW_REVISION),
-        _ => {}
+    // Servers of other builds call this, without the settings of a client. The output must never change.
+    if matches.subcommand_name() == Some(LEVELS) {
+        let LevelRange { oldest, newest } = own_levels();
+        return print_line(format_args!("{oldest} {newest}"));
     }
     let (settings, subcommand) = parse_subcommand(matches)?;
     run_client(settings, async |env, settings| {
@@ -51,7 +46,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
         match subcommand {
             UpgradeCommand::Status { json } => show(&mut leader, json).await,
             UpgradeCommand::Finish => finish(&mut leader).await,
-            UpgradeCommand::Levels | UpgradeCommand::Preview => Ok(()),
+            UpgradeCommand::Levels => Ok(()),
         }
     })
 }
@@ -89,16 +84,23 @@ async fn finish(leader: &mut Leader) -> Result<(), CliError> {
     })
 }
 
+/// The levels that this binary supports.
+pub(super) fn own_levels() -> LevelRange {
+    // Tests make a newer build by changing this byte string in a copy of the binary (`daemons/tests/harness.py`).
+    // Unlike a setting, that is installed together with the binary, and no operator can do it by accident.
+    static MARK: [u8; 21] = *b"mooseng test level: 0";
+    let has_test_level = std::hint::black_box(&MARK).ends_with(b"1");
+    LevelRange::up_to(if has_test_level { Level::TEST } else { Level::NEWEST })
+}
+
 /// Asks another build for its levels. That also shows that it can run here.
 pub(super) fn installed_levels(program: &Path) -> Result<LevelRange, String> {
-    let ask = |what| std::process::Command::new(program).args([NAME, what]).stdin(Stdio::null()).output();
-    let preview =
-        ask(PREVIEW).is_ok_and(|output| output.stdout == format!("{PREVIEW_REVISION}\n").as_bytes());
-    let output = ask(LEVELS).map_err(|error| format!("{error}; install MooseNG there"))?;
+    let output = std::process::Command::new(program).args([NAME, LEVELS]).stdin(Stdio::null()).output();
+    let output = output.map_err(|error| format!("{error}; install MooseNG there"))?;
     let text = String::from_utf8_lossy(&output.stdout);
     let mut levels = text.split_whitespace().map(|word| word.parse().ok().and_then(Level::new));
     match (levels.next().flatten(), levels.next().flatten()) {
-        (Some(oldest), Some(newest)) if output.status.success() => Ok(LevelRange { oldest, newest, preview }),
+        (Some(oldest), Some(newest)) if output.status.success() => Ok(LevelRange { oldest, newest }),
         _ => {
             Err("it does not report its format levels; install a version that has `mooseng upgrade`"
                 .to_owned())

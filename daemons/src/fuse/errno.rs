@@ -42,11 +42,9 @@ fn refused(refusal: Refusal) -> Errno {
         Refusal::QuotaExceeded => Errno::EDQUOT,
         // Internal to the protocol. Applications see these only if the client and the service are out of
         // sync.
-        Refusal::NotPending
-        | Refusal::TooManyPending
-        | Refusal::ServerRetired
-        | Refusal::TooFragmented
-        | Refusal::Conflict => Errno::EIO,
+        Refusal::NotPending | Refusal::TooManyPending | Refusal::ServerRetired | Refusal::Conflict => {
+            Errno::EIO
+        }
     }
 }
 

@@ -2,7 +2,7 @@
 
 use super::programs::installed;
 use super::{ExtraMount, Mounted};
-use crate::support::{TempDir, wait_until};
+use crate::support::TempDir;
 use std::time::Duration;
 
 /// Shell functions. `by 'UID GID GROUP' COMMAND` runs a command as a user, and `denied` expects it to be refused.
@@ -99,19 +99,4 @@ fn cached_acls_are_recalled(shell: &impl Fn(&str) -> String) {
              setfacl -b cached/p cached/f
          done",
     );
-}
-
-/// Checks a cluster below the level of ACLs. Programs that copy permissions fall back to chmod.
-pub(super) fn acls_are_refused(mounted: &Mounted) {
-    if !installed("acls_are_refused", &["setfacl"]) {
-        return;
-    }
-    mounted.shell(&format!(
-        "{FUNCTIONS} umask 027; mkdir low; touch low/f; chmod g+w low/f; cp -a low copy
-         same \"$(stat -c %a copy copy/f | xargs)\" '750 660'
-         setfacl -m u:5:r low/f 2>&1 | grep -q 'not supported'
-         same \"$(acl low/f)\" 'user::rw- group::rw- other::---'; rm -r low copy"
-    ));
-    let log = || std::fs::read_to_string(mounted.cluster.directory().join("mount.log")).expect("read");
-    wait_until("the mount logs the remedy", || log().contains("run `mooseng upgrade finish`"));
 }

@@ -194,7 +194,7 @@ fn commands_show_the_groups(cluster: &Cluster) {
     });
     assert!(groups[0] == 1 && groups[1] != 1 && groups[2] != groups[1], "{found}");
     assert!(cluster.status_text().contains("several groups are a preview"));
-    assert_eq!(cluster.json(&["upgrade", "status"])["level"], 5);
+    assert_eq!(cluster.json(&["upgrade", "status"])["level"], 1);
 }
 
 fn a_drain_covers_all_groups(cluster: &Cluster) {

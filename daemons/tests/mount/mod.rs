@@ -13,7 +13,6 @@ mod kills;
 mod leases;
 mod locks;
 mod namespace;
-mod older;
 mod programs;
 mod quotas;
 mod verify;

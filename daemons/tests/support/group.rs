@@ -3,7 +3,6 @@
 use mooseng::machine::RealEnv;
 use mooseng_core::env::{Address, Env};
 use mooseng_core::id::{ClusterId, GroupId, ReplicaId, ServerId};
-use mooseng_core::level::Level;
 use mooseng_core::random::Rng;
 use mooseng_meta::server::{self, FormatConfig};
 use mooseng_storage::JournalConfig;
@@ -18,9 +17,8 @@ pub(crate) fn create(data: &Path, address: &str, groups: u16) -> String {
         let cluster = ClusterId(env.rng("cluster", 0).between(100, u64::MAX));
         let voters = vec![(ReplicaId(1), server, Address::new(address))];
         let journal = JournalConfig { segment_bytes: 1 << 20, ..JournalConfig::default() };
-        let mut config =
+        let config =
             FormatConfig { cluster, server, group: GroupId(1), voters, state: Default::default(), journal };
-        config.state.level = if groups > 1 { Level::GROUPS } else { Level::NEWEST };
         server::format_groups(env.handle(), config, groups).await.expect("a new group");
         cluster.0.to_string()
     })

@@ -2,13 +2,11 @@
 
 mod commit;
 mod copy;
-mod format_1;
 mod inline;
 mod rules;
 
 pub(super) use commit::{commit, compact};
 pub(super) use copy::copy_range;
-pub(super) use format_1::execute as execute_format_1;
 pub(super) use inline::store_inline;
 
 use super::{ApplyContext, update};
@@ -86,7 +84,7 @@ pub(super) fn lengthen(state: &mut State, ctx: &ApplyContext<'_>, inode: InodeId
 /// Must `op` wait until some of its file's cuts are deleted? Cuts per file are limited because an operation
 /// also spends time on each of them.
 pub(super) fn has_to_wait(state: &State, op: &Op, cuts_max: u32) -> bool {
-    cuts_max > 0 && file_to_cut(op).is_some_and(|inode| state.has_cuts_at_least(inode, cuts_max))
+    file_to_cut(op).is_some_and(|inode| state.has_cuts_at_least(inode, cuts_max))
 }
 
 /// The file to which `op` may add cuts.

@@ -20,7 +20,6 @@ pub(super) fn set(state: &mut State, ctx: &ApplyContext<'_>, inode: InodeId, fla
     if flags != record.flags() && (stays_immutable || !ctx.caller.is_root()) {
         return Err(Refusal::NotPermitted);
     }
-    state.uses_flags |= flags != InodeFlags::NONE;
     update(state, inode, |record| {
         record.set_flags(flags);
         record.changed(ctx.time);
@@ -31,8 +30,7 @@ pub(super) fn set(state: &mut State, ctx: &ApplyContext<'_>, inode: InodeId, fla
 ///
 /// As on Linux, `open` decides who may write to an append-only file: an earlier handle can still overwrite it.
 pub(super) fn check_data_change(state: &State, op: &Op) -> Result<(), Refusal> {
-    let inode = op.inodes()[0].filter(|_| state.uses_flags);
-    let Some(record) = inode.and_then(|inode| state.inodes.get(&inode)) else { return Ok(()) };
+    let Some(record) = op.inodes()[0].and_then(|inode| state.inodes.get(&inode)) else { return Ok(()) };
     let unless_immutable = record.flags().refuse_if(InodeFlags::IMMUTABLE);
     match op {
         // The client wrote these data before it lost its lease. It must learn that the file changed since.

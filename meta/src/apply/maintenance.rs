@@ -13,10 +13,14 @@ const SERVERS_MAX: usize = 10_000;
 
 /// Raises the format level. It never falls.
 pub(super) fn raise_level(state: &mut State, level: Level) -> Reply {
-    if level == Level::GROUPS && !state.is_partial() {
-        return state.take_over().map_or_else(Reply::Refused, |()| Reply::Done);
-    }
     state.config.level = state.level().max(level);
+    Reply::Done
+}
+
+pub(super) fn take_over(state: &mut State) -> Reply {
+    if !state.is_partial() {
+        state.take_over();
+    }
     Reply::Done
 }
 

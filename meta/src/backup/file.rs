@@ -2,11 +2,9 @@
 //!
 //! ```text
 //!   header   magic "MOOSEBAK" | version u32 | length u32 | ImageInfo of backup.proto | CRC-32C of all before
-//!   chunks   (length u32 | chunk of the image) ... | 0 u32
+//!   chunks   (length u32 | chunk of an image | position of that image u32) ... | 0 u32
 //!   trailer  Blake3 hash of all before
 //! ```
-//!
-//! A backup of several groups has version 2. Each chunk is then followed by the position of its image, as a u32.
 
 use super::BackupError;
 use crate::group::stream::frame;
@@ -20,26 +18,20 @@ use prost::Message;
 use std::io::{ErrorKind, Read};
 
 const MAGIC: &[u8; 8] = b"MOOSEBAK";
+const VERSION: u32 = 3;
 
 /// Max length of the header's message, and of a chunk.
 const FRAME_BYTES_MAX: usize = 16 << 20;
 
-fn version_of(info: &ImageInfo) -> u32 {
-    if info.groups == 0 { 1 } else { 2 }
-}
-
 /// Produces the bytes of a file, in order.
 #[derive(Default)]
 pub(super) struct Encoder {
-    has_groups: bool,
     hasher: blake3::Hasher,
 }
 
 impl Encoder {
     pub(super) fn header(&mut self, info: &ImageInfo) -> Bytes {
-        self.has_groups = info.groups > 0;
-        let mut header =
-            [&MAGIC[..], &version_of(info).to_le_bytes(), &frame(&info.encode_to_vec())].concat();
+        let mut header = [&MAGIC[..], &VERSION.to_le_bytes(), &frame(&info.encode_to_vec())].concat();
         header.extend(crc32c_of(&[&header]).to_le_bytes());
         self.hasher.update(&header);
         header.into()
@@ -47,7 +39,7 @@ impl Encoder {
 
     pub(super) fn chunk(&mut self, image: u32, chunk: &[u8]) -> Bytes {
         let mut framed = frame(chunk);
-        if self.has_groups && !chunk.is_empty() {
+        if !chunk.is_empty() {
             framed = [&framed[..], &image.to_le_bytes()].concat().into();
         }
         self.hasher.update(&framed);
@@ -83,7 +75,7 @@ pub fn read_groups(source: impl Read) -> Result<(ImageInfo, Vec<State>), BackupE
         if chunk.is_empty() {
             break;
         }
-        let image = if info.groups == 0 { 0 } else { decoder.u32()? as usize };
+        let image = decoder.u32()? as usize;
         let restorer = restorers.get_mut(image).ok_or_else(|| damaged("a chunk belongs to no group"))?;
         // Keep reading: the hash shows whether the file is damaged, or from a newer version.
         refusal = refusal.or(restorer.chunk(&chunk).err());
@@ -114,13 +106,12 @@ impl<R: Read> Decoder<R> {
         if self.u32()? != crc32c_of(&[MAGIC, &version.to_le_bytes(), &frame(&message)]) {
             return Err(damaged("its header fails its checksum"));
         }
-        let info = ImageInfo::decode(&message[..]).map_err(|_| damaged("its header is malformed"));
-        if version != info.as_ref().map_or(1, version_of) {
+        if version != VERSION {
             let why =
                 format!("the backup has format version {version}; use the version of MooseNG that wrote it");
             return Err(BackupError(why));
         }
-        info
+        ImageInfo::decode(&message[..]).map_err(|_| damaged("its header is malformed"))
     }
 
     fn frame(&mut self) -> Result<Vec<u8>, BackupError> {

@@ -34,6 +34,8 @@ impl BackupError {
 /// An image that is being read.
 pub(super) struct ImageDownload {
     pub(super) info: ImageInfo,
+    /// The image is that of one of several groups.
+    pub(super) is_partial: bool,
     /// Empty for a cluster's only group.
     pub(super) share: GroupShare,
     server: Address,
@@ -44,10 +46,10 @@ pub(super) struct ImageDownload {
 
 impl ImageDownload {
     fn new(server: Address, group: u64, reply: OpenImageReply) -> Self {
-        let (info, share) = (reply.info.unwrap_or_default(), reply.share.unwrap_or_default());
         Self {
-            info,
-            share,
+            info: reply.info.unwrap_or_default(),
+            is_partial: reply.share.is_some(),
+            share: reply.share.unwrap_or_default(),
             server,
             next: ReadImageRequest { image: reply.image, ordinal: 0, group },
             is_finished: false,

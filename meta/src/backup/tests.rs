@@ -6,6 +6,7 @@ use crate::command::{BackupCommand, Command, CommandKind, Reply};
 use crate::fixtures::{apply_next, at_second, create};
 use crate::image::{CHUNK_BYTES_MIN, ImageChunks, image, restore};
 use crate::state::{SliceState, State, StateConfig, check};
+use mooseng_core::checksum::crc32c;
 use mooseng_core::id::{InodeId, ServerId, SessionId, SliceId};
 use mooseng_core::namespace::{Answer, CommitTerms, FileExtent, NewSlice, Op};
 use mooseng_core::time::{Stamp, WallTime};
@@ -104,7 +105,7 @@ fn every_flipped_bit_and_truncation_of_a_file_is_detected() {
     let (info, mut encoder) =
         (ImageInfo { cluster: 7, index: 2, ..ImageInfo::default() }, Encoder::default());
     let mut file = encoder.header(&info).to_vec();
-    assert!(file.starts_with(b"MOOSEBAK\x01\0\0\0\x04\0\0\0\x08\x07\x20\x02"));
+    assert!(file.starts_with(b"MOOSEBAK\x03\0\0\0\x04\0\0\0\x08\x07\x20\x02"));
     let header_bytes = file.len();
     image(&state).for_each(|chunk| file.extend(encoder.chunk(0, &chunk)));
     file.extend(encoder.finish());
@@ -115,6 +116,17 @@ fn every_flipped_bit_and_truncation_of_a_file_is_detected() {
         flipped[at] ^= 1 << (at % 8);
         assert!(read(&flipped[..]).is_err() && read(&file[..at]).is_err(), "byte {at}");
         assert_eq!(read_info(&flipped[..]).is_err(), at < header_bytes, "byte {at}");
+    }
+}
+
+#[test]
+fn a_file_of_another_version_is_refused() {
+    for version in [1_u32, 2, 4] {
+        let mut file = [&b"MOOSEBAK"[..], &version.to_le_bytes(), &[0; 4]].concat();
+        file.extend(crc32c(&file).to_le_bytes());
+        let line =
+            format!("the backup has format version {version}; use the version of MooseNG that wrote it");
+        assert_eq!(read(&file[..]).err().map(|error| error.0), Some(line));
     }
 }
 

@@ -5,8 +5,8 @@ use super::{Command, CommandKind, ModeChange, RebalanceChange};
 use crate::state::{Field, Setting};
 use bytes::Bytes;
 use mooseng_core::id::{InodeId, ServerId, SessionId};
-use mooseng_core::level::{Level, PREVIEW_REVISION, check_preview_revision};
-use mooseng_core::namespace::{NewSlice, Op};
+use mooseng_core::level::Level;
+use mooseng_core::namespace::Op;
 use mooseng_core::time::{Stamp, WallTime};
 use mooseng_net::convert::{
     self, Malformed, caller, count, nonce, part_index, required, session, sessions, slice, slot, write_caller,
@@ -14,14 +14,11 @@ use mooseng_net::convert::{
 use mooseng_net::proto::log as proto;
 use prost::Message;
 
-/// The newest command format this build supports. Format 2 added the deletion limit, 3 [`Op::Lengthen`], 4
-/// the `first` field of `DeleteCut`, 5 [`Op::CopyRange`], 6 [`Op::SetAccessTimes`], and 7 inline slices.
-/// Each further level has one format.
-pub const FORMAT: u32 = newest_format(Level::DECODED);
-const FORMAT_PREVIEW: u32 = newest_format(Level::GROUPS);
+/// Each level has one format. The numbers up to this one belong to development builds, and are refused.
+const FORMAT_OFFSET: u32 = 11;
 
-const fn newest_format(level: Level) -> u32 {
-    6 + level.get() as u32
+fn format_of(level: Level) -> u32 {
+    FORMAT_OFFSET + u32::from(level.get())
 }
 
 /// Why a command cannot be decoded.
@@ -31,9 +28,8 @@ pub enum DecodeError {
     /// upgraded.
     #[error("command from a newer version ({0}): upgrade this server")]
     Newer(String),
-    /// Written in another revision of the preview's formats.
-    #[error("command {0}")]
-    Revision(String),
+    #[error("command from an older version (format {0}): start the version of MooseNG that wrote it")]
+    Older(u32),
     #[error("malformed command: {0}")]
     Malformed(#[from] Malformed),
 }
@@ -41,10 +37,8 @@ pub enum DecodeError {
 impl Command {
     pub fn encode(&self) -> Bytes {
         assert!(self.region < 64, "the region must fit in six bits of an inode id");
-        let format = self.format();
         let record = proto::CommandRecord {
-            format,
-            preview_revision: if format == FORMAT_PREVIEW { PREVIEW_REVISION } else { 0 },
+            format: self.format(),
             time: self.time.0,
             stamp: self.stamp.0,
             region: u32::from(self.region),
@@ -58,20 +52,8 @@ impl Command {
     fn format(&self) -> u32 {
         match &self.kind {
             // A build that does not support the new level must stop here.
-            CommandKind::RaiseLevel { level } => newest_format(*level),
-            kind if kind.level() > Level::BASE => newest_format(kind.level()),
-            CommandKind::Mutate { op: Op::StoreInline { .. }, .. } => 7,
-            CommandKind::Mutate { op: Op::Commit { slices, .. }, .. }
-                if slices.iter().any(NewSlice::is_inline) =>
-            {
-                7
-            }
-            CommandKind::Mutate { op: Op::SetAccessTimes { .. }, .. } => 6,
-            CommandKind::Mutate { op: Op::CopyRange { .. }, .. } => 5,
-            CommandKind::DeleteCut { first: Some(_) } => 4,
-            CommandKind::Mutate { op: Op::Lengthen { .. }, .. } => 3,
-            _ if self.deleted_max > 0 => 2,
-            _ => 1,
+            CommandKind::RaiseLevel { level } => format_of(*level),
+            kind => format_of(kind.level()),
         }
     }
 
@@ -80,22 +62,20 @@ impl Command {
         // The format is the first field.
         let format = bytes.strip_prefix(&[1 << 3]).and_then(|rest| prost::decode_length_delimiter(rest).ok());
         let format = format.and_then(|format| u32::try_from(format).ok()).unwrap_or(0);
-        Level::new(format.saturating_sub(newest_format(Level::BASE) - 1)).unwrap_or(Level::BASE)
+        Level::new(format.saturating_sub(FORMAT_OFFSET)).unwrap_or(Level::OLDEST)
     }
 
     pub fn decode(bytes: Bytes) -> Result<Self, DecodeError> {
         let record = proto::CommandRecord::decode(bytes)
             .map_err(|error| Malformed::new("command", error.to_string()))?;
-        if record.format > FORMAT {
-            return Err(DecodeError::Newer(format!(
-                "format {}, this build supports {FORMAT}",
-                record.format
-            )));
-        }
-        if record.format == FORMAT_PREVIEW {
-            check_preview_revision(record.preview_revision).map_err(DecodeError::Revision)?;
-        }
         count("command.format", u64::from(record.format))?;
+        if record.format > format_of(Level::TEST) {
+            return Err(DecodeError::Newer(format!("format {}", record.format)));
+        }
+        if record.format < format_of(Level::OLDEST) {
+            return Err(DecodeError::Older(record.format));
+        }
+        count("command.deleted_max", u64::from(record.deleted_max))?;
         let region = u8::try_from(record.region).ok().filter(|region| *region < 64);
         let region = region
             .ok_or_else(|| Malformed::new("command.region", format!("{} is not below 64", record.region)))?;
@@ -112,7 +92,7 @@ impl Command {
 }
 
 fn known_level(number: u32) -> Result<Level, Malformed> {
-    let level = Level::new(number).filter(|level| *level <= Level::DECODED);
+    let level = Level::new(number).filter(|level| *level <= Level::TEST);
     level.ok_or_else(|| Malformed::new("raise_level", format!("{number} is not a level of this build")))
 }
 
@@ -145,6 +125,7 @@ fn encode_kind(kind: &CommandKind) -> proto::command_record::Kind {
     use proto::command_record::Kind;
     match kind {
         CommandKind::Noop => Kind::Noop(proto::NoopCommand {}),
+        CommandKind::TakeOver => Kind::TakeOver(proto::TakeOverCommand {}),
         CommandKind::Hosts(command) => Kind::Hosts(command.into()),
         CommandKind::Export(command) => Kind::Export(command.into()),
         CommandKind::Backup(command) => Kind::Backup(command.into()),
@@ -214,6 +195,7 @@ fn decode_kind(kind: proto::command_record::Kind) -> Result<CommandKind, Malform
     use proto::command_record::Kind;
     Ok(match kind {
         Kind::Noop(proto::NoopCommand {}) => CommandKind::Noop,
+        Kind::TakeOver(proto::TakeOverCommand {}) => CommandKind::TakeOver,
         Kind::Hosts(command) => CommandKind::Hosts(required("hosts.kind", command.kind)?.try_into()?),
         Kind::Export(command) => CommandKind::Export(command.try_into()?),
         Kind::Backup(command) => CommandKind::Backup(command.try_into()?),

@@ -2,6 +2,7 @@
 
 use super::{Command, CommandKind, DecodeError};
 use crate::exports::ExportCommand;
+use crate::state::Setting;
 use bytes::Bytes;
 use mooseng_core::capability::Key;
 use mooseng_core::class::StorageClass;
@@ -112,7 +113,9 @@ fn every_kind() -> Vec<CommandKind> {
     };
     let mut kinds = vec![
         CommandKind::Noop,
-        CommandKind::RaiseLevel { level: Level::HOSTS },
+        CommandKind::TakeOver,
+        CommandKind::RaiseLevel { level: Level::TEST },
+        CommandKind::SetSetting { setting: Setting::Test, value: None },
         CommandKind::OpenSession { nonce: [7; 16], caches: false },
         CommandKind::OpenSession { nonce: [7; 16], caches: true },
         CommandKind::CloseSession { session: SessionId(u64::MAX) },
@@ -134,8 +137,8 @@ fn every_kind() -> Vec<CommandKind> {
             path: "/".into(),
             rule: ExportRule::default(),
         })),
-        CommandKind::SetSetting { setting: crate::state::Setting::RepairRate, value: Some(0) },
-        CommandKind::SetSetting { setting: crate::state::Setting::ScrubRate, value: None },
+        CommandKind::SetSetting { setting: Setting::RepairRate, value: Some(0) },
+        CommandKind::SetSetting { setting: Setting::ScrubRate, value: None },
         CommandKind::Rebalance(super::RebalanceChange::Start { threshold_percent: 5 }),
         CommandKind::Rebalance(super::RebalanceChange::Stop),
         CommandKind::Rebalance(super::RebalanceChange::Finish { started: 7, is_balanced: true }),
@@ -156,16 +159,14 @@ fn every_kind() -> Vec<CommandKind> {
 }
 
 fn command(kind: CommandKind) -> Command {
-    Command { time: WallTime(i64::MIN), stamp: Stamp(u64::MAX), region: 63, deleted_max: 0, kind }
+    Command { time: WallTime(i64::MIN), stamp: Stamp(u64::MAX), region: 63, deleted_max: 1, kind }
 }
 
 #[test]
 fn every_command_round_trips() {
     for kind in every_kind() {
         let sent = command(kind);
-        let limited = Command { deleted_max: 4_096, ..sent.clone() };
         assert_eq!(Command::decode(sent.encode()), Ok(sent));
-        assert_eq!(Command::decode(limited.encode()), Ok(limited));
     }
 }
 
@@ -183,6 +184,8 @@ fn decode_errors_name_the_field() {
     assert_eq!(error, "malformed command: command.region: 64 is not below 64");
     let error = decode_error(|record| record.format = 0);
     assert_eq!(error, "malformed command: command.format: must be at least 1");
+    let error = decode_error(|record| record.deleted_max = 0);
+    assert_eq!(error, "malformed command: command.deleted_max: must be at least 1");
     let short = proto::OpenSessionCommand { nonce: Bytes::from_static(b"short") };
     let error = decode_error(|record| record.kind = Some(Kind::OpenSession(short)));
     assert_eq!(error, "malformed command: open_session.nonce: a nonce has 16 bytes, not 5");
@@ -193,8 +196,7 @@ fn decode_errors_name_the_field() {
 #[test]
 fn a_command_from_a_newer_build_asks_for_an_upgrade() {
     let error = decode_error(|record| record.format = 99);
-    let why = format!("format 99, this build supports {}", super::FORMAT);
-    assert_eq!(error, format!("command from a newer version ({why}): upgrade this server"));
+    assert_eq!(error, "command from a newer version (format 99): upgrade this server");
     let error = decode_error(|record| record.kind = None);
     assert_eq!(error, "command from a newer version (unknown kind): upgrade this server");
     let mutate = proto::MutateCommand { op: Some(Default::default()), ..Default::default() };
@@ -203,38 +205,26 @@ fn a_command_from_a_newer_build_asks_for_an_upgrade() {
 }
 
 #[test]
-fn a_command_of_another_revision_of_the_preview_is_refused() {
-    let raise = command(CommandKind::RaiseLevel { level: Level::GROUPS });
-    assert_eq!(Command::decode(raise.encode()).as_ref(), Ok(&raise));
-    let record = proto::CommandRecord::decode(raise.encode()).unwrap();
-    let other = proto::CommandRecord { preview_revision: 900, ..record }.encode_to_vec();
-    let error = Command::decode(other.into()).unwrap_err().to_string();
-    assert!(error.starts_with("command written in revision 900 of the preview"), "{error}");
+fn a_command_from_before_the_first_level_is_refused() {
+    for format in 1..=11 {
+        let error = decode_error(|record| record.format = format);
+        assert!(error.starts_with(&format!("command from an older version (format {format}): ")), "{error}");
+    }
 }
 
 /// An older build stops at a command that it would apply differently, and only there.
 #[test]
 fn commands_use_the_oldest_possible_format() {
-    let formats = every_kind().into_iter().map(|kind| {
-        let expected = match &kind {
-            CommandKind::RaiseLevel { level } => [6 + u32::from(level.get()); 2],
-            kind if kind.level() > Level::BASE => [6 + u32::from(kind.level().get()); 2],
-            CommandKind::Mutate { op: Op::StoreInline { .. }, .. } => [7, 7],
-            CommandKind::Mutate { op: Op::Commit { slices, .. }, .. } if slices[0].is_inline() => [7, 7],
-            CommandKind::Mutate { op: Op::SetAccessTimes { .. }, .. } => [6, 6],
-            CommandKind::Mutate { op: Op::CopyRange { .. }, .. } => [5, 5],
-            CommandKind::DeleteCut { first: Some(_) } => [4, 4],
-            CommandKind::Mutate { op: Op::Lengthen { .. }, .. } => [3, 3],
-            _ => [1, 2],
+    for kind in every_kind() {
+        let (level, format) = match kind {
+            CommandKind::RaiseLevel { .. } | CommandKind::SetSetting { setting: Setting::Test, .. } => {
+                (Level::TEST, 13)
+            }
+            _ => (Level::OLDEST, 12),
         };
-        let formats = [0, 4_096].map(|deleted_max| {
-            let bytes = Command { deleted_max, ..command(kind.clone()) }.encode();
-            proto::CommandRecord::decode(bytes).unwrap().format
-        });
-        (expected, formats)
-    });
-    for (expected, formats) in formats {
-        assert_eq!(formats, expected);
+        let bytes = command(kind).encode();
+        assert_eq!(Command::level_of(&bytes), level);
+        assert_eq!(proto::CommandRecord::decode(bytes).unwrap().format, format);
     }
 }
 
@@ -254,7 +244,7 @@ fn malformed_input_never_panics() {
             // If damaged bytes decode, the result is still a valid command.
             Ok(command) => valid += u32::from(Command::decode(command.encode()) == Ok(command)),
             Err(DecodeError::Malformed(_)) => damaged += 1,
-            Err(DecodeError::Newer(_) | DecodeError::Revision(_)) => {}
+            Err(DecodeError::Newer(_) | DecodeError::Older(_)) => {}
         }
     }
     assert!(valid > 500 && damaged > 500, "{valid} valid, {damaged} damaged");

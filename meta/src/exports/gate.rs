@@ -260,7 +260,7 @@ impl<'a> Gate<'a> {
             return Ok(());
         }
         if inode.kind() == IdKind::File {
-            return if export.needs_file_tags() { self.has_tag(Tagged::File(inode)) } else { Ok(()) };
+            return self.has_tag(Tagged::File(inode));
         }
         let Climb { end, is_closed } = Climb::above(self.state, export, inode, &self.steps_left);
         match end {
@@ -332,7 +332,6 @@ mod tests {
     use mooseng_core::capability::Key;
     use mooseng_core::id::{ServerId, Slot};
     use mooseng_core::identity::Principal;
-    use mooseng_core::level::Level;
     use mooseng_core::namespace::QuotaLimits;
 
     /// Grants a squashed export of `/`, and returns its mount, which has no tags.
@@ -340,7 +339,6 @@ mod tests {
         let principal = format!("mount/{name}.5f1c09ab").parse().unwrap();
         let rule = ExportRule { writable: true, ..ExportRule::default() };
         let export = Export { principal, root: InodeId::ROOT, path: "/".into(), rule };
-        let export = export.granted_at(state.level()).unwrap();
         assert_eq!(export.name(), name);
         let mount = Requester::new(&export.principal, None).unwrap();
         assert_eq!(apply_next(state, CommandKind::Export(ExportCommand::Grant(export))), Reply::Done);
@@ -348,19 +346,15 @@ mod tests {
     }
 
     #[test]
-    fn an_export_of_the_root_needs_tags_only_if_it_was_granted_at_level_3() {
-        let mut state = State::new(StateConfig { level: Level::HOSTS, ..StateConfig::default() });
+    fn a_squashed_export_of_the_root_needs_tags() {
+        let mut state = State::new(StateConfig::default());
         apply_next(
             &mut state,
             CommandKind::Export(ExportCommand::RotateKeys { epoch: 1, key: Key([1; 32]) }),
         );
         let file = InodeId::new(0, IdKind::File, Slot::default(), 7).unwrap();
-        let reach = |state: &State, mount: &Requester| Gate::new(state, mount).unwrap().reach(file);
-        let old = grant_root(&mut state, "old");
-        assert_eq!(reach(&state, &old), Ok(()));
-        apply_next(&mut state, CommandKind::RaiseLevel { level: Level::ACLS });
-        let new = grant_root(&mut state, "new");
-        assert_eq!([reach(&state, &old), reach(&state, &new)], [Ok(()), Err(Refusal::Stale)]);
+        let mount = grant_root(&mut state, "anna");
+        assert_eq!(Gate::new(&state, &mount).unwrap().reach(file), Err(Refusal::Stale));
     }
 
     #[test]

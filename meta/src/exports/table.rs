@@ -294,10 +294,8 @@ impl Field for AccessKeys {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::CommandKind;
     use crate::image::{image, restore};
     use crate::state::StateConfig;
-    use mooseng_core::level::Level;
 
     #[test]
     fn exports_revocations_and_keys_survive_an_image() {
@@ -314,8 +312,6 @@ mod tests {
             },
         };
         let (old, new) = (export("a.1", Squash::All, 0), export("a.2", Squash::None, 0x180));
-        let level = |export: &Export| CommandKind::Export(ExportCommand::Grant(export.clone())).level();
-        assert_eq!([level(&old), level(&new)], [Level::HOSTS, Level::ACLS]);
         let mut state = State::new(StateConfig::default());
         for (command, reply) in [
             (ExportCommand::RotateKeys { epoch: 1, key: Key([1; 32]) }, Reply::Done),

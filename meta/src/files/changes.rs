@@ -3,7 +3,7 @@
 use super::maps::Turn;
 use super::redirect::{planned_slot_moves, redirect_admitted, redirect_change};
 use super::request::{
-    ChangeReply, ClientState, LEVEL_TOO_LOW, NO_SPACE, PendingChange, STORE_FIRST, TOO_LARGE,
+    ChangeReply, ClientState, LEVEL_TOO_LOW, NO_SPACE, ONE_GROUP, PendingChange, STORE_FIRST, TOO_LARGE,
 };
 use super::starvation::Claimant;
 use super::{ChangeInfo, FileServiceConfig, FileStateMachine, Proposal};
@@ -159,7 +159,7 @@ impl FileStateMachine {
         }
         let mut entries = Vec::with_capacity(self.proposals.len());
         let mut disabling = Vec::new();
-        for Proposal { mut kind, client, change, reply, .. } in self.take_proposals() {
+        for Proposal { kind, client, change, reply, .. } in self.take_proposals() {
             if let Some(redirect) = redirect_admitted(&self.group.state, &kind, change.slot_moves) {
                 self.redirect_proposal(reply, change, redirect);
                 continue;
@@ -168,10 +168,9 @@ impl FileStateMachine {
                 CommandKind::SetCaching { sessions, caches: false } => sessions.clone(),
                 _ => Vec::new(),
             };
-            if self.group.is_ready_leader() {
-                kind.lower_to(self.group.state.level());
-            }
-            if let Some(denied) = self.level_refusal(&kind).or_else(|| self.plan_refusal(&kind, &client)) {
+            if let Some(denied) =
+                self.unsupported_refusal(&kind).or_else(|| self.plan_refusal(&kind, &client))
+            {
                 self.reply((reply, change), Err(denied));
                 continue;
             }
@@ -202,15 +201,20 @@ impl FileStateMachine {
         let _ = sender.send(Ok(ChangeReply::cached(reply, 0)));
     }
 
-    /// Refuses a command that needs a level above the committed one.
-    fn level_refusal(&self, kind: &CommandKind) -> Option<Denied> {
-        let is_too_new = kind.level() > self.group.state.level();
-        (is_too_new && plant!("too-new-command-proposed", true, false)).then(|| {
-            match self.group.is_ready_leader() {
-                true => LEVEL_TOO_LOW,
-                false => Denied::Unavailable("the new leader has not applied its log yet".into()),
-            }
-        })
+    /// Refuses a command that needs a level above the committed one, or several groups.
+    fn unsupported_refusal(&self, kind: &CommandKind) -> Option<Denied> {
+        let state = &self.group.state;
+        let denied = if kind.level() > state.level() {
+            plant!("too-new-command-proposed", LEVEL_TOO_LOW, return None)
+        } else if kind.needs_several_groups() && !state.is_partial() {
+            ONE_GROUP
+        } else {
+            return None;
+        };
+        if !self.group.is_ready_leader() {
+            return Some(Denied::Unavailable("the new leader has not applied its log yet".into()));
+        }
+        Some(denied)
     }
 
     /// Refuses a command from an outdated plan. Another leader may have deleted a rebuilt part as a stray.
@@ -259,7 +263,7 @@ impl FileStateMachine {
         data: Bytes,
     ) -> Result<AppliedEntry<(Reply, Duration)>, String> {
         let (levels, level) = (self.group.config().levels, Command::level_of(&data));
-        if level > levels.newest && !levels.contains(level) {
+        if level > levels.newest {
             plant!("old-build-applies-newer-entries", levels.check("the log", level)?, ());
         }
         let command = Command::decode(data).map_err(|error| error.to_string())?;
@@ -273,7 +277,7 @@ impl FileStateMachine {
         if let CommandKind::Hosts(_) = &command.kind {
             self.revoked.extend(self.group.state.revoked().cloned());
         }
-        if let CommandKind::RaiseLevel { .. }
+        if let CommandKind::TakeOver
         | CommandKind::Groups(
             GroupCommand::Layout(_) | GroupCommand::Slots(_) | GroupCommand::RegisterSession { .. },
         ) = &command.kind

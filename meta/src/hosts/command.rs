@@ -6,7 +6,6 @@ use crate::state::LOCATION_BYTES_MAX;
 use bytes::Bytes;
 use mooseng_core::id::ServerId;
 use mooseng_core::identity::{Certificate, IdentityError, Principal, Role};
-use mooseng_core::level::Level;
 use mooseng_net::convert::{self, Malformed};
 use mooseng_net::proto::hosts::{
     AddDiskCommand, BeginRotationCommand, CreateTokenCommand, HostsCommand, JoiningHost, TokenGrant,
@@ -62,23 +61,6 @@ pub enum HostCommand {
     ForceRotation {
         steps: u64,
     },
-}
-
-impl HostCommand {
-    pub(crate) fn level(&self) -> Level {
-        match self {
-            Self::BeginRotation { .. } | Self::AdvanceRotation { .. } | Self::ForceRotation { .. } => {
-                Level::ACLS
-            }
-            Self::CreateToken { .. }
-            | Self::DeleteToken { .. }
-            | Self::UseToken { .. }
-            | Self::AddDisk { .. }
-            | Self::Leave { .. }
-            | Self::Remove { .. }
-            | Self::Revoke { .. } => Level::HOSTS,
-        }
-    }
 }
 
 /// What a joining host says about itself.

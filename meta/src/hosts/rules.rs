@@ -8,7 +8,6 @@ use super::{
 use crate::state::State;
 use mooseng_core::id::ServerId;
 use mooseng_core::identity::{Principal, Role};
-use mooseng_core::level::Level;
 use mooseng_core::time::WallTime;
 use mooseng_core::{plant, probe};
 use std::time::Duration;
@@ -116,7 +115,6 @@ fn create_token(
     delete_tokens(state, |token| token.expires <= time);
     if let Grant::Client(principal) = grant
         && principal.role() != Role::Mount
-        && state.level() >= Level::ACLS
         && state.invited.len() < INVITED_MAX
     {
         state.invited.insert(principal.clone(), InvitedPrincipal);

@@ -187,7 +187,6 @@ fn a_rotation_waits_for_a_leaving_host_and_ignores_late_commands() {
     cluster.apply(HostCommand::ForceRotation { steps: 3 }).unwrap();
     assert!(!cluster.state.rotation().is_forced);
     assert_eq!(cluster.state.authorities().unwrap().dropped, "old");
-    assert_eq!(CommandKind::Hosts(begin(0, "new")).level(), mooseng_core::level::Level::ACLS);
 }
 
 #[test]

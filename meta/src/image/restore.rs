@@ -1,15 +1,12 @@
 //! Rebuilds a state from image chunks. They come from disk or the network, so they are validated: damaged,
 //! missing, reordered or unsupported chunks give a one-line error.
 
-use super::{
-    FORMAT, FORMAT_FLAGS, FORMAT_OLDEST, HEADER_BYTES, MAGIC, PREAMBLE, TRAILER, header, is_supported,
-    level_of,
-};
+use super::{FORMAT, HEADER_BYTES, MAGIC, PREAMBLE, TRAILER, header, supported_level};
 use crate::state::{
     CachingSession, Pending, Reader, Scalars, SessionRecord, State, StateConfig, StateRecord,
 };
 use bytes::Bytes;
-use mooseng_core::level::{Level, check_preview_revision};
+use mooseng_core::level::Level;
 use mooseng_core::plant;
 
 /// Why an image is refused.
@@ -77,28 +74,16 @@ impl Restorer {
         if !raw_header.starts_with(MAGIC) {
             return Err("not an image chunk".into());
         }
-        if !is_supported(raw_header[7]) {
-            return Err(format!(
-                "format {}, this build reads {FORMAT_OLDEST} to {FORMAT}: use the build that wrote it",
-                raw_header[7]
-            ));
-        }
-        if *raw_header != header(raw_header[7], self.chunks, records) {
+        let format = raw_header[7];
+        let Some(level) = supported_level(format) else {
+            return Err(format!("format {format}, this build reads {FORMAT}: use the build that wrote it"));
+        };
+        if *raw_header != header(format, self.chunks, records) {
             return Err("damaged, or out of order".into());
         }
-        let (mut reader, level) = (Reader::new(records), level_of(raw_header[7]));
-        if self.chunks == 0 && level == Level::GROUPS {
-            check_preview_revision(reader.u32("no revision")?)?;
-        }
+        let mut reader = Reader::new(records);
         while !reader.is_empty() {
             self.record(&mut reader, level).map_err(|field| format!("invalid {field}"))?;
-        }
-        if let Some(state) = &mut self.state {
-            state.uses_flags |= plant!(
-                "newer-image-forgets-flags-in-use",
-                raw_header[7] >= FORMAT_FLAGS,
-                raw_header[7] == FORMAT_FLAGS
-            );
         }
         Ok(())
     }

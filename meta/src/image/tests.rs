@@ -4,7 +4,7 @@ use super::{CHUNK_BYTES_MIN, FORMAT, HEADER_BYTES, ImageChunks, PREFIX_BYTES, RE
 use super::{header, image, restore, unsupported_format};
 use crate::apply::apply;
 use crate::command::{Command, CommandKind};
-use crate::fixtures::{apply_next, base_config};
+use crate::fixtures::apply_next;
 use crate::state::{State, StateConfig, check};
 use bytes::Bytes;
 use mooseng_core::class::StorageClass;
@@ -19,7 +19,7 @@ use mooseng_core::time::{Stamp, WallTime};
 
 /// A state with records in every table and names of varied lengths.
 fn populated(files: u64) -> State {
-    let mut state = State::new(StateConfig { name_hash_bits: 9, ..base_config() });
+    let mut state = State::new(StateConfig { name_hash_bits: 9, ..StateConfig::default() });
     let mut rng = random::stream(files, "image", 0, 0);
     let session = SessionId(1);
     let mut kinds = vec![
@@ -232,9 +232,8 @@ fn invalid_images_are_refused_with_a_one_line_error() {
     assert_eq!(refusal(&longer), format!("image refused: chunk {ordinal}: damaged, or out of order"));
     let mut newer = chunks.clone();
     newer[0] = Bytes::from([&b"mng-img\x63"[..], &chunks[0][8..]].concat());
-    let expected = format!(
-        "image refused: chunk 0: format 99, this build reads 2 to {FORMAT}: use the build that wrote it"
-    );
+    let expected =
+        format!("image refused: chunk 0: format 99, this build reads {FORMAT}: use the build that wrote it");
     assert_eq!(refusal(&newer), expected);
     let mut restorer = Restorer::new();
     assert!(restorer.chunk(b"garbage").is_err());
@@ -274,7 +273,7 @@ fn malformed_records_with_a_valid_checksum_are_refused() {
                 break;
             }
         }
-        let chunk = [&header(2, 0, &records)[..], &records].concat();
+        let chunk = [&header(FORMAT, 0, &records)[..], &records].concat();
         let restored = restore([Bytes::from(chunk)]);
         let intact = records == chunks[0][HEADER_BYTES..];
         assert_eq!(restored.is_ok(), intact, "a changed image was accepted");
@@ -318,7 +317,7 @@ fn written_twice() -> Vec<CommandKind> {
 /// Images persist on disk and in archives, so a format's encoding must never change.
 #[test]
 fn the_bytes_of_a_small_image_are_pinned() {
-    let mut state = State::new(base_config());
+    let mut state = State::new(StateConfig::default());
     let (parent, name) = (InodeId::ROOT, Name::new(&b"f"[..]).unwrap());
     let op = Op::Create { parent, name, mode: 0o640, umasked: 0, uid: 1, gid: 2 };
     let mutate = CommandKind::Mutate {
@@ -348,7 +347,7 @@ fn the_bytes_of_a_small_image_are_pinned() {
 }
 
 const PINNED: [&str; 22] = [
-    "6d6e672d696d6702000000009f0200002b9f88af003700000002000000000000",
+    "6d6e672d696d6709000000009f0200000ba1b2b0003700000002000000000000",
     "00e803000000000000e8fd00000001000000000000a086010000000000000400",
     "00001000000b0000000000000009000000000000000300000000000000e90300",
     "000000000001010000000000000102ed01020000000000000000000000010000",
@@ -372,19 +371,10 @@ const PINNED: [&str; 22] = [
     "0000ffd4328c15e622dd6fce9c0bc9d3eee9d7",
 ];
 
-/// Builds that predate inline slices can read images that have none.
-#[test]
-fn only_an_image_with_inline_slices_has_a_new_format() {
-    let format = |state: &State| image(state).next().expect("a first chunk")[PREFIX_BYTES - 1];
-    assert_eq!((format(&State::new(base_config())), format(&populated(1))), (2, 3));
-}
-
 #[test]
 fn an_image_has_the_format_of_its_level() {
     let mut state = populated(60);
-    for (level, format) in
-        [(Level::BASE, 3), (Level::HOSTS, 5), (Level::NEWEST, FORMAT), (Level::BASE, FORMAT)]
-    {
+    for (level, format) in [(Level::OLDEST, 9), (Level::TEST, 10), (Level::OLDEST, 10)] {
         let before = state.level();
         apply_next(&mut state, CommandKind::RaiseLevel { level });
         let chunks: Vec<Bytes> = image(&state).collect();
@@ -392,18 +382,20 @@ fn an_image_has_the_format_of_its_level() {
         let restored = restore(chunks).unwrap();
         assert_eq!((restored.level(), restored.hash()), (level.max(before), state.hash()));
     }
-    assert_ne!(State::new(base_config()).hash(), State::new(StateConfig::default()).hash());
+    let raised = State::new(StateConfig { level: Level::TEST, ..StateConfig::default() });
+    assert_ne!(raised.hash(), State::new(StateConfig::default()).hash());
 }
 
 #[test]
-fn an_image_of_another_revision_of_the_preview_is_refused() {
-    let state = State::new(StateConfig { level: Level::GROUPS, ..StateConfig::default() });
-    let chunk = image(&state).next().expect("a first chunk");
-    assert_eq!(restore([chunk.clone()]).unwrap().hash(), state.hash());
-    let records = [&900u32.to_le_bytes(), &chunk[HEADER_BYTES + 4..]].concat();
-    let other = [&header(chunk[PREFIX_BYTES - 1], 0, &records)[..], &records].concat();
-    let error = restore([other.into()]).err().expect("a refusal").to_string();
-    assert!(error.contains("written in revision 900 of the preview"), "{error}");
+fn an_image_from_before_the_first_level_is_refused() {
+    let chunk = image(&State::new(StateConfig::default())).next().expect("a first chunk");
+    let records = &chunk[HEADER_BYTES..];
+    for format in 1..=8 {
+        let old = [&header(format, 0, records)[..], records].concat();
+        assert_eq!(unsupported_format(&old), Some(format));
+        let line = refusal(&[old.into()]);
+        assert!(line.ends_with("use the build that wrote it"), "{line}");
+    }
 }
 
 #[test]
@@ -423,7 +415,7 @@ fn an_unsupported_format_is_detected_from_the_prefix() {
     let whole: Bytes = image(&State::new(StateConfig::default())).next().expect("a first chunk");
     assert_eq!(unsupported_format(&whole[..PREFIX_BYTES]), None);
     let mut newer = whole[..PREFIX_BYTES].to_vec();
-    let format = super::newest_format(Level::DECODED) + 1;
+    let format = super::format_of(Level::TEST) + 1;
     newer[PREFIX_BYTES - 1] = format;
     assert_eq!(unsupported_format(&newer), Some(format));
     assert_eq!(unsupported_format(&newer[..PREFIX_BYTES - 1]), None, "truncation counts as damage");

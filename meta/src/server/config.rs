@@ -12,7 +12,6 @@ use crate::state::StateConfig;
 use mooseng_core::env::Address;
 use mooseng_core::id::{ClusterId, GroupId, ReplicaId, SLOTS, ServerId};
 use mooseng_core::identity::MasterKey;
-use mooseng_core::level::Level;
 use mooseng_net::process::ProcessConfig;
 use mooseng_net::rpc;
 use mooseng_net::rpc::route::MemberList;
@@ -148,7 +147,7 @@ impl MetaServerConfig {
         {
             return Err(format!("groups: must be numbered in order from 1, up to {SLOTS}"));
         }
-        self.process.levels.check("a cluster of several groups", Level::GROUPS)
+        Ok(())
     }
 }
 
@@ -243,9 +242,8 @@ mod tests {
         assert_eq!(config.check(), Ok(()));
         config.driver.inquiry_ticks = 0;
         assert_eq!(config.check(), Err("inquiry_ticks: must be at least 1".into()));
-        config.groups.push(GroupId(2));
-        config.process.levels.preview = false;
-        assert!(config.check().is_err_and(|line| line.contains("has format level 5")));
+        config.groups.push(GroupId(3));
+        assert!(config.check().is_err_and(|line| line.contains("must be numbered in order")));
         config.groups.clear();
         assert!(config.check().is_err_and(|line| line.starts_with("groups:")));
     }

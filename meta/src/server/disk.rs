@@ -146,9 +146,7 @@ fn check_levels(journal: &[JournalRecord], supported: LevelRange) -> Result<(), 
         let commands = replica.log.iter().filter(|entry| entry.get_entry_type() == EntryType::EntryNormal);
         let levels =
             commands.filter(|entry| entry.index <= commit).map(|entry| Command::level_of(&entry.data));
-        if let Some(level) =
-            levels.max().filter(|level| *level > supported.newest && !supported.contains(*level))
-        {
+        if let Some(level) = levels.max().filter(|level| *level > supported.newest) {
             let why = format!("the log has format level {level}, and this build supports {supported}");
             let refusal = StorageError::Refused { file: JOURNAL.to_owned(), why, remedy: NEWER_REMEDY };
             plant!("old-build-applies-newer-entries", return Err(refusal), ());

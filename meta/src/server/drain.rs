@@ -12,7 +12,6 @@ use futures::stream::{FuturesUnordered, StreamExt};
 use mooseng_core::env::{Address, Clock, Env};
 use mooseng_core::id::{GroupId, PartId, ServerId, SliceId};
 use mooseng_core::identity::Principal;
-use mooseng_core::level::Level;
 use mooseng_core::namespace::Refusal;
 use mooseng_core::{plant, probe};
 use mooseng_net::convert::{self, DAMAGE_SLICES_MAX};
@@ -95,9 +94,6 @@ impl MetaServer {
                 return Err(Status::new(Code::Invalid, why));
             }
         }
-        if state.level() < Level::HOSTS {
-            return self.unregister_lost_server(state, server, force).await;
-        }
         if force {
             return self.change_mode(server, ModeChange::RetireByForce).await.map(drop);
         }
@@ -135,25 +131,6 @@ impl MetaServer {
         let checked = state.applied();
         self.check_retirement(state, server).await?;
         self.change_mode(server, ModeChange::Retire { checked }).await.map(drop)
-    }
-
-    /// Level 1 cannot record a retirement, and a dead server prevents its rise. So this only drops the registration.
-    async fn unregister_lost_server(
-        &self,
-        state: State,
-        server: ServerId,
-        force: bool,
-    ) -> Result<(), Status> {
-        let now = self.env.clock().now();
-        if self.with_registry(|registry| registry.liveness(server, now)) != ServerLiveness::Lost {
-            let why = "server: until `mooseng upgrade finish`, only a lost chunk server can be removed";
-            return Err(Status::new(Code::Invalid, why));
-        }
-        if !force {
-            self.check_retirement(state, server).await?;
-        }
-        self.group()?.propose(CommandKind::RetireServer { server }).await?;
-        Ok(())
     }
 
     async fn check_retirement(&self, root: State, server: ServerId) -> Result<(), Status> {
@@ -292,9 +269,8 @@ impl drain::Drain for DrainService {
         request: RetireChunkServerRequest,
     ) -> Result<RetireChunkServerReply, Status> {
         let server = ServerId(convert::count("server", request.server)?);
-        let may_return = self.server.current_state().await?.level() < Level::HOSTS;
         self.server.retire_chunk_server(server, request.force).await?;
-        Ok(RetireChunkServerReply { may_return })
+        Ok(RetireChunkServerReply {})
     }
 
     async fn find_damage(&self, _: Call, request: FindDamageRequest) -> Result<FindDamageReply, Status> {

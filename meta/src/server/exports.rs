@@ -14,7 +14,6 @@ use mooseng_core::env::{Clock, Env};
 use mooseng_core::export::{Export, ExportRule, PATH_BYTES_MAX};
 use mooseng_core::id::{GroupId, IdKind, InodeId, ServerId, SessionId};
 use mooseng_core::identity::{Principal, Role};
-use mooseng_core::level::Level;
 use mooseng_core::namespace::{Name, Refusal};
 use mooseng_core::plant;
 use mooseng_core::random::Rng;
@@ -68,7 +67,7 @@ impl MetaServer {
     ) -> ServerKeys {
         self.rotate_keys_if_due(handle, state);
         // Until the first keys are committed, an unused one makes the server refuse every capability.
-        let unused = || self.key_epoch(state).map(|_| [self.random_key(); 3]);
+        let unused = || self.config.key_epoch.map(|_| [self.random_key(); 3]);
         let keys = state.keys().map(|keys| keys.epoch_keys).or_else(unused).into_iter().flatten();
         let revoked = state.revoked_principals().filter(|_| plant!("revocation-not-announced", true, false));
         let lifetime = self.config.key_epoch.map_or(Duration::MAX, |epoch| epoch.saturating_mul(2));
@@ -80,12 +79,8 @@ impl MetaServer {
         }
     }
 
-    fn key_epoch(&self, state: &State) -> Option<Duration> {
-        self.config.key_epoch.filter(|_| state.level() >= Level::HOSTS)
-    }
-
     fn rotate_keys_if_due(&self, handle: &FileServiceHandle, state: &State) {
-        let Some(length) = self.key_epoch(state) else { return };
+        let Some(length) = self.config.key_epoch else { return };
         let (epoch, now) = (state.keys().map_or(0, |keys| keys.epoch), self.env.clock().now());
         let mut rotation = self.rotation.lock().unwrap_or_else(PoisonError::into_inner);
         if epoch > rotation.epoch {
@@ -179,7 +174,6 @@ impl Exports for ExportsService {
             self.propose(self.server.draw_key(1)).await?;
         }
         let export = Export { principal, root, path, rule };
-        let export = export.granted_at(state.level()).map_err(|error| invalid(error.to_string()))?;
         match self.propose(ExportCommand::Grant(export.clone())).await? {
             Reply::Done => Ok(GrantExportReply { export: Some((&export).into()) }),
             Reply::Refused(Refusal::NoSpace) => Err(invalid(format!(

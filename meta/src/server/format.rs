@@ -10,7 +10,6 @@ use crate::image;
 use crate::state::State;
 use mooseng_core::env::{Disk, Env};
 use mooseng_core::id::{GroupId, SLOTS};
-use mooseng_core::level::Level;
 use mooseng_storage::{Identity, Journal, Role, StreamId, snapshot};
 
 /// Index and term of every group's initial snapshot.
@@ -27,9 +26,8 @@ pub async fn format(env: Env, config: FormatConfig) -> Result<(), MetaServerErro
 /// Like [`format()`], for the groups 1 to `count`. All have the voters of `config`, which describes the root group.
 pub async fn format_groups(env: Env, config: FormatConfig, count: u16) -> Result<(), MetaServerError> {
     config.check().map_err(MetaServerError)?;
-    if !(1..=SLOTS).contains(&count) || (count > 1 && config.state.level < Level::GROUPS) {
-        let why = format!("groups: must be 1, or up to {SLOTS} from format level {}", Level::GROUPS);
-        return Err(MetaServerError(why));
+    if !(1..=SLOTS).contains(&count) {
+        return Err(MetaServerError(format!("groups: must be 1 to {SLOTS}")));
     }
     let groups = (1..=u64::from(count)).map(GroupId);
     let states = groups.map(|group| (group, State::of_group(config.state, group, count))).collect();

@@ -9,7 +9,6 @@ use mooseng_core::id::{ClusterId, GroupId, ReplicaId, ServerId};
 use mooseng_core::identity::{
     CertificateAuthority, Credential, IdentityError, MasterKey, Principal, Validity,
 };
-use mooseng_core::level::Level;
 use mooseng_core::random::Rng;
 use mooseng_net::hosts::{Token, TokenSecret, random_bytes};
 use mooseng_storage::JournalConfig;
@@ -55,16 +54,13 @@ impl Founding {
         Self::of_groups(env, state, certificates, 1)
     }
 
-    /// Like [`Self::new`], for 1 to 4,096 groups. Several groups get their format level, whichever `state` has.
+    /// Like [`Self::new`], for 1 to 4,096 groups.
     pub fn of_groups(
         env: &Env,
-        mut state: StateConfig,
+        state: StateConfig,
         certificates: CertificateConfig,
         groups: u16,
     ) -> Result<Self, MetaServerError> {
-        if groups > 1 {
-            state.level = Level::GROUPS;
-        }
         let mut rng = env.rng("founding", 0);
         let (cluster, master_key) = (ClusterId(rng.between(1, u64::MAX)), MasterKey(random_bytes(&mut rng)));
         let start = certificates

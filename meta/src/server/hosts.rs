@@ -192,7 +192,6 @@ impl Hosts for HostsService {
         let signer = self.server.signer(&view, &state).await?;
         probe!("a certificate is renewed");
         Ok(RenewReply {
-            authority: signer.authority().0.clone(),
             certificate: signer.sign(subject, request.request)?,
             authorities: state.authorities(),
         })

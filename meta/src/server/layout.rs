@@ -29,8 +29,8 @@ use mooseng_net::proto::upgrade::GroupSurvey;
 use mooseng_net::rpc::{Call, Code, Status};
 use std::sync::Arc;
 
-const PREVIEW: &str = "several groups are a preview with no way back, and a later version may be unable to read the \
-                       cluster; pass --preview if it has no data that you need";
+const PREVIEW: &str = "several groups are a preview with no way back, and `cluster recover` and `upgrade finish` \
+                       do not support them yet; pass --preview if the cluster has no data that you need";
 
 fn invalid(why: impl Into<String>) -> Status {
     Status::new(Code::Invalid, why.into())
@@ -77,10 +77,10 @@ impl MetaServer {
             return Err(invalid(format!("group: numbers have no gaps; add group {} first", groups + 1)));
         }
         if !state.is_partial() {
-            if let Some(why) = state.takeover_obstacle().or((!preview).then_some(PREVIEW)) {
-                return Err(invalid(why));
+            if !preview {
+                return Err(invalid(PREVIEW));
             }
-            Box::pin(self.enter_preview()).await?;
+            Box::pin(self.take_over()).await?;
             probe!("a cluster of one group is taken over");
         }
         let founders = self.founders().await?;

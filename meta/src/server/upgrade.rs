@@ -10,11 +10,10 @@ use super::chunk_servers::{addresses, leads};
 use crate::command::CommandKind;
 use crate::group::ambiguity::ReplicaHealth;
 use crate::group::handle::GroupView;
-use crate::upgrade::RestartPlanner;
+use crate::upgrade::{self, RestartPlanner};
 use mooseng_core::env::{Clock, Env};
 use mooseng_core::event::Event;
 use mooseng_core::id::GroupId;
-use mooseng_core::level::Level;
 use mooseng_core::plant;
 use mooseng_core::random::Rng;
 use mooseng_net::proto::upgrade::{
@@ -64,15 +63,17 @@ impl MetaServer {
         (view.answer.health == ReplicaHealth::Serving).then_some(view)
     }
 
-    /// Raises a cluster of one group to the level of several groups.
-    pub(super) async fn enter_preview(&self) -> Result<(), Status> {
+    /// Makes a cluster's only group its root group. That cannot be undone, so all servers must run.
+    pub(super) async fn take_over(&self) -> Result<(), Status> {
         let _deciding = self.upgrade.deciding.lock().await;
         let (survey, _) = self.survey(None, SURVEY_TIMEOUT).await?;
-        let refusal = |why| Status::new(Code::Invalid, format!("{why}; start or upgrade them"));
-        survey.check_level(Level::GROUPS).map_err(refusal)?;
+        if let Some(silent) = survey.servers.iter().find(|server| server.report.is_none()) {
+            let why = format!("{} does not answer; start it", upgrade::name(silent));
+            return Err(Status::new(Code::Invalid, why));
+        }
         self.check_unchanged(&survey).await?;
         self.upgrade.planner().start_over();
-        self.commit_layout(CommandKind::RaiseLevel { level: Level::GROUPS }).await
+        self.commit_layout(CommandKind::TakeOver).await
     }
 
     /// Does a server wait for this leader's permission to restart?

@@ -38,7 +38,7 @@ pub(crate) fn groups(count: usize) -> (State, State, Vec<InodeId>) {
 
 /// Returns a second, empty group.
 fn take_over(source: &mut State) -> State {
-    source.take_over().unwrap();
+    source.take_over();
     let mut target = source.of_added_group(GroupId(2), 0);
     let register =
         GroupCommand::RegisterSession { session: SESSION, nonce: [1; 16], caches: false, map_index: 0 };

@@ -5,7 +5,6 @@ use super::{Field, State, fields};
 use crate::group::Members;
 use bytes::Bytes;
 use mooseng_core::id::{GroupId, ReplicaId, ServerId};
-use mooseng_core::level::Level;
 use mooseng_core::namespace::Refusal;
 use mooseng_core::plant;
 use mooseng_core::time::WallTime;
@@ -150,22 +149,11 @@ impl State {
         Some((replica, founders.clone(), state))
     }
 
-    /// Why a cluster of one group cannot get further ones, with the remedy.
-    pub(crate) fn takeover_obstacle(&self) -> Option<&'static str> {
-        (self.level() < Level::NEWEST)
-            .then_some("several groups need the newest format level; run `mooseng upgrade finish`")
-    }
-
     /// Makes a cluster's only group its root group, which owns all slots.
-    pub(crate) fn take_over(&mut self) -> Result<(), Refusal> {
-        if self.takeover_obstacle().is_some() {
-            return Err(Refusal::Unsupported);
-        }
-        self.config.level = Level::GROUPS;
+    pub(crate) fn take_over(&mut self) {
         self.become_root_group();
         self.record_names_of_directories();
         plant!("takeover-releases-the-backup", self.divide_backups(), ());
-        Ok(())
     }
 
     pub(crate) fn apply_layout(&mut self, command: &LayoutCommand) -> Result<(), Refusal> {

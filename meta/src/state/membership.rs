@@ -3,7 +3,6 @@
 use super::record::{Reader, Sink, StateRecord};
 use super::{Field, State, StateConfig, fields};
 use mooseng_core::id::{GroupId, IdKind, InodeId, SLOTS, Slot};
-use mooseng_core::level::Level;
 use mooseng_core::plant;
 use mooseng_core::slot_table::{Ownership, SlotTable};
 use std::sync::Arc;
@@ -72,7 +71,6 @@ impl State {
     }
 
     fn of_member(config: StateConfig, membership: Membership) -> Self {
-        assert!(config.level >= Level::GROUPS, "several groups need level {}", Level::GROUPS);
         let mut state = Self::new(config);
         if membership.group != GroupId::ROOT {
             state.inodes.remove(&InodeId::ROOT);

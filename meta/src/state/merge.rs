@@ -1,9 +1,8 @@
 //! Merges the states of all groups into the state of a cluster with one group.
 
-use super::{Reader, ServerMode, State, StateConfig, StateRecord, Table, TableVisitor};
+use super::{Reader, ServerMode, State, StateRecord, Table, TableVisitor};
 use crate::sessions;
 use mooseng_core::id::{SLOTS, Slot};
-use mooseng_core::level::Level;
 use mooseng_core::plant;
 use mooseng_core::time::WallTime;
 use std::borrow::Borrow;
@@ -19,7 +18,7 @@ pub fn merge(states: Vec<State>, time: WallTime) -> Result<State, String> {
     if let Some(slot) = (0..SLOTS).filter_map(Slot::new).find(|slot| owners(slot) != 1) {
         return Err(format!("slot {} has {} owners", slot.get(), owners(&slot)));
     }
-    let mut merged = State::empty(StateConfig { level: Level::NEWEST, ..root.config }, root.scalars);
+    let mut merged = State::empty(root.config, root.scalars);
     let commits =
         states.iter().flat_map(State::commit_records).map(|(intent, commit)| (intent, commit.clone()));
     let commits = Vec::from_iter(commits.filter(|_| plant!("merge-ignores-commit-records", true, false)));
@@ -28,9 +27,8 @@ pub fn merge(states: Vec<State>, time: WallTime) -> Result<State, String> {
         for session in Vec::from_iter(state.sessions()) {
             sessions::end(&mut state, session);
         }
-        state.clear_tables_above(Level::NEWEST);
+        state.clear_group_tables();
         merged.scalars.stamp = merged.stamp().max(state.stamp());
-        merged.uses_flags |= state.uses_flags;
         let mut copier = Copier { source: &state, is_root: position == 0, target: &mut merged, failed: None };
         State::visit_tables(&mut copier);
         if let Some(table) = copier.failed {

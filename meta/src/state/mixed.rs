@@ -1,14 +1,13 @@
 //! Marks of *mixed* slices: those with bytes that were never part of one of the files that refer to them. A capability
 //! covers a whole slice, so an export must not see such a slice through that file.
 //!
-//! Only a copy by reference and the storing of inline slices can mix one. Marks are set from [`Level::ACLS`] on, also
+//! Only a copy by reference and the storing of inline slices can mix one. Marks are set even
 //! while the cluster has no export. A mark ends with its slice.
 
 use super::record::{Reader, Sink, StateRecord};
 use super::slice::take_slice;
 use super::{Live, State};
 use mooseng_core::id::{InodeId, SliceId};
-use mooseng_core::level::Level;
 use mooseng_core::namespace::{FileExtent, InlinePlace};
 use mooseng_core::plant;
 use std::collections::BTreeSet;
@@ -74,7 +73,7 @@ impl State {
     /// A mixed slice keeps its mark: the source of a later copy may not have had all of its bytes.
     pub(super) fn mark(&mut self, slice: SliceId, mark: SliceMark) {
         let is_mixed = matches!(self.slice_marks.get(&slice), Some(SliceMark::Mixed { .. }));
-        if !is_mixed && self.level() >= Level::ACLS {
+        if !is_mixed {
             self.slice_marks.insert(slice, mark);
         }
     }

@@ -245,7 +245,7 @@ fn take_attr(reader: &mut Reader<'_>) -> Result<Attr, &'static str> {
 }
 
 /// The encoding of refusals in images. It must never change.
-const REFUSALS: [(u8, Refusal); 24] = [
+const REFUSALS: [(u8, Refusal); 23] = [
     (1, Refusal::NotFound),
     (2, Refusal::Exists),
     (3, Refusal::NotDirectory),
@@ -260,7 +260,6 @@ const REFUSALS: [(u8, Refusal); 24] = [
     (30, Refusal::NotPending),
     (31, Refusal::TooManyPending),
     (70, Refusal::ServerRetired),
-    (32, Refusal::TooFragmented),
     (33, Refusal::Conflict),
     (12, Refusal::AccessDenied),
     (13, Refusal::NoAttribute),

@@ -16,9 +16,12 @@ pub enum Setting {
     ScrubRate = 2,
     /// The percentage of the time in which a chunk server may rebuild parts while clients use it.
     RepairShare = 3,
+    /// Has no effect. It is all that the format level for tests adds, so other clusters refuse it.
+    Test = 255,
 }
 
 impl Setting {
+    /// The settings that operators see.
     pub const ALL: [Self; 3] = [Self::RepairRate, Self::ScrubRate, Self::RepairShare];
 
     pub fn name(self) -> &'static str {
@@ -26,12 +29,13 @@ impl Setting {
             Self::RepairRate => "repair.rate",
             Self::ScrubRate => "scrub.rate",
             Self::RepairShare => "repair.share",
+            Self::Test => "test.level",
         }
     }
 
     /// Finds a setting by its name. The error is one line for the operator.
     pub fn named(name: &str) -> Result<Self, String> {
-        Self::ALL.into_iter().find(|setting| setting.name() == name).ok_or_else(|| {
+        Self::ALL.into_iter().chain([Self::Test]).find(|setting| setting.name() == name).ok_or_else(|| {
             let shown: String = name.chars().take(64).flat_map(char::escape_debug).collect();
             format!(
                 "name: there is no setting `{shown}`; use one of {}",
@@ -41,7 +45,7 @@ impl Setting {
     }
 
     pub(crate) fn numbered(number: u32) -> Option<Self> {
-        Self::ALL.into_iter().find(|setting| *setting as u32 == number)
+        Self::ALL.into_iter().chain([Self::Test]).find(|setting| *setting as u32 == number)
     }
 
     /// The lowest valid value in MiB/s or percent, and the harm of a lower one.
@@ -50,6 +54,7 @@ impl Setting {
             Self::RepairRate => (4, "would nearly stop repair"),
             Self::ScrubRate => (1, "would nearly stop scrubbing"),
             Self::RepairShare => (1, "would stop repair"),
+            Self::Test => (0, "has no effect"),
         }
     }
 
@@ -122,18 +127,24 @@ mod tests {
         let mut state = restore(image(&state)).unwrap();
         assert_eq!(Setting::ALL.map(|setting| state.setting(setting)), [Some(4 << 20), None, None]);
         assert_eq!((set(&mut state, None), state.setting(Setting::RepairRate)), (Reply::Done, None));
-        let mut older = State::new(StateConfig { level: Level::HOSTS, ..StateConfig::default() });
-        assert_eq!(set(&mut older, Some(4 << 20)), Reply::Refused(Refusal::Unsupported));
     }
 
     #[test]
-    fn the_repair_share_is_a_percentage_and_needs_level_4() {
+    fn the_repair_share_is_a_percentage() {
         let share = |value| CommandKind::SetSetting { setting: Setting::RepairShare, value: Some(value) };
         let mut state = State::new(StateConfig::default());
         let accepted = [0, 1, 100, 101].map(|value| apply_next(&mut state, share(value)) == Reply::Done);
         assert_eq!(accepted, [false, true, true, false]);
         assert_eq!(restore(image(&state)).unwrap().setting(Setting::RepairShare), Some(100));
-        let mut older = State::new(StateConfig { level: Level::ACLS, ..StateConfig::default() });
-        assert_eq!(apply_next(&mut older, share(50)), Reply::Refused(Refusal::Unsupported));
+    }
+
+    #[test]
+    fn the_test_setting_needs_the_test_level() {
+        let set = CommandKind::SetSetting { setting: Setting::Test, value: Some(7) };
+        let mut state = State::new(StateConfig::default());
+        assert_eq!(apply_next(&mut state, set.clone()), Reply::Refused(Refusal::Unsupported));
+        apply_next(&mut state, CommandKind::RaiseLevel { level: Level::TEST });
+        assert_eq!(apply_next(&mut state, set), Reply::Done);
+        assert_eq!(restore(image(&state)).unwrap().setting(Setting::Test), Some(7));
     }
 }

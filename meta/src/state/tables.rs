@@ -145,7 +145,31 @@ impl Table for LockTable {
 
 macro_rules! state {
     (
-        tables { $($(#[$table_doc:meta])* $table:ident: $table_type:ty = $level:ident,)* }
+        tables { $($common:tt)* }
+        group_tables { $($(#[$table_doc:meta])* $table:ident: $table_type:ty,)* }
+        indexes $indexes:tt
+    ) => {
+        tables::state! {
+            tables { $($common)* $($(#[$table_doc])* $table: $table_type,)* }
+            indexes $indexes
+        }
+
+        impl State {
+            fn check_group_tables(&self) -> Result<(), String> {
+                $(if !self.is_partial() && Table::records(&self.$table, None).next().is_some() {
+                    return Err(format!("{} has records in a cluster of one group", stringify!($table)));
+                })*
+                Ok(())
+            }
+
+            /// The indexes are invalid afterwards.
+            fn clear_group_tables(&mut self) {
+                $(self.$table = Default::default();)*
+            }
+        }
+    };
+    (
+        tables { $($(#[$table_doc:meta])* $table:ident: $table_type:ty,)* }
         indexes { $($(#[$index_doc:meta])* $index:ident: $index_type:ty,)* }
     ) => {
         /// A shard's replicated state, without Raft's own state.
@@ -160,8 +184,6 @@ macro_rules! state {
             /// How many extents the command that is being applied may still delete: neither hashed nor in an
             /// image.
             pub(crate) deletable: u32,
-            /// An inode may have flags. It is not hashed; the format of an image preserves it.
-            pub(crate) uses_flags: bool,
             /// This copy has records of other groups. It keeps no totals, and enforces no quota.
             pub(crate) is_scratch: bool,
             /// The change that is being applied must wait for an allowance. `None` between commands.
@@ -180,7 +202,6 @@ macro_rules! state {
                     $($index: Default::default(),)*
                     usage: Usage::default(),
                     deletable: u32::MAX,
-                    uses_flags: false,
                     is_scratch: false,
                     shortage: None,
                 }
@@ -200,21 +221,11 @@ macro_rules! state {
                 0_u128 $(.wrapping_add(Table::hash_from_scratch(&self.$table)))*
             }
 
-            /// Checks the structure of each table and index, and that tables above the level are empty.
+            /// Checks the structure of each table and index.
             fn check_tables(&self) -> Result<(), String> {
                 $(self.$table.check()?;)*
                 $(self.$index.check()?;)*
-                $(if Level::$level > self.level() && Table::records(&self.$table, None).next().is_some() {
-                    return Err(format!("{} has records at level {}", stringify!($table), self.level()));
-                })*
-                Ok(())
-            }
-
-            /// The indexes are invalid afterwards.
-            fn clear_tables_above(&mut self, level: Level) {
-                $(if Level::$level > level {
-                    self.$table = Default::default();
-                })*
+                self.check_group_tables()
             }
 
             pub(crate) fn visit_tables(visitor: &mut impl TableVisitor) {

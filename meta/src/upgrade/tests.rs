@@ -10,8 +10,8 @@ use mooseng_net::proto::upgrade::{
     GroupSurvey, ProcessReport, ReplicaReport, ServerKind, SurveyedServer, SurveyedVoter,
 };
 
-const OLD: Option<Levels> = Some(Levels { oldest: 1, newest: 1, preview: false });
-const NEW: Option<Levels> = Some(Levels { oldest: 1, newest: 2, preview: false });
+const OLD: Option<Levels> = Some(Levels { oldest: 1, newest: 1 });
+const NEW: Option<Levels> = Some(Levels { oldest: 1, newest: 2 });
 
 /// Voters 1 to 3, learner 4, and chunk servers 101 to 104 on the same hosts, in racks a, b, a and c. Server 1 leads.
 fn survey(next_levels: Option<Levels>) -> Survey {
@@ -44,7 +44,7 @@ fn survey(next_levels: Option<Levels>) -> Survey {
     };
     let servers = [1, 2, 3, 4, 101, 102, 103, 104].map(server).to_vec();
     Survey {
-        level: Level::BASE,
+        level: Level::OLDEST,
         leader: ServerId(1),
         term: 7,
         last_index: 50,
@@ -80,7 +80,7 @@ fn step_after(change: impl FnOnce(&mut Survey)) -> RestartStep {
 #[test]
 fn the_level_rises_only_if_every_server_is_known_to_support_it() {
     let mut survey = survey(None);
-    assert_eq!(survey.level_to_reach(), Ok(Level::HOSTS));
+    assert_eq!(survey.level_to_reach(), Ok(Level::TEST));
     report(&mut survey, 4).levels = OLD;
     assert!(survey.level_to_reach().is_err());
     assert!(with_bug("finish-ignores-learners", || survey.level_to_reach().is_ok()));
@@ -90,8 +90,8 @@ fn the_level_rises_only_if_every_server_is_known_to_support_it() {
     let expected = "not all servers support format level 2: metadata server 4 on node4 runs 0.4.0, chunk server 101 on \
                     node1 is about to return to an older build, chunk server 102 on node2 does not answer";
     assert_eq!(survey.level_to_reach(), Err(expected.to_owned()));
-    survey.level = Level::HOSTS;
-    assert_eq!(survey.level_to_reach(), Ok(Level::HOSTS));
+    survey.level = Level::TEST;
+    assert_eq!(survey.level_to_reach(), Ok(Level::TEST));
 }
 
 #[test]
@@ -123,7 +123,7 @@ fn no_server_restarts_while_another_is_missing_or_behind() {
     assert_eq!(step_after(|survey| report(survey, 2).applied = 49), behind);
     assert_eq!(step_after(|survey| report(survey, 2).replica = 0), behind);
     assert_eq!(step_after(|survey| survey.is_changing_voters = true), RestartStep::Wait);
-    let too_old = step(&Survey { level: Level::HOSTS, ..survey(OLD) });
+    let too_old = step(&Survey { level: Level::TEST, ..survey(OLD) });
     assert_eq!(
         too_old,
         blocked("the build installed for metadata server 1 on node1 does not support format level 2")

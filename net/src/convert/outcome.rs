@@ -10,10 +10,6 @@ use mooseng_core::namespace::{Answer, DirEntry, FileLock, Outcome, Refusal, Xatt
 impl From<&Outcome> for proto::Outcome {
     fn from(outcome: &Outcome) -> Self {
         let kind = match outcome {
-            Err(refusal @ Refusal::QuotaExceeded) => {
-                let kind = Some(Kind::Refusal(Refusal::NoSpace.put()));
-                return proto::Outcome { kind, precise_refusal: refusal.put() };
-            }
             Err(refusal) => Kind::Refusal(refusal.put()),
             Ok(Answer::Attr(attr)) => Kind::Attr(attr.into()),
             Ok(Answer::Done) => Kind::Done(proto::Done {}),
@@ -53,7 +49,7 @@ impl From<&Outcome> for proto::Outcome {
                 inodes: inodes.as_ref().map(Into::into),
             }),
         };
-        proto::Outcome { kind: Some(kind), precise_refusal: 0 }
+        proto::Outcome { kind: Some(kind) }
     }
 }
 
@@ -62,10 +58,7 @@ impl TryFrom<proto::Outcome> for Outcome {
 
     fn try_from(outcome: proto::Outcome) -> Result<Self, Malformed> {
         Ok(match required("outcome.kind", outcome.kind)? {
-            Kind::Refusal(raw) => {
-                let precise = Field::take("outcome.precise_refusal", outcome.precise_refusal);
-                Err(precise.or_else(|_| Field::take("outcome.refusal", raw))?)
-            }
+            Kind::Refusal(raw) => Err(Field::take("outcome.refusal", raw)?),
             Kind::Attr(attr) => Ok(Answer::Attr(attr.try_into()?)),
             Kind::Done(proto::Done {}) => Ok(Answer::Done),
             Kind::Entries(entries) => {
@@ -120,7 +113,7 @@ enums! {
     Refusal {
         NotFound, Exists, NotDirectory, IsDirectory, NotEmpty, Invalid, NameTooLong, TooManyLinks, NotPermitted,
         Stale, NoSpace, NotPending, TooManyPending, ServerRetired,
-        TooFragmented, Conflict, AccessDenied, NoAttribute, TooBig,
+        Conflict, AccessDenied, NoAttribute, TooBig,
         Unsupported, Locked, TooManyLocks, Deadlock, ReadOnly, QuotaExceeded,
     }
 }

@@ -26,7 +26,7 @@ const KINDS: [FileKind; 7] = [
     FileKind::BlockDevice,
 ];
 
-const REFUSALS: [Refusal; 24] = [
+const REFUSALS: [Refusal; 23] = [
     Refusal::NotFound,
     Refusal::Exists,
     Refusal::NotDirectory,
@@ -41,7 +41,6 @@ const REFUSALS: [Refusal; 24] = [
     Refusal::NotPending,
     Refusal::TooManyPending,
     Refusal::ServerRetired,
-    Refusal::TooFragmented,
     Refusal::Conflict,
     Refusal::AccessDenied,
     Refusal::NoAttribute,
@@ -291,17 +290,6 @@ fn over_the_wire<M: Message + Default>(message: &M) -> M {
 }
 
 #[test]
-fn a_refusal_that_the_client_does_not_know_has_a_substitute() {
-    let wire = proto::Outcome::from(&Err(Refusal::QuotaExceeded));
-    for precise_refusal in [0, 99] {
-        assert_eq!(
-            Outcome::try_from(proto::Outcome { precise_refusal, ..wire.clone() }),
-            Ok(Err(Refusal::NoSpace))
-        );
-    }
-}
-
-#[test]
 fn every_value_round_trips() {
     let mut rng = stream(1, "round trips", 0, 0);
     for _ in 0..2_000 {
@@ -403,7 +391,7 @@ fn errors_name_the_invalid_field() {
     let read = proto::SetAccessTimes { times: vec![proto::AccessTime::default()] };
     let wrong = Op::try_from(op(op::Kind::SetAccessTimes(read))).unwrap_err();
     assert_eq!(wrong.field, "set_access_times.times.inode");
-    let refusal = proto::Outcome { kind: Some(outcome::Kind::Refusal(99)), precise_refusal: 0 };
+    let refusal = proto::Outcome { kind: Some(outcome::Kind::Refusal(99)) };
     let error = Outcome::try_from(refusal).unwrap_err();
     assert_eq!(error.to_string(), "outcome.refusal: unknown value 99");
 }

@@ -57,9 +57,9 @@ pub async fn renew(
     let reply = leader
         .call(|channel, end| async move { HostsClient::new(channel).renew(request, end).await })
         .await?;
-    let current = reply.authorities.unwrap_or(Authorities { signing: reply.authority, ..Default::default() });
     let foreign = || IdentityError::new("it is not from the cluster's own CA; its issuer must renew it");
-    let authorities = current.replace(authorities).ok_or_else(foreign)?;
+    let authorities =
+        reply.authorities.and_then(|current| current.replace(authorities)).ok_or_else(foreign)?;
     Ok(Credential { certificate: Certificate(reply.certificate), key, authorities })
 }
 
@@ -124,7 +124,7 @@ impl<S: CredentialStore> Renewal<S> {
         }
     }
 
-    /// Failures are routine: the leader may be absent, of an older build, or without a CA.
+    /// Failures are routine: the leader may be absent, or without a CA.
     async fn ask_leader(&mut self) {
         let version = if self.is_outdated() { 0 } else { self.known.version };
         let request = &CheckAuthoritiesRequest {

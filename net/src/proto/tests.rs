@@ -60,7 +60,7 @@ fn mutate_reply_encoding_is_stable() {
         acls: 0,
         acl_mode: 0,
     };
-    let outcome = namespace::Outcome { kind: Some(namespace::outcome::Kind::Attr(attr)), precise_refusal: 0 };
+    let outcome = namespace::Outcome { kind: Some(namespace::outcome::Kind::Attr(attr)) };
     let reply = metadata::MutateReply { outcome: Some(outcome), index: 12, ..Default::default() };
     assert_eq!(
         hex(&reply),
@@ -121,7 +121,6 @@ fn log_record_encoding_is_stable() {
         region: 0,
         kind: Some(log::command_record::Kind::Mutate(mutate)),
         deleted_max: 0,
-        preview_revision: 0,
     };
     assert_eq!(
         hex(&record),

@@ -12,9 +12,9 @@ use mooseng_core::time::WallTime;
 use prost::Message;
 
 /// The newest protocol version that this build supports.
-pub const VERSION_NEWEST: u32 = 1;
+pub const VERSION_NEWEST: u32 = 2;
 /// The oldest protocol version that this build supports.
-pub const VERSION_OLDEST: u32 = 1;
+pub const VERSION_OLDEST: u32 = 2;
 
 /// An inclusive range of supported protocol versions.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -197,6 +197,13 @@ mod tests {
         let negotiated =
             Negotiated { version: 1, control: false, refusal: "noroom".to_owned(), forwarded: None };
         assert_eq!(negotiate(&ours, &theirs.head()), Ok(negotiated));
+    }
+
+    #[test]
+    fn a_peer_of_the_first_version_is_rejected() {
+        let ours = LocalHello::new(Versions::default(), None, "new");
+        let line = negotiate(&ours, &LocalHello::new(versions(1, 1), None, "old").head()).unwrap_err();
+        assert!(line.starts_with("peer (build old) speaks protocol versions 1 to 1"), "{line}");
     }
 
     #[test]

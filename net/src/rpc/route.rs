@@ -30,7 +30,7 @@ impl MemberList {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Ignores an empty list, which an older server sends.
+    /// Ignores an empty list.
     pub fn set(&self, members: &[impl AsRef<str>]) {
         let members = members.iter().map(AsRef::as_ref).filter(|address| !address.is_empty());
         let members: Vec<Address> = members.take(SERVERS_MAX / 2).map(Address::new).collect();

@@ -66,16 +66,13 @@ fn led(cluster: &Testbed) -> [usize; 3] {
 }
 
 #[test]
-fn a_takeover_waits_for_older_builds() {
+fn a_takeover_waits_for_all_servers() {
     let mut cluster = Testbed::running(0, 3);
-    let restart = |cluster: &mut Testbed, preview| {
-        cluster.crash(3);
-        cluster.start_with(3, |config| config.process.levels.preview = preview);
-        cluster.wait(3);
-    };
-    restart(&mut cluster, false);
-    assert!(add(&mut cluster, 2).unwrap_err().contains("not all servers support format level 5"));
-    restart(&mut cluster, true);
+    cluster.crash(3);
+    cluster.wait(3);
+    assert!(add(&mut cluster, 2).unwrap_err().contains("does not answer; start it"));
+    cluster.start_with(3, |_| {});
+    cluster.wait(3);
     assert_eq!(add(&mut cluster, 2), Ok(false));
     assert!(add(&mut cluster, 4).unwrap_err().contains("add group 3 first"));
 }

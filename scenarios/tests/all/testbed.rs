@@ -7,7 +7,6 @@ use mooseng_core::env::{Address, Disk, Env};
 use mooseng_core::event::Event;
 use mooseng_core::id::{ClusterId, GroupId, ReplicaId, ServerId};
 use mooseng_core::identity::Principal;
-use mooseng_core::level::Level;
 use mooseng_core::time::WallTime;
 use mooseng_meta::command::CommandKind;
 use mooseng_meta::files::FileServiceHandle;
@@ -92,8 +91,7 @@ impl Testbed {
             }
         }));
         for server in 1..=voters {
-            let level = if groups > 1 { Level::GROUPS } else { Level::NEWEST };
-            let mut state = StateConfig { level, ..StateConfig::default() };
+            let mut state = StateConfig::default();
             state.sessions_max -= u64::from(wrong == Some(server));
             let format = FormatConfig {
                 cluster: ClusterId(1),

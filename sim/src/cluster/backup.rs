@@ -161,7 +161,6 @@ impl<'a> BackupRun<'a> {
         self.servers.install_with(&mut self.sim, |config| {
             config.tap.on_apply = Some(self.on_apply.clone());
             config.maintenance.image_idle_max = IMAGE_IDLE_MAX;
-            config.process.levels.preview |= self.plan.topology.groups > 1;
             // A new server must not join the old group.
             if NEW.contains(&(config.server.0 as u32)) {
                 config.join = Some(NEW.map(servers::address).collect());

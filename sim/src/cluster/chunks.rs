@@ -2,7 +2,7 @@
 //! parts.
 
 use super::compactors::Compactors;
-use super::servers::{CLUSTER, first_process, node_config, versions};
+use super::servers::{CLUSTER, node_config, versions};
 use super::upgrades::Upgrades;
 use crate::machine::{Fault, NodeId, Sim, Simulated};
 use crate::oracle::FinalChunkServer;
@@ -35,8 +35,6 @@ const READS_MAX: usize = 32;
 pub(super) struct ChunkServers {
     nodes: Vec<NodeId>,
     configs: Vec<ChunkServerConfig>,
-    /// The number of metadata groups.
-    groups: u32,
     /// The first server is not in its proper rack yet.
     is_misplaced: Arc<AtomicBool>,
     /// Known only at the end of the run.
@@ -66,7 +64,6 @@ impl ChunkServers {
         Self {
             nodes,
             configs,
-            groups: plan.topology.groups,
             is_misplaced: Arc::new(plan.knobs.data.changes_rack.into()),
             retired: BTreeSet::new(),
             upgrades: None,
@@ -113,7 +110,7 @@ impl ChunkServers {
         for ((node, config), number) in self.nodes.iter().zip(&self.configs).zip(1..) {
             let (config, compactors, is_misplaced) =
                 (config.clone(), compactors.cloned(), self.is_misplaced.clone());
-            let (upgrades, groups) = (self.upgrades.clone(), self.groups);
+            let upgrades = self.upgrades.clone();
             sim.boot(*node, move |env| {
                 if let Some(compactors) = compactors.clone() {
                     let versions = versions(env.wire_version());
@@ -122,7 +119,7 @@ impl ChunkServers {
                 let is_misplaced = number == 1 && is_misplaced.load(Ordering::Relaxed);
                 let rack = if is_misplaced { "rack-0".to_owned() } else { config.rack.clone() };
                 let process = upgrades.as_ref().map(|upgrades| upgrades.start(&env, NodeName::Chunk(number)));
-                let process = process.unwrap_or_else(|| first_process(groups));
+                let process = process.unwrap_or_default();
                 serve(env, ChunkServerConfig { rack, process, ..config.clone() })
             });
         }

@@ -18,7 +18,7 @@ use mooseng_core::env::{Address, Disk, Env, sleep};
 use mooseng_core::event::Event;
 use mooseng_core::id::{ClusterId, GroupId, ReplicaId, ServerId};
 use mooseng_core::identity::Principal;
-use mooseng_core::level::{Level, LevelRange};
+use mooseng_core::level::Level;
 use mooseng_core::namespace::{Name, Refusal};
 use mooseng_meta::command::{CommandKind, Reply};
 use mooseng_meta::files::{ApplyHook, FileServiceHandle};
@@ -29,7 +29,6 @@ use mooseng_meta::group::stream;
 use mooseng_meta::repair::RepairHook;
 use mooseng_meta::server::{self, FormatConfig, MetaServerConfig, Tap};
 use mooseng_meta::state::{State, StateConfig, check};
-use mooseng_net::process::ProcessConfig;
 use mooseng_net::rpc::hello::Versions;
 use mooseng_net::rpc::{Admission, ChannelConfig};
 use mooseng_storage::{JournalConfig, JournalHook, SnapshotReader, snapshot};
@@ -137,7 +136,7 @@ impl MetaServers {
                 env.spawn("measured", measuring);
                 let process =
                     upgrades.as_ref().map(|upgrades| upgrades.start(&env, NodeName::Server(node.0 + 1)));
-                let process = process.unwrap_or_else(|| first_process(config.groups.len() as u32));
+                let process = process.unwrap_or_default();
                 serve(env, MetaServerConfig { process, ..config.clone() })
             });
         }
@@ -388,17 +387,6 @@ fn replicas_on(handles: &Handles, node: NodeId) -> Vec<(GroupId, FileServiceHand
     own.map(|((_, group), (handle, admission))| (*group, handle.clone(), admission.clone())).collect()
 }
 
-/// The format level of a new cluster with this many groups.
-fn newest_level(groups: u32) -> Level {
-    if groups > 1 { Level::GROUPS } else { Level::NEWEST }
-}
-
-/// The process of a server that no upgrade changes.
-pub(crate) fn first_process(groups: u32) -> ProcessConfig {
-    let levels = LevelRange { preview: groups > 1, ..LevelRange::default() };
-    ProcessConfig { levels, ..ProcessConfig::default() }
-}
-
 pub(super) fn node_config() -> NodeConfig {
     NodeConfig { wire_version: WIRE_VERSION }
 }
@@ -440,7 +428,7 @@ fn state_config(plan: &Plan) -> StateConfig {
         session_window: u64::from(knobs.cached_replies_max),
         sessions_max: knobs.sessions_max,
         commit_extents_max: knobs.data.commit_extents_max,
-        level: Level::new(knobs.upgrade.level).unwrap_or(newest_level(plan.first_groups())),
+        level: Level::new(knobs.upgrade.level).unwrap_or(Level::NEWEST),
         ..StateConfig::default()
     }
 }

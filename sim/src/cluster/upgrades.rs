@@ -1,5 +1,5 @@
-//! The operator of an upgrade, and the build that is installed on each server's machine. The old build is this one
-//! with a lower newest level, so it refuses the commands and images that a real one could not decode.
+//! The operator of an upgrade, and the build that is installed on each server's machine. The old build is this one.
+//! The new build also accepts the commands and images of [`Level::TEST`].
 
 use super::ClusterRun;
 use super::monitor::Monitor;
@@ -14,9 +14,9 @@ use futures::future::join_all;
 use mooseng_core::env::{Address, Clock, Env, sleep};
 use mooseng_core::id::GroupId;
 use mooseng_core::level::{Level, LevelRange};
-use mooseng_meta::state::State;
+use mooseng_meta::state::{Setting, State};
 use mooseng_net::process::{ProcessConfig, Restart};
-use mooseng_net::proto::drain::{DrainClient, SetMaintenanceRequest};
+use mooseng_net::proto::admin::{AdminClient, ClusterSetting, SetSettingRequest};
 use mooseng_net::proto::upgrade::{FinishUpgradeRequest, UpgradeClient};
 use mooseng_net::rpc::{Channel, ChannelConfig};
 use std::collections::BTreeMap;
@@ -44,10 +44,6 @@ pub(super) struct Upgrades {
 struct Host {
     installed: Level,
     restart: Restart,
-}
-
-fn build(newest: Level) -> LevelRange {
-    LevelRange { newest, preview: false, ..LevelRange::default() }
 }
 
 impl Upgrades {
@@ -104,7 +100,7 @@ impl Upgrades {
             upgrades.report(UpgradeFact::Permitted { node, slices: &slices });
             upgrades.kill(node);
         });
-        ProcessConfig { host: node.to_string(), levels: build(level), restart }
+        ProcessConfig { host: node.to_string(), levels: LevelRange::up_to(level), restart }
     }
 
     fn is_up(&self, node: NodeName) -> bool {
@@ -124,8 +120,8 @@ impl Upgrades {
     }
 
     fn install(&self, mask: u32, level: Level) {
-        // Several groups have only one build. Installing it again restarts the servers.
-        let (level, is_only_build) = (level.max(self.old), self.old == Level::GROUPS);
+        // A cluster that starts at the highest level has only one build. Installing it again restarts the servers.
+        let (level, is_only_build) = (level.max(self.old), self.old == Level::TEST);
         for node in self.select(mask) {
             let restart = {
                 let hosts = &mut *lock(&self.hosts);
@@ -135,15 +131,15 @@ impl Upgrades {
             };
             if let Some(restart) = restart.filter(|_| self.is_up(node)) {
                 self.report(UpgradeFact::Requested { node, level });
-                restart.request(Some(build(level)));
+                restart.request(Some(LevelRange::up_to(level)));
             }
         }
     }
 
     /// Must precede the restart of the servers that are down when faults heal.
     pub(super) fn install_everywhere(&self) {
-        if self.old < Level::NEWEST {
-            self.install(u32::MAX, Level::NEWEST);
+        if self.old < Level::TEST {
+            self.install(u32::MAX, Level::TEST);
         }
     }
 
@@ -160,7 +156,7 @@ impl Upgrades {
             sleep(&env, Duration::from_millis(step.wait_ms)).await;
             match step.action {
                 _ if self.monitor.is_healed() => break,
-                UpgradeAction::InstallNew => self.install(step.servers, Level::NEWEST),
+                UpgradeAction::InstallNew => self.install(step.servers, Level::TEST),
                 UpgradeAction::InstallOld => self.install(step.servers, self.old),
                 UpgradeAction::Kill => self.select(step.servers).into_iter().for_each(|node| self.kill(node)),
                 UpgradeAction::Finish => {
@@ -194,13 +190,14 @@ impl Upgrades {
         is_done
     }
 
-    /// Asks for a change that needs level 2, while the cluster is below that. The leader must refuse it.
+    /// Asks for a change that needs the new level, while the cluster is below that. The leader must refuse it.
     async fn try_newer_command(&self, env: &Env) {
-        if lock(&self.states).values().any(|state| state.level() < Level::HOSTS) {
-            let request = &SetMaintenanceRequest { server: Plan::FIRST_CHUNK_SERVER, duration_ms: 1 };
+        if lock(&self.states).values().any(|state| state.level() < Level::TEST) {
+            let setting = ClusterSetting { name: Setting::Test.name().to_owned(), value: Some(1) };
+            let request = &SetSettingRequest { setting: Some(setting) };
             let deadline = env.clock().now() + PAUSE;
-            let clients: Vec<_> = self.channels(env).map(DrainClient::new).collect();
-            join_all(clients.iter().map(|client| client.set_maintenance(request, deadline))).await;
+            let clients: Vec<_> = self.channels(env).map(AdminClient::new).collect();
+            join_all(clients.iter().map(|client| client.set_setting(request, deadline))).await;
         }
     }
 
@@ -216,7 +213,7 @@ impl Upgrades {
             if let Ok(reply) =
                 client.finish_upgrade(&FinishUpgradeRequest {}, env.clock().now() + CALL_TIMEOUT).await
             {
-                return reply.level >= u32::from(Level::NEWEST.get());
+                return reply.level >= u32::from(Level::TEST.get());
             }
         }
         false

@@ -15,7 +15,6 @@ use mooseng_core::env::{Address, Clock, Env, sleep};
 use mooseng_core::export::{Export, ExportRule, Operation, Operations, Squash};
 use mooseng_core::id::{ClusterId, GroupId, InodeId, ReplicaId, ServerId};
 use mooseng_core::identity::Principal;
-use mooseng_core::level::Level;
 use mooseng_core::namespace::{Answer, Attr, Caller, Name, Op, Query, RenameMode};
 use mooseng_core::random::Rng;
 use mooseng_core::time::Instant;
@@ -83,7 +82,6 @@ fn add_meta(sim: &mut Sim, number: u64, oracle: &SharedOracle) -> NodeId {
     let mut config = MetaServerConfig::new(ServerId(number), metadata(number));
     let groups = lock(oracle).groups;
     config.groups = (1..=groups.into()).map(GroupId).collect();
-    config.process.levels.preview |= groups > 1;
     config.files.remote_directories_percent = Some(80);
     config.key_epoch = Some(KEY_EPOCH);
     config.journal.segment_bytes = SEGMENT_BYTES;
@@ -102,10 +100,7 @@ fn add_meta(sim: &mut Sim, number: u64, oracle: &SharedOracle) -> NodeId {
         server: config.server,
         group: GroupId(1),
         voters: (1..=METADATA_SERVERS).map(|at| (ReplicaId(at), ServerId(at), metadata(at))).collect(),
-        state: StateConfig {
-            level: if groups > 1 { Level::GROUPS } else { Level::NEWEST },
-            ..StateConfig::default()
-        },
+        state: StateConfig { ..StateConfig::default() },
         journal: config.journal.clone(),
     };
     let formatted = sim.run_process(node, STEP_MAX, |env| server::format_groups(env, format, groups));

@@ -116,11 +116,11 @@ impl Levels {
     }
 
     fn runs_old(&self, node: NodeName) -> bool {
-        self.running.get(&node).is_some_and(|level| *level < Level::NEWEST)
+        self.running.get(&node).is_some_and(|level| *level < Level::TEST)
     }
 
     fn old_servers(&self) -> BTreeSet<NodeName> {
-        let returns = |node| self.next.get(&node).is_some_and(|level| *level < Level::NEWEST);
+        let returns = |node| self.next.get(&node).is_some_and(|level| *level < Level::TEST);
         let servers = self.roster.members().chain(self.registered.iter().copied());
         servers.filter(|node| self.runs_old(*node) || returns(*node)).collect()
     }
@@ -201,14 +201,14 @@ mod tests {
 
     #[test]
     fn the_level_rises_only_after_the_last_server_has_the_new_build() {
-        let (mut oracle, node) = (Levels::new(Level::BASE), NodeName::Chunk(1));
-        let raise = CommandKind::RaiseLevel { level: Level::NEWEST };
+        let (mut oracle, node) = (Levels::new(Level::OLDEST), NodeName::Chunk(1));
+        let raise = CommandKind::RaiseLevel { level: Level::TEST };
         oracle.registered.insert(node);
-        for fact in [UpgradeFact::Started { node, level: Level::BASE }, UpgradeFact::FinishCalled] {
+        for fact in [UpgradeFact::Started { node, level: Level::OLDEST }, UpgradeFact::FinishCalled] {
             assert_eq!(oracle.check(&Fact::Upgrade(fact)), None);
         }
         assert!(oracle.check_command(&raise).is_some());
-        assert_eq!(oracle.check(&Fact::Upgrade(UpgradeFact::Started { node, level: Level::NEWEST })), None);
+        assert_eq!(oracle.check(&Fact::Upgrade(UpgradeFact::Started { node, level: Level::TEST })), None);
         assert_eq!(oracle.check_command(&raise), None);
     }
 }

@@ -309,14 +309,8 @@ impl Knobs {
         if self.name_hash_bits > 60 {
             return Err("knobs.name_hash_bits: must be at most 60 to fit in a cookie".to_owned());
         }
-        if self.upgrade.level >= Level::NEWEST.get().into()
-            && Level::new(self.upgrade.level) != Some(Level::GROUPS)
-        {
-            return Err(format!(
-                "knobs.upgrade.level: must be below {}, or {}",
-                Level::NEWEST,
-                Level::GROUPS
-            ));
+        if self.upgrade.level > Level::TEST.get().into() {
+            return Err(format!("knobs.upgrade.level: must be at most {}", Level::TEST));
         }
         if self.links_max < 3 {
             return Err("knobs.links_max: must be at least 3 to allow one subdirectory".to_owned());

@@ -67,12 +67,11 @@ impl Plan {
     pub fn upgrades(seed: u64) -> Self {
         let rng = &mut random::stream(seed, "plan: upgrades", 0, 0);
         let mut plan = if rng.chance(200_000) { under_load(seed, rng) } else { under_faults(seed, rng) };
-        plan.knobs.upgrade.level =
-            rng.between(Level::OLDEST.get().into(), u64::from(Level::NEWEST.get()) - 1) as u32;
+        plan.knobs.upgrade.level = Level::NEWEST.get().into();
         plan
     }
 
-    /// Draws a plan for several groups. They have no older build, so all servers restart into the same one.
+    /// Draws a plan for several groups. Their level cannot rise, so all servers restart into the same build.
     pub(super) fn restarts(seed: u64) -> Self {
         let rng = &mut random::stream(seed, "plan: restarts", 0, 0);
         let mut plan = Plan::draw(seed, &Weights { spares_ppm: 0, chunk_servers_max: 4, ..weights(16) });
@@ -81,7 +80,7 @@ impl Plan {
             action: UpgradeAction::InstallNew,
             servers: ALL_SERVERS,
         };
-        let (level, downtime_ms) = (Level::GROUPS.get().into(), *rng.pick(&[20, 300, 2_500]));
+        let (level, downtime_ms) = (Level::TEST.get().into(), *rng.pick(&[20, 300, 2_500]));
         plan.knobs.upgrade = UpgradeKnobs { level, steps: vec![step], downtime_ms, pause_ms_max: 0 };
         plan
     }

@@ -19,25 +19,6 @@ pub(super) struct RetireOptions {
 
 pub(super) async fn run(leader: &mut Leader, options: &RetireOptions) -> Result<(), CliError> {
     let request = RetireChunkServerRequest { server: options.number, force: options.force };
-    let reply =
-        call(leader, async |client, deadline| client.retire_chunk_server(&request, deadline).await).await?;
-    print_line(format_args!("chunk server {} is {}", options.number, outcome(reply.may_return)))
-}
-
-fn outcome(may_return: bool) -> &'static str {
-    if may_return {
-        "removed; keep it stopped, because it registers again if it returns"
-    } else {
-        "removed for good; stop it if it still runs"
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_server_that_may_return_is_not_removed_for_good() {
-        assert_eq!([true, false].map(|may_return| outcome(may_return).contains("for good")), [false, true]);
-    }
+    call(leader, async |client, deadline| client.retire_chunk_server(&request, deadline).await).await?;
+    print_line(format_args!("chunk server {} is removed for good; stop it if it still runs", options.number))
 }

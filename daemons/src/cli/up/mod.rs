@@ -34,7 +34,7 @@ use mooseng_client::{Session, SessionConfig};
 use mooseng_core::env::Address;
 use mooseng_core::id::{ClusterId, ServerId};
 use mooseng_core::identity::Principal;
-use mooseng_storage::{Identity, Role};
+use mooseng_storage::{Identity, Role, StorageError};
 use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io;
@@ -137,7 +137,7 @@ async fn report(
     config.channel.cluster = cluster;
     if let Ok(session) = Session::open(&env, config).await {
         if !session.slot_map().slots.is_single() {
-            announce("preview: a later version may be unable to read a cluster of several groups");
+            announce("preview: `cluster recover` and `upgrade finish` do not support several groups yet");
         }
         let _ = session.close().await;
         chunk_servers::wait(&env, servers, chunks).await;
@@ -291,7 +291,7 @@ impl Cluster {
         if let Some(addresses) = formed::read(&self.data)? {
             self.check_addresses(addresses.trim())?;
             groups::recorded(&self.data, self.groups)?;
-            return Ok(self.read_id().await);
+            return self.read_id().await;
         }
         let directories: Vec<_> = self.voters.iter().map(|peer| self.directory(peer.server)).collect();
         formed::begin(&self.data, &directories, &self.addresses())?;
@@ -302,15 +302,25 @@ impl Cluster {
         Ok(Some(cluster))
     }
 
-    /// Reads the cluster ID from any server's disk. Each server reports its own disk errors when it starts.
-    async fn read_id(&self) -> Option<ClusterId> {
+    /// Reads the cluster ID from any server's disk. Fails if all of them are refused, as those of another version are.
+    /// Otherwise each server reports its own disk errors when it starts.
+    async fn read_id(&self) -> Result<Option<ClusterId>, CliError> {
+        let mut refusals = Vec::new();
         for Peer { server, .. } in &self.voters {
-            let Ok(env) = RealEnv::start(&self.directory(*server)) else { continue };
-            if let Ok(identity) = Identity::read(&env, "", Role::Metadata).await {
-                return Some(identity.cluster);
+            let directory = self.directory(*server);
+            let Ok(env) = RealEnv::start(&directory) else { continue };
+            match Identity::read(&env, "", Role::Metadata).await {
+                Ok(identity) => return Ok(Some(identity.cluster)),
+                Err(error @ StorageError::Refused { .. }) => {
+                    refusals.push(format!("{}: {error}", directory.display()))
+                }
+                Err(_) => {}
             }
         }
-        None
+        match refusals.first() {
+            Some(line) if refusals.len() == self.voters.len() => Err(CliError::Other(line.clone())),
+            _ => Ok(None),
+        }
     }
 
     fn provide_credentials(&self) -> Result<(), CliError> {

@@ -77,9 +77,6 @@ fn summary(reply: &UpgradeStatusReply) -> String {
             format!("returning to {} is still possible", oldest.name(&builds))
         }
         true => "returning to the previous version is still possible".to_owned(),
-        false if reply.level > newest.level => {
-            format!("servers write the formats of level {}, a preview", reply.level)
-        }
         false => format!("servers write the formats of level {}", reply.level),
     });
     if reply.level < newest.level && behind == 0 && servers().all(|server| state(server) == "running") {
@@ -117,7 +114,7 @@ pub(super) fn lines(reply: &UpgradeStatusReply, mounts: &[ClientInfo]) -> Vec<St
 
 pub(super) fn json(reply: &UpgradeStatusReply, mounts: &[ClientInfo]) -> Value {
     let levels = |levels: Option<Levels>| {
-        levels.map(|Levels { oldest, newest, .. }| json!({"oldest": oldest, "newest": newest}))
+        levels.map(|Levels { oldest, newest }| json!({"oldest": oldest, "newest": newest}))
     };
     let servers = reply.servers.iter().map(|server| {
         let report = server.report.as_ref();
@@ -149,7 +146,7 @@ mod tests {
 
     #[test]
     fn an_upgrade_under_way_prints_as_pinned() {
-        let levels = |newest| Some(Levels { oldest: 1, newest, preview: false });
+        let levels = |newest| Some(Levels { oldest: 1, newest });
         let server = |server: u64, build: &str, newest, next_levels| SurveyedServer {
             server,
             kind: ServerKind::Voter.into(),

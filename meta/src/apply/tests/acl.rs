@@ -1,14 +1,11 @@
 //! Tests of ACLs. The simulator's model checks their rules on random histories.
 
+use super::Shard;
 use super::script::{run, run_with, walk};
-use super::{Shard, command};
-use crate::command::{CommandKind, Reply};
 use crate::image::{image, restore};
 use crate::state::{StateConfig, check};
 use bytes::Bytes;
-use mooseng_core::id::InodeId;
-use mooseng_core::level::Level;
-use mooseng_core::namespace::{AclKind, AclSummary, Caller, Op, Refusal};
+use mooseng_core::namespace::{AclKind, AclSummary, Op};
 
 /// Encodes entries such as `u::6,u:5:7,g::4,m::7,o::0`.
 pub(super) fn value(text: &str) -> Bytes {
@@ -87,29 +84,4 @@ fn an_acl_that_equals_a_mode_is_not_stored() {
         "create /f\nsetfacl /f u::6,u:5:7,g::4,m::7,o::0\nsetfacl /f u::6,g::4,o::0\nstat /f mode=640";
     let shard = run_with(StateConfig::default(), script);
     assert_eq!((shard.state.acls.len(), walk(&shard, "/f").unwrap().acls), (0, AclSummary::NONE));
-}
-
-#[test]
-fn a_lower_level_refuses_acls_and_logs_no_umask() {
-    let mut shard = Shard::new(StateConfig { level: Level::HOSTS, ..StateConfig::default() });
-    let (session, caller, parent) = (shard.session, Caller::ROOT, InodeId::ROOT);
-    let mutate = |op: Op| CommandKind::Mutate {
-        session,
-        sequence: 1,
-        low_water: 1,
-        slot: op.slot(),
-        op,
-        caller: caller.clone(),
-        plan: None,
-    };
-    let remove = mutate(Op::RemoveXattr { inode: parent, name: AclKind::Default.into() });
-    assert_eq!(shard.apply(1, remove).reply, Reply::Refused(Refusal::Unsupported));
-    let mkdir = |umasked| {
-        mutate(Op::Mkdir { parent, name: crate::fixtures::name("d"), mode: 0o755, umasked, uid: 0, gid: 0 })
-    };
-    let mut kind = mkdir(0o022);
-    kind.lower_to(Level::ACLS);
-    assert_eq!((kind.level(), &kind), (Level::ACLS, &mkdir(0o022)));
-    kind.lower_to(Level::HOSTS);
-    assert_eq!((kind.level(), command(1, kind).encode()), (Level::BASE, command(1, mkdir(0)).encode()));
 }

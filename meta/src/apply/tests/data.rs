@@ -2,7 +2,6 @@
 
 mod compaction;
 mod copy;
-mod format_1;
 mod inline;
 
 use super::{Shard, command};

@@ -1,9 +1,8 @@
 //! Tests of the flags that chattr sets.
 
 use super::script::{run, run_with};
-use crate::fixtures::base_config;
-use crate::image::{PREFIX_BYTES, image, restore};
-use crate::state::State;
+use crate::image::{image, restore};
+use crate::state::StateConfig;
 
 #[test]
 fn only_root_changes_flags() {
@@ -66,12 +65,10 @@ fn flags_protect_the_names_in_a_directory_but_not_their_inodes() {
 
 /// The reply to the last request is cached, and has the flags, too.
 #[test]
-fn flags_survive_an_image_and_only_they_raise_its_format() {
-    let format = |state: &State| image(state).next().unwrap()[PREFIX_BYTES - 1];
-    assert_eq!(format(&run_with(base_config(), "create /f\nchattr /f 0").state), 2);
-    let shard = run_with(base_config(), "create /f\nchattr /f 3");
+fn flags_survive_an_image() {
+    let shard = run_with(StateConfig::default(), "create /f\nchattr /f 3");
     let restored = restore(image(&shard.state)).unwrap();
-    assert_eq!((restored.hash(), format(&restored)), (shard.state.hash(), 4));
+    assert_eq!(restored.hash(), shard.state.hash());
     assert_eq!(
         super::script::walk(&super::Shard { state: restored, ..shard }, "/f").unwrap().flags.bits(),
         3

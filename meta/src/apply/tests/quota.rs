@@ -7,7 +7,6 @@ use crate::image::{image, restore};
 use crate::query::space;
 use crate::state::{STEPS, SliceState, State, StateConfig, StateRecord, check};
 use mooseng_core::id::{IdKind, InodeId};
-use mooseng_core::level::Level;
 use mooseng_core::namespace::{
     Answer, AttrChange, FileExtent, Limit, LimitUse, Name, Op, Quota, QuotaLimits, Refusal, RenameMode,
     Totals,
@@ -294,11 +293,8 @@ fn totals_are_exact_while_a_deep_tree_is_partly_propagated() {
 }
 
 #[test]
-fn quotas_need_their_level_and_their_bytes_are_pinned() {
+fn the_bytes_of_a_quota_are_pinned() {
     let limits = limits(&["soft-bytes=1", "inodes=2", "grace=3"]);
-    let mut older = Shard::new(StateConfig { level: Level::ACLS, ..StateConfig::default() });
-    older.run_unchecked(0, Op::SetQuota { directory: InodeId::ROOT, limits });
-    assert_eq!(older.state.quota(InodeId::ROOT), None);
     let mut bytes = Vec::new();
     Quota { limits, bytes_grace_end: Some(WallTime(4)), inodes_grace_end: None }
         .put(&InodeId::ROOT, &mut bytes);

@@ -5,7 +5,7 @@ use super::data::named;
 use super::{Shard, command};
 use crate::apply::apply;
 use crate::command::{CommandKind, Reply};
-use crate::fixtures::base_config;
+use crate::state::StateConfig;
 use mooseng_core::id::{InodeId, ServerId};
 use mooseng_core::namespace::{Answer, AttrChange, Caller, Op, RenameMode};
 
@@ -61,7 +61,7 @@ fn line(reply: &Reply) -> String {
 
 #[test]
 fn a_transcript_is_pinned() {
-    let mut shard = Shard::new(base_config());
+    let mut shard = Shard::new(StateConfig::default());
     let session = shard.session;
     let mut kinds: Vec<CommandKind> = (1..)
         .zip(ops())

@@ -125,7 +125,7 @@ impl Signer<'_> {
 }
 
 pub(super) fn no_authority() -> Status {
-    Status::new(Code::Unimplemented, "this cluster is older than join tokens, and has no CA in its state")
+    Status::new(Code::Unimplemented, "this cluster has no CA in its state")
 }
 
 impl MetaServer {

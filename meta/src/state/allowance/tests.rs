@@ -9,7 +9,6 @@ use crate::state::{
     Amount, BorderViews, Edit, EntryKey, EntryRecord, Growth, Inode, Keyed, State, StateConfig,
 };
 use mooseng_core::id::{GroupId, IdKind, InodeId, SessionId};
-use mooseng_core::level::Level;
 use mooseng_core::namespace::{AttrChange, Caller, FileKind, Limit, Op, QuotaLimits};
 use mooseng_core::random::{self, Rng};
 use mooseng_core::time::WallTime;
@@ -37,7 +36,7 @@ struct World {
 
 impl World {
     fn new() -> Self {
-        let config = StateConfig { level: Level::GROUPS, ..StateConfig::default() };
+        let config = StateConfig::default();
         let mut states = Vec::from_iter((1..=3).map(|group| State::of_group(config, GroupId(group), 3)));
         states.iter_mut().for_each(|state| _ = sessions::open(state, [1; 16], false, &mut Vec::new()));
         let mut world = Self { states, files: Vec::new(), network: Vec::new(), old: Vec::new() };

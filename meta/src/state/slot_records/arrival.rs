@@ -28,9 +28,8 @@ impl State {
         let staged = &mut staged.into_tree();
         let mut inodes = take::<Inode>(staged);
         inodes.retain(|(id, _)| slots.contains(&id.slot()));
-        for (id, inode) in &inodes {
+        for (id, _) in &inodes {
             self.index_directory(*id);
-            self.uses_flags |= inode.attr(*id).flags != Default::default();
         }
         let ids = self.ids_in(slots);
         let mut names = Vec::from_iter(ids.names_in(&self.remote_names));

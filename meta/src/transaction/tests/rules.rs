@@ -9,14 +9,13 @@ use crate::state::{State, StateConfig, check};
 use crate::transaction::placement::Allocator;
 use crate::transaction::{Message, place};
 use mooseng_core::id::{GroupId, IdKind, InodeId, SLOTS, SessionId, Slot};
-use mooseng_core::level::Level;
 use mooseng_core::namespace::{Caller, Op, Refusal, RenameMode};
 
 const SESSION: SessionId = SessionId(1);
 
 /// One of two groups. The root group has a session.
 fn group(number: u64) -> State {
-    let config = StateConfig { level: Level::GROUPS, ..StateConfig::default() };
+    let config = StateConfig::default();
     let mut state = State::of_group(config, GroupId(number), 2);
     apply_next(&mut state, CommandKind::OpenSession { nonce: [1; 16], caches: false });
     state

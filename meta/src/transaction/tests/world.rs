@@ -14,7 +14,6 @@ use crate::transaction::{Context, Leader, Message, Obstacle, Output, RequestId, 
 use bytes::Bytes;
 use deposed::Deposed;
 use mooseng_core::id::{GroupId, SessionId};
-use mooseng_core::level::Level;
 use mooseng_core::namespace::Caller;
 use mooseng_core::random::{self, Rng};
 use mooseng_core::time::{Instant, Stamp, WallTime};
@@ -83,7 +82,7 @@ impl World {
         let mut rng = random::stream(seed, "groups", 0, 0);
         let count = *rng.pick(&[1, 2, 2, 2, 3, 3, 4, 4]);
         let links_max = if workload.is_random() { *rng.pick(&[4, 100]) } else { 100 };
-        let config = StateConfig { level: Level::GROUPS, links_max, ..StateConfig::default() };
+        let config = StateConfig { links_max, ..StateConfig::default() };
         let mut states: Vec<State> =
             (1..=count).map(|id| State::of_group(config, GroupId(id.into()), count)).collect();
         let mut single = State::new(config);

@@ -8,14 +8,13 @@ mod faults;
 mod watcher;
 
 use super::{address, founders, one_in};
-use crate::cluster::servers::{CLUSTER, first_process, serve};
+use crate::cluster::servers::{CLUSTER, serve};
 use crate::components::{Checked, Trial, ensure};
 use crate::lock;
 use crate::machine::{Fault, MachineConfig, NanosRange, NodeId};
 use crate::plan::NodeName;
 use mooseng_core::id::{GroupId, ServerId, SessionId};
 use mooseng_core::identity::Principal;
-use mooseng_core::level::Level;
 use mooseng_core::random::Rng;
 use mooseng_meta::command::CommandKind;
 use mooseng_meta::files::FileServiceHandle;
@@ -75,7 +74,8 @@ fn name(server: u32) -> String {
 fn draw_config(rng: &mut ChaCha8Rng, groups: u32) -> MetaServerConfig {
     let mut config = MetaServerConfig::new(ServerId(VICTIM.into()), address(VICTIM.into()));
     config.groups = (1..=groups.into()).map(GroupId).collect();
-    (config.process, config.balance_pause, config.key_epoch) = (first_process(groups), None, None);
+    config.balance_pause = None;
+    config.key_epoch = None;
     (config.journal.segment_bytes, config.journal.sector_bytes) = (*rng.pick(&[8 << 10, 32 << 10]), 512);
     config.files.idle_after = Duration::from_millis(200);
     let driver = &mut config.driver;
@@ -99,12 +99,11 @@ impl<'a> Cluster<'a> {
         trial.add_node(NodeName::Server(9));
         trial.sim.certify(STRANGER, Principal::meta(ServerId(9)));
         trial.sim.boot_idle(STRANGER);
-        let level = if groups > 1 { Level::GROUPS } else { Level::NEWEST };
         for number in 1..=servers {
             let (node, server) = (trial.add_node(NodeName::Server(number)), ServerId(number.into()));
             trial.sim.certify(node, Principal::meta(server));
             let (voters, journal) = (founders(1..=servers.into()), config.journal.clone());
-            let state = StateConfig { level, ..StateConfig::default() };
+            let state = StateConfig::default();
             let format =
                 FormatConfig { cluster: CLUSTER, server, group: GroupId::ROOT, voters, state, journal };
             let formatted =

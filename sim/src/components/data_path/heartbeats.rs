@@ -403,7 +403,7 @@ impl HeartbeatTrial {
 
     /// The server stops if the cluster's format is too new, or the directory is not its own.
     async fn check_halt(&mut self) -> Checked {
-        let (case, level) = (self.driver.below(5), u32::from(Level::DECODED.get()) + 1);
+        let (case, level) = (self.driver.below(5), u32::from(Level::TEST.get()));
         match case {
             0 => lock(&self.group).reply.level = level,
             1 => {

@@ -3,7 +3,6 @@
 use super::{draw_weights, one_in, pick_any};
 use mooseng_core::class::{CHUNK_BYTES, StorageClass};
 use mooseng_core::id::{GroupId, InodeId, ServerId, SessionId, SliceId};
-use mooseng_core::level::Level;
 use mooseng_core::namespace::{Answer, Caller, FileExtent, Name, Op, SliceInfo};
 use mooseng_core::random::Rng;
 use mooseng_core::time::{Stamp, WallTime};
@@ -68,7 +67,7 @@ impl Workload {
 
     /// Returns the state of a group other than the root, which has received the files.
     pub(super) fn move_to_group(&mut self, mut root: State, groups: u16) -> State {
-        root.commit(CommandKind::RaiseLevel { level: Level::GROUPS });
+        root.commit(CommandKind::TakeOver);
         let mut state = first_state(GroupId(2), groups);
         self.files.retain(|file| !state.owns(*file));
         let slots = self.files.iter().map(|file| file.slot()).collect();
@@ -175,7 +174,7 @@ pub(super) fn start_rebalance(rng: &mut ChaCha8Rng) -> CommandKind {
 }
 
 pub(super) fn first_state(group: GroupId, groups: u16) -> State {
-    State::of_group(StateConfig { level: Level::GROUPS, ..StateConfig::default() }, group, groups)
+    State::of_group(StateConfig::default(), group, groups)
 }
 
 /// Moves slots with these records to the group.

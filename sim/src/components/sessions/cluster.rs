@@ -12,7 +12,6 @@ use mooseng_core::class::StorageClass;
 use mooseng_core::env::{Address, Env};
 use mooseng_core::id::{ClusterId, GroupId, InodeId, ReplicaId, ServerId, SessionId};
 use mooseng_core::identity::Principal;
-use mooseng_core::level::Level;
 use mooseng_core::namespace::{Attr, Caller, Op};
 use mooseng_core::random::Rng;
 use mooseng_core::time::Instant;
@@ -78,7 +77,7 @@ impl<'a> Cluster<'a> {
         let (states, handles) = (States::default(), Arc::new(Mutex::new(BTreeMap::new())));
         let mut config = MetaServerConfig::new(server, Address::new(ADDRESS));
         config.groups = (1..=groups.into()).map(GroupId).collect();
-        (config.process.levels.preview, config.files.remote_directories_percent) = (true, Some(100));
+        config.files.remote_directories_percent = Some(100);
         (config.journal.segment_bytes, config.journal.batch_bytes_max) = (256 << 10, 64 << 10);
         (config.files.session_lifetime, config.files.leases.lease) = (LIFETIME, LEASE);
         config.files.leases.contended = trial.rng.millis(&[0, 0, 100]);
@@ -90,7 +89,7 @@ impl<'a> Cluster<'a> {
             }
         }));
         let (voters, journal) = (vec![(ReplicaId(1), server, Address::new(ADDRESS))], config.journal.clone());
-        let state = StateConfig { level: Level::GROUPS, session_window: 8, ..StateConfig::default() };
+        let state = StateConfig { session_window: 8, ..StateConfig::default() };
         let format = FormatConfig { cluster: CLUSTER, server, group: GroupId::ROOT, voters, state, journal };
         trial.sim.certify(node, Principal::meta(server));
         let formatted =

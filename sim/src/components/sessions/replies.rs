@@ -5,7 +5,6 @@ use super::support::{Action, Draw, apply_next, create, drive, inode_of, request,
 use crate::components::{Checked, Trial, ensure};
 use mooseng_core::capability::PrincipalId;
 use mooseng_core::id::{GroupId, InodeId, SessionId};
-use mooseng_core::level::Level;
 use mooseng_core::limit;
 use mooseng_core::namespace::{LockKind, LockOwner, Op, Outcome, Refusal, RequestFate};
 use mooseng_core::random::Rng;
@@ -39,7 +38,7 @@ struct Driver {
 
 pub(super) fn play(trial: &mut Trial) -> Checked {
     let (session_window, sessions_max) = (trial.rng.between(1, 5), trial.rng.between(1, 4));
-    let config = StateConfig { session_window, sessions_max, level: Level::GROUPS, ..StateConfig::default() };
+    let config = StateConfig { session_window, sessions_max, ..StateConfig::default() };
     let is_root = !trial.rng.one_in(4);
     let state = if is_root { State::new(config) } else { State::of_group(config, GroupId(2), 2) };
     let (expired, live, remembered, files) = Default::default();

@@ -139,7 +139,7 @@ fn moving() -> Op {
 
 #[test]
 fn every_listed_oracle_exists() {
-    let settings = RunSettings { old_level: Some(mooseng_core::level::Level::GROUPS), ..settings() };
+    let settings = RunSettings { old_level: Some(mooseng_core::level::Level::TEST), ..settings() };
     let names: Vec<_> = super::super::judge::oracles(&settings, &Default::default())
         .iter()
         .map(|oracle| oracle.identity().0)

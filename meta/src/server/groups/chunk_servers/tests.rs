@@ -7,7 +7,6 @@ use crate::registry::{RegistryConfig, ServerLiveness};
 use crate::state::StateConfig;
 use mooseng_core::class::StorageClass;
 use mooseng_core::id::{SliceId, Slot};
-use mooseng_core::level::Level;
 use mooseng_core::namespace::{Refusal, SliceInfo};
 use mooseng_core::slot_table::Ownership;
 
@@ -22,10 +21,7 @@ impl Leader {
     fn of(group: GroupId) -> Self {
         let mut registry = Registry::new(RegistryConfig::default());
         registry.lead_group(group, 1, at_second(0));
-        Self(
-            State::of_group(StateConfig { level: Level::GROUPS, ..StateConfig::default() }, group, 2),
-            registry,
-        )
+        Self(State::of_group(StateConfig::default(), group, 2), registry)
     }
 
     fn change(&mut self, change: ModeChange) -> Reply {
