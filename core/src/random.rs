@@ -1,5 +1,5 @@
 //! Deterministic randomness: keyed streams, and sampling on top of raw 64-bit draws. Sampling is implemented
-//! here because a change in a dependency's algorithm would invalidate every recorded seed.
+//! here because a change in a dependency's algorithm would change what every saved plan does.
 
 use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::{Rng as RawRng, SeedableRng};
@@ -96,7 +96,7 @@ mod tests {
         }
     }
 
-    /// These values must never change: recorded seeds depend on them.
+    /// A seed must give the same values on every machine.
     #[test]
     fn draws_are_pinned() {
         let mut rng = stream(7, "pinned", 1, 2);

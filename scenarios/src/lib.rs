@@ -3,10 +3,12 @@
 
 pub mod bench;
 pub mod bugs;
+pub mod corpus;
 pub mod determinism;
 pub mod exhaustive;
 pub mod filter;
 pub mod output;
+pub mod probes;
 pub mod scaling;
 pub mod search;
 pub mod source;

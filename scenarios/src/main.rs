@@ -2,6 +2,7 @@
 #![allow(clippy::disallowed_methods, reason = "a command line reads and writes files")]
 
 use clap::{Args, Parser, Subcommand};
+use mooseng_scenarios::bugs::{BUGS, Check, Hints, SearchConfig};
 use mooseng_scenarios::filter::TraceFilter;
 use mooseng_scenarios::scaling::{Scaling, ScalingArgs};
 use mooseng_scenarios::search::Search;
@@ -39,26 +40,7 @@ enum SimCommand {
         out: Option<PathBuf>,
     },
     /// Plant each known bug and report whether it is caught.
-    Bugs {
-        /// CI mode: try each bug's recorded seed first, and run fewer seeds for controls.
-        #[arg(long)]
-        quick: bool,
-        /// Record the seed that catches each bug in scenarios/catches.txt.
-        #[arg(long)]
-        record: bool,
-        /// Search only for these bugs, separated by commas.
-        #[arg(long, value_delimiter = ',')]
-        only: Vec<String>,
-        /// Shrink each finding and count the events left.
-        #[arg(long)]
-        shrink: bool,
-        #[arg(long)]
-        seeds: Option<u64>,
-        #[arg(long)]
-        json: bool,
-        #[arg(long, default_value_t = cores())]
-        threads: usize,
-    },
+    Bugs(BugsArgs),
     /// Find the scenarios and oracles that catch new planted bugs.
     Search(SearchArgs),
     /// Measure the simulator's speed relative to its bare executor.
@@ -135,8 +117,31 @@ struct SweepArgs {
 }
 
 #[derive(Args)]
+struct BugsArgs {
+    /// Search only for these bugs, separated by commas.
+    #[arg(long, value_delimiter = ',')]
+    only: Vec<String>,
+    /// Try the seeds in this file first, and write each seed that catches a bug to it.
+    #[arg(long, value_name = "FILE")]
+    hints: Option<PathBuf>,
+    /// Shrink each finding and count the events left.
+    #[arg(long)]
+    shrink: bool,
+    /// Max seeds for each bug.
+    #[arg(long, default_value_t = 2_000)]
+    seeds: u64,
+    /// Seeds for each harmless change.
+    #[arg(long, default_value_t = 100)]
+    control_seeds: u64,
+    #[arg(long)]
+    json: bool,
+    #[arg(long, default_value_t = cores())]
+    threads: usize,
+}
+
+#[derive(Args)]
 struct SearchArgs {
-    /// The bugs, separated by commas. They need not be listed in sim/src/bugs.rs yet.
+    /// The bugs, separated by commas. They need not be listed in scenarios/bugs.txt yet.
     bugs: String,
     /// The scenarios, separated by commas; all by default.
     #[arg(long, value_parser = scenarios(), value_delimiter = ',', default_values = scenarios(), hide_default_value = true)]
@@ -225,20 +230,7 @@ fn dispatch(command: SimCommand) -> Result<bool, String> {
         SimCommand::Run(args) => sweep(&args),
         SimCommand::Replay(args) => replay(args),
         SimCommand::Shrink { source, out } => shrink_one(&source, out),
-        SimCommand::Bugs { quick, record, only, shrink, seeds, json, threads } => {
-            if let Some(unknown) = only.iter().find(|name| mooseng_sim::bugs::find(name).is_none()) {
-                return Err(format!("only: no planted bug is named `{unknown}`; see sim/src/bugs.rs"));
-            }
-            let seeds = seeds.unwrap_or(2_000);
-            let control_seeds = if quick { 100 } else { seeds.min(1_000) };
-            let config =
-                bugs::SearchConfig { seeds, control_seeds, recorded_first: quick, threads, shrink, only };
-            let scores = bugs::scoreboard(&config);
-            if record {
-                bugs::record(&scores, !config.only.is_empty())?;
-            }
-            Ok(print_scores(&scores, json))
-        }
+        SimCommand::Bugs(args) => score_bugs(args),
         SimCommand::Search(args) => search(args),
         SimCommand::Bench { seeds, json, threads } => {
             let speed = bench::measure(seeds, threads);
@@ -291,9 +283,24 @@ fn planted(plan: Plan, bug: Option<&str>) -> Result<Plan, String> {
 /// Splits a list of bugs, and checks that the source has each.
 fn planted_names(bugs: &str) -> Result<Vec<String>, String> {
     match bugs.split(',').find(|bug| !PLANTED.contains(bug)) {
-        Some(bug) => Err(format!("unknown bug {bug:?}: `cargo sim bugs` lists them")),
+        Some(bug) => Err(format!("unknown bug {bug:?}: scenarios/bugs.txt lists them")),
         None => Ok(bugs.split(',').map(str::to_owned).collect()),
     }
+}
+
+fn score_bugs(args: BugsArgs) -> Result<bool, String> {
+    let BugsArgs { only, hints, shrink, seeds, control_seeds, json, threads } = args;
+    let mut rows: Vec<_> = BUGS.iter().filter(|bug| bug.check != Check::Test).collect();
+    if let Some(unknown) = only.iter().find(|name| rows.iter().all(|bug| bug.name != *name)) {
+        return Err(format!("only: scenarios/bugs.txt has no scenario or plan for `{unknown}`"));
+    }
+    if !only.is_empty() {
+        rows.retain(|bug| only.iter().any(|name| name == bug.name));
+    }
+    let config = SearchConfig { seeds, control_seeds, threads, shrink };
+    let hints = hints.map(Hints::load).unwrap_or_default();
+    let scores = bugs::scoreboard(&rows, &config, hints, |score| errln!("{}", bugs::line(score)));
+    Ok(print_scores(&scores, json))
 }
 
 fn search(args: SearchArgs) -> Result<bool, String> {

@@ -1,6 +1,6 @@
 //! The names of all probes (`PROBES`) and planted bugs (`PLANTED`), which `build.rs` finds in the source.
 
-use mooseng_sim::bugs::{CLUSTER_PROBES, MOUNT_PROBES, PROBES_ELSEWHERE};
+use crate::probes::{CLUSTER_PROBES, MOUNT_PROBES, PROBES_ELSEWHERE};
 
 include!(concat!(env!("OUT_DIR"), "/source.rs"));
 

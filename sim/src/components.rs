@@ -12,7 +12,6 @@ mod rpc;
 mod sessions;
 mod storage;
 
-use crate::bugs::Bug;
 use crate::history::History;
 use crate::machine::{Control, MachineConfig, NodeConfig, NodeId, Sim, SimEvent};
 use crate::oracle::{Promise, Violation};
@@ -35,8 +34,6 @@ pub struct Component {
     promise: Promise,
     machine: fn(&mut ChaCha8Rng) -> MachineConfig,
     play: fn(&mut Trial) -> Checked,
-    /// The planted bugs that the scenario must catch.
-    bugs: &'static [&'static str],
 }
 
 pub fn all() -> impl Iterator<Item = &'static Component> {
@@ -139,12 +136,6 @@ impl Component {
         let mut plan = Plan { machine, ..Plan::quiet(self.name, seed) };
         plan.knobs.small_limits_ppm = if seed % 2 == 1 { 500_000 } else { 0 };
         plan
-    }
-
-    /// The scenario's oracle catches each of these, or an assertion of the component does.
-    pub(crate) fn bugs(&self) -> impl Iterator<Item = (&'static str, Bug)> {
-        let oracles: &[&str] = vec![self.name, "panic"].leak();
-        self.bugs.iter().map(move |name| (self.name, Bug { name, oracles }))
     }
 
     pub(crate) fn run(&self, plan: &Plan, schedule: u64, options: &RunOptions) -> Report {

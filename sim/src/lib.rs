@@ -2,7 +2,6 @@
 //! following a [`plan`]. Oracles ([`oracle`]) check the [`history`] of client calls and the replicas' state
 //! against a reference file system ([`model`]).
 
-pub mod bugs;
 mod cluster;
 pub mod components;
 pub mod exhaustive;

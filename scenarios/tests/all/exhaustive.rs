@@ -1,7 +1,6 @@
 //! Samples of the exhaustive crash tests. As unit tests of `sim`, they would compile the cluster twice.
 
 use mooseng_core::plant;
-use mooseng_sim::bugs::BUGS_ELSEWHERE;
 use mooseng_sim::exhaustive::{Groups, Workload, store, workloads};
 
 #[test]
@@ -39,14 +38,18 @@ fn every_crash_of_every_small_workload_of_the_store_is_survived() {
 /// The search must fail with each of these bugs.
 #[test]
 fn planted_bugs_of_the_store_are_found() {
-    let own = BUGS_ELSEWHERE.iter().filter(|(_, seen_by)| file!().ends_with(seen_by));
-    let mut planted = 0;
-    for (bug, _) in own {
-        planted += 1;
-        plant::activate(Some(*bug));
-        let found = store(3);
-        plant::activate(None);
-        assert!(found.is_err(), "{bug} was not found");
+    for bug in [
+        "chunk-ack-before-sync",
+        "chunk-compaction-checksums-corrupt-data",
+        "chunk-compaction-frees-before-durable",
+        "chunk-delete-acked-before-durable",
+        "chunk-index-forgets-large-part",
+        "chunk-large-part-named-before-sync",
+        "chunk-takes-torn-part",
+        "new-segment-name-not-synced",
+        "moves-cannot-use-the-reserve",
+        "segment-removed-with-stranded-part",
+    ] {
+        assert!(plant::with_bug(bug, || store(3)).is_err(), "{bug} was not found");
     }
-    assert!(planted >= 7, "{planted} bugs");
 }

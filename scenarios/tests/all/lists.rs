@@ -1,31 +1,51 @@
-//! Checks the lists of planted bugs, controls and probes against the source.
+//! Checks the table of planted bugs and the lists of probes against the source.
 
+use mooseng_scenarios::bugs::{BUGS, Check};
 use mooseng_scenarios::source::{PLANTED, PROBES, other_probes, swarm_probes};
-use mooseng_sim::bugs::{
-    BUGS, BUGS_ELSEWHERE, BUGS_MISSED, BUGS_OF_PLANS, CONTROLS, bugs_of_scenarios, groups,
-};
+use mooseng_scenarios::{corpus, scenarios};
 use std::collections::BTreeSet;
 use std::path::Path;
 
 #[test]
 fn every_planted_bug_is_listed() {
-    let shown = BUGS.iter().map(|bug| bug.name);
-    let elsewhere = BUGS_ELSEWHERE.iter().chain(groups::BUGS_ELSEWHERE).map(|(bug, _)| *bug);
-    let others =
-        bugs_of_scenarios().chain(BUGS_OF_PLANS).chain(BUGS_MISSED).chain(CONTROLS).map(|(_, bug)| bug.name);
-    let listed: BTreeSet<&str> = shown.chain(elsewhere).chain(others).collect();
-    assert_eq!(PLANTED, Vec::from_iter(listed));
-    assert!(BUGS.len() >= 15 && CONTROLS.len() >= 3);
+    let listed: BTreeSet<&str> = BUGS.iter().map(|bug| bug.name).collect();
+    let planted: BTreeSet<&str> = PLANTED.iter().copied().collect();
+    assert_eq!(&planted - &listed, BTreeSet::new(), "add these to scenarios/bugs.txt");
+    assert_eq!(&listed - &planted, BTreeSet::new(), "remove these from scenarios/bugs.txt");
+    assert!(BUGS.iter().filter(|bug| bug.check == Check::Control).count() >= 3);
 }
 
-/// The test file listed for a bug must name it or iterate over `BUGS_ELSEWHERE`.
 #[test]
-fn bugs_left_to_other_tests_appear_in_those_tests() {
+fn every_bug_has_its_scenario_plan_or_test() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("scenarios/ is in the workspace");
-    for (bug, file) in BUGS_ELSEWHERE.iter().chain(groups::BUGS_ELSEWHERE) {
-        let text = std::fs::read_to_string(root.join(file)).expect("the test file exists");
-        let seen = text.contains(&format!("\"{bug}\"")) || text.contains("BUGS_ELSEWHERE");
-        assert!(seen, "{file} does not mention {bug}");
+    let mut quoted = BTreeSet::new();
+    collect_quoted(root, &mut quoted);
+    let plans = corpus::names();
+    let mut rows = BTreeSet::new();
+    for bug in BUGS.iter() {
+        let exists = match bug.check {
+            Check::Canary | Check::Seeds | Check::Control => scenarios().contains(&bug.scenario),
+            Check::Plan => plans.iter().any(|plan| plan == bug.scenario),
+            Check::Test => quoted.contains(bug.name),
+        };
+        assert!(exists, "nothing runs {bug:?}");
+        assert!(rows.insert((bug.name, bug.scenario)), "{bug:?} is listed twice");
+    }
+}
+
+/// Collects the texts between quotes in all Rust files, except the names in `plant!` itself.
+fn collect_quoted(path: &Path, quoted: &mut BTreeSet<String>) {
+    if path.extension().is_some_and(|extension| extension == "rs") {
+        let text = std::fs::read_to_string(path).expect("source is UTF-8");
+        for pair in Vec::from_iter(text.split('"')).windows(2) {
+            if !pair[0].trim_end().ends_with("plant!(") {
+                quoted.insert(pair[1].to_owned());
+            }
+        }
+    } else if !["target", ".git", "mooseng-data"].iter().any(|folder| path.ends_with(folder))
+        && let Ok(entries) = std::fs::read_dir(path)
+    {
+        entries.for_each(|entry| collect_quoted(&entry.expect("a readable folder").path(), quoted));
     }
 }
 

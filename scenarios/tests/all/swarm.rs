@@ -1,9 +1,9 @@
 //! Thousands of seeds with random topology, limits, timings, faults and workloads.
 
+use mooseng_scenarios::probes::{CLUSTER_PROBES, MOUNT_PROBES};
 use mooseng_scenarios::sweep::Sweep;
 use mooseng_scenarios::tally::{Tally, percentile};
 use mooseng_scenarios::variation::{GroupCount, Variation};
-use mooseng_sim::bugs::{CLUSTER_PROBES, MOUNT_PROBES};
 use std::sync::{Mutex, PoisonError};
 
 /// One sweep uses all cores. Two that share a core evict each other's cache, which costs about a sixth of the seeds.

@@ -17,44 +17,14 @@ pub(super) const ALL: &[Component] = &[
         promise: Promise(2),
         machine: |_| MachineConfig::calm(),
         play: replicas::play,
-        bugs: &[
-            "recovered-span-ends-at-first-entry",
-            "lost-vote-not-used-up",
-            "replay-skips-hard-state-without-entries",
-            "install-checkpoint-commits-later-entries",
-            "compaction-forgets-span-of-next-entry",
-        ],
     },
     Component {
         name: "raft-rules",
         promise: Promise(2),
         machine: |_| MachineConfig::calm(),
         play: rules::play,
-        bugs: &[
-            "reply-of-replacement-leaves-voter-unanswered",
-            "inquiry-reply-ends-log-in-current-term",
-            "required-end-compared-by-index",
-        ],
     },
-    Component {
-        name: "raft-servers",
-        promise: Promise(2),
-        machine: servers::machine,
-        play: servers::play,
-        bugs: &[
-            "sweep-removes-snapshots-ahead-of-checkpoint",
-            "split-write-reports-last-position",
-            "superseded-snapshot-stays-in-progress",
-            "interrupted-fetch-leaves-partial-file",
-            "joiner-asks-only-admitting-leader-for-members",
-            "lost-snapshot-taken-as-already-fenced",
-            "damaged-snapshot-stays-open",
-            "starting-replica-answers-as-absent",
-            "leader-quiesces-with-stale-full-disk",
-            "overwritten-entries-pin-the-journal",
-            "abandoned-learner-stays",
-        ],
-    },
+    Component { name: "raft-servers", promise: Promise(2), machine: servers::machine, play: servers::play },
 ];
 
 /// Each voter is on the server with its number.

@@ -20,19 +20,8 @@ use raft::eraftpb::ConfChangeTransition::{Auto, Explicit};
 use rand_chacha::ChaCha8Rng;
 use rules::View;
 
-pub(super) const ALL: &[Component] = &[Component {
-    name: "member-changes",
-    promise: Promise(9),
-    machine: |_| MachineConfig::calm(),
-    play,
-    bugs: &[
-        "encoded-members-lose-promotion-flag",
-        "admission-evicts-learners-of-other-servers",
-        "five-voters-shrink-to-three",
-        "group-never-only-shrinks",
-        "voters-swapped-between-balanced-racks",
-    ],
-}];
+pub(super) const ALL: &[Component] =
+    &[Component { name: "member-changes", promise: Promise(9), machine: |_| MachineConfig::calm(), play }];
 
 /// The rules try all subsets of the replicas.
 const REPLICAS_MAX: usize = 10;

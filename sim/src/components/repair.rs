@@ -21,53 +21,15 @@ use rand_chacha::ChaCha8Rng;
 use std::fmt::Debug;
 
 pub(super) const ALL: &[Component] = &[
-    scenario("part-placement", placement::play, &["hosts-ranked-before-racks"]),
-    scenario(
-        "chunk-registry",
-        registry::play,
-        &["renewed-maintenance-keeps-old-clock", "restarted-server-clears-its-damage"],
-    ),
-    scenario(
-        "inventories",
-        inventory::play,
-        &["young-garbage-snapshot-used", "scan-skips-own-slots-between-foreign-ones"],
-    ),
-    scenario(
-        "repair-planner",
-        planner::play,
-        &[
-            "slice-in-maintenance-reported-lost",
-            "salvage-needs-two-spare-parts",
-            "drain-needs-a-spare-part",
-            "survivors-confirmed-one-part-early",
-            "repair-pass-forgets-known-losses",
-            "interrupted-rebalance-forgets-movable-parts",
-            "rebalance-judges-target-by-source-disk",
-            "draining-server-is-no-last-resort",
-            "host-spread-ignores-racks",
-        ],
-    ),
-    Component {
-        machine: leader::machine,
-        ..scenario(
-            "maintenance-loop",
-            leader::play,
-            &[
-                "unrepairable-mark-never-cleared",
-                "stray-deleted-without-all-verdicts",
-                "failed-inventory-blocks-the-scan",
-                "garbage-waits-for-dead-servers",
-            ],
-        )
-    },
+    scenario("part-placement", placement::play),
+    scenario("chunk-registry", registry::play),
+    scenario("inventories", inventory::play),
+    scenario("repair-planner", planner::play),
+    Component { machine: leader::machine, ..scenario("maintenance-loop", leader::play) },
 ];
 
-const fn scenario(
-    name: &'static str,
-    play: fn(&mut Trial) -> Checked,
-    bugs: &'static [&'static str],
-) -> Component {
-    Component { name, promise: Promise(9), machine: |_| MachineConfig::calm(), play, bugs }
+const fn scenario(name: &'static str, play: fn(&mut Trial) -> Checked) -> Component {
+    Component { name, promise: Promise(9), machine: |_| MachineConfig::calm(), play }
 }
 
 /// Compares long lists, and shows only their first difference.

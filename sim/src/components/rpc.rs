@@ -16,31 +16,9 @@ use mooseng_core::random::Rng;
 use rand_chacha::ChaCha8Rng;
 
 pub(super) const ALL: &[Component] = &[
-    Component {
-        name: "rpc-channel",
-        promise: Promise(6),
-        machine: without_drift,
-        play: channel::play,
-        bugs: &["unqueued-call-keeps-its-bytes", "reply-stops-silence-timer"],
-    },
-    Component {
-        name: "rpc-server",
-        promise: Promise(10),
-        machine: without_drift,
-        play: server::play,
-        bugs: &[
-            "drained-reply-queue-does-not-resume-reading",
-            "polls-count-against-connection-limit",
-            "refusal-restarts-starvation-clock",
-        ],
-    },
-    Component {
-        name: "rpc-route",
-        promise: Promise(6),
-        machine: without_drift,
-        play: route::play,
-        bugs: &[],
-    },
+    Component { name: "rpc-channel", promise: Promise(6), machine: without_drift, play: channel::play },
+    Component { name: "rpc-server", promise: Promise(10), machine: without_drift, play: server::play },
+    Component { name: "rpc-route", promise: Promise(6), machine: without_drift, play: route::play },
 ];
 
 fn without_drift(_: &mut ChaCha8Rng) -> MachineConfig {
