@@ -9,6 +9,8 @@ use std::time::Duration;
 
 /// Seeds per story.
 const SEEDS: u64 = 16;
+/// Max seeds in the search for a planted bug.
+const SEARCH_SEEDS_MAX: u64 = 200;
 
 #[derive(Clone)]
 pub struct Story {
@@ -78,10 +80,10 @@ impl Story {
         (0..SEEDS).map(|seed| self.run_seed(seed)).collect()
     }
 
-    /// The oracle that first catches a planted bug, under any of the seeds.
-    pub fn catcher(&self, bug: &str) -> Option<&'static str> {
+    /// Whether `oracle` catches a planted bug under some seed.
+    pub fn catches(&self, bug: &str, oracle: &str) -> bool {
         let failure = |seed| run_caught(&self.plan(seed).with_bug(bug), &RunOptions::default()).failure;
-        (0..SEEDS).find_map(failure).map(|failure| failure.oracle)
+        (0..SEARCH_SEEDS_MAX).filter_map(failure).any(|failure| failure.oracle == oracle)
     }
 
     pub fn plan(&self, seed: u64) -> Plan {

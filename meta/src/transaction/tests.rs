@@ -64,38 +64,49 @@ fn a_removed_directory_gets_no_entry() {
     check_seeds(REMOVED, 30);
 }
 
-/// Each bug has a seed that catches it. If the model has changed, the test searches on from there.
+/// Searches for a seed that fails with each bug, and passes without it.
+fn assert_caught(bugs: &[(&'static str, Script)]) {
+    /// About one seed in 2,500 catches the rarest bug.
+    const SEEDS_MAX: u64 = 50_000;
+    for (bug, script) in bugs {
+        let seed = with_bug(bug, || (0..SEEDS_MAX).find(|seed| run(script, *seed, false).is_err()));
+        let seed = seed.unwrap_or_else(|| panic!("{bug} is not caught"));
+        assert_eq!(run(script, seed, false).err(), None, "seed {seed} also fails without {bug}");
+    }
+}
+
 #[test]
 fn the_model_catches_the_planted_bugs() {
-    let bugs = [
-        ("aborted-before-log-is-applied", OBSERVED, 61),
-        ("aborted-mkdir-leaves-directory", CROSSING, 4),
-        ("commit-in-later-term", OBSERVED, 833),
-        ("commit-record-deleted-early", OBSERVED, 31),
-        ("create-in-removed-directory", REMOVED, 2),
-        ("deposed-coordinator-reports-outcome", OBSERVED, 2544),
-        ("deposed-participant-trusts-abort", OBSERVED, 337),
-        ("effect-sets-time-back", OBSERVED, 48),
-        ("link-limit-ignores-intents", RANDOM, 543),
-        ("listing-ignores-intents", OBSERVED, 2),
-        ("local-move-ignores-pins", OVERTAKEN, 1778),
-        ("path-not-pinned", CROSSING, 2),
-        ("pending-reported-as-aborted", OBSERVED, 0),
-        ("pin-does-not-compare-parent", OVERTAKEN, 0),
-        ("read-evaluated-after-outcome-query", OBSERVED, 314),
-        ("read-ignores-intent", OBSERVED, 2),
-        ("read-trusts-aborted-without-intent", OBSERVED, 1753),
-        ("refusal-not-logged", CROSSING, 2),
-        ("resolve-ignores-intent-id", TRIANGLE, 3),
-        ("snapshot-without-intents", OBSERVED, 1),
-        ("source-path-not-pinned", OVERTAKEN, 13),
-        ("walk-passes-locked-directory", CROSSING, 13),
-        ("younger-transaction-waits", CROSSING, 44),
-    ];
-    let is_missed = |(bug, script, first): &(&'static str, Script, u64)| {
-        let seed = with_bug(bug, || (*first..first + 3_000).find(|seed| run(script, *seed, false).is_err()));
-        println!("{bug}: {seed:?}");
-        seed.is_none_or(|seed| run(script, seed, false).is_err())
-    };
-    assert_eq!(Vec::from_iter(bugs.into_iter().filter(is_missed).map(|(bug, ..)| bug)), [""; 0]);
+    assert_caught(&[
+        ("aborted-before-log-is-applied", OBSERVED),
+        ("aborted-mkdir-leaves-directory", CROSSING),
+        ("commit-record-deleted-early", OBSERVED),
+        ("create-in-removed-directory", REMOVED),
+        ("effect-sets-time-back", OBSERVED),
+        ("listing-ignores-intents", OBSERVED),
+        ("path-not-pinned", CROSSING),
+        ("pending-reported-as-aborted", OBSERVED),
+        ("pin-does-not-compare-parent", OVERTAKEN),
+        ("read-ignores-intent", OBSERVED),
+        ("refusal-not-logged", CROSSING),
+        ("resolve-ignores-intent-id", TRIANGLE),
+        ("snapshot-without-intents", OBSERVED),
+        ("source-path-not-pinned", OVERTAKEN),
+        ("walk-passes-locked-directory", CROSSING),
+        ("younger-transaction-waits", CROSSING),
+    ]);
+}
+
+#[test]
+#[ignore = "`.ci/long rare_bugs` runs it"]
+fn long_search_catches_the_rare_planted_bugs() {
+    assert_caught(&[
+        ("commit-in-later-term", OBSERVED),
+        ("deposed-coordinator-reports-outcome", OBSERVED),
+        ("deposed-participant-trusts-abort", OBSERVED),
+        ("link-limit-ignores-intents", RANDOM),
+        ("local-move-ignores-pins", OVERTAKEN),
+        ("read-evaluated-after-outcome-query", OBSERVED),
+        ("read-trusts-aborted-without-intent", OBSERVED),
+    ]);
 }

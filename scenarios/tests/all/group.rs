@@ -1,10 +1,9 @@
 //! No single fault stops or empties a metadata group. Each story also fails with its planted bug.
 
-use crate::testbed::{Testbed, change, name, node};
+use crate::testbed::{Testbed, assert_guards, change, name, node};
 use mooseng_core::env::{Disk, Env, File, OpenMode, sleep};
 use mooseng_core::id::{GroupId, InodeId, ReplicaId, SessionId};
 use mooseng_core::namespace::{Caller, Name, Op};
-use mooseng_core::plant;
 use mooseng_meta::command::CommandKind;
 use mooseng_meta::files::request::ReadRequest;
 use mooseng_meta::group::ambiguity::ReplicaHealth;
@@ -19,9 +18,7 @@ use std::time::Duration;
 
 /// Runs a story, which must pass without the bug and fail with it.
 pub(crate) fn catches(bug: &'static str, story: fn()) {
-    story();
-    plant::activate(Some(bug));
-    assert!(std::panic::catch_unwind(story).is_err(), "the story passes with {bug}");
+    assert_guards(&[bug], || std::panic::catch_unwind(story).is_ok());
 }
 
 /// Each server is the wrong one in turn, so one run has a wrong leader.

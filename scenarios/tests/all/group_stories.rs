@@ -20,7 +20,7 @@ fn two_moves_that_would_form_a_cycle_do_not_both_succeed() {
     let story = story("two moves would form a cycle", 3)
         .client(&[&set_up[..], &["wait-until ms=1500", "rename /a @4/a"]].concat())
         .client(&["wait-until ms=1400", "getattr @2", "wait-until ms=1500", "rename @3/d @2/d"]);
-    assert_eq!(story.catcher("path-not-pinned"), Some("tree"));
+    assert!(story.catches("path-not-pinned", "tree"));
     story.check();
 }
 
@@ -34,7 +34,7 @@ fn a_reader_never_finds_a_renamed_file_under_both_names() {
         .client(&["mkdir /a as @1", "create @1/f", "wait-until ms=1500", "rename @1/f /f", "rename /f @1/f"])
         .client(&[&["wait-until ms=1500"], &looks[..]].concat())
         .at(1_450, delay);
-    assert_eq!(story.catcher("read-ignores-intent"), Some("linearizable"));
+    assert!(story.catches("read-ignores-intent", "linearizable"));
     story.check();
 }
 

@@ -1,7 +1,7 @@
 //! Stories of clients whose slot moves. Their files are in the slot of the root directory.
 
 use crate::testbed::client::{Client, TIMEOUT, attr, connect, create, file_name, mkdir, servers};
-use crate::testbed::{Testbed, address, name};
+use crate::testbed::{Testbed, address, assert_guards, name};
 use mooseng_client::{Hold, Session};
 use mooseng_core::env::{Clock, Env, sleep, timeout};
 use mooseng_core::id::{InodeId, ServerId, SliceId};
@@ -9,7 +9,6 @@ use mooseng_core::namespace::{
     Access, Answer, Attr, Caller, CommitTerms, FileExtent, FileLock, HeldRange, LockKind, LockOwner,
     LockRange, Op, Outcome, Query, Refusal, SliceInfo,
 };
-use mooseng_core::plant::with_bug;
 use mooseng_meta::command::CommandKind;
 use mooseng_net::hosts::LeaderRoute;
 use mooseng_net::proto::metadata::{MetadataClient, MutateRequest};
@@ -131,8 +130,7 @@ fn route(env: &Env) -> LeaderRoute {
 
 /// The story must end well, and each of the bugs must spoil it.
 fn check(bugs: &[&'static str], ends_well: fn(Cluster) -> bool) {
-    assert!(ends_well(Cluster::start()));
-    bugs.iter().for_each(|bug| assert!(!with_bug(bug, || ends_well(Cluster::start())), "{bug}"));
+    assert_guards(bugs, || ends_well(Cluster::start()));
 }
 
 #[test]

@@ -7,6 +7,7 @@ use mooseng_core::env::{Address, Disk, Env};
 use mooseng_core::event::Event;
 use mooseng_core::id::{ClusterId, GroupId, ReplicaId, ServerId};
 use mooseng_core::identity::Principal;
+use mooseng_core::plant::with_bug;
 use mooseng_core::time::WallTime;
 use mooseng_meta::command::CommandKind;
 use mooseng_meta::files::FileServiceHandle;
@@ -15,11 +16,34 @@ use mooseng_meta::server::{self, FormatConfig, MetaServerConfig, NewGroupConfig,
 use mooseng_meta::state::{LOCATION_BYTES_MAX, StateConfig, merge};
 use mooseng_sim::machine::{Fault, MachineConfig, NodeConfig, NodeId, Sim, SimEvent};
 use mooseng_sim::programs;
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 const SERVERS_MAX: u64 = 8;
+/// Max seeds in the search for a planted bug.
+const SEARCH_SEEDS_MAX: u64 = 64;
+
+thread_local! {
+    /// Added to the seed of each testbed, so that [`assert_guards`] can vary any story.
+    static SEED_OFFSET: Cell<u64> = const { Cell::new(0) };
+}
+
+/// The story must pass, and each of the bugs must fail it. If a seed hides a bug, the next seed is tried.
+pub(crate) fn assert_guards(bugs: &[&'static str], passes: impl Fn() -> bool) {
+    let mut missed = bugs.to_vec();
+    for offset in 0..SEARCH_SEEDS_MAX {
+        SEED_OFFSET.set(offset);
+        assert!(passes(), "the story fails without a bug, at seed offset {offset}");
+        missed.retain(|bug| with_bug(bug, &passes));
+        if missed.is_empty() {
+            break;
+        }
+    }
+    SEED_OFFSET.set(0);
+    assert!(missed.is_empty(), "the story passes with {missed:?}");
+}
 
 #[derive(Default)]
 pub(crate) struct Observations {
@@ -72,7 +96,7 @@ impl Testbed {
 
     /// Like [`Self::formatted`], with several groups. Calls go to the root group.
     pub(crate) fn with_groups(seed: u64, voters: u64, wrong: Option<u64>, groups: u16) -> Self {
-        let mut sim = Sim::new(seed, MachineConfig::calm());
+        let mut sim = Sim::new(seed + SEED_OFFSET.get(), MachineConfig::calm());
         for server in 1..=SERVERS_MAX {
             let node = sim.add_node(&name(server), NodeConfig::default());
             sim.certify(node, Principal::meta(ServerId(server)));

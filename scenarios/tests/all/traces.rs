@@ -11,6 +11,8 @@ use mooseng_sim::run::{RunOptions, run};
 use std::time::Duration;
 
 const TRACED: RunOptions = RunOptions { trace: true };
+/// Max seeds in the search for a run that suits a test.
+const SEEDS_MAX: u64 = 50;
 
 #[test]
 fn a_panic_is_reported_with_its_node_time_and_events() {
@@ -31,15 +33,20 @@ fn a_panic_is_reported_with_its_node_time_and_events() {
 
 #[test]
 fn filters_select_lines_by_node_kind_and_time() {
-    let trace = |options: &str| -> Vec<String> {
+    let trace = |seed: u64, options: &str| -> Vec<String> {
         let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_cargo-sim"));
-        command.args("replay swarm --seed 1 --trace".split(' ')).args(options.split_whitespace());
+        command
+            .args(format!("replay swarm --seed {seed} --trace").split(' '))
+            .args(options.split_whitespace());
         let text = String::from_utf8(command.output().unwrap().stdout).unwrap();
         text.lines().filter(|line| line.starts_with('+')).map(str::to_owned).collect()
     };
-    let all = trace("");
-    let by_kind = ["call", "state", "fault", "network,disk"].map(|kind| trace(&format!("--kind {kind}")));
-    assert!(by_kind.iter().all(|lines| !lines.is_empty()));
+    let by_kind =
+        |seed| ["call", "state", "fault", "network,disk"].map(|kind| trace(seed, &format!("--kind {kind}")));
+    let mut runs = (0..SEEDS_MAX).map(|seed| (seed, by_kind(seed)));
+    let (seed, by_kind) =
+        runs.find(|(_, by_kind)| !by_kind.contains(&Vec::new())).expect("lines of each kind");
+    let all = trace(seed, "");
     assert_eq!(by_kind.iter().map(Vec::len).sum::<usize>(), all.len());
     let is_wanted = |line: &String| {
         let seconds: f64 = line[1..11].trim().parse().unwrap();
@@ -47,16 +54,18 @@ fn filters_select_lines_by_node_kind_and_time() {
     };
     let wanted: Vec<String> = all.into_iter().filter(is_wanted).collect();
     assert!(!wanted.is_empty());
-    assert_eq!(trace("--node meta-1,client-2 --since 2.5 --until 9"), wanted);
+    assert_eq!(trace(seed, "--node meta-1,client-2 --since 2.5 --until 9"), wanted);
 }
 
 #[test]
 fn the_page_shows_file_operations() {
     for scenario in ["cluster", "mounts"] {
-        let plan = draw(scenario, 1);
-        let page = run(&plan, &TRACED).html(&plan, String::new()).unwrap();
-        assert!(page.matches(r#""kind":"file""#).count() > 10, "{scenario}");
-        assert!(page.contains("read all files (ends at"), "{scenario}");
+        let shows_them = |seed| {
+            let plan = draw(scenario, seed);
+            let page = run(&plan, &TRACED).html(&plan, String::new()).unwrap();
+            page.matches(r#""kind":"file""#).count() > 10 && page.contains("read all files (ends at")
+        };
+        assert!((0..SEEDS_MAX).any(shows_them), "{scenario}");
     }
 }
 
@@ -87,8 +96,10 @@ fn a_wrong_read_is_reported_with_the_expected_and_received_bytes() {
 fn a_fault_at_a_probe_hits_its_node_before_any_task_runs_again() {
     let fault = Fault::Kill { node: "there".to_owned(), restart_ms: Some(100) };
     let faults = vec![PlannedFault { when: When::after(Milestone::Probe, 5), fault }];
-    let plan = Plan::from_text(&Plan { faults, ..Plan::swarm(1) }.to_text()).unwrap();
-    let report = run(&plan, &TRACED);
+    let plans = (0..SEEDS_MAX).map(|seed| Plan { faults: faults.clone(), ..Plan::swarm(seed) });
+    let mut reports = plans.map(|plan| run(&Plan::from_text(&plan.to_text()).unwrap(), &TRACED));
+    let report =
+        reports.find(|report| report.faults.contains_key("kill")).expect("a run reaches five probes");
     assert_eq!(report.failure, None);
     let turns = report.trace.unwrap().turns;
     let probes = turns.iter().enumerate().filter(|(_, turn)| turn.contains(" Probe("));

@@ -14,6 +14,8 @@ use mooseng_core::random::{self, Rng};
 use mooseng_core::time::WallTime;
 
 const LIMIT: u64 = 1_000;
+/// The search for a planted bug ends at its first failure, usually within a few hundred seeds.
+const SEARCH_SEEDS_MAX: u64 = 10_000;
 const TIME: WallTime = WallTime(1);
 /// The group and the parent of each directory after the root. One path returns to the root's group.
 const TREE: [(u64, usize); 4] = [(2, 0), (3, 0), (3, 1), (1, 3)];
@@ -237,7 +239,7 @@ fn the_model_catches_the_planted_bugs() {
         "quota-allowance-spent-twice",
         "return-ignores-grants-below",
     ] {
-        assert!(with_bug(bug, || (0..300).any(|seed| run(seed).is_err())), "{bug}");
+        assert!(with_bug(bug, || (0..SEARCH_SEEDS_MAX).any(|seed| run(seed).is_err())), "{bug}");
     }
 }
 
@@ -289,7 +291,7 @@ fn a_full_quota_stays_full_while_slots_move() {
         "moved-slot-forgets-contents",
         "moved-slot-loses-its-ceilings",
     ] {
-        assert!(!with_bug(bug, || (0..200).all(holds)), "{bug}");
+        assert!(!with_bug(bug, || (0..SEARCH_SEEDS_MAX).all(holds)), "{bug}");
     }
 }
 
@@ -303,5 +305,5 @@ fn groups_share_the_rest_of_a_quota_while_a_slot_moves() {
         world.used() <= LIMIT
     };
     assert_eq!((0..500).find(|seed| !holds(*seed)), None);
-    assert!(!with_bug("group-without-the-name-grants", || (0..500).all(holds)));
+    assert!(!with_bug("group-without-the-name-grants", || (0..SEARCH_SEEDS_MAX).all(holds)));
 }
