@@ -253,7 +253,7 @@ fn conflicting_clusters_are_rejected(cluster: &Cluster) {
     assert_eq!(beside, format!("mooseng: port: port {port}, {expected}\n"));
     assert!(std::fs::read_dir(other.path()).expect("readdir").next().is_none(), "nothing is created");
     if std::fs::OpenOptions::new().read(true).write(true).open("/dev/fuse").is_err() {
-        return eprintln!("skipped: mounts of another cluster: no /dev/fuse");
+        return support::leave_out("mounts of another cluster", "no /dev/fuse");
     }
     let number = cluster.status()["servers"][0]["cluster"].as_str().expect("string").to_owned();
     let address = format!("127.0.0.1:{port}");
@@ -329,7 +329,7 @@ impl SmallDisk {
         let arguments = ["-t", "tmpfs", "-o", &format!("size={size}"), "tmpfs"];
         let mounted = Command::new("mount").args(arguments).arg(directory.path()).output();
         if !mounted.is_ok_and(|done| done.status.success()) {
-            eprintln!("skipped: {case}: no tmpfs can be mounted here");
+            support::leave_out(case, "no tmpfs can be mounted here");
             return None;
         }
         Some(Self(directory))

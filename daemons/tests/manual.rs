@@ -30,8 +30,7 @@ fn for_each_command(command: &[&str], check: &impl Fn(&[&str])) {
 #[test]
 fn each_command_has_a_man_page_with_all_its_flags() {
     if Command::new("man").arg("--version").output().is_err() {
-        assert_ne!(std::env::var("MOOSENG_PROGRAMS").as_deref(), Ok("required"), "man is not installed");
-        return eprintln!("skipped: man pages: man is not installed");
+        return support::leave_out("man pages", "man is not installed");
     }
     let directory = TempDir::fresh();
     stdout(run(&["man", directory.as_str()]));

@@ -253,7 +253,7 @@ fn invalid_config_files_are_rejected() {
 #[test]
 fn invalid_mount_points_are_rejected() {
     if std::fs::OpenOptions::new().read(true).write(true).open("/dev/fuse").is_err() {
-        return eprintln!("skipped: invalid_mount_points_are_rejected: no /dev/fuse");
+        return support::leave_out("invalid_mount_points_are_rejected", "no /dev/fuse");
     }
     let directory = TempDir::fresh();
     let (none, file) = (directory.path().join("none"), directory.path().join("file"));
@@ -284,7 +284,7 @@ fn a_wrong_fuse_device_is_rejected() {
     };
     let shown = file.display();
     let Some((Some(1), line)) = with(&format!("mount --bind {shown} /dev/fuse")) else {
-        return eprintln!("skipped: a_wrong_fuse_device_is_rejected: cannot mount, or no /dev/fuse");
+        return support::leave_out("a_wrong_fuse_device_is_rejected", "cannot mount, or no /dev/fuse");
     };
     let expected =
         "mooseng: /dev/fuse: is not the FUSE device; remove it and run `mknod -m 666 /dev/fuse c 10 229`\n";

@@ -96,7 +96,7 @@ fn another_user_cannot_use_the_operators_credential(cluster: &Cluster, directory
     let file = cluster.directory().join("credentials/operator.pem");
     assert_eq!(std::fs::metadata(file).expect("stat").permissions().mode() & 0o777, 0o600);
     if !rustix::process::geteuid().is_root() {
-        return eprintln!("skipped: commands of another user: not root");
+        return crate::support::leave_out("commands of another user", "not root");
     }
     // That user may be unable to reach the build directory.
     let (binary, copy) = (crate::binary::path(), directory.path().join("mooseng"));

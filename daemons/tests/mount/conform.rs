@@ -92,10 +92,9 @@ fn run_published_suite(case: &str, options: &[&str]) {
 const SUITE: &str = "MOOSENG_PJDFSTEST";
 
 #[test]
+#[ignore = "needs the C version of pjdfstest in MOOSENG_PJDFSTEST"]
 fn the_posix_suite_passes() {
-    let Some(suite) = std::env::var_os(SUITE) else {
-        return eprintln!("skipped: the_posix_suite_passes: {SUITE} names no copy of pjdfstest");
-    };
+    let suite = std::env::var_os(SUITE).unwrap_or_else(|| panic!("{SUITE} names no copy of pjdfstest"));
     let tests = Path::new(&suite).join("tests");
     let tests = tests.to_str().expect("a UTF-8 path");
     let Some(mounted) = Mounted::start("the_posix_suite_passes") else { return };

@@ -45,7 +45,7 @@ pub(super) fn handles_survive_inode_eviction(mounted: &Mounted) {
     let here = mounted.point.path();
     if handles.run("open", here, NAMES[0]) == EPERM {
         mounted.shell("rm -r handles");
-        return eprintln!("skipped: file handles: no CAP_DAC_READ_SEARCH");
+        return crate::support::leave_out("file handles", "no CAP_DAC_READ_SEARCH");
     }
     let expected = |point: &Path, directory: &str| {
         let directory = format!("directory {}", point.join(directory).display());

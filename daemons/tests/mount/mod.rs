@@ -40,7 +40,7 @@ use std::time::{Duration, Instant, SystemTime};
 pub(crate) fn can_mount(case: &str) -> bool {
     let can_mount = rustix::process::geteuid().is_root() && Path::new("/dev/fuse").exists();
     if !can_mount {
-        eprintln!("skipped: {case}: needs root and /dev/fuse");
+        crate::support::leave_out(case, "needs root and /dev/fuse");
     }
     can_mount
 }

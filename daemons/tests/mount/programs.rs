@@ -1,5 +1,5 @@
 //! Runs third-party programs on a mount: version control, compilers, copy tools, databases and editors. A
-//! case is skipped if its program is not installed, or fails with `MOOSENG_PROGRAMS=required`, as in CI.
+//! case is left out if its program is not installed.
 
 use super::{ExtraMount, Mounted};
 use crate::support::TempDir;
@@ -11,16 +11,14 @@ use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-/// Whether all `programs` are installed. Panics if one is missing and `MOOSENG_PROGRAMS=required`.
+/// Whether all `programs` are installed. Otherwise the case is left out.
 pub(super) fn installed(case: &str, programs: &[&str]) -> bool {
     let in_path = |program: &str| {
         let path = std::env::var_os("PATH").unwrap_or_default();
         std::env::split_paths(&path).any(|directory| directory.join(program).is_file())
     };
     let Some(missing) = programs.iter().find(|program| !in_path(program)) else { return true };
-    let required = std::env::var("MOOSENG_PROGRAMS").is_ok_and(|text| text == "required");
-    assert!(!required, "{case}: {missing} is not installed, and MOOSENG_PROGRAMS=required");
-    eprintln!("skipped: {case}: {missing} is not installed");
+    crate::support::leave_out(case, &format!("{missing} is not installed"));
     false
 }
 

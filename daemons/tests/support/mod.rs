@@ -129,3 +129,11 @@ pub(crate) fn get(address: &str, page: &str) -> (String, String) {
     let (header, text) = response.split_once("\r\n\r\n").expect("a header and a body");
     (header.split(' ').nth(1).unwrap_or_default().to_owned(), text.to_owned())
 }
+
+/// Reports that this machine cannot run a case. With `MOOSENG_TESTS=all`, as in the gate, the test fails instead.
+pub(crate) fn leave_out(case: &str, reason: &str) {
+    let is_required = std::env::var("MOOSENG_TESTS").is_ok_and(|text| text == "all");
+    assert!(!is_required, "{case}: {reason}, and MOOSENG_TESTS=all");
+    // The test runner hides the output of `eprintln!` if the test passes.
+    std::io::stderr().write_all(format!("LEFT OUT: {case}: {reason}\n").as_bytes()).expect("stderr is open");
+}
