@@ -78,8 +78,7 @@ impl Mount {
     /// Commits buffered data before a directory moves below a quota on bytes, so that the leader counts them. The mount
     /// does not know which files are in the directory, so it flushes all.
     async fn flush_before_move(&self, new_parent: InodeId) -> Result<(), FsError> {
-        if self.flushes_before_moves
-            && self.open_files.unwritten_bytes() > 0
+        if self.open_files.unwritten_bytes() > 0
             && let [Some(_bytes), _] = self.tightest_limits(new_parent).await?
         {
             self.open_files.flush_all().await;

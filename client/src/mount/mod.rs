@@ -75,8 +75,6 @@ pub struct MountConfig {
     pub handles_max: usize,
     /// Min consecutive writes with their own fsync before commits start early.
     pub sync_streak_min: u8,
-    /// Commit buffered data before a directory moves into a quota. Finding the quota costs a query.
-    pub flushes_before_moves: bool,
 }
 
 impl MountConfig {
@@ -94,7 +92,6 @@ impl MountConfig {
             atime: AtimeConfig::default(),
             handles_max: 1 << 20,
             sync_streak_min: 16,
-            flushes_before_moves: true,
         }
     }
 }
@@ -111,7 +108,6 @@ pub struct Mount {
     access_times: Arc<AccessTimes>,
     operation_timeout: Duration,
     sync_streak_min: u8,
-    flushes_before_moves: bool,
 }
 
 impl Mount {
@@ -131,7 +127,6 @@ impl Mount {
             locks: MountLocks::new(env, sessions.clone(), open_files.clone()),
             operation_timeout,
             sync_streak_min: config.sync_streak_min,
-            flushes_before_moves: config.flushes_before_moves,
             access_times: AccessTimes::new(env, atime, sessions.clone()),
             open_files,
             sessions,

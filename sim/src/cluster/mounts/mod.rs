@@ -189,8 +189,6 @@ impl MountClient {
             file: data.file.clone(),
             atime: data.atime,
             sync_streak_min: data.sync_streak_min,
-            // No plan limits the bytes of mounts, and the query would change the traces of recorded seeds.
-            flushes_before_moves: false,
             ..MountConfig::new(session.clone())
         };
         // The plan may disable this mount's cache.
