@@ -29,10 +29,15 @@ pub struct Sweep<'a> {
 
 impl Sweep<'_> {
     pub fn run(&self) -> Tally {
+        self.add_to(Tally::default())
+    }
+
+    /// Runs the seeds, and adds them to those of an earlier sweep.
+    pub fn add_to(&self, tally: Tally) -> Tally {
         let next = AtomicU64::new(self.first);
         let end = self.first.saturating_add(self.count);
         let stop = AtomicBool::new(false);
-        let tally = Mutex::new(Tally::default());
+        let tally = Mutex::new(tally);
         std::thread::scope(|scope| {
             for _ in 0..self.threads.max(1) {
                 scope.spawn(|| {

@@ -1,0 +1,88 @@
+//! The rare cases that a long sweep of each scenario must reach. A short sweep would reach them only by luck.
+
+use mooseng_scenarios::probes::{CLUSTER_PROBES, MOUNT_PROBES};
+use mooseng_scenarios::source::swarm_probes;
+use mooseng_scenarios::tally::{Tally, percentile};
+
+/// The probes, faults and amounts of work that the sweep lacks.
+pub(super) fn missing(scenario: &str, tally: &Tally) -> Vec<&'static str> {
+    let mut missing = probes(scenario);
+    missing.retain(|probe| !tally.probes.contains_key(*probe));
+    if ["swarm", "cluster"].contains(&scenario) {
+        missing.extend(tally.faults_missing());
+    }
+    if !has_enough_work(scenario, tally) {
+        missing.push("the amounts in `has_enough_work`");
+    }
+    missing
+}
+
+fn has_enough_work(scenario: &str, tally: &Tally) -> bool {
+    let faults = |kind| tally.faults.get(kind).copied().unwrap_or(0);
+    let hits = |probe| tally.probes.get(probe).copied().unwrap_or(0);
+    let acknowledged = percentile(&tally.acknowledged_each, 50);
+    let failovers = tally.failovers_ms.len() as u64;
+    let seeds = tally.seeds;
+    match scenario {
+        "mounts" => acknowledged > 300,
+        "races" => acknowledged > 150,
+        "exports" => acknowledged > 200,
+        "stripes" => faults("empty") > seeds / 3 && faults("bit-rot") > seeds / 3,
+        "cluster-beyond" => hits("a slice has too few parts to be read") > seeds * 2 / 15,
+        "minority" => faults("die") >= seeds && hits("dead servers are revived") < seeds / 10,
+        "limits" | "churn" | "sharing" => faults("slow-task") > 0,
+        "failover" => failovers >= seeds * 9 / 10,
+        "hung-disks" => failovers >= seeds * 2 / 15,
+        _ => true,
+    }
+}
+
+fn probes(scenario: &str) -> Vec<&'static str> {
+    match scenario {
+        "swarm" => swarm_probes(),
+        "cluster" => {
+            let of_workloads =
+                ["a part is stored again under an old name", "a late upload stores a deleted part again"];
+            [CLUSTER_PROBES, &of_workloads].concat()
+        }
+        "mounts" => MOUNT_PROBES.to_vec(),
+        "drains" => vec![
+            "a part leaves a draining server",
+            "a part moves to an emptier server",
+            "a slice cannot wait for the end of maintenance",
+            "a chunk server is still needed",
+            "a commit names a retired chunk server",
+            "a retired chunk server tries to register",
+        ],
+        "hosts" => vec![
+            "a join is repeated",
+            "a certificate is renewed",
+            "a certificate is extended after an outage",
+            "the CA is replaced",
+            "a forced rotation skips a member",
+            "a host is removed",
+            "a leaving leader hands over",
+            "no voter confirms the leader's clock",
+        ],
+        "recover" => vec!["a replica learns that its group was replaced"],
+        "groups" => vec!["another server is asked for a session", "a session ends in another group"],
+        "layout" => vec![
+            "a cluster of one group is taken over",
+            "a server learns of a group that it must join",
+            "a group follows the voters of the root group",
+            "the balancer moves a leader",
+            "the operator moves a leader",
+        ],
+        "replicas" => vec!["a server deletes the replica of a moved group", "a quiescent replica wakes"],
+        "group-backup" => vec!["slots are released", "a slice is held for a backup"],
+        "group-exports" => vec!["slots are released"],
+        "slots" => vec!["slots are released", "a slot move is aborted"],
+        "hung-disks" => {
+            vec!["a leader with a failing disk hands over", "a replica with a hung disk falls silent"]
+        }
+        "full-disks" => {
+            vec!["no majority of the voters has disk space", "no space for the retry of an uncertain change"]
+        }
+        _ => Vec::new(),
+    }
+}
