@@ -1,0 +1,24 @@
+# The steps and settings that .ci/run and .ci/long share.
+
+# A test fails if it has to leave out a case. The randomized file test runs for a minute.
+export MOOSENG_TESTS=all MOOSENG_VERIFY_SECONDS=60
+PJDFSTEST_VERSION=0.2.2
+PJDFSTEST=$CACHE/source/target/tools/pjdfstest-$PJDFSTEST_VERSION
+
+# Builds pjdfstest, the POSIX conformance suite.
+define posix_suite 60
+posix_suite() {
+    cached cargo install --quiet --debug --locked --root "$PJDFSTEST" --version $PJDFSTEST_VERSION pjdfstest
+}
+
+# Also builds target/debug/mooseng and target/debug/cargo-sim.
+define build 50
+build() {
+    cached cargo test --workspace --no-run --quiet
+}
+
+# Runs tests that `build` has built. Fails if the arguments select none.
+cargo_test() {
+    PATH=$PJDFSTEST/bin:$PATH cargo test --workspace --no-fail-fast "$@" | tee /tmp/tests.log
+    grep -q '^test result: ok. [1-9]' /tmp/tests.log || refuse "no test matches: $*"
+}
