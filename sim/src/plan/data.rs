@@ -121,7 +121,7 @@ impl Default for DataKnobs {
             store_again_pause_ms: 0,
             upload_bytes_max: 256 << 20,
             rebuild_window_leaves: 256,
-            repair_share_percent: 100,
+            repair_share_percent: ChunkServerConfig::REPAIR_SHARE_PERCENT,
             changes_rack: false,
             checked_slices_max: 20_000,
             inventory_parts_max: PARTS_MAX as u32,
@@ -216,10 +216,10 @@ impl DataKnobs {
         self.pressure_pause_ms_max = *rng.pick(&[2, 10]);
     }
 
-    /// Gives a third of the seeds the daemons' repair share.
+    /// Lifts the limit on the repair share in a third of the seeds.
     pub(super) fn choose_repair_share(&mut self, seed: u64) {
-        if seed % 3 == 2 {
-            self.repair_share_percent = ChunkServerConfig::REPAIR_SHARE_PERCENT;
+        if seed % 3 == 1 {
+            self.repair_share_percent = 100;
         }
     }
 

@@ -193,7 +193,10 @@ impl MountClient {
         };
         // The plan may disable this mount's cache.
         let cache = session.cache;
-        let config = MountConfig { session: SessionConfig { cache, ..config.session }, ..config };
+        let config = MountConfig {
+            session: SessionConfig { cache, connects_ahead: true, ..config.session },
+            ..config
+        };
         let mount = loop {
             match Mount::open(env, config.clone()).await {
                 Ok(mount) => break Arc::new(mount),
