@@ -19,7 +19,7 @@ pub use parts::{DamagedSlice, PartFault};
 use crate::backup::{BackupError, LeaderClient};
 use crate::state::State;
 use futures::stream::{self, StreamExt};
-use mooseng_core::env::{Address, Env};
+use mooseng_core::env::Address;
 use mooseng_core::id::{GroupId, PartId, SLOTS, ServerId, SliceId, Slot};
 use mooseng_core::namespace::SliceInfo;
 use mooseng_core::{plant, probe};

@@ -1,17 +1,10 @@
 //! The options that change the plans of a scenario.
 
-use crate::draw;
+use crate::table::{self, Groups, draw};
 use clap::Args;
-use mooseng_sim::components;
 use mooseng_sim::plan::{GROUPS_MAX, Plan};
 use std::fmt;
 use std::time::Duration;
-
-/// The scenarios whose runners or oracles know only one group.
-const OF_ONE_GROUP: [&str; 6] = ["backup", "beyond", "cluster-beyond", "exports", "recover", "upgrades"];
-
-/// In these scenarios, every eighth seed has several groups by default, and half of those move slots.
-const OF_ANY_GROUPS: [&str; 3] = ["swarm", "cluster", "mounts"];
 
 #[derive(Args, Clone, Copy, Debug, Default)]
 pub struct Variation {
@@ -50,14 +43,19 @@ impl Variation {
                 return Err("seconds: only the scenario `moves` has a length: remove the option".to_owned());
             }
         };
-        let has_groups = OF_ANY_GROUPS.contains(&scenario) && !self.slot_moves;
-        let is_fixed = OF_ONE_GROUP.contains(&scenario) || components::find(scenario).is_some();
+        let groups = table::groups(scenario);
+        if groups == Groups::Drawn && (self.groups.is_some() || self.slot_moves) {
+            return Err(format!(
+                "groups: the scenario `{scenario}` draws groups and slot moves: remove the option"
+            ));
+        }
+        let has_groups = groups == Groups::Sometimes && !self.slot_moves;
         let plan = match self.groups {
             None if has_groups && seed % 16 == 5 => Ok(plan.with_groups(None)),
             None if has_groups && seed % 16 == 13 => Ok(plan.with_groups(None).with_slot_moves()),
             None => Ok(plan),
             Some(GroupCount::Exactly(1)) if plan.topology.groups == 1 => Ok(plan),
-            Some(_) if is_fixed || plan.topology.groups > 1 => Err(format!(
+            Some(_) if matches!(groups, Groups::One | Groups::Several) => Err(format!(
                 "groups: the scenario `{scenario}` sets its own number of groups: remove the option"
             )),
             Some(GroupCount::Any) => Ok(plan.with_groups(None)),

@@ -5,9 +5,7 @@
 mod cluster;
 pub mod components;
 pub mod exhaustive;
-pub mod exports;
 pub mod history;
-mod hosts;
 pub mod machine;
 pub mod model;
 pub mod oracle;

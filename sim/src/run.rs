@@ -6,7 +6,7 @@ use crate::oracle::Violation;
 use crate::plan::{NodeName, Plan};
 use crate::timeline::Timeline;
 use crate::trace::Line;
-use crate::{cluster, components, exports};
+use crate::{cluster, components};
 use mooseng_core::time::Instant;
 use mooseng_core::{limit, plant};
 use serde::Serialize;
@@ -170,16 +170,9 @@ pub fn run(plan: &Plan, options: &RunOptions) -> Report {
         limit::shrink(plan.seed, plan.knobs.small_limits_ppm);
         drop(plant::take_probes());
 
-        last = match plan.story.as_str() {
-            Plan::HOSTS => crate::hosts::run(plan, *schedule, options),
-            exports::STORY => exports::run(plan, *schedule),
-            cluster::backup::SCENARIO | cluster::backup::RECOVER => {
-                cluster::backup::run(plan, *schedule, options)
-            }
-            story => match components::find(story) {
-                Some(component) => component.run(plan, *schedule, options),
-                None => cluster::run(plan, *schedule, options),
-            },
+        last = match components::find(&plan.story) {
+            Some(component) => component.run(plan, *schedule, options),
+            None => cluster::run(plan, *schedule, options),
         };
         last.bug_reached = plant::reached();
         last.probes = plant::take_probes();

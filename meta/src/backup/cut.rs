@@ -15,7 +15,6 @@ use super::leader::ImageDownload;
 use super::{BackupError, LeaderClient};
 use futures::FutureExt;
 use futures::stream::{self, StreamExt, TryStreamExt};
-use mooseng_core::env::Env;
 use mooseng_core::id::{GroupId, SLOTS};
 use mooseng_core::{limit, plant};
 use std::collections::BTreeMap;

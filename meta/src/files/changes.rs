@@ -17,7 +17,7 @@ use crate::sessions::answered;
 use crate::state::Usage;
 use bytes::Bytes;
 use futures::channel::oneshot;
-use mooseng_core::env::{Clock, Env};
+use mooseng_core::env::Clock;
 use mooseng_core::event::Event;
 use mooseng_core::id::{GroupId, InodeId, SessionId};
 use mooseng_core::namespace::{Answer, Op, RequestFate};

@@ -5,7 +5,7 @@
 
 use super::FileStateMachine;
 use crate::group::handle::Denied;
-use mooseng_core::env::{Address, Env};
+use mooseng_core::env::Address;
 use mooseng_core::event::Event;
 use mooseng_core::id::{GroupId, SessionId};
 use mooseng_core::identity::Principal;

@@ -8,7 +8,6 @@ use crate::exports::Gate;
 use crate::group::handle::Denied;
 use crate::query::query;
 use crate::sessions::answered;
-use mooseng_core::env::Env;
 use mooseng_core::id::{GroupId, InodeId, SessionId};
 use mooseng_core::namespace::{Answer, AttrChange, Op, Query, Refusal};
 use mooseng_core::plant;

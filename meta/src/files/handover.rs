@@ -9,7 +9,6 @@ use super::request::ChangeReply;
 use crate::command::{CommandKind, GroupCommand, Reply, SlotCommand};
 use crate::group::handle::{Denied, Responder};
 use crate::state::{Item, MoveId, MoveOutcome, SlotSet, State};
-use mooseng_core::env::Env;
 use mooseng_core::id::{InodeId, SessionId};
 use mooseng_core::time::Instant;
 use mooseng_core::{limit, plant};

@@ -4,7 +4,6 @@ use super::FileStateMachine;
 use super::handover::Handover;
 use crate::command::{CommandKind, GroupCommand, SlotCommand};
 use crate::group::machine::StateMachine;
-use mooseng_core::env::Env;
 use mooseng_core::id::GroupId;
 use mooseng_core::{limit, plant, probe};
 use std::cell::Cell;

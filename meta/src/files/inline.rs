@@ -5,7 +5,6 @@ use super::inline_budget::{COMMIT_MEMORY_MAX, drop_bytes, fits_uncertain_commit,
 use super::request::{ClientState, STORE_FIRST};
 use crate::command::CommandKind;
 use crate::group::handle::Denied;
-use mooseng_core::env::Env;
 use mooseng_core::probe;
 
 impl FileStateMachine {

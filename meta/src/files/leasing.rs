@@ -14,7 +14,6 @@ use crate::command::{CommandKind, Reply};
 use crate::group::handle::{Denied, Responder};
 use crate::sessions::{answered, is_abandoned};
 use crate::transaction::needs_leader;
-use mooseng_core::env::Env;
 use mooseng_core::id::{InodeId, SessionId};
 use mooseng_core::lease::Poll;
 use mooseng_core::namespace::{Answer, DirEntry, Op, Outcome};

@@ -7,7 +7,6 @@ use super::request::ReadReply;
 use crate::command::{CommandKind, Effect, Reply};
 use crate::deadlock::WaitEdge;
 use crate::group::handle::{Denied, Responder};
-use mooseng_core::env::Env;
 use mooseng_core::id::SessionId;
 use mooseng_core::namespace::{Op, Outcome};
 

@@ -7,7 +7,6 @@ use crate::apply::{file_to_cut, waits_for_deletion};
 use crate::command::CommandKind;
 use crate::group::handle::Denied;
 use futures::channel::oneshot;
-use mooseng_core::env::Env;
 use mooseng_core::event::Event;
 use mooseng_core::extent::COMMIT_EXTENTS_MAX;
 use mooseng_core::id::InodeId;

@@ -51,7 +51,6 @@ use expired::ExpiredSessions;
 use leases::LeaseTable;
 use leasing::{ChangeInfo, Leasing, Proposal};
 use lock_waits::{LockWaits, WAITS_MAX};
-use mooseng_core::env::Env;
 use mooseng_core::id::{GroupId, SessionId};
 use mooseng_core::plant;
 use mooseng_core::time::{HybridClock, Instant};

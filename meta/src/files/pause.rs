@@ -2,7 +2,6 @@
 
 use super::{FileStateMachine, Proposal};
 use crate::command::{CommandKind, GroupCommand};
-use mooseng_core::env::Env;
 use mooseng_core::limit;
 use std::time::Duration;
 

@@ -11,7 +11,6 @@ use super::request::{PendingRead, ReadReply, ReadRequest};
 use crate::group::handle::Denied;
 use crate::group::read_queue::ReadQueue;
 use crate::query::query;
-use mooseng_core::env::Env;
 use mooseng_core::id::{IdKind, InodeId, SessionId};
 use mooseng_core::namespace::Refusal;
 use mooseng_core::namespace::{Answer, Outcome, Query};

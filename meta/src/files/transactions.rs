@@ -12,7 +12,6 @@ use crate::group::handle::Denied;
 use crate::group::read_queue::ReadQueue;
 use crate::transaction::{Context, Leader, Message, Obstacle, Output, RequestId, WAITING_MAX};
 use changes::WaitingChange;
-use mooseng_core::env::Env;
 use mooseng_core::id::GroupId;
 use mooseng_core::time::Instant;
 use mooseng_net::rpc::Load;

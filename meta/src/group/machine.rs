@@ -7,7 +7,6 @@ use super::driver::RaftGroup;
 use super::handle::Denied;
 use super::members::Roster;
 use bytes::Bytes;
-use mooseng_core::env::Env;
 use mooseng_core::id::SessionId;
 use mooseng_core::level::Level;
 use mooseng_core::time::{Instant, Stamp};

@@ -7,7 +7,6 @@ use super::health::{RECORDS_MAX, members};
 use crate::command::{CommandKind, RebalanceChange, Reply};
 use crate::files::request::ReadRequest;
 use crate::state::Setting;
-use mooseng_core::env::Env;
 use mooseng_core::id::{InodeId, SessionId};
 use mooseng_net::convert;
 use mooseng_net::proto::admin::{

@@ -10,7 +10,7 @@ use crate::group::handle::Denied;
 use crate::image::{CHUNK_BYTES, ImageChunks};
 use crate::state::{Field, State};
 use futures::channel::oneshot;
-use mooseng_core::env::{Body, Clock, Env};
+use mooseng_core::env::{Body, Clock};
 use mooseng_core::id::GroupId;
 use mooseng_core::random::Rng;
 use mooseng_core::time::WallTime;

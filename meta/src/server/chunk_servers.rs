@@ -12,7 +12,7 @@ use crate::group::handle::GroupView;
 use crate::registry::{ServerLiveness, ServerSpace};
 use crate::repair::{forget_lost, note_damaged};
 use crate::state::{LOCATION_BYTES_MAX, Setting, State};
-use mooseng_core::env::{Address, Body, Clock, Env};
+use mooseng_core::env::{Address, Body, Clock};
 
 use mooseng_core::capability::PrincipalId;
 

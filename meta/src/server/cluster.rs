@@ -8,7 +8,7 @@ use crate::group::disk_space::SpaceLevel;
 use crate::group::handle::{GroupView, Input, MemberRequest};
 use crate::group::inbox::Lane;
 use crate::group::members::{ADDRESS_BYTES_MAX, Newcomer};
-use mooseng_core::env::{Address, Body, Env};
+use mooseng_core::env::{Address, Body};
 use mooseng_core::id::{GroupId, ReplicaId, SLOTS, ServerId, Slot};
 use mooseng_core::identity::{Principal, Role};
 use mooseng_core::plant;

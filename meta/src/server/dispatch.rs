@@ -2,7 +2,6 @@
 
 use super::MetaServer;
 use crate::files::FileServiceHandle;
-use mooseng_core::env::Env;
 use mooseng_core::id::GroupId;
 use mooseng_net::convert;
 use mooseng_net::proto::slots as wire;

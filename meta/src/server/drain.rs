@@ -9,7 +9,7 @@ use crate::registry::ServerLiveness;
 use crate::repair::{StillNeeded, Survivors, check_retirement};
 use crate::state::{Drain, State};
 use futures::stream::{FuturesUnordered, StreamExt};
-use mooseng_core::env::{Address, Clock, Env};
+use mooseng_core::env::{Address, Clock};
 use mooseng_core::id::{GroupId, PartId, ServerId, SliceId};
 use mooseng_core::identity::Principal;
 use mooseng_core::namespace::Refusal;

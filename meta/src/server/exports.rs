@@ -10,7 +10,7 @@ use crate::state::State;
 use bytes::Bytes;
 use futures::future::join_all;
 use mooseng_core::capability::{Key, PartAccess, PartRight, PrincipalId};
-use mooseng_core::env::{Clock, Env};
+use mooseng_core::env::Clock;
 use mooseng_core::export::{Export, ExportRule, PATH_BYTES_MAX};
 use mooseng_core::id::{GroupId, IdKind, InodeId, ServerId, SessionId};
 use mooseng_core::identity::{Principal, Role};

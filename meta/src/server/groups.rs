@@ -24,7 +24,7 @@ use crate::group::handle::GroupView;
 use crate::state::State;
 use futures::future::join_all;
 use futures::stream::{FuturesUnordered, StreamExt};
-use mooseng_core::env::{Address, Clock, Env, sleep};
+use mooseng_core::env::{Address, Clock, sleep};
 use mooseng_core::id::{GroupId, SessionId};
 use mooseng_core::time::Instant;
 use mooseng_net::proto::groups::{

@@ -11,7 +11,7 @@ use crate::hosts::RotationStage;
 use crate::registry::{Registry, ServerSpace};
 use crate::repair::{RepairSpeed, awaited_server};
 use crate::state::{Rebalance, RebalancePhase, State};
-use mooseng_core::env::{Clock, Env};
+use mooseng_core::env::Clock;
 use mooseng_core::id::{GroupId, InodeId, ServerId};
 use mooseng_core::time::Instant;
 use mooseng_net::convert;

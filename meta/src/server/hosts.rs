@@ -18,7 +18,7 @@ use crate::hosts::{self, Grant, HostCommand, HostRecord, HostRefusal, NewHost, S
 use crate::state::State;
 use bytes::Bytes;
 use mooseng_core::capability::PrincipalId;
-use mooseng_core::env::{Address, Authority, Clock, Env};
+use mooseng_core::env::{Address, Authority, Clock};
 use mooseng_core::id::ServerId;
 use mooseng_core::identity::{IdentityError, Principal, Role};
 use mooseng_core::probe;

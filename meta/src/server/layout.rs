@@ -16,7 +16,7 @@ use super::upgrade::group_survey;
 use crate::command::{CommandKind, GroupCommand, Reply};
 use crate::group::Members;
 use crate::state::{GROUPS_MAX, LayoutCommand, State};
-use mooseng_core::env::{Clock, Env};
+use mooseng_core::env::Clock;
 use mooseng_core::event::Event;
 use mooseng_core::id::{GroupId, ServerId};
 use mooseng_core::probe;

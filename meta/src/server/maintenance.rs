@@ -23,7 +23,7 @@ use crate::state::State;
 use backup::BackupCursor;
 use futures::future::{join_all, select};
 use health::HealthCursor;
-use mooseng_core::env::{Address, Clock, Env, sleep};
+use mooseng_core::env::{Address, Clock, sleep};
 use mooseng_core::id::{GroupId, PartId, ServerId};
 use mooseng_core::time::Instant;
 use mooseng_core::{limit, plant, probe};

@@ -12,7 +12,7 @@ use crate::files::opens::{AttachTarget, OpenUpdate};
 use crate::files::request::{ChangeReply, ClientState, ReadReply, ReadRequest};
 use crate::generation::{SESSIONS_AHEAD_MIN, SessionOrigin};
 use futures::TryFutureExt;
-use mooseng_core::env::{Clock, Env};
+use mooseng_core::env::Clock;
 use mooseng_core::id::SessionId;
 use mooseng_core::lease::Poll;
 use mooseng_core::namespace::{LockKind, Op, Query, Refusal, RequestFate};

@@ -8,7 +8,7 @@ use crate::group::driver::{divergence, inquire};
 use crate::group::handle::Input;
 use crate::group::inbox::Lane;
 use bytes::Bytes;
-use mooseng_core::env::{Body, Env, sleep};
+use mooseng_core::env::{Body, sleep};
 use mooseng_core::id::{GroupId, ReplicaId, ServerId};
 use mooseng_core::plant;
 use mooseng_net::proto::raft::{

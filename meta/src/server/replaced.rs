@@ -5,7 +5,7 @@ use super::MetaServer;
 use crate::generation::GROUPS_REPLACED;
 use crate::group::handle::Input;
 use futures::future::join_all;
-use mooseng_core::env::{Clock, Env, sleep};
+use mooseng_core::env::{Clock, sleep};
 use mooseng_core::id::ReplicaId;
 use mooseng_core::{plant, probe};
 use mooseng_net::proto::recovery::{CheckReplicaReply, CheckReplicaRequest, Recovery, RecoveryClient};

@@ -1,7 +1,6 @@
 //! The table of a server's replicas, in which the services look up a group's task.
 
 use crate::files::FileServiceHandle;
-use mooseng_core::env::Env;
 use mooseng_core::id::{GroupId, ReplicaId};
 use mooseng_net::rpc::{Code, Status};
 use mooseng_storage::{Manifest, SnapshotReader};

@@ -7,7 +7,7 @@ use super::MetaServer;
 use crate::command::SlotCommand;
 use crate::slot_move::{Setbacks, plan_balance, select};
 use futures::channel::oneshot;
-use mooseng_core::env::{Env, sleep};
+use mooseng_core::env::sleep;
 use mooseng_core::event::Event;
 use mooseng_core::id::{GroupId, SLOTS, Slot};
 use mooseng_core::plant;

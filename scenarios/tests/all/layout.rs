@@ -3,7 +3,6 @@
 use crate::group::catches;
 use crate::testbed::client::connect;
 use crate::testbed::{Testbed, address, name, node};
-use mooseng_core::env::Env;
 use mooseng_core::level::LevelRange;
 use mooseng_core::time::Instant;
 use mooseng_net::hosts::LeaderRoute;
@@ -12,7 +11,7 @@ use mooseng_net::proto::cluster::{ClusterClient, RemoveReplicaRequest};
 use mooseng_net::proto::groups::{AddGroupRequest, LayoutClient, MoveLeaderRequest, PlaceGroupRequest};
 use mooseng_net::proto::metadata::{KeepAliveRequest, MetadataClient};
 use mooseng_net::rpc::{CallError, Channel, ChannelConfig};
-use mooseng_sim::machine::Fault;
+use mooseng_sim::machine::{Fault, Simulated};
 use std::time::Duration;
 
 /// Calls the leader as an operator on server 1.

@@ -22,3 +22,4 @@ mod stories;
 mod swarm;
 mod testbed;
 mod traces;
+mod workloads;

@@ -3,7 +3,7 @@
 use crate::group::catches;
 use crate::testbed::{self, Testbed, address};
 use mooseng_client::{Session, SessionConfig};
-use mooseng_core::env::{Env, sleep};
+use mooseng_core::env::sleep;
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Answer, AttrChange, Limit, Name, Op, QuotaLimits, Refusal, RenameMode};
 use mooseng_core::random::{self, Rng};

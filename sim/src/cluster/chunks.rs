@@ -3,11 +3,13 @@
 
 use super::compactors::Compactors;
 use super::servers::{CLUSTER, node_config, versions};
-use super::upgrades::Upgrades;
-use crate::machine::{Fault, NodeId, Sim, Simulated};
+use super::workloads::upgrades::Upgrades;
+use crate::machine::simulated::Simulated;
+use crate::machine::{Fault, NodeId, Sim};
 use crate::oracle::FinalChunkServer;
 use crate::oracle::settings::RateInForce;
 use crate::plan::{NodeName, Plan, WIRE_VERSION};
+use futures::future::BoxFuture;
 use futures::stream::{self, StreamExt};
 use mooseng_chunk::ChunkServerConfig;
 use mooseng_core::checksum::{decode_checksums, first_bad_leaf};
@@ -49,6 +51,37 @@ pub(super) enum Depth {
     Inventory,
     /// Read and verify every byte.
     Bytes,
+}
+
+/// What a chunk server's node runs.
+#[derive(Clone)]
+pub(super) struct ChunkProcess {
+    pub(super) node: NodeId,
+    pub(super) number: u32,
+    pub(super) config: ChunkServerConfig,
+    /// The metadata servers that the compaction worker knows at first.
+    pub(super) worker_servers: Vec<Address>,
+    compactors: Option<Arc<Compactors>>,
+    is_misplaced: Arc<AtomicBool>,
+    upgrades: Option<Arc<Upgrades>>,
+}
+
+impl ChunkProcess {
+    pub(super) fn start(self, env: Env) -> BoxFuture<'static, ()> {
+        let Self { number, mut config, .. } = self;
+        if let Some(compactors) = self.compactors {
+            env.spawn(
+                "compactor",
+                compactors.run(env.clone(), number, versions(env.wire_version()), self.worker_servers),
+            );
+        }
+        if number == 1 && self.is_misplaced.load(Ordering::Relaxed) {
+            config.rack = "rack-0".to_owned();
+        }
+        let process = self.upgrades.map(|upgrades| upgrades.start_build(&env, NodeName::Chunk(number)));
+        config.process = process.unwrap_or_default();
+        Box::pin(serve(env, config))
+    }
 }
 
 impl ChunkServers {
@@ -105,24 +138,19 @@ impl ChunkServers {
         self.nodes.is_empty()
     }
 
-    /// Boots all servers, each with a compaction worker if compaction is enabled.
-    pub(super) fn boot(&self, sim: &mut Sim, compactors: Option<&Arc<Compactors>>) {
-        for ((node, config), number) in self.nodes.iter().zip(&self.configs).zip(1..) {
-            let (config, compactors, is_misplaced) =
-                (config.clone(), compactors.cloned(), self.is_misplaced.clone());
-            let upgrades = self.upgrades.clone();
-            sim.boot(*node, move |env| {
-                if let Some(compactors) = compactors.clone() {
-                    let versions = versions(env.wire_version());
-                    env.spawn("compactor", compactors.run(env.clone(), number, versions));
-                }
-                let is_misplaced = number == 1 && is_misplaced.load(Ordering::Relaxed);
-                let rack = if is_misplaced { "rack-0".to_owned() } else { config.rack.clone() };
-                let process = upgrades.as_ref().map(|upgrades| upgrades.start(&env, NodeName::Chunk(number)));
-                let process = process.unwrap_or_default();
-                serve(env, ChunkServerConfig { rack, process, ..config.clone() })
-            });
-        }
+    /// The process of each server, with a compaction worker if compaction is enabled.
+    pub(super) fn processes(&self, compactors: Option<&Arc<Compactors>>) -> Vec<ChunkProcess> {
+        let servers = self.nodes.iter().zip(self.configs.clone()).zip(1..);
+        let processes = servers.map(|((&node, config), number)| ChunkProcess {
+            node,
+            number,
+            config,
+            worker_servers: compactors.map(|compactors| compactors.servers()).unwrap_or_default(),
+            compactors: compactors.cloned(),
+            is_misplaced: self.is_misplaced.clone(),
+            upgrades: self.upgrades.clone(),
+        });
+        processes.collect()
     }
 
     /// Restarts the first server in its proper rack, if it is in another one.
@@ -134,7 +162,7 @@ impl ChunkServers {
 
     /// The limits of every server that replies, by RPC from `node`.
     pub(super) fn rates(&self, sim: &mut Sim, node: NodeId) -> Vec<RateInForce> {
-        let env = sim.env(node).acting_as(super::operator::principal());
+        let env = sim.env(node).acting_as(super::servers::operator());
         let mut found = Vec::new();
         for config in self.configs.iter().filter(|config| !self.retired.contains(&config.server)) {
             let (env, address) = (env.clone(), config.address.clone());
@@ -158,7 +186,7 @@ impl ChunkServers {
 
     /// Lists the parts of every server that replies, by RPC from `node`.
     pub(super) fn inspect(&self, sim: &mut Sim, node: NodeId, depth: Depth) -> Vec<FinalChunkServer> {
-        let env = sim.env(node).acting_as(super::operator::principal());
+        let env = sim.env(node).acting_as(super::servers::operator());
         let mut found = Vec::new();
         for (config, number) in
             self.configs.iter().zip(1..).filter(|(one, _)| !self.retired.contains(&one.server))

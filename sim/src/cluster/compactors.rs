@@ -1,9 +1,9 @@
 //! File compaction workers, one per chunk server. In the `cluster` scenario their changes enter the history
 //! like those of any client.
 
+use super::client::OpenCall;
 use super::files::DataConfig;
 use super::record::RunRecord;
-use super::workload::OpenCall;
 use crate::history::{CallInput, RequestId};
 use crate::lock;
 use crate::plan::Plan;
@@ -13,7 +13,7 @@ use mooseng_client::data::SliceStore;
 use mooseng_client::file::compactor::{self, CompactorConfig, Leader, NextJob, WorkerSession};
 use mooseng_client::file::{Delegation, FileService, PendingAnswer};
 use mooseng_client::{Answered, ClientError, SessionConfig};
-use mooseng_core::env::Env;
+use mooseng_core::env::{Address, Env};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Caller, Op, Query};
 use mooseng_net::rpc::hello::Versions;
@@ -57,12 +57,22 @@ impl Compactors {
         (knobs.compaction_busy_permille > 0).then(|| Arc::new(shared))
     }
 
+    pub(super) fn servers(&self) -> Vec<Address> {
+        self.session.servers.clone()
+    }
+
     /// Runs one incarnation of the worker on chunk server `number` (from 1).
-    pub(super) async fn run(self: Arc<Self>, env: Env, number: u32, versions: Versions) {
+    pub(super) async fn run(
+        self: Arc<Self>,
+        env: Env,
+        number: u32,
+        versions: Versions,
+        servers: Vec<Address>,
+    ) {
         if self.stopping.load(Ordering::Relaxed) {
             return;
         }
-        let mut config = self.session.clone();
+        let mut config = SessionConfig { servers, ..self.session.clone() };
         config.channel.versions = versions;
         let session = WorkerSession::new(&env, config);
         let store = SliceStore::new(&env, self.data.with_versions(versions).store, session.clone());

@@ -1,9 +1,8 @@
 //! An operator evicts a session, through the same calls as `mooseng session`.
 
 use super::monitor::Monitor;
-use super::operator::principal;
-use super::servers::{address, versions};
-use crate::machine::Simulated;
+use super::servers::{address, operator, versions};
+use crate::machine::simulated::Simulated;
 use crate::oracle::Fact;
 use crate::oracle::operators::OperatorFact;
 use crate::plan::WIRE_VERSION;
@@ -23,7 +22,7 @@ const POLL_PAUSE: Duration = Duration::from_millis(100);
 pub(super) async fn evict(env: Env, monitor: Arc<Monitor>, pick: u32) {
     let Some(leader) = monitor.leader() else { return };
     let config = ChannelConfig { versions: versions(WIRE_VERSION), ..ChannelConfig::default() };
-    let admin = AdminClient::new(Channel::new(&env.acting_as(principal()), address(leader), config));
+    let admin = AdminClient::new(Channel::new(&env.acting_as(operator()), address(leader), config));
     let deadline = env.clock().now() + TIMEOUT;
     let Ok(list) = admin.list_sessions(&ListSessionsRequest::default(), deadline).await else { return };
     let Some(position) = (pick as usize).checked_rem(list.sessions.len()) else { return };

@@ -1,7 +1,7 @@
 //! File I/O of a simulated client. It reads and writes through open files as a mount does, and reports both
 //! to the oracles. Metadata requests use the client's session, so they enter the history.
 
-use super::workload::{Client, StepError, StepRunner};
+use super::client::{Client, StepError, StepRunner};
 use crate::lock;
 use crate::model::contents::{DataChange, Origin, SeenRead, Tick, bytes_of};
 use crate::oracle::Fact;

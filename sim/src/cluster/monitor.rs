@@ -8,7 +8,7 @@ use crate::lock;
 use crate::machine::{Control, Fault, MachineEvent, NodeId, SimEvent, TimedEvent};
 use crate::oracle::upgrades::UpgradeFact;
 use crate::oracle::{Down, Fact};
-use crate::plan::{Harm, Milestone, NodeName, harm};
+use crate::plan::{Harm, Milestone, NodeName, Plan, harm};
 use crate::trace::{Line, LineKind};
 use mooseng_core::event::Event;
 use mooseng_core::id::GroupId;
@@ -21,6 +21,8 @@ pub(super) struct Monitor {
     pub(super) record: Arc<RunRecord>,
     inner: Mutex<MonitorState>,
     is_tracing: bool,
+    /// The restart after a fault would start a host against the operator's will.
+    skips_stopped_nodes: bool,
 }
 
 #[derive(Default)]
@@ -66,11 +68,12 @@ impl Monitor {
         record: Arc<RunRecord>,
         schedule: FaultSchedule,
         roles: Roles,
-        chunk_servers: u32,
+        plan: &Plan,
         is_tracing: bool,
     ) -> Self {
+        let chunk_servers = plan.topology.chunk_servers;
         let inner = MonitorState { schedule, roles, chunk_servers, ..MonitorState::default() };
-        Self { record, inner: Mutex::new(inner), is_tracing }
+        Self { record, inner: Mutex::new(inner), is_tracing, skips_stopped_nodes: plan.workloads.hosts }
     }
 
     fn lock(&self) -> MutexGuard<'_, MonitorState> {
@@ -87,7 +90,11 @@ impl Monitor {
 
     /// The metadata server that the root group elected last.
     pub(super) fn leader(&self) -> Option<u32> {
-        self.lock().roles.leader(GroupId::ROOT).map(|index| index as u32 + 1)
+        self.leader_of(GroupId::ROOT)
+    }
+
+    pub(super) fn leader_of(&self, group: GroupId) -> Option<u32> {
+        self.lock().roles.leader(group).map(|index| index as u32 + 1)
     }
 
     pub(super) fn swapped(&self) -> BTreeSet<String> {
@@ -142,6 +149,10 @@ impl Monitor {
         self.lock().healed
     }
 
+    pub(super) fn replace_faults(&self, schedule: FaultSchedule) -> FaultSchedule {
+        std::mem::replace(&mut self.lock().schedule, schedule)
+    }
+
     /// Stops injecting faults.
     pub(super) fn stop_faults(&self) {
         let mut inner = self.lock();
@@ -155,9 +166,13 @@ impl Monitor {
             let inner = &mut *self.lock();
             inner.schedule.take(control.now(), &inner.roles)
         };
+        let is_up = |name: &&str| control.node(name).is_some_and(|node| control.is_up(node));
         for due in due {
             // Plan validation has already rejected unknown nodes.
             let _ = match due {
+                Due::Inject(fault) if self.skips_stopped_nodes && !fault.nodes().iter().all(is_up) => {
+                    continue;
+                }
                 Due::Inject(fault) => control.apply(&fault),
                 Due::Arm(trigger) => control.arm(trigger),
             };
@@ -223,6 +238,9 @@ impl Monitor {
         }
         self.record.check(|judge| judge.event(at, node, event));
         self.track_election(node, event);
+        if matches!(event, Event::Members { .. }) && self.leader().map(NodeName::Server) == Some(node) {
+            self.on_milestone(Milestone::LeaderMembers, Some(node), at);
+        }
         if let Some(milestone) = milestone(event) {
             self.on_milestone(milestone, Some(node), at);
         }

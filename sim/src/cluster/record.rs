@@ -2,13 +2,13 @@
 //! created, and the first violation.
 
 use super::audit::Audits;
-use super::workload::ending;
+use super::client::ending;
 use crate::history::{CallInput, Ending, RequestId};
 use crate::lock;
 use crate::machine::Control;
 use crate::model::contents::{ChangeId, ContentModel, DataChange, Tick};
 use crate::oracle::operators::OperatorFact;
-use crate::oracle::{Fact, Judge, Violation};
+use crate::oracle::{Fact, Judge, Promise, Violation};
 use crate::plan::NodeName;
 use mooseng_client::{Answered, ClientError};
 use mooseng_core::id::{GroupId, InodeId, SessionId};
@@ -28,8 +28,9 @@ pub(super) struct RunRecord {
     inner: Mutex<RecordState>,
     /// Wakes the run loop after a violation or a change to the fault schedule.
     wakeup: AtomicBool,
+    has_one_history: AtomicBool,
     acknowledged: AtomicU64,
-    /// Mount replies checked against the model.
+    /// Replies to mounts and scripts that were checked against a model.
     checked: AtomicU64,
     lock_waits: AtomicU64,
     /// Requests that met the limit of map memory.
@@ -73,6 +74,7 @@ impl RunRecord {
             states: Mutex::default(),
             inner: Mutex::new(inner),
             wakeup,
+            has_one_history: true.into(),
             acknowledged,
             checked,
             lock_waits,
@@ -96,11 +98,30 @@ impl RunRecord {
 
     /// Runs a check of the judge. Stores the run's first violation, and wakes the run loop for it.
     pub(super) fn check(&self, check: impl FnOnce(&mut Judge) -> Result<(), Violation>) {
+        if !self.has_one_history() {
+            return;
+        }
         let mut inner = self.lock();
         if let (Err(violation), None) = (check(&mut inner.judge), &inner.violation) {
             inner.violation = Some(violation);
             self.wake();
         }
+    }
+
+    /// Reports a violation that a workload's own oracle has found.
+    pub(super) fn fail(&self, oracle: &'static str, promise: Promise, what: String) {
+        let violation = Violation { oracle, promise, at: self.now(), what, operation: None, expected: None };
+        self.lock().violation.get_or_insert(violation);
+        self.wake();
+    }
+
+    /// A restore or a recovery starts a second history of the group. The judge and the audits know only the first.
+    pub(super) fn fork_history(&self) {
+        self.has_one_history.store(false, Ordering::Relaxed);
+    }
+
+    pub(super) fn has_one_history(&self) -> bool {
+        self.has_one_history.load(Ordering::Relaxed)
     }
 
     /// Reports a fact that holds now to the oracles.
@@ -186,7 +207,7 @@ impl RunRecord {
         self.acknowledged.load(Ordering::Relaxed)
     }
 
-    /// Counts a checked mount reply.
+    /// Counts a checked reply.
     pub(super) fn count_checked(&self) {
         self.checked.fetch_add(1, Ordering::Relaxed);
     }

@@ -1,9 +1,10 @@
 //! Measures creates per simulated second on the real servers and sessions, without faults and oracles. Only the
 //! processor time is a model, which `docs/performance.md` describes.
 
-use super::layout::LayoutOperator;
 use super::servers::{MetaServers, node_config};
-use crate::machine::{NodeId, Processor, Sim, Simulated};
+use super::workloads::layout::LayoutOperator;
+use crate::machine::simulated::Simulated;
+use crate::machine::{NodeId, Processor, Sim};
 use crate::plan::{NodeName, Plan};
 use futures::future::join_all;
 use mooseng_client::{Session, SessionConfig};

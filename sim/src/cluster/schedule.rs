@@ -7,6 +7,7 @@ use mooseng_core::id::GroupId;
 use mooseng_core::random;
 use mooseng_core::time::Instant;
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 /// The current roles of the metadata servers.
 #[derive(Clone, Debug, Default)]
@@ -99,6 +100,11 @@ impl FaultSchedule {
         schedule
     }
 
+    pub(super) fn postpone(&mut self, span: Duration) {
+        let timed = std::mem::take(&mut self.timed).into_iter();
+        self.timed = timed.map(|((at, number), planned)| ((at + span, number), planned)).collect();
+    }
+
     /// Drops all remaining faults.
     pub(super) fn close(&mut self) {
         self.timed.clear();
@@ -166,7 +172,6 @@ mod tests {
     use super::*;
     use crate::machine::{OperationKind, Timing};
     use crate::plan::When;
-    use std::time::Duration;
 
     fn crash(node: &str) -> Fault {
         Fault::Crash { node: node.to_owned(), restart_ms: None }

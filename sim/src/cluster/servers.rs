@@ -4,15 +4,16 @@
 use super::audit::STALE_CACHE;
 use super::limits;
 use super::record::RunRecord;
-use super::upgrades::Upgrades;
+use super::workloads::upgrades::Upgrades;
 use crate::lock;
 use crate::machine::{Control, NodeConfig, NodeId, Sim, Simulated};
 use crate::model::{TreeDump, TreeEntry};
 use crate::oracle::repair_order::PlannedRound;
 use crate::oracle::snapshots::{StoredSnapshots, log_bytes_due};
 use crate::oracle::{Fact, FinalReplica};
-use crate::plan::{NodeName, Plan, WIRE_VERSION, operators};
+use crate::plan::{NodeName, Plan, WIRE_VERSION};
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use mooseng_client::SessionConfig;
 use mooseng_core::env::{Address, Disk, Env, sleep};
 use mooseng_core::event::Event;
@@ -45,9 +46,6 @@ const FORMAT_MAX: Duration = Duration::from_secs(30);
 const INSPECT_MAX: Duration = Duration::from_millis(100);
 const SNAPSHOT_READ_MAX: Duration = Duration::from_secs(10);
 
-/// Short enough for several rotations in one run.
-const KEY_EPOCH: Duration = Duration::from_secs(10);
-
 /// How often each server's use of bounded resources is sampled.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -60,7 +58,30 @@ pub(super) struct MetaServers {
     voters: usize,
     configs: Vec<MetaServerConfig>,
     handles: Handles,
+    watchers: Vec<ApplyHook>,
     pub(super) upgrades: Option<Arc<Upgrades>>,
+}
+
+/// What a metadata server's node runs.
+#[derive(Clone)]
+pub(super) struct MetaProcess {
+    pub(super) node: NodeId,
+    pub(super) config: MetaServerConfig,
+    handles: Handles,
+    record: Arc<RunRecord>,
+    upgrades: Option<Arc<Upgrades>>,
+}
+
+impl MetaProcess {
+    pub(super) fn start(self, env: Env) -> BoxFuture<'static, ()> {
+        let Self { node, config, handles, record, upgrades } = self;
+        // Drop the handles of the previous incarnation.
+        lock(&handles).retain(|(other, _), _| *other != node);
+        env.spawn("measured", measure(env.clone(), node, handles, record));
+        let process = upgrades.map(|upgrades| upgrades.start_build(&env, NodeName::Server(node.0 + 1)));
+        let process = process.unwrap_or_default();
+        Box::pin(serve(env, MetaServerConfig { process, ..config }))
+    }
 }
 
 impl MetaServers {
@@ -85,7 +106,14 @@ impl MetaServers {
             }
         });
         let configs = configs.collect();
-        Self { nodes, voters: plan.topology.servers as usize, configs, handles, upgrades: None }
+        Self {
+            nodes,
+            voters: plan.topology.servers as usize,
+            configs,
+            handles,
+            watchers: Vec::new(),
+            upgrades: None,
+        }
     }
 
     pub(super) fn handles(&self) -> Handles {
@@ -121,28 +149,40 @@ impl MetaServers {
         }
     }
 
-    pub(super) fn boot(&self, sim: &mut Sim, record: &Arc<RunRecord>) {
-        let on_apply = on_apply(sim.control().clone(), record.clone(), self.upgrades.clone());
-        for (node, config) in self.nodes.iter().zip(&self.configs) {
-            let (node, mut config) = (*node, config.clone());
+    /// Changes the configuration of every server, before they are installed.
+    pub(super) fn configure(&mut self, change: impl Fn(&mut MetaServerConfig)) {
+        self.configs.iter_mut().for_each(change);
+    }
+
+    /// Adds an oracle that receives each command from each replica.
+    pub(super) fn watch(&mut self, hook: ApplyHook) {
+        self.watchers.push(hook);
+    }
+
+    pub(super) fn handle(&self, node: NodeId, group: GroupId) -> Option<FileServiceHandle> {
+        lock(&self.handles).get(&(node, group)).map(|(handle, _)| handle.clone())
+    }
+
+    /// The process of each server, with the hooks of all oracles.
+    pub(super) fn processes(&self, control: &Control, record: &Arc<RunRecord>) -> Vec<MetaProcess> {
+        let mut hooks = self.watchers.clone();
+        hooks.push(on_apply(control.clone(), record.clone(), self.upgrades.clone()));
+        let on_apply: ApplyHook = Arc::new(move |index, command, applied, state, extents_before| {
+            hooks.iter().for_each(|hook| hook(index, command, applied, state, extents_before));
+        });
+        let processes = self.nodes.iter().zip(self.configs.clone()).map(|(&node, mut config)| {
             config.tap.on_apply = Some(on_apply.clone());
             config.tap.on_repair = Some(on_repair(NodeName::Server(node.0 + 1), record.clone()));
             config.tap.on_journal = Some(on_journal(NodeName::Server(node.0 + 1), record.clone()));
-            let (handles, record, upgrades) = (self.handles.clone(), record.clone(), self.upgrades.clone());
-            sim.install(node, move |env| {
-                // Drop the handles of the previous incarnation.
-                lock(&handles).retain(|(other, _), _| *other != node);
-                let measuring = measure(env.clone(), node, handles.clone(), record.clone());
-                env.spawn("measured", measuring);
-                let process =
-                    upgrades.as_ref().map(|upgrades| upgrades.start(&env, NodeName::Server(node.0 + 1)));
-                let process = process.unwrap_or_default();
-                serve(env, MetaServerConfig { process, ..config.clone() })
-            });
-        }
-        for node in self.nodes.iter().take(self.voters) {
-            sim.start(*node);
-        }
+            MetaProcess {
+                node,
+                config,
+                handles: self.handles.clone(),
+                record: record.clone(),
+                upgrades: self.upgrades.clone(),
+            }
+        });
+        processes.collect()
     }
 
     /// Installs all servers without the usual oracles.
@@ -311,12 +351,16 @@ fn on_apply(control: Control, record: Arc<RunRecord>, upgrades: Option<Arc<Upgra
     Arc::new(move |index, command, applied, state, extents_before| {
         control.charge(1 + state.extents_count().abs_diff(extents_before) as u64);
         let group = state.group();
-        if lock(&reported).get(&group) < Some(&index) {
+        if record.has_one_history() && lock(&reported).get(&group) < Some(&index) {
             lock(&reported).insert(group, index);
             upgrades.iter().for_each(|upgrades| upgrades.on_apply(state));
             let is_move = matches!(applied.reply, Reply::SlotsMoved(_));
             if let Reply::SlotsMoved(departure) = &applied.reply {
-                super::slot_moves::report(&record, departure, [&lock(&record.states)[&group], state]);
+                super::workloads::slot_moves::report(
+                    &record,
+                    departure,
+                    [&lock(&record.states)[&group], state],
+                );
             }
             let inodes: Vec<_> = state.attrs().collect();
             record.report_in(group, Fact::Command { command, applied, inodes: &inodes });
@@ -359,13 +403,17 @@ fn on_repair(node: NodeName, record: Arc<RunRecord>) -> RepairHook {
 }
 
 fn on_journal(node: NodeName, record: Arc<RunRecord>) -> JournalHook {
-    Arc::new(move |change| record.audits.on_journal(record.now(), node, change))
+    Arc::new(move |change| {
+        if record.has_one_history() {
+            record.audits.on_journal(record.now(), node, change);
+        }
+    })
 }
 
 /// Periodically samples a server's use of bounded resources.
 async fn measure(env: Env, node: NodeId, handles: Handles, record: Arc<RunRecord>) {
     let member = NodeName::Server(node.0 + 1);
-    loop {
+    while record.has_one_history() {
         sleep(&env, SAMPLE_INTERVAL).await;
         let replicas = replicas_on(&handles, node);
         let Some((_, _, admission)) = replicas.first() else { continue };
@@ -385,6 +433,11 @@ fn replicas_on(handles: &Handles, node: NodeId) -> Vec<(GroupId, FileServiceHand
     let handles = lock(handles);
     let own = handles.iter().filter(|((other, _), _)| *other == node);
     own.map(|((_, group), (handle, admission))| (*group, handle.clone(), admission.clone())).collect()
+}
+
+/// The principal of the operator's programs.
+pub(super) fn operator() -> Principal {
+    "operator/admin".parse().expect("a valid principal")
 }
 
 pub(super) fn node_config() -> NodeConfig {
@@ -433,15 +486,17 @@ fn state_config(plan: &Plan) -> StateConfig {
     }
 }
 
+/// The interval of a periodic task, which a knob of 0 disables.
+fn interval(ms: u64) -> Option<Duration> {
+    (ms > 0).then(|| Duration::from_millis(ms))
+}
+
 pub(super) fn server_config(plan: &Plan, number: u32) -> MetaServerConfig {
     let knobs = &plan.knobs;
     let mut config = MetaServerConfig::new(ServerId(u64::from(number)), address(number));
     config.groups = (1..=plan.topology.groups.into()).map(GroupId).collect();
-    config.balance_pause =
-        Some(Duration::from_millis(knobs.leader_balance_ms)).filter(|pause| !pause.is_zero());
-    // Only `recover` starts a new group beside the old one.
-    config.replaced_check_pause =
-        config.replaced_check_pause.filter(|_| plan.story == super::backup::RECOVER);
+    config.balance_pause = interval(knobs.leader_balance_ms);
+    config.replaced_check_pause = interval(knobs.replaced_check_ms);
     config.journal = JournalConfig {
         segment_bytes: knobs.segment_bytes,
         batch_bytes_max: knobs.batch_bytes_max as usize,
@@ -452,8 +507,7 @@ pub(super) fn server_config(plan: &Plan, number: u32) -> MetaServerConfig {
     config.rpc.clients.calls_max = knobs.rpc_calls_max as usize;
     config.rpc.control.one_way_max = knobs.rpc_one_way_calls_max as usize;
     config.channel.queue_frames_max = knobs.rpc_queue_frames_max as usize;
-    // The scenario `exports` covers keys and capabilities in one group.
-    config.key_epoch = (plan.story == operators::STORY).then_some(KEY_EPOCH);
+    config.key_epoch = interval(knobs.key_epoch_ms);
     let (driver, files) = (&mut config.driver, &mut config.files);
     driver.requests_max = knobs.requests_max as usize;
     driver.messages_max = knobs.messages_max as usize;

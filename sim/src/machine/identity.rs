@@ -56,6 +56,11 @@ impl Control {
         self.shared.lock().issuer.authority.clone()
     }
 
+    /// Makes a cluster's own CA sign all further credentials.
+    pub fn use_authority(&self, authority: CertificateAuthority) {
+        self.shared.lock().issuer.authority = authority;
+    }
+
     /// Issues a credential that is valid for the whole run.
     pub fn issue(&self, principal: Principal) -> Credential {
         self.shared.lock().issuer.issue(principal)

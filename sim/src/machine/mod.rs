@@ -29,7 +29,7 @@ mod processor;
 mod queue;
 mod rng;
 mod sim;
-mod simulated;
+pub(crate) mod simulated;
 mod slab;
 mod stats;
 mod task;

@@ -2,7 +2,6 @@
 
 use super::clock::NodeClock;
 use super::disk::NodeDisk;
-use super::env::SimProcess;
 use super::processor::Processor;
 use super::rng::TimedRng;
 use super::slab::SlabKey;

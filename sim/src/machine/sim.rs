@@ -163,7 +163,8 @@ impl Sim {
         found
     }
 
-    /// Runs `task` as the only task of a short-lived process, for example to format a disk.
+    /// Runs `task` as the only task of a short-lived process, for example to format a disk. The node keeps its
+    /// installed process.
     pub fn run_process<F>(
         &mut self,
         node: NodeId,
@@ -173,10 +174,14 @@ impl Sim {
     where
         F: Future<Output: Send> + Send + 'static,
     {
+        let installed = self.shared.lock().node(node).boot.clone();
         self.boot_idle(node);
         let output = self.run(node, limit, task(self.env(node)));
         let kill = Fault::Kill { node: self.name(node).to_string(), restart_ms: None };
         self.apply(&kill).expect("the node was added");
+        if installed.is_some() {
+            self.shared.lock().node_mut(node).boot = installed;
+        }
         output
     }
 

@@ -25,6 +25,9 @@ use std::time::Duration;
 /// The limit that G6 guarantees.
 const FAILOVER_MAX: Duration = Duration::from_secs(1);
 
+/// The oracles that need no history of calls, and make no assumption about the members of the cluster.
+const OF_SCRIPTED_RUNS: [&str; 6] = ["bounded", "leaders", "replicas", "rights", "slots", "timestamps"];
+
 /// How severe the faults of a run may be. Determines which guarantees apply.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum FaultLevel {
@@ -70,6 +73,8 @@ pub struct RunSettings {
     pub search_max: usize,
     /// Whether the clients are mounts, whose calls the history does not record.
     pub mounts: bool,
+    /// Whether scripts with their own oracles take the place of the clients' steps.
+    pub is_scripted: bool,
     pub clocks_within_bound: bool,
     /// Whether only faults can delay a call: the machine is calm, and no limit is tight.
     pub calm: bool,
@@ -118,6 +123,7 @@ impl RunSettings {
             poll_burst_max: spin::burst_max(plan.operations()),
             failover_max: promised.then_some(FAILOVER_MAX),
             mounts: plan.topology.mounts,
+            is_scripted: plan.workloads.is_scripted(),
             clocks_within_bound: plan.clocks_within_bound(),
             calm: Plan { faults: Vec::new(), ..plan.clone() }.is_calm(),
             swaps_disks: plan.has_temporary_disk_swaps(),
@@ -157,6 +163,7 @@ impl Default for RunSettings {
             poll_burst_max: spin::burst_max(0),
             search_max: 12,
             mounts: false,
+            is_scripted: false,
             clocks_within_bound: true,
             calm: false,
             swaps_disks: false,
@@ -421,6 +428,9 @@ pub(super) fn oracles(settings: &RunSettings, failovers: &failover::FailoverTime
         FaultLevel::Undetectable => Box::new(reported(None)),
     });
     oracles.extend(internal_oracles(settings));
+    if settings.is_scripted {
+        oracles.retain(|oracle| OF_SCRIPTED_RUNS.contains(&oracle.identity().0));
+    }
     oracles
 }
 

@@ -26,6 +26,8 @@ pub enum Milestone {
     SnapshotTaken,
     SnapshotInstalled,
     Members,
+    /// The root group's leader reports new members.
+    LeaderMembers,
     Fenced,
     /// A node of any kind reaches a `probe!` that the run has not reached before.
     Probe,

@@ -117,6 +117,10 @@ pub struct Knobs {
 
     /// The mean pause between two attacks; 0: no attackers.
     pub attack_pause_ms: u64,
+    /// How long the leader issues capabilities under one key. With 0, it draws keys only for the first export.
+    pub key_epoch_ms: u64,
+    /// The pause between a server's checks that its group was not replaced. With 0, there are none.
+    pub replaced_check_ms: u64,
 
     pub links_max: u32,
     /// Bits of a name's hash in its cookie; few make names collide.
@@ -180,6 +184,8 @@ impl Default for Knobs {
             rpc_queue_frames_max: 4_096,
             small_limits_ppm: 0,
             attack_pause_ms: 0,
+            key_epoch_ms: 0,
+            replaced_check_ms: 0,
             links_max: LINKS_MAX,
             name_hash_bits: 55,
             inode_start: 2,
@@ -244,6 +250,14 @@ impl Knobs {
             knobs.deadline_ms = default.deadline_ms;
         }
         knobs
+    }
+
+    /// Enables the tasks that most plans leave out, at the daemons' intervals.
+    pub(super) fn enable_periodic_tasks(&mut self) {
+        self.key_epoch_ms = 600_000;
+        self.replaced_check_ms = 1_000;
+        self.leader_balance_ms = 5_000;
+        self.data.write_check_ms = 5_000;
     }
 
     /// Mostly draws a tiny `deleted_extents_max`, so that deleting a cut takes several entries even in small files.

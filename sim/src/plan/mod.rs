@@ -10,6 +10,7 @@ mod fault;
 mod knobs;
 mod member;
 mod path;
+mod selection;
 mod text;
 mod upgrade;
 mod weights;
@@ -21,13 +22,13 @@ mod tests;
 pub(crate) use budget::harm;
 pub use budget::{EXCLUDED, Exclusion, FaultBudget, Harm};
 pub use data::DataKnobs;
-pub(crate) use draw::operators;
 #[cfg(test)]
 pub(crate) use draw::{acls, quotas};
 pub use fault::{Milestone, OperationTrigger, PlannedFault, When, renamed};
 pub use knobs::{Differences, Knobs, Topology};
 pub use member::NodeName;
 pub use path::{Base, StepPath};
+pub use selection::{Disaster, FsckRuns, Workloads};
 pub use text::{BadPlan, GROUPS_MAX};
 pub use upgrade::{UpgradeAction, UpgradeKnobs, UpgradeStep};
 pub use weights::Weights;
@@ -47,7 +48,7 @@ pub const WIRE_VERSION: u32 = 2;
 /// All inputs of a simulated run.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Plan {
-    /// The plan's story; `swarm` for a plan drawn entirely from a seed.
+    /// The plan's name in reports. The name of a component selects that component instead of a cluster.
     pub story: String,
     /// Seeds all randomness in the run except the task order.
     pub seed: u64,
@@ -57,6 +58,7 @@ pub struct Plan {
     pub planted: Option<String>,
     pub budget: FaultBudget,
     pub topology: Topology,
+    pub workloads: Workloads,
     /// End of the safety phase, in true time from the start. Faults are injected until then, and ongoing ones
     /// are then healed.
     pub faults_end: Duration,
@@ -82,6 +84,7 @@ impl Plan {
             planted: None,
             budget: FaultBudget::Within,
             topology: Topology::default(),
+            workloads: Workloads::default(),
             faults_end: Duration::from_secs(10),
             end: Duration::from_secs(20),
             knobs: Knobs::default(),
@@ -109,6 +112,7 @@ impl Plan {
             Knobs { clients_caching: 0, clients_connect_ahead: false, slot_move_ms: 0, ..self.knobs.clone() };
         // Neither do these delays matter.
         knobs.group_idle_ms = Knobs::default().group_idle_ms;
+        knobs.key_epoch_ms = Knobs::default().key_epoch_ms;
         knobs.data.grace_ms = Knobs::default().data.grace_ms;
         knobs == Knobs::default() && self.machine == MachineConfig::calm()
     }

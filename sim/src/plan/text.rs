@@ -4,7 +4,7 @@ use super::budget::{self, FaultBudget};
 use super::fault::{Milestone, OperationTrigger, PlannedFault, When};
 use super::knobs::{Differences, Knobs, Topology, merge};
 use super::workload::{Action, Step, read_duration, write_duration};
-use super::{NodeName, Plan, VERSION};
+use super::{NodeName, Plan, VERSION, Workloads};
 use crate::machine::{Fault, MachineConfig, OperationKind, Timing};
 use mooseng_core::class::StorageClass;
 use mooseng_core::level::Level;
@@ -75,6 +75,7 @@ impl Plan {
         if concurrent {
             writeln!(text, "concurrent = true")?;
         }
+        write_section(text, "workloads", &Differences::of(&self.workloads, &Workloads::default()))?;
         write_section(text, "knobs", &Differences::of(&self.knobs, &Knobs::default()))?;
         write_section(text, "machine", &Differences::of(&self.machine, &MachineConfig::calm()))?;
         for steps in &self.clients {
@@ -116,6 +117,7 @@ impl Plan {
             faults_end: fields.take_duration("faults_end")?,
             end: fields.take_duration("end")?,
             topology: merge("topology", &Topology::default(), &section(&mut fields, "topology")?)?,
+            workloads: merge("workloads", &Workloads::default(), &section(&mut fields, "workloads")?)?,
             knobs: merge("knobs", &Knobs::default(), &section(&mut fields, "knobs")?)?,
             machine: merge("machine", &MachineConfig::calm(), &section(&mut fields, "machine")?)?,
             faults: numbered("faults", faults, read_fault)?,
@@ -130,6 +132,7 @@ impl Plan {
         self.check_limits()?;
         self.knobs.check()?;
         self.check_groups()?;
+        self.check_workloads()?;
         self.check_fault_nodes()?;
         self.check_steps()?;
         Ok(budget::check(self)?)
@@ -311,7 +314,7 @@ impl Plan {
             (None, _) => match name.parse::<NodeName>()? {
                 NodeName::Server(number) => number <= servers,
                 NodeName::Chunk(number) => number <= self.topology.chunk_servers,
-                NodeName::Client(number) => number as usize <= self.clients.len(),
+                NodeName::Client(number) => number as usize <= self.client_machines(),
             },
         };
         match fits {
@@ -319,7 +322,7 @@ impl Plan {
             false => Err(format!(
                 "there is no node `{name}`: nodes are meta-1 to meta-{servers}, client-1 to client-{}, leader, \
                  and follower-1 to follower-{followers}",
-                self.clients.len()
+                self.client_machines()
             )),
         }
     }

@@ -8,7 +8,7 @@ use super::{DeleteOutcome, Store, StoreError};
 use crate::disk::remove_if_exists;
 use futures::channel::oneshot;
 use futures::future::join_all;
-use mooseng_core::env::{Disk, Env};
+use mooseng_core::env::Disk;
 use mooseng_core::id::PartId;
 use mooseng_core::plant;
 use std::collections::BTreeMap;

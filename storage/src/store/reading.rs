@@ -7,7 +7,7 @@ use super::{Store, StoreError};
 use bytes::{Bytes, BytesMut};
 use mooseng_core::checksum::{decode_checksums, first_bad_leaf, leaf, root};
 use mooseng_core::class::LEAF_BYTES;
-use mooseng_core::env::{Body, DiskError, Env, File};
+use mooseng_core::env::{Body, DiskError, File};
 use mooseng_core::id::PartId;
 use mooseng_core::{limit, plant, probe};
 use std::sync::Arc;

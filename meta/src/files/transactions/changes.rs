@@ -9,7 +9,7 @@ use crate::files::request::{ChangeReply, ClientState};
 use crate::files::{ChangeInfo, FileStateMachine, Proposal};
 use crate::group::handle::{Denied, Responder};
 use crate::transaction::{Obstacle, RequestId, place};
-use mooseng_core::env::{Clock, Env};
+use mooseng_core::env::Clock;
 use mooseng_core::id::{GroupId, SLOTS, Slot};
 use mooseng_core::namespace::Op;
 use mooseng_core::random::Rng;

@@ -13,7 +13,6 @@ use crate::group::handle::Denied;
 use crate::state::{Aspect, IntentId, Item, State};
 use crate::transaction::Obstacle;
 use futures::channel::oneshot;
-use mooseng_core::env::Env;
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::Op;
 use mooseng_core::plant;

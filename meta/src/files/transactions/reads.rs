@@ -7,7 +7,6 @@ use crate::files::reads::Leases;
 use crate::files::request::{PendingRead, ReadReply, ReadRequest};
 use crate::query::intents_met;
 use crate::transaction::Obstacle;
-use mooseng_core::env::Env;
 use mooseng_core::namespace::{Caller, Outcome, Query};
 
 pub(super) struct WaitingRead {

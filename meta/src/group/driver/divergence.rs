@@ -5,7 +5,7 @@ use crate::group::handle::Input;
 use crate::group::hash_vote::{HashReport, HashVerdict, HashVote, TIE_REMEDY};
 use crate::group::inbox::Lane;
 use crate::group::machine::StateMachine;
-use mooseng_core::env::{Clock, Env};
+use mooseng_core::env::Clock;
 use mooseng_core::event::Event;
 use mooseng_core::id::{GroupId, ReplicaId};
 use mooseng_core::plant;

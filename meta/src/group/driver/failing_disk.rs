@@ -8,7 +8,6 @@
 
 use super::RaftGroup;
 use crate::group::machine::StateMachine;
-use mooseng_core::env::Env;
 use mooseng_core::event::Event;
 use mooseng_core::id::ReplicaId;
 use mooseng_core::time::Instant;

@@ -7,7 +7,7 @@ use crate::group::ambiguity::{InquiryAnswer, LogEnd, ReplicaHealth};
 use crate::group::handle::Input;
 use crate::group::inbox::Lane;
 use crate::group::machine::StateMachine;
-use mooseng_core::env::{Address, Clock, Env};
+use mooseng_core::env::{Address, Clock};
 use mooseng_core::event::Event;
 use mooseng_core::id::{GroupId, ReplicaId};
 use mooseng_core::plant;

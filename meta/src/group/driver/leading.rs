@@ -6,7 +6,6 @@ use crate::group::machine::StateMachine;
 use crate::group::members::{MemberChange, Members, Newcomer, ReplicaLiveness, Roster, Template};
 use crate::group::replica::LeaderRefusal;
 use bytes::Bytes;
-use mooseng_core::env::Env;
 use mooseng_core::event::Event;
 use mooseng_core::id::{GroupId, ReplicaId};
 use mooseng_core::time::Instant;

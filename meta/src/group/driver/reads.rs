@@ -4,7 +4,6 @@
 use super::RaftGroup;
 use crate::group::machine::StateMachine;
 use crate::group::read_queue::ReadQueue;
-use mooseng_core::env::Env;
 use mooseng_core::event::Event;
 use mooseng_core::time::Instant;
 use mooseng_core::{plant, probe};

@@ -4,7 +4,6 @@
 use super::RaftGroup;
 use crate::group::disk_space::{DiskReserve, DiskUsage, SpaceGauge, SpaceLevel, majority_has_space};
 use crate::group::machine::StateMachine;
-use mooseng_core::env::Env;
 use mooseng_core::event::Event;
 use mooseng_core::{plant, probe};
 use std::sync::Arc;

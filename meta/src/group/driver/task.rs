@@ -7,7 +7,7 @@ use crate::group::Members;
 use crate::group::handle::{Denied, GroupView, Input};
 use crate::group::machine::{AppliedEntry, ReplicatedState, StateMachine};
 use crate::group::replica::{CommittedEntry, Notice, Output};
-use mooseng_core::env::{Clock, Env};
+use mooseng_core::env::Clock;
 use mooseng_core::event::Event;
 use mooseng_core::id::ReplicaId;
 use mooseng_core::plant;

@@ -6,7 +6,7 @@ use crate::server::MetaServer;
 use crate::state::{Growth, QuotaSet, Shortage, State};
 use futures::channel::oneshot;
 use futures::future::{FutureExt, Shared, join};
-use mooseng_core::env::{Clock, Env, sleep, timeout};
+use mooseng_core::env::{Clock, sleep, timeout};
 use mooseng_core::id::{GroupId, InodeId};
 use mooseng_core::plant;
 use mooseng_core::time::Instant;

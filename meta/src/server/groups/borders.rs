@@ -5,7 +5,7 @@ use crate::command::{CommandKind, GroupCommand};
 use crate::server::MetaServer;
 use crate::state::{BorderViews, Field, Growth, State};
 use futures::future::{join, join_all};
-use mooseng_core::env::{Address, Clock, Env, sleep, timeout};
+use mooseng_core::env::{Address, Clock, sleep, timeout};
 use mooseng_core::id::{GroupId, InodeId};
 use mooseng_core::plant;
 use mooseng_core::time::Instant;

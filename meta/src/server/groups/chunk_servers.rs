@@ -11,7 +11,7 @@ use crate::registry::{Heartbeat, Registry, RootReport, ServerSpace};
 use crate::repair::note_damaged;
 use crate::server::MetaServer;
 use crate::state::{Drain, Field, HeldBackups, State};
-use mooseng_core::env::{Clock, Env, sleep};
+use mooseng_core::env::{Clock, sleep};
 use mooseng_core::id::{GroupId, PartId, ServerId};
 use mooseng_core::plant;
 use mooseng_core::time::Instant;

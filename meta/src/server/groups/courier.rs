@@ -10,7 +10,7 @@ use crate::transaction::Message;
 use futures::StreamExt;
 use futures::channel::mpsc;
 use futures::future::join_all;
-use mooseng_core::env::{Address, Env};
+use mooseng_core::env::Address;
 use mooseng_core::id::GroupId;
 use mooseng_core::plant;
 use mooseng_net::proto::groups::{GroupMessage, GroupMessages, GroupsClient};

@@ -5,7 +5,7 @@ use crate::deadlock::{WaitEdge, WaitGraph, lasting, victims};
 use crate::files::FileServiceHandle;
 use crate::server::MetaServer;
 use futures::future::join;
-use mooseng_core::env::{Env, sleep};
+use mooseng_core::env::sleep;
 use mooseng_core::id::{GroupId, SessionId};
 use mooseng_core::plant;
 use mooseng_net::proto::groups::LockWaitEdge;

@@ -10,7 +10,7 @@ use crate::files::FileServiceHandle;
 use crate::server::MetaServer;
 use crate::state::{Field, State};
 use mooseng_core::capability::PrincipalId;
-use mooseng_core::env::{Clock, Env, sleep};
+use mooseng_core::env::{Clock, sleep};
 use mooseng_core::export::Export;
 use mooseng_core::id::{GroupId, InodeId};
 use mooseng_core::namespace::{Name, Refusal};

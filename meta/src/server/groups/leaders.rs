@@ -9,7 +9,7 @@ use crate::server::MetaServer;
 use crate::server::upgrade::group_survey;
 use crate::state::{Field, State};
 use futures::stream::{self, FuturesUnordered, StreamExt};
-use mooseng_core::env::{Clock, Env};
+use mooseng_core::env::Clock;
 use mooseng_core::id::{GroupId, ReplicaId, SLOTS, ServerId, Slot};
 use mooseng_net::convert;
 pub(in crate::server) use mooseng_net::proto::groups::ask_leader_request::Question;

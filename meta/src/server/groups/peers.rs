@@ -7,7 +7,7 @@ use crate::group::quiescence::Presence;
 use crate::server::MetaServer;
 use crate::server::upgrade::group_survey;
 use crate::state::{GROUPS_MAX, State};
-use mooseng_core::env::{Address, Clock, Env, sleep};
+use mooseng_core::env::{Address, Clock, sleep};
 use mooseng_core::id::{GroupId, ServerId};
 use mooseng_core::slot_table::Ownership;
 use mooseng_net::convert;

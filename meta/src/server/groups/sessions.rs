@@ -11,7 +11,6 @@ use crate::server::MetaServer;
 use crate::server::chunk_servers::leads;
 use crate::server::metadata::unknown_session;
 use crate::state::{Field, State};
-use mooseng_core::env::Env;
 use mooseng_core::id::{GroupId, SessionId};
 use mooseng_core::{plant, probe};
 use mooseng_net::convert;

@@ -3,7 +3,7 @@
 use crate::group::handle::Input;
 use crate::group::members::ADDRESS_BYTES_MAX;
 use crate::server::{MetaServer, is_wildcard};
-use mooseng_core::env::{Address, Clock, Env, sleep};
+use mooseng_core::env::{Address, Clock, sleep};
 use mooseng_core::id::{GroupId, ServerId};
 use mooseng_core::identity::{Principal, Role};
 use mooseng_core::plant;

@@ -5,7 +5,7 @@ use crate::command::ModeChange;
 use crate::hosts::{HostCommand, Stage};
 use crate::server::MetaServer;
 use crate::state::Drain;
-use mooseng_core::env::{Clock, Env, sleep};
+use mooseng_core::env::{Clock, sleep};
 use mooseng_core::event::Event;
 use mooseng_core::{plant, probe};
 use mooseng_net::rpc::Status;

@@ -8,7 +8,7 @@ use crate::server::MetaServer;
 use crate::state::State;
 use bytes::Bytes;
 use futures::future::{BoxFuture, join_all};
-use mooseng_core::env::{Authority, Clock, Env, sleep};
+use mooseng_core::env::{Authority, Clock, sleep};
 use mooseng_core::event::Event;
 use mooseng_core::identity::{MasterKey, Principal};
 use mooseng_core::{plant, probe};

@@ -10,7 +10,7 @@ use crate::state::State;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use mooseng_core::env::{Authority, Clock, Env, Net};
+use mooseng_core::env::{Authority, Clock, Net};
 use mooseng_core::id::SessionId;
 use mooseng_core::identity::{
     Certificate, CertificateAuthority, Claims, MasterKey, Principal, SigningRequest, Validity,

@@ -9,7 +9,7 @@ use crate::server::rejoin::{LostReplica, begin_replica};
 use crate::server::replicas::HostedReplica;
 use crate::server::{MetaServer, groups, maintenance};
 use crate::state::State;
-use mooseng_core::env::{Env, sleep};
+use mooseng_core::env::sleep;
 use mooseng_core::event::Event;
 use mooseng_core::id::{GroupId, ReplicaId};
 use mooseng_core::{plant, probe};

@@ -7,7 +7,7 @@ use crate::leader_balance::LeaderBalancer;
 use crate::server::MetaServer;
 use crate::server::groups::Question;
 use crate::state::LayoutCommand;
-use mooseng_core::env::{Clock, Env, sleep};
+use mooseng_core::env::{Clock, sleep};
 use mooseng_core::event::Event;
 use mooseng_core::id::{GroupId, ReplicaId, ServerId};
 use mooseng_core::{plant, probe};

@@ -6,7 +6,7 @@ use crate::group::handle::GroupView;
 use crate::replica_balance::{Candidate, PlacedGroup, ReplicaBalancer};
 use crate::server::MetaServer;
 use crate::state::{LayoutCommand, Placement, State};
-use mooseng_core::env::{Clock, Env, sleep};
+use mooseng_core::env::{Clock, sleep};
 use mooseng_core::event::Event;
 use mooseng_core::id::{GroupId, ServerId};
 use mooseng_core::probe;

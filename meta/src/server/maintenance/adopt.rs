@@ -6,7 +6,6 @@ use crate::command::CommandKind;
 use crate::inventory::ListedPart;
 use crate::registry::ServerLiveness;
 use futures::future::join_all;
-use mooseng_core::env::Env;
 use mooseng_core::id::{PartId, ServerId};
 use mooseng_core::{plant, probe};
 use mooseng_net::proto::chunk::PartOutcome;

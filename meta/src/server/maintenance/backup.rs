@@ -2,7 +2,6 @@
 
 use super::MaintenanceRound;
 use crate::command::{BackupCommand, CommandKind, GroupCommand};
-use mooseng_core::env::Env;
 use mooseng_core::event::Event;
 use mooseng_core::id::SliceId;
 use mooseng_core::time::Instant;

@@ -3,7 +3,7 @@
 use super::MaintenanceRound;
 use crate::inventory;
 use crate::repair::{self, SliceCounts};
-use mooseng_core::env::{Env, sleep};
+use mooseng_core::env::sleep;
 use mooseng_core::event::Event;
 use mooseng_core::id::SliceId;
 use mooseng_core::probe;

@@ -9,7 +9,7 @@ use crate::state::State;
 use futures::future::{join_all, ready};
 use futures::stream::{self, StreamExt};
 use mooseng_core::capability::{PartAccess, PartRight, PrincipalId};
-use mooseng_core::env::{Env, sleep};
+use mooseng_core::env::sleep;
 use mooseng_core::extent::SliceInfo;
 use mooseng_core::id::{PartId, ServerId, SliceId};
 use mooseng_core::identity::Principal;

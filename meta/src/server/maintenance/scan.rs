@@ -7,7 +7,6 @@ use crate::inventory::{self, InventoryPage, ListedPart};
 use crate::server::chunk_servers::leads;
 use crate::state::State;
 use futures::future::join_all;
-use mooseng_core::env::Env;
 use mooseng_core::id::{PartId, ServerId, SessionId};
 use mooseng_core::{plant, probe};
 use mooseng_net::convert::{self, PARTS_MAX};

@@ -8,7 +8,7 @@ use crate::slot_move::Batch;
 use crate::state::{Departure, Field, MoveId, MoveOutcome, State};
 use bytes::Bytes;
 use futures::stream::{FuturesUnordered, StreamExt};
-use mooseng_core::env::{Clock, Env, sleep, timeout};
+use mooseng_core::env::{Clock, sleep, timeout};
 use mooseng_core::event::Event;
 use mooseng_core::id::{GroupId, SessionId};
 use mooseng_core::time::Instant;

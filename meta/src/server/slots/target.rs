@@ -8,7 +8,6 @@ use crate::server::MetaServer;
 use crate::slot_move::TARGET_IS_FULL;
 use crate::state::Field;
 use futures::future::join_all;
-use mooseng_core::env::Env;
 use mooseng_core::id::{GroupId, SessionId};
 use mooseng_net::proto::slot_moves::{SlotTransferReply, SlotTransferRequest};
 use mooseng_net::rpc::{Code, Status};

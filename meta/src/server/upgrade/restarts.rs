@@ -8,7 +8,7 @@ use crate::server::groups::{Question, require_all_slots};
 use crate::state::State;
 use crate::upgrade::{RestartStep, Survey, check_slices, name};
 use futures::future::join_all;
-use mooseng_core::env::{Clock, Env, sleep};
+use mooseng_core::env::{Clock, sleep};
 use mooseng_core::event::Event;
 use mooseng_core::id::ServerId;
 use mooseng_core::plant;

@@ -7,7 +7,7 @@ use crate::server::groups::Question;
 use crate::state::State;
 use crate::upgrade::Survey;
 use futures::future::{join, join_all};
-use mooseng_core::env::{Address, Clock, Env};
+use mooseng_core::env::{Address, Clock};
 use mooseng_core::id::{GroupId, ReplicaId, ServerId};
 use mooseng_core::identity::Principal;
 use mooseng_core::placement::host_of;

@@ -2,7 +2,7 @@
 
 use super::{Testbed, address};
 use mooseng_client::{Session, SessionConfig};
-use mooseng_core::env::{Address, Env};
+use mooseng_core::env::Address;
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Answer, Attr, Name, Op, Outcome};
 use mooseng_sim::machine::{NodeConfig, NodeId};

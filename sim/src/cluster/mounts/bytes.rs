@@ -1,8 +1,8 @@
 //! File data operations through a mount.
 
+use super::super::client::StepError;
 use super::super::limits::has_short_maps;
 use super::super::record::RunRecord;
-use super::super::workload::StepError;
 use super::names::READ_AND_WRITE;
 use super::pages::PageCache;
 use super::{Generation, InFlight, MountClient, is_uncertain};
@@ -12,7 +12,7 @@ use crate::model::contents::{ChangeId, DataChange, Origin, SeenRead, Tick, bytes
 use crate::oracle::Fact;
 use crate::plan::Action;
 use mooseng_client::mount::{FsError, HandleId, Reserve, Seek, WriteMode};
-use mooseng_core::env::{Clock, Env};
+use mooseng_core::env::Clock;
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Access, AttrChange, FileKind, Refusal};
 use mooseng_core::time::WallTime;

@@ -1,7 +1,7 @@
 //! Audits what the mounts believe that they hold: delegations, open files and locks. No two beliefs may conflict.
 
 use super::super::audit::Audit;
-use super::super::workload::StepError;
+use super::super::client::StepError;
 use super::MountClient;
 use crate::lock;
 use crate::oracle::Promise;

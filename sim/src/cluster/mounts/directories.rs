@@ -1,6 +1,6 @@
 //! Directory listings through a mount, in full or a few entries per step.
 
-use super::super::workload::StepError;
+use super::super::client::StepError;
 use super::{MountClient, is_uncertain};
 use crate::lock;
 use mooseng_client::mount::{FsError, HandleId, ListEntry};

@@ -3,7 +3,7 @@
 //! As Linux does, it ends a read at the size that `getattr` reports, and keeps pages until the mount recalls them.
 //! A read locks its pages, and an invalidation waits for locked pages.
 
-use super::super::workload::StepError;
+use super::super::client::StepError;
 use super::MountClient;
 use crate::lock;
 use crate::model::Expected;

@@ -12,9 +12,9 @@ mod follow;
 mod names;
 mod pages;
 
+use super::client::{Client, StepError};
 use super::files::DataConfig;
 use super::monitor::Monitor;
-use super::workload::{Client, StepError};
 use crate::lock;
 use crate::machine::{Fault, Simulated};
 use crate::model::multi_mount::{Generation, MountModel};

@@ -1,6 +1,6 @@
 //! Namespace and attribute operations through a mount.
 
-use super::super::workload::StepError;
+use super::super::client::StepError;
 use super::MountClient;
 use crate::plan::{Action, Base, StepPath, paths_of, with_inodes};
 use mooseng_client::mount::{AccessMode, FsError};

@@ -10,7 +10,6 @@ use super::source::{BACKOFF_MAX, ModelSource};
 use crate::components::{Checked, Trial, ensure, swarm};
 use bytes::Bytes;
 use mooseng_client::data::{DataError, SliceRange, SliceStore, SliceStoreConfig};
-use mooseng_core::env::Env;
 use mooseng_core::extent::SliceInfo;
 use mooseng_core::id::{PartId, ServerId};
 use mooseng_core::random::Rng;

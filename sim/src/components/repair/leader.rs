@@ -16,7 +16,7 @@ use crate::lock;
 use crate::machine::{Fault, MachineConfig, NanosRange, NodeId, Sim};
 use crate::plan::NodeName;
 use chunk_server::{ChunkServer, Disks};
-use mooseng_core::env::{Address, Env};
+use mooseng_core::env::Address;
 use mooseng_core::id::{ClusterId, GroupId, ReplicaId, ServerId};
 use mooseng_core::identity::Principal;
 use mooseng_core::namespace::Op;

@@ -4,7 +4,6 @@ use super::packet::Packet;
 use super::same;
 use crate::components::{Checked, Trial};
 use crate::lock;
-use crate::machine::SimExtent;
 use crate::plan::NodeName;
 use bytes::Bytes;
 use futures::future::BoxFuture;

@@ -1,7 +1,6 @@
 //! Frames as the models compare them, and the hellos, refusals and malformed frames that both drivers draw.
 
 use super::network::Arrival;
-use crate::machine::SimExtent;
 use bytes::Bytes;
 use mooseng_core::env::{Address, FRAME_BODY_BYTES_MAX, Frame, NetError, Received};
 use mooseng_core::id::ClusterId;

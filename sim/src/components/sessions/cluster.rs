@@ -9,7 +9,7 @@ use mooseng_chunk::ChunkServerConfig;
 use mooseng_client::SessionConfig;
 use mooseng_client::mount::{AccessMode, Mount, MountConfig};
 use mooseng_core::class::StorageClass;
-use mooseng_core::env::{Address, Env};
+use mooseng_core::env::Address;
 use mooseng_core::id::{ClusterId, GroupId, InodeId, ReplicaId, ServerId, SessionId};
 use mooseng_core::identity::Principal;
 use mooseng_core::namespace::{Attr, Caller, Op};

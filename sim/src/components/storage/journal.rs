@@ -12,7 +12,6 @@ use bytes::Bytes;
 use futures::FutureExt;
 use futures::channel::oneshot;
 use futures::future::BoxFuture;
-use mooseng_core::env::Env;
 use mooseng_core::random::Rng;
 use mooseng_storage::{Journal, JournalConfig, JournalRecord, Position, StorageError, StreamId};
 use std::collections::{BTreeSet, VecDeque};

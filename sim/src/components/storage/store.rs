@@ -13,7 +13,7 @@ use crate::plan::NodeName;
 use bytes::Bytes;
 use futures::channel::oneshot;
 use mooseng_core::checksum::leaves;
-use mooseng_core::env::{Body, DiskError, Env};
+use mooseng_core::env::{Body, DiskError};
 use mooseng_core::id::{PartId, SliceId, Slot};
 use mooseng_core::random::Rng;
 use mooseng_storage::{StorageError, Store, StoreConfig, StoreError};

@@ -9,7 +9,7 @@ use std::fmt;
 use std::sync::Arc;
 
 #[derive(Clone)]
-struct SimFile(Arc<FileHandleState>);
+pub(crate) struct SimFile(Arc<FileHandleState>);
 
 struct FileHandleState {
     env: SimProcess,

@@ -9,7 +9,6 @@ use super::super::world::SimWorld;
 use super::connection::{Endpoint, Stage, TcpConnection, TcpPipe};
 use super::stream::SimConn;
 use super::{EPHEMERAL_PORT_FIRST, Listening};
-use crate::machine::disk::SimExtent;
 use mooseng_core::env::{Accepted, Address, Conn, Listener, Net, NetError, async_trait};
 use mooseng_core::identity::records::Dialler;
 use mooseng_core::identity::{Claims, Credential, Fingerprint, IdentityError};

@@ -1,6 +1,5 @@
 //! The sender and receiver halves of a connection, as tasks use them.
 
-use super::super::disk::SimExtent;
 use super::super::env::SimProcess;
 use super::super::node::NodeId;
 use super::super::observe::SimEvent;

@@ -3,7 +3,7 @@
 use super::super::{Fault, MachineConfig, NodeConfig, Sim};
 use super::{A, LIMIT, a, alone, inject, millis};
 use crate::machine::Simulated;
-use mooseng_core::env::{Clock, Env, sleep};
+use mooseng_core::env::{Clock, sleep};
 use std::time::Duration;
 
 const SECOND: Duration = Duration::from_secs(1);

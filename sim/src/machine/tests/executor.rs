@@ -5,7 +5,7 @@ use super::{A, LIMIT, alone, inject, millis, run_on, world};
 use crate::machine::Simulated;
 use futures::StreamExt;
 use futures::channel::mpsc;
-use mooseng_core::env::{Clock, Env, sleep};
+use mooseng_core::env::{Clock, sleep};
 use mooseng_core::event::Event;
 use mooseng_core::random::Rng;
 use mooseng_core::time::Instant;

@@ -7,7 +7,7 @@ use super::disk::{SEEDS, create_durable, read_all};
 use super::{A, LIMIT, alone, millis, run_on, world_of};
 use crate::machine::Simulated;
 use bytes::Bytes;
-use mooseng_core::env::{Env, File, sleep};
+use mooseng_core::env::{File, sleep};
 use mooseng_core::event::Event;
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};

@@ -1,7 +1,7 @@
-//! Draws the machine and the faults of the scenario `backup`. Its runner draws the steps from the seed.
+//! Draws the machine and the faults of the scenario `backup`. The workload draws the steps from the seed.
 
 use crate::machine::{Fault, MachineConfig};
-use crate::plan::{NodeName, Plan, PlannedFault, Topology, When};
+use crate::plan::{Disaster, NodeName, Plan, PlannedFault, Topology, When};
 use mooseng_core::random::{self, Rng};
 use std::time::Duration;
 
@@ -22,7 +22,19 @@ impl Plan {
             plan.machine.clock = MachineConfig::draw(rng).clock;
             (plan.machine.buggify_point_ppm, plan.machine.buggify_fire_ppm) = (250_000, 10_000);
         }
-        let knobs = &mut plan.knobs;
+        plan.add_backups(rng);
+        plan.workloads.disaster = Disaster::LostMetadata;
+        for _ in 0..rng.below(7) {
+            let when = When::at(Duration::from_millis(rng.between(FAULTS_START_MS, FAULTS_END_MS)));
+            plan.faults.push(PlannedFault { when, fault: fault(rng) });
+        }
+        plan
+    }
+
+    /// Adds the workload, and makes repair, compaction and deletion fast enough to meet a backup.
+    pub(super) fn add_backups(&mut self, rng: &mut impl Rng) {
+        self.workloads.backups = true;
+        let knobs = &mut self.knobs;
         (knobs.segment_bytes, knobs.deadline_ms, knobs.clients_caching) = (256 << 10, 120_000, 1);
         knobs.snapshot_chunk_bytes = *rng.pick(&[1 << 10, 16 << 10]);
         knobs.snapshot_entries = *rng.pick(&[100, knobs.snapshot_entries]);
@@ -35,11 +47,6 @@ impl Plan {
         data.inline_bytes_max = *rng.pick(&[0, 4_000]);
         data.inventory_parts_max = *rng.pick(&[8, data.inventory_parts_max]);
         data.checked_slices_max = *rng.pick(&[8, data.checked_slices_max]);
-        for _ in 0..rng.below(7) {
-            let when = When::at(Duration::from_millis(rng.between(FAULTS_START_MS, FAULTS_END_MS)));
-            plan.faults.push(PlannedFault { when, fault: fault(rng) });
-        }
-        plan
     }
 
     /// Draws a plan of the scenario `backup` with several groups.
@@ -52,18 +59,21 @@ impl Plan {
         plan
     }
 
-    /// Draws a plan of the scenario `recover`, whose runner injects the faults. The data that the lost changes delete
+    /// Draws a plan of the scenario `recover`, whose workload injects the faults. The data that the lost changes delete
     /// are still there, so that all files of the survivor can be read.
     pub fn recover(seed: u64) -> Self {
         let mut plan = Self { story: "recover".to_owned(), faults: Vec::new(), ..Self::backup(seed) };
         (plan.knobs.data.grace_ms, plan.knobs.data.compaction_busy_permille) = (600_000, 0);
+        plan.workloads.backups = false;
+        plan.workloads.disaster = Disaster::LostQuorum;
+        plan.knobs.replaced_check_ms = 1_000;
         plan
     }
 }
 
 fn fault(rng: &mut impl Rng) -> Fault {
     let node = match rng.below(4) {
-        0 => "leader".to_owned(),
+        0 => "leader-1".to_owned(),
         1 => NodeName::Server(rng.between(1, 3) as u32).to_string(),
         _ => NodeName::Chunk(rng.between(1, 5) as u32).to_string(),
     };

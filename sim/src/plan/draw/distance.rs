@@ -12,7 +12,7 @@ impl Plan {
         let mut rng = random::stream(self.seed, "plan: distance", 0, 0);
         let servers = (1..=self.topology.servers + self.topology.spares).map(NodeName::Server);
         let servers = servers.chain((1..=self.topology.chunk_servers).map(NodeName::Chunk));
-        for client in (1..=rng.between(1, self.clients.len() as u64) as u32).map(NodeName::Client) {
+        for client in (1..=rng.between(1, self.client_machines() as u64) as u32).map(NodeName::Client) {
             let extra_us = *rng.pick(&[10_000, 40_000, 100_000]);
             let bytes_per_second = rng.chance(300_000).then_some(200_000);
             for pair in servers.clone().flat_map(|server| [[client, server], [server, client]]) {

@@ -30,7 +30,7 @@ impl Plan {
 }
 
 /// Adds a client that gives random orders. Each server that it may retire gets a substitute.
-fn with_operator(mut plan: Plan, rng: &mut impl Rng) -> Plan {
+pub(super) fn with_operator(mut plan: Plan, rng: &mut impl Rng) -> Plan {
     let servers = u64::from(plan.topology.chunk_servers);
     let retiring: Vec<u32> = (0..rng.below(3)).map(|_| rng.between(1, servers) as u32).collect();
     plan.topology.chunk_servers += retiring.len() as u32 + rng.below(2) as u32;

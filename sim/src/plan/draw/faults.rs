@@ -22,7 +22,7 @@ pub(super) fn draw(seed: u64, weights: &Weights, plan: &Plan) -> Vec<PlannedFaul
         let mut rng = random::stream(seed, "plan: fault", 0, number);
         let kind = kinds[rng.weighted(&kind_weights)];
         let (servers, spares) = (plan.topology.servers, plan.topology.spares);
-        let (chunk_servers, clients) = (plan.topology.chunk_servers, plan.clients.len() as u32);
+        let (chunk_servers, clients) = (plan.topology.chunk_servers, plan.client_machines() as u32);
         let (kind, node_kind) = split_kind(kind);
         let damaged = weakest(plan);
         let mut draw =

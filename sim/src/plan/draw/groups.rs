@@ -37,7 +37,7 @@ impl Plan {
         let rng = &mut random::stream(self.seed, "plan: groups", 0, 0);
         let drawn = rng.between(2, 6) as u32;
         self.topology.groups = count.unwrap_or(drawn);
-        if self.story == Self::HOSTS {
+        if self.workloads.is_scripted() {
             return self;
         }
         self.knobs.inode_start = self.knobs.inode_start.min(1 << 43);

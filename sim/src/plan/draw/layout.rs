@@ -86,6 +86,9 @@ impl Plan {
 
     /// The number of groups that the cluster begins with.
     pub fn first_groups(&self) -> u32 {
+        if self.workloads.hosts {
+            return 1;
+        }
         let added = self.clients.iter().flatten().filter(|step| step.action == Action::AddGroup);
         self.topology.groups.saturating_sub(added.count() as u32)
     }

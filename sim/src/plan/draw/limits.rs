@@ -47,7 +47,7 @@ impl Plan {
         self.add_slow_tasks(servers.collect(), SERVER_TASKS, rng);
         let chunk_servers = (1..=self.topology.chunk_servers).map(NodeName::Chunk);
         self.add_slow_tasks(chunk_servers.collect(), CHUNK_SERVER_TASKS, rng);
-        let clients = (1..=self.clients.len() as u32).map(NodeName::Client);
+        let clients = (1..=self.client_machines() as u32).map(NodeName::Client);
         self.add_slow_tasks(clients.collect(), CLIENT_TASKS, rng);
         Self { story: story.to_owned(), ..self }
     }

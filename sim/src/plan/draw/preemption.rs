@@ -16,7 +16,7 @@ impl Plan {
         let servers = (1..=self.topology.servers).map(NodeName::Server);
         let servers = servers.chain((1..=self.topology.chunk_servers).map(NodeName::Chunk));
         let mut nodes: Vec<NodeName> = servers.filter(|_| rng.chance(250_000)).collect();
-        nodes.extend((1..=self.clients.len() as u32).map(NodeName::Client));
+        nodes.extend((1..=self.client_machines() as u32).map(NodeName::Client));
         for node in nodes {
             let wait_us = *rng.pick(&[300, 2_000, 5_000]);
             let fault = Fault::Preempt { node: node.to_string(), wait_us, for_ms: None };

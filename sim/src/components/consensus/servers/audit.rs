@@ -6,7 +6,7 @@ use crate::components::{Checked, ensure};
 use crate::lock;
 use crate::machine::{Fault, NodeId};
 use crate::oracle::snapshots::{StoredSnapshots, log_bytes_due};
-use mooseng_core::env::{Clock, Disk, Env};
+use mooseng_core::env::{Clock, Disk};
 use mooseng_core::id::GroupId;
 use mooseng_core::time::Instant;
 use mooseng_meta::group::ambiguity::ReplicaHealth;

@@ -1,9 +1,7 @@
 //! A handler whose calls run until the driver completes them.
 
-use crate::components::rpc::network::ScriptedEnv;
 use crate::components::rpc::packet::claims;
 use crate::lock;
-use crate::machine::SimExtent;
 use futures::channel::oneshot;
 use mooseng_core::identity::{Role, Roles};
 use mooseng_net::rpc::{CallReply, Handler, Incoming, Status};
