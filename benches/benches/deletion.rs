@@ -7,9 +7,9 @@ use mooseng_core::class::{CHUNK_BYTES, StorageClass};
 use mooseng_core::id::{InodeId, ServerId, SessionId, SliceId};
 use mooseng_core::namespace::{Answer, AttrChange, Caller, CommitTerms, FileExtent, Name, NewSlice, Op};
 use mooseng_core::time::{Stamp, WallTime};
-use mooseng_meta::apply::apply;
-use mooseng_meta::command::{Command, CommandKind, Reply};
-use mooseng_meta::state::{State, StateConfig};
+use mooseng_meta_state::apply::apply;
+use mooseng_meta_state::command::{Command, CommandKind, Reply};
+use mooseng_meta_state::{State, StateConfig};
 use std::time::{Duration, Instant};
 
 const PAGE: u32 = 4_096;

@@ -5,6 +5,9 @@ use crate::id::{GroupId, InodeId, ReplicaId, SessionId};
 use crate::time::Stamp;
 use std::time::Duration;
 
+/// The reason for the one fence that is no fault.
+pub const REPLICA_REMOVED: &str = "the group has removed this replica";
+
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Event {
     /// A replica recovered this state at startup. If `waits`, it stays non-voting until its group confirms

@@ -11,6 +11,8 @@ use crate::id::{InodeId, ServerId, SliceId};
 use bytes::Bytes;
 use std::fmt;
 
+/// Min memory accounted per packed extent. Random pages use less.
+pub const EXTENT_BYTES: u64 = 12;
 /// Max slices per grant request.
 pub const GRANT_MAX: u32 = 256;
 /// Max slices and max extents per commit, which must fit in one log entry.

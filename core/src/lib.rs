@@ -21,5 +21,6 @@ pub mod namespace;
 pub mod placement;
 pub mod plant;
 pub mod random;
+pub mod setting;
 pub mod slot_table;
 pub mod time;

@@ -3,6 +3,7 @@
 //! are well-formed, not that they are permitted.
 
 mod data;
+mod drain;
 mod export;
 mod field;
 mod lock;
@@ -15,6 +16,7 @@ pub use data::{
     DAMAGE_SLICES_MAX, DAMAGED_MAX, PARTS_MAX, class, job, part_index, put_job, put_slice_info, server,
     slice, slice_info,
 };
+pub use drain::drain;
 pub use export::{key, mount_principal};
 pub use field::{
     Malformed, NONCE_BYTES, count, group, inode, inodes, nonce, put_group, required, session, sessions, slot,

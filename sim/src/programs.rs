@@ -3,7 +3,7 @@
 use futures::future::BoxFuture;
 use mooseng_chunk::ChunkServerConfig;
 use mooseng_core::env::Env;
-use mooseng_meta::server::{self, MetaServerConfig};
+use mooseng_meta_server::{self as server, MetaServerConfig};
 
 /// Runs a metadata server, which must start.
 #[inline(never)]

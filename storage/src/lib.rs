@@ -19,6 +19,7 @@ pub use error::StorageError;
 pub use identity::{Identity, Role};
 pub use journal::{
     Journal, JournalChange, JournalConfig, JournalHook, JournalRecord, Position, Recovered, StreamId, Tail,
+    VOID_MARKER,
 };
 pub use snapshot::{Manifest, SnapshotReader, SnapshotWriter};
 pub use store::{Store, StoreConfig, StoreError};

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::{BoxFuture, Shared as SharedFuture};
 use mooseng_core::class::CHUNK_BYTES;
-use mooseng_core::env::{Clock, sleep};
+use mooseng_core::env::{Clock, Env, sleep};
 use mooseng_core::extent::{SIZE_MAX, chunk_of};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Caller, Op, Refusal};
@@ -463,7 +463,7 @@ impl OpenFile {
 
 #[allow(dead_code, reason = "only simulations activate planted bugs")]
 mod planted {
-    use super::{FileError, OpenFile};
+    use super::{Env, FileError, OpenFile};
 
     pub(super) fn close_without_waiting(open: &OpenFile) -> Result<(), FileError> {
         open.file.start_write_back();

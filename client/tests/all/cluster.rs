@@ -15,8 +15,8 @@ use mooseng_core::id::{ClusterId, GroupId, InodeId, PartId, ReplicaId, ServerId,
 use mooseng_core::identity::Principal;
 use mooseng_core::namespace::{Answer, Attr, Caller, CommitTerms, Name, Op, Query};
 use mooseng_core::random::Rng;
-use mooseng_meta::server::{self, FormatConfig, MetaServerConfig};
-use mooseng_meta::state::StateConfig;
+use mooseng_meta_server::{self as server, FormatConfig, MetaServerConfig};
+use mooseng_meta_state::StateConfig;
 use mooseng_net::convert::write_caller;
 use mooseng_net::proto::chunk::{
     ChunkClient, InventoryRequest, PartEntry, PartOutcome, PutPartRequest, ReadPartRequest,

@@ -10,7 +10,7 @@ use crate::machine::RealEnv;
 use clap::{ArgMatches, Command, Subcommand};
 use mooseng_core::env::sleep;
 use mooseng_core::identity::Role;
-use mooseng_meta::hosts::RotationStage;
+use mooseng_meta_state::hosts::RotationStage;
 use mooseng_net::hosts::to_hex;
 use mooseng_net::proto::hosts::{RotateAuthorityRequest, RotationStatusReply, RotationStatusRequest};
 use mooseng_net::rpc::route::MemberList;

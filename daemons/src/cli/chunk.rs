@@ -14,15 +14,14 @@ use super::process::{
 use super::reload::{self, LOG_LEVEL, Reloader};
 use super::restart::run_server;
 use super::settings;
-use crate::http;
 use crate::machine::RealEnv;
 use crate::settings::{ByteSize, Percent, RoleSettings, Section, key};
-use crate::stderr;
+use crate::{http, stderr};
 use clap::{ArgMatches, Command};
 use mooseng_chunk::{ChunkServerConfig, run as serve};
 use mooseng_core::env::Address;
 use mooseng_core::identity::Principal;
-use mooseng_meta::state::Setting;
+use mooseng_core::setting::Setting;
 use rustix::process::Signal;
 use std::path::PathBuf;
 use std::sync::Arc;

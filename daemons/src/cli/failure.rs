@@ -20,7 +20,7 @@ pub(super) enum CliError {
     #[error(transparent)]
     Mount(#[from] MountError),
     #[error(transparent)]
-    Backup(#[from] mooseng_meta::backup::BackupError),
+    Backup(#[from] mooseng_meta_server::backup::BackupError),
     #[error("{path}: {refusal}")]
     Refused { path: String, refusal: Refusal },
     #[error("{0}")]

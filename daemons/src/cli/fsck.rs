@@ -7,7 +7,7 @@ use super::output::{count, escaped, print_line};
 use crate::calendar::utc;
 use clap::{Arg, ArgAction, ArgMatches, Command};
 use mooseng_core::time::WallTime;
-use mooseng_meta::fsck::{self, Finding, FindingKind, FsckReport};
+use mooseng_meta_server::fsck::{self, Finding, FindingKind, FsckReport};
 use serde_json::{Map, Value, json};
 
 pub(super) const NAME: &str = "fsck";

@@ -10,7 +10,7 @@ use crate::machine::RealEnv;
 use clap::{ArgMatches, Command, Subcommand};
 use mooseng_core::env::{Clock, Env, sleep};
 use mooseng_core::random::Rng;
-use mooseng_meta::state::GROUPS_MAX;
+use mooseng_meta_state::GROUPS_MAX;
 use mooseng_net::proto::admin::AdminClient;
 use mooseng_net::proto::groups::{AddGroupRequest, LayoutClient, MoveLeaderRequest, PlaceGroupRequest};
 use serde_json::{Value, json};

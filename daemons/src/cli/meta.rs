@@ -13,18 +13,18 @@ use super::process::{
 use super::reload::{self, LOG_LEVEL, Reloader};
 use super::restart::run_server;
 use super::settings;
-use crate::grpc;
-use crate::http;
 use crate::machine::RealEnv;
 use crate::settings::{ByteSize, RoleSettings, SWITCH, Section, SettingKey, SettingsError, key};
-use crate::stderr;
+use crate::{grpc, http, stderr};
 use clap::{ArgMatches, Command};
 use mooseng_core::env::{Address, Env};
 use mooseng_core::id::{GroupId, ReplicaId};
 use mooseng_core::identity::Principal;
 use mooseng_core::random::Rng;
-use mooseng_meta::registry::RegistryConfig;
-use mooseng_meta::server::{self, MasterKeyStore, MetaServerConfig, Reachability, is_wildcard, reachability};
+use mooseng_meta_maintenance::registry::RegistryConfig;
+use mooseng_meta_server::{
+    self as server, MasterKeyStore, MetaServerConfig, Reachability, is_wildcard, reachability,
+};
 use mooseng_storage::JournalConfig;
 use rustix::process::Signal;
 use std::path::PathBuf;

@@ -7,7 +7,7 @@ use super::node::report;
 use super::output::{count, human_size, or_dash, print_line, silent_groups, table};
 use crate::settings::{FromText, Percent};
 use clap::{ArgMatches, Command, Subcommand};
-use mooseng_meta::state::Rebalance;
+use mooseng_meta_state::Rebalance;
 use mooseng_net::proto::admin::{
     ChunkServerHealth, LeaderReport, RebalanceReport, RebalanceState, SetRebalanceRequest,
 };

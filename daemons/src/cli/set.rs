@@ -6,7 +6,7 @@ use super::leader::Leader;
 use super::output::{escaped, human_size, print_line, table};
 use crate::settings::{ByteSize, FromText, Percent};
 use clap::{Arg, ArgAction, ArgMatches, Command};
-use mooseng_meta::state::Setting;
+use mooseng_core::setting::Setting;
 use mooseng_net::proto::admin::{ClusterSetting, ListSettingsRequest, SetSettingRequest};
 use serde_json::Value;
 

@@ -125,7 +125,7 @@ fn write_out(source: &Receiver<String>, counts: &LineCounts) {
 
 fn level_of(event: &Event) -> LogLevel {
     match event {
-        Event::Fenced { reason, .. } if reason == mooseng_meta::server::REMOVED => LogLevel::Info,
+        Event::Fenced { reason, .. } if reason == mooseng_core::event::REPLICA_REMOVED => LogLevel::Info,
         Event::Fenced { .. } | Event::WriteBackFailed { .. } => LogLevel::Error,
         // Notes have no level, and most of them report a problem.
         Event::Note(_)

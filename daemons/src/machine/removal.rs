@@ -2,7 +2,7 @@
 //! the server would otherwise acknowledge changes that end with its process.
 
 use super::RealEnv;
-use mooseng_meta::server::VOID_MARKER;
+use mooseng_storage::VOID_MARKER;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -4,7 +4,7 @@ use mooseng::machine::RealEnv;
 use mooseng_core::env::{Address, Env};
 use mooseng_core::id::{ClusterId, GroupId, ReplicaId, ServerId};
 use mooseng_core::random::Rng;
-use mooseng_meta::server::{self, FormatConfig};
+use mooseng_meta_server::{self as server, FormatConfig};
 use mooseng_storage::JournalConfig;
 use std::path::Path;
 

@@ -3,10 +3,10 @@
 use crate::testbed::{Testbed, name, node};
 use mooseng_core::env::{Address, Authority};
 use mooseng_core::identity::{MasterKey, Principal};
-use mooseng_meta::command::CommandKind;
-use mooseng_meta::hosts::{AuthorityRecord, HostCommand, NewHost, RotationStage};
-use mooseng_meta::server::{CertificateConfig, Founding, MasterKeyStore};
-use mooseng_meta::state::StateConfig;
+use mooseng_meta_server::{CertificateConfig, Founding, MasterKeyStore};
+use mooseng_meta_state::StateConfig;
+use mooseng_meta_state::command::CommandKind;
+use mooseng_meta_state::hosts::{AuthorityRecord, HostCommand, NewHost, RotationStage};
 use mooseng_storage::JournalConfig;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;

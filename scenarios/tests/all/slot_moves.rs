@@ -9,7 +9,7 @@ use mooseng_core::namespace::{
     Access, Answer, Attr, Caller, CommitTerms, FileExtent, FileLock, HeldRange, LockKind, LockOwner,
     LockRange, Op, Outcome, Query, Refusal, SliceInfo,
 };
-use mooseng_meta::command::CommandKind;
+use mooseng_meta_state::command::CommandKind;
 use mooseng_net::hosts::LeaderRoute;
 use mooseng_net::proto::metadata::{MetadataClient, MutateRequest};
 use mooseng_net::proto::slot_moves::{MoveSlotsRequest, SlotBalanceRequest, SlotMovesClient};

@@ -14,7 +14,7 @@ use journals::JournalAudit;
 use members::MemberAudit;
 use mooseng_core::id::{GroupId, PartId};
 use mooseng_core::time::Instant;
-use mooseng_meta::group::Members;
+use mooseng_meta_raft::Members;
 use mooseng_storage::JournalChange;
 use std::sync::{Mutex, MutexGuard};
 

@@ -17,7 +17,7 @@ use mooseng_core::env::{Address, Clock, Env};
 use mooseng_core::event::Event;
 use mooseng_core::id::{PartId, ServerId, SliceId};
 use mooseng_core::identity::Principal;
-use mooseng_meta::state::Setting;
+use mooseng_core::setting::Setting;
 use mooseng_net::proto::chunk::{
     ChunkClient, ChunkStatusRequest, InventoryRequest, PartEntry, PartOutcome, ReadPartRequest,
 };

@@ -2,9 +2,9 @@
 
 use mooseng_client::cache::CacheConfig;
 use mooseng_core::limit;
-use mooseng_meta::compaction::REGION_BYTES;
-use mooseng_meta::query::{EXTENTS_MAX, INLINE_BYTES};
-use mooseng_meta::server::MetaServerConfig;
+use mooseng_meta_maintenance::compaction::REGION_BYTES;
+use mooseng_meta_server::MetaServerConfig;
+use mooseng_meta_state::query::{EXTENTS_MAX, INLINE_BYTES};
 use std::time::Duration;
 
 /// Does this run shrink the constant? Only its name decides that, so the macro makes the compiler check the name.

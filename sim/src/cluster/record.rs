@@ -14,7 +14,7 @@ use mooseng_client::{Answered, ClientError};
 use mooseng_core::id::{GroupId, InodeId, SessionId};
 use mooseng_core::namespace::{Caller, FileLock};
 use mooseng_core::time::Instant;
-use mooseng_meta::state::State;
+use mooseng_meta_state::State;
 use mooseng_net::rpc::Load;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

@@ -11,7 +11,7 @@ use mooseng_client::{Session, SessionConfig};
 use mooseng_core::env::Env;
 use mooseng_core::id::{GroupId, InodeId};
 use mooseng_core::namespace::{Answer, Name, Op};
-use mooseng_meta::files::ApplyHook;
+use mooseng_meta_service::ApplyHook;
 use serde::Serialize;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -21,15 +21,15 @@ use mooseng_core::id::{ClusterId, GroupId, ReplicaId, ServerId};
 use mooseng_core::identity::Principal;
 use mooseng_core::level::Level;
 use mooseng_core::namespace::{Name, Refusal};
-use mooseng_meta::command::{CommandKind, Reply};
-use mooseng_meta::files::{ApplyHook, FileServiceHandle};
-use mooseng_meta::group::ambiguity::ReplicaHealth;
-use mooseng_meta::group::handle::GroupView;
-use mooseng_meta::group::records::ENTRY_BYTES;
-use mooseng_meta::group::stream;
-use mooseng_meta::repair::RepairHook;
-use mooseng_meta::server::{self, FormatConfig, MetaServerConfig, Tap};
-use mooseng_meta::state::{State, StateConfig, check};
+use mooseng_meta_maintenance::repair::RepairHook;
+use mooseng_meta_raft::ambiguity::ReplicaHealth;
+use mooseng_meta_raft::handle::GroupView;
+use mooseng_meta_raft::records::ENTRY_BYTES;
+use mooseng_meta_raft::stream;
+use mooseng_meta_server::{self as server, FormatConfig, MetaServerConfig, Tap};
+use mooseng_meta_service::{ApplyHook, FileServiceHandle};
+use mooseng_meta_state::command::{CommandKind, Reply};
+use mooseng_meta_state::{State, StateConfig, check};
 use mooseng_net::rpc::hello::Versions;
 use mooseng_net::rpc::{Admission, ChannelConfig};
 use mooseng_storage::{JournalConfig, JournalHook, SnapshotReader, snapshot};
@@ -562,11 +562,11 @@ pub(super) fn server_config(plan: &Plan, number: u32) -> MetaServerConfig {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use mooseng_meta::compaction::CompactionConfig;
-    use mooseng_meta::files::FileServiceConfig;
-    use mooseng_meta::group::driver::DriverConfig;
-    use mooseng_meta::registry::RegistryConfig;
-    use mooseng_meta::server::MaintenanceConfig;
+    use mooseng_meta_maintenance::compaction::CompactionConfig;
+    use mooseng_meta_maintenance::registry::RegistryConfig;
+    use mooseng_meta_raft::driver::DriverConfig;
+    use mooseng_meta_server::MaintenanceConfig;
+    use mooseng_meta_service::FileServiceConfig;
 
     /// Measurements with the default knobs must apply to the real daemons.
     #[test]

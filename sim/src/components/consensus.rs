@@ -9,7 +9,7 @@ use crate::machine::MachineConfig;
 use crate::oracle::Promise;
 use mooseng_core::env::Address;
 use mooseng_core::id::{ReplicaId, ServerId};
-use mooseng_meta::group::Members;
+use mooseng_meta_raft::Members;
 
 pub(super) const ALL: &[Component] = &[
     Component {

@@ -12,8 +12,8 @@ use group::Group;
 use mooseng_core::env::Address;
 use mooseng_core::id::{ReplicaId, ServerId};
 use mooseng_core::random::Rng;
-use mooseng_meta::group::members::ReplicaLiveness::{self, Alive, Dead, Silent};
-use mooseng_meta::group::members::{
+use mooseng_meta_raft::members::ReplicaLiveness::{self, Alive, Dead, Silent};
+use mooseng_meta_raft::members::{
     ADDRESS_BYTES_MAX, MemberChange, Members, Newcomer, Roster, RosterEntry, Template,
 };
 use raft::eraftpb::ConfChangeTransition::{Auto, Explicit};

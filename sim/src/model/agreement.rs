@@ -13,11 +13,11 @@ use mooseng_core::namespace::{
 use mooseng_core::plant;
 use mooseng_core::random::{self, Rng};
 use mooseng_core::time::{Instant, Stamp, WallTime};
-use mooseng_meta::apply::apply;
-use mooseng_meta::command::{Command, CommandKind, Reply};
-use mooseng_meta::files::leases::{ClientChange, LeaseTable, LeasesConfig};
-use mooseng_meta::query::query;
-use mooseng_meta::state::{State, StateConfig};
+use mooseng_meta_service::leases::{ClientChange, LeaseTable, LeasesConfig};
+use mooseng_meta_state::apply::apply;
+use mooseng_meta_state::command::{Command, CommandKind, Reply};
+use mooseng_meta_state::query::query;
+use mooseng_meta_state::{State, StateConfig};
 use rand_chacha::ChaCha8Rng;
 
 const LINKS_MAX: u32 = 5;

@@ -9,9 +9,10 @@ use mooseng_core::event::Event;
 use mooseng_core::extent::SliceInfo;
 use mooseng_core::id::ServerId;
 use mooseng_core::namespace::{Op, Refusal};
+use mooseng_core::setting::Drain;
 use mooseng_core::time::Instant;
-use mooseng_meta::command::{CommandKind, ModeChange, Reply};
-use mooseng_meta::state::{Drain, ServerMode};
+use mooseng_meta_state::ServerMode;
+use mooseng_meta_state::command::{CommandKind, ModeChange, Reply};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -234,7 +235,7 @@ fn new_slices(op: &Op) -> &[SliceInfo] {
 mod tests {
     use super::super::testing::{Script, apply};
     use super::*;
-    use mooseng_meta::state::Maintenance;
+    use mooseng_meta_state::Maintenance;
 
     fn passes(first: ModeChange, seconds: u64, second: CommandKind) -> bool {
         let (mut script, mut oracle) = (Script::new(), Drains::new(true));

@@ -9,7 +9,7 @@ use crate::plan::NodeName;
 use mooseng_core::event::Event;
 use mooseng_core::id::{GroupId, ServerId};
 use mooseng_core::time::Instant;
-use mooseng_meta::command::CommandKind;
+use mooseng_meta_state::command::CommandKind;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -89,7 +89,7 @@ mod tests {
     use super::super::testing::{GROUP, Script, apply, elected, observe};
     use super::*;
     use mooseng_core::id::{ReplicaId, SliceId};
-    use mooseng_meta::command::Reply;
+    use mooseng_meta_state::command::Reply;
 
     fn may_move_after(seconds: u64) -> bool {
         let (mut script, mut oracle) = (Script::new(), EarlyRepair::new(Duration::from_secs(60)));

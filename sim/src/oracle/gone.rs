@@ -5,7 +5,7 @@ use super::{Fact, FinalState, Observation, Oracle, Promise, Violation, find_inod
 use crate::history::CallInput;
 use mooseng_core::id::InodeId;
 use mooseng_core::time::Instant;
-use mooseng_meta::command::CommandKind;
+use mooseng_meta_state::command::CommandKind;
 use std::collections::BTreeMap;
 
 #[derive(Default)]
@@ -48,7 +48,7 @@ mod tests {
     use super::super::testing::{Script, apply, attr_reply, file, verdict};
     use super::*;
     use mooseng_core::namespace::Query;
-    use mooseng_meta::command::Reply;
+    use mooseng_meta_state::command::Reply;
     use std::time::Duration;
 
     #[test]

@@ -3,7 +3,7 @@
 
 use super::{Fact, FinalState, Observation, Oracle, Promise, Violation, seconds};
 use mooseng_core::time::Instant;
-use mooseng_meta::state::IntentId;
+use mooseng_meta_state::IntentId;
 use std::collections::BTreeMap;
 use std::time::Duration;
 

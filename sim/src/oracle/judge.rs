@@ -14,11 +14,11 @@ use crate::model::ModelLimits;
 use crate::model::contents::{ContentModel, SeenRead};
 use crate::plan::{Action, NodeName, Plan};
 use mooseng_core::event::Event;
+use mooseng_core::extent::EXTENT_BYTES;
 use mooseng_core::id::GroupId;
 use mooseng_core::level::Level;
 use mooseng_core::namespace::{Caller, LINKS_MAX, Outcome};
 use mooseng_core::time::Instant;
-use mooseng_meta::files::map_memory::EXTENT_BYTES;
 use std::collections::BTreeSet;
 use std::time::Duration;
 

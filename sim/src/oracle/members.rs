@@ -4,7 +4,7 @@
 use super::{FinalReplica, FinalState, Oracle, Promise, Violation};
 use crate::plan::NodeName;
 use mooseng_core::id::ServerId;
-use mooseng_meta::group::Members;
+use mooseng_meta_raft::Members;
 use std::collections::BTreeSet;
 
 pub struct Membership {

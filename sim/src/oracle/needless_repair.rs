@@ -7,7 +7,7 @@ use mooseng_core::event::Event;
 use mooseng_core::id::{ServerId, SliceId};
 use mooseng_core::namespace::Answer;
 use mooseng_core::time::Instant;
-use mooseng_meta::command::{CommandKind, Reply};
+use mooseng_meta_state::command::{CommandKind, Reply};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 

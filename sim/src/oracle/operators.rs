@@ -4,8 +4,9 @@
 use super::{Fact, Observation, Oracle, Promise, Violation};
 use crate::plan::{Action, Plan};
 use mooseng_core::id::{GroupId, ServerId, SessionId};
-use mooseng_meta::command::{Applied, CommandKind, Effect, ModeChange, RebalanceChange, Reply};
-use mooseng_meta::state::{Drain, ServerMode};
+use mooseng_core::setting::Drain;
+use mooseng_meta_state::ServerMode;
+use mooseng_meta_state::command::{Applied, CommandKind, Effect, ModeChange, RebalanceChange, Reply};
 use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Clone, Copy, Debug)]

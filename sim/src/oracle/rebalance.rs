@@ -9,10 +9,10 @@ use super::{Fact, Observation, Oracle, Promise, Violation};
 use mooseng_core::event::Event;
 use mooseng_core::extent::SliceInfo;
 use mooseng_core::id::{PartId, ServerId, SliceId};
-use mooseng_meta::command::{CommandKind, RebalanceChange, Reply};
-use mooseng_meta::registry::ServerLiveness;
-use mooseng_meta::repair::Reason;
-use mooseng_meta::state::Rebalance;
+use mooseng_meta_maintenance::registry::ServerLiveness;
+use mooseng_meta_maintenance::repair::Reason;
+use mooseng_meta_state::Rebalance;
+use mooseng_meta_state::command::{CommandKind, RebalanceChange, Reply};
 use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Default)]
@@ -212,7 +212,7 @@ impl Oracle for Rebalances {
 mod tests {
     use super::*;
     use mooseng_core::class::StorageClass;
-    use mooseng_meta::state::RebalancePhase;
+    use mooseng_meta_state::RebalancePhase;
 
     /// Server 1 has four slices of one copy, and server 2 has none. The first `moves` slices move there.
     fn check(moves: u64) -> (bool, bool) {

@@ -4,7 +4,7 @@
 use super::{Fact, Observation, Oracle, Promise, Violation};
 use mooseng_core::event::Event;
 use mooseng_core::id::SessionId;
-use mooseng_meta::command::{CommandKind, Effect};
+use mooseng_meta_state::command::{CommandKind, Effect};
 use std::collections::BTreeMap;
 
 #[derive(Default)]
@@ -65,7 +65,7 @@ impl Oracle for Renewed {
 mod tests {
     use super::super::testing::{Script, apply, feed};
     use super::*;
-    use mooseng_meta::command::Reply;
+    use mooseng_meta_state::command::Reply;
 
     const SESSION: SessionId = SessionId(4);
     const FAULT: Fact<'static> = Fact::FaultBegan { excuses: true };

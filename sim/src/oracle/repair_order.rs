@@ -11,9 +11,9 @@ use mooseng_core::event::Event;
 use mooseng_core::extent::SliceInfo;
 use mooseng_core::id::{GroupId, PartId, ServerId, SliceId};
 use mooseng_core::probe;
-use mooseng_meta::registry::ServerLiveness;
-use mooseng_meta::repair::{Reason, RepairRound};
-use mooseng_meta::state::{Rebalance, ServerMode};
+use mooseng_meta_maintenance::registry::ServerLiveness;
+use mooseng_meta_maintenance::repair::{Reason, RepairRound};
+use mooseng_meta_state::{Rebalance, ServerMode};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A server with this much free space can certainly take a part.

@@ -6,9 +6,9 @@
 use super::{Fact, Observation, Oracle, Promise, Violation, seconds};
 use mooseng_core::event::Event;
 use mooseng_core::id::ServerId;
+use mooseng_core::setting::Setting;
 use mooseng_core::time::Instant;
-use mooseng_meta::command::{CommandKind, Reply};
-use mooseng_meta::state::Setting;
+use mooseng_meta_state::command::{CommandKind, Reply};
 use std::collections::BTreeMap;
 use std::time::Duration;
 

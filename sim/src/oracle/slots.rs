@@ -6,7 +6,7 @@ use mooseng_core::event::Event;
 use mooseng_core::id::{GroupId, InodeId, SessionId, SliceId, Slot};
 
 use mooseng_core::namespace::{Attr, FileExtent, FileLock, SliceInfo};
-use mooseng_meta::state::State;
+use mooseng_meta_state::State;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A release, or an acquisition if `group` is the target.

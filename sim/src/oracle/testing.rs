@@ -10,7 +10,7 @@ use mooseng_core::event::Event;
 use mooseng_core::id::{GroupId, IdKind, InodeId, ReplicaId, SessionId, Slot};
 use mooseng_core::namespace::{Answer, Attr, Caller, FileKind, Name, Op, Outcome, Query, RenameMode};
 use mooseng_core::time::{Instant, Stamp, WallTime};
-use mooseng_meta::command::{Applied, Command, CommandKind, Effect, Reply};
+use mooseng_meta_state::command::{Applied, Command, CommandKind, Effect, Reply};
 use std::time::Duration;
 
 pub(crate) const GROUP: GroupId = GroupId(1);

@@ -5,13 +5,11 @@
 
 use super::{Fact, FinalState, Observation, Oracle, Promise, Violation, find_inode};
 use crate::history::Tenures;
-use mooseng_core::id::Slot;
-use mooseng_core::id::{GroupId, InodeId};
+use mooseng_core::id::{GroupId, InodeId, Slot};
 use mooseng_core::namespace::{Answer, Attr, Name, NewTime, Op, RenameMode};
 use mooseng_core::time::WallTime;
-use mooseng_meta::command::{CommandKind, GroupCommand, Reply};
-use std::collections::BTreeMap;
-use std::collections::BTreeSet;
+use mooseng_meta_state::command::{CommandKind, GroupCommand, Reply};
+use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Default)]
 pub struct InodeTimes {

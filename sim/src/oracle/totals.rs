@@ -6,7 +6,7 @@ use crate::history::CallInput;
 use mooseng_core::id::{IdKind, InodeId};
 use mooseng_core::namespace::{Answer, Attr, Name, Op, Query, Quota, RenameMode};
 use mooseng_core::time::WallTime;
-use mooseng_meta::command::{CommandKind, Reply};
+use mooseng_meta_state::command::{CommandKind, Reply};
 use std::collections::BTreeMap;
 
 /// A quota with its bytes and inodes in use.

@@ -11,7 +11,7 @@ use mooseng_core::extent::SliceInfo;
 use mooseng_core::id::{ReplicaId, ServerId};
 use mooseng_core::level::Level;
 use mooseng_core::time::Instant;
-use mooseng_meta::command::CommandKind;
+use mooseng_meta_state::command::CommandKind;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// What the operator of an upgrade does and sees.

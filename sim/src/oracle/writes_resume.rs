@@ -7,7 +7,7 @@ use super::{Fact, Observation, Oracle, Promise, Violation, seconds};
 use mooseng_client::file::FileError;
 use mooseng_core::id::ServerId;
 use mooseng_core::time::Instant;
-use mooseng_meta::command::CommandKind;
+use mooseng_meta_state::command::CommandKind;
 use std::collections::BTreeSet;
 use std::time::Duration;
 

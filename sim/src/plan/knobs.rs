@@ -3,10 +3,10 @@
 
 use super::data::DataKnobs;
 use super::upgrade::UpgradeKnobs;
+use mooseng_core::extent::EXTENT_BYTES;
 use mooseng_core::level::Level;
 use mooseng_core::namespace::LINKS_MAX;
 use mooseng_core::random::Rng;
-use mooseng_meta::files::map_memory::EXTENT_BYTES;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use toml::{Table, Value};

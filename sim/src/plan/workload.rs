@@ -9,7 +9,7 @@ pub(super) use text::{read_duration, write_duration};
 use super::path::StepPath;
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{AttrChange, Caller, FileLock, Name, Op, Query, RenameMode};
-use mooseng_meta::state::{Drain, Setting};
+use mooseng_core::setting::{Drain, Setting};
 use std::time::Duration;
 
 const MODE_DIRECTORY: u16 = 0o755;

@@ -30,6 +30,9 @@ use std::fmt;
 use std::future::Future;
 use std::sync::Arc;
 
+/// The file that exists beside a journal while the server replaces it.
+pub const VOID_MARKER: &str = "journal-is-void";
+
 /// The limits of a journal.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct JournalConfig {

@@ -2,7 +2,7 @@
 
 use super::about;
 use bytes::Bytes;
-use mooseng_meta::backup::{BackupError, BackupTarget};
+use mooseng_meta_server::backup::{BackupError, BackupTarget};
 use std::fs::{self, File, TryLockError};
 use std::io::{self, ErrorKind, Read, Write};
 use std::os::unix::fs::OpenOptionsExt;

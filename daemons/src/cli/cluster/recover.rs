@@ -10,7 +10,7 @@ use crate::machine::RealEnv;
 use clap::{Arg, ArgAction, ArgMatches, Command};
 use futures::future::join_all;
 use mooseng_core::env::Address;
-use mooseng_meta::server::{MetaServerError, Survivor, is_wildcard};
+use mooseng_meta_server::{MetaServerError, Survivor, is_wildcard};
 use std::path::PathBuf;
 use std::time::Duration;
 use tokio::net::TcpStream;

@@ -12,7 +12,7 @@ use crate::machine::X509;
 use clap::{ArgMatches, Command, Subcommand, ValueHint};
 use mooseng_core::env::Authority;
 use mooseng_core::identity::Principal;
-use mooseng_meta::hosts::Grant;
+use mooseng_meta_state::hosts::Grant;
 use mooseng_net::hosts::{Enrolment, LeaderError};
 use mooseng_net::proto::hosts::{RevokeIdentityRequest, revoke_identity_request};
 use std::path::{Path, PathBuf};

@@ -15,7 +15,7 @@ pub(super) use options::{
 pub(super) use services::{leader, restart, start, start_disks, uses_systemd};
 
 use super::failure::CliError;
-use mooseng_meta::server::MetaServerError;
+use mooseng_meta_server::MetaServerError;
 use std::time::Duration;
 
 pub(super) const TOKEN_LIFETIME: Duration = Duration::from_secs(24 * 3_600);

@@ -8,7 +8,7 @@ use crate::cli::failure::CliError;
 use crate::machine::describe_listen_error;
 use clap::{Args, ValueHint, value_parser};
 use mooseng_core::env::Address;
-use mooseng_meta::hosts::{NewHost, check_name};
+use mooseng_meta_state::hosts::{NewHost, check_name};
 use mooseng_net::proto::hosts::JoiningHost;
 use std::collections::BTreeSet;
 use std::fs::{self, DirEntry};

@@ -6,7 +6,7 @@ use crate::cli::output::{escaped, long_duration};
 use crate::machine::RealEnv;
 use crate::settings::FromText;
 use mooseng_core::time::Instant;
-use mooseng_meta::hosts::Grant;
+use mooseng_meta_state::hosts::Grant;
 use mooseng_net::proto::admin::{HealthReply, HealthRequest};
 use mooseng_net::proto::hosts::{CreateTokenRequest, HostStage, HostStatus, HostsClient, ListHostsRequest};
 use mooseng_net::rpc::{CallError, Code, Status};

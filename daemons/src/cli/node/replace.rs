@@ -8,7 +8,7 @@ use crate::cli::leader::Leader;
 use crate::cli::output::print_line;
 use clap::Args;
 use mooseng_core::id::ServerId;
-use mooseng_meta::hosts::Grant;
+use mooseng_meta_state::hosts::Grant;
 
 #[derive(Args)]
 pub(super) struct ReplaceOptions {

@@ -7,7 +7,7 @@ use crate::cli::output::print_line;
 use crate::cli::redeem::parse_token;
 use clap::Args;
 use mooseng_core::id::ServerId;
-use mooseng_meta::hosts::Grant;
+use mooseng_meta_state::hosts::Grant;
 use mooseng_net::proto::hosts::{RevokeIdentityRequest, revoke_identity_request};
 use std::time::Duration;
 

@@ -5,8 +5,8 @@ use crate::cli::host::{HostConfig, HostFiles, check_usable, failure_at, uses_sys
 use crate::cli::meta::SECTION;
 use crate::settings::RoleSettings;
 use mooseng_core::placement::host_of;
-use mooseng_meta::server::NewGroupConfig;
-use mooseng_meta::state::State;
+use mooseng_meta_server::NewGroupConfig;
+use mooseng_meta_state::State;
 use std::path::Path;
 use toml::Value;
 

@@ -5,9 +5,9 @@ use crate::cli::failure::CliError;
 use crate::cli::process::create_data_dir;
 use crate::machine::RealEnv;
 use mooseng_core::id::ClusterId;
-use mooseng_meta::hosts::NewHost;
-use mooseng_meta::server::{CertificateConfig, Founding};
-use mooseng_meta::state::StateConfig;
+use mooseng_meta_server::{CertificateConfig, Founding};
+use mooseng_meta_state::StateConfig;
+use mooseng_meta_state::hosts::NewHost;
 use mooseng_storage::JournalConfig;
 
 /// The address of all hosts.

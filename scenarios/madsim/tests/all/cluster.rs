@@ -6,8 +6,8 @@ use mooseng_core::event::Event;
 use mooseng_core::id::{ClusterId, GroupId, ReplicaId, ServerId};
 use mooseng_core::identity::Principal;
 use mooseng_madsim::{Host, MadEnv, MadWorld};
-use mooseng_meta::server::{self, FormatConfig, MetaServerConfig};
-use mooseng_meta::state::StateConfig;
+use mooseng_meta_server::{self as server, FormatConfig, MetaServerConfig};
+use mooseng_meta_state::StateConfig;
 use mooseng_storage::JournalConfig;
 use std::time::Duration;
 

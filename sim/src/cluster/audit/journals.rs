@@ -4,8 +4,8 @@
 use crate::plan::NodeName;
 use bytes::Bytes;
 use mooseng_core::id::GroupId;
-use mooseng_meta::group::records::{GroupRecord, decode};
-use mooseng_meta::group::recovery::{Recovery, recover};
+use mooseng_meta_raft::records::{GroupRecord, decode};
+use mooseng_meta_raft::recovery::{Recovery, recover};
 use mooseng_storage::{JournalChange, StreamId};
 use std::collections::BTreeMap;
 

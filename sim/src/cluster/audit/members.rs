@@ -4,8 +4,8 @@
 use crate::plan::NodeName;
 use bytes::Bytes;
 use mooseng_core::id::{GroupId, ReplicaId};
-use mooseng_meta::group::Members;
-use mooseng_meta::group::records::{GroupRecord, decode};
+use mooseng_meta_raft::Members;
+use mooseng_meta_raft::records::{GroupRecord, decode};
 use mooseng_storage::{JournalChange, StreamId};
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -4,8 +4,8 @@
 
 use super::{Program, Selected, Workload};
 use crate::cluster::monitor::Monitor;
-use crate::cluster::servers::{GROUP, versions};
-use crate::cluster::{ClusterRun, chunks, servers};
+use crate::cluster::servers::{self, GROUP, versions};
+use crate::cluster::{ClusterRun, chunks};
 use crate::machine::simulated::Simulated;
 use crate::oracle::Fact;
 use crate::oracle::rights::{Attack, Attacker, FORGED_TERM, Outcome};
@@ -16,7 +16,7 @@ use mooseng_core::id::{ClusterId, ServerId};
 use mooseng_core::identity::{CertificateAuthority, Claims, Principal, Role, Validity};
 use mooseng_core::random::Rng;
 use mooseng_core::time::{Instant, WallTime};
-use mooseng_meta::group::driver::inquire::parse_reply;
+use mooseng_meta_raft::driver::inquire::parse_reply;
 use mooseng_net::proto::METHODS;
 use mooseng_net::proto::cluster::{
     ChunkHeartbeatRequest, ClusterClient, JoinReplicaRequest, RegisterChunkServerRequest,

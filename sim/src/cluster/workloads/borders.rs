@@ -6,8 +6,8 @@ use crate::cluster::{CLIENTS_MAX, CONVERGE_STEP, ClusterRun, PROGRESS_MAX};
 use crate::lock;
 use mooseng_core::id::{IdKind, InodeId};
 use mooseng_core::namespace::{Answer, Caller, Query};
-use mooseng_meta::query::query;
-use mooseng_meta::state::State;
+use mooseng_meta_state::State;
+use mooseng_meta_state::query::query;
 use std::collections::BTreeMap;
 
 struct Borders;

@@ -15,7 +15,7 @@ use mooseng_core::env::{Clock, Env, sleep};
 use mooseng_core::extent::SliceInfo;
 use mooseng_core::id::{GroupId, ServerId};
 use mooseng_core::time::Instant;
-use mooseng_meta::state::State;
+use mooseng_meta_state::State;
 use mooseng_net::proto::admin::{AdminClient, ClusterSetting, SetRebalanceRequest, SetSettingRequest};
 use mooseng_net::proto::drain::{
     DrainClient, DrainMode, RetireChunkServerRequest, SetDrainRequest, SetMaintenanceRequest,

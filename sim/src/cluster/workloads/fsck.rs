@@ -10,8 +10,8 @@ use crate::plan::{FsckRuns, WIRE_VERSION};
 use mooseng_core::env::sleep;
 use mooseng_core::id::GroupId;
 use mooseng_core::time::Instant;
-use mooseng_meta::backup::LeaderClient;
-use mooseng_meta::fsck::{self, FindingKind};
+use mooseng_meta_server::backup::LeaderClient;
+use mooseng_meta_server::fsck::{self, FindingKind};
 use mooseng_net::rpc::{ChannelConfig, Channels};
 use std::time::Duration;
 

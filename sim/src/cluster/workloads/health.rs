@@ -10,7 +10,7 @@ use crate::oracle::operators::{DataLoss, OperatorFact};
 use crate::plan::WIRE_VERSION;
 use mooseng_core::env::{Clock, Env};
 use mooseng_core::id::{GroupId, InodeId};
-use mooseng_meta::state::State;
+use mooseng_meta_state::State;
 use mooseng_net::proto::admin::{AdminClient, FileFilter, FindFilesRequest, HealthRequest};
 use mooseng_net::rpc::{Channel, ChannelConfig};
 use std::collections::{BTreeMap, BTreeSet};

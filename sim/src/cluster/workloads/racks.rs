@@ -8,7 +8,7 @@ use crate::oracle::racks::find_crowded;
 use crate::plan::FaultBudget;
 use mooseng_core::extent::SliceInfo;
 use mooseng_core::id::GroupId;
-use mooseng_meta::state::State;
+use mooseng_meta_state::State;
 
 struct Racks;
 

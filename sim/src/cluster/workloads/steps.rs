@@ -15,7 +15,7 @@ use crate::plan::FaultBudget;
 use mooseng_core::id::InodeId;
 use mooseng_core::random;
 use mooseng_core::time::Instant;
-use mooseng_meta::state::State;
+use mooseng_meta_state::State;
 use std::time::Duration;
 
 /// Max time for compaction workers to finish their jobs.

@@ -4,7 +4,7 @@ use super::{Replica, Role};
 use crate::components::{Checked, ensure};
 use mooseng_core::id::{ReplicaId, ServerId};
 use mooseng_core::random::Rng;
-use mooseng_meta::group::members::{MEMBERS_MAX, MemberChange, Members, decode_newcomers, validate};
+use mooseng_meta_raft::members::{MEMBERS_MAX, MemberChange, Members, decode_newcomers, validate};
 use raft::eraftpb::{ConfChangeTransition, ConfChangeV2, ConfState};
 use raft::{Changer, ProgressTracker};
 use rand_chacha::ChaCha8Rng;

@@ -3,8 +3,8 @@
 
 use super::{Replica, Role};
 use mooseng_core::id::{ReplicaId, ServerId};
-use mooseng_meta::group::members::ReplicaLiveness::{Alive, Dead, Silent};
-use mooseng_meta::group::members::{MemberChange, Roster};
+use mooseng_meta_raft::members::ReplicaLiveness::{Alive, Dead, Silent};
+use mooseng_meta_raft::members::{MemberChange, Roster};
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 

@@ -22,11 +22,13 @@ use mooseng_core::identity::Principal;
 use mooseng_core::namespace::Op;
 use mooseng_core::random::Rng;
 use mooseng_core::time::Instant;
-use mooseng_meta::command::{BackupCommand, CommandKind, Reply};
-use mooseng_meta::files::FileServiceHandle;
-use mooseng_meta::registry::ServerSpace;
-use mooseng_meta::server::{self, FormatConfig, MaintenanceConfig, MetaServerConfig, NewGroupConfig, Tap};
-use mooseng_meta::state::{State, StateConfig};
+use mooseng_meta_maintenance::registry::ServerSpace;
+use mooseng_meta_server::{
+    self as server, FormatConfig, MaintenanceConfig, MetaServerConfig, NewGroupConfig, Tap,
+};
+use mooseng_meta_service::FileServiceHandle;
+use mooseng_meta_state::command::{BackupCommand, CommandKind, Reply};
+use mooseng_meta_state::{State, StateConfig};
 use mooseng_net::proto::admin::{AdminClient, HealthRequest};
 use mooseng_net::proto::cluster::{ChunkServersRequest, ClusterClient, RegisterChunkServerRequest};
 use mooseng_net::rpc::{Channel, Channels};

@@ -3,7 +3,7 @@
 use super::rules::View;
 use mooseng_core::id::{ServerId, SliceId};
 use mooseng_core::time::Instant;
-use mooseng_meta::repair::{Order, Reason};
+use mooseng_meta_maintenance::repair::{Order, Reason};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 

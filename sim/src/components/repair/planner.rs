@@ -10,12 +10,12 @@ use super::{Checked, Trial, draw_weights, ensure, one_in, pick_ms, same, same_ea
 use mooseng_core::id::{PartId, ServerId};
 use mooseng_core::random::Rng;
 use mooseng_core::time::Instant;
-use mooseng_meta::command::{CommandKind, Reply};
-use mooseng_meta::registry::ServerLiveness;
-use mooseng_meta::repair::{
+use mooseng_meta_maintenance::registry::ServerLiveness;
+use mooseng_meta_maintenance::repair::{
     self, DrainCounter, DrainCounts, Failures, Order, RebalancePass, RepairPass, RepairSpeed, StillNeeded,
     Survivors,
 };
+use mooseng_meta_state::command::{CommandKind, Reply};
 use rand_chacha::ChaCha8Rng;
 use std::collections::BTreeMap;
 use std::time::Duration;

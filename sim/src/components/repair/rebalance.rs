@@ -4,9 +4,9 @@ use super::passes::{FailureHistory, repeats_batch};
 use super::rules::{View, located, part_bytes};
 use mooseng_core::id::{ServerId, SliceId};
 use mooseng_core::namespace::SliceInfo;
-use mooseng_meta::command::RebalanceChange;
-use mooseng_meta::registry::ServerLiveness;
-use mooseng_meta::repair::{Order, Reason};
+use mooseng_meta_maintenance::registry::ServerLiveness;
+use mooseng_meta_maintenance::repair::{Order, Reason};
+use mooseng_meta_state::command::RebalanceChange;
 use std::cmp::Reverse;
 
 /// A multiple of the size of every disk.

@@ -7,11 +7,11 @@ use super::{Checked, Trial, draw_weights, ensure, one_in, pick_any, pick_ms, sam
 use mooseng_core::id::{GroupId, PartId, ServerId, Slot};
 use mooseng_core::random::Rng;
 use mooseng_core::time::{Instant, WallTime};
-use mooseng_meta::command::{CommandKind, ModeChange};
-use mooseng_meta::generation;
-use mooseng_meta::registry::ServerLiveness::{Alive, Lost, Silent};
-use mooseng_meta::registry::{Heartbeat, Registry, RegistryConfig, RootReport, ServerSpace};
-use mooseng_meta::state::{Maintenance, State};
+use mooseng_meta_maintenance::registry::ServerLiveness::{Alive, Lost, Silent};
+use mooseng_meta_maintenance::registry::{Heartbeat, Registry, RegistryConfig, RootReport, ServerSpace};
+use mooseng_meta_state::backup::generation;
+use mooseng_meta_state::command::{CommandKind, ModeChange};
+use mooseng_meta_state::{Maintenance, State};
 use mooseng_net::proto::groups::DamageReceipt;
 use rand_chacha::ChaCha8Rng;
 use std::collections::{BTreeMap, BTreeSet};

@@ -4,11 +4,12 @@ use super::passes::FailureHistory;
 use super::placement::best_score;
 use mooseng_core::id::{GroupId, PartId, ServerId, SliceId};
 use mooseng_core::namespace::SliceInfo;
+use mooseng_core::setting::Drain;
 use mooseng_core::time::Instant;
-use mooseng_meta::registry::Registry;
-use mooseng_meta::registry::ServerLiveness::{self, Alive, Lost, Silent};
-use mooseng_meta::repair::{Order, Reason, RepairPlan};
-use mooseng_meta::state::{Drain, State};
+use mooseng_meta_maintenance::registry::Registry;
+use mooseng_meta_maintenance::registry::ServerLiveness::{self, Alive, Lost, Silent};
+use mooseng_meta_maintenance::repair::{Order, Reason, RepairPlan};
+use mooseng_meta_state::State;
 use std::collections::BTreeSet;
 
 /// A server with less free space gets no parts.

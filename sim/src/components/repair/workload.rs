@@ -5,12 +5,13 @@ use mooseng_core::class::{CHUNK_BYTES, StorageClass};
 use mooseng_core::id::{GroupId, InodeId, ServerId, SessionId, SliceId};
 use mooseng_core::namespace::{Answer, Caller, FileExtent, Name, Op, SliceInfo};
 use mooseng_core::random::Rng;
+use mooseng_core::setting::Drain;
 use mooseng_core::time::{Stamp, WallTime};
-use mooseng_meta::apply::apply;
-use mooseng_meta::command::{
+use mooseng_meta_state::apply::apply;
+use mooseng_meta_state::command::{
     Command, CommandKind, GroupCommand, ModeChange, RebalanceChange, Reply, SlotCommand,
 };
-use mooseng_meta::state::{Departure, Drain, MoveId, MoveOutcome, SlotSet, State, StateConfig};
+use mooseng_meta_state::{Departure, MoveId, MoveOutcome, SlotSet, State, StateConfig};
 use rand_chacha::ChaCha8Rng;
 
 /// A bare state, or a running server.

@@ -119,7 +119,7 @@ fn draw_call(cluster: &mut Cluster<'_>, parents: [InodeId; 2], weights: &[u32], 
 
 fn find(states: &States, parent: InodeId, number: usize) -> Option<InodeId> {
     let lookup = Query::Lookup { parent, name: name(number) };
-    states.find(|state| inode_of(&mooseng_meta::query::query(state, ROOT, &lookup)))
+    states.find(|state| inode_of(&mooseng_meta_state::query::query(state, ROOT, &lookup)))
 }
 
 fn start(cluster: &mut Cluster<'_>, clients: &[Arc<Client>; 2], call: Call, is_calm: bool) {

@@ -5,7 +5,7 @@ use crate::components::{Checked, Trial};
 use mooseng_core::id::SessionId;
 use mooseng_core::random::Rng;
 use mooseng_core::time::Instant;
-use mooseng_meta::files::contacts::Contacts;
+use mooseng_meta_service::sessions::contacts::Contacts;
 use std::collections::BTreeMap;
 use std::time::Duration;
 

@@ -8,8 +8,8 @@ use mooseng_core::id::{InodeId, SliceId};
 use mooseng_core::namespace::{CommitTerms, Op, SliceInfo};
 use mooseng_core::random::Rng;
 use mooseng_core::time::WallTime;
-use mooseng_meta::files::inline_budget::{drop_bytes, fits_uncertain_commit, inline_memory, is_safe};
-use mooseng_meta::state::INLINE_RECORD_BYTES;
+use mooseng_meta_state::INLINE_RECORD_BYTES;
+use mooseng_meta_state::data::inline_budget::{drop_bytes, fits_uncertain_commit, inline_memory, is_safe};
 
 pub(super) fn play(Trial { rng, log, .. }: &mut Trial) -> Checked {
     let (mut slices, mut memory, mut losses) = (Vec::new(), 0, 0);

@@ -12,11 +12,11 @@ use mooseng_core::lease::Poll;
 use mooseng_core::limit;
 use mooseng_core::namespace::{AttrChange, Op, RenameMode};
 use mooseng_core::random::Rng;
-use mooseng_meta::files::leases::{
+use mooseng_meta_service::leases::{
     ClientChange, LEASES_MAX, LeaseTable, LeasesConfig, PollAction, RECALLS_MAX, Recalls,
 };
-use mooseng_meta::files::opens::{OpenUpdate, Opens};
-use mooseng_meta::state::State;
+use mooseng_meta_service::sessions::opens::{OpenUpdate, Opens};
+use mooseng_meta_state::State;
 use rand_chacha::ChaCha8Rng;
 use std::collections::BTreeSet;
 use std::time::Duration;

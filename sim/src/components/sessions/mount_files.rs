@@ -7,7 +7,7 @@ use mooseng_client::mount::{AccessMode, FsError, HandleId, Reserve, Seek, WriteM
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Answer, AttrChange, Query, Refusal};
 use mooseng_core::random::Rng;
-use mooseng_meta::query::query;
+use mooseng_meta_state::query::query;
 use rand_chacha::ChaCha8Rng;
 
 #[derive(Default)]

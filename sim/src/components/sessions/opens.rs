@@ -6,7 +6,7 @@ use crate::components::{Checked, Trial};
 use mooseng_core::id::{InodeId, SessionId};
 use mooseng_core::namespace::{OPENS_MAX, Refusal};
 use mooseng_core::random::Rng;
-use mooseng_meta::files::opens::{AttachTarget, OpenUpdate, Opens};
+use mooseng_meta_service::sessions::opens::{AttachTarget, OpenUpdate, Opens};
 use rand_chacha::ChaCha8Rng;
 use std::collections::{BTreeMap, BTreeSet};
 

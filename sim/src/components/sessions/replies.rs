@@ -8,9 +8,9 @@ use mooseng_core::id::{GroupId, InodeId, SessionId};
 use mooseng_core::limit;
 use mooseng_core::namespace::{LockKind, LockOwner, Op, Outcome, Refusal, RequestFate};
 use mooseng_core::random::Rng;
-use mooseng_meta::command::{Applied, CommandKind, Effect, GroupCommand, Reply};
-use mooseng_meta::files::expired::ExpiredSessions;
-use mooseng_meta::state::{State, StateConfig};
+use mooseng_meta_service::sessions::expired::ExpiredSessions;
+use mooseng_meta_state::command::{Applied, CommandKind, Effect, GroupCommand, Reply};
+use mooseng_meta_state::{State, StateConfig};
 use rand_chacha::ChaCha8Rng;
 use std::collections::BTreeMap;
 

@@ -9,9 +9,9 @@ use mooseng_core::namespace::{
 };
 use mooseng_core::random::Rng;
 use mooseng_core::time::{Stamp, WallTime};
-use mooseng_meta::apply::apply;
-use mooseng_meta::command::{Applied, Command, CommandKind, Reply};
-use mooseng_meta::state::{State, StateConfig};
+use mooseng_meta_state::apply::apply;
+use mooseng_meta_state::command::{Applied, Command, CommandKind, Reply};
+use mooseng_meta_state::{State, StateConfig};
 use rand_chacha::ChaCha8Rng;
 use std::time::Duration;
 

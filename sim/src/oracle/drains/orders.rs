@@ -4,8 +4,8 @@ use super::in_rack;
 use crate::oracle::repair_order::{AMPLE_BYTES, PlannedRound};
 use mooseng_core::extent::SliceInfo;
 use mooseng_core::id::{PartId, ServerId};
-use mooseng_meta::registry::ServerLiveness;
-use mooseng_meta::state::Drain;
+use mooseng_core::setting::Drain;
+use mooseng_meta_maintenance::registry::ServerLiveness;
 
 pub(super) fn check(round: &PlannedRound) -> Result<(), String> {
     if round.modes.is_empty() {

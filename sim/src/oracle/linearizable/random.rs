@@ -2,15 +2,15 @@
 //! altered, the search must give the same result with and without partitioning.
 
 use super::partition::{Partition, partition};
-use super::search::search_partition;
-use super::{SearchResult, search, witness};
+use super::search::{self, search_partition};
+use super::{SearchResult, witness};
 use crate::history::{CallInput, CommitLog, Committed, Ending, History, Operation, RequestId};
 use crate::model::agreement::{OpGenerator, RealShard};
 use mooseng_core::namespace::{Answer, Caller, Outcome, Refusal};
 use mooseng_core::random::{self, Rng};
 use mooseng_core::time::Instant;
-use mooseng_meta::query::query;
-use mooseng_meta::state::StateConfig;
+use mooseng_meta_state::StateConfig;
+use mooseng_meta_state::query::query;
 
 const STEPS_MAX: usize = 200_000;
 const LINKS_MAX: u32 = 6;

@@ -9,7 +9,7 @@ use crate::plan::NodeName;
 use mooseng_core::id::{IdKind, InodeId, ReplicaId, SessionId};
 use mooseng_core::namespace::{Answer, Attr, Caller, FileKind, Op, Outcome, Query, Refusal};
 use mooseng_core::time::{Instant, Stamp, WallTime};
-use mooseng_meta::command::{Applied, Command, Reply};
+use mooseng_meta_state::command::{Applied, Command, Reply};
 use std::time::Duration;
 
 const ROOT: InodeId = InodeId::ROOT;

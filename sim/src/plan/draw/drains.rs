@@ -5,7 +5,7 @@ use super::outages::{START_MS, Scene, WRITTEN_MS, read_all};
 use crate::machine::Fault;
 use crate::plan::{Action, Harm, NodeName, Plan, Step, StepPath, Weights, harm};
 use mooseng_core::random::{self, Rng};
-use mooseng_meta::state::{Drain, Setting};
+use mooseng_core::setting::{Drain, Setting};
 use std::time::Duration;
 
 /// In a scene, this client is the operator.

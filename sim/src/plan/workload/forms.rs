@@ -7,7 +7,7 @@ use super::syntax::{
 };
 use super::{Action, MODE_DIRECTORY, MODE_FILE};
 use mooseng_core::namespace::{FileKind, Op, Query, RenameMode, XattrMode};
-use mooseng_meta::state::{Drain, Setting};
+use mooseng_core::setting::{Drain, Setting};
 use std::fmt;
 
 /// A type whose variants have text forms.

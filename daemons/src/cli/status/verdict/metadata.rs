@@ -8,7 +8,7 @@ use crate::cli::status::summaries;
 use crate::cli::status::survey::{MetaReplies, Survey};
 use crate::machine::FOREIGN_SERVER;
 use mooseng_core::id::ClusterId;
-use mooseng_meta::group::hash_vote::TIE_REMEDY;
+use mooseng_meta_raft::hash_vote::TIE_REMEDY;
 use mooseng_net::proto::admin::MemberHealth;
 use mooseng_net::proto::cluster::{DiskSpaceLevel, GroupStatus, StatusReply};
 use mooseng_net::proto::hosts::{HostStage, HostStatus, RotationStatusReply};

@@ -4,8 +4,8 @@ use super::PROMISE;
 use crate::cluster::record::RunRecord;
 use crate::lock;
 use mooseng_core::namespace::{Answer, Op};
-use mooseng_meta::command::{CommandKind, Reply};
-use mooseng_meta::files::ApplyHook;
+use mooseng_meta_service::ApplyHook;
+use mooseng_meta_state::command::{CommandKind, Reply};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 

@@ -12,7 +12,7 @@ use crate::machine::Fault;
 use crate::plan::{Disaster, NodeName};
 use mooseng_core::env::Env;
 use mooseng_core::random::Rng;
-use mooseng_meta::server::Survivor;
+use mooseng_meta_server::Survivor;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;

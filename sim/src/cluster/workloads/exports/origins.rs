@@ -2,7 +2,7 @@
 
 use mooseng_core::id::{InodeId, SliceId};
 use mooseng_core::namespace::{FileExtent, Op};
-use mooseng_meta::state::State;
+use mooseng_meta_state::State;
 use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Default)]

@@ -10,7 +10,7 @@ use mooseng_core::export::{Export, ExportRule, Operation, Operations, Squash};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Answer, Attr, Caller, Name, Op, Query, RenameMode};
 use mooseng_core::time::Instant;
-use mooseng_meta::exports::REACH_LIFETIME;
+use mooseng_meta_state::exports::reach::REACH_LIFETIME;
 use mooseng_net::proto::exports::{ExportsClient, GrantExportRequest, RevokeExportRequest};
 use mooseng_net::rpc::{CallError, Channel, ChannelConfig};
 use std::time::Duration;

@@ -2,8 +2,8 @@
 
 use super::{Checked, HostsRun, POLL_INTERVAL};
 use mooseng_core::id::GroupId;
-use mooseng_meta::group::Members;
-use mooseng_meta::group::handle::GroupView;
+use mooseng_meta_raft::Members;
+use mooseng_meta_raft::handle::GroupView;
 use mooseng_net::proto::groups::{AddGroupRequest, LayoutClient};
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -14,7 +14,7 @@ use mooseng_core::env::{Address, Authority, Env, Net, sleep};
 use mooseng_core::id::ServerId;
 use mooseng_core::identity::{Credential, MasterKey};
 use mooseng_core::random::Rng;
-use mooseng_meta::server::{CertificateConfig, MasterKeyStore, MetaServerConfig};
+use mooseng_meta_server::{CertificateConfig, MasterKeyStore, MetaServerConfig};
 use mooseng_net::hosts::{self, CredentialStore, Enrolment, LeaderError, LeaderRoute, Token, random_bytes};
 use mooseng_net::proto::hosts::JoiningHost;
 use mooseng_net::rpc::ChannelConfig;

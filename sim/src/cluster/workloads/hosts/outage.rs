@@ -10,7 +10,7 @@ use mooseng_core::env::Authority;
 use mooseng_core::identity::{Claims, Credential, Validity};
 use mooseng_core::random::Rng;
 use mooseng_core::time::WallTime;
-use mooseng_meta::server::CertificateConfig;
+use mooseng_meta_server::CertificateConfig;
 use std::time::Duration;
 
 const HOUR: Duration = Duration::from_secs(3_600);

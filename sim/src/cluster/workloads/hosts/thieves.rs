@@ -7,7 +7,7 @@ use crate::machine::Simulated;
 use futures::future::join_all;
 use mooseng_core::env::{Address, Authority, Clock, Net, timeout};
 use mooseng_core::identity::{Credential, Principal, Role};
-use mooseng_meta::hosts::Grant;
+use mooseng_meta_state::hosts::Grant;
 use mooseng_net::hosts::{self, Token, TokenSecret, random_bytes};
 use mooseng_net::proto::chunk::{ChunkClient, ChunkStatusRequest};
 use mooseng_net::proto::cluster::{ClusterClient, StatusRequest};

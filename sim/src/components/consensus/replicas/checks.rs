@@ -8,9 +8,9 @@ use bytes::Bytes;
 use mooseng_core::id::ReplicaId;
 use mooseng_core::random::Rng;
 use mooseng_core::time::Instant;
-use mooseng_meta::group::Members;
-use mooseng_meta::group::ambiguity::{LogEnd, ReplicaHealth};
-use mooseng_meta::group::replica::{Notice, OutgoingMessage, Output, Stepped};
+use mooseng_meta_raft::Members;
+use mooseng_meta_raft::ambiguity::{LogEnd, ReplicaHealth};
+use mooseng_meta_raft::replica::{Notice, OutgoingMessage, Output, Stepped};
 use protobuf::Message as _;
 use raft::eraftpb::{ConfChangeType, ConfChangeV2, Entry, EntryType, Message, MessageType as Kind};
 use std::collections::BTreeMap;
@@ -69,7 +69,7 @@ impl Process {
         self.replica.inquired_members().is_some()
     }
 
-    /// Point 5 of the safety argument in [`mooseng_meta::group::ambiguity`].
+    /// Point 5 of the safety argument in [`mooseng_meta_raft::ambiguity`].
     fn may_have_counted(&self) -> bool {
         let unapplied = self.replica.applied() + 1..self.replica.last();
         self.replica.members().votes(self.replica.id())

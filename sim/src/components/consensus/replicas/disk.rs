@@ -4,10 +4,10 @@ use super::GROUP;
 use crate::components::consensus::same;
 use crate::components::{Checked, ensure};
 use bytes::Bytes;
-use mooseng_meta::group::Members;
-use mooseng_meta::group::ambiguity::LogEnd;
-use mooseng_meta::group::records::{GroupRecord, decode};
-use mooseng_meta::group::recovery::{RecoveredReplica, Recovery, recover};
+use mooseng_meta_raft::Members;
+use mooseng_meta_raft::ambiguity::LogEnd;
+use mooseng_meta_raft::records::{GroupRecord, decode};
+use mooseng_meta_raft::recovery::{RecoveredReplica, Recovery, recover};
 use raft::eraftpb::{Entry, HardState};
 
 #[derive(Clone, Default)]

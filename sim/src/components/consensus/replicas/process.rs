@@ -9,10 +9,10 @@ use bytes::Bytes;
 use mooseng_core::id::{ReplicaId, ServerId};
 use mooseng_core::random::Rng;
 use mooseng_core::time::Instant;
-use mooseng_meta::group::log::Offer;
-use mooseng_meta::group::members::{MemberChange, Newcomer};
-use mooseng_meta::group::replica::{OutgoingMessage, SnapshotFetch, Stepped};
-use mooseng_meta::group::{Members, Replica};
+use mooseng_meta_raft::log::Offer;
+use mooseng_meta_raft::members::{MemberChange, Newcomer};
+use mooseng_meta_raft::replica::{OutgoingMessage, SnapshotFetch, Stepped};
+use mooseng_meta_raft::{Members, Replica};
 use raft::eraftpb::ConfChangeTransition::{Auto, Explicit};
 use std::collections::{BTreeMap, VecDeque};
 

@@ -11,12 +11,12 @@ use mooseng_core::env::{Address, Env};
 use mooseng_core::id::{GroupId, InodeId, SessionId};
 use mooseng_core::namespace::{Caller, Name, Op};
 use mooseng_core::random::Rng;
-use mooseng_meta::command::CommandKind;
-use mooseng_meta::group::driver::snapshots::write_image;
-use mooseng_meta::group::handle::Denied;
-use mooseng_meta::group::stream;
-use mooseng_meta::server::Survivor;
-use mooseng_meta::state::{State, StateConfig};
+use mooseng_meta_raft::driver::snapshots::write_image;
+use mooseng_meta_raft::handle::Denied;
+use mooseng_meta_raft::stream;
+use mooseng_meta_server::Survivor;
+use mooseng_meta_state::command::CommandKind;
+use mooseng_meta_state::{State, StateConfig};
 use mooseng_net::rpc::Code;
 use mooseng_storage::SnapshotReader;
 

@@ -7,8 +7,8 @@ use crate::lock;
 use crate::machine::{Fault, NodeId, OperationKind, Spot, Timing, Trigger};
 use mooseng_core::id::GroupId;
 use mooseng_core::random::Rng;
-use mooseng_meta::group::ambiguity::ReplicaHealth;
-use mooseng_meta::group::handle::Input;
+use mooseng_meta_raft::ambiguity::ReplicaHealth;
+use mooseng_meta_raft::handle::Input;
 use std::time::Duration;
 
 /// Flips a bit in one of the victim's files.

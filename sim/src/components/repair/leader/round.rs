@@ -10,13 +10,13 @@ use super::scan::Scans;
 use super::transcript::{Entry, Request, Transcript, rounded};
 use mooseng_core::id::{PartId, ServerId, SliceId};
 use mooseng_core::time::Instant;
-use mooseng_meta::collect::GarbageCollector;
-use mooseng_meta::command::{BackupCommand, CommandKind, ModeChange};
-use mooseng_meta::inventory::is_assigned;
-use mooseng_meta::registry::{Registry, ServerLiveness};
-use mooseng_meta::repair::{Order, Reason, RepairRound, SliceCounts};
-use mooseng_meta::server::MaintenanceConfig;
-use mooseng_meta::state::State;
+use mooseng_meta_maintenance::collect::GarbageCollector;
+use mooseng_meta_maintenance::inventory::is_assigned;
+use mooseng_meta_maintenance::registry::{Registry, ServerLiveness};
+use mooseng_meta_maintenance::repair::{Order, Reason, RepairRound, SliceCounts};
+use mooseng_meta_server::MaintenanceConfig;
+use mooseng_meta_state::State;
+use mooseng_meta_state::command::{BackupCommand, CommandKind, ModeChange};
 use mooseng_net::proto::admin::{RebalanceReport, RebalanceState};
 use mooseng_net::proto::chunk::{
     DeletePartsRequest, PartName, PartOutcome, PartSource, RebuildMark, RebuildPartRequest,

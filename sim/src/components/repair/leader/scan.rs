@@ -10,10 +10,10 @@ use mooseng_core::id::{PartId, ServerId};
 use mooseng_core::limit;
 use mooseng_core::namespace::SliceInfo;
 use mooseng_core::time::Instant;
-use mooseng_meta::command::CommandKind;
-use mooseng_meta::inventory::{self, Findings, InventoryPage, ListedPart, StrayTracker};
-use mooseng_meta::registry::ServerLiveness::{Alive, Lost};
-use mooseng_meta::repair::{Order, Reason};
+use mooseng_meta_maintenance::inventory::{self, Findings, InventoryPage, ListedPart, StrayTracker};
+use mooseng_meta_maintenance::registry::ServerLiveness::{Alive, Lost};
+use mooseng_meta_maintenance::repair::{Order, Reason};
+use mooseng_meta_state::command::CommandKind;
 use mooseng_net::proto::chunk::{InventoryReply, InventoryRequest, PartName, PartOutcome, RebuildMark};
 use std::collections::{BTreeMap, BTreeSet};
 

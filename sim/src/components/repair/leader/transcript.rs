@@ -3,8 +3,8 @@
 use super::Checked;
 use mooseng_core::id::{PartId, ServerId};
 use mooseng_core::time::Instant;
-use mooseng_meta::command::{BackupCommand, CommandKind, ModeChange, RebalanceChange, Reply};
-use mooseng_meta::state::State;
+use mooseng_meta_state::State;
+use mooseng_meta_state::command::{BackupCommand, CommandKind, ModeChange, RebalanceChange, Reply};
 use mooseng_net::proto::chunk::{
     DeletePartsRequest, InventoryReply, InventoryRequest, PartOutcome, RebuildPartRequest,
 };

@@ -9,8 +9,8 @@ use mooseng_core::namespace::{
     XattrName,
 };
 use mooseng_core::random::Rng;
-use mooseng_meta::query::query;
-use mooseng_meta::state::State;
+use mooseng_meta_state::State;
+use mooseng_meta_state::query::query;
 use rand_chacha::ChaCha8Rng;
 
 pub(super) struct Workload {

@@ -4,7 +4,7 @@ use mooseng_core::id::{InodeId, SessionId};
 use mooseng_core::lease::{CLAIMS_MAX, Poll};
 use mooseng_core::limit;
 use mooseng_core::time::Instant;
-use mooseng_meta::files::leases::PollAction;
+use mooseng_meta_service::leases::PollAction;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 

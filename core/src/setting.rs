@@ -1,0 +1,77 @@
+//! What an operator can set: cluster-wide values, and the drain of a chunk server.
+
+/// Rates are in bytes per second. The numbers are in the log and in images, so a new one needs a new level.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Setting {
+    /// How fast each chunk server reads to rebuild or move parts.
+    RepairRate = 1,
+    /// How fast each chunk server verifies its parts.
+    ScrubRate = 2,
+    /// The percentage of the time in which a chunk server may rebuild parts while clients use it.
+    RepairShare = 3,
+    /// Has no effect. It is all that the format level for tests adds, so other clusters refuse it.
+    Test = 255,
+}
+
+impl Setting {
+    /// The settings that operators see.
+    pub const ALL: [Self; 3] = [Self::RepairRate, Self::ScrubRate, Self::RepairShare];
+
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::RepairRate => "repair.rate",
+            Self::ScrubRate => "scrub.rate",
+            Self::RepairShare => "repair.share",
+            Self::Test => "test.level",
+        }
+    }
+
+    /// Finds a setting by its name. The error is one line for the operator.
+    pub fn named(name: &str) -> Result<Self, String> {
+        Self::ALL.into_iter().chain([Self::Test]).find(|setting| setting.name() == name).ok_or_else(|| {
+            let shown: String = name.chars().take(64).flat_map(char::escape_debug).collect();
+            format!(
+                "name: there is no setting `{shown}`; use one of {}",
+                Self::ALL.map(Self::name).join(", ")
+            )
+        })
+    }
+
+    pub fn numbered(number: u32) -> Option<Self> {
+        Self::ALL.into_iter().chain([Self::Test]).find(|setting| *setting as u32 == number)
+    }
+
+    /// The lowest valid value in MiB/s or percent, and the harm of a lower one.
+    pub fn lower_bound(self) -> (u64, &'static str) {
+        match self {
+            Self::RepairRate => (4, "would nearly stop repair"),
+            Self::ScrubRate => (1, "would nearly stop scrubbing"),
+            Self::RepairShare => (1, "would stop repair"),
+            Self::Test => (0, "has no effect"),
+        }
+    }
+
+    /// Validates a value. The error is one line for the operator.
+    pub fn check(self, value: u64) -> Result<(), String> {
+        let (name, (min, harm)) = (self.name(), self.lower_bound());
+        match self {
+            Self::RepairShare if !(min..=100).contains(&value) => {
+                Err(format!("{name}: {value}% is out of range; use {min}% to 100%"))
+            }
+            Self::RepairRate | Self::ScrubRate if value < min << 20 => {
+                Err(format!("{name}: {value} bytes per second {harm}; use {min}MiB/s or more"))
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+/// Whether a server's parts move to other servers.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum Drain {
+    #[default]
+    Off,
+    /// A part moves only if its slice stays as widely spread over racks and hosts.
+    KeepSpread,
+    IgnoreRacks,
+}

@@ -1,0 +1,136 @@
+//! Plans which inline slices move to chunk servers next. Slices wait a few seconds, because many are
+//! overwritten in that time. While they use more than half of their budget, they do not wait.
+//!
+//! A job takes slices of one slot and storage class, from any files, so that many small writes become one
+//! slice. If the cluster has exports, it takes those of one file only, and a slice that files share alone. Otherwise
+//! the new slice would be mixed, and would have to be copied again.
+
+use super::{CompactionConfig, CompactionJob};
+use mooseng_core::class::StorageClass;
+use mooseng_core::id::{InodeId, SliceId, Slot};
+use mooseng_core::namespace::SliceInfo;
+use mooseng_core::plant;
+use mooseng_core::time::Instant;
+use mooseng_meta_state::{SliceState, State};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
+
+/// Samples of the applied index per `inline_age`.
+const SAMPLES: u32 = 4;
+/// Max extents that refer to a job's slices, unless one slice alone has more: applying the job updates each
+/// of them.
+const EXTENTS_MAX: u32 = 4_096;
+/// Backoff after two jobs in a row have failed.
+const BACKOFF: Duration = Duration::from_secs(10);
+
+/// The state of the scan for inline slices.
+#[derive(Default)]
+pub(super) struct InlinePlanner {
+    /// The applied index at various times. A slice committed up to that index is at least as old as the
+    /// sample.
+    samples: VecDeque<(Instant, u64)>,
+    after: Option<SliceId>,
+    /// Finished jobs, successful or not.
+    ended: Vec<(StorageClass, BTreeSet<SliceId>)>,
+    /// Storage classes whose last job failed, and when their backoff ends.
+    failed: BTreeMap<StorageClass, Instant>,
+}
+
+/// The slot and class that all slices of a job share, and a file in that slot.
+struct JobScope {
+    slot: Slot,
+    class: StorageClass,
+    inode: InodeId,
+}
+
+impl InlinePlanner {
+    pub(super) fn ended(&mut self, class: StorageClass, slices: BTreeSet<SliceId>) {
+        self.ended.push((class, slices));
+    }
+
+    /// Backs off after failed jobs: those whose slices are still inline. If disks are full or the class needs
+    /// more chunk servers, the next job would fail too, which can take a worker half a minute.
+    pub(super) fn check_results(&mut self, state: &State, now: Instant) {
+        for (class, slices) in std::mem::take(&mut self.ended) {
+            if slices.iter().any(|slice| state.slice_state(*slice) == SliceState::Inline) {
+                // No backoff the first time: a file may have been removed concurrently.
+                let pause = if self.failed.contains_key(&class) { BACKOFF } else { Duration::ZERO };
+                self.failed.insert(class, now + pause);
+            } else {
+                self.failed.remove(&class);
+            }
+        }
+    }
+
+    /// Slices that were committed up to this index are old enough.
+    fn committed_max(&mut self, config: &CompactionConfig, state: &State, now: Instant) -> Option<u64> {
+        let age = config.inline_age;
+        if self.samples.back().is_none_or(|(time, _)| now >= *time + age / SAMPLES) {
+            self.samples.push_back((now, state.applied()));
+        }
+        // Use the newest sample that is old enough.
+        while self.samples.get(1).is_some_and(|(time, _)| now >= *time + age) {
+            self.samples.pop_front();
+        }
+        if state.inline_memory() > config.inline_bytes_urgent {
+            return Some(state.applied());
+        }
+        self.samples.front().filter(|(time, _)| now >= *time + age).map(|(_, index)| *index)
+    }
+
+    /// Builds a job, not yet numbered. `None` if no inline slice is old enough.
+    pub(super) fn job(
+        &mut self,
+        config: &CompactionConfig,
+        state: &State,
+        now: Instant,
+        is_assigned: impl Fn(SliceId) -> bool,
+    ) -> Option<CompactionJob> {
+        let committed_max = self.committed_max(config, state, now)?;
+        let after = self.after;
+        let keeps_files_apart = state.exports.len() > 0 && plant!("files-share-a-slice", true, false);
+        let rest = state.inline_from(after).filter(|(slice, _)| Some(*slice) > after);
+        let before = state.inline_from(None).take_while(|(slice, _)| Some(*slice) <= after);
+        let (mut scope, mut slices) = (None::<JobScope>, Vec::<SliceInfo>::new());
+        let (mut bytes, mut extents) = (0, 0);
+        for (slice, committed) in rest.chain(before).take(config.scan_max) {
+            self.after = Some(slice);
+            let Some(live) = state.live.get(&slice) else { continue };
+            let has_failed = self.failed.get(&live.class).is_some_and(|until| now < *until);
+            if committed > committed_max || has_failed || is_assigned(slice) {
+                continue;
+            }
+            let is_alone = keeps_files_apart && state.slice_marks.get(&slice).is_some();
+            match &scope {
+                Some(scope) if scope.slot != slice.slot() => break,
+                Some(scope) if scope.class != live.class || is_alone => continue,
+                Some(scope) if keeps_files_apart && state.file_of_inline(slice) != Some(scope.inode) => {
+                    continue;
+                }
+                Some(_) => {}
+                None => {
+                    // A slice without a file is about to be deleted.
+                    let Some(inode) = state.file_of_inline(slice) else { continue };
+                    scope = Some(JobScope { slot: slice.slot(), class: live.class, inode });
+                }
+            }
+            (bytes, extents) = (bytes + live.length, extents + live.extents);
+            let is_full = bytes > config.bytes_max || extents > EXTENTS_MAX;
+            if is_full && !slices.is_empty() {
+                break;
+            }
+            slices.extend(state.slice(slice));
+            if slices.len() == config.extents_max || is_alone {
+                break;
+            }
+        }
+        let JobScope { class, inode, .. } = scope?;
+        if let Some(until) = self.failed.get_mut(&class) {
+            // Only one worker tests whether the class can be stored again.
+            *until = now + config.job_max;
+        }
+        // Resume after the last slice taken: the scan may have skipped others, for instance of another class.
+        self.after = slices.last().map(|info| info.slice);
+        Some(CompactionJob { number: 0, inode, class, extents: Vec::new(), slices })
+    }
+}

@@ -1,0 +1,210 @@
+//! Which slices can be read now, and how many further losses they survive. A part on a silent server counts as
+//! missing at once. [`crate::repair`] differs: it waits until the server is lost.
+//!
+//! Pure. Only operators use the results; no decision of the cluster depends on them.
+
+mod sum;
+#[cfg(test)]
+mod tests;
+mod walk;
+
+pub use sum::sum;
+pub use walk::{FoundFiles, TreePosition, find_files};
+
+use crate::registry::{Registry, ServerLiveness};
+use crate::repair::{DrainCounter, DrainCounts};
+use mooseng_core::id::{PartId, ServerId, SliceId};
+use mooseng_core::namespace::SliceInfo;
+use mooseng_core::setting::Drain;
+use mooseng_core::time::Instant;
+use mooseng_meta_state::State;
+use std::collections::{BTreeMap, BTreeSet};
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum SliceHealth {
+    Complete,
+    /// Parts are missing, and the slice survives another loss.
+    UnderReplicated,
+    /// Parts are missing, and the slice survives no further loss.
+    AtRisk,
+    /// Unreadable until a silent server returns.
+    Unavailable,
+    /// Unreadable even then.
+    Lost,
+}
+
+impl SliceHealth {
+    pub fn is_unreadable(self) -> bool {
+        matches!(self, Self::Unavailable | Self::Lost)
+    }
+}
+
+/// The leader's knowledge of the chunk servers at one time.
+pub struct HealthView {
+    registry: Registry,
+    now: Instant,
+    servers: BTreeMap<ServerId, ServerLiveness>,
+    alive: usize,
+    /// The servers that count as silent only because they are in maintenance.
+    away: BTreeSet<ServerId>,
+    drains: DrainCounter,
+}
+
+impl HealthView {
+    /// Returns `None` while a new leader waits for a first heartbeat. It cannot judge that server's parts yet.
+    pub fn new(state: &State, registry: Registry, now: Instant) -> Option<Self> {
+        if !state.servers_with_parts().all(|server| registry.knows(server)) {
+            return None;
+        }
+        let known = |(server, _)| Some((server, registry.known_liveness(server, now)?));
+        let mut servers: BTreeMap<_, _> = state.chunk_servers().map(known).collect::<Option<_>>()?;
+        let mut away = BTreeSet::new();
+        for (server, liveness) in &mut servers {
+            let shown = liveness.during(state.server_mode(*server));
+            away.extend((std::mem::replace(liveness, shown) != shown).then_some(*server));
+        }
+        let alive = servers.values().filter(|liveness| **liveness == ServerLiveness::Alive).count();
+        let drains = DrainCounter::new(state, &registry, now);
+        Some(Self { registry, now, servers, alive, away, drains })
+    }
+
+    /// The servers of the parts that are not known to be damaged.
+    fn intact(&self, info: &SliceInfo) -> impl Iterator<Item = ServerId> {
+        (0..).zip(&info.parts).filter_map(|(index, server)| {
+            server.filter(|server| !self.registry.is_damaged(PartId { slice: info.slice, index }, *server))
+        })
+    }
+
+    /// Counts the intact parts on live servers, and those on silent servers.
+    fn parts(&self, info: &SliceInfo) -> (usize, usize) {
+        let (mut usable, mut silent) = (0, 0);
+        for server in self.intact(info) {
+            match self.servers.get(&server) {
+                Some(ServerLiveness::Alive) => usable += 1,
+                Some(ServerLiveness::Silent) => silent += 1,
+                Some(ServerLiveness::Lost) | None => {}
+            }
+        }
+        (usable, silent)
+    }
+
+    /// How many parts of a readable slice repair rebuilds.
+    fn parts_to_rebuild(&self, info: &SliceInfo) -> usize {
+        let ((usable, silent), needed) = (self.parts(info), usize::from(info.class.data()));
+        let away = self.intact(info).filter(|server| self.away.contains(server)).count();
+        let cannot_wait = away > 0 && usable + silent - away == needed;
+        (info.parts.len() - usable - silent).max(usize::from(cannot_wait))
+    }
+
+    /// An inline slice has no parts, and is complete.
+    pub fn health(&self, info: &SliceInfo) -> SliceHealth {
+        let ((usable, silent), needed) = (self.parts(info), usize::from(info.class.data()));
+        if usable == info.parts.len() {
+            SliceHealth::Complete
+        } else if usable > needed {
+            SliceHealth::UnderReplicated
+        } else if usable == needed {
+            SliceHealth::AtRisk
+        } else if usable + silent >= needed {
+            SliceHealth::Unavailable
+        } else {
+            SliceHealth::Lost
+        }
+    }
+}
+
+/// Slices by health. `SliceHealthCounts` in `admin.proto` defines the fields.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct HealthCounts {
+    pub live: u64,
+    pub under_replicated: u64,
+    pub at_risk: u64,
+    pub repairing: u64,
+    pub short_of_servers: u64,
+    pub unavailable: u64,
+    pub lost: u64,
+}
+
+impl HealthCounts {
+    /// The slices that lack a part.
+    pub fn incomplete(&self) -> u64 {
+        self.under_replicated.saturating_add(self.unavailable).saturating_add(self.lost)
+    }
+}
+
+/// The counts of one pass over the slices.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct HealthPass {
+    pub counts: HealthCounts,
+    /// The parts that were taken to be intact, by server. A server that stores fewer has lost some unnoticed.
+    pub parts: BTreeMap<ServerId, u64>,
+    /// The parts that repair can rebuild.
+    pub rebuilds: u64,
+    /// The draining servers that have parts.
+    pub drains: BTreeMap<ServerId, DrainCounts>,
+    pub begun: Instant,
+    /// Unreadable slices that only a backup refers to. They affect no file, so they are not in `counts`.
+    pub held_unreadable: u64,
+}
+
+impl HealthPass {
+    fn add(&mut self, view: &HealthView, info: &SliceInfo, is_held: bool) {
+        let (counts, health) = (&mut self.counts, view.health(info));
+        counts.live += u64::from(!is_held);
+        match health {
+            SliceHealth::Unavailable | SliceHealth::Lost if is_held => self.held_unreadable += 1,
+            SliceHealth::Complete => {}
+            SliceHealth::Unavailable => counts.unavailable += 1,
+            SliceHealth::Lost => counts.lost += 1,
+            SliceHealth::UnderReplicated | SliceHealth::AtRisk => {
+                let (rebuilds, (usable, _)) = (view.parts_to_rebuild(info), view.parts(info));
+                let possible = rebuilds.min(view.alive.saturating_sub(usable));
+                counts.under_replicated += 1;
+                counts.at_risk += u64::from(health == SliceHealth::AtRisk);
+                counts.repairing += u64::from(rebuilds > 0);
+                counts.short_of_servers += u64::from(possible < rebuilds);
+                self.rebuilds += possible as u64;
+            }
+        }
+        view.intact(info).for_each(|server| *self.parts.entry(server).or_default() += 1);
+        view.drains.add(&mut self.drains, info, !health.is_unreadable());
+    }
+}
+
+/// Counts all slices in batches. It discards its counts when the term, a server's liveness, a drain or its slots
+/// change, so it never returns counts from before a failure.
+#[derive(Default)]
+pub struct HealthCounter {
+    term: u64,
+    servers: BTreeMap<ServerId, ServerLiveness>,
+    drains: BTreeMap<ServerId, Drain>,
+    /// The number of the group's slots, and the hash of those that it has gained.
+    slots: (usize, u64),
+    /// The pass under way, and its next slice.
+    current: Option<(HealthPass, SliceId)>,
+    complete: Option<HealthPass>,
+}
+
+impl HealthCounter {
+    /// Counts up to `slices_max` more slices. Returns the last complete pass, if it is still valid.
+    pub fn advance(&mut self, state: &State, view: &HealthView, slices_max: usize) -> Option<HealthPass> {
+        let slots = (if state.is_partial() { state.owned_slots().count() } else { 0 }, state.slot_gains());
+        if self.term != view.registry.term()
+            || self.servers != view.servers
+            || self.drains != view.drains.drains
+            || self.slots != slots
+        {
+            let (servers, drains) = (view.servers.clone(), view.drains.drains.clone());
+            *self = Self { term: view.registry.term(), servers, drains, slots, ..Self::default() };
+        }
+        let (pass, from) = self.current.take().unzip();
+        let mut pass = pass.unwrap_or(HealthPass { begun: view.now, ..HealthPass::default() });
+        let mut slices = state.slices_from(from);
+        slices.by_ref().take(slices_max).for_each(|info| pass.add(view, &info, state.is_held(info.slice)));
+        match slices.next() {
+            Some(next) => self.current = Some((pass, next.slice)),
+            None => self.complete = Some(pass),
+        }
+        self.complete.clone()
+    }
+}

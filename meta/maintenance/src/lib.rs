@@ -1,0 +1,13 @@
+//! Plans the leader's background work: repair, garbage collection, compaction, balance, health and upgrades.
+//!
+//! All planners are pure. They read the state and return orders, which the server executes.
+
+pub mod collect;
+pub mod compaction;
+pub mod health;
+pub mod inventory;
+pub mod leader_balance;
+pub mod registry;
+pub mod repair;
+pub mod replica_balance;
+pub mod upgrade;

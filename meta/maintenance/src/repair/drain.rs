@@ -1,0 +1,136 @@
+//! Plans the moves of a drain, explains why parts cannot move, and decides whether a server may be retired. Pure.
+//!
+//! A drain copies a part before the log assigns it to its new server, so the slice is complete throughout.
+
+use super::targets::{Candidates, Targets};
+use super::{Order, Reason, View, assigned_parts, part_bytes};
+use crate::registry::{Registry, ServerLiveness};
+use mooseng_core::id::ServerId;
+use mooseng_core::namespace::SliceInfo;
+use mooseng_core::placement::Candidate;
+use mooseng_core::setting::Drain;
+use mooseng_core::time::Instant;
+use mooseng_core::{plant, probe};
+use mooseng_meta_state::State;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Orders one part of a slice off a draining server. `from` are the parts that can be read.
+pub(super) fn order(
+    info: &SliceInfo,
+    from: &[(u8, ServerId)],
+    state: &State,
+    targets: &Targets<'_>,
+) -> Option<Order> {
+    let parts = plant!("drain-moves-only-first-parts", usize::MAX, 1);
+    assigned_parts(info).take(parts).find_map(|(index, source)| {
+        let drain = state.server_mode(source).drain;
+        if drain == Drain::Off
+            || plant!(
+                "drain-needs-a-spare-part",
+                from.len() < usize::from(info.class.data()),
+                from.len() <= usize::from(info.class.data())
+            )
+        {
+            return None;
+        }
+        let target = targets
+            .pick_other(info, source, |target| allows(drain, &targets.candidates, info, source, target))?;
+        probe!("a part leaves a draining server");
+        let (reason, spare, slice) = (Reason::Draining, info.class.parity(), info.clone());
+        Some(Order { reason, spare, slice, index, source: Some(source), target, from: from.to_vec() })
+    })
+}
+
+fn allows(drain: Drain, all: &Candidates, info: &SliceInfo, source: ServerId, target: &Candidate) -> bool {
+    drain == Drain::IgnoreRacks || plant!("drain-crowds-a-rack", all.keeps_spread(info, source, target), true)
+}
+
+/// The parts that are left on a draining server. `DrainProgress` in `admin.proto` defines the fields.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct DrainCounts {
+    pub parts: u64,
+    pub bytes: u64,
+    pub without_server: u64,
+    pub without_space: u64,
+    pub without_rack: u64,
+    pub unreadable: u64,
+}
+
+impl DrainCounts {
+    pub fn blocked(&self) -> u64 {
+        self.without_server + self.without_space + self.without_rack + self.unreadable
+    }
+}
+
+/// Counts the parts on draining servers, by the rules that the planner follows.
+pub struct DrainCounter {
+    candidates: Candidates,
+    pub(crate) drains: BTreeMap<ServerId, Drain>,
+    /// The live servers that are not draining, with or without free space.
+    staying: BTreeSet<ServerId>,
+}
+
+impl DrainCounter {
+    pub fn new(state: &State, registry: &Registry, now: Instant) -> Self {
+        let view = View { state, registry, now };
+        let draining = state.server_modes().filter(|(_, mode)| mode.is_draining());
+        let drains: BTreeMap<_, _> = draining.map(|(server, mode)| (server, mode.drain)).collect();
+        let stays = |server: &ServerId| {
+            view.liveness(*server) == ServerLiveness::Alive && !drains.contains_key(server)
+        };
+        let staying = state.chunk_servers().map(|(server, _)| server).filter(stays).collect();
+        Self { candidates: view.candidates(), drains, staying }
+    }
+
+    pub fn add(&self, all: &mut BTreeMap<ServerId, DrainCounts>, info: &SliceInfo, is_readable: bool) {
+        for (_, source) in assigned_parts(info) {
+            let Some(drain) = self.drains.get(&source) else { continue };
+            let counts = all.entry(source).or_default();
+            counts.parts += 1;
+            counts.bytes += part_bytes(info);
+            let is_free = |target: &&Candidate| {
+                self.staying.contains(&target.server) && !info.parts.contains(&Some(target.server))
+            };
+            let free = || self.candidates.servers.iter().filter(is_free);
+            let allowed = || free().filter(|target| allows(*drain, &self.candidates, info, source, target));
+            if !is_readable {
+                counts.unreadable += 1;
+            } else if free().next().is_none() {
+                counts.without_server += 1;
+            } else if allowed().next().is_none() {
+                counts.without_rack += 1;
+            } else if !allowed().any(|target| target.usable) {
+                counts.without_space += 1;
+            }
+        }
+    }
+}
+
+/// Why a server is not retired without force.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum StillNeeded {
+    /// It is not lost, and holds this many parts.
+    Parts(u64),
+    /// It is lost, and this many slices cannot be read without it.
+    Slices(u64),
+}
+
+/// Checks that retiring a server loses no data, and no redundancy that the cluster still has. Visits all slices.
+pub fn check_retirement(
+    state: &State,
+    registry: &Registry,
+    now: Instant,
+    server: ServerId,
+) -> Result<(), StillNeeded> {
+    let view = View { state, registry, now };
+    let held = state.live.iter().filter(|(_, live)| live.servers.holds(server));
+    let (count, why): (usize, fn(u64) -> StillNeeded) = if view.liveness(server) == ServerLiveness::Lost {
+        let infos = held.map(|(slice, live)| live.info(*slice));
+        let needed =
+            infos.filter(|info| view.readable(&view.healthy(info)).len() < usize::from(info.class.data()));
+        (plant!("last-copy-retired", needed.count(), 0), StillNeeded::Slices)
+    } else {
+        (plant!("server-retired-before-it-is-drained", held.count(), 0), StillNeeded::Parts)
+    };
+    if count == 0 { Ok(()) } else { Err(why(count as u64)) }
+}

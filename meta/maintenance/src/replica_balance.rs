@@ -1,0 +1,217 @@
+//! Chooses the servers of each group other than the root. Pure: it knows no clock, and counts replicas, not load.
+//!
+//! A group has as many voters as the root group, so all tolerate the same number of failures. A voter that is merely
+//! dead keeps its place, because it may be restarting.
+
+use mooseng_core::id::{GroupId, ServerId};
+use mooseng_core::plant;
+use mooseng_meta_state::Placement;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// With fewer voters, spreading the groups would only add servers whose failure stops one.
+const VOTERS_MIN: usize = 3;
+
+type Servers = BTreeSet<ServerId>;
+
+/// A member of the root group.
+#[derive(Clone, Default)]
+pub struct Candidate {
+    pub rack: Box<str>,
+    pub is_down: bool,
+    pub is_leaving: bool,
+}
+
+#[derive(Clone, Default)]
+pub struct PlacedGroup {
+    pub placement: Option<Placement>,
+    /// The servers on which it votes, if its leader has reported them.
+    pub voters: Option<Servers>,
+}
+
+pub struct ReplicaBalancer {
+    servers: BTreeMap<ServerId, Candidate>,
+    root_voters: Servers,
+    groups: BTreeMap<GroupId, PlacedGroup>,
+    /// The number of groups that are to vote on each server.
+    counts: BTreeMap<ServerId, usize>,
+}
+
+impl ReplicaBalancer {
+    pub fn new(
+        servers: BTreeMap<ServerId, Candidate>,
+        root_voters: Servers,
+        groups: BTreeMap<GroupId, PlacedGroup>,
+    ) -> Self {
+        let (balancer, mut counts) =
+            (Self { servers, root_voters, groups, counts: BTreeMap::new() }, BTreeMap::new());
+        for server in balancer.groups.values().flat_map(|group| balancer.wanted(group)) {
+            *counts.entry(*server).or_default() += 1;
+        }
+        Self { counts, ..balancer }
+    }
+
+    /// Returns the placements that must change, and further ones until `moving_max` groups are moving.
+    pub fn decide(mut self, moving_max: usize) -> Vec<(GroupId, Option<Placement>)> {
+        let mut changes = Vec::new();
+        for group in Vec::from_iter(self.groups.keys().copied()) {
+            let repaired = self.repaired(&self.groups[&group]);
+            if repaired != self.groups[&group].placement {
+                changes.push(self.set(group, repaired));
+            }
+        }
+        for _ in self.groups.values().filter(|group| self.is_moving(group)).count()..moving_max {
+            let Some((group, servers)) = self.best_move() else { break };
+            changes.push(self.set(group, Some(Placement { servers, is_pinned: false })));
+        }
+        changes
+    }
+
+    fn wanted<'a>(&'a self, group: &'a PlacedGroup) -> &'a Servers {
+        group.placement.as_ref().map_or(&self.root_voters, |placement| &placement.servers)
+    }
+
+    fn is_moving(&self, group: &PlacedGroup) -> bool {
+        group.voters.as_ref() != Some(self.wanted(group))
+    }
+
+    fn set(&mut self, group: GroupId, placement: Option<Placement>) -> (GroupId, Option<Placement>) {
+        for server in self.wanted(&self.groups[&group]).clone() {
+            *self.counts.entry(server).or_default() -= 1;
+        }
+        for server in placement.as_ref().map_or(&self.root_voters, |placement| &placement.servers) {
+            *self.counts.entry(*server).or_default() += 1;
+        }
+        self.groups.entry(group).or_default().placement.clone_from(&placement);
+        (group, placement)
+    }
+
+    /// How many of the `others` are in a server's rack, and how many groups it has. Fewer are better.
+    fn crowding(&self, server: ServerId, others: &Servers) -> (usize, usize) {
+        let rack = |server: &ServerId| self.servers.get(server).map(|candidate| &candidate.rack);
+        let in_rack = others.iter().filter(|other| rack(other) == rack(&server)).count();
+        (plant!("replicas-ignore-racks", in_rack, 0), self.counts.get(&server).copied().unwrap_or(0))
+    }
+
+    /// A group's placement with the right size, and without the servers that leave or cannot join.
+    fn repaired(&self, group: &PlacedGroup) -> Option<Placement> {
+        let Placement { servers: wanted, is_pinned } = group.placement.as_ref()?;
+        let size = if *is_pinned { wanted.len() } else { self.root_voters.len() };
+        let staying = self.servers.values().filter(|candidate| !candidate.is_leaving).count();
+        if self.root_voters.len() < VOTERS_MIN || staying < size {
+            return None;
+        }
+        let (voters, mut servers) = (group.voters.as_ref().unwrap_or(wanted), Servers::new());
+        while servers.len() < size {
+            let rank = |(server, candidate): &(&ServerId, &Candidate)| {
+                let cannot_join = plant!("move-waits-for-a-dead-server", candidate.is_down, false)
+                    && !voters.contains(server);
+                (
+                    cannot_join,
+                    candidate.is_leaving,
+                    !wanted.contains(server),
+                    !voters.contains(server),
+                    candidate.is_down,
+                    self.crowding(**server, &servers),
+                )
+            };
+            let others = self.servers.iter().filter(|(server, _)| !servers.contains(server));
+            servers.insert(*others.min_by_key(rank)?.0);
+        }
+        Some(Placement { servers, is_pinned: *is_pinned })
+    }
+
+    /// A replica moves to a rack with fewer of its group, or to an equal one with at least two groups fewer. So no
+    /// placement repeats.
+    fn best_move(&self) -> Option<(GroupId, Servers)> {
+        let is_fit =
+            |server: &ServerId| self.servers.get(server).is_some_and(|one| !one.is_down && !one.is_leaving);
+        let (mut best, mut gain_max) = (None, (0, 1));
+        for (id, group) in &self.groups {
+            let (wanted, is_pinned) =
+                (self.wanted(group), group.placement.as_ref().is_some_and(|one| one.is_pinned));
+            if is_pinned || wanted.len() < VOTERS_MIN || self.is_moving(group) || !wanted.iter().all(is_fit) {
+                continue;
+            }
+            for source in wanted {
+                let others = wanted - &[*source].into();
+                for target in self.servers.keys().filter(|server| is_fit(server) && !wanted.contains(server))
+                {
+                    let [old, new] = [source, target].map(|server| self.crowding(*server, &others));
+                    let gain = (old.0 as i64 - new.0 as i64, old.1 as i64 - new.1 as i64);
+                    if gain > gain_max {
+                        (best, gain_max) = (Some((*id, &others | &[*target].into())), gain);
+                    }
+                }
+            }
+        }
+        best
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use mooseng_core::plant::with_bug;
+
+    /// Each word is a server: its rack, `x` if it is down, and `-` if it leaves.
+    fn balancer(servers: &str, groups: &[PlacedGroup]) -> ReplicaBalancer {
+        let candidate = |word: &str| Candidate {
+            rack: word[..1].into(),
+            is_down: word.contains('x'),
+            is_leaving: word.contains('-'),
+        };
+        let servers = (1..).map(ServerId).zip(servers.split(' ').map(candidate)).collect();
+        ReplicaBalancer::new(
+            servers,
+            [1, 2, 3].map(ServerId).into(),
+            (2..).map(GroupId).zip(groups.to_vec()).collect(),
+        )
+    }
+
+    fn group(voters: [u64; 3], wanted: [u64; 3], is_pinned: bool) -> PlacedGroup {
+        let placement = Some(Placement { servers: wanted.map(ServerId).into(), is_pinned });
+        PlacedGroup { placement, voters: Some(voters.map(ServerId).into()) }
+    }
+
+    /// Executes the decisions until there are none. Returns the number of groups on each server.
+    fn balance(servers: &str, mut groups: Vec<PlacedGroup>) -> Vec<usize> {
+        for _ in 0..100 {
+            let changes = balancer(servers, &groups).decide(2);
+            if changes.is_empty() {
+                let last = balancer(servers, &groups);
+                return last.servers.keys().map(|server| last.crowding(*server, &Servers::new()).1).collect();
+            }
+            for (group, placement) in changes {
+                let voters = placement.as_ref().map(|placement| placement.servers.clone());
+                groups[group.0 as usize - 2] = PlacedGroup { placement, voters };
+            }
+        }
+        panic!("the moves never end");
+    }
+
+    #[test]
+    fn replicas_spread_over_racks_and_then_over_servers() {
+        let groups = || vec![group([1, 2, 3], [1, 2, 3], false); 8];
+        assert_eq!(balance("a a a a a a a a", groups()), [3; 8]);
+        let in_racks = || balance("a a b b b c", groups())[5];
+        assert_eq!((in_racks(), with_bug("replicas-ignore-racks", in_racks)), (8, 4));
+        assert_eq!(balance("a a ax a", groups()), [8, 8, 8, 0]);
+    }
+
+    #[test]
+    fn a_pinned_group_only_leaves_a_leaving_server() {
+        let groups = || vec![group([1, 2, 4], [1, 2, 4], true); 4];
+        assert_eq!(balance("a a a a a", groups()), [4, 4, 0, 4, 0]);
+        assert_eq!(balance("a a a a- a", groups()), [4, 4, 2, 0, 2]);
+        assert_eq!(balance("a a ax a-", groups()), [4, 4, 0, 4]);
+    }
+
+    #[test]
+    fn a_move_to_a_dead_server_is_undone() {
+        let counts = || balance("a a a ax", vec![group([1, 2, 3], [1, 2, 4], false)]);
+        assert_eq!(
+            [counts(), with_bug("move-waits-for-a-dead-server", counts)],
+            [[1, 1, 1, 0], [1, 1, 0, 1]]
+        );
+    }
+}

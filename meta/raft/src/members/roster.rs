@@ -1,0 +1,254 @@
+//! Chooses the voters from a roster of servers. The other replicas stay learners.
+//!
+//! Every change leads from an odd number of voters to another in one joint configuration. A voter that is merely
+//! dead keeps its place, because it may be restarting.
+
+use super::{MemberChange, Members, ReplicaLiveness};
+use mooseng_core::id::{ReplicaId, ServerId};
+use mooseng_core::plant;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The servers that may host replicas. A member on another server counts as staying, in an unnamed rack.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Roster {
+    pub servers: BTreeMap<ServerId, RosterEntry>,
+    /// Three voters are to become five.
+    pub is_large: bool,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct RosterEntry {
+    pub rack: Box<str>,
+    pub is_leaving: bool,
+    /// Although it is leaving, it stays a learner. Its replicas of other groups need this one.
+    pub is_needed: bool,
+    /// The server that is to take its place.
+    pub successor: Option<ServerId>,
+}
+
+/// A replica, with all that the choice depends on.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Candidate<'a> {
+    replica: ReplicaId,
+    server: ServerId,
+    pub rack: &'a str,
+    pub is_leaving: bool,
+    is_alive: bool,
+}
+
+fn odd_at_most(count: usize) -> usize {
+    count.saturating_sub(1) | 1
+}
+
+fn in_rack(chosen: &[Candidate<'_>], rack: &str) -> usize {
+    plant!("voters-ignore-racks", chosen.iter().filter(|one| one.rack == rack).count(), 0)
+}
+
+/// Removes the voter that is needed least.
+fn take_worst<'a>(chosen: &mut Vec<Candidate<'a>>, leader: ReplicaId) -> Option<Candidate<'a>> {
+    let rank = |one: &Candidate<'_>| {
+        (one.is_leaving, !one.is_alive, in_rack(chosen, one.rack), one.replica != leader, one.server)
+    };
+    let worst = (0..chosen.len()).max_by_key(|at| rank(&chosen[*at]))?;
+    Some(chosen.remove(worst))
+}
+
+impl Roster {
+    fn is_leaving(&self, server: ServerId) -> bool {
+        self.servers.get(&server).is_some_and(|entry| entry.is_leaving)
+    }
+
+    fn may_drop(&self, server: ServerId) -> bool {
+        self.servers.get(&server).is_some_and(|entry| entry.is_leaving && !entry.is_needed)
+    }
+
+    /// The successor of a server, if that is on the roster and stays.
+    fn successor(&self, server: ServerId) -> Option<ServerId> {
+        let successor = self.servers.get(&server)?.successor?;
+        let stays = self.servers.get(&successor).is_some_and(|entry| !entry.is_leaving);
+        plant!("successor-not-awaited", stays, false).then_some(successor)
+    }
+
+    /// Five voters stay five as long as five servers are left.
+    fn voters_wanted(&self, members: &Members) -> usize {
+        let all = self.servers.keys().copied().chain(members.iter().map(|(_, member)| member.server));
+        match all.filter(|server| !self.is_leaving(*server)).collect::<BTreeSet<_>>().len() {
+            5.. if self.is_large
+                || plant!(
+                    "five-voters-shrink-to-three",
+                    members.voters().len() >= 5,
+                    members.voters().len() > 5
+                ) =>
+            {
+                5
+            }
+            3.. => 3,
+            _ => 1,
+        }
+    }
+
+    /// The next voters, or `None` if a leaving voter must wait for a learner.
+    fn choose<'a>(
+        &self,
+        voters: &[Candidate<'a>],
+        mut ready: Vec<Candidate<'a>>,
+        wanted: usize,
+        leader: ReplicaId,
+    ) -> Option<Vec<Candidate<'a>>> {
+        let is_present = |server| voters.iter().chain(&ready).any(|one| one.server == server);
+        let waits =
+            |voter: &Candidate<'_>| self.successor(voter.server).is_some_and(|next| !is_present(next));
+        let mut chosen: Vec<_> =
+            voters.iter().filter(|voter| !voter.is_leaving || waits(voter)).copied().collect();
+        let possible = wanted.min(chosen.len() + ready.len());
+        let size = plant!("voters-added-one-by-one", odd_at_most(possible), possible);
+        // Two voters keep two copies of the log until a third arrives.
+        let size_min = if voters.len() == 2 { wanted } else { odd_at_most(wanted.min(voters.len())) };
+        if possible < size_min {
+            return None;
+        }
+        let is_calm = chosen.len() == size
+            && chosen == voters
+            && chosen.iter().all(|one| one.is_alive && !one.is_leaving);
+        let crowded = chosen.iter().map(|one| in_rack(&chosen, one.rack)).max().unwrap_or(0);
+        let can_spread = is_calm
+            && ready.iter().any(|one| {
+                in_rack(&chosen, one.rack) + plant!("voters-swapped-between-balanced-racks", 2, 1) <= crowded
+            });
+        while chosen.len() > size - usize::from(can_spread) {
+            take_worst(&mut chosen, leader);
+        }
+        while chosen.len() < size {
+            let succeeds =
+                |one: &Candidate<'_>| voters.iter().any(|old| self.successor(old.server) == Some(one.server));
+            let rank = |one: &Candidate<'_>| (!succeeds(one), in_rack(&chosen, one.rack), one.server);
+            let best = (0..ready.len()).min_by_key(|at| rank(&ready[*at]))?;
+            chosen.push(ready.remove(best));
+        }
+        (2 * chosen.iter().filter(|one| one.is_alive).count() > size).then_some(chosen)
+    }
+}
+
+impl Members {
+    /// Like [`Self::next_change`], for a group whose servers are on a roster.
+    pub fn next_change_for(
+        &self,
+        roster: &Roster,
+        leader: ReplicaId,
+        caught_up: impl Fn(ReplicaId) -> bool,
+        liveness: impl Fn(ReplicaId) -> ReplicaLiveness,
+    ) -> Option<MemberChange> {
+        if self.is_joint() {
+            return Some(MemberChange::LeaveJoint);
+        }
+        let all = self.iter().map(|(replica, member)| Candidate {
+            replica,
+            server: member.server,
+            rack: roster.servers.get(&member.server).map_or("", |entry| &entry.rack),
+            is_leaving: roster.is_leaving(member.server),
+            is_alive: replica == leader || liveness(replica) == ReplicaLiveness::Alive,
+        });
+        let (voters, learners): (Vec<_>, Vec<_>) = all.partition(|one| self.votes(one.replica));
+        let older_voter =
+            |learner: &Candidate<'_>| voters.iter().find(|voter| voter.server == learner.server);
+        let is_superseded =
+            |one: &Candidate<'_>| self.iter().any(|(id, new)| new.server == one.server && id > one.replica);
+        let is_needless = |one: &&Candidate<'_>| {
+            is_superseded(one) || (roster.may_drop(one.server) && older_voter(one).is_none())
+        };
+        if let Some(needless) = learners.iter().find(is_needless) {
+            return Some(MemberChange::Remove(needless.replica));
+        }
+        let ready: Vec<_> =
+            learners.into_iter().filter(|one| one.is_alive && caught_up(one.replica)).collect();
+        if let Some((learner, older)) =
+            ready.iter().find_map(|one| Some((one.replica, older_voter(one)?.replica)))
+        {
+            return Some(MemberChange::Promote { learner, replaced: vec![older] });
+        }
+        let ready = ready.into_iter().filter(|one| !one.is_leaving).collect();
+        let chosen = roster.choose(&voters, ready, roster.voters_wanted(self), leader)?;
+        let promoted: Vec<_> =
+            chosen.iter().filter(|one| !voters.contains(one)).map(|one| one.replica).collect();
+        let dropped = |is_removed| {
+            let dropped = voters
+                .iter()
+                .filter(|one| !chosen.contains(one) && roster.may_drop(one.server) == is_removed);
+            dropped.map(|one| one.replica).collect::<Vec<_>>()
+        };
+        let is_changed = !promoted.is_empty() || chosen.len() != voters.len();
+        is_changed.then(|| MemberChange::Reconfigure {
+            promoted,
+            demoted: dropped(false),
+            removed: dropped(true),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::{members, newcomer};
+    use raft::eraftpb::ConfState;
+
+    /// Each word describes one server, from 1: its rack, then `v` voter or `l` learner, `x` dead, `-` leaving, and the
+    /// number of its successor. Returns the promoted, demoted and removed servers.
+    fn next(servers: &str) -> String {
+        let words: Vec<(u64, &str)> = (1..).zip(servers.split(' ')).collect();
+        let with = |letter| {
+            words.iter().filter(|(_, word)| word.contains(letter)).map(|(id, _)| *id).collect::<Vec<_>>()
+        };
+        let newcomers: Vec<_> = words.iter().map(|(id, _)| newcomer(*id, *id)).collect();
+        let group = members(&[]).after(&ConfState::from((with('v'), with('l'))), &newcomers).unwrap();
+        let entry = |word: &str| RosterEntry {
+            rack: word[..1].into(),
+            is_leaving: word.contains('-'),
+            is_needed: false,
+            successor: word.split_once('-').and_then(|(_, next)| next.parse().ok()).map(ServerId),
+        };
+        let servers = words.iter().map(|(id, word)| (ServerId(*id), entry(word))).collect();
+        let roster = Roster { servers, is_large: words.len() - with('-').len() >= 7 };
+        let liveness = |id: ReplicaId| {
+            if with('x').contains(&id.0) { ReplicaLiveness::Dead } else { ReplicaLiveness::Alive }
+        };
+        let list = |ids: Vec<ReplicaId>| ids.iter().map(|id| id.0.to_string()).collect::<String>();
+        match group.next_change_for(&roster, ReplicaId(1), |_| true, liveness) {
+            None => String::new(),
+            Some(MemberChange::Reconfigure { promoted, demoted, removed }) => {
+                [promoted, demoted, removed].map(list).join("/")
+            }
+            Some(other) => format!("{other:?}"),
+        }
+    }
+
+    #[test]
+    fn voters_follow_the_roster() {
+        for (servers, expected) in [
+            ("av bl", ""),
+            ("av bl cl", "23//"),
+            ("av bl clx", ""),
+            ("av bv cv al bl cl", ""),
+            ("av bv cv al al bl cl", "46//"),
+            ("av bvx cv av bv cl al", ""),
+            ("av av av bl", "4/3/"),
+            ("av av avx bl", ""),
+            ("av bv cv dv", "/4/"),
+            ("av bvx cv dv", "/2/"),
+            ("av bv c", ""),
+            // A replacement waits for the successor, and a removal takes a learner.
+            ("av bvx-8 cv av bv cl al b", ""),
+            ("av bvx-8 cv av bv cl al bl", "8//2"),
+            ("av-2 bl", "2//1"),
+            ("av bv- cv av bv cl al", "6//2"),
+            ("av bv-8 cv av bv cl al b-", "6//2"),
+            ("av bv- cv av bv", "/4/2"),
+            ("av bv- cv a", ""),
+            ("av bv- cvx", "/3/2"),
+            ("av bv- cvx dvx ev fl", "6//2"),
+            ("av- bvx cv- dl", ""),
+            ("av bv cv al-", "Remove(r4)"),
+        ] {
+            assert_eq!(next(servers), expected, "{servers}");
+        }
+    }
+}

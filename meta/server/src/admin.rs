@@ -1,0 +1,129 @@
+//! The `Admin` service: the health of the cluster, the files that it affects, sessions, settings and rebalancing.
+
+use super::chunk_servers::leads;
+use super::health::{RECORDS_MAX, members};
+use crate::MetaServer;
+use mooseng_core::id::{InodeId, SessionId};
+use mooseng_core::setting::Setting;
+use mooseng_meta_service::request::ReadRequest;
+use mooseng_meta_state::command::{CommandKind, RebalanceChange, Reply};
+use mooseng_net::convert;
+use mooseng_net::proto::admin::{
+    Admin, ClusterSetting, EvictSessionReply, EvictSessionRequest, FindFilesReply, FindFilesRequest,
+    HealthReply, HealthRequest, ListQuotasReply, ListQuotasRequest, ListSessionsReply, ListSessionsRequest,
+    ListSettingsReply, ListSettingsRequest, SetRebalanceReply, SetRebalanceRequest, SetSettingReply,
+    SetSettingRequest,
+};
+use mooseng_net::proto::groups::ask_leader_request::Question;
+use mooseng_net::rpc::{Call, Code, Status};
+use std::sync::Arc;
+
+#[derive(Clone)]
+pub(super) struct AdminService {
+    pub(super) server: Arc<MetaServer>,
+}
+
+impl AdminService {
+    /// A read barrier. Session 0 does not exist, but only a leader with a quorum replies.
+    async fn confirm_leadership(&self) -> Result<(), Status> {
+        self.server.group()?.read(SessionId(0), ReadRequest::KeepAlive).await?;
+        Ok(())
+    }
+
+    /// Commits a command that is valid in every state.
+    async fn commit(&self, command: CommandKind) -> Result<(), Status> {
+        match self.server.group()?.propose(command).await?.0 {
+            Reply::Done => Ok(()),
+            other => Err(Status::new(Code::Internal, format!("unexpected result {other:?}"))),
+        }
+    }
+}
+
+impl Admin for AdminService {
+    async fn health(&self, _: Call, _: HealthRequest) -> Result<HealthReply, Status> {
+        let group = self.server.group()?.view_despite_load().await?;
+        if leads(&group) && !group.is_disputed {
+            match self.server.leader_health().await {
+                Err(status) if status.code == Code::NotLeader => {}
+                result => return result,
+            }
+        }
+        Ok(HealthReply { members: members(&group, None), report: None })
+    }
+
+    async fn find_files(&self, _: Call, request: FindFilesRequest) -> Result<FindFilesReply, Status> {
+        self.server.find_files(request).await
+    }
+
+    async fn list_sessions(
+        &self,
+        _: Call,
+        request: ListSessionsRequest,
+    ) -> Result<ListSessionsReply, Status> {
+        self.confirm_leadership().await?;
+        let sessions = self.server.group()?.list_sessions(SessionId(request.after)).await?;
+        Ok(self.server.complete_sessions(sessions).await)
+    }
+
+    async fn evict_session(
+        &self,
+        _: Call,
+        request: EvictSessionRequest,
+    ) -> Result<EvictSessionReply, Status> {
+        let session = convert::session("session", request.session)?;
+        self.confirm_leadership().await?;
+        let exists = self.server.group()?.evict(session).await? || self.server.lingers(session).await?;
+        Ok(EvictSessionReply { exists })
+    }
+
+    async fn set_setting(&self, _: Call, request: SetSettingRequest) -> Result<SetSettingReply, Status> {
+        let ClusterSetting { name, value } = convert::required("setting", request.setting)?;
+        let invalid = |line: String| Status::new(Code::Invalid, line);
+        let setting = Setting::named(&name).map_err(invalid)?;
+        value.map_or(Ok(()), |value| setting.check(value)).map_err(invalid)?;
+        self.commit(CommandKind::SetSetting { setting, value }).await?;
+        Ok(SetSettingReply {})
+    }
+
+    async fn set_rebalance(
+        &self,
+        _: Call,
+        request: SetRebalanceRequest,
+    ) -> Result<SetRebalanceReply, Status> {
+        self.commit(CommandKind::Rebalance(RebalanceChange::try_from(request)?)).await?;
+        // Each group balances its own parts. If all of them are within the threshold, so is their sum.
+        self.server.ask_all(Question::Follow(true)).await?;
+        Ok(SetRebalanceReply {})
+    }
+
+    async fn list_quotas(&self, _: Call, request: ListQuotasRequest) -> Result<ListQuotasReply, Status> {
+        self.confirm_leadership().await?;
+        let (_, _, state) = self.server.leading().await?;
+        let mut directories = quota_page(&state, request)?;
+        let replies = self.server.ask_all(Question::ListQuotas(request)).await?;
+        super::groups::require_all_slots(&state, &replies)?;
+        directories.extend(replies.into_iter().flat_map(|reply| reply.quota_directories));
+        directories.sort_unstable();
+        directories.dedup();
+        directories.truncate(RECORDS_MAX);
+        Ok(ListQuotasReply { directories })
+    }
+
+    async fn list_settings(&self, _: Call, _: ListSettingsRequest) -> Result<ListSettingsReply, Status> {
+        self.confirm_leadership().await?;
+        let (_, _, state) = self.server.leading().await?;
+        let entry = |setting: Setting| ClusterSetting {
+            name: setting.name().to_owned(),
+            value: state.setting(setting),
+        };
+        Ok(ListSettingsReply { settings: Setting::ALL.map(entry).into() })
+    }
+}
+
+pub(super) fn quota_page(
+    state: &mooseng_meta_state::State,
+    request: ListQuotasRequest,
+) -> Result<Vec<u64>, Status> {
+    let after = if request.after == 0 { InodeId::default() } else { convert::inode("after", request.after)? };
+    Ok(state.quota_directories(after).take(RECORDS_MAX).map(InodeId::raw).collect())
+}

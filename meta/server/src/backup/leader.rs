@@ -1,0 +1,213 @@
+//! Calls the `Backup` service of whichever metadata server leads.
+
+use bytes::Bytes;
+use mooseng_core::env::{Address, Clock, Env, sleep};
+use mooseng_core::id::{GroupId, SliceId};
+use mooseng_core::time::Instant;
+use mooseng_meta_state::State;
+use mooseng_meta_state::image::Restorer;
+use mooseng_net::convert::put_group;
+use mooseng_net::proto::backup::{
+    BackupClient, BackupStep, ChangeBackupRequest, CutRequest, EndCutRequest, GroupShare, ImageInfo,
+    LocateSlicesReply, LocateSlicesRequest, OpenImageReply, OpenImageRequest, ReadImageRequest,
+};
+use mooseng_net::rpc::route::{Miss, Route};
+use mooseng_net::rpc::{CallError, Channels};
+use rand_chacha::ChaCha8Rng;
+use std::time::Duration;
+
+/// The pause before a call to the same server is repeated.
+pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(100);
+const CUT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Why a backup or a check has failed: one line for an operator.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct BackupError(pub String);
+
+impl BackupError {
+    pub(crate) fn in_group(self, group: GroupId) -> Self {
+        Self(format!("group {}: {self}", group.0))
+    }
+}
+
+/// An image that is being read.
+pub(super) struct ImageDownload {
+    pub(super) info: ImageInfo,
+    /// The image is that of one of several groups.
+    pub(super) is_partial: bool,
+    /// Empty for a cluster's only group.
+    pub(super) share: GroupShare,
+    server: Address,
+    /// Asks for the next chunk, or for the last one once `is_finished`.
+    pub(super) next: ReadImageRequest,
+    pub(super) is_finished: bool,
+}
+
+impl ImageDownload {
+    fn new(server: Address, group: u64, reply: OpenImageReply) -> Self {
+        Self {
+            info: reply.info.unwrap_or_default(),
+            is_partial: reply.share.is_some(),
+            share: reply.share.unwrap_or_default(),
+            server,
+            next: ReadImageRequest { image: reply.image, ordinal: 0, group },
+            is_finished: false,
+        }
+    }
+}
+
+pub struct LeaderClient {
+    pub(crate) env: Env,
+    pub(crate) channels: Channels,
+    route: Route,
+    rng: ChaCha8Rng,
+    /// How long one call may take, with its retries.
+    pub(super) timeout: Duration,
+}
+
+impl LeaderClient {
+    pub fn new(env: &Env, channels: Channels, servers: Vec<Address>, timeout: Duration) -> Self {
+        let rng = env.rng("backup", env.clock().now().as_nanos());
+        Self { env: env.clone(), channels, route: Route::new(servers, 0), rng, timeout }
+    }
+
+    /// Releases the data of the newest backup.
+    pub async fn release(&mut self) -> Result<(), BackupError> {
+        self.change(BackupStep::Release, 0).await.map(drop)
+    }
+
+    /// Fetches the state of a group's leader, without a backup.
+    pub async fn fetch_state(&mut self, group: GroupId) -> Result<(ImageInfo, State), BackupError> {
+        let (mut image, mut restorer) = (
+            self.open_image(&OpenImageRequest { group: put_group(group), ..OpenImageRequest::default() })
+                .await?,
+            Restorer::new(),
+        );
+        while !image.is_finished {
+            let chunk = self.next_chunk(&mut image).await?;
+            restorer.chunk(&chunk).map_err(|error| BackupError(error.to_string()))?;
+        }
+        Ok((image.info, restorer.finish().map_err(|error| BackupError(error.to_string()))?))
+    }
+
+    pub(super) async fn open_image(
+        &mut self,
+        request: &OpenImageRequest,
+    ) -> Result<ImageDownload, BackupError> {
+        let reply =
+            self.call(|client, deadline| async move { client.open_image(request, deadline).await }).await?;
+        Ok(ImageDownload::new(self.route.current().clone(), request.group, reply))
+    }
+
+    pub(super) async fn find_leader(&self, group: GroupId) -> Result<Address, BackupError> {
+        let mut client =
+            Self::new(&self.env, self.channels.clone(), self.route.members().to_vec(), self.timeout);
+        client.locate(group, &[]).await?;
+        Ok(client.route.current().clone())
+    }
+
+    /// Pauses a group, and opens its image under the number of `first`. A retry would come too late.
+    pub(super) async fn begin_cut(
+        &self,
+        (group, server): &(GroupId, Address),
+        first: &ImageDownload,
+    ) -> Result<ImageDownload, BackupError> {
+        let (hold, group) = (first.info.held, put_group(*group));
+        let cut = Some(CutRequest { backup: hold.then_some(first.info.index) });
+        let request = OpenImageRequest { hold, group, image: first.next.image, cut };
+        let reply = self.client(server).open_image(&request, self.env.clock().now() + CUT_TIMEOUT).await;
+        Ok(ImageDownload::new(server.clone(), group, reply.map_err(|error| failed(server, &error))?))
+    }
+
+    pub(super) async fn end_cut(
+        &self,
+        (group, server): &(GroupId, Address),
+    ) -> Result<GroupShare, BackupError> {
+        let request = EndCutRequest { group: put_group(*group) };
+        let reply = self.client(server).end_cut(&request, self.env.clock().now() + CUT_TIMEOUT).await;
+        reply.map_err(|error| failed(server, &error).in_group(*group))
+    }
+
+    fn client(&self, server: &Address) -> BackupClient {
+        BackupClient::new(self.channels.to(server))
+    }
+
+    /// Reads the last chunk again if the image is finished.
+    pub(super) async fn next_chunk(&self, image: &mut ImageDownload) -> Result<Bytes, BackupError> {
+        let (client, request) = (&self.client(&image.server), &image.next);
+        let read = self.repeat(|deadline| client.read_image(request, deadline)).await;
+        let (reply, chunk) = read.map_err(|error| {
+            BackupError(format!("{}: the transfer broke off ({error}); run the command again", image.server))
+        })?;
+        image.next.ordinal += u32::from(!reply.last);
+        image.is_finished = reply.last;
+        Ok(chunk)
+    }
+
+    /// Returns false if the backup at `index` is gone.
+    pub(super) async fn change(&mut self, step: BackupStep, index: u64) -> Result<bool, BackupError> {
+        let request = &ChangeBackupRequest { step: step as i32, index };
+        let reply =
+            self.call(|client, deadline| async move { client.change_backup(request, deadline).await });
+        Ok(reply.await?.done)
+    }
+
+    pub(crate) async fn locate(
+        &mut self,
+        group: GroupId,
+        slices: &[SliceId],
+    ) -> Result<LocateSlicesReply, BackupError> {
+        let request = &LocateSlicesRequest {
+            group: put_group(group),
+            slices: slices.iter().map(|slice| slice.raw()).collect(),
+        };
+        self.call(|client, deadline| async move { client.locate_slices(request, deadline).await }).await
+    }
+
+    /// Repeats a call to one server until the timeout.
+    pub(crate) async fn repeat<T, F>(&self, call: impl Fn(Instant) -> F) -> Result<T, CallError>
+    where
+        F: Future<Output = Result<T, CallError>>,
+    {
+        let end = self.env.clock().now() + self.timeout;
+        loop {
+            match call(end).await {
+                Err(error) if Miss::of(&error).is_some() && self.env.clock().now() + RETRY_PAUSE < end => {}
+                result => return result,
+            }
+            sleep(&self.env, RETRY_PAUSE).await;
+        }
+    }
+
+    /// Tries one server after another until the timeout.
+    async fn call<T, F>(&mut self, call: impl Fn(BackupClient, Instant) -> F) -> Result<T, BackupError>
+    where
+        F: Future<Output = Result<T, CallError>>,
+    {
+        let end = self.env.clock().now() + self.timeout;
+        loop {
+            let server = self.route.current().clone();
+            // A server that hangs must leave time for the others.
+            let deadline = end.min(self.env.clock().now() + self.timeout / self.route.members().len() as u32);
+            let error = match call(self.client(&server), deadline).await {
+                Ok(reply) => {
+                    self.route.hit();
+                    return Ok(reply);
+                }
+                Err(error) => error,
+            };
+            let Some(miss) = Miss::of(&error) else { return Err(failed(&server, &error)) };
+            sleep(&self.env, self.route.miss(&server, miss, &mut self.rng)).await;
+            if self.env.clock().now() >= end {
+                return Err(BackupError(format!(
+                    "no leader answered ({server}: {error}); see `mooseng status`"
+                )));
+            }
+        }
+    }
+}
+
+fn failed(server: &Address, error: &CallError) -> BackupError {
+    BackupError(format!("{server}: {error}"))
+}

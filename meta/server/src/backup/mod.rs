@@ -1,0 +1,141 @@
+//! Backups of the metadata, as an operator's program takes them: it fetches an image from the leader, writes it to a
+//! file, and has the cluster hold the file's data instead of the previous backup's.
+//!
+//! `state/backup.rs` decides which slices are held, and `server/backup.rs` serves the calls.
+
+mod barrier;
+pub mod file;
+pub(crate) mod images;
+mod leader;
+pub(crate) mod new_group;
+pub(crate) mod replaced;
+pub(crate) mod service;
+pub(crate) mod survivor;
+#[cfg(test)]
+pub(crate) mod tests;
+
+pub use leader::{BackupError, LeaderClient};
+
+use bytes::Bytes;
+use file::Encoder;
+use leader::{ImageDownload, RETRY_PAUSE};
+use mooseng_core::env::{Clock, sleep};
+use mooseng_net::proto::backup::{BackupStep, ImageInfo, OpenImageRequest};
+use std::time::Duration;
+
+/// Bytes between syncs. One long sync at the end could make the leader abort the backup.
+const SYNC_BYTES: usize = 64 << 20;
+/// How often the root group's finished image is read again. Its leader aborts a backup without an open image.
+const ATTEND_INTERVAL: Duration = Duration::from_secs(15);
+
+/// Where a backup is written. It has a temporary name until it is published.
+pub trait BackupTarget {
+    fn append(&mut self, bytes: Bytes) -> impl Future<Output = Result<(), BackupError>> + Send;
+
+    fn sync(&mut self) -> impl Future<Output = Result<(), BackupError>> + Send;
+
+    /// Gives the file its name, atomically and durably. This may replace the previous backup.
+    fn publish(&mut self) -> impl Future<Output = Result<(), BackupError>> + Send;
+}
+
+/// Takes a backup. With `hold`, the cluster keeps its data until the next one is complete.
+///
+/// The program may die at any point. While the target's name may refer to either file, the data of both are held.
+pub async fn take(
+    leader: &mut LeaderClient,
+    target: &mut impl BackupTarget,
+    hold: bool,
+) -> Result<ImageInfo, BackupError> {
+    let (info, mut images) = open_images(leader, hold).await?;
+    let index = info.index;
+    if let Err(error) = download(leader, &info, &mut images, target).await {
+        abort(leader, &info).await;
+        return Err(error);
+    }
+    if hold && !leader.change(BackupStep::Confirm, index).await? {
+        let why = "the backup was aborted, because it stalled or another one began; run it again";
+        return Err(BackupError(why.into()));
+    }
+    target.publish().await?;
+    if hold && !leader.change(BackupStep::Complete, index).await? {
+        let why = "the file is written, but its data were released meanwhile; run the backup again";
+        return Err(BackupError(why.into()));
+    }
+    Ok(info)
+}
+
+/// Begins a backup. Returns its header, and the image of each group.
+async fn open_images(
+    leader: &mut LeaderClient,
+    hold: bool,
+) -> Result<(ImageInfo, Vec<ImageDownload>), BackupError> {
+    let (mut request, end) =
+        (OpenImageRequest { hold, ..OpenImageRequest::default() }, leader.env.clock().now() + leader.timeout);
+    loop {
+        let first = leader.open_image(&request).await?;
+        if !first.is_partial {
+            return Ok((first.info.clone(), vec![first]));
+        }
+        let began = leader.env.clock().now();
+        match barrier::open_images(leader, &first).await {
+            Ok(images) => {
+                let sum = |field: fn(&ImageInfo) -> u64| {
+                    images.iter().map(|image| field(&image.info)).fold(0, u64::saturating_add)
+                };
+                let (inodes, bytes, groups) =
+                    (sum(|info| info.inodes), sum(|info| info.bytes), images.len() as u32);
+                return Ok((
+                    ImageInfo { inodes, bytes, groups, time: images[0].info.time, ..first.info },
+                    images,
+                ));
+            }
+            Err(error) if leader.env.clock().now() >= end => {
+                abort(leader, &first.info).await;
+                return Err(error);
+            }
+            // Clients get at least as much time as the pause has taken.
+            Err(_) => sleep(&leader.env, leader.env.clock().now().since(began).max(RETRY_PAUSE)).await,
+        }
+        request.image = first.next.image;
+    }
+}
+
+/// If this fails, the leader aborts the backup after a while.
+async fn abort(leader: &mut LeaderClient, info: &ImageInfo) {
+    if info.held {
+        let _ = leader.change(BackupStep::Abort, info.index).await;
+    }
+}
+
+/// Reads the images in turns, because a server closes an idle one.
+async fn download(
+    leader: &LeaderClient,
+    info: &ImageInfo,
+    images: &mut [ImageDownload],
+    target: &mut impl BackupTarget,
+) -> Result<(), BackupError> {
+    let (mut encoder, mut unsynced) = (Encoder::default(), 0);
+    target.append(encoder.header(info)).await?;
+    let mut attended = leader.env.clock().now();
+    while images.iter().any(|image| !image.is_finished) {
+        if images[0].is_finished && leader.env.clock().now() >= attended + ATTEND_INTERVAL {
+            attended = leader.env.clock().now();
+            // If the backup is aborted nevertheless, its confirmation fails.
+            let _ = leader.next_chunk(&mut images[0]).await;
+        }
+        for (position, image) in (0..).zip(&mut *images) {
+            if image.is_finished {
+                continue;
+            }
+            let chunk = leader.next_chunk(image).await?;
+            target.append(encoder.chunk(position, &chunk)).await?;
+            unsynced += chunk.len();
+            if unsynced >= SYNC_BYTES {
+                target.sync().await?;
+                unsynced = 0;
+            }
+        }
+    }
+    target.append(encoder.finish()).await?;
+    target.sync().await
+}

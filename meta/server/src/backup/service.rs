@@ -1,0 +1,233 @@
+//! The `Backup` service: images of the state, and the steps of a backup.
+
+use super::images::{ImageReader, SharedImage};
+use crate::MetaServer;
+use crate::chunk_servers::addresses;
+use crate::fsck::SLICES_MAX;
+use futures::channel::oneshot;
+use mooseng_core::env::{Body, Clock};
+use mooseng_core::id::GroupId;
+use mooseng_core::random::Rng;
+use mooseng_core::time::WallTime;
+use mooseng_meta_raft::handle::Denied;
+use mooseng_meta_raft::stream::CHUNK_BYTES;
+use mooseng_meta_service::{ApplyHook, FileServiceHandle};
+use mooseng_meta_state::command::{BackupCommand, CommandKind, GroupCommand, Reply};
+use mooseng_meta_state::image::ImageChunks;
+use mooseng_meta_state::{Field, State};
+use mooseng_net::convert;
+use mooseng_net::proto::backup::{
+    Backup, BackupReport, BackupStep, ChangeBackupReply, ChangeBackupRequest, CutRequest, EndCutRequest,
+    GroupShare, ImageInfo, LocateSlicesReply, LocateSlicesRequest, OpenImageReply, OpenImageRequest,
+    ReadImageReply, ReadImageRequest, ServerAddress,
+};
+use mooseng_net::rpc::{Call, Code, Status};
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+/// Receives the state at the next `Begin`. A later copy could refer to slices that the backup does not hold.
+#[derive(Default)]
+pub(crate) struct BackupStart(Mutex<Option<oneshot::Sender<State>>>);
+
+impl BackupStart {
+    fn begun(&self) -> MutexGuard<'_, Option<oneshot::Sender<State>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// A hook that copies the state at the start of a backup, and then calls `next`.
+    pub(crate) fn hook(self: Arc<Self>, next: Option<ApplyHook>) -> ApplyHook {
+        Arc::new(move |index, command, applied, state, extents| {
+            if matches!(command.kind, CommandKind::Backup(BackupCommand::Begin))
+                && let Some(sender) = self.begun().take()
+            {
+                drop(sender.send(state.clone()));
+            }
+            next.iter().for_each(|next| next(index, command, applied, state, extents));
+        })
+    }
+}
+
+impl MetaServer {
+    pub(crate) async fn close_idle_images(&self, group: GroupId) {
+        let idle = self
+            .tables(group)
+            .images()
+            .expire(self.env.clock().now(), self.config.maintenance.image_idle_max);
+        self.close_images(idle).await;
+    }
+
+    /// Frees the images on another thread.
+    async fn close_images(&self, images: Vec<SharedImage>) {
+        if !images.is_empty() {
+            self.env.compute(CHUNK_BYTES, move || drop(images)).await;
+        }
+    }
+}
+
+pub(crate) fn report(state: &State, now: WallTime) -> BackupReport {
+    let newest = state.newest_backup();
+    let age_ns = newest.map_or(0, |(_, time)| now.0.saturating_sub(time.0));
+    let (index, time) = newest.unwrap_or_default();
+    BackupReport {
+        index,
+        time: time.0,
+        age_ms: u64::try_from(age_ns / 1_000_000).unwrap_or(0),
+        running: state.running_backup().is_some(),
+        held_slices: state.held_count() as u64,
+        held_bytes: state.usage().held,
+        held_unreadable: 0,
+        unfinished: state.has_unfinished_backup(),
+    }
+}
+
+#[derive(Clone)]
+pub(crate) struct BackupService {
+    pub(crate) server: Arc<MetaServer>,
+}
+
+impl BackupService {
+    /// Begins a backup, and returns its state.
+    async fn begin(&self) -> Result<State, Status> {
+        let (sender, mut receiver) = oneshot::channel();
+        *self.server.backup_start.begun() = Some(sender);
+        let (_, index) = self.server.group()?.propose(CommandKind::Backup(BackupCommand::Begin)).await?;
+
+        let state = receiver.try_recv().ok().flatten().filter(|state| state.applied() == index);
+        Ok(state.ok_or_else(|| Denied::Unavailable("another backup began at the same time".into()))?)
+    }
+}
+
+/// Pauses a group, and returns its state.
+async fn cut(handle: &FileServiceHandle, backup: Option<u64>) -> Result<State, Status> {
+    handle.propose(CommandKind::Groups(GroupCommand::Cut { backup })).await?;
+    let (_, state) = handle.copy().await?;
+    if backup.is_some_and(|backup| !state.is_held_by(backup)) {
+        return Err(Status::new(Code::Unavailable, "the pause has ended, or another backup has begun"));
+    }
+    Ok(state)
+}
+
+fn share(state: &State) -> GroupShare {
+    let others =
+        (state.group() == GroupId::ROOT).then(|| state.ready_groups().skip(1).map(|group| group.0).collect());
+    GroupShare {
+        hash: state.tables_sum().to_bytes(),
+        slots: state.owned_slots().count() as u32,
+        other_groups: others.unwrap_or_default(),
+    }
+}
+
+impl Backup for BackupService {
+    async fn open_image(&self, _: Call, request: OpenImageRequest) -> Result<OpenImageReply, Status> {
+        let MetaServer { env, config, identity, .. } = &*self.server;
+        let (group, _) = self.server.named_group(request.group)?;
+        let (handle, view, state) = self.server.confirmed(group).await?;
+        let tables = self.server.tables(group);
+        let replaced = tables.images().close(request.image);
+        self.server.close_images(replaced).await;
+        if tables.images().is_full(env.clock().now()) {
+            return Err(Status::overloaded("too many backups and checks are running"));
+        }
+        let state = match request.cut {
+            Some(CutRequest { backup }) => cut(&handle, backup).await?,
+            None if request.hold && group == GroupId::ROOT => self.begin().await?,
+            None => state,
+        };
+        let share = state.is_partial().then(|| share(&state));
+        let info = ImageInfo {
+            cluster: identity.cluster.0,
+            time: env.clock().wall().0,
+            level: state.level().get().into(),
+            index: state.applied(),
+            generation: state.generation(),
+            inodes: state.inodes_count() as u64,
+            bytes: state.usage().live(),
+            members: addresses(&view),
+            held: request.hold,
+            groups: 0,
+        };
+        let now = env.clock().now();
+        let image = match request.image {
+            0 => env.rng("image", now.as_nanos() ^ info.index.rotate_left(32)).word(),
+            chosen => chosen,
+        };
+        let backup = request.cut.and_then(|cut| cut.backup).unwrap_or(info.index);
+        let reader = ImageReader::new(ImageChunks::new(state, config.driver.image_chunk_bytes));
+        let closed = tables.images().open(image, reader, backup, now);
+        self.server.close_images(closed).await;
+        Ok(OpenImageReply { image, info: Some(info), share })
+    }
+
+    async fn end_cut(&self, _: Call, request: EndCutRequest) -> Result<GroupShare, Status> {
+        let (group, handle) = self.server.named_group(request.group)?;
+        let confirmed = self.server.confirmed(group).await;
+        handle.end_cut();
+        Ok(share(&confirmed?.2))
+    }
+
+    async fn read_image(&self, _: Call, request: ReadImageRequest) -> Result<(ReadImageReply, Body), Status> {
+        let group =
+            if request.group == 0 { GroupId::ROOT } else { self.server.named_group(request.group)?.0 };
+        let (env, tables) = (&self.server.env, self.server.tables(group));
+        let reader = tables.images().get(request.image, env.clock().now());
+        let reader = reader.ok_or_else(|| Status::new(Code::NotHere, "image: not open on this server"))?;
+        let read = move || reader.lock().unwrap_or_else(PoisonError::into_inner).read(request.ordinal);
+        let Some((chunk, last)) = env.compute(CHUNK_BYTES, read).await else {
+            return Err(Status::new(Code::Invalid, "ordinal: must name the next chunk or the latest one"));
+        };
+        if last {
+            tables.images().finish(request.image);
+        }
+        Ok((ReadImageReply { last }, Body::Bytes(chunk)))
+    }
+
+    async fn change_backup(
+        &self,
+        _: Call,
+        request: ChangeBackupRequest,
+    ) -> Result<ChangeBackupReply, Status> {
+        let index = request.index;
+        let command = match request.step() {
+            BackupStep::Confirm => BackupCommand::Confirm { index },
+            BackupStep::Complete => BackupCommand::Complete { index },
+            BackupStep::Abort => BackupCommand::Abort { index },
+            BackupStep::Release => BackupCommand::Release,
+            BackupStep::Unspecified | BackupStep::Begin | BackupStep::Free => {
+                return Err(Status::new(Code::Invalid, "step: must be confirm, complete, abort or release"));
+            }
+        };
+        let (reply, _) = self.server.group()?.propose(CommandKind::Backup(command)).await?;
+        Ok(ChangeBackupReply { done: reply == Reply::Done })
+    }
+
+    async fn locate_slices(
+        &self,
+        _: Call,
+        request: LocateSlicesRequest,
+    ) -> Result<LocateSlicesReply, Status> {
+        if request.slices.len() > SLICES_MAX {
+            return Err(Status::new(Code::Invalid, format!("slices: at most {SLICES_MAX} at once")));
+        }
+        let (group, _) = self.server.named_group(request.group)?;
+        if group != GroupId::ROOT && !request.slices.is_empty() {
+            // With an outdated address, a chunk server would seem not to answer.
+            self.server.follow_root(group).await?;
+        }
+        let (_, _, state) = self.server.confirmed(group).await?;
+        let (mut reply, mut servers) = (LocateSlicesReply::default(), BTreeSet::new());
+        reply.index = if state.is_partial() { state.applied() } else { 0 };
+        for raw in request.slices {
+            let slice = convert::slice("slices", raw)?;
+            reply.slot_moved |= !state.owns_slot(slice.slot());
+            let Some(info) = state.slice(slice).filter(|info| !info.is_inline()) else { continue };
+            servers.extend(info.parts.iter().copied().flatten());
+            reply.slices.push(convert::put_slice_info(&info));
+            reply.held.extend(state.is_held(slice).then_some(raw));
+        }
+        for server in servers {
+            let address = state.chunk_server(server).map(|record| record.address.to_string());
+            reply.servers.extend(address.map(|address| ServerAddress { server: server.0, address }));
+        }
+        Ok(reply)
+    }
+}

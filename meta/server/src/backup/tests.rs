@@ -1,0 +1,148 @@
+//! Tests which slices a backup holds, its file format, and the table of open images.
+
+use super::file::{Encoder, read, read_info};
+use super::images::{ImageReader, ImageTable};
+use mooseng_core::checksum::crc32c;
+use mooseng_core::id::{InodeId, SliceId};
+use mooseng_core::time::{Stamp, WallTime};
+use mooseng_meta_raft::stream::CHUNK_BYTES_MIN;
+use mooseng_meta_state::command::{BackupCommand, Command, CommandKind, Reply};
+use mooseng_meta_state::fixtures::{apply_next, at_second, create, overwrite, with_file};
+use mooseng_meta_state::image::{ImageChunks, image, restore};
+use mooseng_meta_state::{SliceState, State, check};
+use mooseng_net::proto::backup::ImageInfo;
+use std::time::Duration;
+
+/// Applies a step through its encoding. Then frees the slices that no backup needs, and checks the state.
+fn step(state: &mut State, step: BackupCommand) -> bool {
+    let command = Command {
+        time: WallTime(1),
+        stamp: Stamp(1),
+        region: 0,
+        deleted_max: 1,
+        kind: CommandKind::Backup(step),
+    };
+    let reply = apply_next(state, Command::decode(command.encode()).unwrap().kind);
+    let slices = state.held_from(None).map(|(slice, _)| slice).collect();
+    apply_next(state, CommandKind::Backup(BackupCommand::Free { slices }));
+    let copy = restore(image(state)).unwrap();
+    assert_eq!((check(state), check(&copy), copy.usage()), (Ok(()), Ok(()), state.usage()));
+    reply == Reply::Done
+}
+
+fn begin(state: &mut State) -> u64 {
+    assert!(step(state, BackupCommand::Begin));
+    state.running_backup().unwrap()
+}
+
+fn held(state: &State) -> Vec<SliceId> {
+    state.held_from(None).map(|(slice, _)| slice).collect()
+}
+
+#[test]
+fn a_backup_holds_its_slices_until_the_next_one_is_complete() {
+    let (mut state, file) = with_file();
+    let [before, first] = [(); 2].map(|()| overwrite(&mut state, file));
+    let index = begin(&mut state);
+    let [between, second] = [(); 2].map(|()| overwrite(&mut state, file));
+    assert!(step(&mut state, BackupCommand::Confirm { index }));
+    assert!(step(&mut state, BackupCommand::Complete { index }));
+    assert_eq!([before, between].map(|slice| state.slice_state(slice)), [SliceState::Garbage; 2]);
+    assert_eq!((held(&state), state.usage().held, state.usage().stored), (vec![first], 100, 100));
+
+    let index = begin(&mut state);
+    overwrite(&mut state, file);
+    assert!(!step(&mut state, BackupCommand::Complete { index }), "it is not confirmed");
+    assert!((0..2).all(|_| step(&mut state, BackupCommand::Confirm { index })));
+    assert!(!step(&mut state, BackupCommand::Abort { index }), "it is confirmed");
+    assert_eq!((held(&state), state.has_unfinished_backup()), (vec![first, second], true));
+    assert!((0..2).all(|_| step(&mut state, BackupCommand::Complete { index })));
+    assert_eq!((held(&state), state.slice_state(first)), (vec![second], SliceState::Garbage));
+    assert!(step(&mut state, BackupCommand::Release));
+    assert_eq!((held(&state), state.usage().held), (vec![], 0));
+}
+
+#[test]
+fn an_aborted_or_replaced_backup_releases_only_its_own_slices() {
+    let (mut state, file) = with_file();
+    let first = overwrite(&mut state, file);
+    let index = begin(&mut state);
+    assert!(step(&mut state, BackupCommand::Confirm { index }));
+    overwrite(&mut state, file);
+    let replaced = begin(&mut state);
+    let third = overwrite(&mut state, file);
+    let aborted = begin(&mut state);
+    overwrite(&mut state, file);
+    assert!(!step(&mut state, BackupCommand::Confirm { index: replaced }));
+    assert_eq!(held(&state), [first, third]);
+    assert!(step(&mut state, BackupCommand::Abort { index: aborted }));
+    assert!(!step(&mut state, BackupCommand::Confirm { index: aborted }));
+    assert_eq!((held(&state), state.newest_backup()), (vec![first], Some((index, WallTime(1)))));
+}
+
+#[test]
+fn every_flipped_bit_and_truncation_of_a_file_is_detected() {
+    let (state, _) = with_file();
+    let (info, mut encoder) =
+        (ImageInfo { cluster: 7, index: 2, ..ImageInfo::default() }, Encoder::default());
+    let mut file = encoder.header(&info).to_vec();
+    assert!(file.starts_with(b"MOOSEBAK\x03\0\0\0\x04\0\0\0\x08\x07\x20\x02"));
+    let header_bytes = file.len();
+    image(&state).for_each(|chunk| file.extend(encoder.chunk(0, &chunk)));
+    file.extend(encoder.finish());
+    assert_eq!(read(&file[..]).map(|(info, state)| (info, state.hash())), Ok((info, state.hash())));
+    assert!(read(&[&file[..], b"x"].concat()[..]).is_err());
+    for at in 0..file.len() {
+        let mut flipped = file.clone();
+        flipped[at] ^= 1 << (at % 8);
+        assert!(read(&flipped[..]).is_err() && read(&file[..at]).is_err(), "byte {at}");
+        assert_eq!(read_info(&flipped[..]).is_err(), at < header_bytes, "byte {at}");
+    }
+}
+
+#[test]
+fn a_file_of_another_version_is_refused() {
+    for version in [1_u32, 2, 4] {
+        let mut file = [&b"MOOSEBAK"[..], &version.to_le_bytes(), &[0; 4]].concat();
+        file.extend(crc32c(&file).to_le_bytes());
+        let line =
+            format!("the backup has format version {version}; use the version of MooseNG that wrote it");
+        assert_eq!(read(&file[..]).err().map(|error| error.0), Some(line));
+    }
+}
+
+#[test]
+fn only_the_latest_chunk_can_be_read_again() {
+    let (mut state, _) = with_file();
+    (0..10).for_each(|number| _ = create(&mut state, InodeId::ROOT, &number.to_string()));
+    let reader = ImageReader::new(ImageChunks::new(state.clone(), CHUNK_BYTES_MIN));
+    let (mut reader, mut chunks) = (reader.lock().unwrap(), Vec::new());
+    for ordinal in 0.. {
+        assert_eq!(reader.read(ordinal + 1), None);
+        let (chunk, last) = reader.read(ordinal).unwrap();
+        assert_eq!(reader.read(ordinal), Some((chunk.clone(), last)));
+        chunks.push(chunk);
+        if last {
+            assert_eq!((reader.read(ordinal + 1), reader.read(0)), (None, None));
+            break;
+        }
+    }
+    assert_eq!(restore(chunks).unwrap().hash(), state.hash());
+}
+
+#[test]
+fn a_full_table_of_images_replaces_only_unused_ones() {
+    let mut table = ImageTable::default();
+    let open = |table: &mut ImageTable, number, second| {
+        table.open(number, ImageReader::new(image(&with_file().0)), number, at_second(second));
+        (1..=6).filter(|index| table.has_index(*index)).collect::<Vec<u64>>()
+    };
+    (1..=3).for_each(|number| _ = open(&mut table, number, 0));
+    assert_eq!(open(&mut table, 4, 4), [1, 2, 3]);
+    table.finish(3);
+    assert_eq!(open(&mut table, 5, 4), [1, 2, 5]);
+    assert!(table.get(1, at_second(4)).is_some());
+    assert_eq!(open(&mut table, 6, 5), [1, 5, 6]);
+    assert_eq!(table.expire(at_second(64), Duration::from_secs(60)).len(), 2);
+    assert!(table.has_index(6));
+}

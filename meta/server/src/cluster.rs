@@ -1,0 +1,239 @@
+//! The `Cluster` service, used by operators and by joining servers.
+
+use super::replicas::HostedReplica;
+use crate::{MetaServer, is_wildcard};
+use mooseng_core::env::{Address, Body};
+use mooseng_core::id::{GroupId, ReplicaId, SLOTS, ServerId, Slot};
+use mooseng_core::identity::{Principal, Role};
+use mooseng_core::plant;
+use mooseng_meta_raft::disk_space::SpaceLevel;
+use mooseng_meta_raft::handle::{GroupView, Input, MemberRequest};
+use mooseng_meta_raft::inbox::Lane;
+use mooseng_meta_raft::members::{ADDRESS_BYTES_MAX, Newcomer};
+use mooseng_meta_service::{FileServiceHandle, SESSIONS};
+use mooseng_meta_state::command::{CommandKind, Reply};
+use mooseng_net::convert;
+use mooseng_net::proto::cluster::{
+    ChunkHeartbeatReply, ChunkHeartbeatRequest, ChunkServersReply, ChunkServersRequest, Cluster,
+    ClusterGroup, DiskSpaceLevel, GroupStatus, JoinReplicaReply, JoinReplicaRequest, NextJobReply,
+    NextJobRequest, RegisterChunkServerReply, RegisterChunkServerRequest, RemoveReplicaReply,
+    RemoveReplicaRequest, StatusReply, StatusRequest, TransferLeaderReply, TransferLeaderRequest,
+};
+use mooseng_net::proto::raft::ReplicaState;
+use mooseng_net::rpc::{Call, Code, Status};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+#[derive(Clone)]
+pub(super) struct ClusterService {
+    pub(super) server: Arc<MetaServer>,
+}
+
+impl ClusterService {
+    async fn status_of(&self, group: GroupId) -> GroupStatus {
+        let state =
+            |state: ReplicaState| GroupStatus { group: group.0, state: state as i32, ..Default::default() };
+        match self.server.replicas.get(group) {
+            None | Some(HostedReplica::Absent | HostedReplica::Lost(None)) => state(ReplicaState::Absent),
+            Some(HostedReplica::Starting) => state(ReplicaState::Unspecified),
+            Some(HostedReplica::Lost(Some(replica))) => {
+                GroupStatus { replica: replica.0, ..state(ReplicaState::Damaged) }
+            }
+            Some(HostedReplica::Serving(handle)) => match handle.view().await {
+                Ok(view) => {
+                    let quiescent = self.server.presence.lock().is_quiescent(group);
+                    GroupStatus {
+                        inodes: self.inodes(&handle).await,
+                        quiescent,
+                        ..group_status(group, &view)
+                    }
+                }
+                Err(_) => state(ReplicaState::Unspecified),
+            },
+        }
+    }
+
+    async fn inodes(&self, handle: &FileServiceHandle) -> Option<u64> {
+        if self.server.has_one_group() {
+            return None;
+        }
+        Some(handle.copy().await.ok()?.1.inodes_count() as u64)
+    }
+
+    async fn cluster_groups(&self) -> Vec<ClusterGroup> {
+        if self.server.has_one_group() {
+            return Vec::new();
+        }
+        let (root, map) = (self.server.copy_root().await, self.server.slot_map());
+        let mut slots = BTreeMap::new();
+        (0..SLOTS)
+            .filter_map(Slot::new)
+            .for_each(|slot| *slots.entry(map.slots.owner(slot)).or_default() += 1);
+        let groups = map.servers.iter().map(|(group, all)| ClusterGroup {
+            group: group.0,
+            slots: slots.get(group).copied().unwrap_or(0),
+            servers: self
+                .server
+                .reported_servers(*group)
+                .as_ref()
+                .unwrap_or(all)
+                .iter()
+                .map(Address::to_string)
+                .collect(),
+            pinned: root
+                .as_ref()
+                .and_then(|(_, root)| root.placement(*group))
+                .is_some_and(|one| one.is_pinned),
+        });
+        groups.collect()
+    }
+}
+
+fn group_status(group: GroupId, view: &GroupView) -> GroupStatus {
+    let raw = |replicas: Vec<ReplicaId>| replicas.into_iter().map(|replica| replica.0).collect();
+    let (leader, leader_address) = match &view.leader {
+        Some((leader, address)) => (leader.0, address.as_ref().map(|address| address.as_str().to_owned())),
+        None => (0, None),
+    };
+    GroupStatus {
+        group: group.0,
+        replica: view.answer.replica.map_or(0, |replica| replica.0),
+        state: ReplicaState::from(view.answer.health) as i32,
+        leader,
+        leader_address: leader_address.unwrap_or_default(),
+        term: view.answer.term,
+        commit: view.committed,
+        applied: view.applied,
+        last_index: view.answer.end.index,
+        voters: raw(view.answer.members.voters()),
+        learners: raw(view.answer.members.learners()),
+        snapshot_index: view.snapshot,
+        sessions: view.loads.iter().find(|load| load.what == SESSIONS).map_or(0, |load| load.value),
+        state_hash: view.state_hash.to_le_bytes().to_vec().into(),
+        disputed: view.is_disputed,
+        disk_stalled: view.is_disk_stalled,
+        journal_full: view.is_journal_full,
+        inodes: None,
+        quiescent: false,
+        space_level: match view.space_level {
+            SpaceLevel::Enough => DiskSpaceLevel::Enough,
+            SpaceLevel::NearlyFull => DiskSpaceLevel::NearlyFull,
+            SpaceLevel::Full => DiskSpaceLevel::Full,
+        } as i32,
+    }
+}
+
+fn replica(raw: u64) -> Result<ReplicaId, Status> {
+    if raw == 0 {
+        return Err(Status::new(Code::Invalid, "replica: must be at least 1"));
+    }
+    Ok(ReplicaId(raw))
+}
+
+async fn allocate_replica(
+    handle: &FileServiceHandle,
+    server: ServerId,
+    nonce: [u8; 16],
+) -> Result<ReplicaId, Status> {
+    match handle.propose(CommandKind::AllotReplica { server, nonce }).await? {
+        (Reply::Replica { replica }, _) => Ok(replica),
+        (other, _) => Err(Status::new(Code::Internal, format!("expected a replica id, got {other:?}"))),
+    }
+}
+
+impl Cluster for ClusterService {
+    async fn status(&self, _: Call, _: StatusRequest) -> Result<StatusReply, Status> {
+        let mut groups = Vec::new();
+        for group in self.server.replicas.groups() {
+            groups.push(self.status_of(group).await);
+        }
+        let identity = self.server.identity;
+        let build = self.server.config.rpc.build.to_owned();
+        let (disk_bytes, disk_bytes_free) = self.server.disk.total_and_free().unwrap_or_default();
+        let (cluster, server) = (identity.cluster.0, identity.server.0);
+        let cluster_groups = self.cluster_groups().await;
+        Ok(StatusReply { cluster, server, build, groups, disk_bytes, disk_bytes_free, cluster_groups })
+    }
+
+    async fn join_replica(
+        &self,
+        call: Call,
+        request: JoinReplicaRequest,
+    ) -> Result<JoinReplicaReply, Status> {
+        let joiner = Principal::meta(ServerId(request.server));
+        plant!("replica-joins-for-another-server", call.require(&joiner)?, ());
+        let nonce = convert::nonce("nonce", &request.nonce)?;
+        if request.address.is_empty() || request.address.len() > ADDRESS_BYTES_MAX {
+            return Err(Status::new(Code::Invalid, "address: empty or too long"));
+        }
+        let handle = self.server.replicas.serving(GroupId(request.group))?;
+        let level = handle.copy().await?.1.level();
+        // Levels only rise, so a replica that lags can rule out only a build that is too old.
+        if request.levels.is_some_and(|levels| levels.newest < level.get().into() && !levels.contains(level))
+        {
+            return Ok(JoinReplicaReply { unsupported_level: level.get().into(), ..Default::default() });
+        }
+        let server = ServerId(request.server);
+        let address = Address::new(request.address);
+        // Only a cluster of hosts has a master key.
+        if self.server.config.master_key.is_some() || is_wildcard(&address) {
+            self.server.leading_group(GroupId(request.group), handle.clone()).await?;
+            self.server.connect_back(Role::Meta, server, &address).await?;
+        }
+        let replica = allocate_replica(&handle, server, nonce).await?;
+        let newcomer = Newcomer { replica, server, address, auto_promote: true };
+        let request = MemberRequest::Admit(newcomer);
+        let index = handle.ask(Lane::Request, |reply| Input::Membership { request, reply }).await?;
+        Ok(JoinReplicaReply { replica: replica.0, index, unsupported_level: 0 })
+    }
+
+    async fn remove_replica(
+        &self,
+        _: Call,
+        request: RemoveReplicaRequest,
+    ) -> Result<RemoveReplicaReply, Status> {
+        let handle = self.server.replicas.serving(GroupId(request.group))?;
+        let request = MemberRequest::Remove(replica(request.replica)?);
+        let index = handle.ask(Lane::Request, |reply| Input::Membership { request, reply }).await?;
+        Ok(RemoveReplicaReply { index })
+    }
+
+    async fn transfer_leader(
+        &self,
+        _: Call,
+        request: TransferLeaderRequest,
+    ) -> Result<TransferLeaderReply, Status> {
+        let handle = self.server.replicas.serving(GroupId(request.group))?;
+        let target = replica(request.replica)?;
+        handle.ask(Lane::Request, |reply| Input::Transfer { target, reply }).await?;
+        Ok(TransferLeaderReply {})
+    }
+
+    async fn register_chunk_server(
+        &self,
+        call: Call,
+        request: RegisterChunkServerRequest,
+    ) -> Result<RegisterChunkServerReply, Status> {
+        let named = Principal::chunk(ServerId(request.server));
+        plant!("registration-for-another-server", call.require(&named)?, ());
+        self.server.register_chunk_server(request).await
+    }
+
+    async fn chunk_heartbeat(
+        &self,
+        call: Call,
+        request: ChunkHeartbeatRequest,
+    ) -> Result<ChunkHeartbeatReply, Status> {
+        let named = Principal::chunk(ServerId(request.server));
+        plant!("heartbeat-for-another-server", call.require(&named)?, ());
+        self.server.chunk_heartbeat(request).await
+    }
+
+    async fn chunk_servers(&self, call: Call, _: ChunkServersRequest) -> Result<ChunkServersReply, Status> {
+        self.server.chunk_servers(&call).await
+    }
+
+    async fn next_job(&self, call: Call, request: NextJobRequest) -> Result<(NextJobReply, Body), Status> {
+        self.server.next_job(&call, request).await
+    }
+}

@@ -1,0 +1,251 @@
+//! The `Exports` service, and the keys that the leader draws and gives to chunk servers.
+
+pub(crate) mod across_groups;
+
+use crate::MetaServer;
+use bytes::Bytes;
+use futures::future::join_all;
+use mooseng_core::capability::{Key, PartAccess, PartRight, PrincipalId};
+use mooseng_core::env::Clock;
+use mooseng_core::export::{Export, ExportRule, PATH_BYTES_MAX};
+use mooseng_core::id::{GroupId, IdKind, InodeId, ServerId, SessionId};
+use mooseng_core::identity::{Principal, Role};
+use mooseng_core::namespace::{Name, Refusal};
+use mooseng_core::plant;
+use mooseng_core::random::Rng;
+use mooseng_core::time::Instant;
+use mooseng_meta_service::FileServiceHandle;
+use mooseng_meta_service::exports::Requester;
+use mooseng_meta_service::request::{ReadReply, ReadRequest};
+use mooseng_meta_state::State;
+use mooseng_meta_state::command::{CommandKind, Reply};
+use mooseng_meta_state::exports::{EXPORTS_MAX, ExportCommand, ExportRecord};
+use mooseng_net::convert;
+use mooseng_net::proto::exports::{
+    ExportStatus, Exports, GetCapabilityReply, GetCapabilityRequest, GrantExportReply, GrantExportRequest,
+    ListExportsReply, ListExportsRequest, Proofs, RevokeExportReply, RevokeExportRequest, ServerKeys,
+};
+use mooseng_net::proto::groups::RevokedExport;
+use mooseng_net::proto::groups::ask_leader_request::Question;
+use mooseng_net::rpc::{Call, Code, Status};
+use std::sync::{Arc, PoisonError};
+use std::time::Duration;
+
+/// Max exports in one reply. Each may have a path of 4 KiB.
+const PAGE_EXPORTS_MAX: usize = 64;
+/// Max length of a name, which leaves space for the suffix in a principal's name.
+const NAME_BYTES_MAX: usize = 48;
+/// How long the leader waits for its proposal of a key before it proposes another.
+const ROTATION_RETRY: Duration = Duration::from_secs(1);
+
+/// The key epoch that this server has seen last, and when the next one is due.
+#[derive(Default)]
+pub(super) struct Rotation {
+    epoch: u64,
+    due: Instant,
+}
+
+#[derive(Clone)]
+pub(super) struct ExportsService {
+    pub(super) server: Arc<MetaServer>,
+}
+
+/// The caller of a request, unless it may do everything.
+pub(super) fn requester(call: &Call, proofs: Option<&Proofs>) -> Result<Option<Arc<Requester>>, Status> {
+    Ok(Requester::new(&call.claims()?.principal, proofs).map(Arc::new))
+}
+
+pub(super) fn no_export(call: &Call) -> Status {
+    let who = call.who.as_ref().map(|who| who.principal.to_string()).unwrap_or_default();
+    Status::new(Code::Denied, format!("{who} has no export; ask for a new token from `mooseng access grant`"))
+}
+
+impl MetaServer {
+    /// The keys for a heartbeat's reply. Heartbeats also drive the rotation, because only chunk servers need it.
+    pub(super) fn server_keys(
+        &self,
+        handle: &FileServiceHandle,
+        state: &State,
+        server: ServerId,
+    ) -> ServerKeys {
+        self.rotate_keys_if_due(handle, state);
+        // Until the first keys are committed, an unused one makes the server refuse every capability.
+        let unused = || self.config.key_epoch.map(|_| [self.random_key(); 3]);
+        let keys = state.keys().map(|keys| keys.epoch_keys).or_else(unused).into_iter().flatten();
+        let revoked = state.revoked_principals().filter(|_| plant!("revocation-not-announced", true, false));
+        let lifetime = self.config.key_epoch.map_or(Duration::MAX, |epoch| epoch.saturating_mul(2));
+        ServerKeys {
+            keys: keys.map(|key| Bytes::copy_from_slice(&key.for_server(server).0)).collect(),
+            revoked: revoked.map(|principal| principal.0).collect(),
+            lifetime_ms: u64::try_from(lifetime.as_millis()).unwrap_or(u64::MAX),
+            index: state.applied(),
+        }
+    }
+
+    fn rotate_keys_if_due(&self, handle: &FileServiceHandle, state: &State) {
+        let Some(length) = self.config.key_epoch else { return };
+        let (epoch, now) = (state.keys().map_or(0, |keys| keys.epoch), self.env.clock().now());
+        let mut rotation = self.rotation.lock().unwrap_or_else(PoisonError::into_inner);
+        if epoch > rotation.epoch {
+            *rotation = Rotation { epoch, due: now + length };
+        } else if now >= rotation.due {
+            rotation.due = now + ROTATION_RETRY;
+            let (handle, command) = (handle.clone(), CommandKind::Export(self.draw_key(epoch + 1)));
+            self.env.spawn("rotate keys", async move { drop(handle.propose(command).await) });
+        }
+    }
+
+    fn draw_key(&self, epoch: u64) -> ExportCommand {
+        ExportCommand::RotateKeys { epoch, key: self.random_key() }
+    }
+
+    fn random_key(&self) -> Key {
+        Key::draw(&mut *self.rng.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+}
+
+impl ExportsService {
+    /// The state, with every change that was acknowledged before this call.
+    async fn current(&self) -> Result<State, Status> {
+        self.server.group()?.read(SessionId(0), ReadRequest::KeepAlive).await?;
+        Ok(self.server.leading().await?.2)
+    }
+
+    async fn propose(&self, command: ExportCommand) -> Result<Reply, Status> {
+        Ok(self.server.group()?.propose(CommandKind::Export(command)).await?.0)
+    }
+
+    fn draw_principal(&self, name: &str) -> Result<Principal, Status> {
+        Principal::new(Role::Mount, name).map_err(|error| invalid(error.to_string()))?;
+        if name.len() > NAME_BYTES_MAX {
+            return Err(invalid(format!("name: use at most {NAME_BYTES_MAX} characters")));
+        }
+        let env = &self.server.env;
+        let suffix = env.rng("export", env.clock().now().as_nanos()).word() as u32;
+        let suffix = plant!("grant-revives-certificate", suffix, 0);
+        Principal::new(Role::Mount, &format!("{name}.{suffix:08x}"))
+            .map_err(|error| invalid(error.to_string()))
+    }
+}
+
+fn invalid(line: String) -> Status {
+    Status::new(Code::Invalid, line)
+}
+
+/// Finds the directory at an absolute path.
+async fn resolve(server: &MetaServer, state: &State, path: &Bytes) -> Result<InodeId, Status> {
+    if !path.starts_with(b"/") || path.len() > PATH_BYTES_MAX {
+        return Err(invalid(format!("path: must start with / and have at most {PATH_BYTES_MAX} bytes")));
+    }
+    let refused = |refusal: Refusal| invalid(format!("path: {refusal}; name a directory of the cluster"));
+    let mut at = InodeId::ROOT;
+    for name in Vec::from_iter(path.split(|byte| *byte == b'/').filter(|name| !name.is_empty())) {
+        let found = server.look_up(state, at, &Name::new(name.to_vec()).map_err(refused)?).await?;
+        at = found.ok_or_else(|| refused(Refusal::NotFound))?;
+        if at.kind() != IdKind::Directory {
+            return Err(refused(Refusal::NotDirectory));
+        }
+    }
+    Ok(at)
+}
+
+/// A directory of a group that does not answer counts as existing.
+async fn status(server: &MetaServer, state: &State, record: &ExportRecord) -> ExportStatus {
+    let export = &record.export;
+    let removed = match state.owner_of(export.root) {
+        GroupId::ROOT => state.attr(export.root).is_none(),
+        owner => matches!(server.climb_from(export, export.root, owner).await, Ok(Err(Refusal::Stale))),
+    };
+    let sessions = state.sessions_of(PrincipalId::of(&export.principal)).count() as u64;
+    ExportStatus { export: Some(export.into()), sessions, revoked: record.revoked.is_some(), removed }
+}
+
+impl Exports for ExportsService {
+    async fn grant_export(&self, _: Call, request: GrantExportRequest) -> Result<GrantExportReply, Status> {
+        let GrantExportRequest { name, path, rule } = request;
+        let rule = ExportRule::try_from(convert::required("rule", rule)?)?;
+        let principal = self.draw_principal(&name)?;
+        let state = self.current().await?;
+        let root = resolve(&self.server, &state, &path).await?;
+        if let Some(export) = state.export_named(&name) {
+            if (export.root, &export.path, export.rule) != (root, &path, rule) {
+                return Err(invalid(format!("name: {name} has another export; revoke it first")));
+            }
+            return Ok(GrantExportReply { export: Some(export.into()) });
+        }
+        if state.keys().is_none() {
+            self.propose(self.server.draw_key(1)).await?;
+        }
+        let export = Export { principal, root, path, rule };
+        match self.propose(ExportCommand::Grant(export.clone())).await? {
+            Reply::Done => Ok(GrantExportReply { export: Some((&export).into()) }),
+            Reply::Refused(Refusal::NoSpace) => Err(invalid(format!(
+                "the cluster has {EXPORTS_MAX} exports; revoke some, and wait 20 minutes"
+            ))),
+            _ => Err(Status::new(Code::Unavailable, "the name or the directory has changed meanwhile")),
+        }
+    }
+
+    async fn list_exports(&self, _: Call, request: ListExportsRequest) -> Result<ListExportsReply, Status> {
+        let state = self.current().await?;
+        let after = request.after.parse::<Principal>().ok();
+        let records =
+            state.exports.iter().filter(|(_, record)| Some(&record.export.principal) > after.as_ref());
+        let mut records: Vec<_> = records.collect();
+        records.sort_unstable_by_key(|(_, record)| &record.export.principal);
+        let page = Vec::from_iter(
+            records
+                .into_iter()
+                .take(PAGE_EXPORTS_MAX)
+                .map(|(_, record)| status(&self.server, &state, record)),
+        );
+        Ok(ListExportsReply { exports: join_all(page).await })
+    }
+
+    async fn revoke_export(
+        &self,
+        _: Call,
+        request: RevokeExportRequest,
+    ) -> Result<RevokeExportReply, Status> {
+        let principal = convert::mount_principal("principal", &request.principal)?;
+        let (id, state) = (PrincipalId::of(&principal), self.current().await?);
+        let (mut map_index, mut sessions) = (state.applied(), state.sessions_of(id).count() as u64);
+        if state.exports.get(&id).is_some_and(|record| record.revoked.is_none()) {
+            map_index =
+                self.server.group()?.propose(CommandKind::Export(ExportCommand::Revoke(principal))).await?.1;
+        }
+        if state.is_partial() && plant!("export-revoked-only-in-the-root-group", true, false) {
+            let replies = self
+                .server
+                .ask_all(Question::RevokeExport(RevokedExport { principal: id.0, map_index }))
+                .await?;
+            sessions = sessions.max(replies.iter().any(|reply| reply.has_session).into());
+        }
+        Ok(RevokeExportReply { sessions })
+    }
+
+    async fn get_capability(
+        &self,
+        call: Call,
+        request: GetCapabilityRequest,
+    ) -> Result<GetCapabilityReply, Status> {
+        let Some(requester) = requester(&call, request.proofs.as_ref())? else {
+            return Ok(GetCapabilityReply { capability: Some(0), proofs: None });
+        };
+        let (session, slice) =
+            (convert::session("session", request.session)?, convert::slice("slice", request.slice)?);
+        let right = if request.write { PartRight::Write } else { PartRight::Read };
+        let read = ReadRequest::Capability { slice, right };
+        let group = self.server.named_group(request.group)?;
+        let group = self.server.with_session(group, session).await?;
+        match crate::namespace::read_at(group, session, read, Some(requester.clone())).await?.0 {
+            ReadReply::Outcome(Ok(_), ..) => {
+                let (capability, proofs) =
+                    requester.capability(PartAccess { slice, server: ServerId(request.server), right });
+                Ok(GetCapabilityReply { capability: Some(capability), proofs })
+            }
+            ReadReply::Outcome(Err(_), ..) => Ok(GetCapabilityReply::default()),
+            _ => Err(self.server.refuse_session(session).await),
+        }
+    }
+}

@@ -1,0 +1,114 @@
+//! Compares the chunk servers' inventories with the slices of an image. Pure.
+
+use mooseng_core::erasure::Layout;
+use mooseng_core::id::{PartId, ServerId, SliceId};
+use mooseng_core::namespace::SliceInfo;
+use mooseng_meta_maintenance::inventory::is_assigned;
+use mooseng_meta_state::State;
+use mooseng_net::proto::chunk::PartEntry;
+use std::collections::BTreeSet;
+use std::fmt;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum PartFault {
+    /// The part was never stored.
+    Unassigned,
+    Missing(ServerId),
+    /// It fails its checksums, or has the wrong length.
+    Damaged(ServerId),
+    Unreachable(ServerId),
+}
+
+impl fmt::Display for PartFault {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Unassigned => write!(f, "is not stored yet"),
+            Self::Missing(server) => write!(f, "is missing on server {}", server.0),
+            Self::Damaged(server) => write!(f, "is damaged on server {}", server.0),
+            Self::Unreachable(server) => write!(f, "is on server {}, which does not answer", server.0),
+        }
+    }
+}
+
+/// A slice with the faults of its parts, by index.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct DamagedSlice {
+    pub info: SliceInfo,
+    /// Only a backup refers to it.
+    pub is_held: bool,
+    pub faults: Vec<(u8, PartFault)>,
+}
+
+impl DamagedSlice {
+    pub fn is_readable(&self) -> bool {
+        self.faults.len() <= usize::from(self.info.class.parity())
+    }
+}
+
+/// Which parts of an image were found at their locations. It takes 16 bytes per slice.
+pub(super) struct PartTable {
+    /// Sorted. Each slice has one bit per intact part.
+    slices: Vec<(SliceId, u64)>,
+    wrong_length: BTreeSet<PartId>,
+}
+
+fn bit(index: u8) -> u64 {
+    1_u64.checked_shl(index.into()).unwrap_or(0)
+}
+
+impl PartTable {
+    pub(super) fn new(state: &State) -> Self {
+        let slices = state.slices_from(None).map(|info| (info.slice, 0)).collect();
+        Self { slices, wrong_length: BTreeSet::new() }
+    }
+
+    fn position(&self, slice: SliceId) -> Option<usize> {
+        self.slices.binary_search_by_key(&slice, |(slice, _)| *slice).ok()
+    }
+
+    /// Takes a page of a server's inventory. Returns its assigned parts that look intact.
+    pub(super) fn enter(&mut self, state: &State, server: ServerId, page: &[PartEntry]) -> Vec<PartId> {
+        let mut listed = Vec::new();
+        for entry in page.iter().filter(|entry| !entry.damaged) {
+            let info = SliceId::from_raw(entry.slice).and_then(|slice| state.slice(slice));
+            let (Some(info), Ok(index)) = (info, u8::try_from(entry.index)) else { continue };
+            let part = PartId { slice: info.slice, index };
+            if !is_assigned(state, part, server) {
+                continue;
+            }
+            if entry.length == Layout::new(info.class, info.length).part_bytes(index) {
+                listed.push(part);
+            } else {
+                self.wrong_length.insert(part);
+            }
+        }
+        listed
+    }
+
+    pub(super) fn mark_intact(&mut self, part: PartId) {
+        if let Some(at) = self.position(part.slice) {
+            self.slices[at].1 |= bit(part.index);
+        }
+    }
+
+    /// The fault of a part on this server, or that it has none. `None` if the server must be asked.
+    pub(super) fn known(&self, state: &State, part: PartId, server: ServerId) -> Option<Option<PartFault>> {
+        let at = self.position(part.slice).filter(|_| is_assigned(state, part, server))?;
+        if self.wrong_length.contains(&part) {
+            return Some(Some(PartFault::Damaged(server)));
+        }
+        (self.slices[at].1 & bit(part.index) != 0).then_some(None)
+    }
+
+    /// The slices of which a part was not found intact.
+    pub(super) fn suspects(&self, state: &State) -> Vec<SliceId> {
+        let all = state.slices_from(None).zip(&self.slices);
+        let short = all.filter(|(info, (_, intact))| (intact.count_ones() as usize) < info.parts.len());
+        short.map(|(info, _)| info.slice).collect()
+    }
+
+    /// The number of slices, and of their intact parts.
+    pub(super) fn counts(&self) -> (u64, u64) {
+        (self.slices.len() as u64, self.slices.iter().map(|(_, intact)| u64::from(intact.count_ones())).sum())
+    }
+}

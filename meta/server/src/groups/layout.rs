@@ -1,0 +1,159 @@
+//! The groups, their servers and their leaders: the `Layout` service, and the tasks that start and spread groups.
+//! It knows nothing of slots.
+
+mod hosting;
+mod leadership;
+mod placement;
+mod removal;
+
+pub(crate) use hosting::{first_start, host_all};
+pub(crate) use removal::{drop_unless_placed, was_dropped};
+
+use crate::MetaServer;
+use crate::upgrade::group_survey;
+use mooseng_core::env::Clock;
+use mooseng_core::event::Event;
+use mooseng_core::id::{GroupId, ServerId};
+use mooseng_core::probe;
+use mooseng_meta_raft::Members;
+use mooseng_meta_state::command::{CommandKind, Reply};
+use mooseng_meta_state::{GROUPS_MAX, LayoutCommand, State};
+use mooseng_net::convert;
+use mooseng_net::proto::groups::ask_leader_request::Question;
+use mooseng_net::proto::groups::{
+    AddGroupReply, AddGroupRequest, Layout, MoveLeaderReply, MoveLeaderRequest, PlaceGroupReply,
+    PlaceGroupRequest,
+};
+use mooseng_net::proto::upgrade::GroupSurvey;
+use mooseng_net::rpc::{Call, Code, Status};
+use std::sync::Arc;
+
+const PREVIEW: &str = "several groups are a preview with no way back, and `cluster recover` and `upgrade finish` \
+                       do not support them yet; pass --preview if the cluster has no data that you need";
+
+fn invalid(why: impl Into<String>) -> Status {
+    Status::new(Code::Invalid, why.into())
+}
+
+fn no_such_group(group: GroupId) -> Status {
+    invalid(format!("group: there is no group {}; see `mooseng group ls`", group.0))
+}
+
+/// How many groups a balancer moves at once.
+fn steps_max(root: &State) -> usize {
+    root.last_group().0.div_ceil(16) as usize
+}
+
+impl MetaServer {
+    /// The groups that are ready to take slots, in order. Empty in a cluster of one group.
+    pub(crate) fn groups(&self) -> Vec<GroupId> {
+        self.known_groups.ready().iter().copied().collect()
+    }
+
+    /// Creates a group unless it exists. Only the root group's leader can.
+    pub(super) async fn add_group(
+        &self,
+        group: GroupId,
+        preview: bool,
+        nonce: u64,
+    ) -> Result<AddGroupReply, Status> {
+        let (_, _, state) = self.confirmed(GroupId::ROOT).await?;
+        let groups = state.last_group().0;
+        if group.0 <= groups {
+            let ready = state.ready_groups().any(|ready| ready == group);
+            return Ok(AddGroupReply { groups, ready, taken: !state.is_added_by(group, nonce) });
+        }
+        if group.0 > GROUPS_MAX {
+            return Err(invalid(format!("group: a cluster has at most {GROUPS_MAX}; use one that exists")));
+        }
+        if group.0 > groups + 1 {
+            return Err(invalid(format!("group: numbers have no gaps; add group {} first", groups + 1)));
+        }
+        if !state.is_partial() {
+            if !preview {
+                return Err(invalid(PREVIEW));
+            }
+            Box::pin(self.take_over()).await?;
+            probe!("a cluster of one group is taken over");
+        }
+        let founders = self.founders().await?;
+        self.commit_layout(LayoutCommand::CreateGroup { group, founders, nonce }.into()).await?;
+        Ok(AddGroupReply { groups: group.0, ready: false, taken: false })
+    }
+
+    /// The voters of the root group. All must run, so that the new group tolerates a failure from its start.
+    async fn founders(&self) -> Result<Members, Status> {
+        let (_, view, _) = self.leading().await?;
+        if view.is_changing_voters {
+            return Err(Status::new(Code::Unavailable, "the voters are changing; try again"));
+        }
+        let mut founders = Vec::new();
+        for (replica, member) in view.answer.members.iter().filter(|(_, member)| member.votes()) {
+            if view.silence(replica, self.env.clock().now()).is_some() {
+                return Err(invalid(format!(
+                    "metadata server {} does not answer; start or replace it",
+                    member.server.0
+                )));
+            }
+            founders.push((replica, member.server, member.address.clone()));
+        }
+        Ok(Members::genesis(&founders))
+    }
+
+    pub(crate) async fn commit_layout(&self, command: CommandKind) -> Result<(), Status> {
+        match self.group()?.propose(command).await?.0 {
+            Reply::Done => Ok(()),
+            _ => Err(Status::new(Code::Unavailable, "the cluster has changed meanwhile; try again")),
+        }
+    }
+
+    /// Declares a new group ready once its leader has logged the chunk servers and their modes.
+    async fn start_group(&self, group: GroupId) -> Result<(), Status> {
+        self.leading().await?;
+        self.ask_group(group, Question::Follow(true)).await?;
+        self.commit_layout(LayoutCommand::StartGroup { group }.into()).await?;
+        self.env.note(Event::Note(format!("group {} is added", group.0)));
+        Ok(())
+    }
+
+    /// A group as its leader sees it. This server must lead the root group to ask for that one.
+    async fn survey_group(&self, group: GroupId) -> Result<GroupSurvey, Status> {
+        if group == GroupId::ROOT {
+            return Ok(group_survey(group, self.identity.server, &self.confirmed(group).await?.1));
+        }
+        Ok(convert::required("survey", self.ask_group(group, Question::Survey(true)).await?.survey)?)
+    }
+
+    /// Could a group other than the root still need this server?
+    pub(crate) async fn may_be_member(&self, server: ServerId) -> bool {
+        let needs = |survey: GroupSurvey| {
+            survey.changing_voters
+                || survey.voters.iter().chain(&survey.learners).any(|one| one.server == server.0)
+        };
+        let Ok(replies) = self.ask_all(Question::Survey(true)).await else { return true };
+        replies.into_iter().any(|reply| reply.survey.is_none_or(needs))
+    }
+}
+
+#[derive(Clone)]
+pub(crate) struct LayoutService {
+    pub(crate) server: Arc<MetaServer>,
+}
+
+impl Layout for LayoutService {
+    async fn add_group(&self, _: Call, request: AddGroupRequest) -> Result<AddGroupReply, Status> {
+        let group = GroupId(convert::count("group", request.group)?);
+        Box::pin(self.server.add_group(group, request.preview, request.nonce)).await
+    }
+
+    async fn place_group(&self, _: Call, request: PlaceGroupRequest) -> Result<PlaceGroupReply, Status> {
+        Ok(PlaceGroupReply {
+            done: Box::pin(self.server.place_group(GroupId(request.group), &request.servers)).await?,
+        })
+    }
+
+    async fn move_leader(&self, _: Call, request: MoveLeaderRequest) -> Result<MoveLeaderReply, Status> {
+        let leader = Box::pin(self.server.move_leader(GroupId(request.group), request.server)).await?;
+        Ok(MoveLeaderReply { leader })
+    }
+}

@@ -1,0 +1,94 @@
+//! Moves the leadership of groups, for the operator and for [`LeaderBalancer`]. Only the root group's leader does.
+
+use super::{invalid, no_such_group, steps_max};
+use crate::MetaServer;
+use mooseng_core::env::{Clock, sleep};
+use mooseng_core::event::Event;
+use mooseng_core::id::{GroupId, ReplicaId, ServerId};
+use mooseng_core::{plant, probe};
+use mooseng_meta_maintenance::leader_balance::LeaderBalancer;
+use mooseng_meta_raft::handle::Input;
+use mooseng_meta_raft::inbox::Lane;
+use mooseng_meta_state::LayoutCommand;
+use mooseng_net::proto::groups::ask_leader_request::Question;
+use mooseng_net::proto::upgrade::GroupSurvey;
+use mooseng_net::rpc::{Code, Status};
+use std::sync::Arc;
+use std::time::Duration;
+
+pub(super) async fn balance(server: Arc<MetaServer>, pause: Duration) {
+    let mut balancer = LeaderBalancer::default();
+    loop {
+        sleep(&server.env, pause).await;
+        if server.balance_once(&mut balancer).await.is_none() {
+            balancer.interrupt();
+        }
+    }
+}
+
+impl MetaServer {
+    /// Returns `None` if a group does not answer, or servers are restarting.
+    async fn balance_once(&self, balancer: &mut LeaderBalancer) -> Option<()> {
+        let mut groups = vec![self.survey_group(GroupId::ROOT).await.ok()?];
+        for group in self.groups().into_iter().skip(1) {
+            let leader = self.leader_of(group)?;
+            groups.push(
+                self.known_groups.reports().survey(group).filter(|survey| survey.leader == leader.0)?.clone(),
+            );
+        }
+        let (_, _, root) = self.leading().await.ok().filter(|_| !self.is_permitting_restarts())?;
+        let is_placed = |survey: &GroupSurvey| {
+            let is_placed =
+                root.is_placed(GroupId(survey.group), ServerId(survey.leader), self.env.clock().wall());
+            plant!("balancer-undoes-a-move", is_placed, false)
+        };
+        for (group, target) in balancer.decide(groups, steps_max(&root), is_placed) {
+            // The report may be seconds old.
+            self.survey_group(group).await.ok().filter(|survey| survey.successors.contains(&target))?;
+            self.hand_over(group, target.replica).await.ok()?;
+            probe!("the balancer moves a leader");
+            let line =
+                format!("group {} hands over to server {}, which leads fewer groups", group.0, target.server);
+            self.env.note(Event::Note(line));
+        }
+        Some(())
+    }
+
+    /// Begins a handover, unless the server leads the group. Returns the server that has led so far.
+    pub(super) async fn move_leader(&self, group: GroupId, server: u64) -> Result<u64, Status> {
+        let (_, _, root) = self.confirmed(GroupId::ROOT).await?;
+        if !(GroupId::ROOT..=root.last_group()).contains(&group) {
+            return Err(no_such_group(group));
+        }
+        let survey = self.survey_group(group).await?;
+        let Some(target) = survey.voters.iter().find(|voter| voter.server == server) else {
+            let voters: Vec<_> = survey.voters.iter().map(|voter| voter.server.to_string()).collect();
+            return Err(invalid(format!(
+                "to: server {server} has no vote; name one of {}",
+                voters.join(", ")
+            )));
+        };
+        if survey.leader != server && !survey.successors.contains(target) {
+            let why =
+                format!("to: server {server} is down, behind or short of disk space; see `mooseng status`");
+            return Err(Status::new(Code::Unavailable, why));
+        }
+        if group != GroupId::ROOT {
+            let time = self.env.clock().wall();
+            self.commit_layout(LayoutCommand::PlaceLeader { group, server, time }.into()).await?;
+        }
+        if survey.leader != server {
+            self.hand_over(group, target.replica).await?;
+            probe!("the operator moves a leader");
+        }
+        Ok(survey.leader)
+    }
+
+    async fn hand_over(&self, group: GroupId, replica: u64) -> Result<(), Status> {
+        if group != GroupId::ROOT {
+            return self.ask_group(group, Question::HandOver(replica)).await.map(drop);
+        }
+        let target = ReplicaId(replica);
+        Ok(self.group()?.ask(Lane::Report, |reply| Input::Transfer { target, reply }).await?)
+    }
+}

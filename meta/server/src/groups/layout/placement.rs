@@ -1,0 +1,127 @@
+//! Logs the servers of each group, for the operator and for [`ReplicaBalancer`]. Only the root group's leader does.
+//! The servers then join and leave, and each group's leader changes its voters.
+
+use super::{invalid, no_such_group, steps_max};
+use crate::MetaServer;
+use mooseng_core::env::{Clock, sleep};
+use mooseng_core::event::Event;
+use mooseng_core::id::{GroupId, ServerId};
+use mooseng_core::probe;
+use mooseng_meta_maintenance::replica_balance::{Candidate, PlacedGroup, ReplicaBalancer};
+use mooseng_meta_raft::handle::GroupView;
+use mooseng_meta_state::{LayoutCommand, Placement, State};
+use mooseng_net::proto::upgrade::GroupSurvey;
+use mooseng_net::rpc::Status;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+const PAUSE: Duration = Duration::from_millis(500);
+
+pub(super) async fn balance(server: Arc<MetaServer>) {
+    let mut balanced_at = server.env.clock().now();
+    loop {
+        sleep(&server.env, PAUSE).await;
+        let now = server.env.clock().now();
+        let is_due = server.config.balance_pause.is_some_and(|pause| now >= balanced_at + pause);
+        if is_due {
+            balanced_at = now;
+        }
+        // The next round repeats what has failed.
+        let _ = server.balance_replicas(is_due && !server.is_permitting_restarts()).await;
+    }
+}
+
+fn voting_servers(survey: &GroupSurvey) -> BTreeSet<ServerId> {
+    survey.voters.iter().map(|voter| ServerId(voter.server)).collect()
+}
+
+impl MetaServer {
+    fn candidates(&self, view: &GroupView, root: &State) -> BTreeMap<ServerId, Candidate> {
+        let (roster, now) = (root.roster().unwrap_or_default(), self.env.clock().now());
+        // Of two replicas on one server, the newer comes last.
+        let all = view.answer.members.iter().map(|(replica, member)| {
+            let entry = roster.servers.get(&member.server).cloned().unwrap_or_default();
+            let is_down = view.silence(replica, now).is_some();
+            (member.server, Candidate { rack: entry.rack, is_down, is_leaving: entry.is_leaving })
+        });
+        all.collect()
+    }
+
+    async fn balance_replicas(&self, may_spread: bool) -> Result<(), Status> {
+        let _alone = self.placing.lock().await;
+        let (_, view, root) = self.leading().await?;
+        if view.is_changing_voters {
+            return Ok(());
+        }
+        let groups = root.ready_groups().skip(1).map(|group| {
+            let voters = self.known_groups.reports().survey(group).map(voting_servers);
+            (group, PlacedGroup { placement: root.placement(group).cloned(), voters })
+        });
+        let balancer = ReplicaBalancer::new(
+            self.candidates(&view, &root),
+            view.answer.members.voting_servers(),
+            groups.collect(),
+        );
+        // Without hosts, each learner is about to vote in all groups.
+        let moving_max = if may_spread && root.roster().is_some() { steps_max(&root) } else { 0 };
+        for (group, placement) in balancer.decide(moving_max) {
+            probe!("the balancer moves a replica");
+            self.commit_placement(group, placement).await?;
+        }
+        Ok(())
+    }
+
+    async fn commit_placement(&self, group: GroupId, placement: Option<Placement>) -> Result<(), Status> {
+        let servers = placement.as_ref().map_or("the voters of group 1".to_owned(), |placement| {
+            format!(
+                "servers {}",
+                Vec::from_iter(placement.servers.iter().map(|server| server.0.to_string())).join(", ")
+            )
+        });
+        self.commit_layout(LayoutCommand::PlaceReplicas { group, placement }.into()).await?;
+        self.env.note(Event::Note(format!("group {} is placed on {servers}", group.0)));
+        Ok(())
+    }
+
+    /// Pins a group to some servers, or unpins it. Returns whether it has arrived.
+    pub(super) async fn place_group(&self, group: GroupId, named: &[u64]) -> Result<bool, Status> {
+        let alone = self.placing.lock().await;
+        let (_, view, root) = self.confirmed(GroupId::ROOT).await?;
+        if group == GroupId::ROOT {
+            return Err(invalid("group: every metadata server has group 1; name another one"));
+        }
+        if !root.ready_groups().any(|ready| ready == group) {
+            return Err(no_such_group(group));
+        }
+        let (servers, current) =
+            (BTreeSet::from_iter(named.iter().copied().map(ServerId)), root.placement(group));
+        let placement = match named.len() {
+            0 => current.map(|current| Placement { is_pinned: false, ..current.clone() }),
+            3 | 5 if servers.len() == named.len() => {
+                Some(Placement { servers: servers.clone(), is_pinned: true })
+            }
+            _ => return Err(invalid("on: name three or five different metadata servers")),
+        };
+        if placement.as_ref() != current {
+            let candidates = self.candidates(&view, &root);
+            servers.iter().try_for_each(|server| check_fit(*server, candidates.get(server)))?;
+            self.commit_placement(group, placement).await?;
+        }
+        drop(alone);
+        let has_arrived = |survey: GroupSurvey| {
+            !survey.changing_voters && survey.learners.is_empty() && voting_servers(&survey) == servers
+        };
+        Ok(named.is_empty() || self.survey_group(group).await.is_ok_and(has_arrived))
+    }
+}
+
+fn check_fit(server: ServerId, candidate: Option<&Candidate>) -> Result<(), Status> {
+    let why = match candidate {
+        None => "is no metadata server",
+        Some(Candidate { is_leaving: true, .. }) => "is leaving",
+        Some(Candidate { is_down: true, .. }) => "does not answer",
+        Some(_) => return Ok(()),
+    };
+    Err(invalid(format!("on: server {} {why}; choose one from `mooseng group ls`", server.0)))
+}

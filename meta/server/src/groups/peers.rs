@@ -1,0 +1,118 @@
+//! Keeps the metadata servers informed of one another's groups: by heartbeats, and by the reports of leaders.
+//!
+//! Both go straight to all servers, so they need no quorum of the root group.
+
+use super::LedGroup;
+use crate::MetaServer;
+use crate::upgrade::group_survey;
+use mooseng_core::env::{Address, Clock, sleep};
+use mooseng_core::id::{GroupId, ServerId};
+use mooseng_core::slot_table::Ownership;
+use mooseng_meta_raft::quiescence::Presence;
+use mooseng_meta_state::{GROUPS_MAX, State};
+use mooseng_net::convert;
+use mooseng_net::proto::groups::{GroupReport, GroupReports, GroupsClient, ReplicaPresence, ServerHeartbeat};
+use mooseng_net::slot_map::put_line;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, MutexGuard, PoisonError};
+
+/// Max reports in one message, and max slot moves.
+const REPORTS_MAX: usize = 64;
+const MOVES_MAX: usize = 512;
+
+pub(super) async fn send_heartbeats(server: Arc<MetaServer>) {
+    let config = &server.config.driver.group;
+    for tick in (0..config.heartbeat_ticks).cycle() {
+        sleep(&server.env, config.tick).await;
+        let now = server.env.clock().now();
+        let woken = server.presence.lock().expire(config.leader_timeout(), now);
+        server.wake(woken);
+        if tick == 0 {
+            let put = |(group, &Presence { term, leads, idle_at }): (&GroupId, _)| ReplicaPresence {
+                group: group.0,
+                term,
+                leads,
+                idle_at,
+            };
+            let heartbeat =
+                ServerHeartbeat { replicas: server.presence.lock().own().iter().map(put).collect() };
+            server.peer_clients().iter().for_each(|client| _ = client.send_heartbeat(&heartbeat));
+        }
+    }
+}
+
+impl MetaServer {
+    pub(crate) fn addresses(&self) -> MutexGuard<'_, BTreeMap<ServerId, Address>> {
+        self.addresses.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn peer_clients(&self) -> Vec<GroupsClient> {
+        let peers =
+            self.addresses().clone().into_iter().filter(|(server, _)| *server != self.identity.server);
+        peers.map(|(server, address)| GroupsClient::new(self.channels.to_server(&address, server))).collect()
+    }
+
+    fn wake(&self, groups: Vec<GroupId>) {
+        groups.into_iter().flat_map(|group| self.replicas.serving(group)).for_each(|handle| handle.wake());
+    }
+
+    pub(super) fn on_heartbeat(&self, sender: ServerId, heartbeat: ServerHeartbeat) {
+        let take = |ReplicaPresence { group, term, leads, idle_at }| {
+            (GroupId(group), Presence { term, leads, idle_at })
+        };
+        let replicas = heartbeat.replicas.into_iter().take(GROUPS_MAX as usize).map(take).collect();
+        let now = self.env.clock().now();
+        let woken = self.presence.lock().receive(sender, replicas, now);
+        self.wake(woken);
+    }
+
+    /// `root` is the state of this server's replica of the root group.
+    pub(super) fn send_reports(&self, led: &[LedGroup], root: Option<State>) {
+        let news = root.map(|root| self.known_groups.slots().news_for(&root, MOVES_MAX));
+        let mut moves = Vec::from_iter(news.into_iter().flatten().map(|(slot, line)| put_line(slot, line)));
+        // Moves are sent even if no group is due.
+        let alone = (led.is_empty() && !moves.is_empty()).then_some(led);
+        for batch in led.chunks(REPORTS_MAX).chain(alone) {
+            let groups = batch.iter().map(|LedGroup { view, state, .. }| GroupReport {
+                survey: Some(group_survey(state.group(), self.identity.server, view)),
+                records: state.records_count() as u64,
+                inodes: state.inodes_count() as u64,
+                awaited_sessions: self.known_groups.reports().awaited(state.group()),
+            });
+            let reports = GroupReports { groups: groups.collect(), moves: std::mem::take(&mut moves) };
+            self.peer_clients().iter().for_each(|client| _ = client.send_reports(&reports));
+            self.on_reports(reports);
+        }
+    }
+
+    pub(super) fn on_reports(&self, reports: GroupReports) {
+        reports.groups.into_iter().take(REPORTS_MAX).for_each(|report| self.known_groups.add_report(report));
+        let lines = reports.moves.into_iter().take(MOVES_MAX).filter_map(|line| {
+            let owner = Ownership { group: convert::group(line.owner?.group), epoch: line.epoch };
+            let is_valid =
+                Some(owner.group) <= self.known_groups.last() && owner.epoch <= Ownership::EPOCH_MAX;
+            convert::slot("slot", line.slot).ok().zip(is_valid.then_some(owner))
+        });
+        self.known_groups.slots().learn(lines);
+    }
+
+    /// The running server that claims to lead a group other than the root.
+    pub(crate) fn leader_of(&self, group: GroupId) -> Option<ServerId> {
+        let presence = self.presence.lock();
+        presence.leading_peer(group).or(presence.leads(group).then_some(self.identity.server))
+    }
+
+    /// Where a server without a replica sends the callers of a group.
+    pub(crate) fn leader_hint(&self, group: GroupId) -> Option<Address> {
+        let leader = self.presence.lock().leading_peer(group)?;
+        self.addresses().get(&leader).cloned()
+    }
+
+    /// The addresses of a group's replicas, if its leader has reported them.
+    pub(crate) fn reported_servers(&self, group: GroupId) -> Option<Vec<Address>> {
+        let mut servers: BTreeSet<ServerId> = self.known_groups.reports().servers(group)?.collect();
+        servers.extend(self.leader_of(group));
+        let addresses = self.addresses();
+        Some(servers.iter().filter_map(|server| addresses.get(server).cloned()).collect())
+    }
+}

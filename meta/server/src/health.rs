@@ -1,0 +1,230 @@
+//! The leader's report on servers and data, and its search for files whose data are in danger. Each group judges its
+//! own slices, and the root group's leader combines the results.
+
+use super::chunk_servers::wire_liveness;
+use super::groups::cover_all_slots;
+use super::maintenance::MaintenanceProgress;
+use crate::MetaServer;
+use mooseng_core::env::Clock;
+use mooseng_core::id::{GroupId, InodeId, ServerId};
+use mooseng_core::time::Instant;
+use mooseng_meta_maintenance::health::{self, HealthPass, HealthView, SliceHealth};
+use mooseng_meta_maintenance::registry::{Registry, ServerSpace};
+use mooseng_meta_maintenance::repair::{RepairSpeed, awaited_server};
+use mooseng_meta_raft::handle::{Denied, GroupView};
+use mooseng_meta_state::hosts::RotationStage;
+use mooseng_meta_state::{Rebalance, RebalancePhase, State};
+use mooseng_net::convert;
+use mooseng_net::proto::admin::{
+    ChunkServerHealth, DrainProgress, FileFilter, FindFilesReply, FindFilesRequest, HealthReply,
+    HealthRequest, LeaderReport, MemberHealth, RebalanceReport, RebalanceState, SliceHealthCounts,
+    TreePosition,
+};
+use mooseng_net::proto::cluster::ChunkServerLiveness;
+use mooseng_net::proto::groups::ask_leader_request::Question;
+use mooseng_net::rpc::{Code, Status};
+use std::sync::PoisonError;
+
+/// Max slices, or directory entries and extents, that one call visits.
+pub(super) const RECORDS_MAX: usize = 20_000;
+/// The approximate size of such a record. It determines whether the work runs on another thread.
+const RECORD_BYTES: usize = 48;
+
+impl MetaServer {
+    pub(super) async fn leader_health(&self) -> Result<HealthReply, Status> {
+        let (_, group, state) = self.confirmed(GroupId::ROOT).await?;
+        let members = members(&group, Some(self.env.clock().now()));
+        let is_rotating = state.rotation_stage() != RotationStage::Idle;
+        let rotation = is_rotating.then(|| self.rotation_report(&group, &state)).transpose()?;
+        let mut own = self.report_data(state.clone()).await;
+        (own.server, own.term) = (self.identity.server.0, group.answer.term);
+        (own.changing_voters, own.rotation) = (group.is_changing_voters, rotation);
+        let replies = self.ask_each(Question::Health(HealthRequest {})).await;
+        let has_all_slots = cover_all_slots(&state, replies.iter().flat_map(|(_, reply)| reply));
+        let others =
+            replies.into_iter().map(|(group, reply)| (group, reply.ok().and_then(|reply| reply.health)));
+        Ok(HealthReply { members, report: Some(health::sum(own, others, has_all_slots)) })
+    }
+
+    /// Reports the chunk servers and the data of one group, and counts one batch of its slices.
+    pub(super) async fn report_data(&self, state: State) -> LeaderReport {
+        let (tables, now) = (self.tables(state.group()), self.env.clock().now());
+        let registry = tables.with_registry(|registry| {
+            registry.observe_maintenance(&state, now);
+            registry.clone()
+        });
+        let progress = tables.with_progress(|progress| *progress);
+        let mut report = LeaderReport {
+            chunk_servers: chunk_servers(&state, &registry, now),
+            garbage: state.garbage_count() as u64,
+            repaired: progress.repaired,
+            bytes: state.usage().stored,
+            bytes_dead: state.usage().dead,
+            backup: Some(crate::backup::service::report(&state, self.env.clock().wall())),
+            rebalance: rebalance_report(&state, &registry, &progress, now),
+            ..LeaderReport::default()
+        };
+        if let Some(view) = HealthView::new(&state, registry, now) {
+            let (counter, bytes) = (tables.health.clone(), state.live.len().min(RECORDS_MAX) * RECORD_BYTES);
+            let count = move || {
+                counter.lock().unwrap_or_else(PoisonError::into_inner).advance(&state, &view, RECORDS_MAX)
+            };
+            match self.env.compute(bytes, count).await {
+                Some(pass) => add_counts(&mut report, pass, progress.speed, now),
+                None => report.counting = true,
+            }
+        }
+        report
+    }
+
+    /// Continues the walk in the group that owns its next inode.
+    pub(super) async fn find_files(&self, request: FindFilesRequest) -> Result<FindFilesReply, Status> {
+        let (_, from) = parse_search(request.clone())?;
+        let (_, _, state) = self.confirmed(GroupId::ROOT).await?;
+        match state.owner_of(from.inode()) {
+            GroupId::ROOT => self.find_files_in(state, request).await,
+            group => Ok(convert::required(
+                "files",
+                self.ask_group(group, Question::FindFiles(request)).await?.files,
+            )?),
+        }
+    }
+
+    pub(super) async fn find_files_in(
+        &self,
+        state: State,
+        request: FindFilesRequest,
+    ) -> Result<FindFilesReply, Status> {
+        let (wanted, from) = parse_search(request)?;
+        let registry = self.tables(state.group()).with_registry(|registry| registry.clone());
+        let Some(view) = HealthView::new(&state, registry, self.env.clock().now()) else {
+            return Err(
+                Denied::Unavailable("the new leader waits for heartbeats of chunk servers".into()).into()
+            );
+        };
+        let find = move || health::find_files(&state, &view, wanted, &from, RECORDS_MAX);
+        let found = self.env.compute(RECORDS_MAX * RECORD_BYTES, find).await;
+        let next = found.next.map(|health::TreePosition { cookies, offset, inodes, path }| TreePosition {
+            cookies,
+            offset,
+            inodes: inodes.into_iter().map(InodeId::raw).collect(),
+            path: path.into(),
+        });
+        Ok(FindFilesReply {
+            paths: found.paths.into_iter().map(Into::into).collect(),
+            next,
+            skipped: found.skipped,
+        })
+    }
+}
+
+type Filter = fn(SliceHealth) -> bool;
+
+fn parse_search(request: FindFilesRequest) -> Result<(Filter, health::TreePosition), Status> {
+    let wanted: Filter = match request.filter() {
+        FileFilter::Unreadable => SliceHealth::is_unreadable,
+        FileFilter::AtRisk => |health| health == SliceHealth::AtRisk,
+        FileFilter::Incomplete => |health| health != SliceHealth::Complete,
+        FileFilter::Unspecified => return Err(Status::new(Code::Invalid, "filter: missing or unknown")),
+    };
+    let TreePosition { cookies, offset, inodes, path } = request.from.unwrap_or_default();
+    let inodes = convert::inodes("from.inodes", inodes)?;
+    Ok((wanted, health::TreePosition { cookies, offset, inodes, path: path.to_vec() }))
+}
+
+fn rebalance_report(
+    state: &State,
+    registry: &Registry,
+    progress: &MaintenanceProgress,
+    now: Instant,
+) -> Option<RebalanceReport> {
+    let Rebalance { started, threshold_percent, phase } = state.rebalance()?;
+    let awaited = awaited_server(state, registry, now).filter(|_| phase == RebalancePhase::Running);
+    let state = match phase {
+        RebalancePhase::Running if awaited.is_some() => RebalanceState::WaitingForServer,
+        RebalancePhase::Running if progress.is_repairing => RebalanceState::WaitingForRepairs,
+        RebalancePhase::Running => RebalanceState::Moving,
+        RebalancePhase::Stopped => RebalanceState::Stopped,
+        RebalancePhase::Balanced => RebalanceState::Balanced,
+        RebalancePhase::Blocked => RebalanceState::Blocked,
+    };
+    let failing = progress.failing_target.filter(|_| state == RebalanceState::Moving);
+    Some(RebalanceReport {
+        state: state.into(),
+        started,
+        threshold_percent,
+        awaited_server: awaited.map_or(0, |server| server.0),
+        failing_server: failing.map_or(0, |server| server.0),
+        parts_moved: progress.rebalanced_parts,
+        bytes_moved: progress.rebalanced_bytes,
+    })
+}
+
+/// Lists the members. Only a leader hears from all of them, and passes the time.
+pub(super) fn members(group: &GroupView, now: Option<Instant>) -> Vec<MemberHealth> {
+    let members = group.answer.members.iter().map(|(replica, member)| MemberHealth {
+        replica: replica.0,
+        server: member.server.0,
+        address: member.address.to_string(),
+        votes: member.votes(),
+        silent_ms: now.and_then(|now| group.silence(replica, now)).map_or(0, |span| span.as_millis() as u64),
+    });
+    members.collect()
+}
+
+fn chunk_servers(state: &State, registry: &Registry, now: Instant) -> Vec<ChunkServerHealth> {
+    let servers = state.chunk_servers().map(|(server, record)| {
+        let ServerSpace { total, free, disk } = registry.space(server);
+        let mode = state.server_mode(server);
+        let liveness = registry.known_liveness(server, now).map(|liveness| liveness.during(mode));
+        let maintenance_left = mode.maintenance.map(|record| registry.maintenance_left(server, record, now));
+        ChunkServerHealth {
+            server: server.0,
+            address: record.address.to_string(),
+            rack: record.rack.to_string(),
+            liveness: liveness.map_or(ChunkServerLiveness::Unspecified, wire_liveness) as i32,
+            silent_ms: registry.silence(server, now).as_millis() as u64,
+            total,
+            free,
+            disk,
+            parts_expected: 0,
+            part_bytes: state.part_bytes(server),
+            draining: mode.is_draining(),
+            drain: None,
+            maintenance_ms_left: maintenance_left.map(|left| left.as_millis() as u64),
+        }
+    });
+    servers.collect()
+}
+
+fn add_counts(report: &mut LeaderReport, pass: HealthPass, speed: RepairSpeed, now: Instant) {
+    let HealthPass { counts, parts, rebuilds, drains, begun, held_unreadable } = pass;
+    report.backup.iter_mut().for_each(|backup| backup.held_unreadable = held_unreadable);
+    report.repair_ms_left = speed.estimate_ms(rebuilds, now).filter(|_| rebuilds > 0);
+    let moves: u64 = drains.values().map(|left| left.parts - left.blocked()).sum();
+    for chunk in &mut report.chunk_servers {
+        chunk.parts_expected = parts.get(&ServerId(chunk.server)).copied().unwrap_or(0);
+        let left = drains.get(&ServerId(chunk.server)).copied().unwrap_or_default();
+        chunk.drain = chunk.draining.then(|| DrainProgress {
+            parts: left.parts,
+            bytes: left.bytes,
+            without_server: left.without_server,
+            without_space: left.without_space,
+            without_rack: left.without_rack,
+            unreadable: left.unreadable,
+            ms_left: speed
+                .estimate_ms(rebuilds + moves, now)
+                .filter(|_| left.parts > 0 && left.blocked() == 0),
+        });
+    }
+    report.slices = Some(SliceHealthCounts {
+        live: counts.live,
+        under_replicated: counts.under_replicated,
+        at_risk: counts.at_risk,
+        repairing: counts.repairing,
+        short_of_servers: counts.short_of_servers,
+        unavailable: counts.unavailable,
+        lost: counts.lost,
+        age_ms: now.since(begun).as_millis() as u64,
+    });
+}

@@ -1,0 +1,89 @@
+//! Checks the addresses that servers advertise, and spreads this server's own.
+
+use crate::{MetaServer, is_wildcard};
+use mooseng_core::env::{Address, Clock, sleep};
+use mooseng_core::id::{GroupId, ServerId};
+use mooseng_core::identity::{Principal, Role};
+use mooseng_core::plant;
+use mooseng_meta_raft::handle::Input;
+use mooseng_meta_raft::members::ADDRESS_BYTES_MAX;
+use mooseng_net::proto::chunk::{ChunkClient, ChunkStatusRequest};
+use mooseng_net::proto::hosts::{AddressAnnouncement, HostsClient, WallClockRequest};
+use mooseng_net::rpc::{Call, Code, Status};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(2);
+/// Until the replica has started.
+const START_PAUSE: Duration = Duration::from_millis(100);
+/// Shorter than the time for which a chunk server waits for the leader, so that it learns the reason.
+const CONNECT_BACK_TIMEOUT: Duration = Duration::from_millis(400);
+
+/// Sends this server's address to all members, for as long as it runs. The leader alone would not do: the group may
+/// need this server to elect one, and a follower that lags behind could not reply to it.
+pub(crate) async fn announce(server: Arc<MetaServer>, address: Address) {
+    let (own, mut is_announced) = (server.identity.server, BTreeSet::new());
+    loop {
+        let mut pause = START_PAUSE;
+        for group in server.replicas.groups() {
+            // A group with an outdated address is not quiescent.
+            if is_announced.contains(&group) && server.presence.lock().is_quiescent(group) {
+                continue;
+            }
+            let Ok(handle) = server.replicas.serving(group) else { continue };
+            let Ok(view) = handle.view().await else { continue };
+            pause = ANNOUNCE_INTERVAL;
+            is_announced.insert(group);
+            handle.notify(Input::Announced { server: own, address: address.clone() });
+            let announcement =
+                AddressAnnouncement { group: group.0, server: own.0, address: address.to_string() };
+            for (_, member) in view.answer.members.iter().filter(|(_, member)| member.server != own) {
+                let client = HostsClient::new(server.channels.to_server(&member.address, member.server));
+                let _ = client.announce_address(&announcement);
+            }
+        }
+        sleep(&server.env, pause).await;
+    }
+}
+
+impl MetaServer {
+    pub(super) async fn on_announcement(&self, call: &Call, announcement: AddressAnnouncement) {
+        let (server, address) = (ServerId(announcement.server), Address::new(announcement.address));
+        if call.require(&Principal::meta(server)).is_ok()
+            && address.as_str().len() <= ADDRESS_BYTES_MAX
+            && let Ok(handle) = self.replicas.serving(GroupId(announcement.group))
+            && self.connect_back(Role::Meta, server, &address).await.is_ok()
+        {
+            handle.notify(Input::Announced { server, address });
+        }
+    }
+
+    /// Refuses an address at which this server does not reach that one.
+    pub(crate) async fn connect_back(
+        &self,
+        role: Role,
+        server: ServerId,
+        address: &Address,
+    ) -> Result<(), Status> {
+        let refuse = |why: String| {
+            let remedy = "use an address at which the other hosts reach it, and open its port";
+            Err(Status::new(Code::Invalid, format!("address: {why}; {remedy}")))
+        };
+        if is_wildcard(address) {
+            return refuse(format!("{address} is a wildcard address"));
+        }
+        let channel = self.channels.to_server(address, server);
+        let deadline = self.env.clock().now() + CONNECT_BACK_TIMEOUT;
+        let reached = match role {
+            Role::Chunk => ChunkClient::new(channel).status(&ChunkStatusRequest {}, deadline).await.map(drop),
+            _ => HostsClient::new(channel).wall_clock(&WallClockRequest {}, deadline).await.map(drop),
+        };
+        match plant!("unreachable-server-admitted", reached, Ok(())) {
+            Ok(()) => Ok(()),
+            Err(error) => {
+                refuse(format!("the leader cannot connect back to {server} at {address} ({error})"))
+            }
+        }
+    }
+}

@@ -1,0 +1,311 @@
+//! The `Hosts` service: tokens, joining, certificates and the removal of hosts. [`mooseng_meta_state::hosts`] has the rules.
+
+mod addresses;
+mod departures;
+pub(crate) mod founding;
+pub(crate) mod reachability;
+mod rotation;
+mod signer;
+
+pub(super) use addresses::announce;
+pub(super) use departures::finish_departures;
+pub use rotation::MasterKeyStore;
+pub(super) use rotation::{AuthorityState, finish_rotations};
+pub use signer::CertificateConfig;
+
+use super::chunk_servers::addresses as member_addresses;
+use crate::MetaServer;
+use bytes::Bytes;
+use mooseng_core::capability::PrincipalId;
+use mooseng_core::env::{Address, Authority, Clock};
+use mooseng_core::id::ServerId;
+use mooseng_core::identity::{IdentityError, Principal, Role};
+use mooseng_core::probe;
+use mooseng_meta_state::State;
+use mooseng_meta_state::command::{CommandKind, Reply};
+use mooseng_meta_state::hosts::{self, Grant, HostCommand, HostRecord, HostRefusal, NewHost, Stage};
+use mooseng_net::convert;
+use mooseng_net::hosts::{Token, TokenSecret, random_bytes};
+use mooseng_net::proto::hosts::{
+    AddDiskCommand, AddDiskReply, AddDiskRequest, AddressAnnouncement, CheckAuthoritiesReply,
+    CheckAuthoritiesRequest, CreateTokenCommand, CreateTokenReply, CreateTokenRequest, HostDisk, HostStage,
+    HostStatus, Hosts, JoinReply, JoinRequest, ListHostsReply, ListHostsRequest, RemoveHostReply,
+    RemoveHostRequest, RenewReply, RenewRequest, RevokeIdentityReply, RevokeIdentityRequest,
+    RotateAuthorityReply, RotateAuthorityRequest, RotationStatusReply, RotationStatusRequest,
+    SaveMasterKeyReply, SaveMasterKeyRequest, WallClockReply, WallClockRequest, hosts_command,
+    revoke_identity_request,
+};
+use mooseng_net::rpc::{Call, Code, Status};
+use std::sync::Arc;
+
+/// Max hosts in one reply.
+const PAGE_HOSTS_MAX: usize = 64;
+
+#[derive(Clone)]
+pub(super) struct HostsService {
+    pub(super) server: Arc<MetaServer>,
+}
+
+fn invalid(error: IdentityError) -> Status {
+    Status::new(Code::Invalid, error.0)
+}
+
+impl MetaServer {
+    async fn commit_hosts(&self, command: HostCommand) -> Result<ServerId, Status> {
+        match self.group()?.propose(CommandKind::Hosts(command)).await? {
+            (Reply::Hosts(result), _) => Ok(result?),
+            (other, _) => Err(Status::new(Code::Internal, format!("unexpected reply {other:?}"))),
+        }
+    }
+
+    /// Commits a new token, and returns it with its secret.
+    pub(super) async fn create_token(&self, request: CreateTokenRequest) -> Result<Token, Status> {
+        let secret = TokenSecret(self.with_rng(random_bytes));
+        let CreateTokenRequest { grant, uses, lifetime_ms } = request;
+        let hash = Bytes::copy_from_slice(&secret.hash());
+        let command = CreateTokenCommand { hash, grant, uses, lifetime_ms }.try_into()?;
+        let (view, state) = self.confirmed_state().await?;
+        let signer = self.signer(&view, &state).await?;
+        self.commit_hosts(command).await?;
+        let servers = member_addresses(&view).into_iter().map(Address::new).collect();
+        Ok(Token { authority: self.env.authority().fingerprint(signer.authority()), secret, servers })
+    }
+}
+
+/// The client that a token admits, if it has the role that the caller needs.
+fn client_of(state: &State, hash: &[u8; 32], role: &str) -> Result<Principal, HostRefusal> {
+    match &state.tokens.get(hash).ok_or(HostRefusal::UnknownToken)?.grant {
+        Grant::Client(client) if client.role().as_str() == role => Ok(client.clone()),
+        Grant::Client(client) if role.is_empty() && client.role() != Role::Mount => Ok(client.clone()),
+        Grant::Client(client) => Err(HostRefusal::for_client(client)),
+        _ => Err(HostRefusal::TokenForHost),
+    }
+}
+
+/// A principal renews itself. A server also renews its host's credential, which no process of its own uses. That of
+/// a metadata host is an operator's, so a chunk server must not get it.
+fn may_renew(state: &State, caller: &Principal, subject: &Principal) -> bool {
+    let is_own_host =
+        || state.host_of(caller).is_some_and(|(number, host)| host.principal(number) == *subject);
+    let renewer = if subject.role() == Role::Operator { Role::Meta } else { Role::Chunk };
+    let lacks_export = caller.role() == Role::Mount && state.export(PrincipalId::of(caller)).is_none();
+    !state.is_revoked(caller)
+        && !state.is_unlisted(caller)
+        && !lacks_export
+        && (caller == subject || (caller.role() == renewer && is_own_host()))
+}
+
+fn host_status(state: &State, number: ServerId, host: &HostRecord) -> HostStatus {
+    let disks = host.disks.iter().map(|(name, server)| HostDisk {
+        name: name.to_string(),
+        server: server.0,
+        unregistered: state.chunk_server(*server).is_none() && !state.server_mode(*server).is_retired,
+    });
+    HostStatus {
+        number: number.0,
+        name: host.name.to_string(),
+        rack: host.rack.to_string(),
+        address: host.address.to_string(),
+        metadata: host.metadata,
+        disks: disks.collect(),
+        stage: match host.stage {
+            Stage::Member => HostStage::Member,
+            Stage::Leaving => HostStage::Leaving,
+            Stage::Removed => HostStage::Removed,
+        } as i32,
+        successor: host.successor.map_or(0, |successor| successor.0),
+    }
+}
+
+impl Hosts for HostsService {
+    async fn join(&self, _: Call, request: JoinRequest) -> Result<JoinReply, Status> {
+        let server = &self.server;
+        let hash = TokenSecret(convert::nonce("secret", &request.secret)?).hash();
+        let nonce = blake3::hash(&convert::nonce("nonce", &request.nonce)?);
+        let joiner = std::array::from_fn(|at| nonce.as_bytes()[at]);
+        let host = request.host.map(NewHost::try_from).transpose()?;
+        let (view, state) = server.confirmed_state().await?;
+        // A stranger gets no further than this, and so causes no log entry.
+        state.tokens.get(&hash).ok_or(HostRefusal::UnknownToken)?;
+        let client = host.is_none().then(|| client_of(&state, &hash, &request.role)).transpose()?;
+        let signer = server.signer(&view, &state).await?;
+        let command = HostCommand::UseToken { hash, joiner, host };
+        hosts::execute(&mut state.clone(), server.env.clock().wall(), &command)?;
+        let number = server.commit_hosts(command).await?;
+        if server.env.buggify("reply to a join is lost") {
+            return Err(Status::new(Code::Uncertain, "the reply was dropped"));
+        }
+        let mut reply = JoinReply {
+            cluster: server.identity.cluster.0,
+            authority: signer.authority().0.clone(),
+            other_authority: state.authorities().unwrap_or_default().other,
+            members: member_addresses(&view),
+            host: number.0,
+            ..JoinReply::default()
+        };
+        if let Some(client) = client {
+            return Ok(JoinReply { certificate: signer.sign(client, request.request)?, ..reply });
+        }
+        let (_, state) = server.group()?.copy().await?;
+        let host = state.host(number).ok_or(Status::new(Code::Uncertain, "this replica was replaced"))?;
+        reply.certificate = signer.sign(host.principal(number), request.request)?;
+        if host.metadata {
+            reply.meta_certificate = signer.sign(Principal::meta(number), request.meta_request)?;
+            reply.master_key = Bytes::copy_from_slice(&signer.master_key().0);
+        }
+        Ok(reply)
+    }
+
+    async fn add_disk(&self, call: Call, request: AddDiskRequest) -> Result<AddDiskReply, Status> {
+        let (view, state) = self.server.confirmed_state().await?;
+        let caller = &call.claims()?.principal;
+        let Some((host, _)) = state.host_of(caller) else {
+            return Err(Status::new(
+                Code::Denied,
+                format!("{caller} is no host; use the host's own credential"),
+            ));
+        };
+        let command =
+            hosts_command::Kind::AddDisk(AddDiskCommand { host: host.0, name: request.name }).try_into()?;
+        let signer = self.server.signer(&view, &state).await?;
+        let server = self.server.commit_hosts(command).await?;
+        let certificate = signer.sign(Principal::chunk(server), request.request)?;
+        let other_authority = state.authorities().unwrap_or_default().other;
+        Ok(AddDiskReply {
+            server: server.0,
+            authority: signer.authority().0.clone(),
+            certificate,
+            other_authority,
+        })
+    }
+
+    async fn renew(&self, call: Call, request: RenewRequest) -> Result<RenewReply, Status> {
+        let (caller, subject) = (&call.claims()?.principal, request.principal.parse().map_err(invalid)?);
+        let (view, state) = self.server.confirmed_state().await?;
+        if !may_renew(&state, caller, &subject) {
+            return Err(Status::new(Code::Denied, format!("{caller} may not renew {subject}")));
+        }
+        let signer = self.server.signer(&view, &state).await?;
+        probe!("a certificate is renewed");
+        Ok(RenewReply {
+            certificate: signer.sign(subject, request.request)?,
+            authorities: state.authorities(),
+        })
+    }
+
+    async fn check_authorities(
+        &self,
+        call: Call,
+        request: CheckAuthoritiesRequest,
+    ) -> Result<CheckAuthoritiesReply, Status> {
+        let authorities = self.server.check_authorities(&call.claims()?.principal, request).await?;
+        Ok(CheckAuthoritiesReply { authorities })
+    }
+
+    async fn rotate_authority(
+        &self,
+        _: Call,
+        request: RotateAuthorityRequest,
+    ) -> Result<RotateAuthorityReply, Status> {
+        self.server.begin_rotation(request).await.map(|()| RotateAuthorityReply {})
+    }
+
+    async fn rotation_status(
+        &self,
+        _: Call,
+        _: RotationStatusRequest,
+    ) -> Result<RotationStatusReply, Status> {
+        self.server.rotation_status().await
+    }
+
+    async fn save_master_key(
+        &self,
+        _: Call,
+        request: SaveMasterKeyRequest,
+    ) -> Result<SaveMasterKeyReply, Status> {
+        self.server.save_master_key(request.steps).await.map(|()| SaveMasterKeyReply {})
+    }
+
+    async fn create_token(&self, _: Call, request: CreateTokenRequest) -> Result<CreateTokenReply, Status> {
+        Ok(CreateTokenReply { token: self.server.create_token(request).await?.to_string() })
+    }
+
+    async fn revoke_identity(
+        &self,
+        _: Call,
+        request: RevokeIdentityRequest,
+    ) -> Result<RevokeIdentityReply, Status> {
+        let command = match convert::required("subject", request.subject)? {
+            revoke_identity_request::Subject::TokenHash(hash) => hosts_command::Kind::DeleteToken(hash),
+            revoke_identity_request::Subject::Principal(principal) => hosts_command::Kind::Revoke(principal),
+        };
+        let command = command.try_into()?;
+        if let HostCommand::Revoke { principal } = &command
+            && !request.force
+            && self.server.confirmed_state().await?.1.is_stranger(principal)
+        {
+            let why = format!(
+                "principal: no token for {principal} is recorded; check the spelling, or pass --force"
+            );
+            return Err(Status::new(Code::Invalid, why));
+        }
+        self.server.commit_hosts(command).await?;
+        Ok(RevokeIdentityReply {})
+    }
+
+    async fn list_hosts(&self, _: Call, request: ListHostsRequest) -> Result<ListHostsReply, Status> {
+        let (_, state) = self.server.confirmed_state().await?;
+        let page = state.hosts().filter(|(number, _)| number.0 > request.after).take(PAGE_HOSTS_MAX);
+        Ok(ListHostsReply { hosts: page.map(|(number, host)| host_status(&state, number, host)).collect() })
+    }
+
+    async fn remove_host(&self, _: Call, request: RemoveHostRequest) -> Result<RemoveHostReply, Status> {
+        let (host, (_, state)) = (ServerId(request.host), self.server.confirmed_state().await?);
+        let metadata: Vec<_> =
+            state.member_hosts().filter(|(_, host)| host.metadata).map(|(number, _)| number).collect();
+        if metadata.len() == 3 && metadata.contains(&host) && !request.force {
+            let why = "host: without it, only one metadata server would vote; use `mooseng node replace`, or --force";
+            return Err(Status::new(Code::Invalid, why));
+        }
+        self.server.commit_hosts(HostCommand::Leave { host }).await?;
+        Ok(RemoveHostReply {})
+    }
+
+    async fn wall_clock(&self, _: Call, _: WallClockRequest) -> Result<WallClockReply, Status> {
+        Ok(WallClockReply { time: self.server.env.clock().wall().0 })
+    }
+
+    async fn announce_address(&self, call: Call, request: AddressAnnouncement) {
+        self.server.on_announcement(&call, request).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use mooseng_meta_state::StateConfig;
+
+    #[test]
+    fn a_chunk_server_cannot_become_an_operator() {
+        let mut state = State::new(StateConfig::default());
+        for (name, metadata) in [("one", true), ("two", false)] {
+            let host = NewHost { name: name.into(), rack: "a".into(), address: "a".into(), number: None };
+            let number = hosts::add_host(&mut state, &host, metadata, [u8::from(metadata); 16]).unwrap();
+            hosts::add_disk(&mut state, number, "data").unwrap();
+        }
+        for (caller, subject, expected) in [
+            ("meta/1", "operator/host-1", true),
+            ("chunk/101", "operator/host-1", false),
+            ("chunk/101", "reader/host-2", false),
+            ("chunk/102", "reader/host-2", true),
+            ("operator/anna", "operator/anna", true),
+            // These have no record.
+            ("operator/host-3", "operator/host-3", false),
+            ("meta/3", "meta/3", false),
+            ("chunk/103", "chunk/103", false),
+        ] {
+            let allowed = may_renew(&state, &caller.parse().unwrap(), &subject.parse().unwrap());
+            assert_eq!(allowed, expected, "{caller} renews {subject}");
+        }
+    }
+}

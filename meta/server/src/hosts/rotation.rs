@@ -1,0 +1,227 @@
+//! Drives a rotation of the CA: draws the new keys, collects the members' reports, and commits each step.
+//! [`mooseng_meta_state::hosts`] has the rules.
+
+use super::may_renew;
+use crate::MetaServer;
+use bytes::Bytes;
+use futures::future::{BoxFuture, join_all};
+use mooseng_core::env::{Authority, Clock, sleep};
+use mooseng_core::event::Event;
+use mooseng_core::identity::{MasterKey, Principal};
+use mooseng_core::{plant, probe};
+use mooseng_meta_raft::handle::GroupView;
+use mooseng_meta_state::State;
+use mooseng_meta_state::hosts::{HostCommand, RotationProgress, RotationStage};
+use mooseng_net::proto::hosts::{
+    Authorities, AwaitedMember, CheckAuthoritiesRequest, HostsClient, RotateAuthorityRequest,
+    RotationStatusReply, SaveMasterKeyRequest,
+};
+use mooseng_net::rpc::{Code, Status};
+use std::fmt;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+const PAUSE: Duration = Duration::from_millis(500);
+const SAVE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Max awaited members in one reply.
+const AWAITED_MAX: usize = 64;
+const NO_STORE: &str = "a metadata server lacks the setting master-key or host-credential; to replace the CA of \
+                        `mooseng up`, stop it and delete its directory credentials";
+
+type SaveFn = dyn Fn(MasterKey) -> BoxFuture<'static, Result<(), String>> + Send + Sync;
+
+/// Replaces the stored master key, atomically and durably.
+#[derive(Clone)]
+pub struct MasterKeyStore(Arc<SaveFn>);
+
+impl MasterKeyStore {
+    pub fn new<F: Future<Output = Result<(), String>> + Send + 'static>(
+        save: impl Fn(MasterKey) -> F + Send + Sync + 'static,
+    ) -> Self {
+        Self(Arc::new(move |key| Box::pin(save(key))))
+    }
+}
+
+impl fmt::Debug for MasterKeyStore {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("MasterKeyStore")
+    }
+}
+
+/// What a server keeps in memory about the CA.
+pub(crate) struct AuthorityState {
+    /// As it is stored.
+    master_key: Mutex<Option<MasterKey>>,
+    /// Held while the master key is written.
+    saving: Arc<futures::lock::Mutex<()>>,
+    progress: Mutex<RotationProgress>,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl AuthorityState {
+    pub(crate) fn new(master_key: Option<MasterKey>, report_window: Duration) -> Self {
+        let progress = Mutex::new(RotationProgress::new(report_window));
+        Self { master_key: Mutex::new(master_key), saving: Arc::default(), progress }
+    }
+
+    pub(super) fn master_key(&self) -> Option<MasterKey> {
+        lock(&self.master_key).clone()
+    }
+}
+
+pub(crate) async fn finish_rotations(server: Arc<MetaServer>) {
+    loop {
+        // The next round, or the next leader, repeats what has failed.
+        let _ = server.advance_rotation().await;
+        sleep(&server.env, PAUSE).await;
+    }
+}
+
+impl MetaServer {
+    pub(super) async fn begin_rotation(&self, request: RotateAuthorityRequest) -> Result<(), Status> {
+        let (RotateAuthorityRequest { steps, force }, (view, state)) =
+            (request, self.confirmed_state().await?);
+        if self.config.master_key_store.is_none() {
+            return Err(Status::new(Code::Unimplemented, NO_STORE));
+        }
+        if state.rotation_stage() == RotationStage::Idle {
+            let (next, sealed_master_key) = self.signer(&view, &state).await?.successor()?;
+            self.commit_hosts(HostCommand::BeginRotation { steps, next, sealed_master_key }).await?;
+        }
+        if force {
+            self.commit_hosts(HostCommand::ForceRotation { steps }).await?;
+        }
+        Ok(())
+    }
+
+    async fn advance_rotation(self: &Arc<Self>) -> Result<(), Status> {
+        let (_, view, state) = self.leading().await?;
+        let version = state.authorities().map_or(0, |authorities| authorities.version);
+        lock(&self.authority.progress).observe(view.answer.term, version, self.env.clock().now());
+        let steps = state.rotation().steps;
+        if state.rotation_stage() == RotationStage::Reissuing {
+            self.spread_master_key(&view, steps).await;
+        }
+        // The last step deletes the new master key from the state. After a restore, no file may have that key yet.
+        if state.rotation_stage() == RotationStage::Dropping && self.has_old_master_key(&state) {
+            self.save_master_key(steps).await?;
+        }
+        let now = self.env.clock().now();
+        if !lock(&self.authority.progress).may_advance(&state, &view.answer.members, now) {
+            return Ok(());
+        }
+        let skipped = lock(&self.authority.progress).awaited(&state);
+        self.commit_hosts(HostCommand::AdvanceRotation { steps }).await?;
+        for (principal, why) in skipped {
+            probe!("a forced rotation skips a member");
+            self.env.note(Event::Note(format!(
+                "the rotation of the CA goes on without {principal}, which {why}"
+            )));
+        }
+        if RotationStage::after(steps + 1) == RotationStage::Idle {
+            probe!("the CA is replaced");
+            self.env.note(Event::Note("the CA and the master key are replaced".to_owned()));
+        }
+        Ok(())
+    }
+
+    fn has_old_master_key(&self, state: &State) -> bool {
+        let Some(stored) = self.authority.master_key() else { return false };
+        state.open_authority(self.env.authority(), &stored).is_ok_and(|(_, current)| current != stored)
+    }
+
+    async fn spread_master_key(&self, view: &GroupView, steps: u64) {
+        let (request, deadline) = (&SaveMasterKeyRequest { steps }, self.env.clock().now() + SAVE_TIMEOUT);
+        let members = view.answer.members.iter().map(|(_, member)| member);
+        let missing = members.filter(|member| !lock(&self.authority.progress).has_master_key(member.server));
+        let calls = missing.map(|member| async move {
+            let client = HostsClient::new(self.channels.to_server(&member.address, member.server));
+            let result =
+                client.save_master_key(request, deadline).await.map(drop).map_err(|why| why.to_string());
+            lock(&self.authority.progress).report_master_key(member.server, result);
+        });
+        join_all(calls.collect::<Vec<_>>()).await;
+    }
+
+    /// Runs to its end even if the call is cancelled, so that a slow disk succeeds at a later call.
+    pub(super) async fn save_master_key(self: &Arc<Self>, steps: u64) -> Result<(), Status> {
+        let unavailable = |why: &str| Status::new(Code::Unavailable, why);
+        let saving = self.authority.saving.clone().lock_owned().await;
+        let (_, state) = self.group()?.copy().await?;
+        if state.rotation().steps < steps {
+            return Err(unavailable("its replica lags behind"));
+        }
+        let (Some(store), Some(old)) = (self.config.master_key_store.clone(), self.authority.master_key())
+        else {
+            return Err(unavailable(NO_STORE));
+        };
+        let opened = state.open_authority(self.env.authority(), &old);
+        let (_, new) =
+            opened.map_err(|why| unavailable(&format!("{why}; restart it with the current master.key")))?;
+        if new == old {
+            return Ok(());
+        }
+        let (server, (sender, saved)) = (self.clone(), futures::channel::oneshot::channel());
+        self.env.spawn("save master key", async move {
+            let result = plant!("new-master-key-not-saved", (store.0)(new.clone()).await, Ok(()));
+            if result.is_ok() {
+                *lock(&server.authority.master_key) = Some(new);
+            }
+            drop((sender.send(result), saving));
+        });
+        saved.await.map_err(|_| unavailable("it is stopping"))?.map_err(|why| unavailable(&why))
+    }
+
+    pub(super) async fn check_authorities(
+        &self,
+        caller: &Principal,
+        request: CheckAuthoritiesRequest,
+    ) -> Result<Option<Authorities>, Status> {
+        let (subject, (_, _, state)) =
+            (request.principal.parse().map_err(super::invalid)?, self.leading().await?);
+        if !may_renew(&state, caller, &subject) {
+            return Err(Status::new(Code::Denied, format!("{caller} may not renew {subject}")));
+        }
+        // Without a master key, no task ends old reports.
+        if self.config.master_key.is_some() {
+            // A server that restarts replaces its own report.
+            let process = caller.server().map_or(request.process, |server| server.0);
+            lock(&self.authority.progress).report(subject, process, request.version, self.env.clock().now());
+        }
+        Ok(state.authorities())
+    }
+
+    pub(super) async fn rotation_status(&self) -> Result<RotationStatusReply, Status> {
+        let (view, state) = self.confirmed_state().await?;
+        self.rotation_report(&view, &state)
+    }
+
+    pub(crate) fn rotation_report(
+        &self,
+        view: &GroupView,
+        state: &State,
+    ) -> Result<RotationStatusReply, Status> {
+        let signing = &state.authority().ok_or_else(super::signer::no_authority)?.certificate;
+        let fingerprint = Bytes::copy_from_slice(&self.env.authority().fingerprint(signing).0);
+        let (record, awaited) = (state.rotation(), lock(&self.authority.progress).awaited(state));
+        // Without a master key, no task takes the next step.
+        let stuck = (self.config.master_key.is_none() && state.rotation_stage() != RotationStage::Idle)
+            || lock(&self.authority.progress).is_stuck(state, view.answer.term, self.env.clock().now());
+        let member = |(principal, reason): (Principal, String)| AwaitedMember {
+            host: state.host_of(&principal).map(|(_, host)| host.name.to_string()).unwrap_or_default(),
+            principal: principal.to_string(),
+            reason,
+        };
+        Ok(RotationStatusReply {
+            steps: record.steps,
+            forced: record.is_forced,
+            stuck,
+            fingerprint,
+            awaited_count: awaited.len() as u64,
+            awaited: awaited.into_iter().take(AWAITED_MAX).map(member).collect(),
+        })
+    }
+}

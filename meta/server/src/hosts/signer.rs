@@ -1,0 +1,208 @@
+//! Signs certificates with the CA from the replicated state.
+
+use super::founding::AUTHORITY_LIFETIME;
+use super::invalid;
+use crate::MetaServer;
+use bytes::Bytes;
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use mooseng_core::env::{Authority, Clock, Net};
+use mooseng_core::id::SessionId;
+use mooseng_core::identity::{
+    Certificate, CertificateAuthority, Claims, MasterKey, Principal, SigningRequest, Validity,
+};
+use mooseng_core::random::Rng;
+use mooseng_core::time::WallTime;
+use mooseng_core::{plant, probe};
+use mooseng_meta_raft::handle::GroupView;
+use mooseng_meta_service::request::ReadRequest;
+use mooseng_meta_state::State;
+use mooseng_meta_state::hosts::AuthorityRecord;
+use mooseng_net::hosts::random_bytes;
+use mooseng_net::proto::hosts::{HostsClient, WallClockRequest};
+use mooseng_net::rpc::{Code, Status};
+use std::time::Duration;
+
+const DAY: Duration = Duration::from_secs(86_400);
+const CLOCK_TIMEOUT: Duration = Duration::from_secs(1);
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct CertificateConfig {
+    pub server_lifetime: Duration,
+    /// Longer, because a laptop or an operator may not connect for months.
+    pub client_lifetime: Duration,
+    /// The leader signs nothing unless another voter's wall clock is this close to its own. Certificates begin this
+    /// much in the past.
+    pub clock_error_max: Duration,
+    /// Every running server and mount asks the leader for the CAs several times within this time.
+    pub report_window: Duration,
+}
+
+impl Default for CertificateConfig {
+    fn default() -> Self {
+        Self {
+            server_lifetime: 90 * DAY,
+            client_lifetime: 365 * DAY,
+            clock_error_max: DAY / 24,
+            report_window: Duration::from_secs(30),
+        }
+    }
+}
+
+impl CertificateConfig {
+    /// The claims of a new certificate. Serial numbers are random, so signing needs no log entry.
+    pub fn claims(&self, principal: Principal, now: WallTime, rng: &mut impl Rng) -> Claims {
+        let lifetime = if principal.role().is_server() { self.server_lifetime } else { self.client_lifetime };
+        let start = WallTime(now.0.saturating_sub(self.clock_error_max.as_nanos() as i64));
+        let validity = Validity::starting(start, lifetime + self.clock_error_max);
+        Claims { principal, validity, serial: rng.between(1, u64::MAX >> 1) }
+    }
+
+    /// The validity of servers' certificates during the grace period after an outage; `None` at other times. `own` is
+    /// that of the leader's certificate, which is overdue if the cluster was off.
+    ///
+    /// Such a certificate keeps the start of `own`. So it is overdue too, and its holder goes on accepting the servers
+    /// that have not returned yet. Its end shows the next leader when the grace period began. In days of 90:
+    ///
+    /// ```text
+    ///   start ... outage ... 0 ── grace ── 15 ── usual certificates ── 30 ── another outage ── 45 end
+    /// ```
+    fn grace_validity(&self, own: Validity, now: WallTime) -> Option<Validity> {
+        if !own.is_overdue(now) {
+            return None;
+        }
+        let lifetime = self.server_lifetime;
+        let left = Validity { not_before: now, ..own }.lifetime();
+        let extended = Validity { not_after: Validity::starting(now, lifetime / 2).not_after, ..own };
+        if own.lifetime() <= lifetime + self.clock_error_max || left <= lifetime / 6 {
+            return plant!("outage-has-no-grace-period", Some(extended), None);
+        }
+        (left > lifetime / 3).then_some(own).or(plant!("grace-period-never-ends", None, Some(extended)))
+    }
+}
+
+/// The opened CA, and a time that another voter has confirmed.
+pub(crate) struct Signer<'a> {
+    server: &'a MetaServer,
+    authority: CertificateAuthority,
+    master_key: MasterKey,
+    now: WallTime,
+}
+
+impl Signer<'_> {
+    pub(crate) fn authority(&self) -> &Certificate {
+        &self.authority.certificate
+    }
+
+    pub(super) fn master_key(&self) -> &MasterKey {
+        &self.master_key
+    }
+
+    /// Draws a new CA under a new master key. Also returns that key, sealed under the current one.
+    pub(super) fn successor(&self) -> Result<(AuthorityRecord, Bytes), Status> {
+        let (server, crypto) = (self.server, self.server.env.authority());
+        let start = WallTime(self.now.0 - server.config.certificates.clock_error_max.as_nanos() as i64);
+        let validity = Validity::starting(start, AUTHORITY_LIFETIME);
+        let CertificateAuthority { certificate, key } =
+            crypto.create_authority(server.identity.cluster, validity).map_err(invalid)?;
+        let master_key = MasterKey(server.with_rng(random_bytes));
+        let sealed_key = crypto.seal(&master_key, &key.0).map_err(invalid)?;
+        let sealed_master_key = crypto.seal(&self.master_key, &master_key.0).map_err(invalid)?;
+        Ok((AuthorityRecord { certificate, sealed_key }, sealed_master_key))
+    }
+
+    pub(super) fn sign(&self, principal: Principal, request: Bytes) -> Result<Bytes, Status> {
+        let config = &self.server.config.certificates;
+        let mut claims = self.server.with_rng(|rng| config.claims(principal, self.now, rng));
+        let own = self.server.env.net().identity().filter(|_| claims.principal.role().is_server());
+        if let Some(validity) = own.and_then(|own| config.grace_validity(own.validity, self.now)) {
+            probe!("a certificate is extended after an outage");
+            claims.validity = validity;
+        }
+        let signed = self.server.env.authority().sign(&self.authority, &SigningRequest(request), &claims);
+        Ok(signed.map_err(invalid)?.0)
+    }
+}
+
+pub(super) fn no_authority() -> Status {
+    Status::new(Code::Unimplemented, "this cluster has no CA in its state")
+}
+
+impl MetaServer {
+    /// The leader's state, with every change that was acknowledged before this call.
+    pub(crate) async fn confirmed_state(&self) -> Result<(GroupView, State), Status> {
+        self.group()?.read(SessionId(0), ReadRequest::KeepAlive).await?;
+        self.leading().await.map(|(_, view, state)| (view, state))
+    }
+
+    pub(super) async fn signer(&self, view: &GroupView, state: &State) -> Result<Signer<'_>, Status> {
+        let own = self.identity.server.0;
+        state.authority().ok_or_else(no_authority)?;
+        let unusable = |why: &str| {
+            Status::new(
+                Code::Unavailable,
+                format!(
+                    "metadata server {own}: {why}; copy master.key from another metadata host, and restart it"
+                ),
+            )
+        };
+        let stored = self.authority.master_key().ok_or_else(|| unusable("has no master key"))?;
+        let (authority, master_key) =
+            state.open_authority(self.env.authority(), &stored).map_err(|error| unusable(&error.0))?;
+        let now = self.env.clock().wall();
+        if plant!("leader-signs-by-a-jumped-clock", !self.is_confirmed_time(view, now).await, false) {
+            probe!("no voter confirms the leader's clock");
+            let why = format!(
+                "no other voter answers metadata server {own}, or none agrees with its clock; check the quorum \
+                 with `mooseng status`, then the clocks"
+            );
+            return Err(Status::new(Code::Unavailable, why));
+        }
+        Ok(Signer { server: self, authority, master_key, now })
+    }
+
+    /// Whether another voter has about this time, or none exists. A process with a certificate from the far future
+    /// would take all its peers for expired.
+    async fn is_confirmed_time(&self, view: &GroupView, now: WallTime) -> bool {
+        let deadline = self.env.clock().now() + CLOCK_TIMEOUT;
+        let mut replies = FuturesUnordered::new();
+        for (_, voter) in view.answer.members.iter() {
+            if voter.votes() && voter.server != self.identity.server {
+                let client = HostsClient::new(self.channels.to_server(&voter.address, voter.server));
+                replies.push(async move { client.wall_clock(&WallClockRequest {}, deadline).await });
+            }
+        }
+        let (is_alone, error_max) = (replies.is_empty(), self.config.certificates.clock_error_max);
+        while let Some(reply) = replies.next().await {
+            if reply.is_ok_and(|reply| Duration::from_nanos(reply.time.abs_diff(now.0)) <= error_max) {
+                return true;
+            }
+        }
+        is_alone
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_grace_period_lasts_15_days_and_begins_again_after_another_outage() {
+        let day = |number: i64| WallTime(number * DAY.as_nanos() as i64);
+        let days = |from, to| Validity { not_before: day(from), not_after: day(to) };
+        for (own, now, expected) in [
+            (days(10, 100), 0, None),
+            (days(10, 100), 55, None),
+            (days(10, 100), 75, Some(days(10, 120))),
+            (days(10, 100), 500, Some(days(10, 545))),
+            (days(10, 545), 514, Some(days(10, 545))),
+            (days(10, 545), 515, None),
+            (days(10, 545), 529, None),
+            (days(10, 545), 530, Some(days(10, 575))),
+        ] {
+            let validity = CertificateConfig::default().grace_validity(own, day(now));
+            assert_eq!(validity, expected, "{own:?} on day {now}");
+            assert!(validity.is_none_or(|validity| validity.is_overdue(day(now))));
+        }
+    }
+}

@@ -1,0 +1,260 @@
+//! A metadata server: one process, one data directory, one journal, replicas of one or more groups,
+//! and their RPC services.
+//!
+//! [`format()`] initializes a data directory, and [`run()`] serves from one. A lost replica (empty disk,
+//! damaged journal or diverged state) never returns under its old id. The server gets a new id from the
+//! leader and catches up as a learner ([`rejoin`]).
+//!
+//! This module has no Raft, namespace or session logic. It forwards requests to the group's task.
+
+mod admin;
+pub mod backup;
+mod chunk_servers;
+mod cluster;
+mod config;
+mod disk;
+mod exports;
+mod format;
+pub mod fsck;
+mod groups;
+mod health;
+mod hosts;
+mod locks;
+mod maintenance;
+mod namespace;
+mod quota;
+mod replicas;
+mod sessions;
+mod slots;
+mod tables;
+mod transaction;
+mod upgrade;
+
+pub use backup::new_group::{NewGroupConfig, new_group, restore};
+use backup::replaced;
+pub use backup::survivor::Survivor;
+use chunk_servers::drain;
+pub use config::{FormatConfig, MetaServerConfig, Tap};
+pub use disk::stored_groups;
+pub use format::{format, format_groups};
+use groups::layout;
+pub use hosts::founding::Founding;
+pub use hosts::reachability::{Reachability, is_wildcard, reachability};
+pub use hosts::{CertificateConfig, MasterKeyStore};
+pub use maintenance::MaintenanceConfig;
+use replicas::{raft, rejoin, supervisor};
+
+use futures::future::BoxFuture;
+use maintenance::MaintenanceProgress;
+use mooseng_core::env::{Address, DiskError, Env, Net};
+use mooseng_core::id::{GroupId, SLOTS, ServerId};
+use mooseng_meta_maintenance::registry::Registry;
+use mooseng_meta_raft::disk_space::DiskUsage;
+use mooseng_meta_raft::quiescence::SharedPresence;
+use mooseng_meta_service::{FileServiceHandle, KnownGroups};
+use mooseng_net::proto::admin::AdminHandler;
+use mooseng_net::proto::backup::BackupHandler;
+use mooseng_net::proto::cluster::ClusterHandler;
+use mooseng_net::proto::drain::DrainHandler;
+use mooseng_net::proto::exports::ExportsHandler;
+use mooseng_net::proto::groups::{GroupsHandler, LayoutHandler};
+use mooseng_net::proto::hosts::HostsHandler;
+use mooseng_net::proto::metadata::MetadataHandler;
+use mooseng_net::proto::raft::RaftHandler;
+use mooseng_net::proto::recovery::RecoveryHandler;
+use mooseng_net::proto::slot_moves::SlotMovesHandler;
+use mooseng_net::proto::upgrade::{ProcessHandler, UpgradeHandler};
+use mooseng_net::rpc::{self, Channels};
+use mooseng_storage::{Identity, Role, StorageError};
+use rand_chacha::ChaCha8Rng;
+use replicas::ReplicaTable;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use tables::LeaderTables;
+
+/// Why a server does not start, or stops: one line for an operator.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct MetaServerError(pub String);
+
+impl From<DiskError> for MetaServerError {
+    fn from(error: DiskError) -> Self {
+        Self(error.to_string())
+    }
+}
+
+impl From<StorageError> for MetaServerError {
+    fn from(error: StorageError) -> Self {
+        Self(error.to_string())
+    }
+}
+
+/// State shared by a server's tasks and services.
+struct MetaServer {
+    env: Env,
+    config: MetaServerConfig,
+    identity: Identity,
+    channels: Channels,
+    replicas: ReplicaTable,
+    known_groups: Arc<KnownGroups>,
+    presence: SharedPresence,
+    /// The members of the root group. Empty in a cluster of one group.
+    addresses: Mutex<BTreeMap<ServerId, Address>>,
+    /// Held from reading the placement of a group until its change is logged.
+    placing: futures::lock::Mutex<()>,
+    couriers: groups::Couriers,
+    admission: rpc::Admission,
+    /// By the number of the group.
+    tables: Vec<OnceLock<Box<LeaderTables>>>,
+    backup_start: Arc<backup::service::BackupStart>,
+    reach_cache: Mutex<mooseng_meta_state::exports::reach::ReachCache>,
+    disk: Arc<DiskUsage>,
+    /// Draws secrets and serial numbers.
+    rng: Mutex<ChaCha8Rng>,
+    rotation: Mutex<exports::Rotation>,
+    upgrade: upgrade::UpgradeState,
+    authority: hosts::AuthorityState,
+}
+
+impl MetaServer {
+    /// The root group. It has the sessions and the chunk servers.
+    fn group(&self) -> Result<FileServiceHandle, rpc::Status> {
+        self.replicas.serving(GroupId::ROOT)
+    }
+
+    /// The tables of a group that this server hosts.
+    fn tables(&self, group: GroupId) -> &LeaderTables {
+        self.tables[group.0 as usize].get_or_init(|| Box::new(LeaderTables::new(&self.config)))
+    }
+
+    fn with_progress<T>(&self, access: impl FnOnce(&mut MaintenanceProgress) -> T) -> T {
+        self.tables(GroupId::ROOT).with_progress(access)
+    }
+
+    fn with_rng<T>(&self, access: impl FnOnce(&mut ChaCha8Rng) -> T) -> T {
+        access(&mut self.rng.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    fn with_registry<T>(&self, access: impl FnOnce(&mut Registry) -> T) -> T {
+        self.tables(GroupId::ROOT).with_registry(access)
+    }
+}
+
+/// Serves until the machine stops; returns only if it cannot start.
+#[inline(never)]
+pub fn run(env: Env, config: MetaServerConfig) -> BoxFuture<'static, Result<(), MetaServerError>> {
+    // Without the box, each crate that awaits the server would compile it again.
+    Box::pin(start_and_serve(env, config))
+}
+
+async fn start_and_serve(env: Env, config: MetaServerConfig) -> Result<(), MetaServerError> {
+    config.check().map_err(MetaServerError)?;
+    let identity = identity(&env, &config, &Channels::new(env.clone(), config.channel)).await?;
+    let cluster = Some(identity.cluster);
+    let channels = Channels::new(env.clone(), rpc::ChannelConfig { cluster, ..config.channel });
+    let address = &config.address;
+    let listener = env.net().listen(address).await.map_err(|error| MetaServerError(error.to_string()))?;
+    let rpc_config = rpc::ServerConfig { cluster, ..config.rpc };
+    let mut admission = rpc::Admission::new(&rpc_config);
+    admission.revoked = config.revoked.clone().unwrap_or_default();
+    let server = Arc::new(MetaServer {
+        env: env.clone(),
+        identity,
+        channels,
+        replicas: ReplicaTable::new(&config.groups),
+        known_groups: Arc::default(),
+        presence: SharedPresence::default(),
+        addresses: Mutex::default(),
+        placing: futures::lock::Mutex::new(()),
+        couriers: groups::Couriers::default(),
+        admission: admission.clone(),
+        tables: (0..=SLOTS).map(|_| OnceLock::new()).collect(),
+        backup_start: Arc::default(),
+        reach_cache: Mutex::default(),
+        disk: Arc::default(),
+        rng: Mutex::new(env.rng("secrets", 0)),
+        rotation: Mutex::default(),
+        upgrade: upgrade::UpgradeState::new(&env),
+        authority: hosts::AuthorityState::new(config.master_key.clone(), config.certificates.report_window),
+        config,
+    });
+    env.spawn("services", rpc::serve(env.clone(), listener, services(&server), rpc_config, admission));
+    env.spawn("maintenance", maintenance::run(server.clone(), GroupId::ROOT));
+    env.spawn("disk watched", disk::watch(env.clone(), server.disk.clone()));
+    if let Some(address) = server.config.advertise.clone() {
+        env.spawn("announce", hosts::announce(server.clone(), address));
+    }
+    if server.config.master_key.is_some() {
+        env.spawn("departures", hosts::finish_departures(server.clone()));
+        env.spawn("rotations", hosts::finish_rotations(server.clone()));
+    }
+    if let Some(pause) = server.config.replaced_check_pause {
+        env.spawn("replaced check", replaced::watch(server.clone(), pause));
+    }
+    let journal = supervisor::groups(server.clone()).await?;
+    futures::future::join(server.ask_for_restart(), layout::host_all(&server, journal)).await;
+    Ok(())
+}
+
+fn services(server: &Arc<MetaServer>) -> impl rpc::Handler + use<> {
+    let raft = RaftHandler::new(raft::RaftService { server: server.clone() });
+    let metadata = MetadataHandler::new(namespace::MetadataService { server: server.clone() });
+    let cluster = ClusterHandler::new(cluster::ClusterService { server: server.clone() });
+    let rare = (cluster, AdminHandler::new(admin::AdminService { server: server.clone() }));
+    let rare = (rare, DrainHandler::new(drain::DrainService { server: server.clone() }));
+    let rare = (rare, HostsHandler::new(hosts::HostsService { server: server.clone() }));
+    let rare = (rare, ExportsHandler::new(exports::ExportsService { server: server.clone() }));
+    let rare = (rare, BackupHandler::new(backup::service::BackupService { server: server.clone() }));
+    let upgrade = upgrade::UpgradeService { server: server.clone() };
+    let rare = (rare, (ProcessHandler::new(upgrade.clone()), UpgradeHandler::new(upgrade)));
+    let rare = (rare, RecoveryHandler::new(replaced::RecoveryService { server: server.clone() }));
+    let rare = (rare, GroupsHandler::new(groups::GroupsService { server: server.clone() }));
+    let rare = (rare, LayoutHandler::new(layout::LayoutService { server: server.clone() }));
+    let rare = (rare, SlotMovesHandler::new(slots::SlotMovesService { server: server.clone() }));
+    (raft, (metadata, rare))
+}
+
+/// Reads and checks the data directory's identity. An empty directory is initialized only if `join` is set.
+async fn identity(
+    env: &Env,
+    config: &MetaServerConfig,
+    channels: &Channels,
+) -> Result<Identity, MetaServerError> {
+    match Identity::read(env, "", Role::Metadata).await {
+        Ok(identity) if identity.server != config.server => Err(MetaServerError(format!(
+            "identity: the data directory belongs to {}, not to {}; point each server at its own",
+            identity.server, config.server
+        ))),
+        Ok(identity) if config.cluster.is_some_and(|cluster| cluster != identity.cluster) => {
+            Err(MetaServerError(format!(
+                "identity: the data directory belongs to {}, another cluster; point the server at its own",
+                identity.cluster
+            )))
+        }
+        Ok(identity) => Ok(identity),
+        Err(StorageError::Absent { file }) => {
+            let seeds: &[Address] = config.join.as_deref().unwrap_or_default();
+            if seeds.is_empty() {
+                return Err(MetaServerError(format!(
+                    "{file}: not found; run `mooseng cluster init` or `mooseng node join` first. If this server has lost \
+                     its disk, name another one with --join"
+                )));
+            }
+            if config.advertise.is_none() && is_wildcard(&config.address) {
+                return Err(MetaServerError(format!(
+                    "listen: cannot join a group with the wildcard address {}; listen at an \
+                     address of this computer, or set advertise",
+                    config.address
+                )));
+            }
+            let cluster = match config.cluster {
+                Some(cluster) => cluster,
+                None => rejoin::ask_cluster(env, channels, seeds).await,
+            };
+            let identity = Identity { cluster, server: config.server };
+            identity.format(env, "", Role::Metadata).await?;
+            Ok(identity)
+        }
+        Err(error) => Err(error.into()),
+    }
+}

@@ -1,0 +1,40 @@
+//! Finds the hosted group that a client's request is for.
+
+use crate::MetaServer;
+use mooseng_core::id::GroupId;
+use mooseng_meta_service::FileServiceHandle;
+use mooseng_net::convert;
+use mooseng_net::proto::slots as wire;
+use mooseng_net::rpc::{Code, Status};
+use mooseng_net::slot_map::SlotMap;
+use std::sync::Arc;
+
+impl MetaServer {
+    pub(crate) fn slot_map(&self) -> Arc<SlotMap> {
+        let groups = (1..=self.known_groups.last().map_or(0, |last| last.0)).map(GroupId);
+        let servers = groups.map(|group| (group, self.config.members.get())).collect();
+        let known = self.known_groups.slots();
+        Arc::new(SlotMap { version: known.moves.saturating_add(1), slots: known.table.clone(), servers })
+    }
+
+    /// The slot map for a client that has `version`, if it needs one.
+    pub(super) fn slot_map_since(&self, version: u64) -> Option<wire::SlotMap> {
+        if self.has_one_group() || version > self.known_groups.slots().moves {
+            return None;
+        }
+        self.slot_map().newer_than(version)
+    }
+
+    /// The group that a request names. If it has no replica here, the caller is sent to another server.
+    pub(crate) fn named_group(&self, named: u64) -> Result<(GroupId, FileServiceHandle), Status> {
+        let group = convert::group(named);
+        let handle = match group {
+            GroupId::ROOT => self.group(),
+            group => self.replicas.serving(group).map_err(|status| match status.code {
+                Code::NotHere | Code::NotLeader => Status::not_leader(self.leader_hint(group)),
+                _ => status,
+            }),
+        };
+        Ok((group, handle?))
+    }
+}

@@ -1,0 +1,425 @@
+//! The `Metadata` service: converts client requests to commands and queries, and their results to replies.
+
+mod dispatch;
+
+use super::exports::{no_export, requester};
+use crate::MetaServer;
+use futures::TryFutureExt;
+use mooseng_core::env::Clock;
+use mooseng_core::id::SessionId;
+use mooseng_core::lease::Poll;
+use mooseng_core::namespace::{LockKind, Op, Query, Refusal, RequestFate};
+use mooseng_core::plant;
+use mooseng_meta_service::FileServiceHandle;
+use mooseng_meta_service::exports::Requester;
+use mooseng_meta_service::leases::Grant;
+use mooseng_meta_service::locks::waits::WaitRequest;
+use mooseng_meta_service::request::{ChangeReply, ClientState, ReadReply, ReadRequest};
+use mooseng_meta_service::sessions::clients::ClientRecord;
+use mooseng_meta_service::sessions::opens::{AttachTarget, OpenUpdate};
+use mooseng_meta_state::backup::generation::{SESSIONS_AHEAD_MIN, SessionOrigin};
+use mooseng_meta_state::command::{CommandKind, Reply};
+use mooseng_net::convert;
+use mooseng_net::proto::metadata::hold_request::What;
+use mooseng_net::proto::metadata::{
+    ClientInfo, CloseSessionReply, CloseSessionRequest, FindAnswerReply, FindAnswerRequest, HoldReply,
+    HoldRequest, KeepAliveReply, KeepAliveRequest, Metadata, MutateReply, MutateRequest, OpenSessionReply,
+    OpenSessionRequest, QueryReply, QueryRequest, RecallsReply, RecallsRequest, WaitForLockReply,
+    WaitForLockRequest,
+};
+use mooseng_net::rpc::{Call, Code, Status};
+use mooseng_net::slot_map::wrong_group;
+use std::sync::{Arc, PoisonError};
+use std::time::Duration;
+
+#[derive(Clone)]
+pub(super) struct MetadataService {
+    pub(super) server: Arc<MetaServer>,
+}
+
+/// Sends a read to a group. Returns its reply, and the term for which the session must attach (0 if none).
+pub(super) async fn read_at(
+    group: FileServiceHandle,
+    session: SessionId,
+    request: ReadRequest,
+    requester: Option<Arc<Requester>>,
+) -> Result<(ReadReply, u64), Status> {
+    Ok(match group.read_as(session, request, requester).await? {
+        ReadReply::Unattached(reply, term) => (*reply, term),
+        ReadReply::Redirect { slot, owner } => return Err(wrong_group(slot, owner)),
+        reply => (reply, 0),
+    })
+}
+
+impl MetadataService {
+    /// Like [`read_at`], for a request that may name directories.
+    async fn read(
+        &self,
+        group: FileServiceHandle,
+        session: SessionId,
+        request: ReadRequest,
+        requester: Option<Arc<Requester>>,
+    ) -> Result<(ReadReply, u64), Status> {
+        let send = |request| read_at(group.clone(), session, request, requester.clone());
+        self.server.until_decided(requester.as_deref(), request, send).await
+    }
+
+    /// Checks that a mount or a worker may open a session.
+    async fn admit(&self, call: &Call, requester: &Arc<Requester>) -> Result<(), Status> {
+        match read_at(self.server.group()?, SessionId(0), ReadRequest::Admit, Some(requester.clone()))
+            .await?
+            .0
+        {
+            ReadReply::Outcome(Ok(_), ..) => Ok(()),
+            ReadReply::Outcome(Err(_), ..) => Err(Status::overloaded("the principal has too many sessions")),
+            _ => Err(no_export(call)),
+        }
+    }
+
+    /// Passes a client's description of itself to the group, if it sent one.
+    fn describe(&self, session: SessionId, call: Call, info: Option<ClientInfo>) {
+        if let Some(info) = info
+            && let Ok(group) = self.server.group()
+        {
+            group.describe_client(
+                session,
+                ClientRecord::new(call.peer, call.who.map(|who| who.principal), &info),
+            );
+        }
+    }
+}
+
+pub(super) fn unknown_session() -> Status {
+    Status::new(Code::UnknownSession, "no such session, or it has expired")
+}
+
+/// Converts a general refusal, or an unexpected reply, to a status.
+fn refused(reply: &Reply) -> Status {
+    match reply {
+        Reply::AnswerGone => Status::new(Code::AnswerGone, "the reply is no longer cached"),
+        Reply::TooManyInFlight => Status::overloaded("the session has too many requests in flight"),
+        Reply::HasToWait => Status::overloaded("old extents of the file are still being deleted"),
+        Reply::NeedsAllowance(_) => {
+            Status::overloaded("other groups must first grant or return a part of the quota")
+        }
+        Reply::Redirect { slot, owner } => wrong_group(*slot, *owner),
+        Reply::WrongGroup { .. } => Status::overloaded("a slot has just moved"),
+        Reply::TooManySessions => Status::overloaded("the session limit is reached"),
+        other => Status::new(Code::Internal, format!("unexpected reply: {other:?}")),
+    }
+}
+
+fn leased(granted: &Grant) -> (u64, Vec<u64>) {
+    (granted.epoch, granted.inodes.iter().map(|inode| inode.raw()).collect())
+}
+
+fn milliseconds(lifetime: Duration) -> u64 {
+    u64::try_from(lifetime.as_millis()).unwrap_or(u64::MAX)
+}
+
+pub(super) const REPLACED: &str =
+    "a restore has replaced this server's group; stop it, and empty its data directory";
+
+impl MetaServer {
+    /// The reply for a session that a group does not have. Only its own generation, or a later one, may end a session.
+    pub(super) async fn refuse_session(&self, session: SessionId) -> Status {
+        if plant!("replaced-group-ends-later-session", session.0 < SESSIONS_AHEAD_MIN, true) {
+            return unknown_session();
+        }
+        let origin = async { Ok(self.group()?.copy().await?.1.session_origin(session)) };
+        match Box::pin(origin).await {
+            Ok(SessionOrigin::Later) => Status::new(Code::Unavailable, REPLACED),
+            Ok(_) => unknown_session(),
+            Err(status) => status,
+        }
+    }
+}
+
+impl MetadataService {
+    /// A mount must stay in its generation, because its caches and buffered data belong to that history.
+    async fn check_predecessor(&self, predecessor: SessionId) -> Result<(), Status> {
+        match self.server.leading().await?.2.session_origin(predecessor) {
+            SessionOrigin::Current => Ok(()),
+            SessionOrigin::Earlier => Err(Status::new(
+                Code::Invalid,
+                "the cluster was restored to an earlier state; unmount, and mount again",
+            )),
+            SessionOrigin::Later => Err(Status::new(Code::Unavailable, REPLACED)),
+        }
+    }
+}
+
+impl Metadata for MetadataService {
+    async fn open_session(
+        &self,
+        call: Call,
+        request: OpenSessionRequest,
+    ) -> Result<OpenSessionReply, Status> {
+        let (mut nonce, requester) = (convert::nonce("nonce", &request.nonce)?, requester(&call, None)?);
+        if let Some(requester) = &requester {
+            self.admit(&call, requester).await?;
+            nonce = requester.own_nonce(nonce);
+        }
+        if request.predecessor != 0 {
+            self.check_predecessor(SessionId(request.predecessor)).await?;
+        }
+        let kind = CommandKind::OpenSession { nonce, caches: request.caches };
+        match self.server.group()?.propose(kind).await? {
+            (Reply::Session { session }, index) => {
+                self.describe(session, call, request.client);
+                let lifetime_ms = milliseconds(self.server.config.files.session_lifetime);
+                let export = requester.and_then(|requester| requester.export()).as_ref().map(Into::into);
+                let slot_map = self.server.slot_map_since(0);
+                Ok(OpenSessionReply { session: session.0, lifetime_ms, index, export, slot_map })
+            }
+            (reply, _) => Err(refused(&reply)),
+        }
+    }
+
+    async fn keep_alive(&self, call: Call, request: KeepAliveRequest) -> Result<KeepAliveReply, Status> {
+        let session = convert::session("session", request.session)?;
+        let (requester, group) = (requester(&call, None)?, self.server.named_group(request.group)?);
+        let group = self.server.with_session(group, session).await?;
+        match read_at(group, session, ReadRequest::KeepAlive, requester).await? {
+            (ReadReply::Alive { lifetime, is_client_known }, attach_term) => {
+                let client_known = is_client_known || request.client.is_some();
+                self.describe(session, call, request.client);
+                let lifetime_ms = milliseconds(lifetime);
+                let slot_map = self.server.slot_map_since(request.slot_map_version);
+                Ok(KeepAliveReply {
+                    lifetime_ms,
+                    attach_wanted: attach_term != 0,
+                    attach_term,
+                    client_known,
+                    slot_map,
+                    gaining_groups: self.server.known_groups.gaining_groups(session),
+                })
+            }
+            _ => Err(self.server.refuse_session(session).await),
+        }
+    }
+
+    async fn close_session(
+        &self,
+        call: Call,
+        request: CloseSessionRequest,
+    ) -> Result<CloseSessionReply, Status> {
+        let session = convert::session("session", request.session)?;
+        let client = ClientState { requester: requester(&call, None)?, ..ClientState::default() };
+        let (_, group) = self.server.named_group(request.group)?;
+        match group.change(CommandKind::CloseSession { session }, client, None).await?.reply {
+            Reply::Done | Reply::UnknownSession => Ok(CloseSessionReply {}),
+            reply => Err(refused(&reply)),
+        }
+    }
+
+    async fn mutate(&self, call: Call, request: MutateRequest) -> Result<MutateReply, Status> {
+        let op = Op::try_from(convert::required("op", request.op)?)?;
+        let requester = requester(&call, request.proofs.as_ref())?;
+        // Any other change would open an existing file for writing, without a check.
+        let may_open = requester.is_none() || matches!(op, Op::Create { .. });
+        let session = convert::session("session", request.session)?;
+        let group = self.server.named_group(request.group);
+        let kind = CommandKind::Mutate {
+            session,
+            sequence: convert::count("sequence", request.sequence)?,
+            low_water: request.low_water,
+            slot: convert::slot("slot", request.slot)?,
+            op,
+            caller: convert::caller("caller", request.caller)?,
+            plan: None,
+        };
+        let inodes = convert::inodes("dropped", request.dropped)?;
+        let MutateRequest { given_up, uncertain, .. } = request;
+        let client = ClientState {
+            requester: requester.clone(),
+            epoch: request.lease_epoch,
+            given_up,
+            inodes,
+            uncertain,
+            slot_moves: request.slot_moves,
+            planned_in: None,
+        };
+        let update = OpenUpdate { session, number: request.hold_number, low_water: request.hold_low_water };
+        let open = (may_open && request.hold_number != 0).then_some(update);
+        let group = &self.server.with_session(group?, session).await?;
+        let send = |(kind, client)| group.change(kind, client, open).err_into();
+        let send = |change| self.server.until_decided(requester.as_deref(), change, send);
+        match self.server.with_allowance(convert::group(request.group), (kind, client), send).await? {
+            ChangeReply { reply: Reply::Outcome { outcome, index }, granted, held, pause, .. } => {
+                let (lease_epoch, leased) = leased(&granted);
+                let attrs = granted.attrs.iter().map(Into::into).collect();
+                let proofs = requester.and_then(|requester| requester.prove_reply(&outcome, &granted.attrs));
+                let (outcome, delegated) = (Some((&outcome).into()), granted.delegated);
+                let pause_ms = milliseconds(pause);
+                Ok(MutateReply {
+                    outcome,
+                    index,
+                    lease_epoch,
+                    leased,
+                    attrs,
+                    held,
+                    delegated,
+                    pause_ms,
+                    proofs,
+                })
+            }
+            ChangeReply { reply: Reply::UnknownSession, .. } => {
+                Err(self.server.refuse_session(session).await)
+            }
+            ChangeReply { reply, .. } => Err(refused(&reply)),
+        }
+    }
+
+    async fn find_answer(&self, call: Call, request: FindAnswerRequest) -> Result<FindAnswerReply, Status> {
+        let session = convert::session("session", request.session)?;
+        let requester = requester(&call, None)?;
+        let (_, group) = self.server.named_group(request.group)?;
+        Ok(match group.find_answer(session, request.sequence, requester.clone()).await? {
+            RequestFate::Applied { outcome, index } => {
+                let proofs = requester.and_then(|requester| requester.prove_reply(&outcome, &[]));
+                FindAnswerReply { known: true, outcome: Some((&outcome).into()), index, proofs }
+            }
+            RequestFate::NeverApplied => FindAnswerReply { known: true, ..FindAnswerReply::default() },
+            RequestFate::Unknown => FindAnswerReply::default(),
+        })
+    }
+
+    async fn query(&self, call: Call, request: QueryRequest) -> Result<QueryReply, Status> {
+        let query = Query::try_from(convert::required("query", request.query)?)?;
+        let session = convert::session("session", request.session)?;
+        let caller = convert::caller("caller", request.caller)?;
+        let QueryRequest { lease_wanted, attrs_wanted, .. } = request;
+        let group = self.server.named_group(request.group);
+        let read = ReadRequest::Query { caller, query, lease_wanted, attrs_wanted };
+        let requester = requester(&call, request.proofs.as_ref())?;
+        let group = self.server.with_session(group?, session).await?;
+        match self.read(group, session, read, requester.clone()).await? {
+            (ReadReply::Outcome(outcome, index, granted), attach_term) => {
+                let proofs = requester.and_then(|requester| requester.prove_reply(&outcome, &granted.attrs));
+                let attach_wanted = attach_term != 0;
+                let outcome = Some((&outcome).into());
+                let (lease_epoch, leased) = leased(&granted);
+                let attrs = granted.attrs.iter().map(Into::into).collect();
+                Ok(QueryReply {
+                    outcome,
+                    index,
+                    attach_wanted,
+                    lease_epoch,
+                    leased,
+                    attrs,
+                    attach_term,
+                    proofs,
+                })
+            }
+            (ReadReply::Mixed { inode, offset }, _) => {
+                let now = self.server.env.clock().now();
+                let planner = &self.server.tables(convert::group(request.group)).planner;
+                planner.lock().unwrap_or_else(PoisonError::into_inner).demand(inode, offset, now);
+                Err(Status::overloaded(
+                    "a chunk server must first copy the data out of a slice with other data",
+                ))
+            }
+            _ => Err(self.server.refuse_session(session).await),
+        }
+    }
+
+    async fn hold(&self, call: Call, request: HoldRequest) -> Result<HoldReply, Status> {
+        let session = convert::session("session", request.session)?;
+        let number = convert::count("number", request.number)?;
+        let update = OpenUpdate { session, number, low_water: request.low_water };
+        let read = match convert::required("what", request.what)? {
+            What::Open(open) => ReadRequest::Open {
+                update,
+                caller: convert::caller("caller", request.caller)?,
+                inode: convert::inode("open.inode", open.inode)?,
+                access: convert::access("open.access", open.access)?,
+                writes: open.writes,
+                slot_moves: request.slot_moves,
+            },
+            What::Release(release) => {
+                let inodes = convert::inodes("release.inodes", release.inodes)?;
+                ReadRequest::Release { update, inodes, made: release.made }
+            }
+            What::Attach(attach) => {
+                let inodes = convert::inodes("attach.inodes", attach.inodes)?;
+                let writes = convert::inodes("attach.writes", attach.writes)?.into_iter().collect();
+                let target = match attach.term {
+                    _ if attach.unsolicited => AttachTarget::Unsolicited,
+                    0 => AttachTarget::AnyTerm,
+                    term => AttachTarget::Term(term),
+                };
+                ReadRequest::Attach { update, inodes, writes, target, gains_hash: attach.gains_hash }
+            }
+        };
+        let requester = requester(&call, request.proofs.as_ref())?;
+        let group = self.server.named_group(request.group)?;
+        match self.read(self.server.with_session(group, session).await?, session, read, requester).await? {
+            (ReadReply::Outcome(outcome, index, granted), _) => {
+                let (lease_epoch, leased) = leased(&granted);
+                let slot_map =
+                    (outcome == Err(Refusal::Conflict)).then(|| self.server.slot_map_since(0)).flatten();
+                let (outcome, delegated) = (Some((&outcome).into()), granted.delegated);
+                Ok(HoldReply { outcome, index, lease_epoch, leased, delegated, slot_map })
+            }
+            _ => Err(self.server.refuse_session(session).await),
+        }
+    }
+
+    async fn wait_for_lock(
+        &self,
+        call: Call,
+        request: WaitForLockRequest,
+    ) -> Result<WaitForLockReply, Status> {
+        let session = convert::session("session", request.session)?;
+        let inode = convert::inode("inode", request.inode)?;
+        let lock = convert::required("lock", request.lock)?.try_into()?;
+        let read = ReadRequest::LockWait(WaitRequest { session, number: request.number, inode, lock });
+        let requester = requester(&call, request.proofs.as_ref())?;
+        let group = self.server.named_group(request.group)?;
+        match self.read(self.server.with_session(group, session).await?, session, read, requester).await? {
+            (ReadReply::Outcome(outcome, ..), _) => {
+                if outcome == Err(Refusal::Locked) && lock.owner.kind == LockKind::Fcntl {
+                    self.server.search_deadlocks(convert::group(request.group));
+                }
+                Ok(WaitForLockReply { outcome: Some((&outcome).into()) })
+            }
+            _ => Err(self.server.refuse_session(session).await),
+        }
+    }
+
+    async fn recalls(&self, call: Call, request: RecallsRequest) -> Result<RecallsReply, Status> {
+        let session = convert::session("session", request.session)?;
+        let since = request.claims_since.into_iter().chain(std::iter::repeat(u64::MAX));
+        let claims = convert::inodes("claims", request.claims)?.into_iter().zip(since).collect();
+        let returned = convert::inodes("returned", request.returned)?;
+        let poll = Poll {
+            epoch: request.epoch,
+            acknowledged: request.acknowledged,
+            given_up: request.given_up,
+            received: request.received,
+            returned,
+            claims: request.claiming.then_some(claims),
+        };
+        let requester = requester(&call, request.proofs.as_ref())?;
+        let group = self.server.with_session(self.server.named_group(request.group)?, session).await?;
+        match self.read(group, session, ReadRequest::Recalls(poll), requester).await? {
+            (ReadReply::Recalls(recalls), attach_term) => {
+                let inodes = recalls.inodes.iter().map(|inode| inode.raw()).collect();
+                let (epoch, number, lease_ms) = (recalls.epoch, recalls.number, milliseconds(recalls.lease));
+                let claims_granted = recalls.claims_granted;
+                let gaining_groups = self.server.known_groups.gaining_groups(session);
+                Ok(RecallsReply {
+                    epoch,
+                    number,
+                    inodes,
+                    lease_ms,
+                    attach_term,
+                    claims_granted,
+                    gaining_groups,
+                })
+            }
+            _ => Err(self.server.refuse_session(session).await),
+        }
+    }
+}

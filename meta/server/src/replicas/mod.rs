@@ -1,0 +1,89 @@
+//! The table of a server's replicas, in which the services look up a group's task.
+
+pub(crate) mod raft;
+pub(crate) mod rejoin;
+pub(crate) mod supervisor;
+
+use mooseng_core::id::{GroupId, ReplicaId};
+use mooseng_meta_service::FileServiceHandle;
+use mooseng_net::rpc::{Code, Status};
+use mooseng_storage::{Manifest, SnapshotReader};
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+/// A snapshot that is kept open while peers fetch it.
+pub(super) type OpenSnapshot = Arc<(SnapshotReader, Manifest)>;
+
+#[derive(Clone)]
+pub(super) enum HostedReplica {
+    /// Recovery is in progress, so the replica's state is unknown.
+    Starting,
+    Serving(FileServiceHandle),
+    /// The replica is lost. The server may be rejoining.
+    Lost(Option<ReplicaId>),
+    /// The group runs on other servers.
+    Absent,
+}
+
+pub(super) struct ReplicaTable {
+    replicas: Mutex<BTreeMap<GroupId, HostedReplica>>,
+    snapshots: Mutex<BTreeMap<GroupId, OpenSnapshot>>,
+}
+
+impl ReplicaTable {
+    pub(super) fn new(groups: &[GroupId]) -> Self {
+        let replicas = groups.iter().map(|group| (*group, HostedReplica::Starting)).collect();
+        Self { replicas: Mutex::new(replicas), snapshots: Mutex::new(BTreeMap::new()) }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<GroupId, HostedReplica>> {
+        self.replicas.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn snapshots(&self) -> MutexGuard<'_, BTreeMap<GroupId, OpenSnapshot>> {
+        self.snapshots.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn set(&self, group: GroupId, replica: HostedReplica) {
+        // An open snapshot belongs to the previous replica.
+        self.snapshots().remove(&group);
+        self.lock().insert(group, replica);
+    }
+
+    pub(super) fn get(&self, group: GroupId) -> Option<HostedReplica> {
+        self.lock().get(&group).cloned()
+    }
+
+    /// The groups that have a replica here, or need one.
+    pub(super) fn groups(&self) -> Vec<GroupId> {
+        self.lock()
+            .iter()
+            .filter(|(_, replica)| !matches!(replica, HostedReplica::Absent))
+            .map(|(group, _)| *group)
+            .collect()
+    }
+
+    /// Returns the group's handle if its replica is serving.
+    pub(super) fn serving(&self, group: GroupId) -> Result<FileServiceHandle, Status> {
+        let unavailable = |why| Err(Status::new(Code::Unavailable, why));
+        match self.get(group) {
+            Some(HostedReplica::Serving(handle)) => Ok(handle),
+            Some(HostedReplica::Starting) => unavailable(format!("{group} is starting")),
+            Some(HostedReplica::Lost(_)) => unavailable(format!("the replica of {group} is lost")),
+            Some(HostedReplica::Absent) => Err(Status::not_leader(None)),
+            None => Err(Status::new(Code::NotHere, format!("no {group} on this server"))),
+        }
+    }
+
+    pub(super) fn snapshot(&self, group: GroupId, index: u64) -> Option<OpenSnapshot> {
+        self.snapshots().get(&group).filter(|open| open.1.index == index).cloned()
+    }
+
+    pub(super) fn drop_snapshot(&self, group: GroupId, index: u64) {
+        self.snapshots().retain(|other, open| (*other, open.1.index) != (group, index));
+    }
+
+    pub(super) fn keep_snapshot(&self, group: GroupId, open: OpenSnapshot) {
+        self.snapshots().insert(group, open);
+    }
+}

@@ -1,0 +1,274 @@
+//! The leader of a move's source drives the protocol of [`mooseng_meta_state::slots`].
+
+use crate::MetaServer;
+use bytes::Bytes;
+use futures::stream::{FuturesUnordered, StreamExt};
+use mooseng_core::env::{Clock, sleep, timeout};
+use mooseng_core::event::Event;
+use mooseng_core::id::{GroupId, SessionId};
+use mooseng_core::time::Instant;
+use mooseng_core::{limit, probe};
+use mooseng_meta_service::FileServiceHandle;
+use mooseng_meta_service::slots::handover::{HandoverStep, HandoverView};
+use mooseng_meta_state::command::{Reply, SlotCommand};
+use mooseng_meta_state::slots::Batch;
+use mooseng_meta_state::{Departure, Field, MoveId, MoveOutcome, State};
+use mooseng_net::proto::slot_moves::{
+    MoveSlotsReply, SlotMovesClient, SlotTransferReply, SlotTransferRequest, StayingSlot,
+};
+use mooseng_net::rpc::{CallError, Code, Status};
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+const PIECE_BYTES_MAX: usize = 256 << 10;
+const SLOTS_MAX: usize = 256;
+/// An upper bound on a slot's share of a log entry.
+const LINE_BYTES: usize = 16;
+/// The typical size of a record, which determines the cost of a comparison.
+const RECORD_BYTES: usize = 64;
+/// Max rounds of edits in a row. Clients may write faster than they are copied.
+const ROUNDS_MAX: u32 = 8;
+/// The edits of this many log entries may be left for the pause.
+const LAG_ENTRIES_MAX: u64 = 256;
+/// How often the leader checks whether the leases are returned, at first and at last. Some clients wait meanwhile.
+const RECALL_PAUSE_MIN: Duration = Duration::from_millis(1);
+const RECALL_PAUSE_MAX: Duration = Duration::from_millis(10);
+/// The timeouts of the attempts at one call, in ms. The first are short, because the target's leader may be dead.
+const ATTEMPTS_MS: [u64; 10] = [100, 100, 100, 100, 100, 100, 200, 400, 800, 1_600];
+
+fn unavailable(why: impl Into<String>) -> Status {
+    Status::new(Code::Unavailable, why.into())
+}
+
+/// One attempt at a move, up to its decision.
+struct Sender<'a> {
+    server: &'a MetaServer,
+    handle: FileServiceHandle,
+    id: MoveId,
+    target: GroupId,
+    batch: &'a Batch,
+    /// The state whose records the target has staged, their hash there, and the number of pieces so far.
+    staged: Option<State>,
+    hash: u128,
+    pieces: u64,
+    registered: BTreeSet<SessionId>,
+}
+
+impl MetaServer {
+    /// Moves the slots that `choose` selects, given the source's state and the max number of slots.
+    pub(super) async fn move_slots(
+        &self,
+        source: GroupId,
+        target: GroupId,
+        choose: impl FnOnce(&State, usize) -> Batch + Send + 'static,
+    ) -> Result<MoveSlotsReply, Status> {
+        let (handle, _, state) = self.leading_group(source, self.replicas.serving(source)?).await?;
+        let busy = || unavailable(format!("group {} is busy with another move", source.0));
+        let _alone = self
+            .tables(source)
+            .moving_slots
+            .try_lock()
+            .filter(|_| state.departure().is_none())
+            .ok_or_else(busy)?;
+        let slots_max = SLOTS_MAX.min(self.payload_bytes_max() / LINE_BYTES);
+        let batch = &self.env.compute(state.records_count(), move || choose(&state, slots_max)).await;
+        let staying = batch
+            .staying
+            .iter()
+            .map(|(slot, why)| StayingSlot { slot: slot.get().into(), reason: why.to_string() });
+        let reply = MoveSlotsReply { staying: staying.collect(), ..MoveSlotsReply::default() };
+        if batch.slots.is_empty() {
+            return Ok(reply);
+        }
+        let begin = SlotCommand::Begin { target, slots: batch.slots.iter().copied().collect() };
+        let (Reply::Done, index) = handle.propose(begin.into()).await? else { return Err(busy()) };
+        let (id, registered) = (MoveId { source, index }, BTreeSet::new());
+        let sender =
+            Sender { server: self, handle, id, target, batch, staged: None, hash: 0, pieces: 0, registered };
+        let paused = Box::pin(sender.run()).await;
+        let finished = Box::pin(self.conclude_move(source)).await;
+        let pause = paused.and_then(|paused| Ok(finished?.since(paused)))?;
+        let (count, records) = (batch.slots.len(), batch.records as u64);
+        self.env.note(Event::Note(format!(
+            "moved {count} slots with {records} records from group {} to group {}; changes paused for {} ms",
+            source.0,
+            target.0,
+            pause.as_millis()
+        )));
+        let moved = batch.slots.iter().map(|slot| slot.get().into()).collect();
+        Ok(MoveSlotsReply { moved, records, pause_us: pause.as_micros() as u64, ..reply })
+    }
+
+    /// Aborts the group's move if it is pending, and delivers its outcome. Returns when the target had logged that.
+    pub(super) async fn conclude_move(&self, source: GroupId) -> Result<Instant, Status> {
+        let (handle, mut departure) = self.departure_of(source).await?;
+        if departure.outcome == MoveOutcome::Pending {
+            probe!("a slot move is aborted");
+            handle.propose(SlotCommand::Abort(departure.id).into()).await?;
+            // A release may have been ahead in the log.
+            (_, departure) = self.departure_of(source).await?;
+        }
+        let (id, target) = (departure.id, departure.target.0);
+        let command = SlotCommand::Finish(departure).to_bytes();
+        self.transfer(&SlotTransferRequest { target, command, ..SlotTransferRequest::default() }).await?;
+        let finished = self.env.clock().now();
+        probe!("the target has logged the outcome of a move");
+        handle.propose(SlotCommand::Forget(id).into()).await?;
+        Ok(finished)
+    }
+
+    async fn departure_of(&self, source: GroupId) -> Result<(FileServiceHandle, Departure), Status> {
+        let (handle, _, state) = self.leading_group(source, self.replicas.serving(source)?).await?;
+        Ok((
+            handle,
+            state.departure().cloned().ok_or_else(|| unavailable("another leader has ended the move"))?,
+        ))
+    }
+
+    /// What surely fits into a log entry.
+    pub(crate) fn payload_bytes_max(&self) -> usize {
+        let journal = &self.config.journal;
+        // The header of a segment takes up to half of it.
+        let append_bytes = journal.batch_bytes_max.min(journal.segment_bytes as usize / 2);
+        self.config.driver.group.entry_bytes_max().min(append_bytes) / 2
+    }
+
+    /// Repeats a call until the target's leader has logged it.
+    async fn transfer(&self, request: &SlotTransferRequest) -> Result<SlotTransferReply, Status> {
+        for limit in ATTEMPTS_MS.map(Duration::from_millis) {
+            let deadline = self.env.clock().now() + limit;
+            if let Ok(Some(result)) =
+                timeout(&self.env, limit, Box::pin(self.try_transfer(request, deadline))).await
+            {
+                return result;
+            }
+            self.env.clock().sleep_until(deadline).await;
+        }
+        Err(unavailable(format!("group {} does not answer, or is busy with another move", request.target)))
+    }
+
+    /// Returns `None` if another attempt may succeed.
+    async fn try_transfer(
+        &self,
+        request: &SlotTransferRequest,
+        deadline: Instant,
+    ) -> Option<Result<SlotTransferReply, Status>> {
+        let is_final = |status: &Status| status.code == Code::Invalid;
+        let servers = match self.take_transfer(request).await {
+            Err(status) if !is_final(&status) => {
+                status.leader.map_or_else(|| self.peers(), |leader| vec![leader])
+            }
+            result => return Some(result),
+        };
+        let mut calls = FuturesUnordered::new();
+        for server in servers {
+            calls.push(async move {
+                SlotMovesClient::new(self.channels.to(&server)).transfer(request, deadline).await
+            });
+        }
+        loop {
+            match calls.next().await? {
+                Ok(reply) => return Some(Ok(reply)),
+                Err(CallError::Status(status)) if is_final(&status) => return Some(Err(status)),
+                Err(_) => {}
+            }
+        }
+    }
+}
+
+impl Sender<'_> {
+    /// Copies the slots, and releases them. Returns when the pause began.
+    async fn run(mut self) -> Result<Instant, Status> {
+        self.catch_up().await?;
+        probe!("the records of moving slots are staged");
+        // From here on, the users of open files wait. So another round must save more than it costs.
+        if !self.is_nearly_staged(self.recall_leases().await?) {
+            probe!("moving slots have changed much during the recall");
+            self.catch_up().await?;
+        }
+        let paused = self.server.env.clock().now();
+        let view = self.handle.hand_over(self.id, HandoverStep::Pause).await?;
+        probe!("a group pauses for a slot move");
+        self.send(view).await?;
+        // The release would have to copy every node that it shares with this state.
+        self.staged = None;
+        let hash = self.hash;
+        let released = self.handle.hand_over(self.id, |reply| HandoverStep::Release { hash, reply }).await?;
+        if !matches!(released.reply, Reply::SlotsMoved(_)) {
+            return Err(unavailable("the slots have changed during their move"));
+        }
+        probe!("slots are released");
+        Ok(paused)
+    }
+
+    /// Sends edits until those of one round fit into one piece.
+    async fn catch_up(&mut self) -> Result<(), Status> {
+        for _ in 0..ROUNDS_MAX {
+            if self.send(self.handle.hand_over(self.id, HandoverStep::View).await?).await? <= 1 {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    async fn recall_leases(&self) -> Result<HandoverView, Status> {
+        let (env, mut pause) = (&self.server.env, RECALL_PAUSE_MIN);
+        // The leases of a dead client expire before this.
+        let latest = env.clock().now() + self.server.config.files.leases.lease * 2 + Duration::from_secs(1);
+        loop {
+            match self.handle.hand_over(self.id, HandoverStep::Recall).await? {
+                Some(view) => return Ok(view),
+                None if env.clock().now() >= latest => {
+                    return Err(unavailable("a client does not return its leases; see `mooseng session ls`"));
+                }
+                None => {}
+            }
+            sleep(env, pause).await;
+            pause = RECALL_PAUSE_MAX.min(pause * 5 / 4);
+        }
+    }
+
+    /// Can the pause send the rest quickly? A recall makes clients commit their buffers, and one entry can be large.
+    fn is_nearly_staged(&self, HandoverView { state, sessions }: HandoverView) -> bool {
+        let is_close = |staged: &State| {
+            let records = state.records_count().abs_diff(staged.records_count());
+            let inline_bytes = state.inline_memory().abs_diff(staged.inline_memory()) as usize;
+            state.applied() <= staged.applied() + limit!(LAG_ENTRIES_MAX, 2)
+                && records * RECORD_BYTES + inline_bytes <= self.piece_bytes_max()
+        };
+        sessions.is_subset(&self.registered) && self.staged.as_ref().is_some_and(is_close)
+    }
+
+    fn piece_bytes_max(&self) -> usize {
+        limit!(PIECE_BYTES_MAX, 1_000).min(self.server.payload_bytes_max())
+    }
+
+    /// Brings the target's records and sessions up to date. Returns the number of pieces that this took.
+    async fn send(&mut self, HandoverView { state, sessions }: HandoverView) -> Result<u64, Status> {
+        let (older, slots, first) =
+            (self.staged.replace(state.clone()), self.batch.slots.clone(), self.pieces);
+        let compare =
+            move || (Bytes::from(state.edits_since(older.as_ref(), &slots)), state.memory_of(&slots));
+        let (mut edits, (extents, inline_bytes)) =
+            self.server.env.compute(self.batch.records * RECORD_BYTES, compare).await;
+        let mut sessions = Vec::from_iter(
+            sessions.into_iter().filter(|session| self.registered.insert(*session)).map(|session| session.0),
+        );
+        let bytes_max = self.piece_bytes_max();
+        // Even an empty piece shows that the target still has a leader, just before the slots depend on it.
+        while self.pieces == first || !edits.is_empty() {
+            let edits = edits.split_to(edits.len().min(bytes_max));
+            let request = SlotTransferRequest {
+                target: self.target.0,
+                command: SlotCommand::Stage { id: self.id, number: self.pieces, edits }.to_bytes(),
+                sessions: std::mem::take(&mut sessions),
+                extents,
+                inline_bytes,
+            };
+            let reply = self.server.transfer(&request).await?;
+            self.hash = u128::from_bytes(&reply.hash).map_err(|_| unavailable("the target sent no hash"))?;
+            self.pieces += 1;
+        }
+        Ok(self.pieces - first)
+    }
+}

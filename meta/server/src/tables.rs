@@ -1,0 +1,70 @@
+//! What a server keeps in memory for one group, beside the group's own task. Only a leader uses it.
+
+use super::groups::AllowanceClaims;
+use super::maintenance::MaintenanceProgress;
+use crate::MetaServerConfig;
+use crate::backup::images::ImageTable;
+use mooseng_core::extent::EXTENT_BYTES;
+use mooseng_core::id::SessionId;
+use mooseng_meta_maintenance::compaction::{CompactionConfig, Planner};
+use mooseng_meta_maintenance::health::HealthCounter;
+use mooseng_meta_maintenance::registry::Registry;
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+pub(super) struct LeaderTables {
+    registry: Mutex<Registry>,
+    progress: Mutex<MaintenanceProgress>,
+    images: Mutex<ImageTable>,
+    pub(super) planner: Arc<Mutex<Planner>>,
+    pub(super) health: Arc<Mutex<HealthCounter>>,
+    /// The root group's leader holds this while it relies on a seal, and another while it copies the chunk servers.
+    pub(super) changing_modes: futures::lock::Mutex<()>,
+    /// The task that drives a move out of this group holds this.
+    pub(super) moving_slots: futures::lock::Mutex<()>,
+    pub(super) searching_deadlocks: futures::lock::Mutex<()>,
+    /// A cache of the sessions that this group has registered. The root group does not use it.
+    registered: Mutex<BTreeSet<SessionId>>,
+    claims: Mutex<AllowanceClaims>,
+}
+
+impl LeaderTables {
+    pub(super) fn new(config: &MetaServerConfig) -> Self {
+        let inline_bytes_urgent = config.files.inline_bytes_max / 2;
+        let extents_urgent = config.files.extent_bytes_max / EXTENT_BYTES / 2;
+        let planner =
+            Planner::new(CompactionConfig { inline_bytes_urgent, extents_urgent, ..config.compaction });
+        Self {
+            registry: Mutex::new(Registry::new(config.registry)),
+            progress: Mutex::default(),
+            images: Mutex::default(),
+            planner: Arc::new(Mutex::new(planner)),
+            health: Arc::default(),
+            changing_modes: futures::lock::Mutex::new(()),
+            moving_slots: futures::lock::Mutex::new(()),
+            searching_deadlocks: futures::lock::Mutex::new(()),
+            registered: Mutex::default(),
+            claims: Mutex::default(),
+        }
+    }
+
+    pub(super) fn with_progress<T>(&self, access: impl FnOnce(&mut MaintenanceProgress) -> T) -> T {
+        access(&mut self.progress.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    pub(super) fn with_registry<T>(&self, access: impl FnOnce(&mut Registry) -> T) -> T {
+        access(&mut self.registry.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    pub(super) fn images(&self) -> MutexGuard<'_, ImageTable> {
+        self.images.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn claims(&self) -> MutexGuard<'_, AllowanceClaims> {
+        self.claims.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn registered(&self) -> MutexGuard<'_, BTreeSet<SessionId>> {
+        self.registered.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

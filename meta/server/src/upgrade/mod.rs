@@ -1,0 +1,178 @@
+//! The `Upgrade` and `Process` services of a metadata server. [`mooseng_meta_maintenance::upgrade`] makes the decisions.
+
+mod restarts;
+mod survey;
+
+pub(super) use survey::group_survey;
+
+use super::chunk_servers::{addresses, leads};
+use crate::MetaServer;
+use mooseng_core::env::{Clock, Env};
+use mooseng_core::event::Event;
+use mooseng_core::id::GroupId;
+use mooseng_core::plant;
+use mooseng_core::random::Rng;
+use mooseng_meta_maintenance::upgrade::{self, RestartPlanner};
+use mooseng_meta_raft::ambiguity::ReplicaHealth;
+use mooseng_meta_raft::handle::GroupView;
+use mooseng_meta_state::command::CommandKind;
+use mooseng_net::proto::upgrade::{
+    AskRestartReply, AskRestartRequest, DescribeProcessRequest, FinishUpgradeReply, FinishUpgradeRequest,
+    PermitRestartReply, PermitRestartRequest, Process, ProcessReport, ReplicaReport, Upgrade,
+    UpgradeStatusReply, UpgradeStatusRequest,
+};
+use mooseng_net::rpc::{Call, Code, Status};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+/// How long an operator's call waits for each server.
+const SURVEY_TIMEOUT: Duration = Duration::from_secs(1);
+
+pub(super) struct UpgradeState {
+    incarnation: u64,
+    /// Held from a survey until its permit or its rise of the level, so that neither outdates the other's survey.
+    deciding: futures::lock::Mutex<()>,
+    planner: Mutex<RestartPlanner>,
+    /// Why no restart is permitted.
+    obstacle: Mutex<String>,
+    /// The task that permits restarts is running.
+    is_permitting: AtomicBool,
+}
+
+impl UpgradeState {
+    pub(super) fn new(env: &Env) -> Self {
+        let incarnation = env.rng("metadata server life", env.clock().now().as_nanos()).word();
+        let (planner, obstacle, is_permitting) = Default::default();
+        Self { incarnation, deciding: futures::lock::Mutex::new(()), planner, obstacle, is_permitting }
+    }
+
+    fn planner(&self) -> MutexGuard<'_, RestartPlanner> {
+        self.planner.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn obstacle(&self) -> MutexGuard<'_, String> {
+        self.obstacle.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl MetaServer {
+    /// The view of this server's replica of a group, if it serves.
+    async fn serving_view(&self, group: GroupId) -> Option<GroupView> {
+        let (view, _) = self.replicas.serving(group).ok()?.copy().await.ok()?;
+        (view.answer.health == ReplicaHealth::Serving).then_some(view)
+    }
+
+    /// Makes a cluster's only group its root group. That cannot be undone, so all servers must run.
+    pub(super) async fn take_over(&self) -> Result<(), Status> {
+        let _deciding = self.upgrade.deciding.lock().await;
+        let (survey, _) = self.survey(None, SURVEY_TIMEOUT).await?;
+        if let Some(silent) = survey.servers.iter().find(|server| server.report.is_none()) {
+            let why = format!("{} does not answer; start it", upgrade::name(silent));
+            return Err(Status::new(Code::Invalid, why));
+        }
+        self.check_unchanged(&survey).await?;
+        self.upgrade.planner().start_over();
+        self.commit_layout(CommandKind::TakeOver).await
+    }
+
+    /// Does a server wait for this leader's permission to restart?
+    pub(super) fn is_permitting_restarts(&self) -> bool {
+        self.upgrade.is_permitting.load(Ordering::Relaxed)
+    }
+
+    /// Asks for permission whenever this server wants to restart. Never returns.
+    pub(super) async fn ask_for_restart(&self) {
+        let servers = || async {
+            let members =
+                self.serving_view(GroupId::ROOT).await.map(|view| addresses(&view)).unwrap_or_default();
+            members.into_iter().map(mooseng_core::env::Address::new).collect()
+        };
+        self.config.process.restart.ask(&self.env, &self.channels, servers).await;
+    }
+}
+
+#[derive(Clone)]
+pub(super) struct UpgradeService {
+    pub(super) server: Arc<MetaServer>,
+}
+
+impl Process for UpgradeService {
+    async fn describe_process(
+        &self,
+        _: Call,
+        request: DescribeProcessRequest,
+    ) -> Result<ProcessReport, Status> {
+        let server = &self.server;
+        let mut report = server.config.process.describe(request, server.env.clock().now())?;
+        report.incarnation = server.upgrade.incarnation;
+        for group in server.replicas.groups() {
+            let Some(view) = server.serving_view(group).await else { continue };
+            let replica = view.answer.replica.map_or(0, |replica| replica.0);
+            let (term, applied) = (view.answer.term, view.applied);
+            match group {
+                GroupId::ROOT => (report.replica, report.term, report.applied) = (replica, term, applied),
+                _ => report.other_replicas.push(ReplicaReport { group: group.0, replica, term, applied }),
+            }
+        }
+        Ok(report)
+    }
+
+    async fn permit_restart(
+        &self,
+        _: Call,
+        request: PermitRestartRequest,
+    ) -> Result<PermitRestartReply, Status> {
+        // This server may have been elected since the survey.
+        let must_hand_over = |view: GroupView| leads(&view) && view.answer.members.voters().len() > 1;
+        for group in self.server.replicas.groups() {
+            let is_refused = self.server.serving_view(group).await.is_some_and(must_hand_over);
+            if plant!("leader-restarts-without-handover", is_refused, false) {
+                return Ok(PermitRestartReply { accepted: false });
+            }
+        }
+        Ok(self.server.config.process.restart.on_permit(request, self.server.env.clock().now()))
+    }
+}
+
+impl Upgrade for UpgradeService {
+    async fn upgrade_status(&self, _: Call, _: UpgradeStatusRequest) -> Result<UpgradeStatusReply, Status> {
+        let (survey, _) = self.server.survey(None, SURVEY_TIMEOUT).await?;
+        let obstacle = self.server.upgrade.obstacle().clone();
+        let (level, leader) = (survey.level.get().into(), survey.leader.0);
+        Ok(UpgradeStatusReply { level, leader, servers: survey.servers, obstacle })
+    }
+
+    async fn finish_upgrade(&self, _: Call, _: FinishUpgradeRequest) -> Result<FinishUpgradeReply, Status> {
+        let server = &self.server;
+        let _deciding = server.upgrade.deciding.lock().await;
+        let (survey, _) = server.survey(None, SURVEY_TIMEOUT).await?;
+        let (level, refusal) = match survey.level_to_reach() {
+            Ok(level) => (level, String::new()),
+            Err(refusal) => (survey.level, refusal),
+        };
+        let raised = level > survey.level;
+        if raised {
+            if !server.has_one_group() {
+                return Err(Status::new(
+                    Code::Invalid,
+                    "upgrade: not supported with several metadata groups",
+                ));
+            }
+            server.check_unchanged(&survey).await?;
+            server.upgrade.planner().start_over();
+            server.group()?.propose(CommandKind::RaiseLevel { level }).await?;
+            server.env.note(Event::Note(format!("the cluster now writes the formats of level {level}")));
+        }
+        let build = server.config.rpc.build.to_owned();
+        Ok(FinishUpgradeReply { level: level.get().into(), raised, build, refusal })
+    }
+
+    async fn ask_restart(&self, _: Call, _: AskRestartRequest) -> Result<AskRestartReply, Status> {
+        self.server.leading().await?;
+        if !self.server.upgrade.is_permitting.swap(true, Ordering::Relaxed) {
+            self.server.env.spawn("permit restarts", restarts::run(self.server.clone()));
+        }
+        Ok(AskRestartReply {})
+    }
+}

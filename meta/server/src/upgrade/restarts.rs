@@ -1,0 +1,124 @@
+//! The leader's task that permits restarts. It runs only while a server waits.
+
+use crate::MetaServer;
+use crate::groups::require_all_slots;
+use futures::future::join_all;
+use mooseng_core::env::{Clock, sleep};
+use mooseng_core::event::Event;
+use mooseng_core::id::ServerId;
+use mooseng_core::plant;
+use mooseng_core::time::Instant;
+use mooseng_meta_maintenance::health::{HealthCounter, HealthPass, HealthView};
+use mooseng_meta_maintenance::upgrade::{RestartStep, Survey, check_slices, name};
+use mooseng_meta_raft::handle::Input;
+use mooseng_meta_raft::inbox::Lane;
+use mooseng_meta_state::State;
+use mooseng_net::process::PERMIT_WINDOW;
+use mooseng_net::proto::groups::ask_leader_request::Question;
+use mooseng_net::proto::upgrade::{PermitRestartRequest, SurveyId, SurveyedServer};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+const SURVEY_PAUSE: Duration = Duration::from_millis(200);
+/// It leaves time for the permit within [`PERMIT_WINDOW`].
+const SURVEY_TIMEOUT: Duration = Duration::from_millis(400);
+/// The slices that one job counts, and the size of a slice's record.
+const BATCH_SLICES: usize = 20_000;
+const SLICE_BYTES: usize = 48;
+
+pub(super) async fn run(server: Arc<MetaServer>) {
+    let mut slices = None;
+    loop {
+        let deciding = server.upgrade.deciding.lock().await;
+        let began = server.env.clock().now();
+        let Ok((survey, state)) = server.survey(Some(began.as_nanos()), SURVEY_TIMEOUT).await else { break };
+        let step = server.upgrade.planner().decide(&survey, slices.take(), server.env.clock().now());
+        match &step {
+            RestartStep::Idle => break,
+            RestartStep::Wait | RestartStep::CheckSlices => {}
+            RestartStep::Blocked(why) => server.set_obstacle(why),
+            RestartStep::Permit(next) => server.permit(next, survey.term, began).await,
+            RestartStep::HandOver(target) => {
+                let (Ok(handle), target) = (server.group(), *target) else { break };
+                // If that fails, a later survey repeats it.
+                let _ = handle.ask(Lane::Report, |reply| Input::Transfer { target, reply }).await;
+            }
+            RestartStep::HandOverGroups(targets) => {
+                let mut calls = Vec::new();
+                for (group, target) in targets {
+                    calls.push(server.ask_group(*group, Question::HandOver(target.0)));
+                }
+                join_all(calls).await;
+            }
+        }
+        drop(deciding);
+        match step {
+            RestartStep::CheckSlices => slices = Some(server.check_slices(state, &survey).await),
+            _ => sleep(&server.env, SURVEY_PAUSE).await,
+        }
+    }
+    server.set_obstacle("");
+    server.upgrade.planner().start_over();
+    server.upgrade.is_permitting.store(false, Ordering::Relaxed);
+}
+
+impl MetaServer {
+    fn set_obstacle(&self, why: &str) {
+        let before = std::mem::replace(&mut *self.upgrade.obstacle(), why.to_owned());
+        if before != why && !why.is_empty() {
+            self.env.note(Event::Note(format!("restarts wait: {why}")));
+        }
+    }
+
+    async fn permit(&self, next: &SurveyedServer, term: u64, began: Instant) {
+        self.set_obstacle("");
+        let request = PermitRestartRequest { survey: Some(SurveyId { term, number: began.as_nanos() }) };
+        // The deadline also keeps a leader that was paused from acting on old reports.
+        match self.process_client(next).permit_restart(&request, began + PERMIT_WINDOW).await {
+            Ok(reply) if !reply.accepted => return,
+            Err(error) if !error.maybe_executed() => return,
+            // A server may stop before its reply is sent.
+            Ok(_) | Err(_) => {}
+        }
+        self.upgrade.planner().on_permit(next.clone(), self.env.clock().now());
+        self.env.note(Event::Note(format!("{} may restart", name(next))));
+    }
+
+    async fn check_slices(&self, root: State, survey: &Survey) -> Result<(), String> {
+        let mut pass = self.count_slices(root.clone()).await?;
+        if survey.groups.is_empty() || plant!("restart-ignores-slices-of-other-groups", false, true) {
+            return check_slices(&pass, survey);
+        }
+        let replies = self.ask_all(Question::CountSlices(true)).await.map_err(|status| status.message)?;
+        require_all_slots(&root, &replies).map_err(|status| status.message)?;
+        for reply in replies {
+            pass.counts.under_replicated =
+                pass.counts.under_replicated.saturating_add(reply.incomplete_slices);
+            for share in reply.parts {
+                let parts = pass.parts.entry(ServerId(share.server)).or_default();
+                *parts = parts.saturating_add(share.parts);
+            }
+        }
+        // The other groups have counted parts that were stored after the first survey.
+        let (survey, _) = self.survey(None, SURVEY_TIMEOUT).await.map_err(|status| status.message)?;
+        check_slices(&pass, &survey)
+    }
+
+    /// Counts all slices of one group.
+    pub(crate) async fn count_slices(&self, state: State) -> Result<HealthPass, String> {
+        let registry = self.tables(state.group()).with_registry(|registry| registry.clone());
+        let now = self.env.clock().now();
+        let view = HealthView::new(&state, registry, now).ok_or("a chunk server has sent no heartbeat")?;
+        let bytes = state.live.len().min(BATCH_SLICES) * SLICE_BYTES;
+        let (input, mut counter) = (Arc::new((state, view)), HealthCounter::default());
+        loop {
+            let input = input.clone();
+            let count = move || (counter.advance(&input.0, &input.1, BATCH_SLICES), counter);
+            match self.env.compute(bytes, count).await {
+                (Some(pass), _) => return Ok(pass),
+                (None, unfinished) => counter = unfinished,
+            }
+        }
+    }
+}

@@ -1,0 +1,391 @@
+//! Proposes commands, applies committed entries to the state, and replies to the proposers.
+
+use super::request::{
+    ChangeReply, ClientState, LEVEL_TOO_LOW, NO_SPACE, ONE_GROUP, PendingChange, STORE_FIRST, TOO_LARGE,
+};
+use super::starvation::Claimant;
+use crate::data::maps::Turn;
+use crate::exports::{Gate, Requester};
+use crate::slots::redirect::{planned_slot_moves, redirect_admitted, redirect_change};
+use crate::{ChangeInfo, FileServiceConfig, FileStateMachine, Proposal};
+use bytes::Bytes;
+use futures::channel::oneshot;
+use mooseng_core::env::Clock;
+use mooseng_core::event::Event;
+use mooseng_core::id::{GroupId, InodeId, SessionId};
+use mooseng_core::namespace::{Answer, Op, RequestFate};
+use mooseng_core::{plant, probe};
+use mooseng_meta_raft::handle::{Denied, Responder};
+use mooseng_meta_raft::machine::{AppliedEntry, StateMachine};
+use mooseng_meta_state::Usage;
+use mooseng_meta_state::apply::apply_in_term;
+use mooseng_meta_state::command::{Command, CommandKind, Effect, GroupCommand, Reply};
+use mooseng_meta_state::sessions::answered;
+use std::time::Duration;
+
+impl FileStateMachine {
+    /// Accepts or refuses a proposal.
+    ///
+    /// A retry of an applied request gets its cached reply before any limit is checked. Otherwise an
+    /// overloaded group could refuse the retry forever. Only the leader does this: a follower may have
+    /// applied more than a leader with a slow disk, whose lease reads would then miss an acknowledged change.
+    pub(super) fn on_proposal(&mut self, change: PendingChange, turn: Turn) {
+        let PendingChange { mut kind, client, open, reply } = change;
+        // A cached reply is only for a client that passes the checks below.
+        if self.group.leads()
+            && let Some(redirect) = redirect_change(&self.group.state, &kind, client.slot_moves)
+            && !matches!(redirect, Reply::Outcome { .. })
+        {
+            return drop(reply.send(Ok(ChangeReply::cached(redirect, 0))));
+        }
+        if let Some(refusal) = self.confine_change(&mut kind, &client) {
+            return drop(reply.send(refusal));
+        }
+        // Only the root group ends a session. Another group follows soon, unless it has to wait for leases.
+        if let CommandKind::CloseSession { session } = kind
+            && self.group.state.group() != GroupId::ROOT
+        {
+            kind = CommandKind::SetCaching { sessions: vec![session], caches: false };
+        }
+        if let CommandKind::Mutate { op: Op::SetAccessTimes { times }, .. } = &mut kind {
+            times.retain(|time| self.group.state.owns(time.inode));
+        }
+        let leads = plant!("follower-answers-retries", self.group.leads(), true);
+        if leads
+            && let CommandKind::Mutate { session, sequence, .. } = &kind
+            && let Some(known @ Reply::Outcome { index, .. }) =
+                answered(&self.group.state, *session, *sequence)
+        {
+            probe!("retry served from the reply cache");
+            return drop(reply.send(Ok(ChangeReply::cached(known, index))));
+        }
+        if leads && let Some(denied) = self.disk_refusal(&kind) {
+            probe!("growth refused for lack of disk space");
+            return drop(reply.send(Err(denied)));
+        }
+        let claimant = self.claimant(&kind);
+        if self.lacks_capacity(&kind, claimant, turn) {
+            probe!("too many changes in flight");
+            self.starvation.on_refused(claimant, self.group.now());
+            return drop(reply.send(Err(Denied::Overloaded)));
+        }
+        if self.group.leads()
+            && let Some(file) = self.file_to_queue_for(&kind, turn)
+        {
+            return self.wait_for_deletion(file, PendingChange { kind, client, open, reply });
+        }
+        if leads && let Some(denied) = self.map_refusal(&kind) {
+            return drop(reply.send(Err(denied)));
+        }
+        if leads && let Some(denied) = self.inline_refusal(&kind, &client) {
+            return drop(reply.send(Err(denied)));
+        }
+        if leads {
+            self.limit_inline_retry(&mut kind, &client);
+        }
+        self.starvation.on_accepted(claimant);
+        let change = ChangeInfo::new(&kind, open, client.slot_moves);
+        self.admit(Proposal { kind, client, change, reply, arrived: self.group.now() });
+    }
+
+    fn claimant(&self, kind: &CommandKind) -> Claimant {
+        match kind {
+            CommandKind::Mutate { session, .. } if self.group.state.sessions.get(session).is_some() => {
+                Claimant::Session(*session)
+            }
+            CommandKind::OpenSession { .. } => Claimant::NewSessions,
+            CommandKind::Groups(_) => Claimant::OtherGroups,
+            _ => Claimant::Others,
+        }
+    }
+
+    /// Are too many changes in flight, or is the remaining capacity reserved for starving claimants?
+    fn lacks_capacity(&self, kind: &CommandKind, claimant: Claimant, turn: Turn) -> bool {
+        // Only new requests yield. A resumed write has passed this check before, and requests may wait for other commands.
+        if kind.request().is_none() || turn == Turn::Resumed {
+            return self.is_full_for(kind);
+        }
+        let reserved = plant!("refused-session-starves", self.starvation.reserved_against(claimant), 0);
+        self.group.is_full_with_reserve(self.queued(), reserved)
+    }
+
+    /// The refusal of a change that would use the disk space that the group reserves.
+    fn disk_refusal(&self, kind: &CommandKind) -> Option<Denied> {
+        let CommandKind::Mutate { op, .. } = kind else { return None };
+        let grows = plant!("unlink-refused-on-a-full-disk", op.grows(), true);
+        let is_refused =
+            grows && plant!("growth-taken-on-a-full-disk", self.group.is_short_of_space(), false);
+        let waits = op.grows() && self.group.expects_leader_with_space();
+        is_refused.then_some(if waits { Denied::Overloaded } else { NO_SPACE })
+    }
+
+    /// Queues an internal command, whose reply is discarded.
+    pub(super) fn propose_own(&mut self, kind: CommandKind) {
+        let (reply, _) = oneshot::channel();
+        let (client, change) = (ClientState::default(), ChangeInfo::new(&kind, None, 0));
+        self.proposals.push(Proposal { kind, client, change, reply, arrived: self.group.now() });
+    }
+
+    /// Looks up the outcome of a request of an expired session.
+    pub(super) fn find_answer(
+        &self,
+        session: SessionId,
+        sequence: u64,
+        requester: Option<&Requester>,
+    ) -> Result<RequestFate, Denied> {
+        if !self.group.leads() {
+            return Err(self.group.not_leader());
+        }
+        if requester.is_some_and(|requester| Gate::new(&self.group.state, requester).is_none()) {
+            return Ok(RequestFate::Unknown);
+        }
+        if !self.group.is_ready_leader() || self.group.state.sessions.get(&session).is_some() {
+            return Err(Denied::Unavailable("this replica has not applied the end of the session".into()));
+        }
+        Ok(self.expired.fate(session, sequence, requester.map(|requester| requester.id)))
+    }
+
+    /// Proposes all queued proposals as one batch.
+    pub(super) fn flush_proposals(&mut self) {
+        if self.proposals.is_empty() {
+            return;
+        }
+        if !self.group.leads() {
+            return self.refuse_proposals(&self.group.not_leader());
+        }
+        if self.is_paused() {
+            return;
+        }
+        let mut entries = Vec::with_capacity(self.proposals.len());
+        let mut disabling = Vec::new();
+        for Proposal { kind, client, change, reply, .. } in self.take_proposals() {
+            if let Some(redirect) = redirect_admitted(&self.group.state, &kind, change.slot_moves) {
+                self.redirect_proposal(reply, change, redirect);
+                continue;
+            }
+            let sessions_disabled = match &kind {
+                CommandKind::SetCaching { sessions, caches: false } => sessions.clone(),
+                _ => Vec::new(),
+            };
+            if let Some(denied) =
+                self.unsupported_refusal(&kind).or_else(|| self.plan_refusal(&kind, &client))
+            {
+                self.reply((reply, change), Err(denied));
+                continue;
+            }
+            let data = self.stamp(kind);
+            if data.len() > self.group.config().group.entry_bytes_max() {
+                self.leasing.table.cancel_disable(&sessions_disabled);
+                // The commit may fit without its inline data.
+                self.reply((reply, change), Err(if change.inline > 0 { STORE_FIRST } else { TOO_LARGE }));
+                continue;
+            }
+            disabling.extend(sessions_disabled);
+            entries.push((data, (reply, change)));
+        }
+        if !entries.is_empty()
+            && let Err((denied, proposers)) = self.group.propose(entries)
+        {
+            self.leasing.table.cancel_disable(&disabling);
+            proposers.into_iter().for_each(|proposer| self.reply(proposer, Err(denied.clone())));
+        }
+    }
+
+    /// Answers a change whose slot has moved while it waited.
+    fn redirect_proposal(&mut self, sender: Responder<ChangeReply>, change: ChangeInfo, reply: Reply) {
+        if change.ticket != 0 {
+            return self.on_proposal_ended(change, Ok(reply));
+        }
+        self.leasing.table.finish(change.number);
+        let _ = sender.send(Ok(ChangeReply::cached(reply, 0)));
+    }
+
+    /// Refuses a command that needs a level above the committed one, or several groups.
+    fn unsupported_refusal(&self, kind: &CommandKind) -> Option<Denied> {
+        let state = &self.group.state;
+        let denied = if kind.level() > state.level() {
+            plant!("too-new-command-proposed", LEVEL_TOO_LOW, return None)
+        } else if kind.needs_several_groups() && !state.is_partial() {
+            ONE_GROUP
+        } else {
+            return None;
+        };
+        if !self.group.is_ready_leader() {
+            return Some(Denied::Unavailable("the new leader has not applied its log yet".into()));
+        }
+        Some(denied)
+    }
+
+    /// Refuses a command from an outdated plan. Another leader may have deleted a rebuilt part as a stray.
+    fn plan_refusal(&self, kind: &CommandKind, client: &ClientState) -> Option<Denied> {
+        let term = client.planned_in?;
+        let is_current = plant!("repair-outlives-its-term", self.group.replica().term() == term, true)
+            && planned_slot_moves(&self.group.state, kind) == client.slot_moves;
+        (!is_current)
+            .then(|| Denied::Unavailable("the leader has changed since the command was planned".into()))
+    }
+
+    pub(super) fn refuse_proposals(&mut self, denied: &Denied) {
+        for proposal in std::mem::take(&mut self.proposals) {
+            let _ = proposal.reply.send(Err(denied.clone()));
+        }
+    }
+
+    /// Timestamps a command and encodes it for the log.
+    pub(super) fn stamp(&mut self, kind: CommandKind) -> Bytes {
+        self.witness_log();
+        let time = self.group.env.clock().wall();
+        let stamp = self.clock.tick(time);
+        let FileServiceConfig { region, deleted_max, .. } = self.config;
+        Command { time, stamp, region, deleted_max, kind }.encode()
+    }
+
+    /// Advances the clock past the timestamps of earlier leaders, once per term. This cannot wait for
+    /// `elected`: a request may arrive in the same batch of inputs as the deciding vote.
+    pub(super) fn witness_log(&mut self) {
+        let replica = self.group.replica();
+        if std::mem::replace(&mut self.clock_term, replica.term()) == replica.term() {
+            return;
+        }
+        self.clock.witness(self.group.state.stamp());
+        let last = replica.last_command().filter(|_| plant!("unapplied-timestamps-ignored", true, false));
+        // If the entry cannot be decoded, applying it halts this server.
+        if let Some(Ok(command)) = last.map(Command::decode) {
+            self.clock.witness(command.stamp);
+        }
+    }
+
+    pub(super) fn apply_command(
+        &mut self,
+        index: u64,
+        term: u64,
+        data: Bytes,
+    ) -> Result<AppliedEntry<(Reply, Duration)>, String> {
+        let (levels, level) = (self.group.config().levels, Command::level_of(&data));
+        if level > levels.newest {
+            plant!("old-build-applies-newer-entries", levels.check("the log", level)?, ());
+        }
+        let command = Command::decode(data).map_err(|error| error.to_string())?;
+        if let CommandKind::ExpireSessions { sessions }
+        | CommandKind::Groups(GroupCommand::EndSessions { sessions, .. }) = &command.kind
+        {
+            sessions.iter().for_each(|session| self.expired.remember(&self.group.state, *session));
+        }
+        let (before, extents_before) = (self.group.state.usage(), self.group.state.extents_count());
+        let applied = apply_in_term(&mut self.group.state, (index, term), &command);
+        if let CommandKind::Hosts(_) = &command.kind {
+            self.revoked.extend(self.group.state.revoked().cloned());
+        }
+        if let CommandKind::TakeOver
+        | CommandKind::Groups(
+            GroupCommand::Layout(_) | GroupCommand::Slots(_) | GroupCommand::RegisterSession { .. },
+        ) = &command.kind
+        {
+            self.known_groups.observe(&self.group.state);
+        }
+        if let Some(hook) = &self.on_apply {
+            hook(index, &command, &applied, &self.group.state, extents_before);
+        }
+        let (request, pause) = match (&command.kind, &applied.reply) {
+            // A retry's reply has the index of the first attempt.
+            (CommandKind::Mutate { session, sequence, op, .. }, Reply::Outcome { outcome, index: first })
+                if *first == index =>
+            {
+                let pause = if outcome.is_ok() { self.pause(op, before) } else { Duration::ZERO };
+                (Some((*session, *sequence)), pause)
+            }
+            _ => (None, Duration::ZERO),
+        };
+        self.effects(&applied.effects, index, term);
+        self.follow_slots(&command.kind, &applied.reply);
+        if let Reply::NeedsAllowance(growth) = applied.reply
+            && self.group.is_ready_leader()
+        {
+            self.known_groups.add_shortage(self.group.state.group(), growth);
+        }
+        if matches!(applied.reply, Reply::Again) {
+            self.transactions.again = Some(command.kind);
+        } else {
+            self.wake_lock_waiters(&command.kind, &applied.reply, &applied.effects);
+            self.continue_deletion(command.kind);
+        }
+        Ok(AppliedEntry { output: (applied.reply, pause), request, stamp: Some(command.stamp) })
+    }
+
+    /// For how long back pressure delays the client of an op that has just been applied.
+    fn pause(&mut self, op: &Op, before: Usage) -> Duration {
+        let state = &self.group.state;
+        self.back_pressure.pause(op, (before, state.usage()), state.chunk_servers.len(), self.group.now())
+    }
+
+    fn effects(&mut self, effects: &[Effect], index: u64, term: u64) {
+        let here = self.group.replica().leads() == Some(term);
+        for effect in effects {
+            let now = self.group.now();
+            match effect {
+                Effect::SessionOpened(session) => {
+                    self.contacts.heard(*session, now);
+                    self.opens.began(*session, here);
+                    if self.group.state.caches(*session) {
+                        self.on_caching_enabled(*session, here, index);
+                    }
+                }
+                Effect::CachingEnabled(session) => self.on_caching_enabled(*session, here, index),
+                Effect::CachingDisabled(session) => self.leasing.table.ended(*session),
+                Effect::SessionEnded(session) => {
+                    let (group, replica, session) =
+                        (self.group.replica().group(), self.group.replica().id(), *session);
+                    self.group.env.note(Event::SessionEnded { group, replica, index, session });
+                    self.contacts.ended(session);
+                    self.clients.remove(&session);
+                    self.opens.ended(session);
+                    self.end_leases(session);
+                    self.end_lock_waits(session);
+                }
+            }
+        }
+    }
+
+    /// Completes the reply to a change that was applied at `index`.
+    pub(super) fn finish_change(
+        &mut self,
+        change: ChangeInfo,
+        reply: Reply,
+        index: u64,
+        pause: Duration,
+    ) -> Result<ChangeReply, Denied> {
+        let held = self.open_created(change, &reply, index);
+        let mut granted = self.grant_for_change(change, &reply, index);
+        // No other session can have opened a file that was just created.
+        granted.delegated = held && created(&reply).is_some_and(|created| granted.inodes.contains(&created));
+        self.renew_session(ChangeReply { reply, index, granted, held, pause })
+    }
+
+    /// Renews the session that a retried `OpenSession` returns. If that session is expiring, the client must
+    /// retry again.
+    fn renew_session(&mut self, done: ChangeReply) -> Result<ChangeReply, Denied> {
+        if let Reply::Session { session } = done.reply {
+            if self.contacts.is_ending(session) {
+                return Err(Denied::Unavailable("the session is about to expire".into()));
+            }
+            let now = self.group.now();
+            plant!("reopened-session-not-renewed", self.contacts.heard(session, now), ());
+        }
+        Ok(done)
+    }
+
+    /// Opens the inode that this entry created, if the client requested that. A retry opens nothing, because
+    /// the leader cannot know whether the inode should still be open.
+    fn open_created(&mut self, change: ChangeInfo, reply: &Reply, at: u64) -> bool {
+        let (Some(update), Some(inode)) = (change.open, created(reply)) else { return false };
+        let fresh = matches!(reply, Reply::Outcome { index, .. } if *index == at);
+        plant!("created-file-not-opened", fresh && self.opens.open(update, inode, true).is_ok(), fresh)
+    }
+}
+
+fn created(reply: &Reply) -> Option<InodeId> {
+    match reply {
+        Reply::Outcome { outcome: Ok(Answer::Attr(attr)), .. } => Some(attr.inode),
+        _ => None,
+    }
+}

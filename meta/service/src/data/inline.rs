@@ -1,0 +1,70 @@
+//! Decides whether a commit may carry inline data. Commits in flight count toward the budget.
+
+use crate::FileStateMachine;
+use crate::request::{ClientState, STORE_FIRST};
+use mooseng_core::probe;
+use mooseng_meta_raft::handle::Denied;
+use mooseng_meta_state::command::CommandKind;
+use mooseng_meta_state::data::inline_budget::{
+    COMMIT_MEMORY_MAX, drop_bytes, fits_uncertain_commit, inline_memory, is_safe,
+};
+
+impl FileStateMachine {
+    /// Decides whether the leader refuses a commit's inline data. A retry may exceed the budget, because an
+    /// earlier attempt may have been applied. But no commit may be less durable than its storage class requires.
+    pub(crate) fn inline_refusal(&self, kind: &CommandKind, client: &ClientState) -> Option<Denied> {
+        let CommandKind::Mutate { op, session, sequence, .. } = kind else { return None };
+        let wanted = inline_memory(op);
+        if wanted == 0 {
+            return None;
+        }
+        let allowed =
+            self.config.inline_bytes_max > 0 && is_safe(self.group.replica().members().voters().len(), op);
+        if allowed && (client.uncertain || !self.group.is_short_of_space() && self.has_inline_budget(wanted))
+        {
+            return None;
+        }
+        // An earlier attempt may have been accepted under other settings or voters. Refuse only if it cannot
+        // apply.
+        if client.uncertain {
+            // If the session has ended, `apply` refuses the commit with that reason.
+            self.group.state.sessions.get(session)?;
+            let request = Some((*session, *sequence));
+            if !self.group.is_ready_leader()
+                || self.changes_in_flight().any(|change| change.request == request)
+            {
+                return Some(Denied::Overloaded);
+            }
+        }
+        probe!("a small write is stored on chunk servers first");
+        Some(STORE_FIRST)
+    }
+
+    /// Drops the inline data of a retry that exceeds the budget by too much. Clients retry every commit to a
+    /// slow leader, so exempting all retries would leave the replicas' memory unbounded.
+    pub(crate) fn limit_inline_retry(&self, kind: &mut CommandKind, client: &ClientState) {
+        let CommandKind::Mutate { op, .. } = kind else { return };
+        let wanted = inline_memory(op);
+        if wanted == 0 || !client.uncertain {
+            return;
+        }
+        let held = self.group.state.inline_memory() + self.inline_in_flight();
+        if !fits_uncertain_commit(held + wanted, self.config.inline_bytes_max) {
+            drop_bytes(op);
+        }
+    }
+
+    fn has_inline_budget(&self, wanted: u64) -> bool {
+        let (held, limit) = (self.group.state.inline_memory(), self.config.inline_bytes_max);
+        // Fast path: the budget suffices even if every change in flight has the maximum size.
+        if held + wanted + self.unapplied_max() * COMMIT_MEMORY_MAX <= limit {
+            return true;
+        }
+        // The size of an earlier leader's unapplied proposals is unknown.
+        self.group.is_ready_leader() && held + wanted + self.inline_in_flight() <= limit
+    }
+
+    fn inline_in_flight(&self) -> u64 {
+        self.changes_in_flight().map(|change| change.inline).sum()
+    }
+}

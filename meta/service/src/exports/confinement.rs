@@ -1,0 +1,119 @@
+//! Passes the requests of mounts and compaction workers through their [`Gate`], and ends revoked sessions.
+
+use super::Gate;
+use crate::FileStateMachine;
+use crate::leases::Grant;
+use crate::request::{ChangeReply, ClientState, PendingRead, ReadReply, ReadRequest};
+use mooseng_core::id::{GroupId, InodeId, SessionId};
+use mooseng_core::namespace::{Answer, AttrChange, Op, Query, Refusal};
+use mooseng_core::plant;
+use mooseng_meta_raft::handle::Denied;
+use mooseng_meta_state::command::{CommandKind, Reply};
+use mooseng_meta_state::query::query;
+use mooseng_meta_state::sessions::answered;
+
+impl FileStateMachine {
+    /// Checks and rewrites a command. Returns the reply if it must not be proposed.
+    pub(crate) fn confine_change(
+        &self,
+        kind: &mut CommandKind,
+        client: &ClientState,
+    ) -> Option<Result<ChangeReply, Denied>> {
+        let requester = client.requester.as_deref()?;
+        if !self.group.leads() {
+            return Some(Err(self.group.not_leader()));
+        }
+
+        requester.expire_verdicts(|| self.group.now());
+        let is_final = self.group.holds_lease() && !client.uncertain;
+        let state = &self.group.state;
+        let reply = |reply| Some(Ok(ChangeReply::cached(reply, state.applied())));
+        let (CommandKind::Mutate { session, .. } | CommandKind::CloseSession { session }) = *kind else {
+            return Some(Err(Denied::Unavailable("only an operator may propose this".into())));
+        };
+        // A deposed leader may not know a new session. Its answer about an older one is final.
+        if !self.group.is_ready_leader() || session.0 >= state.next_session() {
+            return Some(Err(Denied::Unavailable("the leader does not know the session yet".into())));
+        }
+        let Some(gate) = Gate::of_session(state, requester, session) else {
+            return reply(Reply::UnknownSession);
+        };
+        let CommandKind::Mutate { sequence, op, caller, .. } = kind else { return None };
+        if answered(state, session, *sequence).is_some() {
+            return None;
+        }
+        let checked = gate.change(caller, op);
+        if requester.is_undecided() {
+            return Some(Err(Denied::Overloaded));
+        }
+        match checked.err()? {
+            // These depend on the state, so another attempt may have passed. Then the log must decide: whichever
+            // attempt is applied first gives the reply to both.
+            Refusal::Stale | Refusal::AccessDenied if !is_final => {
+                *op = Op::SetAttr { inode: InodeId::UNUSED, change: AttrChange::default() };
+                None
+            }
+            refusal => reply(Reply::Outcome { outcome: Err(refusal), index: state.applied() }),
+        }
+    }
+
+    /// Would a parked change still pass? Its directory may have left the export meanwhile.
+    pub(crate) fn is_still_confined(&self, kind: &CommandKind, client: &ClientState) -> bool {
+        let (Some(requester), CommandKind::Mutate { session, op, caller, .. }) = (&client.requester, kind)
+        else {
+            return true;
+        };
+        requester.expire_verdicts(|| self.group.now());
+        let gate = Gate::of_session(&self.group.state, requester, *session);
+        gate.is_some_and(|gate| {
+            gate.change(&mut caller.clone(), &mut op.clone()).is_ok() && !requester.is_undecided()
+        }) || op.inodes()[0] == Some(InodeId::UNUSED)
+    }
+
+    /// Checks and rewrites a read. Returns the reply if the gate decides it.
+    pub(crate) fn confine_read(&self, read: &mut PendingRead) -> Option<ReadReply> {
+        let (state, requester) = (&self.group.state, read.requester.as_deref()?);
+        requester.expire_verdicts(|| self.group.now());
+        let gate = match read.request {
+            ReadRequest::Admit => Gate::new(state, requester),
+            _ => Gate::of_session(state, requester, read.session),
+        };
+        let Some(gate) = gate else { return Some(ReadReply::UnknownSession) };
+        let checked = gate.read(read.session, &mut read.request);
+        if let (Ok(()), ReadRequest::Query { query: Query::Map { inode, offset, length }, .. }) =
+            (checked, &mut read.request)
+        {
+            let Some(shown) = gate.map_length(*inode, *offset, *length) else {
+                return Some(ReadReply::Mixed { inode: *inode, offset: *offset });
+            };
+            *length = plant!("map-continues-into-mixed-slice", shown, shown.max(*length));
+        }
+        let outcome = match (checked, &read.request) {
+            (Err(refusal), _) => Err(refusal),
+            (Ok(()), ReadRequest::Admit) => Ok(Answer::Done),
+            // An export's root is its own parent.
+            (Ok(()), ReadRequest::Query { caller, query: inner @ Query::Parent { directory }, .. })
+                if gate.root() == Some(*directory) && plant!("parent-of-export-shown", true, false) =>
+            {
+                query(state, caller, inner).map(|_| Answer::Parent(*directory))
+            }
+            (Ok(()), ReadRequest::Query { query: Query::Space { inode }, .. }) => gate.space(*inode),
+            (Ok(()), _) => return None,
+        };
+        Some(ReadReply::Outcome(outcome, self.group.replica().applied(), Grant::default()))
+    }
+
+    /// Ends the sessions of revoked exports as soon as their leases have expired.
+    pub(crate) fn evict_revoked(&mut self) {
+        let state = &self.group.state;
+        if state.group() != GroupId::ROOT {
+            return;
+        }
+        let sessions: Vec<SessionId> =
+            state.revoked_principals().flat_map(|principal| state.sessions_of(principal)).collect();
+        for session in sessions {
+            // Only a ready leader calls this, so it cannot fail.
+            let _ = plant!("revoked-session-not-evicted", self.evict(session), Ok(true));
+        }
+    }
+}

@@ -1,0 +1,385 @@
+//! Checks and rewrites the requests of mounts and compaction workers.
+//!
+//! A mount reaches a directory if its export's root is among the ancestors, and a file if it has the file's tag. Any
+//! other inode is reported as stale, exactly like one that does not exist. The matches have no catch-all arm, so a
+//! new operation or request does not compile until it has a rule here.
+//!
+//! Directory numbers can be guessed, so some user of the export must be able to search each of those ancestors.
+
+use super::requester::Admitted;
+use super::{Requester, operations};
+use crate::request::ReadRequest;
+use mooseng_core::capability::{PartRight, Tagged};
+use mooseng_core::export::{Export, ExportRule, Squash};
+use mooseng_core::id::{IdKind, InodeId, SessionId};
+use mooseng_core::namespace::{
+    Access, Answer, Caller, FileKind, Op, Outcome, Query, Refusal, SET_GID, SET_UID,
+};
+use mooseng_core::plant;
+use mooseng_meta_state::exports::reach::{Climb, ClimbEnd, STEPS_MAX, may_use};
+use mooseng_meta_state::query::{EXTENTS_MAX, space};
+use mooseng_meta_state::{SliceState, State};
+use std::cell::Cell;
+
+/// Max sessions of one principal, so that it cannot lock out the others.
+const SESSIONS_MAX: usize = 256;
+
+pub struct Gate<'a> {
+    state: &'a State,
+    requester: &'a Requester,
+    /// `None` for a compaction worker.
+    export: Option<&'a Export>,
+    steps_left: Cell<u32>,
+}
+
+impl<'a> Gate<'a> {
+    /// `None` if the requester is a mount without an export.
+    pub(crate) fn new(state: &'a State, requester: &'a Requester) -> Option<Self> {
+        let export = if requester.is_worker { None } else { Some(state.export(requester.id)?) };
+        *requester.admitted() =
+            Admitted { export: export.cloned(), keys: state.keys().copied(), ..Admitted::default() };
+        Some(Self { state, requester, export, steps_left: Cell::new(STEPS_MAX) })
+    }
+
+    /// Like [`Self::new`], but also `None` unless the requester has opened this session.
+    pub fn of_session(state: &'a State, requester: &'a Requester, session: SessionId) -> Option<Self> {
+        let owner = state.session_owner(session)?;
+        Self::new(state, requester).filter(|_| plant!("session-open-to-all", owner == requester.id, true))
+    }
+
+    pub(crate) fn root(&self) -> Option<InodeId> {
+        self.export.map(|export| export.root)
+    }
+
+    /// Checks a change, and rewrites it by the export's rule. A second call changes nothing more.
+    pub(crate) fn change(&self, caller: &mut Caller, op: &mut Op) -> Result<(), Refusal> {
+        let Some(Export { rule, .. }) = self.export else { return self.compaction(op) };
+        if !rule.writable && !is_allowed_read_only(op) {
+            return Err(Refusal::ReadOnly);
+        }
+        plant!("denied-change-passes", rule.permit(operations::of_change(op))?, ());
+        if !matches!(op, Op::Unlink { .. }) || plant!("squash-skipped-in-unlink", true, false) {
+            *caller = rule.squash_caller(caller);
+        }
+        // `map` cannot omit a field, because it changes the type of each.
+        let mut reached = Vec::new();
+        op.clone().map(|inode| reached.push(self.reach(inode)));
+        let reached = reached.into_iter().take(plant!("second-inode-unchecked", usize::MAX, 1));
+        // `Stale` sorts before `AccessDenied`, so an inode outside the export always decides.
+        reached.filter_map(Result::err).min().map_or(Ok(()), Err)?;
+        self.operation(rule, op)
+    }
+
+    /// The rules of each operation, beyond the reach of its inodes. `apply` checks that slices are the session's.
+    fn operation(&self, rule: &ExportRule, op: &mut Op) -> Result<(), Refusal> {
+        let squashes = rule.squash != Squash::None;
+        let plain = |mode: u16| {
+            if squashes && plant!("squash-keeps-set-id", true, false) {
+                mode & !(SET_UID | SET_GID)
+            } else {
+                mode
+            }
+        };
+        match op {
+            Op::Mknod { kind: FileKind::CharDevice | FileKind::BlockDevice, .. }
+                if squashes && plant!("squash-allows-devices", true, false) =>
+            {
+                return Err(Refusal::NotPermitted);
+            }
+            Op::Create { mode, uid, gid, .. } | Op::Mknod { mode, uid, gid, .. } => {
+                (*mode, *uid, *gid) = (plain(*mode), rule.squash_uid(*uid), rule.squash_gid(*gid));
+            }
+            Op::Mkdir { uid, gid, .. } | Op::Symlink { uid, gid, .. } => {
+                (*uid, *gid) = (rule.squash_uid(*uid), rule.squash_gid(*gid));
+            }
+            Op::SetAttr { inode, change } => {
+                change.uid = change.uid.map(|uid| rule.squash_uid(uid));
+                change.gid = change.gid.map(|gid| rule.squash_gid(gid));
+                if inode.kind() == IdKind::File {
+                    change.mode = change.mode.map(plain);
+                }
+                if change.by_handle {
+                    self.may_use(*inode, Access::WRITE)?;
+                }
+            }
+            Op::GrantSlices { inode, .. }
+            | Op::Commit { inode, .. }
+            | Op::Punch { inode, .. }
+            | Op::Lengthen { inode, .. } => self.may_use(*inode, Access::WRITE)?,
+            Op::CopyRange { source, inode, .. } => {
+                self.may_use(*source, Access::READ)?;
+                // Its slot may arrive before the copy is applied, and this group could not check it.
+                if !self.state.owns(*source) {
+                    *source = InodeId::UNUSED;
+                }
+                self.may_use(*inode, Access::WRITE)?;
+            }
+            Op::Lock { inode, .. } => self.may_lock(*inode)?,
+            Op::SetAccessTimes { times } => {
+                let may_read = |inode| self.reach(inode).and_then(|()| self.may_read(inode)).is_ok();
+                times.retain(|time| plant!("access-times-unchecked", may_read(time.inode), true));
+                times.first().ok_or(Refusal::Stale)?;
+            }
+            // They replace data without a trace in the file's attributes.
+            Op::Compact { .. } | Op::StoreInline { .. } => return Err(Refusal::NotPermitted),
+            Op::SetQuota { .. } => return Err(Refusal::NotPermitted),
+            Op::Unlink { .. }
+            | Op::Rmdir { .. }
+            | Op::Rename { .. }
+            | Op::Link { .. }
+            | Op::AbandonSlices { .. }
+            | Op::SetClass { .. }
+            | Op::SetXattr { .. }
+            | Op::RemoveXattr { .. }
+            | Op::Unlock { .. }
+            | Op::SetFlags { .. } => {}
+        }
+        Ok(())
+    }
+
+    /// A worker may only replace the slices of its jobs.
+    fn compaction(&self, op: &Op) -> Result<(), Refusal> {
+        let has_slice =
+            |slice| plant!("worker-replaces-any-slice", self.has_tag(Tagged::Slice(slice)), Ok(()));
+        match op {
+            Op::AbandonSlices { .. } => Ok(()),
+            Op::GrantSlices { inode, .. } => self.has_tag(Tagged::File(*inode)),
+            Op::Compact { inode, replaced, .. } => {
+                self.has_tag(Tagged::File(*inode))?;
+                replaced.iter().try_for_each(|extent| has_slice(extent.slice))
+            }
+            Op::StoreInline { places, .. } => places.iter().try_for_each(|place| has_slice(place.inline)),
+            _ => plant!("worker-changes-files", Err(Refusal::NotPermitted), Ok(())),
+        }
+    }
+
+    /// Checks a request that needs no log entry, and rewrites it by the export's rule.
+    pub(crate) fn read(&self, session: SessionId, request: &mut ReadRequest) -> Result<(), Refusal> {
+        let rule = self.export.map(|export| export.rule);
+        if let Some(rule) = rule {
+            plant!("denied-query-passes", rule.permit(operations::of_read(request))?, ());
+        }
+        let may_write =
+            || if rule.is_some_and(|rule| rule.writable) { Ok(()) } else { Err(Refusal::ReadOnly) };
+        match request {
+            ReadRequest::KeepAlive | ReadRequest::Release { .. } => Ok(()),
+            ReadRequest::Admit => self
+                .state
+                .sessions_of(self.requester.id)
+                .nth(SESSIONS_MAX - 1)
+                .map_or(Ok(()), |_| Err(Refusal::NoSpace)),
+            ReadRequest::Query { caller, query, attrs_wanted, .. } => {
+                self.reach(query.inode())?;
+                if matches!(query, Query::ReadDir { .. })
+                    && self.may_use(query.inode(), Access::EXECUTE).is_err()
+                {
+                    *attrs_wanted = false;
+                    self.requester.admitted().lists_names_only =
+                        plant!("listing-replaces-search", true, false);
+                }
+                *caller = rule.ok_or(Refusal::Stale)?.squash_caller(caller);
+                self.query(session, query)
+            }
+            ReadRequest::Open { caller, inode, access, writes, .. } => {
+                plant!("open-unchecked", self.reach(*inode)?, ());
+                *caller = rule.ok_or(Refusal::Stale)?.squash_caller(caller);
+                if *writes || access.contains(Access::WRITE) { may_write() } else { Ok(()) }
+            }
+            ReadRequest::Attach { inodes, writes, .. } => {
+                inodes.retain(|inode| self.surely_reaches(*inode));
+                writes.retain(|_| may_write().is_ok());
+                Ok(())
+            }
+            ReadRequest::Recalls(poll) => {
+                // Claims are granted all or none.
+                poll.claims.take_if(|claims| claims.keys().any(|inode| !self.surely_reaches(*inode)));
+                Ok(())
+            }
+            ReadRequest::LockWait(wait) => {
+                plant!("lock-wait-unchecked", self.reach(wait.inode)?, ());
+                self.may_lock(wait.inode)?;
+                if wait.lock.held.exclusive { may_write() } else { Ok(()) }
+            }
+            ReadRequest::Capability { slice, right: PartRight::Read } => self.has_tag(Tagged::Slice(*slice)),
+            ReadRequest::Capability { slice, right: PartRight::Write } => {
+                let is_own = self.state.slice_state(*slice) == SliceState::Pending(session);
+                if plant!("capability-for-any-slice", is_own, true) {
+                    Ok(())
+                } else {
+                    Err(Refusal::NotPending)
+                }
+            }
+        }
+    }
+
+    fn query(&self, own: SessionId, query: &mut Query) -> Result<(), Refusal> {
+        match query {
+            Query::Map { inode, .. } => {
+                return plant!("map-skips-permissions", self.may_read(*inode), Ok(()));
+            }
+            Query::GetLock { session, .. } => *session = own,
+            Query::Lookup { .. }
+            | Query::GetAttr { .. }
+            | Query::ReadDir { .. }
+            | Query::ReadLink { .. }
+            | Query::Parent { .. }
+            | Query::Access { .. }
+            | Query::GetXattr { .. }
+            | Query::Usage { .. }
+            | Query::Space { .. }
+            | Query::ListXattr { .. } => {}
+        }
+        Ok(())
+    }
+
+    /// How many bytes of a range a map may show. It ends before a slice with bytes that the file never had.
+    /// `None` if the range begins with one.
+    pub(crate) fn map_length(&self, inode: InodeId, offset: u64, length: u64) -> Option<u64> {
+        if self.export.is_some_and(Export::shows_everything) {
+            return Some(length);
+        }
+        let mut extents =
+            self.state.extents_in(inode, offset, offset.saturating_add(length)).take(EXTENTS_MAX);
+        match extents.find(|extent| self.state.is_mixed_for(inode, extent.slice)) {
+            Some(mixed) => mixed.offset.checked_sub(offset).filter(|length| *length > 0),
+            None => Some(length),
+        }
+    }
+
+    /// For a request that goes on without the inode, and so must not be repeated.
+    fn surely_reaches(&self, inode: InodeId) -> bool {
+        let reached = self.reach(inode);
+        self.requester.take_undecided();
+        reached.is_ok()
+    }
+
+    /// May a mount name this inode? A worker reaches none.
+    fn reach(&self, inode: InodeId) -> Result<(), Refusal> {
+        let export = self.export.ok_or(Refusal::Stale)?;
+        if export.shows_everything() {
+            return Ok(());
+        }
+        if inode.kind() == IdKind::File {
+            return self.has_tag(Tagged::File(inode));
+        }
+        let Climb { end, is_closed } = Climb::above(self.state, export, inode, &self.steps_left);
+        match end {
+            ClimbEnd::ExportRoot => {}
+            ClimbEnd::ClusterRoot => return plant!("directory-outside-reached", Err(Refusal::Stale), Ok(())),
+            ClimbEnd::Nowhere => return Err(Refusal::Stale),
+            ClimbEnd::Undecided(why) => plant!("climb-ends-with-its-group", self.requester.verdict(why)?, ()),
+        }
+        // The refusal to search comes last: it must not reveal a directory outside the export.
+        if plant!("closed-directory-skipped", is_closed, false) { Err(Refusal::AccessDenied) } else { Ok(()) }
+    }
+
+    /// The limits that `df` shows: only those of quotas in the export.
+    pub(crate) fn space(&self, inode: InodeId) -> Outcome {
+        let top = self.root().unwrap_or(InodeId::ROOT);
+        let answer = space(self.state, inode, top)?;
+        if !self.state.is_partial() {
+            return Ok(answer);
+        }
+        let outer = self.state.quotas_over(top);
+        let is_shown =
+            |quota| quota == top || (!outer.contains(&quota) && self.reach(quota) != Err(Refusal::Stale));
+        let [bytes, inodes] = self.state.shown_limits(inode, &is_shown);
+        Ok(Answer::Space { bytes, inodes })
+    }
+
+    fn has_tag(&self, tagged: Tagged) -> Result<(), Refusal> {
+        // Tags do not expire, and a retired chunk server keeps its credential.
+        if self.requester.server.is_some_and(|server| self.state.server_mode(server).is_retired) {
+            return Err(Refusal::Stale);
+        }
+        // A cluster without keys has no exports, and has given its workers no tags.
+        let Some(keys) = self.state.keys() else { return Ok(()) };
+        let tag = keys.tag_key.tag(self.requester.id, tagged);
+        if self.requester.tags.get(&tagged) == Some(&tag) { Ok(()) } else { Err(Refusal::Stale) }
+    }
+
+    fn may_read(&self, inode: InodeId) -> Result<(), Refusal> {
+        self.may_use(inode, Access::READ).or_else(|_| self.may_use(inode, Access::EXECUTE))
+    }
+
+    fn may_lock(&self, inode: InodeId) -> Result<(), Refusal> {
+        self.may_read(inode).or_else(|_| self.may_use(inode, Access::WRITE))
+    }
+
+    fn may_use(&self, inode: InodeId, access: Access) -> Result<(), Refusal> {
+        self.export.map_or(Ok(()), |export| may_use(self.state, &export.rule, inode, access))
+    }
+}
+
+fn is_allowed_read_only(op: &Op) -> bool {
+    match op {
+        Op::Lock { lock, .. } => !lock.held.exclusive,
+        Op::Unlock { .. } => true,
+        Op::SetAttr { change, .. } if change.size.is_some() => {
+            plant!("read-only-skipped-in-truncate", false, true)
+        }
+        _ => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use mooseng_core::capability::Key;
+    use mooseng_core::id::{ServerId, Slot};
+    use mooseng_core::identity::Principal;
+    use mooseng_core::namespace::QuotaLimits;
+    use mooseng_meta_state::command::{CommandKind, Reply};
+    use mooseng_meta_state::exports::ExportCommand;
+    use mooseng_meta_state::fixtures::apply_next;
+    use mooseng_meta_state::{ServerMode, StateConfig};
+
+    /// Grants a squashed export of `/`, and returns its mount, which has no tags.
+    fn grant_root(state: &mut State, name: &str) -> Requester {
+        let principal = format!("mount/{name}.5f1c09ab").parse().unwrap();
+        let rule = ExportRule { writable: true, ..ExportRule::default() };
+        let export = Export { principal, root: InodeId::ROOT, path: "/".into(), rule };
+        assert_eq!(export.name(), name);
+        let mount = Requester::new(&export.principal, None).unwrap();
+        assert_eq!(apply_next(state, CommandKind::Export(ExportCommand::Grant(export))), Reply::Done);
+        mount
+    }
+
+    #[test]
+    fn a_squashed_export_of_the_root_needs_tags() {
+        let mut state = State::new(StateConfig::default());
+        apply_next(
+            &mut state,
+            CommandKind::Export(ExportCommand::RotateKeys { epoch: 1, key: Key([1; 32]) }),
+        );
+        let file = InodeId::new(0, IdKind::File, Slot::default(), 7).unwrap();
+        let mount = grant_root(&mut state, "anna");
+        assert_eq!(Gate::new(&state, &mount).unwrap().reach(file), Err(Refusal::Stale));
+    }
+
+    #[test]
+    fn an_export_cannot_change_a_quota() {
+        let mut state = State::new(StateConfig::default());
+        apply_next(
+            &mut state,
+            CommandKind::Export(ExportCommand::RotateKeys { epoch: 1, key: Key([1; 32]) }),
+        );
+        let mount = grant_root(&mut state, "anna");
+        let mut op = Op::SetQuota { directory: InodeId::ROOT, limits: QuotaLimits::default() };
+        let mut caller = Caller::ROOT;
+        assert_eq!(
+            Gate::new(&state, &mount).unwrap().change(&mut caller, &mut op),
+            Err(Refusal::NotPermitted)
+        );
+    }
+
+    #[test]
+    fn the_worker_of_a_retired_server_loses_its_rights() {
+        let (mut state, server) = (State::new(StateConfig::default()), ServerId(101));
+        let worker = Requester::new(&Principal::chunk(server), None).unwrap();
+        let grant = Op::GrantSlices { inode: InodeId::ROOT, count: 1 };
+        assert_eq!(Gate::new(&state, &worker).unwrap().compaction(&grant), Ok(()));
+        state.set_server_mode(server, ServerMode { is_retired: true, ..ServerMode::default() });
+        assert_eq!(Gate::new(&state, &worker).unwrap().compaction(&grant), Err(Refusal::Stale));
+    }
+}

@@ -1,0 +1,12 @@
+//! Access control: what mounts and compaction workers may do. Pure.
+//!
+//! [`table`] is the replicated state, [`Gate`] checks a request against it, and [`Requester`] carries the caller's
+//! tags to the gate and new proofs back. Requests of operators have no requester, and pass no gate.
+
+mod confinement;
+mod gate;
+mod operations;
+mod requester;
+
+pub use gate::Gate;
+pub use requester::Requester;

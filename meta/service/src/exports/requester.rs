@@ -1,0 +1,156 @@
+//! The restricted caller of one request: the tags that it presents, and the proofs that it gets with the reply.
+
+use mooseng_core::capability::{PartAccess, PartRight, PrincipalId, Tagged, is_restricted};
+use mooseng_core::export::Export;
+use mooseng_core::extent::{CompactionJob, SliceInfo};
+use mooseng_core::id::{IdKind, InodeId, ServerId};
+use mooseng_core::identity::{Principal, Role};
+use mooseng_core::namespace::{Answer, Attr, Outcome, Refusal};
+use mooseng_core::time::Instant;
+use mooseng_meta_state::Nonce;
+use mooseng_meta_state::exports::AccessKeys;
+use mooseng_meta_state::exports::reach::{Reached, Undecided};
+use mooseng_net::proto::exports::{Capability, Proofs};
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+/// A mount or a compaction worker.
+#[derive(Debug)]
+pub struct Requester {
+    pub id: PrincipalId,
+    pub is_worker: bool,
+    /// The chunk server of a worker.
+    pub(super) server: Option<ServerId>,
+    pub(super) tags: BTreeMap<Tagged, u64>,
+    admitted: Mutex<Admitted>,
+    verdicts: Mutex<Verdicts>,
+}
+
+/// What the server knows of directories in other groups: from its cache, and from climbs for this request.
+#[derive(Debug, Default)]
+pub struct Verdicts {
+    /// A request that waits longer needs new verdicts.
+    pub until: Option<Instant>,
+    pub remembered: Option<Reached>,
+    pub found: Vec<(InodeId, Result<(), Refusal>)>,
+}
+
+/// What the gate has found in the state. The reply is completed with it, outside the group's task.
+#[derive(Debug, Default)]
+pub(super) struct Admitted {
+    pub(super) export: Option<Export>,
+    pub(super) keys: Option<AccessKeys>,
+    /// The request lists a directory that the export may read, but not search.
+    pub(super) lists_names_only: bool,
+    /// The gate could not decide, so the reply is void.
+    pub(super) undecided: Option<Undecided>,
+}
+
+impl Requester {
+    /// `None` if the principal may do everything.
+    pub fn new(principal: &Principal, proofs: Option<&Proofs>) -> Option<Self> {
+        is_restricted(principal).then(|| Self {
+            id: PrincipalId::of(principal),
+            is_worker: principal.role() == Role::Chunk,
+            server: principal.server(),
+            tags: proofs.into_iter().flat_map(Proofs::tags).collect(),
+            admitted: Mutex::default(),
+            verdicts: Mutex::default(),
+        })
+    }
+
+    pub(super) fn admitted(&self) -> MutexGuard<'_, Admitted> {
+        self.admitted.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub fn verdicts(&self) -> MutexGuard<'_, Verdicts> {
+        self.verdicts.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn expire_verdicts(&self, now: impl FnOnce() -> Instant) {
+        let mut verdicts = self.verdicts();
+        if verdicts.until.is_some_and(|until| now() >= until) {
+            *verdicts = Verdicts::default();
+        }
+    }
+
+    /// The verdict on the rest of a climb. Without one, the request is refused and marked as undecided.
+    pub(super) fn verdict(&self, why: Undecided) -> Result<(), Refusal> {
+        if let Undecided::Border { directory, .. } = why {
+            let Verdicts { remembered, found, .. } = &*self.verdicts();
+            if remembered.as_ref().is_some_and(|known| known.contains(directory)) {
+                return Ok(());
+            }
+            if let Some((_, verdict)) = found.iter().find(|(of, _)| *of == directory) {
+                return *verdict;
+            }
+        }
+        self.admitted().undecided = Some(why);
+        Err(Refusal::Stale)
+    }
+
+    pub(crate) fn is_undecided(&self) -> bool {
+        self.admitted().undecided.is_some()
+    }
+
+    pub fn take_undecided(&self) -> Option<Undecided> {
+        self.admitted().undecided.take()
+    }
+
+    pub fn export(&self) -> Option<Export> {
+        self.admitted().export.clone()
+    }
+
+    /// Marks a session's nonce as this principal's: see [`mooseng_meta_state::exports::owner_of`].
+    pub fn own_nonce(&self, nonce: Nonce) -> Nonce {
+        let nonce = u128::from_be_bytes(nonce);
+        (u128::from(self.id.0) << 64 | u128::from((nonce >> 64) as u64 ^ nonce as u64)).to_be_bytes()
+    }
+
+    /// The proofs for everything that a reply shows.
+    pub fn prove_reply(&self, outcome: &Outcome, attrs: &[Attr]) -> Option<Proofs> {
+        let (shown, slices) = match outcome {
+            Ok(Answer::Attr(attr)) => (vec![attr.inode], &[][..]),
+            Ok(Answer::Elsewhere { inode, .. }) => (vec![*inode], &[][..]),
+            Ok(Answer::Entries { .. }) if self.admitted().lists_names_only => (Vec::new(), &[][..]),
+            Ok(Answer::Entries { entries, .. }) => {
+                (entries.iter().map(|entry| entry.inode).collect(), &[][..])
+            }
+            Ok(Answer::Map { slices, .. }) => (Vec::new(), &slices[..]),
+            _ => (Vec::new(), &[][..]),
+        };
+        // The attributes of a listing belong to its entries.
+        let attrs = if matches!(outcome, Ok(Answer::Entries { .. })) { &[] } else { attrs };
+        self.prove(shown.into_iter().chain(attrs.iter().map(|attr| attr.inode)), slices)
+    }
+
+    pub fn prove_job(&self, job: &CompactionJob) -> Option<Proofs> {
+        self.prove([job.inode].into_iter(), &job.slices)
+    }
+
+    /// Issues a capability that the gate has permitted, and the tag with which the slice can be read later.
+    pub fn capability(&self, access: PartAccess) -> (u64, Option<Proofs>) {
+        let Some(keys) = self.admitted().keys else { return (0, None) };
+        let (mut proofs, tagged) = (Proofs::default(), Tagged::Slice(access.slice));
+        proofs.add_tag(tagged, keys.tag_key.tag(self.id, tagged));
+        (keys.capability(self.id, access), Some(proofs))
+    }
+
+    fn prove(&self, inodes: impl Iterator<Item = InodeId>, slices: &[SliceInfo]) -> Option<Proofs> {
+        let admitted = self.admitted();
+        let (keys, mut proofs) = (admitted.keys?, Proofs::default());
+        let has_all = admitted.export.as_ref().is_some_and(Export::shows_everything);
+        let files = inodes.filter(|inode| !has_all && inode.kind() == IdKind::File).map(Tagged::File);
+        for tagged in files.chain(slices.iter().map(|info| Tagged::Slice(info.slice))) {
+            proofs.add_tag(tagged, keys.tag_key.tag(self.id, tagged));
+        }
+        for SliceInfo { slice, parts, .. } in slices {
+            proofs.reads.extend(parts.iter().flatten().map(|&server| {
+                let mac =
+                    keys.capability(self.id, PartAccess { slice: *slice, server, right: PartRight::Read });
+                Capability { slice: slice.raw(), server: server.0, mac }
+            }));
+        }
+        Some(proofs)
+    }
+}

@@ -1,0 +1,4 @@
+//! What a server knows about the other groups.
+
+pub(crate) mod known_groups;
+mod known_reports;

@@ -1,0 +1,128 @@
+//! The leader's periodic work: it expires sessions, disables idle caching and collects orphans.
+
+use crate::FileStateMachine;
+use crate::slots::handover::Handover;
+use mooseng_core::id::GroupId;
+use mooseng_core::{limit, plant, probe};
+use mooseng_meta_raft::machine::StateMachine;
+use mooseng_meta_state::command::{CommandKind, GroupCommand, SlotCommand};
+use std::cell::Cell;
+
+/// Max session or inode ids in one command.
+const COMMAND_IDS_MAX: usize = 1_024;
+/// Upper bound on the encoded size of one id.
+const ID_BYTES_MAX: usize = 16;
+/// One command expires no further sessions once their cached replies and slices reach this count.
+const SESSION_RECORDS_MAX: usize = 4_096;
+/// Housekeeping rounds after which orphans that still exist are proposed for collection again.
+const REPROPOSE_ROUNDS: u64 = 32;
+
+impl FileStateMachine {
+    /// Max ids that fit in one command.
+    pub(super) fn ids_per_command(&self) -> usize {
+        (self.group.config().group.entry_bytes_max() / ID_BYTES_MAX).clamp(1, limit!(COMMAND_IDS_MAX, 4))
+    }
+
+    pub(super) fn expire_sessions(&mut self) {
+        if self.is_full() {
+            return;
+        }
+        let now = self.group.now();
+        let records = Cell::new(0);
+        let is_root = self.group.state.group() == GroupId::ROOT;
+        if !is_root {
+            self.contacts.renew_unless_evicted(now);
+        }
+        let sessions = self.contacts.expire(now, self.ids_per_command(), |session| {
+            // Skip sessions that may still serve from their cache. Also bound the records that one entry
+            // deletes.
+            if self.leasing.table.is_alive(session, now) || records.get() >= limit!(SESSION_RECORDS_MAX, 1) {
+                return true;
+            }
+            records.set(records.get() + self.group.state.records_of(session));
+            false
+        });
+        if !sessions.is_empty() {
+            probe!("sessions expire");
+            self.propose_own(match is_root {
+                true => CommandKind::ExpireSessions { sessions },
+                false => {
+                    CommandKind::Groups(GroupCommand::EndSessions { sessions, map_index: self.map_index })
+                }
+            });
+        }
+    }
+
+    pub(super) fn disable_idle_caching(&mut self) {
+        if self.is_full() {
+            return;
+        }
+        let sessions = self.leasing.table.begin_disable(self.group.now(), self.ids_per_command());
+        if plant!("caching-never-disabled", !sessions.is_empty(), false) {
+            probe!("caching disabled for idle sessions");
+            self.propose_own(CommandKind::SetCaching { sessions, caches: false });
+        }
+    }
+
+    /// Could a tick of this leader do anything?
+    pub(super) fn has_timed_work(&self) -> bool {
+        let state = &self.group.state;
+        let waiting = self.queued() + self.leasing.polls() + self.lock_waits.len();
+        waiting + self.reads.queries() + self.reads.keep_alives + self.transactions.questions.count() > 0
+            || !self.leasing.table.is_idle()
+            || self.contacts.has_evictions()
+            || self.handover.is_some()
+            || self.cut_until.is_some()
+            || state.has_cuts()
+            || state.orphans_from(None).next().is_some()
+            || !self.known_groups.slots().news_for(state, 1).is_empty()
+    }
+
+    /// A session may have come with a slot, or have stopped polling. The other groups send its client here.
+    pub(super) fn report_awaited_sessions(&self) {
+        if self.group.state.group() != GroupId::ROOT {
+            let sessions = self.opens.unattached().take(COMMAND_IDS_MAX).map(|session| session.0);
+            self.known_groups.reports().set_awaited(self.group.state.group(), sessions.collect());
+        }
+    }
+
+    /// Logs the moves between other groups that this server knows of.
+    pub(super) fn learn_owners(&mut self) {
+        // A line is no longer than two ids.
+        let lines = self.known_groups.slots().news_for(&self.group.state, self.ids_per_command().div_ceil(2));
+        if lines.is_empty() {
+            return;
+        }
+        let kind = SlotCommand::Learn(lines).into();
+        if !self.is_full_for(&kind) {
+            self.propose_own(kind);
+        }
+    }
+
+    pub(super) fn collect_orphans(&mut self) {
+        if self.is_full() {
+            return;
+        }
+        let now = self.group.now();
+        let ids_max = self.ids_per_command();
+        let (state, leases) = (&self.group.state, &mut self.leasing.table);
+        self.opens.forget_collected(|inode| state.is_orphan(inode));
+        let orphans =
+            state.orphans_from(plant!("orphan-kept-for-ever", None, state.orphans_from(None).next()));
+        let orphans = orphans.filter(|orphan| !Handover::covers(self.handover.as_ref(), *orphan));
+        // Clients may serve an orphan from their cache until its leases are recalled.
+        let orphans = orphans.filter(|orphan| {
+            leases.is_idle() || plant!("orphan-collected-under-a-lease", leases.is_free(*orphan, now), true)
+        });
+        let mut free = self.opens.begin_collect(orphans, ids_max);
+        if free.is_empty()
+            && self.group.ticks().is_multiple_of(self.group.config().housekeeping_ticks * REPROPOSE_ROUNDS)
+        {
+            // The proposal may have been refused. Applying it twice is harmless.
+            free.extend(self.opens.collecting().take(ids_max));
+        }
+        if !free.is_empty() {
+            self.propose_own(CommandKind::Collect { orphans: free });
+        }
+    }
+}

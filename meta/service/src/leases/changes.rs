@@ -1,0 +1,164 @@
+//! Tracks changes that are in flight or wait for leases. Changes to the same name run one at a time, in
+//! arrival order. So the inode behind a name is known when a change is proposed, and stays the same until it
+//! is applied.
+
+use super::LeaseTable;
+use super::touched::{Key, keys, touched};
+use crate::multimap::MultiMap;
+use mooseng_core::id::{InodeId, SessionId};
+use mooseng_core::namespace::Op;
+use mooseng_core::time::Instant;
+use mooseng_core::{plant, probe};
+use mooseng_meta_state::State;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// How long the inodes of a declined `Prepare` are not leased. The next attempt comes sooner.
+const WITHHELD_FOR: Duration = Duration::from_secs(1);
+
+/// A change, its session, and the inodes that the client has invalidated for it.
+#[derive(Clone, Copy, Debug)]
+pub struct ClientChange<'a> {
+    pub session: SessionId,
+    pub op: &'a Op,
+    /// How many changes the client had abandoned when it sent this one.
+    pub given_up: u64,
+    pub dropped: &'a [InodeId],
+}
+
+#[derive(Clone, Debug, Default)]
+struct TrackedChange {
+    keys: Vec<Key>,
+    inodes: Vec<InodeId>,
+}
+
+/// The tracked changes, numbered in arrival order.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Changes {
+    last: u64,
+    in_flight: BTreeMap<u64, TrackedChange>,
+    /// The changes that touch each inode.
+    touched: MultiMap<InodeId, u64>,
+    /// The changes to each name. Only the first may proceed.
+    names: MultiMap<Key, u64>,
+}
+
+impl Changes {
+    pub(super) fn is_touched(&self, inode: InodeId) -> bool {
+        self.touched.contains_key(&inode)
+    }
+
+    fn track(&mut self, keys: Vec<Key>) -> u64 {
+        self.last += 1;
+        for key in &keys {
+            self.names.insert(key.clone(), self.last);
+        }
+        self.in_flight.insert(self.last, TrackedChange { keys, inodes: Vec::new() });
+        self.last
+    }
+
+    fn is_first(&self, number: u64) -> bool {
+        let Some(change) = self.in_flight.get(&number) else { return true };
+        change.keys.iter().all(|key| self.names.get(key).next() == Some(number))
+    }
+
+    /// Replaces the set of inodes that a change touches.
+    fn set_touched(&mut self, number: u64, inodes: Vec<InodeId>) {
+        let Some(change) = self.in_flight.get_mut(&number) else { return };
+        change.inodes.iter().for_each(|inode| self.touched.remove(inode, number));
+        inodes.iter().for_each(|inode| self.touched.insert(*inode, number));
+        change.inodes = inodes;
+    }
+
+    /// Removes a change. Returns the inodes that it touched, and whether other changes waited for it.
+    fn finish(&mut self, number: u64) -> (Vec<InodeId>, bool) {
+        let Some(change) = self.in_flight.remove(&number) else { return (Vec::new(), false) };
+        change.keys.iter().for_each(|key| self.names.remove(key, number));
+        change.inodes.iter().for_each(|inode| self.touched.remove(inode, number));
+        let waited_for = change.keys.iter().any(|key| self.names.contains_key(key));
+        (change.inodes, waited_for)
+    }
+}
+
+impl LeaseTable {
+    /// Starts tracking a change. The returned number is valid until [`Self::finish`].
+    pub fn track(&mut self, op: &Op) -> u64 {
+        self.changes.track(keys(op))
+    }
+
+    /// Starts tracking a `Prepare` that locks these inodes, if no session can hold a lease on any of them. Otherwise
+    /// recalls the leases, and grants no new ones while the transaction keeps trying.
+    pub fn track_prepare(&mut self, inodes: Vec<InodeId>, now: Instant) -> Option<u64> {
+        let leased = inodes.iter().filter(|inode| !self.is_free(**inode, now)).count();
+        let is_free = plant!("prepare-ignores-leases", leased == 0, true);
+        for inode in &inodes {
+            // Another participant may still decline this attempt.
+            if !is_free || self.withheld.contains_key(inode) {
+                self.withheld.insert(*inode, now + WITHHELD_FOR);
+            }
+        }
+        is_free.then(|| {
+            let number = self.changes.track(Vec::new());
+            self.changes.set_touched(number, inodes);
+            number
+        })
+    }
+
+    pub fn expire_withheld(&mut self, now: Instant) {
+        self.withheld.retain(|_, until| now < *until);
+    }
+
+    /// The change to this name whose turn it is.
+    pub fn first_change(&self, key: &Key) -> Option<u64> {
+        self.changes.names.get(key).next()
+    }
+
+    /// Returns whether the change may be proposed, and starts the recalls that it needs. Once it may, the
+    /// inodes that it touches are not leased until it finishes.
+    pub fn may_propose(
+        &mut self,
+        number: u64,
+        request: &ClientChange<'_>,
+        state: &State,
+        now: Instant,
+    ) -> bool {
+        if !plant!("same-name-changes-reordered", self.changes.is_first(number), true) {
+            probe!("change waits for another change to the same name");
+            return false;
+        }
+        self.may_change(number, request, touched(state, request.op), now)
+    }
+
+    /// Like [`Self::may_propose`], for a change whose turn it is and that touches these inodes.
+    pub fn may_change(
+        &mut self,
+        number: u64,
+        request: &ClientChange<'_>,
+        inodes: Vec<InodeId>,
+        now: Instant,
+    ) -> bool {
+        self.changes.set_touched(number, inodes.clone());
+        if plant!("new-leader-ignores-old-leases", self.has_inherited_leases(now), false) {
+            probe!("change waits for leases of an earlier leader");
+            return false;
+        }
+        // An abandoned change may arrive late, after its client has cached the invalidated inodes again.
+        let awaited =
+            self.sessions.get(&request.session).is_some_and(|entry| request.given_up >= entry.given_up);
+        let awaited = plant!("abandoned-change-skips-recall", awaited, true);
+        let mut free = true;
+        for inode in inodes {
+            let dropped = awaited && request.dropped.contains(&inode);
+            let own = plant!("own-lease-not-recalled", dropped, true).then_some(request.session);
+            free = self.recall_all(inode, own, now) && plant!("only-last-inode-awaited", free, true);
+        }
+        free
+    }
+
+    /// Stops tracking a change that was applied or never will be. Returns the inodes that it touched.
+    pub fn finish(&mut self, number: u64) -> Vec<InodeId> {
+        let (inodes, waited_for) = self.changes.finish(number);
+        self.retry_due |= waited_for;
+        inodes
+    }
+}

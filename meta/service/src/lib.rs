@@ -1,0 +1,383 @@
+//! The file service: the state machine that a metadata group replicates, and the leader's tables of
+//! sessions, leases, open files and lock waiters. The tables are in memory only.
+//!
+//! This module does not know how a group elects leaders, stores its log or transfers snapshots.
+
+mod changes;
+mod config;
+mod data;
+pub mod exports;
+mod groups;
+mod housekeeping;
+pub mod leases;
+pub mod locks;
+mod multimap;
+mod pause;
+mod reads;
+pub mod request;
+pub mod sessions;
+pub mod slots;
+mod starvation;
+pub mod transaction;
+
+pub use config::FileServiceConfig;
+pub use groups::known_groups::KnownGroups;
+pub use request::{FileServiceHandle, Outbox};
+
+use bytes::Bytes;
+use data::back_pressure::BackPressure;
+use data::maps;
+use leases::LeaseTable;
+use leases::leasing::{ChangeInfo, Leasing, Proposal};
+use locks::waits::{LockWaits, WAITS_MAX};
+use mooseng_core::id::{GroupId, SessionId};
+use mooseng_core::plant;
+use mooseng_core::time::{HybridClock, Instant};
+use mooseng_meta_raft::driver::RaftGroup;
+use mooseng_meta_raft::handle::{Denied, Responder};
+use mooseng_meta_raft::machine::{AppliedEntry, StateMachine};
+use mooseng_meta_raft::members::Roster;
+use mooseng_meta_state::State;
+use mooseng_meta_state::backup::generation::GROUPS_REPLACED;
+use mooseng_meta_state::command::{Applied, Command, CommandKind, Reply};
+use mooseng_net::rpc::{Load, Revoked};
+use reads::PendingReads;
+use request::{ChangeReply, FileRequest, ReadReply};
+use sessions::clients::ClientRecord;
+use sessions::contacts::Contacts;
+use sessions::expired::ExpiredSessions;
+use sessions::opens::Opens;
+use slots::handover;
+use starvation::{Claimant, Starvation};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use transaction::driver::Transactions;
+
+/// The name of the [`Load`] that counts sessions.
+pub const SESSIONS: &str = "sessions";
+
+/// Receives each applied command with its log index, its result, the new state, and the earlier number of extents.
+pub type ApplyHook = Arc<dyn Fn(u64, &Command, &Applied, &State, usize) + Send + Sync>;
+
+pub struct FileStateMachine {
+    group: RaftGroup<Self>,
+    config: FileServiceConfig,
+    /// The commands for the next batch of log entries.
+    proposals: Vec<Proposal>,
+    clock: HybridClock,
+    /// The term in which `clock` was last set from the log.
+    clock_term: u64,
+    reads: PendingReads,
+    contacts: Contacts,
+    clients: BTreeMap<SessionId, ClientRecord>,
+    expired: ExpiredSessions,
+    opens: Opens,
+    leasing: Leasing,
+    lock_waits: LockWaits<Responder<ReadReply>>,
+    back_pressure: BackPressure,
+    starvation: Starvation,
+    deletion: maps::Deletion,
+    transactions: Transactions,
+    handover: Option<handover::Handover>,
+    /// The latest end of the pause for a backup.
+    cut_until: Option<Instant>,
+    /// When the last request arrived, or this replica was elected.
+    used_at: Instant,
+    /// The index of the newest cluster map by which the server has reported ended sessions.
+    map_index: u64,
+    known_groups: Arc<KnownGroups>,
+    /// The principals that this server refuses.
+    revoked: Revoked,
+    on_apply: Option<ApplyHook>,
+}
+
+impl FileStateMachine {
+    pub fn new(
+        group: RaftGroup<Self>,
+        config: FileServiceConfig,
+        known_groups: Arc<KnownGroups>,
+        revoked: Revoked,
+        on_apply: Option<ApplyHook>,
+        outbox: Outbox,
+    ) -> Self {
+        plant!("removal-forgotten-at-restart", revoked.extend(group.state.revoked().cloned()), ());
+        Self::observe_first_state(&group, &known_groups);
+        let drift_ppm = group.config().group.drift_ppm;
+        Self {
+            group,
+            proposals: Vec::new(),
+            clock: HybridClock::default(),
+            clock_term: 0,
+            reads: PendingReads::default(),
+            contacts: Contacts::new(config.session_lifetime, drift_ppm),
+            clients: BTreeMap::new(),
+            expired: ExpiredSessions::default(),
+            opens: Opens::default(),
+            leasing: Leasing::new(LeaseTable::new(config.leases, drift_ppm)),
+            lock_waits: LockWaits::new(Responder::is_canceled, config.lock_calls_max),
+            back_pressure: BackPressure::new(config.back_pressure),
+            starvation: Starvation::default(),
+            deletion: maps::Deletion::default(),
+            transactions: Transactions::new(outbox),
+            handover: None,
+            cut_until: None,
+            used_at: Instant::ZERO,
+            map_index: 0,
+            known_groups,
+            revoked,
+            on_apply,
+            config,
+        }
+    }
+
+    /// Halts a server whose root replica has joined a restored cluster while it still has the old groups.
+    fn observe_first_state(group: &RaftGroup<Self>, known_groups: &KnownGroups) {
+        known_groups.observe(&group.state);
+        // A joining replica begins with an empty state.
+        let is_empty = group.state.applied() == 0 && !group.state.is_partial();
+        if !is_empty && known_groups.mixes_generations(&group.state) {
+            group.env.halt(GROUPS_REPLACED.to_owned());
+        }
+    }
+
+    fn is_full(&self) -> bool {
+        self.group.is_full(self.queued())
+    }
+
+    /// An upper bound on the changes that are accepted, by any leader, and not applied yet.
+    fn unapplied_max(&self) -> u64 {
+        let replica = self.group.replica();
+        replica.last().saturating_sub(replica.applied()) + self.group.in_flight(self.queued()) as u64
+    }
+}
+
+impl StateMachine for FileStateMachine {
+    type State = State;
+    type Request = FileRequest;
+    type Proposer = (Responder<ChangeReply>, ChangeInfo);
+    /// The reply, and for how long back pressure delays the client.
+    type Output = (Reply, Duration);
+
+    fn group(&mut self) -> &mut RaftGroup<Self> {
+        &mut self.group
+    }
+
+    fn request(&mut self, request: FileRequest) {
+        // Read barriers, the check-ins of sessions and the surveys of other groups may never cease.
+        let is_barrier =
+            matches!(&request, FileRequest::Read(read) if read.request == request::ReadRequest::KeepAlive);
+        if self.group.state.is_partial() && !is_barrier && !matches!(request, FileRequest::ListLockWaits(_)) {
+            self.used_at = self.group.now();
+        }
+        match request {
+            FileRequest::Change(change) => self.on_proposal(change, maps::Turn::Arrived),
+            FileRequest::Read(read) => self.reads.push(read, self.group.config().requests_max),
+            FileRequest::FindAnswer { session, sequence, requester, reply } => {
+                let _ = reply.send(self.find_answer(session, sequence, requester.as_deref()));
+            }
+            FileRequest::DescribeClient { session, client } => self.describe_client(session, *client),
+            FileRequest::ListSessions { after, reply } => drop(reply.send(self.list_sessions(after))),
+            FileRequest::ListLockWaits(reply) => {
+                drop(reply.send(Ok(self.lock_waits.edges(&self.group.state))))
+            }
+            FileRequest::BreakDeadlocks(victims) => self.break_deadlocks(&victims),
+            FileRequest::EndCut => self.cut_until = None,
+            FileRequest::HandOver { id, step } => self.hand_over(id, step),
+            FileRequest::Evict { session, reply } => drop(reply.send(self.evict(session))),
+            FileRequest::Deliver { sender, message, reply } => {
+                drop(reply.send(self.on_message(sender, *message)))
+            }
+            FileRequest::EndSessions { sessions, map_index } => self.end_sessions(sessions, map_index),
+        }
+    }
+
+    fn refuse(request: FileRequest, denied: Denied) {
+        match request {
+            FileRequest::Change(change) => drop(change.reply.send(Err(denied))),
+            FileRequest::Read(read) => drop(read.reply.send(Err(denied))),
+            FileRequest::FindAnswer { reply, .. } => drop(reply.send(Err(denied))),
+            FileRequest::ListLockWaits(reply) => drop(reply.send(Err(denied))),
+            FileRequest::BreakDeadlocks(_)
+            | FileRequest::DescribeClient { .. }
+            | FileRequest::EndCut
+            | FileRequest::EndSessions { .. } => {}
+            FileRequest::Deliver { reply, .. } => drop(reply.send(Err(denied))),
+            FileRequest::ListSessions { reply, .. } => drop(reply.send(Err(denied))),
+            FileRequest::HandOver { step, .. } => step.refuse(denied),
+            FileRequest::Evict { reply, .. } => drop(reply.send(Err(denied))),
+        }
+    }
+
+    fn apply(&mut self, index: u64, term: u64, data: Bytes) -> Result<AppliedEntry<Self::Output>, String> {
+        if data.is_empty() {
+            return Ok(AppliedEntry { output: (Reply::Done, Duration::ZERO), request: None, stamp: None });
+        }
+        self.apply_command(index, term, data)
+    }
+
+    fn reply(&mut self, (sender, change): Self::Proposer, result: Result<(Self::Output, u64), Denied>) {
+        if change.ticket != 0 {
+            return self.on_proposal_ended(change, result.map(|((reply, _), _)| reply));
+        }
+        if let Ok(((Reply::Again, _), _)) = result {
+            return self.readmit(sender, change);
+        }
+        if result.is_err() {
+            self.leasing.table.finish(change.number);
+        }
+        let _ = sender
+            .send(result.and_then(|((reply, pause), index)| self.finish_change(change, reply, index, pause)));
+    }
+
+    fn noop(&mut self) -> Bytes {
+        self.stamp(CommandKind::Noop)
+    }
+
+    fn flush(&mut self) {
+        self.flush_proposals();
+        if !self.skips_leader_check() {
+            self.group.confirm_reads(&mut self.reads.queue);
+        }
+        self.group.confirm_reads(&mut self.transactions.questions);
+    }
+
+    fn resume(&mut self) -> bool {
+        // First, so that a deferred `Prepare` gets ahead of the next change to its name.
+        self.resume_transactions();
+        self.resume_handover();
+        self.end_overdue_cut();
+        if self.is_paused() {
+            self.finish_reads();
+            self.send_recalls();
+            return false;
+        }
+        if !self.resume_polls() && !self.retry_parked() {
+            self.finish_reads();
+            // A poll may have returned a lease that a parked change waits for.
+            if !self.resume_polls() && !self.retry_parked() && !self.resume_deletion() {
+                self.send_recalls();
+                return false;
+            }
+        }
+        self.flush_proposals();
+        true
+    }
+
+    fn queued(&self) -> usize {
+        self.proposals.len() + self.leasing.parked() + self.transactions.changes().len()
+    }
+
+    fn exempt(&self) -> usize {
+        self.transactions.commands() + self.commands_between_groups() + usize::from(self.is_releasing())
+    }
+
+    fn reads_confirmed(&mut self, rounds: &[(u64, u64)]) {
+        self.reads.queue.confirm(rounds);
+        self.transactions.questions.confirm(rounds);
+    }
+
+    fn alarm(&self) -> Option<Instant> {
+        self.transactions.due()
+    }
+
+    fn wake(&mut self) {
+        self.drive(|leader, cx| leader.tick(cx));
+    }
+
+    fn tick(&mut self, paused: bool) {
+        if paused {
+            self.contacts.wake(self.group.now());
+        }
+        self.starvation.expire(self.group.now());
+        // Followers report too: the balancer reads the sizes of all groups on its own server.
+        if self.group.ticks().is_multiple_of(self.group.config().housekeeping_ticks) {
+            self.known_groups.observe(&self.group.state);
+        }
+        if self.group.leads() {
+            self.tick_leases();
+            self.tick_lock_waits();
+            self.report_awaited_sessions();
+            self.deletion.time_out(self.group.now(), self.leasing.table.config().hold());
+        }
+    }
+
+    fn is_idle(&self) -> bool {
+        let is_unused =
+            || self.group.now() >= self.used_at + self.config.idle_after && !self.has_timed_work();
+        self.group.state.group() != GroupId::ROOT && (!self.group.leads() || is_unused())
+    }
+
+    fn housekeeping(&mut self) {
+        // A proposed deletion may have been refused.
+        self.deletion.in_flight = self.deletion.in_flight.saturating_sub(1);
+        if self.group.is_ready_leader() {
+            match self.is_full() {
+                true => self.starvation.on_refused(Claimant::Housekeeping, self.group.now()),
+                false => self.starvation.on_accepted(Claimant::Housekeeping),
+            }
+            self.evict_revoked();
+            self.expire_sessions();
+            self.disable_idle_caching();
+            self.collect_orphans();
+            self.learn_owners();
+        }
+    }
+
+    fn elected(&mut self, term: u64) {
+        let (state, now) = (&self.group.state, self.group.now());
+        (self.deletion.in_flight, self.used_at) = (0, now);
+        self.contacts.lead(state.sessions(), now);
+        self.opens.lead(term, state.sessions());
+        self.leasing.table.lead(term, state.caching_sessions(), now);
+    }
+
+    fn stepped_down(&mut self, denied: &Denied) {
+        (self.handover, self.cut_until) = (None, None);
+        self.leasing.refuse(denied);
+        self.deletion.refuse(denied);
+        self.transactions.refuse(denied);
+        self.refuse_lock_waits(denied);
+    }
+
+    fn fenced(&mut self, denied: &Denied) {
+        self.refuse_proposals(denied);
+        self.stepped_down(denied);
+        self.reads.refuse(denied);
+    }
+
+    fn roster(&self) -> Option<Roster> {
+        let mut roster = self.group.state.roster()?;
+        for (server, entry) in roster.servers.iter_mut().filter(|(_, entry)| entry.is_leaving) {
+            entry.is_needed = self.known_groups.reports().may_host(*server, self.group.state.last_group());
+        }
+        Some(roster)
+    }
+
+    fn installed(&mut self) {
+        self.revoked.extend(self.group.state.revoked().cloned());
+        Self::observe_first_state(&self.group, &self.known_groups);
+        self.clients.clear();
+        self.contacts = Contacts::new(self.config.session_lifetime, self.group.config().group.drift_ppm);
+    }
+
+    fn loads(&self) -> Vec<Load> {
+        let (state, requests_max) = (&self.group.state, self.group.config().requests_max as u64);
+        let value = self.commands_between_groups() as u64;
+        let between_groups = Load { what: "commands between groups", value, limit: requests_max };
+        let of_groups = self.transactions.loads(requests_max as usize).into_iter().chain([between_groups]);
+        [
+            (SESSIONS, state.sessions_count(), state.config().sessions_max),
+            ("cached replies", state.answers_count(), state.answers_max()),
+            ("file extents", state.extents_count(), self.extents_limit()),
+            ("recall polls", self.leasing.polls(), state.config().sessions_max),
+            ("file lock waiters", self.lock_waits.len(), WAITS_MAX as u64),
+            ("queries in flight", self.reads.queries(), requests_max),
+            ("keep-alives in flight", self.reads.keep_alives, requests_max),
+        ]
+        .map(|(what, value, limit)| Load { what, value: value as u64, limit })
+        .into_iter()
+        .chain(of_groups.filter(|_| state.is_partial()))
+        .collect()
+    }
+}

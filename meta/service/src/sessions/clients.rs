@@ -1,0 +1,121 @@
+//! Lists sessions with the descriptions of their clients, and evicts sessions.
+//!
+//! To its client, an eviction looks like a partition: the leader stops renewing the session and its leases. When the
+//! leases have expired, housekeeping expires the session as it does any other.
+
+use crate::FileStateMachine;
+use mooseng_core::env::Address;
+use mooseng_core::event::Event;
+use mooseng_core::id::{GroupId, SessionId};
+use mooseng_core::identity::Principal;
+use mooseng_meta_raft::handle::Denied;
+use mooseng_net::proto::admin::SessionStatus;
+use mooseng_net::proto::metadata::ClientInfo;
+
+/// Max sessions in one reply.
+const PAGE_SESSIONS_MAX: usize = 256;
+/// Max bytes of each text in a description.
+const TEXT_BYTES_MAX: usize = 255;
+
+/// A client's description of itself. It is not replicated and not verified.
+pub struct ClientRecord {
+    peer: Address,
+    principal: Option<Principal>,
+    info: ClientInfo,
+}
+
+impl ClientRecord {
+    pub fn new(peer: Address, principal: Option<Principal>, info: &ClientInfo) -> Self {
+        let cut = |text: &str| {
+            let end = (0..=TEXT_BYTES_MAX).rfind(|end| text.is_char_boundary(*end));
+            text[..end.unwrap_or(0)].to_owned()
+        };
+        let ClientInfo { program, build, host, process, mount_point, levels } = info;
+        let (program, build, host, mount_point) = (cut(program), cut(build), cut(host), cut(mount_point));
+        Self {
+            peer,
+            principal,
+            info: ClientInfo { program, build, host, process: *process, mount_point, levels: *levels },
+        }
+    }
+}
+
+/// The reply to a renewal of a session that is being evicted.
+pub(crate) fn being_evicted() -> Denied {
+    Denied::Unavailable("the session is being evicted".into())
+}
+
+impl FileStateMachine {
+    pub(crate) fn describe_client(&mut self, session: SessionId, client: ClientRecord) {
+        if self.group.state.has_session(session) {
+            self.clients.insert(session, client);
+        }
+    }
+
+    fn check_ready_leader(&self) -> Result<(), Denied> {
+        if self.group.is_ready_leader() { Ok(()) } else { Err(self.group.not_leader()) }
+    }
+
+    pub(crate) fn list_sessions(&self, after: SessionId) -> Result<Vec<SessionStatus>, Denied> {
+        self.check_ready_leader()?;
+        let (state, now) = (&self.group.state, self.group.now());
+        let sessions = state.sessions.iter_from(&after).map(|(session, _)| *session);
+        let page = sessions.filter(|session| *session != after).take(PAGE_SESSIONS_MAX).map(|session| {
+            let client = self.clients.get(&session);
+            let export = state.session_owner(session).and_then(|owner| state.exports.get(&owner));
+            let principal = export
+                .map(|record| &record.export.principal)
+                .or(client.and_then(|client| client.principal.as_ref()));
+            SessionStatus {
+                session: session.0,
+                principal: principal.map(ToString::to_string).unwrap_or_default(),
+                client: client.map(|client| client.info.clone()),
+                peer: client.map(|client| client.peer.to_string()).unwrap_or_default(),
+                idle_ms: self.contacts.idle(session, now).as_millis() as u64,
+                open_files: self.opens.count(session).map(|count| count as u64),
+                locks: state.locks.count(session) as u64,
+                evicting: self.contacts.is_evicted(session),
+            }
+        });
+        Ok(page.collect())
+    }
+
+    /// Starts an eviction. Returns whether the session exists.
+    pub(crate) fn evict(&mut self, session: SessionId) -> Result<bool, Denied> {
+        self.check_ready_leader()?;
+        let exists = self.group.state.has_session(session);
+        if exists && self.contacts.evict(session) {
+            // A later reply to a waiting poll would renew the leases, possibly after the session's end is proposed.
+            self.leasing.refuse_polls(session, &being_evicted());
+            let line = format!("evicting session {}: it ends when its leases have expired", session.0);
+            self.group.env.note(Event::Note(line));
+        }
+        Ok(exists)
+    }
+
+    /// Evicts registered sessions that have ended at the root group.
+    pub(crate) fn end_sessions(&mut self, sessions: Vec<SessionId>, map_index: u64) {
+        if !self.group.is_ready_leader() || self.group.state.group() == GroupId::ROOT {
+            return;
+        }
+        self.map_index = self.map_index.max(map_index);
+        for session in sessions {
+            if self.group.state.has_session(session) && self.contacts.evict(session) {
+                self.leasing.refuse_polls(session, &being_evicted());
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn long_texts_are_cut_between_characters() {
+        let info =
+            ClientInfo { program: "mount".into(), mount_point: "é".repeat(999), ..ClientInfo::default() };
+        let kept = ClientRecord::new(Address::new("a:1"), None, &info).info;
+        assert_eq!(kept, ClientInfo { mount_point: "é".repeat(127), ..info });
+    }
+}

@@ -1,0 +1,95 @@
+//! What a server knows about the slots: their owners, their moves, and the sizes of the groups.
+//!
+//! Any replica may lag, so this only guides clients and policies. Each group's own state decides what it serves.
+
+use mooseng_core::id::{GroupId, Slot};
+use mooseng_core::slot_table::{Ownership, SlotTable};
+use mooseng_meta_state::State;
+use mooseng_meta_state::slots::GroupSizes;
+use std::collections::BTreeMap;
+
+#[derive(Default)]
+pub struct KnownSlots {
+    /// The latest line of each slot in any replica.
+    pub table: SlotTable,
+    /// The number of moves in `table`.
+    pub moves: u64,
+    /// False until the root group's replica has started.
+    pub is_balancing: bool,
+    /// The root group has more replicas than the others.
+    pub is_root_wide: bool,
+    /// The replicas on this server.
+    groups: BTreeMap<GroupId, GroupSummary>,
+    records: BTreeMap<GroupId, usize>,
+}
+
+#[derive(Default)]
+struct GroupSummary {
+    is_departing: bool,
+    /// The hash of its table of moved slots, and their number of moves.
+    lines_hash: u128,
+    moves: u64,
+}
+
+impl KnownSlots {
+    /// Takes constant time, unless the state's slot table has changed.
+    pub(crate) fn observe(&mut self, state: &State) {
+        if self.groups.is_empty() {
+            self.table = SlotTable::initial(state.groups_count());
+        }
+        let summary = self.groups.entry(state.group()).or_default();
+        summary.is_departing = state.departure().is_some();
+        self.records.insert(state.group(), state.records_count());
+        if state.group() == GroupId::ROOT {
+            self.is_balancing = state.is_balancing();
+        }
+        if summary.lines_hash != state.moved_slots.sum() {
+            state.moved_slots.iter().for_each(|(slot, line)| _ = self.table.update(*slot, *line));
+            (summary.lines_hash, summary.moves) =
+                (state.moved_slots.sum(), state.slot_table().map_or(0, count_moves));
+            self.moves = count_moves(&self.table);
+        }
+    }
+
+    /// The moves between other groups that a state does not know yet.
+    pub fn news_for(&self, state: &State, count_max: usize) -> BTreeMap<Slot, Ownership> {
+        if self.groups.get(&state.group()).is_none_or(|summary| summary.moves == self.moves) {
+            return BTreeMap::new();
+        }
+        self.table.moved().filter(|(slot, line)| state.may_learn(*slot, *line)).take(count_max).collect()
+    }
+
+    /// Adopts the moves that another server knows of.
+    pub fn learn(&mut self, lines: impl Iterator<Item = (Slot, Ownership)>) {
+        if !self.groups.is_empty() && lines.filter(|(slot, line)| self.table.update(*slot, *line)).count() > 0
+        {
+            self.moves = count_moves(&self.table);
+        }
+    }
+
+    pub(crate) fn set_records(&mut self, group: GroupId, records: usize) {
+        self.records.insert(group, records);
+    }
+
+    /// Forgets a replica that this server no longer has.
+    pub fn forget(&mut self, group: GroupId) {
+        self.groups.remove(&group);
+    }
+
+    /// The groups that have the record of a move.
+    pub fn departing(&self) -> Vec<GroupId> {
+        self.groups.iter().filter(|(_, summary)| summary.is_departing).map(|(group, _)| *group).collect()
+    }
+
+    pub fn sizes(&self, excess_min: usize) -> GroupSizes {
+        GroupSizes {
+            records: self.records.clone(),
+            avoided: self.is_root_wide.then_some(GroupId::ROOT),
+            excess_min,
+        }
+    }
+}
+
+fn count_moves(table: &SlotTable) -> u64 {
+    table.moved().fold(0, |sum, (_, line)| sum.saturating_add(line.moves()))
+}

@@ -1,0 +1,220 @@
+//! The participant: it logs intents for other groups' transactions, and finds out their outcomes.
+
+use super::{Context, GRACE, Leader, Message, Obstacle, RESEND, WAITING_MAX, conflict};
+use mooseng_core::id::InodeId;
+use mooseng_core::plant;
+use mooseng_core::time::Instant;
+use mooseng_meta_state::command::{GroupCommand, Prepare, Reply, Resolution};
+use mooseng_meta_state::transaction::footprint::DEPTH_MAX;
+use mooseng_meta_state::transaction::prepare::{Unprepared, intent_of, items_to_lock, items_wanted};
+use mooseng_meta_state::{Age, CallId, IntentId, Item, TransactionId};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// The age at which the leader asks for the outcome of an intent that blocks no request.
+const INTENT_AGE_MAX: Duration = Duration::from_secs(1);
+
+/// A `Prepare` that waits for younger transactions, for a read, or for the log.
+pub(super) struct WaitingPrepare {
+    prepare: Prepare,
+    allocates: bool,
+    is_proposed: bool,
+    /// Its items, once it has waited for an intent. Younger transactions may not lock them.
+    reserved: Vec<Item>,
+    /// A coordinator that still needs it has repeated it by then.
+    expires: Instant,
+}
+
+/// When to ask for the outcome of an intent.
+pub(super) struct Watch {
+    due: Instant,
+    /// The earliest time for the next question.
+    earliest: Instant,
+    /// Its `Resolve` is on the way through the log.
+    is_resolving: bool,
+}
+
+impl Watch {
+    pub(super) fn new(due: Instant) -> Self {
+        Self { due, earliest: Instant::ZERO, is_resolving: false }
+    }
+
+    pub(super) fn due(&self) -> Instant {
+        self.due
+    }
+}
+
+pub(super) fn walk(cx: &mut Context<'_>, call: CallId, mut directory: InodeId) {
+    if !cx.state.owns(directory) {
+        cx.report_owner(call, directory.slot());
+    }
+    let mut parents = BTreeMap::new();
+    while parents.len() < DEPTH_MAX
+        && let Some(parent) = cx.state.recorded_parent(directory)
+        && parents.insert(directory, parent).is_none()
+    {
+        directory = parent;
+    }
+    let reply = match parents.is_empty() {
+        true => Message::Declined { call, obstacle: Obstacle::Busy },
+        false => Message::Parents { call, parents },
+    };
+    cx.send(call.transaction.group, reply);
+}
+
+/// Asks the coordinator of an intent for its outcome.
+pub(super) fn ask(cx: &mut Context<'_>, intent: IntentId, query: Option<TransactionId>) {
+    if let Some(transaction) = cx.state.intents.get(&intent).map(|intent| intent.call.transaction) {
+        cx.send(transaction.group, Message::GetOutcome { transaction, intent, query });
+    }
+}
+
+impl Leader {
+    /// Schedules a question about each of these intents. Returns whether a transaction of this age may wait for them.
+    pub(super) fn may_wait(&mut self, cx: &Context<'_>, age: Age, blockers: &BTreeSet<IntentId>) -> bool {
+        for intent in blockers {
+            if let Some(watch) = self.watches.get_mut(intent) {
+                watch.due = watch.due.min(watch.earliest.max(cx.now + GRACE));
+            }
+        }
+        // An intent of the same age is left from an earlier attempt, which waits for nothing.
+        let is_oldest =
+            blockers.iter().filter_map(|id| cx.state.intents.get(id)).all(|other| age <= other.age);
+        plant!("younger-transaction-waits", is_oldest, true)
+    }
+
+    pub(super) fn on_prepare(&mut self, cx: &mut Context<'_>, prepare: Prepare, allocates: bool) {
+        let (call, expires) = (prepare.call, cx.now + RESEND * 2);
+        match self.prepares.get_mut(&call) {
+            Some(waiting) if waiting.is_proposed => waiting.expires = expires,
+            _ => {
+                self.prepares.remove(&call);
+                let (is_proposed, reserved) = (false, Vec::new());
+                self.review_prepare(
+                    cx,
+                    WaitingPrepare { prepare, allocates, is_proposed, reserved, expires },
+                );
+            }
+        }
+    }
+
+    /// Answers a `Prepare`, proposes it, or lets it wait.
+    fn review_prepare(&mut self, cx: &mut Context<'_>, mut waiting: WaitingPrepare) {
+        let (state, call, age) = (cx.state, waiting.prepare.call, waiting.prepare.age);
+        if let Some(intent) = state.prepared_calls.get(&call) {
+            return cx
+                .send(call.transaction.group, Message::Prepared { call, evidence: state.evidence(*intent) });
+        }
+        waiting.prepare.new_inode = waiting.allocates.then(|| self.allocator.choose(state)).flatten();
+        let obstacle = match items_to_lock(state, &waiting.prepare) {
+            _ if self.prepares.len() >= WAITING_MAX => Some(Obstacle::Busy),
+            _ if waiting.allocates && waiting.prepare.new_inode.is_none() => {
+                let has_slots =
+                    state.slot_table().is_some_and(|table| table.slots_of(state.group()).next().is_some());
+                Some(if has_slots { Obstacle::NoSpace } else { Obstacle::WrongGroup })
+            }
+            Ok(items) if self.is_reserved(&items, age, cx.now) => {
+                plant!("younger-transaction-waits", Some(Obstacle::Busy), None)
+            }
+            // A read waits for no pending transaction, so one of any age may wait for a read.
+            Ok(items) if self.is_needed_by_read(&items) => None,
+            Ok(_) => {
+                waiting.is_proposed = true;
+                cx.propose(GroupCommand::Prepare(waiting.prepare.clone()));
+                None
+            }
+            Err(Unprepared::Blocked(blockers)) => {
+                waiting.reserved = Vec::from_iter(items_wanted(state, &waiting.prepare));
+                (!self.may_wait(cx, age, &blockers)).then_some(Obstacle::Busy)
+            }
+            Err(Unprepared::Refused(_)) => Some(Obstacle::Busy),
+            Err(Unprepared::WrongGroup(slot)) => {
+                cx.report_owner(call, slot);
+                Some(Obstacle::WrongGroup)
+            }
+        };
+        match obstacle {
+            Some(obstacle) => self.decline_prepare(cx, call, obstacle),
+            None => drop(self.prepares.insert(call, waiting)),
+        }
+    }
+
+    /// Does an older transaction need one of these items?
+    fn is_reserved(&self, items: &[Item], age: Age, now: Instant) -> bool {
+        let mut older =
+            self.prepares.values().filter(|waiting| waiting.prepare.age < age && now < waiting.expires);
+        let is_awaited = older.any(|waiting| conflict(&waiting.reserved, items));
+        plant!("prepares-starve-an-older-one", is_awaited, false) || self.is_needed_by_change(items, age)
+    }
+
+    /// Reviews the waiting `Prepare`s, the oldest first.
+    pub(super) fn review_prepares(&mut self, cx: &mut Context<'_>) {
+        self.prepares.retain(|_, waiting| waiting.is_proposed || cx.now < waiting.expires);
+        let waiting = self.prepares.values().filter(|waiting| !waiting.is_proposed);
+        let calls: BTreeSet<_> = waiting.map(|waiting| (waiting.prepare.age, waiting.prepare.call)).collect();
+        for (_, call) in calls {
+            if let Some(waiting) = self.prepares.remove(&call) {
+                self.review_prepare(cx, waiting);
+            }
+        }
+    }
+
+    pub(super) fn decline_prepare(&mut self, cx: &mut Context<'_>, call: CallId, obstacle: Obstacle) {
+        self.prepares.remove(&call);
+        cx.send(call.transaction.group, Message::Declined { call, obstacle });
+    }
+
+    pub(super) fn on_prepare_applied(&mut self, cx: &mut Context<'_>, call: CallId, reply: &Reply) {
+        match reply {
+            Reply::Prepared(evidence) => {
+                self.prepares.remove(&call);
+                self.watches.entry(evidence.intent).or_insert(Watch::new(cx.now + INTENT_AGE_MAX));
+                cx.send(call.transaction.group, Message::Prepared { call, evidence: evidence.clone() });
+            }
+            Reply::Again => {
+                self.prepares.get_mut(&call).into_iter().for_each(|waiting| waiting.is_proposed = false)
+            }
+            Reply::WrongGroup { .. } => self.decline_prepare(cx, call, Obstacle::WrongGroup),
+            _ => self.decline_prepare(cx, call, Obstacle::Busy),
+        }
+    }
+
+    pub(super) fn on_resolve(&mut self, cx: &mut Context<'_>, resolution: Resolution) {
+        let Some(intent) = intent_of(cx.state, &resolution) else {
+            return self.on_resolve_applied(cx, &resolution);
+        };
+        if let Some(watch) = self.watches.get_mut(&intent)
+            && !std::mem::replace(&mut watch.is_resolving, true)
+        {
+            cx.propose(GroupCommand::Resolve(resolution));
+        }
+    }
+
+    pub(super) fn on_resolve_applied(&mut self, cx: &mut Context<'_>, resolution: &Resolution) {
+        let intent = resolution.intent;
+        // A deposed leader may not have seen the intent yet.
+        if intent.group != cx.state.group() || intent.index > cx.state.applied() {
+            return;
+        }
+        if cx.state.intents.get(&intent).is_none() {
+            self.watches.remove(&intent);
+            if resolution.commit.is_some() {
+                cx.send(resolution.transaction.group, Message::Resolved(intent));
+            }
+        }
+    }
+
+    pub(super) fn on_resolve_declined(&mut self, intent: IntentId) {
+        self.watches.get_mut(&intent).into_iter().for_each(|watch| watch.is_resolving = false);
+    }
+
+    pub(super) fn tick_watches(&mut self, cx: &mut Context<'_>) {
+        let now = cx.now;
+        for (intent, watch) in self.watches.iter_mut().filter(|(_, watch)| watch.due <= now) {
+            (watch.due, watch.earliest) = (now + RESEND, now + RESEND);
+            if !watch.is_resolving {
+                ask(cx, *intent, None);
+            }
+        }
+    }
+}

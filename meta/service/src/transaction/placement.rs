@@ -1,0 +1,62 @@
+//! Chooses the group and the id of a new directory. `apply` accepts any unused id, so this policy may change freely.
+
+use mooseng_core::id::{GroupId, IdKind, InodeId, SLOTS, Slot};
+use mooseng_meta_state::State;
+use mooseng_meta_state::slots::GroupSizes;
+use std::collections::BTreeMap;
+
+/// Max ids tried in one slot. A group with a single slot needs 4,096 tries on average.
+const TRIES_MAX: u64 = 32 * SLOTS as u64;
+
+/// The group for a new directory in `parent`. `drawn` lists groups in a random order.
+///
+/// A directory stays with its parent, so that a subtree needs no transactions. The top two levels, and the new
+/// directories of an overfull group, go to the first group that is not overfull.
+pub fn place(
+    state: &State,
+    parent: InodeId,
+    sizes: &GroupSizes,
+    drawn: impl IntoIterator<Item = GroupId>,
+) -> GroupId {
+    let (own, mut overfull) = (state.group(), sizes.overfull());
+    overfull.extend(sizes.avoided);
+    // A quota is exact only within one group.
+    let is_top = parent == InodeId::ROOT
+        || state.recorded_parent(parent) == Some(InodeId::ROOT) && state.quota(parent).is_none();
+    if !is_top && !overfull.contains(&own) {
+        return own;
+    }
+    drawn.into_iter().find(|group| !overfull.contains(group)).unwrap_or(own)
+}
+
+/// Finds ids that hash to the group's own slots.
+///
+/// It takes the counters of those slots in turn. With the parent's counter, the files that are being created in a
+/// busy directory would always use the id first.
+pub(super) struct Allocator {
+    region: u8,
+    last_slot: u16,
+    /// The last counter chosen in each slot, which the log may not have reserved yet.
+    chosen: BTreeMap<Slot, u64>,
+}
+
+impl Allocator {
+    pub(super) fn new(region: u8) -> Self {
+        Self { region, last_slot: 0, chosen: BTreeMap::new() }
+    }
+
+    pub(super) fn choose(&mut self, state: &State) -> Option<InodeId> {
+        let slots = (1..=SLOTS).filter_map(|step| Slot::new((self.last_slot + step) % SLOTS));
+        let id = slots.filter(|slot| state.owns_slot(*slot)).find_map(|slot| {
+            let next = state.next_id(self.region, IdKind::Directory, slot)?.counter();
+            let first = self.chosen.get(&slot).map_or(next, |chosen| next.max(chosen + 1));
+            let counters = first..first + TRIES_MAX;
+            let mut ids =
+                counters.map_while(|counter| InodeId::new(self.region, IdKind::Directory, slot, counter));
+            ids.find(|id| state.owns(*id))
+        })?;
+        self.last_slot = id.birth_slot().get();
+        self.chosen.insert(id.birth_slot(), id.counter());
+        Some(id)
+    }
+}

@@ -1,0 +1,127 @@
+//! Tests of the rules that the model does not reach.
+
+use super::workload::rename;
+use crate::transaction::placement::Allocator;
+use crate::transaction::{Message, place};
+use mooseng_core::id::{GroupId, IdKind, InodeId, SLOTS, SessionId, Slot};
+use mooseng_core::namespace::{Caller, Op, Refusal, RenameMode};
+use mooseng_core::plant::with_bug;
+use mooseng_meta_state::command::{CommandKind, GroupCommand, Plan, Reply};
+use mooseng_meta_state::fixtures::{apply_next, create, mutate, name};
+use mooseng_meta_state::slots::GroupSizes;
+use mooseng_meta_state::transaction::footprint::DEPTH_MAX;
+use mooseng_meta_state::{State, StateConfig, check};
+
+const SESSION: SessionId = SessionId(1);
+
+/// One of two groups. The root group has a session.
+fn group(number: u64) -> State {
+    let config = StateConfig::default();
+    let mut state = State::of_group(config, GroupId(number), 2);
+    apply_next(&mut state, CommandKind::OpenSession { nonce: [1; 16], caches: false });
+    state
+}
+
+fn request(state: &mut State, op: Op, new_inode: Option<InodeId>) -> Reply {
+    let (sequence, slot, caller) = (state.applied() + 1, op.slot(), Caller::ROOT);
+    let plan = new_inode.map(|_| Box::new(Plan { new_inode, ..Plan::default() }));
+    apply_next(
+        state,
+        CommandKind::Mutate { session: SESSION, sequence, low_water: sequence, slot, op, caller, plan },
+    )
+}
+
+fn mkdir(state: &mut State, parent: InodeId, text: &str, id: Option<InodeId>) -> Reply {
+    request(state, Op::Mkdir { parent, name: name(text), mode: 0o755, umasked: 0, uid: 0, gid: 0 }, id)
+}
+
+/// Creates nested directories below the root, and returns them.
+fn chain(state: &mut State, depth: usize) -> Vec<InodeId> {
+    let (mut allocator, mut chain) = (Allocator::new(0), vec![InodeId::ROOT]);
+    for level in 0..depth {
+        let id = allocator.choose(state);
+        mkdir(state, chain[level], "d", id);
+        chain.extend(id);
+    }
+    chain
+}
+
+fn foreign_file(state: &State) -> InodeId {
+    let slot = (0..SLOTS).filter_map(Slot::new).find(|slot| !state.owns_slot(*slot)).unwrap();
+    InodeId::new(0, IdKind::File, slot, 2).unwrap()
+}
+
+#[test]
+fn an_ended_session_does_not_return() {
+    let returns = || {
+        let mut state = group(2);
+        assert_eq!(state.sessions_count(), 0, "only the root group opens sessions");
+        let mut apply = |command| apply_next(&mut state, CommandKind::Groups(command));
+        let register = |id, map_index| GroupCommand::RegisterSession {
+            session: SessionId(id),
+            nonce: [7; 16],
+            caches: true,
+            map_index,
+        };
+        assert_eq!([apply(register(5, 10)), apply(register(5, 10))], [Reply::Done, Reply::Done]);
+        assert_eq!(apply(register(6, 12)), Reply::Refused(Refusal::Conflict), "the nonce is in use");
+        apply(GroupCommand::EndSessions { sessions: vec![SessionId(5)], map_index: 11 });
+        apply(GroupCommand::EndSessions { sessions: vec![], map_index: 3 });
+        let returns = apply(register(5, 10)) == Reply::Done;
+        assert!(returns || apply(register(6, 12)) == Reply::Done);
+        assert_eq!((check(&state), state.caching_sessions().count()), (Ok(()), 1));
+        returns
+    };
+    assert!(!returns() && with_bug("session-registered-by-old-map", returns));
+}
+
+#[test]
+fn a_group_does_not_judge_the_inodes_of_another() {
+    let mut state = group(1);
+    let (own, foreign) = (create(&mut state, InodeId::ROOT, "f"), foreign_file(&state));
+    let wrong = Reply::WrongGroup { slot: foreign.slot() };
+    assert_eq!(request(&mut state, Op::Lengthen { inode: foreign, size: 1 }, None), wrong);
+    let link = Op::Link { inode: foreign, parent: InodeId::ROOT, name: name("l") };
+    assert_eq!(request(&mut state, link, None), Reply::Again, "there is no evidence");
+    let copy = Op::CopyRange { source: foreign, source_offset: 0, inode: own, offset: 0, length: 1 };
+    assert_eq!(mutate(&mut state, SESSION, copy), Err(Refusal::Unsupported));
+}
+
+#[test]
+fn a_directory_needs_an_unused_id() {
+    let mut state = group(1);
+    let used = chain(&mut state, 1)[1];
+    for id in [None, Some(used), Some(foreign_file(&state))] {
+        assert_eq!(mkdir(&mut state, InodeId::ROOT, "e", id), Reply::Again, "{id:?}");
+    }
+    assert_eq!((state.inodes_count(), check(&state)), (2, Ok(())));
+}
+
+#[test]
+fn a_move_spans_a_limited_number_of_levels() {
+    let mut state = group(1);
+    let chain = chain(&mut state, DEPTH_MAX + 2);
+    let op = |parent| rename((chain[DEPTH_MAX + 1], name("d")), (parent, name("e")), RenameMode::Keep);
+    assert_eq!(mutate(&mut state, SESSION, op(chain[0])), Err(Refusal::NameTooLong));
+    assert!(mutate(&mut state, SESSION, op(chain[1])).is_ok());
+}
+
+#[test]
+fn only_the_top_levels_and_overfull_groups_place_directories_elsewhere() {
+    let mut state = group(1);
+    let chain = chain(&mut state, 2);
+    let placed = |level: usize, records: [usize; 2], drawn: [u64; 2]| {
+        let sizes =
+            GroupSizes { records: (1..).map(GroupId).zip(records).collect(), ..GroupSizes::default() };
+        place(&state, chain[level], &sizes, drawn.map(GroupId)).0
+    };
+    assert_eq!([0, 1, 2].map(|level| placed(level, [125, 75], [2, 1])), [2, 2, 1]);
+    assert_eq!((placed(2, [126, 74], [1, 2]), placed(0, [74, 126], [2, 1])), (2, 1));
+}
+
+#[test]
+fn a_malformed_message_is_refused() {
+    let bytes = Message::Resolved(Default::default()).encode();
+    assert!((0..bytes.len()).all(|length| Message::decode(&bytes[..length]).is_err()));
+    assert!(Message::decode(&[&bytes[..], &[0]].concat()).is_err() && Message::decode(&[99]).is_err());
+}

@@ -1,0 +1,86 @@
+//! Commands from the leader's maintenance tasks: chunk server registration, garbage collection and repair.
+
+use crate::command::Reply;
+use crate::{ChunkServerRecord, LOCATION_BYTES_MAX, State};
+use mooseng_core::id::{ServerId, SliceId};
+use mooseng_core::identity::Principal;
+use mooseng_core::level::Level;
+use mooseng_core::namespace::Refusal;
+use mooseng_core::{plant, probe};
+
+/// Max chunk servers per cluster.
+const SERVERS_MAX: usize = 10_000;
+
+/// Raises the format level. It never falls.
+pub(super) fn raise_level(state: &mut State, level: Level) -> Reply {
+    state.config.level = state.level().max(level);
+    Reply::Done
+}
+
+pub(super) fn take_over(state: &mut State) -> Reply {
+    if !state.is_partial() {
+        state.take_over();
+    }
+    Reply::Done
+}
+
+/// Registers a chunk server, or updates its address and rack.
+pub(super) fn register(state: &mut State, server: ServerId, address: &str, rack: &str) -> Reply {
+    if server == ServerId(0) || address.is_empty() || address.len().max(rack.len()) > LOCATION_BYTES_MAX {
+        return Reply::Refused(Refusal::Invalid);
+    }
+    if state.server_mode(server).is_retired {
+        plant!("retired-server-registers-again", return Reply::Refused(Refusal::ServerRetired), ());
+    }
+    if state.is_revoked(&Principal::chunk(server)) {
+        return Reply::Refused(Refusal::ServerRetired);
+    }
+    if state.chunk_servers.get(&server).is_none() && state.chunk_servers.len() >= SERVERS_MAX {
+        return Reply::Refused(Refusal::NoSpace);
+    }
+    let rack = plant!("rack-name-truncated", rack, rack.get(..4).unwrap_or(rack));
+    state.chunk_servers.insert(server, ChunkServerRecord { address: address.into(), rack: rack.into() });
+    Reply::Done
+}
+
+/// Removes a chunk server's registration. Its parts count as lost until it registers again.
+pub(super) fn retire(state: &mut State, server: ServerId) -> Reply {
+    state.chunk_servers.remove(&server);
+    Reply::Done
+}
+
+/// Drops garbage slices whose parts were deleted wherever possible. Ignores all other slices.
+pub(super) fn forget(state: &mut State, slices: &[SliceId]) -> Reply {
+    for slice in slices {
+        if state.garbage.remove(slice).is_none() {
+            probe!("a slice is forgotten twice");
+        }
+    }
+    Reply::Done
+}
+
+/// Compare-and-swap on a part's location. Refused unless the part is on `source` and `target` holds no part
+/// of the slice and is neither retired nor sealed.
+pub(super) fn move_part(
+    state: &mut State,
+    slice: SliceId,
+    index: u8,
+    source: Option<ServerId>,
+    target: Option<ServerId>,
+) -> Reply {
+    let Some(live) = state.live.get(&slice) else {
+        probe!("a part of a deleted slice was rebuilt");
+        return Reply::Refused(Refusal::Conflict);
+    };
+    let Some(current) = live.servers.get(index) else { return Reply::Refused(Refusal::Invalid) };
+    if current != source || target.is_some_and(|target| live.servers.holds(target)) {
+        probe!("a part move fails its compare-and-swap");
+        plant!("move-part-without-compare", return Reply::Refused(Refusal::Conflict), ());
+    }
+    if target.is_some_and(|target| state.server_mode(target).refuses_parts()) {
+        return Reply::Refused(Refusal::ServerRetired);
+    }
+    target.into_iter().for_each(|target| state.note_new_part(target));
+    state.assign_part(slice, index, target);
+    Reply::Done
+}

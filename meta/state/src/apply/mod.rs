@@ -1,0 +1,224 @@
+//! Applies log commands to a shard's state. [`apply`] is the only function that changes a shard.
+//!
+//! It is deterministic and total: refusals are values, ids come from the state, and time comes from the
+//! command. A refused operation changes only the reply cache. It never logs or blocks, and is unaware of
+//! replication.
+
+mod maintenance;
+
+#[cfg(test)]
+mod tests;
+
+use crate::chunk_servers::set_mode;
+use crate::namespace::{attr, create, flags, link, rename, set_xattr, unlink};
+use crate::quota::set_quota;
+use crate::transaction::footprint::Paths;
+use crate::{data, groups, locks};
+
+use crate::command::{Applied, Command, CommandKind, Effect, Plan, Reply};
+use crate::{AllocatedReplica, Inode, State, sessions};
+use mooseng_core::id::{GroupId, InodeId, ServerId, SessionId};
+use mooseng_core::namespace::{Answer, Caller, Op, Outcome, Refusal};
+use mooseng_core::plant;
+use mooseng_core::time::WallTime;
+
+/// Time, region, session and credentials of the operation being applied.
+#[derive(Clone, Copy)]
+pub struct ApplyContext<'a> {
+    pub(crate) time: WallTime,
+    pub(crate) region: u8,
+    pub(crate) session: SessionId,
+    pub(crate) caller: &'a Caller,
+    /// The id that the leader has chosen for a new directory.
+    pub(crate) new_inode: Option<InodeId>,
+    /// With several groups, the only parent links that a rename may rely on.
+    pub(crate) paths: Option<&'a Paths>,
+}
+
+impl ApplyContext<'_> {
+    /// Is `above`, a child of one parent of a rename, the other parent `below` or one of its ancestors?
+    pub(crate) fn is_ancestor(&self, state: &State, above: InodeId, below: InodeId) -> Result<bool, Refusal> {
+        self.paths
+            .map_or_else(|| Ok(state.is_ancestor(above, below)), |paths| paths.is_ancestor(above, below))
+    }
+}
+
+/// Like [`apply_in_term`], for a command that decides no transaction across groups.
+pub fn apply(state: &mut State, index: u64, command: &Command) -> Applied {
+    apply_in_term(state, (index, 0), command)
+}
+
+/// Applies the command of the log entry with this index and Raft term. The index must exceed the last applied one.
+pub fn apply_in_term(state: &mut State, (index, term): (u64, u64), command: &Command) -> Applied {
+    assert!(index > state.scalars.applied, "index {index} after {}", state.scalars.applied);
+    state.scalars.applied = index;
+    state.scalars.stamp = state.scalars.stamp.max(command.stamp);
+    state.deletable = plant!("deletion-without-limit", command.deleted_max, u32::MAX);
+    let mut effects = Vec::new();
+    let reply = match &command.kind {
+        kind if kind.level() > state.level() => Reply::Refused(Refusal::Unsupported),
+        kind if kind.needs_several_groups() && !state.is_partial() => Reply::Refused(Refusal::Unsupported),
+        CommandKind::Noop => Reply::Done,
+        CommandKind::TakeOver => maintenance::take_over(state),
+        CommandKind::Export(command) => crate::exports::apply(state, command),
+        CommandKind::Backup(step) => state.apply_backup(command.time, step),
+        CommandKind::RaiseLevel { level } => maintenance::raise_level(state, *level),
+        CommandKind::Groups(kind) => groups::apply(state, (index, command.time), kind, &mut effects),
+        CommandKind::OpenSession { .. }
+        | CommandKind::CloseSession { .. }
+        | CommandKind::ExpireSessions { .. }
+            if state.group() != GroupId::ROOT =>
+        {
+            Reply::WrongGroup { slot: InodeId::ROOT.slot() }
+        }
+        CommandKind::OpenSession { nonce, caches } => sessions::open(state, *nonce, *caches, &mut effects),
+        CommandKind::CloseSession { session } => {
+            effects.extend(sessions::end(state, *session).then_some(Effect::SessionEnded(*session)));
+            Reply::Done
+        }
+        CommandKind::ExpireSessions { sessions } => {
+            for session in sessions {
+                effects.extend(sessions::end(state, *session).then_some(Effect::SessionEnded(*session)));
+            }
+            Reply::Done
+        }
+        CommandKind::SetCaching { sessions, caches } => {
+            for session in sessions {
+                effects.extend(sessions::set_caching(state, *session, *caches));
+            }
+            Reply::Done
+        }
+        CommandKind::Mutate { session, sequence, low_water, slot: _, op, caller, plan } => {
+            let request =
+                sessions::SessionRequest { session: *session, sequence: *sequence, low_water: *low_water };
+            mutate(state, (index, term), command, &request, (op, caller, plan.as_deref()))
+        }
+        CommandKind::Hosts(hosts) => Reply::Hosts(crate::hosts::execute(state, command.time, hosts)),
+        CommandKind::AllotReplica { server, nonce } => allot_replica(state, *server, *nonce),
+        CommandKind::Collect { orphans } => unlink::collect(state, orphans),
+        CommandKind::DeleteCut { first } => {
+            first.iter().for_each(|inode| state.delete_hidden_of(*inode));
+            state.delete_hidden();
+            Reply::Done
+        }
+        CommandKind::RegisterServer { server, address, rack } => {
+            maintenance::register(state, *server, address, rack)
+        }
+        CommandKind::RetireServer { server } => maintenance::retire(state, *server),
+        CommandKind::ServerMode { server, change } => set_mode::change(state, *server, *change),
+        CommandKind::SetSetting { setting, value } => state.apply_setting(*setting, *value),
+        CommandKind::Rebalance(change) => state.apply_rebalance(*change),
+        CommandKind::ForgetSlices { slices } => maintenance::forget(state, slices),
+        CommandKind::MovePart { slice, index, source, target } => {
+            maintenance::move_part(state, *slice, *index, *source, *target)
+        }
+    };
+    state.update_grace_periods(command.time);
+    state.propagate();
+    Applied { reply, effects }
+}
+
+fn mutate(
+    state: &mut State,
+    (index, term): (u64, u64),
+    command: &Command,
+    request: &sessions::SessionRequest,
+    (op, caller, plan): (&Op, &Caller, Option<&Plan>),
+) -> Reply {
+    let (Command { time, region, deleted_max, .. }, session) = (command, request.session);
+    if waits_for_deletion(state, *deleted_max, (session, request.sequence), op) {
+        return Reply::HasToWait;
+    }
+    let ctx = ApplyContext { time: *time, region: *region, session, caller, new_inode: None, paths: None };
+    if state.is_partial() || plan.is_some() {
+        return groups::mutate(state, (index, term), request, &ctx, (op, plan.unwrap_or(&Plan::default())));
+    }
+    sessions::execute_once(state, index, request, |state| execute(state, &ctx, op))
+}
+
+/// Must this request wait for cuts to be deleted? A retry of an executed request never waits.
+pub fn waits_for_deletion(
+    state: &State,
+    cuts_max: u32,
+    (session, sequence): (SessionId, u64),
+    op: &Op,
+) -> bool {
+    data::has_to_wait(state, op, cuts_max) && sessions::answered(state, session, sequence).is_none()
+}
+
+pub fn execute(state: &mut State, ctx: &ApplyContext<'_>, op: &Op) -> Outcome {
+    flags::check_data_change(state, op)?;
+    match op {
+        Op::Mkdir { parent, name, mode, umasked, uid, gid } => {
+            create::directory(state, ctx, *parent, name, (*mode, *umasked, *uid, *gid))
+        }
+        Op::Create { parent, name, mode, umasked, uid, gid } => {
+            create::file(state, ctx, *parent, name, (*mode, *umasked, *uid, *gid))
+        }
+        Op::Symlink { parent, name, target, uid, gid } => {
+            create::symlink(state, ctx, *parent, name, target, (*uid, *gid))
+        }
+        Op::Mknod { parent, name, kind, mode, umasked, rdev, uid, gid } => {
+            create::node(state, ctx, *parent, name, (*kind, *rdev), (*mode, *umasked, *uid, *gid))
+        }
+        Op::Unlink { parent, name } => unlink::file(state, ctx, *parent, name),
+        Op::Rmdir { parent, name } => unlink::directory(state, ctx, *parent, name),
+        Op::Rename { source_parent, source_name, target_parent, target_name, mode } => {
+            let source = (*source_parent, source_name);
+            let target = (*target_parent, target_name);
+            rename::rename(state, ctx, source, target, *mode)
+        }
+        Op::Link { inode, parent, name } => link::link(state, ctx, *inode, *parent, name),
+        Op::SetAttr { inode, change } => attr::set(state, ctx, *inode, change),
+        Op::GrantSlices { inode, count } => data::grant(state, ctx, *inode, *count),
+        Op::AbandonSlices { slices } => data::abandon(state, ctx, slices),
+        Op::Commit { inode, slices, extents, mtime, terms } => {
+            data::commit(state, ctx, *inode, (slices, extents), (*mtime, terms))
+        }
+        Op::Compact { inode, replaced, slices, extents } => {
+            data::compact(state, ctx, *inode, replaced, (slices, extents))
+        }
+        Op::StoreInline { slice, places } => data::store_inline(state, ctx, slice, places),
+        Op::Punch { inode, offset, length } => data::punch(state, ctx, *inode, *offset, *length),
+        Op::Lengthen { inode, size } => data::lengthen(state, ctx, *inode, *size),
+        Op::CopyRange { source, source_offset, inode, offset, length } => {
+            data::copy_range(state, ctx, (*source, *source_offset), (*inode, *offset), *length)
+        }
+        Op::SetClass { inode, class } => data::set_class(state, ctx, *inode, *class),
+        Op::SetXattr { inode, name, value, mode } => set_xattr::set(state, ctx, *inode, name, (value, *mode)),
+        Op::RemoveXattr { inode, name } => set_xattr::remove(state, ctx, *inode, name),
+        Op::Lock { inode, lock } => locks::lock(state, ctx, *inode, lock),
+        Op::Unlock { inode, owner, range } => locks::unlock(state, ctx, *inode, *owner, *range),
+        Op::SetAccessTimes { times } => attr::set_access_times(state, times),
+        Op::SetFlags { inode, flags } => flags::set(state, ctx, *inode, *flags),
+        Op::SetQuota { directory, limits } => set_quota::set(state, ctx, *directory, *limits),
+    }
+}
+
+/// Changes an inode and returns its new attributes.
+pub(crate) fn update(state: &mut State, inode: InodeId, change: impl FnOnce(&mut Inode)) -> Outcome {
+    state.change_inode(inode, change).map(|record| Answer::Attr(record.attr(inode))).ok_or(Refusal::Stale)
+}
+
+/// Updates a directory's times and version after its entries changed, and adds `links` to its link count.
+pub(crate) fn touch(state: &mut State, ctx: &ApplyContext<'_>, directory: InodeId, links: i32) {
+    let changed = state.inodes.change(&directory, |inode| {
+        inode.mtime = ctx.time;
+        inode.changed(ctx.time);
+        // At least two links: `.` and the entry in the parent.
+        inode.links = inode.links.saturating_add_signed(links).max(2);
+    });
+    assert!(changed.is_some(), "{directory:?} must exist");
+}
+
+/// Allocates a replica id. A retry with the server's last nonce gets the same id.
+fn allot_replica(state: &mut State, server: ServerId, nonce: [u8; 16]) -> Reply {
+    if let Some((last, replica)) = state.allocated_replica(server)
+        && last == nonce
+    {
+        return Reply::Replica { replica };
+    }
+    let replica = state.allocate_replica();
+    state.replicas.insert(server, AllocatedReplica { nonce, replica });
+    Reply::Replica { replica }
+}

@@ -1,0 +1,158 @@
+//! Generations: prepares an older state to start a new group, after a restore or the loss of a majority. Pure.
+//!
+//! The lost history has issued IDs that the state does not know. Parts with those IDs are still on the chunk servers,
+//! and old clients still use them. So all counters jump ahead. The jump follows the wall clock, because the same state
+//! may be restored twice, and the second group must not repeat the IDs of the first.
+//!
+//! The skipped slice IDs count as forgotten, so the inventory scan deletes their parts.
+
+use crate::{Counter, Reader, Sink, SliceCounter, State, StateRecord, StateTable, hosts, sessions};
+use mooseng_core::id::{ReplicaId, SLOTS, SessionId};
+use mooseng_core::plant;
+use mooseng_core::time::{Stamp, WallTime};
+
+/// 2024-01-01 in milliseconds since 1970.
+const EPOCH_MS: u64 = 1_704_067_200_000;
+/// Between two restores, no counter may advance faster than this on average. The 44 bits of an ID last for 69 years.
+const IDS_PER_MS: u64 = 8;
+/// The end of the inode and slice counters.
+const COUNTER_END: u64 = 1 << 44;
+/// Server numbers jump by this, and by one for each second since the state's last change.
+const SERVERS_SKIPPED_MIN: u64 = 1_000;
+/// A session number that is this far beyond the counter is from a later generation.
+pub const SESSIONS_AHEAD_MIN: u64 = 1 << 16;
+
+pub const GROUPS_REPLACED: &str =
+    "a restore has replaced the groups of this server; empty its data directory";
+
+/// The only record of its table. A cluster that was never restored has none.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Generation {
+    /// When the group started, in milliseconds since 1970.
+    number: u64,
+    first_session: u64,
+}
+
+impl StateRecord for Generation {
+    type Key = ();
+    const TABLE: u8 = 92;
+
+    fn put<S: Sink>(&self, (): &(), sink: &mut S) {
+        sink.u64(self.number);
+        sink.u64(self.first_session);
+    }
+
+    fn take(reader: &mut Reader<'_>) -> Result<((), Self), &'static str> {
+        Ok(((), Self { number: reader.count("generation")?, first_session: reader.count("first session")? }))
+    }
+}
+
+/// The generation that issued a session, compared to the state's.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum SessionOrigin {
+    Earlier,
+    Current,
+    Later,
+}
+
+impl State {
+    /// 0 unless the cluster was restored or recovered. Each new group has a higher one.
+    pub fn generation(&self) -> u64 {
+        self.generation.get(&()).map_or(0, |generation| generation.number)
+    }
+
+    /// Did an earlier generation issue this replica ID?
+    pub fn is_replaced(&self, replica: ReplicaId) -> bool {
+        replica.0 < self.generation().saturating_sub(EPOCH_MS).saturating_mul(IDS_PER_MS)
+    }
+
+    pub fn session_origin(&self, session: SessionId) -> SessionOrigin {
+        if self.generation.get(&()).is_some_and(|generation| session.0 < generation.first_session) {
+            plant!("mount-outlives-restore", SessionOrigin::Earlier, SessionOrigin::Current)
+        } else if session.0 >= self.scalars.next_session + SESSIONS_AHEAD_MIN {
+            SessionOrigin::Later
+        } else {
+            SessionOrigin::Current
+        }
+    }
+}
+
+/// Starts a new generation at the time `now`, and returns its number. Ends all sessions, and moves all counters and
+/// the log index beyond those of the lost history.
+pub fn advance(state: &mut State, now: WallTime) -> Result<u64, String> {
+    let number = u64::try_from(now.0 / 1_000_000).unwrap_or(0);
+    let floor = number.saturating_sub(EPOCH_MS) * IDS_PER_MS;
+    if number <= state.generation().max(EPOCH_MS) || floor >= COUNTER_END {
+        return Err("clock: this host's time is wrong, or before the cluster's last restore; set it".into());
+    }
+    let elapsed = number.saturating_sub(state.stamp().millis().max(EPOCH_MS)) * IDS_PER_MS;
+    let moved =
+        |next: u64| plant!("restore-jumps-by-a-constant", floor.max(next + elapsed), next + (1 << 32));
+    for session in state.sessions().collect::<Vec<_>>() {
+        sessions::end(state, session);
+    }
+    for slot in 0..SLOTS {
+        let next = state.counters.get(&slot).map_or(state.config.first_counter, |counter| counter.0);
+        state.counters.insert(slot, Counter(moved(next).min(COUNTER_END)));
+        let next = state.slice_counters.get(&slot).map_or(1, |counter| counter.0);
+        let next = plant!("restore-reissues-slice-ids", moved(next), next);
+        state.slice_counters.insert(slot, SliceCounter(next.min(COUNTER_END)));
+    }
+    hosts::after_new_group(state, SERVERS_SKIPPED_MIN + elapsed / IDS_PER_MS / 1_000);
+    // A server that repeats its request to join must not get its old replica ID.
+    state.replicas = StateTable::default();
+    let scalars = &mut state.scalars;
+    for counter in [&mut scalars.applied, &mut scalars.next_session, &mut scalars.next_replica] {
+        *counter = moved(*counter);
+    }
+    scalars.stamp = scalars.stamp.max(Stamp::new(number, 0));
+    state.generation.insert((), Generation { number, first_session: state.scalars.next_session });
+    Ok(number)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::command::{CommandKind, Reply};
+    use crate::fixtures::{apply_next, create};
+    use crate::image::{image, restore};
+    use crate::{StateConfig, check};
+    use mooseng_core::id::InodeId;
+
+    fn at_day(day: i64) -> WallTime {
+        WallTime((EPOCH_MS as i64 + day * 86_400_000) * 1_000_000)
+    }
+
+    fn open_session(state: &mut State) -> SessionId {
+        match apply_next(state, CommandKind::OpenSession { nonce: [1; 16], caches: false }) {
+            Reply::Session { session } => session,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    #[test]
+    fn sessions_of_other_generations_are_recognized() {
+        let mut old = State::new(StateConfig::default());
+        let session = open_session(&mut old);
+        create(&mut old, InodeId::ROOT, "file");
+        let mut new = old.clone();
+        let generation = advance(&mut new, at_day(900)).unwrap();
+        let mut new = restore(image(&new)).unwrap();
+        assert_eq!((check(&new), new.generation(), new.sessions_count()), (Ok(()), generation, 0));
+        let later = open_session(&mut new);
+        let origins = |state: &State| [session, later].map(|session| state.session_origin(session));
+        assert_eq!(origins(&old), [SessionOrigin::Current, SessionOrigin::Later]);
+        assert_eq!(origins(&new), [SessionOrigin::Earlier, SessionOrigin::Current]);
+    }
+
+    #[test]
+    fn a_wrong_clock_is_refused_and_changes_nothing() {
+        let mut state = State::new(StateConfig::default());
+        advance(&mut state, at_day(900)).unwrap();
+        let hash = state.hash();
+        for time in [WallTime(-1), at_day(-1), at_day(899), at_day(900), at_day(70 * 366)] {
+            assert!(advance(&mut state, time).is_err_and(|line| line.starts_with("clock:")), "{time:?}");
+        }
+        assert_eq!(state.hash(), hash);
+    }
+}

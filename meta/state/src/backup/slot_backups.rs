@@ -1,0 +1,88 @@
+//! Which slices the backups of several groups need. Each slot has its own record, which moves with it.
+//!
+//! A backup is named by the root group's log index of its `Begin`, and only the root group knows its stage. The other
+//! groups hold its slices from its [cut](mooseng_meta_server::backup::barrier) until they learn that it has ended.
+
+use crate::store::field::keyed_records;
+use crate::{State, fields};
+use mooseng_core::id::SliceId;
+use mooseng_core::plant;
+use std::collections::BTreeMap;
+
+/// The next slice counter of a slot at the cut of each backup.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(crate) struct SlotBackups(BTreeMap<u64, u64>);
+
+fields!(struct SlotBackups { 0 });
+keyed_records! { 145 => SlotBackups: u16, }
+
+/// The backups whose data are held, according to one state of the root group.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct HeldBackups {
+    /// The log index of that state. It says nothing about later backups.
+    pub map_index: u64,
+    /// The first and the last backup of each range.
+    pub ranges: BTreeMap<u64, u64>,
+}
+
+fields!(struct HeldBackups { map_index, ranges });
+
+impl HeldBackups {
+    fn has_ended(&self, backup: u64) -> bool {
+        plant!("later-backup-taken-for-ended", backup <= self.map_index, true)
+            && !self.ranges.iter().any(|(first, last)| (*first..=*last).contains(&backup))
+    }
+}
+
+impl State {
+    /// Holds the slices that this group has granted so far.
+    pub(crate) fn cut_backup(&mut self, backup: u64) {
+        for (slot, next) in self.slice_counters.clone().iter() {
+            self.add_slot_backup(*slot, backup, next.0);
+        }
+    }
+
+    pub(super) fn add_slot_backup(&mut self, slot: u16, backup: u64, counter: u64) {
+        let mut record = self.slot_backups.get(&slot).cloned().unwrap_or_default();
+        record.0.insert(backup, counter);
+        self.slot_backups.insert(slot, record);
+    }
+
+    /// Does the backup hold every slice that this state refers to?
+    pub fn is_held_by(&self, backup: u64) -> bool {
+        self.slice_counters
+            .iter()
+            .all(|(slot, next)| self.backups_of(*slot).any(|one| one == (backup, next.0)))
+    }
+
+    fn backups_of(&self, slot: u16) -> impl Iterator<Item = (u64, u64)> {
+        let record = self.slot_backups.get(&slot);
+        record.into_iter().flat_map(|record| &record.0).map(|(backup, counter)| (*backup, *counter))
+    }
+
+    /// A log index of the root group after all backups that have reached the slice's slot, and after no other.
+    pub(super) fn index_after_backups(&self, slice: SliceId) -> u64 {
+        self.backups_of(slice.slot().get()).last().map_or(0, |(backup, _)| backup.saturating_add(1))
+    }
+
+    pub(super) fn is_needed_by_slot(&self, slice: SliceId, released: u64) -> bool {
+        self.backups_of(slice.slot().get())
+            .any(|(backup, counter)| slice.counter() < counter && released > backup)
+    }
+
+    pub fn has_ended_backups(&self, held: &HeldBackups) -> bool {
+        self.slot_backups.iter().flat_map(|(_, record)| record.0.keys()).any(|backup| held.has_ended(*backup))
+    }
+
+    pub(crate) fn end_backups(&mut self, held: &HeldBackups) {
+        for (slot, record) in self.slot_backups.clone().iter() {
+            let mut kept = record.clone();
+            kept.0.retain(|backup, _| !held.has_ended(*backup));
+            if kept.0.is_empty() {
+                self.slot_backups.remove(slot);
+            } else if kept != *record {
+                self.slot_backups.insert(*slot, kept);
+            }
+        }
+    }
+}

@@ -1,0 +1,280 @@
+//! Checks the invariants of a shard's state (guarantee G8), for oracles, tests and operators. It scans
+//! everything, so it is too slow for the request path.
+
+mod data;
+pub(crate) mod union;
+
+pub use union::union;
+
+use crate::namespace::entry;
+use crate::{EntryKey, EntryRecord, Inode, State, SymlinkTarget};
+use mooseng_core::id::InodeId;
+use mooseng_core::namespace::FileKind;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Max defects listed.
+const DEFECTS_MAX: usize = 100_000;
+
+/// Checks every invariant:
+///
+/// - every entry refers to an inode of the recorded kind, is in an existing directory, and has a cookie
+///   that matches its hash; no directory has duplicate names;
+/// - a file has as many links as names, and is an orphan if it has none; every directory except the root
+///   has one name, in its recorded parent; a directory has two more links than subdirectories;
+/// - a symlink's size is the length of its target, and only symlinks have targets;
+/// - every directory is reachable from the root exactly once: no cycles, no orphans;
+/// - extents belong to regular files, fit in the file and the slice, and do not overlap;
+///   every slice is live, pending (for an existing session), garbage or forgotten; a live slice counts
+///   its extents, or is held for a backup; an inline slice has its data in the state;
+/// - each ACL belongs to an inode, whose summary matches it;
+/// - the totals of each directory match its entries; a grace period runs exactly while its soft limit is exceeded;
+/// - locks that conflict have one owner; their inode and their session exist;
+/// - no counter will reuse an id; every cached reply belongs to a session and is within its window;
+/// - the incremental hash equals the recomputed hash.
+///
+/// In one of several groups, names and their inodes may be apart. [`union`] checks what no single state shows.
+pub fn check(state: &State) -> Result<(), String> {
+    defects(state).into_iter().next().map_or(Ok(()), |defect| Err(defect.text))
+}
+
+/// A broken invariant.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Defect {
+    /// The inode that it affects. For an entry, this is its directory.
+    pub inode: Option<InodeId>,
+    pub text: String,
+}
+
+#[derive(Default)]
+struct Defects(Vec<Defect>);
+
+impl Defects {
+    fn add(&mut self, inode: impl Into<Option<InodeId>>, result: Result<(), String>) {
+        if let (Err(text), true) = (result, self.0.len() < DEFECTS_MAX) {
+            self.0.push(Defect { inode: inode.into(), text });
+        }
+    }
+}
+
+/// Like [`check`], but goes on after a defect. It lists each broken entry, inode and extent, and the first defect of
+/// every other kind.
+pub fn defects(state: &State) -> Vec<Defect> {
+    let mut defects = Defects::default();
+    defects.add(None, state.check_tables());
+    if !defects.0.is_empty() {
+        return defects.0;
+    }
+    if state.hash() != state.hash_from_scratch() {
+        defects.add(None, Err("the incremental hash differs from the recomputed hash".into()));
+    }
+    check_namespace(state, &mut defects);
+    for check in [check_owners, check_locks, check_targets, check_reachable, check_counters, check_sessions] {
+        defects.add(None, check(state));
+    }
+    defects.add(None, state.check_acls());
+    defects.add(None, state.check_intents());
+    defects.add(None, state.check_slot_records());
+    data::check_extents(state, &mut defects);
+    defects.add(None, data::check_inline(state));
+    defects.add(None, data::check_slices(state));
+    // Any other defect of the tree would show here again.
+    if defects.0.is_empty() {
+        defects.add(
+            None,
+            state.check_totals().and_then(|()| state.check_quota_use()).and_then(|()| state.check_quotas()),
+        );
+    }
+    defects.0
+}
+
+fn check_namespace(state: &State, defects: &mut Defects) {
+    let counts = check_entries(state, defects);
+    for (id, record) in state.inodes.iter() {
+        defects.add(*id, check_inode(state, *id, record, counts.get(id).unwrap_or(&LinkCounts::default())));
+    }
+}
+
+/// Checks that orphans and extended attributes have an inode.
+fn check_owners(state: &State) -> Result<(), String> {
+    if let Some((id, _)) = state.orphans.iter().find(|(id, _)| state.inodes.get(id).is_none()) {
+        return Err(format!("the orphan {id:?} does not exist"));
+    }
+    if let Some((key, _)) = state.xattrs.iter().find(|(key, _)| state.inodes.get(&key.inode).is_none()) {
+        return Err(format!("{:?} has an extended attribute and does not exist", key.inode));
+    }
+    Ok(())
+}
+
+/// An inode's links, as counted from the directory entries.
+#[derive(Default)]
+struct LinkCounts {
+    names: u32,
+    /// The directory of its last name.
+    parent: Option<InodeId>,
+    subdirectories: u32,
+}
+
+fn check_entries(state: &State, defects: &mut Defects) -> BTreeMap<InodeId, LinkCounts> {
+    let mut counts: BTreeMap<InodeId, LinkCounts> = BTreeMap::new();
+    let mut names = BTreeSet::new();
+    let mut count_entry = |EntryKey { directory, cookie }: EntryKey, entry: &EntryRecord| {
+        let name = String::from_utf8_lossy(entry.name());
+        let error = |what: &str| Err(format!("{name:?} in {directory:?}: {what}"));
+        // The entries of a directory are adjacent.
+        if names.first().is_some_and(|(other, _)| *other != directory) {
+            names.clear();
+        }
+        if !names.insert((directory, entry.name().to_vec())) {
+            return error("duplicate name");
+        }
+        if !entry::bucket(entry.name(), state.config.name_hash_bits).contains(&cookie) {
+            return error("the cookie does not match the name's hash");
+        }
+        let Some(parent) = state.inodes.get(&directory) else { return error("the directory does not exist") };
+        if !parent.is_directory() {
+            return error("not a directory");
+        }
+        let inode = entry.inode();
+        match state.inodes.get(&inode) {
+            None if state.owns(inode) => return error("dangling entry"),
+            Some(record) if record.kind != entry.kind() => return error("the kind differs from the inode's"),
+            _ => {}
+        }
+        let count = counts.entry(inode).or_default();
+        count.names += 1;
+        count.parent = Some(directory);
+        counts.entry(directory).or_default().subdirectories += u32::from(entry.kind() == FileKind::Directory);
+        Ok(())
+    };
+    state.entries.iter().for_each(|(key, entry)| defects.add(key.directory, count_entry(*key, entry)));
+    counts
+}
+
+fn check_inode(state: &State, id: InodeId, record: &Inode, count: &LinkCounts) -> Result<(), String> {
+    let (names, links) = (count.names, record.links);
+    if !state.owns(id) {
+        return Err(format!("{id:?} belongs to another group"));
+    }
+    // Other groups may have further names.
+    let may_be_part_of = |expected: u32| state.is_partial() && names <= expected;
+    if !record.is_directory() {
+        if (names != links && !may_be_part_of(links)) || (links == 0) != state.orphans.get(&id).is_some() {
+            return Err(format!("{id:?}: a file with {names} names has {links} links"));
+        }
+        return Ok(());
+    }
+    if id == InodeId::ROOT {
+        if names != 0 || record.parent() != InodeId::ROOT {
+            return Err(format!("the root directory has {names} names, parent {:?}", record.parent()));
+        }
+    } else if (names != 1 || count.parent != Some(record.parent())) && !may_be_part_of(1) {
+        let (parent, in_directory) = (record.parent(), count.parent);
+        return Err(format!(
+            "{id:?}: a directory with {names} names, in {in_directory:?}, has parent {parent:?}"
+        ));
+    }
+    if links != 2 + count.subdirectories {
+        return Err(format!("{id:?}: {} subdirectories, but {links} links", count.subdirectories));
+    }
+    Ok(())
+}
+
+/// Checks that no two owners hold conflicting locks, and that each lock's inode and session exist.
+fn check_locks(state: &State) -> Result<(), String> {
+    for (inode, session, lock) in state.locks() {
+        if state.inodes.get(&inode).is_none() || state.sessions.get(&session).is_none() {
+            return Err(format!("{inode:?} is locked by {session:?}, and one of them does not exist"));
+        }
+        if let Some((other, _)) = state.conflicting_lock(inode, session, &lock) {
+            return Err(format!(
+                "{inode:?} is locked by {session:?} and {other:?}, and their locks conflict"
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// Checks that every symlink has a target as long as its size, and that no other inode has one.
+fn check_targets(state: &State) -> Result<(), String> {
+    for (id, record) in state.inodes.iter().filter(|(_, record)| record.kind == FileKind::Symlink) {
+        if state.targets.get(id).map(SymlinkTarget::len) != Some(record.size()) {
+            return Err(format!("{id:?}: the symlink's size differs from its target's length"));
+        }
+    }
+    let links = state.inodes.iter().filter(|(_, record)| record.kind == FileKind::Symlink).count();
+    if links != state.targets.len() {
+        return Err(format!("{} targets for {links} symbolic links", state.targets.len()));
+    }
+    Ok(())
+}
+
+fn check_reachable(state: &State) -> Result<(), String> {
+    if state.is_partial() {
+        return Ok(());
+    }
+    let directories = state.inodes.iter().filter(|(_, record)| record.is_directory()).count();
+    let mut reached = BTreeSet::from([InodeId::ROOT]);
+    let mut stack = vec![InodeId::ROOT];
+    while let Some(directory) = stack.pop() {
+        for (_, entry) in state.entries_after(directory, 0) {
+            let inode = entry.inode();
+            if state.inodes.get(&inode).is_some_and(|record| record.is_directory()) {
+                if !reached.insert(inode) {
+                    return Err(format!("{inode:?} is reached twice"));
+                }
+                stack.push(inode);
+            }
+        }
+    }
+    if reached.len() != directories {
+        return Err(format!("{directories} directories, but {} are reachable from the root", reached.len()));
+    }
+    Ok(())
+}
+
+fn check_counters(state: &State) -> Result<(), String> {
+    for (id, _) in
+        state.inodes.iter().filter(|(id, _)| **id != InodeId::ROOT && state.owns_slot(id.birth_slot()))
+    {
+        let next = state.counters.get(&id.birth_slot().get()).map_or(0, |counter| counter.0);
+        if id.counter() >= next {
+            return Err(format!("{id:?} exists, but its slot's next counter is {next}"));
+        }
+    }
+    if let Some((server, record)) =
+        state.replicas.iter().find(|(_, record)| record.replica.0 >= state.scalars.next_replica)
+    {
+        return Err(format!("{server:?} has {:?}, which will be allocated again", record.replica));
+    }
+    Ok(())
+}
+
+fn check_sessions(state: &State) -> Result<(), String> {
+    if state.sessions.len() != state.nonces.len() {
+        return Err("a session without its nonce, or a nonce without its session".into());
+    }
+    for (id, session) in state.sessions.iter() {
+        if id.0 >= state.scalars.next_session {
+            return Err(format!("{id:?} exists, and will be allocated again"));
+        }
+        if state.nonces.get(&session.nonce) != Some(id) {
+            return Err(format!("{id:?} is missing from the nonce index"));
+        }
+    }
+    if let Some((id, _)) = state.caching.iter().find(|(id, _)| state.sessions.get(id).is_none()) {
+        return Err(format!("{id:?} is marked as caching but does not exist"));
+    }
+    for (key, cached) in state.answers.iter() {
+        let Some(session) = state.sessions.get(&key.session) else {
+            return Err(format!("a cached reply of {:?}, which does not exist", key.session));
+        };
+        let within = key.sequence.checked_sub(session.low_water);
+        if within.is_none_or(|ahead| ahead >= state.config.session_window) {
+            return Err(format!("{:?} caches reply {} outside its window", key.session, key.sequence));
+        }
+        if cached.index > state.scalars.applied {
+            return Err(format!("{:?} has a cached reply beyond the applied index", key.session));
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,9 @@
+//! What the state knows about chunk servers, and what the operator has ordered for them.
+
+pub(crate) mod mode;
+pub(crate) mod mode_command;
+mod part_bytes;
+pub(crate) mod rebalance;
+pub(crate) mod rebalance_command;
+pub(crate) mod record;
+pub(crate) mod set_mode;

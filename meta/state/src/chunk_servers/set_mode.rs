@@ -1,0 +1,66 @@
+//! Drains, maintains and retires chunk servers. [`mooseng_meta_maintenance::repair`] acts on the resulting records.
+
+use crate::command::{ModeChange, Reply};
+use crate::{Maintenance, ServerMode, State};
+use mooseng_core::id::{GroupId, ServerId};
+use mooseng_core::namespace::Refusal;
+use mooseng_core::plant;
+use mooseng_core::setting::Drain;
+
+/// Max servers with a record. Nearly all of them are retired.
+const MODES_MAX: usize = 100_000;
+
+pub(crate) fn change(state: &mut State, server: ServerId, change: ModeChange) -> Reply {
+    match changed_mode(state, server, change) {
+        Ok(mode) => {
+            state.set_server_mode(server, mode);
+            if mode.is_retired {
+                state.chunk_servers.remove(&server);
+            }
+            Reply::Done
+        }
+        Err(refusal) => Reply::Refused(refusal),
+    }
+}
+
+fn changed_mode(state: &State, server: ServerId, change: ModeChange) -> Result<ServerMode, Refusal> {
+    let (mode, index) = (state.server_mode(server), state.applied());
+    if state.server_modes.get(&server).is_none() && state.server_modes.len() >= MODES_MAX {
+        return Err(Refusal::NoSpace);
+    }
+    let maintained = |left_ms| ServerMode {
+        maintenance: (left_ms > 0).then_some(Maintenance { since: index, left_ms }),
+        ..mode
+    };
+    let retired = ServerMode { is_retired: true, changed: index, ..ServerMode::default() };
+    match change {
+        ModeChange::Retire { .. } | ModeChange::RetireByForce if mode.is_retired => Ok(mode),
+        ModeChange::RetireByForce => Ok(retired),
+        _ if state.chunk_server(server).is_none() => Err(Refusal::NotFound),
+        ModeChange::Drain(Drain::Off) => {
+            Ok(plant!("drain-not-cancelled", ServerMode { drain: Drain::Off, changed: 0, ..mode }, mode))
+        }
+        ModeChange::Drain(drain) => Ok(ServerMode { drain, changed: index, ..mode }),
+        ModeChange::Maintain { duration_ms } => Ok(maintained(duration_ms)),
+        ModeChange::CountDown(Maintenance { since, left_ms }) => match mode.maintenance {
+            Some(current) if current.since == since => Ok(maintained(left_ms)),
+            _ => Err(Refusal::Conflict),
+        },
+        ModeChange::Seal { .. } if state.group() == GroupId::ROOT => Ok(ServerMode { sealed: index, ..mode }),
+        ModeChange::Seal { since } => Ok(ServerMode { sealed: mode.sealed.max(since), ..mode }),
+        ModeChange::Unseal { map_index }
+            if plant!("late-unseal-ends-a-new-seal", map_index < mode.sealed, false) =>
+        {
+            Err(Refusal::Conflict)
+        }
+        ModeChange::Unseal { .. } => {
+            Ok(ServerMode { sealed: 0, changed: if mode.is_draining() { index } else { 0 }, ..mode })
+        }
+        ModeChange::Retire { checked } => {
+            let mut relevant =
+                state.server_modes().filter(|(other, mode)| *other == server || mode.is_retired);
+            let is_checked = mode.is_draining() && relevant.all(|(_, mode)| mode.changed <= checked);
+            if is_checked { Ok(retired) } else { Err(Refusal::Conflict) }
+        }
+    }
+}

@@ -1,0 +1,110 @@
+//! Commit and compact: both add new slices to a file.
+
+use super::{check_file, clear, rules};
+use crate::State;
+use crate::apply::{ApplyContext, update};
+use crate::namespace::permission;
+use mooseng_core::extent::{COMMIT_EXTENTS_MAX, ranges};
+use mooseng_core::id::InodeId;
+use mooseng_core::namespace::{Answer, CommitTerms, FileExtent, NewSlice, Outcome, Refusal, without_set_id};
+use mooseng_core::time::WallTime;
+use mooseng_core::{plant, probe};
+
+/// Adds written slices to a file.
+///
+/// Refusals, in order: no such file, invalid arguments, slice not pending for this session, too few parts,
+/// file version mismatch, quota exceeded.
+pub(crate) fn commit(
+    state: &mut State,
+    ctx: &ApplyContext<'_>,
+    inode: InodeId,
+    (slices, extents): (&[NewSlice], &[FileExtent]),
+    (mtime, terms): (WallTime, &CommitTerms),
+) -> Outcome {
+    let attr = check_file(state, inode)?;
+    rules::check(state, ctx.session, inode, slices, extents)?;
+    if extents.len() > state.config.commit_extents_max as usize {
+        return Err(Refusal::Invalid);
+    }
+    let extents = &rules::placed(extents, attr.size, terms.append)?[..];
+    if terms.version.is_some_and(|version| version != attr.version) {
+        probe!("a file changed after a lost session wrote to it");
+        plant!("fence-not-checked", return Err(Refusal::Conflict), ());
+    }
+    let end = extents.iter().map(FileExtent::end).max().unwrap_or(0);
+    plant!("commit-ignores-quota", state.check_size(inode, end, ctx.time)?, ());
+    let (cleared, added) = overlay(state, inode, slices, extents);
+    update(state, inode, |record| {
+        record.set_covered((record.covered() + added).saturating_sub(cleared));
+        record.set_size(record.size().max(end));
+        record.mtime = mtime;
+        record.mode = permission::written_mode(ctx.caller, record.mode);
+        if terms.clear_set_id {
+            record.mode = plant!("write-keeps-set-uid", without_set_id(record.mode), record.mode);
+        }
+        // ctime is the write's time, like mtime. If the writer's clock is behind, ctime must still change.
+        let time = if mtime >= record.ctime { mtime } else { ctx.time };
+        record.changed(time);
+    })
+}
+
+/// Points extents at the new slices that their bytes were copied to. Skips ranges that were overwritten,
+/// truncated or punched since the copy. An unused new slice becomes garbage.
+pub(crate) fn compact(
+    state: &mut State,
+    ctx: &ApplyContext<'_>,
+    inode: InodeId,
+    replaced: &[FileExtent],
+    (slices, extents): (&[NewSlice], &[FileExtent]),
+) -> Outcome {
+    check_file(state, inode)?;
+    rules::check(state, ctx.session, inode, slices, extents)?;
+    let same_ranges = ranges(replaced).is_some_and(|replaced| Some(replaced) == ranges(extents));
+    if replaced.len() > COMMIT_EXTENTS_MAX || !same_ranges || slices.iter().any(NewSlice::is_inline) {
+        return Err(Refusal::Invalid);
+    }
+    let unchanged = state.unchanged_extents(inode, replaced);
+    if unchanged != replaced {
+        probe!("a range changed during its compaction");
+    }
+    slices.iter().for_each(|info| state.make_live(info));
+    let mut new = extents.iter().peekable();
+    for (from, to) in ranges(&unchanged).unwrap_or_default() {
+        clear(state, inode, from, to);
+        while new
+            .next_if(|extent| {
+                plant!("compaction-skips-straddling-extent", extent.end() <= from, extent.offset < from)
+            })
+            .is_some()
+        {}
+        for extent in new.clone().take_while(|extent| extent.offset < to) {
+            extent.clipped(from, to).iter().for_each(|part| state.insert_extent(inode, part));
+        }
+    }
+    slices.iter().for_each(|info| state.release(info.slice));
+    state.attr(inode).map(Answer::Attr).ok_or(Refusal::Stale)
+}
+
+/// Inserts extents of new slices in order, each replacing the data it overlaps. Returns the bytes replaced
+/// (including those of earlier `extents`) and the bytes added.
+pub(super) fn overlay(
+    state: &mut State,
+    inode: InodeId,
+    slices: &[NewSlice],
+    extents: &[FileExtent],
+) -> (u64, u64) {
+    let (mut cleared, mut added) = (0, 0);
+    slices.iter().for_each(|info| state.make_live(info));
+    for extent in extents {
+        let (from, to) = (extent.offset, extent.end());
+        if plant!("map-order-oldest-on-top", false, state.extents_in(inode, from, to).next().is_some()) {
+            continue;
+        }
+        cleared += clear(state, inode, from, to);
+        state.insert_extent(inode, extent);
+        added += u64::from(extent.length);
+    }
+    // Drop the temporary references. This frees any slice that the same commit fully overwrote.
+    slices.iter().for_each(|info| state.release(info.slice));
+    (cleared, added)
+}

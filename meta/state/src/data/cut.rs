@@ -1,0 +1,280 @@
+//! Cuts: ranges of files whose extents are hidden and still have to be deleted.
+//!
+//! One log entry deletes a limited number of extents. If a removal, truncation, hole punch or overwrite
+//! affects more, a cut records the rest for later entries. Reads do not see these extents.
+//!
+//! ```text
+//!   extents, by their ends    5    9    12    20    31    40    55
+//!   a cut                          (9 .................. 40)           hides 12, 20 and 31
+//! ```
+//!
+//! Extents that end exactly at a border of the cut are not hidden, so a new extent that covers the whole
+//! range is visible. Cuts of a file never overlap. Cuts outlive a removed file.
+
+use super::extent_table::{ExtentTable, Extents};
+use crate::namespace::inode::take_id;
+use crate::store::record::{Reader, Sink, StateRecord};
+use crate::store::tree::Walk;
+use crate::{ExtentKey, ExtentRecord, State};
+use mooseng_core::id::{InodeId, SliceId};
+use mooseng_core::namespace::FileExtent;
+use mooseng_core::{plant, probe};
+
+/// A hidden range, keyed by its inode and its end.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Cut {
+    pub(crate) from: u64,
+}
+
+impl Cut {
+    /// Does this cut, whose key is `border`, hide the extent with this key?
+    fn hides(self, border: ExtentKey, extent: ExtentKey) -> bool {
+        border.inode == extent.inode && self.from < extent.end && extent.end < border.end
+    }
+}
+
+impl StateRecord for Cut {
+    type Key = ExtentKey;
+    const TABLE: u8 = 20;
+
+    fn put<S: Sink>(&self, key: &ExtentKey, sink: &mut S) {
+        sink.u64(key.inode.raw());
+        sink.u64(self.from);
+        sink.u64(key.end);
+    }
+
+    fn take(reader: &mut Reader<'_>) -> Result<(ExtentKey, Self), &'static str> {
+        let inode = take_id(reader, "inode of a cut")?;
+        let from = reader.u64("start of a cut")?;
+        let end = reader.u64("end of a cut")?;
+        if from >= end { Err("end of a cut") } else { Ok((ExtentKey { inode, end }, Self { from })) }
+    }
+}
+
+/// Iterates over visible extents, skipping those that cuts hide.
+pub(super) struct VisibleExtents<'a> {
+    extents: &'a ExtentTable,
+    walk: Extents<'a>,
+    cuts: Walk<'a, ExtentKey, Cut>,
+    /// The first cut that ends after the last extent.
+    cut: Option<(&'a ExtentKey, &'a Cut)>,
+}
+
+impl<'a> VisibleExtents<'a> {
+    pub(super) fn all(state: &'a State) -> Self {
+        Self::walk(state, state.extents.iter(), state.cuts.iter())
+    }
+
+    pub(super) fn from(state: &'a State, first: &ExtentKey) -> Self {
+        Self::walk(state, state.extents.iter_from(first), state.cuts.iter_from(first))
+    }
+
+    fn walk(state: &'a State, walk: Extents<'a>, mut cuts: Walk<'a, ExtentKey, Cut>) -> Self {
+        let cut = cuts.next();
+        Self { extents: &state.extents, walk, cuts, cut }
+    }
+}
+
+impl Iterator for VisibleExtents<'_> {
+    type Item = (ExtentKey, ExtentRecord);
+
+    fn next(&mut self) -> Option<Self::Item> {
+        loop {
+            let (key, extent) = self.walk.next()?;
+            while self.cut.is_some_and(|(border, _)| *border <= key) {
+                self.cut = self.cuts.next();
+            }
+            match self.cut {
+                Some((border, cut)) if cut.hides(*border, key) => self.walk = self.extents.iter_from(border),
+                _ => return Some((key, extent)),
+            }
+        }
+    }
+}
+
+impl State {
+    /// Are any cuts left to delete?
+    pub fn has_cuts(&self) -> bool {
+        plant!("collection-stops-halfway", self.cuts.len() > 0, crate::planted::has_cuts_in_files(self))
+    }
+
+    /// Does this file have `count` cuts or more?
+    pub(crate) fn has_cuts_at_least(&self, inode: InodeId, count: u32) -> bool {
+        self.has_cuts() && self.cuts_in(inode, 0, u64::MAX).take(count as usize).count() == count as usize
+    }
+
+    /// The slice and the length of each extent that is hidden and not deleted yet.
+    pub fn hidden_extents(&self) -> impl Iterator<Item = (SliceId, u32)> + '_ {
+        let cuts = self.cuts.iter();
+        cuts.flat_map(|(border, cut)| self.hidden(*border, *cut))
+            .map(|(_, extent)| (extent.slice, extent.length))
+    }
+
+    /// The extents that a cut hides, in order.
+    fn hidden(&self, border: ExtentKey, cut: Cut) -> impl Iterator<Item = (ExtentKey, ExtentRecord)> + '_ {
+        let first = ExtentKey { end: cut.from.saturating_add(1), ..border };
+        self.extents.iter_from(&first).take_while(move |(key, _)| *key < border)
+    }
+
+    /// The cuts of a file that overlap a range, in order.
+    pub(crate) fn cuts_in(
+        &self,
+        inode: InodeId,
+        from: u64,
+        to: u64,
+    ) -> impl Iterator<Item = (ExtentKey, Cut)> + '_ {
+        let walk = self.cuts.iter_from(&ExtentKey { inode, end: from.saturating_add(1) });
+        let walk = walk.map(|(border, cut)| (*border, *cut));
+        walk.take_while(move |(border, cut)| border.inode == inode && cut.from < to)
+    }
+
+    /// Removes a range from a file, but only hides most of its extents for later deletion. No extent may
+    /// cross the start of the range. Returns how many bytes extents covered in the range.
+    pub(crate) fn cut_later(&mut self, inode: InodeId, from: u64, to: u64) -> u64 {
+        let mut covered = 0;
+        // An extent that reaches to the end or beyond it would not be hidden.
+        let last = self.extents_in(inode, to.saturating_sub(1), to).next();
+        if let Some(last) = last {
+            assert!(last.offset >= from, "{last:?} reaches into {from}..{to}");
+            covered += last.clipped(from, to).map_or(0, |inside| u64::from(inside.length));
+            self.cut(inode, &last, from, to);
+        }
+        let hidden = self.visible_length(inode, from, to);
+        if hidden > 0 {
+            probe!("extents are left for later entries to delete");
+            self.hide(inode, from, to);
+        }
+        covered + hidden
+    }
+
+    /// The total length of the visible extents that end after `from`, up to `to`. Does not read each of them.
+    fn visible_length(&self, inode: InodeId, from: u64, to: u64) -> u64 {
+        let length = |from: u64, to| self.extents.length_between(inode, from.saturating_add(1), to);
+        let cuts = self.cuts_in(inode, from, to);
+        let hidden: u64 = cuts.map(|(border, cut)| length(cut.from.max(from), to.min(border.end - 1))).sum();
+        length(from, to) - hidden
+    }
+
+    /// Hides every extent that ends within the range. Merges overlapping cuts.
+    pub(crate) fn hide(&mut self, inode: InodeId, from: u64, to: u64) {
+        let overlapping: Vec<(ExtentKey, Cut)> = self.cuts_in(inode, from, to).collect();
+        let (mut start, mut end) = (from, to);
+        for (border, cut) in overlapping {
+            (start, end) =
+                (plant!("merged-cut-loses-its-start", start.min(cut.from), start), end.max(border.end));
+            self.cuts.remove(&border);
+            self.deletable = self.deletable.saturating_sub(1);
+        }
+        self.cuts.insert(ExtentKey { inode, end }, Cut { from: start });
+    }
+
+    /// Lets a new extent end at `end`: deletes a hidden extent with that key, and splits the cut there.
+    pub(super) fn split_cut_at(&mut self, inode: InodeId, end: u64) {
+        let key = ExtentKey { inode, end };
+        let Some((border, cut)) = self.cuts.first_from(&key).map(|(border, cut)| (*border, *cut)) else {
+            return;
+        };
+        if !cut.hides(border, key) {
+            return;
+        }
+        probe!("a write lies in a range that is still being cut out");
+        if let Some(extent) = self.extents.remove(&key) {
+            self.delete_hidden_extent(key, extent);
+        }
+        self.cuts.insert(key, cut);
+        self.cuts.insert(border, Cut { from: end });
+    }
+
+    /// Deletes hidden extents from the start of each cut, up to the command's deletion limit.
+    pub(crate) fn delete_hidden(&mut self) {
+        while self.deletable > 0
+            && let Some((border, cut)) = self.cuts.iter().next().map(|(border, cut)| (*border, *cut))
+        {
+            self.delete_in(border, cut);
+        }
+    }
+
+    /// Like [`Self::delete_hidden`], for one file.
+    pub(crate) fn delete_hidden_of(&mut self, inode: InodeId) {
+        while self.deletable > 0 {
+            let next = self.cuts_in(inode, 0, u64::MAX).next();
+            let Some((border, cut)) = next else { return };
+            self.delete_in(border, cut);
+        }
+    }
+
+    fn delete_in(&mut self, border: ExtentKey, cut: Cut) {
+        let mut from = cut.from;
+        while self.deletable > 0 {
+            self.deletable -= 1;
+            let next = self.hidden(border, Cut { from }).next();
+            let Some((key, extent)) = next else {
+                self.cuts.remove(&border);
+                return;
+            };
+            let removed = self.extents.remove(&key);
+            assert!(removed.is_some(), "it was just found");
+            self.delete_hidden_extent(key, extent);
+            from = key.end;
+        }
+        probe!("the rest of a cut is left for the next entry");
+        if plant!("cut-range-reappears", true, false) {
+            self.cuts.change(&border, |cut| cut.from = from);
+        } else {
+            self.cuts.remove(&border);
+        }
+    }
+
+    fn delete_hidden_extent(&mut self, key: ExtentKey, extent: ExtentRecord) {
+        self.unindex_inline(extent.slice, key);
+        self.adjust_referred(extent.slice, 0, extent.length);
+        self.release(extent.slice);
+    }
+
+    /// How many extents there are, hidden ones included.
+    pub fn extents_count(&self) -> usize {
+        self.extents.len()
+    }
+
+    /// All extents, including hidden ones.
+    pub(crate) fn all_extents(&self) -> impl Iterator<Item = (InodeId, FileExtent)> + '_ {
+        self.extents.iter().map(|(key, extent)| (key.inode, extent.ending_at(key.end)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::StateConfig;
+    use mooseng_core::plant::with_bug;
+
+    #[test]
+    fn a_merged_cut_covers_both_ranges() {
+        let inode = InodeId::from_raw(0x0452_5000_0000_0002).expect("a file");
+        let merged = |(from, to): (u64, u64)| {
+            let mut state = State::new(StateConfig::default());
+            state.hide(inode, 20, 50);
+            state.hide(inode, from, to);
+            let cuts = state.cuts_in(inode, 0, u64::MAX);
+            cuts.map(|(border, cut)| (cut.from, border.end)).collect::<Vec<_>>()
+        };
+        let ranges = [(10, 30), (30, 40), (30, 70), (10, 70)];
+        assert_eq!(ranges.map(merged), [[(10, 50)], [(20, 50)], [(20, 70)], [(10, 70)]]);
+        let planted = with_bug("merged-cut-loses-its-start", || merged((30, 70)));
+        assert_eq!(planted, [(30, 70)], "the planted bug takes effect");
+    }
+
+    /// The bytes match `docs/formats.md`.
+    #[test]
+    fn the_bytes_of_a_cut_are_pinned() {
+        let inode = InodeId::from_raw(0x0452_5000_0000_0002).expect("file 2 of region 1, slot 1317");
+        let (key, cut) = (ExtentKey { inode, end: u64::MAX }, Cut { from: 4_096 });
+        let mut bytes = Vec::new();
+        cut.put(&key, &mut bytes);
+        let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+        assert_eq!((Cut::TABLE, hex.as_str()), (0x14, "02000000005052040010000000000000ffffffffffffffff"));
+        assert_eq!(Cut::take(&mut Reader::new(&bytes)), Ok((key, cut)));
+        bytes[8..].fill(9);
+        assert_eq!(Cut::take(&mut Reader::new(&bytes)), Err("end of a cut"));
+    }
+}

@@ -1,0 +1,148 @@
+//! Inline slices, whose data is in the state. A small synchronous write commits sooner if it need not be
+//! stored on chunk servers first. Workers move the data there within seconds.
+//!
+//! The extents that refer to an inline slice are indexed by slice id, so they can all be moved to another
+//! slice, whichever files they are in.
+
+use super::slice::take_slice;
+use crate::store::record::{Reader, Sink, StateRecord};
+use crate::{ExtentKey, ExtentRecord, State};
+use bytes::Bytes;
+use mooseng_core::extent::INLINE_BYTES_MAX;
+use mooseng_core::id::{InodeId, SliceId};
+use mooseng_core::plant;
+
+/// Budget overhead per inline slice. Without it, many small slices would use much more memory than the
+/// budget.
+pub const INLINE_RECORD_BYTES: u64 = 256;
+
+/// The bytes of an inline slice.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Inline {
+    /// The index at which it was committed.
+    pub(crate) index: u64,
+    pub(crate) bytes: Bytes,
+}
+
+impl StateRecord for Inline {
+    type Key = SliceId;
+    const TABLE: u8 = 21;
+
+    fn put<S: Sink>(&self, key: &SliceId, sink: &mut S) {
+        sink.u64(key.raw());
+        sink.u64(self.index);
+        sink.long(&self.bytes);
+    }
+
+    fn take(reader: &mut Reader<'_>) -> Result<(SliceId, Self), &'static str> {
+        let slice = take_slice(reader)?;
+        let index = reader.count("index of an inline slice")?;
+        let bytes = reader.long("bytes of an inline slice")?;
+        if bytes.is_empty() || bytes.len() > INLINE_BYTES_MAX as usize {
+            return Err("bytes of an inline slice");
+        }
+        Ok((slice, Self { index, bytes: Bytes::copy_from_slice(bytes) }))
+    }
+}
+
+impl State {
+    /// How much of their budget inline slices use.
+    pub fn inline_memory(&self) -> u64 {
+        self.usage.inline + INLINE_RECORD_BYTES * self.inline.len() as u64
+    }
+
+    /// The inline slices starting at `from`, each with the index at which it was committed.
+    pub fn inline_from(&self, from: Option<SliceId>) -> impl Iterator<Item = (SliceId, u64)> + '_ {
+        self.inline.iter_starting(from.as_ref()).map(|(slice, record)| (*slice, record.index))
+    }
+
+    /// A file that refers to an inline slice.
+    pub fn file_of_inline(&self, slice: SliceId) -> Option<InodeId> {
+        self.extents_of_inline(slice).map(|key| key.inode).find(|inode| self.inodes.get(inode).is_some())
+    }
+
+    pub(super) fn extents_of_inline(&self, slice: SliceId) -> impl Iterator<Item = ExtentKey> + '_ {
+        let first = ExtentKey { inode: InodeId::default(), end: 0 };
+        let walk = self.inline_extents.iter_from(&(slice, first));
+        walk.take_while(move |((of, _), ())| *of == slice).map(|((_, key), ())| *key)
+    }
+
+    /// Stores the data of a newly committed slice. It is copied, or it would keep the whole log entry in
+    /// memory.
+    pub(super) fn insert_inline(&mut self, slice: SliceId, bytes: &[u8]) {
+        self.usage.inline += bytes.len() as u64;
+        let record = Inline { index: self.scalars.applied, bytes: Bytes::copy_from_slice(bytes) };
+        let before = self.inline.insert(slice, record);
+        assert!(before.is_none(), "{slice:?} was committed twice");
+    }
+
+    /// Drops the data of an unreferenced inline slice.
+    pub(super) fn drop_inline(&mut self, slice: SliceId) {
+        let bytes = self.inline.remove(&slice).map_or(0, |record| record.bytes.len() as u64);
+        plant!("inline-budget-not-returned", self.usage.inline = self.usage.inline.saturating_sub(bytes), ());
+    }
+
+    /// Adds an extent to the index if its slice is inline.
+    pub(super) fn index_inline(&mut self, slice: SliceId, extent: ExtentKey) {
+        if self.inline.get(&slice).is_some() {
+            self.inline_extents.insert((slice, extent), ());
+        }
+    }
+
+    /// Removes an extent from the index, if present.
+    pub(super) fn unindex_inline(&mut self, slice: SliceId, extent: ExtentKey) {
+        self.inline_extents.remove(&(slice, extent));
+    }
+
+    /// Redirects all extents of an inline slice to the live slice `target`, which has the data at `offset`.
+    /// This frees the inline slice.
+    pub(crate) fn store_inline(&mut self, slice: SliceId, target: SliceId, offset: u32) {
+        let extents: Vec<ExtentKey> = self.extents_of_inline(slice).collect();
+        plant!("inline-dropped-before-it-is-moved", (), self.drop_inline(slice));
+        let count = plant!("inline-dropped-before-it-is-moved", extents.len(), 1);
+        for key in extents.into_iter().take(count) {
+            let ExtentRecord { slice_offset, length, .. } =
+                self.extents.remove(&key).expect("the index lists it");
+            self.extents.insert(
+                key,
+                ExtentRecord {
+                    slice: target,
+                    slice_offset: plant!("stored-inline-extent-loses-offset", slice_offset + offset, offset),
+                    length,
+                },
+            );
+            self.unindex_inline(slice, key);
+            self.add_ref(target);
+            self.adjust_referred(target, length, 0);
+            self.adjust_referred(slice, 0, length);
+            self.release(slice);
+        }
+    }
+
+    /// Rebuilds the extent index and the byte count of inline slices, after an image is restored.
+    pub(super) fn rebuild_inline_index(&mut self) {
+        self.usage.inline = self.inline.iter().map(|(_, record)| record.bytes.len() as u64).sum();
+        if self.inline.len() > 0 {
+            let extents = self.extents.clone();
+            extents.iter().for_each(|(key, extent)| self.index_inline(extent.slice, key));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The bytes match `docs/formats.md`.
+    #[test]
+    fn the_bytes_of_an_inline_slice_are_pinned() {
+        let slice = SliceId::from_raw(0x0452_5000_0000_0002).expect("slice 2 of region 1, slot 1317");
+        let record = Inline { index: 7, bytes: Bytes::from_static(b"hi") };
+        let mut bytes = Vec::new();
+        record.put(&slice, &mut bytes);
+        let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+        assert_eq!((Inline::TABLE, hex.as_str()), (0x15, "02000000005052040700000000000000020000006869"));
+        assert_eq!(Inline::take(&mut Reader::new(&bytes)), Ok((slice, record)));
+        assert_eq!(Inline::take(&mut Reader::new(&bytes[..20])), Err("bytes of an inline slice"));
+    }
+}

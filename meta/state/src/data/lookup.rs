@@ -1,0 +1,308 @@
+//! Lookups and updates of extents and slices. Slices are reference-counted by their extents. A slice that
+//! loses its last extent becomes garbage at once, unless a backup needs it. An inline one is forgotten.
+
+use super::cut::VisibleExtents;
+use crate::{ExtentKey, ExtentRecord, Garbage, Live, PartServers, Pending, SliceCounter, State};
+use bytes::Bytes;
+use mooseng_core::class::StorageClass;
+use mooseng_core::id::{InodeId, ServerId, SessionId, SliceId, Slot};
+use mooseng_core::namespace::{FileExtent, SliceInfo};
+use mooseng_core::plant;
+
+/// The bytes of live slices, each counted once however many parts it has.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Usage {
+    /// On chunk servers.
+    pub stored: u64,
+    /// Stored bytes that no file refers to any more.
+    pub dead: u64,
+    /// In inline slices.
+    pub inline: u64,
+    /// On chunk servers for a backup alone. These do not count as stored.
+    pub held: u64,
+}
+
+impl Usage {
+    pub fn live(&self) -> u64 {
+        self.stored - self.dead + self.inline
+    }
+}
+
+/// A slice's lifecycle stage according to one state.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum SliceState {
+    /// The id is not allocated in this state, but may be in a newer one.
+    Unknown,
+    Pending(SessionId),
+    Live,
+    /// Live, but its bytes are in the state: no chunk server has a part of it.
+    Inline,
+    Garbage,
+    /// Permanently unreferenced: its parts may be deleted wherever they are found.
+    Forgotten,
+}
+
+impl State {
+    pub fn slice_state(&self, slice: SliceId) -> SliceState {
+        let next = self.slice_counters.get(&slice.slot().get()).map_or(1, |counter| counter.0);
+        let live = self.live.get(&slice);
+        match self.pending.get(&slice) {
+            Some(pending) => SliceState::Pending(pending.session),
+            None if live.is_some_and(Live::is_inline) => SliceState::Inline,
+            None if live.is_some() => SliceState::Live,
+            None if self.garbage.get(&slice).is_some() => SliceState::Garbage,
+            None if slice.counter() < next => SliceState::Forgotten,
+            None => SliceState::Unknown,
+        }
+    }
+
+    /// A live slice, with its bytes if it is inline.
+    pub fn slice(&self, slice: SliceId) -> Option<SliceInfo> {
+        let info = self.live.get(&slice)?.info(slice);
+        let record = if info.is_inline() { self.inline.get(&slice) } else { None };
+        Some(SliceInfo { inline: record.map_or_else(Bytes::new, |record| record.bytes.clone()), ..info })
+    }
+
+    /// Live slices on chunk servers, in order, starting at `from`.
+    pub fn slices_from(&self, from: Option<SliceId>) -> impl Iterator<Item = SliceInfo> + '_ {
+        let slices = self.live.iter_starting(from.as_ref());
+        slices.filter(|(_, live)| !live.is_inline()).map(|(slice, live)| live.info(*slice))
+    }
+
+    pub fn garbage_count(&self) -> usize {
+        self.garbage.len()
+    }
+
+    /// Slices whose parts are to be deleted, and the servers that have any.
+    pub fn garbage(&self) -> impl Iterator<Item = (SliceId, Vec<Option<ServerId>>)> + '_ {
+        self.garbage.iter().map(|(slice, garbage)| (*slice, garbage.servers.iter().collect()))
+    }
+
+    /// Slices granted and not committed.
+    pub fn pending(&self) -> impl Iterator<Item = (SliceId, SessionId)> + '_ {
+        self.pending.iter().map(|(slice, pending)| (*slice, pending.session))
+    }
+
+    pub fn chunk_servers(&self) -> impl Iterator<Item = (ServerId, &crate::ChunkServerRecord)> + '_ {
+        self.chunk_servers.iter().map(|(server, record)| (*server, record))
+    }
+
+    pub fn chunk_server(&self, server: ServerId) -> Option<&crate::ChunkServerRecord> {
+        self.chunk_servers.get(&server)
+    }
+
+    pub fn usage(&self) -> Usage {
+        self.usage
+    }
+
+    /// Live slices, and how many of their bytes extents refer to (`u32::MAX` if unknown).
+    pub fn referred(&self) -> impl Iterator<Item = (SliceId, u32)> + '_ {
+        self.live.iter().map(|(slice, live)| (*slice, live.referred))
+    }
+
+    /// The parts of these extents that the file still has, unchanged and in the same place.
+    pub fn unchanged_extents(&self, inode: InodeId, extents: &[FileExtent]) -> Vec<FileExtent> {
+        let mut unchanged = Vec::with_capacity(extents.len());
+        for extent in extents {
+            let current = self.extents_in(inode, extent.offset, extent.end());
+            let same = current
+                .filter(|current| plant!("compaction-covers-newer-write", current.agrees_with(extent), true));
+            unchanged.extend(same.filter_map(|current| current.clipped(extent.offset, extent.end())));
+        }
+        unchanged
+    }
+
+    /// The extents of all files, in order, starting at this inode and offset.
+    pub fn extents_from(
+        &self,
+        inode: InodeId,
+        offset: u64,
+    ) -> impl Iterator<Item = (InodeId, FileExtent)> + '_ {
+        let from = ExtentKey { inode, end: offset.saturating_add(1) };
+        VisibleExtents::from(self, &from).map(|(key, extent)| (key.inode, extent.ending_at(key.end)))
+    }
+
+    /// All visible extents.
+    pub fn extents(&self) -> impl Iterator<Item = (InodeId, FileExtent)> + '_ {
+        VisibleExtents::all(self).map(|(key, extent)| (key.inode, extent.ending_at(key.end)))
+    }
+
+    /// The extents that overlap a range, in order.
+    pub fn extents_in(&self, inode: InodeId, from: u64, to: u64) -> impl Iterator<Item = FileExtent> + '_ {
+        VisibleExtents::from(self, &ExtentKey { inode, end: from.saturating_add(1) })
+            .take_while(move |(key, _)| key.inode == inode)
+            .map(|(key, extent)| extent.ending_at(key.end))
+            .take_while(move |extent| extent.offset < to)
+    }
+
+    /// The first of the next `count` unallocated slice ids.
+    pub(crate) fn next_slices(&self, region: u8, slot: Slot, count: u32) -> Option<SliceId> {
+        let next = self.slice_counters.get(&slot.get()).map_or(1, |counter| counter.0);
+        let first = SliceId::new(region, slot, next)?;
+        first.plus(u64::from(count).saturating_sub(1)).map(|_| first)
+    }
+
+    /// Grants ids from [`Self::next_slices`] to a session.
+    pub(crate) fn grant(&mut self, session: SessionId, first: SliceId, count: u32) {
+        assert!(count > 0, "a grant has at least one slice");
+        let next = SliceCounter(first.counter() + u64::from(count));
+        let before = self.slice_counters.insert(first.slot().get(), next);
+        assert!(before.is_none_or(|before| before.0 == first.counter()), "slice ids are granted in order");
+        for slice in (0..u64::from(count)).filter_map(|ahead| first.plus(ahead)) {
+            let before = self.pending.insert(slice, Pending { session });
+            assert!(before.is_none(), "{slice:?} was granted twice");
+            self.pending_of.insert((session, slice), ());
+        }
+    }
+
+    pub(crate) fn pending_count(&self, session: SessionId) -> usize {
+        self.pending_slices(session).count()
+    }
+
+    pub(crate) fn pending_slices(&self, session: SessionId) -> impl Iterator<Item = SliceId> + '_ {
+        let first = SliceId::from_raw(1).map(|first| (session, first));
+        let from = first.map(|first| self.pending_of.iter_from(&first));
+        from.into_iter()
+            .flatten()
+            .map(|((of, slice), ())| (*of, *slice))
+            .take_while(move |(of, _)| *of == session)
+            .map(|(_, slice)| slice)
+    }
+
+    /// Removes a slice from its session's pending slices.
+    pub(crate) fn take_pending(&mut self, slice: SliceId) {
+        if let Some(pending) = self.pending.remove(&slice) {
+            let before = self.pending_of.remove(&(pending.session, slice));
+            assert!(before.is_some(), "every pending slice is indexed by its session");
+        }
+    }
+
+    /// Makes a slice live. The caller holds one reference until it calls [`Self::release`].
+    pub fn make_live(&mut self, info: &SliceInfo) {
+        let SliceInfo { slice, class, length, ref parts, ref inline } = *info;
+        self.take_pending(slice);
+        parts.iter().flatten().for_each(|server| self.note_new_part(*server));
+        let servers = PartServers::new(parts);
+        let live = Live { extents: 1, referred: 0, length, class, servers };
+        self.usage.stored += u64::from(live.stored());
+        self.usage.dead += u64::from(live.dead());
+        self.add_part_bytes(&live);
+        let before = self.live.insert(slice, live);
+        assert!(before.is_none(), "{slice:?} is already live");
+        if info.is_inline() {
+            self.insert_inline(slice, inline);
+        }
+    }
+
+    /// Inserts an extent of a live slice into an empty range.
+    pub fn insert_extent(&mut self, inode: InodeId, extent: &FileExtent) {
+        assert!(extent.is_valid(), "{extent:?} is invalid");
+        let key = ExtentKey { inode, end: extent.end() };
+        self.split_cut_at(inode, key.end);
+        let before = self.extents.insert(key, ExtentRecord::of(extent));
+        assert!(before.is_none(), "the range must be cleared first");
+        self.index_inline(extent.slice, key);
+        self.add_ref(extent.slice);
+        self.adjust_referred(extent.slice, extent.length, 0);
+    }
+
+    /// Removes a range from one extent of a file. The two must overlap.
+    pub fn cut(&mut self, inode: InodeId, extent: &FileExtent, from: u64, to: u64) {
+        let inside = extent.clipped(from, to).map_or(0, |inside| inside.length);
+        assert!(inside > 0, "nothing of {extent:?} lies in {from}..{to}");
+        let key = ExtentKey { inode, end: extent.end() };
+        let (left, right) = (extent.clipped(0, from), extent.clipped(to, u64::MAX));
+        let existed = match right {
+            // The right remainder has the same end, so it keeps the key.
+            Some(right) => self.extents.insert(key, ExtentRecord::of(&right)).is_some(),
+            None => {
+                self.unindex_inline(extent.slice, key);
+                self.extents.remove(&key).is_some()
+            }
+        };
+        assert!(existed, "the extent must exist");
+        if let Some(left) = left {
+            self.split_cut_at(inode, left.end());
+            let key = ExtentKey { inode, end: left.end() };
+            self.extents.insert(key, ExtentRecord::of(&left));
+            self.index_inline(extent.slice, key);
+        }
+        plant!("live-bytes-not-reduced", self.adjust_referred(extent.slice, 0, inside), ());
+        match (left.is_some(), right.is_some()) {
+            (true, true) => plant!("slice-freed-while-referenced", self.add_ref(extent.slice), ()),
+            (false, false) => {
+                let gone =
+                    plant!("slice-freed-with-a-page-live", 1, crate::planted::references(self, extent.slice));
+                (0..gone).for_each(|_| self.release(extent.slice));
+            }
+            _ => {}
+        }
+    }
+
+    /// Adjusts a slice's referenced bytes and the total of dead bytes.
+    pub(crate) fn adjust_referred(&mut self, slice: SliceId, gained: u32, lost: u32) {
+        let counted = self.live.change_derived(&slice, |live| {
+            let before = live.dead();
+            live.adjust_referred(gained, lost);
+            (before, live.dead())
+        });
+        if let Some((before, current)) = counted {
+            self.usage.dead = (self.usage.dead + u64::from(current)).saturating_sub(u64::from(before));
+        }
+    }
+
+    /// Rebuilds the values derived from extents and slices, after an image is restored.
+    pub(crate) fn rebuild_derived(&mut self) {
+        self.rebuild_owners();
+        self.rebuild_intent_indexes();
+        let lengths = self.live.iter().map(|(_, live)| u64::from(live.stored()));
+        let held = self.held.iter().filter_map(|(slice, _)| self.live.get(slice));
+        let held = held.map(|live| u64::from(live.stored())).sum();
+        let stored = lengths.sum::<u64>() - held;
+        self.usage = Usage { stored, dead: stored, inline: 0, held };
+        self.rebuild_inline_index();
+        self.rebuild_part_bytes();
+        self.rebuild_totals();
+        self.rebuild_quota_use();
+        let extents = self.extents.clone();
+        for (_, extent) in extents.iter() {
+            self.adjust_referred(extent.slice, extent.length, 0);
+        }
+    }
+
+    pub(super) fn add_ref(&mut self, slice: SliceId) {
+        let record = self.live.change(&slice, |live| live.extents += 1);
+        assert!(record.is_some(), "{slice:?} is referenced but not live");
+    }
+
+    /// Drops one reference to a slice.
+    pub fn release(&mut self, slice: SliceId) {
+        let last = self.live.get(&slice).is_none_or(|live| live.extents <= 1);
+        if !last {
+            self.live.change(&slice, |live| live.extents -= 1);
+            return;
+        }
+        if self.hold(slice) {
+            return;
+        }
+        self.slice_marks.remove(&slice);
+        let live = self.live.remove(&slice);
+        assert!(live.is_some(), "{slice:?} is released but not live");
+        if let Some(live) = live {
+            self.usage.stored -= u64::from(live.stored());
+            self.usage.dead -= u64::from(live.dead());
+            self.remove_part_bytes(&live);
+            if live.is_inline() {
+                // No chunk server has a part that would have to be deleted.
+                self.drop_inline(slice);
+            } else {
+                self.mark_garbage(slice, live.class, live.servers);
+            }
+        }
+    }
+
+    pub(crate) fn mark_garbage(&mut self, slice: SliceId, class: StorageClass, servers: PartServers) {
+        let before = self.garbage.insert(slice, Garbage { class, servers });
+        assert!(before.is_none(), "{slice:?} is already garbage");
+    }
+}

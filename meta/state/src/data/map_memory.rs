@@ -1,0 +1,70 @@
+//! Limits the memory of the files' extent maps. A file may have an extent for each of its pages, so a few
+//! files could fill the memory of every metadata server. Pure.
+//!
+//! ```text
+//!   extents of the group   0 ............... 7/8 ......... 15/16 .......... limit
+//!   admitted                  everything        few extents       no new extents
+//! ```
+//!
+//! A commit that exceeds a limit waits while workers compact; otherwise programs get ENOSPC.
+
+use crate::State;
+use mooseng_core::extent::{COMMIT_EXTENTS_MAX, EXTENT_BYTES};
+use mooseng_core::id::InodeId;
+use mooseng_core::namespace::{FileExtent, Op};
+use mooseng_core::plant;
+
+/// Max extents of a small commit. These are admitted longer, so scattered writers do not block databases or
+/// small files.
+const SMALL_COMMIT: usize = 16;
+/// Max overwritten extents examined per new extent.
+const COVERED_MAX: usize = 4;
+
+/// How many extents count against the limit. Extents that pack badly count with the memory that they take.
+pub fn used(state: &State) -> u64 {
+    (state.extents.len() as u64).max(state.extents.footprint() as u64 / EXTENT_BYTES)
+}
+
+/// The most extents that a change can add: each new one may split another. The range of a copy is cleared as a whole.
+pub fn added_max(op: &Op) -> u64 {
+    match op {
+        Op::Commit { extents, .. } | Op::Compact { extents, .. } => 2 * extents.len() as u64,
+        Op::CopyRange { .. } => COMMIT_EXTENTS_MAX as u64 + 1,
+        Op::Punch { .. } => 1,
+        _ => 0,
+    }
+}
+
+/// May this op be admitted? `extents` counts existing extents and those in flight.
+pub fn fits_limit(state: &State, op: &Op, extents: u64, limit: u64) -> bool {
+    let reserved = match op {
+        Op::Commit { inode, extents, terms, .. } if terms.append || adds_extents(state, *inode, extents) => {
+            if extents.len() > SMALL_COMMIT {
+                limit / 8
+            } else {
+                limit / 16
+            }
+        }
+        Op::CopyRange { source, source_offset, length, .. } => {
+            let copied = state.extents_in(*source, *source_offset, source_offset.saturating_add(*length));
+            if copied.take(SMALL_COMMIT + 1).count() > SMALL_COMMIT { limit / 8 } else { limit / 16 }
+        }
+        Op::Punch { .. } => limit / 16,
+        _ => 0,
+    };
+    plant!("map-memory-without-limit", extents + added_max(op) <= limit - reserved, true)
+}
+
+/// Would writing these extents increase the file's extent count?
+fn adds_extents(state: &State, inode: InodeId, extents: &[FileExtent]) -> bool {
+    let change = |new: &FileExtent| {
+        let below = state.extents_in(inode, new.offset, new.end()).take(COVERED_MAX);
+        let change = below.map(|old| match (old.offset < new.offset, old.end() > new.end()) {
+            (true, true) => 1,
+            (false, false) => -1,
+            _ => 0,
+        });
+        1 + change.sum::<i64>()
+    };
+    extents.iter().map(change).sum::<i64>() > 0
+}

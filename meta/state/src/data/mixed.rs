@@ -1,0 +1,113 @@
+//! Marks of *mixed* slices: those with bytes that were never part of one of the files that refer to them. A capability
+//! covers a whole slice, so an export must not see such a slice through that file.
+//!
+//! Only a copy by reference and the storing of inline slices can mix one. Marks are set even
+//! while the cluster has no export. A mark ends with its slice.
+
+use super::slice::take_slice;
+use crate::store::record::{Reader, Sink, StateRecord};
+use crate::{Live, State};
+use mooseng_core::id::{InodeId, SliceId};
+use mooseng_core::namespace::{FileExtent, InlinePlace};
+use mooseng_core::plant;
+use std::collections::BTreeSet;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum SliceMark {
+    /// An inline slice that is not mixed. A slice that stores it together with others is.
+    Alone,
+    /// Only `owner` has had all of its bytes.
+    Mixed { owner: Option<InodeId> },
+}
+
+impl State {
+    /// Might the slice have bytes that were never part of this file?
+    pub fn is_mixed_for(&self, inode: InodeId, slice: SliceId) -> bool {
+        matches!(self.slice_marks.get(&slice), Some(SliceMark::Mixed { owner }) if *owner != Some(inode))
+    }
+
+    /// Marks the slices of extents that another file gets from `source`.
+    pub fn mark_copied(&mut self, source: InodeId, extents: &[FileExtent]) {
+        let mut extents = extents.to_vec();
+        extents.sort_unstable_by_key(|extent| (extent.slice, extent.slice_offset));
+        for of_slice in extents.chunk_by(|left, right| left.slice == right.slice) {
+            let slice = of_slice[0].slice;
+            let Some(live) = self.live.get(&slice) else { continue };
+            if !covers(of_slice, live) && plant!("partial-copy-not-marked", true, false) {
+                self.mark(slice, SliceMark::Mixed { owner: Some(source) });
+            } else if live.is_inline() {
+                self.mark(slice, SliceMark::Alone);
+            }
+        }
+    }
+
+    /// Prepares for the first export. Jobs that are under way may combine the inline slices of any files.
+    pub(crate) fn mark_all_inline(&mut self) {
+        for (slice, _) in self.inline.clone().iter() {
+            self.mark(*slice, SliceMark::Alone);
+        }
+    }
+
+    /// Marks `target`, which is about to replace these inline slices.
+    pub(crate) fn mark_stored(&mut self, target: SliceId, places: &[InlinePlace]) {
+        let mark_of = |place: &InlinePlace| self.slice_marks.get(&place.inline).copied();
+        let mark = if let [place] = places {
+            mark_of(place)
+                .filter(|mark| *mark != SliceMark::Alone && plant!("stored-slice-loses-mark", true, false))
+        } else {
+            let extents = places.iter().flat_map(|place| self.extents_of_inline(place.inline));
+            let files: BTreeSet<InodeId> = extents.map(|key| key.inode).collect();
+            // The file of a deleted slice is unknown. With exports, a job has unmarked slices of one file only.
+            let is_unknown =
+                |place: &InlinePlace| self.exports.len() == 0 && self.inline.get(&place.inline).is_none();
+            let is_mixed =
+                files.len() > 1 || places.iter().any(|place| mark_of(place).is_some() || is_unknown(place));
+            (is_mixed && plant!("packed-slice-not-marked", true, false))
+                .then_some(SliceMark::Mixed { owner: None })
+        };
+        if let Some(mark) = mark {
+            self.mark(target, mark);
+        }
+    }
+
+    /// A mixed slice keeps its mark: the source of a later copy may not have had all of its bytes.
+    pub(crate) fn mark(&mut self, slice: SliceId, mark: SliceMark) {
+        let is_mixed = matches!(self.slice_marks.get(&slice), Some(SliceMark::Mixed { .. }));
+        if !is_mixed {
+            self.slice_marks.insert(slice, mark);
+        }
+    }
+}
+
+/// Do these extents, sorted by their offset in the slice, refer to all of it?
+fn covers(extents: &[FileExtent], live: &Live) -> bool {
+    let end = extents.iter().try_fold(0_u64, |end, extent| {
+        (u64::from(extent.slice_offset) <= end).then(|| end.max(extent.slice_end()))
+    });
+    end == Some(u64::from(live.length))
+}
+
+impl StateRecord for SliceMark {
+    type Key = SliceId;
+    const TABLE: u8 = 107;
+
+    fn put<S: Sink>(&self, key: &SliceId, sink: &mut S) {
+        sink.u64(key.raw());
+        match self {
+            Self::Alone => sink.u8(0),
+            Self::Mixed { owner } => {
+                sink.u8(1);
+                sink.u64(owner.map_or(0, InodeId::raw));
+            }
+        }
+    }
+
+    fn take(reader: &mut Reader<'_>) -> Result<(SliceId, Self), &'static str> {
+        let slice = take_slice(reader)?;
+        match reader.u8("mark of a slice")? {
+            0 => Ok((slice, Self::Alone)),
+            1 => Ok((slice, Self::Mixed { owner: InodeId::from_raw(reader.u64("owner of a slice")?) })),
+            _ => Err("mark of a slice"),
+        }
+    }
+}

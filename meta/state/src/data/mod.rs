@@ -1,0 +1,188 @@
+//! Operations on file data: grant, abandon and commit slices, copy by reference, truncate, and punch holes.
+
+mod commit;
+mod copy;
+pub(crate) mod cut;
+pub(crate) mod extent;
+pub(crate) mod extent_table;
+pub(crate) mod inline;
+pub mod inline_budget;
+pub(crate) mod lookup;
+pub mod map_memory;
+pub(crate) mod mixed;
+mod rules;
+pub(crate) mod slice;
+mod store_inline;
+
+pub(super) use commit::{commit, compact};
+pub(super) use copy::copy_range;
+pub(super) use store_inline::store_inline;
+
+use crate::apply::{ApplyContext, update};
+use crate::namespace::permission;
+use crate::{Inode, SliceState, State};
+use mooseng_core::class::StorageClass;
+use mooseng_core::extent::{GRANT_MAX, SIZE_MAX};
+use mooseng_core::id::{InodeId, SliceId};
+use mooseng_core::namespace::{Answer, Attr, FileKind, Op, Outcome, Refusal};
+use mooseng_core::{plant, probe};
+
+pub(super) fn grant(state: &mut State, ctx: &ApplyContext<'_>, inode: InodeId, count: u32) -> Outcome {
+    check_file(state, inode)?;
+    if !(1..=GRANT_MAX).contains(&count) {
+        return Err(Refusal::Invalid);
+    }
+    let pending = state.pending_count(ctx.session) as u64 + u64::from(count);
+    if pending > u64::from(state.config.pending_max) {
+        probe!("a session has too many pending slices");
+        return Err(Refusal::TooManyPending);
+    }
+    let first = state.next_slices(ctx.region, inode.slot(), count).ok_or(Refusal::NoSpace)?;
+    state.grant(ctx.session, first, count);
+    Ok(Answer::Slices { first, count })
+}
+
+/// Releases pending slices, all or none.
+pub(super) fn abandon(state: &mut State, ctx: &ApplyContext<'_>, slices: &[SliceId]) -> Outcome {
+    let slot = slices.first().ok_or(Refusal::Invalid)?.slot();
+    if slices.len() > GRANT_MAX as usize || slices.iter().any(|slice| slice.slot() != slot) {
+        return Err(Refusal::Invalid);
+    }
+    if slices.iter().any(|slice| state.slice_state(*slice) != SliceState::Pending(ctx.session)) {
+        return Err(Refusal::NotPending);
+    }
+    slices.iter().for_each(|slice| state.take_pending(*slice));
+    Ok(Answer::Done)
+}
+
+pub(super) fn punch(
+    state: &mut State,
+    ctx: &ApplyContext<'_>,
+    inode: InodeId,
+    offset: u64,
+    length: u64,
+) -> Outcome {
+    check_file(state, inode)?;
+    let to = offset.saturating_add(length);
+    if length == 0 || to > SIZE_MAX {
+        return Err(Refusal::Invalid);
+    }
+    let cleared = clear(state, inode, offset, to);
+    update(state, inode, |record| {
+        record.set_covered(record.covered().saturating_sub(cleared));
+        mark_written(record, ctx);
+    })
+}
+
+/// Extends a file to `size`. Unlike setattr it never truncates: another client may have written past `size`.
+pub(super) fn lengthen(state: &mut State, ctx: &ApplyContext<'_>, inode: InodeId, size: u64) -> Outcome {
+    let attr = check_file(state, inode)?;
+    if size > SIZE_MAX {
+        return Err(Refusal::Invalid);
+    }
+    if attr.size >= size {
+        return Ok(Answer::Attr(attr));
+    }
+    state.check_size(inode, size, ctx.time)?;
+    update(state, inode, |record| {
+        record.set_size(size);
+        mark_written(record, ctx);
+    })
+}
+
+/// Must `op` wait until some of its file's cuts are deleted? Cuts per file are limited because an operation
+/// also spends time on each of them.
+pub(super) fn has_to_wait(state: &State, op: &Op, cuts_max: u32) -> bool {
+    file_to_cut(op).is_some_and(|inode| state.has_cuts_at_least(inode, cuts_max))
+}
+
+/// The file to which `op` may add cuts.
+pub fn file_to_cut(op: &Op) -> Option<InodeId> {
+    match op {
+        Op::Commit { inode, .. }
+        | Op::Compact { inode, .. }
+        | Op::Punch { inode, .. }
+        | Op::CopyRange { inode, .. } => Some(*inode),
+        Op::SetAttr { inode, change } if change.size.is_some() => Some(*inode),
+        _ => None,
+    }
+}
+
+/// Removes the data past `size`, so that the range reads as zeros if the file grows again.
+pub(super) fn truncate(state: &mut State, inode: InodeId, size: u64) {
+    let cleared = plant!("truncate-keeps-tail", clear(state, inode, size, u64::MAX), 0);
+    if cleared > 0 {
+        state.inodes.change(&inode, |record| record.set_covered(record.covered().saturating_sub(cleared)));
+    }
+}
+
+/// Removes all extents of a deleted file. Those over the command's deletion limit are left to later commands.
+pub(super) fn drop_extents(state: &mut State, inode: InodeId) {
+    if state.extents_in(inode, 0, u64::MAX).next().is_some() {
+        state.hide(inode, 0, u64::MAX);
+    }
+    state.delete_hidden_of(inode);
+}
+
+pub(super) fn set_class(
+    state: &mut State,
+    ctx: &ApplyContext<'_>,
+    inode: InodeId,
+    class: StorageClass,
+) -> Outcome {
+    let record = state.inodes.get(&inode).ok_or(Refusal::Stale)?;
+    if !matches!(record.kind, FileKind::Regular | FileKind::Directory) {
+        return Err(Refusal::Invalid);
+    }
+    permission::must_own(ctx.caller, record)?;
+    update(state, inode, |record| {
+        record.set_class(class);
+        record.changed(ctx.time);
+    })
+}
+
+/// Updates the times, version and set-id bits of a file whose data changed.
+fn mark_written(record: &mut Inode, ctx: &ApplyContext<'_>) {
+    record.mtime = ctx.time;
+    record.mode = permission::written_mode(ctx.caller, record.mode);
+    record.changed(ctx.time);
+}
+
+/// Removes the extents in a range and returns how many bytes they covered. Those over the command's deletion
+/// limit are hidden and left to later commands.
+fn clear(state: &mut State, inode: InodeId, from: u64, to: u64) -> u64 {
+    let mut cleared = 0;
+    let mut at = from;
+    while at < to {
+        let next = state.extents_in(inode, at, to).next();
+        let Some(extent) = next else { break };
+        if state.deletable == 0 && extent.offset >= from {
+            if (from, to) != (0, u64::MAX) {
+                return cleared + state.cut_later(inode, at, to);
+            }
+            // The whole file is cleared, so the inode already has the byte count.
+            state.hide(inode, at, to);
+            return state.inodes.get(&inode).map_or(0, Inode::covered);
+        }
+        let inside = extent.clipped(from, to).map_or(0, |inside| u64::from(inside.length));
+        assert!(inside > 0, "the extent must overlap the range");
+        if extent.offset < from && extent.end() > to {
+            probe!("an extent is split in two");
+        }
+        state.cut(inode, &extent, from, to);
+        state.deletable = state.deletable.saturating_sub(1);
+        cleared += inside;
+        at = extent.end().min(to);
+    }
+    cleared
+}
+
+/// Returns the inode's attributes if it is a regular file.
+pub(super) fn check_file(state: &State, inode: InodeId) -> Result<Attr, Refusal> {
+    let record = state.inodes.get(&inode).ok_or(Refusal::Stale)?;
+    match record.kind {
+        FileKind::Regular => Ok(record.attr(inode)),
+        FileKind::Directory => Err(Refusal::IsDirectory),
+        _ => Err(Refusal::Invalid),
+    }
+}

@@ -1,0 +1,113 @@
+//! Validation of commits.
+
+use crate::{SliceState, State};
+use mooseng_core::class::SLICE_BYTES_MAX;
+use mooseng_core::extent::{COMMIT_EXTENTS_MAX, COMMIT_SLICES_MAX, INLINE_BYTES_MAX, SIZE_MAX};
+use mooseng_core::id::{InodeId, ServerId, SessionId, SliceId};
+use mooseng_core::namespace::{FileExtent, NewSlice, Refusal};
+use mooseng_core::{plant, probe};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Validates new slices and their extents. The extents must refer to exactly these slices.
+pub(super) fn check(
+    state: &State,
+    session: SessionId,
+    inode: InodeId,
+    slices: &[NewSlice],
+    extents: &[FileExtent],
+) -> Result<(), Refusal> {
+    if slices.len() > COMMIT_SLICES_MAX || extents.is_empty() || extents.len() > COMMIT_EXTENTS_MAX {
+        return Err(Refusal::Invalid);
+    }
+    let mut lengths: BTreeMap<SliceId, u32> = BTreeMap::new();
+    for info in slices {
+        let duplicate = lengths.insert(info.slice, info.length).is_some();
+        if duplicate || info.slice.slot() != inode.slot() || !is_well_formed(info) {
+            return Err(Refusal::Invalid);
+        }
+    }
+    let inline: usize = slices.iter().map(|info| info.inline.len()).sum();
+    if inline > INLINE_BYTES_MAX as usize {
+        return Err(Refusal::Invalid);
+    }
+    let mut referred = BTreeSet::new();
+    for extent in extents {
+        let length = lengths.get(&extent.slice).ok_or(Refusal::Invalid)?;
+        if !extent.is_valid() || extent.slice_end() > u64::from(*length) {
+            return Err(Refusal::Invalid);
+        }
+        referred.insert(extent.slice);
+    }
+    if referred.len() != slices.len() {
+        return Err(Refusal::Invalid);
+    }
+    if slices.iter().any(|info| !may_commit(state, session, info.slice)) {
+        return Err(Refusal::NotPending);
+    }
+    slices.iter().try_for_each(|info| check_parts(state, info))
+}
+
+/// Validates a slice that replaces inline slices.
+pub(super) fn check_stored(state: &State, session: SessionId, info: &NewSlice) -> Result<(), Refusal> {
+    if info.is_inline() || !is_well_formed(info) {
+        return Err(Refusal::Invalid);
+    }
+    if !may_commit(state, session, info.slice) {
+        return Err(Refusal::NotPending);
+    }
+    check_parts(state, info)
+}
+
+/// A part on a retired server is lost, although its writer saw it become durable.
+fn check_parts(state: &State, info: &NewSlice) -> Result<(), Refusal> {
+    if info.parts.iter().flatten().any(|server| state.server_mode(*server).refuses_parts()) {
+        probe!("a commit names a retired chunk server");
+        plant!("commit-accepts-retired-server", return Err(Refusal::ServerRetired), ());
+    }
+    if has_too_few_parts(info) { Err(Refusal::NoSpace) } else { Ok(()) }
+}
+
+/// Are too few parts durable to commit the slice? An inline slice needs none: its bytes are in the log.
+fn has_too_few_parts(info: &NewSlice) -> bool {
+    let durable = info.parts.iter().flatten().count();
+    !info.is_inline() && durable < usize::from(info.class.parts_to_commit())
+}
+
+fn may_commit(state: &State, session: SessionId, slice: SliceId) -> bool {
+    let own = matches!(state.slice_state(slice), SliceState::Pending(owner) if owner == session || plant!("foreign-slice-committed", false, true));
+    plant!("commit-accepts-garbage-slice", own, crate::planted::is_pending_or_garbage(state, slice))
+}
+
+/// A stored slice has one entry per part of its class, on distinct servers. An inline slice has its bytes
+/// instead.
+fn is_well_formed(info: &NewSlice) -> bool {
+    if info.is_inline() {
+        return info.length > 0 && info.inline.len() == info.length as usize;
+    }
+    let servers: BTreeSet<ServerId> = info.parts.iter().flatten().copied().collect();
+    (1..=SLICE_BYTES_MAX).contains(&info.length)
+        && info.parts.len() == usize::from(info.class.parts())
+        && servers.len() == info.parts.iter().flatten().count()
+        && !servers.contains(&ServerId(0))
+        && info.inline.is_empty()
+}
+
+/// Returns a commit's extents at their final offsets. Appends move to the end of the file and are split at
+/// chunk boundaries.
+pub(super) fn placed(extents: &[FileExtent], size: u64, append: bool) -> Result<Vec<FileExtent>, Refusal> {
+    let base = extents.first().map_or(0, |first| first.offset);
+    if !append || base == size {
+        return Ok(extents.to_vec());
+    }
+    probe!("an append is moved to the end of the file");
+    let mut placed = Vec::with_capacity(extents.len() + 1);
+    for extent in extents {
+        let offset = extent.offset.checked_sub(base).and_then(|distance| size.checked_add(distance));
+        let offset = offset.ok_or(Refusal::Invalid)?;
+        if offset.saturating_add(u64::from(extent.length)) > SIZE_MAX {
+            return Err(Refusal::Invalid);
+        }
+        placed.extend(extent.moved(offset));
+    }
+    Ok(placed)
+}

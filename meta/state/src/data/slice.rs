@@ -1,0 +1,208 @@
+//! Slice records. A slice is in at most one of these tables:
+//!
+//! ```text
+//!   granted         committed        unreferenced           parts deleted
+//!      ──► pending ────────────► live ─────────────► garbage ───────────► forgotten
+//!             └─────────────────────────────────────────────────────────────▲
+//!               released, or the session ended
+//! ```
+//!
+//! An inline slice is a live one without parts: its bytes are in the state ([`super::inline`]). It is forgotten as soon
+//! as nothing refers to it.
+//!
+//! A slice whose id was allocated and that is in no table is forgotten permanently. Nothing can refer to it
+//! again, so its parts may be deleted wherever they are found. Nothing is known about an id that is not
+//! allocated yet.
+
+use crate::store::record::{Reader, Sink, StateRecord};
+use mooseng_core::class::{SLICE_BYTES_MAX, StorageClass};
+use mooseng_core::id::{ServerId, SessionId, SliceId, Slot};
+use mooseng_core::namespace::SliceInfo;
+
+/// Marks the storage class of an inline slice in an image.
+const INLINE: u32 = 1 << 24;
+
+/// The servers of a slice's parts, in part order. Server 0, which does not exist, marks a part without a
+/// server. Empty for an inline slice.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct PartServers(Box<[ServerId]>);
+
+impl PartServers {
+    pub(crate) fn new(parts: &[Option<ServerId>]) -> Self {
+        Self(parts.iter().map(|server| server.unwrap_or(ServerId(0))).collect())
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = Option<ServerId>> + '_ {
+        self.0.iter().map(|server| (*server != ServerId(0)).then_some(*server))
+    }
+
+    pub fn get(&self, index: u8) -> Option<Option<ServerId>> {
+        self.0.get(usize::from(index)).map(|server| (*server != ServerId(0)).then_some(*server))
+    }
+
+    pub fn holds(&self, server: ServerId) -> bool {
+        self.0.contains(&server)
+    }
+
+    pub(crate) fn set(&mut self, index: u8, server: Option<ServerId>) {
+        if let Some(entry) = self.0.get_mut(usize::from(index)) {
+            *entry = server.unwrap_or(ServerId(0));
+        }
+    }
+
+    fn put<S: Sink>(&self, sink: &mut S) {
+        self.0.iter().for_each(|server| sink.u64(server.0));
+    }
+
+    fn take(reader: &mut Reader<'_>, parts: u8) -> Result<Self, &'static str> {
+        let each = (0..parts).map(|_| reader.u64("server of a part").map(ServerId));
+        Ok(Self(each.collect::<Result<_, _>>()?))
+    }
+}
+
+/// A slice that extents refer to.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Live {
+    /// How many extents refer to it.
+    pub extents: u32,
+    /// How many of its bytes extents refer to, for compaction. Derived, so neither hashed nor in an image.
+    /// Once it reaches `u32::MAX` it stays there, which means unknown.
+    pub referred: u32,
+    pub length: u32,
+    pub class: StorageClass,
+    pub servers: PartServers,
+}
+
+const _: () = assert!(size_of::<Option<(SliceId, Live)>>() == 40);
+
+/// A slice whose parts are being deleted.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Garbage {
+    pub(crate) class: StorageClass,
+    pub servers: PartServers,
+}
+
+/// A slice that was granted to a session and is not committed yet.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Pending {
+    pub(crate) session: SessionId,
+}
+
+/// The next slice counter of a slot.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct SliceCounter(pub(crate) u64);
+
+impl Live {
+    pub fn is_inline(&self) -> bool {
+        self.servers.0.is_empty()
+    }
+
+    /// Its bytes on chunk servers, counted once however many parts it has.
+    pub(crate) fn stored(&self) -> u32 {
+        if self.is_inline() { 0 } else { self.length }
+    }
+
+    /// The size of each part, without padding.
+    pub(crate) fn part_bytes(&self) -> u64 {
+        self.length.div_ceil(self.class.data().into()).into()
+    }
+
+    /// Stored bytes that no extent refers to. Saturates, because extents may overlap within the slice.
+    pub(crate) fn dead(&self) -> u32 {
+        self.stored().saturating_sub(self.referred)
+    }
+
+    /// Adjusts the count of referenced bytes.
+    pub(super) fn adjust_referred(&mut self, gained: u32, lost: u32) {
+        if self.referred != u32::MAX {
+            self.referred = self.referred.saturating_add(gained).saturating_sub(lost);
+        }
+    }
+
+    pub fn info(&self, slice: SliceId) -> SliceInfo {
+        let parts = self.servers.iter().collect();
+        SliceInfo::stored(slice, self.class, self.length, parts)
+    }
+}
+
+pub(crate) fn take_slice(reader: &mut Reader<'_>) -> Result<SliceId, &'static str> {
+    SliceId::from_raw(reader.u64("slice")?).ok_or("slice")
+}
+
+pub(crate) fn take_class(reader: &mut Reader<'_>) -> Result<StorageClass, &'static str> {
+    StorageClass::from_raw(reader.u32("storage class")?).ok_or("storage class")
+}
+
+impl StateRecord for Live {
+    type Key = SliceId;
+    const TABLE: u8 = 11;
+
+    fn put<S: Sink>(&self, key: &SliceId, sink: &mut S) {
+        sink.u64(key.raw());
+        sink.u32(self.extents);
+        sink.u32(self.length);
+        sink.u32(self.class.to_raw() | if self.is_inline() { INLINE } else { 0 });
+        self.servers.put(sink);
+    }
+
+    fn take(reader: &mut Reader<'_>) -> Result<(SliceId, Self), &'static str> {
+        let slice = take_slice(reader)?;
+        let extents = reader.u32("extents of a slice")?;
+        let length = reader.u32("length of a slice")?;
+        if extents == 0 || length > SLICE_BYTES_MAX {
+            return Err("extents or length of a slice");
+        }
+        let raw = reader.u32("storage class")?;
+        let class = StorageClass::from_raw(raw & !INLINE).ok_or("storage class")?;
+        let servers = PartServers::take(reader, if raw & INLINE == 0 { class.parts() } else { 0 })?;
+        Ok((slice, Self { extents, referred: 0, length, class, servers }))
+    }
+}
+
+impl StateRecord for Pending {
+    type Key = SliceId;
+    const TABLE: u8 = 12;
+
+    fn put<S: Sink>(&self, key: &SliceId, sink: &mut S) {
+        sink.u64(key.raw());
+        sink.u64(self.session.0);
+    }
+
+    fn take(reader: &mut Reader<'_>) -> Result<(SliceId, Self), &'static str> {
+        let slice = take_slice(reader)?;
+        Ok((slice, Self { session: SessionId(reader.u64("session of a slice")?) }))
+    }
+}
+
+impl StateRecord for Garbage {
+    type Key = SliceId;
+    const TABLE: u8 = 13;
+
+    fn put<S: Sink>(&self, key: &SliceId, sink: &mut S) {
+        sink.u64(key.raw());
+        sink.u32(self.class.to_raw());
+        self.servers.put(sink);
+    }
+
+    fn take(reader: &mut Reader<'_>) -> Result<(SliceId, Self), &'static str> {
+        let slice = take_slice(reader)?;
+        let class = take_class(reader)?;
+        Ok((slice, Self { class, servers: PartServers::take(reader, class.parts())? }))
+    }
+}
+
+impl StateRecord for SliceCounter {
+    type Key = u16;
+    const TABLE: u8 = 14;
+
+    fn put<S: Sink>(&self, key: &u16, sink: &mut S) {
+        sink.u16(*key);
+        sink.u64(self.0);
+    }
+
+    fn take(reader: &mut Reader<'_>) -> Result<(u16, Self), &'static str> {
+        let slot = Slot::new(reader.u16("slot")?).ok_or("slot")?;
+        let next = reader.u64("slice counter")?;
+        if !(1..=1 << 44).contains(&next) { Err("slice counter") } else { Ok((slot.get(), Self(next))) }
+    }
+}

@@ -1,0 +1,118 @@
+//! The commands that only a cluster of several groups has.
+
+use crate::command::{CommandKind, SlotCommand};
+use crate::exports::AccessKeys;
+use crate::{
+    Age, CallId, CommitRecord, Evidence, Fact, IntentId, Item, LayoutCommand, Nonce, TransactionId, fields,
+};
+use mooseng_core::id::{InodeId, SessionId};
+use std::collections::BTreeMap;
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum GroupCommand {
+    /// Copies a session of the root group, as the cluster map at the root group's log index `map_index` has it.
+    ///
+    /// Refused with `Conflict` if this group has ended sessions by a newer map, or has an earlier session with this
+    /// nonce. That one has ended at the root group.
+    RegisterSession {
+        session: SessionId,
+        nonce: Nonce,
+        caches: bool,
+        map_index: u64,
+    },
+    /// Removes sessions that have ended according to the cluster map at `map_index`.
+    EndSessions {
+        sessions: Vec<SessionId>,
+        map_index: u64,
+    },
+    /// Copies the root group's keys of tags and capabilities.
+    CopyKeys(AccessKeys),
+    CopyExport(Box<crate::exports::ExportCopy>),
+    /// Repeats a revocation that the root group has logged by `map_index`.
+    RevokeExport {
+        principal: u64,
+        map_index: u64,
+    },
+    /// The leader pauses after this entry. The group holds its slices for `backup`.
+    Cut {
+        backup: Option<u64>,
+    },
+    /// Stops holding slices for the backups that have ended.
+    EndBackups(crate::HeldBackups),
+    Layout(crate::LayoutCommand),
+    /// Adopts totals and limits from another group.
+    Borders(crate::BorderViews),
+    Prepare(Prepare),
+    Resolve(Resolution),
+    Slots(SlotCommand),
+    /// Deletes the commit records of intents that are resolved.
+    Forget {
+        intents: Vec<IntentId>,
+    },
+}
+
+/// Locks all items or none. With a name it also locks the name's inode, if this group owns that.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Prepare {
+    pub call: CallId,
+    pub age: Age,
+    pub items: Vec<Item>,
+    /// An id to reserve and lock for a new directory. The participant's leader chooses it.
+    pub new_inode: Option<InodeId>,
+}
+
+/// The final outcome of a transaction for one intent.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Resolution {
+    pub transaction: TransactionId,
+    pub intent: IntentId,
+    /// `None` if the transaction was aborted or refused, or changes nothing under this intent.
+    pub commit: Option<CommitRecord>,
+}
+
+/// What the leader adds to a client's change if the group's own state does not suffice.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Plan {
+    /// The id of a new directory. It determines the directory's group.
+    pub new_inode: Option<InodeId>,
+    /// The transaction that this entry decides. Evidence needs one.
+    pub transaction: Option<TransactionId>,
+    pub evidence: Vec<Evidence>,
+    /// The parents of directories in other groups. A move relies on one only if the evidence has its pin.
+    pub parents: BTreeMap<InodeId, InodeId>,
+}
+
+impl Plan {
+    pub(crate) fn facts(&self) -> BTreeMap<&Item, (IntentId, &Fact)> {
+        let mut facts = BTreeMap::new();
+        for evidence in &self.evidence {
+            facts.extend(evidence.facts.iter().map(|fact| (&fact.item, (evidence.intent, fact))));
+        }
+        facts
+    }
+}
+
+fields!(enum GroupCommand {
+    1 => RegisterSession { session, nonce, caches, map_index },
+    2 => EndSessions { sessions, map_index },
+    60 => CopyKeys(keys),
+    61 => CopyExport(copy),
+    62 => RevokeExport { principal, map_index },
+    40 => Layout(command),
+    6 => Borders(views),
+    7 => Cut { backup },
+    8 => EndBackups(held),
+    3 => Prepare(prepare),
+    4 => Resolve(resolution),
+    20 => Slots(command),
+    5 => Forget { intents },
+});
+fields!(struct Prepare { call, age, items, new_inode });
+fields!(struct Resolution { transaction, intent, commit });
+fields!(struct Plan { new_inode, transaction, evidence, parents });
+
+impl From<LayoutCommand> for CommandKind {
+    fn from(command: LayoutCommand) -> Self {
+        Self::Groups(GroupCommand::Layout(command))
+    }
+}

@@ -1,0 +1,195 @@
+//! The root group's table of groups. The groups that the cluster began with need no record. Numbers have no gaps.
+
+use crate::store::record::{Reader, Sink, StateRecord};
+use crate::{Field, State, fields};
+use bytes::Bytes;
+use mooseng_core::id::{GroupId, ReplicaId, ServerId};
+use mooseng_core::namespace::Refusal;
+use mooseng_core::plant;
+use mooseng_core::time::WallTime;
+use mooseng_meta_raft::Members;
+use std::collections::BTreeSet;
+
+/// Max groups of a cluster. Each then has four slots on average.
+pub const GROUPS_MAX: u64 = 1_024;
+/// For how long the balancer leaves a leader where the operator has put it.
+const PLACEMENT_NANOS: u64 = 3_600 * 1_000_000_000;
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum LayoutCommand {
+    /// Adds the next group. Its first voters are the `founders`, with the replica IDs that they have in the root group.
+    CreateGroup { group: GroupId, founders: Members, nonce: u64 },
+    /// Records that the group has had a leader, and has copied the chunk servers.
+    StartGroup { group: GroupId },
+    /// Records that the operator wants this server to lead the group.
+    PlaceLeader { group: GroupId, server: u64, time: WallTime },
+    /// Sets or removes the [`Placement`] of a group.
+    PlaceReplicas { group: GroupId, placement: Option<Placement> },
+}
+
+fields!(enum LayoutCommand {
+    1 => CreateGroup { group, founders, nonce },
+    2 => StartGroup { group },
+    3 => PlaceLeader { group, server, time },
+    4 => PlaceReplicas { group, placement },
+});
+
+impl Field for Members {
+    fn write<S: Sink>(&self, sink: &mut S) {
+        sink.long(&self.encode());
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Result<Self, &'static str> {
+        Self::decode(Bytes::copy_from_slice(reader.long("members")?)).map_err(|_| "members")
+    }
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct AddedGroup {
+    founders: Members,
+    /// The log index of `CreateGroup`.
+    created: u64,
+    is_ready: bool,
+    nonce: u64,
+}
+
+fields!(struct AddedGroup { founders, created, is_ready, nonce });
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct PlacedLeader {
+    server: u64,
+    time: WallTime,
+}
+
+fields!(struct PlacedLeader { server, time });
+
+/// The servers on which a group is to vote. A group without this record votes where the root group does.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Placement {
+    pub servers: BTreeSet<ServerId>,
+    /// The operator has chosen them. Only a server that leaves, or fails before it votes, is replaced.
+    pub is_pinned: bool,
+}
+
+fields!(struct Placement { servers, is_pinned });
+
+/// Declares tables with one record for each group other than the root.
+macro_rules! by_group {
+    ($($record:ty = $table:literal),*) => {$(
+        impl StateRecord for $record {
+            type Key = GroupId;
+            const TABLE: u8 = $table;
+
+            fn put<S: Sink>(&self, group: &GroupId, sink: &mut S) {
+                group.write(sink);
+                self.write(sink);
+            }
+
+            fn take(reader: &mut Reader<'_>) -> Result<(GroupId, Self), &'static str> {
+                let group = Some(GroupId::read(reader)?).filter(|group| (2..=GROUPS_MAX).contains(&group.0));
+                Ok((group.ok_or("number of the group")?, Self::read(reader)?))
+            }
+        }
+    )*};
+}
+
+by_group!(AddedGroup = 140, PlacedLeader = 141, Placement = 142);
+
+impl State {
+    pub fn placement(&self, group: GroupId) -> Option<&Placement> {
+        self.placements.get(&group)
+    }
+
+    /// The servers on which a group is to vote, given the members of this root group.
+    pub fn servers_of(&self, group: GroupId, root: &Members) -> BTreeSet<ServerId> {
+        self.placement(group).map_or_else(|| root.voting_servers(), |placement| placement.servers.clone())
+    }
+
+    /// Has the caller with this nonce added the group?
+    pub fn is_added_by(&self, group: GroupId, nonce: u64) -> bool {
+        self.added_groups.get(&group).is_some_and(|added| added.nonce == nonce)
+    }
+
+    /// The group with the highest number. Only the root group knows the added ones.
+    pub fn last_group(&self) -> GroupId {
+        let first = GroupId(self.groups_count().into());
+        self.added_groups.iter().map(|(group, _)| *group).fold(first, GroupId::max)
+    }
+
+    /// The groups that may take slots, according to the root group.
+    pub fn ready_groups(&self) -> impl Iterator<Item = GroupId> + '_ {
+        let all = (1..=self.last_group().0).map(GroupId);
+        all.filter(|group| self.added_groups.get(group).is_none_or(|added| added.is_ready))
+    }
+
+    /// Has the operator recently moved the group's leadership to this server?
+    pub fn is_placed(&self, group: GroupId, server: ServerId, now: WallTime) -> bool {
+        let placed = self.placed_leaders.get(&group);
+        placed.is_some_and(|placed| {
+            placed.server == server.0 && now.0.abs_diff(placed.time.0) < PLACEMENT_NANOS
+        })
+    }
+
+    /// The first replica of a group on a server, if that server's replica of the root group is a founder.
+    ///
+    /// Both share a journal. So a server that has lost the group's records has another ID in the root group.
+    pub fn first_replica(
+        &self,
+        group: GroupId,
+        (server, root_replica): (ServerId, ReplicaId),
+    ) -> Option<(ReplicaId, Members, State)> {
+        let AddedGroup { founders, created, .. } = self.added_groups.get(&group)?;
+        let (replica, _) = founders.iter().find(|(replica, member)| {
+            member.server == server && plant!("group-created-twice", *replica == root_replica, true)
+        })?;
+        let mut state = self.of_added_group(group, *created);
+        let unused = founders.iter().map(|(replica, _)| replica.0.saturating_add(1));
+        state.scalars.next_replica = unused.fold(state.scalars.next_replica, u64::max);
+        self.generation.keyed(()).iter().for_each(|generation| state.generation.insert_keyed(generation));
+        Some((replica, founders.clone(), state))
+    }
+
+    /// Makes a cluster's only group its root group, which owns all slots.
+    pub(crate) fn take_over(&mut self) {
+        self.become_root_group();
+        self.record_names_of_directories();
+        plant!("takeover-releases-the-backup", self.divide_backups(), ());
+    }
+
+    pub(crate) fn apply_layout(&mut self, command: &LayoutCommand) -> Result<(), Refusal> {
+        let last = self.last_group();
+        match *command {
+            _ if self.group() != GroupId::ROOT => return Err(Refusal::Invalid),
+            LayoutCommand::CreateGroup { group, ref founders, nonce } => {
+                if group.0 != last.0 + 1 || group.0 > GROUPS_MAX || founders.voters().is_empty() {
+                    return Err(Refusal::Conflict);
+                }
+                let added = AddedGroup {
+                    founders: founders.clone(),
+                    created: self.applied(),
+                    is_ready: false,
+                    nonce,
+                };
+                self.added_groups.insert(group, added);
+            }
+            LayoutCommand::StartGroup { group } => {
+                self.added_groups.change(&group, |added| added.is_ready = true).ok_or(Refusal::NotFound)?;
+            }
+            LayoutCommand::PlaceLeader { group, .. } | LayoutCommand::PlaceReplicas { group, .. }
+                if !(2..=last.0.min(GROUPS_MAX)).contains(&group.0) =>
+            {
+                return Err(Refusal::NotFound);
+            }
+            LayoutCommand::PlaceReplicas { group, placement: Some(ref placement) } => {
+                self.placements.insert(group, placement.clone());
+            }
+            LayoutCommand::PlaceReplicas { group, placement: None } => {
+                self.placements.remove(&group);
+            }
+            LayoutCommand::PlaceLeader { group, server, time } => {
+                self.placed_leaders.insert(group, PlacedLeader { server, time });
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,169 @@
+//! Which group a state belongs to, and which slots it owns. The state of a cluster's only group has no such record.
+
+use crate::store::record::{Reader, Sink, StateRecord};
+use crate::{Field, State, StateConfig, fields};
+use mooseng_core::id::{GroupId, IdKind, InodeId, SLOTS, Slot};
+use mooseng_core::plant;
+use mooseng_core::slot_table::{Ownership, SlotTable};
+use std::sync::Arc;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Membership {
+    group: GroupId,
+    /// The number of groups that the cluster began with. It determines the slot table.
+    groups: u16,
+    /// The root group's log index in the newest cluster map by which this group has ended sessions.
+    map_index: u64,
+}
+
+fields!(struct Membership { group, groups, map_index });
+
+impl Membership {
+    fn is_valid(self) -> bool {
+        (1..=SLOTS).contains(&self.groups) && (1..=u64::from(SLOTS)).contains(&self.group.0)
+    }
+}
+
+impl StateRecord for Membership {
+    type Key = ();
+    const TABLE: u8 = 117;
+
+    fn put<S: Sink>(&self, (): &(), sink: &mut S) {
+        self.write(sink);
+    }
+
+    fn take(reader: &mut Reader<'_>) -> Result<((), Self), &'static str> {
+        let record = Self::read(reader)?;
+        if record.is_valid() { Ok(((), record)) } else { Err("number of the group") }
+    }
+}
+
+/// The slot table that follows from the [`Membership`], or `None` without one.
+#[derive(Clone, Default)]
+pub(crate) struct Owners(Option<Arc<SlotTable>>);
+
+impl Owners {
+    pub(crate) fn footprint(&self) -> usize {
+        self.0.as_ref().map_or(0, |_| usize::from(SLOTS) * size_of::<(GroupId, u64)>())
+    }
+
+    pub(crate) fn check(&self) -> Result<(), String> {
+        let is_valid = |line: Ownership| {
+            (1..=u64::from(SLOTS)).contains(&line.group.0) && line.epoch <= Ownership::EPOCH_MAX
+        };
+        let invalid = self.0.iter().flat_map(|table| table.moved()).find(|(_, line)| !is_valid(*line));
+        invalid
+            .map_or(Ok(()), |(slot, line)| Err(format!("slot {} has the invalid owner {line:?}", slot.get())))
+    }
+}
+
+impl State {
+    /// The first state of one of the groups 1 to `groups`. Only the root group has the root directory.
+    pub fn of_group(config: StateConfig, group: GroupId, groups: u16) -> Self {
+        let membership = Membership { group, groups, map_index: 0 };
+        assert!(membership.is_valid() && group.0 <= groups.into(), "{group} is not one of {groups} groups");
+        if groups > 1 { Self::of_member(config, membership) } else { Self::new(config) }
+    }
+
+    /// The first state of a group that this root group has added at a log index. It owns no slot.
+    pub(crate) fn of_added_group(&self, group: GroupId, map_index: u64) -> Self {
+        Self::of_member(self.config, Membership { group, groups: self.groups_count(), map_index })
+    }
+
+    fn of_member(config: StateConfig, membership: Membership) -> Self {
+        let mut state = Self::new(config);
+        if membership.group != GroupId::ROOT {
+            state.inodes.remove(&InodeId::ROOT);
+        }
+        state.membership.insert((), membership);
+        state.rebuild_owners();
+        state
+    }
+
+    pub(super) fn become_root_group(&mut self) {
+        self.membership.insert((), Membership { group: GroupId::ROOT, groups: 1, map_index: 0 });
+        self.rebuild_owners();
+    }
+
+    pub(crate) fn rebuild_owners(&mut self) {
+        let table = self.membership.get(&()).map(|record| SlotTable::initial(record.groups));
+        self.owners = Owners(table.map(Arc::new));
+        self.moved_slots.clone().iter().for_each(|(slot, line)| self.set_owner(*slot, *line));
+        self.rebuild_slot_directories();
+    }
+
+    /// Records a slot's owner, unless a later one is known.
+    pub fn set_owner(&mut self, slot: Slot, line: Ownership) {
+        if self.owners.0.as_mut().is_some_and(|table| Arc::make_mut(table).update(slot, line)) {
+            self.moved_slots.insert(slot, line);
+        }
+    }
+
+    /// Is this news of a move between other groups? Only its own log entries change what a group owns.
+    pub fn may_learn(&self, slot: Slot, line: Ownership) -> bool {
+        let is_foreign =
+            plant!("slot-owned-before-it-arrives", line.group != self.group(), true) && !self.owns_slot(slot);
+        is_foreign && line.epoch > self.ownership(slot).epoch
+    }
+
+    pub fn ownership(&self, slot: Slot) -> Ownership {
+        self.slot_table().map_or(Ownership::SOLE, |table| table.line(slot))
+    }
+
+    pub fn group(&self) -> GroupId {
+        self.membership.get(&()).map_or(GroupId::ROOT, |record| record.group)
+    }
+
+    /// The root group's log index below which this group registers no session.
+    pub fn map_index(&self) -> u64 {
+        self.membership.get(&()).map_or(0, |record| record.map_index)
+    }
+
+    pub(crate) fn raise_map_index(&mut self, index: u64) {
+        self.membership.change(&(), |record| record.map_index = record.map_index.max(index));
+    }
+
+    pub fn groups_count(&self) -> u16 {
+        self.membership.get(&()).map_or(1, |record| record.groups)
+    }
+
+    /// Is this the state of one of several groups?
+    pub fn is_partial(&self) -> bool {
+        self.owners.0.is_some()
+    }
+
+    /// The owner and the ownership epoch of each slot. `None` for a cluster's only group.
+    pub fn slot_table(&self) -> Option<&SlotTable> {
+        self.owners.0.as_deref()
+    }
+
+    pub fn owner_of(&self, inode: InodeId) -> GroupId {
+        self.slot_table().map_or(GroupId::ROOT, |table| table.owner_of(inode))
+    }
+
+    pub fn owns_slot(&self, slot: Slot) -> bool {
+        self.slot_table().is_none_or(|table| table.owner(slot) == self.group())
+    }
+
+    pub fn owned_slots(&self) -> impl Iterator<Item = Slot> {
+        (0..SLOTS).filter_map(Slot::new).filter(|slot| self.owns_slot(*slot))
+    }
+
+    /// Identifies the slots that have moved to this group.
+    pub fn slot_gains(&self) -> u64 {
+        self.slot_table().map_or(0, |table| table.gains_hash(self.group()))
+    }
+
+    /// Would this group have the inode, if it existed? Every group knows that [`InodeId::UNUSED`] does not.
+    pub fn owns(&self, inode: InodeId) -> bool {
+        !self.is_partial() || inode == InodeId::UNUSED || self.owns_slot(inode.slot())
+    }
+
+    /// May a new directory of this group get this id?
+    pub(crate) fn may_allocate(&self, id: InodeId) -> bool {
+        let slot = id.birth_slot();
+        let is_unused =
+            self.next_id(0, IdKind::Directory, slot).is_some_and(|next| next.counter() <= id.counter());
+        id.kind() == IdKind::Directory && is_unused && self.owns_slot(slot) && self.owns(id)
+    }
+}

@@ -1,0 +1,128 @@
+//! Applies commands to the state of one of several groups. The rules of the operations are not here: this module
+//! decides whether an operation may run, and on which records.
+
+pub(crate) mod command;
+pub(crate) mod layout;
+pub(crate) mod membership;
+
+use crate::slots::steps;
+use crate::transaction::footprint::Survey;
+use crate::transaction::prepare::intent_of;
+use crate::transaction::{prepare, view};
+
+use crate::State;
+use crate::apply::ApplyContext;
+use crate::command::{Effect, GroupCommand, Plan, Reply};
+use crate::sessions::{self, SessionRequest};
+use mooseng_core::capability::PrincipalId;
+use mooseng_core::id::GroupId;
+use mooseng_core::namespace::{Op, Refusal};
+use mooseng_core::plant;
+use mooseng_core::time::WallTime;
+
+pub(super) fn apply(
+    state: &mut State,
+    (index, time): (u64, WallTime),
+    command: &GroupCommand,
+    effects: &mut Vec<Effect>,
+) -> Reply {
+    match command {
+        _ if !state.is_partial() => return Reply::Refused(Refusal::Invalid),
+        GroupCommand::RegisterSession { .. }
+        | GroupCommand::EndSessions { .. }
+        | GroupCommand::CopyKeys(_)
+        | GroupCommand::CopyExport(_)
+        | GroupCommand::RevokeExport { .. }
+            if state.group() == GroupId::ROOT =>
+        {
+            return Reply::Refused(Refusal::Invalid);
+        }
+        GroupCommand::RegisterSession { session, nonce, caches, map_index } => {
+            return sessions::register(state, (*session, *nonce, *caches), *map_index, effects);
+        }
+        GroupCommand::EndSessions { sessions, map_index } => {
+            state.raise_map_index(*map_index);
+            for session in sessions {
+                effects.extend(sessions::end(state, *session).then_some(Effect::SessionEnded(*session)));
+            }
+        }
+        GroupCommand::Cut { backup } => backup.iter().for_each(|backup| state.cut_backup(*backup)),
+        GroupCommand::EndBackups(held) => state.end_backups(held),
+        GroupCommand::Borders(views) => drop(state.adopt_page(views, time)),
+        GroupCommand::CopyKeys(keys) => state.copy_keys(*keys),
+        GroupCommand::CopyExport(copy) => {
+            return state.adopt_export(copy).map_or_else(Reply::Refused, |()| Reply::Done);
+        }
+        GroupCommand::RevokeExport { principal, map_index } => {
+            state.raise_map_index(*map_index);
+            // Only the groups that the export has used have a copy.
+            let _ = state.revoke_export(PrincipalId(*principal));
+        }
+        GroupCommand::Layout(command) => {
+            return state.apply_layout(command).map_or_else(Reply::Refused, |()| Reply::Done);
+        }
+        GroupCommand::Prepare(prepare) => return prepare::prepare(state, index, prepare),
+        GroupCommand::Slots(command) => return steps::apply(state, command).unwrap_or_else(Reply::Refused),
+        GroupCommand::Resolve(resolution) => {
+            if let Some(intent) = intent_of(state, resolution) {
+                state.resolve(intent, resolution.commit.as_ref());
+            }
+        }
+        GroupCommand::Forget { intents } => {
+            for intent in intents {
+                state.commit_records.remove(intent);
+            }
+        }
+    }
+    Reply::Done
+}
+
+/// Executes a client's change, and so decides its transaction, if it has one.
+pub(super) fn mutate(
+    state: &mut State,
+    (index, term): (u64, u64),
+    request: &SessionRequest,
+    ctx: &ApplyContext<'_>,
+    (op, plan): (&Op, &Plan),
+) -> Reply {
+    if let Some(reply) = wrong_group(state, op) {
+        return reply;
+    }
+    let survey = Survey::new(state, op, plan);
+    let is_new = sessions::answered(state, request.session, request.sequence).is_none()
+        && !sessions::is_abandoned(state, request.session, request.sequence);
+    if is_new
+        && !(is_current(state, term, op, plan) && survey.is_complete() && survey.blockers(state).is_empty())
+    {
+        return Reply::Again;
+    }
+    let new_inode = plan.new_inode.filter(|_| matches!(op, Op::Mkdir { .. }));
+    let ctx = ApplyContext { new_inode, paths: survey.paths.as_ref(), ..*ctx };
+    let reply = sessions::execute_once(state, index, request, |state| match plan.transaction {
+        Some(transaction) => view::execute(state, &ctx, op, &survey, transaction),
+        None => crate::apply::execute(state, &ctx, op),
+    });
+    plant!("refusal-not-logged", (), crate::planted::forget_refusal(state, request, plan, &reply));
+    reply
+}
+
+/// May this entry still use the plan's transaction and id?
+fn is_current(state: &State, term: u64, op: &Op, plan: &Plan) -> bool {
+    // A leader of a later term may have reported the transaction as aborted.
+    let may_decide = plan.transaction.map_or(plan.evidence.is_empty(), |transaction| {
+        transaction.group == state.group() && plant!("commit-in-later-term", transaction.term == term, true)
+    });
+    // Another group has reserved the id of a remote directory.
+    let has_id = || plan.new_inode.is_some_and(|id| !state.owns(id) || state.may_allocate(id));
+    may_decide && (!matches!(op, Op::Mkdir { .. }) || has_id())
+}
+
+/// The reply to an operation that another group must execute or coordinate.
+pub fn wrong_group(state: &State, op: &Op) -> Option<Reply> {
+    let slot = match (op, op.inodes()) {
+        (Op::SetAccessTimes { times }, _) => times.iter().find(|time| !state.owns(time.inode))?.inode.slot(),
+        (_, [Some(inode), None]) if state.owns(inode) => return None,
+        _ => Some(op.slot()).filter(|slot| !state.owns_slot(*slot))?,
+    };
+    Some(Reply::WrongGroup { slot })
+}

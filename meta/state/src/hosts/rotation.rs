@@ -1,0 +1,169 @@
+//! The replicated steps that replace the CA and the master key. Pure. [`super::RotationProgress`] decides when.
+//!
+//! ```text
+//!   stage       signs   also trusted   each member
+//!   Idle        old
+//!   Announced   old     new            trusts the new CA
+//!   Reissuing   new     old            gets a certificate from it; metadata servers store the new master key
+//!   Dropping    new                    stops trusting the old CA
+//!   Idle        new
+//! ```
+//!
+//! Until the last step, the state has the new master key, sealed under the old one. So each replica can take it from
+//! there, whichever server leads.
+
+use super::{AuthorityRecord, HostRefusal, Stage};
+use crate::{Reader, Sink, State, StateRecord};
+use bytes::Bytes;
+use mooseng_core::env::Authority;
+use mooseng_core::identity::{Certificate, CertificateAuthority, IdentityError, MasterKey};
+use mooseng_core::plant;
+use mooseng_net::proto::hosts::Authorities;
+use std::mem::{replace, take};
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum RotationStage {
+    Idle,
+    Announced,
+    Reissuing,
+    Dropping,
+}
+
+impl RotationStage {
+    /// The stages in their order.
+    pub const ALL: [Self; 4] = [Self::Idle, Self::Announced, Self::Reissuing, Self::Dropping];
+
+    pub fn after(steps: u64) -> Self {
+        Self::ALL[(steps % Self::ALL.len() as u64) as usize]
+    }
+}
+
+/// The only record of its table. A cluster that has never rotated has none. Unused fields are empty.
+#[derive(Clone, Default)]
+pub struct RotationRecord {
+    /// The committed steps of all rotations.
+    pub steps: u64,
+    pub is_forced: bool,
+    /// The certificate of the CA that is trusted, but does not sign.
+    other: Bytes,
+    /// The new CA's key under the new master key, until that CA signs.
+    sealed_key: Bytes,
+    /// The new master key under the old one.
+    sealed_master_key: Bytes,
+    /// The certificate of the CA that was dropped last, for members that return later.
+    dropped: Bytes,
+}
+
+impl StateRecord for RotationRecord {
+    type Key = ();
+    const TABLE: u8 = 55;
+
+    fn put<S: Sink>(&self, (): &(), sink: &mut S) {
+        sink.u64(self.steps);
+        sink.u8(u8::from(self.is_forced));
+        for field in [&self.other, &self.sealed_key, &self.sealed_master_key, &self.dropped] {
+            sink.long(field);
+        }
+    }
+
+    fn take(reader: &mut Reader<'_>) -> Result<((), Self), &'static str> {
+        let (steps, field) = (reader.count("steps of rotations")?, "force of a rotation");
+        let is_forced = *[false, true].get(usize::from(reader.u8(field)?)).ok_or(field)?;
+        let mut long = || reader.long("key or certificate of a rotation").map(Bytes::copy_from_slice);
+        let (other, sealed_key, sealed_master_key, dropped) = (long()?, long()?, long()?, long()?);
+        Ok(((), Self { steps, is_forced, other, sealed_key, sealed_master_key, dropped }))
+    }
+}
+
+impl State {
+    pub fn rotation(&self) -> RotationRecord {
+        self.rotation.get(&()).cloned().unwrap_or_default()
+    }
+
+    pub fn rotation_stage(&self) -> RotationStage {
+        RotationStage::after(self.rotation().steps)
+    }
+
+    /// `None` in a cluster without a CA in its state.
+    pub fn authorities(&self) -> Option<Authorities> {
+        let RotationRecord { steps, other, dropped, .. } = self.rotation();
+        // A restored cluster repeats steps, with another CA.
+        let (version, rotating) = (self.generation() + steps, self.rotation_stage() != RotationStage::Idle);
+        Some(Authorities {
+            signing: self.authority()?.certificate.0.clone(),
+            other,
+            dropped,
+            version,
+            rotating,
+        })
+    }
+
+    /// Opens the signing CA, and returns it with its master key. During a rotation, `master` may be the key before.
+    pub fn open_authority(
+        &self,
+        crypto: &dyn Authority,
+        master: &MasterKey,
+    ) -> Result<(CertificateAuthority, MasterKey), IdentityError> {
+        let record = self.authority().ok_or_else(|| IdentityError::new("the metadata have no CA"))?;
+        let open = |master: MasterKey| Ok((record.open(crypto, &master)?, master));
+        open(master.clone()).or_else(|error: IdentityError| {
+            let next = crypto.open(master, &self.rotation().sealed_master_key)?;
+            open(MasterKey(next[..].try_into().map_err(|_| error)?))
+        })
+    }
+}
+
+/// Does nothing unless `steps` steps precede it, so a late or repeated command is harmless. The same holds for
+/// [`advance`], and for [`force`] of another rotation.
+pub(super) fn begin(
+    state: &mut State,
+    steps: u64,
+    next: &AuthorityRecord,
+    sealed_master_key: &Bytes,
+) -> Result<(), HostRefusal> {
+    let record = state.rotation();
+    if record.steps != steps || state.rotation_stage() != RotationStage::Idle || state.authority().is_none() {
+        return Ok(());
+    }
+    if state.hosts().any(|(_, host)| host.metadata && host.stage == Stage::Leaving) {
+        return Err(HostRefusal::StillLeaving);
+    }
+    let (other, sealed_key) = (next.certificate.0.clone(), next.sealed_key.clone());
+    let sealed_master_key = sealed_master_key.clone();
+    state
+        .rotation
+        .insert((), RotationRecord { steps: steps + 1, other, sealed_key, sealed_master_key, ..record });
+    Ok(())
+}
+
+pub(super) fn force(state: &mut State, steps: u64) {
+    let rotation = |steps: u64| steps / RotationStage::ALL.len() as u64;
+    if rotation(state.rotation().steps) == rotation(steps) && state.rotation_stage() != RotationStage::Idle {
+        state.rotation.change(&(), |record| record.is_forced = true);
+    }
+}
+
+pub(super) fn advance(state: &mut State, steps: u64) {
+    let mut record = state.rotation();
+    if record.steps != steps {
+        return;
+    }
+    match state.rotation_stage() {
+        RotationStage::Idle => return,
+        RotationStage::Announced => {
+            state.authority.change(&(), |signing| {
+                signing.sealed_key = take(&mut record.sealed_key);
+                record.other = replace(&mut signing.certificate, Certificate(take(&mut record.other))).0;
+            });
+        }
+        RotationStage::Reissuing => record.dropped = take(&mut record.other),
+        RotationStage::Dropping => {
+            record.is_forced = false;
+            plant!("old-master-key-opens-the-new-ca", record.sealed_master_key.clear(), ());
+            // Until now, a holder of the old CA's key could create tokens.
+            super::rules::delete_tokens(state, |_| plant!("token-outlives-rotation", true, false));
+        }
+    }
+    record.steps += 1;
+    state.rotation.insert((), record);
+}

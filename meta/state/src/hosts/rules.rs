@@ -1,0 +1,335 @@
+//! Applies the commands for hosts and tokens. A refused command changes nothing.
+
+use super::records::{DISKS_PER_HOST_MAX, Joiner};
+use super::{
+    Grant, HostCommand, HostRecord, HostRefusal, InvitedPrincipal, NewHost, NextNumber, RevokedPrincipal,
+    Stage, TokenRecord, reserved_number, rotation,
+};
+use crate::State;
+use mooseng_core::id::ServerId;
+use mooseng_core::identity::{Principal, Role};
+use mooseng_core::time::WallTime;
+use mooseng_core::{plant, probe};
+use std::time::Duration;
+
+const TOKENS_MAX: usize = 1_000;
+/// Further operators and readers are admitted, but not recorded.
+const INVITED_MAX: usize = 4_096;
+/// These three count removed ones, too. They keep the list of revoked principals within one message.
+const HOSTS_MAX: usize = 4_096;
+const DISKS_MAX: usize = 20_000;
+const REVOKED_CLIENTS_MAX: usize = 2_048;
+/// New hosts run metadata servers until there are this many: five voters and two that stand by.
+const METADATA_HOSTS: usize = 7;
+/// The first host of a rack runs one until there are this many.
+const METADATA_HOSTS_MAX: usize = 9;
+/// The chunk server of a host's first disk has the host's number plus this.
+const FIRST_DISK_OFFSET: u64 = 100;
+const FIRST_NUMBERS: NextNumber = NextNumber { host: 1, disk: 1_001 };
+
+/// Returns the number of the host or chunk server that the command admits, or 0.
+pub fn execute(state: &mut State, time: WallTime, command: &HostCommand) -> Result<ServerId, HostRefusal> {
+    match command {
+        HostCommand::UseToken { hash, joiner, host } => {
+            return use_token(state, time, hash, *joiner, host.as_ref());
+        }
+        HostCommand::AddDisk { host, name } => return add_disk(state, *host, name),
+        HostCommand::CreateToken { hash, grant, uses, lifetime } => {
+            create_token(state, time, hash, (grant, *uses, *lifetime))?;
+        }
+        HostCommand::DeleteToken { hash } => drop(state.tokens.remove(hash)),
+        HostCommand::Leave { host } => leave(state, *host)?,
+        HostCommand::Remove { host } => remove(state, *host)?,
+        HostCommand::Revoke { principal } => revoke(state, principal)?,
+        HostCommand::BeginRotation { steps, next, sealed_master_key } => {
+            rotation::begin(state, *steps, next, sealed_master_key)?;
+        }
+        HostCommand::AdvanceRotation { steps } => rotation::advance(state, *steps),
+        HostCommand::ForceRotation { steps } => rotation::force(state, *steps),
+    }
+    Ok(ServerId(0))
+}
+
+/// Prepares an older state for a new group. The lost history may have used its tokens, and certified further numbers.
+/// `skipped` must exceed the count of those numbers.
+pub fn after_new_group(state: &mut State, skipped: u64) {
+    delete_tokens(state, |_| true);
+    if let Some(NextNumber { host, disk }) = state.next_number.get(&()).copied() {
+        let first = host.max(disk) + skipped;
+        state.next_number.insert((), NextNumber { host: first, disk: first });
+    }
+}
+
+pub(super) fn delete_tokens(state: &mut State, is_stale: impl Fn(&TokenRecord) -> bool) {
+    let stale: Vec<[u8; 32]> =
+        state.tokens.iter().filter(|(_, token)| is_stale(token)).map(|(hash, _)| *hash).collect();
+    stale.iter().for_each(|hash| drop(state.tokens.remove(hash)));
+}
+
+fn member(state: &State, host: ServerId) -> Result<&HostRecord, HostRefusal> {
+    let record = state.host(host).ok_or(HostRefusal::UnknownHost)?;
+    if record.stage == Stage::Member { Ok(record) } else { Err(HostRefusal::HostGone) }
+}
+
+/// A leaving host may need new certificates to hand its data over.
+fn admitted(state: &State, host: ServerId) -> Result<&HostRecord, HostRefusal> {
+    let record = state.host(host).ok_or(HostRefusal::UnknownHost)?;
+    if plant!("removed-host-rejoins", record.stage == Stage::Removed, false) {
+        return Err(HostRefusal::HostGone);
+    }
+    Ok(record)
+}
+
+fn check_client(principal: &Principal) -> Result<(), HostRefusal> {
+    if reserved_number(principal).is_some() { Err(HostRefusal::NameReserved) } else { Ok(()) }
+}
+
+/// Checks that a grant can still be used.
+fn check_grant(state: &State, grant: &Grant) -> Result<(), HostRefusal> {
+    match grant {
+        Grant::Hosts { .. } => Ok(()),
+        Grant::Replacement(host) => match state.host(*host).ok_or(HostRefusal::UnknownHost)?.successor {
+            Some(successor) if member(state, successor).is_ok() => Err(HostRefusal::AlreadyReplaced),
+            _ => Ok(()),
+        },
+        Grant::Readmission(host) => admitted(state, *host).map(drop),
+        Grant::Client(principal) if state.is_revoked(principal) => Err(HostRefusal::NameRevoked),
+        Grant::Client(principal) => check_client(principal),
+    }
+}
+
+fn create_token(
+    state: &mut State,
+    time: WallTime,
+    hash: &[u8; 32],
+    (grant, uses, lifetime): (&Grant, u32, Duration),
+) -> Result<(), HostRefusal> {
+    check_grant(state, grant)?;
+    if state.tokens.iter().filter(|(_, token)| token.expires > time).count() >= TOKENS_MAX {
+        return Err(HostRefusal::TooMany("1,000 unexpired tokens"));
+    }
+    delete_tokens(state, |token| token.expires <= time);
+    if let Grant::Client(principal) = grant
+        && principal.role() != Role::Mount
+        && state.invited.len() < INVITED_MAX
+    {
+        state.invited.insert(principal.clone(), InvitedPrincipal);
+    }
+    if state.tokens.get(hash).is_none() {
+        let expires = WallTime(time.0.saturating_add(lifetime.as_nanos() as i64));
+        state.tokens.insert(*hash, TokenRecord { grant: grant.clone(), uses, expires, joiners: Vec::new() });
+    }
+    Ok(())
+}
+
+fn use_token(
+    state: &mut State,
+    time: WallTime,
+    hash: &[u8; 32],
+    joiner: Joiner,
+    host: Option<&NewHost>,
+) -> Result<ServerId, HostRefusal> {
+    let token =
+        state.tokens.get(hash).filter(|token| plant!("expired-token-accepted", time < token.expires, true));
+    let token = token.ok_or(HostRefusal::UnknownToken)?;
+    let is_retry = plant!("retried-join-uses-token-again", token.joiners.contains(&joiner), false);
+    if is_retry {
+        probe!("a join is repeated");
+    } else if token.joiners.len() >= token.uses as usize + plant!("token-used-twice", 0, 1) {
+        return Err(HostRefusal::TokenUsedUp);
+    }
+    let grant = token.grant.clone();
+    let number = admit(state, &grant, (joiner, is_retry), host)?;
+    if !is_retry {
+        state.tokens.change(hash, |token| token.joiners.push(joiner));
+    }
+    Ok(number)
+}
+
+fn admit(
+    state: &mut State,
+    grant: &Grant,
+    (joiner, is_retry): (Joiner, bool),
+    host: Option<&NewHost>,
+) -> Result<ServerId, HostRefusal> {
+    // A nonce may have joined under several tokens. A retry must get the newest host, which its token has created.
+    let earlier = state.hosts().filter(|(_, host)| host.joiner == joiner).map(|(number, _)| number).max();
+    match (grant, host, earlier) {
+        (Grant::Client(_), None, _) => check_grant(state, grant).map(|()| ServerId(0)),
+        (Grant::Client(principal), Some(_), _) => Err(HostRefusal::for_client(principal)),
+        (_, None, _) => Err(HostRefusal::TokenForHost),
+        (Grant::Readmission(number), Some(host), _) => {
+            let is_meant =
+                admitted(state, *number)?.name == host.name && host.number.is_none_or(|own| own == *number);
+            if is_meant { Ok(*number) } else { Err(HostRefusal::TokenForOtherHost) }
+        }
+        (_, Some(NewHost { number: Some(_), .. }), _) => Err(HostRefusal::TokenForOtherHost),
+        // An interrupted join may go on with a new token, unless that would give it more than the token grants.
+        (_, _, Some(number)) if is_retry || *grant == (Grant::Hosts { metadata: true }) => {
+            admitted(state, number).map(|_| number)
+        }
+        (Grant::Hosts { metadata }, Some(host), _) => {
+            check_unique(state, host, None)?;
+            let metadata =
+                plant!("chunk-host-gets-master-key", *metadata, true) && needs_metadata(state, host);
+            add_host(state, host, metadata, joiner)
+        }
+        (Grant::Replacement(old), Some(host), _) => replace(state, *old, host, joiner),
+    }
+}
+
+impl HostRefusal {
+    /// The refusal of a client's token to a caller of another kind.
+    pub fn for_client(principal: &Principal) -> Self {
+        if principal.role() == Role::Mount { Self::TokenForMount } else { Self::TokenForPerson }
+    }
+}
+
+fn check_unique(state: &State, host: &NewHost, replaced: Option<ServerId>) -> Result<(), HostRefusal> {
+    let is_taken =
+        state.member_hosts().any(|(number, other)| other.name == host.name && Some(number) != replaced);
+    if is_taken { Err(HostRefusal::NameTaken) } else { Ok(()) }
+}
+
+fn needs_metadata(state: &State, host: &NewHost) -> bool {
+    let others = || state.member_hosts().filter(|(_, other)| other.metadata);
+    let is_new_rack = others().all(|(_, other)| other.rack != host.rack);
+    others().count() < if is_new_rack { METADATA_HOSTS_MAX } else { METADATA_HOSTS }
+}
+
+fn replace(
+    state: &mut State,
+    old: ServerId,
+    host: &NewHost,
+    joiner: Joiner,
+) -> Result<ServerId, HostRefusal> {
+    check_grant(state, &Grant::Replacement(old))?;
+    check_unique(state, host, Some(old))?;
+    let metadata = state.host(old).is_some_and(|old| old.metadata);
+    let number = add_host(state, host, metadata, joiner)?;
+    // The old host may itself have been about to replace another.
+    let waiting =
+        state.hosts().filter(|(_, other)| other.stage == Stage::Leaving && other.successor == Some(old));
+    for replaced in waiting.map(|(number, _)| number).chain([old]).collect::<Vec<_>>() {
+        state.hosts.change(&replaced, |record| {
+            record.successor = Some(number);
+            if record.stage == Stage::Member {
+                record.stage = Stage::Leaving;
+            }
+        });
+    }
+    Ok(number)
+}
+
+/// Whether a server has or had this number, or a host's first disk will get it.
+fn is_used(state: &State, number: u64) -> bool {
+    let server = ServerId(number);
+    let is_host = |number: Option<u64>| number.is_some_and(|number| state.host(ServerId(number)).is_some());
+    is_host(Some(number))
+        || is_host(number.checked_sub(FIRST_DISK_OFFSET))
+        || state.chunk_server(server).is_some()
+        || state.server_mode(server).is_retired
+        || state.allocated_replica(server).is_some()
+        || state.hosts().any(|(_, host)| host.chunk_servers().any(|other| other == server))
+}
+
+fn next_numbers(state: &State) -> NextNumber {
+    state.next_number.get(&()).copied().unwrap_or(FIRST_NUMBERS)
+}
+
+pub fn add_host(
+    state: &mut State,
+    host: &NewHost,
+    metadata: bool,
+    joiner: Joiner,
+) -> Result<ServerId, HostRefusal> {
+    if state.hosts.len() >= HOSTS_MAX {
+        return Err(HostRefusal::TooMany("4,096 hosts"));
+    }
+    let next = next_numbers(state);
+    let mut number = next.host;
+    while is_used(state, number) || is_used(state, number + FIRST_DISK_OFFSET) {
+        number += 1;
+    }
+    let number = plant!(
+        "host-number-reused",
+        number,
+        state.hosts().find(|(_, host)| host.stage == Stage::Removed).map_or(number, |(removed, _)| removed.0)
+    );
+    state.next_number.insert((), NextNumber { host: number + 1, ..next });
+    let NewHost { name, rack, address, .. } = host.clone();
+    let (disks, stage, successor) = (Vec::new(), Stage::Member, None);
+    state.hosts.insert(
+        ServerId(number),
+        HostRecord { name, rack, address, metadata, disks, stage, successor, joiner },
+    );
+    Ok(ServerId(number))
+}
+
+pub fn add_disk(state: &mut State, host: ServerId, name: &str) -> Result<ServerId, HostRefusal> {
+    if let Some((_, server)) = admitted(state, host)?.disks.iter().find(|(other, _)| **other == *name) {
+        return if state.server_mode(*server).is_retired {
+            Err(HostRefusal::DiskRetired)
+        } else {
+            Ok(*server)
+        };
+    }
+    let count = member(state, host)?.disks.len();
+    if count >= DISKS_PER_HOST_MAX
+        || state.hosts().map(|(_, host)| host.disks.len()).sum::<usize>() >= DISKS_MAX
+    {
+        return Err(HostRefusal::TooMany("128 disks on a host, or 20,000 in all"));
+    }
+    let mut number = host.0 + FIRST_DISK_OFFSET;
+    if count > 0 {
+        let next = next_numbers(state);
+        number = next.disk;
+        while is_used(state, number) {
+            number += 1;
+        }
+        state.next_number.insert((), NextNumber { disk: number + 1, ..next });
+    }
+    state.hosts.change(&host, |record| record.disks.push((name.into(), ServerId(number))));
+    Ok(ServerId(number))
+}
+
+fn leave(state: &mut State, host: ServerId) -> Result<(), HostRefusal> {
+    let record = state.host(host).ok_or(HostRefusal::UnknownHost)?;
+    if record.stage != Stage::Member {
+        return Ok(());
+    }
+    if record.metadata && !state.member_hosts().any(|(number, other)| other.metadata && number != host) {
+        return Err(HostRefusal::LastMetadataHost);
+    }
+    state.hosts.change(&host, |record| record.stage = Stage::Leaving);
+    Ok(())
+}
+
+fn remove(state: &mut State, host: ServerId) -> Result<(), HostRefusal> {
+    let record =
+        state.host(host).filter(|record| record.stage != Stage::Member).ok_or(HostRefusal::UnknownHost)?;
+    // One may have registered since the leader looked.
+    if record.chunk_servers().any(|server| state.chunk_server(server).is_some()) {
+        return Err(HostRefusal::HasChunkServers);
+    }
+    let principals: Vec<Principal> =
+        record.principals(host).skip(plant!("removed-host-renews", 0, 1)).collect();
+    principals.into_iter().for_each(|principal| _ = state.revoked.insert(principal, RevokedPrincipal));
+    state.hosts.change(&host, |record| record.stage = Stage::Removed);
+    Ok(())
+}
+
+fn revoke(state: &mut State, principal: &Principal) -> Result<(), HostRefusal> {
+    // A future host must not get a revoked number. `after_new_group` skips all numbers of the lost history.
+    let is_past = reserved_number(principal).is_some_and(|number| number < next_numbers(state).host);
+    if !(is_past && state.is_unlisted(principal)) {
+        check_client(principal)?;
+    }
+    let removed = state.hosts().filter(|(_, host)| host.stage == Stage::Removed);
+    let of_removed: usize = removed.map(|(number, host)| host.principals(number).count()).sum();
+    if state.revoked().filter(|other| *other != principal).count() >= of_removed + REVOKED_CLIENTS_MAX {
+        return Err(HostRefusal::TooMany("2,048 revoked names"));
+    }
+    state.revoked.insert(principal.clone(), RevokedPrincipal);
+    Ok(())
+}

@@ -1,0 +1,134 @@
+//! Rebuilds a state from image chunks. They come from disk or the network, so they are validated: damaged,
+//! missing, reordered or unsupported chunks give a one-line error.
+
+use super::{FORMAT, HEADER_BYTES, MAGIC, PREAMBLE, TRAILER, header, supported_level};
+use crate::{CachingSession, Pending, Reader, Scalars, SessionRecord, State, StateConfig, StateRecord};
+use bytes::Bytes;
+use mooseng_core::level::Level;
+use mooseng_core::plant;
+
+/// Why an image is refused.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("image refused: {0}")]
+pub struct ImageError(pub String);
+
+fn refuse<T>(reason: impl Into<String>) -> Result<T, ImageError> {
+    Err(ImageError(reason.into()))
+}
+
+/// Restores the state from a complete image.
+pub fn restore(chunks: impl IntoIterator<Item = Bytes>) -> Result<State, ImageError> {
+    let mut restorer = Restorer::new();
+    for chunk in chunks {
+        restorer.chunk(&chunk)?;
+    }
+    restorer.finish()
+}
+
+/// Restores a state incrementally from an image's chunks, in order.
+#[derive(Default)]
+pub struct Restorer {
+    state: Option<State>,
+    chunks: u32,
+    /// The state hash from the trailer. No record may follow the trailer.
+    hash: Option<u128>,
+    refused: bool,
+}
+
+impl Restorer {
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    /// Adds the next chunk. After an error, all further chunks are refused.
+    pub fn chunk(&mut self, chunk: &[u8]) -> Result<(), ImageError> {
+        if self.refused {
+            return refuse("an earlier chunk was refused");
+        }
+        let ordinal = self.chunks;
+        let result = self.decode_chunk(chunk);
+        self.refused = result.is_err();
+        self.chunks += 1;
+        result.map_err(|reason| ImageError(format!("chunk {ordinal}: {reason}")))
+    }
+
+    /// Returns the state if the image is complete and its hash matches.
+    pub fn finish(self) -> Result<State, ImageError> {
+        let (Some(mut state), Some(hash), false) = (self.state, self.hash, self.refused) else {
+            return refuse(format!("truncated after {} chunks: no trailer", self.chunks));
+        };
+        if state.hash() != hash {
+            return refuse("the state hash does not match the trailer");
+        }
+        assert_eq!(state.sessions.len(), state.nonces.len(), "every session must have a nonce entry");
+        state.rebuild_derived();
+        Ok(state)
+    }
+
+    fn decode_chunk(&mut self, chunk: &[u8]) -> Result<(), String> {
+        let Some((raw_header, records)) = chunk.split_first_chunk::<HEADER_BYTES>() else {
+            return Err(format!("{} bytes is too short for a chunk header", chunk.len()));
+        };
+        if !raw_header.starts_with(MAGIC) {
+            return Err("not an image chunk".into());
+        }
+        let format = raw_header[7];
+        let Some(level) = supported_level(format) else {
+            return Err(format!("format {format}, this build reads {FORMAT}: use the build that wrote it"));
+        };
+        if *raw_header != header(format, self.chunks, records) {
+            return Err("damaged, or out of order".into());
+        }
+        let mut reader = Reader::new(records);
+        while !reader.is_empty() {
+            self.record(&mut reader, level).map_err(|field| format!("invalid {field}"))?;
+        }
+        Ok(())
+    }
+
+    fn record(&mut self, reader: &mut Reader<'_>, level: Level) -> Result<(), &'static str> {
+        if self.hash.is_some() {
+            return Err("data after the trailer");
+        }
+        let table = reader.u8("table")?;
+        let Some(state) = &mut self.state else {
+            if table != PREAMBLE {
+                return Err("first record");
+            }
+            let config = StateConfig::take(reader, level)?;
+            self.state = Some(State::empty(config, Scalars::take(reader)?));
+            return Ok(());
+        };
+        match table {
+            Pending::TABLE => {
+                let (slice, pending) = Pending::take(reader)?;
+                let key = (pending.session, slice);
+                plant!("restore-omits-slices-of-sessions", state.pending_of.insert(key, ()), None);
+                unique(state.pending.insert(slice, pending).is_none())
+            }
+            CachingSession::TABLE => {
+                let (id, caches) = CachingSession::take(reader)?;
+                if state.sessions.get(&id).is_none() {
+                    return Err("caching session (unknown id)");
+                }
+                unique(state.caching.insert(id, caches).is_none())
+            }
+            SessionRecord::TABLE => {
+                let (id, session) = SessionRecord::take(reader)?;
+                if state.nonces.insert(session.nonce, id).is_some() {
+                    return Err("session (duplicate nonce)");
+                }
+                unique(state.sessions.insert(id, session).is_none())
+            }
+            TRAILER => {
+                self.hash = Some(reader.u128("hash")?);
+                Ok(())
+            }
+            _ => unique(state.restore_record(table, reader)?),
+        }
+    }
+}
+
+fn unique(is_new_key: bool) -> Result<(), &'static str> {
+    if is_new_key { Ok(()) } else { Err("record (duplicate key)") }
+}

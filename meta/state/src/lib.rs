@@ -1,0 +1,81 @@
+//! The state of one shard: its part of the namespace, its sessions with their cached replies, and its id
+//! counters. It is cloned in constant time and compared by its hash.
+//!
+//! Each subject has a folder with its records, commands and rules; [`apply`] dispatches to them. This crate
+//! uses no clock, randomness, network or disk.
+
+pub mod apply;
+pub mod backup;
+mod check;
+mod chunk_servers;
+pub mod command;
+mod config;
+pub mod data;
+pub mod exports;
+pub mod fixtures;
+pub mod groups;
+pub mod hosts;
+pub mod image;
+mod locks;
+mod namespace;
+mod planted;
+pub mod query;
+mod quota;
+pub mod sessions;
+mod setting;
+pub mod slots;
+mod state;
+mod store;
+pub mod transaction;
+
+#[cfg(test)]
+mod tests;
+
+pub use backup::merge::merge;
+pub use backup::slot_backups::HeldBackups;
+pub use check::{Defect, check, defects, union};
+pub use chunk_servers::mode::{Maintenance, ServerMode};
+pub use chunk_servers::rebalance::{Rebalance, RebalancePhase};
+pub use chunk_servers::record::{ChunkServerRecord, LOCATION_BYTES_MAX};
+pub use config::StateConfig;
+pub(crate) use data::cut::Cut;
+pub(crate) use data::extent::{ExtentKey, ExtentRecord};
+pub use data::inline::INLINE_RECORD_BYTES;
+pub(crate) use data::inline::Inline;
+pub use data::lookup::{SliceState, Usage};
+pub(crate) use data::mixed::SliceMark;
+pub use data::slice::Garbage;
+pub use data::slice::Live;
+pub(crate) use data::slice::{PartServers, Pending, SliceCounter};
+pub use groups::layout::{GROUPS_MAX, LayoutCommand, Placement};
+pub(crate) use locks::records::{LockRecord, LockTable};
+pub(crate) use namespace::acl::InodeWithAcl;
+pub(crate) use namespace::entry::{EntryKey, EntryLookup, EntryRecord};
+pub use namespace::inode::Inode;
+pub(crate) use namespace::inode::MODE_MASK;
+pub(crate) use namespace::orphan::Orphan;
+pub(crate) use namespace::target::SymlinkTarget;
+pub(crate) use namespace::xattr::{Xattr, XattrKey};
+pub use quota::allowance::{Growth, Shortage};
+pub use quota::border::BorderViews;
+pub use quota::ceiling::QuotaSet;
+pub(crate) use quota::totals::Amount;
+#[cfg(test)]
+pub(crate) use quota::totals::STEPS;
+pub(crate) use sessions::records::{AllocatedReplica, CachedOutcome, CachingSession, SessionRecord};
+pub use sessions::records::{AnswerKey, CachedReply, Counter, Nonce};
+pub(crate) use slots::moves::{Arrival, Balancing, RecordEdit, StagedKey, StagedRecord};
+pub use slots::moves::{Departure, MoveId, MoveOutcome};
+pub use slots::records::{COUNTER_MAX, SlotSet};
+pub(crate) use state::Scalars;
+pub use state::State;
+pub use store::field::Field;
+pub(crate) use store::field::Keyed;
+pub(crate) use store::record::StateRecord;
+pub use store::record::{Reader, Sink};
+pub use store::table::StateTable;
+pub(crate) use store::tables::{Table, TableVisitor};
+pub use transaction::commit_record::CommitRecord;
+pub(crate) use transaction::commit_record::Edit;
+pub use transaction::fact::{Evidence, Fact};
+pub use transaction::intent::{Age, Aspect, CallId, Intent, IntentId, Item, TransactionId};

@@ -1,0 +1,56 @@
+//! File locks. Only this module grants them, and it never blocks: a blocking request is refused, waits at the
+//! leader (`files::lock_waits`), and is retried.
+
+pub(crate) mod records;
+
+use crate::apply::ApplyContext;
+use crate::{State, data};
+use mooseng_core::id::InodeId;
+use mooseng_core::namespace::{
+    Answer, FILE_LOCKS_MAX, FileLock, LockOwner, LockRange, Outcome, Refusal, SESSION_LOCKS_MAX,
+};
+use mooseng_core::{plant, probe};
+
+/// Takes a lock. Returns the file's attributes, so that the new owner sees the previous owner's commits.
+///
+/// Refusals, in order: not a regular file, conflicting lock, too many locks.
+pub(super) fn lock(state: &mut State, ctx: &ApplyContext<'_>, inode: InodeId, lock: &FileLock) -> Outcome {
+    let attr = data::check_file(state, inode)?;
+    if state.conflicting_lock(inode, ctx.session, lock).is_some() {
+        probe!("a lock is held by another owner");
+        plant!("lock-granted-twice", return Err(Refusal::Locked), ());
+    }
+    let change = state.lock_change(inode, ctx.session, lock.owner, (lock.held.range, Some(lock.held)));
+    check_limits(state, ctx, inode, change.growth())?;
+    state.change_locks(inode, ctx.session, lock.owner, &change);
+    Ok(Answer::Attr(attr))
+}
+
+/// Unlocks a range. Only splitting a lock can exceed the lock limit, so unlocking the whole file always
+/// works.
+pub(super) fn unlock(
+    state: &mut State,
+    ctx: &ApplyContext<'_>,
+    inode: InodeId,
+    owner: LockOwner,
+    range: LockRange,
+) -> Outcome {
+    data::check_file(state, inode)?;
+    let change = state.lock_change(inode, ctx.session, owner, (range, None));
+    check_limits(state, ctx, inode, change.growth())?;
+    state.change_locks(inode, ctx.session, owner, &change);
+    Ok(Answer::Done)
+}
+
+fn check_limits(state: &State, ctx: &ApplyContext<'_>, inode: InodeId, growth: usize) -> Result<(), Refusal> {
+    if growth == 0 {
+        return Ok(());
+    }
+    let of_file = state.locks.of_file(inode).take(FILE_LOCKS_MAX + 1).count();
+    let of_session = state.locks.count(ctx.session);
+    if of_file + growth > FILE_LOCKS_MAX || of_session + growth > SESSION_LOCKS_MAX {
+        probe!("too many locks");
+        return Err(Refusal::TooManyLocks);
+    }
+    Ok(())
+}

@@ -1,0 +1,303 @@
+//! File locks: one record per locked range, sorted by inode and owner. `apply` decides which locks are
+//! granted; this module stores them and counts them per session.
+
+use crate::namespace::inode::take_id;
+use crate::store::record::{Reader, Sink, StateRecord};
+use crate::store::tree::Tree;
+use crate::{State, StateTable};
+use mooseng_core::id::{InodeId, SessionId};
+use mooseng_core::namespace::{FileLock, HeldRange, LockKind, LockOwner, LockRange, set_range};
+use mooseng_core::plant;
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) struct LockKey {
+    pub(crate) inode: InodeId,
+    pub(crate) session: SessionId,
+    pub(crate) owner: LockOwner,
+    first: u64,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct LockRecord {
+    last: u64,
+    exclusive: bool,
+    pid: u32,
+}
+
+const FIRST_OWNER: LockOwner = LockOwner { kind: LockKind::Flock, number: 0 };
+
+impl LockKey {
+    /// Before every lock of the inode.
+    pub(crate) fn first(inode: InodeId) -> Self {
+        Self { inode, session: SessionId(0), owner: FIRST_OWNER, first: 0 }
+    }
+}
+
+/// All locks of a state, and how many each session holds.
+#[derive(Clone, Default)]
+pub struct LockTable {
+    table: StateTable<LockRecord>,
+    /// Lock counts by session and inode. Derived, so neither hashed nor in an image.
+    counts: Tree<(SessionId, InodeId), u32>,
+    /// Lock counts by session.
+    totals: Tree<SessionId, u32>,
+}
+
+impl LockTable {
+    pub(crate) fn table(&self) -> &StateTable<LockRecord> {
+        &self.table
+    }
+
+    /// The locks of a file, each with its session.
+    pub(crate) fn of_file(&self, inode: InodeId) -> impl Iterator<Item = (SessionId, FileLock)> + '_ {
+        let walk = self.table.iter_from(&LockKey::first(inode));
+        walk.take_while(move |(key, _)| key.inode == inode)
+            .map(|(key, lock)| (key.session, file_lock(key, lock)))
+    }
+
+    /// The ranges that an owner holds in a file, by offset.
+    fn of_owner(
+        &self,
+        inode: InodeId,
+        session: SessionId,
+        owner: LockOwner,
+    ) -> impl Iterator<Item = HeldRange> + '_ {
+        let walk = self.table.iter_from(&LockKey { inode, session, owner, first: 0 });
+        let is_own = move |key: &LockKey| (key.inode, key.session, key.owner) == (inode, session, owner);
+        walk.take_while(move |(key, _)| is_own(key)).map(|(key, lock)| file_lock(key, lock).held)
+    }
+
+    /// How many locks a session holds.
+    pub fn count(&self, session: SessionId) -> usize {
+        self.totals.get(&session).map_or(0, |count| *count as usize)
+    }
+
+    /// Inserts a lock. Returns false if the key already existed.
+    pub(crate) fn insert(&mut self, key: LockKey, lock: LockRecord) -> bool {
+        if self.table.insert(key, lock).is_some() {
+            return false;
+        }
+        let count = self.counts.get(&(key.session, key.inode)).map_or(1, |count| count + 1);
+        self.counts.insert((key.session, key.inode), count);
+        let total = self.totals.get(&key.session).map_or(1, |count| count + 1);
+        self.totals.insert(key.session, total);
+        true
+    }
+
+    pub(crate) fn remove(&mut self, key: &LockKey) {
+        if self.table.remove(key).is_none() {
+            return;
+        }
+        let of_file = (key.session, key.inode);
+        match self.counts.get(&of_file).copied() {
+            Some(count) if count > 1 => drop(self.counts.insert(of_file, count - 1)),
+            _ => drop(self.counts.remove(&of_file)),
+        }
+        match self.totals.get(&key.session).copied() {
+            Some(count) if count > 1 => drop(self.totals.insert(key.session, count - 1)),
+            _ => drop(self.totals.remove(&key.session)),
+        }
+    }
+
+    /// Replaces an owner's ranges as `change` describes.
+    fn replace(&mut self, inode: InodeId, session: SessionId, owner: LockOwner, change: &HeldRangeChange) {
+        let key = |held: &HeldRange| LockKey { inode, session, owner, first: held.range.first() };
+        for held in &change.before {
+            self.remove(&key(held));
+        }
+        for held in &change.after {
+            let lock = LockRecord { last: held.range.last(), exclusive: held.exclusive, pid: held.pid };
+            let is_new = self.insert(key(held), lock);
+            assert!(is_new, "ranges of one owner do not overlap");
+        }
+    }
+
+    fn remove_of_file(&mut self, inode: InodeId) {
+        let walk = self.table.iter_from(&LockKey::first(inode));
+        let keys: Vec<LockKey> = walk.map(|(key, _)| *key).take_while(|key| key.inode == inode).collect();
+        keys.iter().for_each(|key| self.remove(key));
+    }
+
+    fn remove_of_session(&mut self, session: SessionId) {
+        // `first_file` starts at the lowest inode id, so it misses no file.
+        while let Some(inode) = self.first_file(session) {
+            let walk = self.table.iter_from(&LockKey { inode, session, owner: FIRST_OWNER, first: 0 });
+            let of_both = |key: &LockKey| (key.inode, key.session) == (inode, session);
+            let keys: Vec<LockKey> = walk.map(|(key, _)| *key).take_while(of_both).collect();
+            assert!(!keys.is_empty(), "a counted file has locks");
+            keys.iter().for_each(|key| self.remove(key));
+        }
+    }
+
+    /// The first inode on which a session holds locks.
+    fn first_file(&self, session: SessionId) -> Option<InodeId> {
+        let lowest = InodeId::from_raw(1)?;
+        let ((of, inode), _) = self.counts.first_from(&(session, lowest))?;
+        (*of == session).then_some(*inode)
+    }
+
+    pub(crate) fn check(&self) -> Result<(), String> {
+        self.table.check()?;
+        self.counts.check()?;
+        self.totals.check()?;
+        let mut rebuilt = Self::default();
+        for (key, lock) in self.table.iter() {
+            rebuilt.insert(*key, lock.clone());
+        }
+        let equal =
+            rebuilt.counts.iter().eq(self.counts.iter()) && rebuilt.totals.iter().eq(self.totals.iter());
+        if equal { Ok(()) } else { Err("a session's lock count is wrong".into()) }
+    }
+
+    pub(crate) fn footprint(&self) -> usize {
+        self.table.footprint() + self.counts.footprint() + self.totals.footprint()
+    }
+}
+
+fn file_lock(key: &LockKey, lock: &LockRecord) -> FileLock {
+    // The range was validated on creation and on restore from an image.
+    let range = LockRange::new(key.first, lock.last).unwrap_or(LockRange::ALL);
+    FileLock { owner: key.owner, held: HeldRange { range, exclusive: lock.exclusive, pid: lock.pid } }
+}
+
+/// An owner's locks in and next to a range, before and after a change.
+pub(crate) struct HeldRangeChange {
+    before: Vec<HeldRange>,
+    after: Vec<HeldRange>,
+}
+
+impl HeldRangeChange {
+    /// How many locks the change adds.
+    pub(crate) fn growth(&self) -> usize {
+        self.after.len().saturating_sub(self.before.len())
+    }
+}
+
+impl State {
+    /// The conflicting lock with the lowest range.
+    pub fn conflicting_lock(
+        &self,
+        inode: InodeId,
+        session: SessionId,
+        lock: &FileLock,
+    ) -> Option<(SessionId, FileLock)> {
+        let others = self.conflicting_locks(inode, session, *lock);
+        others.min_by_key(|(session, lock)| (lock.held.range, *session, lock.owner))
+    }
+
+    /// Every lock that keeps `session` from taking this one.
+    pub fn conflicting_locks(
+        &self,
+        inode: InodeId,
+        session: SessionId,
+        lock: FileLock,
+    ) -> impl Iterator<Item = (SessionId, FileLock)> + '_ {
+        let is_own = move |of: SessionId, other: &FileLock| {
+            other.owner == lock.owner && plant!("lock-owner-matched-without-session", of == session, true)
+        };
+        self.locks.of_file(inode).filter(move |(of, other)| !is_own(*of, other) && lock.conflicts(other))
+    }
+
+    /// Computes the effect of locking or unlocking a range, without applying it.
+    pub(crate) fn lock_change(
+        &self,
+        inode: InodeId,
+        session: SessionId,
+        owner: LockOwner,
+        (range, to): (LockRange, Option<HeldRange>),
+    ) -> HeldRangeChange {
+        let held = self.locks.of_owner(inode, session, owner);
+        let before: Vec<HeldRange> = held.filter(|held| held.range.touches(range)).collect();
+        let after = set_range(&before, range, to);
+        HeldRangeChange { before, after }
+    }
+
+    pub(crate) fn change_locks(
+        &mut self,
+        inode: InodeId,
+        session: SessionId,
+        owner: LockOwner,
+        change: &HeldRangeChange,
+    ) {
+        self.locks.replace(inode, session, owner, change);
+    }
+
+    /// Releases everything that a session has locked.
+    pub(crate) fn release_locks(&mut self, session: SessionId) {
+        self.locks.remove_of_session(session);
+    }
+
+    /// Releases every lock of a file.
+    pub(crate) fn forget_locks(&mut self, inode: InodeId) {
+        self.locks.remove_of_file(inode);
+    }
+
+    /// Every lock: the inode, the session, the lock.
+    pub fn locks(&self) -> impl Iterator<Item = (InodeId, SessionId, FileLock)> + '_ {
+        self.locks.table.iter().map(|(key, lock)| (key.inode, key.session, file_lock(key, lock)))
+    }
+}
+
+const FLOCK: u8 = 1;
+const FCNTL: u8 = 2;
+
+impl StateRecord for LockRecord {
+    type Key = LockKey;
+    const TABLE: u8 = 18;
+
+    fn put<S: Sink>(&self, key: &LockKey, sink: &mut S) {
+        sink.u64(key.inode.raw());
+        sink.u64(key.session.0);
+        sink.u8(if key.owner.kind == LockKind::Flock { FLOCK } else { FCNTL });
+        sink.u64(key.owner.number);
+        sink.u64(key.first);
+        sink.u64(self.last);
+        sink.u8(u8::from(self.exclusive));
+        sink.u32(self.pid);
+    }
+
+    fn take(reader: &mut Reader<'_>) -> Result<(LockKey, Self), &'static str> {
+        let inode = take_id(reader, "inode of a lock")?;
+        let session = SessionId(reader.u64("session of a lock")?);
+        let kind = match reader.u8("kind of a lock")? {
+            FLOCK => LockKind::Flock,
+            FCNTL => LockKind::Fcntl,
+            _ => return Err("kind of a lock"),
+        };
+        let owner = LockOwner { kind, number: reader.u64("owner of a lock")? };
+        let (first, last) = (reader.u64("range of a lock")?, reader.u64("range of a lock")?);
+        LockRange::new(first, last).ok_or("range of a lock")?;
+        let exclusive = match reader.u8("mode of a lock")? {
+            0 => false,
+            1 => true,
+            _ => return Err("mode of a lock"),
+        };
+        let lock = Self { last, exclusive, pid: reader.u32("process of a lock")? };
+        Ok((LockKey { inode, session, owner, first }, lock))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use mooseng_core::id::{IdKind, Slot};
+
+    /// The bytes match `docs/formats.md`.
+    #[test]
+    fn the_bytes_of_a_lock_are_pinned() {
+        let inode = InodeId::new(1, IdKind::File, Slot::new(1317).unwrap(), 2).unwrap();
+        let owner = LockOwner { kind: LockKind::Fcntl, number: 7 };
+        let key = LockKey { inode, session: SessionId(1), owner, first: 0 };
+        let lock = LockRecord { last: 9, exclusive: true, pid: 5 };
+        let mut bytes = vec![LockRecord::TABLE];
+        lock.put(&key, &mut bytes);
+        let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+        let pinned = "12020000000050520401000000000000000207000000000000000000000000000000\
+                      09000000000000000105000000";
+        assert_eq!(hex, pinned);
+        assert_eq!(LockRecord::take(&mut Reader::new(&bytes[1..])), Ok((key, lock)));
+        // A range that ends before it begins.
+        bytes[26] = 10;
+        assert_eq!(LockRecord::take(&mut Reader::new(&bytes[1..])), Err("range of a lock"));
+    }
+}

@@ -1,0 +1,98 @@
+//! ACLs: one record for each. An inode without any has no record, and is never looked up here.
+
+use super::inode::take_id;
+use crate::store::record::{Reader, Sink, StateRecord};
+use crate::{Inode, State};
+use mooseng_core::id::InodeId;
+use mooseng_core::namespace::{Acl, AclKind, AclSummary, FileKind, Refusal};
+use std::ops::Deref;
+
+/// The record of an access ACL has the mode 0. The entries for the owner, the mask and the others are the inode's
+/// mode, so a chmod changes no record.
+impl StateRecord for Acl {
+    type Key = (InodeId, AclKind);
+    const TABLE: u8 = 100;
+
+    fn put<S: Sink>(&self, (inode, kind): &Self::Key, sink: &mut S) {
+        sink.u64(inode.raw());
+        sink.u8(if *kind == AclKind::Access { 1 } else { 2 });
+        sink.long(&self.encode());
+    }
+
+    fn take(reader: &mut Reader<'_>) -> Result<(Self::Key, Self), &'static str> {
+        let inode = take_id(reader, "inode of an ACL")?;
+        let kind = match reader.u8("kind of an ACL")? {
+            1 => AclKind::Access,
+            2 => AclKind::Default,
+            _ => return Err("kind of an ACL"),
+        };
+        Ok(((inode, kind), Acl::decode(reader.long("ACL")?).ok().flatten().ok_or("ACL")?))
+    }
+}
+
+/// An inode with its access ACL, which is all that a permission check needs.
+#[derive(Clone, Copy)]
+pub(crate) struct InodeWithAcl<'a> {
+    inode: &'a Inode,
+    pub(crate) acl: Option<&'a Acl>,
+}
+
+impl Deref for InodeWithAcl<'_> {
+    type Target = Inode;
+
+    fn deref(&self) -> &Inode {
+        self.inode
+    }
+}
+
+impl State {
+    pub(crate) fn inode_with_acl(&self, id: InodeId) -> Result<InodeWithAcl<'_>, Refusal> {
+        let inode = self.inodes.get(&id).ok_or(Refusal::Stale)?;
+        Ok(InodeWithAcl { inode, acl: self.stored_acl(id, inode, AclKind::Access) })
+    }
+
+    fn stored_acl(&self, id: InodeId, inode: &Inode, kind: AclKind) -> Option<&Acl> {
+        inode.acls.has(kind).then(|| self.acls.get(&(id, kind))).flatten()
+    }
+
+    /// An inode's ACL, as programs see it.
+    pub(crate) fn acl(&self, id: InodeId, inode: &Inode, kind: AclKind) -> Option<Acl> {
+        let acl = self.stored_acl(id, inode, kind)?;
+        Some(if kind == AclKind::Access { acl.with_mode(inode.mode) } else { acl.clone() })
+    }
+
+    /// Stores or removes an ACL. Returns the summary that the caller must store in the inode.
+    #[must_use]
+    pub(crate) fn store_acl(&mut self, id: InodeId, kind: AclKind, acl: Option<Acl>) -> AclSummary {
+        match acl {
+            Some(acl) if kind == AclKind::Access => self.acls.insert((id, kind), acl.with_mode(0)),
+            Some(acl) => self.acls.insert((id, kind), acl),
+            None => self.acls.remove(&(id, kind)),
+        };
+        self.acl_summary(id)
+    }
+
+    fn acl_summary(&self, id: InodeId) -> AclSummary {
+        AclSummary::of(
+            self.acls.get(&(id, AclKind::Access)),
+            self.acls.get(&(id, AclKind::Default)).is_some(),
+        )
+    }
+
+    /// Checks that each ACL belongs to an inode that may have it, and that each inode's summary is correct.
+    pub(crate) fn check_acls(&self) -> Result<(), String> {
+        for ((id, kind), acl) in self.acls.iter() {
+            let fits = self.inodes.get(id).is_some_and(|inode| match kind {
+                AclKind::Access => inode.kind != FileKind::Symlink && acl.is_extended() && acl.mode() == 0,
+                AclKind::Default => inode.is_directory(),
+            });
+            if !fits {
+                return Err(format!("{id:?} does not exist, or cannot have this ACL: {kind:?}, {acl:?}"));
+            }
+        }
+        match self.inodes.iter().find(|(id, inode)| inode.acls != self.acl_summary(**id)) {
+            Some((id, _)) => Err(format!("{id:?}: the summary of its ACLs is wrong")),
+            None => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,68 @@
+//! setattr, and access times that clients report.
+
+use super::permission;
+use crate::apply::{ApplyContext, update};
+use crate::{State, data};
+use mooseng_core::extent::SIZE_MAX;
+use mooseng_core::id::InodeId;
+use mooseng_core::namespace::{
+    ACCESS_TIMES_MAX, AccessTime, Answer, AttrChange, FileKind, NewTime, Outcome, Refusal,
+};
+use mooseng_core::{plant, probe};
+
+/// Sets attributes. Always updates ctime and the version, even if `change` is empty. Setting the size, even
+/// to its current value, also updates mtime unless `change` sets one.
+pub(crate) fn set(state: &mut State, ctx: &ApplyContext<'_>, inode: InodeId, change: &AttrChange) -> Outcome {
+    let record = state.inode_with_acl(inode)?;
+    let kind = record.kind;
+    if let Some(size) = change.size {
+        if kind == FileKind::Directory {
+            return Err(Refusal::IsDirectory);
+        }
+        if kind != FileKind::Regular || size > SIZE_MAX {
+            return Err(Refusal::Invalid);
+        }
+    }
+    permission::may_change(ctx.caller, record, change)?;
+    let mode = permission::changed_mode(ctx.caller, &record, change);
+    let time = |time: Option<NewTime>, current| match time {
+        Some(NewTime::Now) => ctx.time,
+        Some(NewTime::At(time)) => time,
+        None => current,
+    };
+    if let Some(size) = change.size {
+        state.check_size(inode, size, ctx.time)?;
+        data::truncate(state, inode, size);
+    }
+    update(state, inode, |record| {
+        record.mode = mode;
+        record.uid = change.uid.unwrap_or(record.uid);
+        record.gid = change.gid.unwrap_or(record.gid);
+        if let Some(size) = change.size {
+            record.set_size(size);
+            record.mtime = plant!("truncate-keeps-mtime", ctx.time, record.mtime);
+        }
+        record.atime = time(change.atime, record.atime);
+        record.mtime = time(change.mtime, record.mtime);
+        plant!("setattr-keeps-version", record.changed(ctx.time), record.ctime = ctx.time);
+    })
+}
+
+/// Stores reported access times. This recalls no leases, so ctime and version must not change: caches compare
+/// them.
+pub(crate) fn set_access_times(state: &mut State, times: &[AccessTime]) -> Outcome {
+    if times.is_empty() || times.len() > ACCESS_TIMES_MAX {
+        return Err(Refusal::Invalid);
+    }
+    for time in times {
+        let Some(record) = state.inodes.get(&time.inode) else { continue };
+        let (version, atime) = (record.version(), record.atime);
+        let replaces = time.replaces(version, atime);
+        if plant!("late-atime-overwrites-setattr", replaces, time.atime > atime) {
+            state.inodes.change(&time.inode, |record| record.atime = time.atime);
+        } else {
+            probe!("a reported access time is outdated");
+        }
+    }
+    Ok(Answer::Done)
+}

@@ -1,0 +1,122 @@
+//! mkdir, create, mknod and symlink.
+
+use super::{permission, set_acl};
+use crate::apply::{ApplyContext, touch};
+use crate::{Amount, EntryLookup, Inode, State, SymlinkTarget};
+use mooseng_core::id::{IdKind, InodeId};
+use mooseng_core::namespace::{AclKind, Answer, FileKind, Name, Outcome, Refusal, Target};
+use mooseng_core::{plant, probe};
+
+/// Mode, the bits that the umask removed from it, owner, group.
+type Owner = (u16, u16, u32, u32);
+
+pub(crate) fn directory(
+    state: &mut State,
+    ctx: &ApplyContext<'_>,
+    parent: InodeId,
+    name: &Name,
+    (mode, umasked, uid, gid): Owner,
+) -> Outcome {
+    let inode = Inode::directory(parent, mode, uid, gid, ctx.time);
+    create(state, ctx, parent, name, inode, umasked)
+}
+
+pub(crate) fn file(
+    state: &mut State,
+    ctx: &ApplyContext<'_>,
+    parent: InodeId,
+    name: &Name,
+    (mode, umasked, uid, gid): Owner,
+) -> Outcome {
+    let mode =
+        plant!("apply-reads-ambient-counter", mode, mode ^ (mooseng_core::plant::reached() % 2) as u16);
+    create(state, ctx, parent, name, Inode::file(mode, uid, gid, ctx.time), umasked)
+}
+
+pub(crate) fn symlink(
+    state: &mut State,
+    ctx: &ApplyContext<'_>,
+    parent: InodeId,
+    name: &Name,
+    target: &Target,
+    (uid, gid): (u32, u32),
+) -> Outcome {
+    let outcome = create(state, ctx, parent, name, Inode::symlink(target, uid, gid, ctx.time), 0);
+    if let Ok(Answer::Attr(attr)) = &outcome {
+        let stored =
+            plant!("symlink-target-truncated", SymlinkTarget::new(target), crate::planted::truncated(target));
+        state.targets.insert(attr.inode, stored);
+    }
+    outcome
+}
+
+/// mknod. Refuses directories and symbolic links.
+pub(crate) fn node(
+    state: &mut State,
+    ctx: &ApplyContext<'_>,
+    parent: InodeId,
+    name: &Name,
+    (kind, rdev): (FileKind, u32),
+    (mode, umasked, uid, gid): Owner,
+) -> Outcome {
+    let file = Inode::file(mode, uid, gid, ctx.time);
+    create(state, ctx, parent, name, Inode::node(kind, rdev, file).ok_or(Refusal::Invalid)?, umasked)
+}
+
+/// Creates an inode and its directory entry.
+///
+/// Refusals, in Linux's order: parent missing, parent not a directory, no search permission, name exists, no
+/// write permission, owner or group not the caller's, parent at its link limit, no free entry key, inode ids
+/// exhausted, quota exceeded.
+fn create(
+    state: &mut State,
+    ctx: &ApplyContext<'_>,
+    parent: InodeId,
+    name: &Name,
+    mut inode: Inode,
+    umasked: u16,
+) -> Outcome {
+    let is_directory = inode.is_directory();
+    let directory = state.directory(parent)?;
+    permission::may_search(ctx.caller, directory)?;
+    let key = match state.lookup_entry(parent, name) {
+        EntryLookup::Taken(..) => return Err(Refusal::Exists),
+        EntryLookup::Free(key) => Some(key),
+        EntryLookup::Full => None,
+    };
+    permission::may_add(ctx.caller, directory)?;
+    permission::may_own(ctx.caller, inode.uid, inode.gid)?;
+    if plant!("subdirectory-forgets-class", true, !is_directory) {
+        inode.set_class(directory.class());
+    }
+    let default_acl =
+        state.acl(parent, &directory, AclKind::Default).filter(|_| inode.kind != FileKind::Symlink);
+    if default_acl.is_some() {
+        inode.mode |= plant!("umask-applied-under-default-acl", umasked & 0o777, 0);
+    }
+    (inode.gid, inode.mode) = permission::inherited(ctx.caller, &directory, &inode);
+    if is_directory && directory.links >= state.config.links_max {
+        probe!("link limit of a directory");
+        return Err(Refusal::TooManyLinks);
+    }
+    let key = key.ok_or(Refusal::NoSpace)?;
+    let kind = if is_directory { IdKind::Directory } else { IdKind::File };
+    let Some(id) = ctx.new_inode.or_else(|| state.next_id(ctx.region, kind, parent.slot())) else {
+        probe!("inode counter exhausted");
+        plant!(
+            "enospc-leaves-half-an-inode",
+            (),
+            crate::planted::add_dangling_entry(state, ctx.region, key, name)
+        );
+        return Err(Refusal::NoSpace);
+    };
+    state.check_gains(&[(parent, Amount::of(&inode))], ctx.time)?;
+    state.reserve_id(id);
+    if let Some(default_acl) = default_acl {
+        set_acl::inherit(state, id, &mut inode, default_acl);
+    }
+    let attr = inode.attr(id);
+    state.add_inode(key, name, id, inode);
+    touch(state, ctx, parent, i32::from(is_directory));
+    Ok(Answer::Attr(attr))
+}

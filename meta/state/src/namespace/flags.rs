@@ -1,0 +1,44 @@
+//! Inode flags: setting them, and the changes of file data that they forbid. `permission` applies them to names and
+//! attributes.
+
+use super::permission;
+use crate::State;
+use crate::apply::{ApplyContext, update};
+use mooseng_core::id::InodeId;
+use mooseng_core::namespace::{FileKind, InodeFlags, Op, Outcome, Refusal};
+
+/// Replaces an inode's flags. The owner may only set the flags that it already has. As on ext4, an inode that stays
+/// immutable keeps its other flags.
+pub(crate) fn set(state: &mut State, ctx: &ApplyContext<'_>, inode: InodeId, flags: InodeFlags) -> Outcome {
+    let record = state.inodes.get(&inode).ok_or(Refusal::Stale)?;
+    if !matches!(record.kind, FileKind::Regular | FileKind::Directory) {
+        return Err(Refusal::Unsupported);
+    }
+    permission::must_own(ctx.caller, record)?;
+    let stays_immutable =
+        record.flags().contains(InodeFlags::IMMUTABLE) && flags.contains(InodeFlags::IMMUTABLE);
+    if flags != record.flags() && (stays_immutable || !ctx.caller.is_root()) {
+        return Err(Refusal::NotPermitted);
+    }
+    update(state, inode, |record| {
+        record.set_flags(flags);
+        record.changed(ctx.time);
+    })
+}
+
+/// Refuses an operation on a file's data if its flags forbid it. Compaction changes no contents, so it continues.
+///
+/// As on Linux, `open` decides who may write to an append-only file: an earlier handle can still overwrite it.
+pub(crate) fn check_data_change(state: &State, op: &Op) -> Result<(), Refusal> {
+    let Some(record) = op.inodes()[0].and_then(|inode| state.inodes.get(&inode)) else { return Ok(()) };
+    let unless_immutable = record.flags().refuse_if(InodeFlags::IMMUTABLE);
+    match op {
+        // The client wrote these data before it lost its lease. It must learn that the file changed since.
+        Op::Commit { terms, .. } if terms.version.is_some_and(|version| version != record.version()) => {
+            unless_immutable.map_err(|_| Refusal::Conflict)
+        }
+        Op::Commit { .. } | Op::Lengthen { .. } | Op::CopyRange { .. } => unless_immutable,
+        Op::Punch { .. } | Op::SetClass { .. } => record.flags().refuse_if_any(),
+        _ => Ok(()),
+    }
+}

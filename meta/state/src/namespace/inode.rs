@@ -1,0 +1,350 @@
+//! The in-memory inode: 72 bytes plus an 8-byte id.
+
+use crate::data::slice::take_class;
+use crate::store::record::{Reader, Sink, StateRecord};
+use mooseng_core::class::StorageClass;
+use mooseng_core::id::{IdKind, InodeId};
+use mooseng_core::namespace::{AclSummary, Attr, FileKind, InodeFlags, Permissions, Target};
+use mooseng_core::time::WallTime;
+
+/// Bits of a packed storage class: five for `K - 1`, six for `M`, one for `strict`.
+const CLASS_BITS: u32 = 12;
+const CLASS_MASK: u64 = (1 << CLASS_BITS) - 1;
+/// The two flags lie between the storage class and the version.
+const FLAGS_MASK: u64 = 3 << CLASS_BITS;
+const VERSION_SHIFT: u32 = CLASS_BITS + 2;
+/// Never reached in practice: a version grows by one per change.
+const VERSION_MAX: u64 = (1 << (64 - VERSION_SHIFT)) - 1;
+/// Set in a stored mode that is followed by an [`AclSummary`].
+const HAS_ACLS: u16 = 0x4000;
+
+/// Permission bits and set-id bits.
+pub(crate) const MODE_MASK: u16 = 0o7777;
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Inode {
+    /// From the highest bit down: the version, the flags and the storage class.
+    packed: u64,
+    /// How many bytes extents cover.
+    covered: u64,
+    /// A directory's parent id, a device's number, or otherwise the size. No inode needs two of these.
+    payload: u64,
+    /// The directory of one of a file's names, or 0. Derived, so neither hashed nor in an image.
+    named_in: u64,
+    pub(crate) atime: WallTime,
+    pub(crate) mtime: WallTime,
+    pub(crate) ctime: WallTime,
+    pub links: u32,
+    pub(crate) uid: u32,
+    pub(crate) gid: u32,
+    pub(crate) mode: u16,
+    pub(crate) kind: FileKind,
+    pub(crate) acls: AclSummary,
+}
+
+// This size determines the memory per empty file.
+const _: () = assert!(size_of::<Option<(InodeId, Inode)>>() == 80);
+
+impl Inode {
+    pub fn file(mode: u16, uid: u32, gid: u32, time: WallTime) -> Self {
+        Self {
+            packed: 1 << VERSION_SHIFT | class_bits(StorageClass::default()),
+            covered: 0,
+            payload: 0,
+            named_in: 0,
+            atime: time,
+            mtime: time,
+            ctime: time,
+            links: 1,
+            uid,
+            gid,
+            mode: mode & MODE_MASK,
+            kind: FileKind::Regular,
+            acls: AclSummary::NONE,
+        }
+    }
+
+    pub(crate) fn directory(parent: InodeId, mode: u16, uid: u32, gid: u32, time: WallTime) -> Self {
+        let file = Self::file(mode, uid, gid, time);
+        Self { kind: FileKind::Directory, links: 2, payload: parent.raw(), ..file }
+    }
+
+    pub(crate) fn symlink(target: &Target, uid: u32, gid: u32, time: WallTime) -> Self {
+        let file = Self::file(0o777, uid, gid, time);
+        Self { kind: FileKind::Symlink, payload: target.as_bytes().len() as u64, ..file }
+    }
+
+    /// Creates a regular file, fifo, socket or device. `None` for directories and symlinks.
+    pub(crate) fn node(kind: FileKind, rdev: u32, file: Self) -> Option<Self> {
+        match kind {
+            FileKind::Directory | FileKind::Symlink => None,
+            FileKind::CharDevice | FileKind::BlockDevice => {
+                Some(Self { kind, payload: u64::from(rdev), ..file })
+            }
+            FileKind::Regular | FileKind::Fifo | FileKind::Socket => Some(Self { kind, ..file }),
+        }
+    }
+
+    /// The root directory is its own parent.
+    pub(crate) fn root() -> Self {
+        Self::directory(InodeId::ROOT, 0o755, 0, 0, WallTime(0))
+    }
+
+    pub fn is_directory(&self) -> bool {
+        self.kind == FileKind::Directory
+    }
+
+    pub fn parent(&self) -> InodeId {
+        assert!(self.is_directory(), "only a directory has a parent");
+        let parent = InodeId::from_raw(self.payload);
+        assert!(parent.is_some(), "a parent is set from an id, and checked when an image is read");
+        parent.unwrap_or(InodeId::ROOT)
+    }
+
+    pub(crate) fn set_parent(&mut self, parent: InodeId) {
+        assert!(self.is_directory(), "only a directory has a parent");
+        self.payload = parent.raw();
+    }
+
+    pub(crate) fn named_in(&self) -> Option<InodeId> {
+        InodeId::from_raw(self.named_in)
+    }
+
+    pub(crate) fn set_named_in(&mut self, directory: Option<InodeId>) {
+        self.named_in = directory.map_or(0, InodeId::raw);
+    }
+
+    pub(crate) fn size(&self) -> u64 {
+        if self.is_directory() || self.is_device() { 0 } else { self.payload }
+    }
+
+    fn is_device(&self) -> bool {
+        matches!(self.kind, FileKind::CharDevice | FileKind::BlockDevice)
+    }
+
+    fn rdev(&self) -> u32 {
+        // Set from 32 bits, and checked when an image is read.
+        if self.is_device() { self.payload as u32 } else { 0 }
+    }
+
+    pub fn set_size(&mut self, size: u64) {
+        assert!(self.kind == FileKind::Regular, "only a regular file can be resized");
+        self.payload = size;
+    }
+
+    pub(crate) fn version(&self) -> u64 {
+        self.packed >> VERSION_SHIFT
+    }
+
+    pub(crate) fn class(&self) -> StorageClass {
+        let class = class_of_bits(self.packed & CLASS_MASK);
+        assert!(class.is_some(), "the bits encode a valid class");
+        class.unwrap_or_default()
+    }
+
+    pub fn set_class(&mut self, class: StorageClass) {
+        self.packed = self.packed & !CLASS_MASK | class_bits(class);
+    }
+
+    pub(crate) fn flags(&self) -> InodeFlags {
+        // Any two bits are valid flags.
+        InodeFlags::new(((self.packed & FLAGS_MASK) >> CLASS_BITS) as u32).unwrap_or_default()
+    }
+
+    pub(crate) fn set_flags(&mut self, flags: InodeFlags) {
+        self.packed = self.packed & !FLAGS_MASK | u64::from(flags.bits()) << CLASS_BITS;
+    }
+
+    /// How many bytes extents cover.
+    pub(crate) fn covered(&self) -> u64 {
+        self.covered
+    }
+
+    pub(crate) fn set_covered(&mut self, covered: u64) {
+        self.covered = covered;
+    }
+
+    /// Marks a change of the inode itself at `time`.
+    pub(crate) fn changed(&mut self, time: WallTime) {
+        assert!(self.version() < VERSION_MAX, "inode version overflow");
+        self.ctime = time;
+        self.packed += 1 << VERSION_SHIFT;
+    }
+
+    pub(crate) fn rights(&self) -> Permissions {
+        let Self { kind, mode, uid, gid, acls, .. } = *self;
+        Permissions { kind, mode, uid, gid, flags: self.flags(), acls }
+    }
+
+    pub(crate) fn attr(&self, inode: InodeId) -> Attr {
+        Attr {
+            inode,
+            kind: self.kind,
+            mode: self.mode,
+            links: self.links,
+            uid: self.uid,
+            gid: self.gid,
+            size: self.size(),
+            atime: self.atime,
+            mtime: self.mtime,
+            ctime: self.ctime,
+            version: self.version(),
+            class: self.class(),
+            blocks: self.covered.div_ceil(512),
+            rdev: self.rdev(),
+            flags: self.flags(),
+            acls: self.acls,
+        }
+    }
+}
+
+fn class_bits(class: StorageClass) -> u64 {
+    u64::from(class.data() - 1) << 7 | u64::from(class.parity()) << 1 | u64::from(class.strict())
+}
+
+fn class_of_bits(bits: u64) -> Option<StorageClass> {
+    StorageClass::new((bits >> 7) as u8 + 1, (bits >> 1) as u8 & 0x3f, bits & 1 == 1)
+}
+
+/// The encoding of a file kind in images. It must never change.
+pub(crate) fn kind_number(kind: FileKind) -> u8 {
+    match kind {
+        FileKind::Regular => 1,
+        FileKind::Directory => 2,
+        FileKind::Symlink => 3,
+        FileKind::Fifo => 4,
+        FileKind::Socket => 5,
+        FileKind::CharDevice => 6,
+        FileKind::BlockDevice => 7,
+    }
+}
+
+pub(crate) fn kind_of(number: u8) -> Option<FileKind> {
+    Some(match number {
+        1 => FileKind::Regular,
+        2 => FileKind::Directory,
+        3 => FileKind::Symlink,
+        4 => FileKind::Fifo,
+        5 => FileKind::Socket,
+        6 => FileKind::CharDevice,
+        7 => FileKind::BlockDevice,
+        _ => return None,
+    })
+}
+
+pub(crate) fn take_id(reader: &mut Reader<'_>, field: &'static str) -> Result<InodeId, &'static str> {
+    InodeId::from_raw(reader.u64(field)?).ok_or(field)
+}
+
+/// Reads a file kind and checks that it matches the inode id.
+pub(crate) fn take_kind(reader: &mut Reader<'_>, inode: InodeId) -> Result<FileKind, &'static str> {
+    let kind = kind_of(reader.u8("file kind")?).ok_or("file kind")?;
+    let fits = (kind == FileKind::Directory) == (inode.kind() == IdKind::Directory);
+    if fits { Ok(kind) } else { Err("file kind") }
+}
+
+/// Writes a mode, with the flags above its 12 bits, and the summary of any ACLs. A record without flags and ACLs is the
+/// same as before they existed.
+pub(crate) fn put_mode(mode: u16, flags: InodeFlags, acls: AclSummary, sink: &mut impl Sink) {
+    let bits = u16::from(flags.bits()) << 12 | mode;
+    if acls == AclSummary::NONE {
+        return sink.u16(bits);
+    }
+    sink.u16(HAS_ACLS | bits);
+    sink.u8(acls.bits());
+}
+
+pub(crate) fn take_mode(reader: &mut Reader<'_>) -> Result<(u16, InodeFlags, AclSummary), &'static str> {
+    let bits = reader.u16("mode")?;
+    let flags = InodeFlags::new(u32::from((bits & !HAS_ACLS) >> 12)).ok_or("mode")?;
+    let acls = if bits & HAS_ACLS == 0 { 0 } else { reader.u8("summary of ACLs")? };
+    Ok((bits & MODE_MASK, flags, AclSummary::new(acls.into()).ok_or("summary of ACLs")?))
+}
+
+impl StateRecord for Inode {
+    type Key = InodeId;
+    const TABLE: u8 = 1;
+
+    #[inline]
+    fn put<S: Sink>(&self, key: &InodeId, sink: &mut S) {
+        sink.u64(key.raw());
+        sink.u8(kind_number(self.kind));
+        put_mode(self.mode, self.flags(), self.acls, sink);
+        sink.u32(self.links);
+        sink.u32(self.uid);
+        sink.u32(self.gid);
+        sink.u64(self.payload);
+        sink.u64(self.atime.0.cast_unsigned());
+        sink.u64(self.mtime.0.cast_unsigned());
+        sink.u64(self.ctime.0.cast_unsigned());
+        sink.u64(self.version());
+        sink.u32(self.class().to_raw());
+        sink.u64(self.covered);
+    }
+
+    fn take(reader: &mut Reader<'_>) -> Result<(InodeId, Self), &'static str> {
+        let id = take_id(reader, "inode id")?;
+        let kind = take_kind(reader, id)?;
+        let (mode, flags, acls) = take_mode(reader)?;
+        let links = reader.u32("links")?;
+        let uid = reader.u32("uid")?;
+        let gid = reader.u32("gid")?;
+        let payload = reader.u64("parent, number or size")?;
+        let valid = match kind {
+            FileKind::Directory => InodeId::from_raw(payload).is_some(),
+            FileKind::CharDevice | FileKind::BlockDevice => payload <= u64::from(u32::MAX),
+            FileKind::Regular | FileKind::Symlink | FileKind::Fifo | FileKind::Socket => true,
+        };
+        if !valid {
+            return Err("parent, number or size");
+        }
+        let mut time = |field| reader.u64(field).map(|nanos| WallTime(nanos.cast_signed()));
+        let (atime, mtime, ctime) = (time("atime")?, time("mtime")?, time("ctime")?);
+        let version = reader.u64("version")?;
+        if version >= VERSION_MAX {
+            return Err("version");
+        }
+        let class = take_class(reader)?;
+        let packed = version << VERSION_SHIFT | u64::from(flags.bits()) << CLASS_BITS | class_bits(class);
+        let covered = reader.u64("covered bytes")?;
+        Ok((
+            id,
+            Self {
+                packed,
+                covered,
+                payload,
+                named_in: 0,
+                atime,
+                mtime,
+                ctime,
+                links,
+                uid,
+                gid,
+                mode,
+                kind,
+                acls,
+            },
+        ))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn packed_class_flags_and_version_do_not_affect_each_other() {
+        let mut inode = Inode::root();
+        for raw in 0..1 << 18 {
+            let Some(class) = StorageClass::from_raw(raw) else { continue };
+            assert!(class_bits(class) < 1 << CLASS_BITS);
+            inode.changed(WallTime(0));
+            let version = inode.version();
+            let flags = InodeFlags::new(version as u32 % 4).unwrap();
+            inode.set_flags(flags);
+            inode.set_class(class);
+            assert_eq!((inode.class(), inode.flags(), inode.version()), (class, flags, version));
+        }
+        assert_eq!(inode.version(), 1 + 2 * 32 * 33);
+    }
+}

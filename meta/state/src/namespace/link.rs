@@ -1,0 +1,53 @@
+//! Hard links.
+
+use super::permission;
+use crate::apply::{ApplyContext, touch};
+use crate::{Amount, EntryLookup, State};
+use mooseng_core::id::InodeId;
+use mooseng_core::namespace::{Answer, Name, Outcome, Refusal};
+use mooseng_core::{plant, probe};
+
+/// Adds a hard link.
+///
+/// Refusals, in order: inode missing, parent missing, parent not a directory, no search permission, name
+/// exists, no write permission, inode has flags, inode is a directory, inode is an orphan, link limit reached, no
+/// free entry key, quota exceeded.
+pub(crate) fn link(
+    state: &mut State,
+    ctx: &ApplyContext<'_>,
+    inode: InodeId,
+    parent: InodeId,
+    name: &Name,
+) -> Outcome {
+    let record = state.inodes.get(&inode).ok_or(Refusal::Stale)?;
+    let (kind, links, is_directory) = (record.kind, record.links, record.is_directory());
+    let directory = state.directory(parent)?;
+    permission::may_search(ctx.caller, directory)?;
+    let key = match state.lookup_entry(parent, name) {
+        EntryLookup::Taken(..) => return Err(Refusal::Exists),
+        EntryLookup::Free(key) => Some(key),
+        EntryLookup::Full => None,
+    };
+    permission::may_add(ctx.caller, directory)?;
+    record.flags().refuse_if_any()?;
+    if is_directory {
+        plant!("link-to-directory-allowed", return Err(Refusal::NotPermitted), ());
+    }
+    if links == 0 {
+        probe!("link to an orphan");
+        return Err(Refusal::NotFound);
+    }
+    if links >= state.config.links_max {
+        probe!("link limit of a file");
+        return Err(Refusal::TooManyLinks);
+    }
+    let key = key.ok_or(Refusal::NoSpace)?;
+    plant!("link-ignores-quota", state.check_gains(&[(parent, Amount::of(record))], ctx.time)?, ());
+    state.add_entry(key, name, inode, kind);
+    state.inodes.change(&inode, |record| {
+        record.links += 1;
+        record.changed(plant!("link-keeps-ctime", ctx.time, record.ctime));
+    });
+    touch(state, ctx, parent, 0);
+    state.attr(inode).map(Answer::Attr).ok_or(Refusal::Stale)
+}

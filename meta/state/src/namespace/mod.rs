@@ -1,0 +1,17 @@
+//! Inodes, names and attributes: their records, and the operations that change them.
+
+pub(crate) mod acl;
+pub(crate) mod attr;
+pub(crate) mod create;
+pub(crate) mod entry;
+pub(crate) mod flags;
+pub(crate) mod inode;
+pub(crate) mod link;
+pub(crate) mod orphan;
+pub(crate) mod permission;
+pub(crate) mod rename;
+mod set_acl;
+pub(crate) mod set_xattr;
+pub(crate) mod target;
+pub(crate) mod unlink;
+pub(crate) mod xattr;

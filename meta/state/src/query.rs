@@ -1,0 +1,169 @@
+//! Read-only queries on the state of a group. They return only what the caller may see.
+
+use crate::namespace::permission;
+use crate::{Aspect, IntentId, Item, State, XattrKey};
+use bytes::Bytes;
+use mooseng_core::id::{InodeId, SliceId};
+use mooseng_core::namespace::{
+    Access, Answer, Caller, DirEntry, FileExtent, FileKind, Name, Outcome, Query, Refusal, XattrName,
+    XattrNamespace,
+};
+use mooseng_core::{limit, plant, probe};
+use std::collections::BTreeSet;
+
+/// Max directory entries per reply, whatever the request's limit, so that the reply fits in a message.
+pub const ENTRIES_MAX: u32 = 1_000;
+/// Max extents per reply.
+pub const EXTENTS_MAX: usize = 512;
+/// Max inline bytes per reply, except that one slice always fits. Clients map more of a file than they read,
+/// so they may not need much of this data.
+pub const INLINE_BYTES: usize = 128 << 10;
+
+pub fn query(state: &State, caller: &Caller, query: &Query) -> Outcome {
+    match query {
+        Query::Lookup { parent, name } => {
+            permission::may_search(caller, state.directory(*parent)?)?;
+            let (key, inode) = state.find(*parent, name)?;
+            if !state.owns(inode) {
+                let kind = state.entries.get(&key).ok_or(Refusal::NotFound)?.kind();
+                return Ok(Answer::Elsewhere { inode, kind });
+            }
+            Ok(Answer::Attr(state.linked_inode(inode)?.attr(inode)))
+        }
+        Query::GetAttr { inode } => state.attr(*inode).map(Answer::Attr).ok_or(Refusal::Stale),
+        Query::Map { inode, offset, length } => map(state, *inode, *offset, *length),
+        Query::ReadDir { directory, cookie, limit } => {
+            permission::may(caller, state.directory(*directory)?, Access::READ)?;
+            list(state, *directory, *cookie, *limit)
+        }
+        Query::ReadLink { inode } => match state.targets.get(inode) {
+            Some(link) => link.target().map(Answer::Target),
+            None if state.inodes.get(inode).is_some() => Err(Refusal::Invalid),
+            None => Err(Refusal::Stale),
+        },
+        Query::Parent { directory } => {
+            let record = state.directory(*directory)?;
+            permission::may_search(caller, record)?;
+            Ok(Answer::Parent(record.parent()))
+        }
+        Query::Access { inode, access } => {
+            let record = state.inode_with_acl(*inode)?;
+            permission::may(caller, record, *access)?;
+            Ok(Answer::Attr(record.attr(*inode)))
+        }
+        Query::GetXattr { inode, name } => {
+            let record = state.inode_with_acl(*inode)?;
+            permission::may_get_xattr(caller, record, name)?;
+            if let Some(kind) = name.acl_kind() {
+                let acl = state.acl(*inode, &record, kind).ok_or(Refusal::NoAttribute)?;
+                return Ok(Answer::Value(acl.encode()));
+            }
+            let xattr = state.xattrs.get(&XattrKey::new(*inode, name)).ok_or(Refusal::NoAttribute)?;
+            Ok(Answer::Value(Bytes::copy_from_slice(&xattr.0)))
+        }
+        Query::ListXattr { inode } => {
+            let record = state.inodes.get(inode).ok_or(Refusal::Stale)?;
+            // The names were validated on creation and on restore from an image.
+            let names = state.xattrs_of(*inode).map(|(key, _)| XattrName::new(key.name().to_vec()));
+            let mut names: Vec<XattrName> = names.collect::<Result<_, _>>()?;
+            names.retain(|name| name.space() != XattrNamespace::Trusted || caller.is_root());
+            names.extend(record.acls.kinds().map(XattrName::from));
+            names.sort();
+            Ok(Answer::XattrNames(names))
+        }
+        Query::GetLock { inode, session, lock } => {
+            state.inodes.get(inode).ok_or(Refusal::Stale)?;
+            let found = state.conflicting_lock(*inode, *session, lock);
+            Ok(Answer::Lock(found.map(|(_, lock)| lock)))
+        }
+
+        Query::Usage { directory } => {
+            permission::may(caller, state.directory(*directory)?, Access::READ)?;
+            Ok(Answer::Usage { totals: state.totals(*directory), quota: state.quota(*directory) })
+        }
+        Query::Space { inode } => space(state, *inode, InodeId::ROOT),
+    }
+}
+
+/// Leaves out the quotas outside `top`: their use would reveal directories outside its export.
+pub fn space(state: &State, inode: InodeId, top: InodeId) -> Outcome {
+    state.inodes.get(&inode).ok_or(Refusal::Stale)?;
+    let [bytes, inodes] = state.tightest_limits(inode, top);
+    Ok(Answer::Space { bytes, inodes })
+}
+
+/// The intents whose transactions may have changed the result of a query already. If there are any, the result is
+/// valid only once their coordinators have confirmed that they were uncommitted.
+pub fn intents_met(state: &State, query: &Query) -> BTreeSet<IntentId> {
+    if plant!("read-ignores-intent", state.intents.len() == 0, true) {
+        return BTreeSet::new();
+    }
+    // A change of a name changes the times and the version of its directory.
+    let depends_on_names = match query {
+        Query::Lookup { .. } | Query::GetAttr { .. } | Query::Access { .. } => true,
+        Query::ReadDir { .. } => plant!("listing-ignores-intents", true, false),
+        _ => false,
+    };
+    let items = items_read(state, query);
+    let locks = items.iter().flat_map(|item| state.blockers(item));
+    locks
+        .filter(|(held, _)| depends_on_names || held.aspect == Aspect::Whole)
+        .map(|(_, intent)| *intent)
+        .collect()
+}
+
+/// The items that the result of a query may depend on.
+pub fn items_read(state: &State, query: &Query) -> Vec<Item> {
+    let Query::Lookup { parent, name } = query else { return vec![Item::contents(query.inode())] };
+    let found = state.find(*parent, name).ok().map(|(_, inode)| Item::contents(inode));
+    found.into_iter().chain([Item::name(*parent, name)]).collect()
+}
+
+/// Lists the entries with cookies greater than `cookie`, whether or not that cookie's entry still exists.
+fn list(state: &State, directory: InodeId, cookie: u64, limit: u32) -> Outcome {
+    let limit = limit.min(limit!(ENTRIES_MAX, 2)) as usize;
+    let limit = plant!("control-short-listings", limit, limit.div_ceil(2));
+    let after = plant!("readdir-cookie-by-position", cookie, 0);
+    let skipped = plant!("readdir-cookie-by-position", 0, cookie);
+    let mut remaining = state.entries_after(directory, after).skip(skipped as usize);
+    let mut entries = Vec::with_capacity(limit.min(64));
+    for (key, entry) in remaining.by_ref().take(limit) {
+        // The name was validated on creation and on restore from an image.
+        let name = Name::new(entry.name().to_vec())?;
+        let cookie = plant!("readdir-cookie-by-position", key, skipped + entries.len() as u64 + 1);
+        entries.push(DirEntry { cookie, name, inode: entry.inode(), kind: entry.kind() });
+    }
+    let end = remaining.next().is_none();
+    assert!(entries.len() <= limit && limit <= ENTRIES_MAX as usize, "the reply size is bounded");
+    assert!(entries.is_sorted_by_key(|entry| entry.cookie), "a listing is sorted by cookie");
+    Ok(Answer::Entries { entries, end })
+}
+
+/// Returns the extents and slices of a range, as many as fit in one reply.
+fn map(state: &State, inode: InodeId, offset: u64, length: u64) -> Outcome {
+    let attr = state.attr(inode).ok_or(Refusal::Stale)?;
+    match attr.kind {
+        FileKind::Regular => {}
+        FileKind::Directory => return Err(Refusal::IsDirectory),
+        _ => return Err(Refusal::Invalid),
+    }
+    let mut end = offset.saturating_add(length);
+    let limit = plant!("control-short-maps", limit!(EXTENTS_MAX, 3), 1);
+    let (mut extents, mut slices, mut inline) = (Vec::<FileExtent>::new(), BTreeSet::<SliceId>::new(), 0);
+    for extent in state.extents_in(inode, offset, end).filter_map(|extent| extent.clipped(offset, end)) {
+        if !slices.contains(&extent.slice) {
+            inline += state.inline.get(&extent.slice).map_or(0, |record| record.bytes.len());
+        }
+        if extents.len() == limit || (inline > limit!(INLINE_BYTES, 1) && !extents.is_empty()) {
+            probe!("a map needs several replies");
+            end = extent.offset;
+            break;
+        }
+        slices.insert(extent.slice);
+        extents.push(extent);
+    }
+    assert!(extents.iter().all(|extent| extent.offset >= offset && extent.end() <= end), "within the range");
+    // Invariant: an extent's slice is live. If it is not, the data is lost.
+    let slices = slices.into_iter().filter_map(|slice| state.slice(slice)).collect();
+    Ok(Answer::Map { attr, extents, slices, end })
+}

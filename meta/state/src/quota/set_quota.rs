@@ -1,0 +1,25 @@
+//! Sets the quota of a directory.
+
+use crate::State;
+use crate::apply::ApplyContext;
+use mooseng_core::id::InodeId;
+use mooseng_core::namespace::{Answer, Outcome, QuotaLimits, Refusal};
+
+/// Only root may. The limits may be below the current use. The directory's attributes do not change.
+pub(crate) fn set(
+    state: &mut State,
+    ctx: &ApplyContext<'_>,
+    directory: InodeId,
+    limits: QuotaLimits,
+) -> Outcome {
+    state.directory(directory)?;
+
+    if !ctx.caller.is_root() {
+        return Err(Refusal::NotPermitted);
+    }
+    if !limits.is_valid() {
+        return Err(Refusal::Invalid);
+    }
+    state.set_quota(directory, limits, ctx.time);
+    Ok(Answer::Done)
+}

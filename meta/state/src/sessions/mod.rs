@@ -1,0 +1,174 @@
+//! Exactly-once execution: sessions, and the cached replies for their retries.
+//!
+//! ```text
+//!   ... 4 5 6 | 7 8 9 10 11 12 | 13 14 ...        low_water 7, session_window 6
+//!    gone     |  executed      |  too many in flight
+//!             |  once, in any  |
+//!             |  order, and    |
+//!             |  cached        |
+//! ```
+//!
+//! This module has no clock: session expiry is a separate command.
+
+pub(crate) mod records;
+
+use crate::command::{Effect, Reply};
+use crate::{AnswerKey, CachedOutcome, CachedReply, CachingSession, Nonce, SessionRecord, State};
+use mooseng_core::id::{SessionId, SliceId};
+use mooseng_core::namespace::{Outcome, Refusal};
+use mooseng_core::{plant, probe};
+
+/// Identifies a request across retries.
+pub(crate) struct SessionRequest {
+    pub(crate) session: SessionId,
+    pub(crate) sequence: u64,
+    pub(crate) low_water: u64,
+}
+
+/// Opens a session. The same nonce returns the same session while that session exists.
+pub(crate) fn open(state: &mut State, nonce: Nonce, caches: bool, effects: &mut Vec<Effect>) -> Reply {
+    if let Some(session) = state.nonces.get(&nonce) {
+        probe!("session opened again under its nonce");
+        return Reply::Session { session: *session };
+    }
+    if state.sessions.len() as u64 >= state.config.sessions_max {
+        probe!("no more sessions");
+        return Reply::TooManySessions;
+    }
+    let session = SessionId(state.scalars.next_session);
+    add(state, (session, nonce, caches), effects);
+    Reply::Session { session }
+}
+
+/// Copies a session of the root group into another group. A session that has ended there never returns: the map
+/// that lists it is older than the one by which it ended.
+pub(crate) fn register(
+    state: &mut State,
+    (session, nonce, caches): (SessionId, Nonce, bool),
+    map_index: u64,
+    effects: &mut Vec<Effect>,
+) -> Reply {
+    if state.has_session(session) {
+        return Reply::Done;
+    }
+    let is_outdated = map_index < state.map_index();
+    if plant!("session-registered-by-old-map", is_outdated, false) || state.nonces.contains(&nonce) {
+        return Reply::Refused(Refusal::Conflict);
+    }
+    if state.sessions.len() as u64 >= state.config.sessions_max {
+        return Reply::TooManySessions;
+    }
+    add(state, (session, nonce, caches), effects);
+    Reply::Done
+}
+
+fn add(state: &mut State, (session, nonce, caches): (SessionId, Nonce, bool), effects: &mut Vec<Effect>) {
+    state.scalars.next_session = state.scalars.next_session.max(session.0 + 1);
+    let before = state.sessions.insert(session, SessionRecord { nonce, low_water: 1 });
+    assert!(before.is_none(), "{session:?} was allocated twice");
+    state.nonces.insert(nonce, session);
+    if caches {
+        state.caching.insert(session, CachingSession);
+    }
+    effects.push(Effect::SessionOpened(session));
+}
+
+/// Removes a session with its cached replies, pending slices and locks. Returns false if it does not exist.
+pub(crate) fn end(state: &mut State, session: SessionId) -> bool {
+    let Some(record) = state.sessions.remove(&session) else { return false };
+    let nonce = state.nonces.remove(&record.nonce);
+    assert_eq!(nonce, Some(session), "every session is indexed by its nonce");
+    state.caching.remove(&session);
+    drop_replies(state, session, None);
+    plant!("lock-outlives-its-session", state.release_locks(session), ());
+    plant!("pending-slices-never-collected", forget_pending(state, session), ());
+    true
+}
+
+/// Sets whether a session may hold leases. Returns `None` if it does not exist.
+pub(crate) fn set_caching(state: &mut State, session: SessionId, caches: bool) -> Option<Effect> {
+    state.sessions.get(&session)?;
+    if caches {
+        state.caching.insert(session, CachingSession);
+        Some(Effect::CachingEnabled(session))
+    } else {
+        state.caching.remove(&session);
+        Some(Effect::CachingDisabled(session))
+    }
+}
+
+/// Forgets a session's uncommitted slices: at most `pending_max`.
+fn forget_pending(state: &mut State, session: SessionId) {
+    let slices: Vec<SliceId> = state.pending_slices(session).collect();
+    for slice in slices {
+        probe!("a session ends with pending slices");
+        state.take_pending(slice);
+    }
+}
+
+/// The cached reply to an executed request. A lagging replica may not have it yet, but a reply never changes.
+pub fn answered(state: &State, session: SessionId, sequence: u64) -> Option<Reply> {
+    let cached = state.answers.get(&AnswerKey { session, sequence })?;
+    Some(Reply::Outcome { outcome: cached.result.outcome(), index: cached.index })
+}
+
+/// Has the client abandoned this request? If so, it can no longer be executed.
+pub fn is_abandoned(state: &State, session: SessionId, sequence: u64) -> bool {
+    state.sessions.get(&session).is_none_or(|record| sequence < record.low_water)
+}
+
+/// Executes a request unless it was executed before, and caches the reply.
+pub(crate) fn execute_once(
+    state: &mut State,
+    index: u64,
+    request: &SessionRequest,
+    execute: impl FnOnce(&mut State) -> Outcome,
+) -> Reply {
+    let SessionRequest { session, sequence, low_water } = *request;
+    let Some(record) = state.sessions.get(&session) else {
+        probe!("request of a session that is gone");
+        return plant!(
+            "expired-session-recreated",
+            Reply::UnknownSession,
+            crate::planted::recreate(state, session, index, execute)
+        );
+    };
+    // A client whose low water mark is above its own request wants no reply to it.
+    let lowest = record.low_water.max(low_water);
+    if sequence < lowest {
+        probe!("request below the low water mark");
+        return Reply::AnswerGone;
+    }
+    if low_water > record.low_water {
+        state.sessions.change(&session, |record| {
+            record.low_water = plant!("replies-dropped-up-to-own-sequence", low_water, sequence)
+        });
+        plant!("answers-never-forgotten", drop_replies(state, session, Some(low_water)), ());
+    }
+    if let Some(answer) = answered(state, session, sequence) {
+        probe!("answer served from the table");
+        plant!("retry-applied-twice", return answer, drop(answer));
+    }
+    if sequence - lowest >= state.config.session_window {
+        probe!("session window full");
+        return Reply::TooManyInFlight;
+    }
+    let outcome = execute(state);
+    if let Some(growth) = state.shortage.take() {
+        return Reply::NeedsAllowance(growth);
+    }
+    let result = CachedOutcome::of(&outcome);
+    state.answers.insert(AnswerKey { session, sequence }, CachedReply { index, result });
+    Reply::Outcome { outcome, index }
+}
+
+/// Drops the cached replies below a sequence number, or all of them: at most one window.
+fn drop_replies(state: &mut State, session: SessionId, below: Option<u64>) {
+    while let Some(key) = state.oldest_answer(session)
+        && below.is_none_or(|below| {
+            plant!("reply-at-low-water-dropped", key.sequence < below, key.sequence <= below)
+        })
+    {
+        state.answers.remove(&key);
+    }
+}

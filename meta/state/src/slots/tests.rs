@@ -1,0 +1,206 @@
+//! Moves slots between two states by hand, with entries that are late, repeated or malformed.
+
+use super::*;
+use crate::command::{BackupCommand, CommandKind, GroupCommand, Reply, SlotCommand};
+use crate::fixtures::slots::{
+    SESSION, begin, conclude, groups, log, move_slots, prepare, stage, take_over, write,
+};
+use crate::fixtures::{apply_next, mutate, with_file};
+use crate::{Departure, MoveOutcome, SliceState, check};
+use bytes::Bytes;
+use mooseng_core::id::{GroupId, InodeId};
+use mooseng_core::namespace::{Op, Refusal};
+use mooseng_core::plant::with_bug;
+
+const CONFLICT: Reply = Reply::Refused(Refusal::Conflict);
+
+/// The property must hold, and each of the bugs must break it.
+fn assert_guards(bugs: &[&'static str], holds: impl Fn() -> bool) {
+    assert!(holds());
+    bugs.iter().for_each(|bug| assert!(!with_bug(bug, &holds), "{bug}"));
+}
+
+#[test]
+fn a_slot_leaves_and_returns_with_all_its_records() {
+    let (mut source, mut target, files) = groups(5);
+    let slots = SlotSet::from([files[1].slot(), files[3].slot(), InodeId::ROOT.slot()]);
+    let (id, older) = (begin(&mut source, &target, &slots), source.clone());
+    stage(&mut target, id, &older.edits_since(None, &slots));
+    let slice = write(&mut source, files[1]);
+    let (before, edits) = (source.clone(), source.edits_since(Some(&older), &slots));
+    assert!(edits.len() < source.edits_since(None, &slots).len() / 2, "only the changes are sent");
+    let hash = stage(&mut target, id, &edits);
+    assert_eq!(target.attr(files[1]), None);
+    log(&mut source, SlotCommand::Release { id, hash, sessions: None });
+    conclude(&mut source, &mut target);
+    assert_eq!((check(&source), check(&target)), (Ok(()), Ok(())));
+    assert_eq!((source.attr(files[1]), target.attr(files[1])), (None, before.attr(files[1])));
+    assert_eq!(
+        (source.slice_state(slice), target.slice_state(slice)),
+        (SliceState::Unknown, SliceState::Live)
+    );
+    move_slots(&mut target, &mut source, &slots);
+    assert_eq!((source.hash_of(&slots), source.usage(), target.records_count()), (hash, before.usage(), 0));
+    assert_eq!((source.ownership(files[1].slot()).epoch, check(&source)), (3, Ok(())));
+}
+
+#[test]
+fn a_change_after_the_last_piece_prevents_the_release() {
+    assert_guards(&["release-does-not-compare-hash"], || {
+        let (mut source, mut target, files) = groups(1);
+        let release = prepare(&mut source, &mut target, &[files[0].slot()].into());
+        write(&mut source, files[0]);
+        log(&mut source, release) == CONFLICT
+    });
+}
+
+#[test]
+fn late_entries_of_an_aborted_move_do_not_affect_the_next() {
+    let bugs = [
+        "stage-accepts-old-epoch",
+        "acquire-accepts-other-epoch",
+        "late-forget-ends-next-move",
+        "abort-undoes-release",
+        "slot-owned-before-it-arrives",
+    ];
+    assert_guards(&bugs, || {
+        let (mut source, mut target, files) = groups(1);
+        let slots = [files[0].slot()].into();
+        let old_release = prepare(&mut source, &mut target, &slots);
+        let old = conclude(&mut source, &mut target);
+        if log(&mut target, SlotCommand::Stage { id: old.id, number: 0, edits: Bytes::new() }) != CONFLICT {
+            return false;
+        }
+        let release = prepare(&mut source, &mut target, &slots);
+        assert_eq!(log(&mut source, old_release), CONFLICT);
+        log(&mut source, SlotCommand::Forget(old.id));
+        log(&mut target, SlotCommand::Finish(old));
+        let Reply::SlotsMoved(departure) = log(&mut source, release) else { return false };
+        log(&mut target, SlotCommand::Learn(departure.lines().collect()));
+        conclude(&mut source, &mut target);
+        target.attr(files[0]).is_some()
+    });
+}
+
+#[test]
+fn an_ended_session_leaves_nothing_at_the_target() {
+    assert_guards(&["ended-session-arrives-with-its-locks"], || {
+        let (mut source, mut target, files) = groups(1);
+        apply_next(
+            &mut target,
+            CommandKind::Groups(GroupCommand::EndSessions { sessions: vec![SESSION], map_index: 9 }),
+        );
+        move_slots(&mut source, &mut target, &[files[0].slot()].into());
+        check(&target).is_ok() && !target.has_session(SESSION)
+    });
+}
+
+#[test]
+fn slots_that_share_slices_move_only_together() {
+    let (mut source, mut target, files) = groups(4);
+    for inode in [files[1], files[2]] {
+        mutate(
+            &mut source,
+            SESSION,
+            Op::CopyRange { source: files[0], source_offset: 0, inode, offset: 100, length: 50 },
+        )
+        .unwrap();
+    }
+    for file in &files[..2] {
+        assert_guards(&["slot-moves-without-shared-slices"], || {
+            let mut source = source.clone();
+            let release = prepare(&mut source, &mut target.clone(), &[file.slot()].into());
+            log(&mut source, release) == CONFLICT
+        });
+    }
+    assert_eq!(
+        select(&source, [files[2].slot()], 2, usize::MAX).staying,
+        [(files[2].slot(), Immovable::TooWidelyShared(2))]
+    );
+    let slots = select(&source, [files[2].slot()], 3, usize::MAX).slots;
+    assert_eq!(slots, files[..3].iter().map(|file| file.slot()).collect());
+    move_slots(&mut source, &mut target, &slots);
+    assert_eq!((check(&source), check(&target)), (Ok(()), Ok(())));
+}
+
+#[test]
+fn a_damaged_piece_changes_no_record() {
+    let (mut source, target, files) = groups(1);
+    let slots = [files[0].slot()].into();
+    let (id, edits) = (begin(&mut source, &target, &slots), source.edits_since(None, &slots));
+    for position in 0..edits.len() {
+        let (mut edits, mut target) = (edits.clone(), target.clone());
+        edits[position] ^= 0x41;
+        let hash = stage(&mut target, id, &edits);
+        let mut source = source.clone();
+        log(&mut source, SlotCommand::Release { id, hash, sessions: None });
+        conclude(&mut source, &mut target);
+        assert_eq!((check(&source), check(&target)), (Ok(()), Ok(())));
+        assert_eq!(source.hash_of(&slots).wrapping_add(target.hash_of(&slots)), groups(1).0.hash_of(&slots));
+    }
+}
+
+#[test]
+fn the_balancer_ends_with_no_group_overfull() {
+    let (mut source, mut target, _) = groups(40);
+    let sizes = |states: [&State; 2]| GroupSizes {
+        avoided: None,
+        records: states.map(|state| (state.group(), state.records_count())).into(),
+        excess_min: 10,
+    };
+    while sizes([&source, &target]).overfull() == [GroupId::ROOT] {
+        let batch = plan_balance(&source, target.records_count(), 4, Slot::default());
+        move_slots(&mut source, &mut target, &batch.slots);
+        assert!(batch.records > 0 && target.records_count() <= source.records_count());
+    }
+    assert_eq!(sizes([&source, &target]).overfull(), []);
+    assert_eq!(plan_balance(&target, source.records_count(), 4, Slot::default()), Batch::default());
+}
+
+#[test]
+fn a_backup_of_one_group_holds_its_slices_in_other_groups_until_it_ends() {
+    assert_guards(&["takeover-releases-the-backup", "later-backup-taken-for-ended"], || {
+        let (mut source, file) = with_file();
+        let (slice, before) = (write(&mut source, file), source.held_backups());
+        apply_next(&mut source, CommandKind::Backup(BackupCommand::Begin));
+        let mut target = take_over(&mut source);
+        write(&mut source, file);
+        move_slots(&mut source, &mut target, &[file.slot()].into());
+        assert_eq!((check(&source), check(&target)), (Ok(()), Ok(())));
+        let (during, index) = (source.held_backups(), source.running_backup().unwrap());
+        apply_next(&mut source, CommandKind::Backup(BackupCommand::Abort { index }));
+        let needed = [before, during, source.held_backups()].map(|held| {
+            apply_next(&mut target, CommandKind::Groups(GroupCommand::EndBackups(held)));
+            target.held_from(None).eq([(slice, true)])
+        });
+        needed == [true, true, false]
+    });
+}
+
+#[test]
+fn staged_records_of_other_slots_are_dropped() {
+    let (mut source, mut target, files) = groups(2);
+    let [first, second] = [0, 1].map(|number| SlotSet::from([files[number].slot()]));
+    let (edits, release) = (source.edits_since(None, &second), prepare(&mut source, &mut target, &first));
+    let Reply::SlotsMoved(departure) = log(&mut source, release) else { panic!("not released") };
+    let outcome = MoveOutcome::Released { hash: stage(&mut target, departure.id, &edits), sessions: None };
+    log(&mut target, SlotCommand::Finish(Departure { outcome, ..*departure }));
+    conclude(&mut source, &mut target);
+    assert!(target.attr(files[0]).is_some() && target.records_in(&second) == 0);
+    move_slots(&mut source, &mut target, &second);
+    check(&target).unwrap();
+}
+
+#[test]
+fn after_a_failed_move_the_balancer_waits_longer_and_takes_other_slots() {
+    let ((source, ..), mut setbacks) = (groups(40), Setbacks::default());
+    let (mut rounds, mut slots) = (Vec::new(), SlotSet::new());
+    for round in 0..40 {
+        if setbacks.is_due() {
+            rounds.push(round);
+            slots.extend(plan_balance(&source, 0, 1, setbacks.first_slot()).slots);
+            setbacks.on_failure();
+        }
+    }
+    assert_eq!((rounds, slots.len()), (vec![0, 2, 6, 14, 30], 5));
+}

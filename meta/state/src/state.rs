@@ -1,0 +1,454 @@
+//! The list of all tables, and the lookups that several subjects share.
+
+use crate::backup::generation::Generation;
+use crate::backup::{BackupRecord, Held, slot_backups};
+use crate::data::extent_table::ExtentTable;
+use crate::exports::{AccessKeys, ExportRecord};
+use crate::groups::layout;
+use crate::groups::membership::{Membership, Owners};
+use crate::hosts::{
+    AuthorityRecord, HostRecord, InvitedPrincipal, NextNumber, RevokedPrincipal, RotationRecord, TokenRecord,
+};
+use crate::namespace::entry;
+use crate::quota::recount::Recount;
+use crate::quota::totals::Amounts;
+use crate::quota::{OrphanLimit, allowance, ceiling};
+use crate::setting::SettingValue;
+use crate::store::digest::Digest;
+use crate::store::tables;
+use crate::store::tree::Tree;
+use crate::{
+    AllocatedReplica, Amount, AnswerKey, Arrival, Balancing, CachedReply, CachingSession, CallId,
+    ChunkServerRecord, CommitRecord, Counter, Cut, Departure, EntryKey, EntryLookup, EntryRecord, ExtentKey,
+    Garbage, Growth, Inline, Inode, InodeWithAcl, Intent, IntentId, Item, Live, LockTable, Nonce, Orphan,
+    Pending, Placement, Reader, Rebalance, ServerMode, SessionRecord, Sink, SliceCounter, SliceMark,
+    StagedRecord, StateConfig, StateRecord, StateTable, SymlinkTarget, Table, TableVisitor, Usage, Xattr,
+    XattrKey,
+};
+use mooseng_core::id::{IdKind, InodeId, ReplicaId, ServerId, SessionId, SliceId, Slot};
+use mooseng_core::level::Level;
+use mooseng_core::namespace::{Acl, Attr, FileKind, Name, Quota, Refusal};
+use mooseng_core::slot_table::Ownership;
+use mooseng_core::time::{Stamp, WallTime};
+use mooseng_core::{plant, probe};
+
+tables::state! {
+    // In the order of an image.
+    tables {
+        pub inodes: StateTable<Inode>,
+        pub entries: StateTable<EntryRecord>,
+        /// The next inode counter of every slot that has allocated an id.
+        pub counters: StateTable<Counter>,
+        pub sessions: StateTable<SessionRecord>,
+        pub answers: StateTable<CachedReply>,
+        pub(crate) replicas: StateTable<AllocatedReplica>,
+        /// Symlink targets.
+        pub(crate) targets: StateTable<SymlinkTarget>,
+        pub orphans: StateTable<Orphan>,
+        pub(crate) xattrs: StateTable<Xattr>,
+        pub(crate) extents: ExtentTable,
+        /// Ranges of files whose extents are hidden and still to be deleted.
+        pub(crate) cuts: StateTable<Cut>,
+        pub live: StateTable<Live>,
+        pub(crate) pending: StateTable<Pending>,
+        pub garbage: StateTable<Garbage>,
+        /// The next counter of every slot that has granted slices.
+        pub(crate) slice_counters: StateTable<SliceCounter>,
+        pub chunk_servers: StateTable<ChunkServerRecord>,
+        /// The sessions whose clients cache replies under leases.
+        pub(crate) caching: StateTable<CachingSession>,
+        pub locks: LockTable,
+        /// The bytes of live slices that are not on chunk servers yet.
+        pub(crate) inline: StateTable<Inline>,
+        /// The chunk servers that are draining, in maintenance or retired.
+        pub(crate) server_modes: StateTable<ServerMode>,
+        pub(crate) authority: StateTable<AuthorityRecord>,
+        /// Join tokens, by the hash of their secret.
+        pub tokens: StateTable<TokenRecord>,
+        pub(crate) hosts: StateTable<HostRecord>,
+        pub revoked: StateTable<RevokedPrincipal>,
+        pub(crate) next_number: StateTable<NextNumber>,
+        pub exports: StateTable<ExportRecord>,
+        /// One record, once the leader has drawn keys.
+        pub(crate) access_keys: StateTable<AccessKeys>,
+        pub(crate) backups: StateTable<BackupRecord>,
+        /// The live slices that only a backup refers to.
+        pub(crate) held: StateTable<Held>,
+        pub(crate) generation: StateTable<Generation>,
+        pub acls: StateTable<Acl>,
+        pub(crate) settings: StateTable<SettingValue>,
+        pub(crate) rebalance: StateTable<Rebalance>,
+        pub(crate) rotation: StateTable<RotationRecord>,
+        pub(crate) invited: StateTable<InvitedPrincipal>,
+        pub slice_marks: StateTable<SliceMark>,
+        pub(crate) quotas: StateTable<Quota>,
+        pub(crate) orphan_limits: StateTable<OrphanLimit>,
+    }
+    // These follow. They are empty in a cluster's only group.
+    group_tables {
+        /// One record, if the cluster has several groups.
+        pub(crate) membership: StateTable<Membership>,
+        pub(crate) added_groups: StateTable<layout::AddedGroup>,
+        pub(crate) placed_leaders: StateTable<layout::PlacedLeader>,
+        pub(crate) placements: StateTable<Placement>,
+        pub intents: StateTable<Intent>,
+        pub commit_records: StateTable<CommitRecord>,
+        /// The owners of the slots that have moved. Only the lines of this group's own slots are always current.
+        pub moved_slots: StateTable<Ownership>,
+        /// One record, while slots move out of this group.
+        pub(crate) departure: StateTable<Departure>,
+        /// The last move from each other group.
+        pub(crate) arrivals: StateTable<Arrival>,
+        /// The records of the slots that are arriving. No request can read them.
+        pub(crate) staged: StateTable<StagedRecord>,
+        pub(crate) balancing: StateTable<Balancing>,
+        /// What the inodes of other groups with a name here hold, as last reported.
+        pub(crate) remote_contents: StateTable<Amount>,
+        pub(crate) ceilings: StateTable<ceiling::Ceiling>,
+        pub(crate) slot_backups: StateTable<slot_backups::SlotBackups>,
+        pub(crate) granted_allowances: StateTable<allowance::GrantedAllowance>,
+        pub(crate) held_allowances: StateTable<allowance::HeldAllowance>,
+        pub(crate) report_indexes: StateTable<allowance::ReportIndex>,
+    }
+    // Derived from the tables, so neither hashed nor in an image.
+    indexes {
+        /// The extents that refer to inline slices.
+        pub(crate) inline_extents: Tree<(SliceId, ExtentKey), ()>,
+        /// Pending slices by session.
+        pub(crate) pending_of: Tree<(SessionId, SliceId), ()>,
+        /// Sessions by their nonce.
+        pub(crate) nonces: Tree<Nonce, SessionId>,
+        /// The bytes of the parts of live slices on each chunk server.
+        pub(crate) part_bytes: Tree<ServerId, u64>,
+        pub(crate) owners: Owners,
+        /// The directories of each slot, if the cluster has several groups.
+        pub(crate) slot_directories: Tree<(Slot, InodeId), ()>,
+        /// The items of all intents.
+        pub(crate) locked_items: Tree<(Item, IntentId), ()>,
+        /// Intents by the call that created them.
+        pub prepared_calls: Tree<CallId, IntentId>,
+        /// The totals of directories, in two parts: see `totals`.
+        pub(crate) propagated: Amounts,
+        pub(crate) unpropagated: Amounts,
+        /// How many names a file has in a directory, besides the one that its inode points to.
+        pub(crate) further_names: Tree<(InodeId, InodeId), u32>,
+        /// How many names an inode of another group has in a directory.
+        pub(crate) remote_names: Tree<(InodeId, InodeId), u32>,
+        /// The files whose size is not yet counted under all their names.
+        pub(crate) recounts: Tree<InodeId, Recount>,
+        /// The exact totals of the directories with a quota.
+        pub(crate) quota_use: Amounts,
+        /// The quotas whose use the current command has changed.
+        pub(crate) charged_quotas: Tree<InodeId, ()>,
+        /// A cache of the nearest quota at or above a directory.
+        pub(crate) nearest_quotas: Tree<InodeId, Option<InodeId>>,
+        /// A cache of how many names of a file with hard links have each nearest quota.
+        pub(crate) names_by_quota: Tree<(InodeId, Option<InodeId>), u32>,
+    }
+}
+
+/// The values of a state that are in no table.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Scalars {
+    /// The index of the last command applied.
+    pub applied: u64,
+    /// The greatest stamp of a command.
+    pub(crate) stamp: Stamp,
+    pub(crate) next_session: u64,
+    pub(crate) next_replica: u64,
+}
+
+impl State {
+    /// A namespace of one empty root directory.
+    pub fn new(config: StateConfig) -> Self {
+        assert_eq!(config.check(), Ok(()));
+        let scalars = Scalars {
+            applied: 0,
+            stamp: Stamp::default(),
+            next_session: 1,
+            next_replica: config.first_replica,
+        };
+        let mut state = Self::empty(config, scalars);
+        state.inodes.insert(InodeId::ROOT, Inode::root());
+        state
+    }
+
+    pub fn config(&self) -> &StateConfig {
+        &self.config
+    }
+
+    /// The committed format level.
+    pub fn level(&self) -> Level {
+        self.config.level
+    }
+
+    /// The index of the last command that was applied.
+    pub fn applied(&self) -> u64 {
+        self.scalars.applied
+    }
+
+    /// The greatest stamp of the applied commands. A new leader's clock must observe it.
+    pub fn stamp(&self) -> Stamp {
+        self.scalars.stamp
+    }
+
+    /// The time of the last command, by its leader's clock.
+    pub fn time(&self) -> WallTime {
+        WallTime(i64::try_from(self.stamp().millis()).unwrap_or(0).saturating_mul(1_000_000))
+    }
+
+    /// The incrementally maintained hash. Equal states have equal hashes, regardless of their history.
+    pub fn hash(&self) -> u128 {
+        self.hash_with(self.tables_sum())
+    }
+
+    /// Recomputes the hash from all records, to verify the incremental one.
+    pub fn hash_from_scratch(&self) -> u128 {
+        self.hash_with(self.tables_sum_from_scratch())
+    }
+
+    fn hash_with(&self, tables: u128) -> u128 {
+        let mut digest = Digest::new(0);
+        self.config.put(&mut digest);
+        self.scalars.put(&mut digest);
+        let rises = u128::from(self.level().get() - 1);
+        digest.finish().wrapping_add(tables).wrapping_add(rises)
+    }
+
+    pub fn inodes_count(&self) -> usize {
+        self.inodes.len()
+    }
+
+    /// Unlinked inodes that are not collected yet, starting after `after`.
+    pub fn orphans_from(&self, after: Option<InodeId>) -> impl Iterator<Item = InodeId> + '_ {
+        self.orphans.iter_starting(after.as_ref()).map(|(id, _)| *id).filter(move |id| Some(*id) != after)
+    }
+
+    pub fn is_orphan(&self, inode: InodeId) -> bool {
+        self.orphans.get(&inode).is_some()
+    }
+
+    pub fn sessions_count(&self) -> usize {
+        self.sessions.len()
+    }
+
+    /// All sessions, in order.
+    pub fn sessions(&self) -> impl Iterator<Item = SessionId> + '_ {
+        self.sessions.iter().map(|(id, _)| *id)
+    }
+
+    /// Every session that may hold leases, in order.
+    pub fn caching_sessions(&self) -> impl Iterator<Item = SessionId> + '_ {
+        self.caching.iter().map(|(id, _)| *id)
+    }
+
+    pub fn caches(&self, session: SessionId) -> bool {
+        self.caching.get(&session).is_some()
+    }
+
+    /// The id of the next session. All lower ones are open or have ended.
+    pub fn next_session(&self) -> u64 {
+        self.scalars.next_session
+    }
+
+    /// Allocates a replica id. Outside `apply`, only the founder of a new group may do that.
+    pub fn allocate_replica(&mut self) -> ReplicaId {
+        let replica = ReplicaId(self.scalars.next_replica);
+        self.scalars.next_replica += 1;
+        replica
+    }
+
+    pub fn has_session(&self, session: SessionId) -> bool {
+        self.sessions.get(&session).is_some()
+    }
+
+    pub fn attr(&self, inode: InodeId) -> Option<Attr> {
+        self.inodes.get(&inode).map(|record| record.attr(inode))
+    }
+
+    /// Every inode, in the order of ids.
+    pub fn attrs(&self) -> impl Iterator<Item = Attr> + '_ {
+        self.inodes.iter().map(|(id, record)| record.attr(*id))
+    }
+
+    /// All directory entries, as (directory, name, inode).
+    pub fn names(&self) -> impl Iterator<Item = (InodeId, &[u8], InodeId)> + '_ {
+        self.entries.iter().map(|(key, entry)| (key.directory, entry.name(), entry.inode()))
+    }
+
+    /// The number of cached replies of all sessions.
+    pub fn answers_count(&self) -> usize {
+        self.answers.len()
+    }
+
+    /// Max cached replies for the current number of sessions.
+    pub fn answers_max(&self) -> u64 {
+        self.config.session_window.saturating_mul(self.sessions.len() as u64)
+    }
+
+    /// The inode that a directory entry refers to. It must exist, but this does not panic: crashing every
+    /// replica at every start would make all other files unavailable, too.
+    pub(crate) fn linked_inode(&self, inode: InodeId) -> Result<&Inode, Refusal> {
+        self.inodes.get(&inode).ok_or(Refusal::Stale)
+    }
+
+    /// Looks up a directory by its inode id.
+    pub(crate) fn directory(&self, inode: InodeId) -> Result<InodeWithAcl<'_>, Refusal> {
+        let record = self.inode_with_acl(inode)?;
+        if record.kind == FileKind::Directory { Ok(record) } else { Err(Refusal::NotDirectory) }
+    }
+
+    /// Finds the entry for a name in a directory, or the key that a new entry would get.
+    pub(crate) fn lookup_entry(&self, directory: InodeId, name: &Name) -> EntryLookup {
+        let bucket = entry::bucket(name.as_bytes(), self.config.name_hash_bits);
+        let mut free = *bucket.start();
+        let mut from = *bucket.start();
+        while let Some((key, entry)) = self.entries.first_from(&EntryKey { directory, cookie: from }) {
+            if key.directory != directory || key.cookie > *bucket.end() {
+                break;
+            }
+            if entry.name() == name.as_bytes() {
+                return EntryLookup::Taken(*key, entry.inode());
+            }
+            if key.cookie == free {
+                free += 1;
+            }
+            from = key.cookie + 1;
+        }
+        assert!(free >= *bucket.start() && free > 0, "a cookie is nonzero and in the name's bucket");
+        if free > *bucket.end() {
+            return EntryLookup::Full;
+        }
+        if from != *bucket.start() {
+            probe!("two names of a directory share a hash");
+        }
+        EntryLookup::Free(EntryKey { directory, cookie: free })
+    }
+
+    pub fn find(&self, directory: InodeId, name: &Name) -> Result<(EntryKey, InodeId), Refusal> {
+        match self.lookup_entry(directory, name) {
+            EntryLookup::Taken(key, inode) => Ok((key, inode)),
+            EntryLookup::Free(_) | EntryLookup::Full => Err(Refusal::NotFound),
+        }
+    }
+
+    /// The entries of a directory after a cookie, in the order of their cookies.
+    pub fn entries_after(
+        &self,
+        directory: InodeId,
+        cookie: u64,
+    ) -> impl Iterator<Item = (u64, &EntryRecord)> + '_ {
+        let from = EntryKey { directory, cookie: cookie.saturating_add(1) };
+        self.entries
+            .iter_from(&from)
+            .take_while(move |(key, _)| key.directory == directory && key.cookie > cookie)
+            .map(|(key, entry)| (key.cookie, entry))
+    }
+
+    pub(crate) fn is_empty(&self, directory: InodeId) -> bool {
+        let first = self.entries.first_from(&EntryKey { directory, cookie: 0 });
+        plant!(
+            "control-emptiness-by-listing",
+            first.is_none_or(|(key, _)| key.directory != directory),
+            self.entries_after(directory, 0).next().is_none()
+        )
+    }
+
+    /// The parent of a directory of this state. It may be in another group.
+    pub fn recorded_parent(&self, directory: InodeId) -> Option<InodeId> {
+        self.inodes.get(&directory).filter(|record| record.is_directory()).map(Inode::parent)
+    }
+
+    /// Is `above` the directory `below` or one of its ancestors?
+    pub(crate) fn is_ancestor(&self, above: InodeId, below: InodeId) -> bool {
+        let mut at = below;
+        for _ in 0..=self.inodes.len() {
+            if at == above {
+                return true;
+            }
+            match self.inodes.get(&at) {
+                Some(record) if at != InodeId::ROOT => at = record.parent(),
+                _ => return false,
+            }
+        }
+        // Only a cycle gets here, which should not exist. Refusing the move cannot make it worse.
+        true
+    }
+
+    /// The id of the next inode of this kind created in `slot`. [`Self::reserve_id`] reserves it.
+    pub fn next_id(&self, region: u8, kind: IdKind, slot: Slot) -> Option<InodeId> {
+        let next = self.counters.get(&slot.get()).map_or(self.config.first_counter, |counter| counter.0);
+        InodeId::new(region, kind, slot, next)
+    }
+
+    /// Reserves an id, so that it is never allocated again.
+    pub(crate) fn reserve_id(&mut self, id: InodeId) {
+        let next = Counter(id.counter() + 1);
+        let before = self.counters.insert(id.birth_slot().get(), next);
+        assert!(before.is_none_or(|before| before.0 <= id.counter()), "ids are allocated in order");
+    }
+
+    /// The key of a session's oldest cached reply.
+    pub(crate) fn oldest_answer(&self, session: SessionId) -> Option<AnswerKey> {
+        let (key, _) = self.answers.first_from(&AnswerKey { session, sequence: 0 })?;
+        (key.session == session).then_some(*key)
+    }
+
+    /// The number of cached replies and pending slices of a session.
+    pub fn records_of(&self, session: SessionId) -> usize {
+        let answers = self.answers.iter_from(&AnswerKey { session, sequence: 0 });
+        answers.take_while(|(key, _)| key.session == session).count() + self.pending_count(session)
+    }
+
+    /// Removes an unlinked inode with its symlink target, extended attributes, ACLs, locks and quota.
+    pub(crate) fn remove_inode(&mut self, inode: InodeId) {
+        let record = self.keeping_names(inode, |state| state.inodes.remove(&inode));
+        for kind in record.iter().flat_map(|record| record.acls.kinds()) {
+            plant!("removed-inode-keeps-its-acl", self.acls.remove(&(inode, kind)), None);
+        }
+        if record.is_some_and(|record| record.kind == FileKind::Symlink) {
+            self.targets.remove(&inode);
+        }
+        let keys: Vec<XattrKey> = self.xattrs_of(inode).map(|(key, _)| key.clone()).collect();
+        for key in keys.into_iter().skip(plant!("removed-inode-keeps-an-xattr", 0, 1)) {
+            self.xattrs.remove(&key);
+        }
+        self.forget_locks(inode);
+        if inode.kind() == IdKind::Directory {
+            self.unindex_directory(inode);
+            self.forget_totals(inode);
+            self.nearest_quotas.remove(&inode);
+            self.remove_quota(inode);
+        }
+        self.remove_ceilings(inode);
+        self.orphan_limits.remove(&inode);
+    }
+
+    /// The extended attributes of an inode, in the order of their names.
+    pub(crate) fn xattrs_of(&self, inode: InodeId) -> impl Iterator<Item = (&XattrKey, &Xattr)> {
+        let walk = self.xattrs.iter_from(&XattrKey::first(inode));
+        walk.take_while(move |(key, _)| key.inode == inode)
+    }
+
+    pub(crate) fn allocated_replica(&self, server: ServerId) -> Option<(Nonce, ReplicaId)> {
+        self.replicas.get(&server).map(|record| (record.nonce, record.replica))
+    }
+}
+
+impl Scalars {
+    pub(crate) fn put<S: Sink>(&self, sink: &mut S) {
+        sink.u64(self.applied);
+        sink.u64(self.stamp.0);
+        sink.u64(self.next_session);
+        sink.u64(self.next_replica);
+    }
+
+    pub(crate) fn take(reader: &mut Reader<'_>) -> Result<Self, &'static str> {
+        Ok(Self {
+            applied: reader.count("applied index")?,
+            stamp: Stamp(reader.u64("stamp")?),
+            next_session: reader.count("next session")?,
+            next_replica: reader.count("next replica")?,
+        })
+    }
+}

@@ -1,0 +1,261 @@
+//! Generates [`State`] from one list of its tables, with all code that must cover every table.
+
+use crate::data::extent_table::ExtentTable;
+use crate::{ExtentKey, ExtentRecord, LockRecord, LockTable, State, StateRecord, StateTable};
+use std::borrow::Borrow;
+
+pub(crate) type KeyOf<T> = <<T as Table>::Record as StateRecord>::Key;
+
+/// The records of one type, as hashes and images see them.
+pub(crate) trait Table: 'static {
+    type Record: StateRecord<Key: Send + Sync> + 'static;
+
+    /// The sum of the records' hashes.
+    fn hash(&self) -> u128;
+
+    fn hash_from_scratch(&self) -> u128;
+
+    /// The records from `key` on, in order. `None` starts at the first one.
+    fn records(
+        &self,
+        key: Option<KeyOf<Self>>,
+    ) -> impl Iterator<Item = (impl Borrow<KeyOf<Self>>, impl Borrow<Self::Record>)>;
+
+    /// Adds a record of an image. Returns whether its key is new.
+    fn restore(&mut self, key: KeyOf<Self>, record: Self::Record) -> bool;
+
+    /// Adds records with new keys, in ascending order.
+    fn restore_sorted(&mut self, records: Vec<(KeyOf<Self>, Self::Record)>);
+
+    /// Removes the records from `first` on, until `is_removed` rejects a key.
+    fn discard_while(&mut self, first: &KeyOf<Self>, is_removed: impl Fn(&KeyOf<Self>) -> bool);
+
+    fn records_count(&self) -> usize;
+}
+
+/// Receives an accessor for each table, in the order of an image.
+pub(crate) trait TableVisitor {
+    fn visit<T: Table>(&mut self, table: fn(&State) -> &T);
+}
+
+impl<R: StateRecord<Key: Send + Sync> + 'static> Table for StateTable<R> {
+    type Record = R;
+
+    fn hash(&self) -> u128 {
+        self.sum()
+    }
+
+    fn hash_from_scratch(&self) -> u128 {
+        self.sum_from_scratch()
+    }
+
+    fn records(&self, key: Option<R::Key>) -> impl Iterator<Item = (impl Borrow<R::Key>, impl Borrow<R>)> {
+        self.iter_starting(key.as_ref())
+    }
+
+    fn restore(&mut self, key: R::Key, record: R) -> bool {
+        self.insert(key, record).is_none()
+    }
+
+    fn restore_sorted(&mut self, records: Vec<(KeyOf<Self>, Self::Record)>) {
+        self.insert_sorted(records);
+    }
+
+    fn discard_while(&mut self, first: &KeyOf<Self>, is_removed: impl Fn(&KeyOf<Self>) -> bool) {
+        self.remove_while(first, is_removed);
+    }
+
+    fn records_count(&self) -> usize {
+        self.len()
+    }
+}
+
+impl Table for ExtentTable {
+    type Record = ExtentRecord;
+
+    fn hash(&self) -> u128 {
+        self.sum()
+    }
+
+    fn hash_from_scratch(&self) -> u128 {
+        self.sum_from_scratch()
+    }
+
+    fn records(
+        &self,
+        key: Option<ExtentKey>,
+    ) -> impl Iterator<Item = (impl Borrow<ExtentKey>, impl Borrow<ExtentRecord>)> {
+        key.map_or_else(|| self.iter(), |key| self.iter_from(&key))
+    }
+
+    fn restore(&mut self, key: ExtentKey, record: ExtentRecord) -> bool {
+        self.insert(key, record).is_none()
+    }
+
+    fn restore_sorted(&mut self, records: Vec<(KeyOf<Self>, Self::Record)>) {
+        self.insert_sorted(&records);
+    }
+
+    fn discard_while(&mut self, first: &KeyOf<Self>, is_removed: impl Fn(&KeyOf<Self>) -> bool) {
+        self.remove_while(first, is_removed);
+    }
+
+    fn records_count(&self) -> usize {
+        self.len()
+    }
+}
+
+impl Table for LockTable {
+    type Record = LockRecord;
+
+    fn hash(&self) -> u128 {
+        self.table().sum()
+    }
+
+    fn hash_from_scratch(&self) -> u128 {
+        self.table().sum_from_scratch()
+    }
+
+    fn records(
+        &self,
+        key: Option<KeyOf<Self>>,
+    ) -> impl Iterator<Item = (impl Borrow<KeyOf<Self>>, impl Borrow<LockRecord>)> {
+        self.table().iter_starting(key.as_ref())
+    }
+
+    fn restore(&mut self, key: KeyOf<Self>, record: LockRecord) -> bool {
+        self.insert(key, record)
+    }
+
+    fn restore_sorted(&mut self, records: Vec<(KeyOf<Self>, Self::Record)>) {
+        records.into_iter().for_each(|(key, record)| _ = self.insert(key, record));
+    }
+
+    fn discard_while(&mut self, first: &KeyOf<Self>, is_removed: impl Fn(&KeyOf<Self>) -> bool) {
+        let keys = self.table().iter_from(first).map(|(key, _)| *key).take_while(is_removed);
+        for key in Vec::from_iter(keys) {
+            self.remove(&key);
+        }
+    }
+
+    fn records_count(&self) -> usize {
+        self.table().len()
+    }
+}
+
+macro_rules! state {
+    (
+        tables { $($common:tt)* }
+        group_tables { $($(#[$table_doc:meta])* $table_vis:vis $table:ident: $table_type:ty,)* }
+        indexes $indexes:tt
+    ) => {
+        tables::state! {
+            tables { $($common)* $($(#[$table_doc])* $table_vis $table: $table_type,)* }
+            indexes $indexes
+        }
+
+        impl State {
+            pub(crate) fn check_group_tables(&self) -> Result<(), String> {
+                $(if !self.is_partial() && Table::records(&self.$table, None).next().is_some() {
+                    return Err(format!("{} has records in a cluster of one group", stringify!($table)));
+                })*
+                Ok(())
+            }
+
+            /// The indexes are invalid afterwards.
+            pub(crate) fn clear_group_tables(&mut self) {
+                $(self.$table = Default::default();)*
+            }
+        }
+    };
+    (
+        tables { $($(#[$table_doc:meta])* $table_vis:vis $table:ident: $table_type:ty,)* }
+        indexes { $($(#[$index_doc:meta])* $index_vis:vis $index:ident: $index_type:ty,)* }
+    ) => {
+        /// A shard's replicated state, without Raft's own state.
+        #[derive(Clone)]
+        pub struct State {
+            pub(crate) config: StateConfig,
+            pub scalars: Scalars,
+            $($(#[$table_doc])* $table_vis $table: $table_type,)*
+            $($(#[$index_doc])* $index_vis $index: $index_type,)*
+            /// Space used by live slices. Derived, like the indexes.
+            pub(crate) usage: Usage,
+            /// How many extents the command that is being applied may still delete: neither hashed nor in an
+            /// image.
+            pub(crate) deletable: u32,
+            /// This copy has records of other groups. It keeps no totals, and enforces no quota.
+            pub(crate) is_scratch: bool,
+            /// The change that is being applied must wait for an allowance. `None` between commands.
+            pub(crate) shortage: Option<Growth>,
+        }
+
+        const _: () = tables::assert_distinct(&[$(<$table_type as Table>::Record::TABLE),*]);
+
+        impl State {
+            /// A state without even a root directory, to restore an image into.
+            pub(crate) fn empty(config: StateConfig, scalars: Scalars) -> Self {
+                Self {
+                    config,
+                    scalars,
+                    $($table: Default::default(),)*
+                    $($index: Default::default(),)*
+                    usage: Usage::default(),
+                    deletable: u32::MAX,
+                    is_scratch: false,
+                    shortage: None,
+                }
+            }
+
+            /// Memory used by the tables in bytes, without long names, which are allocated separately.
+            pub fn footprint(&self) -> usize {
+                0 $(+ self.$table.footprint())* $(+ self.$index.footprint())*
+            }
+
+            /// The hash of all records. An entry that changes none of them leaves it as it is.
+            pub fn tables_sum(&self) -> u128 {
+                0_u128 $(.wrapping_add(Table::hash(&self.$table)))*
+            }
+
+            fn tables_sum_from_scratch(&self) -> u128 {
+                0_u128 $(.wrapping_add(Table::hash_from_scratch(&self.$table)))*
+            }
+
+            /// Checks the structure of each table and index.
+            pub(crate) fn check_tables(&self) -> Result<(), String> {
+                $(self.$table.check()?;)*
+                $(self.$index.check()?;)*
+                self.check_group_tables()
+            }
+
+            pub(crate) fn visit_tables(visitor: &mut impl TableVisitor) {
+                $(visitor.visit(|state| &state.$table);)*
+            }
+
+            /// Decodes a record of the table `number` and adds it. Returns whether its key is new.
+            pub(crate) fn restore_record(
+                &mut self,
+                number: u8,
+                reader: &mut Reader<'_>,
+            ) -> Result<bool, &'static str> {
+                $(if number == <$table_type as Table>::Record::TABLE {
+                    let (key, record) = <$table_type as Table>::Record::take(reader)?;
+                    return Ok(self.$table.restore(key, record));
+                })*
+                Err("table")
+            }
+        }
+    };
+}
+
+pub(crate) use state;
+
+/// Fails the build if two tables have the same number.
+pub(crate) const fn assert_distinct(numbers: &[u8]) {
+    let (mut is_used, mut at) = ([false; 256], 0);
+    while at < numbers.len() {
+        assert!(!is_used[numbers[at] as usize], "two tables have the same number");
+        is_used[numbers[at] as usize] = true;
+        at += 1;
+    }
+}

@@ -1,0 +1,156 @@
+//! Commit records: what a committed transaction changes at a participant. The coordinator keeps one for each intent
+//! with an effect, until the participant has applied it. An intent without a record changes nothing.
+
+use crate::store::field::keyed_records;
+
+use crate::{
+    Amount, BorderViews, EntryKey, EntryRecord, Inode, IntentId, Keyed, Orphan, State, TransactionId, fields,
+};
+use mooseng_core::id::InodeId;
+use mooseng_core::namespace::Acl;
+use mooseng_core::plant;
+use mooseng_core::time::WallTime;
+use std::collections::BTreeMap;
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct CommitRecord {
+    pub transaction: TransactionId,
+    /// The time of the entry that decided the transaction.
+    pub time: WallTime,
+    pub(crate) edits: Vec<Edit>,
+}
+
+/// One effect of a transaction. Link counts are differences, because other names of a directory may change meanwhile.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) enum Edit {
+    PutEntry(Keyed<EntryRecord>),
+    RemoveEntry {
+        directory: InodeId,
+        cookie: u64,
+    },
+    /// An entry of the directory has changed.
+    Touch {
+        directory: InodeId,
+        links: i32,
+    },
+    /// The inode has gained, lost or changed a name. `parent` is that of a directory.
+    Relink {
+        inode: InodeId,
+        links: i32,
+        parent: Option<InodeId>,
+    },
+    CreateDirectory {
+        inode: Keyed<Inode>,
+        acls: Vec<Keyed<Acl>>,
+    },
+    DeleteDirectory(InodeId),
+    /// The coordinator's ceiling for an inode whose names have changed there.
+    Limit(BorderViews),
+}
+
+fields!(struct CommitRecord { transaction, time, edits });
+fields!(enum Edit {
+    1 => PutEntry(entry),
+    2 => RemoveEntry { directory, cookie },
+    3 => Touch { directory, links },
+    4 => Relink { inode, links, parent },
+    5 => CreateDirectory { inode, acls },
+    6 => DeleteDirectory(inode),
+    7 => Limit(views),
+});
+
+keyed_records! { 119 => CommitRecord: IntentId, }
+
+impl State {
+    pub fn commit_records(&self) -> impl Iterator<Item = (IntentId, &CommitRecord)> {
+        self.commit_records.iter().map(|(intent, record)| (*intent, record))
+    }
+
+    /// Removes an intent, and applies the effects of a committed transaction. Does nothing if the intent is gone.
+    pub(crate) fn resolve(&mut self, intent: IntentId, commit: Option<&CommitRecord>) {
+        plant!(
+            "aborted-mkdir-leaves-directory",
+            (),
+            crate::planted::keep_new_directory(self, intent, commit.is_none())
+        );
+        if let (Some(_), Some(commit)) = (self.remove_intent(intent), commit) {
+            let ctime = |old| plant!("effect-sets-time-back", commit.time.max(old), commit.time);
+            self.edit_all(&commit.edits, ctime);
+        }
+    }
+
+    /// What each directory gains by these edits. `remote` has the contents of other groups' inodes.
+    pub(crate) fn gains_by(
+        &self,
+        edits: &[Edit],
+        remote: &BTreeMap<InodeId, Amount>,
+    ) -> Vec<(InodeId, Amount)> {
+        let contents = self.contents();
+        let weight = |entry: Option<&EntryRecord>| {
+            let of =
+                |inode| Amount::named(inode, remote.get(&inode).copied().unwrap_or_else(|| contents(inode)));
+            entry.map(EntryRecord::inode).map(of).unwrap_or_default()
+        };
+        let entries = edits.iter().filter_map(|edit| match *edit {
+            Edit::PutEntry(ref entry) => Some((entry.key, Some(&entry.record))),
+            Edit::RemoveEntry { directory, cookie } => Some((EntryKey { directory, cookie }, None)),
+            _ => None,
+        });
+        entries.map(|(key, new)| (key.directory, weight(new) + -weight(self.entries.get(&key)))).collect()
+    }
+
+    /// `ctime` gives the new ctime of a changed inode from its old one.
+    pub(crate) fn edit_all(&mut self, edits: &[Edit], ctime: impl Fn(WallTime) -> WallTime) {
+        let unlinked = Vec::from_iter(edits.iter().filter_map(|edit| match *edit {
+            Edit::Relink { inode, links: ..0, .. } => Some((inode, self.directories_naming(inode).next())),
+            _ => None,
+        }));
+        // An orphan's limit follows from its old ceiling.
+        let (limits, others): (Vec<_>, Vec<_>) =
+            edits.iter().partition(|edit| matches!(edit, Edit::Limit(_)));
+        others.into_iter().for_each(|edit| self.edit(edit, &ctime));
+        for (inode, directory) in unlinked {
+            if self.is_orphan(inode) {
+                self.limit_orphan(inode, directory);
+            }
+        }
+        limits.into_iter().for_each(|edit| self.edit(edit, &ctime));
+    }
+
+    fn edit(&mut self, edit: &Edit, ctime: impl Fn(WallTime) -> WallTime) {
+        let change = |record: &mut Inode, links: i32| {
+            record.links = record.links.saturating_add_signed(links);
+            record.changed(ctime(record.ctime));
+        };
+        match edit {
+            Edit::PutEntry(entry) => self.replace_entry(entry.key, Some(entry.record.clone())),
+            Edit::RemoveEntry { directory, cookie } => {
+                self.replace_entry(EntryKey { directory: *directory, cookie: *cookie }, None);
+            }
+            Edit::Touch { directory, links } => {
+                self.inodes.change(directory, |record| {
+                    change(record, *links);
+                    record.mtime = record.ctime;
+                });
+            }
+            Edit::Relink { inode, links, parent } => {
+                let changed = self.inodes.change(inode, |record| {
+                    change(record, *links);
+                    if let Some(parent) = parent.filter(|_| record.is_directory()) {
+                        record.set_parent(parent);
+                    }
+                });
+                if changed.is_some_and(|record| record.links == 0) {
+                    self.orphans.insert(*inode, Orphan);
+                }
+            }
+            Edit::CreateDirectory { inode, acls } => {
+                self.keeping_names(inode.key, |state| state.inodes.insert_keyed(inode));
+                self.index_directory(inode.key);
+                acls.iter().for_each(|acl| self.acls.insert_keyed(acl));
+            }
+            Edit::Limit(views) => self.adopt_views(views),
+            Edit::DeleteDirectory(inode) => self.remove_inode(*inode),
+        }
+    }
+}

@@ -1,0 +1,78 @@
+//! Facts: the records behind a locked item, which a participant reports to the coordinator.
+
+use crate::{Amount, Aspect, EntryKey, EntryRecord, Inode, IntentId, Item, Keyed, QuotaSet, State, fields};
+use mooseng_core::id::InodeId;
+use mooseng_core::namespace::{Acl, AclKind, Name};
+
+/// What the rules of an operation read of an item. It stays true while the intent stands. A pin needs no record.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Fact {
+    pub item: Item,
+    pub inode: Option<Keyed<Inode>>,
+    access_acl: Option<Keyed<Acl>>,
+    /// The entry of a name. For a whole directory it is the first entry, which shows that it is not empty.
+    pub(crate) entry: Option<Keyed<EntryRecord>>,
+    /// What a whole inode holds, and the quotas over a name. Unlike the rest, these may change.
+    pub(crate) contents: Option<Amount>,
+    pub(crate) quotas: QuotaSet,
+}
+
+/// The facts of one intent.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Evidence {
+    pub intent: IntentId,
+    pub facts: Vec<Fact>,
+}
+
+fields!(struct Fact { item, inode, access_acl, entry, contents, quotas });
+fields!(struct Evidence { intent, facts });
+
+impl State {
+    /// The evidence for an intent. It has no facts if the intent does not stand.
+    pub fn evidence(&self, intent: IntentId) -> Evidence {
+        let items = self.intents.get(&intent).into_iter().flat_map(|intent| &intent.items);
+        Evidence { intent, facts: items.map(|item| self.fact(item)).collect() }
+    }
+
+    fn fact(&self, item: &Item) -> Fact {
+        let (directory, item) = (item.inode, item.clone());
+        let entry = match &item.aspect {
+            Aspect::Pin(_) => {
+                return Fact {
+                    item,
+                    inode: None,
+                    access_acl: None,
+                    entry: None,
+                    contents: None,
+                    quotas: QuotaSet::new(),
+                };
+            }
+            Aspect::Name(name) => self.entry(directory, name),
+            Aspect::Whole | Aspect::Contents => {
+                let first = self.entries_after(directory, 0).next();
+                first.and_then(|(cookie, _)| self.entries.keyed(EntryKey { directory, cookie }))
+            }
+        };
+        let access_acl = self.acls.keyed((item.inode, AclKind::Access));
+        let is_name = matches!(item.aspect, Aspect::Name(_));
+        let (contents, quotas) = (
+            (!is_name).then(|| self.contents()(item.inode)),
+            if is_name { self.reported_quotas(directory) } else { QuotaSet::new() },
+        );
+        let mut inode = self.inodes.keyed(item.inode);
+        inode.iter_mut().for_each(|inode| inode.record.set_named_in(None));
+        Fact { inode, access_acl, entry, contents, quotas, item }
+    }
+
+    pub(crate) fn entry(&self, directory: InodeId, name: &Name) -> Option<Keyed<EntryRecord>> {
+        self.entries.keyed(self.find(directory, name).ok()?.0)
+    }
+
+    /// Adds the records of another group. The state is a scratch copy from then on.
+    pub(crate) fn assume(&mut self, fact: &Fact) {
+        self.is_scratch = true;
+        fact.inode.iter().for_each(|inode| self.inodes.insert_keyed(inode));
+        fact.access_acl.iter().for_each(|acl| self.acls.insert_keyed(acl));
+        fact.entry.iter().for_each(|entry| self.entries.insert_keyed(entry));
+    }
+}

@@ -1,0 +1,168 @@
+//! Finds the items that an operation changes or relies on. The leader plans with this survey, and `apply` repeats it
+//! to verify the plan.
+
+use crate::command::Plan;
+use crate::{Aspect, Fact, IntentId, Item, State};
+use mooseng_core::id::{IdKind, InodeId};
+use mooseng_core::namespace::{Name, Op, Refusal};
+use mooseng_core::plant;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Max levels between either parent of a directory move and their common ancestor.
+pub const DEPTH_MAX: usize = 1_024;
+
+#[derive(Default)]
+pub struct Survey<'a> {
+    /// The items of this group. No intent may block them.
+    pub local: Vec<Item>,
+    /// The items of other groups that the plan has locked.
+    pub(crate) held: Vec<(IntentId, &'a Fact)>,
+    /// The items of other groups that it has not locked. Their facts may lead to more.
+    pub missing: Vec<Item>,
+    /// The directories of other groups whose parents the plan lacks.
+    pub unknown: Vec<InodeId>,
+    /// For a rename between two directories that involves a directory.
+    pub paths: Option<Paths>,
+    facts: BTreeMap<&'a Item, (IntentId, &'a Fact)>,
+}
+
+/// The directories from the source's parent and from the target's parent up to their lowest common ancestor.
+pub struct Paths([Vec<InodeId>; 2]);
+
+impl<'a> Survey<'a> {
+    pub fn new(state: &State, op: &Op, plan: &'a Plan) -> Self {
+        let mut survey = Self { facts: plan.facts(), ..Self::default() };
+        match op {
+            Op::Unlink { parent, name } | Op::Rmdir { parent, name } => {
+                survey.add_entry(state, *parent, name);
+            }
+            Op::Rename { source_parent, source_name, target_parent, target_name, .. } => {
+                let source = survey.add_entry(state, *source_parent, source_name);
+                let target = survey.add_entry(state, *target_parent, target_name);
+                let has_directory =
+                    [source, target].iter().flatten().any(|id| id.kind() == IdKind::Directory);
+                let has_both = source.is_some() && state.directory(*target_parent).is_ok();
+                if has_directory && has_both && source_parent != target_parent {
+                    survey.add_paths(state, [*source_parent, *target_parent], plan);
+                }
+            }
+            Op::Link { inode, parent, name } => {
+                survey.add(state, Item::name(*parent, name));
+                survey.add(state, Item::whole(*inode));
+            }
+            Op::Mkdir { parent, name, .. } => {
+                survey.add(state, Item::name(*parent, name));
+                plan.new_inode.into_iter().for_each(|id| survey.add(state, Item::whole(id)));
+            }
+            // The other operations stay within the group, so their items matter only if it has intents.
+            _ if state.intents.len() == 0 => {}
+            Op::Create { parent, name, .. }
+            | Op::Symlink { parent, name, .. }
+            | Op::Mknod { parent, name, .. } => {
+                survey.local.push(Item::name(*parent, name));
+            }
+            // A file outlives the transaction that removes it, and a directory does not.
+            Op::GrantSlices { inode, .. } | Op::Unlock { inode, .. }
+                if inode.kind() == IdKind::File || plant!("grant-sees-a-removed-directory", false, true) => {}
+            Op::SetAccessTimes { times } => {
+                survey.local.extend(times.iter().map(|time| Item::contents(time.inode)))
+            }
+            _ => survey.local.extend(op.inodes().into_iter().flatten().map(Item::contents)),
+        }
+        survey
+    }
+
+    /// Does the plan have all that the operation needs from other groups?
+    pub fn is_complete(&self) -> bool {
+        self.missing.is_empty() && self.unknown.is_empty()
+    }
+
+    /// The intents that block local items.
+    pub fn blockers(&self, state: &State) -> BTreeSet<IntentId> {
+        let counts = |held: &Item| {
+            let may_skip =
+                matches!(held.aspect, Aspect::Pin(_)) && self.held.is_empty() && self.is_complete();
+            !may_skip || plant!("local-move-ignores-pins", true, false)
+        };
+        let blockers = self.local.iter().flat_map(|item| state.blockers(item));
+        blockers.filter(|(held, _)| counts(held)).map(|(_, intent)| *intent).collect()
+    }
+
+    fn add(&mut self, state: &State, item: Item) {
+        match self.facts.get(&item) {
+            _ if state.owns(item.inode) => self.local.push(item),
+            Some(held) => self.held.push(*held),
+            None => self.missing.push(item),
+        }
+    }
+
+    /// Adds a name and its inode. Returns the inode, if the name is known to have one.
+    fn add_entry(&mut self, state: &State, directory: InodeId, name: &Name) -> Option<InodeId> {
+        let item = Item::name(directory, name);
+        let inode = match self.facts.get(&item) {
+            Some((_, fact)) if !state.owns(directory) => {
+                fact.entry.as_ref().map(|entry| entry.record.inode())
+            }
+            _ => state.find(directory, name).ok().map(|(_, inode)| inode),
+        };
+        self.add(state, item);
+        self.add(state, Item::whole(inode?));
+        inode
+    }
+
+    /// Adds a pin for each link from both parents up to their common ancestor. A link may be outdated until then,
+    /// but such a link is locked, or its pin is refused.
+    fn add_paths(&mut self, state: &State, parents: [InodeId; 2], plan: &Plan) {
+        let mut unknown = Vec::new();
+        let mut paths = parents.map(|mut at| {
+            let mut path = vec![at];
+            while at != InodeId::ROOT && path.len() <= DEPTH_MAX {
+                let is_local = state.owns(at);
+                let parent =
+                    if is_local { state.recorded_parent(at) } else { plan.parents.get(&at).copied() };
+                let Some(parent) = parent else {
+                    unknown.extend((!is_local).then_some(at));
+                    break;
+                };
+                at = parent;
+                path.push(at);
+            }
+            path
+        });
+        let above_source = BTreeSet::from_iter(paths[0].iter().copied());
+        if let Some(common) = paths[1].iter().copied().find(|id| above_source.contains(id)) {
+            for path in &mut paths {
+                path.truncate(path.iter().take_while(|id| **id != common).count() + 1);
+            }
+        } else if !unknown.is_empty() {
+            self.unknown = unknown;
+            return;
+        }
+        let skipped = plant!("source-path-not-pinned", 0, 1);
+        for link in paths.iter().skip(skipped).flat_map(|path| path.windows(2)) {
+            let is_needed = match state.owns(link[0]) {
+                true => plant!("walk-passes-locked-directory", true, false),
+                false => plant!("path-not-pinned", true, false),
+            };
+            if is_needed {
+                self.add(state, Item { inode: link[0], aspect: Aspect::Pin(link[1]) });
+            }
+        }
+        self.paths = Some(Paths(paths));
+    }
+}
+
+impl Paths {
+    /// Is `above`, a child of one parent, the other parent `below` or one of its ancestors?
+    pub(crate) fn is_ancestor(&self, above: InodeId, below: InodeId) -> Result<bool, Refusal> {
+        let [source, target] = &self.0;
+        if source.last() != target.last() {
+            return Err(Refusal::NameTooLong);
+        }
+        Ok(self.0.iter().any(|path| path.first() == Some(&below) && path.contains(&above)))
+    }
+
+    pub fn directories(&self) -> BTreeSet<InodeId> {
+        self.0.iter().flatten().copied().collect()
+    }
+}

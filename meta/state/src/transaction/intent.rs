@@ -1,0 +1,185 @@
+//! Intents: the locks that a participant has logged for a transaction of another group, and what they block.
+
+use crate::store::field::keyed_records;
+
+use crate::{SlotSet, State, fields};
+use mooseng_core::id::{GroupId, InodeId};
+use mooseng_core::namespace::Name;
+use mooseng_core::plant;
+use mooseng_core::time::Stamp;
+
+/// Names one attempt at a change: its coordinator, the Raft term of that group's leader, and a serial number.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct TransactionId {
+    pub group: GroupId,
+    pub term: u64,
+    pub number: u64,
+}
+
+/// Names one call of a transaction to another group. A repeated call keeps its id.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct CallId {
+    pub transaction: TransactionId,
+    pub number: u32,
+}
+
+/// The participant, and the log index of its `Prepare`.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+pub struct IntentId {
+    pub group: GroupId,
+    pub index: u64,
+}
+
+/// When a change arrived, and its first attempt. Of two changes, the one with the lower value is older.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct Age {
+    pub stamp: Stamp,
+    pub first: TransactionId,
+}
+
+/// Something that an operation changes or relies on. It belongs to the inode's slot.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct Item {
+    pub inode: InodeId,
+    pub aspect: Aspect,
+}
+
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Aspect {
+    /// Everything, including the existence of the inode, and a directory's parent and entries.
+    Whole,
+    /// Everything but a directory's link to its parent. Only operations within one group need this.
+    Contents,
+    /// One name in a directory, with the directory's permissions.
+    Name(Name),
+    /// A directory has this parent. Any number of transactions may pin it.
+    Pin(InodeId),
+}
+
+/// The items of one `Prepare`. They stay locked until the participant logs the outcome.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Intent {
+    pub call: CallId,
+    pub age: Age,
+    pub items: Vec<Item>,
+}
+
+fields!(struct TransactionId { group, term, number });
+fields!(struct CallId { transaction, number });
+fields!(struct IntentId { group, index });
+fields!(struct Age { stamp, first });
+fields!(struct Item { inode, aspect });
+fields!(enum Aspect { 1 => Whole, 2 => Contents, 3 => Name(name), 4 => Pin(parent), });
+fields!(struct Intent { call, age, items });
+
+keyed_records! { 118 => Intent: IntentId, }
+
+impl Item {
+    pub(crate) fn whole(inode: InodeId) -> Self {
+        Self { inode, aspect: Aspect::Whole }
+    }
+
+    pub(crate) fn contents(inode: InodeId) -> Self {
+        Self { inode, aspect: Aspect::Contents }
+    }
+
+    pub(crate) fn name(directory: InodeId, name: &Name) -> Self {
+        Self { inode: directory, aspect: Aspect::Name(name.clone()) }
+    }
+
+    /// Does a lock on `held` keep others from using this item?
+    pub fn conflicts_with(&self, held: &Item) -> bool {
+        self.inode == held.inode
+            && match (&self.aspect, &held.aspect) {
+                (Aspect::Name(_), Aspect::Whole) => plant!("create-in-removed-directory", true, false),
+                (Aspect::Whole, _) | (_, Aspect::Whole) => true,
+                (Aspect::Pin(_), _) | (_, Aspect::Pin(_)) => false,
+                (Aspect::Name(name), Aspect::Name(other)) => name == other,
+                (Aspect::Contents, _) | (_, Aspect::Contents) => true,
+            }
+    }
+}
+
+impl State {
+    pub fn intents(&self) -> impl Iterator<Item = (IntentId, &Intent)> {
+        self.intents.iter().map(|(id, intent)| (*id, intent))
+    }
+
+    /// May a transaction change this inode or its entries? If so, the leader must not grant a lease on it.
+    pub fn is_locked(&self, inode: InodeId) -> bool {
+        self.blockers(&Item::contents(inode)).next().is_some()
+    }
+
+    /// Does an intent lock an item of these slots? A move waits for that, so intents never change groups.
+    pub fn has_intents_in(&self, slots: &SlotSet) -> bool {
+        self.locked_items.iter().any(|((item, _), ())| self.relies_on(item, slots))
+    }
+
+    /// A directory that is being created also relies on the counter that its id came from.
+    pub fn relies_on(&self, item: &Item, slots: &SlotSet) -> bool {
+        slots.contains(&item.inode.slot())
+            || slots.contains(&item.inode.birth_slot()) && self.inodes.get(&item.inode).is_none()
+    }
+
+    fn locks_on(&self, inode: InodeId) -> impl Iterator<Item = &(Item, IntentId)> {
+        let locks = self.locked_items.iter_from(&(Item::whole(inode), IntentId::default()));
+        locks.map(|(lock, ())| lock).take_while(move |(item, _)| item.inode == inode)
+    }
+
+    /// The locked items that conflict with `item`, each with its intent.
+    pub(crate) fn blockers<'a>(&'a self, item: &'a Item) -> impl Iterator<Item = &'a (Item, IntentId)> {
+        let is_name = |item: &Item| matches!(item.aspect, Aspect::Name(_));
+        // Each locked name may add or remove a subdirectory. Near the link limit, that decides other operations.
+        let names =
+            self.locks_on(item.inode).filter(|(held, _)| is_name(item) && is_name(held)).count() as u32;
+        let is_near_limit = names > 0
+            && self
+                .inodes
+                .get(&item.inode)
+                .is_some_and(|directory| directory.links.saturating_add(names) >= self.config.links_max);
+        let is_near_limit = plant!("link-limit-ignores-intents", is_near_limit, false);
+        self.locks_on(item.inode)
+            .filter(move |(held, _)| item.conflicts_with(held) || is_near_limit && is_name(held))
+    }
+
+    pub(crate) fn add_intent(&mut self, id: IntentId, intent: Intent) {
+        self.index_intent(id, &intent);
+        self.intents.insert(id, intent);
+    }
+
+    pub(crate) fn remove_intent(&mut self, id: IntentId) -> Option<Intent> {
+        let intent = self.intents.remove(&id)?;
+        self.prepared_calls.remove(&intent.call);
+        for item in &intent.items {
+            self.locked_items.remove(&(item.clone(), id));
+        }
+        Some(intent)
+    }
+
+    fn index_intent(&mut self, id: IntentId, intent: &Intent) {
+        self.prepared_calls.insert(intent.call, id);
+        for item in &intent.items {
+            self.locked_items.insert((item.clone(), id), ());
+        }
+    }
+
+    pub(crate) fn rebuild_intent_indexes(&mut self) {
+        self.intents.clone().iter().for_each(|(id, intent)| self.index_intent(*id, intent));
+    }
+
+    /// Checks that the indexes match the intents, and that the group owns what it has locked.
+    pub(crate) fn check_intents(&self) -> Result<(), String> {
+        for (id, intent) in self.intents() {
+            let is_held =
+                |item: &Item| self.owns(item.inode) && self.locked_items.contains(&(item.clone(), id));
+            if self.prepared_calls.get(&intent.call) != Some(&id) || !intent.items.iter().all(is_held) {
+                return Err(format!("{id:?} is not indexed, or locks an item of another group"));
+            }
+        }
+        let items: usize = self.intents().map(|(_, intent)| intent.items.len()).sum();
+        if (self.prepared_calls.len(), self.locked_items.len()) != (self.intents.len(), items) {
+            return Err("an item is locked without an intent".into());
+        }
+        Ok(())
+    }
+}

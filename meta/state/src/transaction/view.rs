@@ -1,0 +1,104 @@
+//! Executes an operation across groups with the code for one group. That code runs on a scratch copy of the state
+//! to which the participants' facts are added. What it changes there are the transaction's effects.
+
+use super::footprint::Survey;
+use crate::apply::ApplyContext;
+use crate::{Aspect, CommitRecord, Edit, IntentId, Item, Keyed, QuotaSet, State, TransactionId};
+use mooseng_core::id::InodeId;
+use mooseng_core::namespace::{Answer, Op, Outcome};
+use mooseng_core::plant;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Applies the effects on this group's items, and writes commit records for the others.
+pub(crate) fn execute(
+    state: &mut State,
+    ctx: &ApplyContext<'_>,
+    op: &Op,
+    survey: &Survey<'_>,
+    transaction: TransactionId,
+) -> Outcome {
+    if survey.held.is_empty() {
+        return crate::apply::execute(state, ctx, op);
+    }
+    let mut before = state.clone();
+    survey.held.iter().for_each(|(_, fact)| before.assume(fact));
+    let mut after = before.clone();
+    let mut answer = crate::apply::execute(&mut after, ctx, op)?;
+    // The reply must show the time that the participant will keep.
+    if let Answer::Attr(attr) = &mut answer
+        && let Some(old) = before.inodes.get(&attr.inode).filter(|_| !state.owns(attr.inode))
+    {
+        attr.ctime = attr.ctime.max(old.ctime);
+    }
+
+    let local = survey.local.iter().map(|item| (item, None));
+    let items = local.chain(survey.held.iter().map(|(intent, fact)| (&fact.item, Some(*intent))));
+    let mut edits: BTreeMap<Option<IntentId>, Vec<Edit>> = BTreeMap::new();
+    // Both names of a rename may be in one directory, which changes once.
+    let mut changed = BTreeSet::new();
+    for (item, intent) in items.filter(|(item, _)| !matches!(item.aspect, Aspect::Pin(_))) {
+        let inode = changed.insert(item.inode).then(|| inode_edit(&before, &after, item)).flatten();
+        for edit in entry_edit(&before, &after, item).into_iter().chain(inode) {
+            edits.entry(intent).or_default().push(edit);
+        }
+    }
+    // The copies share the state's nodes, which every edit would have to copy.
+    drop((before, after));
+    let contents =
+        survey.held.iter().filter_map(|(_, fact)| Some((fact.item.inode, fact.contents?))).collect();
+    let own = edits.remove(&None).unwrap_or_default();
+    if state.has_quotas() {
+        state.check_gains_except(
+            &state.gains_by(&own, &contents),
+            &shared_quotas(state, op, survey),
+            ctx.time,
+        )?;
+    }
+    state.edit_all(&own, |_| ctx.time);
+    contents.into_iter().for_each(|(inode, contents)| state.set_remote_contents(inode, contents));
+    for (intent, mut edits) in edits.into_iter().filter_map(|(intent, edits)| Some((intent?, edits))) {
+        if state.has_quotas() {
+            let facts = survey.held.iter().filter(|(of, fact)| *of == intent && fact.contents.is_some());
+            edits.push(Edit::Limit(state.views_of(facts.map(|(_, fact)| fact.item.inode), ctx.time)));
+        }
+        state.commit_records.insert(intent, CommitRecord { transaction, time: ctx.time, edits });
+    }
+    Ok(answer)
+}
+
+/// The quotas over both parents of a rename.
+fn shared_quotas(state: &State, op: &Op, survey: &Survey<'_>) -> QuotaSet {
+    let [Some((source, _)), Some((target, _))] = op.names() else { return QuotaSet::new() };
+    let (mut over_source, reported) =
+        (state.quotas_over(source), survey.held.iter().flat_map(|(_, fact)| &fact.quotas));
+    plant!("rename-within-a-quota-refused", over_source.extend(reported), ());
+    state.shared_quotas(&over_source, target)
+}
+
+fn entry_edit(before: &State, after: &State, item: &Item) -> Option<Edit> {
+    let Aspect::Name(name) = &item.aspect else { return None };
+    match (before.entry(item.inode, name), after.entry(item.inode, name)) {
+        (old, new) if old == new => None,
+        (_, Some(new)) => Some(Edit::PutEntry(new)),
+        (old, None) => old.map(|old| Edit::RemoveEntry { directory: item.inode, cookie: old.key.cookie }),
+    }
+}
+
+fn inode_edit(before: &State, after: &State, item: &Item) -> Option<Edit> {
+    let inode: InodeId = item.inode;
+    match (before.inodes.get(&inode), after.inodes.get(&inode)) {
+        (old, new) if old == new => None,
+        (_, None) => Some(Edit::DeleteDirectory(inode)),
+        (None, Some(new)) => {
+            let acls = new.acls.kinds().filter_map(|kind| after.acls.keyed((inode, kind))).collect();
+            Some(Edit::CreateDirectory { inode: Keyed { key: inode, record: new.clone() }, acls })
+        }
+        (Some(old), Some(new)) => {
+            let links = new.links.wrapping_sub(old.links).cast_signed();
+            Some(match item.aspect {
+                Aspect::Name(_) => Edit::Touch { directory: inode, links },
+                _ => Edit::Relink { inode, links, parent: after.recorded_parent(inode) },
+            })
+        }
+    }
+}
