@@ -30,7 +30,7 @@ work=$(mktemp -d)
 trap 'set +e; kill $(jobs -p) 2>/dev/null; wait; rm -rf --one-file-system "$work"' EXIT
 
 between_namespaces() {
-    coproc hosts { exec daemons/tests/attack/two-hosts "$1" "$work/run"; }
+    coproc hosts { exec daemons/mooseng/tests/attack/two-hosts "$1" "$work/run"; }
     local script=$! input=${hosts[1]} start
     read -r -u "${hosts[0]}" || die "$(cat "$work/run/log")"
     dd if=/dev/urandom of="$work/run/mount/file" bs=1M count="$file_mib" conv=fsync status=none

@@ -8,8 +8,8 @@ use std::{env, fs, io};
 
 fn main() -> io::Result<()> {
     let mut source = String::new();
-    for folder in ["core", "net", "storage", "meta", "chunk", "client"] {
-        let folder = format!("../{folder}/src");
+    for folder in ["core/src", "net/src", "storage/src", "meta", "chunk/src", "client"] {
+        let folder = format!("../{folder}");
         println!("cargo::rerun-if-changed={folder}");
         read_all(Path::new(&folder), &mut source)?;
     }

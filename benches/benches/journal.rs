@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 use criterion::{Criterion, Throughput};
-use mooseng::machine::RealEnv;
+use mooseng_machine::RealEnv;
 use mooseng_storage::{Journal, JournalConfig, StreamId};
 use std::fs::{File, OpenOptions};
 use std::os::unix::fs::FileExt;

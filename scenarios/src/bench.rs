@@ -1,8 +1,8 @@
 //! Measures the simulator's speed. The ratio to the bare executor is comparable across machines.
 
 use crate::sweep::{Sweep, thread_time};
-use mooseng_sim::machine;
-use mooseng_sim::plan::Plan;
+use mooseng_sim_machine as machine;
+use mooseng_sim_plan::Plan;
 use serde::Serialize;
 use std::fmt;
 

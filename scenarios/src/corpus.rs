@@ -2,7 +2,7 @@
 #![allow(clippy::disallowed_methods, reason = "the files belong to the runner, not to a simulation")]
 
 use mooseng_core::random::{self, Rng};
-use mooseng_sim::plan::Plan;
+use mooseng_sim_plan::Plan;
 use std::time::Duration;
 
 const FOLDER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/corpus");

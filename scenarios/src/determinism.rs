@@ -2,8 +2,8 @@
 //! the trace hashes.
 #![allow(clippy::disallowed_methods, reason = "the runner starts itself again in another environment")]
 
-use mooseng_sim::plan::Plan;
-use mooseng_sim::run::{RunOptions, run};
+use mooseng_sim_cluster::run::{RunOptions, run};
+use mooseng_sim_plan::Plan;
 use std::process::Command;
 
 /// The trace hashes of some seeds, one line each.

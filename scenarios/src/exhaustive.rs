@@ -2,7 +2,7 @@
 #![allow(clippy::disallowed_methods, reason = "the runner shows how long it takes")]
 
 use crate::errln;
-use mooseng_sim::exhaustive::{Groups, workloads};
+use mooseng_sim_components::exhaustive::{Groups, workloads};
 use std::fmt;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};

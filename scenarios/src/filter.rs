@@ -1,9 +1,9 @@
 //! Selects the lines that `cargo sim replay --trace` prints.
 
 use clap::{Args, ValueEnum};
-use mooseng_sim::machine::SimEvent;
-use mooseng_sim::plan::NodeName;
-use mooseng_sim::trace::{Line, LineKind};
+use mooseng_sim_cluster::trace::{Line, LineKind};
+use mooseng_sim_machine::SimEvent;
+use mooseng_sim_plan::NodeName;
 
 /// A line must match every option that is given. A violation always matches.
 #[derive(Args, Clone, Debug)]

@@ -2,18 +2,18 @@
 #![allow(clippy::disallowed_methods, reason = "a command line reads and writes files")]
 
 use clap::{Args, Parser, Subcommand};
-use mooseng_scenarios::bugs::{BUGS, Check, Hints, SearchConfig};
+use mooseng_scenarios::bugs::{self, BUGS, Check, Hints, SearchConfig};
 use mooseng_scenarios::filter::TraceFilter;
 use mooseng_scenarios::scaling::{Scaling, ScalingArgs};
 use mooseng_scenarios::search::Search;
 use mooseng_scenarios::source::PLANTED;
 use mooseng_scenarios::sweep::{Sweep, run_caught, shrink_counting};
 use mooseng_scenarios::variation::Variation;
-use mooseng_scenarios::{bench, bugs, determinism, errln, exhaustive, outln, output, scenarios};
-use mooseng_sim::exhaustive::Groups;
-use mooseng_sim::oracle::Violation;
-use mooseng_sim::plan::Plan;
-use mooseng_sim::run::{Report, RunOptions};
+use mooseng_scenarios::{bench, determinism, errln, exhaustive, outln, output, scenarios};
+use mooseng_sim_cluster::run::{Report, RunOptions};
+use mooseng_sim_components::exhaustive::Groups;
+use mooseng_sim_oracle::Violation;
+use mooseng_sim_plan::Plan;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -248,9 +248,9 @@ fn dispatch(command: SimCommand) -> Result<bool, String> {
             Ok(true)
         }
         SimCommand::Exhaustive { longest, stride, two_groups: false, threads } => {
-            let journal = mooseng_sim::exhaustive::journal(longest)?;
+            let journal = mooseng_sim_components::exhaustive::journal(longest)?;
             outln!("journal: {} workloads, {} crashes, all survived", journal.workloads, journal.crashes);
-            let store = mooseng_sim::exhaustive::store(longest)?;
+            let store = mooseng_sim_components::exhaustive::store(longest)?;
             outln!("chunk store: {} workloads, {} crashes, all survived", store.workloads, store.crashes);
             outln!("shard: {}, all survived", exhaustive::shard(Groups::One, longest, stride, threads)?);
             Ok(true)
@@ -338,7 +338,7 @@ fn sweep(args: &SweepArgs) -> Result<bool, String> {
     print_as(args.json, &tally);
     if !args.json {
         outln!("excluded combinations of faults:");
-        mooseng_sim::plan::EXCLUDED
+        mooseng_sim_plan::EXCLUDED
             .iter()
             .for_each(|excluded| outln!("  {}: {}", excluded.what, excluded.why));
     }

@@ -1,7 +1,7 @@
 //! `cargo sim scaling`: creates per simulated second with 1 to 8 groups, as a table and as a picture.
 
 use clap::{Args, value_parser};
-use mooseng_sim::scaling::{Costs, Shape, Throughput, measure};
+use mooseng_sim_cluster::scaling::{Costs, Shape, Throughput, measure};
 use serde::Serialize;
 use std::fmt;
 use std::path::PathBuf;

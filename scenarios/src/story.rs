@@ -2,9 +2,9 @@
 //! pass by luck.
 
 use crate::sweep::run_caught;
-use mooseng_sim::machine::Fault;
-use mooseng_sim::plan::{Plan, PlannedFault, Step, When};
-use mooseng_sim::run::{Report, RunOptions};
+use mooseng_sim_cluster::run::{Report, RunOptions};
+use mooseng_sim_machine::Fault;
+use mooseng_sim_plan::{Plan, PlannedFault, Step, When};
 use std::time::Duration;
 
 /// Seeds per story.

@@ -6,10 +6,10 @@
 
 use crate::tally::{Finding, Tally};
 use crate::{errln, output};
-use mooseng_sim::oracle::Violation;
-use mooseng_sim::plan::Plan;
-use mooseng_sim::run::{Report, RunOptions, run};
-use mooseng_sim::shrink::shrink;
+use mooseng_sim_cluster::run::{Report, RunOptions, run};
+use mooseng_sim_cluster::shrink::shrink;
+use mooseng_sim_oracle::Violation;
+use mooseng_sim_plan::Plan;
 use std::io::IsTerminal;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -118,7 +118,11 @@ pub(crate) fn thread_time() -> Duration {
 
 /// Runs a plan. Unlike [`run`], also reports a panic while the cluster is set up or dropped.
 pub fn run_caught(plan: &Plan, options: &RunOptions) -> Report {
-    mooseng_sim::panic::catch(|| run(plan, options))
+    let run_plan = || match mooseng_sim_components::find(&plan.story) {
+        Some(component) => component.run(plan, options),
+        None => run(plan, options),
+    };
+    mooseng_sim_machine::panic::catch(run_plan)
         .unwrap_or_else(|what| Report { failure: Some(Violation::panic(what)), ..Report::default() })
 }
 

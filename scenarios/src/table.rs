@@ -1,8 +1,8 @@
 //! The table of scenarios. A scenario draws a plan from a seed, and the plan's data select the workloads.
 
 use Groups::{Drawn, One, Optional, Several, Sometimes};
-use mooseng_sim::components;
-use mooseng_sim::plan::{FaultBudget, Plan, Weights};
+use mooseng_sim_components as components;
+use mooseng_sim_plan::{FaultBudget, Plan, Weights};
 use std::time::Duration;
 
 /// The scenarios that run whole clusters.

@@ -1,6 +1,6 @@
 //! Aggregates and prints the reports of many runs.
 
-use mooseng_sim::run::{FAULT_KINDS, Report};
+use mooseng_sim_cluster::run::{FAULT_KINDS, Report};
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::fmt;

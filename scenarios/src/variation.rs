@@ -2,7 +2,7 @@
 
 use crate::table::{self, Groups, draw};
 use clap::Args;
-use mooseng_sim::plan::{GROUPS_MAX, Plan};
+use mooseng_sim_plan::{GROUPS_MAX, Plan};
 use std::fmt;
 use std::time::Duration;
 

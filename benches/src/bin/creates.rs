@@ -15,11 +15,11 @@
 )]
 
 use futures::future::try_join_all;
-use mooseng::machine::RealEnv;
 use mooseng_client::{Session, SessionConfig};
 use mooseng_core::env::{Address, Env, Net};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Answer, Name, Op};
+use mooseng_machine::RealEnv;
 use rustix::process::{Pid, Signal, kill_process};
 use std::fs::File;
 use std::io::{BufRead, BufReader};

@@ -1,24 +1,47 @@
 //! Checks dependencies between crates. Update ARCHITECTURE.md before changing the table.
 
-use cargo_metadata::{DependencyKind, Metadata, MetadataCommand};
-use std::collections::{BTreeMap, BTreeSet};
+use cargo_metadata::camino::Utf8Path;
+use cargo_metadata::{DependencyKind, Metadata, MetadataCommand, Package};
 
 /// The packages that both the simulator and the daemons run.
-pub(crate) const LIBRARIES: &[&str] =
-    &["mooseng-core", "mooseng-net", "mooseng-storage", "mooseng-meta", "mooseng-chunk", "mooseng-client"];
+pub(crate) const LIBRARIES: &[&str] = &[
+    "mooseng-core",
+    "mooseng-net",
+    "mooseng-storage",
+    "mooseng-chunk",
+    "mooseng-client",
+    "mooseng-meta-raft",
+    "mooseng-meta-state",
+    "mooseng-meta-service",
+    "mooseng-meta-maintenance",
+    "mooseng-meta-server",
+];
 
-/// Each package and the workspace packages it may depend on.
+/// The folder of each crate, and the crates directly below it. It may import these, and all that they may import.
 const EDGES: &[(&str, &[&str])] = &[
-    ("mooseng-features", &[]),
-    ("mooseng-core", &["mooseng-features"]),
-    ("mooseng-net", &["mooseng-core"]),
-    ("mooseng-storage", &["mooseng-core"]),
-    ("mooseng-meta", &["mooseng-core", "mooseng-net", "mooseng-storage"]),
-    ("mooseng-chunk", &["mooseng-core", "mooseng-net", "mooseng-storage"]),
-    ("mooseng-client", &["mooseng-core", "mooseng-net"]),
-    ("mooseng-sim", LIBRARIES),
-    ("mooseng-scenarios", &["mooseng-sim", "mooseng-core"]),
-    ("mooseng", LIBRARIES),
+    ("core/features", &[]),
+    ("core", &["core/features"]),
+    ("net", &["core"]),
+    ("storage", &["core"]),
+    ("chunk", &["net", "storage"]),
+    ("client/fs", &["net"]),
+    ("meta/raft", &["net", "storage"]),
+    ("meta/state", &["meta/raft"]),
+    ("meta/service", &["meta/state"]),
+    ("meta/maintenance", &["meta/state"]),
+    ("meta/server", &["meta/service", "meta/maintenance"]),
+    ("sim/machine", &["net"]),
+    ("sim/model", &["core"]),
+    ("sim/plan", &["sim/machine", "sim/model", "chunk"]),
+    ("sim/oracle", &["sim/plan", "client/fs", "meta/maintenance"]),
+    ("sim/cluster", &["sim/oracle", "meta/server"]),
+    ("sim/components", &["sim/cluster"]),
+    ("scenarios", &["sim/components"]),
+    ("daemons/machine", &["net", "storage"]),
+    ("daemons/fuse", &["daemons/machine", "client/fs"]),
+    ("daemons/api", &["daemons/machine"]),
+    ("daemons/mooseng", &["daemons/fuse", "daemons/api", "chunk", "meta/server"]),
+    ("benches", &["daemons/mooseng"]),
 ];
 
 /// Crates that access the operating system. Only the daemons and benches may depend on them; other crates use
@@ -53,56 +76,54 @@ pub(crate) fn metadata() -> Metadata {
         .expect("cargo metadata succeeds")
 }
 
+/// A crate's folder, relative to the workspace.
+fn folder(path: &Utf8Path) -> &str {
+    path.strip_prefix(crate::root()).expect("the crate is in the workspace").as_str()
+}
+
+fn folder_of(package: &Package) -> &str {
+    folder(package.manifest_path.parent().expect("a manifest is in a folder"))
+}
+
+fn may_import(upper: &str, lower: &str) -> bool {
+    let edges = EDGES.iter().find(|(folder, _)| *folder == upper);
+    let (_, below) = edges.unwrap_or_else(|| panic!("add {upper} to EDGES and to ARCHITECTURE.md"));
+    below.iter().any(|next| *next == lower || may_import(next, lower))
+}
+
 #[test]
 fn crates_import_in_one_direction() {
-    let allowed: BTreeMap<&str, BTreeSet<&str>> =
-        EDGES.iter().map(|(package, others)| (*package, others.iter().copied().collect())).collect();
-    let metadata = metadata();
-    let ours: BTreeSet<String> =
-        metadata.workspace_packages().iter().map(|package| package.name.to_string()).collect();
-    let mut violations = Vec::new();
-    for package in metadata.workspace_packages() {
-        let name = package.name.to_string();
-        let Some(allowed) = allowed.get(name.as_str()) else {
-            if name != "mooseng-benches" {
-                violations.push(format!("{name} is missing from EDGES: add it to ARCHITECTURE.md and here"));
-            }
-            continue;
-        };
-        for dependency in &package.dependencies {
-            let ordinary = dependency.kind != DependencyKind::Development;
-            if ordinary && ours.contains(&dependency.name) && !allowed.contains(dependency.name.as_str()) {
-                violations
-                    .push(format!("{name} imports {}, but may only import {allowed:?}", dependency.name));
-            }
+    for package in metadata().workspace_packages() {
+        let upper = folder_of(package);
+        let ordinary = package.dependencies.iter().filter(|one| one.kind != DependencyKind::Development);
+        for lower in ordinary.filter_map(|one| one.path.as_deref()).map(folder) {
+            assert!(may_import(upper, lower), "{upper} may not import {lower}");
         }
     }
-    assert!(violations.is_empty(), "{}", violations.join("\n"));
 }
 
 #[test]
 fn a_raft_group_knows_nothing_of_files() {
-    let group = crate::root().join("meta/src/group");
-    let names = ["crate::", "super::super::super", "::namespace", "::extent", "InodeId", "SliceId"];
-    crate::source::check("Move this code to `meta/src/files`, behind `StateMachine`.", |path, text| {
-        let text = path.starts_with(&group).then(|| text.replace("crate::group", ""))?;
+    let group = crate::root().join("meta/raft/src");
+    let names = ["::namespace", "::extent", "InodeId", "SliceId"];
+    crate::source::check("Move this code to `meta/service`, behind `StateMachine`.", |path, text| {
+        let text = path.starts_with(&group).then_some(text)?;
         names.iter().find(|name| text.contains(**name)).map(|name| format!("uses `{name}`"))
     });
 }
 
 #[test]
 fn the_model_calls_no_rule_of_the_product() {
-    let model = crate::root().join("sim/src/model");
-    let crates = ["mooseng_meta", "mooseng_client", "mooseng_chunk", "mooseng_storage"];
+    let model = crate::root().join("sim/model/src");
     let classes = [".parts()", ".parts_to_commit(", ".losses_at_commit(", ".for_length(", ".is_met_by("];
     let others = ["Permissions", "without_set_id", "set_range", "held_in", ".replaces(", ".grows()"];
     crate::source::check("Write the rule again in the model, so that the two can disagree.", |path, text| {
-        let is_test = path.ends_with("tests.rs") || path.ends_with("agreement.rs");
+        let is_test = path.ends_with("tests.rs");
         let text = text
             .split("#[cfg(test)]\nmod tests {")
             .next()
             .filter(|_| path.starts_with(&model) && !is_test)?;
-        let mut rules = crates.iter().chain(&classes).chain(&others);
+        let mut rules = classes.iter().chain(&others);
         rules.find(|rule| text.contains(**rule)).map(|rule| format!("uses `{rule}`"))
     });
 }
@@ -111,7 +132,8 @@ fn the_model_calls_no_rule_of_the_product() {
 fn only_daemons_and_benches_use_system_crates() {
     let mut violations = Vec::new();
     for package in metadata().workspace_packages() {
-        if matches!(package.name.as_str(), "mooseng" | "mooseng-benches" | "mooseng-features") {
+        if ["daemons/", "benches", "core/features"].iter().any(|start| folder_of(package).starts_with(start))
+        {
             continue;
         }
         for dependency in &package.dependencies {

@@ -44,7 +44,7 @@ fn nondeterministic_dependencies_are_documented() {
         .workspace_packages()
         .iter()
         .filter(|package| {
-            LIBRARIES.contains(&package.name.as_str()) || package.name.as_str() == "mooseng-sim"
+            LIBRARIES.contains(&package.name.as_str()) || package.name.starts_with("mooseng-sim-")
         })
         .map(|package| &package.id)
         .collect();

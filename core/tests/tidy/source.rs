@@ -72,7 +72,7 @@ fn source_has_no_unfinished_work_markers() {
 #[test]
 fn unsafe_stays_in_the_daemons() {
     let word = concat!("unsafe", " {");
-    check("Only the daemons crate may use unsafe code.", |path, text| {
+    check("Only the crates in daemons/ may use unsafe code.", |path, text| {
         let outside = !path.starts_with(crate::root().join("daemons"));
         (outside && text.contains(word)).then(|| "contains an unsafe block".to_owned())
     });

@@ -2,7 +2,7 @@
 
 use mooseng_scenarios::corpus;
 use mooseng_scenarios::sweep::run_caught;
-use mooseng_sim::run::RunOptions;
+use mooseng_sim_cluster::run::RunOptions;
 
 #[test]
 fn all_corpus_plans_pass() {

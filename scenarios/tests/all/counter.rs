@@ -11,7 +11,7 @@ use mooseng_meta_raft::records::{GroupCheckpoint, encode_checkpoint};
 use mooseng_meta_raft::recovery::{Recovery, recover};
 use mooseng_meta_raft::{Members, Replica};
 use mooseng_net::rpc::Channels;
-use mooseng_sim::machine::{MachineConfig, NodeConfig, Sim};
+use mooseng_sim_machine::{MachineConfig, NodeConfig, Sim};
 use mooseng_storage::{Journal, JournalConfig, snapshot};
 use std::time::Duration;
 

@@ -1,7 +1,7 @@
 //! The same plan always produces the same events.
 
-use mooseng_sim::plan::{Plan, Weights};
-use mooseng_sim::run::{RunOptions, run};
+use mooseng_sim_cluster::run::{RunOptions, run};
+use mooseng_sim_plan::{Plan, Weights};
 
 #[test]
 fn a_seed_and_its_serialized_plan_run_identically() {
@@ -28,10 +28,11 @@ fn another_thread_and_a_recorded_trace_change_nothing() {
 /// A pure component has no events, so this compares the steps of its driver.
 #[test]
 fn a_component_repeats_its_steps() {
-    for plan in mooseng_sim::components::all().map(|component| component.plan(1)) {
+    for component in mooseng_sim_components::all() {
+        let plan = component.plan(1);
         let again = Plan::from_text(&plan.to_text()).expect("a serialized plan parses");
-        let [first, second] = [&plan, &again].map(|plan| run(plan, &RunOptions { trace: true }));
-        let untraced = run(&plan, &RunOptions::default());
+        let [first, second] = [&plan, &again].map(|plan| component.run(plan, &RunOptions { trace: true }));
+        let untraced = component.run(&plan, &RunOptions::default());
         assert_eq!(
             (first.trace_hash, first.operations),
             (untraced.trace_hash, untraced.operations),

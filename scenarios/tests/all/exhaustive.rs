@@ -1,7 +1,7 @@
 //! Samples of the exhaustive crash tests. As unit tests of `sim`, they would compile the cluster twice.
 
 use mooseng_core::plant;
-use mooseng_sim::exhaustive::{Groups, Workload, store, workloads};
+use mooseng_sim_components::exhaustive::{Groups, Workload, store, workloads};
 
 #[test]
 fn crashes_of_every_single_operation_are_survived() {

@@ -10,7 +10,7 @@ use mooseng_meta_raft::handle::{Denied, Input};
 use mooseng_meta_service::request::ReadRequest;
 use mooseng_meta_state::command::CommandKind;
 use mooseng_net::rpc::Code;
-use mooseng_sim::machine::{Fault, Spot};
+use mooseng_sim_machine::{Fault, Spot};
 use mooseng_storage::snapshot;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

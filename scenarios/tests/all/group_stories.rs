@@ -1,10 +1,10 @@
 //! Stories about several Raft groups: one property each. Every new directory is in another group than its parent.
 
 use mooseng_scenarios::story::Story;
-use mooseng_sim::machine::Fault;
-use mooseng_sim::plan::Plan;
-use mooseng_sim::run::{RunOptions, run};
-use mooseng_sim::scaling::{Costs, Shape, measure};
+use mooseng_sim_cluster::run::{RunOptions, run};
+use mooseng_sim_cluster::scaling::{Costs, Shape, measure};
+use mooseng_sim_machine::Fault;
+use mooseng_sim_plan::Plan;
 use std::time::Duration;
 
 fn story(name: &str, groups: u32) -> Story {

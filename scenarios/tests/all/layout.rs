@@ -11,7 +11,7 @@ use mooseng_net::proto::cluster::{ClusterClient, RemoveReplicaRequest};
 use mooseng_net::proto::groups::{AddGroupRequest, LayoutClient, MoveLeaderRequest, PlaceGroupRequest};
 use mooseng_net::proto::metadata::{KeepAliveRequest, MetadataClient};
 use mooseng_net::rpc::{CallError, Channel, ChannelConfig};
-use mooseng_sim::machine::{Fault, Simulated};
+use mooseng_sim_machine::{Fault, Simulated};
 use std::time::Duration;
 
 /// Calls the leader as an operator on server 1.

@@ -1,6 +1,6 @@
 //! Thousands of drawn plans. As a unit test, this would run unoptimised in CI.
 
-use mooseng_sim::plan::{FaultBudget, Plan, Weights};
+use mooseng_sim_plan::{FaultBudget, Plan, Weights};
 
 #[test]
 fn drawn_plans_are_valid_and_round_trip_through_text() {

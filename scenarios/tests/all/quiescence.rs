@@ -5,7 +5,7 @@ use crate::testbed::{Testbed, address, name};
 use mooseng_client::{Session, SessionConfig};
 use mooseng_core::id::{IdKind, InodeId, Slot};
 use mooseng_core::namespace::Query;
-use mooseng_sim::machine::{Fault, NodeConfig};
+use mooseng_sim_machine::{Fault, NodeConfig};
 use std::time::Duration;
 
 fn idle_cluster(groups: u16) -> Testbed {

@@ -7,7 +7,7 @@ use mooseng_core::env::sleep;
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Answer, AttrChange, Limit, Name, Op, QuotaLimits, Refusal, RenameMode};
 use mooseng_core::random::{self, Rng};
-use mooseng_sim::machine::{Fault, NodeConfig, NodeId};
+use mooseng_sim_machine::{Fault, NodeConfig, NodeId};
 use std::sync::mpsc;
 use std::time::Duration;
 

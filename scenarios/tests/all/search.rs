@@ -3,7 +3,7 @@
 use mooseng_scenarios::bugs::{BUGS, Bug, Check, Hints, Places, SearchConfig, score, scoreboard};
 use mooseng_scenarios::draw;
 use mooseng_scenarios::search::Search;
-use mooseng_sim::run::{RunOptions, run};
+use mooseng_sim_cluster::run::{RunOptions, run};
 use std::path::Path;
 use std::time::Duration;
 

@@ -14,7 +14,7 @@ use mooseng_net::hosts::LeaderRoute;
 use mooseng_net::proto::metadata::{MetadataClient, MutateRequest};
 use mooseng_net::proto::slot_moves::{MoveSlotsRequest, SlotBalanceRequest, SlotMovesClient};
 use mooseng_net::rpc::{Channel, ChannelConfig};
-use mooseng_sim::machine::Fault;
+use mooseng_sim_machine::Fault;
 use std::sync::mpsc;
 use std::time::Duration;
 

@@ -1,9 +1,9 @@
 //! Stories about metadata servers: one property each.
 
 use mooseng_scenarios::story::Story;
-use mooseng_sim::machine::{Fault, OperationKind, Spot, Timing};
-use mooseng_sim::plan::{Milestone, Plan, PlannedFault, When};
-use mooseng_sim::run::{RunOptions, run};
+use mooseng_sim_cluster::run::{RunOptions, run};
+use mooseng_sim_machine::{Fault, OperationKind, Spot, Timing};
+use mooseng_sim_plan::{Milestone, Plan, PlannedFault, When};
 use std::time::Duration;
 
 fn crash(node: &str, restart_ms: u64) -> Fault {

@@ -9,8 +9,8 @@ use mooseng_scenarios::scenarios;
 use mooseng_scenarios::sweep::Sweep;
 use mooseng_scenarios::tally::{Tally, percentile};
 use mooseng_scenarios::variation::{GroupCount, Variation};
-use mooseng_sim::components;
-use mooseng_sim::oracle::Violation;
+use mooseng_sim_components as components;
+use mooseng_sim_oracle::Violation;
 use std::ops::Range;
 
 /// Each scenario of whole clusters, with its seeds in `cargo test` and in `.ci/long`. A new one shares these budgets.

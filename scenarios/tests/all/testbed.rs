@@ -14,8 +14,8 @@ use mooseng_meta_server::{self as server, FormatConfig, MetaServerConfig, NewGro
 use mooseng_meta_service::FileServiceHandle;
 use mooseng_meta_state::command::CommandKind;
 use mooseng_meta_state::{LOCATION_BYTES_MAX, StateConfig, merge};
-use mooseng_sim::machine::{Fault, MachineConfig, NodeConfig, NodeId, Sim, SimEvent};
-use mooseng_sim::programs;
+use mooseng_sim_cluster::programs;
+use mooseng_sim_machine::{Fault, MachineConfig, NodeConfig, NodeId, Sim, SimEvent};
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};

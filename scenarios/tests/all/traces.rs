@@ -3,11 +3,11 @@
 use mooseng_core::id::InodeId;
 use mooseng_core::time::Instant;
 use mooseng_scenarios::draw;
-use mooseng_sim::machine::Fault;
-use mooseng_sim::model::contents::{DataChange, SeenRead, bytes_of};
-use mooseng_sim::oracle::{Judge, RunSettings};
-use mooseng_sim::plan::{Milestone, Plan, PlannedFault, When};
-use mooseng_sim::run::{RunOptions, run};
+use mooseng_sim_cluster::run::{RunOptions, run};
+use mooseng_sim_machine::Fault;
+use mooseng_sim_model::contents::{DataChange, SeenRead, bytes_of};
+use mooseng_sim_oracle::{Judge, RunSettings};
+use mooseng_sim_plan::{Milestone, Plan, PlannedFault, When};
 use std::time::Duration;
 
 const TRACED: RunOptions = RunOptions { trace: true };

@@ -1,9 +1,9 @@
 //! A plan's data select its workloads, and one seed can combine them.
 
 use mooseng_scenarios::draw;
-use mooseng_sim::machine::Fault;
-use mooseng_sim::plan::{Plan, PlannedFault, When};
-use mooseng_sim::run::{RunOptions, run};
+use mooseng_sim_cluster::run::{RunOptions, run};
+use mooseng_sim_machine::Fault;
+use mooseng_sim_plan::{Plan, PlannedFault, When};
 use std::time::Duration;
 
 /// Most seeds reach all of these.

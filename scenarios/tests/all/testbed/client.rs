@@ -5,7 +5,7 @@ use mooseng_client::{Session, SessionConfig};
 use mooseng_core::env::Address;
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Answer, Attr, Name, Op, Outcome};
-use mooseng_sim::machine::{NodeConfig, NodeId};
+use mooseng_sim_machine::{NodeConfig, NodeId};
 use std::time::Duration;
 
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(20);

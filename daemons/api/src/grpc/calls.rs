@@ -1,0 +1,112 @@
+//! Forwards gRPC calls unchanged to the server's RPC port and follows redirects to the leader, so gRPC
+//! clients need not know the leader. The calls get the rights of the client, not those of this server.
+
+use super::status;
+use futures::FutureExt;
+use mooseng_core::env::{Address, Body, Clock, Env, Received};
+use mooseng_core::identity::Claims;
+use mooseng_machine::RealEnv;
+use mooseng_net::rpc::{CallError, Channel, ChannelConfig, Code, Method};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::task::{Context, Poll};
+use std::time::Duration;
+use tonic::codegen::{BoxFuture, Bytes, Service};
+
+/// Max duration of a call. The caller may set a shorter timeout.
+pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(30);
+/// Max redirects per call. An election moves the leader once.
+const HOPS_MAX: usize = 3;
+
+/// Forwards the calls of one connection.
+#[derive(Clone)]
+pub(super) struct Proxy {
+    pub(super) client: Claims,
+    local: Channel,
+    /// Cached channel to the last known leader.
+    leader: Arc<Mutex<Option<Channel>>>,
+    env: RealEnv,
+}
+
+impl Proxy {
+    pub(super) fn new(env: RealEnv, local: Address, client: Claims) -> Self {
+        let local = Channel::forwarding(&env, local, ChannelConfig::default(), Some(client.clone()));
+        Self { client, local, leader: Arc::default(), env }
+    }
+
+    fn channel_to(&self, address: &Address) -> Channel {
+        let mut leader = self.leader.lock().unwrap_or_else(PoisonError::into_inner);
+        match &*leader {
+            Some(channel) if channel.address() == address => channel.clone(),
+            _ => leader
+                .insert(Channel::forwarding(
+                    &self.env,
+                    address.clone(),
+                    ChannelConfig::default(),
+                    Some(self.client.clone()),
+                ))
+                .clone(),
+        }
+    }
+
+    /// Forwards a call. A `NotLeader` reply means that it had no effect, so resending it is safe.
+    async fn forward(&self, method: &'static Method, request: Bytes) -> Result<Received, CallError> {
+        let deadline = self.env.clock().now() + CALL_TIMEOUT;
+        let mut channel = self.local.clone();
+        for _ in 0..HOPS_MAX {
+            let reply = channel.call(method, request.clone(), Body::Empty, deadline).await;
+            let Some(leader) = reply.as_ref().err().and_then(leader_of) else { return reply };
+            channel = self.channel_to(leader);
+        }
+        channel.call(method, request, Body::Empty, deadline).await
+    }
+}
+
+/// The leader that a `NotLeader` error redirects to.
+fn leader_of(error: &CallError) -> Option<&Address> {
+    match error {
+        CallError::Status(status) if status.code == Code::NotLeader => status.leader.as_ref(),
+        _ => None,
+    }
+}
+
+pub(super) struct GrpcCall {
+    pub(super) proxy: Proxy,
+    pub(super) method: Option<&'static Method>,
+}
+
+impl Service<tonic::Request<Bytes>> for GrpcCall {
+    type Response = tonic::Response<Bytes>;
+    type Error = tonic::Status;
+    type Future = BoxFuture<tonic::Response<Bytes>, tonic::Status>;
+
+    fn poll_ready(&mut self, _context: &mut Context<'_>) -> Poll<Result<(), tonic::Status>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: tonic::Request<Bytes>) -> Self::Future {
+        let (proxy, method) = (self.proxy.clone(), self.method);
+        async move {
+            let method = method.ok_or_else(|| tonic::Status::unimplemented("no such method"))?;
+            // If the caller's timeout is shorter, it drops this future and cancels the call.
+            let reply = proxy.forward(method, request.into_inner()).await;
+            reply.map(|reply| tonic::Response::new(reply.head)).map_err(|error| status::from_error(&error))
+        }
+        .boxed()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use mooseng_net::rpc::Status;
+
+    #[test]
+    fn only_not_leader_errors_redirect() {
+        let leader = Address::new("10.0.0.2:9421");
+        let refused = |status| CallError::Status(status);
+        assert_eq!(leader_of(&refused(Status::not_leader(Some(leader.clone())))), Some(&leader));
+        assert_eq!(leader_of(&refused(Status::not_leader(None))), None);
+        assert_eq!(leader_of(&refused(Status::new(Code::Unavailable, "busy"))), None);
+        assert_eq!(leader_of(&CallError::Deadline), None);
+    }
+}

@@ -1,0 +1,380 @@
+//! Runs FUSE requests and turns their results into replies.
+
+use super::contents::cache_flags;
+use super::convert::{attributes, open_mode};
+use super::errno::errno;
+use super::kernel::{Kernel, ReplyGuard};
+use super::paths::Paths;
+use super::process::Process;
+use super::subtree::Subtree;
+use bytes::Bytes;
+use fuser::{
+    Errno, FileAttr, FileHandle, FileType, Generation, INodeNo, ReplyAttr, ReplyCreate, ReplyDirectoryPlus,
+    ReplyEmpty, ReplyEntry, ReplyXattr, Request,
+};
+use futures::FutureExt;
+use futures::future::{Either, select};
+use mooseng_client::mount::{FsError, HandleId, ListEntry};
+use mooseng_core::id::InodeId;
+use mooseng_core::namespace::{Attr, Caller, FileKind, Name, Op, Refusal};
+use mooseng_machine::{LogLevel, RealEnv};
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::{Duration, UNIX_EPOCH};
+use tokio::runtime;
+use tokio::time::timeout;
+
+/// TTL for entries and attributes that the mount would not invalidate. Zero costs an extra request per system
+/// call, but the shortest nonzero TTL is a jiffy or two: enough for another mount to change and close a file.
+const NO_CACHE: Duration = Duration::ZERO;
+/// Added to the operation timeout to get a request's deadline, so that a pending call can fail by itself
+/// first.
+const DEADLINE_MARGIN: Duration = Duration::from_secs(1);
+/// Constant, because inode numbers are never reused.
+const GENERATION: Generation = Generation(0);
+
+/// Inode number 0 marks a negative entry: the name does not exist.
+const NEGATIVE_ENTRY: FileAttr = FileAttr {
+    ino: INodeNo(0),
+    size: 0,
+    blocks: 0,
+    atime: UNIX_EPOCH,
+    mtime: UNIX_EPOCH,
+    ctime: UNIX_EPOCH,
+    crtime: UNIX_EPOCH,
+    kind: FileType::RegularFile,
+    perm: 0,
+    nlink: 0,
+    uid: 0,
+    gid: 0,
+    rdev: 0,
+    blksize: 0,
+    flags: 0,
+};
+
+pub(super) type MountRef = Arc<Subtree>;
+
+pub(super) struct Adapter {
+    env: RealEnv,
+    pub(super) mount: MountRef,
+    pub(super) kernel: Arc<Kernel>,
+    pub(super) paths: Arc<Paths>,
+    /// The kernel allows shared `mmap` of direct I/O handles (`FUSE_DIRECT_IO_ALLOW_MMAP`).
+    pub(super) maps_direct_handles: bool,
+    pub(super) runtime: runtime::Handle,
+}
+
+impl Adapter {
+    pub(super) fn new(env: RealEnv, mount: MountRef, paths: Arc<Paths>, runtime: runtime::Handle) -> Self {
+        let kernel = Arc::new(Kernel::new(runtime.clone(), mount.numbers()));
+        if let Some(cache) = mount.cache() {
+            cache.set_listener(kernel.clone());
+        }
+        Self { env, mount, kernel, paths, maps_direct_handles: false, runtime }
+    }
+
+    /// Runs `work` and replies with its result, or with EINTR if the caller gets a termination signal.
+    /// On a soft mount, replies with ETIMEDOUT at the deadline.
+    ///
+    /// Cancelling is safe: a change either takes effect or does not. Work that completes immediately stays on
+    /// the FUSE thread; work that has to wait moves to its own task.
+    pub(super) fn serve<T, F>(
+        &self,
+        request: &Request,
+        work: impl Fn(MountRef, Caller) -> F + Send + Sync + 'static,
+        respond: impl FnOnce(Result<T, Errno>) + Send + 'static,
+    ) where
+        T: Send + 'static,
+        F: Future<Output = Result<T, FsError>> + Send + 'static,
+    {
+        // A request may wait for several calls in a row, each with this timeout. One deadline covers them all.
+        let (process, limit) = (Process::of(request), self.mount.operation_timeout() + DEADLINE_MARGIN);
+        let interrupted = async move {
+            timeout(limit, process.termination_signal()).await.map_or(Errno::ETIMEDOUT, |()| Errno::EINTR)
+        };
+        self.serve_until(request, interrupted, work, respond);
+    }
+
+    /// Like [`Self::serve`], but `interrupted` decides when to give up and with which error.
+    pub(super) fn serve_until<T, F>(
+        &self,
+        request: &Request,
+        interrupted: impl Future<Output = Errno> + Send + 'static,
+        work: impl Fn(MountRef, Caller) -> F + Send + Sync + 'static,
+        respond: impl FnOnce(Result<T, Errno>) + Send + 'static,
+    ) where
+        T: Send + 'static,
+        F: Future<Output = Result<T, FsError>> + Send + 'static,
+    {
+        let mount = self.mount.clone();
+        let process = Process::of(request);
+        let (uid, gid) = (request.uid(), request.gid());
+        let _runtime = self.runtime.enter();
+        let mut work = Box::pin(with_groups(mount, uid, gid, process, work));
+        // A panic must fail only this request, as it would in a task, and not kill the FUSE thread.
+        match catch_unwind(AssertUnwindSafe(|| work.as_mut().now_or_never())) {
+            Ok(None) => {}
+            Ok(Some(result)) => return respond(result.map_err(|error| failed(&self.env, process, &error))),
+            Err(_) => return respond(Err(Errno::EIO)),
+        }
+        let env = self.env.clone();
+        self.runtime.spawn(async move {
+            let result = match select(work, pin!(interrupted)).await {
+                Either::Left((result, _)) => result.map_err(|error| failed(&env, process, &error)),
+                Either::Right((error, _)) => Err(error),
+            };
+            respond(result);
+        });
+    }
+
+    /// Like [`Self::serve`], but passes a clone of `args` to each attempt. Invalid arguments fail
+    /// immediately.
+    pub(super) fn serve_with<A, T, F>(
+        &self,
+        request: &Request,
+        args: Result<A, FsError>,
+        work: impl Fn(MountRef, Caller, A) -> F + Send + Sync + 'static,
+        respond: impl FnOnce(Result<T, Errno>) + Send + 'static,
+    ) where
+        A: Clone + Send + Sync + 'static,
+        T: Send + 'static,
+        F: Future<Output = Result<T, FsError>> + Send + 'static,
+    {
+        match args {
+            Ok(args) => {
+                self.serve(request, move |mount, caller| work(mount, caller, args.clone()), respond);
+            }
+            Err(error) => respond(Err(errno(&error))),
+        }
+    }
+
+    /// Makes a change whose reply is only success or an error.
+    pub(super) fn serve_change(&self, request: &Request, op: Result<Op, FsError>, reply: ReplyEmpty) {
+        let work = |mount: MountRef, caller, op| async move { mount.change(&caller, &op).await.map(drop) };
+        self.serve_with(request, op, work, |result| reply_empty(reply, result));
+    }
+
+    /// Like [`Self::serve_with`], for requests that reply with a directory entry.
+    pub(super) fn serve_entry<F>(
+        &self,
+        request: &Request,
+        entry_key: EntryKey,
+        work: impl Fn(MountRef, Caller, (InodeId, Name)) -> F + Send + Sync + 'static,
+        reply: ReplyEntry,
+    ) where
+        F: Future<Output = Result<Attr, FsError>> + Send + 'static,
+    {
+        let (replier, key) = (self.replier(), entry_key.clone());
+        self.serve_with(request, entry_key, work, move |result| replier.entry(reply, &key, result));
+    }
+
+    /// Looks up `.` or `..`. Path resolution never does this: the kernel asks only when it opens a file
+    /// handle and has cached neither the inode nor its path. That requires CAP_DAC_READ_SEARCH, so the lookup
+    /// runs as root.
+    pub(super) fn lookup_dot(&self, request: &Request, inode: INodeNo, parent: bool, reply: ReplyEntry) {
+        let work = move |mount: MountRef, _| async move {
+            match parent {
+                false => mount.lookup_inode(&Caller::ROOT, mount.inode(inode)?).await,
+                true => mount.parent(mount.inode(inode)?).await,
+            }
+        };
+        let replier = self.replier();
+        self.serve(request, work, move |result| replier.dot(reply, result));
+    }
+}
+
+/// Logs the reason for a failed request, of which the program sees only the errno.
+fn failed(env: &RealEnv, process: Process, error: &FsError) -> Errno {
+    env.log(LogLevel::Debug, format_args!("a request of {process} failed: {error}"));
+    errno(error)
+}
+
+/// Runs `work`, and retries with the caller's supplementary groups if permission is denied. FUSE requests do
+/// not carry those groups, and they seldom matter.
+async fn with_groups<T, F>(
+    mount: MountRef,
+    uid: u32,
+    gid: u32,
+    process: Process,
+    work: impl Fn(MountRef, Caller) -> F,
+) -> Result<T, FsError>
+where
+    F: Future<Output = Result<T, FsError>>,
+{
+    let caller = Caller { uid, gid, groups: Vec::new() };
+    let result = work(mount.clone(), caller.clone()).await;
+    let Err(FsError::Refused(refusal @ (Refusal::AccessDenied | Refusal::NotPermitted))) = result else {
+        return result;
+    };
+    let caller = process.add_groups(caller);
+    // An ACL may refuse until it knows that there are no further groups.
+    let may_help = refusal == Refusal::AccessDenied || caller.groups != [gid];
+    if may_help && !caller.is_root() { work(mount, caller).await } else { result }
+}
+
+pub(super) type EntryKey = Result<(InodeId, Name), FsError>;
+
+/// Sends replies that the kernel may cache, with TTLs bounded by the mount's leases.
+#[derive(Clone)]
+pub(super) struct Replier {
+    mount: MountRef,
+    kernel: Arc<Kernel>,
+    paths: Arc<Paths>,
+}
+
+impl Adapter {
+    pub(super) fn replier(&self) -> Replier {
+        Replier { mount: self.mount.clone(), kernel: self.kernel.clone(), paths: self.paths.clone() }
+    }
+}
+
+impl Replier {
+    /// Replies with a positive or negative entry.
+    pub(super) fn entry(&self, reply: ReplyEntry, entry_key: &EntryKey, result: Result<Attr, Errno>) {
+        let mut guard = self.kernel.begin_reply();
+        match result {
+            Ok(attr) => {
+                self.record_path(entry_key, &attr);
+                let (attr_ttl, entry_ttl) = self.ttls(&mut guard, entry_key, &attr);
+                reply.entry_with_ttls(&attr_ttl, &entry_ttl, &self.attributes(&attr), GENERATION);
+            }
+            Err(error) if error == Errno::ENOENT => match self.entry_ttl(&mut guard, entry_key, None) {
+                Some(ttl) => {
+                    reply.entry_with_ttls(&ttl, &ttl, &NEGATIVE_ENTRY, GENERATION);
+                }
+                None => reply.error(error),
+            },
+            Err(error) => reply.error(error),
+        }
+    }
+
+    /// Replies to a lookup of `.` or `..`. The kernel must not cache the name.
+    fn dot(&self, reply: ReplyEntry, result: Result<Attr, Errno>) {
+        match result {
+            Ok(attr) => {
+                let mut guard = self.kernel.begin_reply();
+                let attr_ttl = self.attr_ttl(&mut guard, &attr).unwrap_or(NO_CACHE);
+                reply.entry_with_ttls(&attr_ttl, &NO_CACHE, &self.attributes(&attr), GENERATION);
+            }
+            Err(error) => reply.error(error),
+        }
+    }
+
+    pub(super) fn attribute(&self, reply: ReplyAttr, result: Result<Attr, Errno>) {
+        match result {
+            Ok(attr) => {
+                let mut guard = self.kernel.begin_reply();
+                let ttl = self.attr_ttl(&mut guard, &attr);
+                reply.attr(&ttl.unwrap_or(NO_CACHE), &self.attributes(&attr));
+            }
+            Err(error) => reply.error(error),
+        }
+    }
+
+    /// Replies to CREATE, which opened a new or existing file.
+    pub(super) fn created(
+        &self,
+        reply: ReplyCreate,
+        entry_key: &EntryKey,
+        open_flags: i32,
+        result: Result<(Attr, HandleId), Errno>,
+    ) {
+        match result {
+            Ok((attr, HandleId(handle))) => {
+                let mut guard = self.kernel.begin_reply();
+                self.record_path(entry_key, &attr);
+                let (attr_ttl, entry_ttl) = self.ttls(&mut guard, entry_key, &attr);
+                let (ttl, handle) = (attr_ttl.min(entry_ttl), FileHandle(handle));
+                let attributes = self.attributes(&attr);
+                self.kernel.reloads.open(attributes.ino.0, handle.0, open_mode(open_flags), false);
+                reply.created(&ttl, &attributes, GENERATION, handle, cache_flags(open_flags, false));
+            }
+            Err(error) => reply.error(error),
+        }
+    }
+
+    /// Replies to READDIRPLUS with as many entries as fit.
+    pub(super) fn entries(
+        &self,
+        mut reply: ReplyDirectoryPlus,
+        directory: INodeNo,
+        entries: &[(ListEntry, Option<Attr>)],
+    ) {
+        let mut guard = self.kernel.begin_reply();
+        for (entry, attr) in entries {
+            let (inode, name) =
+                (self.mount.numbers().listed(directory, entry), OsStr::from_bytes(&entry.name));
+            let (ttl, attr) = match attr {
+                Some(attr) => {
+                    let entry_key = self.mount.entry_key(directory, name);
+                    let ttls = self.ttls(&mut guard, &entry_key, attr);
+                    match entry_key {
+                        Ok(entry) if attr.kind != FileKind::Directory => {
+                            self.paths.record_listed(entry, attr.inode, || self.mount.open_inodes());
+                        }
+                        _ => self.record_path(&entry_key, attr),
+                    }
+                    (ttls.0.min(ttls.1), self.attributes(attr))
+                }
+                // The kernel uses only the name of these entries.
+                None => (NO_CACHE, FileAttr { ino: inode, kind: FileType::Directory, ..NEGATIVE_ENTRY }),
+            };
+            if reply.add(inode, entry.offset, name, &ttl, &attr, GENERATION) {
+                break;
+            }
+        }
+        reply.ok();
+    }
+
+    fn attributes(&self, attr: &Attr) -> FileAttr {
+        attributes(self.mount.numbers(), attr)
+    }
+
+    fn record_path(&self, entry_key: &EntryKey, attr: &Attr) {
+        if let Ok(entry) = entry_key {
+            self.paths.record(entry, attr.inode, || self.mount.open_inodes());
+        }
+    }
+
+    /// Records an entry that the kernel receives. Returns the attribute TTL and the entry TTL.
+    fn ttls(&self, guard: &mut ReplyGuard<'_>, entry_key: &EntryKey, attr: &Attr) -> (Duration, Duration) {
+        let attributes = self.attr_ttl(guard, attr).unwrap_or(NO_CACHE);
+        let name = self.entry_ttl(guard, entry_key, Some(attr.inode)).unwrap_or(NO_CACHE);
+        (attributes, name)
+    }
+
+    fn attr_ttl(&self, guard: &mut ReplyGuard<'_>, attr: &Attr) -> Option<Duration> {
+        guard.attributes(attr, self.mount.attr_ttl(attr))
+    }
+
+    fn entry_ttl(
+        &self,
+        guard: &mut ReplyGuard<'_>,
+        entry_key: &EntryKey,
+        target: Option<InodeId>,
+    ) -> Option<Duration> {
+        let (parent, name) = entry_key.as_ref().ok()?;
+        let valid_for = self.mount.entry_ttl(*parent, name, target);
+        guard.name(*parent, name.as_bytes(), valid_for)
+    }
+}
+
+/// Replies to an xattr request with a buffer of `size` bytes. Size 0 asks for the required length.
+pub(super) fn reply_xattr(reply: ReplyXattr, size: u32, result: Result<Bytes, Errno>) {
+    match result {
+        Ok(bytes) if size == 0 => reply.size(bytes.len() as u32),
+        Ok(bytes) if bytes.len() <= size as usize => reply.data(&bytes),
+        Ok(_) => reply.error(Errno::ERANGE),
+        Err(error) => reply.error(error),
+    }
+}
+
+pub(super) fn reply_empty(reply: ReplyEmpty, result: Result<(), Errno>) {
+    match result {
+        Ok(()) => reply.ok(),
+        Err(error) => reply.error(error),
+    }
+}

@@ -1,0 +1,651 @@
+//! The FUSE request handlers. Each calls the mount and replies.
+
+use super::adapter::{Adapter, MountRef, reply_empty, reply_xattr};
+use super::contents::{FileIo, IoRoute};
+use super::convert::{
+    FlagsArgument, apply_umask, file_type, kind_of, new_time, open_mode, permissions, reserve, seek,
+    xattr_mode,
+};
+use super::errno::errno;
+use super::locks::LockRequest;
+use super::process::Process;
+use crate::kernel_checks_permissions;
+use bytes::Bytes;
+use fuser::{
+    AccessFlags, BsdFileFlags, CopyFileRangeFlags, Errno, FileHandle, Filesystem, FopenFlags, INodeNo,
+    InitFlags, IoctlFlags, KernelConfig, LockOwner, OpenFlags, RenameFlags, ReplyAttr, ReplyCreate,
+    ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyIoctl, ReplyLock, ReplyLseek,
+    ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr, Request, TimeOrNow, WriteFlags,
+};
+use mooseng_client::mount::{FsError, FsSpace, HandleId, WriteMode, xattr_lookup_name};
+use mooseng_core::namespace::{
+    Access, AclKind, AttrChange, Caller, NAME_BYTES_MAX, Op, Refusal, RenameMode, SET_GID, Target, XattrName,
+};
+use rustix::fs::OFlags;
+use std::ffi::OsStr;
+use std::io;
+use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
+use std::time::SystemTime;
+
+/// Capabilities requested from the kernel: parallel lookups in a directory, cached symlinks (they never
+/// change), clearing of set-id bits by the file system, adaptive READDIRPLUS, file locks (so that they hold
+/// across mounts), lookups of `.` and `..` (so that file handles outlive the kernel's cache), and ACLs.
+const CAPABILITIES: [InitFlags; 10] = [
+    // Direct I/O from libaio and io_uring runs in parallel.
+    InitFlags::FUSE_ASYNC_DIO,
+    InitFlags::FUSE_PARALLEL_DIROPS,
+    InitFlags::FUSE_CACHE_SYMLINKS,
+    InitFlags::FUSE_HANDLE_KILLPRIV_V2,
+    InitFlags::FUSE_DO_READDIRPLUS,
+    InitFlags::FUSE_READDIRPLUS_AUTO,
+    InitFlags::FUSE_POSIX_LOCKS,
+    InitFlags::FUSE_FLOCK_LOCKS,
+    InitFlags::FUSE_EXPORT_SUPPORT,
+    // The umask does not apply under a default ACL, so the kernel must leave it to the file system.
+    InitFlags::FUSE_DONT_MASK,
+];
+/// Max size of one write request.
+const WRITE_BYTES_MAX: u32 = 1 << 20;
+/// Max read-ahead and write-back requests in flight. With a low limit, read-ahead that waits for another client would
+/// block the write-back that this client waits for.
+const BACKGROUND_MAX: u16 = u16::MAX;
+/// Directory entries fetched per request: more than fit the kernel's buffer.
+const READDIR_ENTRIES_MAX: usize = 1_000;
+const READDIRPLUS_ENTRIES_MAX: usize = 256;
+/// Max bytes per copy_file_range request. The reply's length field has 32 bits.
+const COPY_BYTES_MAX: u64 = 1 << 30;
+/// Block size reported by statfs.
+const SPACE_BLOCK_BYTES: u32 = 4_096;
+const O_EXCL: i32 = 0o200;
+const O_APPEND: i32 = 0o2000;
+
+impl Filesystem for Adapter {
+    fn init(&mut self, _request: &Request, config: &mut KernelConfig) -> io::Result<()> {
+        // Ignore capabilities that an older kernel lacks.
+        for capability in CAPABILITIES {
+            let _ = config.add_capabilities(capability);
+        }
+        // This flag also makes the kernel check permissions.
+        if kernel_checks_permissions(self.mount.export()) {
+            let _ = config.add_capabilities(InitFlags::FUSE_POSIX_ACL);
+        }
+        self.maps_direct_handles = config.add_capabilities(InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP).is_ok();
+        let _ = config.set_max_write(WRITE_BYTES_MAX);
+        let _ = config.set_max_background(BACKGROUND_MAX);
+        Ok(())
+    }
+
+    fn lookup(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
+        if let b"." | b".." = name.as_bytes() {
+            return self.lookup_dot(request, parent, name == "..", reply);
+        }
+        let work = move |mount: MountRef, caller, (parent, name)| async move {
+            mount.lookup(&caller, parent, name).await
+        };
+        self.serve_entry(request, self.mount.entry_key(parent, name), work, reply);
+    }
+
+    fn getattr(&self, request: &Request, ino: INodeNo, _fh: Option<FileHandle>, reply: ReplyAttr) {
+        let work = move |mount: MountRef, caller| async move {
+            let inode = mount.inode(ino)?;
+            match mount.getattr(&caller, inode).await {
+                Err(stale @ FsError::Refused(Refusal::Stale)) => mount.removed_directory(inode).ok_or(stale),
+                found => found,
+            }
+        };
+        let replier = self.replier();
+        self.serve(request, work, move |result| replier.attribute(reply, result));
+    }
+
+    fn setattr(
+        &self,
+        request: &Request,
+        ino: INodeNo,
+        mode: Option<u32>,
+        uid: Option<u32>,
+        gid: Option<u32>,
+        size: Option<u64>,
+        atime: Option<TimeOrNow>,
+        mtime: Option<TimeOrNow>,
+        _ctime: Option<SystemTime>,
+        fh: Option<FileHandle>,
+        _crtime: Option<SystemTime>,
+        _chgtime: Option<SystemTime>,
+        _bkuptime: Option<SystemTime>,
+        _flags: Option<BsdFileFlags>,
+        reply: ReplyAttr,
+    ) {
+        let change = AttrChange {
+            mode: mode.map(permissions),
+            uid,
+            gid,
+            size,
+            atime: atime.map(new_time),
+            mtime: mtime.map(new_time),
+            by_handle: false,
+        };
+        // The caller's groups decide whether the set-gid bit stays, and no refusal would trigger their
+        // lookup.
+        let handle = fh.map(|FileHandle(handle)| HandleId(handle));
+        let process = Process::of(request);
+        let needs_groups = change.mode.is_some_and(|mode| mode & SET_GID != 0);
+        let work = move |mount: MountRef, caller: Caller| async move {
+            let caller = if needs_groups { process.add_groups(caller) } else { caller };
+            mount.setattr(&caller, mount.inode(ino)?, handle, change).await
+        };
+        let replier = self.replier();
+        self.serve(request, work, move |result| replier.attribute(reply, result));
+    }
+
+    fn readlink(&self, request: &Request, ino: INodeNo, reply: ReplyData) {
+        let work =
+            move |mount: MountRef, caller| async move { mount.readlink(&caller, mount.inode(ino)?).await };
+        self.serve(request, work, |result| match result {
+            Ok(target) => reply.data(target.as_bytes()),
+            Err(error) => reply.error(error),
+        });
+    }
+
+    fn mknod(
+        &self,
+        request: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        mode: u32,
+        umask: u32,
+        rdev: u32,
+        reply: ReplyEntry,
+    ) {
+        let work = move |mount: MountRef, caller: Caller, (parent, name)| async move {
+            let kind = kind_of(mode).ok_or(FsError::Refused(Refusal::Invalid))?;
+            let ((mode, umasked), uid, gid) = (apply_umask(mode, umask), caller.uid, caller.gid);
+            mount
+                .change_inode(&caller, &Op::Mknod { parent, name, kind, mode, umasked, rdev, uid, gid })
+                .await
+        };
+        self.serve_entry(request, self.mount.entry_key(parent, name), work, reply);
+    }
+
+    fn mkdir(
+        &self,
+        request: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        mode: u32,
+        umask: u32,
+        reply: ReplyEntry,
+    ) {
+        let work = move |mount: MountRef, caller: Caller, (parent, name)| async move {
+            let ((mode, umasked), uid, gid) = (apply_umask(mode, umask), caller.uid, caller.gid);
+            mount.change_inode(&caller, &Op::Mkdir { parent, name, mode, umasked, uid, gid }).await
+        };
+        self.serve_entry(request, self.mount.entry_key(parent, name), work, reply);
+    }
+
+    fn unlink(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+        let op = self.mount.entry_key(parent, name).map(|(parent, name)| Op::Unlink { parent, name });
+        self.serve_change(request, op, reply);
+    }
+
+    fn rmdir(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+        let op = self.mount.entry_key(parent, name).map(|(parent, name)| Op::Rmdir { parent, name });
+        self.serve_change(request, op, reply);
+    }
+
+    fn symlink(
+        &self,
+        request: &Request,
+        parent: INodeNo,
+        link_name: &OsStr,
+        target: &Path,
+        reply: ReplyEntry,
+    ) {
+        let target = Target::new(Bytes::copy_from_slice(target.as_os_str().as_bytes()));
+        let work = move |mount: MountRef, caller: Caller, (parent, name)| {
+            let (uid, gid) = (caller.uid, caller.gid);
+            let op = target.clone().map(|target| Op::Symlink { parent, name, target, uid, gid });
+            async move { mount.change_inode(&caller, &op?).await }
+        };
+        self.serve_entry(request, self.mount.entry_key(parent, link_name), work, reply);
+    }
+
+    fn rename(
+        &self,
+        request: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        newparent: INodeNo,
+        newname: &OsStr,
+        flags: RenameFlags,
+        reply: ReplyEmpty,
+    ) {
+        let mode = match flags {
+            flags if flags.is_empty() => Ok(RenameMode::Replace),
+            RenameFlags::RENAME_NOREPLACE => Ok(RenameMode::Keep),
+            RenameFlags::RENAME_EXCHANGE => Ok(RenameMode::Exchange),
+            // RENAME_WHITEOUT (for overlayfs) is unsupported, and flags cannot be combined.
+            _ => Err(FsError::Refused(Refusal::Invalid)),
+        };
+        let args =
+            || Ok((self.mount.entry_key(parent, name)?, self.mount.entry_key(newparent, newname)?, mode?));
+        let args: Result<_, FsError> = args();
+        if let Ok((source, target, mode)) = &args {
+            self.kernel.before_rename(source, target, *mode == RenameMode::Exchange);
+        }
+        let (paths, renamed) = (self.paths.clone(), args.clone());
+        let op = args.map(|((source_parent, source_name), (target_parent, target_name), mode)| Op::Rename {
+            source_parent,
+            source_name,
+            target_parent,
+            target_name,
+            mode,
+        });
+        let work = |mount: MountRef, caller, op| async move { mount.change(&caller, &op).await.map(drop) };
+        self.serve_with(request, op, work, move |result| {
+            if let (Ok(()), Ok((source, target, mode))) = (&result, renamed) {
+                paths.rename(source, target, mode == RenameMode::Exchange);
+            }
+            reply_empty(reply, result);
+        });
+    }
+
+    fn link(&self, request: &Request, ino: INodeNo, newparent: INodeNo, newname: &OsStr, reply: ReplyEntry) {
+        let work = move |mount: MountRef, caller, (parent, name)| async move {
+            mount.change_inode(&caller, &Op::Link { inode: mount.inode(ino)?, parent, name }).await
+        };
+        self.serve_entry(request, self.mount.entry_key(newparent, newname), work, reply);
+    }
+
+    fn setxattr(
+        &self,
+        request: &Request,
+        ino: INodeNo,
+        name: &OsStr,
+        value: &[u8],
+        flags: i32,
+        _position: u32,
+        reply: ReplyEmpty,
+    ) {
+        let op = || {
+            let mode = xattr_mode(flags).ok_or(FsError::Refused(Refusal::Invalid))?;
+            let name = XattrName::new(Bytes::copy_from_slice(name.as_bytes()))?;
+            Ok(Op::SetXattr {
+                inode: self.mount.inode(ino)?,
+                name,
+                value: Bytes::copy_from_slice(value),
+                mode,
+            })
+        };
+        // As with chmod, the caller's groups decide whether an access ACL clears the set-gid bit.
+        let process = Process::of(request);
+        let work = move |mount: MountRef, caller, op: Op| async move {
+            let caller =
+                if op.acl_kind() == Some(AclKind::Access) { process.add_groups(caller) } else { caller };
+            mount.change(&caller, &op).await.map(drop)
+        };
+        self.serve_with(request, op(), work, |result| reply_empty(reply, result));
+    }
+
+    fn getxattr(&self, request: &Request, ino: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr) {
+        let name = xattr_lookup_name(name.as_bytes());
+        if let Some(kind) = name.as_ref().ok().and_then(XattrName::acl_kind) {
+            return self.get_acl(request, ino, kind, size, reply);
+        }
+        let work = move |mount: MountRef, caller, name| async move {
+            mount.getxattr(&caller, mount.inode(ino)?, name).await
+        };
+        self.serve_with(request, name, work, move |result| reply_xattr(reply, size, result));
+    }
+
+    fn listxattr(&self, request: &Request, ino: INodeNo, size: u32, reply: ReplyXattr) {
+        let work =
+            move |mount: MountRef, caller| async move { mount.listxattr(&caller, mount.inode(ino)?).await };
+        self.serve(request, work, move |result| reply_xattr(reply, size, result));
+    }
+
+    fn removexattr(&self, request: &Request, ino: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+        let op = || {
+            Ok(Op::RemoveXattr { name: xattr_lookup_name(name.as_bytes())?, inode: self.mount.inode(ino)? })
+        };
+        self.serve_change(request, op(), reply);
+    }
+
+    /// Gets or sets inode flags, for lsattr(1) and chattr(1).
+    fn ioctl(
+        &self,
+        request: &Request,
+        ino: INodeNo,
+        _fh: FileHandle,
+        _flags: IoctlFlags,
+        cmd: u32,
+        in_data: &[u8],
+        _out_size: u32,
+        reply: ReplyIoctl,
+    ) {
+        let Some(argument) = FlagsArgument::of(cmd) else { return reply.error(Errno::ENOTTY) };
+        let wanted = (cmd != argument.get).then(|| argument.decode(in_data).ok_or(FsError::Unsupported));
+        let work = move |mount: MountRef, caller, wanted| async move {
+            let inode = mount.inode(ino)?;
+            match wanted {
+                None => Ok(argument.encode(mount.getattr(&caller, inode).await?.flags)),
+                Some(flags) => {
+                    mount.change(&caller, &Op::SetFlags { inode, flags }).await.map(|_| Vec::new())
+                }
+            }
+        };
+        self.serve_with(request, wanted.transpose(), work, |result| match result {
+            Ok(bytes) => reply.ioctl(0, &bytes),
+            Err(error) => reply.error(error),
+        });
+    }
+
+    fn access(&self, request: &Request, ino: INodeNo, mask: AccessFlags, reply: ReplyEmpty) {
+        let work = move |mount: MountRef, caller| async move {
+            let bits = (mask.bits() & 7) as u8;
+            let access = Access::new(bits).ok_or(FsError::Refused(Refusal::Invalid))?;
+            mount.access(&caller, mount.inode(ino)?, access).await
+        };
+        self.serve(request, work, |result| reply_empty(reply, result));
+    }
+
+    fn open(&self, request: &Request, ino: INodeNo, flags: OpenFlags, reply: ReplyOpen) {
+        self.open_file(request, ino, flags, reply);
+    }
+
+    fn create(
+        &self,
+        request: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        mode: u32,
+        umask: u32,
+        flags: i32,
+        reply: ReplyCreate,
+    ) {
+        let entry_key = self.mount.entry_key(parent, name);
+        let (replier, key) = (self.replier(), entry_key.clone());
+        let exclusive = flags & O_EXCL != 0;
+        let work = move |mount: MountRef, caller, entry_key| async move {
+            mount.create(&caller, entry_key, apply_umask(mode, umask), open_mode(flags), exclusive).await
+        };
+        self.serve_with(request, entry_key, work, move |result| replier.created(reply, &key, flags, result));
+    }
+
+    fn read(
+        &self,
+        request: &Request,
+        ino: INodeNo,
+        fh: FileHandle,
+        offset: u64,
+        size: u32,
+        _flags: OpenFlags,
+        lock_owner: Option<LockOwner>,
+        reply: ReplyData,
+    ) {
+        let thread = request.pid().try_into().ok();
+        let io =
+            FileIo { inode: ino, handle: HandleId(fh.0), offset, route: IoRoute::of(lock_owner), thread };
+        self.read_file(request, io, size, reply);
+    }
+
+    fn write(
+        &self,
+        request: &Request,
+        ino: INodeNo,
+        fh: FileHandle,
+        offset: u64,
+        data: &[u8],
+        write_flags: WriteFlags,
+        flags: OpenFlags,
+        lock_owner: Option<LockOwner>,
+        reply: ReplyWrite,
+    ) {
+        // Write-back of a mapped page goes to its own offset, even with O_APPEND.
+        let mapped = write_flags.contains(WriteFlags::FUSE_WRITE_CACHE);
+        let route = if mapped { IoRoute::Mapped } else { IoRoute::of(lock_owner) };
+        let thread = request.pid().try_into().ok();
+        let io = FileIo { inode: ino, handle: HandleId(fh.0), offset, route, thread };
+        let open_flags = OFlags::from_bits_retain(flags.0.cast_unsigned());
+        let mode = WriteMode {
+            append: flags.0 & O_APPEND != 0 && !mapped,
+            drops_privileges: write_flags.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID),
+            // The kernel sends no FSYNC after an asynchronous direct write, nor for a handle with FOPEN_DIRECT_IO.
+            // O_SYNC includes the bit of O_DSYNC.
+            sync: route == IoRoute::Direct && open_flags.intersects(OFlags::SYNC),
+        };
+        if !mapped {
+            self.kernel.reloads.end_open(ino.0, fh.0);
+        }
+        match route != IoRoute::Direct || open_flags.contains(OFlags::DIRECT) {
+            true => self.write_file(request, io, data, mode, reply),
+            false => self.write_uncached(request, io, data, mode, reply),
+        }
+    }
+
+    fn flush(
+        &self,
+        request: &Request,
+        _ino: INodeNo,
+        fh: FileHandle,
+        lock_owner: LockOwner,
+        reply: ReplyEmpty,
+    ) {
+        let work = move |mount: MountRef, _| async move {
+            mount.close_descriptor(HandleId(fh.0), lock_owner.0).await
+        };
+        self.serve(request, work, |result| reply_empty(reply, result));
+    }
+
+    fn fsync(&self, request: &Request, _ino: INodeNo, fh: FileHandle, _datasync: bool, reply: ReplyEmpty) {
+        let work = move |mount: MountRef, _| async move { mount.fsync(HandleId(fh.0)).await };
+        self.serve(request, work, |result| reply_empty(reply, result));
+    }
+
+    /// Never interrupted: no process waits for the result.
+    fn release(
+        &self,
+        request: &Request,
+        ino: INodeNo,
+        fh: FileHandle,
+        _flags: OpenFlags,
+        _lock_owner: Option<LockOwner>,
+        _flush: bool,
+        reply: ReplyEmpty,
+    ) {
+        self.kernel.reloads.release(ino.0, fh.0);
+        let work = move |mount: MountRef, _| async move { mount.release(HandleId(fh.0)).await };
+        self.serve_until(request, std::future::pending(), work, |result| reply_empty(reply, result));
+    }
+
+    fn getlk(
+        &self,
+        request: &Request,
+        _ino: INodeNo,
+        fh: FileHandle,
+        lock_owner: LockOwner,
+        start: u64,
+        end: u64,
+        typ: i32,
+        pid: u32,
+        reply: ReplyLock,
+    ) {
+        let lock = LockRequest { handle: HandleId(fh.0), owner: lock_owner.0, start, end, typ, pid };
+        self.get_lock(request, lock, reply);
+    }
+
+    fn setlk(
+        &self,
+        request: &Request,
+        ino: INodeNo,
+        fh: FileHandle,
+        lock_owner: LockOwner,
+        start: u64,
+        end: u64,
+        typ: i32,
+        pid: u32,
+        sleep: bool,
+        reply: ReplyEmpty,
+    ) {
+        let lock = LockRequest { handle: HandleId(fh.0), owner: lock_owner.0, start, end, typ, pid };
+        self.set_lock(request, ino, lock, sleep, reply);
+    }
+
+    fn fallocate(
+        &self,
+        request: &Request,
+        _ino: INodeNo,
+        fh: FileHandle,
+        offset: u64,
+        length: u64,
+        mode: i32,
+        reply: ReplyEmpty,
+    ) {
+        let work = move |mount: MountRef, caller| async move {
+            let action = reserve(mode).ok_or(FsError::Unsupported)?;
+            mount.reserve(&caller, HandleId(fh.0), offset, length, action).await
+        };
+        self.serve(request, work, |result| reply_empty(reply, result));
+    }
+
+    /// On EOPNOTSUPP the kernel falls back to read and write. ENOSYS would disable the request permanently.
+    fn copy_file_range(
+        &self,
+        request: &Request,
+        _ino_in: INodeNo,
+        fh_in: FileHandle,
+        offset_in: u64,
+        _ino_out: INodeNo,
+        fh_out: FileHandle,
+        offset_out: u64,
+        len: u64,
+        _flags: CopyFileRangeFlags,
+        reply: ReplyWrite,
+    ) {
+        let (source, target) = ((HandleId(fh_in.0), offset_in), (HandleId(fh_out.0), offset_out));
+        let length = len.min(COPY_BYTES_MAX);
+        let work = move |mount: MountRef, caller| async move {
+            mount.copy_range(&caller, source, target, length).await
+        };
+        self.serve(request, work, |result| match result {
+            Ok(copied) => reply.written(u32::try_from(copied).unwrap_or(u32::MAX)),
+            Err(error) => reply.error(error),
+        });
+    }
+
+    fn lseek(
+        &self,
+        request: &Request,
+        _ino: INodeNo,
+        fh: FileHandle,
+        offset: i64,
+        whence: i32,
+        reply: ReplyLseek,
+    ) {
+        let work = move |mount: MountRef, _| async move {
+            let target = seek(whence).ok_or(FsError::Refused(Refusal::Invalid))?;
+            match u64::try_from(offset) {
+                Ok(from) => mount.seek(HandleId(fh.0), from, target).await,
+                Err(_) => Ok(None),
+            }
+        };
+        self.serve(request, work, |result| match result {
+            Ok(Some(found)) => reply.offset(i64::try_from(found).unwrap_or(i64::MAX)),
+            Ok(None) => reply.error(Errno::ENXIO),
+            Err(error) => reply.error(error),
+        });
+    }
+
+    fn opendir(&self, request: &Request, ino: INodeNo, flags: OpenFlags, reply: ReplyOpen) {
+        let keeps_atime = open_mode(flags.0).keeps_atime;
+        let work = move |mount: MountRef, caller| async move {
+            mount.opendir(&caller, mount.inode(ino)?, keeps_atime).await
+        };
+        self.serve(request, work, move |result| match result {
+            Ok(handle) => reply.opened(FileHandle(handle.0), FopenFlags::empty()),
+            Err(error) => reply.error(error),
+        });
+    }
+
+    fn readdir(
+        &self,
+        request: &Request,
+        ino: INodeNo,
+        fh: FileHandle,
+        offset: u64,
+        mut reply: ReplyDirectory,
+    ) {
+        let work = move |mount: MountRef, _| async move {
+            mount.readdir(HandleId(fh.0), offset, READDIR_ENTRIES_MAX).await
+        };
+        let numbers = self.mount.numbers();
+        self.serve(request, work, move |result| match result {
+            Ok(entries) => {
+                for entry in entries {
+                    let name = OsStr::from_bytes(&entry.name);
+                    if reply.add(numbers.listed(ino, &entry), entry.offset, file_type(entry.kind), name) {
+                        break;
+                    }
+                }
+                reply.ok();
+            }
+            Err(error) => reply.error(error),
+        });
+    }
+
+    /// Fetches the attributes in parallel, so that a later stat of each entry, as in `ls -l`, hits the cache.
+    fn readdirplus(
+        &self,
+        request: &Request,
+        ino: INodeNo,
+        fh: FileHandle,
+        offset: u64,
+        reply: ReplyDirectoryPlus,
+    ) {
+        let work = move |mount: MountRef, _| async move {
+            mount.readdir_with_attributes(HandleId(fh.0), offset, READDIRPLUS_ENTRIES_MAX).await
+        };
+        let replier = self.replier();
+        self.serve(request, work, move |result| match result {
+            Ok(entries) => replier.entries(reply, ino, &entries),
+            Err(error) => reply.error(error),
+        });
+    }
+
+    fn releasedir(
+        &self,
+        _request: &Request,
+        _ino: INodeNo,
+        fh: FileHandle,
+        _flags: OpenFlags,
+        reply: ReplyEmpty,
+    ) {
+        reply_empty(reply, self.mount.releasedir(HandleId(fh.0)).map_err(|error| errno(&error)));
+    }
+
+    fn statfs(&self, request: &Request, ino: INodeNo, reply: ReplyStatfs) {
+        let work = move |mount: MountRef, _| async move { mount.space(mount.inode(ino)?).await };
+        self.serve(request, work, |result| match result {
+            Ok((FsSpace { total, free }, inodes)) => {
+                let blocks = |bytes: u64| bytes / u64::from(SPACE_BLOCK_BYTES);
+                let (block, name) = (SPACE_BLOCK_BYTES, NAME_BYTES_MAX as u32);
+                let (total, free) = (blocks(total), blocks(free));
+                let files = inodes.used.saturating_add(inodes.free);
+                reply.statfs(total, free, free, files, inodes.free, block, name, block);
+            }
+            Err(error) => reply.error(error),
+        });
+    }
+
+    /// Directory changes are already durable when they are acknowledged.
+    fn fsyncdir(
+        &self,
+        _request: &Request,
+        _ino: INodeNo,
+        _fh: FileHandle,
+        _datasync: bool,
+        reply: ReplyEmpty,
+    ) {
+        reply.ok();
+    }
+}

@@ -1,0 +1,252 @@
+//! A thin FUSE adapter between the kernel and [`mooseng_client::mount`], without file system logic.
+//!
+//! It converts types and moves each request that has to wait to its own task, so that it blocks no others.
+//! Only this module uses errno.
+
+#![warn(clippy::print_stderr, reason = "panics if stderr is closed: use `stderr::log`")]
+#![allow(
+    clippy::disallowed_methods,
+    clippy::disallowed_types,
+    reason = "uses the operating system directly: /dev/fuse, /proc, mount points"
+)]
+
+mod acl;
+mod adapter;
+mod contention;
+mod contents;
+mod convert;
+mod errno;
+mod filesystem;
+mod kernel;
+mod kernel_cache;
+mod locked_pages;
+mod locks;
+mod mount_point;
+mod mount_table;
+mod notifier;
+mod options;
+mod paths;
+mod process;
+mod reloads;
+mod remount;
+mod subtree;
+mod watchdog;
+
+pub use mount_point::MountPoint;
+pub use options::KernelOptions;
+pub use subtree::Subtree;
+
+use adapter::Adapter;
+use fuser::{BackgroundSession, Config, MountOption, Session, SessionACL};
+use futures::FutureExt;
+use futures::channel::oneshot;
+use futures::future::Shared;
+use mooseng_core::export::{Export, Squash};
+use mooseng_machine::{RealEnv, stderr};
+use mount_table::MountTable;
+use notifier::Notifier;
+use paths::Paths;
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::io::Errno as SystemError;
+use rustix::mount::{UnmountFlags, unmount};
+use std::io;
+use std::os::fd::{AsFd, OwnedFd};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::runtime::Handle;
+
+/// Threads that read FUSE requests. They reply directly if possible, and otherwise spawn a task.
+const THREADS: usize = 2;
+/// Max wait for the FUSE session to end after an unmount.
+const UNMOUNT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Why mounting failed, as one line for the user.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum MountError {
+    #[error("/dev/fuse: does not exist; load the module (modprobe fuse), or give the container the device")]
+    NoDevice,
+    #[error("/dev/fuse: is not the FUSE device; remove it and run `mknod -m 666 /dev/fuse c 10 229`")]
+    NotDevice,
+    #[error("/dev/fuse: {what}; run as root, or give the container the device and CAP_SYS_ADMIN")]
+    Device { what: String },
+    #[error("mount point {point}: {what}; {remedy}")]
+    Point { point: String, what: String, remedy: String },
+    #[error("cannot mount on {point}: {what}; run as root with CAP_SYS_ADMIN, or install fusermount3")]
+    Refused { point: String, what: String },
+}
+
+/// Extracts the kernel's error from a fuser message, which may start with the whole system call.
+fn mount_error_cause(message: &str) -> &str {
+    let rest = message.split_once("flags=").and_then(|(_, flags)| flags.split_once(": "));
+    rest.map_or(message, |(_, why)| why)
+}
+
+/// A mounted file system.
+pub struct Mounted {
+    point: PathBuf,
+    /// The device number in the mount table. The kernel reuses it after the unmount.
+    device: Option<String>,
+    /// The open /dev/fuse.
+    connection: OwnedFd,
+    notifier: Arc<Notifier>,
+    /// Resolves when the FUSE session ends.
+    ended: Shared<oneshot::Receiver<()>>,
+}
+
+/// The server checks permissions, but opening a FIFO or a device never reaches it. So the kernel checks them too,
+/// unless all users are squashed: it would use the wrong IDs.
+fn kernel_checks_permissions(export: Option<&Export>) -> bool {
+    export.is_none_or(|export| export.rule.squash != Squash::All)
+}
+
+impl Mounted {
+    /// Mounts `mount` at `mount_point`. `source` is the name that `df` shows. Must be called on a tokio
+    /// runtime.
+    pub fn start(
+        env: &RealEnv,
+        mount: Subtree,
+        mount_point: &MountPoint,
+        source: &str,
+        options: &KernelOptions,
+    ) -> Result<Self, MountError> {
+        // Another process may have mounted while this one waited for the servers.
+        mount_point.check_unused()?;
+        let point = mount_point.path().to_owned();
+        let failed = |error: io::Error| MountError::Refused {
+            point: point.display().to_string(),
+            what: mount_error_cause(&error.to_string()).to_owned(),
+        };
+        let mut config = Config::default();
+        let root = rustix::process::geteuid().is_root();
+        // Other users mount through fusermount3, which ends the name at an unescaped comma.
+        let source = if root { source.to_owned() } else { source.replace('\\', "\\\\").replace(',', "\\,") };
+        config.mount_options = vec![
+            MountOption::FSName(source),
+            MountOption::CUSTOM(format!("subtype={}", mount_point::SUBTYPE)),
+        ];
+        let rule = mount.export().map(|export| export.rule);
+        if kernel_checks_permissions(mount.export()) {
+            config.mount_options.push(MountOption::DefaultPermissions);
+        }
+        let mut options = options.clone();
+        if rule.is_some_and(|rule| !rule.writable) {
+            options.add("ro");
+        }
+        config.mount_options.extend(options.for_mount());
+        config.acl = if root { SessionACL::All } else { SessionACL::Owner };
+        config.n_threads = Some(THREADS);
+        config.clone_fd = true;
+        let (mount, keeps_access_times) = (Arc::new(mount), options.keeps_access_times());
+        mount.pause_access_times(keeps_access_times);
+        let paths = Arc::new(Paths::new(point.clone(), mount.directory()));
+        let adapter = Adapter::new(env.clone(), mount.clone(), paths.clone(), Handle::current());
+        env.name_files_with(move |inode| paths.find(inode));
+        let kernel = adapter.kernel.clone();
+        let session = Session::new(adapter, &point, &config).map_err(failed)?;
+        let connection = session.as_fd().try_clone_to_owned().map_err(failed)?;
+        let notifier =
+            Arc::new(Notifier::new(connection.try_clone().map_err(failed)?, kernel.reloads.clone()));
+        kernel.connect(notifier.clone());
+        let ended = watch(session.spawn().map_err(failed)?);
+        let device = device_at(&point);
+        if let Some(device) = &device {
+            if let Err(error) = watchdog::start(device) {
+                watchdog::warn(&error);
+            }
+            remount::follow(env.clone(), mount, device.clone(), keeps_access_times);
+        }
+        Ok(Self { point, device, connection, notifier, ended })
+    }
+
+    /// Resolves when the file system is unmounted, or no longer served.
+    pub async fn ended(&self) {
+        let _ = self.ended.clone().await;
+    }
+
+    /// Unmounts. A busy mount is detached lazily; its open files fail once this process exits.
+    pub async fn end(&self) {
+        // After umount(8), the path leads to the file system below, or to a newer mount.
+        if device_at(&self.point) != self.device || !(self.is_connected() || self.is_aborted().await) {
+            return;
+        }
+        match self.unmount(UnmountFlags::empty()) {
+            Err(SystemError::BUSY) => {
+                stderr::log(format_args!(
+                    "{} is busy; unmounting lazily, open files will fail when this process exits",
+                    self.point.display()
+                ));
+                let _ = self.unmount(UnmountFlags::DETACH);
+            }
+            Err(SystemError::PERM) => {
+                let _ = Command::new("fusermount3").args(["-u", "-z", "--"]).arg(&self.point).status();
+            }
+            // Anything else means that it is not mounted any more.
+            _ => {}
+        }
+        let _ = tokio::time::timeout(UNMOUNT_TIMEOUT, self.ended()).await;
+    }
+
+    /// A notification may wait in the kernel for a request that only this process can answer. If the process exits
+    /// then, neither it nor the caller can ever end.
+    pub async fn prepare_exit(self) {
+        let _ = tokio::time::timeout(UNMOUNT_TIMEOUT, self.notifier.close()).await;
+    }
+
+    /// The kernel ends the connection before it reuses the device number.
+    fn is_connected(&self) -> bool {
+        let mut polled = [PollFd::new(&self.connection, PollFlags::empty())];
+        let _ = poll(&mut polled, Some(&Timespec::default()));
+        !polled[0].revents().contains(PollFlags::ERR)
+    }
+
+    /// `umount -f` aborts the connection of a busy mount, but leaves it mounted.
+    async fn is_aborted(&self) -> bool {
+        let (point, (sender, error)) = (self.point.clone(), oneshot::channel());
+        // A newer mount at this path may not reply.
+        std::thread::spawn(move || sender.send(rustix::fs::statfs(point).err()));
+        tokio::time::timeout(UNMOUNT_TIMEOUT, error).await == Ok(Ok(Some(SystemError::NOTCONN)))
+    }
+
+    fn unmount(&self, flags: UnmountFlags) -> rustix::io::Result<()> {
+        unmount(&self.point, flags)
+    }
+}
+
+/// Waits in a thread for the end of a session.
+fn watch(mut session: BackgroundSession) -> Shared<oneshot::Receiver<()>> {
+    // If fuser 0.18 drops a session that has ended, it unmounts the path, which by then belongs to another file
+    // system. So only the thread is taken out, and the session is never dropped.
+    let thread = std::mem::replace(&mut session.guard, std::thread::spawn(|| Ok(())));
+    std::mem::forget(session);
+    let (notify_unmount, ended) = oneshot::channel();
+    std::thread::spawn(move || {
+        match thread.join().unwrap_or_else(|_| Err(io::Error::other("it panicked"))) {
+            // The receiver is gone if `Mounted` was dropped.
+            Ok(()) => _ = notify_unmount.send(()),
+            Err(error) => stderr::log(format_args!("FUSE session failed: {error}")),
+        }
+    });
+    ended.shared()
+}
+
+fn device_at(point: &Path) -> Option<String> {
+    MountTable::read().topmost(point).map(|entry| entry.device.to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn mount_errors_omit_the_system_call() {
+        let call = "Error calling mount() at \"/m: n\" with \"fd=9,rootmode=40755\" and flags=MsFlags(MS_NOSUID | \
+                    MS_NODEV): EINVAL: Invalid argument";
+        assert_eq!(mount_error_cause(call), "EINVAL: Invalid argument");
+        assert_eq!(
+            mount_error_cause("No such file or directory (os error 2)"),
+            "No such file or directory (os error 2)"
+        );
+    }
+}

@@ -1,0 +1,127 @@
+//! The directory that is mounted, and the inode numbers that the kernel sees.
+//!
+//! A subtree is a view, not a protection: the metadata servers only know the export that it lies in.
+
+use super::adapter::EntryKey;
+use bytes::Bytes;
+use fuser::INodeNo;
+use mooseng_client::mount::{FsError, ListEntry, Mount};
+use mooseng_core::id::InodeId;
+use mooseng_core::namespace::{Attr, Caller, FileKind, Name, Refusal};
+use mooseng_machine::RealEnv;
+use rustix::process::{getegid, geteuid, getgroups};
+use std::ffi::OsStr;
+use std::ops::Deref;
+use std::os::unix::ffi::OsStrExt;
+use std::sync::Arc;
+
+/// A mount, seen from one of its directories.
+pub struct Subtree {
+    mount: Arc<Mount>,
+    numbers: InodeNumbers,
+}
+
+impl Subtree {
+    /// Looks up a directory below [`Mount::root`] with the permissions of this process. Does not follow symbolic links.
+    pub async fn find(mount: Arc<Mount>, path: &[Name]) -> Result<Self, FsError> {
+        let groups = getgroups().unwrap_or_default().into_iter().map(|group| group.as_raw()).collect();
+        let caller = Caller { uid: geteuid().as_raw(), gid: getegid().as_raw(), groups };
+        let mut root = mount.root();
+        for name in path {
+            let found = mount.lookup(&caller, root, name.clone()).await?;
+            if found.kind != FileKind::Directory {
+                return Err(Refusal::NotDirectory.into());
+            }
+            root = found.inode;
+        }
+        Ok(Self { mount, numbers: InodeNumbers { root } })
+    }
+
+    /// The mounted directory.
+    pub(super) fn directory(&self) -> InodeId {
+        self.numbers.root
+    }
+
+    pub(super) fn numbers(&self) -> InodeNumbers {
+        self.numbers
+    }
+
+    pub(super) fn inode(&self, number: INodeNo) -> Result<InodeId, FsError> {
+        self.numbers.inode(number)
+    }
+
+    pub(super) fn entry_key(&self, parent: INodeNo, name: &OsStr) -> EntryKey {
+        Ok((self.inode(parent)?, Name::new(Bytes::copy_from_slice(name.as_bytes()))?))
+    }
+
+    /// Looks up `..`, for a file handle. The mounted directory is its own parent. A walk that reaches the
+    /// root of the cluster or export instead has begun outside the subtree.
+    pub(super) async fn parent(&self, directory: InodeId) -> Result<Attr, FsError> {
+        let root = self.numbers.root;
+        if directory == root {
+            return self.lookup_inode(&Caller::ROOT, root).await;
+        }
+        let parent = self.lookup_parent(&Caller::ROOT, directory).await?;
+        if parent.inode == self.root() && root != self.root() {
+            return Err(Refusal::Stale.into());
+        }
+        Ok(parent)
+    }
+}
+
+impl Deref for Subtree {
+    type Target = Mount;
+
+    fn deref(&self) -> &Self::Target {
+        &self.mount
+    }
+}
+
+/// FUSE requires the mounted directory to be inode 1, which is also a valid `InodeId`, so the two numbers are
+/// swapped.
+#[derive(Clone, Copy)]
+pub(super) struct InodeNumbers {
+    root: InodeId,
+}
+
+impl InodeNumbers {
+    pub(super) fn number(self, inode: InodeId) -> INodeNo {
+        INodeNo(self.swap_root(inode.raw()))
+    }
+
+    pub(super) fn inode(self, number: INodeNo) -> Result<InodeId, FsError> {
+        InodeId::from_raw(self.swap_root(number.0)).ok_or(FsError::Refused(Refusal::Stale))
+    }
+
+    /// The number of an entry in a listing of `directory`. The mounted directory is its own parent.
+    pub(super) fn listed(self, directory: INodeNo, entry: &ListEntry) -> INodeNo {
+        if directory == INodeNo::ROOT && entry.name == ".." { directory } else { self.number(entry.inode) }
+    }
+
+    fn swap_root(self, number: u64) -> u64 {
+        let (ours, theirs) = (self.root.raw(), INodeNo::ROOT.0);
+        match number {
+            number if number == ours => theirs,
+            number if number == theirs => ours,
+            number => number,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn any_root_maps_to_inode_one_without_collisions() {
+        let inodes = [InodeId::ROOT, InodeId::from_raw(1).unwrap(), InodeId::from_raw(77).unwrap()];
+        for root in inodes {
+            let numbers = InodeNumbers { root };
+            for inode in inodes {
+                assert_eq!(numbers.inode(numbers.number(inode)), Ok(inode));
+                assert_eq!(numbers.number(inode) == INodeNo::ROOT, inode == root);
+            }
+            assert_eq!(numbers.inode(INodeNo(0)), Err(FsError::Refused(Refusal::Stale)));
+        }
+    }
+}

@@ -1,0 +1,208 @@
+//! Open files, and extents that can be sent to a socket without copying.
+
+use super::{Root, disk_error, fdatasync};
+use crate::pool::ThreadPool;
+use bytes::Bytes;
+use mooseng_core::env::{DiskError, Extent, File, async_trait};
+use rustix::buffer::spare_capacity;
+use rustix::fd::AsFd;
+use rustix::io::ReadWriteFlags;
+use std::fmt;
+use std::io::{self, IoSliceMut};
+use std::os::unix::fs::FileExt;
+use std::sync::Arc;
+
+/// Reads up to this size first try the page cache without blocking, which saves a thread switch.
+pub(crate) const CACHED_READ_BYTES_MAX: usize = 64 << 10;
+/// Larger reads check the file's length before allocating.
+const UNCHECKED_READ_BYTES_MAX: usize = 1 << 20;
+/// Linux caches a large write in one large folio. Each later write or sync of a block then visits all blocks of it.
+const FILLER_BYTES_MAX: usize = 32 << 10;
+
+/// State shared by all handles and extents of an open file. Dropping the last one closes the file.
+pub(super) struct FileInner {
+    pub(super) file: std::fs::File,
+    pub(super) inode: u64,
+    pub(super) path: String,
+    pub(super) root: Arc<Root>,
+    pub(super) pool: ThreadPool,
+}
+
+impl FileInner {
+    fn length(&self) -> Result<u64, DiskError> {
+        Ok(self.file.metadata().map_err(|error| self.disk_error(&error))?.len())
+    }
+
+    fn disk_error(&self, error: &io::Error) -> DiskError {
+        disk_error(&self.path, error)
+    }
+
+    fn read_at(&self, offset: u64, len: usize) -> Result<Bytes, DiskError> {
+        let len = if len <= UNCHECKED_READ_BYTES_MAX {
+            len
+        } else {
+            let available = self.length()?.saturating_sub(offset);
+            len.min(usize::try_from(available).unwrap_or(len))
+        };
+        // The kernel refuses such an offset, but no file reaches it, so there is nothing to read.
+        if len == 0 || i64::try_from(offset.saturating_add(len as u64)).is_err() {
+            return Ok(Bytes::new());
+        }
+        let mut bytes = Vec::with_capacity(len);
+        while bytes.len() < len {
+            let from = offset + bytes.len() as u64;
+            match rustix::io::pread(&self.file, spare_capacity(&mut bytes), from) {
+                Ok(0) => break,
+                Ok(_) | Err(rustix::io::Errno::INTR) => {}
+                Err(error) => return Err(self.disk_error(&error.into())),
+            }
+        }
+        bytes.truncate(len);
+        Ok(Bytes::from(bytes))
+    }
+
+    /// Reads the range if all of it is in the page cache. Never blocks; `None` if the file system lacks
+    /// RWF_NOWAIT.
+    fn read_cached(&self, offset: u64, len: usize) -> Option<Bytes> {
+        // The kernel treats offset -1 as the current file position.
+        let out_of_range = i64::try_from(offset.saturating_add(len as u64)).is_err();
+        if len == 0 || len > CACHED_READ_BYTES_MAX || out_of_range {
+            return None;
+        }
+        let mut bytes = vec![0; len];
+        let mut pieces = [IoSliceMut::new(&mut bytes)];
+        let read = rustix::io::preadv2(&self.file, &mut pieces, offset, ReadWriteFlags::NOWAIT);
+        (read == Ok(len)).then(|| Bytes::from(bytes))
+    }
+
+    fn write_at(&self, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
+        self.file.write_all_at(bytes, offset).map_err(|error| self.disk_error(&error))
+    }
+
+    fn sync(&self) -> Result<(), DiskError> {
+        self.root
+            .failures
+            .guard(self.inode, || fdatasync(&self.file))
+            .map_err(|what| DiskError::Io { path: self.path.clone(), what })
+    }
+}
+
+#[derive(Clone)]
+pub struct RealFile(Arc<FileInner>);
+
+impl RealFile {
+    pub(super) fn new(handle: FileInner) -> Self {
+        Self(Arc::new(handle))
+    }
+
+    async fn run<T: Send + 'static>(
+        &self,
+        job: impl FnOnce(&FileInner) -> Result<T, DiskError> + Send + 'static,
+    ) -> Result<T, DiskError> {
+        let handle = self.0.clone();
+        self.0.pool.run(move || job(&handle)).await
+    }
+}
+
+#[async_trait]
+impl File for RealFile {
+    async fn read_at(&self, offset: u64, len: usize) -> Result<Bytes, DiskError> {
+        match self.0.read_cached(offset, len) {
+            Some(bytes) => Ok(bytes),
+            None => self.run(move |handle| handle.read_at(offset, len)).await,
+        }
+    }
+
+    async fn write_at(&self, offset: u64, bytes: Bytes) -> Result<(), DiskError> {
+        self.run(move |handle| handle.write_at(offset, &bytes)).await
+    }
+
+    async fn write_filler(&self, offset: u64, bytes: Bytes) -> Result<(), DiskError> {
+        self.run(move |handle| {
+            let mut pieces = bytes.chunks(FILLER_BYTES_MAX).zip((0..).step_by(FILLER_BYTES_MAX));
+            pieces.try_for_each(|(piece, start)| handle.write_at(offset + start, piece))
+        })
+        .await
+    }
+
+    async fn write_durably(&self, offset: u64, bytes: Bytes) -> Result<(), DiskError> {
+        self.run(move |handle| {
+            handle.write_at(offset, &bytes)?;
+            handle.sync()
+        })
+        .await
+    }
+
+    async fn sync(&self) -> Result<(), DiskError> {
+        self.run(FileInner::sync).await
+    }
+
+    /// Does not block: an open file's length is in memory.
+    async fn length(&self) -> Result<u64, DiskError> {
+        self.0.length()
+    }
+
+    async fn set_len(&self, len: u64) -> Result<(), DiskError> {
+        self.run(move |handle| handle.file.set_len(len).map_err(|error| handle.disk_error(&error))).await
+    }
+
+    async fn extent(&self, offset: u64, len: u64) -> Result<Arc<dyn Extent>, DiskError> {
+        let length = self.length().await?;
+        match offset.checked_add(len) {
+            Some(end) if end <= length => Ok(Arc::new(RealExtent { handle: self.0.clone(), offset, len })),
+            _ => Err(DiskError::Io {
+                path: self.0.path.clone(),
+                what: format!("{len} bytes at offset {offset} exceed the file length {length}"),
+            }),
+        }
+    }
+}
+
+/// A range of a file. It keeps the file open and its space allocated.
+#[derive(Clone)]
+pub struct RealExtent {
+    handle: Arc<FileInner>,
+    offset: u64,
+    len: u64,
+}
+
+impl RealExtent {
+    /// Reads up to `len` bytes at `offset` within the extent, for streams without `sendfile`.
+    pub async fn read(&self, offset: u64, len: usize) -> Result<Bytes, DiskError> {
+        let len = len.min(usize::try_from(self.len.saturating_sub(offset)).unwrap_or(len));
+        RealFile(self.handle.clone()).read_at(self.offset.saturating_add(offset), len).await
+    }
+
+    /// Reads the whole extent if it is short and in the page cache.
+    pub(crate) fn read_cached(&self) -> Option<Bytes> {
+        self.handle.read_cached(self.offset, usize::try_from(self.len).ok()?)
+    }
+
+    /// Sends the extent, after its first `sent` bytes, to a non-blocking socket. Returns the bytes written.
+    /// Runs off the reactor, because `sendfile` blocks on uncached pages.
+    pub(crate) async fn send_to(
+        &self,
+        socket: impl AsFd + Send + 'static,
+        sent: u64,
+    ) -> rustix::io::Result<usize> {
+        assert!(sent <= self.len, "sent past the end of the extent");
+        let (handle, mut offset, left) = (self.handle.clone(), self.offset + sent, self.len - sent);
+        let count = usize::try_from(left).unwrap_or(usize::MAX);
+        self.handle
+            .pool
+            .run(move || rustix::fs::sendfile(socket, &handle.file, Some(&mut offset), count))
+            .await
+    }
+}
+
+impl Extent for RealExtent {
+    fn len(&self) -> u64 {
+        self.len
+    }
+}
+
+impl fmt::Debug for RealExtent {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}[{}, +{}]", self.handle.path, self.offset, self.len)
+    }
+}

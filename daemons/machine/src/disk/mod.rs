@@ -1,0 +1,319 @@
+//! A `Disk` backed by a directory. Blocking calls run on a dedicated pool, so that a slow disk stalls neither
+//! the reactor nor the compute pool.
+
+mod file;
+mod path;
+
+pub use file::{RealExtent, RealFile};
+
+use super::pool::ThreadPool;
+use crate::StartError;
+use file::FileInner;
+use mooseng_core::env::{self, Disk, DiskError, DiskSpace, OpenMode, async_trait};
+use mooseng_core::random::mix;
+use rustix::fs::{FlockOperation, Mode, OFlags, fdatasync, flock, fstatvfs, fsync};
+use std::collections::BTreeMap;
+use std::fs::{self, File, OpenOptions};
+use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+/// Max concurrent blocking calls.
+const IO_THREADS_MAX: usize = 16;
+const LOCK_POLL: Duration = Duration::from_millis(20);
+/// A random id that the kernel generates at boot.
+const BOOT_ID_PATH: &str = "/proc/sys/kernel/random/boot_id";
+
+#[derive(Clone)]
+pub struct RealDisk {
+    root: Option<Arc<Root>>,
+    pool: ThreadPool,
+}
+
+/// The data directory, locked while in use.
+struct Root {
+    path: PathBuf,
+    directory: File,
+    failures: SyncFailures,
+}
+
+/// Failed syncs, by inode. The kernel reports a write-back error once and marks the unwritten pages clean, so
+/// a later sync would falsely succeed. A new file that reuses an inode number starts without a failure.
+#[derive(Default)]
+struct SyncFailures(Mutex<BTreeMap<u64, String>>);
+
+impl SyncFailures {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, String>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Clears the failure for the inode of a newly created file or directory.
+    fn clear(&self, inode: u64) {
+        self.lock().remove(&inode);
+    }
+
+    /// Runs `sync`, unless an earlier sync of this inode failed.
+    fn guard(&self, inode: u64, sync: impl FnOnce() -> rustix::io::Result<()>) -> Result<(), String> {
+        if let Some(what) = self.lock().get(&inode) {
+            return Err(format!("an earlier sync failed: {what}"));
+        }
+        sync().map_err(|error| {
+            self.lock().insert(inode, error.to_string());
+            format!("sync failed: {error}")
+        })
+    }
+}
+
+impl RealDisk {
+    /// Opens an existing directory, locks it exclusively and makes its name durable. Must be called on a tokio
+    /// runtime.
+    pub fn open(path: &Path) -> Result<Self, StartError> {
+        Self::open_within(path, Duration::ZERO)
+    }
+
+    /// Like [`Self::open`], but blocks for up to `lock_wait` while another process has the lock.
+    pub(super) fn open_within(path: &Path, lock_wait: Duration) -> Result<Self, StartError> {
+        let refuse =
+            |what: String, remedy| StartError::Data { path: path.display().to_string(), what, remedy };
+        let directory = open_directory(path).map_err(|error| match error.kind() {
+            io::ErrorKind::NotFound => refuse("does not exist".to_owned(), "create it, or choose another"),
+            io::ErrorKind::NotADirectory => refuse("is not a directory".to_owned(), "specify a directory"),
+            _ => refuse(error.to_string(), "give this user read and write access"),
+        })?;
+        lock_within(&directory, lock_wait).map_err(|error| match error {
+            rustix::io::Errno::WOULDBLOCK => refuse(
+                "in use by another process".to_owned(),
+                "stop that process, or give each one a directory of its own",
+            ),
+            other => refuse(other.to_string(), "use a file system that supports flock"),
+        })?;
+        sync_ancestors(path).map_err(|error| {
+            refuse(format!("cannot sync the directories above it: {error}"), "check the disk")
+        })?;
+        let root = Root { path: path.to_owned(), directory, failures: SyncFailures::default() };
+        Ok(Self { root: Some(Arc::new(root)), pool: ThreadPool::new(IO_THREADS_MAX) })
+    }
+
+    /// A disk on which every operation fails.
+    pub(super) fn absent() -> Self {
+        Self { root: None, pool: ThreadPool::new(1) }
+    }
+
+    /// Identifies the file system of the data directory; 0 if unknown. Device numbers are unique only under
+    /// one running kernel, so the boot id is mixed in.
+    pub(super) fn file_system(&self) -> u64 {
+        let device =
+            self.root.as_ref().and_then(|root| root.directory.metadata().ok()).map(|stat| stat.dev());
+        let boot_id = fs::read_to_string(BOOT_ID_PATH).ok().and_then(|text| fold_uuid(&text));
+        boot_id.zip(device).map_or(0, |(boot_id, device)| mix(boot_id ^ mix(device)).max(1))
+    }
+
+    /// Runs `job` with the data directory, off the reactor.
+    async fn run<T: Send + 'static>(
+        &self,
+        path: &str,
+        job: impl FnOnce(Arc<Root>, &str) -> Result<T, DiskError> + Send + 'static,
+    ) -> Result<T, DiskError> {
+        let Some(root) = self.root.clone() else {
+            let what = "this process has no data directory".to_owned();
+            return Err(DiskError::Io { path: path.to_owned(), what });
+        };
+        let path = path.to_owned();
+        self.pool.run(move || job(root, &path)).await
+    }
+}
+
+fn lock_within(directory: &File, wait: Duration) -> rustix::io::Result<()> {
+    let started = Instant::now();
+    loop {
+        match flock(directory, FlockOperation::NonBlockingLockExclusive) {
+            Err(rustix::io::Errno::WOULDBLOCK) if started.elapsed() < wait => std::thread::sleep(LOCK_POLL),
+            result => return result,
+        }
+    }
+}
+
+impl Root {
+    /// Validates a relative path and joins it to the data directory.
+    fn full_path(&self, path: &str) -> Result<PathBuf, DiskError> {
+        path::check(path)?;
+        Ok(self.path.join(path))
+    }
+
+    fn full_path_or_root(&self, path: &str) -> Result<PathBuf, DiskError> {
+        if path.is_empty() { Ok(self.path.clone()) } else { self.full_path(path) }
+    }
+
+    fn list(&self, path: &str) -> Result<Vec<String>, DiskError> {
+        let mut names = Vec::new();
+        for entry in fs::read_dir(self.full_path_or_root(path)?).map_err(|error| disk_error(path, &error))? {
+            let name = entry.map_err(|error| disk_error(path, &error))?.file_name();
+            names.push(name.into_string().map_err(|name| DiskError::Io {
+                path: path.to_owned(),
+                what: format!("file name {name:?} is not UTF-8"),
+            })?);
+        }
+        names.sort();
+        Ok(names)
+    }
+
+    fn create_dir(&self, path: &str) -> Result<(), DiskError> {
+        let full_path = self.full_path_or_root(path)?;
+        let created: Vec<&Path> = full_path.ancestors().take_while(|above| !above.exists()).collect();
+        fs::create_dir_all(&full_path).map_err(|error| disk_error(path, &error))?;
+        for directory in created {
+            self.failures.clear(directory.metadata().map_err(|error| disk_error(path, &error))?.ino());
+        }
+        Ok(())
+    }
+
+    fn sync_dir(&self, path: &str) -> Result<(), DiskError> {
+        let directory =
+            open_directory(&self.full_path_or_root(path)?).map_err(|error| disk_error(path, &error))?;
+        let inode = directory.metadata().map_err(|error| disk_error(path, &error))?.ino();
+        self.failures
+            .guard(inode, || fsync(&directory))
+            .map_err(|what| DiskError::Io { path: path.to_owned(), what })
+    }
+}
+
+fn open_directory(path: &Path) -> io::Result<File> {
+    let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
+    Ok(File::from(rustix::fs::open(path, flags, Mode::empty())?))
+}
+
+/// Syncs the directories above `path` on its file system. If `path` is new, a power cut could otherwise remove it
+/// with all its synced files. Skips directories that this user may not read.
+fn sync_ancestors(path: &Path) -> io::Result<()> {
+    let path = path.canonicalize()?;
+    let device = path.metadata()?.dev();
+    for directory in path.ancestors().skip(1).flat_map(open_directory) {
+        if directory.metadata()?.dev() != device {
+            break;
+        }
+        directory.sync_all()?;
+    }
+    Ok(())
+}
+
+/// Folds a UUID like `f399e1c2-18ea-4d8c-828b-470d781ef974` into 64 bits.
+fn fold_uuid(name: &str) -> Option<u64> {
+    let digits: String = name.trim().chars().filter(|letter| *letter != '-').collect();
+    let number = u128::from_str_radix(&digits, 16).ok()?;
+    Some((number >> 64) as u64 ^ number as u64)
+}
+
+fn disk_error(path: &str, error: &io::Error) -> DiskError {
+    let path = path.to_owned();
+    match error.kind() {
+        io::ErrorKind::NotFound => DiskError::NotFound { path },
+        io::ErrorKind::AlreadyExists => DiskError::Exists { path },
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => DiskError::NoSpace { path },
+        _ => DiskError::Io { path, what: error.to_string() },
+    }
+}
+
+#[async_trait]
+impl Disk for RealDisk {
+    async fn open(&self, path: &str, mode: OpenMode) -> Result<Arc<dyn env::File>, DiskError> {
+        let pool = self.pool.clone();
+        let opening = self.run(path, move |root, path| {
+            let full_path = root.full_path(path)?;
+            let mut options = OpenOptions::new();
+            options.read(true).write(true).create_new(mode == OpenMode::New);
+            let file = options.open(full_path).map_err(|error| disk_error(path, &error))?;
+            let inode = file.metadata().map_err(|error| disk_error(path, &error))?.ino();
+            if mode == OpenMode::New {
+                root.failures.clear(inode);
+            }
+            Ok(RealFile::new(FileInner { file, inode, path: path.to_owned(), root, pool }))
+        });
+        Ok(Arc::new(opening.await?))
+    }
+
+    async fn rename(&self, source: &str, target: &str) -> Result<(), DiskError> {
+        let target = target.to_owned();
+        self.run(source, move |root, source| {
+            let (from, to) = (root.full_path(source)?, root.full_path(&target)?);
+            fs::rename(from, to).map_err(|error| disk_error(source, &error))
+        })
+        .await
+    }
+
+    async fn remove(&self, path: &str) -> Result<(), DiskError> {
+        self.run(path, |root, path| {
+            fs::remove_file(root.full_path(path)?).map_err(|error| disk_error(path, &error))
+        })
+        .await
+    }
+
+    async fn create_dir(&self, path: &str) -> Result<(), DiskError> {
+        self.run(path, |root, path| root.create_dir(path)).await
+    }
+
+    async fn list(&self, path: &str) -> Result<Vec<String>, DiskError> {
+        self.run(path, |root, path| root.list(path)).await
+    }
+
+    async fn sync_dir(&self, path: &str) -> Result<(), DiskError> {
+        self.run(path, |root, path| root.sync_dir(path)).await
+    }
+
+    async fn space(&self) -> Result<DiskSpace, DiskError> {
+        self.run("", |root, path| {
+            let stat = fstatvfs(&root.directory).map_err(|error| disk_error(path, &error.into()))?;
+            let bytes = |blocks: u64| blocks.saturating_mul(stat.f_frsize);
+            Ok(DiskSpace { total: bytes(stat.f_blocks), free: bytes(stat.f_bavail) })
+        })
+        .await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{TempDir, runtime};
+    use mooseng_core::env::File as _;
+
+    #[test]
+    fn parses_boot_ids() {
+        assert_eq!(fold_uuid("00000000-0000-0005-0000-000000000003\n"), Some(6));
+        assert_eq!((fold_uuid("\n"), fold_uuid("a kernel")), (None, None));
+    }
+
+    #[test]
+    fn sync_failures_are_sticky() {
+        let failures = SyncFailures::default();
+        assert_eq!(failures.guard(1, || Ok(())), Ok(()));
+        let first = failures.guard(1, || Err(rustix::io::Errno::IO));
+        assert!(first.is_err_and(|what| what.starts_with("sync failed: ")));
+        let second = failures.guard(1, || Ok(()));
+        assert!(second.is_err_and(|what| what.starts_with("an earlier sync failed: ")));
+        assert_eq!(failures.guard(2, || Ok(())), Ok(()), "other files are unaffected");
+    }
+
+    /// Some file systems reuse a deleted file's inode number, others allocate the next one.
+    #[test]
+    fn a_new_file_does_not_inherit_a_failed_sync() {
+        let directory = TempDir::fresh();
+        let inode = |name: &str| fs::metadata(directory.path().join(name)).unwrap().ino();
+        runtime().block_on(async {
+            let disk = RealDisk::open(directory.path()).unwrap();
+            let root = disk.root.clone().unwrap();
+            drop(disk.open("old", OpenMode::New).await.unwrap());
+            let first = inode("old");
+            disk.remove("old").await.unwrap();
+            root.failures.lock().extend((first..first + 100_000).map(|inode| (inode, "once".to_owned())));
+            let file = disk.open("new", OpenMode::New).await.unwrap();
+            assert_eq!(file.sync().await, Ok(()));
+            disk.create_dir("made/within").await.unwrap();
+            assert_eq!(disk.sync_dir("made").await, Ok(()));
+            assert_eq!(disk.sync_dir("made/within").await, Ok(()));
+            root.failures.lock().insert(inode("new"), "once".to_owned());
+            let again = disk.open("new", OpenMode::Existing).await.unwrap();
+            assert!(again.sync().await.is_err(), "reopening does not clear the failure");
+        });
+    }
+}

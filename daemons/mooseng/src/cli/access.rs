@@ -1,0 +1,240 @@
+//! `mooseng access`: grants, lists and revokes exports.
+
+use super::client::{parse_subcommand, run_client, with_subcommands};
+use super::failure::CliError;
+use super::leader::Leader;
+use super::ns::path::NsPath;
+use super::output::{print_line, table};
+use bytes::Bytes;
+use clap::{ArgMatches, Command, Subcommand};
+use mooseng_client::ClientError;
+use mooseng_core::export::{ANONYMOUS_ID, Export, ExportRule, Operation, Operations, Squash};
+use mooseng_machine::RealEnv;
+use mooseng_net::proto::admin::AdminClient;
+use mooseng_net::proto::exports::{
+    self as wire, ExportStatus, ExportsClient, GrantExportRequest, ListExportsRequest, RevokeExportRequest,
+};
+use mooseng_net::proto::hosts::token_grant::Kind;
+use mooseng_net::proto::hosts::{CreateTokenRequest, HostsClient, TokenGrant};
+use serde_json::{Value, json};
+use std::time::Duration;
+
+const TOKEN_HOURS: u64 = 24;
+const REVOKE_PAUSE: Duration = Duration::from_millis(100);
+
+#[derive(Subcommand)]
+enum AccessCommand {
+    /// Export a directory to one client, and print the token with which it mounts
+    Grant {
+        /// A name for the client, such as its host name
+        name: String,
+        /// A directory of the cluster
+        path: NsPath,
+        /// ro (the default) or rw; squash=root (the default), all or none; uid=NUMBER and gid=NUMBER for squashed
+        /// users; deny=OPERATIONS, such as deny=unlink:rmdir
+        options: Vec<String>,
+    },
+    /// List the exports
+    Ls {
+        /// Print JSON, with more details
+        #[arg(long)]
+        json: bool,
+    },
+    /// End an export and its sessions. The client's credential is useless from then on
+    Revoke {
+        /// The name that `access ls` shows
+        name: String,
+    },
+}
+
+pub(super) fn command() -> Command {
+    with_subcommands::<AccessCommand>("access", "Grant or revoke a client's access to a directory")
+}
+
+pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
+    let (settings, subcommand) = parse_subcommand(matches)?;
+    run_client(settings, async |env, settings| {
+        let mut leader = Leader::new(&env, settings);
+        match subcommand {
+            AccessCommand::Grant { name, path, options } => grant(&mut leader, name, &path, &options).await,
+            AccessCommand::Ls { json } => {
+                let mut exports = list(&mut leader).await?;
+                exports.retain(|(_, status)| !status.revoked);
+                if json {
+                    return print_line(format_args!(
+                        "{:#}",
+                        exports.iter().map(export_json).collect::<Value>()
+                    ));
+                }
+                lines(&exports).iter().try_for_each(print_line)
+            }
+            AccessCommand::Revoke { name } => revoke(&mut leader, &name).await,
+        }
+    })
+}
+
+fn exports(admin: &AdminClient) -> ExportsClient {
+    ExportsClient::new(admin.channel().clone())
+}
+
+fn export_of(export: Option<wire::Export>) -> Result<Export, CliError> {
+    let export = export.and_then(|export| export.try_into().ok());
+    Ok(export.ok_or(ClientError::Refused { what: "malformed reply: export".to_owned() })?)
+}
+
+/// Reads options that are separated by spaces or commas.
+fn parse_rule(options: &[String]) -> Result<ExportRule, String> {
+    let mut rule = ExportRule::default();
+    for option in options.iter().flat_map(|options| options.split(',')) {
+        let id = |text: &str| text.parse().map_err(|_| format!("{option}: use a number, such as 1000"));
+        match option.split_once('=') {
+            None if option == "ro" || option == "rw" => rule.writable = option == "rw",
+            Some(("squash", text)) => {
+                let squash = Squash::ALL.into_iter().find(|squash| squash.as_str() == text);
+                rule.squash =
+                    squash.ok_or(format!("{option}: use squash=root, squash=all or squash=none"))?;
+            }
+            Some(("uid", text)) => rule.uid = id(text)?,
+            Some(("gid", text)) => rule.gid = id(text)?,
+            Some(("deny", text)) => {
+                rule.denied = rule.denied.iter().chain(parse_operations(text)?.iter()).collect()
+            }
+            _ => {
+                return Err(format!(
+                    "{option}: unknown option; use ro, rw, squash=, uid=, gid= or deny=A:B (with colons)"
+                ));
+            }
+        }
+    }
+    if rule.squash == Squash::None && (rule.uid, rule.gid) != (ANONYMOUS_ID, ANONYMOUS_ID) {
+        return Err("uid, gid: squash=none replaces no IDs; use squash=root or squash=all".to_owned());
+    }
+    Ok(rule)
+}
+
+/// Reads names that are separated by colons.
+fn parse_operations(text: &str) -> Result<Operations, String> {
+    let parse = |name| {
+        Operation::ALL.into_iter().find(|operation| operation.name() == name).ok_or_else(|| {
+            format!("deny: unknown operation {name:?}; use some of {}", Operations::from_iter(Operation::ALL))
+        })
+    };
+    text.split(':').map(parse).collect()
+}
+
+async fn grant(leader: &mut Leader, name: String, path: &NsPath, options: &[String]) -> Result<(), CliError> {
+    let rule = parse_rule(options).map_err(CliError::Usage)?;
+    let names: Vec<&[u8]> = path.names().iter().map(|name| name.as_bytes()).collect();
+    let path = Bytes::from([b"/", &names.join(&b'/')[..]].concat());
+    let request = GrantExportRequest { name, path, rule: Some(rule.into()) };
+    let reply =
+        leader.call(async |admin, deadline| exports(&admin).grant_export(&request, deadline).await).await?;
+    let export = export_of(reply.export)?;
+    if export.rule != rule {
+        let name = export.name();
+        return Err(CliError::Other(format!(
+            "deny: the leader is too old for it; run `mooseng access revoke {name}`, and upgrade the cluster"
+        )));
+    }
+    let grant = Some(TokenGrant { kind: Some(Kind::Client(export.principal.to_string())) });
+    let request = CreateTokenRequest { grant, uses: 1, lifetime_ms: TOKEN_HOURS * 3_600_000 };
+    let create = async |admin: AdminClient, deadline| {
+        HostsClient::new(admin.channel().clone()).create_token(&request, deadline).await
+    };
+    let token = leader
+        .call(create)
+        .await
+        .map_err(|error| {
+            CliError::Other(format!("{} has the export, but no token: {error}", export.principal))
+        })?
+        .token;
+    print_line(format_args!("on the client, within {TOKEN_HOURS} hours: mooseng mount {token} /mnt"))
+}
+
+async fn list(leader: &mut Leader) -> Result<Vec<(Export, ExportStatus)>, CliError> {
+    let mut all = Vec::<(Export, ExportStatus)>::new();
+    loop {
+        let after = all.last().map(|(last, _)| last.principal.to_string()).unwrap_or_default();
+        let request = ListExportsRequest { after };
+        let page = leader
+            .call(async |admin, deadline| exports(&admin).list_exports(&request, deadline).await)
+            .await?;
+        if page.exports.is_empty() {
+            return Ok(all);
+        }
+        for mut status in page.exports {
+            all.push((export_of(status.export.take())?, status));
+        }
+    }
+}
+
+/// Waits until the sessions have ended. It names the principal, so that a repeated request cannot hit a new grant.
+async fn revoke(leader: &mut Leader, name: &str) -> Result<(), CliError> {
+    let mut all = list(leader).await?;
+    all.retain(|(export, _)| export.name() == name);
+    if all.is_empty() {
+        return Err(CliError::Other(format!("{name} has no export; see `mooseng access ls`")));
+    }
+    for (export, _) in all {
+        let request = RevokeExportRequest { principal: export.principal.to_string() };
+        let revoke =
+            async |admin: AdminClient, deadline| exports(&admin).revoke_export(&request, deadline).await;
+        while leader.call(&revoke).await?.sessions > 0 {
+            tokio::time::sleep(REVOKE_PAUSE).await;
+        }
+    }
+    print_line(format_args!("{name} is revoked, and its sessions have ended"))
+}
+
+fn lines(exports: &[(Export, ExportStatus)]) -> Vec<String> {
+    let rows = exports.iter().map(|(export, status)| {
+        let path = format!(
+            "{}{}",
+            String::from_utf8_lossy(&export.path),
+            if status.removed { " (removed)" } else { "" }
+        );
+        [export.name().to_owned(), export.rule.to_string(), status.sessions.to_string(), path]
+    });
+    table(["NAME", "OPTIONS", "SESSIONS", "PATH"], rows)
+}
+
+fn export_json((export, status): &(Export, ExportStatus)) -> Value {
+    json!({
+        "name": export.name(),
+        "principal": export.principal.to_string(),
+        "path": String::from_utf8_lossy(&export.path),
+        "removed": status.removed,
+        "writable": export.rule.writable,
+        "squash": export.rule.squash.as_str(),
+        "uid": export.rule.uid,
+        "gid": export.rule.gid,
+        "deny": export.rule.denied.iter().map(Operation::name).collect::<Vec<_>>(),
+        "sessions": status.sessions,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn options_are_read_as_they_are_printed() {
+        let parse = |text: &str| parse_rule(&text.split_whitespace().map(str::to_owned).collect::<Vec<_>>());
+        assert_eq!(parse("").unwrap().to_string(), "ro squash=root");
+        assert_eq!(parse("rw,squash=all uid=7 gid=8").unwrap().to_string(), "rw squash=all uid=7 gid=8");
+        let denying = parse("squash=none deny=rmdir:unlink,deny=read").unwrap();
+        assert_eq!(denying.to_string(), "ro squash=none deny=unlink:rmdir:read");
+        for bad in [
+            "deny=",
+            "deny=rm",
+            "deny=unlink,rmdir",
+            "rwx",
+            "squash=some",
+            "uid=anna",
+            "gid=-1",
+            "squash=none uid=7",
+        ] {
+            assert!(parse(bad).is_err(), "{bad}");
+        }
+    }
+}

@@ -1,0 +1,112 @@
+//! `mooseng backup`: writes the metadata to a file, describes or verifies such a file, or releases its data.
+
+mod target;
+
+use super::client::{self, ClientSettings, run_client};
+use super::failure::CliError;
+use super::output::{count, escaped, human_size, print_line};
+use clap::{Arg, ArgAction, ArgGroup, ArgMatches, Command, value_parser};
+use mooseng_core::id::ClusterId;
+use mooseng_core::time::WallTime;
+use mooseng_machine::RealEnv;
+use mooseng_machine::calendar::utc;
+use mooseng_meta_server::backup::{self, BackupError, LeaderClient, file};
+use mooseng_meta_state::{State, check};
+use mooseng_net::proto::backup::ImageInfo;
+use mooseng_net::rpc::{ChannelConfig, Channels};
+use serde_json::json;
+use std::fmt::Display;
+use std::fs::File;
+use std::io::BufReader;
+use std::path::{Path, PathBuf};
+use target::FileTarget;
+
+pub(super) fn command() -> Command {
+    let flag = |name: &'static str, help| Arg::new(name).long(name).action(ArgAction::SetTrue).help(help);
+    let file =
+        Arg::new("file").value_name("FILE").value_parser(value_parser!(PathBuf)).help("The backup file");
+    let command = Command::new("backup")
+        .about("Save the metadata to a file; the cluster keeps the data of those files until the next backup")
+        .arg(file.required_unless_present("release"))
+        .arg(flag("no-hold", "Only save the metadata; the cluster keeps the data of the previous backup"))
+        .arg(flag("info", "Describe an existing backup"))
+        .arg(flag("verify", "Read an existing backup in full, and check it"))
+        .arg(
+            flag("release", "Stop keeping the data of the newest backup")
+                .conflicts_with_all(["file", "json"]),
+        )
+        .arg(flag("json", "Print JSON"))
+        .group(ArgGroup::new("action").args(["no-hold", "info", "verify", "release"]));
+    client::SECTION.flags(command)
+}
+
+pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
+    let Some(path) = matches.get_one::<PathBuf>("file") else {
+        let settings = ClientSettings::read(matches)?;
+        return run_client(settings, async |env, settings| {
+            leader_client(&env, settings).release().await?;
+            print_line("released; a restore of the newest backup may now miss data that files no longer have")
+        });
+    };
+    let print = |outcome, info: &ImageInfo| print_info(path, outcome, info, matches.get_flag("json"));
+    if matches.get_flag("info") {
+        return print("not verified", &file::read_info(open(path)?).map_err(|error| about(path, error))?);
+    }
+    if matches.get_flag("verify") {
+        let (info, state) = read(path)?;
+        let inconsistent =
+            |why| format!("intact, but its metadata are inconsistent ({why}); run `mooseng fsck`");
+        check(&state).map_err(|why| about(path, inconsistent(why)))?;
+        return print("intact", &info);
+    }
+    let (settings, mut target) = (ClientSettings::read(matches)?, FileTarget::create(path)?);
+    run_client(settings, async |env, settings| {
+        let hold = !matches.get_flag("no-hold");
+        print("written", &backup::take(&mut leader_client(&env, settings), &mut target, hold).await?)
+    })
+}
+
+pub(super) fn leader_client(env: &RealEnv, settings: ClientSettings) -> LeaderClient {
+    let channels = Channels::new(env.handle(), ChannelConfig::default());
+    LeaderClient::new(env, channels, settings.servers, settings.timeout)
+}
+
+/// Reads and verifies a backup file.
+pub(super) fn read(path: &Path) -> Result<(ImageInfo, State), BackupError> {
+    file::read(open(path)?).map_err(|error| about(path, error))
+}
+
+fn open(path: &Path) -> Result<BufReader<File>, BackupError> {
+    File::open(path).map(BufReader::new).map_err(|error| about(path, error))
+}
+
+fn about(path: &Path, why: impl Display) -> BackupError {
+    BackupError(format!("{}: {why}", path.display()))
+}
+
+fn print_info(path: &Path, outcome: &str, info: &ImageInfo, as_json: bool) -> Result<(), CliError> {
+    let (cluster, time) = (ClusterId(info.cluster), utc(WallTime(info.time)));
+    if as_json {
+        let json = json!({
+            "cluster": cluster.to_string(),
+            "time": time,
+            "level": info.level,
+            "index": info.index,
+            "generation": info.generation,
+            "inodes": info.inodes,
+            "bytes": info.bytes,
+            "members": info.members,
+            "held": info.held,
+        });
+        return print_line(format_args!("{json:#}"));
+    }
+    let held = if info.held { "held until the next backup" } else { "not held" };
+    print_line(escaped(&format!("{}: {outcome}", path.display())))?;
+    print_line(format_args!("cluster   {cluster}, format level {}", info.level))?;
+    print_line(format_args!("taken     {time}, at log index {}", info.index))?;
+    print_line(format_args!(
+        "contents  {}; {} of data, {held}",
+        count(info.inodes, "inode"),
+        human_size(info.bytes)
+    ))
+}

@@ -1,0 +1,144 @@
+//! `mooseng ca`: replaces the cluster's CA and master key, and shows how far that is. Its words also serve `status`.
+
+use super::client::{ClientSettings, parse_subcommand, run_client, with_subcommands};
+use super::failure::CliError;
+use super::leader::Leader;
+use super::node::hosts::call;
+use super::output::{escaped, print_line};
+use super::{credential, renewal};
+use clap::{ArgMatches, Command, Subcommand};
+use mooseng_core::env::sleep;
+use mooseng_core::identity::Role;
+use mooseng_machine::RealEnv;
+use mooseng_meta_state::hosts::RotationStage;
+use mooseng_net::hosts::to_hex;
+use mooseng_net::proto::hosts::{RotateAuthorityRequest, RotationStatusReply, RotationStatusRequest};
+use mooseng_net::rpc::route::MemberList;
+use serde_json::{Value, json};
+use std::time::Duration;
+
+const INTERVAL: Duration = Duration::from_millis(500);
+/// A running member takes a step within this many intervals. The command names those that take longer.
+const QUIET_INTERVALS: u32 = 30;
+
+#[derive(Subcommand)]
+enum CaCommand {
+    /// Replace the CA, all certificates and the master key, or follow the rotation in progress
+    ///
+    /// Servers and mounts keep working. The leader waits for each of them at each step, and continues if this command
+    /// ends. All unused tokens end, and so do the credentials that no running process uses. Back up the new master
+    /// key afterwards.
+    Rotate {
+        /// Go on without the members that do not follow; they need a new token afterwards
+        #[arg(long)]
+        force: bool,
+    },
+    /// Show the CA, the step of a rotation, and the members that it waits for
+    Status {
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+    },
+}
+
+pub(super) fn command() -> Command {
+    with_subcommands::<CaCommand>("ca", "Replace the cluster's certificate authority")
+}
+
+pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
+    let (settings, subcommand) = parse_subcommand(matches)?;
+    run_client(settings, async |env, settings| match subcommand {
+        CaCommand::Rotate { force } => rotate(&env, settings, force).await,
+        CaCommand::Status { json } => {
+            let status = status(&mut Leader::new(&env, settings)).await?;
+            if json {
+                return print_line(format_args!("{:#}", to_json(&status)));
+            }
+            print_line(format_args!("CA {}", to_hex(&status.fingerprint)))?;
+            print_line(step(&status))?;
+            awaited(&status).into_iter().try_for_each(print_line)
+        }
+    })
+}
+
+async fn status(leader: &mut Leader) -> Result<RotationStatusReply, CliError> {
+    call(leader, async |client, deadline| client.rotation_status(&RotationStatusRequest {}, deadline).await)
+        .await
+}
+
+async fn rotate(env: &RealEnv, settings: ClientSettings, force: bool) -> Result<(), CliError> {
+    // The command's own credential takes part, like that of a mount.
+    let path = credential::of_client(
+        settings.credential.clone(),
+        &settings.servers,
+        &[Role::Operator, Role::Reader],
+    )?;
+    renewal::keep_every(INTERVAL, env, &path, (&settings.servers, &MemberList::default()))?;
+    let leader = &mut Leader::new(env, settings);
+    let request = RotateAuthorityRequest { steps: status(leader).await?.steps, force };
+    call(leader, async |client, deadline| client.rotate_authority(&request, deadline).await).await?;
+    let end = (request.steps + 1).next_multiple_of(RotationStage::ALL.len() as u64);
+    let (mut steps, mut intervals, mut named) = (None, 0, Vec::new());
+    loop {
+        let status = status(leader).await?;
+        if status.steps >= end {
+            print_line(format_args!("the CA is replaced by {}", to_hex(&status.fingerprint)))?;
+            if force {
+                print_line("admit each skipped host again with `mooseng node token --for NODE`")?;
+            }
+            let key = "back up the new master.key of a metadata host now, and take a new backup";
+            return print_line(format_args!("{key}; keep the old key for older backups"));
+        }
+        if steps.replace(status.steps) != Some(status.steps) {
+            print_line(step(&status))?;
+            (intervals, named) = (0, Vec::new());
+        }
+        intervals += 1;
+        for line in awaited(&status).into_iter().filter(|_| intervals > QUIET_INTERVALS) {
+            if !named.contains(&line) {
+                print_line(&line)?;
+                named.push(line);
+            }
+        }
+        sleep(env, INTERVAL).await;
+    }
+}
+
+pub(super) fn step(status: &RotationStatusReply) -> String {
+    let step = match RotationStage::after(status.steps) {
+        RotationStage::Idle => "no rotation is in progress",
+        RotationStage::Announced => "step 1 of 3: the members learn the new CA",
+        RotationStage::Reissuing => "step 2 of 3: the members get new certificates",
+        RotationStage::Dropping => "step 3 of 3: the members drop the old CA",
+    };
+    format!("{step}{}", if status.forced { " (forced)" } else { "" })
+}
+
+pub(super) fn awaited(status: &RotationStatusReply) -> Vec<String> {
+    let lines = status.awaited.iter().map(|member| {
+        let host = if member.host.is_empty() { String::new() } else { format!(" on {}", member.host) };
+        escaped(&format!("waiting for {}{host}, which {}", member.principal, member.reason))
+    });
+    let more = status.awaited_count.saturating_sub(status.awaited.len() as u64);
+    lines.chain((more > 0).then(|| format!("waiting for {more} more"))).collect()
+}
+
+/// From 1 to 3, or 0 if no rotation is in progress.
+pub(super) fn step_number(status: &RotationStatusReply) -> u64 {
+    status.steps % RotationStage::ALL.len() as u64
+}
+
+pub(super) fn to_json(status: &RotationStatusReply) -> Value {
+    let awaited = status.awaited.iter().map(|member| {
+        let host = (!member.host.is_empty()).then_some(&member.host);
+        json!({ "principal": member.principal, "host": host, "reason": member.reason })
+    });
+    json!({
+        "fingerprint": to_hex(&status.fingerprint),
+        "step": step_number(status),
+        "forced": status.forced,
+        "stuck": status.stuck,
+        "awaited": awaited.collect::<Vec<_>>(),
+        "awaited_count": status.awaited_count,
+    })
+}

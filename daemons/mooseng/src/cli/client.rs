@@ -1,0 +1,108 @@
+//! Shared code for the subcommands that act as clients of a cluster.
+
+use super::credential::{self, CREDENTIAL};
+use super::failure::CliError;
+use super::members_file::MEMBERS_FILE;
+use super::{SECTIONS, host, renewal, settings};
+use crate::settings::{RoleSettings, Section, SettingsError, key};
+use clap::{ArgMatches, Command, FromArgMatches, Subcommand};
+use mooseng_core::env::Address;
+use mooseng_core::identity::Role;
+use mooseng_machine::RealEnv;
+use mooseng_net::proto::cluster::ChunkServerLiveness;
+use std::path::PathBuf;
+use std::time::Duration;
+
+pub(super) static SECTION: Section = Section {
+    name: "client",
+    keys: &[
+        key(
+            "servers",
+            "HOST:PORT,…",
+            Some("127.0.0.1:9421,127.0.0.1:9422,127.0.0.1:9423"),
+            "Addresses of the metadata servers",
+        )
+        .with_alias("metadata"),
+        key("timeout", "TIME", Some("10s"), "How long to wait for a reply"),
+        CREDENTIAL,
+        MEMBERS_FILE,
+    ],
+};
+
+const ROLES: [Role; 2] = [Role::Operator, Role::Reader];
+
+#[derive(Clone)]
+pub(super) struct ClientSettings {
+    pub(super) servers: Vec<Address>,
+    pub(super) timeout: Duration,
+    pub(super) credential: Option<PathBuf>,
+}
+
+impl ClientSettings {
+    pub(super) fn read(matches: &ArgMatches) -> Result<Self, CliError> {
+        let settings = with_default_file(settings(&SECTION, matches)?, "servers")?;
+        Ok(Self {
+            servers: credential::servers(&settings, "servers", &ROLES)?,
+            timeout: settings.at_least("timeout", Duration::from_millis(1))?,
+            credential: credential::selected(&settings, "servers", &ROLES)?,
+        })
+    }
+}
+
+/// Adds this computer's settings file, if it has one. Servers that are named explicitly in `key` may be those of
+/// another cluster, so they exclude it.
+pub(super) fn with_default_file(
+    settings: RoleSettings,
+    key: &'static str,
+) -> Result<RoleSettings, SettingsError> {
+    let file = host::default_settings();
+    if settings.file().is_some() || settings.is_explicit(key) || !file.exists() {
+        return Ok(settings);
+    }
+    settings.with_file(Some(&file), &SECTIONS)
+}
+
+/// Builds a client command with the subcommands `V`.
+pub(super) fn with_subcommands<V: Subcommand>(name: &'static str, about: &'static str) -> Command {
+    V::augment_subcommands(SECTION.flags(Command::new(name).about(about))).subcommand_required(true)
+}
+
+/// Parses the client settings and the chosen subcommand.
+pub(super) fn parse_subcommand<V: FromArgMatches>(
+    matches: &ArgMatches,
+) -> Result<(ClientSettings, V), CliError> {
+    let settings = ClientSettings::read(matches)?;
+    let subcommand = V::from_arg_matches(matches).map_err(|error| CliError::Other(error.to_string()))?;
+    Ok((settings, subcommand))
+}
+
+pub(super) fn liveness_name(liveness: ChunkServerLiveness) -> &'static str {
+    match liveness {
+        ChunkServerLiveness::Alive => "alive",
+        ChunkServerLiveness::Silent => "silent",
+        ChunkServerLiveness::Lost => "lost",
+        ChunkServerLiveness::Unspecified => "unknown",
+    }
+}
+
+/// Runs a subcommand in a diskless environment, with a credential that the servers do not refuse.
+pub(super) fn run_client(
+    settings: ClientSettings,
+    subcommand: impl AsyncFnOnce(RealEnv, ClientSettings) -> Result<(), CliError>,
+) -> Result<(), CliError> {
+    let path = credential::of_client(settings.credential.clone(), &settings.servers, &ROLES)?;
+    run_without_credential(async |env| {
+        let stored = credential::adopt(&env, &path)?;
+        credential::check_accepted(&env, &settings.servers).await?;
+        renewal::once(&env, &path, &stored, &settings.servers).await;
+        subcommand(env, settings).await
+    })
+}
+
+pub(super) fn run_without_credential<T>(
+    subcommand: impl AsyncFnOnce(RealEnv) -> Result<T, CliError>,
+) -> Result<T, CliError> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let runtime = runtime.map_err(|error| CliError::Other(format!("cannot start the runtime: {error}")))?;
+    runtime.block_on(async { subcommand(RealEnv::without_disk()?).await })
+}

@@ -1,0 +1,100 @@
+//! `mooseng cluster init`: creates a cluster with a random ID and one voter. No command makes a server a voter of an
+//! existing cluster: with an emptied disk, that voter would have forgotten its votes and acknowledgements.
+
+use crate::cli::client::run_without_credential;
+use crate::cli::failure::CliError;
+use crate::cli::host::{self, HostFiles, HostOptions, HostPlan, TOKEN_LIFETIME, failure_at};
+use crate::cli::output::print_line;
+use crate::cli::process::create_data_dir;
+use clap::{Args, value_parser};
+use mooseng_core::identity::Principal;
+use mooseng_machine::RealEnv;
+use mooseng_meta_server::{CertificateConfig, Founding};
+use mooseng_meta_state::StateConfig;
+use mooseng_meta_state::hosts::NewHost;
+use mooseng_net::hosts::Enrolment;
+use mooseng_storage::JournalConfig;
+use std::fs;
+
+/// Names the directory that an unfinished attempt has written to. No server has used it, so it may be deleted.
+const FOUNDING: &str = "founding";
+
+#[derive(Args)]
+pub(super) struct InitOptions {
+    /// How many hosts may join with the printed token
+    #[arg(long, value_name = "NUMBER", default_value_t = 10, value_parser = value_parser!(u32).range(1..=1_000))]
+    uses: u32,
+    #[command(flatten)]
+    host: HostOptions,
+}
+
+pub(super) fn run(options: &InitOptions) -> Result<(), CliError> {
+    let files = HostFiles::new(options.host.root.as_deref())?;
+    // Mistakes in the flags come first, so that they leave nothing behind.
+    let plan = (!files.is_member()).then(|| options.host.plan(&files, None)).transpose()?;
+    let _lock = files.lock()?;
+    if let Some(plan) = plan.filter(|_| !files.is_member()) {
+        // The end of this runtime releases the data directory for the server.
+        run_without_credential(async |env| found(&env, &files, &plan, options.uses).await)?;
+    }
+    run_without_credential(async |env| {
+        let config = files.load()?;
+        let Some(token) = files.unfinished().filter(|token| !token.is_empty()) else {
+            return Err(config.already_joined(&files));
+        };
+        options.host.check_unchanged(&files, &config)?;
+        files.remove(FOUNDING)?;
+        print_line(format_args!(
+            "cluster {} created; this host runs {}",
+            config.cluster.0,
+            config.servers(" and ")
+        ))?;
+        let key = files.master_key();
+        print_line(format_args!(
+            "back up {} now: without it, the cluster's CA cannot be restored",
+            key.display()
+        ))?;
+        host::start(&env, &files, &config, options.host.wait).await?;
+        print_line(format_args!("on each further host, within 24 hours: mooseng node join {token}"))?;
+        files.finish()
+    })
+}
+
+async fn found(env: &RealEnv, files: &HostFiles, plan: &HostPlan, uses: u32) -> Result<(), CliError> {
+    let (data, name) = (&plan.meta_data, plan.meta_data.display().to_string());
+    let earlier = files.read(FOUNDING);
+    if earlier.is_none() {
+        files.check_unused()?;
+    }
+    if earlier.as_ref() == Some(&name) && data.exists() {
+        // The directory itself may be a mount point.
+        for entry in fs::read_dir(data).map_err(failure_at(data))?.flatten().filter(host::is_content) {
+            let path = entry.path();
+            let removed = if path.is_dir() { fs::remove_dir_all(&path) } else { fs::remove_file(&path) };
+            removed.map_err(failure_at(&path))?;
+        }
+    }
+    plan.check_free(false)?;
+    files.write(FOUNDING, &name)?;
+    create_data_dir(data)?;
+    let mut founding = Founding::new(env, StateConfig::default(), CertificateConfig::default())?;
+    let description =
+        NewHost::try_from(plan.description(0)).map_err(|error| CliError::Usage(error.to_string()))?;
+    let (number, principal) = founding.add_host(&description, Some(plan.meta_address()))?;
+    let mut disks = Vec::new();
+    for disk in &plan.disks {
+        let server = founding.add_disk(number, &disk.name)?;
+        disks.push((server, founding.issue(Principal::chunk(server))?));
+    }
+    let token = founding.add_token(uses, TOKEN_LIFETIME)?;
+    founding.write(RealEnv::start(data)?.handle(), number, JournalConfig::default()).await?;
+    host::sync_ancestors(data)?;
+    let enrolment = Enrolment {
+        cluster: founding.cluster,
+        members: token.servers.clone(),
+        credential: founding.issue(principal)?,
+        host: number,
+        metadata: Some((founding.issue(Principal::meta(number))?, founding.master_key.clone())),
+    };
+    files.install(plan, &enrolment, &disks, &token.to_string())
+}

@@ -1,0 +1,207 @@
+//! Finds and adopts the credential of a command. Without the setting `credential`, it is in /etc/mooseng. A client
+//! asks a running `mooseng up` only if it was given its servers explicitly, or if that directory selects no cluster.
+
+mod command;
+
+pub(super) use command::{command, run};
+
+use super::failure::CliError;
+use super::{members_file, renewal, up};
+use crate::credentials::{self, CredentialError, LocalAuthority};
+use crate::settings::{RoleSettings, SettingKey, SettingsError, key};
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use mooseng_core::env::{Address, Authority, Clock, Conn, Env, Net, NetError, timeout};
+use mooseng_core::identity::{Credential, Principal, Role};
+use mooseng_machine::calendar::utc;
+use mooseng_machine::{LogLevel, RealEnv};
+use mooseng_net::rpc::route::MemberList;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+pub(super) const CREDENTIAL: SettingKey = key(
+    "credential",
+    "FILE",
+    None,
+    "Certificate and key; by default one in /etc/mooseng, or that of `mooseng up`",
+);
+
+pub(super) const HOST_CREDENTIAL: SettingKey = key(
+    "host-credential",
+    "FILE",
+    None,
+    "The credential of this server's host, which the server keeps renewed",
+);
+
+const DIRECTORY: &str = "/etc/mooseng";
+/// Names another directory.
+const DIRECTORY_VARIABLE: &str = "MOOSENG_CREDENTIALS";
+/// How often a server or mount reads its file again.
+const RELOAD_INTERVAL: Duration = Duration::from_secs(60);
+/// A slower server is left to the command itself.
+const CHECK_MAX: Duration = Duration::from_secs(1);
+
+/// The directory with the default credentials.
+pub(super) fn directory() -> PathBuf {
+    std::env::var_os(DIRECTORY_VARIABLE).map_or(DIRECTORY.into(), PathBuf::from)
+}
+
+/// The file that the settings name, if any.
+pub(super) fn configured(settings: &RoleSettings) -> Result<Option<PathBuf>, SettingsError> {
+    Ok(settings.find::<String>(CREDENTIAL.name)?.map(PathBuf::from))
+}
+
+fn default_paths(roles: &[Role]) -> impl Iterator<Item = PathBuf> + Clone {
+    roles.iter().map(|role| directory().join(format!("{}.pem", role.as_str())))
+}
+
+/// The file that selects a client's cluster: the configured one, or else the directory's, unless a flag or variable
+/// sets the servers in `key`. A `mooseng up` at the same addresses may be another cluster, and must not replace it.
+pub(super) fn selected(
+    settings: &RoleSettings,
+    key: &'static str,
+    roles: &[Role],
+) -> Result<Option<PathBuf>, SettingsError> {
+    let configured = configured(settings)?;
+    if configured.is_some() || settings.is_explicit(key) {
+        return Ok(configured);
+    }
+    // A named directory without a credential gives an error.
+    let missing = || std::env::var_os(DIRECTORY_VARIABLE).and(default_paths(roles).next());
+    Ok(default_paths(roles).find(|path| path.exists()).or_else(missing))
+}
+
+/// The file of a client of `servers`. In the directory, it takes the first of `roles` that has one.
+pub(super) fn of_client(
+    selected: Option<PathBuf>,
+    servers: &[Address],
+    roles: &[Role],
+) -> Result<PathBuf, CliError> {
+    let paths = default_paths(roles);
+    // A file that cannot be reached gives its own error.
+    let installed = || paths.clone().find(|path| path.try_exists().unwrap_or(true));
+    selected.or_else(|| up::find_credential(servers)).or_else(installed).ok_or_else(|| {
+        let first = paths.clone().next().unwrap_or_default();
+        let remedy =
+            "does not exist, and no `mooseng up` serves these addresses; start it, or pass --credential";
+        CredentialError::new(&first, remedy).into()
+    })
+}
+
+/// The metadata servers of a client: those of a flag or variable, of the members file, of the settings file, of its
+/// credential, or else the default.
+pub(super) fn servers(
+    settings: &RoleSettings,
+    key: &'static str,
+    roles: &[Role],
+) -> Result<Vec<Address>, CliError> {
+    let configured: Vec<Address> = settings.get(key)?;
+    let saved = members_file::configured(settings)?.and_then(|path| members_file::load(&path));
+    let found = match saved {
+        _ if settings.is_explicit(key) => Vec::new(),
+        Some((_, members)) => members.get(),
+        None if settings.is_default(key) => {
+            let path = of_client(selected(settings, key, roles)?, &configured, roles);
+            path.map(|path| credentials::servers(&path)).unwrap_or_default()
+        }
+        None => Vec::new(),
+    };
+    Ok(if found.is_empty() { configured } else { found })
+}
+
+/// Adopts a file, and returns what it held.
+pub(super) fn adopt(env: &RealEnv, path: &Path) -> Result<Credential, CredentialError> {
+    let credential = credentials::load(path)?;
+    env.net().adopt(&credential).map_err(|error| CredentialError::damaged(path, error))?;
+    Ok(credential)
+}
+
+/// Adopts a server's credential, which must be that of `principal`, follows its file, and keeps it renewed
+/// through these metadata servers.
+pub(super) fn adopt_for_server(
+    env: &RealEnv,
+    settings: &RoleSettings,
+    principal: &Principal,
+    (servers, members): (&[Address], &MemberList),
+) -> Result<(), CliError> {
+    let path =
+        configured(settings)?.unwrap_or_else(|| directory().join(LocalAuthority::file_name(principal)));
+    adopt_and_follow(env, &path)?;
+    renewal::keep(env, &path, servers, members)?;
+    if let Some(host) = settings.find::<String>(HOST_CREDENTIAL.name)? {
+        // The server itself does not need it.
+        renewal::keep(env, Path::new(&host), servers, members).unwrap_or_else(mooseng_machine::stderr::log);
+    }
+    match env.net().identity() {
+        Some(own) if own.principal != *principal => {
+            let problem =
+                format!("belongs to {}, not to {principal}; give each server its own", own.principal);
+            Err(CredentialError::new(&path, problem).into())
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Adopts a file now, and again whenever it holds a new credential of the same principal.
+pub(super) fn adopt_and_follow(env: &RealEnv, path: &Path) -> Result<(), CredentialError> {
+    adopt(env, path).map(|adopted| follow(env, path, adopted))
+}
+
+/// Adopts each later credential of the same principal in the file, and warns while the clock is outside its validity.
+pub(super) fn follow(env: &RealEnv, path: &Path, mut adopted: Credential) {
+    // A background mount leaves its working directory.
+    let (env, path) = (env.clone(), std::path::absolute(path).unwrap_or(path.to_owned()));
+    tokio::spawn(async move {
+        let mut last_warning = None;
+        loop {
+            let warning = clock_warning(&env);
+            if let Some(line) = warning.as_ref().filter(|_| warning != last_warning) {
+                env.log(LogLevel::Warning, CredentialError::new(&path, line));
+            }
+            last_warning = warning;
+            tokio::time::sleep(RELOAD_INTERVAL).await;
+            let file = path.clone();
+            let Ok(Ok(found)) = tokio::task::spawn_blocking(move || credentials::load(&file)).await else {
+                continue;
+            };
+            if found != adopted && is_same_principal(&env, &found) && env.net().adopt(&found).is_ok() {
+                env.log(LogLevel::Info, CredentialError::new(&path, "has changed; new connections use it"));
+                adopted = found;
+            }
+        }
+    });
+}
+
+fn is_same_principal(env: &RealEnv, credential: &Credential) -> bool {
+    let claims = env.authority().read(&credential.certificate).ok();
+    claims.map(|claims| claims.principal) == env.net().identity().map(|own| own.principal)
+}
+
+fn clock_warning(env: &RealEnv) -> Option<String> {
+    let validity = env.net().identity()?.validity;
+    let (from, to) = (utc(validity.not_before), utc(validity.not_after));
+    (!validity.contains(env.clock().wall())).then(|| {
+        format!("is valid from {from} to {to}, but not now; peers are judged as of {from}; correct the clock, or renew it")
+    })
+}
+
+/// Fails if a certificate prevents the connection to some of the servers, and none accepts it. Retries would not help.
+pub(super) async fn check_accepted(env: &RealEnv, servers: &[Address]) -> Result<(), CliError> {
+    let connect =
+        |address| async move { (address, timeout(env, CHECK_MAX, env.net().connect(address)).await) };
+    let (mut attempts, mut refusal) = (servers.iter().map(connect).collect::<FuturesUnordered<_>>(), None);
+    while let Some((address, attempt)) = attempts.next().await {
+        refusal = match attempt {
+            Ok(Ok(conn)) if conn.who().is_some_and(|server| server.principal.role() == Role::Meta) => {
+                return Ok(());
+            }
+            Ok(Ok(_)) => {
+                Some(format!("{address}: not a metadata server; specify the metadata servers' addresses"))
+            }
+            Ok(Err(error @ NetError::Untrusted { .. })) => Some(format!("credential: {error}")),
+            Ok(Err(_)) => refusal,
+            Err(_) => return Ok(()),
+        };
+    }
+    refusal.map_or(Ok(()), |line| Err(CliError::Other(line)))
+}

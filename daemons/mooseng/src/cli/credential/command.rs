@@ -1,0 +1,114 @@
+//! `mooseng credential`: gives further operators and readers their credentials, and revokes them.
+
+use super::directory;
+use crate::cli::client::{parse_subcommand, run_client, run_without_credential, with_subcommands};
+use crate::cli::failure::CliError;
+use crate::cli::leader::Leader;
+use crate::cli::node::hosts::{call, invitation, parse_lifetime};
+use crate::cli::output::print_line;
+use crate::cli::redeem::{parse_token, redeem};
+use crate::credentials::LocalAuthority;
+use clap::{ArgMatches, Command, Subcommand, ValueHint};
+use mooseng_core::env::Authority;
+use mooseng_core::identity::Principal;
+use mooseng_machine::X509;
+use mooseng_meta_state::hosts::Grant;
+use mooseng_net::hosts::{Enrolment, LeaderError};
+use mooseng_net::proto::hosts::{RevokeIdentityRequest, revoke_identity_request};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+#[derive(Subcommand)]
+enum CredentialCommand {
+    /// Create a token for an operator or a reader
+    Token {
+        /// Such as operator/anna or reader/grafana
+        #[arg(value_parser = parse_person)]
+        principal: Principal,
+        /// For how long the token is valid
+        #[arg(long, value_name = "TIME", default_value = "24h", value_parser = parse_lifetime)]
+        lifetime: Duration,
+    },
+    /// Exchange a token for a credential file
+    Fetch {
+        /// From `credential token`; `-` reads it from standard input
+        token: String,
+        /// The new file [default: operator.pem or reader.pem in /etc/mooseng]
+        #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
+        out: Option<PathBuf>,
+    },
+    /// Make all servers refuse an operator or a reader, for good
+    Revoke {
+        /// Such as operator/anna. After a restore, also a host or server that `node ls` lacks, such as meta/8
+        #[arg(value_parser = parse_revocable)]
+        principal: Principal,
+        /// Accept a name for which the cluster has recorded no token, such as one from an outside CA
+        #[arg(long)]
+        force: bool,
+    },
+}
+
+fn parse_revocable(text: &str) -> Result<Principal, String> {
+    let server = text.parse::<Principal>().ok().filter(|principal| principal.role().is_server());
+    server.map_or_else(|| parse_person(text), Ok)
+}
+
+fn parse_person(text: &str) -> Result<Principal, String> {
+    match text.split_once('/') {
+        Some(("operator" | "reader", _)) => text.parse().map_err(|error| format!("{error}")),
+        _ => Err("use operator/NAME or reader/NAME".to_owned()),
+    }
+}
+
+pub(in crate::cli) fn command() -> Command {
+    with_subcommands::<CredentialCommand>("credential", "Admit further operators and readers, or revoke them")
+}
+
+pub(in crate::cli) fn run(matches: &ArgMatches) -> Result<(), CliError> {
+    let (settings, subcommand) = parse_subcommand(matches)?;
+    match subcommand {
+        CredentialCommand::Fetch { token, out } => fetch(&token, out, settings.timeout),
+        CredentialCommand::Token { principal, lifetime } => run_client(settings, async |env, settings| {
+            let (leader, grant) = (&mut Leader::new(&env, settings), Grant::Client(principal.clone()));
+            let words = invitation(leader, &grant, (1, lifetime), "mooseng credential fetch").await?;
+            print_line(format_args!("on the computer of {principal}, {words}"))
+        }),
+        CredentialCommand::Revoke { principal, force } => run_client(settings, async |env, settings| {
+            let subject = Some(revoke_identity_request::Subject::Principal(principal.to_string()));
+            let (leader, request) =
+                (&mut Leader::new(&env, settings), RevokeIdentityRequest { subject, force });
+            call(leader, async |client, deadline| client.revoke_identity(&request, deadline).await).await?;
+            print_line(format_args!("{principal} is no longer admitted"))
+        }),
+    }
+}
+
+fn fetch(token: &str, out: Option<PathBuf>, timeout: Duration) -> Result<(), CliError> {
+    let token = parse_token(token)?;
+    let unused = |path: PathBuf| match path.exists() {
+        true => Err(CliError::Other(format!(
+            "{}: exists; move it away, or name another file with --out",
+            path.display()
+        ))),
+        false => Ok(path),
+    };
+    let out = out.map(unused).transpose()?;
+    let parent =
+        out.as_deref().and_then(Path::parent).map_or_else(directory, |parent| Path::new(".").join(parent));
+    let principal = |enrolment: &Enrolment| {
+        X509.read(&enrolment.credential.certificate).map(|claims| claims.principal).map_err(LeaderError::from)
+    };
+    let target = |enrolment: &Enrolment| match out {
+        Some(path) => Ok(path),
+        None => unused(directory().join(LocalAuthority::file_name(&principal(enrolment)?))),
+    };
+    run_without_credential(async |env| {
+        let (enrolment, path, redemption) = redeem(&env, (&token, None), &parent, target, timeout).await?;
+        redemption.finish();
+        print_line(format_args!(
+            "the credential of {} is saved in {}",
+            principal(&enrolment)?,
+            path.display()
+        ))
+    })
+}

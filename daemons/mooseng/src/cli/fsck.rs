@@ -1,0 +1,96 @@
+//! `mooseng fsck`: checks a running cluster, and prints the findings with their remedies.
+
+use super::backup::leader_client;
+use super::client::{self, ClientSettings, run_client};
+use super::failure::CliError;
+use super::output::{count, escaped, print_line};
+use clap::{Arg, ArgAction, ArgMatches, Command};
+use mooseng_core::time::WallTime;
+use mooseng_machine::calendar::utc;
+use mooseng_meta_server::fsck::{self, Finding, FindingKind, FsckReport};
+use serde_json::{Map, Value, json};
+
+pub(super) const NAME: &str = "fsck";
+
+pub(super) fn command() -> Command {
+    let flag = |name: &'static str, help| Arg::new(name).long(name).action(ArgAction::SetTrue).help(help);
+    let command = Command::new(NAME)
+        .about("Check the tree, the link counts and the data of a running cluster")
+        .after_help("Exit codes: 0 CLEAN, 1 WARNING, 2 ERROR, 3 the check itself failed")
+        .arg(flag("verify", "Also have the chunk servers read all data and compare their checksums"))
+        .arg(flag("json", "Print JSON"));
+    client::SECTION.flags(command)
+}
+
+pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
+    let settings = ClientSettings::read(matches)?;
+    run_client(settings, async |env, settings| {
+        let report = fsck::run(&mut leader_client(&env, settings), matches.get_flag("verify")).await?;
+        match matches.get_flag("json") {
+            true => print_line(format_args!("{:#}", to_json(&report)))?,
+            false => lines(&report).iter().try_for_each(print_line)?,
+        }
+        match verdict(&report) {
+            (_, 0) => Ok(()),
+            (_, exit_code) => Err(CliError::Reported { exit_code }),
+        }
+    })
+}
+
+/// The first word of the output, and the exit code.
+fn verdict(report: &FsckReport) -> (&'static str, u8) {
+    match report.findings.counts.keys().next() {
+        None => ("CLEAN", 0),
+        Some(worst) if worst.is_error() => ("ERROR", 2),
+        Some(_) => ("WARNING", 1),
+    }
+}
+
+fn lines(report: &FsckReport) -> Vec<String> {
+    let FsckReport { info, slices, parts, findings, .. } = report;
+    let checked = [count(info.inodes, "inode"), count(*slices, "slice"), count(*parts, "intact part")];
+    let mut lines =
+        vec![verdict(report).0.to_owned(), format!("{} at log index {}", checked.join(", "), info.index)];
+    for (kind, total) in &findings.counts {
+        let listed: Vec<_> = findings.listed.iter().filter(|finding| finding.kind == *kind).collect();
+        lines
+            .extend(listed.iter().map(|finding| escaped(&format!("{}: {}", kind.name(), describe(finding)))));
+        if *total > listed.len() as u64 {
+            lines.push(format!("{}: and {} more", kind.name(), total - listed.len() as u64));
+        }
+        lines.push(format!("  remedy: {}", kind.remedy()));
+    }
+    lines
+}
+
+fn describe(Finding { inode, path, text, .. }: &Finding) -> String {
+    match (path, inode) {
+        (Some(path), _) => format!("{}: {text}", String::from_utf8_lossy(path)),
+        (None, Some(inode)) => format!("inode {} without a path: {text}", inode.raw()),
+        (None, None) => text.clone(),
+    }
+}
+
+fn to_json(report: &FsckReport) -> Value {
+    let findings = report.findings.listed.iter().map(|finding| {
+        json!({
+            "level": if finding.kind.is_error() { "ERROR" } else { "WARNING" },
+            "kind": finding.kind.name(),
+            "path": finding.path.as_deref().map(String::from_utf8_lossy),
+            "inode": finding.inode.map(|inode| inode.raw()),
+            "text": finding.text,
+            "remedy": finding.kind.remedy(),
+        })
+    });
+    let total = |(kind, count): (&FindingKind, &u64)| (kind.name().to_owned(), Value::from(*count));
+    json!({
+        "result": verdict(report).0,
+        "time": utc(WallTime(report.info.time)),
+        "index": report.info.index,
+        "inodes": report.info.inodes,
+        "slices": report.slices,
+        "intact_parts": report.parts,
+        "counts": report.findings.counts.iter().map(total).collect::<Map<_, _>>(),
+        "findings": findings.collect::<Vec<_>>(),
+    })
+}

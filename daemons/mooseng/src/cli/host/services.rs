@@ -1,0 +1,130 @@
+//! Starts a host's servers through systemd, and waits until they serve.
+
+use super::{HostConfig, HostFiles};
+use crate::cli::client::ClientSettings;
+use crate::cli::failure::CliError;
+use crate::cli::leader::Leader;
+use crate::cli::node::hosts::leader_health;
+use crate::cli::output::print_line;
+use crate::cli::{credential, members_file};
+use mooseng_core::env::{Clock, Env, sleep};
+use mooseng_machine::RealEnv;
+use mooseng_net::proto::admin::HealthReply;
+use mooseng_net::proto::cluster::ChunkServerLiveness;
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
+
+const WAIT_MAX: Duration = Duration::from_secs(120);
+const CALL_TIMEOUT: Duration = Duration::from_secs(10);
+const PAUSE: Duration = Duration::from_millis(200);
+
+/// The route to the leader, under the host's own credential.
+pub(in crate::cli) fn leader(
+    env: &RealEnv,
+    files: &HostFiles,
+    config: &HostConfig,
+) -> Result<Leader, CliError> {
+    credential::adopt(env, &files.host_credential(config.has_metadata))?;
+    let mut servers =
+        members_file::load(&files.members_file()).map(|(_, saved)| saved.get()).unwrap_or_default();
+    let configured: Vec<_> =
+        config.members.iter().filter(|member| !servers.contains(member)).cloned().collect();
+    servers.extend(configured);
+    Ok(Leader::new(env, ClientSettings { servers, timeout: CALL_TIMEOUT, credential: None }))
+}
+
+pub(in crate::cli) fn uses_systemd(files: &HostFiles) -> bool {
+    files.is_installed && Path::new("/run/systemd/system").exists()
+}
+
+fn systemctl(arguments: &[&str], config: &HostConfig, with_metadata: bool) -> Result<(), CliError> {
+    let chunks = config.disks.iter().map(|(disk, _)| format!("mooseng-chunk@{}", disk.name));
+    let units: Vec<_> = with_metadata.then(|| "mooseng-meta".to_owned()).into_iter().chain(chunks).collect();
+    if units.is_empty() {
+        return Ok(());
+    }
+    let why = match Command::new("systemctl").args(arguments).args(&units).output() {
+        Ok(output) if output.status.success() => return Ok(()),
+        Ok(output) => String::from_utf8_lossy(&output.stderr).lines().last().unwrap_or_default().to_owned(),
+        Err(error) => error.to_string(),
+    };
+    let command = format!("systemctl {} {}", arguments.join(" "), units.join(" "));
+    Err(CliError::Other(format!("`{command}` failed ({why}); correct that, and repeat this command")))
+}
+
+/// Makes running servers use new credentials now, instead of within a minute.
+pub(in crate::cli) fn restart(files: &HostFiles, config: &HostConfig) -> Result<(), CliError> {
+    if uses_systemd(files) {
+        return systemctl(&["try-restart"], config, config.has_metadata);
+    }
+    mooseng_machine::stderr::log(format_args!("if this host's servers are running, restart them"));
+    Ok(())
+}
+
+/// Like [`start`], for the chunk servers alone.
+pub(in crate::cli) async fn start_disks(
+    env: &RealEnv,
+    files: &HostFiles,
+    config: &HostConfig,
+    waits: bool,
+) -> Result<(), CliError> {
+    start_servers(env, files, (config, false), waits).await.map(drop)
+}
+
+/// Starts the servers, or prints their commands. Returns whether it has waited for them.
+pub(in crate::cli) async fn start(
+    env: &RealEnv,
+    files: &HostFiles,
+    config: &HostConfig,
+    waits: bool,
+) -> Result<bool, CliError> {
+    start_servers(env, files, (config, config.has_metadata), waits).await
+}
+
+async fn start_servers(
+    env: &RealEnv,
+    files: &HostFiles,
+    (config, with_metadata): (&HostConfig, bool),
+    waits: bool,
+) -> Result<bool, CliError> {
+    if uses_systemd(files) {
+        systemctl(&["enable", "--now"], config, with_metadata)?;
+    } else {
+        print_line("systemd does not run these servers; start each of them:")?;
+        let meta = with_metadata.then(|| ("meta", files.node_settings()));
+        let chunks = config.disks.iter().map(|(disk, _)| ("chunk", files.disk_settings(&disk.name)));
+        for (role, path) in meta.into_iter().chain(chunks) {
+            print_line(format_args!("  mooseng {role} --config {}", path.display()))?;
+        }
+        if !waits {
+            return Ok(false);
+        }
+    }
+    let (mut leader, end) = (leader(env, files, config)?, env.clock().now() + WAIT_MAX);
+    loop {
+        let missing = leader_health(&mut leader).await.map(|health| find_missing(config, &health));
+        let Some(why) = missing.unwrap_or_else(|error| Some(error.to_string())) else { return Ok(true) };
+        if env.clock().now() >= end {
+            return Err(CliError::Other(format!(
+                "{why}; read the servers' logs (`journalctl -u 'mooseng-*'`), and repeat this command"
+            )));
+        }
+        sleep(env, PAUSE).await;
+    }
+}
+
+/// The first server of the host that the leader does not hear.
+fn find_missing(config: &HostConfig, health: &HealthReply) -> Option<String> {
+    let has_replica =
+        health.members.iter().any(|member| member.server == config.number.0 && member.silent_ms == 0);
+    if config.has_metadata && !has_replica {
+        return Some(format!("metadata server {} has not joined the others", config.number.0));
+    }
+    let chunks = || health.report.iter().flat_map(|report| &report.chunk_servers);
+    let is_alive = |server: u64| {
+        chunks().any(|chunk| chunk.server == server && chunk.liveness() == ChunkServerLiveness::Alive)
+    };
+    let (_, missing) = config.disks.iter().find(|(_, server)| !is_alive(server.0))?;
+    Some(format!("chunk server {} has not registered", missing.0))
+}

@@ -1,0 +1,229 @@
+//! `mooseng meta` runs a metadata server.
+
+mod changes;
+mod health;
+
+use super::credential::{self, CREDENTIAL, HOST_CREDENTIAL};
+use super::failure::CliError;
+use super::host::{load_master_key, save_master_key};
+use super::members_file::{self, MEMBERS_FILE};
+use super::process::{
+    exit_with_parent, host_name, listen, parent_argument, raise_open_files_limit, run_until_signal,
+};
+use super::reload::{self, LOG_LEVEL, Reloader};
+use super::restart::run_server;
+use super::settings;
+use crate::settings::{ByteSize, RoleSettings, SWITCH, Section, SettingKey, SettingsError, key};
+use clap::{ArgMatches, Command};
+use mooseng_api::{grpc, http};
+use mooseng_core::env::{Address, Env};
+use mooseng_core::id::{GroupId, ReplicaId};
+use mooseng_core::identity::Principal;
+use mooseng_core::random::Rng;
+use mooseng_machine::{RealEnv, stderr};
+use mooseng_meta_maintenance::registry::RegistryConfig;
+use mooseng_meta_server::{
+    self as server, MasterKeyStore, MetaServerConfig, Reachability, is_wildcard, reachability,
+};
+use mooseng_storage::JournalConfig;
+use rustix::process::Signal;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+pub(super) static SECTION: Section = Section {
+    name: "meta",
+    keys: &[
+        key("data", "DIRECTORY", None, "Data directory; must not be shared with another server"),
+        key("server", "NUMBER", None, "Server ID, unique within the cluster"),
+        key("listen", "HOST:PORT", None, "Address to listen on"),
+        key("advertise", "HOST:PORT", None, "Address at which others reach this server; by default `listen`"),
+        key(
+            "join",
+            "HOST:PORT,…",
+            None,
+            "Servers to join through if this server is new or has lost its replica",
+        ),
+        key("rejoin", SWITCH, Some("true"), "Rejoin automatically as a new replica if the replica is lost"),
+        key("http", "HOST:PORT", None, "Serve /health, /ready and /metrics at this address"),
+        key("grpc", "HOST:PORT", None, "Serve gRPC, with health checks and reflection, at this address"),
+        key("session-lifetime", "TIME", Some("60s"), "Expire a session after this long without contact"),
+        key(
+            "snapshot-every",
+            "NUMBER",
+            Some("10000"),
+            "Log entries between snapshots; more if the state is large",
+        ),
+        key(
+            "inline-budget",
+            "SIZE",
+            Some("64MiB"),
+            "Max size of small writes held inline until chunk servers store them; 0 disables inline writes",
+        ),
+        key("journal-segment", "SIZE", Some("64MiB"), "Size of the preallocated journal segments"),
+        LOST_AFTER,
+        REMOTE_DIRECTORIES,
+        key(
+            "dead-replicas",
+            "NUMBER,…",
+            None,
+            "Replica IDs of lost voters that need not confirm a damaged journal tail; may lose its changes",
+        ),
+        key("cluster", "NUMBER", None, "ID of the cluster that this server must belong to"),
+        key("master-key", "FILE", None, "The key that protects the cluster's CA"),
+        HOST,
+        CREDENTIAL,
+        HOST_CREDENTIAL,
+        MEMBERS_FILE,
+        LOG_LEVEL,
+    ],
+};
+
+/// Also accepted by `mooseng up`, which passes it to the metadata servers.
+pub(super) const LOST_AFTER: SettingKey = key(
+    "lost-after",
+    "TIME",
+    Some("60s"),
+    "After this long without a heartbeat, rebuild a chunk server's parts, or let a new voter replace an old one",
+);
+
+/// Also accepted by `mooseng up`.
+pub(super) const REMOTE_DIRECTORIES: SettingKey = key(
+    "remote-directories",
+    "NUMBER",
+    None,
+    "For tests of several groups: put this percentage of new directories in another group than their parent",
+);
+
+/// The group that a cluster begins with.
+pub(super) const FIRST_GROUP: GroupId = GroupId(1);
+
+/// Also a key of chunk servers.
+pub(super) const HOST: SettingKey =
+    key("host", "NAME", None, "Name of this server's host; by default that of the computer");
+
+pub(super) fn command() -> Command {
+    SECTION
+        .flags(Command::new("meta").about("Run a metadata server").arg(parent_argument()))
+        .after_help(reload::HELP)
+}
+
+pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
+    let settings = settings(&SECTION, matches)?;
+    let data: PathBuf = settings.get("data")?;
+    let mut config = server_config(&settings)?;
+    if let Some(path) = settings.find::<String>("master-key")?.map(PathBuf::from) {
+        config.master_key = Some(load_master_key(&path)?);
+        // `mooseng up` has no host credentials. It issues its own, from a copy of the CA that no rotation reaches.
+        config.master_key_store =
+            settings.find::<String>(HOST_CREDENTIAL.name)?.map(|_| master_key_store(path));
+    }
+    let (saved, configured) = (members_file::configured(&settings)?, config.join.clone().unwrap_or_default());
+    if let Some((_, members)) = saved.as_deref().and_then(members_file::load) {
+        config.join.get_or_insert_default().extend(members.get());
+        config.members = members;
+    }
+    exit_with_parent(matches, Signal::KILL)?;
+    raise_open_files_limit();
+    config.process.host = settings.find(HOST.name)?.unwrap_or_else(host_name);
+    config.process.levels = super::upgrade::own_levels();
+    run_server(config.process.restart.clone(), async {
+        let reloader = Reloader::new(&settings, |settings| server_config(settings).map(drop))?;
+        let env = RealEnv::start(&data)?;
+        env.halt_on_removal(&data, &["identity", "journal"]);
+        reloader.start(&env);
+        config.groups = server::stored_groups(&env).await?;
+        let servers = (&[config.address.clone()][..], &config.members);
+        credential::adopt_for_server(&env, &settings, &Principal::meta(config.server), servers)?;
+        if let Some(path) = saved {
+            tokio::spawn(members_file::keep(path, config.cluster, config.members.clone(), configured));
+        }
+        // The seed only staggers elections; correctness does not depend on it.
+        config.driver.group.seed = env.rng("elections", 0).word();
+        let role = Arc::new(health::MetaRole::new(&env, &config.address));
+        tokio::spawn(role.clone().log_changes());
+        let revoked = config.revoked.get_or_insert_default().clone();
+        if let Some(listener) = listen(&settings, "http").await? {
+            tokio::spawn(http::serve(listener, env.clone(), role.clone(), revoked.clone()));
+        }
+        if let Some(listener) = listen(&settings, "grpc").await? {
+            tokio::spawn(grpc::serve(listener, config.address.clone(), env.clone(), role, revoked));
+        }
+        stderr::log(format_args!(
+            "{} starts at {}, data directory {}",
+            config.server,
+            config.address,
+            data.display()
+        ));
+        run_until_signal(server::run(env.handle(), config)).await
+    })
+}
+
+fn master_key_store(path: PathBuf) -> MasterKeyStore {
+    MasterKeyStore::new(move |key| {
+        let path = path.clone();
+        let save = move || {
+            save_master_key(&path, &key).map_err(|error| error.to_string())?;
+            stderr::log(format_args!("{}: has a new master key; back it up", path.display()));
+            Ok(())
+        };
+        async move { tokio::task::spawn_blocking(save).await.map_err(|error| error.to_string())? }
+    })
+}
+
+/// Also checks the keys that the server itself does not use.
+pub(super) fn server_config(settings: &RoleSettings) -> Result<MetaServerConfig, CliError> {
+    let mut config = MetaServerConfig::new(settings.get("server")?, settings.get("listen")?);
+    config.advertise = settings.find("advertise")?;
+    if let Some(advertise) = &config.advertise
+        && (is_wildcard(advertise) || reachability(&config.address, advertise) == Reachability::Never)
+    {
+        let why = format!("does not lead to {}", config.address);
+        let remedy = "the address at which others reach this server";
+        return Err(settings.invalid("advertise", &why, remedy).into());
+    }
+    config.advertise =
+        config.advertise.take().or(Some(config.address.clone()).filter(|own| !is_wildcard(own)));
+    config.cluster = settings.find("cluster")?;
+    config.join = settings.find("join")?;
+    config.rejoin = settings.get("rejoin")?;
+    config.files.session_lifetime = settings.at_least("session-lifetime", Duration::from_secs(1))?;
+    config.driver.snapshot_every_entries = settings.at_least("snapshot-every", 1)?;
+    ByteSize(config.files.inline_bytes_max) = settings.get("inline-budget")?;
+    config.files.remote_directories_percent = remote_directories(settings)?;
+    let dead: Vec<u64> = settings.find("dead-replicas")?.unwrap_or_default();
+    config.driver.dead_replicas = dead.into_iter().map(ReplicaId).collect();
+    config.journal = journal_config(settings)?;
+    config.registry.lost_after = lost_after(settings)?;
+    config.driver.voter_dead_after = config.registry.lost_after;
+    settings.get::<PathBuf>("data")?;
+    for key in ["http", "grpc"] {
+        settings.find::<Address>(key)?;
+    }
+    reload::log_level(settings)?;
+    Ok(config)
+}
+
+/// Reads `lost-after`. It must be at least `silent_after`: a server is marked silent before it is lost.
+pub(super) fn lost_after(settings: &RoleSettings) -> Result<Duration, SettingsError> {
+    settings.at_least(LOST_AFTER.name, RegistryConfig::default().silent_after)
+}
+
+pub(super) fn remote_directories(settings: &RoleSettings) -> Result<Option<u8>, SettingsError> {
+    match settings.find::<u64>(REMOTE_DIRECTORIES.name)? {
+        Some(101..) => Err(settings.invalid(REMOTE_DIRECTORIES.name, "is not a percentage", "0 to 100")),
+        percent => Ok(percent.map(|percent| percent as u8)),
+    }
+}
+
+pub(super) fn journal_config(settings: &RoleSettings) -> Result<JournalConfig, CliError> {
+    let mut config = JournalConfig::default();
+    let ByteSize(bytes) = settings.get("journal-segment")?;
+    let sector = u64::from(config.sector_bytes);
+    if !bytes.is_multiple_of(sector) || !((1 << 20)..=(1 << 30)).contains(&bytes) {
+        let form = format!("a multiple of {sector} from 1MiB to 1GiB");
+        return Err(settings.invalid("journal-segment", "is not supported", &form).into());
+    }
+    config.segment_bytes = bytes;
+    Ok(config)
+}

@@ -1,0 +1,199 @@
+//! The command line. Each subcommand reads its settings, runs and prints its result. An error is one line on
+//! standard error. Exit codes: 0 success, 1 failure, 2 usage error. [`status`] and [`fsck`] have their own.
+
+#![warn(clippy::print_stdout, reason = "panics on a closed pipe: use `output::print_line`")]
+#![allow(clippy::disallowed_methods, reason = "the CLI uses real files, processes and environment variables")]
+
+mod access;
+mod backup;
+mod ca;
+mod chunk;
+mod class;
+mod client;
+mod cluster;
+mod completion;
+mod credential;
+mod du;
+mod failure;
+mod file;
+mod fsck;
+mod group;
+mod host;
+mod leader;
+mod manual;
+mod members_file;
+mod meta;
+mod mount;
+mod node;
+mod ns;
+mod output;
+mod process;
+mod quota;
+mod rebalance;
+mod redeem;
+mod reload;
+mod renewal;
+mod restart;
+mod restore;
+mod session;
+mod set;
+mod slot;
+mod status;
+mod up;
+mod upgrade;
+
+use crate::settings::{RoleSettings, Section, SettingsError};
+use clap::error::{ContextKind, ContextValue, ErrorKind};
+use clap::{ArgMatches, Command};
+use failure::CliError;
+use mooseng_machine::stderr;
+use mount::fstab;
+use std::ffi::OsString;
+
+/// Every section that the configuration file may have.
+const SECTIONS: [&Section; 6] =
+    [&host::SECTION, &meta::SECTION, &chunk::SECTION, &mount::SECTION, &client::SECTION, &up::SECTION];
+
+type Subcommand = (fn() -> Command, fn(&ArgMatches) -> Result<(), CliError>);
+
+const SUBCOMMANDS: &[Subcommand] = &[
+    (up::command, up::run),
+    (cluster::command, cluster::run),
+    (meta::command, meta::run),
+    (chunk::command, chunk::run),
+    (mount::command, mount::run),
+    (status::command, status::run),
+    (node::command, node::run),
+    (rebalance::command, rebalance::run),
+    (group::command, group::run),
+    (slot::command, slot::run),
+    (set::command, set::run),
+    (ns::command, ns::run),
+    (file::command, file::run),
+    (class::command, class::run),
+    (du::command, du::run),
+    (quota::command, quota::run),
+    (session::command, session::run),
+    (access::command, access::run),
+    (fsck::command, fsck::run),
+    (backup::command, backup::run),
+    (restore::command, restore::run),
+    (upgrade::command, upgrade::run),
+    (credential::command, credential::run),
+    (ca::command, ca::run),
+    (manual::command, manual::run),
+    (completion::command, completion::run),
+];
+
+fn command() -> Command {
+    Command::new("mooseng")
+        .about("A distributed POSIX file system")
+        .version(env!("CARGO_PKG_VERSION"))
+        .subcommand_required(true)
+        .arg_required_else_help(true)
+        .subcommands(SUBCOMMANDS.iter().map(|(command, _)| command()))
+}
+
+/// Runs a command line. The first argument is the program name. Returns the exit code.
+pub fn run(arguments: impl Iterator<Item = OsString>) -> u8 {
+    let arguments: Vec<OsString> = arguments.collect();
+    if fstab::is_helper_call(&arguments) {
+        return fstab::run(arguments);
+    }
+    let is_status = arguments.get(1).is_some_and(|name| name == status::NAME || name == fsck::NAME);
+    let exit = |code| if is_status && code != 0 { status::EXIT_UNKNOWN } else { code };
+    let matches = match command().try_get_matches_from(arguments) {
+        Ok(matches) => matches,
+        Err(error) => return exit(report_usage(&error)),
+    };
+    let (name, matches) = matches.subcommand().expect("clap requires a subcommand");
+    let subcommand = SUBCOMMANDS.iter().find(|(command, _)| command().get_name() == name);
+    let (_, run) = subcommand.expect("clap accepts only known subcommands");
+    match run(matches) {
+        Ok(()) => 0,
+        Err(CliError::Reported { exit_code }) => exit_code,
+        Err(CliError::BrokenPipe) => exit(1),
+        Err(failure) => {
+            stderr::log(&failure);
+            exit(failure.exit_code())
+        }
+    }
+}
+
+/// Prints a usage error as one line, or help text unchanged. Returns the exit code.
+fn report_usage(error: &clap::Error) -> u8 {
+    use ErrorKind::{DisplayHelp, DisplayHelpOnMissingArgumentOrSubcommand, DisplayVersion};
+    match error.kind() {
+        DisplayHelp | DisplayVersion => {
+            let _ = error.print();
+            0
+        }
+        DisplayHelpOnMissingArgumentOrSubcommand => {
+            let _ = error.print();
+            2
+        }
+        _ => {
+            stderr::log(value_error(error).unwrap_or_else(|| one_line(&error.to_string())));
+            2
+        }
+    }
+}
+
+/// Returns the value parser's error if it already quotes the value, so that the value is not quoted twice.
+fn value_error(error: &clap::Error) -> Option<String> {
+    let (Some(ContextValue::String(value)), Some(ContextValue::String(name))) =
+        (error.get(ContextKind::InvalidValue), error.get(ContextKind::InvalidArg))
+    else {
+        return None;
+    };
+    let why = std::error::Error::source(error)?.to_string();
+    let name = name.trim_matches(|letter: char| !letter.is_alphanumeric()).to_lowercase();
+    why.starts_with(&format!("`{value}`")).then(|| format!("{name}: {why}"))
+}
+
+/// Clap's message without its tips and usage text.
+fn one_line(message: &str) -> String {
+    let lines = message.lines().map(str::trim);
+    let advice = ["tip:", "Usage:", "For more information"];
+    let text = lines.take_while(|line| !advice.iter().any(|advice| line.starts_with(advice)));
+    let text = text.filter(|line| !line.is_empty()).collect::<Vec<_>>().join(" ");
+    format!("{}; see --help", text.trim_start_matches("error: "))
+}
+
+/// Resolves a section's settings from flags, environment, configuration file and defaults.
+fn settings(section: &'static Section, matches: &ArgMatches) -> Result<RoleSettings, SettingsError> {
+    RoleSettings::resolve(section, &SECTIONS, matches, |name| std::env::var(name).ok())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn usage_errors_are_one_line() {
+        for (arguments, expected) in [
+            (&["mooseng", "fly"][..], "unrecognized subcommand 'fly'; see --help"),
+            (&["mooseng", "status", "--fast"], "unexpected argument '--fast' found; see --help"),
+            (
+                &["mooseng", "ns", "mkdir"],
+                "the following required arguments were not provided: <PATH>; see --help",
+            ),
+            (
+                &["mooseng", "ns", "ls", "a"],
+                "invalid value 'a' for '<PATH>': the path must start with `/`; see --help",
+            ),
+        ] {
+            let error = command().try_get_matches_from(arguments).unwrap_err();
+            assert_eq!(value_error(&error), None);
+            assert_eq!(one_line(&error.to_string()), expected);
+        }
+        let error = command().try_get_matches_from(["mooseng", "class", "set", "/", "two"]).unwrap_err();
+        let line = value_error(&error).unwrap();
+        assert!(line.starts_with("class: `two` is not a storage class: write "), "{line}");
+    }
+
+    #[test]
+    fn command_definitions_are_valid() {
+        command().debug_assert();
+    }
+}

@@ -1,0 +1,264 @@
+//! `mooseng mount`: mounts the file system on a local directory.
+
+mod background;
+pub(crate) mod fstab;
+mod health;
+mod log_file;
+mod request;
+mod silence;
+mod source;
+mod token;
+
+use super::credential::{self, CREDENTIAL};
+use super::failure::CliError;
+use super::output::announce;
+use super::process::{
+    exit_with_parent, listen, parent_argument, raise_open_files_limit, run_main, stop_signal,
+};
+use super::reload::{self, LOG_LEVEL, Reloader};
+use super::{cluster, members_file, renewal};
+use crate::settings::{SWITCH, Section, key};
+use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
+use futures::FutureExt;
+use futures::future::{Either, select};
+use health::MountRole;
+use log_file::LogFile;
+use mooseng_api::http;
+use mooseng_client::mount::Mount;
+use mooseng_client::{SessionConfig, WITHOUT_LIMIT};
+use mooseng_core::export::Export;
+use mooseng_core::identity::Role;
+use mooseng_core::namespace::Name;
+use mooseng_fuse::{MountPoint, Mounted, Subtree};
+use mooseng_machine::{LogLevel, RealEnv, stderr};
+use mooseng_net::rpc::Revoked;
+use request::MountRequest;
+use rustix::process::Signal;
+use source::MountSource;
+use std::path::PathBuf;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+
+/// Time limit for flushing dirty data after a stop signal, and after a soft mount is unmounted.
+const FLUSH_MAX: Duration = Duration::from_secs(30);
+/// Time limit for ending the session.
+const CLOSE_MAX: Duration = Duration::from_secs(1);
+
+/// The credentials that a mount looks for, in this order.
+const ROLES: [Role; 2] = [Role::Mount, Role::Operator];
+
+pub(super) static SECTION: Section = Section {
+    name: "mount",
+    keys: &[
+        key(
+            "meta",
+            "HOST:PORT,…",
+            Some("127.0.0.1:9421,127.0.0.1:9422,127.0.0.1:9423"),
+            "Addresses of the metadata servers",
+        )
+        .with_alias("metadata"),
+        key("cluster", "NUMBER", None, "Expected cluster ID; by default, that of the metadata servers"),
+        key(
+            "timeo",
+            "TIME",
+            Some("60s"),
+            "Timeout for mounting, and for each operation on a soft mount (ETIMEDOUT)",
+        ),
+        key(
+            "soft",
+            SWITCH,
+            Some("false"),
+            "Fail after --timeo, which may lose unflushed writes; by default, wait until interrupted",
+        ),
+        key(
+            "options",
+            "OPTION,…",
+            None,
+            "Options of mount(8): ro, noexec, suid, dev, noatime, strictatime and others",
+        ),
+        key(
+            "state",
+            "DIRECTORY",
+            Some("/var/lib/mooseng"),
+            "Where to save new addresses of the metadata servers",
+        ),
+        key("http", "HOST:PORT", None, "Serve /health, /ready and /metrics at this address"),
+        key("log-file", "FILE", None, "Once mounted, append the log to this file; SIGHUP opens it again"),
+        CREDENTIAL,
+        members_file::MEMBERS_FILE,
+        LOG_LEVEL,
+    ],
+};
+
+pub(super) fn command() -> Command {
+    let source =
+        Arg::new("source").value_name("SOURCE").value_parser(value_parser!(MountSource)).help(source::HELP);
+    let point = Arg::new("point")
+        .value_name("MOUNTPOINT")
+        .required(true)
+        .value_parser(value_parser!(PathBuf))
+        .help("The directory to mount on");
+    let background = Arg::new("background")
+        .long("background")
+        .action(ArgAction::SetTrue)
+        .help("Run in the background once mounted and log to syslog or --log-file; stop with umount");
+    let detached = Arg::new("detached").long("detached").action(ArgAction::SetTrue).hide(true);
+    let command = Command::new("mount").about("Mount the file system, until Ctrl-C or umount");
+    let command =
+        command.allow_missing_positional(true).args([source, point, background, detached, parent_argument()]);
+    SECTION.flags(command).mut_arg("options", |options| options.short('o')).after_help(reload::HELP)
+}
+
+pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
+    let detached = matches.get_flag("detached");
+    if detached {
+        background::close_inherited();
+    }
+    let mut request = MountRequest::read(matches)?;
+    let point: &PathBuf = matches.get_one("point").expect("a required argument");
+    let place = MountPoint::prepare(point)?;
+    if let Some(token) = matches.get_one("source").and_then(|source: &MountSource| source.token.as_ref()) {
+        return token::mount(token, &request, place.path());
+    }
+    request.config.session.client = Some(super::session::client_info("mount", Some(place.path())));
+    if matches.get_flag("background") && !detached {
+        return background::start(std::env::args_os().skip(2));
+    }
+    let log_file = request.log_file.as_deref().map(|path| LogFile::create(path, place.path())).transpose()?;
+    // SIGTERM instead of SIGKILL, so that the process unmounts first.
+    exit_with_parent(matches, Signal::TERM)?;
+    raise_open_files_limit();
+    run_main(async {
+        let reloader = Reloader::new(&request.settings, |settings| {
+            MountRequest::check(settings.clone(), None).map(drop)
+        })?;
+        let env = RealEnv::without_disk()?;
+        let reopened = log_file.clone();
+        reloader.start_with(&env, move || reopened.as_ref().map_or(Ok(()), LogFile::reopen));
+        let role = Arc::new(MountRole::new(place.clone()));
+        if let Some(listener) = listen(&request.settings, "http").await? {
+            tokio::spawn(http::serve(listener, env.clone(), role.clone(), Revoked::default()));
+        }
+        let stop = stop_signal()?.boxed().shared();
+        let (mount, subtree) = match select(pin!(connect(&env, &request)), stop.clone()).await {
+            Either::Left((connected, _)) => connected?,
+            Either::Right(((), _)) => return Ok(()),
+        };
+        role.set_mount(mount.clone());
+        tokio::spawn(silence::log_changes(env.clone(), request.config.session.silence.clone()));
+        let mut started = None;
+        let served = async {
+            let mounted =
+                started.insert(Mounted::start(&env, subtree, &place, &request.name, &request.options)?);
+            let announced = announce_mount(&env, &request, &place, log_file.as_ref(), detached);
+            if announced.is_ok() {
+                select(pin!(mounted.ended()), stop.clone()).await;
+            }
+            mounted.end().await;
+            announced
+        };
+        let served = served.await;
+        let give_up = async {
+            if mount.operation_timeout() == WITHOUT_LIMIT {
+                stop.await;
+            }
+            sleep(FLUSH_MAX).await;
+        };
+        let finished = finish(&env, &mount, give_up).await;
+        if let Some(mounted) = started {
+            mounted.prepare_exit().await;
+        }
+        finished?;
+        served.inspect(|()| stderr::log(format_args!("{} is unmounted", place.path().display())))
+    })
+}
+
+/// Opens a session and finds the directory to mount. Gives up after `timeo`, on a hard mount too.
+async fn connect(env: &RealEnv, request: &MountRequest) -> Result<(Arc<Mount>, Subtree), CliError> {
+    let MountRequest { members_file: path, directory, timeout: limit, .. } = request;
+    let mut config = request.config.clone();
+    let SessionConfig { servers, members, .. } = &mut config.session;
+    let selected = credential::selected(&request.settings, "meta", &ROLES)?;
+    let file = credential::of_client(selected, servers, &ROLES)?;
+    let adopted = credential::adopt(env, &file)?;
+    let saved = members_file::load(path).map(|(_, saved)| saved.get()).unwrap_or_default();
+    credential::check_accepted(env, &[servers.clone(), saved].concat()).await?;
+    credential::follow(env, &file, adopted);
+    let found = cluster::rediscover(env, servers, path, request.cluster, *limit).await?;
+    let cluster = Some(found.0);
+    *members = found.1;
+    renewal::keep(env, &file, servers, members)?;
+    tokio::spawn(members_file::keep(path.clone(), cluster, members.clone(), servers.clone()));
+    config.session.channel.cluster = cluster;
+    config.store.channel.cluster = cluster;
+    let deadline = Instant::now() + *limit;
+    let late =
+        |_| CliError::Other(format!("no metadata leader has replied within {limit:?}; see `mooseng status`"));
+    let mount = Arc::new(timeout_at(deadline, Mount::open(env, config)).await.map_err(late)??);
+    let subtree = match below_export(mount.export(), directory.names()) {
+        Ok(names) => {
+            let found = timeout_at(deadline, Subtree::find(mount.clone(), names)).await.map_err(late)?;
+            found.map_err(|error| format!("{error}; specify a directory of the cluster"))
+        }
+        Err(top) => Err(format!("is outside this credential's export; specify {top} or a directory in it")),
+    };
+    match subtree {
+        Ok(subtree) => Ok((mount, subtree)),
+        Err(error) => {
+            finish(env, &mount, sleep(FLUSH_MAX)).await?;
+            Err(CliError::Other(format!("{directory}: {error}")))
+        }
+    }
+}
+
+/// The names from the export's directory to `path`; `/` stands for the whole export. The error is the export's path.
+fn below_export<'a>(export: Option<&Export>, path: &'a [Name]) -> Result<&'a [Name], String> {
+    let Some(export) = export.filter(|_| !path.is_empty()) else { return Ok(path) };
+    let mut top = export.path.split(|byte| *byte == b'/').filter(|name| !name.is_empty());
+    let below = top.try_fold(path, |rest, name| match rest {
+        [first, rest @ ..] if first.as_bytes() == name => Some(rest),
+        _ => None,
+    });
+    below.ok_or_else(|| String::from_utf8_lossy(&export.path).into_owned())
+}
+
+/// Moves the log away from the terminal if requested, and reports that the mount serves.
+fn announce_mount(
+    env: &RealEnv,
+    request: &MountRequest,
+    place: &MountPoint,
+    log_file: Option<&LogFile>,
+    detached: bool,
+) -> Result<(), CliError> {
+    if detached {
+        background::detach()?;
+    }
+    match log_file {
+        Some(log_file) => log_file.redirect()?,
+        None if detached => background::log_to_syslog()?,
+        None => {}
+    }
+    let (name, point, process) = (&request.name, place.path().display(), std::process::id());
+    if detached || log_file.is_some() {
+        env.log(LogLevel::Info, format_args!("{name} is mounted at {point} by process {process}"));
+    }
+    announce(format_args!("mounted at {point}; stop with umount or Ctrl-C"));
+    Ok(())
+}
+
+/// Stores buffered data until `give_up` resolves, and ends the session.
+async fn finish(env: &RealEnv, mount: &Mount, give_up: impl Future<Output = ()>) -> Result<(), CliError> {
+    // Programs that were killed, or still have files open, leave dirty data behind.
+    let lost = mount.flush_all(give_up).await;
+    for inode in &lost {
+        stderr::log(env.file_line(*inode, "buffered data could not be stored and are lost"));
+    }
+    // Release the session's leases and locks now. If no server replies, they expire.
+    let _ = timeout(CLOSE_MAX, mount.close()).await;
+    match lost.len() {
+        0 => Ok(()),
+        files => Err(CliError::Other(format!("files with lost data: {files}; write them again"))),
+    }
+}

@@ -1,0 +1,89 @@
+//! Readiness and metrics of a mount.
+
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use mooseng_api::http::{Metrics, Monitored};
+use mooseng_client::mount::{Mount, MountStats};
+use mooseng_fuse::MountPoint;
+use mooseng_machine::RealEnv;
+
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+use tokio::time::timeout;
+
+const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
+
+pub(super) struct MountRole {
+    place: MountPoint,
+    /// Set once the mount has a session.
+    mount: OnceLock<Arc<Mount>>,
+}
+
+impl MountRole {
+    pub(super) fn new(place: MountPoint) -> Self {
+        Self { place, mount: OnceLock::new() }
+    }
+
+    pub(super) fn set_mount(&self, mount: Arc<Mount>) {
+        // Called only once.
+        let _ = self.mount.set(mount);
+    }
+
+    async fn check(&self) -> Result<MountStats, String> {
+        let mount = self.mount.get().ok_or("no session with the metadata service yet")?;
+        // Free space is not cached, so this call reaches the metadata service.
+        let space = timeout(STATUS_TIMEOUT, mount.space(mount.root())).await;
+        let space = space.map_err(|_| "the metadata service is not responding".to_owned())?;
+        space.map_err(|error| format!("the metadata service is not responding: {error}"))?;
+        Ok(mount.stats())
+    }
+}
+
+impl Monitored for MountRole {
+    /// Ready if the file system is mounted and the metadata service responds.
+    fn ready(&self) -> BoxFuture<'_, Result<(), String>> {
+        async {
+            self.check().await?;
+            if self.place.is_mounted() { Ok(()) } else { Err("not mounted".to_owned()) }
+        }
+        .boxed()
+    }
+
+    fn metrics(&self) -> BoxFuture<'_, String> {
+        async { metrics(self.check().await.is_ok(), self.mount.get().map(|mount| mount.stats())) }.boxed()
+    }
+}
+
+type Getter = fn(&MountStats) -> u64;
+
+const GAUGES: [(&str, Getter); 3] = [
+    ("open_files", |stats| stats.open_files),
+    ("open_directories", |stats| stats.open_directories),
+    ("dirty_bytes", |stats| stats.unwritten_bytes),
+];
+
+fn metrics(metadata_up: bool, stats: Option<MountStats>) -> String {
+    let mut metrics = Metrics::default();
+    metrics.gauge("mooseng_mount_metadata_up", [u64::from(metadata_up)]);
+    for (name, get) in GAUGES {
+        metrics.gauge(&format!("mooseng_mount_{name}"), stats.as_ref().map(get));
+    }
+    metrics.into_text()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn metrics_are_exported() {
+        let stats = MountStats { open_files: 3, unwritten_bytes: 9, ..MountStats::default() };
+        let text = metrics(true, Some(stats));
+        for line in
+            ["mooseng_mount_metadata_up 1", "mooseng_mount_open_files 3", "mooseng_mount_dirty_bytes 9"]
+        {
+            assert!(text.lines().any(|other| other == line), "{line} is not in\n{text}");
+        }
+        assert!(metrics(false, None).contains("mooseng_mount_metadata_up 0\n"));
+    }
+}

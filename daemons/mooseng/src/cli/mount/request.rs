@@ -1,0 +1,90 @@
+//! The settings of one mount, checked before anything is started.
+
+use super::super::failure::CliError;
+use super::super::ns::path::NsPath;
+use super::super::{SECTIONS, client, credential, host, reload, settings};
+use super::source::MountSource;
+use super::{ROLES, SECTION};
+use crate::settings::RoleSettings;
+use clap::ArgMatches;
+use mooseng_client::mount::MountConfig;
+use mooseng_client::{SessionConfig, WITHOUT_LIMIT};
+use mooseng_core::checksum::crc32c;
+use mooseng_core::env::Address;
+use mooseng_core::id::ClusterId;
+use mooseng_fuse::KernelOptions;
+use std::path::PathBuf;
+use std::time::Duration;
+
+const TIMEO_MIN: Duration = Duration::from_secs(1);
+
+pub(super) struct MountRequest {
+    pub(super) settings: RoleSettings,
+    pub(super) config: MountConfig,
+    pub(super) timeout: Duration,
+    pub(super) cluster: Option<ClusterId>,
+    pub(super) options: KernelOptions,
+    /// The source that the mount table shows.
+    pub(super) name: String,
+    pub(super) directory: NsPath,
+    pub(super) members_file: PathBuf,
+    pub(super) log_file: Option<PathBuf>,
+}
+
+impl MountRequest {
+    pub(super) fn read(matches: &ArgMatches) -> Result<Self, CliError> {
+        let mut settings = settings(&SECTION, matches)?;
+        let source: Option<&MountSource> = matches.get_one("source");
+        let default_file = host::default_settings();
+        match source.map(|source| &source.servers) {
+            Some(Some(_)) if matches.contains_id("meta") => {
+                let line = "meta: the source names the metadata servers, too; keep one of the two";
+                return Err(CliError::Usage(line.to_owned()));
+            }
+            Some(Some(servers)) => settings.set_from_command_line("meta", servers.clone()),
+            // A file that cannot be reached gives an error instead of the default servers.
+            Some(None) if !matches.contains_id("config") && default_file.try_exists().unwrap_or(true) => {
+                settings = settings.with_file(Some(&default_file), &SECTIONS)?;
+            }
+            // An explicit credential may be of another cluster, and names its own servers.
+            None if settings.is_explicit(credential::CREDENTIAL.name) => {}
+            _ => settings = client::with_default_file(settings, "meta")?,
+        }
+        Self::check(settings, source)
+    }
+
+    pub(super) fn check(settings: RoleSettings, source: Option<&MountSource>) -> Result<Self, CliError> {
+        let timeout = settings.at_least("timeo", TIMEO_MIN)?;
+        let operation_timeout = if settings.get("soft")? { timeout } else { WITHOUT_LIMIT };
+        let mut config = MountConfig::new(SessionConfig {
+            operation_timeout,
+            connects_ahead: true,
+            ..SessionConfig::new(credential::servers(&settings, "meta", &ROLES)?)
+        });
+        let options: KernelOptions = settings.find("options")?.unwrap_or_default();
+        config.atime.mode = options.atime_mode();
+        settings.find::<Address>("http")?;
+        reload::log_level(&settings)?;
+        let mut addresses: Vec<_> = config.session.servers.iter().map(ToString::to_string).collect();
+        let name = source.map_or_else(|| addresses.join(","), |source| source.text.clone());
+        // Mounts that list the same servers in another order share one file.
+        addresses.sort_unstable();
+        let members_file = format!("metadata-servers-{:08x}", crc32c(addresses.join(",").as_bytes()));
+        Ok(Self {
+            config,
+            timeout,
+            cluster: settings.find("cluster")?,
+            options,
+            name,
+            directory: source.map(|source| source.directory.clone()).unwrap_or_default(),
+            members_file: absolute(settings.get("state")?).join(members_file),
+            log_file: settings.find::<String>("log-file")?.map(|path| absolute(path.into())),
+            settings,
+        })
+    }
+}
+
+/// A background mount leaves its working directory.
+fn absolute(path: PathBuf) -> PathBuf {
+    std::path::absolute(&path).unwrap_or(path)
+}

@@ -1,0 +1,65 @@
+//! `mooseng mount TOKEN MOUNTPOINT`: exchanges a token for a credential, saves that, and mounts in the background.
+//! Until it has mounted, the command can be repeated on this computer.
+
+use super::super::client::run_without_credential;
+use super::super::failure::CliError;
+use super::super::output::{escaped, print_line};
+use super::super::{credential, redeem};
+use super::background;
+use super::request::MountRequest;
+use crate::credentials;
+use mooseng_client::{Session, SessionConfig};
+use mooseng_core::env::{Address, Authority};
+use mooseng_core::identity::{Credential, Role};
+use mooseng_machine::{X509, stderr};
+use mooseng_net::hosts::{Enrolment, Token};
+use std::ffi::OsString;
+use std::path::Path;
+
+/// With the setting `credential`, saves the credential there, and leaves the default one as it is.
+pub(super) fn mount(token: &Token, request: &MountRequest, point: &Path) -> Result<(), CliError> {
+    let configured = credential::configured(&request.settings)?;
+    let path = configured.clone().unwrap_or_else(|| credential::directory().join("mount.pem"));
+    let path = std::path::absolute(&path).unwrap_or(path);
+    let target = |enrolment: &Enrolment| {
+        let earlier = path.with_extension("pem.old");
+        // A repetition must not replace the kept file by the credential of the first attempt.
+        if !holds_same_principal(&path, &enrolment.credential) && std::fs::rename(&path, &earlier).is_ok() {
+            stderr::log(format_args!("the earlier credential is kept as {}", earlier.display()));
+        }
+        Ok(path.clone())
+    };
+    let (mut servers, mut exported) = (String::new(), String::new());
+    let redemption = run_without_credential(async |env| {
+        let (directory, timeout) = (path.parent().unwrap_or(&path), request.timeout);
+        let (enrolment, _, redemption) =
+            redeem::redeem(&env, (token, Some(Role::Mount)), directory, target, timeout).await?;
+        servers = enrolment.members.iter().map(Address::as_str).collect::<Vec<_>>().join(",");
+        credential::adopt(&env, &path)?;
+        let config = SessionConfig { operation_timeout: timeout, ..SessionConfig::new(enrolment.members) };
+        let session = Session::open(&env, config).await?;
+        exported = session
+            .export()
+            .map(|export| escaped(&String::from_utf8_lossy(&export.path)))
+            .unwrap_or_default();
+        session.close().await?;
+        Ok(redemption)
+    })?;
+    let source = OsString::from(format!("{servers}:/"));
+    let is_token = |argument: &OsString| argument.to_str().is_some_and(Token::is_meant);
+    let arguments = std::env::args_os()
+        .skip(2)
+        .map(|argument| if is_token(&argument) { source.clone() } else { argument });
+    let flag = [OsString::from("--credential"), path.into()].into_iter().filter(|_| configured.is_none());
+    background::start(flag.chain(arguments))?;
+    redemption.finish();
+    print_line(format_args!(
+        "{exported} is mounted at {}; the credential is saved for later mounts",
+        point.display()
+    ))
+}
+
+fn holds_same_principal(path: &Path, new: &Credential) -> bool {
+    let principal = |of: &Credential| X509.read(&of.certificate).ok().map(|claims| claims.principal);
+    credentials::load(path).is_ok_and(|old| principal(&old) == principal(new))
+}

@@ -1,0 +1,160 @@
+//! `mooseng node join`: makes this computer a host of a cluster. Numbers, certificates and roles come from the leader.
+
+use super::hosts::list;
+use super::remove::{BRIEF_WAIT, Departure, follow};
+use crate::cli::client::run_without_credential;
+use crate::cli::failure::CliError;
+use crate::cli::host::{self, HostConfig, HostFiles, HostOptions, HostPlan};
+use crate::cli::output::print_line;
+use crate::cli::redeem::{nonce, parse_token};
+use crate::credentials;
+use clap::Args;
+use mooseng_core::env::{Authority, Env, Net};
+use mooseng_machine::{RealEnv, stderr};
+use mooseng_net::hosts::{self, Enrolment, LeaderError, LeaderRoute, Token};
+use mooseng_net::proto::hosts::JoiningHost;
+use mooseng_net::rpc::ChannelConfig;
+use std::time::Duration;
+
+/// Holds the nonce until the result is stored.
+const JOINING: &str = "joining";
+/// How often the command waits briefly for a new metadata server to catch up.
+const CATCH_UP_ROUNDS: usize = 6;
+
+#[derive(Args)]
+pub(super) struct JoinOptions {
+    /// From `cluster init`, `node token` or `node replace`; `-` reads it from standard input
+    token: String,
+    #[command(flatten)]
+    host: HostOptions,
+    /// The directories hold this host's own data; for a token from `node token --for`
+    #[arg(long)]
+    keep_data: bool,
+}
+
+pub(super) fn run(options: &JoinOptions, timeout: Duration) -> Result<(), CliError> {
+    let (token, files) = (parse_token(&options.token)?, HostFiles::new(options.host.root.as_deref())?);
+    // Mistakes in the flags come first, so that they leave nothing behind.
+    let plan = (!files.is_member()).then(|| options.host.plan(&files, token.servers.first())).transpose()?;
+    let _lock = files.lock()?;
+    run_without_credential(async |env| {
+        match plan.filter(|_| !files.is_member()) {
+            Some(plan) => enrol(&env, &files, &token, (&plan, options.keep_data), timeout).await?,
+            None => return_to_cluster(&env, &files, &token, &options.host, timeout).await?,
+        }
+        files.remove(JOINING)?;
+        let config = files.load()?;
+        print_line(format_args!("joined as {}: {}", config.name, config.servers(", ")))?;
+        if host::start(&env, &files, &config, options.host.wait).await? {
+            report_replacement(&env, &files, &config).await?;
+        }
+        files.finish()
+    })
+}
+
+/// Uses the token, and adopts the host's credential.
+async fn redeem(
+    env: &RealEnv,
+    files: &HostFiles,
+    token: &Token,
+    host: JoiningHost,
+    timeout: Duration,
+) -> Result<(Enrolment, LeaderRoute), CliError> {
+    let is_first_attempt = files.read(JOINING).is_none();
+    let enrolment = match hosts::join(env, token, nonce(env, &files.path(JOINING))?, host, timeout).await {
+        Err(refused @ LeaderError::Refused(_)) if is_first_attempt => {
+            return files.remove(JOINING).and(Err(refused.into()));
+        }
+        result => result?,
+    };
+    env.net().adopt(&enrolment.credential).map_err(LeaderError::from)?;
+    let leader = LeaderRoute::new(env, enrolment.members.clone(), ChannelConfig::default(), timeout);
+    Ok((enrolment, leader))
+}
+
+async fn enrol(
+    env: &RealEnv,
+    files: &HostFiles,
+    token: &Token,
+    (plan, keeps_data): (&HostPlan, bool),
+    timeout: Duration,
+) -> Result<(), CliError> {
+    if files.read(JOINING).is_none() {
+        files.check_unused()?;
+    }
+    plan.check_free(keeps_data)?;
+    let (enrolment, mut leader) = redeem(env, files, token, plan.description(0), timeout).await?;
+    let mut chunks = Vec::new();
+    for disk in &plan.disks {
+        chunks.push(hosts::add_disk(&mut leader, &disk.name).await?);
+    }
+    files.install(plan, &enrolment, &chunks, "")
+}
+
+/// Finishes an interrupted join, or gets new certificates for a host that has joined before.
+async fn return_to_cluster(
+    env: &RealEnv,
+    files: &HostFiles,
+    token: &Token,
+    options: &HostOptions,
+    timeout: Duration,
+) -> Result<(), CliError> {
+    let config = files.load()?;
+    // The token may be of another cluster, or the host may have missed a rotation of the CA. Only the leader can
+    // distinguish these. It checks the host's name and number.
+    let is_unknown = credentials::load(&files.host_credential(config.has_metadata)).is_ok_and(|own| {
+        !own.authorities.iter().any(|authority| env.authority().fingerprint(authority) == token.authority)
+    });
+    options.check_unchanged(files, &config)?;
+    let HostConfig { name, rack, address, number, .. } = &config;
+    let host =
+        JoiningHost { name: name.clone(), rack: rack.clone(), address: address.clone(), number: number.0 };
+    let (enrolment, mut leader) = match redeem(env, files, token, host, timeout).await {
+        Err(error) if is_unknown => {
+            let advice = config.already_joined(files);
+            return Err(CliError::Other(format!("{error}; if the token is of another cluster: {advice}")));
+        }
+        Ok((enrolment, _)) if enrolment.cluster != config.cluster => return Err(config.already_joined(files)),
+        // An unfinished join has its files, and its token is not one for readmission.
+        Err(_) if files.unfinished().is_some() => return Ok(()),
+        Err(error) => {
+            return Err(CliError::Other(format!(
+                "this host has joined already, as {name}, and needs a token only for new certificates; {error}"
+            )));
+        }
+        Ok(redeemed) => redeemed,
+    };
+    files.save_credentials(&enrolment)?;
+    for (disk, _) in &config.disks {
+        match hosts::add_disk(&mut leader, &disk.name).await {
+            Err(LeaderError::Refused(status)) => {
+                stderr::log(format_args!("disk {}: {}", disk.name, status.message))
+            }
+            chunk => files.save_chunk_credential(&chunk?)?,
+        }
+    }
+    host::restart(files, &config)
+}
+
+async fn report_replacement(env: &RealEnv, files: &HostFiles, config: &HostConfig) -> Result<(), CliError> {
+    let (leader, own) = (&mut host::leader(env, files, config)?, config.number.0);
+    let Some(old) = list(leader).await?.into_iter().find(|host| host.successor == own) else { return Ok(()) };
+    let mut departure = follow(leader, old.number, Some(BRIEF_WAIT)).await?;
+    for _ in 0..CATCH_UP_ROUNDS {
+        if departure.has_replica() {
+            departure = follow(leader, old.number, Some(BRIEF_WAIT)).await?;
+        }
+    }
+    print_line(format_args!("{}{}", describe_votes(&departure, own), departure.describe()))
+}
+
+fn describe_votes(departure: &Departure, own: u64) -> String {
+    let mut voters: Vec<u64> =
+        departure.health.members.iter().filter(|one| one.votes).map(|one| one.server).collect();
+    voters.sort_unstable();
+    if departure.has_replica() || !voters.contains(&own) {
+        return String::new();
+    }
+    let voters = voters.iter().map(u64::to_string).collect::<Vec<_>>().join(", ");
+    format!("metadata server {own} votes in place of {}; voters are {voters}; ", departure.host.number)
+}

@@ -1,0 +1,113 @@
+//! Shared code for long-running subcommands.
+
+use super::failure::CliError;
+use crate::settings::RoleSettings;
+use clap::{Arg, ArgMatches, value_parser};
+use futures::future::{Either, select};
+use mooseng_api::http;
+use mooseng_core::env::Address;
+use mooseng_machine::describe_listen_error;
+use rustix::process::{
+    Pid, Resource, Rlimit, Signal, getppid, getrlimit, set_parent_process_death_signal, setrlimit,
+};
+use std::fmt::Display;
+use std::io;
+use std::num::NonZero;
+use std::path::Path;
+use std::pin::pin;
+use std::thread::available_parallelism;
+use tokio::net::TcpListener;
+use tokio::runtime::{Builder, Runtime};
+use tokio::signal::unix::{SignalKind, signal};
+
+/// Builds a runtime on half of the CPUs, leaving the rest for disk I/O and the kernel. Requests are cheap, so
+/// moving one between threads costs more than queueing it.
+pub(super) fn runtime() -> Result<Runtime, CliError> {
+    let processors = available_parallelism().map_or(1, NonZero::get);
+    Builder::new_multi_thread()
+        .worker_threads(processors.div_ceil(2))
+        .enable_all()
+        .build()
+        .map_err(|error| CliError::Other(format!("cannot start the runtime: {error}")))
+}
+
+/// Runs the main task of a process. Does not wait for other tasks, which may hang in a system call.
+pub(super) fn run_main(main: impl Future<Output = Result<(), CliError>>) -> Result<(), CliError> {
+    let runtime = runtime()?;
+    let result = runtime.block_on(main);
+    runtime.shutdown_background();
+    result
+}
+
+/// Raises the soft limit of open files to the hard limit. The usual 1,024 are too few for the connections of many
+/// clients, and a server stops when it cannot open a directory to sync it.
+pub(super) fn raise_open_files_limit() {
+    let limit = getrlimit(Resource::Nofile);
+    // A small cluster also works with the old limit.
+    let _ = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit });
+}
+
+pub(super) fn host_name() -> String {
+    std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default().trim().to_owned()
+}
+
+/// Resolves on SIGINT or SIGTERM.
+pub(super) fn stop_signal() -> Result<impl Future<Output = ()>, CliError> {
+    let listen = |kind| signal(kind).map_err(|error| CliError::Other(format!("signal handler: {error}")));
+    let (mut interrupt, mut terminate) = (listen(SignalKind::interrupt())?, listen(SignalKind::terminate())?);
+    Ok(async move {
+        select(pin!(interrupt.recv()), pin!(terminate.recv())).await;
+    })
+}
+
+/// Runs a server until it exits or a stop signal arrives. Acknowledged writes are already durable, so there
+/// is nothing to flush.
+pub(super) async fn run_until_signal<X: Display>(
+    work: impl Future<Output = Result<(), X>>,
+) -> Result<(), CliError> {
+    match select(pin!(work), pin!(stop_signal()?)).await {
+        Either::Left((result, _)) => result.map_err(|error| CliError::Other(error.to_string())),
+        Either::Right(((), _)) => Ok(()),
+    }
+}
+
+/// The hidden `--parent` flag: the PID of the process that this one must not outlive.
+pub(super) fn parent_argument() -> Arg {
+    Arg::new("parent").long("parent").value_name("PID").hide(true).value_parser(value_parser!(i32))
+}
+
+/// If `--parent` is given, has the kernel send `signal` to this process when the parent exits.
+pub(super) fn exit_with_parent(matches: &ArgMatches, signal: Signal) -> Result<(), CliError> {
+    let Some(parent) = matches.get_one::<i32>("parent") else { return Ok(()) };
+    let failed = |problem: String| CliError::Other(format!("--parent: {problem}"));
+    set_parent_process_death_signal(Some(signal)).map_err(|error| failed(error.to_string()))?;
+    if getppid() != Pid::from_raw(*parent) {
+        return Err(failed(format!("process {parent} is not the parent, or has exited")));
+    }
+    Ok(())
+}
+
+/// Creates the data directory if it is missing.
+pub(super) fn create_data_dir(path: &Path) -> Result<(), CliError> {
+    std::fs::create_dir_all(path).map_err(|error| {
+        let why = match error.kind() {
+            io::ErrorKind::AlreadyExists | io::ErrorKind::NotADirectory => {
+                "is not a directory; specify a directory".to_owned()
+            }
+            _ => format!("{error}; specify a directory that this user can create and write to"),
+        };
+        CliError::Other(format!("data: {}: {why}", path.display()))
+    })
+}
+
+/// Listens at the address of this key, if it is set.
+pub(super) async fn listen(
+    settings: &RoleSettings,
+    key: &'static str,
+) -> Result<Option<TcpListener>, CliError> {
+    let Some(address) = settings.find::<Address>(key)? else { return Ok(None) };
+    let listener = http::listen(&address).await;
+    listener.map(Some).map_err(|error| {
+        CliError::Other(format!("{key}: {address}: cannot listen: {}", describe_listen_error(&error)))
+    })
+}

@@ -1,0 +1,79 @@
+//! `mooseng status`: asks all servers ([`survey`]), judges their replies ([`verdict`]), and prints the result. The
+//! exit code is the health, as monitoring plugins report it.
+
+mod groups;
+mod json;
+mod survey;
+#[cfg(test)]
+mod tests;
+mod text;
+mod verdict;
+
+pub(super) use groups::{GroupSummary, summaries};
+pub(super) use survey::Survey;
+pub(super) use verdict::{DrainState, drain_state, space_warning};
+
+use super::client::{self, ClientSettings, run_client};
+use super::failure::CliError;
+use super::output::print_line;
+use clap::{Arg, ArgAction, ArgMatches, Command};
+use mooseng_core::env::{Clock, Env, sleep};
+use mooseng_machine::RealEnv;
+use mooseng_machine::calendar::utc;
+use std::io::IsTerminal;
+use std::time::Duration;
+use verdict::{Level, Verdict};
+
+pub(super) const NAME: &str = "status";
+/// The exit code if the command itself fails, as on a usage error. Lower codes describe the cluster.
+pub(super) const EXIT_UNKNOWN: u8 = 3;
+
+const WATCH_PAUSE: Duration = Duration::from_secs(2);
+const CLEAR_SCREEN: &str = "\x1b[H\x1b[2J";
+
+pub(super) fn command() -> Command {
+    let flag = |name: &'static str, help| Arg::new(name).long(name).action(ArgAction::SetTrue).help(help);
+    let command = Command::new(NAME)
+        .about("Show whether the cluster is healthy, and what to do if it is not")
+        .after_help("Exit codes: 0 HEALTHY, 1 WARNING, 2 ERROR, 3 the command itself failed")
+        .arg(flag("verbose", "Also list every server").short('v'))
+        .arg(flag("watch", "Repeat every two seconds, until Ctrl-C"))
+        .arg(flag("json", "Print JSON; with --watch, one line each time"));
+    client::SECTION.flags(command)
+}
+
+pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
+    let settings = ClientSettings::read(matches)?;
+    run_client(settings, async |env, settings| {
+        loop {
+            let survey = Survey::take(&env, &settings).await;
+            let verdict = Verdict::of(&survey);
+            print_line(format(&env, matches, &survey, &verdict))?;
+            if matches.get_flag("watch") {
+                sleep(&env, WATCH_PAUSE).await;
+                continue;
+            }
+            return match verdict.level() {
+                Level::Healthy => Ok(()),
+                level => Err(CliError::Reported { exit_code: level as u8 }),
+            };
+        }
+    })
+}
+
+fn format(env: &RealEnv, matches: &ArgMatches, survey: &Survey, verdict: &Verdict) -> String {
+    let watches = matches.get_flag("watch");
+    if matches.get_flag("json") {
+        let json = json::report(survey, verdict);
+        return if watches { json.to_string() } else { format!("{json:#}") };
+    }
+    let mut lines = text::summary(verdict);
+    if matches.get_flag("verbose") {
+        lines.extend(text::servers(survey));
+    }
+    if !watches {
+        return lines.join("\n");
+    }
+    let clear = if std::io::stdout().is_terminal() { CLEAR_SCREEN } else { "" };
+    format!("{clear}{}\nas of {}\n", lines.join("\n"), utc(env.clock().wall()))
+}

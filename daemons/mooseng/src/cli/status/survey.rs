@@ -1,0 +1,216 @@
+//! Collects the replies of all servers. One address is enough: a metadata server names the others, and the leader
+//! names the chunk servers.
+
+use crate::cli::client::ClientSettings;
+use futures::future::join_all;
+use mooseng_core::env::{Address, Clock, Env};
+use mooseng_core::placement::host_of;
+use mooseng_core::time::Instant;
+use mooseng_machine::RealEnv;
+use mooseng_net::proto::admin::{
+    AdminClient, FileFilter, FindFilesRequest, HealthReply, HealthRequest, LeaderReport, MemberHealth,
+};
+use mooseng_net::proto::chunk::{ChunkClient, ChunkStatusReply, ChunkStatusRequest};
+use mooseng_net::proto::cluster::{
+    ChunkServerLiveness, ClusterClient, GroupStatus, StatusReply, StatusRequest,
+};
+use mooseng_net::proto::hosts::{HostStage, HostStatus, HostsClient, ListHostsRequest};
+use mooseng_net::rpc::{CallError, Channel, ChannelConfig};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// Asks the configured servers, the members that they name, and the members that only the leader knows.
+const ROUNDS: usize = 3;
+/// The search for a file begins no further call after this time.
+const SEARCH_MAX: Duration = Duration::from_secs(1);
+
+/// The replies from one metadata server's address.
+pub(super) struct MetaReplies {
+    pub(super) address: Address,
+    pub(super) status: Result<StatusReply, CallError>,
+    pub(super) health: Result<HealthReply, CallError>,
+}
+
+#[derive(Default)]
+pub(in crate::cli) struct Survey {
+    /// The configured addresses come first.
+    pub(super) servers: Vec<MetaReplies>,
+    /// The replies of the chunk servers that the leader counts as alive, by server ID.
+    pub(super) chunks: BTreeMap<u64, Result<ChunkStatusReply, CallError>>,
+    /// Empty without a leader. The hosts of `mooseng up` are left out, because they are all one computer.
+    pub(super) hosts: Vec<HostStatus>,
+    /// Present if slices lack parts although all chunk servers are alive. A client may have committed them so.
+    pub(super) incomplete: Option<IncompleteFile>,
+}
+
+/// The result of a short search for a file that lacks parts.
+pub(super) enum IncompleteFile {
+    Path(String),
+    /// The search has ended without one.
+    Nameless,
+    /// The tree is too large, or the credential may not see names.
+    Unknown,
+}
+
+impl MetaReplies {
+    pub(super) fn server(&self) -> Option<u64> {
+        Some(self.status.as_ref().ok()?.server)
+    }
+
+    pub(super) fn group(&self) -> Option<&GroupStatus> {
+        self.status.as_ref().ok()?.groups.first()
+    }
+
+    fn report(&self) -> Option<&LeaderReport> {
+        self.health.as_ref().ok()?.report.as_ref()
+    }
+
+    /// Also returns when the last reply arrived.
+    async fn fetch(env: &RealEnv, address: Address, deadline: Instant) -> (Self, Instant) {
+        let channel = Channel::new(env, address.clone(), ChannelConfig::default());
+        let (cluster, admin) = (ClusterClient::new(channel.clone()), AdminClient::new(channel));
+        // An overloaded server runs only one call per connection.
+        let status = cluster.status(&StatusRequest {}, deadline).await;
+        let health = admin.health(&HealthRequest {}, deadline).await;
+        let mut replies = Self { address, status, health };
+        // Each call counts one batch of slices.
+        while replies.report().is_some_and(|report| report.counting) && env.clock().now() < deadline {
+            let Ok(health) = admin.health(&HealthRequest {}, deadline).await else { break };
+            replies.health = Ok(health);
+        }
+        (replies, env.clock().now())
+    }
+
+    /// Adds the time that the rest of the survey took to the age of the counts.
+    fn age_by(&mut self, elapsed: Duration) {
+        let report = self.health.as_mut().ok().and_then(|health| health.report.as_mut());
+        if let Some(counts) = report.and_then(|report| report.slices.as_mut()) {
+            counts.age_ms = counts.age_ms.saturating_add(elapsed.as_millis() as u64);
+        }
+    }
+}
+
+impl Survey {
+    pub(in crate::cli) async fn take(env: &RealEnv, settings: &ClientSettings) -> Self {
+        let deadline = || env.clock().now() + settings.timeout;
+        let (mut survey, mut addresses) = (Self::default(), settings.servers.clone());
+        let mut arrivals = Vec::new();
+        for _ in 0..ROUNDS {
+            let replies = addresses.into_iter().map(|address| MetaReplies::fetch(env, address, deadline()));
+            for (replies, arrived) in join_all(replies).await {
+                survey.servers.push(replies);
+                arrivals.push(arrived);
+            }
+            addresses = survey.unasked();
+        }
+        let chunks = survey.report().into_iter().flat_map(|report| &report.chunk_servers);
+        let alive = chunks.filter(|chunk| chunk.liveness() == ChunkServerLiveness::Alive);
+        let replies = alive.map(|chunk| async move {
+            let channel = Channel::new(
+                env,
+                Address::new(chunk.address.as_str()),
+                ChannelConfig::default().only(mooseng_core::id::ServerId(chunk.server)),
+            );
+            (chunk.server, ChunkClient::new(channel).status(&ChunkStatusRequest {}, deadline()).await)
+        });
+        let replies = join_all(replies).await;
+        survey.chunks = replies.into_iter().collect();
+        survey.hosts = survey.fetch_hosts(env, deadline()).await;
+        survey.incomplete = survey.find_incomplete(env, deadline()).await;
+        for (replies, arrived) in survey.servers.iter_mut().zip(arrivals) {
+            replies.age_by(env.clock().now().since(arrived));
+        }
+        survey.forget_removed();
+        survey
+    }
+
+    /// The settings may still name a removed host, and its server may still run.
+    fn forget_removed(&mut self) {
+        let removed = self.hosts.iter().filter(|host| host.stage() == HostStage::Removed);
+        let numbers: BTreeSet<u64> = removed.map(|host| host.number).collect();
+        self.servers.retain(|replies| replies.server().is_none_or(|server| !numbers.contains(&server)));
+    }
+
+    fn leader_channel(&self, env: &RealEnv) -> Option<Channel> {
+        let leaders =
+            self.servers.iter().filter_map(|replies| Some((replies.report()?.term, &replies.address)));
+        leaders.max().map(|(_, address)| Channel::new(env, address.clone(), ChannelConfig::default()))
+    }
+
+    async fn find_incomplete(&self, env: &RealEnv, deadline: Instant) -> Option<IncompleteFile> {
+        let report = self.report()?;
+        let are_alive =
+            report.chunk_servers.iter().all(|chunk| chunk.liveness() == ChunkServerLiveness::Alive);
+        report.slices.filter(|counts| are_alive && (counts.under_replicated > 0 || counts.lost > 0))?;
+        let (admin, end) = (AdminClient::new(self.leader_channel(env)?), env.clock().now() + SEARCH_MAX);
+        let mut request = FindFilesRequest { filter: FileFilter::Incomplete as i32, from: None };
+        while env.clock().now() < end
+            && let Ok(reply) = admin.find_files(&request, deadline).await
+        {
+            if let Some(path) = reply.paths.first() {
+                return Some(IncompleteFile::Path(String::from_utf8_lossy(path).into_owned()));
+            }
+            request.from = reply.next;
+            if request.from.is_none() {
+                return Some(IncompleteFile::Nameless);
+            }
+        }
+        Some(IncompleteFile::Unknown)
+    }
+
+    async fn fetch_hosts(&self, env: &RealEnv, deadline: Instant) -> Vec<HostStatus> {
+        let Some(client) = self.leader_channel(env).map(HostsClient::new) else { return Vec::new() };
+        let mut hosts = Vec::<HostStatus>::new();
+        loop {
+            let request = ListHostsRequest { after: hosts.last().map_or(0, |last| last.number) };
+            match client.list_hosts(&request, deadline).await {
+                Ok(page) if !page.hosts.is_empty() => hosts.extend(page.hosts),
+                _ => break,
+            }
+        }
+        hosts.retain(|host| !crate::cli::up::is_own_host(&host.name, &host.address));
+        hosts
+    }
+
+    /// Whether hosts run the servers, as opposed to `mooseng up`. Without a leader, only the addresses show that.
+    pub(super) fn has_hosts(&self) -> bool {
+        let is_remote = |replies: &MetaReplies| {
+            ![crate::cli::up::ADDRESS, "localhost"].contains(&host_of(replies.address.as_str()))
+        };
+        !self.hosts.is_empty() || (self.report().is_none() && self.servers.iter().any(is_remote))
+    }
+
+    /// The host of a metadata or chunk server.
+    pub(super) fn host_of(&self, server: u64) -> Option<&HostStatus> {
+        self.hosts
+            .iter()
+            .find(|host| host.number == server || host.disks.iter().any(|disk| disk.server == server))
+    }
+
+    /// The addresses of members that have neither replied nor been asked.
+    fn unasked(&self) -> Vec<Address> {
+        let members = self.members().iter().filter(|member| self.replies_of(member).is_none());
+        let addresses: BTreeSet<_> = members.map(|member| Address::new(member.address.as_str())).collect();
+        addresses.into_iter().collect()
+    }
+
+    /// The report of the confirmed leader with the highest term.
+    pub(super) fn report(&self) -> Option<&LeaderReport> {
+        self.servers.iter().filter_map(MetaReplies::report).max_by_key(|report| report.term)
+    }
+
+    /// The members according to that leader, or else to the server that has applied the most.
+    pub(super) fn members(&self) -> &[MemberHealth] {
+        let lists = self.servers.iter().filter_map(|replies| {
+            let rank = (replies.report().map(|report| report.term), replies.group()?.applied);
+            Some((rank, &replies.health.as_ref().ok()?.members[..]))
+        });
+        lists.max_by_key(|(rank, _)| *rank).map_or(&[], |(_, members)| members)
+    }
+
+    /// A member's replies, under whichever address it was reached; or else the result from its own address.
+    pub(super) fn replies_of(&self, member: &MemberHealth) -> Option<&MetaReplies> {
+        let by_id = self.servers.iter().find(|replies| replies.server() == Some(member.server));
+        by_id.or_else(|| self.servers.iter().find(|replies| replies.address.as_str() == member.address))
+    }
+}

@@ -1,0 +1,317 @@
+//! Judges the metadata servers. A voter is available if it replies, can vote, and the leader hears it.
+
+use super::Topic;
+use crate::cli::ca;
+use crate::cli::output::{human_duration, human_size, long_duration};
+use crate::cli::status::groups::{is_journal_full, votes_of};
+use crate::cli::status::summaries;
+use crate::cli::status::survey::{MetaReplies, Survey};
+use mooseng_core::id::ClusterId;
+use mooseng_machine::FOREIGN_SERVER;
+use mooseng_meta_raft::hash_vote::TIE_REMEDY;
+use mooseng_net::proto::admin::MemberHealth;
+use mooseng_net::proto::cluster::{DiskSpaceLevel, GroupStatus, StatusReply};
+use mooseng_net::proto::hosts::{HostStage, HostStatus, RotationStatusReply};
+use mooseng_net::proto::raft::ReplicaState;
+use std::collections::BTreeSet;
+
+/// A host that has been silent for less may only be restarting.
+const RESTART_MS_MAX: u64 = 600_000;
+
+const REFUSED: &str = "servers run, but do not accept this credential. Check the addresses, or get a new one on a \
+    working host: `mooseng node token --for NODE` for a host, `mooseng credential token operator/NAME` for a person";
+
+pub(super) fn judge(topic: &mut Topic, survey: &Survey) {
+    let replies = || survey.servers.iter().filter_map(|server| Some((server, server.status.as_ref().ok()?)));
+    if replies().next().is_none() {
+        topic.facts.push("no server answers".to_owned());
+        topic.facts.extend(survey.servers.iter().filter_map(failure));
+        if is_refused(survey) {
+            return topic.error(REFUSED);
+        }
+        let start = if survey.has_hosts() { start_command(survey) } else { "`mooseng meta` or `mooseng up`" };
+        return topic.error(format!(
+            "start the metadata servers with {start}, or name them with `mooseng status --metadata HOST:PORT`"
+        ));
+    }
+    if replies().map(|(_, status)| status.cluster).collect::<BTreeSet<_>>().len() > 1 {
+        let each = replies()
+            .map(|(server, status)| format!("{} is in {}", server.address, ClusterId(status.cluster)));
+        topic.facts.extend(each);
+        return topic.error(
+            "these servers belong to different clusters; name only one cluster with \
+             `mooseng status --metadata HOST:PORT`",
+        );
+    }
+    judge_quorum(topic, survey);
+    for member in survey.members() {
+        let host = survey.host_of(member.server);
+        let name =
+            host.map_or(format!("server {} at {}", member.server, member.address), |host| host.name.clone());
+        match problem(survey, member) {
+            Some(problem) => topic.warn(format!("{name} {problem}")),
+            None if !member.votes && votes_of(survey, member.server) > 0 => {
+                topic.facts.push(format!("{name} votes in other groups than group 1; see `mooseng group ls`"))
+            }
+            // The learner of a host stands by.
+            None if member.votes || host.is_some() => {}
+            None => topic.facts.push(format!("{name} copies the log and does not vote yet")),
+        }
+    }
+    survey.servers.iter().for_each(|server| judge_address(topic, survey, server));
+    survey.hosts.iter().for_each(|host| judge_host(topic, survey, host));
+}
+
+/// Like a drain, a rotation of the CA is a reason for a warning only if it is stuck.
+pub(super) fn judge_rotation(topic: &mut Topic, rotation: &RotationStatusReply) {
+    topic.facts.push(format!("the CA is being replaced, {}", ca::step(rotation)));
+    if !rotation.stuck {
+        return;
+    }
+    let Some(first) = ca::awaited(rotation).into_iter().next() else {
+        return topic.warn("the rotation of the CA is stuck; check the leader's master.key and its disk");
+    };
+    let remedy = if rotation.forced {
+        "it needs a majority of the voters, so start them and read their logs"
+    } else {
+        "start or remove them, or skip them with `mooseng ca rotate --force`"
+    };
+    topic.warn(format!(
+        "the rotation of the CA is stuck, {first}. `mooseng ca status` lists all such members; {remedy}"
+    ));
+}
+
+/// Whether a server runs, but it and this command do not accept each other's certificates.
+fn is_refused(survey: &Survey) -> bool {
+    let mut failures = survey.servers.iter().filter_map(|server| server.status.as_ref().err());
+    failures.any(|error| error.is_removed() || error.to_string().contains(FOREIGN_SERVER))
+}
+
+fn start_command(survey: &Survey) -> &'static str {
+    if survey.has_hosts() { "`systemctl start mooseng-meta`" } else { "`mooseng meta`" }
+}
+
+/// Judges a host whose removal or start is not complete.
+fn judge_host(topic: &mut Topic, survey: &Survey, host: &HostStatus) {
+    let (name, has_replica) =
+        (&host.name, survey.members().iter().any(|member| member.server == host.number));
+    match host.stage() {
+        HostStage::Leaving => topic.facts.push(format!("{name} is leaving the cluster")),
+        HostStage::Member if host.metadata && !has_replica => topic.warn(format!(
+            "{name} has joined, but its metadata server has not; start it and read its log, or run \
+             `mooseng node remove {name}`"
+        )),
+        _ => {}
+    }
+}
+
+/// What helps if a host's server is silent.
+fn silent_host(host: &HostStatus, silent_ms: u64) -> String {
+    let remedy = match host.stage() {
+        HostStage::Member if silent_ms < RESTART_MS_MAX => {
+            format!("start its servers, or run `mooseng node replace {}`", host.name)
+        }
+        HostStage::Member => format!("run `mooseng node replace {}`", host.name),
+        _ => "it leaves when another metadata server is ready to vote".to_owned(),
+    };
+    format!("has not answered for {}: {remedy}", long_duration(silent_ms))
+}
+
+fn failure(server: &MetaReplies) -> Option<String> {
+    server.status.as_ref().err().map(|error| format!("{}: {error}", server.address))
+}
+
+fn judge_quorum(topic: &mut Topic, survey: &Survey) {
+    let voters = || survey.members().iter().filter(|member| member.votes);
+    let (all, available) =
+        (voters().count(), voters().filter(|voter| problem(survey, voter).is_none()).count());
+    let (mut fact, needed) = (format!("{available} of {all} voters available"), all / 2 + 1);
+    let waits = |voter: &&MemberHealth| {
+        state_of(survey, voter) == ReplicaState::Waiting || cannot_write(survey, voter)
+    };
+    let waiting = voters().filter(waits).count();
+    let start = start_command(survey);
+    match survey.report() {
+        _ if all == 0 => {
+            fact = "the voters are unknown".to_owned();
+            topic.error(format!("no server reports a leader; start the voters with {start}"));
+        }
+        None if survey
+            .servers
+            .iter()
+            .filter_map(MetaReplies::group)
+            .filter(|group| group.disputed)
+            .count()
+            > 1 =>
+        {
+            topic.error(format!("no majority decides which state is right; {TIE_REMEDY}"));
+        }
+        None if is_refused(survey) => topic.error(REFUSED),
+        _ if available < needed && available + waiting >= needed => topic.error(format!(
+            "no quorum: it takes {needed} of the voters; enough of them run, but not all can vote yet. Follow the \
+             warnings below"
+        )),
+        _ if available < needed => {
+            topic.error(format!(
+                "no quorum: it takes {needed} of the voters; start them with {start}. If they are lost for good, \
+                 stop a survivor and run `mooseng cluster recover` on it"
+            ));
+        }
+        None => topic
+            .error("no leader answers; if `mooseng status --watch` shows none soon, read the servers' logs"),
+        Some(report) => {
+            let name = survey
+                .host_of(report.server)
+                .map_or(format!("server {}", report.server), |host| host.name.clone());
+            fact += &match report.changing_voters {
+                true => format!(", {name} leads; the voters are changing"),
+                false => format!(
+                    ", {name} leads; {} more may fail",
+                    spare_voters(survey).fold(available - needed, usize::min)
+                ),
+            }
+        }
+    }
+    topic.facts.push(fact);
+}
+
+/// How many more voters each group other than the root can lose.
+fn spare_voters(survey: &Survey) -> impl Iterator<Item = usize> {
+    summaries(survey)
+        .into_iter()
+        .skip(1)
+        .map(|group| group.voters_available.saturating_sub(group.voters.unwrap_or(0) / 2 + 1))
+}
+
+/// The state of the replica on a member's server. `Absent` if that server does not answer.
+fn state_of(survey: &Survey, member: &MemberHealth) -> ReplicaState {
+    match survey.replies_of(member).filter(|replies| replies.server() == Some(member.server)) {
+        Some(replies) => replies.group().map_or(ReplicaState::Unspecified, GroupStatus::state),
+        None => ReplicaState::Absent,
+    }
+}
+
+fn cannot_write(survey: &Survey, member: &MemberHealth) -> bool {
+    survey.replies_of(member).is_some_and(|replies| {
+        replies.group().is_some_and(|group| group.disk_stalled)
+            || replies.status.as_ref().is_ok_and(is_journal_full)
+    })
+}
+
+/// What helps a replica with an uncertain log tail. Without a leader, a voter may still be listed as a learner.
+fn uncertain_tail(survey: &Survey) -> String {
+    let (names, ids): (Vec<String>, Vec<String>) = survey
+        .members()
+        .iter()
+        .filter(|member| matches!(state_of(survey, member), ReplicaState::Absent | ReplicaState::Damaged))
+        .map(|member| {
+            (format!("replica {} on server {}", member.replica, member.server), member.replica.to_string())
+        })
+        .unzip();
+    let (condition, ids) = if ids.is_empty() {
+        (
+            "If one is lost for good, take its ID from the REPLICA column of `mooseng status -v`".to_owned(),
+            "ID".to_owned(),
+        )
+    } else {
+        (
+            format!(
+                "Bring back {}; is the disk mounted? Only if the data are lost for good",
+                names.join(" and ")
+            ),
+            ids.join(","),
+        )
+    };
+    format!(
+        "cannot read its last journal write, and votes again when all other voters have reported their logs. \
+         {condition}, stop this server and run `mooseng meta --config FILE --dead-replicas {ids}` as its user, with \
+         its usual settings (/etc/mooseng/node.toml on a host). That may lose the acknowledged changes in that write"
+    )
+}
+
+/// Why a member is not available, and what helps.
+fn problem(survey: &Survey, member: &MemberHealth) -> Option<String> {
+    let (silence, start) = (human_duration(member.silent_ms), start_command(survey));
+    let Some(replies) = survey.replies_of(member) else {
+        return Some("has only just joined; run `mooseng status` again".to_owned());
+    };
+    let group = match (&replies.status, replies.group()) {
+        (Err(_), _) if member.silent_ms > 0 => {
+            if let Some(host) = survey.host_of(member.server) {
+                return Some(silent_host(host, member.silent_ms));
+            }
+            return Some(format!("has been silent for {silence}; start it with {start}, or replace it"));
+        }
+        (Err(error), _) => {
+            return Some(format!("does not answer ({error}); start it with {start}, or check the network"));
+        }
+        (Ok(status), _) if status.server != member.server => {
+            return Some(format!("is gone: server {} has its address, and will replace it", status.server));
+        }
+        (Ok(_), Some(group)) if group.disk_stalled => {
+            return Some("has a disk that does not answer; read the kernel log of its host".to_owned());
+        }
+        (Ok(status), _) if is_journal_full(status) => {
+            return Some(
+                "has no space for its journal, and stores no changes; add space to its disk".to_owned(),
+            );
+        }
+        (Ok(_), None) => return Some("is starting".to_owned()),
+        (Ok(_), Some(group)) => group,
+    };
+    Some(match group.state() {
+        ReplicaState::Unspecified => "is starting, or overloaded".to_owned(),
+        ReplicaState::Waiting if group.leader == 0 => uncertain_tail(survey),
+        ReplicaState::Waiting => "does not vote until the group has confirmed its log".to_owned(),
+        ReplicaState::Serving if group.disputed => {
+            "has another state than a second server, and waits for the hashes of a majority".to_owned()
+        }
+        ReplicaState::Serving if group.replica == member.replica && member.silent_ms == 0 => return None,
+        ReplicaState::Serving if group.replica == member.replica => {
+            format!("runs, but the leader has not heard it for {silence}; check the network between them")
+        }
+        ReplicaState::Serving | ReplicaState::Damaged | ReplicaState::Absent => {
+            format!(
+                "has lost replica {}, and must rejoin through a leader; its log has details",
+                member.replica
+            )
+        }
+    })
+}
+
+/// Judges what the list of members does not show.
+fn judge_address(topic: &mut Topic, survey: &Survey, server: &MetaReplies) {
+    let address = &server.address;
+    let Ok(status) = &server.status else {
+        if survey.members().iter().all(|member| member.address != address.as_str()) {
+            topic.facts.push(format!("{address} does not answer, and is no known member's address"));
+        }
+        return;
+    };
+    let name = format!("server {} at {address}", status.server);
+    let is_member = survey.members().iter().any(|member| member.server == status.server);
+    let serves = server.group().is_some_and(|group| group.state() == ReplicaState::Serving);
+    match &server.health {
+        Err(error) if serves => {
+            topic.warn(format!("{name} does not report its health ({error}); read its log"))
+        }
+        _ if is_member => {}
+        _ => topic.warn(format!("{name} has not joined yet, or was removed; read its log")),
+    }
+    if let Some(warning) = space_warning(status) {
+        let (free, total) = (human_size(status.disk_bytes_free), human_size(status.disk_bytes));
+        // A removal needs the journal, too.
+        let remedy = if is_journal_full(status) { "add space" } else { "add space, or remove files" };
+        topic.warn(format!("{name}: {warning}: {free} of {total} free; {remedy}"));
+    }
+}
+
+/// A warning if the disk is too full for the metadata to grow.
+pub(in crate::cli) fn space_warning(reply: &StatusReply) -> Option<&'static str> {
+    let warning = |group: &GroupStatus| match group.space_level() {
+        DiskSpaceLevel::NearlyFull => Some("disk nearly full, growth refused"),
+        DiskSpaceLevel::Full => Some("disk full, growth refused"),
+        DiskSpaceLevel::Enough | DiskSpaceLevel::Unspecified => None,
+    };
+    reply.groups.iter().find_map(warning)
+}

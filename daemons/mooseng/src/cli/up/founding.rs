@@ -1,0 +1,69 @@
+//! Creates the cluster as `cluster init` does, with one host for each metadata server or chunk server.
+
+use super::{Cluster, RACKS, SEGMENT_BYTES, credentials};
+use crate::cli::failure::CliError;
+use crate::cli::process::create_data_dir;
+use mooseng_core::id::ClusterId;
+use mooseng_machine::RealEnv;
+use mooseng_meta_server::{CertificateConfig, Founding};
+use mooseng_meta_state::StateConfig;
+use mooseng_meta_state::hosts::NewHost;
+use mooseng_storage::JournalConfig;
+
+/// The address of all hosts.
+pub(in crate::cli) const ADDRESS: &str = "127.0.0.1";
+/// A host's name is this prefix and its number.
+const NAME_PREFIX: &str = "local";
+
+/// Whether `mooseng up` has created this host. `cluster init` may use the same address.
+pub(in crate::cli) fn is_own_host(name: &str, address: &str) -> bool {
+    address == ADDRESS && name.strip_prefix(NAME_PREFIX).is_some_and(|number| number.parse::<u64>().is_ok())
+}
+
+impl Cluster {
+    pub(super) async fn found(&self, groups: u16) -> Result<ClusterId, CliError> {
+        let mut founding = Founding::of_groups(
+            &RealEnv::without_disk()?.handle(),
+            StateConfig::default(),
+            CertificateConfig::default(),
+            groups,
+        )?;
+        for index in 0..self.voters.len().max(self.chunks.len()) {
+            let (name, rack) =
+                (format!("{NAME_PREFIX}{}", index + 1).into(), RACKS[index % RACKS.len()].into());
+            let host = NewHost { name, rack, address: ADDRESS.into(), number: None };
+            let (number, _) =
+                founding.add_host(&host, self.voters.get(index).map(|peer| peer.address.clone()))?;
+            if let Some(peer) = self.chunks.get(index) {
+                assert_eq!(
+                    founding.add_disk(number, "data")?,
+                    peer.server,
+                    "the first hosts get the first numbers"
+                );
+            }
+        }
+        credentials::save_keys(&self.data, &founding.authority, &founding.master_key)?;
+        for peer in &self.voters {
+            let directory = self.directory(peer.server);
+            create_data_dir(&directory)?;
+            let journal = JournalConfig { segment_bytes: SEGMENT_BYTES, ..JournalConfig::default() };
+            let written = founding.write(RealEnv::start(&directory)?.handle(), peer.server, journal).await;
+            written.map_err(|error| CliError::Other(format!("{}: {error}", directory.display())))?;
+        }
+        Ok(founding.cluster)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_address_alone_does_not_identify_a_host_of_up() {
+        assert_eq!(
+            ["local1", "n1", "localhost"].map(|name| is_own_host(name, ADDRESS)),
+            [true, false, false]
+        );
+        assert!(!is_own_host("local1", "10.0.0.1"));
+    }
+}

@@ -1,0 +1,238 @@
+//! A generic process supervisor: starts a set of processes, restarts those that exit, and stops them
+//! together.
+
+use super::logs;
+use futures::StreamExt;
+use futures::channel::mpsc::{UnboundedReceiver, UnboundedSender, unbounded};
+use futures::future::{Either, select};
+use mooseng_machine::stderr;
+use rustix::fd::OwnedFd;
+use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
+use std::ffi::OsString;
+use std::fs::OpenOptions;
+use std::os::unix::process::CommandExt;
+use std::path::PathBuf;
+use std::pin::pin;
+use std::process::{Command, ExitStatus, Stdio};
+use std::time::Duration;
+use tokio::time::{Instant, sleep_until, timeout};
+
+/// How to start a process.
+#[derive(Clone, Debug)]
+pub(super) struct ProcessSpec {
+    pub(super) name: String,
+    pub(super) program: PathBuf,
+    pub(super) arguments: Vec<OsString>,
+    /// Standard error is appended to this file.
+    pub(super) log: PathBuf,
+    /// The process depends on the others, so it is stopped before them.
+    pub(super) stop_first: bool,
+    /// The others can run without this process. It is not restarted after a clean exit. After failures it is
+    /// restarted with exponential backoff, and finally abandoned.
+    pub(super) optional: bool,
+}
+
+/// The longest pause is 64 times the first.
+const PAUSE_DOUBLINGS_MAX: u32 = 6;
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct SupervisorConfig {
+    /// Delay before restarting a process.
+    pub(super) pause: Duration,
+    /// A process is abandoned after this many consecutive exits without running for `stable_after`. Unless it
+    /// is optional, all others are then stopped.
+    pub(super) exits_max: u32,
+    pub(super) stable_after: Duration,
+    /// How long to wait for a process to exit after a signal.
+    pub(super) stop_timeout: Duration,
+    /// How often to check logs against `log_bytes_max`. The rotated log has the same size limit.
+    pub(super) rotate_every: Duration,
+    pub(super) log_bytes_max: u64,
+}
+
+impl Default for SupervisorConfig {
+    fn default() -> Self {
+        Self {
+            pause: Duration::from_millis(500),
+            exits_max: 10,
+            stable_after: Duration::from_secs(10),
+            stop_timeout: Duration::from_secs(5),
+            rotate_every: Duration::from_secs(5),
+            log_bytes_max: 16 << 20,
+        }
+    }
+}
+
+struct Supervised {
+    spec: ProcessSpec,
+    /// Set while the process runs. Unlike a PID, a pidfd never refers to another process.
+    pidfd: Option<OwnedFd>,
+    started: Instant,
+    exits: u32,
+    /// Set while the process waits to be started.
+    start_at: Option<Instant>,
+}
+
+pub(super) struct Supervisor {
+    children: Vec<Supervised>,
+    config: SupervisorConfig,
+    exit_receiver: UnboundedReceiver<(usize, ExitStatus)>,
+    exit_sender: UnboundedSender<(usize, ExitStatus)>,
+}
+
+impl Supervisor {
+    pub(super) fn new(children: Vec<ProcessSpec>, config: SupervisorConfig) -> Self {
+        let (exit_sender, exit_receiver) = unbounded();
+        let now = Instant::now();
+        let children = children.into_iter().map(|spec| Supervised {
+            spec,
+            pidfd: None,
+            started: now,
+            exits: 0,
+            start_at: Some(now),
+        });
+        Self { children: children.collect(), config, exit_receiver, exit_sender }
+    }
+
+    /// Supervises until `stop` resolves or a required process keeps failing. Stops all processes before
+    /// returning.
+    pub(super) async fn run(mut self, stop: impl Future<Output = ()>) -> Result<(), String> {
+        let result = match select(pin!(stop), pin!(self.supervise())).await {
+            Either::Left(((), _)) => Ok(()),
+            Either::Right((why, _)) => Err(why),
+        };
+        self.stop().await;
+        result
+    }
+
+    /// Returns only on a fatal error.
+    async fn supervise(&mut self) -> String {
+        let mut rotate_at = Instant::now();
+        loop {
+            if let Err(why) = self.start_due() {
+                return why;
+            }
+            if rotate_at <= Instant::now() {
+                rotate_at = Instant::now() + self.config.rotate_every;
+                self.rotate_logs();
+            }
+            let next = self.children.iter().filter_map(|running| running.start_at).min();
+            let next = next.map_or(rotate_at, |next| next.min(rotate_at));
+            let exit = match select(self.exit_receiver.next(), pin!(sleep_until(next))).await {
+                Either::Left((exit, _)) => exit,
+                Either::Right(((), _)) => None,
+            };
+            if let Some((index, status)) = exit
+                && let Err(why) = self.on_exit(index, status)
+            {
+                return why;
+            }
+        }
+    }
+
+    /// A failed rotation is reported but does not stop the process.
+    fn rotate_logs(&self) {
+        for running in &self.children {
+            let ProcessSpec { name, log, .. } = &running.spec;
+            if let Err(error) = logs::rotate(log, self.config.log_bytes_max) {
+                stderr::log(format_args!("{name}: cannot rotate log {}: {error}", log.display()));
+            }
+        }
+    }
+
+    fn start_due(&mut self) -> Result<(), String> {
+        let now = Instant::now();
+        for index in 0..self.children.len() {
+            if self.children[index].start_at.is_some_and(|start_at| start_at <= now) {
+                self.start(index)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn start(&mut self, index: usize) -> Result<(), String> {
+        let running = &mut self.children[index];
+        let ProcessSpec { name, program, arguments, log, .. } = &running.spec;
+        let failed =
+            |error: std::io::Error| format!("{name} cannot be started: {}: {error}", program.display());
+        let output = OpenOptions::new()
+            .create(true)
+            .append(true)
+            .open(log)
+            .map_err(|error| format!("{name} cannot be started: log {}: {error}", log.display()))?;
+        let mut command = Command::new(program);
+        command.args(arguments).stdin(Stdio::null()).stdout(Stdio::null()).stderr(output);
+        // Use a separate process group, so that Ctrl-C reaches only the supervisor, which controls the stop
+        // order.
+        command.process_group(0);
+        let mut child = command.spawn().map_err(failed)?;
+        let pid = Pid::from_child(&child);
+        running.pidfd = Some(pidfd_open(pid, PidfdFlags::empty()).map_err(|error| failed(error.into()))?);
+        running.started = Instant::now();
+        running.start_at = None;
+        let exit_sender = self.exit_sender.clone();
+        std::thread::spawn(move || {
+            if let Ok(status) = child.wait() {
+                // Fails only if the supervisor is gone.
+                let _ = exit_sender.unbounded_send((index, status));
+            }
+        });
+        Ok(())
+    }
+
+    fn on_exit(&mut self, index: usize, status: ExitStatus) -> Result<(), String> {
+        let SupervisorConfig { pause, exits_max, stable_after, .. } = self.config;
+        let running = &mut self.children[index];
+        let (name, log) = (&running.spec.name, running.spec.log.display());
+        running.pidfd = None;
+        if running.spec.optional && status.success() {
+            stderr::log(format_args!("{name} exited and stays down until the cluster restarts"));
+            return Ok(());
+        }
+        running.exits = if running.started.elapsed() >= stable_after { 1 } else { running.exits + 1 };
+        let exits = running.exits;
+        if exits >= exits_max && running.spec.optional {
+            stderr::log(format_args!(
+                "{name} exited {exits} times in a row ({status}) and will not be restarted; see {log}"
+            ));
+            return Ok(());
+        }
+        if exits >= exits_max {
+            return Err(format!("{name} exited {exits} times in a row ({status}); see {log}"));
+        }
+        stderr::log(format_args!("{name} exited ({status}), restarting; see {log}"));
+        let doublings =
+            if running.spec.optional { exits.saturating_sub(1).min(PAUSE_DOUBLINGS_MAX) } else { 0 };
+        running.start_at = Some(Instant::now() + pause * (1 << doublings));
+        Ok(())
+    }
+
+    async fn stop(&mut self) {
+        self.stop_matching(|spec| spec.stop_first).await;
+        self.stop_matching(|_| true).await;
+    }
+
+    /// Sends SIGTERM to the selected processes, then SIGKILL after `stop_timeout`.
+    async fn stop_matching(&mut self, selected: impl Fn(&ProcessSpec) -> bool) {
+        for signal in [Signal::TERM, Signal::KILL] {
+            let matching = self.children.iter().filter(|running| selected(&running.spec));
+            for pidfd in matching.filter_map(|running| running.pidfd.as_ref()) {
+                // Fails if the process has already exited, which is fine.
+                let _ = pidfd_send_signal(pidfd, signal);
+            }
+            let gone = async {
+                while self.children.iter().any(|running| selected(&running.spec) && running.pidfd.is_some()) {
+                    if let Some((index, _)) = self.exit_receiver.next().await {
+                        self.children[index].pidfd = None;
+                    }
+                }
+            };
+            if timeout(self.config.stop_timeout, gone).await.is_ok() {
+                return;
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

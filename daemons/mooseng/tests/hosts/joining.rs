@@ -1,0 +1,352 @@
+//! Clusters that `cluster init` and `node join` build, as docs/hosts.md describes. Each host has a root directory and
+//! a loopback address of its own.
+
+mod groups;
+mod rotation;
+
+use crate::binary::{failure, mooseng, stdout};
+use crate::support::{self, KillOnDrop, TempDir, wait_for};
+use mooseng::credentials;
+use mooseng_core::env::{Address, Authority, Clock, Env};
+use mooseng_core::identity::Principal;
+use mooseng_core::time::WallTime;
+use mooseng_machine::RealEnv;
+use mooseng_meta_server::{CertificateConfig, Founding};
+use mooseng_meta_state::hosts::NewHost;
+use mooseng_net::hosts::to_hex;
+use mooseng_storage::JournalConfig;
+use serde_json::Value;
+use std::fs;
+use std::io::{BufRead, BufReader};
+use std::os::unix::fs::PermissionsExt;
+use std::path::PathBuf;
+use std::process::{Command, Output, Stdio};
+
+struct Node {
+    name: String,
+    address: String,
+    servers: Vec<KillOnDrop>,
+    root: TempDir,
+}
+
+fn new_address() -> String {
+    support::address().as_str().split_once(':').expect("a port").0.to_owned()
+}
+
+/// The token at the end of a command's output.
+fn token_in(output: &str) -> String {
+    output.split_whitespace().last().expect("a token").to_owned()
+}
+
+impl Node {
+    fn new(number: usize) -> Self {
+        Self {
+            name: format!("node{number}"),
+            address: new_address(),
+            servers: Vec::new(),
+            root: TempDir::fresh(),
+        }
+    }
+
+    fn file(&self, name: &str) -> PathBuf {
+        self.root.path().join("etc/mooseng").join(name)
+    }
+
+    fn log(&self) -> String {
+        fs::read_to_string(self.root.path().join("log")).unwrap_or_default()
+    }
+
+    fn command(&self, arguments: &[&str]) -> Command {
+        let mut command = mooseng(arguments);
+        command.env("MOOSENG_CREDENTIALS", self.file("")).env("MOOSENG_CLIENT_TIMEOUT", "1m");
+        command.env("MOOSENG_META_JOURNAL_SEGMENT", "1MiB").env("MOOSENG_CHUNK_SEGMENT", "1MiB");
+        command
+    }
+
+    fn output(&self, arguments: &[&str]) -> Output {
+        self.command(arguments).output().expect("the binary starts")
+    }
+
+    fn run(&self, arguments: &[&str]) -> String {
+        stdout(self.output(arguments))
+    }
+
+    /// `cluster init` or `node join`.
+    fn setup(&self, arguments: &[&str]) -> Command {
+        self.command(
+            &[arguments, &["--root", self.root.as_str(), "--name", &self.name, "--address", &self.address]]
+                .concat(),
+        )
+    }
+
+    fn refusal(&self, arguments: &[&str]) -> String {
+        let (code, line) = failure(self.setup(arguments).output().expect("the binary starts"));
+        assert_eq!((code, line.lines().count()), (Some(1), 1), "{line}");
+        line
+    }
+
+    /// Runs a command with `--wait`, and starts each server that it names. Returns its other lines.
+    fn complete(&mut self, mut command: Command) -> String {
+        let mut process =
+            KillOnDrop(command.arg("--wait").stdout(Stdio::piped()).spawn().expect("the binary starts"));
+        let mut others = Vec::new();
+        for line in BufReader::new(process.0.stdout.take().expect("piped")).lines().map_while(Result::ok) {
+            match line.strip_prefix("  mooseng ") {
+                Some(server) => self.spawn(&server.split(' ').collect::<Vec<_>>()),
+                None if line.starts_with("systemd does not") => {}
+                None => others.push(line),
+            }
+        }
+        assert!(process.0.wait().expect("wait").success(), "{others:?}");
+        others.join("\n")
+    }
+
+    fn join(&mut self, token: &str, rack: &str) -> String {
+        self.complete(self.setup(&["node", "join", token, "--rack", rack]))
+    }
+
+    fn spawn(&mut self, arguments: &[&str]) {
+        let log = fs::File::options().create(true).append(true).open(self.root.path().join("log"));
+        let server = self.command(arguments).stderr(log.expect("open")).spawn();
+        self.servers.push(KillOnDrop(server.expect("the binary starts")));
+    }
+
+    fn start(&mut self) {
+        for (role, file) in [("meta", "node.toml"), ("chunk", "disks/data.toml")] {
+            self.spawn(&[role, "--config", self.file(file).to_str().expect("UTF-8")]);
+        }
+    }
+
+    /// Waits until `status` has this exit code and these phrases.
+    fn expect(&self, code: i32, phrases: &[&str]) {
+        let status = || {
+            let output = self.output(&["status", "--timeout", "5s"]);
+            let text =
+                String::from_utf8_lossy(&output.stdout).split_whitespace().collect::<Vec<_>>().join(" ");
+            (output.status.code(), text, String::from_utf8_lossy(&output.stderr).into_owned())
+        };
+        wait_for(&format!("`status` says {phrases:?}"), status, |(found, text, _)| {
+            *found == Some(code) && phrases.iter().all(|phrase| text.contains(phrase))
+        });
+    }
+
+    fn hosts(&self) -> Value {
+        serde_json::from_str(&self.run(&["node", "ls", "--json"])).expect("JSON")
+    }
+}
+
+impl Drop for Node {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            eprintln!("log of {}:\n{}", self.name, self.log());
+        }
+    }
+}
+
+/// Builds a cluster in the racks a, b and c. Also returns the token, which is used up.
+fn build(count: usize) -> (Vec<Node>, String) {
+    let mut nodes: Vec<Node> = (1..=count).map(Node::new).collect();
+    let init = nodes[0].setup(&["cluster", "init", "--rack", "a", "--uses", &(count - 1).to_string()]);
+    let printed = nodes[0].complete(init);
+    assert!(
+        printed.contains(" created; this host runs metadata server 1 and chunk server 101\nback up /"),
+        "{printed}"
+    );
+    let token = token_in(&printed);
+    for (index, node) in nodes.iter_mut().enumerate().skip(1) {
+        let (number, printed) = (index + 1, node.join(&token, ["a", "b", "c"][index % 3]));
+        assert_eq!(
+            printed,
+            format!("joined as node{number}: metadata server {number}, chunk server 10{number}")
+        );
+    }
+    for group in 1..super::default_groups() {
+        nodes[0].expect(0, &[]);
+        nodes[0].run(&["group", "split", &group.to_string(), "--preview"]);
+    }
+    (nodes, token)
+}
+
+#[test]
+fn seven_hosts_join_and_a_dead_one_is_replaced_while_the_first_is_down() {
+    let (mut nodes, _) = build(7);
+    nodes[0].expect(0, &["5 of 5 voters available, node", "2 more may fail", "7 of 7 alive"]);
+    nodes[6].run(&["ns", "mkdir", "/before"]);
+    nodes[1].servers.clear();
+    nodes[0].expect(1, &["4 of 5 voters", "node2 has not answered for ", "run `mooseng node replace node2`"]);
+    nodes[0].servers.clear();
+    let token = token_in(&nodes[2].run(&["node", "replace", "node2"]));
+    let mut new = Node::new(8);
+    assert_eq!(
+        new.join(&token, "b"),
+        "joined as node8: metadata server 8, chunk server 108\n\
+         metadata server 8 votes in place of 2; voters are 1, 3, 4, 5, 8; node2 is no longer admitted"
+    );
+    // The first host was configured with no address but its own.
+    assert_eq!(nodes[0].run(&["ns", "ls", "/"]).trim(), "before");
+    fs::remove_dir_all(nodes[0].root.path().join("var/lib/mooseng/meta/journal")).expect("rm");
+    nodes[0].start();
+    nodes[1].start();
+    new.expect(0, &["5 of 5 voters", "7 of 7 alive"]);
+    wait_for(
+        "the old host learns why it is refused",
+        || nodes[1].log(),
+        |log| log.contains("was removed from the cluster"),
+    );
+    assert!(!nodes[1].output(&["ns", "mkdir", "/after", "--timeout", "1s"]).status.success());
+
+    assert_eq!(
+        new.run(&["node", "remove", "node3", "--wait"]),
+        "node3 is no longer admitted; stop its servers if they still run\n"
+    );
+    new.expect(0, &["5 of 5 voters", "6 of 6 alive"]);
+    assert_ne!(new.hosts()[3]["metadata"], "standby", "node6 stands in the same rack");
+}
+
+#[test]
+fn a_cluster_of_three_grows_and_refuses_mistakes() {
+    let (mut nodes, spent) = build(3);
+    nodes[0].expect(0, &["3 of 3 voters"]);
+    for name in ["master.key", "operator.pem", "meta-1.pem", "chunk-101.pem"] {
+        assert_eq!(
+            fs::metadata(nodes[0].file(name)).expect("stat").permissions().mode() & 0o777,
+            0o600,
+            "{name}"
+        );
+    }
+    assert!(nodes[0].refusal(&["cluster", "init"]).contains("this host is node1 of cluster "));
+    assert!(
+        failure(nodes[0].output(&["node", "remove", "node3"]))
+            .1
+            .contains("only one metadata server would vote")
+    );
+
+    let (mut fourth, revoked) = (Node::new(4), token_in(&nodes[1].run(&["node", "token"])));
+    let token = token_in(&nodes[1].run(&["node", "token", "--chunks-only"]));
+    let for_reader = token_in(&nodes[1].run(&["credential", "token", "reader/grafana"]));
+    nodes[1].run(&["node", "token", "--revoke", &revoked]);
+    for (token, why) in
+        [(&spent, "is used up"), (&revoked, "is unknown, revoked"), (&for_reader, "credential fetch")]
+    {
+        let line = fourth.refusal(&["node", "join", token]);
+        assert!(line.contains(why), "{line}");
+    }
+    assert!(nodes[2].refusal(&["node", "join", &token]).contains("is not for this host"));
+    assert!(nodes[2].refusal(&["node", "join", &spent]).contains("has joined already, as node3"));
+    assert!(nodes[2].refusal(&["node", "join", &token, "--rack", "z"]).contains("node.toml"));
+    // This attempt uses the token, and then cannot create its directory.
+    fs::write(fourth.root.path().join("var"), "").expect("write");
+    assert!(fourth.refusal(&["node", "join", &token]).contains("is not a directory"));
+    fs::remove_file(fourth.root.path().join("var")).expect("rm");
+    assert_eq!(fourth.join(&token, "a"), "joined as node4: chunk server 104");
+    assert!(!fourth.file("master.key").exists() && !fourth.output(&["ns", "ls", "/"]).status.success());
+    let disk = format!("{}/second", fourth.root.as_str());
+    let add = fourth.command(&["node", "add-disk", &disk, "--root", fourth.root.as_str()]);
+    assert_eq!(fourth.complete(add), "disk second of node4 is chunk server 1001");
+    // Without `--wait`, nothing starts this disk's server.
+    let unused = format!("{}/unused", fourth.root.as_str());
+    fourth.run(&["node", "add-disk", &unused, "--root", fourth.root.as_str()]);
+    fourth.expect(1, &["server 1002 of node4 has never registered", "`mooseng node retire 1002 --force`"]);
+    assert!(failure(nodes[0].output(&["node", "retire", "1002"])).1.contains("use --force"));
+    nodes[0].run(&["node", "retire", "1002", "--force"]);
+    fourth.expect(0, &["3 of 3 voters", "5 of 5 alive"]);
+
+    let laptop = Node::new(5);
+    laptop.run(&["credential", "fetch", &for_reader]);
+    laptop.expect(0, &[]);
+    let (_, line) = failure(nodes[0].output(&["credential", "revoke", "reader/grafna"]));
+    assert!(line.contains("no token for reader/grafna is recorded"), "{line}");
+    nodes[0].run(&["credential", "revoke", "reader/outside", "--force"]);
+    nodes[0].run(&["credential", "revoke", "reader/grafana"]);
+    laptop.expect(2, &["was removed from the cluster"]);
+
+    // One host loses its credentials, and comes back at another address.
+    let (third, address) = (&mut nodes[2], new_address());
+    third.servers.clear();
+    for name in ["operator.pem", "meta-3.pem", "chunk-103.pem"] {
+        fs::remove_file(third.file(name)).expect("rm");
+    }
+    for path in ["node.toml", "disks/data.toml"].map(|name| third.file(name)) {
+        let text = fs::read_to_string(&path).expect("read");
+        let listen = |address: &str| format!("listen = \"{address}:");
+        fs::write(&path, text.replace(&listen(&third.address), &listen(&address))).expect("write");
+    }
+    let token = token_in(&nodes[0].run(&["node", "token", "--for", "node3"]));
+    assert_eq!(nodes[2].join(&token, "c"), "joined as node3: metadata server 3, chunk server 103");
+    wait_for("the new address is committed", || nodes[0].hosts(), |hosts| hosts[2]["address"] == *address);
+    nodes[1].expect(0, &["3 of 3 voters", "5 of 5 alive"]);
+}
+
+#[test]
+fn an_interrupted_init_starts_over_and_deletes_nothing_else() {
+    let node = Node::new(1);
+    let (meta, obstacle) = (node.root.path().join("var/lib/mooseng/meta"), node.root.path().join("file"));
+    fs::create_dir_all(meta.join("journal")).expect("mkdir");
+    assert!(node.refusal(&["cluster", "init"]).contains("meta: is not empty"));
+    fs::remove_dir(meta.join("journal")).expect("the directory is still there");
+    fs::write(&obstacle, "").expect("write");
+    let disk = format!("{}/disk", obstacle.display());
+    assert!(node.refusal(&["cluster", "init", "--disk", &disk]).contains("is not a directory"));
+    assert!(meta.join("identity").exists() && !node.file("node.toml").exists());
+    let printed = stdout(node.setup(&["cluster", "init", "--no-disk"]).output().expect("the binary starts"));
+    assert!(printed.contains("this host runs metadata server 1\n"), "{printed}");
+    fs::remove_file(node.file("node.toml")).expect("rm");
+    assert!(node.refusal(&["cluster", "init"]).contains("master.key: exists"));
+    assert!(meta.join("identity").exists());
+}
+
+#[test]
+fn old_certificates_are_renewed_without_a_restart() {
+    let mut node = Node::new(1);
+    let (data, listen) = (node.root.path().join("meta"), format!("{}:9421", node.address));
+    let names = ["meta-1.pem", "host.pem", "operator.pem"];
+    fs::create_dir(&data).expect("mkdir");
+    let began = support::runtime().block_on(async {
+        let env = RealEnv::start(&data).expect("an Env");
+        let mut founding =
+            Founding::new(&env, Default::default(), CertificateConfig::default()).expect("a CA");
+        let host = NewHost {
+            name: "old".into(),
+            rack: "a".into(),
+            address: node.address.as_str().into(),
+            number: None,
+        };
+        let (number, host) = founding.add_host(&host, Some(Address::new(listen.as_str()))).expect("a host");
+        let journal = JournalConfig { segment_bytes: 1 << 20, ..JournalConfig::default() };
+        founding.write(env.handle(), number, journal).await.expect("a replica");
+        let began = WallTime(env.clock().wall().0 - 31 * 86_400 * 1_000_000_000);
+        let principals = [Principal::meta(number), host, "operator/anna".parse().expect("a principal")];
+        for (name, principal) in names.into_iter().zip(principals) {
+            let claims = CertificateConfig::default().claims(principal, began, &mut env.rng("serial", 0));
+            let credential = env.authority().issue(&founding.authority, &claims).expect("a credential");
+            credentials::save_with_servers(&node.file(name), &credential, &[Address::new(listen.as_str())])
+                .expect("save");
+        }
+        fs::write(node.file("master.key"), to_hex(&founding.master_key.0)).expect("write");
+        began
+    });
+    let [data, key, host] =
+        [data, node.file("master.key"), node.file("host.pem")].map(|path| path.display().to_string());
+    node.spawn(&[
+        "meta",
+        "--server",
+        "1",
+        "--data",
+        &data,
+        "--listen",
+        &listen,
+        "--master-key",
+        &key,
+        "--host-credential",
+        &host,
+    ]);
+    let starts = || {
+        node.output(&["status"]);
+        names.map(|name| {
+            let credential = credentials::load(&node.file(name)).expect("a credential");
+            mooseng_machine::X509.read(&credential.certificate).expect("a certificate").validity.not_before
+        })
+    };
+    wait_for("all certificates are renewed", starts, |starts| starts.iter().all(|start| *start > began));
+    node.run(&["ns", "mkdir", "/renewed"]);
+}

@@ -1,9 +1,0 @@
-//! The `mooseng` binary: all cluster roles and operator commands.
-
-/// glibc's allocator gets slower as a metadata server's state grows.
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
-
-fn main() {
-    mooseng::machine::exit(mooseng::cli::run(std::env::args_os()))
-}

@@ -1,0 +1,286 @@
+//! The record of a run, shared by its clients and its monitor: the history, the inodes that labelled steps
+//! created, and the first violation.
+
+use super::audit::Audits;
+use super::client::ending;
+use mooseng_client::{Answered, ClientError};
+use mooseng_core::id::{GroupId, InodeId, SessionId};
+use mooseng_core::namespace::{Caller, FileLock};
+use mooseng_core::time::Instant;
+use mooseng_meta_state::State;
+use mooseng_net::rpc::Load;
+use mooseng_sim_machine::{Control, lock};
+use mooseng_sim_model::contents::{ChangeId, ContentModel, DataChange, Tick};
+use mooseng_sim_oracle::history::{CallInput, Ending, RequestId};
+use mooseng_sim_oracle::operators::OperatorFact;
+use mooseng_sim_oracle::{Fact, Judge, Promise, Violation};
+use mooseng_sim_plan::NodeName;
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Mutex, MutexGuard};
+
+pub(super) struct RunRecord {
+    control: Control,
+    pub(super) audits: Audits,
+    /// With several groups, the state of each after its last command.
+    pub(super) states: Mutex<BTreeMap<GroupId, State>>,
+    inner: Mutex<RecordState>,
+    /// Wakes the run loop after a violation or a change to the fault schedule.
+    wakeup: AtomicBool,
+    has_one_history: AtomicBool,
+    acknowledged: AtomicU64,
+    /// Replies to mounts and scripts that were checked against a model.
+    checked: AtomicU64,
+    lock_waits: AtomicU64,
+    /// Requests that met the limit of map memory.
+    map_denials: AtomicU64,
+}
+
+/// A wait for a lock. It ends when this is dropped.
+pub(super) struct LockWaitGuard<'a> {
+    record: &'a RunRecord,
+    /// Unique among all waits of the run.
+    pub(super) number: u64,
+}
+
+impl Drop for LockWaitGuard<'_> {
+    fn drop(&mut self) {
+        self.record.report(Fact::LockWaitEnded { number: self.number });
+    }
+}
+
+struct RecordState {
+    judge: Judge,
+    violation: Option<Violation>,
+    created: BTreeMap<u32, InodeId>,
+    /// How many files were opened.
+    handles: u64,
+    /// Files whose write-back has failed.
+    failed_files: Vec<InodeId>,
+    /// How many of them the model has taken.
+    failed_taken: usize,
+}
+
+impl RunRecord {
+    pub(super) fn new(control: Control, judge: Judge) -> Self {
+        let (created, failed_files) = Default::default();
+        let inner =
+            RecordState { judge, violation: None, created, handles: 0, failed_files, failed_taken: 0 };
+        let (wakeup, acknowledged, checked, lock_waits, map_denials, audits) = Default::default();
+        Self {
+            control,
+            audits,
+            states: Mutex::default(),
+            inner: Mutex::new(inner),
+            wakeup,
+            has_one_history: true.into(),
+            acknowledged,
+            checked,
+            lock_waits,
+            map_denials,
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, RecordState> {
+        lock(&self.inner)
+    }
+
+    /// The simulator's global time.
+    pub(super) fn now(&self) -> Instant {
+        self.control.now()
+    }
+
+    /// Calls `f` with the judge.
+    pub(super) fn judge<T>(&self, f: impl FnOnce(&mut Judge) -> T) -> T {
+        f(&mut self.lock().judge)
+    }
+
+    /// Runs a check of the judge. Stores the run's first violation, and wakes the run loop for it.
+    pub(super) fn check(&self, check: impl FnOnce(&mut Judge) -> Result<(), Violation>) {
+        if !self.has_one_history() {
+            return;
+        }
+        let mut inner = self.lock();
+        if let (Err(violation), None) = (check(&mut inner.judge), &inner.violation) {
+            inner.violation = Some(violation);
+            self.wake();
+        }
+    }
+
+    /// Reports a violation that a workload's own oracle has found.
+    pub(super) fn fail(&self, oracle: &'static str, promise: Promise, what: String) {
+        let violation = Violation { oracle, promise, at: self.now(), what, operation: None, expected: None };
+        self.lock().violation.get_or_insert(violation);
+        self.wake();
+    }
+
+    /// A restore or a recovery starts a second history of the group. The judge and the audits know only the first.
+    pub(super) fn fork_history(&self) {
+        self.has_one_history.store(false, Ordering::Relaxed);
+    }
+
+    pub(super) fn has_one_history(&self) -> bool {
+        self.has_one_history.load(Ordering::Relaxed)
+    }
+
+    /// Reports a fact that holds now to the oracles.
+    pub(super) fn report(&self, fact: Fact<'_>) {
+        let now = self.now();
+        self.check(|judge| judge.observe(now, fact));
+    }
+
+    /// Like [`Self::report`], for a fact that comes from one group.
+    pub(super) fn report_in(&self, group: GroupId, fact: Fact<'_>) {
+        let now = self.now();
+        self.check(|judge| judge.observe_in(now, group, fact));
+    }
+
+    /// Reports what the operator does, if the cluster has several groups.
+    pub(super) fn report_operator(&self, fact: OperatorFact<'_>) {
+        if self.has_several_groups() {
+            self.report(Fact::Operator(fact));
+        }
+    }
+
+    pub(super) fn has_several_groups(&self) -> bool {
+        !self.judge(|judge| judge.history().owners().is_single())
+    }
+
+    pub(super) fn call(&self, client: usize, caller: &Caller, input: CallInput) -> usize {
+        let now = self.now();
+        let number = self.judge(|judge| judge.call(now, client, caller.clone(), input));
+        self.report(Fact::Called { number });
+        number
+    }
+
+    pub(super) fn set_request(&self, number: usize, request: RequestId) {
+        let now = self.now();
+        self.check(|judge| judge.set_request(now, number, request));
+    }
+
+    pub(super) fn end(&self, number: usize, result: &Result<Answered, ClientError>) {
+        let now = self.now();
+        if let Ok(Answered { group, index, .. }) = result {
+            self.check(|judge| judge.locate(now, number, (*group, *index)));
+            self.acknowledged.fetch_add(1, Ordering::Relaxed);
+        }
+        if let Err(ClientError::NoSpace { .. }) = result {
+            self.report(Fact::NoSpace { number });
+        }
+        self.check(|judge| judge.end(now, number, ending(now, result)));
+    }
+
+    /// Ends a cancelled call with an unknown outcome.
+    pub(super) fn interrupted(&self, number: usize) {
+        let at = self.now();
+        self.check(|judge| judge.end(at, number, Ending::Unknown { at }));
+    }
+
+    pub(super) fn count_map_denial(&self) {
+        self.map_denials.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub(super) fn map_denials(&self) -> u64 {
+        self.map_denials.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn measured(&self, node: NodeName, loads: &[Load]) {
+        for Load { what, value, limit } in loads.iter().copied() {
+            self.report(Fact::Measured { node, what, value, limit });
+        }
+    }
+
+    /// Records a lock wait that lasts until the returned guard is dropped.
+    pub(super) fn waits_for_lock(
+        &self,
+        session: SessionId,
+        inode: InodeId,
+        lock: FileLock,
+    ) -> LockWaitGuard<'_> {
+        let number = self.lock_waits.fetch_add(1, Ordering::Relaxed) + 1;
+        self.report(Fact::LockWaitBegan { number, session, inode, lock });
+        LockWaitGuard { record: self, number }
+    }
+
+    pub(super) fn acknowledged(&self) -> u64 {
+        self.acknowledged.load(Ordering::Relaxed)
+    }
+
+    /// Counts a checked reply.
+    pub(super) fn count_checked(&self) {
+        self.checked.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub(super) fn replies_checked(&self) -> u64 {
+        self.checked.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn created(&self, label: u32, inode: InodeId) {
+        self.lock().created.insert(label, inode);
+    }
+
+    pub(super) fn labelled_inode(&self, label: u32) -> Option<InodeId> {
+        self.lock().created.get(&label).copied()
+    }
+
+    /// Calls `f` with the model of expected file contents.
+    pub(super) fn contents<T>(&self, f: impl FnOnce(&mut ContentModel) -> T) -> T {
+        f(self.lock().judge.contents())
+    }
+
+    /// Advances the logical clock of the content model.
+    pub(super) fn tick(&self) -> Tick {
+        self.contents(ContentModel::tick)
+    }
+
+    /// Records that a client starts to change a file's data now.
+    pub(super) fn begin_change(
+        &self,
+        file: InodeId,
+        client: usize,
+        handle: u64,
+        change: DataChange,
+    ) -> (ChangeId, Tick) {
+        let begun = self.tick();
+        (self.contents(|contents| contents.begin(file, client, handle, change, begun)), begun)
+    }
+
+    /// Records a failed write-back.
+    pub(super) fn write_back_failed(&self, file: InodeId) {
+        self.lock().failed_files.push(file);
+    }
+
+    pub(super) fn take_failed_files(&self) -> Vec<InodeId> {
+        let inner = &mut *self.lock();
+        let first = std::mem::replace(&mut inner.failed_taken, inner.failed_files.len());
+        inner.failed_files[first..].to_vec()
+    }
+
+    /// Has any mount reported a failed write-back of this file?
+    pub(super) fn has_lost_data(&self, file: InodeId) -> bool {
+        self.lock().failed_files.contains(&file)
+    }
+
+    /// Allocates a unique number for an open.
+    pub(super) fn handle(&self) -> u64 {
+        let mut inner = self.lock();
+        inner.handles += 1;
+        inner.handles
+    }
+
+    pub(super) fn violation(&self) -> Option<Violation> {
+        self.lock().violation.clone()
+    }
+
+    pub(super) fn wake(&self) {
+        self.wakeup.store(true, Ordering::Relaxed);
+    }
+
+    pub(super) fn is_woken(&self) -> bool {
+        self.wakeup.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn clear_wakeup(&self) {
+        self.wakeup.store(false, Ordering::Relaxed);
+    }
+}

@@ -1,0 +1,241 @@
+//! A mount that changes a few files, one atomic step at a time, and the model of those files after each step.
+
+use super::PROMISE;
+use crate::monitor::Monitor;
+use bytes::Bytes;
+use mooseng_client::mount::{AccessMode, FsError, HandleId, Mount, MountConfig, WriteMode};
+use mooseng_core::env::{Env, sleep};
+use mooseng_core::id::InodeId;
+use mooseng_core::namespace::{AttrChange, Caller, Name, Op, Refusal, RenameMode};
+use mooseng_core::random::Rng;
+use mooseng_core::time::Instant;
+use mooseng_sim_machine::lock;
+use rand_chacha::ChaCha8Rng;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+const NAMES: u64 = 6;
+/// The file with this number is erasure-coded.
+const CODED: u64 = 0;
+/// The first mount keeps this file open, and never writes it before the restore.
+const OPEN: u64 = NAMES;
+/// With several groups, the files are spread over this many further directories.
+const DIRECTORIES: u64 = 3;
+const ROOT: &Caller = &Caller::ROOT;
+const READ_AND_WRITE: AccessMode =
+    AccessMode { read: true, write: true, execute: false, append: false, keeps_atime: false };
+
+/// The contents of each file, by its number.
+pub(super) type Tree = BTreeMap<u64, Bytes>;
+
+/// The files after a step, which took effect between these times.
+struct Version {
+    tree: Tree,
+    began: Instant,
+    ended: Instant,
+}
+
+pub(super) struct Files {
+    env: Env,
+    monitor: Arc<Monitor>,
+    mount: Mount,
+    open: HandleId,
+    directories: Vec<InodeId>,
+    /// Locked during a step.
+    rng: futures::lock::Mutex<ChaCha8Rng>,
+    versions: Mutex<Vec<Version>>,
+}
+
+fn name(file: u64) -> Name {
+    Name::new(format!("f{file}")).expect("a valid name")
+}
+
+async fn ensure_directory(mount: &Mount, name: Name) -> Result<InodeId, FsError> {
+    let op = Op::Mkdir { parent: InodeId::ROOT, name: name.clone(), mode: 0o755, umasked: 0, uid: 0, gid: 0 };
+    // It exists after a restore.
+    let _ = mount.change(ROOT, &op).await;
+    Ok(mount.lookup(ROOT, InodeId::ROOT, name).await?.inode)
+}
+
+fn parent(directories: &[InodeId], file: u64) -> InodeId {
+    directories[file as usize % directories.len()]
+}
+
+async fn open(mount: &Mount, directories: &[InodeId], file: u64) -> Result<(InodeId, HandleId), FsError> {
+    let (attr, handle) = mount
+        .create(ROOT, (parent(directories, file), name(file)), (0o644, 0), READ_AND_WRITE, false)
+        .await?;
+    Ok((attr.inode, handle))
+}
+
+impl Files {
+    pub(super) async fn mount(
+        env: Env,
+        monitor: Arc<Monitor>,
+        config: MountConfig,
+        number: u64,
+        has_groups: bool,
+    ) -> Result<Self, String> {
+        let mount = Mount::open(&env, config).await.map_err(|error| format!("mount: {error}"))?;
+        let mut directories = vec![InodeId::ROOT];
+        for number in (0..DIRECTORIES).filter(|_| has_groups) {
+            let made = ensure_directory(&mount, name(100 + number)).await;
+            directories.push(made.map_err(|error| format!("mkdir: {error}"))?);
+        }
+        let (_, open) = open(&mount, &directories, OPEN).await.map_err(|error| format!("open: {error}"))?;
+        let first =
+            Version { tree: [(OPEN, Bytes::new())].into(), began: Instant::ZERO, ended: Instant::ZERO };
+        Ok(Self {
+            rng: env.rng("files", number).into(),
+            env,
+            monitor,
+            mount,
+            open,
+            directories,
+            versions: vec![first].into(),
+        })
+    }
+
+    pub(super) fn tree(&self) -> Tree {
+        lock(&self.versions).last().map(|version| version.tree.clone()).unwrap_or_default()
+    }
+
+    /// The trees that may have been current at some instant between two times.
+    pub(super) fn trees_between(&self, from: Instant, to: Instant) -> Vec<Tree> {
+        let versions = lock(&self.versions);
+        let first = versions.iter().rposition(|version| version.ended < from).unwrap_or(0);
+        versions[first..]
+            .iter()
+            .filter(|version| version.began <= to)
+            .map(|version| version.tree.clone())
+            .collect()
+    }
+
+    /// Changes files until the faults heal.
+    pub(super) async fn keep_changing(self: Arc<Self>) {
+        while !self.monitor.is_healed() {
+            if let Err(what) = self.change_some(1).await {
+                return self.monitor.record.fail("restored", PROMISE, what);
+            }
+            sleep(&self.env, Duration::from_millis(40)).await;
+        }
+    }
+
+    pub(super) async fn keep_renaming(self: Arc<Self>) {
+        if let Err(error) = self.rename_until_healed().await {
+            self.monitor.record.fail("restored", PROMISE, format!("a rename fails: {error}"));
+        }
+    }
+
+    /// Keeps moving a directory. In images of different times, it has two names or none.
+    async fn rename_until_healed(&self) -> Result<(), FsError> {
+        let moved = || name(200);
+        ensure_directory(&self.mount, moved()).await?;
+        for turn in (0..).take_while(|_| !self.monitor.is_healed()) {
+            let [source_parent, target_parent] = [turn, turn + 1].map(|turn| parent(&self.directories, turn));
+            let op = Op::Rename {
+                source_parent,
+                source_name: moved(),
+                target_parent,
+                target_name: moved(),
+                mode: RenameMode::Replace,
+            };
+            self.mount.change(ROOT, &op).await?;
+            sleep(&self.env, Duration::from_millis(10)).await;
+        }
+        Ok(())
+    }
+
+    pub(super) async fn change_some(&self, count: u32) -> Result<(), String> {
+        for _ in 0..count {
+            let mut rng = self.rng.lock().await;
+            let (mut tree, began) = (self.tree(), self.monitor.record.now());
+            self.step(&mut tree, &mut rng).await.map_err(|error| format!("a change fails: {error}"))?;
+            lock(&self.versions).push(Version { tree, began, ended: self.monitor.record.now() });
+            self.monitor.record.count_checked();
+        }
+        Ok(())
+    }
+
+    async fn step(&self, tree: &mut Tree, rng: &mut ChaCha8Rng) -> Result<(), FsError> {
+        let (file, mount) = (rng.below(NAMES), &self.mount);
+        if tree.contains_key(&file) && rng.chance(120_000) {
+            tree.remove(&file);
+            return mount
+                .change(ROOT, &Op::Unlink { parent: parent(&self.directories, file), name: name(file) })
+                .await
+                .map(drop);
+        }
+        let (inode, handle) = open(mount, &self.directories, file).await?;
+        let mut bytes = tree.get(&file).map(|bytes| bytes.to_vec());
+        match &mut bytes {
+            None if file == CODED => {
+                let class = "ec=2+1".parse().expect("a valid class");
+                mount.change(ROOT, &Op::SetClass { inode, class }).await?;
+            }
+            None => {}
+            Some(bytes) if rng.chance(120_000) => {
+                bytes.truncate(rng.below(bytes.len() as u64 + 1) as usize);
+                let change = AttrChange { size: Some(bytes.len() as u64), ..AttrChange::default() };
+                mount.change(ROOT, &Op::SetAttr { inode, change }).await?;
+            }
+            Some(bytes) => {
+                let is_striped = file == CODED && rng.chance(300_000);
+                let length = if is_striped { 140_000 } else { rng.between(1, 20_000) as usize };
+                let offset = if rng.chance(300_000) { 0 } else { rng.below(30_000) as usize };
+                let data = rng.word().to_le_bytes().repeat(length.div_ceil(8));
+                mount.write(handle, offset as u64, &data, WriteMode::default()).await?;
+                mount.fsync(handle).await?;
+                bytes.resize(bytes.len().max(offset + data.len()), 0);
+                bytes[offset..offset + data.len()].copy_from_slice(&data);
+            }
+        }
+        tree.insert(file, bytes.unwrap_or_default().into());
+        mount.release(handle).await
+    }
+
+    /// Reads all files. They must equal one of these trees, which becomes the model.
+    pub(super) async fn adopt_one_of(&self, candidates: &[Tree]) -> Result<(), String> {
+        let mut tree = Tree::new();
+        for file in 0..=OPEN {
+            let bytes = self.read(file).await.map_err(|error| format!("f{file} cannot be read: {error}"))?;
+            tree.extend(bytes.map(|bytes| (file, bytes)));
+        }
+        if !candidates.contains(&tree) {
+            let sizes = |tree: &Tree| {
+                tree.iter().map(|(file, bytes)| (*file, bytes.len())).collect::<BTreeMap<_, _>>()
+            };
+            let expected: Vec<_> = candidates.iter().map(sizes).collect();
+            return Err(format!(
+                "the files differ from the model; sizes: {:?}, expected {expected:?}",
+                sizes(&tree)
+            ));
+        }
+        *lock(&self.versions) = vec![Version { tree, began: Instant::ZERO, ended: Instant::ZERO }];
+        Ok(())
+    }
+
+    async fn read(&self, file: u64) -> Result<Option<Bytes>, FsError> {
+        let attr = match self.mount.lookup(ROOT, parent(&self.directories, file), name(file)).await {
+            Err(FsError::Refused(Refusal::NotFound)) => return Ok(None),
+            found => found?,
+        };
+        let mode = AccessMode { read: true, ..AccessMode::default() };
+        let handle = self.mount.open_file(ROOT, attr.inode, mode).await?.handle;
+        let bytes = self.mount.read(handle, 0, 1 << 20).await?;
+        self.mount.release(handle).await.map(|()| Some(bytes))
+    }
+
+    /// After a restore, this mount must fail to write its open file and to create another.
+    pub(super) async fn check_fenced(&self) -> Result<(), String> {
+        let written = self.mount.write(self.open, 0, b"stale", WriteMode::default()).await;
+        if written.is_ok() && self.mount.fsync(self.open).await.is_ok() {
+            return Err("a mount from before the restore has written a file".into());
+        }
+        match open(&self.mount, &self.directories, OPEN + 1).await {
+            Err(error) if error.to_string().contains("mount again") => Ok(()),
+            other => Err(format!("a mount from before the restore creates a file: {other:?}")),
+        }
+    }
+}

@@ -1,0 +1,194 @@
+//! What the files of a chunk store contain, by the rules of `docs/formats.md`.
+
+use super::fields::{envelope, is_zero, number, u32_at, u64_at};
+use super::host::{Files, Host};
+use mooseng_core::checksum::{crc32c, leaf};
+use mooseng_core::id::{PartId, SliceId};
+use mooseng_sim_machine::FileView;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::{Range, RangeInclusive};
+
+pub(super) const DIRECTORY: &str = "store";
+pub(super) const LEAF_BYTES: usize = 4_096;
+pub(super) const RECORD_BYTES: usize = 64;
+pub(super) const HEADER_BYTES: usize = 68;
+const FOOTER_BYTES: usize = 76;
+
+/// A part and its incarnation.
+pub(super) type PartKey = (PartId, u64);
+
+/// Where a file has the checksums and the data of a part.
+#[derive(Clone, PartialEq, Debug)]
+pub(super) struct StoredCopy {
+    pub(super) key: PartKey,
+    pub(super) sums: Range<usize>,
+    pub(super) data: Range<usize>,
+    is_large: bool,
+}
+
+impl StoredCopy {
+    fn large(path: &str) -> Option<Self> {
+        let fields = path.rsplit('/').next()?.strip_suffix(".part")?.split('-');
+        let fields: Vec<u64> = fields.filter_map(|field| u64::from_str_radix(field, 16).ok()).collect();
+        let [slice, index, incarnation, length] = fields[..] else { return None };
+        let (part, length) =
+            (PartId { slice: SliceId::from_raw(slice)?, index: index as u8 }, length as usize);
+        let leaves = length.div_ceil(LEAF_BYTES);
+        let sums = leaves * LEAF_BYTES..leaves * (LEAF_BYTES + 4);
+        Some(Self { key: (part, incarnation), sums, data: 0..length, is_large: true })
+    }
+
+    /// The leaves that match their checksums. `None` if the checksums are unreadable.
+    pub(super) fn intact_leaves(&self, file: &FileView) -> Option<Vec<usize>> {
+        let sums = file.read(self.sums.clone())?;
+        let is_intact = |number: &usize| {
+            let start = self.data.start + number * LEAF_BYTES;
+            let data = file.read(start..self.data.end.min(start + LEAF_BYTES));
+            data.is_some_and(|data| {
+                leaf(self.key.0, *number as u64, data) as usize == u32_at(sums, number * 4)
+            })
+        };
+        Some((0..sums.len() / 4).filter(is_intact).collect())
+    }
+
+    pub(super) fn is_intact(&self, file: &FileView) -> bool {
+        let footer = || envelope(file.read(self.sums.end..self.sums.end + FOOTER_BYTES)?, b"MOOSEPRT");
+        self.intact_leaves(file).is_some_and(|leaves| leaves.len() * 4 == self.sums.len())
+            && (!self.is_large || footer().is_some())
+    }
+}
+
+#[derive(Clone, PartialEq, Debug)]
+pub(super) enum FoundRecord {
+    Put(StoredCopy),
+    /// With the segments that may hold the part.
+    Tombstone(PartKey, RangeInclusive<u64>),
+}
+
+impl FoundRecord {
+    fn decode(bytes: &[u8]) -> Option<Self> {
+        let key =
+            (PartId { slice: SliceId::from_raw(u64_at(bytes, 8))?, index: bytes[1] }, u64_at(bytes, 16));
+        let (length, start) = (u32_at(bytes, 4), u32_at(bytes, 24));
+        let data = start + length.div_ceil(LEAF_BYTES) * 4;
+        Some(match bytes[0] {
+            1 => Self::Put(StoredCopy { key, sums: start..data, data: data..data + length, is_large: false }),
+            _ => Self::Tombstone(key, start as u64..=u32_at(bytes, 28) as u64),
+        })
+    }
+}
+
+#[derive(Default)]
+pub(super) struct FoundSegment {
+    pub(super) path: String,
+    /// The records of all valid batches, also in unreadable sectors. Each has the range of its batch's checksum.
+    pub(super) records: Vec<(Range<usize>, FoundRecord)>,
+    /// The records in its table, if that is intact.
+    pub(super) table: Option<Vec<FoundRecord>>,
+}
+
+pub(super) struct StoreImage {
+    pub(super) files: Files,
+    pub(super) segments: BTreeMap<u64, FoundSegment>,
+}
+
+/// What opening a store must find.
+#[derive(Default)]
+pub(super) struct StoreRecovery {
+    pub(super) parts: BTreeMap<PartId, u64>,
+    pub(super) damaged_files: BTreeSet<String>,
+    pub(super) is_readable: bool,
+}
+
+impl StoreImage {
+    pub(super) fn read(host: &Host<'_>) -> Self {
+        let mut files = host.files();
+        files.append(&mut host.sim.files(host.node, &format!("{DIRECTORY}/parts")));
+        let segment = |(path, file): (&String, &FileView)| {
+            let sequence = number(path, ".segment")?;
+            let table = files.get(&path.replace(".segment", ".table")).and_then(|file| {
+                let body = envelope(file.read(0..file.bytes.len())?, b"MOOSETAB")?;
+                let records = body[40..].chunks_exact(RECORD_BYTES).filter_map(FoundRecord::decode);
+                (u64_at(body, 16) == sequence).then(|| records.collect())
+            });
+            Some((sequence, FoundSegment { path: path.clone(), records: batches(&file.bytes).0, table }))
+        };
+        Self { segments: files.iter().filter_map(segment).collect(), files }
+    }
+
+    /// All copies of all parts with their paths, oldest first.
+    pub(super) fn copies(&self) -> Vec<(&String, StoredCopy)> {
+        let small = self.segments.values().flat_map(|segment| {
+            segment.records.iter().filter_map(|(_, record)| match record {
+                FoundRecord::Put(copy) => Some((&segment.path, copy.clone())),
+                FoundRecord::Tombstone(..) => None,
+            })
+        });
+        small.chain(self.files.keys().filter_map(|path| Some((path, StoredCopy::large(path)?)))).collect()
+    }
+
+    /// The intact records of a segment, and whether it contains anything else. `None` if its header is damaged.
+    pub(super) fn scan(&self, segment: &FoundSegment) -> Option<(Vec<FoundRecord>, bool)> {
+        let file = &self.files[&segment.path];
+        let header = envelope(file.read(0..HEADER_BYTES)?, b"MOOSESEG")?;
+        let (records, has_strays) = batches(&file.salvage(u64_at(header, 32) as usize));
+        let (broken, intact): (Vec<_>, _) = records.into_iter().map(|(_, record)| record).partition(
+            |record| matches!(record, FoundRecord::Put(copy) if !copy.data.is_empty() && !copy.is_intact(file)),
+        );
+        Some((intact, has_strays || !broken.is_empty()))
+    }
+
+    pub(super) fn recover(&self) -> StoreRecovery {
+        let (mut recovery, mut puts, mut deleted) = (StoreRecovery::default(), Vec::new(), BTreeSet::new());
+        for path in self.files.keys() {
+            match number(path, ".table").map(|sequence| self.segments.get(&sequence)) {
+                Some(None) => _ = recovery.damaged_files.insert(path.replace(".table", ".segment")),
+                Some(Some(FoundSegment { table: None, .. })) => {
+                    _ = recovery.damaged_files.insert(path.clone())
+                }
+                _ => {}
+            }
+        }
+        for segment in self.segments.values() {
+            let found = segment.table.clone().map(|records| (records, false)).or_else(|| self.scan(segment));
+            recovery.is_readable |= found.is_some();
+            let (records, is_damaged) = found.unwrap_or((Vec::new(), true));
+            recovery.damaged_files.extend(is_damaged.then(|| segment.path.clone()));
+            for record in records {
+                match record {
+                    FoundRecord::Put(copy) => puts.push(copy.key),
+                    FoundRecord::Tombstone(key, _) => _ = deleted.insert(key),
+                }
+            }
+        }
+        puts.extend(self.files.keys().filter_map(|path| Some(StoredCopy::large(path)?.key)));
+        recovery.parts.extend(puts.into_iter().filter(|key| !deleted.contains(key)));
+        recovery
+    }
+}
+
+/// The records of a segment's valid batches, and whether any other sector is written or precedes a batch.
+fn batches(bytes: &[u8]) -> (Vec<(Range<usize>, FoundRecord)>, bool) {
+    let (mut records, mut has_strays) = (Vec::new(), false);
+    let Some(header) = envelope(bytes, b"MOOSESEG") else { return (records, true) };
+    let (sector_bytes, epoch) = (u32_at(header, 0), u64_at(header, 40));
+    let (mut at, mut has_hole) = (sector_bytes, false);
+    while let Some(start) = bytes.get(at..at + 40) {
+        let head = at..at + 40 + u32_at(start, 28) * RECORD_BYTES;
+        if start.starts_with(b"MSB1")
+            && (u64_at(start, 8), u64_at(start, 16)) == (epoch, at as u64)
+            && let Some(covered) = bytes.get(at + 8..head.end)
+            && crc32c(covered) as usize == u32_at(start, 4)
+        {
+            let decoded = covered[32..].chunks(RECORD_BYTES).filter_map(FoundRecord::decode);
+            records.extend(decoded.map(|record| (head.clone(), record)));
+            has_strays |= has_hole;
+            at += u32_at(start, 24).next_multiple_of(sector_bytes);
+        } else {
+            has_strays |= !is_zero(&bytes[at..bytes.len().min(at + sector_bytes)]);
+            has_hole = true;
+            at += sector_bytes;
+        }
+    }
+    (records, has_strays)
+}

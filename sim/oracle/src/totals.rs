@@ -1,0 +1,167 @@
+//! G1: no command grows a directory beyond a hard limit, or beyond a soft limit whose grace period has ended. Replies
+//! show the totals and grace periods that follow from the log. The model cannot check times.
+
+use crate::history::CallInput;
+use crate::{Fact, Observation, Oracle, Promise, Violation, find_inode};
+use mooseng_core::id::{IdKind, InodeId};
+use mooseng_core::namespace::{Answer, Attr, Name, Op, Query, Quota, RenameMode};
+use mooseng_core::time::WallTime;
+use mooseng_meta_state::command::{CommandKind, Reply};
+use std::collections::BTreeMap;
+
+/// A quota with its bytes and inodes in use.
+type Account = (Quota, [u128; 2]);
+
+#[derive(Default)]
+pub struct QuotaTotals {
+    names: BTreeMap<(InodeId, Name), InodeId>,
+    accounts: BTreeMap<InodeId, Account>,
+    /// The accounts after each request, by log index, since the first quota was set.
+    past: BTreeMap<u64, BTreeMap<InodeId, Account>>,
+    /// The log index of the last request that took effect. A retry has a lower one.
+    executed: u64,
+}
+
+impl QuotaTotals {
+    fn used(&self, directory: InodeId, inodes: &[Attr]) -> [u128; 2] {
+        let (mut used, mut left) = ([0; 2], vec![directory]);
+        // A planted bug may have made a cycle.
+        while let Some(at) = left.pop().filter(|_| used[1] <= self.names.len() as u128) {
+            for (_, inode) in self.names.iter().filter(|((parent, _), _)| *parent == at) {
+                used = [
+                    used[0] + find_inode(inodes, *inode).map_or(0, |attr| u128::from(attr.size)),
+                    used[1] + 1,
+                ];
+                left.extend(Some(*inode).filter(|inode| inode.kind() == IdKind::Directory));
+            }
+        }
+        used
+    }
+
+    fn execute(&mut self, op: &Op, answer: &Answer, inodes: &[Attr]) {
+        let [first, second] = op.names().map(|name| name.map(|(parent, name)| (parent, name.clone())));
+        match (op, answer, first, second) {
+            (Op::SetQuota { directory, limits }, ..) => {
+                let account = (Quota { limits: *limits, ..Quota::default() }, self.used(*directory, inodes));
+                self.accounts.insert(*directory, account);
+            }
+            (Op::Rename { mode, .. }, _, Some(source), Some(target)) => {
+                let [moved, replaced] = [&source, &target].map(|name| self.names.get(name).copied());
+                if moved != replaced {
+                    self.names.remove(&source);
+                    self.names.extend(moved.map(|moved| (target, moved)));
+                    self.names
+                        .extend(replaced.filter(|_| *mode == RenameMode::Exchange).map(|old| (source, old)));
+                }
+            }
+            (_, Answer::Attr(attr), Some(name), _) => _ = self.names.insert(name, attr.inode),
+            (_, _, Some(name), _) => _ = self.names.remove(&name),
+            _ => {}
+        }
+    }
+
+    /// Updates each account after a command at `now`.
+    fn count(&mut self, now: WallTime, inodes: &[Attr]) -> Result<(), String> {
+        for (directory, (mut quota, before)) in std::mem::take(&mut self.accounts) {
+            let (used, limits) = (self.used(directory, inodes), quota.limits);
+            let resources =
+                [(limits.bytes, &mut quota.bytes_grace_end), (limits.inodes, &mut quota.inodes_grace_end)];
+            for (at, (limit, end)) in resources.into_iter().enumerate() {
+                let exceeds = |limit: Option<u64>| limit.is_some_and(|limit| used[at] > limit.into());
+                let new_end = WallTime(now.0.saturating_add(1_000_000_000 * i64::from(limits.grace_seconds)));
+                *end = exceeds(limit.soft).then(|| end.unwrap_or(new_end));
+                if used[at] > before[at] && (exceeds(limit.hard) || end.is_some_and(|end| end <= now)) {
+                    return Err(format!(
+                        "{directory:?} has grown from {before:?} to {used:?} despite {limits:?}"
+                    ));
+                }
+            }
+            if !limits.is_unlimited() && find_inode(inodes, directory).is_some() {
+                self.accounts.insert(directory, (quota, used));
+            }
+        }
+        Ok(())
+    }
+
+    fn check_reply(&self, directory: InodeId, answer: &Answer, index: u64) -> Result<(), String> {
+        let Answer::Usage { totals, quota } = answer else { return Ok(()) };
+        let shown = quota.map(|quota| (quota, [totals.bytes, totals.inodes()]));
+        let account =
+            self.past.range(..=index).next_back().and_then(|(_, accounts)| accounts.get(&directory));
+        let expected =
+            account.map(|(quota, used)| (*quota, used.map(|used| used.min(u64::MAX.into()) as u64)));
+        if shown == expected {
+            Ok(())
+        } else {
+            Err(format!("{directory:?} shows {shown:?} instead of {expected:?}"))
+        }
+    }
+}
+
+impl Oracle for QuotaTotals {
+    fn identity(&self) -> (&'static str, Promise) {
+        ("totals", Promise(1))
+    }
+
+    fn observe(&mut self, seen: &Observation<'_>) -> Result<(), Violation> {
+        let checked = match seen.fact {
+            Fact::Command { command, applied, inodes, .. } => match (&command.kind, &applied.reply) {
+                (CommandKind::Mutate { op, .. }, Reply::Outcome { outcome: Ok(answer), index })
+                    if *index > self.executed =>
+                {
+                    self.executed = *index;
+                    self.execute(op, answer, inodes);
+                    let counted = self.count(command.time, inodes);
+                    if !self.accounts.is_empty() || !self.past.is_empty() {
+                        self.past.insert(*index, self.accounts.clone());
+                    }
+                    counted
+                }
+                _ => Ok(()),
+            },
+            Fact::Ended { number } => {
+                let operation = &seen.history.operations()[number];
+                match (&operation.input, operation.answered()) {
+                    (CallInput::Query(Query::Usage { directory }), Some((_, Ok(answer), index))) => {
+                        self.check_reply(*directory, answer, index)
+                    }
+                    _ => Ok(()),
+                }
+            }
+            _ => Ok(()),
+        };
+        checked.map_err(|what| self.violation(seen.at, what))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::testing::{Script, apply, request};
+    use super::*;
+    use mooseng_core::namespace::{Limit, QuotaLimits};
+    use mooseng_sim_model::testing::{attr, create_in, file};
+    use std::time::Duration;
+
+    /// Creates a file under this limit on inodes, and a second one `seconds` later. The grace period is 5 s.
+    fn passes(inodes: Limit, seconds: u64) -> bool {
+        let (mut script, mut oracle) = (Script::new(), QuotaTotals::default());
+        let limits = QuotaLimits { inodes, grace_seconds: 5, ..QuotaLimits::default() };
+        let root = [attr(InodeId::ROOT, 2, 1)];
+        let set = request(1, Op::SetQuota { directory: InodeId::ROOT, limits }, Ok(Answer::Done));
+        apply(&mut oracle, &script, set, &root).unwrap();
+        [(2, "a"), (3, "b")].into_iter().all(|(number, name)| {
+            script.wait(Duration::from_secs(seconds));
+            let created = Ok(Answer::Attr(attr(file(number), 1, 1)));
+            apply(&mut oracle, &script, request(number, create_in(InodeId::ROOT, name), created), &root)
+                .is_ok()
+        })
+    }
+
+    #[test]
+    fn growth_beyond_a_limit_is_found() {
+        let (soft, hard) =
+            (Limit { soft: Some(0), hard: None }, |hard| Limit { soft: None, hard: Some(hard) });
+        assert!(passes(hard(2), 0) && passes(soft, 4));
+        assert!(!passes(hard(1), 0) && !passes(soft, 5));
+    }
+}

@@ -1,0 +1,65 @@
+//! Draws small internal limits and slow tasks. Both make a short run reach states that otherwise need a large or busy
+//! cluster: batches that end early, tables that overflow, and one task that falls far behind the others.
+
+use crate::{NodeName, Plan, PlannedFault, When};
+use mooseng_core::random::{self, Rng};
+use mooseng_sim_machine::Fault;
+use std::time::Duration;
+
+/// The names of tasks that may be slow, on each kind of node.
+const SERVER_TASKS: &[&str] = &[
+    "maintenance",
+    "snapshot",
+    "snapshot fetched",
+    "snapshots swept",
+    "journal writer",
+    "journal allocator",
+    "inquiry",
+    "rpc connection",
+];
+const CHUNK_SERVER_TASKS: &[&str] = &[
+    "announce",
+    "compact",
+    "scrub",
+    "delete parts",
+    "store writer",
+    "store allocator",
+    "store seal",
+    "store removal",
+];
+const CLIENT_TASKS: &[&str] = &[
+    "main",
+    "write-back",
+    "resize",
+    "read-ahead",
+    "session recalls",
+    "session catches up",
+    "session forgets",
+];
+
+impl Plan {
+    /// Shrinks some limits, and slows down up to two kinds of tasks on each kind of node during the safety phase.
+    #[must_use]
+    pub fn with_small_limits(mut self, story: &str) -> Self {
+        let rng = &mut random::stream(self.seed, "plan: small limits", 0, 0);
+        self.knobs.small_limits_ppm = *rng.pick(&[150_000, 400_000, 700_000]);
+        let servers = (1..=self.topology.servers + self.topology.spares).map(NodeName::Server);
+        self.add_slow_tasks(servers.collect(), SERVER_TASKS, rng);
+        let chunk_servers = (1..=self.topology.chunk_servers).map(NodeName::Chunk);
+        self.add_slow_tasks(chunk_servers.collect(), CHUNK_SERVER_TASKS, rng);
+        let clients = (1..=self.client_machines() as u32).map(NodeName::Client);
+        self.add_slow_tasks(clients.collect(), CLIENT_TASKS, rng);
+        Self { story: story.to_owned(), ..self }
+    }
+
+    fn add_slow_tasks(&mut self, nodes: Vec<NodeName>, tasks: &[&str], rng: &mut impl Rng) {
+        for _ in 0..rng.below(3) {
+            let (task, wait_ms) = (*rng.pick(tasks), *rng.pick(&[20, 100, 400]));
+            for node in nodes.iter().filter(|_| rng.chance(700_000)) {
+                let fault =
+                    Fault::SlowTask { node: node.to_string(), task: task.to_owned(), wait_ms, for_ms: None };
+                self.faults.push(PlannedFault { when: When::at(Duration::from_millis(1)), fault });
+            }
+        }
+    }
+}

@@ -1,0 +1,142 @@
+//! Selects the workloads that a plan's steps and knobs do not imply, and says which of them go together.
+//!
+//! Hosts, exports, backups and a recovery are *scripts*: they draw their steps from the seed while they run, and have
+//! their own oracles. A plan with scripts has no steps, because the model of the steps must know every change.
+
+use crate::{Harm, Milestone, NodeName, Plan, PlannedFault, harm};
+use mooseng_sim_machine::Fault;
+use serde::{Deserialize, Serialize};
+
+/// The certificates of hosts live for seconds, and could expire during a longer outage.
+const HOST_OUTAGE_MS_MAX: u64 = 3_000;
+
+/// The section `[workloads]` of a plan.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Workloads {
+    /// One host founds the cluster, and the others join it. The operator then replaces some with the spares.
+    pub hosts: bool,
+    /// Mounts with exports work beside hostile clients.
+    pub exports: bool,
+    /// A mount changes files while the operator takes backups.
+    pub backups: bool,
+    pub disaster: Disaster,
+    pub fsck: FsckRuns,
+    /// All chunk servers stop in the end, and the health report must name every file with data.
+    pub health_report: bool,
+}
+
+/// When the operator runs `fsck`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum FsckRuns {
+    #[default]
+    Never,
+    AtRest,
+    /// Under faults, and at rest.
+    Throughout,
+}
+
+/// What the cluster must survive in the end.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Disaster {
+    #[default]
+    None,
+    /// All metadata servers are lost, and the operator restores the last backup.
+    LostMetadata,
+    /// Two of three metadata servers are lost, and the operator recovers the group from the third.
+    LostQuorum,
+    /// All hosts are off for months.
+    LongOutage,
+    /// A thief has the CA, and the operator replaces it.
+    StolenCa,
+}
+
+impl Workloads {
+    pub fn is_scripted(self) -> bool {
+        self.hosts || self.exports || self.backups || self.disaster != Disaster::None
+    }
+
+    /// Do the oracles of all workloads hold under this fault?
+    pub fn bear(self, planned: &PlannedFault) -> bool {
+        (!self.is_scripted() || scripts_bear(planned)) && (!self.hosts || hosts_bear(&planned.fault))
+    }
+}
+
+fn is_client(node: &str) -> bool {
+    matches!(node.parse(), Ok(NodeName::Client(_)))
+}
+
+/// Scripts keep their state on the clients' machines, expect their writes to succeed, and destroy disks themselves.
+fn scripts_bear(planned: &PlannedFault) -> bool {
+    let is_at_probe = matches!(planned.when.after, Some((Milestone::Probe, _)));
+    match &planned.fault {
+        Fault::Crash { node, .. } | Fault::Kill { node, .. } => {
+            !(is_client(node) || is_at_probe && node == "there")
+        }
+        Fault::DiskFull { .. } | Fault::SwapDisks { .. } | Fault::Version { .. } => false,
+        other => harm(other) == Harm::None,
+    }
+}
+
+/// The operator of hosts must complete its steps under faults, and is the only one who changes clocks.
+fn hosts_bear(fault: &Fault) -> bool {
+    let outage_ms = match fault {
+        Fault::WallStep { .. } | Fault::WallFreeze { .. } => return false,
+        Fault::Preempt { .. } | Fault::Reset { .. } | Fault::SlowLink { .. } => return true,
+        Fault::Crash { restart_ms, .. } | Fault::Kill { restart_ms, .. } => *restart_ms,
+        Fault::DiskStall { for_ms, .. } => Some(*for_ms),
+        other => other.lasts_ms(),
+    };
+    outage_ms.is_some_and(|ms| ms <= HOST_OUTAGE_MS_MAX)
+}
+
+impl Plan {
+    /// The number of `client-N` nodes. Scripts run on the first. Exports add one for liars and three for mounts.
+    pub fn client_machines(&self) -> usize {
+        match self.workloads {
+            Workloads { exports: true, .. } => 5,
+            workloads if workloads.is_scripted() => 1,
+            _ => self.clients.len(),
+        }
+    }
+
+    pub(super) fn check_workloads(&self) -> Result<(), String> {
+        if !self.workloads.is_scripted() {
+            return Ok(());
+        }
+        if let Some(number) = self.faults.iter().position(|planned| !self.workloads.bear(planned)) {
+            return Err(format!("faults.{number}: the workloads cannot bear this fault: remove it"));
+        }
+        let Workloads { hosts, exports, backups, disaster, fsck, health_report } = self.workloads;
+        let topology = self.topology;
+        let has_steps = !self.clients.is_empty()
+            || self.knobs.upgrade != Default::default()
+            || self.knobs.data.store_again_pause_ms > 0;
+        let problem = match disaster {
+            _ if has_steps => "scripts do not go with steps, an upgrade or repeated uploads: remove either",
+            _ if health_report || fsck != FsckRuns::Never => {
+                "`fsck` and `health_report` need steps: remove them"
+            }
+            _ if !topology.mounts || topology.servers < 3 => {
+                "scripts need mounts and 3 servers: set the topology"
+            }
+            _ if hosts && topology.chunk_servers != topology.servers + topology.spares => {
+                "`hosts` needs a chunk server for each server and spare: set topology.chunk_servers"
+            }
+            Disaster::LongOutage | Disaster::StolenCa if !hosts => "this disaster needs `hosts`: set it",
+            Disaster::LostMetadata if !backups => "this disaster needs `backups`: set it",
+            Disaster::LostMetadata | Disaster::LostQuorum if topology.spares != 3 => {
+                "this disaster needs 3 spares: set topology.spares"
+            }
+            Disaster::LostQuorum
+                if hosts || exports || backups || topology.servers > 3 || topology.groups > 1 =>
+            {
+                "this disaster needs one group of 3 servers and no other script: choose another"
+            }
+            _ => return Ok(()),
+        };
+        Err(format!("workloads: {problem}"))
+    }
+}
