@@ -72,7 +72,7 @@ impl FileStateMachine {
             || !self.leasing.table.is_idle()
             || self.contacts.has_evictions()
             || self.handover.is_some()
-            || self.cut_until.is_some()
+            || self.barrier_until.is_some()
             || state.has_cuts()
             || state.orphans_from(None).next().is_some()
             || !self.known_groups.slots().news_for(state, 1).is_empty()

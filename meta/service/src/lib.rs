@@ -81,7 +81,7 @@ pub struct FileStateMachine {
     transactions: Transactions,
     handover: Option<handover::Handover>,
     /// The latest end of the pause for a backup.
-    cut_until: Option<Instant>,
+    barrier_until: Option<Instant>,
     /// When the last request arrived, or this replica was elected.
     used_at: Instant,
     /// The index of the newest cluster map by which the server has reported ended sessions.
@@ -121,7 +121,7 @@ impl FileStateMachine {
             deletion: maps::Deletion::default(),
             transactions: Transactions::new(outbox),
             handover: None,
-            cut_until: None,
+            barrier_until: None,
             used_at: Instant::ZERO,
             map_index: 0,
             known_groups,
@@ -182,7 +182,7 @@ impl StateMachine for FileStateMachine {
                 drop(reply.send(Ok(self.lock_waits.edges(&self.group.state))))
             }
             FileRequest::BreakDeadlocks(victims) => self.break_deadlocks(&victims),
-            FileRequest::EndCut => self.cut_until = None,
+            FileRequest::EndBarrier => self.barrier_until = None,
             FileRequest::HandOver { id, step } => self.hand_over(id, step),
             FileRequest::Evict { session, reply } => drop(reply.send(self.evict(session))),
             FileRequest::Deliver { sender, message, reply } => {
@@ -200,7 +200,7 @@ impl StateMachine for FileStateMachine {
             FileRequest::ListLockWaits(reply) => drop(reply.send(Err(denied))),
             FileRequest::BreakDeadlocks(_)
             | FileRequest::DescribeClient { .. }
-            | FileRequest::EndCut
+            | FileRequest::EndBarrier
             | FileRequest::EndSessions { .. } => {}
             FileRequest::Deliver { reply, .. } => drop(reply.send(Err(denied))),
             FileRequest::ListSessions { reply, .. } => drop(reply.send(Err(denied))),
@@ -246,7 +246,7 @@ impl StateMachine for FileStateMachine {
         // First, so that a deferred `Prepare` gets ahead of the next change to its name.
         self.resume_transactions();
         self.resume_handover();
-        self.end_overdue_cut();
+        self.end_overdue_barrier();
         if self.is_paused() {
             self.finish_reads();
             self.send_recalls();
@@ -333,7 +333,7 @@ impl StateMachine for FileStateMachine {
     }
 
     fn stepped_down(&mut self, denied: &Denied) {
-        (self.handover, self.cut_until) = (None, None);
+        (self.handover, self.barrier_until) = (None, None);
         self.leasing.refuse(denied);
         self.deletion.refuse(denied);
         self.transactions.refuse(denied);

@@ -45,7 +45,7 @@ pub enum FileRequest {
         id: MoveId,
         step: HandoverStep,
     },
-    EndCut,
+    EndBarrier,
     ListLockWaits(Responder<Vec<WaitEdge>>),
     BreakDeadlocks(Vec<WaitEdge>),
     Change(PendingChange),
@@ -192,8 +192,8 @@ impl FileServiceHandle {
     }
 
     /// Ends the pause for a backup.
-    pub fn end_cut(&self) {
-        self.notify(Input::Request(FileRequest::EndCut));
+    pub fn end_barrier(&self) {
+        self.notify(Input::Request(FileRequest::EndBarrier));
     }
 
     pub async fn list_lock_waits(&self) -> Result<Vec<WaitEdge>, Denied> {

@@ -7,7 +7,7 @@ use super::record::RunRecord;
 use futures::channel::oneshot;
 use futures::future::{pending, select};
 use mooseng_client::data::SliceStore;
-use mooseng_client::file::compactor::{self, CompactorConfig, Leader, NextJob, WorkerSession};
+use mooseng_client::file::compactor::{self, CompactorConfig, JobSource, NextJob, WorkerSession};
 use mooseng_client::file::{Delegation, FileService, PendingAnswer};
 use mooseng_client::{Answered, ClientError, SessionConfig};
 use mooseng_core::env::{Address, Env};
@@ -153,7 +153,7 @@ impl CompactionWorker {
     }
 }
 
-impl Leader for CompactionWorker {
+impl JobSource for CompactionWorker {
     async fn next_job(&self, finished: u64) -> Result<NextJob, ClientError> {
         if self.shared.stopping.load(Ordering::Relaxed) {
             let stop = lock(&self.stop).take();

@@ -7,7 +7,7 @@
 
 mod session;
 
-pub use session::{Leader, NextJob, WorkerSession};
+pub use session::{JobSource, NextJob, WorkerSession};
 
 use super::dirty::Run;
 use super::error::FileError;
@@ -92,7 +92,7 @@ fn dead_permille(bytes: u64, dead: u64) -> u64 {
 }
 
 /// Runs jobs until the future is dropped.
-pub async fn run<L: Leader>(env: Env, config: CompactorConfig, store: SliceStore, leader: L) {
+pub async fn run<L: JobSource>(env: Env, config: CompactorConfig, store: SliceStore, leader: L) {
     let mut worker = Worker { config, store, leader: &leader, unreleased: VecDeque::new() };
     let (mut finished, mut failures) = (0, 0);
     loop {

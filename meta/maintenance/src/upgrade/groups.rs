@@ -1,7 +1,7 @@
 //! What a restart demands of the groups other than the root: a leader, no voter behind, and no leadership on the server
 //! that stops. Every metadata server is a member of the root group, so the survey has asked them all.
 
-use super::{RestartStep, Survey};
+use super::{BuildSurvey, RestartStep};
 use mooseng_core::id::{GroupId, ReplicaId};
 use mooseng_core::plant;
 use mooseng_net::proto::upgrade::{
@@ -9,7 +9,7 @@ use mooseng_net::proto::upgrade::{
 };
 
 /// The step to take if a group has no leader, or its voters are changing.
-pub(super) fn absence(survey: &Survey) -> Option<RestartStep> {
+pub(super) fn absence(survey: &BuildSurvey) -> Option<RestartStep> {
     survey.groups.iter().find_map(|group| match group.leader {
         0 => Some(RestartStep::Blocked(format!("group {} does not answer", group.group))),
         _ => group.changing_voters.then_some(RestartStep::Wait),
@@ -22,7 +22,7 @@ pub(super) fn have_same_leaders(before: &[GroupSurvey], now: &[GroupSurvey]) -> 
 }
 
 /// Names a voter that has not applied what its leader had in the log `before`.
-pub(super) fn lag(survey: &Survey, before: &[GroupSurvey]) -> Option<String> {
+pub(super) fn lag(survey: &BuildSurvey, before: &[GroupSurvey]) -> Option<String> {
     survey.groups.iter().zip(before).find_map(|(group, before)| {
         let is_current = |voter: &SurveyedVoter| {
             reports(survey, group, voter).is_some_and(|(_, replica)| replica.applied >= before.last_index)
@@ -34,7 +34,7 @@ pub(super) fn lag(survey: &Survey, before: &[GroupSurvey]) -> Option<String> {
 }
 
 /// The groups that `next` leads, each with the voter to take over. One that need not restart is preferred.
-pub(super) fn successors(survey: &Survey, next: &SurveyedServer) -> Vec<(GroupId, ReplicaId)> {
+pub(super) fn successors(survey: &BuildSurvey, next: &SurveyedServer) -> Vec<(GroupId, ReplicaId)> {
     let led =
         survey.groups.iter().filter(|group| next.kind() != ServerKind::Chunk && group.leader == next.server);
     let successor = |group: &GroupSurvey| {
@@ -51,7 +51,7 @@ pub(super) fn successors(survey: &Survey, next: &SurveyedServer) -> Vec<(GroupId
 
 /// The reports of a voter's process and replica, if that is in its leader's term.
 fn reports<'a>(
-    survey: &'a Survey,
+    survey: &'a BuildSurvey,
     group: &GroupSurvey,
     voter: &SurveyedVoter,
 ) -> Option<(&'a ProcessReport, &'a ReplicaReport)> {

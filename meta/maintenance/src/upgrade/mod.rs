@@ -20,7 +20,7 @@ const NAMED_MAX: usize = 8;
 
 /// The leader's state, and the replies of all members and chunk servers to calls that it made afterwards.
 #[derive(Clone, Debug)]
-pub struct Survey {
+pub struct BuildSurvey {
     pub level: Level,
     pub leader: ServerId,
     pub term: u64,
@@ -35,7 +35,7 @@ pub struct Survey {
     pub groups: Vec<GroupSurvey>,
 }
 
-impl Survey {
+impl BuildSurvey {
     fn reports(&self) -> impl Iterator<Item = (&SurveyedServer, &ProcessReport)> {
         self.servers.iter().filter_map(|server| Some((server, server.report.as_ref()?)))
     }

@@ -1,7 +1,7 @@
 //! Chooses the server that may restart next. Only one restarts at a time, because a slice is committed with as few
 //! parts as survive the loss of one server. They go rack by rack and host by host, and the leader goes last.
 
-use super::{Survey, groups, name};
+use super::{BuildSurvey, groups, name};
 use crate::health::HealthPass;
 use mooseng_core::id::{GroupId, ReplicaId, ServerId};
 use mooseng_core::plant;
@@ -63,7 +63,7 @@ impl RestartPlanner {
     }
 
     /// Marks the servers that have a permit and are not back yet.
-    pub fn mark_restarting(&mut self, survey: &mut Survey, now: Instant) {
+    pub fn mark_restarting(&mut self, survey: &mut BuildSurvey, now: Instant) {
         let mut is_back = true;
         for server in &mut survey.servers {
             server.restarting = server.report.as_ref().is_some_and(|report| report.permitted);
@@ -82,7 +82,7 @@ impl RestartPlanner {
     /// `slices` is the result of the check that the previous step asked for, if it did.
     pub fn decide(
         &mut self,
-        survey: &Survey,
+        survey: &BuildSurvey,
         slices: Option<Result<(), String>>,
         now: Instant,
     ) -> RestartStep {
@@ -141,16 +141,16 @@ fn may_hand_over() -> bool {
     plant!("leader-restarts-without-handover", true, false)
 }
 
-fn leads(survey: &Survey, server: &SurveyedServer) -> bool {
+fn leads(survey: &BuildSurvey, server: &SurveyedServer) -> bool {
     server.kind() == ServerKind::Voter && server.server == survey.leader.0
 }
 
-fn voters(survey: &Survey) -> impl Iterator<Item = (&SurveyedServer, &ProcessReport)> {
+fn voters(survey: &BuildSurvey) -> impl Iterator<Item = (&SurveyedServer, &ProcessReport)> {
     survey.reports().filter(|(server, _)| server.kind() == ServerKind::Voter)
 }
 
 /// The waiting server whose turn it is.
-fn next_server(survey: &Survey) -> Result<&SurveyedServer, RestartStep> {
+fn next_server(survey: &BuildSurvey) -> Result<&SurveyedServer, RestartStep> {
     let waiting = survey.reports().filter_map(|(server, report)| Some((server, report.next_levels?)));
     let (able, unable): (Vec<_>, Vec<_>) = waiting
         .partition(|(_, next)| next.contains(survey.level) || plant!("restart-into-any-build", false, true));
@@ -176,7 +176,7 @@ fn next_server(survey: &Survey) -> Result<&SurveyedServer, RestartStep> {
 }
 
 /// The step to take if a server is restarting or missing, or if the voters are changing.
-fn absence(survey: &Survey) -> Option<RestartStep> {
+fn absence(survey: &BuildSurvey) -> Option<RestartStep> {
     if survey.is_changing_voters || survey.servers.iter().any(|server| server.restarting) {
         return Some(RestartStep::Wait);
     }
@@ -185,7 +185,7 @@ fn absence(survey: &Survey) -> Option<RestartStep> {
 }
 
 /// Fails if a slice lacks parts. `pass` must count a state from before the survey.
-pub fn check_slices(pass: &HealthPass, survey: &Survey) -> Result<(), String> {
+pub fn check_slices(pass: &HealthPass, survey: &BuildSurvey) -> Result<(), String> {
     if pass.counts.incomplete() > 0 {
         return Err("slices lack parts; see `mooseng status`".to_owned());
     }

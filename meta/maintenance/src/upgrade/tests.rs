@@ -1,6 +1,6 @@
 //! Tests of the leader's rules for upgrades, on surveys made by hand.
 
-use super::{RestartPlanner, RestartStep, Survey, check_slices};
+use super::{BuildSurvey, RestartPlanner, RestartStep, check_slices};
 use crate::health::HealthPass;
 use mooseng_core::id::{GroupId, ReplicaId, ServerId};
 use mooseng_core::level::Level;
@@ -15,7 +15,7 @@ const OLD: Option<Levels> = Some(Levels { oldest: 1, newest: 1 });
 const NEW: Option<Levels> = Some(Levels { oldest: 1, newest: 2 });
 
 /// Voters 1 to 3, learner 4, and chunk servers 101 to 104 on the same hosts, in racks a, b, a and c. Server 1 leads.
-fn survey(next_levels: Option<Levels>) -> Survey {
+fn survey(next_levels: Option<Levels>) -> BuildSurvey {
     let server = |number: u64| {
         let (kind, replica) = match number {
             1..=3 => (ServerKind::Voter, number),
@@ -44,7 +44,7 @@ fn survey(next_levels: Option<Levels>) -> Survey {
         }
     };
     let servers = [1, 2, 3, 4, 101, 102, 103, 104].map(server).to_vec();
-    Survey {
+    BuildSurvey {
         level: Level::OLDEST,
         leader: ServerId(1),
         term: 7,
@@ -57,22 +57,22 @@ fn survey(next_levels: Option<Levels>) -> Survey {
     }
 }
 
-fn server(survey: &mut Survey, number: u64) -> &mut SurveyedServer {
+fn server(survey: &mut BuildSurvey, number: u64) -> &mut SurveyedServer {
     survey.servers.iter_mut().find(|server| server.server == number).unwrap()
 }
 
-fn report(survey: &mut Survey, number: u64) -> &mut ProcessReport {
+fn report(survey: &mut BuildSurvey, number: u64) -> &mut ProcessReport {
     server(survey, number).report.as_mut().unwrap()
 }
 
 /// The step after the servers have stayed like this for a while, with complete slices.
-fn step(survey: &Survey) -> RestartStep {
+fn step(survey: &BuildSurvey) -> RestartStep {
     let mut planner = RestartPlanner::default();
     assert!(!matches!(planner.decide(survey, Some(Ok(())), at_second(1)), RestartStep::Permit(_)));
     planner.decide(survey, Some(Ok(())), at_second(2))
 }
 
-fn step_after(change: impl FnOnce(&mut Survey)) -> RestartStep {
+fn step_after(change: impl FnOnce(&mut BuildSurvey)) -> RestartStep {
     let mut survey = survey(NEW);
     change(&mut survey);
     step(&survey)
@@ -124,7 +124,7 @@ fn no_server_restarts_while_another_is_missing_or_behind() {
     assert_eq!(step_after(|survey| report(survey, 2).applied = 49), behind);
     assert_eq!(step_after(|survey| report(survey, 2).replica = 0), behind);
     assert_eq!(step_after(|survey| survey.is_changing_voters = true), RestartStep::Wait);
-    let too_old = step(&Survey { level: Level::TEST, ..survey(OLD) });
+    let too_old = step(&BuildSurvey { level: Level::TEST, ..survey(OLD) });
     assert_eq!(
         too_old,
         blocked("the build installed for metadata server 1 on node1 does not support format level 2")
@@ -162,7 +162,7 @@ fn a_permit_ends_when_its_server_is_back_or_after_a_minute() {
 #[test]
 fn a_restart_needs_the_quorum_of_every_group() {
     // Group 2 has its voters on the servers 2 to 4, and server 3 leads it. Server 3 is the first to restart.
-    let step_with = |change: fn(&mut Survey)| {
+    let step_with = |change: fn(&mut BuildSurvey)| {
         let mut survey = survey(None);
         report(&mut survey, 3).next_levels = NEW;
         let voters = (2..=4).map(|server| SurveyedVoter { server, replica: 10 + server }).collect();
@@ -187,7 +187,7 @@ fn a_restart_needs_the_quorum_of_every_group() {
     let blocked = |why: &str| RestartStep::Blocked(why.to_owned());
     assert_eq!(step_with(|survey| survey.groups[0].leader = 0), blocked("group 2 does not answer"));
     // The root group would not wait for its lost learner.
-    let lose: fn(&mut Survey) = |survey| {
+    let lose: fn(&mut BuildSurvey) = |survey| {
         (server(survey, 4).lost, survey.groups[0].leader) = (true, 2);
         server(survey, 4).report = None;
     };

@@ -1,10 +1,10 @@
-//! The *cut* of a backup: opens an image of each group, so that all show the same instant.
+//! The *barrier* of a backup: opens an image of each group, so that all show the same instant.
 //!
 //! ```text
 //! operator                           the leader of each group
-//! OpenImage -----------------------> log: Cut; holds back all proposals
+//! OpenImage -----------------------> log: Barrier; holds back all proposals
 //!           <----------------------- the image, and the hash of its records
-//! when all have replied: EndCut ---> confirms that it leads; goes on
+//! when all have replied: EndBarrier ---> confirms that it leads; goes on
 //!           <----------------------- the hash of its records
 //! ```
 //!
@@ -34,7 +34,7 @@ pub(super) async fn open_images(
     let leaders = Vec::from_iter(groups.iter().copied().zip(servers));
     let images = all(&groups, leaders.iter().map(|one| leader.begin_cut(one, first)).collect()).await;
     // Every pause ends, even if some calls fail.
-    let ended = all(&groups, leaders.iter().map(|one| leader.end_cut(one).map(Ok)).collect()).await?;
+    let ended = all(&groups, leaders.iter().map(|one| leader.end_barrier(one).map(Ok)).collect()).await?;
     let (images, shares) = (images?, ended.into_iter().collect::<Result<Vec<_>, _>>()?);
     let is_unchanged = images.iter().map(|image| &image.share).eq(&shares);
     if plant!("cut-does-not-compare-hashes", !is_unchanged, false) {

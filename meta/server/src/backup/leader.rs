@@ -8,7 +8,7 @@ use mooseng_meta_state::State;
 use mooseng_meta_state::image::Restorer;
 use mooseng_net::convert::put_group;
 use mooseng_net::proto::backup::{
-    BackupClient, BackupStep, ChangeBackupRequest, CutRequest, EndCutRequest, GroupShare, ImageInfo,
+    BackupClient, BackupStep, BarrierRequest, ChangeBackupRequest, EndBarrierRequest, GroupShare, ImageInfo,
     LocateSlicesReply, LocateSlicesRequest, OpenImageReply, OpenImageRequest, ReadImageRequest,
 };
 use mooseng_net::rpc::route::{Miss, Route};
@@ -114,18 +114,18 @@ impl LeaderClient {
         first: &ImageDownload,
     ) -> Result<ImageDownload, BackupError> {
         let (hold, group) = (first.info.held, put_group(*group));
-        let cut = Some(CutRequest { backup: hold.then_some(first.info.index) });
-        let request = OpenImageRequest { hold, group, image: first.next.image, cut };
+        let barrier = Some(BarrierRequest { backup: hold.then_some(first.info.index) });
+        let request = OpenImageRequest { hold, group, image: first.next.image, barrier };
         let reply = self.client(server).open_image(&request, self.env.clock().now() + CUT_TIMEOUT).await;
         Ok(ImageDownload::new(server.clone(), group, reply.map_err(|error| failed(server, &error))?))
     }
 
-    pub(super) async fn end_cut(
+    pub(super) async fn end_barrier(
         &self,
         (group, server): &(GroupId, Address),
     ) -> Result<GroupShare, BackupError> {
-        let request = EndCutRequest { group: put_group(*group) };
-        let reply = self.client(server).end_cut(&request, self.env.clock().now() + CUT_TIMEOUT).await;
+        let request = EndBarrierRequest { group: put_group(*group) };
+        let reply = self.client(server).end_barrier(&request, self.env.clock().now() + CUT_TIMEOUT).await;
         reply.map_err(|error| failed(server, &error).in_group(*group))
     }
 

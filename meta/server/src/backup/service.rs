@@ -17,9 +17,9 @@ use mooseng_meta_state::image::ImageChunks;
 use mooseng_meta_state::{Field, State};
 use mooseng_net::convert;
 use mooseng_net::proto::backup::{
-    Backup, BackupReport, BackupStep, ChangeBackupReply, ChangeBackupRequest, CutRequest, EndCutRequest,
-    GroupShare, ImageInfo, LocateSlicesReply, LocateSlicesRequest, OpenImageReply, OpenImageRequest,
-    ReadImageReply, ReadImageRequest, ServerAddress,
+    Backup, BackupReport, BackupStep, BarrierRequest, ChangeBackupReply, ChangeBackupRequest,
+    EndBarrierRequest, GroupShare, ImageInfo, LocateSlicesReply, LocateSlicesRequest, OpenImageReply,
+    OpenImageRequest, ReadImageReply, ReadImageRequest, ServerAddress,
 };
 use mooseng_net::rpc::{Call, Code, Status};
 use std::collections::BTreeSet;
@@ -98,8 +98,8 @@ impl BackupService {
 }
 
 /// Pauses a group, and returns its state.
-async fn cut(handle: &FileServiceHandle, backup: Option<u64>) -> Result<State, Status> {
-    handle.propose(CommandKind::Groups(GroupCommand::Cut { backup })).await?;
+async fn barrier(handle: &FileServiceHandle, backup: Option<u64>) -> Result<State, Status> {
+    handle.propose(CommandKind::Groups(GroupCommand::Barrier { backup })).await?;
     let (_, state) = handle.copy().await?;
     if backup.is_some_and(|backup| !state.is_held_by(backup)) {
         return Err(Status::new(Code::Unavailable, "the pause has ended, or another backup has begun"));
@@ -128,8 +128,8 @@ impl Backup for BackupService {
         if tables.images().is_full(env.clock().now()) {
             return Err(Status::overloaded("too many backups and checks are running"));
         }
-        let state = match request.cut {
-            Some(CutRequest { backup }) => cut(&handle, backup).await?,
+        let state = match request.barrier {
+            Some(BarrierRequest { backup }) => barrier(&handle, backup).await?,
             None if request.hold && group == GroupId::ROOT => self.begin().await?,
             None => state,
         };
@@ -151,17 +151,17 @@ impl Backup for BackupService {
             0 => env.rng("image", now.as_nanos() ^ info.index.rotate_left(32)).word(),
             chosen => chosen,
         };
-        let backup = request.cut.and_then(|cut| cut.backup).unwrap_or(info.index);
+        let backup = request.barrier.and_then(|barrier| barrier.backup).unwrap_or(info.index);
         let reader = ImageReader::new(ImageChunks::new(state, config.driver.image_chunk_bytes));
         let closed = tables.images().open(image, reader, backup, now);
         self.server.close_images(closed).await;
         Ok(OpenImageReply { image, info: Some(info), share })
     }
 
-    async fn end_cut(&self, _: Call, request: EndCutRequest) -> Result<GroupShare, Status> {
+    async fn end_barrier(&self, _: Call, request: EndBarrierRequest) -> Result<GroupShare, Status> {
         let (group, handle) = self.server.named_group(request.group)?;
         let confirmed = self.server.confirmed(group).await;
-        handle.end_cut();
+        handle.end_barrier();
         Ok(share(&confirmed?.2))
     }
 

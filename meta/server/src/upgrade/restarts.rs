@@ -9,7 +9,7 @@ use mooseng_core::id::ServerId;
 use mooseng_core::plant;
 use mooseng_core::time::Instant;
 use mooseng_meta_maintenance::health::{HealthCounter, HealthPass, HealthView};
-use mooseng_meta_maintenance::upgrade::{RestartStep, Survey, check_slices, name};
+use mooseng_meta_maintenance::upgrade::{BuildSurvey, RestartStep, check_slices, name};
 use mooseng_meta_raft::handle::Input;
 use mooseng_meta_raft::inbox::Lane;
 use mooseng_meta_state::State;
@@ -85,7 +85,7 @@ impl MetaServer {
         self.env.note(Event::Note(format!("{} may restart", name(next))));
     }
 
-    async fn check_slices(&self, root: State, survey: &Survey) -> Result<(), String> {
+    async fn check_slices(&self, root: State, survey: &BuildSurvey) -> Result<(), String> {
         let mut pass = self.count_slices(root.clone()).await?;
         if survey.groups.is_empty() || plant!("restart-ignores-slices-of-other-groups", false, true) {
             return check_slices(&pass, survey);

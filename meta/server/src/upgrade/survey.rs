@@ -7,7 +7,7 @@ use mooseng_core::id::{GroupId, ReplicaId, ServerId};
 use mooseng_core::identity::Principal;
 use mooseng_core::placement::host_of;
 use mooseng_meta_maintenance::registry::ServerLiveness;
-use mooseng_meta_maintenance::upgrade::Survey;
+use mooseng_meta_maintenance::upgrade::BuildSurvey;
 use mooseng_meta_raft::handle::{Denied, GroupView};
 use mooseng_meta_state::State;
 use mooseng_net::proto::groups::ask_leader_request::Question;
@@ -29,7 +29,7 @@ impl MetaServer {
         &self,
         number: Option<u64>,
         timeout: Duration,
-    ) -> Result<(Survey, State), Status> {
+    ) -> Result<(BuildSurvey, State), Status> {
         let (_, view, state) = self.confirmed(GroupId::ROOT).await?;
         let (term, deadline) = (view.answer.term, self.env.clock().now() + timeout);
         let request = &DescribeProcessRequest { survey: number.map(|number| SurveyId { term, number }) };
@@ -48,7 +48,7 @@ impl MetaServer {
                 .unwrap_or(GroupSurvey { group: group.0, ..GroupSurvey::default() })
         });
         name_hosts(&mut servers);
-        let mut survey = Survey {
+        let mut survey = BuildSurvey {
             level: state.level(),
             leader: self.identity.server,
             term,
@@ -64,7 +64,7 @@ impl MetaServer {
     }
 
     /// Fails if a server has joined since the survey began, or another one has led.
-    pub(super) async fn check_unchanged(&self, survey: &Survey) -> Result<(), Status> {
+    pub(super) async fn check_unchanged(&self, survey: &BuildSurvey) -> Result<(), Status> {
         let (_, view, state) = self.leading().await?;
         let key = |server: &SurveyedServer| (server.server, server.replica);
         let is_same = self.all_servers(&view, &state).iter().map(key).eq(survey.servers.iter().map(key));

@@ -3,7 +3,9 @@
 //! Wait-die prevents deadlocks. A change that has intents waits only for younger ones; if an older one is in the
 //! way, it releases its intents and starts again.
 
-use super::{Context, Leader, Message, Obstacle, Output, RESEND, RequestId, TIMEOUT, WAITING_MAX, conflict};
+use super::{
+    Context, Message, Obstacle, Output, RESEND, RequestId, TIMEOUT, TransactionLeader, WAITING_MAX, conflict,
+};
 use mooseng_core::id::{GroupId, InodeId};
 use mooseng_core::namespace::Op;
 use mooseng_core::plant;
@@ -11,7 +13,7 @@ use mooseng_core::time::{Instant, Stamp};
 use mooseng_meta_state::command::{CommandKind, Plan, Prepare, Reply};
 use mooseng_meta_state::groups::wrong_group;
 use mooseng_meta_state::sessions::answered;
-use mooseng_meta_state::transaction::footprint::Survey;
+use mooseng_meta_state::transaction::footprint::Footprint;
 use mooseng_meta_state::{Age, CallId, Evidence, Item, TransactionId};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -85,7 +87,7 @@ impl Attempt {
     }
 }
 
-impl Leader {
+impl TransactionLeader {
     /// Takes a client's `Mutate` that arrived at `stamp`. A repeated request joins the one in progress. Only a mkdir
     /// uses `placement`, which [`super::place`] chooses.
     pub fn change(&mut self, cx: &mut Context<'_>, kind: CommandKind, stamp: Stamp, placement: GroupId) {
@@ -118,10 +120,10 @@ impl Leader {
             return self.finish(cx, &change, Ok(reply));
         }
         let Change { op, age, placement, was_blocked, attempt, .. } = &mut change;
-        let survey = Survey::new(state, op, &attempt.plan);
+        let footprint = Footprint::new(state, op, &attempt.plan);
         let (blockers, path) =
-            (survey.blockers(state), survey.paths.as_ref().map(|paths| paths.directories()));
-        let Survey { local, missing, unknown, .. } = survey;
+            (footprint.blockers(state), footprint.paths.as_ref().map(|paths| paths.directories()));
+        let Footprint { local, missing, unknown, .. } = footprint;
         attempt.local = local;
         if !blockers.is_empty() {
             *was_blocked = plant!("prepares-starve-a-change", true, false);

@@ -1,11 +1,11 @@
-//! Runs the group's [`Leader`] for transactions: it passes on changes, reads and messages, and executes the outputs.
+//! Runs the group's [`TransactionLeader`] for transactions: it passes on changes, reads and messages, and executes the outputs.
 //! A cluster's only group never has such a leader.
 
 mod changes;
 mod proposals;
 mod reads;
 
-use super::{Context, Leader, Message, Obstacle, Output, RequestId, WAITING_MAX};
+use super::{Context, Message, Obstacle, Output, RequestId, TransactionLeader, WAITING_MAX};
 use crate::FileStateMachine;
 use crate::request::{NO_SPACE, Outbox};
 use changes::WaitingChange;
@@ -21,7 +21,7 @@ use std::collections::BTreeMap;
 pub(crate) struct Transactions {
     outbox: Outbox,
     /// The leader and its term, once this replica has applied all entries of earlier terms.
-    leader: Option<(Leader, u64)>,
+    leader: Option<(TransactionLeader, u64)>,
     changes: BTreeMap<RequestId, WaitingChange>,
     reads: BTreeMap<u64, WaitingRead>,
     /// The leader's commands that are not applied yet, by their tickets.
@@ -97,7 +97,7 @@ impl FileStateMachine {
     }
 
     /// Gives the leader an input, and executes its outputs before the state can change.
-    pub(crate) fn drive(&mut self, input: impl FnOnce(&mut Leader, &mut Context<'_>)) {
+    pub(crate) fn drive(&mut self, input: impl FnOnce(&mut TransactionLeader, &mut Context<'_>)) {
         let (leads, mut outputs) = (self.leads_transactions(), Vec::new());
         if leads && let Some((leader, _)) = &mut self.transactions.leader {
             input(
@@ -141,7 +141,8 @@ impl FileStateMachine {
         if self.transactions.leader.is_none() {
             let cx =
                 &mut Context { state: &self.group.state, now: self.group.now(), outputs: &mut Vec::new() };
-            let leader = Leader::elected(cx, term, self.config.region, self.group.is_ready_leader());
+            let leader =
+                TransactionLeader::elected(cx, term, self.config.region, self.group.is_ready_leader());
             self.transactions.leader = leader.map(|leader| (leader, term));
         }
         for prepare in std::mem::take(&mut self.transactions.deferred) {

@@ -14,8 +14,8 @@
 //!     Outcome ------------------------------->
 //! ```
 //!
-//! [`Leader`] is a pure state machine that lives for one term. Messages may be lost, late or repeated. It knows
-//! nothing of leases and disks: the driver reports those with [`Leader::declined`].
+//! [`TransactionLeader`] is a pure state machine that lives for one term. Messages may be lost, late or repeated. It knows
+//! nothing of leases and disks: the driver reports those with [`TransactionLeader::declined`].
 
 mod coordinator;
 pub(crate) mod driver;
@@ -38,7 +38,7 @@ use mooseng_core::plant;
 use mooseng_core::time::Instant;
 use mooseng_meta_state::command::{CommandKind, GroupCommand, Plan, Reply, SlotCommand};
 use mooseng_meta_state::groups::wrong_group;
-use mooseng_meta_state::transaction::footprint::Survey;
+use mooseng_meta_state::transaction::footprint::Footprint;
 use mooseng_meta_state::{CallId, IntentId, Item, State, TransactionId};
 use outcomes::Confirmations;
 use participant::{WaitingPrepare, Watch};
@@ -70,7 +70,7 @@ pub struct Context<'a> {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Output {
-    /// Append this to the log, or call [`Leader::declined`]. Never wait for a client in between. A `Forget` may
+    /// Append this to the log, or call [`TransactionLeader::declined`]. Never wait for a client in between. A `Forget` may
     /// be too large for one entry, and can be split.
     Propose(CommandKind),
     Send {
@@ -89,7 +89,7 @@ pub enum Output {
     },
 }
 
-pub struct Leader {
+pub struct TransactionLeader {
     /// The last id that this leader has used.
     serial: TransactionId,
     changes: BTreeMap<RequestId, Change>,
@@ -103,13 +103,13 @@ pub struct Leader {
     allocator: Allocator,
 }
 
-/// Must this change go through [`Leader::change`]? If not, the driver proposes it as it is, and passes it to the
+/// Must this change go through [`TransactionLeader::change`]? If not, the driver proposes it as it is, and passes it to the
 /// leader only if it comes back with [`Reply::Again`].
 pub fn needs_leader(state: &State, op: &Op) -> bool {
     state.is_partial() && {
         let plan = Plan::default();
-        let survey = Survey::new(state, op, &plan);
-        let is_simple = survey.is_complete() && survey.blockers(state).is_empty();
+        let footprint = Footprint::new(state, op, &plan);
+        let is_simple = footprint.is_complete() && footprint.blockers(state).is_empty();
         !is_simple || matches!(op, Op::Mkdir { .. }) || wrong_group(state, op).is_some()
     }
 }
@@ -119,7 +119,7 @@ fn conflict(needed: &[Item], locked: &[Item]) -> bool {
     needed.iter().any(|item| locked.iter().any(|lock| item.conflicts_with(lock)))
 }
 
-impl Leader {
+impl TransactionLeader {
     /// Takes over the group's intents and commit records. Returns `None` unless the replica `knows_all`: it has
     /// applied every entry of earlier terms. `region` goes into the ids of new directories.
     pub fn elected(cx: &mut Context<'_>, term: u64, region: u8, knows_all: bool) -> Option<Self> {

@@ -1,6 +1,6 @@
 //! The coordinator after a decision: it reports outcomes, and forgets a commit record once its intent is resolved.
 
-use super::{Context, Leader, Message, RESEND};
+use super::{Context, Message, RESEND, TransactionLeader};
 use mooseng_core::id::GroupId;
 use mooseng_core::plant;
 use mooseng_core::time::Instant;
@@ -57,7 +57,7 @@ fn resolution(state: &State, transaction: TransactionId, intent: IntentId) -> Re
     Resolution { transaction, intent, commit: state.commit_records.get(&intent).cloned() }
 }
 
-impl Leader {
+impl TransactionLeader {
     /// Can this leader speak for the transaction? One of a later term belongs to its successor.
     fn knows(&self, transaction: TransactionId) -> bool {
         transaction.group == self.serial.group && transaction.term <= self.serial.term

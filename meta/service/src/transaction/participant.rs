@@ -1,6 +1,6 @@
 //! The participant: it logs intents for other groups' transactions, and finds out their outcomes.
 
-use super::{Context, GRACE, Leader, Message, Obstacle, RESEND, WAITING_MAX, conflict};
+use super::{Context, GRACE, Message, Obstacle, RESEND, TransactionLeader, WAITING_MAX, conflict};
 use mooseng_core::id::InodeId;
 use mooseng_core::plant;
 use mooseng_core::time::Instant;
@@ -69,7 +69,7 @@ pub(super) fn ask(cx: &mut Context<'_>, intent: IntentId, query: Option<Transact
     }
 }
 
-impl Leader {
+impl TransactionLeader {
     /// Schedules a question about each of these intents. Returns whether a transaction of this age may wait for them.
     pub(super) fn may_wait(&mut self, cx: &Context<'_>, age: Age, blockers: &BTreeSet<IntentId>) -> bool {
         for intent in blockers {

@@ -5,7 +5,7 @@
 //! a busy directory, so `Prepare`s wait for a read that has lost an evaluation.
 
 use super::participant::ask;
-use super::{Context, GRACE, Leader, Obstacle, Output, RESEND, TIMEOUT, WAITING_MAX, conflict};
+use super::{Context, GRACE, Obstacle, Output, RESEND, TIMEOUT, TransactionLeader, WAITING_MAX, conflict};
 use mooseng_core::namespace::{Caller, Outcome, Query};
 use mooseng_core::plant;
 use mooseng_core::time::Instant;
@@ -40,7 +40,7 @@ impl Read {
     }
 }
 
-impl Leader {
+impl TransactionLeader {
     /// Takes a read for which the driver has confirmed its leadership, and for which [`intents_met`] is not empty.
     pub fn read(&mut self, cx: &mut Context<'_>, id: u64, caller: Caller, query: Query) {
         if self.reads.len() >= WAITING_MAX {

@@ -1,7 +1,7 @@
 //! Which slices the backups of several groups need. Each slot has its own record, which moves with it.
 //!
 //! A backup is named by the root group's log index of its `Begin`, and only the root group knows its stage. The other
-//! groups hold its slices from its [cut](mooseng_meta_server::backup::barrier) until they learn that it has ended.
+//! groups hold its slices from its [barrier](mooseng_meta_server::backup::barrier) until they learn that it has ended.
 
 use crate::store::field::keyed_records;
 use crate::{State, fields};
@@ -9,7 +9,7 @@ use mooseng_core::id::SliceId;
 use mooseng_core::plant;
 use std::collections::BTreeMap;
 
-/// The next slice counter of a slot at the cut of each backup.
+/// The next slice counter of a slot at the barrier of each backup.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct SlotBackups(BTreeMap<u64, u64>);
 
@@ -36,7 +36,7 @@ impl HeldBackups {
 
 impl State {
     /// Holds the slices that this group has granted so far.
-    pub(crate) fn cut_backup(&mut self, backup: u64) {
+    pub(crate) fn hold_for_backup(&mut self, backup: u64) {
         for (slot, next) in self.slice_counters.clone().iter() {
             self.add_slot_backup(*slot, backup, next.0);
         }

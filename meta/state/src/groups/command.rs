@@ -34,7 +34,7 @@ pub enum GroupCommand {
         map_index: u64,
     },
     /// The leader pauses after this entry. The group holds its slices for `backup`.
-    Cut {
+    Barrier {
         backup: Option<u64>,
     },
     /// Stops holding slices for the backups that have ended.
@@ -100,7 +100,7 @@ fields!(enum GroupCommand {
     62 => RevokeExport { principal, map_index },
     40 => Layout(command),
     6 => Borders(views),
-    7 => Cut { backup },
+    7 => Barrier { backup },
     8 => EndBackups(held),
     3 => Prepare(prepare),
     4 => Resolve(resolution),

@@ -6,7 +6,7 @@ pub(crate) mod layout;
 pub(crate) mod membership;
 
 use crate::slots::steps;
-use crate::transaction::footprint::Survey;
+use crate::transaction::footprint::Footprint;
 use crate::transaction::prepare::intent_of;
 use crate::transaction::{prepare, view};
 
@@ -46,7 +46,7 @@ pub(super) fn apply(
                 effects.extend(sessions::end(state, *session).then_some(Effect::SessionEnded(*session)));
             }
         }
-        GroupCommand::Cut { backup } => backup.iter().for_each(|backup| state.cut_backup(*backup)),
+        GroupCommand::Barrier { backup } => backup.iter().for_each(|backup| state.hold_for_backup(*backup)),
         GroupCommand::EndBackups(held) => state.end_backups(held),
         GroupCommand::Borders(views) => drop(state.adopt_page(views, time)),
         GroupCommand::CopyKeys(keys) => state.copy_keys(*keys),
@@ -88,18 +88,20 @@ pub(super) fn mutate(
     if let Some(reply) = wrong_group(state, op) {
         return reply;
     }
-    let survey = Survey::new(state, op, plan);
+    let footprint = Footprint::new(state, op, plan);
     let is_new = sessions::answered(state, request.session, request.sequence).is_none()
         && !sessions::is_abandoned(state, request.session, request.sequence);
     if is_new
-        && !(is_current(state, term, op, plan) && survey.is_complete() && survey.blockers(state).is_empty())
+        && !(is_current(state, term, op, plan)
+            && footprint.is_complete()
+            && footprint.blockers(state).is_empty())
     {
         return Reply::Again;
     }
     let new_inode = plan.new_inode.filter(|_| matches!(op, Op::Mkdir { .. }));
-    let ctx = ApplyContext { new_inode, paths: survey.paths.as_ref(), ..*ctx };
+    let ctx = ApplyContext { new_inode, paths: footprint.paths.as_ref(), ..*ctx };
     let reply = sessions::execute_once(state, index, request, |state| match plan.transaction {
-        Some(transaction) => view::execute(state, &ctx, op, &survey, transaction),
+        Some(transaction) => view::execute(state, &ctx, op, &footprint, transaction),
         None => crate::apply::execute(state, &ctx, op),
     });
     plant!("refusal-not-logged", (), crate::planted::forget_refusal(state, request, plan, &reply));

@@ -1,4 +1,4 @@
-//! Finds the items that an operation changes or relies on. The leader plans with this survey, and `apply` repeats it
+//! Finds the items that an operation changes or relies on. The leader plans with this footprint, and `apply` repeats it
 //! to verify the plan.
 
 use crate::command::Plan;
@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 pub const DEPTH_MAX: usize = 1_024;
 
 #[derive(Default)]
-pub struct Survey<'a> {
+pub struct Footprint<'a> {
     /// The items of this group. No intent may block them.
     pub local: Vec<Item>,
     /// The items of other groups that the plan has locked.
@@ -29,47 +29,47 @@ pub struct Survey<'a> {
 /// The directories from the source's parent and from the target's parent up to their lowest common ancestor.
 pub struct Paths([Vec<InodeId>; 2]);
 
-impl<'a> Survey<'a> {
+impl<'a> Footprint<'a> {
     pub fn new(state: &State, op: &Op, plan: &'a Plan) -> Self {
-        let mut survey = Self { facts: plan.facts(), ..Self::default() };
+        let mut footprint = Self { facts: plan.facts(), ..Self::default() };
         match op {
             Op::Unlink { parent, name } | Op::Rmdir { parent, name } => {
-                survey.add_entry(state, *parent, name);
+                footprint.add_entry(state, *parent, name);
             }
             Op::Rename { source_parent, source_name, target_parent, target_name, .. } => {
-                let source = survey.add_entry(state, *source_parent, source_name);
-                let target = survey.add_entry(state, *target_parent, target_name);
+                let source = footprint.add_entry(state, *source_parent, source_name);
+                let target = footprint.add_entry(state, *target_parent, target_name);
                 let has_directory =
                     [source, target].iter().flatten().any(|id| id.kind() == IdKind::Directory);
                 let has_both = source.is_some() && state.directory(*target_parent).is_ok();
                 if has_directory && has_both && source_parent != target_parent {
-                    survey.add_paths(state, [*source_parent, *target_parent], plan);
+                    footprint.add_paths(state, [*source_parent, *target_parent], plan);
                 }
             }
             Op::Link { inode, parent, name } => {
-                survey.add(state, Item::name(*parent, name));
-                survey.add(state, Item::whole(*inode));
+                footprint.add(state, Item::name(*parent, name));
+                footprint.add(state, Item::whole(*inode));
             }
             Op::Mkdir { parent, name, .. } => {
-                survey.add(state, Item::name(*parent, name));
-                plan.new_inode.into_iter().for_each(|id| survey.add(state, Item::whole(id)));
+                footprint.add(state, Item::name(*parent, name));
+                plan.new_inode.into_iter().for_each(|id| footprint.add(state, Item::whole(id)));
             }
             // The other operations stay within the group, so their items matter only if it has intents.
             _ if state.intents.len() == 0 => {}
             Op::Create { parent, name, .. }
             | Op::Symlink { parent, name, .. }
             | Op::Mknod { parent, name, .. } => {
-                survey.local.push(Item::name(*parent, name));
+                footprint.local.push(Item::name(*parent, name));
             }
             // A file outlives the transaction that removes it, and a directory does not.
             Op::GrantSlices { inode, .. } | Op::Unlock { inode, .. }
                 if inode.kind() == IdKind::File || plant!("grant-sees-a-removed-directory", false, true) => {}
             Op::SetAccessTimes { times } => {
-                survey.local.extend(times.iter().map(|time| Item::contents(time.inode)))
+                footprint.local.extend(times.iter().map(|time| Item::contents(time.inode)))
             }
-            _ => survey.local.extend(op.inodes().into_iter().flatten().map(Item::contents)),
+            _ => footprint.local.extend(op.inodes().into_iter().flatten().map(Item::contents)),
         }
-        survey
+        footprint
     }
 
     /// Does the plan have all that the operation needs from other groups?

@@ -1,7 +1,7 @@
 //! Executes an operation across groups with the code for one group. That code runs on a scratch copy of the state
 //! to which the participants' facts are added. What it changes there are the transaction's effects.
 
-use super::footprint::Survey;
+use super::footprint::Footprint;
 use crate::apply::ApplyContext;
 use crate::{Aspect, CommitRecord, Edit, IntentId, Item, Keyed, QuotaSet, State, TransactionId};
 use mooseng_core::id::InodeId;
@@ -14,14 +14,14 @@ pub(crate) fn execute(
     state: &mut State,
     ctx: &ApplyContext<'_>,
     op: &Op,
-    survey: &Survey<'_>,
+    footprint: &Footprint<'_>,
     transaction: TransactionId,
 ) -> Outcome {
-    if survey.held.is_empty() {
+    if footprint.held.is_empty() {
         return crate::apply::execute(state, ctx, op);
     }
     let mut before = state.clone();
-    survey.held.iter().for_each(|(_, fact)| before.assume(fact));
+    footprint.held.iter().for_each(|(_, fact)| before.assume(fact));
     let mut after = before.clone();
     let mut answer = crate::apply::execute(&mut after, ctx, op)?;
     // The reply must show the time that the participant will keep.
@@ -31,8 +31,8 @@ pub(crate) fn execute(
         attr.ctime = attr.ctime.max(old.ctime);
     }
 
-    let local = survey.local.iter().map(|item| (item, None));
-    let items = local.chain(survey.held.iter().map(|(intent, fact)| (&fact.item, Some(*intent))));
+    let local = footprint.local.iter().map(|item| (item, None));
+    let items = local.chain(footprint.held.iter().map(|(intent, fact)| (&fact.item, Some(*intent))));
     let mut edits: BTreeMap<Option<IntentId>, Vec<Edit>> = BTreeMap::new();
     // Both names of a rename may be in one directory, which changes once.
     let mut changed = BTreeSet::new();
@@ -45,12 +45,12 @@ pub(crate) fn execute(
     // The copies share the state's nodes, which every edit would have to copy.
     drop((before, after));
     let contents =
-        survey.held.iter().filter_map(|(_, fact)| Some((fact.item.inode, fact.contents?))).collect();
+        footprint.held.iter().filter_map(|(_, fact)| Some((fact.item.inode, fact.contents?))).collect();
     let own = edits.remove(&None).unwrap_or_default();
     if state.has_quotas() {
         state.check_gains_except(
             &state.gains_by(&own, &contents),
-            &shared_quotas(state, op, survey),
+            &shared_quotas(state, op, footprint),
             ctx.time,
         )?;
     }
@@ -58,7 +58,7 @@ pub(crate) fn execute(
     contents.into_iter().for_each(|(inode, contents)| state.set_remote_contents(inode, contents));
     for (intent, mut edits) in edits.into_iter().filter_map(|(intent, edits)| Some((intent?, edits))) {
         if state.has_quotas() {
-            let facts = survey.held.iter().filter(|(of, fact)| *of == intent && fact.contents.is_some());
+            let facts = footprint.held.iter().filter(|(of, fact)| *of == intent && fact.contents.is_some());
             edits.push(Edit::Limit(state.views_of(facts.map(|(_, fact)| fact.item.inode), ctx.time)));
         }
         state.commit_records.insert(intent, CommitRecord { transaction, time: ctx.time, edits });
@@ -67,10 +67,10 @@ pub(crate) fn execute(
 }
 
 /// The quotas over both parents of a rename.
-fn shared_quotas(state: &State, op: &Op, survey: &Survey<'_>) -> QuotaSet {
+fn shared_quotas(state: &State, op: &Op, footprint: &Footprint<'_>) -> QuotaSet {
     let [Some((source, _)), Some((target, _))] = op.names() else { return QuotaSet::new() };
     let (mut over_source, reported) =
-        (state.quotas_over(source), survey.held.iter().flat_map(|(_, fact)| &fact.quotas));
+        (state.quotas_over(source), footprint.held.iter().flat_map(|(_, fact)| &fact.quotas));
     plant!("rename-within-a-quota-refused", over_source.extend(reported), ());
     state.shared_quotas(&over_source, target)
 }

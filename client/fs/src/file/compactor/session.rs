@@ -28,7 +28,7 @@ pub struct NextJob {
 }
 
 /// The service that plans and commits compactions.
-pub trait Leader: FileService {
+pub trait JobSource: FileService {
     /// The next job; `finished` is the number of the one before, or 0.
     fn next_job(&self, finished: u64) -> impl Future<Output = Result<NextJob, ClientError>> + Send;
 }
@@ -114,7 +114,7 @@ impl FileService for WorkerSession {
     }
 }
 
-impl Leader for WorkerSession {
+impl JobSource for WorkerSession {
     async fn next_job(&self, finished: u64) -> Result<NextJob, ClientError> {
         self.current().await?.next_job(finished).await
     }

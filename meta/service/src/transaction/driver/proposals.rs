@@ -14,7 +14,7 @@ use mooseng_core::namespace::Op;
 use mooseng_core::plant;
 use mooseng_meta_raft::handle::Denied;
 use mooseng_meta_state::command::{CommandKind, GroupCommand, Plan, Prepare, Reply};
-use mooseng_meta_state::transaction::footprint::Survey;
+use mooseng_meta_state::transaction::footprint::Footprint;
 use mooseng_meta_state::transaction::prepare::items_to_lock;
 use mooseng_meta_state::{Aspect, IntentId, Item, State};
 
@@ -152,7 +152,7 @@ fn touched_by_plan(state: &State, op: &Op, plan: Option<&Plan>) -> Vec<InodeId> 
     let mut inodes = touched(state, op);
     if let Some(plan) = plan.filter(|_| plant!("inode-of-remote-name-not-recalled", true, false)) {
         let whole =
-            Survey::new(state, op, plan).local.into_iter().filter(|item| item.aspect == Aspect::Whole);
+            Footprint::new(state, op, plan).local.into_iter().filter(|item| item.aspect == Aspect::Whole);
         inodes.extend(whole.map(|item| item.inode).filter(|inode| Some(*inode) != plan.new_inode));
         inodes.sort_unstable();
         inodes.dedup();

@@ -4,7 +4,7 @@ mod deposed;
 
 use super::oracle::Oracle;
 use super::workload::{self, Step, Workload};
-use crate::transaction::{Context, Leader, Message, Obstacle, Output, RequestId, needs_leader};
+use crate::transaction::{Context, Message, Obstacle, Output, RequestId, TransactionLeader, needs_leader};
 use bytes::Bytes;
 use deposed::Deposed;
 use mooseng_core::id::{GroupId, SessionId};
@@ -46,7 +46,7 @@ enum Event {
 struct Group {
     state: State,
     term: u64,
-    leader: Option<Leader>,
+    leader: Option<TransactionLeader>,
     /// The entries that are not applied yet, with their terms.
     log: VecDeque<(u64, CommandKind)>,
 }
@@ -287,7 +287,7 @@ impl World {
     fn drive(
         &mut self,
         id: GroupId,
-        input: impl FnOnce(&mut Leader, &mut Context<'_>),
+        input: impl FnOnce(&mut TransactionLeader, &mut Context<'_>),
     ) -> Result<(), String> {
         let (now, mut outputs) = (self.now, Vec::new());
         if let Group { state, leader: Some(leader), .. } = self.group(id) {
@@ -385,8 +385,12 @@ impl World {
         let now = self.now;
         if let Group { state, term, leader: leader @ None, log } = self.group(id) {
             let knows_all = log.iter().all(|(of_entry, _)| of_entry == term);
-            *leader =
-                Leader::elected(&mut Context { state, now, outputs: &mut Vec::new() }, *term, 0, knows_all);
+            *leader = TransactionLeader::elected(
+                &mut Context { state, now, outputs: &mut Vec::new() },
+                *term,
+                0,
+                knows_all,
+            );
         }
     }
 }

@@ -2,7 +2,7 @@
 //! They can neither commit an entry nor confirm their leadership.
 
 use super::{Event, World};
-use crate::transaction::{Context, Leader, Message, Output};
+use crate::transaction::{Context, Message, Output, TransactionLeader};
 use mooseng_core::id::GroupId;
 use mooseng_core::time::Instant;
 use mooseng_meta_state::State;
@@ -14,7 +14,7 @@ const TICK: Duration = Duration::from_millis(50);
 
 pub(super) struct Deposed {
     state: State,
-    leader: Leader,
+    leader: TransactionLeader,
     until: Instant,
 }
 
@@ -53,7 +53,10 @@ impl World {
         })
     }
 
-    fn drive_deposed(&mut self, input: impl Fn(&mut Leader, &mut Context<'_>)) -> Result<(), String> {
+    fn drive_deposed(
+        &mut self,
+        input: impl Fn(&mut TransactionLeader, &mut Context<'_>),
+    ) -> Result<(), String> {
         let mut all = Vec::new();
         for Deposed { state, leader, .. } in &mut self.deposed {
             let mut outputs = Vec::new();
