@@ -1,122 +1,48 @@
 //! Proposes commands, applies committed entries to the state, and replies to the proposers.
 
 use super::request::{
-    ChangeReply, ClientState, LEVEL_TOO_LOW, NO_SPACE, ONE_GROUP, PendingChange, STORE_FIRST, TOO_LARGE,
+    ChangeReply, ClientState, LEVEL_TOO_LOW, ONE_GROUP, PendingChange, STORE_FIRST, TOO_LARGE,
 };
-use super::starvation::Claimant;
+use crate::admission::Admission;
 use crate::data::maps::Turn;
 use crate::exports::{Gate, Requester};
-use crate::slots::redirect::{planned_slot_moves, redirect_admitted, redirect_change};
+use crate::slots::redirect::{planned_slot_moves, redirect_admitted};
 use crate::{ChangeInfo, FileServiceConfig, FileStateMachine, Proposal};
 use bytes::Bytes;
 use futures::channel::oneshot;
 use mooseng_core::env::Clock;
 use mooseng_core::event::Event;
-use mooseng_core::id::{GroupId, InodeId, SessionId};
+use mooseng_core::id::{InodeId, SessionId};
 use mooseng_core::namespace::{Answer, Op, RequestFate};
-use mooseng_core::{plant, probe};
+use mooseng_core::plant;
 use mooseng_meta_raft::handle::{Denied, Responder};
 use mooseng_meta_raft::machine::{AppliedEntry, StateMachine};
 use mooseng_meta_state::Usage;
 use mooseng_meta_state::apply::apply_in_term;
 use mooseng_meta_state::command::{Command, CommandKind, Effect, GroupCommand, Reply};
-use mooseng_meta_state::sessions::answered;
 use std::time::Duration;
 
 impl FileStateMachine {
-    /// Accepts or refuses a proposal.
-    ///
-    /// A retry of an applied request gets its cached reply before any limit is checked. Otherwise an
-    /// overloaded group could refuse the retry forever. Only the leader does this: a follower may have
-    /// applied more than a leader with a slow disk, whose lease reads would then miss an acknowledged change.
-    pub(super) fn on_proposal(&mut self, change: PendingChange, turn: Turn) {
-        let PendingChange { mut kind, client, open, reply } = change;
-        // A cached reply is only for a client that passes the checks below.
-        if self.group.leads()
-            && let Some(redirect) = redirect_change(&self.group.state, &kind, client.slot_moves)
-            && !matches!(redirect, Reply::Outcome { .. })
-        {
-            return drop(reply.send(Ok(ChangeReply::cached(redirect, 0))));
-        }
-        if let Some(refusal) = self.confine_change(&mut kind, &client) {
-            return drop(reply.send(refusal));
-        }
-        // Only the root group ends a session. Another group follows soon, unless it has to wait for leases.
-        if let CommandKind::CloseSession { session } = kind
-            && self.group.state.group() != GroupId::ROOT
-        {
-            kind = CommandKind::SetCaching { sessions: vec![session], caches: false };
-        }
-        if let CommandKind::Mutate { op: Op::SetAccessTimes { times }, .. } = &mut kind {
-            times.retain(|time| self.group.state.owns(time.inode));
-        }
-        let leads = plant!("follower-answers-retries", self.group.leads(), true);
-        if leads
-            && let CommandKind::Mutate { session, sequence, .. } = &kind
-            && let Some(known @ Reply::Outcome { index, .. }) =
-                answered(&self.group.state, *session, *sequence)
-        {
-            probe!("retry served from the reply cache");
-            return drop(reply.send(Ok(ChangeReply::cached(known, index))));
-        }
-        if leads && let Some(denied) = self.disk_refusal(&kind) {
-            probe!("growth refused for lack of disk space");
-            return drop(reply.send(Err(denied)));
-        }
-        let claimant = self.claimant(&kind);
-        if self.lacks_capacity(&kind, claimant, turn) {
-            probe!("too many changes in flight");
-            self.starvation.on_refused(claimant, self.group.now());
-            return drop(reply.send(Err(Denied::Overloaded)));
-        }
-        if self.group.leads()
-            && let Some(file) = self.file_to_queue_for(&kind, turn)
-        {
-            return self.wait_for_deletion(file, PendingChange { kind, client, open, reply });
-        }
-        if leads && let Some(denied) = self.map_refusal(&kind) {
-            return drop(reply.send(Err(denied)));
-        }
-        if leads && let Some(denied) = self.inline_refusal(&kind, &client) {
-            return drop(reply.send(Err(denied)));
-        }
-        if leads {
-            self.limit_inline_retry(&mut kind, &client);
-        }
-        self.starvation.on_accepted(claimant);
-        let change = ChangeInfo::new(&kind, open, client.slot_moves);
-        self.admit(Proposal { kind, client, change, reply, arrived: self.group.now() });
-    }
-
-    fn claimant(&self, kind: &CommandKind) -> Claimant {
-        match kind {
-            CommandKind::Mutate { session, .. } if self.group.state.sessions.get(session).is_some() => {
-                Claimant::Session(*session)
+    /// Acts on the [`Admission`] of a change.
+    pub(super) fn on_proposal(&mut self, mut pending: PendingChange, turn: Turn) {
+        match self.admission(&mut pending.kind, &pending.client, turn) {
+            Admission::Accept(claimant) => {
+                self.starvation.on_accepted(claimant);
+                let PendingChange { kind, client, open, reply } = pending;
+                let change = ChangeInfo::new(&kind, open, client.slot_moves);
+                self.admit(Proposal { kind, client, change, reply, arrived: self.group.now() });
             }
-            CommandKind::OpenSession { .. } => Claimant::NewSessions,
-            CommandKind::Groups(_) => Claimant::OtherGroups,
-            _ => Claimant::Others,
+            Admission::Reply(reply) => drop(pending.reply.send(reply)),
+            Admission::Overloaded(claimant) => {
+                self.starvation.on_refused(claimant, self.group.now());
+                drop(pending.reply.send(Err(Denied::Overloaded)));
+            }
+            Admission::MapsFull(denied) => {
+                self.note_full_maps(&pending.kind);
+                drop(pending.reply.send(Err(denied)));
+            }
+            Admission::Queue { file, is_at_limit } => self.wait_for_deletion(file, is_at_limit, pending),
         }
-    }
-
-    /// Are too many changes in flight, or is the remaining capacity reserved for starving claimants?
-    fn lacks_capacity(&self, kind: &CommandKind, claimant: Claimant, turn: Turn) -> bool {
-        // Only new requests yield. A resumed write has passed this check before, and requests may wait for other commands.
-        if kind.request().is_none() || turn == Turn::Resumed {
-            return self.is_full_for(kind);
-        }
-        let reserved = plant!("refused-session-starves", self.starvation.reserved_against(claimant), 0);
-        self.group.is_full_with_reserve(self.queued(), reserved)
-    }
-
-    /// The refusal of a change that would use the disk space that the group reserves.
-    fn disk_refusal(&self, kind: &CommandKind) -> Option<Denied> {
-        let CommandKind::Mutate { op, .. } = kind else { return None };
-        let grows = plant!("unlink-refused-on-a-full-disk", op.grows(), true);
-        let is_refused =
-            grows && plant!("growth-taken-on-a-full-disk", self.group.is_short_of_space(), false);
-        let waits = op.grows() && self.group.expects_leader_with_space();
-        is_refused.then_some(if waits { Denied::Overloaded } else { NO_SPACE })
     }
 
     /// Queues an internal command, whose reply is discarded.

@@ -3,6 +3,7 @@
 //!
 //! This module does not know how a group elects leaders, stores its log or transfers snapshots.
 
+mod admission;
 mod changes;
 mod config;
 mod data;

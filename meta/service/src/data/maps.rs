@@ -1,5 +1,6 @@
 //! Limits the cost of file maps: the memory of their extents, and the time spent deleting them.
 
+use crate::admission::Admission;
 use crate::request::{NO_SPACE, PendingChange};
 use crate::{ChangeInfo, FileStateMachine};
 use futures::channel::oneshot;
@@ -83,23 +84,30 @@ impl FileStateMachine {
     /// Decides whether file maps force the leader to refuse a change:
     /// - *Overloaded*: changes in flight may fill the memory for extents.
     /// - *No space*: that memory is full, and neither deletion nor compaction is freeing any.
-    pub(crate) fn map_refusal(&mut self, kind: &CommandKind) -> Option<Denied> {
-        let CommandKind::Mutate { session, sequence, op, .. } = kind else { return None };
+    pub(crate) fn map_refusal(&self, kind: &CommandKind) -> Option<Admission> {
+        let CommandKind::Mutate { op, .. } = kind else { return None };
         if self.has_map_memory(op) {
             return None;
         }
         let held = used(&self.group.state);
         let fits = fits_limit(&self.group.state, op, held, self.extents_limit());
-        if !fits {
-            self.group.env.note(Event::MapsFull { session: *session, sequence: *sequence, extents: held });
-        }
         let may_shrink = self.group.state.has_cuts() || self.back_pressure.is_compacting(self.group.now());
         if may_shrink || !self.group.is_ready_leader() || fits {
             probe!("a commit waits for memory of extents");
-            return Some(Denied::Overloaded);
+            return Some(if fits {
+                Admission::Reply(Err(Denied::Overloaded))
+            } else {
+                Admission::MapsFull(Denied::Overloaded)
+            });
         }
         probe!("a commit is refused for lack of map memory");
-        Some(NO_SPACE)
+        Some(Admission::MapsFull(NO_SPACE))
+    }
+
+    pub(crate) fn note_full_maps(&self, refused: &CommandKind) {
+        if let Some((session, sequence)) = refused.request() {
+            self.group.env.note(Event::MapsFull { session, sequence, extents: used(&self.group.state) });
+        }
     }
 
     /// How many extents the files of the group may have.
@@ -133,20 +141,22 @@ impl FileStateMachine {
         op.inodes()[0].filter(|_| waits)
     }
 
-    /// The file that this change writes to, if it must join the queue.
-    pub(crate) fn file_to_queue_for(&mut self, kind: &CommandKind, turn: Turn) -> Option<InodeId> {
+    /// Decides whether this change must join the queue of writes.
+    pub(crate) fn queueing(&self, kind: &CommandKind, turn: Turn) -> Option<Admission> {
         if let Some(file) = self.awaited_file(kind) {
-            self.deletion.at_limit.insert(file, self.group.now());
-            return Some(file);
+            return Some(Admission::Queue { file, is_at_limit: true });
         }
         let CommandKind::Mutate { op, .. } = kind else { return None };
         let file = file_to_cut(op)
             .filter(|file| turn == Turn::Arrived && self.deletion.at_limit.contains_key(file))?;
-        plant!("new-write-passes-waiting-ones", Some(file), None)
+        plant!("new-write-passes-waiting-ones", Some(Admission::Queue { file, is_at_limit: false }), None)
     }
 
     /// Queues a write until its file has fewer cuts. A retry takes the place of the earlier attempt.
-    pub(crate) fn wait_for_deletion(&mut self, file: InodeId, change: PendingChange) {
+    pub(crate) fn wait_for_deletion(&mut self, file: InodeId, is_at_limit: bool, change: PendingChange) {
+        if is_at_limit {
+            self.deletion.at_limit.insert(file, self.group.now());
+        }
         probe!("a write waits until extents are deleted");
         let writes = &mut self.deletion.writes;
         let write = WaitingWrite { change, file, arrived: self.group.now() };

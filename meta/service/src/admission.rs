@@ -1,0 +1,136 @@
+//! Decides whether the leader accepts a change. The decision changes nothing; `changes` acts on it.
+
+use super::request::{ChangeReply, ClientState, NO_SPACE};
+use super::starvation::Claimant;
+use crate::FileStateMachine;
+use crate::data::maps::Turn;
+use crate::slots::redirect::redirect_change;
+use mooseng_core::id::{GroupId, InodeId};
+use mooseng_core::namespace::Op;
+use mooseng_core::{plant, probe};
+use mooseng_meta_raft::handle::Denied;
+use mooseng_meta_raft::machine::StateMachine;
+use mooseng_meta_state::command::{CommandKind, Reply};
+use mooseng_meta_state::sessions::answered;
+
+/// What happens to a change.
+pub(crate) enum Admission {
+    /// It goes on to the leases, and then into the log.
+    Accept(Claimant),
+    /// It ends here, with a cached reply, a redirection or a refusal.
+    Reply(Result<ChangeReply, Denied>),
+    /// Too many changes are in flight.
+    Overloaded(Claimant),
+    /// It is refused because file maps have used up their memory.
+    MapsFull(Denied),
+    /// It joins the writes that wait until cuts of this file are deleted.
+    Queue { file: InodeId, is_at_limit: bool },
+}
+
+impl FileStateMachine {
+    /// Decides about a change, and narrows `kind` to what the client and this group may do.
+    ///
+    /// A retry of an applied request gets its cached reply before any limit is checked. Otherwise an
+    /// overloaded group could refuse the retry forever. Only the leader does this: a follower may have
+    /// applied more than a leader with a slow disk, whose lease reads would then miss an acknowledged change.
+    pub(crate) fn admission(&self, kind: &mut CommandKind, client: &ClientState, turn: Turn) -> Admission {
+        if let Some(reply) =
+            self.redirection(kind, client).map(Ok).or_else(|| self.confine_change(kind, client))
+        {
+            return Admission::Reply(reply);
+        }
+        self.narrow_to_group(kind);
+        let leads = plant!("follower-answers-retries", self.group.leads(), true);
+        if leads && let Some(reply) = self.cached_reply(kind) {
+            probe!("retry served from the reply cache");
+            return Admission::Reply(Ok(reply));
+        }
+        if leads && let Some(denied) = self.disk_refusal(kind) {
+            probe!("growth refused for lack of disk space");
+            return Admission::Reply(Err(denied));
+        }
+        let claimant = self.claimant(kind);
+        if self.lacks_capacity(kind, claimant, turn) {
+            probe!("too many changes in flight");
+            return Admission::Overloaded(claimant);
+        }
+        if self.group.leads() {
+            if let Some(objection) = self.write_objection(kind, client, turn) {
+                return objection;
+            }
+            self.limit_inline_retry(kind, client);
+        }
+        Admission::Accept(claimant)
+    }
+
+    fn redirection(&self, kind: &CommandKind, client: &ClientState) -> Option<ChangeReply> {
+        if !self.group.leads() {
+            return None;
+        }
+        match redirect_change(&self.group.state, kind, client.slot_moves)? {
+            // A cached reply is only for a client that passes the checks of its export.
+            Reply::Outcome { .. } => None,
+            redirect => Some(ChangeReply::cached(redirect, 0)),
+        }
+    }
+
+    fn narrow_to_group(&self, kind: &mut CommandKind) {
+        let state = &self.group.state;
+        match kind {
+            // Only the root group ends a session. Another group follows soon, unless it has to wait for leases.
+            CommandKind::CloseSession { session } if state.group() != GroupId::ROOT => {
+                *kind = CommandKind::SetCaching { sessions: vec![*session], caches: false };
+            }
+            CommandKind::Mutate { op: Op::SetAccessTimes { times }, .. } => {
+                times.retain(|time| state.owns(time.inode))
+            }
+            _ => {}
+        }
+    }
+
+    fn cached_reply(&self, kind: &CommandKind) -> Option<ChangeReply> {
+        let CommandKind::Mutate { session, sequence, .. } = kind else { return None };
+        match answered(&self.group.state, *session, *sequence)? {
+            known @ Reply::Outcome { index, .. } => Some(ChangeReply::cached(known, index)),
+            _ => None,
+        }
+    }
+
+    /// Checks the limits on cuts, file maps and inline data.
+    fn write_objection(&self, kind: &CommandKind, client: &ClientState, turn: Turn) -> Option<Admission> {
+        self.queueing(kind, turn)
+            .or_else(|| self.map_refusal(kind))
+            .or_else(|| self.inline_refusal(kind, client).map(|denied| Admission::Reply(Err(denied))))
+    }
+
+    fn claimant(&self, kind: &CommandKind) -> Claimant {
+        match kind {
+            CommandKind::Mutate { session, .. } if self.group.state.sessions.get(session).is_some() => {
+                Claimant::Session(*session)
+            }
+            CommandKind::OpenSession { .. } => Claimant::NewSessions,
+            CommandKind::Groups(_) => Claimant::OtherGroups,
+            _ => Claimant::Others,
+        }
+    }
+
+    /// Are too many changes in flight, or is the remaining capacity reserved for starving claimants?
+    fn lacks_capacity(&self, kind: &CommandKind, claimant: Claimant, turn: Turn) -> bool {
+        // Only new requests yield. A resumed write has passed this check before, and requests may wait for other commands.
+        if kind.request().is_none() || turn == Turn::Resumed {
+            return self.is_full_for(kind);
+        }
+        let reserved = plant!("refused-session-starves", self.starvation.reserved_against(claimant), 0);
+        self.group.is_full_with_reserve(self.queued(), reserved)
+    }
+
+    /// The refusal of a change that would use the disk space that the group reserves.
+    fn disk_refusal(&self, kind: &CommandKind) -> Option<Denied> {
+        let CommandKind::Mutate { op, .. } = kind else { return None };
+        let grows = plant!("unlink-refused-on-a-full-disk", op.grows(), true);
+        let is_refused =
+            grows && plant!("growth-taken-on-a-full-disk", self.group.is_short_of_space(), false);
+        let waits = op.grows() && self.group.expects_leader_with_space();
+        is_refused.then_some(if waits { Denied::Overloaded } else { NO_SPACE })
+    }
+}
