@@ -17,7 +17,7 @@ use fuser::{
     ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyIoctl, ReplyLock, ReplyLseek,
     ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr, Request, TimeOrNow, WriteFlags,
 };
-use mooseng_client::mount::{FsError, FsSpace, HandleId, WriteMode, xattr_lookup_name};
+use mooseng_client::mount::{FsError, FsSpace, HandleId, NewFile, WriteMode, xattr_lookup_name};
 use mooseng_core::namespace::{
     Access, AclKind, AttrChange, Caller, NAME_BYTES_MAX, Op, Refusal, RenameMode, SET_GID, Target, XattrName,
 };
@@ -366,8 +366,11 @@ impl Filesystem for Adapter {
         let entry_key = self.mount.entry_key(parent, name);
         let (replier, key) = (self.replier(), entry_key.clone());
         let exclusive = flags & O_EXCL != 0;
-        let work = move |mount: MountRef, caller, entry_key| async move {
-            mount.create(&caller, entry_key, apply_umask(mode, umask), open_mode(flags), exclusive).await
+        let work = move |mount: MountRef, caller, (parent, name)| async move {
+            let (permissions, umasked) = apply_umask(mode, umask);
+            mount
+                .create(&caller, NewFile { parent, name, permissions, umasked, exclusive }, open_mode(flags))
+                .await
         };
         self.serve_with(request, entry_key, work, move |result| replier.created(reply, &key, flags, result));
     }

@@ -2,7 +2,7 @@
 
 use crate::cluster::{METADATA_SERVERS, add_idle_node, add_metadata_servers, metadata_addresses};
 use crate::partition::open;
-use mooseng_client::mount::{AccessMode, FsError, HandleId, Mount, MountConfig, WriteMode};
+use mooseng_client::mount::{AccessMode, FsError, HandleId, Mount, MountConfig, NewFile, WriteMode};
 use mooseng_client::{SessionConfig, WITHOUT_LIMIT};
 use mooseng_core::env::{Clock, Env, sleep, timeout};
 use mooseng_core::id::InodeId;
@@ -33,7 +33,9 @@ impl Host {
         let mount = Mount::open(&env, config).await.unwrap();
         let open = |name: &'static str| {
             let (entry, mount) = ((InodeId::ROOT, Name::new(name).unwrap()), &mount);
-            async move { mount.create(&Caller::ROOT, entry, (0o644, 0), READ_AND_WRITE, false).await.unwrap().1 }
+            async move {
+                mount.create(&Caller::ROOT, NewFile::plain(entry.0, entry.1), READ_AND_WRITE).await.unwrap().1
+            }
         };
         let files = [open("0").await, open("1").await];
         Self { env, mount, files }

@@ -5,7 +5,7 @@ use crate::locks::{Host, MountWorld, READ_AND_WRITE, fcntl};
 use futures::future::{BoxFuture, Either, FutureExt, select};
 use mooseng_client::WITHOUT_LIMIT;
 use mooseng_client::cache::{CacheListener, Invalidation};
-use mooseng_client::mount::{FsError, HandleId, WriteMode};
+use mooseng_client::mount::{FsError, HandleId, NewFile, WriteMode};
 use mooseng_core::env::timeout;
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Caller, Name, Op, RenameMode};
@@ -348,7 +348,8 @@ fn in_root(name: &'static str) -> (InodeId, Name) {
 
 /// Opens a file, and creates it if it is missing.
 pub(crate) async fn open(host: &Host, name: &'static str) -> HandleId {
-    host.mount.create(&Caller::ROOT, in_root(name), (0o644, 0), READ_AND_WRITE, false).await.unwrap().1
+    let (parent, name) = in_root(name);
+    host.mount.create(&Caller::ROOT, NewFile::plain(parent, name), READ_AND_WRITE).await.unwrap().1
 }
 
 #[test]

@@ -45,6 +45,25 @@ impl AccessMode {
     }
 }
 
+/// A file that [`Mount::create`] creates.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct NewFile {
+    pub parent: InodeId,
+    pub name: Name,
+    pub permissions: u16,
+    /// See [`Op`].
+    pub umasked: u16,
+    /// Fail if the name exists (O_EXCL).
+    pub exclusive: bool,
+}
+
+impl NewFile {
+    /// A file with the mode 0644, which may exist already.
+    pub fn plain(parent: InodeId, name: Name) -> Self {
+        Self { parent, name, permissions: 0o644, umasked: 0, exclusive: false }
+    }
+}
+
 /// The result of opening a file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct OpenResult {
@@ -159,16 +178,14 @@ impl Mount {
         self.files.add(MountFile { mode, open, committed, last_request, hold, lockers, sync_pattern })
     }
 
-    /// Creates and opens a file. If the name exists, fails when `exclusive` is set, and otherwise opens the
-    /// existing file subject to its permissions. `umasked`: see [`Op`].
+    /// Creates and opens a file. If the name exists and may do so, opens that file subject to its permissions.
     pub async fn create(
         &self,
         caller: &Caller,
-        (parent, name): (InodeId, Name),
-        (permissions, umasked): (u16, u16),
+        file: NewFile,
         mode: AccessMode,
-        exclusive: bool,
     ) -> Result<(Attr, HandleId), FsError> {
+        let NewFile { parent, name, permissions, umasked, exclusive } = file;
         let Caller { uid, gid, .. } = *caller;
         for _ in 0..CREATE_TRIES {
             let last_request = self.lease_request(parent);

@@ -27,7 +27,7 @@ mod xattrs;
 
 pub use access_times::{AtimeConfig, AtimeMode};
 pub use error::FsError;
-pub use files::{AccessMode, OpenResult, WriteMode};
+pub use files::{AccessMode, NewFile, OpenResult, WriteMode};
 pub use handles::HandleId;
 pub use listing::ListEntry;
 pub use ranges::{Reserve, Seek};

@@ -2,7 +2,7 @@
 
 use super::super::client::StepError;
 use super::MountClient;
-use mooseng_client::mount::{AccessMode, FsError};
+use mooseng_client::mount::{AccessMode, FsError, NewFile};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Answer, AttrChange, Name, Op, Query, XattrName};
 use mooseng_sim_plan::{Action, Base, StepPath, paths_of, with_inodes};
@@ -125,7 +125,11 @@ impl MountClient {
     ) -> Result<(), StepError> {
         let caller = self.caller();
         let op = Op::Create { parent, name: name.clone(), mode, umasked, uid: caller.uid, gid: caller.gid };
-        let call = self.mount.create(&caller, (parent, name), (mode, umasked), READ_AND_WRITE, true);
+        let call = self.mount.create(
+            &caller,
+            NewFile { parent, name, permissions: mode, umasked, exclusive: true },
+            READ_AND_WRITE,
+        );
         let (attr, handle) = self.change(op, call, |(attr, _)| Answer::Attr(*attr)).await?;
         self.keep_open(attr.inode, handle);
         Ok(())

@@ -6,7 +6,7 @@ use super::replies::RECORDS_MAX;
 use super::support::{Draw, collide, mkdir, name, same};
 use crate::{Checked, Trial};
 use futures::FutureExt;
-use mooseng_client::mount::{FsError, HandleId, Reserve, WriteMode};
+use mooseng_client::mount::{FsError, HandleId, NewFile, Reserve, WriteMode};
 use mooseng_core::id::{InodeId, SessionId};
 use mooseng_core::limit;
 use mooseng_core::namespace::{AttrChange, FileLock, LockKind, LockOwner, LockRange};
@@ -36,7 +36,7 @@ struct File {
 impl File {
     async fn open(mount: SharedMount, number: usize) -> Checked<Self> {
         let (attr, handle) =
-            needed(mount.create(ROOT, (InodeId::ROOT, name(number)), (0o644, 0), READ_WRITE, false).await)?;
+            needed(mount.create(ROOT, NewFile::plain(InodeId::ROOT, name(number)), READ_WRITE).await)?;
         Ok(Self { mount, inode: attr.inode, handle })
     }
 

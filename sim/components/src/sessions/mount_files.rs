@@ -3,7 +3,7 @@
 use super::cluster::{Cluster, LEASE, READ_WRITE, ROOT, SharedMount, States, needed};
 use super::support::{Draw, name, same};
 use crate::{Checked, StepLog, Trial, ensure};
-use mooseng_client::mount::{AccessMode, FsError, HandleId, Reserve, Seek, WriteMode};
+use mooseng_client::mount::{AccessMode, FsError, HandleId, NewFile, Reserve, Seek, WriteMode};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Answer, AttrChange, Query, Refusal};
 use mooseng_core::random::Rng;
@@ -142,7 +142,9 @@ impl Driver {
             ensure!(!opened.keep_cache || !model.has_stale_pages[at], "the kernel keeps stale pages");
             (inode, opened.handle)
         } else {
-            let created = mount.create(ROOT, (InodeId::ROOT, name(file)), (0o644, 0), mode, exclusive).await;
+            let created = mount
+                .create(ROOT, NewFile { exclusive, ..NewFile::plain(InodeId::ROOT, name(file)) }, mode)
+                .await;
             if exclusive && model.inode.is_some() {
                 return same("exclusive create", created, Err(Refusal::Exists.into()));
             }

@@ -5,7 +5,7 @@ use super::cluster::{Cluster, READ_WRITE, ROOT, SharedMount, States, needed};
 use super::support::{Draw, LOCKED_BYTES, collide, covers, name, same};
 use crate::{Checked, Trial, ensure};
 use futures::future::{AbortHandle, abortable};
-use mooseng_client::mount::{FsError, HandleId};
+use mooseng_client::mount::{FsError, HandleId, NewFile};
 use mooseng_core::env::timeout;
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{FileLock, LockKind, LockOwner, LockRange, Refusal};
@@ -58,7 +58,7 @@ pub(super) fn play(trial: &mut Trial) -> Checked {
     for number in 0..cluster.trial.rng.between(2, 4) {
         let (at, mount) = (number as usize % 2, mounts[number as usize % 2].clone());
         let open = async move {
-            needed(mount.create(ROOT, (InodeId::ROOT, name(0)), (0o644, 0), READ_WRITE, false).await)
+            needed(mount.create(ROOT, NewFile::plain(InodeId::ROOT, name(0)), READ_WRITE).await)
         };
         owners.push((at, cluster.run(at, open)?.1, LockOwner { kind, number }));
     }

@@ -3,7 +3,7 @@
 use super::PROMISE;
 use crate::monitor::Monitor;
 use bytes::Bytes;
-use mooseng_client::mount::{AccessMode, FsError, HandleId, Mount, MountConfig, WriteMode};
+use mooseng_client::mount::{AccessMode, FsError, HandleId, Mount, MountConfig, NewFile, WriteMode};
 use mooseng_core::env::{Env, sleep};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{AttrChange, Caller, Name, Op, Refusal, RenameMode};
@@ -63,9 +63,8 @@ fn parent(directories: &[InodeId], file: u64) -> InodeId {
 }
 
 async fn open(mount: &Mount, directories: &[InodeId], file: u64) -> Result<(InodeId, HandleId), FsError> {
-    let (attr, handle) = mount
-        .create(ROOT, (parent(directories, file), name(file)), (0o644, 0), READ_AND_WRITE, false)
-        .await?;
+    let (attr, handle) =
+        mount.create(ROOT, NewFile::plain(parent(directories, file), name(file)), READ_AND_WRITE).await?;
     Ok((attr.inode, handle))
 }
 

@@ -1,7 +1,7 @@
 //! Hard mounts with exports that do normal work. Whatever fails around them, no call may fail until the revocation.
 
 use super::oracle::{Area, Client};
-use super::setup::{self, FILE_BYTES, READ_WRITE, name, session_config};
+use super::setup::{self, FILE_BYTES, READ_WRITE, name, new_file, session_config};
 use super::{SharedOracle, mixing};
 use futures::channel::oneshot;
 use mooseng_client::mount::{AccessMode, FsError, HandleId, Mount, MountConfig, WriteMode};
@@ -71,7 +71,7 @@ async fn work(env: Env, admin: Env, number: u8, oracle: &SharedOracle) -> Result
     let mount = Mount::open(&env, config).await?;
     let (root, area) = (mount.root(), lock(oracle).grants[&Client::Honest(number)].area);
     let given = open(&mount, "open").await?;
-    let created = mount.create(&USER, (root, name("log")), (0o600, 0), READ_WRITE, true).await;
+    let created = mount.create(&USER, new_file(root, name("log"), 0o600), READ_WRITE).await;
     expect(
         (area == Area::ReadOnly) == (created == Err(Refusal::ReadOnly.into())),
         "only `ro` refuses a create",
@@ -132,7 +132,7 @@ async fn read_mixed(mount: &Mount, area: Area) -> Result<(), FsError> {
 async fn save(mount: &Mount, round: u8) -> Result<(), FsError> {
     let (root, (source_name, target_name)) = (mount.root(), (name("new"), name("saved")));
     let (attr, handle) =
-        mount.create(&Caller::ROOT, (root, source_name.clone()), (0o4600, 0), READ_WRITE, true).await?;
+        mount.create(&Caller::ROOT, new_file(root, source_name.clone(), 0o4600), READ_WRITE).await?;
     expect(
         (attr.uid, attr.gid, attr.mode) == (500, 600, 0o600),
         "root creates plain files of the squashed user",
@@ -183,7 +183,7 @@ async fn nest(mount: &Mount) -> Result<(), FsError> {
 async fn take_lock_files(mount: &Mount) -> Result<(), FsError> {
     for _ in 0..20 {
         let (_, handle) =
-            mount.create(&USER, (mount.root(), name("lock")), (0o444, 0), READ_WRITE, true).await?;
+            mount.create(&USER, new_file(mount.root(), name("lock"), 0o444), READ_WRITE).await?;
         mount.release(handle).await?;
         mount.change(&USER, &Op::Unlink { parent: mount.root(), name: name("lock") }).await?;
     }

@@ -2,7 +2,7 @@
 
 use super::oracle::{Area, Client, Grant};
 use super::{SharedOracle, honest, mixing};
-use mooseng_client::mount::{AccessMode, AtimeMode, Mount, MountConfig, WriteMode};
+use mooseng_client::mount::{AccessMode, AtimeMode, Mount, MountConfig, NewFile, WriteMode};
 use mooseng_client::{Session, SessionConfig, WITHOUT_LIMIT};
 use mooseng_core::env::{Clock, Env, sleep};
 use mooseng_core::export::{Export, ExportRule, Operation, Operations, Squash};
@@ -99,7 +99,7 @@ async fn build(mount: &Mount, area: Area, oracle: &SharedOracle) -> Vec<InodeId>
     for (parent, text, mode) in
         [(top, "open", 0o644), (top, "secret", 0o660), (top, "common", 0o666), (listed, "entry", 0o666)]
     {
-        let created = mount.create(&Caller::ROOT, (parent, name(text)), (mode, 0), READ_WRITE, true).await;
+        let created = mount.create(&Caller::ROOT, new_file(parent, name(text), mode), READ_WRITE).await;
         let (Attr { inode, .. }, handle) = created.expect("a calm cluster");
         mount
             .write(handle, 0, &[area.byte(); FILE_BYTES], WriteMode::default())
@@ -191,4 +191,8 @@ impl Tree {
         let oracle = &mut *lock(&oracle);
         oracle.require(oracle.compactions > 0, || "no compaction worker has finished a job".to_owned());
     }
+}
+
+pub(super) fn new_file(parent: InodeId, name: Name, permissions: u16) -> NewFile {
+    NewFile { parent, name, permissions, umasked: 0, exclusive: true }
 }
