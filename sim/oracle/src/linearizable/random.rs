@@ -2,7 +2,7 @@
 //! altered, the search must give the same result with and without partitioning.
 
 use super::partition::{Partition, partition};
-use super::search::{self, search_partition};
+use super::search::{search, search_partition};
 use super::{SearchResult, witness};
 use crate::agreement::{OpGenerator, RealShard};
 use crate::history::{CallInput, CommitLog, Committed, Ending, History, Operation, RequestId};
