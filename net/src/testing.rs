@@ -9,7 +9,7 @@ pub(crate) use network::TestNet;
 
 use futures::future::BoxFuture;
 use futures::task::{ArcWake, waker_ref};
-use mooseng_core::env::{Authority, Clock, Disk, Env, Job, JobOutput, Machine, Net, async_trait};
+use mooseng_core::env::{Authority, Clock, Disk, Job, JobOutput, Machine, Net, async_trait};
 use mooseng_core::event::Event;
 use mooseng_core::identity::records::Records;
 use mooseng_core::random;

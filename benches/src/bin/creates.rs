@@ -16,7 +16,7 @@
 
 use futures::future::try_join_all;
 use mooseng_client::{Session, SessionConfig};
-use mooseng_core::env::{Address, Env, Net};
+use mooseng_core::env::{Address, Net};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Answer, Name, Op};
 use mooseng_machine::RealEnv;

@@ -2,7 +2,7 @@
 //! lost. It refuses no request: a client without other servers keeps waiting for this one.
 
 use super::ChunkShared;
-use mooseng_core::env::{Env, sleep, timeout};
+use mooseng_core::env::{sleep, timeout};
 use mooseng_core::event::Event;
 use std::future::Future;
 use std::pin::pin;

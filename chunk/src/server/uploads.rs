@@ -5,7 +5,6 @@ use super::ChunkServerConfig;
 use crate::incoming::{ReceivedRuns, RunKind};
 use bytes::{Bytes, BytesMut};
 use futures::lock::Mutex as AsyncMutex;
-use mooseng_core::env::Env;
 use mooseng_core::id::PartId;
 use mooseng_core::plant;
 use mooseng_core::time::Instant;

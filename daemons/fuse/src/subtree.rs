@@ -8,7 +8,6 @@ use fuser::INodeNo;
 use mooseng_client::mount::{FsError, ListEntry, Mount};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Attr, Caller, FileKind, Name, Refusal};
-use mooseng_machine::RealEnv;
 use rustix::process::{getegid, geteuid, getgroups};
 use std::ffi::OsStr;
 use std::ops::Deref;

@@ -10,4 +10,3 @@ pub mod settings;
 #[cfg(test)]
 #[path = "../tests/support/mod.rs"]
 mod testing;
-use mooseng_machine::stderr;

@@ -13,7 +13,7 @@ mod support;
 use binary::{failure, mooseng, stdout};
 use bytes::Bytes;
 use mooseng_client::{Session, SessionConfig};
-use mooseng_core::env::{Address, Env, Net};
+use mooseng_core::env::{Address, Net};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Answer, Name, Op, Query};
 use mooseng_machine::RealEnv;

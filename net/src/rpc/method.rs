@@ -5,7 +5,7 @@ use super::status::{Code, Status};
 use crate::convert::Malformed;
 use bytes::Bytes;
 use futures::future::Either;
-use mooseng_core::env::{Address, Body, Disk, Extent};
+use mooseng_core::env::{Address, Body};
 use mooseng_core::identity::{Claims, Principal, Roles};
 use mooseng_core::time::Instant;
 use prost::Message;

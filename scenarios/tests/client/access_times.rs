@@ -2,9 +2,8 @@
 
 use crate::cluster::metadata_addresses;
 use crate::locks::{Host, MountWorld, READ_AND_WRITE};
-use mooseng_client::mount::Reserve;
+use mooseng_client::mount::{NewFile, Reserve};
 use mooseng_client::{Session, SessionConfig};
-use mooseng_core::env::Env;
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Answer, Attr, AttrChange, Caller, Name, NewTime, Query};
 
@@ -108,7 +107,20 @@ fn atime_updates_are_batched() {
         for number in 0..FILES {
             let entry = (InodeId::ROOT, Name::new(format!("file {number}")).unwrap());
             created.push(
-                host.mount.create(&Caller::ROOT, entry, (0o644, 0), READ_AND_WRITE, true).await.unwrap(),
+                host.mount
+                    .create(
+                        &Caller::ROOT,
+                        NewFile {
+                            parent: entry.0,
+                            name: entry.1,
+                            permissions: 0o644,
+                            umasked: 0,
+                            exclusive: true,
+                        },
+                        READ_AND_WRITE,
+                    )
+                    .await
+                    .unwrap(),
             );
         }
         host.pause(1_000).await;

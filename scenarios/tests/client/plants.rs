@@ -7,7 +7,7 @@ use crate::locks::{self, READ_AND_WRITE};
 
 use crate::{members, partition, server_ids, sharing};
 use mooseng_client::file::{FileConfig, FileError};
-use mooseng_client::mount::WriteMode;
+use mooseng_client::mount::{NewFile, WriteMode};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Caller, Name};
 use mooseng_core::plant;
@@ -84,8 +84,14 @@ fn an_open_sees_dirty_data_of_another_mount() -> bool {
     let file = world.run(0, |hosts| async move {
         hosts[0].pause(2_000).await;
         let (mount, entry) = (&hosts[0].mount, (InodeId::ROOT, Name::new("new").unwrap()));
-        let (attr, handle) =
-            mount.create(&Caller::ROOT, entry, (0o644, 0), READ_AND_WRITE, true).await.unwrap();
+        let (attr, handle) = mount
+            .create(
+                &Caller::ROOT,
+                NewFile { parent: entry.0, name: entry.1, permissions: 0o644, umasked: 0, exclusive: true },
+                READ_AND_WRITE,
+            )
+            .await
+            .unwrap();
         mount.write(handle, 0, b"buffered", WriteMode::default()).await.unwrap();
         attr.inode
     });

@@ -3,7 +3,7 @@
 use crate::cluster::{CLUSTER, add_idle_node, add_metadata_servers, metadata_addresses};
 use mooseng_chunk::ChunkServerConfig;
 use mooseng_client::{Session, SessionConfig};
-use mooseng_core::env::{Address, Env};
+use mooseng_core::env::Address;
 use mooseng_core::id::{ClusterId, ServerId};
 use mooseng_core::identity::Principal;
 use mooseng_net::proto::cluster::ChunkServerLiveness;

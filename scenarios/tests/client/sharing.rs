@@ -5,8 +5,8 @@ use crate::partition::open;
 use futures::future::{BoxFuture, FutureExt};
 use mooseng_client::WITHOUT_LIMIT;
 use mooseng_client::cache::{CacheListener, Invalidation};
-use mooseng_client::mount::{AccessMode, HandleId};
-use mooseng_core::env::{Clock, Env};
+use mooseng_client::mount::{AccessMode, HandleId, NewFile};
+use mooseng_core::env::Clock;
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Caller, Name, Op};
 use mooseng_sim_machine::Fault;
@@ -228,8 +228,14 @@ fn with_a_deferred_close() -> (MountWorld, InodeId) {
     let mut world = MountWorld::new(1, 2);
     let inode = world.run(0, |hosts| async move {
         let (mount, entry) = (&hosts[0].mount, (InodeId::ROOT, Name::new("log").unwrap()));
-        let (attr, file) =
-            mount.create(&Caller::ROOT, entry, (0o600, 0), READ_AND_WRITE, true).await.unwrap();
+        let (attr, file) = mount
+            .create(
+                &Caller::ROOT,
+                NewFile { parent: entry.0, name: entry.1, permissions: 0o600, umasked: 0, exclusive: true },
+                READ_AND_WRITE,
+            )
+            .await
+            .unwrap();
         mount.release(file).await.unwrap();
         attr.inode
     });

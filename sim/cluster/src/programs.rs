@@ -1,6 +1,5 @@
 //! The servers, for tests in which a failure to start is a bug.
 
-use futures::future::BoxFuture;
 use mooseng_chunk::ChunkServerConfig;
 use mooseng_core::env::Env;
 use mooseng_meta_server::{self as server, MetaServerConfig};

@@ -4,10 +4,9 @@
 
 use crate::{TreeDump, TreeEntry};
 use mooseng_core::class::StorageClass;
-use mooseng_core::event::Event;
-use mooseng_core::id::{GroupId, IdKind, InodeId, ReplicaId, SessionId, Slot};
-use mooseng_core::namespace::{Answer, Attr, Caller, FileKind, Name, Op, Outcome, Query, RenameMode};
-use mooseng_core::time::{Instant, Stamp, WallTime};
+use mooseng_core::id::{IdKind, InodeId, Slot};
+use mooseng_core::namespace::{Answer, Attr, FileKind, Name, Op, Outcome, RenameMode};
+use mooseng_core::time::WallTime;
 
 pub fn name(name: &str) -> Name {
     Name::new(name.as_bytes().to_vec()).unwrap()

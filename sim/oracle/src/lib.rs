@@ -70,7 +70,6 @@ mod scope;
 pub mod testing;
 
 pub use judge::{Judge, RunSettings};
-use mooseng_sim_plan::FaultLevel;
 pub use scope::union;
 
 use history::{CommitLog, History};

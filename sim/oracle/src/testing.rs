@@ -4,18 +4,15 @@
 
 use crate::history::{CallInput, CommitLog, Committed, Ending, History, RequestId};
 use crate::{Fact, FinalChunkServer, FinalReplica, FinalState, Observation, Oracle, Violation};
-use mooseng_core::class::StorageClass;
 use mooseng_core::event::Event;
-use mooseng_core::id::{GroupId, IdKind, InodeId, ReplicaId, SessionId, Slot};
-use mooseng_core::namespace::{Answer, Attr, Caller, FileKind, Name, Op, Outcome, Query, RenameMode};
+use mooseng_core::id::{GroupId, InodeId, ReplicaId, SessionId};
+use mooseng_core::namespace::{Attr, Caller, Name, Op, Outcome, Query};
 use mooseng_core::time::{Instant, Stamp, WallTime};
 use mooseng_meta_state::command::{Applied, Command, CommandKind, Effect, Reply};
 use mooseng_sim_model::contents::{
     ChangeId, ContentModel, DataChange, ReadVerdict, SeenRead, Tick, bytes_of,
 };
-use mooseng_sim_model::testing::{
-    attr, attr_reply, create_in, directory, entry, file, mkdir_in, name, rename, replace, root_tree, unlink,
-};
+use mooseng_sim_model::testing::{attr, attr_reply, directory, file, mkdir_in, name, root_tree};
 use mooseng_sim_model::{TreeDump, TreeEntry};
 use mooseng_sim_plan::NodeName;
 use std::time::Duration;

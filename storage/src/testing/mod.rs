@@ -13,7 +13,7 @@ use disk::DiskImages;
 use executor::MachineState;
 use futures::future::BoxFuture;
 use mooseng_core::env::{
-    Authority, Clock, Disk, DiskError, Env, Job, JobOutput, Machine, Net, async_trait, sleep,
+    Authority, Clock, Disk, DiskError, Job, JobOutput, Machine, Net, async_trait, sleep,
 };
 use mooseng_core::event::Event;
 use mooseng_core::identity::records::Records;

@@ -1,10 +1,6 @@
 //! A stub network, since this crate does not use one.
 
-use super::disk::NoExtent;
-use mooseng_core::env::{
-    Accepted, Address, Conn, Frame, FrameReceiver, FrameSender, Listener, Net, NetError, Received,
-    async_trait,
-};
+use mooseng_core::env::{Address, Conn, Listener, Net, NetError, async_trait};
 use mooseng_core::identity::{Claims, Credential, Fingerprint, IdentityError};
 
 pub(crate) struct NoNet;

@@ -4,7 +4,7 @@ use super::servers::ServerChannels;
 use crate::error::ClientError;
 use futures::future::BoxFuture;
 use mooseng_core::capability::{PartAccess, PartRight};
-use mooseng_core::env::{Env, timeout};
+use mooseng_core::env::timeout;
 use mooseng_core::namespace::Refusal;
 use mooseng_core::plant;
 use mooseng_net::rpc::{CallError, Code};

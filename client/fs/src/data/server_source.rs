@@ -5,7 +5,7 @@ use crate::Session;
 use crate::error::ClientError;
 use futures::future::BoxFuture;
 use mooseng_core::capability::PartAccess;
-use mooseng_core::env::{Address, Env};
+use mooseng_core::env::Address;
 use mooseng_core::id::ServerId;
 use mooseng_net::proto::cluster::{ChunkServerLiveness, ChunkServerStatus, ChunkServersReply};
 use std::sync::Arc;

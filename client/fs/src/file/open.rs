@@ -463,7 +463,7 @@ impl OpenFile {
 
 #[allow(dead_code, reason = "only simulations activate planted bugs")]
 mod planted {
-    use super::{Env, FileError, OpenFile};
+    use super::{FileError, OpenFile};
 
     pub(super) fn close_without_waiting(open: &OpenFile) -> Result<(), FileError> {
         open.file.start_write_back();

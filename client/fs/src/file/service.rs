@@ -3,7 +3,6 @@
 use super::error::FileError;
 use crate::Session;
 use futures::future::BoxFuture;
-use mooseng_core::env::Env;
 use mooseng_core::extent::{FileExtent, SliceInfo};
 use mooseng_core::id::{InodeId, SliceId};
 use mooseng_core::namespace::{Answer, Attr, Caller, Op, Query};

@@ -1,7 +1,6 @@
 //! Changes of names and attributes, ordered after this mount's buffered writes.
 
 use super::{FsError, Mount, attr};
-use mooseng_core::env::Env;
 use mooseng_core::id::{IdKind, InodeId};
 use mooseng_core::namespace::{Answer, Attr, Caller, Name, Op, Query};
 

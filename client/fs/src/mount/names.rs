@@ -1,7 +1,6 @@
 //! Lookups by name, by inode number and of a parent directory.
 
 use super::{FsError, Mount, unexpected_reply};
-use mooseng_core::env::Env;
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Answer, Attr, Caller, Name, Query, Refusal};
 

@@ -3,7 +3,6 @@
 use super::{FsError, Mount};
 use crate::data::{ListedServer, server_source};
 use mooseng_core::class::StorageClass;
-use mooseng_core::env::Env;
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Answer, Caller, LimitUse, Query};
 use std::collections::BTreeMap;

@@ -3,7 +3,6 @@
 use crate::cache::{CacheListener, Invalidation};
 use crate::file::WeakOpenFileSet;
 use futures::future::{BoxFuture, FutureExt, join_all};
-use mooseng_core::env::Env;
 use mooseng_core::id::InodeId;
 use mooseng_core::plant;
 

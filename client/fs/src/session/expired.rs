@@ -3,7 +3,6 @@
 use super::link::Target;
 use super::{Answered, NumberedChange, Session, answered};
 use crate::error::ClientError;
-use mooseng_core::env::Env;
 use mooseng_core::id::{GroupId, SessionId};
 use mooseng_core::namespace::RequestFate;
 use mooseng_core::plant;

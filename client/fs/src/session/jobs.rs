@@ -4,7 +4,6 @@ use super::link::Target;
 use super::{Session, malformed};
 use crate::error::ClientError;
 use crate::file::compactor::NextJob;
-use mooseng_core::env::Env;
 use mooseng_core::id::GroupId;
 use mooseng_net::convert::{self, put_group};
 use mooseng_net::proto::cluster::{ClusterClient, NextJobReply, NextJobRequest};

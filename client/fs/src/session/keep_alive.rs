@@ -6,7 +6,7 @@ use super::{SessionShared, TimedReply};
 use crate::error::ClientError;
 use futures::StreamExt;
 use futures::channel::mpsc;
-use mooseng_core::env::{Env, sleep, timeout};
+use mooseng_core::env::{sleep, timeout};
 use mooseng_core::id::GroupId;
 use mooseng_core::plant;
 use mooseng_net::convert::put_group;

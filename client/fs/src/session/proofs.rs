@@ -6,7 +6,6 @@ use super::link::Target;
 use super::{Session, SessionShared};
 use crate::error::ClientError;
 use mooseng_core::capability::{PartAccess, PartRight, Tagged};
-use mooseng_core::env::Env;
 use mooseng_core::export::Export;
 use mooseng_core::id::{InodeId, ServerId, SliceId};
 use mooseng_core::namespace::{Caller, Op};

@@ -3,7 +3,6 @@
 use super::caching::{CacheMode, is_cacheable};
 use super::{Answered, Session};
 use crate::error::ClientError;
-use mooseng_core::env::Env;
 use mooseng_core::namespace::{Answer, Attr, Caller, Query, Refusal};
 
 /// Max repeats of a lookup whose inode lost its last name between the two reads.

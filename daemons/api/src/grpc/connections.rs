@@ -3,7 +3,7 @@
 use super::calls::Proxy;
 use futures::future::{Either, select};
 use futures::stream::{Stream, unfold};
-use mooseng_core::env::{Address, Env};
+use mooseng_core::env::Address;
 use mooseng_core::identity::Trust;
 use mooseng_machine::{Handshakes, RealEnv};
 use mooseng_net::rpc::{REMOVED, Revoked};

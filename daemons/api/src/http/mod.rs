@@ -7,7 +7,7 @@ mod request;
 pub use metrics::Metrics;
 
 use futures::future::{BoxFuture, Either, select};
-use mooseng_core::env::{Address, Env};
+use mooseng_core::env::Address;
 use mooseng_core::identity::{Claims, Role, Roles};
 use mooseng_machine::{Handshakes, RealEnv};
 use mooseng_net::rpc::Revoked;

@@ -12,7 +12,6 @@ pub use sender::TcpSender;
 pub use stream::{Halves, Streams, Tcp};
 
 use super::tls::{Handshakes, Keyring};
-use crate::RealExtent;
 use buffers::Buffers;
 use futures::future::{Either, select};
 use mooseng_core::env::{

@@ -9,7 +9,6 @@ use bytes::Bytes;
 use clap::{ArgMatches, Command, Subcommand};
 use mooseng_client::ClientError;
 use mooseng_core::export::{ANONYMOUS_ID, Export, ExportRule, Operation, Operations, Squash};
-use mooseng_machine::RealEnv;
 use mooseng_net::proto::admin::AdminClient;
 use mooseng_net::proto::exports::{
     self as wire, ExportStatus, ExportsClient, GrantExportRequest, ListExportsRequest, RevokeExportRequest,

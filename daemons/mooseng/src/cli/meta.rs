@@ -16,7 +16,7 @@ use super::settings;
 use crate::settings::{ByteSize, RoleSettings, SWITCH, Section, SettingKey, SettingsError, key};
 use clap::{ArgMatches, Command};
 use mooseng_api::{grpc, http};
-use mooseng_core::env::{Address, Env};
+use mooseng_core::env::Address;
 use mooseng_core::id::{GroupId, ReplicaId};
 use mooseng_core::identity::Principal;
 use mooseng_core::random::Rng;

@@ -2,7 +2,6 @@
 
 use super::failure::CliError;
 use crate::credentials::{self, CredentialError, write_secret};
-use mooseng_core::env::Env;
 use mooseng_core::identity::Role;
 use mooseng_machine::RealEnv;
 use mooseng_net::hosts::{self, Enrolment, LeaderError, Token, from_hex, random_bytes, to_hex};

@@ -9,7 +9,7 @@ use crate::support::{self, WAIT_MAX};
 use crate::{CHUNKS, Cluster, chunk_port, create_until, grpc_port};
 use mooseng::credentials::LocalAuthority;
 use mooseng_client::{Session, SessionConfig};
-use mooseng_core::env::{Address, Authority, Clock, Env, Net};
+use mooseng_core::env::{Address, Authority, Clock, Net};
 use mooseng_core::id::ClusterId;
 use mooseng_core::identity::{CertificateAuthority, Claims, Credential, Validity};
 use mooseng_core::time::WallTime;

@@ -2,7 +2,6 @@
 
 use crate::support::WAIT_MAX;
 use crate::{Cluster, SERVERS, grpc_port};
-use mooseng_core::env::Env;
 use mooseng_core::id::InodeId;
 use mooseng_core::identity::Fingerprint;
 use mooseng_machine::RealEnv;

@@ -5,7 +5,6 @@
 
 use crate::record::Header;
 use crate::{JOURNAL, config};
-use mooseng_core::env::Env;
 use mooseng_core::random::Rng;
 use mooseng_machine::RealEnv;
 use mooseng_storage::{Journal, Position, StreamId};

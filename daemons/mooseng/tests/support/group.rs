@@ -1,7 +1,6 @@
 //! Creates a group without hosts and without a CA in its state, as in a cluster from before join tokens.
 
-use mooseng_core::env::{Address, Env};
-use mooseng_core::id::{ClusterId, GroupId, ReplicaId, ServerId};
+use mooseng_core::env::ddress;ooseng_core::id::{ClusterId, GroupId, ReplicaId, ServerId};
 use mooseng_core::random::Rng;
 use mooseng_machine::RealEnv;
 use mooseng_meta_server::{self as server, FormatConfig};

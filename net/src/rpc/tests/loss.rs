@@ -6,10 +6,9 @@ use crate::rpc::breaker::BreakerConfig;
 use crate::rpc::hello::{LocalHello, Versions};
 use crate::rpc::liveness::LivenessConfig;
 use crate::rpc::{Admission, CallError, Channel, ChannelConfig, Code, ServerConfig, serve};
-use crate::testing::TestEnv;
 use bytes::Bytes;
 use futures::future::{join, join3, try_join};
-use mooseng_core::env::{Body, Conn, Env, Frame, FrameReceiver, FrameSender, Listener, Machine, Net};
+use mooseng_core::env::{Body, Conn, Frame, FrameReceiver, FrameSender, Listener, Machine, Net};
 use std::time::Duration;
 
 async fn echo(fixture: &Fixture, channel: &Channel) -> Result<(), CallError> {

@@ -14,7 +14,6 @@ use crate::proto::raft::{
     RaftMessage, StateHash, raft_methods,
 };
 use crate::rpc::{Call, CallError, Channel, ChannelConfig, Code, ServerConfig, Status};
-use crate::testing::TestEnv;
 use bytes::Bytes;
 use mooseng_core::env::Body;
 use std::sync::{Arc, Mutex};

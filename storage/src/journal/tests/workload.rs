@@ -5,7 +5,7 @@ use crate::journal::{Journal, JournalConfig, Position, Recovered, StreamId, Tail
 use crate::testing::{Faults, MachineEnd, TestMachine};
 use bytes::Bytes;
 use futures::future::join_all;
-use mooseng_core::env::{DiskError, Env, Machine};
+use mooseng_core::env::{DiskError, Machine};
 use mooseng_core::random::{Rng, mix, stream};
 use std::collections::BTreeMap;
 use std::future::pending;

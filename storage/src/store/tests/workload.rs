@@ -5,7 +5,7 @@ use crate::store::{DeleteOutcome, Health, Store, StoreConfig, StoreError};
 use crate::testing::{Faults, MachineEnd, TestMachine};
 use bytes::Bytes;
 use mooseng_core::checksum::leaves;
-use mooseng_core::env::{DiskError, Env, Machine};
+use mooseng_core::env::{DiskError, Machine};
 use mooseng_core::id::{PartId, SliceId, Slot};
 use mooseng_core::random::{Rng, mix, stream};
 use std::collections::BTreeMap;

@@ -6,7 +6,7 @@ use mooseng_chunk::ChunkServerConfig;
 use mooseng_client::SessionConfig;
 use mooseng_client::data::{SliceStore, SliceStoreConfig};
 use mooseng_client::file::compactor::{CompactorConfig, WorkerSession, run};
-use mooseng_core::env::{Env, sleep};
+use mooseng_core::env::sleep;
 use mooseng_machine::{RealEnv, stderr};
 use mooseng_storage::{Identity, Role, StorageError};
 use std::time::Duration;

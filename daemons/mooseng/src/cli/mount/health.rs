@@ -5,7 +5,6 @@ use futures::future::BoxFuture;
 use mooseng_api::http::{Metrics, Monitored};
 use mooseng_client::mount::{Mount, MountStats};
 use mooseng_fuse::MountPoint;
-use mooseng_machine::RealEnv;
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;

@@ -4,7 +4,6 @@ use crate::cli::failure::CliError;
 use crate::cli::leader::Leader;
 use crate::cli::output::escaped;
 use mooseng_core::time::Instant;
-use mooseng_machine::RealEnv;
 use mooseng_net::proto::admin::{HealthRequest, LeaderReport};
 use mooseng_net::proto::drain::DrainClient;
 use mooseng_net::rpc::{CallError, Code, Status};

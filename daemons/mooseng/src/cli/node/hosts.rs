@@ -5,7 +5,6 @@ use crate::cli::leader::Leader;
 use crate::cli::output::{escaped, long_duration};
 use crate::settings::FromText;
 use mooseng_core::time::Instant;
-use mooseng_machine::RealEnv;
 use mooseng_meta_state::hosts::Grant;
 use mooseng_net::proto::admin::{HealthReply, HealthRequest};
 use mooseng_net::proto::hosts::{CreateTokenRequest, HostStage, HostStatus, HostsClient, ListHostsRequest};
