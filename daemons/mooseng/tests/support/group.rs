@@ -1,6 +1,7 @@
 //! Creates a group without hosts and without a CA in its state, as in a cluster from before join tokens.
 
-use mooseng_core::env::ddress;ooseng_core::id::{ClusterId, GroupId, ReplicaId, ServerId};
+use mooseng_core::env::Address;
+use mooseng_core::id::{ClusterId, GroupId, ReplicaId, ServerId};
 use mooseng_core::random::Rng;
 use mooseng_machine::RealEnv;
 use mooseng_meta_server::{self as server, FormatConfig};
