@@ -13,15 +13,18 @@ use mooseng_core::env::{self, Disk, DiskError, DiskSpace, OpenMode, async_trait}
 use mooseng_core::random::mix;
 use rustix::fs::{FlockOperation, Mode, OFlags, fdatasync, flock, fstatvfs, fsync};
 use std::collections::BTreeMap;
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io;
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 /// Max concurrent blocking calls.
 const IO_THREADS_MAX: usize = 16;
+/// Journals and parts hold the data of all users, so only the server's user may read them, whatever the umask is.
+const FILE_MODE: u32 = 0o600;
+const DIRECTORY_MODE: u32 = 0o700;
 const LOCK_POLL: Duration = Duration::from_millis(20);
 /// A random id that the kernel generates at boot.
 const BOOT_ID_PATH: &str = "/proc/sys/kernel/random/boot_id";
@@ -162,7 +165,11 @@ impl Root {
     fn create_dir(&self, path: &str) -> Result<(), DiskError> {
         let full_path = self.full_path_or_root(path)?;
         let created: Vec<&Path> = full_path.ancestors().take_while(|above| !above.exists()).collect();
-        fs::create_dir_all(&full_path).map_err(|error| disk_error(path, &error))?;
+        DirBuilder::new()
+            .recursive(true)
+            .mode(DIRECTORY_MODE)
+            .create(&full_path)
+            .map_err(|error| disk_error(path, &error))?;
         for directory in created {
             self.failures.clear(directory.metadata().map_err(|error| disk_error(path, &error))?.ino());
         }
@@ -222,7 +229,7 @@ impl Disk for RealDisk {
         let opening = self.run(path, move |root, path| {
             let full_path = root.full_path(path)?;
             let mut options = OpenOptions::new();
-            options.read(true).write(true).create_new(mode == OpenMode::New);
+            options.read(true).write(true).create_new(mode == OpenMode::New).mode(FILE_MODE);
             let file = options.open(full_path).map_err(|error| disk_error(path, &error))?;
             let inode = file.metadata().map_err(|error| disk_error(path, &error))?.ino();
             if mode == OpenMode::New {
@@ -281,6 +288,19 @@ mod tests {
     fn parses_boot_ids() {
         assert_eq!(fold_uuid("00000000-0000-0005-0000-000000000003\n"), Some(6));
         assert_eq!((fold_uuid("\n"), fold_uuid("a kernel")), (None, None));
+    }
+
+    #[test]
+    fn other_users_cannot_read_new_files() {
+        let directory = TempDir::fresh();
+        runtime().block_on(async {
+            let disk = RealDisk::open(directory.path()).unwrap();
+            disk.create_dir("store/parts").await.unwrap();
+            disk.open("identity", OpenMode::New).await.unwrap();
+        });
+        for path in ["store", "store/parts", "identity"] {
+            assert_eq!(directory.path().join(path).metadata().unwrap().mode() & 0o077, 0, "{path}");
+        }
     }
 
     #[test]
