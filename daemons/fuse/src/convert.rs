@@ -14,7 +14,8 @@ pub(super) fn attributes(numbers: InodeNumbers, attr: &Attr) -> FileAttr {
     FileAttr {
         ino: numbers.number(attr.inode),
         size: attr.size,
-        blocks: attr.blocks,
+        // `tar --sparse` reads nothing of a file without blocks, but mapped pages may hold data that no mount has seen.
+        blocks: attr.blocks.max(u64::from(attr.kind == FileKind::Regular && attr.size > 0)),
         atime: system_time(attr.atime),
         mtime: system_time(attr.mtime),
         ctime: system_time(attr.ctime),

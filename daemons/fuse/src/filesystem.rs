@@ -9,7 +9,8 @@ use super::convert::{
 use super::errno::errno;
 use super::locks::LockRequest;
 use super::process::Process;
-use crate::kernel_checks_permissions;
+use crate::kernel::Kernel;
+use crate::{holes, kernel_checks_permissions};
 use bytes::Bytes;
 use fuser::{
     AccessFlags, BsdFileFlags, CopyFileRangeFlags, Errno, FileHandle, Filesystem, FopenFlags, INodeNo,
@@ -26,6 +27,7 @@ use std::ffi::OsStr;
 use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::SystemTime;
 
 /// Capabilities requested from the kernel: parallel lookups in a directory, cached symlinks (they never
@@ -539,20 +541,20 @@ impl Filesystem for Adapter {
     fn lseek(
         &self,
         request: &Request,
-        _ino: INodeNo,
+        ino: INodeNo,
         fh: FileHandle,
         offset: i64,
         whence: i32,
         reply: ReplyLseek,
     ) {
-        let work = move |mount: MountRef, _| async move {
+        let work = move |mount: MountRef, _, kernel: Arc<Kernel>| async move {
             let target = seek(whence).ok_or(FsError::Refused(Refusal::Invalid))?;
             match u64::try_from(offset) {
-                Ok(from) => mount.seek(HandleId(fh.0), from, target).await,
+                Ok(from) => holes::find(&mount, &kernel, ino, HandleId(fh.0), from, target).await,
                 Err(_) => Ok(None),
             }
         };
-        self.serve(request, work, |result| match result {
+        self.serve_with(request, Ok(self.kernel.clone()), work, |result| match result {
             Ok(Some(found)) => reply.offset(i64::try_from(found).unwrap_or(i64::MAX)),
             Ok(None) => reply.error(Errno::ENXIO),
             Err(error) => reply.error(error),

@@ -17,6 +17,7 @@ mod contents;
 mod convert;
 mod errno;
 mod filesystem;
+mod holes;
 mod kernel;
 mod kernel_cache;
 mod locked_pages;

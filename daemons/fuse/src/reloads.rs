@@ -57,6 +57,11 @@ impl Reloads {
         });
     }
 
+    /// Can the file have dirty mapped pages? A mapping keeps its handle open.
+    pub(super) fn has_writer(&self, file: u64) -> bool {
+        self.update(file, |file| file.has_writer)
+    }
+
     /// A request through a handle shows that its open has dropped the pages. Earlier reads no longer count.
     pub(super) fn end_open(&self, file: u64, handle: u64) {
         self.update(file, |file| {

@@ -265,8 +265,12 @@ impl OpenFileSet {
         self.find(reported.inode)?.with(|state| {
             let mtime = plant!("unwritten-time-not-shown", state.unwritten_since(), None);
             let mode = if state.clears_set_id() { without_set_id(reported.mode) } else { reported.mode };
+            let size = state.visible_size(reported.into());
+            // Buffered bytes may replace stored ones, so this can be too many until their commit.
+            let blocks = reported.blocks.saturating_add((state.unwritten_bytes() as u64).div_ceil(512));
             Some(Attr {
-                size: state.visible_size(reported.into()),
+                size,
+                blocks: blocks.min(size.div_ceil(512)),
                 mtime: mtime.unwrap_or(reported.mtime),
                 ctime: mtime.map_or(reported.ctime, |mtime| mtime.max(reported.ctime)),
                 mode,

@@ -52,6 +52,9 @@ fn third_party_programs_work() {
         databases_survive_writer_crashes(&mounted, "delete");
         databases_survive_writer_crashes(&mounted, "wal");
     }
+    if installed("sparse copies", &["python3", "tar"]) {
+        mounted.shell(concat!("python3 '", env!("CARGO_MANIFEST_DIR"), "/tests/mount/sparse.py'"));
+    }
     if installed("editors", &["sed"]) {
         saves_are_atomic(&mounted);
     }

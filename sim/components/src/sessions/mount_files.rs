@@ -152,7 +152,12 @@ impl Driver {
         };
         (model.inode, model.has_stale_pages[at]) = (Some(inode), false);
         self.handles[at].push(Handle { id, inode, file, mode });
-        same("size", needed(mount.getattr(ROOT, inode).await)?.size, model.bytes.len() as u64)
+        let attr = needed(mount.getattr(ROOT, inode).await)?;
+        ensure!(
+            attr.blocks > 0 || model.bytes.iter().all(|byte| *byte == 0),
+            "a file with data has no blocks"
+        );
+        same("size", attr.size, model.bytes.len() as u64)
     }
 
     async fn call(
