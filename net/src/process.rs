@@ -1,5 +1,5 @@
 //! A server's side of an upgrade: it reports its build, and asks the leader for permission to restart. Metadata
-//! servers and chunk servers share this. The leader's rules are in `meta::upgrade`.
+//! servers and chunk servers share this. The leader's rules are in `meta/maintenance/src/upgrade/`.
 
 mod gate;
 

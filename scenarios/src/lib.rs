@@ -1,5 +1,5 @@
 //! The runner behind `cargo sim`: seed sweeps, the planted bug scoreboard, the determinism check and stories.
-//! [`mooseng_sim`] executes the runs.
+//! [`mooseng_sim_cluster`] executes the runs.
 
 pub mod bench;
 pub mod bugs;

@@ -1,4 +1,4 @@
-//! Checks that docs/determinism.md lists every dependency of the logic crates that can draw entropy, read a
+//! Checks that docs/development/determinism.md lists every dependency of the logic crates that can draw entropy, read a
 //! clock or open a socket.
 
 use crate::edges::{LIBRARIES, metadata};
@@ -30,8 +30,8 @@ const NONDETERMINISTIC: &[&str] = &[
 
 #[test]
 fn nondeterministic_dependencies_are_documented() {
-    let document =
-        std::fs::read_to_string(crate::root().join("docs/determinism.md")).expect("docs/determinism.md");
+    let document = std::fs::read_to_string(crate::root().join("docs/development/determinism.md"))
+        .expect("the page exists");
     let metadata = metadata();
     let resolve = metadata.resolve.as_ref().expect("a resolved graph");
     let nodes: BTreeMap<&PackageId, _> = resolve.nodes.iter().map(|node| (&node.id, node)).collect();
@@ -68,5 +68,5 @@ fn nondeterministic_dependencies_are_documented() {
             missing.push(name_and_version.clone());
         }
     }
-    assert!(missing.is_empty(), "not in the table of docs/determinism.md: {missing:?}");
+    assert!(missing.is_empty(), "not in the table of docs/development/determinism.md: {missing:?}");
 }

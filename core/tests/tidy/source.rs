@@ -5,12 +5,14 @@ use std::path::{Path, PathBuf};
 
 const LINES_MAX: usize = 800;
 
+/// The top-level folders with source code.
+pub(crate) const FOLDERS: [&str; 10] =
+    ["core", "net", "storage", "meta", "chunk", "client", "sim", "scenarios", "daemons", "benches"];
+
 /// Path and contents of every Rust file in the workspace.
 fn sources() -> Vec<(PathBuf, String)> {
     let mut found = Vec::new();
-    for folder in
-        ["core", "net", "storage", "meta", "chunk", "client", "sim", "scenarios", "daemons", "benches"]
-    {
+    for folder in FOLDERS {
         collect(&crate::root().join(folder), &mut found);
     }
     assert!(found.len() > 10, "the source tree was not found");

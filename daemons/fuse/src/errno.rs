@@ -52,7 +52,7 @@ fn refused(refusal: Refusal) -> Errno {
 mod tests {
     use super::*;
 
-    /// Mirrors the errno table in docs/posix.md.
+    /// Mirrors the errno table in docs/manual/posix.md.
     #[test]
     fn errors_map_to_documented_errnos() {
         let last = String::new();

@@ -89,7 +89,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
-/// The number of a guarantee in `docs/guarantees.md`.
+/// The number of a guarantee in `docs/manual/guarantees.md`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Promise(pub u8);
 

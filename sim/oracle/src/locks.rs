@@ -1,7 +1,7 @@
 //! G13: two owners never hold conflicting file locks, locks are released when their session ends, and a free
 //! lock is granted to a waiter.
 //!
-//! Replays the locks, unlocks and session ends of the committed log on the model in `sim/src/model/locks.rs`.
+//! Replays the locks, unlocks and session ends of the committed log on the model in `sim/model/src/locks.rs`.
 
 use super::slots::SlotsMoved;
 use crate::{Fact, FinalState, Observation, Oracle, Promise, Violation, seconds};

@@ -1,5 +1,5 @@
-//! G1: each command sets exactly the inode times that `docs/posix.md` lists, and leaves all others unchanged. The
-//! model cannot check this, because clients do not know the leader's clock.
+//! G1: each command sets exactly the inode times that `docs/manual/posix.md` lists, and leaves all others unchanged.
+//! The model cannot check this, because clients do not know the leader's clock.
 //!
 //! An inode of another group gets the command's time from a later entry of that group, unless it has a later time.
 

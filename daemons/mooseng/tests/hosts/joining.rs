@@ -1,5 +1,5 @@
-//! Clusters that `cluster init` and `node join` build, as docs/hosts.md describes. Each host has a root directory and
-//! a loopback address of its own.
+//! Clusters that `cluster init` and `node join` build, as docs/manual/hosts.md describes. Each host has a root
+//! directory and a loopback address of its own.
 
 mod groups;
 mod rotation;

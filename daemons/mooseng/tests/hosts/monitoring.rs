@@ -228,7 +228,7 @@ fn metadata_servers_fail(cluster: &mut Watched) {
 }
 
 fn alert_rules_name_existing_metrics(metrics: impl Fn() -> String) {
-    let rules = include_str!("../../../../docs/alerts.yml");
+    let rules = include_str!("../../../../docs/manual/alerts.yml");
     let expressions = rules.lines().filter_map(|line| line.trim().strip_prefix("expr: "));
     assert_eq!(expressions.clone().count(), rules.matches("- alert: ").count());
     for expression in expressions {

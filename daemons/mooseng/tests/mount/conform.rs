@@ -1,4 +1,4 @@
-//! Checks system calls against docs/posix.md on a real mount, as root and as unprivileged users. All failures
+//! Checks system calls against docs/manual/posix.md on a real mount, as root and as unprivileged users. All failures
 //! are reported at the end. Set `MOOSENG_CONFORM_DIRECTORY` to test another directory, such as one on a local
 //! disk.
 

@@ -213,8 +213,8 @@ fn work(own: &Path, other: &Path, prefix: &str, rounds: usize) {
         assert_eq!(fs::read_to_string(other.join(&name)).expect("read"), name);
         if round % 3 == 0 {
             fs::remove_file(other.join(&name)).expect("unlink");
-            // The kernel may keep the name while the other thread works in the directory (docs/posix.md), but never
-            // the attributes.
+            // The kernel may keep the name while the other thread works in the directory (docs/manual/posix.md),
+            // but never the attributes.
             let links = fs::metadata(own.join(&name)).map_or(0, |attr| attr.nlink());
             assert_eq!(links, 0, "{name} has lost its only name");
             wait_until(&format!("{name} is gone"), || errno(fs::metadata(own.join(&name))) == Some(2));

@@ -1,7 +1,7 @@
 //! The leader's rules for upgrades: when the format level may rise, and which server may restart.
 //!
 //! Both rest on a survey, in which the leader asks every server directly. Earlier reports never count, because a
-//! server may have changed its build since. Pure: `server/upgrade.rs` makes the calls.
+//! server may have changed its build since. Pure: `meta/server/src/upgrade/` makes the calls.
 
 mod groups;
 mod restart;

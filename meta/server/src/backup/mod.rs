@@ -1,7 +1,7 @@
 //! Backups of the metadata, as an operator's program takes them: it fetches an image from the leader, writes it to a
 //! file, and has the cluster hold the file's data instead of the previous backup's.
 //!
-//! `state/backup.rs` decides which slices are held, and `server/backup.rs` serves the calls.
+//! `meta/state/src/backup/` decides which slices are held, and `service.rs` serves the calls.
 
 mod barrier;
 pub mod file;

@@ -1,4 +1,4 @@
-//! Claims allowances for the changes that wait for one. The rules are in `state/allowance.rs`.
+//! Claims allowances for the changes that wait for one. The rules are in `meta/state/src/quota/allowance.rs`.
 
 use crate::MetaServer;
 use futures::channel::oneshot;

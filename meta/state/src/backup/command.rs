@@ -1,4 +1,4 @@
-//! The commands of backups, and their encoding. `state/backup.rs` applies them.
+//! The commands of backups, and their encoding. The parent module applies them.
 
 use mooseng_core::id::SliceId;
 use mooseng_net::convert::{Malformed, slice};

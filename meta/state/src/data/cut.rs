@@ -264,7 +264,7 @@ mod tests {
         assert_eq!(planted, [(30, 70)], "the planted bug takes effect");
     }
 
-    /// The bytes match `docs/formats.md`.
+    /// The bytes match `docs/development/formats.md`.
     #[test]
     fn the_bytes_of_a_cut_are_pinned() {
         let inode = InodeId::from_raw(0x0452_5000_0000_0002).expect("file 2 of region 1, slot 1317");

@@ -133,7 +133,7 @@ impl State {
 mod tests {
     use super::*;
 
-    /// The bytes match `docs/formats.md`.
+    /// The bytes match `docs/development/formats.md`.
     #[test]
     fn the_bytes_of_an_inline_slice_are_pinned() {
         let slice = SliceId::from_raw(0x0452_5000_0000_0002).expect("slice 2 of region 1, slot 1317");

@@ -282,7 +282,7 @@ mod tests {
     use super::*;
     use mooseng_core::id::{IdKind, Slot};
 
-    /// The bytes match `docs/formats.md`.
+    /// The bytes match `docs/development/formats.md`.
     #[test]
     fn the_bytes_of_a_lock_are_pinned() {
         let inode = InodeId::new(1, IdKind::File, Slot::new(1317).unwrap(), 2).unwrap();

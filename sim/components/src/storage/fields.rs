@@ -1,4 +1,4 @@
-//! The encodings that all formats of `docs/formats.md` share, decoded without the product's code.
+//! The encodings that all formats of `docs/development/formats.md` share, decoded without the product's code.
 
 use mooseng_core::checksum::crc32c;
 

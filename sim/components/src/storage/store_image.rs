@@ -1,4 +1,4 @@
-//! What the files of a chunk store contain, by the rules of `docs/formats.md`.
+//! What the files of a chunk store contain, by the rules of `docs/development/formats.md`.
 
 use super::fields::{envelope, is_zero, number, u32_at, u64_at};
 use super::host::{Files, Host};

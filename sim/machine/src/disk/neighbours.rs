@@ -1,6 +1,6 @@
 //! Makes stored blocks read as their neighbours, checksums included. Only a checksum that covers the position detects
 //! this. A read from a random offset almost never has valid checksums, so this module knows where blocks begin and end
-//! (`docs/formats.md`).
+//! (`docs/development/formats.md`).
 
 use super::NodeDisk;
 use super::image::{DiskImage, SECTOR_BYTES};
