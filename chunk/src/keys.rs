@@ -6,7 +6,6 @@
 use mooseng_core::capability::{Key, PartRight, PrincipalId};
 use mooseng_core::id::SliceId;
 use mooseng_core::identity::{Principal, Role};
-use mooseng_core::plant;
 use mooseng_core::time::Instant;
 use mooseng_net::convert;
 use mooseng_net::proto::exports::ServerKeys;
@@ -35,17 +34,10 @@ impl CapabilityKeys {
         let is_older = |held: &Received| sent.index < held.index && at.since(held.at) < OLDER_IGNORED;
         let keys: Result<Vec<Key>, _> = sent.keys.iter().map(|key| convert::key("keys", key)).collect();
         if let (Ok(keys), false) = (keys, self.0.as_ref().is_some_and(is_older)) {
-            let keys = plant!("capability-of-an-old-epoch", keys, self.with_earlier(keys));
             let revoked = sent.revoked.iter().copied().map(PrincipalId).collect();
             let lifetime = Duration::from_millis(sent.lifetime_ms);
             self.0 = Some(Received { keys, revoked, index: sent.index, at, lifetime });
         }
-    }
-
-    #[allow(dead_code, reason = "only for a planted bug")]
-    fn with_earlier(&self, keys: Vec<Key>) -> Vec<Key> {
-        let earlier = self.0.iter().flat_map(|held| &held.keys).filter(|key| !keys.contains(key));
-        earlier.chain(&keys).copied().collect()
     }
 
     pub(crate) fn check(
@@ -58,13 +50,13 @@ impl CapabilityKeys {
         let unavailable =
             || Err(Status::new(Code::Unavailable, "this server has no current keys from the leader"));
         let Some(held) = &self.0 else {
-            return plant!("restart-accepts-any-capability", unavailable(), Ok(()));
+            return unavailable();
         };
         if held.keys.is_empty() {
             return if principal.role() == Role::Chunk { Ok(()) } else { unavailable() };
         }
         if now.since(held.at) >= held.lifetime {
-            plant!("keys-outlive-the-leader", return unavailable(), ());
+            return unavailable();
         }
         let id = PrincipalId::of(principal);
         if held.revoked.contains(&id)

@@ -1,8 +1,6 @@
 //! Decides what to send to the metadata leader next: a registration, or a heartbeat that lists damaged parts.
 //! When a group gets a new leader or new slots, all damaged parts are reported again. No I/O.
 
-use mooseng_core::plant;
-
 /// The next message to the leader.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Announcement {
@@ -41,7 +39,7 @@ impl Presence {
     /// Handles the reply to a heartbeat that listed damaged parts up to `reported`. If this server is not
     /// `known`, the leader ignored the list.
     pub(crate) fn on_heartbeat_reply(&mut self, term: u64, known: bool, reported: u64) {
-        self.registered = plant!("chunk-server-registers-once", known, true);
+        self.registered = known;
         if known && term == self.term {
             self.reported = reported;
         }
@@ -59,7 +57,7 @@ impl Presence {
     fn observe_term(&mut self, term: u64) {
         if term != self.term {
             self.term = term;
-            self.reported = plant!("chunk-damage-reported-to-one-leader", 0, self.reported);
+            self.reported = 0;
         }
     }
 }

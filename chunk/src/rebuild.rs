@@ -3,7 +3,6 @@
 
 use mooseng_core::class::StorageClass;
 use mooseng_core::erasure::{Codec, Layout, PartsMissing, codec};
-use mooseng_core::plant;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The source parts of one rebuild, and which of them have failed.
@@ -43,7 +42,7 @@ impl Rebuild {
 
     /// The length of the lost part.
     pub(crate) fn length(&self) -> u32 {
-        self.layout.part_bytes(plant!("rebuilt-part-gets-full-length", self.wanted, 0))
+        self.layout.part_bytes(self.wanted)
     }
 
     pub(crate) fn source_length(&self, index: u8) -> u32 {
@@ -52,9 +51,7 @@ impl Rebuild {
 
     /// Starts a new window, in which damaged sources may be tried again.
     pub(crate) fn begin_window(&mut self) {
-        self.excluded.retain(|_, fault| {
-            plant!("damaged-source-never-read-again", *fault == SourceFault::Unreadable, true)
-        });
+        self.excluded.retain(|_, fault| *fault == SourceFault::Unreadable);
     }
 
     /// Returns a minimal set of sources to read next, or `None` if too few remain.

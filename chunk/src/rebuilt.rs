@@ -5,7 +5,7 @@
 //! same, so only the mark (the count of rebuilds) shows that the inventory is stale.
 
 use mooseng_core::id::PartId;
-use mooseng_core::{limit, plant};
+use mooseng_core::limit;
 use std::collections::BTreeMap;
 
 /// Max parts remembered. A mark older than an evicted entry cannot delete any part.
@@ -37,14 +37,14 @@ impl RecentRebuilds {
             && let Some((oldest, part)) = self.order.pop_first()
         {
             self.last.remove(&part);
-            self.evicted = plant!("evicted-rebuild-loses-its-protection", oldest, oldest - 1);
+            self.evicted = oldest;
         }
     }
 
     /// Whether a request based on the inventory at `mark` may delete `part`.
     pub(crate) fn may_delete(&self, part: PartId, mark: u64) -> bool {
         let stale = mark < self.evicted || self.last.get(&part).is_some_and(|rebuilt_at| *rebuilt_at > mark);
-        plant!("chunk-delete-forgets-rebuilds", !stale, true)
+        !stale
     }
 }
 

@@ -8,7 +8,6 @@
 
 use crate::id::{InodeId, ServerId, SliceId};
 use crate::identity::{Principal, Role};
-use crate::plant;
 use crate::random::Rng;
 use std::fmt;
 
@@ -77,12 +76,12 @@ impl Key {
 
     /// The key that one chunk server gets for this epoch key.
     pub fn for_server(&self, server: ServerId) -> Self {
-        self.derive(plant!("chunk-servers-share-a-key", server.0, 0))
+        self.derive(server.0)
     }
 
     /// Computes a tag with the tag key.
     pub fn tag(&self, principal: PrincipalId, tagged: Tagged) -> u64 {
-        let principal = plant!("tag-of-another-principal", principal.0, 0);
+        let principal = principal.0;
         first_word(&match tagged {
             Tagged::File(inode) => self.mac(Purpose::File, principal, inode.raw()),
             Tagged::Slice(slice) => self.mac(Purpose::Slice, principal, slice.raw()),
@@ -93,10 +92,9 @@ impl Key {
     pub fn capability(&self, principal: PrincipalId, slice: SliceId, right: PartRight) -> u64 {
         let purpose = match right {
             PartRight::Read => Purpose::Read,
-            PartRight::Write => plant!("capability-without-rights", Purpose::Write, Purpose::Read),
+            PartRight::Write => Purpose::Write,
         };
-        let principal = plant!("capability-without-principal", principal.0, 0);
-        first_word(&self.mac(purpose, principal, plant!("capability-without-slice", slice.raw(), 0)))
+        first_word(&self.mac(purpose, principal.0, slice.raw()))
     }
 
     fn mac(&self, purpose: Purpose, principal: u64, subject: u64) -> [u8; 32] {

@@ -1,6 +1,5 @@
 //! Storage classes: how many parts a slice is stored as, and how many of them may be lost.
 
-use crate::plant;
 use std::fmt;
 use std::str::FromStr;
 
@@ -65,11 +64,7 @@ impl StorageClass {
     /// Min durable parts to commit a slice. A strict class needs all. Others need the data parts plus one, if
     /// they have parity.
     pub fn parts_to_commit(self) -> u8 {
-        if self.strict {
-            self.parts()
-        } else {
-            self.data + plant!("commit-needs-no-spare-part", self.parity.min(1), 0)
-        }
+        if self.strict { self.parts() } else { self.data + self.parity.min(1) }
     }
 
     /// Number of lost parts that a freshly committed slice survives.

@@ -7,7 +7,6 @@ pub use operation::{Operation, Operations};
 use crate::id::InodeId;
 use crate::identity::Principal;
 use crate::namespace::{Caller, Refusal};
-use crate::plant;
 use bytes::Bytes;
 use std::fmt;
 
@@ -88,7 +87,7 @@ impl ExportRule {
 
     /// The credentials with which a request of `caller` runs.
     pub fn squash_caller(&self, caller: &Caller) -> Caller {
-        let is_kept = |gid: &u32| plant!("squash-keeps-groups", !self.replaces(*gid), true);
+        let is_kept = |gid: &u32| !self.replaces(*gid);
         let mut groups: Vec<u32> = caller.groups.iter().copied().filter(is_kept).collect();
         let (uid, gid) = (self.squash_uid(caller.uid), self.squash_gid(caller.gid));
         // To an ACL, an empty list would mean that the groups are unknown.

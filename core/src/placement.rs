@@ -7,7 +7,6 @@
 
 use crate::class::StorageClass;
 use crate::id::{ServerId, SliceId};
-use crate::plant;
 use crate::random::mix;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -88,14 +87,14 @@ impl<'a> Racks<'a> {
     fn hold(&mut self, (rack, host): (&'a str, &'a str)) {
         *self.held_by_host.entry(host).or_default() += 1;
         let held = self.held.entry(rack).or_default();
-        *held = plant!("rack-counted-only-once", *held + 1, 1);
+        *held += 1;
         self.distinct &= *held == 1;
     }
 
     /// The best server of the racks, and then the hosts, that hold the fewest parts.
     fn take(&mut self) -> Option<ServerId> {
         let held = |(rack, host): (&str, &str)| {
-            let in_rack = self.held.get(rack).copied().unwrap_or(0) / plant!("two-parts-share-a-rack", 1, 2);
+            let in_rack = self.held.get(rack).copied().unwrap_or(0);
             (in_rack, self.held_by_host.get(host).copied().unwrap_or(0))
         };
         let (domain, ..) = self

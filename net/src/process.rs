@@ -16,7 +16,6 @@ use futures::future::join_all;
 use gate::RestartGate;
 use mooseng_core::env::{Address, Clock, Env};
 use mooseng_core::level::{Level, LevelRange};
-use mooseng_core::plant;
 use mooseng_core::time::Instant;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -134,7 +133,6 @@ impl Restart {
                 UpgradeClient::new(channels.to(&address)).ask_restart(&AskRestartRequest {}, deadline).await
             };
             join_all(servers().await.into_iter().map(ask)).await;
-            plant!("restart-asked-for-once", (), futures::future::pending::<()>().await);
             env.clock().sleep_until(deadline).await;
         }
     }

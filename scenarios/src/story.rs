@@ -69,12 +69,6 @@ impl Story {
         self
     }
 
-    /// Enables a planted bug.
-    #[must_use]
-    pub fn with_bug(self, name: &str) -> Self {
-        Self { plan: self.plan.with_bug(name) }
-    }
-
     /// Runs all seeds and returns their reports. Panics if an oracle fails.
     pub fn check(self) -> Vec<Report> {
         (0..SEEDS).map(|seed| self.run_seed(seed)).collect()

@@ -75,9 +75,7 @@ pub(super) async fn announce(server: Arc<ChunkShared>) {
 impl Announcer {
     /// Sends the next message and returns the delay until the one after it.
     async fn send_next(&mut self) -> Duration {
-        if self.server.is_stalled.load(Ordering::Relaxed)
-            && plant!("chunk-hung-disk-stays-alive", true, false)
-        {
+        if self.server.is_stalled.load(Ordering::Relaxed) {
             return stall::POLL_PAUSE;
         }
         let target = self.route.current().clone();
@@ -199,7 +197,7 @@ impl Announcer {
         if self.server.generation.follow(&self.server.env, reply.generation).await {
             // The new group counts its terms anew, and may know this server at an old address.
             self.presence = Presence::default();
-            self.revoked_count = plant!("revoked-count-survives-a-restore", 0, self.revoked_count);
+            self.revoked_count = 0;
         }
         Ok(if reply.known { reply.heartbeat_ms } else { 0 })
     }

@@ -3,7 +3,6 @@
 
 use mooseng_core::env::Env;
 use mooseng_core::event::Event;
-use mooseng_core::plant;
 use mooseng_storage::generation;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -29,7 +28,6 @@ impl Generation {
 
     /// Follows a leader's generation, and returns whether it is new. If the disk is full, the next call stores it.
     pub(super) async fn follow(&self, env: &Env, reported: u64) -> bool {
-        let reported = plant!("chunk-server-ignores-generation", reported, 0);
         let is_new = self.current.fetch_max(reported, Ordering::Relaxed) < reported;
         if is_new {
             env.note(Event::Note(format!("the metadata were restored; following generation {reported}")));

@@ -1,6 +1,5 @@
 //! A limit in bytes per second. A cluster-wide setting overrides the server's own value while it is set.
 
-use mooseng_core::plant;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -23,8 +22,7 @@ impl Rate {
 
     /// The time that this many bytes take.
     pub(super) fn time_for(&self, bytes: u64) -> Duration {
-        let rate = plant!("setting-is-reported-but-not-obeyed", self.bytes_per_second(), self.own);
-        Duration::from_nanos(bytes.saturating_mul(1_000_000_000) / rate)
+        Duration::from_nanos(bytes.saturating_mul(1_000_000_000) / self.bytes_per_second())
     }
 
     /// Adopts the cluster's setting. Returns a line for the log if it has changed.

@@ -100,7 +100,7 @@ impl RebuildJob {
                 return Ok(None);
             };
             let bytes = Bytes::from(bytes);
-            let leaf = plant!("rebuild-numbers-leaves-per-window", offset / LEAF_BYTES, 0);
+            let leaf = offset / LEAF_BYTES;
             sums.extend(leaves(self.part, u64::from(leaf), &bytes));
             match &upload {
                 Some(upload) => upload.write(offset, bytes).await?,
@@ -211,7 +211,7 @@ impl RebuildJob {
             ));
         }
         let left = source_length - offset;
-        let wanted = plant!("short-source-taken-for-unreadable", length.min(left), length) as usize;
+        let wanted = length.min(left) as usize;
         if reply.outcome() != PartOutcome::Done || reply.part_length != source_length || bytes.len() < wanted
         {
             return Err(SourceFault::Unreadable);
@@ -219,7 +219,7 @@ impl RebuildJob {
         let sums = decode_checksums(&reply.sums);
         let first = u64::from(offset / LEAF_BYTES);
         let bad = first_bad_leaf(source, first, &bytes, &sums);
-        if plant!("chunk-rebuild-trusts-sources", bad.is_some(), false) {
+        if bad.is_some() {
             probe!("source of a repair was corrupt");
             return Err(SourceFault::Damaged);
         }

@@ -133,13 +133,13 @@ impl<'a> Waiter<'a> {
     /// Takes the turn if it is due. The rebuild's size delays only the next turn, so any size can start at any rate.
     fn try_start(&self, now: Instant, bytes: u32) -> bool {
         let mut queue = self.gate.queue();
-        if !self.is_first(&queue) || plant!("repair-rate-ignored", queue.paid_until > now + BURST, false) {
+        if !self.is_first(&queue) || queue.paid_until > now + BURST {
             return false;
         }
         if now < self.gate.share().pause_end() {
             return false;
         }
-        let start = plant!("idle-time-buys-repair-rate", now.max(queue.paid_until), queue.paid_until);
+        let start = now.max(queue.paid_until);
         queue.paid_until = start + self.gate.rate.time_for(u64::from(bytes) + REBUILD_COST_BYTES);
         true
     }

@@ -1,7 +1,6 @@
 //! Limits the share of the time in which rebuilds run while clients use the server. Unlike a rate, this needs no
 //! knowledge of the hardware. Only a finished rebuild causes a pause, so a hanging one blocks no other.
 
-use mooseng_core::plant;
 use mooseng_core::time::Instant;
 use std::time::Duration;
 
@@ -60,7 +59,7 @@ impl RepairShare {
         self.charged_until = self.charged_until.max(now);
         if now < self.applies_until() {
             let end = self.paused_until.max(from) + now.since(from) * 100 / self.percent();
-            self.paused_until = plant!("repair-pause-without-limit", end.min(now + PAUSE_MAX), end);
+            self.paused_until = end.min(now + PAUSE_MAX);
         }
     }
 

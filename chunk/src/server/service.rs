@@ -14,7 +14,7 @@ use mooseng_core::env::{Body, Clock, FRAME_BODY_BYTES_MAX};
 use mooseng_core::extent::{READ_MANY_RANGE_BYTES_MAX, READ_MANY_RANGES_MAX};
 use mooseng_core::id::{PartId, SliceId};
 use mooseng_core::identity::Role;
-use mooseng_core::{plant, probe};
+use mooseng_core::probe;
 use mooseng_net::convert::{PARTS_MAX, part_index};
 use mooseng_net::proto::chunk::*;
 use mooseng_net::rpc::{Call, Code, Status};
@@ -92,7 +92,7 @@ impl ChunkService {
         let now = self.server.env.clock().now();
         let is_client = call.who.as_ref().is_some_and(|claims| claims.principal.role() != Role::Chunk);
         let mut share = self.server.repair_gate.share();
-        if plant!("rebuild-counts-as-client", is_client, true) {
+        if is_client {
             share.on_client(now);
         }
         !is_client && share.protects_clients(now)
@@ -119,8 +119,7 @@ impl ChunkService {
         self.server.env.spawn("delete parts", async move {
             let _guards = server.repair_gate.lock_all(targets.iter().map(|(part, _)| *part).collect()).await;
             let may_delete = |part| {
-                plant!("mark-of-earlier-process-deletes", mark.incarnation == server.incarnation, true)
-                    && server.rebuilt().may_delete(part, mark.rebuilds)
+                mark.incarnation == server.incarnation && server.rebuilt().may_delete(part, mark.rebuilds)
             };
             let (deletable, protected): (Vec<_>, Vec<_>) =
                 targets.iter().partition(|(part, _)| may_delete(*part));
@@ -224,11 +223,7 @@ impl Chunk for ChunkService {
         let mut reads = Vec::with_capacity(request.ranges.len());
         for range in &request.ranges {
             let part = part_to_read(range)?;
-            plant!(
-                "batch-skips-capabilities",
-                self.check_capability(&call, part, PartRight::Read, range.capability)?,
-                ()
-            );
+            self.check_capability(&call, part, PartRight::Read, range.capability)?;
             reads.push(self.server.store.read_bytes(part, range.offset, range.length));
         }
         self.record_use(&call);

@@ -124,7 +124,7 @@ impl Uploads {
         if state.file.is_none() && !(is_small && self.reserve(data.len())) {
             let file = self.store.upload().await?;
             for (start, data) in &state.buffered {
-                file.write(plant!("spill-misplaces-buffered-runs", *start, offset), data.clone()).await?;
+                file.write(*start, data.clone()).await?;
             }
             state.release_buffer();
             state.file = Some(file);

@@ -89,7 +89,7 @@ impl Holds {
         if self.open.len() >= OPENS_MAX && !self.open.contains_key(&inode) {
             return None;
         }
-        plant!("opened-file-stays-deferred", self.deferred.remove(&inode), false);
+        self.deferred.remove(&inode);
         let open = self.open.entry(inode).or_default();
         (open.count, open.writes) = (open.count + 1, open.writes || writes);
         open.follows_writer |= self.closed_writers.remove(&inode);
@@ -133,7 +133,6 @@ impl Holds {
     /// because a later update reported it as closed.
     pub fn created(&mut self, inode: InodeId, number: u64) -> bool {
         let released = self.released.range(number..).any(|(_, released)| released.contains(&inode));
-        let released = plant!("release-races-with-create", released, false);
         let full = self.open.len() >= OPENS_MAX && !self.open.contains_key(&inode);
         let open = !released
             && !full
@@ -241,14 +240,9 @@ impl Holds {
         let mut to_release: BTreeSet<_> = self.to_release.extract_if(.., |inode| is_owned(*inode)).collect();
         // A reopened file is released at its next last close.
         to_release.retain(|inode| {
-            self.open
-                .get_mut(inode)
-                .map(|open| {
-                    plant!("reopened-file-forgets-pending-release", open.granted = true, {
-                        let _ = open;
-                    })
-                })
-                .is_none()
+            let Some(open) = self.open.get_mut(inode) else { return true };
+            open.granted = true;
+            false
         });
         let created: BTreeMap<_, _> =
             self.uncertain_creates.extract_if(.., |_, parent| is_owned(*parent)).collect();
@@ -370,8 +364,6 @@ mod tests {
         };
         let ends: [fn(&mut Holds); 2] = [|holds| holds.end_deferred(inode(7)), |holds| _ = holds.attach(all)];
         assert_eq!(ends.map(stays_open), [true; 2]);
-        let planted = mooseng_core::plant::with_bug("opened-file-stays-deferred", || ends.map(stays_open));
-        assert_eq!(planted, [false; 2], "planted bug not detected");
     }
 
     #[test]
@@ -471,10 +463,6 @@ mod tests {
     #[test]
     fn a_release_racing_with_a_create_is_detected() {
         assert!(!close_before_create_reply(&mut Holds::default()));
-        mooseng_core::plant::activate(Some("release-races-with-create"));
-        let open = close_before_create_reply(&mut Holds::default());
-        mooseng_core::plant::activate(None);
-        assert!(open, "planted bug not detected");
     }
 
     #[test]

@@ -10,7 +10,6 @@ mod error;
 pub mod file;
 pub mod holds;
 pub mod mount;
-mod planted;
 mod session;
 mod slots;
 mod window;

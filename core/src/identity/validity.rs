@@ -1,6 +1,5 @@
 //! The lifetime of a certificate, and the rule by which every machine judges that of a peer.
 
-use crate::plant;
 use crate::time::WallTime;
 use std::time::Duration;
 
@@ -41,13 +40,11 @@ impl Validity {
     /// difference of clocks can produce one.
     pub fn has_expired(self, own: Option<Validity>, now: WallTime) -> bool {
         let now = match own {
-            Some(own) if !own.contains(now) => plant!("jumped-clock-locks-out", own.not_before, now),
-            Some(own) if own.is_overdue(now) => {
-                plant!("overdue-server-refuses-its-peers", own.not_before, now)
-            }
+            Some(own) if !own.contains(now) => own.not_before,
+            Some(own) if own.is_overdue(now) => own.not_before,
             _ => now,
         };
-        plant!("expiry-ignored", self.not_after < now, false)
+        self.not_after < now
     }
 }
 
@@ -72,11 +69,5 @@ mod tests {
             assert_eq!(peer.has_expired(own, WallTime(now)), expired, "{peer:?} at {now}");
         }
         assert!(between(60, 150).has_expired(None, WallTime(9_000)));
-        #[cfg(planted)]
-        {
-            assert!(plant::with_bug("jumped-clock-locks-out", || between(60, 150)
-                .has_expired(own, WallTime(9_000))));
-            assert!(!plant::with_bug("expiry-ignored", || between(50, 140).has_expired(own, WallTime(141))));
-        }
     }
 }

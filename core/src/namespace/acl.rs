@@ -9,7 +9,7 @@
 //! The entries come in this order: owner, named users, owning group, named groups, mask, others.
 
 use super::{Access, Caller, Refusal};
-use crate::{plant, probe};
+use crate::probe;
 use bytes::{BufMut, Bytes};
 use std::sync::Arc;
 
@@ -138,19 +138,18 @@ impl Acl {
         if let Some(user) = self.masked.iter().find(|entry| entry.tag == NAMED_USER && entry.id == caller.uid)
         {
             probe!("an ACL names the caller");
-            return allows(plant!("acl-mask-ignored", user.bits & mask, user.bits));
+            return allows(user.bits & mask);
         }
         let groups = || self.masked.iter().filter(|entry| entry.tag != NAMED_USER);
         let is_member =
             |entry: &&Entry| caller.in_group(if entry.tag == OWNING_GROUP { gid } else { entry.id });
         let group_allows = |entry: &Entry| allows(entry.bits & mask);
         if groups().any(|entry| is_member(&entry)) {
-            return groups().filter(is_member).any(group_allows)
-                || plant!("acl-refused-group-counts-as-others", false, allows(mode));
+            return groups().filter(is_member).any(group_allows);
         }
         // A group that the client has not listed might have fewer permissions than the others.
         let may_be_member = caller.groups.is_empty() && !groups().all(group_allows);
-        allows(mode) && !(may_be_member && plant!("acl-trusts-unlisted-groups", true, false))
+        allows(mode) && !may_be_member
     }
 }
 

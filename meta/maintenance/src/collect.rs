@@ -6,7 +6,6 @@
 //! earlier can finish reading.
 
 use mooseng_core::id::{PartId, ServerId, SliceId};
-use mooseng_core::plant;
 use mooseng_core::time::Instant;
 use mooseng_meta_state::{Garbage, SliceState, State, StateTable};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -44,7 +43,6 @@ impl GarbageCollector {
     /// Returns up to `slices_max` slices that have been garbage for `grace`. Each round resumes after the
     /// last one and wraps around, so slices that cannot be deleted yet do not block the others.
     pub fn round(&mut self, state: &State, now: Instant, grace: Duration, slices_max: usize) -> Round {
-        let grace = plant!("slice-deleted-under-a-reader", grace, Duration::ZERO);
         if self.snapshots.back().is_none_or(|(time, _)| now >= *time + grace / SNAPSHOTS) {
             self.snapshots.push_back((now, state.garbage.clone()));
         }
@@ -52,11 +50,7 @@ impl GarbageCollector {
         while self.snapshots.get(1).is_some_and(|(time, _)| now >= *time + grace) {
             self.snapshots.pop_front();
         }
-        let Some((_, old)) = self
-            .snapshots
-            .front()
-            .filter(|(time, _)| plant!("young-garbage-snapshot-used", now >= *time + grace, now >= *time))
-        else {
+        let Some((_, old)) = self.snapshots.front().filter(|(time, _)| now >= *time + grace) else {
             return Round::default();
         };
         let mut round = Round::default();
@@ -83,13 +77,15 @@ impl GarbageCollector {
 /// have been rebuilt there, so [`crate::inventory`] checks more before deleting it.
 pub fn is_deletable(state: &State, slice: SliceId) -> bool {
     if !state.owns_slot(slice.slot()) {
-        return plant!("part-of-another-group-deleted", false, true);
+        return false;
     }
     match state.slice_state(slice) {
         SliceState::Forgotten => true,
-        SliceState::Pending(_) => plant!("pending-parts-deleted", false, true),
-        SliceState::Unknown => plant!("unknown-slice-taken-for-forgotten", false, true),
-        SliceState::Live | SliceState::Inline | SliceState::Garbage => false,
+        SliceState::Pending(_)
+        | SliceState::Unknown
+        | SliceState::Live
+        | SliceState::Inline
+        | SliceState::Garbage => false,
     }
 }
 
@@ -97,7 +93,6 @@ pub fn is_deletable(state: &State, slice: SliceId) -> bool {
 mod tests {
     use super::*;
     use crate::repair::tests::Cluster;
-    use mooseng_core::plant::with_bug;
     use mooseng_meta_state::fixtures::at_second;
 
     const GRACE: Duration = Duration::from_secs(10);
@@ -127,11 +122,6 @@ mod tests {
     fn garbage_parts_are_kept_for_the_grace_period() {
         let deleted = deleted();
         assert!((13..=16).contains(&deleted[0]) && (18..=21).contains(&deleted[1]), "{deleted:?}");
-    }
-
-    #[test]
-    fn detects_planted_bug_slice_deleted_under_a_reader() {
-        assert_eq!(with_bug("slice-deleted-under-a-reader", deleted), [3, 8]);
     }
 
     /// Garbage slices, numbered from 1, with a copy on each of these servers.

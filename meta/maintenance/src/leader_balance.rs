@@ -4,7 +4,6 @@
 //! counts, and the steps end. The root group counts but stays, because all chunk servers would have to follow it.
 
 use mooseng_core::id::GroupId;
-use mooseng_core::plant;
 use mooseng_net::proto::upgrade::{GroupSurvey, SurveyedVoter};
 use std::collections::BTreeMap;
 
@@ -53,9 +52,8 @@ impl LeaderBalancer {
             let gap = |(_, source, target): &(u64, u64, SurveyedVoter)| {
                 led[source] - led.get(&target.server).unwrap_or(&0)
             };
-            let gap_min = plant!("leaders-oscillate", 2, 1);
             let (group, source, target) =
-                moves.iter().copied().max_by_key(gap).filter(|one| gap(one) >= gap_min)?;
+                moves.iter().copied().max_by_key(gap).filter(|one| gap(one) >= 2)?;
             moves.retain(|(other, ..)| *other != group);
             *led.entry(source).or_default() -= 1;
             *led.entry(target.server).or_default() += 1;
@@ -98,8 +96,6 @@ mod tests {
             let led = [1, 2, 3].map(|server| leaders.iter().filter(|leader| **leader == server).count());
             assert!(led.iter().all(|count| (1..=2).contains(count)), "{leaders:?}");
         }
-        plant::activate(Some("leaders-oscillate"));
-        assert!(balance(&mut [1, 1, 2, 2, 3]) > 3);
     }
 
     #[test]

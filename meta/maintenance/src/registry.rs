@@ -200,7 +200,7 @@ impl Registry {
     /// group learn of a move at different times, so both count.
     pub fn damage_round(&self, root: &State) -> u64 {
         let moves = root.moved_slots.iter().map(|(_, line)| line.moves());
-        plant!("new-owner-misses-older-damage", self.fresh_starts + moves.sum::<u64>(), 0)
+        self.fresh_starts + moves.sum::<u64>()
     }
 
     /// The receipt for the reports of damage that this leader has adopted, unless it has gained slots since.
@@ -279,9 +279,7 @@ impl Registry {
     /// Handles a part that a server lists as intact. Returns false if the damage was found in another
     /// incarnation: a restarted server forgets its findings and must verify the part again.
     pub fn listed_intact(&mut self, part: PartId, server: ServerId, incarnation: u64) -> bool {
-        let is_trusted = self.damaged_in(part, server).is_none_or(|found| {
-            plant!("restarted-server-clears-its-damage", found == incarnation, found <= incarnation)
-        });
+        let is_trusted = self.damaged_in(part, server).is_none_or(|found| found == incarnation);
         if is_trusted {
             self.clear_damage(part, server);
         }
@@ -291,7 +289,7 @@ impl Registry {
     /// Clears the damage record of a part that was rebuilt or verified.
     pub fn clear_damage(&mut self, part: PartId, server: ServerId) {
         self.damaged.remove(&(part, server));
-        plant!("unrepairable-mark-never-cleared", self.beyond_repair.remove(&(part, server)), None::<u64>);
+        self.beyond_repair.remove(&(part, server));
     }
 
     /// Drops the damage records that match the predicate.
@@ -305,8 +303,7 @@ impl Registry {
         let Some(report) = &self.adopted else {
             return now.since(self.heartbeats.get(&server).map_or(self.started, |latest| latest.at));
         };
-        let unknown = || plant!("late-server-taken-for-lost", Duration::ZERO, report.listened);
-        report.silences.get(&server).copied().unwrap_or_else(unknown)
+        report.silences.get(&server).copied().unwrap_or(Duration::ZERO)
     }
 
     pub fn liveness(&self, server: ServerId, now: Instant) -> ServerLiveness {
@@ -347,7 +344,7 @@ impl Registry {
     /// The rest of a maintenance period on this leader's clock.
     pub fn maintenance_left(&self, server: ServerId, record: Maintenance, now: Instant) -> Duration {
         let seen = self.maintenance_seen.get(&server).filter(|(since, _)| *since == record.since);
-        let start = seen.map_or(now, |(_, at)| plant!("maintenance-counts-from-election", *at, self.started));
+        let start = seen.map_or(now, |(_, at)| *at);
         Duration::from_millis(record.left_ms).saturating_sub(now.since(start))
     }
 
@@ -359,8 +356,7 @@ impl Registry {
             let left_ms = self.maintenance_left(server, record, now).as_millis() as u64;
             let is_due =
                 left_ms == 0 || Duration::from_millis(record.left_ms - left_ms) >= self.config.lost_after;
-            plant!("maintenance-never-ends", is_due, false)
-                .then_some((server, Maintenance { left_ms, ..record }))
+            is_due.then_some((server, Maintenance { left_ms, ..record }))
         });
         due.collect()
     }

@@ -4,7 +4,6 @@
 //! dead keeps its place, because it may be restarting.
 
 use mooseng_core::id::{GroupId, ServerId};
-use mooseng_core::plant;
 use mooseng_meta_state::Placement;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -89,7 +88,7 @@ impl ReplicaBalancer {
     fn crowding(&self, server: ServerId, others: &Servers) -> (usize, usize) {
         let rack = |server: &ServerId| self.servers.get(server).map(|candidate| &candidate.rack);
         let in_rack = others.iter().filter(|other| rack(other) == rack(&server)).count();
-        (plant!("replicas-ignore-racks", in_rack, 0), self.counts.get(&server).copied().unwrap_or(0))
+        (in_rack, self.counts.get(&server).copied().unwrap_or(0))
     }
 
     /// A group's placement with the right size, and without the servers that leave or cannot join.
@@ -103,8 +102,7 @@ impl ReplicaBalancer {
         let (voters, mut servers) = (group.voters.as_ref().unwrap_or(wanted), Servers::new());
         while servers.len() < size {
             let rank = |(server, candidate): &(&ServerId, &Candidate)| {
-                let cannot_join = plant!("move-waits-for-a-dead-server", candidate.is_down, false)
-                    && !voters.contains(server);
+                let cannot_join = candidate.is_down && !voters.contains(server);
                 (
                     cannot_join,
                     candidate.is_leaving,
@@ -151,7 +149,6 @@ impl ReplicaBalancer {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use mooseng_core::plant::with_bug;
 
     /// Each word is a server: its rack, `x` if it is down, and `-` if it leaves.
     fn balancer(servers: &str, groups: &[PlacedGroup]) -> ReplicaBalancer {
@@ -193,8 +190,7 @@ mod tests {
     fn replicas_spread_over_racks_and_then_over_servers() {
         let groups = || vec![group([1, 2, 3], [1, 2, 3], false); 8];
         assert_eq!(balance("a a a a a a a a", groups()), [3; 8]);
-        let in_racks = || balance("a a b b b c", groups())[5];
-        assert_eq!((in_racks(), with_bug("replicas-ignore-racks", in_racks)), (8, 4));
+        assert_eq!(balance("a a b b b c", groups())[5], 8);
         assert_eq!(balance("a a ax a", groups()), [8, 8, 8, 0]);
     }
 
@@ -208,10 +204,6 @@ mod tests {
 
     #[test]
     fn a_move_to_a_dead_server_is_undone() {
-        let counts = || balance("a a a ax", vec![group([1, 2, 3], [1, 2, 4], false)]);
-        assert_eq!(
-            [counts(), with_bug("move-waits-for-a-dead-server", counts)],
-            [[1, 1, 1, 0], [1, 1, 0, 1]]
-        );
+        assert_eq!(balance("a a a ax", vec![group([1, 2, 3], [1, 2, 4], false)]), [1, 1, 1, 0]);
     }
 }

@@ -48,7 +48,6 @@
 
 use super::members::Members;
 use mooseng_core::id::ReplicaId;
-use mooseng_core::plant;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A replica's health, as reported to its peers.
@@ -130,17 +129,13 @@ impl Inquiry {
         // counts for the replacement only.
         let has_log = matches!(answer.health, ReplicaHealth::Serving | ReplicaHealth::Waiting);
         let mut reported = if has_log { (answer.term, answer.end) } else { (0, LogEnd::default()) };
-        if plant!("learner-claims-its-log", !answer.counted, false) {
+        if !answer.counted {
             reported.1 = LogEnd::default();
         }
         if answer.health == ReplicaHealth::Serving {
             self.serving.extend(answer.replica);
         }
-        plant!(
-            "reply-of-replacement-leaves-voter-unanswered",
-            self.answers.insert(asked, (0, LogEnd::default())),
-            None
-        );
+        self.answers.insert(asked, (0, LogEnd::default()));
         self.answers.insert(answer.replica.unwrap_or(asked), reported);
         if has_log && answer.commit > self.members_index && !answer.members.is_empty() {
             self.members_index = answer.commit;
@@ -172,11 +167,7 @@ impl Inquiry {
     pub fn greatest(&self, term: u64, end: LogEnd) -> InquiryResult {
         let fold = |result: InquiryResult, (term, end): &(u64, LogEnd)| InquiryResult {
             term: result.term.max(*term),
-            required_end: plant!(
-                "required-end-compared-by-index",
-                result.required_end.max(*end),
-                if end.index > result.required_end.index { *end } else { result.required_end }
-            ),
+            required_end: result.required_end.max(*end),
         };
         self.answers.values().fold(InquiryResult { term, required_end: end }, fold)
     }

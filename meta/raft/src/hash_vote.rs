@@ -6,7 +6,6 @@
 
 use super::members::Members;
 use mooseng_core::id::ReplicaId;
-use mooseng_core::plant;
 use std::collections::BTreeMap;
 
 /// What an operator can do about a difference that no majority decides.
@@ -50,8 +49,7 @@ impl HashVote {
         let has_majority = |hash: &&u128| {
             members.quorum(|voter| self.hashes.get(&voter).filter(|other| other == hash)).is_some()
         };
-        let majority = self.hashes.values().find(has_majority);
-        match plant!("one-differing-hash-fences", majority, self.differing_hash().or(majority)) {
+        match self.hashes.values().find(has_majority) {
             None => HashVerdict::Undecided,
             Some(hash) if *hash == self.own.hash => HashVerdict::Confirmed,
             Some(_) => HashVerdict::Outvoted,

@@ -12,7 +12,6 @@
 
 use super::members::Members;
 use bytes::{Bytes, BytesMut};
-use mooseng_core::plant;
 use raft::eraftpb::{ConfState, Entry, HardState, Snapshot, SnapshotMetadata};
 use raft::{Error, GetEntriesContext, RaftState, Storage, StorageError};
 use std::collections::VecDeque;
@@ -195,9 +194,7 @@ impl Storage for RaftLog {
     fn snapshot(&self, request_index: u64, to: u64) -> raft::Result<Snapshot> {
         // A snapshot is unusable for a replica that joined after it was taken.
         let usable = |offer: &&Offer| {
-            let is_member =
-                has_member(&offer.conf_state, to) || plant!("newcomer-offered-older-snapshot", false, true);
-            offer.index >= request_index.max(self.base.0) && is_member
+            offer.index >= request_index.max(self.base.0) && has_member(&offer.conf_state, to)
         };
         let Some(offer) = self.offer.as_ref().filter(usable) else {
             self.wanted.store(true, Ordering::Relaxed);

@@ -7,7 +7,6 @@
 //! Safety does not depend on this. A quiescent replica only delays elections, and a quiescent leader has no lease.
 
 use mooseng_core::id::{GroupId, ServerId};
-use mooseng_core::plant;
 use mooseng_core::time::Instant;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -70,9 +69,7 @@ impl PresenceTable {
         };
         let has_quorum = 2 * (1 + partners.iter().filter(agrees).count()) > 1 + partners.len();
         let is_complete = partners.iter().all(|partner| agrees(&partner) || is_down(partner));
-        let may_quiesce = own.idle_at.is_some()
-            && (has_quorum || own.leads && plant!("leader-quiesces-without-quorum", false, true))
-            && plant!("leader-quiesces-before-its-followers", is_complete, true);
+        let may_quiesce = own.idle_at.is_some() && has_quorum && is_complete;
         self.remove(group);
         if may_quiesce {
             self.quiescent.insert(group);
@@ -96,11 +93,7 @@ impl PresenceTable {
         now: Instant,
     ) -> Vec<GroupId> {
         let woken = match self.peers.get(&server).filter(|peer| peer.down_since.is_none()) {
-            Some(peer)
-                if plant!("restarted-leader-keeps-followers-quiescent", peer.replicas == replicas, true) =>
-            {
-                Vec::new()
-            }
+            Some(peer) if peer.replicas == replicas => Vec::new(),
             Some(peer) => self
                 .quiescent
                 .extract_if(.., |group| peer.replicas.get(group) != replicas.get(group))
@@ -118,7 +111,7 @@ impl PresenceTable {
             if peer.down_since.is_none() && now >= peer.heard + timeout {
                 peer.down_since = Some(now);
                 let concerned = self.quiescent.extract_if(.., |group| peer.replicas.contains_key(group));
-                plant!("dead-leader-keeps-followers-quiescent", woken.extend(concerned), ());
+                woken.extend(concerned);
             }
         }
         woken

@@ -99,13 +99,7 @@ impl Replay {
                 self.checkpoint = Some((position, checkpoint));
             }
             GroupRecord::Append { hard_state, entries } => {
-                plant!(
-                    "replay-skips-hard-state-without-entries",
-                    self.hard_state = hard_state,
-                    if !entries.is_empty() {
-                        self.hard_state = hard_state
-                    }
-                );
+                self.hard_state = hard_state;
                 self.append(position, entries);
             }
         }
@@ -122,7 +116,7 @@ impl Replay {
     /// later checkpoint released the entries in between.
     fn apply_checkpoint(&mut self, checkpoint: &GroupCheckpoint) -> Result<(), String> {
         if checkpoint.installed {
-            plant!("installed-snapshot-keeps-old-log", self.entries.clear(), ());
+            self.entries.clear();
         }
         while let Some(entry) = self.entries.pop_front_if(|entry| entry.index <= checkpoint.index) {
             if entry.index == checkpoint.index && entry.term != checkpoint.term {
@@ -134,18 +128,13 @@ impl Replay {
 
     fn append(&mut self, position: u64, entries: Vec<Entry>) {
         let (Some(first), Some(last)) = (entries.first(), entries.last()) else { return };
-        self.spans.push_back(EntrySpan {
-            last: plant!("recovered-span-ends-at-first-entry", last.index, first.index),
-            position,
-        });
+        self.spans.push_back(EntrySpan { last: last.index, position });
         let start = self.entries.front().map_or(first.index, |entry| entry.index);
         let next = start + self.entries.len() as u64;
         if first.index < start || first.index > next {
             self.entries.clear();
         } else {
-            self.entries.truncate(
-                (first.index - start) as usize + plant!("replay-keeps-one-overwritten-entry", 0, 1),
-            );
+            self.entries.truncate((first.index - start) as usize);
         }
         self.entries.extend(entries);
     }

@@ -10,7 +10,6 @@ use super::machine::ReplicatedState;
 use super::members::Members;
 use super::wire::{WireError, malformed};
 use bytes::{Buf, Bytes, BytesMut};
-use mooseng_core::plant;
 
 const CHUNK_BYTES_MAX: usize = 16 << 20;
 
@@ -63,7 +62,7 @@ impl<S: ReplicatedState> Assembler<S> {
             if length > CHUNK_BYTES_MAX {
                 return malformed("snapshot.chunk", format!("{length} bytes is too long"));
             }
-            if self.rest.len() < plant!("assembler-forgets-length-prefix", 4 + length, length) {
+            if self.rest.len() < 4 + length {
                 break;
             }
             self.rest.advance(4);
@@ -128,19 +127,12 @@ mod tests {
 
     #[test]
     fn a_piece_may_end_just_before_the_end_of_a_chunk() {
-        let survives = || {
-            let bytes = frame(&Bytes::from_static(b"a long chunk")).to_vec();
-            let assemble = || {
-                let (head, tail) = bytes.split_at(bytes.len() - 1);
-                let mut assembler = Assembler::<Vec<u8>>::default();
-                assembler.piece(head).unwrap();
-                assembler.piece(tail).unwrap();
-                assembler.restorer
-            };
-            std::panic::catch_unwind(assemble).is_ok_and(|state| state == b"a long chunk")
-        };
-        assert!(survives());
-        assert!(!mooseng_core::plant::with_bug("assembler-forgets-length-prefix", survives));
+        let bytes = frame(&Bytes::from_static(b"a long chunk")).to_vec();
+        let (head, tail) = bytes.split_at(bytes.len() - 1);
+        let mut assembler = Assembler::<Vec<u8>>::default();
+        assembler.piece(head).unwrap();
+        assembler.piece(tail).unwrap();
+        assert_eq!(assembler.restorer, b"a long chunk");
     }
 
     #[test]

@@ -5,7 +5,6 @@ use crate::{MetaServer, is_wildcard};
 use mooseng_core::env::{Address, Body};
 use mooseng_core::id::{GroupId, ReplicaId, SLOTS, ServerId, Slot};
 use mooseng_core::identity::{Principal, Role};
-use mooseng_core::plant;
 use mooseng_meta_raft::disk_space::SpaceLevel;
 use mooseng_meta_raft::handle::{GroupView, Input, MemberRequest};
 use mooseng_meta_raft::inbox::Lane;
@@ -160,8 +159,7 @@ impl Cluster for ClusterService {
         call: Call,
         request: JoinReplicaRequest,
     ) -> Result<JoinReplicaReply, Status> {
-        let joiner = Principal::meta(ServerId(request.server));
-        plant!("replica-joins-for-another-server", call.require(&joiner)?, ());
+        call.require(&Principal::meta(ServerId(request.server)))?;
         let nonce = convert::nonce("nonce", &request.nonce)?;
         if request.address.is_empty() || request.address.len() > ADDRESS_BYTES_MAX {
             return Err(Status::new(Code::Invalid, "address: empty or too long"));
@@ -214,8 +212,7 @@ impl Cluster for ClusterService {
         call: Call,
         request: RegisterChunkServerRequest,
     ) -> Result<RegisterChunkServerReply, Status> {
-        let named = Principal::chunk(ServerId(request.server));
-        plant!("registration-for-another-server", call.require(&named)?, ());
+        call.require(&Principal::chunk(ServerId(request.server)))?;
         self.server.register_chunk_server(request).await
     }
 
@@ -224,8 +221,7 @@ impl Cluster for ClusterService {
         call: Call,
         request: ChunkHeartbeatRequest,
     ) -> Result<ChunkHeartbeatReply, Status> {
-        let named = Principal::chunk(ServerId(request.server));
-        plant!("heartbeat-for-another-server", call.require(&named)?, ());
+        call.require(&Principal::chunk(ServerId(request.server)))?;
         self.server.chunk_heartbeat(request).await
     }
 

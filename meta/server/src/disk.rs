@@ -12,7 +12,7 @@ use crate::{MetaServerConfig, MetaServerError};
 use mooseng_core::env::{Disk, DiskError, DiskSpace, Env, File, OpenMode, sleep};
 use mooseng_core::id::GroupId;
 use mooseng_core::level::LevelRange;
-use mooseng_core::{plant, probe};
+use mooseng_core::probe;
 use mooseng_meta_raft::disk_space::DiskUsage;
 use mooseng_meta_raft::recovery::{Recovery, recover};
 use mooseng_meta_raft::{records, stream};
@@ -146,7 +146,7 @@ fn check_levels(journal: &[JournalRecord], supported: LevelRange) -> Result<(), 
         if let Some(level) = levels.max().filter(|level| *level > supported.newest) {
             let why = format!("the log has format level {level}, and this build supports {supported}");
             let refusal = StorageError::Refused { file: JOURNAL.to_owned(), why, remedy: NEWER_REMEDY };
-            plant!("old-build-applies-newer-entries", return Err(refusal), ());
+            return Err(refusal);
         }
     }
     Ok(())

@@ -4,7 +4,6 @@ use crate::MetaServer;
 use futures::future::join;
 use mooseng_core::env::sleep;
 use mooseng_core::id::{GroupId, SessionId};
-use mooseng_core::plant;
 use mooseng_meta_service::FileServiceHandle;
 use mooseng_meta_service::locks::deadlock::{WaitEdge, WaitGraph, lasting, victims};
 use mooseng_net::proto::groups::LockWaitEdge;
@@ -30,7 +29,7 @@ fn decode(LockWaitEdge { session, owner, number, holder_session, holder }: LockW
 impl MetaServer {
     /// Starts a search for the waits in this group that close a cycle, unless one is under way.
     pub(crate) fn search_deadlocks(self: &Arc<Self>, group: GroupId) {
-        if plant!("deadlock-across-groups-not-seen", self.has_one_group(), true) {
+        if self.has_one_group() {
             return;
         }
         let server = self.clone();

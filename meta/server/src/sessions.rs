@@ -96,8 +96,7 @@ impl MetaServer {
             return Ok(root.has_session(session));
         }
         let ended = EndedSession { session: session.0, map_index: root.applied() };
-        let lingers = self.ask_all(Question::EndSession(ended)).await?.iter().any(|reply| reply.has_session);
-        Ok(plant!("eviction-returns-before-all-groups", lingers, false))
+        Ok(self.ask_all(Question::EndSession(ended)).await?.iter().any(|reply| reply.has_session))
     }
 
     /// Begins to end a session in a group other than the root. Returns false once it is gone and cannot return.

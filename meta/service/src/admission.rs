@@ -127,9 +127,8 @@ impl FileStateMachine {
     /// The refusal of a change that would use the disk space that the group reserves.
     fn disk_refusal(&self, kind: &CommandKind) -> Option<Denied> {
         let CommandKind::Mutate { op, .. } = kind else { return None };
-        let grows = plant!("unlink-refused-on-a-full-disk", op.grows(), true);
         let is_refused =
-            grows && plant!("growth-taken-on-a-full-disk", self.group.is_short_of_space(), false);
+            op.grows() && plant!("growth-taken-on-a-full-disk", self.group.is_short_of_space(), false);
         let waits = op.grows() && self.group.expects_leader_with_space();
         is_refused.then_some(if waits { Denied::Overloaded } else { NO_SPACE })
     }

@@ -145,7 +145,7 @@ impl FileStateMachine {
     /// Refuses a command from an outdated plan. Another leader may have deleted a rebuilt part as a stray.
     fn plan_refusal(&self, kind: &CommandKind, client: &ClientState) -> Option<Denied> {
         let term = client.planned_in?;
-        let is_current = plant!("repair-outlives-its-term", self.group.replica().term() == term, true)
+        let is_current = self.group.replica().term() == term
             && planned_slot_moves(&self.group.state, kind) == client.slot_moves;
         (!is_current)
             .then(|| Denied::Unavailable("the leader has changed since the command was planned".into()))
@@ -189,7 +189,7 @@ impl FileStateMachine {
     ) -> Result<AppliedEntry<(Reply, Duration)>, String> {
         let (levels, level) = (self.group.config().levels, Command::level_of(&data));
         if level > levels.newest {
-            plant!("old-build-applies-newer-entries", levels.check("the log", level)?, ());
+            levels.check("the log", level)?;
         }
         let command = Command::decode(data).map_err(|error| error.to_string())?;
         if let CommandKind::ExpireSessions { sessions }
@@ -295,7 +295,7 @@ impl FileStateMachine {
                 return Err(Denied::Unavailable("the session is about to expire".into()));
             }
             let now = self.group.now();
-            plant!("reopened-session-not-renewed", self.contacts.heard(session, now), ());
+            self.contacts.heard(session, now);
         }
         Ok(done)
     }
@@ -305,7 +305,7 @@ impl FileStateMachine {
     fn open_created(&mut self, change: ChangeInfo, reply: &Reply, at: u64) -> bool {
         let (Some(update), Some(inode)) = (change.open, created(reply)) else { return false };
         let fresh = matches!(reply, Reply::Outcome { index, .. } if *index == at);
-        plant!("created-file-not-opened", fresh && self.opens.open(update, inode, true).is_ok(), fresh)
+        fresh && self.opens.open(update, inode, true).is_ok()
     }
 }
 

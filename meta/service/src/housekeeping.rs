@@ -58,7 +58,7 @@ impl FileStateMachine {
             return;
         }
         let sessions = self.leasing.table.begin_disable(self.group.now(), self.ids_per_command());
-        if plant!("caching-never-disabled", !sessions.is_empty(), false) {
+        if !sessions.is_empty() {
             probe!("caching disabled for idle sessions");
             self.propose_own(CommandKind::SetCaching { sessions, caches: false });
         }
@@ -111,9 +111,7 @@ impl FileStateMachine {
             state.orphans_from(plant!("orphan-kept-for-ever", None, state.orphans_from(None).next()));
         let orphans = orphans.filter(|orphan| !Handover::covers(self.handover.as_ref(), *orphan));
         // Clients may serve an orphan from their cache until its leases are recalled.
-        let orphans = orphans.filter(|orphan| {
-            leases.is_idle() || plant!("orphan-collected-under-a-lease", leases.is_free(*orphan, now), true)
-        });
+        let orphans = orphans.filter(|orphan| leases.is_idle() || leases.is_free(*orphan, now));
         let mut free = self.opens.begin_collect(orphans, ids_max);
         if free.is_empty()
             && self.group.ticks().is_multiple_of(self.group.config().housekeeping_ticks * REPROPOSE_ROUNDS)

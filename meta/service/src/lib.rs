@@ -32,7 +32,6 @@ use leases::LeaseTable;
 use leases::leasing::{ChangeInfo, Leasing, Proposal};
 use locks::waits::{LockWaits, WAITS_MAX};
 use mooseng_core::id::{GroupId, SessionId};
-use mooseng_core::plant;
 use mooseng_core::time::{HybridClock, Instant};
 use mooseng_meta_raft::driver::RaftGroup;
 use mooseng_meta_raft::handle::{Denied, Responder};
@@ -102,7 +101,7 @@ impl FileStateMachine {
         on_apply: Option<ApplyHook>,
         outbox: Outbox,
     ) -> Self {
-        plant!("removal-forgotten-at-restart", revoked.extend(group.state.revoked().cloned()), ());
+        revoked.extend(group.state.revoked().cloned());
         Self::observe_first_state(&group, &known_groups);
         let drift_ppm = group.config().group.drift_ppm;
         Self {

@@ -65,7 +65,7 @@ impl PendingReads {
     }
 
     pub(super) fn refuse(&mut self, denied: &Denied) {
-        self.keep_alives = plant!("refused-keep-alives-stay-counted", 0, self.keep_alives);
+        self.keep_alives = 0;
         self.queue.waiting.append(&mut self.parked);
         for read in self.queue.take_all() {
             let _ = read.reply.send(Err(denied.clone()));
@@ -111,7 +111,7 @@ impl FileStateMachine {
     fn answer_under_the_lease(&mut self) {
         let mut reads = std::mem::take(&mut self.reads.queue.waiting);
         let result: Vec<ReadReply> = reads.iter_mut().map(|read| self.evaluate(read)).collect();
-        let now = self.group.lease_now();
+        let now = self.group.now();
         self.reads.queue.waiting = reads;
         if !self.group.holds_lease() && !self.skips_leader_check() {
             return;
@@ -160,7 +160,7 @@ impl FileStateMachine {
             && self.opens.open(*update, *inode, *writes).is_ok()
         {
             let free = self.leasing.table.recall_for_open(&self.opens, read.session, *inode, now);
-            if plant!("open-does-not-wait-for-write-back", !free, false) {
+            if !free {
                 probe!("open waits for other sessions");
                 return self.reads.parked.push(read);
             }
@@ -250,7 +250,7 @@ impl FileStateMachine {
                 // mount, or to partitioned clients, which attach before they continue.
                 let unknown = self.opens.unattached().any(|session| self.leasing.table.may_hold(session));
                 let alone = !unknown && !self.opens.has_other_writer(session, *inode);
-                Grant { delegated: plant!("delegation-granted-to-rivals", alone, true), ..granted }
+                Grant { delegated: alone, ..granted }
             }
             _ => Grant::default(),
         }
@@ -264,7 +264,7 @@ impl FileStateMachine {
             ReadRequest::Attach { update, inodes, writes, target, gains_hash } => {
                 let state = &self.group.state;
                 if state.slot_table().is_some_and(|table| table.gains_hash(state.group()) != *gains_hash) {
-                    plant!("attach-by-old-slot-map", return Err(Refusal::Conflict), ());
+                    return Err(Refusal::Conflict);
                 }
                 let inodes =
                     Vec::from_iter(inodes.iter().copied().filter(|inode| self.group.state.owns(*inode)));

@@ -99,11 +99,10 @@ pub fn intents_met(state: &State, query: &Query) -> BTreeSet<IntentId> {
         return BTreeSet::new();
     }
     // A change of a name changes the times and the version of its directory.
-    let depends_on_names = match query {
-        Query::Lookup { .. } | Query::GetAttr { .. } | Query::Access { .. } => true,
-        Query::ReadDir { .. } => plant!("listing-ignores-intents", true, false),
-        _ => false,
-    };
+    let depends_on_names = matches!(
+        query,
+        Query::Lookup { .. } | Query::GetAttr { .. } | Query::Access { .. } | Query::ReadDir { .. }
+    );
     let items = items_read(state, query);
     let locks = items.iter().flat_map(|item| state.blockers(item));
     locks
@@ -123,14 +122,11 @@ pub fn items_read(state: &State, query: &Query) -> Vec<Item> {
 fn list(state: &State, directory: InodeId, cookie: u64, limit: u32) -> Outcome {
     let limit = limit.min(limit!(ENTRIES_MAX, 2)) as usize;
     let limit = plant!("control-short-listings", limit, limit.div_ceil(2));
-    let after = plant!("readdir-cookie-by-position", cookie, 0);
-    let skipped = plant!("readdir-cookie-by-position", 0, cookie);
-    let mut remaining = state.entries_after(directory, after).skip(skipped as usize);
+    let mut remaining = state.entries_after(directory, cookie);
     let mut entries = Vec::with_capacity(limit.min(64));
-    for (key, entry) in remaining.by_ref().take(limit) {
+    for (cookie, entry) in remaining.by_ref().take(limit) {
         // The name was validated on creation and on restore from an image.
         let name = Name::new(entry.name().to_vec())?;
-        let cookie = plant!("readdir-cookie-by-position", key, skipped + entries.len() as u64 + 1);
         entries.push(DirEntry { cookie, name, inode: entry.inode(), kind: entry.kind() });
     }
     let end = remaining.next().is_none();

@@ -5,7 +5,6 @@ use crate::State;
 use crate::command::Reply;
 use crate::store::record::{Reader, Sink, StateRecord};
 use mooseng_core::namespace::Refusal;
-use mooseng_core::plant;
 use mooseng_core::setting::Setting;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -20,7 +19,7 @@ impl State {
         match value {
             Some(value) if setting.check(value).is_err() => return Reply::Refused(Refusal::Invalid),
             Some(value) => self.settings.insert(setting, SettingValue(value)),
-            None => plant!("setting-not-reset", self.settings.remove(&setting), None),
+            None => self.settings.remove(&setting),
         };
         Reply::Done
     }

@@ -404,13 +404,13 @@ impl State {
     pub(crate) fn remove_inode(&mut self, inode: InodeId) {
         let record = self.keeping_names(inode, |state| state.inodes.remove(&inode));
         for kind in record.iter().flat_map(|record| record.acls.kinds()) {
-            plant!("removed-inode-keeps-its-acl", self.acls.remove(&(inode, kind)), None);
+            self.acls.remove(&(inode, kind));
         }
         if record.is_some_and(|record| record.kind == FileKind::Symlink) {
             self.targets.remove(&inode);
         }
         let keys: Vec<XattrKey> = self.xattrs_of(inode).map(|(key, _)| key.clone()).collect();
-        for key in keys.into_iter().skip(plant!("removed-inode-keeps-an-xattr", 0, 1)) {
+        for key in keys {
             self.xattrs.remove(&key);
         }
         self.forget_locks(inode);

@@ -35,7 +35,7 @@ impl Authorities {
     fn replace(&self, held: &[Certificate]) -> Option<Vec<Certificate>> {
         let own = [&self.signing, &self.other].into_iter().filter(|one| !one.is_empty());
         let own: Vec<_> = own.cloned().map(Certificate).collect();
-        let is_kept = |one: &&Certificate| plant!("old-root-kept", one.0 != self.dropped, true);
+        let is_kept = |one: &&Certificate| one.0 != self.dropped;
         let outside = held.iter().filter(|one| !own.contains(one)).filter(is_kept);
         held.iter().any(|one| own.contains(one)).then(|| own.iter().chain(outside).cloned().collect())
     }
@@ -150,7 +150,7 @@ impl<S: CredentialStore> Renewal<S> {
         }
         // First, so that a full disk does not let the running process expire.
         self.adopt_if_own(&credential).map_err(|error| error.0)?;
-        plant!("renewed-certificate-not-saved", self.store.save(credential.clone()).await?, ());
+        self.store.save(credential.clone()).await?;
         (self.stored, self.validity) = (credential, validity);
         env.note(Event::Note(format!("the certificate of {} is renewed", self.principal)));
         Ok(())

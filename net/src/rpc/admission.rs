@@ -132,9 +132,8 @@ impl SlotPool {
     pub(super) fn admit(self: &Arc<Self>, host: &str, now: Instant) -> Option<ConnectionSlot> {
         let mut inner = self.lock();
         if inner.slots.len() >= self.capacity.connections_max {
-            let age_min = plant!("new-connections-evict-each-other", EVICTION_AGE_MIN, Duration::ZERO);
             let is_starved = inner.refused.get(host).is_some_and(|since| now.since(*since) >= STARVED_AFTER);
-            let idle = inner.slots.iter().filter(|(_, one)| now.since(one.admitted_at) >= age_min);
+            let idle = inner.slots.iter().filter(|(_, one)| now.since(one.admitted_at) >= EVICTION_AGE_MIN);
             let idle = idle.filter_map(|(number, one)| Some((one.idle_since?, *number)));
             let oldest = inner
                 .slots
@@ -146,11 +145,7 @@ impl SlotPool {
                 if inner.refused.len() >= REFUSED_HOSTS_MAX {
                     inner.refused.pop_first();
                 }
-                plant!(
-                    "refusal-restarts-starvation-clock",
-                    inner.refused.entry(host.to_owned()).or_insert(now),
-                    inner.refused.entry(host.to_owned()).and_modify(|since| *since = now).or_insert(now)
-                );
+                inner.refused.entry(host.to_owned()).or_insert(now);
             }
             let longest = longest?;
             probe!("rpc connection evicted for a new one");
@@ -220,10 +215,6 @@ mod tests {
     #[test]
     fn a_new_connection_is_not_evicted() {
         assert!(!evicts(EVICTION_AGE_MIN / 2) && evicts(EVICTION_AGE_MIN));
-        plant::activate(Some("new-connections-evict-each-other"));
-        let evicted = evicts(EVICTION_AGE_MIN / 2);
-        plant::activate(None);
-        assert!(evicted, "the planted bug had no effect");
     }
 
     #[test]

@@ -178,12 +178,12 @@ fn wake(mut state: MutexGuard<'_, ChannelState>) {
 /// Checks that a peer has one of these roles and, if given, this number.
 fn check_server(peer: &Claims, roles: Roles, server: Option<ServerId>) -> Result<(), String> {
     let principal = &peer.principal;
-    if plant!("server-role-not-checked", !roles.admits(Some(peer)), false) {
+    if !roles.admits(Some(peer)) {
         let kind = if roles.contains(Role::Meta) { "metadata" } else { "chunk" };
         return Err(format!("not a {kind} server, but {principal}; specify the {kind} servers' addresses"));
     }
     match server {
-        Some(server) if plant!("server-number-not-checked", principal.server() != Some(server), false) => {
+        Some(server) if principal.server() != Some(server) => {
             Err(format!("{principal} answers at the address of {server}"))
         }
         _ => Ok(()),
@@ -373,7 +373,7 @@ impl ChannelInner {
         let mut sends = state.table.abandon(number, send_cancel);
         // This call may have been the breaker's probe, so ping instead. Otherwise a batch of calls that are
         // all cancelled when one is refused would never detect that the peer is back.
-        if plant!("cancelled-probe-not-replaced", state.breaker.is_half_open(), false) {
+        if state.breaker.is_half_open() {
             probe!("rpc ping in place of a cancelled probe");
             state.table.ping();
             sends = true;

@@ -17,7 +17,7 @@ use mooseng_core::env::{
     Address, Body, Clock, Conn, Env, Frame, FrameReceiver, FrameSender, NetError, Received, timeout,
 };
 use mooseng_core::identity::{Claims, Trust};
-use mooseng_core::{plant, probe};
+use mooseng_core::probe;
 use std::future::{Future, poll_fn};
 use std::pin::{Pin, pin};
 use std::task::{Context, Poll};
@@ -90,8 +90,7 @@ impl<H: Handler> ServerConnection<H> {
             if self.is_revoked(caller.as_ref()) {
                 return Err(super::REMOVED);
             }
-            let is_believed = negotiated.control && plant!("control-flag-believed", false, true);
-            let pool = if is_believed { &self.admission.control } else { self.admission.of(caller.as_ref()) };
+            let pool = self.admission.of(caller.as_ref());
             let slot =
                 pool.admit(host_of(&self.peer), self.env.clock().now()).ok_or("connection limit reached")?;
             Ok(Admitted { caller, pool, slot })
@@ -149,11 +148,7 @@ impl<H: Handler> ServerConnection<H> {
                 if gone || dispatcher.should_close(clock.now(), replies.is_flushed()) {
                     return Poll::Ready(CloseReason::Done);
                 }
-                if plant!(
-                    "drained-reply-queue-does-not-resume-reading",
-                    !was_full || replies.is_full(),
-                    !was_full || replies.is_full() || replies.is_flushed()
-                ) {
+                if !was_full || replies.is_full() {
                     return Poll::Pending;
                 }
             }

@@ -98,9 +98,7 @@ impl Dispatcher {
                 probe!("rpc call denied");
                 Ok(FrameAction::Send(refuse(head.number, &self.denial(callers))))
             }
-            Kind::Notify if plant!("one-way-method-open-to-all", !is_allowed, false) => {
-                Ok(FrameAction::Nothing)
-            }
+            Kind::Notify if !is_allowed => Ok(FrameAction::Nothing),
             Kind::Call => {
                 let small = received.head.len() + received.body.len() <= HIGH_PRIORITY_BYTES_MAX;
                 let class =

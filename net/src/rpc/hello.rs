@@ -7,7 +7,6 @@ use crate::proto::rpc::{ForwardedCaller, Hello};
 use bytes::Bytes;
 use mooseng_core::id::ClusterId;
 use mooseng_core::identity::{Claims, Role, Validity};
-use mooseng_core::plant;
 use mooseng_core::time::WallTime;
 use prost::Message;
 
@@ -75,8 +74,6 @@ impl LocalHello {
 pub(super) struct Negotiated {
     /// The newest version that both sides support.
     pub(super) version: u32,
-    /// The peer claims to be a server. Only a planted bug believes it.
-    pub(super) control: bool,
     pub(super) refusal: String,
     forwarded: Option<ForwardedCaller>,
 }
@@ -89,7 +86,7 @@ impl Negotiated {
             return Ok(peer.cloned());
         };
         let is_metadata_server = peer.is_some_and(|peer| peer.principal.role() == Role::Meta);
-        if plant!("any-caller-may-forward", !is_metadata_server, false) {
+        if !is_metadata_server {
             return Err("only a metadata server may forward calls");
         }
         let validity = Validity { not_before: WallTime(*not_before), not_after: WallTime(*not_after) };
@@ -122,17 +119,12 @@ pub(super) fn negotiate(ours: &LocalHello, first: &Bytes) -> Result<Negotiated, 
         ));
     }
     if let (Some(ours), theirs @ 1..) = (cluster, hello.cluster)
-        && plant!("foreign-cluster-accepted", ours.0 != theirs, false)
+        && ours.0 != theirs
     {
         let theirs = ClusterId(theirs);
         return Err(format!("the peer belongs to {theirs}, not {ours}: another cluster uses this address"));
     }
-    Ok(Negotiated {
-        version,
-        control: hello.control,
-        refusal: sanitize(&hello.refusal),
-        forwarded: hello.forwarded,
-    })
+    Ok(Negotiated { version, refusal: sanitize(&hello.refusal), forwarded: hello.forwarded })
 }
 
 /// Removes control characters from untrusted text and truncates it to one line.
@@ -167,11 +159,10 @@ mod tests {
     }
 
     #[test]
-    fn planted_bug_accepts_a_foreign_cluster() {
+    fn a_foreign_cluster_is_refused() {
         let of = |cluster| LocalHello::new(versions(1, 1), Some(ClusterId(cluster)), "1.4");
-        let negotiated =
-            mooseng_core::plant::with_bug("foreign-cluster-accepted", || negotiate(&of(7), &of(8).head()));
-        assert!(negotiated.is_ok(), "the planted bug had no effect");
+        assert!(negotiate(&of(7), &of(7).head()).is_ok());
+        assert!(negotiate(&of(7), &of(8).head()).is_err());
     }
 
     #[test]
@@ -194,8 +185,7 @@ mod tests {
     fn a_sanitized_refusal_reaches_the_peer() {
         let ours = LocalHello::new(versions(1, 1), None, "1.4");
         let theirs = LocalHello { refusal: "no\nroom", ..ours.clone() };
-        let negotiated =
-            Negotiated { version: 1, control: false, refusal: "noroom".to_owned(), forwarded: None };
+        let negotiated = Negotiated { version: 1, refusal: "noroom".to_owned(), forwarded: None };
         assert_eq!(negotiate(&ours, &theirs.head()), Ok(negotiated));
     }
 

@@ -67,8 +67,7 @@ impl Limits {
         let before = count.fetch_add(1, Ordering::Relaxed);
         let bytes_after = self.bytes.fetch_add(bytes, Ordering::Relaxed).saturating_add(bytes);
         // Always admit the first call; otherwise a body as large as the limit would never fit.
-        let has_slot = before < count_max || plant!("one-call-beyond-capacity", false, before == count_max);
-        let fits = has_slot && (before == 0 || bytes_after <= self.capacity.bytes_max);
+        let fits = before < count_max && (before == 0 || bytes_after <= self.capacity.bytes_max);
         permit.bytes = plant!("refused-call-keeps-its-bytes", bytes, if fits { bytes } else { 0 });
         fits.then_some(permit)
     }
@@ -197,7 +196,7 @@ impl InFlightTable {
         self.one_way -= usize::from(permit.class == CallClass::OneWay);
         self.high_priority -= usize::from(permit.class == CallClass::HighPriority);
         self.beyond_capacity -= usize::from(permit.class == CallClass::Reserved);
-        self.reserved.take_if(|reserved| plant!("any-reply-frees-the-reserve", *reserved == number, true));
+        self.reserved.take_if(|reserved| *reserved == number);
         self.deadlines.remove(&(deadline, number));
         Some(abort)
     }

@@ -50,7 +50,7 @@ impl PeerLiveness {
 
     pub fn on_receive(&mut self) {
         self.unanswered_since = None;
-        plant!("reply-keeps-the-ping-outstanding", self.pinged = false, ());
+        self.pinged = false;
     }
 
     /// When to call `check` next; `None` if no response is outstanding.

@@ -1,7 +1,6 @@
 //! The principals that a server refuses although their certificates are valid.
 
 use mooseng_core::identity::{Claims, Principal};
-use mooseng_core::plant;
 use std::collections::BTreeSet;
 use std::sync::{Arc, PoisonError, RwLock};
 
@@ -23,10 +22,6 @@ impl Revoked {
 
     pub(super) fn contains_any(&self, callers: [Option<&Claims>; 2]) -> bool {
         let set = self.0.read().unwrap_or_else(PoisonError::into_inner);
-        plant!(
-            "removed-host-admitted",
-            callers.iter().flatten().any(|caller| set.contains(&caller.principal)),
-            false
-        )
+        callers.iter().flatten().any(|caller| set.contains(&caller.principal))
     }
 }

@@ -34,7 +34,7 @@ impl MemberList {
     pub fn set(&self, members: &[impl AsRef<str>]) {
         let members = members.iter().map(AsRef::as_ref).filter(|address| !address.is_empty());
         let members: Vec<Address> = members.take(SERVERS_MAX / 2).map(Address::new).collect();
-        if plant!("member-list-not-learned", !members.is_empty(), false) {
+        if !members.is_empty() {
             *self.0.lock().unwrap_or_else(PoisonError::into_inner) = members;
         }
     }

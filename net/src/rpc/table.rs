@@ -186,11 +186,10 @@ impl CallTable {
         self.queue_bytes = plant!("lost-connection-keeps-queued-bytes", 0, self.queue_bytes);
         self.deadlines.clear();
         for (_, waiting) in std::mem::take(&mut self.waiting) {
-            let unsent = CallError::Unreachable(why.to_owned());
             let result = if waiting.sent {
-                plant!("lost-call-reported-unsent", CallError::Lost(why.to_owned()), unsent)
+                CallError::Lost(why.to_owned())
             } else {
-                unsent
+                CallError::Unreachable(why.to_owned())
             };
             waiting.caller.send(Err(result)).ok();
         }
@@ -198,19 +197,14 @@ impl CallTable {
     }
 
     fn fresh_number(&mut self) -> u64 {
-        let number = plant!("call-number-reused", self.number_next, self.lowest_free());
-        self.number_next = self.number_next.max(number + 1);
+        let number = self.number_next;
+        self.number_next += 1;
         number
     }
 
     #[allow(dead_code, reason = "only for a planted bug")]
     fn oldest_sent(&self) -> Option<u64> {
         self.waiting.iter().find(|(_, call)| call.sent).map(|(number, _)| *number)
-    }
-
-    #[allow(dead_code, reason = "only for a planted bug")]
-    fn lowest_free(&self) -> u64 {
-        (1..).find(|number| !self.waiting.contains_key(number)).unwrap_or(self.number_next)
     }
 
     fn enqueue(&mut self, outgoing: Outgoing) -> Result<(), CallError> {
@@ -233,14 +227,7 @@ impl CallTable {
             .iter()
             .position(|outgoing| matches!(outgoing, Outgoing::Call { number, .. } if *number == wanted));
         let outgoing = index.and_then(|index| self.queue.remove(index)).expect("an unsent call is queued");
-        self.queue_bytes -= plant!(
-            "unqueued-call-keeps-its-bytes",
-            outgoing.bytes(),
-            match &outgoing {
-                Outgoing::Call { payload, .. } => payload.head_bytes(),
-                _ => 0,
-            }
-        );
+        self.queue_bytes -= outgoing.bytes();
     }
 }
 

@@ -17,38 +17,34 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 /// Runs a story, which must pass without the bug and fail with it.
-pub(crate) fn catches(bug: &'static str, story: fn()) {
+fn catches(bug: &'static str, story: fn()) {
     assert_guards(&[bug], || std::panic::catch_unwind(story).is_ok());
 }
 
 /// Each server is the wrong one in turn, so one run has a wrong leader.
 #[test]
 fn only_the_replica_that_differs_from_a_majority_is_fenced() {
-    catches("one-differing-hash-fences", || {
-        for wrong in 1..=3 {
-            let mut group = Testbed::formatted(0, 3, Some(wrong));
-            (1..=3).for_each(|server| group.start(server));
-            group.wait(3);
-            group.commit(1).expect("a leader");
-            group.wait(20);
-            assert_eq!(group.seen().fenced, [wrong]);
-            assert!((1..=3).all(|server| group.has(server, 1)));
-            let hashes = [1, 2, 3].map(|server| group.view(server).state_hash);
-            assert_eq!(hashes, [hashes[0]; 3]);
-        }
-    });
+    for wrong in 1..=3 {
+        let mut group = Testbed::formatted(0, 3, Some(wrong));
+        (1..=3).for_each(|server| group.start(server));
+        group.wait(3);
+        group.commit(1).expect("a leader");
+        group.wait(20);
+        assert_eq!(group.seen().fenced, [wrong]);
+        assert!((1..=3).all(|server| group.has(server, 1)));
+        let hashes = [1, 2, 3].map(|server| group.view(server).state_hash);
+        assert_eq!(hashes, [hashes[0]; 3]);
+    }
 }
 
 /// A round of maintenance keeps its handle for seconds. If it hung, the server would never repair again.
 #[test]
 fn calls_on_the_handle_of_a_fenced_replica_fail() {
-    catches("fenced-replica-keeps-callers-waiting", || {
-        let mut group = Testbed::running(0, 3);
-        let old = group.call(3, |handle| async move { handle }).expect("the replica runs");
-        old.notify(Input::Fence { replica: ReplicaId(3), reason: "a test".into() });
-        group.wait(1);
-        assert_eq!(group.call(3, |_| async move { old.copy().await.is_err() }), Some(true));
-    });
+    let mut group = Testbed::running(0, 3);
+    let old = group.call(3, |handle| async move { handle }).expect("the replica runs");
+    old.notify(Input::Fence { replica: ReplicaId(3), reason: "a test".into() });
+    group.wait(1);
+    assert_eq!(group.call(3, |_| async move { old.copy().await.is_err() }), Some(true));
 }
 
 #[test]
@@ -73,80 +69,67 @@ fn two_replicas_that_differ_wait_for_the_third() {
 /// Scaled down: replicas keep 4 recent hashes, and the wrong one stays about 15 entries behind.
 #[test]
 fn a_wrong_follower_is_fenced_although_it_never_catches_up() {
-    catches("lagging-replica-never-outvoted", || {
-        let mut group = Testbed::formatted(0, 3, Some(3));
-        let start = |group: &mut Testbed, server| {
-            group.start_with(server, |config| config.driver.recent_hashes_max = 4)
-        };
-        (1..=2).for_each(|server| start(&mut group, server));
-        group.wait(3);
-        let leader = group.commit(1).expect("a leader");
-        let env = group.sim.env(node(leader));
-        group.call(leader, |handle| async move {
-            env.clone().spawn("writer", async move {
-                loop {
-                    let _ = handle.propose(CommandKind::Noop).await;
-                    sleep(&env, Duration::from_millis(10)).await;
-                }
-            });
+    let mut group = Testbed::formatted(0, 3, Some(3));
+    let start =
+        |group: &mut Testbed, server| group.start_with(server, |config| config.driver.recent_hashes_max = 4);
+    (1..=2).for_each(|server| start(&mut group, server));
+    group.wait(3);
+    let leader = group.commit(1).expect("a leader");
+    let env = group.sim.env(node(leader));
+    group.call(leader, |handle| async move {
+        env.clone().spawn("writer", async move {
+            loop {
+                let _ = handle.propose(CommandKind::Noop).await;
+                sleep(&env, Duration::from_millis(10)).await;
+            }
         });
-        let (source, target) = (name(leader), name(3));
-        group.fault(&Fault::SlowLink {
-            source,
-            target,
-            extra_us: 100_000,
-            bytes_per_second: None,
-            for_ms: None,
-        });
-        start(&mut group, 3);
-        group.wait(8);
-        assert_eq!(group.seen().fenced, [3]);
     });
+    let (source, target) = (name(leader), name(3));
+    group.fault(&Fault::SlowLink { source, target, extra_us: 100_000, bytes_per_second: None, for_ms: None });
+    start(&mut group, 3);
+    group.wait(8);
+    assert_eq!(group.seen().fenced, [3]);
 }
 
 #[test]
 fn a_lost_replica_keeps_its_snapshot_until_it_has_a_new_one() {
-    catches("old-state-deleted-before-catch-up", || {
-        let mut group = Testbed::running(0, 3);
-        let snapshots = |group: &mut Testbed| {
-            let env = group.sim.env(node(3));
-            let list = async move { snapshot::list(&env, "group-1").await.unwrap() };
-            group.sim.run(node(3), Duration::from_secs(1), list).unwrap()
-        };
-        let spot = Spot { prefix: "group-1/".to_owned(), ..Spot::default() };
-        group.fault(&Fault::LatentError { node: name(3), spot, sectors: 8 });
-        group.crash(3);
-        // No fetch can meet this timeout.
-        group.start_with(3, |config| config.driver.fetch_timeout = Duration::ZERO);
-        group.wait(20);
-        assert_eq!((group.view(3).applied, snapshots(&mut group)), (0, vec![1]));
-        group.crash(3);
-        group.start(3);
-        group.wait(20);
-        let newest = group.view(3).snapshot;
-        assert!(newest > 1 && snapshots(&mut group) == [newest]);
-    });
+    let mut group = Testbed::running(0, 3);
+    let snapshots = |group: &mut Testbed| {
+        let env = group.sim.env(node(3));
+        let list = async move { snapshot::list(&env, "group-1").await.unwrap() };
+        group.sim.run(node(3), Duration::from_secs(1), list).unwrap()
+    };
+    let spot = Spot { prefix: "group-1/".to_owned(), ..Spot::default() };
+    group.fault(&Fault::LatentError { node: name(3), spot, sectors: 8 });
+    group.crash(3);
+    // No fetch can meet this timeout.
+    group.start_with(3, |config| config.driver.fetch_timeout = Duration::ZERO);
+    group.wait(20);
+    assert_eq!((group.view(3).applied, snapshots(&mut group)), (0, vec![1]));
+    group.crash(3);
+    group.start(3);
+    group.wait(20);
+    let newest = group.view(3).snapshot;
+    assert!(newest > 1 && snapshots(&mut group) == [newest]);
 }
 
 #[test]
 fn new_servers_take_the_places_of_dead_voters() {
-    catches("dead-voter-stays", || {
-        let mut group = Testbed::running(0, 3);
-        for old in 1..=3 {
-            group.commit(old).expect("a leader");
-            group.crash(old);
-            group.wait(3);
-            group.start(old + 3);
-            for _ in 0..70 {
-                group.wait(1);
-                assert!(group.view(if old == 1 { 2 } else { 4 }).answer.members.voters().len() == 3);
-            }
-        }
-        group.crash(4);
+    let mut group = Testbed::running(0, 3);
+    for old in 1..=3 {
+        group.commit(old).expect("a leader");
+        group.crash(old);
         group.wait(3);
-        let leader = group.commit(4).expect("two of three voters are a majority");
-        assert!((1..=4).all(|number| group.has(leader, number)));
-    });
+        group.start(old + 3);
+        for _ in 0..70 {
+            group.wait(1);
+            assert!(group.view(if old == 1 { 2 } else { 4 }).answer.members.voters().len() == 3);
+        }
+    }
+    group.crash(4);
+    group.wait(3);
+    let leader = group.commit(4).expect("two of three voters are a majority");
+    assert!((1..=4).all(|number| group.has(leader, number)));
 }
 
 #[test]
@@ -163,13 +146,11 @@ fn a_voter_that_stops_after_its_replacement_has_joined_is_removed() {
 
 #[test]
 fn an_idle_group_stops_writing() {
-    catches("idle-group-never-rests", || {
-        let mut group = Testbed::running(0, 3);
-        let leader = group.commit(1).expect("a leader");
-        let changed = group.view(leader).applied;
-        group.wait(60);
-        assert_eq!(group.view(leader).applied, changed + 1, "one entry carries the state hash");
-    });
+    let mut group = Testbed::running(0, 3);
+    let leader = group.commit(1).expect("a leader");
+    let changed = group.view(leader).applied;
+    group.wait(60);
+    assert_eq!(group.view(leader).applied, changed + 1, "one entry carries the state hash");
 }
 
 #[test]
@@ -220,39 +201,35 @@ fn fill_journal(group: &mut Testbed, last: u64) {
 /// Before and after a restart, the root group fills twelve segments, which the idle group shares.
 #[test]
 fn an_idle_group_lets_the_journal_free_its_segments() {
-    catches("idle-group-pins-the-journal", || {
-        let mut group = Testbed::with_groups(0, 1, None, 2);
-        for last in [12, 24] {
-            group.start_with(1, |config| {
-                (config.groups, config.driver.journal_pinned_bytes_max) = (vec![GroupId(1), GroupId(2)], 0);
-            });
-            group.wait(2);
-            fill_journal(&mut group, last);
-            let kept = segments(&mut group);
-            assert!(kept.len() <= 7, "{kept:?}");
-            group.crash(1);
-        }
-        assert!(group.seen().fenced.is_empty());
-    });
+    let mut group = Testbed::with_groups(0, 1, None, 2);
+    for last in [12, 24] {
+        group.start_with(1, |config| {
+            (config.groups, config.driver.journal_pinned_bytes_max) = (vec![GroupId(1), GroupId(2)], 0);
+        });
+        group.wait(2);
+        fill_journal(&mut group, last);
+        let kept = segments(&mut group);
+        assert!(kept.len() <= 7, "{kept:?}");
+        group.crash(1);
+    }
+    assert!(group.seen().fenced.is_empty());
 }
 
 /// The idle group has no entry after its snapshot, so the shortage causes no new one.
 #[test]
 fn an_idle_group_ends_a_shortage_that_another_group_has_caused() {
-    catches("idle-group-stays-short-of-space", || {
-        let mut group = Testbed::with_groups(0, 1, None, 2);
-        group.start_with(1, |config| {
-            (config.groups, config.driver.snapshot_every_entries) = (vec![GroupId(1), GroupId(2)], 1);
-        });
-        group.wait(2);
-        // The idle group takes its last snapshot meanwhile.
-        fill_journal(&mut group, 4);
-        group.wait(30);
-        fill_journal(&mut group, 24);
-        group.fault(&Fault::DiskFull { node: name(1), free_bytes: 4 << 20, for_ms: None });
-        group.wait(30);
-        assert_eq!(group.view_of(1, 2).expect("the replica runs").space_level, SpaceLevel::Enough);
+    let mut group = Testbed::with_groups(0, 1, None, 2);
+    group.start_with(1, |config| {
+        (config.groups, config.driver.snapshot_every_entries) = (vec![GroupId(1), GroupId(2)], 1);
     });
+    group.wait(2);
+    // The idle group takes its last snapshot meanwhile.
+    fill_journal(&mut group, 4);
+    group.wait(30);
+    fill_journal(&mut group, 24);
+    group.fault(&Fault::DiskFull { node: name(1), free_bytes: 4 << 20, for_ms: None });
+    group.wait(30);
+    assert_eq!(group.view_of(1, 2).expect("the replica runs").space_level, SpaceLevel::Enough);
 }
 
 /// Starts three voters. Returns them with the leader and the followers.
@@ -264,28 +241,26 @@ fn leader_and_followers() -> (Testbed, u64, [u64; 2]) {
 
 #[test]
 fn a_replica_whose_journal_waits_for_space_falls_silent_only_if_its_disk_hangs() {
-    catches("full-disk-taken-for-hung", || {
-        let (mut group, leader, followers) = leader_and_followers();
-        for server in followers {
-            group.fault(&Fault::DiskFull { node: name(server), free_bytes: 0, for_ms: Some(50_000) });
-        }
-        assert!((0..5_000).any(|_| group.commit(0).is_none()), "the journals fill up");
-        group.wait(15);
-        assert_eq!(followers.map(|server| group.view(server).is_disk_stalled), [false, false]);
-        assert_eq!(followers.map(|server| group.view(server).is_journal_full), [true, true]);
-        group.fault(&Fault::DiskStall { node: name(followers[0]), for_ms: 15_000 });
-        group.wait(12);
-        assert_eq!(followers.map(|server| group.view(server).is_disk_stalled), [true, false]);
-        group.wait(5);
-        assert!(!group.view(followers[0]).is_disk_stalled, "a refusal is an answer");
-        let reads = group.call(leader, |handle| async move {
-            handle.read(SessionId(0), ReadRequest::KeepAlive).await.is_ok()
-        });
-        assert_eq!((reads, group.commit(2)), (Some(true), None));
-        group.wait(25);
-        assert!(followers.iter().all(|server| group.has(*server, 2)), "they catch up once they have space");
-        assert_eq!(followers.map(|server| group.view(server).is_journal_full), [false, false]);
+    let (mut group, leader, followers) = leader_and_followers();
+    for server in followers {
+        group.fault(&Fault::DiskFull { node: name(server), free_bytes: 0, for_ms: Some(50_000) });
+    }
+    assert!((0..5_000).any(|_| group.commit(0).is_none()), "the journals fill up");
+    group.wait(15);
+    assert_eq!(followers.map(|server| group.view(server).is_disk_stalled), [false, false]);
+    assert_eq!(followers.map(|server| group.view(server).is_journal_full), [true, true]);
+    group.fault(&Fault::DiskStall { node: name(followers[0]), for_ms: 15_000 });
+    group.wait(12);
+    assert_eq!(followers.map(|server| group.view(server).is_disk_stalled), [true, false]);
+    group.wait(5);
+    assert!(!group.view(followers[0]).is_disk_stalled, "a refusal is an answer");
+    let reads = group.call(leader, |handle| async move {
+        handle.read(SessionId(0), ReadRequest::KeepAlive).await.is_ok()
     });
+    assert_eq!((reads, group.commit(2)), (Some(true), None));
+    group.wait(25);
+    assert!(followers.iter().all(|server| group.has(*server, 2)), "they catch up once they have space");
+    assert_eq!(followers.map(|server| group.view(server).is_journal_full), [false, false]);
 }
 
 /// No majority has its reserve, but both followers have space for another segment.
@@ -312,39 +287,35 @@ fn growth_refusal(group: &mut Testbed, server: u64) -> Option<Denied> {
 
 #[test]
 fn growth_waits_for_a_full_leader_to_hand_over_but_not_for_ever() {
-    catches("full-leader-fails-growth-at-once", || {
-        let (mut group, leader, followers) = leader_and_followers();
-        // Handovers fail until a follower has stored the last entry.
-        for server in followers {
-            group.fault(&Fault::DiskStall { node: name(server), for_ms: 8_000 });
-        }
-        assert_eq!(group.commit(2), None);
-        group.fault(&Fault::DiskFull { node: name(leader), free_bytes: 0, for_ms: None });
-        group.wait(1);
-        assert_eq!(growth_refusal(&mut group, leader), Some(Denied::Overloaded));
-        group.wait(3);
-        assert!(matches!(growth_refusal(&mut group, leader), Some(Denied::Refused(Code::NoSpace, _))));
-        group.wait(7);
-        let successor = group.commit(3).expect("a leader");
-        assert_eq!(growth_refusal(&mut group, successor), None);
-    });
+    let (mut group, leader, followers) = leader_and_followers();
+    // Handovers fail until a follower has stored the last entry.
+    for server in followers {
+        group.fault(&Fault::DiskStall { node: name(server), for_ms: 8_000 });
+    }
+    assert_eq!(group.commit(2), None);
+    group.fault(&Fault::DiskFull { node: name(leader), free_bytes: 0, for_ms: None });
+    group.wait(1);
+    assert_eq!(growth_refusal(&mut group, leader), Some(Denied::Overloaded));
+    group.wait(3);
+    assert!(matches!(growth_refusal(&mut group, leader), Some(Denied::Refused(Code::NoSpace, _))));
+    group.wait(7);
+    let successor = group.commit(3).expect("a leader");
+    assert_eq!(growth_refusal(&mut group, successor), None);
 }
 
 /// The changes overwrite each other, so the state stays small while the journal grows.
 #[test]
 fn a_snapshot_ends_a_shortage_that_the_journal_has_caused() {
-    catches("full-disk-takes-no-snapshot", || {
-        let mut group = Testbed::running(0, 1);
-        group.fault(&Fault::DiskFull { node: name(1), free_bytes: 4 << 20, for_ms: None });
-        let is_refused = (0..200).any(|_| {
-            (0..20).for_each(|_| _ = group.commit(0).expect("a leader"));
-            group.wait(1);
-            growth_refusal(&mut group, 1).is_some()
-        });
-        assert!(is_refused, "the disk fills up");
-        group.wait(12);
-        assert_eq!(growth_refusal(&mut group, 1), None);
+    let mut group = Testbed::running(0, 1);
+    group.fault(&Fault::DiskFull { node: name(1), free_bytes: 4 << 20, for_ms: None });
+    let is_refused = (0..200).any(|_| {
+        (0..20).for_each(|_| _ = group.commit(0).expect("a leader"));
+        group.wait(1);
+        growth_refusal(&mut group, 1).is_some()
     });
+    assert!(is_refused, "the disk fills up");
+    group.wait(12);
+    assert_eq!(growth_refusal(&mut group, 1), None);
 }
 
 #[test]
@@ -432,18 +403,16 @@ fn a_dead_replica_that_is_no_voter_is_reported() {
 
 #[test]
 fn a_replica_with_a_damaged_tail_votes_again_once_the_dead_voter_is_replaced() {
-    catches("replaced-voter-awaited", || {
-        let mut group = Testbed::running(0, 5);
-        group.crash(5);
-        damage_tail(&mut group, 1);
-        group.start(1);
-        group.wait(3);
-        group.start(6);
-        group.wait(80);
-        let answer = group.view(1).answer;
-        assert_eq!(answer.health, ReplicaHealth::Serving);
-        assert!(answer.members.votes(ReplicaId(1)) && !answer.members.votes(ReplicaId(5)));
-    });
+    let mut group = Testbed::running(0, 5);
+    group.crash(5);
+    damage_tail(&mut group, 1);
+    group.start(1);
+    group.wait(3);
+    group.start(6);
+    group.wait(80);
+    let answer = group.view(1).answer;
+    assert_eq!(answer.health, ReplicaHealth::Serving);
+    assert!(answer.members.votes(ReplicaId(1)) && !answer.members.votes(ReplicaId(5)));
 }
 
 /// No quorum is left to replace these replicas, so their snapshots may be the only copies.

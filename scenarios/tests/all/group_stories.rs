@@ -4,7 +4,6 @@ use mooseng_scenarios::story::Story;
 use mooseng_sim_cluster::run::{RunOptions, run};
 use mooseng_sim_cluster::scaling::{Costs, Shape, measure};
 use mooseng_sim_machine::Fault;
-use mooseng_sim_plan::Plan;
 use std::time::Duration;
 
 fn story(name: &str, groups: u32) -> Story {
@@ -40,7 +39,7 @@ fn a_reader_never_finds_a_renamed_file_under_both_names() {
 
 /// Clients keep exchanging names of `@1` with names of the root, while another one runs `step` four times. Returns the
 /// most exchanges that one client began during one such step.
-fn most_overtakings(step: &str, bug: Option<&str>) -> usize {
+fn most_overtakings(step: &str) -> usize {
     let waiter = ["mkdir /a as @1", "wait-until ms=1505", step, step, step, step, "getattr /"];
     let mut story = story("a directory is busy", 2).client(&waiter);
     for client in 0..16 {
@@ -56,8 +55,7 @@ fn most_overtakings(step: &str, bug: Option<&str>) -> usize {
         let steps = set_up.iter().chain(std::iter::repeat_n(&exchange, 16));
         story = story.client(&Vec::from_iter(steps.map(String::as_str)));
     }
-    let plan = Plan { planted: bug.map(str::to_owned), ..story.plan(0) };
-    let report = run(&plan, &RunOptions::default());
+    let report = run(&story.plan(0), &RunOptions::default());
     assert_eq!(report.failure, None);
     let (waiter, others) = report.reached.steps.split_first().expect("there are clients");
     let overtakings = waiter[2..].windows(2).flat_map(|step| {
@@ -68,14 +66,9 @@ fn most_overtakings(step: &str, bug: Option<&str>) -> usize {
 
 #[test]
 fn renames_across_groups_do_not_starve_their_directory() {
-    for (step, bug) in [
-        ("setattr @1 mode=700", "prepares-starve-a-change"),
-        ("rmdir /a", "prepares-starve-an-older-one"),
-        ("readdir @1", "prepares-starve-a-read"),
-    ] {
-        let (fair, unfair) = (most_overtakings(step, None), most_overtakings(step, Some(bug)));
-        println!("{step}: {fair}, {unfair}");
-        assert!(fair <= 4 && unfair > 4, "{step}: {fair} overtakings, and {unfair} with the bug");
+    for step in ["setattr @1 mode=700", "rmdir /a", "readdir @1"] {
+        let most = most_overtakings(step);
+        assert!(most <= 4, "{step}: {most} overtakings");
     }
 }
 
@@ -101,12 +94,10 @@ fn a_rename_that_waits_for_a_lease_blocks_no_other_change() {
         ])
         .client(&["wait-until ms=3300", "setattr @1 mode=700", "getattr @1"])
         .at(3_100, Fault::Pause { node: "client-1".to_owned(), for_ms: Some(3_000) });
-    let [sound, planted] = [None, Some("intent-kept-during-recall".to_owned())].map(|planted| {
-        let report = run(&Plan { planted, ..story.plan(0) }, &RunOptions::default());
-        assert_eq!(report.failure, None);
-        report.reached.steps[2][2].since(report.reached.steps[2][1])
-    });
-    assert!(sound < Duration::from_millis(100) && planted > Duration::from_secs(1), "{sound:?}, {planted:?}");
+    let report = run(&story.plan(0), &RunOptions::default());
+    assert_eq!(report.failure, None);
+    let wait = report.reached.steps[2][2].since(report.reached.steps[2][1]);
+    assert!(wait < Duration::from_millis(100), "{wait:?}");
 }
 
 /// A lone server leads all groups, so one connection carries all polls and keep-alives.

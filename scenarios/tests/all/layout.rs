@@ -1,6 +1,5 @@
 //! Stories of added groups and of their leaders.
 
-use crate::group::catches;
 use crate::testbed::client::connect;
 use crate::testbed::{Testbed, address, name, node};
 use mooseng_core::level::LevelRange;
@@ -95,14 +94,12 @@ fn leaders_spread_again_once_no_server_waits_to_restart() {
 
 #[test]
 fn the_balancer_leaves_the_moves_of_an_operator() {
-    catches("balancer-undoes-a-move", || {
-        let mut cluster = with_groups(3);
-        [(1, 1), (2, 2), (3, 2), (1, 2)]
-            .into_iter()
-            .for_each(|(group, server)| move_leader(&mut cluster, group, server));
-        cluster.wait(30);
-        assert_eq!(led(&cluster), [0, 3, 0]);
-    });
+    let mut cluster = with_groups(3);
+    [(1, 1), (2, 2), (3, 2), (1, 2)]
+        .into_iter()
+        .for_each(|(group, server)| move_leader(&mut cluster, group, server));
+    cluster.wait(30);
+    assert_eq!(led(&cluster), [0, 3, 0]);
 }
 
 #[test]
@@ -133,93 +130,82 @@ fn a_second_caller_learns_that_the_group_is_not_its_own() {
 /// The founders restart after their journals have dropped the group's records. They must not found it again.
 #[test]
 fn a_group_leaves_all_its_founders_and_returns() {
-    catches("founder-returns-after-its-removal", || {
-        let mut cluster = with_groups(2);
-        (4..=6).for_each(|server| cluster.start(server));
-        cluster.wait(5);
-        for (group, servers, why) in [
-            (1, &[1, 2, 3][..], "name another"),
-            (3, &[1, 2, 3], "no group 3"),
-            (2, &[1, 1, 2], "different"),
-            (2, &[1, 2, 7], "server 7"),
-        ] {
-            assert!(place(&mut cluster, group, servers).unwrap_err().contains(why));
+    let mut cluster = with_groups(2);
+    (4..=6).for_each(|server| cluster.start(server));
+    cluster.wait(5);
+    for (group, servers, why) in [
+        (1, &[1, 2, 3][..], "name another"),
+        (3, &[1, 2, 3], "no group 3"),
+        (2, &[1, 1, 2], "different"),
+        (2, &[1, 2, 7], "server 7"),
+    ] {
+        assert!(place(&mut cluster, group, servers).unwrap_err().contains(why));
+    }
+    assert_eq!(place(&mut cluster, 2, &[4, 5, 6]), Ok(false));
+    cluster.wait(3);
+    let restart = |cluster: &mut Testbed| {
+        for server in 1..=3 {
+            cluster.crash(server);
+            cluster.start_with(server, |config| config.driver.snapshot_every_entries = 100);
         }
-        assert_eq!(place(&mut cluster, 2, &[4, 5, 6]), Ok(false));
-        cluster.wait(3);
-        let restart = |cluster: &mut Testbed| {
-            for server in 1..=3 {
-                cluster.crash(server);
-                cluster.start_with(server, |config| config.driver.snapshot_every_entries = 100);
-            }
-            cluster.wait(5);
-        };
-        restart(&mut cluster);
-        (0..1_500).for_each(|number| assert!(cluster.commit(number % 10).is_some()));
-        cluster.seen().fenced.clear();
-        restart(&mut cluster);
-        assert_eq!(
-            (cluster.list(1, "group-2"), cluster.seen().fenced.len()),
-            (vec!["dropped".to_owned()], 0)
-        );
-        assert_eq!(place(&mut cluster, 2, &[1, 2, 3]), Ok(false));
-        cluster.wait(3);
-        assert_eq!(place(&mut cluster, 2, &[1, 2, 3]), Ok(true));
-    });
+        cluster.wait(5);
+    };
+    restart(&mut cluster);
+    (0..1_500).for_each(|number| assert!(cluster.commit(number % 10).is_some()));
+    cluster.seen().fenced.clear();
+    restart(&mut cluster);
+    assert_eq!((cluster.list(1, "group-2"), cluster.seen().fenced.len()), (vec!["dropped".to_owned()], 0));
+    assert_eq!(place(&mut cluster, 2, &[1, 2, 3]), Ok(false));
+    cluster.wait(3);
+    assert_eq!(place(&mut cluster, 2, &[1, 2, 3]), Ok(true));
 }
 
 #[test]
 fn a_voter_returns_after_all_its_peers_have_left() {
-    catches("returning-voter-asks-only-former-members", || {
-        let mut cluster = with_groups(2);
-        (4..=5).for_each(|server| cluster.start(server));
-        cluster.wait(5);
-        place(&mut cluster, 2, &[1, 2, 3]).expect("a placement");
-        [1, 2].into_iter().for_each(|group| move_leader(&mut cluster, group, 1));
-        cluster.crash(3);
-        place(&mut cluster, 2, &[3, 4, 5]).expect("a placement");
-        cluster.wait(5);
-        cluster.start(3);
-        cluster.wait(3);
-        move_leader(&mut cluster, 2, 3);
-    });
+    let mut cluster = with_groups(2);
+    (4..=5).for_each(|server| cluster.start(server));
+    cluster.wait(5);
+    place(&mut cluster, 2, &[1, 2, 3]).expect("a placement");
+    [1, 2].into_iter().for_each(|group| move_leader(&mut cluster, group, 1));
+    cluster.crash(3);
+    place(&mut cluster, 2, &[3, 4, 5]).expect("a placement");
+    cluster.wait(5);
+    cluster.start(3);
+    cluster.wait(3);
+    move_leader(&mut cluster, 2, 3);
 }
 
 #[test]
 fn servers_with_old_groups_stop_after_a_restore() {
-    catches("old-groups-outlive-a-restore", || {
-        let mut cluster = with_groups(2);
-        cluster.restore(1);
-        cluster.start(1);
-        cluster.wait(5);
-        assert_eq!([1, 2, 3].map(|server| cluster.sim.is_up(node(server))), [true, false, false]);
-        // The restored cluster can get new servers and groups.
-        (4..=5).for_each(|server| {
-            cluster.start(server);
-            cluster.wait(10);
-            assert_eq!([add(&mut cluster, server - 2), add(&mut cluster, server - 2)], [Ok(false), Ok(true)]);
-        });
-        assert!((2..=3).all(|group| cluster.view_of(5, group).is_some_and(|view| view.leader.is_some())));
+    let mut cluster = with_groups(2);
+    cluster.restore(1);
+    cluster.start(1);
+    cluster.wait(5);
+    assert_eq!([1, 2, 3].map(|server| cluster.sim.is_up(node(server))), [true, false, false]);
+    // The restored cluster can get new servers and groups.
+    (4..=5).for_each(|server| {
+        cluster.start(server);
+        cluster.wait(10);
+        assert_eq!([add(&mut cluster, server - 2), add(&mut cluster, server - 2)], [Ok(false), Ok(true)]);
     });
+    assert!((2..=3).all(|group| cluster.view_of(5, group).is_some_and(|view| view.leader.is_some())));
 }
 
 #[test]
 fn a_replaced_group_ends_no_session_of_its_successor() {
-    catches("replaced-group-ends-later-session", || {
-        let (mut old, mut new) = (Testbed::running(0, 3), with_groups(2));
-        (2..=3).for_each(|server| new.fault(&Fault::Isolate { node: name(server), for_ms: None }));
-        new.restore(1);
-        new.start(1);
-        new.wait(5);
-        let session = connect(&mut new, "client", false).1.id().0;
-        let [own, later] = [9, session].map(|session| {
-            call(&mut old, move |channel, end| async move {
-                MetadataClient::new(channel)
-                    .keep_alive(&KeepAliveRequest { session, ..Default::default() }, end)
-                    .await
-            })
-            .is_err_and(|error| error.contains("no such session"))
-        });
-        assert!(own && !later);
+    let (mut old, mut new) = (Testbed::running(0, 3), with_groups(2));
+    (2..=3).for_each(|server| new.fault(&Fault::Isolate { node: name(server), for_ms: None }));
+    new.restore(1);
+    new.start(1);
+    new.wait(5);
+    let session = connect(&mut new, "client", false).1.id().0;
+    let [own, later] = [9, session].map(|session| {
+        call(&mut old, move |channel, end| async move {
+            MetadataClient::new(channel)
+                .keep_alive(&KeepAliveRequest { session, ..Default::default() }, end)
+                .await
+        })
+        .is_err_and(|error| error.contains("no such session"))
     });
+    assert!(own && !later);
 }

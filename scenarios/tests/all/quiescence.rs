@@ -1,6 +1,5 @@
 //! Stories of idle groups, which send no heartbeats of their own.
 
-use crate::group::catches;
 use crate::testbed::{Testbed, address, name};
 use mooseng_client::{Session, SessionConfig};
 use mooseng_core::id::{IdKind, InodeId, Slot};
@@ -39,7 +38,8 @@ fn a_thousand_groups_send_few_messages_and_fail_over_within_a_second() {
     assert!(messages_per_second(&mut cluster) < 500);
 }
 
-fn lose_a_server() {
+#[test]
+fn missing_heartbeats_wake_the_followers_without_delaying_the_election() {
     let mut cluster = idle_cluster(30);
     cluster.crash(1);
     // The longest election timeout, and two ticks.
@@ -47,54 +47,38 @@ fn lose_a_server() {
     assert_eq!(led_by(&cluster, 1).len(), 0);
 }
 
-#[test]
-fn missing_heartbeats_wake_the_followers() {
-    catches("dead-leader-keeps-followers-quiescent", lose_a_server);
-}
-
-#[test]
-fn quiescence_does_not_delay_an_election() {
-    catches("woken-follower-waits-a-whole-timeout", lose_a_server);
-}
-
 /// No heartbeat is missing, because the server is back at once.
 #[test]
 fn a_restart_wakes_the_followers() {
-    catches("restarted-leader-keeps-followers-quiescent", || {
-        let mut cluster = idle_cluster(30);
-        let led = led_by(&cluster, 1);
-        cluster.seen().leaders.clear();
-        cluster.crash(1);
-        cluster.start(1);
-        cluster.sim.run_for(Duration::from_millis(450));
-        assert!(led.iter().any(|group| *group > 1 && cluster.seen().leaders.contains_key(group)));
-    });
+    let mut cluster = idle_cluster(30);
+    let led = led_by(&cluster, 1);
+    cluster.seen().leaders.clear();
+    cluster.crash(1);
+    cluster.start(1);
+    cluster.sim.run_for(Duration::from_millis(450));
+    assert!(led.iter().any(|group| *group > 1 && cluster.seen().leaders.contains_key(group)));
 }
 
 #[test]
 fn an_isolated_leader_steps_down() {
-    catches("leader-quiesces-without-quorum", || {
-        let mut cluster = idle_cluster(2);
-        let leader = cluster.seen().leaders[&2];
-        let right = (1..=3).filter(|server| *server != leader).map(name).collect();
-        cluster.fault(&Fault::Partition { left: vec![name(leader)], right, for_ms: None });
-        cluster.wait(2);
-        assert_eq!(cluster.view_of(leader, 2).expect("it runs").leader, None);
-    });
+    let mut cluster = idle_cluster(2);
+    let leader = cluster.seen().leaders[&2];
+    let right = (1..=3).filter(|server| *server != leader).map(name).collect();
+    cluster.fault(&Fault::Partition { left: vec![name(leader)], right, for_ms: None });
+    cluster.wait(2);
+    assert_eq!(cluster.view_of(leader, 2).expect("it runs").leader, None);
 }
 
 #[test]
 fn a_returning_follower_catches_up() {
-    catches("leader-quiesces-before-its-followers", || {
-        let mut cluster = idle_cluster(2);
-        let former = cluster.seen().leaders[&2];
-        cluster.crash(former);
-        cluster.wait(10);
-        cluster.start(former);
-        cluster.wait(2);
-        let [one, two, three] = [1, 2, 3].map(|server| cluster.view_of(server, 2).expect("it runs").applied);
-        assert!(one == two && two == three);
-    });
+    let mut cluster = idle_cluster(2);
+    let former = cluster.seen().leaders[&2];
+    cluster.crash(former);
+    cluster.wait(10);
+    cluster.start(former);
+    cluster.wait(2);
+    let [one, two, three] = [1, 2, 3].map(|server| cluster.view_of(server, 2).expect("it runs").applied);
+    assert!(one == two && two == three);
 }
 
 #[test]

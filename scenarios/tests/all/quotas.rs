@@ -1,6 +1,5 @@
 //! Stories of a quota whose directories are in three groups.
 
-use crate::group::catches;
 use crate::testbed::{self, Testbed, address};
 use mooseng_client::{Session, SessionConfig};
 use mooseng_core::env::sleep;
@@ -120,25 +119,21 @@ impl Tree {
 
 #[test]
 fn one_writer_gets_exactly_what_is_free() {
-    catches("quota-ends-at-its-group", || {
-        let mut tree = Tree::with_inodes(10);
-        assert_eq!([3, 2, 1, 0].map(|depth| tree.fill(depth)), [8, 0, 0, 20]);
-        assert_eq!(tree.rename("bottom", 2, 0), None);
-        assert_eq!(tree.fill(3), 12);
-        assert_eq!(tree.rename("bottom", 0, 2), EXCEEDED);
-        assert_eq!(tree.fill(2), 9);
-    });
+    let mut tree = Tree::with_inodes(10);
+    assert_eq!([3, 2, 1, 0].map(|depth| tree.fill(depth)), [8, 0, 0, 20]);
+    assert_eq!(tree.rename("bottom", 2, 0), None);
+    assert_eq!(tree.fill(3), 12);
+    assert_eq!(tree.rename("bottom", 0, 2), EXCEEDED);
+    assert_eq!(tree.fill(2), 9);
 }
 
 #[test]
 fn a_full_quota_allows_renames_within_it() {
-    catches("rename-within-a-quota-refused", || {
-        let mut tree = Tree::with_inodes(10);
-        tree.fill(3);
-        for (text, source, target) in [("0", 3, 2), ("0", 2, 1), ("0", 1, 3), ("bottom", 2, 1)] {
-            assert_eq!(tree.rename(text, source, target), None);
-        }
-    });
+    let mut tree = Tree::with_inodes(10);
+    tree.fill(3);
+    for (text, source, target) in [("0", 3, 2), ("0", 2, 1), ("0", 1, 3), ("bottom", 2, 1)] {
+        assert_eq!(tree.rename(text, source, target), None);
+    }
 }
 
 /// A renamed file frees its source's allowance before the quota's group learns of the target's gain.
@@ -200,15 +195,12 @@ fn a_grace_period_ends_in_all_groups() {
 
 #[test]
 fn a_quota_over_both_parents_excuses_no_other_one() {
-    catches("outer-quota-excuses-a-rename", || {
-        let mut tree = Tree::with_inodes(10);
-        let limits =
-            QuotaLimits { inodes: Limit { soft: None, hard: Some(1_000) }, ..QuotaLimits::default() };
-        tree.change(Op::SetQuota { directory: InodeId::ROOT, limits }).expect("a quota");
-        tree.create(0, "file").expect("create");
-        tree.fill(3);
-        assert_eq!([1, 2, 3].map(|target| tree.rename("file", 0, target)), [EXCEEDED; 3]);
-    });
+    let mut tree = Tree::with_inodes(10);
+    let limits = QuotaLimits { inodes: Limit { soft: None, hard: Some(1_000) }, ..QuotaLimits::default() };
+    tree.change(Op::SetQuota { directory: InodeId::ROOT, limits }).expect("a quota");
+    tree.create(0, "file").expect("create");
+    tree.fill(3);
+    assert_eq!([1, 2, 3].map(|target| tree.rename("file", 0, target)), [EXCEEDED; 3]);
 }
 
 /// Six writers append until they are refused. One of their files is in another group than its name.
@@ -250,41 +242,37 @@ fn fill_at_once(seed: u64) {
 
 #[test]
 fn writers_in_all_groups_share_exactly_the_limit_under_faults() {
-    catches("growth-needs-no-allowance", || (0..20).for_each(fill_at_once));
+    (0..20).for_each(fill_at_once);
 }
 
 #[test]
 fn a_busy_group_leaves_a_large_change_all_that_is_free() {
-    catches("spare-allowances-starve-a-change", || {
-        let mut tree = Tree::with(bytes(1_000_000));
-        let large = tree.create(1, "large").expect("create");
-        // The grants of the two files end at different times.
-        for text in ["one", "other"] {
-            let ((node, session), inode) = (tree.client.clone(), tree.create(2, text).expect("create"));
-            assert_eq!(tree.rename(text, 2, 1), None);
-            let env = tree.testbed.sim.env(node);
-            tree.testbed.sim.spawn(node, "writer", async move {
-                for size in [1, 0].into_iter().cycle() {
-                    session.mutate(&resize(inode, size)).await.expect("a reply").outcome.expect("free space");
-                    sleep(&env, Duration::from_millis(2)).await;
-                }
-            });
-        }
-        tree.testbed.wait(1);
-        assert_eq!(tree.change(resize(large, 999_998)).err(), None);
-    });
+    let mut tree = Tree::with(bytes(1_000_000));
+    let large = tree.create(1, "large").expect("create");
+    // The grants of the two files end at different times.
+    for text in ["one", "other"] {
+        let ((node, session), inode) = (tree.client.clone(), tree.create(2, text).expect("create"));
+        assert_eq!(tree.rename(text, 2, 1), None);
+        let env = tree.testbed.sim.env(node);
+        tree.testbed.sim.spawn(node, "writer", async move {
+            for size in [1, 0].into_iter().cycle() {
+                session.mutate(&resize(inode, size)).await.expect("a reply").outcome.expect("free space");
+                sleep(&env, Duration::from_millis(2)).await;
+            }
+        });
+    }
+    tree.testbed.wait(1);
+    assert_eq!(tree.change(resize(large, 999_998)).err(), None);
 }
 
 #[test]
 fn a_change_gets_its_allowance_although_each_commit_outlasts_an_attempt() {
-    catches("only-a-waiting-call-claims", || {
-        let mut tree = Tree::with(bytes(100));
-        let inode = tree.create(2, "file").expect("create");
-        for node in (1..=3).map(testbed::name) {
-            tree.testbed.fault(&Fault::DiskSlow { node, factor: 4_000, for_ms: None });
-        }
-        assert_eq!(tree.change(resize(inode, 100)).err(), None);
-    });
+    let mut tree = Tree::with(bytes(100));
+    let inode = tree.create(2, "file").expect("create");
+    for node in (1..=3).map(testbed::name) {
+        tree.testbed.fault(&Fault::DiskSlow { node, factor: 4_000, for_ms: None });
+    }
+    assert_eq!(tree.change(resize(inode, 100)).err(), None);
 }
 
 /// The lower directories get nothing spare, so each claim climbs to the quota.

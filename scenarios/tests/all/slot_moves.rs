@@ -128,37 +128,30 @@ fn route(env: &Env) -> LeaderRoute {
     LeaderRoute::new(env, servers(), ChannelConfig::default(), TIMEOUT)
 }
 
-/// The story must end well, and each of the bugs must spoil it.
-fn check(bugs: &[&'static str], ends_well: fn(Cluster) -> bool) {
-    assert_guards(bugs, || ends_well(Cluster::start()));
-}
-
 #[test]
 fn the_former_owner_answers_a_change_whose_reply_was_lost() {
-    check(&["redirect-hides-cached-reply", "retry-goes-to-new-owner"], |mut cluster| {
-        cluster.testbed.fault(&Fault::Cut {
-            source: name(cluster.leader()),
-            target: "client".into(),
-            for_ms: Some(1_000),
-        });
-        let waiting = cluster.run(cluster.client.clone(), |env, session| async move {
-            let mut change = Box::pin(async move { session.mutate(&create(InodeId::ROOT, "file")).await });
-            timeout(&env, Duration::from_millis(100), &mut change).await.is_err().then_some(change)
-        });
-        cluster.restart_leader();
-        cluster.move_to(2);
-        cluster.stat(cluster.client.clone(), InodeId::ROOT).expect("the client learns of the move");
-        cluster
-            .run(cluster.client.clone(), |_, _| waiting.expect("the reply is lost"))
-            .expect("a reply")
-            .outcome
-            .is_ok()
+    let mut cluster = Cluster::start();
+    cluster.testbed.fault(&Fault::Cut {
+        source: name(cluster.leader()),
+        target: "client".into(),
+        for_ms: Some(1_000),
     });
+    let waiting = cluster.run(cluster.client.clone(), |env, session| async move {
+        let mut change = Box::pin(async move { session.mutate(&create(InodeId::ROOT, "file")).await });
+        timeout(&env, Duration::from_millis(100), &mut change).await.is_err().then_some(change)
+    });
+    cluster.restart_leader();
+    cluster.move_to(2);
+    cluster.stat(cluster.client.clone(), InodeId::ROOT).expect("the client learns of the move");
+    let reply =
+        cluster.run(cluster.client.clone(), |_, _| waiting.expect("the reply is lost")).expect("a reply");
+    assert!(reply.outcome.is_ok());
 }
 
 #[test]
 fn a_late_request_has_no_effect_after_its_slot_has_come_back() {
-    check(&["request-outlives-its-epoch"], |mut cluster| {
+    assert_guards(&["request-outlives-its-epoch"], || {
+        let mut cluster = Cluster::start();
         [2, 1].into_iter().for_each(|group| cluster.move_to(group));
         let leader = address(cluster.leader());
         cluster.run(cluster.client.clone(), |env, session| async move {
@@ -197,95 +190,92 @@ fn ends_repair(mut cluster: Cluster, event: fn(&mut Cluster)) -> bool {
 
 #[test]
 fn a_late_repair_has_no_effect_after_another_leader_or_owner() {
-    check(&["repair-outlives-its-term"], |cluster| ends_repair(cluster, Cluster::restart_leader));
-    check(&["repair-outlives-its-epoch"], |cluster| {
-        ends_repair(cluster, |cluster| [2, 1].into_iter().for_each(|group| cluster.move_to(group)))
-    });
+    assert!(ends_repair(Cluster::start(), Cluster::restart_leader));
+    let move_away_and_back =
+        |cluster: &mut Cluster| [2, 1].into_iter().for_each(|group| cluster.move_to(group));
+    assert!(ends_repair(Cluster::start(), move_away_and_back));
 }
 
 #[test]
 fn the_file_of_an_idle_client_stays_open() {
-    check(&["new-owner-collects-too-early", "attach-by-old-slot-map"], |mut cluster| {
-        let hold = cluster.open_file();
-        cluster.move_to(2);
-        cluster.survives_unlink(hold.inode())
-    });
+    let mut cluster = Cluster::start();
+    let hold = cluster.open_file();
+    cluster.move_to(2);
+    assert!(cluster.survives_unlink(hold.inode()));
 }
 
 #[test]
 fn a_close_counts_wherever_it_arrives() {
-    check(&["client-ignores-gaining-group"], |mut cluster| {
-        let hold = cluster.open_file();
-        let inode = hold.inode();
-        cluster.move_to(2);
-        cluster.close(hold);
-        !cluster.survives_unlink(inode)
-    });
-    check(&["former-owner-keeps-opens"], |mut cluster| {
-        let hold = cluster.open_file();
-        let inode = hold.inode();
-        cluster.move_to(2);
-        cluster.testbed.wait(1);
-        cluster.close(hold);
-        cluster.move_to(1);
-        !cluster.survives_unlink(inode)
-    });
+    let mut cluster = Cluster::start();
+    let hold = cluster.open_file();
+    let inode = hold.inode();
+    cluster.move_to(2);
+    cluster.close(hold);
+    assert!(!cluster.survives_unlink(inode));
+}
+
+#[test]
+fn a_former_owner_forgets_its_open_files() {
+    let mut cluster = Cluster::start();
+    let hold = cluster.open_file();
+    let inode = hold.inode();
+    cluster.move_to(2);
+    cluster.testbed.wait(1);
+    cluster.close(hold);
+    cluster.move_to(1);
+    assert!(!cluster.survives_unlink(inode));
 }
 
 #[test]
 fn a_new_leader_moves_no_slot_under_the_leases_of_the_old_one() {
-    check(&["slot-moves-under-old-leases"], |mut cluster| {
-        let file = cluster.create_file();
-        cluster.testbed.fault(&Fault::Isolate { node: "client".into(), for_ms: None });
-        cluster.restart_leader();
-        cluster.move_to(2);
-        cluster.run(cluster.client.clone(), |env, session| async move {
-            session.cache().expect("a cache").attr_ttl(&file, env.clock().now()).is_zero()
-        })
+    let mut cluster = Cluster::start();
+    let file = cluster.create_file();
+    cluster.testbed.fault(&Fault::Isolate { node: "client".into(), for_ms: None });
+    cluster.restart_leader();
+    cluster.move_to(2);
+    let has_expired = cluster.run(cluster.client.clone(), |env, session| async move {
+        session.cache().expect("a cache").attr_ttl(&file, env.clock().now()).is_zero()
     });
+    assert!(has_expired);
 }
 
 #[test]
 fn a_lease_of_the_new_owner_does_not_vouch_for_older_buffered_data() {
-    check(&["former-delegation-counts-as-unbroken"], |mut cluster| {
-        (0..50).for_each(|_| _ = cluster.testbed.commit(0));
-        let Attr { inode, version, class, mtime, .. } = cluster.create_file();
-        let delegated_since = cluster.testbed.view(cluster.leader()).applied;
-        cluster.move_to(2);
-        cluster.change(cluster.operator.clone(), Op::Lengthen { inode, size: 1 }).expect("a later change");
-        let Ok(Answer::Slices { first: slice, .. }) =
-            cluster.change(cluster.client.clone(), Op::GrantSlices { inode, count: 1 })
-        else {
-            panic!("no slice")
-        };
-        cluster.testbed.wait(2);
-        cluster.stat(cluster.client.clone(), inode).expect("a new lease");
-        let slices = vec![SliceInfo::stored(slice, class, 1, vec![Some(ServerId(100)), Some(ServerId(101))])];
-        let extents = vec![FileExtent { offset: 0, length: 1, slice, slice_offset: 0 }];
-        let terms = CommitTerms { version: Some(version), delegated_since, ..CommitTerms::default() };
-        cluster.change(cluster.client.clone(), Op::Commit { inode, slices, extents, mtime, terms })
-            == Err(Refusal::Conflict)
-    });
+    let mut cluster = Cluster::start();
+    (0..50).for_each(|_| _ = cluster.testbed.commit(0));
+    let Attr { inode, version, class, mtime, .. } = cluster.create_file();
+    let delegated_since = cluster.testbed.view(cluster.leader()).applied;
+    cluster.move_to(2);
+    cluster.change(cluster.operator.clone(), Op::Lengthen { inode, size: 1 }).expect("a later change");
+    let Ok(Answer::Slices { first: slice, .. }) =
+        cluster.change(cluster.client.clone(), Op::GrantSlices { inode, count: 1 })
+    else {
+        panic!("no slice")
+    };
+    cluster.testbed.wait(2);
+    cluster.stat(cluster.client.clone(), inode).expect("a new lease");
+    let slices = vec![SliceInfo::stored(slice, class, 1, vec![Some(ServerId(100)), Some(ServerId(101))])];
+    let extents = vec![FileExtent { offset: 0, length: 1, slice, slice_offset: 0 }];
+    let terms = CommitTerms { version: Some(version), delegated_since, ..CommitTerms::default() };
+    let outcome = cluster.change(cluster.client.clone(), Op::Commit { inode, slices, extents, mtime, terms });
+    assert_eq!(outcome, Err(Refusal::Conflict));
 }
 
 #[test]
 fn the_balancer_relieves_an_overfull_group_unless_it_is_off() {
-    check(&["balancer-ignores-its-switch"], |mut cluster| {
-        cluster.balance(false);
-        let mut chain = vec![InodeId::ROOT];
-        (0..10).for_each(|level| {
-            chain.push(attr(cluster.change(cluster.operator.clone(), mkdir(chain[level]))).inode)
-        });
-        for number in 0..80 {
-            attr(
-                cluster.change(cluster.operator.clone(), create(chain[3 + number % 8], &number.to_string())),
-            );
-        }
-        cluster.testbed.wait(12);
-        let was_overfull = cluster.balance(true);
-        cluster.testbed.wait(12);
-        was_overfull && !cluster.balance(true)
+    let mut cluster = Cluster::start();
+    cluster.balance(false);
+    let mut chain = vec![InodeId::ROOT];
+    (0..10).for_each(|level| {
+        chain.push(attr(cluster.change(cluster.operator.clone(), mkdir(chain[level]))).inode)
     });
+    for number in 0..80 {
+        attr(cluster.change(cluster.operator.clone(), create(chain[3 + number % 8], &number.to_string())));
+    }
+    cluster.testbed.wait(12);
+    assert!(cluster.balance(true), "the group is still overfull");
+    cluster.testbed.wait(12);
+    assert!(!cluster.balance(true));
 }
 
 #[test]
@@ -322,31 +312,30 @@ fn eight_writers_wait_less_than_50_ms_for_their_moving_slot() {
 /// Each client locks a file, and waits for the other's. A leader fails meanwhile.
 #[test]
 fn a_deadlock_across_groups_fails_one_waiter() {
-    check(&["deadlock-across-groups-not-seen"], |mut cluster| {
-        let clients = [cluster.client.clone(), cluster.operator.clone()];
-        let directory = attr(cluster.change(clients[0].clone(), mkdir(InodeId::ROOT))).inode;
-        let files = [InodeId::ROOT, directory]
-            .map(|parent| attr(cluster.change(clients[0].clone(), create(parent, "file"))).inode);
-        cluster.move_slot(directory, 2);
-        cluster.move_to(1);
-        let (owner, range) = (LockOwner { kind: LockKind::Fcntl, number: 1 }, LockRange::ALL);
-        let (lock, (sender, outcomes)) =
-            (FileLock { owner, held: HeldRange { range, exclusive: true, pid: 1 } }, mpsc::channel());
-        for (client, inode) in clients.clone().into_iter().zip(files) {
-            cluster.change(client, Op::Lock { inode, lock }).expect("a lock");
-        }
-        for (own, (node, session)) in clients.into_iter().enumerate() {
-            assert!(outcomes.try_recv().is_err(), "a long wait alone is no deadlock");
-            let sender = sender.clone();
-            cluster.testbed.sim.spawn(node, "waits", async move {
-                sender
-                    .send(session.wait_for_lock(1, files[1 - own], &lock).await.expect("a reply"))
-                    .expect("send");
-                session.mutate(&Op::Unlock { inode: files[own], owner, range }).await.expect("a reply");
-            });
-            cluster.restart_leader();
-            cluster.testbed.wait(7);
-        }
-        outcomes.try_iter().eq([Err(Refusal::Deadlock), Ok(Answer::Done)])
-    });
+    let mut cluster = Cluster::start();
+    let clients = [cluster.client.clone(), cluster.operator.clone()];
+    let directory = attr(cluster.change(clients[0].clone(), mkdir(InodeId::ROOT))).inode;
+    let files = [InodeId::ROOT, directory]
+        .map(|parent| attr(cluster.change(clients[0].clone(), create(parent, "file"))).inode);
+    cluster.move_slot(directory, 2);
+    cluster.move_to(1);
+    let (owner, range) = (LockOwner { kind: LockKind::Fcntl, number: 1 }, LockRange::ALL);
+    let (lock, (sender, outcomes)) =
+        (FileLock { owner, held: HeldRange { range, exclusive: true, pid: 1 } }, mpsc::channel());
+    for (client, inode) in clients.clone().into_iter().zip(files) {
+        cluster.change(client, Op::Lock { inode, lock }).expect("a lock");
+    }
+    for (own, (node, session)) in clients.into_iter().enumerate() {
+        assert!(outcomes.try_recv().is_err(), "a long wait alone is no deadlock");
+        let sender = sender.clone();
+        cluster.testbed.sim.spawn(node, "waits", async move {
+            sender
+                .send(session.wait_for_lock(1, files[1 - own], &lock).await.expect("a reply"))
+                .expect("send");
+            session.mutate(&Op::Unlock { inode: files[own], owner, range }).await.expect("a reply");
+        });
+        cluster.restart_leader();
+        cluster.testbed.wait(7);
+    }
+    assert_eq!(Vec::from_iter(outcomes.try_iter()), [Err(Refusal::Deadlock), Ok(Answer::Done)]);
 }

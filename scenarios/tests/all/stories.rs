@@ -174,19 +174,17 @@ fn deleting_a_large_file_causes_no_election() {
             .with(|plan| (plan.machine.step_ns, plan.knobs.deleted_extents_max) = (1_000_000, 64))
             .client(&steps.iter().map(String::as_str).collect::<Vec<_>>())
             .busy_client(80, &["100ms: create /g#"]);
-        assert!(story.clone().check().iter().all(|report| report.elections == 1), "{deletion}");
-        let unlimited = story.with_bug("deletion-without-limit").check();
-        assert!(unlimited.iter().all(|report| report.elections > 1), "{deletion}");
+        assert!(story.check().iter().all(|report| report.elections == 1), "{deletion}");
     }
 }
 
 /// Four clients overwrite 8 extents at a time. An entry may delete 2, so their file keeps reaching its limit of 2 cuts.
 /// Returns the most writes that one client finished during a single write of another.
-fn most_overtakings(seed: u64, bug: Option<&str>) -> usize {
+fn most_overtakings(seed: u64) -> usize {
     const WRITES: usize = 40;
     let mut plan = Plan::quiet("writers at the limit of cuts", seed);
     (plan.faults_end, plan.end) = (Duration::from_secs(4), Duration::from_secs(4));
-    (plan.knobs.deleted_extents_max, plan.planted) = (2, bug.map(str::to_owned));
+    plan.knobs.deleted_extents_max = 2;
     let copy = |offset: u64, length: u64| format!("copy @1 @1 offset={offset} length={length}");
     let mut clients = vec![vec!["create /f as @1".to_owned(), "write /f length=1".to_owned()]];
     clients[0].extend([1, 2, 4, 8, 16, 32].map(|offset| copy(offset, offset)));
@@ -212,8 +210,7 @@ fn most_overtakings(seed: u64, bug: Option<&str>) -> usize {
 #[test]
 fn writers_take_turns_at_the_limit_of_cuts() {
     for seed in 0..2 {
-        let most = most_overtakings(seed, None);
+        let most = most_overtakings(seed);
         assert!(most <= 2, "seed {seed}: {most}");
     }
-    assert!((0..200).any(|seed| most_overtakings(seed, Some("new-write-passes-waiting-ones")) > 2));
 }

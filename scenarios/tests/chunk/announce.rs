@@ -5,7 +5,6 @@ use mooseng_chunk::{ChunkServerConfig, run};
 use mooseng_core::env::{Address, Body, Env, Net};
 use mooseng_core::event::Event;
 use mooseng_core::identity::Principal;
-use mooseng_core::plant;
 use mooseng_net::proto::cluster::*;
 use mooseng_net::rpc::{self, Call, Code, Status};
 use mooseng_sim_machine::{Fault, MachineConfig, NanosRange, NodeConfig, NodeId, Sim, SimEvent, Spot};
@@ -221,8 +220,6 @@ fn registers_again() -> bool {
 #[test]
 fn registers_again_when_unknown_to_the_leader() {
     assert!(registers_again());
-    let with_bug = plant::with_bug("chunk-server-registers-once", registers_again);
-    assert!(!with_bug, "the planted bug skips the second registration");
 }
 
 /// Returns, for two successive leaders, the slices reported as damaged and the total number of reports.
@@ -257,8 +254,6 @@ fn damage_is_reported_to_every_leader() {
     assert!((3..=16).contains(&first.0.len()), "{first:?}");
     assert_eq!(first.0.len(), first.1, "each part is reported once");
     assert_eq!(second.0, first.0, "the next leader receives the same reports");
-    let [first, second] = plant::with_bug("chunk-damage-reported-to-one-leader", damage_reports);
-    assert!(first.0 != second.0, "the planted bug hides damage from the new leader");
 }
 
 #[test]
@@ -288,7 +283,6 @@ fn is_silent_while_a_sync_hangs(length: usize) -> bool {
 fn heartbeats_stop_while_a_sync_hangs() {
     assert!(is_silent_while_a_sync_hangs(1_500));
     assert!(is_silent_while_a_sync_hangs(20_000), "a large part");
-    assert!(!plant::with_bug("chunk-hung-disk-stays-alive", || is_silent_while_a_sync_hangs(1_500)));
 }
 
 #[test]

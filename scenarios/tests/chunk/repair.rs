@@ -85,8 +85,6 @@ fn rebuilds_correctly() -> bool {
 #[test]
 fn a_lost_part_is_rebuilt_from_intact_sources() {
     assert!(rebuilds_correctly());
-    let with_bug = plant::with_bug("chunk-rebuild-trusts-sources", rebuilds_correctly);
-    assert!(!with_bug, "the planted bug rebuilds from corrupt data");
 }
 
 #[test]
@@ -199,10 +197,6 @@ fn delete_after_rebuild() -> (PartOutcome, PartOutcome, PartOutcome) {
 #[test]
 fn a_stale_delete_does_not_remove_a_rebuilt_part() {
     assert_eq!(delete_after_rebuild(), (PartOutcome::Conflict, PartOutcome::Conflict, PartOutcome::Done));
-    let with_bug = plant::with_bug("chunk-delete-forgets-rebuilds", delete_after_rebuild);
-    assert_eq!(with_bug.0, PartOutcome::Done, "the planted bug deletes a part that was just rebuilt");
-    let with_bug = plant::with_bug("mark-of-earlier-process-deletes", delete_after_rebuild);
-    assert_eq!(with_bug.1, PartOutcome::Done, "the planted bug accepts the mark of another process");
 }
 
 /// Counts the leaves of a damaged part that are not served, and checks the contents of the others.
@@ -290,17 +284,14 @@ fn a_damage_report_is_verified() {
 /// 100 slices of 4 MiB take 4 s at the default rate, even if their sources turn out to be missing.
 #[test]
 fn rebuilds_keep_to_the_repair_rate() {
-    let elapsed = || {
-        Fixture::new(1, 1).run(|caller| async move {
-            let request = rebuild_request(StorageClass::default(), 1, 0, &[]);
-            let request = RebuildPartRequest { slice_length: 4 << 20, ..request };
-            let start = caller.env.clock().now();
-            join_all((0..100).map(|_| rebuild(&caller, 1, request.clone()))).await;
-            caller.env.clock().now().since(start).as_millis()
-        })
-    };
-    assert!((3_900..4_100).contains(&elapsed()));
-    assert!(plant::with_bug("repair-rate-ignored", elapsed) < 100);
+    let elapsed = Fixture::new(1, 1).run(|caller| async move {
+        let request = rebuild_request(StorageClass::default(), 1, 0, &[]);
+        let request = RebuildPartRequest { slice_length: 4 << 20, ..request };
+        let start = caller.env.clock().now();
+        join_all((0..100).map(|_| rebuild(&caller, 1, request.clone()))).await;
+        caller.env.clock().now().since(start).as_millis()
+    });
+    assert!((3_900..4_100).contains(&elapsed));
 }
 
 /// A slice of 64 MiB takes a turn of 640 ms at the default rate. The first waiter gives up before its turn.

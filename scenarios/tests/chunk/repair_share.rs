@@ -5,7 +5,6 @@ use crate::repair::{LENGTH, rebuild, rebuild_request};
 use futures::future::select;
 use mooseng_chunk::ChunkServerConfig;
 use mooseng_core::env::{Clock, sleep};
-use mooseng_core::plant;
 use mooseng_net::proto::chunk::{PartOutcome, RebuildPartRequest};
 use mooseng_sim_machine::Fault;
 use std::num::NonZeroU16;
@@ -68,33 +67,26 @@ fn repair_time(fixture: &mut Fixture, client: Client) -> Duration {
 
 #[test]
 fn rebuilds_take_a_quarter_of_the_time_only_while_there_are_clients() {
-    let slowdowns = || {
-        let mut fixture = fixture();
-        let alone = repair_time(&mut fixture, Client::Idle);
-        [Client::Writes(TARGET), Client::Reads(SOURCE), Client::Idle]
-            .map(|client| repair_time(&mut fixture, client).div_duration_f64(alone))
-    };
+    let mut fixture = fixture();
+    let alone = repair_time(&mut fixture, Client::Idle);
+    let [target, source, idle] = [Client::Writes(TARGET), Client::Reads(SOURCE), Client::Idle]
+        .map(|client| repair_time(&mut fixture, client).div_duration_f64(alone));
     // A little less than 4 is expected: the deletions fall into the pauses, and the last pause is not measured.
-    let is_right = |[target, source, idle]: [f64; 3]| {
-        (3.0..4.2).contains(&target) && (3.0..4.2).contains(&source) && idle < 1.2
-    };
-    let measured = slowdowns();
-    assert!(is_right(measured), "{measured:?}");
-    assert!(!is_right(plant::with_bug("rebuild-counts-as-client", slowdowns)));
+    assert!(
+        (3.0..4.2).contains(&target) && (3.0..4.2).contains(&source) && idle < 1.2,
+        "{target}, {source}, {idle}"
+    );
 }
 
 #[test]
 fn a_silent_source_does_not_stall_other_rebuilds() {
-    let next_starts = || {
-        let mut fixture = fixture();
-        fixture.apply(Fault::Pause { node: name(SOURCE), for_ms: Some(60_000) });
-        fixture.run(|caller| async move {
-            caller.env.spawn("client", keep_using(caller.clone(), Client::Reads(TARGET)));
-            assert_eq!(rebuild(&caller, TARGET, order(&[0])).await.outcome(), PartOutcome::TooFewSources);
-            let next = RebuildPartRequest { wait_ms_max: 2_100, ..order(&[]) };
-            rebuild(&caller, TARGET, next).await.outcome() != PartOutcome::Busy
-        })
-    };
-    assert!(next_starts());
-    assert!(!plant::with_bug("repair-pause-without-limit", next_starts));
+    let mut fixture = fixture();
+    fixture.apply(Fault::Pause { node: name(SOURCE), for_ms: Some(60_000) });
+    let next_starts = fixture.run(|caller| async move {
+        caller.env.spawn("client", keep_using(caller.clone(), Client::Reads(TARGET)));
+        assert_eq!(rebuild(&caller, TARGET, order(&[0])).await.outcome(), PartOutcome::TooFewSources);
+        let next = RebuildPartRequest { wait_ms_max: 2_100, ..order(&[]) };
+        rebuild(&caller, TARGET, next).await.outcome() != PartOutcome::Busy
+    });
+    assert!(next_starts);
 }

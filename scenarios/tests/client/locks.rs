@@ -9,7 +9,6 @@ use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{
     Attr, Caller, FileLock, HeldRange, LockKind, LockOwner, LockRange, Name, Refusal,
 };
-use mooseng_core::plant;
 use mooseng_sim_machine::{Fault, MachineConfig, NodeId, Sim};
 use std::sync::Arc;
 use std::time::Duration;
@@ -198,8 +197,9 @@ fn an_isolated_mount_reports_its_lost_lock() {
     assert_eq!(after, (Err(lost.clone()), Err(lost.clone()), Err(lost), true));
 }
 
-/// Repeatedly interrupts waits for a contended lock. Returns whether the lock is free at the end.
-fn interrupted_waits_leak_no_lock() -> bool {
+/// Repeatedly interrupts waits for a contended lock. The lock must be free at the end.
+#[test]
+fn interrupted_waits_leak_no_lock() {
     let mut world = MountWorld::new(4, 2);
     world.spawn(0, |host| async move {
         for _ in 0..60 {
@@ -219,11 +219,12 @@ fn interrupted_waits_leak_no_lock() -> bool {
         }
         hosts[1].pause(5_000).await;
     });
-    world.run(0, |hosts| async move { hosts[0].lock(0, flock(3), false).await.is_ok() })
+    assert!(world.run(0, |hosts| async move { hosts[0].lock(0, flock(3), false).await.is_ok() }));
 }
 
 /// Closing any descriptor of a file releases the process's `fcntl` locks on it.
-fn a_close_releases_the_locks_of_the_process() -> bool {
+#[test]
+fn a_close_releases_the_locks_of_the_process() {
     let mut world = MountWorld::new(5, 2);
     let other = world.run(0, |hosts| async move {
         let Host { mount, .. } = &*hosts[0];
@@ -245,11 +246,13 @@ fn a_close_releases_the_locks_of_the_process() -> bool {
     });
     assert_eq!(result.1, LOCKED, "a flock lasts until its handle is released");
     world.run(0, |hosts| async move { hosts[0].mount.release(hosts[0].files[0]).await.unwrap() });
-    result.0 && world.lock(1, flock(7), false).is_ok()
+    assert!(result.0);
+    assert!(world.lock(1, flock(7), false).is_ok());
 }
 
 /// A process locks, closes, opens and locks again. Only then the kernel releases the first handle.
-fn a_late_release_leaves_newer_locks() -> bool {
+#[test]
+fn a_late_release_leaves_newer_locks() {
     let mut world = MountWorld::new(9, 2);
     world.run(0, |hosts| async move {
         let mount = &hosts[0].mount;
@@ -260,27 +263,11 @@ fn a_late_release_leaves_newer_locks() -> bool {
         hosts[0].lock(0, fcntl(7), false).await.unwrap();
         mount.release(first).await.unwrap();
     });
-    world.lock(1, fcntl(8), false) == LOCKED
+    assert_eq!(world.lock(1, fcntl(8), false), LOCKED);
 }
 
 fn whole_file_lock(owner: LockOwner) -> FileLock {
     FileLock { owner, held: HeldRange { range: LockRange::ALL, exclusive: true, pid: 1 } }
-}
-
-#[test]
-fn locks_are_released() {
-    for (bug, check) in [
-        ("cancelled-wait-keeps-lock", interrupted_waits_leak_no_lock as fn() -> bool),
-        ("close-keeps-fcntl-lock", a_close_releases_the_locks_of_the_process),
-        ("lock-outlives-its-handle", a_close_releases_the_locks_of_the_process),
-        ("late-release-drops-new-lock", a_late_release_leaves_newer_locks),
-    ] {
-        assert!(check(), "the check for {bug} fails without the bug");
-        plant::activate(Some(bug));
-        let passed = check();
-        plant::activate(None);
-        assert!(!passed, "{bug} was not caught");
-    }
 }
 
 /// The kernel closes the files of a killed process but does not wait for the flush. Without chunk servers,

@@ -16,7 +16,8 @@ use std::time::Duration;
 
 /// The mount and the chunk servers are configured with one metadata server, which dies for good. Then the mount
 /// loses its session, and the chunk servers restart.
-pub(crate) fn the_configured_server_may_disappear() -> bool {
+#[test]
+fn the_configured_server_may_disappear() {
     let minute = Duration::from_secs(60);
     let mut sim = Sim::new(1, MachineConfig::calm());
     add_metadata_servers(&mut sim);
@@ -39,7 +40,7 @@ pub(crate) fn the_configured_server_may_disappear() -> bool {
         mount.change(&Caller::ROOT, &mkdir).await.unwrap();
         mount.space(InodeId::ROOT).await.unwrap().0.free
     };
-    sim.run(node, minute, work).is_some_and(|free_of_live_servers| free_of_live_servers > 0)
+    assert!(sim.run(node, minute, work).is_some_and(|free_of_live_servers| free_of_live_servers > 0));
 }
 
 /// The description is not in the log, and keep-alives omit it while the leader has it.

@@ -9,6 +9,7 @@ use mooseng_client::mount::{FsError, HandleId, NewFile, WriteMode};
 use mooseng_core::env::timeout;
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Caller, Name, Op, RenameMode};
+use mooseng_core::plant;
 use mooseng_sim_machine::{Fault, MachineConfig, Sim};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -49,8 +50,9 @@ where
 }
 
 /// The partition starts before, while and after a change is applied.
-pub(crate) fn changes_are_applied_once() -> bool {
-    (0..8).all(|step| {
+#[test]
+fn changes_are_applied_once() {
+    for step in 0..8 {
         let mut world = MountWorld::with_timeout(step, 1, WITHOUT_LIMIT);
         let mkdirs = |host: Arc<Host>| async move {
             for number in 0..20 {
@@ -58,8 +60,8 @@ pub(crate) fn changes_are_applied_once() -> bool {
             }
             Ok::<_, FsError>(host.mount.getattr(&Caller::ROOT, InodeId::ROOT).await?.links)
         };
-        across_partition(&mut world, Duration::from_micros(step * 170), mkdirs, |_| {}) == Ok(22)
-    })
+        assert_eq!(across_partition(&mut world, Duration::from_micros(step * 170), mkdirs, |_| {}), Ok(22));
+    }
 }
 
 /// After the session of mount 0 has expired, all servers take a snapshot and restart. Snapshots omit its replies.
@@ -77,8 +79,9 @@ fn forget_expired_sessions(world: &mut MountWorld) {
 }
 
 /// A `mkdir` that was repeated would find its own directory.
-pub(crate) fn a_change_of_unknown_fate_is_not_repeated() -> bool {
-    (0..8).all(|step| {
+#[test]
+fn a_change_of_unknown_fate_is_not_repeated() {
+    for step in 0..8 {
         let mut sim = Sim::new(step, MachineConfig::calm());
         add_tuned_metadata_servers(&mut sim, |config| config.driver.snapshot_every_entries = 16);
         let mut world = MountWorld::on(sim, 2, WITHOUT_LIMIT);
@@ -92,11 +95,12 @@ pub(crate) fn a_change_of_unknown_fate_is_not_repeated() -> bool {
         };
         let delay = Duration::from_micros(step * 170);
         let result = across_partition(&mut world, delay, mkdirs, forget_expired_sessions);
-        matches!(result, Ok(()) | Err(FsError::SessionLost))
-    })
+        assert!(matches!(result, Ok(()) | Err(FsError::SessionLost)));
+    }
 }
 
-pub(crate) fn a_write_under_a_lost_lock_is_refused() -> bool {
+#[test]
+fn a_write_under_a_lost_lock_is_refused() {
     let mut world = MountWorld::with_timeout(1, 2, WITHOUT_LIMIT);
     world.run(0, |hosts| async move {
         hosts[0].lock(0, fcntl(7), false).await.unwrap();
@@ -114,7 +118,8 @@ pub(crate) fn a_write_under_a_lost_lock_is_refused() -> bool {
         });
     });
     let read = world.run(1, |hosts| async move { hosts[1].mount.read(hosts[1].files[0], 0, 9).await });
-    late.is_err() && read.unwrap() == "new"
+    assert!(late.is_err());
+    assert_eq!(read.unwrap(), "new");
 }
 
 /// Mount 1 takes over the file `table` and overwrites it.
@@ -126,7 +131,8 @@ fn overwrite_table(world: &mut MountWorld) {
     });
 }
 
-pub(crate) fn late_data_do_not_overwrite_newer_data() -> bool {
+#[test]
+fn late_data_do_not_overwrite_newer_data() {
     let mut world = MountWorld::leased(2);
     let table = world.open(0, "table");
     let checkpoint = move |host: Arc<Host>| async move {
@@ -138,7 +144,8 @@ pub(crate) fn late_data_do_not_overwrite_newer_data() -> bool {
     let closed = across_partition(&mut world, Duration::ZERO, checkpoint, overwrite_table);
     let read =
         world.run(1, |hosts| async move { hosts[1].mount.read(open(&hosts[1], "table").await, 0, 9).await });
-    closed.is_err() && read.unwrap() == "new"
+    assert!(closed.is_err());
+    assert_eq!(read.unwrap(), "new");
 }
 
 #[test]
@@ -192,7 +199,8 @@ fn the_size_of_buffered_data_is_cached_until_a_write_or_the_end_of_the_lease() {
 }
 
 /// After 5 s other mounts read without a recall. They would miss a write that returns from the buffer.
-pub(crate) fn writes_wait_when_the_lease_has_expired() -> bool {
+#[test]
+fn writes_wait_when_the_lease_has_expired() {
     let mut world = MountWorld::leased(1);
     let file = world.open(0, "log");
     world.sim.apply(&Fault::Isolate { node: "mount-0".into(), for_ms: None }).unwrap();
@@ -200,8 +208,8 @@ pub(crate) fn writes_wait_when_the_lease_has_expired() -> bool {
         assert!(hosts[0].mount.is_delegated(file));
         hosts[0].pause(5_000).await;
         let write = hosts[0].write(file, 0, b"late");
-        timeout(&hosts[0].env, Duration::from_secs(1), write).await.is_err()
-    })
+        assert!(timeout(&hosts[0].env, Duration::from_secs(1), write).await.is_err());
+    });
 }
 
 /// A database holds its lock file, and has dirty pages of another file. Returns whether they are committed.
@@ -231,8 +239,10 @@ fn dirty_data_survive(is_taken_over: bool) -> bool {
     closed.is_ok()
 }
 
-pub(crate) fn only_a_takeover_fences_other_files() -> bool {
-    dirty_data_survive(false) && !dirty_data_survive(true)
+#[test]
+fn only_a_takeover_fences_other_files() {
+    assert!(dirty_data_survive(false));
+    assert!(!dirty_data_survive(true));
 }
 
 /// Like [`dirty_data_survive`], for a file that was closed while its data waited for space.
@@ -254,8 +264,10 @@ fn data_of_a_closed_file_survive(is_taken_over: bool) -> bool {
     world.run(1, |hosts| async move { hosts[1].lookup("table").await.size > 0 })
 }
 
-pub(crate) fn only_a_takeover_fences_closed_files() -> bool {
-    data_of_a_closed_file_survive(false) && !data_of_a_closed_file_survive(true)
+#[test]
+fn only_a_takeover_fences_closed_files() {
+    assert!(data_of_a_closed_file_survive(false));
+    assert!(!data_of_a_closed_file_survive(true));
 }
 
 #[test]
@@ -296,7 +308,8 @@ impl CacheListener for CachedSize {
 }
 
 /// A soft mount gives up on data for which there is no chunk server.
-pub(crate) fn the_kernel_forgets_the_size_of_dropped_data() -> bool {
+#[test]
+fn the_kernel_forgets_the_size_of_dropped_data() {
     let mut world = MountWorld::with_timeout(1, 1, Duration::from_secs(2));
     world.sim.run_for(Duration::from_secs(2));
     world.run(0, |hosts| async move {
@@ -304,11 +317,13 @@ pub(crate) fn the_kernel_forgets_the_size_of_dropped_data() -> bool {
         mount.write(file, 0, &[7; 100_000], WriteMode::default()).await.unwrap();
         let kernel = Arc::new(CachedSize(Mutex::new(Some(100_000))));
         mount.cache().unwrap().set_listener(kernel.clone());
-        mount.flush_all(hosts[0].pause(60_000)).await.len() == 1 && kernel.0.lock().unwrap().is_none()
-    })
+        assert_eq!(mount.flush_all(hosts[0].pause(60_000)).await.len(), 1);
+        assert!(kernel.0.lock().unwrap().is_none());
+    });
 }
 
-pub(crate) fn the_kernel_drops_its_pages_within_a_lease() -> bool {
+#[test]
+fn the_kernel_drops_its_pages_within_a_lease() {
     let mut world = MountWorld::with_timeout(1, 1, WITHOUT_LIMIT);
     let watch = |host: Arc<Host>| async move {
         let kernel = Arc::new(Kernel::default());
@@ -317,11 +332,11 @@ pub(crate) fn the_kernel_drops_its_pages_within_a_lease() -> bool {
         kernel.0.lock().unwrap().contains(&Invalidation::Everything)
     };
     world.sim.run_for(Duration::from_secs(1));
-    across_partition(&mut world, Duration::ZERO, watch, |_| {})
+    assert!(across_partition(&mut world, Duration::ZERO, watch, |_| {}));
 }
 
 /// A `mkdir` waits for the lease of an isolated mount. More changes than the window holds overtake it.
-pub(crate) fn a_waiting_change_blocks_no_others() -> bool {
+fn others_pass_a_waiting_change() -> bool {
     let mut world = MountWorld::new(1, 2);
     let free =
         world.run(1, |hosts| async move { mkdir(&hosts[1], InodeId::ROOT, "free".into()).await.unwrap() });
@@ -340,6 +355,12 @@ pub(crate) fn a_waiting_change_blocks_no_others() -> bool {
         };
         matches!(select(waiting.boxed(), others.boxed()).await, Either::Right(_))
     })
+}
+
+#[test]
+fn a_waiting_change_blocks_no_others() {
+    assert!(others_pass_a_waiting_change());
+    assert!(!plant::with_bug("refused-change-keeps-its-place", others_pass_a_waiting_change));
 }
 
 fn in_root(name: &'static str) -> (InodeId, Name) {

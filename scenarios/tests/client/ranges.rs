@@ -7,7 +7,6 @@ use mooseng_client::mount::Reserve;
 use mooseng_core::env::{Clock, sleep};
 
 use mooseng_core::namespace::{AttrChange, Caller};
-use mooseng_core::plant;
 use std::time::Duration;
 
 async fn reserve(host: &Host, length: u64, mode: Reserve) {
@@ -118,5 +117,4 @@ fn set_id_bits_end_with_the_old_contents() -> bool {
 #[test]
 fn no_mount_sees_set_id_bits_on_the_contents_of_a_user() {
     assert!(set_id_bits_end_with_the_old_contents());
-    assert!(!plant::with_bug("set-id-cleared-in-a-second-change", set_id_bits_end_with_the_old_contents));
 }

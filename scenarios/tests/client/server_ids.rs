@@ -63,10 +63,11 @@ fn kill(sim: &mut Sim, node: &str) {
     sim.apply(&Fault::Kill { node: node.into(), restart_ms: None }).unwrap();
 }
 
-pub(crate) fn a_live_server_keeps_its_id() -> bool {
+#[test]
+fn a_live_server_keeps_its_id() {
     let (mut sim, observer) = setup();
     add_chunk_server(&mut sim, "second", CLUSTER);
-    observer.live_address(&mut sim).as_deref() == Some("first:9422")
+    assert_eq!(observer.live_address(&mut sim).as_deref(), Some("first:9422"));
 }
 
 #[test]

@@ -138,7 +138,8 @@ impl CacheListener for Mapping {
     }
 }
 
-pub(crate) fn a_recall_writes_mapped_pages_back() -> bool {
+#[test]
+fn a_recall_writes_mapped_pages_back() {
     let mut world = MountWorld::new(1, 2);
     world.sim.run_for(2 * SECOND);
     world.run(0, |hosts| async move {
@@ -147,8 +148,9 @@ pub(crate) fn a_recall_writes_mapped_pages_back() -> bool {
         let kernel = Mapping { host: Arc::downgrade(&hosts[0]), dirty: Mutex::new(Some(file)) };
         hosts[0].mount.cache().unwrap().set_listener(Arc::new(kernel));
     });
-    world.run(1, |hosts| async move { read_number(&hosts[1], open_log_to_read(&hosts[1]).await, 0).await })
-        == 7
+    let number = world
+        .run(1, |hosts| async move { read_number(&hosts[1], open_log_to_read(&hosts[1]).await, 0).await });
+    assert_eq!(number, 7);
 }
 
 /// The reply to the reader arrives after this mount has become a writer, too.
@@ -247,26 +249,28 @@ fn with_a_deferred_close() -> (MountWorld, InodeId) {
     (world, inode)
 }
 
-pub(crate) fn a_local_open_checks_permissions() -> bool {
+#[test]
+fn a_local_open_checks_permissions() {
     let (mut world, inode) = with_a_deferred_close();
     world.run(1, |hosts| async move {
         let (user, mode) = (
             Caller { uid: 7, gid: 7, groups: Vec::new() },
             AccessMode { read: true, ..AccessMode::default() },
         );
-        hosts[1].mount.open_file(&user, inode, mode).await.is_err()
-    })
+        assert!(hosts[1].mount.open_file(&user, inode, mode).await.is_err());
+    });
 }
 
-pub(crate) fn a_removed_file_is_deleted_despite_a_deferred_close() -> bool {
-    (0..2).all(|remover| {
+#[test]
+fn a_removed_file_is_deleted_despite_a_deferred_close() {
+    for remover in 0..2 {
         let (mut world, inode) = with_a_deferred_close();
         world.run(remover, |hosts| async move {
             let mount = &hosts[remover].mount;
             let unlink = Op::Unlink { parent: InodeId::ROOT, name: Name::new("log").unwrap() };
             mount.change(&Caller::ROOT, &unlink).await.unwrap();
             hosts[remover].pause(5_000).await;
-            mount.getattr(&Caller::ROOT, inode).await.is_err()
-        })
-    })
+            assert!(mount.getattr(&Caller::ROOT, inode).await.is_err());
+        });
+    }
 }

@@ -574,22 +574,17 @@ fn idle_is_proposed_once(leases: &mut LeaseTable, _: &ClientChange<'_>, _: &Stat
         && leases.begin_disable(later + LeasesConfig::default().lease * 2, 9).is_empty()
 }
 
-/// Random runs trigger these bugs too rarely. The first needs a lease grant between the completions of two
-/// in-flight changes. The second needs a late reply from a new leader while another client changes what the
-/// session rereads. The third needs a session to become active between two proposals to mark it idle, both
-/// waiting for the disk, and another client to change what it then read.
 #[test]
-fn planted_lease_ordering_bugs_are_detected() {
-    let serialized = || with_leases(changes_are_serialized);
-    let waits_for_epoch = || with_leases(change_waits_for_epoch);
-    let once = || with_leases(idle_is_proposed_once);
-    assert!(serialized() && waits_for_epoch() && once());
-    plant::activate(Some("same-name-changes-reordered"));
-    let overtaken = !serialized();
-    plant::activate(Some("epoch-confirmed-early"));
-    let believed = !waits_for_epoch();
-    plant::activate(Some("caching-disabled-twice"));
-    let again = !once();
-    plant::activate(None);
-    assert!(overtaken && believed && again);
+fn changes_of_one_name_keep_their_order() {
+    assert!(with_leases(changes_are_serialized));
+}
+
+#[test]
+fn a_change_waits_until_a_new_epoch_is_confirmed() {
+    assert!(with_leases(change_waits_for_epoch));
+}
+
+#[test]
+fn a_session_is_marked_idle_once() {
+    assert!(with_leases(idle_is_proposed_once));
 }

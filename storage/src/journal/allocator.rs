@@ -147,12 +147,10 @@ pub(super) async fn prepare(
         }
     }
     // Zero a reused file, so that stale batches cannot be mistaken for new ones.
-    let keeps_old_batches = plant!("journal-stale-epoch-accepted", false, reused);
-    let length = if keeps_old_batches { u64::from(header.sector_bytes) } else { header.segment_bytes };
-    fill(&file, &header.encode(), length, || ()).await?;
+    fill(&file, &header.encode(), header.segment_bytes, || ()).await?;
     file.sync().await?;
     disk.rename(&spare, &join(directory, &segment_name(header.sequence))).await?;
-    plant!("journal-missing-sync-dir", disk.sync_dir(directory).await?, ());
+    disk.sync_dir(directory).await?;
     Ok(file)
 }
 
@@ -167,7 +165,7 @@ pub(super) async fn retire(env: &Env, directory: &str, sequence: u64) -> Result<
     let has_spare = open_if_exists(env, &spare).await?.is_some();
     let retired = if has_spare { disk.remove(&name).await } else { disk.rename(&name, &spare).await };
     match retired {
-        Ok(()) => plant!("recycled-segment-rename-not-synced", Ok(disk.sync_dir(directory).await?), Ok(())),
+        Ok(()) => Ok(disk.sync_dir(directory).await?),
         // Some segments below the first needed one never got a durable name.
         Err(DiskError::NotFound { .. }) => Ok(()),
         Err(error) => Err(error.into()),

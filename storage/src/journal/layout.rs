@@ -291,8 +291,7 @@ impl JournalBatch {
         let checksum = fields.u32()?;
         let (position, epoch, proven) = (fields.u64()?, fields.u64()?, Position(fields.u64()?));
         let is_in_place = position == expected.0 || plant!("journal-batch-position-ignored", false, true);
-        let is_expected = is_in_place && epoch == header.epoch && proven <= expected;
-        let belongs_here = plant!("journal-stale-epoch-accepted", is_expected, true);
+        let belongs_here = is_in_place && epoch == header.epoch && proven <= expected;
         let (length, count) = (fields.u32()? as usize, fields.u32()?);
         let (flags, zero) = (fields.u32()?, fields.u32()?);
         let stored = stamp::stamped_bytes(length);

@@ -98,18 +98,10 @@ pub(super) fn tail(end: &WalkEnd, issue: Option<&TailIssue>) -> Tail {
 /// because it may have destroyed the record that the known issue was resolved.
 fn merge(end: &WalkEnd, known: Option<&TailIssue>) -> Option<TailIssue> {
     let WalkEnd::Uncertain(fresh) = end else {
-        return known.filter(|_| plant!("second-restart-forgets-tail-issue", true, false)).cloned();
+        return known.cloned();
     };
     match known {
-        Some(known)
-            if plant!(
-                "known-ambiguity-hides-new-damage",
-                fresh.kind == TailIssueKind::Ambiguous,
-                fresh.kind == TailIssueKind::Ambiguous || known.kind == TailIssueKind::Ambiguous
-            ) =>
-        {
-            Some(known.clone())
-        }
+        Some(known) if fresh.kind == TailIssueKind::Ambiguous => Some(known.clone()),
         _ => Some(fresh.clone()),
     }
 }
@@ -244,13 +236,7 @@ impl<'a> JournalOpening<'a> {
         self.rewrite_unproven(&analysis).await?;
         let issue = merge(&analysis.end, analysis.state.issue.as_ref());
         let JournalState { first, .. } = analysis.state;
-        let appendable = analysis.active.filter(|_| {
-            plant!(
-                "journal-appends-over-torn-batch",
-                analysis.end == WalkEnd::Clean,
-                !matches!(analysis.end, WalkEnd::Uncertain(_))
-            )
-        });
+        let appendable = if analysis.end == WalkEnd::Clean { analysis.active } else { None };
         let (active, end) = match appendable {
             Some(active) => (active, analysis.position),
             None => {

@@ -4,7 +4,6 @@
 //! record. [`Pins::pinned_bytes`] measures this.
 
 use super::{Position, StreamId};
-use mooseng_core::plant;
 use std::collections::BTreeMap;
 
 /// The positions of the first and the last record of a stream in a segment.
@@ -42,7 +41,7 @@ impl Pins {
         while let Some(entry) = self.segments.first_entry() {
             let needed = entry.get().iter().any(|(stream, span)| {
                 let released = self.released.get(stream).copied().unwrap_or_default();
-                plant!("segment-freed-at-release-mark", span.last >= released, span.last > released)
+                span.last >= released
             });
             if needed || *entry.key() >= active {
                 return *entry.key();

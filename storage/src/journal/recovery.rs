@@ -142,10 +142,7 @@ pub(super) fn analyze(found: SegmentScans) -> Analysis {
     let mut walk = SegmentWalk::new(first, found);
     walk.run();
     let active = walk.active;
-    let end = match active {
-        Some(_) => plant!("journal-cuts-damage-silently", walk.classify_end(proven), WalkEnd::Clean),
-        None => walk.classify_end(proven),
-    };
+    let end = walk.classify_end(proven);
     let pristine: Vec<u64> = walk
         .found
         .iter()
@@ -270,13 +267,7 @@ impl SegmentWalk {
         let after_marker = Position(self.position.0 + u64::from(active.sector_bytes));
         let following = self.found.get(&(self.active? + 1)).and_then(Option::as_ref);
         std::iter::once(after_marker).chain(following.map(|info| info.data_start)).find(|at| {
-            self.batches.get(at).is_some_and(|(_, batch)| {
-                plant!(
-                    "walk-crosses-segment-over-lost-batch",
-                    batch.proven == self.position,
-                    batch.proven >= self.position
-                ) && !batch.resume
-            })
+            self.batches.get(at).is_some_and(|(_, batch)| batch.proven == self.position && !batch.resume)
         })
     }
 

@@ -73,9 +73,7 @@ impl Writer {
     async fn next_work(&mut self) -> Option<Work> {
         loop {
             let has_space = batcher::left(&self.segment.header, self.offset()) > 0;
-            if self.proven <= self.proven_written
-                || plant!("idle-marker-written-past-full-segment", !has_space, false)
-            {
+            if self.proven <= self.proven_written || !has_space {
                 return Some(self.shared.work().await);
             }
             let (proven, idle_timer) = self.idle_timer.get_or_insert_with(|| {
@@ -129,7 +127,7 @@ impl Writer {
         let end = Position(self.end.0 + batch.bytes.len() as u64);
         (self.end, self.proven) = (end, end);
         let first = batch.state.map(|state| {
-            plant!("resolved-tail-issue-written-again", self.issue = state.issue, ());
+            self.issue = state.issue;
             state.first
         });
         self.shared.synced(end, &batch.records, first);
@@ -167,7 +165,7 @@ impl Writer {
     /// before that, because a sync of the next file does not cover it.
     async fn rotate(&mut self) -> Result<bool, DiskError> {
         if self.end > self.proven {
-            plant!("rotation-proves-unsynced-marker", check_sync(self.segment.file.sync().await)?, ());
+            check_sync(self.segment.file.sync().await)?;
             self.proven = self.end;
         }
         let Some(segment) = self.shared.next_segment().await else { return Ok(false) };

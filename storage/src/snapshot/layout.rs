@@ -31,7 +31,6 @@ use crate::field::Fields;
 use bytes::Bytes;
 use mooseng_core::checksum::crc32c_of;
 use mooseng_core::id::GroupId;
-use mooseng_core::plant;
 
 /// Image bytes per block. The last block may be shorter.
 pub(super) const BLOCK_BYTES: usize = 64 << 10;
@@ -200,7 +199,6 @@ impl Offsets {
 }
 
 fn block_checksum(number: u64, length: [u8; 4], data: &[u8]) -> u32 {
-    let number = plant!("snapshot-block-number-ignored", number, 0_u64);
     crc32c_of(&[&number.to_le_bytes(), &length, data])
 }
 

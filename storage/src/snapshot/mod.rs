@@ -30,7 +30,7 @@ use crate::disk::{create_dir_durably, list_if_exists, remove_if_exists};
 use crate::error::StorageError;
 use crate::field::join;
 use mooseng_core::env::{Disk, Env};
-use mooseng_core::{plant, probe};
+use mooseng_core::probe;
 
 const SUFFIX: &str = ".snapshot";
 const PARTIAL_SUFFIX: &str = ".snapshot.partial";
@@ -62,11 +62,7 @@ pub async fn remove_unfinished(env: &Env, directory: &str) -> Result<(), Storage
     for name in names.iter().filter(|name| index_of(name, PARTIAL_SUFFIX).is_some()) {
         // An active writer may have renamed or discarded the file since the listing.
         let path = join(directory, name);
-        plant!(
-            "vanished-partial-snapshot-halts-server",
-            remove_if_exists(env, &path).await?,
-            env.disk().remove(&path).await?
-        );
+        remove_if_exists(env, &path).await?;
         probe!("snapshot torn temp cleaned");
     }
     Ok(())

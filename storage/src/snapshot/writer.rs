@@ -7,7 +7,7 @@ use crate::error::StorageError;
 use bytes::{Buf, Bytes};
 use mooseng_core::env::{Disk, Env, File, OpenMode};
 use mooseng_core::id::GroupId;
-use mooseng_core::{limit, plant};
+use mooseng_core::limit;
 use std::sync::Arc;
 
 /// Bytes written between syncs. The journal's syncs wait for each of them.
@@ -91,10 +91,10 @@ impl SnapshotWriter {
         let footer = Footer { bytes: self.bytes, root: *self.hasher.finalize().as_bytes() };
         end.extend_from_slice(&footer.encode());
         self.put(end).await?;
-        plant!("snapshot-without-sync-before-rename", self.file.sync().await?, ());
+        self.file.sync().await?;
         let (index, disk) = (self.header.index, self.env.disk());
         disk.rename(&partial_path(&self.directory, index), &path(&self.directory, index)).await?;
-        plant!("snapshot-rename-not-synced", disk.sync_dir(&self.directory).await?, ());
+        disk.sync_dir(&self.directory).await?;
         Ok(self.header.into_manifest(&footer))
     }
 

@@ -14,8 +14,8 @@ use bytes::Bytes;
 use futures::StreamExt;
 use futures::channel::mpsc::UnboundedReceiver;
 use mooseng_core::env::{Disk, DiskError, Env, File, OpenMode, sleep};
+use mooseng_core::probe;
 use mooseng_core::random::Rng;
-use mooseng_core::{plant, probe};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -166,7 +166,7 @@ pub(super) async fn prepare(
         return Err(error);
     }
     disk.rename(&spare, &join(directory, &segment_name(u64::from(header.sequence)))).await?;
-    plant!("new-segment-name-not-synced", disk.sync_dir(directory).await?, ());
+    disk.sync_dir(directory).await?;
     Ok(file)
 }
 

@@ -116,11 +116,7 @@ impl Compaction<'_> {
             }
         }
         self.send(&mut pending)?;
-        plant!(
-            "chunk-compaction-frees-before-durable",
-            self.confirm(&mut pending, &moved).await?,
-            super::planted::forget(&mut shared.lock().index, &moved)
-        );
+        self.confirm(&mut pending, &moved).await?;
         let stranded = shared.lock().index.quarantine_remaining(self.sequence);
         for (part, _) in stranded.iter().filter(|(_, entry)| !entry.damaged) {
             probe!("stored part missing from its segment");
@@ -128,7 +124,7 @@ impl Compaction<'_> {
         }
         // Even if the damaged part has been deleted by now, the segment's tombstones have not moved. The next
         // compaction moves them.
-        if !damaged && plant!("segment-removed-with-stranded-part", stranded.is_empty(), true) {
+        if !damaged && stranded.is_empty() {
             self.remove().await?;
         }
         Ok(done)

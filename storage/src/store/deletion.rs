@@ -10,7 +10,6 @@ use futures::channel::oneshot;
 use futures::future::join_all;
 use mooseng_core::env::Disk;
 use mooseng_core::id::PartId;
-use mooseng_core::plant;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -70,9 +69,7 @@ async fn remove(shared: &Arc<StoreShared>, parts: &BTreeMap<PartId, IndexEntry>)
         let path = shared.large_path(&large_file(*part, entry));
         remove_if_exists(&shared.env, &path).await.map_err(|error| halt(shared, error))?;
     }
-    let synced =
-        plant!("chunk-delete-acked-before-durable", disk.sync_dir(&shared.large_directory()).await, Ok(()));
-    synced.map_err(|error| halt(shared, error))?;
+    disk.sync_dir(&shared.large_directory()).await.map_err(|error| halt(shared, error))?;
     let mut state = shared.lock();
     for (part, entry) in parts {
         state.close_file(FileKey::Large(*part, entry.incarnation));

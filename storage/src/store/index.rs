@@ -115,7 +115,6 @@ fn is_deleted(put: &Put, tombstones: &BTreeSet<(PartId, u64)>) -> bool {
     let is_deleted = tombstones.contains(&(put.part, put.incarnation));
     if !is_deleted && tombstones.range((put.part, 0)..=(put.part, u64::MAX)).next().is_some() {
         probe!("store recovers a part that was deleted and stored again");
-        return plant!("tombstone-hides-newer-part", false, true);
     }
     is_deleted
 }
@@ -156,11 +155,7 @@ impl Index {
     fn replay_put(&mut self, sequence: u32, put: &Put) {
         let same = self.parts.get(&put.part).filter(|entry| entry.incarnation == put.incarnation);
         if let Some(Location::Segment { sequence: older, .. }) = same.map(IndexEntry::location) {
-            plant!(
-                "restart-forgets-old-copies",
-                self.old_copies.entry(put.part).or_default().push(older),
-                self.old_copies.entry(put.part).or_default().push(sequence)
-            );
+            self.old_copies.entry(put.part).or_default().push(older);
         }
         self.insert_put(sequence, put);
     }

@@ -41,7 +41,6 @@ impl Store {
     /// Starts uploading a large part. A separate task creates the file, and discards it if the call is cancelled.
     pub async fn upload(&self) -> Result<PartUpload, StoreError> {
         self.check_free_space().await?;
-        plant!("cancelled-upload-leaves-its-file", (), return self.clone().create_upload().await);
         let (done, created) = oneshot::channel();
         let creation = self.clone().create_upload();
         self.shared.env.spawn("store upload", async move { drop(done.send(creation.await)) });
@@ -126,13 +125,9 @@ impl PartUpload {
         let disk = shared.env.disk();
         let renamed = async {
             self.file.write_at(large.sums_at(), large.encode_end(&sums, &root).into()).await?;
-            plant!("chunk-large-part-named-before-sync", shared.count_sync(self.file.sync()).await?, ());
+            shared.count_sync(self.file.sync()).await?;
             disk.rename(&self.path, &shared.large_path(&large)).await?;
-            plant!(
-                "large-part-rename-not-synced",
-                shared.count_sync(disk.sync_dir(&shared.large_directory())).await,
-                disk.sync_dir(&shared.directory).await
-            )
+            shared.count_sync(disk.sync_dir(&shared.large_directory())).await
         };
         match renamed.await {
             Ok(()) => self.closed = true,

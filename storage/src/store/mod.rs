@@ -188,7 +188,7 @@ impl Store {
     /// Returns the stored part if it has these checksums. Deletes a damaged copy so that it can be replaced.
     async fn existing(&self, part: PartId, length: u32, sums: &[u32]) -> Result<Option<Sealed>, StoreError> {
         let Some(entry) = self.shared.entry(part)? else { return Ok(None) };
-        if plant!("damaged-part-taken-for-stored", !entry.damaged, true) {
+        if !entry.damaged {
             let stored = self.sums(part, &entry).await;
             if entry.length == length && stored.as_deref() == Ok(sums) {
                 let root = checksum::root(part, u64::from(length), sums);
@@ -216,7 +216,7 @@ impl Store {
     pub async fn find_intact(&self, part: PartId, length: u32) -> Result<Option<Sealed>, StoreError> {
         for _ in 0..reading::LOOKUPS_MAX {
             match self.try_find_intact(part, length).await {
-                Err(StoreError::Absent) if plant!("moved-part-not-found-intact", true, false) => {}
+                Err(StoreError::Absent) => {}
                 found => return found,
             }
         }
@@ -232,7 +232,7 @@ impl Store {
         }
         let Some(entry) = self.shared.entry(part)? else { return Ok(None) };
         // The part may have been replaced during its verification.
-        if entry.length != length && plant!("replaced-part-found-intact", true, false) {
+        if entry.length != length {
             return Ok(None);
         }
         let sums = self.sums(part, &entry).await?;

@@ -249,8 +249,8 @@ impl<'a> StoreOpening<'a> {
         let written = self.scanned.keys().next_back().copied();
         // Damage can make a prepared segment look written. The last batch is then in an earlier one.
         let last_batch = self.scanned.keys().rfind(|sequence| self.scanned[*sequence].scan.last.is_some());
-        if let Some(written) = plant!("damaged-spare-hides-last-batch", last_batch.copied(), written) {
-            plant!("store-trusts-unsynced-last-batch", self.rewrite_last_batch(written).await?, ());
+        if let Some(written) = last_batch.copied() {
+            self.rewrite_last_batch(written).await?;
         }
         // Keep appending to the last written segment if its tail is clean and it has the configured size.
         let fits = |scanned: &Scanned| {
@@ -260,14 +260,11 @@ impl<'a> StoreOpening<'a> {
         let newest = self.sequences.iter().rev().find(|sequence| !is_prepared(**sequence)).copied();
         let resumed = written.filter(|written| Some(*written) == newest && fits(&self.scanned[written]));
         // An unreadable table may become readable again, and would then hide the appended records.
-        let resumed = resumed.filter(|resumed| {
-            plant!("segment-resumed-behind-its-table", !self.tables.contains(resumed), true)
-        });
+        let resumed = resumed.filter(|resumed| !self.tables.contains(resumed));
         let (segment, end, records) = match resumed.and_then(|sequence| self.scanned.remove(&sequence)) {
             Some(Scanned { file, header, scan, .. }) => {
                 let end = header.align_up(scan.used);
-                let records = plant!("resumed-segment-forgets-its-parts", scan.records, Vec::new());
-                (Some(StoreSegment { file, header }), end, records)
+                (Some(StoreSegment { file, header }), end, scan.records)
             }
             None => {
                 let segment = match prepared.pop_front() {
@@ -371,9 +368,7 @@ impl<'a> StoreOpening<'a> {
     ) -> Result<Option<StoreSegment>, StorageError> {
         let header = allocator::header(self.env, &self.config, store, *next_sequence);
         let file = match allocator::prepare(self.env, self.directory, &header, || ()).await {
-            Err(StorageError::Disk(DiskError::NoSpace { .. }))
-                if plant!("full-store-does-not-open", true, false) =>
-            {
+            Err(StorageError::Disk(DiskError::NoSpace { .. })) => {
                 return Ok(None);
             }
             file => file?,

@@ -2,16 +2,8 @@
 
 #![allow(dead_code, reason = "unused in builds without planted bugs")]
 
-use super::index::{Index, IndexEntry};
 use super::layout::Put;
 use mooseng_core::checksum::{leaves, root};
-
-/// Drops parts from the index while their moves are still in flight.
-pub(super) fn forget(index: &mut Index, moved: &[(Put, IndexEntry)]) {
-    for (put, _) in moved {
-        index.remove(put.part);
-    }
-}
 
 /// Computes a new root and new checksums, which match `data` even if it is corrupt.
 pub(super) fn checksums(put: &Put, data: &[u8]) -> ([u8; 32], Vec<u32>) {

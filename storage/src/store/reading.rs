@@ -9,7 +9,7 @@ use mooseng_core::checksum::{decode_checksums, first_bad_leaf, leaf, root};
 use mooseng_core::class::LEAF_BYTES;
 use mooseng_core::env::{Body, DiskError, File};
 use mooseng_core::id::PartId;
-use mooseng_core::{limit, plant, probe};
+use mooseng_core::{limit, probe};
 use std::sync::Arc;
 
 /// Bytes verified at once. A multiple of the leaf size.
@@ -120,13 +120,7 @@ impl Store {
             let entry = self.shared.entry(part)?.ok_or(StoreError::Absent)?;
             match self.open_part(part, &entry).await {
                 // A deleted part stays in the index until the removal of its file is durable.
-                Err(StoreError::Absent)
-                    if plant!(
-                        "deleted-part-taken-for-damaged",
-                        self.shared.is_removing(part, &entry),
-                        false
-                    ) =>
-                {
+                Err(StoreError::Absent) if self.shared.is_removing(part, &entry) => {
                     return Err(StoreError::Absent);
                 }
                 Err(StoreError::Absent) if self.shared.entry(part)? == Some(entry) => {

@@ -7,7 +7,6 @@
 use super::layout::{Put, SegmentRecord, StoreBatch, StoreSegmentHeader, area_bytes, leaf_count};
 use crate::field::is_zero;
 use mooseng_core::checksum::{decode_checksums, first_bad_leaf, root};
-use mooseng_core::plant;
 
 /// The result of scanning a segment.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -85,9 +84,7 @@ impl SegmentScan {
         self.last = Some((at, header.align_up(batch.end).min(header.segment_bytes)));
         for record in batch.records {
             let intact = match &record {
-                SegmentRecord::Put(put) => {
-                    is_intact(put, image) || plant!("chunk-takes-torn-part", false, true)
-                }
+                SegmentRecord::Put(put) => is_intact(put, image),
                 SegmentRecord::Tombstone(_) => true,
             };
             if intact {

@@ -15,7 +15,6 @@ use futures::channel::oneshot;
 use mooseng_core::env::{Clock, Env, File};
 use mooseng_core::event::Event;
 use mooseng_core::id::PartId;
-use mooseng_core::plant;
 use mooseng_core::random::{Rng, mix};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::future::Future;
@@ -299,7 +298,7 @@ impl StoreShared {
         let mut state = self.lock();
         // The file may have been removed meanwhile. A cached handle would keep its space in use.
         let is_current = state.index.get(part).is_some_and(|current| current.is_same(entry));
-        if !is_current && plant!("removed-file-stays-open", true, false) {
+        if !is_current {
             return Ok(file);
         }
         let tick = state.next_tick();

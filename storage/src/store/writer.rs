@@ -34,11 +34,7 @@ pub(super) fn bytes_of(op: &WriteOp) -> usize {
 
 /// Whether the operation adds a part, and so must not use the space reserved for deletes.
 fn is_growth(op: &WriteOp) -> bool {
-    plant!(
-        "moves-cannot-use-the-reserve",
-        matches!(op, WriteOp::Put { .. }),
-        matches!(op, WriteOp::Put { .. } | WriteOp::Move { .. })
-    )
+    matches!(op, WriteOp::Put { .. })
 }
 
 pub(super) struct StoreWriter {

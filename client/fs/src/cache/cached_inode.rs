@@ -80,11 +80,7 @@ impl CachedInode {
         match self.permissions {
             Some(permissions) if permissions.needs_acl(caller) => {
                 probe!("a cached inode needs its ACL");
-                plant!(
-                    "cache-ignores-acl",
-                    Some(permissions.may(caller, access, Some(self.access_acl()?))),
-                    Some(Permissions { acls: AclSummary::NONE, ..permissions }.may(caller, access, None))
-                )
+                Some(permissions.may(caller, access, Some(self.access_acl()?)))
             }
             Some(permissions) => Some(permissions.may(caller, access, None)),
             // Root has full access to any directory.
@@ -106,10 +102,10 @@ impl CachedInode {
             Op::SetAttr { .. } => self.permissions = None,
             _ if op.acl_kind().is_some() => {
                 self.permissions = None;
-                plant!("own-acl-change-stays-cached", self.xattrs = None, ());
+                self.xattrs = None;
             }
             Op::SetXattr { .. } => self.xattrs = None,
-            Op::RemoveXattr { .. } => plant!("own-xattr-removal-stays-cached", self.xattrs = None, ()),
+            Op::RemoveXattr { .. } => self.xattrs = None,
             Op::Commit { .. } | Op::Punch { .. } | Op::Lengthen { .. } | Op::CopyRange { .. } => {}
             Op::SetClass { .. } => {}
             _ if op.names()[0].is_some() || op.changes_nothing_cached() => {}
@@ -133,7 +129,7 @@ impl CachedInode {
     /// Initializes a newly created inode: it has no directory entries, and no extended attributes but inherited ACLs.
     pub(super) fn init_created(&mut self, op: &Op, acls: AclSummary) {
         let names: Vec<XattrName> = acls.kinds().map(XattrName::from).collect();
-        self.insert_xattr_names(&Caller::ROOT, plant!("inherited-acl-not-listed", &names[..], &[][..]));
+        self.insert_xattr_names(&Caller::ROOT, &names);
         match op {
             Op::Mkdir { parent, .. } => {
                 self.directory = Some(Box::new(CachedDir::empty()));
@@ -146,9 +142,7 @@ impl CachedInode {
 
     pub(super) fn insert_xattr(&mut self, caller: &Caller, name: &XattrName, value: Option<Bytes>) {
         // The service reports trusted attributes as missing to non-root callers.
-        if name.space() == XattrNamespace::Trusted
-            && plant!("hidden-trusted-xattr-cached-as-missing", !caller.is_root(), false)
-        {
+        if name.space() == XattrNamespace::Trusted && !caller.is_root() {
             return;
         }
         let xattrs = self.xattrs.get_or_insert_default();
@@ -185,8 +179,7 @@ impl CachedInode {
             Some(kind) if !permissions.acls.has(kind) => return Some(Err(Refusal::NoAttribute)),
             Some(AclKind::Access) => {
                 let acl = self.access_acl()?;
-                let mode = plant!("cached-acl-ignores-chmod", permissions.mode, acl.mode());
-                return Some(Ok(Answer::Value(acl.with_mode(mode).encode())));
+                return Some(Ok(Answer::Value(acl.with_mode(permissions.mode).encode())));
             }
             Some(AclKind::Default) | None => {}
         }

@@ -154,7 +154,7 @@ impl HeldLeases {
                     self.changing.remove(inode);
                 }
             }
-            plant!("end-of-change-does-not-invalidate", self.invalidate(*inode), ());
+            self.invalidate(*inode);
         }
     }
 
@@ -163,7 +163,7 @@ impl HeldLeases {
     pub(super) fn is_race_free(&self, ticket: Ticket, inode: InodeId, own: u32) -> bool {
         let changing = self.changing.get(&inode).copied().unwrap_or(0) > own;
         let raced = self.invalidated_at.get(&inode).is_some_and(|at| *at > ticket.tick);
-        let stale = changing || plant!("reply-racing-recall-cached", raced, false);
+        let stale = changing || raced;
         if stale {
             probe!("a reply races with a recall or a local change");
         }

@@ -10,8 +10,8 @@ use futures::future::{BoxFuture, FutureExt, join_all, ready};
 use mooseng_core::id::{GroupId, InodeId};
 use mooseng_core::lease::Poll;
 use mooseng_core::namespace::{Access, AccessTime, Attr, Caller, Name, Op, Query};
+use mooseng_core::probe;
 use mooseng_core::time::Instant;
-use mooseng_core::{plant, probe};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -238,7 +238,7 @@ impl CacheOwner {
         };
         let Some((kernel, dropped)) = self.lock().and_then(expired) else { return ready(()).boxed() };
         probe!("leases expire while a client is disconnected");
-        plant!("pages-outlive-their-lease", kernel.invalidate(dropped), ready(()).boxed())
+        kernel.invalidate(dropped)
     }
 
     /// When the leases expire.
@@ -343,7 +343,7 @@ impl CacheOwner {
         async move {
             if let Some(kernel) = kernel {
                 // The kernel goes first: it writes back dirty mapped pages when it drops them.
-                plant!("mapped-pages-not-written-back", kernel.invalidate(dropped.clone()).await, ());
+                kernel.invalidate(dropped.clone()).await;
             }
             match dropped {
                 Invalidation::Inodes(inodes) => {

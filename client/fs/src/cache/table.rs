@@ -147,7 +147,7 @@ impl CacheTable {
             }
             Query::ReadDir { cookie, limit, .. } => {
                 let directory = cached.directory.as_ref()?;
-                match plant!("cached-listing-shown-to-all", cached.may(caller, Access::READ)?, Ok(())) {
+                match cached.may(caller, Access::READ)? {
                     Err(refusal) => Err(refusal),
                     Ok(()) => {
                         let (entries, end) = directory.page(*cookie, *limit as usize)?;
@@ -174,9 +174,6 @@ impl CacheTable {
     fn lookup(&self, caller: &Caller, parent: &CachedInode, name: &Name) -> Option<(Outcome, u64)> {
         let directory = parent.directory.as_ref()?;
         match (parent.may(caller, Access::EXECUTE)?, directory.find(name)) {
-            (Err(refusal), NameState::Absent) => {
-                Some((Err(plant!("absent-name-shown-to-all", refusal, Refusal::NotFound)), parent.index))
-            }
             (Err(refusal), _) => Some((Err(refusal), parent.index)),
             (Ok(()), NameState::Unknown) => None,
             (Ok(()), NameState::Absent) => Some((Err(Refusal::NotFound), parent.index)),
@@ -229,7 +226,7 @@ impl CacheTable {
     pub fn delegated_at(&self, inode: InodeId, now: Instant) -> Option<u64> {
         let claimed = self.claims.as_ref().filter(|claims| claims.inodes.contains_key(&inode));
         let lasts = claimed.is_none_or(|claims| now < claims.until) && !self.leases.time_left(now).is_zero();
-        self.delegated.get(&inode).copied().filter(|_| plant!("write-lease-outlives-its-time", lasts, true))
+        if lasts { self.delegated.get(&inode).copied() } else { None }
     }
 
     pub fn delegated_max(&self) -> u64 {
@@ -289,7 +286,6 @@ impl CacheTable {
         now: Instant,
     ) -> Option<Answered> {
         self.cached(inode)?.recent_attr(now)?;
-        let access = plant!("reopen-skips-permissions", access, Access::default());
         let answered = self.answer(caller, &Query::Access { inode, access }, now)?;
         answered.outcome.as_ref().ok()?;
         self.delegated.insert(inode, self.deferred_closes.remove(&inode)?);
@@ -379,7 +375,7 @@ impl CacheTable {
     fn insert_piggybacked(&mut self, granted: &Granted, index: u64, leased: &BTreeSet<InodeId>) {
         let now = self.now;
         for attr in &granted.attrs {
-            if plant!("unleased-attributes-cached", leased.contains(&attr.inode), true) {
+            if leased.contains(&attr.inode) {
                 self.edit(attr.inode, index, |cached| cached.insert_attr(attr, now));
             }
         }
@@ -394,14 +390,9 @@ impl CacheTable {
             }
             _ => return,
         };
-        for inode in found.into_iter().filter(|inode| {
-            inode.kind() == IdKind::Directory
-                && plant!(
-                    "parent-cached-without-lease",
-                    leased.contains(inode),
-                    leased.contains(&query.inode())
-                )
-        }) {
+        for inode in
+            found.into_iter().filter(|inode| inode.kind() == IdKind::Directory && leased.contains(inode))
+        {
             self.edit(inode, index, |cached| cached.parent = Some(query.inode()));
         }
     }
@@ -424,7 +415,7 @@ impl CacheTable {
         }
         let children: Vec<InodeId> =
             op.names().into_iter().flatten().filter_map(|at| self.resolve(at)).collect();
-        plant!("own-change-drops-nothing", self.invalidate(op, &touched, &children), {});
+        self.invalidate(op, &touched, &children);
         touched.extend(children);
         touched.sort_unstable();
         touched.dedup();
@@ -534,7 +525,7 @@ impl CacheTable {
             self.claims.as_ref().map_or(self.leases.until(), |claims| claims.until),
             self.leases.until()
         );
-        match self.leases.on_poll(plant!("client-counts-lease-from-reply", sent_at, now), epoch, reply) {
+        match self.leases.on_poll(sent_at, epoch, reply) {
             PollEffect::Nothing => Invalidation::Inodes(Vec::new()),
             PollEffect::NewEpoch => self.claim(until, now),
             PollEffect::Recalled => {
@@ -551,7 +542,7 @@ impl CacheTable {
                 dropped.extend(self.refused_claims(reply.claims_granted, now));
                 for inode in &dropped {
                     probe!("cache drops a recalled inode");
-                    plant!("read-lease-outlives-its-recall", self.read_leases.remove(inode), false);
+                    self.read_leases.remove(inode);
                     if let Some(delegated_at) = self.delegated.remove(inode) {
                         self.recalled.insert(*inode, Recall { at: now, delegated_at });
                     }
@@ -565,9 +556,7 @@ impl CacheTable {
     /// Claims the delegations from a new leader and drops everything else. The old leases expire at `until`.
     fn claim(&mut self, until: Instant, now: Instant) -> Invalidation {
         // A lease that was returned before the data were stored is not held any more.
-        let recalled = self.recalled.iter().filter(|(_, recall)| {
-            plant!("recalled-files-not-claimed", now < recall.at + RETURN_MAX, now >= recall.at + RETURN_MAX)
-        });
+        let recalled = self.recalled.iter().filter(|(_, recall)| now < recall.at + RETURN_MAX);
         let mut inodes: BTreeMap<InodeId, u64> =
             recalled.map(|(inode, recall)| (*inode, recall.delegated_at)).collect();
         inodes.extend(&self.delegated);
@@ -589,7 +578,7 @@ impl CacheTable {
     /// expire: until then no leader grants conflicting leases.
     fn refused_claims(&mut self, granted: bool, now: Instant) -> Vec<InodeId> {
         let Some(claims) = self.claims.take() else { return Vec::new() };
-        if granted && plant!("claims-outlive-their-leases", now < claims.until, true) {
+        if granted && now < claims.until {
             probe!("claimed leases granted");
             return Vec::new();
         }
@@ -663,7 +652,7 @@ impl CacheTable {
     fn clear(&mut self) {
         self.slots.clear();
         self.delegated.clear();
-        plant!("read-lease-outlives-its-epoch", self.read_leases.clear(), ());
+        self.read_leases.clear();
         self.due_closes.extend(std::mem::take(&mut self.deferred_closes).into_keys());
         self.recalled.clear();
         self.returned.clear();

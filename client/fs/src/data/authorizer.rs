@@ -6,7 +6,6 @@ use futures::future::BoxFuture;
 use mooseng_core::capability::{PartAccess, PartRight};
 use mooseng_core::env::timeout;
 use mooseng_core::namespace::Refusal;
-use mooseng_core::plant;
 use mooseng_net::rpc::{CallError, Code};
 
 /// Provides the capabilities of a mount with an export, or of a compaction worker.
@@ -43,9 +42,7 @@ impl ServerChannels {
         }
         match timeout(&self.env, self.config.put_timeout, authorizer.fetch(access)).await {
             Ok(Ok(Some(capability))) => Ok(call(capability).await),
-            Ok(Err(ClientError::Denied { .. })) if plant!("revoked-mount-hangs", true, false) => {
-                Err(Refusal::AccessDenied)
-            }
+            Ok(Err(ClientError::Denied { .. })) => Err(Refusal::AccessDenied),
             // The slice was granted to a session that has ended.
             Ok(Ok(None) | Err(ClientError::SessionLost)) if access.right == PartRight::Write => {
                 Err(Refusal::NotPending)

@@ -10,7 +10,6 @@ use mooseng_core::class::LEAF_BYTES;
 use mooseng_core::erasure::{Layout, Piece};
 use mooseng_core::extent::{READ_MANY_RANGE_BYTES_MAX, READ_MANY_RANGES_MAX, SliceInfo};
 use mooseng_core::id::{PartId, ServerId};
-use mooseng_core::plant;
 use mooseng_net::proto::chunk::{ReadManyReply, ReadManyRequest, ReadPartRequest};
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -66,8 +65,7 @@ impl BatchedRead {
 
     fn verifies(&self, bytes: &[u8], sums: &[u32]) -> bool {
         let first = u64::from(self.leaves.start / LEAF_BYTES);
-        bytes.len() == self.leaves.len()
-            && plant!("batch-skips-checksum", leaves(self.part, first, bytes) == sums, true)
+        bytes.len() == self.leaves.len() && leaves(self.part, first, bytes) == sums
     }
 }
 

@@ -153,7 +153,7 @@ impl Fetch {
         let index = usize::from(read.part.index);
         let first = read.offset / LEAF_BYTES;
         let whole = self.length_of(read.part.index, self.rectangle.first, self.rectangle.end);
-        let is_partial = plant!("damaged-range-rules-out-its-part", (read.length as usize) < whole, false);
+        let is_partial = (read.length as usize) < whole;
         match reply {
             Err(ReadFailure::Gone) if is_partial => {
                 self.states[index] = PartState::RangeGone;
@@ -164,8 +164,7 @@ impl Fetch {
                 Vec::new()
             }
             Ok(data) => {
-                let bad =
-                    plant!("read-skips-checksum", bad_leaves(&self.layout, read, &data), BTreeSet::new());
+                let bad = bad_leaves(&self.layout, read, &data);
                 let mut bytes = data.bytes;
                 bytes.truncate(read.length as usize);
                 let found = bad.iter().copied().collect();
@@ -186,8 +185,7 @@ impl Fetch {
         let unavailable = |state: &PartState| matches!(state, PartState::Failed(ReadFailure::Unavailable));
         let damaged = |state: &PartState| matches!(state, PartState::Received { bad, .. } if !bad.is_empty());
         let mut states = self.states.iter();
-        let may_return =
-            plant!("unreachable-part-taken-for-lost", states.any(unavailable), states.all(unavailable));
+        let may_return = states.any(unavailable);
         let retry = if may_return {
             RetryReason::Unavailable
         } else if self.rounds < CORRUPT_RETRIES_MAX && self.states.iter().any(damaged) {
@@ -205,15 +203,7 @@ impl Fetch {
         self.rounds += plant!("outage-uses-up-corrupt-retries", u32::from(!is_outage), 1);
         for state in &mut self.states {
             if !matches!(state, PartState::Unplaced | PartState::Failed(ReadFailure::Gone)) {
-                *state = plant!(
-                    "read-retry-keeps-partial-replies",
-                    PartState::Untried,
-                    match std::mem::replace(state, PartState::Untried) {
-                        PartState::Received { first, bytes, bad } if bad.is_empty() =>
-                            PartState::Received { first, bytes, bad },
-                        _ => PartState::Untried,
-                    }
-                );
+                *state = PartState::Untried;
             }
         }
     }
@@ -295,15 +285,7 @@ impl Fetch {
     /// The received bytes of a part, starting at `leaf`.
     fn bytes(&self, part: u8, leaf: u32) -> Bytes {
         match &self.states[usize::from(part)] {
-            PartState::Received { first, bytes, .. } => bytes.slice(
-                ((leaf
-                    - plant!(
-                        "received-leaves-indexed-from-rectangle",
-                        first,
-                        first.min(&self.rectangle.first)
-                    ))
-                    * LEAF_BYTES) as usize..,
-            ),
+            PartState::Received { first, bytes, .. } => bytes.slice(((leaf - first) * LEAF_BYTES) as usize..),
             _ => Bytes::new(),
         }
     }

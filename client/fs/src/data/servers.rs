@@ -73,13 +73,7 @@ impl ServerChannels {
         let mut inner = self.lock();
         inner.table.update(servers);
         let ServersState { table, channels, .. } = &mut *inner;
-        channels.retain(|server, channel| {
-            plant!(
-                "channel-outlives-server-address",
-                table.address(*server) == Some(channel.address()),
-                table.address(*server).is_some()
-            )
-        });
+        channels.retain(|server, channel| table.address(*server) == Some(channel.address()));
     }
 
     /// Requests a refresh of the server table without waiting for it.
@@ -147,8 +141,7 @@ impl ServerChannels {
                 return Ok(outcome);
             }
         }
-        let seal = plant!("commit-before-parts-durable", true, false);
-        Ok(self.put_piece(&client, (server, capability), encoded, last, seal).await?.outcome())
+        Ok(self.put_piece(&client, (server, capability), encoded, last, true).await?.outcome())
     }
 
     async fn put_piece(

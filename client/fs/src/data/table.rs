@@ -4,7 +4,6 @@
 use mooseng_core::env::Address;
 use mooseng_core::id::{ServerId, SliceId};
 use mooseng_core::placement::{Candidate, host_of};
-use mooseng_core::plant;
 use mooseng_core::random::mix;
 use mooseng_core::time::Instant;
 use std::collections::BTreeMap;
@@ -84,7 +83,7 @@ impl ServerTable {
             if healthy < parts {
                 candidate.usable = info.has_space();
             } else if info.draining && staying >= parts {
-                plant!("client-writes-to-draining-server", candidate.usable = false, ());
+                candidate.usable = false;
             }
         }
         candidates

@@ -63,7 +63,6 @@ impl SliceUpload {
             .cloned()
             .collect();
         let taken: Vec<ServerId> = self.placements.iter().filter_map(|place| place.server()).collect();
-        let taken = plant!("two-parts-on-one-server", taken, vec![ServerId(u64::MAX); taken.len()]);
         let placed = place(self.slice, self.class, &left, &taken);
         let mut servers = placed.servers.into_iter().flatten();
         let mut sends = Vec::new();
@@ -105,11 +104,9 @@ impl SliceUpload {
             self.placements.iter().filter(|place| matches!(place, PartPlacement::Durable(_))).count();
         let needed = usize::from(self.class.parts_to_commit());
         if stored >= needed {
-            let mut servers: Vec<_> = self.placements.iter().map(|place| place.server()).collect();
+            let servers: Vec<_> = self.placements.iter().map(|place| place.server()).collect();
             if stored < self.placements.len() {
                 probe!("slice committed under-replicated");
-                servers =
-                    plant!("missing-part-shifts-locations", servers, crate::planted::without_gaps(servers));
             }
             return UploadStatus::Durable(servers);
         }
@@ -131,7 +128,7 @@ impl SliceUpload {
         );
         let slice = self.slice;
         let possible = stored + unavailable;
-        let could_commit = plant!("outage-reported-as-no-space", possible >= needed, possible > needed);
+        let could_commit = possible >= needed;
         UploadStatus::Failed(if unavailable > 0 && could_commit {
             DataError::TimedOut { slice, what }
         } else {

@@ -38,8 +38,8 @@ use mooseng_core::class::StorageClass;
 use mooseng_core::env::Env;
 use mooseng_core::extent::INLINE_BYTES_MAX;
 use mooseng_core::id::InodeId;
+use mooseng_core::limit;
 use mooseng_core::namespace::{Attr, InodeFlags, without_set_id};
-use mooseng_core::{limit, plant};
 use shared::{MountContext, SharedFile};
 use state::CommittedSize;
 use std::collections::BTreeMap;
@@ -263,7 +263,7 @@ impl OpenFileSet {
     /// The attributes that programs on this mount see for an open file: `reported`, plus uncommitted writes.
     pub fn visible_attr(&self, reported: &Attr) -> Option<Attr> {
         self.find(reported.inode)?.with(|state| {
-            let mtime = plant!("unwritten-time-not-shown", state.unwritten_since(), None);
+            let mtime = state.unwritten_since();
             let mode = if state.clears_set_id() { without_set_id(reported.mode) } else { reported.mode };
             let size = state.visible_size(reported.into());
             // Buffered bytes may replace stored ones, so this can be too many until their commit.

@@ -16,8 +16,8 @@ use mooseng_core::env::{Clock, Env, sleep};
 use mooseng_core::extent::{SIZE_MAX, chunk_of};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Caller, Op, Refusal};
+use mooseng_core::probe;
 use mooseng_core::time::Instant;
-use mooseng_core::{plant, probe};
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -61,7 +61,7 @@ struct Block {
 }
 
 fn is_current(block: &Block, generation: u64) -> bool {
-    plant!("read-ahead-outlives-its-map", block.generation == generation, true)
+    block.generation == generation
 }
 
 impl OpenFile {
@@ -96,7 +96,7 @@ impl OpenFile {
 
     /// Reads up to `length` bytes; fewer only at the end of the file.
     pub async fn read(&self, offset: u64, length: usize) -> Result<Bytes, FileError> {
-        if plant!("read-skips-the-writer", !self.is_delegated(), false) {
+        if !self.is_delegated() {
             probe!("a read of a shared file fetches a fresh map");
             let from = offset.min(SIZE_MAX);
             let boundary = (chunk_of(from) + 1).saturating_mul(CHUNK_BYTES);
@@ -109,7 +109,7 @@ impl OpenFile {
             tries -= 1;
             // After a concurrent truncation, the result could mix data from before it with later writes.
             let truncated = self.file.with(|state| state.truncations) != truncations;
-            if tries == 0 || !plant!("read-keeps-old-length", truncated, false) {
+            if tries == 0 || !truncated {
                 return Ok(bytes);
             }
         }
@@ -137,7 +137,7 @@ impl OpenFile {
         }
         // The map may have revealed a smaller size. Do not return zeros past the new end of the file.
         let size_now = self.file.with(|state| state.size());
-        let end = plant!("read-keeps-old-length", end.min(size_now.max(offset)), end);
+        let end = end.min(size_now.max(offset));
         if let ([run], []) = (&committed[..], &runs[..]) {
             return Ok(run.bytes.slice(..run.bytes.len().min((end - offset) as usize)));
         }
@@ -275,7 +275,7 @@ impl OpenFile {
             (offset, rest) = (offset + bytes.len() as u64, tail);
         }
         // Other clients that have the file open see the data when this returns.
-        if plant!("shared-write-waits-in-memory", write_through || !self.is_delegated(), false) {
+        if write_through || !self.is_delegated() {
             probe!("a write to a shared file is committed at once");
             self.commit().await?;
             self.check_write().await?;
@@ -308,7 +308,7 @@ impl OpenFile {
             start = start.or(Some(offset));
             rest = &rest[accepted..];
         }
-        if plant!("shared-write-waits-in-memory", !self.is_delegated(), false) {
+        if !self.is_delegated() {
             self.commit().await?;
             self.check_write().await?;
         }
@@ -373,7 +373,7 @@ impl OpenFile {
 
     /// Like [`OpenFile::fsync`]: closing a file makes its data durable.
     pub async fn flush(&self) -> Result<(), FileError> {
-        plant!("close-does-not-wait", self.fsync().await, planted::close_without_waiting(self))
+        self.fsync().await
     }
 
     /// Sets the file size. Unless `caller` is root, the same change clears the set-id bits. So do
@@ -415,7 +415,7 @@ impl OpenFile {
             return Err(unsupported);
         }
         // Uncommitted source data have no slice yet. Earlier writes to the target must precede the copy.
-        plant!("copy-misses-unwritten-data", self.file.flush().await?, ());
+        self.file.flush().await?;
         target.file.flush().await?;
         // One change copies at most the range that one map reply covers.
         let map = self.file.mount.service.map(source, offset, length).await?;
@@ -458,15 +458,5 @@ impl OpenFile {
 
     fn cursor(&self) -> MutexGuard<'_, Cursor> {
         self.cursor.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-#[allow(dead_code, reason = "only simulations activate planted bugs")]
-mod planted {
-    use super::{FileError, OpenFile};
-
-    pub(super) fn close_without_waiting(open: &OpenFile) -> Result<(), FileError> {
-        open.file.start_write_back();
-        open.check_errors()
     }
 }

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use futures::future::try_join_all;
 use mooseng_core::env::{Clock, sleep};
 use mooseng_core::event::Event;
-use mooseng_core::{limit, plant, probe};
+use mooseng_core::{limit, probe};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -126,7 +126,7 @@ impl SharedFile {
         let map = Arc::new(CachedMap::new(map, start, boundary));
         self.with(|state| {
             // The reply may miss local changes made while it was in flight.
-            let fresh = plant!("map-racing-commit-cached", state.generation == generation, true);
+            let fresh = state.generation == generation;
             state.update(size);
             if fresh {
                 state.maps.insert(requested, map.clone());

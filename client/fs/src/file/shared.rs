@@ -14,9 +14,9 @@ use mooseng_core::class::{CHUNK_BYTES, StorageClass};
 use mooseng_core::env::{Clock, Env, sleep};
 use mooseng_core::extent::{INLINE_BYTES_MAX, SIZE_MAX};
 use mooseng_core::id::InodeId;
+use mooseng_core::limit;
 use mooseng_core::namespace::{AttrChange, Caller, Op};
 use mooseng_core::time::Instant;
-use mooseng_core::{limit, plant};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -151,7 +151,7 @@ impl SharedFile {
         let delegation = service.delegation(self.inode);
         if piece.append {
             let is_end_known = delegation.is_some() && !inner.state.has_queued_append();
-            if !plant!("append-at-the-known-end", is_end_known, true) {
+            if !is_end_known {
                 return Err(Blocked::EndUnknown);
             }
             piece.offset = inner.state.size();
@@ -332,11 +332,11 @@ impl SharedFile {
         // Fail instead of queuing behind data that wait for space: meanwhile the kernel would block removing
         // the file.
         if self.with(|state| state.has_unwritten_below(size)) {
-            plant!("truncate-skips-dirty-data", self.flush().await?, ());
+            self.flush().await?;
         }
         let (number, clears_set_id) = {
             let mut inner = self.lock();
-            plant!("truncate-skips-dirty-data", inner.seal(), ());
+            inner.seal();
             (inner.state.queue_truncation(size), inner.state.clears_set_id())
         };
         // The set-id bits stay cleared even if the truncation discards the writes that cleared them.

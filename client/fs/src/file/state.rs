@@ -165,8 +165,7 @@ impl FileState {
     pub(super) fn visible_size(&self, reported: Size) -> u64 {
         let known = self.committed.size();
         let committed = if reported.version >= known.version { reported } else { known };
-        let bytes = plant!("open-trusts-local-size", committed.bytes, reported.bytes.max(known.bytes));
-        bytes.max(self.unwritten_end())
+        committed.bytes.max(self.unwritten_end())
     }
 
     /// The time of the latest write, if any data are uncommitted.
@@ -187,7 +186,7 @@ impl FileState {
             return;
         }
         if size.version > known.version {
-            plant!("open-keeps-old-map", self.invalidate_maps(), ());
+            self.invalidate_maps();
         }
         let bytes = plant!("length-never-shrinks", size.bytes, size.bytes.max(known.bytes));
         self.truncations += u64::from(bytes < known.bytes);
@@ -255,9 +254,7 @@ impl FileState {
         let delegation = first.and_then(|change| change.delegation);
         let ended = delegation != current;
         let (delegated_since, check_version) = match delegation {
-            Some(Delegation::Leased(index)) => {
-                (plant!("recalled-delegation-not-named", index, if ended { 0 } else { index }), true)
-            }
+            Some(Delegation::Leased(index)) => (index, true),
             Some(Delegation::CloseToOpen(_)) => (0, ended),
             None => (0, false),
         };
@@ -332,10 +329,7 @@ impl FileState {
 
     /// Queues a truncation after all earlier writes.
     pub(super) fn queue_truncation(&mut self, size: u64) -> u64 {
-        assert!(
-            self.open.is_empty() || plant!("truncate-skips-dirty-data", false, true),
-            "seal the open set first"
-        );
+        assert!(self.open.is_empty(), "seal the open set first");
         self.truncations += 1;
         self.queue(Vec::new(), Some(size)).0
     }
@@ -506,7 +500,7 @@ impl FileState {
             self.losses.on_truncated(size);
         }
         let discarded = self.discarded_from.take_if(|from| size <= *from).is_some();
-        if plant!("failed-truncate-drops-tail", discarded, false) { outcome } else { outcome.or(Ok(None)) }
+        if discarded { outcome } else { outcome.or(Ok(None)) }
     }
 
     /// Records that the first change was committed or failed permanently. `Ok(None)`: nothing changed.
@@ -541,7 +535,7 @@ impl FileState {
             }
             Err(error) => {
                 self.record_failure(number, error.clone());
-                plant!("fsync-forgets-failed-flush", self.failed(error, offset), drop(error));
+                self.failed(error, offset);
             }
         }
         self.no_space = None;
@@ -558,7 +552,7 @@ impl FileState {
         let mut lost = vec![number];
         for change in &mut self.changes {
             if change.continues.is_some_and(|set| lost.contains(&set)) {
-                change.is_lost = plant!("reads-show-rest-of-failed-write", true, false);
+                change.is_lost = true;
                 lost.push(change.number);
             }
         }

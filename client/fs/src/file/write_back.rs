@@ -52,7 +52,7 @@ impl SharedFile {
             env.note(Event::WriteBackFailed { file: self.inode, loss, why: error.to_string() });
         }
         self.finished(number, outcome);
-        if plant!("dropped-data-stay-counted", is_dropped, false) {
+        if is_dropped {
             self.mount.service.on_data_dropped(self.inode);
         }
     }
@@ -122,17 +122,14 @@ impl SharedFile {
             FileError::TimedOut { .. } | FileError::StoreFirst => false,
             // Its writer gets the error. Committed later, it could overwrite what other clients wrote since.
             FileError::NoSpace { .. } => self.with(|state| state.is_write_through(number)),
-            FileError::SessionLost | FileError::Refused(Refusal::NotPending) => {
-                plant!("session-loss-drops-dirty-data", false, true)
-            }
-            FileError::Refused(Refusal::ServerRetired) => {
-                plant!("write-to-retired-server-dropped", false, true)
+            FileError::SessionLost | FileError::Refused(Refusal::NotPending | Refusal::ServerRetired) => {
+                false
             }
             FileError::Refused(refusal) => *refusal != Refusal::TooManyPending,
             FileError::Fenced | FileError::TooLarge | FileError::Io { .. } => true,
         };
         let has_time = env.clock().now() < started + config.operation_timeout;
-        !is_permanent && plant!("upload-gives-up-on-hard-mount", has_time, false)
+        !is_permanent && has_time
     }
 
     async fn pause(&self, number: u64, error: &FileError) {

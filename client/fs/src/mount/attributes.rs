@@ -11,7 +11,7 @@ use mooseng_core::plant;
 impl Mount {
     pub async fn getattr(&self, caller: &Caller, inode: InodeId) -> Result<Attr, FsError> {
         // The kernel ends a read at this size.
-        if plant!("size-answered-before-flush", self.may_miss_writes(inode), false) {
+        if self.may_miss_writes(inode) {
             let (attr, _) = self.open_again(inode).await?;
             return Ok(self.current_attr(attr).await);
         }

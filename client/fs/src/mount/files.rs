@@ -128,11 +128,8 @@ impl Mount {
     ) -> Result<(Attr, Hold), FsError> {
         let on_attr = |attr: &Attr| self.open_files.update(attr);
         let (answer, hold) = self.sessions.hold(caller, inode, (access, writes), on_attr).await?;
-        let committed = attr(answer)?;
         // Open files must get the service's attributes, never the locally adjusted ones.
-        let local_size = plant!("open-trusts-local-size", None, self.open_files.size(inode));
-        let committed = Attr { size: committed.size.max(local_size.unwrap_or(0)), ..committed };
-        Ok((committed, hold))
+        Ok((attr(answer)?, hold))
     }
 
     /// Creates and opens a file, usually in one request. `None`: it was removed before it could be opened.
@@ -149,7 +146,7 @@ impl Mount {
         }
         // The creator gets the requested access regardless of the file's permissions.
         // Root passes every check but that of the flags, unless it is squashed.
-        let is_root = plant!("created-file-opened-as-squashed-root", !self.sessions.is_squashed(), true);
+        let is_root = !self.sessions.is_squashed();
         let access = if writes && is_root { Access::WRITE } else { Access::default() };
         match self.hold(&Caller::ROOT, created.inode, (access, writes)).await {
             Ok(held) => Ok(Some(held)),
@@ -197,8 +194,6 @@ impl Mount {
                     return Ok((self.local_attr(attr), handle));
                 }
                 Ok(None) => continue,
-                // `Stale` means that the parent directory is gone, so a retry cannot succeed.
-                Err(FsError::Refused(Refusal::Stale)) if planted::retries_in_removed_directory() => continue,
                 Err(FsError::Refused(Refusal::Exists)) if !exclusive => {}
                 Err(error) => return Err(error),
             }
@@ -270,9 +265,7 @@ impl Mount {
         }
         self.prepare_access(&file).await?;
         let forbidding = if mode.append { InodeFlags::NONE } else { file.mode.flags_against_overwrite() };
-        let forbidding =
-            plant!("write-ignores-flags", forbidding.and(InodeFlags::IMMUTABLE), InodeFlags::NONE);
-        self.check_flags(file.open.inode(), forbidding).await?;
+        self.check_flags(file.open.inode(), forbidding.and(InodeFlags::IMMUTABLE)).await?;
         self.check_locks(file.open.inode(), &file.lockers)?;
         let offset = match mode.append {
             true => file.open.append(bytes, mode.drops_privileges).await?,
@@ -330,7 +323,7 @@ impl Mount {
         let file = self.files.remove(handle)?;
         let flushed = if file.mode.write { file.open.flush().await } else { Ok(()) };
         let flushed = self.check_flush(&file, flushed);
-        plant!("lock-outlives-its-handle", self.unlock_all(file.open.inode(), &file.lockers).await, ());
+        self.unlock_all(file.open.inode(), &file.lockers).await;
         let hold = file.hold.lock().unwrap_or_else(PoisonError::into_inner).take();
         if let Some(hold) = hold {
             self.sessions.release(hold).await;
@@ -355,11 +348,5 @@ struct ReadGuard<'a> {
 impl Drop for ReadGuard<'_> {
     fn drop(&mut self) {
         self.mount.sessions.pages().read_ends(self.inode);
-    }
-}
-
-mod planted {
-    pub(super) fn retries_in_removed_directory() -> bool {
-        mooseng_core::plant!("create-retried-in-removed-directory", false, true)
     }
 }

@@ -188,7 +188,7 @@ impl MountLocks {
             let delivered = result_sender.send(done).is_ok() && ack.await.is_ok();
             if granted && !delivered {
                 probe!("a lock is granted after its caller was cancelled");
-                plant!("cancelled-wait-keeps-lock", locks.undo(&held, change, &before).await, ());
+                locks.undo(&held, change, &before).await;
             }
             drop(serial);
             locks.leave(key, held);
@@ -374,8 +374,8 @@ impl Mount {
         let file = self.files.get(handle)?;
         let (inode, owner) = (file.open.inode(), LockOwner { kind: LockKind::Fcntl, number: process });
         // The kernel may release this handle much later, when the process holds new locks through another one.
-        plant!("late-release-drops-new-lock", file.lockers.owners().remove(&owner), false);
-        let holds = plant!("close-keeps-fcntl-lock", self.locks.holds((inode, owner)), false);
+        file.lockers.owners().remove(&owner);
+        let holds = self.locks.holds((inode, owner));
         // The unlock starts first, and flushes by itself: this call is dropped soon if the process is killed.
         let unlock = RangeChange { inode, owner, range: LockRange::ALL, to: None };
         let unlock = holds.then(|| self.locks.change(unlock));

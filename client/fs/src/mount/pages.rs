@@ -31,8 +31,7 @@ impl PageVersions {
     /// them.
     pub(super) fn opened(&mut self, inode: InodeId, version: u64) -> bool {
         let Some(cached) = self.cached(inode) else { return false };
-        let keep =
-            plant!("pages-outlive-their-version", cached.version == Some(version), cached.version.is_some());
+        let keep = cached.version == Some(version);
         if !keep {
             cached.version = (cached.reads == 0).then_some(version);
         }
@@ -101,17 +100,10 @@ mod tests {
     }
 
     #[test]
-    fn the_planted_bug_is_detected() {
-        let keeps_stale_pages = || {
-            let mut pages = PageVersions::new(9);
-            pages.opened(inode(1), 5);
-            pages.opened(inode(1), 6)
-        };
-        assert!(!keeps_stale_pages());
-        mooseng_core::plant::activate(Some("pages-outlive-their-version"));
-        let kept = keeps_stale_pages();
-        mooseng_core::plant::activate(None);
-        assert!(kept, "planted bug not detected");
+    fn pages_of_an_older_version_are_dropped() {
+        let mut pages = PageVersions::new(9);
+        pages.opened(inode(1), 5);
+        assert!(!pages.opened(inode(1), 6));
     }
 
     #[test]

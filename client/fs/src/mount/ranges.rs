@@ -82,7 +82,7 @@ impl Mount {
         }
         if matches!(mode, Reserve::Punch | Reserve::Zero) {
             // Earlier writes must be committed before the punch.
-            plant!("punch-overtakes-writes", file.open.commit().await?, ());
+            file.open.commit().await?;
             let inode = file.open.inode();
             let op = Op::Punch { inode, offset, length };
             let attr = attr(self.sessions.change(caller, &op).await?)?;
@@ -161,12 +161,7 @@ impl Mount {
             }
             match seek_in(&extents, at, end.min(attr.size), whence) {
                 Some(found) => return Ok(Some(found)),
-                None if plant!(
-                    "seek-stops-at-partial-map",
-                    end >= attr.size,
-                    at.saturating_add(MAP_BYTES) >= attr.size
-                ) =>
-                {
+                None if end >= attr.size => {
                     return Ok((whence == Seek::Hole).then_some(attr.size));
                 }
                 None if end > at => at = end,

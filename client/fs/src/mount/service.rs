@@ -9,7 +9,6 @@ use mooseng_core::capability::PartAccess;
 use mooseng_core::env::Clock;
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Caller, Op, Query};
-use mooseng_core::plant;
 use std::sync::Arc;
 
 impl ServerSource for Arc<MountSessions> {
@@ -34,16 +33,7 @@ impl Authorizer for MountSessions {
 
 impl FileService for MountSessions {
     fn change<'a>(&'a self, caller: &'a Caller, op: &'a Op) -> PendingAnswer<'a> {
-        Box::pin(async move {
-            if !caller.is_root() {
-                plant!(
-                    "set-id-cleared-in-a-second-change",
-                    (),
-                    return crate::planted::change_then_chmod(self, op).await
-                );
-            }
-            Ok(self.mutate(caller, op, false).await?.0?)
-        })
+        Box::pin(async move { Ok(self.mutate(caller, op, false).await?.0?) })
     }
 
     fn ask<'a>(&'a self, query: &'a Query) -> PendingAnswer<'a> {

@@ -21,9 +21,9 @@ use mooseng_core::env::{Clock, Env, sleep};
 use mooseng_core::event::Event;
 use mooseng_core::export::{Export, Squash};
 use mooseng_core::id::{GroupId, InodeId};
+use mooseng_core::limit;
 use mooseng_core::namespace::{Access, Answer, Attr, Caller, Op, Outcome, Query, RequestFate};
 use mooseng_core::time::Instant;
-use mooseng_core::{limit, plant};
 use mooseng_net::proto::cluster::ChunkServersReply;
 use mooseng_net::slot_map::SlotMap;
 use std::collections::BTreeMap;
@@ -133,7 +133,7 @@ impl MountSessions {
                 Ok(Answered { outcome, group, index, .. })
                     if *evicted || matches!(outcome, Ok(Answer::Lock(Some(_)))) =>
                 {
-                    plant!("takeover-not-fenced", self.fence(query.inode(), group, index), ());
+                    self.fence(query.inode(), group, index);
                     takeover_queries.clear();
                 }
                 Ok(_) => drop(takeover_queries.pop()),
@@ -168,9 +168,8 @@ impl MountSessions {
         let before_takeover = 1..self.takeover.lock().unwrap_or_else(PoisonError::into_inner).position(inode);
         let is_older =
             matches!(op, Op::Commit { terms, .. } if before_takeover.contains(&terms.delegated_since));
-        let is_fenced = self.holds().is_fenced(inode) || plant!("closed-file-not-fenced", is_older, false);
-        if plant!("write-outlives-its-lock", is_fenced || !names_version && self.locks.has_lost(inode), false)
-        {
+        let is_fenced = self.holds().is_fenced(inode) || is_older;
+        if is_fenced || !names_version && self.locks.has_lost(inode) {
             return Err(ClientError::Refused { what: "a file lock was lost with the session".to_owned() });
         }
         Ok(())

@@ -13,8 +13,8 @@ use super::{FsError, HandleId, Mount};
 use mooseng_core::env::{Clock, sleep};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Attr, Caller};
+use mooseng_core::probe;
 use mooseng_core::time::Instant;
-use mooseng_core::{plant, probe};
 use std::sync::PoisonError;
 use std::time::Duration;
 
@@ -90,7 +90,7 @@ impl Mount {
         // If the sharing epoch changed, the leader may not know that the file is open here.
         let is_recent = now.time < last.time + DELEGATION_PAUSE && now.sharing_epoch == last.sharing_epoch;
         let is_shared = is_recent && (last.met_other_writer || self.cache().is_none());
-        if is_shared && !plant!("reader-does-not-recall", self.may_miss_writes(file.open.inode()), false) {
+        if is_shared && !self.may_miss_writes(file.open.inode()) {
             return Ok(());
         }
         self.request_lease(file).await

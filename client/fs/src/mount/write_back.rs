@@ -4,7 +4,6 @@ use crate::cache::{CacheListener, Invalidation};
 use crate::file::WeakOpenFileSet;
 use futures::future::{BoxFuture, FutureExt, join_all};
 use mooseng_core::id::InodeId;
-use mooseng_core::plant;
 
 pub(super) struct WriteBack(pub(super) WeakOpenFileSet);
 
@@ -19,8 +18,7 @@ impl CacheListener for WriteBack {
                 // Skip writes that have not returned: they may be waiting for the client that waits for this
                 // flush.
                 Invalidation::Inodes(inodes) => {
-                    let flushes = join_all(inodes.into_iter().map(|inode| files.flush_delegated(inode)));
-                    plant!("read-answered-before-flush", drop(flushes.await), ());
+                    join_all(inodes.into_iter().map(|inode| files.flush_delegated(inode))).await;
                 }
                 Invalidation::Everything => files.flush_all().await,
                 // The leader grants no leases that conflict with claims.

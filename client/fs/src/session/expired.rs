@@ -5,7 +5,6 @@ use super::{Answered, NumberedChange, Session, answered};
 use crate::error::ClientError;
 use mooseng_core::id::{GroupId, SessionId};
 use mooseng_core::namespace::RequestFate;
-use mooseng_core::plant;
 use mooseng_net::convert::put_group;
 use mooseng_net::proto::metadata::{FindAnswerReply, FindAnswerRequest};
 
@@ -39,11 +38,7 @@ impl Session {
         match call.await.map(|asked| asked.reply) {
             // A refusal of this call says nothing about the change.
             Ok(FindAnswerReply { known: false, .. })
-            | Err(ClientError::Refused { .. } | ClientError::Unsupported { .. }) => Ok(plant!(
-                "unknown-fate-taken-for-unapplied",
-                RequestFate::Unknown,
-                RequestFate::NeverApplied
-            )),
+            | Err(ClientError::Refused { .. } | ClientError::Unsupported { .. }) => Ok(RequestFate::Unknown),
             Ok(FindAnswerReply { outcome: None, .. }) => Ok(RequestFate::NeverApplied),
             Ok(FindAnswerReply { outcome, index, proofs, .. }) => {
                 self.shared.keep_proofs(proofs);

@@ -279,7 +279,7 @@ impl SessionShared {
     /// Reports the deferred closes whose leases have ended.
     pub(super) fn report_due_closes(&self, cache_owner: &CacheOwner) {
         let due = cache_owner.take_due_closes();
-        if plant!("deferred-close-never-reported", !due.is_empty(), false) {
+        if !due.is_empty() {
             due.into_iter().for_each(|inode| self.holds().end_deferred(inode));
             self.report_closes();
         }
@@ -373,7 +373,7 @@ impl SessionShared {
             let answer = self
                 .send_update(target, number, What::Release(wire::HoldRelease { inodes, made }), None)
                 .await;
-            if plant!("failed-release-counts-as-confirmed", answer.is_ok(), true) {
+            if answer.is_ok() {
                 self.holds().confirmed(&std::mem::take(&mut guard.released));
             }
             succeeded &= answer.is_ok();

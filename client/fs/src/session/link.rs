@@ -78,7 +78,7 @@ impl SessionShared {
 
     /// Creates the links to groups that wait for this session's list of open files.
     pub(super) fn link_to(&self, groups: &[u64]) {
-        for group in plant!("client-ignores-gaining-group", groups, &[]) {
+        for group in groups {
             let now = self.env.clock().now();
             self.with_link(GroupId(*group), |link, _| (link.used_at, link.is_awaited) = (now, true));
         }

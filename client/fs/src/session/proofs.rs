@@ -9,7 +9,6 @@ use mooseng_core::capability::{PartAccess, PartRight, Tagged};
 use mooseng_core::export::Export;
 use mooseng_core::id::{InodeId, ServerId, SliceId};
 use mooseng_core::namespace::{Caller, Op};
-use mooseng_core::plant;
 use mooseng_net::convert::put_group;
 use mooseng_net::proto::exports::{ExportsClient, GetCapabilityRequest, Proofs};
 use std::borrow::Cow;
@@ -140,7 +139,7 @@ impl SessionShared {
 
     /// The credentials that the leader will use. The cache must check permissions with the same ones.
     pub(super) fn squashed<'a>(&self, caller: &'a Caller) -> Cow<'a, Caller> {
-        match self.export.as_ref().filter(|_| plant!("cache-ignores-squash", true, false)) {
+        match &self.export {
             Some(export) => Cow::Owned(export.rule.squash_caller(caller)),
             None => Cow::Borrowed(caller),
         }

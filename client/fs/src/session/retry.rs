@@ -78,7 +78,7 @@ impl<'a> RetryState<'a> {
                 false => ClientError::NotReached { last },
             });
         }
-        if !(self.maybe_executed && plant!("retry-goes-to-new-owner", self.stays_with_owner, false)) {
+        if !(self.maybe_executed && self.stays_with_owner) {
             self.owner = shared.owner_at(self.target);
         }
         let group = self.owner.group;

@@ -9,7 +9,6 @@ use super::{CompactionConfig, CompactionJob};
 use mooseng_core::class::StorageClass;
 use mooseng_core::id::{InodeId, SliceId, Slot};
 use mooseng_core::namespace::SliceInfo;
-use mooseng_core::plant;
 use mooseng_core::time::Instant;
 use mooseng_meta_state::{SliceState, State};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -88,7 +87,7 @@ impl InlinePlanner {
     ) -> Option<CompactionJob> {
         let committed_max = self.committed_max(config, state, now)?;
         let after = self.after;
-        let keeps_files_apart = state.exports.len() > 0 && plant!("files-share-a-slice", true, false);
+        let keeps_files_apart = state.exports.len() > 0;
         let rest = state.inline_from(after).filter(|(slice, _)| Some(*slice) > after);
         let before = state.inline_from(None).take_while(|(slice, _)| Some(*slice) <= after);
         let (mut scope, mut slices) = (None::<JobScope>, Vec::<SliceInfo>::new());

@@ -20,9 +20,9 @@ mod inline;
 use mooseng_core::class::StorageClass;
 use mooseng_core::extent::{COMMIT_EXTENTS_MAX, CompactionJob, FileExtent, ranges};
 use mooseng_core::id::{InodeId, SliceId};
+use mooseng_core::limit;
 use mooseng_core::namespace::Attr;
 use mooseng_core::time::{Instant, WallTime};
-use mooseng_core::{limit, plant};
 use mooseng_meta_state::data::map_memory;
 use mooseng_meta_state::{Live, State, Usage};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -216,8 +216,7 @@ impl Planner {
     }
 
     fn next_demanded(&mut self, state: &State, now: Instant) -> Option<CompactionJob> {
-        let job: Option<CompactionJob> = plant!("demand-gets-no-job", self.demanded_job(state, now), None);
-        job.map(|job| self.assign(job, now))
+        self.demanded_job(state, now).map(|job| self.assign(job, now))
     }
 
     fn next_undemanded(&mut self, state: &State, now: Instant, wall: WallTime) -> Option<CompactionJob> {
@@ -375,10 +374,9 @@ impl Planner {
 
     /// Drops the fullest candidate, to free capacity for the extents of emptier slices.
     fn drop_fullest(&mut self) {
-        let fullest = plant!("emptiest-slices-left-alone", self.order.pop_last(), self.order.pop_first());
-        let Some((permille, slice)) = fullest else { return };
+        let Some((permille, slice)) = self.order.pop_last() else { return };
         self.found_count -= self.found.remove(&slice).map_or(0, |extents| extents.len());
-        self.too_full = plant!("emptiest-slices-left-alone", Some((permille, slice)), None);
+        self.too_full = Some((permille, slice));
     }
 
     fn is_assigned(&self, slice: SliceId) -> bool {

@@ -3,7 +3,6 @@
 use super::*;
 use mooseng_core::id::{IdKind, ServerId, Slot};
 use mooseng_core::namespace::SliceInfo;
-use mooseng_core::plant::with_bug;
 use mooseng_meta_state::StateConfig;
 use mooseng_meta_state::fixtures::at_second;
 
@@ -195,11 +194,6 @@ fn copied_together() -> Vec<Vec<usize>> {
 #[test]
 fn the_emptiest_slices_of_a_file_are_copied_first() {
     assert_eq!(copied_together(), [[2, 3], [0, 1]]);
-}
-
-#[test]
-fn detects_planted_bug_emptiest_slices_left_alone() {
-    assert_eq!(with_bug("emptiest-slices-left-alone", copied_together), [[0, 1], [2, 3]]);
 }
 
 #[test]

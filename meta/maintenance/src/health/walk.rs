@@ -7,7 +7,6 @@
 use super::{HealthView, SliceHealth};
 use mooseng_core::id::{IdKind, InodeId};
 use mooseng_core::namespace::FileKind;
-use mooseng_core::plant;
 use mooseng_meta_state::State;
 
 /// The walk skips directories with longer paths. This bounds the size of a position and the cost of resuming.
@@ -200,7 +199,7 @@ impl<'a> TreeWalk<'a> {
     ) -> Option<bool> {
         let state = self.state;
         self.file = Some(file);
-        if plant!("walk-skips-files-of-other-groups", !state.owns(file.inode), false) {
+        if !state.owns(file.inode) {
             return None;
         }
         for extent in state.extents_in(file.inode, self.offset, u64::MAX) {

@@ -73,8 +73,7 @@ pub fn compare(state: &State, page: &InventoryPage, slices_max: usize) -> Findin
         last_slice.map(|info| PartId { slice: info.slice, index: u8::MAX }),
         page.parts.last().map(|listed| listed.part).filter(|_| !page.complete),
     ];
-    let ends = ends.into_iter().flatten();
-    let next = plant!("inventory-compared-past-its-page", ends.min(), ends.max());
+    let next = ends.into_iter().flatten().min();
     let follows = |part| plant!("inventory-cursor-taken-for-missing", part > page.after, part >= page.after);
     let is_covered = |part: PartId| follows(Some(part)) && next.is_none_or(|next| part <= next);
     let mut findings =
@@ -110,8 +109,12 @@ pub fn record_findings(
     findings: &Findings,
 ) -> Vec<PartId> {
     findings.absent.iter().for_each(|part| note_damaged(state, registry, now, *part, server));
-    let present: &[PartId] = plant!("part-that-is-back-stays-missing", &findings.present, &[]);
-    present.iter().copied().filter(|part| !registry.listed_intact(*part, server, incarnation)).collect()
+    findings
+        .present
+        .iter()
+        .copied()
+        .filter(|part| !registry.listed_intact(*part, server, incarnation))
+        .collect()
 }
 
 /// Is this a part of a live slice, with another length than its commit has claimed? It can be neither read nor moved.
@@ -128,8 +131,7 @@ pub fn is_assigned(state: &State, part: PartId, server: ServerId) -> bool {
 
 /// Is this a part of a live slice that is not assigned to this server?
 fn is_stray(state: &State, part: PartId, server: ServerId) -> bool {
-    let assigned = PartId { index: plant!("part-elsewhere-by-first-part", part.index, 0), ..part };
-    state.slice_state(part.slice) == SliceState::Live && !is_assigned(state, assigned, server)
+    state.slice_state(part.slice) == SliceState::Live && !is_assigned(state, part, server)
 }
 
 /// May a stray part be deleted? Only if all assigned parts of its slice are healthy: otherwise a repair may
@@ -194,8 +196,7 @@ impl StrayTracker {
 
     /// Ends a full scan of a server: forgets the parts that were not observed since `started`.
     pub fn finish_scan(&mut self, server: ServerId, started: Instant) {
-        let last = |seen: &PartObservation| plant!("stray-forgotten-after-each-scan", seen.last, seen.first);
-        self.parts.retain(|(other, _), observation| *other != server || last(observation) >= started);
+        self.parts.retain(|(other, _), observation| *other != server || observation.last >= started);
     }
 }
 

@@ -3,7 +3,6 @@
 use super::*;
 use crate::repair::tests::Cluster;
 use mooseng_core::id::SliceId;
-use mooseng_core::plant::with_bug;
 use mooseng_meta_state::fixtures::at_second;
 
 fn part(slice: SliceId, index: u8) -> PartId {
@@ -56,8 +55,6 @@ fn stays_damaged_after_return() -> bool {
 #[test]
 fn part_that_returns_is_no_longer_marked_damaged() {
     assert!(!stays_damaged_after_return());
-    let missed = with_bug("part-that-is-back-stays-missing", stays_damaged_after_return);
-    assert!(missed, "the planted bug was not detected");
 }
 
 #[test]

@@ -8,9 +8,9 @@ use crate::registry::{Registry, ServerLiveness};
 use mooseng_core::id::ServerId;
 use mooseng_core::namespace::SliceInfo;
 use mooseng_core::placement::Candidate;
+use mooseng_core::probe;
 use mooseng_core::setting::Drain;
 use mooseng_core::time::Instant;
-use mooseng_core::{plant, probe};
 use mooseng_meta_state::State;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,16 +21,9 @@ pub(super) fn order(
     state: &State,
     targets: &Targets<'_>,
 ) -> Option<Order> {
-    let parts = plant!("drain-moves-only-first-parts", usize::MAX, 1);
-    assigned_parts(info).take(parts).find_map(|(index, source)| {
+    assigned_parts(info).find_map(|(index, source)| {
         let drain = state.server_mode(source).drain;
-        if drain == Drain::Off
-            || plant!(
-                "drain-needs-a-spare-part",
-                from.len() < usize::from(info.class.data()),
-                from.len() <= usize::from(info.class.data())
-            )
-        {
+        if drain == Drain::Off || from.len() < usize::from(info.class.data()) {
             return None;
         }
         let target = targets
@@ -42,7 +35,7 @@ pub(super) fn order(
 }
 
 fn allows(drain: Drain, all: &Candidates, info: &SliceInfo, source: ServerId, target: &Candidate) -> bool {
-    drain == Drain::IgnoreRacks || plant!("drain-crowds-a-rack", all.keeps_spread(info, source, target), true)
+    drain == Drain::IgnoreRacks || all.keeps_spread(info, source, target)
 }
 
 /// The parts that are left on a draining server. `DrainProgress` in `admin.proto` defines the fields.
@@ -128,9 +121,9 @@ pub fn check_retirement(
         let infos = held.map(|(slice, live)| live.info(*slice));
         let needed =
             infos.filter(|info| view.readable(&view.healthy(info)).len() < usize::from(info.class.data()));
-        (plant!("last-copy-retired", needed.count(), 0), StillNeeded::Slices)
+        (needed.count(), StillNeeded::Slices)
     } else {
-        (plant!("server-retired-before-it-is-drained", held.count(), 0), StillNeeded::Parts)
+        (held.count(), StillNeeded::Parts)
     };
     if count == 0 { Ok(()) } else { Err(why(count as u64)) }
 }

@@ -5,7 +5,6 @@
 
 use super::{Order, Reason, Urgency};
 use mooseng_core::id::{ServerId, SliceId};
-use mooseng_core::plant;
 use mooseng_core::time::Instant;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -41,7 +40,7 @@ impl Failure {
 
     fn is_backing_off(&self, now: Instant) -> bool {
         let wait = BACKOFF_MIN * (1 << self.pauses.saturating_sub(1).min(DOUBLINGS_MAX));
-        now.since(self.paused_at) < plant!("failed-move-waits-for-minutes", wait, AGE_MAX)
+        now.since(self.paused_at) < wait
     }
 }
 
@@ -111,7 +110,7 @@ impl Failures {
             reason: order.reason,
             target_keeps_failing: self.keeps_failing(order.target),
             slice_has_failed: of_slice.next().is_some(),
-            spare: plant!("repair-batch-sorted-without-risk", order.spare, 0),
+            spare: order.spare,
         }
     }
 

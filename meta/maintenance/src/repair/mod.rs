@@ -172,8 +172,7 @@ fn scan(view: View<'_>, targets: &Targets<'_>, from: Option<SliceId>, slices_max
     for info in slices.by_ref().take(slices_max) {
         plan_slice(&mut plan, &info, view, targets);
     }
-    let next = slices.next().and_then(|next| plant!("repair-batch-skips-a-slice", Some(next), slices.next()));
-    plan.next = next.map(|info| info.slice);
+    plan.next = slices.next().map(|info| info.slice);
     plan
 }
 
@@ -230,9 +229,7 @@ impl View<'_> {
     /// Would the server be lost if it were not in maintenance?
     fn is_away(&self, server: ServerId) -> bool {
         let is_maintained = self.state.server_mode(server).maintenance.is_some();
-        is_maintained
-            && self.liveness(server) == ServerLiveness::Lost
-            && plant!("maintenance-ignored", true, false)
+        is_maintained && self.liveness(server) == ServerLiveness::Lost
     }
 
     fn candidates(&self) -> Candidates {
@@ -292,7 +289,7 @@ fn missing_parts(
     // One rebuilt part is enough to bear another loss.
     if missing.is_empty() && !away.is_empty() && healthy.len() == usize::from(info.class.data()) {
         probe!("a slice cannot wait for the end of maintenance");
-        plant!("maintenance-leaves-slices-at-risk", missing.extend(away.pop()), ());
+        missing.extend(away.pop());
     }
     (missing, away.into_iter().filter_map(|(_, server)| server).collect())
 }
@@ -303,11 +300,10 @@ fn plan_slice(plan: &mut RepairPlan, info: &SliceInfo, view: View<'_>, targets: 
     plan.counts.live += 1;
     let data = info.class.data();
     let from = view.readable(&healthy);
-    let is_lost =
-        healthy.len() + plant!("slice-in-maintenance-reported-lost", away.len(), 0) < usize::from(data);
+    let is_lost = healthy.len() + away.len() < usize::from(data);
     let is_unavailable = from.len() < usize::from(data) && !is_lost;
     let is_unavailable = is_unavailable && !view.registry.awaits_first_heartbeats(view.now);
-    plan.counts.unavailable += u64::from(plant!("silent-servers-count-as-readable", is_unavailable, false));
+    plan.counts.unavailable += u64::from(is_unavailable);
     if missing.is_empty() {
         if let Some(order) = drain::order(info, &from, view.state, targets) {
             plan.orders.push(order);
@@ -334,8 +330,7 @@ fn plan_slice(plan: &mut RepairPlan, info: &SliceInfo, view: View<'_>, targets: 
     let mut taken: Vec<ServerId> = healthy.iter().map(|(_, server)| *server).chain(away).collect();
     let former: Vec<ServerId> = missing.iter().filter_map(|(_, server)| *server).collect();
     for (index, source) in missing {
-        let former: &[ServerId] = plant!("target-holds-another-damaged-part", &former, source.as_slice());
-        if let Some(target) = targets.pick(info, source, &taken, former) {
+        if let Some(target) = targets.pick(info, source, &taken, &former) {
             taken.push(target);
             let (reason, slice, from) = (Reason::Missing, info.clone(), from.clone());
             plan.orders.push(Order { reason, spare, slice, index, source, target, from });
@@ -349,13 +344,7 @@ fn salvage(info: &SliceInfo, view: View<'_>, targets: &Targets<'_>) -> Option<Or
     let from: Vec<_> =
         assigned_parts(info).filter(|(_, server)| view.liveness(*server) == ServerLiveness::Alive).collect();
     // Without a spare part, every part would have to be intact.
-    if from.len()
-        <= plant!(
-            "salvage-needs-two-spare-parts",
-            usize::from(info.class.data()),
-            usize::from(info.class.data()) + 1
-        )
-    {
+    if from.len() <= usize::from(info.class.data()) {
         return None;
     }
     let is_damaged = |index, server| view.registry.is_damaged(PartId { slice: info.slice, index }, server);

@@ -35,7 +35,7 @@ impl RepairPass {
     /// Returns the first slice of the batch to plan. A newly lost server restarts the pass, because visited slices may
     /// be at risk now.
     pub fn begin_batch(&mut self, lost: BTreeSet<ServerId>) -> Option<SliceId> {
-        if plant!("repair-pass-ignores-new-losses", !lost.is_subset(&self.lost), false) {
+        if !lost.is_subset(&self.lost) {
             *self = Self { is_busy: true, ..Self::default() };
         }
         self.lost =
@@ -47,15 +47,13 @@ impl RepairPass {
     pub fn select(&mut self, plan: &mut RepairPlan, failures: &Failures) -> Vec<Order> {
         let orders = std::mem::take(&mut plan.orders);
         self.has_orders |= !orders.is_empty();
-        if plant!("repair-ranks-only-within-a-batch", self.from.or(plan.next).is_none(), true) {
+        if self.from.or(plan.next).is_none() {
             return orders;
         }
         let level = |order: &Order| (order.reason, order.spare);
         let (urgent, deferred): (Vec<_>, Vec<_>) =
             orders.into_iter().partition(|order| level(order) <= self.threshold);
-        let earlier =
-            self.deferred.filter(|_| plant!("deferred-repairs-of-earlier-batches-lost", true, false));
-        self.deferred = deferred.iter().map(level).chain(earlier).min();
+        self.deferred = deferred.iter().map(level).chain(self.deferred).min();
         self.has_untried |= deferred.iter().any(|order| !failures.urgency(order).has_failed());
         urgent
     }
@@ -67,7 +65,7 @@ impl RepairPass {
         self.failures_in_a_row = 0;
         self.is_busy |= has_progressed;
         self.has_failures |= succeeded.contains(&false);
-        if plant!("unfinished-batch-repeats-for-ever", has_progressed, true) && succeeded.len() < selected {
+        if has_progressed && succeeded.len() < selected {
             return;
         }
         self.from = next;
@@ -136,6 +134,5 @@ mod tests {
         assert!(!moves_on(&[true, false]));
         assert!(moves_on(&[false, false]));
         assert!(moves_on(&[]));
-        assert!(!plant::with_bug("unfinished-batch-repeats-for-ever", || moves_on(&[false, false])));
     }
 }

@@ -37,8 +37,7 @@ pub struct RebalancePlan {
 pub fn awaited_server(state: &State, registry: &Registry, now: Instant) -> Option<ServerId> {
     state.chunk_servers().map(|(server, _)| server).find(|server| {
         let is_silent = registry.liveness(*server, now) == ServerLiveness::Silent;
-        plant!("rebalance-overlooks-silent-servers", is_silent, false)
-            || state.server_mode(*server).maintenance.is_some()
+        is_silent || state.server_mode(*server).maintenance.is_some()
     })
 }
 
@@ -102,7 +101,7 @@ impl<'a> Planner<'a> {
             let (space, bytes) = (view.registry.space(server), view.state.part_bytes(server));
             let is_alive = view.liveness(server) == ServerLiveness::Alive;
             if is_alive && space.total > 0 && !view.state.server_mode(server).is_draining() {
-                let reserve = space.total / plant!("rebalance-fills-a-full-disk", RESERVE_DIVISOR, u64::MAX);
+                let reserve = space.total / RESERVE_DIVISOR;
                 let (total, spare) = (space.total, space.free.saturating_sub(reserve));
                 loads.insert(server, Load { bytes, total, spare, gives: false, takes: false });
             }
@@ -134,7 +133,7 @@ impl<'a> Planner<'a> {
             targets.retain(|(_, target)| !self.failures.is_backing_off(info.slice, *target, self.view.now));
             let Some((_, target)) = targets.into_iter().min() else { continue };
             probe!("a part moves to an emptier server");
-            self.account(source, target, plant!("rebalance-overshoots", bytes, 0));
+            self.account(source, target, bytes);
             let (reason, spare, source) = (Reason::Rebalance, info.class.parity(), Some(source));
             return self.plan.orders.push(Order { reason, spare, slice: info, index, source, target, from });
         }
@@ -153,16 +152,9 @@ impl<'a> Planner<'a> {
             let load = self.loads.get(&target.server).filter(|load| !load.gives && load.spare >= bytes)?;
             let emptier = load.utilisation();
             let is_allowed = self.exceeds(fuller, emptier)
-                && utilisation(
-                    load.bytes + bytes,
-                    plant!("rebalance-judges-target-by-source-disk", load.total, own.total),
-                ) <= afterwards
+                && utilisation(load.bytes + bytes, load.total) <= afterwards
                 && !info.parts.contains(&Some(target.server))
-                && plant!(
-                    "rebalance-crowds-a-rack",
-                    self.candidates.keeps_spread(info, source, target),
-                    true
-                );
+                && self.candidates.keeps_spread(info, source, target);
             is_allowed.then_some((emptier, target.server))
         });
         targets.collect()
@@ -202,8 +194,7 @@ impl RebalancePass {
 
     /// Records a round without a plan. Parts of the visited slices may be able to move afterwards.
     pub fn interrupt(&mut self) {
-        self.needs_another |=
-            plant!("interrupted-rebalance-forgets-movable-parts", self.from.is_some(), false);
+        self.needs_another |= self.from.is_some();
         self.is_busy = false;
     }
 
@@ -221,7 +212,7 @@ impl RebalancePass {
             return None;
         }
         self.from = plan.next;
-        let is_last = plant!("rebalance-ends-after-one-batch", plan.next.is_none(), true);
+        let is_last = plan.next.is_none();
         let is_blocked = is_last && !std::mem::take(&mut self.needs_another);
         let finish = RebalanceChange::Finish { started: self.started, is_balanced: plan.is_balanced };
         (plan.is_balanced || is_blocked && plant!("rebalance-never-ends", true, false)).then_some(finish)

@@ -6,7 +6,6 @@
 use super::View;
 use crate::registry::Registry;
 use mooseng_core::id::{PartId, ServerId, SliceId};
-use mooseng_core::plant;
 use mooseng_core::time::Instant;
 use mooseng_meta_state::State;
 use std::collections::{BTreeMap, BTreeSet};
@@ -45,8 +44,7 @@ impl Survivors {
         if self.unlisted.get_mut(&server).is_some_and(|parts| parts.remove(&part))
             && let Some(needed @ 2..) = self.needed.remove(&part.slice)
         {
-            self.needed
-                .insert(part.slice, plant!("survivors-confirmed-one-part-early", needed - 1, needed - 2));
+            self.needed.insert(part.slice, needed - 1);
         }
     }
 

@@ -68,24 +68,19 @@ impl<'a> Targets<'a> {
         former: &[ServerId],
     ) -> Option<ServerId> {
         // A server that failed recently is better than none, and so is one that is draining.
-        [(true, false), (false, false), (false, plant!("draining-server-is-no-last-resort", true, false))]
-            .into_iter()
-            .find_map(|(avoid, may_drain)| {
-                let usable = |candidate: &Candidate| {
-                    let avoid = avoid || plant!("failed-target-is-no-last-resort", false, true);
-                    let is_last_resort = self.candidates.last_resort.contains(&candidate.server)
-                        && plant!("repair-fills-draining-server", may_drain, true);
-                    (candidate.usable || is_last_resort)
-                        && !(avoid && self.failures.avoid(info.slice, candidate.server))
-                };
-                let placed = self
-                    .place(info, taken, |candidate| usable(candidate) && !former.contains(&candidate.server));
-                // Fall back to the part's old server: its disk may have been replaced.
-                let same = || self.candidates.get(source?).filter(|candidate| usable(candidate));
-                placed.or_else(|| {
-                    plant!("part-never-rebuilt-in-place", same(), None).map(|candidate| candidate.server)
-                })
-            })
+        [(true, false), (false, false), (false, true)].into_iter().find_map(|(avoid, may_drain)| {
+            let usable = |candidate: &Candidate| {
+                let avoid = avoid || plant!("failed-target-is-no-last-resort", false, true);
+                let is_last_resort = self.candidates.last_resort.contains(&candidate.server) && may_drain;
+                (candidate.usable || is_last_resort)
+                    && !(avoid && self.failures.avoid(info.slice, candidate.server))
+            };
+            let placed =
+                self.place(info, taken, |candidate| usable(candidate) && !former.contains(&candidate.server));
+            // Fall back to the part's old server: its disk may have been replaced.
+            let same = || self.candidates.get(source?).filter(|candidate| usable(candidate));
+            placed.or_else(|| same().map(|candidate| candidate.server))
+        })
     }
 
     /// Chooses a part of a healthy slice that should move. Returns its index, its server and its target. Each move
@@ -105,10 +100,8 @@ impl<'a> Targets<'a> {
             *per_rack.entry(self.rack(*server)?).or_default() += 1;
         }
         let most = per_rack.values().copied().max()?;
-        let held = |rack: &str| {
-            per_rack.get(rack).copied().unwrap_or_else(|| plant!("spread-overlooks-empty-racks", 0, most))
-        };
-        let has_fewer = |rack: &str| held(rack) + plant!("parts-move-between-even-racks", 2, 1) <= most;
+        let held = |rack: &str| per_rack.get(rack).copied().unwrap_or(0);
+        let has_fewer = |rack: &str| held(rack) + 2 <= most;
         if !self.racks.iter().any(|rack| has_fewer(rack)) {
             return None;
         }
@@ -128,17 +121,7 @@ impl<'a> Targets<'a> {
         parts.iter().rev().find_map(|&(index, source)| {
             let crowding = |target: &Candidate| self.candidates.crowding(info, source, target);
             let before = crowding(self.candidates.get(source)?);
-            Some((
-                index,
-                source,
-                self.pick_other(info, source, |target| {
-                    plant!(
-                        "host-spread-ignores-racks",
-                        crowding(target) < before,
-                        crowding(target).1 < before.1
-                    )
-                })?,
-            ))
+            Some((index, source, self.pick_other(info, source, |target| crowding(target) < before)?))
         })
     }
 

@@ -10,7 +10,6 @@ use crate::registry::{Registry, RegistryConfig, ServerSpace};
 use mooseng_core::class::StorageClass;
 use mooseng_core::id::{InodeId, PartId, ServerId, SliceId};
 use mooseng_core::namespace::{FileExtent, SliceInfo};
-use mooseng_core::plant::with_bug;
 use mooseng_core::time::Instant;
 use mooseng_meta_state::fixtures::at_second;
 use mooseng_meta_state::{State, StateConfig};
@@ -161,16 +160,12 @@ fn server_that_returns_in_time_causes_no_repair() {
 
 #[test]
 fn a_slice_is_unavailable_as_soon_as_its_servers_are_silent() {
-    let unavailable = || {
-        let mut cluster = Cluster::new();
-        cluster.slice(1, "copies=2", &[1, 2]);
-        cluster.slice(2, "copies=2", &[1, 3]);
-        cluster.slice(3, "ec=2+1", &[1, 2, 3]);
-        cluster.wait(4, &[3, 4, 5, 6]);
-        cluster.plan().counts.unavailable
-    };
-    assert_eq!(unavailable(), 2);
-    assert_eq!(with_bug("silent-servers-count-as-readable", unavailable), 0);
+    let mut cluster = Cluster::new();
+    cluster.slice(1, "copies=2", &[1, 2]);
+    cluster.slice(2, "copies=2", &[1, 3]);
+    cluster.slice(3, "ec=2+1", &[1, 2, 3]);
+    cluster.wait(4, &[3, 4, 5, 6]);
+    assert_eq!(cluster.plan().counts.unavailable, 2);
 }
 
 #[test]
@@ -471,34 +466,26 @@ fn salvage_from_damaged_copies_is_tried_once_per_other_server() {
 
 #[test]
 fn the_slices_most_at_risk_come_first_whatever_their_batch() {
-    let order = || {
-        let mut cluster = Cluster::new();
-        (1..=4).for_each(|counter| _ = cluster.slice(counter, "copies=4", &[1, 2, 3, 0]));
-        (5..=8).for_each(|counter| _ = cluster.slice(counter, "copies=3", &[1, 2, 0]));
-        (9..=12).for_each(|counter| _ = cluster.slice(counter, "copies=2", &[1, 0]));
-        let mut pass = RepairPass::default();
-        let repaired = cluster.run_rounds(&mut pass, 15, &[]);
-        assert!(!pass.is_busy(), "nothing is left");
-        repaired
-    };
-    assert_eq!(order(), [9, 10, 11, 12, 5, 6, 7, 8, 1, 2, 3, 4]);
-    assert_eq!(with_bug("repair-ranks-only-within-a-batch", order)[0], 1);
+    let mut cluster = Cluster::new();
+    (1..=4).for_each(|counter| _ = cluster.slice(counter, "copies=4", &[1, 2, 3, 0]));
+    (5..=8).for_each(|counter| _ = cluster.slice(counter, "copies=3", &[1, 2, 0]));
+    (9..=12).for_each(|counter| _ = cluster.slice(counter, "copies=2", &[1, 0]));
+    let mut pass = RepairPass::default();
+    let repaired = cluster.run_rounds(&mut pass, 15, &[]);
+    assert!(!pass.is_busy(), "nothing is left");
+    assert_eq!(repaired, [9, 10, 11, 12, 5, 6, 7, 8, 1, 2, 3, 4]);
 }
 
 #[test]
 fn a_new_loss_interrupts_less_urgent_repairs() {
-    let next_after_loss = || {
-        let mut cluster = Cluster::new();
-        cluster.slice(1, "copies=2", &[4, 5]);
-        (2..=16).for_each(|counter| _ = cluster.slice(counter, "copies=3", &[1, 2, 0]));
-        let mut pass = RepairPass::default();
-        assert_eq!(cluster.run_rounds(&mut pass, 5, &[]), [2, 3, 4]);
-        assert!(pass.is_busy());
-        cluster.wait(60, &[1, 2, 3, 5, 6]);
-        cluster.run_rounds(&mut pass, 1, &[])[0]
-    };
-    assert_eq!(next_after_loss(), 1);
-    assert_eq!(with_bug("repair-pass-ignores-new-losses", next_after_loss), 5);
+    let mut cluster = Cluster::new();
+    cluster.slice(1, "copies=2", &[4, 5]);
+    (2..=16).for_each(|counter| _ = cluster.slice(counter, "copies=3", &[1, 2, 0]));
+    let mut pass = RepairPass::default();
+    assert_eq!(cluster.run_rounds(&mut pass, 5, &[]), [2, 3, 4]);
+    assert!(pass.is_busy());
+    cluster.wait(60, &[1, 2, 3, 5, 6]);
+    assert_eq!(cluster.run_rounds(&mut pass, 1, &[])[0], 1);
 }
 
 /// Slices 1 to 4 can only be repaired at server 6, which fails.

@@ -3,7 +3,6 @@
 
 use super::{BuildSurvey, RestartStep};
 use mooseng_core::id::{GroupId, ReplicaId};
-use mooseng_core::plant;
 use mooseng_net::proto::upgrade::{
     GroupSurvey, ProcessReport, ReplicaReport, ServerKind, SurveyedServer, SurveyedVoter,
 };
@@ -28,8 +27,7 @@ pub(super) fn lag(survey: &BuildSurvey, before: &[GroupSurvey]) -> Option<String
             reports(survey, group, voter).is_some_and(|(_, replica)| replica.applied >= before.last_index)
         };
         let behind = group.voters.iter().find(|voter| !is_current(voter))?;
-        let why = format!("metadata server {} is behind in group {}", behind.server, group.group);
-        plant!("restart-while-another-group-lags", Some(why), None)
+        Some(format!("metadata server {} is behind in group {}", behind.server, group.group))
     })
 }
 

@@ -12,7 +12,6 @@ pub use restart::{RestartPlanner, RestartStep, check_slices};
 
 use mooseng_core::id::{ReplicaId, ServerId};
 use mooseng_core::level::Level;
-use mooseng_core::plant;
 use mooseng_net::proto::upgrade::{GroupSurvey, ProcessReport, ServerKind, SurveyedServer};
 
 /// Max servers that a refusal names.
@@ -49,13 +48,8 @@ impl BuildSurvey {
 
     /// Fails, and names the servers, unless all are known to support a level.
     fn check_level(&self, level: Level) -> Result<(), String> {
-        let counts = |server: &&SurveyedServer| match server.kind() {
-            ServerKind::Chunk => plant!("finish-ignores-chunk-servers", true, false),
-            ServerKind::Learner => plant!("finish-ignores-learners", true, false),
-            _ => true,
-        };
         let mut obstacles: Vec<String> =
-            self.servers.iter().filter(counts).filter_map(|server| obstacle(server, level)).collect();
+            self.servers.iter().filter_map(|server| obstacle(server, level)).collect();
         if obstacles.len() > NAMED_MAX {
             let more = obstacles.split_off(NAMED_MAX).len();
             obstacles.push(format!("and {more} more"));
@@ -70,16 +64,12 @@ impl BuildSurvey {
 /// Why this server prevents a rise to `level`.
 fn obstacle(server: &SurveyedServer, level: Level) -> Option<String> {
     let why = match &server.report {
-        None => plant!("finish-ignores-silent-servers", "does not answer".to_owned(), return None),
+        None => "does not answer".to_owned(),
         Some(report) if !report.levels.is_some_and(|levels| levels.contains(level)) => {
             format!("runs {}", report.build)
         }
         Some(report) if report.next_levels.is_some_and(|next| !next.contains(level)) => {
-            plant!(
-                "finish-ignores-a-downgrade",
-                "is about to return to an older build".to_owned(),
-                return None
-            )
+            "is about to return to an older build".to_owned()
         }
         Some(_) => return None,
     };

@@ -91,11 +91,7 @@ impl RestartPlanner {
             Ok(next) => next,
             Err(step) => return step,
         };
-        if let Some(step) = plant!(
-            "restart-while-a-server-is-away",
-            absence(survey).or_else(|| groups::absence(survey)),
-            None
-        ) {
+        if let Some(step) = absence(survey).or_else(|| groups::absence(survey)) {
             return step;
         }
         let processes =
@@ -152,8 +148,7 @@ fn voters(survey: &BuildSurvey) -> impl Iterator<Item = (&SurveyedServer, &Proce
 /// The waiting server whose turn it is.
 fn next_server(survey: &BuildSurvey) -> Result<&SurveyedServer, RestartStep> {
     let waiting = survey.reports().filter_map(|(server, report)| Some((server, report.next_levels?)));
-    let (able, unable): (Vec<_>, Vec<_>) = waiting
-        .partition(|(_, next)| next.contains(survey.level) || plant!("restart-into-any-build", false, true));
+    let (able, unable): (Vec<_>, Vec<_>) = waiting.partition(|(_, next)| next.contains(survey.level));
     let chunk_servers = survey.servers.iter().filter(|server| server.kind() == ServerKind::Chunk);
     let racks: BTreeMap<&str, &str> = chunk_servers.map(|server| (&*server.host, &*server.rack)).collect();
     let leader = survey.servers.iter().find(|server| leads(survey, server));

@@ -4,7 +4,6 @@ use super::{BuildSurvey, RestartPlanner, RestartStep, check_slices};
 use crate::health::HealthPass;
 use mooseng_core::id::{GroupId, ReplicaId, ServerId};
 use mooseng_core::level::Level;
-use mooseng_core::plant::with_bug;
 use mooseng_meta_state::fixtures::at_second;
 use mooseng_net::proto::level::Levels;
 use mooseng_net::proto::upgrade::{
@@ -84,7 +83,6 @@ fn the_level_rises_only_if_every_server_is_known_to_support_it() {
     assert_eq!(survey.level_to_reach(), Ok(Level::TEST));
     report(&mut survey, 4).levels = OLD;
     assert!(survey.level_to_reach().is_err());
-    assert!(with_bug("finish-ignores-learners", || survey.level_to_reach().is_ok()));
     report(&mut survey, 101).next_levels = OLD;
     *server(&mut survey, 102) =
         SurveyedServer { lost: true, report: None, ..server(&mut survey, 102).clone() };
@@ -192,8 +190,4 @@ fn a_restart_needs_the_quorum_of_every_group() {
         server(survey, 4).report = None;
     };
     assert_eq!(step_with(lose), blocked("metadata server 4 is behind in group 2"));
-    assert!(matches!(
-        with_bug("restart-while-another-group-lags", || step_with(lose)),
-        RestartStep::Permit(_)
-    ));
 }

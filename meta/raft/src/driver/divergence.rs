@@ -8,7 +8,6 @@ use crate::machine::StateMachine;
 use mooseng_core::env::Clock;
 use mooseng_core::event::Event;
 use mooseng_core::id::{GroupId, ReplicaId};
-use mooseng_core::plant;
 use mooseng_net::proto::raft::StateHash;
 
 /// Rounds of requests for one index. Voters that lag get this long to reach it.
@@ -84,8 +83,7 @@ impl<M: StateMachine> RaftGroup<M> {
             self.env.note(Event::Note(line));
         }
         let milestone = self.recent_hashes.milestone_after(vote.own.index);
-        let index =
-            plant!("lagging-replica-never-outvoted", milestone, None).unwrap_or(self.replica.applied());
+        let index = milestone.unwrap_or(self.replica.applied());
         self.hash_vote = self.own_hash(index).map(|own| (HashVote::new(own), 0));
     }
 

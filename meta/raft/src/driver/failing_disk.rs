@@ -37,9 +37,7 @@ pub(super) struct DiskDelays {
 impl<M: StateMachine> RaftGroup<M> {
     /// Should refused growth be retried, because a voter with disk space is about to lead?
     pub fn expects_leader_with_space(&self) -> bool {
-        self.space.is_full_in_minority()
-            && self.disk_delays.growth_wait < GROWTH_WAIT_MAX
-            && plant!("full-leader-fails-growth-at-once", true, false)
+        self.space.is_full_in_minority() && self.disk_delays.growth_wait < GROWTH_WAIT_MAX
     }
 
     pub(super) fn is_disk_slow(&self) -> bool {
@@ -110,7 +108,7 @@ impl<M: StateMachine> RaftGroup<M> {
         let (refusals, delays) = (self.journal.space_refusals(), &mut self.disk_delays);
         let is_refused = std::mem::replace(&mut delays.space_refusals, refusals) != refusals;
         // A refusal from before the wait does not show that the disk still answers.
-        if is_refused && !delays.wait.is_zero() && plant!("full-disk-taken-for-hung", true, false) {
+        if is_refused && !delays.wait.is_zero() {
             delays.space_wait += delays.wait;
             self.on_disk_answer();
         }

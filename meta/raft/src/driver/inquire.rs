@@ -34,16 +34,12 @@ impl<M: StateMachine> RaftGroup<M> {
         // The group may have replaced the voter that does not reply.
         let refresh = self.replica.is_inquiring()
             && self.ticks.is_multiple_of(self.config.inquiry_ticks * REFRESH_ROUNDS);
-        if std::mem::take(&mut self.peers.saw_unknown)
-            || (refresh && plant!("replaced-voter-awaited", true, false))
-        {
+        if std::mem::take(&mut self.peers.saw_unknown) || refresh {
             targets.extend(self.peers.all());
             targets.sort_unstable();
             targets.dedup();
             // All members that this replica knows may have left.
-            if self.replica.group() != GroupId::ROOT
-                && plant!("returning-voter-asks-only-former-members", true, false)
-            {
+            if self.replica.group() != GroupId::ROOT {
                 self.member_list.get().iter().for_each(|server| self.ask_for_members(server));
             }
         }
@@ -103,7 +99,7 @@ impl<M: StateMachine> RaftGroup<M> {
 
     pub(super) fn answered(&mut self, peer: ReplicaId, answer: Option<InquiryAnswer>) {
         let Some(answer) = answer else { return };
-        plant!("answer-teaches-no-addresses", self.peers.learn(&answer.members), ());
+        self.peers.learn(&answer.members);
         if self.keeps_waiting(peer, &answer) {
             return;
         }

@@ -120,7 +120,7 @@ impl<M: StateMachine> RaftGroup<M> {
             let is_alive = replica == self.replica.id() || liveness(replica) == ReplicaLiveness::Alive;
             let moved =
                 Newcomer { replica, server: member.server, address: address.clone(), auto_promote: true };
-            let is_due = plant!("new-address-not-committed", is_alive && self.is_ready_leader(), false);
+            let is_due = is_alive && self.is_ready_leader();
             is_due.then(|| MemberChange::Move { member: moved, votes: member.votes() })
         })
     }

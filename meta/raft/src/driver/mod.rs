@@ -43,7 +43,6 @@ use failing_disk::DiskDelays;
 use mooseng_core::env::{Clock, Env};
 use mooseng_core::event::Event;
 use mooseng_core::id::GroupId;
-use mooseng_core::plant;
 use mooseng_core::time::Instant;
 use mooseng_net::rpc::route::MemberList;
 use mooseng_net::rpc::{Channels, Load};
@@ -104,8 +103,6 @@ pub struct RaftGroup<M: StateMachine> {
     activity: Activity,
     ticks: u64,
     last_tick: Instant,
-    /// A clock that ignores jumps. Only a planted bug uses it.
-    smooth: Instant,
     /// Followers have been sent a state hash that covers all changes up to this index.
     compared: u64,
     /// The server is halting, so the task does no more work.
@@ -142,7 +139,6 @@ impl<M: StateMachine> RaftGroup<M> {
             activity: Activity::Busy,
             ticks: 0,
             last_tick,
-            smooth: last_tick,
             compared: 0,
             halted: false,
             ended: None,
@@ -177,8 +173,7 @@ impl<M: StateMachine> RaftGroup<M> {
 
     /// The current time on the clock that measures leases.
     pub fn now(&self) -> Instant {
-        let clock = self.env.clock();
-        plant!("lease-on-wall-clock", clock.now(), Instant::from_nanos(clock.wall().0.max(0) as u64))
+        self.env.clock().now()
     }
 
     fn stream(&self) -> StreamId {

@@ -9,8 +9,8 @@ use crate::replica::{OutgoingMessage, Stepped};
 use bytes::Bytes;
 use mooseng_core::env::{Address, Clock, Env};
 use mooseng_core::id::{GroupId, ReplicaId, ServerId};
+use mooseng_core::probe;
 use mooseng_core::time::Instant;
-use mooseng_core::{plant, probe};
 use mooseng_net::proto::raft::{RaftClient, RaftMessage};
 use mooseng_net::rpc::{CallError, Channels};
 use protobuf::Message as _;
@@ -75,7 +75,7 @@ impl Peers {
             if !known && replica != self.own {
                 let client = RaftClient::new(self.channels.to_server(address, member.server));
                 self.addresses.insert(replica, (address.clone(), client));
-                plant!("replacement-becomes-extra-voter", self.newest_member_at = self.env.clock().now(), ());
+                self.newest_member_at = self.env.clock().now();
             }
         }
     }
@@ -110,7 +110,7 @@ impl Peers {
         if is_forged {
             probe!("a server speaks for the replica of another");
         }
-        is_forged && plant!("raft-sender-not-checked", true, false)
+        is_forged
     }
 
     /// Records the arrival of a message, and whether the sender's disk is full.
@@ -148,8 +148,7 @@ impl Peers {
     /// starts right after the old server stops would become an additional voter.
     pub(super) fn liveness(&self, replica: ReplicaId, dead_after: Duration, now: Instant) -> ReplicaLiveness {
         let is_heard_since_join = self.heard.get(&replica).is_some_and(|at| *at >= self.newest_member_at);
-        let is_too_early =
-            plant!("unheard-voter-dead-at-once", now < self.listening_since + dead_after, false);
+        let is_too_early = now < self.listening_since + dead_after;
         if is_heard_since_join && self.heard_within(replica, SILENT_AFTER, now) {
             ReplicaLiveness::Alive
         } else if self.heard_within(replica, dead_after, now) || is_too_early {

@@ -3,7 +3,6 @@
 
 use bytes::Bytes;
 use mooseng_core::env::{Env, sleep};
-use mooseng_core::plant;
 use mooseng_storage::{Journal, Position, StorageError, StreamId};
 use std::collections::VecDeque;
 use std::future::Future;
@@ -52,9 +51,7 @@ impl Persisting {
             let mut first = None;
             for append in appends {
                 let position = append.await?;
-                first = Some(Option::map_or(first, position, |earlier: Position| {
-                    plant!("split-write-reports-last-position", earlier, position)
-                }));
+                first.get_or_insert(position);
             }
             if let Some(env) = late {
                 sleep(&env, Duration::from_millis(40)).await;

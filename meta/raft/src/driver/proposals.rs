@@ -4,7 +4,6 @@ use super::RaftGroup;
 use crate::handle::{Denied, Responder};
 use crate::machine::StateMachine;
 use bytes::Bytes;
-use mooseng_core::plant;
 
 pub(super) enum Waiter<P> {
     Command(P),
@@ -35,7 +34,7 @@ impl<M: StateMachine> RaftGroup<M> {
         let (applied, context) = (self.replica.applied(), self.recent_hashes.context().into());
         let Ok(index) = self.replica.propose(vec![(context, noop)], self.now()) else { return };
         // The no-op itself needs no comparison.
-        let covers_log = plant!("idle-group-never-rests", index == applied + 1, false);
+        let covers_log = index == applied + 1;
         self.compared = if covers_log { index } else { applied };
     }
 

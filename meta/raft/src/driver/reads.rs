@@ -5,8 +5,8 @@ use super::RaftGroup;
 use crate::machine::StateMachine;
 use crate::read_queue::ReadQueue;
 use mooseng_core::event::Event;
+use mooseng_core::probe;
 use mooseng_core::time::Instant;
-use mooseng_core::{plant, probe};
 
 /// Max confirmation rounds in flight. Further reads wait for the next round.
 const ROUNDS_MAX: usize = 8;
@@ -22,7 +22,7 @@ impl<M: StateMachine> RaftGroup<M> {
             return;
         }
         probe!("lease read refused");
-        if let Ok(ticket) = self.replica.read(self.lease_now()) {
+        if let Ok(ticket) = self.replica.read(self.now()) {
             reads.unconfirmed.push_back((ticket, std::mem::take(&mut reads.waiting)));
         }
     }
@@ -30,7 +30,7 @@ impl<M: StateMachine> RaftGroup<M> {
     /// May the leader reply without a quorum? Call this after reading the state, so that a pause in between
     /// cannot cause a stale reply.
     pub fn holds_lease(&self) -> bool {
-        self.replica.holds_lease(self.lease_now())
+        self.replica.holds_lease(self.now())
     }
 
     /// Reports a valid leader lease as an event, so that oracles can check it even when there are no reads.
@@ -45,10 +45,5 @@ impl<M: StateMachine> RaftGroup<M> {
         let (group, replica) = (self.replica.group(), self.replica.id());
         let (term, applied) = (self.replica.term(), self.replica.applied());
         self.env.note(Event::LeaseRead { group, replica, term, applied });
-    }
-
-    /// The time against which the leader lease is checked.
-    pub fn lease_now(&self) -> Instant {
-        plant!("lease-not-fenced-after-pause", self.now(), self.smooth)
     }
 }

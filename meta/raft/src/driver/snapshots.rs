@@ -109,7 +109,7 @@ impl LogGrowth {
         let bytes_max = config.journal_pinned_bytes_max;
         let proportional = self.journal_bytes >= self.snapshot_bytes * JOURNAL_PERCENT_MIN / 100;
         let due = (self.entries >= config.snapshot_every_entries || self.journal_bytes > bytes_max)
-            && (proportional || !self.spacious || plant!("snapshot-ignores-state-size", false, true));
+            && (proportional || !self.spacious);
         due && (self.journal_bytes > bytes_max.max(self.snapshot_bytes) || !is_awaited())
     }
 }
@@ -158,7 +158,7 @@ impl<M: StateMachine> RaftGroup<M> {
         };
         let due = self.replica.snapshot_wanted()
             || growth.needs_snapshot(&self.config, || self.is_awaited())
-            || plant!("full-disk-takes-no-snapshot", self.claim_snapshot_for_space(now), false);
+            || self.claim_snapshot_for_space(now);
         if due || (behind > 8 && self.env.buggify("snapshot taken early")) {
             self.take_snapshot();
         }
@@ -178,8 +178,7 @@ impl<M: StateMachine> RaftGroup<M> {
 
     /// Moves an idle group's checkpoint to the end of the journal, which the other groups keep filling.
     fn unpin_journal(&mut self) {
-        let space_limit =
-            plant!("idle-group-stays-short-of-space", self.space.idle_pinned_bytes_max(), u64::MAX);
+        let space_limit = self.space.idle_pinned_bytes_max();
         let bytes_max = self.config.journal_pinned_bytes_max.min(space_limit);
         let pins_too_much = |group: &Self| group.journal.pinned_bytes(group.stream()) > bytes_max;
         if !pins_too_much(self) {
@@ -189,8 +188,7 @@ impl<M: StateMachine> RaftGroup<M> {
             self.release();
         }
         if pins_too_much(self)
-            && let Some(record) =
-                plant!("idle-group-pins-the-journal", self.replica.repeat_checkpoint(), None)
+            && let Some(record) = self.replica.repeat_checkpoint()
         {
             self.snapshots.taking = true;
             self.write(vec![record], WriteKind::Checkpoint { index: self.replica.checkpoint() });
@@ -219,7 +217,7 @@ impl<M: StateMachine> RaftGroup<M> {
             let meta = stream::encode_meta(hash, &members);
             let written = write_image(&env, &directory, (group, index, term), meta, state, chunk_bytes).await;
             if written.is_err() {
-                plant!("failed-snapshot-stays-on-disk", snapshot::discard(&env, &directory, index).await, ());
+                snapshot::discard(&env, &directory, index).await;
             }
             let taken = written.map(|manifest| LocalSnapshot { manifest, hash, members });
             let _ = inbox.put(Lane::Report, Input::SnapshotTaken(taken));
@@ -233,7 +231,7 @@ impl<M: StateMachine> RaftGroup<M> {
             Ok(taken) => taken,
             // A full disk is not fatal: a later attempt may succeed.
             Err(why) => {
-                self.snapshots.taking = plant!("failed-snapshot-blocks-later-ones", false, true);
+                self.snapshots.taking = false;
                 let delay = plant!("snapshot-tried-again-at-once", RETRY_DELAY, Duration::ZERO);
                 self.snapshots.retry_at = self.env.clock().now() + delay;
                 if !was_failing {
@@ -246,7 +244,7 @@ impl<M: StateMachine> RaftGroup<M> {
         let (group, replica, index) = (self.replica.group(), self.replica.id(), manifest.index);
         self.env.note(Event::SnapshotTaken { group, replica, index, hash });
         let Some(record) = self.replica.snapshot_taken(offer(&manifest, &members), &members) else {
-            plant!("superseded-snapshot-stays-in-progress", self.snapshots.taking = false, ());
+            self.snapshots.taking = false;
             return self.sweep_snapshots();
         };
         self.snapshots.newest = Some(manifest);
@@ -269,7 +267,7 @@ impl<M: StateMachine> RaftGroup<M> {
     pub(super) fn sweep_snapshots(&self) {
         let (env, directory) = (self.env.clone(), self.snapshots.directory.clone());
         let served = self.served_snapshot(self.env.clock().now());
-        let newest = self.replica.checkpoint() + plant!("sweep-removes-newest-snapshot", 0, 1);
+        let newest = self.replica.checkpoint();
         self.env.spawn("snapshots swept", async move {
             let indexes = snapshot::list(&env, &directory).await.unwrap_or_default();
             for index in indexes.into_iter().filter(|index| {
@@ -339,7 +337,7 @@ impl<M: StateMachine> RaftGroup<M> {
         let fetched = match result {
             Ok(fetched) => fetched,
             Err(why) => {
-                plant!("failed-fetch-blocks-next-offer", self.replica.snapshot_failed(index), ());
+                self.replica.snapshot_failed(index);
                 let (group, replica) = (self.replica.group(), self.replica.id());
                 return self.env.note(Event::SnapshotFetchFailed { group, replica, index, why });
             }
@@ -433,7 +431,6 @@ impl<M: StateMachine> FetchJob<M> {
             }
         };
         let fetched = FetchedSnapshot { manifest: self.manifest.clone(), hash, members, state };
-        plant!("snapshot-installed-before-durable", (), return self.report_early(writer, fetched).await);
         match writer.finish().await {
             Ok(written) if written == self.manifest => Ok(fetched),
             Ok(_) => {
@@ -445,14 +442,6 @@ impl<M: StateMachine> FetchJob<M> {
                 Err(error.to_string())
             }
         }
-    }
-
-    /// Planted bug: reports the snapshot before it is durable.
-    #[allow(dead_code, reason = "only a planted bug does it")]
-    async fn report_early<T>(&self, writer: SnapshotWriter, fetched: FetchedSnapshot<M::State>) -> T {
-        self.report(Ok(fetched));
-        let _ = writer.finish().await;
-        futures::future::pending().await
     }
 
     async fn pieces(&self, writer: &mut SnapshotWriter, hash: u128) -> Result<M::State, String> {
@@ -537,8 +526,6 @@ mod tests {
             let due = bytes / 4 * 3;
             assert!(!is_due(bytes, (1 << 20, due - 1), false) && is_due(bytes, (10, due), false));
         }
-        plant::activate(Some("snapshot-ignores-state-size"));
-        assert!(is_due(1 << 30, (10, 100), false));
     }
 
     /// Otherwise the disk would be nearly full before each snapshot, and programs would get ENOSPC.

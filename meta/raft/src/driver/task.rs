@@ -10,7 +10,6 @@ use crate::replica::{CommittedEntry, Notice, Output};
 use mooseng_core::env::Clock;
 use mooseng_core::event::Event;
 use mooseng_core::id::ReplicaId;
-use mooseng_core::plant;
 use raft::eraftpb::MessageType;
 use std::future::{Future, poll_fn};
 use std::pin::{Pin, pin};
@@ -59,7 +58,7 @@ pub async fn run<M: StateMachine>(mut machine: M) -> (String, Members) {
         if group.snapshots.writers == 0
             && let Some(reason) = group.ended.take()
         {
-            plant!("fenced-replica-keeps-callers-waiting", group.inbox.close(), ());
+            group.inbox.close();
             group.presence.lock().remove(group.replica.group());
             return (reason, group.replica.members().clone());
         }
@@ -123,7 +122,6 @@ fn tick<M: StateMachine>(machine: &mut M) {
     }
     let now = group.now();
     let paused = now > group.last_tick + group.config.group.pause_threshold() || group.is_disputed();
-    group.smooth = now.min(group.smooth + group.config.group.tick * 2);
     group.last_tick = now;
     if paused {
         group.peers.listening_since = now;

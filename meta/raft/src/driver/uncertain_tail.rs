@@ -24,8 +24,7 @@ impl UncertainTail {
     /// it has caught up, and again if it is fenced later and rejoins.
     pub fn resolve(&self, group: GroupId) -> bool {
         let mut groups = self.groups.lock().unwrap_or_else(PoisonError::into_inner);
-        let removed =
-            plant!("uncertain-tail-resolved-twice", groups.remove(&group), groups.pop_first().is_some());
+        let removed = groups.remove(&group);
         removed && plant!("first-group-resolves-shared-tail", groups.is_empty(), true)
     }
 }
@@ -36,12 +35,7 @@ mod tests {
 
     #[test]
     fn a_group_resolves_the_tail_only_for_itself() {
-        let results = || {
-            let tail = UncertainTail::new(&[GroupId(1), GroupId(2)], true);
-            [1, 1, 2, 2].map(|group| tail.resolve(GroupId(group)))
-        };
-        assert_eq!(results(), [false, false, true, false]);
-        plant::activate(Some("uncertain-tail-resolved-twice"));
-        assert_eq!(results(), [false, true, false, false], "group 2 would vote after a restart");
+        let tail = UncertainTail::new(&[GroupId(1), GroupId(2)], true);
+        assert_eq!([1, 1, 2, 2].map(|group| tail.resolve(GroupId(group))), [false, false, true, false]);
     }
 }

@@ -143,7 +143,7 @@ impl Members {
         liveness: impl Fn(ReplicaId) -> ReplicaLiveness,
     ) -> Option<MemberChange> {
         if self.is_joint() {
-            return plant!("joint-configuration-never-left", Some(MemberChange::LeaveJoint), None);
+            return Some(MemberChange::LeaveJoint);
         }
         let on = |server| self.iter().filter(move |(_, other)| other.server == server).map(|(id, _)| id);
         let of_replica = |id| if id == leader { ReplicaLiveness::Alive } else { liveness(id) };
@@ -153,19 +153,18 @@ impl Members {
             .filter_map(|(id, voter)| Some((on(voter.server).map(of_replica).min()?, id, voter.server)))
             .max();
         let (worst, voter, server) = worst?;
-        let worst = plant!("dead-voter-stays", worst, worst.min(ReplicaLiveness::Alive));
         let mut ready = self
             .iter()
             .filter(|(id, member)| member.is_learner() && member.roles & AUTO_PROMOTE != 0 && caught_up(*id))
             // An idle log does not move, so a learner that has died still looks caught up.
-            .filter(|(id, _)| plant!("dead-learner-promoted", liveness(*id) == ReplicaLiveness::Alive, true));
+            .filter(|(id, _)| liveness(*id) == ReplicaLiveness::Alive);
         let promotion = ready.find_map(|(learner, member)| {
             let older: Vec<ReplicaId> =
                 on(member.server).filter(|id| *id != learner && *id != leader).collect();
             let replaced = match worst {
                 ReplicaLiveness::Silent if older.is_empty() => return None,
                 ReplicaLiveness::Dead if older.is_empty() => on(server).collect(),
-                _ => plant!("promotion-keeps-older-replica", older, Vec::new()),
+                _ => older,
             };
             Some(MemberChange::Promote { learner, replaced })
         });

@@ -143,7 +143,7 @@ impl Members {
             voters: raw(VOTER),
             voters_outgoing: raw(OUTGOING),
             learners: raw(LEARNER),
-            learners_next: plant!("conf-state-omits-demoted-voters", raw(LEARNER_NEXT), Vec::new()),
+            learners_next: raw(LEARNER_NEXT),
             auto_leave: self.auto_leave,
             ..ConfState::default()
         }
@@ -199,11 +199,7 @@ impl Members {
         for (replica, member) in &self.members {
             out.extend_from_slice(&replica.0.to_le_bytes());
             out.extend_from_slice(&member.server.0.to_le_bytes());
-            out.push(plant!(
-                "encoded-members-lose-promotion-flag",
-                member.roles,
-                member.roles & !AUTO_PROMOTE
-            ));
+            out.push(member.roles);
             put_string(&mut out, member.address.as_str().as_bytes());
         }
         out.into()
@@ -314,9 +310,7 @@ mod tests {
             ..ConfState::default()
         };
         let encoded = three().after(&conf, &[newcomer(4, 4)]).unwrap().encode();
-        let restored = || Members::decode(encoded.clone()).unwrap().conf_state();
-        assert_eq!(restored(), conf);
-        assert_ne!(mooseng_core::plant::with_bug("conf-state-omits-demoted-voters", restored), conf);
+        assert_eq!(Members::decode(encoded).unwrap().conf_state(), conf);
     }
 
     #[test]

@@ -5,7 +5,6 @@
 
 use super::{MemberChange, Members, ReplicaLiveness};
 use mooseng_core::id::{ReplicaId, ServerId};
-use mooseng_core::plant;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The servers that may host replicas. A member on another server counts as staying, in an unnamed rack.
@@ -41,7 +40,7 @@ fn odd_at_most(count: usize) -> usize {
 }
 
 fn in_rack(chosen: &[Candidate<'_>], rack: &str) -> usize {
-    plant!("voters-ignore-racks", chosen.iter().filter(|one| one.rack == rack).count(), 0)
+    chosen.iter().filter(|one| one.rack == rack).count()
 }
 
 /// Removes the voter that is needed least.
@@ -66,22 +65,14 @@ impl Roster {
     fn successor(&self, server: ServerId) -> Option<ServerId> {
         let successor = self.servers.get(&server)?.successor?;
         let stays = self.servers.get(&successor).is_some_and(|entry| !entry.is_leaving);
-        plant!("successor-not-awaited", stays, false).then_some(successor)
+        stays.then_some(successor)
     }
 
     /// Five voters stay five as long as five servers are left.
     fn voters_wanted(&self, members: &Members) -> usize {
         let all = self.servers.keys().copied().chain(members.iter().map(|(_, member)| member.server));
         match all.filter(|server| !self.is_leaving(*server)).collect::<BTreeSet<_>>().len() {
-            5.. if self.is_large
-                || plant!(
-                    "five-voters-shrink-to-three",
-                    members.voters().len() >= 5,
-                    members.voters().len() > 5
-                ) =>
-            {
-                5
-            }
+            5.. if self.is_large || members.voters().len() >= 5 => 5,
             3.. => 3,
             _ => 1,
         }
@@ -101,7 +92,7 @@ impl Roster {
         let mut chosen: Vec<_> =
             voters.iter().filter(|voter| !voter.is_leaving || waits(voter)).copied().collect();
         let possible = wanted.min(chosen.len() + ready.len());
-        let size = plant!("voters-added-one-by-one", odd_at_most(possible), possible);
+        let size = odd_at_most(possible);
         // Two voters keep two copies of the log until a third arrives.
         let size_min = if voters.len() == 2 { wanted } else { odd_at_most(wanted.min(voters.len())) };
         if possible < size_min {
@@ -111,10 +102,7 @@ impl Roster {
             && chosen == voters
             && chosen.iter().all(|one| one.is_alive && !one.is_leaving);
         let crowded = chosen.iter().map(|one| in_rack(&chosen, one.rack)).max().unwrap_or(0);
-        let can_spread = is_calm
-            && ready.iter().any(|one| {
-                in_rack(&chosen, one.rack) + plant!("voters-swapped-between-balanced-racks", 2, 1) <= crowded
-            });
+        let can_spread = is_calm && ready.iter().any(|one| in_rack(&chosen, one.rack) + 2 <= crowded);
         while chosen.len() > size - usize::from(can_spread) {
             take_worst(&mut chosen, leader);
         }

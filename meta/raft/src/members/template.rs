@@ -42,8 +42,7 @@ impl Members {
         let is_alive = |replica| replica == leader || liveness(replica) == ReplicaLiveness::Alive;
         let all = || self.iter().map(|(replica, member)| (replica, member.server));
         let learners = || all().filter(|(replica, _)| !self.votes(*replica));
-        let is_current =
-            |template: &&Template| plant!("outdated-template-followed", template.own == *self, true);
+        let is_current = |template: &&Template| template.own == *self;
         let wanted = template.filter(is_current).map(|template| &template.servers);
         let is_needless = |(learner, server): &(ReplicaId, ServerId)| {
             all().any(|(newer, host)| host == *server && newer > *learner)
@@ -65,8 +64,7 @@ impl Members {
         let promoted: Vec<_> = chosen.iter().copied().filter(|replica| !self.votes(*replica)).collect();
         let removed: Vec<_> = self.voters().into_iter().filter(|replica| !chosen.contains(replica)).collect();
         let has_quorum = 2 * chosen.iter().filter(|replica| is_alive(**replica)).count() > chosen.len();
-        let is_changed =
-            plant!("group-never-only-shrinks", promoted.len() + removed.len() > 0, !promoted.is_empty());
+        let is_changed = promoted.len() + removed.len() > 0;
         (has_quorum && is_changed).then_some(MemberChange::Reconfigure {
             promoted,
             demoted: Vec::new(),
@@ -120,7 +118,5 @@ mod tests {
         let (before, own) = (members(&[1, 2, 3], &[]), members(&[1, 2, 3], &[4]));
         let template = toward(&[1, 2, 3], &before);
         assert_eq!(next(&own, &template, &[]), None);
-        plant::activate(Some("outdated-template-followed"));
-        assert_eq!(next(&own, &template, &[]), Some(MemberChange::Remove(ReplicaId(4))));
     }
 }

@@ -1,7 +1,6 @@
 //! Lets a replica go without ticks while its group is quiescent.
 
 use super::{Replica, ReplicaId, ReplicaMode};
-use mooseng_core::plant;
 use mooseng_core::time::Instant;
 
 impl Replica {
@@ -35,6 +34,6 @@ impl Replica {
         let ticks = heard.map_or(0, |at| now.since(at).as_nanos() / self.config.tick.as_nanos()) as usize;
         // The remaining ticks keep the followers from campaigning at the same time.
         let ticks = ticks.min(self.config.election_ticks_min - 1);
-        self.node.raft.election_elapsed = plant!("woken-follower-waits-a-whole-timeout", ticks, 0);
+        self.node.raft.election_elapsed = ticks;
     }
 }

@@ -220,9 +220,6 @@ impl Replica {
             }
             self.admit_known_snapshot(&message)?;
         }
-        if kind == MessageType::MsgAppend && term < self.term() {
-            plant!("append-without-term-check", {}, message.term = self.term());
-        }
         // raft-rs returns an error for messages that it ignores, which is harmless.
         let _ = self.node.step(message);
         let from_leader =
@@ -343,8 +340,7 @@ impl Replica {
         let keeps_leader = !matches!(change, MemberChange::Remove(replica) if *replica == self.own);
         // raft-rs would silently replace the change with an empty entry.
         let blocked_by_joint = self.members.is_joint() && *change != MemberChange::LeaveJoint;
-        let is_pending =
-            self.node.raft.has_pending_conf() && plant!("concurrent-member-change-dropped", true, false);
+        let is_pending = self.node.raft.has_pending_conf();
         if is_pending || blocked_by_joint || !keeps_leader {
             return Err(LeaderRefusal::Busy);
         }
@@ -426,9 +422,6 @@ impl Replica {
         let ticks = election::timeout_ticks(self.config.seed, self.group, term, rank, voters, range);
         self.node.raft.set_randomized_election_timeout(ticks);
         let leads = self.node.raft.state == StateRole::Leader;
-        if leads {
-            plant!("commit-of-old-term", {}, self.commit_any_term());
-        }
         if self.leader_term != leads.then_some(term) {
             if let Some(term) = self.leader_term.take() {
                 self.lease.end();
@@ -454,14 +447,6 @@ impl Replica {
             self.notified_commit = index;
             self.notices.push(Notice::Committed { term, index, counted });
         }
-    }
-
-    /// Planted bug: commits an entry of an earlier term by counting replicas.
-    #[allow(dead_code, reason = "only a planted bug does it")]
-    fn commit_any_term(&mut self) {
-        let index = self.node.raft.mut_prs().maximal_committed_index().0;
-        let log = &mut self.node.raft.raft_log;
-        log.commit_to(index.min(log.last_index()).min(log.persisted));
     }
 
     fn set_members(&mut self, members: Members) {

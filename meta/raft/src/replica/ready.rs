@@ -83,7 +83,7 @@ impl Replica {
                 MessageType::MsgRequestVoteResponse | MessageType::MsgRequestPreVoteResponse => {
                     plant!("vote-answered-before-persist", true, false)
                 }
-                MessageType::MsgAppendResponse => plant!("append-acked-before-persist", true, false),
+                MessageType::MsgAppendResponse => true,
                 _ => !leads,
             };
             if waits { pending.held.push(message) } else { send_now.push(message) }
@@ -172,7 +172,7 @@ impl Replica {
         let drops_a_quorum =
             !next.is_joint() && (self.members.is_joint() || self.members.voters() != next.voters());
         if drops_a_quorum && self.leader_term.is_some() {
-            self.change_end = plant!("change-of-voters-not-completed", self.last() + 1, 0);
+            self.change_end = self.last() + 1;
         }
         self.set_members(next);
         // raft-rs would keep leading or campaigning as a non-voter, and then panic.

@@ -109,14 +109,7 @@ impl Replica {
         self.applied = index;
         self.installing = Some((ready, index));
         // Entries after the snapshot may be committed already. They follow in records of their own.
-        let hard_state = HardState {
-            commit: plant!(
-                "install-checkpoint-commits-later-entries",
-                hard_state.commit.min(index),
-                hard_state.commit
-            ),
-            ..hard_state.clone()
-        };
+        let hard_state = HardState { commit: hard_state.commit.min(index), ..hard_state.clone() };
         let (group, replica, members) = (self.group, self.own, self.members.clone());
         let checkpoint =
             GroupCheckpoint { group, replica, hard_state, index, term, members, installed: true };
@@ -146,8 +139,7 @@ impl Replica {
         }
         let (index, term) = (offer.index, offer.term);
         self.node.mut_store().offer(offer);
-        let members = plant!("checkpoint-has-current-members", members.clone(), self.members.clone());
-        Some(self.checkpoint_record((index, term, members)))
+        Some(self.checkpoint_record((index, term, members.clone())))
     }
 
     /// Forgets the records of overwritten entries, if the log ends with the checkpoint. Returns whether there were any.
@@ -173,8 +165,7 @@ impl Replica {
         // committed.
         let mut hard_state = self.node.raft.hard_state();
         let written = self.node.raft.raft_log.unstable.offset - 1;
-        hard_state.commit =
-            hard_state.commit.min(plant!("checkpoint-commits-unwritten-entries", written, u64::MAX));
+        hard_state.commit = hard_state.commit.min(written);
         let (group, replica) = (self.group, self.own);
         let checkpoint =
             GroupCheckpoint { group, replica, hard_state, index, term, members, installed: false };
@@ -227,7 +218,6 @@ impl Replica {
     /// The journal need not keep this group's records before this position.
     pub fn releasable(&self) -> u64 {
         let first = self.spans.iter().find(|span| span.last > self.checkpoint.0);
-        let first = first.filter(|_| plant!("checkpoint-releases-later-entries", true, false));
         first.map_or(self.checkpoint.1, |span| span.position.min(self.checkpoint.1))
     }
 

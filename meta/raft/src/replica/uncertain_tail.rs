@@ -3,8 +3,8 @@
 use super::ready::{decode_change, dry_run};
 use super::{Inquiry, InquiryAnswer, LogEnd, Members, Notice, Replica, ReplicaHealth, ReplicaMode};
 use mooseng_core::id::ReplicaId;
+use mooseng_core::probe;
 use mooseng_core::time::Instant;
-use mooseng_core::{plant, probe};
 use protobuf::Message as _;
 use raft::GetEntriesContext;
 use raft::ProgressTracker;
@@ -20,7 +20,7 @@ impl Replica {
         let log = &self.node.raft.raft_log;
         let (mut tracker, mut logged) = (self.node.raft.prs().clone(), self.members.clone());
         let (mut members, mut index) = (logged.clone(), log.committed);
-        let last = plant!("inquiry-asks-snapshot-voters", log.last_index(), self.applied);
+        let last = log.last_index();
         let entries = (self.applied + 1..=last)
             .flat_map(|at| log.slice(at, at + 1, None, GetEntriesContext::empty(false)));
         for entry in entries.flatten().filter(|entry| entry.get_entry_type() != EntryType::EntryNormal) {
@@ -46,7 +46,7 @@ impl Replica {
         }
         if let Some(progress) = self.node.raft.mut_prs().get_mut(replica.0) {
             progress.become_probe();
-            progress.matched = plant!("lost-entries-stay-matched", 0, progress.matched);
+            progress.matched = 0;
             progress.next_idx = last + 1;
         }
         self.after_step(now);
@@ -81,9 +81,7 @@ impl Replica {
             }
             ReplicaMode::CatchingUp { inquiry, required_end } => {
                 inquiry.answered(asked, answer);
-                let reported = inquiry.greatest(term, own).required_end;
-                *required_end =
-                    plant!("required-log-end-never-lowered", reported, reported.max(*required_end));
+                *required_end = inquiry.greatest(term, own).required_end;
                 self.after_step(now);
             }
             _ => {}
@@ -105,7 +103,7 @@ impl Replica {
         }
         // Use up this term's vote: vote for itself without campaigning.
         if raft.vote == raft::INVALID_ID {
-            plant!("lost-vote-not-used-up", raft.vote = raft.id, ());
+            raft.vote = raft.id;
         }
         self.mode = ReplicaMode::CatchingUp { inquiry, required_end: result.required_end };
         self.after_step(now);

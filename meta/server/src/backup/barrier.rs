@@ -42,7 +42,7 @@ pub(super) async fn open_images(
     }
     let slots: u64 = shares.iter().map(|share| u64::from(share.slots)).sum();
     let is_complete = slots == u64::from(SLOTS) && shares[0].other_groups == first.share.other_groups;
-    if plant!("cut-misses-a-moving-slot", !is_complete, false) {
+    if !is_complete {
         return Err(BackupError("slots are moving or groups are being added; run the backup again".into()));
     }
     Ok(images)

@@ -52,11 +52,7 @@ async fn ask_members(server: &MetaServer, timeout: Duration) -> Option<()> {
             probe!("a replica learns that its group was replaced");
             // The other groups would go on beside the new root group.
             if !server.has_one_group() {
-                return plant!(
-                    "old-groups-outlive-a-restore",
-                    server.env.halt(GROUPS_REPLACED.to_owned()),
-                    ()
-                );
+                return server.env.halt(GROUPS_REPLACED.to_owned());
             }
             let reason = format!("{} has started a new group, which replaces this one", member.server);
             plant!("replaced-group-keeps-serving", handle.notify(Input::Fence { replica, reason }), ());

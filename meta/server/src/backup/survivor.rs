@@ -5,7 +5,6 @@ use crate::replicas::supervisor::{LoadError, by_stream, load};
 use crate::{MetaServerError, NewGroupConfig, disk};
 use mooseng_core::env::{Address, Env};
 use mooseng_core::id::{GroupId, ServerId};
-use mooseng_core::plant;
 use mooseng_core::time::WallTime;
 use mooseng_meta_raft::members::decode_newcomers;
 use mooseng_meta_raft::recovery::{RecoveredReplica, Recovery, recover};
@@ -96,7 +95,7 @@ fn addresses(replica: &RecoveredReplica) -> BTreeMap<ServerId, Address> {
 }
 
 fn replay(state: &mut State, replica: &RecoveredReplica) -> Result<(), String> {
-    let last = plant!("recovery-drops-log-tail", replica.log.last(), replica.log.hard_state().commit);
+    let last = replica.log.last();
     let entries = replica.log.iter().filter(|entry| (replica.log.base() + 1..=last).contains(&entry.index));
     for entry in
         entries.filter(|entry| entry.get_entry_type() == EntryType::EntryNormal && !entry.data.is_empty())

@@ -87,9 +87,7 @@ fn differences(state: &State, root: &ListHeartbeatsReply) -> Vec<CommandKind> {
     }
     for heard in &root.servers {
         let (server, address, rack) = (ServerId(heard.server), heard.address.as_str(), heard.rack.as_str());
-        if state.chunk_server(server).is_none_or(|known| *known.address != *address || *known.rack != *rack)
-            && plant!("chunk-servers-only-in-the-root-group", true, false)
-        {
+        if state.chunk_server(server).is_none_or(|known| *known.address != *address || *known.rack != *rack) {
             commands.push(CommandKind::RegisterServer { server, address: address.into(), rack: rack.into() });
         }
         let own = state.server_mode(server);
@@ -112,13 +110,11 @@ fn differences(state: &State, root: &ListHeartbeatsReply) -> Vec<CommandKind> {
         root.retired.iter().copied().map(ServerId).filter(|server| !state.server_mode(*server).is_retired);
     commands
         .extend(retired.map(|server| CommandKind::ServerMode { server, change: ModeChange::RetireByForce }));
-    if let Some(order) = root.rebalance.filter(|order| state.lacks_rebalance_order(*order))
-        && plant!("rebalance-only-in-the-root-group", true, false)
-    {
+    if let Some(order) = root.rebalance.filter(|order| state.lacks_rebalance_order(*order)) {
         commands.push(CommandKind::Rebalance(RebalanceChange::Copy(order)));
     }
     let held = HeldBackups { map_index: root.index, ranges: root.backups.clone() };
-    if state.has_ended_backups(&held) && plant!("backup-ends-only-in-the-root-group", true, false) {
+    if state.has_ended_backups(&held) {
         commands.push(CommandKind::Groups(GroupCommand::EndBackups(held)));
     }
     commands
@@ -136,8 +132,7 @@ fn adopt(state: &State, registry: &mut Registry, root: &ListHeartbeatsReply, now
         // Repair must know of the maintenance before it finds the server lost.
         if heard.maintenance_ms > 0 && state.server_mode(server).maintenance.is_none() {
             let almost_lost = registry.config().lost_after.saturating_sub(Duration::from_millis(1));
-            silence =
-                plant!("server-lost-before-its-maintenance-is-logged", silence.min(almost_lost), silence);
+            silence = silence.min(almost_lost);
         }
         silences.insert(server, silence);
         if let Some(LastHeartbeat { incarnation, total, free, disk, .. }) = heard.heartbeat {

@@ -69,7 +69,6 @@ impl MetaServer {
     pub(crate) async fn change_mode(&self, server: ServerId, change: ModeChange) -> Result<u64, Status> {
         let (reply, index) = self.group()?.propose(CommandKind::ServerMode { server, change }).await?;
         match reply {
-            Reply::Done if plant!("order-returns-before-all-groups", false, true) => Ok(index),
             Reply::Done => self.ask_all(Question::Follow(true)).await.map(|_| index),
             Reply::Refused(Refusal::NotFound) => Err(unknown(server)),
             Reply::Refused(Refusal::Conflict) => Err(changed(server)),
@@ -137,9 +136,6 @@ impl MetaServer {
 
     async fn check_retirement(&self, root: State, server: ServerId) -> Result<(), Status> {
         self.check_retirement_in(root.clone(), server).await?;
-        if plant!("retirement-checks-only-the-root-group", false, true) {
-            return Ok(());
-        }
         require_all_slots(&root, &self.ask_all(Question::CheckRetirement(server.0)).await?)
     }
 

@@ -22,7 +22,7 @@ use mooseng_core::capability::PrincipalId;
 
 use mooseng_core::id::{GroupId, PartId, ServerId, SessionId};
 use mooseng_core::identity::Role;
-use mooseng_core::{plant, probe};
+use mooseng_core::probe;
 use mooseng_net::convert::{self, DAMAGED_MAX};
 use mooseng_net::proto::cluster::{
     ChunkHeartbeatReply, ChunkHeartbeatRequest, ChunkServerLiveness, ChunkServerStatus, ChunkServersReply,
@@ -89,7 +89,7 @@ impl MetaServer {
             let why = format!(
                 "server: {server} was removed; to use its disk again, empty it and choose a new number"
             );
-            plant!("retired-server-registers-again", return Err(Status::new(Code::Invalid, why)), ());
+            return Err(Status::new(Code::Invalid, why));
         }
         check_generation(&state, request.generation)?;
         let (term, level) = (view.answer.term, state.level().get().into());
@@ -105,15 +105,14 @@ impl MetaServer {
                 "server: {server} is already running at {}; choose another server number",
                 other.address
             );
-            plant!("chunk-server-number-taken-over", return Err(Status::new(Code::Invalid, why)), ());
+            return Err(Status::new(Code::Invalid, why));
         }
         let target = Address::new(address.as_str());
         let is_new = known.is_none_or(|known| *known.address != *address);
         if is_wildcard(&target) || (is_new && state.authority().is_some()) {
             self.connect_back(Role::Chunk, server, &target).await?;
         }
-        let has_moved =
-            known.is_some_and(|known| *known.rack != *rack && plant!("new-rack-not-registered", true, false));
+        let has_moved = known.is_some_and(|known| *known.rack != *rack);
         if has_moved || is_new {
             let (address, rack) = (address.into(), rack.into());
             let proposed = handle.propose(CommandKind::RegisterServer { server, address, rack }).await;

@@ -11,7 +11,6 @@ use mooseng_core::export::{Export, ExportRule, PATH_BYTES_MAX};
 use mooseng_core::id::{GroupId, IdKind, InodeId, ServerId, SessionId};
 use mooseng_core::identity::{Principal, Role};
 use mooseng_core::namespace::{Name, Refusal};
-use mooseng_core::plant;
 use mooseng_core::random::Rng;
 use mooseng_core::time::Instant;
 use mooseng_meta_service::FileServiceHandle;
@@ -72,7 +71,7 @@ impl MetaServer {
         // Until the first keys are committed, an unused one makes the server refuse every capability.
         let unused = || self.config.key_epoch.map(|_| [self.random_key(); 3]);
         let keys = state.keys().map(|keys| keys.epoch_keys).or_else(unused).into_iter().flatten();
-        let revoked = state.revoked_principals().filter(|_| plant!("revocation-not-announced", true, false));
+        let revoked = state.revoked_principals();
         let lifetime = self.config.key_epoch.map_or(Duration::MAX, |epoch| epoch.saturating_mul(2));
         ServerKeys {
             keys: keys.map(|key| Bytes::copy_from_slice(&key.for_server(server).0)).collect(),
@@ -122,7 +121,6 @@ impl ExportsService {
         }
         let env = &self.server.env;
         let suffix = env.rng("export", env.clock().now().as_nanos()).word() as u32;
-        let suffix = plant!("grant-revives-certificate", suffix, 0);
         Principal::new(Role::Mount, &format!("{name}.{suffix:08x}"))
             .map_err(|error| invalid(error.to_string()))
     }
@@ -214,7 +212,7 @@ impl Exports for ExportsService {
             map_index =
                 self.server.group()?.propose(CommandKind::Export(ExportCommand::Revoke(principal))).await?.1;
         }
-        if state.is_partial() && plant!("export-revoked-only-in-the-root-group", true, false) {
+        if state.is_partial() {
             let replies = self
                 .server
                 .ask_all(Question::RevokeExport(RevokedExport { principal: id.0, map_index }))

@@ -4,7 +4,6 @@ use crate::{MetaServer, is_wildcard};
 use mooseng_core::env::{Address, Clock, sleep};
 use mooseng_core::id::{GroupId, ServerId};
 use mooseng_core::identity::{Principal, Role};
-use mooseng_core::plant;
 use mooseng_meta_raft::handle::Input;
 use mooseng_meta_raft::members::ADDRESS_BYTES_MAX;
 use mooseng_net::proto::chunk::{ChunkClient, ChunkStatusRequest};
@@ -79,7 +78,7 @@ impl MetaServer {
             Role::Chunk => ChunkClient::new(channel).status(&ChunkStatusRequest {}, deadline).await.map(drop),
             _ => HostsClient::new(channel).wall_clock(&WallClockRequest {}, deadline).await.map(drop),
         };
-        match plant!("unreachable-server-admitted", reached, Ok(())) {
+        match reached {
             Ok(()) => Ok(()),
             Err(error) => {
                 refuse(format!("the leader cannot connect back to {server} at {address} ({error})"))

@@ -8,7 +8,7 @@ use futures::future::{BoxFuture, join_all};
 use mooseng_core::env::{Authority, Clock, sleep};
 use mooseng_core::event::Event;
 use mooseng_core::identity::{MasterKey, Principal};
-use mooseng_core::{plant, probe};
+use mooseng_core::probe;
 use mooseng_meta_raft::handle::GroupView;
 use mooseng_meta_state::State;
 use mooseng_meta_state::hosts::{HostCommand, RotationProgress, RotationStage};
@@ -166,7 +166,7 @@ impl MetaServer {
         }
         let (server, (sender, saved)) = (self.clone(), futures::channel::oneshot::channel());
         self.env.spawn("save master key", async move {
-            let result = plant!("new-master-key-not-saved", (store.0)(new.clone()).await, Ok(()));
+            let result = (store.0)(new.clone()).await;
             if result.is_ok() {
                 *lock(&server.authority.master_key) = Some(new);
             }

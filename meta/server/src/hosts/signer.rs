@@ -75,7 +75,7 @@ impl CertificateConfig {
         let left = Validity { not_before: now, ..own }.lifetime();
         let extended = Validity { not_after: Validity::starting(now, lifetime / 2).not_after, ..own };
         if own.lifetime() <= lifetime + self.clock_error_max || left <= lifetime / 6 {
-            return plant!("outage-has-no-grace-period", Some(extended), None);
+            return Some(extended);
         }
         (left > lifetime / 3).then_some(own).or(plant!("grace-period-never-ends", None, Some(extended)))
     }
@@ -150,7 +150,7 @@ impl MetaServer {
         let (authority, master_key) =
             state.open_authority(self.env.authority(), &stored).map_err(|error| unusable(&error.0))?;
         let now = self.env.clock().wall();
-        if plant!("leader-signs-by-a-jumped-clock", !self.is_confirmed_time(view, now).await, false) {
+        if !self.is_confirmed_time(view, now).await {
             probe!("no voter confirms the leader's clock");
             let why = format!(
                 "no other voter answers metadata server {own}, or none agrees with its clock; check the quorum \

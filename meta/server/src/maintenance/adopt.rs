@@ -4,7 +4,7 @@
 use super::MaintenanceRound;
 use futures::future::join_all;
 use mooseng_core::id::{PartId, ServerId};
-use mooseng_core::{plant, probe};
+use mooseng_core::probe;
 use mooseng_meta_maintenance::inventory::ListedPart;
 use mooseng_meta_maintenance::registry::ServerLiveness;
 use mooseng_meta_state::command::CommandKind;
@@ -14,7 +14,7 @@ impl MaintenanceRound<'_> {
     /// Assigns strays to their server if the assigned part is gone. If time runs out, returns the last part that was
     /// checked.
     pub(super) async fn adopt_strays(&self, server: ServerId, strays: &[ListedPart]) -> Option<PartId> {
-        if self.state.generation() == 0 || plant!("moved-parts-not-adopted", false, true) {
+        if self.state.generation() == 0 {
             return None;
         }
         let config = &self.server.config.maintenance;

@@ -3,8 +3,8 @@
 use super::MaintenanceRound;
 use mooseng_core::event::Event;
 use mooseng_core::id::SliceId;
+use mooseng_core::probe;
 use mooseng_core::time::Instant;
-use mooseng_core::{plant, probe};
 use mooseng_meta_state::command::{BackupCommand, CommandKind, GroupCommand};
 
 #[derive(Default)]
@@ -24,9 +24,7 @@ impl MaintenanceRound<'_> {
         cursor.unattended = earlier.or(running.map(|index| (index, self.now())));
         let Some((index, since)) = cursor.unattended else { return };
         let is_due = self.now() >= since + self.server.config.maintenance.image_idle_max;
-        if plant!("abandoned-backup-runs-for-ever", is_due, false)
-            && self.handle.propose(CommandKind::Backup(BackupCommand::Abort { index })).await.is_ok()
-        {
+        if is_due && self.handle.propose(CommandKind::Backup(BackupCommand::Abort { index })).await.is_ok() {
             probe!("an abandoned backup is aborted");
             self.server.env.note(Event::Note(format!("aborted the unfinished backup of log index {index}")));
         }

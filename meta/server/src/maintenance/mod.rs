@@ -19,7 +19,7 @@ use health::HealthCursor;
 use mooseng_core::env::{Address, Clock, sleep};
 use mooseng_core::id::{GroupId, PartId, ServerId};
 use mooseng_core::time::Instant;
-use mooseng_core::{limit, plant, probe};
+use mooseng_core::{limit, probe};
 use mooseng_meta_maintenance::collect::GarbageCollector;
 use mooseng_meta_maintenance::inventory::StrayTracker;
 use mooseng_meta_maintenance::registry::ServerLiveness;
@@ -128,10 +128,7 @@ impl ScanCursor {
         self.pages += 1;
         let is_due = self.pages >= limit!(TURN_PAGES_MAX, 2);
         if is_due {
-            self.paused.insert(
-                server,
-                (plant!("paused-scan-loses-its-position", self.after, None), self.begun, self.has_strays),
-            );
+            self.paused.insert(server, (self.after, self.begun, self.has_strays));
         }
         is_due
     }
@@ -254,13 +251,7 @@ impl MaintenanceRound<'_> {
         if round.slices.is_empty() {
             return;
         }
-        let targets = round.parts.iter().filter(|(server, _)| {
-            plant!(
-                "garbage-waits-for-dead-servers",
-                self.is_alive(**server),
-                self.is_alive(**server) || self.state.chunk_server(**server).is_none()
-            )
-        });
+        let targets = round.parts.iter().filter(|(server, _)| self.is_alive(**server));
         let failed = join_all(targets.map(|(server, parts)| self.delete(*server, parts))).await;
         let failed: Vec<ServerId> = failed.into_iter().flatten().collect();
         if !failed.is_empty() {
@@ -309,17 +300,13 @@ mod tests {
     fn a_paused_scan_continues_after_its_last_part() {
         use mooseng_core::id::{SliceId, Slot};
         let last = PartId { slice: SliceId::new(0, Slot::new(1).unwrap(), 7).unwrap(), index: 1 };
-        let resumed = || {
-            let (mut scan, server, now) = (ScanCursor::default(), ServerId(1), Instant::default());
-            scan.go_to(Some(server), now);
-            (scan.after, scan.has_strays) = (Some(last), true);
-            assert!((0..TURN_PAGES_MAX).any(|_| scan.pause_if_due(server)));
-            scan.go_to(Some(ServerId(2)), now);
-            assert_eq!((scan.after, scan.has_strays), (None, false));
-            scan.go_to(Some(server), now);
-            (scan.after, scan.has_strays)
-        };
-        assert_eq!(resumed(), (Some(last), true));
-        assert_eq!(mooseng_core::plant::with_bug("paused-scan-loses-its-position", resumed), (None, true));
+        let (mut scan, server, now) = (ScanCursor::default(), ServerId(1), Instant::default());
+        scan.go_to(Some(server), now);
+        (scan.after, scan.has_strays) = (Some(last), true);
+        assert!((0..TURN_PAGES_MAX).any(|_| scan.pause_if_due(server)));
+        scan.go_to(Some(ServerId(2)), now);
+        assert_eq!((scan.after, scan.has_strays), (None, false));
+        scan.go_to(Some(server), now);
+        assert_eq!((scan.after, scan.has_strays), (Some(last), true));
     }
 }

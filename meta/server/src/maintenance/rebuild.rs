@@ -57,7 +57,7 @@ impl MaintenanceRound<'_> {
         self.tables.with_progress(|progress| progress.is_repairing = !pass.is_idle());
         let mut moves: Option<RebalancePlan> = None;
         if let Some(record) = self.state.running_rebalance()
-            && plant!("rebalance-before-repairs", pass.is_idle(), true)
+            && pass.is_idle()
         {
             let from = rebalance.begin_batch(record);
             moves = self.plan(repair::plan_rebalance, registry.clone(), failures.clone(), now, from).await;
@@ -179,8 +179,7 @@ impl MaintenanceRound<'_> {
         }
         let (slice, index, source) = (order.slice.slice, order.index, order.source);
         let moved = CommandKind::MovePart { slice, index, source, target: Some(order.target) };
-        let stays =
-            source.map_or(plant!("added-part-never-recorded", false, true), |source| source == order.target);
+        let stays = source == Some(order.target);
         if stays || self.commit(moved).await {
             self.tables.with_progress(|progress| {
                 match order.reason {

@@ -129,7 +129,7 @@ impl MaintenanceRound<'_> {
                 break;
             }
         }
-        if !plant!("stray-part-never-deleted", deletable.is_empty(), true) {
+        if !deletable.is_empty() {
             probe!("inventory scan deletes stray parts");
             if self.delete_named(server, names(&deletable), Some(mark)).await {
                 deletable.iter().for_each(|listed| scan.strays.deleted(server, listed.part));
@@ -154,13 +154,7 @@ impl MaintenanceRound<'_> {
         if is_bad && !slice.parts.contains(&Some(server)) {
             self.assign_stray(slice, index, server).await;
         }
-        found.iter().all(|found| {
-            plant!(
-                "stray-deleted-without-all-verdicts",
-                *found == Some(PartOutcome::Done),
-                found.is_none_or(|found| found == PartOutcome::Done)
-            )
-        })
+        found.iter().all(|found| *found == Some(PartOutcome::Done))
     }
 
     /// Verifies parts that were damaged or missing before the server restarted. If time runs out, a later

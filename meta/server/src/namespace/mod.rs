@@ -9,7 +9,6 @@ use mooseng_core::env::Clock;
 use mooseng_core::id::SessionId;
 use mooseng_core::lease::Poll;
 use mooseng_core::namespace::{LockKind, Op, Query, Refusal, RequestFate};
-use mooseng_core::plant;
 use mooseng_meta_service::FileServiceHandle;
 use mooseng_meta_service::exports::Requester;
 use mooseng_meta_service::leases::Grant;
@@ -123,7 +122,7 @@ pub(super) const REPLACED: &str =
 impl MetaServer {
     /// The reply for a session that a group does not have. Only its own generation, or a later one, may end a session.
     pub(super) async fn refuse_session(&self, session: SessionId) -> Status {
-        if plant!("replaced-group-ends-later-session", session.0 < SESSIONS_AHEAD_MIN, true) {
+        if session.0 < SESSIONS_AHEAD_MIN {
             return unknown_session();
         }
         let origin = async { Ok(self.group()?.copy().await?.1.session_origin(session)) };

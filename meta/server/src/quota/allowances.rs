@@ -5,7 +5,6 @@ use futures::channel::oneshot;
 use futures::future::{FutureExt, Shared, join};
 use mooseng_core::env::{Clock, sleep, timeout};
 use mooseng_core::id::{GroupId, InodeId};
-use mooseng_core::plant;
 use mooseng_core::time::Instant;
 use mooseng_meta_service::request::ChangeReply;
 use mooseng_meta_state::command::Reply;
@@ -84,7 +83,7 @@ impl MetaServer {
     /// Acts for the changes whose calls have timed out in the log. On slow disks, all their retries would, too.
     pub(super) async fn relieve_abandoned(self: &Arc<Self>) {
         let shortages = std::mem::take(&mut *self.known_groups.shortages());
-        for (group, growth) in plant!("only-a-waiting-call-claims", shortages, Vec::new()) {
+        for (group, growth) in shortages {
             if let Ok(state) = self.led_state(group).await {
                 self.relieve(state, growth);
             }

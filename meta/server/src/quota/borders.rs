@@ -5,7 +5,6 @@ use crate::groups::CALL_TIMEOUT;
 use futures::future::{join, join_all};
 use mooseng_core::env::{Address, Clock, sleep, timeout};
 use mooseng_core::id::{GroupId, InodeId};
-use mooseng_core::plant;
 use mooseng_core::time::Instant;
 use mooseng_meta_state::command::{CommandKind, GroupCommand};
 use mooseng_meta_state::{BorderViews, Field, Growth, State};
@@ -174,8 +173,7 @@ impl MetaServer {
     /// Logs what is new in another group's page. Returns the state after that, and the claims that must wait.
     async fn adopt(&self, group: GroupId, theirs: &mut BorderViews) -> Result<(State, Vec<Growth>), Status> {
         let mut state = self.led_state(group).await?;
-        let scarce = self.tables(group).claims().scarce(self.env.clock().now());
-        theirs.scarce = plant!("spare-allowances-starve-a-change", scarce, Default::default());
+        theirs.scarce = self.tables(group).claims().scarce(self.env.clock().now());
         let (news, waiting) = state.clone().news_in(theirs, self.env.clock().wall());
         if let Some(news) = news.filter(|_| state.is_partial()) {
             drop(state);

@@ -72,11 +72,7 @@ impl Raft for RaftService {
                 InquiryAnswer::without_log(replica, ReplicaHealth::Damaged)
             }
             Some(HostedReplica::Starting) => {
-                plant!(
-                    "starting-replica-answers-as-absent",
-                    return Err(Status::new(Code::Unavailable, format!("{group} is starting"))),
-                    InquiryAnswer::without_log(None, ReplicaHealth::Absent)
-                )
+                return Err(Status::new(Code::Unavailable, format!("{group} is starting")));
             }
             Some(HostedReplica::Serving(handle)) => {
                 let (sender, asker) = (sender(&call)?, ReplicaId(request.replica));
@@ -106,7 +102,7 @@ impl Raft for RaftService {
         let handle = self.server.replicas.serving(group)?;
         let gone = |error: StorageError| {
             if matches!(error, StorageError::Damaged { .. }) {
-                plant!("damaged-snapshot-stays-open", self.server.replicas.drop_snapshot(group, index), ());
+                self.server.replicas.drop_snapshot(group, index);
                 handle.notify(Input::SnapshotDamaged { index });
             }
             Status::new(Code::NotHere, error.to_string())

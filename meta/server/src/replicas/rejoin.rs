@@ -73,11 +73,7 @@ pub(super) async fn rejoin(
         env.note(Event::Note(format!("{group}: {why}; to join the group, restart this server with {flags}")));
         return None;
     }
-    let old = plant!("rejoins-under-old-id", None, lost.old);
-    let (replica, members) = match old {
-        Some(old) => (old, lost.members.without_roles()),
-        None => ask_replica(server, group, own_address(&server.config, lost), &seeds).await,
-    };
+    let (replica, members) = ask_replica(server, group, own_address(&server.config, lost), &seeds).await;
     let joined = begin_replica(env, journal, GroupCheckpoint::first(group, replica, (0, 0), members)).await?;
     probe!("replica rejoined");
     Some(joined)

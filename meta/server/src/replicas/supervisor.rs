@@ -52,7 +52,7 @@ pub(crate) async fn groups(server: Arc<MetaServer>) -> Result<Journal, MetaServe
             server.env.note(Event::Note(format!("the journal's tail is uncertain: {why}")));
             (true, None)
         }
-        Tail::Damaged { why, .. } => plant!("damaged-journal-ignored", (true, Some(why)), (false, None)),
+        Tail::Damaged { why, .. } => (true, Some(why)),
     };
     let logged = records.keys().map(|stream| stream.0).filter(|number| *number <= SLOTS.into());
     let last = GroupId(logged.fold(server.config.groups.len() as u64, u64::max));
@@ -285,9 +285,7 @@ impl From<StorageError> for LoadError {
                 "{file}: the snapshot that the journal refers to is missing; if the group has other voters, \
                  a new replica gets the state from them; otherwise restore the data directory from a backup"
             )),
-            StorageError::Damaged { .. } if plant!("damaged-snapshot-halts-server", true, false) => {
-                Self::Gone(error.to_string())
-            }
+            StorageError::Damaged { .. } => Self::Gone(error.to_string()),
             other => Self::Failed(other.to_string()),
         }
     }
@@ -337,7 +335,7 @@ async fn remove_other_snapshots(env: &Env, directory: &str, index: u64) -> Resul
             probe!("snapshot that the journal does not point to");
         }
         // A replica without a snapshot keeps those of the replica that it replaces.
-        if other != index && plant!("old-state-deleted-before-catch-up", index != 0, true) {
+        if other != index && index != 0 {
             snapshot::remove(env, directory, other).await?;
         }
     }

@@ -56,7 +56,7 @@ async fn balance(server: Arc<MetaServer>, pause: Duration) {
     loop {
         sleep(&server.env, pause).await;
         for source in sizes().overfull() {
-            let is_on = plant!("balancer-ignores-its-switch", server.known_groups.slots().is_balancing, true);
+            let is_on = server.known_groups.slots().is_balancing;
             let setbacks = setbacks.entry(source).or_default();
             let is_idle = server.tables(source).moving_slots.try_lock().is_some();
             if is_on

@@ -10,7 +10,6 @@
 //! wait. The client waits, not the server: a late reply would look like a hung server.
 
 use mooseng_core::namespace::Op;
-use mooseng_core::plant;
 use mooseng_core::time::Instant;
 use mooseng_meta_state::Usage;
 use std::time::Duration;
@@ -77,8 +76,7 @@ impl BackPressure {
                 let written: u64 = slices.iter().map(|info| u64::from(info.length)).sum();
                 // Written bytes that did not add to the live data replaced older data.
                 let overwritten = written.saturating_sub(after.live().saturating_sub(before.live()));
-                let pause = self.pause_for(overwritten, after, chunk_servers, now);
-                plant!("overwriting-outruns-compaction", pause, Duration::ZERO)
+                self.pause_for(overwritten, after, chunk_servers, now)
             }
             _ => Duration::ZERO,
         }

@@ -8,8 +8,8 @@ use mooseng_core::event::Event;
 use mooseng_core::extent::{COMMIT_EXTENTS_MAX, EXTENT_BYTES};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::Op;
+use mooseng_core::probe;
 use mooseng_core::time::Instant;
-use mooseng_core::{plant, probe};
 use mooseng_meta_raft::handle::Denied;
 use mooseng_meta_state::apply::waits_for_deletion;
 use mooseng_meta_state::command::CommandKind;
@@ -149,7 +149,7 @@ impl FileStateMachine {
         let CommandKind::Mutate { op, .. } = kind else { return None };
         let file = file_to_cut(op)
             .filter(|file| turn == Turn::Arrived && self.deletion.at_limit.contains_key(file))?;
-        plant!("new-write-passes-waiting-ones", Some(Admission::Queue { file, is_at_limit: false }), None)
+        Some(Admission::Queue { file, is_at_limit: false })
     }
 
     /// Queues a write until its file has fewer cuts. A retry takes the place of the earlier attempt.

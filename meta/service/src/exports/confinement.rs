@@ -6,7 +6,6 @@ use crate::leases::Grant;
 use crate::request::{ChangeReply, ClientState, PendingRead, ReadReply, ReadRequest};
 use mooseng_core::id::{GroupId, InodeId, SessionId};
 use mooseng_core::namespace::{Answer, AttrChange, Op, Query, Refusal};
-use mooseng_core::plant;
 use mooseng_meta_raft::handle::Denied;
 use mooseng_meta_state::command::{CommandKind, Reply};
 use mooseng_meta_state::query::query;
@@ -86,14 +85,14 @@ impl FileStateMachine {
             let Some(shown) = gate.map_length(*inode, *offset, *length) else {
                 return Some(ReadReply::Mixed { inode: *inode, offset: *offset });
             };
-            *length = plant!("map-continues-into-mixed-slice", shown, shown.max(*length));
+            *length = shown;
         }
         let outcome = match (checked, &read.request) {
             (Err(refusal), _) => Err(refusal),
             (Ok(()), ReadRequest::Admit) => Ok(Answer::Done),
             // An export's root is its own parent.
             (Ok(()), ReadRequest::Query { caller, query: inner @ Query::Parent { directory }, .. })
-                if gate.root() == Some(*directory) && plant!("parent-of-export-shown", true, false) =>
+                if gate.root() == Some(*directory) =>
             {
                 query(state, caller, inner).map(|_| Answer::Parent(*directory))
             }
@@ -113,7 +112,7 @@ impl FileStateMachine {
             state.revoked_principals().flat_map(|principal| state.sessions_of(principal)).collect();
         for session in sessions {
             // Only a ready leader calls this, so it cannot fail.
-            let _ = plant!("revoked-session-not-evicted", self.evict(session), Ok(true));
+            let _ = self.evict(session);
         }
     }
 }

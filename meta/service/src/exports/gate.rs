@@ -44,7 +44,8 @@ impl<'a> Gate<'a> {
     /// Like [`Self::new`], but also `None` unless the requester has opened this session.
     pub fn of_session(state: &'a State, requester: &'a Requester, session: SessionId) -> Option<Self> {
         let owner = state.session_owner(session)?;
-        Self::new(state, requester).filter(|_| plant!("session-open-to-all", owner == requester.id, true))
+        let gate = Self::new(state, requester)?;
+        (owner == requester.id).then_some(gate)
     }
 
     pub(crate) fn root(&self) -> Option<InodeId> {
@@ -57,16 +58,13 @@ impl<'a> Gate<'a> {
         if !rule.writable && !is_allowed_read_only(op) {
             return Err(Refusal::ReadOnly);
         }
-        plant!("denied-change-passes", rule.permit(operations::of_change(op))?, ());
-        if !matches!(op, Op::Unlink { .. }) || plant!("squash-skipped-in-unlink", true, false) {
-            *caller = rule.squash_caller(caller);
-        }
+        rule.permit(operations::of_change(op))?;
+        *caller = rule.squash_caller(caller);
         // `map` cannot omit a field, because it changes the type of each.
         let mut reached = Vec::new();
         op.clone().map(|inode| reached.push(self.reach(inode)));
-        let reached = reached.into_iter().take(plant!("second-inode-unchecked", usize::MAX, 1));
         // `Stale` sorts before `AccessDenied`, so an inode outside the export always decides.
-        reached.filter_map(Result::err).min().map_or(Ok(()), Err)?;
+        reached.into_iter().filter_map(Result::err).min().map_or(Ok(()), Err)?;
         self.operation(rule, op)
     }
 
@@ -74,16 +72,10 @@ impl<'a> Gate<'a> {
     fn operation(&self, rule: &ExportRule, op: &mut Op) -> Result<(), Refusal> {
         let squashes = rule.squash != Squash::None;
         let plain = |mode: u16| {
-            if squashes && plant!("squash-keeps-set-id", true, false) {
-                mode & !(SET_UID | SET_GID)
-            } else {
-                mode
-            }
+            if squashes { mode & !(SET_UID | SET_GID) } else { mode }
         };
         match op {
-            Op::Mknod { kind: FileKind::CharDevice | FileKind::BlockDevice, .. }
-                if squashes && plant!("squash-allows-devices", true, false) =>
-            {
+            Op::Mknod { kind: FileKind::CharDevice | FileKind::BlockDevice, .. } if squashes => {
                 return Err(Refusal::NotPermitted);
             }
             Op::Create { mode, uid, gid, .. } | Op::Mknod { mode, uid, gid, .. } => {
@@ -139,8 +131,7 @@ impl<'a> Gate<'a> {
 
     /// A worker may only replace the slices of its jobs.
     fn compaction(&self, op: &Op) -> Result<(), Refusal> {
-        let has_slice =
-            |slice| plant!("worker-replaces-any-slice", self.has_tag(Tagged::Slice(slice)), Ok(()));
+        let has_slice = |slice| self.has_tag(Tagged::Slice(slice));
         match op {
             Op::AbandonSlices { .. } => Ok(()),
             Op::GrantSlices { inode, .. } => self.has_tag(Tagged::File(*inode)),
@@ -149,7 +140,7 @@ impl<'a> Gate<'a> {
                 replaced.iter().try_for_each(|extent| has_slice(extent.slice))
             }
             Op::StoreInline { places, .. } => places.iter().try_for_each(|place| has_slice(place.inline)),
-            _ => plant!("worker-changes-files", Err(Refusal::NotPermitted), Ok(())),
+            _ => Err(Refusal::NotPermitted),
         }
     }
 
@@ -157,7 +148,7 @@ impl<'a> Gate<'a> {
     pub(crate) fn read(&self, session: SessionId, request: &mut ReadRequest) -> Result<(), Refusal> {
         let rule = self.export.map(|export| export.rule);
         if let Some(rule) = rule {
-            plant!("denied-query-passes", rule.permit(operations::of_read(request))?, ());
+            rule.permit(operations::of_read(request))?;
         }
         let may_write =
             || if rule.is_some_and(|rule| rule.writable) { Ok(()) } else { Err(Refusal::ReadOnly) };
@@ -174,14 +165,13 @@ impl<'a> Gate<'a> {
                     && self.may_use(query.inode(), Access::EXECUTE).is_err()
                 {
                     *attrs_wanted = false;
-                    self.requester.admitted().lists_names_only =
-                        plant!("listing-replaces-search", true, false);
+                    self.requester.admitted().lists_names_only = true;
                 }
                 *caller = rule.ok_or(Refusal::Stale)?.squash_caller(caller);
                 self.query(session, query)
             }
             ReadRequest::Open { caller, inode, access, writes, .. } => {
-                plant!("open-unchecked", self.reach(*inode)?, ());
+                self.reach(*inode)?;
                 *caller = rule.ok_or(Refusal::Stale)?.squash_caller(caller);
                 if *writes || access.contains(Access::WRITE) { may_write() } else { Ok(()) }
             }
@@ -196,18 +186,14 @@ impl<'a> Gate<'a> {
                 Ok(())
             }
             ReadRequest::LockWait(wait) => {
-                plant!("lock-wait-unchecked", self.reach(wait.inode)?, ());
+                self.reach(wait.inode)?;
                 self.may_lock(wait.inode)?;
                 if wait.lock.held.exclusive { may_write() } else { Ok(()) }
             }
             ReadRequest::Capability { slice, right: PartRight::Read } => self.has_tag(Tagged::Slice(*slice)),
             ReadRequest::Capability { slice, right: PartRight::Write } => {
                 let is_own = self.state.slice_state(*slice) == SliceState::Pending(session);
-                if plant!("capability-for-any-slice", is_own, true) {
-                    Ok(())
-                } else {
-                    Err(Refusal::NotPending)
-                }
+                if is_own { Ok(()) } else { Err(Refusal::NotPending) }
             }
         }
     }
@@ -215,7 +201,7 @@ impl<'a> Gate<'a> {
     fn query(&self, own: SessionId, query: &mut Query) -> Result<(), Refusal> {
         match query {
             Query::Map { inode, .. } => {
-                return plant!("map-skips-permissions", self.may_read(*inode), Ok(()));
+                return self.may_read(*inode);
             }
             Query::GetLock { session, .. } => *session = own,
             Query::Lookup { .. }
@@ -265,12 +251,12 @@ impl<'a> Gate<'a> {
         let Climb { end, is_closed } = Climb::above(self.state, export, inode, &self.steps_left);
         match end {
             ClimbEnd::ExportRoot => {}
-            ClimbEnd::ClusterRoot => return plant!("directory-outside-reached", Err(Refusal::Stale), Ok(())),
+            ClimbEnd::ClusterRoot => return Err(Refusal::Stale),
             ClimbEnd::Nowhere => return Err(Refusal::Stale),
             ClimbEnd::Undecided(why) => plant!("climb-ends-with-its-group", self.requester.verdict(why)?, ()),
         }
         // The refusal to search comes last: it must not reveal a directory outside the export.
-        if plant!("closed-directory-skipped", is_closed, false) { Err(Refusal::AccessDenied) } else { Ok(()) }
+        if is_closed { Err(Refusal::AccessDenied) } else { Ok(()) }
     }
 
     /// The limits that `df` shows: only those of quotas in the export.
@@ -315,9 +301,6 @@ fn is_allowed_read_only(op: &Op) -> bool {
     match op {
         Op::Lock { lock, .. } => !lock.held.exclusive,
         Op::Unlock { .. } => true,
-        Op::SetAttr { change, .. } if change.size.is_some() => {
-            plant!("read-only-skipped-in-truncate", false, true)
-        }
         _ => false,
     }
 }

@@ -122,7 +122,7 @@ impl LeaseTable {
         state: &State,
         now: Instant,
     ) -> bool {
-        if !plant!("same-name-changes-reordered", self.changes.is_first(number), true) {
+        if !self.changes.is_first(number) {
             probe!("change waits for another change to the same name");
             return false;
         }
@@ -145,12 +145,11 @@ impl LeaseTable {
         // An abandoned change may arrive late, after its client has cached the invalidated inodes again.
         let awaited =
             self.sessions.get(&request.session).is_some_and(|entry| request.given_up >= entry.given_up);
-        let awaited = plant!("abandoned-change-skips-recall", awaited, true);
         let mut free = true;
         for inode in inodes {
             let dropped = awaited && request.dropped.contains(&inode);
             let own = plant!("own-lease-not-recalled", dropped, true).then_some(request.session);
-            free = self.recall_all(inode, own, now) && plant!("only-last-inode-awaited", free, true);
+            free &= self.recall_all(inode, own, now);
         }
         free
     }

@@ -202,11 +202,7 @@ impl FileStateMachine {
         // A parked or delayed duplicate of an applied request changes nothing. So no recall is needed, even
         // if its client has cached the inodes again.
         if let Some(Reply::Outcome { outcome, index }) = answered(&self.group.state, session, sequence) {
-            plant!(
-                "parked-duplicate-stays-tracked",
-                self.leasing.table.finish(proposal.change.number),
-                Vec::new()
-            );
+            self.leasing.table.finish(proposal.change.number);
             let done = ChangeReply::cached(Reply::Outcome { outcome, index }, index);
             return drop(proposal.reply.send(Ok(done)));
         }
@@ -245,11 +241,7 @@ impl FileStateMachine {
         // Under an unbroken lease no other session has changed the file, so the commit needs no fence.
         if let CommandKind::Mutate { op: Op::Commit { inode, terms, .. }, .. } = &mut proposal.kind
             && terms.delegated_since != 0
-            && let Some(index) = plant!(
-                "former-delegation-counts-as-unbroken",
-                self.group.state.ownership(inode.slot()).index_at(terms.delegated_since),
-                Some(terms.delegated_since)
-            )
+            && let Some(index) = self.group.state.ownership(inode.slot()).index_at(terms.delegated_since)
             && self.leasing.table.is_held_since(session, *inode, index, now)
         {
             terms.version = None;
@@ -270,8 +262,7 @@ impl FileStateMachine {
         for proposal in std::mem::take(&mut self.leasing.parked) {
             // The client has stopped waiting and will retry.
             if proposal.reply.is_canceled() {
-                let number = plant!("cancelled-change-blocks-its-name", proposal.change.number, 0);
-                self.leasing.table.finish(number);
+                self.leasing.table.finish(proposal.change.number);
             } else if !self.is_still_confined(&proposal.kind, &proposal.client) {
                 self.leasing.table.finish(proposal.change.number);
                 let _ = proposal.reply.send(Err(Denied::Overloaded));

@@ -246,8 +246,8 @@ impl LeaseTable {
     /// those.
     pub fn begin_disable(&mut self, now: Instant, count_max: usize) -> Vec<SessionId> {
         let idle = |(session, entry): (&SessionId, &SessionLeases)| {
-            let expired = plant!("caching-disabled-with-leases", now >= entry.until, true)
-                && plant!("caching-disabled-twice", !entry.disabling, true);
+            let expired =
+                plant!("caching-disabled-with-leases", now >= entry.until, true) && !entry.disabling;
             let alive = plant!("caching-disabled-with-leases", self.is_alive(*session, now), false);
             (expired && !alive).then_some(*session)
         };
@@ -277,9 +277,6 @@ impl LeaseTable {
             probe!("a session begins a new epoch of leases");
             self.epoch += 1;
             (entry.epoch, entry.confirmed, entry.claims_granted) = (self.epoch, false, false);
-            if plant!("epoch-confirmed-early", false, true) {
-                self.confirm(session);
-            }
             return PollAction::Answer;
         }
         if !entry.confirmed {
@@ -307,7 +304,7 @@ impl LeaseTable {
         let pending = entry.recalls.iter().take(if entry.confirmed { limit!(RECALLS_MAX, 1) } else { 0 });
         let (mut number, mut inodes) = (entry.acknowledged, Vec::new());
         for (recall, inode) in pending {
-            number = plant!("truncated-recall-batch-numbered-as-whole", *recall, entry.number);
+            number = *recall;
             inodes.push(*inode);
         }
         Recalls { epoch: entry.epoch, claims_granted: entry.claims_granted, number, inodes, lease }
@@ -342,13 +339,7 @@ impl LeaseTable {
             if changing || full || entry.recalled.contains_key(&inode) || contended {
                 continue;
             }
-            plant!(
-                "regranted-lease-keeps-old-epoch",
-                entry.leases.entry(inode).or_insert(Lease { epoch, since: applied }).epoch = epoch,
-                {
-                    entry.leases.entry(inode).or_insert(Lease { epoch, since: applied });
-                }
-            );
+            entry.leases.entry(inode).or_insert(Lease { epoch, since: applied }).epoch = epoch;
             self.holders.insert(inode, session);
             granted.inodes.push(inode);
         }
@@ -397,7 +388,7 @@ impl LeaseTable {
         let inodes =
             Vec::from_iter(self.holders.keys().copied().filter(|inode| slots.contains(&inode.slot())));
         let leased = inodes.into_iter().filter(|inode| !self.recall_all(*inode, None, now)).count();
-        leased == 0 && !plant!("slot-moves-under-old-leases", self.has_inherited_leases(now), false)
+        leased == 0 && !self.has_inherited_leases(now)
     }
 
     /// Recalls the leases that conflict with an open: those of other sessions that may cache the file's
@@ -409,14 +400,13 @@ impl LeaseTable {
         inode: InodeId,
         now: Instant,
     ) -> bool {
-        if plant!("open-ignores-earlier-delegations", self.has_inherited_leases(now), false) {
+        if self.has_inherited_leases(now) {
             probe!("open waits for delegations of an earlier leader");
             return false;
         }
         let conflicting = opens.conflicting(session, inode);
         // The open files of an unattached session are unknown, so any lease that it has claimed may conflict.
-        let unknown =
-            |holder: &SessionId| plant!("open-overlooks-claimed-leases", !opens.is_attached(*holder), false);
+        let unknown = |holder: &SessionId| !opens.is_attached(*holder);
         let holders = self.holders.get(&inode);
         let others =
             holders.filter(|holder| *holder != session && (conflicting.contains(holder) || unknown(holder)));
@@ -475,7 +465,7 @@ impl LeaseTable {
     fn acknowledge(&mut self, session: SessionId, number: u64) {
         let Some(entry) = self.sessions.get_mut(&session) else { return };
         entry.acknowledged = entry.acknowledged.max(number.min(entry.number));
-        let next = entry.acknowledged + plant!("acknowledgement-covers-next-recall", 1, 2);
+        let next = entry.acknowledged + 1;
         let left = entry.recalls.split_off(&next);
         let returned = std::mem::replace(&mut entry.recalls, left);
         returned.values().for_each(|inode| _ = entry.recalled.remove(inode));
@@ -502,7 +492,6 @@ impl LeaseTable {
     /// Otherwise another session may have been granted a conflicting lease.
     fn grant_claims(&mut self, session: SessionId, poll: &Poll, now: Instant) -> bool {
         let waited_for = self.inherited.contains(&session) && now < self.inherited_until;
-        let waited_for = plant!("late-claims-granted", waited_for, true);
         let Some(claims) = poll.claims.as_ref().filter(|claims| claims.len() <= limit!(CLAIMS_MAX, 2)) else {
             return false;
         };
@@ -530,8 +519,7 @@ impl LeaseTable {
     pub fn is_held_since(&self, session: SessionId, inode: InodeId, index: u64, now: Instant) -> bool {
         let entry = self.sessions.get(&session).filter(|entry| entry.epoch != 0 && now < entry.until);
         let lease = entry.and_then(|entry| entry.leases.get(&inode));
-        let unbroken = lease.is_some_and(|lease| lease.since <= index);
-        plant!("fence-not-logged", unbroken, true)
+        lease.is_some_and(|lease| lease.since <= index)
     }
 
     /// Records that the session has adopted its epoch, and drops its leases of earlier epochs.

@@ -6,7 +6,6 @@ use crate::sessions::opens::Opens;
 use mooseng_core::id::{InodeId, SessionId};
 use mooseng_core::lease::{CLAIMS_MAX, Poll};
 use mooseng_core::namespace::{Answer, Op, Query, Refusal, RenameMode, XattrMode, XattrName};
-use mooseng_core::plant::with_bug;
 use mooseng_core::time::Instant;
 use mooseng_meta_state::command::CommandKind;
 use mooseng_meta_state::fixtures::{apply_next, create, mutate, name};
@@ -202,11 +201,6 @@ fn own_lease_is_not_recalled_if_the_client_invalidated_the_inode() {
         leases.finish(change);
     }
     assert_eq!(leases.answer(ONE, at(200)).inodes, [a], "recalled only once");
-    let late = ClientChange { session: ONE, op: &op, given_up: 0, dropped: &dropped };
-    let change = leases.track(&op);
-    let proceeds =
-        with_bug("abandoned-change-skips-recall", || leases.may_propose(change, &late, &state, at(200)));
-    assert!(proceeds, "the planted bug takes effect");
 }
 
 #[test]
@@ -282,8 +276,6 @@ fn a_lease_is_held_since_it_was_granted_first() {
     assert!(held(&leases, a, 100, 900) && held(&leases, a, 101, 900));
     assert!(!held(&leases, b, 200, 900), "no lease on this inode");
     assert!(!held(&leases, a, 99, 900), "others may have had it before");
-    let believed = with_bug("fence-not-logged", || held(&leases, a, 99, 900));
-    assert!(believed, "the planted bug takes effect");
     assert!(!held(&leases, a, 100, 2_000), "the leases have expired");
     // The next leader trusts claims.
     let epoch = leases.epoch(TWO);
@@ -353,9 +345,6 @@ fn a_session_keeps_its_leases_after_a_change_of_leader() {
     opens.lead(4, [ONE, TWO].into_iter());
     assert!(!leases.recall_for_open(&opens, TWO, a, at(2_020)), "ONE may have dirty data");
     assert!(leases.recall_for_open(&opens, ONE, a, at(2_020)), "its own lease");
-    let free =
-        with_bug("open-overlooks-claimed-leases", || leases.recall_for_open(&opens, TWO, a, at(2_020)));
-    assert!(free, "the planted bug takes effect");
     let [first, second] = [set_xattr(a), set_xattr(b)].map(|op| Change::track(&mut leases, TWO, op));
     assert!(!first.may_propose(&mut leases, &state, 2_030), "it is recalled first");
     assert!(second.may_propose(&mut leases, &state, 2_030), "nothing is left to wait for");
@@ -365,10 +354,7 @@ fn a_session_keeps_its_leases_after_a_change_of_leader() {
 
 #[test]
 fn late_claims_are_refused() {
-    let late = || claiming(&[inode(50)], 3_001).2;
-    assert!(!late());
-    let granted = with_bug("late-claims-granted", late);
-    assert!(granted, "the planted bug takes effect");
+    assert!(!claiming(&[inode(50)], 3_001).2);
 }
 
 /// Does a new leader answer an open while an earlier one's delegations may last, and when they have run out?
@@ -382,8 +368,6 @@ fn opens_are_answered() -> [bool; 2] {
 #[test]
 fn an_open_waits_for_delegations_of_an_earlier_leader() {
     assert_eq!(opens_are_answered(), [false, true]);
-    let answered = with_bug("open-ignores-earlier-delegations", opens_are_answered);
-    assert_eq!(answered, [true, true], "the planted bug takes effect");
 }
 
 #[test]

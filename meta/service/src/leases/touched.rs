@@ -26,8 +26,6 @@ pub fn touched(state: &State, op: &Op) -> Vec<InodeId> {
     // Other operations fail if the name exists, so they never modify the inode behind it.
     if let Op::Unlink { .. } | Op::Rmdir { .. } | Op::Rename { .. } = op {
         let [source, target] = op.names();
-        let source = source
-            .filter(|_| plant!("removed-directory-not-recalled", true, !matches!(op, Op::Rmdir { .. })));
         let target = plant!("replaced-inode-not-recalled", target, None);
         let resolve =
             |(parent, name): (InodeId, &Name)| state.find(parent, name).ok().map(|(_, inode)| inode);

@@ -5,7 +5,6 @@
 //! threads of a process count as one owner, so a cycle counts even if another thread would end it.
 
 use mooseng_core::id::SessionId;
-use mooseng_core::plant;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Max edges that a group lists, oldest first.
@@ -27,7 +26,7 @@ pub type WaitGraph = BTreeSet<WaitEdge>;
 
 /// The edges of two surveys, of which the second began after the first had ended.
 pub fn lasting(first: &WaitGraph, second: WaitGraph) -> WaitGraph {
-    plant!("ended-wait-closes-a-cycle", first & &second, second)
+    first & &second
 }
 
 /// The `candidates` that must fail. In each cycle, that is the wait of the greatest owner, so all leaders choose the same.
@@ -37,7 +36,7 @@ pub fn victims(graph: &WaitGraph, mut candidates: Vec<WaitEdge>) -> Vec<WaitEdge
     let closes_cycle = |edge: &WaitEdge| {
         let (mut open, mut seen) = (vec![edge.holder], BTreeSet::new());
         while let Some(next) = open.pop() {
-            if seen.insert(next) && plant!("deadlock-fails-every-waiter", next < edge.waiter, true) {
+            if seen.insert(next) && next < edge.waiter {
                 open.extend(holders.get(&next).into_iter().flatten());
             }
         }
@@ -50,7 +49,6 @@ pub fn victims(graph: &WaitGraph, mut candidates: Vec<WaitEdge>) -> Vec<WaitEdge
 #[cfg(test)]
 mod tests {
     use super::*;
-    use mooseng_core::plant::with_bug;
 
     fn edge(waiter: u64, holder: u64) -> WaitEdge {
         WaitEdge { waiter: (SessionId(waiter), 0), number: 1, holder: (SessionId(holder), 0) }
@@ -87,13 +85,11 @@ mod tests {
     fn a_cycle_has_one_victim() {
         let graph = WaitGraph::from([edge(1, 3), edge(3, 2), edge(2, 1), edge(4, 1)]);
         assert_eq!(all_victims(&graph), WaitGraph::from([edge(3, 2)]));
-        assert_eq!(with_bug("deadlock-fails-every-waiter", || all_victims(&graph).len()), 3);
     }
 
     #[test]
     fn owners_that_take_turns_at_waiting_are_not_deadlocked() {
         let survey = |number| WaitGraph::from([WaitEdge { number, ..edge(1, 2) }, edge(2, 1)]);
-        let count = || all_victims(&lasting(&survey(1), survey(2))).len();
-        assert_eq!([count(), with_bug("ended-wait-closes-a-cycle", count)], [0, 1]);
+        assert!(all_victims(&lasting(&survey(1), survey(2))).is_empty());
     }
 }

@@ -94,7 +94,7 @@ impl<R> LockWaits<R> {
         let known = self.by_number.get(&(wait.session, wait.number)).copied();
         let is_deadlocked =
             known.and_then(|ticket| self.waiters.get(&ticket)).is_some_and(|waiter| waiter.is_deadlocked);
-        if is_deadlocked || plant!("deadlock-not-seen", self.closes_cycle(&wait, state), false) {
+        if is_deadlocked || self.closes_cycle(&wait, state) {
             probe!("two owners wait for each other's locks");
             self.forget_number(wait.session, wait.number);
             return vec![(reply, Err(Refusal::Deadlock))];
@@ -214,7 +214,7 @@ impl<R> LockWaits<R> {
         for ticket in due {
             let Some(waiter) = self.waiters.get_mut(&ticket) else { continue };
             // The end of an earlier turn in this loop may have begun this waiter's turn.
-            if plant!("new-lock-turn-ends-at-once", now < waiter.until, false) {
+            if now < waiter.until {
                 continue;
             }
             // A canceled call gets no grace period: if its client still wanted the lock, it would have retried.

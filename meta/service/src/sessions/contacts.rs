@@ -42,10 +42,7 @@ impl Contacts {
 
     /// Starts tracking the live sessions when this replica becomes leader.
     pub fn lead(&mut self, sessions: impl Iterator<Item = SessionId>, now: Instant) {
-        plant!("session-expired-by-follower-clock", self.last_contact.clear(), ());
-        let previous = std::mem::take(&mut self.last_contact);
-        self.last_contact =
-            sessions.map(|session| (session, previous.get(&session).copied().unwrap_or(now))).collect();
+        self.last_contact = sessions.map(|session| (session, now)).collect();
         self.ending.clear();
         self.evicted.clear();
     }

@@ -55,14 +55,14 @@ impl ExpiredSessions {
     pub fn fate(&self, id: SessionId, sequence: u64, asker: Option<PrincipalId>) -> RequestFate {
         let session = self.sessions.iter().rfind(|session| session.id == id);
         let is_own = |session: &&ExpiredSession| asker.is_none_or(|asker| asker == session.owner);
-        let session = session.filter(|session| plant!("answer-of-another-principal", is_own(session), true));
+        let session = session.filter(is_own);
         let Some(session) = session.filter(|session| {
             plant!("fate-at-low-water-unknown", sequence >= session.low_water, sequence > session.low_water)
         }) else {
             return RequestFate::Unknown;
         };
         let answer = session.answers.iter().find(|(number, _)| *number == sequence);
-        match plant!("applied-commit-repeated", answer, None) {
+        match answer {
             Some((_, CachedReply { index, result })) => {
                 RequestFate::Applied { outcome: result.outcome(), index: *index }
             }

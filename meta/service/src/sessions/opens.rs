@@ -65,10 +65,7 @@ struct OpenInode {
 impl SessionOpens {
     fn hold(&mut self, inode: InodeId, number: u64, writes: bool) {
         let open = self.open.entry(inode).or_insert(OpenInode { number, writes });
-        *open = OpenInode {
-            number: plant!("reopen-keeps-first-update-number", number.max(open.number), open.number),
-            writes: plant!("reading-open-clears-writer", writes || open.writes, writes),
-        };
+        *open = OpenInode { number: number.max(open.number), writes: writes || open.writes };
     }
 
     /// Remembers a release while an older update is in flight, up to `OPENS_MAX` inodes in total.
@@ -103,7 +100,7 @@ impl SessionOpens {
             self.released_last = self.released_last.max(number);
         } else {
             let latest = self.released.entry(inode).or_default();
-            *latest = plant!("late-release-hides-newer-one", number.max(*latest), number);
+            *latest = number.max(*latest);
         }
     }
 }
@@ -136,7 +133,7 @@ impl Opens {
     pub fn ended(&mut self, session: SessionId) {
         let Some(entry) = self.sessions.remove(&session) else { return };
         for inode in entry.open.into_keys() {
-            plant!("ended-session-keeps-files-open", self.holders.remove(&inode, session), ());
+            self.holders.remove(&inode, session);
         }
     }
 
@@ -156,11 +153,7 @@ impl Opens {
         self.collecting.retain(|inode| !slots.contains(&inode.slot()));
         for (session, entry) in &mut self.sessions {
             let moved = entry.open.extract_if(.., |inode, _| slots.contains(&inode.slot()));
-            moved.for_each(|(inode, _)| {
-                plant!("moved-slot-keeps-holders", self.holders.remove(&inode, *session), {
-                    let _ = inode;
-                })
-            });
+            moved.for_each(|(inode, _)| self.holders.remove(&inode, *session));
         }
     }
 
@@ -186,9 +179,7 @@ impl Opens {
         }
         let entry = self.accept(update).ok_or(Refusal::Stale)?;
         // The client has cancelled this open and sends no second release.
-        if (entry.is_released_after(inode, update.number) || entry.cancelled_creates.contains(&update.number))
-            && plant!("late-open-revives-released-file", true, false)
-        {
+        if entry.is_released_after(inode, update.number) || entry.cancelled_creates.contains(&update.number) {
             return Err(Refusal::Stale);
         }
         if entry.open.len() >= OPENS_MAX && !entry.open.contains_key(&inode) {
@@ -270,7 +261,7 @@ impl Opens {
         writes: &BTreeSet<InodeId>,
     ) -> Result<(), Refusal> {
         let wrong_term = matches!(target, AttachTarget::Term(term) if term != self.term);
-        if plant!("attachment-for-another-leader", wrong_term, false) {
+        if wrong_term {
             probe!("attachment meant for another leader");
             return Err(Refusal::Stale);
         }
@@ -310,10 +301,8 @@ impl Opens {
             probe!("orphans wait for a session to attach");
             return Vec::new();
         }
-        let free = orphans.filter(|orphan| {
-            let held = plant!("open-unlinked-file-collected", self.holders.contains_key(orphan), false);
-            !held && !self.collecting.contains(orphan)
-        });
+        let free =
+            orphans.filter(|orphan| !self.holders.contains_key(orphan) && !self.collecting.contains(orphan));
         let free: Vec<InodeId> = free.take(count_max).collect();
         self.collecting.extend(&free);
         free
@@ -348,7 +337,6 @@ impl Opens {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use mooseng_core::plant::with_bug;
 
     const TERM: u64 = 4;
     const ONE: SessionId = SessionId(1);
@@ -467,10 +455,6 @@ mod tests {
             Ok(())
         );
         assert!(!opens.is_attached(ONE), "an unsolicited attach may be incomplete");
-        opens.lead(TERM + 2, [ONE].into_iter());
-        let taken =
-            with_bug("attachment-for-another-leader", || attach(&mut opens, update(ONE, 2, 2), TERM, &[]));
-        assert_eq!((taken, collectable(&opens).len()), (Ok(()), 3), "the planted bug takes effect");
     }
 
     #[test]
@@ -529,8 +513,6 @@ mod tests {
         };
         let orders = [[(1, false), (2, true)], [(2, true), (1, false)], [(1, true), (2, false)]];
         assert_eq!(orders.map(is_writer), [true; 3]);
-        let planted = with_bug("reading-open-clears-writer", || orders.map(is_writer));
-        assert_eq!(planted, [true, false, false], "the planted bug takes effect");
     }
 
     #[test]

@@ -129,9 +129,7 @@ impl FileStateMachine {
                 let _ = reply.send(Ok(self.handover_view(&handover.slots)));
                 Phase::Paused { until }
             }
-            Phase::Paused { until } if now >= until => {
-                plant!("pause-never-ends", Phase::Recalling, Phase::Paused { until })
-            }
+            Phase::Paused { until } if now >= until => Phase::Recalling,
             phase => phase,
         };
         self.handover = Some(handover);
@@ -178,13 +176,13 @@ impl FileStateMachine {
         }
         let Reply::SlotsMoved(departure) = reply else { return };
         if departure.target != self.group.state.group() {
-            plant!("former-owner-keeps-opens", self.opens.forget_slots(&departure.slots()), ());
+            self.opens.forget_slots(&departure.slots());
             for reply in self.lock_waits.remove_slots(&departure.slots()) {
                 let _ = reply.send(Err(Denied::Overloaded));
             }
         } else if let MoveOutcome::Released { sessions, .. } = &departure.outcome {
             for session in sessions.clone().unwrap_or_else(|| self.group.state.sessions().collect()) {
-                plant!("new-owner-collects-too-early", self.opens.detach(session), ());
+                self.opens.detach(session);
                 self.reply_to_poll(session);
             }
         }

@@ -24,7 +24,7 @@ pub(crate) fn redirect_change(state: &State, kind: &CommandKind, slot_moves: u64
     if session.0 < state.next_session() && !state.has_session(*session) {
         return Some(Reply::UnknownSession);
     }
-    let cached = plant!("redirect-hides-cached-reply", answered(state, *session, *sequence), None);
+    let cached = answered(state, *session, *sequence);
     Some(cached.unwrap_or(Reply::Redirect { slot, owner: state.ownership(slot) }))
 }
 
@@ -42,7 +42,7 @@ pub(crate) fn redirect_admitted(state: &State, kind: &CommandKind, slot_moves: u
 /// How often the slot has moved that a command of maintenance depends on.
 pub(crate) fn planned_slot_moves(state: &State, kind: &CommandKind) -> u64 {
     let CommandKind::MovePart { slice, .. } = kind else { return 0 };
-    plant!("repair-outlives-its-epoch", state.ownership(slice.slot()).moves(), 0)
+    state.ownership(slice.slot()).moves()
 }
 
 pub(crate) fn redirect_read(state: &State, request: &ReadRequest) -> Option<ReadReply> {

@@ -8,7 +8,6 @@ use super::{
 };
 use mooseng_core::id::{GroupId, InodeId};
 use mooseng_core::namespace::Op;
-use mooseng_core::plant;
 use mooseng_core::time::{Instant, Stamp};
 use mooseng_meta_state::command::{CommandKind, Plan, Prepare, Reply};
 use mooseng_meta_state::groups::wrong_group;
@@ -126,7 +125,7 @@ impl TransactionLeader {
         let Footprint { local, missing, unknown, .. } = footprint;
         attempt.local = local;
         if !blockers.is_empty() {
-            *was_blocked = plant!("prepares-starve-a-change", true, false);
+            *was_blocked = true;
             if !self.may_wait(cx, *age, &blockers) && !attempt.plan.evidence.is_empty() {
                 return self.restart(cx, change);
             }
@@ -204,12 +203,8 @@ impl TransactionLeader {
         self.keep(change);
     }
 
-    fn give_way(&mut self, cx: &mut Context<'_>, mut change: Change, obstacle: Obstacle) {
+    fn give_way(&mut self, cx: &mut Context<'_>, change: Change, obstacle: Obstacle) {
         match obstacle {
-            Obstacle::Recalling if plant!("intent-kept-during-recall", false, true) => {
-                (change.attempt.phase, change.attempt.due) = (Phase::Paused, cx.now + RESEND);
-                self.keep(change);
-            }
             Obstacle::NoSpace => self.finish(cx, &change, Err(obstacle)),
             Obstacle::Recalling if cx.now >= change.arrived + RECALL_WAIT => {
                 self.finish(cx, &change, Err(obstacle))

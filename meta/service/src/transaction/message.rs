@@ -2,7 +2,6 @@
 
 use bytes::Bytes;
 use mooseng_core::id::{InodeId, Slot};
-use mooseng_core::plant;
 use mooseng_core::slot_table::Ownership;
 use mooseng_meta_state::command::{Prepare, Resolution};
 use mooseng_meta_state::{CallId, Evidence, Field, IntentId, TransactionId, fields};
@@ -90,10 +89,8 @@ impl Message {
     /// have applied the commit, whose record the coordinator has then deleted.
     pub fn needs_confirmed_leader(&self) -> bool {
         match self {
-            Self::GetOutcome { .. } => plant!("deposed-coordinator-reports-outcome", true, false),
-            Self::Outcome { query: Some(_), resolution: Some(resolution), .. } => {
-                resolution.commit.is_none() && plant!("deposed-participant-trusts-abort", true, false)
-            }
+            Self::GetOutcome { .. } => true,
+            Self::Outcome { query: Some(_), resolution: Some(resolution), .. } => resolution.commit.is_none(),
             _ => false,
         }
     }

@@ -34,7 +34,6 @@ pub use placement::place;
 use coordinator::Change;
 use mooseng_core::id::{GroupId, SessionId, Slot};
 use mooseng_core::namespace::{Op, Outcome};
-use mooseng_core::plant;
 use mooseng_core::time::Instant;
 use mooseng_meta_state::command::{CommandKind, GroupCommand, Plan, Reply, SlotCommand};
 use mooseng_meta_state::groups::wrong_group;
@@ -123,7 +122,7 @@ impl TransactionLeader {
     /// Takes over the group's intents and commit records. Returns `None` unless the replica `knows_all`: it has
     /// applied every entry of earlier terms. `region` goes into the ids of new directories.
     pub fn elected(cx: &mut Context<'_>, term: u64, region: u8, knows_all: bool) -> Option<Self> {
-        plant!("aborted-before-log-is-applied", knows_all, true).then(|| Self {
+        knows_all.then(|| Self {
             serial: TransactionId { group: cx.state.group(), term, number: 0 },
             changes: BTreeMap::new(),
             pending: BTreeMap::new(),

@@ -2,7 +2,6 @@
 
 use super::{Context, Message, RESEND, TransactionLeader};
 use mooseng_core::id::GroupId;
-use mooseng_core::plant;
 use mooseng_core::time::Instant;
 use mooseng_meta_state::command::{GroupCommand, Resolution};
 use mooseng_meta_state::{IntentId, State, TransactionId};
@@ -76,7 +75,6 @@ impl TransactionLeader {
         let resolution = resolution(cx.state, transaction, intent);
         if resolution.commit.is_some() {
             self.confirmations.awaited.insert(intent, cx.now + RESEND);
-            plant!("commit-record-deleted-early", (), self.confirmations.confirm(cx, intent));
         }
         cx.send(intent.group, Message::Resolve(resolution));
     }
@@ -89,8 +87,7 @@ impl TransactionLeader {
         query: Option<TransactionId>,
     ) {
         if self.knows(transaction) {
-            let is_pending =
-                plant!("pending-reported-as-aborted", self.pending.contains_key(&transaction), false);
+            let is_pending = self.pending.contains_key(&transaction);
             let resolution = (!is_pending).then(|| resolution(cx.state, transaction, intent));
             cx.send(sender, Message::Outcome { intent, query, resolution });
         }

@@ -2,7 +2,6 @@
 
 use super::{Context, GRACE, Message, Obstacle, RESEND, TransactionLeader, WAITING_MAX, conflict};
 use mooseng_core::id::InodeId;
-use mooseng_core::plant;
 use mooseng_core::time::Instant;
 use mooseng_meta_state::command::{GroupCommand, Prepare, Reply, Resolution};
 use mooseng_meta_state::transaction::footprint::DEPTH_MAX;
@@ -78,9 +77,7 @@ impl TransactionLeader {
             }
         }
         // An intent of the same age is left from an earlier attempt, which waits for nothing.
-        let is_oldest =
-            blockers.iter().filter_map(|id| cx.state.intents.get(id)).all(|other| age <= other.age);
-        plant!("younger-transaction-waits", is_oldest, true)
+        blockers.iter().filter_map(|id| cx.state.intents.get(id)).all(|other| age <= other.age)
     }
 
     pub(super) fn on_prepare(&mut self, cx: &mut Context<'_>, prepare: Prepare, allocates: bool) {
@@ -113,9 +110,7 @@ impl TransactionLeader {
                     state.slot_table().is_some_and(|table| table.slots_of(state.group()).next().is_some());
                 Some(if has_slots { Obstacle::NoSpace } else { Obstacle::WrongGroup })
             }
-            Ok(items) if self.is_reserved(&items, age, cx.now) => {
-                plant!("younger-transaction-waits", Some(Obstacle::Busy), None)
-            }
+            Ok(items) if self.is_reserved(&items, age, cx.now) => Some(Obstacle::Busy),
             // A read waits for no pending transaction, so one of any age may wait for a read.
             Ok(items) if self.is_needed_by_read(&items) => None,
             Ok(_) => {
@@ -144,7 +139,7 @@ impl TransactionLeader {
         let mut older =
             self.prepares.values().filter(|waiting| waiting.prepare.age < age && now < waiting.expires);
         let is_awaited = older.any(|waiting| conflict(&waiting.reserved, items));
-        plant!("prepares-starve-an-older-one", is_awaited, false) || self.is_needed_by_change(items, age)
+        is_awaited || self.is_needed_by_change(items, age)
     }
 
     /// Reviews the waiting `Prepare`s, the oldest first.

@@ -69,12 +69,11 @@ impl TransactionLeader {
         let state = cx.state;
         // Once an intent is gone, its commit record may be, too. The coordinator would then report an abort.
         let is_outdated = |evaluation: &mut Evaluation| {
-            let is_gone = evaluation.unconfirmed.iter().any(|intent| state.intents.get(intent).is_none());
-            plant!("read-trusts-aborted-without-intent", is_gone, false)
+            evaluation.unconfirmed.iter().any(|intent| state.intents.get(intent).is_none())
         };
         if read.evaluation.take_if(is_outdated).is_some() {
             read.due = cx.now;
-            plant!("prepares-starve-a-read", read.reserved = items_read(state, &read.query), ());
+            read.reserved = items_read(state, &read.query);
         }
         if read.evaluation.is_none() {
             let unconfirmed = intents_met(state, &read.query);
@@ -111,7 +110,6 @@ impl TransactionLeader {
                     && evaluation.unconfirmed.is_empty()
             };
             let Some(Evaluation { result, .. }) = read.evaluation.take_if(is_confirmed) else { return true };
-            let result = plant!("read-evaluated-after-outcome-query", result, read.evaluate(cx.state));
             cx.outputs.push(Output::Read { id: *id, result: Ok(result) });
             frees_items |= !read.reserved.is_empty();
             false

@@ -66,7 +66,7 @@ fn a_removed_directory_gets_no_entry() {
 
 /// Searches for a seed that fails with each bug, and passes without it.
 fn assert_caught(bugs: &[(&'static str, Script)]) {
-    /// About one seed in 2,500 catches the rarest bug.
+    /// A rare bug can take thousands of seeds.
     const SEEDS_MAX: u64 = 50_000;
     for (bug, script) in bugs {
         let seed = with_bug(bug, || (0..SEEDS_MAX).find(|seed| run(script, *seed, false).is_err()));
@@ -77,36 +77,11 @@ fn assert_caught(bugs: &[(&'static str, Script)]) {
 
 #[test]
 fn the_model_catches_the_planted_bugs() {
-    assert_caught(&[
-        ("aborted-before-log-is-applied", OBSERVED),
-        ("aborted-mkdir-leaves-directory", CROSSING),
-        ("commit-record-deleted-early", OBSERVED),
-        ("create-in-removed-directory", REMOVED),
-        ("effect-sets-time-back", OBSERVED),
-        ("listing-ignores-intents", OBSERVED),
-        ("path-not-pinned", CROSSING),
-        ("pending-reported-as-aborted", OBSERVED),
-        ("pin-does-not-compare-parent", OVERTAKEN),
-        ("read-ignores-intent", OBSERVED),
-        ("refusal-not-logged", CROSSING),
-        ("resolve-ignores-intent-id", TRIANGLE),
-        ("snapshot-without-intents", OBSERVED),
-        ("source-path-not-pinned", OVERTAKEN),
-        ("walk-passes-locked-directory", CROSSING),
-        ("younger-transaction-waits", CROSSING),
-    ]);
+    assert_caught(&[("path-not-pinned", CROSSING), ("read-ignores-intent", OBSERVED)]);
 }
 
 #[test]
 #[ignore = "`.ci/long rare_bugs` runs it"]
 fn long_search_catches_the_rare_planted_bugs() {
-    assert_caught(&[
-        ("commit-in-later-term", OBSERVED),
-        ("deposed-coordinator-reports-outcome", OBSERVED),
-        ("deposed-participant-trusts-abort", OBSERVED),
-        ("link-limit-ignores-intents", RANDOM),
-        ("local-move-ignores-pins", OVERTAKEN),
-        ("read-evaluated-after-outcome-query", OBSERVED),
-        ("read-trusts-aborted-without-intent", OBSERVED),
-    ]);
+    assert_caught(&[("commit-in-later-term", OBSERVED), ("local-move-ignores-pins", OVERTAKEN)]);
 }

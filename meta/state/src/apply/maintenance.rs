@@ -30,7 +30,7 @@ pub(super) fn register(state: &mut State, server: ServerId, address: &str, rack:
         return Reply::Refused(Refusal::Invalid);
     }
     if state.server_mode(server).is_retired {
-        plant!("retired-server-registers-again", return Reply::Refused(Refusal::ServerRetired), ());
+        return Reply::Refused(Refusal::ServerRetired);
     }
     if state.is_revoked(&Principal::chunk(server)) {
         return Reply::Refused(Refusal::ServerRetired);

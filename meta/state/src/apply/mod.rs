@@ -19,7 +19,6 @@ use crate::command::{Applied, Command, CommandKind, Effect, Plan, Reply};
 use crate::{AllocatedReplica, Inode, State, sessions};
 use mooseng_core::id::{GroupId, InodeId, ServerId, SessionId};
 use mooseng_core::namespace::{Answer, Caller, Op, Outcome, Refusal};
-use mooseng_core::plant;
 use mooseng_core::time::WallTime;
 
 /// Time, region, session and credentials of the operation being applied.
@@ -53,7 +52,7 @@ pub fn apply_in_term(state: &mut State, (index, term): (u64, u64), command: &Com
     assert!(index > state.scalars.applied, "index {index} after {}", state.scalars.applied);
     state.scalars.applied = index;
     state.scalars.stamp = state.scalars.stamp.max(command.stamp);
-    state.deletable = plant!("deletion-without-limit", command.deleted_max, u32::MAX);
+    state.deletable = command.deleted_max;
     let mut effects = Vec::new();
     let reply = match &command.kind {
         kind if kind.level() > state.level() => Reply::Refused(Refusal::Unsupported),

@@ -95,8 +95,7 @@ pub fn advance(state: &mut State, now: WallTime) -> Result<u64, String> {
         let next = state.counters.get(&slot).map_or(state.config.first_counter, |counter| counter.0);
         state.counters.insert(slot, Counter(moved(next).min(COUNTER_END)));
         let next = state.slice_counters.get(&slot).map_or(1, |counter| counter.0);
-        let next = plant!("restore-reissues-slice-ids", moved(next), next);
-        state.slice_counters.insert(slot, SliceCounter(next.min(COUNTER_END)));
+        state.slice_counters.insert(slot, SliceCounter(moved(next).min(COUNTER_END)));
     }
     hosts::after_new_group(state, SERVERS_SKIPPED_MIN + elapsed / IDS_PER_MS / 1_000);
     // A server that repeats its request to join must not get its old replica ID.

@@ -2,7 +2,6 @@
 
 use crate::{Reader, ServerMode, State, StateRecord, Table, TableVisitor, sessions};
 use mooseng_core::id::{SLOTS, Slot};
-use mooseng_core::plant;
 use mooseng_core::time::WallTime;
 use std::borrow::Borrow;
 
@@ -20,7 +19,7 @@ pub fn merge(states: Vec<State>, time: WallTime) -> Result<State, String> {
     let mut merged = State::empty(root.config, root.scalars);
     let commits =
         states.iter().flat_map(State::commit_records).map(|(intent, commit)| (intent, commit.clone()));
-    let commits = Vec::from_iter(commits.filter(|_| plant!("merge-ignores-commit-records", true, false)));
+    let commits = Vec::from_iter(commits);
     for (position, mut state) in states.into_iter().enumerate() {
         commits.iter().for_each(|(intent, commit)| state.resolve(*intent, Some(commit)));
         for session in Vec::from_iter(state.sessions()) {

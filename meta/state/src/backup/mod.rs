@@ -162,10 +162,7 @@ impl State {
         if self.is_partial() {
             return self.is_needed_by_slot(slice, released);
         }
-        self.backups.iter().any(|(_stage, backup)| {
-            plant!("running-backup-holds-nothing", true, *_stage == BackupStage::Newest)
-                && backup.needs(slice, released)
-        })
+        self.backups.iter().any(|(_, backup)| backup.needs(slice, released))
     }
 
     /// Holds a slice that has just lost its last extent, if a backup needs it. An inline slice is in the backup.
@@ -209,7 +206,7 @@ impl State {
     pub fn become_only_backup(&mut self, time: WallTime) {
         self.backups = StateTable::default();
         let record = self.backup_record(time);
-        plant!("restore-releases-its-backup", drop(self.backups.insert(BackupStage::Newest, record)), ());
+        self.backups.insert(BackupStage::Newest, record);
         for (slice, _) in self.held.clone().iter() {
             self.free(*slice);
         }
@@ -232,8 +229,7 @@ impl State {
                 self.confirm_backup()
             }
             BackupCommand::Complete { index } if is_newest(index) => {
-                let index = plant!("older-backup-never-released", *index, 0);
-                self.backups.change(&BackupStage::Newest, |backup| backup.since = index);
+                self.backups.change(&BackupStage::Newest, |backup| backup.since = *index);
             }
             BackupCommand::Abort { index } if self.running_backup() == Some(*index) => {
                 self.backups.remove(&BackupStage::Running);
@@ -251,7 +247,7 @@ impl State {
     fn confirm_backup(&mut self) {
         let Some(running) = self.backups.remove(&BackupStage::Running) else { return };
         let older = self.backups.get(&BackupStage::Newest).map(|older| older.since);
-        let since = plant!("backup-released-before-the-rename", older, None).unwrap_or(running.since);
+        let since = older.unwrap_or(running.since);
         self.backups.insert(BackupStage::Newest, BackupRecord { since, ..running });
     }
 }

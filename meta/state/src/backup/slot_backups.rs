@@ -6,7 +6,6 @@
 use crate::store::field::keyed_records;
 use crate::{State, fields};
 use mooseng_core::id::SliceId;
-use mooseng_core::plant;
 use std::collections::BTreeMap;
 
 /// The next slice counter of a slot at the barrier of each backup.
@@ -29,7 +28,7 @@ fields!(struct HeldBackups { map_index, ranges });
 
 impl HeldBackups {
     fn has_ended(&self, backup: u64) -> bool {
-        plant!("later-backup-taken-for-ended", backup <= self.map_index, true)
+        backup <= self.map_index
             && !self.ranges.iter().any(|(first, last)| (*first..=*last).contains(&backup))
     }
 }

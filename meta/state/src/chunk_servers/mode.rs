@@ -4,7 +4,6 @@
 use crate::State;
 use crate::store::record::{Reader, Sink, StateRecord};
 use mooseng_core::id::ServerId;
-use mooseng_core::plant;
 use mooseng_core::setting::Drain;
 
 /// The rest of a maintenance period. It holds no time of day: each leader counts it down on its monotonic clock.
@@ -33,7 +32,7 @@ impl ServerMode {
     }
 
     pub fn refuses_parts(&self) -> bool {
-        self.is_retired || (self.sealed != 0 && plant!("sealed-server-takes-parts", true, false))
+        self.is_retired || self.sealed != 0
     }
 }
 

@@ -4,7 +4,6 @@ use crate::command::{ModeChange, Reply};
 use crate::{Maintenance, ServerMode, State};
 use mooseng_core::id::{GroupId, ServerId};
 use mooseng_core::namespace::Refusal;
-use mooseng_core::plant;
 use mooseng_core::setting::Drain;
 
 /// Max servers with a record. Nearly all of them are retired.
@@ -37,9 +36,7 @@ fn changed_mode(state: &State, server: ServerId, change: ModeChange) -> Result<S
         ModeChange::Retire { .. } | ModeChange::RetireByForce if mode.is_retired => Ok(mode),
         ModeChange::RetireByForce => Ok(retired),
         _ if state.chunk_server(server).is_none() => Err(Refusal::NotFound),
-        ModeChange::Drain(Drain::Off) => {
-            Ok(plant!("drain-not-cancelled", ServerMode { drain: Drain::Off, changed: 0, ..mode }, mode))
-        }
+        ModeChange::Drain(Drain::Off) => Ok(ServerMode { drain: Drain::Off, changed: 0, ..mode }),
         ModeChange::Drain(drain) => Ok(ServerMode { drain, changed: index, ..mode }),
         ModeChange::Maintain { duration_ms } => Ok(maintained(duration_ms)),
         ModeChange::CountDown(Maintenance { since, left_ms }) => match mode.maintenance {
@@ -48,11 +45,7 @@ fn changed_mode(state: &State, server: ServerId, change: ModeChange) -> Result<S
         },
         ModeChange::Seal { .. } if state.group() == GroupId::ROOT => Ok(ServerMode { sealed: index, ..mode }),
         ModeChange::Seal { since } => Ok(ServerMode { sealed: mode.sealed.max(since), ..mode }),
-        ModeChange::Unseal { map_index }
-            if plant!("late-unseal-ends-a-new-seal", map_index < mode.sealed, false) =>
-        {
-            Err(Refusal::Conflict)
-        }
+        ModeChange::Unseal { map_index } if map_index < mode.sealed => Err(Refusal::Conflict),
         ModeChange::Unseal { .. } => {
             Ok(ServerMode { sealed: 0, changed: if mode.is_draining() { index } else { 0 }, ..mode })
         }

@@ -29,7 +29,7 @@ pub(crate) fn commit(
     let extents = &rules::placed(extents, attr.size, terms.append)?[..];
     if terms.version.is_some_and(|version| version != attr.version) {
         probe!("a file changed after a lost session wrote to it");
-        plant!("fence-not-checked", return Err(Refusal::Conflict), ());
+        return Err(Refusal::Conflict);
     }
     let end = extents.iter().map(FileExtent::end).max().unwrap_or(0);
     plant!("commit-ignores-quota", state.check_size(inode, end, ctx.time)?, ());
@@ -40,7 +40,7 @@ pub(crate) fn commit(
         record.mtime = mtime;
         record.mode = permission::written_mode(ctx.caller, record.mode);
         if terms.clear_set_id {
-            record.mode = plant!("write-keeps-set-uid", without_set_id(record.mode), record.mode);
+            record.mode = without_set_id(record.mode);
         }
         // ctime is the write's time, like mtime. If the writer's clock is behind, ctime must still change.
         let time = if mtime >= record.ctime { mtime } else { ctx.time };
@@ -71,12 +71,7 @@ pub(crate) fn compact(
     let mut new = extents.iter().peekable();
     for (from, to) in ranges(&unchanged).unwrap_or_default() {
         clear(state, inode, from, to);
-        while new
-            .next_if(|extent| {
-                plant!("compaction-skips-straddling-extent", extent.end() <= from, extent.offset < from)
-            })
-            .is_some()
-        {}
+        while new.next_if(|extent| extent.end() <= from).is_some() {}
         for extent in new.clone().take_while(|extent| extent.offset < to) {
             extent.clipped(from, to).iter().for_each(|part| state.insert_extent(inode, part));
         }
@@ -97,9 +92,6 @@ pub(super) fn overlay(
     slices.iter().for_each(|info| state.make_live(info));
     for extent in extents {
         let (from, to) = (extent.offset, extent.end());
-        if plant!("map-order-oldest-on-top", false, state.extents_in(inode, from, to).next().is_some()) {
-            continue;
-        }
         cleared += clear(state, inode, from, to);
         state.insert_extent(inode, extent);
         added += u64::from(extent.length);

@@ -40,8 +40,7 @@ pub(crate) fn copy_range(
     if source != inode {
         state.mark_copied(source, &extents);
     }
-    let cleared =
-        plant!("copy-ignores-holes", clear(state, inode, offset, end), clear_under(state, inode, &extents));
+    let cleared = clear(state, inode, offset, end);
     for extent in &extents {
         state.insert_extent(inode, extent);
         plant!("copied-slice-not-counted", (), state.release(extent.slice));
@@ -104,9 +103,4 @@ fn target_extents(
         }
     }
     Ok(moved)
-}
-
-#[allow(dead_code, reason = "only for a planted bug")]
-fn clear_under(state: &mut State, inode: InodeId, extents: &[FileExtent]) -> u64 {
-    extents.iter().map(|extent| clear(state, inode, extent.offset, extent.end())).sum()
 }

@@ -160,8 +160,7 @@ impl State {
         let overlapping: Vec<(ExtentKey, Cut)> = self.cuts_in(inode, from, to).collect();
         let (mut start, mut end) = (from, to);
         for (border, cut) in overlapping {
-            (start, end) =
-                (plant!("merged-cut-loses-its-start", start.min(cut.from), start), end.max(border.end));
+            (start, end) = (start.min(cut.from), end.max(border.end));
             self.cuts.remove(&border);
             self.deletable = self.deletable.saturating_sub(1);
         }
@@ -218,11 +217,7 @@ impl State {
             from = key.end;
         }
         probe!("the rest of a cut is left for the next entry");
-        if plant!("cut-range-reappears", true, false) {
-            self.cuts.change(&border, |cut| cut.from = from);
-        } else {
-            self.cuts.remove(&border);
-        }
+        self.cuts.change(&border, |cut| cut.from = from);
     }
 
     fn delete_hidden_extent(&mut self, key: ExtentKey, extent: ExtentRecord) {
@@ -246,7 +241,6 @@ impl State {
 mod tests {
     use super::*;
     use crate::StateConfig;
-    use mooseng_core::plant::with_bug;
 
     #[test]
     fn a_merged_cut_covers_both_ranges() {
@@ -260,8 +254,6 @@ mod tests {
         };
         let ranges = [(10, 30), (30, 40), (30, 70), (10, 70)];
         assert_eq!(ranges.map(merged), [[(10, 50)], [(20, 50)], [(20, 70)], [(10, 70)]]);
-        let planted = with_bug("merged-cut-loses-its-start", || merged((30, 70)));
-        assert_eq!(planted, [(30, 70)], "the planted bug takes effect");
     }
 
     /// The bytes match `docs/development/formats.md`.

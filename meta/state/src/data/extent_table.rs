@@ -11,7 +11,6 @@ use crate::store::table::hash;
 use crate::store::tree::{Tree, Walk};
 use crate::{ExtentKey, ExtentRecord};
 use mooseng_core::id::{InodeId, SliceId};
-use mooseng_core::plant;
 use pack::{Key, Pack, Row, join, key_of};
 use std::sync::Arc;
 
@@ -155,7 +154,7 @@ impl ExtentTable {
         if rows.len() > self.pack_max() {
             let (left, right) = rows.split_at(rows.len() / 2);
             self.put(key_of(&left[left.len() - 1]), left);
-            self.put(bound, plant!("pack-split-loses-extent", right, &right[1..]));
+            self.put(bound, right);
         } else if !rows.is_empty() {
             let pack = Pack::new(rows);
             self.pack_bytes += pack.footprint();

@@ -10,7 +10,6 @@ use crate::{ExtentKey, ExtentRecord, State};
 use bytes::Bytes;
 use mooseng_core::extent::INLINE_BYTES_MAX;
 use mooseng_core::id::{InodeId, SliceId};
-use mooseng_core::plant;
 
 /// Budget overhead per inline slice. Without it, many small slices would use much more memory than the
 /// budget.
@@ -79,7 +78,7 @@ impl State {
     /// Drops the data of an unreferenced inline slice.
     pub(super) fn drop_inline(&mut self, slice: SliceId) {
         let bytes = self.inline.remove(&slice).map_or(0, |record| record.bytes.len() as u64);
-        plant!("inline-budget-not-returned", self.usage.inline = self.usage.inline.saturating_sub(bytes), ());
+        self.usage.inline = self.usage.inline.saturating_sub(bytes);
     }
 
     /// Adds an extent to the index if its slice is inline.
@@ -98,19 +97,11 @@ impl State {
     /// This frees the inline slice.
     pub(crate) fn store_inline(&mut self, slice: SliceId, target: SliceId, offset: u32) {
         let extents: Vec<ExtentKey> = self.extents_of_inline(slice).collect();
-        plant!("inline-dropped-before-it-is-moved", (), self.drop_inline(slice));
-        let count = plant!("inline-dropped-before-it-is-moved", extents.len(), 1);
-        for key in extents.into_iter().take(count) {
+        for key in extents {
             let ExtentRecord { slice_offset, length, .. } =
                 self.extents.remove(&key).expect("the index lists it");
-            self.extents.insert(
-                key,
-                ExtentRecord {
-                    slice: target,
-                    slice_offset: plant!("stored-inline-extent-loses-offset", slice_offset + offset, offset),
-                    length,
-                },
-            );
+            self.extents
+                .insert(key, ExtentRecord { slice: target, slice_offset: slice_offset + offset, length });
             self.unindex_inline(slice, key);
             self.add_ref(target);
             self.adjust_referred(target, length, 0);

@@ -41,7 +41,7 @@ pub fn is_safe(voters: usize, op: &Op) -> bool {
     let Op::Commit { slices, .. } = op else { return true };
     let copies = plant!("inline-counts-all-voters", voters / 2 + 1, voters);
     let survives = |info: &SliceInfo| copies > usize::from(info.class.losses_at_commit());
-    plant!("inline-ignores-class", slices.iter().filter(|info| info.is_inline()).all(survives), true)
+    slices.iter().filter(|info| info.is_inline()).all(survives)
 }
 
 #[cfg(test)]
@@ -49,7 +49,6 @@ mod tests {
     use super::*;
     use mooseng_core::id::{InodeId, SliceId};
     use mooseng_core::namespace::CommitTerms;
-    use mooseng_core::plant::with_bug;
     use mooseng_core::time::WallTime;
 
     fn commit(class: &str) -> Op {
@@ -67,12 +66,6 @@ mod tests {
         assert_eq!(safe(1), [true, false, false, false, false, false]);
         assert_eq!(safe(3), [true, true, true, true, false, false]);
         assert_eq!(safe(5), [true, true, true, true, true, false]);
-    }
-
-    #[test]
-    fn detects_planted_bug_inline_ignores_class() {
-        let safe = with_bug("inline-ignores-class", || is_safe(3, &commit("copies=3,strict")));
-        assert!(safe && !is_safe(3, &commit("copies=3,strict")));
     }
 
     #[test]

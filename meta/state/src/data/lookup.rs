@@ -229,12 +229,8 @@ impl State {
         }
         plant!("live-bytes-not-reduced", self.adjust_referred(extent.slice, 0, inside), ());
         match (left.is_some(), right.is_some()) {
-            (true, true) => plant!("slice-freed-while-referenced", self.add_ref(extent.slice), ()),
-            (false, false) => {
-                let gone =
-                    plant!("slice-freed-with-a-page-live", 1, crate::planted::references(self, extent.slice));
-                (0..gone).for_each(|_| self.release(extent.slice));
-            }
+            (true, true) => self.add_ref(extent.slice),
+            (false, false) => self.release(extent.slice),
             _ => {}
         }
     }

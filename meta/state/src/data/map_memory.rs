@@ -12,7 +12,6 @@ use crate::State;
 use mooseng_core::extent::{COMMIT_EXTENTS_MAX, EXTENT_BYTES};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{FileExtent, Op};
-use mooseng_core::plant;
 
 /// Max extents of a small commit. These are admitted longer, so scattered writers do not block databases or
 /// small files.
@@ -52,7 +51,7 @@ pub fn fits_limit(state: &State, op: &Op, extents: u64, limit: u64) -> bool {
         Op::Punch { .. } => limit / 16,
         _ => 0,
     };
-    plant!("map-memory-without-limit", extents + added_max(op) <= limit - reserved, true)
+    extents + added_max(op) <= limit - reserved
 }
 
 /// Would writing these extents increase the file's extent count?

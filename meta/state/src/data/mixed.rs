@@ -9,7 +9,6 @@ use crate::store::record::{Reader, Sink, StateRecord};
 use crate::{Live, State};
 use mooseng_core::id::{InodeId, SliceId};
 use mooseng_core::namespace::{FileExtent, InlinePlace};
-use mooseng_core::plant;
 use std::collections::BTreeSet;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -33,7 +32,7 @@ impl State {
         for of_slice in extents.chunk_by(|left, right| left.slice == right.slice) {
             let slice = of_slice[0].slice;
             let Some(live) = self.live.get(&slice) else { continue };
-            if !covers(of_slice, live) && plant!("partial-copy-not-marked", true, false) {
+            if !covers(of_slice, live) {
                 self.mark(slice, SliceMark::Mixed { owner: Some(source) });
             } else if live.is_inline() {
                 self.mark(slice, SliceMark::Alone);
@@ -52,8 +51,7 @@ impl State {
     pub(crate) fn mark_stored(&mut self, target: SliceId, places: &[InlinePlace]) {
         let mark_of = |place: &InlinePlace| self.slice_marks.get(&place.inline).copied();
         let mark = if let [place] = places {
-            mark_of(place)
-                .filter(|mark| *mark != SliceMark::Alone && plant!("stored-slice-loses-mark", true, false))
+            mark_of(place).filter(|mark| *mark != SliceMark::Alone)
         } else {
             let extents = places.iter().flat_map(|place| self.extents_of_inline(place.inline));
             let files: BTreeSet<InodeId> = extents.map(|key| key.inode).collect();
@@ -62,8 +60,7 @@ impl State {
                 |place: &InlinePlace| self.exports.len() == 0 && self.inline.get(&place.inline).is_none();
             let is_mixed =
                 files.len() > 1 || places.iter().any(|place| mark_of(place).is_some() || is_unknown(place));
-            (is_mixed && plant!("packed-slice-not-marked", true, false))
-                .then_some(SliceMark::Mixed { owner: None })
+            is_mixed.then_some(SliceMark::Mixed { owner: None })
         };
         if let Some(mark) = mark {
             self.mark(target, mark);

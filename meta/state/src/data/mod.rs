@@ -25,7 +25,7 @@ use mooseng_core::class::StorageClass;
 use mooseng_core::extent::{GRANT_MAX, SIZE_MAX};
 use mooseng_core::id::{InodeId, SliceId};
 use mooseng_core::namespace::{Answer, Attr, FileKind, Op, Outcome, Refusal};
-use mooseng_core::{plant, probe};
+use mooseng_core::probe;
 
 pub(super) fn grant(state: &mut State, ctx: &ApplyContext<'_>, inode: InodeId, count: u32) -> Outcome {
     check_file(state, inode)?;
@@ -110,7 +110,7 @@ pub fn file_to_cut(op: &Op) -> Option<InodeId> {
 
 /// Removes the data past `size`, so that the range reads as zeros if the file grows again.
 pub(super) fn truncate(state: &mut State, inode: InodeId, size: u64) {
-    let cleared = plant!("truncate-keeps-tail", clear(state, inode, size, u64::MAX), 0);
+    let cleared = clear(state, inode, size, u64::MAX);
     if cleared > 0 {
         state.inodes.change(&inode, |record| record.set_covered(record.covered().saturating_sub(cleared)));
     }

@@ -5,7 +5,7 @@ use mooseng_core::class::SLICE_BYTES_MAX;
 use mooseng_core::extent::{COMMIT_EXTENTS_MAX, COMMIT_SLICES_MAX, INLINE_BYTES_MAX, SIZE_MAX};
 use mooseng_core::id::{InodeId, ServerId, SessionId, SliceId};
 use mooseng_core::namespace::{FileExtent, NewSlice, Refusal};
-use mooseng_core::{plant, probe};
+use mooseng_core::probe;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Validates new slices and their extents. The extents must refer to exactly these slices.
@@ -62,7 +62,7 @@ pub(super) fn check_stored(state: &State, session: SessionId, info: &NewSlice) -
 fn check_parts(state: &State, info: &NewSlice) -> Result<(), Refusal> {
     if info.parts.iter().flatten().any(|server| state.server_mode(*server).refuses_parts()) {
         probe!("a commit names a retired chunk server");
-        plant!("commit-accepts-retired-server", return Err(Refusal::ServerRetired), ());
+        return Err(Refusal::ServerRetired);
     }
     if has_too_few_parts(info) { Err(Refusal::NoSpace) } else { Ok(()) }
 }
@@ -74,8 +74,7 @@ fn has_too_few_parts(info: &NewSlice) -> bool {
 }
 
 fn may_commit(state: &State, session: SessionId, slice: SliceId) -> bool {
-    let own = matches!(state.slice_state(slice), SliceState::Pending(owner) if owner == session || plant!("foreign-slice-committed", false, true));
-    plant!("commit-accepts-garbage-slice", own, crate::planted::is_pending_or_garbage(state, slice))
+    state.slice_state(slice) == SliceState::Pending(session)
 }
 
 /// A stored slice has one entry per part of its class, on distinct servers. An inline slice has its bytes

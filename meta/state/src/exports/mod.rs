@@ -10,7 +10,6 @@ use mooseng_core::export::{Export, ExportRule, Operations, PATH_BYTES_MAX, Squas
 use mooseng_core::id::{InodeId, SessionId};
 use mooseng_core::identity::{Principal, Role};
 use mooseng_core::namespace::Refusal;
-use mooseng_core::plant;
 use mooseng_net::convert::{self, Malformed};
 use mooseng_net::proto::exports as proto;
 use mooseng_net::proto::exports::export_command::Kind;
@@ -119,7 +118,7 @@ impl State {
     /// The export of a principal, unless it is revoked.
     pub fn export(&self, principal: PrincipalId) -> Option<&Export> {
         let record = self.exports.get(&principal)?;
-        (record.revoked.is_none() || plant!("revoked-mount-renews", false, true)).then_some(&record.export)
+        record.revoked.is_none().then_some(&record.export)
     }
 
     pub fn export_named(&self, name: &str) -> Option<&Export> {
@@ -190,9 +189,7 @@ fn rotate_keys(state: &mut State, epoch: u64, key: &Key) -> Result<(), Refusal> 
 }
 
 fn forget_revoked(state: &mut State, epoch: u64) {
-    let is_over = |record: &ExportRecord| {
-        record.revoked.is_some_and(|revoked| plant!("revocation-forgotten-early", revoked + 2, 0) <= epoch)
-    };
+    let is_over = |record: &ExportRecord| record.revoked.is_some_and(|revoked| revoked + 2 <= epoch);
     let over: Vec<_> =
         state.exports.iter().filter(|(_, record)| is_over(record)).map(|(id, _)| *id).collect();
     for principal in over {

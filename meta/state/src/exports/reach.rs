@@ -9,7 +9,6 @@ use mooseng_core::capability::PrincipalId;
 use mooseng_core::export::{Export, ExportRule};
 use mooseng_core::id::{GroupId, InodeId};
 use mooseng_core::namespace::{Access, Acl, Caller, Refusal};
-use mooseng_core::plant;
 use mooseng_core::time::Instant;
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -94,8 +93,7 @@ impl Climb {
         if climb.end == ClimbEnd::ExportRoot && state.attr(directory).is_none() {
             climb.end = ClimbEnd::Nowhere;
         }
-        let is_closed = may_use(state, &export.rule, directory, Access::EXECUTE).is_err();
-        climb.is_closed |= plant!("closed-directory-of-another-group-skipped", is_closed, false);
+        climb.is_closed |= may_use(state, &export.rule, directory, Access::EXECUTE).is_err();
         climb
     }
 }
@@ -106,7 +104,7 @@ fn undecided(state: &State, directory: InodeId) -> Option<Undecided> {
     }
     let whole = &Item::whole(directory);
     let is_locked = state.is_locked(directory) && state.blockers(whole).any(|(item, _)| item == whole);
-    plant!("climb-ignores-intents", is_locked, false).then_some(Undecided::Locked)
+    is_locked.then_some(Undecided::Locked)
 }
 
 /// Could any user of this export open the file with `access`? Requests on open files name no user, and a
@@ -147,7 +145,7 @@ pub struct ReachCache {
 
 impl ReachCache {
     pub fn of(&mut self, principal: PrincipalId, now: Instant) -> Reached {
-        if plant!("reach-never-expires", now >= self.since + REACH_LIFETIME, false) {
+        if now >= self.since + REACH_LIFETIME {
             *self = Self { since: now, exports: BTreeMap::new() };
         }
         Reached { since: self.since, directories: self.exports.get(&principal).cloned().unwrap_or_default() }

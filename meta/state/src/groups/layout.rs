@@ -5,7 +5,6 @@ use crate::{Field, State, fields};
 use bytes::Bytes;
 use mooseng_core::id::{GroupId, ReplicaId, ServerId};
 use mooseng_core::namespace::Refusal;
-use mooseng_core::plant;
 use mooseng_core::time::WallTime;
 use mooseng_meta_raft::Members;
 use std::collections::BTreeSet;
@@ -139,9 +138,8 @@ impl State {
         (server, root_replica): (ServerId, ReplicaId),
     ) -> Option<(ReplicaId, Members, State)> {
         let AddedGroup { founders, created, .. } = self.added_groups.get(&group)?;
-        let (replica, _) = founders.iter().find(|(replica, member)| {
-            member.server == server && plant!("group-created-twice", *replica == root_replica, true)
-        })?;
+        let (replica, _) =
+            founders.iter().find(|(replica, member)| member.server == server && *replica == root_replica)?;
         let mut state = self.of_added_group(group, *created);
         let unused = founders.iter().map(|(replica, _)| replica.0.saturating_add(1));
         state.scalars.next_replica = unused.fold(state.scalars.next_replica, u64::max);
@@ -153,7 +151,7 @@ impl State {
     pub(crate) fn take_over(&mut self) {
         self.become_root_group();
         self.record_names_of_directories();
-        plant!("takeover-releases-the-backup", self.divide_backups(), ());
+        self.divide_backups();
     }
 
     pub(crate) fn apply_layout(&mut self, command: &LayoutCommand) -> Result<(), Refusal> {

@@ -3,7 +3,6 @@
 use crate::store::record::{Reader, Sink, StateRecord};
 use crate::{Field, State, StateConfig, fields};
 use mooseng_core::id::{GroupId, IdKind, InodeId, SLOTS, Slot};
-use mooseng_core::plant;
 use mooseng_core::slot_table::{Ownership, SlotTable};
 use std::sync::Arc;
 
@@ -101,8 +100,7 @@ impl State {
 
     /// Is this news of a move between other groups? Only its own log entries change what a group owns.
     pub fn may_learn(&self, slot: Slot, line: Ownership) -> bool {
-        let is_foreign =
-            plant!("slot-owned-before-it-arrives", line.group != self.group(), true) && !self.owns_slot(slot);
+        let is_foreign = line.group != self.group() && !self.owns_slot(slot);
         is_foreign && line.epoch > self.ownership(slot).epoch
     }
 

@@ -100,12 +100,10 @@ pub(super) fn mutate(
     }
     let new_inode = plan.new_inode.filter(|_| matches!(op, Op::Mkdir { .. }));
     let ctx = ApplyContext { new_inode, paths: footprint.paths.as_ref(), ..*ctx };
-    let reply = sessions::execute_once(state, index, request, |state| match plan.transaction {
+    sessions::execute_once(state, index, request, |state| match plan.transaction {
         Some(transaction) => view::execute(state, &ctx, op, &footprint, transaction),
         None => crate::apply::execute(state, &ctx, op),
-    });
-    plant!("refusal-not-logged", (), crate::planted::forget_refusal(state, request, plan, &reply));
-    reply
+    })
 }
 
 /// May this entry still use the plan's transaction and id?

@@ -8,7 +8,6 @@ use crate::State;
 use mooseng_core::capability::PrincipalId;
 use mooseng_core::id::ServerId;
 use mooseng_core::identity::Principal;
-use mooseng_core::plant;
 use mooseng_core::time::Instant;
 use mooseng_meta_raft::Members;
 use mooseng_net::proto::hosts::Authorities;
@@ -105,13 +104,11 @@ impl RotationProgress {
         }
         let current = state.authorities().map_or(0, |authorities| authorities.version);
         for (principal, processes) in &self.reports {
-            let counts = plant!("rotation-forgets-clients", true, state.host_of(principal).is_some());
-            if counts && processes.values().any(|(version, _)| *version != current) {
+            if processes.values().any(|(version, _)| *version != current) {
                 awaited.insert(principal.clone(), BEHIND.to_owned());
             }
         }
         let silent = required(state).filter(|principal| !self.reports.contains_key(principal));
-        let silent = silent.filter(|_| plant!("rotation-skips-silent-servers", true, false));
         awaited.extend(silent.map(|principal| (principal, SILENT.to_owned())));
         awaited
     }

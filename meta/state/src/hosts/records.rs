@@ -4,7 +4,6 @@ use crate::{Reader, Sink, StateRecord};
 use bytes::Bytes;
 use mooseng_core::id::ServerId;
 use mooseng_core::identity::{Certificate, Principal};
-use mooseng_core::plant;
 use mooseng_core::time::WallTime;
 
 /// Identifies a joiner across its retries: a hash of its nonce.
@@ -128,7 +127,7 @@ impl StateRecord for TokenRecord {
         }
         sink.u32(self.uses);
         sink.u64(self.expires.0 as u64);
-        sink.long(plant!("token-valid-again-after-restart", self.joiners.as_flattened(), &[]));
+        sink.long(self.joiners.as_flattened());
     }
 
     fn take(reader: &mut Reader<'_>) -> Result<([u8; 32], Self), &'static str> {

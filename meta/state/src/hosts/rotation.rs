@@ -17,7 +17,6 @@ use crate::{Reader, Sink, State, StateRecord};
 use bytes::Bytes;
 use mooseng_core::env::Authority;
 use mooseng_core::identity::{Certificate, CertificateAuthority, IdentityError, MasterKey};
-use mooseng_core::plant;
 use mooseng_net::proto::hosts::Authorities;
 use std::mem::{replace, take};
 
@@ -159,9 +158,9 @@ pub(super) fn advance(state: &mut State, steps: u64) {
         RotationStage::Reissuing => record.dropped = take(&mut record.other),
         RotationStage::Dropping => {
             record.is_forced = false;
-            plant!("old-master-key-opens-the-new-ca", record.sealed_master_key.clear(), ());
+            record.sealed_master_key.clear();
             // Until now, a holder of the old CA's key could create tokens.
-            super::rules::delete_tokens(state, |_| plant!("token-outlives-rotation", true, false));
+            super::rules::delete_tokens(state, |_| true);
         }
     }
     record.steps += 1;

@@ -74,7 +74,7 @@ fn member(state: &State, host: ServerId) -> Result<&HostRecord, HostRefusal> {
 /// A leaving host may need new certificates to hand its data over.
 fn admitted(state: &State, host: ServerId) -> Result<&HostRecord, HostRefusal> {
     let record = state.host(host).ok_or(HostRefusal::UnknownHost)?;
-    if plant!("removed-host-rejoins", record.stage == Stage::Removed, false) {
+    if record.stage == Stage::Removed {
         return Err(HostRefusal::HostGone);
     }
     Ok(record)
@@ -132,10 +132,10 @@ fn use_token(
     let token =
         state.tokens.get(hash).filter(|token| plant!("expired-token-accepted", time < token.expires, true));
     let token = token.ok_or(HostRefusal::UnknownToken)?;
-    let is_retry = plant!("retried-join-uses-token-again", token.joiners.contains(&joiner), false);
+    let is_retry = token.joiners.contains(&joiner);
     if is_retry {
         probe!("a join is repeated");
-    } else if token.joiners.len() >= token.uses as usize + plant!("token-used-twice", 0, 1) {
+    } else if token.joiners.len() >= token.uses as usize {
         return Err(HostRefusal::TokenUsedUp);
     }
     let grant = token.grant.clone();
@@ -170,8 +170,7 @@ fn admit(
         }
         (Grant::Hosts { metadata }, Some(host), _) => {
             check_unique(state, host, None)?;
-            let metadata =
-                plant!("chunk-host-gets-master-key", *metadata, true) && needs_metadata(state, host);
+            let metadata = *metadata && needs_metadata(state, host);
             add_host(state, host, metadata, joiner)
         }
         (Grant::Replacement(old), Some(host), _) => replace(state, *old, host, joiner),
@@ -312,8 +311,7 @@ fn remove(state: &mut State, host: ServerId) -> Result<(), HostRefusal> {
     if record.chunk_servers().any(|server| state.chunk_server(server).is_some()) {
         return Err(HostRefusal::HasChunkServers);
     }
-    let principals: Vec<Principal> =
-        record.principals(host).skip(plant!("removed-host-renews", 0, 1)).collect();
+    let principals: Vec<Principal> = record.principals(host).collect();
     principals.into_iter().for_each(|principal| _ = state.revoked.insert(principal, RevokedPrincipal));
     state.hosts.change(&host, |record| record.stage = Stage::Removed);
     Ok(())

@@ -103,7 +103,6 @@ impl ImageChunks {
     pub fn new(state: State, chunk_bytes: usize) -> Self {
         assert!(chunk_bytes >= CHUNK_BYTES_MIN, "chunk size below the minimum");
         let chunk_bytes = plant!("control-small-chunks", chunk_bytes, CHUNK_BYTES_MIN);
-        let state = crate::planted::in_image(state);
         let mut tables = VecDeque::new();
         State::visit_tables(&mut tables);
         Self { state, chunk_bytes, ordinal: 0, tables, finished: false }
@@ -152,7 +151,6 @@ fn put_after<R: StateRecord>(
         assert!(out.len() - before <= RECORD_BYTES_MAX, "record too long");
         if out.len() > max && before > HEADER_BYTES {
             out.truncate(before);
-            plant!("image-skips-record-at-chunk-end", (), *last = Some(key.clone()));
             return false;
         }
         *last = Some(key.clone());
@@ -196,12 +194,7 @@ impl Iterator for ImageChunks {
         self.fill(&mut chunk);
         let bytes_max = self.chunk_bytes.max(HEADER_BYTES + RECORD_BYTES_MAX);
         assert!(chunk.len() > HEADER_BYTES && chunk.len() <= bytes_max, "chunk size out of bounds");
-        let level = plant!(
-            "image-has-the-format-of-its-build",
-            self.state.level(),
-            if self.state.applied() > 0 { Level::TEST } else { self.state.level() }
-        );
-        let header = header(format_of(level), self.ordinal, &chunk[HEADER_BYTES..]);
+        let header = header(format_of(self.state.level()), self.ordinal, &chunk[HEADER_BYTES..]);
         chunk[..HEADER_BYTES].copy_from_slice(&header);
         self.ordinal += 1;
         Some(Bytes::from(chunk))

@@ -5,7 +5,6 @@ use super::{FORMAT, HEADER_BYTES, MAGIC, PREAMBLE, TRAILER, header, supported_le
 use crate::{CachingSession, Pending, Reader, Scalars, SessionRecord, State, StateConfig, StateRecord};
 use bytes::Bytes;
 use mooseng_core::level::Level;
-use mooseng_core::plant;
 
 /// Why an image is refused.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -103,7 +102,7 @@ impl Restorer {
             Pending::TABLE => {
                 let (slice, pending) = Pending::take(reader)?;
                 let key = (pending.session, slice);
-                plant!("restore-omits-slices-of-sessions", state.pending_of.insert(key, ()), None);
+                state.pending_of.insert(key, ());
                 unique(state.pending.insert(slice, pending).is_none())
             }
             CachingSession::TABLE => {

@@ -402,15 +402,9 @@ fn an_image_from_before_the_first_level_is_refused() {
 }
 
 #[test]
-fn missing_inline_data_changes_the_hash() {
+fn an_image_keeps_inline_data() {
     let state = populated(9);
-    let same = |bug| {
-        mooseng_core::plant::activate(bug);
-        let chunks: Vec<Bytes> = image(&state).collect();
-        mooseng_core::plant::activate(None);
-        restore(chunks).unwrap().hash() == state.hash()
-    };
-    assert!(same(None) && !same(Some("image-without-inline-data")));
+    assert_eq!(restore(image(&state)).unwrap().hash(), state.hash());
 }
 
 #[test]

@@ -7,7 +7,6 @@ use crate::store::tree::Tree;
 use crate::{State, StateTable};
 use mooseng_core::id::{InodeId, SessionId};
 use mooseng_core::namespace::{FileLock, HeldRange, LockKind, LockOwner, LockRange, set_range};
-use mooseng_core::plant;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) struct LockKey {
@@ -192,9 +191,7 @@ impl State {
         session: SessionId,
         lock: FileLock,
     ) -> impl Iterator<Item = (SessionId, FileLock)> + '_ {
-        let is_own = move |of: SessionId, other: &FileLock| {
-            other.owner == lock.owner && plant!("lock-owner-matched-without-session", of == session, true)
-        };
+        let is_own = move |of: SessionId, other: &FileLock| other.owner == lock.owner && of == session;
         self.locks.of_file(inode).filter(move |(of, other)| !is_own(*of, other) && lock.conflicts(other))
     }
 

@@ -8,7 +8,7 @@ use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{
     ACCESS_TIMES_MAX, AccessTime, Answer, AttrChange, FileKind, NewTime, Outcome, Refusal,
 };
-use mooseng_core::{plant, probe};
+use mooseng_core::probe;
 
 /// Sets attributes. Always updates ctime and the version, even if `change` is empty. Setting the size, even
 /// to its current value, also updates mtime unless `change` sets one.
@@ -40,11 +40,11 @@ pub(crate) fn set(state: &mut State, ctx: &ApplyContext<'_>, inode: InodeId, cha
         record.gid = change.gid.unwrap_or(record.gid);
         if let Some(size) = change.size {
             record.set_size(size);
-            record.mtime = plant!("truncate-keeps-mtime", ctx.time, record.mtime);
+            record.mtime = ctx.time;
         }
         record.atime = time(change.atime, record.atime);
         record.mtime = time(change.mtime, record.mtime);
-        plant!("setattr-keeps-version", record.changed(ctx.time), record.ctime = ctx.time);
+        record.changed(ctx.time);
     })
 }
 
@@ -58,7 +58,7 @@ pub(crate) fn set_access_times(state: &mut State, times: &[AccessTime]) -> Outco
         let Some(record) = state.inodes.get(&time.inode) else { continue };
         let (version, atime) = (record.version(), record.atime);
         let replaces = time.replaces(version, atime);
-        if plant!("late-atime-overwrites-setattr", replaces, time.atime > atime) {
+        if replaces {
             state.inodes.change(&time.inode, |record| record.atime = time.atime);
         } else {
             probe!("a reported access time is outdated");

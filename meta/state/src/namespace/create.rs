@@ -43,9 +43,7 @@ pub(crate) fn symlink(
 ) -> Outcome {
     let outcome = create(state, ctx, parent, name, Inode::symlink(target, uid, gid, ctx.time), 0);
     if let Ok(Answer::Attr(attr)) = &outcome {
-        let stored =
-            plant!("symlink-target-truncated", SymlinkTarget::new(target), crate::planted::truncated(target));
-        state.targets.insert(attr.inode, stored);
+        state.targets.insert(attr.inode, SymlinkTarget::new(target));
     }
     outcome
 }
@@ -92,7 +90,7 @@ fn create(
     let default_acl =
         state.acl(parent, &directory, AclKind::Default).filter(|_| inode.kind != FileKind::Symlink);
     if default_acl.is_some() {
-        inode.mode |= plant!("umask-applied-under-default-acl", umasked & 0o777, 0);
+        inode.mode |= umasked & 0o777;
     }
     (inode.gid, inode.mode) = permission::inherited(ctx.caller, &directory, &inode);
     if is_directory && directory.links >= state.config.links_max {

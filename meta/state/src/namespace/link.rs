@@ -31,7 +31,7 @@ pub(crate) fn link(
     permission::may_add(ctx.caller, directory)?;
     record.flags().refuse_if_any()?;
     if is_directory {
-        plant!("link-to-directory-allowed", return Err(Refusal::NotPermitted), ());
+        return Err(Refusal::NotPermitted);
     }
     if links == 0 {
         probe!("link to an orphan");

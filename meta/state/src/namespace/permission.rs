@@ -33,7 +33,7 @@ pub(crate) fn may_add(caller: &Caller, directory: InodeWithAcl<'_>) -> Result<()
 pub(crate) fn may_remove(caller: &Caller, directory: InodeWithAcl<'_>, inode: &Inode) -> Result<(), Refusal> {
     may_add(caller, directory)?;
     directory.flags().refuse_if_any()?;
-    plant!("immutable-file-removed", inode.flags().refuse_if_any()?, ());
+    inode.flags().refuse_if_any()?;
     let owner = caller.is_root() || caller.uid == inode.uid || caller.uid == directory.uid;
     if directory.mode & STICKY == 0 || owner {
         return Ok(());
@@ -126,7 +126,7 @@ pub(crate) fn changed_mode(caller: &Caller, inode: &Inode, change: &AttrChange) 
     }
     if (change.uid.is_some() || change.gid.is_some()) && inode.kind != FileKind::Directory {
         // Even for root: a set-id program must not run under an identity it was not meant for.
-        mode = plant!("chown-keeps-setuid", without_set_id(mode), mode);
+        mode = without_set_id(mode);
     }
     if change.size.is_some() { written_mode(caller, mode) } else { mode }
 }

@@ -93,17 +93,13 @@ fn check_ancestry(
     }
     if source.inode.is_directory() && ctx.is_ancestor(state, source.id, target_parent)? {
         probe!("rename would create a cycle");
-        return plant!("rename-without-ancestor-check", Err(Refusal::Invalid), Ok(()));
+        return Err(Refusal::Invalid);
     }
     let Some(target) = target.filter(|target| target.inode.is_directory()) else { return Ok(()) };
     if ctx.is_ancestor(state, target.id, source.parent)? {
         probe!("rename onto an ancestor");
         let exchange = mode == RenameMode::Exchange;
-        return if exchange {
-            plant!("exchange-with-ancestor-allowed", Err(Refusal::Invalid), Ok(()))
-        } else {
-            Err(Refusal::NotEmpty)
-        };
+        return if exchange { Err(Refusal::Invalid) } else { Err(Refusal::NotEmpty) };
     }
     Ok(())
 }
@@ -204,18 +200,13 @@ fn move_to(state: &mut State, ctx: &ApplyContext<'_>, source: &ResolvedEntry, ke
 fn replace(state: &mut State, ctx: &ApplyContext<'_>, source: &ResolvedEntry, target: &ResolvedEntry) {
     state.remove_entry(source.key);
     state.repoint_entry(target.key, source.id, source.inode.kind);
-    plant!("rename-replace-leaks-target", drop_link(state, ctx, target.parent, target.id), ());
+    drop_link(state, ctx, target.parent, target.id);
     let moved = i32::from(source.inode.is_directory());
     if moved == 1 {
         probe!("rename replaced an empty directory");
     }
     update_moved_inode(state, ctx, source, target.parent);
-    touch_parents(
-        state,
-        ctx,
-        (source.parent, -moved),
-        (target.parent, plant!("replaced-directory-stays-counted", 0, moved)),
-    );
+    touch_parents(state, ctx, (source.parent, -moved), (target.parent, 0));
 }
 
 fn exchange(state: &mut State, ctx: &ApplyContext<'_>, source: &ResolvedEntry, target: &ResolvedEntry) {
@@ -240,7 +231,7 @@ fn update_moved_inode(state: &mut State, ctx: &ApplyContext<'_>, entry: &Resolve
     let changed = state.inodes.change(&entry.id, |inode| {
         inode.changed(ctx.time);
         if inode.is_directory() {
-            plant!("moved-directory-keeps-its-parent", inode.set_parent(parent), ());
+            inode.set_parent(parent);
         }
     });
     assert!(changed.is_some(), "{:?} must exist", entry.id);

@@ -8,7 +8,7 @@ use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{
     Acl, AclKind, Answer, AttrChange, FileKind, Outcome, Refusal, SET_GID, SET_UID,
 };
-use mooseng_core::{plant, probe};
+use mooseng_core::probe;
 
 const PERMISSION_BITS: u16 = 0o777;
 
@@ -34,19 +34,19 @@ pub(super) fn set(
     if kind == AclKind::Default && acl.is_some() && !record.is_directory() {
         return Err(Refusal::AccessDenied);
     }
-    plant!("acl-set-by-any-user", permission::must_own(ctx.caller, record)?, ());
+    permission::must_own(ctx.caller, record)?;
     let mut mode = record.mode;
     if kind == AclKind::Access
         && let Some(bits) = acl.as_ref().map(Acl::mode)
     {
         let wanted = mode & !PERMISSION_BITS | bits;
         let chmod = AttrChange { mode: Some(wanted), ..AttrChange::default() };
-        mode = plant!("acl-keeps-set-gid", permission::changed_mode(ctx.caller, record, &chmod), wanted);
-        acl = acl.filter(|acl| acl.is_extended() || plant!("acl-equal-to-mode-stored", false, true));
+        mode = permission::changed_mode(ctx.caller, record, &chmod);
+        acl = acl.filter(Acl::is_extended);
     }
     let squashes = state.session_rule(ctx.session).is_some_and(|rule| rule.squash != Squash::None);
     if squashes && kind == AclKind::Access && !record.is_directory() {
-        plant!("squashed-acl-keeps-set-id", mode &= !(SET_UID | SET_GID), ());
+        mode &= !(SET_UID | SET_GID);
     }
     let acls = state.store_acl(inode, kind, acl);
     state.inodes.change(&inode, |record| {
@@ -62,7 +62,7 @@ pub(super) fn inherit(state: &mut State, id: InodeId, inode: &mut Inode, default
     probe!("a default ACL is inherited");
     inode.mode &= !PERMISSION_BITS | default.mode();
     inode.acls = state.store_acl(id, AclKind::Access, Some(default.clone()).filter(Acl::is_extended));
-    if inode.is_directory() && plant!("subdirectory-forgets-default-acl", true, false) {
+    if inode.is_directory() {
         inode.acls = state.store_acl(id, AclKind::Default, Some(default));
     }
 }

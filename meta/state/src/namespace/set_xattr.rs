@@ -8,7 +8,7 @@ use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{
     Answer, Outcome, Refusal, XATTR_BYTES_MAX, XATTR_VALUE_BYTES_MAX, XattrMode, XattrName,
 };
-use mooseng_core::{plant, probe};
+use mooseng_core::probe;
 
 /// Sets an extended attribute.
 ///
@@ -33,7 +33,7 @@ pub(crate) fn set(
     match mode {
         XattrMode::Create if before.is_some() => return Err(Refusal::Exists),
         XattrMode::Replace if before.is_none() => {
-            plant!("xattr-replace-creates", return Err(Refusal::NoAttribute), ());
+            return Err(Refusal::NoAttribute);
         }
         _ => {}
     }

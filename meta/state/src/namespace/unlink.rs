@@ -6,7 +6,7 @@ use crate::command::Reply;
 use crate::{EntryKey, Orphan, State, data};
 use mooseng_core::id::{IdKind, InodeId};
 use mooseng_core::namespace::{Answer, Name, Outcome, Refusal};
-use mooseng_core::{plant, probe};
+use mooseng_core::probe;
 
 /// unlink. Refuses directories. Removing the last link orphans the inode.
 pub(crate) fn file(state: &mut State, ctx: &ApplyContext<'_>, parent: InodeId, name: &Name) -> Outcome {
@@ -27,7 +27,7 @@ pub(crate) fn directory(state: &mut State, ctx: &ApplyContext<'_>, parent: Inode
         return Err(Refusal::NotDirectory);
     }
     if !state.is_empty(inode) {
-        plant!("rmdir-nonempty-allowed", return Err(Refusal::NotEmpty), ());
+        return Err(Refusal::NotEmpty);
     }
     state.remove_entry(key);
     drop_link(state, ctx, parent, inode);

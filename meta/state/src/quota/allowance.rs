@@ -140,10 +140,7 @@ impl State {
     ) -> Result<(), Refusal> {
         let (growth, is_needed) =
             (Growth { inode, gain }, self.ceilings.len() + self.granted_allowances.len() > 0);
-        if is_needed
-            && self.shortage_of(growth, time).is_some()
-            && plant!("growth-needs-no-allowance", true, false)
-        {
+        if is_needed && self.shortage_of(growth, time).is_some() {
             probe!("a change waits for an allowance");
             self.shortage = Some(growth);
             return Err(Refusal::QuotaExceeded);
@@ -250,7 +247,7 @@ impl State {
         if page.steps.is_empty() {
             return BTreeMap::new();
         }
-        let reserved = plant!("return-ignores-grants-below", self.reserved(), BTreeMap::new());
+        let reserved = self.reserved();
         let answer = |key: (InodeId, GroupId), step: AllowanceStep| match step {
             AllowanceStep::Claim { .. } => self
                 .granted_allowances
@@ -276,8 +273,7 @@ impl State {
 
     /// Is a page older than the last report? Its contents may lack what was written under a grant that has ended.
     pub(super) fn is_outdated(&self, page: &BorderViews) -> bool {
-        let is_older = self.report_indexes.get(&page.group).is_some_and(|last| page.index < last.0);
-        plant!("late-report-frees-used-quota", is_older, false)
+        self.report_indexes.get(&page.group).is_some_and(|last| page.index < last.0)
     }
 
     pub(super) fn note_report(&mut self, page: &BorderViews) {
@@ -293,9 +289,7 @@ impl State {
 
     /// Is a page older than the inode's first ceiling or last grant? Its sender may not have known the inode yet.
     pub(super) fn predates_ceiling(&self, page: &BorderViews, inode: InodeId) -> bool {
-        let is_older =
-            self.held_allowances.get(&(inode, page.group)).is_some_and(|held| page.index < held.id);
-        plant!("late-page-removes-a-ceiling", is_older, false)
+        self.held_allowances.get(&(inode, page.group)).is_some_and(|held| page.index < held.id)
     }
 
     /// Takes one step of a page whose views are adopted. An error is the growth for which a claim must wait.
@@ -330,12 +324,11 @@ impl State {
     ) -> Result<(), Growth> {
         let (old, contents) =
             (self.granted_allowances.get(&(inode, page.group)).copied(), self.remote_contents_of(inode));
-        let open = old.filter(|old| Some(old.id) != ended && plant!("claim-lowers-an-open-cap", true, false));
+        let open = old.filter(|old| Some(old.id) != ended);
         let needed = open.map_or(wanted, |open| wanted.at_least(open.cap));
         let is_full = old.is_none() && self.granted_allowances.len() >= GRANTS_MAX;
         // The name may be on its way to or from this group, with a slot.
-        let is_named =
-            plant!("group-without-the-name-grants", self.remote_names_of(inode).next().is_some(), true);
+        let is_named = self.remote_names_of(inode).next().is_some();
         if is_full || !is_named || open.is_some_and(|open| open.cap == needed) {
             return Ok(());
         }

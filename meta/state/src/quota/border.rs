@@ -10,7 +10,6 @@ use crate::store::field::keyed_records;
 use crate::store::record::{Reader, Sink};
 use crate::{Amount, Field, QuotaSet, State, fields};
 use mooseng_core::id::{GroupId, IdKind, InodeId};
-use mooseng_core::plant;
 use mooseng_core::time::WallTime;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -158,11 +157,7 @@ impl State {
 
     /// The group that should have the name of a directory.
     pub(crate) fn group_of_parent(&self, inode: InodeId) -> Option<GroupId> {
-        plant!(
-            "ceiling-ends-with-the-old-name",
-            self.recorded_parent(inode).map(|parent| self.owner_of(parent)),
-            None
-        )
+        self.recorded_parent(inode).map(|parent| self.owner_of(parent))
     }
 
     pub(crate) fn adopt_views(&mut self, page @ BorderViews { group, views, .. }: &BorderViews) {
@@ -173,7 +168,7 @@ impl State {
                 _ if !self.is_news(page, inode, view) => {}
                 BorderView::Contents(amount) => {
                     self.set_remote_contents(inode, *amount);
-                    plant!("late-claim-revives-freed-bytes", self.note_report(page), ());
+                    self.note_report(page);
                 }
                 BorderView::Unnamed => {
                     if let Some((ceiling, next)) =

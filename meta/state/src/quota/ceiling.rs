@@ -160,9 +160,7 @@ impl State {
         exempt: &QuotaSet,
     ) -> Result<(), Refusal> {
         let mut applying = self.limits_of(inode).filter(|(quota, _)| !exempt.contains(quota));
-        if applying.any(|(_, limits)| limits.forbid(used, gain))
-            && plant!("quota-ends-at-its-group", true, false)
-        {
+        if applying.any(|(_, limits)| limits.forbid(used, gain)) {
             Err(Refusal::QuotaExceeded)
         } else {
             Ok(())
@@ -285,9 +283,6 @@ impl State {
     pub(crate) fn shared_quotas(&self, source: &QuotaSet, target: InodeId) -> QuotaSet {
         let may_be_shared = |quota: &InodeId| {
             source.contains(quota) || source.contains(&OTHERS) || (*quota == OTHERS && !source.is_empty())
-        };
-        let may_be_shared = |quota: &InodeId| {
-            plant!("outer-quota-excuses-a-rename", may_be_shared(quota), !source.is_empty())
         };
         self.each_limit_above([target], WallTime(0)).map(|(quota, _)| quota).filter(may_be_shared).collect()
     }

@@ -52,7 +52,7 @@ pub(crate) fn register(
         return Reply::Done;
     }
     let is_outdated = map_index < state.map_index();
-    if plant!("session-registered-by-old-map", is_outdated, false) || state.nonces.contains(&nonce) {
+    if is_outdated || state.nonces.contains(&nonce) {
         return Reply::Refused(Refusal::Conflict);
     }
     if state.sessions.len() as u64 >= state.config.sessions_max {
@@ -80,7 +80,7 @@ pub(crate) fn end(state: &mut State, session: SessionId) -> bool {
     assert_eq!(nonce, Some(session), "every session is indexed by its nonce");
     state.caching.remove(&session);
     drop_replies(state, session, None);
-    plant!("lock-outlives-its-session", state.release_locks(session), ());
+    state.release_locks(session);
     plant!("pending-slices-never-collected", forget_pending(state, session), ());
     true
 }
@@ -127,11 +127,7 @@ pub(crate) fn execute_once(
     let SessionRequest { session, sequence, low_water } = *request;
     let Some(record) = state.sessions.get(&session) else {
         probe!("request of a session that is gone");
-        return plant!(
-            "expired-session-recreated",
-            Reply::UnknownSession,
-            crate::planted::recreate(state, session, index, execute)
-        );
+        return Reply::UnknownSession;
     };
     // A client whose low water mark is above its own request wants no reply to it.
     let lowest = record.low_water.max(low_water);
@@ -140,9 +136,7 @@ pub(crate) fn execute_once(
         return Reply::AnswerGone;
     }
     if low_water > record.low_water {
-        state.sessions.change(&session, |record| {
-            record.low_water = plant!("replies-dropped-up-to-own-sequence", low_water, sequence)
-        });
+        state.sessions.change(&session, |record| record.low_water = low_water);
         plant!("answers-never-forgotten", drop_replies(state, session, Some(low_water)), ());
     }
     if let Some(answer) = answered(state, session, sequence) {
@@ -165,9 +159,7 @@ pub(crate) fn execute_once(
 /// Drops the cached replies below a sequence number, or all of them: at most one window.
 fn drop_replies(state: &mut State, session: SessionId, below: Option<u64>) {
     while let Some(key) = state.oldest_answer(session)
-        && below.is_none_or(|below| {
-            plant!("reply-at-low-water-dropped", key.sequence < below, key.sequence <= below)
-        })
+        && below.is_none_or(|below| key.sequence < below)
     {
         state.answers.remove(&key);
     }

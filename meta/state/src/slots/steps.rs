@@ -8,7 +8,6 @@ use crate::{
 use bytes::Bytes;
 use mooseng_core::id::{GroupId, SessionId, Slot};
 use mooseng_core::namespace::Refusal;
-use mooseng_core::plant;
 use mooseng_core::slot_table::Ownership;
 
 /// No edit is this long, so a longer rest of a piece is malformed.
@@ -23,16 +22,13 @@ pub(crate) fn apply(state: &mut State, command: &SlotCommand) -> Result<Reply, R
         }
         SlotCommand::Release { id, hash, sessions } => return release(state, *id, *hash, sessions.clone()),
         SlotCommand::Abort(id) => {
-            if plant!("abort-undoes-release", state.pending_departure(*id).is_some(), true) {
+            if state.pending_departure(*id).is_some() {
                 state.departure.change(&group, |departure| departure.outcome = MoveOutcome::Aborted);
             }
         }
         SlotCommand::Finish(departure) => return finish(state, departure),
         SlotCommand::Forget(id) => {
-            if state
-                .departure()
-                .is_some_and(|departure| plant!("late-forget-ends-next-move", departure.id == *id, true))
-            {
+            if state.departure().is_some_and(|departure| departure.id == *id) {
                 state.departure.remove(&group);
             }
         }
@@ -65,7 +61,7 @@ fn stage(state: &mut State, id: MoveId, number: u64, edits: &[u8]) -> Result<u12
     let mut arrival = state.arrivals.get(&id.source).cloned().unwrap_or_default();
     match state.arriving() {
         Some(open) if open == id => {}
-        None if plant!("stage-accepts-old-epoch", id.index > arrival.index, true) => {
+        None if id.index > arrival.index => {
             arrival = Arrival { index: id.index, is_open: true, ..Arrival::default() };
         }
         _ => return Err(Refusal::Conflict),
@@ -107,10 +103,7 @@ fn release(
 ) -> Result<Reply, Refusal> {
     let mut departure = state.pending_departure(id).ok_or(Refusal::Conflict)?.clone();
     let slots = departure.slots();
-    if plant!("release-does-not-compare-hash", state.hash_of(&slots) != hash, false)
-        || plant!("slot-moves-without-shared-slices", state.shares_slices(&slots), false)
-        || state.has_intents_in(&slots)
-    {
+    if state.hash_of(&slots) != hash || state.shares_slices(&slots) || state.has_intents_in(&slots) {
         return Err(Refusal::Conflict);
     }
     state.remove_slots(&slots, departure.target);
@@ -123,7 +116,7 @@ fn release(
 fn finish(state: &mut State, departure: &Departure) -> Result<Reply, Refusal> {
     let id = departure.id;
     let arrival = state.arrivals.get(&id.source).cloned().unwrap_or_default();
-    let is_staged = arrival.is_open && plant!("acquire-accepts-other-epoch", arrival.index == id.index, true);
+    let is_staged = arrival.is_open && arrival.index == id.index;
     if !is_staged && state.has_finished(id) {
         return Ok(Reply::Done);
     }

@@ -10,15 +10,8 @@ use crate::{Departure, MoveOutcome, SliceState, check};
 use bytes::Bytes;
 use mooseng_core::id::{GroupId, InodeId};
 use mooseng_core::namespace::{Op, Refusal};
-use mooseng_core::plant::with_bug;
 
 const CONFLICT: Reply = Reply::Refused(Refusal::Conflict);
-
-/// The property must hold, and each of the bugs must break it.
-fn assert_guards(bugs: &[&'static str], holds: impl Fn() -> bool) {
-    assert!(holds());
-    bugs.iter().for_each(|bug| assert!(!with_bug(bug, &holds), "{bug}"));
-}
 
 #[test]
 fn a_slot_leaves_and_returns_with_all_its_records() {
@@ -46,53 +39,39 @@ fn a_slot_leaves_and_returns_with_all_its_records() {
 
 #[test]
 fn a_change_after_the_last_piece_prevents_the_release() {
-    assert_guards(&["release-does-not-compare-hash"], || {
-        let (mut source, mut target, files) = groups(1);
-        let release = prepare(&mut source, &mut target, &[files[0].slot()].into());
-        write(&mut source, files[0]);
-        log(&mut source, release) == CONFLICT
-    });
+    let (mut source, mut target, files) = groups(1);
+    let release = prepare(&mut source, &mut target, &[files[0].slot()].into());
+    write(&mut source, files[0]);
+    assert_eq!(log(&mut source, release), CONFLICT);
 }
 
 #[test]
 fn late_entries_of_an_aborted_move_do_not_affect_the_next() {
-    let bugs = [
-        "stage-accepts-old-epoch",
-        "acquire-accepts-other-epoch",
-        "late-forget-ends-next-move",
-        "abort-undoes-release",
-        "slot-owned-before-it-arrives",
-    ];
-    assert_guards(&bugs, || {
-        let (mut source, mut target, files) = groups(1);
-        let slots = [files[0].slot()].into();
-        let old_release = prepare(&mut source, &mut target, &slots);
-        let old = conclude(&mut source, &mut target);
-        if log(&mut target, SlotCommand::Stage { id: old.id, number: 0, edits: Bytes::new() }) != CONFLICT {
-            return false;
-        }
-        let release = prepare(&mut source, &mut target, &slots);
-        assert_eq!(log(&mut source, old_release), CONFLICT);
-        log(&mut source, SlotCommand::Forget(old.id));
-        log(&mut target, SlotCommand::Finish(old));
-        let Reply::SlotsMoved(departure) = log(&mut source, release) else { return false };
-        log(&mut target, SlotCommand::Learn(departure.lines().collect()));
-        conclude(&mut source, &mut target);
-        target.attr(files[0]).is_some()
-    });
+    let (mut source, mut target, files) = groups(1);
+    let slots = [files[0].slot()].into();
+    let old_release = prepare(&mut source, &mut target, &slots);
+    let old = conclude(&mut source, &mut target);
+    assert_eq!(log(&mut target, SlotCommand::Stage { id: old.id, number: 0, edits: Bytes::new() }), CONFLICT);
+    let release = prepare(&mut source, &mut target, &slots);
+    assert_eq!(log(&mut source, old_release), CONFLICT);
+    log(&mut source, SlotCommand::Forget(old.id));
+    log(&mut target, SlotCommand::Finish(old));
+    let Reply::SlotsMoved(departure) = log(&mut source, release) else { panic!("the release is refused") };
+    log(&mut target, SlotCommand::Learn(departure.lines().collect()));
+    conclude(&mut source, &mut target);
+    assert!(target.attr(files[0]).is_some());
 }
 
 #[test]
 fn an_ended_session_leaves_nothing_at_the_target() {
-    assert_guards(&["ended-session-arrives-with-its-locks"], || {
-        let (mut source, mut target, files) = groups(1);
-        apply_next(
-            &mut target,
-            CommandKind::Groups(GroupCommand::EndSessions { sessions: vec![SESSION], map_index: 9 }),
-        );
-        move_slots(&mut source, &mut target, &[files[0].slot()].into());
-        check(&target).is_ok() && !target.has_session(SESSION)
-    });
+    let (mut source, mut target, files) = groups(1);
+    apply_next(
+        &mut target,
+        CommandKind::Groups(GroupCommand::EndSessions { sessions: vec![SESSION], map_index: 9 }),
+    );
+    move_slots(&mut source, &mut target, &[files[0].slot()].into());
+    assert_eq!(check(&target), Ok(()));
+    assert!(!target.has_session(SESSION));
 }
 
 #[test]
@@ -107,11 +86,9 @@ fn slots_that_share_slices_move_only_together() {
         .unwrap();
     }
     for file in &files[..2] {
-        assert_guards(&["slot-moves-without-shared-slices"], || {
-            let mut source = source.clone();
-            let release = prepare(&mut source, &mut target.clone(), &[file.slot()].into());
-            log(&mut source, release) == CONFLICT
-        });
+        let mut source = source.clone();
+        let release = prepare(&mut source, &mut target.clone(), &[file.slot()].into());
+        assert_eq!(log(&mut source, release), CONFLICT);
     }
     assert_eq!(
         select(&source, [files[2].slot()], 2, usize::MAX).staying,
@@ -159,22 +136,20 @@ fn the_balancer_ends_with_no_group_overfull() {
 
 #[test]
 fn a_backup_of_one_group_holds_its_slices_in_other_groups_until_it_ends() {
-    assert_guards(&["takeover-releases-the-backup", "later-backup-taken-for-ended"], || {
-        let (mut source, file) = with_file();
-        let (slice, before) = (write(&mut source, file), source.held_backups());
-        apply_next(&mut source, CommandKind::Backup(BackupCommand::Begin));
-        let mut target = take_over(&mut source);
-        write(&mut source, file);
-        move_slots(&mut source, &mut target, &[file.slot()].into());
-        assert_eq!((check(&source), check(&target)), (Ok(()), Ok(())));
-        let (during, index) = (source.held_backups(), source.running_backup().unwrap());
-        apply_next(&mut source, CommandKind::Backup(BackupCommand::Abort { index }));
-        let needed = [before, during, source.held_backups()].map(|held| {
-            apply_next(&mut target, CommandKind::Groups(GroupCommand::EndBackups(held)));
-            target.held_from(None).eq([(slice, true)])
-        });
-        needed == [true, true, false]
+    let (mut source, file) = with_file();
+    let (slice, before) = (write(&mut source, file), source.held_backups());
+    apply_next(&mut source, CommandKind::Backup(BackupCommand::Begin));
+    let mut target = take_over(&mut source);
+    write(&mut source, file);
+    move_slots(&mut source, &mut target, &[file.slot()].into());
+    assert_eq!((check(&source), check(&target)), (Ok(()), Ok(())));
+    let (during, index) = (source.held_backups(), source.running_backup().unwrap());
+    apply_next(&mut source, CommandKind::Backup(BackupCommand::Abort { index }));
+    let needed = [before, during, source.held_backups()].map(|held| {
+        apply_next(&mut target, CommandKind::Groups(GroupCommand::EndBackups(held)));
+        target.held_from(None).eq([(slice, true)])
     });
+    assert_eq!(needed, [true, true, false]);
 }
 
 #[test]

@@ -8,7 +8,6 @@ use crate::{
 };
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::Acl;
-use mooseng_core::plant;
 use mooseng_core::time::WallTime;
 use std::collections::BTreeMap;
 
@@ -68,14 +67,8 @@ impl State {
 
     /// Removes an intent, and applies the effects of a committed transaction. Does nothing if the intent is gone.
     pub(crate) fn resolve(&mut self, intent: IntentId, commit: Option<&CommitRecord>) {
-        plant!(
-            "aborted-mkdir-leaves-directory",
-            (),
-            crate::planted::keep_new_directory(self, intent, commit.is_none())
-        );
         if let (Some(_), Some(commit)) = (self.remove_intent(intent), commit) {
-            let ctime = |old| plant!("effect-sets-time-back", commit.time.max(old), commit.time);
-            self.edit_all(&commit.edits, ctime);
+            self.edit_all(&commit.edits, |old| commit.time.max(old));
         }
     }
 

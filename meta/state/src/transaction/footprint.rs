@@ -138,13 +138,8 @@ impl<'a> Footprint<'a> {
             self.unknown = unknown;
             return;
         }
-        let skipped = plant!("source-path-not-pinned", 0, 1);
-        for link in paths.iter().skip(skipped).flat_map(|path| path.windows(2)) {
-            let is_needed = match state.owns(link[0]) {
-                true => plant!("walk-passes-locked-directory", true, false),
-                false => plant!("path-not-pinned", true, false),
-            };
-            if is_needed {
+        for link in paths.iter().flat_map(|path| path.windows(2)) {
+            if state.owns(link[0]) || plant!("path-not-pinned", true, false) {
                 self.add(state, Item { inode: link[0], aspect: Aspect::Pin(link[1]) });
             }
         }

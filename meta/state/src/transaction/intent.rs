@@ -5,7 +5,6 @@ use crate::store::field::keyed_records;
 use crate::{SlotSet, State, fields};
 use mooseng_core::id::{GroupId, InodeId};
 use mooseng_core::namespace::Name;
-use mooseng_core::plant;
 use mooseng_core::time::Stamp;
 
 /// Names one attempt at a change: its coordinator, the Raft term of that group's leader, and a serial number.
@@ -91,7 +90,6 @@ impl Item {
     pub fn conflicts_with(&self, held: &Item) -> bool {
         self.inode == held.inode
             && match (&self.aspect, &held.aspect) {
-                (Aspect::Name(_), Aspect::Whole) => plant!("create-in-removed-directory", true, false),
                 (Aspect::Whole, _) | (_, Aspect::Whole) => true,
                 (Aspect::Pin(_), _) | (_, Aspect::Pin(_)) => false,
                 (Aspect::Name(name), Aspect::Name(other)) => name == other,
@@ -137,7 +135,6 @@ impl State {
                 .inodes
                 .get(&item.inode)
                 .is_some_and(|directory| directory.links.saturating_add(names) >= self.config.links_max);
-        let is_near_limit = plant!("link-limit-ignores-intents", is_near_limit, false);
         self.locks_on(item.inode)
             .filter(move |(held, _)| item.conflicts_with(held) || is_near_limit && is_name(held))
     }

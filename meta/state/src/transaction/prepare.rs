@@ -6,7 +6,6 @@ use crate::command::{Prepare, Reply, Resolution};
 use crate::{Aspect, Intent, IntentId, Item, State};
 use mooseng_core::id::Slot;
 use mooseng_core::namespace::Refusal;
-use mooseng_core::plant;
 use std::collections::BTreeSet;
 
 /// Max intents per group.
@@ -81,7 +80,7 @@ pub fn items_to_lock(state: &State, prepare: &Prepare) -> Result<Vec<Item>, Unpr
         Aspect::Pin(parent) => state.recorded_parent(item.inode) != Some(parent),
         _ => false,
     };
-    if plant!("pin-does-not-compare-parent", items.iter().any(has_moved), false) {
+    if items.iter().any(has_moved) {
         return Err(Unprepared::Refused(Refusal::Conflict));
     }
     if state.intents.len() >= INTENTS_MAX {
@@ -93,9 +92,5 @@ pub fn items_to_lock(state: &State, prepare: &Prepare) -> Result<Vec<Item>, Unpr
 /// The intent that a resolution ends, if it still stands.
 pub fn intent_of(state: &State, resolution: &Resolution) -> Option<IntentId> {
     let is_meant = |intent: &Intent| intent.call.transaction == resolution.transaction;
-    plant!(
-        "resolve-ignores-intent-id",
-        state.intents.get(&resolution.intent).is_some_and(is_meant).then_some(resolution.intent),
-        state.intents().find(|(_, intent)| is_meant(intent)).map(|(id, _)| id)
-    )
+    state.intents.get(&resolution.intent).is_some_and(is_meant).then_some(resolution.intent)
 }

@@ -6,7 +6,6 @@ use crate::apply::ApplyContext;
 use crate::{Aspect, CommitRecord, Edit, IntentId, Item, Keyed, QuotaSet, State, TransactionId};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Answer, Op, Outcome};
-use mooseng_core::plant;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Applies the effects on this group's items, and writes commit records for the others.
@@ -71,7 +70,7 @@ fn shared_quotas(state: &State, op: &Op, footprint: &Footprint<'_>) -> QuotaSet 
     let [Some((source, _)), Some((target, _))] = op.names() else { return QuotaSet::new() };
     let (mut over_source, reported) =
         (state.quotas_over(source), footprint.held.iter().flat_map(|(_, fact)| &fact.quotas));
-    plant!("rename-within-a-quota-refused", over_source.extend(reported), ());
+    over_source.extend(reported);
     state.shared_quotas(&over_source, target)
 }
 

@@ -44,7 +44,6 @@ fn nothing_is_sent_to_a_server_of_another_role() {
     assert!(is_sent("meta/1", &raft_methods::INQUIRE) && is_sent("chunk/1", &chunk_methods::STATUS));
     assert!(!is_sent("chunk/1", &raft_methods::INQUIRE) && !is_sent("meta/1", &chunk_methods::STATUS));
     assert!(!is_sent("mount/1", &ECHO));
-    assert!(with_bug("server-role-not-checked", || is_sent("chunk/1", &raft_methods::INQUIRE)));
     with_fixture(async |fixture| {
         fixture.open(ServerConfig::default()).await;
         let connected = fixture.channel(ChannelConfig::default());
@@ -61,7 +60,6 @@ fn nothing_is_sent_to_a_server_of_another_number() {
     let config = ChannelConfig::default().only(ServerId(101));
     assert_eq!(reach("chunk/101", config, &ECHO), Ok(()));
     assert!(matches!(reach("chunk/102", config, &ECHO), Err(CallError::Unreachable(_))));
-    assert_eq!(with_bug("server-number-not-checked", || reach("chunk/102", config, &ECHO)), Ok(()));
 }
 
 /// Whether a caller that claims to be a server gets in while clients have no slot.
@@ -82,7 +80,6 @@ fn is_admitted(caller: &str) -> bool {
 #[test]
 fn the_capacity_follows_from_the_certificate() {
     assert!(is_admitted("chunk/101") && is_admitted("meta/2") && !is_admitted("mount/a"));
-    assert!(with_bug("control-flag-believed", || is_admitted("mount/a")));
 }
 
 #[test]
@@ -114,5 +111,5 @@ fn may_forward(peer: &str, client: &str) -> bool {
 fn only_a_metadata_server_forwards_and_only_for_clients() {
     assert!(may_forward("meta/2", "reader/a"));
     assert!(!may_forward("meta/2", "meta/3") && !may_forward("chunk/101", "operator/a"));
-    assert!(with_bug("any-caller-may-forward", || may_forward("reader/a", "operator/a")));
+    assert!(!may_forward("reader/a", "operator/a"));
 }

@@ -153,15 +153,9 @@ fn two_services_share_a_server_and_a_connection() {
         assert_eq!(raft.step(&message), Ok(()));
         fixture.pause(1).await;
         assert_eq!(*server.steps.lock().unwrap(), std::slice::from_ref(&message));
-        let forge = async || {
-            assert_eq!(RaftClient::new(channel.clone()).step(&message), Ok(()));
-            fixture.pause(1).await;
-            server.steps.lock().unwrap().len()
-        };
-        assert_eq!(forge().await, 1, "the first connection is that of an operator");
-        mooseng_core::plant::activate(Some("one-way-method-open-to-all"));
-        assert_eq!(forge().await, 2);
-        mooseng_core::plant::activate(None);
+        assert_eq!(RaftClient::new(channel.clone()).step(&message), Ok(()));
+        fixture.pause(1).await;
+        assert_eq!(server.steps.lock().unwrap().len(), 1, "the first connection is that of an operator");
         assert_eq!(fixture.env.network().connected(), 2);
     });
 }

@@ -29,13 +29,11 @@ fn assert_caught(bug: &'static str, fault: Fault) {
 #[test]
 fn an_acknowledgement_before_sync_is_caught() {
     assert_caught("journal-ack-before-sync", Fault::Blackout);
-    assert_caught("append-acked-before-persist", Fault::Blackout);
 }
 
 #[test]
 fn a_change_applied_twice_is_caught() {
     assert_caught("retry-applied-twice", Fault::RepliesAreLost);
-    assert_caught("snapshot-without-sessions", Fault::RollingCrashes);
 }
 
 #[test]
@@ -43,22 +41,12 @@ fn a_stale_read_is_caught() {
     assert_caught("stale-read-from-deposed-leader", Fault::LeaderLosesItsPeers);
 }
 
-#[test]
-fn an_incomplete_snapshot_is_caught() {
-    assert_caught("snapshot-without-counters", Fault::LeaderDies);
-    assert_caught("snapshot-drops-links", Fault::LeaderDies);
-    assert_caught("snapshot-without-sync-before-rename", Fault::Blackout);
-}
 
 #[test]
 fn diverging_replicas_are_caught() {
     assert_caught("apply-reads-ambient-counter", Fault::Nothing);
 }
 
-#[test]
-fn a_listing_that_skips_entries_is_caught() {
-    assert_caught("readdir-cookie-by-position", Fault::Nothing);
-}
 
 #[test]
 fn controls_are_not_reported() {

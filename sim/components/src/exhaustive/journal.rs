@@ -204,14 +204,9 @@ mod tests {
         assert!(stats.crashes > 300, "{stats:?}");
     }
 
-    /// Each of these bugs loses data, so the search must fail.
+    /// The bug loses data, so the search must fail.
     #[test]
-    fn planted_bugs_of_the_journal_are_found() {
-        for bug in ["journal-ack-before-sync", "journal-missing-sync-dir"] {
-            plant::activate(Some(bug));
-            let found = journal(2);
-            plant::activate(None);
-            assert!(found.is_err(), "{bug} was not found");
-        }
+    fn a_planted_bug_of_the_journal_is_found() {
+        assert!(plant::with_bug("journal-ack-before-sync", || journal(2)).is_err());
     }
 }

@@ -44,23 +44,19 @@ fn a_part_does_not_pass_for_its_neighbour() {
 /// A leader reads single blocks when it sends a snapshot, without the root hash.
 #[test]
 fn a_snapshot_block_does_not_pass_for_its_neighbour() {
-    let read_second = || {
-        run_on(&mut alone(1), A, |env| async move {
-            snapshot::open_directory(&env, "group").await.unwrap();
-            let mut writer =
-                SnapshotWriter::create(&env, "group", GroupId(1), 7, 1, Bytes::new()).await.unwrap();
-            for number in [1, 2] {
-                writer.write(vec![number; BLOCK_BYTES].into()).await.unwrap();
-            }
-            writer.finish().await.unwrap();
-            let (reader, _) = SnapshotReader::open(&env, "group", 7).await.unwrap();
-            misplace_all(&env);
-            let during = reader.read_at(BLOCK_BYTES as u64, 1).await.ok().map(|bytes| bytes[0]);
-            sleep(&env, Duration::from_secs(2)).await;
-            assert_eq!(reader.read_at(BLOCK_BYTES as u64, 1).await.unwrap()[0], 2, "the fault is over");
-            during
-        })
-    };
-    assert_eq!(read_second(), None);
-    assert_eq!(with_bug("snapshot-block-number-ignored", read_second), Some(1));
+    let second = run_on(&mut alone(1), A, |env| async move {
+        snapshot::open_directory(&env, "group").await.unwrap();
+        let mut writer = SnapshotWriter::create(&env, "group", GroupId(1), 7, 1, Bytes::new()).await.unwrap();
+        for number in [1, 2] {
+            writer.write(vec![number; BLOCK_BYTES].into()).await.unwrap();
+        }
+        writer.finish().await.unwrap();
+        let (reader, _) = SnapshotReader::open(&env, "group", 7).await.unwrap();
+        misplace_all(&env);
+        let during = reader.read_at(BLOCK_BYTES as u64, 1).await.ok().map(|bytes| bytes[0]);
+        sleep(&env, Duration::from_secs(2)).await;
+        assert_eq!(reader.read_at(BLOCK_BYTES as u64, 1).await.unwrap()[0], 2, "the fault is over");
+        during
+    });
+    assert_eq!(second, None);
 }

@@ -6,35 +6,26 @@ use crate::testing::{Faults, MachineEnd};
 use futures::FutureExt;
 use futures::future::join;
 use mooseng_core::env::{Machine, sleep};
-use mooseng_core::plant::with_bug;
 use std::pin::pin;
 use std::time::Duration;
 
 /// Long enough for all background work to finish.
 const PAUSE: Duration = Duration::from_secs(1);
 
-#[track_caller]
-fn holds_only_without(bug: &'static str, property: impl Fn() -> bool) {
-    assert!(property(), "fails without a planted bug");
-    assert!(!with_bug(bug, property), "{bug} is not caught");
-}
-
 #[test]
 fn a_table_that_becomes_readable_again_hides_no_part() {
-    holds_only_without("segment-resumed-behind-its-table", || {
-        let machine = formatted(1, &config());
-        with_store(&machine, async |store| put(&store, part(1), 500).await.unwrap());
-        // Like a crash right after a rotation, this leaves the last written segment with a table.
-        machine.finish(async {
-            let _store = opened(&machine, &StoreConfig { segment_bytes: 32 << 10, ..config() }).await;
-            sleep(&machine.env(), PAUSE).await;
-        });
-        let table = "store/00000000000000000001.table".to_owned();
-        machine.with_images(|images| images.unreadable.insert((table, 0)));
-        with_store(&machine, async |store| put(&store, part(2), 500).await.unwrap());
-        machine.with_images(|images| images.unreadable.clear());
-        with_store(&machine, async |store| store.verify(part(2)).await == Ok(Health::Good))
+    let machine = formatted(1, &config());
+    with_store(&machine, async |store| put(&store, part(1), 500).await.unwrap());
+    // Like a crash right after a rotation, this leaves the last written segment with a table.
+    machine.finish(async {
+        let _store = opened(&machine, &StoreConfig { segment_bytes: 32 << 10, ..config() }).await;
+        sleep(&machine.env(), PAUSE).await;
     });
+    let table = "store/00000000000000000001.table".to_owned();
+    machine.with_images(|images| images.unreadable.insert((table, 0)));
+    with_store(&machine, async |store| put(&store, part(2), 500).await.unwrap());
+    machine.with_images(|images| images.unreadable.clear());
+    with_store(&machine, async |store| assert_eq!(store.verify(part(2)).await, Ok(Health::Good)));
 }
 
 #[test]
@@ -55,36 +46,32 @@ fn an_empty_segment_with_an_unreadable_table_is_not_reused() {
 
 #[test]
 fn the_last_batch_becomes_durable_although_a_prepared_segment_is_damaged() {
-    holds_only_without("damaged-spare-hides-last-batch", || {
-        let machine = formatted(1, &config());
-        with_store(&machine, async |_store| sleep(&machine.env(), PAUSE).await);
-        // Opening syncs two directories. The third sync fails and leaves the batch in the page cache.
-        let faults = Faults { fail_sync_at: Some(2), ..Faults::default() };
-        let end = machine.run(faults, async { put(&opened(&machine, &config()).await, part(1), 500).await });
-        assert!(matches!(end, MachineEnd::Halted(_)), "{end:?}");
-        machine.alter("store/00000000000000000002.segment", |bytes| bytes[5_000] ^= 1);
-        with_store(&machine, async |store| put(&store, part(1), 500).await.unwrap());
-        machine.lose_power();
-        with_store(&machine, async |store| store.verify(part(1)).await == Ok(Health::Good))
-    });
+    let machine = formatted(1, &config());
+    with_store(&machine, async |_store| sleep(&machine.env(), PAUSE).await);
+    // Opening syncs two directories. The third sync fails and leaves the batch in the page cache.
+    let faults = Faults { fail_sync_at: Some(2), ..Faults::default() };
+    let end = machine.run(faults, async { put(&opened(&machine, &config()).await, part(1), 500).await });
+    assert!(matches!(end, MachineEnd::Halted(_)), "{end:?}");
+    machine.alter("store/00000000000000000002.segment", |bytes| bytes[5_000] ^= 1);
+    with_store(&machine, async |store| put(&store, part(1), 500).await.unwrap());
+    machine.lose_power();
+    with_store(&machine, async |store| assert_eq!(store.verify(part(1)).await, Ok(Health::Good)));
 }
 
 #[test]
 fn a_file_that_is_removed_while_it_is_opened_is_not_cached() {
-    holds_only_without("removed-file-stays-open", || {
-        let machine = formatted(1, &config());
-        with_store(&machine, async |store| {
-            put(&store, part(1), 10_000).await.unwrap();
-            let entry = store.shared.entry(part(1)).unwrap().unwrap();
+    let machine = formatted(1, &config());
+    with_store(&machine, async |store| {
+        put(&store, part(1), 10_000).await.unwrap();
+        let entry = store.shared.entry(part(1)).unwrap().unwrap();
+        sleep(&machine.env(), PAUSE).await;
+        machine.with_images(|images| images.next_open_delay = Some(2 * PAUSE));
+        let delete = async {
             sleep(&machine.env(), PAUSE).await;
-            machine.with_images(|images| images.next_open_delay = Some(2 * PAUSE));
-            let delete = async {
-                sleep(&machine.env(), PAUSE).await;
-                store.delete(&[(part(1), 0)]).await.unwrap();
-            };
-            join(store.read_whole(part(1)), delete).await.0.unwrap();
-            store.shared.file(part(1), &entry).await.is_err()
-        })
+            store.delete(&[(part(1), 0)]).await.unwrap();
+        };
+        join(store.read_whole(part(1)), delete).await.0.unwrap();
+        assert!(store.shared.file(part(1), &entry).await.is_err());
     });
 }
 
@@ -137,7 +124,7 @@ fn a_read_during_a_deletion_reports_no_damage() {
             join(store.delete(&parts), read).await.1 != Ok(Health::Bad)
         })
     };
-    holds_only_without("deleted-part-taken-for-damaged", || (1..=20).all(sees_no_damage));
+    assert!((1..=20).all(sees_no_damage));
 }
 
 #[test]
@@ -173,7 +160,7 @@ fn a_part_is_found_intact_while_it_moves() {
             matches!(find.await, Ok(Some(_)))
         })
     };
-    holds_only_without("moved-part-not-found-intact", || (0..=5).all(is_found));
+    assert!((0..=5).all(is_found));
 }
 
 #[test]
@@ -191,38 +178,33 @@ fn an_io_error_during_a_repeated_put_is_not_a_conflict() {
 
 #[test]
 fn a_store_opens_without_space_for_a_segment() {
-    holds_only_without("full-store-does-not-open", || {
-        let machine = formatted(1, &config());
-        with_store(&machine, async |store| {
-            put(&store, part(1), 500).await.unwrap();
-            sleep(&machine.env(), PAUSE).await;
-        });
-        machine.with_images(|images| {
-            images.lose("store/00000000000000000002.segment");
-            images.lose("store/00000000000000000003.segment");
-            images.bytes_max = Some(20_000);
-        });
-        // A torn write closes the only segment.
-        machine.alter("store/00000000000000000001.segment", |bytes| bytes[2_000] ^= 1);
-        // The first restart scans the segment, and the second reads its table.
-        let opens = [false, true].into_iter().all(|frees_space| {
-            machine.finish(async {
-                let Ok((store, _)) = Store::open(&machine.env(), DIRECTORY, config()).await else {
-                    return false;
-                };
-                assert_eq!(store.verify(part(1)).await, Ok(Health::Good));
-                assert_eq!(put(&store, part(2), 500).await, Err(StoreError::NoSpace));
-                sleep(&machine.env(), PAUSE).await;
-                if frees_space {
-                    machine.with_images(|images| images.bytes_max = None);
-                    put(&store, part(2), 500).await.unwrap();
-                }
-                true
-            })
-        });
-        machine.lose_power();
-        opens && with_store(&machine, async |store| store.usage().parts == 2)
+    let machine = formatted(1, &config());
+    with_store(&machine, async |store| {
+        put(&store, part(1), 500).await.unwrap();
+        sleep(&machine.env(), PAUSE).await;
     });
+    machine.with_images(|images| {
+        images.lose("store/00000000000000000002.segment");
+        images.lose("store/00000000000000000003.segment");
+        images.bytes_max = Some(20_000);
+    });
+    // A torn write closes the only segment.
+    machine.alter("store/00000000000000000001.segment", |bytes| bytes[2_000] ^= 1);
+    // The first restart scans the segment, and the second reads its table.
+    for frees_space in [false, true] {
+        machine.finish(async {
+            let (store, _) = Store::open(&machine.env(), DIRECTORY, config()).await.unwrap();
+            assert_eq!(store.verify(part(1)).await, Ok(Health::Good));
+            assert_eq!(put(&store, part(2), 500).await, Err(StoreError::NoSpace));
+            sleep(&machine.env(), PAUSE).await;
+            if frees_space {
+                machine.with_images(|images| images.bytes_max = None);
+                put(&store, part(2), 500).await.unwrap();
+            }
+        });
+    }
+    machine.lose_power();
+    with_store(&machine, async |store| assert_eq!(store.usage().parts, 2));
 }
 
 #[test]

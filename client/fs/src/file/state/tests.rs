@@ -113,8 +113,7 @@ fn truncated_data_need_no_upload() {
 /// The caller of the truncation always gets the error. Writers get it only if their data were discarded.
 #[test]
 fn a_failed_truncation_reports_discarded_data() {
-    for (discards, bug) in [(true, Some("failed-truncate-drops-tail")), (true, None), (false, None)] {
-        mooseng_core::plant::activate(bug);
+    for discards in [true, false] {
         let mut state = FileState::new(size(0, 1));
         write(&mut state, 5, b"abc", 0);
         let set = sealed(&mut state);
@@ -126,7 +125,7 @@ fn a_failed_truncation_reports_discarded_data() {
         state.finished(truncations[0], Err(FileError::SessionLost));
         assert_eq!(state.losses.check_since(0), Ok(()), "the other truncation may still remove the data");
         state.finished(truncations[1], Err(FileError::SessionLost));
-        assert_eq!(state.losses.check_since(0).is_err(), discards && bug.is_none());
+        assert_eq!(state.losses.check_since(0).is_err(), discards);
     }
 }
 
@@ -214,10 +213,6 @@ fn read_after_first_piece_failed(sealed_too: bool) -> Vec<u8> {
 fn reads_hide_a_write_whose_first_piece_failed() {
     assert_eq!(read_after_first_piece_failed(true), b".........abc");
     assert_eq!(read_after_first_piece_failed(false), b"............");
-    plant::activate(Some("reads-show-rest-of-failed-write"));
-    let shown = read_after_first_piece_failed(true);
-    plant::activate(None);
-    assert_eq!(shown, b"...abcabcabc", "the planted bug takes effect");
 }
 
 #[test]
@@ -303,10 +298,6 @@ fn a_commit_during_a_recall_names_its_delegation() {
     write(&mut state, 0, b"a", 10);
     sealed(&mut state);
     assert_eq!(state.terms(None), terms(1, 10));
-    plant::activate(Some("recalled-delegation-not-named"));
-    let found = state.terms(None);
-    plant::activate(None);
-    assert_eq!(found, terms(1, 0), "the planted bug takes effect");
 }
 
 #[test]

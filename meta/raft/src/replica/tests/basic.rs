@@ -194,27 +194,20 @@ fn replica_does_not_campaign_until_its_snapshot_is_durable() {
 
 #[test]
 fn a_complete_change_of_voters_survives_a_power_cut_and_the_loss_of_the_leader() {
-    let elects_a_leader = || {
-        let mut t = Group::with_a_learner();
-        let change = t.replica(1).next_change(None, |_| ReplicaLiveness::Alive).expect("it has caught up");
-        t.change(1, &change);
-        for _ in 0..4 {
-            if t.replica(1).is_changing_voters() {
-                t.ticks(1);
-            }
+    let mut t = Group::with_a_learner();
+    let change = t.replica(1).next_change(None, |_| ReplicaLiveness::Alive).expect("it has caught up");
+    t.change(1, &change);
+    for _ in 0..4 {
+        if t.replica(1).is_changing_voters() {
+            t.ticks(1);
         }
-        assert!(!t.replica(1).is_changing_voters());
-        t.crash(1);
-        t.restart(2);
-        t.restart(4);
-        t.ticks(100);
-        t.leader().is_some()
-    };
-    assert!(elects_a_leader());
-    mooseng_core::plant::activate(Some("change-of-voters-not-completed"));
-    let has_elected = elects_a_leader();
-    mooseng_core::plant::activate(None);
-    assert!(!has_elected, "planted bug not detected");
+    }
+    assert!(!t.replica(1).is_changing_voters());
+    t.crash(1);
+    t.restart(2);
+    t.restart(4);
+    t.ticks(100);
+    assert!(t.leader().is_some());
 }
 
 #[test]

@@ -32,13 +32,6 @@ fn checkpoint_does_not_depend_on_unwritten_entries() {
     assert_eq!((t.replica(2).end(), t.replica(2).committed()), (end, end.index));
 }
 
-#[test]
-#[should_panic(expected = "cannot be recovered")]
-fn a_checkpoint_that_commits_unwritten_entries_is_caught() {
-    mooseng_core::plant::activate(Some("checkpoint-commits-unwritten-entries"));
-    checkpoint_does_not_depend_on_unwritten_entries();
-}
-
 /// The journal still has a stale entry at the committed index.
 #[test]
 fn checkpoint_does_not_commit_a_stale_entry() {

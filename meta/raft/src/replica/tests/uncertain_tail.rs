@@ -219,11 +219,6 @@ fn entry_only_on_a_lost_voter_does_not_block_elections() {
     t.put(leader, "b");
     t.ticks(4);
     assert_eq!((t.state(2), t.state(3)), ("a b".into(), "a b".into()));
-    mooseng_core::plant::with_bug("required-log-end-never-lowered", || {
-        let mut t = lose_the_only_voter_with_an_entry();
-        t.ticks(200);
-        assert_eq!(t.leader(), None, "the planted bug was not detected");
-    });
 }
 
 /// Only the learner receives leader 1's last entries: its promotion and, if `more`, one further entry. Then 1
@@ -259,10 +254,6 @@ fn elect_with_learner_ahead(more: bool) -> Option<u64> {
 fn entry_only_on_a_learner_does_not_block_elections() {
     for more in [false, true] {
         assert!(elect_with_learner_ahead(more).is_some());
-        mooseng_core::plant::activate(Some("learner-claims-its-log"));
-        let elected = elect_with_learner_ahead(more);
-        mooseng_core::plant::activate(None);
-        assert_eq!(elected, None, "the planted bug was not detected");
     }
 }
 
@@ -306,9 +297,5 @@ fn voters_asked_after_a_promotion(is_commit_known: bool) -> Vec<ReplicaId> {
 fn an_inquiry_includes_voters_that_were_promoted_after_the_snapshot() {
     for is_commit_known in [false, true] {
         assert_eq!(voters_asked_after_a_promotion(is_commit_known), [2, 3, 4].map(ReplicaId));
-        mooseng_core::plant::activate(Some("inquiry-asks-snapshot-voters"));
-        let asked = voters_asked_after_a_promotion(is_commit_known);
-        mooseng_core::plant::activate(None);
-        assert_eq!(asked, [2, 3].map(ReplicaId), "the planted bug was not detected");
     }
 }

@@ -4,7 +4,6 @@ use super::*;
 use mooseng_core::class::StorageClass;
 use mooseng_core::id::{SliceId, Slot};
 use mooseng_core::namespace::{Refusal, SliceInfo};
-use mooseng_core::plant::with_bug;
 use mooseng_core::setting::Drain;
 use mooseng_core::slot_table::Ownership;
 use mooseng_meta_maintenance::registry::{RegistryConfig, ServerLiveness};
@@ -75,7 +74,6 @@ fn liveness_changes_only_with_a_report_that_knows_the_server() {
     let (mut root, mut group) = leaders();
     group.store(SERVERS[2]);
     assert_eq!(liveness(&group), [Alive, Lost, Silent], "the third may have registered since");
-    assert_eq!(with_bug("late-server-taken-for-lost", || liveness(&group)), [Alive, Lost, Lost]);
     group.follow(&root.report(101));
     assert_eq!(liveness(&group), [Alive, Lost, Lost]);
 }
@@ -95,20 +93,18 @@ fn damage_reaches_the_group_of_its_slot() {
 #[test]
 fn a_new_leader_and_a_moved_slot_each_begin_one_round_of_damage_reports() {
     let (slot, line) = (Slot::default(), Ownership { group: GROUP, epoch: Ownership::SOLE.epoch + 1 });
-    let rounds = || {
-        let (mut root, mut group) = leaders();
-        [0, 1, 2, 3, 4].map(|step| {
-            match step {
-                1 => group.1.lead_group(GROUP, 2, at_second(0)),
-                2 => root.0.set_owner(slot, line),
-                3 => group.0.set_owner(slot, line),
-                _ => {}
-            }
-            group.follow(&root.report_since(group.1.receipt(&group.0), 100));
-            root.1.damage_round(&root.0)
-        })
-    };
-    assert_eq!([rounds(), with_bug("new-owner-misses-older-damage", rounds)], [[1, 2, 3, 4, 4], [0; 5]]);
+    let (mut root, mut group) = leaders();
+    let rounds = [0, 1, 2, 3, 4].map(|step| {
+        match step {
+            1 => group.1.lead_group(GROUP, 2, at_second(0)),
+            2 => root.0.set_owner(slot, line),
+            3 => group.0.set_owner(slot, line),
+            _ => {}
+        }
+        group.follow(&root.report_since(group.1.receipt(&group.0), 100));
+        root.1.damage_round(&root.0)
+    });
+    assert_eq!(rounds, [1, 2, 3, 4, 4]);
 }
 
 #[test]
@@ -123,7 +119,7 @@ fn a_seal_keeps_parts_away_until_the_root_group_ends_it() {
     root.change(ModeChange::Drain(Drain::KeepSpread));
     root.change(SEAL);
     group.follow(&root.report(100));
-    assert!(!moves(&group) && with_bug("sealed-server-takes-parts", || moves(&group)));
+    assert!(!moves(&group));
     assert_eq!(restore(image(&root.0)).unwrap().server_mode(SERVERS[0]), root.0.server_mode(SERVERS[0]));
 
     let checked = root.0.applied();
@@ -134,8 +130,6 @@ fn a_seal_keeps_parts_away_until_the_root_group_ends_it() {
     group.follow(&root.report(100));
     group.follow(&unsealed);
     assert!(!moves(&group), "the late report is older than the seal");
-    with_bug("late-unseal-ends-a-new-seal", || group.follow(&unsealed));
-    assert!(moves(&group));
 }
 
 #[test]
@@ -148,10 +142,6 @@ fn a_server_in_maintenance_is_not_lost_until_the_group_has_logged_that() {
         group.1.liveness(SERVERS[0], at_second(200))
     };
     assert_eq!(liveness(&mut group), ServerLiveness::Silent);
-    assert_eq!(
-        with_bug("server-lost-before-its-maintenance-is-logged", || liveness(&mut group)),
-        ServerLiveness::Lost
-    );
     group.follow(&report);
     assert_eq!(liveness(&mut group), ServerLiveness::Lost);
 }

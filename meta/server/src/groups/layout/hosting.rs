@@ -9,7 +9,7 @@ use crate::{MetaServer, groups, maintenance};
 use mooseng_core::env::sleep;
 use mooseng_core::event::Event;
 use mooseng_core::id::{GroupId, ReplicaId};
-use mooseng_core::{plant, probe};
+use mooseng_core::probe;
 use mooseng_meta_raft::Members;
 use mooseng_meta_raft::records::GroupCheckpoint;
 use mooseng_meta_state::State;
@@ -71,7 +71,7 @@ pub(crate) async fn first_start(
     let (env, (root_replica, _, root)) = (&server.env, server.root_replica_with(group).await);
     let was_dropped =
         removal::was_dropped(env, group).await.inspect_err(|error| env.halt(error.to_string())).ok()?;
-    let may_found = plant!("founder-returns-after-its-removal", !was_dropped, true);
+    let may_found = !was_dropped;
     let first = may_found.then(|| root.first_replica(group, (server.identity.server, root_replica)));
     let Some((replica, members, state)) = first.flatten() else {
         probe!("a server learns of a group that it must join");

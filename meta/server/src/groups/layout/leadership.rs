@@ -5,7 +5,7 @@ use crate::MetaServer;
 use mooseng_core::env::{Clock, sleep};
 use mooseng_core::event::Event;
 use mooseng_core::id::{GroupId, ReplicaId, ServerId};
-use mooseng_core::{plant, probe};
+use mooseng_core::probe;
 use mooseng_meta_maintenance::leader_balance::LeaderBalancer;
 use mooseng_meta_raft::handle::Input;
 use mooseng_meta_raft::inbox::Lane;
@@ -38,9 +38,7 @@ impl MetaServer {
         }
         let (_, _, root) = self.leading().await.ok().filter(|_| !self.is_permitting_restarts())?;
         let is_placed = |survey: &GroupSurvey| {
-            let is_placed =
-                root.is_placed(GroupId(survey.group), ServerId(survey.leader), self.env.clock().wall());
-            plant!("balancer-undoes-a-move", is_placed, false)
+            root.is_placed(GroupId(survey.group), ServerId(survey.leader), self.env.clock().wall())
         };
         for (group, target) in balancer.decide(groups, steps_max(&root), is_placed) {
             // The report may be seconds old.

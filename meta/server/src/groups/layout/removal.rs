@@ -110,7 +110,7 @@ impl MetaServer {
         for index in snapshots {
             plant!("moved-group-keeps-its-snapshots", snapshot::remove(env, &directory, index).await?, ());
         }
-        plant!("moved-group-pins-the-journal", journal.release(stream, Position(u64::MAX)), ());
+        journal.release(stream, Position(u64::MAX));
         probe!("a server deletes the replica of a moved group");
         Ok(true)
     }

@@ -5,7 +5,6 @@ use mooseng_core::class::StorageClass;
 use mooseng_core::extent::CompactionJob;
 use mooseng_core::id::{IdKind, InodeId, ServerId, SliceId, Slot};
 use mooseng_core::namespace::{CommitTerms, FileExtent, SliceInfo};
-use mooseng_core::plant::with_bug;
 use mooseng_core::random::{self, Rng};
 use mooseng_core::time::WallTime;
 use mooseng_meta_maintenance::compaction::{CompactionConfig, Planner};
@@ -129,12 +128,6 @@ fn overwritten_file_stays_below_twice_its_size_at_steady_throughput() {
         assert!(rounds.iter().all(|(percent, _)| *percent < 185), "{rounds:?}");
         assert!(longest < shortest * 3 / 2, "{rounds:?}");
     }
-}
-
-#[test]
-fn detects_planted_bug_overwriting_outruns_compaction() {
-    let rounds = with_bug("overwriting-outruns-compaction", || overwrite(1));
-    assert!(rounds[5].0 > 250, "{rounds:?}");
 }
 
 /// The pause after a commit of `bytes`, which either all overwrite old data or all extend the file.

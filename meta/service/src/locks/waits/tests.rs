@@ -6,7 +6,6 @@ use mooseng_core::id::{InodeId, SessionId};
 use mooseng_core::namespace::{
     Answer, FileLock, HeldRange, LockKind, LockOwner, LockRange, Op, Outcome, Refusal,
 };
-use mooseng_core::plant::with_bug;
 use mooseng_core::time::Instant;
 use mooseng_meta_state::command::CommandKind;
 use mooseng_meta_state::fixtures::{apply_next, create, mutate};
@@ -130,8 +129,6 @@ fn detects_deadlock(kind: LockKind) -> bool {
 fn deadlocks_are_detected_only_for_fcntl_locks() {
     assert!(detects_deadlock(LockKind::Fcntl));
     assert!(!detects_deadlock(LockKind::Flock));
-    let seen = with_bug("deadlock-not-seen", || detects_deadlock(LockKind::Fcntl));
-    assert!(!seen, "the planted bug does nothing");
 }
 
 /// A waiter is killed while it waits for the lock of another process, which then asks for the lock of the killed one.

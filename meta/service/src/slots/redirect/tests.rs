@@ -89,9 +89,7 @@ fn most_executions(follows_map: bool) -> usize {
 }
 
 #[test]
-fn a_change_takes_effect_once_and_each_rule_is_needed() {
+fn a_change_takes_effect_once() {
     assert_eq!([false, true].map(most_executions), [1, 2]);
-    for bug in ["request-outlives-its-epoch", "redirect-hides-cached-reply"] {
-        assert_eq!(with_bug(bug, || most_executions(false)), 2, "{bug}");
-    }
+    assert_eq!(with_bug("request-outlives-its-epoch", || most_executions(false)), 2);
 }

@@ -5,7 +5,6 @@ use crate::transaction::placement::Allocator;
 use crate::transaction::{Message, place};
 use mooseng_core::id::{GroupId, IdKind, InodeId, SLOTS, SessionId, Slot};
 use mooseng_core::namespace::{Caller, Op, Refusal, RenameMode};
-use mooseng_core::plant::with_bug;
 use mooseng_meta_state::command::{CommandKind, GroupCommand, Plan, Reply};
 use mooseng_meta_state::fixtures::{apply_next, create, mutate, name};
 use mooseng_meta_state::slots::GroupSizes;
@@ -53,26 +52,22 @@ fn foreign_file(state: &State) -> InodeId {
 
 #[test]
 fn an_ended_session_does_not_return() {
-    let returns = || {
-        let mut state = group(2);
-        assert_eq!(state.sessions_count(), 0, "only the root group opens sessions");
-        let mut apply = |command| apply_next(&mut state, CommandKind::Groups(command));
-        let register = |id, map_index| GroupCommand::RegisterSession {
-            session: SessionId(id),
-            nonce: [7; 16],
-            caches: true,
-            map_index,
-        };
-        assert_eq!([apply(register(5, 10)), apply(register(5, 10))], [Reply::Done, Reply::Done]);
-        assert_eq!(apply(register(6, 12)), Reply::Refused(Refusal::Conflict), "the nonce is in use");
-        apply(GroupCommand::EndSessions { sessions: vec![SessionId(5)], map_index: 11 });
-        apply(GroupCommand::EndSessions { sessions: vec![], map_index: 3 });
-        let returns = apply(register(5, 10)) == Reply::Done;
-        assert!(returns || apply(register(6, 12)) == Reply::Done);
-        assert_eq!((check(&state), state.caching_sessions().count()), (Ok(()), 1));
-        returns
+    let mut state = group(2);
+    assert_eq!(state.sessions_count(), 0, "only the root group opens sessions");
+    let mut apply = |command| apply_next(&mut state, CommandKind::Groups(command));
+    let register = |id, map_index| GroupCommand::RegisterSession {
+        session: SessionId(id),
+        nonce: [7; 16],
+        caches: true,
+        map_index,
     };
-    assert!(!returns() && with_bug("session-registered-by-old-map", returns));
+    assert_eq!([apply(register(5, 10)), apply(register(5, 10))], [Reply::Done, Reply::Done]);
+    assert_eq!(apply(register(6, 12)), Reply::Refused(Refusal::Conflict), "the nonce is in use");
+    apply(GroupCommand::EndSessions { sessions: vec![SessionId(5)], map_index: 11 });
+    apply(GroupCommand::EndSessions { sessions: vec![], map_index: 3 });
+    assert_ne!(apply(register(5, 10)), Reply::Done);
+    assert_eq!(apply(register(6, 12)), Reply::Done);
+    assert_eq!((check(&state), state.caching_sessions().count()), (Ok(()), 1));
 }
 
 #[test]

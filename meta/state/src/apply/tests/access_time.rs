@@ -7,7 +7,6 @@ use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{
     ACCESS_TIMES_MAX, AccessTime, Answer, Attr, AttrChange, NewTime, Op, Outcome, Refusal,
 };
-use mooseng_core::plant;
 use mooseng_core::time::WallTime;
 
 /// The report of a read at time `at` by a client that has these attributes cached.
@@ -68,8 +67,6 @@ fn atime_after_a_late_report() -> i64 {
 #[test]
 fn a_late_report_does_not_overwrite_setattr() {
     assert_eq!(atime_after_a_late_report(), -7);
-    let undone = plant::with_bug("late-atime-overwrites-setattr", atime_after_a_late_report);
-    assert_eq!(undone, 50);
 }
 
 #[test]

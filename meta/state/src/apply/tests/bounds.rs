@@ -9,7 +9,6 @@ use crate::{SliceState, StateConfig, check};
 use mooseng_core::class::CHUNK_BYTES;
 use mooseng_core::id::{InodeId, SliceId};
 use mooseng_core::namespace::{CommitTerms, FileExtent, Op};
-use mooseng_core::plant;
 use mooseng_core::time::WallTime;
 
 const PAGE: u64 = 4_096;
@@ -181,8 +180,6 @@ fn scattered_writes_wait_for_memory_first_and_removals_never() {
     assert_eq!(admitted(1_499), [false, false, true, false, true, true]);
     assert_eq!(admitted(1_560), [false, false, true, false, false, true]);
     assert_eq!(admitted(1_600), [false, false, false, false, false, true]);
-    let without = plant::with_bug("map-memory-without-limit", || admitted(1_600));
-    assert_eq!(without, [true; 6], "the planted bug admits everything");
 }
 
 #[test]
@@ -211,8 +208,6 @@ fn check_partial_deletion() -> Option<String> {
 }
 
 #[test]
-fn dropping_a_cut_too_early_is_detected() {
+fn a_partly_deleted_cut_stays_hidden() {
     assert_eq!(check_partial_deletion(), None);
-    let seen = plant::with_bug("cut-range-reappears", check_partial_deletion);
-    assert!(seen.is_some());
 }

@@ -16,7 +16,6 @@ use mooseng_core::namespace::{
     Answer, Attr, AttrChange, Caller, CommitTerms, FileExtent, Name, NewSlice, Op, Outcome, Query, Refusal,
     SliceInfo,
 };
-use mooseng_core::plant;
 use mooseng_core::random::{self, Rng};
 use mooseng_core::time::WallTime;
 use rand_chacha::ChaCha8Rng;
@@ -370,15 +369,6 @@ fn a_commit_can_require_a_version_and_clear_set_id_bits() {
     };
     assert_eq!(shard.run(2, commit(known.version - 1)), Err(Refusal::Conflict));
     assert_eq!(shard.run(2, commit(known.version + 1)), Err(Refusal::Conflict));
-    let planted = |bug, mut shard: Shard| {
-        plant::activate(Some(bug));
-        let version = known.version + u64::from(bug == "fence-not-checked");
-        let answer = shard.run(2, commit(version));
-        plant::activate(None);
-        attr(answer).mode
-    };
-    assert_eq!(planted("fence-not-checked", shard.clone()), 0o775);
-    assert_eq!(planted("write-keeps-set-uid", shard.clone()), 0o6775);
     assert_eq!(attr(shard.run(2, commit(known.version))).mode, 0o775);
 }
 

@@ -10,7 +10,6 @@ use mooseng_core::namespace::{
     Answer, Caller, FILE_LOCKS_MAX, FileLock, HeldRange, LockKind, LockOwner, LockRange, Name, Op, Outcome,
     Query, Refusal,
 };
-use mooseng_core::plant;
 use mooseng_core::random::{self, Rng};
 use std::collections::BTreeMap;
 
@@ -120,15 +119,13 @@ fn locks_are_released_with_their_session_or_file() {
 }
 
 #[test]
-fn the_check_detects_locks_of_an_ended_session() {
+fn a_closed_session_leaves_no_locks() {
     let mut file = File::new(2);
     assert_eq!(file.lock(1, lock(owner(LockKind::Flock, 1), 0, 9, true)), DONE);
     let session = file.sessions[1];
-    plant::with_bug("lock-outlives-its-session", || {
-        file.shard.apply(3, CommandKind::CloseSession { session })
-    });
-    let error = check(&file.shard.state).unwrap_err();
-    assert!(error.contains("does not exist"), "{error}");
+    file.shard.apply(3, CommandKind::CloseSession { session });
+    assert_eq!(check(&file.shard.state), Ok(()));
+    assert_eq!(file.count(), 0);
 }
 
 #[test]

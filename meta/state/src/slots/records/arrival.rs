@@ -6,7 +6,6 @@ use crate::{
     Inline, Inode, Reader, SliceMark, StagedKey, StagedRecord, State, StateRecord, StateTable, Table,
 };
 use mooseng_core::id::InodeId;
-use mooseng_core::plant;
 use std::borrow::Borrow;
 
 type Staged = Tree<StagedKey, StagedRecord>;
@@ -51,14 +50,13 @@ impl State {
         self.rebuild_quota_use();
         self.count_slices(&ids);
         for session in self.sessions_in(slots) {
-            if !self.has_session(session) && plant!("ended-session-arrives-with-its-locks", true, false) {
+            if !self.has_session(session) {
                 self.release_locks(session);
                 Vec::from_iter(self.pending_slices(session))
                     .into_iter()
                     .for_each(|slice| self.take_pending(slice));
             }
         }
-        plant!("moved-slot-loses-its-backups", (), ids.remove_from(&mut self.slot_backups));
     }
 
     /// Adds inserted slices and extents to the values that are derived from them.

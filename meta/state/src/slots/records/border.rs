@@ -19,9 +19,7 @@ impl State {
     fn views_for_target(&self, ids: &IdRanges) -> BTreeMap<(InodeId, GroupId), BorderView> {
         let (group, contents) = (self.group(), self.contents());
         let below = self.names_leading_out(ids).map(|(_, inode)| ((inode, group), contents(inode)));
-        let below = below.filter(|(_, amount)| {
-            *amount != Amount::default() && plant!("moved-slot-forgets-contents", true, false)
-        });
+        let below = below.filter(|(_, amount)| *amount != Amount::default());
         let old = ids.select(&self.ceilings).map(|(key, ceiling)| (*key.borrow(), ceiling.borrow().clone()));
         let new = self.ceilings_of_names(self.names_leading_into(ids), group);
         let above = old.chain(new).filter(|_| plant!("moved-slot-loses-its-ceilings", true, false));
@@ -64,7 +62,7 @@ impl State {
     pub(super) fn limit_staying_inodes(&mut self, leading_out: &[(InodeId, InodeId)], target: GroupId) {
         let names = leading_out.iter().copied().filter(|(_, inode)| !self.is_remote(*inode));
         for (key, ceiling) in self.ceilings_of_names(names, target) {
-            plant!("moved-parent-lifts-its-quota", self.assume_ceiling(key, ceiling), ());
+            self.assume_ceiling(key, ceiling);
         }
     }
 }

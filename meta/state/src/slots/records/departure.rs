@@ -3,7 +3,6 @@
 use super::{IdRanges, SlotSet, each_table};
 use crate::State;
 use mooseng_core::id::{GroupId, InodeId};
-use mooseng_core::plant;
 use std::borrow::Borrow;
 
 impl State {
@@ -22,7 +21,7 @@ impl State {
         each_table!((table in &mut *self) => ids.remove_from(table));
         for (directory, inode, contents) in staying {
             self.remote_contents.insert(inode, contents);
-            plant!("moved-slot-leaves-the-totals", self.count_name(directory, inode), ());
+            self.count_name(directory, inode);
         }
         self.rebuild_quota_use();
     }

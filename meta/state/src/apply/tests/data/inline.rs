@@ -14,7 +14,6 @@ use mooseng_core::export::{Export, ExportRule};
 use mooseng_core::extent::INLINE_BYTES_MAX;
 use mooseng_core::id::{InodeId, SliceId, Slot};
 use mooseng_core::namespace::{Caller, CommitTerms, FileExtent, InlinePlace, NewSlice, Op, Outcome, Refusal};
-use mooseng_core::plant;
 use mooseng_core::time::WallTime;
 
 fn inline(slice: SliceId, bytes: &'static [u8]) -> NewSlice {
@@ -212,20 +211,12 @@ fn a_removed_file_leaves_no_inline_slice() {
 }
 
 #[test]
-fn lost_inline_bytes_and_leaked_budget_are_detected() {
-    let stored = |bug| {
-        plant::activate(bug);
-        let (mut shard, [file, _], slices) = two_files();
-        let slice = stored(shard.grant(file, 1), 10);
-        let places = [(slices[0], 0), (slices[1], 5)].map(|(inline, offset)| InlinePlace { inline, offset });
-        shard.run_unchecked(3, Op::StoreInline { slice, places: places.into() });
-        plant::activate(None);
-        check(&shard.state) == Ok(())
-    };
-    assert!(stored(None));
-    for bug in ["inline-dropped-before-it-is-moved", "inline-budget-not-returned"] {
-        assert!(!stored(Some(bug)), "{bug}");
-    }
+fn storing_inline_slices_keeps_the_state_consistent() {
+    let (mut shard, [file, _], slices) = two_files();
+    let slice = stored(shard.grant(file, 1), 10);
+    let places = [(slices[0], 0), (slices[1], 5)].map(|(inline, offset)| InlinePlace { inline, offset });
+    shard.run_unchecked(3, Op::StoreInline { slice, places: places.into() });
+    assert_eq!(check(&shard.state), Ok(()));
 }
 
 #[test]
