@@ -5,7 +5,7 @@ use crate::proto::cluster::{ClusterClient, StatusRequest};
 use crate::rpc::{CallError, Channel, Code};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use mooseng_core::env::{Address, Clock, Env, sleep};
+use mooseng_core::env::{Address, Env, sleep};
 use mooseng_core::id::ClusterId;
 use mooseng_core::random::Rng;
 use mooseng_core::time::Instant;
@@ -117,7 +117,7 @@ mod tests {
     use crate::proto::cluster::StatusReply;
     use crate::rpc::{Admission, CallReply, ChannelConfig, Handler, Incoming, ServerConfig, Status, serve};
     use crate::testing::TestEnv;
-    use mooseng_core::env::{Body, Machine, Net};
+    use mooseng_core::env::{Body, Machine};
     use mooseng_core::identity::Roles;
 
     /// A metadata server of the given cluster; `None`: another kind of server.

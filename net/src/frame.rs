@@ -20,9 +20,7 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 use mooseng_core::checksum::crc32c;
-use mooseng_core::env::{
-    Body, Extent, FRAME_BODY_BYTES_MAX, FRAME_HEAD_BYTES_MAX, Frame, NetError, Received,
-};
+use mooseng_core::env::{Body, FRAME_BODY_BYTES_MAX, FRAME_HEAD_BYTES_MAX, Frame, NetError, Received};
 
 /// Length of the fixed-size frame prefix.
 pub const PREFIX_BYTES: usize = 24;

@@ -14,7 +14,7 @@ use crate::rpc::{Channels, Code, Status};
 use futures::channel::oneshot;
 use futures::future::join_all;
 use gate::RestartGate;
-use mooseng_core::env::{Address, Clock, Env};
+use mooseng_core::env::{Address, Env};
 use mooseng_core::level::{Level, LevelRange};
 use mooseng_core::time::Instant;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

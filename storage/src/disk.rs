@@ -1,7 +1,7 @@
 //! Disk operations that several formats need. Most of them treat a missing file as a normal result.
 
 use crate::field::ancestors;
-use mooseng_core::env::{Disk, DiskError, Env, File, OpenMode};
+use mooseng_core::env::{DiskError, Env, File, OpenMode};
 use std::sync::Arc;
 
 /// Creates a directory and its parents, and makes their names durable.

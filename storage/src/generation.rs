@@ -6,7 +6,7 @@
 use crate::disk::{open_if_exists, remove_if_exists};
 use crate::envelope::Envelope;
 use crate::error::StorageError;
-use mooseng_core::env::{Disk, Env, File, OpenMode};
+use mooseng_core::env::{Env, OpenMode};
 
 const GENERATION: Envelope = Envelope { magic: b"MOOSEGEN", version: 1, name: "generation", bytes_max: 512 };
 const NAME: &str = "generation";

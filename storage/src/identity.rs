@@ -27,7 +27,7 @@ use crate::envelope::{Envelope, EnvelopeError};
 use crate::error::StorageError;
 use crate::field::{Fields, join};
 use bytes::Bytes;
-use mooseng_core::env::{Disk, DiskError, Env, File, OpenMode};
+use mooseng_core::env::{DiskError, Env, OpenMode};
 use mooseng_core::id::{ClusterId, ServerId};
 
 const IDENTITY: Envelope = Envelope { magic: b"MOOSEIDN", version: 2, name: "identity file", bytes_max: 512 };

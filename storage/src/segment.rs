@@ -159,7 +159,7 @@ async fn read_pieces(
 mod tests {
     use super::*;
     use crate::testing::TestMachine;
-    use mooseng_core::env::{Disk, Machine, OpenMode};
+    use mooseng_core::env::{Machine, OpenMode};
 
     #[test]
     fn only_zeros_at_the_end_are_left_out() {

@@ -3,7 +3,7 @@
 
 use super::{ChunkShared, stall};
 use crate::presence::{Announcement, Presence};
-use mooseng_core::env::{Address, Clock, DiskSpace, sleep};
+use mooseng_core::env::{Address, DiskSpace, sleep};
 use mooseng_core::event::Event;
 use mooseng_core::random::Rng;
 use mooseng_core::time::Instant;

@@ -5,7 +5,7 @@
 use super::stall::{next_sync, watch};
 use super::{ChunkShared, is_fatal};
 use futures::future::join;
-use mooseng_core::env::{Clock, DiskError, DiskSpace, sleep};
+use mooseng_core::env::{DiskError, DiskSpace, sleep};
 use mooseng_core::event::Event;
 use mooseng_core::{limit, plant, probe};
 use mooseng_storage::store::Health;

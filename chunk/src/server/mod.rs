@@ -20,7 +20,7 @@ use crate::keys::CapabilityKeys;
 use crate::rebuilt::RecentRebuilds;
 use futures::future::{BoxFuture, join};
 use generation::Generation;
-use mooseng_core::env::{Clock, Env, Net};
+use mooseng_core::env::Env;
 use mooseng_core::event::Event;
 use mooseng_core::random::Rng;
 use mooseng_net::proto::chunk::ChunkHandler;

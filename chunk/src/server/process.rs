@@ -2,7 +2,6 @@
 
 use super::ChunkShared;
 use super::service::ChunkService;
-use mooseng_core::env::Clock;
 use mooseng_net::proto::upgrade::{
     DescribeProcessRequest, PermitRestartReply, PermitRestartRequest, Process, ProcessReport,
 };

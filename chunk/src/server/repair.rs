@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures::future::join_all;
 use mooseng_core::checksum::{decode_checksums, first_bad_leaf, leaves};
 use mooseng_core::class::{LEAF_BYTES, SLICE_BYTES_MAX, StorageClass};
-use mooseng_core::env::{Address, Clock};
+use mooseng_core::env::Address;
 use mooseng_core::id::{PartId, ServerId};
 use mooseng_core::{plant, probe};
 use mooseng_net::proto::chunk::{

@@ -4,7 +4,7 @@
 use super::rate::Rate;
 use super::repair_share::RepairShare;
 use futures::lock::{Mutex, MutexGuard};
-use mooseng_core::env::{Clock, Env, timeout};
+use mooseng_core::env::{Env, timeout};
 use mooseng_core::id::PartId;
 use mooseng_core::plant;
 use mooseng_core::random::mix;

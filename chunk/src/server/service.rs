@@ -10,7 +10,7 @@ use futures::future::join_all;
 use mooseng_core::capability::{PartRight, is_restricted};
 use mooseng_core::checksum::{decode_checksums, encode_checksums, first_bad_leaf};
 use mooseng_core::class::LEAF_BYTES;
-use mooseng_core::env::{Body, Clock, FRAME_BODY_BYTES_MAX};
+use mooseng_core::env::{Body, FRAME_BODY_BYTES_MAX};
 use mooseng_core::extent::{READ_MANY_RANGE_BYTES_MAX, READ_MANY_RANGES_MAX};
 use mooseng_core::id::{PartId, SliceId};
 use mooseng_core::identity::Role;

@@ -29,7 +29,7 @@ use crate::slots::KnownSlots;
 use crate::window::Window;
 use futures::channel::oneshot;
 use link::{GroupLink, Target};
-use mooseng_core::env::{Address, Clock, Env, timeout};
+use mooseng_core::env::{Address, Env, timeout};
 use mooseng_core::export::Export;
 use mooseng_core::id::{GroupId, SessionId};
 use mooseng_core::namespace::{Caller, Op, Outcome};

@@ -24,9 +24,7 @@ pub mod names;
 pub mod ports;
 pub mod task;
 
-use super::{
-    Address, Body, Clock, Conn, Disk, Env, File, Frame, Listener, Net, NetError, OpenMode, Received, sleep,
-};
+use super::{Address, Body, Conn, Env, File, Frame, Listener, NetError, OpenMode, Received, sleep};
 use crate::env::{FrameReceiver, FrameSender};
 use bytes::Bytes;
 use std::sync::Arc;

@@ -1,6 +1,6 @@
 //! Sleeps and timeouts built on [`Clock::sleep_until`].
 
-use super::{Clock, Env};
+use super::Env;
 use crate::time::Instant;
 use futures::future::{Either, select};
 use std::future::Future;

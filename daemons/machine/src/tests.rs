@@ -4,8 +4,7 @@ use super::*;
 use crate::testing::{TempDir, WAIT_MAX, adopt, runtime, wait_until};
 use bytes::Bytes;
 use mooseng_core::env::{
-    Address, Body, Conn, Disk, DiskError, File, Frame, FrameReceiver, FrameSender, Listener, Net, NetError,
-    OpenMode,
+    Address, Body, DiskError, Frame, FrameReceiver, FrameSender, Net, NetError, OpenMode,
 };
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};

@@ -10,7 +10,7 @@ mod support;
 use bytes::Bytes;
 use futures::channel::oneshot;
 use futures::future::{join_all, select};
-use mooseng_core::env::{Address, Body, Clock, Disk, Env, File, Net, OpenMode, sleep};
+use mooseng_core::env::{Address, Body, Env, File, OpenMode, sleep};
 use mooseng_core::identity::Roles;
 use mooseng_net::rpc::{
     Admission, CallError, CallReply, Channel, ChannelConfig, Code, Handler, Incoming, Method, ServerConfig,

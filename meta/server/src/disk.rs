@@ -9,7 +9,7 @@
 //! ```
 
 use crate::{MetaServerConfig, MetaServerError};
-use mooseng_core::env::{Disk, DiskError, DiskSpace, Env, File, OpenMode, sleep};
+use mooseng_core::env::{DiskError, DiskSpace, Env, OpenMode, sleep};
 use mooseng_core::id::GroupId;
 use mooseng_core::level::LevelRange;
 use mooseng_core::probe;

@@ -2,7 +2,7 @@
 
 use super::config::FormatConfig;
 use crate::{MetaServerError, disk};
-use mooseng_core::env::{Disk, Env};
+use mooseng_core::env::Env;
 use mooseng_core::id::{GroupId, SLOTS};
 use mooseng_meta_raft::driver::snapshots::write_image;
 use mooseng_meta_raft::records::{GroupCheckpoint, encode_checkpoint};

@@ -5,7 +5,6 @@ use super::chunk_servers::wire_liveness;
 use super::groups::cover_all_slots;
 use super::maintenance::MaintenanceProgress;
 use crate::MetaServer;
-use mooseng_core::env::Clock;
 use mooseng_core::id::{GroupId, InodeId, ServerId};
 use mooseng_core::time::Instant;
 use mooseng_meta_maintenance::health::{self, HealthPass, HealthView, SliceHealth};

@@ -46,7 +46,7 @@ use replicas::{raft, rejoin, supervisor};
 
 use futures::future::BoxFuture;
 use maintenance::MaintenanceProgress;
-use mooseng_core::env::{Address, DiskError, Env, Net};
+use mooseng_core::env::{Address, DiskError, Env};
 use mooseng_core::id::{GroupId, SLOTS, ServerId};
 use mooseng_meta_maintenance::registry::Registry;
 use mooseng_meta_raft::disk_space::DiskUsage;

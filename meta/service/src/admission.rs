@@ -14,6 +14,7 @@ use mooseng_meta_state::command::{CommandKind, Reply};
 use mooseng_meta_state::sessions::answered;
 
 /// What happens to a change.
+#[expect(clippy::large_enum_variant, reason = "it is matched at once and never stored")]
 pub(crate) enum Admission {
     /// It goes on to the leases, and then into the log.
     Accept(Claimant),

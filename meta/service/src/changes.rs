@@ -10,7 +10,6 @@ use crate::slots::redirect::{planned_slot_moves, redirect_admitted};
 use crate::{ChangeInfo, FileServiceConfig, FileStateMachine, Proposal};
 use bytes::Bytes;
 use futures::channel::oneshot;
-use mooseng_core::env::Clock;
 use mooseng_core::event::Event;
 use mooseng_core::id::{InodeId, SessionId};
 use mooseng_core::namespace::{Answer, Op, RequestFate};

@@ -95,7 +95,7 @@ pub fn space(state: &State, inode: InodeId, top: InodeId) -> Outcome {
 /// The intents whose transactions may have changed the result of a query already. If there are any, the result is
 /// valid only once their coordinators have confirmed that they were uncommitted.
 pub fn intents_met(state: &State, query: &Query) -> BTreeSet<IntentId> {
-    if plant!("read-ignores-intent", state.intents.len() == 0, true) {
+    if plant!("read-ignores-intent", state.intents.is_empty(), true) {
         return BTreeSet::new();
     }
     // A change of a name changes the times and the version of its directory.

@@ -1,6 +1,7 @@
 //! Corruption is detected, limits apply on both sides, and the wire format is stable.
 
 use super::*;
+use mooseng_core::env::Extent;
 use mooseng_core::random::{Rng, stream};
 use std::sync::Arc;
 

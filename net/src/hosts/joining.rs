@@ -4,7 +4,7 @@ use super::{LeaderError, LeaderRoute, Token};
 use crate::proto::hosts::{AddDiskRequest, HostsClient, JoinRequest, JoiningHost};
 use crate::rpc::ChannelConfig;
 use bytes::Bytes;
-use mooseng_core::env::{Address, Authority, Env};
+use mooseng_core::env::{Address, Env};
 use mooseng_core::id::{ClusterId, ServerId};
 use mooseng_core::identity::{Certificate, Credential, IdentityError, MasterKey, PrivateKey, Role};
 use std::time::Duration;

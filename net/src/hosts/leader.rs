@@ -2,7 +2,7 @@
 
 use crate::rpc::route::{MemberList, Miss, Route};
 use crate::rpc::{CallError, Channel, ChannelConfig, Channels, Status};
-use mooseng_core::env::{Address, Clock, Env, sleep};
+use mooseng_core::env::{Address, Env, sleep};
 use mooseng_core::identity::IdentityError;
 use mooseng_core::time::Instant;
 use rand_chacha::ChaCha8Rng;

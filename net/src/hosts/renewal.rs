@@ -2,7 +2,7 @@
 
 use super::{LeaderError, LeaderRoute};
 use crate::proto::hosts::{Authorities, CheckAuthoritiesRequest, HostsClient, RenewRequest};
-use mooseng_core::env::{Authority, Clock, Net, sleep};
+use mooseng_core::env::sleep;
 use mooseng_core::event::Event;
 use mooseng_core::identity::{Certificate, Credential, IdentityError, Principal, Validity};
 use mooseng_core::plant;

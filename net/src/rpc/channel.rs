@@ -13,7 +13,7 @@ use super::status::{CallError, Code, Status};
 use super::table::{CallResult, CallTable, fits};
 use bytes::Bytes;
 use futures::channel::oneshot;
-use mooseng_core::env::{Address, Body, Clock, Env, Received};
+use mooseng_core::env::{Address, Body, Env, Received};
 use mooseng_core::id::ServerId;
 use mooseng_core::identity::{Claims, Role, Roles};
 use mooseng_core::time::Instant;

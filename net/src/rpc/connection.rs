@@ -14,7 +14,7 @@ use futures::channel::oneshot;
 use futures::future::{Abortable, Aborted};
 use futures::stream::{FuturesUnordered, Stream, StreamExt, unfold};
 use mooseng_core::env::{
-    Address, Body, Clock, Conn, Env, Frame, FrameReceiver, FrameSender, NetError, Received, timeout,
+    Address, Body, Conn, Env, Frame, FrameReceiver, FrameSender, NetError, Received, timeout,
 };
 use mooseng_core::identity::{Claims, Trust};
 use mooseng_core::probe;

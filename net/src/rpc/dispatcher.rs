@@ -11,7 +11,7 @@ use super::status::{Code, Status};
 use super::table::{fits, header_only};
 use crate::proto::rpc::StatusDetail;
 use futures::future::{AbortHandle, AbortRegistration};
-use mooseng_core::env::{Address, Body, Extent, Frame, Received};
+use mooseng_core::env::{Address, Body, Frame, Received};
 use mooseng_core::identity::{Claims, Roles};
 use mooseng_core::time::Instant;
 use mooseng_core::{plant, probe};

@@ -10,9 +10,7 @@ use super::liveness::LivenessAction;
 use super::status::{STALE, Status};
 use crate::proto::rpc::StatusDetail;
 use futures::future::{Either, select};
-use mooseng_core::env::{
-    Body, Clock, Conn, Env, Frame, FrameReceiver, FrameSender, Net, NetError, Received, timeout_at,
-};
+use mooseng_core::env::{Body, Env, Frame, FrameReceiver, FrameSender, NetError, Received, timeout_at};
 use mooseng_core::identity::{Claims, Trust};
 use mooseng_core::probe;
 use mooseng_core::time::Instant;

@@ -2,7 +2,7 @@
 //! Each host gets a few lines per time window; further lines are counted and summarized later. Memory use is
 //! bounded for any number of hosts.
 
-use mooseng_core::env::{Address, Clock, Env, sleep};
+use mooseng_core::env::{Address, Env, sleep};
 use mooseng_core::event::Event;
 use mooseng_core::time::Instant;
 use std::collections::BTreeMap;

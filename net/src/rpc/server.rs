@@ -7,7 +7,7 @@ use super::connection;
 use super::method::Handler;
 use super::peer_log::PeerLog;
 use futures::channel::oneshot;
-use mooseng_core::env::{Accepted, Clock, Conn, Env, Listener};
+use mooseng_core::env::{Accepted, Env, Listener};
 use std::time::Duration;
 
 /// Pause after a failed accept, to avoid a busy loop when file descriptors run out.

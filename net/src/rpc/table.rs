@@ -7,7 +7,7 @@ use super::payload::Payload;
 use super::status::CallError;
 use bytes::Bytes;
 use futures::channel::oneshot;
-use mooseng_core::env::{Body, Extent, FRAME_BODY_BYTES_MAX, FRAME_HEAD_BYTES_MAX, Frame, Received};
+use mooseng_core::env::{Body, FRAME_BODY_BYTES_MAX, FRAME_HEAD_BYTES_MAX, Frame, Received};
 use mooseng_core::time::Instant;
 use mooseng_core::{plant, probe};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

@@ -1,7 +1,7 @@
 //! A Raft group runs a state machine that has nothing to do with files: a counter.
 
 use bytes::Bytes;
-use mooseng_core::env::{Address, Clock, Env, sleep};
+use mooseng_core::env::{Address, Env, sleep};
 use mooseng_core::id::{GroupId, ReplicaId, ServerId};
 use mooseng_meta_raft::driver::{self, DriverConfig, GroupInit, RaftGroup};
 use mooseng_meta_raft::handle::{Denied, Input, Responder};

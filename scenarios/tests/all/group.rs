@@ -1,7 +1,7 @@
 //! No single fault stops or empties a metadata group. Each story also fails with its planted bug.
 
 use crate::testbed::{Testbed, assert_guards, change, name, node};
-use mooseng_core::env::{Disk, File, OpenMode, sleep};
+use mooseng_core::env::{OpenMode, sleep};
 use mooseng_core::id::{GroupId, InodeId, ReplicaId, SessionId};
 use mooseng_core::namespace::{Caller, Name, Op};
 use mooseng_meta_raft::ambiguity::ReplicaHealth;

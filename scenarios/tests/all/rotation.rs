@@ -1,7 +1,7 @@
 //! A rotation of the CA in a state that a restore can leave.
 
 use crate::testbed::{Testbed, name, node};
-use mooseng_core::env::{Address, Authority};
+use mooseng_core::env::Address;
 use mooseng_core::identity::{MasterKey, Principal};
 use mooseng_meta_server::{CertificateConfig, Founding, MasterKeyStore};
 use mooseng_meta_state::StateConfig;

@@ -3,7 +3,7 @@
 use crate::testbed::client::{Client, TIMEOUT, attr, connect, create, file_name, mkdir, servers};
 use crate::testbed::{Testbed, address, assert_guards, name};
 use mooseng_client::{Hold, Session};
-use mooseng_core::env::{Clock, Env, sleep, timeout};
+use mooseng_core::env::{Env, sleep, timeout};
 use mooseng_core::id::{InodeId, ServerId, SliceId};
 use mooseng_core::namespace::{
     Access, Answer, Attr, Caller, CommitTerms, FileExtent, FileLock, HeldRange, LockKind, LockOwner,

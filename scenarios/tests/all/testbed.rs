@@ -3,7 +3,7 @@
 
 pub(crate) mod client;
 
-use mooseng_core::env::{Address, Disk, Env};
+use mooseng_core::env::{Address, Env};
 use mooseng_core::event::Event;
 use mooseng_core::id::{ClusterId, GroupId, ReplicaId, ServerId};
 use mooseng_core::identity::Principal;

@@ -2,7 +2,7 @@
 
 use crate::fixture::{Caller, address, bytes, config, name, part};
 use mooseng_chunk::{ChunkServerConfig, run};
-use mooseng_core::env::{Address, Body, Env, Net};
+use mooseng_core::env::{Address, Body, Env};
 use mooseng_core::event::Event;
 use mooseng_core::identity::Principal;
 use mooseng_net::proto::cluster::*;

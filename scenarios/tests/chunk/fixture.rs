@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use mooseng_chunk::{ChunkServerConfig, run};
 use mooseng_core::checksum::{decode_checksums, encode_checksums, first_bad_leaf, leaves};
-use mooseng_core::env::{Address, Body, Clock, Env};
+use mooseng_core::env::{Address, Body, Env};
 use mooseng_core::id::{ClusterId, PartId, ServerId, SliceId, Slot};
 use mooseng_core::identity::Principal;
 use mooseng_core::random::mix;

@@ -4,7 +4,7 @@ use crate::fixture::{Caller, Fixture, LEAF, address, bytes, name, part};
 use bytes::Bytes;
 use futures::future::join_all;
 use mooseng_core::class::StorageClass;
-use mooseng_core::env::{Clock, sleep};
+use mooseng_core::env::sleep;
 use mooseng_core::erasure::{Codec, Layout, codec};
 use mooseng_core::id::PartId;
 use mooseng_core::plant;

@@ -4,7 +4,7 @@ use crate::fixture::{Caller, Fixture, config, name, part};
 use crate::repair::{LENGTH, rebuild, rebuild_request};
 use futures::future::select;
 use mooseng_chunk::ChunkServerConfig;
-use mooseng_core::env::{Clock, sleep};
+use mooseng_core::env::sleep;
 use mooseng_net::proto::chunk::{PartOutcome, RebuildPartRequest};
 use mooseng_sim_machine::Fault;
 use std::num::NonZeroU16;

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use mooseng_client::ClientError;
 use mooseng_client::data::{ListedServer, ServerSource, SliceStore, SliceStoreConfig};
 use mooseng_core::checksum;
-use mooseng_core::env::{Address, Body, Env, Net};
+use mooseng_core::env::{Address, Body, Env};
 use mooseng_core::id::{PartId, ServerId, SliceId};
 use mooseng_core::identity::Principal;
 use mooseng_net::proto::chunk::*;

@@ -9,7 +9,7 @@ use mooseng_client::data::{ListedServer, SliceStore, SliceStoreConfig};
 use mooseng_client::file::{FileConfig, FileService, OpenFile, OpenFileSet, Size};
 use mooseng_client::{Session, SessionConfig};
 use mooseng_core::checksum::{encode_checksums, leaves};
-use mooseng_core::env::{Address, Body, Clock, Env, sleep};
+use mooseng_core::env::{Address, Body, Env, sleep};
 use mooseng_core::extent::{FileExtent, NewSlice};
 use mooseng_core::id::{ClusterId, GroupId, InodeId, PartId, ReplicaId, ServerId, SliceId};
 use mooseng_core::identity::Principal;

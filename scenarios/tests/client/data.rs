@@ -5,7 +5,7 @@ use crate::cluster::{add_chunk_servers, add_idle_node, fault_after};
 use bytes::Bytes;
 use mooseng_client::data::{DataError, SliceStore, SliceStoreConfig};
 use mooseng_core::class::StorageClass;
-use mooseng_core::env::{Address, Clock};
+use mooseng_core::env::Address;
 use mooseng_core::extent::NewSlice;
 use mooseng_core::id::{PartId, ServerId, SliceId, Slot};
 use mooseng_core::random::{Rng, stream};

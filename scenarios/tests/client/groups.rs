@@ -5,7 +5,7 @@ use futures::future::{BoxFuture, FutureExt};
 use mooseng_client::SessionConfig;
 use mooseng_client::cache::{CacheListener, Invalidation};
 use mooseng_client::mount::{AccessMode, FsError, Mount, MountConfig};
-use mooseng_core::env::{Env, Net, sleep};
+use mooseng_core::env::{Env, sleep};
 use mooseng_core::id::{GroupId, IdKind, InodeId, ServerId, Slot};
 use mooseng_core::identity::Principal;
 use mooseng_core::namespace::{Answer, Attr, Caller, FileKind, Name, Op, Query, Refusal};

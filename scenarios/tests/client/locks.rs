@@ -4,7 +4,7 @@ use crate::cluster::{METADATA_SERVERS, add_idle_node, add_metadata_servers, meta
 use crate::partition::open;
 use mooseng_client::mount::{AccessMode, FsError, HandleId, Mount, MountConfig, NewFile, WriteMode};
 use mooseng_client::{SessionConfig, WITHOUT_LIMIT};
-use mooseng_core::env::{Clock, Env, sleep, timeout};
+use mooseng_core::env::{Env, sleep, timeout};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{
     Attr, Caller, FileLock, HeldRange, LockKind, LockOwner, LockRange, Name, Refusal,

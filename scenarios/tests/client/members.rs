@@ -3,7 +3,6 @@
 use crate::cluster::{add_chunk_servers, add_idle_node, add_metadata_servers, metadata, metadata_addresses};
 use mooseng_client::mount::{Mount, MountConfig};
 use mooseng_client::{Session, SessionConfig, WITHOUT_LIMIT};
-use mooseng_core::env::{Clock, Net};
 use mooseng_core::id::InodeId;
 use mooseng_core::identity::{Principal, Role};
 use mooseng_core::namespace::{Caller, Name, Op};

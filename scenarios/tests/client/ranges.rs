@@ -4,7 +4,7 @@
 use crate::locks::{Host, MountWorld, READ_AND_WRITE};
 use futures::future::join;
 use mooseng_client::mount::Reserve;
-use mooseng_core::env::{Clock, sleep};
+use mooseng_core::env::sleep;
 
 use mooseng_core::namespace::{AttrChange, Caller};
 use std::time::Duration;

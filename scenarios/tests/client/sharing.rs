@@ -6,7 +6,6 @@ use futures::future::{BoxFuture, FutureExt};
 use mooseng_client::WITHOUT_LIMIT;
 use mooseng_client::cache::{CacheListener, Invalidation};
 use mooseng_client::mount::{AccessMode, HandleId, NewFile};
-use mooseng_core::env::Clock;
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Caller, Name, Op};
 use mooseng_sim_machine::Fault;

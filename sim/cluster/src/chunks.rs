@@ -8,7 +8,7 @@ use futures::future::BoxFuture;
 use futures::stream::{self, StreamExt};
 use mooseng_chunk::ChunkServerConfig;
 use mooseng_core::checksum::{decode_checksums, first_bad_leaf};
-use mooseng_core::env::{Address, Clock, Env};
+use mooseng_core::env::{Address, Env};
 use mooseng_core::event::Event;
 use mooseng_core::id::{PartId, ServerId, SliceId};
 use mooseng_core::identity::Principal;

@@ -2,7 +2,7 @@
 
 use super::monitor::Monitor;
 use super::servers::{address, operator, versions};
-use mooseng_core::env::{Clock, Env, sleep};
+use mooseng_core::env::{Env, sleep};
 use mooseng_core::id::SessionId;
 use mooseng_net::proto::admin::{AdminClient, EvictSessionRequest, ListSessionsRequest};
 use mooseng_net::rpc::{Channel, ChannelConfig};

@@ -8,7 +8,7 @@ use crate::limits;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use mooseng_client::SessionConfig;
-use mooseng_core::env::{Address, Disk, Env, sleep};
+use mooseng_core::env::{Address, Env, sleep};
 use mooseng_core::event::Event;
 use mooseng_core::id::{ClusterId, GroupId, ReplicaId, ServerId};
 use mooseng_core::identity::Principal;

@@ -5,9 +5,7 @@ use super::node::NodeConfig;
 use super::sim::Sim;
 use crate::Simulated;
 use bytes::Bytes;
-use mooseng_core::env::{
-    Address, Body, Conn, Env, Frame, FrameReceiver, FrameSender, Listener, Machine, Net, NetError, sleep,
-};
+use mooseng_core::env::{Address, Body, Env, Frame, NetError, sleep};
 use std::time::Duration;
 
 /// A ring of hosts, each of which pings its neighbour every `every`.

@@ -6,7 +6,6 @@ use super::node::{NodeId, StopCause};
 use super::queue::Scheduled;
 use super::slab::SlabKey;
 use super::world::{SharedWorld, SimWorld, Spawned};
-use futures::FutureExt;
 use futures::future::BoxFuture;
 use mooseng_core::env::{Authority, Clock, Disk, Job, JobOutput, Machine, Net, async_trait};
 use mooseng_core::event::Event;

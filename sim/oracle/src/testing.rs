@@ -25,6 +25,7 @@ pub fn elected(replica: u64, term: u64) -> Event {
 }
 
 /// A history under construction, with its clock and commit log.
+#[derive(Default)]
 pub struct Script {
     pub history: History,
     pub log: CommitLog,
@@ -52,7 +53,7 @@ impl CreatedDir {
 
 impl Script {
     pub fn new() -> Self {
-        Self { history: History::default(), log: CommitLog::default(), now: Instant::ZERO, sequence: 0 }
+        Self::default()
     }
 
     pub fn wait(&mut self, span: Duration) {

@@ -12,7 +12,7 @@ use crate::disk::open_if_exists;
 use crate::error::StorageError;
 use crate::field::join;
 use crate::segment::{fill, segment_name};
-use mooseng_core::env::{Disk, DiskError, Env, File, OpenMode, sleep};
+use mooseng_core::env::{DiskError, Env, File, OpenMode, sleep};
 use mooseng_core::event::Event;
 use mooseng_core::random::Rng;
 use mooseng_core::{plant, probe};

@@ -16,7 +16,7 @@ use crate::segment::{
     sequence_of,
 };
 use bytes::Bytes;
-use mooseng_core::env::{Disk, Env, File, OpenMode};
+use mooseng_core::env::{Env, File, OpenMode};
 use mooseng_core::{plant, probe};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;

@@ -12,7 +12,7 @@ use crate::error::StorageError;
 use bytes::Bytes;
 use futures::channel::oneshot;
 use futures::future::{Either, select};
-use mooseng_core::env::{DiskError, Env, File, sleep};
+use mooseng_core::env::{DiskError, Env, sleep};
 use mooseng_core::{plant, probe};
 use std::future::Future;
 use std::pin::Pin;

@@ -29,7 +29,7 @@ pub use writer::SnapshotWriter;
 use crate::disk::{create_dir_durably, list_if_exists, remove_if_exists};
 use crate::error::StorageError;
 use crate::field::join;
-use mooseng_core::env::{Disk, Env};
+use mooseng_core::env::Env;
 use mooseng_core::probe;
 
 const SUFFIX: &str = ".snapshot";

@@ -5,7 +5,7 @@ use super::{Manifest, partial_path, path};
 use crate::disk::remove_if_exists;
 use crate::error::StorageError;
 use bytes::{Buf, Bytes};
-use mooseng_core::env::{Disk, Env, File, OpenMode};
+use mooseng_core::env::{Env, File, OpenMode};
 use mooseng_core::id::GroupId;
 use mooseng_core::limit;
 use std::sync::Arc;

@@ -13,7 +13,7 @@ use crate::segment::{fill, segment_name};
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::channel::mpsc::UnboundedReceiver;
-use mooseng_core::env::{Disk, DiskError, Env, File, OpenMode, sleep};
+use mooseng_core::env::{DiskError, Env, File, OpenMode, sleep};
 use mooseng_core::probe;
 use mooseng_core::random::Rng;
 use std::sync::Arc;

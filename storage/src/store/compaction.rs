@@ -15,7 +15,7 @@ use crate::error::StorageError;
 use crate::segment::{SECTOR_BYTES_MIN, read, segment_name};
 use futures::channel::oneshot;
 use mooseng_core::checksum::{self, first_bad_leaf};
-use mooseng_core::env::{Disk, Env, File, OpenMode};
+use mooseng_core::env::{Env, File, OpenMode};
 use mooseng_core::{limit, plant, probe};
 use std::sync::Arc;
 

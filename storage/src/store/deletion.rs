@@ -8,7 +8,6 @@ use super::{DeleteOutcome, Store, StoreError};
 use crate::disk::remove_if_exists;
 use futures::channel::oneshot;
 use futures::future::join_all;
-use mooseng_core::env::Disk;
 use mooseng_core::id::PartId;
 use std::collections::BTreeMap;
 use std::sync::Arc;

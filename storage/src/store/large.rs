@@ -11,7 +11,7 @@ use crate::field::join;
 use bytes::Bytes;
 use futures::channel::oneshot;
 use mooseng_core::checksum::root;
-use mooseng_core::env::{Disk, DiskError, File, OpenMode};
+use mooseng_core::env::{DiskError, File, OpenMode};
 use mooseng_core::id::PartId;
 use mooseng_core::plant;
 use std::sync::Arc;

@@ -41,7 +41,7 @@ use allocator::StoreAllocatorJob;
 use bytes::Bytes;
 use futures::channel::mpsc::UnboundedSender;
 use mooseng_core::checksum;
-use mooseng_core::env::{Disk, DiskError, DiskSpace, Env};
+use mooseng_core::env::{DiskError, DiskSpace, Env};
 use mooseng_core::id::PartId;
 use mooseng_core::plant;
 use shared::{QueuedOp, StoreShared, WriteOp, WriteOutcome};

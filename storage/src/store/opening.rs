@@ -18,7 +18,7 @@ use crate::field::join;
 use crate::segment::{SECTOR_BYTES_MIN, new_id, read, segment_name, sequence_of};
 use bytes::Bytes;
 use futures::channel::mpsc;
-use mooseng_core::env::{Disk, DiskError, Env, File, OpenMode};
+use mooseng_core::env::{DiskError, Env, File, OpenMode};
 use mooseng_core::event::Event;
 use mooseng_core::{plant, probe};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

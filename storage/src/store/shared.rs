@@ -12,7 +12,7 @@ use crate::segment::segment_name;
 use bytes::Bytes;
 use futures::channel::mpsc::UnboundedSender;
 use futures::channel::oneshot;
-use mooseng_core::env::{Clock, Env, File};
+use mooseng_core::env::{Env, File};
 use mooseng_core::event::Event;
 use mooseng_core::id::PartId;
 use mooseng_core::random::{Rng, mix};

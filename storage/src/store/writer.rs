@@ -14,7 +14,7 @@ use bytes::Bytes;
 use futures::StreamExt;
 use futures::channel::mpsc::{UnboundedReceiver, UnboundedSender};
 use futures::channel::oneshot;
-use mooseng_core::env::{DiskError, File};
+use mooseng_core::env::DiskError;
 use mooseng_core::id::PartId;
 use mooseng_core::{limit, plant, probe};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

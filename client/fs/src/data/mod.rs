@@ -26,7 +26,7 @@ use futures::channel::mpsc;
 use futures::future::{Either, select};
 use futures::stream::{self, FuturesUnordered, StreamExt, TryStreamExt};
 use mooseng_core::class::{SLICE_BYTES_MAX, StorageClass};
-use mooseng_core::env::{Clock, Env, sleep, timeout};
+use mooseng_core::env::{Env, sleep, timeout};
 use mooseng_core::erasure::Layout;
 use mooseng_core::extent::{NewSlice, SliceInfo};
 use mooseng_core::id::{ServerId, SliceId};

@@ -13,7 +13,7 @@ use futures::stream::{self, StreamExt};
 use mooseng_core::capability::{PartAccess, PartRight};
 use mooseng_core::checksum::{decode_checksums, encode_checksums};
 use mooseng_core::class::LEAF_BYTES;
-use mooseng_core::env::{Body, Clock, Env};
+use mooseng_core::env::{Body, Env};
 use mooseng_core::id::{PartId, ServerId};
 use mooseng_core::namespace::Refusal;
 use mooseng_core::random::Rng;

@@ -18,7 +18,7 @@ use crate::data::SliceStore;
 use bytes::{Bytes, BytesMut};
 use futures::future::try_join_all;
 use futures::stream::{self, StreamExt};
-use mooseng_core::env::{Clock, Env, sleep};
+use mooseng_core::env::{Env, sleep};
 use mooseng_core::extent::{CompactionJob, FileExtent, GRANT_MAX, NewSlice, SliceInfo};
 use mooseng_core::id::{InodeId, SliceId};
 use mooseng_core::namespace::{Caller, InlinePlace, Op};

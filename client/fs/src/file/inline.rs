@@ -9,7 +9,6 @@ use super::shared::SharedFile;
 use super::state::FileState;
 use super::write_back::PreparedSet;
 use mooseng_core::class::StorageClass;
-use mooseng_core::env::Clock;
 use mooseng_core::extent::{FileExtent, NewSlice};
 use mooseng_core::id::SliceId;
 use mooseng_core::probe;

@@ -10,7 +10,7 @@ use super::spans::{SliceSpan, spans};
 use crate::data::{DataError, SliceRange};
 use bytes::Bytes;
 use futures::future::try_join_all;
-use mooseng_core::env::{Clock, sleep};
+use mooseng_core::env::sleep;
 use mooseng_core::event::Event;
 use mooseng_core::{limit, probe};
 use std::sync::Arc;

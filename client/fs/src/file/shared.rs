@@ -11,7 +11,7 @@ use super::state::FileState;
 use crate::data::SliceStore;
 use futures::channel::oneshot;
 use mooseng_core::class::{CHUNK_BYTES, StorageClass};
-use mooseng_core::env::{Clock, Env, sleep};
+use mooseng_core::env::{Env, sleep};
 use mooseng_core::extent::{INLINE_BYTES_MAX, SIZE_MAX};
 use mooseng_core::id::InodeId;
 use mooseng_core::limit;

@@ -9,7 +9,7 @@ use super::service::Size;
 use super::shared::{MountContext, SharedFile};
 use futures::future::try_join_all;
 use mooseng_core::class::StorageClass;
-use mooseng_core::env::{Clock, sleep};
+use mooseng_core::env::sleep;
 use mooseng_core::event::{Event, LossCause};
 use mooseng_core::extent::{FileExtent, NewSlice, SIZE_MAX};
 use mooseng_core::id::SliceId;

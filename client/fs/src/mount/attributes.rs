@@ -1,7 +1,6 @@
 //! Inode attributes, access checks and symlink targets.
 
 use super::{FsError, HandleId, Mount, unexpected_reply};
-use mooseng_core::env::Clock;
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{
     Access, Answer, Attr, AttrChange, Caller, InodeFlags, Op, Query, Target, without_set_id,

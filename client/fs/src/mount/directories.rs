@@ -5,7 +5,6 @@ use super::{FsError, HandleId, Mount, attr, unexpected_reply};
 use futures::future::join;
 use futures::lock::Mutex;
 use futures::stream::{self, StreamExt, TryStreamExt};
-use mooseng_core::env::Clock;
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Access, Answer, Attr, Caller, Name, Query, Refusal};
 use mooseng_core::{limit, plant, probe};

@@ -7,7 +7,6 @@ use super::{FsError, HandleId, Mount, attr};
 use crate::Hold;
 use crate::file::{FileError, FileService, OpenFile};
 use bytes::Bytes;
-use mooseng_core::env::Clock;
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Access, Attr, Caller, FileKind, InodeFlags, Name, Op, Query, Refusal};
 use mooseng_core::time::WallTime;

@@ -74,13 +74,8 @@ impl RangeChange {
 }
 
 /// The locks on this mount, by file and owner.
+#[derive(Default)]
 pub(super) struct OwnerTable(Mutex<BTreeMap<Key, Arc<OwnerLocks>>>);
-
-impl Default for OwnerTable {
-    fn default() -> Self {
-        Self(Mutex::default())
-    }
-}
 
 impl OwnerTable {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<Key, Arc<OwnerLocks>>> {

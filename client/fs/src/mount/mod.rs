@@ -44,7 +44,7 @@ use files::MountFile;
 use futures::future::select;
 use handles::Handles;
 use locks::MountLocks;
-use mooseng_core::env::{Clock, Env, sleep, timeout};
+use mooseng_core::env::{Env, sleep, timeout};
 use mooseng_core::export::Export;
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Answer, Attr, Caller, Name, Query};

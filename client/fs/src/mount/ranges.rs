@@ -2,7 +2,6 @@
 
 use super::files::READ_TRIES;
 use super::{FsError, HandleId, Mount, attr, unexpected_reply};
-use mooseng_core::env::Clock;
 use mooseng_core::extent::FileExtent;
 use mooseng_core::namespace::{Answer, Caller, Op, Query, Refusal};
 use mooseng_core::plant;

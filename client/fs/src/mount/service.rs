@@ -6,7 +6,6 @@ use crate::error::ClientError;
 use crate::file::{Delegation, FileService, PendingAnswer};
 use futures::future::BoxFuture;
 use mooseng_core::capability::PartAccess;
-use mooseng_core::env::Clock;
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Caller, Op, Query};
 use std::sync::Arc;

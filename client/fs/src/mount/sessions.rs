@@ -17,7 +17,7 @@ use crate::session::ProofStore;
 use crate::slots::KnownSlots;
 use crate::{Answered, ClientError, Hold, Session, SessionConfig};
 use futures::lock::Mutex;
-use mooseng_core::env::{Clock, Env, sleep};
+use mooseng_core::env::{Env, sleep};
 use mooseng_core::event::Event;
 use mooseng_core::export::{Export, Squash};
 use mooseng_core::id::{GroupId, InodeId};

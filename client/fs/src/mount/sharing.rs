@@ -10,7 +10,7 @@
 
 use super::files::MountFile;
 use super::{FsError, HandleId, Mount};
-use mooseng_core::env::{Clock, sleep};
+use mooseng_core::env::sleep;
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Attr, Caller};
 use mooseng_core::probe;

@@ -2,7 +2,6 @@
 
 use super::{FsError, Mount, attr, unexpected_reply};
 use bytes::Bytes;
-use mooseng_core::env::Clock;
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{AclKind, Answer, Attr, Caller, Query, Refusal, XattrName};
 

@@ -8,7 +8,7 @@ use super::{Answered, ProofStore, SessionShared, TimedReply, answered};
 use crate::cache::{CacheOwner, Granted, PendingChange, PollReply};
 use crate::error::ClientError;
 use futures::future::{Either, select};
-use mooseng_core::env::{Address, Clock, sleep, timeout};
+use mooseng_core::env::{Address, sleep, timeout};
 use mooseng_core::id::{GroupId, InodeId, SessionId};
 use mooseng_core::lease::Poll;
 use mooseng_core::namespace::{Caller, Op, Query};

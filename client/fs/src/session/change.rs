@@ -6,7 +6,7 @@ use super::retry::RetryState;
 use super::{Answered, Hold, SessionShared, TimedReply, WITHOUT_LIMIT, answered, caching};
 use crate::cache::Granted;
 use crate::error::ClientError;
-use mooseng_core::env::{Clock, sleep};
+use mooseng_core::env::sleep;
 use mooseng_core::id::{GroupId, Slot};
 use mooseng_core::namespace::{Answer, Caller, Op};
 use mooseng_core::time::Instant;

@@ -5,7 +5,6 @@ use super::retry::RetryState;
 use super::{Session, SessionShared};
 use crate::error::ClientError;
 use futures::future::join_all;
-use mooseng_core::env::Clock;
 use mooseng_core::id::GroupId;
 use mooseng_core::plant;
 use mooseng_net::convert::put_group;

@@ -10,7 +10,7 @@ use super::{Answered, Inherited, Session, SessionShared, TimedReply, answered};
 use crate::cache::{CacheOwner, Granted};
 use crate::error::ClientError;
 use crate::holds::{Holds, Released};
-use mooseng_core::env::{Clock, sleep};
+use mooseng_core::env::sleep;
 use mooseng_core::id::{GroupId, InodeId};
 use mooseng_core::namespace::{Access, Answer, Attr, Caller, Op, Query, Refusal};
 use mooseng_core::plant;

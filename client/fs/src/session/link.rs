@@ -6,7 +6,6 @@ use crate::error::ClientError;
 use futures::channel::{mpsc, oneshot};
 use futures::future::join_all;
 use mooseng_core::env::Address;
-use mooseng_core::env::Clock;
 use mooseng_core::id::{GroupId, Slot};
 use mooseng_core::plant;
 use mooseng_core::random::Rng;

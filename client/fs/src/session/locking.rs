@@ -4,7 +4,7 @@ use super::retry::Attempt;
 use super::{Session, SessionShared, answered};
 use crate::error::ClientError;
 use futures::future::{Either, select};
-use mooseng_core::env::{Clock, sleep};
+use mooseng_core::env::sleep;
 use mooseng_core::id::{GroupId, InodeId};
 use mooseng_core::namespace::{FileLock, Outcome, Refusal};
 use mooseng_net::convert::put_group;

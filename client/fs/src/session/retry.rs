@@ -3,7 +3,7 @@
 use super::link::Target;
 use super::{SessionShared, TimedReply};
 use crate::error::ClientError;
-use mooseng_core::env::{Address, Clock, sleep};
+use mooseng_core::env::{Address, sleep};
 use mooseng_core::id::GroupId;
 use mooseng_core::slot_table::Ownership;
 use mooseng_core::time::Instant;

@@ -1,6 +1,6 @@
 //! Clock contract: monotonic time, sleeps and their cancellation.
 
-use super::{Clock, Env, MILLISECOND, QUIESCE_TIME, sleep};
+use super::{Env, MILLISECOND, QUIESCE_TIME, sleep};
 use crate::env::{Elapsed, timeout, timeout_at};
 use crate::time::Instant;
 use futures::future::{Either, join_all, select};

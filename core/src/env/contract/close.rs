@@ -5,7 +5,7 @@ use super::{
     Env, MILLISECOND, QUIESCE_TIME, accept_from, accept_one, assert_received, dial_one, expected, frame,
     listen_at, sent,
 };
-use crate::env::{Address, FrameReceiver, FrameSender, NetError, sleep};
+use crate::env::{Address, FrameSender, NetError, sleep};
 use bytes::Bytes;
 
 /// A send on a closed connection must fail within this many attempts.

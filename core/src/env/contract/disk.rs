@@ -1,6 +1,6 @@
 //! Contract for reading, writing and syncing a file.
 
-use super::{Disk, Env, File, OpenMode, assert_same, create_file, pattern};
+use super::{Env, OpenMode, assert_same, create_file, pattern};
 use crate::env::DiskError;
 use bytes::Bytes;
 use futures::future::join_all;

@@ -1,10 +1,9 @@
 //! Contract for extents: file ranges that are sent without being read into memory.
 
 use super::{
-    Body, Disk, Env, File, Frame, OpenMode, SIZES, assert_received, assert_same, create_file, expected,
-    pattern, sent,
+    Body, Env, Frame, OpenMode, SIZES, assert_received, assert_same, create_file, expected, pattern, sent,
 };
-use crate::env::{Address, Extent, FRAME_BODY_BYTES_MAX, FrameReceiver, FrameSender, NetError, Received};
+use crate::env::{Address, Extent, FRAME_BODY_BYTES_MAX, NetError, Received};
 use bytes::Bytes;
 use std::sync::Arc;
 

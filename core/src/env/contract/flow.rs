@@ -4,7 +4,7 @@ use super::{
     Env, MILLISECOND, QUIESCE_TIME, SIZES, accept_from, accept_one, assert_received, dial_one, expected,
     frame, listen_at, pattern, sent,
 };
-use crate::env::{Address, FrameReceiver, FrameSender, Listener, Received, sleep, timeout};
+use crate::env::{Address, FrameSender, Received, sleep, timeout};
 use bytes::Bytes;
 use std::collections::BTreeSet;
 use std::pin::pin;

@@ -2,9 +2,7 @@
 //! credential of one CA.
 
 use super::{Env, MILLISECOND, TRIES_MAX, frame, listen_at};
-use crate::env::{
-    Address, Authority, Clock, Conn, FrameReceiver, FrameSender, Listener, Net, NetError, sleep,
-};
+use crate::env::{Address, Conn, FrameReceiver, FrameSender, NetError, sleep};
 use crate::id::ClusterId;
 use crate::identity::{
     Certificate, CertificateAuthority, Claims, Credential, Fingerprint, MasterKey, PrivateKey,

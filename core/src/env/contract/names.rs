@@ -1,6 +1,6 @@
 //! Contract for paths and directory operations.
 
-use super::{Disk, Env, File, OpenMode, assert_same, create_file, pattern};
+use super::{Env, OpenMode, assert_same, create_file, pattern};
 use crate::env::DiskError;
 use bytes::Bytes;
 

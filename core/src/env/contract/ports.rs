@@ -1,7 +1,7 @@
 //! Contract for listening and connecting.
 
 use super::{Env, accept_from, assert_received, dial_one, expected, frame, listen_at, sent};
-use crate::env::{Address, FrameReceiver, FrameSender, Listener, Net, NetError};
+use crate::env::{Address, FrameReceiver, FrameSender, NetError};
 use bytes::Bytes;
 
 /// Waits for the peer's ready signal.

@@ -1,6 +1,6 @@
 //! Contract for tasks, CPU-bound jobs, random streams and events.
 
-use super::{Clock, Env, MILLISECOND, sleep};
+use super::{Env, MILLISECOND, sleep};
 use crate::event::Event;
 use crate::random::Rng;
 use futures::channel::{mpsc, oneshot};

@@ -3,7 +3,7 @@
 
 use super::status;
 use futures::FutureExt;
-use mooseng_core::env::{Address, Body, Clock, Received};
+use mooseng_core::env::{Address, Body, Received};
 use mooseng_core::identity::Claims;
 use mooseng_machine::RealEnv;
 use mooseng_net::rpc::{CallError, Channel, ChannelConfig, Code, Method};

@@ -26,7 +26,7 @@ pub(super) fn connections(
     local: Address,
     revoked: Revoked,
 ) -> impl Stream<Item = io::Result<GrpcConnection>> {
-    let acceptor = Acceptor { listener, env, local, revoked, handshakes: Handshakes::new() };
+    let acceptor = Acceptor { listener, env, local, revoked, handshakes: Handshakes::default() };
     unfold((acceptor, Arc::new(Semaphore::new(CONNECTIONS_MAX))), |(mut acceptor, permits)| async move {
         let _permit = permits.clone().acquire_owned().await.expect("the semaphore is never closed");
         let (stream, proxy, trust) = acceptor.next().await;

@@ -43,7 +43,7 @@ pub async fn listen(address: &Address) -> io::Result<TcpListener> {
 /// Serves HTTP and HTTPS until the future is dropped.
 pub async fn serve(listener: TcpListener, env: RealEnv, role: Arc<dyn Monitored>, revoked: Revoked) {
     // A request is as short as a handshake, and gets the same limits.
-    let mut requests = Handshakes::<()>::new();
+    let mut requests = Handshakes::<()>::default();
     loop {
         let Either::Right(((stream, peer), _)) = select(pin!(requests.next()), pin!(accept(&listener))).await
         else {

@@ -282,7 +282,6 @@ impl Disk for RealDisk {
 mod tests {
     use super::*;
     use crate::testing::{TempDir, runtime};
-    use mooseng_core::env::File as _;
 
     #[test]
     fn parses_boot_ids() {

@@ -140,7 +140,13 @@ impl<S: Streams> Net for TcpNet<S> {
         let host = address.as_str().rsplit_once(':').map_or(address.as_str(), |(host, _)| host);
         let address = Address::new(format!("{host}:{port}"));
         let (buffers, keyring) = (self.buffers.clone(), self.keyring.clone());
-        Ok(Box::new(TcpListener::<S> { listener, address, buffers, keyring, handshakes: Handshakes::new() }))
+        Ok(Box::new(TcpListener::<S> {
+            listener,
+            address,
+            buffers,
+            keyring,
+            handshakes: Handshakes::default(),
+        }))
     }
 }
 

@@ -18,11 +18,13 @@ pub struct Handshakes<T> {
     number_next: u64,
 }
 
-impl<T: Send + 'static> Handshakes<T> {
-    pub fn new() -> Self {
+impl<T> Default for Handshakes<T> {
+    fn default() -> Self {
         Self { running: FuturesUnordered::new(), aborts: BTreeMap::new(), number_next: 0 }
     }
+}
 
+impl<T: Send + 'static> Handshakes<T> {
     /// At the limit, ends the oldest handshake of the source that has the most.
     pub fn start(&mut self, source: IpAddr, handshake: impl Future<Output = Option<T>> + Send + 'static) {
         if self.running.len() >= COUNT_MAX {
@@ -63,7 +65,7 @@ mod tests {
     #[test]
     fn a_flood_from_one_source_displaces_only_its_own_handshakes() {
         crate::testing::runtime().block_on(async {
-            let (mut handshakes, (finish, finished)) = (Handshakes::new(), oneshot::channel());
+            let (mut handshakes, (finish, finished)) = (Handshakes::default(), oneshot::channel());
             handshakes.start([10, 0, 0, 1].into(), finished.map(Result::ok));
             for _ in 0..3 * COUNT_MAX {
                 handshakes.start([10, 0, 0, 2].into(), std::future::pending());

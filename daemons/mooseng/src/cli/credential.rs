@@ -11,7 +11,7 @@ use crate::credentials::{self, CredentialError, LocalAuthority};
 use crate::settings::{RoleSettings, SettingKey, SettingsError, key};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use mooseng_core::env::{Address, Authority, Clock, Conn, Net, NetError, timeout};
+use mooseng_core::env::{Address, Net, NetError, timeout};
 use mooseng_core::identity::{Credential, Principal, Role};
 use mooseng_machine::calendar::utc;
 use mooseng_machine::{LogLevel, RealEnv};

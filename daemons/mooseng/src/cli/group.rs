@@ -7,7 +7,7 @@ use super::output::{or_dash, print_line, table};
 use super::slot::moving::Mover;
 use super::status::{GroupSummary, Survey, summaries};
 use clap::{ArgMatches, Command, Subcommand};
-use mooseng_core::env::{Clock, sleep};
+use mooseng_core::env::sleep;
 use mooseng_core::random::Rng;
 use mooseng_machine::RealEnv;
 use mooseng_meta_state::GROUPS_MAX;

@@ -1,7 +1,7 @@
 //! Renews credential files through the cluster's CA.
 
 use crate::credentials::{self, CredentialError};
-use mooseng_core::env::{Address, Clock, Net};
+use mooseng_core::env::{Address, Net};
 use mooseng_core::identity::Credential;
 use mooseng_machine::RealEnv;
 use mooseng_net::hosts::{self, CredentialStore, LeaderRoute};

@@ -17,7 +17,7 @@ use super::client::{self, ClientSettings, run_client};
 use super::failure::CliError;
 use super::output::print_line;
 use clap::{Arg, ArgAction, ArgMatches, Command};
-use mooseng_core::env::{Clock, sleep};
+use mooseng_core::env::sleep;
 use mooseng_machine::RealEnv;
 use mooseng_machine::calendar::utc;
 use std::io::IsTerminal;

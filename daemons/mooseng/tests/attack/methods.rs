@@ -4,7 +4,7 @@ use super::env_with;
 use crate::support::WAIT_MAX;
 use crate::{Cluster, grpc, grpc_port};
 use bytes::Bytes;
-use mooseng_core::env::{Address, Authority, Body, Clock, Net, NetError};
+use mooseng_core::env::{Address, Authority, Body, Net, NetError};
 use mooseng_core::id::ServerId;
 use mooseng_core::identity::Role;
 use mooseng_machine::{RealEnv, X509};

@@ -4,9 +4,7 @@ use crate::Cluster;
 use crate::support::{self, WAIT_MAX};
 use bytes::Bytes;
 use futures::future::join;
-use mooseng_core::env::{
-    Address, Authority, Body, Clock, Conn, Frame, FrameReceiver, FrameSender, Listener, Net, Received,
-};
+use mooseng_core::env::{Address, Authority, Body, Frame, Net, Received};
 use mooseng_machine::X509;
 use mooseng_net::frame::encode_whole;
 use mooseng_net::proto::cluster::{ClusterClient, StatusRequest};

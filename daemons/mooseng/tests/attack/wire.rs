@@ -3,7 +3,6 @@
 use super::env_with;
 use crate::mount::can_mount;
 use crate::support::{self, TempDir, get};
-use mooseng_core::env::Authority;
 use rustix::fs::{Advice, fadvise};
 use rustix::net::sockopt::set_socket_recv_buffer_size_force;
 use rustix::net::{AddressFamily, RecvFlags, SocketType, eth, recv, socket};

@@ -7,7 +7,7 @@ mod rotation;
 use crate::binary::{failure, mooseng, stdout};
 use crate::support::{self, KillOnDrop, TempDir, wait_for};
 use mooseng::credentials;
-use mooseng_core::env::{Address, Authority, Clock};
+use mooseng_core::env::{Address, Authority};
 use mooseng_core::identity::Principal;
 use mooseng_core::time::WallTime;
 use mooseng_machine::RealEnv;

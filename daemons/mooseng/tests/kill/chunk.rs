@@ -5,7 +5,7 @@
 use crate::support::{self, KillOnDrop, TempDir, WAIT_MAX};
 use bytes::Bytes;
 use mooseng_core::checksum::{decode_checksums, encode_checksums, first_bad_leaf, leaves};
-use mooseng_core::env::{Address, Body, Clock};
+use mooseng_core::env::{Address, Body};
 use mooseng_core::id::{PartId, SliceId, Slot};
 use mooseng_core::random::{self, Rng, mix};
 use mooseng_core::time::Instant;

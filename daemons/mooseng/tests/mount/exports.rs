@@ -5,7 +5,7 @@ use crate::binary::{failure, mooseng, stdout};
 use crate::support::{self, TempDir, WAIT_MAX, wait_until};
 use mooseng_client::data::{SliceStore, SliceStoreConfig};
 use mooseng_client::{ClientError, Session, SessionConfig};
-use mooseng_core::env::{Address, Clock, Net};
+use mooseng_core::env::{Address, Net};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Answer, Attr, CommitTerms, FileExtent, Name, Op, Query, Refusal, SliceInfo};
 use mooseng_core::time::WallTime;

@@ -7,7 +7,7 @@
 )]
 #![allow(dead_code, reason = "each test binary uses its part of this")]
 
-use mooseng_core::env::{Address, Authority, Clock, Env, Net};
+use mooseng_core::env::{Address, Env};
 use mooseng_core::id::ClusterId;
 use mooseng_core::identity::{CertificateAuthority, Claims, Validity};
 use std::fmt::Debug;

@@ -87,7 +87,7 @@ impl InlinePlanner {
     ) -> Option<CompactionJob> {
         let committed_max = self.committed_max(config, state, now)?;
         let after = self.after;
-        let keeps_files_apart = state.exports.len() > 0;
+        let keeps_files_apart = !state.exports.is_empty();
         let rest = state.inline_from(after).filter(|(slice, _)| Some(*slice) > after);
         let before = state.inline_from(None).take_while(|(slice, _)| Some(*slice) <= after);
         let (mut scope, mut slices) = (None::<JobScope>, Vec::<SliceInfo>::new());

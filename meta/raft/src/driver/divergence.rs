@@ -5,7 +5,6 @@ use crate::handle::Input;
 use crate::hash_vote::{HashReport, HashVerdict, HashVote, TIE_REMEDY};
 use crate::inbox::Lane;
 use crate::machine::StateMachine;
-use mooseng_core::env::Clock;
 use mooseng_core::event::Event;
 use mooseng_core::id::{GroupId, ReplicaId};
 use mooseng_net::proto::raft::StateHash;

@@ -7,7 +7,7 @@ use crate::ambiguity::{InquiryAnswer, LogEnd, ReplicaHealth};
 use crate::handle::Input;
 use crate::inbox::Lane;
 use crate::machine::StateMachine;
-use mooseng_core::env::{Address, Clock};
+use mooseng_core::env::Address;
 use mooseng_core::event::Event;
 use mooseng_core::id::{GroupId, ReplicaId};
 use mooseng_core::plant;

@@ -40,7 +40,7 @@ use super::quiescence::SharedPresence;
 use super::recent_hashes::RecentHashes;
 use super::replica::{LeaderRefusal, Replica};
 use failing_disk::DiskDelays;
-use mooseng_core::env::{Clock, Env};
+use mooseng_core::env::Env;
 use mooseng_core::event::Event;
 use mooseng_core::id::GroupId;
 use mooseng_core::time::Instant;

@@ -7,7 +7,7 @@ use crate::machine::StateMachine;
 use crate::members::ReplicaLiveness;
 use crate::replica::{OutgoingMessage, Stepped};
 use bytes::Bytes;
-use mooseng_core::env::{Address, Clock, Env};
+use mooseng_core::env::{Address, Env};
 use mooseng_core::id::{GroupId, ReplicaId, ServerId};
 use mooseng_core::probe;
 use mooseng_core::time::Instant;

@@ -6,7 +6,6 @@ use crate::machine::StateMachine;
 use crate::read_queue::ReadQueue;
 use mooseng_core::event::Event;
 use mooseng_core::probe;
-use mooseng_core::time::Instant;
 
 /// Max confirmation rounds in flight. Further reads wait for the next round.
 const ROUNDS_MAX: usize = 8;

@@ -10,7 +10,7 @@ use crate::machine::{ReplicatedState, StateMachine};
 use crate::replica::SnapshotFetch;
 use crate::stream::{self, Assembler};
 use bytes::Bytes;
-use mooseng_core::env::{Clock, Env, sleep};
+use mooseng_core::env::{Env, sleep};
 use mooseng_core::event::Event;
 use mooseng_core::id::{GroupId, ReplicaId};
 use mooseng_core::level::LevelRange;

@@ -7,7 +7,6 @@ use crate::Members;
 use crate::handle::{Denied, GroupView, Input};
 use crate::machine::{AppliedEntry, ReplicatedState, StateMachine};
 use crate::replica::{CommittedEntry, Notice, Output};
-use mooseng_core::env::Clock;
 use mooseng_core::event::Event;
 use mooseng_core::id::ReplicaId;
 use raft::eraftpb::MessageType;

@@ -1,7 +1,7 @@
 //! Calls the `Backup` service of whichever metadata server leads.
 
 use bytes::Bytes;
-use mooseng_core::env::{Address, Clock, Env, sleep};
+use mooseng_core::env::{Address, Env, sleep};
 use mooseng_core::id::{GroupId, SliceId};
 use mooseng_core::time::Instant;
 use mooseng_meta_state::State;

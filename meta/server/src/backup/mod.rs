@@ -19,7 +19,7 @@ pub use leader::{BackupError, LeaderClient};
 use bytes::Bytes;
 use file::Encoder;
 use leader::{ImageDownload, RETRY_PAUSE};
-use mooseng_core::env::{Clock, sleep};
+use mooseng_core::env::sleep;
 use mooseng_net::proto::backup::{BackupStep, ImageInfo, OpenImageRequest};
 use std::time::Duration;
 

@@ -1,7 +1,7 @@
 //! Starts a new group from an older state: a backup, or the state of a replica that has outlived its majority.
 
 use crate::{MetaServerError, disk};
-use mooseng_core::env::{Address, Clock, Env};
+use mooseng_core::env::{Address, Env};
 use mooseng_core::id::{ClusterId, GroupId, ServerId};
 use mooseng_core::level::LevelRange;
 use mooseng_core::time::WallTime;

@@ -3,7 +3,7 @@
 
 use crate::MetaServer;
 use futures::future::join_all;
-use mooseng_core::env::{Clock, sleep};
+use mooseng_core::env::sleep;
 use mooseng_core::id::ReplicaId;
 use mooseng_core::{plant, probe};
 use mooseng_meta_raft::handle::Input;

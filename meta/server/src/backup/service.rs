@@ -5,7 +5,7 @@ use crate::MetaServer;
 use crate::chunk_servers::addresses;
 use crate::fsck::SLICES_MAX;
 use futures::channel::oneshot;
-use mooseng_core::env::{Body, Clock};
+use mooseng_core::env::Body;
 use mooseng_core::id::GroupId;
 use mooseng_core::random::Rng;
 use mooseng_core::time::WallTime;

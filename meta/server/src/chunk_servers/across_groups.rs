@@ -4,7 +4,7 @@
 
 use crate::MetaServer;
 use crate::groups::{CALL_TIMEOUT, FULL_QUEUE_PAUSE};
-use mooseng_core::env::{Clock, sleep};
+use mooseng_core::env::sleep;
 use mooseng_core::id::{GroupId, PartId, ServerId};
 use mooseng_core::plant;
 use mooseng_core::time::Instant;

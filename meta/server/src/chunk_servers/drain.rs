@@ -5,7 +5,7 @@ use crate::MetaServer;
 use crate::groups::require_all_slots;
 use crate::maintenance::{name, page};
 use futures::stream::{FuturesUnordered, StreamExt};
-use mooseng_core::env::{Address, Clock};
+use mooseng_core::env::Address;
 use mooseng_core::id::{GroupId, PartId, ServerId, SliceId};
 use mooseng_core::identity::Principal;
 use mooseng_core::namespace::Refusal;

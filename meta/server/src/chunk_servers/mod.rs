@@ -6,7 +6,7 @@ pub(crate) mod drain;
 use crate::{MetaServer, is_wildcard};
 
 use super::exports::{no_export, requester};
-use mooseng_core::env::{Address, Body, Clock};
+use mooseng_core::env::{Address, Body};
 use mooseng_core::extent::EXTENT_BYTES;
 use mooseng_core::setting::Setting;
 use mooseng_meta_maintenance::registry::{ServerLiveness, ServerSpace};

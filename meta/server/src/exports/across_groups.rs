@@ -4,7 +4,7 @@
 
 use crate::MetaServer;
 use mooseng_core::capability::PrincipalId;
-use mooseng_core::env::{Clock, sleep};
+use mooseng_core::env::sleep;
 use mooseng_core::export::Export;
 use mooseng_core::id::{GroupId, InodeId};
 use mooseng_core::namespace::{Name, Refusal};

@@ -6,7 +6,6 @@ use crate::MetaServer;
 use bytes::Bytes;
 use futures::future::join_all;
 use mooseng_core::capability::{Key, PartAccess, PartRight, PrincipalId};
-use mooseng_core::env::Clock;
 use mooseng_core::export::{Export, ExportRule, PATH_BYTES_MAX};
 use mooseng_core::id::{GroupId, IdKind, InodeId, ServerId, SessionId};
 use mooseng_core::identity::{Principal, Role};

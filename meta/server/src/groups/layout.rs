@@ -11,7 +11,6 @@ pub(crate) use removal::{drop_unless_placed, was_dropped};
 
 use crate::MetaServer;
 use crate::upgrade::group_survey;
-use mooseng_core::env::Clock;
 use mooseng_core::event::Event;
 use mooseng_core::id::{GroupId, ServerId};
 use mooseng_core::probe;

@@ -6,7 +6,6 @@ use crate::MetaServer;
 use crate::exports::across_groups;
 use crate::upgrade::group_survey;
 use futures::stream::{self, FuturesUnordered, StreamExt};
-use mooseng_core::env::Clock;
 use mooseng_core::id::{GroupId, ReplicaId, SLOTS, ServerId, Slot};
 use mooseng_meta_raft::handle::Input;
 use mooseng_meta_raft::inbox::Lane;

@@ -16,7 +16,7 @@ use super::chunk_servers::leads;
 use crate::MetaServer;
 use futures::future::join_all;
 use futures::stream::{FuturesUnordered, StreamExt};
-use mooseng_core::env::{Address, Clock, sleep};
+use mooseng_core::env::{Address, sleep};
 use mooseng_core::id::{GroupId, SessionId};
 use mooseng_core::time::Instant;
 use mooseng_meta_raft::handle::GroupView;

@@ -5,7 +5,7 @@
 use super::LedGroup;
 use crate::MetaServer;
 use crate::upgrade::group_survey;
-use mooseng_core::env::{Address, Clock, sleep};
+use mooseng_core::env::{Address, sleep};
 use mooseng_core::id::{GroupId, ServerId};
 use mooseng_core::slot_table::Ownership;
 use mooseng_meta_raft::quiescence::Presence;

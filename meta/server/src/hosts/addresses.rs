@@ -1,7 +1,7 @@
 //! Checks the addresses that servers advertise, and spreads this server's own.
 
 use crate::{MetaServer, is_wildcard};
-use mooseng_core::env::{Address, Clock, sleep};
+use mooseng_core::env::{Address, sleep};
 use mooseng_core::id::{GroupId, ServerId};
 use mooseng_core::identity::{Principal, Role};
 use mooseng_meta_raft::handle::Input;

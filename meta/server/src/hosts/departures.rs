@@ -2,7 +2,7 @@
 //! The groups move their votes by themselves.
 
 use crate::MetaServer;
-use mooseng_core::env::{Clock, sleep};
+use mooseng_core::env::sleep;
 use mooseng_core::event::Event;
 use mooseng_core::setting::Drain;
 use mooseng_core::{plant, probe};

@@ -2,7 +2,7 @@
 
 use super::CertificateConfig;
 use crate::{FormatConfig, MetaServerError, format};
-use mooseng_core::env::{Address, Authority, Clock, Env};
+use mooseng_core::env::{Address, Env};
 use mooseng_core::id::{ClusterId, GroupId, ReplicaId, ServerId};
 use mooseng_core::identity::{
     CertificateAuthority, Credential, IdentityError, MasterKey, Principal, Validity,

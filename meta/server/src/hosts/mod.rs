@@ -17,7 +17,7 @@ use super::chunk_servers::addresses as member_addresses;
 use crate::MetaServer;
 use bytes::Bytes;
 use mooseng_core::capability::PrincipalId;
-use mooseng_core::env::{Address, Authority, Clock};
+use mooseng_core::env::Address;
 use mooseng_core::id::ServerId;
 use mooseng_core::identity::{IdentityError, Principal, Role};
 use mooseng_core::probe;

@@ -5,7 +5,7 @@ use super::may_renew;
 use crate::MetaServer;
 use bytes::Bytes;
 use futures::future::{BoxFuture, join_all};
-use mooseng_core::env::{Authority, Clock, sleep};
+use mooseng_core::env::sleep;
 use mooseng_core::event::Event;
 use mooseng_core::identity::{MasterKey, Principal};
 use mooseng_core::probe;

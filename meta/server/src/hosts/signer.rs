@@ -6,7 +6,6 @@ use crate::MetaServer;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use mooseng_core::env::{Authority, Clock, Net};
 use mooseng_core::id::SessionId;
 use mooseng_core::identity::{
     Certificate, CertificateAuthority, Claims, MasterKey, Principal, SigningRequest, Validity,

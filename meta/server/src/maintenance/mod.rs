@@ -16,7 +16,7 @@ use crate::MetaServer;
 use backup::BackupCursor;
 use futures::future::{join_all, select};
 use health::HealthCursor;
-use mooseng_core::env::{Address, Clock, sleep};
+use mooseng_core::env::{Address, sleep};
 use mooseng_core::id::{GroupId, PartId, ServerId};
 use mooseng_core::time::Instant;
 use mooseng_core::{limit, probe};

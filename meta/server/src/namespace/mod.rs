@@ -5,7 +5,6 @@ mod dispatch;
 use super::exports::{no_export, requester};
 use crate::MetaServer;
 use futures::TryFutureExt;
-use mooseng_core::env::Clock;
 use mooseng_core::id::SessionId;
 use mooseng_core::lease::Poll;
 use mooseng_core::namespace::{LockKind, Op, Query, Refusal, RequestFate};

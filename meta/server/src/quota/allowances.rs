@@ -3,7 +3,7 @@
 use crate::MetaServer;
 use futures::channel::oneshot;
 use futures::future::{FutureExt, Shared, join};
-use mooseng_core::env::{Clock, sleep, timeout};
+use mooseng_core::env::{sleep, timeout};
 use mooseng_core::id::{GroupId, InodeId};
 use mooseng_core::time::Instant;
 use mooseng_meta_service::request::ChangeReply;

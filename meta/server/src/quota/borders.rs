@@ -3,7 +3,7 @@
 use crate::MetaServer;
 use crate::groups::CALL_TIMEOUT;
 use futures::future::{join, join_all};
-use mooseng_core::env::{Address, Clock, sleep, timeout};
+use mooseng_core::env::{Address, sleep, timeout};
 use mooseng_core::id::{GroupId, InodeId};
 use mooseng_core::time::Instant;
 use mooseng_meta_state::command::{CommandKind, GroupCommand};

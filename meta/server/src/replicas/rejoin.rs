@@ -7,7 +7,7 @@
 
 use crate::hosts::reachability::is_wildcard;
 use crate::{MetaServer, MetaServerConfig};
-use mooseng_core::env::{Address, Clock, Env, sleep};
+use mooseng_core::env::{Address, Env, sleep};
 use mooseng_core::event::Event;
 use mooseng_core::id::{ClusterId, GroupId, ReplicaId};
 use mooseng_core::random::Rng;

@@ -6,7 +6,7 @@ use crate::groups::layout;
 use crate::hosts::reachability::{Reachability, reachability};
 use crate::{MetaServer, MetaServerError, disk};
 use bytes::Bytes;
-use mooseng_core::env::{Clock, Env};
+use mooseng_core::env::Env;
 use mooseng_core::event::Event;
 use mooseng_core::id::{GroupId, SLOTS};
 use mooseng_core::{plant, probe};

@@ -3,7 +3,7 @@
 use crate::MetaServer;
 use bytes::Bytes;
 use futures::stream::{FuturesUnordered, StreamExt};
-use mooseng_core::env::{Clock, sleep, timeout};
+use mooseng_core::env::{sleep, timeout};
 use mooseng_core::event::Event;
 use mooseng_core::id::{GroupId, SessionId};
 use mooseng_core::time::Instant;

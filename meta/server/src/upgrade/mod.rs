@@ -7,7 +7,7 @@ pub(super) use survey::group_survey;
 
 use super::chunk_servers::{addresses, leads};
 use crate::MetaServer;
-use mooseng_core::env::{Clock, Env};
+use mooseng_core::env::Env;
 use mooseng_core::event::Event;
 use mooseng_core::id::GroupId;
 use mooseng_core::plant;

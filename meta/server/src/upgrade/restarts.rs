@@ -3,7 +3,7 @@
 use crate::MetaServer;
 use crate::groups::require_all_slots;
 use futures::future::join_all;
-use mooseng_core::env::{Clock, sleep};
+use mooseng_core::env::sleep;
 use mooseng_core::event::Event;
 use mooseng_core::id::ServerId;
 use mooseng_core::plant;

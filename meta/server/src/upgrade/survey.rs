@@ -2,7 +2,7 @@
 
 use crate::MetaServer;
 use futures::future::{join, join_all};
-use mooseng_core::env::{Address, Clock};
+use mooseng_core::env::Address;
 use mooseng_core::id::{GroupId, ReplicaId, ServerId};
 use mooseng_core::identity::Principal;
 use mooseng_core::placement::host_of;

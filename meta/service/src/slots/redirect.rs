@@ -33,7 +33,7 @@ pub(crate) fn redirect_admitted(state: &State, kind: &CommandKind, slot_moves: u
     // The gate of exports turns a refused change into one of an inode that is in no slot.
     let is_refusal =
         || matches!(kind, CommandKind::Mutate { op: Op::SetAttr { inode: InodeId::UNUSED, .. }, .. });
-    if state.moved_slots.len() == 0 || is_refusal() {
+    if state.moved_slots.is_empty() || is_refusal() {
         return None;
     }
     redirect_change(state, kind, slot_moves)

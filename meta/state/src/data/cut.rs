@@ -95,7 +95,7 @@ impl Iterator for VisibleExtents<'_> {
 impl State {
     /// Are any cuts left to delete?
     pub fn has_cuts(&self) -> bool {
-        plant!("collection-stops-halfway", self.cuts.len() > 0, crate::planted::has_cuts_in_files(self))
+        plant!("collection-stops-halfway", !self.cuts.is_empty(), crate::planted::has_cuts_in_files(self))
     }
 
     /// Does this file have `count` cuts or more?

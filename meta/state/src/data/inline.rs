@@ -113,7 +113,7 @@ impl State {
     /// Rebuilds the extent index and the byte count of inline slices, after an image is restored.
     pub(super) fn rebuild_inline_index(&mut self) {
         self.usage.inline = self.inline.iter().map(|(_, record)| record.bytes.len() as u64).sum();
-        if self.inline.len() > 0 {
+        if !self.inline.is_empty() {
             let extents = self.extents.clone();
             extents.iter().for_each(|(key, extent)| self.index_inline(extent.slice, key));
         }

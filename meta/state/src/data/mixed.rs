@@ -57,7 +57,7 @@ impl State {
             let files: BTreeSet<InodeId> = extents.map(|key| key.inode).collect();
             // The file of a deleted slice is unknown. With exports, a job has unmarked slices of one file only.
             let is_unknown =
-                |place: &InlinePlace| self.exports.len() == 0 && self.inline.get(&place.inline).is_none();
+                |place: &InlinePlace| self.exports.is_empty() && self.inline.get(&place.inline).is_none();
             let is_mixed =
                 files.len() > 1 || places.iter().any(|place| mark_of(place).is_some() || is_unknown(place));
             is_mixed.then_some(SliceMark::Mixed { owner: None })

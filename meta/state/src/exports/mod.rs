@@ -103,7 +103,7 @@ impl State {
     }
 
     fn add_export(&mut self, record: ExportRecord) {
-        if self.exports.len() == 0 {
+        if self.exports.is_empty() {
             self.mark_all_inline();
         }
         self.exports.insert(PrincipalId::of(&record.export.principal), record);

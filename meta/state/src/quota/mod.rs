@@ -130,7 +130,7 @@ impl State {
         gains.retain(|(quota, _)| quota.is_some());
         let single = gains.first().copied().filter(|_| is_complete && gains.len() == 1);
         let mut gains = self.with_outer_quotas(gains);
-        if self.ceilings.len() > 0 {
+        if !self.ceilings.is_empty() {
             for (at, gain) in &gains {
                 self.check_ceilings(*at, self.use_of(*at), *gain, exempt)?;
             }
@@ -148,7 +148,7 @@ impl State {
 
     /// Refuses to extend a file to `size` beyond a quota above any of its names.
     pub(crate) fn check_size(&mut self, file: InodeId, size: u64, time: WallTime) -> Result<(), Refusal> {
-        if !self.has_quotas() && self.orphan_limits.len() == 0 {
+        if !self.has_quotas() && self.orphan_limits.is_empty() {
             return Ok(());
         }
         let Some(growth @ 1..) = self.inodes.get(&file).and_then(|record| size.checked_sub(record.size()))

@@ -162,7 +162,7 @@ impl State {
         {
             return Err("the slot table differs from the records of moved slots".into());
         }
-        if self.staged.len() > 0 && self.arriving().is_none() {
+        if !self.staged.is_empty() && self.arriving().is_none() {
             return Err("records are staged without a move".into());
         }
         Ok(())

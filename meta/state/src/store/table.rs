@@ -29,6 +29,10 @@ impl<R: StateRecord> StateTable<R> {
         self.tree.len()
     }
 
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
     pub fn get(&self, key: &R::Key) -> Option<&R> {
         self.tree.get(key)
     }

@@ -55,7 +55,7 @@ impl<'a> Footprint<'a> {
                 plan.new_inode.into_iter().for_each(|id| footprint.add(state, Item::whole(id)));
             }
             // The other operations stay within the group, so their items matter only if it has intents.
-            _ if state.intents.len() == 0 => {}
+            _ if state.intents.is_empty() => {}
             Op::Create { parent, name, .. }
             | Op::Symlink { parent, name, .. }
             | Op::Mknod { parent, name, .. } => {

@@ -1,6 +1,7 @@
 //! The call table's results, send order and limits.
 
 use super::*;
+use mooseng_core::env::Extent;
 use mooseng_core::random::{Rng, stream};
 use std::sync::Arc;
 

@@ -5,7 +5,7 @@ use crate::rpc::header::{Header, Kind};
 use crate::rpc::hello::{LocalHello, Versions};
 use crate::rpc::{CallError, ChannelConfig, ServerConfig};
 use bytes::Bytes;
-use mooseng_core::env::{Body, Conn, Frame, FrameReceiver, FrameSender, Listener, Machine, Net};
+use mooseng_core::env::{Body, Frame, FrameReceiver, FrameSender, Machine};
 
 fn versions(oldest: u32, newest: u32) -> Versions {
     Versions { oldest, newest }

@@ -6,7 +6,7 @@ use crate::rpc::{
 };
 use crate::testing::TestEnv;
 use bytes::Bytes;
-use mooseng_core::env::{Address, Body, Clock, Machine, Net, Received, sleep};
+use mooseng_core::env::{Address, Body, Machine, Received, sleep};
 use mooseng_core::identity::Roles;
 use mooseng_core::time::Instant;
 use std::sync::{Arc, Mutex};

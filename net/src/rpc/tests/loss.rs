@@ -8,7 +8,7 @@ use crate::rpc::liveness::LivenessConfig;
 use crate::rpc::{Admission, CallError, Channel, ChannelConfig, Code, ServerConfig, serve};
 use bytes::Bytes;
 use futures::future::{join, join3, try_join};
-use mooseng_core::env::{Body, Conn, Frame, FrameReceiver, FrameSender, Listener, Machine, Net};
+use mooseng_core::env::{Body, Frame, Machine};
 use std::time::Duration;
 
 async fn echo(fixture: &Fixture, channel: &Channel) -> Result<(), CallError> {

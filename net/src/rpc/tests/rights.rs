@@ -8,7 +8,7 @@ use crate::rpc::header::{HEADER_BYTES, Header, Kind};
 use crate::rpc::payload::Payload;
 use crate::rpc::{CallError, Channel, ChannelConfig, Code, Method, ServerConfig};
 use bytes::Bytes;
-use mooseng_core::env::{Body, Conn, Frame, FrameReceiver, FrameSender, Machine, Net};
+use mooseng_core::env::{Body, Frame, Machine};
 use mooseng_core::id::ServerId;
 use mooseng_core::identity::Fingerprint;
 use mooseng_core::plant::with_bug;

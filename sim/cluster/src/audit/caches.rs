@@ -2,7 +2,7 @@
 //! program asks for them.
 
 use mooseng_client::cache::Cache;
-use mooseng_core::env::{Clock, Env};
+use mooseng_core::env::Env;
 use mooseng_core::id::{GroupId, InodeId};
 use mooseng_core::namespace::Attr;
 use mooseng_core::time::Instant;

@@ -7,7 +7,6 @@ use super::names::READ_AND_WRITE;
 use super::pages::PageCache;
 use super::{Generation, InFlight, MountClient, is_uncertain};
 use mooseng_client::mount::{FsError, HandleId, Reserve, Seek, WriteMode};
-use mooseng_core::env::Clock;
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Access, AttrChange, FileKind, Refusal};
 use mooseng_core::time::WallTime;

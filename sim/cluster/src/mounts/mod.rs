@@ -21,7 +21,7 @@ use directories::OpenListing;
 use follow::FollowedFiles;
 use mooseng_client::SessionConfig;
 use mooseng_client::mount::{FsError, Mount, MountConfig};
-use mooseng_core::env::{Clock, Env, sleep, timeout};
+use mooseng_core::env::{Env, sleep, timeout};
 use mooseng_core::event::Event;
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Answer, Attr, Caller, HeldRange, Op, Outcome, Query};

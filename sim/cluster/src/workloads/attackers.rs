@@ -7,7 +7,7 @@ use crate::monitor::Monitor;
 use crate::servers::{self, GROUP, versions};
 use crate::{ClusterRun, chunks};
 use bytes::Bytes;
-use mooseng_core::env::{Address, Authority, Body, Clock, Env, Net, sleep};
+use mooseng_core::env::{Address, Body, Env, sleep};
 use mooseng_core::id::{ClusterId, ServerId};
 use mooseng_core::identity::{CertificateAuthority, Claims, Principal, Role, Validity};
 use mooseng_core::random::Rng;

@@ -5,7 +5,7 @@ use crate::chunks::server_id;
 use crate::record::RunRecord;
 use crate::{ClusterRun, PARTS_CONVERGE_MAX, PARTS_CONVERGE_STEP};
 use mooseng_client::SessionConfig;
-use mooseng_core::env::{Clock, Env, sleep};
+use mooseng_core::env::{Env, sleep};
 use mooseng_core::extent::SliceInfo;
 use mooseng_core::id::{GroupId, ServerId};
 use mooseng_core::time::Instant;

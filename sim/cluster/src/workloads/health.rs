@@ -4,7 +4,7 @@
 use super::{Selected, Workload};
 use crate::ClusterRun;
 use crate::servers::{address, operator, versions};
-use mooseng_core::env::{Clock, Env};
+use mooseng_core::env::Env;
 use mooseng_core::id::{GroupId, InodeId};
 use mooseng_meta_state::State;
 use mooseng_net::proto::admin::{AdminClient, FileFilter, FindFilesRequest, HealthRequest};

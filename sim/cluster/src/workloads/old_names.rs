@@ -14,7 +14,7 @@ use crate::servers::{CLUSTER, versions};
 use bytes::Bytes;
 use mooseng_core::checksum::{encode_checksums, leaves};
 use mooseng_core::class::StorageClass;
-use mooseng_core::env::{Body, Clock, Env, sleep};
+use mooseng_core::env::{Body, Env, sleep};
 use mooseng_core::id::{PartId, SliceId};
 use mooseng_core::identity::Principal;
 use mooseng_core::probe;

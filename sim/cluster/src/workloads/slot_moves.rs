@@ -7,7 +7,7 @@ use crate::record::RunRecord;
 use crate::roster::Roster;
 use crate::servers::{operator, versions};
 use crate::{CONVERGE_STEP, ClusterRun, PROGRESS_MAX};
-use mooseng_core::env::{Clock, Env, sleep};
+use mooseng_core::env::{Env, sleep};
 use mooseng_core::id::{GroupId, InodeId, SLOTS};
 use mooseng_core::random::Rng;
 use mooseng_meta_state::slots::TARGET_IS_FULL;

@@ -5,7 +5,7 @@ use super::layout::LayoutOperator;
 use super::{Selected, Workload};
 use crate::ClusterRun;
 use crate::servers::{GROUP, Handles, address, operator, versions};
-use mooseng_core::env::{Clock, Env, sleep, timeout};
+use mooseng_core::env::{Env, sleep, timeout};
 use mooseng_core::id::{GroupId, ReplicaId, ServerId};
 use mooseng_meta_raft::Members;
 use mooseng_meta_raft::ambiguity::ReplicaHealth;

@@ -6,7 +6,7 @@ use crate::ClusterRun;
 use crate::monitor::Monitor;
 use crate::servers::{operator, versions};
 use futures::future::join_all;
-use mooseng_core::env::{Address, Clock, Env, sleep};
+use mooseng_core::env::{Address, Env, sleep};
 use mooseng_core::id::GroupId;
 use mooseng_core::level::{Level, LevelRange};
 use mooseng_core::setting::Setting;

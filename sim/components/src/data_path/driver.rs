@@ -2,7 +2,7 @@
 
 use crate::{Checked, StepLog, Trial, ensure};
 use futures::task::{ArcWake, waker};
-use mooseng_core::env::{Address, Clock, Env, Net, sleep};
+use mooseng_core::env::{Address, Env, sleep};
 use mooseng_core::random::{self, Rng};
 use mooseng_core::time::Instant;
 use mooseng_net::rpc::{self, Handler};

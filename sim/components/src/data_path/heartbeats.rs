@@ -12,7 +12,6 @@ use crate::{Checked, Trial, ensure, swarm};
 use bytes::Bytes;
 use mooseng_chunk::ChunkServerConfig;
 use mooseng_core::capability::{Key, PartRight, PrincipalId};
-use mooseng_core::env::Disk;
 use mooseng_core::id::{ClusterId, PartId, ServerId};
 use mooseng_core::identity::{Principal, Role};
 use mooseng_core::level::Level;

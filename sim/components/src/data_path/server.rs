@@ -7,7 +7,7 @@ use crate::{Checked, Trial, ensure};
 use bytes::Bytes;
 use mooseng_chunk::ChunkServerConfig;
 use mooseng_core::checksum;
-use mooseng_core::env::{Address, Clock, Disk, DiskError, Env, File, OpenMode, sleep, timeout};
+use mooseng_core::env::{Address, DiskError, Env, OpenMode, sleep, timeout};
 use mooseng_core::id::{ClusterId, PartId, ServerId};
 use mooseng_core::identity::Principal;
 use mooseng_core::time::Instant;

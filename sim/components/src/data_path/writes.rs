@@ -11,7 +11,6 @@ use crate::{Checked, Trial, ensure, swarm};
 use mooseng_client::ClientError;
 use mooseng_client::data::{DataError, ListedServer, SliceRange, SliceStore, SliceStoreConfig};
 use mooseng_core::class::StorageClass;
-use mooseng_core::env::Clock;
 use mooseng_core::extent::SliceInfo;
 use mooseng_core::namespace::Refusal;
 use mooseng_core::placement::{Candidate, host_of, place};

@@ -9,7 +9,7 @@ use crate::{Checked, Trial};
 use futures::future::{FutureExt, LocalBoxFuture};
 use model::{Cause, Link, Model, Outcome};
 use mooseng_core::env::{
-    Address, Body, Clock, FRAME_BODY_BYTES_MAX, FRAME_HEAD_BYTES_MAX, Machine, NetError, Received,
+    Address, Body, FRAME_BODY_BYTES_MAX, FRAME_HEAD_BYTES_MAX, Machine, NetError, Received,
 };
 use mooseng_core::id::{ClusterId, ServerId};
 use mooseng_core::identity::{Role, Roles};

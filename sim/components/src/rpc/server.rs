@@ -10,7 +10,7 @@ use crate::{Checked, Trial};
 use futures::channel::mpsc;
 use futures::future::{FutureExt, abortable};
 use model::{Class, HIGH_PRIORITY_CALLS_MAX, Handshake, Model, Pool, Who, refusal};
-use mooseng_core::env::{Accepted, Address, Body, Clock, FRAME_BODY_BYTES_MAX, Machine};
+use mooseng_core::env::{Accepted, Address, Body, FRAME_BODY_BYTES_MAX, Machine};
 use mooseng_core::id::ClusterId;
 use mooseng_core::random::Rng;
 use mooseng_net::proto::rpc::StatusCode;

@@ -9,7 +9,7 @@ use crate::{Checked, Trial, ensure};
 use futures::future::{BoxFuture, FutureExt};
 use mooseng_client::cache::{CacheConfig, CacheListener, Invalidation};
 use mooseng_client::{ClientError, Hold, Session, SessionConfig};
-use mooseng_core::env::{Clock, Env, sleep, timeout};
+use mooseng_core::env::{Env, sleep, timeout};
 use mooseng_core::id::{InodeId, SessionId};
 use mooseng_core::lease::CLAIMS_MAX;
 use mooseng_core::limit;

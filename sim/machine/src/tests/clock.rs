@@ -2,7 +2,7 @@
 
 use super::{A, LIMIT, a, alone, inject, millis};
 use crate::{Fault, MachineConfig, NodeConfig, Sim, Simulated};
-use mooseng_core::env::{Clock, sleep};
+use mooseng_core::env::sleep;
 use std::time::Duration;
 
 const SECOND: Duration = Duration::from_secs(1);

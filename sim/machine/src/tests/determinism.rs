@@ -3,9 +3,7 @@
 use super::{frame, millis};
 use crate::{Fault, MachineConfig, NodeConfig, Sim, Simulated};
 use bytes::Bytes;
-use mooseng_core::env::{
-    Address, Conn, Disk, Env, File, FrameReceiver, FrameSender, Listener, Net, OpenMode, sleep, timeout,
-};
+use mooseng_core::env::{Address, Env, OpenMode, sleep, timeout};
 use mooseng_core::random::{Rng, stream};
 
 /// Appends each received frame to a file, syncs, and replies.

@@ -4,7 +4,7 @@ use super::{A, LIMIT, alone, inject, run_on};
 use crate::{Fault, NodeId, Sim};
 use bytes::Bytes;
 use futures::FutureExt;
-use mooseng_core::env::{Disk, DiskError, Env, File, OpenMode, sleep};
+use mooseng_core::env::{DiskError, Env, File, OpenMode, sleep};
 use std::collections::BTreeSet;
 use std::future::Future;
 use std::sync::Arc;

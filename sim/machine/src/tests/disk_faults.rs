@@ -4,7 +4,7 @@ use super::disk::{SEEDS, crash, create, create_durable, read_after, read_all, re
 use super::{A, LIMIT, a, alone, control, inject, millis, run_on, world};
 use crate::{Fault, NodeId, Sim, Spot};
 use bytes::Bytes;
-use mooseng_core::env::{Clock, Disk, DiskError, Env, File, OpenMode};
+use mooseng_core::env::{DiskError, Env, OpenMode};
 use std::collections::BTreeSet;
 
 fn is_io<T>(result: &Result<T, DiskError>) -> bool {

@@ -4,7 +4,7 @@ use super::{A, LIMIT, alone, inject, millis, run_on, world};
 use crate::{Fault, MachineConfig, MachineEvent, NodeConfig, Sim, SimEvent, Simulated};
 use futures::StreamExt;
 use futures::channel::mpsc;
-use mooseng_core::env::{Clock, sleep};
+use mooseng_core::env::sleep;
 use mooseng_core::event::Event;
 use mooseng_core::random::Rng;
 use mooseng_core::time::Instant;

@@ -4,10 +4,7 @@ use super::{LIMIT, frame, millis};
 use crate::{Fault, MachineConfig, NodeConfig, ResourceUsage, Sim, Simulated, Spot};
 use bytes::Bytes;
 use futures::FutureExt;
-use mooseng_core::env::{
-    Address, Conn, Disk, Env, File, FrameReceiver, FrameSender, Listener, Net, NetError, OpenMode, sleep,
-    timeout,
-};
+use mooseng_core::env::{Address, Env, File, NetError, OpenMode, sleep, timeout};
 use mooseng_core::random::{Rng, stream};
 use rand_chacha::ChaCha8Rng;
 use std::collections::{BTreeMap, BTreeSet};

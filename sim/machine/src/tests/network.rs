@@ -5,8 +5,7 @@ use super::{LIMIT, frame, millis, run_on, world, world_of};
 use crate::{Fault, MachineConfig, NanosRange, NodeId, Sim, Simulated};
 use bytes::Bytes;
 use mooseng_core::env::{
-    Address, Body, Clock, Conn, Env, File, Frame, FrameReceiver, FrameSender, Listener, Net, NetError, sleep,
-    timeout,
+    Address, Body, Conn, Env, Frame, FrameReceiver, FrameSender, NetError, sleep, timeout,
 };
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -6,7 +6,7 @@ use crate::{
     Fault, MachineConfig, MachineEvent, NodeConfig, OperationKind, Sim, SimEvent, Simulated, Timing, Trigger,
 };
 use bytes::Bytes;
-use mooseng_core::env::{File, sleep};
+use mooseng_core::env::sleep;
 use mooseng_core::event::Event;
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};

@@ -4,7 +4,7 @@
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use mooseng_api::http::{Metrics, Monitored};
-use mooseng_core::env::{Address, Clock};
+use mooseng_core::env::Address;
 use mooseng_machine::RealEnv;
 use mooseng_net::proto::chunk::{ChunkClient, ChunkStatusReply, ChunkStatusRequest};
 use mooseng_net::rpc::{CallError, Channel, ChannelConfig};

@@ -7,7 +7,7 @@ use crate::cli::leader::Leader;
 use crate::cli::node::hosts::leader_health;
 use crate::cli::output::print_line;
 use crate::cli::{credential, members_file};
-use mooseng_core::env::{Clock, sleep};
+use mooseng_core::env::sleep;
 use mooseng_machine::RealEnv;
 use mooseng_net::proto::admin::HealthReply;
 use mooseng_net::proto::cluster::ChunkServerLiveness;

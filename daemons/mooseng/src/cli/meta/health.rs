@@ -7,7 +7,7 @@ use crate::cli::{ca, rebalance};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use mooseng_api::http::{Metrics, Monitored};
-use mooseng_core::env::{Address, Clock, sleep};
+use mooseng_core::env::{Address, sleep};
 use mooseng_core::event::Event;
 use mooseng_machine::RealEnv;
 use mooseng_net::proto::admin::{

@@ -9,7 +9,7 @@ use crate::cli::output::print_line;
 use crate::cli::redeem::{nonce, parse_token};
 use crate::credentials;
 use clap::Args;
-use mooseng_core::env::{Authority, Net};
+use mooseng_core::env::Net;
 use mooseng_machine::{RealEnv, stderr};
 use mooseng_net::hosts::{self, Enrolment, LeaderError, LeaderRoute, Token};
 use mooseng_net::proto::hosts::JoiningHost;

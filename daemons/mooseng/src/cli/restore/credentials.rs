@@ -3,7 +3,7 @@
 use crate::cli::credential;
 use crate::cli::failure::CliError;
 use crate::credentials::{self, CredentialError, LocalAuthority};
-use mooseng_core::env::{Authority, Clock};
+use mooseng_core::env::Authority;
 use mooseng_core::id::ServerId;
 use mooseng_core::identity::{Certificate, CertificateAuthority, MasterKey, Principal};
 use mooseng_machine::{RealEnv, X509};

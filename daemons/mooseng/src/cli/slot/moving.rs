@@ -4,7 +4,7 @@ use crate::cli::client::ClientSettings;
 use crate::cli::failure::CliError;
 use crate::cli::leader::Leader;
 use crate::cli::output::print_line;
-use mooseng_core::env::{Clock, sleep};
+use mooseng_core::env::sleep;
 use mooseng_core::id::SLOTS;
 use mooseng_machine::RealEnv;
 use mooseng_net::proto::slot_moves::{

@@ -3,7 +3,7 @@
 
 use crate::cli::client::ClientSettings;
 use futures::future::join_all;
-use mooseng_core::env::{Address, Clock};
+use mooseng_core::env::Address;
 use mooseng_core::placement::host_of;
 use mooseng_core::time::Instant;
 use mooseng_machine::RealEnv;

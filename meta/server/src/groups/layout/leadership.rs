@@ -2,7 +2,7 @@
 
 use super::{invalid, no_such_group, steps_max};
 use crate::MetaServer;
-use mooseng_core::env::{Clock, sleep};
+use mooseng_core::env::sleep;
 use mooseng_core::event::Event;
 use mooseng_core::id::{GroupId, ReplicaId, ServerId};
 use mooseng_core::probe;

@@ -6,7 +6,7 @@ use crate::disk::{group_directory, write_marker};
 use crate::replicas::HostedReplica;
 use crate::{MetaServer, MetaServerError};
 use futures::future::join_all;
-use mooseng_core::env::{Clock, Disk, DiskError, Env, OpenMode, sleep};
+use mooseng_core::env::{DiskError, Env, OpenMode, sleep};
 use mooseng_core::event::{Event, REPLICA_REMOVED};
 use mooseng_core::id::GroupId;
 use mooseng_core::{plant, probe};

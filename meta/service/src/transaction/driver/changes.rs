@@ -7,7 +7,6 @@ use super::{Transactions, denial};
 use crate::request::{ChangeReply, ClientState};
 use crate::transaction::{Obstacle, RequestId, place};
 use crate::{ChangeInfo, FileStateMachine, Proposal};
-use mooseng_core::env::Clock;
 use mooseng_core::id::{GroupId, SLOTS, Slot};
 use mooseng_core::namespace::Op;
 use mooseng_core::random::Rng;

@@ -17,7 +17,7 @@ impl State {
             inode.is_directory() && self.remote_names_of(id).any(|name| name != (inode.parent(), 1))
         };
         let inodes = self.staged.iter_from(&first_key::<Inode>());
-        self.intents.len() > 0 && inodes.map_while(|(key, record)| decode(key, record)).any(is_misnamed)
+        !self.intents.is_empty() && inodes.map_while(|(key, record)| decode(key, record)).any(is_misnamed)
     }
 
     /// Adds the staged records of `slots`. Leaves out the locks and slices of ended sessions.
@@ -76,7 +76,7 @@ impl State {
             self.add_part_bytes(live);
             live.servers.iter().flatten().for_each(|server| self.note_new_part(server));
             // A job from a group without exports may combine it with the slices of other files.
-            if live.is_inline() && self.exports.len() > 0 {
+            if live.is_inline() && !self.exports.is_empty() {
                 self.mark(slice, SliceMark::Alone);
             }
         }

@@ -5,7 +5,7 @@ use super::requests::Draw;
 use super::{KEY_EPOCH, SharedOracle, setup};
 use crate::roster::Roster;
 use mooseng_core::capability::{PartAccess, PartRight, Tagged};
-use mooseng_core::env::{Body, Clock, Env, sleep};
+use mooseng_core::env::{Body, Env, sleep};
 use mooseng_core::id::{GroupId, IdKind, InodeId, ServerId, SessionId, SliceId, Slot};
 use mooseng_core::identity::Principal;
 use mooseng_core::namespace::{Caller, Op, Outcome, Query};

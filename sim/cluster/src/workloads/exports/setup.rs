@@ -4,7 +4,7 @@ use super::oracle::{Area, Client, Grant};
 use super::{SharedOracle, honest, mixing};
 use mooseng_client::mount::{AccessMode, AtimeMode, Mount, MountConfig, NewFile, WriteMode};
 use mooseng_client::{Session, SessionConfig, WITHOUT_LIMIT};
-use mooseng_core::env::{Clock, Env, sleep};
+use mooseng_core::env::{Env, sleep};
 use mooseng_core::export::{Export, ExportRule, Operation, Operations, Squash};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Answer, Attr, Caller, Name, Op, Query, RenameMode};

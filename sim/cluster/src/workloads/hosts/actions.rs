@@ -6,7 +6,7 @@ use super::{Checked, HostsRun, STEP_MAX};
 use crate::chunks;
 use crate::servers::{self, CLUSTER};
 use mooseng_client::{Session, SessionConfig};
-use mooseng_core::env::{Authority, Env, Net, sleep};
+use mooseng_core::env::{Env, sleep};
 use mooseng_core::id::{GroupId, ServerId};
 use mooseng_core::identity::Principal;
 use mooseng_core::random::Rng;

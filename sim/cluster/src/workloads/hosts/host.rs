@@ -6,7 +6,7 @@ use crate::ClusterRun;
 use crate::chunks::{self, ChunkProcess};
 use crate::roster::Roster;
 use crate::servers::MetaProcess;
-use mooseng_core::env::{Address, Authority, Env, Net, sleep};
+use mooseng_core::env::{Address, Env, sleep};
 use mooseng_core::id::ServerId;
 use mooseng_core::identity::{Credential, MasterKey};
 use mooseng_core::random::Rng;

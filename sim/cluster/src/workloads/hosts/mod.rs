@@ -16,7 +16,7 @@ use super::{Selected, Workload};
 use crate::ClusterRun;
 use host::Host;
 use model::Model;
-use mooseng_core::env::{Address, Authority, Clock, Env, Net};
+use mooseng_core::env::{Address, Env};
 use mooseng_core::id::GroupId;
 use mooseng_core::identity::{Claims, Principal, Validity};
 use mooseng_core::random;

@@ -4,7 +4,6 @@
 
 use super::host::Host;
 use super::{Checked, HostsRun};
-use mooseng_core::env::Authority;
 use mooseng_core::identity::{Claims, Credential, Validity};
 use mooseng_core::random::Rng;
 use mooseng_core::time::WallTime;

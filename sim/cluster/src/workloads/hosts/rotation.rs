@@ -5,7 +5,7 @@ use super::actions::HOUR;
 use super::host::{CERTIFICATES, Host};
 use super::{Checked, HostsRun, STEP_MAX, Shared};
 use futures::future::join_all;
-use mooseng_core::env::{Address, Authority, Clock, Env, Net};
+use mooseng_core::env::{Address, Env};
 use mooseng_core::id::GroupId;
 use mooseng_core::identity::{CertificateAuthority, Credential, MasterKey};
 use mooseng_core::random::Rng;

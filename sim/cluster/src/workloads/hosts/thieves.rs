@@ -3,7 +3,7 @@
 use super::actions::HOUR;
 use super::{Checked, HostsRun};
 use futures::future::join_all;
-use mooseng_core::env::{Address, Authority, Clock, Net, timeout};
+use mooseng_core::env::{Address, timeout};
 use mooseng_core::identity::{Credential, Principal, Role};
 use mooseng_meta_state::hosts::Grant;
 use mooseng_net::hosts::{self, Token, TokenSecret, random_bytes};

@@ -3,7 +3,6 @@
 use super::{CALL_MAX, Cluster, STRANGER, VICTIM, name};
 use crate::consensus::{one_in, same};
 use crate::{Checked, ensure};
-use mooseng_core::env::{Clock, Disk};
 use mooseng_core::id::GroupId;
 use mooseng_core::time::Instant;
 use mooseng_meta_raft::ambiguity::ReplicaHealth;

@@ -9,7 +9,7 @@ use super::{CLUSTER, World};
 use crate::StepLog;
 use bytes::Bytes;
 use mooseng_core::class::StorageClass;
-use mooseng_core::env::{Address, Body, Env, Net, sleep};
+use mooseng_core::env::{Address, Body, Env, sleep};
 use mooseng_core::erasure::Layout;
 use mooseng_core::id::{PartId, ServerId};
 use mooseng_core::identity::Principal;
