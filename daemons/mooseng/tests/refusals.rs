@@ -277,15 +277,16 @@ fn a_wrong_fuse_device_is_rejected() {
     let (file, point) = (directory.path().join("file"), directory.path().join("point"));
     std::fs::write(&file, "").expect("write");
     std::fs::create_dir(&point).expect("create");
-    let with = |prepare: &str| {
-        let script = format!("{prepare} && exec {} mount {}", binary::path(), point.display());
-        let found = Command::new("unshare").args(["-m", "sh", "-ec", &script]).output().ok()?;
-        Some(failure(found))
+    let with_wrong_device = |command: &str| {
+        let script = format!("mount --bind {} /dev/fuse && exec {command}", file.display());
+        Command::new("unshare").args(["-m", "sh", "-ec", &script]).output()
     };
-    let shown = file.display();
-    let Some((Some(1), line)) = with(&format!("mount --bind {shown} /dev/fuse")) else {
+    if !with_wrong_device("true").is_ok_and(|output| output.status.success()) {
         return support::leave_out("a_wrong_fuse_device_is_rejected", "cannot mount, or no /dev/fuse");
-    };
+    }
+    let mount = format!("{} mount {}", binary::path(), point.display());
+    let (code, line) = failure(with_wrong_device(&mount).expect("unshare starts"));
+    assert_eq!(code, Some(1));
     let expected =
         "mooseng: /dev/fuse: is not the FUSE device; remove it and run `mknod -m 666 /dev/fuse c 10 229`\n";
     assert_eq!(line, expected);
