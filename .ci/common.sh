@@ -14,7 +14,7 @@ posix_suite() {
 # Also builds target/debug/mooseng and target/debug/cargo-sim.
 define build 50
 build() {
-    cached cargo test --workspace --no-run --quiet
+    cached cargo test --locked --workspace --no-run --quiet
 }
 
 # Runs tests that `build` has built. Fails if the arguments select none.
