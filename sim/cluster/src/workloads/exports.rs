@@ -47,8 +47,7 @@ struct Exports {
     liar: Option<Arc<futures::lock::Mutex<Liar>>>,
     /// Each yields its mount once that has stopped working.
     working: Vec<oneshot::Receiver<Honest>>,
-    /// The mount whose export is revoked in the end.
-    first_mount: Option<Honest>,
+    stopped: Vec<Honest>,
 }
 
 pub(super) fn select(run: &mut ClusterRun<'_>) -> Selected {
@@ -68,7 +67,7 @@ pub(super) fn select(run: &mut ClusterRun<'_>) -> Selected {
     run.servers.watch(Arc::new(move |index, command, applied, state, _| {
         lock(&watcher).applied(index, &command.kind, &applied.reply, state)
     }));
-    Some(Box::new(Exports { oracle, tree: None, liar: None, working: Vec::new(), first_mount: None }))
+    Some(Box::new(Exports { oracle, tree: None, liar: None, working: Vec::new(), stopped: Vec::new() }))
 }
 
 impl Workload for Exports {
@@ -92,7 +91,7 @@ impl Workload for Exports {
         lock(&self.oracle).calm_since = Some(run.sim.now());
         let stopped = join_all(std::mem::take(&mut self.working));
         let mounts = self.step(run, OPERATOR, "the work of a mount", stopped);
-        self.first_mount = mounts.and_then(|mounts| mounts.into_iter().next()?.ok());
+        self.stopped = mounts.into_iter().flatten().filter_map(Result::ok).collect();
     }
 
     fn check(&mut self, run: &mut ClusterRun<'_>) {
@@ -101,9 +100,13 @@ impl Workload for Exports {
         let control = run.sim.control().clone();
         let scene = async move { liar.lock().await.outlast_rights(admin, control).await };
         self.step(run, LIARS, "the use of old capabilities", scene);
-        let mount = self.first_mount.take().expect("no mount has failed");
+        let mut mounts = std::mem::take(&mut self.stopped).into_iter();
+        let mount = mounts.next().expect("no mount has failed");
         let revoked = honest::revoke_while_writing(mount, self.oracle.clone());
         self.step(run, FIRST_MOUNT, "a call of a revoked mount", revoked);
+        for (mount, machine) in mounts.zip(FIRST_MOUNT + 1..) {
+            self.step(run, machine, "an unmount", honest::unmount(mount, self.oracle.clone()));
+        }
         let tree = self.tree.take().expect("the setup has ended");
         self.step(run, OPERATOR, "the final check", tree.verify(self.oracle.clone()));
         // The liars have cut a chunk server off.

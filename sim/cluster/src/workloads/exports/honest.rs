@@ -143,7 +143,14 @@ async fn save(mount: &Mount, round: u8) -> Result<(), FsError> {
     let rename = Op::Rename { source_parent: root, source_name, target_parent: root, target_name, mode };
     mount.change(&Caller::ROOT, &rename).await?;
     let directory = mount.opendir(&USER, root, false).await?;
-    let listed = mount.readdir_with_attributes(directory, 0, 100).await?;
+    let mut listed = Vec::new();
+    let mut offset = 0;
+    loop {
+        let page = mount.readdir_with_attributes(directory, offset, 100).await?;
+        let Some((last, _)) = page.last() else { break };
+        offset = last.offset;
+        listed.extend(page);
+    }
     mount.releasedir(directory)?;
     let saved = listed.iter().find_map(|(entry, found)| found.filter(|_| entry.name == "saved"));
     expect(
@@ -188,6 +195,12 @@ async fn take_lock_files(mount: &Mount) -> Result<(), FsError> {
         mount.change(&USER, &Op::Unlink { parent: mount.root(), name: name("lock") }).await?;
     }
     Ok(())
+}
+
+/// A rotation of the CA would wait for these mounts, because they renew no credentials.
+pub(super) async fn unmount(honest: Honest, oracle: SharedOracle) {
+    let closed = honest.mount.close().await;
+    lock(&oracle).require(closed.is_ok(), || format!("an unmount got {closed:?}"));
 }
 
 /// After a revocation, calls fail with EACCES instead of hanging, and the session ends.
