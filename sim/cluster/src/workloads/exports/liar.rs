@@ -104,6 +104,12 @@ impl Liar {
                     .query(self.sent(client), Query::ReadDir { directory: top, cookie: 0, limit: 100 }, 0)
                     .await;
                 self.note_if_several(client, listed);
+                // With small limits, the first page may end before the file.
+                if !self.tags.get(&Tagged::File(file)).is_some_and(|tags| tags.contains_key(&client)) {
+                    let lookup = Query::Lookup { parent: top, name: setup::name("open") };
+                    let found = self.query(self.sent(client), lookup, 0).await;
+                    self.note(client, found);
+                }
                 let sent =
                     self.query(self.sent(client), Query::Map { inode: file, offset: 0, length: 1 }, 0).await;
                 self.note(client, sent);

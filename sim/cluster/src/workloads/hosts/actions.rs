@@ -15,12 +15,16 @@ use mooseng_meta_server::{Founding, MetaServerError};
 use mooseng_meta_state::StateConfig;
 use mooseng_meta_state::hosts::{Grant, Stage};
 use mooseng_net::hosts::{Enrolment, LeaderError, Token};
+use mooseng_net::proto::drain::{DrainClient, DrainMode, SetDrainRequest};
 use mooseng_net::proto::hosts::{CreateTokenRequest, HostsClient, RemoveHostRequest};
 use mooseng_sim_machine::{Fault, NodeId, lock};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 pub(super) const HOUR: Duration = Duration::from_secs(3_600);
 const SECOND: Duration = Duration::from_secs(1);
+/// The widest slice of any script has this many parts.
+const PARTS_MAX: usize = 3;
 const YEAR_MS: i64 = 365 * 86_400_000;
 
 impl HostsRun<'_, '_> {
@@ -319,7 +323,24 @@ impl HostsRun<'_, '_> {
                 .await
         })?;
         self.ensure(reply.is_ok(), "progress", || format!("{} cannot be removed: {reply:?}", host.number()))?;
+        let others = self.members().into_iter().filter(|other| other.meta != host.meta);
+        let racks: BTreeSet<_> = others.map(|other| other.description().rack).collect();
+        let workloads = self.cluster.plan.workloads;
+        if (workloads.backups || workloads.exports) && racks.len() < PARTS_MAX {
+            self.ignore_racks(host)?;
+        }
         self.wait_until_removed(host)
+    }
+
+    /// By design, a drain waits for the operator if it would put more parts of a slice into one rack.
+    fn ignore_racks(&mut self, host: &Host) -> Checked {
+        let (server, _) = host.files().chunk.clone().expect("the host has joined");
+        let request = SetDrainRequest { server: server.0, mode: DrainMode::IgnoreRacks.into() };
+        let mut leader = self.route(&self.operator(), STEP_MAX);
+        let call =
+            move |channel, end| async move { DrainClient::new(channel).set_drain(&request, end).await };
+        // The leader refuses if it has retired the server already.
+        self.finish(async move { leader.call(call).await }).map(drop)
     }
 
     /// A host that still runs is left running.
