@@ -54,6 +54,8 @@ const SEEDS: &[(&str, u64, u64)] = &[
     ("slots", 11, 66),
     ("beyond", 10, 50),
     ("cluster-beyond", 20, 150),
+    ("mixed", 12, 48),
+    ("combined", 1, 4),
 ];
 const COMPONENT_SEEDS: u64 = 200;
 /// While a rare case is missing, a long sweep goes on in steps of this many seeds, up to three times its length and
