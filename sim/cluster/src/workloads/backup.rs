@@ -210,7 +210,7 @@ impl BackupRun<'_, '_> {
 
     /// Repeats a check until it passes.
     fn eventually<T>(&mut self, check: impl Fn(&mut Self) -> Result<T, Failure>) -> Result<T, Failure> {
-        let latest = self.cluster.sim.now() + WAIT_MAX;
+        let latest = self.cluster.sim.now() + WAIT_MAX.max(2 * self.scan_time());
         loop {
             match check(self) {
                 Err(_) if self.cluster.sim.now() < latest && !self.cluster.has_failed() => {
@@ -219,6 +219,18 @@ impl BackupRun<'_, '_> {
                 result => return result,
             }
         }
+    }
+
+    /// The least time in which the plan's knobs let the leaders scan all inventories. Only a scan finds a missing or
+    /// stray part, and it may have just passed that server.
+    fn scan_time(&mut self) -> Duration {
+        let plan = self.cluster.plan;
+        let states = self.cluster.servers.copies(&mut self.cluster.sim);
+        let slices =
+            states.iter().map(|(.., state)| state.slices_from(None).count() as u32).max().unwrap_or(0);
+        let data = &plan.knobs.data;
+        let pages = slices.div_ceil(data.checked_slices_max.min(data.inventory_parts_max));
+        Duration::from_millis(data.maintenance_pause_ms) * pages * plan.topology.chunk_servers
     }
 
     fn start(&self, servers: RangeInclusive<u32>) {
