@@ -73,7 +73,6 @@ pub const PROBES_ELSEWHERE: &[(&str, &str)] = &[
     ("a leaving leader hands over", "the scenario `hosts` reaches it"),
     ("no voter confirms the leader's clock", "the scenario `hosts` reaches it"),
     ("leases given up for new ones", "needs far more cached inodes than a run has"),
-    ("a mount works until its export is revoked", "the scenario `exports`"),
     ("a slice is held for a backup", "the scenario `backup`"),
     ("a held slice becomes garbage", "the scenario `backup`"),
     ("an abandoned backup is aborted", "the scenario `backup`"),
