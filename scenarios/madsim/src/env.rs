@@ -1,11 +1,11 @@
 //! `Env` for madsim: a cheap handle that serves as a process's clock, disk and network. Once the process is
 //! dead, the handle does nothing and its futures never complete.
 
-use futures::future::BoxFuture;
 use crate::disk::Storage;
 use crate::host::{HostState, Process};
+use futures::future::BoxFuture;
 use madsim::time::Sleep;
-use mooseng_core::env::{Authority, Machine, JobOutput, Net, Disk, Job, async_trait, Clock, Env};
+use mooseng_core::env::{Authority, Clock, Disk, Env, Job, JobOutput, Machine, Net, async_trait};
 use mooseng_core::event::Event;
 use mooseng_core::identity::records::Records;
 use mooseng_core::random;
@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 #[derive(Clone)]
-pub struct MadEnv {
+pub(crate) struct MadEnv {
     process: Arc<Process>,
 }
 
@@ -48,7 +48,6 @@ impl MadEnv {
 
 #[async_trait]
 impl Machine for MadEnv {
-
     fn authority(&self) -> &dyn Authority {
         self.host().run_state().records()
     }
@@ -108,8 +107,8 @@ impl Clock for MadEnv {
         host.clock().wall(host.run_state().elapsed())
     }
 
-    fn sleep_until(&self, deadline: Instant) -> BoxFuture<'_, ()> { Box::pin(
-        LocalSleep { env: self, deadline, sleep: None })
+    fn sleep_until(&self, deadline: Instant) -> BoxFuture<'_, ()> {
+        Box::pin(LocalSleep { env: self, deadline, sleep: None })
     }
 }
 

@@ -7,6 +7,7 @@ use crate::world::{HostClock, RunState};
 use madsim::net::NetSim;
 use madsim::runtime::{Handle, NodeHandle};
 use madsim::task::{JoinHandle, NodeId};
+use mooseng_core::env::{Env, Machine};
 use mooseng_core::event::Event;
 use mooseng_core::identity::records::Keyring;
 use mooseng_core::identity::{Principal, Role};
@@ -150,7 +151,7 @@ impl Host {
     }
 
     /// Starts a process on the existing disk contents.
-    pub fn start(&self) -> MadEnv {
+    pub fn start(&self) -> Env {
         let handle = Handle::current();
         let running = &mut *self.0.running();
         let is_running = running.process.as_ref().is_some_and(|process| process.is_alive());
@@ -173,7 +174,7 @@ impl Host {
             keyring,
         });
         running.process = Some(process.clone());
-        MadEnv::new(process)
+        MadEnv::new(process).env()
     }
 
     /// Runs `work` on the process that was started last.

@@ -16,7 +16,6 @@ mod run;
 mod trace;
 mod world;
 
-pub use env::MadEnv;
 pub use host::Host;
 pub use run::{Ambient, run, seeds};
 pub use trace::{Entry, Trace};

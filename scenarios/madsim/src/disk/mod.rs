@@ -6,7 +6,7 @@ use crate::env::MadEnv;
 use bytes::Bytes;
 use image::NodeId;
 use madsim::rand::Rng as _;
-use mooseng_core::env::{async_trait, Clock, Disk, DiskError, DiskSpace, Extent, File, OpenMode};
+use mooseng_core::env::{Clock, Disk, DiskError, DiskSpace, Extent, File, OpenMode, async_trait};
 use mooseng_core::random::Rng;
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -56,7 +56,6 @@ impl MadEnv {
 
 #[async_trait]
 impl Disk for MadEnv {
-
     async fn open(&self, path: &str, mode: OpenMode) -> Result<Arc<dyn File>, DiskError> {
         self.io_delay().await;
         let id = self.image().open(path, mode)?;
@@ -114,7 +113,6 @@ impl MadFile {
 
 #[async_trait]
 impl File for MadFile {
-
     async fn read_at(&self, offset: u64, len: usize) -> Result<Bytes, DiskError> {
         self.env.io_delay().await;
         Ok(self.env.image().read_at(self.id, offset, len))

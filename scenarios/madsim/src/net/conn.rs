@@ -6,7 +6,7 @@ use crate::disk::MadExtent;
 use bytes::{Buf, Bytes};
 use futures::FutureExt;
 use madsim::net::{Receiver, Sender};
-use mooseng_core::env::{async_trait, FrameReceiver, Body, Conn, Frame, FrameSender, NetError};
+use mooseng_core::env::{Body, Conn, Frame, FrameReceiver, FrameSender, NetError, async_trait};
 use mooseng_core::identity::Claims;
 use mooseng_core::identity::records::Dialler;
 use mooseng_core::time::WallTime;
@@ -78,7 +78,6 @@ pub struct MadConn {
 }
 
 impl Conn for MadConn {
-
     fn who(&self) -> Option<&Claims> {
         self.who.as_ref()
     }
@@ -110,7 +109,6 @@ impl MadSender {
 
 #[async_trait]
 impl FrameSender for MadSender {
-
     async fn send(&mut self, frame: Frame) -> Result<(), NetError> {
         let head = frame::encode(&frame).map_err(|error| NetError::TooLarge { what: error.to_string() })?;
         self.end.check()?;

@@ -14,7 +14,7 @@ use conn::{Greeting, MadConn, PendingConn};
 use futures::StreamExt;
 use futures::channel::mpsc;
 use madsim::net::{Endpoint, lookup_host};
-use mooseng_core::env::{async_trait, Conn, Accepted, Address, Clock, Env, Listener, Net, NetError};
+use mooseng_core::env::{Accepted, Address, Clock, Conn, Env, Listener, Machine, Net, NetError, async_trait};
 use mooseng_core::identity::records::Dialler;
 use mooseng_core::identity::{Claims, Credential, Fingerprint, IdentityError};
 use std::collections::BTreeMap;
@@ -91,7 +91,7 @@ impl MadEnv {
         let at = endpoint.local_addr()?;
         let port = Arc::new(Port(Mutex::new(sender)));
         self.process().ports().lock().insert(at, port.clone());
-        self.spawn("accept", accept_loop(self.clone(), endpoint, port));
+        self.spawn("accept", Box::pin(accept_loop(self.clone(), endpoint, port)));
         Ok((at, incoming))
     }
 }
@@ -117,7 +117,6 @@ async fn answer(env: MadEnv, mut pending: PendingConn, peer: SocketAddr, port: A
 
 #[async_trait]
 impl Net for MadEnv {
-
     fn adopt(&self, credential: &Credential) -> Result<(), IdentityError> {
         self.process().keyring().adopt(credential)
     }
@@ -165,7 +164,6 @@ pub struct MadListener {
 
 #[async_trait]
 impl Listener for MadListener {
-
     async fn accept(&mut self) -> Result<Incoming, NetError> {
         let gone =
             || NetError::Listen { address: self.address.clone(), what: "the port is closed".to_owned() };

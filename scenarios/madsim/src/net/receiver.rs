@@ -4,7 +4,7 @@ use super::link::{ConnEnd, Segment, Window};
 use bytes::{Buf, Bytes, BytesMut};
 use futures::StreamExt;
 use madsim::net::Receiver;
-use mooseng_core::env::{async_trait, FrameReceiver, NetError, Received};
+use mooseng_core::env::{FrameReceiver, NetError, Received, async_trait};
 use mooseng_net::frame::{self, FrameError, PREFIX_BYTES, Prefix};
 use std::future::poll_fn;
 use std::sync::Arc;

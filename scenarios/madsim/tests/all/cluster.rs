@@ -5,7 +5,7 @@ use mooseng_core::env::{Address, Env};
 use mooseng_core::event::Event;
 use mooseng_core::id::{ClusterId, GroupId, ReplicaId, ServerId};
 use mooseng_core::identity::Principal;
-use mooseng_madsim::{Host, MadEnv, MadWorld};
+use mooseng_madsim::{Host, MadWorld};
 use mooseng_meta_server::{self as server, FormatConfig, MetaServerConfig};
 use mooseng_meta_state::StateConfig;
 use mooseng_storage::JournalConfig;
@@ -124,7 +124,7 @@ impl Cluster {
     }
 }
 
-async fn serve(env: MadEnv, config: MetaServerConfig) {
+async fn serve(env: Env, config: MetaServerConfig) {
     if let Err(error) = server::run(env.clone(), config).await {
         env.halt(format!("the server failed to start: {error}"));
     }

@@ -1,7 +1,7 @@
 //! The `Env` contract suite, with random latency and packet loss.
 
-use mooseng_core::env::Address;
-use mooseng_madsim::{Ambient, MadEnv, MadWorld, run};
+use mooseng_core::env::{Address, Env};
+use mooseng_madsim::{Ambient, MadWorld, run};
 use std::future::Future;
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ fn run_seeds<F: Future<Output = ()> + 'static>(story: impl FnOnce(MadWorld) -> F
     }
 }
 
-fn alone<F: Future<Output = ()> + Send + 'static>(case: impl Fn(MadEnv) -> F + Copy + Send + 'static) {
+fn alone<F: Future<Output = ()> + Send + 'static>(case: impl Fn(Env) -> F + Copy + Send + 'static) {
     run_seeds(move |world| async move {
         let one = world.host("one");
         let env = one.start();
@@ -23,8 +23,8 @@ fn alone<F: Future<Output = ()> + Send + 'static>(case: impl Fn(MadEnv) -> F + C
 }
 
 fn pair<F, G>(
-    listen: impl Fn(MadEnv, Address) -> F + Copy + Send + 'static,
-    dial: impl Fn(MadEnv, Address) -> G + Copy + Send + 'static,
+    listen: impl Fn(Env, Address) -> F + Copy + Send + 'static,
+    dial: impl Fn(Env, Address) -> G + Copy + Send + 'static,
 ) where
     F: Future<Output = ()> + Send + 'static,
     G: Future<Output = ()> + Send + 'static,

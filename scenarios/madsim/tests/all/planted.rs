@@ -41,12 +41,10 @@ fn a_stale_read_is_caught() {
     assert_caught("stale-read-from-deposed-leader", Fault::LeaderLosesItsPeers);
 }
 
-
 #[test]
 fn diverging_replicas_are_caught() {
     assert_caught("apply-reads-ambient-counter", Fault::Nothing);
 }
-
 
 #[test]
 fn controls_are_not_reported() {

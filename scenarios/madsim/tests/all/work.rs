@@ -7,7 +7,6 @@ use mooseng_core::env::{Env, sleep};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Answer, Attr, Name, Op, Outcome, Query, Refusal, RenameMode};
 use mooseng_core::random::Rng;
-use mooseng_madsim::MadEnv;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -53,13 +52,13 @@ fn padded_name(letter: &str, round: u32) -> String {
 }
 
 pub(crate) struct Client {
-    pub(crate) env: MadEnv,
+    pub(crate) env: Env,
     session: Session,
     pub(crate) model: Model,
 }
 
 impl Client {
-    pub(crate) async fn open(cluster: &Cluster, env: MadEnv, model: Model) -> Self {
+    pub(crate) async fn open(cluster: &Cluster, env: Env, model: Model) -> Self {
         let session = Session::open(&env, cluster.session_config()).await.expect("a session opens");
         Self { env, session, model }
     }
