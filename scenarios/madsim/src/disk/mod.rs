@@ -95,7 +95,7 @@ impl Disk for MadEnv {
 }
 
 #[derive(Clone)]
-pub struct MadFile {
+pub(crate) struct MadFile {
     env: MadEnv,
     id: NodeId,
     path: Arc<str>,
@@ -156,7 +156,7 @@ impl File for MadFile {
 
 /// A range of a file. It survives an unlink, because file ids are never reused.
 #[derive(Clone)]
-pub struct MadExtent {
+pub(crate) struct MadExtent {
     file: MadFile,
     offset: u64,
     len: u64,

@@ -69,7 +69,7 @@ impl PendingConn {
     }
 }
 
-pub struct MadConn {
+pub(super) struct MadConn {
     end: Arc<ConnEnd>,
     sending: Arc<Window>,
     receiving: Arc<Window>,
@@ -88,7 +88,7 @@ impl Conn for MadConn {
     }
 }
 
-pub struct MadSender {
+pub(super) struct MadSender {
     end: Arc<ConnEnd>,
     window: Arc<Window>,
 }

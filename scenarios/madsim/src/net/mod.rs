@@ -8,13 +8,12 @@ mod conn;
 mod link;
 mod receiver;
 
-use crate::disk::MadExtent;
 use crate::env::MadEnv;
 use conn::{Greeting, MadConn, PendingConn};
 use futures::StreamExt;
 use futures::channel::mpsc;
 use madsim::net::{Endpoint, lookup_host};
-use mooseng_core::env::{Accepted, Address, Clock, Conn, Env, Listener, Machine, Net, NetError, async_trait};
+use mooseng_core::env::{Accepted, Address, Clock, Conn, Listener, Machine, Net, NetError, async_trait};
 use mooseng_core::identity::records::Dialler;
 use mooseng_core::identity::{Claims, Credential, Fingerprint, IdentityError};
 use std::collections::BTreeMap;
@@ -99,7 +98,8 @@ impl MadEnv {
 /// Accepts connections until the process dies.
 async fn accept_loop(env: MadEnv, endpoint: Endpoint, port: Arc<Port>) {
     while let Ok((sender, receiver, peer)) = endpoint.accept1().await {
-        env.spawn("handshake", answer(env.clone(), PendingConn { sender, receiver }, peer, port.clone()));
+        let handshake = answer(env.clone(), PendingConn { sender, receiver }, peer, port.clone());
+        env.spawn("handshake", Box::pin(handshake));
     }
 }
 
@@ -157,7 +157,7 @@ impl MadEnv {
     }
 }
 
-pub struct MadListener {
+pub(crate) struct MadListener {
     incoming: mpsc::Receiver<Incoming>,
     address: Address,
 }

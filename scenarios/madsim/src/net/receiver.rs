@@ -10,7 +10,7 @@ use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-pub struct MadReceiver {
+pub(super) struct MadReceiver {
     end: Arc<ConnEnd>,
     window: Arc<Window>,
     receiver: Receiver,

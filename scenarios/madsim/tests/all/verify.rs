@@ -1,7 +1,7 @@
 //! Verifies the namespace: with a concurrent reader while the clients work, and in full afterwards.
 
 use crate::work::{Client, attr};
-use mooseng_core::env::{Env, sleep};
+use mooseng_core::env::sleep;
 use mooseng_core::id::{IdKind, InodeId};
 use mooseng_core::namespace::{Answer, Query};
 use mooseng_core::random::Rng;
