@@ -200,7 +200,8 @@ fn most_overtakings(seed: u64) -> usize {
     assert_eq!(report.failure, None);
     let starts: Vec<_> = report.reached.steps[1..].iter().map(|starts| &starts[1..]).collect();
     assert!(starts.iter().all(|starts| starts.len() == WRITES));
-    let writes = starts.iter().flat_map(|starts| starts.windows(2));
+    // The queue forms only once the file has reached its limit. Until then, `apply` refuses and the client backs off.
+    let writes = starts.iter().flat_map(|starts| starts[1..].windows(2));
     let overtakings = writes.flat_map(|write| {
         starts.iter().map(move |other| other.iter().filter(|at| write[0] < **at && **at < write[1]).count())
     });
@@ -209,7 +210,7 @@ fn most_overtakings(seed: u64) -> usize {
 
 #[test]
 fn writers_take_turns_at_the_limit_of_cuts() {
-    for seed in 0..2 {
+    for seed in 0..10 {
         let most = most_overtakings(seed);
         assert!(most <= 2, "seed {seed}: {most}");
     }
