@@ -39,7 +39,7 @@ fn a_reader_never_finds_a_renamed_file_under_both_names() {
 
 /// Clients keep exchanging names of `@1` with names of the root, while another one runs `step` four times. Returns the
 /// most exchanges that one client began during one such step.
-fn most_overtakings(step: &str) -> usize {
+fn most_overtakings(step: &str, seed: u64) -> usize {
     let waiter = ["mkdir /a as @1", "wait-until ms=1505", step, step, step, step, "getattr /"];
     let mut story = story("a directory is busy", 2).client(&waiter);
     for client in 0..16 {
@@ -55,7 +55,10 @@ fn most_overtakings(step: &str) -> usize {
         let steps = set_up.iter().chain(std::iter::repeat_n(&exchange, 16));
         story = story.client(&Vec::from_iter(steps.map(String::as_str)));
     }
-    let report = run(&story.plan(0), &RunOptions::default());
+    let mut plan = story.plan(seed);
+    // A leader whose clock lags must not get precedence.
+    plan.machine.clock.wall_error_ns = 2_000_000_000;
+    let report = run(&plan, &RunOptions::default());
     assert_eq!(report.failure, None);
     let (waiter, others) = report.reached.steps.split_first().expect("there are clients");
     let overtakings = waiter[2..].windows(2).flat_map(|step| {
@@ -67,8 +70,10 @@ fn most_overtakings(step: &str) -> usize {
 #[test]
 fn renames_across_groups_do_not_starve_their_directory() {
     for step in ["setattr @1 mode=700", "rmdir /a", "readdir @1"] {
-        let most = most_overtakings(step);
-        assert!(most <= 4, "{step}: {most} overtakings");
+        for seed in 0..4 {
+            let most = most_overtakings(step, seed);
+            assert!(most <= 4, "{step}, seed {seed}: {most} overtakings");
+        }
     }
 }
 

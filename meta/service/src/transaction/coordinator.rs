@@ -98,7 +98,8 @@ impl TransactionLeader {
             cx.outputs.push(Output::Answer { request, result: Err(Obstacle::Busy) });
         } else {
             let attempt = self.begin(request, cx.now);
-            let age = Age { stamp, first: attempt.id };
+            self.latest = stamp.max(Stamp(self.latest.0.saturating_add(1)));
+            let age = Age { stamp: self.latest, first: attempt.id };
             let (arrived, pause, was_blocked) = (cx.now, PAUSE, false);
             let change =
                 Change { request, kind, op, age, placement, arrived, deadline, pause, was_blocked, attempt };

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use mooseng_core::id::{InodeId, Slot};
 use mooseng_core::slot_table::Ownership;
+use mooseng_core::time::Stamp;
 use mooseng_meta_state::command::{Prepare, Resolution};
 use mooseng_meta_state::{CallId, Evidence, Field, IntentId, TransactionId, fields};
 use mooseng_net::convert::Malformed;
@@ -27,6 +28,8 @@ pub enum Message {
     Prepared {
         call: CallId,
         evidence: Evidence,
+        /// The latest time that the participant knows.
+        stamp: Stamp,
     },
     /// Refuses a `Walk` or a `Prepare`.
     Declined {
@@ -72,7 +75,7 @@ fields!(enum Message {
     1 => Walk { call, directory },
     2 => Parents { call, parents },
     3 => Prepare { prepare, allocates },
-    4 => Prepared { call, evidence },
+    4 => Prepared { call, evidence, stamp },
     5 => Declined { call, obstacle },
     6 => Resolve(resolution),
     7 => Resolved(intent),

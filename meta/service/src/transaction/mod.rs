@@ -34,7 +34,7 @@ pub use placement::place;
 use coordinator::Change;
 use mooseng_core::id::{GroupId, SessionId, Slot};
 use mooseng_core::namespace::{Op, Outcome};
-use mooseng_core::time::Instant;
+use mooseng_core::time::{Instant, Stamp};
 use mooseng_meta_state::command::{CommandKind, GroupCommand, Plan, Reply, SlotCommand};
 use mooseng_meta_state::groups::wrong_group;
 use mooseng_meta_state::transaction::footprint::Footprint;
@@ -91,6 +91,8 @@ pub enum Output {
 pub struct TransactionLeader {
     /// The last id that this leader has used.
     serial: TransactionId,
+    /// A logical clock for ages. Without it, the changes of a leader whose clock lags would always count as older.
+    latest: Stamp,
     changes: BTreeMap<RequestId, Change>,
     /// The transactions that may still commit. One that has left this table is never proposed.
     pending: BTreeMap<TransactionId, RequestId>,
@@ -124,6 +126,7 @@ impl TransactionLeader {
     pub fn elected(cx: &mut Context<'_>, term: u64, region: u8, knows_all: bool) -> Option<Self> {
         knows_all.then(|| Self {
             serial: TransactionId { group: cx.state.group(), term, number: 0 },
+            latest: Stamp::default(),
             changes: BTreeMap::new(),
             pending: BTreeMap::new(),
             confirmations: Confirmations::new(cx),
@@ -140,7 +143,10 @@ impl TransactionLeader {
             Message::Walk { call, directory } => participant::walk(cx, call, directory),
             Message::Parents { call, parents } => self.on_parents(cx, call, parents),
             Message::Prepare { prepare, allocates } => self.on_prepare(cx, prepare, allocates),
-            Message::Prepared { call, evidence } => self.on_prepared(cx, call, evidence),
+            Message::Prepared { call, evidence, stamp } => {
+                self.latest = self.latest.max(stamp);
+                self.on_prepared(cx, call, evidence);
+            }
             Message::Declined { call, obstacle } => self.on_declined(cx, call, obstacle),
             Message::Resolve(resolution) => self.on_resolve(cx, resolution),
             Message::Moved { slot, owner } => {

@@ -6,7 +6,7 @@ use mooseng_core::time::Instant;
 use mooseng_meta_state::command::{GroupCommand, Prepare, Reply, Resolution};
 use mooseng_meta_state::transaction::footprint::DEPTH_MAX;
 use mooseng_meta_state::transaction::prepare::{Unprepared, intent_of, items_to_lock, items_wanted};
-use mooseng_meta_state::{Age, CallId, IntentId, Item, TransactionId};
+use mooseng_meta_state::{Age, CallId, Evidence, IntentId, Item, TransactionId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -81,6 +81,7 @@ impl TransactionLeader {
     }
 
     pub(super) fn on_prepare(&mut self, cx: &mut Context<'_>, prepare: Prepare, allocates: bool) {
+        self.latest = self.latest.max(prepare.age.stamp);
         let (call, expires) = (prepare.call, cx.now + RESEND * 2);
         match self.prepares.get_mut(&call) {
             Some(waiting) if waiting.is_proposed => waiting.expires = expires,
@@ -99,8 +100,7 @@ impl TransactionLeader {
     fn review_prepare(&mut self, cx: &mut Context<'_>, mut waiting: WaitingPrepare) {
         let (state, call, age) = (cx.state, waiting.prepare.call, waiting.prepare.age);
         if let Some(intent) = state.prepared_calls.get(&call) {
-            return cx
-                .send(call.transaction.group, Message::Prepared { call, evidence: state.evidence(*intent) });
+            return self.send_prepared(cx, call, state.evidence(*intent));
         }
         waiting.prepare.new_inode = waiting.allocates.then(|| self.allocator.choose(state)).flatten();
         let obstacle = match items_to_lock(state, &waiting.prepare) {
@@ -134,6 +134,11 @@ impl TransactionLeader {
         }
     }
 
+    fn send_prepared(&self, cx: &mut Context<'_>, call: CallId, evidence: Evidence) {
+        let stamp = self.latest.max(cx.state.stamp());
+        cx.send(call.transaction.group, Message::Prepared { call, evidence, stamp });
+    }
+
     /// Does an older transaction need one of these items?
     fn is_reserved(&self, items: &[Item], age: Age, now: Instant) -> bool {
         let mut older =
@@ -164,7 +169,7 @@ impl TransactionLeader {
             Reply::Prepared(evidence) => {
                 self.prepares.remove(&call);
                 self.watches.entry(evidence.intent).or_insert(Watch::new(cx.now + INTENT_AGE_MAX));
-                cx.send(call.transaction.group, Message::Prepared { call, evidence: evidence.clone() });
+                self.send_prepared(cx, call, evidence.clone());
             }
             Reply::Again => {
                 self.prepares.get_mut(&call).into_iter().for_each(|waiting| waiting.is_proposed = false)
