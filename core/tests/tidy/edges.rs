@@ -40,7 +40,9 @@ const EDGES: &[(&str, &[&str])] = &[
     ("daemons/machine", &["net", "storage"]),
     ("daemons/fuse", &["daemons/machine", "client/fs"]),
     ("daemons/api", &["daemons/machine"]),
-    ("daemons/mooseng", &["daemons/fuse", "daemons/api", "chunk", "meta/server"]),
+    ("benches/suite", &["daemons/machine"]),
+    ("daemons/console", &["daemons/api", "client/fs", "benches/suite"]),
+    ("daemons/mooseng", &["daemons/fuse", "daemons/console", "chunk", "meta/server"]),
     ("benches", &["daemons/mooseng"]),
 ];
 
