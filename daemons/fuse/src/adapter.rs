@@ -111,7 +111,10 @@ impl Adapter {
     {
         let mount = self.mount.clone();
         let process = Process::of(request);
-        let (uid, gid) = (request.uid(), request.gid());
+        // Only an ID-mapped mount omits them, and this file system allows none.
+        let Some((uid, gid)) = request.uid().zip(request.gid()) else {
+            return respond(Err(Errno::EOVERFLOW));
+        };
         let _runtime = self.runtime.enter();
         let mut work = Box::pin(with_groups(mount, uid, gid, process, work));
         // A panic must fail only this request, as it would in a task, and not kill the FUSE thread.

@@ -175,15 +175,11 @@ fn system_time(time: WallTime) -> SystemTime {
 }
 
 /// Converts a time from fuser, clamped to the range of `i64` nanoseconds.
-///
-/// The kernel always adds the nanoseconds to the seconds. Before the epoch fuser subtracts them instead,
-/// which this function undoes.
 fn wall_time(time: SystemTime) -> WallTime {
-    let (seconds, nanos) = match time.duration_since(UNIX_EPOCH) {
-        Ok(after) => (i128::from(after.as_secs()), after.subsec_nanos()),
-        Err(before) => (-i128::from(before.duration().as_secs()), before.duration().subsec_nanos()),
+    let nanos = match time.duration_since(UNIX_EPOCH) {
+        Ok(after) => after.as_nanos().cast_signed(),
+        Err(before) => -before.duration().as_nanos().cast_signed(),
     };
-    let nanos = seconds * 1_000_000_000 + i128::from(nanos);
     WallTime(nanos.clamp(i64::MIN.into(), i64::MAX.into()) as i64)
 }
 
@@ -203,7 +199,7 @@ mod tests {
         // Mirrors how fuser decodes a kernel timestamp.
         let from_kernel = |seconds: i64, nanos: u32| match u64::try_from(seconds) {
             Ok(seconds) => UNIX_EPOCH + Duration::new(seconds, nanos),
-            Err(_) => UNIX_EPOCH - Duration::new(seconds.unsigned_abs(), nanos),
+            Err(_) => UNIX_EPOCH - Duration::from_secs(seconds.unsigned_abs()) + Duration::new(0, nanos),
         };
         for (seconds, nanos) in [(0, 0), (0, 1), (-1, 999_999_999), (1_700_000_000, 123_456_789), (-77, 5)] {
             let wall = wall_time(from_kernel(seconds, nanos));

@@ -121,10 +121,8 @@ impl Mounted {
         };
         let mut config = Config::default();
         let root = rustix::process::geteuid().is_root();
-        // Other users mount through fusermount3, which ends the name at an unescaped comma.
-        let source = if root { source.to_owned() } else { source.replace('\\', "\\\\").replace(',', "\\,") };
         config.mount_options = vec![
-            MountOption::FSName(source),
+            MountOption::FSName(source.to_owned()),
             MountOption::CUSTOM(format!("subtype={}", mount_point::SUBTYPE)),
         ];
         let rule = mount.export().map(|export| export.rule);
@@ -216,14 +214,10 @@ impl Mounted {
 }
 
 /// Waits in a thread for the end of a session.
-fn watch(mut session: BackgroundSession) -> Shared<oneshot::Receiver<()>> {
-    // If fuser 0.18 drops a session that has ended, it unmounts the path, which by then belongs to another file
-    // system. So only the thread is taken out, and the session is never dropped.
-    let thread = std::mem::replace(&mut session.guard, std::thread::spawn(|| Ok(())));
-    std::mem::forget(session);
+fn watch(session: BackgroundSession) -> Shared<oneshot::Receiver<()>> {
     let (notify_unmount, ended) = oneshot::channel();
     std::thread::spawn(move || {
-        match thread.join().unwrap_or_else(|_| Err(io::Error::other("it panicked"))) {
+        match session.join() {
             // The receiver is gone if `Mounted` was dropped.
             Ok(()) => _ = notify_unmount.send(()),
             Err(error) => stderr::log(format_args!("FUSE session failed: {error}")),

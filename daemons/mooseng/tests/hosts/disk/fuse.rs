@@ -7,7 +7,7 @@ use super::inode::DiskInode;
 use super::{DiskState, SharedDisk};
 use fuser::{
     BsdFileFlags, Errno, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, Generation, INodeNo,
-    LockOwner, OpenFlags, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyEmpty,
+    LockOwner, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyEmpty,
     ReplyEntry, ReplyStatfs, ReplyWrite, Request, TimeOrNow, WriteFlags,
 };
 use std::ffi::OsStr;
@@ -77,6 +77,7 @@ impl Filesystem for SharedDisk {
         _chgtime: Option<SystemTime>,
         _bkuptime: Option<SystemTime>,
         _: Option<BsdFileFlags>,
+        _kill_suid_gid: bool,
         reply: ReplyAttr,
     ) {
         let mut disk = self.lock();
@@ -86,11 +87,31 @@ impl Filesystem for SharedDisk {
         reply.attr(&TTL, &disk.attr(ino));
     }
 
-    fn mkdir(&self, _: &Request, parent: INodeNo, name: &OsStr, _: u32, _: u32, reply: ReplyEntry) {
+    fn mkdir(
+        &self,
+        _: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        _: u32,
+        _: u32,
+        _owner: Owner,
+        reply: ReplyEntry,
+    ) {
         reply.entry(&TTL, &self.lock().create(parent, name, true), GENERATION);
     }
 
-    fn create(&self, _: &Request, parent: INodeNo, name: &OsStr, _: u32, _: u32, _: i32, reply: ReplyCreate) {
+    fn create(
+        &self,
+        _: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        _: u32,
+        _: u32,
+        _: i32,
+        _kill_suid_gid: bool,
+        _owner: Owner,
+        reply: ReplyCreate,
+    ) {
         let attr = self.lock().create(parent, name, false);
         reply.created(&TTL, &attr, GENERATION, FileHandle(0), FopenFlags::empty());
     }
@@ -108,6 +129,7 @@ impl Filesystem for SharedDisk {
         target_parent: INodeNo,
         target: &OsStr,
         _: RenameFlags,
+        _owner: Option<Owner>,
         reply: ReplyEmpty,
     ) {
         let mut disk = self.lock();
