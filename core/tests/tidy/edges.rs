@@ -39,9 +39,10 @@ const EDGES: &[(&str, &[&str])] = &[
     ("scenarios", &["sim/components"]),
     ("daemons/machine", &["net", "storage"]),
     ("daemons/fuse", &["daemons/machine", "client/fs"]),
+    ("daemons/admin", &["daemons/machine", "meta/state"]),
     ("daemons/api", &["daemons/machine"]),
     ("benches/suite", &["daemons/machine"]),
-    ("daemons/console", &["daemons/api", "client/fs", "benches/suite"]),
+    ("daemons/console", &["daemons/admin", "daemons/api", "client/fs", "benches/suite"]),
     ("daemons/mooseng", &["daemons/fuse", "daemons/console", "chunk", "meta/server"]),
     ("benches", &["daemons/mooseng"]),
 ];

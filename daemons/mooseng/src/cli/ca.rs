@@ -1,12 +1,13 @@
-//! `mooseng ca`: replaces the cluster's CA and master key, and shows how far that is. Its words also serve `status`.
+//! `mooseng ca`: replaces the cluster's CA and master key, and shows how far that is.
 
 use super::client::{ClientSettings, parse_subcommand, run_client, with_subcommands};
 use super::failure::CliError;
 use super::leader::Leader;
 use super::node::hosts::call;
-use super::output::{escaped, print_line};
+use super::output::print_line;
 use super::{credential, renewal};
 use clap::{ArgMatches, Command, Subcommand};
+use mooseng_admin::ca::{awaited, step, to_json};
 use mooseng_core::env::sleep;
 use mooseng_core::identity::Role;
 use mooseng_machine::RealEnv;
@@ -14,7 +15,6 @@ use mooseng_meta_state::hosts::RotationStage;
 use mooseng_net::hosts::to_hex;
 use mooseng_net::proto::hosts::{RotateAuthorityRequest, RotationStatusReply, RotationStatusRequest};
 use mooseng_net::rpc::route::MemberList;
-use serde_json::{Value, json};
 use std::time::Duration;
 
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -102,43 +102,4 @@ async fn rotate(env: &RealEnv, settings: ClientSettings, force: bool) -> Result<
         }
         sleep(env, INTERVAL).await;
     }
-}
-
-pub(super) fn step(status: &RotationStatusReply) -> String {
-    let step = match RotationStage::after(status.steps) {
-        RotationStage::Idle => "no rotation is in progress",
-        RotationStage::Announced => "step 1 of 3: the members learn the new CA",
-        RotationStage::Reissuing => "step 2 of 3: the members get new certificates",
-        RotationStage::Dropping => "step 3 of 3: the members drop the old CA",
-    };
-    format!("{step}{}", if status.forced { " (forced)" } else { "" })
-}
-
-pub(super) fn awaited(status: &RotationStatusReply) -> Vec<String> {
-    let lines = status.awaited.iter().map(|member| {
-        let host = if member.host.is_empty() { String::new() } else { format!(" on {}", member.host) };
-        escaped(&format!("waiting for {}{host}, which {}", member.principal, member.reason))
-    });
-    let more = status.awaited_count.saturating_sub(status.awaited.len() as u64);
-    lines.chain((more > 0).then(|| format!("waiting for {more} more"))).collect()
-}
-
-/// From 1 to 3, or 0 if no rotation is in progress.
-pub(super) fn step_number(status: &RotationStatusReply) -> u64 {
-    status.steps % RotationStage::ALL.len() as u64
-}
-
-pub(super) fn to_json(status: &RotationStatusReply) -> Value {
-    let awaited = status.awaited.iter().map(|member| {
-        let host = (!member.host.is_empty()).then_some(&member.host);
-        json!({ "principal": member.principal, "host": host, "reason": member.reason })
-    });
-    json!({
-        "fingerprint": to_hex(&status.fingerprint),
-        "step": step_number(status),
-        "forced": status.forced,
-        "stuck": status.stuck,
-        "awaited": awaited.collect::<Vec<_>>(),
-        "awaited_count": status.awaited_count,
-    })
 }

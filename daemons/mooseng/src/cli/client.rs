@@ -9,7 +9,6 @@ use clap::{ArgMatches, Command, FromArgMatches, Subcommand};
 use mooseng_core::env::Address;
 use mooseng_core::identity::Role;
 use mooseng_machine::RealEnv;
-use mooseng_net::proto::cluster::ChunkServerLiveness;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -74,15 +73,6 @@ pub(super) fn parse_subcommand<V: FromArgMatches>(
     let settings = ClientSettings::read(matches)?;
     let subcommand = V::from_arg_matches(matches).map_err(|error| CliError::Other(error.to_string()))?;
     Ok((settings, subcommand))
-}
-
-pub(super) fn liveness_name(liveness: ChunkServerLiveness) -> &'static str {
-    match liveness {
-        ChunkServerLiveness::Alive => "alive",
-        ChunkServerLiveness::Silent => "silent",
-        ChunkServerLiveness::Lost => "lost",
-        ChunkServerLiveness::Unspecified => "unknown",
-    }
 }
 
 /// Runs a subcommand in a diskless environment, with a credential that the servers do not refuse.

@@ -2,12 +2,12 @@
 
 mod ls;
 
-use super::client::{ClientSettings, liveness_name, parse_subcommand, run_client, with_subcommands};
+use super::client::{ClientSettings, parse_subcommand, run_client, with_subcommands};
 use super::failure::CliError;
 use super::leader::Leader;
 use super::ns::path::NsPath;
 use super::ns::{Namespace, unexpected_reply, with_namespace};
-use super::output::{count, escaped, print_line};
+use super::output::{count, escaped, liveness_name, print_line};
 use clap::{ArgMatches, Command, Subcommand};
 use mooseng_core::class::CHUNK_BYTES;
 use mooseng_core::extent::{FileExtent, SliceInfo};

@@ -1,28 +1,22 @@
-//! `mooseng status`: asks all servers ([`survey`]), judges their replies ([`verdict`]), and prints the result. The
+//! `mooseng status`: asks all servers ([`Survey`]), judges their replies ([`Verdict`]), and prints the result. The
 //! exit code is the health, as monitoring plugins report it.
 
-mod groups;
-mod json;
-mod survey;
 #[cfg(test)]
 mod tests;
 mod text;
-mod verdict;
-
-pub(super) use groups::{GroupSummary, summaries};
-pub(super) use survey::Survey;
-pub(super) use verdict::{DrainState, drain_state, space_warning};
 
 use super::client::{self, ClientSettings, run_client};
 use super::failure::CliError;
 use super::output::print_line;
 use clap::{Arg, ArgAction, ArgMatches, Command};
+use mooseng_admin::json;
+use mooseng_admin::survey::Survey;
+use mooseng_admin::verdict::{Level, Verdict};
 use mooseng_core::env::sleep;
 use mooseng_machine::RealEnv;
 use mooseng_machine::calendar::utc;
 use std::io::IsTerminal;
 use std::time::Duration;
-use verdict::{Level, Verdict};
 
 pub(super) const NAME: &str = "status";
 /// The exit code if the command itself fails, as on a usage error. Lower codes describe the cluster.
@@ -46,7 +40,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
     let settings = ClientSettings::read(matches)?;
     run_client(settings, async |env, settings| {
         loop {
-            let survey = Survey::take(&env, &settings).await;
+            let survey = Survey::take(&env, &settings.servers, settings.timeout).await;
             let verdict = Verdict::of(&survey);
             print_line(format(&env, matches, &survey, &verdict))?;
             if matches.get_flag("watch") {

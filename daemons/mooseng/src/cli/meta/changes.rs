@@ -1,7 +1,7 @@
 //! Turns changes of the cluster's health into log lines. Pure: it compares each report with the one before.
 
 use crate::cli::output::{count, escaped};
-use crate::cli::rebalance;
+use mooseng_admin::rebalance;
 use mooseng_net::proto::admin::{HealthReply, LeaderReport, MemberHealth};
 use mooseng_net::proto::cluster::{ChunkServerLiveness, GroupStatus};
 use std::collections::{BTreeMap, BTreeSet};

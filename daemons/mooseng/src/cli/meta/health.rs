@@ -2,10 +2,10 @@
 //! reflect what clients see.
 
 use super::changes::HealthChanges;
-use crate::cli::status::space_warning;
-use crate::cli::{ca, rebalance};
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use mooseng_admin::verdict::space_warning;
+use mooseng_admin::{ca, rebalance};
 use mooseng_api::http::{Metrics, Monitored};
 use mooseng_core::env::{Address, sleep};
 use mooseng_core::event::Event;

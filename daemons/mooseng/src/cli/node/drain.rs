@@ -4,8 +4,8 @@ use super::chunk_servers::{call, report, resolve};
 use crate::cli::failure::CliError;
 use crate::cli::leader::Leader;
 use crate::cli::output::print_line;
-use crate::cli::status::{DrainState, drain_state};
 use clap::Args;
+use mooseng_admin::verdict::{DrainState, drain_state};
 use mooseng_net::proto::drain::{DrainMode, SetDrainRequest};
 use std::time::Duration;
 

@@ -1,10 +1,9 @@
 //! `mooseng node ls`: lists the hosts with their servers.
 
 use super::hosts::{leader_health, list};
-use crate::cli::client::liveness_name;
 use crate::cli::failure::CliError;
 use crate::cli::leader::Leader;
-use crate::cli::output::{or_dash, print_line, table};
+use crate::cli::output::{liveness_name, or_dash, print_line, table};
 use clap::Args;
 use mooseng_net::proto::admin::{ChunkServerHealth, HealthReply};
 use mooseng_net::proto::cluster::ChunkServerLiveness;

@@ -1,8 +1,9 @@
 //! Tests the verdict and its text on made-up replies.
 
-use super::survey::{IncompleteFile, MetaReplies, Survey};
-use super::verdict::{Level, Verdict};
-use super::{json, text};
+use super::text;
+use mooseng_admin::json;
+use mooseng_admin::survey::{IncompleteFile, MetaReplies, Survey};
+use mooseng_admin::verdict::{Level, Verdict};
 use mooseng_core::env::Address;
 use mooseng_net::proto::admin::{
     ChunkServerHealth, DrainProgress, HealthReply, LeaderReport, MemberHealth, RebalanceReport,
@@ -499,7 +500,8 @@ fn add_groups(survey: &mut Survey, fault: impl Fn(&mut GroupStatus)) {
 fn a_full_journal_counts_for_all_groups_of_its_server() {
     let mut survey = healthy();
     add_groups(&mut survey, |replica| replica.journal_full = replica.replica == 2);
-    let available: Vec<_> = super::summaries(&survey).iter().map(|group| group.voters_available).collect();
+    let available: Vec<_> =
+        mooseng_admin::groups::summaries(&survey).iter().map(|group| group.voters_available).collect();
     assert_eq!(available, [2, 2, 2]);
 }
 

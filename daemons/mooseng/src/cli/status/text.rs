@@ -1,10 +1,9 @@
 //! Formats the status for a terminal with 80 columns.
 
-use super::json::state_name;
-use super::survey::{MetaReplies, Survey};
-use super::verdict::Verdict;
-use crate::cli::client::liveness_name;
-use crate::cli::output::{escaped, human_size, or_dash, table};
+use crate::cli::output::{escaped, human_size, liveness_name, or_dash, table};
+use mooseng_admin::json::state_name;
+use mooseng_admin::survey::{MetaReplies, Survey};
+use mooseng_admin::verdict::Verdict;
 use mooseng_net::proto::admin::ChunkServerHealth;
 use mooseng_net::proto::cluster::GroupStatus;
 use mooseng_net::proto::raft::ReplicaState;

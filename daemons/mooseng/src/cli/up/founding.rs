@@ -3,22 +3,13 @@
 use super::{Cluster, RACKS, SEGMENT_BYTES, credentials};
 use crate::cli::failure::CliError;
 use crate::cli::process::create_data_dir;
+use mooseng_admin::local::{ADDRESS, NAME_PREFIX};
 use mooseng_core::id::ClusterId;
 use mooseng_machine::RealEnv;
 use mooseng_meta_server::{CertificateConfig, Founding};
 use mooseng_meta_state::StateConfig;
 use mooseng_meta_state::hosts::NewHost;
 use mooseng_storage::JournalConfig;
-
-/// The address of all hosts.
-pub(in crate::cli) const ADDRESS: &str = "127.0.0.1";
-/// A host's name is this prefix and its number.
-const NAME_PREFIX: &str = "local";
-
-/// Whether `mooseng up` has created this host. `cluster init` may use the same address.
-pub(in crate::cli) fn is_own_host(name: &str, address: &str) -> bool {
-    address == ADDRESS && name.strip_prefix(NAME_PREFIX).is_some_and(|number| number.parse::<u64>().is_ok())
-}
 
 impl Cluster {
     pub(super) async fn found(&self, groups: u16) -> Result<ClusterId, CliError> {
@@ -51,19 +42,5 @@ impl Cluster {
             written.map_err(|error| CliError::Other(format!("{}: {error}", directory.display())))?;
         }
         Ok(founding.cluster)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_address_alone_does_not_identify_a_host_of_up() {
-        assert_eq!(
-            ["local1", "n1", "localhost"].map(|name| is_own_host(name, ADDRESS)),
-            [true, false, false]
-        );
-        assert!(!is_own_host("local1", "10.0.0.1"));
     }
 }

@@ -14,7 +14,6 @@ mod logs;
 mod supervisor;
 
 pub(super) use credentials::find_credential;
-pub(super) use founding::{ADDRESS, is_own_host};
 
 use super::failure::CliError;
 use super::meta::{LOST_AFTER, REMOTE_DIRECTORIES, lost_after, remote_directories};

@@ -1,10 +1,10 @@
 //! Formats the status as JSON, with raw numbers.
 
-use super::groups::{GroupSummary, summaries};
-use super::survey::{MetaReplies, Survey};
-use super::verdict::Verdict;
-use crate::cli::client::liveness_name;
-use crate::cli::{ca, rebalance};
+use crate::groups::{GroupSummary, summaries};
+use crate::survey::{MetaReplies, Survey};
+use crate::verdict::Verdict;
+use crate::words::liveness_name;
+use crate::{ca, rebalance};
 use mooseng_core::time::WallTime;
 use mooseng_machine::calendar::utc;
 use mooseng_net::proto::admin::{ChunkServerHealth, LeaderReport};
@@ -12,7 +12,7 @@ use mooseng_net::proto::cluster::{DiskSpaceLevel, GroupStatus};
 use mooseng_net::proto::raft::ReplicaState;
 use serde_json::{Value, json};
 
-pub(super) fn report(survey: &Survey, verdict: &Verdict) -> Value {
+pub fn report(survey: &Survey, verdict: &Verdict) -> Value {
     let reasons = verdict.topics.iter().flat_map(|topic| {
         let reasons = topic.reasons.iter();
         reasons.map(|(level, text)| json!({ "level": level.word(), "topic": topic.name, "text": text }))
@@ -64,7 +64,7 @@ fn backup(report: &LeaderReport) -> Option<Value> {
     }))
 }
 
-pub(super) fn state_name(group: &GroupStatus) -> String {
+pub fn state_name(group: &GroupStatus) -> String {
     ReplicaState::try_from(group.state)
         .map_or("unknown", |state| state.as_str_name())
         .trim_start_matches("REPLICA_STATE_")

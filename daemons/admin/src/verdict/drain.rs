@@ -1,11 +1,11 @@
 //! Describes the drain of a chunk server, for `status` and for `node drain --wait`.
 
-use crate::cli::output::{count, human_estimate, human_size};
+use crate::words::{count, human_estimate, human_size};
 use mooseng_net::proto::admin::{ChunkServerHealth, DrainProgress, LeaderReport};
 use mooseng_net::proto::cluster::ChunkServerLiveness;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(in crate::cli) enum DrainState {
+pub enum DrainState {
     Moving,
     /// Parts still move, but the drain will not finish.
     Hindered,
@@ -15,10 +15,7 @@ pub(in crate::cli) enum DrainState {
 }
 
 /// The state of a server's drain, and the words that follow its name. `None` if it is not draining.
-pub(in crate::cli) fn drain_state(
-    report: &LeaderReport,
-    chunk: &ChunkServerHealth,
-) -> Option<(DrainState, String)> {
+pub fn drain_state(report: &LeaderReport, chunk: &ChunkServerHealth) -> Option<(DrainState, String)> {
     let Some(left) = &chunk.drain else {
         return chunk
             .draining

@@ -1,7 +1,6 @@
 //! Collects the replies of all servers. One address is enough: a metadata server names the others, and the leader
 //! names the chunk servers.
 
-use crate::cli::client::ClientSettings;
 use futures::future::join_all;
 use mooseng_core::env::Address;
 use mooseng_core::placement::host_of;
@@ -25,26 +24,26 @@ const ROUNDS: usize = 3;
 const SEARCH_MAX: Duration = Duration::from_secs(1);
 
 /// The replies from one metadata server's address.
-pub(super) struct MetaReplies {
-    pub(super) address: Address,
-    pub(super) status: Result<StatusReply, CallError>,
-    pub(super) health: Result<HealthReply, CallError>,
+pub struct MetaReplies {
+    pub address: Address,
+    pub status: Result<StatusReply, CallError>,
+    pub health: Result<HealthReply, CallError>,
 }
 
 #[derive(Default)]
-pub(in crate::cli) struct Survey {
+pub struct Survey {
     /// The configured addresses come first.
-    pub(super) servers: Vec<MetaReplies>,
+    pub servers: Vec<MetaReplies>,
     /// The replies of the chunk servers that the leader counts as alive, by server ID.
-    pub(super) chunks: BTreeMap<u64, Result<ChunkStatusReply, CallError>>,
+    pub chunks: BTreeMap<u64, Result<ChunkStatusReply, CallError>>,
     /// Empty without a leader. The hosts of `mooseng up` are left out, because they are all one computer.
-    pub(super) hosts: Vec<HostStatus>,
+    pub hosts: Vec<HostStatus>,
     /// Present if slices lack parts although all chunk servers are alive. A client may have committed them so.
-    pub(super) incomplete: Option<IncompleteFile>,
+    pub incomplete: Option<IncompleteFile>,
 }
 
 /// The result of a short search for a file that lacks parts.
-pub(super) enum IncompleteFile {
+pub enum IncompleteFile {
     Path(String),
     /// The search has ended without one.
     Nameless,
@@ -53,11 +52,11 @@ pub(super) enum IncompleteFile {
 }
 
 impl MetaReplies {
-    pub(super) fn server(&self) -> Option<u64> {
+    pub fn server(&self) -> Option<u64> {
         Some(self.status.as_ref().ok()?.server)
     }
 
-    pub(super) fn group(&self) -> Option<&GroupStatus> {
+    pub fn group(&self) -> Option<&GroupStatus> {
         self.status.as_ref().ok()?.groups.first()
     }
 
@@ -91,9 +90,9 @@ impl MetaReplies {
 }
 
 impl Survey {
-    pub(in crate::cli) async fn take(env: &RealEnv, settings: &ClientSettings) -> Self {
-        let deadline = || env.clock().now() + settings.timeout;
-        let (mut survey, mut addresses) = (Self::default(), settings.servers.clone());
+    pub async fn take(env: &RealEnv, servers: &[Address], timeout: Duration) -> Self {
+        let deadline = || env.clock().now() + timeout;
+        let (mut survey, mut addresses) = (Self::default(), servers.to_vec());
         let mut arrivals = Vec::new();
         for _ in 0..ROUNDS {
             let replies = addresses.into_iter().map(|address| MetaReplies::fetch(env, address, deadline()));
@@ -168,20 +167,20 @@ impl Survey {
                 _ => break,
             }
         }
-        hosts.retain(|host| !crate::cli::up::is_own_host(&host.name, &host.address));
+        hosts.retain(|host| !crate::local::is_own_host(&host.name, &host.address));
         hosts
     }
 
     /// Whether hosts run the servers, as opposed to `mooseng up`. Without a leader, only the addresses show that.
-    pub(super) fn has_hosts(&self) -> bool {
+    pub fn has_hosts(&self) -> bool {
         let is_remote = |replies: &MetaReplies| {
-            ![crate::cli::up::ADDRESS, "localhost"].contains(&host_of(replies.address.as_str()))
+            ![crate::local::ADDRESS, "localhost"].contains(&host_of(replies.address.as_str()))
         };
         !self.hosts.is_empty() || (self.report().is_none() && self.servers.iter().any(is_remote))
     }
 
     /// The host of a metadata or chunk server.
-    pub(super) fn host_of(&self, server: u64) -> Option<&HostStatus> {
+    pub fn host_of(&self, server: u64) -> Option<&HostStatus> {
         self.hosts
             .iter()
             .find(|host| host.number == server || host.disks.iter().any(|disk| disk.server == server))
@@ -195,12 +194,12 @@ impl Survey {
     }
 
     /// The report of the confirmed leader with the highest term.
-    pub(super) fn report(&self) -> Option<&LeaderReport> {
+    pub fn report(&self) -> Option<&LeaderReport> {
         self.servers.iter().filter_map(MetaReplies::report).max_by_key(|report| report.term)
     }
 
     /// The members according to that leader, or else to the server that has applied the most.
-    pub(super) fn members(&self) -> &[MemberHealth] {
+    pub fn members(&self) -> &[MemberHealth] {
         let lists = self.servers.iter().filter_map(|replies| {
             let rank = (replies.report().map(|report| report.term), replies.group()?.applied);
             Some((rank, &replies.health.as_ref().ok()?.members[..]))
@@ -209,7 +208,7 @@ impl Survey {
     }
 
     /// A member's replies, under whichever address it was reached; or else the result from its own address.
-    pub(super) fn replies_of(&self, member: &MemberHealth) -> Option<&MetaReplies> {
+    pub fn replies_of(&self, member: &MemberHealth) -> Option<&MetaReplies> {
         let by_id = self.servers.iter().find(|replies| replies.server() == Some(member.server));
         by_id.or_else(|| self.servers.iter().find(|replies| replies.address.as_str() == member.address))
     }

@@ -6,15 +6,15 @@ mod groups;
 mod metadata;
 mod storage;
 
-pub(in crate::cli) use drain::{DrainState, drain_state};
-pub(in crate::cli) use metadata::space_warning;
+pub use drain::{DrainState, drain_state};
+pub use metadata::space_warning;
 
-use super::groups::summaries;
-use super::survey::Survey;
+use crate::groups::summaries;
+use crate::survey::Survey;
 
 /// The values are the exit codes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(super) enum Level {
+pub enum Level {
     Healthy = 0,
     /// Redundancy is reduced or unknown, or a disk is full.
     Warning = 1,
@@ -23,7 +23,7 @@ pub(super) enum Level {
 }
 
 impl Level {
-    pub(super) fn word(self) -> &'static str {
+    pub fn word(self) -> &'static str {
         match self {
             Level::Healthy => "HEALTHY",
             Level::Warning => "WARNING",
@@ -33,11 +33,11 @@ impl Level {
 }
 
 /// The findings on one subject.
-pub(super) struct Topic {
-    pub(super) name: &'static str,
-    pub(super) facts: Vec<String>,
+pub struct Topic {
+    pub name: &'static str,
+    pub facts: Vec<String>,
     /// Each says what is wrong and what helps.
-    pub(super) reasons: Vec<(Level, String)>,
+    pub reasons: Vec<(Level, String)>,
 }
 
 impl Topic {
@@ -54,12 +54,12 @@ impl Topic {
     }
 }
 
-pub(super) struct Verdict {
-    pub(super) topics: Vec<Topic>,
+pub struct Verdict {
+    pub topics: Vec<Topic>,
 }
 
 impl Verdict {
-    pub(super) fn of(survey: &Survey) -> Self {
+    pub fn of(survey: &Survey) -> Self {
         let mut topics = ["metadata", "chunk servers", "data"].map(Topic::new);
         let [of_metadata, of_chunk_servers, of_data] = &mut topics;
         metadata::judge(of_metadata, survey);
@@ -81,7 +81,7 @@ impl Verdict {
         Self { topics }
     }
 
-    pub(super) fn level(&self) -> Level {
+    pub fn level(&self) -> Level {
         let levels = self.topics.iter().flat_map(|topic| &topic.reasons).map(|(level, _)| *level);
         levels.max().unwrap_or(Level::Healthy)
     }

@@ -1,7 +1,7 @@
 //! Judges the groups of a cluster that has several.
 
 use super::Topic;
-use crate::cli::status::groups::{GroupState, GroupSummary};
+use crate::groups::{GroupState, GroupSummary};
 
 pub(super) fn judge(groups: &[GroupSummary]) -> Topic {
     let mut topic = Topic::new("groups");

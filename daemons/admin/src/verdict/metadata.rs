@@ -1,11 +1,11 @@
 //! Judges the metadata servers. A voter is available if it replies, can vote, and the leader hears it.
 
 use super::Topic;
-use crate::cli::ca;
-use crate::cli::output::{human_duration, human_size, long_duration};
-use crate::cli::status::groups::{is_journal_full, votes_of};
-use crate::cli::status::summaries;
-use crate::cli::status::survey::{MetaReplies, Survey};
+use crate::ca;
+use crate::groups::summaries;
+use crate::groups::{is_journal_full, votes_of};
+use crate::survey::{MetaReplies, Survey};
+use crate::words::{human_duration, human_size, long_duration};
 use mooseng_core::id::ClusterId;
 use mooseng_machine::FOREIGN_SERVER;
 use mooseng_meta_raft::hash_vote::TIE_REMEDY;
@@ -307,7 +307,7 @@ fn judge_address(topic: &mut Topic, survey: &Survey, server: &MetaReplies) {
 }
 
 /// A warning if the disk is too full for the metadata to grow.
-pub(in crate::cli) fn space_warning(reply: &StatusReply) -> Option<&'static str> {
+pub fn space_warning(reply: &StatusReply) -> Option<&'static str> {
     let warning = |group: &GroupStatus| match group.space_level() {
         DiskSpaceLevel::NearlyFull => Some("disk nearly full, growth refused"),
         DiskSpaceLevel::Full => Some("disk full, growth refused"),

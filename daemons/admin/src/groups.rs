@@ -1,13 +1,13 @@
 //! The state of each metadata group, from what its replicas report. Pure.
 
-use super::survey::Survey;
+use crate::survey::Survey;
 use mooseng_core::id::{GroupId, SLOTS};
 use mooseng_net::proto::cluster::{ClusterGroup, GroupStatus, StatusReply};
 use mooseng_net::proto::raft::ReplicaState;
 use serde_json::{Value, json};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(in crate::cli) enum GroupState {
+pub enum GroupState {
     Healthy,
     /// It has a leader, but a voter does not follow it.
     Degraded,
@@ -17,7 +17,7 @@ pub(in crate::cli) enum GroupState {
 }
 
 impl GroupState {
-    pub(in crate::cli) fn name(self) -> &'static str {
+    pub fn name(self) -> &'static str {
         match self {
             Self::Healthy => "healthy",
             Self::Degraded => "degraded",
@@ -27,26 +27,26 @@ impl GroupState {
     }
 }
 
-pub(in crate::cli) struct GroupSummary {
-    pub(in crate::cli) group: u64,
-    pub(in crate::cli) state: GroupState,
+pub struct GroupSummary {
+    pub group: u64,
+    pub state: GroupState,
     /// The server that leads.
-    pub(in crate::cli) leader: Option<u64>,
+    pub leader: Option<u64>,
     /// Unknown if no replica answers.
-    pub(in crate::cli) voters: Option<usize>,
-    pub(in crate::cli) voters_available: usize,
-    pub(in crate::cli) slots: u32,
-    pub(in crate::cli) inodes: Option<u64>,
+    pub voters: Option<usize>,
+    pub voters_available: usize,
+    pub slots: u32,
+    pub inodes: Option<u64>,
     /// The addresses of its replicas.
-    pub(in crate::cli) servers: Vec<String>,
+    pub servers: Vec<String>,
     /// The server of each replica that answers, and whether it votes.
-    pub(in crate::cli) running: Vec<(u64, bool)>,
-    pub(in crate::cli) is_pinned: bool,
+    pub running: Vec<(u64, bool)>,
+    pub is_pinned: bool,
     is_quiescent: bool,
 }
 
 /// All groups, according to the server that knows the most of the root group. Empty if no server answers.
-pub(in crate::cli) fn summaries(survey: &Survey) -> Vec<GroupSummary> {
+pub fn summaries(survey: &Survey) -> Vec<GroupSummary> {
     let replies = survey.servers.iter().filter_map(|server| server.status.as_ref().ok());
     let Some(newest) = replies.max_by_key(|reply| reply.groups.first().map(|root| root.applied)) else {
         return Vec::new();
@@ -62,7 +62,7 @@ pub(in crate::cli) fn summaries(survey: &Survey) -> Vec<GroupSummary> {
 }
 
 /// In how many groups other than the root a server says that it votes.
-pub(in crate::cli) fn votes_of(survey: &Survey, server: u64) -> usize {
+pub fn votes_of(survey: &Survey, server: u64) -> usize {
     let reply =
         survey.servers.iter().filter_map(|one| one.status.as_ref().ok()).find(|reply| reply.server == server);
     reply.map_or(0, |reply| {
@@ -75,7 +75,7 @@ pub(in crate::cli) fn votes_of(survey: &Survey, server: u64) -> usize {
 }
 
 /// All groups of a server share its journal, but only those that write notice.
-pub(super) fn is_journal_full(status: &StatusReply) -> bool {
+pub fn is_journal_full(status: &StatusReply) -> bool {
     status.groups.iter().any(|group| group.journal_full)
 }
 
@@ -135,7 +135,7 @@ impl GroupSummary {
         }
     }
 
-    pub(in crate::cli) fn to_json(&self) -> Value {
+    pub fn to_json(&self) -> Value {
         let runs_on = self.running.iter().map(|(server, votes)| json!({ "server": server, "voter": votes }));
         json!({
             "group": self.group,

@@ -2,9 +2,9 @@
 
 use super::Topic;
 use super::drain::{DrainState, drain_state};
-use crate::cli::output::{count, human_duration, human_estimate, human_size, silent_groups};
-use crate::cli::rebalance;
-use crate::cli::status::survey::{IncompleteFile, Survey};
+use crate::rebalance;
+use crate::survey::{IncompleteFile, Survey};
+use crate::words::{count, human_duration, human_estimate, human_size, silent_groups};
 use mooseng_net::proto::admin::{ChunkServerHealth, LeaderReport, SliceHealthCounts};
 use mooseng_net::proto::backup::BackupReport;
 use mooseng_net::proto::cluster::ChunkServerLiveness;

@@ -1,0 +1,11 @@
+//! What the command line and the console share: they ask all servers ([`survey`]), judge the replies ([`verdict`]),
+//! and describe them in the same words.
+
+pub mod ca;
+pub mod groups;
+pub mod json;
+pub mod local;
+pub mod rebalance;
+pub mod survey;
+pub mod verdict;
+pub mod words;
