@@ -231,8 +231,8 @@ fn measure(criterion: &mut Criterion) {
 }
 
 fn main() {
-    // Skip the slow reports when `cargo test` runs this as a smoke test.
-    if std::env::args().any(|argument| argument == "--bench") {
+    // Only a plain `cargo bench` prints the slow reports.
+    if std::env::args().skip(1).eq(["--bench"]) {
         let mut busy = report_memory();
         report_pause(&mut busy);
     }

@@ -1,8 +1,8 @@
-//! Measures how long one command blocks a replica that removes, truncates or overwrites a file of a million
-//! extents. Compares unbounded deletion with a few thousand extents per command.
+//! Measures the longest command of a replica that removes, truncates or overwrites a file of many extents.
 
 #![allow(clippy::disallowed_methods, reason = "benchmarks use the real clock")]
 
+use criterion::{Criterion, SamplingMode};
 use mooseng_core::class::{CHUNK_BYTES, StorageClass};
 use mooseng_core::id::{InodeId, ServerId, SessionId, SliceId};
 use mooseng_core::namespace::{Answer, AttrChange, Caller, CommitTerms, FileExtent, Name, NewSlice, Op};
@@ -16,25 +16,24 @@ const PAGE: u32 = 4_096;
 /// Every sixteenth page is written.
 const STRIDE: u64 = 16 * PAGE as u64;
 const EXTENTS_PER_COMMIT: u64 = 1_024;
+const EXTENTS: u64 = 1 << 16;
+const DELETED_MAX: u32 = 4_096;
 
 #[derive(Clone)]
 struct TimedState {
     state: State,
     sequence: u64,
-    deleted_max: u32,
     longest: Duration,
-    commands: u32,
 }
 
 impl TimedState {
     fn apply(&mut self, kind: CommandKind) -> Reply {
         let index = self.state.applied() + 1;
-        let (time, stamp, deleted_max) = (WallTime(index as i64), Stamp(index), self.deleted_max);
-        let command = Command { time, stamp, region: 0, deleted_max, kind };
+        let time = WallTime(index as i64);
+        let command = Command { time, stamp: Stamp(index), region: 0, deleted_max: DELETED_MAX, kind };
         let start = Instant::now();
         let applied = apply(&mut self.state, index, &command);
         self.longest = self.longest.max(start.elapsed());
-        self.commands += 1;
         applied.reply
     }
 
@@ -79,8 +78,7 @@ fn name() -> Name {
 
 fn scattered(extents: u64) -> (TimedState, InodeId) {
     let state = State::new(StateConfig::default());
-    let mut timed =
-        TimedState { state, sequence: 0, deleted_max: u32::MAX, longest: Duration::ZERO, commands: 0 };
+    let mut timed = TimedState { state, sequence: 0, longest: Duration::ZERO };
     timed.apply(CommandKind::OpenSession { nonce: [1; 16], caches: false });
     let create = Op::Create { parent: InodeId::ROOT, name: name(), mode: 0o644, umasked: 0, uid: 1, gid: 1 };
     let Answer::Attr(attr) = timed.mutate(create) else { panic!("expected attributes") };
@@ -124,35 +122,30 @@ fn overwrite(timed: &mut TimedState, inode: InodeId) {
     timed.commit(inode, slices.into_iter().map(|slice| (slice, length)).collect(), extents);
 }
 
-fn report(what: &str, base: &TimedState, deleted_max: u32, change: impl Fn(&mut TimedState)) {
-    let mut timed = base.clone();
-    (timed.deleted_max, timed.longest, timed.commands) = (deleted_max, Duration::ZERO, 0);
-    let start = Instant::now();
+/// Applies a change and the deletions that follow it.
+fn longest_command(base: &TimedState, change: impl Fn(&mut TimedState)) -> Duration {
+    let mut timed = TimedState { longest: Duration::ZERO, ..base.clone() };
     change(&mut timed);
-    let visible = start.elapsed();
     while timed.state.has_cuts() {
         timed.apply(CommandKind::DeleteCut { first: None });
     }
-    let (longest, commands, all) = (timed.longest, timed.commands, start.elapsed());
-    let left = timed.state.extents_count();
-    println!(
-        "  {what:<24} longest {longest:>10.2?}, visible in {visible:>10.2?}, {commands:>4} commands in {all:.2?}, {left} left"
-    );
+    timed.longest
 }
 
 fn main() {
-    // Use a small file when `cargo test` runs this as a smoke test.
-    let measured = std::env::args().any(|argument| argument == "--bench");
-    let extents = if measured { 1 << 20 } else { 1 << 14 };
-    let (timed, inode) = scattered(extents);
-    println!("a file of {} extents", timed.state.extents_count());
-    for deleted_max in [u32::MAX, 4_096] {
-        println!("at most {deleted_max} deleted by one command");
-        report("removed", &timed, deleted_max, |timed| remove(timed, inode));
-        report("truncated to zero", &timed, deleted_max, |timed| truncate(timed, inode, 0));
-        report("truncated to a tenth", &timed, deleted_max, |timed| {
-            truncate(timed, inode, extents / 10 * STRIDE);
+    let mut criterion = Criterion::default().sample_size(10).configure_from_args();
+    let (base, inode) = scattered(EXTENTS);
+    let mut group = criterion.benchmark_group("deletion");
+    group.sampling_mode(SamplingMode::Flat);
+    let mut measure = |name: &str, change: &dyn Fn(&mut TimedState)| {
+        group.bench_function(name, |bencher| {
+            bencher.iter_custom(|count| (0..count).map(|_| longest_command(&base, change)).sum());
         });
-        report("16 GiB overwritten", &timed, deleted_max, |timed| overwrite(timed, inode));
-    }
+    };
+    measure("remove", &|timed| remove(timed, inode));
+    measure("truncate", &|timed| truncate(timed, inode, 0));
+    measure("truncate-to-a-tenth", &|timed| truncate(timed, inode, EXTENTS / 10 * STRIDE));
+    measure("overwrite", &|timed| overwrite(timed, inode));
+    group.finish();
+    criterion.final_summary();
 }

@@ -146,8 +146,8 @@ fn main() {
     }
     group.finish();
     criterion.final_summary();
-    // Skip the comparison when `cargo test` runs this as a smoke test.
-    if std::env::args().any(|argument| argument == "--bench") {
+    // Only a plain `cargo bench` prints the comparison.
+    if std::env::args().skip(1).eq(["--bench"]) {
         compare(&file, &runtime, &journal);
     }
 }

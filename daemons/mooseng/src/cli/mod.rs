@@ -6,6 +6,7 @@
 
 mod access;
 mod backup;
+mod bench;
 mod ca;
 mod chunk;
 mod class;
@@ -81,6 +82,7 @@ const SUBCOMMANDS: &[Subcommand] = &[
     (upgrade::command, upgrade::run),
     (credential::command, credential::run),
     (ca::command, ca::run),
+    (bench::command, bench::run),
     (manual::command, manual::run),
     (completion::command, completion::run),
 ];

@@ -1,0 +1,87 @@
+//! All benchmarks, in the order in which they run.
+
+use super::Need::{ColdCaches, Postgres, Program};
+use super::{
+    BenchmarkKind, Description, Need, Prepare, data, failures, groups, micro, names, overwrite, programs,
+    trees,
+};
+use crate::targets::Build;
+
+/// These need neither root nor further packages.
+pub(super) const DEFAULT: [&str; 7] =
+    ["create", "stat", "small-write", "write", "random-write", "sync-write", "untar"];
+pub(super) const SOAK: &str = "overwrite";
+
+const GIT: &[Need] = &[Program("git")];
+
+pub(super) static CATALOG: &[Description] = &[
+    mount("create", "Create empty files", |_| names::create(1, 0)),
+    mount("create-8", "Create empty files, in 8 threads", |_| names::create(8, 0)),
+    mount("stat", "Read the attributes of cached files", names::stat),
+    mount("rename", "Move a file between two directories", names::rename),
+    mount("unlink", "Remove empty files", |_| names::unlink()),
+    mount("ls-cold", "`ls -l` of a large directory, on a new mount", names::list).needs(&[ColdCaches]),
+    mount("small-write", "Create files of 4 KiB", |_| names::create(1, 4_096)),
+    mount("small-write-8", "Create files of 4 KiB, in 8 threads", |_| names::create(8, 4_096)),
+    mount("write", "Write a large file, then fsync", data::write),
+    mount("read", "Read a large file, cold and then cached", data::read).needs(&[ColdCaches]),
+    mount("random-read", "Read 4 KiB at random, cold", |site| data::random_read(site, 1))
+        .needs(&[ColdCaches]),
+    mount("random-read-16", "The same in 16 threads", |site| data::random_read(site, 16))
+        .needs(&[ColdCaches]),
+    mount("random-write", "Write 4 KiB at random, with one fsync at the end", data::random_write),
+    mount("sync-write", "Write 4 KiB at random, with an fsync each", |site| data::sync_write(site, 1)),
+    mount("sync-write-16", "The same in 16 threads, on one file", |site| data::sync_write(site, 16)),
+    mount("append", "Append 4 KiB, with an fsync each", |_| data::append()),
+    mount("untar", "`tar -x` of a source tree", trees::untar),
+    mount("cp-r", "`cp -r` of a source tree", trees::copy),
+    mount("rm-rf", "`rm -rf` of a source tree", trees::remove),
+    mount("grep-cold", "`grep -r` in a source tree, cold", trees::grep).needs(&[ColdCaches]),
+    mount("git-clone", "`git clone` from the local disk", trees::git_clone).needs(GIT),
+    mount("git-add", "`git add` of a source tree", trees::git_add).needs(GIT),
+    mount("git-status", "`git status` in a clean checkout", trees::git_status).needs(GIT),
+    mount("fio", "fio: 4 jobs of direct 4 KiB I/O, 70 % reads", programs::fio).needs(&[Program("fio")]),
+    mount("pgbench", "PostgreSQL with 4 clients", programs::pgbench).needs(&[Postgres]),
+    cluster("metadata", "100 creates in flight, without FUSE", |_| groups::creates()),
+    cluster("failover", "The wait of a change when the leader's host falls silent", failures::failover),
+    cluster("repair", "Rebuild a lost chunk server beside a program", failures::repair)
+        .adjust(|build| Build { chunks: build.chunks + 1, lost_after: "5s", ..build }),
+    cluster("erasure", "Write and read with ec=4+2, also with two servers down", failures::erasure)
+        .adjust(|build| Build { chunks: 6, class: Some("ec=4+2".to_owned()), lost_after: "3600s", ..build })
+        .needs(&[ColdCaches]),
+    cluster("slot-move", "The longest call while a busy slot moves", groups::slot_move).adjust(two_groups),
+    cluster("idle-groups", "The cost and the failover of many idle groups", groups::idle).adjust(two_groups),
+    cluster(SOAK, "Disk use and memory under steady random overwrites", overwrite::prepare),
+    criterion("apply", "The metadata state machine", |site| micro::on_one_core(site, "apply")),
+    criterion("codec", "Erasure coding and checksums", |site| micro::on_one_core(site, "codec")),
+    criterion("deletion", "The longest command that deletes extents", |site| {
+        micro::on_one_core(site, "deletion")
+    }),
+    criterion("journal", "Journal commits, beside bare syncs", |site| micro::on_all_cores(site, "journal")),
+];
+
+const fn mount(name: &'static str, summary: &'static str, prepare: Prepare) -> Description {
+    Description { name, kind: BenchmarkKind::Mount, summary, needs: &[], adjust: |build| build, prepare }
+}
+
+const fn cluster(name: &'static str, summary: &'static str, prepare: Prepare) -> Description {
+    Description { kind: BenchmarkKind::Cluster, ..mount(name, summary, prepare) }
+}
+
+const fn criterion(name: &'static str, summary: &'static str, prepare: Prepare) -> Description {
+    Description { kind: BenchmarkKind::Micro, needs: &[Program("cargo")], ..mount(name, summary, prepare) }
+}
+
+fn two_groups(build: Build) -> Build {
+    Build { groups: 2, ..build }
+}
+
+impl Description {
+    const fn needs(self, needs: &'static [Need]) -> Self {
+        Self { needs, ..self }
+    }
+
+    const fn adjust(self, adjust: fn(Build) -> Build) -> Self {
+        Self { adjust, ..self }
+    }
+}

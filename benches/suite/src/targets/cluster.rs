@@ -1,0 +1,197 @@
+//! A new cluster of some build of `mooseng`, in a network namespace.
+
+use super::Mounted;
+use crate::host::{Host, Namespace, Paused, Process, usage};
+use crate::{Error, Result};
+use serde_json::Value;
+use std::path::PathBuf;
+use std::process::Command;
+
+const LOOPBACK_SERVERS: &str = "127.0.0.1:9421,127.0.0.1:9422,127.0.0.1:9423";
+/// The two ends of the link to a remote mount.
+const SERVER_HOST: &str = "10.9.0.1";
+const CLIENT_HOST: &str = "10.9.0.2";
+const CHUNK_PORT_FIRST: u32 = 9_501;
+const CHUNK_SERVER_FIRST: u32 = 101;
+
+#[derive(Clone, PartialEq, Debug)]
+pub(crate) struct Build {
+    pub(crate) binary: PathBuf,
+    pub(crate) chunks: u32,
+    pub(crate) groups: u32,
+    /// Empty files that exist before the benchmark starts.
+    pub(crate) files: u32,
+    pub(crate) class: Option<String>,
+    /// Mounts are in another network namespace, so their traffic is encrypted.
+    pub(crate) remote: bool,
+    pub(crate) lost_after: &'static str,
+}
+
+impl Build {
+    pub(super) fn new(binary: PathBuf) -> Self {
+        Self { binary, chunks: 3, groups: 1, files: 0, class: None, remote: false, lost_after: "60s" }
+    }
+}
+
+pub(crate) struct Cluster {
+    pub(super) processes: Vec<Process>,
+    pub(crate) namespace: Namespace,
+    client_namespace: Option<Namespace>,
+    pub(crate) build: Build,
+    pub(crate) host: Host,
+}
+
+impl Cluster {
+    pub(super) fn start(host: &Host, build: Build) -> Result<Self> {
+        let namespace = Namespace::new(host)?;
+        let mut cluster =
+            Self { processes: Vec::new(), namespace, client_namespace: None, build, host: host.clone() };
+        cluster.up()?;
+        if cluster.build.remote {
+            cluster.restart_on_a_link()?;
+        }
+        if let Some(class) = &cluster.build.class {
+            host.run(cluster.client("class set /").arg(class))?;
+        }
+        if cluster.build.files > 0 {
+            cluster.run(&format!("bench fill existing {}", cluster.build.files))?;
+        }
+        Ok(cluster)
+    }
+
+    fn up(&mut self) -> Result<()> {
+        let Build { chunks, groups, lost_after, .. } = self.build;
+        let servers = if self.build.remote { 1 } else { 3 };
+        let arguments = format!(
+            "up --data data --mount none --servers {servers} --groups {groups} --chunks {chunks} \
+             --chunk-port {CHUNK_PORT_FIRST} --lost-after {lost_after}"
+        );
+        let mut up = Process::spawn(&mut self.command(&self.namespace, &arguments))?;
+        self.host.wait_until("the cluster is ready", || {
+            up.check_running()?;
+            Ok(up.output()?.lines().any(|line| line.starts_with("ready")))
+        })?;
+        self.processes.push(up);
+        Ok(())
+    }
+
+    /// `up` listens only on loopback, and a redirect would lead there. So this cluster has one metadata server.
+    fn restart_on_a_link(&mut self) -> Result<()> {
+        self.processes.clear();
+        let client = Namespace::new(&self.host)?;
+        self.namespace
+            .ip(&self.host, &format!("link add wire type veth peer name wire netns {}", client.id()))?;
+        for (namespace, address) in [(&self.namespace, SERVER_HOST), (&client, CLIENT_HOST)] {
+            namespace.ip(&self.host, &format!("address add {address}/24 dev wire"))?;
+            namespace.ip(&self.host, "link set wire up")?;
+        }
+        self.client_namespace = Some(client);
+        self.start_server(
+            "meta",
+            1,
+            "--listen 0.0.0.0:9421 --advertise 127.0.0.1:9421 --journal-segment 16MiB",
+        )?;
+        for number in 0..self.build.chunks {
+            let port = CHUNK_PORT_FIRST + number;
+            let options = format!(
+                "--listen {SERVER_HOST}:{port} --metadata 127.0.0.1:9421 --rack {number} --segment 4MiB"
+            );
+            self.start_server("chunk", CHUNK_SERVER_FIRST + number, &options)?;
+        }
+        self.host.clone().wait_until("the chunk servers are on the link", || {
+            self.processes.iter_mut().try_for_each(Process::check_running)?;
+            let status = self.query("status")?;
+            let servers = status["chunk_servers"].as_array().into_iter().flatten();
+            let addresses = servers.filter_map(|server| server["address"].as_str());
+            Ok(addresses.filter(|address| address.starts_with(SERVER_HOST)).count()
+                == self.build.chunks as usize)
+        })
+    }
+
+    fn start_server(&mut self, role: &str, server: u32, options: &str) -> Result<()> {
+        let arguments = format!("{role} --data data/{role}-{server} --server {server} {options}");
+        self.processes.push(Process::spawn(&mut self.command(&self.namespace, &arguments))?);
+        Ok(())
+    }
+
+    /// The mount is soft, so that a failed cluster ends the benchmark.
+    pub(crate) fn mount(&self, name: &str) -> Result<Mounted> {
+        let namespace = self.client_namespace.as_ref().unwrap_or(&self.namespace);
+        let arguments = format!("mount --soft --state state --meta {}", self.addresses());
+        Mounted::start(&self.host, name, &mut self.command(namespace, &arguments))
+    }
+
+    fn addresses(&self) -> String {
+        if self.build.remote { format!("{SERVER_HOST}:9421") } else { LOOPBACK_SERVERS.to_owned() }
+    }
+
+    /// The user's variables belong to another cluster, so the command gets none of them.
+    fn command(&self, namespace: &Namespace, arguments: &str) -> Command {
+        let mut command = namespace.command(&self.build.binary);
+        for (name, _) in std::env::vars_os() {
+            if name.as_encoded_bytes().starts_with(b"MOOSENG_") {
+                command.env_remove(name);
+            }
+        }
+        command.args(arguments.split(' ')).current_dir(self.host.path(""));
+        command.env("MOOSENG_CREDENTIALS", self.path("credentials"));
+        command
+    }
+
+    fn client(&self, arguments: &str) -> Command {
+        self.command(&self.namespace, &format!("{arguments} --servers {}", self.addresses()))
+    }
+
+    /// Runs an operator's command.
+    pub(crate) fn run(&self, arguments: &str) -> Result<String> {
+        self.host.run(&mut self.client(arguments))
+    }
+
+    /// The JSON of a command whose exit code reflects the cluster's health. Null if the cluster does not answer.
+    pub(crate) fn query(&self, arguments: &str) -> Result<Value> {
+        let mut process = Process::spawn(self.client(arguments).arg("--json"))?;
+        process.wait(&self.host.stop)?;
+        Ok(serde_json::from_str(&process.output()?).unwrap_or_default())
+    }
+
+    /// Polls a query until `find` finds something in its result.
+    pub(crate) fn wait_for<T>(
+        &self,
+        condition: &str,
+        query: &str,
+        find: impl Fn(&Value) -> Option<T>,
+    ) -> Result<T> {
+        let mut found = None;
+        self.host.wait_until(condition, || {
+            found = find(&self.query(query)?);
+            if found.is_none() {
+                self.host.sleep(std::time::Duration::from_millis(200))?;
+            }
+            Ok(found.is_some())
+        })?;
+        Ok(found.expect("the wait has ended"))
+    }
+
+    /// A path in the data directory.
+    pub(crate) fn path(&self, name: &str) -> PathBuf {
+        self.host.path("data").join(name)
+    }
+
+    pub(crate) fn chunk_servers(&self) -> impl Iterator<Item = u64> {
+        (0..self.build.chunks).map(|number| u64::from(CHUNK_SERVER_FIRST + number))
+    }
+
+    /// The process of a metadata or chunk server.
+    pub(crate) fn process(&self, server: u64) -> Result<i32> {
+        let flag = ["--server".to_owned(), server.to_string()];
+        let processes = usage::with_descendants(self.processes.iter().map(Process::id).collect());
+        let found = processes
+            .into_iter()
+            .find(|process| usage::arguments(*process).windows(2).any(|pair| pair == flag));
+        found.ok_or_else(|| Error::Failed(format!("server {server} is not running")))
+    }
+
+    pub(crate) fn pause(&self, server: u64) -> Result<Paused> {
+        Ok(Paused::new(self.process(server)?)?)
+    }
+}

@@ -1,0 +1,110 @@
+//! The systems that a benchmark can measure, and how the command line names them.
+
+mod cluster;
+pub(crate) mod memory;
+mod moosefs;
+mod mounted;
+mod site;
+
+pub(crate) use cluster::{Build, Cluster};
+pub(crate) use mounted::Mounted;
+pub(crate) use site::{DROP_CACHES, Site};
+
+use crate::error::one_line;
+use crate::{Error, Result, host};
+use std::num::NonZero;
+use std::path::{Path, PathBuf};
+
+#[derive(Clone, PartialEq, Debug)]
+pub(crate) struct Target {
+    pub(crate) name: String,
+    pub(crate) system: System,
+}
+
+#[derive(Clone, PartialEq, Debug)]
+pub(crate) enum System {
+    /// Any mounted file system. For micro benchmarks, a checkout of the source.
+    Directory(PathBuf),
+    Build(Build),
+    MooseFs,
+    Memory,
+}
+
+impl Target {
+    /// Parses `[NAME=]SYSTEM[,OPTION…]`. The system `disk` is the directory `work`.
+    pub(crate) fn parse(text: &str, work: &Path) -> Result<Self> {
+        let (name, system) = match text.split_once('=') {
+            Some((name, system)) if !name.is_empty() && !name.contains(['/', ',']) => (name, system),
+            _ => (text, text),
+        };
+        let system = System::parse(system, work)
+            .map_err(|why| Error::Invalid(format!("target: {}: {why}", one_line(text))))?;
+        Ok(Self { name: one_line(name), system })
+    }
+
+    /// Checks that this computer can start the target.
+    pub(crate) fn check(&self) -> Result<()> {
+        let problem = match self.system {
+            System::Directory(_) => return Ok(()),
+            _ if !host::can_mount() => "needs root and /dev/fuse; use sudo, or specify a directory",
+            System::MooseFs if !moosefs::PROGRAMS.into_iter().all(host::is_installed) => {
+                "is not installed; install moosefs-master, moosefs-chunkserver and moosefs-client"
+            }
+            System::MooseFs | System::Build(_) if !host::is_installed("ip") => "needs `ip`; install iproute2",
+            _ => return Ok(()),
+        };
+        Err(Error::Invalid(format!("target: {} {problem}", self.name)))
+    }
+}
+
+impl System {
+    fn parse(text: &str, work: &Path) -> Result<Self, String> {
+        let absolute = |path: &str| std::path::absolute(path).map_err(|error| error.to_string());
+        let (first, options) = text.split_once(',').unwrap_or((text, ""));
+        let binary = match text {
+            "disk" => return Ok(Self::Directory(work.to_owned())),
+            "moosefs" => return Ok(Self::MooseFs),
+            "memory" => return Ok(Self::Memory),
+            _ if first == "mooseng" => std::env::current_exe().map_err(|error| error.to_string())?,
+            _ if Path::new(text).is_dir() => return Ok(Self::Directory(absolute(text)?)),
+            _ if Path::new(first).is_file() => absolute(first)?,
+            _ => return Err("not found; specify a directory, a binary of mooseng, or one of mooseng, moosefs, memory and disk".to_owned()),
+        };
+        let mut build = Build::new(binary);
+        for option in options.split_terminator(',') {
+            set_option(&mut build, option)
+                .ok_or("the options are chunks=N, groups=N, files=N, class=CLASS and remote")?;
+        }
+        Ok(Self::Build(build))
+    }
+}
+
+fn set_option(build: &mut Build, option: &str) -> Option<()> {
+    match option.split_once('=').unwrap_or((option, "")) {
+        ("chunks", count) => build.chunks = count.parse::<NonZero<u8>>().ok()?.get().into(),
+        ("groups", count) => build.groups = count.parse().ok()?,
+        ("files", count) => build.files = count.parse().ok()?,
+        ("class", class) => build.class = Some(class.to_owned()),
+        ("remote", "") => build.remote = true,
+        _ => return None,
+    }
+    Some(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn targets_have_names_and_options() {
+        let parse = |text| Target::parse(text, Path::new("/work"));
+        let build = Build { chunks: 6, class: Some("ec=4+2".to_owned()), ..Build::new("/bin/sh".into()) };
+        let expected = Target { name: "coded".to_owned(), system: System::Build(build) };
+        assert_eq!(parse("coded=/bin/sh,chunks=6,class=ec=4+2").unwrap(), expected);
+        assert_eq!(parse("mooseng,groups=4").unwrap().name, "mooseng,groups=4");
+        assert_eq!(parse("disk").unwrap().system, System::Directory("/work".into()));
+        for wrong in ["", "=", "/nowhere", "mooseng,chunks=0", "mooseng,fast", "moosefs,chunks=4"] {
+            assert!(matches!(parse(wrong), Err(Error::Invalid(_))), "{wrong}");
+        }
+    }
+}
