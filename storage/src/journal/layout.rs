@@ -280,6 +280,18 @@ impl BatchEncoder {
 }
 
 impl JournalBatch {
+    /// If a batch of this segment starts in `sector`, returns the position for which it was written.
+    pub(super) fn intended_position(header: &SegmentHeader, sector: &[u8]) -> Option<Position> {
+        let mut fields = Fields::new(sector);
+        if fields.take(4)? != BATCH_MAGIC {
+            return None;
+        }
+        let _checksum = fields.u32()?;
+        let position = fields.u64()?;
+        let is_inside = position.checked_sub(header.base.0)? < header.segment_bytes;
+        (is_inside && fields.u64()? == header.epoch).then_some(Position(position))
+    }
+
     /// Decodes the batch at `offset` of a segment image. `None` if it is invalid, stale or misplaced.
     pub(super) fn decode(header: &SegmentHeader, image: &Bytes, offset: usize) -> Option<Self> {
         let expected = Position(header.base.0 + offset as u64);

@@ -18,7 +18,8 @@
 //! - At or above it, followed by other non-zero bytes: either the crash tore an unacknowledged batch, or
 //!   the disk lost an acknowledged one. Both look the same, so the tail is *ambiguous*. Valid batches
 //!   beyond the gap are ignored, because writes can reach the disk in any order.
-//! - At or above it, followed only by zeros: the tail is *clean*.
+//! - At or above it, followed only by zeros: the tail is *clean*. But if a batch for those zeros lies
+//!   elsewhere, such as on an idle marker, the disk has misdirected it, and the tail is *ambiguous*.
 //!
 //! After a tail that is not clean, the journal continues in a new segment, with a *resume* batch. The
 //! skipped bytes stay on disk as evidence and are not analyzed again. The issue stays in the journal's state
@@ -43,6 +44,8 @@ pub(super) struct Scan {
     pub(super) malformed: Option<Position>,
     /// The last such block that has no valid stamp either.
     unstamped: Option<Position>,
+    /// The highest position whose batch lies somewhere else.
+    misplaced: Option<Position>,
     /// The invalid batches that stamps name, each with the number of its blocks that were found.
     fragments: BTreeMap<BatchStamp, u32>,
 }
@@ -58,6 +61,7 @@ impl Scan {
             batches: Vec::new(),
             malformed: None,
             unstamped: None,
+            misplaced: None,
             fragments: BTreeMap::new(),
         };
         let mut offset = sector;
@@ -83,6 +87,8 @@ impl Scan {
 
     fn add_malformed(&mut self, start: u64, sector: &[u8]) {
         self.malformed = Some(Position(start));
+        let intended = JournalBatch::intended_position(&self.header, sector);
+        self.misplaced = self.misplaced.max(intended.filter(|intended| intended.0 != start));
         let blocks = (start..).step_by(BLOCK_BYTES).map(Position).zip(sector.chunks(BLOCK_BYTES));
         for (position, block) in blocks.filter(|(_, block)| !is_zero(block)) {
             match stamp::decode(block, self.header.epoch, position) {
@@ -183,6 +189,7 @@ struct SegmentWalk {
     resumes: BTreeMap<Position, Position>,
     /// As in [`Scan`], for all needed segments.
     unstamped: Option<Position>,
+    misplaced: Option<Position>,
     fragments: BTreeMap<BatchStamp, u32>,
     active: Option<u64>,
     position: Position,
@@ -200,6 +207,7 @@ impl SegmentWalk {
             batches: BTreeMap::new(),
             resumes: BTreeMap::new(),
             unstamped: None,
+            misplaced: None,
             fragments: BTreeMap::new(),
             active: None,
             position: Position(0),
@@ -226,6 +234,7 @@ impl SegmentWalk {
     fn add_batches(&mut self, sequence: u64, scan: Scan) -> Option<Position> {
         if sequence >= self.first {
             self.unstamped = self.unstamped.max(scan.unstamped);
+            self.misplaced = self.misplaced.max(scan.misplaced);
             self.fragments.extend(scan.fragments);
             self.batches.extend(scan.batches.into_iter().map(|batch| (batch.position, (sequence, batch))));
         }
@@ -307,6 +316,9 @@ impl SegmentWalk {
         }
         if let Some((position, _)) = self.batches.range(at..).next() {
             return ambiguous(format!("a batch at {position} lies beyond a hole at {at}"));
+        }
+        if let Some(position) = self.misplaced.filter(|position| *position >= at) {
+            return ambiguous(format!("the disk wrote the batch for {position} to another place"));
         }
         let malformed =
             self.found.values().flatten().filter_map(|info| Some((info.malformed?, info.sector_bytes))).max();

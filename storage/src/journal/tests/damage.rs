@@ -2,10 +2,10 @@
 
 use super::workload::{DIRECTORY, Round, config, formatted, open, path, reopen, run_round};
 use crate::error::StorageError;
-use crate::journal::layout::SegmentHeader;
+use crate::journal::layout::{BatchEncoder, SegmentHeader};
 use crate::journal::opening::tail;
-use crate::journal::recovery::{Scan, analyze};
-use crate::journal::{Journal, JournalConfig, JournalRecord, Position, Recovered, Tail};
+use crate::journal::recovery::{Scan, WalkEnd, analyze};
+use crate::journal::{Journal, JournalConfig, JournalRecord, Position, Recovered, StreamId, Tail};
 use crate::testing::{Faults, TestMachine};
 use bytes::Bytes;
 use mooseng_core::env::Machine;
@@ -143,6 +143,27 @@ fn a_lost_segment_is_damage() {
         fixture.check(&recovered, "lost");
         assert!(matches!(recovered.tail, Tail::Damaged { .. }), "{sequence}: {:?}", recovered.tail);
     }
+}
+
+/// The chain skips an unreadable idle marker, and zeros after the last batch look like a clean end.
+#[test]
+fn a_last_batch_that_lands_on_an_idle_marker_is_reported() {
+    let mut image = fixture().images().swap_remove(0);
+    let header = SegmentHeader::decode(&image).unwrap();
+    let scan =
+        |image: &[u8]| Scan::new(SegmentHeader::decode(image).unwrap(), &Bytes::copy_from_slice(image));
+    let marker = scan(&image).batches[0].end;
+    let batch = |sectors: u64, proven| {
+        let mut batch = BatchEncoder::new(&header, Position(marker.0 + 512 * sectors), proven, 0);
+        batch.record(StreamId(1), b"acknowledged");
+        batch.finish(512)
+    };
+    image.truncate(marker.0 as usize);
+    image.extend(batch(2, Position(marker.0 + 1024)));
+    image.extend(batch(1, marker));
+    let analysis = analyze([(1, Some(scan(&image)))].into());
+    assert_eq!(analysis.position, Position(marker.0 + 1024));
+    assert!(matches!(analysis.end, WalkEnd::Uncertain(_)), "{:?}", analysis.end);
 }
 
 /// A file may be truncated, or extended by a misdirected write. The journal must still open.
