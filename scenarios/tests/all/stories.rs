@@ -180,11 +180,12 @@ fn deleting_a_large_file_causes_no_election() {
 
 /// Four clients overwrite 8 extents at a time. An entry may delete 2, so their file keeps reaching its limit of 2 cuts.
 /// Returns the most writes that one client finished during a single write of another.
-fn most_overtakings(seed: u64) -> usize {
+fn most_overtakings(seed: u64, adjust: fn(&mut Plan)) -> usize {
     const WRITES: usize = 40;
     let mut plan = Plan::quiet("writers at the limit of cuts", seed);
     (plan.faults_end, plan.end) = (Duration::from_secs(4), Duration::from_secs(4));
     plan.knobs.deleted_extents_max = 2;
+    adjust(&mut plan);
     let copy = |offset: u64, length: u64| format!("copy @1 @1 offset={offset} length={length}");
     let mut clients = vec![vec!["create /f as @1".to_owned(), "write /f length=1".to_owned()]];
     clients[0].extend([1, 2, 4, 8, 16, 32].map(|offset| copy(offset, offset)));
@@ -211,7 +212,23 @@ fn most_overtakings(seed: u64) -> usize {
 #[test]
 fn writers_take_turns_at_the_limit_of_cuts() {
     for seed in 0..10 {
-        let most = most_overtakings(seed);
+        let most = most_overtakings(seed, |_| {});
         assert!(most <= 2, "seed {seed}: {most}");
+    }
+}
+
+/// The disks are slow, so the leader refuses most writes before their turn comes.
+#[test]
+fn a_refused_writer_keeps_its_turn_at_the_limit_of_cuts() {
+    for seed in 0..10 {
+        let most = most_overtakings(seed, |plan| {
+            plan.end = Duration::from_secs(10);
+            plan.faults_end = plan.end;
+            plan.knobs.recall_poll_ms = 20;
+            plan.machine.disk.sync_ns.low = 5_000_000;
+            plan.machine.disk.sync_ns.high = 15_000_000;
+        });
+        // A client without retry tokens stays away for up to 400 ms, which is four rounds.
+        assert!(most <= 5, "seed {seed}: {most}");
     }
 }

@@ -26,6 +26,10 @@ const URGENT_DELETIONS_MAX: u32 = 8;
 /// busy writers would keep the queue filled for ever, and never share a journal sync again.
 const IN_ORDER_FOR: Duration = Duration::from_secs(1);
 
+/// How long the queue waits for the retry of a write that it has refused. If the turn passed at once, a busy writer
+/// could take each turn while another one backs off.
+const RETRY_WITHIN: Duration = Duration::from_millis(100);
+
 /// How a change reaches the leader's checks.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Turn {
@@ -50,6 +54,7 @@ struct WaitingWrite {
     change: PendingChange,
     file: InodeId,
     arrived: Instant,
+    refused: Option<Instant>,
 }
 
 impl WaitingWrite {
@@ -68,6 +73,7 @@ impl Deletion {
         self.at_limit.retain(|_, found| now < *found + IN_ORDER_FOR);
         let is_late = |write: &WaitingWrite| now >= write.arrived + hold && !write.change.reply.is_canceled();
         for write in self.writes.iter_mut().filter(|write| is_late(write)) {
+            write.refused = Some(now);
             let (canceled, _) = oneshot::channel();
             let _ = std::mem::replace(&mut write.change.reply, canceled).send(Err(Denied::Overloaded));
         }
@@ -159,7 +165,7 @@ impl FileStateMachine {
         }
         probe!("a write waits until extents are deleted");
         let writes = &mut self.deletion.writes;
-        let write = WaitingWrite { change, file, arrived: self.group.now() };
+        let write = WaitingWrite { change, file, arrived: self.group.now(), refused: None };
         let refused = if let Some(earlier) = writes.iter_mut().find(|other| other.is_retried_by(&write)) {
             std::mem::replace(earlier, write)
         } else if writes.len() < self.group.config().requests_max {
@@ -190,11 +196,14 @@ impl FileStateMachine {
     /// Resumes the first waiting write if its turn has come. Returns the file that it still waits for.
     fn resume_writes(&mut self) -> Option<InodeId> {
         loop {
-            let WaitingWrite { change, file, .. } = self.deletion.writes.front()?;
+            let WaitingWrite { change, file, refused, .. } = self.deletion.writes.front()?;
             let file = *file;
             if self.awaited_file(&change.kind).is_some() {
                 self.deletion.at_limit.insert(file, self.group.now());
                 return Some(file);
+            }
+            if refused.is_some_and(|refused| self.group.now() < refused + RETRY_WITHIN) {
+                return None;
             }
             // An earlier write may reach the limit again, and `apply` would then refuse this one.
             let is_earlier = |change: &ChangeInfo| change.file == Some(file);
