@@ -49,6 +49,7 @@ pub struct RunSettings {
     pub fault_level: FaultLevel,
     /// How long a call may take if no server replies.
     pub call_max: Duration,
+    pub session_lifetime: Duration,
     /// How soon after healing every call must get a reply.
     pub progress_max: Duration,
     /// How many task polls a node may use above its sustained rate.
@@ -125,6 +126,7 @@ impl RunSettings {
             steady: plan.is_ordinary() && fixed_members,
             fault_level: plan.fault_level(),
             call_max: Duration::from_millis(plan.knobs.deadline_ms),
+            session_lifetime: Duration::from_millis(plan.knobs.session_lifetime_ms),
             ..Self::default()
         }
     }
@@ -144,6 +146,7 @@ impl Default for RunSettings {
             steady: false,
             fault_level: FaultLevel::default(),
             call_max: Duration::from_secs(10),
+            session_lifetime: Duration::from_secs(60),
             progress_max: Duration::from_secs(5),
             poll_burst_max: spin::burst_max(0),
             search_max: 12,
@@ -374,7 +377,8 @@ pub(super) fn oracles(settings: &RunSettings, failovers: &failover::FailoverTime
         oracles.push(Box::new(steady::Steady::new(settings.steady)));
         oracles.push(Box::new(exactly_once::ExactlyOnce));
         oracles.push(Box::new(space::FreeSpace::new(settings.extents_max)));
-        oracles.push(Box::new(open_files::OpenFiles::new(settings.clocks_within_bound)));
+        let open_files = open_files::OpenFiles::new(settings.clocks_within_bound);
+        oracles.push(Box::new(open_files.with_session_lifetime(settings.session_lifetime)));
     }
     oracles.push(Box::new(rights::Rights));
     oracles.push(Box::new(contents::Contents));

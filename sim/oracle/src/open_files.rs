@@ -3,11 +3,12 @@
 //! Clients report a file as open from before they request the open until after they have sent the close,
 //! or until their session has ended.
 //! Leaked orphans are checked only if the run ended with a long enough idle period, every session on the
-//! servers belongs to a client that has reached the last leader, and a quorum remains to commit the deletion.
+//! servers belongs to a client that has reached the last leader of the orphan's group or has sent a keep-alive
+//! since, and a quorum remains to commit the deletion.
 
 use crate::{Fact, FinalState, Observation, Oracle, Promise, Violation};
 use mooseng_core::event::Event;
-use mooseng_core::id::{InodeId, SessionId};
+use mooseng_core::id::{GroupId, InodeId, SessionId, Slot};
 use mooseng_core::time::Instant;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -21,11 +22,17 @@ pub struct OpenFiles {
     clocks_within_bound: bool,
     /// The session of each client.
     sessions: BTreeMap<usize, SessionId>,
-    /// When each client last received a reply to a query.
-    answered: BTreeMap<usize, Instant>,
+    /// When each client last received each group's reply to a query.
+    answered: BTreeMap<(usize, GroupId), Instant>,
+    /// The owners of the slots that have moved.
+    moved: BTreeMap<Slot, GroupId>,
     open: BTreeMap<(SessionId, InodeId), u32>,
     /// When each session ended.
     ended: BTreeMap<SessionId, Instant>,
+    /// The time between two keep-alives of a session.
+    renewal: Duration,
+    /// The last election or slot move. After both, a leader asks the sessions for their open files.
+    asked: Instant,
     elected: Instant,
     /// The time of the last change, open, close or new session.
     last_activity: Instant,
@@ -36,6 +43,10 @@ impl OpenFiles {
         Self { clocks_within_bound, ..Self::default() }
     }
 
+    pub fn with_session_lifetime(self, lifetime: Duration) -> Self {
+        Self { renewal: lifetime / 3, ..self }
+    }
+
     fn count(&mut self, session: SessionId, inode: InodeId, open: bool) {
         let times = self.open.entry((session, inode)).or_default();
         *times = if open { *times + 1 } else { times.saturating_sub(1) };
@@ -44,13 +55,17 @@ impl OpenFiles {
         }
     }
 
-    /// Whether every session is accounted for and the run has been idle long enough to delete all orphans.
-    fn is_quiet(&self, end: &FinalState<'_>, sessions: &[SessionId]) -> bool {
-        let latest = self.last_activity.max(self.elected);
+    /// Whether every session is accounted for and the run has been idle long enough to delete this orphan.
+    fn is_quiet(&self, end: &FinalState<'_>, sessions: &[SessionId], orphan: InodeId) -> bool {
+        let group = self.moved.get(&orphan.slot()).copied().unwrap_or(end.history.owners().of_inode(orphan));
+        let latest = self.last_activity.max(self.asked);
+        let is_renewed = self.asked + self.renewal + DELETE_WITHIN <= end.at;
         let known = |session: &SessionId| {
             let client = self.sessions.iter().find(|(_, held)| *held == session).map(|(client, _)| client);
-            let answered = client.and_then(|client| self.answered.get(client)).copied();
-            answered.is_some_and(|at| at > self.elected && at + DELETE_WITHIN <= end.at)
+            self.answered.iter().any(|((asker, answerer), at)| {
+                let has_attached = is_renewed || (*answerer == group && *at > self.asked);
+                Some(asker) == client && has_attached && *at > self.elected && *at + DELETE_WITHIN <= end.at
+            })
         };
         latest + DELETE_WITHIN <= end.at && sessions.iter().all(known)
     }
@@ -75,9 +90,16 @@ impl Oracle for OpenFiles {
                 let what = format!("client-{} has {inode:?} open, but it was deleted", client + 1);
                 return Err(self.violation(seen.at, what));
             }
-            Fact::Event { event: Event::Elected { .. }, .. } => self.elected = seen.at,
+            Fact::Event { event: Event::Elected { .. }, .. } => {
+                self.elected = seen.at;
+                self.asked = seen.at;
+            }
             Fact::Event { event: Event::SessionEnded { session, .. }, .. } => {
                 self.ended.insert(*session, seen.at);
+            }
+            Fact::SlotsMoved(moved) => {
+                self.asked = seen.at;
+                self.moved.extend(moved.slots.iter().map(|slot| (*slot, moved.target)));
             }
             Fact::Called { number } if seen.history.operations()[number].change().is_some() => {
                 self.last_activity = seen.at;
@@ -85,7 +107,7 @@ impl Oracle for OpenFiles {
             Fact::Ended { number } => {
                 let operation = &seen.history.operations()[number];
                 if operation.change().is_none() && operation.answered().is_some() {
-                    self.answered.insert(operation.client, seen.at);
+                    self.answered.insert((operation.client, operation.group), seen.at);
                 }
             }
             _ => {}
@@ -95,13 +117,14 @@ impl Oracle for OpenFiles {
 
     fn finish(&mut self, end: &FinalState<'_>) -> Result<(), Violation> {
         let Some(replica) = end.newest_served() else { return Ok(()) };
-        if !self.is_quiet(end, &replica.tree.sessions) {
-            return Ok(());
-        }
         let is_over = |session| self.ended.get(session).is_some_and(|at| *at + DELETE_WITHIN <= end.at);
         let held =
             |inode: InodeId| self.open.keys().any(|(session, open)| *open == inode && !is_over(session));
-        match replica.tree.orphans().find(|inode| !held(*inode)) {
+        match replica
+            .tree
+            .orphans()
+            .find(|inode| !held(*inode) && self.is_quiet(end, &replica.tree.sessions, *inode))
+        {
             None => Ok(()),
             Some(inode) => {
                 let node = replica.node;
