@@ -125,6 +125,7 @@ impl Plan {
         if may_limit_maps(&plan, &mut rng("plan: map memory share")) {
             plan.knobs.draw_map_memory(&mut rng("plan: map memory"));
         }
+        plan.knobs.allow_for_slow_deletion();
         plan.add_storage_scenes(weights);
         plan
     }

@@ -260,6 +260,14 @@ impl Knobs {
         self.data.write_check_ms = 5_000;
     }
 
+    /// With tiny slices, a truncation cuts hundreds of extents. If each takes an entry, the next write waits for
+    /// twenty rounds of syncs, which is longer than the shortest deadline.
+    pub(super) fn allow_for_slow_deletion(&mut self) {
+        if self.deleted_extents_max == 1 && self.data.slice_bytes_max <= 5_000 {
+            self.deadline_ms = self.deadline_ms.max(2_000);
+        }
+    }
+
     /// Mostly draws a tiny `deleted_extents_max`, so that deleting a cut takes several entries even in small files.
     pub(super) fn draw_extents(&mut self, rng: &mut impl Rng) {
         self.deleted_extents_max = *rng.pick(&[1, 1, 2, 5, self.deleted_extents_max]);
