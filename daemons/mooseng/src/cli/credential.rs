@@ -51,8 +51,18 @@ pub(super) fn configured(settings: &RoleSettings) -> Result<Option<PathBuf>, Set
     Ok(settings.find::<String>(CREDENTIAL.name)?.map(PathBuf::from))
 }
 
+/// The directory in which this user can save a credential.
+pub(super) fn own_directory() -> PathBuf {
+    let named = std::env::var_os(DIRECTORY_VARIABLE).map(PathBuf::from);
+    named.or_else(super::user::config_directory).unwrap_or_else(directory)
+}
+
 fn default_paths(roles: &[Role]) -> impl Iterator<Item = PathBuf> + Clone {
-    roles.iter().map(|role| directory().join(format!("{}.pem", role.as_str())))
+    roles.iter().map(|role| {
+        let name = format!("{}.pem", role.as_str());
+        let own = own_directory().join(&name);
+        if own.exists() { own } else { directory().join(name) }
+    })
 }
 
 /// The file that selects a client's cluster: the configured one, or else the directory's, unless a flag or variable

@@ -42,6 +42,7 @@ mod slot;
 mod status;
 mod up;
 mod upgrade;
+mod user;
 
 use crate::settings::{RoleSettings, Section, SettingsError};
 use clap::error::{ContextKind, ContextValue, ErrorKind};

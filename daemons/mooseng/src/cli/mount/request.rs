@@ -5,7 +5,7 @@ use super::super::ns::path::NsPath;
 use super::super::{SECTIONS, client, credential, host, reload, settings};
 use super::source::MountSource;
 use super::{ROLES, SECTION};
-use crate::settings::RoleSettings;
+use crate::settings::{RoleSettings, SettingsError};
 use clap::ArgMatches;
 use mooseng_client::mount::MountConfig;
 use mooseng_client::{SessionConfig, WITHOUT_LIMIT};
@@ -77,7 +77,7 @@ impl MountRequest {
             options,
             name,
             directory: source.map(|source| source.directory.clone()).unwrap_or_default(),
-            members_file: absolute(settings.get("state")?).join(members_file),
+            members_file: absolute(state_directory(&settings)?).join(members_file),
             log_file: settings.find::<String>("log-file")?.map(|path| absolute(path.into())),
             settings,
         })
@@ -87,4 +87,11 @@ impl MountRequest {
 /// A background mount leaves its working directory.
 fn absolute(path: PathBuf) -> PathBuf {
     std::path::absolute(&path).unwrap_or(path)
+}
+
+fn state_directory(settings: &RoleSettings) -> Result<PathBuf, SettingsError> {
+    match crate::cli::user::state_directory() {
+        Some(own) if settings.is_default("state") => Ok(own),
+        _ => settings.get("state"),
+    }
 }

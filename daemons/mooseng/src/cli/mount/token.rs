@@ -19,7 +19,7 @@ use std::path::Path;
 /// With the setting `credential`, saves the credential there, and leaves the default one as it is.
 pub(super) fn mount(token: &Token, request: &MountRequest, point: &Path) -> Result<(), CliError> {
     let configured = credential::configured(&request.settings)?;
-    let path = configured.clone().unwrap_or_else(|| credential::directory().join("mount.pem"));
+    let path = configured.clone().unwrap_or_else(|| credential::own_directory().join("mount.pem"));
     let path = std::path::absolute(&path).unwrap_or(path);
     let target = |enrolment: &Enrolment| {
         let earlier = path.with_extension("pem.old");

@@ -12,6 +12,7 @@ mod founding;
 mod groups;
 mod logs;
 mod supervisor;
+mod user;
 
 pub(super) use credentials::find_credential;
 
@@ -61,7 +62,7 @@ pub(super) static SECTION: Section = Section {
             "mount",
             "DIRECTORY",
             None,
-            "Mount point, or `none`; by default `mount` in the data directory (needs root and FUSE)",
+            "Mount point, or `none`; by default `mount` in the data directory (needs FUSE)",
         ),
     ],
 };
@@ -135,6 +136,11 @@ async fn report(
     if let Ok(session) = Session::open(&env, config).await {
         if !session.slot_map().slots.is_single() {
             announce("preview: `cluster recover` and `upgrade finish` do not support several groups yet");
+        }
+        if let Err(error) = user::take_new_root(&session).await {
+            stderr::log(format_args!(
+                "the root directory still belongs to root: {error}; start `mooseng up` again"
+            ));
         }
         let _ = session.close().await;
         chunk_servers::wait(&env, servers, chunks).await;
@@ -247,10 +253,10 @@ impl Cluster {
         }
     }
 
-    /// Prepares the default mount point. Without root or FUSE, the cluster runs unmounted.
+    /// Prepares the default mount point. Without FUSE, the cluster runs unmounted.
     fn default_mount(data: &Path) -> Result<Option<MountPoint>, CliError> {
-        if !rustix::process::geteuid().is_root() {
-            announce("not mounted: not running as root; pass `--mount DIRECTORY` to try fusermount3");
+        if !user::may_mount() {
+            announce("not mounted: fusermount3 is missing; install the package fuse3, or run as root");
             return Ok(None);
         }
         let point = data.join(DEFAULT_MOUNT);
