@@ -103,6 +103,17 @@ pub enum RenameMode {
     Keep,
     /// Swap source and target (RENAME_EXCHANGE).
     Exchange,
+    /// Like `Replace`, and leaves a whiteout under the old name (RENAME_WHITEOUT): a character device with number 0
+    /// and mode 0 that belongs to the caller. With it, overlayfs hides a name of a lower layer.
+    Whiteout,
+    /// Like `Keep`, and leaves a whiteout.
+    KeepWhiteout,
+}
+
+impl RenameMode {
+    pub fn leaves_whiteout(self) -> bool {
+        matches!(self, Self::Whiteout | Self::KeepWhiteout)
+    }
 }
 
 /// Conditions and side effects of a commit.
@@ -139,6 +150,15 @@ pub enum Op<Node = InodeId> {
     Create {
         parent: Node,
         name: Name,
+        mode: u16,
+        umasked: u16,
+        uid: u32,
+        gid: u32,
+    },
+    /// Creates a regular file without a name (O_TMPFILE). It inherits from `parent`, which does not change. Unlike other
+    /// orphans, it may be linked.
+    CreateUnnamed {
+        parent: Node,
         mode: u16,
         umasked: u16,
         uid: u32,
@@ -207,7 +227,7 @@ pub enum Op<Node = InodeId> {
         offset: u64,
         length: u64,
     },
-    /// Extends a file to at least `size` bytes, like fallocate(2).
+    /// Extends a file to at least `size` bytes, like fallocate(2). It clears set-id bits even if the file is long enough.
     Lengthen {
         inode: Node,
         size: u64,
@@ -299,6 +319,9 @@ impl<Node> Op<Node> {
             Op::Create { parent, name, mode, umasked, uid, gid } => {
                 Op::Create { parent: node(parent), name, mode, umasked, uid, gid }
             }
+            Op::CreateUnnamed { parent, mode, umasked, uid, gid } => {
+                Op::CreateUnnamed { parent: node(parent), mode, umasked, uid, gid }
+            }
             Op::Unlink { parent, name } => Op::Unlink { parent: node(parent), name },
             Op::Rmdir { parent, name } => Op::Rmdir { parent: node(parent), name },
             Op::Rename { source_parent, source_name, target_parent, target_name, mode } => Op::Rename {
@@ -375,6 +398,8 @@ impl Op {
             self,
             Op::Mkdir { .. }
                 | Op::Create { .. }
+                | Op::CreateUnnamed { .. }
+                | Op::Rename { mode: RenameMode::Whiteout | RenameMode::KeepWhiteout, .. }
                 | Op::Symlink { .. }
                 | Op::Mknod { .. }
                 | Op::Link { .. }
@@ -389,6 +414,7 @@ impl Op {
         match self {
             Op::Mkdir { parent, .. }
             | Op::Create { parent, .. }
+            | Op::CreateUnnamed { parent, .. }
             | Op::Unlink { parent, .. }
             | Op::Rmdir { parent, .. }
             | Op::Symlink { parent, .. }
@@ -417,6 +443,7 @@ impl Op {
     pub fn changed_inodes(&self) -> [Option<InodeId>; 2] {
         match self {
             Op::CopyRange { inode, .. } => [Some(*inode), None],
+            Op::CreateUnnamed { .. } => [None, None],
             _ => self.inodes(),
         }
     }
@@ -578,7 +605,7 @@ pub struct DirEntry {
 /// The result of a successful [`Op`] or [`Query`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Answer {
-    /// For Mkdir, Create, Link, SetAttr, Symlink, Mknod, Commit, Compact, Punch, Lengthen, CopyRange (of the target),
+    /// For a new inode, Link, SetAttr, Commit, Compact, Punch, Lengthen, CopyRange (of the target),
     /// SetClass, SetFlags, Lock, Lookup, GetAttr and Access.
     Attr(Attr),
     /// For Unlink, Rmdir, Rename, AbandonSlices, StoreInline, SetXattr, RemoveXattr, Unlock, SetAccessTimes and

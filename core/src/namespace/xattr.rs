@@ -32,6 +32,11 @@ pub enum XattrNamespace {
 pub struct XattrName(Bytes);
 
 impl XattrName {
+    /// A program's capabilities, as setcap(8) sets them. A change of its contents or its owner removes them.
+    pub fn file_capabilities() -> Self {
+        Self(Bytes::from_static(b"security.capability"))
+    }
+
     /// Validates a name. Fails with [`Refusal::Unsupported`] for attributes whose semantics are not
     /// implemented.
     pub fn new(name: impl Into<Bytes>) -> Result<Self, Refusal> {
@@ -40,11 +45,6 @@ impl XattrName {
             return Err(Refusal::NameTooLong);
         }
         let (_, prefix) = space(&name).ok_or(Refusal::Unsupported)?;
-        // Refuse file capabilities. Linux requires a write to clear them, and MooseNG does not implement
-        // that. If they could be set, a modified program would keep its privileges.
-        if &name[..] == b"security.capability" {
-            return Err(Refusal::Unsupported);
-        }
         if name.len() == prefix || name.contains(&0) { Err(Refusal::Invalid) } else { Ok(Self(name)) }
     }
 
@@ -117,7 +117,6 @@ mod tests {
             (&b""[..], Refusal::Unsupported),
             (b"plain", Refusal::Unsupported),
             (b"system.nfs4_acl", Refusal::Unsupported),
-            (b"security.capability", Refusal::Unsupported),
             (b"user.", Refusal::Invalid),
             (b"user.a\0b", Refusal::Invalid),
         ] {

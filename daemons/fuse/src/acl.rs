@@ -24,8 +24,9 @@ impl Adapter {
             if was_absent && !process.may_read_xattr().await {
                 return Ok((None, None));
             }
-            let (committed, value) = mount.acl(mount.inode(number)?, kind).await?;
-            Ok((Some(committed), value))
+            let inode = mount.inode(number)?;
+            let found = mount.acl(inode, kind).await.map(|(committed, value)| (Some(committed), value));
+            mount.or_removed(inode, found, |_| Ok((None, None)))
         };
         let mount = self.mount.clone();
         self.serve(request, work, move |result| match result {

@@ -4,7 +4,9 @@ use super::contents::cache_flags;
 use super::convert::{attributes, open_mode};
 use super::errno::errno;
 use super::kernel::{Kernel, ReplyGuard};
+use super::locks::LockCalls;
 use super::paths::Paths;
+use super::privilege::{Credentials, Owners};
 use super::process::Process;
 use super::subtree::Subtree;
 use bytes::Bytes;
@@ -16,7 +18,7 @@ use futures::FutureExt;
 use futures::future::{Either, select};
 use mooseng_client::mount::{FsError, HandleId, ListEntry};
 use mooseng_core::id::InodeId;
-use mooseng_core::namespace::{Attr, Caller, FileKind, Name, Op, Refusal};
+use mooseng_core::namespace::{Attr, Caller, FileKind, Name, Op};
 use mooseng_machine::{LogLevel, RealEnv};
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
@@ -62,6 +64,7 @@ pub(super) struct Adapter {
     pub(super) mount: MountRef,
     pub(super) kernel: Arc<Kernel>,
     pub(super) paths: Arc<Paths>,
+    pub(super) lock_calls: Arc<LockCalls>,
     /// The kernel allows shared `mmap` of direct I/O handles (`FUSE_DIRECT_IO_ALLOW_MMAP`).
     pub(super) maps_direct_handles: bool,
     pub(super) runtime: runtime::Handle,
@@ -73,10 +76,10 @@ impl Adapter {
         if let Some(cache) = mount.cache() {
             cache.set_listener(kernel.clone());
         }
-        Self { env, mount, kernel, paths, maps_direct_handles: false, runtime }
+        Self { env, mount, kernel, paths, lock_calls: Arc::default(), maps_direct_handles: false, runtime }
     }
 
-    /// Runs `work` and replies with its result, or with EINTR if the caller gets a termination signal.
+    /// Runs `work` and replies with its result, or with EINTR if the caller gets a fatal signal.
     /// On a soft mount, replies with ETIMEDOUT at the deadline.
     ///
     /// Cancelling is safe: a change either takes effect or does not. Work that completes immediately stays on
@@ -90,18 +93,34 @@ impl Adapter {
         T: Send + 'static,
         F: Future<Output = Result<T, FsError>> + Send + 'static,
     {
+        self.serve_until(request, self.deadline_or_signal(request), work, respond);
+    }
+
+    fn deadline_or_signal(&self, request: &Request) -> impl Future<Output = Errno> + use<> {
+        let process = Process::of(request);
         // A request may wait for several calls in a row, each with this timeout. One deadline covers them all.
-        let (process, limit) = (Process::of(request), self.mount.operation_timeout() + DEADLINE_MARGIN);
-        let interrupted = async move {
-            timeout(limit, process.termination_signal()).await.map_or(Errno::ETIMEDOUT, |()| Errno::EINTR)
-        };
-        self.serve_until(request, interrupted, work, respond);
+        let limit = self.mount.operation_timeout() + DEADLINE_MARGIN;
+        async move { timeout(limit, process.fatal_signal()).await.map_or(Errno::ETIMEDOUT, |()| Errno::EINTR) }
     }
 
     /// Like [`Self::serve`], but `interrupted` decides when to give up and with which error.
     pub(super) fn serve_until<T, F>(
         &self,
         request: &Request,
+        interrupted: impl Future<Output = Errno> + Send + 'static,
+        work: impl Fn(MountRef, Caller) -> F + Send + Sync + 'static,
+        respond: impl FnOnce(Result<T, Errno>) + Send + 'static,
+    ) where
+        T: Send + 'static,
+        F: Future<Output = Result<T, FsError>> + Send + 'static,
+    {
+        self.run(request, Owners::None, interrupted, work, respond);
+    }
+
+    fn run<T, F>(
+        &self,
+        request: &Request,
+        owners: Owners,
         interrupted: impl Future<Output = Errno> + Send + 'static,
         work: impl Fn(MountRef, Caller) -> F + Send + Sync + 'static,
         respond: impl FnOnce(Result<T, Errno>) + Send + 'static,
@@ -116,7 +135,8 @@ impl Adapter {
             return respond(Err(Errno::EOVERFLOW));
         };
         let _runtime = self.runtime.enter();
-        let mut work = Box::pin(with_groups(mount, uid, gid, process, work));
+        let caller = Caller { uid, gid, groups: Vec::new() };
+        let mut work = Box::pin(Credentials { caller, process, owners }.run(mount, work));
         // A panic must fail only this request, as it would in a task, and not kill the FUSE thread.
         match catch_unwind(AssertUnwindSafe(|| work.as_mut().now_or_never())) {
             Ok(None) => {}
@@ -154,10 +174,27 @@ impl Adapter {
         }
     }
 
-    /// Makes a change whose reply is only success or an error.
-    pub(super) fn serve_change(&self, request: &Request, op: Result<Op, FsError>, reply: ReplyEmpty) {
-        let work = |mount: MountRef, caller, op| async move { mount.change(&caller, &op).await.map(drop) };
-        self.serve_with(request, op, work, |result| reply_empty(reply, result));
+    /// Like [`Self::serve_with`], for a change that may be reserved for an owner.
+    pub(super) fn serve_change<T, F>(
+        &self,
+        request: &Request,
+        op: Result<Op, FsError>,
+        work: impl Fn(MountRef, Caller, Op) -> F + Send + Sync + 'static,
+        respond: impl FnOnce(Result<T, Errno>) + Send + 'static,
+    ) where
+        T: Send + 'static,
+        F: Future<Output = Result<T, FsError>> + Send + 'static,
+    {
+        let op = match op {
+            Ok(op) => op,
+            Err(error) => return respond(Err(errno(&error))),
+        };
+        let owners = match op.inodes() {
+            [Some(inode), _] if op.names()[0].is_none() => Owners::Of(inode),
+            _ => Owners::OfNames(Box::new(op.clone())),
+        };
+        let work = move |mount, caller| work(mount, caller, op.clone());
+        self.run(request, owners, self.deadline_or_signal(request), work, respond);
     }
 
     /// Like [`Self::serve_with`], for requests that reply with a directory entry.
@@ -195,29 +232,6 @@ fn failed(env: &RealEnv, process: Process, error: &FsError) -> Errno {
     errno(error)
 }
 
-/// Runs `work`, and retries with the caller's supplementary groups if permission is denied. FUSE requests do
-/// not carry those groups, and they seldom matter.
-async fn with_groups<T, F>(
-    mount: MountRef,
-    uid: u32,
-    gid: u32,
-    process: Process,
-    work: impl Fn(MountRef, Caller) -> F,
-) -> Result<T, FsError>
-where
-    F: Future<Output = Result<T, FsError>>,
-{
-    let caller = Caller { uid, gid, groups: Vec::new() };
-    let result = work(mount.clone(), caller.clone()).await;
-    let Err(FsError::Refused(refusal @ (Refusal::AccessDenied | Refusal::NotPermitted))) = result else {
-        return result;
-    };
-    let caller = process.add_groups(caller);
-    // An ACL may refuse until it knows that there are no further groups.
-    let may_help = refusal == Refusal::AccessDenied || caller.groups != [gid];
-    if may_help && !caller.is_root() { work(mount, caller).await } else { result }
-}
-
 pub(super) type EntryKey = Result<(InodeId, Name), FsError>;
 
 /// Sends replies that the kernel may cache, with TTLs bounded by the mount's leases.
@@ -238,9 +252,13 @@ impl Replier {
     /// Replies with a positive or negative entry.
     pub(super) fn entry(&self, reply: ReplyEntry, entry_key: &EntryKey, result: Result<Attr, Errno>) {
         let mut guard = self.kernel.begin_reply();
+        if let (Ok(entry), Err(Errno::ENOENT)) = (entry_key, &result) {
+            self.mount.known().unbind(entry);
+        }
         match result {
             Ok(attr) => {
                 self.record_path(entry_key, &attr);
+                self.mount.known().looked_up(&attr, entry_key.as_ref().ok());
                 let (attr_ttl, entry_ttl) = self.ttls(&mut guard, entry_key, &attr);
                 reply.entry_with_ttls(&attr_ttl, &entry_ttl, &self.attributes(&attr), GENERATION);
             }
@@ -260,6 +278,7 @@ impl Replier {
             Ok(attr) => {
                 let mut guard = self.kernel.begin_reply();
                 let attr_ttl = self.attr_ttl(&mut guard, &attr).unwrap_or(NO_CACHE);
+                self.mount.known().looked_up(&attr, None);
                 reply.entry_with_ttls(&attr_ttl, &NO_CACHE, &self.attributes(&attr), GENERATION);
             }
             Err(error) => reply.error(error),
@@ -271,29 +290,46 @@ impl Replier {
             Ok(attr) => {
                 let mut guard = self.kernel.begin_reply();
                 let ttl = self.attr_ttl(&mut guard, &attr);
+                if attr.inode == self.mount.directory() {
+                    // The kernel has the root without a lookup, and never forgets it.
+                    self.mount.known().looked_up(&attr, None);
+                } else {
+                    self.mount.known().update(&attr);
+                }
                 reply.attr(&ttl.unwrap_or(NO_CACHE), &self.attributes(&attr));
             }
             Err(error) => reply.error(error),
         }
     }
 
-    /// Replies to CREATE, which opened a new or existing file.
+    /// Replies to CREATE, which opened a new or existing file, or to TMPFILE, which has no entry.
     pub(super) fn created(
         &self,
         reply: ReplyCreate,
-        entry_key: &EntryKey,
+        entry_key: Option<&EntryKey>,
         open_flags: i32,
         result: Result<(Attr, HandleId), Errno>,
     ) {
         match result {
             Ok((attr, HandleId(handle))) => {
                 let mut guard = self.kernel.begin_reply();
-                self.record_path(entry_key, &attr);
-                let (attr_ttl, entry_ttl) = self.ttls(&mut guard, entry_key, &attr);
-                let (ttl, handle) = (attr_ttl.min(entry_ttl), FileHandle(handle));
+                self.mount.known().looked_up(&attr, entry_key.and_then(|key| key.as_ref().ok()));
+                entry_key.into_iter().for_each(|key| self.record_path(key, &attr));
+                let attr_ttl = self.attr_ttl(&mut guard, &attr).unwrap_or(NO_CACHE);
+                let entry_ttl = entry_key
+                    .and_then(|key| self.entry_ttl(&mut guard, key, Some(attr.inode)))
+                    .unwrap_or(NO_CACHE);
+                let handle = FileHandle(handle);
                 let attributes = self.attributes(&attr);
                 self.kernel.reloads.open(attributes.ino.0, handle.0, open_mode(open_flags), false);
-                reply.created(&ttl, &attributes, GENERATION, handle, cache_flags(open_flags, false));
+                reply.created_with_ttls(
+                    &attr_ttl,
+                    &entry_ttl,
+                    &attributes,
+                    GENERATION,
+                    handle,
+                    cache_flags(open_flags, false),
+                );
             }
             Err(error) => reply.error(error),
         }
@@ -310,13 +346,13 @@ impl Replier {
         for (entry, attr) in entries {
             let (inode, name) =
                 (self.mount.numbers().listed(directory, entry), OsStr::from_bytes(&entry.name));
-            let (ttl, attr) = match attr {
+            let entry_key = self.mount.entry_key(directory, name);
+            let (ttl, attributes) = match attr {
                 Some(attr) => {
-                    let entry_key = self.mount.entry_key(directory, name);
                     let ttls = self.ttls(&mut guard, &entry_key, attr);
-                    match entry_key {
+                    match &entry_key {
                         Ok(entry) if attr.kind != FileKind::Directory => {
-                            self.paths.record_listed(entry, attr.inode, || self.mount.open_inodes());
+                            self.paths.record_listed(entry.clone(), attr.inode, || self.mount.open_inodes());
                         }
                         _ => self.record_path(&entry_key, attr),
                     }
@@ -325,8 +361,11 @@ impl Replier {
                 // The kernel uses only the name of these entries.
                 None => (NO_CACHE, FileAttr { ino: inode, kind: FileType::Directory, ..NEGATIVE_ENTRY }),
             };
-            if reply.add(inode, entry.offset, name, &ttl, &attr, GENERATION) {
+            if reply.add(inode, entry.offset, name, &ttl, &attributes, GENERATION) {
                 break;
+            }
+            if let Some(attr) = attr {
+                self.mount.known().looked_up(attr, entry_key.as_ref().ok());
             }
         }
         reply.ok();

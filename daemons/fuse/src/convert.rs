@@ -1,9 +1,9 @@
 //! Conversions between FUSE types and MooseNG types.
 
 use super::subtree::InodeNumbers;
-use fuser::{FileAttr, FileType, TimeOrNow};
+use fuser::{FileAttr, FileType, RenameFlags, TimeOrNow};
 use mooseng_client::mount::{AccessMode, Reserve, Seek};
-use mooseng_core::namespace::{Attr, FileKind, InodeFlags, NewTime, XattrMode};
+use mooseng_core::namespace::{Attr, FileKind, InodeFlags, NewTime, RenameMode, XattrMode};
 use mooseng_core::time::WallTime;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -101,6 +101,18 @@ pub(super) fn reserve(mode: i32) -> Option<Reserve> {
         ZERO_RANGE => Some(Reserve::Zero),
         _ => None,
     }
+}
+
+/// Decodes renameat2(2) flags.
+pub(super) fn rename_mode(flags: RenameFlags) -> Option<RenameMode> {
+    let modes = [
+        (RenameFlags::empty(), RenameMode::Replace),
+        (RenameFlags::RENAME_NOREPLACE, RenameMode::Keep),
+        (RenameFlags::RENAME_EXCHANGE, RenameMode::Exchange),
+        (RenameFlags::RENAME_WHITEOUT, RenameMode::Whiteout),
+        (RenameFlags::RENAME_WHITEOUT | RenameFlags::RENAME_NOREPLACE, RenameMode::KeepWhiteout),
+    ];
+    modes.into_iter().find(|(known, _)| *known == flags).map(|(_, mode)| mode)
 }
 
 /// Decodes setxattr(2) flags. Setting both is invalid.

@@ -1,26 +1,28 @@
 //! The FUSE request handlers. Each calls the mount and replies.
 
-use super::adapter::{Adapter, MountRef, reply_empty, reply_xattr};
+use super::adapter::{Adapter, MountRef, reply_empty};
 use super::contents::{FileIo, IoRoute};
 use super::convert::{
-    FlagsArgument, apply_umask, file_type, kind_of, new_time, open_mode, permissions, reserve, seek,
-    xattr_mode,
+    FlagsArgument, apply_umask, file_type, kind_of, new_time, open_mode, permissions, rename_mode, reserve,
+    seek, xattr_mode,
 };
 use super::errno::errno;
-use super::locks::LockRequest;
-use super::process::Process;
+use super::locks::{END, LockRequest};
+use super::paths::Paths;
+use super::process::{Capability, Process};
+use super::xattrs::xattr_name;
 use crate::kernel::Kernel;
-use crate::{holes, kernel_checks_permissions};
+use crate::{holes, kernel_checks_permissions, moves};
 use bytes::Bytes;
 use fuser::{
     AccessFlags, BsdFileFlags, CopyFileRangeFlags, Errno, FileHandle, Filesystem, FopenFlags, INodeNo,
     InitFlags, IoctlFlags, KernelConfig, LockOwner, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate,
     ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyIoctl, ReplyLock, ReplyLseek,
-    ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr, Request, TimeOrNow, WriteFlags,
+    ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr, Request, RequestId, TimeOrNow, WriteFlags,
 };
-use mooseng_client::mount::{FsError, FsSpace, HandleId, NewFile, WriteMode, xattr_lookup_name};
+use mooseng_client::mount::{FsError, FsSpace, HandleId, NewFile, NewOwner, WriteMode};
 use mooseng_core::namespace::{
-    Access, AclKind, AttrChange, Caller, NAME_BYTES_MAX, Op, Refusal, RenameMode, SET_GID, Target, XattrName,
+    self, Access, AttrChange, Caller, LockKind, NAME_BYTES_MAX, Op, Refusal, SET_GID, Target,
 };
 use rustix::fs::OFlags;
 use std::ffi::OsStr;
@@ -88,16 +90,32 @@ impl Filesystem for Adapter {
         self.serve_entry(request, self.mount.entry_key(parent, name), work, reply);
     }
 
+    fn forget(&self, _request: &Request, ino: INodeNo, lookups: u64) {
+        self.forget_inode(ino, lookups);
+    }
+
+    /// Any signal ends the wait for a lock. Other requests end only for a fatal one: see [`Process::fatal_signal`].
+    fn interrupt(&self, _request: &Request, interrupted: RequestId) -> Result<(), Errno> {
+        self.lock_calls.end_wait(interrupted);
+        Ok(())
+    }
+
     fn getattr(&self, request: &Request, ino: INodeNo, _fh: Option<FileHandle>, reply: ReplyAttr) {
-        let work = move |mount: MountRef, caller| async move {
+        let work = move |mount: MountRef, caller, paths: Arc<Paths>| async move {
             let inode = mount.inode(ino)?;
-            match mount.getattr(&caller, inode).await {
-                Err(stale @ FsError::Refused(Refusal::Stale)) => mount.removed_directory(inode).ok_or(stale),
-                found => found,
+            let found = mount.getattr(&caller, inode).await;
+            if let Ok(current) = &found
+                && mount.known().may_have_moved(current)
+            {
+                Box::pin(moves::follow(&mount, paths.mount_point(), &mount.on_behalf_of(&caller), current))
+                    .await?;
             }
+            mount.or_removed(inode, found, Ok)
         };
         let replier = self.replier();
-        self.serve(request, work, move |result| replier.attribute(reply, result));
+        self.serve_with(request, Ok(self.paths.clone()), work, move |result| {
+            replier.attribute(reply, result)
+        });
     }
 
     fn setattr(
@@ -116,7 +134,7 @@ impl Filesystem for Adapter {
         _chgtime: Option<SystemTime>,
         _bkuptime: Option<SystemTime>,
         _flags: Option<BsdFileFlags>,
-        _kill_suid_gid: bool,
+        kill_suid_gid: bool,
         reply: ReplyAttr,
     ) {
         let change = AttrChange {
@@ -133,12 +151,21 @@ impl Filesystem for Adapter {
         let handle = fh.map(|FileHandle(handle)| HandleId(handle));
         let process = Process::of(request);
         let needs_groups = change.mode.is_some_and(|mode| mode & SET_GID != 0);
-        let work = move |mount: MountRef, caller: Caller| async move {
+        let user = request.uid().unwrap_or_default();
+        let work = move |mount: MountRef, caller: Caller, _| async move {
+            let inode = mount.inode(ino)?;
             let caller = if needs_groups { process.add_groups(caller) } else { caller };
-            mount.setattr(&caller, mount.inode(ino)?, handle, change).await
+            if kill_suid_gid && size.is_some() && caller.uid != user {
+                // The user's capability makes this a truncation by root, which would keep the set-id bits.
+                mount
+                    .change(&Caller { uid: user, ..caller.clone() }, &Op::Lengthen { inode, size: 0 })
+                    .await?;
+            }
+            mount.setattr(&caller, inode, handle, change).await.inspect(|attr| mount.known().changed(attr))
         };
+        let op = self.mount.inode(ino).map(|inode| Op::SetAttr { inode, change });
         let replier = self.replier();
-        self.serve(request, work, move |result| replier.attribute(reply, result));
+        self.serve_change(request, op, work, move |result| replier.attribute(reply, result));
     }
 
     fn readlink(&self, request: &Request, ino: INodeNo, reply: ReplyData) {
@@ -158,12 +185,13 @@ impl Filesystem for Adapter {
         mode: u32,
         umask: u32,
         rdev: u32,
-        _owner: Owner,
+        owner: Owner,
         reply: ReplyEntry,
     ) {
         let work = move |mount: MountRef, caller: Caller, (parent, name)| async move {
             let kind = kind_of(mode).ok_or(FsError::Refused(Refusal::Invalid))?;
-            let ((mode, umasked), uid, gid) = (apply_umask(mode, umask), caller.uid, caller.gid);
+            let (mode, umasked) = apply_umask(mode, umask);
+            let Owner { uid, gid } = owner;
             mount
                 .change_inode(&caller, &Op::Mknod { parent, name, kind, mode, umasked, rdev, uid, gid })
                 .await
@@ -178,11 +206,12 @@ impl Filesystem for Adapter {
         name: &OsStr,
         mode: u32,
         umask: u32,
-        _owner: Owner,
+        owner: Owner,
         reply: ReplyEntry,
     ) {
         let work = move |mount: MountRef, caller: Caller, (parent, name)| async move {
-            let ((mode, umasked), uid, gid) = (apply_umask(mode, umask), caller.uid, caller.gid);
+            let (mode, umasked) = apply_umask(mode, umask);
+            let Owner { uid, gid } = owner;
             mount.change_inode(&caller, &Op::Mkdir { parent, name, mode, umasked, uid, gid }).await
         };
         self.serve_entry(request, self.mount.entry_key(parent, name), work, reply);
@@ -190,12 +219,12 @@ impl Filesystem for Adapter {
 
     fn unlink(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let op = self.mount.entry_key(parent, name).map(|(parent, name)| Op::Unlink { parent, name });
-        self.serve_change(request, op, reply);
+        self.serve_removal(request, op, reply);
     }
 
     fn rmdir(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let op = self.mount.entry_key(parent, name).map(|(parent, name)| Op::Rmdir { parent, name });
-        self.serve_change(request, op, reply);
+        self.serve_removal(request, op, reply);
     }
 
     fn symlink(
@@ -204,12 +233,12 @@ impl Filesystem for Adapter {
         parent: INodeNo,
         link_name: &OsStr,
         target: &Path,
-        _owner: Owner,
+        owner: Owner,
         reply: ReplyEntry,
     ) {
         let target = Target::new(Bytes::copy_from_slice(target.as_os_str().as_bytes()));
         let work = move |mount: MountRef, caller: Caller, (parent, name)| {
-            let (uid, gid) = (caller.uid, caller.gid);
+            let Owner { uid, gid } = owner;
             let op = target.clone().map(|target| Op::Symlink { parent, name, target, uid, gid });
             async move { mount.change_inode(&caller, &op?).await }
         };
@@ -227,34 +256,13 @@ impl Filesystem for Adapter {
         _owner: Option<Owner>,
         reply: ReplyEmpty,
     ) {
-        let mode = match flags {
-            flags if flags.is_empty() => Ok(RenameMode::Replace),
-            RenameFlags::RENAME_NOREPLACE => Ok(RenameMode::Keep),
-            RenameFlags::RENAME_EXCHANGE => Ok(RenameMode::Exchange),
-            // RENAME_WHITEOUT (for overlayfs) is unsupported, and flags cannot be combined.
-            _ => Err(FsError::Refused(Refusal::Invalid)),
+        let op = || {
+            let (source_parent, source_name) = self.mount.entry_key(parent, name)?;
+            let (target_parent, target_name) = self.mount.entry_key(newparent, newname)?;
+            let mode = rename_mode(flags).ok_or(Refusal::Invalid)?;
+            Ok(Op::Rename { source_parent, source_name, target_parent, target_name, mode })
         };
-        let args =
-            || Ok((self.mount.entry_key(parent, name)?, self.mount.entry_key(newparent, newname)?, mode?));
-        let args: Result<_, FsError> = args();
-        if let Ok((source, target, mode)) = &args {
-            self.kernel.before_rename(source, target, *mode == RenameMode::Exchange);
-        }
-        let (paths, renamed) = (self.paths.clone(), args.clone());
-        let op = args.map(|((source_parent, source_name), (target_parent, target_name), mode)| Op::Rename {
-            source_parent,
-            source_name,
-            target_parent,
-            target_name,
-            mode,
-        });
-        let work = |mount: MountRef, caller, op| async move { mount.change(&caller, &op).await.map(drop) };
-        self.serve_with(request, op, work, move |result| {
-            if let (Ok(()), Ok((source, target, mode))) = (&result, renamed) {
-                paths.rename(source, target, mode == RenameMode::Exchange);
-            }
-            reply_empty(reply, result);
-        });
+        self.serve_removal(request, op(), reply);
     }
 
     fn link(&self, request: &Request, ino: INodeNo, newparent: INodeNo, newname: &OsStr, reply: ReplyEntry) {
@@ -276,7 +284,7 @@ impl Filesystem for Adapter {
     ) {
         let op = || {
             let mode = xattr_mode(flags).ok_or(FsError::Refused(Refusal::Invalid))?;
-            let name = XattrName::new(Bytes::copy_from_slice(name.as_bytes()))?;
+            let name = xattr_name(name)?;
             Ok(Op::SetXattr {
                 inode: self.mount.inode(ino)?,
                 name,
@@ -284,38 +292,20 @@ impl Filesystem for Adapter {
                 mode,
             })
         };
-        // As with chmod, the caller's groups decide whether an access ACL clears the set-gid bit.
-        let process = Process::of(request);
-        let work = move |mount: MountRef, caller, op: Op| async move {
-            let caller =
-                if op.acl_kind() == Some(AclKind::Access) { process.add_groups(caller) } else { caller };
-            mount.change(&caller, &op).await.map(drop)
-        };
-        self.serve_with(request, op(), work, |result| reply_empty(reply, result));
+        self.change_xattr(request, op(), reply);
     }
 
     fn getxattr(&self, request: &Request, ino: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr) {
-        let name = xattr_lookup_name(name.as_bytes());
-        if let Some(kind) = name.as_ref().ok().and_then(XattrName::acl_kind) {
-            return self.get_acl(request, ino, kind, size, reply);
-        }
-        let work = move |mount: MountRef, caller, name| async move {
-            mount.getxattr(&caller, mount.inode(ino)?, name).await
-        };
-        self.serve_with(request, name, work, move |result| reply_xattr(reply, size, result));
+        self.get_xattr(request, ino, name, size, reply);
     }
 
     fn listxattr(&self, request: &Request, ino: INodeNo, size: u32, reply: ReplyXattr) {
-        let work =
-            move |mount: MountRef, caller| async move { mount.listxattr(&caller, mount.inode(ino)?).await };
-        self.serve(request, work, move |result| reply_xattr(reply, size, result));
+        self.list_xattrs(request, ino, size, reply);
     }
 
     fn removexattr(&self, request: &Request, ino: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        let op = || {
-            Ok(Op::RemoveXattr { name: xattr_lookup_name(name.as_bytes())?, inode: self.mount.inode(ino)? })
-        };
-        self.serve_change(request, op(), reply);
+        let op = || Ok(Op::RemoveXattr { name: xattr_name(name)?, inode: self.mount.inode(ino)? });
+        self.change_xattr(request, op(), reply);
     }
 
     /// Gets or sets inode flags, for lsattr(1) and chattr(1).
@@ -332,11 +322,14 @@ impl Filesystem for Adapter {
     ) {
         let Some(argument) = FlagsArgument::of(cmd) else { return reply.error(Errno::ENOTTY) };
         let wanted = (cmd != argument.get).then(|| argument.decode(in_data).ok_or(FsError::Unsupported));
+        let process = Process::of(request);
         let work = move |mount: MountRef, caller, wanted| async move {
             let inode = mount.inode(ino)?;
             match wanted {
                 None => Ok(argument.encode(mount.getattr(&caller, inode).await?.flags)),
                 Some(flags) => {
+                    let is_capable = process.has_over(Capability::LinuxImmutable, Caller::ROOT.uid);
+                    let caller = if is_capable { mount.on_behalf_of(&caller) } else { caller };
                     mount.change(&caller, &Op::SetFlags { inode, flags }).await.map(|_| Vec::new())
                 }
             }
@@ -376,19 +369,48 @@ impl Filesystem for Adapter {
         umask: u32,
         flags: i32,
         _kill_suid_gid: bool,
-        _owner: Owner,
+        owner: Owner,
         reply: ReplyCreate,
     ) {
         let entry_key = self.mount.entry_key(parent, name);
         let (replier, key) = (self.replier(), entry_key.clone());
-        let exclusive = flags & O_EXCL != 0;
-        let work = move |mount: MountRef, caller, (parent, name)| async move {
+        let may_exist = flags & O_EXCL == 0;
+        let work = move |mount: MountRef, caller: Caller, (parent, name)| async move {
             let (permissions, umasked) = apply_umask(mode, umask);
-            mount
-                .create(&caller, NewFile { parent, name, permissions, umasked, exclusive }, open_mode(flags))
-                .await
+            // The kernel has checked only the directory, so a privilege must not open a file that another mount has
+            // just created. After ESTALE, the kernel looks that file up and checks it.
+            let exclusive = !may_exist || caller.uid != owner.uid;
+            let owner = Some(NewOwner { uid: owner.uid, gid: owner.gid });
+            let file = NewFile { parent, name, permissions, umasked, exclusive, owner };
+            match mount.create(&caller, file, open_mode(flags)).await {
+                Err(FsError::Refused(Refusal::Exists)) if may_exist => Err(Refusal::Stale.into()),
+                created => created,
+            }
         };
-        self.serve_with(request, entry_key, work, move |result| replier.created(reply, &key, flags, result));
+        self.serve_with(request, entry_key, work, move |result| {
+            replier.created(reply, Some(&key), flags, result)
+        });
+    }
+
+    fn tmpfile(
+        &self,
+        request: &Request,
+        parent: INodeNo,
+        mode: u32,
+        umask: u32,
+        flags: i32,
+        _kill_suid_gid: bool,
+        owner: Owner,
+        reply: ReplyCreate,
+    ) {
+        let (mode, umasked) = apply_umask(mode, umask);
+        let Owner { uid, gid } = owner;
+        let work = move |mount: MountRef, caller| async move {
+            let op = Op::CreateUnnamed { parent: mount.inode(parent)?, mode, umasked, uid, gid };
+            mount.create_unnamed(&caller, &op, open_mode(flags)).await
+        };
+        let replier = self.replier();
+        self.serve(request, work, move |result| replier.created(reply, None, flags, result));
     }
 
     fn read(
@@ -445,7 +467,7 @@ impl Filesystem for Adapter {
     fn flush(
         &self,
         request: &Request,
-        _ino: INodeNo,
+        ino: INodeNo,
         fh: FileHandle,
         lock_owner: LockOwner,
         reply: ReplyEmpty,
@@ -453,7 +475,11 @@ impl Filesystem for Adapter {
         let work = move |mount: MountRef, _| async move {
             mount.close_descriptor(HandleId(fh.0), lock_owner.0).await
         };
-        self.serve(request, work, |result| reply_empty(reply, result));
+        let calls = self.lock_calls.clone();
+        self.serve(request, work, move |result| {
+            calls.flushed(ino, HandleId(fh.0));
+            reply_empty(reply, result);
+        });
     }
 
     fn fsync(&self, request: &Request, _ino: INodeNo, fh: FileHandle, _datasync: bool, reply: ReplyEmpty) {
@@ -474,13 +500,18 @@ impl Filesystem for Adapter {
     ) {
         self.kernel.reloads.release(ino.0, fh.0);
         let work = move |mount: MountRef, _| async move { mount.release(HandleId(fh.0)).await };
-        self.serve_until(request, std::future::pending(), work, |result| reply_empty(reply, result));
+        let calls = self.lock_calls.clone();
+        calls.begin_release(ino, HandleId(fh.0));
+        self.serve_until(request, std::future::pending(), work, move |result| {
+            calls.end_release(ino, HandleId(fh.0));
+            reply_empty(reply, result);
+        });
     }
 
     fn getlk(
         &self,
         request: &Request,
-        _ino: INodeNo,
+        ino: INodeNo,
         fh: FileHandle,
         lock_owner: LockOwner,
         start: u64,
@@ -489,7 +520,8 @@ impl Filesystem for Adapter {
         pid: u32,
         reply: ReplyLock,
     ) {
-        let lock = LockRequest { handle: HandleId(fh.0), owner: lock_owner.0, start, end, typ, pid };
+        let owner = namespace::LockOwner { kind: LockKind::Fcntl, number: lock_owner.0 };
+        let lock = LockRequest { inode: ino, handle: HandleId(fh.0), owner, start, end, typ, pid };
         self.get_lock(request, lock, reply);
     }
 
@@ -506,8 +538,25 @@ impl Filesystem for Adapter {
         sleep: bool,
         reply: ReplyEmpty,
     ) {
-        let lock = LockRequest { handle: HandleId(fh.0), owner: lock_owner.0, start, end, typ, pid };
-        self.set_lock(request, ino, lock, sleep, reply);
+        let owner = namespace::LockOwner { kind: LockKind::Fcntl, number: lock_owner.0 };
+        let lock = LockRequest { inode: ino, handle: HandleId(fh.0), owner, start, end, typ, pid };
+        self.set_lock(request, lock, sleep, reply);
+    }
+
+    fn flock(
+        &self,
+        request: &Request,
+        ino: INodeNo,
+        fh: FileHandle,
+        lock_owner: LockOwner,
+        typ: i32,
+        pid: u32,
+        sleep: bool,
+        reply: ReplyEmpty,
+    ) {
+        let owner = namespace::LockOwner { kind: LockKind::Flock, number: lock_owner.0 };
+        let lock = LockRequest { inode: ino, handle: HandleId(fh.0), owner, start: 0, end: END, typ, pid };
+        self.set_lock(request, lock, sleep, reply);
     }
 
     fn fallocate(
@@ -578,7 +627,9 @@ impl Filesystem for Adapter {
     fn opendir(&self, request: &Request, ino: INodeNo, flags: OpenFlags, reply: ReplyOpen) {
         let keeps_atime = open_mode(flags.0).keeps_atime;
         let work = move |mount: MountRef, caller| async move {
-            mount.opendir(&caller, mount.inode(ino)?, keeps_atime).await
+            let inode = mount.inode(ino)?;
+            let opened = mount.opendir(&caller, inode, keeps_atime).await;
+            mount.or_removed(inode, opened, |attr| mount.opendir_with(&caller, attr, true))
         };
         self.serve(request, work, move |result| match result {
             Ok(handle) => reply.opened(FileHandle(handle.0), FopenFlags::empty()),
@@ -643,7 +694,12 @@ impl Filesystem for Adapter {
     }
 
     fn statfs(&self, request: &Request, ino: INodeNo, reply: ReplyStatfs) {
-        let work = move |mount: MountRef, _| async move { mount.space(mount.inode(ino)?).await };
+        let work = move |mount: MountRef, _| async move {
+            match mount.space(mount.inode(ino)?).await {
+                Err(FsError::Refused(Refusal::Stale)) => mount.space(mount.directory()).await,
+                space => space,
+            }
+        };
         self.serve(request, work, |result| match result {
             Ok((FsSpace { total, free }, inodes)) => {
                 let blocks = |bytes: u64| bytes / u64::from(SPACE_BLOCK_BYTES);

@@ -18,20 +18,25 @@ mod convert;
 mod errno;
 mod filesystem;
 mod holes;
+mod inodes;
 mod kernel;
 mod kernel_cache;
 mod locked_pages;
 mod locks;
 mod mount_point;
 mod mount_table;
+mod moves;
 mod notifier;
 mod options;
 mod paths;
+mod privilege;
 mod process;
 mod reloads;
 mod remount;
+mod removal;
 mod subtree;
 mod watchdog;
+mod xattrs;
 
 pub use mount_point::MountPoint;
 pub use options::KernelOptions;
@@ -53,7 +58,6 @@ use rustix::mount::{UnmountFlags, unmount};
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Handle;
@@ -70,7 +74,9 @@ pub enum MountError {
     NoDevice,
     #[error("/dev/fuse: is not the FUSE device; remove it and run `mknod -m 666 /dev/fuse c 10 229`")]
     NotDevice,
-    #[error("/dev/fuse: {what}; run as root, or give the container the device and CAP_SYS_ADMIN")]
+    #[error(
+        "/dev/fuse: {what}; run `chmod 666 /dev/fuse` as root, or give the container the device and CAP_SYS_ADMIN"
+    )]
     Device { what: String },
     #[error("mount point {point}: {what}; {remedy}")]
     Point { point: String, what: String, remedy: String },
@@ -154,6 +160,11 @@ impl Mounted {
             if let Err(error) = watchdog::start(device) {
                 watchdog::warn(&error);
             }
+            tokio::spawn(moves::follow_working_directories(
+                Arc::downgrade(&mount),
+                point.clone(),
+                device.clone(),
+            ));
             remount::follow(env.clone(), mount, device.clone(), keeps_access_times);
         }
         Ok(Self { point, device, connection, notifier, ended })
@@ -179,7 +190,7 @@ impl Mounted {
                 let _ = self.unmount(UnmountFlags::DETACH);
             }
             Err(SystemError::PERM) => {
-                let _ = Command::new("fusermount3").args(["-u", "-z", "--"]).arg(&self.point).status();
+                let _ = mount_point::detach(&self.point);
             }
             // Anything else means that it is not mounted any more.
             _ => {}

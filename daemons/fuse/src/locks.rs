@@ -1,27 +1,35 @@
 //! File lock requests.
 //!
-//! flock(2) and fcntl(2) locks must not conflict, but fuser drops the flag that distinguishes them. The
-//! calling thread is blocked in its system call, so the kind is read from /proc instead.
+//! The locks of an open file description end with its RELEASE, which the kernel sends after close(2) has returned. So a
+//! request that meets a conflict waits for the closes before it, and asks again.
 
 use super::adapter::{Adapter, MountRef};
-use super::process::Process;
-use fuser::{Errno, INodeNo, ReplyEmpty, ReplyLock, Request};
-use futures::FutureExt;
+use fuser::{Errno, INodeNo, ReplyEmpty, ReplyLock, Request, RequestId};
 use mooseng_client::mount::{FsError, HandleId};
-use mooseng_core::namespace::{FileLock, HeldRange, LockKind, LockOwner, LockRange, Refusal};
+use mooseng_core::namespace::{FileLock, HeldRange, LockOwner, LockRange, Refusal};
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+use tokio::sync::oneshot;
+use tokio::time::sleep;
 
 const SHARED: i32 = 0;
 const EXCLUSIVE: i32 = 1;
 const UNLOCK: i32 = 2;
 /// The kernel's largest file offset.
-const END: u64 = i64::MAX as u64;
+pub(super) const END: u64 = i64::MAX as u64;
+/// How long a close counts as possibly the last one, while its RELEASE has not arrived.
+const RELEASE_DELAY_MAX: Duration = Duration::from_millis(100);
+const RELEASE_POLL_PAUSE: Duration = Duration::from_millis(1);
+/// No signal ends a wait sooner. Otherwise a fast timer would keep a program from taking even a free lock.
+const INTERRUPT_DELAY: Duration = Duration::from_millis(200);
 
 /// The arguments of GETLK and SETLK.
 #[derive(Clone, Copy)]
 pub(super) struct LockRequest {
+    pub(super) inode: INodeNo,
     pub(super) handle: HandleId,
-    /// The kernel's id for the owning process or open file description.
-    pub(super) owner: u64,
+    pub(super) owner: LockOwner,
     pub(super) start: u64,
     pub(super) end: u64,
     pub(super) typ: i32,
@@ -40,46 +48,105 @@ impl LockRequest {
             _ => Err(FsError::Refused(Refusal::Invalid)),
         }
     }
+}
 
-    async fn owner(&self, mount: &MountRef, process: Process) -> LockOwner {
-        // flock(2) always means the whole file.
-        let kind = if self.start > 0 || self.end < END {
-            LockKind::Fcntl
-        } else {
-            // If /proc does not show the process, use the kind that this owner used before.
-            let before = || mount.lock_kind(self.handle, self.owner);
-            process.lock_kind().await.or_else(before).unwrap_or(LockKind::Fcntl)
+/// How far a handle that has taken locks is from its end.
+#[derive(Clone, Copy)]
+enum Closing {
+    Open,
+    /// A descriptor was closed. FUSE does not say whether it was the last.
+    Flushed(Instant),
+    Released,
+}
+
+/// The lock waits in flight, and the handles that have taken locks.
+#[derive(Default)]
+pub(super) struct LockCalls {
+    /// Dropping a sender interrupts its request.
+    waits: Mutex<BTreeMap<RequestId, oneshot::Sender<()>>>,
+    handles: Mutex<BTreeMap<(u64, HandleId), Closing>>,
+}
+
+fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl LockCalls {
+    pub(super) fn end_wait(&self, request: RequestId) {
+        locked(&self.waits).remove(&request);
+    }
+
+    pub(super) fn flushed(&self, inode: INodeNo, handle: HandleId) {
+        locked(&self.handles)
+            .entry((inode.0, handle))
+            .and_modify(|state| *state = Closing::Flushed(Instant::now()));
+    }
+
+    pub(super) fn begin_release(&self, inode: INodeNo, handle: HandleId) {
+        locked(&self.handles).entry((inode.0, handle)).and_modify(|state| *state = Closing::Released);
+    }
+
+    pub(super) fn end_release(&self, inode: INodeNo, handle: HandleId) {
+        locked(&self.handles).remove(&(inode.0, handle));
+    }
+
+    /// The file's other handles whose locks may be about to end.
+    fn closing(&self, lock: &LockRequest, before: Instant) -> Vec<HandleId> {
+        let is_closing = |state: Closing| match state {
+            Closing::Open => false,
+            Closing::Flushed(at) => at <= before && at.elapsed() < RELEASE_DELAY_MAX,
+            Closing::Released => true,
         };
-        LockOwner { kind, number: self.owner }
+        let handles = locked(&self.handles);
+        let of_file = handles.range((lock.inode.0, HandleId(0))..=(lock.inode.0, HandleId(u64::MAX)));
+        of_file
+            .filter(|((_, handle), state)| *handle != lock.handle && is_closing(**state))
+            .map(|((_, handle), _)| *handle)
+            .collect()
+    }
+
+    /// Repeats an attempt whose conflict may be with the lock of a closed file.
+    async fn after_closes<F: Future>(
+        &self,
+        lock: &LockRequest,
+        attempt: impl Fn() -> F,
+        conflicts: impl Fn(&F::Output) -> bool,
+    ) -> F::Output {
+        let began = Instant::now();
+        let earlier = self.closing(lock, began);
+        let result = attempt().await;
+        if earlier.is_empty() || !conflicts(&result) {
+            return result;
+        }
+        while self.closing(lock, began).iter().any(|handle| earlier.contains(handle)) {
+            sleep(RELEASE_POLL_PAUSE).await;
+        }
+        attempt().await
     }
 }
 
 impl Adapter {
     /// Finds a conflicting lock. Only fcntl(2) has this query.
     pub(super) fn get_lock(&self, request: &Request, lock: LockRequest, reply: ReplyLock) {
-        let owner = LockOwner { kind: LockKind::Fcntl, number: lock.owner };
-        let work = move |mount: MountRef, _, (_, held): (_, Option<HeldRange>)| async move {
-            let held = held.ok_or(Refusal::Invalid)?;
-            mount.conflicting_lock(lock.handle, FileLock { owner, held }).await
+        let work = move |mount: MountRef, _, calls: Arc<LockCalls>| async move {
+            let held = lock.decode()?.1.ok_or(Refusal::Invalid)?;
+            let attempt = || mount.conflicting_lock(lock.handle, FileLock { owner: lock.owner, held });
+            calls.after_closes(&lock, attempt, |found| matches!(found, Ok(Some(_)))).await
         };
-        self.serve_with(request, lock.decode(), work, |result| reply_conflict(reply, result));
+        self.serve_with(request, Ok(self.lock_calls.clone()), work, |result| reply_conflict(reply, result));
     }
 
-    pub(super) fn set_lock(
-        &self,
-        request: &Request,
-        inode: INodeNo,
-        lock: LockRequest,
-        waits: bool,
-        reply: ReplyEmpty,
-    ) {
-        let process = Process::of(request);
-        let work = move |mount: MountRef, _| async move {
-            let (range, held) = lock.decode()?;
-            let owner = lock.owner(&mount, process).await;
-            match held {
-                Some(held) => mount.lock(lock.handle, FileLock { owner, held }, waits).await,
-                None => mount.unlock(lock.handle, owner, range).await.map(|()| true),
+    pub(super) fn set_lock(&self, request: &Request, lock: LockRequest, waits: bool, reply: ReplyEmpty) {
+        let LockRequest { inode, handle, owner, .. } = lock;
+        let calls = self.lock_calls.clone();
+        locked(&calls.handles).insert((inode.0, handle), Closing::Open);
+        let work = move |mount: MountRef, _| {
+            let calls = calls.clone();
+            async move {
+                let (range, held) = lock.decode()?;
+                let Some(held) = held else { return mount.unlock(handle, owner, range).await.map(|()| true) };
+                let attempt = || mount.lock(handle, FileLock { owner, held }, waits);
+                calls.after_closes(&lock, attempt, |result| *result == Err(Refusal::Locked.into())).await
             }
         };
         let kernel = self.kernel.clone();
@@ -90,11 +157,22 @@ impl Adapter {
             Err(error) => reply.error(error),
         };
         // flock(2) marks even an unlock as blocking.
-        if waits && lock.typ != UNLOCK {
-            self.serve_until(request, process.signalled().map(|()| Errno::EINTR), work, respond);
-        } else {
-            self.serve(request, work, respond);
+        if !waits || lock.typ == UNLOCK {
+            return self.serve(request, work, respond);
         }
+        let id = request.request_id();
+        let calls = self.lock_calls.clone();
+        let (sender, signalled) = oneshot::channel();
+        locked(&calls.waits).insert(id, sender);
+        let interrupted = async {
+            sleep(INTERRUPT_DELAY).await;
+            let _ = signalled.await;
+            Errno::EINTR
+        };
+        self.serve_until(request, interrupted, work, move |result| {
+            calls.end_wait(id);
+            respond(result);
+        });
     }
 }
 

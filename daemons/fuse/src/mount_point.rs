@@ -8,6 +8,7 @@ use rustix::io::Errno;
 use rustix::mount::{UnmountFlags, unmount};
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::{fs, io};
 
 const DEVICE: &str = "/dev/fuse";
@@ -120,10 +121,18 @@ fn remove_stale_mount(point: &Path) -> Result<(), String> {
     if !is_mooseng(&path) {
         return Err(format!("{dead} of another file system"));
     }
-    unmount(&path, UnmountFlags::DETACH)
-        .map_err(|error| format!("{dead} and cannot be unmounted ({error})"))?;
+    detach(&path).map_err(|error| format!("{dead} and cannot be unmounted ({error})"))?;
     stderr::log(format_args!("{}: removed a stale mount", point.display()));
     Ok(())
+}
+
+/// Unmounts lazily. Users other than root need fusermount3 for that.
+pub(super) fn detach(point: &Path) -> Result<(), Errno> {
+    let as_user = || Command::new("fusermount3").args(["-u", "-z", "--"]).arg(point).status();
+    match unmount(point, UnmountFlags::DETACH) {
+        Err(Errno::PERM) if as_user().is_ok_and(|status| status.success()) => Ok(()),
+        result => result,
+    }
 }
 
 fn is_mooseng(path: &Path) -> bool {

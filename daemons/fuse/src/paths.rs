@@ -4,13 +4,13 @@
 //! A request pays for one insertion. The files of a listing only join a queue, because few of them are ever written.
 //! Finding a path scans the table, which only an error does.
 
+use super::inodes::Entry;
 use mooseng_core::id::InodeId;
-use mooseng_core::namespace::Name;
 use std::cmp::Reverse;
 use std::collections::{HashMap, HashSet};
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// Max names, apart from one queue of listed files. A full table keeps half of them.
@@ -19,9 +19,6 @@ const NAMES_MAX: usize = 1 << 15;
 const LISTED_MAX: usize = 1 << 14;
 /// Max names in a path. Renames on other mounts can leave a cycle in the table.
 const DEPTH_MAX: usize = 64;
-
-/// A directory, and a name in it.
-type Entry = (InodeId, Name);
 
 pub(super) struct Paths {
     point: PathBuf,
@@ -42,6 +39,10 @@ struct Table {
 impl Paths {
     pub(super) fn new(point: PathBuf, root: InodeId) -> Self {
         Self { point, root, table: Mutex::default() }
+    }
+
+    pub(super) fn mount_point(&self) -> &Path {
+        &self.point
     }
 
     /// Records a name. If the table is full, `open_files` lists the files whose paths stay.
@@ -164,6 +165,7 @@ impl Table {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use mooseng_core::namespace::Name;
 
     fn inode(raw: u64) -> InodeId {
         InodeId::from_raw(raw).unwrap()

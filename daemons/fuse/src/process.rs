@@ -1,11 +1,11 @@
-//! Facts about the calling process that FUSE requests omit: supplementary groups, pending signals and the
-//! current system call. They are read from /proc on demand.
+//! Facts about the calling process that FUSE requests omit: supplementary groups, capabilities, pending signals and
+//! the current system call. They are read from /proc on demand.
 //!
-//! fuser does not forward FUSE_INTERRUPT, and a process cannot be killed while its request is being served.
-//! So slow requests poll their caller for signals.
+//! A process cannot die while its request is being served. FUSE_INTERRUPT reports only the first signal, without its
+//! number, and none during direct I/O. So slow requests poll their caller for a fatal one.
 
 use fuser::Request;
-use mooseng_core::namespace::{Caller, LockKind};
+use mooseng_core::namespace::Caller;
 use std::fmt;
 use std::time::Duration;
 
@@ -13,19 +13,24 @@ use std::time::Duration;
 const SIGNAL_POLL_DELAY: Duration = Duration::from_millis(200);
 const SIGNAL_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Polls for which a process-wide signal must stay pending to interrupt a thread other than the main one. If
-/// the main thread does not take such a signal another thread does, but /proc does not show which.
-const OTHER_THREAD_POLLS: u32 = 3;
 /// Polls for the system call of a thread that has not blocked yet: this many without a pause, the rest with
 /// one.
 const SYSCALL_SPINS: u32 = 50;
 const SYSCALL_POLLS_MAX: u32 = 300;
 const SYSCALL_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
-/// SIGHUP, SIGINT, SIGQUIT, SIGKILL, SIGTERM. The kernel turns unhandled fatal signals into SIGKILL, so the
-/// other four matter when the process handles them. Routine signals (timers, children, runtimes) do not
-/// interrupt.
-const TERMINATION_SIGNALS: u64 = 1 << 0 | 1 << 1 | 1 << 2 | 1 << 8 | 1 << 14;
+/// The signals that end no process by default: SIGCHLD (17) to SIGURG (23), and SIGWINCH (28).
+const HARMLESS_SIGNALS: u64 = 0x7f << 16 | 1 << 27;
+
+/// The numbers are those of capabilities(7).
+#[derive(Clone, Copy)]
+pub(super) enum Capability {
+    Chown = 0,
+    DacOverride = 1,
+    Fowner = 3,
+    LinuxImmutable = 9,
+    SysAdmin = 21,
+}
 
 /// The caller of a request. 0 means the kernel itself, as in page write-back.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -52,32 +57,19 @@ impl Process {
         Caller { groups: groups.unwrap_or_else(|| vec![caller.gid]), ..caller }
     }
 
-    /// Resolves when a termination signal is pending.
-    pub(super) async fn termination_signal(self) {
-        tokio::time::sleep(SIGNAL_POLL_DELAY).await;
-        while self.status().map_or(0, |status| pending(&status)) & TERMINATION_SIGNALS == 0 {
-            tokio::time::sleep(SIGNAL_POLL_INTERVAL).await;
-        }
+    /// Does it have a capability that applies to the files of this user? Any user has all of them in a user namespace
+    /// of their own, but only for the users that it maps.
+    pub(super) fn has_over(self, capability: Capability, uid: u32) -> bool {
+        self.status().is_some_and(|status| mask(&status, "CapEff") & 1 << capability as u32 != 0)
+            && self.read("uid_map").is_some_and(|map| maps_user(&map, uid))
     }
 
-    /// Resolves when any signal is pending for the thread. Every signal interrupts a lock wait.
-    pub(super) async fn signalled(self) {
+    /// Resolves when a signal is pending that will end the process. As on a local disk, one with a handler waits.
+    pub(super) async fn fatal_signal(self) {
         tokio::time::sleep(SIGNAL_POLL_DELAY).await;
-        let mut polls = 0;
-        loop {
-            let signals = self.status().map(|status| PendingSignals::of(&status)).unwrap_or_default();
-            polls = if signals.for_process { polls + 1 } else { 0 };
-            let enough = if signals.is_main_thread { 1 } else { OTHER_THREAD_POLLS };
-            if signals.for_thread || polls >= enough {
-                return;
-            }
+        while self.status().is_none_or(|status| fatal_signals(&status) == 0) {
             tokio::time::sleep(SIGNAL_POLL_INTERVAL).await;
         }
-    }
-
-    /// Whether the blocked thread called flock(2) or fcntl(2). `None` if /proc does not show it.
-    pub(super) async fn lock_kind(self) -> Option<LockKind> {
-        lock_kind(&self.syscall().await?)
     }
 
     /// False if /proc shows that the blocked thread does not read an extended attribute.
@@ -113,18 +105,8 @@ impl Process {
     }
 }
 
-/// Maps the number in /proc/TID/syscall to a lock kind, for x86-64, 32-bit x86 and ARM, and 64-bit ARM. The
-/// thread is known to be in a lock call, so the numbers are unambiguous.
-fn lock_kind(call: &str) -> Option<LockKind> {
-    match call.split_ascii_whitespace().next()? {
-        "73" | "143" | "32" => Some(LockKind::Flock),
-        "72" | "55" | "221" | "25" => Some(LockKind::Fcntl),
-        _ => None,
-    }
-}
-
-/// Can the line of /proc/TID/syscall stand for getxattr(2) or one of its variants, on the same architectures? So can
-/// that of io_uring, and that of a kernel thread, which ends with a program counter of 0.
+/// Can the line of /proc/TID/syscall stand for getxattr(2) or one of its variants, on x86 or ARM? So can that of
+/// io_uring, and that of a kernel thread, which ends with a program counter of 0.
 fn may_read_xattr(call: &str) -> bool {
     let mut words = call.split_ascii_whitespace();
     let number = words.next().and_then(|number| number.parse::<i32>().ok());
@@ -132,23 +114,12 @@ fn may_read_xattr(call: &str) -> bool {
     is_kernel_thread || matches!(number, None | Some(..0 | 8..=10 | 191..=193 | 229..=231 | 426 | 464))
 }
 
-/// Pending signals that are neither blocked nor ignored.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-struct PendingSignals {
-    for_thread: bool,
-    for_process: bool,
-    is_main_thread: bool,
-}
-
-impl PendingSignals {
-    fn of(status: &str) -> Self {
-        let deliverable = !(mask(status, "SigBlk") | mask(status, "SigIgn"));
-        Self {
-            for_thread: mask(status, "SigPnd") & deliverable != 0,
-            for_process: mask(status, "ShdPnd") & deliverable != 0,
-            is_main_thread: field(status, "Tgid") == field(status, "Pid"),
-        }
-    }
+/// Each line of a `uid_map` has the first ID inside, the first ID outside, and a count.
+fn maps_user(map: &str, uid: u32) -> bool {
+    map.lines().any(|line| {
+        let numbers: Vec<u32> = line.split_ascii_whitespace().filter_map(|word| word.parse().ok()).collect();
+        matches!(numbers[..], [_, first, count] if uid >= first && uid - first < count)
+    })
 }
 
 fn field<'a>(status: &'a str, name: &str) -> &'a str {
@@ -160,10 +131,10 @@ fn groups(status: &str) -> Vec<u32> {
     field(status, "Groups").split_ascii_whitespace().filter_map(|group| group.parse().ok()).collect()
 }
 
-/// Mask of the signals pending for the thread or its process, without blocked and ignored ones.
-fn pending(status: &str) -> u64 {
+/// Mask of the signals pending for the thread or its process that will end it.
+fn fatal_signals(status: &str) -> u64 {
     let mask = |name| mask(status, name);
-    (mask("SigPnd") | mask("ShdPnd")) & !mask("SigBlk") & !mask("SigIgn")
+    (mask("SigPnd") | mask("ShdPnd")) & !(mask("SigBlk") | mask("SigIgn") | mask("SigCgt") | HARMLESS_SIGNALS)
 }
 
 fn mask(status: &str, name: &str) -> u64 {
@@ -181,32 +152,25 @@ mod tests {
     #[test]
     fn parses_groups_and_pending_signals() {
         assert_eq!(groups(STATUS), [4, 24, 1000]);
-        assert_eq!(pending(STATUS), 1 << 8, "SIGKILL is pending; SIGINT is ignored");
-        assert_eq!(pending(&STATUS.replace("SigBlk:\t0000000000000000", "SigBlk:\t00000000ffffffff")), 0);
-        assert_eq!((groups("invalid"), pending("SigPnd:\tx")), (vec![], 0));
+        assert_eq!(fatal_signals(STATUS), 1 << 8, "SIGKILL is pending; SIGINT is ignored");
+        assert_eq!(
+            fatal_signals(&STATUS.replace("SigBlk:\t0000000000000000", "SigBlk:\t00000000ffffffff")),
+            0
+        );
+        assert_eq!((groups("invalid"), fatal_signals("SigPnd:\tx")), (vec![], 0));
     }
 
     #[test]
-    fn distinguishes_thread_and_process_signals() {
-        let (for_thread, for_process) = (true, true);
-        let first = "Tgid:\t7\nPid:\t7\n".to_owned() + STATUS;
-        assert_eq!(
-            PendingSignals::of(&first),
-            PendingSignals { for_thread, for_process: false, is_main_thread: true }
-        );
-        let other =
-            "Tgid:\t7\nPid:\t8\n".to_owned() + &STATUS.replace("SigIgn:\t0000000000000002", "SigIgn:\t0");
-        assert_eq!(
-            PendingSignals::of(&other),
-            PendingSignals { for_thread, for_process, is_main_thread: false }
-        );
+    fn a_handled_or_harmless_signal_is_not_fatal() {
+        assert_eq!(fatal_signals("ShdPnd:\t1\nSigCgt:\t0"), 1);
+        assert_eq!(fatal_signals("ShdPnd:\t1\nSigCgt:\t1"), 0);
+        assert_eq!(fatal_signals("ShdPnd:\t40000"), 0, "SIGSTOP");
     }
 
     #[test]
-    fn system_call_number_gives_the_lock_kind() {
-        assert_eq!(lock_kind("73 0x3 0x2 0x0 0x0 0x0 0x0 0x7ffd 0x7f2a\n"), Some(LockKind::Flock));
-        assert_eq!(lock_kind("72 0x3 0x7 0x7ffd\n"), Some(LockKind::Fcntl));
-        assert_eq!((lock_kind("-1 0x7ffd 0x7f2a\n"), lock_kind("")), (None, None));
+    fn a_user_namespace_maps_only_its_ranges() {
+        let mapped = [0, 1000, 1001, 100_009].map(|uid| maps_user("0 1000 1\n1 100000 10\n", uid));
+        assert_eq!(mapped, [false, true, false, true]);
     }
 
     #[test]

@@ -3,8 +3,10 @@
 //! A subtree is a view, not a protection: the metadata servers only know the export that it lies in.
 
 use super::adapter::EntryKey;
+use super::inodes::KnownInodes;
 use bytes::Bytes;
 use fuser::INodeNo;
+use mooseng_client::Hold;
 use mooseng_client::mount::{FsError, ListEntry, Mount};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Attr, Caller, FileKind, Name, Refusal};
@@ -12,12 +14,13 @@ use rustix::process::{getegid, geteuid, getgroups};
 use std::ffi::OsStr;
 use std::ops::Deref;
 use std::os::unix::ffi::OsStrExt;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// A mount, seen from one of its directories.
 pub struct Subtree {
     mount: Arc<Mount>,
     numbers: InodeNumbers,
+    known: Mutex<KnownInodes<Hold>>,
 }
 
 impl Subtree {
@@ -33,7 +36,25 @@ impl Subtree {
             }
             root = found.inode;
         }
-        Ok(Self { mount, numbers: InodeNumbers { root } })
+        Ok(Self { mount, numbers: InodeNumbers { root }, known: Mutex::new(KnownInodes::new()) })
+    }
+
+    pub(super) fn known(&self) -> MutexGuard<'_, KnownInodes<Hold>> {
+        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// If the leader has deleted an inode that the kernel still uses, derives the result from its last attributes.
+    pub(super) fn or_removed<T>(
+        &self,
+        inode: InodeId,
+        result: Result<T, FsError>,
+        derive: impl FnOnce(Attr) -> Result<T, FsError>,
+    ) -> Result<T, FsError> {
+        if !matches!(result, Err(FsError::Refused(Refusal::Stale))) || inode == self.directory() {
+            return result;
+        }
+        let removed = self.known().removed(inode);
+        removed.map_or(result, derive)
     }
 
     /// The mounted directory.

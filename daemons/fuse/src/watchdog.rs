@@ -17,6 +17,7 @@ use std::time::Duration;
 
 /// A shell is small, and survives `pkill -9 mooseng`. Its input ends only when all threads of this process have exited.
 const SCRIPT: &str = "trap '' HUP INT TERM; trap 'echo 1; exit' USR2; read -r _";
+const REMEDY: &str = "run `mount -t fusectl fusectl /sys/fs/fuse/connections` as root";
 const RESTART_PAUSE: Duration = Duration::from_millis(500);
 
 /// Starts the watchdog of the mount with this device number, as in `0:52`.
@@ -71,5 +72,5 @@ fn open_abort_file(device: &str) -> io::Result<OwnedFd> {
         openat(root, &name, flags, Mode::empty())
     };
     open(&path, flags, Mode::empty())
-        .or_else(|error| open_unmounted().map_err(|_| io::Error::other(format!("{path}: {error}"))))
+        .or_else(|error| open_unmounted().map_err(|_| io::Error::other(format!("{path}: {error}; {REMEDY}"))))
 }

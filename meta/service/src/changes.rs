@@ -198,6 +198,7 @@ impl FileStateMachine {
         }
         let (before, extents_before) = (self.group.state.usage(), self.group.state.extents_count());
         let applied = apply_in_term(&mut self.group.state, (index, term), &command);
+        self.spare_linked(&command.kind);
         if let CommandKind::Hosts(_) = &command.kind {
             self.revoked.extend(self.group.state.revoked().cloned());
         }
@@ -235,6 +236,22 @@ impl FileStateMachine {
             self.continue_deletion(command.kind);
         }
         Ok(AppliedEntry { output: (applied.reply, pause), request, stamp: Some(command.stamp) })
+    }
+
+    /// Lets clients open an unnamed file again whose link has overtaken its collection.
+    fn spare_linked(&mut self, kind: &CommandKind) {
+        let may_link = match kind {
+            CommandKind::Mutate { op: Op::Link { inode, .. }, .. } => self.opens.is_collecting(*inode),
+            CommandKind::Groups(GroupCommand::Resolve(resolution)) => resolution
+                .commit
+                .iter()
+                .flat_map(|commit| commit.linked())
+                .any(|inode| self.opens.is_collecting(inode)),
+            _ => false,
+        };
+        if may_link {
+            self.opens.forget_collected(|inode| self.group.state.is_orphan(inode));
+        }
     }
 
     /// For how long back pressure delays the client of an op that has just been applied.

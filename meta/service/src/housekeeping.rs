@@ -110,9 +110,12 @@ impl FileStateMachine {
         let orphans =
             state.orphans_from(plant!("orphan-kept-for-ever", None, state.orphans_from(None).next()));
         let orphans = orphans.filter(|orphan| !Handover::covers(self.handover.as_ref(), *orphan));
+        // The writer of a temporary file keeps its delegation. A reader may only have deferred its close.
+        let orphans = orphans.filter(|orphan| !self.opens.has_writer(*orphan));
         // Clients may serve an orphan from their cache until its leases are recalled.
         let orphans = orphans.filter(|orphan| leases.is_idle() || leases.is_free(*orphan, now));
-        let mut free = self.opens.begin_collect(orphans, ids_max);
+        let orphans = Vec::from_iter(orphans.filter(|orphan| self.opens.may_collect(*orphan)).take(ids_max));
+        let mut free = self.opens.begin_collect(orphans.into_iter(), ids_max);
         if free.is_empty()
             && self.group.ticks().is_multiple_of(self.group.config().housekeeping_ticks * REPROPOSE_ROUNDS)
         {

@@ -15,6 +15,7 @@ oneof! {
     Op in op {
         "mkdir" => Mkdir { parent, name, mode, umasked, uid, gid }
         "create" => Create { parent, name, mode, umasked, uid, gid }
+        "create_unnamed" => CreateUnnamed { parent, mode, umasked, uid, gid }
         "symlink" => Symlink { parent, name, target, uid, gid }
         "mknod" => Mknod { parent, name, kind, mode, umasked, rdev, uid, gid }
         "unlink" => Unlink { parent, name }
@@ -108,7 +109,7 @@ messages! {
 
 enums! {
     FileKind { Regular, Directory, Symlink, Fifo, Socket, CharDevice, BlockDevice }
-    RenameMode { Replace, Keep, Exchange }
+    RenameMode { Replace, Keep, Exchange, Whiteout, KeepWhiteout }
     XattrMode { Set, Create, Replace }
 }
 

@@ -52,7 +52,13 @@ const REFUSALS: [Refusal; 23] = [
     Refusal::QuotaExceeded,
 ];
 
-const MODES: [RenameMode; 3] = [RenameMode::Replace, RenameMode::Keep, RenameMode::Exchange];
+const MODES: [RenameMode; 5] = [
+    RenameMode::Replace,
+    RenameMode::Keep,
+    RenameMode::Exchange,
+    RenameMode::Whiteout,
+    RenameMode::KeepWhiteout,
+];
 
 fn inode(rng: &mut ChaCha8Rng) -> InodeId {
     let kind = *rng.pick(&[IdKind::File, IdKind::Directory]);
@@ -154,7 +160,8 @@ fn access_time(rng: &mut ChaCha8Rng) -> AccessTime {
 fn op(rng: &mut ChaCha8Rng) -> Op {
     let (mode, uid, gid) = (rng.below(0o10000) as u16, rng.word() as u32, rng.word() as u32);
     let umasked = !mode & 0o777;
-    match rng.below(23) {
+    match rng.below(24) {
+        23 => Op::CreateUnnamed { parent: inode(rng), mode, umasked, uid, gid },
         0 => Op::Mkdir { parent: inode(rng), name: name(rng), mode, umasked, uid, gid },
         1 => Op::Create { parent: inode(rng), name: name(rng), mode, umasked, uid, gid },
         2 => Op::Unlink { parent: inode(rng), name: name(rng) },

@@ -116,6 +116,7 @@ fn atime_updates_are_batched() {
                             permissions: 0o644,
                             umasked: 0,
                             exclusive: true,
+                            owner: None,
                         },
                         READ_AND_WRITE,
                     )

@@ -57,7 +57,14 @@ fn an_open_sees_dirty_data_of_another_mount() {
         let (attr, handle) = mount
             .create(
                 &Caller::ROOT,
-                NewFile { parent: entry.0, name: entry.1, permissions: 0o644, umasked: 0, exclusive: true },
+                NewFile {
+                    parent: entry.0,
+                    name: entry.1,
+                    permissions: 0o644,
+                    umasked: 0,
+                    exclusive: true,
+                    owner: None,
+                },
                 READ_AND_WRITE,
             )
             .await

@@ -232,7 +232,14 @@ fn with_a_deferred_close() -> (MountWorld, InodeId) {
         let (attr, file) = mount
             .create(
                 &Caller::ROOT,
-                NewFile { parent: entry.0, name: entry.1, permissions: 0o600, umasked: 0, exclusive: true },
+                NewFile {
+                    parent: entry.0,
+                    name: entry.1,
+                    permissions: 0o600,
+                    umasked: 0,
+                    exclusive: true,
+                    owner: None,
+                },
                 READ_AND_WRITE,
             )
             .await

@@ -374,7 +374,7 @@ impl Model {
         node
     }
 
-    /// Is this a `Lengthen` of a file that is already long enough, and thus a no-op?
+    /// Is this a `Lengthen` of a file that is already long enough?
     pub(super) fn is_long_enough(&self, operation: &Op) -> bool {
         matches!(operation, Op::Lengthen { inode, size } if self.nodes[&self.live(*inode)].size >= *size)
     }

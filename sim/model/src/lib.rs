@@ -119,6 +119,8 @@ struct ModelNode {
     limits: QuotaLimits,
     /// Orphans only.
     size_max: Option<u64>,
+    /// It was created without a name, and has not had one since.
+    awaits_name: bool,
 }
 
 /// The state of the reference file system.
@@ -416,6 +418,7 @@ impl ModelNode {
             xattrs: BTreeMap::new(),
             limits: QuotaLimits::default(),
             size_max: None,
+            awaits_name: false,
         }
     }
 }

@@ -163,11 +163,30 @@ impl Model {
         | Op::Lengthen { inode, .. }
         | Op::CopyRange { inode, .. } = operation
             && (caller.uid != 0 || clears)
-            && !self.is_long_enough(operation)
         {
             let node = self.live(*inode);
             let node = self.node(node);
-            node.mode = with_set_id_cleared(node.mode);
+            if node.mode != with_set_id_cleared(node.mode) {
+                node.mode = with_set_id_cleared(node.mode);
+                node.observed.attributes_change();
+            }
+        }
+    }
+
+    /// A file loses its capabilities with any change of its data, and with any chown.
+    pub(super) fn drop_capabilities(&mut self, operation: &Op) {
+        let inode = match operation {
+            Op::SetAttr { change: AttrChange { size: None, uid: None, gid: None, .. }, .. } => return,
+            Op::SetAttr { inode, .. }
+            | Op::Commit { inode, .. }
+            | Op::Punch { inode, .. }
+            | Op::CopyRange { inode, .. } => inode,
+            Op::Lengthen { inode, .. } if !self.is_long_enough(operation) => inode,
+            _ => return,
+        };
+        let node = self.node(self.live(*inode));
+        if node.kind != FileKind::Directory {
+            node.xattrs.retain(|name, _| name.as_bytes() != b"security.capability");
         }
     }
 

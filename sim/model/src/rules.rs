@@ -1,13 +1,17 @@
 //! POSIX namespace rules: `refusals` validates an operation and `change` applies it.
 
 use crate::{Model, ModelEntry, ModelNode, NodeKey, SIZE_MAX};
-use mooseng_core::id::{IdKind, InodeId, SessionId};
+use mooseng_core::id::{IdKind, InodeId, SessionId, Slot};
 use mooseng_core::namespace::{AttrChange, Caller, FileKind, Name, NewTime, Op, Query, Refusal, RenameMode};
 
 /// Source or target of a rename. The parent exists, but the entry may not.
 struct Side {
     parent: NodeKey,
     child: Option<NodeKey>,
+}
+
+fn has_whiteout(mode: RenameMode) -> bool {
+    [RenameMode::Whiteout, RenameMode::KeepWhiteout].contains(&mode)
 }
 
 impl Model {
@@ -23,7 +27,10 @@ impl Model {
             | Op::Create { parent, name, uid, gid, .. }
             | Op::Symlink { parent, name, uid, gid, .. }
             | Op::Mknod { parent, name, uid, gid, .. } => {
-                self.create_refusals(caller, operation, *parent, name, (*uid, *gid))
+                self.create_refusals(caller, operation, *parent, Some(name), (*uid, *gid))
+            }
+            Op::CreateUnnamed { parent, uid, gid, .. } => {
+                self.create_refusals(caller, operation, *parent, None, (*uid, *gid))
             }
             Op::Unlink { parent, name } => self.unlink_refusals(caller, *parent, name, |child| {
                 if self.is_directory(child) { vec![Refusal::IsDirectory] } else { vec![] }
@@ -43,6 +50,10 @@ impl Model {
                     let target = self.side(*target_parent, target_name);
                     reasons = self.rename_refusals(&source, &target, *mode);
                     reasons.extend(self.rename_denials(caller, &source, &target, *mode));
+                    let creates = has_whiteout(*mode) && source.child != target.child;
+                    reasons.extend(
+                        (creates && self.is_out_of_numbers(target_parent.slot())).then_some(Refusal::NoSpace),
+                    );
                 } else {
                     for parent in [source_parent, target_parent].into_iter().filter_map(|id| self.find(*id)) {
                         reasons.extend(self.search_refusals(caller, parent));
@@ -121,7 +132,7 @@ impl Model {
         caller: &Caller,
         operation: &Op,
         parent: InodeId,
-        name: &Name,
+        name: Option<&Name>,
         (uid, gid): (u32, u32),
     ) -> Vec<Refusal> {
         let slot = parent.slot();
@@ -129,14 +140,14 @@ impl Model {
         let mut reasons = self.directory_refusals(parent, |parent| {
             let mut reasons = self.add_refusals(caller, parent);
             reasons.extend(Self::new_owner_refusals(caller, uid, gid));
-            if self.child(parent, name).is_some() {
+            if name.is_some_and(|name| self.child(parent, name).is_some()) {
                 reasons.push(Refusal::Exists);
             }
             let directory = matches!(operation, Op::Mkdir { .. });
             if directory && self.links(parent) >= self.limits.links_max {
                 reasons.push(Refusal::TooManyLinks);
             }
-            if self.numbers.get(&slot).copied().unwrap_or(0) >= self.limits.numbers_max {
+            if self.is_out_of_numbers(slot) {
                 reasons.push(Refusal::NoSpace);
             }
             reasons
@@ -145,6 +156,10 @@ impl Model {
             reasons.push(Refusal::Invalid);
         }
         reasons
+    }
+
+    fn is_out_of_numbers(&self, slot: Slot) -> bool {
+        self.numbers.get(&slot).copied().unwrap_or(0) >= self.limits.numbers_max
     }
 
     /// Reasons to refuse an unlink or rmdir.
@@ -205,12 +220,14 @@ impl Model {
         let Some(moved) = source.child else { return vec![Refusal::NotFound] };
         let mut reasons = Vec::new();
         match (mode, target.child) {
-            (RenameMode::Keep, Some(_)) => reasons.push(Refusal::Exists),
+            (RenameMode::Keep | RenameMode::KeepWhiteout, Some(_)) => reasons.push(Refusal::Exists),
             (RenameMode::Exchange, None) => reasons.push(Refusal::NotFound),
             // Both names link to the same inode, so rename(2) does nothing.
             (_, Some(existing)) if existing == moved => return vec![],
-            (RenameMode::Replace, Some(existing)) => reasons.extend(self.replace_refusals(moved, existing)),
-            (RenameMode::Keep | RenameMode::Replace, None) | (RenameMode::Exchange, Some(_)) => {}
+            (RenameMode::Replace | RenameMode::Whiteout, Some(existing)) => {
+                reasons.extend(self.replace_refusals(moved, existing))
+            }
+            (_, None) | (RenameMode::Exchange, Some(_)) => {}
         }
         if self.is_in_subtree(target.parent, moved) {
             reasons.push(Refusal::Invalid);
@@ -262,7 +279,9 @@ impl Model {
             }
             None => reasons.push(Refusal::Stale),
             Some(node) if self.is_directory(node) => reasons.push(Refusal::NotPermitted),
-            Some(node) if self.links(node) == 0 => reasons.push(Refusal::NotFound),
+            Some(node) if self.links(node) == 0 && !self.nodes[&node].awaits_name => {
+                reasons.push(Refusal::NotFound)
+            }
             Some(node) if self.links(node) >= self.limits.links_max => reasons.push(Refusal::TooManyLinks),
             Some(_) => {}
         }
@@ -279,6 +298,18 @@ impl Model {
             Op::Create { parent, name, mode, umasked, uid, gid } => {
                 let node = ModelNode::new(FileKind::Regular, *mode, *uid, *gid);
                 Some(self.create(key, caller, *parent, name, (node, *umasked)))
+            }
+            Op::CreateUnnamed { parent, mode, umasked, uid, gid } => {
+                let size_max = self.orphan_size_max(self.live(*parent));
+                let node = ModelNode::new(FileKind::Regular, *mode, *uid, *gid);
+                self.add_node(
+                    key,
+                    caller,
+                    *parent,
+                    ModelNode { size_max, awaits_name: true, ..node },
+                    *umasked,
+                );
+                Some(key)
             }
             Op::Symlink { parent, name, target, uid, gid } => {
                 let size = target.as_bytes().len() as u64;
@@ -302,16 +333,31 @@ impl Model {
                 let source = self.side(*source_parent, source_name);
                 let target = self.side(*target_parent, target_name);
                 if source.child != target.child {
+                    let cookie = self.nodes[&source.parent].entries[source_name].cookie;
                     self.rename(&source, source_name, &target, target_name, *mode);
+                    if has_whiteout(*mode) {
+                        self.add_whiteout(key, caller, source.parent, target_parent.slot());
+                        self.insert_entry(source.parent, source_name, key, cookie);
+                    }
                 }
                 None
             }
             Op::Link { inode, parent, name } => {
                 let (node, parent) = (self.live(*inode), self.live(*parent));
                 self.insert_entry(parent, name, node, None);
+                self.node(node).awaits_name = false;
+                self.node(node).size_max = None;
                 self.node(node).observed.attributes_change();
                 Some(node)
             }
+            _ => self.change_inode(caller, operation),
+        }
+    }
+
+    /// Like [`Self::change`], for an operation that changes no name.
+    fn change_inode(&mut self, caller: &Caller, operation: &Op) -> Option<NodeKey> {
+        self.drop_capabilities(operation);
+        match operation {
             Op::SetAttr { inode, change } => {
                 let node = self.live(*inode);
                 if let Some(size) = change.size {
@@ -348,15 +394,33 @@ impl Model {
         caller: &Caller,
         parent: InodeId,
         name: &Name,
-        (mut node, umasked): (ModelNode, u16),
+        (node, umasked): (ModelNode, u16),
     ) -> NodeKey {
+        self.add_node(key, caller, parent, node, umasked);
+        self.insert_entry(self.live(parent), name, key, None);
+        key
+    }
+
+    fn add_whiteout(&mut self, key: NodeKey, caller: &Caller, directory: NodeKey, slot: Slot) {
+        *self.numbers.entry(slot).or_default() += 1;
+        let mut node = ModelNode::new(FileKind::CharDevice, 0, caller.uid, caller.gid);
+        self.inherit(caller, directory, &mut node);
+        self.nodes.insert(key, node);
+    }
+
+    fn add_node(
+        &mut self,
+        key: NodeKey,
+        caller: &Caller,
+        parent: InodeId,
+        mut node: ModelNode,
+        umasked: u16,
+    ) {
         *self.numbers.entry(parent.slot()).or_default() += 1;
         let parent = self.live(parent);
         node.class = self.nodes[&parent].class;
         self.inherit_with_acl(caller, parent, &mut node, umasked);
         self.nodes.insert(key, node);
-        self.insert_entry(parent, name, key, None);
-        key
     }
 
     fn rename(

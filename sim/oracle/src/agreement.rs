@@ -137,7 +137,8 @@ impl OpGenerator {
         // Most modes grant access to other users.
         let mode = self.rng.below(1 << 16) as u16 | *self.rng.pick(&[0, 0o755, 0o777]);
         let (uid, gid) = (self.rng.below(3) as u32, self.rng.below(3) as u32);
-        match self.rng.below(22) {
+        match self.rng.below(23) {
+            22 => Op::CreateUnnamed { parent: self.id(), mode, umasked: 0, uid, gid },
             20..=21 => self.xattr_op(),
             14..=19 => self.data_op(),
             0..=2 => Op::Mkdir { parent: self.id(), name: self.name(), mode, umasked: 0, uid, gid },
@@ -165,6 +166,8 @@ impl OpGenerator {
                     RenameMode::Replace,
                     RenameMode::Keep,
                     RenameMode::Exchange,
+                    RenameMode::Whiteout,
+                    RenameMode::KeepWhiteout,
                 ]),
             },
         }
@@ -210,7 +213,7 @@ impl OpGenerator {
     }
 
     fn xattr_name(&mut self) -> XattrName {
-        XattrName::new(*self.rng.pick(&["user.a", "user.b", "trusted.a", "security.a"])).unwrap()
+        XattrName::new(*self.rng.pick(&["user.a", "user.b", "trusted.a", "security.capability"])).unwrap()
     }
 
     fn xattr_op(&mut self) -> Op {

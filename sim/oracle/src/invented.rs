@@ -40,6 +40,10 @@ impl<'a> RequestedValues<'a> {
         for operation in history.operations() {
             if let CallInput::Change(change) = &operation.input {
                 requested.add(change);
+                if matches!(change, Op::Rename { mode, .. } if mode.leaves_whiteout()) {
+                    requested.modes.insert(0);
+                    requested.owners.extend([operation.caller.uid, operation.caller.gid]);
+                }
             }
         }
         requested
@@ -47,10 +51,11 @@ impl<'a> RequestedValues<'a> {
 
     fn add(&mut self, change: &'a Op) {
         match change {
-            Op::Mkdir { parent, name, mode, umasked, uid, gid }
-            | Op::Create { parent, name, mode, umasked, uid, gid }
-            | Op::Mknod { parent, name, mode, umasked, uid, gid, .. } => {
-                self.names.entry(*parent).or_default().insert(name);
+            Op::Mkdir { parent, mode, umasked, uid, gid, .. }
+            | Op::Create { parent, mode, umasked, uid, gid, .. }
+            | Op::CreateUnnamed { parent, mode, umasked, uid, gid }
+            | Op::Mknod { parent, mode, umasked, uid, gid, .. } => {
+                self.names.entry(*parent).or_default().extend(change.names()[0].map(|(_, name)| name));
                 self.modes.insert(permissions(*mode));
                 self.unmasked_modes.insert(permissions(*mode | *umasked));
                 self.owners.extend([*uid, *gid]);

@@ -77,7 +77,7 @@ use mooseng_client::file::FileError;
 use mooseng_core::event::Event;
 use mooseng_core::extent::SliceInfo;
 use mooseng_core::id::{GroupId, InodeId, PartId, ReplicaId, ServerId, SessionId, SliceId};
-use mooseng_core::namespace::{Attr, FileLock};
+use mooseng_core::namespace::{Attr, FileKind, FileLock, Op, RenameMode};
 use mooseng_core::time::Instant;
 use mooseng_meta_raft::Members;
 use mooseng_meta_state::command::{Applied, Command};
@@ -331,6 +331,14 @@ pub trait Oracle: Send {
         let (oracle, promise) = self.identity();
         Violation { oracle, promise, at, what, operation: None, expected: None }
     }
+}
+
+/// The whiteout that an effective rename has just created: the newest file in the slot of its target.
+fn find_whiteout<'a>(inodes: &'a [Attr], op: &Op) -> Option<&'a Attr> {
+    let Op::Rename { mode: RenameMode::Whiteout | RenameMode::KeepWhiteout, target_parent, .. } = op else {
+        return None;
+    };
+    inodes.iter().rfind(|attr| attr.kind == FileKind::CharDevice && attr.inode.slot() == target_parent.slot())
 }
 
 /// Finds an inode in a list that is sorted by id.

@@ -8,7 +8,7 @@ use crate::history::{Ending, Operation};
 use crate::{Fact, Observation, Oracle, Promise, Violation};
 use mooseng_core::event::Event;
 use mooseng_core::id::ReplicaId;
-use mooseng_core::namespace::Op;
+use mooseng_core::namespace::{Op, RenameMode};
 use mooseng_core::time::Instant;
 use mooseng_sim_plan::NodeName;
 use std::collections::BTreeMap;
@@ -40,6 +40,8 @@ fn grows(operation: &Op) -> bool {
         operation,
         Op::Mkdir { .. }
             | Op::Create { .. }
+            | Op::CreateUnnamed { .. }
+            | Op::Rename { mode: RenameMode::Whiteout | RenameMode::KeepWhiteout, .. }
             | Op::Symlink { .. }
             | Op::Mknod { .. }
             | Op::Link { .. }

@@ -4,7 +4,7 @@
 //! An inode of another group gets the command's time from a later entry of that group, unless it has a later time.
 
 use crate::history::Tenures;
-use crate::{Fact, FinalState, Observation, Oracle, Promise, Violation, find_inode};
+use crate::{Fact, FinalState, Observation, Oracle, Promise, Violation, find_inode, find_whiteout};
 use mooseng_core::id::{GroupId, InodeId, Slot};
 use mooseng_core::namespace::{Answer, Attr, Name, NewTime, Op, RenameMode};
 use mooseng_core::time::WallTime;
@@ -119,22 +119,29 @@ impl InodeTimes {
         before
     }
 
+    /// Adds a new inode, under the operation's first name.
+    fn create(&mut self, op: &Op, attr: &Attr, now: WallTime) {
+        // Another group has created its directory before this command.
+        if self.is_local(attr.inode) {
+            let at = self.inodes.partition_point(|other| other.inode < attr.inode);
+            self.inodes.insert(at, Attr { atime: now, mtime: now, ctime: now, ..*attr });
+        }
+        if let [Some((parent, name)), _] = op.names() {
+            self.names.insert((parent, name.clone()), attr.inode);
+            self.modified(parent, now);
+        }
+    }
+
     /// Predicts the times after a successful operation. `after` only decides where two values are allowed.
     fn execute(&mut self, op: &Op, answer: &Answer, now: WallTime, after: &[Attr]) {
         match op {
-            Op::Mkdir { parent, name, .. }
-            | Op::Create { parent, name, .. }
-            | Op::Symlink { parent, name, .. }
-            | Op::Mknod { parent, name, .. } => {
+            Op::Mkdir { .. }
+            | Op::Create { .. }
+            | Op::CreateUnnamed { .. }
+            | Op::Symlink { .. }
+            | Op::Mknod { .. } => {
                 let Answer::Attr(attr) = answer else { return };
-                // Another group has created its directory before this command.
-                if !self.is_local(attr.inode) {
-                    self.names.insert((*parent, name.clone()), attr.inode);
-                    return self.modified(*parent, now);
-                }
-                let at = self.inodes.partition_point(|other| other.inode < attr.inode);
-                self.inodes.insert(at, Attr { atime: now, mtime: now, ctime: now, ..*attr });
-                self.bind((parent, name), Some(attr.inode), now);
+                self.create(op, attr, now);
             }
             Op::Link { inode, parent, name } => _ = self.bind((parent, name), Some(*inode), now),
             Op::Unlink { parent, name } | Op::Rmdir { parent, name } => {
@@ -147,6 +154,7 @@ impl InodeTimes {
                 if moved != replaced {
                     self.bind(target, moved, now);
                     self.bind(source, replaced.filter(|_| *mode == RenameMode::Exchange), now);
+                    find_whiteout(after, op).into_iter().for_each(|attr| self.create(op, attr, now));
                 }
             }
             Op::SetAttr { inode, change } => self.set(Some(*inode), |attr| {
@@ -164,7 +172,11 @@ impl InodeTimes {
                 (attr.mtime, attr.ctime) = (*mtime, if *mtime < attr.ctime { now } else { *mtime });
             }),
             Op::Lengthen { inode, size }
-                if find_inode(&self.inodes, *inode).is_some_and(|attr| attr.size >= *size) => {}
+                if find_inode(&self.inodes, *inode).is_some_and(|attr| attr.size >= *size) =>
+            {
+                let mode = |inodes| find_inode(inodes, *inode).map(|attr| attr.mode);
+                self.changed((mode(&self.inodes) != mode(after)).then_some(*inode), now);
+            }
             Op::Lengthen { inode, .. } | Op::Punch { inode, .. } | Op::CopyRange { inode, .. } => {
                 self.modified(*inode, now);
             }

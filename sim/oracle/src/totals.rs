@@ -2,7 +2,7 @@
 //! show the totals and grace periods that follow from the log. The model cannot check times.
 
 use crate::history::CallInput;
-use crate::{Fact, Observation, Oracle, Promise, Violation, find_inode};
+use crate::{Fact, Observation, Oracle, Promise, Violation, find_inode, find_whiteout};
 use mooseng_core::id::{IdKind, InodeId};
 use mooseng_core::namespace::{Answer, Attr, Name, Op, Query, Quota, RenameMode};
 use mooseng_core::time::WallTime;
@@ -49,6 +49,8 @@ impl QuotaTotals {
                 let [moved, replaced] = [&source, &target].map(|name| self.names.get(name).copied());
                 if moved != replaced {
                     self.names.remove(&source);
+                    self.names
+                        .extend(find_whiteout(inodes, op).map(|whiteout| (source.clone(), whiteout.inode)));
                     self.names.extend(moved.map(|moved| (target, moved)));
                     self.names
                         .extend(replaced.filter(|_| *mode == RenameMode::Exchange).map(|old| (source, old)));

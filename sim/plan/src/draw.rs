@@ -29,6 +29,7 @@ mod neighbours;
 mod old_names;
 mod operators;
 mod outages;
+mod overlay;
 mod preemption;
 mod probes;
 pub mod quotas;

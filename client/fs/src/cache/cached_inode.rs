@@ -48,6 +48,13 @@ struct Xattrs {
     bytes: usize,
 }
 
+impl Xattrs {
+    fn has(&self, name: &XattrName) -> bool {
+        matches!(self.values.get(name), Some(Some(_)))
+            || self.non_root_names.iter().any(|names| names.contains(name))
+    }
+}
+
 impl CachedInode {
     pub(super) fn bytes(&self) -> usize {
         let target = self.target.as_ref().map_or(0, |target| target.as_bytes().len());
@@ -98,6 +105,8 @@ impl CachedInode {
     /// Drops the fields that `op` may change. Called before `op` is sent.
     pub(super) fn invalidate(&mut self, op: &Op) {
         self.attr = None;
+        // Many changes remove these.
+        self.xattrs.take_if(|xattrs| xattrs.has(&XattrName::file_capabilities()));
         match op {
             Op::SetAttr { .. } => self.permissions = None,
             _ if op.acl_kind().is_some() => {

@@ -722,7 +722,14 @@ fn reply_inode(outcome: &Outcome) -> Option<InodeId> {
 }
 
 fn creates_inode(op: &Op) -> bool {
-    matches!(op, Op::Mkdir { .. } | Op::Create { .. } | Op::Symlink { .. } | Op::Mknod { .. })
+    matches!(
+        op,
+        Op::Mkdir { .. }
+            | Op::Create { .. }
+            | Op::CreateUnnamed { .. }
+            | Op::Symlink { .. }
+            | Op::Mknod { .. }
+    )
 }
 
 /// The directory entry after a successful change, if the change determines it. A rename does not: renaming

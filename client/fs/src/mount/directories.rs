@@ -35,15 +35,19 @@ impl Mount {
     ) -> Result<HandleId, FsError> {
         let query = Query::Access { inode, access: Access::READ };
         let committed = self.refresh_if_stale(attr(self.sessions.query(caller, &query).await?)?).await;
-        let listing = Mutex::new(Listing::new(inode));
-        self.directories.add(OpenDir { inode, caller: caller.clone(), committed, keeps_atime, listing })
+        self.opendir_with(caller, committed, keeps_atime)
     }
 
-    /// The attributes of a directory that was removed while it is open here. The metadata service has forgotten it,
-    /// but fdopendir(3) needs them.
-    pub fn removed_directory(&self, inode: InodeId) -> Option<Attr> {
-        let directory = self.directories.find(|directory| directory.inode == inode)?;
-        Some(Attr { links: 0, ..directory.committed })
+    /// Opens the directory with these attributes, without a request. If it was removed, its listing is empty.
+    pub fn opendir_with(
+        &self,
+        caller: &Caller,
+        committed: Attr,
+        keeps_atime: bool,
+    ) -> Result<HandleId, FsError> {
+        let inode = committed.inode;
+        let listing = Mutex::new(Listing::new(inode));
+        self.directories.add(OpenDir { inode, caller: caller.clone(), committed, keeps_atime, listing })
     }
 
     fn record_listing(&self, handle: HandleId) -> Result<(), FsError> {

@@ -54,12 +54,21 @@ pub struct NewFile {
     pub umasked: u16,
     /// Fail if the name exists (O_EXCL).
     pub exclusive: bool,
+    /// `None`: the caller.
+    pub owner: Option<NewOwner>,
+}
+
+/// The user and group of a new inode.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct NewOwner {
+    pub uid: u32,
+    pub gid: u32,
 }
 
 impl NewFile {
     /// A file with the mode 0644, which may exist already.
     pub fn plain(parent: InodeId, name: Name) -> Self {
-        Self { parent, name, permissions: 0o644, umasked: 0, exclusive: false }
+        Self { parent, name, permissions: 0o644, umasked: 0, exclusive: false, owner: None }
     }
 }
 
@@ -181,17 +190,12 @@ impl Mount {
         file: NewFile,
         mode: AccessMode,
     ) -> Result<(Attr, HandleId), FsError> {
-        let NewFile { parent, name, permissions, umasked, exclusive } = file;
-        let Caller { uid, gid, .. } = *caller;
+        let NewFile { parent, name, permissions, umasked, exclusive, owner } = file;
+        let NewOwner { uid, gid } = owner.unwrap_or(NewOwner { uid: caller.uid, gid: caller.gid });
         for _ in 0..CREATE_TRIES {
-            let last_request = self.lease_request(parent);
             let op = Op::Create { parent, name: name.clone(), mode: permissions, umasked, uid, gid };
-            match self.create_open(caller, &op, mode.write).await {
-                Ok(Some((attr, hold))) => {
-                    self.sessions.pages().opened(attr.inode, attr.version);
-                    let handle = self.add_file(&attr, mode, hold, last_request)?;
-                    return Ok((self.local_attr(attr), handle));
-                }
+            match self.create_handle(caller, &op, mode).await {
+                Ok(Some(created)) => return Ok(created),
                 Ok(None) => continue,
                 Err(FsError::Refused(Refusal::Exists)) if !exclusive => {}
                 Err(error) => return Err(error),
@@ -208,6 +212,45 @@ impl Mount {
         Err(FsError::Io {
             what: format!("cannot create {name:?}: other clients keep creating and removing it"),
         })
+    }
+
+    /// Executes an [`Op::CreateUnnamed`], and opens the file. If a reply is lost, the leader may collect the file first.
+    pub async fn create_unnamed(
+        &self,
+        caller: &Caller,
+        op: &Op,
+        mode: AccessMode,
+    ) -> Result<(Attr, HandleId), FsError> {
+        for _ in 0..CREATE_TRIES {
+            if let Some(created) = self.create_handle(caller, op, mode).await? {
+                return Ok(created);
+            }
+        }
+        Err(FsError::Io {
+            what: "cannot create an unnamed file: the leader's replies keep getting lost".to_owned(),
+        })
+    }
+
+    async fn create_handle(
+        &self,
+        caller: &Caller,
+        op: &Op,
+        mode: AccessMode,
+    ) -> Result<Option<(Attr, HandleId)>, FsError> {
+        let last_request = self.lease_request(op.inodes()[0].ok_or(Refusal::Invalid)?);
+        let Some((attr, hold)) = self.create_open(caller, op, mode.write).await? else { return Ok(None) };
+        self.sessions.pages().opened(attr.inode, attr.version);
+        let handle = self.add_file(&attr, mode, hold, last_request)?;
+        Ok(Some((self.local_attr(attr), handle)))
+    }
+
+    /// Keeps an inode other than a directory beyond its last name, until [`Self::release_inode`]. Needs no permission.
+    pub async fn hold_inode(&self, inode: InodeId) -> Result<Hold, FsError> {
+        Ok(self.hold(&Caller::ROOT, inode, Default::default()).await?.1)
+    }
+
+    pub async fn release_inode(&self, hold: Hold) {
+        self.sessions.release(hold).await;
     }
 
     /// Up to `length` bytes; fewer only where the file ends.

@@ -342,13 +342,6 @@ impl Mount {
         }
     }
 
-    /// The kind of the locks that this owner has taken through this file before, if it is known.
-    pub fn lock_kind(&self, handle: HandleId, number: u64) -> Option<LockKind> {
-        let file = self.files.get(handle).ok()?;
-        let owners = file.lockers.owners();
-        owners.iter().find(|owner| owner.number == number).map(|owner| owner.kind)
-    }
-
     /// The first conflicting lock of another owner (F_GETLK).
     pub async fn conflicting_lock(
         &self,

@@ -27,12 +27,11 @@ mod xattrs;
 
 pub use access_times::{AtimeConfig, AtimeMode};
 pub use error::FsError;
-pub use files::{AccessMode, NewFile, OpenResult, WriteMode};
+pub use files::{AccessMode, NewFile, NewOwner, OpenResult, WriteMode};
 pub use handles::HandleId;
 pub use listing::ListEntry;
 pub use ranges::{Reserve, Seek};
 pub use space::{FsSpace, Inodes, MountStats};
-pub use xattrs::xattr_lookup_name;
 
 use crate::cache::{Cache, CacheConfig};
 use crate::data::{SliceStore, SliceStoreConfig};
@@ -166,6 +165,11 @@ impl Mount {
     /// The export that confines this mount. `None` with an operator's credential.
     pub fn export(&self) -> Option<&Export> {
         self.sessions.export.as_ref()
+    }
+
+    /// The credentials for a query of the mount's own while it serves `caller`: root, unless that is squashed.
+    pub fn on_behalf_of(&self, caller: &Caller) -> Caller {
+        self.sessions.on_behalf_of(caller)
     }
 
     /// The topmost directory that this mount can reach.

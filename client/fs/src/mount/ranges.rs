@@ -3,7 +3,7 @@
 use super::files::READ_TRIES;
 use super::{FsError, HandleId, Mount, attr, unexpected_reply};
 use mooseng_core::extent::FileExtent;
-use mooseng_core::namespace::{Answer, Caller, Op, Query, Refusal};
+use mooseng_core::namespace::{Answer, Attr, Caller, Op, Query, Refusal, without_set_id};
 use mooseng_core::plant;
 
 /// The mode of fallocate(2).
@@ -52,7 +52,7 @@ impl CopyAttempts {
 }
 
 impl Mount {
-    /// Implements fallocate(2). If it changes the file, it clears set-id bits unless the caller is root.
+    /// Implements fallocate(2). It clears set-id bits unless the caller is root.
     pub async fn reserve(
         &self,
         caller: &Caller,
@@ -86,6 +86,11 @@ impl Mount {
             let op = Op::Punch { inode, offset, length };
             let attr = attr(self.sessions.change(caller, &op).await?)?;
             self.open_files.on_local_change(inode, (&attr).into());
+        } else if !caller.is_root() || self.sessions.is_squashed() {
+            let Attr { mode, .. } = self.getattr(caller, file.open.inode()).await?;
+            if without_set_id(mode) != mode {
+                file.open.lengthen(caller, 0).await?;
+            }
         }
         Ok(())
     }

@@ -9,6 +9,12 @@ impl Mount {
     pub async fn getxattr(&self, caller: &Caller, inode: InodeId, name: XattrName) -> Result<Bytes, FsError> {
         match name.acl_kind() {
             Some(kind) => Ok(self.acl(inode, kind).await?.1.ok_or(Refusal::NoAttribute)?),
+            None if name == XattrName::file_capabilities() => {
+                self.query_xattr(caller, inode, name.clone()).await?;
+                // Buffered writes remove them, and the changed program must not run with them before that.
+                self.open_files.try_flush(inode).await?;
+                self.query_xattr(caller, inode, name).await
+            }
             None => self.query_xattr(caller, inode, name).await,
         }
     }
@@ -47,13 +53,4 @@ impl Mount {
             other => Err(unexpected_reply(&other)),
         }
     }
-}
-
-/// Parses the name of an attribute to read or remove. Fails locally for names that cannot exist, because the
-/// kernel queries `security.capability` constantly.
-pub fn xattr_lookup_name(name: &[u8]) -> Result<XattrName, FsError> {
-    if name == b"security.capability" {
-        return Err(FsError::Refused(Refusal::NoAttribute));
-    }
-    Ok(XattrName::new(Bytes::copy_from_slice(name))?)
 }

@@ -215,7 +215,7 @@ impl Metadata for MetadataService {
         let op = Op::try_from(convert::required("op", request.op)?)?;
         let requester = requester(&call, request.proofs.as_ref())?;
         // Any other change would open an existing file for writing, without a check.
-        let may_open = requester.is_none() || matches!(op, Op::Create { .. });
+        let may_open = requester.is_none() || matches!(op, Op::Create { .. } | Op::CreateUnnamed { .. });
         let session = convert::session("session", request.session)?;
         let group = self.server.named_group(request.group);
         let kind = CommandKind::Mutate {

@@ -75,10 +75,16 @@ impl<'a> Gate<'a> {
             if squashes { mode & !(SET_UID | SET_GID) } else { mode }
         };
         match op {
-            Op::Mknod { kind: FileKind::CharDevice | FileKind::BlockDevice, .. } if squashes => {
+            // The character device 0 is a whiteout, which any user may create.
+            Op::Mknod { kind: FileKind::CharDevice, rdev: 1.., .. }
+            | Op::Mknod { kind: FileKind::BlockDevice, .. }
+                if squashes =>
+            {
                 return Err(Refusal::NotPermitted);
             }
-            Op::Create { mode, uid, gid, .. } | Op::Mknod { mode, uid, gid, .. } => {
+            Op::Create { mode, uid, gid, .. }
+            | Op::CreateUnnamed { mode, uid, gid, .. }
+            | Op::Mknod { mode, uid, gid, .. } => {
                 (*mode, *uid, *gid) = (plain(*mode), rule.squash_uid(*uid), rule.squash_gid(*gid));
             }
             Op::Mkdir { uid, gid, .. } | Op::Symlink { uid, gid, .. } => {

@@ -9,7 +9,7 @@ use mooseng_core::namespace::{Access, AclKind, FileKind, Op, Query};
 pub(super) fn of_change(op: &Op) -> Operations {
     let only = |operation| Operations::from_iter([operation]);
     match op {
-        Op::Create { .. } => only(Operation::Create),
+        Op::Create { .. } | Op::CreateUnnamed { .. } => only(Operation::Create),
         Op::Mkdir { .. } => only(Operation::Mkdir),
         Op::Symlink { .. } => only(Operation::Symlink),
         Op::Link { .. } => only(Operation::Link),
@@ -21,7 +21,8 @@ pub(super) fn of_change(op: &Op) -> Operations {
         }),
         Op::Unlink { .. } => only(Operation::Unlink),
         Op::Rmdir { .. } => only(Operation::Rmdir),
-        Op::Rename { source_parent, source_name, target_parent, target_name, .. } => those([
+        Op::Rename { source_parent, source_name, target_parent, target_name, mode } => those([
+            (mode.leaves_whiteout(), Operation::Mkdev),
             (source_name != target_name, Operation::Rename),
             (source_parent != target_parent, Operation::Move),
         ]),

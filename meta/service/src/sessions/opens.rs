@@ -207,6 +207,14 @@ impl Opens {
         self.holders.get(&inode).any(|other| other != session && self.writes(other, inode))
     }
 
+    pub fn has_writer(&self, inode: InodeId) -> bool {
+        self.holders.get(&inode).any(|session| self.writes(session, inode))
+    }
+
+    pub fn may_collect(&self, orphan: InodeId) -> bool {
+        !self.holders.contains_key(&orphan) && !self.collecting.contains(&orphan)
+    }
+
     fn writes(&self, session: SessionId, inode: InodeId) -> bool {
         let open = self.sessions.get(&session).and_then(|entry| entry.open.get(&inode));
         open.is_some_and(|open| open.writes)
@@ -301,8 +309,7 @@ impl Opens {
             probe!("orphans wait for a session to attach");
             return Vec::new();
         }
-        let free =
-            orphans.filter(|orphan| !self.holders.contains_key(orphan) && !self.collecting.contains(orphan));
+        let free = orphans.filter(|orphan| self.may_collect(*orphan));
         let free: Vec<InodeId> = free.take(count_max).collect();
         self.collecting.extend(&free);
         free

@@ -154,6 +154,9 @@ pub fn execute(state: &mut State, ctx: &ApplyContext<'_>, op: &Op) -> Outcome {
         Op::Create { parent, name, mode, umasked, uid, gid } => {
             create::file(state, ctx, *parent, name, (*mode, *umasked, *uid, *gid))
         }
+        Op::CreateUnnamed { parent, mode, umasked, uid, gid } => {
+            create::unnamed(state, ctx, *parent, Inode::file(*mode, *uid, *gid, ctx.time), *umasked)
+        }
         Op::Symlink { parent, name, target, uid, gid } => {
             create::symlink(state, ctx, *parent, name, target, (*uid, *gid))
         }

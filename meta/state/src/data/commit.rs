@@ -34,6 +34,7 @@ pub(crate) fn commit(
     let end = extents.iter().map(FileExtent::end).max().unwrap_or(0);
     plant!("commit-ignores-quota", state.check_size(inode, end, ctx.time)?, ());
     let (cleared, added) = overlay(state, inode, slices, extents);
+    state.remove_file_capabilities(inode);
     update(state, inode, |record| {
         record.set_covered((record.covered() + added).saturating_sub(cleared));
         record.set_size(record.size().max(end));

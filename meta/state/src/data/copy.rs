@@ -49,6 +49,7 @@ pub(crate) fn copy_range(
     if added < length {
         probe!("a hole is copied");
     }
+    state.remove_file_capabilities(inode);
     update(state, inode, |record| {
         record.set_covered((record.covered() + added).saturating_sub(cleared));
         record.set_size(record.size().max(end));

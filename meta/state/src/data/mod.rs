@@ -68,6 +68,7 @@ pub(super) fn punch(
         return Err(Refusal::Invalid);
     }
     let cleared = clear(state, inode, offset, to);
+    state.remove_file_capabilities(inode);
     update(state, inode, |record| {
         record.set_covered(record.covered().saturating_sub(cleared));
         mark_written(record, ctx);
@@ -81,9 +82,18 @@ pub(super) fn lengthen(state: &mut State, ctx: &ApplyContext<'_>, inode: InodeId
         return Err(Refusal::Invalid);
     }
     if attr.size >= size {
-        return Ok(Answer::Attr(attr));
+        let mode = permission::written_mode(ctx.caller, attr.mode);
+        if mode == attr.mode {
+            return Ok(Answer::Attr(attr));
+        }
+        return update(state, inode, |record| {
+            record.mode = mode;
+            record.changed(ctx.time);
+        });
     }
     state.check_size(inode, size, ctx.time)?;
+    state.remove_file_capabilities(inode);
+
     update(state, inode, |record| {
         record.set_size(size);
         mark_written(record, ctx);

@@ -34,6 +34,9 @@ pub(crate) fn set(state: &mut State, ctx: &ApplyContext<'_>, inode: InodeId, cha
         state.check_size(inode, size, ctx.time)?;
         data::truncate(state, inode, size);
     }
+    if kind != FileKind::Directory && (change.size.is_some() || change.uid.or(change.gid).is_some()) {
+        state.remove_file_capabilities(inode);
+    }
     update(state, inode, |record| {
         record.mode = mode;
         record.uid = change.uid.unwrap_or(record.uid);

@@ -1,10 +1,10 @@
-//! mkdir, create, mknod and symlink.
+//! mkdir, create, mknod, symlink, and files without a name.
 
 use super::{permission, set_acl};
 use crate::apply::{ApplyContext, touch};
-use crate::{Amount, EntryLookup, Inode, State, SymlinkTarget};
+use crate::{Amount, EntryLookup, Inode, Orphan, State, SymlinkTarget};
 use mooseng_core::id::{IdKind, InodeId};
-use mooseng_core::namespace::{AclKind, Answer, FileKind, Name, Outcome, Refusal, Target};
+use mooseng_core::namespace::{Acl, AclKind, Answer, FileKind, Name, Outcome, Refusal, Target};
 use mooseng_core::{plant, probe};
 
 /// Mode, the bits that the umask removed from it, owner, group.
@@ -61,6 +61,51 @@ pub(crate) fn node(
     create(state, ctx, parent, name, Inode::node(kind, rdev, file).ok_or(Refusal::Invalid)?, umasked)
 }
 
+/// Creates an orphan. As for a removed file, the bytes that the quotas of `parent` leave free limit its size.
+pub(crate) fn unnamed(
+    state: &mut State,
+    ctx: &ApplyContext<'_>,
+    parent: InodeId,
+    file: Inode,
+    umasked: u16,
+) -> Outcome {
+    let mut inode = Inode::unnamed(file);
+    permission::may_add(ctx.caller, state.directory(parent)?)?;
+    permission::may_own(ctx.caller, inode.uid, inode.gid)?;
+    let default_acl = inherit(state, ctx, parent, &mut inode, umasked)?;
+    let id = state.next_id(ctx.region, IdKind::File, parent.slot()).ok_or(Refusal::NoSpace)?;
+    state.reserve_id(id);
+    if let Some(default_acl) = default_acl {
+        set_acl::inherit(state, id, &mut inode, default_acl);
+    }
+    let attr = inode.attr(id);
+    state.inodes.insert(id, inode);
+    state.orphans.insert(id, Orphan);
+    state.limit_orphan(id, Some(parent));
+    Ok(Answer::Attr(attr))
+}
+
+/// Gives a new inode the class, group and mode that follow from its directory. Returns the ACL that it must inherit.
+fn inherit(
+    state: &State,
+    ctx: &ApplyContext<'_>,
+    parent: InodeId,
+    inode: &mut Inode,
+    umasked: u16,
+) -> Result<Option<Acl>, Refusal> {
+    let directory = state.directory(parent)?;
+    if plant!("subdirectory-forgets-class", true, !inode.is_directory()) {
+        inode.set_class(directory.class());
+    }
+    let default_acl =
+        if inode.kind == FileKind::Symlink { None } else { state.acl(parent, &directory, AclKind::Default) };
+    if default_acl.is_some() {
+        inode.mode |= umasked & 0o777;
+    }
+    (inode.gid, inode.mode) = permission::inherited(ctx.caller, &directory, inode);
+    Ok(default_acl)
+}
+
 /// Creates an inode and its directory entry.
 ///
 /// Refusals, in Linux's order: parent missing, parent not a directory, no search permission, name exists, no
@@ -84,15 +129,7 @@ fn create(
     };
     permission::may_add(ctx.caller, directory)?;
     permission::may_own(ctx.caller, inode.uid, inode.gid)?;
-    if plant!("subdirectory-forgets-class", true, !is_directory) {
-        inode.set_class(directory.class());
-    }
-    let default_acl =
-        state.acl(parent, &directory, AclKind::Default).filter(|_| inode.kind != FileKind::Symlink);
-    if default_acl.is_some() {
-        inode.mode |= umasked & 0o777;
-    }
-    (inode.gid, inode.mode) = permission::inherited(ctx.caller, &directory, &inode);
+    let default_acl = inherit(state, ctx, parent, &mut inode, umasked)?;
     if is_directory && directory.links >= state.config.links_max {
         probe!("link limit of a directory");
         return Err(Refusal::TooManyLinks);

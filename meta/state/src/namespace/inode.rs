@@ -12,18 +12,22 @@ const CLASS_BITS: u32 = 12;
 const CLASS_MASK: u64 = (1 << CLASS_BITS) - 1;
 /// The two flags lie between the storage class and the version.
 const FLAGS_MASK: u64 = 3 << CLASS_BITS;
-const VERSION_SHIFT: u32 = CLASS_BITS + 2;
+/// Marks a file that has never had a name.
+const UNNAMED: u64 = 4 << CLASS_BITS;
+const VERSION_SHIFT: u32 = CLASS_BITS + 3;
 /// Never reached in practice: a version grows by one per change.
 const VERSION_MAX: u64 = (1 << (64 - VERSION_SHIFT)) - 1;
 /// Set in a stored mode that is followed by an [`AclSummary`].
 const HAS_ACLS: u16 = 0x4000;
+/// The stored link count of a file that has never had a name.
+const UNNAMED_LINKS: u32 = u32::MAX;
 
 /// Permission bits and set-id bits.
 pub(crate) const MODE_MASK: u16 = 0o7777;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Inode {
-    /// From the highest bit down: the version, the flags and the storage class.
+    /// From the highest bit down: the version, [`UNNAMED`], the flags and the storage class.
     packed: u64,
     /// How many bytes extents cover.
     covered: u64,
@@ -83,6 +87,20 @@ impl Inode {
             }
             FileKind::Regular | FileKind::Fifo | FileKind::Socket => Some(Self { kind, ..file }),
         }
+    }
+
+    pub(crate) fn unnamed(file: Self) -> Self {
+        Self { links: 0, packed: file.packed | UNNAMED, ..file }
+    }
+
+    /// Has it never had a name? No other orphan may be linked.
+    pub(crate) fn is_unnamed(&self) -> bool {
+        self.packed & UNNAMED != 0
+    }
+
+    pub(crate) fn add_links(&mut self, links: i32) {
+        self.links = self.links.saturating_add_signed(links);
+        self.packed &= !UNNAMED;
     }
 
     /// The root directory is its own parent.
@@ -270,7 +288,7 @@ impl StateRecord for Inode {
         sink.u64(key.raw());
         sink.u8(kind_number(self.kind));
         put_mode(self.mode, self.flags(), self.acls, sink);
-        sink.u32(self.links);
+        sink.u32(if self.is_unnamed() { UNNAMED_LINKS } else { self.links });
         sink.u32(self.uid);
         sink.u32(self.gid);
         sink.u64(self.payload);
@@ -307,24 +325,22 @@ impl StateRecord for Inode {
         let class = take_class(reader)?;
         let packed = version << VERSION_SHIFT | u64::from(flags.bits()) << CLASS_BITS | class_bits(class);
         let covered = reader.u64("covered bytes")?;
-        Ok((
-            id,
-            Self {
-                packed,
-                covered,
-                payload,
-                named_in: 0,
-                atime,
-                mtime,
-                ctime,
-                links,
-                uid,
-                gid,
-                mode,
-                kind,
-                acls,
-            },
-        ))
+        let inode = Self {
+            packed,
+            covered,
+            payload,
+            named_in: 0,
+            atime,
+            mtime,
+            ctime,
+            links,
+            uid,
+            gid,
+            mode,
+            kind,
+            acls,
+        };
+        Ok((id, if links == UNNAMED_LINKS { Self::unnamed(inode) } else { inode }))
     }
 }
 

@@ -10,7 +10,7 @@ use mooseng_core::{plant, probe};
 /// Adds a hard link.
 ///
 /// Refusals, in order: inode missing, parent missing, parent not a directory, no search permission, name
-/// exists, no write permission, inode has flags, inode is a directory, inode is an orphan, link limit reached, no
+/// exists, no write permission, inode has flags, inode is a directory, inode was removed, link limit reached, no
 /// free entry key, quota exceeded.
 pub(crate) fn link(
     state: &mut State,
@@ -33,7 +33,7 @@ pub(crate) fn link(
     if is_directory {
         return Err(Refusal::NotPermitted);
     }
-    if links == 0 {
+    if links == 0 && !record.is_unnamed() {
         probe!("link to an orphan");
         return Err(Refusal::NotFound);
     }
@@ -43,9 +43,13 @@ pub(crate) fn link(
     }
     let key = key.ok_or(Refusal::NoSpace)?;
     plant!("link-ignores-quota", state.check_gains(&[(parent, Amount::of(record))], ctx.time)?, ());
+    if links == 0 {
+        probe!("an unnamed file is linked");
+        state.forget_orphan(inode);
+    }
     state.add_entry(key, name, inode, kind);
     state.inodes.change(&inode, |record| {
-        record.links += 1;
+        record.add_links(1);
         record.changed(plant!("link-keeps-ctime", ctx.time, record.ctime));
     });
     touch(state, ctx, parent, 0);

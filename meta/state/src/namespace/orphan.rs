@@ -2,11 +2,20 @@
 //! decides when to collect an orphan.
 
 use super::inode::take_id;
+use crate::State;
 use crate::store::record::{Reader, Sink, StateRecord};
 use mooseng_core::id::InodeId;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Orphan;
+
+impl State {
+    /// Keeps a file that has got its first name from being collected.
+    pub(crate) fn forget_orphan(&mut self, inode: InodeId) {
+        self.orphans.remove(&inode);
+        self.orphan_limits.remove(&inode);
+    }
+}
 
 impl StateRecord for Orphan {
     type Key = InodeId;

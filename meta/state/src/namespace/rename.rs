@@ -1,12 +1,12 @@
-//! rename in its three modes. It is the only operation that could create a directory cycle.
+//! rename in all its modes. It is the only operation that could create a directory cycle.
 
 use super::permission;
 use super::unlink::drop_link;
 use crate::apply::{ApplyContext, touch};
 use crate::{Amount, EntryKey, EntryLookup, Inode, State};
 use mooseng_core::export::{Operation, Operations};
-use mooseng_core::id::InodeId;
-use mooseng_core::namespace::{Access, Answer, Name, Outcome, Refusal, RenameMode};
+use mooseng_core::id::{IdKind, InodeId};
+use mooseng_core::namespace::{Access, Answer, FileKind, Name, Outcome, Refusal, RenameMode};
 use mooseng_core::{plant, probe};
 
 /// An existing directory entry and its inode.
@@ -36,7 +36,7 @@ pub(crate) fn rename(
     let source = ResolvedEntry { parent: source_parent, key, id, inode: state.linked_inode(id)?.clone() };
     let lookup = state.lookup_entry(target_parent, target_name);
     let target = match (&lookup, mode) {
-        (EntryLookup::Taken(..), RenameMode::Keep) => return Err(Refusal::Exists),
+        (EntryLookup::Taken(..), RenameMode::Keep | RenameMode::KeepWhiteout) => return Err(Refusal::Exists),
         (EntryLookup::Taken(key, id), _) => Some(ResolvedEntry {
             parent: target_parent,
             key: *key,
@@ -51,6 +51,8 @@ pub(crate) fn rename(
         return Ok(Answer::Done);
     }
     check_permission(state, ctx, &source, target_parent, target.as_ref(), mode)?;
+    let whiteout =
+        mode.leaves_whiteout().then(|| whiteout(state, ctx, source_parent, target_parent)).transpose()?;
     match target {
         Some(target) if mode == RenameMode::Exchange => {
             check_links(state, &source, &target)?;
@@ -75,7 +77,27 @@ pub(crate) fn rename(
             move_to(state, ctx, &source, key, target_name);
         }
     }
+    if let Some((id, inode)) = whiteout {
+        probe!("a rename leaves a whiteout");
+        state.reserve_id(id);
+        state.add_inode(source.key, source_name, id, inode);
+    }
     Ok(Answer::Done)
+}
+
+/// The inode that takes the source's name. It is in the slot of the target's parent, whose group decides the rename.
+fn whiteout(
+    state: &State,
+    ctx: &ApplyContext<'_>,
+    source_parent: InodeId,
+    target_parent: InodeId,
+) -> Result<(InodeId, Inode), Refusal> {
+    let id = state.next_id(ctx.region, IdKind::File, target_parent.slot()).ok_or(Refusal::NoSpace)?;
+    let directory = state.directory(source_parent)?;
+    let mut inode = Inode::file(0, ctx.caller.uid, ctx.caller.gid, ctx.time);
+    inode.kind = FileKind::CharDevice;
+    (inode.gid, inode.mode) = permission::inherited(ctx.caller, &directory, &inode);
+    Ok((id, inode))
 }
 
 /// Checks that neither source nor target is an ancestor of the other.
@@ -161,7 +183,7 @@ fn check_replaced(state: &State, source: &ResolvedEntry, target: &ResolvedEntry)
     }
 }
 
-/// Checks the net change of each quota, so a rename within one is never refused.
+/// Checks the net change of each quota, so a rename within one is refused only for its whiteout.
 fn check_quotas(
     state: &mut State,
     ctx: &ApplyContext<'_>,
@@ -181,7 +203,11 @@ fn check_quotas(
     };
     let moved = plant!("moved-tree-weighs-one-inode", weight(source), Amount::of(&source.inode));
     let displaced = target.map(weight).unwrap_or_default();
-    let returned = if mode == RenameMode::Exchange { displaced } else { Amount::default() };
+    let returned = match mode {
+        RenameMode::Exchange => displaced,
+        RenameMode::Whiteout | RenameMode::KeepWhiteout => Amount::file(0),
+        RenameMode::Replace | RenameMode::Keep => Amount::default(),
+    };
     // The path between the parents may leave this group.
     let shared = (crosses && state.is_partial())
         .then(|| state.shared_quotas(&state.quotas_over(source.parent), target_parent));

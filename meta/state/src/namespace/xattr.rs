@@ -1,6 +1,7 @@
 //! Extended attributes: one record for each, in the order of inodes and names.
 
 use super::inode::take_id;
+use crate::State;
 use crate::store::record::{Reader, Sink, StateRecord};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{XATTR_VALUE_BYTES_MAX, XattrName};
@@ -33,6 +34,15 @@ impl Xattr {
     /// The bytes that count towards the per-inode limit.
     pub(crate) fn bytes(&self, key: &XattrKey) -> usize {
         key.name.len() + 1 + self.0.len()
+    }
+}
+
+impl State {
+    /// Takes its capabilities from a program whose contents or owner change.
+    pub(crate) fn remove_file_capabilities(&mut self, inode: InodeId) {
+        if self.xattrs_of(inode).next().is_some() {
+            self.xattrs.remove(&XattrKey::new(inode, &XattrName::file_capabilities()));
+        }
     }
 }
 

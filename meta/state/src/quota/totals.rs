@@ -51,7 +51,7 @@ impl Amount {
         }
     }
 
-    fn file(size: u64) -> Self {
+    pub(crate) fn file(size: u64) -> Self {
         Self { files: 1, directories: 0, bytes: size.into() }
     }
 

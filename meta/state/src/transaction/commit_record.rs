@@ -38,7 +38,7 @@ pub(crate) enum Edit {
         links: i32,
         parent: Option<InodeId>,
     },
-    CreateDirectory {
+    CreateInode {
         inode: Keyed<Inode>,
         acls: Vec<Keyed<Acl>>,
     },
@@ -53,12 +53,22 @@ fields!(enum Edit {
     2 => RemoveEntry { directory, cookie },
     3 => Touch { directory, links },
     4 => Relink { inode, links, parent },
-    5 => CreateDirectory { inode, acls },
+    5 => CreateInode { inode, acls },
     6 => DeleteDirectory(inode),
     7 => Limit(views),
 });
 
 keyed_records! { 119 => CommitRecord: IntentId, }
+
+impl CommitRecord {
+    /// The inodes that gain a name.
+    pub fn linked(&self) -> impl Iterator<Item = InodeId> {
+        self.edits.iter().filter_map(|edit| match edit {
+            Edit::Relink { inode, links: 1.., .. } => Some(*inode),
+            _ => None,
+        })
+    }
+}
 
 impl State {
     pub fn commit_records(&self) -> impl Iterator<Item = (IntentId, &CommitRecord)> {
@@ -112,7 +122,7 @@ impl State {
 
     fn edit(&mut self, edit: &Edit, ctime: impl Fn(WallTime) -> WallTime) {
         let change = |record: &mut Inode, links: i32| {
-            record.links = record.links.saturating_add_signed(links);
+            record.add_links(links);
             record.changed(ctime(record.ctime));
         };
         match edit {
@@ -135,9 +145,11 @@ impl State {
                 });
                 if changed.is_some_and(|record| record.links == 0) {
                     self.orphans.insert(*inode, Orphan);
+                } else {
+                    self.forget_orphan(*inode);
                 }
             }
-            Edit::CreateDirectory { inode, acls } => {
+            Edit::CreateInode { inode, acls } => {
                 self.keeping_names(inode.key, |state| state.inodes.insert_keyed(inode));
                 self.index_directory(inode.key);
                 acls.iter().for_each(|acl| self.acls.insert_keyed(acl));

@@ -30,7 +30,8 @@ pub(crate) fn execute(
         attr.ctime = attr.ctime.max(old.ctime);
     }
 
-    let local = footprint.local.iter().map(|item| (item, None));
+    let whiteout = whiteout(&before, &after, op).map(Item::whole);
+    let local = whiteout.iter().chain(&footprint.local).map(|item| (item, None));
     let items = local.chain(footprint.held.iter().map(|(intent, fact)| (&fact.item, Some(*intent))));
     let mut edits: BTreeMap<Option<IntentId>, Vec<Edit>> = BTreeMap::new();
     // Both names of a rename may be in one directory, which changes once.
@@ -53,6 +54,9 @@ pub(crate) fn execute(
             ctx.time,
         )?;
     }
+    if let Some(whiteout) = &whiteout {
+        state.reserve_id(whiteout.inode);
+    }
     state.edit_all(&own, |_| ctx.time);
     contents.into_iter().for_each(|(inode, contents)| state.set_remote_contents(inode, contents));
     for (intent, mut edits) in edits.into_iter().filter_map(|(intent, edits)| Some((intent?, edits))) {
@@ -63,6 +67,13 @@ pub(crate) fn execute(
         state.commit_records.insert(intent, CommitRecord { transaction, time: ctx.time, edits });
     }
     Ok(answer)
+}
+
+/// The inode that a rename has created under its source's name. It belongs to this group.
+fn whiteout(before: &State, after: &State, op: &Op) -> Option<InodeId> {
+    let Op::Rename { source_parent, source_name, .. } = op else { return None };
+    let (_, inode) = after.find(*source_parent, source_name).ok()?;
+    before.inodes.get(&inode).is_none().then_some(inode)
 }
 
 /// The quotas over both parents of a rename.
@@ -90,7 +101,7 @@ fn inode_edit(before: &State, after: &State, item: &Item) -> Option<Edit> {
         (_, None) => Some(Edit::DeleteDirectory(inode)),
         (None, Some(new)) => {
             let acls = new.acls.kinds().filter_map(|kind| after.acls.keyed((inode, kind))).collect();
-            Some(Edit::CreateDirectory { inode: Keyed { key: inode, record: new.clone() }, acls })
+            Some(Edit::CreateInode { inode: Keyed { key: inode, record: new.clone() }, acls })
         }
         (Some(old), Some(new)) => {
             let links = new.links.wrapping_sub(old.links).cast_signed();

@@ -92,6 +92,7 @@ impl StepRunner<'_> {
         let mut op = with_inodes(op, inodes);
         if let Op::Mkdir { uid, gid, .. }
         | Op::Create { uid, gid, .. }
+        | Op::CreateUnnamed { uid, gid, .. }
         | Op::Symlink { uid, gid, .. }
         | Op::Mknod { uid, gid, .. } = &mut op
         {
@@ -333,7 +334,8 @@ impl StepRunner<'_> {
         };
         let sequence = change.keep_sequence();
         call.set_request(RequestId { session: self.session.id(), sequence });
-        let opens = matches!(op, Op::Create { .. }) && sequence.is_multiple_of(OPENED_EVERY);
+        let opens = matches!(op, Op::Create { .. } | Op::CreateUnnamed { .. })
+            && sequence.is_multiple_of(OPENED_EVERY);
         let result = if opens {
             let created = change.create_open_as(&self.caller, &op).await;
             created.map(|(answered, hold)| {

@@ -345,8 +345,8 @@ impl MountClient {
         } else if let Some(id) = id {
             self.finish_resize(inode, id);
             self.mounts.model(|model| model.truncate(self.number, inode, end));
-            self.mounts.model(|model| model.modified(inode));
         }
+        self.mounts.model(|model| model.modified(inode));
         Ok(())
     }
 

@@ -61,14 +61,23 @@ impl MountClient {
 
     async fn act_on_change(&self, mut op: Op, label: Option<u32>) -> Result<(), StepError> {
         let caller = self.caller();
-        if let Op::Mkdir { uid, gid, .. } | Op::Symlink { uid, gid, .. } | Op::Mknod { uid, gid, .. } =
-            &mut op
+        if let Op::Mkdir { uid, gid, .. }
+        | Op::CreateUnnamed { uid, gid, .. }
+        | Op::Symlink { uid, gid, .. }
+        | Op::Mknod { uid, gid, .. } = &mut op
         {
             (*uid, *gid) = (caller.uid, caller.gid);
         }
         match op {
             Op::Create { parent, name, mode, umasked, .. } => {
                 self.create(parent, name, (mode, umasked)).await
+            }
+            Op::CreateUnnamed { .. } => {
+                let call = self.mount.create_unnamed(&caller, &op, READ_AND_WRITE);
+                let (attr, handle) = self.change(op.clone(), call, |(attr, _)| Answer::Attr(*attr)).await?;
+                self.keep_open(attr.inode, handle);
+                label.into_iter().for_each(|label| self.mounts.monitor.record.created(label, attr.inode));
+                Ok(())
             }
             Op::SetAttr { inode, change } => self.setattr(inode, change).await,
             Op::Unlock { inode, range, .. } => self.unlock_file(inode, range).await,
@@ -127,7 +136,7 @@ impl MountClient {
         let op = Op::Create { parent, name: name.clone(), mode, umasked, uid: caller.uid, gid: caller.gid };
         let call = self.mount.create(
             &caller,
-            NewFile { parent, name, permissions: mode, umasked, exclusive: true },
+            NewFile { parent, name, permissions: mode, umasked, exclusive: true, owner: None },
             READ_AND_WRITE,
         );
         let (attr, handle) = self.change(op, call, |(attr, _)| Answer::Attr(*attr)).await?;

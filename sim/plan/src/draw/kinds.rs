@@ -5,7 +5,7 @@
 
 use super::mounts::MountDraw;
 use super::steps::{FILES, NAMES, StepDraw, xattr_name};
-use super::{acls, quotas};
+use super::{acls, overlay, quotas};
 use crate::{Action, StepPath};
 use MountStep::{One, Scene};
 use mooseng_core::class::{CHUNK_BYTES, StorageClass};
@@ -221,6 +221,11 @@ pub(super) const SESSION_SCENES: &[Extra<SessionScene>] = &[
     Extra { streams: QUOTA_STREAMS, rates: QUOTA_RATES, draw: quotas::session_scene },
 ];
 
+pub(super) const SESSION_OVERLAY: Extra<fn(StepPath, &mut ChaCha8Rng) -> Vec<Action>> =
+    Extra { streams: OVERLAY_STREAMS, rates: OVERLAY_RATES, draw: copy_up };
+
+const OVERLAY_STREAMS: [&str; 2] = ["plan: overlay", "plan: overlay scene"];
+const OVERLAY_RATES: &[u32] = &[0, 0, 0, 0, 40_000];
 const QUOTA_STREAMS: [&str; 2] = ["plan: quotas", "plan: quota scene"];
 const QUOTA_RATES: &[u32] = &[0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 40_000];
 
@@ -235,6 +240,7 @@ pub(super) const MOUNT_EXTRAS: &[Extra<MountScene>] = &[
         draw: MountDraw::use_acls,
     },
     Extra { streams: QUOTA_STREAMS, rates: QUOTA_RATES, draw: MountDraw::meet_quotas },
+    Extra { streams: OVERLAY_STREAMS, rates: OVERLAY_RATES, draw: MountDraw::copy_up },
 ];
 
 impl<Draw> Extra<Draw> {
@@ -280,6 +286,14 @@ fn permanent_file(rng: &mut ChaCha8Rng) -> StepPath {
 fn use_acls(rng: &mut ChaCha8Rng) -> Vec<(Caller, Action)> {
     // Other steps use the first of these directories, too.
     acls::scene(&StepPath::in_root(rng.pick::<&str>(&[NAMES[0], "shared", "shared"])), rng)
+}
+
+fn copy_up(file: StepPath, rng: &mut ChaCha8Rng) -> Vec<Action> {
+    let name = |rng: &mut ChaCha8Rng| {
+        StepPath::in_root(rng.pick::<&str>(&NAMES[..2])).join(rng.pick::<&str>(&NAMES))
+    };
+    let uses = vec![Action::Write { file: file.clone(), offset: 0, length: 20 }];
+    overlay::scene(&file, uses, name, rng)
 }
 
 /// A few owners lock and unlock a few bytes of the permanent files.

@@ -4,6 +4,7 @@
 mod users;
 
 use super::kinds::{self, MOUNT, MOUNT_EXTRAS, MountStep};
+use super::overlay;
 use super::{Pace, fsync_or_close, random_subset};
 use crate::{Action, Plan, Step, StepPath, Weights};
 use mooseng_core::namespace::{AttrChange, Caller, InodeFlags, NewTime, Op, RenameMode};
@@ -104,6 +105,23 @@ impl MountDraw {
         let label = matches!(action, Action::Change(Op::Mkdir { .. })).then_some(self.labels);
         self.labels += u32::from(label.is_some());
         self.mounts[mount].push(Step { label, caller: self.caller.clone(), ..Step::after(wait, action) });
+    }
+
+    /// Runs [`overlay::scene`] on names of its own, because other steps would open a whiteout as a file.
+    pub(super) fn copy_up(&mut self, mount: usize, rng: &mut ChaCha8Rng) {
+        let label = overlay::UNNAMED + self.mounts.iter().map(Vec::len).sum::<usize>() as u32;
+        let file = StepPath::labeled(label);
+        let name = |rng: &mut ChaCha8Rng| {
+            path(rng.pick::<&str>(&DIRECTORIES), rng.pick::<&str>(&["upper-1", "upper-2"]))
+        };
+        let uses = vec![Action::Put { file: file.clone(), offset: 0, length: self.length(rng) }];
+        for action in overlay::scene(&file, uses, name, rng) {
+            self.push_later(mount, action);
+            if let Some(step) = self.mounts[mount].last_mut() {
+                step.label = overlay::label(&step.action, label);
+            }
+        }
+        self.push(mount, Action::CloseFile { file });
     }
 
     /// Like `push`, but delayed so that the earlier steps have probably finished.

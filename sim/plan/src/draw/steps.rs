@@ -1,6 +1,7 @@
 //! Draws the metadata workload. Clients share few names, so that their operations conflict.
 
-use super::kinds::{self, SESSION, SESSION_EXTRAS, SESSION_SCENES};
+use super::kinds::{self, SESSION, SESSION_EXTRAS, SESSION_OVERLAY, SESSION_SCENES};
+use super::overlay;
 use super::{Pace, random_subset};
 use crate::{Action, Step, StepPath, Weights};
 use bytes::Bytes;
@@ -101,6 +102,13 @@ fn scene_steps(seed: u64, number: u64) -> Vec<Step> {
             steps.push(Step { caller, ..Step::after(Duration::from_micros(rng.below(3_000)), action) });
         }
     }
+    if let Some(mut rng) = SESSION_OVERLAY.follows(seed, SESSION_OVERLAY.rate(seed), number) {
+        let file = overlay::UNNAMED + number as u32;
+        for action in (SESSION_OVERLAY.draw)(StepPath::labeled(file), &mut rng) {
+            let label = overlay::label(&action, file);
+            steps.push(Step { label, ..Step::after(Duration::from_micros(rng.below(20_000)), action) });
+        }
+    }
     steps
 }
 
@@ -165,7 +173,7 @@ impl Labels {
 
 /// Picks one of the first `count` names of extended attributes. The first two need no privileges.
 pub(super) fn xattr_name(count: usize, rng: &mut ChaCha8Rng) -> XattrName {
-    let names = ["user.a", "user.b", "trusted.a", "security.a"];
+    let names = ["user.a", "user.b", "trusted.a", "security.capability"];
     XattrName::new(*rng.pick(&names[..count])).expect("drawn names are valid")
 }
 

@@ -58,6 +58,9 @@ forms! { Op<StepPath> {
     "create" => Create {
         parent: Parent, name: Last, mode: OctalMode(MODE_FILE), umasked: Umasked, uid: Hidden, gid: Hidden,
     }
+    "create-unnamed" => CreateUnnamed {
+        parent: FullPath, mode: OctalMode(MODE_FILE), umasked: Umasked, uid: Hidden, gid: Hidden,
+    }
     "symlink" => Symlink { parent: Parent, name: Last, target: Word, uid: Hidden, gid: Hidden }
     "mkfifo" => Mknod {
         parent: Parent, name: Last, kind: Is(FileKind::Fifo), mode: OctalMode(MODE_FILE), umasked: Umasked,
@@ -80,6 +83,14 @@ forms! { Op<StepPath> {
     "exchange" => Rename {
         source_parent: Parent, source_name: Last, target_parent: Parent, target_name: Last,
         mode: Is(RenameMode::Exchange),
+    }
+    "rename-whiteout" => Rename {
+        source_parent: Parent, source_name: Last, target_parent: Parent, target_name: Last,
+        mode: Is(RenameMode::Whiteout),
+    }
+    "rename-keep-whiteout" => Rename {
+        source_parent: Parent, source_name: Last, target_parent: Parent, target_name: Last,
+        mode: Is(RenameMode::KeepWhiteout),
     }
     "link" => Link { inode: FullPath, parent: Parent, name: Last }
     "setattr" => SetAttr { inode: FullPath, change: Attributes }

@@ -303,3 +303,29 @@ fn the_bytes_of_a_quota_are_pinned() {
         "0100000000000001 03000000 010100000000000000 00 010400000000000000 00 010200000000000000 00";
     assert_eq!(hex, fields.replace(' ', ""));
 }
+
+#[test]
+fn an_unnamed_file_is_limited_like_an_orphan_until_its_only_link() {
+    let mut shard = run_with(StateConfig::default(), "quota / bytes=10");
+    let parent = InodeId::ROOT;
+    shard.run(9, Op::CreateUnnamed { parent, mode: 0o600, umasked: 0, uid: 0, gid: 0 }).unwrap();
+    shard.state = restore(image(&shard.state)).unwrap();
+    let inode = shard.state.orphans_from(None).next().unwrap();
+    let results = [11, 7].map(|size| shard.run(9, Op::Lengthen { inode, size }).err());
+    assert_eq!(results, [Some(Refusal::QuotaExceeded), None]);
+    shard.run(9, link(inode, parent)).unwrap();
+    shard.collect();
+    assert_eq!(shard.state.totals(parent).bytes, 7);
+    shard.run(9, unlink(parent)).unwrap();
+    assert_eq!(shard.run(9, link(inode, parent)), Err(Refusal::NotFound));
+}
+
+#[test]
+fn a_whiteout_counts_as_a_file() {
+    run("quota / inodes=2
+         create /a
+         rename /a /b whiteout
+         du / 2 0 0
+         rename /b /c whiteout => QuotaExceeded
+         rename /b /a whiteout");
+}

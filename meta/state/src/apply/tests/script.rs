@@ -185,6 +185,7 @@ fn op(shard: &Shard, caller: &Caller, words: &[&str]) -> Result<Op, Refusal> {
             let (target_parent, target_name) = resolve(target)?;
             let mode = match mode {
                 [] => RenameMode::Replace,
+                ["whiteout"] => RenameMode::Whiteout,
                 ["keep"] => RenameMode::Keep,
                 ["exchange"] => RenameMode::Exchange,
                 _ => panic!("no such mode: {mode:?}"),

@@ -194,5 +194,5 @@ impl Tree {
 }
 
 pub(super) fn new_file(parent: InodeId, name: Name, permissions: u16) -> NewFile {
-    NewFile { parent, name, permissions, umasked: 0, exclusive: true }
+    NewFile { parent, name, permissions, umasked: 0, exclusive: true, owner: None }
 }

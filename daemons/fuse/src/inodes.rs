@@ -1,0 +1,231 @@
+//! The inodes that the kernel has, from the first reply that names one until its FORGET. Does no I/O.
+//!
+//! The kernel uses inodes without opening them: as working directories, FIFOs, bind mounts and `O_PATH` descriptors.
+
+use mooseng_core::id::InodeId;
+use mooseng_core::namespace::{AclSummary, Attr, FileKind, Name};
+use std::collections::BTreeMap;
+
+/// A directory, and a name in it.
+pub(super) type Entry = (InodeId, Name);
+
+struct KnownInode {
+    /// The kernel's reference count.
+    lookups: u64,
+    /// As last sent.
+    attr: Attr,
+    /// The names that the kernel may have for it. Another mount may have removed them.
+    names: Vec<Entry>,
+    /// Its version when a name was last found to be right. `None` if it was reached only through a file handle.
+    named_version: Option<u64>,
+    /// Another mount has changed the owner, so the kernel may have checked a request against the former one.
+    had_other_owner: bool,
+}
+
+/// `Hold` keeps a removed inode at the leader.
+pub(super) struct KnownInodes<Hold> {
+    inodes: BTreeMap<InodeId, Box<KnownInode>>,
+    entries: BTreeMap<Entry, InodeId>,
+    holds: BTreeMap<InodeId, Hold>,
+}
+
+impl<Hold> KnownInodes<Hold> {
+    pub(super) fn new() -> Self {
+        Self { inodes: BTreeMap::new(), entries: BTreeMap::new(), holds: BTreeMap::new() }
+    }
+
+    /// Counts a reference. Call it before the reply, which a FORGET may follow at once.
+    pub(super) fn looked_up(&mut self, attr: &Attr, entry: Option<&Entry>) {
+        let new = || KnownInode {
+            lookups: 0,
+            attr: *attr,
+            names: Vec::new(),
+            named_version: None,
+            had_other_owner: false,
+        };
+        self.inodes.entry(attr.inode).or_insert_with(|| Box::new(new())).lookups += 1;
+        self.update(attr);
+        if let Some(entry) = entry {
+            self.bind(entry, attr.inode);
+            self.confirm_name(attr);
+        }
+    }
+
+    pub(super) fn update(&mut self, attr: &Attr) {
+        if let Some(known) = self.inodes.get_mut(&attr.inode) {
+            known.had_other_owner |= !has_same_owner(&known.attr, attr);
+            known.attr = *attr;
+        }
+    }
+
+    /// Records the reply to a SETATTR. The kernel applies it under the inode's lock, before it checks the next change.
+    pub(super) fn changed(&mut self, attr: &Attr) {
+        if let Some(known) = self.inodes.get_mut(&attr.inode) {
+            known.had_other_owner = false;
+            known.attr = *attr;
+        }
+    }
+
+    /// Returns the hold that ends with the last reference.
+    pub(super) fn forget(&mut self, inode: InodeId, lookups: u64) -> Option<Hold> {
+        let known = self.inodes.get_mut(&inode)?;
+        known.lookups = known.lookups.saturating_sub(lookups);
+        if known.lookups > 0 {
+            return None;
+        }
+        for entry in self.inodes.remove(&inode)?.names {
+            self.entries.remove(&entry);
+        }
+        self.holds.remove(&inode)
+    }
+
+    fn bind(&mut self, entry: &Entry, inode: InodeId) {
+        if self.resolve(entry) == Some(inode) {
+            return;
+        }
+        self.unbind(entry);
+        let Some(known) = self.inodes.get_mut(&inode) else { return };
+        // The kernel moves a directory to its new name.
+        if known.attr.kind == FileKind::Directory
+            && let Some(former) = known.names.pop()
+        {
+            self.entries.remove(&former);
+        }
+        if known.names.is_empty() {
+            known.names.reserve_exact(1);
+        }
+        known.names.push(entry.clone());
+        self.entries.insert(entry.clone(), inode);
+        // A cached name delays the FORGET for any time, and with it the release of the space.
+        self.holds.remove(&inode);
+    }
+
+    pub(super) fn unbind(&mut self, entry: &Entry) -> Option<InodeId> {
+        let inode = self.entries.remove(entry)?;
+        self.inodes.get_mut(&inode)?.names.retain(|name| name != entry);
+        Some(inode)
+    }
+
+    pub(super) fn rename(&mut self, source: &Entry, target: &Entry, exchanges: bool) {
+        let moved = self.unbind(source);
+        if let Some(replaced) = self.unbind(target)
+            && exchanges
+        {
+            self.bind(source, replaced);
+        }
+        if let Some(moved) = moved {
+            self.bind(target, moved);
+        }
+    }
+
+    pub(super) fn resolve(&self, entry: &Entry) -> Option<InodeId> {
+        self.entries.get(entry).copied()
+    }
+
+    /// The inode that needs a hold if this name is removed. The leader keeps no directories.
+    pub(super) fn last_named_by(&self, entry: &Entry) -> Option<InodeId> {
+        let known = self.inodes.get(&self.resolve(entry)?)?;
+        (known.names.len() == 1 && known.attr.kind != FileKind::Directory).then_some(known.attr.inode)
+    }
+
+    /// Keeps the hold of an inode without a name. Returns a hold that is not needed.
+    pub(super) fn keep(&mut self, inode: InodeId, hold: Hold) -> Option<Hold> {
+        match self.inodes.get(&inode) {
+            Some(known) if known.names.is_empty() => self.holds.insert(inode, hold),
+            _ => Some(hold),
+        }
+    }
+
+    /// The attributes of an inode that the leader has deleted. A regular file has none: its size may have changed.
+    pub(super) fn removed(&self, inode: InodeId) -> Option<Attr> {
+        let attr = self.inodes.get(&inode)?.attr;
+        let mode = attr.acls.safe_mode(attr.mode);
+        (attr.kind != FileKind::Regular).then_some(Attr { links: 0, mode, acls: AclSummary::NONE, ..attr })
+    }
+
+    /// Has the kernel certainly checked its pending requests against this owner?
+    pub(super) fn knows_owner(&self, current: &Attr) -> bool {
+        self.inodes
+            .get(&current.inode)
+            .is_some_and(|known| !known.had_other_owner && has_same_owner(&known.attr, current))
+    }
+
+    pub(super) fn name_of(&self, directory: InodeId) -> Option<Entry> {
+        self.inodes.get(&directory)?.names.first().cloned()
+    }
+
+    /// A move changes a directory's version.
+    pub(super) fn may_have_moved(&self, current: &Attr) -> bool {
+        let named_version = self.inodes.get(&current.inode).and_then(|known| known.named_version);
+        current.kind == FileKind::Directory && named_version.is_some_and(|version| version < current.version)
+    }
+
+    pub(super) fn confirm_name(&mut self, attr: &Attr) {
+        if let Some(known) = self.inodes.get_mut(&attr.inode) {
+            known.named_version = Some(attr.version);
+        }
+    }
+}
+
+fn has_same_owner(one: &Attr, other: &Attr) -> bool {
+    one.uid == other.uid && one.gid == other.gid
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use mooseng_core::time::WallTime;
+
+    const FILE: InodeId = InodeId::UNUSED;
+
+    fn file(uid: u32) -> Attr {
+        Attr {
+            inode: FILE,
+            kind: FileKind::Regular,
+            mode: 0o644,
+            links: 1,
+            uid,
+            gid: 0,
+            size: 0,
+            atime: WallTime(0),
+            mtime: WallTime(0),
+            ctime: WallTime(0),
+            version: 1,
+            class: Default::default(),
+            blocks: 0,
+            rdev: 0,
+            flags: Default::default(),
+            acls: AclSummary::NONE,
+        }
+    }
+
+    fn entry(name: &'static str) -> Entry {
+        (InodeId::ROOT, Name::new(name).unwrap())
+    }
+
+    #[test]
+    fn a_hold_lasts_from_the_last_name_to_the_last_reference() {
+        let mut known = KnownInodes::new();
+        ["a", "a", "b"].into_iter().for_each(|name| known.looked_up(&file(1), Some(&entry(name))));
+        assert_eq!(known.last_named_by(&entry("a")), None);
+        known.unbind(&entry("a"));
+        assert_eq!(known.keep(FILE, "early"), Some("early"));
+        known.rename(&entry("b"), &entry("c"), false);
+        assert_eq!(known.last_named_by(&entry("c")), Some(FILE));
+        known.unbind(&entry("c"));
+        assert_eq!(known.keep(FILE, "hold"), None);
+        assert_eq!([known.forget(FILE, 2), known.forget(FILE, 1)], [None, Some("hold")]);
+        assert!(known.inodes.is_empty() && known.entries.is_empty() && known.holds.is_empty());
+    }
+
+    #[test]
+    fn only_a_change_through_this_kernel_makes_a_new_owner_certain() {
+        let mut known = KnownInodes::<()>::new();
+        known.looked_up(&file(1), None);
+        assert!(known.knows_owner(&file(1)) && !known.knows_owner(&file(2)));
+        known.update(&file(2));
+        assert!(!known.knows_owner(&file(2)));
+        known.changed(&file(2));
+        assert!(known.knows_owner(&file(2)));
+    }
+}

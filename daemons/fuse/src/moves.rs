@@ -1,0 +1,174 @@
+//! Follows directories that another mount has moved.
+//!
+//! The kernel answers `..` and getcwd(2) from its own tree of names, and FUSE has no notification of a move. The kernel
+//! moves a directory only when a lookup finds it under its new name. So the mount causes that lookup.
+
+use super::inodes::Entry;
+use super::subtree::Subtree;
+use fuser::INodeNo;
+use mooseng_client::mount::{FsError, HandleId};
+use mooseng_core::id::InodeId;
+use mooseng_core::namespace::{Attr, Caller, Name, Refusal};
+use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
+use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::OsStr;
+use std::fs;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::MetadataExt;
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::sync::Weak;
+use std::time::Duration;
+use tokio::task::spawn_blocking;
+use tokio::time::{sleep, timeout};
+
+/// How often the mount checks the working directories in it.
+const SCAN_INTERVAL: Duration = Duration::from_secs(1);
+/// Max wait for the lookup. It may need the lock of a directory that the waiting request holds.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
+/// A path of PATH_MAX bytes has no more names.
+const DEPTH_MAX: usize = 2_048;
+const PAGE_ENTRIES: usize = 1_000;
+
+/// Moves a directory in the kernel's tree if its name is outdated. The kernel asks for its attributes before it follows
+/// `..`. Fails with ESTALE if it has left the mounted directory.
+pub(super) async fn follow(
+    mount: &Subtree,
+    point: &Path,
+    caller: &Caller,
+    current: &Attr,
+) -> Result<(), FsError> {
+    let directory = current.inode;
+    let entry = mount.known().name_of(directory);
+    if !is_named(mount, caller, entry.as_ref(), directory).await {
+        match find_path(mount, caller, directory).await {
+            Ok(Some(path)) => look_up(point.join(path), caller).await,
+            Ok(None) => return Err(Refusal::Stale.into()),
+            // The path has changed again, or the export hides it from this user. The next request tries again.
+            Err(FsError::Refused(_)) => return Ok(()),
+            Err(error) => return Err(error),
+        }
+    }
+    mount.known().confirm_name(current);
+    Ok(())
+}
+
+async fn is_named(mount: &Subtree, caller: &Caller, entry: Option<&Entry>, directory: InodeId) -> bool {
+    let Some((parent, name)) = entry else { return false };
+    !mount.entry_ttl(*parent, name, Some(directory)).is_zero()
+        || mount.lookup(caller, *parent, name.clone()).await.is_ok_and(|found| found.inode == directory)
+}
+
+/// The path below the mounted directory, or `None` if it is outside.
+async fn find_path(
+    mount: &Subtree,
+    caller: &Caller,
+    mut directory: InodeId,
+) -> Result<Option<PathBuf>, FsError> {
+    let mut links = Vec::new();
+    while directory != mount.directory() {
+        if directory == mount.root() {
+            return Ok(None);
+        }
+        if links.len() == DEPTH_MAX {
+            return Err(Refusal::NameTooLong.into());
+        }
+        let parent = mount.lookup_parent(caller, directory).await?.inode;
+        links.push((parent, directory));
+        directory = parent;
+    }
+    let mut path = PathBuf::new();
+    for (parent, child) in links.into_iter().rev() {
+        path.push(OsStr::from_bytes(find_name(mount, caller, parent, child).await?.as_bytes()));
+    }
+    Ok(Some(path))
+}
+
+/// Lists the parent only if the directory has not kept its name.
+async fn find_name(
+    mount: &Subtree,
+    caller: &Caller,
+    parent: InodeId,
+    child: InodeId,
+) -> Result<Name, FsError> {
+    let guess = mount.known().name_of(child).map(|(_, name)| (parent, name));
+    if is_named(mount, caller, guess.as_ref(), child).await
+        && let Some((_, name)) = guess
+    {
+        return Ok(name);
+    }
+    let listing = OpenListing { mount, handle: mount.opendir(caller, parent, true).await? };
+    let mut offset = 0;
+    loop {
+        let page = mount.readdir(listing.handle, offset, PAGE_ENTRIES).await?;
+        offset = page.last().ok_or(Refusal::NotFound)?.offset;
+        if let Some(found) = page.into_iter().find(|entry| entry.inode == child) {
+            return Ok(Name::new(found.name)?);
+        }
+    }
+}
+
+/// Closes a directory, even if the request is cancelled.
+struct OpenListing<'a> {
+    mount: &'a Subtree,
+    handle: HandleId,
+}
+
+impl Drop for OpenListing<'_> {
+    fn drop(&mut self) {
+        let _ = self.mount.releasedir(self.handle);
+    }
+}
+
+/// Uses a child process: a thread that waits for its own mount would keep a killed process from ending.
+async fn look_up(path: PathBuf, caller: &Caller) {
+    let mut command = Command::new("test");
+    command.arg("-h").arg(path).env_clear().stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+    if rustix::process::geteuid().is_root() {
+        command.uid(caller.uid).gid(caller.gid);
+    }
+    let _ = timeout(LOOKUP_TIMEOUT, spawn_blocking(move || command.status())).await;
+}
+
+/// Follows all working directories and their ancestors, because getcwd(2) sends no request.
+pub(super) async fn follow_working_directories(mount: Weak<Subtree>, point: PathBuf, device: String) {
+    loop {
+        sleep(SCAN_INTERVAL).await;
+        let scan = {
+            let point = point.clone();
+            let device = device.clone();
+            move || working_directories(&point, &device)
+        };
+        let Ok(found) = spawn_blocking(scan).await else { return };
+        let Some(mount) = mount.upgrade() else { return };
+        let mut visited = BTreeSet::from([mount.directory()]);
+        for (number, user) in found {
+            let caller = mount.on_behalf_of(&user);
+            let mut next = mount.inode(INodeNo(number)).ok();
+            while let Some(directory) = next
+                && visited.insert(directory)
+            {
+                let Ok(current) = mount.getattr(&caller, directory).await else { break };
+                if mount.known().may_have_moved(&current) {
+                    let _ = follow(&mount, &point, &caller, &current).await;
+                }
+                next = mount.known().name_of(directory).map(|(parent, _)| parent);
+            }
+        }
+    }
+}
+
+/// The inode numbers of the working directories in a mount, each with one of its users. Sends no request to any mount.
+fn working_directories(point: &Path, device: &str) -> BTreeMap<u64, Caller> {
+    let of_process = |process: fs::DirEntry| {
+        let link = process.path().join("cwd");
+        fs::read_link(&link).ok().filter(|path| path.starts_with(point) && path != point)?;
+        let found = statx(CWD, &link, AtFlags::STATX_DONT_SYNC, StatxFlags::INO).ok()?;
+        let owner = process.metadata().ok()?;
+        let user = Caller { uid: owner.uid(), gid: owner.gid(), groups: vec![owner.gid()] };
+        (format!("{}:{}", found.stx_dev_major, found.stx_dev_minor) == device)
+            .then_some((found.stx_ino, user))
+    };
+    fs::read_dir("/proc").into_iter().flatten().flatten().filter_map(of_process).collect()
+}

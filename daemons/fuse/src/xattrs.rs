@@ -1,0 +1,73 @@
+//! Requests for extended attributes. The kernel checks the capabilities for `trusted.` and `security.`, except in a
+//! listing.
+
+use super::adapter::{Adapter, MountRef, reply_empty, reply_xattr};
+use super::process::{Capability, Process};
+use bytes::Bytes;
+use fuser::{INodeNo, ReplyEmpty, ReplyXattr, Request};
+use mooseng_client::mount::FsError;
+use mooseng_core::namespace::{AclKind, Caller, Op, Refusal, XattrName, XattrNamespace};
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
+
+pub(super) fn xattr_name(name: &OsStr) -> Result<XattrName, FsError> {
+    Ok(XattrName::new(Bytes::copy_from_slice(name.as_bytes()))?)
+}
+
+impl Adapter {
+    pub(super) fn get_xattr(
+        &self,
+        request: &Request,
+        number: INodeNo,
+        name: &OsStr,
+        size: u32,
+        reply: ReplyXattr,
+    ) {
+        let name = xattr_name(name);
+        if let Some(kind) = name.as_ref().ok().and_then(XattrName::acl_kind) {
+            return self.get_acl(request, number, kind, size, reply);
+        }
+        let work = move |mount: MountRef, caller, name: XattrName| async move {
+            let inode = mount.inode(number)?;
+            let caller =
+                if name.space() == XattrNamespace::Trusted { mount.on_behalf_of(&caller) } else { caller };
+            let value = mount.getxattr(&caller, inode, name).await;
+            mount.or_removed(inode, value, |_| Err(Refusal::NoAttribute.into()))
+        };
+        self.serve_with(request, name, work, move |result| reply_xattr(reply, size, result));
+    }
+
+    pub(super) fn list_xattrs(&self, request: &Request, number: INodeNo, size: u32, reply: ReplyXattr) {
+        let process = Process::of(request);
+        let work = move |mount: MountRef, caller: Caller| async move {
+            let inode = mount.inode(number)?;
+            let all = mount.listxattr(&mount.on_behalf_of(&caller), inode).await;
+            let all = mount.or_removed(inode, all, |_| Ok(Bytes::new()))?;
+            let has_trusted = all.split(|byte| *byte == 0).any(|name| name.starts_with(b"trusted."));
+            if !has_trusted || process.has_over(Capability::SysAdmin, Caller::ROOT.uid) {
+                return Ok(all);
+            }
+            mount.listxattr(&caller, inode).await
+        };
+        self.serve(request, work, move |result| reply_xattr(reply, size, result));
+    }
+
+    pub(super) fn change_xattr(&self, request: &Request, op: Result<Op, FsError>, reply: ReplyEmpty) {
+        let process = Process::of(request);
+        let work = move |mount: MountRef, caller, op: Op| async move {
+            if matches!(&op, Op::RemoveXattr { name, .. } if *name == XattrName::file_capabilities()) {
+                // The kernel also asks for this before a write, which goes on only after EOPNOTSUPP. Its commit then
+                // removes them.
+                return match mount.change(&mount.on_behalf_of(&caller), &op).await {
+                    Err(FsError::Refused(Refusal::NotPermitted)) => Err(FsError::Unsupported),
+                    result => result.map(drop),
+                };
+            }
+            // As with chmod, the caller's groups decide whether an access ACL clears the set-gid bit.
+            let caller =
+                if op.acl_kind() == Some(AclKind::Access) { process.add_groups(caller) } else { caller };
+            mount.change(&caller, &op).await.map(drop)
+        };
+        self.serve_change(request, op, work, |result| reply_empty(reply, result));
+    }
+}
