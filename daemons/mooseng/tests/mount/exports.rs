@@ -82,6 +82,19 @@ fn an_export_confines_its_mount_in_all_groups() {
         .for_each(confine_and_revoke);
 }
 
+fn capabilities_are_squashed(mounted: &Mounted, laptop: &Laptop) {
+    let printed = mounted.shell(&format!(
+        "install -m 777 /dev/null home/anna/program; setcap cap_net_raw=ep home/anna/program; cd {}
+         all=+dac_override,+chown,+fowner,+setfcap
+         for call in 'cat secret' 'chown 7 secret' 'chmod 666 secret' 'setcap cap_chown=ep program'; do
+             if setpriv --reuid 7 --inh-caps $all --ambient-caps $all $call; then echo $call; fi
+         done
+         getcap program; echo 1<>program; getcap program; rm program",
+        laptop.points[0].as_str()
+    ));
+    assert_eq!(printed, "program cap_net_raw=ep\n");
+}
+
 fn confine_and_revoke(mounted: Mounted) {
     mounted.shell(
         "mkdir -p home/anna/photos home/bob
@@ -91,6 +104,7 @@ fn confine_and_revoke(mounted: Mounted) {
     );
     let laptop = Laptop::start(&mounted, "laptop /home/anna rw squash=root");
     root_is_squashed(&mounted, &laptop);
+    capabilities_are_squashed(&mounted, &laptop);
     later_mounts_stay_inside(&laptop);
     a_hostile_client_reaches_nothing_outside(&mounted, &laptop);
     a_partial_copy_shows_only_its_range(&mounted, &laptop);
