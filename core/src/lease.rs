@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 
 /// Max leases that a client may reclaim after a leader change.
 pub const CLAIMS_MAX: usize = 4_096;
+/// Max leases that a client offers back in one poll.
+pub const UNUSED_MAX: usize = 1_024;
 
 /// A client's long poll for lease recalls. The leader replies when it has a recall.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -18,6 +20,8 @@ pub struct Poll {
     /// inodes in `returned`.
     pub received: u64,
     pub returned: Vec<InodeId>,
+    /// Inodes that the client no longer caches. The leader recalls their leases, and replies at once.
+    pub unused: Vec<InodeId>,
     /// Unexpired leases from an earlier leader. Each has the log index since which the client has held it
     /// continuously, or `u64::MAX` if unknown.
     pub claims: Option<BTreeMap<InodeId, u64>>,

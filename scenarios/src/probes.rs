@@ -72,7 +72,6 @@ pub const PROBES_ELSEWHERE: &[(&str, &str)] = &[
     ("a replica with a hung disk falls silent", "the scenario `hung-disks` reaches it"),
     ("a leaving leader hands over", "the scenario `hosts` reaches it"),
     ("no voter confirms the leader's clock", "the scenario `hosts` reaches it"),
-    ("leases given up for new ones", "needs far more cached inodes than a run has"),
     ("a slice is held for a backup", "the scenario `backup`"),
     ("a held slice becomes garbage", "the scenario `backup`"),
     ("an abandoned backup is aborted", "the scenario `backup`"),

@@ -103,6 +103,12 @@ impl Holds {
         }
     }
 
+    /// The entries of all tables.
+    pub fn entries(&self) -> usize {
+        let closing = self.to_release.len() + self.closed_writers.len() + self.released.len();
+        self.open.len() + closing + self.in_flight.len() + self.uncertain_creates.len()
+    }
+
     pub fn is_open(&self, inode: InodeId) -> bool {
         self.open.contains_key(&inode)
     }

@@ -241,6 +241,10 @@ async fn drop_unlocked_pages(notifier: Arc<Notifier>, locked_pages: Arc<LockedPa
 }
 
 impl CacheListener for Kernel {
+    fn entries(&self) -> usize {
+        self.lock().entries()
+    }
+
     fn before_change(&self, inodes: &[InodeId]) {
         let stale = self.lock().take_attributes(inodes, Instant::now());
         if let Some(notifier) = self.notifier.get() {

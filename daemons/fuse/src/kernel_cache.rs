@@ -11,6 +11,8 @@ use std::time::{Duration, Instant};
 const ITEMS_MAX: usize = 200_000;
 /// Min time between two scans of a full table. A scan for each reply would stall the mount.
 const PRUNE_PAUSE: Duration = Duration::from_millis(500);
+/// The same for a table that is not full.
+const ROUTINE_PRUNE_PAUSE: Duration = Duration::from_secs(30);
 /// The kernel is assumed to have applied a reply after this long, so an invalidation cannot overtake it.
 const IN_FLIGHT_MAX: Duration = Duration::from_millis(5);
 /// Max inodes whose uncached attributes are remembered. The kernel asks for the ACL right after them.
@@ -56,9 +58,10 @@ pub(super) struct KernelCache {
 }
 
 impl KernelCache {
-    /// Whether one more name and its attributes fit. Prunes expired items if the table is full.
+    /// Whether one more name and its attributes fit. Prunes expired items from time to time.
     pub(super) fn has_capacity(&mut self, now: Instant) -> bool {
-        if self.count + 2 > ITEMS_MAX && self.pruned.is_none_or(|pruned| now >= pruned + PRUNE_PAUSE) {
+        let pause = if self.count + 2 > ITEMS_MAX { PRUNE_PAUSE } else { ROUTINE_PRUNE_PAUSE };
+ if self.pruned.is_none_or(|pruned| now >= pruned + pause) {
             self.pruned = Some(now);
             self.attributes.retain(|_, item| item.until > now);
             for names in self.names.values_mut() {
@@ -68,6 +71,10 @@ impl KernelCache {
             self.count = self.attributes.len() + self.names.values().map(BTreeMap::len).sum::<usize>();
         }
         self.count + 2 <= ITEMS_MAX
+    }
+
+    pub(super) fn entries(&self) -> usize {
+        self.count + self.contents.len() + self.acls.len()
     }
 
     /// The page cache may have pages of this file.

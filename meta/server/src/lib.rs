@@ -30,6 +30,7 @@ mod tables;
 mod transaction;
 mod upgrade;
 
+pub use mooseng_meta_service::leases::LEASE_BYTES;
 pub use backup::new_group::{NewGroupConfig, new_group, restore};
 use backup::replaced;
 pub use backup::survivor::Survivor;
@@ -51,6 +52,7 @@ use mooseng_core::id::{GroupId, SLOTS, ServerId};
 use mooseng_meta_maintenance::registry::Registry;
 use mooseng_meta_raft::disk_space::DiskUsage;
 use mooseng_meta_raft::quiescence::SharedPresence;
+use mooseng_meta_service::leases::LeaseBudget;
 use mooseng_meta_service::{FileServiceHandle, KnownGroups};
 use mooseng_net::proto::admin::AdminHandler;
 use mooseng_net::proto::backup::BackupHandler;
@@ -97,6 +99,7 @@ struct MetaServer {
     channels: Channels,
     replicas: ReplicaTable,
     known_groups: Arc<KnownGroups>,
+    lease_budget: Arc<LeaseBudget>,
     presence: SharedPresence,
     /// The members of the root group. Empty in a cluster of one group.
     addresses: Mutex<BTreeMap<ServerId, Address>>,
@@ -163,6 +166,7 @@ async fn start_and_serve(env: Env, config: MetaServerConfig) -> Result<(), MetaS
         channels,
         replicas: ReplicaTable::new(&config.groups),
         known_groups: Arc::default(),
+        lease_budget: Arc::new(LeaseBudget::new(config.files.leases_max)),
         presence: SharedPresence::default(),
         addresses: Mutex::default(),
         placing: futures::lock::Mutex::new(()),

@@ -1,6 +1,6 @@
 //! Configuration of the file service, and its validation.
 
-use super::leases::LeasesConfig;
+use super::leases::{LEASE_BYTES, LeasesConfig};
 use crate::data::back_pressure::BackPressureConfig;
 use std::time::Duration;
 
@@ -22,6 +22,8 @@ pub struct FileServiceConfig {
     pub back_pressure: BackPressureConfig,
     /// Timing of client leases.
     pub leases: LeasesConfig,
+    /// Max leases in all groups that this server leads.
+    pub leases_max: usize,
     /// The share of new directories that go to another group than their parent. `None` uses the placement policy.
     pub remote_directories_percent: Option<u8>,
     /// A group is overfull only if it has this many records more than the mean.
@@ -41,6 +43,7 @@ impl Default for FileServiceConfig {
             inline_bytes_max: 64 << 20,
             back_pressure: BackPressureConfig::default(),
             leases: LeasesConfig::default(),
+            leases_max: (1 << 30) / LEASE_BYTES,
             remote_directories_percent: None,
             overfull_records_min: 100_000,
             idle_after: Duration::from_secs(2),

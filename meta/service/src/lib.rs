@@ -28,7 +28,9 @@ pub use request::{FileServiceHandle, Outbox};
 use bytes::Bytes;
 use data::back_pressure::BackPressure;
 use data::maps;
-use leases::LeaseTable;
+use leases::{BudgetShare, LeaseBudget, LeaseTable};
+use mooseng_core::lease::CLAIMS_MAX;
+use mooseng_core::namespace::OPENS_MAX;
 use leases::leasing::{ChangeInfo, Leasing, Proposal};
 use locks::waits::{LockWaits, WAITS_MAX};
 use mooseng_core::id::{GroupId, SessionId};
@@ -74,6 +76,7 @@ pub struct FileStateMachine {
     expired: ExpiredSessions,
     opens: Opens,
     leasing: Leasing,
+    lease_share: BudgetShare,
     lock_waits: LockWaits<Responder<ReadReply>>,
     back_pressure: BackPressure,
     starvation: Starvation,
@@ -97,6 +100,7 @@ impl FileStateMachine {
         group: RaftGroup<Self>,
         config: FileServiceConfig,
         known_groups: Arc<KnownGroups>,
+        lease_budget: Arc<LeaseBudget>,
         revoked: Revoked,
         on_apply: Option<ApplyHook>,
         outbox: Outbox,
@@ -115,6 +119,7 @@ impl FileStateMachine {
             expired: ExpiredSessions::default(),
             opens: Opens::default(),
             leasing: Leasing::new(LeaseTable::new(config.leases, drift_ppm)),
+            lease_share: BudgetShare::new(lease_budget),
             lock_waits: LockWaits::new(Responder::is_canceled, config.lock_calls_max),
             back_pressure: BackPressure::new(config.back_pressure),
             starvation: Starvation::default(),
@@ -330,11 +335,13 @@ impl StateMachine for FileStateMachine {
         self.contacts.lead(state.sessions(), now);
         self.opens.lead(term, state.sessions());
         self.leasing.table.lead(term, state.caching_sessions(), now);
+        self.share_lease_budget();
     }
 
     fn stepped_down(&mut self, denied: &Denied) {
         (self.handover, self.barrier_until) = (None, None);
         self.leasing.refuse(denied);
+        self.share_lease_budget();
         self.deletion.refuse(denied);
         self.transactions.refuse(denied);
         self.refuse_lock_waits(denied);
@@ -366,10 +373,16 @@ impl StateMachine for FileStateMachine {
         let value = self.commands_between_groups() as u64;
         let between_groups = Load { what: "commands between groups", value, limit: requests_max };
         let of_groups = self.transactions.loads(requests_max as usize).into_iter().chain([between_groups]);
+        // Claims from an earlier leader are granted also beyond the budget.
+        let leases_max = self.config.leases_max + CLAIMS_MAX * state.sessions_count();
         [
             (SESSIONS, state.sessions_count(), state.config().sessions_max),
             ("cached replies", state.answers_count(), state.answers_max()),
             ("file extents", state.extents_count(), self.extents_limit()),
+            ("records", state.records_count(), u64::MAX),
+            ("leases", self.leasing.table.count(), leases_max as u64),
+            ("lease cooldowns", self.leasing.table.cooldowns(), u64::MAX),
+            ("open files", if self.group.leads() { self.opens.total() } else { 0 }, (OPENS_MAX as u64).saturating_mul(state.config().sessions_max)),
             ("recall polls", self.leasing.polls(), state.config().sessions_max),
             ("file lock waiters", self.lock_waits.len(), WAITS_MAX as u64),
             ("queries in flight", self.reads.queries(), requests_max),

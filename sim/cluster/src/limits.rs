@@ -21,7 +21,8 @@ pub(super) fn has_short_maps() -> bool {
 }
 
 pub(super) fn shrink_server(config: &mut MetaServerConfig, slice_bytes_max: u64) {
-    let MetaServerConfig { driver, compaction, maintenance, .. } = config;
+    let MetaServerConfig { driver, compaction, maintenance, files, .. } = config;
+    files.leases_max = limit!(files.leases_max, 16);
     driver.batch_inputs_max = limit!(driver.batch_inputs_max, 2);
     driver.persisting_max = limit!(driver.persisting_max, 4);
     driver.log_trailing_entries = limit!(driver.log_trailing_entries, 0);
@@ -40,5 +41,5 @@ pub(super) fn shrink_server(config: &mut MetaServerConfig, slice_bytes_max: u64)
 
 pub(super) fn cache_config() -> CacheConfig {
     let cache = CacheConfig::default();
-    CacheConfig { inodes_max: limit!(cache.inodes_max, 4), leases_max: limit!(cache.leases_max, 24), ..cache }
+    CacheConfig { bytes_max: limit!(cache.bytes_max, 1_900) }
 }

@@ -80,8 +80,12 @@ impl CachedDir {
     }
 
     fn set(&mut self, name: &Name, state: NameState) {
-        if self.names.insert(name.clone(), state).is_none() {
-            self.bytes += ENTRY_BYTES + name.as_bytes().len();
+        let bytes = ENTRY_BYTES + name.as_bytes().len();
+        // Otherwise a directory would grow with every temporary name.
+        if self.names_complete && state == NameState::Absent {
+            self.bytes -= self.names.remove(name).map_or(0, |_| bytes);
+        } else if self.names.insert(name.clone(), state).is_none() {
+            self.bytes += bytes;
         }
     }
 

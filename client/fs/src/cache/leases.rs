@@ -158,6 +158,10 @@ impl HeldLeases {
         }
     }
 
+    pub(super) fn is_changing(&self, inode: InodeId) -> bool {
+        self.changing.contains_key(&inode)
+    }
+
     /// True if no recall or other change of the inode raced with the request. `own`: how many of the changes
     /// in flight belong to the request itself.
     pub(super) fn is_race_free(&self, ticket: Ticket, inode: InodeId, own: u32) -> bool {

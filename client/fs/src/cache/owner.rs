@@ -1,7 +1,7 @@
 //! The cache shared by a session and its successors. One session owns it at a time, and its entries end with
 //! that session. Listeners such as the kernel are notified of invalidations.
 //!
-//! Each group in use has a table of its own, with the inodes that the group owns.
+//! Each group in use has a table of its own, with the inodes that the group owns. All tables share one budget.
 
 use super::{CacheConfig, CacheTable, Granted, Invalidation, PendingChange, PollReply, Ticket};
 use crate::Answered;
@@ -29,6 +29,11 @@ pub trait CacheListener: Send + Sync + 'static {
     /// Drops these inodes. The future resolves when they are gone, and must always do so promptly: other
     /// clients wait for it.
     fn invalidate(&self, dropped: Invalidation) -> BoxFuture<'static, ()>;
+
+    /// The number of items that the listener tracks, for metrics.
+    fn entries(&self) -> usize {
+        0
+    }
 }
 
 /// A handle; clones share the cache.
@@ -50,14 +55,20 @@ struct CacheState {
 
 impl CacheState {
     fn table(&mut self, group: GroupId) -> &mut CacheTable {
-        let mut share = self.config;
-        if !self.tables.contains_key(&group) {
-            let groups = self.tables.len() + 1;
-            (share.inodes_max, share.bytes_max) =
-                (share.inodes_max.div_ceil(groups), share.bytes_max / groups);
-            self.tables.values_mut().for_each(|table| table.set_limits(share));
+        self.tables.entry(group).or_insert_with(|| CacheTable::new(group, self.config))
+    }
+
+    fn bytes(&self) -> usize {
+        self.tables.values().map(CacheTable::bytes).sum()
+    }
+
+    /// Evicts from the largest tables until all fit into the budget.
+    fn trim(&mut self) {
+        while self.bytes() > self.config.bytes_max
+            && let Some(largest) = self.tables.values_mut().max_by_key(|table| table.bytes())
+        {
+            largest.evict_one();
         }
-        self.tables.entry(group).or_insert_with(|| CacheTable::new(group, share))
     }
 
     fn table_of(&mut self, inode: InodeId) -> &mut CacheTable {
@@ -75,6 +86,21 @@ impl Cache {
     fn lock(&self) -> MutexGuard<'_, CacheState> {
         // No code panics under this lock, and the table would remain consistent if it did.
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The memory that counts against [`CacheConfig::bytes_max`].
+    pub fn bytes(&self) -> usize {
+        self.lock().bytes()
+    }
+
+    /// See [`CacheTable::entries`].
+    pub fn entries(&self) -> usize {
+        self.lock().tables.values().map(CacheTable::entries).sum()
+    }
+
+    pub(crate) fn kernel_entries(&self) -> usize {
+        let kernel = self.lock().kernel.clone();
+        kernel.map_or(0, |kernel| kernel.entries())
     }
 
     /// Registers the listener for the kernel's caches.
@@ -199,6 +225,14 @@ impl CacheOwner {
         self.lock().map(|mut inner| work(inner.table(self.group)))
     }
 
+    /// Like [`Self::with`], for work that may add to the table.
+    fn grow(&self, work: impl FnOnce(&mut CacheTable)) {
+        if let Some(mut inner) = self.lock() {
+            work(inner.table(self.group));
+            inner.trim();
+        }
+    }
+
     /// Runs an invalidation. The future resolves once all listeners have applied it.
     fn invalidate_with(&self, drop: impl FnOnce(&mut CacheTable) -> Invalidation) -> BoxFuture<'static, ()> {
         let Some(mut inner) = self.lock() else { return ready(()).boxed() };
@@ -276,7 +310,7 @@ impl CacheOwner {
         answered: &Answered,
         granted: &Granted,
     ) {
-        self.with(|table| table.finish_change(changing, op, answered, granted));
+        self.grow(|table| table.finish_change(changing, op, answered, granted));
     }
 
     pub(crate) fn not_sent(&self, changing: PendingChange) {
@@ -316,10 +350,9 @@ impl CacheOwner {
         self.invalidate_with(CacheTable::reset)
     }
 
-    /// Returns the next poll request, and whether too many leases are held. `None` if another session owns
-    /// the cache.
-    pub(crate) fn poll(&self, now: Instant) -> Option<(Poll, bool)> {
-        self.with(|table| (table.poll(now), table.has_too_many_leases()))
+    /// Returns the next poll request. `None` if another session owns the cache.
+    pub(crate) fn poll(&self, now: Instant) -> Option<Poll> {
+        self.with(|table| Poll { unused: table.offer_unused(), ..table.poll(now) })
     }
 
     /// Handles a poll reply. The future resolves once all listeners have applied the invalidation. If it is
@@ -384,7 +417,7 @@ pub(crate) struct PendingQuery<'a> {
 impl PendingQuery<'_> {
     pub(crate) fn insert(mut self, caller: &Caller, query: &Query, answered: &Answered, granted: &Granted) {
         if let Some(ticket) = self.ticket.take_if(|_| answered.group == self.owner.group) {
-            self.owner.with(|table| table.insert(ticket, caller, query, answered, granted));
+            self.owner.grow(|table| table.insert(ticket, caller, query, answered, granted));
         }
     }
 }

@@ -7,9 +7,12 @@
 //!   inodes until its reply arrives. Their leases and other fields remain.
 //! - An abandoned change may still take effect at any time, so it clears the cache and gives up all leases.
 
+mod eviction;
+
 use super::cached_inode::CachedInode;
 use super::directory::NameState;
 use super::leases::{Granted, HeldLeases, PollEffect, PollReply, Ticket};
+use super::unused::UnusedLeases;
 use super::{CacheConfig, Invalidation};
 use crate::Answered;
 use mooseng_core::id::{GroupId, IdKind, InodeId};
@@ -104,18 +107,12 @@ pub struct CacheTable {
     oldest: BTreeMap<u64, InodeId>,
     stamp: u64,
     bytes: usize,
-    /// Number of evicted inodes, whose leases may still be held.
-    evicted: usize,
+    unused: UnusedLeases,
 }
 
 impl CacheTable {
     pub fn new(group: GroupId, config: CacheConfig) -> Self {
         Self { group, config, ..Self::default() }
-    }
-
-    pub fn set_limits(&mut self, config: CacheConfig) {
-        self.config = config;
-        self.evict();
     }
 
     // Cache lookups.
@@ -254,6 +251,7 @@ impl CacheTable {
         match granted.delegation {
             Some(true) if leased.contains(&inode) => {
                 self.delegated.entry(inode).or_insert(index);
+                self.unused.remove(inode);
                 self.delegated_max = self.delegated_max.max(index);
             }
             // Replies grant no lease while a change of the file is in flight. An existing lease remains.
@@ -274,6 +272,7 @@ impl CacheTable {
         let defers = may_defer && self.claims.is_none() && self.slots.contains_key(&inode);
         let delegated_at = self.delegated.remove(&inode).filter(|_| defers);
         self.deferred_closes.extend(delegated_at.map(|index| (inode, index)));
+        self.offer_if_unused(inode);
         delegated_at.is_some()
     }
 
@@ -361,6 +360,7 @@ impl CacheTable {
             probe!("attributes come with a listing");
         }
         self.insert_piggybacked(granted, *index, &leased);
+        granted.inodes.iter().for_each(|inode| self.offer_if_unused(*inode));
     }
 
     /// The inodes for which a reply granted valid leases.
@@ -445,6 +445,7 @@ impl CacheTable {
         // Removing the name may delete the inode.
         for inode in children {
             self.remove(*inode);
+            plant!("removed-inode-keeps-its-lease", self.offer_if_unused(*inode), ());
         }
     }
 
@@ -482,6 +483,7 @@ impl CacheTable {
             self.edit(created, *index, |cached| cached.init_created(op, acls));
             self.delegate(created, *index, granted, &leased);
         }
+        granted.inodes.iter().for_each(|inode| self.offer_if_unused(*inode));
     }
 
     /// Ends a change that was never sent.
@@ -501,7 +503,7 @@ impl CacheTable {
 
     // Leases.
 
-    /// Builds the next poll request.
+    /// Builds the next poll request, without [`Self::offer_unused`].
     pub fn poll(&self, now: Instant) -> Poll {
         let claims = self.claims.as_ref().filter(|claims| now < claims.until);
         let overdue = self.recalled.iter().filter(|(_, recall)| now >= recall.at + RETURN_MAX);
@@ -512,6 +514,7 @@ impl CacheTable {
             given_up: self.given_up,
             received: self.received,
             returned: self.returned.iter().chain(overdue).copied().collect(),
+            unused: Vec::new(),
             claims: claims.map(|claims| claims.inodes.clone()),
         }
     }
@@ -538,10 +541,12 @@ impl CacheTable {
                         std::mem::take(&mut self.returned)
                     ),
                 );
+                self.unused.on_reply();
                 let mut dropped = reply.inodes.clone();
                 dropped.extend(self.refused_claims(reply.claims_granted, now));
                 for inode in &dropped {
                     probe!("cache drops a recalled inode");
+                    self.unused.remove(*inode);
                     self.read_leases.remove(inode);
                     if let Some(delegated_at) = self.delegated.remove(inode) {
                         self.recalled.insert(*inode, Recall { at: now, delegated_at });
@@ -642,12 +647,7 @@ impl CacheTable {
         Invalidation::Everything
     }
 
-    /// True if leases on evicted inodes push the total above the limit.
-    pub fn has_too_many_leases(&self) -> bool {
-        self.slots.len() + self.evicted > self.config.leases_max
-    }
-
-    // Eviction.
+    // Entries.
 
     fn clear(&mut self) {
         self.slots.clear();
@@ -659,7 +659,8 @@ impl CacheTable {
         self.received = 0;
         self.claims = None;
         self.oldest.clear();
-        (self.bytes, self.evicted) = (0, 0);
+        self.bytes = 0;
+        self.unused = UnusedLeases::default();
     }
 
     fn remove(&mut self, inode: InodeId) {
@@ -674,6 +675,7 @@ impl CacheTable {
 
     fn edit(&mut self, inode: InodeId, index: u64, edit: impl FnOnce(&mut CachedInode)) {
         self.slots.entry(inode).or_insert_with(|| {
+            self.unused.remove(inode);
             self.stamp += 1;
             self.oldest.insert(self.stamp, inode);
             CacheSlot { cached: CachedInode::default(), bytes: 0, stamp: self.stamp, used: false }
@@ -682,7 +684,9 @@ impl CacheTable {
             edit(cached);
             cached.index = cached.index.max(index);
         });
-        self.evict();
+        while self.bytes > self.config.bytes_max {
+ self.evict_one();
+ }
     }
 
     fn change(&mut self, inode: InodeId, change: impl FnOnce(&mut CachedInode)) {
@@ -690,26 +694,8 @@ impl CacheTable {
         change(&mut slot.cached);
         let before = std::mem::replace(&mut slot.bytes, slot.cached.bytes());
         self.bytes = self.bytes - before + slot.bytes;
-        if slot.bytes > self.config.bytes_max / 4 {
-            self.remove(inode);
-            self.evicted += 1;
-        }
-    }
-
-    /// Second-chance eviction: evicts the oldest inode, but skips it once if it had a hit.
-    fn evict(&mut self) {
-        while self.bytes > self.config.bytes_max || self.slots.len() > self.config.inodes_max {
-            let Some((_, inode)) = self.oldest.pop_first() else { return };
-            let Some(slot) = self.slots.get_mut(&inode) else { continue };
-            if std::mem::take(&mut slot.used) {
-                self.stamp += 1;
-                slot.stamp = self.stamp;
-                self.oldest.insert(self.stamp, inode);
-                continue;
-            }
-            probe!("cache full");
-            self.remove(inode);
-            self.evicted += 1;
+        if slot.bytes > self.config.bytes_max / 2 {
+            self.evict(inode);
         }
     }
 }

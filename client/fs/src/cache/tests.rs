@@ -654,7 +654,7 @@ fn xattr_values_and_name_lists_are_cached() {
 
 #[test]
 fn a_full_cache_evicts_the_oldest_unused_inode() {
-    let config = CacheConfig { inodes_max: 3, bytes_max: 40_000, leases_max: 5 };
+    let config = CacheConfig { bytes_max: 1_200 };
     let mut table = CacheTable::new(GroupId::ROOT, config);
     table.on_poll(at(0), at(0), 0, &recalls(0, &[]));
     let query = |counter| Query::GetAttr { inode: file(counter) };
@@ -665,10 +665,11 @@ fn a_full_cache_evicts_the_oldest_unused_inode() {
     assert!(cached(&mut table, &query(1)).is_some());
     put(&mut table, 4);
     let kept: Vec<bool> = (1..5).map(|counter| cached(&mut table, &query(counter)).is_some()).collect();
-    assert_eq!((kept, table.has_too_many_leases()), (vec![true, false, true, true], false));
-    put(&mut table, 5);
-    put(&mut table, 6);
-    assert!(table.has_too_many_leases(), "leases are held on evicted inodes");
+    assert_eq!(kept, [true, false, true, true]);
+    assert_eq!(table.offer_unused(), [file(2)]);
+    assert_eq!(table.offer_unused(), [file(2)], "the poll may be lost");
+    recall(&mut table, 1, &[file(2)]);
+    assert_eq!(table.entries(), 3);
     // An oversized directory is not cached.
     let large = directory(9);
     let page = Query::ReadDir { directory: large, cookie: 0, limit: 1_000 };

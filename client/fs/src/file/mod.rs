@@ -326,6 +326,11 @@ impl OpenFileSet {
         file.is_some_and(|file| file.is_delegated() || file.with(|state| state.unwritten_bytes() > 0))
     }
 
+    /// The open files, and the closed ones that are remembered.
+    pub fn entries(&self) -> usize {
+        self.table().entries.len()
+    }
+
     /// Uncommitted bytes of all files.
     pub fn unwritten_bytes(&self) -> u64 {
         let MountContext { config, unwritten, .. } = &*self.mount;

@@ -186,6 +186,11 @@ impl AccessTimes {
         self.pending.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    pub(super) fn entries(&self) -> usize {
+        let pending = self.pending();
+        pending.fresh.len() + pending.reported.len()
+    }
+
     fn is_off(&self) -> bool {
         self.config.mode == AtimeMode::Never
     }

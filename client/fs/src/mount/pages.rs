@@ -69,6 +69,21 @@ impl PageVersions {
         }
     }
 
+    pub(super) fn count(&self) -> usize {
+        self.files.len()
+    }
+
+    pub(super) fn inodes(&self) -> Vec<InodeId> {
+        self.files.keys().copied().collect()
+    }
+
+    /// Forgets a closed file. Its next open drops its pages.
+    pub(super) fn forget(&mut self, inode: InodeId) {
+        if self.files.get(&inode).is_some_and(|cached| cached.reads == 0) {
+            self.files.remove(&inode);
+        }
+    }
+
     /// Records that the cached pages may not match the file.
     pub(super) fn invalidate(&mut self, inode: InodeId) {
         if let Some(cached) = self.files.get_mut(&inode) {

@@ -11,7 +11,7 @@ use super::locks::OwnerTable;
 use super::pages::PageVersions;
 use super::quota_retries::{QuotaRetries, RETRY_PAUSE};
 use super::{FsError, unexpected_reply};
-use crate::cache::Cache;
+use crate::cache::{Cache, Invalidation};
 use crate::holds::Holds;
 use crate::session::ProofStore;
 use crate::slots::KnownSlots;
@@ -115,6 +115,17 @@ impl MountSessions {
         self.pages.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Forgets the page versions of the closed files whose leases have ended.
+    pub(super) fn forget_pages(&self, dropped: &Invalidation) {
+        let inodes = match dropped {
+            Invalidation::Inodes(inodes) => inodes.clone(),
+            _ => self.pages().inodes().into_iter().filter(|inode| dropped.covers(*inode)).collect(),
+        };
+        let holds = self.holds();
+        let mut pages = self.pages();
+        inodes.into_iter().filter(|inode| !holds.is_open(*inode)).for_each(|inode| pages.forget(inode));
+    }
+
     /// Returns the current session. Opens a new one if the last was lost.
     pub(super) async fn current(&self) -> Result<Session, ClientError> {
         let Current { session, takeover_queries, evicted } = &mut *self.current.lock().await;
@@ -175,7 +186,7 @@ impl MountSessions {
         Ok(())
     }
 
-    fn holds(&self) -> std::sync::MutexGuard<'_, Holds> {
+    pub(super) fn holds(&self) -> std::sync::MutexGuard<'_, Holds> {
         self.holds.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -317,6 +328,11 @@ impl MountSessions {
 
     /// Releases a hold without waiting for the leader.
     pub(super) async fn release(&self, hold: Hold) {
+        let inode = hold.inode();
         self.current.lock().await.session.release(hold);
+        // Without a lease, no recall follows.
+        if self.cache().is_some_and(|cache| cache.attr(inode).is_none()) {
+            self.forget_pages(&Invalidation::Inodes(vec![inode]));
+        }
     }
 }

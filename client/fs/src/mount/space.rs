@@ -1,6 +1,7 @@
 //! Capacity, free space and mount statistics.
 
 use super::{FsError, Mount};
+use crate::cache::Cache;
 use crate::data::{ListedServer, server_source};
 use mooseng_core::class::StorageClass;
 use mooseng_core::id::InodeId;
@@ -22,12 +23,15 @@ pub struct Inodes {
 }
 
 /// The mount's current resource usage.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct MountStats {
     pub open_files: u64,
     pub open_directories: u64,
     /// Accepted by `write` and not yet committed.
     pub unwritten_bytes: u64,
+    pub cache_bytes: u64,
+    /// The name and the number of entries of each table that grows with use.
+    pub tables: Vec<(&'static str, usize)>,
 }
 
 impl Mount {
@@ -64,10 +68,22 @@ impl Mount {
     }
 
     pub fn stats(&self) -> MountStats {
+        let holds = self.sessions.holds().entries();
+        let page_versions = self.sessions.pages().count();
         MountStats {
             open_files: self.files.count(),
             open_directories: self.directories.count(),
             unwritten_bytes: self.open_files.unwritten_bytes(),
+            cache_bytes: self.cache().map_or(0, Cache::bytes) as u64,
+            tables: vec![
+                ("cache", self.cache().map_or(0, Cache::entries)),
+                ("kernel cache", self.cache().map_or(0, Cache::kernel_entries)),
+                ("holds", holds),
+                ("page versions", page_versions),
+                ("recent files", self.open_files.entries()),
+                ("access times", self.access_times.entries()),
+                ("lock owners", self.sessions.locks.entries()),
+            ],
         }
     }
 }

@@ -1,18 +1,26 @@
 //! Writes back dirty data of open files before the mount returns their delegations.
 
+use super::sessions::MountSessions;
+use std::sync::Weak;
 use crate::cache::{CacheListener, Invalidation};
 use crate::file::WeakOpenFileSet;
 use futures::future::{BoxFuture, FutureExt, join_all};
 use mooseng_core::id::InodeId;
 
-pub(super) struct WriteBack(pub(super) WeakOpenFileSet);
+pub(super) struct WriteBack {
+ pub(super) files: WeakOpenFileSet,
+ pub(super) sessions: Weak<MountSessions>,
+}
 
 impl CacheListener for WriteBack {
     /// Nothing to do: a local change has already flushed the writes that must precede it.
     fn before_change(&self, _: &[InodeId]) {}
 
     fn invalidate(&self, dropped: Invalidation) -> BoxFuture<'static, ()> {
-        let Some(files) = self.0.upgrade() else { return async {}.boxed() };
+        if let Some(sessions) = self.sessions.upgrade() {
+ sessions.forget_pages(&dropped);
+ }
+        let Some(files) = self.files.upgrade() else { return async {}.boxed() };
         async move {
             match dropped {
                 // Skip writes that have not returned: they may be waiting for the client that waits for this

@@ -144,6 +144,7 @@ fn recalls_request(
         claims_since,
         received: poll.received,
         proofs,
+        unused: poll.unused.into_iter().map(InodeId::raw).collect(),
         returned: poll.returned.into_iter().map(InodeId::raw).collect(),
     }
 }
@@ -290,14 +291,9 @@ impl SessionShared {
 
     /// Polls once and handles the recalls. The next poll acknowledges them.
     async fn poll(&self, group: GroupId, cache_owner: &CacheOwner, history: &mut PollHistory) -> PollResult {
-        let Some((mut poll, too_many_leases)) = cache_owner.poll(self.env.clock().now()) else {
+        let Some(poll) = cache_owner.poll(self.env.clock().now()) else {
             return PollResult::SessionLost;
         };
-        if too_many_leases {
-            probe!("leases given up for new ones");
-            cache_owner.reset().await;
-            (poll.epoch, poll.claims) = (0, None);
-        }
         let epoch = poll.epoch;
         let Ok((server, client)) = self.client(group) else { return PollResult::SessionLost };
         let request = recalls_request(self.id, group, poll, &self.proofs);

@@ -24,11 +24,13 @@ const SLICES_MAX: usize = 1 << 16;
 struct Recent<K> {
     new: BTreeMap<K, u64>,
     old: BTreeMap<K, u64>,
+    /// How many entries the current generation began with.
+    kept: usize,
 }
 
 impl<K> Default for Recent<K> {
     fn default() -> Self {
-        Self { new: BTreeMap::new(), old: BTreeMap::new() }
+        Self { new: BTreeMap::new(), old: BTreeMap::new(), kept: 0 }
     }
 }
 
@@ -42,10 +44,11 @@ impl<K: Ord + Copy> Recent<K> {
 
     /// Begins a generation if this one is full. Entries that are still `needed` stay.
     fn age(&mut self, count_max: usize, needed: impl Fn(K) -> bool) {
-        if self.new.len() >= count_max {
+        if self.new.len() >= count_max.max(2 * self.kept) {
             let oldest = std::mem::replace(&mut self.old, std::mem::take(&mut self.new));
             self.new
                 .extend(oldest.into_iter().filter(|(key, _)| needed(*key) && !self.old.contains_key(key)));
+            self.kept = self.new.len();
         }
     }
 }

@@ -60,6 +60,7 @@ pub(super) static SECTION: Section = Section {
             Some("64MiB"),
             "Max size of small writes held inline until chunk servers store them; 0 disables inline writes",
         ),
+        key("lease-budget", "SIZE", Some("1GiB"), "Max memory for the leases under which mounts cache"),
         key("journal-segment", "SIZE", Some("64MiB"), "Size of the preallocated journal segments"),
         LOST_AFTER,
         REMOTE_DIRECTORIES,
@@ -190,6 +191,7 @@ pub(super) fn server_config(settings: &RoleSettings) -> Result<MetaServerConfig,
     config.files.session_lifetime = settings.at_least("session-lifetime", Duration::from_secs(1))?;
     config.driver.snapshot_every_entries = settings.at_least("snapshot-every", 1)?;
     ByteSize(config.files.inline_bytes_max) = settings.get("inline-budget")?;
+    config.files.leases_max = settings.memory_budget("lease-budget")? / server::LEASE_BYTES;
     config.files.remote_directories_percent = remote_directories(settings)?;
     let dead: Vec<u64> = settings.find("dead-replicas")?.unwrap_or_default();
     config.driver.dead_replicas = dead.into_iter().map(ReplicaId).collect();

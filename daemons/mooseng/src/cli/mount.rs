@@ -84,6 +84,7 @@ pub(super) static SECTION: Section = Section {
             Some("/var/lib/mooseng"),
             "Where to save new addresses of the metadata servers",
         ),
+        key("cache-budget", "SIZE", Some("128MiB"), "Max memory for cached names and attributes"),
         key("http", "HOST:PORT", None, "Serve /health, /ready and /metrics at this address"),
         key("log-file", "FILE", None, "Once mounted, append the log to this file; SIGHUP opens it again"),
         CREDENTIAL,

@@ -222,6 +222,15 @@ impl RoleSettings {
         Ok(value)
     }
 
+    /// An amount of memory in bytes, at least 1 MiB.
+    pub fn memory_budget(&self, key: &'static str) -> Result<usize, SettingsError> {
+        let ByteSize(bytes) = self.get(key)?;
+        if bytes < 1 << 20 {
+            return Err(self.invalid(key, "is too small", "1MiB or more"));
+        }
+        Ok(usize::try_from(bytes).unwrap_or(usize::MAX))
+    }
+
     /// The value of a key that may be missing.
     pub fn find<T: FromText>(&self, key: &'static str) -> Result<Option<T>, SettingsError> {
         let Section { name, keys } = self.section;

@@ -397,6 +397,7 @@ impl Metadata for MetadataService {
             given_up: request.given_up,
             received: request.received,
             returned,
+            unused: convert::inodes("unused", request.unused)?,
             claims: request.claiming.then_some(claims),
         };
         let requester = requester(&call, request.proofs.as_ref())?;

@@ -444,6 +444,9 @@ impl FileStateMachine {
         let now = self.group.now();
         self.time_out_parked(now);
         self.leasing.table.expire_withheld(now);
+        self.leasing.table.expire_cooldowns(now);
+        self.share_lease_budget();
+        self.leasing.table.reclaim(|session, inode| self.opens.writes(session, inode), now);
         let Leasing { table, parked, waiting, deferred, .. } = &mut self.leasing;
         for (session, poll) in waiting.extract_if(.., |_, poll| poll.until <= now) {
             let recalls = ReadReply::Recalls(table.answer(session, now));
@@ -455,6 +458,12 @@ impl FileStateMachine {
         if !parked.is_empty() {
             table.request_retry();
         }
+    }
+
+    /// Reports this group's leases to the server's budget, and adopts the limit that follows.
+    pub(crate) fn share_lease_budget(&mut self) {
+        let leases_max = self.lease_share.update(self.leasing.table.count());
+        self.leasing.table.set_limit(leases_max);
     }
 
     /// Refuses changes that have waited too long for leases; their clients retry. A client has a limited

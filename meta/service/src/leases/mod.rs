@@ -15,6 +15,7 @@
 //! Time is an argument. Each reply to a poll renews the session's leases. The client counts their duration
 //! from before it sent the poll, and this table from the reply.
 
+mod budget;
 mod changes;
 pub(crate) mod leasing;
 pub mod touched;
@@ -22,6 +23,8 @@ pub mod touched;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use budget::BudgetShare;
+pub use budget::{LEASE_BYTES, LeaseBudget};
 pub use changes::ClientChange;
 
 use super::multimap::MultiMap;
@@ -29,7 +32,7 @@ use crate::sessions::contacts::drift_margin;
 use crate::sessions::opens::Opens;
 use changes::Changes;
 use mooseng_core::id::{InodeId, SessionId};
-use mooseng_core::lease::{CLAIMS_MAX, Poll};
+use mooseng_core::lease::{CLAIMS_MAX, Poll, UNUSED_MAX};
 use mooseng_core::namespace::Attr;
 use mooseng_core::time::Instant;
 use mooseng_core::{limit, plant, probe};
@@ -37,8 +40,6 @@ use mooseng_meta_state::SlotSet;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-/// Max leases per session. Further ones are not granted.
-pub const LEASES_MAX: usize = 65_536;
 /// Max recalls in one reply.
 pub const RECALLS_MAX: usize = 4_096;
 
@@ -114,6 +115,12 @@ struct Lease {
     since: u64,
 }
 
+#[derive(Clone, Copy, Debug)]
+struct Recall {
+    inode: InodeId,
+    at: Instant,
+}
+
 #[derive(Clone, Debug, Default)]
 struct SessionLeases {
     /// 0 if the session has no epoch.
@@ -126,7 +133,7 @@ struct SessionLeases {
     disabling: bool,
     leases: BTreeMap<InodeId, Lease>,
     /// Unacknowledged recalls, by number and by inode.
-    recalls: BTreeMap<u64, InodeId>,
+    recalls: BTreeMap<u64, Recall>,
     recalled: BTreeMap<InodeId, u64>,
     /// The number of the last recall.
     number: u64,
@@ -134,6 +141,8 @@ struct SessionLeases {
     /// How many changes the client has reported as abandoned.
     given_up: u64,
     claims_granted: bool,
+    /// Where [`LeaseTable::reclaim`] continues.
+    next_reclaimed: Option<InodeId>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -141,6 +150,8 @@ pub struct LeaseTable {
     config: LeasesConfig,
     /// Margin for clock drift: leases last this much longer here than on the client.
     grace: Duration,
+    /// This group's part of the server's budget.
+    leases_max: usize,
     /// The last epoch issued. It contains the term, so different leaders issue different epochs.
     epoch: u64,
     sessions: BTreeMap<SessionId, SessionLeases>,
@@ -166,7 +177,7 @@ pub struct LeaseTable {
 
 impl LeaseTable {
     pub fn new(config: LeasesConfig, drift_ppm: u32) -> Self {
-        Self { config, grace: drift_margin(config.lease, drift_ppm), ..Self::default() }
+        Self { config, grace: drift_margin(config.lease, drift_ppm), leases_max: usize::MAX, ..Self::default() }
     }
 
     pub fn config(&self) -> &LeasesConfig {
@@ -185,8 +196,8 @@ impl LeaseTable {
 
     /// Clears the table when leadership ends.
     pub fn clear(&mut self) {
-        let Self { config, grace, inherited_until, .. } = *self;
-        *self = Self { config, grace, inherited_until, ..Self::default() };
+        let Self { config, grace, leases_max, inherited_until, .. } = *self;
+        *self = Self { config, grace, leases_max, inherited_until, ..Self::default() };
     }
 
     /// Enables caching for a session. Idempotent: existing leases are kept.
@@ -288,8 +299,11 @@ impl LeaseTable {
         }
         self.acknowledge(session, poll.acknowledged);
         self.take_returned(session, poll);
+        for inode in poll.unused.iter().take(UNUSED_MAX) {
+            self.take_back(session, *inode, now);
+        }
         let no_recalls = self.sessions.get(&session).is_none_or(|entry| entry.recalls.is_empty());
-        if no_recalls { PollAction::Wait } else { PollAction::Answer }
+        if no_recalls && poll.unused.is_empty() { PollAction::Wait } else { PollAction::Answer }
     }
 
     /// Builds the reply to a session's poll, and renews its leases.
@@ -303,7 +317,7 @@ impl LeaseTable {
         entry.until = plant!("renewal-not-counted", until, if entry.confirmed { entry.until } else { until });
         let pending = entry.recalls.iter().take(if entry.confirmed { limit!(RECALLS_MAX, 1) } else { 0 });
         let (mut number, mut inodes) = (entry.acknowledged, Vec::new());
-        for (recall, inode) in pending {
+        for (recall, Recall { inode, .. }) in pending {
             number = *recall;
             inodes.push(*inode);
         }
@@ -325,6 +339,7 @@ impl LeaseTable {
         now: Instant,
     ) -> Grant {
         self.expire_cooldowns(now);
+        let count_max = self.count() + self.capacity(session);
         let Some(entry) = self.sessions.get_mut(&session) else { return Grant::default() };
         let is_early = applied < self.untracked_until && plant!("untracked-change-leased", true, false);
         if entry.epoch == 0 || now >= entry.until || is_early {
@@ -334,7 +349,7 @@ impl LeaseTable {
         let mut granted = Grant { epoch, ..Grant::default() };
         for inode in inodes {
             let changing = plant!("lease-granted-while-changing", self.changes.is_touched(inode), false);
-            let full = entry.leases.len() >= limit!(LEASES_MAX, 6) && !entry.leases.contains_key(&inode);
+            let full = self.holders.pairs() >= count_max && !entry.leases.contains_key(&inode);
             let contended = self.contended.contains_key(&inode) || self.withheld.contains_key(&inode);
             if changing || full || entry.recalled.contains_key(&inode) || contended {
                 continue;
@@ -444,16 +459,25 @@ impl LeaseTable {
         free
     }
 
+    /// Queues the recall of a lease. Returns false if there is none, or it is recalled already.
+    fn take_back(&mut self, session: SessionId, inode: InodeId, now: Instant) -> bool {
+        let Some(entry) = self.sessions.get_mut(&session) else { return false };
+        if entry.recalled.contains_key(&inode) || !entry.leases.contains_key(&inode) {
+            return false;
+        }
+        entry.number += 1;
+        entry.recalls.insert(entry.number, Recall { inode, at: now });
+        entry.recalled.insert(inode, entry.number);
+        self.unnotified.insert(session);
+        true
+    }
+
+    /// Recalls a lease that is in the way of a request, and starts the inode's cooldown.
     fn recall(&mut self, session: SessionId, inode: InodeId, now: Instant) {
-        let Some(entry) = self.sessions.get_mut(&session) else { return };
-        if entry.recalled.contains_key(&inode) {
+        if !self.take_back(session, inode, now) {
             return;
         }
         probe!("lease recalled");
-        entry.number += 1;
-        entry.recalls.insert(entry.number, inode);
-        entry.recalled.insert(inode, entry.number);
-        self.unnotified.insert(session);
         if self.config.contended > Duration::ZERO {
             let until = now + self.config.contended;
             self.contended.insert(inode, until);
@@ -468,8 +492,8 @@ impl LeaseTable {
         let next = entry.acknowledged + 1;
         let left = entry.recalls.split_off(&next);
         let returned = std::mem::replace(&mut entry.recalls, left);
-        returned.values().for_each(|inode| _ = entry.recalled.remove(inode));
-        returned.into_values().for_each(|inode| self.release(session, inode));
+        returned.values().for_each(|recall| _ = entry.recalled.remove(&recall.inode));
+        returned.into_values().for_each(|recall| self.release(session, recall.inode));
     }
 
     /// Releases leases that were returned out of order, because earlier recalls take longer to write back.
@@ -567,6 +591,11 @@ impl LeaseTable {
     fn remove_holder(&mut self, session: SessionId, inode: InodeId) {
         self.retry_due = true;
         self.holders.remove(&inode, session);
+    }
+
+    /// The number of entries that keep inodes from being leased for a while.
+    pub fn cooldowns(&self) -> usize {
+        self.cooldowns.len() + self.withheld.len()
     }
 
     fn expire_cooldowns(&mut self, now: Instant) {

@@ -1,7 +1,7 @@
 //! Unit tests of the lease table.
 
 use super::touched::{covering, keys, touched};
-use super::{ClientChange, LEASES_MAX, LeaseTable, LeasesConfig, PollAction, RECALLS_MAX};
+use super::{ClientChange, LeaseTable, LeasesConfig, PollAction, RECALLS_MAX};
 use crate::sessions::opens::Opens;
 use mooseng_core::id::{InodeId, SessionId};
 use mooseng_core::lease::{CLAIMS_MAX, Poll};
@@ -475,8 +475,10 @@ fn enabling_caching_twice_keeps_existing_leases() {
 #[test]
 fn leases_and_recalls_are_bounded() {
     let mut leases = two_sessions();
-    let many = (1..=LEASES_MAX as u64 + 5).map(inode);
-    assert_eq!(leases.grant(TWO, many, 100, at(0)).inodes.len(), LEASES_MAX);
+    leases.set_limit(8_000);
+    assert_eq!(leases.grant(TWO, (1..9_000).map(inode), 100, at(0)).inodes.len(), 7_000);
+    let reserved = leases.grant(ONE, (9_000..10_000).map(inode), 100, at(0));
+    assert_eq!(reserved.inodes.len(), 500, "each session has its part of the last eighth");
     assert!(grant(&mut leases, TWO, 1, 0), "a renewal does not count against the limit");
     for raw in 1..=RECALLS_MAX as u64 + 5 {
         assert!(!leases.is_free(inode(raw), at(0)));
@@ -489,6 +491,20 @@ fn leases_and_recalls_are_bounded() {
     assert_eq!((recalls.inodes.len(), recalls.number), (5, RECALLS_MAX as u64 + 5));
     assert!(leases.is_free(inode(1), at(0)) && !leases.is_free(inode(RECALLS_MAX as u64 + 1), at(0)));
     assert_eq!(poll(&mut leases, TWO, recalls.epoch, u64::MAX, 0), PollAction::Wait, "the number is clamped");
+}
+
+#[test]
+fn a_nearly_full_table_recalls_from_the_largest_holder() {
+    let mut leases = two_sessions();
+    leases.set_limit(16);
+    leases.grant(ONE, (1..=2).map(inode), 100, at(0));
+    leases.grant(TWO, (1..=12).map(inode), 100, at(0));
+    for _ in 0..3 {
+        leases.reclaim(|_, spared| spared == inode(1), at(0));
+    }
+    assert_eq!(leases.answer(ONE, at(0)).inodes, []);
+    assert_eq!(leases.answer(TWO, at(0)).inodes, [inode(2), inode(3)]);
+    assert!(!leases.is_contended(inode(2)));
 }
 
 #[test]

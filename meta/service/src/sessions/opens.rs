@@ -166,6 +166,11 @@ impl Opens {
         self.sessions.get(&session).filter(|opens| opens.attached).map(|opens| opens.open.len())
     }
 
+    /// The open inodes of all sessions.
+    pub fn total(&self) -> usize {
+        self.holders.pairs()
+    }
+
     pub fn is_attached(&self, session: SessionId) -> bool {
         self.sessions.get(&session).is_none_or(|entry| entry.attached)
     }
@@ -215,7 +220,7 @@ impl Opens {
         !self.holders.contains_key(&orphan) && !self.collecting.contains(&orphan)
     }
 
-    fn writes(&self, session: SessionId, inode: InodeId) -> bool {
+    pub(crate) fn writes(&self, session: SessionId, inode: InodeId) -> bool {
         let open = self.sessions.get(&session).and_then(|entry| entry.open.get(&inode));
         open.is_some_and(|open| open.writes)
     }

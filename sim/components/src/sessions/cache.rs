@@ -56,8 +56,8 @@ pub(super) fn play(trial: &mut Trial) -> Checked {
         ample,
         ample,
         ample,
-        CacheConfig { inodes_max: 2, ..ample },
-        CacheConfig { bytes_max: 2_600, ..ample },
+        CacheConfig { bytes_max: 1_100 },
+        CacheConfig { bytes_max: 2_600 },
     ]);
     let mut leader =
         LeaseTable::new(LeasesConfig { contended: Duration::ZERO, ..LeasesConfig::default() }, 0);
@@ -227,7 +227,7 @@ impl Driver {
                 false => self.cache.acknowledge(reply.epoch, reply.number),
             }
         }
-        let poll = self.cache.poll(self.now);
+        let poll = Poll { unused: self.cache.offer_unused(), ..self.cache.poll(self.now) };
         self.polled = Some((self.now, poll.epoch, self.serve_poll(&poll)));
         self.in_flight.extend(rng.one_in(20).then_some((Request::RepeatedPoll(poll), None)));
         Ok(())
@@ -292,7 +292,7 @@ impl Driver {
         }
         let count = state.attrs().filter(|attr| cache.attr(attr.inode).is_some()).count();
         ensure!(
-            count <= self.config.inodes_max.min(self.config.bytes_max / INODE_BYTES),
+            count <= self.config.bytes_max / INODE_BYTES,
             "{count} inodes are cached"
         );
         Ok(())

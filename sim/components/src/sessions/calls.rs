@@ -182,7 +182,7 @@ fn recover(cluster: &mut Cluster<'_>, clients: &[Arc<Client>; 2], fault_ms: u64)
 impl Client {
     fn open(cluster: &mut Cluster<'_>, at: usize) -> Checked<Arc<Self>> {
         let (rng, env) = (&mut cluster.trial.rng, cluster.trial.sim.env(cluster.clients[at]));
-        let small = CacheConfig { inodes_max: 2, leases_max: 6, ..CacheConfig::default() };
+        let small = CacheConfig { bytes_max: 1_100 };
         let cache = (!rng.one_in(5)).then(|| if rng.one_in(4) { small } else { CacheConfig::default() });
         let (operation_timeout, window) = (rng.millis(&[500, 500, 20_000]), rng.between(1, 8));
         let config = SessionConfig { cache, operation_timeout, window, ..session_config() };

@@ -13,7 +13,7 @@ use mooseng_core::limit;
 use mooseng_core::namespace::{AttrChange, Op, RenameMode};
 use mooseng_core::random::Rng;
 use mooseng_meta_service::leases::{
-    ClientChange, LEASES_MAX, LeaseTable, LeasesConfig, PollAction, RECALLS_MAX, Recalls,
+    ClientChange, LeaseTable, LeasesConfig, PollAction, RECALLS_MAX, Recalls,
 };
 use mooseng_meta_service::sessions::opens::{OpenUpdate, Opens};
 use mooseng_meta_state::State;
@@ -94,6 +94,7 @@ impl Driver {
             given_up: at_most(holder.given_up + 1, rng),
             received: at_most(holder.last_recall, rng),
             returned: rng.subset(self.inodes.clone()),
+            unused: if rng.one_in(8) { rng.subset(self.inodes.clone()) } else { Vec::new() },
             claims: rng.one_in(2).then(|| claimed.map(|inode| (inode, at_most(self.applied, rng))).collect()),
         };
         let action = self.table.poll(session, &poll, self.model.now);
@@ -126,12 +127,14 @@ impl Driver {
     fn grant(&mut self, rng: &mut ChaCha8Rng) -> Checked {
         let (model, session, wanted) = (&mut self.model, rng.session(), rng.subset(self.inodes.clone()));
         self.applied += rng.below(2);
+        // The small limit has no reserve.
+        let leases_max = *rng.pick(&[7, 1_000, 1_000]);
+        self.table.set_limit(leases_max);
         let granted = self.table.grant(session, wanted.clone(), self.applied, model.now);
         model.contended.retain(|_, (until, _)| model.now < *until);
-        let leases_max = limit!(LEASES_MAX, 6);
         for inode in wanted {
             let has_capacity =
-                model.leases.keys().filter(|(holder, _)| *holder == session).count() < leases_max;
+                model.leases.len() < leases_max;
             let is_granted = model.is_current(session)
                 && self.applied >= model.untracked_until
                 && model.leases.get(&(session, inode)).map_or(has_capacity, |lease| lease.recall.is_none())
@@ -320,6 +323,7 @@ impl Driver {
         let Self { table, model, .. } = self;
         let has_unblocked = std::mem::take(&mut model.has_unblocked);
         ensure!(table.take_retry_due() || !has_unblocked, "unblocked changes are not retried");
+        same("count", table.count(), model.leases.len())?;
         same("is idle", table.is_idle(), model.holders.is_empty())?;
         for session in SESSIONS {
             let (holder, is_current) = (model.holders.get(&session), model.is_current(session));

@@ -131,6 +131,11 @@ fn metrics(reply: Option<&StatusReply>) -> String {
     }
     let inodes = groups().filter_map(|group| Some((group_label(group.group), group.inodes?)));
     metrics.add("mooseng_group_inodes", "gauge", inodes);
+    let tables = groups().flat_map(|status| {
+        let labels = |name: &str| format!("{{group=\"{}\",table=\"{name}\"}}", status.group);
+        status.tables.iter().map(move |table| (labels(&table.name), table.entries))
+    });
+    metrics.add("mooseng_group_table_entries", "gauge", tables);
     let groups = reply.iter().flat_map(|reply| &reply.cluster_groups);
     metrics.add(
         "mooseng_group_slots",

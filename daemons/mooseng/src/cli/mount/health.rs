@@ -55,10 +55,11 @@ impl Monitored for MountRole {
 
 type Getter = fn(&MountStats) -> u64;
 
-const GAUGES: [(&str, Getter); 3] = [
+const GAUGES: [(&str, Getter); 4] = [
     ("open_files", |stats| stats.open_files),
     ("open_directories", |stats| stats.open_directories),
     ("dirty_bytes", |stats| stats.unwritten_bytes),
+    ("cache_bytes", |stats| stats.cache_bytes),
 ];
 
 fn metrics(metadata_up: bool, stats: Option<MountStats>) -> String {
@@ -67,6 +68,9 @@ fn metrics(metadata_up: bool, stats: Option<MountStats>) -> String {
     for (name, get) in GAUGES {
         metrics.gauge(&format!("mooseng_mount_{name}"), stats.as_ref().map(get));
     }
+    let tables = stats.iter().flat_map(|stats| &stats.tables);
+    let sizes = tables.map(|(name, entries)| (format!("{{table=\"{name}\"}}"), *entries as u64));
+    metrics.add("mooseng_mount_table_entries", "gauge", sizes);
     metrics.into_text()
 }
 

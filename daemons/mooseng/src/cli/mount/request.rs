@@ -7,6 +7,7 @@ use super::source::MountSource;
 use super::{ROLES, SECTION};
 use crate::settings::{RoleSettings, SettingsError};
 use clap::ArgMatches;
+use mooseng_client::cache::CacheConfig;
 use mooseng_client::mount::MountConfig;
 use mooseng_client::{SessionConfig, WITHOUT_LIMIT};
 use mooseng_core::checksum::crc32c;
@@ -61,6 +62,7 @@ impl MountRequest {
             connects_ahead: true,
             ..SessionConfig::new(credential::servers(&settings, "meta", &ROLES)?)
         });
+        config.session.cache = Some(CacheConfig { bytes_max: settings.memory_budget("cache-budget")? });
         let options: KernelOptions = settings.find("options")?.unwrap_or_default();
         config.atime.mode = options.atime_mode();
         settings.find::<Address>("http")?;

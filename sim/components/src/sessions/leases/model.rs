@@ -89,6 +89,18 @@ impl Model {
         }
     }
 
+    /// Returns whether a recall begins.
+    fn take_back(&mut self, session: SessionId, inode: InodeId) -> bool {
+            let Some(Lease { recall: recall @ None, .. }) = self.leases.get_mut(&(session, inode)) else {
+                return false;
+            };
+            let holder = self.holders.entry(session).or_default();
+            holder.last_recall += 1;
+            *recall = Some(holder.last_recall);
+            self.unnotified.insert(session);
+true
+}
+
     /// Recalls the leases that are in the way. Returns true if there are none.
     pub(super) fn recall(&mut self, is_in_the_way: impl Fn(SessionId, InodeId) -> bool) -> bool {
         let keys = Vec::from_iter(
@@ -96,14 +108,7 @@ impl Model {
         );
         for &(session, inode) in &keys {
             self.expire(session);
-            let Some(Lease { recall: recall @ None, .. }) = self.leases.get_mut(&(session, inode)) else {
-                continue;
-            };
-            let holder = self.holders.entry(session).or_default();
-            holder.last_recall += 1;
-            *recall = Some(holder.last_recall);
-            self.unnotified.insert(session);
-            if !self.cooldown.is_zero() {
+            if self.take_back(session, inode) && !self.cooldown.is_zero() {
                 self.contended.entry(inode).or_default().0 = self.now + self.cooldown;
             }
         }
@@ -144,7 +149,10 @@ impl Model {
                 number <= poll.acknowledged || number <= poll.received && poll.returned.contains(&inode)
             })
         });
-        if self.recalls(session).is_empty() { PollAction::Wait } else { PollAction::Answer }
+        for inode in &poll.unused {
+ self.take_back(session, *inode);
+ }
+        if self.recalls(session).is_empty() && poll.unused.is_empty() { PollAction::Wait } else { PollAction::Answer }
     }
 
     fn claim(&mut self, session: SessionId, claims: &BTreeMap<InodeId, u64>) {
