@@ -2,7 +2,9 @@
 
 use crate::FileStateMachine;
 use crate::slots::handover::Handover;
-use mooseng_core::id::GroupId;
+use crate::sessions::awaited::{ATTACH_GRACE, AwaitedList};
+use mooseng_core::event::Event;
+use mooseng_core::id::{GroupId, SessionId};
 use mooseng_core::{limit, plant, probe};
 use mooseng_meta_raft::machine::StateMachine;
 use mooseng_meta_state::command::{CommandKind, GroupCommand, SlotCommand};
@@ -84,6 +86,36 @@ impl FileStateMachine {
             let sessions = self.opens.unattached().take(COMMAND_IDS_MAX).map(|session| session.0);
             self.known_groups.reports().set_awaited(self.group.state.group(), sessions.collect());
         }
+    }
+
+    /// Evicts the sessions that do not report their open files to the leader of some group.
+    pub(super) fn evict_unattached(&mut self) {
+        if self.group.state.group() != GroupId::ROOT || plant!("unattached-session-stays", false, true) {
+            return;
+        }
+        let wait_max = self.contacts.lifetime().saturating_add(ATTACH_GRACE);
+        for list in self.awaited_lists() {
+            let group = list.group;
+            for session in self.awaited.update(list, wait_max, self.group.now()) {
+                if !self.contacts.is_evicted(session) && matches!(self.evict(session), Ok(true)) {
+                    let line = format!("session {} has not reported its open files to group {}", session.0, group.0);
+                    self.group.env.note(Event::Note(line));
+                }
+            }
+        }
+    }
+
+    /// The root group's own list, and those that other groups have just reported.
+    fn awaited_lists(&self) -> Vec<AwaitedList> {
+        let round = self.known_groups.slots().moves.wrapping_add(self.opens.term());
+        let mut lists = vec![AwaitedList { group: GroupId::ROOT, round, sessions: self.opens.unattached().collect() }];
+        let mut reports = self.known_groups.reports();
+        for group in reports.take_fresh() {
+            let round = round.wrapping_add(reports.survey(group).map_or(0, |survey| survey.term));
+            let sessions = reports.awaited(group).into_iter().map(SessionId).collect();
+            lists.push(AwaitedList { group, round, sessions });
+        }
+        lists
     }
 
     /// Logs the moves between other groups that this server knows of.

@@ -45,6 +45,7 @@ use mooseng_meta_state::command::{Applied, Command, CommandKind, Reply};
 use mooseng_net::rpc::{Load, Revoked};
 use reads::PendingReads;
 use request::{ChangeReply, FileRequest, ReadReply};
+use sessions::awaited::AwaitedSessions;
 use sessions::clients::ClientRecord;
 use sessions::contacts::Contacts;
 use sessions::expired::ExpiredSessions;
@@ -75,6 +76,7 @@ pub struct FileStateMachine {
     clients: BTreeMap<SessionId, ClientRecord>,
     expired: ExpiredSessions,
     opens: Opens,
+    awaited: AwaitedSessions,
     leasing: Leasing,
     lease_share: BudgetShare,
     lock_waits: LockWaits<Responder<ReadReply>>,
@@ -118,6 +120,7 @@ impl FileStateMachine {
             clients: BTreeMap::new(),
             expired: ExpiredSessions::default(),
             opens: Opens::default(),
+            awaited: AwaitedSessions::default(),
             leasing: Leasing::new(LeaseTable::new(config.leases, drift_ppm)),
             lease_share: BudgetShare::new(lease_budget),
             lock_waits: LockWaits::new(Responder::is_canceled, config.lock_calls_max),
@@ -322,6 +325,7 @@ impl StateMachine for FileStateMachine {
                 false => self.starvation.on_accepted(Claimant::Housekeeping),
             }
             self.evict_revoked();
+            self.evict_unattached();
             self.expire_sessions();
             self.disable_idle_caching();
             self.collect_orphans();

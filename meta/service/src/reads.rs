@@ -160,6 +160,11 @@ impl FileStateMachine {
             && self.opens.open(*update, *inode, *writes).is_ok()
         {
             let free = self.leasing.table.recall_for_open(&self.opens, read.session, *inode, now);
+            if free {
+                self.leasing.table.waiters.end(read.session, *inode);
+            } else if *writes {
+                self.leasing.table.waiters.wait(read.session, *inode, now);
+            }
             if !free {
                 probe!("open waits for other sessions");
                 return self.reads.parked.push(read);
@@ -266,8 +271,10 @@ impl FileStateMachine {
                 if state.slot_table().is_some_and(|table| table.gains_hash(state.group()) != *gains_hash) {
                     return Err(Refusal::Conflict);
                 }
-                let inodes =
-                    Vec::from_iter(inodes.iter().copied().filter(|inode| self.group.state.owns(*inode)));
+                // An intent may be about to create the inode.
+                let exists = |inode| state.attr(inode).is_some() || state.is_locked(inode);
+                let is_valid = |inode: &InodeId| state.owns(*inode) && plant!("invented-inode-attached", exists(*inode), true);
+                let inodes = Vec::from_iter(inodes.iter().copied().filter(is_valid));
                 self.opens.attach(*update, *target, &inodes, writes)?;
                 // Another session may have been granted a delegation while these files were already open.
                 for inode in inodes {

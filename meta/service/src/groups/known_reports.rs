@@ -3,7 +3,7 @@
 use mooseng_core::id::{GroupId, ServerId, SessionId};
 use mooseng_net::proto::groups::GroupReport;
 use mooseng_net::proto::upgrade::GroupSurvey;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Default)]
 pub struct KnownReports {
@@ -11,6 +11,8 @@ pub struct KnownReports {
     surveys: BTreeMap<GroupId, (GroupSurvey, u64)>,
     /// The sessions that have yet to report their open files. Each list is sorted, and none is empty.
     awaited: BTreeMap<GroupId, Vec<u64>>,
+    /// The groups that have reported since [`Self::take_fresh`].
+    fresh: BTreeSet<GroupId>,
 }
 
 impl KnownReports {
@@ -23,7 +25,12 @@ impl KnownReports {
         }
         self.surveys.insert(group, (survey, report.inodes));
         self.set_awaited(group, report.awaited_sessions);
+        self.fresh.insert(group);
         Some(group)
+    }
+
+    pub(crate) fn take_fresh(&mut self) -> BTreeSet<GroupId> {
+        std::mem::take(&mut self.fresh)
     }
 
     pub fn survey(&self, group: GroupId) -> Option<&GroupSurvey> {

@@ -108,6 +108,14 @@ impl LeaseTable {
         self.withheld.retain(|_, until| now < *until);
     }
 
+    /// If a change has waited in vain for the leases of others, keeps its inodes for its next attempt.
+    pub(super) fn expect_retry(&mut self, number: u64, session: SessionId, now: Instant) {
+        let inodes = self.changes.in_flight.get(&number).map_or(&[][..], |change| &change.inodes);
+        if inodes.iter().any(|inode| self.holders.get(inode).any(|holder| holder != session)) {
+            inodes.iter().for_each(|inode| self.waiters.wait(session, *inode, now));
+        }
+    }
+
     /// The change to this name whose turn it is.
     pub fn first_change(&self, key: &Key) -> Option<u64> {
         self.changes.names.get(key).next()

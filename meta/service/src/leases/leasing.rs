@@ -8,6 +8,7 @@ use crate::request::{ChangeReply, ClientState, ReadReply};
 use crate::sessions::opens::OpenUpdate;
 use crate::slots::handover::Handover;
 use crate::transaction::needs_leader;
+use mooseng_core::event::Event;
 use mooseng_core::id::{InodeId, SessionId};
 use mooseng_core::lease::Poll;
 use mooseng_core::namespace::{Answer, DirEntry, Op, Outcome};
@@ -262,6 +263,7 @@ impl FileStateMachine {
         for proposal in std::mem::take(&mut self.leasing.parked) {
             // The client has stopped waiting and will retry.
             if proposal.reply.is_canceled() {
+                self.leasing.table.expect_retry(proposal.change.number, proposal.change.session, self.group.now());
                 self.leasing.table.finish(proposal.change.number);
             } else if !self.is_still_confined(&proposal.kind, &proposal.client) {
                 self.leasing.table.finish(proposal.change.number);
@@ -277,6 +279,7 @@ impl FileStateMachine {
     /// created.
     pub(crate) fn grant_for_change(&mut self, change: ChangeInfo, reply: &Reply, index: u64) -> Grant {
         let touched = self.leasing.table.finish(change.number);
+        touched.iter().for_each(|inode| self.leasing.table.waiters.end(change.session, *inode));
         let Reply::Outcome { outcome: Ok(answer), .. } = reply else { return Grant::default() };
         if change.epoch == 0 || change.epoch != self.leasing.table.epoch(change.session) {
             return Grant::default();
@@ -358,6 +361,9 @@ impl FileStateMachine {
             let entry = DeferredPoll { waiting: PendingPoll { reply, until }, poll, proposed: false };
             return self.defer_poll(session, entry);
         }
+        if self.leasing.table.is_overdue(session, now) {
+            return self.refuse_renewal(session, reply);
+        }
         // Simulates several polls that each proposed to enable caching.
         if poll.epoch == 0
             && !self.is_full()
@@ -376,6 +382,14 @@ impl FileStateMachine {
         if polled == PollAction::Answer {
             self.reply_to_poll(session);
         }
+    }
+
+    fn refuse_renewal(&mut self, session: SessionId, reply: Responder<ReadReply>) {
+        if self.leasing.table.mark_reported(session) {
+            let line = format!("session {} does not answer a recall, and loses its leases", session.0);
+            self.group.env.note(Event::Note(line));
+        }
+        let _ = reply.send(Err(Denied::Unavailable("the session has not answered a recall".into())));
     }
 
     fn defer_poll(&mut self, session: SessionId, entry: DeferredPoll) {
@@ -445,6 +459,7 @@ impl FileStateMachine {
         self.time_out_parked(now);
         self.leasing.table.expire_withheld(now);
         self.leasing.table.expire_cooldowns(now);
+        self.leasing.table.waiters.expire(now);
         self.share_lease_budget();
         self.leasing.table.reclaim(|session, inode| self.opens.writes(session, inode), now);
         let Leasing { table, parked, waiting, deferred, .. } = &mut self.leasing;
@@ -479,6 +494,7 @@ impl FileStateMachine {
         let (late, rest): (VecDeque<_>, _) = std::mem::take(parked).into_iter().partition(is_late);
         *parked = rest;
         for proposal in late {
+            table.expect_retry(proposal.change.number, proposal.change.session, now);
             table.timed_out(proposal.change.number);
             let _ = proposal.reply.send(Err(Denied::Overloaded));
         }

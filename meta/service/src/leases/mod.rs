@@ -18,6 +18,7 @@
 mod budget;
 mod changes;
 pub(crate) mod leasing;
+mod overdue;
 pub mod touched;
 
 #[cfg(test)]
@@ -26,11 +27,13 @@ mod tests;
 pub(crate) use budget::BudgetShare;
 pub use budget::{LEASE_BYTES, LeaseBudget};
 pub use changes::ClientChange;
+pub use overdue::RECALL_MAX;
 
 use super::multimap::MultiMap;
 use crate::sessions::contacts::drift_margin;
 use crate::sessions::opens::Opens;
 use changes::Changes;
+use overdue::Waiters;
 use mooseng_core::id::{InodeId, SessionId};
 use mooseng_core::lease::{CLAIMS_MAX, Poll, UNUSED_MAX};
 use mooseng_core::namespace::Attr;
@@ -141,6 +144,8 @@ struct SessionLeases {
     /// How many changes the client has reported as abandoned.
     given_up: u64,
     claims_granted: bool,
+    /// The log names the session for an overdue recall.
+    is_reported: bool,
     /// Where [`LeaseTable::reclaim`] continues.
     next_reclaimed: Option<InodeId>,
 }
@@ -167,6 +172,7 @@ pub struct LeaseTable {
     reserved: BTreeSet<InodeId>,
     /// Inodes that are not leased before the given time, because a transaction will try again to lock them.
     withheld: BTreeMap<InodeId, Instant>,
+    pub(crate) waiters: Waiters,
     /// Changes up to this log index may be untracked, so no lease is granted before it is applied.
     untracked_until: u64,
     /// Sessions with recalls that have not been sent yet.
@@ -350,7 +356,7 @@ impl LeaseTable {
         for inode in inodes {
             let changing = plant!("lease-granted-while-changing", self.changes.is_touched(inode), false);
             let full = self.holders.pairs() >= count_max && !entry.leases.contains_key(&inode);
-            let contended = self.contended.contains_key(&inode) || self.withheld.contains_key(&inode);
+            let contended = self.contended.contains_key(&inode) || self.withheld.contains_key(&inode) || self.waiters.excludes(session, inode);
             if changing || full || entry.recalled.contains_key(&inode) || contended {
                 continue;
             }

@@ -1,5 +1,6 @@
 //! The leader's in-memory tables of sessions: their clients, last contacts and open files.
 
+pub mod awaited;
 pub mod clients;
 pub mod contacts;
 pub mod expired;

@@ -279,7 +279,8 @@ impl Opens {
             return Err(Refusal::Stale);
         }
         let entry = self.accept(update).ok_or(Refusal::Stale)?;
-        if entry.released_last > update.number || inodes.len() > OPENS_MAX {
+        let added = inodes.iter().filter(|inode| !entry.open.contains_key(inode)).count();
+        if entry.released_last > update.number || entry.open.len() + added > OPENS_MAX {
             probe!("attachment overtaken by a release");
             return Err(Refusal::Conflict);
         }
@@ -535,5 +536,14 @@ mod tests {
         let next = inode(OPENS_MAX as u64 + 1);
         assert_eq!(opens.open(update(ONE, 2, 1), next, true), Err(Refusal::NoSpace));
         assert_eq!(opens.open(update(ONE, 3, 1), inode(1), true), Ok(()));
+    }
+
+    #[test]
+    fn repeated_attaches_share_the_limit() {
+        let mut opens = two_sessions();
+        let many: Vec<u64> = (2..=OPENS_MAX as u64 + 1).collect();
+        assert_eq!(attach(&mut opens, update(ONE, 1, 1), TERM, &many), Ok(()));
+        assert_eq!(attach(&mut opens, update(ONE, 2, 1), TERM, &[1]), Err(Refusal::Conflict));
+        assert_eq!(attach(&mut opens, update(ONE, 3, 1), TERM, &[2]), Ok(()));
     }
 }
