@@ -53,6 +53,11 @@ impl InodeId {
     /// An id that no inode ever has: counters start at 2.
     pub const UNUSED: InodeId = InodeId(1);
 
+    /// Like [`Self::UNUSED`], in a given slot.
+    pub fn unused_in(slot: Slot) -> Self {
+        Self(u64::from(slot.0) << COUNTER_BITS | Self::UNUSED.0)
+    }
+
     /// Returns `None` if a field is out of range.
     pub fn new(region: u8, kind: IdKind, slot: Slot, counter: u64) -> Option<Self> {
         if region >= 64 || counter > COUNTER_MASK || counter == 0 {

@@ -16,6 +16,8 @@ use std::collections::{BTreeMap, BTreeSet};
 /// With this many open files, no close is deferred. That leaves time to report the deferred ones before the leader's
 /// limit is reached.
 const DEFERRED_MAX: usize = OPENS_MAX / 2;
+/// Max releases that are remembered for creates in flight. A create in a group without a quorum may last for days.
+const RELEASED_MAX: usize = 1_024;
 
 #[derive(Debug, Default)]
 struct OpenCount {
@@ -58,7 +60,7 @@ pub struct Holds {
     creating: BTreeMap<u64, InodeId>,
     /// Releases since the oldest create in flight, by number.
     released: BTreeMap<u64, BTreeSet<InodeId>>,
-    /// Number of the last attach, which reports all open files.
+    /// Number of the last attach or forgotten release. A file from an earlier create must be opened again.
     attached: u64,
     /// Creates without a reply. The leader may hold their files open, but the inode numbers are unknown here.
     uncertain_creates: BTreeMap<u64, InodeId>,
@@ -258,6 +260,11 @@ impl Holds {
         let number = self.begin_update();
         if !self.creating.is_empty() {
             self.released.insert(number, to_release.clone());
+        }
+        if self.released.len() > RELEASED_MAX
+            && let Some((oldest, _)) = self.released.pop_first()
+        {
+            self.attached = self.attached.max(oldest);
         }
         Some(Released { number, inodes: to_release.into_iter().collect(), created })
     }

@@ -12,6 +12,7 @@ mod jobs;
 mod keep_alive;
 mod link;
 mod locking;
+mod numbers;
 mod proofs;
 mod reading;
 mod retry;
@@ -26,10 +27,8 @@ use crate::cache::{Cache, CacheConfig, CacheOwner};
 use crate::error::ClientError;
 use crate::holds::Holds;
 use crate::slots::KnownSlots;
-use crate::window::Window;
-use futures::channel::oneshot;
 use link::{GroupLink, Target};
-use mooseng_core::env::{Address, Env, timeout};
+use mooseng_core::env::{Address, Env};
 use mooseng_core::export::Export;
 use mooseng_core::id::{GroupId, SessionId};
 use mooseng_core::namespace::{Caller, Op, Outcome};
@@ -44,7 +43,7 @@ use mooseng_net::rpc::{CallError, Channel, ChannelConfig};
 use mooseng_net::slot_map::SlotMap;
 use rand_chacha::ChaCha8Rng;
 use retry::RetryState;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::future::Future;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
@@ -65,7 +64,7 @@ pub struct SessionConfig {
     pub operation_timeout: Duration,
     /// Timeout for one server before the next is tried.
     pub attempt_timeout: Duration,
-    /// Max changes in flight. The server caches at least as many replies.
+    /// Max changes in flight in each group. The server caches at least as many replies.
     pub window: u64,
     /// Limits the load that retries add to failing servers.
     pub retries: RetryConfig,
@@ -154,10 +153,8 @@ struct Inherited {
 
 struct SessionInner {
     links: BTreeMap<GroupId, GroupLink>,
-    /// One window for all groups: a change keeps its number when its slot moves.
-    window: Window,
-    /// Changes waiting for a sequence number, in order.
-    waiting: VecDeque<oneshot::Sender<()>>,
+    /// They outlive the links, because a group remembers the numbers that it has seen.
+    numbers: BTreeMap<GroupId, numbers::GroupNumbers>,
     /// Groups on the same server share its channel.
     channels: BTreeMap<Address, Channel>,
     rng: ChaCha8Rng,
@@ -220,8 +217,7 @@ impl Session {
         route.learn(&config.members);
         let inner = SessionInner {
             links: [(GroupId::ROOT, GroupLink::new(route, config.retries))].into(),
-            window: Window::new(config.window),
-            waiting: VecDeque::new(),
+            numbers: BTreeMap::new(),
             channels: BTreeMap::new(),
             rng,
             granted_until: Instant::ZERO,
@@ -307,15 +303,16 @@ impl Session {
 
     /// Applies a change once, as `caller`.
     pub async fn mutate_as(&self, caller: &Caller, op: &Op) -> Result<Answered, ClientError> {
-        self.begin().await?.execute_as(caller, op).await
+        self.begin(op).await?.execute_as(caller, op).await
     }
 
-    /// Allocates the next change's sequence number, waiting while the window is full. The wait counts toward
+    /// Allocates a change's sequence number, waiting while the window of its group is full. The wait counts toward
     /// the change's timeout.
-    pub async fn begin(&self) -> Result<NumberedChange, ClientError> {
+    pub async fn begin(&self, op: &Op) -> Result<NumberedChange, ClientError> {
         let end = self.shared.end();
-        let sequence = self.shared.take_number(end).await?;
-        Ok(NumberedChange::new(self.shared.clone(), sequence, end))
+        let group = self.shared.slots.owner(op.slot());
+        let sequence = self.shared.take_number(group, end).await?;
+        Ok(NumberedChange::new(self.shared.clone(), group, sequence, end))
     }
 
     /// The chunk servers, as the leader sees them. Also updates the list of metadata servers.
@@ -386,36 +383,6 @@ impl SessionShared {
             if let Some(result) = retry.attempt(&mut call).await? {
                 return Ok(result);
             }
-        }
-    }
-
-    /// Allocates a sequence number, waiting while the window is full.
-    async fn take_number(&self, end: Instant) -> Result<u64, ClientError> {
-        loop {
-            let woken = {
-                let mut inner = self.lock();
-                if let Some(sequence) = inner.window.take() {
-                    return Ok(sequence);
-                }
-                let (wake, woken) = oneshot::channel();
-                inner.waiting.push_back(wake);
-                woken
-            };
-            // Check again whether the sender fired or was dropped.
-            let left = end.since(self.env.clock().now());
-            if timeout(&self.env, left, woken).await.is_err() {
-                return Err(ClientError::NotReached { last: "too many changes in flight".to_owned() });
-            }
-        }
-    }
-
-    fn release_number(&self, sequence: u64) {
-        let mut inner = self.lock();
-        inner.window.done(sequence);
-        let woken: Vec<_> = inner.waiting.drain(..).collect();
-        drop(inner);
-        for wake in woken {
-            let _ = wake.send(());
         }
     }
 

@@ -1,6 +1,6 @@
 //! The client's copy of the slot map. A session, its successors, their cache and their mount share one.
 
-use mooseng_core::id::{GroupId, InodeId};
+use mooseng_core::id::{GroupId, InodeId, Slot};
 use mooseng_core::slot_table::Ownership;
 use mooseng_net::convert::Malformed;
 use mooseng_net::slot_map::SlotMap;
@@ -18,6 +18,10 @@ impl KnownSlots {
 
     pub(crate) fn map(&self) -> Arc<SlotMap> {
         self.lock().clone()
+    }
+
+    pub(crate) fn owner(&self, slot: Slot) -> GroupId {
+        self.lock().slots.owner(slot)
     }
 
     pub(crate) fn owner_of(&self, inode: InodeId) -> GroupId {

@@ -1,7 +1,11 @@
-//! A session's window of sequence numbers. Each change has its own number, and the server may discard cached
-//! replies below the lowest one in flight. Pure.
+//! A session's window of sequence numbers in one group. Each change has its own number, and the group may
+//! discard cached replies below the lowest one in flight. Pure.
 
+use mooseng_core::id::GroupId;
 use std::collections::BTreeSet;
+
+/// Each group has a range of numbers of its own, so that a number names one request in the logs of all groups.
+const RANGE_BITS: u32 = 48;
 
 /// The sequence numbers in flight. All are within `width` of the lowest, which is the range that the server's
 /// reply cache covers.
@@ -13,9 +17,10 @@ pub(crate) struct Window {
 }
 
 impl Window {
-    pub(crate) fn new(width: u64) -> Self {
+    pub(crate) fn new(group: GroupId, width: u64) -> Self {
         assert!(width > 0, "the session window must be at least 1");
-        Self { next: 1, width, in_flight: BTreeSet::new() }
+        let next = (group.0.saturating_sub(GroupId::ROOT.0) << RANGE_BITS) + 1;
+        Self { next, width, in_flight: BTreeSet::new() }
     }
 
     /// The next number, or `None` while the window is full.
@@ -47,7 +52,7 @@ mod tests {
 
     #[test]
     fn the_oldest_unanswered_request_holds_the_window() {
-        let mut window = Window::new(3);
+        let mut window = Window::new(GroupId::ROOT, 3);
         assert_eq!(
             [window.take(), window.take(), window.take(), window.take()],
             [Some(1), Some(2), Some(3), None]

@@ -61,7 +61,7 @@ impl KernelCache {
     /// Whether one more name and its attributes fit. Prunes expired items from time to time.
     pub(super) fn has_capacity(&mut self, now: Instant) -> bool {
         let pause = if self.count + 2 > ITEMS_MAX { PRUNE_PAUSE } else { ROUTINE_PRUNE_PAUSE };
- if self.pruned.is_none_or(|pruned| now >= pruned + pause) {
+        if self.pruned.is_none_or(|pruned| now >= pruned + pause) {
             self.pruned = Some(now);
             self.attributes.retain(|_, item| item.until > now);
             for names in self.names.values_mut() {

@@ -12,11 +12,11 @@ use mooseng_meta_raft::members::{ADDRESS_BYTES_MAX, Newcomer};
 use mooseng_meta_service::{FileServiceHandle, SESSIONS};
 use mooseng_meta_state::command::{CommandKind, Reply};
 use mooseng_net::convert;
-use mooseng_net::proto::cluster::{TableSize, 
+use mooseng_net::proto::cluster::{
     ChunkHeartbeatReply, ChunkHeartbeatRequest, ChunkServersReply, ChunkServersRequest, Cluster,
     ClusterGroup, DiskSpaceLevel, GroupStatus, JoinReplicaReply, JoinReplicaRequest, NextJobReply,
     NextJobRequest, RegisterChunkServerReply, RegisterChunkServerRequest, RemoveReplicaReply,
-    RemoveReplicaRequest, StatusReply, StatusRequest, TransferLeaderReply, TransferLeaderRequest,
+    RemoveReplicaRequest, StatusReply, StatusRequest, TableSize, TransferLeaderReply, TransferLeaderRequest,
 };
 use mooseng_net::proto::raft::ReplicaState;
 use mooseng_net::rpc::{Call, Code, Status};
@@ -114,7 +114,11 @@ fn group_status(group: GroupId, view: &GroupView) -> GroupStatus {
         journal_full: view.is_journal_full,
         inodes: None,
         quiescent: false,
-        tables: view.loads.iter().map(|load| TableSize { name: load.what.into(), entries: load.value }).collect(),
+        tables: view
+            .loads
+            .iter()
+            .map(|load| TableSize { name: load.what.into(), entries: load.value })
+            .collect(),
         space_level: match view.space_level {
             SpaceLevel::Enough => DiskSpaceLevel::Enough,
             SpaceLevel::NearlyFull => DiskSpaceLevel::NearlyFull,

@@ -30,7 +30,6 @@ mod tables;
 mod transaction;
 mod upgrade;
 
-pub use mooseng_meta_service::leases::LEASE_BYTES;
 pub use backup::new_group::{NewGroupConfig, new_group, restore};
 use backup::replaced;
 pub use backup::survivor::Survivor;
@@ -43,6 +42,7 @@ pub use hosts::founding::Founding;
 pub use hosts::reachability::{Reachability, is_wildcard, reachability};
 pub use hosts::{CertificateConfig, MasterKeyStore};
 pub use maintenance::MaintenanceConfig;
+pub use mooseng_meta_service::leases::LEASE_BYTES;
 use replicas::{raft, rejoin, supervisor};
 
 use futures::future::BoxFuture;

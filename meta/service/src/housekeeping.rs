@@ -1,8 +1,8 @@
 //! The leader's periodic work: it expires sessions, disables idle caching and collects orphans.
 
 use crate::FileStateMachine;
-use crate::slots::handover::Handover;
 use crate::sessions::awaited::{ATTACH_GRACE, AwaitedList};
+use crate::slots::handover::Handover;
 use mooseng_core::event::Event;
 use mooseng_core::id::{GroupId, SessionId};
 use mooseng_core::{limit, plant, probe};
@@ -98,7 +98,8 @@ impl FileStateMachine {
             let group = list.group;
             for session in self.awaited.update(list, wait_max, self.group.now()) {
                 if !self.contacts.is_evicted(session) && matches!(self.evict(session), Ok(true)) {
-                    let line = format!("session {} has not reported its open files to group {}", session.0, group.0);
+                    let line =
+                        format!("session {} has not reported its open files to group {}", session.0, group.0);
                     self.group.env.note(Event::Note(line));
                 }
             }
@@ -108,7 +109,8 @@ impl FileStateMachine {
     /// The root group's own list, and those that other groups have just reported.
     fn awaited_lists(&self) -> Vec<AwaitedList> {
         let round = self.known_groups.slots().moves.wrapping_add(self.opens.term());
-        let mut lists = vec![AwaitedList { group: GroupId::ROOT, round, sessions: self.opens.unattached().collect() }];
+        let mut lists =
+            vec![AwaitedList { group: GroupId::ROOT, round, sessions: self.opens.unattached().collect() }];
         let mut reports = self.known_groups.reports();
         for group in reports.take_fresh() {
             let round = round.wrapping_add(reports.survey(group).map_or(0, |survey| survey.term));

@@ -28,12 +28,12 @@ pub use request::{FileServiceHandle, Outbox};
 use bytes::Bytes;
 use data::back_pressure::BackPressure;
 use data::maps;
-use leases::{BudgetShare, LeaseBudget, LeaseTable};
-use mooseng_core::lease::CLAIMS_MAX;
-use mooseng_core::namespace::OPENS_MAX;
 use leases::leasing::{ChangeInfo, Leasing, Proposal};
+use leases::{BudgetShare, LeaseBudget, LeaseTable};
 use locks::waits::{LockWaits, WAITS_MAX};
 use mooseng_core::id::{GroupId, SessionId};
+use mooseng_core::lease::CLAIMS_MAX;
+use mooseng_core::namespace::OPENS_MAX;
 use mooseng_core::time::{HybridClock, Instant};
 use mooseng_meta_raft::driver::RaftGroup;
 use mooseng_meta_raft::handle::{Denied, Responder};
@@ -386,7 +386,11 @@ impl StateMachine for FileStateMachine {
             ("records", state.records_count(), u64::MAX),
             ("leases", self.leasing.table.count(), leases_max as u64),
             ("lease cooldowns", self.leasing.table.cooldowns(), u64::MAX),
-            ("open files", if self.group.leads() { self.opens.total() } else { 0 }, (OPENS_MAX as u64).saturating_mul(state.config().sessions_max)),
+            (
+                "open files",
+                if self.group.leads() { self.opens.total() } else { 0 },
+                (OPENS_MAX as u64).saturating_mul(state.config().sessions_max),
+            ),
             ("recall polls", self.leasing.polls(), state.config().sessions_max),
             ("file lock waiters", self.lock_waits.len(), WAITS_MAX as u64),
             ("queries in flight", self.reads.queries(), requests_max),

@@ -273,7 +273,9 @@ impl FileStateMachine {
                 }
                 // An intent may be about to create the inode.
                 let exists = |inode| state.attr(inode).is_some() || state.is_locked(inode);
-                let is_valid = |inode: &InodeId| state.owns(*inode) && plant!("invented-inode-attached", exists(*inode), true);
+                let is_valid = |inode: &InodeId| {
+                    state.owns(*inode) && plant!("invented-inode-attached", exists(*inode), true)
+                };
                 let inodes = Vec::from_iter(inodes.iter().copied().filter(is_valid));
                 self.opens.attach(*update, *target, &inodes, writes)?;
                 // Another session may have been granted a delegation while these files were already open.

@@ -356,7 +356,7 @@ fn a_retried_inline_commit_respects_its_storage_class() {
         let extents = vec![FileExtent { offset: 0, length: 5, slice, slice_offset: 0 }];
         let op =
             Op::Commit { inode, slices, extents, mtime: env.clock().wall(), terms: CommitTerms::default() };
-        let sequence = mount.session.begin().await.unwrap().keep_sequence();
+        let sequence = mount.session.begin(&op).await.unwrap().keep_sequence(drop);
         let request = MutateRequest {
             session: mount.session.id().0,
             sequence,

@@ -15,7 +15,7 @@ use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Caller, Op, Query};
 use mooseng_net::rpc::hello::Versions;
 use mooseng_sim_machine::lock;
-use mooseng_sim_oracle::history::{CallInput, RequestId};
+use mooseng_sim_oracle::history::CallInput;
 use mooseng_sim_plan::Plan;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
@@ -147,8 +147,8 @@ impl CompactionWorker {
         // Without a session, nothing has been sent.
         let not_sent = |error: ClientError| ClientError::NotReached { last: error.to_string() };
         let session = self.session.current().await.map_err(not_sent)?;
-        let mut change = session.begin().await?;
-        call.set_request(RequestId { session: session.id(), sequence: change.keep_sequence() });
+        let mut change = session.begin(op).await?;
+        call.follow(session.id(), &mut change);
         change.execute(op).await
     }
 }

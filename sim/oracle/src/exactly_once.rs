@@ -29,8 +29,10 @@ impl Oracle for ExactlyOnce {
         let mut first: BTreeMap<RequestId, u64> = BTreeMap::new();
         for (index, entry) in end.log.iter() {
             let Some(request) = entry.request else { continue };
-            let before = first.insert(request, index);
             let operation = end.history.of_request(request);
+            // All IDs of a call count as its last one.
+            let before =
+                first.insert(operation.and_then(|operation| operation.request).unwrap_or(request), index);
             let number = operation.map(|operation| operation.number);
             let about = operation.map_or_else(|| format!("request {request}"), |one| one.to_string());
             let what = match (before, operation.map(|operation| &operation.ending)) {

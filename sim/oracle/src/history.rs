@@ -204,12 +204,11 @@ impl History {
         number
     }
 
-    /// Records the request ID of a call. The ID never changes: a change resubmitted under a new ID is a new
-    /// call. If another call already has this ID, which is a bug, that call keeps it and its number is
+    /// Records the request ID of a call. It gets another one when it follows its slot to another
+    /// group. If another call already has this ID, which is a bug, that call keeps it and its number is
     /// returned.
     pub fn set_request(&mut self, number: usize, request: RequestId) -> Option<usize> {
         let operation = &mut self.operations[number];
-        assert!(operation.request.is_none_or(|before| before == request), "a call changed its request ID");
         operation.request = Some(request);
         let holder = *self.by_request.entry(request).or_insert(number);
         (holder != number).then_some(holder)

@@ -685,8 +685,8 @@ impl CacheTable {
             cached.index = cached.index.max(index);
         });
         while self.bytes > self.config.bytes_max {
- self.evict_one();
- }
+            self.evict_one();
+        }
     }
 
     fn change(&mut self, inode: InodeId, change: impl FnOnce(&mut CachedInode)) {

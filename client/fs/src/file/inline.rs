@@ -47,11 +47,11 @@ impl SharedFile {
     }
 
     /// Suspends inline writes for this class. The ids are reused, because nothing was stored under them.
-    pub(super) async fn on_inline_refused(&self, class: StorageClass, slice_ids: Vec<SliceId>) {
+    pub(super) fn on_inline_refused(&self, class: StorageClass, slice_ids: Vec<SliceId>) {
         probe!("the metadata service refuses an inline write");
         let until = self.mount.env.clock().now() + INLINE_BACKOFF;
         self.mount.inline_backoff.lock().unwrap_or_else(PoisonError::into_inner).insert(class, until);
-        self.mount.grants.put_back(self.inode.slot(), slice_ids).await;
+        self.mount.grants.put_back(self.inode.slot(), slice_ids);
     }
 
     /// Checks whether the file contains these bytes. If so, it does not matter whether their commit took

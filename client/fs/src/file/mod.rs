@@ -37,7 +37,7 @@ use losses::Losses;
 use mooseng_core::class::StorageClass;
 use mooseng_core::env::Env;
 use mooseng_core::extent::INLINE_BYTES_MAX;
-use mooseng_core::id::InodeId;
+use mooseng_core::id::{GroupId, InodeId};
 use mooseng_core::limit;
 use mooseng_core::namespace::{Attr, InodeFlags, without_set_id};
 use shared::{MountContext, SharedFile};
@@ -333,8 +333,7 @@ impl OpenFileSet {
 
     /// Uncommitted bytes of all files.
     pub fn unwritten_bytes(&self) -> u64 {
-        let MountContext { config, unwritten, .. } = &*self.mount;
-        config.unwritten_max.saturating_sub(unwritten.available()) as u64
+        self.mount.unwritten.used() as u64
     }
 
     /// Waits as [`Self::flush`] does, for every open file.
@@ -365,12 +364,14 @@ impl OpenFileSet {
         self.table().find(inode)
     }
 
-    /// Starts write-back of all files because a writer needs memory. Fails if all of that memory belongs to
+    /// Starts write-back in a group because a writer there needs memory. Fails if all memory belongs to
     /// files that wait for space.
-    fn free_memory(&self) -> Result<(), FileError> {
+    fn free_memory(&self, group: GroupId) -> Result<(), FileError> {
         let (mut stuck, mut moving) = (Ok(()), false);
         for file in self.all() {
-            file.start_write_back();
+            if file.group() == group {
+                file.start_write_back();
+            }
             match file.with(|state| state.has_space().map(|()| state.unwritten_bytes())) {
                 Ok(unwritten) => moving |= unwritten > 0,
                 Err(error) => stuck = Err(error),

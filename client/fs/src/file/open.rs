@@ -198,7 +198,9 @@ impl OpenFile {
         stream.blocks.retain(|block| block.to > keep_from);
         for (from, to) in stream.ahead.read(offset, length, size, mount.config.ahead_bytes_max) {
             // When memory is short, nothing is read ahead.
-            let Some(permit) = mount.ahead.try_acquire((to - from) as usize) else { break };
+            let Some(permit) = mount.ahead.try_acquire(self.file.group(), (to - from) as usize) else {
+                break;
+            };
             let permit = Arc::new(permit);
             let file = self.file.clone();
             let held = permit.clone();
@@ -331,7 +333,7 @@ impl OpenFile {
                 Ok(accepted) => return Ok(Some(accepted)),
                 Err(Blocked::EndUnknown) => return Ok(None),
                 Err(Blocked::FileLimit) => self.file.start_write_back(),
-                Err(Blocked::MountLimit) => self.files.free_memory()?,
+                Err(Blocked::MountLimit) => self.files.free_memory(self.file.group())?,
                 Err(Blocked::Cluster(error)) => return Err(error),
             }
             // Register for a wakeup, then check again, so that no wakeup is missed.

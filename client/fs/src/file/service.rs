@@ -4,7 +4,7 @@ use super::error::FileError;
 use crate::Session;
 use futures::future::BoxFuture;
 use mooseng_core::extent::{FileExtent, SliceInfo};
-use mooseng_core::id::{InodeId, SliceId};
+use mooseng_core::id::{GroupId, InodeId, SliceId, Slot};
 use mooseng_core::namespace::{Answer, Attr, Caller, Op, Query};
 
 /// Sends the metadata requests of open files. Permissions were checked at open.
@@ -17,6 +17,11 @@ pub trait FileService: Send + Sync + 'static {
     /// The file's current delegation. Without one, each write commits before it returns, and each read
     /// fetches the map.
     fn delegation(&self, inode: InodeId) -> Option<Delegation>;
+
+    /// The group that owns a slot. Files of different groups never wait for each other.
+    fn group_of(&self, _slot: Slot) -> GroupId {
+        GroupId::ROOT
+    }
 
     /// Called after buffered data of the file were dropped. Caches may still count them.
     fn on_data_dropped(&self, _inode: InodeId) {}
@@ -96,6 +101,10 @@ impl FileService for Session {
 
     fn ask<'a>(&'a self, query: &'a Query) -> PendingAnswer<'a> {
         Box::pin(async move { Ok(self.query(query).await?.outcome?) })
+    }
+
+    fn group_of(&self, slot: Slot) -> GroupId {
+        self.slots().owner(slot)
     }
 
     /// A session without a mount has close-to-open consistency.

@@ -13,7 +13,7 @@ use futures::channel::oneshot;
 use mooseng_core::class::{CHUNK_BYTES, StorageClass};
 use mooseng_core::env::{Env, sleep};
 use mooseng_core::extent::{INLINE_BYTES_MAX, SIZE_MAX};
-use mooseng_core::id::InodeId;
+use mooseng_core::id::{GroupId, InodeId};
 use mooseng_core::limit;
 use mooseng_core::namespace::{AttrChange, Caller, Op};
 use mooseng_core::time::Instant;
@@ -105,6 +105,10 @@ impl SharedFile {
         Self { mount, inode, inner: Mutex::new(SharedFileState { state, class, permit, permits, timer }) }
     }
 
+    pub(super) fn group(&self) -> GroupId {
+        self.mount.service.group_of(self.inode.slot())
+    }
+
     pub(super) fn with<T>(&self, f: impl FnOnce(&mut FileState) -> T) -> T {
         f(&mut self.lock().state)
     }
@@ -173,7 +177,7 @@ impl SharedFile {
         {
             return Err(Blocked::FileLimit);
         }
-        let Some(mut permit) = self.mount.unwritten.try_acquire(bytes) else {
+        let Some(mut permit) = self.mount.unwritten.try_acquire(self.group(), bytes) else {
             return Err(Blocked::MountLimit);
         };
         let fits = inner.state.fits_commit(bytes, &config.commit, config.slice_bytes_max);

@@ -148,7 +148,7 @@ impl SharedFile {
         let MountContext { service, grants, config, .. } = &*self.mount;
         let slice_ids = grants.take(&**service, self.inode, count, config.grant_batch).await;
         if slice_ids == Err(FileError::SessionLost) {
-            grants.clear(&**service).await;
+            grants.clear(&**service, self.inode).await;
         }
         slice_ids
     }
@@ -201,7 +201,7 @@ impl SharedFile {
             }
             // A leader without memory for a retry drops its inline data, which makes the commit invalid.
             Err(FileError::StoreFirst | FileError::Refused(Refusal::Invalid)) if !inline.is_empty() => {
-                self.on_inline_refused(class.unwrap_or_default(), granted).await;
+                self.on_inline_refused(class.unwrap_or_default(), granted);
                 Err(FileError::StoreFirst)
             }
             Err(FileError::Refused(Refusal::Conflict)) => {
@@ -261,7 +261,7 @@ impl SharedFile {
         let MountContext { service, grants, .. } = &*self.mount;
         // A slice that is not pending for this session was granted to an earlier one.
         if matches!(error, FileError::SessionLost | FileError::Refused(Refusal::NotPending)) {
-            grants.clear(&**service).await;
+            grants.clear(&**service, self.inode).await;
         } else {
             // If this fails, the slices are freed when the session ends.
             let _ = service.abandon(slices).await;

@@ -11,11 +11,12 @@
 
 use super::sessions::MountSessions;
 use futures::channel::oneshot;
+use futures::future::join_all;
 use mooseng_core::env::{Env, timeout};
-use mooseng_core::id::InodeId;
+use mooseng_core::id::{GroupId, InodeId};
 use mooseng_core::namespace::{ACCESS_TIMES_MAX, AccessTime, Attr, Caller, Op};
 use mooseng_core::time::WallTime;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -25,6 +26,8 @@ use std::time::Duration;
 const FRESH_MAX: usize = 16_384;
 /// This many unreported times trigger an early report.
 const REPORT_THRESHOLD: usize = FRESH_MAX / 4;
+/// Max wait for one of several groups. The next round, and programs that set a time, wait for the report.
+const GROUP_WAIT_MAX: Duration = Duration::from_secs(5);
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
@@ -138,9 +141,11 @@ impl PendingTimes {
         self.reported.range((from, Bound::Unbounded)).map(|(_, time)| *time).take(ACCESS_TIMES_MAX).collect()
     }
 
-    /// Drops the times from `first` on, after a failed report.
-    fn drop_from(&mut self, first: InodeId) {
-        drop(self.reported.split_off(&first));
+    /// Drops times that could not be reported.
+    fn drop_reported(&mut self, times: &[AccessTime]) {
+        for time in times {
+            self.reported.remove(&time.inode);
+        }
     }
 
     /// Returns the signal that wakes the reporting task early.
@@ -224,17 +229,30 @@ impl AccessTimes {
         }
     }
 
-    /// Sends each group its share of the times. Returns whether all groups have applied theirs.
-    async fn send(&self, times: Vec<AccessTime>) -> bool {
+    /// Returns whether the group of these times has applied them.
+    async fn send_share(&self, times: &[AccessTime]) -> bool {
+        let op = Op::SetAccessTimes { times: times.to_vec() };
+        let change = async { self.sessions.change(&Caller::ROOT, &op).await.is_ok() };
+        if self.sessions.slots.map().slots.is_single() {
+            return change.await;
+        }
+        timeout(&self.env, GROUP_WAIT_MAX, change).await.unwrap_or(false)
+    }
+
+    /// Sends each group its share of the times, unless it has `failed` before. Returns the groups that fail.
+    async fn send(&self, times: Vec<AccessTime>, failed: &BTreeSet<GroupId>) -> Vec<GroupId> {
         let mut shares: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for time in times {
             shares.entry(self.sessions.slots.owner_of(time.inode)).or_default().push(time);
         }
-        let mut succeeded = true;
-        for times in shares.into_values() {
-            succeeded &= self.sessions.change(&Caller::ROOT, &Op::SetAccessTimes { times }).await.is_ok();
-        }
-        succeeded
+        let sends = shares.into_iter().map(|(group, times)| async move {
+            if !failed.contains(&group) && self.send_share(&times).await {
+                return None;
+            }
+            self.pending().drop_reported(&times);
+            Some(group)
+        });
+        join_all(sends).await.into_iter().flatten().collect()
     }
 
     /// Reports all recorded times.
@@ -245,14 +263,12 @@ impl AccessTimes {
             cache.update_atimes(&applied);
         }
         let mut after = None;
+        let mut failed = BTreeSet::new();
         loop {
             let times = self.pending().batch(after);
-            let (Some(first), Some(last)) = (times.first(), times.last()) else { return };
-            let first = first.inode;
+            let Some(last) = times.last() else { return };
             after = Some(last.inode);
-            if !self.send(times).await {
-                return self.pending().drop_from(first);
-            }
+            failed.extend(self.send(times, &failed).await);
         }
     }
 }
@@ -355,11 +371,11 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_report_drops_the_remaining_times() {
+    fn a_failed_report_drops_its_times() {
         let mut pending = PendingTimes::default();
         (1..=3).for_each(|counter| _ = read(&mut pending, &attr(counter, 5, 5), 10));
         pending.next_round();
-        pending.drop_from(file(2));
+        pending.drop_reported(&pending.batch(Some(file(1))));
         let visible = |counter| pending.visible(attr(counter, 5, 5)).atime.0;
         assert_eq!([visible(1), visible(2), visible(3)], [10, 5, 5]);
     }

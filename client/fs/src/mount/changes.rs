@@ -1,8 +1,14 @@
 //! Changes of names and attributes, ordered after this mount's buffered writes.
 
 use super::{FsError, Mount, attr};
+use futures::future::join_all;
+use mooseng_core::env::timeout;
 use mooseng_core::id::{IdKind, InodeId};
 use mooseng_core::namespace::{Answer, Attr, Caller, Name, Op, Query};
+use std::time::Duration;
+
+/// Max time that the move of a directory waits for buffered data in other groups, which may have no quorum.
+const OTHER_GROUPS_WAIT: Duration = Duration::from_secs(5);
 
 impl Mount {
     /// Makes a change that needs no handle. Data and locks change through the methods that take one.
@@ -80,7 +86,14 @@ impl Mount {
         if self.open_files.unwritten_bytes() > 0
             && let [Some(_bytes), _] = self.tightest_limits(new_parent).await?
         {
-            self.open_files.flush_all().await;
+            let flush = |inode| async move {
+                if self.sessions.is_one_group(inode, new_parent) {
+                    self.open_files.flush(inode).await;
+                } else {
+                    let _ = timeout(&self.env, OTHER_GROUPS_WAIT, self.open_files.flush(inode)).await;
+                }
+            };
+            join_all(self.open_files.inodes().into_iter().map(flush)).await;
         }
         Ok(())
     }

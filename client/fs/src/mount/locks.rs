@@ -82,6 +82,10 @@ impl OwnerTable {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    pub(super) fn entries(&self) -> usize {
+        self.lock().len()
+    }
+
     /// Was a lock on this file lost, and has its owner not released it yet?
     pub(super) fn has_lost(&self, inode: InodeId) -> bool {
         let (table, first) = (self.lock(), LockOwner { kind: LockKind::Flock, number: 0 });
@@ -217,7 +221,7 @@ impl MountLocks {
         }
         let session = self.sessions.current().await?;
         let outcome = loop {
-            match session.begin().await {
+            match session.begin(&change.op()).await {
                 Ok(request) => break request.without_limit().execute(&change.op()).await,
                 Err(ClientError::NotReached { .. }) => {}
                 Err(error) => break Err(error),

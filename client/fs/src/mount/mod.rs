@@ -119,7 +119,10 @@ impl Mount {
         let store = SliceStore::new(env, config.store, sessions.clone());
         let open_files = OpenFileSet::new(env, config.file, store, sessions.clone());
         if let Some(cache) = sessions.cache() {
-            cache.write_back_through(Arc::new(WriteBack { files: open_files.downgrade(), sessions: Arc::downgrade(&sessions) }));
+            cache.write_back_through(Arc::new(WriteBack {
+                files: open_files.downgrade(),
+                sessions: Arc::downgrade(&sessions),
+            }));
         }
         Ok(Self {
             env: env.clone(),

@@ -6,8 +6,9 @@ use crate::error::ClientError;
 use crate::file::{Delegation, FileService, PendingAnswer};
 use futures::future::BoxFuture;
 use mooseng_core::capability::PartAccess;
-use mooseng_core::id::InodeId;
+use mooseng_core::id::{GroupId, InodeId, Slot};
 use mooseng_core::namespace::{Caller, Op, Query};
+use mooseng_core::plant;
 use std::sync::Arc;
 
 impl ServerSource for Arc<MountSessions> {
@@ -43,6 +44,10 @@ impl FileService for MountSessions {
 
     fn delegation(&self, inode: InodeId) -> Option<Delegation> {
         self.cache()?.delegated_at(inode, self.env.clock().now()).map(Delegation::Leased)
+    }
+
+    fn group_of(&self, slot: Slot) -> GroupId {
+        plant!("groups-share-their-buffers", self.slots.owner(slot), GroupId::ROOT)
     }
 
     fn on_data_dropped(&self, inode: InodeId) {

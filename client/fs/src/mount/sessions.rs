@@ -230,7 +230,7 @@ impl MountSessions {
     ) -> Result<(Outcome, Option<Hold>), ClientError> {
         let mut refused = None;
         let (outcome, hold) = loop {
-            let mut change = self.current().await?.begin().await?;
+            let mut change = self.current().await?.begin(op).await?;
             self.check_fence(op)?;
             let result = match opens {
                 true => change.create_open_as(caller, op).await,

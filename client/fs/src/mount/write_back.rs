@@ -1,15 +1,15 @@
 //! Writes back dirty data of open files before the mount returns their delegations.
 
 use super::sessions::MountSessions;
-use std::sync::Weak;
 use crate::cache::{CacheListener, Invalidation};
 use crate::file::WeakOpenFileSet;
 use futures::future::{BoxFuture, FutureExt, join_all};
 use mooseng_core::id::InodeId;
+use std::sync::Weak;
 
 pub(super) struct WriteBack {
- pub(super) files: WeakOpenFileSet,
- pub(super) sessions: Weak<MountSessions>,
+    pub(super) files: WeakOpenFileSet,
+    pub(super) sessions: Weak<MountSessions>,
 }
 
 impl CacheListener for WriteBack {
@@ -18,8 +18,8 @@ impl CacheListener for WriteBack {
 
     fn invalidate(&self, dropped: Invalidation) -> BoxFuture<'static, ()> {
         if let Some(sessions) = self.sessions.upgrade() {
- sessions.forget_pages(&dropped);
- }
+            sessions.forget_pages(&dropped);
+        }
         let Some(files) = self.files.upgrade() else { return async {}.boxed() };
         async move {
             match dropped {

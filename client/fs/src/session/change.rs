@@ -7,8 +7,8 @@ use super::{Answered, Hold, SessionShared, TimedReply, WITHOUT_LIMIT, answered, 
 use crate::cache::Granted;
 use crate::error::ClientError;
 use mooseng_core::env::sleep;
-use mooseng_core::id::{GroupId, Slot};
-use mooseng_core::namespace::{Answer, Caller, Op};
+use mooseng_core::id::{GroupId, InodeId, Slot};
+use mooseng_core::namespace::{Answer, AttrChange, Caller, Op, Outcome, Refusal};
 use mooseng_core::time::Instant;
 use mooseng_core::{plant, probe};
 use mooseng_net::convert::{put_group, write_caller};
@@ -18,17 +18,23 @@ use std::time::Duration;
 
 /// Max back pressure delay, whatever a server requests.
 const PAUSE_MAX: Duration = Duration::from_secs(2);
+/// How long a refused change may keep others out of the window.
+const WITHDRAW_AFTER: Duration = Duration::from_secs(1);
 
 /// A change with an allocated sequence number. Dropping it releases the number; a request already sent then
 /// takes effect at most once.
 pub struct NumberedChange {
     pub(super) shared: Arc<SessionShared>,
+    /// 0 while the change has no number.
     pub(super) sequence: u64,
     /// Known once the change is sent.
     slot: Slot,
-    /// The group that may have applied it.
+    /// The group of the number. No other one may have applied the change.
     pub(super) group: GroupId,
-    keeps_number: bool,
+    /// Set if the number is pinned: see [`Self::keep_sequence`].
+    on_move: Option<Box<dyn Fn(u64) + Send + Sync>>,
+    /// A withdrawal was sent under this number: see [`Self::withdraw`].
+    pub(super) is_withdrawn: bool,
     /// An attempt without a reply may have been applied.
     pub(super) uncertain: bool,
     /// The deadline.
@@ -36,39 +42,42 @@ pub struct NumberedChange {
 }
 
 impl NumberedChange {
-    pub(super) fn new(shared: Arc<SessionShared>, sequence: u64, end: Instant) -> Self {
+    pub(super) fn new(shared: Arc<SessionShared>, group: GroupId, sequence: u64, end: Instant) -> Self {
         Self {
             shared,
             sequence,
             slot: Slot::default(),
-            group: GroupId::ROOT,
-            keeps_number: false,
+            group,
+            on_move: None,
+            is_withdrawn: false,
             uncertain: false,
             end,
         }
     }
 
-    /// Returns the sequence number and pins it, even if the change is refused and retried.
-    pub fn keep_sequence(&mut self) -> u64 {
-        self.keeps_number = true;
+    /// Returns the sequence number and pins it, even if the change is refused and retried. If the slot moves,
+    /// `on_move` gets the number in the new group.
+    pub fn keep_sequence(&mut self, on_move: impl Fn(u64) + Send + Sync + 'static) -> u64 {
+        self.on_move = Some(Box::new(on_move));
         self.sequence
     }
 
-    /// Releases the sequence number and queues for a new one. Avoids a deadlock: this change may wait for
-    /// another client, which in turn waits for a write-back that needs a number here.
-    async fn queue_again(&mut self) -> Result<(), ClientError> {
-        if self.keeps_number {
-            return Ok(());
+    /// Queues for a number in this group, unless the change has one.
+    async fn take_number(&mut self, group: GroupId) -> Result<(), ClientError> {
+        if self.sequence == 0 || self.group != group {
+            self.release_number();
+            self.group = group;
+            self.is_withdrawn = false;
+            self.sequence = self.shared.take_number(group, self.end).await?;
+            self.on_move.iter().for_each(|on_move| on_move(self.sequence));
         }
-        self.release_number();
-        self.sequence = self.shared.take_number(self.end).await?;
         Ok(())
     }
 
     /// Lets the session's window of sequence numbers move past this change.
     fn release_number(&mut self) {
         if self.sequence != 0 {
-            self.shared.release_number(std::mem::take(&mut self.sequence));
+            self.shared.release_number(self.group, std::mem::take(&mut self.sequence));
         }
     }
 
@@ -118,7 +127,7 @@ impl NumberedChange {
     }
 
     /// Retries until a reply arrives. A change that certainly was not applied queues for a new sequence
-    /// number.
+    /// number. That avoids a deadlock: it may wait for a client that waits for a write-back which needs a number here.
     async fn send_with_retries(
         &mut self,
         mut request: wire::MutateRequest,
@@ -126,29 +135,79 @@ impl NumberedChange {
     ) -> Result<TimedReply<wire::MutateReply>, ClientError> {
         let shared = self.shared.clone();
         let mut retry = RetryState::new(&shared, Target::Slot(self.slot), self.end);
-        retry.stays_with_owner = true;
+        let began = shared.env.clock().now();
         loop {
-            request.sequence = self.sequence;
-            (self.uncertain, self.group) = (retry.maybe_executed, retry.owner.group);
-            request.uncertain = self.uncertain;
-            let attempt = retry.attempt(|client, deadline, owner| {
-                // Otherwise the new owner would recall this client's lease, whose return may wait for this change.
-                if guard.move_to(owner.group, op) {
-                    guard.describe(&mut request);
+            self.uncertain = retry.maybe_executed;
+            // Only the group that may have executed the change has its reply.
+            if !self.uncertain {
+                retry.follow_owner();
+                self.take_number(retry.owner.group).await?;
+            }
+            // Otherwise the new owner would recall this client's lease, whose return may wait for this change.
+            if guard.move_to(self.group, op) {
+                guard.describe(&mut request);
+            }
+            match self.send_once(&mut retry, request.clone()).await? {
+                Some(result) if !(self.is_withdrawn && is_stale(&result.reply)) => return Ok(result),
+                Some(_) => {
+                    retry.maybe_executed = false;
+                    self.release_number();
                 }
-                (request.group, request.slot_moves) = (put_group(owner.group), owner.moves());
-                request.low_water = shared.lock().window.low_water();
-                let request = request.clone();
-                async move { client.mutate(&request, deadline).await }
-            });
-            if let Some(result) = attempt.await? {
-                return Ok(result);
+                None if retry.maybe_executed && retry.is_refused && self.holds_up_others(began) => {
+                    self.withdraw(&mut retry, &request).await?;
+                }
+                None => {}
             }
             if plant!("refused-change-keeps-its-place", !retry.maybe_executed, false) {
-                self.queue_again().await?;
                 retry.attempts = 0;
+                if self.on_move.is_none() {
+                    self.release_number();
+                }
             }
+            retry.back_off().await;
         }
+    }
+
+    async fn send_once(
+        &self,
+        retry: &mut RetryState<'_>,
+        mut request: wire::MutateRequest,
+    ) -> Result<Option<TimedReply<wire::MutateReply>>, ClientError> {
+        request.sequence = self.sequence;
+        request.uncertain = self.uncertain;
+        request.group = put_group(self.group);
+        request.slot_moves = retry.owner.moves();
+        request.low_water = self.shared.low_water(self.group);
+        retry.send(|client, deadline, _| async move { client.mutate(&request, deadline).await }).await
+    }
+
+    fn holds_up_others(&self, began: Instant) -> bool {
+        self.on_move.is_none()
+            && self.shared.env.clock().now() >= began + WITHDRAW_AFTER
+            && self.shared.is_short_of_numbers(self.group)
+            && plant!("uncertain-change-holds-the-window", true, false)
+    }
+
+    /// Lets the log decide about a change that the leader refuses, while an earlier attempt may still be on its way.
+    ///
+    /// A request under the same number names an inode that does not exist. The first of the two to be applied gives the
+    /// reply to both. If that is [`Refusal::Stale`], nothing has changed, and the change can start again.
+    async fn withdraw(
+        &mut self,
+        retry: &mut RetryState<'_>,
+        change: &wire::MutateRequest,
+    ) -> Result<(), ClientError> {
+        let op = Op::SetAttr { inode: InodeId::unused_in(self.slot), change: AttrChange::default() };
+        let request = wire::MutateRequest {
+            session: change.session,
+            slot: u32::from(self.slot.get()),
+            op: Some((&op).into()),
+            caller: change.caller.clone(),
+            ..wire::MutateRequest::default()
+        };
+        self.uncertain = true;
+        self.is_withdrawn = true;
+        self.send_once(retry, request).await.map(drop)
     }
 
     /// Returns the reply, and whether the leader registered the created file as open.
@@ -206,6 +265,10 @@ impl NumberedChange {
         guard.finish_change(op, &answered, &granted);
         Ok((answered, reply.held))
     }
+}
+
+fn is_stale(reply: &wire::MutateReply) -> bool {
+    matches!(reply.outcome.clone().map(Outcome::try_from), Some(Ok(Err(Refusal::Stale))))
 }
 
 impl Drop for NumberedChange {

@@ -1,10 +1,10 @@
 //! Finds the outcome of a change whose session expired before the reply arrived.
 
 use super::link::Target;
-use super::{Answered, NumberedChange, Session, answered};
+use super::{NumberedChange, Session, answered};
 use crate::error::ClientError;
 use mooseng_core::id::{GroupId, SessionId};
-use mooseng_core::namespace::RequestFate;
+use mooseng_core::namespace::{Refusal, RequestFate};
 use mooseng_net::convert::put_group;
 use mooseng_net::proto::metadata::{FindAnswerReply, FindAnswerRequest};
 
@@ -14,6 +14,7 @@ pub(crate) struct Unanswered {
     session: SessionId,
     sequence: u64,
     group: GroupId,
+    is_withdrawn: bool,
 }
 
 impl NumberedChange {
@@ -23,6 +24,7 @@ impl NumberedChange {
             session: self.shared.id,
             sequence: self.sequence,
             group: self.group,
+            is_withdrawn: self.is_withdrawn,
         })
     }
 }
@@ -31,7 +33,7 @@ impl Session {
     /// Queries the outcome of a change from an earlier session.
     pub(crate) async fn find_answer(&self, change: Unanswered) -> Result<RequestFate, ClientError> {
         let call = self.shared.call_at(Target::Group(change.group), |client, deadline, _| {
-            let Unanswered { session, sequence, group } = change;
+            let Unanswered { session, sequence, group, .. } = change;
             let request = FindAnswerRequest { session: session.0, sequence, group: put_group(group) };
             async move { client.find_answer(&request, deadline).await }
         });
@@ -42,8 +44,10 @@ impl Session {
             Ok(FindAnswerReply { outcome: None, .. }) => Ok(RequestFate::NeverApplied),
             Ok(FindAnswerReply { outcome, index, proofs, .. }) => {
                 self.shared.keep_proofs(proofs);
-                answered(outcome, change.group, index)
-                    .map(|Answered { outcome, .. }| RequestFate::Applied { outcome, index })
+                Ok(match answered(outcome, change.group, index)?.outcome {
+                    Err(Refusal::Stale) if change.is_withdrawn => RequestFate::NeverApplied,
+                    outcome => RequestFate::Applied { outcome, index },
+                })
             }
             Err(error) => Err(error),
         }

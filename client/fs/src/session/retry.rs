@@ -26,8 +26,10 @@ pub(super) struct RetryState<'a> {
     target: Target,
     /// Where the last attempt went.
     pub(super) owner: Ownership,
-    /// The call is a change. Only the group that may have executed it has its reply, so it must be repeated there.
-    pub(super) stays_with_owner: bool,
+    /// The pause that the last failed attempt calls for.
+    wait: Duration,
+    /// The leader has refused the last attempt because of overload or lack of space.
+    pub(super) is_refused: bool,
     arrival_wait: Duration,
     end: Instant,
     pub(super) attempts: u32,
@@ -49,7 +51,8 @@ impl<'a> RetryState<'a> {
             shared,
             target,
             owner,
-            stays_with_owner: false,
+            wait: Duration::ZERO,
+            is_refused: false,
             arrival_wait: ARRIVAL_WAIT_MIN,
             end,
             attempts: 0,
@@ -68,6 +71,34 @@ impl<'a> RetryState<'a> {
     where
         F: Future<Output = Result<T, CallError>> + Send,
     {
+        self.follow_owner();
+        let reply = self.send(call).await?;
+        self.back_off().await;
+        Ok(reply)
+    }
+
+    /// Directs the next attempts to the target's current owner.
+    pub(super) fn follow_owner(&mut self) {
+        self.owner = self.shared.owner_at(self.target);
+    }
+
+    /// Waits if the last attempt has failed, but not beyond the deadline.
+    pub(super) async fn back_off(&mut self) {
+        let wait = std::mem::take(&mut self.wait);
+        if !wait.is_zero() {
+            let env = &self.shared.env;
+            sleep(env, wait.min(self.end.since(env.clock().now()))).await;
+        }
+    }
+
+    /// Sends the call to [`Self::owner`]. Returns `None` on a retryable failure.
+    pub(super) async fn send<T, F>(
+        &mut self,
+        call: impl FnOnce(MetadataClient, Instant, Ownership) -> F,
+    ) -> Result<Option<TimedReply<T>>, ClientError>
+    where
+        F: Future<Output = Result<T, CallError>> + Send,
+    {
         let shared = self.shared;
         self.attempts += 1;
         let now = shared.env.clock().now();
@@ -78,9 +109,7 @@ impl<'a> RetryState<'a> {
                 false => ClientError::NotReached { last },
             });
         }
-        if !(self.maybe_executed && self.stays_with_owner) {
-            self.owner = shared.owner_at(self.target);
-        }
+        self.is_refused = false;
         let group = self.owner.group;
         shared.with_link(group, |link, _| link.used_at = now);
         let (server, client) =
@@ -91,7 +120,7 @@ impl<'a> RetryState<'a> {
         let max = shared.config.attempt_timeout;
         let limit = plant!("attempt-leaves-others-no-time", max.min(share.max(ATTEMPT_MIN)), max);
         let deadline = self.end.min(now + limit);
-        let wait = match shared.classify(call(client, deadline, self.owner).await) {
+        self.wait = match shared.classify(call(client, deadline, self.owner).await) {
             Attempt::Answered(reply) => {
                 shared.with_link(group, |link, _| link.route.hit());
                 shared.config.silence.on_reply();
@@ -124,11 +153,6 @@ impl<'a> RetryState<'a> {
                 self.pause(group, &server, miss)
             }
         };
-        // A change must not block the window beyond its deadline.
-        let wait = wait.min(self.end.since(shared.env.clock().now()));
-        if !wait.is_zero() {
-            sleep(&shared.env, wait).await;
-        }
         Ok(None)
     }
 
@@ -147,7 +171,8 @@ impl<'a> RetryState<'a> {
     /// A call that is refused repeatedly leaves the last retry tokens to other calls. Otherwise one commit that waits
     /// for space would delay every retry in its group.
     fn pause(&mut self, group: GroupId, server: &Address, miss: Miss) -> Duration {
-        let is_refused_again = miss == Miss::Overloaded && std::mem::replace(&mut self.was_refused, true);
+        self.is_refused = miss == Miss::Overloaded;
+        let is_refused_again = self.is_refused && std::mem::replace(&mut self.was_refused, true);
         self.shared.reroute(group, |link, rng| {
             if is_refused_again && link.budget.is_low() {
                 return link.route.long_wait(rng);

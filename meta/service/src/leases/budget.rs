@@ -51,7 +51,8 @@ impl BudgetShare {
     /// Records the group's number of leases. Returns its limit: all that the others leave, and at least an equal part.
     pub(crate) fn update(&mut self, leases: usize) -> usize {
         let mut usage = self.budget.usage.lock().unwrap_or_else(PoisonError::into_inner);
-        let others = Usage { leases: usage.leases - self.leases, groups: usage.groups - usize::from(self.leases > 0) };
+        let others =
+            Usage { leases: usage.leases - self.leases, groups: usage.groups - usize::from(self.leases > 0) };
         *usage = Usage { leases: others.leases + leases, groups: others.groups + usize::from(leases > 0) };
         self.leases = leases;
         let equal_part = self.budget.leases_max / (others.groups + 1);
@@ -86,7 +87,8 @@ impl LeaseTable {
 
     /// If the table is nearly full, recalls leases from the sessions that have more than an equal part.
     ///
-    /// The leader cannot see cache hits, so it takes a session's inodes in turn.
+    /// The leader cannot see cache hits, so it takes a session's inodes in turn. It spares none once it has to
+    /// refuse new leases.
     pub fn reclaim(&mut self, is_spared: impl Fn(SessionId, InodeId) -> bool, now: Instant) {
         let target = self.leases_max - self.leases_max / 4;
         if self.count() <= target || plant!("full-lease-table-stays-full", false, true) {
@@ -95,16 +97,21 @@ impl LeaseTable {
         let recalled: usize = self.sessions.values().map(|entry| entry.recalls.len()).sum();
         let excess = (self.count() - target).saturating_sub(recalled).min(ROUND_MAX);
         let equal_part = target / self.sessions.len().max(1);
+        let may_spare = self.count() < self.leases_max - self.leases_max / 8;
         let mut holders = Vec::from_iter(self.sessions.iter_mut());
         holders.sort_by_key(|(_, entry)| std::cmp::Reverse(entry.leases.len()));
         let mut chosen = Vec::new();
         // A backlog of these recalls would delay those that a change waits for.
-        for (session, entry) in holders.into_iter().filter(|(_, entry)| entry.recalls.len() < SESSION_ROUND_MAX) {
+        for (session, entry) in
+            holders.into_iter().filter(|(_, entry)| entry.recalls.len() < SESSION_ROUND_MAX)
+        {
             let surplus = entry.leases.len().saturating_sub(equal_part + entry.recalls.len());
             let count = surplus.min(SESSION_ROUND_MAX).min(excess - chosen.len());
             let first = entry.next_reclaimed.unwrap_or(InodeId::UNUSED);
-            let mut inodes = entry.leases.range(first..).chain(entry.leases.range(..first)).map(|(inode, _)| *inode);
-            let taken = inodes.by_ref().take(count).filter(|inode| !is_spared(*session, *inode));
+            let mut inodes =
+                entry.leases.range(first..).chain(entry.leases.range(..first)).map(|(inode, _)| *inode);
+            let taken =
+                inodes.by_ref().take(count).filter(|inode| !(may_spare && is_spared(*session, *inode)));
             chosen.extend(taken.map(|inode| (*session, inode)));
             entry.next_reclaimed = inodes.next();
         }

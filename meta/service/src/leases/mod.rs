@@ -33,13 +33,13 @@ use super::multimap::MultiMap;
 use crate::sessions::contacts::drift_margin;
 use crate::sessions::opens::Opens;
 use changes::Changes;
-use overdue::Waiters;
 use mooseng_core::id::{InodeId, SessionId};
 use mooseng_core::lease::{CLAIMS_MAX, Poll, UNUSED_MAX};
 use mooseng_core::namespace::Attr;
 use mooseng_core::time::Instant;
 use mooseng_core::{limit, plant, probe};
 use mooseng_meta_state::SlotSet;
+use overdue::Waiters;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
@@ -183,7 +183,12 @@ pub struct LeaseTable {
 
 impl LeaseTable {
     pub fn new(config: LeasesConfig, drift_ppm: u32) -> Self {
-        Self { config, grace: drift_margin(config.lease, drift_ppm), leases_max: usize::MAX, ..Self::default() }
+        Self {
+            config,
+            grace: drift_margin(config.lease, drift_ppm),
+            leases_max: usize::MAX,
+            ..Self::default()
+        }
     }
 
     pub fn config(&self) -> &LeasesConfig {
@@ -356,7 +361,9 @@ impl LeaseTable {
         for inode in inodes {
             let changing = plant!("lease-granted-while-changing", self.changes.is_touched(inode), false);
             let full = self.holders.pairs() >= count_max && !entry.leases.contains_key(&inode);
-            let contended = self.contended.contains_key(&inode) || self.withheld.contains_key(&inode) || self.waiters.excludes(session, inode);
+            let contended = self.contended.contains_key(&inode)
+                || self.withheld.contains_key(&inode)
+                || self.waiters.excludes(session, inode);
             if changing || full || entry.recalled.contains_key(&inode) || contended {
                 continue;
             }

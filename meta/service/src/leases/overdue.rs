@@ -51,7 +51,8 @@ impl LeaseTable {
     /// Has the session left a recall unanswered for too long? Then its leases must not be renewed.
     pub(super) fn is_overdue(&self, session: SessionId, now: Instant) -> bool {
         let oldest = self.sessions.get(&session).and_then(|entry| entry.recalls.values().next());
-        oldest.is_some_and(|recall| now >= recall.at + RECALL_MAX) && plant!("ignored-recall-renewed", true, false)
+        oldest.is_some_and(|recall| now >= recall.at + RECALL_MAX)
+            && plant!("ignored-recall-renewed", true, false)
     }
 
     /// Returns true the first time that it is called for a session.

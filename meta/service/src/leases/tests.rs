@@ -496,9 +496,9 @@ fn leases_and_recalls_are_bounded() {
 #[test]
 fn a_nearly_full_table_recalls_from_the_largest_holder() {
     let mut leases = two_sessions();
-    leases.set_limit(16);
+    leases.set_limit(32);
     leases.grant(ONE, (1..=2).map(inode), 100, at(0));
-    leases.grant(TWO, (1..=12).map(inode), 100, at(0));
+    leases.grant(TWO, (1..=24).map(inode), 100, at(0));
     for _ in 0..3 {
         leases.reclaim(|_, spared| spared == inode(1), at(0));
     }

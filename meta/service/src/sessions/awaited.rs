@@ -39,8 +39,17 @@ impl AwaitedSessions {
             timers.since.clear();
         }
         let since = |session| (session, timers.since.get(&session).copied().unwrap_or(now));
-        *timers = GroupTimers { round: list.round, updated: now, since: list.sessions.into_iter().map(since).collect() };
-        timers.since.iter().filter(|(_, since)| now.since(**since) >= wait_max).map(|(session, _)| *session).collect()
+        *timers = GroupTimers {
+            round: list.round,
+            updated: now,
+            since: list.sessions.into_iter().map(since).collect(),
+        };
+        timers
+            .since
+            .iter()
+            .filter(|(_, since)| now.since(**since) >= wait_max)
+            .map(|(session, _)| *session)
+            .collect()
     }
 }
 

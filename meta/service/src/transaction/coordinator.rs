@@ -97,6 +97,8 @@ impl TransactionLeader {
         } else if self.changes.len() >= WAITING_MAX {
             cx.outputs.push(Output::Answer { request, result: Err(Obstacle::Busy) });
         } else {
+            let placement =
+                if self.silent.contains(placement, cx.now) { cx.state.group() } else { placement };
             let attempt = self.begin(request, cx.now);
             self.latest = stamp.max(Stamp(self.latest.0.saturating_add(1)));
             let age = Age { stamp: self.latest, first: attempt.id };
@@ -129,6 +131,11 @@ impl TransactionLeader {
             *was_blocked = true;
             if !self.may_wait(cx, *age, &blockers) && !attempt.plan.evidence.is_empty() {
                 return self.restart(cx, change);
+            }
+            let coordinators =
+                blockers.iter().filter_map(|id| Some(state.intents.get(id)?.call.transaction.group));
+            if self.silent.on_wait(coordinators, cx.now) {
+                return self.finish(cx, &change, Err(Obstacle::Busy));
             }
             (attempt.phase, attempt.due) = (Phase::Blocked, cx.now + RESEND);
             return self.keep(change);
@@ -312,7 +319,8 @@ impl TransactionLeader {
     pub(super) fn tick_changes(&mut self, cx: &mut Context<'_>) {
         let now = cx.now;
         for mut change in self.take_changes(|change| change.due().is_some_and(|due| due <= now)) {
-            if change.deadline <= now {
+            let called = change.attempt.calls.values().map(|(group, _)| *group);
+            if self.silent.on_wait(called, now) || change.deadline <= now {
                 self.finish(cx, &change, Err(Obstacle::Busy));
             } else if change.attempt.phase == Phase::Calling {
                 change.attempt.send_calls(cx);

@@ -24,6 +24,7 @@ mod outcomes;
 mod participant;
 mod placement;
 mod reads;
+mod silence;
 
 #[cfg(test)]
 mod tests;
@@ -43,6 +44,7 @@ use outcomes::Confirmations;
 use participant::{WaitingPrepare, Watch};
 use placement::Allocator;
 use reads::Read;
+use silence::SilentGroups;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -102,6 +104,7 @@ pub struct TransactionLeader {
     watches: BTreeMap<IntentId, Watch>,
     reads: BTreeMap<u64, Read>,
     allocator: Allocator,
+    silent: SilentGroups,
 }
 
 /// Must this change go through [`TransactionLeader::change`]? If not, the driver proposes it as it is, and passes it to the
@@ -134,11 +137,13 @@ impl TransactionLeader {
             watches: cx.state.intents().map(|(id, _)| (id, Watch::new(cx.now))).collect(),
             reads: BTreeMap::new(),
             allocator: Allocator::new(region),
+            silent: SilentGroups::default(),
         })
     }
 
     /// Handles a message of the group `sender`. The driver must respect [`Message::needs_confirmed_leader`].
     pub fn receive(&mut self, cx: &mut Context<'_>, sender: GroupId, message: Message) {
+        self.silent.on_message(sender);
         match message {
             Message::Walk { call, directory } => participant::walk(cx, call, directory),
             Message::Parents { call, parents } => self.on_parents(cx, call, parents),

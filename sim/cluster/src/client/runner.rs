@@ -2,10 +2,10 @@
 
 use super::super::record::RunRecord;
 use super::{Client, StepError};
-use mooseng_client::{Answered, ClientError, Hold, Session};
+use mooseng_client::{Answered, ClientError, Hold, NumberedChange, Session};
 use mooseng_core::class::{CHUNK_BYTES, StorageClass};
 use mooseng_core::env::{Env, timeout};
-use mooseng_core::id::{IdKind, InodeId, ServerId, SliceId};
+use mooseng_core::id::{IdKind, InodeId, ServerId, SessionId, SliceId};
 use mooseng_core::namespace::{
     Access, AccessTime, Answer, Caller, CommitTerms, FileExtent, FileLock, HeldRange, LockKind, LockOwner,
     LockRange, Name, NewSlice, Op, Query, Refusal, RenameMode,
@@ -15,6 +15,7 @@ use mooseng_sim_oracle::Fact;
 use mooseng_sim_oracle::history::{CallInput, Ending, RequestId};
 use mooseng_sim_plan::{Action, Base, StepPath, paths_of, with_inodes};
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Max pages read from one directory before the listing counts as endless.
@@ -328,12 +329,11 @@ impl StepRunner<'_> {
 
     pub(crate) async fn change(&self, op: Op) -> Result<Answered, ClientError> {
         let call = self.call(CallInput::Change(op.clone()));
-        let mut change = match self.session.begin().await {
+        let mut change = match self.session.begin(&op).await {
             Ok(change) => change,
             Err(error) => return call.end(Err(error)),
         };
-        let sequence = change.keep_sequence();
-        call.set_request(RequestId { session: self.session.id(), sequence });
+        let sequence = call.follow(self.session.id(), &mut change);
         let opens = matches!(op, Op::Create { .. } | Op::CreateUnnamed { .. })
             && sequence.is_multiple_of(OPENED_EVERY);
         let result = if opens {
@@ -358,18 +358,29 @@ impl StepRunner<'_> {
 
 /// A call in flight. If it is interrupted or its client crashes, dropping it records an unknown outcome.
 pub(crate) struct OpenCall<'a> {
-    record: &'a RunRecord,
+    record: &'a Arc<RunRecord>,
     number: usize,
     ended: bool,
 }
 
 impl<'a> OpenCall<'a> {
-    pub(crate) fn begin(record: &'a RunRecord, client: usize, caller: &Caller, input: CallInput) -> Self {
+    pub(crate) fn begin(
+        record: &'a Arc<RunRecord>,
+        client: usize,
+        caller: &Caller,
+        input: CallInput,
+    ) -> Self {
         Self { record, number: record.call(client, caller, input), ended: false }
     }
 
-    pub(crate) fn set_request(&self, request: RequestId) {
-        self.record.set_request(self.number, request);
+    /// Records the request IDs of the call: one for each group that it goes to. Returns the first number.
+    pub(crate) fn follow(&self, session: SessionId, change: &mut NumberedChange) -> u64 {
+        let record = self.record.clone();
+        let number = self.number;
+        let set_request = move |sequence| record.set_request(number, RequestId { session, sequence });
+        let sequence = change.keep_sequence(set_request.clone());
+        set_request(sequence);
+        sequence
     }
 
     /// Records the result and passes it on.

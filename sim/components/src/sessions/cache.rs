@@ -52,13 +52,8 @@ struct Driver {
 
 pub(super) fn play(trial: &mut Trial) -> Checked {
     let (rng, ample) = (&mut trial.rng, CacheConfig::default());
-    let config = *rng.pick(&[
-        ample,
-        ample,
-        ample,
-        CacheConfig { bytes_max: 1_100 },
-        CacheConfig { bytes_max: 2_600 },
-    ]);
+    let config =
+        *rng.pick(&[ample, ample, ample, CacheConfig { bytes_max: 1_100 }, CacheConfig { bytes_max: 2_600 }]);
     let mut leader =
         LeaseTable::new(LeasesConfig { contended: Duration::ZERO, ..LeasesConfig::default() }, 0);
     let (now, term, in_flight, polled, asked) = Default::default();
@@ -291,10 +286,7 @@ impl Driver {
             }
         }
         let count = state.attrs().filter(|attr| cache.attr(attr.inode).is_some()).count();
-        ensure!(
-            count <= self.config.bytes_max / INODE_BYTES,
-            "{count} inodes are cached"
-        );
+        ensure!(count <= self.config.bytes_max / INODE_BYTES, "{count} inodes are cached");
         Ok(())
     }
 }

@@ -212,7 +212,8 @@ impl Client {
         };
         let (answered, hold) = match call {
             Call::Create(parent, number) => {
-                let created = session.begin().await?.create_open_as(ROOT, &create(*parent, *number)).await;
+                let op = create(*parent, *number);
+                let created = session.begin(&op).await?.create_open_as(ROOT, &op).await;
                 let is_unsent = matches!(created, Err(ClientError::NotReached { .. }));
                 lock(&self.never_created).extend(is_unsent.then_some(*number));
                 created?

@@ -133,8 +133,7 @@ impl Driver {
         let granted = self.table.grant(session, wanted.clone(), self.applied, model.now);
         model.contended.retain(|_, (until, _)| model.now < *until);
         for inode in wanted {
-            let has_capacity =
-                model.leases.len() < leases_max;
+            let has_capacity = model.leases.len() < leases_max;
             let is_granted = model.is_current(session)
                 && self.applied >= model.untracked_until
                 && model.leases.get(&(session, inode)).map_or(has_capacity, |lease| lease.recall.is_none())

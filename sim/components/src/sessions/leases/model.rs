@@ -91,15 +91,15 @@ impl Model {
 
     /// Returns whether a recall begins.
     fn take_back(&mut self, session: SessionId, inode: InodeId) -> bool {
-            let Some(Lease { recall: recall @ None, .. }) = self.leases.get_mut(&(session, inode)) else {
-                return false;
-            };
-            let holder = self.holders.entry(session).or_default();
-            holder.last_recall += 1;
-            *recall = Some(holder.last_recall);
-            self.unnotified.insert(session);
-true
-}
+        let Some(Lease { recall: recall @ None, .. }) = self.leases.get_mut(&(session, inode)) else {
+            return false;
+        };
+        let holder = self.holders.entry(session).or_default();
+        holder.last_recall += 1;
+        *recall = Some(holder.last_recall);
+        self.unnotified.insert(session);
+        true
+    }
 
     /// Recalls the leases that are in the way. Returns true if there are none.
     pub(super) fn recall(&mut self, is_in_the_way: impl Fn(SessionId, InodeId) -> bool) -> bool {
@@ -150,9 +150,13 @@ true
             })
         });
         for inode in &poll.unused {
- self.take_back(session, *inode);
- }
-        if self.recalls(session).is_empty() && poll.unused.is_empty() { PollAction::Wait } else { PollAction::Answer }
+            self.take_back(session, *inode);
+        }
+        if self.recalls(session).is_empty() && poll.unused.is_empty() {
+            PollAction::Wait
+        } else {
+            PollAction::Answer
+        }
     }
 
     fn claim(&mut self, session: SessionId, claims: &BTreeMap<InodeId, u64>) {

@@ -1,0 +1,66 @@
+//! Allocates sequence numbers. Each group has its own window, so one that does not answer holds up only its changes.
+
+use super::SessionShared;
+use crate::error::ClientError;
+use crate::window::Window;
+use futures::channel::oneshot;
+use mooseng_core::env::timeout;
+use mooseng_core::id::GroupId;
+use mooseng_core::plant;
+use mooseng_core::time::Instant;
+
+pub(super) struct GroupNumbers {
+    window: Window,
+    /// Changes waiting for a sequence number, in order.
+    waiting: Vec<oneshot::Sender<()>>,
+}
+
+impl SessionShared {
+    fn with_numbers<R>(&self, group: GroupId, work: impl FnOnce(&mut GroupNumbers) -> R) -> R {
+        let group = plant!("groups-share-one-window", group, GroupId::ROOT);
+        let new = || GroupNumbers { window: Window::new(group, self.config.window), waiting: Vec::new() };
+        work(self.lock().numbers.entry(group).or_insert_with(new))
+    }
+
+    /// Allocates a sequence number, waiting while the group's window is full.
+    pub(super) async fn take_number(&self, group: GroupId, end: Instant) -> Result<u64, ClientError> {
+        loop {
+            let taken = self.with_numbers(group, |numbers| {
+                numbers.window.take().ok_or_else(|| {
+                    let (wake, woken) = oneshot::channel();
+                    numbers.waiting.retain(|waiting| !waiting.is_canceled());
+                    numbers.waiting.push(wake);
+                    woken
+                })
+            });
+            let woken = match taken {
+                Ok(sequence) => return Ok(sequence),
+                Err(woken) => woken,
+            };
+            // Check again whether the sender fired or was dropped.
+            let left = end.since(self.env.clock().now());
+            if timeout(&self.env, left, woken).await.is_err() {
+                return Err(ClientError::NotReached { last: "too many changes in flight".to_owned() });
+            }
+        }
+    }
+
+    pub(super) fn release_number(&self, group: GroupId, sequence: u64) {
+        let woken = self.with_numbers(group, |numbers| {
+            numbers.window.done(sequence);
+            std::mem::take(&mut numbers.waiting)
+        });
+        for wake in woken {
+            let _ = wake.send(());
+        }
+    }
+
+    pub(super) fn low_water(&self, group: GroupId) -> u64 {
+        self.with_numbers(group, |numbers| numbers.window.low_water())
+    }
+
+    /// Do other changes wait for a number in this group?
+    pub(super) fn is_short_of_numbers(&self, group: GroupId) -> bool {
+        self.with_numbers(group, |numbers| !numbers.waiting.is_empty())
+    }
+}
