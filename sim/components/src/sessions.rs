@@ -2,12 +2,15 @@
 //!
 //! The pure tables run beside models. Sessions and mounts run against a small real cluster.
 
+mod aged_mount;
 mod cache;
 mod calls;
 mod cluster;
 mod contacts;
 mod delegations;
+mod group_outage;
 mod holds;
+mod hostile;
 mod inline_budget;
 mod leases;
 mod lock_queues;
@@ -36,6 +39,9 @@ pub(super) const ALL: &[Component] = &[
     calm("lock-calls", Promise(13), mount_locks::play),
     calm("lost-session", Promise(13), lost_locks::play),
     calm("file-calls", Promise(5), mount_files::play),
+    calm("aged-mount", Promise(10), aged_mount::play),
+    calm("group-outage", Promise(6), group_outage::play),
+    calm("hostile-client", Promise(10), hostile::play),
 ];
 
 /// A scenario whose only faults are those of its driver, so that it can check how long calls take.

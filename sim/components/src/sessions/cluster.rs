@@ -1,4 +1,4 @@
-//! One metadata server, one chunk server and two clients. The driver sees the applied state at any time.
+//! Metadata servers (usually one), one chunk server and two clients. The driver sees the applied state at any time.
 
 use super::support::Draw;
 use crate::{Checked, Trial, ensure};
@@ -31,7 +31,6 @@ pub(super) const READ_WRITE: AccessMode =
 const WAIT_MAX: Duration = Duration::from_secs(40);
 const CLUSTER: ClusterId = ClusterId(1);
 const SERVER: NodeName = NodeName::Server(1);
-const ADDRESS: &str = "meta-1:9421";
 
 pub(super) type SharedMount = Arc<Mount>;
 
@@ -60,11 +59,16 @@ pub(super) struct Cluster<'a> {
     /// When the last fault ends.
     pub(super) calm_at: Instant,
     server: NodeId,
+    pub(super) addresses: Vec<Address>,
     handles: Arc<Mutex<BTreeMap<GroupId, FileServiceHandle>>>,
 }
 
+pub(super) fn address(server: u64) -> Address {
+    Address::new(format!("meta-{server}:9421"))
+}
+
 pub(super) fn session_config() -> SessionConfig {
-    SessionConfig::new(vec![Address::new(ADDRESS)])
+    SessionConfig::new(vec![address(1)])
 }
 
 pub(super) fn needed<T>(result: Result<T, impl Debug>) -> Checked<T> {
@@ -73,49 +77,83 @@ pub(super) fn needed<T>(result: Result<T, impl Debug>) -> Checked<T> {
 
 impl<'a> Cluster<'a> {
     pub(super) fn start(trial: &'a mut Trial, groups: u16) -> Checked<Self> {
-        let (node, server) = (trial.add_node(SERVER), ServerId(1));
-        let (states, handles) = (States::default(), Arc::new(Mutex::new(BTreeMap::new())));
-        let mut config = MetaServerConfig::new(server, Address::new(ADDRESS));
-        config.groups = (1..=groups.into()).map(GroupId).collect();
-        config.files.remote_directories_percent = Some(100);
-        (config.journal.segment_bytes, config.journal.batch_bytes_max) = (256 << 10, 64 << 10);
-        (config.files.session_lifetime, config.files.leases.lease) = (LIFETIME, LEASE);
-        config.files.leases.contended = trial.rng.millis(&[0, 0, 100]);
-        let (newest, started) = (states.0.clone(), handles.clone());
-        config.tap = Tap::new(move |group, handle, _| drop(lock(&started).insert(group, handle)));
-        config.tap.on_apply = Some(Arc::new(move |index, _, _, state, _| {
+        Self::start_with(trial, 1, groups, |_| {})
+    }
+
+    /// Starts this many servers, which all vote in every group.
+    pub(super) fn start_with(
+        trial: &'a mut Trial,
+        servers: u64,
+        groups: u16,
+        tune: impl Fn(&mut MetaServerConfig),
+    ) -> Checked<Self> {
+        let states = States::default();
+        let handles = Arc::new(Mutex::new(BTreeMap::new()));
+        let started = handles.clone();
+        let mut tap = Tap::new(move |group, handle, _| drop(lock(&started).insert(group, handle)));
+        let newest = states.0.clone();
+        tap.on_apply = Some(Arc::new(move |index, _, _, state, _| {
             if lock(&newest).get(&state.group()).is_none_or(|known| known.applied() < index) {
                 lock(&newest).insert(state.group(), state.clone());
             }
         }));
-        let (voters, journal) = (vec![(ReplicaId(1), server, Address::new(ADDRESS))], config.journal.clone());
-        let state = StateConfig { session_window: 8, ..StateConfig::default() };
-        let format = FormatConfig { cluster: CLUSTER, server, group: GroupId::ROOT, voters, state, journal };
-        trial.sim.certify(node, Principal::meta(server));
-        let formatted =
-            trial.sim.run_process(node, WAIT_MAX, |env| server::format_groups(env, format, groups));
-        needed(formatted.ok_or("formatting hangs")?)?;
-        trial.sim.boot(node, move |env| programs::meta_server(env, config.clone()));
+        let contended = trial.rng.millis(&[0, 0, 100]);
+        let nodes =
+            Vec::from_iter((1..=servers).map(|number| trial.add_node(NodeName::Server(number as u32))));
+        for (number, &node) in (1..).zip(&nodes) {
+            let server = ServerId(number);
+            let mut config = MetaServerConfig::new(server, address(number));
+            config.groups = (1..=groups.into()).map(GroupId).collect();
+            config.files.remote_directories_percent = Some(100);
+            (config.journal.segment_bytes, config.journal.batch_bytes_max) = (256 << 10, 64 << 10);
+            (config.files.session_lifetime, config.files.leases.lease) = (LIFETIME, LEASE);
+            config.files.leases.contended = contended;
+            config.tap = tap.clone();
+            tune(&mut config);
+            let format = FormatConfig {
+                cluster: CLUSTER,
+                server,
+                group: GroupId::ROOT,
+                voters: (1..=servers)
+                    .map(|voter| (ReplicaId(voter), ServerId(voter), address(voter)))
+                    .collect(),
+                state: StateConfig { session_window: 8, ..StateConfig::default() },
+                journal: config.journal.clone(),
+            };
+            trial.sim.certify(node, Principal::meta(server));
+            let formatted =
+                trial.sim.run_process(node, WAIT_MAX, |env| server::format_groups(env, format, groups));
+            needed(formatted.ok_or("formatting hangs")?)?;
+            trial.sim.boot(node, move |env| programs::meta_server(env, config.clone()));
+        }
         let clients = [1, 2].map(|number| trial.add_node(NodeName::Client(number)));
         clients.iter().for_each(|node| trial.sim.boot_idle(*node));
         trial.sim.run_for(Duration::from_secs(2));
-        Ok(Self { trial, states, clients, calm_at: Instant::ZERO, server: node, handles })
+        let addresses = (1..=servers).map(address).collect();
+        Ok(Self { trial, states, clients, calm_at: Instant::ZERO, server: nodes[0], addresses, handles })
     }
 
     /// Adds the chunk server, and mounts at both clients.
     pub(super) fn mount(&mut self) -> Checked<[SharedMount; 2]> {
+        self.mount_with(|_| {})
+    }
+
+    pub(super) fn mount_with(&mut self, tune: impl Fn(&mut MountConfig)) -> Checked<[SharedMount; 2]> {
         let (node, server) = (self.trial.add_node(NodeName::Chunk(1)), ServerId(101));
         let mut chunks = ChunkServerConfig::new(server, Address::new("chunk-1:9422"));
-        (chunks.cluster, chunks.metadata) = (Some(CLUSTER), session_config().servers);
+        (chunks.cluster, chunks.metadata) = (Some(CLUSTER), self.addresses.clone());
         (chunks.store.segment_bytes, chunks.store.small_bytes_max) = (256 << 10, 32 << 10);
         chunks.store.batch_bytes_max = 64 << 10;
         self.trial.sim.certify(node, Principal::chunk(server));
         self.trial.sim.boot(node, move |env| programs::chunk_server(env, chunks.clone()));
         let [first, second] = [0, 1].map(|client| {
             let env = self.trial.sim.env(self.clients[client]);
-            let mut config =
-                MountConfig::new(SessionConfig { window: self.trial.rng.between(2, 8), ..session_config() });
+            let mut config = MountConfig::new(SessionConfig {
+                window: self.trial.rng.between(2, 8),
+                ..SessionConfig::new(self.addresses.clone())
+            });
             config.file.copy_bytes_min = 1;
+            tune(&mut config);
             self.run(client, async move {
                 let mount = needed(Mount::open(&env, config).await)?;
                 let class = StorageClass::copies(1).expect("a valid class");
@@ -173,6 +211,18 @@ impl<'a> Cluster<'a> {
             _ => Fault::Isolate { node, for_ms },
         };
         self.inject(&fault);
+    }
+
+    /// The entries of a table in all groups of the only server.
+    pub(super) fn entries(&mut self, table: &str) -> Checked<u64> {
+        let handles = lock(&self.handles).clone();
+        let mut entries = 0;
+        for handle in handles.into_values() {
+            let view = self.trial.sim.run(self.server, WAIT_MAX, async move { handle.view().await });
+            let loads = needed(view.ok_or("a group hangs")?)?.loads;
+            entries += loads.iter().find(|load| load.what == table).ok_or("no such table")?.value;
+        }
+        Ok(entries)
     }
 
     pub(super) fn evict(&mut self, session: SessionId) {
