@@ -1,7 +1,11 @@
 """What the end-to-end scripts share: they run commands, wait for conditions, and write in the background."""
 import subprocess
+import sys
+import tempfile
 import threading
 import time
+import traceback
+from concurrent.futures import ThreadPoolExecutor
 
 WAIT_SECONDS_MAX = 300
 
@@ -27,6 +31,33 @@ def wait_until(what, condition):
         assert time.monotonic() < deadline, f"timed out waiting until {what}"
         time.sleep(0.2)
     return result
+
+
+def run_cases(cases, new_cluster, seconds_max, at_once):
+    """The main program of a script with the arguments BINARY [CASE...]. Exits with the number of failures."""
+
+    def isolated(name):
+        """Runs a case in new namespaces, in which all of its processes end with it. True if it passes."""
+        unshare = ["unshare", "--net", "--ipc", "--pid", "--mount-proc", "--kill-child"]
+        # The shell stays, and reaps orphans.
+        case = ["bash", "-c", '"$@"; exit', "-", sys.executable, *sys.argv[:2], "--inside", name]
+        with tempfile.TemporaryFile("w+") as log:
+            command = ["timeout", "-s", "KILL", str(seconds_max), *unshare, *case]
+            passed = subprocess.run(command, stderr=log).returncode == 0
+            log.seek(0)
+            print(f"ok    {name}" if passed else f"FAIL  {name}:\n{log.read()[-8_000:]}", flush=True)
+        return passed
+
+    if sys.argv[2:3] != ["--inside"]:
+        sys.exit(list(ThreadPoolExecutor(at_once).map(isolated, sys.argv[2:] or cases)).count(False))
+    run("ip", "link", "set", "lo", "up")
+    with new_cluster() as cluster:
+        try:
+            cases[sys.argv[3]](cluster)
+        except Exception:
+            # Before the cleanup, which may hang after a failure.
+            traceback.print_exc()
+            sys.exit(1)
 
 
 class Writer(threading.Thread):

@@ -56,6 +56,12 @@ pub(super) static SECTION: Section = Section {
             None,
             "Serve gRPC on consecutive ports from this one, one per metadata server",
         ),
+        key(
+            "http-port",
+            "NUMBER",
+            None,
+            "Serve /metrics on consecutive ports from this one: first the metadata servers, then the chunk servers",
+        ),
         LOST_AFTER,
         REMOTE_DIRECTORIES,
         key(
@@ -186,6 +192,8 @@ struct Cluster {
     chunks: Vec<Peer>,
     /// The gRPC port of the first metadata server.
     grpc_port: Option<u64>,
+    /// The HTTP port of the first server.
+    http_port: Option<u64>,
     /// Passed unparsed to the metadata servers.
     lost_after: String,
     remote_directories: Option<u8>,
@@ -206,6 +214,10 @@ impl Cluster {
         let grpc_port: Option<u64> = settings.find("grpc-port")?;
         let grpc_port =
             grpc_port.map(|port| check_ports(settings, "grpc-port", port, servers)).transpose()?;
+        let http_port: Option<u64> = settings.find("http-port")?;
+        let http_port = http_port
+            .map(|port| check_ports(settings, "http-port", port, servers + chunks.len() as u64))
+            .transpose()?;
         lost_after(settings)?;
         let lost_after = settings.get(LOST_AFTER.name)?;
         let (groups, remote_directories) = (groups::requested(settings)?, remote_directories(settings)?);
@@ -229,6 +241,7 @@ impl Cluster {
             groups,
             chunks,
             grpc_port,
+            http_port,
             lost_after,
             remote_directories,
             mount,
@@ -242,6 +255,7 @@ impl Cluster {
             ("port", servers, "metadata server", 1),
             ("chunk-port", chunks, "chunk server", CHUNK_FIRST),
             ("grpc-port", servers, "gRPC of metadata server", 1),
+            ("http-port", servers + chunks, "HTTP of process", 1),
         ] {
             let Some(port) = settings.find::<u64>(key)? else { continue };
             let owner = |number| format!("{owner} {}", first + number);
@@ -384,6 +398,7 @@ impl Cluster {
                     self.remote_directories.map_or(String::new(), |percent| percent.to_string()),
                 ),
                 ("--grpc", grpc.unwrap_or_default()),
+                ("--http", self.http_address(peer.server.0 - 1)),
             ];
             self.server_spec(&program, "meta", peer, &flags)
         });
@@ -394,12 +409,18 @@ impl Cluster {
                 ("--metadata", self.addresses()),
                 ("--rack", rack),
                 ("--segment", segment),
+                ("--http", self.http_address((self.voters.len() + number) as u64)),
                 ("--cluster", self.id_text()),
             ];
             self.server_spec(&program, "chunk", peer, &flags)
         });
         let mount = self.mount.iter().map(|place| Ok(self.mount_spec(place, &program)));
         metadata.chain(chunks).chain(mount).collect()
+    }
+
+    /// Empty if the servers serve no HTTP.
+    fn http_address(&self, position: u64) -> String {
+        self.http_port.map(|port| format!("127.0.0.1:{}", port + position)).unwrap_or_default()
     }
 
     /// Describes a server process, which exits when this process does.
