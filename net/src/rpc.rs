@@ -27,6 +27,7 @@ pub mod liveness;
 mod method;
 mod payload;
 mod peer_log;
+mod relay;
 mod reply_queue;
 mod revoked;
 pub mod route;

@@ -160,6 +160,7 @@ async fn start_and_serve(env: Env, config: MetaServerConfig) -> Result<(), MetaS
     let rpc_config = rpc::ServerConfig { cluster, ..config.rpc };
     let mut admission = rpc::Admission::new(&rpc_config);
     admission.revoked = config.revoked.clone().unwrap_or_default();
+    admission.relay_targets = config.members.clone();
     let server = Arc::new(MetaServer {
         env: env.clone(),
         identity,

@@ -86,6 +86,9 @@ impl LeaderRoute {
                 (None, CallError::Status(status)) => return Err(LeaderError::Refused(status.clone())),
                 (miss, _) => miss.unwrap_or(Miss::Silent),
             };
+            if let Miss::NotLeader(Some(leader)) = &miss {
+                self.channels.to(leader).offer_relay(&server);
+            }
             let is_late = self.env.clock().now() >= end;
             if last.is_none() || !(is_late || matches!(miss, Miss::NotLeader(_))) {
                 last = Some(format!("{server}: {error}"));

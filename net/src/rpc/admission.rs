@@ -8,6 +8,7 @@
 use super::config::{Capacity, ServerConfig};
 use super::in_flight::Limits;
 use super::revoked::Revoked;
+use super::route::MemberList;
 use futures::channel::oneshot;
 use mooseng_core::identity::Claims;
 use mooseng_core::time::Instant;
@@ -31,6 +32,8 @@ pub struct Admission {
     pub(super) control: Arc<SlotPool>,
     anonymous: Arc<SlotPool>,
     pub revoked: Revoked,
+    /// The only servers to which this one relays the connections of clients.
+    pub relay_targets: MemberList,
 }
 
 impl Admission {
@@ -40,6 +43,7 @@ impl Admission {
             control: SlotPool::new(config.control),
             anonymous: SlotPool::new(Capacity::ANONYMOUS),
             revoked: Revoked::default(),
+            relay_targets: MemberList::default(),
         }
     }
 

@@ -5,10 +5,11 @@
 use super::backoff::BackoffConfig;
 use super::breaker::{Breaker, FailureEffect};
 use super::config::ChannelConfig;
-use super::link;
+use super::link::{self, Disconnect};
 use super::liveness::PeerLiveness;
 use super::method::Method;
 use super::payload::Payload;
+use super::relay::RelayChoice;
 use super::status::{CallError, Code, Status};
 use super::table::{CallResult, CallTable, fits};
 use bytes::Bytes;
@@ -49,6 +50,7 @@ impl Channel {
             liveness: PeerLiveness::new(config.liveness),
             sending: false,
             is_spare: false,
+            relay: RelayChoice::default(),
             link: LinkState::Disconnected,
             peer: None,
             wanted: Roles::SERVERS,
@@ -72,6 +74,17 @@ impl Channel {
     /// Why the last connection was refused, if a certificate was the reason. Retries will hardly change that.
     pub fn distrust(&self) -> Option<String> {
         self.guard.shared.lock().distrust.clone()
+    }
+
+    /// Names a metadata server that has just redirected to this peer. If a client cannot connect, it goes through that.
+    pub fn offer_relay(&self, relay: &Address) {
+        let shared = &self.guard.shared;
+        let is_client = shared.config.anonymous.is_none()
+            && shared.env.net().identity().is_some_and(|own| !own.principal.role().is_server());
+        if is_client && *relay != shared.address {
+            let now = shared.env.clock().now();
+            plant!("cut-off-client-takes-no-relay", shared.lock().relay.offer(relay.clone(), now), ());
+        }
     }
 
     /// Opens the connection ahead of the first call, or pings the peer to keep it open. A failure delays no later
@@ -223,6 +236,7 @@ pub(super) struct ChannelState {
     pub(super) sending: bool,
     /// No call has used the link yet.
     is_spare: bool,
+    pub(super) relay: RelayChoice,
     link: LinkState,
     /// The server's certificate, while connected.
     peer: Option<Claims>,
@@ -342,14 +356,18 @@ impl ChannelInner {
     }
 
     /// Records the end of the link; the next call reconnects. Logs `why` if `log` is set.
-    pub(super) fn disconnected(&self, why: &str, log: bool, is_untrusted: bool) {
+    pub(super) fn disconnected(&self, Disconnect { why, log, is_untrusted, is_unreachable }: Disconnect) {
         let now = self.env.clock().now();
         let mut state = self.lock();
         let never_connected = !state.is_connected();
         let calls_failed = state.table.fail_all(&format!("{}: {why}", self.address));
         state.link = LinkState::Disconnected;
         (state.peer, state.wanted) = (None, Roles::SERVERS);
-        state.distrust = is_untrusted.then(|| why.to_owned());
+        state.distrust = is_untrusted.then(|| why.clone());
+        // One silence may be a busy peer.
+        if is_unreachable && (never_connected || state.failures > 0) {
+            state.relay.on_unreachable();
+        }
         state.waker = None;
         plant!("new-link-inherits-the-silence", state.liveness = PeerLiveness::new(self.config.liveness), ());
         state.sending = false;
@@ -360,7 +378,7 @@ impl ChannelInner {
             state.failed(now);
         }
         if log && state.last_line != why {
-            state.last_line = why.to_owned();
+            state.last_line.clone_from(&why);
             drop(state);
             self.env.note(mooseng_core::event::Event::Note(format!("{}: {why}", self.address)));
         }

@@ -5,21 +5,24 @@ use super::admission::{Admission, ConnectionSlot, SlotPool};
 use super::alarm::Alarm;
 use super::config::ServerConfig;
 use super::dispatcher::{Access, Dispatcher, FrameAction, Task};
-use super::hello::{self, LocalHello, Negotiated};
+use super::hello::{self, LocalHello, Negotiated, Versions};
+use super::link::{self, Halves};
 use super::method::{CallReply, Handler};
 use super::peer_log::{PeerLog, host_of};
+use super::relay::Relay;
 use super::reply_queue::ReplyQueue;
 use super::status::Status;
 use futures::channel::oneshot;
-use futures::future::{Abortable, Aborted};
+use futures::future::{Abortable, Aborted, select};
 use futures::stream::{FuturesUnordered, Stream, StreamExt, unfold};
 use mooseng_core::env::{
     Address, Body, Conn, Env, Frame, FrameReceiver, FrameSender, NetError, Received, timeout,
 };
-use mooseng_core::identity::{Claims, Trust};
+use mooseng_core::identity::{Claims, Role, Trust};
 use mooseng_core::probe;
 use std::future::{Future, poll_fn};
 use std::pin::{Pin, pin};
+use std::sync::OnceLock;
 use std::task::{Context, Poll};
 
 pub(super) struct ServerConnection<H> {
@@ -38,6 +41,8 @@ struct Admitted<'a> {
     caller: Option<Claims>,
     pool: &'a SlotPool,
     slot: ConnectionSlot,
+    /// The connection to the server that the caller wants to reach through this one.
+    target: Option<Halves>,
 }
 
 enum CloseReason {
@@ -61,6 +66,12 @@ impl<H: Handler> ServerConnection<H> {
         let mut frames = pin!(unfold(receiver, receive));
         let hello_max = self.config.hello_max;
         let end = match timeout(&self.env, hello_max, self.handshake(&mut sender, frames.as_mut())).await {
+            Ok(Ok(Admitted { caller, slot, target: Some(target), .. })) => {
+                let relay = Relay { env: &self.env, target, slot, idle_max: self.config.idle_max };
+                let is_admitted = || !self.trust.is_withdrawn() && !self.is_revoked(caller.as_ref());
+                select(Box::pin(relay.run(frames, sender, is_admitted)), drain).await;
+                CloseReason::Done
+            }
             Ok(Ok(admitted)) => self.serve(frames, sender, drain, admitted).await,
             Ok(Err(end)) => end,
             Err(_) => CloseReason::ProtocolError(format!("no handshake within {hello_max:?}")),
@@ -84,23 +95,57 @@ impl<H: Handler> ServerConnection<H> {
             Some(Ok(None) | Err(_)) | None => return Err(CloseReason::Done),
         };
         let mut ours = LocalHello::new(self.config.versions, self.config.cluster, self.config.build);
-        let negotiated = hello::negotiate(&ours, &first.head);
-        let admit = |negotiated: &Negotiated| {
-            let caller = negotiated.caller(self.who.as_ref())?;
-            if self.is_revoked(caller.as_ref()) {
-                return Err(super::REMOVED);
-            }
-            let pool = self.admission.of(caller.as_ref());
-            let slot =
-                pool.admit(host_of(&self.peer), self.env.clock().now()).ok_or("connection limit reached")?;
-            Ok(Admitted { caller, pool, slot })
+        let admitted = match hello::negotiate(&ours, &first.head) {
+            Ok(negotiated) => Ok(self.admit(&negotiated).await),
+            Err(why) => Err(why),
         };
-        let admitted = negotiated.map(|negotiated| admit(&negotiated));
         if let Ok(Err(refusal)) = admitted {
             ours.refusal = refusal;
         }
         sender.send(Frame { head: ours.head(), body: Body::Empty }).await.map_err(|_| CloseReason::Done)?;
         admitted.map_err(CloseReason::ProtocolError)?.map_err(|_| CloseReason::Done)
+    }
+
+    async fn admit(&self, negotiated: &Negotiated) -> Result<Admitted<'_>, &'static str> {
+        let caller = negotiated.caller(self.who.as_ref())?;
+        if self.is_revoked(caller.as_ref()) {
+            return Err(super::REMOVED);
+        }
+        let pool = self.admission.of(caller.as_ref());
+        let slot =
+            pool.admit(host_of(&self.peer), self.env.clock().now()).ok_or("connection limit reached")?;
+        let target = match &negotiated.relay_target {
+            Some(target) => {
+                Some(Box::pin(self.connect_for(caller.clone(), target, negotiated.version)).await?)
+            }
+            None => None,
+        };
+        Ok(Admitted { caller, pool, slot, target })
+    }
+
+    /// Connects to another metadata server with the rights of a client, in that client's version of the protocol.
+    async fn connect_for(
+        &self,
+        client: Option<Claims>,
+        target: &Address,
+        version: u32,
+    ) -> Result<Halves, &'static str> {
+        // Without claims to forward, the caller would get the rights of this server.
+        let client = client.ok_or("only a caller with a certificate is relayed")?;
+        if !self.admission.relay_targets.get().contains(target) {
+            return Err("relay_target: not the address of a metadata server");
+        }
+        let versions = Versions { oldest: version, newest: version };
+        let ours = LocalHello {
+            forwarded: Some(client),
+            ..LocalHello::new(versions, self.config.cluster, self.config.build)
+        };
+        let round_trip = OnceLock::new();
+        let attempt = link::handshake(&self.env, target, None, &ours, &round_trip);
+        match timeout(&self.env, self.config.hello_max / 2, attempt).await {
+            Ok(Ok((peer, _, halves))) if peer.principal.role() == Role::Meta => Ok(halves),
+            _ => Err("no connection through another metadata server either"),
+        }
     }
 
     /// Reads calls and sends replies until the connection closes.
@@ -109,7 +154,7 @@ impl<H: Handler> ServerConnection<H> {
         mut frames: Pin<&mut impl Stream<Item = Arrival>>,
         sender: Box<dyn FrameSender>,
         mut drain: oneshot::Receiver<()>,
-        Admitted { caller, pool, mut slot }: Admitted<'_>,
+        Admitted { caller, pool, mut slot, .. }: Admitted<'_>,
     ) -> CloseReason {
         let clock = self.env.clock();
         let mut dispatcher = Dispatcher::new(self.peer.clone(), caller, self.config, pool, clock.now());

@@ -5,6 +5,7 @@ use super::header::{HEADER_BYTES, Header, Kind};
 use super::payload::Payload;
 use crate::proto::rpc::{ForwardedCaller, Hello};
 use bytes::Bytes;
+use mooseng_core::env::Address;
 use mooseng_core::id::ClusterId;
 use mooseng_core::identity::{Claims, Role, Validity};
 use mooseng_core::time::WallTime;
@@ -40,22 +41,25 @@ pub struct LocalHello {
     pub refusal: &'static str,
     /// The client whose calls this connection forwards.
     pub forwarded: Option<Claims>,
+    /// The server to which the peer is to relay this connection.
+    pub relay_target: Option<Address>,
 }
 
 impl LocalHello {
     pub fn new(versions: Versions, cluster: Option<ClusterId>, build: &'static str) -> Self {
-        Self { versions, cluster, build, refusal: "", forwarded: None }
+        Self { versions, cluster, build, refusal: "", forwarded: None, relay_target: None }
     }
 
     /// Encodes the hello, including its RPC header.
     pub(super) fn head(&self) -> Bytes {
-        let Self { versions, cluster, build, refusal, forwarded } = self;
+        let Self { versions, cluster, build, refusal, forwarded, relay_target } = self;
         assert!(versions.oldest <= versions.newest, "empty version range {versions:?}");
         let hello = Hello {
             version_oldest: versions.oldest,
             version_newest: versions.newest,
             build: (*build).to_owned(),
             control: false,
+            relay_target: relay_target.as_ref().map(Address::to_string).unwrap_or_default(),
             refusal: (*refusal).to_owned(),
             cluster: cluster.map_or(0, |cluster| cluster.0),
             forwarded: forwarded.as_ref().map(|Claims { principal, validity, serial }| ForwardedCaller {
@@ -76,6 +80,7 @@ pub(super) struct Negotiated {
     pub(super) version: u32,
     pub(super) refusal: String,
     forwarded: Option<ForwardedCaller>,
+    pub(super) relay_target: Option<Address>,
 }
 
 impl Negotiated {
@@ -124,7 +129,8 @@ pub(super) fn negotiate(ours: &LocalHello, first: &Bytes) -> Result<Negotiated, 
         let theirs = ClusterId(theirs);
         return Err(format!("the peer belongs to {theirs}, not {ours}: another cluster uses this address"));
     }
-    Ok(Negotiated { version, refusal: sanitize(&hello.refusal), forwarded: hello.forwarded })
+    let relay_target = (!hello.relay_target.is_empty()).then(|| Address::new(hello.relay_target));
+    Ok(Negotiated { version, refusal: sanitize(&hello.refusal), forwarded: hello.forwarded, relay_target })
 }
 
 /// Removes control characters from untrusted text and truncates it to one line.
@@ -185,7 +191,8 @@ mod tests {
     fn a_sanitized_refusal_reaches_the_peer() {
         let ours = LocalHello::new(versions(1, 1), None, "1.4");
         let theirs = LocalHello { refusal: "no\nroom", ..ours.clone() };
-        let negotiated = Negotiated { version: 1, refusal: "noroom".to_owned(), forwarded: None };
+        let negotiated =
+            Negotiated { version: 1, refusal: "noroom".to_owned(), forwarded: None, relay_target: None };
         assert_eq!(negotiate(&ours, &theirs.head()), Ok(negotiated));
     }
 

@@ -7,11 +7,15 @@ use super::config::ChannelConfig;
 use super::header::{HEADER_BYTES, Header, Kind};
 use super::hello::{self, LocalHello};
 use super::liveness::LivenessAction;
-use super::status::{STALE, Status};
+use super::status::{HANDSHAKE_STALLED, SILENT, STALE, Status};
 use crate::proto::rpc::StatusDetail;
+use futures::FutureExt;
 use futures::future::{Either, select};
-use mooseng_core::env::{Body, Env, Frame, FrameReceiver, FrameSender, NetError, Received, timeout_at};
-use mooseng_core::identity::{Claims, Trust};
+use mooseng_core::env::{
+    Address, Body, Env, Frame, FrameReceiver, FrameSender, NetError, Received, sleep, timeout_at,
+};
+use mooseng_core::event::Event;
+use mooseng_core::identity::{Claims, Fingerprint, Trust};
 use mooseng_core::probe;
 use mooseng_core::time::Instant;
 use prost::Message;
@@ -24,22 +28,31 @@ use std::time::Duration;
 /// The round trips of a new connection: TCP, TLS, the choice of plain text, and the hello.
 const CONNECT_ROUND_TRIPS: u32 = 4;
 
+/// How often a relayed link checks whether the direct path works again.
+const DIRECT_CHECK_PAUSE: Duration = Duration::from_secs(10);
+
 /// Why a link ended.
-struct Disconnect {
-    why: String,
+pub(super) struct Disconnect {
+    pub(super) why: String,
     /// Set for unusual failures, which are logged. Routine network errors are not.
-    log: bool,
+    pub(super) log: bool,
     /// A certificate was the reason.
-    is_untrusted: bool,
+    pub(super) is_untrusted: bool,
+    /// The peer did not answer, so another path may help.
+    pub(super) is_unreachable: bool,
 }
 
 impl Disconnect {
     fn quiet(why: impl Into<String>) -> Self {
-        Self { why: why.into(), log: false, is_untrusted: false }
+        Self { why: why.into(), log: false, is_untrusted: false, is_unreachable: false }
     }
 
     fn logged(why: impl Into<String>) -> Self {
-        Self { why: why.into(), log: true, is_untrusted: false }
+        Self { why: why.into(), log: true, is_untrusted: false, is_unreachable: false }
+    }
+
+    fn unreachable(why: impl Into<String>) -> Self {
+        Self { is_unreachable: true, ..Self::quiet(why) }
     }
 
     fn untrusted(why: impl Into<String>) -> Self {
@@ -51,7 +64,7 @@ impl From<NetError> for Disconnect {
     fn from(error: NetError) -> Self {
         match error {
             // `disconnected` adds the address.
-            NetError::Unreachable { what, .. } => Disconnect::quiet(what),
+            NetError::Unreachable { what, .. } => Disconnect::unreachable(what),
             NetError::Untrusted { what, .. } => Disconnect::untrusted(what),
             NetError::Malformed { .. } => Disconnect::logged(error.to_string()),
             _ => Disconnect::quiet(error.to_string()),
@@ -68,7 +81,7 @@ pub(super) async fn run(shared: Arc<ChannelInner>) {
             Either::Left((end, _)) | Either::Right((end, _)) => end,
         }
     };
-    shared.disconnected(&end.why, end.log, end.is_untrusted);
+    shared.disconnected(end);
 }
 
 async fn connection(shared: &ChannelInner) -> Disconnect {
@@ -77,22 +90,53 @@ async fn connection(shared: &ChannelInner) -> Disconnect {
     if connect_after > clock.now() {
         clock.sleep_until(connect_after).await;
     }
-    let round_trip = OnceLock::new();
-    let attempt = handshake(shared, &round_trip);
-    let negotiated = match limit_connect(&shared.env, shared.config.connect_max, &round_trip, attempt).await {
-        Ok(negotiated) => negotiated,
-        Err(limit) => Err(Disconnect::quiet(format!("no connection within {limit:?}"))),
-    };
-    let (peer, trust, (sender, receiver)) = match negotiated {
+    let relay = shared.lock().relay.choose(clock.now());
+    let (peer, trust, (sender, receiver)) = match connect(shared, relay.as_ref()).await {
         Ok(connected) => connected,
         Err(end) => return end,
     };
     if let Err(why) = shared.connected(peer) {
         return Disconnect::untrusted(why);
     }
-    match select(pin!(send(shared, sender)), pin!(receive(shared, receiver, trust))).await {
-        Either::Left((end, _)) | Either::Right((end, _)) => end,
+    let sending = pin!(send(shared, sender));
+    let receiving = pin!(receive(shared, receiver, trust));
+    let traffic = select(sending, receiving).map(|end| end.factor_first().0);
+    match relay {
+        Some(relay) => select(traffic, Box::pin(until_direct(shared, relay))).await.factor_first().0,
+        None => traffic.await,
     }
+}
+
+/// Ends a relayed link once the peer accepts a direct connection.
+async fn until_direct(shared: &ChannelInner, relay: Address) -> Disconnect {
+    probe!("a client reaches the leader through another server");
+    let line = format!("{} cannot be reached from here, so calls go through {relay}", shared.address);
+    shared.env.note(Event::Note(line));
+    loop {
+        sleep(&shared.env, DIRECT_CHECK_PAUSE).await;
+        if connect(shared, None).await.is_ok() {
+            return Disconnect::logged("can be reached directly again");
+        }
+    }
+}
+
+async fn connect(
+    shared: &ChannelInner,
+    relay: Option<&Address>,
+) -> Result<(Claims, Trust, Halves), Disconnect> {
+    let ChannelConfig { versions, cluster, build, anonymous, connect_max, .. } = shared.config;
+    let ours = LocalHello {
+        forwarded: shared.forwarded.clone(),
+        relay_target: relay.is_some().then(|| shared.address.clone()),
+        ..LocalHello::new(versions, cluster, build)
+    };
+    let round_trip = OnceLock::new();
+    let attempt = handshake(&shared.env, relay.unwrap_or(&shared.address), anonymous, &ours, &round_trip);
+    limit_connect(&shared.env, connect_max, &round_trip, attempt).await.unwrap_or_else(|limit| {
+        let has_answered = round_trip.get().is_some() && relay.is_none();
+        let what = if has_answered { HANDSHAKE_STALLED } else { "no connection" };
+        Err(Disconnect::unreachable(format!("{what} within {limit:?}")))
+    })
 }
 
 /// Gives an attempt `connect_max`, plus the time of its round trips if the peer has answered the first. So a distant
@@ -112,17 +156,17 @@ async fn limit_connect<T>(
     timeout_at(env, began + limit, attempt).await.map_err(|_| limit)
 }
 
-type Halves = (Box<dyn FrameSender>, Box<dyn FrameReceiver>);
+pub(super) type Halves = (Box<dyn FrameSender>, Box<dyn FrameReceiver>);
 
 /// Connects, and exchanges hellos.
-async fn handshake(
-    shared: &ChannelInner,
+pub(super) async fn handshake(
+    env: &Env,
+    address: &Address,
+    anonymous: Option<Fingerprint>,
+    ours: &LocalHello,
     round_trip: &OnceLock<Duration>,
 ) -> Result<(Claims, Trust, Halves), Disconnect> {
-    let ChannelConfig { versions, cluster, build, anonymous, .. } = shared.config;
-    let ours =
-        LocalHello { forwarded: shared.forwarded.clone(), ..LocalHello::new(versions, cluster, build) };
-    let conn = shared.env.net().connect_timed(&shared.address, anonymous, round_trip).await?;
+    let conn = env.net().connect_timed(address, anonymous, round_trip).await?;
     let peer = conn.who().cloned().ok_or_else(|| Disconnect::untrusted("the server has no certificate"))?;
     let trust = conn.trust();
     let (mut sender, mut receiver) = conn.split();
@@ -130,7 +174,7 @@ async fn handshake(
     let Some(first) = receiver.recv().await? else {
         return Err(Disconnect::quiet("the peer closed the connection during the handshake"));
     };
-    match hello::negotiate(&ours, &first.head) {
+    match hello::negotiate(ours, &first.head) {
         Ok(negotiated) if negotiated.refusal.is_empty() => Ok((peer, trust, (sender, receiver))),
         Ok(negotiated) => {
             probe!("rpc caller rejected by the server");
@@ -268,7 +312,7 @@ fn on_timer(shared: &ChannelInner, context: &Context<'_>) -> Option<Disconnect> 
         LivenessAction::GiveUp => {
             probe!("rpc connection closed: peer unresponsive");
             let silence = shared.config.liveness.silence_max;
-            Some(Disconnect::quiet(format!("no response for {silence:?}")))
+            Some(Disconnect::unreachable(format!("{SILENT} {silence:?}")))
         }
     }
 }

@@ -152,6 +152,10 @@ impl From<StatusDetail> for Status {
 
 /// Ends the text of [`CallError::Lost`] if the connection was reset, and no other has failed since the peer's last reply.
 pub(super) const STALE: &str = "the peer may have restarted";
+/// In the text of an error if the peer's kernel has accepted the connection, and nothing else has happened in time.
+pub(super) const HANDSHAKE_STALLED: &str = "connected, but no handshake";
+/// In the text of an error if an open connection has fallen silent.
+pub(super) const SILENT: &str = "no response for";
 
 /// How a call failed, as its caller sees it.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -182,6 +186,12 @@ impl CallError {
     /// True if the server has refused the connection because the caller was removed. The handshake has only a text.
     pub fn is_removed(&self) -> bool {
         matches!(self, CallError::Unreachable(why) | CallError::Lost(why) if why.contains(super::REMOVED))
+    }
+
+    /// True if the peer has accepted a connection and then not answered. It hangs, or the network drops some packets.
+    pub fn is_stalled_connection(&self) -> bool {
+        let (CallError::Unreachable(why) | CallError::Lost(why)) = self else { return false };
+        why.contains(HANDSHAKE_STALLED) || why.contains(SILENT)
     }
 
     /// True if the connection may date from before a restart of the peer. A new one is accepted or refused at once.

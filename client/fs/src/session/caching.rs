@@ -333,6 +333,7 @@ impl SessionShared {
             Attempt::Missed { miss, .. } => {
                 history.server = None;
                 history.timeouts += u32::from(matches!(miss, Miss::Silent | Miss::StaleConnection));
+                self.offer_relay(&server, &miss);
                 // Polls are cheap and sent one at a time, so they do not use the retry budget.
                 let wait = self.reroute(group, |link, rng| link.route.miss(&server, miss, rng));
                 // The kernel has to drop its pages when the leases end, also during the pause.

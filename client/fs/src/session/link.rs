@@ -14,7 +14,7 @@ use mooseng_core::time::Instant;
 use mooseng_net::convert::Malformed;
 use mooseng_net::proto::metadata::MetadataClient;
 use mooseng_net::rpc::backoff::{RetryBudget, RetryConfig};
-use mooseng_net::rpc::route::{MemberList, Route};
+use mooseng_net::rpc::route::{MemberList, Miss, Route};
 use mooseng_net::slot_map::SlotMap;
 use rand_chacha::ChaCha8Rng;
 use std::time::Duration;
@@ -189,6 +189,14 @@ impl SessionShared {
         let server = self.with_link(group, |link, _| link.route.current().clone());
         let channel = self.channel(&mut self.lock(), &server);
         (server, MetadataClient::new(channel))
+    }
+
+    /// A server that names the leader can also relay calls to it.
+    pub(super) fn offer_relay(&self, server: &Address, miss: &Miss) {
+        if let Miss::NotLeader(Some(leader)) = miss {
+            let channel = self.channel(&mut self.lock(), leader);
+            channel.offer_relay(server);
+        }
     }
 
     pub(super) fn reroute(

@@ -79,6 +79,7 @@ impl SessionShared {
                 Ok(None)
             }
             Attempt::Missed { miss, .. } => {
+                self.offer_relay(&server, &miss);
                 let wait = self.reroute(group, |link, rng| link.route.miss(&server, miss, rng));
                 sleep(&self.env, wait.max(PAUSE)).await;
                 Ok(None)

@@ -173,6 +173,7 @@ impl<'a> RetryState<'a> {
     fn pause(&mut self, group: GroupId, server: &Address, miss: Miss) -> Duration {
         self.is_refused = miss == Miss::Overloaded;
         let is_refused_again = self.is_refused && std::mem::replace(&mut self.was_refused, true);
+        self.shared.offer_relay(server, &miss);
         self.shared.reroute(group, |link, rng| {
             if is_refused_again && link.budget.is_low() {
                 return link.route.long_wait(rng);
