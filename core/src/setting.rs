@@ -9,19 +9,22 @@ pub enum Setting {
     ScrubRate = 2,
     /// The percentage of the time in which a chunk server may rebuild parts while clients use it.
     RepairShare = 3,
+    /// How many metadata servers vote in each group, if the cluster has that many.
+    Voters = 4,
     /// Has no effect. It is all that the format level for tests adds, so other clusters refuse it.
     Test = 255,
 }
 
 impl Setting {
     /// The settings that operators see.
-    pub const ALL: [Self; 3] = [Self::RepairRate, Self::ScrubRate, Self::RepairShare];
+    pub const ALL: [Self; 4] = [Self::RepairRate, Self::ScrubRate, Self::RepairShare, Self::Voters];
 
     pub fn name(self) -> &'static str {
         match self {
             Self::RepairRate => "repair.rate",
             Self::ScrubRate => "scrub.rate",
             Self::RepairShare => "repair.share",
+            Self::Voters => "metadata.voters",
             Self::Test => "test.level",
         }
     }
@@ -41,12 +44,13 @@ impl Setting {
         Self::ALL.into_iter().chain([Self::Test]).find(|setting| *setting as u32 == number)
     }
 
-    /// The lowest valid value in MiB/s or percent, and the harm of a lower one.
+    /// The lowest valid value in MiB/s, percent or servers, and the harm of a lower one.
     pub fn lower_bound(self) -> (u64, &'static str) {
         match self {
             Self::RepairRate => (4, "would nearly stop repair"),
             Self::ScrubRate => (1, "would nearly stop scrubbing"),
             Self::RepairShare => (1, "would stop repair"),
+            Self::Voters => (3, "would survive no failure"),
             Self::Test => (0, "has no effect"),
         }
     }
@@ -60,6 +64,9 @@ impl Setting {
             }
             Self::RepairRate | Self::ScrubRate if value < min << 20 => {
                 Err(format!("{name}: {value} bytes per second {harm}; use {min}MiB/s or more"))
+            }
+            Self::Voters if ![3, 5].contains(&value) => {
+                Err(format!("{name}: {value} is not possible; use 3 or 5"))
             }
             _ => Ok(()),
         }

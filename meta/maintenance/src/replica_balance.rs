@@ -1,7 +1,7 @@
 //! Chooses the servers of each group other than the root. Pure: it knows no clock, and counts replicas, not load.
 //!
-//! A group has as many voters as the root group, so all tolerate the same number of failures. A voter that is merely
-//! dead keeps its place, because it may be restarting.
+//! A group has as many voters as the root group, so all tolerate the same number of failures. A voter that is down
+//! keeps its place until it counts as dead, because it may be restarting.
 
 use mooseng_core::id::{GroupId, ServerId};
 use mooseng_meta_state::Placement;
@@ -17,6 +17,8 @@ type Servers = BTreeSet<ServerId>;
 pub struct Candidate {
     pub rack: Box<str>,
     pub is_down: bool,
+    /// It has been down for so long that another server takes its place.
+    pub is_dead: bool,
     pub is_leaving: bool,
 }
 
@@ -91,7 +93,7 @@ impl ReplicaBalancer {
         (in_rack, self.counts.get(&server).copied().unwrap_or(0))
     }
 
-    /// A group's placement with the right size, and without the servers that leave or cannot join.
+    /// A group's placement with the right size, and without the servers that leave, are dead or cannot join.
     fn repaired(&self, group: &PlacedGroup) -> Option<Placement> {
         let Placement { servers: wanted, is_pinned } = group.placement.as_ref()?;
         let size = if *is_pinned { wanted.len() } else { self.root_voters.len() };
@@ -106,6 +108,7 @@ impl ReplicaBalancer {
                 (
                     cannot_join,
                     candidate.is_leaving,
+                    candidate.is_dead,
                     !wanted.contains(server),
                     !voters.contains(server),
                     candidate.is_down,
@@ -150,11 +153,12 @@ impl ReplicaBalancer {
 mod tests {
     use super::*;
 
-    /// Each word is a server: its rack, `x` if it is down, and `-` if it leaves.
+    /// Each word is a server: its rack, `x` if it is down, `X` if it is dead, and `-` if it leaves.
     fn balancer(servers: &str, groups: &[PlacedGroup]) -> ReplicaBalancer {
         let candidate = |word: &str| Candidate {
             rack: word[..1].into(),
-            is_down: word.contains('x'),
+            is_down: word.contains(['x', 'X']),
+            is_dead: word.contains('X'),
             is_leaving: word.contains('-'),
         };
         let servers = (1..).map(ServerId).zip(servers.split(' ').map(candidate)).collect();
@@ -195,11 +199,18 @@ mod tests {
     }
 
     #[test]
-    fn a_pinned_group_only_leaves_a_leaving_server() {
+    fn a_pinned_group_leaves_a_leaving_server() {
         let groups = || vec![group([1, 2, 4], [1, 2, 4], true); 4];
         assert_eq!(balance("a a a a a", groups()), [4, 4, 0, 4, 0]);
         assert_eq!(balance("a a a a- a", groups()), [4, 4, 2, 0, 2]);
         assert_eq!(balance("a a ax a-", groups()), [4, 4, 0, 4]);
+    }
+
+    #[test]
+    fn even_a_pinned_group_leaves_a_dead_server_if_another_runs() {
+        let groups = || vec![group([1, 2, 4], [1, 2, 4], true); 4];
+        assert_eq!(balance("a b a cX c", groups()), [4, 4, 0, 0, 4]);
+        assert_eq!(balance("a b ax cX", groups()), [4, 4, 0, 4]);
     }
 
     #[test]

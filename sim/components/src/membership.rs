@@ -128,13 +128,15 @@ impl Driver<'_> {
         }
         let servers = (1..=self.servers).map(ServerId);
         if rng.chance(500_000) {
-            self.roster = Roster { is_large: rng.chance(400_000), ..Roster::default() };
+            let voters_max = *rng.pick(&[None, None, Some(3), Some(5)]);
+            self.roster = Roster { is_large: rng.chance(400_000), voters_max, ..Roster::default() };
             for server in servers.clone() {
                 let is_leaving = rng.chance(self.leaving_ppm);
                 let entry = RosterEntry {
                     rack: (*rng.pick(&["a", "b", "c", "", "d"][..self.racks])).into(),
                     is_leaving,
                     is_needed: rng.chance(400_000),
+                    is_in_maintenance: rng.chance(200_000),
                     successor: (is_leaving && rng.chance(600_000))
                         .then(|| ServerId(rng.between(1, self.servers))),
                 };

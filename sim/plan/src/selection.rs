@@ -51,6 +51,8 @@ pub enum Disaster {
     LongOutage,
     /// A thief has the CA, and the operator replaces it.
     StolenCa,
+    /// One voter after another dies, and no operator replaces it.
+    DeadVoters,
 }
 
 impl Workloads {
@@ -125,7 +127,9 @@ impl Plan {
             _ if hosts && topology.chunk_servers != topology.servers + topology.spares => {
                 "`hosts` needs a chunk server for each server and spare: set topology.chunk_servers"
             }
-            Disaster::LongOutage | Disaster::StolenCa if !hosts => "this disaster needs `hosts`: set it",
+            Disaster::LongOutage | Disaster::StolenCa | Disaster::DeadVoters if !hosts => {
+                "this disaster needs `hosts`: set it"
+            }
             Disaster::LostMetadata if !backups => "this disaster needs `backups`: set it",
             Disaster::LostMetadata | Disaster::LostQuorum if topology.spares != 3 => {
                 "this disaster needs 3 spares: set topology.spares"

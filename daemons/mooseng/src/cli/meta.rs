@@ -85,7 +85,7 @@ pub(super) const LOST_AFTER: SettingKey = key(
     "lost-after",
     "TIME",
     Some("60s"),
-    "After this long without a heartbeat, rebuild a chunk server's parts, or let a new voter replace an old one",
+    "After this long without a heartbeat, rebuild a chunk server's parts, or let a standby replace a voter",
 );
 
 /// Also accepted by `mooseng up`.

@@ -14,9 +14,10 @@ use serde_json::Value;
 const DEFAULT: &str = "default";
 const SETTINGS_HELP: &str = "\
 Settings:
-  repair.rate   How fast each chunk server reads to rebuild or move parts; overrides its --repair-rate
-  repair.share  How much of the time it may do so while clients use it; overrides its --repair-share
-  scrub.rate    How fast each chunk server verifies its parts; overrides its --scrub-rate";
+  repair.rate      How fast each chunk server reads to rebuild or move parts; overrides its --repair-rate
+  repair.share     How much of the time it may do so while clients use it; overrides its --repair-share
+  scrub.rate       How fast each chunk server verifies its parts; overrides its --scrub-rate
+  metadata.voters  How many metadata servers vote, 3 or 5; the others stand by";
 
 pub(super) fn command() -> Command {
     let value = Arg::new("value").value_name("VALUE");
@@ -61,6 +62,8 @@ fn parse(setting: Setting, text: &str) -> Result<ClusterSetting, String> {
     }
     let (value, example) = if setting == Setting::RepairShare {
         (Percent::from_text(text).map(|Percent(number)| number), Percent::FORM)
+    } else if setting == Setting::Voters {
+        (text.parse().map_err(|_| "is not a whole number".to_owned()), "3 or 5")
     } else {
         let rate = ByteSize::from_text(text.strip_suffix("/s").unwrap_or(text));
         (rate.map(|ByteSize(bytes)| bytes), "a rate such as 200MiB/s")
@@ -73,7 +76,10 @@ fn parse(setting: Setting, text: &str) -> Result<ClusterSetting, String> {
 }
 
 fn row(ClusterSetting { name, value }: ClusterSetting) -> [String; 2] {
+    let is_voters = name == Setting::Voters.name();
     let shown = match value {
+        None if is_voters => format!("{DEFAULT} (3, or 5 from seven hosts on)"),
+        Some(count) if is_voters => count.to_string(),
         None => format!("{DEFAULT} (each server's own)"),
         Some(percent) if name == Setting::RepairShare.name() => format!("{percent}%"),
         Some(rate) => format!("{}/s", human_size(rate)),

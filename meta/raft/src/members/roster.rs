@@ -1,10 +1,11 @@
 //! Chooses the voters from a roster of servers. The other replicas stay learners.
 //!
-//! Every change leads from an odd number of voters to another in one joint configuration. A voter that is merely
-//! dead keeps its place, because it may be restarting.
+//! Every change leads from an odd number of voters to another in one joint configuration. A dead voter changes
+//! places with a standby. One that is only silent, or in maintenance, keeps its place.
 
 use super::{MemberChange, Members, ReplicaLiveness};
 use mooseng_core::id::{ReplicaId, ServerId};
+use mooseng_core::plant;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The servers that may host replicas. A member on another server counts as staying, in an unnamed rack.
@@ -13,6 +14,8 @@ pub struct Roster {
     pub servers: BTreeMap<ServerId, RosterEntry>,
     /// Three voters are to become five.
     pub is_large: bool,
+    /// The number of voters that the operator has chosen. It overrides `is_large`.
+    pub voters_max: Option<usize>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -21,6 +24,8 @@ pub struct RosterEntry {
     pub is_leaving: bool,
     /// Although it is leaving, it stays a learner. Its replicas of other groups need this one.
     pub is_needed: bool,
+    /// The operator expects it to be down for a while.
+    pub is_in_maintenance: bool,
     /// The server that is to take its place.
     pub successor: Option<ServerId>,
 }
@@ -33,6 +38,8 @@ struct Candidate<'a> {
     pub rack: &'a str,
     pub is_leaving: bool,
     is_alive: bool,
+    is_dead: bool,
+    is_in_maintenance: bool,
 }
 
 fn odd_at_most(count: usize) -> usize {
@@ -52,6 +59,25 @@ fn take_worst<'a>(chosen: &mut Vec<Candidate<'a>>, leader: ReplicaId) -> Option<
     Some(chosen.remove(worst))
 }
 
+fn has_live_majority(chosen: &[Candidate<'_>]) -> bool {
+    2 * chosen.iter().filter(|one| one.is_alive).count() > chosen.len()
+}
+
+/// The voters after one that is dead has changed places with a standby.
+///
+/// A standby in a crowded rack still does better than a dead voter. The votes spread again when the rack returns.
+fn replace_dead<'a>(voters: &[Candidate<'a>], ready: &[Candidate<'a>]) -> Option<Vec<Candidate<'a>>> {
+    let dead = voters.iter().find(|one| one.is_dead && !one.is_in_maintenance)?;
+    let mut chosen: Vec<_> = voters.iter().filter(|one| *one != dead).copied().collect();
+    let rank = |one: &&Candidate<'_>| {
+        let rack_mates = chosen.iter().filter(|other| other.is_alive && other.rack == one.rack).count();
+        (one.is_in_maintenance, rack_mates, one.server)
+    };
+    let standby = *ready.iter().min_by_key(rank)?;
+    chosen.push(standby);
+    plant!("dead-voter-keeps-its-place", has_live_majority(&chosen), false).then_some(chosen)
+}
+
 impl Roster {
     fn is_leaving(&self, server: ServerId) -> bool {
         self.servers.get(&server).is_some_and(|entry| entry.is_leaving)
@@ -68,14 +94,12 @@ impl Roster {
         stays.then_some(successor)
     }
 
-    /// Five voters stay five as long as five servers are left.
+    /// Unless the operator chooses, five voters stay five as long as five servers are left.
     fn voters_wanted(&self, members: &Members) -> usize {
         let all = self.servers.keys().copied().chain(members.iter().map(|(_, member)| member.server));
-        match all.filter(|server| !self.is_leaving(*server)).collect::<BTreeSet<_>>().len() {
-            5.. if self.is_large || members.voters().len() >= 5 => 5,
-            3.. => 3,
-            _ => 1,
-        }
+        let staying = all.filter(|server| !self.is_leaving(*server)).collect::<BTreeSet<_>>().len();
+        let usual = if self.is_large || members.voters().len() >= 5 { 5 } else { 3 };
+        odd_at_most(staying.min(self.voters_max.unwrap_or(usual)))
     }
 
     /// The next voters, or `None` if a leaving voter must wait for a learner.
@@ -113,7 +137,7 @@ impl Roster {
             let best = (0..ready.len()).min_by_key(|at| rank(&ready[*at]))?;
             chosen.push(ready.remove(best));
         }
-        (2 * chosen.iter().filter(|one| one.is_alive).count() > size).then_some(chosen)
+        has_live_majority(&chosen).then_some(chosen)
     }
 }
 
@@ -135,6 +159,11 @@ impl Members {
             rack: roster.servers.get(&member.server).map_or("", |entry| &entry.rack),
             is_leaving: roster.is_leaving(member.server),
             is_alive: replica == leader || liveness(replica) == ReplicaLiveness::Alive,
+            is_dead: replica != leader && liveness(replica) == ReplicaLiveness::Dead,
+            is_in_maintenance: roster
+                .servers
+                .get(&member.server)
+                .is_some_and(|entry| entry.is_in_maintenance),
         });
         let (voters, learners): (Vec<_>, Vec<_>) = all.partition(|one| self.votes(one.replica));
         let older_voter =
@@ -154,8 +183,9 @@ impl Members {
         {
             return Some(MemberChange::Promote { learner, replaced: vec![older] });
         }
-        let ready = ready.into_iter().filter(|one| !one.is_leaving).collect();
-        let chosen = roster.choose(&voters, ready, roster.voters_wanted(self), leader)?;
+        let ready: Vec<_> = ready.into_iter().filter(|one| !one.is_leaving).collect();
+        let planned = roster.choose(&voters, ready.clone(), roster.voters_wanted(self), leader);
+        let chosen = planned.filter(|chosen| *chosen != voters).or_else(|| replace_dead(&voters, &ready))?;
         let promoted: Vec<_> =
             chosen.iter().filter(|one| !voters.contains(one)).map(|one| one.replica).collect();
         let dropped = |is_removed| {
@@ -164,12 +194,7 @@ impl Members {
                 .filter(|one| !chosen.contains(one) && roster.may_drop(one.server) == is_removed);
             dropped.map(|one| one.replica).collect::<Vec<_>>()
         };
-        let is_changed = !promoted.is_empty() || chosen.len() != voters.len();
-        is_changed.then(|| MemberChange::Reconfigure {
-            promoted,
-            demoted: dropped(false),
-            removed: dropped(true),
-        })
+        Some(MemberChange::Reconfigure { promoted, demoted: dropped(false), removed: dropped(true) })
     }
 }
 
@@ -179,9 +204,9 @@ mod tests {
     use crate::fixtures::{members, newcomer};
     use raft::eraftpb::ConfState;
 
-    /// Each word describes one server, from 1: its rack, then `v` voter or `l` learner, `x` dead, `-` leaving, and the
-    /// number of its successor. Returns the promoted, demoted and removed servers.
-    fn next(servers: &str) -> String {
+    /// Each word describes one server, from 1: its rack, then `v` voter or `l` learner, `x` silent, `X` dead, `m` in
+    /// maintenance, `-` leaving, and the number of its successor. Returns the promoted, demoted and removed servers.
+    fn next(servers: &str, voters_max: Option<usize>) -> String {
         let words: Vec<(u64, &str)> = (1..).zip(servers.split(' ')).collect();
         let with = |letter| {
             words.iter().filter(|(_, word)| word.contains(letter)).map(|(id, _)| *id).collect::<Vec<_>>()
@@ -192,12 +217,19 @@ mod tests {
             rack: word[..1].into(),
             is_leaving: word.contains('-'),
             is_needed: false,
+            is_in_maintenance: word.contains('m'),
             successor: word.split_once('-').and_then(|(_, next)| next.parse().ok()).map(ServerId),
         };
         let servers = words.iter().map(|(id, word)| (ServerId(*id), entry(word))).collect();
-        let roster = Roster { servers, is_large: words.len() - with('-').len() >= 7 };
+        let roster = Roster { servers, is_large: words.len() - with('-').len() >= 7, voters_max };
         let liveness = |id: ReplicaId| {
-            if with('x').contains(&id.0) { ReplicaLiveness::Dead } else { ReplicaLiveness::Alive }
+            if with('X').contains(&id.0) {
+                ReplicaLiveness::Dead
+            } else if with('x').contains(&id.0) {
+                ReplicaLiveness::Silent
+            } else {
+                ReplicaLiveness::Alive
+            }
         };
         let list = |ids: Vec<ReplicaId>| ids.iter().map(|id| id.0.to_string()).collect::<String>();
         match group.next_change_for(&roster, ReplicaId(1), |_| true, liveness) {
@@ -236,7 +268,30 @@ mod tests {
             ("av- bvx cv- dl", ""),
             ("av bv cv al-", "Remove(r4)"),
         ] {
-            assert_eq!(next(servers), expected, "{servers}");
+            assert_eq!(next(servers, None), expected, "{servers}");
         }
+    }
+
+    #[test]
+    fn a_standby_replaces_a_dead_voter() {
+        for (servers, expected) in [
+            ("av bvX cv al bl", "5/2/"),
+            ("av bvX cv al blm", "4/2/"),
+            ("av bvX cv al blx", "4/2/"),
+            ("av bvX cv alX", ""),
+            ("av bvXm cv al bl", ""),
+            ("av bvX-5 cv al b", "4//2"),
+            // Rack b has returned.
+            ("av bl cv av", "2/4/"),
+        ] {
+            assert_eq!(next(servers, None), expected, "{servers}");
+        }
+    }
+
+    #[test]
+    fn the_operator_chooses_the_number_of_voters() {
+        assert_eq!(next("av bv cv al bl", Some(5)), "45//");
+        assert_eq!(next("av bv cv al", Some(5)), "");
+        assert_eq!(next("av bv cv av bv cl al", Some(3)), "/45/");
     }
 }

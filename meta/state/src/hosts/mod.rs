@@ -28,6 +28,7 @@ use crate::State;
 use mooseng_core::env::Authority;
 use mooseng_core::id::ServerId;
 use mooseng_core::identity::{CertificateAuthority, IdentityError, MasterKey, Principal, PrivateKey, Role};
+use mooseng_core::setting::Setting;
 use mooseng_meta_raft::members::{Roster, RosterEntry};
 
 /// From this many hosts on, five vote.
@@ -128,10 +129,22 @@ impl State {
             rack: host.rack.clone(),
             is_leaving: host.stage != Stage::Member,
             is_needed: false,
+            is_in_maintenance: self.is_in_maintenance(host),
             successor: host.successor,
         };
         let servers =
             self.hosts().filter(|(_, host)| host.metadata).map(|(number, host)| (number, entry(host)));
-        Some(Roster { servers: servers.collect(), is_large: self.member_hosts().count() >= LARGE_HOSTS_MIN })
+        Some(Roster {
+            servers: servers.collect(),
+            is_large: self.member_hosts().count() >= LARGE_HOSTS_MIN,
+            voters_max: self.setting(Setting::Voters).map(|count| count as usize),
+        })
+    }
+
+    /// A host is in maintenance while all its chunk servers are.
+    fn is_in_maintenance(&self, host: &HostRecord) -> bool {
+        let mut servers =
+            host.chunk_servers().filter(|server| self.chunk_server(*server).is_some()).peekable();
+        servers.peek().is_some() && servers.all(|server| self.server_mode(server).maintenance.is_some())
     }
 }

@@ -104,8 +104,34 @@ impl<'a> View<'a> {
     pub(super) fn by_roster(&self, roster: &Roster) -> Vec<MemberChange> {
         let is_unwanted = |server: ServerId| is_leaving(roster, server) && !roster.servers[&server].is_needed;
         self.cleanup(is_unwanted).unwrap_or_else(|| {
-            self.best_voters(roster).iter().filter_map(|chosen| self.switch_to(chosen, is_unwanted)).collect()
+            let changes = |sets: Vec<Vec<&Replica>>| {
+                Vec::from_iter(sets.iter().filter_map(|chosen| self.switch_to(chosen, is_unwanted)))
+            };
+            let planned = changes(self.best_voters(roster));
+            if planned.is_empty() { changes(self.with_standby(roster)) } else { planned }
         })
+    }
+
+    /// The sets in which one of the best standbys has the place of a dead voter that is not in maintenance.
+    fn with_standby(&self, roster: &Roster) -> Vec<Vec<&'a Replica>> {
+        let entry = |one: &Replica| roster.servers.get(&one.server).cloned().unwrap_or_default();
+        let voters = || self.with_role(Role::Voter);
+        let standbys = || self.ready().filter(|one| !entry(one).is_leaving);
+        let cost = |one: &Replica| {
+            let is_rack_mate =
+                |voter: &&Replica| self.is_alive(voter) && entry(voter).rack == entry(one).rack;
+            (entry(one).is_in_maintenance, voters().filter(is_rack_mate).count())
+        };
+        let least = standbys().map(cost).min();
+        let is_lost =
+            |one: &&Replica| one.id != self.leader && one.liveness == Dead && !entry(one).is_in_maintenance;
+        let mut sets = Vec::new();
+        for dead in voters().filter(is_lost) {
+            for standby in standbys().filter(|one| Some(cost(one)) == least) {
+                sets.push(voters().filter(|one| *one != dead).chain([standby]).collect());
+            }
+        }
+        sets
     }
 
     /// How many voters to choose. `None` if a lack of candidates would cost redundancy.
@@ -114,7 +140,8 @@ impl<'a> View<'a> {
         staying.extend(roster.servers.keys().copied());
         staying.retain(|server| !is_leaving(roster, *server));
         let voters = self.with_role(Role::Voter).count();
-        let limit = staying.len().clamp(1, if roster.is_large || voters >= 5 { 5 } else { 3 });
+        let usual = if roster.is_large || voters >= 5 { 5 } else { 3 };
+        let limit = staying.len().clamp(1, roster.voters_max.unwrap_or(usual));
         let size_with = |count: usize| [5, 3, 1].into_iter().find(|size| *size <= count.min(limit));
         // Two voters wait for a third.
         let least = size_with(if voters == 2 { limit } else { voters });

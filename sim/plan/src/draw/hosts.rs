@@ -38,7 +38,11 @@ impl Plan {
             let when = When::after(Milestone::LeaderMembers, rng.between(1, 16) as u32);
             plan.faults.push(PlannedFault { when, fault: fault("there".to_owned(), rng) });
         }
-        plan.workloads.disaster = *rng.pick(&[Disaster::LongOutage, Disaster::StolenCa]);
+        plan.workloads.disaster =
+            *rng.pick(&[Disaster::LongOutage, Disaster::StolenCa, Disaster::DeadVoters]);
+        if plan.workloads.disaster == Disaster::DeadVoters {
+            plan.knobs.voter_dead_ms = 8_000;
+        }
         plan
     }
 

@@ -13,12 +13,13 @@ fn a_setting_reaches_running_and_restarted_chunk_servers_until_it_is_reset() {
         (["set", "repair.rate", "1MiB/s"], "would nearly stop repair; use 4MiB/s or more"),
         (["set", "repair.share", "101"], "repair.share: 101% is out of range; use 1% to 100%"),
         (["set", "repair.share", "half"], "`half` is not a whole number; write a share"),
+        (["set", "metadata.voters", "4"], "metadata.voters: 4 is not possible; use 3 or 5"),
     ] {
         cluster.expect_refusal(&arguments, phrase);
     }
     assert_eq!(
         cluster.json(&["set"]),
-        json!({ "repair.rate": null, "scrub.rate": null, "repair.share": null })
+        json!({ "repair.rate": null, "scrub.rate": null, "repair.share": null, "metadata.voters": null })
     );
 
     assert!(stdout(cluster.run(&["set", "repair.rate", "200MiB/s"])).contains("repair.rate  200.0 MiB/s"));
@@ -35,7 +36,7 @@ fn a_setting_reaches_running_and_restarted_chunk_servers_until_it_is_reset() {
     cluster.expect(0, &["2 of 2 alive"]);
     assert_eq!(
         cluster.json(&["set"]),
-        json!({ "repair.rate": 200 << 20, "scrub.rate": 2 << 20, "repair.share": 40 })
+        json!({ "repair.rate": 200 << 20, "scrub.rate": 2 << 20, "repair.share": 40, "metadata.voters": null })
     );
     cluster.expect_metric("mooseng_chunk_scrub_limit_bytes_per_second 2097152");
 

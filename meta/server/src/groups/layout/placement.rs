@@ -42,8 +42,18 @@ impl MetaServer {
         // Of two replicas on one server, the newer comes last.
         let all = view.answer.members.iter().map(|(replica, member)| {
             let entry = roster.servers.get(&member.server).cloned().unwrap_or_default();
-            let is_down = view.silence(replica, now).is_some();
-            (member.server, Candidate { rack: entry.rack, is_down, is_leaving: entry.is_leaving })
+            let silence = view.silence(replica, now);
+            let is_replaceable = roster.servers.contains_key(&member.server) && !entry.is_in_maintenance;
+            let is_dead = is_replaceable && silence >= Some(self.config.driver.voter_dead_after);
+            (
+                member.server,
+                Candidate {
+                    rack: entry.rack,
+                    is_down: silence.is_some(),
+                    is_dead,
+                    is_leaving: entry.is_leaving,
+                },
+            )
         });
         all.collect()
     }

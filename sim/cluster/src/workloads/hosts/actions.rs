@@ -282,6 +282,7 @@ impl HostsRun<'_, '_> {
 
     fn replace(&mut self, old: &Host) -> Checked {
         let has_voted = self.wait_for_voters()?.contains(&old.number());
+        let began = self.cluster.sim.now();
         if self.own.rng.chance(500_000) {
             self.switch_off(old);
         }
@@ -301,8 +302,10 @@ impl HostsRun<'_, '_> {
             self.restart(next.meta);
         }
         self.wait_until_removed(old)?;
+        let is_standby_due =
+            self.cluster.sim.is_dead(old.meta) && self.cluster.sim.now() >= began + self.dead_after();
         let votes = self.wait_for_voters()?.contains(&next.number());
-        self.ensure(votes == has_voted, "voters", || {
+        self.ensure(votes == has_voted || is_standby_due, "voters", || {
             format!("{} has not taken the place of {}", next.number(), old.number())
         })
     }

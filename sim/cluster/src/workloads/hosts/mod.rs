@@ -1,6 +1,6 @@
 //! One host founds a cluster, and the others join it with tokens, under faults. Then an
 //! operator replaces, removes and moves hosts, while thieves try tokens and certificates are renewed. In the
-//! disasters, the whole cluster is off for months, or the operator replaces its CA.
+//! disasters, the whole cluster is off for months, voters die one by one, or the operator replaces its CA.
 //!
 //! Host N runs on the nodes `meta-N` and `chunk-N`. The operator and the thieves run on `client-1`.
 
@@ -10,6 +10,7 @@ mod host;
 mod model;
 mod outage;
 mod rotation;
+mod standbys;
 mod thieves;
 
 use super::{Selected, Workload};
@@ -112,6 +113,7 @@ impl Workload for Hosts {
         match run.plan.workloads.disaster {
             Disaster::LongOutage => self.script(run, |run| run.survive_outage()),
             Disaster::StolenCa => self.script(run, |run| run.rotate()),
+            Disaster::DeadVoters => self.script(run, |run| run.lose_voters()),
             _ => {}
         }
     }

@@ -7,6 +7,7 @@
 //! | `certificates` | certificates carry the true time, and are renewed and stored in time |
 //! | `outage` | an outage of the whole cluster locks no host out, and revives no expired certificate for long |
 //! | `rotation` | a rotation waits for each member, and makes the old CA, master key and tokens useless |
+//! | `standbys` | in every group, a standby replaces a dead voter: in time, not early, and not during maintenance |
 //! | `removed` | a removed host is refused everywhere |
 //! | `voters` | voters are odd in number, reachable, admitted, spread over racks, and replaced by their successors |
 
@@ -64,7 +65,7 @@ impl Model {
 
     pub(super) fn ensure(&self, holds: bool, oracle: &'static str, what: impl FnOnce() -> String) {
         let promise = Promise(match oracle {
-            "voters" => 6,
+            "voters" | "standbys" => 6,
             "progress" => 9,
             _ => 12,
         });
