@@ -3,6 +3,7 @@
 
 mod drain;
 mod groups;
+mod impairment;
 mod metadata;
 mod storage;
 
@@ -74,7 +75,7 @@ impl Verdict {
             of_data.facts.push("unknown without a leader".to_owned());
         }
         let (mut topics, groups) = (Vec::from(topics), summaries(survey));
-        if groups.len() > 1 {
+        if groups.len() > 1 && !impairment::is_view_partial(survey) {
             topics.insert(1, groups::judge(&groups));
         }
         topics.iter_mut().for_each(|topic| topic.reasons.sort_by_key(|(level, _)| std::cmp::Reverse(*level)));

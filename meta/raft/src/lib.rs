@@ -7,6 +7,7 @@
 
 pub mod ambiguity;
 pub mod check;
+pub mod condition;
 pub mod config;
 pub mod disk_space;
 pub mod driver;

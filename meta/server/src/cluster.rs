@@ -156,7 +156,17 @@ impl Cluster for ClusterService {
         let (disk_bytes, disk_bytes_free) = self.server.disk.total_and_free().unwrap_or_default();
         let (cluster, server) = (identity.cluster.0, identity.server.0);
         let cluster_groups = self.cluster_groups().await;
-        Ok(StatusReply { cluster, server, build, groups, disk_bytes, disk_bytes_free, cluster_groups })
+        let condition = Some(self.server.conditions.lock().own());
+        Ok(StatusReply {
+            cluster,
+            server,
+            build,
+            groups,
+            disk_bytes,
+            disk_bytes_free,
+            condition,
+            cluster_groups,
+        })
     }
 
     async fn join_replica(

@@ -50,6 +50,7 @@ use maintenance::MaintenanceProgress;
 use mooseng_core::env::{Address, DiskError, Env};
 use mooseng_core::id::{GroupId, SLOTS, ServerId};
 use mooseng_meta_maintenance::registry::Registry;
+use mooseng_meta_raft::condition::SharedConditions;
 use mooseng_meta_raft::disk_space::DiskUsage;
 use mooseng_meta_raft::quiescence::SharedPresence;
 use mooseng_meta_service::leases::LeaseBudget;
@@ -101,6 +102,7 @@ struct MetaServer {
     known_groups: Arc<KnownGroups>,
     lease_budget: Arc<LeaseBudget>,
     presence: SharedPresence,
+    conditions: SharedConditions,
     /// The members of the root group. Empty in a cluster of one group.
     addresses: Mutex<BTreeMap<ServerId, Address>>,
     /// Held from reading the placement of a group until its change is logged.
@@ -169,6 +171,7 @@ async fn start_and_serve(env: Env, config: MetaServerConfig) -> Result<(), MetaS
         known_groups: Arc::default(),
         lease_budget: Arc::new(LeaseBudget::new(config.files.leases_max)),
         presence: SharedPresence::default(),
+        conditions: SharedConditions::default(),
         addresses: Mutex::default(),
         placing: futures::lock::Mutex::new(()),
         couriers: groups::Couriers::default(),
@@ -185,6 +188,7 @@ async fn start_and_serve(env: Env, config: MetaServerConfig) -> Result<(), MetaS
     });
     env.spawn("services", rpc::serve(env.clone(), listener, services(&server), rpc_config, admission));
     env.spawn("maintenance", maintenance::run(server.clone(), GroupId::ROOT));
+    env.spawn("links checked", replicas::links::check_all(server.clone()));
     env.spawn("disk watched", disk::watch(env.clone(), server.disk.clone()));
     if let Some(address) = server.config.advertise.clone() {
         env.spawn("announce", hosts::announce(server.clone(), address));

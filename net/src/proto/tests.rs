@@ -78,6 +78,7 @@ fn raft_message_encoding_is_stable() {
         sent: 5_000_000_000,
         echo: 4_999_000_000,
         full: false,
+        condition: None,
     };
     assert_eq!(hex(&message), "08011002180322066f70617175652900f2052a0100000031c0aff62901000000");
 }

@@ -89,6 +89,7 @@ async fn new_group(env: &Env) -> RaftGroup<Counter> {
     let config = DriverConfig { snapshot_every_entries: 4, ..DriverConfig::default() };
     let init = GroupInit {
         presence: Default::default(),
+        conditions: Default::default(),
         replica: Replica::new(group, *recovered, false, config.group.clone(), env.clock().now()),
         state: Sum(0),
         manifest: None,

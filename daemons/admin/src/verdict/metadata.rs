@@ -1,6 +1,6 @@
 //! Judges the metadata servers. A voter is available if it replies, can vote, and the leader hears it.
 
-use super::Topic;
+use super::{Topic, impairment};
 use crate::ca;
 use crate::groups::summaries;
 use crate::groups::{is_journal_full, votes_of};
@@ -29,6 +29,9 @@ pub(super) fn judge(topic: &mut Topic, survey: &Survey) {
         if is_refused(survey) {
             return topic.error(REFUSED);
         }
+        if survey.servers.iter().any(impairment::is_stalled) {
+            return topic.error(impairment::CUT_OFF);
+        }
         let start = if survey.has_hosts() { start_command(survey) } else { "`mooseng meta` or `mooseng up`" };
         return topic.error(format!(
             "start the metadata servers with {start}, or name them with `mooseng status --metadata HOST:PORT`"
@@ -43,11 +46,16 @@ pub(super) fn judge(topic: &mut Topic, survey: &Survey) {
              `mooseng status --metadata HOST:PORT`",
         );
     }
+    if impairment::is_view_partial(survey) {
+        topic.facts.extend(survey.servers.iter().filter_map(failure));
+        return topic.error(impairment::CUT_OFF);
+    }
     judge_quorum(topic, survey);
     for member in survey.members() {
         let host = survey.host_of(member.server);
         let name =
             host.map_or(format!("server {} at {}", member.server, member.address), |host| host.name.clone());
+        impairment::judge(topic, survey, member, &name);
         match problem(survey, member) {
             Some(problem) => topic.warn(format!("{name} {problem}")),
             None if !member.votes && votes_of(survey, member.server) > 0 => {
@@ -236,6 +244,9 @@ fn problem(survey: &Survey, member: &MemberHealth) -> Option<String> {
         return Some("has only just joined; run `mooseng status` again".to_owned());
     };
     let group = match (&replies.status, replies.group()) {
+        (Err(error), _) if error.is_stalled_connection() => {
+            return Some("accepts connections, but does not answer; its server hangs, or its network drops large packets".to_owned());
+        }
         (Err(_), _) if member.silent_ms > 0 => {
             if let Some(host) = survey.host_of(member.server) {
                 return Some(silent_host(host, member.silent_ms));

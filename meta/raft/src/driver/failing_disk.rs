@@ -1,4 +1,4 @@
-//! Keeps one hung or full disk from stopping the group.
+//! Keeps one hung, slow or full disk from stopping the group.
 //!
 //! Heartbeats do not wait for the disk, so such a leader would never be replaced. It hands over instead, if the other
 //! voters can work without it. A replica whose disk stays hung falls silent, and the group treats it as cut off.
@@ -40,7 +40,7 @@ impl<M: StateMachine> RaftGroup<M> {
         self.space.is_full_in_minority() && self.disk_delays.growth_wait < GROWTH_WAIT_MAX
     }
 
-    pub(super) fn is_disk_slow(&self) -> bool {
+    pub(super) fn is_disk_hung(&self) -> bool {
         self.space.disk.stall() >= HAND_OVER_AFTER
     }
 
@@ -74,6 +74,8 @@ impl<M: StateMachine> RaftGroup<M> {
         let (tick, DiskDelays { wait, shortage, .. }) = (self.config.group.tick, &mut self.disk_delays);
         *shortage = if self.space.is_full_in_minority() { *shortage + tick } else { Duration::ZERO };
         if self.persisting.len() > 0 {
+            // The wait may have begun just before its first tick.
+            self.conditions.lock().on_wait(*wait);
             *wait += tick;
             if self.space.disk.extend_stall(*wait) < STALLED_AFTER && *wait >= STALLED_AFTER {
                 probe!("a replica with a hung disk falls silent");
@@ -118,7 +120,10 @@ impl<M: StateMachine> RaftGroup<M> {
     fn write_obstacle(&self) -> Option<&'static str> {
         let DiskDelays { wait, space_wait, .. } = self.disk_delays;
         if space_wait.is_zero() {
-            return self.is_disk_slow().then_some("its disk does not answer");
+            let is_slow =
+                self.conditions.lock().own().slow_disk && plant!("leader-with-slow-disk-stays", true, false);
+            let reason = if self.is_disk_hung() { "its disk does not answer" } else { "its disk is slow" };
+            return ((is_slow || self.is_disk_hung()) && self.are_other_disks_faster()).then_some(reason);
         }
         // Journals often fill up together. Then no successor can be elected, and an attempt would stop reads.
         let others_keep_up = self.replica.committed() == self.replica.last();

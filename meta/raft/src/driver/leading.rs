@@ -90,6 +90,7 @@ impl<M: StateMachine> RaftGroup<M> {
                 && self.replica.has_caught_up(*voter)
                 && !self.peers.is_full(*voter)
         });
+        self.prefer_unimpaired(&mut voters);
         voters
     }
 

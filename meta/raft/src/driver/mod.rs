@@ -14,6 +14,7 @@
 mod config;
 pub mod divergence;
 mod failing_disk;
+mod impairment;
 pub mod inquire;
 mod leading;
 mod peers;
@@ -30,6 +31,7 @@ pub use config::DriverConfig;
 pub use task::run;
 pub use uncertain_tail::UncertainTail;
 
+use super::condition::SharedConditions;
 use super::disk_space::DiskUsage;
 use super::handle::{Denied, GroupHandle, GroupView, Input};
 use super::hash_vote::HashVote;
@@ -55,6 +57,7 @@ use snapshots::Snapshots;
 use space::GroupSpace;
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// The initial state and resources of a group's task.
 pub struct GroupInit<S> {
@@ -74,6 +77,7 @@ pub struct GroupInit<S> {
     /// Set if the journal's tail is uncertain. Shared by all groups of the journal.
     pub uncertain: Option<UncertainTail>,
     pub presence: SharedPresence,
+    pub conditions: SharedConditions,
 }
 
 /// One replica with its state, journal and peers. A [`StateMachine`] owns it.
@@ -100,6 +104,9 @@ pub struct RaftGroup<M: StateMachine> {
     space: GroupSpace,
     uncertain: Option<UncertainTail>,
     presence: SharedPresence,
+    conditions: SharedConditions,
+    /// For how long this replica has led although large packets reach no majority.
+    cut_off_for: Duration,
     activity: Activity,
     ticks: u64,
     last_tick: Instant,
@@ -126,7 +133,7 @@ impl<M: StateMachine> RaftGroup<M> {
             config,
             replica,
             journal: init.journal,
-            persisting: Persisting::default(),
+            persisting: Persisting::new(init.conditions.clone()),
             disk_delays: DiskDelays::default(),
             waiting: VecDeque::new(),
             recent_hashes,
@@ -136,6 +143,8 @@ impl<M: StateMachine> RaftGroup<M> {
             space: GroupSpace::new(init.disk, init.segment_bytes),
             uncertain: init.uncertain,
             presence: init.presence,
+            conditions: init.conditions,
+            cut_off_for: Duration::ZERO,
             activity: Activity::Busy,
             ticks: 0,
             last_tick,

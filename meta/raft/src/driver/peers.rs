@@ -11,7 +11,7 @@ use mooseng_core::env::{Address, Env};
 use mooseng_core::id::{GroupId, ReplicaId, ServerId};
 use mooseng_core::probe;
 use mooseng_core::time::Instant;
-use mooseng_net::proto::raft::{RaftClient, RaftMessage};
+use mooseng_net::proto::raft::{RaftClient, RaftMessage, ServerCondition};
 use mooseng_net::rpc::{CallError, Channels};
 use protobuf::Message as _;
 use raft::eraftpb::Message;
@@ -180,7 +180,7 @@ impl Peers {
         self.addresses.keys().copied().collect()
     }
 
-    fn send(&mut self, envelope: OutgoingMessage) {
+    fn send(&mut self, envelope: OutgoingMessage, condition: ServerCondition) {
         let OutgoingMessage { target, message, sent, echo } = envelope;
         let Some((_, client)) = self.addresses.get(&target) else {
             self.saw_unknown = true;
@@ -201,6 +201,7 @@ impl Peers {
             sent,
             echo,
             full: self.full,
+            condition: Some(condition),
         };
         if let Err(CallError::Unreachable(_) | CallError::Overloaded) = client.step(&message) {
             self.unreachable.insert(target);
@@ -210,11 +211,12 @@ impl Peers {
 
 impl<M: StateMachine> RaftGroup<M> {
     pub(super) fn send(&mut self, envelopes: Vec<OutgoingMessage>) {
+        let condition = self.conditions.lock().own();
         for envelope in envelopes {
             if let Some(promise) = envelope.promise(self.replica.group(), self.replica.id()) {
                 self.env.note(promise);
             }
-            self.peers.send(envelope);
+            self.peers.send(envelope, condition);
         }
     }
 

@@ -1,6 +1,7 @@
 //! The queue of journal writes in flight. The journal completes appends in order, so only the oldest is
 //! polled.
 
+use crate::condition::SharedConditions;
 use bytes::Bytes;
 use mooseng_core::env::{Env, sleep};
 use mooseng_storage::{Journal, Position, StorageError, StreamId};
@@ -23,12 +24,17 @@ pub(super) enum WriteKind {
 
 type Append = Pin<Box<dyn Future<Output = Result<Position, StorageError>> + Send>>;
 
-#[derive(Default)]
 pub(super) struct Persisting {
+    /// Receives the duration of each write.
+    conditions: SharedConditions,
     appends: VecDeque<(WriteKind, Append)>,
 }
 
 impl Persisting {
+    pub(super) fn new(conditions: SharedConditions) -> Self {
+        Self { conditions, appends: VecDeque::new() }
+    }
+
     pub(super) fn len(&self) -> usize {
         self.appends.len()
     }
@@ -46,14 +52,19 @@ impl Persisting {
         assert!(!records.is_empty(), "no records to write");
         let appends: Vec<_> =
             records.into_iter().map(|record| journal.append(stream, vec![record])).collect();
-        let late = env.buggify("journal acknowledged late").then(|| env.clone());
+        let is_late = env.buggify("journal acknowledged late");
+        let began = env.clock().now();
+        let env = env.clone();
+        let conditions = self.conditions.clone();
         let append = async move {
             let mut first = None;
             for append in appends {
                 let position = append.await?;
                 first.get_or_insert(position);
             }
-            if let Some(env) = late {
+            let now = env.clock().now();
+            conditions.lock().on_write(began, now);
+            if is_late {
                 sleep(&env, Duration::from_millis(40)).await;
             }
             Ok(first.expect("at least one record"))

@@ -61,7 +61,8 @@ impl<M: StateMachine> RaftGroup<M> {
             && (!self.leads() || self.compared >= self.replica.applied())
             && self.hash_vote.is_none()
             && !self.space.is_full()
-            && !self.is_disk_slow()
+            && !self.is_disk_hung()
+            && !self.is_cut_off_leader()
             && !self.peers.has_news(self.replica.members())
     }
 

@@ -132,6 +132,7 @@ fn tick<M: StateMachine>(machine: &mut M) {
     group.inquire();
     group.update_space();
     group.watch_disk(now);
+    group.watch_links(now);
     group.report_lease();
     machine.tick(paused);
     let group = machine.group();

@@ -82,6 +82,7 @@ pub struct Replica {
     /// The (term, vote) that is durable.
     durable: (u64, u64),
     campaign_term: u64,
+    is_impaired: bool,
     /// The term and time of the last pre-vote that this replica granted.
     last_pre_vote: Option<(u64, Instant)>,
     /// The `MsgTimeoutNow` to send after stepping down for lack of a quorum.
@@ -136,6 +137,7 @@ impl Replica {
             pending: VecDeque::new(),
             durable: (hard_state.term, hard_state.vote),
             campaign_term: 0,
+            is_impaired: false,
             last_pre_vote: None,
             timeout_now: None,
             tickets: 0,
@@ -165,7 +167,7 @@ impl Replica {
         self.last_tick = now;
         match self.mode {
             ReplicaMode::Inquiring(_) | ReplicaMode::Fenced(_) => return,
-            _ if self.may_campaign() => {
+            _ if self.may_campaign() && !self.lets_others_campaign() => {
                 let handover_target = self.handover_target();
                 self.node.tick();
                 self.resign(handover_target);

@@ -52,7 +52,7 @@ impl MetaServer {
         peers.map(|(server, address)| GroupsClient::new(self.channels.to_server(&address, server))).collect()
     }
 
-    fn wake(&self, groups: Vec<GroupId>) {
+    pub(crate) fn wake(&self, groups: Vec<GroupId>) {
         groups.into_iter().flat_map(|group| self.replicas.serving(group)).for_each(|handle| handle.wake());
     }
 

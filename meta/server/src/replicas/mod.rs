@@ -1,5 +1,6 @@
 //! The table of a server's replicas, in which the services look up a group's task.
 
+pub(crate) mod links;
 pub(crate) mod raft;
 pub(crate) mod rejoin;
 pub(crate) mod supervisor;

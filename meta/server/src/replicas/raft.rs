@@ -12,7 +12,8 @@ use mooseng_meta_raft::driver::{divergence, inquire};
 use mooseng_meta_raft::handle::Input;
 use mooseng_meta_raft::inbox::Lane;
 use mooseng_net::proto::raft::{
-    FetchSnapshotReply, FetchSnapshotRequest, InquireReply, InquireRequest, Raft, RaftMessage, StateHash,
+    FetchSnapshotReply, FetchSnapshotRequest, InquireReply, InquireRequest, LinkCheck, Raft, RaftMessage,
+    StateHash,
 };
 use mooseng_net::rpc::{Call, Code, Status};
 use mooseng_storage::{SnapshotReader, StorageError};
@@ -40,6 +41,7 @@ pub(crate) fn sender(call: &Call) -> Result<ServerId, Status> {
 impl Raft for RaftService {
     async fn step(&self, call: Call, request: RaftMessage) {
         let Ok(sender) = sender(&call) else { return };
+        self.server.conditions.lock().on_report(sender, request.condition.unwrap_or_default());
         let Some(HostedReplica::Serving(handle)) = self.server.replicas.get(GroupId(request.group)) else {
             return;
         };
@@ -80,6 +82,12 @@ impl Raft for RaftService {
             }
         };
         Ok(inquire::to_reply(&answer))
+    }
+
+    async fn check_link(&self, call: Call, request: LinkCheck) -> Result<LinkCheck, Status> {
+        let mut conditions = self.server.conditions.lock();
+        conditions.on_report(sender(&call)?, request.condition.unwrap_or_default());
+        Ok(LinkCheck { condition: Some(conditions.own()), ..request })
     }
 
     async fn compare_hash(&self, call: Call, request: StateHash) -> Result<StateHash, Status> {

@@ -257,6 +257,7 @@ fn new_service(
         disk: server.disk.clone(),
         segment_bytes: server.config.journal.segment_bytes,
         presence: server.presence.clone(),
+        conditions: server.conditions.clone(),
         uncertain,
     };
     FileStateMachine::new(

@@ -10,8 +10,8 @@ use crate::proto::metadata::{
     WaitForLockReply, WaitForLockRequest, metadata_methods,
 };
 use crate::proto::raft::{
-    FetchSnapshotReply, FetchSnapshotRequest, InquireReply, InquireRequest, Raft, RaftClient, RaftHandler,
-    RaftMessage, StateHash, raft_methods,
+    FetchSnapshotReply, FetchSnapshotRequest, InquireReply, InquireRequest, LinkCheck, Raft, RaftClient,
+    RaftHandler, RaftMessage, StateHash, raft_methods,
 };
 use crate::rpc::{Call, CallError, Channel, ChannelConfig, Code, ServerConfig, Status};
 use bytes::Bytes;
@@ -40,6 +40,7 @@ fn the_numbers_of_methods_are_pinned() {
             (202, "Raft.Inquire", false),
             (203, "Raft.FetchSnapshot", false),
             (204, "Raft.CompareHash", false),
+            (205, "Raft.CheckLink", false),
             (301, "Cluster.Status", false),
             (302, "Cluster.JoinReplica", false),
             (303, "Cluster.RemoveReplica", false),
@@ -108,6 +109,10 @@ impl Raft for Server {
 
     async fn inquire(&self, _: Call, request: InquireRequest) -> Result<InquireReply, Status> {
         Ok(InquireReply { voters: vec![request.replica], ..InquireReply::default() })
+    }
+
+    async fn check_link(&self, _: Call, request: LinkCheck) -> Result<LinkCheck, Status> {
+        Ok(request)
     }
 
     async fn compare_hash(&self, _: Call, request: StateHash) -> Result<StateHash, Status> {

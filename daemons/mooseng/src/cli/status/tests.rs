@@ -14,7 +14,7 @@ use mooseng_net::proto::cluster::{
     ChunkServerLiveness, ClusterGroup, DiskSpaceLevel, GroupStatus, StatusReply,
 };
 use mooseng_net::proto::hosts::{AwaitedMember, HostDisk, HostStage, HostStatus, RotationStatusReply};
-use mooseng_net::proto::raft::ReplicaState;
+use mooseng_net::proto::raft::{ReplicaState, ServerCondition};
 use mooseng_net::rpc::{CallError, Status};
 
 fn address(server: u64) -> String {
@@ -186,6 +186,35 @@ fn no_answer_no_quorum_and_no_leader_are_errors() {
     check(Level::Error, "10.0.0.2:9421 is in cluster-8", |survey| status(survey, 1).cluster = 8);
     check(Level::Error, "does not report its health (Unimplemented", |survey| {
         survey.servers.iter_mut().for_each(|server| server.health = Err(Status::unimplemented(501).into()));
+    });
+}
+
+#[test]
+fn a_computer_that_is_cut_off_claims_no_loss_of_the_quorum() {
+    let stalled = CallError::Unreachable("connected, but no handshake within 500ms".into());
+    for count in 2..=3 {
+        check(Level::Error, "a leader that this computer cannot reach", |survey| {
+            (0..count).for_each(|index| stop(survey, index));
+            survey.servers[..count].iter_mut().for_each(|server| server.status = Err(stalled.clone()));
+            assert!(!printed(survey).contains("quorum") && !printed(survey).contains("recover"));
+        });
+    }
+    check(Level::Error, "a leader that this computer cannot reach", |survey| stop(survey, 0));
+    check(Level::Warning, "drops large packets", |survey| survey.servers[1].status = Err(stalled));
+}
+
+#[test]
+fn an_impaired_server_is_named() {
+    let slow = Some(ServerCondition { slow_disk: true, write_ms: 800, cut_off: false });
+    check(Level::Healthy, "needs 800 ms", |survey| {
+        (0..3).for_each(|index| status(survey, index).condition = slow)
+    });
+    check(Level::Warning, "check its disk", |survey| {
+        status(survey, 0).condition = Some(ServerCondition::default());
+        status(survey, 1).condition = slow;
+    });
+    check(Level::Warning, "check its MTU", |survey| {
+        status(survey, 1).condition.get_or_insert_default().cut_off = true
     });
 }
 
