@@ -172,6 +172,8 @@ fn seven_hosts_join_and_a_dead_one_is_replaced_while_the_first_is_down() {
     let (mut nodes, _) = build(7);
     nodes[0].expect(0, &["5 of 5 voters available, node", "2 more may fail", "7 of 7 alive"]);
     nodes[6].run(&["ns", "mkdir", "/before"]);
+    // Otherwise a standby would take the vote on a slow machine.
+    nodes[6].run(&["node", "maintenance", "node2", "1h"]);
     nodes[1].servers.clear();
     nodes[0].expect(1, &["4 of 5 voters", "node2 has not answered for ", "run `mooseng node replace node2`"]);
     nodes[0].servers.clear();

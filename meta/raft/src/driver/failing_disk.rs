@@ -92,6 +92,8 @@ impl<M: StateMachine> RaftGroup<M> {
             // Even a voter with a full disk does better.
             let successor = self.ready_successor().or_else(|| self.replica.successor());
             self.hand_over_because(reason, successor, now);
+        } else if self.is_slow_leader() && plant!("leader-with-slow-disk-stays", true, false) {
+            self.hand_over_because("its disk is slow", self.ready_successor(), now);
         } else if self.disk_delays.shortage >= HAND_OVER_AFTER {
             self.hand_over_because("its disk is nearly full", self.ready_successor(), now);
         }
@@ -120,10 +122,8 @@ impl<M: StateMachine> RaftGroup<M> {
     fn write_obstacle(&self) -> Option<&'static str> {
         let DiskDelays { wait, space_wait, .. } = self.disk_delays;
         if space_wait.is_zero() {
-            let is_slow =
-                self.conditions.lock().own().slow_disk && plant!("leader-with-slow-disk-stays", true, false);
-            let reason = if self.is_disk_hung() { "its disk does not answer" } else { "its disk is slow" };
-            return ((is_slow || self.is_disk_hung()) && self.are_other_disks_faster()).then_some(reason);
+            return (self.is_disk_hung() && self.are_other_disks_faster())
+                .then_some("its disk does not answer");
         }
         // Journals often fill up together. Then no successor can be elected, and an attempt would stop reads.
         let others_keep_up = self.replica.committed() == self.replica.last();

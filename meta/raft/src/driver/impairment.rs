@@ -48,6 +48,11 @@ impl<M: StateMachine> RaftGroup<M> {
         self.leads() && conditions.own().cut_off && !conditions.reaches_quorum(self.replica.members())
     }
 
+    pub(super) fn is_slow_leader(&self) -> bool {
+        let is_slow = self.conditions.lock().own().slow_disk;
+        is_slow && self.leads() && self.are_other_disks_faster()
+    }
+
     pub(super) fn are_other_disks_faster(&self) -> bool {
         let own = self.conditions.lock().own();
         plant!(

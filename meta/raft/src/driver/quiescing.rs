@@ -63,6 +63,7 @@ impl<M: StateMachine> RaftGroup<M> {
             && !self.space.is_full()
             && !self.is_disk_hung()
             && !self.is_cut_off_leader()
+            && !self.is_slow_leader()
             && !self.peers.has_news(self.replica.members())
     }
 

@@ -198,6 +198,9 @@ impl LeaderClient {
                 Err(error) => error,
             };
             let Some(miss) = Miss::of(&error) else { return Err(failed(&server, &error)) };
+            if let Miss::NotLeader(Some(leader)) = &miss {
+                self.channels.to(leader).offer_relay(&server);
+            }
             sleep(&self.env, self.route.miss(&server, miss, &mut self.rng)).await;
             if self.env.clock().now() >= end {
                 return Err(BackupError(format!(

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use futures::future::join_all;
 use mooseng_core::time::Instant;
 use mooseng_meta_raft::Members;
+use mooseng_meta_raft::condition::is_impaired;
 use mooseng_meta_raft::members::GroupMember;
 use mooseng_net::proto::raft::{LinkCheck, RaftClient};
 use mooseng_net::rpc::{CallError, ChannelConfig, Channels};
@@ -35,6 +36,10 @@ pub(crate) async fn check_all(server: Arc<MetaServer>) {
                 }
             }
             join_all(checks).await;
+            if is_impaired(server.conditions.lock().own()) {
+                // Quiescent leaders must hand over, too.
+                server.wake(server.replicas.groups());
+            }
         }
         clock.sleep_until(end).await;
     }
@@ -56,13 +61,6 @@ impl MetaServer {
 
     fn review_condition(&self, root: &Members) {
         let now = self.env.clock().now();
-        let mut conditions = self.conditions.lock();
-        let was_cut_off = conditions.own().cut_off;
-        conditions.review(root, now);
-        if conditions.own().cut_off && !was_cut_off {
-            drop(conditions);
-            // The calls that would wake a quiescent leader may not arrive.
-            self.wake(self.replicas.groups());
-        }
+        self.conditions.lock().review(root, now);
     }
 }

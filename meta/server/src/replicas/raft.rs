@@ -85,9 +85,8 @@ impl Raft for RaftService {
     }
 
     async fn check_link(&self, call: Call, request: LinkCheck) -> Result<LinkCheck, Status> {
-        let mut conditions = self.server.conditions.lock();
-        conditions.on_report(sender(&call)?, request.condition.unwrap_or_default());
-        Ok(LinkCheck { condition: Some(conditions.own()), ..request })
+        self.server.conditions.lock().on_report(sender(&call)?, request.condition.unwrap_or_default());
+        Ok(LinkCheck { condition: None, ..request })
     }
 
     async fn compare_hash(&self, call: Call, request: StateHash) -> Result<StateHash, Status> {

@@ -6,7 +6,7 @@ use crate::proto::raft::raft_methods;
 use crate::proto::rpc::Hello;
 use crate::rpc::header::{HEADER_BYTES, Header, Kind};
 use crate::rpc::payload::Payload;
-use crate::rpc::{CallError, Channel, ChannelConfig, Code, Method, ServerConfig};
+use crate::rpc::{Admission, CallError, Channel, ChannelConfig, Code, Method, ServerConfig, serve};
 use bytes::Bytes;
 use mooseng_core::env::{Body, Frame, Machine};
 use mooseng_core::id::ServerId;
@@ -112,4 +112,38 @@ fn only_a_metadata_server_forwards_and_only_for_clients() {
     assert!(may_forward("meta/2", "reader/a"));
     assert!(!may_forward("meta/2", "meta/3") && !may_forward("chunk/101", "operator/a"));
     assert!(!may_forward("reader/a", "operator/a"));
+}
+
+#[test]
+fn a_relay_connects_only_to_members_and_never_with_its_own_rights() {
+    with_fixture(async |fixture| {
+        fixture.env.network().connect_as("meta/2", "meta/1");
+        let net = fixture.env.net();
+        let member = Fixture::address();
+        let config = ServerConfig::default();
+        let admission = Admission::new(&config);
+        admission.relay_targets.set(&[member.as_str()]);
+        let listener = net.listen(&member).await.unwrap();
+        fixture
+            .env
+            .env()
+            .spawn("server", serve(fixture.env.env(), listener, fixture.clone(), config, admission));
+        for (conn, target, refusal) in [
+            (
+                net.connect_anonymously(&member, Fingerprint([0; 32])).await,
+                member.as_str(),
+                "only a caller with",
+            ),
+            (net.connect(&member).await, "elsewhere:22", "relay_target"),
+            // The target accepts no forwarded calls of a server.
+            (net.connect(&member).await, member.as_str(), "no connection"),
+        ] {
+            let (mut sender, mut receiver) = conn.unwrap().split();
+            let hello = Hello { version_newest: 99, relay_target: target.into(), ..Hello::default() };
+            let head = Payload::of(&hello).into_head(&Header::of(Kind::Hello));
+            sender.send(Frame { head, body: Body::Empty }).await.unwrap();
+            let reply = receiver.recv().await.unwrap().unwrap();
+            assert!(Hello::decode(reply.head.slice(HEADER_BYTES..)).unwrap().refusal.starts_with(refusal));
+        }
+    });
 }
