@@ -70,6 +70,8 @@ pub const PROBES_ELSEWHERE: &[(&str, &str)] = &[
     ("the operator moves a leader", "the scenario `layout` reaches it"),
     ("no space for the retry of an uncertain change", "the scenario `full-disks` reaches it"),
     ("a replica with a hung disk falls silent", "the scenario `hung-disks` reaches it"),
+    ("a leader without large packets steps down", "the scenario `impairments` reaches it"),
+    ("a client reaches the leader through another server", "the scenario `impairments` reaches it"),
     ("a leaving leader hands over", "the scenario `hosts` reaches it"),
     ("no voter confirms the leader's clock", "the scenario `hosts` reaches it"),
     ("a slice is held for a backup", "the scenario `backup`"),

@@ -27,6 +27,8 @@ const OF_CLUSTERS: &[Scenario] = &[
     row("stalls", Optional, |seed| Plan::draw(seed, &Weights::stalls())),
     // `failover`, `cluster` or `swarm`, with disks that answer nothing for up to 15 s.
     row("hung-disks", Optional, Plan::hung_disks),
+    // `failover` or `swarm`, with very slow disks, dropped large packets, or a client that is cut off from the leader.
+    row("impairments", Drawn, Plan::impairments),
     // `swarm`, with most metadata disks full at the same time.
     row("full-disks", Optional, Plan::full_disks),
     // `swarm` or `cluster`, but a minority of the metadata servers dies for good.

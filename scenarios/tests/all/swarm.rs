@@ -25,6 +25,7 @@ const SEEDS: &[(&str, u64, u64)] = &[
     ("attacks", 20, 100),
     ("stalls", 1, 2),
     ("hung-disks", 20, 60),
+    ("impairments", 20, 100),
     ("full-disks", 20, 60),
     ("minority", 60, 300),
     ("recovery", 200, 500),

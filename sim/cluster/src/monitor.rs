@@ -15,6 +15,7 @@ use mooseng_sim_plan::{Harm, Milestone, NodeName, Plan, harm};
 use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
 
 pub(super) struct Monitor {
     pub(super) record: Arc<RunRecord>,
@@ -270,6 +271,9 @@ impl Monitor {
             }
             MachineEvent::Fault(fault) => {
                 self.report_disk_fault(at, fault);
+                if let Some(fact) = impairment(fault) {
+                    self.record.check(|judge| judge.observe(at, fact));
+                }
                 self.began(fault)
             }
             MachineEvent::FaultOver(fault) => self.ended(fault),
@@ -365,6 +369,15 @@ fn classify(fault: &Fault) -> FaultClass {
         Fault::DiskStall { node, for_ms: HANG_MS_MIN.. } => outage(node, Down::DiskHung),
         _ => FaultClass::Other,
     }
+}
+
+fn impairment(fault: &Fault) -> Option<Fact<'static>> {
+    let (Fault::DropLarge { node, .. } | Fault::DiskSlow { node, .. } | Fault::Cut { source: node, .. }) =
+        fault
+    else {
+        return None;
+    };
+    Some(Fact::Impaired { node: node.parse().ok()?, lasts: Duration::from_millis(fault.lasts_ms()?) })
 }
 
 /// Has the fault done all its harm once it is injected? Any other lasts until its end, or until healing.

@@ -24,6 +24,7 @@ pub const FAULT_KINDS: &[&str] = &[
     "disk-slow",
     "disk-stall",
     "drift",
+    "drop-large",
     "empty",
     "half-open",
     "isolate",

@@ -34,6 +34,9 @@ pub enum Fault {
     Partition { left: Vec<String>, right: Vec<String>, for_ms: Option<u64> },
     /// Drops all traffic between the node and all others.
     Isolate { node: String, for_ms: Option<u64> },
+    /// Drops the frames above `bytes_max` that the node receives, or else those that it sends, as a wrong MTU does. Each
+    /// holds up the rest of its connection.
+    DropLarge { node: String, inbound: bool, bytes_max: u64, for_ms: Option<u64> },
     /// Delays traffic from `source` to `target` until the fault ends.
     Clog { source: String, target: String, for_ms: Option<u64> },
     /// Adds latency to traffic from `source` to `target`, and may limit its bandwidth.
@@ -128,6 +131,7 @@ impl Fault {
             Fault::Cut { .. } => "cut",
             Fault::Partition { .. } => "partition",
             Fault::Isolate { .. } => "isolate",
+            Fault::DropLarge { .. } => "drop-large",
             Fault::Clog { .. } => "clog",
             Fault::SlowLink { .. } => "slow-link",
             Fault::Reset { .. } => "reset",
@@ -168,6 +172,7 @@ impl Fault {
             | Fault::Cut { for_ms, .. }
             | Fault::Partition { for_ms, .. }
             | Fault::Isolate { for_ms, .. }
+            | Fault::DropLarge { for_ms, .. }
             | Fault::Clog { for_ms, .. }
             | Fault::SlowLink { for_ms, .. }
             | Fault::WallFreeze { for_ms, .. }
@@ -202,6 +207,7 @@ impl Fault {
             | Fault::Preempt { node, .. }
             | Fault::SlowTask { node, .. }
             | Fault::Isolate { node, .. }
+            | Fault::DropLarge { node, .. }
             | Fault::Drift { node, .. }
             | Fault::ClockJump { node, .. }
             | Fault::WallStep { node, .. }

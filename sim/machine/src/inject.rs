@@ -96,6 +96,7 @@ impl SimWorld {
             Fault::Cut { .. }
             | Fault::Partition { .. }
             | Fault::Isolate { .. }
+            | Fault::DropLarge { .. }
             | Fault::Clog { .. }
             | Fault::SlowLink { .. }
             | Fault::Reset { .. }
@@ -150,6 +151,11 @@ impl SimWorld {
                 let others = (0..self.nodes.len() as u32).map(NodeId).filter(|other| *other != node);
                 others.flat_map(|other| [(node, other), (other, node)]).collect()
             }
+            Fault::DropLarge { node, inbound, .. } => {
+                let node = self.named(node);
+                let others = (0..self.nodes.len() as u32).map(NodeId).filter(|other| *other != node);
+                others.map(|other| if *inbound { (other, node) } else { (node, other) }).collect()
+            }
             _ => Vec::new(),
         }
     }
@@ -165,6 +171,7 @@ impl SimWorld {
             let link = self.network.link_mut(source, target);
             match fault {
                 Fault::Clog { .. } => link.clogs += 1,
+                Fault::DropLarge { bytes_max, .. } => link.frame_bytes_max = Some(*bytes_max),
                 Fault::SlowLink { extra_us, bytes_per_second, .. } => {
                     link.extra_ns = extra_us.saturating_mul(1_000);
                     link.slow_bytes_per_second = *bytes_per_second;
@@ -288,6 +295,7 @@ impl SimWorld {
             match fault {
                 Fault::Clog { .. } => link.clogs = link.clogs.saturating_sub(1),
                 Fault::SlowLink { .. } => link.restore_speed(),
+                Fault::DropLarge { .. } => link.frame_bytes_max = None,
                 _ => link.cuts = link.cuts.saturating_sub(1),
             }
             self.resume_path(source, target);

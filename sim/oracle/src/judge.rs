@@ -46,6 +46,8 @@ pub struct RunSettings {
     pub failover_max: Option<Duration>,
     /// Whether the leader must stay the same until a fault justifies an election.
     pub steady: bool,
+    /// Whether the cluster must work around an impaired node in time.
+    pub times_impairment: bool,
     pub fault_level: FaultLevel,
     /// How long a call may take if no server replies.
     pub call_max: Duration,
@@ -124,6 +126,7 @@ impl RunSettings {
             pause_max: Some(Duration::from_millis(plan.knobs.upgrade.pause_ms_max))
                 .filter(|max| !max.is_zero()),
             steady: plan.is_ordinary() && fixed_members,
+            times_impairment: plan.times_impairment(),
             fault_level: plan.fault_level(),
             call_max: Duration::from_millis(plan.knobs.deadline_ms),
             session_lifetime: Duration::from_millis(plan.knobs.session_lifetime_ms),
@@ -144,6 +147,7 @@ impl Default for RunSettings {
             clients: 1,
             failover_max: None,
             steady: false,
+            times_impairment: false,
             fault_level: FaultLevel::default(),
             call_max: Duration::from_secs(10),
             session_lifetime: Duration::from_secs(60),
@@ -431,6 +435,9 @@ fn internal_oracles(settings: &RunSettings) -> Vec<Box<dyn Oracle>> {
         oracles.push(Box::new(log_tail::LogTail::default()));
         oracles.push(Box::new(voters::VoterChanges::new(settings)));
         oracles.push(Box::new(restarts::Restarts::new(settings.swaps_disks, settings.progress_max)));
+    }
+    if settings.times_impairment {
+        oracles.push(Box::new(super::impairment::Impairment::new(settings.servers)));
     }
     if let Some(level) = settings.old_level {
         oracles.push(Box::new(super::upgrades::Levels::new(level)));

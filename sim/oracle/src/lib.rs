@@ -22,6 +22,7 @@ pub mod failover;
 pub mod fsynced;
 pub mod gone;
 pub mod history;
+pub mod impairment;
 pub mod incarnations;
 pub mod intents;
 pub mod invented;
@@ -190,6 +191,8 @@ pub enum Fact<'a> {
     /// A fault other than a single server failure began, and may slow anything down. If `excuses` is set, it
     /// justifies a leader change.
     FaultBegan { excuses: bool },
+    /// For this long, a server has a slow disk or drops large packets, or a client has lost its link to one server.
+    Impaired { node: NodeName, lasts: Duration },
     /// All such faults are over.
     FaultsOver,
     /// Since this time, all metadata servers have run and no fault has been active. Repeated while that holds.

@@ -17,6 +17,7 @@ mod groups;
 mod hosts;
 mod hung_disks;
 mod idle;
+mod impairments;
 pub(crate) mod kinds;
 mod late_client;
 mod layout;

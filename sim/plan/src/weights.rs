@@ -6,7 +6,7 @@ use crate::FaultBudget;
 use std::time::Duration;
 
 /// Fault kinds and their weights.
-const FAULTS: [(&str, u32); 42] = [
+const FAULTS: [(&str, u32); 43] = [
     ("crash", 14),
     ("crash-leader", 10),
     ("crash-at-operation", 12),
@@ -22,6 +22,7 @@ const FAULTS: [(&str, u32); 42] = [
     ("partition", 10),
     ("isolate", 6),
     ("clog", 4),
+    ("drop-large", 3),
     ("slow-link", 4),
     ("reset", 4),
     ("corrupt", 3),

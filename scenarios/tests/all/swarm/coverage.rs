@@ -80,6 +80,10 @@ fn probes(scenario: &str) -> Vec<&'static str> {
         "hung-disks" => {
             vec!["a leader with a failing disk hands over", "a replica with a hung disk falls silent"]
         }
+        "impairments" => vec![
+            "a leader without large packets steps down",
+            "a client reaches the leader through another server",
+        ],
         "full-disks" => {
             vec!["no majority of the voters has disk space", "no space for the retry of an uncertain change"]
         }

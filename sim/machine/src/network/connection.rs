@@ -121,7 +121,9 @@ impl SimWorld {
         let link = &self.network.links[source.0 as usize][target.0 as usize];
         let (cut, clogged) = (link.cuts > 0, link.clogs > 0);
         let ack_lost = self.network.links[target.0 as usize][source.0 as usize].cuts > 0;
-        if cut || !self.nodes[target.0 as usize].awake() {
+        let bytes = pipe.packets.get(pipe.arrived).map_or(0, |packet| packet.bytes);
+        let is_too_large = link.frame_bytes_max.is_some_and(|max| bytes > max);
+        if cut || is_too_large || !self.nodes[target.0 as usize].awake() {
             return self.start_ack_timeout(key, side);
         }
         if clogged {

@@ -20,6 +20,8 @@ pub(crate) struct Link {
     /// Numbers of active faults that cut and that clog the link.
     pub(crate) cuts: u32,
     pub(crate) clogs: u32,
+    /// The link drops larger frames.
+    pub(crate) frame_bytes_max: Option<u64>,
     pub(crate) extra_ns: u64,
     pub(crate) slow_bytes_per_second: Option<u64>,
     /// Number of upcoming frames that get a bit flipped.
@@ -54,6 +56,7 @@ impl Link {
     pub(crate) fn heal(&mut self) {
         self.cuts = 0;
         self.clogs = 0;
+        self.frame_bytes_max = None;
         self.extra_ns = 0;
         self.slow_bytes_per_second = None;
         self.corrupt_frames = 0;

@@ -228,6 +228,29 @@ fn a_clog_delays_frames_without_breaking_the_connection() {
 }
 
 #[test]
+fn a_dropped_large_frame_holds_up_the_small_ones_behind_it() {
+    let Pair { mut sim, nodes, mut a, mut b } = pair(1);
+    sim.apply(&Fault::DropLarge { node: "b".into(), inbound: true, bytes_max: 200, for_ms: Some(2_000) })
+        .unwrap();
+    sim.spawn(nodes[0], "a", async move {
+        for bytes in [1, 300, 1] {
+            a.0.send(frame(&"x".repeat(bytes))).await.unwrap();
+        }
+        let _ = a.1.recv().await;
+    });
+    let peer = sim.env(nodes[1]);
+    let seconds = sim.run(nodes[1], LIMIT, async move {
+        let mut seconds = [0; 3];
+        for second in &mut seconds {
+            b.1.recv().await.unwrap();
+            *second = peer.true_time().as_nanos() / 1_000_000_000;
+        }
+        seconds
+    });
+    assert_eq!(seconds, Some([0, 2, 2]));
+}
+
+#[test]
 fn a_slow_link_adds_latency_and_limits_bandwidth() {
     let Pair { mut sim, nodes, mut a, mut b } = pair(1);
     let slow = Fault::SlowLink {

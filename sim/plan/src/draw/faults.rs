@@ -293,6 +293,12 @@ impl FaultDraw<'_> {
                 let bytes_per_second = self.rng.chance(300_000).then_some(20_000);
                 Fault::SlowLink { source, target, extra_us, bytes_per_second, for_ms }
             }
+            "drop-large" => Fault::DropLarge {
+                node: self.node_or_leader(),
+                inbound: self.rng.chance(500_000),
+                bytes_max: *self.rng.pick(&[200, 1_200]),
+                for_ms,
+            },
             "isolate-leader" => Fault::Isolate { node: "leader".to_owned(), for_ms },
             "isolate" => Fault::Isolate { node: self.node_or_leader(), for_ms },
             "partition" => {
