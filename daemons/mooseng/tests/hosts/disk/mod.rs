@@ -15,6 +15,7 @@ use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
 
 pub(super) struct ForgetfulDisk {
     shared: SharedDisk,
@@ -43,6 +44,7 @@ struct DiskState {
     /// The syncs that wait for it.
     stalled: Vec<(INodeNo, ReplyEmpty)>,
     is_off: bool,
+    sync_delay: Duration,
 }
 
 impl ForgetfulDisk {
@@ -52,6 +54,7 @@ impl ForgetfulDisk {
             planned: None,
             stalled: Vec::new(),
             is_off: false,
+            sync_delay: Duration::ZERO,
         };
         let shared = SharedDisk(Arc::new(Mutex::new(state)));
         let session = fuser::spawn_mount(shared.clone(), point, &Config::default()).expect("mount");
@@ -62,6 +65,10 @@ impl ForgetfulDisk {
     /// least two changed blocks.
     pub(super) fn stall(&self, outcome: Interrupted) {
         self.shared.lock().planned = Some(outcome);
+    }
+
+    pub(super) fn delay_syncs(&self, delay: Duration) {
+        self.shared.lock().sync_delay = delay;
     }
 
     /// Finishes the stalled syncs, and stalls no more.
@@ -131,6 +138,7 @@ impl DiskState {
         } else if stalls {
             self.stalled.push((ino, reply));
         } else {
+            std::thread::sleep(self.sync_delay);
             self.inode(ino).sync();
             reply.ok();
         }
