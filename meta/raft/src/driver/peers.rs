@@ -37,7 +37,9 @@ pub(super) struct Peers {
     /// When the last message of each replica arrived.
     heard: BTreeMap<ReplicaId, Instant>,
     /// When this replica was elected, or resumed after a pause. A peer's silence counts from then.
-    pub(super) listening_since: Instant,
+    listening_since: Instant,
+    /// For how long each peer had been silent by then, not counting pauses.
+    earlier_silence: BTreeMap<ReplicaId, Duration>,
     /// When this replica last learned of a new member.
     newest_member_at: Instant,
     sent: u64,
@@ -60,6 +62,7 @@ impl Peers {
             unreachable: BTreeSet::new(),
             heard: BTreeMap::new(),
             listening_since: Instant::ZERO,
+            earlier_silence: BTreeMap::new(),
             newest_member_at: Instant::ZERO,
             sent: 0,
             full: false,
@@ -126,7 +129,27 @@ impl Peers {
     pub(super) fn on_contact(&mut self, replica: ReplicaId, now: Instant) {
         if self.knows(replica) {
             self.heard.insert(replica, now);
+            self.earlier_silence.remove(&replica);
         }
+    }
+
+    pub(super) fn on_election(&mut self, now: Instant) {
+        self.listening_since = now;
+        self.earlier_silence.clear();
+    }
+
+    /// A pause counts as no peer's silence. It ends none either, or a busy leader would never replace a dead voter.
+    pub(super) fn on_pause(&mut self, members: &Members, began: Instant, now: Instant) {
+        let silences =
+            self.last_heard(members).into_iter().map(|(replica, at)| (replica, began.since(at.min(began))));
+        self.earlier_silence = silences.filter(|(_, silence)| *silence >= SILENT_AFTER).collect();
+        self.listening_since = now;
+    }
+
+    /// The earliest time from which a peer's silence counts.
+    fn counted_from(&self, replica: ReplicaId) -> Instant {
+        let earlier = self.earlier_silence.get(&replica).map_or(0, |silence| silence.as_nanos() as u64);
+        Instant::from_nanos(self.listening_since.as_nanos().saturating_sub(earlier))
     }
 
     pub(super) fn on_server_heartbeat(&mut self, replica: ReplicaId, at: Instant) {
@@ -148,7 +171,7 @@ impl Peers {
     /// starts right after the old server stops would become an additional voter.
     pub(super) fn liveness(&self, replica: ReplicaId, dead_after: Duration, now: Instant) -> ReplicaLiveness {
         let is_heard_since_join = self.heard.get(&replica).is_some_and(|at| *at >= self.newest_member_at);
-        let is_too_early = now < self.listening_since + dead_after;
+        let is_too_early = now < self.counted_from(replica) + dead_after;
         if is_heard_since_join && self.heard_within(replica, SILENT_AFTER, now) {
             ReplicaLiveness::Alive
         } else if self.heard_within(replica, dead_after, now) || is_too_early {
@@ -167,7 +190,7 @@ impl Peers {
     pub(super) fn last_heard(&self, members: &Members) -> BTreeMap<ReplicaId, Instant> {
         let others = members.iter().map(|(replica, _)| replica).filter(|replica| *replica != self.own);
         let heard = |replica| self.heard.get(&replica).copied().unwrap_or(self.newest_member_at);
-        others.map(|replica| (replica, heard(replica).max(self.listening_since))).collect()
+        others.map(|replica| (replica, heard(replica).max(self.counted_from(replica)))).collect()
     }
 
     /// Has this replica reported a full disk?

@@ -121,10 +121,10 @@ fn tick<M: StateMachine>(machine: &mut M) {
     }
     let now = group.now();
     let paused = now > group.last_tick + group.config.group.pause_threshold() || group.is_disputed();
-    group.last_tick = now;
     if paused {
-        group.peers.listening_since = now;
+        group.peers.on_pause(group.replica.members(), group.last_tick, now);
     }
+    group.last_tick = now;
     // A leader must notice that it hears no quorum. A campaign would only wait for the disk.
     if group.leads() || !(group.is_disk_stalled() || group.is_journal_full()) {
         group.replica.tick(now);
@@ -296,7 +296,7 @@ fn notice<M: StateMachine>(machine: &mut M, notice: Notice) {
     match notice {
         Notice::Elected { term } => {
             own.env.note(Event::Elected { group, replica, term });
-            own.peers.listening_since = own.now();
+            own.peers.on_election(own.now());
             machine.elected(term);
         }
         Notice::SteppedDown { term } => {
