@@ -435,3 +435,20 @@ fn snapshots_are_kept_when_all_journals_are_lost() {
     group.wait(10);
     (1..=3).for_each(|server| assert_eq!(group.list(server, "group-1"), [format!("{:020}.snapshot", 1)]));
 }
+
+/// Otherwise a leader that pauses once a minute would never replace a dead voter.
+#[test]
+fn a_pause_of_the_leader_neither_ends_nor_prolongs_the_silence_of_a_voter() {
+    let mut testbed = Testbed::running(0, 3);
+    let leader = testbed.commit(0).expect("a leader");
+    let dead = leader % 3 + 1;
+    testbed.crash(dead);
+    testbed.wait(10);
+    for server in (1..=3).filter(|server| *server != dead) {
+        testbed.fault(&Fault::Pause { node: name(server), for_ms: Some(5_000) });
+    }
+    testbed.wait(6);
+    let now = testbed.sim.env(node(leader)).clock().now();
+    let silence = testbed.view(leader).silence(ReplicaId(dead), now);
+    assert!(silence.is_some_and(|silence| (10..12).contains(&silence.as_secs())), "{silence:?}");
+}
