@@ -27,11 +27,13 @@ pub(super) static CATALOG: &[Description] = &[
     mount("read", "Read a large file, cold and then cached", data::read).needs(&[ColdCaches]),
     mount("random-read", "Read 4 KiB at random, cold", |site| data::random_read(site, 1))
         .needs(&[ColdCaches]),
-    mount("random-read-16", "The same in 16 threads", |site| data::random_read(site, 16))
+    mount("random-read-16", "Read 4 KiB at random, cold, in 16 threads", |site| data::random_read(site, 16))
         .needs(&[ColdCaches]),
     mount("random-write", "Write 4 KiB at random, with one fsync at the end", data::random_write),
     mount("sync-write", "Write 4 KiB at random, with an fsync each", |site| data::sync_write(site, 1)),
-    mount("sync-write-16", "The same in 16 threads, on one file", |site| data::sync_write(site, 16)),
+    mount("sync-write-16", "Write and fsync 4 KiB, in 16 threads on one file", |site| {
+        data::sync_write(site, 16)
+    }),
     mount("append", "Append 4 KiB, with an fsync each", |_| data::append()),
     mount("untar", "`tar -x` of a source tree", trees::untar),
     mount("cp-r", "`cp -r` of a source tree", trees::copy),

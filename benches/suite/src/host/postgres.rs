@@ -8,6 +8,8 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+const PROGRAMS: [&str; 4] = ["initdb", "postgres", "psql", "pgbench"];
+
 pub(crate) struct Postgres {
     pub(crate) server: Process,
     pub(crate) sockets: PathBuf,
@@ -20,7 +22,7 @@ impl Postgres {
         let paths = std::env::var_os("PATH").unwrap_or_default();
         let candidates =
             std::env::split_paths(&paths).chain(versions.map(|version| version.path().join("bin")));
-        candidates.filter(|directory| directory.join("initdb").is_file()).max()
+        candidates.filter(|directory| PROGRAMS.iter().all(|name| directory.join(name).is_file())).max()
     }
 
     pub(crate) fn start(host: &Host, data: &Path) -> Result<Self> {
@@ -40,7 +42,8 @@ impl Postgres {
         let mut postgres = Self { server, sockets };
         host.wait_until("PostgreSQL accepts connections", || {
             postgres.server.check_running()?;
-            Ok(host.run(&mut postgres.client("pg_isready")?).is_ok())
+            let status = fs::read_to_string(data.join("postmaster.pid")).unwrap_or_default();
+            Ok(status.trim_end().ends_with("\nready"))
         })?;
         Ok(postgres)
     }

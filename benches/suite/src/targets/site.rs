@@ -7,7 +7,8 @@ use crate::host::{Host, Process, Scratch, command};
 use crate::profile::Sizes;
 use crate::{Profile, Result};
 use rustix::process::Signal;
-use std::fs::{self, File};
+use std::fs::{self, File, Permissions};
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 pub(crate) const DROP_CACHES: &str = "/proc/sys/vm/drop_caches";
@@ -47,6 +48,10 @@ impl Site {
         let mut site = Self::checkout(host, root, profile);
         site.backend = backend;
         site.mount()?;
+        if site.mounted.is_some() {
+            // Every user may write to the root of a new MooseFS.
+            fs::set_permissions(&site.root, Permissions::from_mode(0o755))?;
+        }
         Ok(site)
     }
 
