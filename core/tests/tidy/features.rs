@@ -27,3 +27,17 @@ fn one_package_selects_the_features_of_the_workspace() {
         );
     }
 }
+
+/// Each of these would lengthen the first build of the simulator, which needs none of them.
+#[test]
+fn the_simulator_builds_nothing_of_the_console_or_the_suite() {
+    let families = "mooseng-console mooseng-suite axum criterion csv hdrhistogram hyper indicatif libsqlite3 \
+        opentelemetry procfs prometheus ratatui sqlx tokio tower utoipa";
+    let built_by = |package| {
+        let mut crates = features(&["--package", package]);
+        crates.retain(|line| families.split(' ').any(|family| line.starts_with(family)));
+        crates
+    };
+    assert!(built_by("mooseng").iter().any(|line| line.starts_with("sqlx ")));
+    assert_eq!(built_by("mooseng-scenarios"), BTreeSet::new());
+}
