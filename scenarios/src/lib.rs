@@ -4,6 +4,7 @@
 pub mod bench;
 pub mod bugs;
 pub mod corpus;
+pub mod costs;
 pub mod determinism;
 pub mod exhaustive;
 pub mod filter;

@@ -3,6 +3,7 @@
 
 use clap::{Args, Parser, Subcommand};
 use mooseng_scenarios::bugs::{self, BUGS, Check, Hints, SearchConfig};
+use mooseng_scenarios::costs::{self, CostTable};
 use mooseng_scenarios::filter::TraceFilter;
 use mooseng_scenarios::scaling::{Scaling, ScalingArgs};
 use mooseng_scenarios::search::Search;
@@ -52,6 +53,8 @@ enum SimCommand {
         #[arg(long, default_value_t = 1)]
         threads: usize,
     },
+    /// Compare the frames, syncs and log entries of each operation with scenarios/costs.txt.
+    Costs(CostsArgs),
     /// Measure creates per simulated second with 1, 2, 4 and 8 groups.
     Scaling(ScalingArgs),
     /// Check that seeds replay identically in this process, a fresh one and another environment.
@@ -114,6 +117,18 @@ struct SweepArgs {
     /// Also fail if a fault kind was never injected or a probe never reached.
     #[arg(long)]
     complete: bool,
+}
+
+#[derive(Args)]
+struct CostsArgs {
+    /// Write the table instead.
+    #[arg(long, conflicts_with_all = ["bug", "seed"])]
+    update: bool,
+    #[arg(long, default_value = "0", value_parser = parse_number)]
+    seed: u64,
+    /// Plant this bug, or several that are separated by commas.
+    #[arg(long)]
+    bug: Option<String>,
 }
 
 #[derive(Args)]
@@ -237,6 +252,7 @@ fn dispatch(command: SimCommand) -> Result<bool, String> {
             print_as(json, &speed);
             Ok(speed.findings == 0)
         }
+        SimCommand::Costs(args) => check_costs(&args),
         SimCommand::Scaling(args) => scaling(&args),
         SimCommand::Determinism { seeds, from } => {
             let result = determinism::check(from, seeds);
@@ -309,6 +325,23 @@ fn search(args: SearchArgs) -> Result<bool, String> {
     let catches = Search { bugs, scenarios, seeds, time_max: Duration::from_secs(seconds), threads }.run();
     print_as(json, &catches);
     Ok(catches.missed.is_empty())
+}
+
+fn check_costs(args: &CostsArgs) -> Result<bool, String> {
+    if let Some(bugs) = &args.bug {
+        mooseng_core::plant::activate(planted_names(bugs)?.iter().map(String::as_str));
+    }
+    let table = CostTable::measure(args.seed)?;
+    output::write_stdout(format_args!("{table}"));
+    let failed = |error| format!("{}: {error}", costs::PATH);
+    if args.update {
+        std::fs::write(costs::PATH, table.to_string()).map_err(failed)?;
+    }
+    let differences = table.differences(&std::fs::read_to_string(costs::PATH).map_err(failed)?.parse()?);
+    if !differences.is_empty() {
+        errln!("{}\nIf this is intended, run `cargo sim costs --update`.", differences.join("\n"));
+    }
+    Ok(differences.is_empty())
 }
 
 fn scaling(args: &ScalingArgs) -> Result<bool, String> {

@@ -3,6 +3,7 @@
 
 mod canaries;
 mod corpus;
+mod costs;
 mod counter;
 mod determinism;
 mod exhaustive;

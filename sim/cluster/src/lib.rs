@@ -6,6 +6,7 @@ pub mod audit;
 mod chunks;
 mod client;
 mod compactors;
+pub mod costs;
 mod eviction;
 mod files;
 mod limits;

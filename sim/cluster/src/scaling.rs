@@ -1,5 +1,5 @@
 //! Measures creates per simulated second on the real servers and sessions, without faults and oracles. Only the
-//! processor time is a model, which `docs/manual/performance.md` describes.
+//! processor time is a model, which `docs/development/scaling.md` describes.
 
 use super::servers::{MetaServers, node_config};
 use super::workloads::layout::LayoutOperator;

@@ -22,8 +22,10 @@ pub struct Stats {
     pub polls: u64,
     pub events: u64,
     pub frames: u64,
+    pub frame_bytes: u64,
     /// Frames that were really encoded and decoded.
     pub frames_encoded: u64,
+    /// Of files and of directories.
     pub syncs: u64,
     pub faults: BTreeMap<&'static str, FaultCount>,
     pub points: BTreeMap<&'static str, PointCount>,

@@ -119,6 +119,7 @@ impl Writer {
             return self.planted_early_reply(batch).await;
         }
         check_sync(self.segment.file.write_durably(self.offset(), batch.bytes.clone()).await)?;
+        plant!("journal-syncs-twice", (), check_sync(self.segment.file.sync().await)?);
         self.acknowledge(batch);
         Ok(true)
     }

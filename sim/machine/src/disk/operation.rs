@@ -135,6 +135,8 @@ impl SimWorld {
                 done_at = done_at.max(file.sync_done_at + 1);
                 file.sync_done_at = done_at;
             }
+        }
+        if matches!(op, DiskOp::Sync { .. } | DiskOp::SyncDirectory) {
             self.stats.syncs += 1;
         }
         let waker = Some(waker.clone());

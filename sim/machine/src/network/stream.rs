@@ -177,6 +177,7 @@ impl SimWorld {
         }
         let serial = link.next_serial();
         self.stats.frames += 1;
+        self.stats.frame_bytes += bytes;
         self.push_packet(key, side, Packet { arrival, serial, bytes, payload });
         let line = || SimEvent::Sent { target, serial, bytes };
         self.trace.absorb(Tag::Sent, now, Some(source), [serial, bytes << 32 | u64::from(target.0)], line);

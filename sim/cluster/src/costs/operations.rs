@@ -1,0 +1,136 @@
+//! The operations whose costs are counted. One mount changes files, and another reads them.
+
+use super::{Cost, metadata_addresses};
+use mooseng_client::SessionConfig;
+use mooseng_client::mount::{AccessMode, FsError, Mount, MountConfig, NewFile, WriteMode};
+use mooseng_core::env::{Env, sleep};
+use mooseng_core::id::InodeId;
+use mooseng_core::namespace::{AttrChange, Caller, Name, Op, RenameMode};
+use mooseng_core::random::Rng;
+use std::time::Duration;
+
+const SAMPLES: u32 = 31;
+/// The slower follower syncs and answers after the operation has returned.
+const AFTERMATH: Duration = Duration::from_millis(1);
+
+type Samples = Vec<(String, Vec<Cost>)>;
+type Totals = Box<dyn Fn() -> Cost + Send>;
+
+struct Meter {
+    env: Env,
+    totals: Totals,
+    samples: Samples,
+}
+
+impl Meter {
+    async fn count<T>(&mut self, name: &str, operation: impl Future<Output = T>) -> T {
+        // The pause varies, so that no timer strikes each time.
+        let pause_us = self.env.rng("pause", (self.totals)().polls).between(30_000, 80_000);
+        sleep(&self.env, Duration::from_micros(pause_us)).await;
+        let before = (self.totals)();
+        let result = operation.await;
+        sleep(&self.env, AFTERMATH).await;
+        let after = (self.totals)();
+        let cost = Cost::by_field(|field| field(&after) - field(&before));
+        match self.samples.iter_mut().find(|(known, _)| known == name) {
+            Some((_, costs)) => costs.push(cost),
+            None => self.samples.push((name.to_owned(), vec![cost])),
+        }
+        result
+    }
+}
+
+pub(super) async fn sample_all(env: Env, totals: Totals) -> Result<Samples, FsError> {
+    let config = MountConfig::new(SessionConfig::new(metadata_addresses()));
+    let writer = Mount::open(&env, config.clone()).await?;
+    let reader = Mount::open(&env, config).await?;
+    let mut meter = Meter { env, totals, samples: Vec::new() };
+    for _ in 0..SAMPLES {
+        names(&mut meter, &writer, &reader).await?;
+    }
+    for (class, kib) in [("copies=2", 1_024), ("ec=4+2", 1_024), ("copies=2", 4)] {
+        let op = Op::SetClass { inode: InodeId::ROOT, class: class.parse().expect("a valid class") };
+        writer.change(&Caller::ROOT, &op).await?;
+        for _ in 0..SAMPLES {
+            contents(&mut meter, &writer, &reader, class, kib).await?;
+        }
+    }
+    Ok(meter.samples)
+}
+
+async fn names(meter: &mut Meter, writer: &Mount, reader: &Mount) -> Result<(), FsError> {
+    let root = &Caller::ROOT;
+    let mkdir =
+        Op::Mkdir { parent: InodeId::ROOT, name: name("directory"), mode: 0o755, umasked: 0, uid: 0, gid: 0 };
+    let parent = meter.count("mkdir", writer.change_inode(root, &mkdir)).await?.inode;
+    let (file, handle) =
+        meter.count("create", writer.create(root, NewFile::plain(parent, name("old")), writing())).await?;
+    meter.count("close", writer.release(handle)).await?;
+    let chmod = |mode| {
+        writer.setattr(root, file.inode, None, AttrChange { mode: Some(mode), ..AttrChange::default() })
+    };
+    meter.count("chmod", chmod(0o600)).await?;
+    let rename = Op::Rename {
+        source_parent: parent,
+        source_name: name("old"),
+        target_parent: parent,
+        target_name: name("new"),
+        mode: RenameMode::Replace,
+    };
+    meter.count("rename", writer.change(root, &rename)).await?;
+    let link = Op::Link { inode: file.inode, parent, name: name("link") };
+    meter.count("link", writer.change(root, &link)).await?;
+    meter.count("unlink", writer.change(root, &Op::Unlink { parent, name: name("link") })).await?;
+
+    meter.count("lookup by another mount", reader.lookup(root, parent, name("new"))).await?;
+    meter.count("lookup, cached", reader.lookup(root, parent, name("new"))).await?;
+    meter.count("getattr, cached", reader.getattr(root, file.inode)).await?;
+    let list = async {
+        let handle = reader.opendir(root, parent, true).await?;
+        reader.readdir_with_attributes(handle, 0, 100).await?;
+        reader.releasedir(handle)
+    };
+    meter.count("list a directory", list).await?;
+    meter.count("chmod, with a recall", chmod(0o644)).await?;
+    meter
+        .count("unlink, with a recall", writer.change(root, &Op::Unlink { parent, name: name("new") }))
+        .await?;
+    let rmdir = Op::Rmdir { parent: InodeId::ROOT, name: name("directory") };
+    meter.count("rmdir", writer.change(root, &rmdir)).await.map(drop)
+}
+
+async fn contents(
+    meter: &mut Meter,
+    writer: &Mount,
+    reader: &Mount,
+    class: &str,
+    kib: usize,
+) -> Result<(), FsError> {
+    let root = &Caller::ROOT;
+    let bytes = vec![7; kib << 10];
+    let (file, handle) = writer.create(root, NewFile::plain(InodeId::ROOT, name("file")), writing()).await?;
+    let write = async {
+        writer.write(handle, 0, &bytes, WriteMode::default()).await?;
+        writer.fsync(handle).await
+    };
+    meter.count(&format!("write and fsync {kib} KiB, {class}"), write).await?;
+    writer.release(handle).await?;
+
+    let reading = AccessMode { read: true, keeps_atime: true, ..AccessMode::default() };
+    let handle =
+        meter.count("open by another mount", reader.open_file(root, file.inode, reading)).await?.handle;
+    let found = meter.count(&format!("read {kib} KiB, {class}"), reader.read(handle, 0, bytes.len())).await?;
+    assert!(found == bytes, "the other mount reads what was written");
+    reader.release(handle).await?;
+    let empty = AttrChange { size: Some(0), ..AttrChange::default() };
+    meter.count("truncate, with a recall", writer.setattr(root, file.inode, None, empty)).await?;
+    writer.change(root, &Op::Unlink { parent: InodeId::ROOT, name: name("file") }).await.map(drop)
+}
+
+fn writing() -> AccessMode {
+    AccessMode { write: true, ..AccessMode::default() }
+}
+
+fn name(text: &str) -> Name {
+    Name::new(text.to_owned()).expect("a valid name")
+}
