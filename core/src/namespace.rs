@@ -119,7 +119,7 @@ impl RenameMode {
 /// Conditions and side effects of a commit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct CommitTerms {
-    /// The commit is refused with [`Refusal::Conflict`] unless the file has this version.
+    /// The commit is refused with [`Refusal::Conflict`] unless the file has the contents and size of this version.
     pub version: Option<u64>,
     /// The log index at which the file was delegated to the client before it wrote the data, or 0 if it was
     /// not. If the client has held its lease since then, no other client has changed the file, and the leader

@@ -117,7 +117,7 @@ impl Model {
                 let fits = !terms.append || self.may_append(*inode, extents);
                 reasons.extend(require(is_valid_commit(*inode, slices, extents) && fits));
                 let node = self.find(*inode).map(|node| &self.nodes[&node].observed);
-                let other = |version| node.is_some_and(|observed| observed.is_other_version(version));
+                let other = |version| node.is_some_and(|observed| observed.has_other_contents(version));
                 reasons.extend(terms.version.is_some_and(other).then_some(Refusal::Conflict));
                 reasons.extend(self.not_pending(session, slices.iter().map(|info| info.slice)));
                 reasons.extend(too_few_parts(slices));
@@ -273,7 +273,7 @@ impl Model {
                 let end = ends.max().unwrap_or(0);
                 let held = self.node(node);
                 held.size = held.size.max(end);
-                held.observed.attributes_change();
+                held.observed.content_changes();
                 held.observed.mtime = Some(*mtime);
                 Some(node)
             }
@@ -388,11 +388,14 @@ impl Model {
         in_order && size.checked_add(end - first.offset).is_some_and(|end| end <= SIZE_MAX)
     }
 
-    /// Is this a conditional commit whose version may not match?
+    /// Is this a conditional commit over contents that may have changed? An immutable file counts any change.
     pub(super) fn may_conflict(&self, operation: &Op) -> bool {
         let Op::Commit { inode, terms, .. } = operation else { return false };
-        let observed = self.find(*inode).map(|node| &self.nodes[&node].observed);
-        terms.version.is_some_and(|version| observed.is_some_and(|observed| !observed.is_version(version)))
+        let Some(node) = self.find(*inode).map(|node| &self.nodes[&node]) else { return false };
+        terms.version.is_some_and(|version| match node.immutable {
+            true => !node.observed.is_version(version),
+            false => !node.observed.has_contents_of(version),
+        })
     }
 
     /// Commits the slices and adds the extents, shifted by `distance`.

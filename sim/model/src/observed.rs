@@ -22,6 +22,9 @@ enum Since {
 pub(super) struct Observed {
     since: Since,
     version: u64,
+    /// Bounds for the version that the last change of the contents has created.
+    written_min: u64,
+    written_max: Option<u64>,
     /// The access time that was last set.
     atime: Option<WallTime>,
     /// Read times reported since then. Clients that cache attributes may still return an earlier time.
@@ -38,8 +41,18 @@ impl Observed {
         self.since == Since::Unchanged && self.version == version
     }
 
+    /// Has the inode definitely had this version, with the same contents as now?
+    pub(super) fn has_contents_of(&self, version: u64) -> bool {
+        self.written_max.is_some_and(|written| (written..=self.version).contains(&version))
+    }
+
+    /// Have the contents definitely changed since this version, or has the inode not reached it?
+    pub(super) fn has_other_contents(&self, version: u64) -> bool {
+        version < self.written_min || (self.since == Since::Unchanged && version > self.version)
+    }
+
     /// Does the inode definitely have a different version?
-    pub(super) fn is_other_version(&self, version: u64) -> bool {
+    fn is_other_version(&self, version: u64) -> bool {
         match self.since {
             Since::NeverObserved => false,
             Since::Unchanged => version != self.version,
@@ -102,6 +115,8 @@ impl Observed {
     pub(super) fn content_changes(&mut self) {
         self.mtime = None;
         self.attributes_change();
+        self.written_min = self.version + 1;
+        self.written_max = None;
     }
 }
 
@@ -155,6 +170,8 @@ impl Model {
         node.observed = Observed {
             since: Since::Unchanged,
             version: attr.version,
+            written_min: node.observed.written_min,
+            written_max: node.observed.written_max.or(Some(attr.version)),
             atime,
             reads: std::mem::take(&mut node.observed.reads),
             mtime: Some(attr.mtime),

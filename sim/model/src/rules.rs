@@ -486,7 +486,7 @@ impl Model {
             node.observed.attributes_change();
         }
         if change.size.is_some() {
-            node.observed.mtime = None;
+            node.observed.content_changes();
         }
         // The server's clock is not known here.
         let set = |time: Option<NewTime>, known| match time {

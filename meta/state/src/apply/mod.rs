@@ -208,7 +208,8 @@ pub(crate) fn touch(state: &mut State, ctx: &ApplyContext<'_>, directory: InodeI
         inode.mtime = ctx.time;
         inode.changed(ctx.time);
         // At least two links: `.` and the entry in the parent.
-        inode.links = inode.links.saturating_add_signed(links).max(2);
+        inode.add_links(links);
+        inode.links = inode.links.max(2);
     });
     assert!(changed.is_some(), "{directory:?} must exist");
 }

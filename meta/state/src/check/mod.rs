@@ -151,7 +151,8 @@ fn check_entries(state: &State, defects: &mut Defects) -> BTreeMap<InodeId, Link
 }
 
 fn check_inode(state: &State, id: InodeId, record: &Inode, count: &LinkCounts) -> Result<(), String> {
-    let (names, links) = (count.names, record.links);
+    let names = count.names;
+    let links = u32::from(record.links);
     if !state.owns(id) {
         return Err(format!("{id:?} belongs to another group"));
     }

@@ -13,7 +13,7 @@ use mooseng_core::{plant, probe};
 /// Adds written slices to a file.
 ///
 /// Refusals, in order: no such file, invalid arguments, slice not pending for this session, too few parts,
-/// file version mismatch, quota exceeded.
+/// contents changed since the named version, quota exceeded.
 pub(crate) fn commit(
     state: &mut State,
     ctx: &ApplyContext<'_>,
@@ -27,7 +27,8 @@ pub(crate) fn commit(
         return Err(Refusal::Invalid);
     }
     let extents = &rules::placed(extents, attr.size, terms.append)?[..];
-    if terms.version.is_some_and(|version| version != attr.version) {
+    let record = state.inodes.get(&inode).ok_or(Refusal::Stale)?;
+    if terms.version.is_some_and(|version| !record.has_contents_of(version)) {
         probe!("a file changed after a lost session wrote to it");
         return Err(Refusal::Conflict);
     }
@@ -45,7 +46,7 @@ pub(crate) fn commit(
         }
         // ctime is the write's time, like mtime. If the writer's clock is behind, ctime must still change.
         let time = if mtime >= record.ctime { mtime } else { ctx.time };
-        record.changed(time);
+        record.contents_changed(time);
     })
 }
 

@@ -155,7 +155,7 @@ pub(super) fn set_class(
 fn mark_written(record: &mut Inode, ctx: &ApplyContext<'_>) {
     record.mtime = ctx.time;
     record.mode = permission::written_mode(ctx.caller, record.mode);
-    record.changed(ctx.time);
+    record.contents_changed(ctx.time);
 }
 
 /// Removes the extents in a range and returns how many bytes they covered. Those over the command's deletion

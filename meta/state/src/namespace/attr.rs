@@ -47,7 +47,10 @@ pub(crate) fn set(state: &mut State, ctx: &ApplyContext<'_>, inode: InodeId, cha
         }
         record.atime = time(change.atime, record.atime);
         record.mtime = time(change.mtime, record.mtime);
-        record.changed(ctx.time);
+        match change.size {
+            Some(_) => record.contents_changed(ctx.time),
+            None => record.changed(ctx.time),
+        }
     })
 }
 

@@ -130,7 +130,7 @@ fn create(
     permission::may_add(ctx.caller, directory)?;
     permission::may_own(ctx.caller, inode.uid, inode.gid)?;
     let default_acl = inherit(state, ctx, parent, &mut inode, umasked)?;
-    if is_directory && directory.links >= state.config.links_max {
+    if is_directory && u32::from(directory.links) >= state.config.links_max {
         probe!("link limit of a directory");
         return Err(Refusal::TooManyLinks);
     }

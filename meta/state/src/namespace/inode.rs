@@ -20,7 +20,7 @@ const VERSION_MAX: u64 = (1 << (64 - VERSION_SHIFT)) - 1;
 /// Set in a stored mode that is followed by an [`AclSummary`].
 const HAS_ACLS: u16 = 0x4000;
 /// The stored link count of a file that has never had a name.
-const UNNAMED_LINKS: u32 = u32::MAX;
+const UNNAMED_LINKS: u16 = u16::MAX;
 
 /// Permission bits and set-id bits.
 pub(crate) const MODE_MASK: u16 = 0o7777;
@@ -38,7 +38,9 @@ pub struct Inode {
     pub(crate) atime: WallTime,
     pub(crate) mtime: WallTime,
     pub(crate) ctime: WallTime,
-    pub links: u32,
+    pub links: u16,
+    /// How many of a regular file's latest versions have left its contents and size as they were. Saturates.
+    attribute_changes: u16,
     pub(crate) uid: u32,
     pub(crate) gid: u32,
     pub(crate) mode: u16,
@@ -60,6 +62,7 @@ impl Inode {
             mtime: time,
             ctime: time,
             links: 1,
+            attribute_changes: 0,
             uid,
             gid,
             mode: mode & MODE_MASK,
@@ -99,7 +102,8 @@ impl Inode {
     }
 
     pub(crate) fn add_links(&mut self, links: i32) {
-        self.links = self.links.saturating_add_signed(links);
+        self.links =
+            i32::from(self.links).saturating_add(links).clamp(0, i32::from(UNNAMED_LINKS) - 1) as u16;
         self.packed &= !UNNAMED;
     }
 
@@ -187,6 +191,20 @@ impl Inode {
         assert!(self.version() < VERSION_MAX, "inode version overflow");
         self.ctime = time;
         self.packed += 1 << VERSION_SHIFT;
+        if self.kind == FileKind::Regular {
+            self.attribute_changes = self.attribute_changes.saturating_add(1);
+        }
+    }
+
+    /// Like [`Self::changed`], for a change of the contents or the size.
+    pub(crate) fn contents_changed(&mut self, time: WallTime) {
+        self.changed(time);
+        self.attribute_changes = 0;
+    }
+
+    /// Are the contents and the size certain to be those of this version?
+    pub(crate) fn has_contents_of(&self, version: u64) -> bool {
+        self.version().checked_sub(version).is_some_and(|age| age <= u64::from(self.attribute_changes))
     }
 
     pub(crate) fn rights(&self) -> Permissions {
@@ -199,7 +217,7 @@ impl Inode {
             inode,
             kind: self.kind,
             mode: self.mode,
-            links: self.links,
+            links: self.links.into(),
             uid: self.uid,
             gid: self.gid,
             size: self.size(),
@@ -288,7 +306,8 @@ impl StateRecord for Inode {
         sink.u64(key.raw());
         sink.u8(kind_number(self.kind));
         put_mode(self.mode, self.flags(), self.acls, sink);
-        sink.u32(if self.is_unnamed() { UNNAMED_LINKS } else { self.links });
+        sink.u16(if self.is_unnamed() { UNNAMED_LINKS } else { self.links });
+        sink.u16(self.attribute_changes);
         sink.u32(self.uid);
         sink.u32(self.gid);
         sink.u64(self.payload);
@@ -304,7 +323,8 @@ impl StateRecord for Inode {
         let id = take_id(reader, "inode id")?;
         let kind = take_kind(reader, id)?;
         let (mode, flags, acls) = take_mode(reader)?;
-        let links = reader.u32("links")?;
+        let links = reader.u16("links")?;
+        let attribute_changes = reader.u16("attribute changes")?;
         let uid = reader.u32("uid")?;
         let gid = reader.u32("gid")?;
         let payload = reader.u64("parent, number or size")?;
@@ -334,6 +354,7 @@ impl StateRecord for Inode {
             mtime,
             ctime,
             links,
+            attribute_changes,
             uid,
             gid,
             mode,

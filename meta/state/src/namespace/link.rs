@@ -37,7 +37,7 @@ pub(crate) fn link(
         probe!("link to an orphan");
         return Err(Refusal::NotFound);
     }
-    if links >= state.config.links_max {
+    if u32::from(links) >= state.config.links_max {
         probe!("link limit of a file");
         return Err(Refusal::TooManyLinks);
     }

@@ -159,7 +159,7 @@ fn check_permission(
 
 /// Checks that `to` is below its link limit if it gains a subdirectory from `from`.
 fn check_limit(state: &State, from: InodeId, to: InodeId) -> Result<(), Refusal> {
-    if from != to && state.directory(to)?.links >= state.config.links_max {
+    if from != to && u32::from(state.directory(to)?.links) >= state.config.links_max {
         probe!("link limit of a directory");
         return Err(Refusal::TooManyLinks);
     }

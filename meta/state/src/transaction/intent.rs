@@ -131,10 +131,9 @@ impl State {
         let names =
             self.locks_on(item.inode).filter(|(held, _)| is_name(item) && is_name(held)).count() as u32;
         let is_near_limit = names > 0
-            && self
-                .inodes
-                .get(&item.inode)
-                .is_some_and(|directory| directory.links.saturating_add(names) >= self.config.links_max);
+            && self.inodes.get(&item.inode).is_some_and(|directory| {
+                u32::from(directory.links).saturating_add(names) >= self.config.links_max
+            });
         self.locks_on(item.inode)
             .filter(move |(held, _)| item.conflicts_with(held) || is_near_limit && is_name(held))
     }

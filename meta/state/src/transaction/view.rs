@@ -104,7 +104,7 @@ fn inode_edit(before: &State, after: &State, item: &Item) -> Option<Edit> {
             Some(Edit::CreateInode { inode: Keyed { key: inode, record: new.clone() }, acls })
         }
         (Some(old), Some(new)) => {
-            let links = new.links.wrapping_sub(old.links).cast_signed();
+            let links = i32::from(new.links) - i32::from(old.links);
             Some(match item.aspect {
                 Aspect::Name(_) => Edit::Touch { directory: inode, links },
                 _ => Edit::Relink { inode, links, parent: after.recorded_parent(inode) },

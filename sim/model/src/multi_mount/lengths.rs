@@ -29,6 +29,8 @@ struct FileLength {
     /// The possible mtimes without the `buffered` writes. `None` accepts any.
     times: Option<Vec<Span>>,
     buffered: Vec<BufferedWrite>,
+    /// A write from before the last chmod may have been committed after it, and have cleared its set-id bits.
+    has_late_commit: bool,
     /// The outcome of a change is unknown, so the file is no longer checked.
     uncertain: bool,
 }
@@ -73,6 +75,8 @@ impl FileLength {
             return false;
         }
         self.times = self.times_after_flush(mount);
+        let is_late = self.buffered_by(mount).any(|buffered| buffered.precedes_chmod);
+        self.has_late_commit |= is_late;
         let end = self.buffered_by(mount).map(|buffered| buffered.end).max().unwrap_or(0);
         self.size = self.size.map(|size| size.max(end));
         self.buffered.retain(|buffered| buffered.mount != mount);
@@ -147,6 +151,7 @@ impl Lengths {
 
     /// Records a chmod through `mount`, or through any mount if that is `None`.
     pub(super) fn set_mode(&mut self, mount: Option<usize>, file: InodeId) {
+        self.file(file).has_late_commit &= mount.is_none();
         for buffered in &mut self.file(file).buffered {
             buffered.precedes_chmod |= Some(buffered.mount) != mount;
         }
@@ -156,7 +161,9 @@ impl Lengths {
     /// mount at once, and on the others with its commit.
     pub(super) fn is_set_id_known(&self, mount: usize, file: InodeId) -> bool {
         let is_known = |buffered: &BufferedWrite| buffered.mount == mount && !buffered.precedes_chmod;
-        self.0.get(&file).is_none_or(|file| !file.uncertain && file.buffered.iter().all(is_known))
+        self.0
+            .get(&file)
+            .is_none_or(|file| !file.uncertain && !file.has_late_commit && file.buffered.iter().all(is_known))
     }
 
     pub(super) fn flush(&mut self, mount: usize, file: InodeId) -> bool {

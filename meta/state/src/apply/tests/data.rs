@@ -367,9 +367,32 @@ fn a_commit_can_require_a_version_and_clear_set_id_bits() {
         mtime: WallTime(1),
         terms: CommitTerms { version: Some(version), clear_set_id: true, ..CommitTerms::default() },
     };
-    assert_eq!(shard.run(2, commit(known.version - 1)), Err(Refusal::Conflict));
+    assert_eq!(shard.run(2, commit(known.version - 2)), Err(Refusal::Conflict));
     assert_eq!(shard.run(2, commit(known.version + 1)), Err(Refusal::Conflict));
-    assert_eq!(attr(shard.run(2, commit(known.version))).mode, 0o775);
+    assert_eq!(attr(shard.run(2, commit(known.version - 1))).mode, 0o775);
+}
+
+#[test]
+fn each_change_of_the_contents_fences_a_late_commit() {
+    let changes: [fn(InodeId) -> Op; 3] = [
+        |inode| Op::SetAttr { inode, change: AttrChange { size: Some(10), ..AttrChange::default() } },
+        |inode| Op::Punch { inode, offset: 0, length: 1 },
+        |inode| Op::Lengthen { inode, size: 11 },
+    ];
+    for change in changes {
+        let (mut shard, file) = Shard::with_file();
+        shard.write(file, 0, 10);
+        let changed = attr(shard.run(2, change(file)));
+        let slice = shard.grant(file, 1);
+        let commit = Op::Commit {
+            inode: file,
+            slices: vec![stored(slice, 3)],
+            extents: vec![FileExtent { offset: 0, length: 3, slice, slice_offset: 0 }],
+            mtime: WallTime(1),
+            terms: CommitTerms { version: Some(changed.version - 1), ..CommitTerms::default() },
+        };
+        assert_eq!(shard.run(2, commit), Err(Refusal::Conflict));
+    }
 }
 
 #[test]
