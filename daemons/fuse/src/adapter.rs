@@ -321,7 +321,14 @@ impl Replier {
                     .unwrap_or(NO_CACHE);
                 let handle = FileHandle(handle);
                 let attributes = self.attributes(&attr);
-                self.kernel.reloads.open(attributes.ino.0, handle.0, open_mode(open_flags), false);
+                let mode = open_mode(open_flags);
+                self.kernel.reloads.open(attributes.ino.0, handle.0, mode, false);
+                self.kernel.sizes.open(
+                    attributes.ino.0,
+                    handle.0,
+                    mode.write,
+                    (attr_ttl != NO_CACHE).then_some(attr.size),
+                );
                 reply.created_with_ttls(
                     &attr_ttl,
                     &entry_ttl,
@@ -372,6 +379,7 @@ impl Replier {
     }
 
     fn attributes(&self, attr: &Attr) -> FileAttr {
+        self.kernel.sizes.offer(self.mount.numbers().number(attr.inode).0, attr.size);
         attributes(self.mount.numbers(), attr)
     }
 

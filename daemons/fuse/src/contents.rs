@@ -1,27 +1,31 @@
 //! Reads, writes and coherence of the kernel's page cache.
 //!
-//! Pages stay cached while the mount has a lease on the file. If the leader refuses the lease, they are
-//! dropped right after the reply. That is a last resort: the kernel ignores the size in any reply that
-//! overlaps an invalidation. So a handle opened while another client has the file open for writing bypasses
-//! the page cache.
+//! Pages stay cached while the mount has a lease on the file. If the leader keeps refusing the lease, those of a read
+//! are dropped right after its reply. That is a last resort, because another read may come first. So a handle opened
+//! while another client has the file open for writing bypasses the page cache.
 
 use super::adapter::{Adapter, MountRef};
 use super::convert::open_mode;
-use super::errno::errno;
+use super::growth::raise_size;
 use super::kernel::Kernel;
-use super::locked_pages::pages_of;
+use super::process::Process;
 use super::reloads::Thread;
+use super::sizes::{StoreLock, WriteStart};
 use bytes::Bytes;
 use fuser::{
     Errno, FileHandle, FopenFlags, INodeNo, LockOwner, OpenFlags, ReplyData, ReplyOpen, ReplyWrite, Request,
 };
-use futures::FutureExt;
+use mooseng_client::cache::{INVALIDATE_TIMEOUT, RETURN_MAX};
 use mooseng_client::mount::{FsError, HandleId, WriteMode};
-use mooseng_core::id::InodeId;
 use rustix::fs::OFlags;
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
+use std::time::{Duration, Instant};
+use tokio::time::timeout;
+
+/// Max time that an open waits to give the kernel the current size. That needs a chunk server.
+const SIZE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The target of a read or write.
 #[derive(Clone, Copy)]
@@ -36,7 +40,10 @@ pub(super) struct FileIo {
 /// How a read or write uses the page cache.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum IoRoute {
+    /// The handle has O_DIRECT. The kernel drops the pages of a write itself.
     Direct,
+    /// The mount has made the handle bypass the page cache. Other handles may still use it.
+    Uncached,
     Cached,
     /// The kernel writes back a mapped page. A recall may wait for that, so it must not ask for a lease.
     Mapped,
@@ -44,8 +51,14 @@ pub(super) enum IoRoute {
 
 impl IoRoute {
     /// The kernel passes a lock owner only for I/O that bypasses the page cache.
-    pub(super) fn of(lock_owner: Option<LockOwner>) -> Self {
-        if lock_owner.is_some() { Self::Direct } else { Self::Cached }
+    pub(super) fn of(lock_owner: Option<LockOwner>, flags: OpenFlags) -> Self {
+        match lock_owner {
+            None => Self::Cached,
+            Some(_) if OFlags::from_bits_retain(flags.0.cast_unsigned()).contains(OFlags::DIRECT) => {
+                Self::Direct
+            }
+            Some(_) => Self::Uncached,
+        }
     }
 }
 
@@ -54,99 +67,148 @@ impl FileIo {
         self.offset..self.offset + u64::from(length)
     }
 
-    /// Reads again if a write has overtaken the read. No further one can: the kernel keeps the pages locked.
-    async fn read(self, mount: &MountRef, kernel: &Kernel, size: u32) -> Result<Bytes, FsError> {
-        kernel.reloads.end_open(self.inode.0, self.handle.0);
-        let is_cached = self.route == IoRoute::Cached;
-        let mut is_overtaken = is_cached
-            .then(|| kernel.reloads.begin_read(self.inode.0, self.thread, self.bytes(size)))
-            .flatten();
+    /// Reads pages for the page cache. Also returns whether a lease covers them.
+    ///
+    /// Reads again if a recall or a write has overtaken the read. Each time, recalls wait twice as long for it.
+    async fn read_pages(
+        self,
+        mount: &MountRef,
+        kernel: &Kernel,
+        size: u32,
+    ) -> Result<(Bytes, bool), FsError> {
+        let Self { inode, handle, offset, .. } = self;
+        let mut recall_delay = INVALIDATE_TIMEOUT;
+        let mut is_refused = false;
         loop {
-            let bytes = mount.read(self.handle, self.offset, size as usize).await?;
-            if !is_overtaken.take().is_some_and(|flag| flag.load(SeqCst)) {
-                return Ok(bytes);
+            let reading = kernel.locked_pages.read(inode.0, self.bytes(size), Instant::now() + recall_delay);
+            let is_leased = kernel.admit_pages(mount, inode, handle);
+            if !is_leased && !is_refused {
+                drop(reading);
+                let _waiting = kernel.locked_pages.read(inode.0, self.bytes(size), Instant::now());
+                kernel.drops.ended(inode).await;
+                is_refused = !mount.wait_for_lease(handle).await?;
+                continue;
             }
+            let is_overwritten = kernel.reloads.begin_read(inode.0, self.thread, self.bytes(size));
+            let bytes = match is_leased {
+                true => mount.read_pages(handle, offset, size as usize).await?,
+                false => mount.read(handle, offset, size as usize).await?,
+            };
+            if bytes.len() < size as usize {
+                kernel.sizes.offer(inode.0, offset + bytes.len() as u64);
+            }
+            if reading.finish() && !is_overwritten.is_some_and(|flag| flag.load(SeqCst)) {
+                return Ok((bytes, is_leased));
+            }
+            recall_delay = (2 * recall_delay).min(RETURN_MAX);
         }
     }
 
-    fn finish_write(self, kernel: &Kernel, length: u32, reply: impl FnOnce() + Send + 'static) {
-        if self.route == IoRoute::Cached {
-            kernel.end_write(self.inode, self.thread, self.bytes(length), reply)
-        } else {
-            reply()
+    /// Writes bytes that the kernel has already put into its pages. Drops these unless they may stay.
+    async fn write_pages(
+        self,
+        mount: &MountRef,
+        kernel: &Kernel,
+        data: &[u8],
+        mode: WriteMode,
+    ) -> Result<u64, FsError> {
+        let Self { inode, handle, offset, .. } = self;
+        let _writing = kernel.locked_pages.write(inode.0, offset + data.len() as u64);
+        // Older mapped pages must be written back first.
+        kernel.drops.ended(inode).await;
+        mount.lease_pages(handle).await?;
+        let is_leased = kernel.admit_pages(mount, inode, handle);
+        let written_at = mount.write(handle, offset, data, mode).await?;
+        // The kernel caches an append where it thinks that the file ends.
+        if !is_leased || written_at != offset {
+            kernel.drop_pages(inode);
+            kernel.drops.ended(inode).await;
+        }
+        Ok(written_at)
+    }
+
+    /// Replies to a write, once no page has its old bytes.
+    fn finish_write(self, kernel: &Kernel, written_at: u64, length: u32, reply: ReplyWrite) {
+        let Self { inode, offset, .. } = self;
+        let reply = move || reply.written(length);
+        let is_misplaced = written_at != offset;
+        match self.route {
+            IoRoute::Cached => kernel.end_write(inode, self.thread, self.bytes(length), reply),
+            route if is_misplaced || (route == IoRoute::Uncached && kernel.may_have_pages(inode)) => {
+                let span = written_at.abs_diff(offset) + u64::from(length);
+                kernel.drop_range(inode, written_at.min(offset), span, reply);
+            }
+            _ => reply(),
         }
     }
 
     /// The kernel keeps a mapped page as clean if its write-back fails. Readers must not see it.
     fn fail_write(self, kernel: &Kernel, reply: ReplyWrite, error: Errno) {
+        kernel.sizes.offer(self.inode.0, 0);
         reply.error(error);
         if self.route == IoRoute::Mapped {
             kernel.drop_contents(self.inode, || {});
         }
-    }
-
-    /// Requests a lease if the page cache needs one. Returns whether to drop the pages after the reply.
-    /// Meanwhile, a recall need not wait for the pages of the bytes that `locked` returns.
-    async fn lease(
-        self,
-        mount: &MountRef,
-        kernel: &Kernel,
-        locked: impl FnOnce(InodeId) -> Option<Range<u64>>,
-    ) -> Result<bool, FsError> {
-        match self.route {
-            IoRoute::Direct => return Ok(false),
-            IoRoute::Cached => {
-                let locked =
-                    Some(mount.inode(self.inode)?).filter(|inode| !mount.may_cache(*inode)).and_then(locked);
-                let _waiting = locked.map(|bytes| kernel.locked_pages.add(pages_of(self.inode.0, bytes)));
-                mount.lease_pages(self.handle).await?;
-            }
-            IoRoute::Mapped => {}
-        }
-        // Record first, then check: a recall that ends the lease after the check must find the pages.
-        kernel.caches_pages(self.inode);
-        Ok(!mount.may_cache(mount.inode(self.inode)?))
     }
 }
 
 impl Adapter {
     /// Never sets FOPEN_NOFLUSH: only the flush shows that a process has closed a descriptor, which ends its fcntl locks.
     pub(super) fn open_file(&self, request: &Request, inode: INodeNo, flags: OpenFlags, reply: ReplyOpen) {
-        let (mode, may_bypass) = (open_mode(flags.0), self.maps_direct_handles);
-        let work = move |mount: MountRef, caller| async move {
+        let mode = open_mode(flags.0);
+        let may_bypass = self.maps_direct_handles && !mode.execute;
+        let storing = mode.write.then(|| self.kernel.sizes.begin_writer_open(inode.0));
+        let work = move |mount: MountRef, caller, storing: Option<StoreLock>| async move {
+            if let Some(storing) = storing {
+                drop(storing.lock().await);
+            }
             mount.open_file(&caller, mount.inode(inode)?, mode).await
         };
-        let reloads = self.kernel.reloads.clone();
-        self.serve(request, work, move |result| match result {
-            Ok(file) => {
-                reloads.open(inode.0, file.handle.0, mode, file.keep_cache);
-                let mut reply_flags =
-                    cache_flags(flags.0, file.has_other_writer && may_bypass && !mode.execute);
-                reply_flags.set(FopenFlags::FOPEN_KEEP_CACHE, file.keep_cache);
-                reply.opened(FileHandle(file.handle.0), reply_flags);
+        let mount = self.mount.clone();
+        let kernel = self.kernel.clone();
+        self.serve_with(request, Ok(storing), work, move |result| {
+            let opened =
+                result.map(|file| (file, kernel.open(&mount, inode, file.handle, mode, file.keep_cache)));
+            if mode.write {
+                kernel.sizes.end_writer_open(inode.0);
             }
-            Err(error) => reply.error(error),
+            let (file, keeps_pages) = match opened {
+                Ok(opened) => opened,
+                Err(error) => return reply.error(error),
+            };
+            let mut reply_flags = cache_flags(flags.0, file.has_other_writer && may_bypass);
+            reply_flags.set(FopenFlags::FOPEN_KEEP_CACHE, keeps_pages);
+            if !file.has_other_writer {
+                return reply.opened(FileHandle(file.handle.0), reply_flags);
+            }
+            // The open has made that writer commit, and sendfile(2) does not ask for the size.
+            tokio::spawn(async move {
+                let _ = timeout(SIZE_TIMEOUT, raise_size(&mount, &kernel, inode, file.handle)).await;
+                reply.opened(FileHandle(file.handle.0), reply_flags);
+            });
         });
     }
 
     pub(super) fn read_file(&self, request: &Request, io: FileIo, size: u32, reply: ReplyData) {
+        self.kernel.reloads.end_open(io.inode.0, io.handle.0);
         let work = move |mount: MountRef, _, kernel: Arc<Kernel>| async move {
-            let drops_pages = io.lease(&mount, &kernel, |_| Some(io.bytes(size))).await?;
-            Ok((io.read(&mount, &kernel, size).await?, drops_pages))
+            match io.route {
+                IoRoute::Cached => io.read_pages(&mount, &kernel, size).await,
+                _ => Ok((mount.read(io.handle, io.offset, size as usize).await?, true)),
+            }
         };
         let kernel = self.kernel.clone();
         self.serve_with(request, Ok(kernel.clone()), work, move |result| match result {
-            Ok((bytes, drops_pages)) => {
+            Ok((bytes, keeps_pages)) => {
                 reply.data(&bytes);
-                if drops_pages {
-                    kernel.drop_contents(io.inode, || {});
+                if !keeps_pages {
+                    kernel.drop_pages(io.inode);
                 }
             }
             Err(error) => reply.error(error),
         });
     }
 
-    /// A write for which the kernel updates or drops its own pages: a cached one, or one with O_DIRECT.
     pub(super) fn write_file(
         &self,
         request: &Request,
@@ -155,64 +217,41 @@ impl Adapter {
         mode: WriteMode,
         reply: ReplyWrite,
     ) {
+        let FileIo { inode, handle, offset, route, .. } = io;
         let length = data.len() as u32;
-        self.kernel.caches_pages(io.inode);
-        // Most writes are buffered at once, without a copy for a task. Repeating a part of one below is harmless.
-        if !mode.append && !mode.sync && self.mount.is_delegated(io.handle) {
-            let _runtime = self.runtime.enter();
-            match self.mount.write(io.handle, io.offset, data, mode).now_or_never() {
-                Some(Ok(_)) => return io.finish_write(&self.kernel, length, move || reply.written(length)),
-                Some(Err(error)) => return io.fail_write(&self.kernel, reply, errno(&error)),
-                None => {}
-            }
+        let start = self.kernel.sizes.write(inode.0, io.bytes(length));
+        let is_at_end = || self.mount.known_size(handle).is_ok_and(|size| size.bytes == offset);
+        // FUSE omits RWF_APPEND and RWF_NOAPPEND, so /proc must show them. A direct write's thread may have gone on.
+        let may_have_flag = matches!(route, IoRoute::Cached | IoRoute::Uncached)
+            && if mode.append { !is_at_end() } else { start != WriteStart::Inside };
+        let is_offset_right = !may_have_flag || start == WriteStart::MaybeAtEnd || is_at_end();
+        let uses_pages = matches!(route, IoRoute::Cached | IoRoute::Mapped);
+        let is_admitted = !uses_pages || self.kernel.admit_pages(&self.mount, inode, handle);
+        // Most writes are buffered at once, without a copy for a task.
+        let _runtime = self.runtime.enter();
+        if is_admitted && is_offset_right && self.mount.write_at_once(handle, offset, data, mode) {
+            return io.finish_write(&self.kernel, offset, length, reply);
         }
-        if io.route == IoRoute::Cached {
-            self.kernel.reloads.delay_write(io.inode.0);
+        if route == IoRoute::Cached {
+            self.kernel.reloads.delay_write(inode.0);
         }
-        let work = move |mount: MountRef, _, (kernel, data): (Arc<Kernel>, Bytes)| async move {
-            // Only the last page can be locked. It may be valid instead, which matters to readers and mappings.
-            let end = io.bytes(length).end;
-            let last = |inode| (!mount.has_reader(inode)).then(|| end.saturating_sub(1)..end);
-            let drops_pages = io.lease(&mount, &kernel, last).await?;
-            // The kernel caches an append where it thinks that the file ends.
-            let is_misplaced = mount.write(io.handle, io.offset, &data, mode).await? != io.offset;
-            Ok(drops_pages || is_misplaced)
-        };
-        let kernel = self.kernel.clone();
-        let respond = move |result| match result {
-            Ok(drops_pages) => io.finish_write(&kernel.clone(), length, move || {
-                reply.written(length);
-                if drops_pages {
-                    kernel.drop_contents(io.inode, || {});
+        let process = Process::of(request);
+        let data = Bytes::copy_from_slice(data);
+        let work = move |mount: MountRef, _, kernel: Arc<Kernel>| {
+            let data = data.clone();
+            async move {
+                let flag = if may_have_flag { process.append_flag(inode.0).await } else { None };
+                let mode = WriteMode { append: flag.unwrap_or(mode.append), ..mode };
+                match route {
+                    IoRoute::Cached => io.write_pages(&mount, &kernel, &data, mode).await,
+                    _ => mount.write(handle, offset, &data, mode).await,
                 }
-            }),
-            Err(error) => io.fail_write(&kernel, reply, error),
-        };
-        self.serve_with(request, Ok((self.kernel.clone(), Bytes::copy_from_slice(data))), work, respond);
-    }
-
-    /// Writes through a handle that bypasses the page cache. Other handles may have cached these pages
-    /// meanwhile, so they are dropped before the reply.
-    pub(super) fn write_uncached(
-        &self,
-        request: &Request,
-        io: FileIo,
-        data: &[u8],
-        mode: WriteMode,
-        reply: ReplyWrite,
-    ) {
-        let (FileIo { inode, handle, offset, .. }, length) = (io, data.len() as u32);
-        let work = move |mount: MountRef, _, data: Bytes| async move {
-            mount.write(handle, offset, &data, mode).await
+            }
         };
         let kernel = self.kernel.clone();
-        self.serve_with(request, Ok(Bytes::copy_from_slice(data)), work, move |result| match result {
-            Ok(written_at) if written_at == offset && !kernel.may_have_pages(inode) => reply.written(length),
-            Ok(written_at) => {
-                let span = written_at.abs_diff(offset) + u64::from(length);
-                kernel.drop_range(inode, written_at.min(offset), span, move || reply.written(length));
-            }
-            Err(error) => reply.error(error),
+        self.serve_with(request, Ok(kernel.clone()), work, move |result| match result {
+            Ok(written_at) => io.finish_write(&kernel, written_at, length, reply),
+            Err(error) => io.fail_write(&kernel, reply, error),
         });
     }
 }

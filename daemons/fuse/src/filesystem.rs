@@ -12,7 +12,7 @@ use super::paths::Paths;
 use super::process::{Capability, Process};
 use super::xattrs::xattr_name;
 use crate::kernel::Kernel;
-use crate::{holes, kernel_checks_permissions, moves};
+use crate::{growth, holes, kernel_checks_permissions, moves};
 use bytes::Bytes;
 use fuser::{
     AccessFlags, BsdFileFlags, CopyFileRangeFlags, Errno, FileHandle, Filesystem, FopenFlags, INodeNo,
@@ -100,17 +100,30 @@ impl Filesystem for Adapter {
         Ok(())
     }
 
-    fn getattr(&self, request: &Request, ino: INodeNo, _fh: Option<FileHandle>, reply: ReplyAttr) {
-        let work = move |mount: MountRef, caller, paths: Arc<Paths>| async move {
-            let inode = mount.inode(ino)?;
-            let found = mount.getattr(&caller, inode).await;
-            if let Ok(current) = &found
-                && mount.known().may_have_moved(current)
-            {
-                Box::pin(moves::follow(&mount, paths.mount_point(), &mount.on_behalf_of(&caller), current))
+    /// The kernel names a handle if it needs the size for a read or a seek.
+    fn getattr(&self, request: &Request, ino: INodeNo, fh: Option<FileHandle>, reply: ReplyAttr) {
+        let kernel = self.kernel.clone();
+        let work = move |mount: MountRef, caller, paths: Arc<Paths>| {
+            let kernel = kernel.clone();
+            async move {
+                let inode = mount.inode(ino)?;
+                let found = mount.getattr(&caller, inode).await;
+                if let Ok(current) = &found
+                    && mount.known().may_have_moved(current)
+                {
+                    Box::pin(moves::follow(
+                        &mount,
+                        paths.mount_point(),
+                        &mount.on_behalf_of(&caller),
+                        current,
+                    ))
                     .await?;
+                }
+                if let Some(FileHandle(handle)) = fh {
+                    growth::raise_size(&mount, &kernel, ino, HandleId(handle)).await;
+                }
+                mount.or_removed(inode, found, Ok)
             }
-            mount.or_removed(inode, found, Ok)
         };
         let replier = self.replier();
         self.serve_with(request, Ok(self.paths.clone()), work, move |result| {
@@ -420,13 +433,18 @@ impl Filesystem for Adapter {
         fh: FileHandle,
         offset: u64,
         size: u32,
-        _flags: OpenFlags,
+        flags: OpenFlags,
         lock_owner: Option<LockOwner>,
         reply: ReplyData,
     ) {
         let thread = request.pid().try_into().ok();
-        let io =
-            FileIo { inode: ino, handle: HandleId(fh.0), offset, route: IoRoute::of(lock_owner), thread };
+        let io = FileIo {
+            inode: ino,
+            handle: HandleId(fh.0),
+            offset,
+            route: IoRoute::of(lock_owner, flags),
+            thread,
+        };
         self.read_file(request, io, size, reply);
     }
 
@@ -444,24 +462,22 @@ impl Filesystem for Adapter {
     ) {
         // Write-back of a mapped page goes to its own offset, even with O_APPEND.
         let mapped = write_flags.contains(WriteFlags::FUSE_WRITE_CACHE);
-        let route = if mapped { IoRoute::Mapped } else { IoRoute::of(lock_owner) };
+        let route = if mapped { IoRoute::Mapped } else { IoRoute::of(lock_owner, flags) };
         let thread = request.pid().try_into().ok();
         let io = FileIo { inode: ino, handle: HandleId(fh.0), offset, route, thread };
         let open_flags = OFlags::from_bits_retain(flags.0.cast_unsigned());
         let mode = WriteMode {
             append: flags.0 & O_APPEND != 0 && !mapped,
             drops_privileges: write_flags.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID),
-            // The kernel sends no FSYNC after an asynchronous direct write, nor for a handle with FOPEN_DIRECT_IO.
+            // An FSYNC follows only some of these writes, and if it failed, their data would stay buffered.
             // O_SYNC includes the bit of O_DSYNC.
-            sync: route == IoRoute::Direct && open_flags.intersects(OFlags::SYNC),
+            sync: !mapped && open_flags.intersects(OFlags::SYNC),
+            mapped,
         };
         if !mapped {
             self.kernel.reloads.end_open(ino.0, fh.0);
         }
-        match route != IoRoute::Direct || open_flags.contains(OFlags::DIRECT) {
-            true => self.write_file(request, io, data, mode, reply),
-            false => self.write_uncached(request, io, data, mode, reply),
-        }
+        self.write_file(request, io, data, mode, reply);
     }
 
     fn flush(
@@ -498,7 +514,7 @@ impl Filesystem for Adapter {
         _flush: bool,
         reply: ReplyEmpty,
     ) {
-        self.kernel.reloads.release(ino.0, fh.0);
+        self.kernel.release(ino, HandleId(fh.0));
         let work = move |mount: MountRef, _| async move { mount.release(HandleId(fh.0)).await };
         let calls = self.lock_calls.clone();
         calls.begin_release(ino, HandleId(fh.0));

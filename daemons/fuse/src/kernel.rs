@@ -9,33 +9,33 @@
 //! The entries then expire once the directory is unlocked or their TTL ends.
 
 use super::kernel_cache::{KernelCache, StaleItems};
-use super::locked_pages::{LockedPages, pages_of, unlocked};
+use super::locked_pages::{LockedPages, pages_of};
 use super::notifier::Notifier;
+use super::page_drops::{PendingDrop, PendingDrops};
 use super::reloads::{Reloads, Thread};
+use super::sizes::KernelSizes;
 use super::subtree::InodeNumbers;
 use bytes::Bytes;
 use fuser::INodeNo;
 use futures::FutureExt;
-use futures::future::{BoxFuture, join, ready, select};
-use mooseng_client::cache::{CacheListener, INVALIDATE_TIMEOUT, Invalidation};
+use futures::future::{BoxFuture, join, join_all, ready};
+use mooseng_client::cache::{CacheListener, INVALIDATE_TIMEOUT, Invalidation, RETURN_MAX};
+use mooseng_client::mount::{AccessMode, HandleId, Mount};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{AclKind, Attr, Name};
 use std::ops::Range;
-use std::pin::pin;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::runtime;
 use tokio::sync::oneshot;
-use tokio::task::{JoinSet, spawn_blocking};
-use tokio::time::{sleep, timeout};
+use tokio::time::{sleep, timeout, timeout_at};
 
 /// The kernel may apply a recent reply just after its invalidation, so that is repeated after this delay.
 const REPEAT_AFTER: Duration = Duration::from_millis(5);
 /// If dropping one file's pages takes this long, the remaining files do not wait for it.
 const STUCK_AFTER: Duration = Duration::from_millis(10);
-/// How often a recall checks whether it waits for locked pages.
-const LOCKED_PAUSE: Duration = Duration::from_millis(2);
+/// Max wait for the pages of open files if all leases end. No lease is renewed meanwhile.
+const ALL_PAGES_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a write waits for the drop of pages that it should not keep locked. Linux before 5.13 may do that.
 const RELOADED_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -47,6 +47,8 @@ pub(super) struct Kernel {
     cache: Mutex<KernelCache>,
     pub(super) locked_pages: Arc<LockedPages>,
     pub(super) reloads: Arc<Reloads>,
+    pub(super) drops: Arc<PendingDrops>,
+    pub(super) sizes: KernelSizes,
 }
 
 impl Kernel {
@@ -58,6 +60,8 @@ impl Kernel {
             cache: Mutex::default(),
             locked_pages: Arc::default(),
             reloads: Arc::default(),
+            drops: Arc::default(),
+            sizes: KernelSizes::default(),
         }
     }
 
@@ -85,11 +89,61 @@ impl Kernel {
         }
     }
 
-    /// Records that the kernel is about to cache pages of a file. They are invalidated when the mount returns
-    /// the file's delegation.
-    pub(super) fn caches_pages(&self, number: INodeNo) {
-        if let Ok(inode) = self.numbers.inode(number) {
-            self.lock().contents(inode);
+    /// Records a new handle before its reply. Returns whether the kernel may keep the file's pages, given that they
+    /// `are_current`.
+    pub(super) fn open(
+        &self,
+        mount: &Mount,
+        file: INodeNo,
+        handle: HandleId,
+        mode: AccessMode,
+        are_current: bool,
+    ) -> bool {
+        let Ok(inode) = self.numbers.inode(file) else { return false };
+        let size = mount.known_size(handle).unwrap_or_default().bytes;
+        {
+            let cache = self.lock();
+            self.sizes.open(
+                file.0,
+                handle.0,
+                mode.write,
+                cache.has_attributes(inode, Instant::now()).then_some(size),
+            );
+        }
+        // Pages that are still recorded are under the lease of an earlier open.
+        let keeps_pages = are_current && (self.admit_pages(mount, file, handle) || self.may_have_pages(file));
+        self.reloads.open(file.0, handle.0, mode, keeps_pages);
+        keeps_pages
+    }
+
+    pub(super) fn release(&self, file: INodeNo, handle: HandleId) {
+        self.reloads.release(file.0, handle.0);
+        self.sizes.release(file.0, handle.0);
+    }
+
+    /// Records that the kernel is about to cache pages of a file, so that a recall drops them. Returns false without
+    /// a lease, or while the pages of an earlier one are being dropped.
+    pub(super) fn admit_pages(&self, mount: &Mount, file: INodeNo, handle: HandleId) -> bool {
+        let Ok(inode) = self.numbers.inode(file) else { return false };
+        let mut cache = self.lock();
+        let is_admitted = self.drops.since(file).is_none() && mount.cache_pages(handle);
+        if is_admitted {
+            cache.contents(inode);
+        }
+        is_admitted
+    }
+
+    /// Starts to drop all valid pages of a file. [`Self::drops`] shows when they are gone.
+    pub(super) fn drop_pages(&self, file: INodeNo) {
+        if let Some(notifier) = self.notifier.get() {
+            self.runtime.spawn(self.drops.begin(file).run(notifier.clone(), self.locked_pages.clone()));
+        }
+    }
+
+    /// See [`Notifier::store`].
+    pub(super) async fn store(&self, file: INodeNo, offset: u64, byte: u8) {
+        if let Some(notifier) = self.notifier.get().cloned() {
+            let _ = self.runtime.spawn_blocking(move || notifier.store(file, offset, byte)).await;
         }
     }
 
@@ -105,7 +159,7 @@ impl Kernel {
         let (reloads, (sender, dropped)) = (self.reloads.clone(), oneshot::channel());
         self.drop_range(inode, stale.start, stale.end - stale.start, || _ = sender.send(()));
         // A partial page may stay locked until the reply, but then no read has loaded it.
-        let is_whole = pages_of(inode.0, stale.clone()).1 == stale;
+        let is_whole = pages_of(stale.clone()) == stale;
         self.runtime.spawn(async move {
             let _ = timeout(if is_whole { RELOADED_TIMEOUT } else { INVALIDATE_TIMEOUT }, dropped).await;
             // This drop must not count against the next write.
@@ -192,51 +246,56 @@ impl ReplyGuard<'_> {
     }
 }
 
-fn expire(notifier: &Notifier, numbers: InodeNumbers, stale: &StaleItems) {
-    stale.attributes.iter().for_each(|inode| notifier.attributes(numbers.number(*inode)));
-    stale.names.iter().for_each(|(parent, name)| notifier.name(numbers.number(*parent), name));
+/// What an invalidation has taken from the [`KernelCache`].
+struct Recalled {
+    stale: StaleItems,
+    /// The open files that may have pages. Only the closed ones remain in `stale`.
+    open: Vec<PendingDrop>,
 }
 
-/// Drops the cached pages of files. The kernel first waits for a file's reads in flight, which hang while the
-/// mount is disconnected. So another thread takes over the remaining files whenever one file takes long.
-async fn drop_pages(notifier: Arc<Notifier>, numbers: InodeNumbers, files: Arc<[InodeId]>) {
-    let (next, mut workers) = (Arc::new(AtomicUsize::new(0)), JoinSet::new());
-    let mut taken_before = 0;
-    while let taken = next.load(Ordering::Relaxed)
-        && taken < files.len()
-    {
-        if taken == std::mem::replace(&mut taken_before, taken) {
-            let (notifier, files, next) = (notifier.clone(), files.clone(), next.clone());
-            workers.spawn_blocking(move || {
-                while let Some(inode) = files.get(next.fetch_add(1, Ordering::Relaxed)) {
-                    notifier.contents(numbers.number(*inode), 0, 0);
-                }
+impl Kernel {
+    fn take_recalled(&self, invalidation: &Invalidation) -> Recalled {
+        let now = Instant::now();
+        let number = |inode: &InodeId| self.numbers.number(*inode);
+        let mut cache = self.lock();
+        let mut stale = match invalidation {
+            Invalidation::Inodes(inodes) => {
+                inodes.iter().for_each(|inode| self.sizes.recall(number(inode).0));
+                cache.take(inodes, now)
+            }
+            many => {
+                self.sizes.recall_if(|file| {
+                    self.numbers.inode(INodeNo(file)).is_ok_and(|inode| many.covers(inode))
+                });
+                cache.take_if(|inode| many.covers(inode), now)
+            }
+        };
+        let open = stale.contents.extract_if(.., |inode| self.sizes.is_open(number(inode).0));
+        let open = open.map(|inode| self.drops.begin(number(&inode))).collect();
+        Recalled { stale, open }
+    }
+
+    /// Drops attributes at once. If a reply `is_fresh`, they stay pending until they are dropped again.
+    fn expire_attributes(&self, notifier: Arc<Notifier>, inodes: &[InodeId], is_fresh: bool) {
+        let numbers = inodes.iter().map(|inode| self.numbers.number(*inode));
+        numbers.clone().for_each(|number| notifier.attributes(number));
+        if is_fresh {
+            let pending = Vec::from_iter(numbers.map(|number| self.drops.begin(number)));
+            self.runtime.spawn(async move {
+                sleep(REPEAT_AFTER).await;
+                pending.into_iter().for_each(|pending| notifier.attributes(pending.file));
             });
         }
-        let _ = timeout(STUCK_AFTER, workers.join_next()).await;
     }
-    while workers.join_next().await.is_some() {}
-}
 
-/// Ends once [`drop_pages`] is blocked only by [`LockedPages`], because all other pages are gone.
-async fn drop_unlocked_pages(notifier: Arc<Notifier>, locked_pages: Arc<LockedPages>, files: Arc<[u64]>) {
-    loop {
-        sleep(LOCKED_PAUSE).await;
-        let locked = locked_pages.of(&files);
-        if locked.is_empty() {
-            continue;
-        }
-        let (notifier, files) = (notifier.clone(), files.clone());
-        let dropped = spawn_blocking(move || {
-            for file in files.iter() {
-                for (offset, length) in unlocked(*file, &locked) {
-                    notifier.contents(INodeNo(*file), offset, length);
-                }
+    /// Drops the pages of one file after the other. One that takes long does not delay the rest.
+    fn drop_open_files(&self, notifier: Arc<Notifier>, files: Vec<PendingDrop>) {
+        let locked = self.locked_pages.clone();
+        self.runtime.spawn(async move {
+            for file in files {
+                let _ = timeout(STUCK_AFTER, tokio::spawn(file.run(notifier.clone(), locked.clone()))).await;
             }
         });
-        if timeout(STUCK_AFTER, dropped).await.is_ok() {
-            return;
-        }
     }
 }
 
@@ -253,35 +312,45 @@ impl CacheListener for Kernel {
     }
 
     fn invalidate(&self, invalidation: Invalidation) -> BoxFuture<'static, ()> {
-        let now = Instant::now();
-        let stale = match invalidation {
-            Invalidation::Inodes(inodes) => self.lock().take(&inodes, now),
-            many => self.lock().take_if(|inode| many.covers(inode), now),
-        };
-        let Some(notifier) = self.notifier.get().filter(|_| !stale.is_empty()).cloned() else {
+        let Recalled { stale, open } = self.take_recalled(&invalidation);
+        let Some(notifier) = self.notifier.get().cloned() else { return ready(()).boxed() };
+        if stale.is_empty() && open.is_empty() {
             return ready(()).boxed();
+        }
+        let StaleItems { attributes, contents, names, is_fresh } = stale;
+        self.expire_attributes(notifier.clone(), &attributes, is_fresh);
+        // A recall of single inodes waits for each in `pages_dropped`.
+        let awaited = match invalidation {
+            Invalidation::Inodes(_) => Vec::new(),
+            _ => open.iter().map(|pending| self.drops.ended(pending.file)).collect(),
         };
-        let (files, is_fresh) = (Arc::<[InodeId]>::from(&stale.contents[..]), stale.is_fresh);
-        let (for_pages, numbers) = (notifier.clone(), self.numbers);
-        let kernel_files = files.iter().map(|file| numbers.number(*file).0).collect();
-        let unlocked_dropped = drop_unlocked_pages(notifier.clone(), self.locked_pages.clone(), kernel_files);
-        let dropped = self.runtime.spawn(async move {
-            drop_pages(for_pages.clone(), numbers, files.clone()).await;
-            if is_fresh {
-                sleep(REPEAT_AFTER).await;
-                drop_pages(for_pages, numbers, files).await;
-            }
+        self.drop_open_files(notifier.clone(), open);
+        let numbers = self.numbers;
+        let for_pages = notifier.clone();
+        // An open checks the version of these pages, so no program depends on this.
+        let closed = self.runtime.spawn_blocking(move || {
+            contents.into_iter().for_each(|inode| for_pages.contents(numbers.number(inode), 0, 0));
         });
         let expired = self.runtime.spawn_blocking(move || {
-            expire(&notifier, numbers, &stale);
+            let expire =
+                || names.iter().for_each(|(parent, name)| notifier.name(numbers.number(*parent), name));
+            expire();
             if is_fresh {
                 std::thread::sleep(REPEAT_AFTER);
-                expire(&notifier, numbers, &stale);
+                expire();
             }
         });
         async move {
-            let _ = timeout(INVALIDATE_TIMEOUT, join(expired, select(dropped, pin!(unlocked_dropped)))).await;
+            let _ = timeout(INVALIDATE_TIMEOUT, join(expired, closed)).await;
+            let _ = timeout(ALL_PAGES_TIMEOUT, join_all(awaited)).await;
         }
         .boxed()
+    }
+
+    fn pages_dropped(&self, inode: InodeId) -> BoxFuture<'static, ()> {
+        let file = self.numbers.number(inode);
+        let Some(since) = self.drops.since(file) else { return ready(()).boxed() };
+        let ended = self.drops.ended(file);
+        async move { _ = timeout_at((since + RETURN_MAX).into(), ended).await }.boxed()
     }
 }

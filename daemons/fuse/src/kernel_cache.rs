@@ -86,6 +86,11 @@ impl KernelCache {
         self.contents.contains(&inode)
     }
 
+    /// Has the kernel got the attributes under a lease that still lasts?
+    pub(super) fn has_attributes(&self, inode: InodeId, now: Instant) -> bool {
+        self.attributes.get(&inode).is_some_and(|item| item.until > now)
+    }
+
     pub(super) fn attributes(&mut self, inode: InodeId, sent: Instant, ttl: Duration) {
         let until = sent + ttl;
         if self.attributes.insert(inode, CachedItem { sent, until }).is_none() {

@@ -22,6 +22,7 @@ use std::time::Duration;
 
 const INVAL_INODE: i32 = 2;
 const INVAL_ENTRY: i32 = 3;
+const STORE: i32 = 4;
 const HEADER_BYTES: usize = 16;
 /// The kernel revalidates the entry before its next use. Kernels before 6.2 ignore this flag and drop the
 /// entry.
@@ -80,6 +81,13 @@ impl Notifier {
     pub(super) fn contents(&self, inode: INodeNo, offset: u64, length: u64) {
         self.reloads
             .dropping(inode.0, (offset, length) == (0, 0), || self.send(&contents(inode, offset, length)));
+    }
+
+    /// Puts a byte into the page cache, and extends the file to include it. Blocks while its page is locked.
+    pub(super) fn store(&self, inode: INodeNo, offset: u64, byte: u8) {
+        let body =
+            [&inode.0.to_ne_bytes()[..], &offset.to_ne_bytes(), &1_u32.to_ne_bytes(), &[0; 4], &[byte]];
+        self.send(&notification(STORE, &body.concat()));
     }
 
     /// Blocks while an operation holds the directory's lock.

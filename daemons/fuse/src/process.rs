@@ -77,6 +77,24 @@ impl Process {
         self.syscall().await.is_none_or(|call| may_read_xattr(&call))
     }
 
+    /// Whether the blocked thread writes to `file` with RWF_APPEND, or with RWF_NOAPPEND. `None`: /proc shows neither.
+    pub(super) async fn append_flag(self, file: u64) -> Option<bool> {
+        let (descriptor, appends) = append_flag(&self.syscall().await?)?;
+        // After an asynchronous write, the thread may be in another call. Linux before 5.14 shows no inode.
+        let info = self.read(&format!("fdinfo/{descriptor}"))?;
+        field(&info, "ino").parse().ok().is_none_or(|number: u64| number == file).then_some(appends)
+    }
+
+    /// The calling thread.
+    pub(super) fn current() -> Self {
+        Self(rustix::thread::gettid().as_raw_nonzero().get().cast_unsigned())
+    }
+
+    /// False if /proc shows that the thread is in no uninterruptible wait, such as that for a locked page.
+    pub(super) fn may_be_blocked(self) -> bool {
+        self.status().is_none_or(|status| field(&status, "State").starts_with('D'))
+    }
+
     /// The contents of /proc/TID/syscall, once the thread has blocked.
     async fn syscall(self) -> Option<String> {
         for poll in 0..SYSCALL_POLLS_MAX {
@@ -125,6 +143,18 @@ fn maps_user(map: &str, uid: u32) -> bool {
 fn field<'a>(status: &'a str, name: &str) -> &'a str {
     let mut lines = status.lines().filter_map(|line| line.split_once(':'));
     lines.find(|(key, _)| *key == name).map_or("", |(_, value)| value.trim())
+}
+
+/// The descriptor and the flag, if the line of /proc/TID/syscall is a pwritev2(2) with RWF_APPEND or RWF_NOAPPEND.
+fn append_flag(call: &str) -> Option<(u64, bool)> {
+    /// For x86-64, 32-bit x86 and ARM, and 64-bit ARM and RISC-V.
+    const PWRITEV2: [&str; 4] = ["328", "379", "393", "287"];
+    const RWF_APPEND: u64 = 0x10;
+    const RWF_NOAPPEND: u64 = 0x20;
+    let words = Vec::from_iter(call.split_ascii_whitespace());
+    let argument = |index: usize| u64::from_str_radix(words.get(index)?.strip_prefix("0x")?, 16).ok();
+    let flags = argument(6)? & (RWF_APPEND | RWF_NOAPPEND);
+    (PWRITEV2.contains(words.first()?) && flags != 0).then_some((argument(1)?, flags == RWF_APPEND))
 }
 
 fn groups(status: &str) -> Vec<u32> {
@@ -179,6 +209,14 @@ mod tests {
         for call in ["191 0x7ffd 0x7f2a\n", "0 0x0 0x0 0x0 0x0 0x0 0x0 0x0 0x0\n", "-1 0x7ffd 0x7f2a\n", ""] {
             assert!(may_read_xattr(call), "{call}");
         }
+    }
+
+    #[test]
+    fn only_pwritev2_has_an_append_flag() {
+        let flag =
+            |call, flags| append_flag(&format!("{call} 0x1a 0x7ffd 0x1 0x0 0x0 {flags} 0x7ffd 0x7f2a\n"));
+        assert_eq!([flag(328, "0x12"), flag(328, "0x20")], [Some((26, true)), Some((26, false))]);
+        assert_eq!([flag(328, "0x2"), flag(18, "0x10"), append_flag("")], [None; 3]);
     }
 
     #[test]

@@ -118,7 +118,7 @@ impl Reloads {
     /// Call this once reads return the written bytes, and before the reply. Returns where old ones may be cached.
     pub(super) fn end_write(&self, file: u64, thread: Thread, bytes: &Range<u64>) -> Option<Range<u64>> {
         // Between two pages, the writer itself may read: its buffer can be a mapping of this file.
-        let first_page = pages_of(file, bytes.start..bytes.start + 1).1;
+        let first_page = pages_of(bytes.start..bytes.start + 1);
         let thread = thread.filter(|_| bytes.end <= first_page.end);
         self.update(file, |file| {
             file.is_dropped = file.drops_running + file.dropping_opens.len() > 0;

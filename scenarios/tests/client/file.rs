@@ -7,6 +7,7 @@ use crate::meta::{FakeMeta, MetaState};
 use bytes::Bytes;
 use mooseng_client::data::{SliceStore, SliceStoreConfig};
 use mooseng_client::file::{CommitLimits, FileConfig, FileError, OpenFile, OpenFileSet, Size};
+use mooseng_client::mount::WriteMode;
 use mooseng_core::env::{Env, sleep};
 use mooseng_core::id::{IdKind, InodeId, PartId, ServerId, Slot};
 use mooseng_core::namespace::{Caller, Refusal};
@@ -284,7 +285,10 @@ fn a_refused_write_to_a_shared_file_is_never_committed() {
     cluster.run(|mount| async move {
         let file = mount.open(1, "copies=2");
         assert!(matches!(file.write(0, b"refused").await, Err(FileError::NoSpace { .. })));
-        assert!(matches!(file.append(b"refused", false).await, Err(FileError::NoSpace { .. })));
+        assert!(matches!(
+            file.append(b"refused", WriteMode::default()).await,
+            Err(FileError::NoSpace { .. })
+        ));
         set_full(&servers, false);
         sleep(&env, Duration::from_secs(3)).await;
         file.write(0, b"ok").await.unwrap();
@@ -303,7 +307,7 @@ fn growth_behind_data_that_wait_for_space_is_refused() {
             file.write(0, b"early").await.unwrap();
             mount.meta().shared = true;
             let grown = match appends {
-                true => file.append(b"refused", false).await.map(drop),
+                true => file.append(b"refused", WriteMode::default()).await.map(drop),
                 false => file.lengthen(&Caller::ROOT, 50).await,
             };
             assert!(matches!(grown, Err(FileError::NoSpace { .. })));
@@ -588,11 +592,19 @@ fn a_commit_with_an_unknown_outcome_is_never_applied_twice() {
     cluster.run(|mount| async move {
         let (file, metadata) = (mount.open(1, "copies=2"), || mount.meta());
         metadata().commit_error = Some(FileError::SessionLost);
-        assert_eq!(file.append(b"one", false).await, Ok(0), "the file is unchanged, so it is repeated");
+        assert_eq!(
+            file.append(b"one", WriteMode::default()).await,
+            Ok(0),
+            "the file is unchanged, so it is repeated"
+        );
         metadata().after_lost_reply = Some(|file| file.size += 9);
-        assert_eq!(file.append(b"two", false).await, Ok(3), "it is found before the data of others");
+        assert_eq!(
+            file.append(b"two", WriteMode::default()).await,
+            Ok(3),
+            "it is found before the data of others"
+        );
         metadata().after_lost_reply = Some(|file| file.extents.clear());
-        assert!(matches!(file.append(b"three", false).await, Err(FileError::Io { .. })));
+        assert!(matches!(file.append(b"three", WriteMode::default()).await, Err(FileError::Io { .. })));
         metadata().after_lost_reply = Some(|file| file.extents.clear());
         assert!(matches!(file.write(0, b"four").await, Err(FileError::Io { .. })));
         assert_eq!(metadata().commits, 4);
@@ -609,8 +621,8 @@ fn a_shared_file_is_neither_buffered_nor_cached() {
         let (here, there) = (mount.open(1, "copies=2"), other.open(1, "copies=2"));
         here.write(0, b"from here").await.unwrap();
         assert_eq!(there.read(0, 99).await.unwrap(), &b"from here"[..]);
-        assert_eq!(there.append(b", there", false).await.unwrap(), 9);
-        assert_eq!(here.append(b" and here", false).await.unwrap(), 16);
+        assert_eq!(there.append(b", there", WriteMode::default()).await.unwrap(), 9);
+        assert_eq!(here.append(b" and here", WriteMode::default()).await.unwrap(), 16);
         assert_eq!(there.read(0, 99).await.unwrap(), &b"from here, there and here"[..]);
         there.truncate(&Caller::ROOT, 4).await.unwrap();
         assert_eq!(here.read(0, 99).await.unwrap(), &b"from"[..]);

@@ -44,7 +44,7 @@ fn an_append_goes_to_the_current_end() {
     cluster.run(|mount| async move {
         let file = mount.open(1, "copies=2");
         mount.meta().files.get_mut(&inode(1)).unwrap().size = 9;
-        assert_eq!(file.append(b"last", false).await, Ok(9));
+        assert_eq!(file.append(b"last", WriteMode::default()).await, Ok(9));
     });
 }
 

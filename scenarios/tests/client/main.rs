@@ -10,6 +10,7 @@ mod file;
 mod groups;
 mod inline;
 mod integrity;
+mod late_writes;
 mod locks;
 mod members;
 mod meta;

@@ -19,7 +19,7 @@ async fn mkdir(host: &Host, parent: InodeId, name: String) -> Result<InodeId, Fs
     Ok(host.mount.change_inode(&Caller::ROOT, &op).await?.inode)
 }
 
-async fn rename(host: &Host, source: &'static str, target: &'static str) -> Result<(), FsError> {
+pub(crate) async fn rename(host: &Host, source: &'static str, target: &'static str) -> Result<(), FsError> {
     let ((source_parent, source_name), (target_parent, target_name)) = (in_root(source), in_root(target));
     let op = Op::Rename { source_parent, source_name, target_parent, target_name, mode: RenameMode::Replace };
     host.mount.change(&Caller::ROOT, &op).await.map(drop)
@@ -27,7 +27,7 @@ async fn rename(host: &Host, source: &'static str, target: &'static str) -> Resu
 
 /// Starts `call` on mount 0 and, after `delay`, isolates the mount for two minutes. Runs `meanwhile`, and
 /// returns the result of the call.
-fn across_partition<T: Send + 'static, F>(
+pub(crate) fn across_partition<T: Send + 'static, F>(
     world: &mut MountWorld,
     delay: Duration,
     call: impl FnOnce(Arc<Host>) -> F + Send + 'static,
@@ -123,7 +123,7 @@ fn a_write_under_a_lost_lock_is_refused() {
 }
 
 /// Mount 1 takes over the file `table` and overwrites it.
-fn overwrite_table(world: &mut MountWorld) {
+pub(crate) fn overwrite_table(world: &mut MountWorld) {
     world.run(1, |hosts| async move {
         let table = open(&hosts[1], "table").await;
         hosts[1].write(table, 0, b"new").await.unwrap();

@@ -97,6 +97,8 @@ struct ChangeEntry {
     durable_since: Option<Tick>,
     /// A write through a mount: it is dropped rather than committed after a change that began after it returned.
     keeps_order: bool,
+    /// When the call failed in a way that leaves no trace.
+    refused: Option<Tick>,
 }
 
 impl ChangeEntry {
@@ -211,6 +213,7 @@ impl ContentModel {
             returned: None,
             durable_since: None,
             keeps_order: false,
+            refused: None,
         };
         self.files.entry(file).or_default().push(entry);
         self.last
@@ -220,6 +223,13 @@ impl ContentModel {
     pub fn returned(&mut self, file: InodeId, id: ChangeId, at: Tick) {
         if let Some(entry) = self.entry(file, id) {
             entry.returned = Some(at);
+        }
+    }
+
+    /// Records that a write has failed, and must not be visible from now on.
+    pub fn refused(&mut self, file: InodeId, id: ChangeId, at: Tick) {
+        if let Some(entry) = self.entry(file, id) {
+            entry.refused = Some(at);
         }
     }
 
@@ -361,7 +371,8 @@ impl ContentModel {
     /// The changes that may be visible to a read.
     fn changes(&self, read: &SeenRead<'_>) -> Vec<&ChangeEntry> {
         let all = self.files.get(&read.file).into_iter().flatten();
-        all.filter(|entry| entry.begun <= read.ended).collect()
+        all.filter(|entry| entry.begun <= read.ended && entry.refused.is_none_or(|at| read.began < at))
+            .collect()
     }
 
     /// Marks the bytes that are valid here, ignoring appends.

@@ -16,7 +16,7 @@ pub use invalidation::Invalidation;
 pub use leases::{Granted, PollReply, Ticket};
 pub(crate) use owner::CacheOwner;
 pub use owner::{Cache, CacheListener, INVALIDATE_TIMEOUT};
-pub use table::{CacheTable, PendingChange};
+pub use table::{CacheTable, PendingChange, RETURN_MAX};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct CacheConfig {

@@ -16,8 +16,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// Max wait for the kernel to process an invalidation. It waits for locked pages, and a read that has locked one may
-/// wait for this recall.
+/// How long a recall waits for a request that blocks an invalidation in the kernel. It may itself wait for the recall.
 pub const INVALIDATE_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// A downstream cache, such as the kernel's, that must follow invalidations. It may call [`Cache`] under its
@@ -33,6 +32,11 @@ pub trait CacheListener: Send + Sync + 'static {
     /// The number of items that the listener tracks, for metrics.
     fn entries(&self) -> usize {
         0
+    }
+
+    /// Resolves once an invalidated file has no pages left. That can take long, so only its own lease waits for it.
+    fn pages_dropped(&self, _inode: InodeId) -> BoxFuture<'static, ()> {
+        ready(()).boxed()
     }
 }
 
@@ -144,6 +148,13 @@ impl Cache {
         let mut inner = self.lock();
         let line = inner.slots.line_of(inode);
         inner.table(line.group).delegated_at(inode, now).map(|index| line.position(index))
+    }
+
+    /// Like [`Self::delegated_at`], but a read lease counts, too.
+    pub(crate) fn cached_since(&self, inode: InodeId, now: Instant) -> Option<u64> {
+        let mut inner = self.lock();
+        let line = inner.slots.line_of(inode);
+        inner.table(line.group).cached_since(inode, now).map(|index| line.position(index))
     }
 
     pub(crate) fn may_cache(&self, inode: InodeId, now: Instant) -> bool {
@@ -374,20 +385,23 @@ impl CacheOwner {
         }
         let (owner, epoch) = (self.clone(), reply.epoch);
         async move {
-            if let Some(kernel) = kernel {
+            if let Some(kernel) = &kernel {
                 // The kernel goes first: it writes back dirty mapped pages when it drops them.
                 kernel.invalidate(dropped.clone()).await;
             }
             match dropped {
                 Invalidation::Inodes(inodes) => {
                     let each = inodes.into_iter().map(|inode| {
-                        let stored = match &files {
-                            Some(files) => files.invalidate(Invalidation::Inodes(vec![inode])),
-                            None => ready(()).boxed(),
-                        };
+                        let pages = kernel.as_ref().map(|kernel| kernel.pages_dropped(inode));
+                        let files = &files;
                         let owner = &owner;
                         async move {
-                            stored.await;
+                            if let Some(pages) = pages {
+                                pages.await;
+                            }
+                            if let Some(files) = files {
+                                files.invalidate(Invalidation::Inodes(vec![inode])).await;
+                            }
                             owner.with(|table| table.returned(epoch, inode));
                         }
                     });

@@ -25,7 +25,7 @@ use std::time::Duration;
 
 /// Max time other clients wait for this client's write-back. After that it returns the lease, and its data
 /// are committed only if the file has not changed since.
-const RETURN_MAX: Duration = Duration::from_secs(10);
+pub const RETURN_MAX: Duration = Duration::from_secs(10);
 
 /// A local change in flight.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -81,8 +81,9 @@ pub struct CacheTable {
     delegated: BTreeMap<InodeId, u64>,
     /// The highest log index at which a file was ever delegated.
     delegated_max: u64,
-    /// Open files whose contents may be cached although other clients have them open for writing.
-    read_leases: BTreeSet<InodeId>,
+    /// Open files whose contents may be cached although other clients have them open for writing, each with the log
+    /// index of its lease.
+    read_leases: BTreeMap<InodeId, u64>,
     /// Closed files that are still delegated, because the leader counts them as open. They have a slot.
     deferred_closes: BTreeMap<InodeId, u64>,
     /// Deferred closes that must be reported now.
@@ -232,8 +233,15 @@ impl CacheTable {
 
     /// May the contents of this open file be cached? Then no other client buffers or commits a write before a recall.
     pub fn may_cache(&self, inode: InodeId, now: Instant) -> bool {
-        let leased = self.read_leases.contains(&inode) && !self.leases.time_left(now).is_zero();
-        leased || self.delegated_at(inode, now).is_some()
+        self.cached_since(inode, now).is_some()
+    }
+
+    /// The log index of the delegation or read lease that [`Self::may_cache`] relies on.
+    pub fn cached_since(&self, inode: InodeId, now: Instant) -> Option<u64> {
+        if self.leases.time_left(now).is_zero() {
+            return None;
+        }
+        self.delegated_at(inode, now).or_else(|| self.read_leases.get(&inode).copied())
     }
 
     /// Changes when leases expire or are given up, so other clients may have changed the inodes. `None`
@@ -258,7 +266,9 @@ impl CacheTable {
             Some(true) | None => {}
             Some(false) => {
                 self.delegated.remove(&inode);
-                self.read_leases.extend(leased.get(&inode));
+                if leased.contains(&inode) {
+                    self.read_leases.entry(inode).or_insert(index);
+                }
             }
         }
     }

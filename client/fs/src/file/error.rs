@@ -13,7 +13,7 @@ pub enum FileError {
     TimedOut { what: String },
     #[error("the session was lost; uncommitted writes were discarded")]
     SessionLost,
-    #[error("another client changed the file while this one was disconnected; buffered writes are lost")]
+    #[error("another client wrote to the file while this one was disconnected; buffered writes are lost")]
     Fenced,
     #[error("no space: {what}")]
     NoSpace { what: String },

@@ -25,7 +25,7 @@ mod state;
 mod write_back;
 
 pub use error::FileError;
-pub use open::OpenFile;
+pub use open::{OpenFile, WriteMode};
 pub use service::{Delegation, FileService, PendingAnswer, Size};
 pub use state::CommitLimits;
 
@@ -80,6 +80,13 @@ pub struct FileConfig {
 }
 
 impl FileConfig {
+    /// Max bytes buffered in one step. Longer writes may interleave with others.
+    pub fn piece_bytes_max(&self) -> usize {
+        [self.file_unwritten_max, self.unwritten_max, self.commit_bytes_max()]
+            .into_iter()
+            .fold(1 << 20, usize::min)
+    }
+
     /// The longest run that fits one commit. Writes up to this size become visible atomically.
     pub fn commit_bytes_max(&self) -> usize {
         self.slice_bytes_max.saturating_mul(self.commit.extents_max.min(self.commit.slices_max))

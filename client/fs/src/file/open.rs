@@ -7,7 +7,7 @@ use super::error::FileError;
 use super::losses::{Cursor, Losses};
 use super::read_ahead::ReadAhead;
 use super::service::Size;
-use super::shared::{AcceptedPiece, Blocked, MountContext, SharedFile, WritePiece};
+use super::shared::{AcceptedPiece, Blocked, MountContext, SharedFile, WriteKind, WritePiece};
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::{BoxFuture, Shared as SharedFuture};
@@ -22,12 +22,34 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// Max bytes buffered in one step. Longer writes may interleave with others.
-const WRITE_BYTES_MAX: usize = 1 << 20;
 /// Max attempts of a read that races with truncations.
 const READS_MAX: u32 = 8;
 /// A handle is idle after this long without a read.
 const IDLE: Duration = Duration::from_secs(1);
+
+/// Flags of a write.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct WriteMode {
+    /// Write at the end of the file and ignore the offset.
+    pub append: bool,
+    /// The write clears the set-id bits.
+    pub drops_privileges: bool,
+    /// The write is committed before it returns (O_SYNC, O_DSYNC). If it finds no space, it is never committed.
+    pub sync: bool,
+    /// A page cache writes back whole pages that a program has changed through a mapping.
+    pub mapped: bool,
+}
+
+impl WriteMode {
+    fn piece(self, offset: u64, bytes: &[u8], continues: Option<u64>) -> WritePiece<'_> {
+        let kind = match self {
+            Self { mapped: true, .. } => WriteKind::Mapped,
+            Self { sync: true, .. } => WriteKind::Synchronous,
+            _ => WriteKind::Plain,
+        };
+        WritePiece { offset, bytes, clear_set_id: self.drops_privileges, continues, append: false, kind }
+    }
+}
 
 pub struct OpenFile {
     files: OpenFileSet,
@@ -92,6 +114,14 @@ impl OpenFile {
     /// May this mount, and caches above it, cache the file's contents?
     pub fn is_delegated(&self) -> bool {
         self.file.is_delegated()
+    }
+
+    /// Records that a page cache has only valid pages. Returns false, and does nothing, without a lease.
+    pub fn cache_pages(&self) -> bool {
+        self.file.with(|state| {
+            let lease = self.file.mount.service.page_lease(self.inode());
+            lease.inspect(|lease| state.cache_pages(*lease)).is_some()
+        })
     }
 
     /// Reads up to `length` bytes; fewer only at the end of the file.
@@ -245,59 +275,75 @@ impl OpenFile {
     }
 
     pub async fn write(&self, offset: u64, bytes: &[u8]) -> Result<(), FileError> {
-        self.write_as(offset, bytes, false).await
+        self.write_as(offset, bytes, WriteMode::default()).await
+    }
+
+    /// Buffers a write under the delegation, if that needs no wait. Otherwise it does nothing and returns false.
+    pub fn write_at_once(&self, offset: u64, bytes: &[u8], mode: WriteMode) -> bool {
+        let bytes_max = (CHUNK_BYTES - offset % CHUNK_BYTES).min(SIZE_MAX.saturating_sub(offset)) as usize;
+        let piece = WritePiece { kind: WriteKind::Immediate, ..mode.piece(offset, bytes, None) };
+        (1..=bytes_max.min(self.file.mount.config.piece_bytes_max())).contains(&bytes.len())
+            && self.check_errors().is_ok()
+            && !self.losses.fails_write(*self.cursor())
+            && self.file.try_write(piece).is_ok()
     }
 
     /// Buffers a write, blocking while too many bytes are uncommitted. Programs on this mount see it
-    /// immediately, others after its commit. `clear_set_id`: the writer is unprivileged.
-    pub async fn write_as(&self, offset: u64, bytes: &[u8], clear_set_id: bool) -> Result<(), FileError> {
+    /// immediately, others after its commit.
+    pub async fn write_as(&self, offset: u64, bytes: &[u8], mode: WriteMode) -> Result<(), FileError> {
         self.check_write().await?;
         if offset.checked_add(bytes.len() as u64).is_none_or(|end| end > SIZE_MAX) {
             return Err(FileError::TooLarge);
         }
-        let step = self.piece_bytes_max();
-        let start = offset;
-        let (mut first_set, mut last_set, mut write_through) = (u64::MAX, 0, false);
+        let step = self.file.mount.config.piece_bytes_max();
+        let mut awaited = Vec::new();
+        let mut last_set = None;
         let (mut offset, mut rest) = (offset, bytes);
         while !rest.is_empty() {
             // Each piece lies within one chunk, so that it is one run.
             let to_boundary = (CHUNK_BYTES - offset % CHUNK_BYTES) as usize;
             let (bytes, tail) = rest.split_at(rest.len().min(step).min(to_boundary));
-            let piece = WritePiece {
-                offset,
-                bytes,
-                clear_set_id,
-                continues: (offset > start).then_some(last_set),
-                append: false,
-            };
-            if let Some(accepted) = self.write_piece(piece).await? {
-                (first_set, last_set) = (first_set.min(accepted.set), accepted.set);
-                write_through |= !accepted.delegated;
+            if let Some(accepted) = self.write_piece(mode.piece(offset, bytes, last_set)).await? {
+                last_set = Some(accepted.set);
+                awaited.extend(accepted.is_write_through.then_some(accepted.set));
             }
             (offset, rest) = (offset + bytes.len() as u64, tail);
         }
-        // Other clients that have the file open see the data when this returns.
-        if write_through || !self.is_delegated() {
-            probe!("a write to a shared file is committed at once");
-            self.commit().await?;
-            self.check_write().await?;
-            self.file.with(|state| state.check_refusals(first_set, last_set))?;
+        self.end_write(&awaited, mode).await
+    }
+
+    /// Waits for the commit of a write, if it is synchronous or other clients must see it when it returns.
+    /// `awaited` are its write-through sets. Only these fail it for lack of space, because others are committed later.
+    async fn end_write(&self, awaited: &[u64], mode: WriteMode) -> Result<(), FileError> {
+        if awaited.is_empty() && (mode.mapped || self.is_delegated()) {
+            return Ok(());
         }
-        Ok(())
+        probe!("a write to a shared file is committed at once");
+        let _ = self.file.flush_grouped().await;
+        let outcome = match awaited.first().zip(awaited.last()) {
+            Some((first, last)) => self.file.wait_for(|state| state.outcome(*first, *last)).await,
+            None => Ok(()),
+        };
+        match self.check_write().await {
+            // A soft mount has given up on other data. The caller must not repeat a write that may be committed.
+            Err(FileError::NoSpace { what }) if outcome.is_ok() => Err(FileError::Io { what }),
+            checked => checked.and(outcome),
+        }
     }
 
     /// Appends bytes to the file. Returns their offset.
-    pub async fn append(&self, bytes: &[u8], clear_set_id: bool) -> Result<u64, FileError> {
+    pub async fn append(&self, bytes: &[u8], mode: WriteMode) -> Result<u64, FileError> {
         self.check_write().await?;
-        let step = self.piece_bytes_max();
+        let step = self.file.mount.config.piece_bytes_max();
+        let mut awaited = Vec::new();
         let (mut start, mut last_set, mut rest) = (None, None, bytes);
         while !rest.is_empty() {
             let bytes = &rest[..rest.len().min(step)];
-            let piece =
-                WritePiece { offset: 0, bytes, clear_set_id, continues: last_set.take(), append: true };
+            let piece = WritePiece { append: true, ..mode.piece(0, bytes, last_set.take()) };
             let (offset, accepted) = match self.write_piece(piece).await? {
                 Some(accepted) => {
                     last_set = Some(accepted.set);
+                    awaited.extend(accepted.is_write_through.then_some(accepted.set));
                     (accepted.offset, accepted.bytes)
                 }
                 None => {
@@ -310,18 +356,8 @@ impl OpenFile {
             start = start.or(Some(offset));
             rest = &rest[accepted..];
         }
-        if !self.is_delegated() {
-            self.commit().await?;
-            self.check_write().await?;
-        }
+        self.end_write(&awaited, mode).await?;
         Ok(start.unwrap_or_else(|| self.size()))
-    }
-
-    /// Max bytes buffered in one step.
-    fn piece_bytes_max(&self) -> usize {
-        let config = &self.file.mount.config;
-        let limits = [config.file_unwritten_max, config.unwritten_max, config.commit_bytes_max()];
-        limits.into_iter().fold(WRITE_BYTES_MAX, usize::min)
     }
 
     /// Buffers a piece, waiting for memory if needed. `None` for an append if only the metadata service knows

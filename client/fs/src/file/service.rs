@@ -23,6 +23,11 @@ pub trait FileService: Send + Sync + 'static {
         GroupId::ROOT
     }
 
+    /// The lease that lets a page cache keep the file's pages: its delegation, or a read lease.
+    fn page_lease(&self, inode: InodeId) -> Option<Delegation> {
+        self.delegation(inode)
+    }
+
     /// Called after buffered data of the file were dropped. Caches may still count them.
     fn on_data_dropped(&self, _inode: InodeId) {}
 }

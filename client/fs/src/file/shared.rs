@@ -6,7 +6,7 @@ use super::budget::{MemoryBudget, MemoryPermit};
 use super::dirty::Run;
 use super::error::FileError;
 use super::grants::Grants;
-use super::service::{FileService, Size};
+use super::service::{Delegation, FileService, Size};
 use super::state::FileState;
 use crate::data::SliceStore;
 use futures::channel::oneshot;
@@ -65,6 +65,25 @@ impl SharedFileState {
     }
 }
 
+/// When a write returns, and what its commit depends on.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum WriteKind {
+    /// It returns from the buffer under a delegation, and otherwise after its commit.
+    Plain,
+    /// It returns from the buffer, or is not accepted.
+    Immediate,
+    /// It returns after its commit.
+    Synchronous,
+    /// It is buffered under the lease of its page, because the recall of that lease waits for it.
+    Mapped,
+}
+
+impl WriteKind {
+    pub(super) fn is_write_through(self, delegation: Option<Delegation>) -> bool {
+        self == Self::Synchronous || delegation.is_none()
+    }
+}
+
 /// Some bytes of a write call.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct WritePiece<'a> {
@@ -76,6 +95,7 @@ pub(super) struct WritePiece<'a> {
     pub(super) continues: Option<u64>,
     /// Write at the end of the file and ignore `offset`.
     pub(super) append: bool,
+    pub(super) kind: WriteKind,
 }
 
 /// The range of a piece that was added to a write set.
@@ -84,8 +104,8 @@ pub(super) struct AcceptedPiece {
     pub(super) bytes: usize,
     /// The number of that write set.
     pub(super) set: u64,
-    /// False: the writer has to wait for their commit.
-    pub(super) delegated: bool,
+    /// The writer has to wait for their commit.
+    pub(super) is_write_through: bool,
 }
 
 /// Why a write has to wait, or fails.
@@ -94,7 +114,7 @@ pub(super) enum Blocked {
     FileLimit,
     MountLimit,
     Cluster(FileError),
-    /// Other clients have the file open: only the metadata service knows where it ends.
+    /// The piece cannot be placed here: only the metadata service knows where the file ends.
     EndUnknown,
 }
 
@@ -152,10 +172,13 @@ impl SharedFile {
         let inner = &mut *guard;
         // Checked under the lock, so that the task that ends the delegation sees these bytes and flushes
         // them.
-        let delegation = service.delegation(self.inode);
+        let delegation = match piece.kind {
+            WriteKind::Mapped => inner.state.lease_of_pages().map_err(Blocked::Cluster)?,
+            WriteKind::Immediate => Some(service.delegation(self.inode).ok_or(Blocked::EndUnknown)?),
+            WriteKind::Plain | WriteKind::Synchronous => service.delegation(self.inode),
+        };
         if piece.append {
-            let is_end_known = delegation.is_some() && !inner.state.has_queued_append();
-            if !is_end_known {
+            if delegation.is_none() || !inner.state.is_end_known(piece) {
                 return Err(Blocked::EndUnknown);
             }
             piece.offset = inner.state.size();
@@ -181,7 +204,7 @@ impl SharedFile {
             return Err(Blocked::MountLimit);
         };
         let fits = inner.state.fits_commit(bytes, &config.commit, config.slice_bytes_max);
-        if !fits || inner.state.delegation_differs(delegation) || inner.state.needs_own_set(piece) {
+        if !fits || inner.state.terms_differ(piece.kind, delegation) || inner.state.needs_own_set(piece) {
             inner.seal();
         }
         let set = inner.state.number_next();
@@ -205,7 +228,8 @@ impl SharedFile {
         if wants_timer {
             self.seal_later();
         }
-        Ok(AcceptedPiece { offset: piece.offset, bytes, set, delegated: delegation.is_some() })
+        let is_write_through = piece.kind.is_write_through(delegation);
+        Ok(AcceptedPiece { offset: piece.offset, bytes, set, is_write_through })
     }
 
     fn seal_later(self: &Arc<Self>) {
@@ -243,7 +267,11 @@ impl SharedFile {
     pub(super) fn finished(self: &Arc<Self>, number: u64, outcome: Result<Option<Size>, FileError>) {
         let permit = {
             let mut inner = self.lock();
+            let changed = outcome.as_ref().ok().copied().flatten();
             inner.state.finished(number, outcome);
+            if let Some(size) = changed {
+                inner.state.on_local_change(size, self.mount.service.page_lease(self.inode));
+            }
             if inner.state.dirty_bytes() >= self.mount.config.flush_bytes {
                 inner.seal();
             }
@@ -279,7 +307,7 @@ impl SharedFile {
     /// See [`FileState::wait_for_space`]. Seals writes that have not returned, so that they are refused, too.
     pub(super) fn wait_for_space(&self, number: u64, error: FileError) {
         let mut inner = self.lock();
-        if !inner.state.delegation_differs(None) {
+        if inner.state.is_open_set_write_through() {
             inner.seal();
         }
         inner.state.wait_for_space(number, error);
@@ -322,8 +350,8 @@ impl SharedFile {
 
     /// Records the result of a change by this mount other than a write.
     pub(super) fn on_local_change(&self, size: Size) {
-        let delegation = self.mount.service.delegation(self.inode);
-        self.with(|state| state.on_local_change(size, delegation));
+        let lease = self.mount.service.page_lease(self.inode);
+        self.with(|state| state.on_local_change(size, lease));
     }
 
     pub(super) fn is_delegated(&self) -> bool {

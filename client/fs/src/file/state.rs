@@ -17,7 +17,7 @@ use super::error::FileError;
 use super::losses::Losses;
 use super::map::MapCache;
 use super::service::{Delegation, Size};
-use super::shared::WritePiece;
+use super::shared::{WriteKind, WritePiece};
 use bytes::Bytes;
 use futures::channel::oneshot;
 use mooseng_core::extent::{COMMIT_EXTENTS_MAX, COMMIT_SLICES_MAX};
@@ -59,11 +59,13 @@ struct QueuedChange {
     runs: Vec<Run>,
     bytes: usize,
     clear_set_id: bool,
-    /// The delegation under which the set was written, if any. Such writes do not wait for their commit.
+    /// The delegation under which the set was written, if any.
     delegation: Option<Delegation>,
+    /// It is a write set whose writes return only when it is committed. If they fail for space, it is dropped.
+    is_write_through: bool,
     /// The set begins with the rest of a write whose previous piece is in this earlier set.
     continues: Option<u64>,
-    /// That earlier set has failed or will be dropped, so this one will be dropped, too.
+    /// The set will be dropped: it is refused, or that earlier set has failed or will be dropped.
     is_lost: bool,
     uploading: bool,
     /// Its writers got this error while an earlier set waited for space, so it must not be committed.
@@ -74,11 +76,12 @@ struct QueuedChange {
     append: Option<Append>,
 }
 
-impl QueuedChange {
-    /// Is it a write set whose writes return only when it is committed?
-    fn is_write_through(&self) -> bool {
-        self.truncate_to.is_none() && self.delegation.is_none()
-    }
+/// The origin of the pages in a page cache. A mapped page is written back whole, so it depends on them.
+#[derive(Clone, Copy, Debug)]
+struct CachedPages {
+    lease: Delegation,
+    /// The newest version that is known to have no other client's change since the pages were loaded.
+    version: u64,
 }
 
 /// Sends the outcome of an append to its caller.
@@ -115,6 +118,7 @@ pub(super) struct FileState {
     open: Dirty,
     /// The delegation under which the open set is written.
     open_delegation: Option<Delegation>,
+    open_is_write_through: bool,
     /// An unprivileged process wrote some of the open set.
     open_clears_set_id: bool,
     /// See [`QueuedChange::continues`].
@@ -124,8 +128,9 @@ pub(super) struct FileState {
     /// A caller waits for all changes with lower numbers.
     awaited: u64,
     committed: CommittedSize,
-    /// The file version on which the uncommitted writes are based.
+    /// The file version on which the uncommitted writes under a delegation are based.
     base_version: u64,
+    pages: Option<CachedPages>,
     /// The time of the latest write.
     pub(super) written: WallTime,
     /// Incremented whenever cached maps, and data read through them, become invalid.
@@ -213,9 +218,35 @@ impl FileState {
         self.changes.len() >= limit!(SETS_MAX, 3)
     }
 
-    /// Does the open set hold data written under a different delegation?
-    pub(super) fn delegation_differs(&self, delegation: Option<Delegation>) -> bool {
-        !self.open.is_empty() && self.open_delegation != delegation
+    /// Does the open set hold data that are committed on other terms than such a write?
+    pub(super) fn terms_differ(&self, kind: WriteKind, delegation: Option<Delegation>) -> bool {
+        let is_alike = self.open_delegation == delegation
+            && self.open_is_write_through == kind.is_write_through(delegation);
+        !self.open.is_empty() && !is_alike
+    }
+
+    pub(super) fn is_open_set_write_through(&self) -> bool {
+        self.open_is_write_through
+    }
+
+    /// Records that all pages in the page cache are valid under this current lease.
+    pub(super) fn cache_pages(&mut self, lease: Delegation) {
+        self.pages = Some(CachedPages { lease, version: self.committed.size().version });
+    }
+
+    /// The lease under which a mapped page is written back, even if it has ended. Fails if the commit of newer data
+    /// would lift the fence that protects other clients' changes from that page.
+    pub(super) fn lease_of_pages(&self) -> Result<Option<Delegation>, FileError> {
+        let Some(pages) = self.pages else { return Ok(None) };
+        if self.base_version > pages.version && self.delegations().any(|other| other != pages.lease) {
+            return Err(FileError::Fenced);
+        }
+        Ok(Some(pages.lease))
+    }
+
+    /// The delegations of the uncommitted sets.
+    fn delegations(&self) -> impl Iterator<Item = Delegation> {
+        self.open_delegation.into_iter().chain(self.changes.iter().filter_map(|change| change.delegation))
     }
 
     /// Must this piece begin a set? It must if its previous piece is in a sealed set.
@@ -225,10 +256,12 @@ impl FileState {
 
     /// Adds a write to the open set. Returns how many bytes the set grew by.
     pub(super) fn write(&mut self, piece: WritePiece<'_>, delegation: Option<Delegation>) -> usize {
-        self.set_base();
+        self.set_base(piece.kind, delegation);
         let before = self.open.bytes();
         if before == 0 {
-            (self.open_delegation, self.open_continues) = (delegation, piece.continues);
+            self.open_delegation = delegation;
+            self.open_continues = piece.continues;
+            self.open_is_write_through = piece.kind.is_write_through(delegation);
         }
         self.open.write(piece.offset, piece.bytes);
         let clears_set_id = self.open_clears_set_id || piece.clear_set_id;
@@ -248,7 +281,6 @@ impl FileState {
     /// those changes.
     ///
     /// Only the metadata service knows whether a delegation has ended: it is still valid during a recall.
-    /// While it is valid, a different version proves nothing, as this mount may have renamed the file.
     pub(super) fn terms(&self, current: Option<Delegation>) -> CommitTerms {
         let first = self.changes.front();
         let delegation = first.and_then(|change| change.delegation);
@@ -266,11 +298,16 @@ impl FileState {
         }
     }
 
-    /// Records the result of another change by this mount. Advances the base version so that buffered writes
+    /// Records the result of a change by this mount. Advances the base version so that buffered writes
     /// stay valid, unless another client may have changed the file first.
     pub(super) fn on_local_change(&mut self, size: Size, current: Option<Delegation>) {
         if self.base_version + 1 == size.version || self.is_still_delegated(current) {
             self.base_version = self.base_version.max(size.version);
+        }
+        if let Some(pages) = &mut self.pages
+            && (pages.version + 1 == size.version || current == Some(pages.lease))
+        {
+            pages.version = pages.version.max(size.version);
         }
         self.update(size);
     }
@@ -285,13 +322,11 @@ impl FileState {
         Size { version, ..size }
     }
 
-    /// Were all uncommitted data written under the current lease? Then no other client has changed the file
+    /// Were all buffered data written under the current lease? Then no other client has changed the file
     /// since.
     fn is_still_delegated(&self, current: Option<Delegation>) -> bool {
-        let sets =
-            self.changes.iter().filter(|change| change.truncate_to.is_none()).map(|change| change.delegation);
-        let open = (!self.open.is_empty()).then_some(self.open_delegation);
-        matches!(current, Some(Delegation::Leased(_))) && sets.chain(open).all(|written| written == current)
+        matches!(current, Some(Delegation::Leased(_)))
+            && self.delegations().all(|written| Some(written) == current)
     }
 
     pub(super) fn dirty_bytes(&self) -> usize {
@@ -352,6 +387,7 @@ impl FileState {
             bytes,
             clear_set_id: is_set && std::mem::take(&mut self.open_clears_set_id),
             delegation: if is_set { self.open_delegation.take() } else { None },
+            is_write_through: std::mem::take(&mut self.open_is_write_through),
             is_lost,
             continues: self.open_continues.take_if(|_| is_set),
             uploading: false,
@@ -365,7 +401,7 @@ impl FileState {
     /// Queues an append after all earlier writes.
     pub(super) fn queue_append(&mut self, piece: WritePiece<'_>, report: AppendSender) {
         assert!(self.open.is_empty(), "seal the open set first");
-        self.set_base();
+        self.open_is_write_through = true;
         self.open_clears_set_id |= piece.clear_set_id;
         self.queue(vec![Run { offset: 0, bytes: Bytes::copy_from_slice(piece.bytes) }], None);
         if let Some(change) = self.changes.back_mut() {
@@ -373,8 +409,13 @@ impl FileState {
         }
     }
 
-    pub(super) fn has_queued_append(&self) -> bool {
-        self.changes.iter().any(|change| change.append.is_some())
+    /// Is [`Self::size`] the offset for this piece of an append? A write that may still be refused would leave a hole,
+    /// unless the piece continues it and is dropped with it.
+    pub(super) fn is_end_known(&self, piece: WritePiece<'_>) -> bool {
+        if piece.continues.is_some() {
+            return self.changes.iter().all(|change| change.append.is_none());
+        }
+        !self.open_is_write_through && !self.changes.iter().any(|change| change.is_write_through)
     }
 
     /// Is the first change an append?
@@ -394,10 +435,29 @@ impl FileState {
         self.open_continues.is_some_and(|set| self.error_of(set).is_some() || is_lost(set))
     }
 
-    fn set_base(&mut self) {
-        if self.unwritten_bytes() == 0 {
-            self.base_version = self.committed.size().version;
+    fn set_base(&mut self, kind: WriteKind, delegation: Option<Delegation>) {
+        let mut version = self.committed.size().version;
+        match &mut self.pages {
+            Some(pages) if kind == WriteKind::Mapped => {
+                version = plant!("mapped-page-takes-the-newest-version", pages.version, version);
+            }
+            Some(pages) if delegation == Some(pages.lease) => pages.version = version,
+            _ => {}
         }
+        if self.delegations().next().is_none() {
+            self.base_version = version;
+        }
+    }
+
+    /// Bases the later writes on a commit or truncation of this mount.
+    fn rebase(&mut self, version: u64, named_version: bool) {
+        if let Some(pages) = &mut self.pages
+            && named_version
+            && pages.version >= self.base_version
+        {
+            pages.version = pages.version.max(version);
+        }
+        self.base_version = self.base_version.max(version);
     }
 
     /// The next set to upload, if fewer than `uploads_max` are being uploaded.
@@ -449,7 +509,11 @@ impl FileState {
     }
 
     pub(super) fn is_write_through(&self, number: u64) -> bool {
-        self.changes.iter().any(|change| change.number == number && change.is_write_through())
+        self.changes.iter().any(|change| change.number == number && change.is_write_through)
+    }
+
+    pub(super) fn is_delegated(&self, number: u64) -> bool {
+        self.changes.iter().any(|change| change.number == number && change.delegation.is_some())
     }
 
     /// Do unwritten data begin below this offset?
@@ -507,7 +571,8 @@ impl FileState {
     pub(super) fn finished(&mut self, number: u64, mut outcome: Result<Option<Size>, FileError>) {
         let first = self.changes.pop_front();
         assert_eq!(first.as_ref().map(|first| first.number), Some(number), "changes finish in order");
-        let is_write_through = first.as_ref().is_some_and(QueuedChange::is_write_through);
+        let is_write_through = first.as_ref().is_some_and(|first| first.is_write_through);
+        let is_delegated = first.as_ref().is_some_and(|first| first.delegation.is_some());
         let offset = first.as_ref().and_then(|first| first.runs.first()).map_or(0, |run| run.offset);
         let (truncate_to, append) = first.map_or((None, None), |first| (first.truncate_to, first.append));
         if let Some(size) = truncate_to {
@@ -522,7 +587,10 @@ impl FileState {
         }
         match outcome {
             Ok(Some(size)) => {
-                self.base_version = self.base_version.max(size.version);
+                // Another client's change may have preceded a commit that names no version.
+                if is_delegated || truncate_to.is_some() {
+                    self.rebase(size.version, is_delegated);
+                }
                 self.update(size);
             }
             Ok(None) => {}
@@ -569,9 +637,18 @@ impl FileState {
     }
 
     /// Fails if any of the sets from `first` to `last` was refused.
-    pub(super) fn check_refusals(&self, first: u64, last: u64) -> Result<(), FileError> {
+    fn check_refusals(&self, first: u64, last: u64) -> Result<(), FileError> {
         let refused = self.refused.iter().find(|(from, to, _)| *from <= last && first <= *to);
         refused.map_or(Ok(()), |(.., error)| Err(error.clone()))
+    }
+
+    /// The outcome of the write-through sets from `first` to `last`, once it is final.
+    pub(super) fn outcome(&self, first: u64, last: u64) -> Option<Result<(), FileError>> {
+        let mut queued = self.changes.iter().filter(|change| (first..=last).contains(&change.number));
+        match queued.find_map(|change| change.refused.clone()) {
+            Some(error) => Some(Err(error)),
+            None => self.is_done_before(last + 1).then(|| self.check_refusals(first, last)),
+        }
     }
 
     fn failed(&self, error: FileError, offset: u64) {
@@ -582,12 +659,13 @@ impl FileState {
     /// Records that this set waits for free space. New writes fail meanwhile; accepted ones stay buffered.
     pub(super) fn wait_for_space(&mut self, number: u64, error: FileError) {
         probe!("write-back waits for free space");
-        for change in self.changes.iter_mut().filter(|change| change.is_write_through()) {
+        // An earlier set does not wait for this one, and its commit may be in flight.
+        for change in
+            self.changes.iter_mut().filter(|change| change.is_write_through && change.number > number)
+        {
             change.refused = Some(error.clone());
-            // An append before this set does not wait for it, and its commit may be in flight.
-            if change.number > number
-                && let Some(report) = change.append.as_mut().and_then(|append| append.report.take())
-            {
+            change.is_lost = true;
+            if let Some(report) = change.append.as_mut().and_then(|append| append.report.take()) {
                 let _ = report.send(Err(error.clone()));
             }
         }

@@ -120,7 +120,7 @@ impl SharedFile {
         let MountContext { env, config, .. } = &*self.mount;
         let is_permanent = match error {
             FileError::TimedOut { .. } | FileError::StoreFirst => false,
-            // Its writer gets the error. Committed later, it could overwrite what other clients wrote since.
+            // Its writer gets the error. Committed later, it could overwrite newer data or double an append.
             FileError::NoSpace { .. } => self.with(|state| state.is_write_through(number)),
             FileError::SessionLost | FileError::Refused(Refusal::NotPending | Refusal::ServerRetired) => {
                 false
@@ -194,7 +194,7 @@ impl SharedFile {
                     return Ok(self.with(|state| state.commit_recovered(size)));
                 }
                 // The retry of a delegated set names a version, so it fails if this commit was applied.
-                if self.with(|state| state.is_write_through(number)) {
+                if self.with(|state| !state.is_delegated(number)) {
                     self.check_unchanged(before).await?;
                 }
                 found.and(Err(FileError::SessionLost))

@@ -5,12 +5,13 @@ use super::sharing::LeaseRequest;
 use super::sync_pattern::SyncPattern;
 use super::{FsError, HandleId, Mount, attr};
 use crate::Hold;
-use crate::file::{FileError, FileService, OpenFile};
+use crate::file::{FileError, FileService, OpenFile, WriteMode};
 use bytes::Bytes;
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Access, Attr, Caller, FileKind, InodeFlags, Name, Op, Query, Refusal};
 use mooseng_core::time::WallTime;
 use mooseng_core::{plant, probe};
+use std::sync::atomic::AtomicBool;
 use std::sync::{Mutex, PoisonError};
 
 /// Max attempts to create a file that other clients keep creating and removing.
@@ -82,23 +83,14 @@ pub struct OpenResult {
     pub has_other_writer: bool,
 }
 
-/// Flags of a write.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct WriteMode {
-    /// Write at the end of the file and ignore the offset.
-    pub append: bool,
-    /// The write clears the set-id bits.
-    pub drops_privileges: bool,
-    /// The write is committed before it returns (O_SYNC, O_DSYNC).
-    pub sync: bool,
-}
-
 pub(super) struct MountFile {
     pub(super) mode: AccessMode,
     pub(super) open: OpenFile,
     /// The leader's attributes as of the open or the last lease request.
     pub(super) committed: Mutex<Attr>,
     pub(super) last_request: Mutex<LeaseRequest>,
+    /// The last wait for a lease was in vain.
+    pub(super) is_lease_refused: AtomicBool,
     /// Keeps the file alive even if it is unlinked. Taken on release.
     hold: Mutex<Option<Hold>>,
     pub(super) lockers: Lockers,
@@ -180,7 +172,16 @@ impl Mount {
         let (committed, last_request, hold) =
             (Mutex::new(*attr), Mutex::new(last_request), Mutex::new(Some(hold)));
         let (lockers, sync_pattern) = (Lockers::default(), Mutex::default());
-        self.files.add(MountFile { mode, open, committed, last_request, hold, lockers, sync_pattern })
+        self.files.add(MountFile {
+            mode,
+            open,
+            committed,
+            last_request,
+            is_lease_refused: AtomicBool::new(false),
+            hold,
+            lockers,
+            sync_pattern,
+        })
     }
 
     /// Creates and opens a file. If the name exists and may do so, opens that file subject to its permissions.
@@ -274,8 +275,7 @@ impl Mount {
     async fn read_file(&self, file: &MountFile, offset: u64, length: usize) -> Result<Bytes, FsError> {
         let inode = file.open.inode();
         self.check_locks(inode, &file.lockers)?;
-        self.sessions.pages().read_begins(inode);
-        let _reading = ReadGuard { mount: self, inode };
+        let _reading = ReadGuard::new(self, inode);
         for _ in 1..READ_TRIES {
             if file.open.is_delegated() {
                 return Ok(file.open.read(offset, length).await?);
@@ -305,22 +305,50 @@ impl Mount {
         if !file.mode.write {
             return Err(FsError::BadHandle);
         }
-        self.prepare_access(&file).await?;
+        // A recall waits for mapped pages, and the next lease for that recall.
+        if !mode.mapped {
+            self.prepare_access(&file).await?;
+        }
         let forbidding = if mode.append { InodeFlags::NONE } else { file.mode.flags_against_overwrite() };
         self.check_flags(file.open.inode(), forbidding.and(InodeFlags::IMMUTABLE)).await?;
         self.check_locks(file.open.inode(), &file.lockers)?;
-        let offset = match mode.append {
-            true => file.open.append(bytes, mode.drops_privileges).await?,
-            false => file.open.write_as(offset, bytes, mode.drops_privileges).await.map(|()| offset)?,
-        };
         if mode.sync {
-            self.sync(&file).await?;
-        } else if file.sync_pattern.lock().unwrap_or_else(PoisonError::into_inner).write(self.sync_streak_min)
-        {
+            // An earlier loss must not fail a write that is committed.
+            self.check_flush(&file, file.open.report_loss())?;
+        }
+        let accepted = plant!("failed-sync-write-stays-buffered", mode, WriteMode { sync: false, ..mode });
+        let offset = match mode.append {
+            true => file.open.append(bytes, accepted).await?,
+            false => file.open.write_as(offset, bytes, accepted).await.map(|()| offset)?,
+        };
+        match mode.sync {
+            true => plant!("failed-sync-write-stays-buffered", (), file.open.fsync().await?),
+            false => self.expect_fsync(&file),
+        }
+        Ok(offset)
+    }
+
+    /// Buffers a write at `offset` under the delegation, if that needs no wait and cannot fail. Otherwise it does
+    /// nothing and returns false.
+    pub fn write_at_once(&self, handle: HandleId, offset: u64, bytes: &[u8], mode: WriteMode) -> bool {
+        let Ok(file) = self.files.get(handle) else { return false };
+        let is_written = file.mode.write
+            && !(mode.append || mode.sync || mode.mapped)
+            && self.open_files.possible_flags(file.open.inode()) == InodeFlags::NONE
+            && self.check_locks(file.open.inode(), &file.lockers).is_ok()
+            && file.open.write_at_once(offset, bytes, mode);
+        if is_written {
+            self.expect_fsync(&file);
+        }
+        is_written
+    }
+
+    /// Starts the commit of a write if its handle has synced each of the last ones.
+    fn expect_fsync(&self, file: &MountFile) {
+        if file.sync_pattern.lock().unwrap_or_else(PoisonError::into_inner).write(self.sync_streak_min) {
             probe!("a commit starts before its fsync");
             file.open.commit_early();
         }
-        Ok(offset)
     }
 
     /// Refuses a change of an open file that has one of these flags, before the change is buffered or queued.
@@ -351,12 +379,8 @@ impl Mount {
     pub async fn fsync(&self, handle: HandleId) -> Result<(), FsError> {
         let file = self.files.get(handle)?;
         file.sync_pattern.lock().unwrap_or_else(PoisonError::into_inner).fsync();
-        self.sync(&file).await
-    }
-
-    async fn sync(&self, file: &MountFile) -> Result<(), FsError> {
         let synced = file.open.fsync().await;
-        self.check_flush(file, file.open.report_loss().and(synced))
+        self.check_flush(&file, file.open.report_loss().and(synced))
     }
 
     /// Releases the handle. Flushes data written through a mapping after the last close; no program can see
@@ -382,9 +406,16 @@ impl Mount {
 }
 
 /// Tracks a read in flight.
-struct ReadGuard<'a> {
+pub(super) struct ReadGuard<'a> {
     mount: &'a Mount,
     inode: InodeId,
+}
+
+impl<'a> ReadGuard<'a> {
+    pub(super) fn new(mount: &'a Mount, inode: InodeId) -> Self {
+        mount.sessions.pages().read_begins(inode);
+        Self { mount, inode }
+    }
 }
 
 impl Drop for ReadGuard<'_> {

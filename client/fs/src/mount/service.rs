@@ -50,6 +50,10 @@ impl FileService for MountSessions {
         plant!("groups-share-their-buffers", self.slots.owner(slot), GroupId::ROOT)
     }
 
+    fn page_lease(&self, inode: InodeId) -> Option<Delegation> {
+        self.cache()?.cached_since(inode, self.env.clock().now()).map(Delegation::Leased)
+    }
+
     fn on_data_dropped(&self, inode: InodeId) {
         self.pages().invalidate(inode);
         if let Some(cache) = self.cache() {

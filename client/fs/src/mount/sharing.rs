@@ -16,6 +16,7 @@ use mooseng_core::namespace::{Attr, Caller};
 use mooseng_core::probe;
 use mooseng_core::time::Instant;
 use std::sync::PoisonError;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 /// How often a writer asks whether the other writers have closed the file.
@@ -26,6 +27,10 @@ const LEASE_TRIES: u32 = 3;
 /// How long each of them waits for the first poll of a group, and how often it checks.
 const EPOCH_WAIT_MAX: Duration = Duration::from_millis(250);
 const EPOCH_PAUSE: Duration = Duration::from_millis(2);
+
+/// How long a page cache waits for a lease, and how often it asks. A recalled inode is not leased for a second.
+const LEASE_WAIT_MAX: Duration = Duration::from_secs(2);
+const LEASE_PAUSE: Duration = Duration::from_millis(5);
 
 /// A handle's last request for a lease.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -47,11 +52,6 @@ impl Mount {
         self.cache().is_some_and(|cache| cache.may_cache(inode, self.env.clock().now()))
     }
 
-    /// Can an open handle read or map the file? This visits all handles.
-    pub fn has_reader(&self, inode: InodeId) -> bool {
-        self.files.find(|file| file.open.inode() == inode && (file.mode.read || file.mode.execute)).is_some()
-    }
-
     /// Asks for a lease on behalf of a page cache, if there is none. The leader may refuse: see [`Self::may_cache`].
     pub async fn lease_pages(&self, handle: HandleId) -> Result<(), FsError> {
         let file = self.files.get(handle)?;
@@ -63,6 +63,24 @@ impl Mount {
             self.request_lease(&file).await?;
         }
         Ok(())
+    }
+
+    /// Like [`Self::lease_pages`], but outlasts a refusal. Returns whether there is a lease. After a wait in vain, the
+    /// handle does not wait again until it has had one.
+    pub async fn wait_for_lease(&self, handle: HandleId) -> Result<bool, FsError> {
+        let file = self.files.get(handle)?;
+        let mut refused_at = None;
+        loop {
+            self.lease_pages(handle).await?;
+            let is_leased = self.may_cache(file.open.inode());
+            let now = self.env.clock().now();
+            let is_late = now >= *refused_at.get_or_insert(now) + LEASE_WAIT_MAX;
+            if is_leased || is_late || file.is_lease_refused.load(Relaxed) {
+                file.is_lease_refused.store(!is_leased, Relaxed);
+                return Ok(is_leased);
+            }
+            sleep(&self.env, LEASE_PAUSE).await;
+        }
     }
 
     /// A group grants no lease before it has answered this mount's first poll.

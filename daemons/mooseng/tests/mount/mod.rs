@@ -15,6 +15,7 @@ mod kills;
 mod leases;
 mod locks;
 mod namespace;
+mod page_cache;
 mod programs;
 mod quotas;
 mod verify;

@@ -207,17 +207,23 @@ impl MountClient {
             true => DataChange::Append { base: offset, length: u64::from(length) },
             false => DataChange::Write { offset, length: u64::from(length) },
         };
-        let (id, _) = record.begin_change(inode, self.number, open.number, change);
+        let (id, begun) = record.begin_change(inode, self.number, open.number, change);
         let bytes = bytes_of(id, offset, length as usize);
         self.trace(|| format!("change {id} writes {length} bytes at {offset} of {inode:?}"));
         let in_flight = self.begin_io(inode);
         let (before, started) = (self.env.clock().wall(), self.env.clock().now());
         let shared = self.mounts.is_shared(inode, self.number);
-        let mode = WriteMode { append, drops_privileges: self.caller().uid != 0, ..WriteMode::default() };
+        let sync = id.is_multiple_of(if self.mounts.may_lack_space { 2 } else { 8 });
+        let mode = WriteMode { append, sync, drops_privileges: self.caller().uid != 0, mapped: false };
         self.write_begins(inode, id, open.number);
         let written = self.mount.write(open.handle, offset, &bytes, mode).await;
         let span = wall_span(before, self.env.clock().wall(), self.env.clock().now().since(started));
         if let Err(error) = &written {
+            // A program repeats such a write. The first pieces of a longer one may be committed.
+            if sync && length <= self.piece_bytes_max && matches!(error, FsError::NoSpace { .. }) {
+                let now = record.tick();
+                record.contents(|contents| contents.refused(inode, id, now));
+            }
             return Err(self.close_failed(inode, "write", error).await);
         }
         in_flight.finish();
@@ -238,6 +244,9 @@ impl MountClient {
         if self.mounts.calm || shared && self.mounts.is_shared(inode, self.number) {
             let begun = self.record().tick();
             self.record_synced(inode, open, begun, "a write to a shared file");
+        } else if sync {
+            record.contents(|contents| contents.committed(inode, id, now));
+            self.record_synced(inode, open, begun, "a synchronous write");
         }
         Ok(())
     }

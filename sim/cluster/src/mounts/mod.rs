@@ -121,6 +121,8 @@ pub(super) struct MountClient {
     write_bytes_max: u32,
     /// A longer append may be torn by another one.
     append_bytes_max: u32,
+    /// A longer write may take several commits.
+    piece_bytes_max: u32,
     mount: Arc<Mount>,
     /// The user who runs the current step. All users share the open files, as if they had inherited them.
     caller: Mutex<Caller>,
@@ -206,6 +208,7 @@ impl MountClient {
         let write_bytes_max = u32::try_from(data.file.commit_bytes_max()).unwrap_or(u32::MAX);
         let slice_bytes_max = u32::try_from(data.file.slice_bytes_max).unwrap_or(u32::MAX);
         let append_bytes_max = write_bytes_max.min(slice_bytes_max);
+        let piece_bytes_max = data.file.piece_bytes_max() as u32;
         let (mounts, env) = (mounts.clone(), env.clone());
         let turn = if mounts.model.is_some() { mounts.turn.clone() } else { Arc::default() };
         let followed = Arc::new(FollowedFiles::new(&env));
@@ -220,6 +223,7 @@ impl MountClient {
             thread: 0,
             write_bytes_max,
             append_bytes_max,
+            piece_bytes_max,
             mount,
             caller: Mutex::new(Caller::ROOT),
             open,

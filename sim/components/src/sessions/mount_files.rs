@@ -95,7 +95,7 @@ impl Driver {
         let call = match rng.weighted(&self.weights) {
             0 => Call::Read,
             1 => {
-                Call::Write(WriteMode { append: rng.one_in(8), sync: rng.one_in(2), drops_privileges: false })
+                Call::Write(WriteMode { append: rng.one_in(8), sync: rng.one_in(2), ..WriteMode::default() })
             }
             2 => Call::Reserve(*rng.pick(&[Reserve::Grow, Reserve::Keep, Reserve::Punch, Reserve::Zero])),
             3 => Call::CopyFrom(*rng.pick(handles), rng.below(24)),

@@ -36,7 +36,7 @@ impl CacheTable {
 
     /// An open file needs its lease also without cached attributes.
     pub(super) fn offer_if_unused(&mut self, inode: InodeId) {
-        let is_open = self.delegated.contains_key(&inode) || self.read_leases.contains(&inode);
+        let is_open = self.delegated.contains_key(&inode) || self.read_leases.contains_key(&inode);
         if !is_open && !self.slots.contains_key(&inode) {
             self.unused.insert(inode);
         }

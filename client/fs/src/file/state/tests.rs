@@ -29,7 +29,14 @@ fn write_as(state: &mut FileState, offset: u64, bytes: &[u8], delegation: Option
 }
 
 fn piece(offset: u64, continues: Option<u64>) -> WritePiece<'static> {
-    WritePiece { offset, bytes: b"abc", clear_set_id: false, continues, append: false }
+    WritePiece {
+        offset,
+        bytes: b"abc",
+        clear_set_id: false,
+        continues,
+        append: false,
+        kind: WriteKind::Plain,
+    }
 }
 
 fn sealed(state: &mut FileState) -> u64 {
@@ -183,8 +190,7 @@ fn an_append_is_dropped_after_a_failed_write() {
         write(&mut state, 0, b"abc", 0);
         let set = sealed(&mut state);
         let (report, _reported) = oneshot::channel();
-        let piece =
-            WritePiece { offset: 0, bytes: b"def", clear_set_id: false, continues: None, append: true };
+        let piece = WritePiece { append: true, ..piece(0, None) };
         state.queue_append(piece, report);
         state.finished(set, if fails { Err(FileError::TooLarge) } else { Ok(Some(size(3, 2))) });
         assert_eq!(state.reason_to_drop(set + 1).is_some(), fails);
@@ -357,9 +363,9 @@ fn a_recovered_commit_does_not_rebase_onto_later_changes() {
 fn writes_to_a_shared_file_commit_unconditionally() {
     let mut state = FileState::new(size(0, 3));
     write_as(&mut state, 0, b"a", None);
-    assert!(state.delegation_differs(leased(10)) && !state.delegation_differs(None));
+    assert!(state.terms_differ(WriteKind::Plain, leased(10)) && !state.terms_differ(WriteKind::Plain, None));
     sealed(&mut state);
-    assert!(!state.delegation_differs(leased(10)), "the open set is empty");
+    assert!(!state.terms_differ(WriteKind::Plain, leased(10)), "the open set is empty");
     assert_eq!(state.terms(leased(10)), CommitTerms::default());
 }
 
@@ -402,4 +408,45 @@ fn a_refusal_fails_only_its_own_set() {
         write_through(&mut state, false);
     }
     assert!(state.check_refusals(sets[0], sets[0]).is_err(), "old refusals are not forgotten");
+}
+
+#[test]
+fn a_wait_for_space_refuses_only_the_synchronous_writes_behind_it() {
+    let mut state = FileState::new(size(0, 3));
+    let [before, waiting, behind] =
+        [WriteKind::Synchronous, WriteKind::Plain, WriteKind::Synchronous].map(|kind| {
+            state.write(WritePiece { kind, ..piece(state.size(), None) }, leased(10));
+            sealed(&mut state)
+        });
+    assert!(!state.is_end_known(piece(0, None)));
+    let full = FileError::NoSpace { what: String::new() };
+    state.wait_for_space(waiting, full.clone());
+    assert_eq!(state.outcome(behind, behind), Some(Err(full)));
+    assert_eq!(state.size(), 6);
+    assert_eq!(state.outcome(before, before), None, "its commit may be in flight");
+    state.finished(before, Ok(Some(size(3, 4))));
+    assert_eq!(state.outcome(before, before), Some(Ok(())));
+}
+
+fn write_mapped(state: &mut FileState) -> u64 {
+    state.write(WritePiece { kind: WriteKind::Mapped, ..piece(0, None) }, state.lease_of_pages().unwrap());
+    sealed(state)
+}
+
+#[test]
+fn mapped_pages_follow_only_the_changes_of_their_own_mount() {
+    let mut state = FileState::new(size(9, 3));
+    state.cache_pages(Delegation::Leased(10));
+    let own = write_mapped(&mut state);
+    state.finished(own, Ok(Some(size(9, 5))));
+    state.update(size(9, 6));
+    write_as(&mut state, 0, b"a", None);
+    let unconditional = sealed(&mut state);
+    let mapped = write_mapped(&mut state);
+    state.finished(unconditional, Ok(Some(size(9, 7))));
+    state.on_local_change(size(9, 7), None);
+    assert_eq!(state.terms(None), terms(5, 10));
+    state.finished(mapped, Err(FileError::Fenced));
+    write(&mut state, 0, b"b", 20);
+    assert_eq!(state.lease_of_pages(), Err(FileError::Fenced));
 }
