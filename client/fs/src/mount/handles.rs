@@ -39,11 +39,6 @@ impl<T> Handles<T> {
         self.with(|table| table.open.get(&handle.0).cloned()).ok_or(FsError::BadHandle)
     }
 
-    /// The entry that was opened last among those that match.
-    pub(super) fn find(&self, matches: impl Fn(&T) -> bool) -> Option<Arc<T>> {
-        self.with(|table| table.open.values().rfind(|open| matches(open)).cloned())
-    }
-
     pub(super) fn remove(&self, handle: HandleId) -> Result<Arc<T>, FsError> {
         self.with(|table| table.open.remove(&handle.0)).ok_or(FsError::BadHandle)
     }
