@@ -84,15 +84,19 @@ pub fn decode_checksums(bytes: &[u8]) -> Vec<u32> {
     bytes.as_chunks().0.iter().map(|checksum| u32::from_le_bytes(*checksum)).collect()
 }
 
+/// Detects damage to the checksums of a part. It does not hold against an attacker, as they do not.
+pub type Root = [u8; 8];
+
 /// Root hash of a part: Blake3 over its id, length and leaf checksums.
-pub fn root(part: PartId, length: u64, checksums: &[u32]) -> [u8; 32] {
+pub fn root(part: PartId, length: u64, checksums: &[u32]) -> Root {
     let mut hasher = blake3::Hasher::new();
     hasher.update(b"mooseng part root 1");
     hasher.update(&part.slice.raw().to_le_bytes()).update(&[part.index]).update(&length.to_le_bytes());
     for checksum in checksums {
         hasher.update(&checksum.to_le_bytes());
     }
-    *hasher.finalize().as_bytes()
+    let hash = hasher.finalize();
+    std::array::from_fn(|at| hash.as_bytes()[at])
 }
 
 #[cfg(test)]

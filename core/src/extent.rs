@@ -7,6 +7,7 @@
 //! ```
 
 use crate::class::{CHUNK_BYTES, SLICE_BYTES_MAX, StorageClass};
+use crate::cross_checksum::{ContentId, SliceDigest};
 use crate::id::{InodeId, ServerId, SliceId};
 use bytes::Bytes;
 use std::fmt;
@@ -133,12 +134,14 @@ pub struct SliceInfo {
     pub parts: Vec<Option<ServerId>>,
     /// The bytes of an inline slice: they are in the metadata state, and not on chunk servers yet.
     pub inline: Bytes,
+    /// `None` if the slice is inline, or an operator has written it.
+    pub digest: Option<SliceDigest>,
 }
 
 impl fmt::Debug for SliceInfo {
     /// Omits inline data.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { slice, class, length, parts, inline } = self;
+        let Self { slice, class, length, parts, inline, .. } = self;
         write!(f, "{slice:?} ({class}, {length} bytes, ")?;
         match inline.is_empty() {
             true => write!(f, "parts {parts:?})"),
@@ -150,7 +153,12 @@ impl fmt::Debug for SliceInfo {
 impl SliceInfo {
     /// A slice on chunk servers.
     pub fn stored(slice: SliceId, class: StorageClass, length: u32, parts: Vec<Option<ServerId>>) -> Self {
-        Self { slice, class, length, parts, inline: Bytes::new() }
+        Self { slice, class, length, parts, inline: Bytes::new(), digest: None }
+    }
+
+    /// A part with another ID does not belong to this slice.
+    pub fn content_id(&self) -> ContentId {
+        ContentId::new(self.digest, self.class, self.length)
     }
 
     /// Whether the data is in the metadata state instead of in parts.

@@ -2,6 +2,7 @@
 
 mod announce;
 mod config;
+mod content;
 mod generation;
 mod identity;
 mod maintenance;

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use futures::future::join_all;
 use mooseng_core::checksum::{decode_checksums, first_bad_leaf, leaves};
 use mooseng_core::class::{LEAF_BYTES, SLICE_BYTES_MAX, StorageClass};
+use mooseng_core::cross_checksum::ContentId;
 use mooseng_core::env::Address;
 use mooseng_core::id::{PartId, ServerId};
 use mooseng_core::{plant, probe};
@@ -27,6 +28,7 @@ const ADDRESS_BYTES_MAX: usize = 1_024;
 pub(super) struct RebuildJob {
     part: PartId,
     class: StorageClass,
+    content: ContentId,
     rebuild: Rebuild,
     /// The address and the number of each source, and the capability to read it.
     addresses: BTreeMap<u8, (Address, Option<ServerId>, u64)>,
@@ -41,6 +43,9 @@ impl RebuildJob {
         if request.slice_length > SLICE_BYTES_MAX {
             return invalid("slice_length: exceeds the maximum slice length");
         }
+        let Some(content) = ContentId::decode(&request.content_id) else {
+            return invalid("content_id: must be empty or have 24 bytes");
+        };
         let mut addresses = BTreeMap::new();
         for source in &request.sources {
             if let Ok(index) = u8::try_from(source.index)
@@ -54,7 +59,7 @@ impl RebuildJob {
         }
         let sources: Vec<u8> = addresses.keys().copied().collect();
         match Rebuild::new(class, request.slice_length, part.index, &sources) {
-            Some(rebuild) => Ok(Self { part, class, rebuild, addresses }),
+            Some(rebuild) => Ok(Self { part, class, content, rebuild, addresses }),
             None => invalid("index: out of range for the storage class"),
         }
     }
@@ -82,7 +87,7 @@ impl RebuildJob {
     async fn rebuild_part(&mut self, server: &ChunkShared) -> Result<Option<Sealed>, StoreError> {
         let store: &Store = &server.store;
         let length = self.rebuild.length();
-        if let Some(sealed) = store.find_intact(self.part, length).await? {
+        if let Some(sealed) = store.find_intact(self.part, self.content, length).await? {
             return Ok(Some(sealed));
         }
         let small = length <= server.config.store.small_bytes_max;
@@ -108,9 +113,13 @@ impl RebuildJob {
             }
             offset += window;
         }
+        // A hostile writer can put other contents on every server, and must not block repair that way.
+        if let Some(forged) = store.info(self.part).filter(|found| found.content != self.content) {
+            store.delete(&[(self.part, forged.incarnation)]).await?;
+        }
         let sealed = match upload {
-            Some(upload) => upload.seal(self.part, length, sums).await?,
-            None => store.put(self.part, sums, whole.into()).await?,
+            Some(upload) => upload.seal(self.part, self.content, length, sums).await?,
+            None => store.put(self.part, self.content, sums, whole.into()).await?,
         };
         match store.verify(self.part).await? {
             Health::Good => Ok(Some(sealed)),
@@ -212,8 +221,8 @@ impl RebuildJob {
         }
         let left = source_length - offset;
         let wanted = length.min(left) as usize;
-        if reply.outcome() != PartOutcome::Done || reply.part_length != source_length || bytes.len() < wanted
-        {
+        let is_committed = reply.part_length == source_length && self.content.matches(&reply.content_id);
+        if reply.outcome() != PartOutcome::Done || !is_committed || bytes.len() < wanted {
             return Err(SourceFault::Unreadable);
         }
         let sums = decode_checksums(&reply.sums);

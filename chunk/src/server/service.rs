@@ -1,6 +1,7 @@
 //! RPC handlers for clients, metadata servers and other chunk servers.
 
 use super::ChunkShared;
+use super::content::ContentCheck;
 use super::repair::RebuildJob;
 use super::uploads::UploadPiece;
 use crate::incoming::is_valid_run;
@@ -13,13 +14,13 @@ use mooseng_core::class::LEAF_BYTES;
 use mooseng_core::env::{Body, FRAME_BODY_BYTES_MAX};
 use mooseng_core::extent::{READ_MANY_RANGE_BYTES_MAX, READ_MANY_RANGES_MAX};
 use mooseng_core::id::{PartId, SliceId};
-use mooseng_core::identity::Role;
+use mooseng_core::identity::{Principal, Role};
 use mooseng_core::probe;
 use mooseng_net::convert::{PARTS_MAX, part_index};
 use mooseng_net::proto::chunk::*;
 use mooseng_net::rpc::{Call, Code, Status};
 use mooseng_storage::StoreError;
-use mooseng_storage::store::{DeleteOutcome, Health, Sealed};
+use mooseng_storage::store::{DeleteOutcome, Health, PartRange, Sealed};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -142,6 +143,7 @@ impl ChunkService {
 
     async fn store_piece(
         &self,
+        writer: &Principal,
         part: PartId,
         request: &PutPartRequest,
         piece: UploadPiece,
@@ -151,10 +153,12 @@ impl ChunkService {
         if !request.seal {
             return uploads.put(part, piece, now).await.map(|()| None);
         }
+        let check = ContentCheck::new(writer, request.cross_checksum.clone(), part.index)?;
         if piece.offset == 0 && piece.data.len() == request.length as usize {
-            return store.put(part, piece.sums, piece.data).await.map(Some);
+            let content = check.of_bytes(env, piece.data.clone()).await?;
+            return store.put(part, content, piece.sums, piece.data).await.map(Some);
         }
-        uploads.seal(part, piece, request.length, now).await
+        uploads.seal(env, part, piece, request.length, check).await
     }
 }
 
@@ -177,8 +181,8 @@ impl Chunk for ChunkService {
         let done = match bad {
             Some(_) => Err(StoreError::Mismatch),
             None => {
-                self.store_piece(part, &request, UploadPiece { offset: request.offset, sums, data: body })
-                    .await
+                let piece = UploadPiece { offset: request.offset, sums, data: body };
+                self.store_piece(&call.claims()?.principal, part, &request, piece).await
             }
         };
         let reply = |outcome: PartOutcome| PutPartReply { outcome: outcome.into(), ..Default::default() };
@@ -204,6 +208,7 @@ impl Chunk for ChunkService {
                     part_length: range.part_length,
                     sums: encode_checksums(&range.sums).into(),
                     protects_clients,
+                    content_id: range.content.encode(),
                 };
                 Ok((reply, range.data))
             }
@@ -227,10 +232,11 @@ impl Chunk for ChunkService {
             reads.push(self.server.store.read_bytes(part, range.offset, range.length));
         }
         self.record_use(&call);
-        let (data, sums): (Vec<Bytes>, Vec<Vec<u32>>) =
-            join_all(reads).await.into_iter().map(Result::unwrap_or_default).unzip();
+        let fields = |range: PartRange<Bytes>| (range.data, range.sums, range.content.encode());
+        let (data, sums, content_ids): (Vec<Bytes>, Vec<Vec<u32>>, Vec<Bytes>) =
+            join_all(reads).await.into_iter().map(|range| range.map(fields).unwrap_or_default()).collect();
         let lengths = data.iter().map(|bytes| bytes.len() as u32).collect();
-        let reply = ReadManyReply { lengths, sums: encode_checksums(&sums.concat()).into() };
+        let reply = ReadManyReply { lengths, content_ids, sums: encode_checksums(&sums.concat()).into() };
         let body = data.concat();
         Ok((reply, if body.is_empty() { Body::Empty } else { Body::Checksummed(body.into()) }))
     }
@@ -277,6 +283,7 @@ impl Chunk for ChunkService {
             length: info.length,
             incarnation: info.incarnation,
             damaged: info.damaged,
+            content_id: info.content.encode(),
         };
         let parts = page.into_iter().map(entry).collect();
         Ok(InventoryReply { parts, complete, mark: Some(mark) })
@@ -297,7 +304,8 @@ impl Chunk for ChunkService {
         if outcome == PartOutcome::Damaged {
             probe!("reported part is bad");
         }
-        Ok(ReportBadReply { outcome: outcome.into() })
+        let content_id = store.info(part).map(|info| info.content.encode()).unwrap_or_default();
+        Ok(ReportBadReply { outcome: outcome.into(), content_id })
     }
 
     async fn rebuild(&self, _: Call, request: RebuildPartRequest) -> Result<RebuildPartReply, Status> {

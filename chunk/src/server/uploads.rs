@@ -2,9 +2,11 @@
 //! size limit for small parts, or until that memory is full. Then it spills to a file.
 
 use super::ChunkServerConfig;
+use super::content::ContentCheck;
 use crate::incoming::{ReceivedRuns, RunKind};
 use bytes::{Bytes, BytesMut};
 use futures::lock::Mutex as AsyncMutex;
+use mooseng_core::env::Env;
 use mooseng_core::id::PartId;
 use mooseng_core::plant;
 use mooseng_core::time::Instant;
@@ -129,8 +131,16 @@ impl Uploads {
             state.release_buffer();
             state.file = Some(file);
         }
-        match &state.file {
-            Some(file) => file.write(offset, data).await?,
+        match state.file.take() {
+            Some(file) => {
+                // If the call is cancelled, the upload starts over. The write could otherwise reach the file after
+                // other bytes in its place have been verified.
+                let incoming = std::mem::take(&mut state.incoming);
+                let written = file.write(offset, data).await;
+                state.incoming = incoming;
+                state.file = Some(file);
+                written?;
+            }
             None => {
                 state.buffered_bytes += data.len();
                 state.buffered.insert(offset, data);
@@ -154,23 +164,29 @@ impl Uploads {
     /// `Conflict` if the run overlaps a different one.
     pub(super) async fn seal(
         &self,
+        env: &Env,
         part: PartId,
         piece: UploadPiece,
         length: u32,
-        now: Instant,
+        check: ContentCheck,
     ) -> Result<Option<Sealed>, StoreError> {
-        let slot = self.slot(part, now)?;
+        let slot = self.slot(part, env.clock().now())?;
         let mut state = slot.lock().await;
         self.add_piece(&mut state, piece).await?;
         let Some(sums) = state.incoming.complete(length) else { return Ok(None) };
         state.closed = true;
         self.lock().remove(&part);
         let sealed = match state.file.take() {
-            Some(file) => file.seal(part, length, sums).await?,
+            Some(file) => match check.of_file(env, &file, length).await {
+                Ok(content) => file.seal(part, content, length, sums).await?,
+                Err(error) => return file.discard().await.and(Err(error)),
+            },
             None => {
                 let mut data = BytesMut::with_capacity(length as usize);
                 state.buffered.values().for_each(|bytes| data.extend_from_slice(bytes));
-                self.store.put(part, sums, data.freeze()).await?
+                let data = data.freeze();
+                let content = check.of_bytes(env, data.clone()).await?;
+                self.store.put(part, content, sums, data).await?
             }
         };
         Ok(Some(sealed))

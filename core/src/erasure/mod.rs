@@ -2,6 +2,7 @@
 
 mod codec;
 mod field;
+pub(crate) mod fingerprint;
 mod layout;
 mod matrix;
 

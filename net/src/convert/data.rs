@@ -7,6 +7,7 @@ use crate::proto::cluster;
 use crate::proto::namespace as proto;
 use bytes::{Bytes, BytesMut};
 use mooseng_core::class::StorageClass;
+use mooseng_core::cross_checksum::{DIGEST_BYTES, SliceDigest};
 use mooseng_core::extent::CompactionJob;
 use mooseng_core::id::{ServerId, SliceId};
 use mooseng_core::namespace::{FileExtent, InlinePlace, SliceInfo};
@@ -31,6 +32,11 @@ pub fn part_index(field: &'static str, raw: u32) -> Result<u8, Malformed> {
 pub fn class(field: &'static str, raw: u32) -> Result<StorageClass, Malformed> {
     StorageClass::from_raw(raw)
         .ok_or_else(|| Malformed::new(field, format!("{raw:#x} is not a valid storage class")))
+}
+
+fn digest(field: &'static str, raw: &[u8]) -> Result<Option<SliceDigest>, Malformed> {
+    let digest = (!raw.is_empty()).then(|| raw.try_into().map(SliceDigest)).transpose();
+    digest.map_err(|_| Malformed::new(field, format!("a digest must have {DIGEST_BYTES} bytes")))
 }
 
 /// Decodes a server id; 0 means none.
@@ -100,6 +106,7 @@ impl Field<proto::SliceInfo> for SliceInfo {
             length: self.length,
             parts: self.parts.iter().map(|server| server.map_or(0, |server| server.0)).collect(),
             inline: self.inline.clone(),
+            digest: self.digest.map_or_else(Bytes::new, |digest| Bytes::copy_from_slice(&digest.0)),
         }
     }
 
@@ -110,6 +117,7 @@ impl Field<proto::SliceInfo> for SliceInfo {
             length: wire.length,
             parts: wire.parts.into_iter().map(server).collect(),
             inline: wire.inline,
+            digest: digest(field, &wire.digest)?,
         })
     }
 }

@@ -100,6 +100,7 @@ fn put_part_request_encoding_is_stable() {
         seal: true,
         length: 4_100,
         capability: 0,
+        ..Default::default()
     };
     assert_eq!(hex(&request), "080311010000000050520018022080202a04010203043001388420");
 }

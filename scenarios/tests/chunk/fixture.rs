@@ -140,6 +140,7 @@ impl Caller {
             seal: seal.is_some(),
             length: seal.unwrap_or(0) as u32,
             capability: 0,
+            ..Default::default()
         };
         self.client(server).put(&request, Body::Bytes(data), self.deadline()).await
     }

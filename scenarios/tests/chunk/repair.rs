@@ -95,7 +95,7 @@ fn rebuilding_a_copy_needs_one_readable_source() {
         let data = bytes(part(1, 0), LENGTH as usize);
         caller.put(1, part(1, 0), data.clone()).await.unwrap();
         let reply = rebuild(&caller, 2, rebuild_request(class, 2, 1, &[2, 0])).await;
-        assert_eq!((reply.outcome(), reply.root.len()), (PartOutcome::Done, 32));
+        assert_eq!((reply.outcome(), reply.root.len()), (PartOutcome::Done, 8));
         assert_eq!(caller.read(2, part(1, 1), 0, LENGTH as usize).await.unwrap(), Ok(data));
         let reply = rebuild(&caller, 3, rebuild_request(class, 3, 0, &[2])).await;
         assert_eq!((reply.outcome(), reply.failed), (PartOutcome::TooFewSources, vec![2]));

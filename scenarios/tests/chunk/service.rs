@@ -79,7 +79,7 @@ fn runs_may_come_in_any_order_and_are_sealed_when_all_are_there() {
             }
             assert_eq!(caller.read(1, part, 0, length).await.unwrap(), Err(PartOutcome::Absent));
             let sealed = caller.put_run(1, part, last, rest, Some(length)).await.unwrap();
-            assert_eq!((sealed.outcome(), sealed.root.len()), (PartOutcome::Done, 32));
+            assert_eq!((sealed.outcome(), sealed.root.len()), (PartOutcome::Done, 8));
             assert_eq!(caller.read(1, part, 0, length).await.unwrap(), Ok(data));
         }
     });

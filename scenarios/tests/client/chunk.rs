@@ -63,7 +63,7 @@ impl Server {
             outcome: PartOutcome::Done.into(),
             part_length: bytes.len() as u32,
             sums: checksum::encode_checksums(&checksums[from / 4_096..to.div_ceil(4_096)]).into(),
-            protects_clients: false,
+            ..Default::default()
         };
         let bytes = bytes.slice(from..to);
         state.read_bytes += bytes.len() as u64;
@@ -140,12 +140,16 @@ impl Chunk for Server {
         let ranges = request.ranges.iter().map(|range| self.read_range(range));
         let (sums, data): (Vec<Bytes>, Vec<Bytes>) = ranges.map(|(reply, bytes)| (reply.sums, bytes)).unzip();
         let lengths = data.iter().map(|bytes| bytes.len() as u32).collect();
-        Ok((ReadManyReply { lengths, sums: sums.concat().into() }, Body::Bytes(data.concat().into())))
+        let content_ids = vec![Bytes::new(); data.len()];
+        Ok((
+            ReadManyReply { lengths, content_ids, sums: sums.concat().into() },
+            Body::Bytes(data.concat().into()),
+        ))
     }
 
     async fn report_bad(&self, _: Call, request: ReportBadRequest) -> Result<ReportBadReply, Status> {
         self.state().reported.push(part(request.slice, request.index));
-        Ok(ReportBadReply { outcome: PartOutcome::Damaged.into() })
+        Ok(ReportBadReply { outcome: PartOutcome::Damaged.into(), ..Default::default() })
     }
 
     async fn delete(&self, _: Call, _: DeletePartsRequest) -> Result<DeletePartsReply, Status> {

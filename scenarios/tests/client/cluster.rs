@@ -288,6 +288,7 @@ fn the_last_good_copy_is_not_deleted_as_a_stray() {
             seal: true,
             length: entry.length,
             capability: 0,
+            ..Default::default()
         };
         let address = servers[third].address.clone();
         let chunk = ChunkClient::new(Channel::new(&env, address, ChannelConfig::default()));

@@ -7,6 +7,7 @@ mod cluster;
 mod data;
 mod depth;
 mod file;
+mod forgery;
 mod groups;
 mod inline;
 mod integrity;

@@ -1,9 +1,11 @@
-//! The in-memory index: the location of each part and the live contents of each segment. An entry takes 24
+//! The in-memory index: the location of each part and the live contents of each segment. An entry takes 48
 //! bytes plus its key. No I/O.
 
+use super::PartInfo;
 use super::layout::{Put, RECORD_BYTES, SegmentRecord, Tombstone, area_bytes};
 use super::quarantine::Quarantine;
 use super::table::LargeFile;
+use mooseng_core::cross_checksum::ContentId;
 use mooseng_core::id::PartId;
 use mooseng_core::{plant, probe};
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,6 +24,7 @@ pub(super) enum Location {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct IndexEntry {
     pub(super) incarnation: u64,
+    pub(super) content: ContentId,
     pub(super) length: u32,
     sequence: u32,
     offset: u32,
@@ -31,10 +34,20 @@ pub(super) struct IndexEntry {
 const NO_SEGMENT: u32 = 0;
 
 impl IndexEntry {
-    pub(super) fn new(incarnation: u64, length: u32, location: Location) -> Self {
-        let mut entry = Self { incarnation, length, sequence: NO_SEGMENT, offset: 0, damaged: false };
+    pub(super) fn new(incarnation: u64, content: ContentId, length: u32, location: Location) -> Self {
+        let mut entry =
+            Self { incarnation, content, length, sequence: NO_SEGMENT, offset: 0, damaged: false };
         entry.set_location(location);
         entry
+    }
+
+    pub(super) fn info(self, part: PartId) -> PartInfo {
+        let Self { incarnation, content, length, damaged, .. } = self;
+        PartInfo { part, length, incarnation, content, damaged }
+    }
+
+    pub(super) fn holds(&self, content: ContentId, length: u32) -> bool {
+        self.content == content && self.length == length
     }
 
     pub(super) fn location(&self) -> Location {
@@ -146,7 +159,10 @@ impl Index {
             }
         }
         for file in large {
-            index.insert(file.part, IndexEntry::new(file.incarnation, file.length, Location::Large));
+            index.insert(
+                file.part,
+                IndexEntry::new(file.incarnation, file.content, file.length, Location::Large),
+            );
         }
         index
     }
@@ -206,7 +222,7 @@ impl Index {
 
     pub(super) fn insert_put(&mut self, sequence: u32, put: &Put) {
         let location = Location::Segment { sequence, offset: put.offset };
-        self.insert(put.part, IndexEntry::new(put.incarnation, put.length, location));
+        self.insert(put.part, IndexEntry::new(put.incarnation, put.content, put.length, location));
     }
 
     pub(super) fn remove(&mut self, part: PartId) -> Option<IndexEntry> {

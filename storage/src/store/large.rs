@@ -11,6 +11,7 @@ use crate::field::join;
 use bytes::Bytes;
 use futures::channel::oneshot;
 use mooseng_core::checksum::root;
+use mooseng_core::cross_checksum::ContentId;
 use mooseng_core::env::{DiskError, File, OpenMode};
 use mooseng_core::id::PartId;
 use mooseng_core::plant;
@@ -78,10 +79,21 @@ impl PartUpload {
         }
     }
 
+    /// Reads a written range back. `None` if the disk does not return all of it.
+    pub async fn read(&self, offset: u32, length: usize) -> Option<Bytes> {
+        self.file.read_at(u64::from(offset), length).await.ok().filter(|bytes| bytes.len() == length)
+    }
+
     /// Completes the upload and returns once the part is durable. A separate task does the work, so that
     /// cancelling the call cannot leave it half done.
-    pub async fn seal(self, part: PartId, length: u32, sums: Vec<u32>) -> Result<Sealed, StoreError> {
-        let existing = self.store.existing(part, length, &sums).await;
+    pub async fn seal(
+        self,
+        part: PartId,
+        content: ContentId,
+        length: u32,
+        sums: Vec<u32>,
+    ) -> Result<Sealed, StoreError> {
+        let existing = self.store.existing(part, content, length, &sums).await;
         let reserved = match existing {
             Ok(None) => self.store.shared.reserve(part),
             Ok(Some(sealed)) => {
@@ -101,7 +113,7 @@ impl PartUpload {
         let (env, shared) = (self.store.shared.env.clone(), self.store.shared.clone());
         env.spawn("store seal", async move {
             // The caller may have cancelled.
-            let _ = done.send(self.finish(part, length, sums, reserved).await);
+            let _ = done.send(self.finish(part, content, length, sums, reserved).await);
         });
         sealed.await.unwrap_or_else(|_| Err(shared.stopped_error()))
     }
@@ -109,6 +121,7 @@ impl PartUpload {
     async fn finish(
         mut self,
         part: PartId,
+        content: ContentId,
         length: u32,
         sums: Vec<u32>,
         _reserved: Reservation,
@@ -120,7 +133,7 @@ impl PartUpload {
         }
         let root = root(part, u64::from(length), &sums);
         let incarnation = shared.incarnation();
-        let entry = IndexEntry::new(incarnation, length, Location::Large);
+        let entry = IndexEntry::new(incarnation, content, length, Location::Large);
         let large = large_file(part, &entry);
         let disk = shared.env.disk();
         let renamed = async {

@@ -27,10 +27,10 @@
 //! 64 bytes. A put record:
 //!
 //! ```text
-//!  0   1       2      4        8       16            24       28     32         64
-//! +---+-------+------+--------+-------+-------------+--------+------+----------+
-//! | 1 | index | zero | length | slice | incarnation | offset | zero |   root   |
-//! +---+-------+------+--------+-------+-------------+--------+------+----------+
+//!  0   1       2      4        8       16            24       28     32     40           64
+//! +---+-------+------+--------+-------+-------------+--------+------+------+------------+
+//! | 1 | index | zero | length | slice | incarnation | offset | zero | root | content ID |
+//! +---+-------+------+--------+-------+-------------+--------+------+------+------------+
 //! ```
 //!
 //! The part's area is at `offset` in the segment: a 4-byte checksum per leaf, then the data. `root` is
@@ -50,8 +50,9 @@ use crate::envelope::{Envelope, EnvelopeError};
 use crate::field::Fields;
 use crate::segment::are_valid_sizes;
 use bytes::{Bytes, BytesMut};
-use mooseng_core::checksum::{crc32c, encode_checksums};
+use mooseng_core::checksum::{Root, crc32c, encode_checksums};
 use mooseng_core::class::{LEAF_BYTES, SLICE_BYTES_MAX};
+use mooseng_core::cross_checksum::ContentId;
 use mooseng_core::id::{PartId, SliceId};
 
 pub(super) const SEGMENT: Envelope =
@@ -138,7 +139,8 @@ pub(super) struct Put {
     pub(super) length: u32,
     /// Offset of the part's area in the segment.
     pub(super) offset: u32,
-    pub(super) root: [u8; 32],
+    pub(super) root: Root,
+    pub(super) content: ContentId,
 }
 
 /// The record of a deleted part.
@@ -171,7 +173,8 @@ impl SegmentRecord {
             SegmentRecord::Put(put) => {
                 bytes[4..8].copy_from_slice(&put.length.to_le_bytes());
                 bytes[24..28].copy_from_slice(&put.offset.to_le_bytes());
-                bytes[32..].copy_from_slice(&put.root);
+                bytes[32..40].copy_from_slice(&put.root);
+                bytes[40..].copy_from_slice(&put.content.0);
             }
             SegmentRecord::Tombstone(tombstone) => {
                 bytes[24..28].copy_from_slice(&tombstone.oldest.to_le_bytes());
@@ -188,13 +191,14 @@ impl SegmentRecord {
         let slice = SliceId::from_raw(fields.u64()?)?;
         let incarnation = fields.u64()?;
         let (one, other) = (fields.u32()?, fields.u32()?);
-        let root: [u8; 32] = fields.array()?;
+        let root = fields.array()?;
+        let content = ContentId(fields.array()?);
         let part = PartId { slice, index };
         let record = match kind {
             KIND_PUT if other == 0 && length <= SLICE_BYTES_MAX => {
-                SegmentRecord::Put(Put { part, incarnation, length, offset: one, root })
+                SegmentRecord::Put(Put { part, incarnation, length, offset: one, root, content })
             }
-            KIND_TOMBSTONE if length == 0 && root == [0; 32] && one <= other => {
+            KIND_TOMBSTONE if length == 0 && bytes[32..] == [0; 32] && one <= other => {
                 SegmentRecord::Tombstone(Tombstone { part, incarnation, oldest: one, newest: other })
             }
             _ => return None,
@@ -217,12 +221,20 @@ impl<'a> StoreBatchEncoder<'a> {
         Self { header, offset, records: Vec::new(), areas: Vec::new(), areas_bytes: 0 }
     }
 
-    pub(super) fn put(&mut self, part: PartId, incarnation: u64, root: [u8; 32], sums: &[u32], data: Bytes) {
+    pub(super) fn put(
+        &mut self,
+        part: PartId,
+        content: ContentId,
+        incarnation: u64,
+        root: Root,
+        sums: &[u32],
+        data: Bytes,
+    ) {
         let length = data.len() as u32;
         assert_eq!(sums.len(), leaf_count(length), "one checksum per leaf");
         // Relative to the first area for now; `finish` converts it to a segment offset.
         let offset = self.areas_bytes as u32;
-        self.records.push(SegmentRecord::Put(Put { part, incarnation, length, offset, root }));
+        self.records.push(SegmentRecord::Put(Put { part, incarnation, length, offset, root, content }));
         self.areas_bytes += area_bytes(length);
         self.areas.push((encode_checksums(sums), data));
     }

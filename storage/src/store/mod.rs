@@ -40,7 +40,8 @@ use crate::error::StorageError;
 use allocator::StoreAllocatorJob;
 use bytes::Bytes;
 use futures::channel::mpsc::UnboundedSender;
-use mooseng_core::checksum;
+use mooseng_core::checksum::{self, Root};
+use mooseng_core::cross_checksum::ContentId;
 use mooseng_core::env::{DiskError, DiskSpace, Env};
 use mooseng_core::id::PartId;
 use mooseng_core::plant;
@@ -79,7 +80,7 @@ impl From<DiskError> for StoreError {
 /// Identifies a durably stored copy of a part.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Sealed {
-    pub root: [u8; 32],
+    pub root: Root,
     /// Chosen at random each time the part is stored here; never 0.
     pub incarnation: u64,
 }
@@ -90,6 +91,7 @@ pub struct PartInfo {
     pub part: PartId,
     pub length: u32,
     pub incarnation: u64,
+    pub content: ContentId,
     /// The part is quarantined.
     pub damaged: bool,
 }
@@ -159,7 +161,13 @@ impl Store {
 
     /// Stores a whole part and returns once it is durable. Idempotent: repeating the put with the same data
     /// returns the same result.
-    pub async fn put(&self, part: PartId, sums: Vec<u32>, data: Bytes) -> Result<Sealed, StoreError> {
+    pub async fn put(
+        &self,
+        part: PartId,
+        content: ContentId,
+        sums: Vec<u32>,
+        data: Bytes,
+    ) -> Result<Sealed, StoreError> {
         if checksum::first_bad_leaf(part, 0, &data, &sums).is_some()
             || sums.len() != layout::leaf_count(data.len() as u32)
         {
@@ -169,15 +177,15 @@ impl Store {
             let upload = self.upload().await?;
             let length = data.len() as u32;
             upload.write(0, data).await?;
-            return upload.seal(part, length, sums).await;
+            return upload.seal(part, content, length, sums).await;
         }
-        if let Some(sealed) = self.existing(part, data.len() as u32, &sums).await? {
+        if let Some(sealed) = self.existing(part, content, data.len() as u32, &sums).await? {
             return Ok(sealed);
         }
         let root = checksum::root(part, data.len() as u64, &sums);
         let incarnation = self.shared.incarnation();
         let _reserved = self.shared.reserve(part)?;
-        match self.submit(WriteOp::Put { part, incarnation, root, sums, data }).await? {
+        match self.submit(WriteOp::Put { part, content, incarnation, root, sums, data }).await? {
             WriteOutcome::Done => Ok(Sealed { root, incarnation }),
             WriteOutcome::Absent | WriteOutcome::Conflict => {
                 Err(StoreError::Busy("a concurrent request stored the part"))
@@ -186,11 +194,17 @@ impl Store {
     }
 
     /// Returns the stored part if it has these checksums. Deletes a damaged copy so that it can be replaced.
-    async fn existing(&self, part: PartId, length: u32, sums: &[u32]) -> Result<Option<Sealed>, StoreError> {
+    async fn existing(
+        &self,
+        part: PartId,
+        content: ContentId,
+        length: u32,
+        sums: &[u32],
+    ) -> Result<Option<Sealed>, StoreError> {
         let Some(entry) = self.shared.entry(part)? else { return Ok(None) };
         if !entry.damaged {
             let stored = self.sums(part, &entry).await;
-            if entry.length == length && stored.as_deref() == Ok(sums) {
+            if entry.holds(content, length) && stored.as_deref() == Ok(sums) {
                 let root = checksum::root(part, u64::from(length), sums);
                 return Ok(Some(Sealed { root, incarnation: entry.incarnation }));
             }
@@ -212,10 +226,15 @@ impl Store {
         Ok(None)
     }
 
-    /// Returns the stored part if it has this length and passes verification.
-    pub async fn find_intact(&self, part: PartId, length: u32) -> Result<Option<Sealed>, StoreError> {
+    /// Returns the stored part if it has this content ID and length, and passes verification.
+    pub async fn find_intact(
+        &self,
+        part: PartId,
+        content: ContentId,
+        length: u32,
+    ) -> Result<Option<Sealed>, StoreError> {
         for _ in 0..reading::LOOKUPS_MAX {
-            match self.try_find_intact(part, length).await {
+            match self.try_find_intact(part, content, length).await {
                 Err(StoreError::Absent) => {}
                 found => return found,
             }
@@ -224,15 +243,20 @@ impl Store {
     }
 
     /// Fails with `Absent` if the part's file is removed after the verification.
-    async fn try_find_intact(&self, part: PartId, length: u32) -> Result<Option<Sealed>, StoreError> {
-        if self.shared.entry(part)?.is_none_or(|entry| entry.length != length)
+    async fn try_find_intact(
+        &self,
+        part: PartId,
+        content: ContentId,
+        length: u32,
+    ) -> Result<Option<Sealed>, StoreError> {
+        if self.shared.entry(part)?.is_none_or(|entry| !entry.holds(content, length))
             || self.verify(part).await? != Health::Good
         {
             return Ok(None);
         }
         let Some(entry) = self.shared.entry(part)? else { return Ok(None) };
         // The part may have been replaced during its verification.
-        if entry.length != length {
+        if !entry.holds(content, length) {
             return Ok(None);
         }
         let sums = self.sums(part, &entry).await?;
@@ -243,12 +267,7 @@ impl Store {
     /// Returns up to `limit` parts after `after`, and whether this is the last page.
     pub fn inventory(&self, after: Option<PartId>, limit: usize) -> (Vec<PartInfo>, bool) {
         let (page, complete) = self.shared.lock().index.page(after, limit);
-        let stored = page.into_iter().map(|(part, entry)| PartInfo {
-            part,
-            length: entry.length,
-            incarnation: entry.incarnation,
-            damaged: entry.damaged,
-        });
+        let stored = page.into_iter().map(|(part, entry)| entry.info(part));
         (stored.collect(), complete)
     }
 
@@ -256,6 +275,10 @@ impl Store {
     /// The store numbers parts as it quarantines them, starting at 1 each time it is opened.
     pub fn quarantined_since(&self, after: u64, limit: usize) -> Vec<(u64, PartId)> {
         self.shared.lock().index.quarantine.since(after, limit)
+    }
+
+    pub fn info(&self, part: PartId) -> Option<PartInfo> {
+        self.shared.lock().index.get(part).map(|entry| entry.info(part))
     }
 
     pub fn is_quarantined(&self, part: PartId) -> bool {

@@ -3,10 +3,10 @@
 #![allow(dead_code, reason = "unused in builds without planted bugs")]
 
 use super::layout::Put;
-use mooseng_core::checksum::{leaves, root};
+use mooseng_core::checksum::{Root, leaves, root};
 
 /// Computes a new root and new checksums, which match `data` even if it is corrupt.
-pub(super) fn checksums(put: &Put, data: &[u8]) -> ([u8; 32], Vec<u32>) {
+pub(super) fn checksums(put: &Put, data: &[u8]) -> (Root, Vec<u32>) {
     let sums = leaves(put.part, 0, data);
     (root(put.part, u64::from(put.length), &sums), sums)
 }

@@ -7,6 +7,7 @@ use super::{Store, StoreError};
 use bytes::{Bytes, BytesMut};
 use mooseng_core::checksum::{decode_checksums, first_bad_leaf, leaf, root};
 use mooseng_core::class::LEAF_BYTES;
+use mooseng_core::cross_checksum::ContentId;
 use mooseng_core::env::{Body, DiskError, File};
 use mooseng_core::id::PartId;
 use mooseng_core::{limit, probe};
@@ -19,13 +20,14 @@ pub(super) const LOOKUPS_MAX: usize = 4;
 
 /// A range of a part.
 #[derive(Clone, Debug)]
-pub struct PartRange {
+pub struct PartRange<Data = Body> {
+    pub content: ContentId,
     pub part_length: u32,
     /// The checksum of each leaf in the range.
     pub sums: Vec<u32>,
     /// Whole leaves, except at the end of the part. A quarantined part is read into memory; others are sent
     /// directly from disk.
-    pub data: Body,
+    pub data: Data,
 }
 
 /// The result of verifying a part.
@@ -61,7 +63,7 @@ impl Store {
             let extent = open.file.extent(open.data_at + u64::from(offset), u64::from(end - offset)).await;
             Body::Extent(extent.map_err(|error| open.unreadable(&error))?)
         };
-        Ok(PartRange { part_length: open.entry.length, sums, data })
+        Ok(PartRange { content: open.entry.content, part_length: open.entry.length, sums, data })
     }
 
     /// Reads the leaves that a short range touches into memory, with their checksums. Does not verify them.
@@ -70,10 +72,11 @@ impl Store {
         part: PartId,
         offset: u32,
         length: u32,
-    ) -> Result<(Bytes, Vec<u32>), StoreError> {
+    ) -> Result<PartRange<Bytes>, StoreError> {
         let open = self.find_undamaged(part).await?;
         let (end, sums) = open.sums_of_range(offset, length).await?;
-        Ok((open.data(offset, end - offset).await?, sums))
+        let data = open.data(offset, end - offset).await?;
+        Ok(PartRange { content: open.entry.content, part_length: open.entry.length, sums, data })
     }
 
     /// Reads and verifies a whole part, and returns it with its checksums. Fails if it is quarantined.
@@ -221,7 +224,12 @@ impl OpenPart<'_> {
                 any_verifies |= leaf(self.part, u64::from(number), &read) == *sum;
                 bytes.extend_from_slice(&read);
             }
+            let is_padded = bytes.len() < end;
             bytes.resize(end, 0);
+            // A hostile writer can give any leaf the checksum of zeros.
+            if is_padded && leaf(self.part, u64::from(number), &bytes[end - length..]) == *sum {
+                bytes[end - 1] = 1;
+            }
         }
         if any_verifies { Ok(bytes.freeze()) } else { Err(StoreError::Damaged) }
     }

@@ -12,6 +12,8 @@ use crate::segment::segment_name;
 use bytes::Bytes;
 use futures::channel::mpsc::UnboundedSender;
 use futures::channel::oneshot;
+use mooseng_core::checksum::Root;
+use mooseng_core::cross_checksum::ContentId;
 use mooseng_core::env::{Env, File};
 use mooseng_core::event::Event;
 use mooseng_core::id::PartId;
@@ -27,8 +29,9 @@ pub(super) const LARGE_DIRECTORY: &str = "parts";
 pub(super) enum WriteOp {
     Put {
         part: PartId,
+        content: ContentId,
         incarnation: u64,
-        root: [u8; 32],
+        root: Root,
         sums: Vec<u32>,
         data: Bytes,
     },
@@ -36,7 +39,7 @@ pub(super) enum WriteOp {
     Move {
         part: PartId,
         entry: IndexEntry,
-        root: [u8; 32],
+        root: Root,
         sums: Vec<u32>,
         data: Bytes,
     },
@@ -313,7 +316,7 @@ impl StoreShared {
 }
 
 pub(super) fn large_file(part: PartId, entry: &IndexEntry) -> LargeFile {
-    LargeFile { part, incarnation: entry.incarnation, length: entry.length }
+    LargeFile { part, content: entry.content, incarnation: entry.incarnation, length: entry.length }
 }
 
 pub(super) fn stopped(why: &str) -> StoreError {

@@ -12,7 +12,8 @@
 //! ```
 //!
 //! `used` is where the segment's last batch ends. The hash covers everything before it. A large part's file
-//! is named `<slice>-<index>-<incarnation>-<length>.part` (16, 2, 16 and 8 hexadecimal digits) and contains:
+//! is named `<slice>-<index>-<incarnation>-<length>.part` (16, 2, 16 and 8 hexadecimal digits). A content
+//! ID other than zeros adds three fields of 16 digits. The file contains:
 //!
 //! ```text
 //! +---- ... -----+-- ... --+---- ... -------------+----- ... -----+
@@ -24,17 +25,18 @@
 //! The footer is an envelope with the magic `MOOSEPRT` and this body:
 //!
 //! ```text
-//!  0       8       9      12       16            24         56
-//! +-------+-------+------+--------+-------------+----------+
-//! | slice | index | zero | length | incarnation |   root   |
-//! +-------+-------+------+--------+-------------+----------+
+//!  0       8       9      12       16            24     32           56
+//! +-------+-------+------+--------+-------------+------+------------+
+//! | slice | index | zero | length | incarnation | root | content ID |
+//! +-------+-------+------+--------+-------------+------+------------+
 //! ```
 
 use super::layout::{RECORD_BYTES, SegmentRecord, leaf_count};
 use crate::envelope::{ENVELOPE_BYTES, Envelope, EnvelopeError};
 use crate::field::Fields;
-use mooseng_core::checksum::encode_checksums;
+use mooseng_core::checksum::{Root, encode_checksums};
 use mooseng_core::class::{LEAF_BYTES, SLICE_BYTES_MAX};
+use mooseng_core::cross_checksum::ContentId;
 use mooseng_core::id::{PartId, SliceId};
 
 pub(super) const TABLE: Envelope = Envelope {
@@ -101,14 +103,20 @@ impl SegmentTable {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct LargeFile {
     pub(super) part: PartId,
+    pub(super) content: ContentId,
     pub(super) incarnation: u64,
     pub(super) length: u32,
 }
 
 impl LargeFile {
     pub(super) fn name(&self) -> String {
-        let Self { part, incarnation, length } = self;
-        format!("{:016x}-{:02x}-{incarnation:016x}-{length:08x}.part", part.slice.raw(), part.index)
+        let Self { part, content, incarnation, length } = self;
+        let mut name =
+            format!("{:016x}-{:02x}-{incarnation:016x}-{length:08x}", part.slice.raw(), part.index);
+        for word in content.encode().as_chunks().0 {
+            name += &format!("-{:016x}", u64::from_be_bytes(*word));
+        }
+        name + ".part"
     }
 
     pub(super) fn from_name(name: &str) -> Option<Self> {
@@ -121,8 +129,9 @@ impl LargeFile {
         let slice = SliceId::from_raw(field(16)?)?;
         let part = PartId { slice, index: field(2)? as u8 };
         let (incarnation, length) = (field(16)?, field(8)? as u32);
-        let valid = fields.next().is_none() && incarnation != 0 && length <= SLICE_BYTES_MAX;
-        valid.then_some(Self { part, incarnation, length })
+        let content: Vec<u8> = std::iter::from_fn(|| field(16)).flat_map(u64::to_be_bytes).collect();
+        let file = Self { part, content: ContentId::decode(&content)?, incarnation, length };
+        (incarnation != 0 && length <= SLICE_BYTES_MAX && file.name() == name).then_some(file)
     }
 
     /// File offset of the checksums.
@@ -136,13 +145,14 @@ impl LargeFile {
     }
 
     /// Encodes the checksums and the footer, which follow the padded data.
-    pub(super) fn encode_end(&self, sums: &[u32], root: &[u8; 32]) -> Vec<u8> {
+    pub(super) fn encode_end(&self, sums: &[u32], root: &Root) -> Vec<u8> {
         let mut body = Vec::with_capacity(FOOTER_BODY_BYTES);
         body.extend_from_slice(&self.part.slice.raw().to_le_bytes());
         body.extend_from_slice(&[self.part.index, 0, 0, 0]);
         body.extend_from_slice(&self.length.to_le_bytes());
         body.extend_from_slice(&self.incarnation.to_le_bytes());
         body.extend_from_slice(root);
+        body.extend_from_slice(&self.content.0);
         let mut end = encode_checksums(sums);
         end.extend_from_slice(&FOOTER.seal(&body));
         assert_eq!(end.len(), self.end_bytes());
@@ -150,7 +160,7 @@ impl LargeFile {
     }
 
     /// Returns the root hash from the footer, if the footer belongs to this part.
-    pub(super) fn decode_footer(&self, footer: &[u8]) -> Result<[u8; 32], EnvelopeError> {
+    pub(super) fn decode_footer(&self, footer: &[u8]) -> Result<Root, EnvelopeError> {
         let (body, _) = FOOTER.open(footer)?;
         let mut fields = Fields::new(body);
         let mut read = || {
@@ -158,7 +168,8 @@ impl LargeFile {
             let [index, 0, 0, 0] = fields.array()? else { return None };
             let (length, incarnation) = (fields.u32()?, fields.u64()?);
             let root = fields.array()?;
-            Some((Self { part: PartId { slice, index }, incarnation, length }, root))
+            let content = ContentId(fields.array()?);
+            Some((Self { part: PartId { slice, index }, content, incarnation, length }, root))
         };
         match read() {
             Some((large, root)) if large == *self => Ok(root),

@@ -193,11 +193,11 @@ impl StoreWriter {
         let mut effects = Effects::default();
         for QueuedOp { op, done, .. } in items {
             let outcome = match op {
-                WriteOp::Put { part, incarnation, root, sums, data } => {
+                WriteOp::Put { part, content, incarnation, root, sums, data } => {
                     if index.get(part).is_some() || deleted.contains(&part) || !written.insert(part) {
                         WriteOutcome::Conflict
                     } else {
-                        encoder.put(part, incarnation, root, &sums, data);
+                        encoder.put(part, content, incarnation, root, &sums, data);
                         WriteOutcome::Done
                     }
                 }
@@ -206,7 +206,7 @@ impl StoreWriter {
                     if !is_here || deleted.contains(&part) || !written.insert(part) {
                         WriteOutcome::Absent
                     } else {
-                        encoder.put(part, entry.incarnation, root, &sums, data);
+                        encoder.put(part, entry.content, entry.incarnation, root, &sums, data);
                         effects.moved.insert(part, entry.location());
                         WriteOutcome::Done
                     }

@@ -7,6 +7,7 @@ use super::SliceRange;
 use bytes::Bytes;
 use mooseng_core::checksum::{decode_checksums, leaves};
 use mooseng_core::class::LEAF_BYTES;
+use mooseng_core::cross_checksum::ContentId;
 use mooseng_core::erasure::{Layout, Piece};
 use mooseng_core::extent::{READ_MANY_RANGE_BYTES_MAX, READ_MANY_RANGES_MAX, SliceInfo};
 use mooseng_core::id::{PartId, ServerId};
@@ -25,6 +26,7 @@ struct BatchedRead {
     /// The index of the range among those that the caller wants.
     index: usize,
     part: PartId,
+    content: ContentId,
     /// The bytes of the part that the server sends: whole leaves.
     leaves: Range<u32>,
     wanted: Range<u32>,
@@ -60,7 +62,7 @@ impl BatchedRead {
         let leaves = offset / LEAF_BYTES * LEAF_BYTES..end;
         let is_short = leaves.end - leaves.start <= READ_MANY_RANGE_BYTES_MAX;
         let part = PartId { slice: info.slice, index: part };
-        is_short.then_some((server, Self { index, part, leaves, wanted }))
+        is_short.then_some((server, Self { index, part, content: info.content_id(), leaves, wanted }))
     }
 
     fn verifies(&self, bytes: &[u8], sums: &[u32]) -> bool {
@@ -85,10 +87,10 @@ impl ReadBatch {
     pub(super) fn verified(&self, reply: &ReadManyReply, mut body: Bytes) -> Vec<(usize, Bytes)> {
         let all_sums = decode_checksums(&reply.sums);
         let (mut sums_left, mut intact) = (&all_sums[..], Vec::with_capacity(self.reads.len()));
-        for (read, length) in self.reads.iter().zip(&reply.lengths) {
+        for ((read, length), content) in self.reads.iter().zip(&reply.lengths).zip(&reply.content_ids) {
             let Some(sums) = sums_left.split_off(..length.div_ceil(LEAF_BYTES) as usize) else { break };
             let bytes = body.split_to(body.len().min(*length as usize));
-            if read.verifies(&bytes, sums) {
+            if read.content.matches(content) && read.verifies(&bytes, sums) {
                 let start = (read.wanted.start - read.leaves.start) as usize;
                 intact.push((read.index, bytes.slice(start..start + read.wanted.len())));
             }

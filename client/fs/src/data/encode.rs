@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use mooseng_core::class::StorageClass;
+use mooseng_core::cross_checksum::{CrossChecksum, SliceDigest};
 use mooseng_core::erasure::{Codec, Layout, codec};
 use mooseng_core::id::{PartId, SliceId};
 use mooseng_core::{checksum, plant};
@@ -11,6 +12,8 @@ pub(super) struct Encoded {
     pub(super) part: PartId,
     pub(super) bytes: Bytes,
     pub(super) sums: Vec<u32>,
+    /// Empty if the writer is trusted.
+    pub(super) cross_checksum: Bytes,
 }
 
 /// `class` must be the effective class for a slice of this length. Copies and data parts share the slice's
@@ -40,9 +43,17 @@ pub(super) fn encode(slice: SliceId, class: StorageClass, bytes: &Bytes) -> Vec<
             Some(first) if class.is_copies() => checksum::leaves_of_copy(part, &bytes, &first.sums),
             _ => checksum::leaves(part, 0, &bytes),
         };
-        encoded.push(Encoded { part, bytes, sums });
+        encoded.push(Encoded { part, bytes, sums, cross_checksum: Bytes::new() });
     }
     encoded
+}
+
+/// Gives the parts their cross-checksum, and returns its digest for the commit.
+pub(super) fn add_cross_checksum(layout: Layout, parts: &mut [Encoded]) -> SliceDigest {
+    let bytes: Vec<Bytes> = parts.iter().map(|part| part.bytes.clone()).collect();
+    let sum = CrossChecksum::new(layout, &bytes);
+    parts.iter_mut().for_each(|part| part.cross_checksum = sum.encode());
+    sum.digest()
 }
 
 #[cfg(test)]

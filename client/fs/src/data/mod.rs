@@ -25,6 +25,7 @@ use fetch::{Fetch, FetchStatus, RetryReason};
 use futures::channel::mpsc;
 use futures::future::{Either, select};
 use futures::stream::{self, FuturesUnordered, StreamExt, TryStreamExt};
+use mooseng_core::capability::is_restricted;
 use mooseng_core::class::{SLICE_BYTES_MAX, StorageClass};
 use mooseng_core::env::{Env, sleep, timeout};
 use mooseng_core::erasure::Layout;
@@ -147,7 +148,14 @@ impl SliceStore {
         let length = bytes.len() as u32;
         let class = class.for_length(length);
         let work = bytes.len() / usize::from(class.data()) * usize::from(class.parts());
-        let parts = servers.env.compute(work, move || encode::encode(slice, class, &bytes)).await;
+        let must_prove = servers.env.net().identity().is_some_and(|own| is_restricted(&own.principal));
+        let encode = move || {
+            let mut parts = encode::encode(slice, class, &bytes);
+            let digest =
+                must_prove.then(|| encode::add_cross_checksum(Layout::new(class, length), &mut parts));
+            (parts, digest)
+        };
+        let (parts, digest) = servers.env.compute(work, encode).await;
         let candidates =
             || servers.with_table(|table, now| (table.candidates(parts.len(), now), table.full()));
         let deadline = servers.now() + servers.config.write_max;
@@ -166,7 +174,9 @@ impl SliceStore {
                     Some((_, _, Err(refusal))) => return Err(DataError::Refused { slice, refusal }),
                     None => unreachable!("a put is in flight"),
                 },
-                UploadStatus::Durable(parts) => return Ok(NewSlice::stored(slice, class, length, parts)),
+                UploadStatus::Durable(parts) => {
+                    return Ok(NewSlice { digest, ..NewSlice::stored(slice, class, length, parts) });
+                }
                 UploadStatus::Failed(error) => return Err(error),
                 UploadStatus::Retry => {
                     rounds += 1;
@@ -242,7 +252,7 @@ impl SliceStore {
         let mut rounds = 0;
         loop {
             for read in fetch.next_reads() {
-                calls.push(self.servers.get(read));
+                calls.push(self.servers.get(read, info.content_id()));
             }
             match fetch.status() {
                 FetchStatus::Done => break,

@@ -13,6 +13,7 @@ use futures::stream::{self, StreamExt};
 use mooseng_core::capability::{PartAccess, PartRight};
 use mooseng_core::checksum::{decode_checksums, encode_checksums};
 use mooseng_core::class::LEAF_BYTES;
+use mooseng_core::cross_checksum::ContentId;
 use mooseng_core::env::{Body, Env};
 use mooseng_core::id::{PartId, ServerId};
 use mooseng_core::namespace::Refusal;
@@ -164,6 +165,7 @@ impl ServerChannels {
             capability,
             seal,
             length: if seal { encoded.bytes.len() as u32 } else { 0 },
+            cross_checksum: if seal { encoded.cross_checksum.clone() } else { Bytes::new() },
         };
         let body =
             if start == end { Body::Empty } else { Body::Checksummed(encoded.bytes.slice(start..end)) };
@@ -174,6 +176,7 @@ impl ServerChannels {
     pub(super) async fn get(
         self: &Arc<Self>,
         read: PartRead,
+        content: ContentId,
     ) -> Result<(PartRead, Result<PartData, ReadFailure>), Refusal> {
         let started = self.now();
         let access = to_read(read.part, read.server);
@@ -183,7 +186,7 @@ impl ServerChannels {
             self.report(&read, read.offset / LEAF_BYTES);
         }
         let result = match response {
-            Ok((reply, bytes)) => part_data(&reply, bytes),
+            Ok((reply, bytes)) => part_data(&reply, bytes, content),
             Err(_) => Err(ReadFailure::Unavailable),
         };
         let table = &mut self.lock().table;
@@ -293,8 +296,9 @@ fn to_read(part: PartId, server: ServerId) -> PartAccess {
 }
 
 /// Converts a read reply into data or a failure.
-fn part_data(reply: &ReadPartReply, bytes: Bytes) -> Result<PartData, ReadFailure> {
+fn part_data(reply: &ReadPartReply, bytes: Bytes, content: ContentId) -> Result<PartData, ReadFailure> {
     match reply.outcome() {
+        PartOutcome::Done if !content.matches(&reply.content_id) => Err(ReadFailure::Gone),
         PartOutcome::Done => {
             Ok(PartData { part_length: reply.part_length, sums: decode_checksums(&reply.sums), bytes })
         }

@@ -96,6 +96,7 @@ impl Caller {
             seal: true,
             length: data.len() as u32,
             capability: 0,
+            ..Default::default()
         };
         match self.client.put(&request, Body::Bytes(data), self.deadline()).await {
             Ok(reply) => {

@@ -123,6 +123,11 @@ pub fn has_wrong_length(state: &State, part: PartId, length: u32) -> bool {
     live.is_some_and(|live| Layout::new(live.class, live.length).part_bytes(part.index) != length)
 }
 
+/// Is this a part of a live slice, with another content ID than its commit has claimed?
+pub fn has_wrong_content(state: &State, part: PartId, content_id: &[u8]) -> bool {
+    state.live.get(&part.slice).is_some_and(|live| !live.content_id().matches(content_id))
+}
+
 /// Does the state assign this part to this server?
 pub fn is_assigned(state: &State, part: PartId, server: ServerId) -> bool {
     let info = state.slice(part.slice);

@@ -14,7 +14,7 @@ pub enum PartFault {
     /// The part was never stored.
     Unassigned,
     Missing(ServerId),
-    /// It fails its checksums, or has the wrong length.
+    /// It fails its checksums, or is not what its writer has committed.
     Damaged(ServerId),
     Unreachable(ServerId),
 }
@@ -49,7 +49,8 @@ impl DamagedSlice {
 pub(super) struct PartTable {
     /// Sorted. Each slice has one bit per intact part.
     slices: Vec<(SliceId, u64)>,
-    wrong_length: BTreeSet<PartId>,
+    /// These have another length or content ID than their slice.
+    forged: BTreeSet<PartId>,
 }
 
 fn bit(index: u8) -> u64 {
@@ -59,7 +60,7 @@ fn bit(index: u8) -> u64 {
 impl PartTable {
     pub(super) fn new(state: &State) -> Self {
         let slices = state.slices_from(None).map(|info| (info.slice, 0)).collect();
-        Self { slices, wrong_length: BTreeSet::new() }
+        Self { slices, forged: BTreeSet::new() }
     }
 
     fn position(&self, slice: SliceId) -> Option<usize> {
@@ -76,10 +77,12 @@ impl PartTable {
             if !is_assigned(state, part, server) {
                 continue;
             }
-            if entry.length == Layout::new(info.class, info.length).part_bytes(index) {
+            if entry.length == Layout::new(info.class, info.length).part_bytes(index)
+                && info.content_id().matches(&entry.content_id)
+            {
                 listed.push(part);
             } else {
-                self.wrong_length.insert(part);
+                self.forged.insert(part);
             }
         }
         listed
@@ -94,7 +97,7 @@ impl PartTable {
     /// The fault of a part on this server, or that it has none. `None` if the server must be asked.
     pub(super) fn known(&self, state: &State, part: PartId, server: ServerId) -> Option<Option<PartFault>> {
         let at = self.position(part.slice).filter(|_| is_assigned(state, part, server))?;
-        if self.wrong_length.contains(&part) {
+        if self.forged.contains(&part) {
             return Some(Some(PartFault::Damaged(server)));
         }
         (self.slices[at].1 & bit(part.index) != 0).then_some(None)

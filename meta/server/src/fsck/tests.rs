@@ -91,8 +91,14 @@ fn faults_of_parts_are_grouped_by_file_server_and_backup() {
 fn a_part_counts_only_on_its_server_and_with_its_length() {
     let (mut state, file) = with_file();
     let slice = overwrite(&mut state, file);
-    let entry =
-        |index, length, damaged| PartEntry { slice: slice.raw(), index, length, incarnation: 1, damaged };
+    let entry = |index, length, damaged| PartEntry {
+        slice: slice.raw(),
+        index,
+        length,
+        incarnation: 1,
+        damaged,
+        ..Default::default()
+    };
     let (mut table, part) = (PartTable::new(&state), |index| PartId { slice, index });
     assert_eq!(table.enter(&state, ServerId(1), &[entry(0, 100, false), entry(1, 100, false)]), [part(0)]);
     table.mark_intact(part(0));

@@ -159,6 +159,7 @@ impl MaintenanceRound<'_> {
             sources: order.from.iter().filter_map(source).collect(),
             urgency,
             wait_ms_max,
+            content_id: order.slice.content_id().encode(),
         };
         let deadline = self.now() + self.server.config.maintenance.rebuild_timeout;
         let mut reply = client.rebuild(&request, deadline).await;

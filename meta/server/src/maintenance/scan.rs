@@ -29,7 +29,9 @@ pub(crate) fn page(
         let slice = convert::slice("inventory.slice", entry.slice).ok()?;
         let index = convert::part_index("inventory.index", entry.index).ok()?;
         let (part, incarnation) = (PartId { slice, index }, entry.incarnation);
-        let damaged = entry.damaged || inventory::has_wrong_length(state, part, entry.length);
+        let damaged = entry.damaged
+            || inventory::has_wrong_length(state, part, entry.length)
+            || inventory::has_wrong_content(state, part, &entry.content_id);
         Some(ListedPart { part, incarnation, damaged })
     });
     InventoryPage { server, after, parts: parts.collect(), complete: reply.complete }
@@ -180,6 +182,12 @@ impl MaintenanceRound<'_> {
             capability: 0,
         };
         let deadline = self.now() + self.server.config.maintenance.call_timeout;
-        Some(self.client(server)?.report_bad(&request, deadline).await.ok()?.outcome())
+        let reply = self.client(server)?.report_bad(&request, deadline).await.ok()?;
+        Some(match reply.outcome() {
+            PartOutcome::Done if inventory::has_wrong_content(&self.state, part, &reply.content_id) => {
+                PartOutcome::Damaged
+            }
+            outcome => outcome,
+        })
     }
 }

@@ -179,11 +179,11 @@ impl State {
 
     /// Makes a slice live. The caller holds one reference until it calls [`Self::release`].
     pub fn make_live(&mut self, info: &SliceInfo) {
-        let SliceInfo { slice, class, length, ref parts, ref inline } = *info;
+        let SliceInfo { slice, class, length, ref parts, ref inline, digest } = *info;
         self.take_pending(slice);
         parts.iter().flatten().for_each(|server| self.note_new_part(*server));
         let servers = PartServers::new(parts);
-        let live = Live { extents: 1, referred: 0, length, class, servers };
+        let live = Live { extents: 1, referred: 0, length, class, digest, servers };
         self.usage.stored += u64::from(live.stored());
         self.usage.dead += u64::from(live.dead());
         self.add_part_bytes(&live);

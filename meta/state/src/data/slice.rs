@@ -16,11 +16,14 @@
 
 use crate::store::record::{Reader, Sink, StateRecord};
 use mooseng_core::class::{SLICE_BYTES_MAX, StorageClass};
+use mooseng_core::cross_checksum::{ContentId, SliceDigest};
 use mooseng_core::id::{ServerId, SessionId, SliceId, Slot};
 use mooseng_core::namespace::SliceInfo;
 
 /// Marks the storage class of an inline slice in an image.
 const INLINE: u32 = 1 << 24;
+/// Marks that of a slice whose record ends with a digest.
+const HAS_DIGEST: u32 = 1 << 25;
 
 /// The servers of a slice's parts, in part order. Server 0, which does not exist, marks a part without a
 /// server. Empty for an inline slice.
@@ -70,10 +73,11 @@ pub struct Live {
     pub referred: u32,
     pub length: u32,
     pub class: StorageClass,
+    pub(crate) digest: Option<SliceDigest>,
     pub servers: PartServers,
 }
 
-const _: () = assert!(size_of::<Option<(SliceId, Live)>>() == 40);
+const _: () = assert!(size_of::<Option<(SliceId, Live)>>() == 64);
 
 /// A slice whose parts are being deleted.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -121,7 +125,11 @@ impl Live {
 
     pub fn info(&self, slice: SliceId) -> SliceInfo {
         let parts = self.servers.iter().collect();
-        SliceInfo::stored(slice, self.class, self.length, parts)
+        SliceInfo { digest: self.digest, ..SliceInfo::stored(slice, self.class, self.length, parts) }
+    }
+
+    pub fn content_id(&self) -> ContentId {
+        ContentId::new(self.digest, self.class, self.length)
     }
 }
 
@@ -133,6 +141,11 @@ pub(crate) fn take_class(reader: &mut Reader<'_>) -> Result<StorageClass, &'stat
     StorageClass::from_raw(reader.u32("storage class")?).ok_or("storage class")
 }
 
+fn take_digest(reader: &mut Reader<'_>) -> Result<SliceDigest, &'static str> {
+    let field = "digest of a slice";
+    reader.bytes(field)?.try_into().map(SliceDigest).map_err(|_| field)
+}
+
 impl StateRecord for Live {
     type Key = SliceId;
     const TABLE: u8 = 11;
@@ -141,8 +154,13 @@ impl StateRecord for Live {
         sink.u64(key.raw());
         sink.u32(self.extents);
         sink.u32(self.length);
-        sink.u32(self.class.to_raw() | if self.is_inline() { INLINE } else { 0 });
+        let inline = if self.is_inline() { INLINE } else { 0 };
+        let has_digest = if self.digest.is_some() { HAS_DIGEST } else { 0 };
+        sink.u32(self.class.to_raw() | inline | has_digest);
         self.servers.put(sink);
+        if let Some(digest) = &self.digest {
+            sink.bytes(&digest.0);
+        }
     }
 
     fn take(reader: &mut Reader<'_>) -> Result<(SliceId, Self), &'static str> {
@@ -153,9 +171,10 @@ impl StateRecord for Live {
             return Err("extents or length of a slice");
         }
         let raw = reader.u32("storage class")?;
-        let class = StorageClass::from_raw(raw & !INLINE).ok_or("storage class")?;
+        let class = StorageClass::from_raw(raw & !(INLINE | HAS_DIGEST)).ok_or("storage class")?;
         let servers = PartServers::take(reader, if raw & INLINE == 0 { class.parts() } else { 0 })?;
-        Ok((slice, Self { extents, referred: 0, length, class, servers }))
+        let digest = (raw & HAS_DIGEST != 0).then(|| take_digest(reader)).transpose()?;
+        Ok((slice, Self { extents, referred: 0, length, class, digest, servers }))
     }
 }
 

@@ -206,6 +206,7 @@ impl ServerCalls<'_> {
             seal: true,
             length,
             capability: 0,
+            ..Default::default()
         }
     }
 
@@ -277,7 +278,8 @@ impl ServerCalls<'_> {
     async fn read_any(&self, rng: &mut ChaCha8Rng) -> Option<Duplicate> {
         let request = InventoryRequest::default();
         let mut listed = self.client.inventory(&request, self.deadline()).await.ok()?.parts;
-        listed.retain(|entry| entry.slice < SLICE_BEFORE);
+        // Only the writer of a part has its cross-checksum.
+        listed.retain(|entry| entry.slice < SLICE_BEFORE && entry.content_id.is_empty());
         rng.shuffle(&mut listed);
         let PartEntry { slice, index, length, incarnation, .. } = listed.pop()?;
         let request = ReadPartRequest { slice, index, offset: 0, length, capability: 0 };

@@ -257,7 +257,7 @@ impl PeerService {
                 outcome: PartOutcome::Done.into(),
                 part_length: held.bytes.len() as u32,
                 sums,
-                protects_clients: false,
+                ..Default::default()
             },
             bytes.into(),
         )
@@ -332,7 +332,8 @@ impl Chunk for PeerService {
         };
         let (sums, data): (Vec<Bytes>, Vec<Bytes>) = ranges.iter().map(read).unzip();
         let lengths = data.iter().map(|bytes| bytes.len() as u32).collect();
-        Ok((ReadManyReply { lengths, sums: sums.concat().into() }, body(data.concat().into())))
+        let content_ids = vec![Bytes::new(); data.len()];
+        Ok((ReadManyReply { lengths, content_ids, sums: sums.concat().into() }, body(data.concat().into())))
     }
 
     async fn report_bad(&self, _: Call, request: ReportBadRequest) -> Result<ReportBadReply, Status> {

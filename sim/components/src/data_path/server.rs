@@ -229,6 +229,7 @@ impl PutPiece {
             seal: self.seal.is_some(),
             length: self.seal.unwrap_or(0) as u32,
             capability: 0,
+            ..Default::default()
         }
     }
 }

@@ -285,7 +285,9 @@ impl UploadTrial {
         server.check_read(ranges[0]).await?;
         let (sums, data): (Vec<_>, Vec<_>) = ranges.iter().map(|range| server.expected_range(range)).unzip();
         let lengths = data.iter().map(|bytes| bytes.len() as u32).collect();
-        let expected = (ReadManyReply { lengths, sums: sums.concat().into() }, Bytes::from(data.concat()));
+        let content_ids = vec![Bytes::new(); data.len()];
+        let expected =
+            (ReadManyReply { lengths, content_ids, sums: sums.concat().into() }, Bytes::from(data.concat()));
         let found = server.client.read_many(&ReadManyRequest { ranges }, server.deadline()).await;
         ensure!(found.map_err(needless)? == expected, "a batch returns wrong ranges");
         server.check_inventory(driver).await.map(drop)

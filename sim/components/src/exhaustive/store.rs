@@ -6,6 +6,7 @@ use super::harness::{FaultPoint, Harness, MIDWAY, NODE};
 use super::{SearchStats, sequences};
 use bytes::Bytes;
 use mooseng_core::checksum::leaves;
+use mooseng_core::cross_checksum::ContentId;
 use mooseng_core::env::{Env, sleep};
 use mooseng_core::id::{PartId, SliceId, Slot};
 use mooseng_sim_machine::{Fault, OperationKind, Spot as DiskSpot, Timing, lock};
@@ -265,7 +266,7 @@ async fn put(store: &Store, expected: &Mutex<StoreExpectations>, length: usize) 
     };
     let data = bytes(part, length);
     let checksums = leaves(part, 0, &data);
-    store.put(part, checksums, data).await.map_err(|error| format!("{part}: {error}"))?;
+    store.put(part, ContentId::TRUSTED, checksums, data).await.map_err(|error| format!("{part}: {error}"))?;
     lock(expected).parts.entry(part).or_default().must_exist = true;
     Ok(())
 }

@@ -11,6 +11,7 @@ use crate::{Checked, Trial, ensure, swarm};
 use bytes::Bytes;
 use futures::channel::oneshot;
 use mooseng_core::checksum::leaves;
+use mooseng_core::cross_checksum::ContentId;
 use mooseng_core::env::{Body, DiskError};
 use mooseng_core::id::{PartId, SliceId, Slot};
 use mooseng_core::random::Rng;
@@ -361,7 +362,7 @@ async fn perform(store: Store, call: StoreCall) -> StoreResult {
     let data = |(data, sums)| StoreReply::Data(sums, data);
     Ok(match call {
         StoreCall::Put(part, data) => {
-            StoreReply::Sealed(Some(store.put(part, leaves(part, 0, &data), data).await?))
+            StoreReply::Sealed(Some(store.put(part, ContentId::TRUSTED, leaves(part, 0, &data), data).await?))
         }
         StoreCall::Delete(parts) => StoreReply::Deleted(store.delete(&parts).await?),
         StoreCall::Compact => StoreReply::Compacted(store.compact().await?),
@@ -377,10 +378,15 @@ async fn perform(store: Store, call: StoreCall) -> StoreResult {
                 };
                 StoreReply::Data(range.sums, bytes)
             }
-            PartQuery::ReadBytes { offset, length } => data(store.read_bytes(part, offset, length).await?),
+            PartQuery::ReadBytes { offset, length } => {
+                let range = store.read_bytes(part, offset, length).await?;
+                StoreReply::Data(range.sums, range.data)
+            }
             PartQuery::ReadWhole => data(store.read_whole(part).await?),
             PartQuery::Verify => StoreReply::Health(store.verify(part).await?),
-            PartQuery::FindIntact { length } => StoreReply::Sealed(store.find_intact(part, length).await?),
+            PartQuery::FindIntact { length } => {
+                StoreReply::Sealed(store.find_intact(part, ContentId::TRUSTED, length).await?)
+            }
         },
     })
 }

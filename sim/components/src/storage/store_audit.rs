@@ -6,6 +6,7 @@ use super::store_image::{FoundRecord, FoundSegment, LEAF_BYTES, RECORD_BYTES, St
 use super::store_model::{PartQuery, StoreCall, StoreReply, brief};
 use crate::{Checked, ensure};
 use mooseng_core::checksum::leaves;
+use mooseng_core::cross_checksum::ContentId;
 use mooseng_core::random::Rng;
 use mooseng_sim_machine::{FileEdit, OperationKind};
 use mooseng_storage::StoreError;
@@ -185,7 +186,7 @@ impl StoreDriver<'_, '_> {
             {
                 upload.discard().await?;
             }
-            store.put(part, sums, data).await
+            store.put(part, ContentId::TRUSTED, sums, data).await
         })?;
         ensure!(refused == Err(StoreError::Mismatch), "a put with wrong checksums returns {refused:?}");
         let image = self.idle_image()?;

@@ -30,7 +30,7 @@ impl StoredCopy {
     fn large(path: &str) -> Option<Self> {
         let fields = path.rsplit('/').next()?.strip_suffix(".part")?.split('-');
         let fields: Vec<u64> = fields.filter_map(|field| u64::from_str_radix(field, 16).ok()).collect();
-        let [slice, index, incarnation, length] = fields[..] else { return None };
+        let [slice, index, incarnation, length, ..] = fields[..] else { return None };
         let (part, length) =
             (PartId { slice: SliceId::from_raw(slice)?, index: index as u8 }, length as usize);
         let leaves = length.div_ceil(LEAF_BYTES);

@@ -4,6 +4,7 @@ use super::{A, a, alone, control, run_on};
 use crate::Fault;
 use bytes::Bytes;
 use mooseng_core::checksum::leaves;
+use mooseng_core::cross_checksum::ContentId;
 use mooseng_core::env::{Env, sleep};
 use mooseng_core::id::{GroupId, PartId, SliceId};
 use mooseng_core::plant::with_bug;
@@ -29,7 +30,10 @@ fn a_part_does_not_pass_for_its_neighbour() {
             let part = |number: u8| PartId { slice: SliceId::from_raw(number.into()).unwrap(), index: 0 };
             for number in [1, 2] {
                 let data = vec![number; length];
-                store.put(part(number), leaves(part(number), 0, &data), data.into()).await.unwrap();
+                store
+                    .put(part(number), ContentId::TRUSTED, leaves(part(number), 0, &data), data.into())
+                    .await
+                    .unwrap();
             }
             misplace_all(&env);
             store.read_whole(part(2)).await.ok().map(|(data, _)| data[0])

@@ -5,6 +5,7 @@ use crate::store::{DeleteOutcome, Health, Sealed, Store, StoreConfig, StoreError
 use crate::testing::{Faults, MachineEnd};
 use futures::future::join_all;
 use mooseng_core::checksum::{leaves, root};
+use mooseng_core::cross_checksum::ContentId;
 use mooseng_core::env::{Body, Machine, sleep};
 use std::time::Duration;
 
@@ -41,13 +42,20 @@ fn put_is_idempotent_and_rejects_different_data() {
             let part = part(length);
             let data = bytes(part, length as usize);
             let sums = leaves(part, 0, &data);
-            let first = store.put(part, sums.clone(), data.clone()).await.unwrap();
+            let first = store.put(part, ContentId::TRUSTED, sums.clone(), data.clone()).await.unwrap();
             assert_eq!(first, Sealed { root: root(part, length, &sums), incarnation: first.incarnation });
-            assert_eq!(store.put(part, sums.clone(), data.clone()).await, Ok(first), "put is idempotent");
+            assert_eq!(
+                store.put(part, ContentId::TRUSTED, sums.clone(), data.clone()).await,
+                Ok(first),
+                "put is idempotent"
+            );
             let other = data.slice(..data.len() - 1);
-            let refused = store.put(part, leaves(part, 0, &other), other).await;
+            let refused = store.put(part, ContentId::TRUSTED, leaves(part, 0, &other), other).await;
             assert_eq!(refused, Err(StoreError::Conflict));
-            assert_eq!(store.put(part, leaves(part, 1, &data), data).await, Err(StoreError::Mismatch));
+            assert_eq!(
+                store.put(part, ContentId::TRUSTED, leaves(part, 1, &data), data).await,
+                Err(StoreError::Mismatch)
+            );
         }
         assert_eq!(store.usage().parts, 2);
     });

@@ -6,6 +6,7 @@ use crate::store::table::{LargeFile, SegmentTable};
 use crate::testing::hex;
 use bytes::Bytes;
 use mooseng_core::checksum::{leaves, root};
+use mooseng_core::cross_checksum::ContentId;
 
 pub(super) fn header() -> StoreSegmentHeader {
     StoreSegmentHeader {
@@ -26,7 +27,7 @@ pub(super) fn batch() -> (Bytes, Vec<SegmentRecord>) {
     let data = Bytes::from_static(b"the bytes of a small part");
     let sums = leaves(part(1), 0, &data);
     let mut encoder = StoreBatchEncoder::new(&header, 1_024);
-    encoder.put(part(1), 0x77, root(part(1), data.len() as u64, &sums), &sums, data);
+    encoder.put(part(1), ContentId([0xcc; 24]), 0x77, root(part(1), data.len() as u64, &sums), &sums, data);
     encoder.tombstone(tombstone());
     encoder.finish()
 }
@@ -58,10 +59,13 @@ fn table_encoding() {
 
 #[test]
 fn large_part_encoding() {
-    let large = LargeFile { part: part(2), incarnation: 0x77, length: 5_000 };
+    let large = LargeFile { part: part(2), content: ContentId::TRUSTED, incarnation: 0x77, length: 5_000 };
     assert_eq!(large.name(), "0000700000000001-02-0000000000000077-00001388.part");
     assert_eq!(LargeFile::from_name(&large.name()), Some(large));
-    let end = large.encode_end(&[1, 2], &[9; 32]);
+    let large = LargeFile { content: ContentId([0xcc; 24]), ..large };
+    assert!(large.name().ends_with("-00001388-cccccccccccccccc-cccccccccccccccc-cccccccccccccccc.part"));
+    assert_eq!(LargeFile::from_name(&large.name()), Some(large));
+    let end = large.encode_end(&[1, 2], &[9; 8]);
     insta::assert_snapshot!(hex(&end));
-    assert_eq!((large.sums_at(), large.decode_footer(&end[8..])), (8_192, Ok([9; 32])));
+    assert_eq!((large.sums_at(), large.decode_footer(&end[8..])), (8_192, Ok([9; 8])));
 }

@@ -5,6 +5,7 @@ use super::workload::part;
 use crate::store::layout::{RECORD_BYTES, SegmentRecord, StoreBatch, StoreSegmentHeader};
 use crate::store::scan::scan;
 use crate::store::table::{LargeFile, SegmentTable};
+use mooseng_core::cross_checksum::ContentId;
 use mooseng_core::random::{Rng, stream};
 use rand_chacha::ChaCha8Rng;
 
@@ -36,7 +37,7 @@ fn malformed_input_is_refused_without_a_panic() {
     let mut image = vec![0; header.segment_bytes as usize];
     image[1_024..1_024 + bytes.len()].copy_from_slice(&bytes);
     let table = SegmentTable { store: header.store, sequence: 7, epoch: header.epoch, used: 1_221, records };
-    let large = LargeFile { part: part(3), incarnation: 5, length: 9_000 };
+    let large = LargeFile { part: part(3), content: ContentId([7; 24]), incarnation: 5, length: 9_000 };
     let (table, end, start) = (table.encode(), large.encode_end(&[1, 2, 3], &[4; 32]), header.encode());
     for _ in 0..ROUNDS {
         let mut bad = image.clone();
@@ -62,7 +63,7 @@ fn every_bit_flip_in_metadata_is_detected() {
     let (bytes, records) = batch();
     let header = header();
     let table = SegmentTable { store: header.store, sequence: 7, epoch: header.epoch, used: 1_221, records };
-    let large = LargeFile { part: part(3), incarnation: 5, length: 9_000 };
+    let large = LargeFile { part: part(3), content: ContentId([7; 24]), incarnation: 5, length: 9_000 };
     let (table, footer) = (table.encode(), large.encode_end(&[1, 2, 3], &[4; 32])[12..].to_vec());
     let flips = |whole: &[u8], len: usize, decodes: &dyn Fn(&[u8]) -> bool| {
         for bit in 0..len * 8 {

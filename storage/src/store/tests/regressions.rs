@@ -5,6 +5,7 @@ use crate::store::{Health, Store, StoreConfig, StoreError};
 use crate::testing::{Faults, MachineEnd};
 use futures::FutureExt;
 use futures::future::join;
+use mooseng_core::cross_checksum::ContentId;
 use mooseng_core::env::{Machine, sleep};
 use std::pin::pin;
 use std::time::Duration;
@@ -149,7 +150,7 @@ fn a_part_is_found_intact_while_it_moves() {
                 put(&store, part(number), 6_000).await.unwrap();
             }
             store.delete(&[(part(1), 0)]).await.unwrap();
-            let mut find = pin!(store.find_intact(part(0), 6_000));
+            let mut find = pin!(store.find_intact(part(0), ContentId::TRUSTED, 6_000));
             for _ in 0..steps_before_move {
                 assert_eq!(find.as_mut().now_or_never(), None);
                 // Evicts the handle of the first segment.

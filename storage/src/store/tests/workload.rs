@@ -5,6 +5,7 @@ use crate::store::{DeleteOutcome, Health, Store, StoreConfig, StoreError};
 use crate::testing::{Faults, MachineEnd, TestMachine};
 use bytes::Bytes;
 use mooseng_core::checksum::leaves;
+use mooseng_core::cross_checksum::ContentId;
 use mooseng_core::env::{DiskError, Machine};
 use mooseng_core::id::{PartId, SliceId, Slot};
 use mooseng_core::random::{Rng, mix, stream};
@@ -56,7 +57,7 @@ pub(super) fn with_store<T>(machine: &TestMachine, body: impl AsyncFnOnce(Store)
 pub(super) async fn put(store: &Store, part: PartId, length: usize) -> Result<u64, StoreError> {
     let data = bytes(part, length);
     let sums = leaves(part, 0, &data);
-    Ok(store.put(part, sums, data).await?.incarnation)
+    Ok(store.put(part, ContentId::TRUSTED, sums, data).await?.incarnation)
 }
 
 /// The expected state of a part, across restarts.

@@ -147,7 +147,14 @@ impl Disks {
             self.parts.iter().filter(|((holder, part), _)| *holder == server && Some(*part) > after);
         let parts = rest.by_ref().take(request.limit as usize).map(|((_, part), stored)| {
             let Stored { length, incarnation, is_quarantined: damaged, .. } = *stored;
-            PartEntry { slice: part.slice.raw(), index: part.index.into(), length, incarnation, damaged }
+            PartEntry {
+                slice: part.slice.raw(),
+                index: part.index.into(),
+                length,
+                incarnation,
+                damaged,
+                ..Default::default()
+            }
         });
         let mark = Some(RebuildMark { incarnation: self.incarnation(server), rebuilds: self.stored_count });
         InventoryReply { parts: parts.collect(), complete: rest.next().is_none(), mark }
@@ -285,7 +292,7 @@ impl Chunk for ChunkServer {
 
     async fn report_bad(&self, _: Call, request: ReportBadRequest) -> Result<ReportBadReply, Status> {
         let request = Request::Verify(self.server, part_id(request.slice, request.index));
-        Ok(ReportBadReply { outcome: self.serve(request).await?.0.into() })
+        Ok(ReportBadReply { outcome: self.serve(request).await?.0.into(), ..Default::default() })
     }
 
     async fn rebuild(&self, _: Call, request: RebuildPartRequest) -> Result<RebuildPartReply, Status> {

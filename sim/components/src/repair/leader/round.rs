@@ -359,6 +359,7 @@ fn rebuild_request(order: &Order, model: &LoopModel) -> Request {
         sources: from.iter().map(source).collect(),
         urgency,
         wait_ms_max,
+        ..Default::default()
     })
 }
 

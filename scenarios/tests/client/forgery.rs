@@ -1,0 +1,261 @@
+//! A hostile writer with an export tries to commit slices that read differently later.
+//!
+//! The oracle reads each slice from every sufficient set of its parts: after the commit, after the writer has put other
+//! contents on all servers, and after a repair and a power failure. All reads that succeed must agree.
+
+use crate::chunk::listing;
+use crate::cluster::{add_chunk_servers, add_idle_node, add_metadata_servers, metadata_addresses};
+use bytes::Bytes;
+use mooseng_client::data::{Authorizer, SliceRange, SliceStore, SliceStoreConfig};
+use mooseng_client::file::FileService;
+use mooseng_client::{Session, SessionConfig};
+use mooseng_core::capability::{PartAccess, PartRight};
+use mooseng_core::checksum::{encode_checksums, leaves};
+use mooseng_core::cross_checksum::CrossChecksum;
+use mooseng_core::env::{Body, Env, sleep};
+use mooseng_core::erasure::{Codec, Layout, codec};
+use mooseng_core::export::{Export, ExportRule, Squash};
+use mooseng_core::id::{InodeId, PartId, ServerId, SliceId};
+use mooseng_core::namespace::{Answer, CommitTerms, FileExtent, Name, Op, Query, SliceInfo};
+use mooseng_core::plant::with_bug;
+use mooseng_net::hosts::LeaderRoute;
+use mooseng_net::proto::chunk::{ChunkClient, PutPartRequest};
+use mooseng_net::proto::exports::{ExportsClient, GrantExportRequest};
+use mooseng_net::rpc::{ChannelConfig, Channels};
+use mooseng_sim_machine::{Control, Fault, MachineConfig, Sim, Simulated};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+const SERVERS: u64 = 6;
+const PIECE_BYTES: usize = 64 << 10;
+const CALL_MAX: Duration = Duration::from_secs(10);
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+enum Attack {
+    /// All parts are right at the commit. Other contents follow only afterwards.
+    Late,
+    /// The last part has other contents, and comes with the committed cross-checksum.
+    WrongPart,
+    /// It comes with the cross-checksum of those contents.
+    TwoVersions,
+    /// The committed cross-checksum lists its hash.
+    WrongParity,
+    /// No part has a cross-checksum.
+    Unproven,
+    /// The shards are right, but are committed as copies.
+    WrongClass,
+}
+
+const ATTACKS: [Attack; 6] = {
+    use Attack::*;
+    [Late, WrongPart, TwoVersions, WrongParity, Unproven, WrongClass]
+};
+
+struct Forgery {
+    attack: Attack,
+    inode: InodeId,
+    committed: SliceInfo,
+    /// The distinct results of each kind of read.
+    seen: BTreeMap<&'static str, BTreeSet<Bytes>>,
+}
+
+struct Client {
+    env: Env,
+    session: Session,
+    store: SliceStore,
+    channels: Channels,
+}
+
+fn parts(layout: Layout, version: u8) -> Vec<Bytes> {
+    let class = layout.class();
+    let data = Vec::from_iter((0..class.data()).map(|at| vec![version + at; layout.part_bytes(at) as usize]));
+    let mut parity = vec![vec![0; layout.part_bytes_max() as usize]; class.parity().into()];
+    codec(class.data(), class.parity()).encode(&Vec::from_iter(data.iter().map(Vec::as_slice)), &mut parity);
+    data.into_iter().chain(parity).map(Bytes::from).collect()
+}
+
+fn to_write(slice: SliceId, server: u64) -> PartAccess {
+    PartAccess { slice, server: ServerId(server), right: PartRight::Write }
+}
+
+impl Client {
+    async fn new(env: Env) -> Self {
+        let session = Session::open(&env, SessionConfig::new(metadata_addresses())).await.unwrap();
+        let store = SliceStore::new(&env, SliceStoreConfig::default(), session.clone());
+        Self { channels: Channels::new(env.clone(), ChannelConfig::default()), env, session, store }
+    }
+
+    async fn with_export(operator: &Env) -> Self {
+        let rule = ExportRule { writable: true, squash: Squash::None, ..ExportRule::default() };
+        let request =
+            &GrantExportRequest { name: "forger".into(), path: "/".into(), rule: Some(rule.into()) };
+        let mut route = LeaderRoute::new(operator, metadata_addresses(), ChannelConfig::default(), CALL_MAX);
+        let reply = route
+            .call(|channel, end| async move { ExportsClient::new(channel).grant_export(request, end).await });
+        let export = Export::try_from(reply.await.unwrap().export.unwrap()).unwrap();
+        // The chunk servers get their keys.
+        sleep(operator, Duration::from_secs(5)).await;
+        Self::new(operator.acting_as(export.principal)).await
+    }
+
+    async fn change(&self, op: Op) -> Answer {
+        self.session.mutate(&op).await.unwrap().outcome.unwrap()
+    }
+
+    /// Ignores whether the server stores the part.
+    async fn put(&self, server: u64, part: PartId, bytes: &Bytes, sum: Option<&CrossChecksum>) {
+        let client = ChunkClient::new(self.channels.to(&listing(server).address));
+        for offset in (0..bytes.len()).step_by(PIECE_BYTES).rev() {
+            let piece = bytes.slice(offset..bytes.len().min(offset + PIECE_BYTES));
+            let request = PutPartRequest {
+                server,
+                slice: part.slice.raw(),
+                index: part.index.into(),
+                offset: offset as u32,
+                sums: encode_checksums(&leaves(part, offset as u64 / 4_096, &piece)).into(),
+                seal: offset == 0,
+                length: bytes.len() as u32,
+                capability: self.session.known(to_write(part.slice, server)).unwrap(),
+                cross_checksum: sum.map(CrossChecksum::encode).unwrap_or_default(),
+            };
+            client.put(&request, Body::Bytes(piece), self.env.clock().now() + CALL_MAX).await.unwrap();
+        }
+    }
+
+    /// Puts part N on server N + 1, and returns what the commit will claim.
+    async fn upload(&self, attack: Attack, slice: SliceId, layout: Layout) -> SliceInfo {
+        let [right, other] = [10, 20].map(|version| parts(layout, version));
+        let last = right.len() - 1;
+        let mut sent = right.clone();
+        if !matches!(attack, Attack::Late | Attack::WrongClass) {
+            sent[last] = other[last].clone();
+        }
+        let listed = if attack == Attack::WrongParity { &sent } else { &right };
+        let sum = (attack != Attack::Unproven).then(|| CrossChecksum::new(layout, listed));
+        let other_sum = CrossChecksum::new(layout, &other);
+        for (index, bytes) in sent.iter().enumerate() {
+            let sum =
+                if attack == Attack::TwoVersions && index == last { Some(&other_sum) } else { sum.as_ref() };
+            self.put(index as u64 + 1, PartId { slice, index: index as u8 }, bytes, sum).await;
+        }
+        let servers = (1..=sent.len() as u64).map(|server| Some(ServerId(server))).collect();
+        let mut info = SliceInfo::stored(slice, layout.class(), layout.length(), servers);
+        info.digest = sum.map(|sum| sum.digest());
+        if attack == Attack::WrongClass {
+            info.class = format!("copies={}", sent.len()).parse().unwrap();
+            info.length = layout.part_bytes_max();
+        }
+        info
+    }
+
+    async fn forge(&self, attack: Attack, layout: Layout) -> Forgery {
+        let name = Name::new(format!("{attack:?} {layout:?}")).unwrap();
+        let create = Op::Create { parent: InodeId::ROOT, name, mode: 0o600, umasked: 0, uid: 0, gid: 0 };
+        let Answer::Attr(attr) = self.change(create).await else { panic!("no attributes") };
+        let inode = attr.inode;
+        let slice = <dyn FileService>::grant(&self.session, inode, 1).await.unwrap()[0];
+        for server in 1..=SERVERS {
+            self.session.fetch(to_write(slice, server)).await.unwrap().unwrap();
+        }
+        let committed = self.upload(attack, slice, layout).await;
+        let slices = vec![committed.clone()];
+        let extents = vec![FileExtent { offset: 0, length: committed.length, slice, slice_offset: 0 }];
+        self.change(Op::Commit { inode, slices, extents, mtime: attr.mtime, terms: CommitTerms::default() })
+            .await;
+        Forgery { attack, inode, committed, seen: BTreeMap::new() }
+    }
+
+    /// Offers every server other contents for the first and the last part. The capabilities outlast the commit.
+    async fn spread(&self, info: &SliceInfo) {
+        let layout = Layout::new(info.class, info.length);
+        let parts = parts(layout, 30);
+        let sum = CrossChecksum::new(layout, &parts);
+        for index in [0, info.class.parts() - 1] {
+            for server in 1..=SERVERS {
+                self.put(server, PartId { slice: info.slice, index }, &parts[usize::from(index)], Some(&sum))
+                    .await;
+            }
+        }
+    }
+
+    /// Reads a slice from each sufficient set of parts. Returns whether all of them are readable.
+    async fn observe(&self, forgery: &mut Forgery) -> bool {
+        let map =
+            self.session.query(&Query::Map { inode: forgery.inode, offset: 0, length: 1 }).await.unwrap();
+        let Ok(Answer::Map { slices, .. }) = map.outcome else { panic!("no map") };
+        let class = slices[0].class;
+        let mut is_complete = true;
+        for set in (0..1_u32 << class.parts()).filter(|set| set.count_ones() == u32::from(class.data())) {
+            let mut info = slices[0].clone();
+            (0..info.parts.len()).filter(|at| set >> at & 1 == 0).for_each(|at| info.parts[at] = None);
+            let whole = self.store.read(&info, 0, info.length).await;
+            is_complete &= whole.is_ok();
+            forgery.seen.entry("whole").or_default().extend(whole);
+            let batch = self.store.read_many(&[SliceRange { info: &info, offset: 0, length: 9 }; 2]).await;
+            forgery.seen.entry("batch").or_default().extend(batch.unwrap_or_default());
+        }
+        is_complete
+    }
+}
+
+async fn play(env: Env, control: Control) -> Vec<Forgery> {
+    let reader = Client::new(env.clone()).await;
+    let writer = Client::with_export(&env).await;
+    let mut forgeries = Vec::new();
+    for (class, length) in [("copies=2", 100), ("copies=3", 300_000), ("ec=2+2", 140_001)] {
+        for attack in ATTACKS {
+            let mut forgery = writer.forge(attack, Layout::new(class.parse().unwrap(), length)).await;
+            reader.observe(&mut forgery).await;
+            writer.spread(&forgery.committed).await;
+            reader.observe(&mut forgery).await;
+            forgeries.push(forgery);
+        }
+    }
+    // The leader's scan finds the wrong parts, and has them replaced.
+    sleep(&env, Duration::from_secs(15)).await;
+    control.apply(&Fault::Kill { node: "chunk-1".into(), restart_ms: None }).unwrap();
+    sleep(&env, Duration::from_secs(75)).await;
+    for server in 2..=SERVERS {
+        control.apply(&Fault::Crash { node: format!("chunk-{server}"), restart_ms: Some(100) }).unwrap();
+    }
+    sleep(&env, Duration::from_secs(5)).await;
+    for forgery in &mut forgeries {
+        let is_complete = reader.observe(forgery).await;
+        let has_enough_parts = !matches!(forgery.attack, Attack::Unproven | Attack::WrongClass);
+        let is_repairable = has_enough_parts && mooseng_core::plant::reached() == 0;
+        assert!(
+            is_complete || !is_repairable,
+            "{:?}: {:?} is not repaired",
+            forgery.attack,
+            forgery.committed
+        );
+    }
+    forgeries
+}
+
+fn successful_attacks() -> BTreeSet<Attack> {
+    let mut sim = Sim::new(1, MachineConfig::calm());
+    add_metadata_servers(&mut sim);
+    add_chunk_servers(&mut sim, &metadata_addresses());
+    let node = add_idle_node(&mut sim, "client");
+    let story = play(sim.env(node), sim.control().clone());
+    let forgeries = sim.run(node, Duration::from_secs(900), story).expect("the story ends");
+    let changed = forgeries.iter().filter(|forgery| forgery.seen.values().any(|results| results.len() > 1));
+    changed.map(|forgery| forgery.attack).collect()
+}
+
+#[test]
+fn a_committed_slice_never_reads_differently() {
+    assert_eq!(successful_attacks(), BTreeSet::new());
+}
+
+#[test]
+fn each_check_stops_an_attack() {
+    for (bug, attack) in [
+        ("content-id-unchecked", Attack::TwoVersions),
+        ("content-id-ignores-layout", Attack::WrongClass),
+        ("parity-unverified", Attack::WrongParity),
+    ] {
+        assert!(with_bug(bug, successful_attacks).contains(&attack), "{bug}");
+    }
+}
