@@ -189,7 +189,7 @@ impl Cluster for ClusterService {
         let server = ServerId(request.server);
         let address = Address::new(request.address);
         // Only a cluster of hosts has a master key.
-        if self.server.config.master_key.is_some() || is_wildcard(&address) {
+        if !self.server.config.master_keys.is_empty() || is_wildcard(&address) {
             self.server.leading_group(GroupId(request.group), handle.clone()).await?;
             self.server.connect_back(Role::Meta, server, &address).await?;
         }

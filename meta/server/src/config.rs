@@ -45,7 +45,8 @@ pub struct MetaServerConfig {
     /// The pause between two steps that spread the leaders of several groups; `None` disables them.
     pub balance_pause: Option<Duration>,
     /// Opens the key of the CA. Without it, this server signs no certificates while it leads.
-    pub master_key: Option<MasterKey>,
+    /// Those before a rotation are included, because a restored state may need one.
+    pub master_keys: Vec<MasterKey>,
     /// Without it, this server cannot take part in a rotation of the CA.
     pub master_key_store: Option<MasterKeyStore>,
     pub certificates: CertificateConfig,
@@ -108,7 +109,7 @@ impl MetaServerConfig {
             rejoin: true,
             replaced_check_pause: Some(std::time::Duration::from_secs(1)),
             balance_pause: Some(Duration::from_secs(5)),
-            master_key: None,
+            master_keys: Vec::new(),
             master_key_store: None,
             certificates: CertificateConfig::default(),
             driver: DriverConfig::default(),

@@ -183,7 +183,7 @@ async fn start_and_serve(env: Env, config: MetaServerConfig) -> Result<(), MetaS
         rng: Mutex::new(env.rng("secrets", 0)),
         rotation: Mutex::default(),
         upgrade: upgrade::UpgradeState::new(&env),
-        authority: hosts::AuthorityState::new(config.master_key.clone(), config.certificates.report_window),
+        authority: hosts::AuthorityState::new(config.master_keys.clone(), config.certificates.report_window),
         config,
     });
     env.spawn("services", rpc::serve(env.clone(), listener, services(&server), rpc_config, admission));
@@ -193,7 +193,7 @@ async fn start_and_serve(env: Env, config: MetaServerConfig) -> Result<(), MetaS
     if let Some(address) = server.config.advertise.clone() {
         env.spawn("announce", hosts::announce(server.clone(), address));
     }
-    if server.config.master_key.is_some() {
+    if !server.config.master_keys.is_empty() {
         env.spawn("departures", hosts::finish_departures(server.clone()));
         env.spawn("rotations", hosts::finish_rotations(server.clone()));
     }

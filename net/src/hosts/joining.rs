@@ -21,6 +21,8 @@ pub struct Enrolment {
     pub host: ServerId,
     /// Set if the host runs a metadata server.
     pub metadata: Option<(Credential, MasterKey)>,
+    /// With a metadata server: the keys that older backups need.
+    pub stored_master_keys: Vec<MasterKey>,
 }
 
 /// Joins as a host. A repetition with the same `nonce` gets the same host, without another use of the token.
@@ -73,6 +75,7 @@ async fn enrol(
         members: if members.is_empty() { token.servers.clone() } else { members },
         credential: credential(reply.certificate, key, &authorities),
         host: ServerId(reply.host),
+        stored_master_keys: reply.stored_master_keys.as_chunks().0.iter().copied().map(MasterKey).collect(),
         metadata: master_key
             .map(|master| (credential(reply.meta_certificate, meta_key, &authorities), master)),
     })

@@ -57,7 +57,10 @@ fn a_leader_with_the_old_master_key_stores_the_new_one_before_the_last_step() {
         *file.lock().expect("no panic") = key.0;
         std::future::ready(Ok(()))
     });
-    testbed.start_with(1, |config| (config.master_key, config.master_key_store) = (Some(old), Some(store)));
+    testbed.start_with(1, |config| {
+        config.master_keys = vec![old];
+        config.master_key_store = Some(store);
+    });
     testbed.wait(10);
     assert_eq!(*stored.lock().expect("no panic"), NEW_KEY);
 }

@@ -4,6 +4,7 @@ mod target;
 
 use super::client::{self, ClientSettings, run_client};
 use super::failure::CliError;
+use super::master_keys;
 use super::output::{count, escaped, human_size, print_line};
 use clap::{Arg, ArgAction, ArgGroup, ArgMatches, Command, value_parser};
 use mooseng_core::id::ClusterId;
@@ -30,7 +31,15 @@ pub(super) fn command() -> Command {
         .arg(file.required_unless_present("release"))
         .arg(flag("no-hold", "Only save the metadata; the cluster keeps the data of the previous backup"))
         .arg(flag("info", "Describe an existing backup"))
-        .arg(flag("verify", "Read an existing backup in full, and check it"))
+        .arg(flag("verify", "Read an existing backup in full, and check it and the master key"))
+        .arg(
+            Arg::new("master-key")
+                .long("master-key")
+                .value_name("FILE")
+                .value_parser(value_parser!(PathBuf))
+                .requires("verify")
+                .help("The master key to check [default: /etc/mooseng/master.key, if it exists]"),
+        )
         .arg(
             flag("release", "Stop keeping the data of the newest backup")
                 .conflicts_with_all(["file", "json"]),
@@ -57,13 +66,25 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
         let inconsistent =
             |why| format!("intact, but its metadata are inconsistent ({why}); run `mooseng fsck`");
         check(&state).map_err(|why| about(path, inconsistent(why)))?;
-        return print("intact", &info);
+        return print(check_master_key(matches.get_one("master-key"), &state)?, &info);
     }
     let (settings, mut target) = (ClientSettings::read(matches)?, FileTarget::create(path)?);
     run_client(settings, async |env, settings| {
         let hold = !matches.get_flag("no-hold");
         print("written", &backup::take(&mut leader_client(&env, settings), &mut target, hold).await?)
     })
+}
+
+/// Fails if the key could not restore this state. Returns the outcome of the verification.
+fn check_master_key(named: Option<&PathBuf>, state: &State) -> Result<&'static str, CliError> {
+    if state.authority().is_none() {
+        return Ok("intact");
+    }
+    let path = named.cloned().unwrap_or_else(master_keys::default_path);
+    if named.is_none() && !path.exists() {
+        return Ok("intact, but a restore also needs the master key; check that with --master-key FILE");
+    }
+    master_keys::open_backup(&path, state).map(|_| "intact, and the master key opens it")
 }
 
 pub(super) fn leader_client(env: &RealEnv, settings: ClientSettings) -> LeaderClient {

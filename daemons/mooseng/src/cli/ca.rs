@@ -26,8 +26,8 @@ enum CaCommand {
     /// Replace the CA, all certificates and the master key, or follow the rotation in progress
     ///
     /// Servers and mounts keep working. The leader waits for each of them at each step, and continues if this command
-    /// ends. All unused tokens end, and so do the credentials that no running process uses. Back up the new master
-    /// key afterwards.
+    /// ends. All unused tokens end, and so do the credentials that no running process uses. master.key gets a new
+    /// key, and keeps those that older backups need. Back it up again afterwards.
     Rotate {
         /// Go on without the members that do not follow; they need a new token afterwards
         #[arg(long)]
@@ -86,8 +86,7 @@ async fn rotate(env: &RealEnv, settings: ClientSettings, force: bool) -> Result<
             if force {
                 print_line("admit each skipped host again with `mooseng node token --for NODE`")?;
             }
-            let key = "back up the new master.key of a metadata host now, and take a new backup";
-            return print_line(format_args!("{key}; keep the old key for older backups"));
+            return print_line("back up master.key of a metadata host again: later backups need its new key");
         }
         if steps.replace(status.steps) != Some(status.steps) {
             print_line(step(&status))?;

@@ -5,7 +5,7 @@ mod health;
 
 use super::credential::{self, CREDENTIAL, HOST_CREDENTIAL};
 use super::failure::CliError;
-use super::host::{load_master_key, save_master_key};
+use super::master_keys;
 use super::members_file::{self, MEMBERS_FILE};
 use super::process::{
     exit_with_parent, host_name, listen, parent_argument, raise_open_files_limit, run_until_signal,
@@ -114,7 +114,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
     let data: PathBuf = settings.get("data")?;
     let mut config = server_config(&settings)?;
     if let Some(path) = settings.find::<String>("master-key")?.map(PathBuf::from) {
-        config.master_key = Some(load_master_key(&path)?);
+        config.master_keys = master_keys::load(&path)?;
         // `mooseng up` has no host credentials. It issues its own, from a copy of the CA that no rotation reaches.
         config.master_key_store =
             settings.find::<String>(HOST_CREDENTIAL.name)?.map(|_| master_key_store(path));
@@ -164,7 +164,7 @@ fn master_key_store(path: PathBuf) -> MasterKeyStore {
     MasterKeyStore::new(move |key| {
         let path = path.clone();
         let save = move || {
-            save_master_key(&path, &key).map_err(|error| error.to_string())?;
+            master_keys::add(&path, [&key]).map_err(|error| error.to_string())?;
             stderr::log(format_args!("{}: has a new master key; back it up", path.display()));
             Ok(())
         };

@@ -22,6 +22,7 @@ mod group;
 mod host;
 mod leader;
 mod manual;
+mod master_keys;
 mod members_file;
 mod meta;
 mod mount;

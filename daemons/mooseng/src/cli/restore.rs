@@ -54,8 +54,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
             "warning: inconsistent metadata ({why}); run `mooseng fsck` afterwards"
         ));
     }
-    let master_key = credential::directory().join("master.key");
-    let missing = credentials::find_missing(&state, server, credential::configured(&settings)?, &master_key)?;
+    let missing = credentials::find_missing(&state, server, credential::configured(&settings)?)?;
     let group =
         NewGroupConfig { cluster, server, group: meta::FIRST_GROUP, address, journal: config.journal };
     let node = NodeSettings::plan(&state, &group, &settings, &data)?;

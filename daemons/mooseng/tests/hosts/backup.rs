@@ -185,7 +185,19 @@ fn a_bare_host_needs_only_the_backup_and_the_master_key() {
     let server = start(&old_keys, &old);
     call(&old_keys, &old, &["ns", "mkdir", "/kept"]);
     call(&old_keys, &old, &["backup", file]);
+    let replace = |keys, host: &Host, flag| {
+        with(keys, mooseng(&["backup", file, flag, "--metadata", &host.address])).output().expect("it starts")
+    };
+    assert_fails(&replace(&old_keys, &old, "--no-hold"), "a backup that holds its data");
     drop(server);
+    let other = Host::new(1);
+    let other_keys = TempDir::fresh();
+    let other_key = found(&other, &other_keys);
+    let server = start(&other_keys, &other);
+    assert_fails(&replace(&other_keys, &other, "--json"), "a backup of another cluster");
+    drop(server);
+    let verify = || with(&new_keys, mooseng(&["backup", "--verify", file])).output().expect("it starts");
+    assert!(stdout(verify()).contains("also needs the master key"));
 
     let restore =
         |host: &Host| with(&new_keys, host.command("restore", &[file])).output().expect("the binary starts");
@@ -193,7 +205,10 @@ fn a_bare_host_needs_only_the_backup_and_the_master_key() {
     assert_fails(&restore(&new), "copy the cluster's master key here");
     fs::write(new_keys.path().join("master.key"), "0".repeat(64)).expect("write");
     assert_fails(&restore(&new), "does not open the backup's CA");
-    fs::write(new_keys.path().join("master.key"), master_key).expect("write");
+    assert_fails(&verify(), "does not open the backup's CA");
+    // As after a rotation, the key of the backup is not the newest.
+    fs::write(new_keys.path().join("master.key"), format!("{other_key}\n{master_key}\n")).expect("write");
+    assert!(stdout(verify()).contains("the master key opens it"));
     let settings = format!("{}/node.toml", new_keys.as_str());
     assert!(!Path::new(&settings).exists());
     assert!(stdout(restore(&new)).contains(&format!("`mooseng meta --config {settings}`")));

@@ -30,6 +30,11 @@ const ATTEND_INTERVAL: Duration = Duration::from_secs(15);
 
 /// Where a backup is written. It has a temporary name until it is published.
 pub trait BackupTarget {
+    /// The header of the backup that this one would replace.
+    fn previous(&self) -> Option<ImageInfo> {
+        None
+    }
+
     fn append(&mut self, bytes: Bytes) -> impl Future<Output = Result<(), BackupError>> + Send;
 
     fn sync(&mut self) -> impl Future<Output = Result<(), BackupError>> + Send;
@@ -107,6 +112,18 @@ async fn abort(leader: &mut LeaderClient, info: &ImageInfo) {
     }
 }
 
+/// Refuses to replace what may be the only complete backup of a cluster by a file that cannot take its place.
+fn check_successor(previous: &ImageInfo, new: &ImageInfo) -> Result<(), BackupError> {
+    let what = if previous.cluster != new.cluster {
+        "a backup of another cluster"
+    } else if previous.held && !new.held {
+        "a backup that holds its data, and this one would not"
+    } else {
+        return Ok(());
+    };
+    Err(BackupError(format!("file: is {what}; name another file, or move it away")))
+}
+
 /// Reads the images in turns, because a server closes an idle one.
 async fn download(
     leader: &LeaderClient,
@@ -114,6 +131,7 @@ async fn download(
     images: &mut [ImageDownload],
     target: &mut impl BackupTarget,
 ) -> Result<(), BackupError> {
+    target.previous().map_or(Ok(()), |previous| check_successor(&previous, info))?;
     let (mut encoder, mut unsynced) = (Encoder::default(), 0);
     target.append(encoder.header(info)).await?;
     let mut attended = leader.env.clock().now();

@@ -152,6 +152,7 @@ impl Hosts for HostsService {
         if host.metadata {
             reply.meta_certificate = signer.sign(Principal::meta(number), request.meta_request)?;
             reply.master_key = Bytes::copy_from_slice(&signer.master_key().0);
+            reply.stored_master_keys = server.authority.master_keys().iter().flat_map(|key| key.0).collect();
         }
         Ok(reply)
     }

@@ -26,11 +26,11 @@ const SAVE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Max awaited members in one reply.
 const AWAITED_MAX: usize = 64;
 const NO_STORE: &str = "a metadata server lacks the setting master-key or host-credential; to replace the CA of \
-                        `mooseng up`, stop it and delete its directory credentials";
+                        `mooseng up`, stop it and move its directory credentials away";
 
 type SaveFn = dyn Fn(MasterKey) -> BoxFuture<'static, Result<(), String>> + Send + Sync;
 
-/// Replaces the stored master key, atomically and durably.
+/// Adds a master key to the stored ones, atomically and durably.
 #[derive(Clone)]
 pub struct MasterKeyStore(Arc<SaveFn>);
 
@@ -50,8 +50,8 @@ impl fmt::Debug for MasterKeyStore {
 
 /// What a server keeps in memory about the CA.
 pub(crate) struct AuthorityState {
-    /// As it is stored.
-    master_key: Mutex<Option<MasterKey>>,
+    /// As they are stored.
+    master_keys: Mutex<Vec<MasterKey>>,
     /// Held while the master key is written.
     saving: Arc<futures::lock::Mutex<()>>,
     progress: Mutex<RotationProgress>,
@@ -62,13 +62,13 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl AuthorityState {
-    pub(crate) fn new(master_key: Option<MasterKey>, report_window: Duration) -> Self {
+    pub(crate) fn new(master_keys: Vec<MasterKey>, report_window: Duration) -> Self {
         let progress = Mutex::new(RotationProgress::new(report_window));
-        Self { master_key: Mutex::new(master_key), saving: Arc::default(), progress }
+        Self { master_keys: Mutex::new(master_keys), saving: Arc::default(), progress }
     }
 
-    pub(super) fn master_key(&self) -> Option<MasterKey> {
-        lock(&self.master_key).clone()
+    pub(super) fn master_keys(&self) -> Vec<MasterKey> {
+        lock(&self.master_keys).clone()
     }
 }
 
@@ -129,8 +129,10 @@ impl MetaServer {
     }
 
     fn has_old_master_key(&self, state: &State) -> bool {
-        let Some(stored) = self.authority.master_key() else { return false };
-        state.open_authority(self.env.authority(), &stored).is_ok_and(|(_, current)| current != stored)
+        let stored = self.authority.master_keys();
+        state
+            .open_authority(self.env.authority(), &stored)
+            .is_ok_and(|(_, current)| !stored.contains(&current))
     }
 
     async fn spread_master_key(&self, view: &GroupView, steps: u64) {
@@ -154,21 +156,21 @@ impl MetaServer {
         if state.rotation().steps < steps {
             return Err(unavailable("its replica lags behind"));
         }
-        let (Some(store), Some(old)) = (self.config.master_key_store.clone(), self.authority.master_key())
-        else {
+        let stored = self.authority.master_keys();
+        let Some(store) = self.config.master_key_store.clone() else {
             return Err(unavailable(NO_STORE));
         };
-        let opened = state.open_authority(self.env.authority(), &old);
+        let opened = state.open_authority(self.env.authority(), &stored);
         let (_, new) =
             opened.map_err(|why| unavailable(&format!("{why}; restart it with the current master.key")))?;
-        if new == old {
+        if stored.contains(&new) {
             return Ok(());
         }
         let (server, (sender, saved)) = (self.clone(), futures::channel::oneshot::channel());
         self.env.spawn("save master key", async move {
             let result = (store.0)(new.clone()).await;
             if result.is_ok() {
-                *lock(&server.authority.master_key) = Some(new);
+                lock(&server.authority.master_keys).insert(0, new);
             }
             drop((sender.send(result), saving));
         });
@@ -186,7 +188,7 @@ impl MetaServer {
             return Err(Status::new(Code::Denied, format!("{caller} may not renew {subject}")));
         }
         // Without a master key, no task ends old reports.
-        if self.config.master_key.is_some() {
+        if !self.config.master_keys.is_empty() {
             // A server that restarts replaces its own report.
             let process = caller.server().map_or(request.process, |server| server.0);
             lock(&self.authority.progress).report(subject, process, request.version, self.env.clock().now());
@@ -208,7 +210,7 @@ impl MetaServer {
         let fingerprint = Bytes::copy_from_slice(&self.env.authority().fingerprint(signing).0);
         let (record, awaited) = (state.rotation(), lock(&self.authority.progress).awaited(state));
         // Without a master key, no task takes the next step.
-        let stuck = (self.config.master_key.is_none() && state.rotation_stage() != RotationStage::Idle)
+        let stuck = (self.config.master_keys.is_empty() && state.rotation_stage() != RotationStage::Idle)
             || lock(&self.authority.progress).is_stuck(state, view.answer.term, self.env.clock().now());
         let member = |(principal, reason): (Principal, String)| AwaitedMember {
             host: state.host_of(&principal).map(|(_, host)| host.name.to_string()).unwrap_or_default(),

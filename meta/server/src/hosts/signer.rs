@@ -145,7 +145,10 @@ impl MetaServer {
                 ),
             )
         };
-        let stored = self.authority.master_key().ok_or_else(|| unusable("has no master key"))?;
+        let stored = self.authority.master_keys();
+        if stored.is_empty() {
+            return Err(unusable("has no master key"));
+        }
         let (authority, master_key) =
             state.open_authority(self.env.authority(), &stored).map_err(|error| unusable(&error.0))?;
         let now = self.env.clock().wall();

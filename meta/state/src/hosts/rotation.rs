@@ -97,18 +97,19 @@ impl State {
         })
     }
 
-    /// Opens the signing CA, and returns it with its master key. During a rotation, `master` may be the key before.
+    /// Opens the signing CA, and returns it with its master key. During a rotation, the key before suffices.
     pub fn open_authority(
         &self,
         crypto: &dyn Authority,
-        master: &MasterKey,
+        keys: &[MasterKey],
     ) -> Result<(CertificateAuthority, MasterKey), IdentityError> {
         let record = self.authority().ok_or_else(|| IdentityError::new("the metadata have no CA"))?;
-        let open = |master: MasterKey| Ok((record.open(crypto, &master)?, master));
-        open(master.clone()).or_else(|error: IdentityError| {
-            let next = crypto.open(master, &self.rotation().sealed_master_key)?;
-            open(MasterKey(next[..].try_into().map_err(|_| error)?))
-        })
+        let sealed = self.rotation().sealed_master_key;
+        let next =
+            keys.iter().filter_map(|key| crypto.open(key, &sealed).ok()?[..].try_into().ok().map(MasterKey));
+        let opened =
+            keys.iter().cloned().chain(next).find_map(|key| Some((record.open(crypto, &key).ok()?, key)));
+        opened.ok_or_else(|| IdentityError::new("the master key is wrong, or the sealed secret is damaged"))
     }
 }
 

@@ -2,7 +2,8 @@
 
 use super::about;
 use bytes::Bytes;
-use mooseng_meta_server::backup::{BackupError, BackupTarget};
+use mooseng_meta_server::backup::{BackupError, BackupTarget, file};
+use mooseng_net::proto::backup::ImageInfo;
 use std::fs::{self, File, TryLockError};
 use std::io::{self, ErrorKind, Read, Write};
 use std::os::unix::fs::OpenOptionsExt;
@@ -68,6 +69,10 @@ fn create_locked(path: &Path) -> io::Result<File> {
 }
 
 impl BackupTarget for FileTarget {
+    fn previous(&self) -> Option<ImageInfo> {
+        file::read_info(File::open(&self.path).ok()?).ok()
+    }
+
     async fn append(&mut self, bytes: Bytes) -> Result<(), BackupError> {
         self.file.write_all(&bytes).map_err(|error| about(&self.partial, error))
     }

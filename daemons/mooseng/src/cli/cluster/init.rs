@@ -95,6 +95,7 @@ async fn found(env: &RealEnv, files: &HostFiles, plan: &HostPlan, uses: u32) -> 
         credential: founding.issue(principal)?,
         host: number,
         metadata: Some((founding.issue(Principal::meta(number))?, founding.master_key.clone())),
+        stored_master_keys: Vec::new(),
     };
     files.install(plan, &enrolment, &disks, &token.to_string())
 }

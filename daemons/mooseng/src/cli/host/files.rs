@@ -12,15 +12,15 @@
 //! `node.toml` is written last. Until then no server can have run, so a command may start over.
 
 use super::options::{DiskPlan, HostPlan, with_port};
-use crate::cli::credential;
 use crate::cli::failure::CliError;
 use crate::cli::process::create_data_dir;
+use crate::cli::{credential, master_keys};
 use crate::credentials::{self, LocalAuthority, write_secret};
 use crate::settings::{Section, key};
 use mooseng_core::env::Address;
 use mooseng_core::id::{ClusterId, ServerId};
-use mooseng_core::identity::{Credential, MasterKey, Principal};
-use mooseng_net::hosts::{Enrolment, from_hex, to_hex};
+use mooseng_core::identity::{Credential, Principal};
+use mooseng_net::hosts::Enrolment;
 use std::fs::{self, File, Permissions};
 use std::io;
 use std::os::unix::fs::PermissionsExt;
@@ -73,21 +73,6 @@ pub(in crate::cli) fn failure_at(path: &Path) -> impl FnOnce(io::Error) -> CliEr
 /// The settings file of this computer. It may not exist.
 pub(in crate::cli) fn default_settings() -> PathBuf {
     credential::directory().join(NODE)
-}
-
-pub(in crate::cli) fn load_master_key(path: &Path) -> Result<MasterKey, CliError> {
-    let refuse = |why: String| {
-        CliError::Other(format!(
-            "master-key: {}: {why}; copy it from another metadata host, or from a backup",
-            path.display()
-        ))
-    };
-    let text = fs::read_to_string(path).map_err(|error| refuse(error.to_string()))?;
-    from_hex(text.trim()).map(MasterKey).ok_or_else(|| refuse("must have 64 hexadecimal digits".to_owned()))
-}
-
-pub(in crate::cli) fn save_master_key(path: &Path, key: &MasterKey) -> Result<(), CliError> {
-    write_secret(path, format!("{}\n", to_hex(&key.0)).as_bytes()).map_err(failure_at(path))
 }
 
 /// Makes the names of a directory and its ancestors durable.
@@ -179,7 +164,7 @@ impl HostFiles {
     }
 
     pub(in crate::cli) fn master_key(&self) -> PathBuf {
-        self.path("master.key")
+        self.path(master_keys::FILE)
     }
 
     pub(in crate::cli) fn host_credential(&self, has_metadata: bool) -> PathBuf {
@@ -288,7 +273,10 @@ impl HostFiles {
 
     pub(in crate::cli) fn save_credentials(&self, enrolment: &Enrolment) -> Result<(), CliError> {
         if let Some((credential, master_key)) = &enrolment.metadata {
-            save_master_key(&self.master_key(), master_key)?;
+            master_keys::add(
+                &self.master_key(),
+                [master_key].into_iter().chain(&enrolment.stored_master_keys),
+            )?;
             credentials::save(&self.server_credential(&Principal::meta(enrolment.host)), credential)?;
         }
         let path = self.host_credential(enrolment.metadata.is_some());

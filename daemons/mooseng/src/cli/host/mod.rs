@@ -5,10 +5,7 @@ mod files;
 mod options;
 mod services;
 
-pub(super) use files::{
-    HostConfig, HostFiles, SECTION, default_settings, failure_at, load_master_key, save_master_key,
-    sync_ancestors,
-};
+pub(super) use files::{HostConfig, HostFiles, SECTION, default_settings, failure_at, sync_ancestors};
 pub(super) use options::{
     DiskPlan, HostOptions, HostPlan, check_empty, check_port, check_usable, is_content,
 };

@@ -1,18 +1,16 @@
 //! Gives a restored host its credentials, from the CA in the backup.
 
-use crate::cli::credential;
 use crate::cli::failure::CliError;
+use crate::cli::{credential, master_keys};
 use crate::credentials::{self, CredentialError, LocalAuthority};
 use mooseng_core::env::Authority;
 use mooseng_core::id::ServerId;
-use mooseng_core::identity::{Certificate, CertificateAuthority, MasterKey, Principal};
+use mooseng_core::identity::{Certificate, CertificateAuthority, Principal};
 use mooseng_machine::{RealEnv, X509};
 use mooseng_meta_server::CertificateConfig;
 use mooseng_meta_state::State;
 use mooseng_meta_state::hosts::{HostRecord, Stage};
-use mooseng_net::hosts::from_hex;
-use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 /// The credentials that the host lacks.
 pub(super) struct Missing {
@@ -28,13 +26,10 @@ pub(super) fn find_missing(
     state: &State,
     server: ServerId,
     own: Option<PathBuf>,
-    master_key: &Path,
 ) -> Result<Option<Missing>, CliError> {
     let Some(authorities) = state.authorities() else { return Ok(None) };
     let host = metadata_host(state, server)?;
-    let (authority, _) = state.open_authority(&X509, &read_master_key(master_key)?).map_err(|_| {
-        CredentialError::new(master_key, "does not open the backup's CA; use the master key that the cluster had at the time of the backup")
-    })?;
+    let authority = master_keys::open_backup(&master_keys::default_path(), state)?;
     let usual = |principal: &Principal| credential::directory().join(LocalAuthority::file_name(principal));
     let (meta, operator) = (Principal::meta(server), host.principal(server));
     let mut files = Vec::new();
@@ -65,13 +60,6 @@ fn metadata_host(state: &State, server: ServerId) -> Result<&HostRecord, CliErro
             hosts.join(", ")
         ))
     })
-}
-
-fn read_master_key(path: &Path) -> Result<MasterKey, CredentialError> {
-    let unusable =
-        |why: String| CredentialError::new(path, format!("{why}; copy the cluster's master key here"));
-    let text = fs::read_to_string(path).map_err(|error| unusable(error.to_string()))?;
-    from_hex(text.trim()).map(MasterKey).ok_or_else(|| unusable("does not have 64 hex digits".into()))
 }
 
 impl Missing {

@@ -5,6 +5,7 @@
 //! ports they belong to one network namespace.
 
 use super::super::failure::CliError;
+use crate::cli::master_keys;
 use crate::credentials::{CredentialError, LocalAuthority};
 use mooseng_core::env::Address;
 use mooseng_core::id::ClusterId;
@@ -34,7 +35,7 @@ pub(super) fn path(data: &Path, principal: &Principal) -> PathBuf {
 }
 
 pub(super) fn master_key(data: &Path) -> PathBuf {
-    data.join(DIRECTORY).join("master.key")
+    data.join(DIRECTORY).join(master_keys::FILE)
 }
 
 /// Saves the keys of a new cluster.
@@ -44,7 +45,7 @@ pub(super) fn save_keys(
     key: &MasterKey,
 ) -> Result<(), CliError> {
     LocalAuthority::install(&data.join(DIRECTORY), authority.clone())?;
-    crate::cli::host::save_master_key(&master_key(data), key)
+    master_keys::add(&master_key(data), [key])
 }
 
 /// Creates the CA if there is none, and issues missing and old credentials, now and every hour.

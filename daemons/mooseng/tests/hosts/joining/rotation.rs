@@ -89,6 +89,7 @@ fn a_rotation_locks_the_old_ca_out_while_a_mount_writes() {
     let after = nodes[1].run(&["ca", "status"]);
     assert!(after != before && after.ends_with("\nno rotation is in progress\n"), "{after}");
     assert!(master_key(&nodes[0]) != old_key && master_key(&nodes[0]) == master_key(&nodes[1]));
+    assert!(master_key(&nodes[0]).ends_with(&old_key), "older backups need the old key");
     let current = credentials::load(&laptop.node.file("mount.pem")).expect("a credential").authorities;
     assert!(current.len() == 1 && current != stolen.authorities);
     // The thief has no reason to distrust the servers.
@@ -99,6 +100,8 @@ fn a_rotation_locks_the_old_ca_out_while_a_mount_writes() {
 
     stolen.authorities.pop();
     credentials::save(&nodes[2].file("operator.pem"), &stolen).expect("save");
+    // It gets the old key from the leader, as a new host would.
+    fs::remove_file(nodes[2].file("master.key")).expect("unlink");
     let token = token_in(&nodes[0].run(&["node", "token", "--for", "node3"]));
     assert_eq!(nodes[2].join(&token, "c"), "joined as node3: metadata server 3, chunk server 103");
     assert_eq!(master_key(&nodes[2]), master_key(&nodes[0]));

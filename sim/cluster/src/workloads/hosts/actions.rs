@@ -86,6 +86,7 @@ impl HostsRun<'_, '_> {
                 credential: founding.issue(principal)?,
                 host: number,
                 metadata: Some((founding.issue(Principal::meta(number))?, founding.master_key.clone())),
+                stored_master_keys: Vec::new(),
             };
             let chunk = (chunk, founding.issue(Principal::chunk(chunk))?);
             Ok::<_, MetaServerError>((founding.authority, enrolment, chunk, token))

@@ -220,7 +220,7 @@ impl Host {
             advertise: nowhere.or(Some(address.clone())),
             join: Some(members.get()),
             members,
-            master_key: Some(master_key),
+            master_keys: vec![master_key],
             master_key_store: Some(self.master_key_store()),
             certificates,
             server: enrolment.host,

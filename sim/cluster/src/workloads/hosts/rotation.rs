@@ -199,7 +199,8 @@ impl HostsRun<'_, '_> {
             let is_done = state.rotation_stage() == RotationStage::Idle;
             is_done.then_some(state).ok_or_else(|| "the rotation does not end".to_owned())
         })?;
-        let open = |key: &MasterKey| state.open_authority(thief.env.authority(), key).ok();
+        let open =
+            |key: &MasterKey| state.open_authority(thief.env.authority(), std::slice::from_ref(key)).ok();
         self.ensure(open(&thief.master_key).is_none(), "rotation", || {
             "the old master key opens the CA".into()
         })?;

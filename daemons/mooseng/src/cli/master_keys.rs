@@ -1,0 +1,60 @@
+//! The file `master.key`: one key per line, the newest first. No key is ever removed, because a backup needs the one of
+//! its time.
+
+use super::credential;
+use super::failure::CliError;
+use super::host::failure_at;
+use crate::credentials::write_secret;
+use mooseng_core::identity::{CertificateAuthority, MasterKey};
+use mooseng_machine::X509;
+use mooseng_meta_state::State;
+use mooseng_net::hosts::{from_hex, to_hex};
+use std::fs;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+
+pub(super) const FILE: &str = "master.key";
+
+pub(super) fn default_path() -> PathBuf {
+    credential::directory().join(FILE)
+}
+
+/// Returns at least one key.
+pub(super) fn load(path: &Path) -> Result<Vec<MasterKey>, CliError> {
+    let unusable = |why: &str| refusal(path, &format!("{why}; copy the cluster's master key here"));
+    let keys = parse(&fs::read(path).map_err(|error| unusable(&error.to_string()))?);
+    if keys.is_empty() { Err(unusable("has no line of 64 hexadecimal digits")) } else { Ok(keys) }
+}
+
+/// Puts the keys that the file lacks at its start.
+pub(super) fn add<'a>(path: &Path, keys: impl IntoIterator<Item = &'a MasterKey>) -> Result<(), CliError> {
+    let old = match fs::read(path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
+        read => read.map_err(failure_at(path))?,
+    };
+    let mut known = parse(&old);
+    let mut new = String::new();
+    for key in keys {
+        if !known.contains(key) {
+            new += &format!("{}\n", to_hex(&key.0));
+            known.push(key.clone());
+        }
+    }
+    write_secret(path, &[new.as_bytes(), &old].concat()).map_err(failure_at(path))
+}
+
+/// Opens the CA in the state of a backup.
+pub(super) fn open_backup(path: &Path, state: &State) -> Result<CertificateAuthority, CliError> {
+    let why =
+        "does not open the backup's CA, so it cannot restore it; use a copy from after the backup was taken";
+    Ok(state.open_authority(&X509, &load(path)?).map_err(|_| refusal(path, why))?.0)
+}
+
+/// A damaged line does not make the other keys useless.
+fn parse(bytes: &[u8]) -> Vec<MasterKey> {
+    String::from_utf8_lossy(bytes).lines().filter_map(|line| from_hex(line.trim()).map(MasterKey)).collect()
+}
+
+fn refusal(path: &Path, why: &str) -> CliError {
+    CliError::Other(format!("master-key: {}: {why}", path.display()))
+}
