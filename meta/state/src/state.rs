@@ -7,7 +7,8 @@ use crate::exports::{AccessKeys, ExportRecord};
 use crate::groups::layout;
 use crate::groups::membership::{Membership, Owners};
 use crate::hosts::{
-    AuthorityRecord, HostRecord, InvitedPrincipal, NextNumber, RevokedPrincipal, RotationRecord, TokenRecord,
+    AuthorityRecord, CertifiedClient, HostRecord, InvitedPrincipal, NextNumber, RevokedPrincipal,
+    RotationRecord, TokenRecord,
 };
 use crate::namespace::entry;
 use crate::quota::recount::Recount;
@@ -80,6 +81,7 @@ tables::state! {
         pub(crate) rebalance: StateTable<Rebalance>,
         pub(crate) rotation: StateTable<RotationRecord>,
         pub(crate) invited: StateTable<InvitedPrincipal>,
+        pub(crate) certified: StateTable<CertifiedClient>,
         pub slice_marks: StateTable<SliceMark>,
         pub(crate) quotas: StateTable<Quota>,
         pub(crate) orphan_limits: StateTable<OrphanLimit>,

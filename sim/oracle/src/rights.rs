@@ -52,7 +52,7 @@ fn may_call(role: Role, method: &str) -> Option<bool> {
         ("Hosts", "AddDisk" | "ListHosts") => &[Operator, Reader],
         ("Hosts", "WallClock" | "AnnounceAddress" | "SaveMasterKey") => &[Meta],
         ("Hosts", "CheckAuthorities") => &Role::ALL,
-        ("Hosts", "RotateAuthority") => &[Operator],
+        ("Hosts", "RotateAuthority" | "ListIdentities") => &[Operator],
         ("Hosts", "RotationStatus") => &[Operator, Reader],
         ("Cluster", "Status" | "ChunkServers") => &Role::ALL,
         ("Exports", "GetCapability") => &[Chunk, Mount],

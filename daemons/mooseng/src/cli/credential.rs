@@ -2,6 +2,7 @@
 //! asks a running `mooseng up` only if it was given its servers explicitly, or if that directory selects no cluster.
 
 mod command;
+pub(super) mod ls;
 
 pub(super) use command::{command, run};
 

@@ -43,7 +43,7 @@ const RIGHTS: [(Role, &str); 5] = [
         "Metadata. Admin. Drain. Layout. SlotMoves.MoveSlots SlotMoves.Balance \
          Cluster.Status Cluster.ChunkServers Cluster.RemoveReplica Cluster.TransferLeader Chunk.Put \
          Chunk.Read Chunk.ReadMany Chunk.ReportBad Chunk.Status Chunk.Inventory Hosts.Join Hosts.Renew Hosts.AddDisk \
-         Hosts.CheckAuthorities Hosts.RotateAuthority Hosts.RotationStatus \
+         Hosts.CheckAuthorities Hosts.RotateAuthority Hosts.RotationStatus Hosts.ListIdentities \
          Hosts.ListHosts Hosts.CreateToken Hosts.RevokeIdentity Hosts.RemoveHost Exports.GrantExport \
          Exports.ListExports Exports.RevokeExport Backup. Upgrade.UpgradeStatus Upgrade.FinishUpgrade",
     ),

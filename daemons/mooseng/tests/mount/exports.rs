@@ -324,3 +324,26 @@ fn status_names_a_file_with_false_parts() {
     drop(laptop);
     mounted.stop();
 }
+
+#[test]
+fn an_operator_lists_the_valid_tokens_and_credentials() {
+    let Some(mounted) = Mounted::start("an_operator_lists_the_valid_tokens_and_credentials") else { return };
+    let cluster = &mounted.cluster;
+    let laptop = Laptop::start(&mounted, "laptop /");
+    cluster.run_ok(&["credential", "token", "reader/grafana"]);
+    let listed = cluster.json(&["credential", "ls"]);
+    let [token] = &listed["tokens"].as_array().expect("a list")[..] else { panic!("{listed}") };
+    assert!(token["admits"] == "reader/grafana" && token["uses_left"] == 1, "{token}");
+    let credentials = listed["credentials"].as_array().expect("a list");
+    let clients: Vec<_> = credentials.iter().filter(|one| one["host"].is_null()).collect();
+    assert!(
+        clients.len() == 1 && clients[0]["export"] == "/" && clients[0]["expires"].is_string(),
+        "{listed}"
+    );
+    drop(laptop);
+    cluster.run_ok(&["node", "token", "--revoke", token["id"].as_str().expect("an ID")]);
+    cluster.run_ok(&["access", "revoke", "laptop"]);
+    let text = cluster.run_ok(&["credential", "ls"]);
+    assert!(text.contains("meta/1") && !text.contains("grafana") && !text.contains("laptop"), "{text}");
+    mounted.stop();
+}

@@ -19,7 +19,7 @@ use bytes::Bytes;
 use mooseng_core::capability::PrincipalId;
 use mooseng_core::env::Address;
 use mooseng_core::id::ServerId;
-use mooseng_core::identity::{IdentityError, Principal, Role};
+use mooseng_core::identity::{Certificate, IdentityError, Principal, Role};
 use mooseng_core::probe;
 use mooseng_meta_state::State;
 use mooseng_meta_state::command::{CommandKind, Reply};
@@ -29,17 +29,19 @@ use mooseng_net::hosts::{Token, TokenSecret, random_bytes};
 use mooseng_net::proto::hosts::{
     AddDiskCommand, AddDiskReply, AddDiskRequest, AddressAnnouncement, CheckAuthoritiesReply,
     CheckAuthoritiesRequest, CreateTokenCommand, CreateTokenReply, CreateTokenRequest, HostDisk, HostStage,
-    HostStatus, Hosts, JoinReply, JoinRequest, ListHostsReply, ListHostsRequest, RemoveHostReply,
-    RemoveHostRequest, RenewReply, RenewRequest, RevokeIdentityReply, RevokeIdentityRequest,
-    RotateAuthorityReply, RotateAuthorityRequest, RotationStatusReply, RotationStatusRequest,
-    SaveMasterKeyReply, SaveMasterKeyRequest, WallClockReply, WallClockRequest, hosts_command,
-    revoke_identity_request,
+    HostStatus, Hosts, JoinReply, JoinRequest, ListHostsReply, ListHostsRequest, ListIdentitiesReply,
+    ListIdentitiesRequest, RemoveHostReply, RemoveHostRequest, RenewReply, RenewRequest, RevokeIdentityReply,
+    RevokeIdentityRequest, RotateAuthorityReply, RotateAuthorityRequest, RotationStatusReply,
+    RotationStatusRequest, SaveMasterKeyReply, SaveMasterKeyRequest, WallClockReply, WallClockRequest,
+    hosts_command, revoke_identity_request,
 };
 use mooseng_net::rpc::{Call, Code, Status};
 use std::sync::Arc;
 
 /// Max hosts in one reply.
 const PAGE_HOSTS_MAX: usize = 64;
+/// Max credentials in one reply. Each may have a path of 4 KiB.
+const PAGE_CREDENTIALS_MAX: usize = 64;
 
 #[derive(Clone)]
 pub(super) struct HostsService {
@@ -56,6 +58,19 @@ impl MetaServer {
             (Reply::Hosts(result), _) => Ok(result?),
             (other, _) => Err(Status::new(Code::Internal, format!("unexpected reply {other:?}"))),
         }
+    }
+
+    /// Logs a client's certificate before the client gets it, so that operators can list it. `state` has its CA.
+    async fn record_certificate(&self, state: &State, certificate: &Bytes) -> Result<(), Status> {
+        let claims = self.env.authority().read(&Certificate(certificate.clone())).map_err(invalid)?;
+        let principal = claims.principal;
+        if principal.role().is_server() || state.host_of(&principal).is_some() {
+            return Ok(());
+        }
+        let expires = claims.validity.not_after;
+        self.commit_hosts(HostCommand::Certify { principal, expires, steps: state.rotation().steps })
+            .await
+            .map(drop)
     }
 
     /// Commits a new token, and returns it with its secret.
@@ -144,7 +159,9 @@ impl Hosts for HostsService {
             ..JoinReply::default()
         };
         if let Some(client) = client {
-            return Ok(JoinReply { certificate: signer.sign(client, request.request)?, ..reply });
+            reply.certificate = signer.sign(client, request.request)?;
+            server.record_certificate(&state, &reply.certificate).await?;
+            return Ok(reply);
         }
         let (_, state) = server.group()?.copy().await?;
         let host = state.host(number).ok_or(Status::new(Code::Uncertain, "this replica was replaced"))?;
@@ -188,10 +205,9 @@ impl Hosts for HostsService {
         }
         let signer = self.server.signer(&view, &state).await?;
         probe!("a certificate is renewed");
-        Ok(RenewReply {
-            certificate: signer.sign(subject, request.request)?,
-            authorities: state.authorities(),
-        })
+        let certificate = signer.sign(subject, request.request)?;
+        self.server.record_certificate(&state, &certificate).await?;
+        Ok(RenewReply { certificate, authorities: state.authorities() })
     }
 
     async fn check_authorities(
@@ -252,6 +268,18 @@ impl Hosts for HostsService {
         }
         self.server.commit_hosts(command).await?;
         Ok(RevokeIdentityReply {})
+    }
+
+    async fn list_identities(
+        &self,
+        _: Call,
+        request: ListIdentitiesRequest,
+    ) -> Result<ListIdentitiesReply, Status> {
+        let (_, state) = self.server.confirmed_state().await?;
+        let now = self.server.env.clock().wall();
+        let tokens = if request.after.is_empty() { state.valid_tokens(now) } else { Vec::new() };
+        let rest = state.valid_credentials(now).into_iter().filter(|listed| listed.principal > request.after);
+        Ok(ListIdentitiesReply { tokens, credentials: rest.take(PAGE_CREDENTIALS_MAX).collect() })
     }
 
     async fn list_hosts(&self, _: Call, request: ListHostsRequest) -> Result<ListHostsReply, Status> {

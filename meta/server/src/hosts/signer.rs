@@ -49,7 +49,7 @@ impl Default for CertificateConfig {
 }
 
 impl CertificateConfig {
-    /// The claims of a new certificate. Serial numbers are random, so signing needs no log entry.
+    /// The claims of a new certificate. Serial numbers are random, so they need no counter.
     pub fn claims(&self, principal: Principal, now: WallTime, rng: &mut impl Rng) -> Claims {
         let lifetime = if principal.role().is_server() { self.server_lifetime } else { self.client_lifetime };
         let start = WallTime(now.0.saturating_sub(self.clock_error_max.as_nanos() as i64));

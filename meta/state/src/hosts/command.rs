@@ -6,10 +6,11 @@ use crate::LOCATION_BYTES_MAX;
 use bytes::Bytes;
 use mooseng_core::id::ServerId;
 use mooseng_core::identity::{Certificate, IdentityError, Principal, Role};
+use mooseng_core::time::WallTime;
 use mooseng_net::convert::{self, Malformed};
 use mooseng_net::proto::hosts::{
-    AddDiskCommand, BeginRotationCommand, CreateTokenCommand, HostsCommand, JoiningHost, TokenGrant,
-    UseTokenCommand, hosts_command, token_grant,
+    AddDiskCommand, BeginRotationCommand, CertifyCommand, CreateTokenCommand, HostsCommand, JoiningHost,
+    TokenGrant, UseTokenCommand, hosts_command, token_grant,
 };
 use mooseng_net::rpc::{Code, Status};
 use std::time::Duration;
@@ -48,6 +49,12 @@ pub enum HostCommand {
     },
     Revoke {
         principal: Principal,
+    },
+    /// Records a client's certificate, which was signed after `steps` steps of rotations.
+    Certify {
+        principal: Principal,
+        expires: WallTime,
+        steps: u64,
     },
     /// Announces a new CA, whose key is sealed under a new master key. `steps` counts those of earlier rotations.
     BeginRotation {
@@ -223,6 +230,11 @@ impl TryFrom<hosts_command::Kind> for HostCommand {
                 let next = AuthorityRecord { certificate: Certificate(certificate), sealed_key };
                 Self::BeginRotation { steps, next, sealed_master_key }
             }
+            Kind::Certify(CertifyCommand { principal, expires, steps }) => Self::Certify {
+                principal: principal.parse().map_err(invalid)?,
+                expires: WallTime(expires),
+                steps,
+            },
             Kind::AdvanceRotation(steps) => Self::AdvanceRotation { steps },
             Kind::ForceRotation(steps) => Self::ForceRotation { steps },
         })
@@ -266,6 +278,11 @@ impl From<&HostCommand> for HostsCommand {
                     sealed_master_key: sealed_master_key.clone(),
                 })
             }
+            HostCommand::Certify { principal, expires, steps } => Kind::Certify(CertifyCommand {
+                principal: principal.to_string(),
+                expires: expires.0,
+                steps: *steps,
+            }),
             HostCommand::AdvanceRotation { steps } => Kind::AdvanceRotation(*steps),
             HostCommand::ForceRotation { steps } => Kind::ForceRotation(*steps),
         };

@@ -9,6 +9,7 @@
 //! A host's record is never deleted, and its numbers are never used again.
 
 mod command;
+mod identities;
 mod progress;
 mod records;
 mod rotation;
@@ -19,7 +20,7 @@ mod tests;
 pub use command::{HostCommand, HostRefusal, NewHost, check_name};
 pub use progress::RotationProgress;
 pub use records::{AuthorityRecord, Grant, HostRecord, Stage};
-pub(crate) use records::{InvitedPrincipal, NextNumber, RevokedPrincipal, TokenRecord};
+pub(crate) use records::{CertifiedClient, InvitedPrincipal, NextNumber, RevokedPrincipal, TokenRecord};
 pub(crate) use rotation::RotationRecord;
 pub use rotation::RotationStage;
 pub use rules::{add_disk, add_host, after_new_group, execute};

@@ -74,6 +74,14 @@ pub struct RevokedPrincipal;
 #[derive(Clone)]
 pub(crate) struct InvitedPrincipal;
 
+/// The newest certificate of a mount, an operator or a reader.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct CertifiedClient {
+    /// The number of CAs before the one that has signed it.
+    pub(super) authority: u64,
+    pub(super) expires: WallTime,
+}
+
 /// The lowest number that the next host, or the next further disk, may get.
 #[derive(Clone, Copy)]
 pub(crate) struct NextNumber {
@@ -226,5 +234,22 @@ impl StateRecord for InvitedPrincipal {
 
     fn take(reader: &mut Reader<'_>) -> Result<(Principal, Self), &'static str> {
         Ok((principal(reader, "invited principal")?, Self))
+    }
+}
+
+impl StateRecord for CertifiedClient {
+    type Key = Principal;
+    const TABLE: u8 = 59;
+
+    fn put<S: Sink>(&self, principal: &Principal, sink: &mut S) {
+        sink.bytes(principal.to_string().as_bytes());
+        sink.u64(self.authority);
+        sink.u64(self.expires.0 as u64);
+    }
+
+    fn take(reader: &mut Reader<'_>) -> Result<(Principal, Self), &'static str> {
+        let principal = principal(reader, "certified principal")?;
+        let authority = reader.u64("CA of a certificate")?;
+        Ok((principal, Self { authority, expires: WallTime(reader.u64("end of a certificate")? as i64) }))
     }
 }

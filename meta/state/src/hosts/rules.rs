@@ -3,7 +3,7 @@
 use super::records::{DISKS_PER_HOST_MAX, Joiner};
 use super::{
     Grant, HostCommand, HostRecord, HostRefusal, InvitedPrincipal, NewHost, NextNumber, RevokedPrincipal,
-    Stage, TokenRecord, reserved_number, rotation,
+    Stage, TokenRecord, identities, reserved_number, rotation,
 };
 use crate::State;
 use mooseng_core::id::ServerId;
@@ -41,6 +41,9 @@ pub fn execute(state: &mut State, time: WallTime, command: &HostCommand) -> Resu
         HostCommand::Leave { host } => leave(state, *host)?,
         HostCommand::Remove { host } => remove(state, *host)?,
         HostCommand::Revoke { principal } => revoke(state, principal)?,
+        HostCommand::Certify { principal, expires, steps } => {
+            identities::certify(state, principal, *expires, *steps)
+        }
         HostCommand::BeginRotation { steps, next, sealed_master_key } => {
             rotation::begin(state, *steps, next, sealed_master_key)?;
         }
@@ -85,7 +88,7 @@ fn check_client(principal: &Principal) -> Result<(), HostRefusal> {
 }
 
 /// Checks that a grant can still be used.
-fn check_grant(state: &State, grant: &Grant) -> Result<(), HostRefusal> {
+pub(super) fn check_grant(state: &State, grant: &Grant) -> Result<(), HostRefusal> {
     match grant {
         Grant::Hosts { .. } => Ok(()),
         Grant::Replacement(host) => match state.host(*host).ok_or(HostRefusal::UnknownHost)?.successor {

@@ -215,3 +215,34 @@ fn a_forced_rotation_still_needs_a_majority_of_the_voters() {
     cluster.apply(HostCommand::AdvanceRotation { steps: 1 }).unwrap();
     assert!(!progress.is_stuck(&cluster.state, 2, late), "the next step has just begun");
 }
+
+#[test]
+fn tokens_and_credentials_are_listed_while_they_are_valid() {
+    let mut cluster = Cluster::new();
+    let grant = Grant::Hosts { metadata: false };
+    cluster
+        .apply(HostCommand::CreateToken { hash: [1; 32], grant, uses: 1, lifetime: Duration::from_secs(1) })
+        .unwrap();
+    assert_eq!(
+        [999_999_999, 1_000_000_000].map(|now| cluster.state.valid_tokens(WallTime(now)).len()),
+        [1, 0]
+    );
+
+    let certificate = mooseng_core::identity::Certificate("CA".into());
+    let next = AuthorityRecord { certificate, sealed_key: "key".into() };
+    cluster.state.found_authority(next.clone());
+    cluster.apply(HostCommand::BeginRotation { steps: 0, next, sealed_master_key: "key".into() }).unwrap();
+    let listed = |cluster: &Cluster, now| {
+        Vec::from_iter(cluster.state.valid_credentials(WallTime(now)).into_iter().map(|one| one.principal))
+    };
+    for (steps, name) in [(1, "reader/old"), (2, "reader/renewed")] {
+        cluster
+            .apply(HostCommand::Certify { principal: name.parse().unwrap(), expires: WallTime(9), steps })
+            .unwrap();
+        cluster.apply(HostCommand::AdvanceRotation { steps }).unwrap();
+    }
+    assert_eq!(listed(&cluster, 9), ["reader/old", "reader/renewed"]);
+    cluster.apply(HostCommand::AdvanceRotation { steps: 3 }).unwrap();
+    assert_eq!(listed(&cluster, 9), ["reader/renewed"]);
+    assert!(listed(&cluster, 10).is_empty());
+}

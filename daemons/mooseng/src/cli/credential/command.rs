@@ -1,6 +1,6 @@
 //! `mooseng credential`: gives further operators and readers their credentials, and revokes them.
 
-use super::directory;
+use super::{directory, ls};
 use crate::cli::client::{parse_subcommand, run_client, run_without_credential, with_subcommands};
 use crate::cli::failure::CliError;
 use crate::cli::leader::Leader;
@@ -20,6 +20,12 @@ use std::time::Duration;
 
 #[derive(Subcommand)]
 enum CredentialCommand {
+    /// List the credentials and tokens that are valid, also those of hosts and mounts
+    Ls {
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+    },
     /// Create a token for an operator or a reader
     Token {
         /// Such as operator/anna or reader/grafana
@@ -61,12 +67,18 @@ fn parse_person(text: &str) -> Result<Principal, String> {
 }
 
 pub(in crate::cli) fn command() -> Command {
-    with_subcommands::<CredentialCommand>("credential", "Admit further operators and readers, or revoke them")
+    with_subcommands::<CredentialCommand>(
+        "credential",
+        "List credentials; admit or revoke operators and readers",
+    )
 }
 
 pub(in crate::cli) fn run(matches: &ArgMatches) -> Result<(), CliError> {
     let (settings, subcommand) = parse_subcommand(matches)?;
     match subcommand {
+        CredentialCommand::Ls { json } => {
+            run_client(settings, async |env, settings| ls::run(&mut Leader::new(&env, settings), json).await)
+        }
         CredentialCommand::Fetch { token, out } => fetch(&token, out, settings.timeout),
         CredentialCommand::Token { principal, lifetime } => run_client(settings, async |env, settings| {
             let (leader, grant) = (&mut Leader::new(&env, settings), Grant::Client(principal.clone()));

@@ -1,6 +1,7 @@
 //! `mooseng node token`: creates a join token, or revokes one.
 
 use super::hosts::{call, find, invitation, parse_lifetime};
+use crate::cli::credential::ls::find_token;
 use crate::cli::failure::CliError;
 use crate::cli::leader::Leader;
 use crate::cli::output::print_line;
@@ -8,6 +9,7 @@ use crate::cli::redeem::parse_token;
 use clap::Args;
 use mooseng_core::id::ServerId;
 use mooseng_meta_state::hosts::Grant;
+use mooseng_net::hosts::from_hex;
 use mooseng_net::proto::hosts::{RevokeIdentityRequest, revoke_identity_request};
 use std::time::Duration;
 
@@ -27,14 +29,17 @@ pub(super) struct TokenOptions {
     /// Admit this host again, after its certificates have expired or were lost
     #[arg(long = "for", value_name = "NODE", conflicts_with_all = ["uses", "chunks_only"])]
     node: Option<String>,
-    /// End this token instead; it may also be one for a mount, an operator or a reader
+    /// End this token instead, of any kind; its ID from `mooseng credential ls` is enough
     #[arg(long, value_name = "TOKEN", conflicts_with_all = ["uses", "lifetime", "chunks_only", "node"])]
     revoke: Option<String>,
 }
 
 pub(super) async fn run(leader: &mut Leader, options: &TokenOptions) -> Result<(), CliError> {
     if let Some(token) = &options.revoke {
-        let hash = parse_token(token)?.secret.hash().to_vec().into();
+        let hash = match from_hex(token) {
+            Some(id) => find_token(leader, id).await?,
+            None => parse_token(token)?.secret.hash().to_vec().into(),
+        };
         let request = RevokeIdentityRequest {
             force: false,
             subject: Some(revoke_identity_request::Subject::TokenHash(hash)),

@@ -1,0 +1,90 @@
+//! `mooseng credential ls`: lists the credentials and tokens that are valid. It shows no secret.
+
+use crate::cli::failure::CliError;
+use crate::cli::leader::Leader;
+use crate::cli::node::hosts::call;
+use crate::cli::output::{or_dash, print_line, table};
+use bytes::Bytes;
+use mooseng_core::time::WallTime;
+use mooseng_machine::calendar::utc;
+use mooseng_net::hosts::to_hex;
+use mooseng_net::proto::hosts::token_grant::Kind;
+use mooseng_net::proto::hosts::{ListIdentitiesReply, ListIdentitiesRequest, TokenStatus};
+use serde_json::{Value, json};
+
+/// A token's ID is the start of its hash.
+const ID_BYTES: usize = 8;
+
+pub(super) async fn run(leader: &mut Leader, as_json: bool) -> Result<(), CliError> {
+    let mut all = page(leader, String::new()).await?;
+    while let Some(last) = all.credentials.last() {
+        let more = page(leader, last.principal.clone()).await?.credentials;
+        if more.is_empty() {
+            break;
+        }
+        all.credentials.extend(more);
+    }
+    if as_json { print_line(format_args!("{:#}", to_json(&all))) } else { print_line(to_text(&all)) }
+}
+
+/// The hash of the token with this ID.
+pub(in crate::cli) async fn find_token(leader: &mut Leader, id: [u8; ID_BYTES]) -> Result<Bytes, CliError> {
+    let mut hashes = page(leader, String::new()).await?.tokens.into_iter().map(|token| token.hash);
+    let unknown = "token: no valid one has this ID; `mooseng credential ls` lists them";
+    hashes.find(|hash| hash.starts_with(&id)).ok_or_else(|| CliError::Other(unknown.to_owned()))
+}
+
+async fn page(leader: &mut Leader, after: String) -> Result<ListIdentitiesReply, CliError> {
+    let request = ListIdentitiesRequest { after };
+    call(leader, async |client, deadline| client.list_identities(&request, deadline).await).await
+}
+
+fn to_text(all: &ListIdentitiesReply) -> String {
+    let credentials = all.credentials.iter().map(|one| {
+        let expires = or_dash(one.expires.map(time));
+        [one.principal.clone(), or_dash(present(&one.host)), expires, or_dash(present(&one.export))]
+    });
+    let tokens =
+        all.tokens.iter().map(|one| [id(one), one.uses_left.to_string(), time(one.expires), admits(one)]);
+    let credentials = table(["CREDENTIAL", "NODE", "EXPIRES", "EXPORT"], credentials).join("\n");
+    let tokens = table(["TOKEN", "USES", "EXPIRES", "ADMITS"], tokens).join("\n");
+    format!("{credentials}\n\n{tokens}")
+}
+
+fn to_json(all: &ListIdentitiesReply) -> Value {
+    let credentials = all.credentials.iter().map(|one| {
+        json!({
+            "principal": one.principal,
+            "host": present(&one.host),
+            "expires": one.expires.map(time),
+            "export": present(&one.export),
+        })
+    });
+    let tokens = all.tokens.iter().map(|one| {
+        json!({ "id": id(one), "uses_left": one.uses_left, "expires": time(one.expires), "admits": admits(one) })
+    });
+    json!({ "credentials": credentials.collect::<Value>(), "tokens": tokens.collect::<Value>() })
+}
+
+fn id(token: &TokenStatus) -> String {
+    to_hex(token.hash.get(..ID_BYTES).unwrap_or_default())
+}
+
+fn admits(token: &TokenStatus) -> String {
+    match token.grant.as_ref().and_then(|grant| grant.kind.as_ref()) {
+        Some(Kind::Hosts(true)) => "hosts".to_owned(),
+        Some(Kind::Hosts(false)) => "hosts, chunks only".to_owned(),
+        Some(Kind::Replacement(host)) => format!("a replacement of host {host}"),
+        Some(Kind::Readmission(host)) => format!("host {host} again"),
+        Some(Kind::Client(principal)) => principal.clone(),
+        None => "unknown".to_owned(),
+    }
+}
+
+fn time(nanoseconds: i64) -> String {
+    utc(WallTime(nanoseconds))
+}
+
+fn present(text: &str) -> Option<&str> {
+    (!text.is_empty()).then_some(text)
+}

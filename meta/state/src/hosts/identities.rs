@@ -1,0 +1,84 @@
+//! Lists the tokens and credentials that are valid. Pure. The records of certificates admit and refuse no caller.
+
+use super::rules::check_grant;
+use super::{CertifiedClient, Grant, RotationStage, Stage};
+use crate::State;
+use bytes::Bytes;
+use mooseng_core::capability::PrincipalId;
+use mooseng_core::identity::{Principal, Role};
+use mooseng_core::time::WallTime;
+use mooseng_net::proto::hosts::{CredentialStatus, TokenStatus};
+
+const ROTATION_STEPS: u64 = RotationStage::ALL.len() as u64;
+
+/// A new client also removes the records that can never be valid again.
+pub(super) fn certify(state: &mut State, principal: &Principal, expires: WallTime, steps: u64) {
+    let has_new_signer =
+        matches!(RotationStage::after(steps), RotationStage::Reissuing | RotationStage::Dropping);
+    let new = CertifiedClient { authority: steps / ROTATION_STEPS + u64::from(has_new_signer), expires };
+    let old = state.certified.get(principal).copied();
+    if old.is_none() {
+        for (other, record) in state.certified.clone().iter() {
+            if !state.accepts(other, record) {
+                state.certified.remove(other);
+            }
+        }
+    }
+    state.certified.insert(principal.clone(), old.map_or(new, |old| old.max(new)));
+}
+
+impl State {
+    /// Sorted by their end.
+    pub fn valid_tokens(&self, now: WallTime) -> Vec<TokenStatus> {
+        let admitting = self.tokens.iter().filter(|(_, token)| match &token.grant {
+            Grant::Client(principal) => self.admits(principal),
+            grant => check_grant(self, grant).is_ok(),
+        });
+        let listed = admitting.map(|(hash, token)| TokenStatus {
+            hash: Bytes::copy_from_slice(hash),
+            grant: Some((&token.grant).into()),
+            uses_left: token.uses.saturating_sub(token.joiners.len() as u32),
+            expires: token.expires.0,
+        });
+        let mut valid: Vec<_> = listed.filter(|token| token.uses_left > 0 && now.0 < token.expires).collect();
+        valid.sort_by_key(|token| token.expires);
+        valid
+    }
+
+    /// Sorted by principal. The credentials of a host count until it is removed.
+    pub fn valid_credentials(&self, now: WallTime) -> Vec<CredentialStatus> {
+        let mut valid = Vec::new();
+        for (number, host) in self.hosts().filter(|(_, host)| host.stage != Stage::Removed) {
+            valid.extend(host.principals(number).map(|principal| CredentialStatus {
+                principal: principal.to_string(),
+                host: host.name.to_string(),
+                ..CredentialStatus::default()
+            }));
+        }
+        for (principal, record) in self.certified.iter() {
+            if self.accepts(principal, record) && now <= record.expires {
+                let export = self.export(PrincipalId::of(principal));
+                valid.push(CredentialStatus {
+                    principal: principal.to_string(),
+                    host: String::new(),
+                    export: export
+                        .map(|export| String::from_utf8_lossy(&export.path).into())
+                        .unwrap_or_default(),
+                    expires: Some(record.expires.0),
+                });
+            }
+        }
+        valid.sort_by(|one, other| one.principal.cmp(&other.principal));
+        valid
+    }
+
+    fn admits(&self, client: &Principal) -> bool {
+        !self.is_revoked(client)
+            && (client.role() != Role::Mount || self.export(PrincipalId::of(client)).is_some())
+    }
+
+    /// Some servers trust the old CA until a rotation has ended.
+    fn accepts(&self, client: &Principal, record: &CertifiedClient) -> bool {
+        self.admits(client) && record.authority >= self.rotation().steps / ROTATION_STEPS
+    }
+}
