@@ -7,6 +7,7 @@ mod attack;
 mod binary;
 mod grpc;
 mod hosts;
+mod modes;
 mod mount;
 mod support;
 

@@ -12,10 +12,10 @@ use file::FileInner;
 use mooseng_core::env::{self, Disk, DiskError, DiskSpace, OpenMode, async_trait};
 use mooseng_core::random::mix;
 use rustix::fs::{FlockOperation, Mode, OFlags, fdatasync, flock, fstatvfs, fsync};
-use std::collections::BTreeMap;
-use std::fs::{self, DirBuilder, File, OpenOptions};
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, DirBuilder, File, OpenOptions, Permissions};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -40,6 +40,8 @@ struct Root {
     path: PathBuf,
     directory: File,
     failures: SyncFailures,
+    /// The entries of the directory that were closed to other users.
+    protected: Mutex<BTreeSet<String>>,
 }
 
 /// Failed syncs, by inode. The kernel reports a write-back error once and marks the unwritten pages clean, so
@@ -95,7 +97,12 @@ impl RealDisk {
         sync_ancestors(path).map_err(|error| {
             refuse(format!("cannot sync the directories above it: {error}"), "check the disk")
         })?;
-        let root = Root { path: path.to_owned(), directory, failures: SyncFailures::default() };
+        let root = Root {
+            path: path.to_owned(),
+            directory,
+            failures: SyncFailures::default(),
+            protected: Mutex::default(),
+        };
         Ok(Self { root: Some(Arc::new(root)), pool: ThreadPool::new(IO_THREADS_MAX) })
     }
 
@@ -142,7 +149,26 @@ impl Root {
     /// Validates a relative path and joins it to the data directory.
     fn full_path(&self, path: &str) -> Result<PathBuf, DiskError> {
         path::check(path)?;
+        self.protect(path.split('/').next().unwrap_or(path));
         Ok(self.path.join(path))
+    }
+
+    /// Closes an entry of the directory to other users at its first use: a copy from another disk may have any mode.
+    /// The directory itself keeps its mode, because an operator may have named a wrong one, such as /var.
+    fn protect(&self, name: &str) {
+        if !self.protected.lock().unwrap_or_else(PoisonError::into_inner).insert(name.to_owned()) {
+            return;
+        }
+        let path = self.path.join(name);
+        if let Ok(found) = path.metadata()
+            && found.mode() & 0o077 != 0
+            && let Err(error) = fs::set_permissions(&path, Permissions::from_mode(found.mode() & !0o077))
+        {
+            let path = path.display();
+            crate::stderr::log(format_args!(
+                "warning: {path}: is open to other users ({error}); change its mode"
+            ));
+        }
     }
 
     fn full_path_or_root(&self, path: &str) -> Result<PathBuf, DiskError> {

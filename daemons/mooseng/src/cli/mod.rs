@@ -100,6 +100,7 @@ fn command() -> Command {
 
 /// Runs a command line. The first argument is the program name. Returns the exit code.
 pub fn run(arguments: impl Iterator<Item = OsString>) -> u8 {
+    process::tighten_umask();
     let arguments: Vec<OsString> = arguments.collect();
     if fstab::is_helper_call(&arguments) {
         return fstab::run(arguments);

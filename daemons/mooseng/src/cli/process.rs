@@ -7,12 +7,15 @@ use futures::future::{Either, select};
 use mooseng_api::http;
 use mooseng_core::env::Address;
 use mooseng_machine::describe_listen_error;
+use rustix::fs::Mode;
 use rustix::process::{
-    Pid, Resource, Rlimit, Signal, getppid, getrlimit, set_parent_process_death_signal, setrlimit,
+    Pid, Resource, Rlimit, Signal, getppid, getrlimit, set_parent_process_death_signal, setrlimit, umask,
 };
 use std::fmt::Display;
+use std::fs::{DirBuilder, File};
 use std::io;
 use std::num::NonZero;
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::Path;
 use std::pin::pin;
 use std::thread::available_parallelism;
@@ -87,9 +90,26 @@ pub(super) fn exit_with_parent(matches: &ArgMatches, signal: Signal) -> Result<(
     Ok(())
 }
 
-/// Creates the data directory if it is missing.
+/// Keeps other users from changing anything that this process creates. A stricter umask stays.
+pub(super) fn tighten_umask() {
+    let writers = Mode::WGRP | Mode::WOTH;
+    umask(umask(writers) | writers);
+}
+
+/// Opens a log for appending. Only its owner can read a new one, because logs name files.
+pub(super) fn open_log(path: &Path) -> io::Result<File> {
+    File::options().create(true).append(true).mode(0o600).open(path)
+}
+
+/// Creates a server's data directory if it is missing.
 pub(super) fn create_data_dir(path: &Path) -> Result<(), CliError> {
-    std::fs::create_dir_all(path).map_err(|error| {
+    create_dir(path, 0o700)
+}
+
+/// Missing ancestors get the usual mode.
+pub(super) fn create_dir(path: &Path, mode: u32) -> Result<(), CliError> {
+    let above = path.parent().map_or(Ok(()), std::fs::create_dir_all);
+    above.and_then(|()| DirBuilder::new().recursive(true).mode(mode).create(path)).map_err(|error| {
         let why = match error.kind() {
             io::ErrorKind::AlreadyExists | io::ErrorKind::NotADirectory => {
                 "is not a directory; specify a directory".to_owned()

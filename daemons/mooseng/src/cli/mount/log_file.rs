@@ -1,6 +1,7 @@
 //! A mount's log file. It takes the place of standard error.
 
 use super::super::failure::CliError;
+use crate::cli::process::open_log;
 use std::fmt::Display;
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -39,7 +40,7 @@ impl LogFile {
     }
 
     fn open(&self) -> Result<File, CliError> {
-        File::options().create(true).append(true).open(&self.path).map_err(|error| self.failed(error))
+        open_log(&self.path).map_err(|error| self.failed(error))
     }
 
     fn failed(&self, error: impl Display) -> CliError {

@@ -4,7 +4,7 @@
 #![allow(clippy::disallowed_types, reason = "binds real sockets to check that ports are free")]
 
 use super::super::failure::CliError;
-use super::super::process::create_data_dir;
+use super::super::process::create_dir;
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 use std::collections::BTreeMap;
@@ -22,7 +22,8 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 pub(super) fn lock_directory(path: &Path) -> Result<File, CliError> {
     let shown = path.display();
     let failed = |problem: &str| CliError::Other(format!("data: {shown}: {problem}"));
-    create_data_dir(path)?;
+    // Other users pass through it to the mount point.
+    create_dir(path, 0o755)?;
     let file = File::open(path).map_err(|error| failed(&format!("{error}; specify a readable directory")))?;
     retry_briefly(|| match flock(&file, FlockOperation::NonBlockingLockExclusive) {
         Ok(()) => Ok(()),

@@ -3,6 +3,7 @@
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "logs are real files")]
 
+use crate::cli::process::open_log;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
@@ -33,7 +34,9 @@ pub(super) fn rotate(log: &Path, bytes_max: u64) -> io::Result<()> {
 fn copy_tail(log: &Path, from: u64, bytes: u64) -> io::Result<()> {
     let mut source = File::open(log)?;
     source.seek(SeekFrom::Start(from))?;
-    io::copy(&mut source.take(bytes), &mut File::create(rotated(log))?).map(drop)
+    let mut target = open_log(&rotated(log))?;
+    target.set_len(0)?;
+    io::copy(&mut source.take(bytes), &mut target).map(drop)
 }
 
 #[cfg(test)]

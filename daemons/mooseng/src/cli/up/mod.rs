@@ -19,7 +19,7 @@ pub(super) use credentials::find_credential;
 use super::failure::CliError;
 use super::meta::{LOST_AFTER, REMOTE_DIRECTORIES, lost_after, remote_directories};
 use super::output::announce;
-use super::process::{run_main, runtime, stop_signal};
+use super::process::{create_data_dir, run_main, runtime, stop_signal};
 use super::{credential, settings};
 use crate::settings::{RoleSettings, Section, SettingsError, key};
 use claim::Port;
@@ -433,8 +433,7 @@ impl Cluster {
     ) -> Result<ProcessSpec, CliError> {
         let Peer { server, address } = peer;
         let directory = self.data.join(format!("{role}-{}", server.0));
-        fs::create_dir_all(&directory)
-            .map_err(|error| CliError::Other(format!("{}: {error}", directory.display())))?;
+        create_data_dir(&directory)?;
         let mut arguments: Vec<OsString> = vec![role.into(), "--data".into(), directory.into()];
         let principal = if role == "meta" { Principal::meta(*server) } else { Principal::chunk(*server) };
         arguments.extend(["--credential".into(), credentials::path(&self.data, &principal).into()]);

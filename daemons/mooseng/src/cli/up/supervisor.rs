@@ -2,6 +2,7 @@
 //! together.
 
 use super::logs;
+use crate::cli::process::open_log;
 use futures::StreamExt;
 use futures::channel::mpsc::{UnboundedReceiver, UnboundedSender, unbounded};
 use futures::future::{Either, select};
@@ -9,7 +10,6 @@ use mooseng_machine::stderr;
 use rustix::fd::OwnedFd;
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 use std::ffi::OsString;
-use std::fs::OpenOptions;
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::pin::pin;
@@ -155,10 +155,7 @@ impl Supervisor {
         let ProcessSpec { name, program, arguments, log, .. } = &running.spec;
         let failed =
             |error: std::io::Error| format!("{name} cannot be started: {}: {error}", program.display());
-        let output = OpenOptions::new()
-            .create(true)
-            .append(true)
-            .open(log)
+        let output = open_log(log)
             .map_err(|error| format!("{name} cannot be started: log {}: {error}", log.display()))?;
         let mut command = Command::new(program);
         command.args(arguments).stdin(Stdio::null()).stdout(Stdio::null()).stderr(output);
