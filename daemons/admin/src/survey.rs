@@ -14,7 +14,7 @@ use mooseng_net::proto::cluster::{
     ChunkServerLiveness, ClusterClient, GroupStatus, StatusReply, StatusRequest,
 };
 use mooseng_net::proto::hosts::{HostStage, HostStatus, HostsClient, ListHostsRequest};
-use mooseng_net::rpc::{CallError, Channel, ChannelConfig};
+use mooseng_net::rpc::{CallError, Channel, ChannelConfig, Code};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -38,7 +38,7 @@ pub struct Survey {
     pub chunks: BTreeMap<u64, Result<ChunkStatusReply, CallError>>,
     /// Empty without a leader. The hosts of `mooseng up` are left out, because they are all one computer.
     pub hosts: Vec<HostStatus>,
-    /// Present if slices lack parts although all chunk servers are alive. A client may have committed them so.
+    /// Present if repair cannot complete some slices. A client may have committed them so.
     pub incomplete: Option<IncompleteFile>,
 }
 
@@ -137,12 +137,13 @@ impl Survey {
     }
 
     async fn find_incomplete(&self, env: &RealEnv, deadline: Instant) -> Option<IncompleteFile> {
-        let report = self.report()?;
-        let are_alive =
-            report.chunk_servers.iter().all(|chunk| chunk.liveness() == ChunkServerLiveness::Alive);
-        report.slices.filter(|counts| are_alive && (counts.under_replicated > 0 || counts.lost > 0))?;
+        if !self.is_repair_stuck() {
+            return None;
+        }
+        let filter =
+            if self.report()?.slices?.lost > 0 { FileFilter::Unreadable } else { FileFilter::Incomplete };
         let (admin, end) = (AdminClient::new(self.leader_channel(env)?), env.clock().now() + SEARCH_MAX);
-        let mut request = FindFilesRequest { filter: FileFilter::Incomplete as i32, from: None };
+        let mut request = FindFilesRequest { filter: filter as i32, from: None };
         while env.clock().now() < end
             && let Ok(reply) = admin.find_files(&request, deadline).await
         {
@@ -177,6 +178,24 @@ impl Survey {
             ![crate::local::ADDRESS, "localhost"].contains(&host_of(replies.address.as_str()))
         };
         !self.hosts.is_empty() || (self.report().is_none() && self.servers.iter().any(is_remote))
+    }
+
+    /// Why the servers refuse the caller, if none has replied. The survey then says nothing about the cluster.
+    pub fn refusal(&self) -> Option<String> {
+        let errors: Option<Vec<_>> =
+            self.servers.iter().map(|replies| replies.health.as_ref().err()).collect();
+        errors?.into_iter().find_map(|error| match error {
+            CallError::Status(status) if status.code == Code::Denied => Some(status.message.to_string()),
+            error => error.is_removed().then(|| error.to_string()),
+        })
+    }
+
+    /// Whether repair cannot complete some slices, although all chunk servers are alive.
+    pub(crate) fn is_repair_stuck(&self) -> bool {
+        self.report().is_some_and(|report| {
+            report.chunk_servers.iter().all(|chunk| chunk.liveness() == ChunkServerLiveness::Alive)
+                && report.slices.is_some_and(|counts| counts.lost > 0 || counts.short_of_servers > 0)
+        })
     }
 
     /// The host of a metadata or chunk server.

@@ -68,7 +68,11 @@ impl Verdict {
             report.rotation.iter().for_each(|rotation| metadata::judge_rotation(of_metadata, rotation));
             storage::judge_servers(of_chunk_servers, survey, report);
             storage::judge_data(of_data, survey, report);
-            survey.incomplete.iter().for_each(|file| storage::judge_incomplete(of_data, file));
+            if let Some(file) = &survey.incomplete
+                && survey.is_repair_stuck()
+            {
+                storage::judge_incomplete(of_data, file);
+            }
             report.backup.iter().for_each(|backup| storage::judge_backup(of_data, backup));
         } else {
             of_chunk_servers.facts.push("unknown without a leader".to_owned());

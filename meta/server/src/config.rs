@@ -44,7 +44,7 @@ pub struct MetaServerConfig {
     pub replaced_check_pause: Option<std::time::Duration>,
     /// The pause between two steps that spread the leaders of several groups; `None` disables them.
     pub balance_pause: Option<Duration>,
-    /// Opens the key of the CA. Without it, this server signs no certificates while it leads.
+    /// One of them opens the key of the CA. Without it, this server signs no certificates while it leads.
     /// Those before a rotation are included, because a restored state may need one.
     pub master_keys: Vec<MasterKey>,
     /// Without it, this server cannot take part in a rotation of the CA.

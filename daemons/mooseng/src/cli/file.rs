@@ -2,7 +2,7 @@
 
 mod ls;
 
-use super::client::{ClientSettings, parse_subcommand, run_client, with_subcommands};
+use super::client::{parse_subcommand, with_subcommands};
 use super::failure::CliError;
 use super::leader::Leader;
 use super::ns::path::NsPath;
@@ -40,13 +40,11 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
         (settings, FileCommand::Info { path, json }) => (settings, path, json),
         (settings, FileCommand::Ls(options)) => return ls::run(settings, &options),
     };
-    let mut fetched = None;
     with_namespace(settings, async |namespace| {
-        FileInfo::fetch(namespace, &path).await.map(|info| fetched = Some(info))
-    })?;
-    let Some(mut info) = fetched else { return Ok(()) };
-    run_client(ClientSettings::read(matches)?, async |env, settings| {
-        info.fetch_damage(&mut Leader::new(&env, settings)).await?;
+        let mut info = FileInfo::fetch(namespace, &path).await?;
+        if namespace.session.export().is_none() {
+            info.fetch_damage(&mut namespace.leader()).await?;
+        }
         if json {
             print_line(format_args!("{:#}", info.json()))
         } else {
@@ -73,7 +71,8 @@ struct FileInfo {
     slices: BTreeMap<SliceId, SliceInfo>,
     servers: BTreeMap<ServerId, ChunkServerStatus>,
     /// The slice and index of each part that the leader knows to be damaged or missing on its server.
-    damaged: BTreeSet<(u64, u32)>,
+    /// `None` with an export, which may not ask.
+    damaged: Option<BTreeSet<(u64, u32)>>,
 }
 
 impl FileInfo {
@@ -86,8 +85,7 @@ impl FileInfo {
         let servers = namespace.session.chunk_servers().await?.servers.into_iter();
         let servers = servers.map(|status| (ServerId(status.server), status)).collect();
         let (extents, slices) = (Vec::new(), BTreeMap::new());
-        let mut info =
-            Self { path: path.to_string(), attr, extents, slices, servers, damaged: BTreeSet::new() };
+        let mut info = Self { path: path.to_string(), attr, extents, slices, servers, damaged: None };
         let mut offset = 0;
         while offset < info.attr.size {
             let (inode, length) = (info.attr.inode, info.attr.size - offset);
@@ -105,18 +103,19 @@ impl FileInfo {
 
     async fn fetch_damage(&mut self, leader: &mut Leader) -> Result<(), CliError> {
         let slices: Vec<u64> = self.slices.keys().map(|slice| slice.raw()).collect();
+        let damaged = self.damaged.insert(BTreeSet::new());
         for batch in slices.chunks(DAMAGE_SLICES_MAX) {
             let request = FindDamageRequest { slices: batch.to_vec() };
             let reply = leader.call(async |admin, deadline| {
                 DrainClient::new(admin.channel().clone()).find_damage(&request, deadline).await
             });
-            self.damaged.extend(reply.await?.parts.iter().map(|part| (part.slice, part.index)));
+            damaged.extend(reply.await?.parts.iter().map(|part| (part.slice, part.index)));
         }
         Ok(())
     }
 
     fn is_damaged(&self, slice: SliceId, index: u8) -> bool {
-        self.damaged.contains(&(slice.raw(), index.into()))
+        self.damaged.as_ref().is_some_and(|damaged| damaged.contains(&(slice.raw(), index.into())))
     }
 
     fn liveness(&self, server: ServerId) -> ChunkServerLiveness {
@@ -155,6 +154,9 @@ impl FileInfo {
             ));
             lines.extend((0..).zip(parts).map(|(index, server)| self.part_line(*number, index, *server)));
         }
+        if self.damaged.is_none() {
+            lines.push("only an operator's credential shows whether parts are damaged".to_owned());
+        }
         lines
     }
 
@@ -189,7 +191,7 @@ impl FileInfo {
             let status = server.and_then(|server| self.servers.get(&server));
             json!({
                 "index": index,
-                "damaged": self.is_damaged(slice, index),
+                "damaged": self.damaged.is_some().then(|| self.is_damaged(slice, index)),
                 "server": server.map(|server| server.0),
                 "address": status.map(|status| status.address.as_str()),
                 "rack": status.map(|status| status.rack.as_str()),

@@ -5,9 +5,9 @@ use super::failure::CliError;
 use super::leader::Leader;
 use super::output::{or_dash, print_line, table};
 use super::slot::moving::Mover;
+use super::status::survey;
 use clap::{ArgMatches, Command, Subcommand};
 use mooseng_admin::groups::{GroupSummary, summaries};
-use mooseng_admin::survey::Survey;
 use mooseng_core::env::sleep;
 use mooseng_core::random::Rng;
 use mooseng_machine::RealEnv;
@@ -190,7 +190,7 @@ async fn place(env: &RealEnv, settings: ClientSettings, request: &PlaceGroupRequ
     if reply.done {
         return Ok(());
     }
-    let groups = summaries(&Survey::take(env, &settings.servers, settings.timeout).await);
+    let groups = summaries(&survey(env, &settings).await?);
     Err(CliError::Other(match groups.iter().find(|one| one.group == group && one.leader.is_none()) {
         Some(one) => format!(
             "group {group} has {}, and moves once its servers are back; see `mooseng group ls`",
@@ -222,7 +222,7 @@ async fn move_leader(
 
 /// Asks every server, so it also works without a leader.
 async fn list(env: &RealEnv, settings: &ClientSettings, is_json: bool) -> Result<(), CliError> {
-    let groups = summaries(&Survey::take(env, &settings.servers, settings.timeout).await);
+    let groups = summaries(&survey(env, settings).await?);
     if groups.is_empty() {
         return Err(CliError::Other("no metadata server answers; see `mooseng status`".to_owned()));
     }

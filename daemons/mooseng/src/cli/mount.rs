@@ -26,9 +26,7 @@ use log_file::LogFile;
 use mooseng_api::http;
 use mooseng_client::mount::Mount;
 use mooseng_client::{SessionConfig, WITHOUT_LIMIT};
-use mooseng_core::export::Export;
 use mooseng_core::identity::Role;
-use mooseng_core::namespace::Name;
 use mooseng_fuse::{MountPoint, Mounted, Subtree};
 use mooseng_machine::{LogLevel, RealEnv, stderr};
 use mooseng_net::rpc::Revoked;
@@ -198,12 +196,12 @@ async fn connect(env: &RealEnv, request: &MountRequest) -> Result<(Arc<Mount>, S
     let late =
         |_| CliError::Other(format!("no metadata leader has replied within {limit:?}; see `mooseng status`"));
     let mount = Arc::new(timeout_at(deadline, Mount::open(env, config)).await.map_err(late)??);
-    let subtree = match below_export(mount.export(), directory.names()) {
+    let subtree = match directory.below(mount.export()) {
         Ok(names) => {
             let found = timeout_at(deadline, Subtree::find(mount.clone(), names)).await.map_err(late)?;
             found.map_err(|error| format!("{error}; specify a directory of the cluster"))
         }
-        Err(top) => Err(format!("is outside this credential's export; specify {top} or a directory in it")),
+        Err(outside) => Err(outside),
     };
     match subtree {
         Ok(subtree) => Ok((mount, subtree)),
@@ -212,17 +210,6 @@ async fn connect(env: &RealEnv, request: &MountRequest) -> Result<(Arc<Mount>, S
             Err(CliError::Other(format!("{directory}: {error}")))
         }
     }
-}
-
-/// The names from the export's directory to `path`; `/` stands for the whole export. The error is the export's path.
-fn below_export<'a>(export: Option<&Export>, path: &'a [Name]) -> Result<&'a [Name], String> {
-    let Some(export) = export.filter(|_| !path.is_empty()) else { return Ok(path) };
-    let mut top = export.path.split(|byte| *byte == b'/').filter(|name| !name.is_empty());
-    let below = top.try_fold(path, |rest, name| match rest {
-        [first, rest @ ..] if first.as_bytes() == name => Some(rest),
-        _ => None,
-    });
-    below.ok_or_else(|| String::from_utf8_lossy(&export.path).into_owned())
 }
 
 /// Moves the log away from the terminal if requested, and reports that the mount serves.

@@ -7,7 +7,7 @@ mod text;
 
 use super::client::{self, ClientSettings, run_client};
 use super::failure::CliError;
-use super::output::print_line;
+use super::output::{escaped, print_line};
 use clap::{Arg, ArgAction, ArgMatches, Command};
 use mooseng_admin::json;
 use mooseng_admin::survey::Survey;
@@ -40,7 +40,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
     let settings = ClientSettings::read(matches)?;
     run_client(settings, async |env, settings| {
         loop {
-            let survey = Survey::take(&env, &settings.servers, settings.timeout).await;
+            let survey = survey(&env, &settings).await?;
             let verdict = Verdict::of(&survey);
             print_line(format(&env, matches, &survey, &verdict))?;
             if matches.get_flag("watch") {
@@ -53,6 +53,15 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
             };
         }
     })
+}
+
+/// Asks all servers. Fails if they refuse the credential.
+pub(super) async fn survey(env: &RealEnv, settings: &ClientSettings) -> Result<Survey, CliError> {
+    let survey = Survey::take(env, &settings.servers, settings.timeout).await;
+    match survey.refusal() {
+        Some(why) => Err(CliError::Other(format!("credential: {}", escaped(&why)))),
+        None => Ok(survey),
+    }
 }
 
 fn format(env: &RealEnv, matches: &ArgMatches, survey: &Survey, verdict: &Verdict) -> String {

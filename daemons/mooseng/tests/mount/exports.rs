@@ -347,3 +347,25 @@ fn an_operator_lists_the_valid_tokens_and_credentials() {
     assert!(text.contains("meta/1") && !text.contains("grafana") && !text.contains("laptop"), "{text}");
     mounted.stop();
 }
+
+#[test]
+fn commands_take_the_credential_of_an_export() {
+    let Some(mounted) = Mounted::start("commands_take_the_credential_of_an_export") else { return };
+    mounted.shell("mkdir -p home/anna; dd if=/dev/urandom of=home/anna/file bs=200000 count=1 conv=fsync");
+    let laptop = Laptop::start(&mounted, "laptop /home/anna rw squash=none");
+    let credential = format!("{}/mount.pem", laptop.files.as_str());
+    let run = |line: &str| {
+        mounted.cluster.run(&Vec::from_iter(line.split(' ').chain(["--credential", &credential])))
+    };
+    wait_until("`du` counts the file", || stdout(run("du /home/anna --json")).contains("200000"));
+    assert!(stdout(run("file info /home/anna/file")).contains("2 parts alive"));
+    stdout(run("ns mkdir -p /home/anna/a/b"));
+    assert!(mounted.path("home/anna/a/b").is_dir());
+    for outside in ["du /home", "ns mkdir /other"] {
+        assert!(failure(run(outside)).1.contains("is outside this credential's export"), "{outside}");
+    }
+    let (code, line) = failure(run("status"));
+    assert!(code == Some(3) && line.contains("may not do this"), "{line}");
+    drop(laptop);
+    mounted.stop();
+}

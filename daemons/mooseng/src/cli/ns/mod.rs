@@ -135,7 +135,8 @@ impl Namespace {
                 print_line(if json { show::attr_json(&attr).to_string() } else { show::attr_lines(&attr) })?;
             }
             NsCommand::Mkdir { path, parents: true, mode } => {
-                for path in path.prefixes() {
+                let above = path.names().len() - self.below_export(&path)?.len();
+                for path in path.prefixes().skip(above) {
                     match self.create(&path, mode, FileKind::Directory).await {
                         Err(CliError::Refused { refusal: Refusal::Exists, .. }) => {}
                         other => other?,
@@ -242,10 +243,15 @@ impl Namespace {
         }
     }
 
+    fn below_export<'a>(&self, path: &'a NsPath) -> Result<&'a [Name], CliError> {
+        path.below(self.session.export()).map_err(|why| CliError::Other(format!("{path}: {why}")))
+    }
+
     /// Resolves a path to its attributes.
     pub(super) async fn find(&self, path: &NsPath) -> Result<Attr, CliError> {
-        let mut attr = attr_of(self.query(path, Query::GetAttr { inode: InodeId::ROOT }).await?)?;
-        for name in path.names() {
+        let inode = self.session.export().map_or(InodeId::ROOT, |export| export.root);
+        let mut attr = attr_of(self.query(path, Query::GetAttr { inode }).await?)?;
+        for name in self.below_export(path)? {
             let query = Query::Lookup { parent: attr.inode, name: name.clone() };
             attr = attr_of(self.query(path, query).await?)?;
         }
@@ -302,7 +308,7 @@ impl Namespace {
 
     /// Resolves a path to its parent directory and last component.
     async fn find_parent(&self, path: &NsPath) -> Result<(InodeId, Name), CliError> {
-        let Some((parent, name)) = path.split_last() else {
+        let (Some((parent, name)), [_, ..]) = (path.split_last(), self.below_export(path)?) else {
             return Err(refused(path, Refusal::Invalid));
         };
         Ok((self.find(&parent).await?.inode, name))

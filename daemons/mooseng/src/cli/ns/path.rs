@@ -1,6 +1,7 @@
 //! Parses paths and permission bits from the command line.
 
 use clap::builder::{OsStringValueParser, TypedValueParser, ValueParser, ValueParserFactory};
+use mooseng_core::export::Export;
 use mooseng_core::namespace::{Name, Refusal};
 use std::fmt;
 use std::os::unix::ffi::OsStrExt;
@@ -23,6 +24,18 @@ impl NsPath {
 
     pub(in crate::cli) fn new(names: Vec<Name>) -> Self {
         Self(names)
+    }
+
+    /// The names from the export's directory to this path; `/` stands for the whole export.
+    pub(in crate::cli) fn below(&self, export: Option<&Export>) -> Result<&[Name], String> {
+        let (Some(export), [_, ..]) = (export, self.names()) else { return Ok(self.names()) };
+        let mut top = export.path.split(|byte| *byte == b'/').filter(|name| !name.is_empty());
+        let below = top.try_fold(self.names(), |rest, name| match rest {
+            [first, rest @ ..] if first.as_bytes() == name => Some(rest),
+            _ => None,
+        });
+        let top = String::from_utf8_lossy(&export.path);
+        below.ok_or_else(|| format!("is outside this credential's export; specify {top} or a path in it"))
     }
 
     /// All prefixes, from the root's child to the path itself.

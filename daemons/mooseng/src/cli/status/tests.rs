@@ -428,9 +428,22 @@ fn only_counted_and_complete_data_are_healthy() {
         (IncompleteFile::Unknown, "--incomplete` lists the files"),
         (IncompleteFile::Nameless, "no listed file has them"),
     ] {
-        check(Level::Warning, phrase, |survey| survey.incomplete = Some(file));
+        check(Level::Warning, phrase, |survey| {
+            counts(survey).short_of_servers = 1;
+            survey.incomplete = Some(file);
+        });
     }
     check(Level::Healthy, "this count began 4 min ago", |survey| counts(survey).age_ms = 250_000);
+}
+
+#[test]
+fn a_routine_repair_is_no_reason_to_remove_files() {
+    check(Level::Warning, "repair is pending", |survey| {
+        counts(survey).under_replicated = 1;
+        counts(survey).repairing = 1;
+        survey.incomplete = Some(IncompleteFile::Unknown);
+        assert!(!printed(survey).contains("remove"));
+    });
 }
 
 #[test]
