@@ -147,7 +147,9 @@ async fn grant(leader: &mut Leader, name: String, path: &NsPath, options: &[Stri
             CliError::Other(format!("{} has the export, but no token: {error}", export.principal))
         })?
         .token;
-    print_line(format_args!("on the client, within {TOKEN_HOURS} hours: mooseng mount {token} /mnt"))
+    print_line(format_args!(
+        "on the client, within {TOKEN_HOURS} hours: mooseng mount --background {token} /mnt"
+    ))
 }
 
 async fn list(leader: &mut Leader) -> Result<Vec<(Export, ExportStatus)>, CliError> {

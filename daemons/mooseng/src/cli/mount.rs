@@ -15,6 +15,7 @@ use super::output::announce;
 use super::process::{
     exit_with_parent, listen, parent_argument, raise_open_files_limit, run_main, stop_signal,
 };
+use super::redeem::Redemption;
 use super::reload::{self, LOG_LEVEL, Reloader};
 use super::{cluster, members_file, renewal};
 use crate::settings::{SWITCH, Section, key};
@@ -111,6 +112,11 @@ pub(super) fn command() -> Command {
 }
 
 pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
+    serve(matches, None)
+}
+
+/// Finishes `redemption` once it has mounted.
+fn serve(matches: &ArgMatches, redemption: Option<Redemption>) -> Result<(), CliError> {
     let detached = matches.get_flag("detached");
     if detached {
         background::close_inherited();
@@ -119,7 +125,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
     let point: &PathBuf = matches.get_one("point").expect("a required argument");
     let place = MountPoint::prepare(point)?;
     if let Some(token) = matches.get_one("source").and_then(|source: &MountSource| source.token.as_ref()) {
-        return token::mount(token, &request, place.path());
+        return token::mount(token, &request, place.path(), matches.get_flag("background"));
     }
     request.config.session.client = Some(super::session::client_info("mount", Some(place.path())));
     if matches.get_flag("background") && !detached {
@@ -153,6 +159,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
                 started.insert(Mounted::start(&env, subtree, &place, &request.name, &request.options)?);
             let announced = announce_mount(&env, &request, &place, log_file.as_ref(), detached);
             if announced.is_ok() {
+                redemption.into_iter().for_each(Redemption::finish);
                 select(pin!(mounted.ended()), stop.clone()).await;
             }
             mounted.end().await;

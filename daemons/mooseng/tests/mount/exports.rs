@@ -2,7 +2,7 @@
 
 use super::{Mounted, errno};
 use crate::binary::{failure, mooseng, stdout};
-use crate::support::{self, TempDir, WAIT_MAX, wait_until};
+use crate::support::{self, KillOnDrop, TempDir, WAIT_MAX, wait_until};
 use mooseng_client::data::{SliceStore, SliceStoreConfig};
 use mooseng_client::{ClientError, Session, SessionConfig};
 use mooseng_core::env::{Address, Net};
@@ -14,10 +14,11 @@ use mooseng_net::proto::chunk::{ChunkClient, ReadPartRequest};
 use mooseng_net::rpc::{CallError, Channel, ChannelConfig, Code};
 use rustix::fs::{XattrFlags, setxattr};
 use rustix::mount::{UnmountFlags, unmount};
+use rustix::process::{Pid, Signal, kill_process};
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::process::Output;
+use std::process::{Command, Output};
 
 /// A client with a directory for credentials of its own, and two mount points.
 struct Laptop {
@@ -39,18 +40,23 @@ impl Laptop {
         // This attempt uses the token, and then cannot listen.
         assert!(!laptop.mount(&[token, "--http", "192.0.2.1:9"], 0).status.success());
         assert!(laptop.files.path().join("mount.pem").exists());
-        let line = stdout(laptop.mount(&[token], 0));
+        let line = stdout(laptop.mount(&[token, "--background"], 0));
         assert!(!laptop.files.path().join("mount.pem.old").exists());
         assert!(line.starts_with(&format!("{} is mounted at ", arguments[3])), "{line}");
-        assert!(!laptop.mount(&[token], 1).status.success(), "a token works once");
+        assert!(!laptop.mount(&[token, "--background"], 1).status.success(), "a token works once");
         laptop
     }
 
     fn mount(&self, arguments: &[&str], point: usize) -> Output {
+        self.command(arguments, point).output().expect("the binary starts")
+    }
+
+    fn command(&self, arguments: &[&str], point: usize) -> Command {
         let mut command = mooseng(&["mount", arguments[0], self.points[point].as_str()]);
         command.args(&arguments[1..]).args(["--state", self.files.as_str()]);
         command.arg("--log-file").arg(self.files.path().join("log"));
-        command.env("MOOSENG_CREDENTIALS", self.files.path()).output().expect("the binary starts")
+        command.env("MOOSENG_CREDENTIALS", self.files.path());
+        command
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -367,5 +373,21 @@ fn commands_take_the_credential_of_an_export() {
     let (code, line) = failure(run("status"));
     assert!(code == Some(3) && line.contains("may not do this"), "{line}");
     drop(laptop);
+    mounted.stop();
+}
+
+#[test]
+fn a_mount_from_a_token_stays_in_the_foreground() {
+    let Some(mounted) = Mounted::start("a_mount_from_a_token_stays_in_the_foreground") else { return };
+    mounted.shell("touch file");
+    let printed = mounted.cluster.run_ok(&["access", "grant", "laptop", "/"]);
+    let token = printed.split(' ').find(|word| word.starts_with("mooseng1.")).expect("a token");
+    let laptop = Laptop::new();
+    let mut process = KillOnDrop(laptop.command(&[token], 0).spawn().expect("the binary starts"));
+    wait_until("it has mounted", || laptop.path("file").exists());
+    kill_process(Pid::from_child(&process.0), Signal::INT).expect("a child");
+    assert!(process.0.wait().expect("wait").success());
+    assert!(!laptop.path("file").exists(), "Ctrl-C unmounts");
+    assert!(!laptop.mount(&[token, "--background"], 1).status.success(), "a token works once");
     mounted.stop();
 }

@@ -9,7 +9,7 @@ use std::str::FromStr;
 
 pub(super) const HELP: &str = "A directory of the cluster. `mooseng:/PATH` takes the metadata servers from the settings, \
                                by default those in /etc/mooseng/node.toml. `HOST[:PORT],…:/PATH` names them. A token from `mooseng access grant` \
-    saves a credential and the servers, and mounts its export in the background";
+    saves a credential and the servers, and mounts its export";
 /// Stands for the metadata servers of the settings.
 const CONFIGURED: &str = "mooseng";
 const DEFAULT_PORT: u16 = 9421;

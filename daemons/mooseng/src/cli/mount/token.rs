@@ -1,4 +1,4 @@
-//! `mooseng mount TOKEN MOUNTPOINT`: exchanges a token for a credential, saves that, and mounts in the background.
+//! `mooseng mount TOKEN MOUNTPOINT`: exchanges a token for a credential, saves that, and mounts.
 //! Until it has mounted, the command can be repeated on this computer.
 
 use super::super::client::run_without_credential;
@@ -17,7 +17,12 @@ use std::ffi::OsString;
 use std::path::Path;
 
 /// With the setting `credential`, saves the credential there, and leaves the default one as it is.
-pub(super) fn mount(token: &Token, request: &MountRequest, point: &Path) -> Result<(), CliError> {
+pub(super) fn mount(
+    token: &Token,
+    request: &MountRequest,
+    point: &Path,
+    detaches: bool,
+) -> Result<(), CliError> {
     let configured = credential::configured(&request.settings)?;
     let path = configured.clone().unwrap_or_else(|| credential::own_directory().join("mount.pem"));
     let path = std::path::absolute(&path).unwrap_or(path);
@@ -51,7 +56,13 @@ pub(super) fn mount(token: &Token, request: &MountRequest, point: &Path) -> Resu
         .skip(2)
         .map(|argument| if is_token(&argument) { source.clone() } else { argument });
     let flag = [OsString::from("--credential"), path.into()].into_iter().filter(|_| configured.is_none());
-    background::start(flag.chain(arguments))?;
+    let arguments = flag.chain(arguments);
+    if !detaches {
+        print_line(format_args!("the credential for {exported} is saved for later mounts"))?;
+        let matches = super::command().no_binary_name(true).try_get_matches_from(arguments);
+        return super::serve(&matches.map_err(|error| CliError::Usage(error.to_string()))?, Some(redemption));
+    }
+    background::start(arguments)?;
     redemption.finish();
     print_line(format_args!(
         "{exported} is mounted at {}; the credential is saved for later mounts",

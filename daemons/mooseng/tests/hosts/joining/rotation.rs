@@ -26,7 +26,8 @@ impl Laptop {
         let token = printed.split(' ').find(|word| word.starts_with("mooseng1.")).expect("a token");
         let root = laptop.node.root.as_str();
         let log = format!("{root}/log");
-        laptop.node.run(&["mount", token, laptop.point.as_str(), "--state", root, "--log-file", &log]);
+        let point = laptop.point.as_str();
+        laptop.node.run(&["mount", "--background", token, point, "--state", root, "--log-file", &log]);
         laptop
     }
 
