@@ -15,6 +15,7 @@ use mooseng_core::id::{ClusterId, GroupId, InodeId, PartId, ReplicaId, ServerId,
 use mooseng_core::identity::Principal;
 use mooseng_core::namespace::{Answer, Attr, Caller, CommitTerms, Name, Op, Query};
 use mooseng_core::random::Rng;
+use mooseng_meta_server::backup::LeaderClient;
 use mooseng_meta_server::{self as server, FormatConfig, MetaServerConfig};
 use mooseng_meta_state::StateConfig;
 use mooseng_net::convert::write_caller;
@@ -22,7 +23,7 @@ use mooseng_net::proto::chunk::{
     ChunkClient, InventoryRequest, PartEntry, PartOutcome, PutPartRequest, ReadPartRequest,
 };
 use mooseng_net::proto::metadata::{MetadataClient, MutateRequest};
-use mooseng_net::rpc::{CallError, Channel, ChannelConfig, Code};
+use mooseng_net::rpc::{CallError, Channel, ChannelConfig, Channels, Code};
 use mooseng_sim_cluster::programs;
 use mooseng_sim_machine::{Fault, MachineConfig, NodeConfig, NodeId, Sim, Spot};
 use std::sync::Arc;
@@ -307,6 +308,34 @@ fn the_last_good_copy_is_not_deleted_as_a_stray() {
     assert_eq!(sim.run(node, Duration::from_secs(60), left), Some(1));
     let read = async move { reader.open(reader.lookup(name(1)).await).read(0, 1 << 20).await };
     assert!(sim.run(node, Duration::from_secs(60), read).unwrap().is_ok_and(|read| read == vec![7; 500_000]));
+}
+
+/// A paused server makes the check last longer than the repair.
+#[test]
+fn fsck_reports_damage_that_is_repaired_while_it_runs() {
+    let mut sim = Sim::new(7, MachineConfig::calm());
+    add_metadata_servers(&mut sim);
+    let servers = add_chunk_servers(&mut sim, &metadata_addresses());
+    let (node, mount) = client(&mut sim, "client", &servers[..2]);
+    let env = sim.env(node);
+    let control = sim.control().clone();
+    let story = async move {
+        let file = mount.create(name(1), "copies=2").await;
+        file.write(0, &[7; 500_000]).await.unwrap();
+        file.flush().await.unwrap();
+        sleep(&env, Duration::from_secs(5)).await;
+        control.apply(&Fault::Pause { node: "chunk-6".into(), for_ms: Some(25_000) }).unwrap();
+        sleep(&env, Duration::from_secs(5)).await;
+        let spot = Spot { prefix: "store/parts/".into(), from: Some(0), to: Some(4_096), newest: false };
+        control.apply(&Fault::BitRot { node: "chunk-1".into(), spot, sectors: 1 }).unwrap();
+        let channels = Channels::new(env.clone(), ChannelConfig::default());
+        let mut leader = LeaderClient::new(&env, channels, metadata_addresses(), Duration::from_secs(60));
+        server::fsck::run(&mut leader, true).await.unwrap().findings.listed
+    };
+    let listed = sim.run(node, Duration::from_secs(120), story).unwrap();
+    let [finding] = &listed[..] else { panic!("{listed:?}") };
+    assert_eq!((finding.kind.name(), finding.path.as_deref()), ("repaired", Some(&b"/file 1"[..])));
+    assert!(finding.text.ends_with("was damaged on server 1"), "{finding:?}");
 }
 
 #[test]

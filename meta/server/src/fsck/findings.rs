@@ -1,7 +1,7 @@
 //! Turns the defects of a state and its damaged slices into findings with paths and remedies. Pure.
 
 use super::{DamagedSlice, PartFault};
-use mooseng_core::id::{IdKind, InodeId, ServerId, SliceId};
+use mooseng_core::id::{IdKind, InodeId, PartId, ServerId, SliceId};
 use mooseng_meta_state::{State, defects, union};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,6 +18,8 @@ pub enum FindingKind {
     Degraded,
     /// Data that only the newest backup refers to have faults.
     Backup,
+    /// A part was damaged, and was replaced or deleted during the check.
+    Repaired,
     /// A chunk server did not answer.
     Server,
     /// See [`Coverage`].
@@ -41,6 +43,7 @@ impl FindingKind {
             Self::Unreadable => "unreadable",
             Self::Degraded => "degraded",
             Self::Backup => "backup",
+            Self::Repaired => "repaired",
             Self::Server => "server",
             Self::Unchecked => "unchecked",
         }
@@ -61,6 +64,7 @@ impl FindingKind {
                 "the cluster rebuilds the parts; if this stays, check the disks and `mooseng status`"
             }
             Self::Backup => "take a new backup with `mooseng backup FILE`",
+            Self::Repaired => "the damaged parts are no longer in use; check the disks of those servers",
             Self::Server => "start the server, or wait until its parts are rebuilt elsewhere",
             Self::Unchecked => "run `mooseng fsck` again while the cluster is idle",
         }
@@ -85,7 +89,12 @@ pub struct Findings {
 }
 
 impl Findings {
-    pub fn new(states: &[State], damaged: &[DamagedSlice], coverage: Coverage) -> Self {
+    pub fn new(
+        states: &[State],
+        damaged: &[DamagedSlice],
+        repaired: &[(PartId, ServerId)],
+        coverage: Coverage,
+    ) -> Self {
         let mut findings = Self::default();
         for defect in states.iter().flat_map(defects) {
             findings.add(FindingKind::Metadata, defect.inode, defect.text);
@@ -105,6 +114,7 @@ impl Findings {
             );
             findings.add(FindingKind::Backup, None, text);
         }
+        findings.add_repaired(states, repaired);
         findings.add_servers(damaged);
         findings.add_paths(states);
         findings.listed.sort_by(|one, other| (one.kind, &one.path).cmp(&(other.kind, &other.path)));
@@ -163,6 +173,19 @@ impl Findings {
                 Some(inode),
                 format!("{bytes} bytes {what}; at offset {offset}, {}", faults.join(", ")),
             );
+        }
+    }
+
+    /// Adds one finding per part, with one of its files.
+    fn add_repaired(&mut self, states: &[State], repaired: &[(PartId, ServerId)]) {
+        let slices: BTreeSet<SliceId> = repaired.iter().map(|(part, _)| part.slice).collect();
+        let extents =
+            states.iter().flat_map(State::extents).filter(|(_, extent)| slices.contains(&extent.slice));
+        let files: BTreeMap<SliceId, InodeId> =
+            extents.map(|(inode, extent)| (extent.slice, inode)).collect();
+        for (part, server) in repaired {
+            let text = format!("part {} of {} was damaged on server {}", part.index, part.slice, server.0);
+            self.add(FindingKind::Repaired, files.get(&part.slice).copied(), text);
         }
     }
 

@@ -3,7 +3,7 @@
 //!
 //! The inventories are newer than the image. A part that they lack may have been deleted or moved since, so it is only
 //! a suspect. It becomes a finding if its server reports the fault between two queries in which the leader assigns the
-//! part to that server.
+//! part to that server. Damage is always a finding, even if repair is faster than the check.
 //!
 //! With several groups, each image is checked alone. The links between them are checked only if no group has logged
 //! anything since its image, so that all images show the same time.
@@ -54,6 +54,7 @@ pub async fn run(leader: &mut LeaderClient, verify: bool) -> Result<FsckReport, 
     let (info, states) = fetch_states(leader).await?;
     let mut coverage = coverage(leader, &states).await?;
     let (mut slices, mut parts, mut damaged, silent) = (0, 0, Vec::new(), &Mutex::default());
+    let mut repaired = Vec::new();
     for state in &states {
         let servers =
             states[0].chunk_servers().map(|(server, record)| (server, Address::new(&*record.address)));
@@ -65,10 +66,12 @@ pub async fn run(leader: &mut LeaderClient, verify: bool) -> Result<FsckReport, 
         for batch in suspects.chunks(SLICES_MAX) {
             damaged.extend(check.confirm(batch).await?);
         }
+        repaired.extend(check.table().repaired(&damaged));
         let counts = check.table().counts();
         (slices, parts) = (slices + counts.0, parts + counts.1);
     }
-    Ok(FsckReport { info, slices, parts, findings: Findings::new(&states, &damaged, coverage), damaged })
+    let findings = Findings::new(&states, &damaged, &repaired, coverage);
+    Ok(FsckReport { info, slices, parts, findings, damaged })
 }
 
 /// The root group's state comes first.
@@ -170,7 +173,10 @@ impl PartCheck<'_> {
         match reply.map(|reply| reply.outcome()) {
             Ok(PartOutcome::Done) => None,
             Ok(PartOutcome::Absent) => Some(PartFault::Missing(server)),
-            Ok(_) => Some(PartFault::Damaged(server)),
+            Ok(_) => {
+                self.table().mark_damaged(part, server);
+                Some(PartFault::Damaged(server))
+            }
             Err(_) => {
                 self.silent().insert(server);
                 Some(PartFault::Unreachable(server))

@@ -6,7 +6,7 @@ use mooseng_core::namespace::SliceInfo;
 use mooseng_meta_maintenance::inventory::is_assigned;
 use mooseng_meta_state::State;
 use mooseng_net::proto::chunk::PartEntry;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -51,6 +51,8 @@ pub(super) struct PartTable {
     slices: Vec<(SliceId, u64)>,
     /// These have another length or content ID than their slice.
     forged: BTreeSet<PartId>,
+    /// The parts that their servers have reported as damaged at some time.
+    damaged: BTreeSet<(PartId, ServerId)>,
 }
 
 fn bit(index: u8) -> u64 {
@@ -60,7 +62,7 @@ fn bit(index: u8) -> u64 {
 impl PartTable {
     pub(super) fn new(state: &State) -> Self {
         let slices = state.slices_from(None).map(|info| (info.slice, 0)).collect();
-        Self { slices, forged: BTreeSet::new() }
+        Self { slices, forged: BTreeSet::new(), damaged: BTreeSet::new() }
     }
 
     fn position(&self, slice: SliceId) -> Option<usize> {
@@ -70,14 +72,16 @@ impl PartTable {
     /// Takes a page of a server's inventory. Returns its assigned parts that look intact.
     pub(super) fn enter(&mut self, state: &State, server: ServerId, page: &[PartEntry]) -> Vec<PartId> {
         let mut listed = Vec::new();
-        for entry in page.iter().filter(|entry| !entry.damaged) {
+        for entry in page {
             let info = SliceId::from_raw(entry.slice).and_then(|slice| state.slice(slice));
             let (Some(info), Ok(index)) = (info, u8::try_from(entry.index)) else { continue };
             let part = PartId { slice: info.slice, index };
             if !is_assigned(state, part, server) {
                 continue;
             }
-            if entry.length == Layout::new(info.class, info.length).part_bytes(index)
+            if entry.damaged {
+                self.mark_damaged(part, server);
+            } else if entry.length == Layout::new(info.class, info.length).part_bytes(index)
                 && info.content_id().matches(&entry.content_id)
             {
                 listed.push(part);
@@ -86,6 +90,20 @@ impl PartTable {
             }
         }
         listed
+    }
+
+    pub(super) fn mark_damaged(&mut self, part: PartId, server: ServerId) {
+        self.damaged.insert((part, server));
+    }
+
+    /// The damage that was seen, and is not among the `remaining` faults.
+    pub(super) fn repaired(&self, remaining: &[DamagedSlice]) -> Vec<(PartId, ServerId)> {
+        let faults: BTreeMap<_, _> =
+            remaining.iter().map(|slice| (slice.info.slice, &slice.faults)).collect();
+        let remains = |part: &PartId| {
+            faults.get(&part.slice).is_some_and(|faults| faults.iter().any(|(index, _)| *index == part.index))
+        };
+        self.damaged.iter().filter(|(part, _)| !remains(part)).copied().collect()
     }
 
     pub(super) fn mark_intact(&mut self, part: PartId) {

@@ -18,7 +18,7 @@ fn mkdir(state: &mut State, parent: InodeId, directory: &str) -> InodeId {
 
 /// Each finding as `kind path: text`.
 fn lines(state: &State, damaged: &[DamagedSlice]) -> Vec<String> {
-    let findings = Findings::new(std::slice::from_ref(state), damaged, Coverage::Complete)
+    let findings = Findings::new(std::slice::from_ref(state), damaged, &[], Coverage::Complete)
         .listed
         .into_iter()
         .map(|finding| {
