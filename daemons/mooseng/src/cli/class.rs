@@ -1,5 +1,7 @@
 //! `mooseng class`: gets or sets the storage class of a file or directory.
 
+mod tree;
+
 use super::client::{parse_subcommand, with_subcommands};
 use super::failure::CliError;
 use super::ns::path::NsPath;
@@ -18,11 +20,19 @@ enum ClassCommand {
         #[arg(long)]
         json: bool,
     },
-    /// Set the storage class for new data; new files and subdirectories inherit a directory's class
+    /// Set the storage class of a file and its data, or of a directory's new files and subdirectories
+    ///
+    /// A file or directory that is moved into a directory keeps its own class.
     Set {
         path: NsPath,
         /// copies=N or ec=K+M; append `,strict` to refuse writes that cannot store every part
         class: StorageClass,
+        /// Also set it for everything below, and wait until the stored data are converted
+        #[arg(short, long)]
+        recursive: bool,
+        /// Do not wait; the cluster converts the data anyway
+        #[arg(long, requires = "recursive")]
+        no_wait: bool,
         #[arg(long)]
         json: bool,
     },
@@ -40,11 +50,15 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
 async fn execute(namespace: &Namespace, subcommand: ClassCommand) -> Result<(), CliError> {
     let (path, json) = match subcommand {
         ClassCommand::Get { path, json } => (path, json),
-        ClassCommand::Set { path, class, json } => {
+        ClassCommand::Set { path, class, recursive, no_wait, json } => {
             let inode = namespace.find(&path).await?.inode;
             let servers = namespace.session.chunk_servers().await?.servers.len();
             check_width(class, servers)?;
-            namespace.change(&path, Op::SetClass { inode, class }).await?;
+            if recursive {
+                tree::convert(namespace, &path, class, !no_wait).await?;
+            } else {
+                namespace.change(&path, Op::SetClass { inode, class }).await?;
+            }
             (path, json)
         }
     };

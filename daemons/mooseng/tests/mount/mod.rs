@@ -3,6 +3,7 @@
 mod access_times;
 mod acls;
 mod admin;
+mod classes;
 mod conform;
 mod corners;
 mod exports;

@@ -231,7 +231,7 @@ impl Namespace {
         }
     }
 
-    async fn page(
+    pub(super) async fn page(
         &self,
         path: &NsPath,
         directory: InodeId,
@@ -340,7 +340,7 @@ fn uid_and_gid() -> (u32, u32) {
     (rustix::process::getuid().as_raw(), rustix::process::getgid().as_raw())
 }
 
-fn attr_of(answer: Answer) -> Result<Attr, CliError> {
+pub(super) fn attr_of(answer: Answer) -> Result<Attr, CliError> {
     match answer {
         Answer::Attr(attr) => Ok(attr),
         other => Err(unexpected_reply(&other)),

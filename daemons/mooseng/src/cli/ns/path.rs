@@ -26,6 +26,10 @@ impl NsPath {
         Self(names)
     }
 
+    pub(in crate::cli) fn join(&self, name: Name) -> Self {
+        Self([self.names(), &[name]].concat())
+    }
+
     /// The names from the export's directory to this path; `/` stands for the whole export.
     pub(in crate::cli) fn below(&self, export: Option<&Export>) -> Result<&[Name], String> {
         let (Some(export), [_, ..]) = (export, self.names()) else { return Ok(self.names()) };
