@@ -6,6 +6,7 @@ use crate::error::StorageError;
 use crate::store::{Health, Store, StoreError};
 use crate::testing::TestMachine;
 use mooseng_core::checksum::{leaf, leaves};
+use mooseng_core::cross_checksum::ContentId;
 use mooseng_core::env::{Body, Machine, sleep};
 use std::time::Duration;
 
@@ -311,4 +312,23 @@ fn an_unreadable_store_is_refused_with_a_remedy() {
 fn checksums_depend_on_the_part_id() {
     let data = bytes(part(1), 5_000);
     assert_ne!(leaves(part(1), 0, &data), leaves(part(2), 0, &data));
+}
+
+/// XOR with the polynomial of CRC-32C changes no checksum.
+#[test]
+fn an_unreadable_leaf_with_the_checksum_of_zeros_does_not_verify() {
+    let machine = formatted(1, &config());
+    with_store(&machine, async |store| {
+        let mut data = vec![0; 10_000];
+        data[..5].copy_from_slice(&[0xf1, 0x76, 0xec, 0x05, 0x01]);
+        let sums = leaves(part(1), 0, &data);
+        assert_eq!(sums[0], leaf(part(1), 0, &[0; 4_096]));
+        store.put(part(1), ContentId::TRUSTED, sums, data.into()).await.unwrap();
+        let path = machine.dump().into_keys().find(|path| path.ends_with(".part")).unwrap();
+        machine.with_images(|images| assert!(images.unreadable.insert((path.clone(), 0))));
+        assert_eq!(store.verify(part(1)).await, Ok(Health::Bad));
+        let found = store.read(part(1), 0, 10_000).await.unwrap();
+        let Body::Bytes(served) = found.data else { panic!("a damaged part is read by the store") };
+        assert_ne!(leaf(part(1), 0, &served[..4_096]), found.sums[0]);
+    });
 }

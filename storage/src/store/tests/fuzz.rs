@@ -38,7 +38,7 @@ fn malformed_input_is_refused_without_a_panic() {
     image[1_024..1_024 + bytes.len()].copy_from_slice(&bytes);
     let table = SegmentTable { store: header.store, sequence: 7, epoch: header.epoch, used: 1_221, records };
     let large = LargeFile { part: part(3), content: ContentId([7; 24]), incarnation: 5, length: 9_000 };
-    let (table, end, start) = (table.encode(), large.encode_end(&[1, 2, 3], &[4; 32]), header.encode());
+    let (table, end, start) = (table.encode(), large.encode_end(&[1, 2, 3], &[4; 8]), header.encode());
     for _ in 0..ROUNDS {
         let mut bad = image.clone();
         let touched = mutate(&mut rng, &image[1_024..1_024 + bytes.len()]);
@@ -64,7 +64,7 @@ fn every_bit_flip_in_metadata_is_detected() {
     let header = header();
     let table = SegmentTable { store: header.store, sequence: 7, epoch: header.epoch, used: 1_221, records };
     let large = LargeFile { part: part(3), content: ContentId([7; 24]), incarnation: 5, length: 9_000 };
-    let (table, footer) = (table.encode(), large.encode_end(&[1, 2, 3], &[4; 32])[12..].to_vec());
+    let (table, footer) = (table.encode(), large.encode_end(&[1, 2, 3], &[4; 8])[12..].to_vec());
     let flips = |whole: &[u8], len: usize, decodes: &dyn Fn(&[u8]) -> bool| {
         for bit in 0..len * 8 {
             let mut flipped = whole.to_vec();
