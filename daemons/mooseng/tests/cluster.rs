@@ -31,7 +31,7 @@ use support::{KillOnDrop, TempDir, WAIT_MAX, wait_for, wait_until};
 
 const SERVERS: u32 = 3;
 /// Max tests in this binary that start a cluster.
-const CASES_MAX: u32 = 40;
+const CASES_MAX: u32 = 72;
 const CHUNKS: u32 = 2;
 /// Max chunk servers in any test.
 const CHUNKS_MAX: u32 = 6;
@@ -173,7 +173,7 @@ fn free_port() -> u32 {
     static COUNT: AtomicU32 = AtomicU32::new(0);
     let count = COUNT.fetch_add(1, Ordering::Relaxed);
     assert!(count < CASES_MAX, "out of port ranges; raise CASES_MAX");
-    10_000 + (std::process::id() % 45 * CASES_MAX + count) * (SERVERS + CHUNKS_MAX + SERVERS)
+    10_000 + (std::process::id() % 25 * CASES_MAX + count) * (SERVERS + CHUNKS_MAX + SERVERS)
 }
 
 /// The process of this role that has this path among its arguments.
