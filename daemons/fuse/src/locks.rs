@@ -190,11 +190,20 @@ fn reply_conflict(reply: ReplyLock, result: Result<Option<FileLock>, Errno>) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use mooseng_core::namespace::LockKind;
 
     #[test]
     fn decodes_lock_requests() {
         let decode = |start, end, typ| {
-            let lock = LockRequest { handle: HandleId(1), owner: 2, start, end, typ, pid: 3 };
+            let lock = LockRequest {
+                handle: HandleId(1),
+                inode: INodeNo(2),
+                owner: LockOwner { kind: LockKind::Fcntl, number: 2 },
+                start,
+                end,
+                typ,
+                pid: 3,
+            };
             lock.decode().map(|(range, held)| (range, held.map(|held| (held.exclusive, held.pid))))
         };
         let range = |first, last| LockRange::new(first, last).unwrap();

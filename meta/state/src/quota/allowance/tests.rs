@@ -49,7 +49,7 @@ impl World {
             let ((naming, directory), state) = (directories[parent], world.state(GroupId(group)));
             let key = ids.find(|id| state.owns(*id)).unwrap();
             let inode = Keyed { key, record: Inode::directory(directory, 0o755, 0, 0, TIME) };
-            state.edit_all(&[Edit::CreateDirectory { inode, acls: Vec::new() }], |time| time);
+            state.edit_all(&[Edit::CreateInode { inode, acls: Vec::new() }], |time| time);
             let record = EntryRecord::new(&name(&cookie.to_string()), key, FileKind::Directory);
             world.state(naming).replace_entry(EntryKey { directory, cookie }, Some(record));
             directories.push((GroupId(group), key));
