@@ -10,8 +10,8 @@ use binary::{failure, mooseng, stdout};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use std::fs;
-use std::process::{Command, Output, Stdio};
-use support::{TempDir, leave_out, wait_until};
+use std::process::{Command, Output};
+use support::{KillOnDrop, TempDir, leave_out, wait_until};
 
 /// A database, and the directory `target` with one file of the user's.
 struct Place(TempDir);
@@ -97,18 +97,20 @@ fn ctrl_c_stops_the_cluster_and_keeps_the_finished_benchmarks() {
     }
     let place = Place::new();
     assert_eq!(place.json("history"), json!([]));
-    // The failovers would take minutes.
+    // The failovers would take half a minute.
     let mut command =
-        place.command("run stat,failover memory mooseng --profile smoke --rounds 60 --work target");
-    let child = command.stderr(Stdio::piped()).spawn().unwrap();
+        place.command("run stat,failover memory mooseng --profile smoke --rounds 12 --work target");
+    let errors = place.0.path().join("errors");
+    let mut child = KillOnDrop(command.stderr(fs::File::create(&errors).unwrap()).spawn().unwrap());
     wait_until("the failovers have begun", || {
         let run = &place.json("history")[0];
         assert_ne!(run["state"], "failed", "{run}");
         run["progress"]["benchmark"] == "failover" && run["progress"]["step"] != "preparing"
     });
-    kill_process(Pid::from_child(&child), Signal::INT).unwrap();
+    kill_process(Pid::from_child(&child.0), Signal::INT).unwrap();
     let line = "mooseng: interrupted; `mooseng bench compare 1` shows the finished benchmarks\n";
-    assert_eq!(failure(child.wait_with_output().unwrap()), (Some(1), line.to_owned()));
+    assert_eq!(child.0.wait().unwrap().code(), Some(1));
+    assert_eq!(fs::read_to_string(errors).unwrap(), line);
     let run = place.json("export");
     assert_eq!(run["info"]["state"], "interrupted");
     assert_eq!(run["measurements"].as_array().unwrap().len(), 2);
