@@ -28,6 +28,7 @@ const FILES: &[&str] = &[
     "mooseng/v1/recovery.proto",
     "mooseng/v1/rpc.proto",
     "mooseng/v1/slots.proto",
+    "mooseng/v1/telemetry.proto",
     "mooseng/v1/upgrade.proto",
 ];
 

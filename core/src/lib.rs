@@ -24,4 +24,5 @@ pub mod plant;
 pub mod random;
 pub mod setting;
 pub mod slot_table;
+pub mod telemetry;
 pub mod time;

@@ -9,6 +9,7 @@ pub mod process;
 pub mod proto;
 pub mod rpc;
 pub mod slot_map;
+pub mod telemetry;
 
 #[cfg(test)]
 mod testing;

@@ -16,6 +16,7 @@ use mooseng_core::extent::{READ_MANY_RANGE_BYTES_MAX, READ_MANY_RANGES_MAX};
 use mooseng_core::id::{PartId, SliceId};
 use mooseng_core::identity::{Principal, Role};
 use mooseng_core::probe;
+use mooseng_core::telemetry::{Stage, Trace};
 use mooseng_net::convert::{PARTS_MAX, part_index};
 use mooseng_net::proto::chunk::*;
 use mooseng_net::rpc::{Call, Code, Status};
@@ -99,6 +100,11 @@ impl ChunkService {
         !is_client && share.protects_clients(now)
     }
 
+    /// Reports the rest of the call as time of the disk.
+    fn wait_for_disk(&self) {
+        Trace::current().enter(Stage::Disk, &self.server.env);
+    }
+
     /// Rejects requests meant for another server, such as the previous owner of this address.
     fn check_target(&self, server: u64) -> Result<(), Status> {
         let own = self.server.config.server.0;
@@ -150,6 +156,7 @@ impl ChunkService {
     ) -> Result<Option<Sealed>, StoreError> {
         let ChunkShared { env, store, uploads, .. } = &*self.server;
         let now = env.clock().now();
+        self.wait_for_disk();
         if !request.seal {
             return uploads.put(part, piece, now).await.map(|()| None);
         }
@@ -200,6 +207,7 @@ impl Chunk for ChunkService {
         let part = part_to_read(&request)?;
         self.check_capability(&call, part, PartRight::Read, request.capability)?;
         let protects_clients = self.record_use(&call);
+        self.wait_for_disk();
         let length = request.length.min(FRAME_BODY_BYTES_MAX as u32);
         match self.server.store.read(part, request.offset, length).await {
             Ok(range) => {
@@ -225,6 +233,7 @@ impl Chunk for ChunkService {
                 "ranges: ask for at most {READ_MANY_RANGES_MAX}, of {READ_MANY_RANGE_BYTES_MAX} bytes each"
             )));
         }
+        self.wait_for_disk();
         let mut reads = Vec::with_capacity(request.ranges.len());
         for range in &request.ranges {
             let part = part_to_read(range)?;

@@ -29,6 +29,17 @@ pub trait Authority: Send + Sync + 'static {
         claims: &Claims,
     ) -> Result<Certificate, IdentityError>;
 
+    /// Like [`Self::sign`], and also names hosts by their DNS names or IP addresses. Only browsers check those.
+    fn sign_for_hosts(
+        &self,
+        authority: &CertificateAuthority,
+        request: &SigningRequest,
+        claims: &Claims,
+        _hosts: &[String],
+    ) -> Result<Certificate, IdentityError> {
+        self.sign(authority, request, claims)
+    }
+
     /// Reads a principal's certificate, without checking who signed it.
     fn read(&self, certificate: &Certificate) -> Result<Claims, IdentityError>;
 

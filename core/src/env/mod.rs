@@ -21,22 +21,35 @@ pub use net::{
 };
 pub use wait::{Elapsed, sleep, timeout, timeout_at};
 
+use crate::telemetry::Recorder;
 use std::any::Any;
 use std::ops::Deref;
 use std::sync::Arc;
 
 /// A node's handle on its machine. It is cloned into every task.
 #[derive(Clone)]
-pub struct Env(Arc<dyn Machine>);
+pub struct Env {
+    machine: Arc<dyn Machine>,
+    recorder: Option<Arc<Recorder>>,
+}
 
 impl Env {
     pub fn new(machine: Arc<dyn Machine>) -> Self {
-        Self(machine)
+        Self { machine, recorder: None }
+    }
+
+    /// A handle whose operations and calls are measured.
+    pub fn recording(self, recorder: Arc<Recorder>) -> Self {
+        Self { recorder: Some(recorder), ..self }
+    }
+
+    pub fn recorder(&self) -> Option<&Recorder> {
+        self.recorder.as_deref()
     }
 
     /// [`Machine::spawn`] for any future.
     pub fn spawn(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
-        self.0.spawn(name, Box::pin(task));
+        self.machine.spawn(name, Box::pin(task));
     }
 
     /// [`Machine::compute`] for any result.
@@ -45,13 +58,13 @@ impl Env {
         bytes: usize,
         job: impl FnOnce() -> T + Send + 'static,
     ) -> T {
-        let output = self.0.compute(bytes, Box::new(|| Box::new(job()))).await;
+        let output = self.machine.compute(bytes, Box::new(|| Box::new(job()))).await;
         *output.downcast().expect("a machine returns the output of its job")
     }
 
     /// The machine, if it is an `M`. Only its own crate knows that type.
     pub fn machine<M: Machine>(&self) -> Option<&M> {
-        (&*self.0 as &dyn Any).downcast_ref()
+        (&*self.machine as &dyn Any).downcast_ref()
     }
 }
 
@@ -59,6 +72,6 @@ impl Deref for Env {
     type Target = dyn Machine;
 
     fn deref(&self) -> &dyn Machine {
-        &*self.0
+        &*self.machine
     }
 }

@@ -19,10 +19,13 @@ pub enum Role {
     Operator,
     /// Reads status and metrics, but no files and no file names.
     Reader,
+    /// Reads what a reader does, and receives reports. It has the name of the operator that runs it.
+    Console,
 }
 
 impl Role {
-    pub const ALL: [Role; 5] = [Role::Meta, Role::Chunk, Role::Mount, Role::Operator, Role::Reader];
+    pub const ALL: [Role; 6] =
+        [Role::Meta, Role::Chunk, Role::Mount, Role::Operator, Role::Reader, Role::Console];
 
     pub fn as_str(self) -> &'static str {
         match self {
@@ -31,6 +34,7 @@ impl Role {
             Role::Mount => "mount",
             Role::Operator => "operator",
             Role::Reader => "reader",
+            Role::Console => "console",
         }
     }
 
@@ -44,7 +48,9 @@ impl FromStr for Role {
 
     fn from_str(text: &str) -> Result<Self, IdentityError> {
         let found = Role::ALL.into_iter().find(|role| role.as_str() == text);
-        found.ok_or_else(|| IdentityError::new("role: must be meta, chunk, mount, operator or reader"))
+        found.ok_or_else(|| {
+            IdentityError::new("role: must be meta, chunk, mount, operator, reader or console")
+        })
     }
 }
 
@@ -77,6 +83,16 @@ impl Principal {
 
     pub fn chunk(server: ServerId) -> Self {
         Self { role: Role::Chunk, name: server.0.to_string().into() }
+    }
+
+    /// The console that this operator runs.
+    pub fn console(&self) -> Self {
+        Self { role: Role::Console, name: self.name.clone() }
+    }
+
+    /// The operator that runs this console. Revoking it revokes the console, too.
+    pub fn owner(&self) -> Option<Self> {
+        (self.role == Role::Console).then(|| Self { role: Role::Operator, name: self.name.clone() })
     }
 
     pub fn role(&self) -> Role {

@@ -143,7 +143,7 @@ impl Survey {
         let filter =
             if self.report()?.slices?.lost > 0 { FileFilter::Unreadable } else { FileFilter::Incomplete };
         let (admin, end) = (AdminClient::new(self.leader_channel(env)?), env.clock().now() + SEARCH_MAX);
-        let mut request = FindFilesRequest { filter: filter as i32, from: None };
+        let mut request = FindFilesRequest { filter: filter as i32, ..Default::default() };
         while env.clock().now() < end
             && let Ok(reply) = admin.find_files(&request, deadline).await
         {

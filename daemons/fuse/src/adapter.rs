@@ -19,6 +19,7 @@ use futures::future::{Either, select};
 use mooseng_client::mount::{FsError, HandleId, ListEntry};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Attr, Caller, FileKind, Name, Op};
+use mooseng_core::telemetry::Span;
 use mooseng_machine::{LogLevel, RealEnv};
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
@@ -60,7 +61,7 @@ const NEGATIVE_ENTRY: FileAttr = FileAttr {
 pub(super) type MountRef = Arc<Subtree>;
 
 pub(super) struct Adapter {
-    env: RealEnv,
+    pub(super) env: RealEnv,
     pub(super) mount: MountRef,
     pub(super) kernel: Arc<Kernel>,
     pub(super) paths: Arc<Paths>,
@@ -136,9 +137,10 @@ impl Adapter {
         };
         let _runtime = self.runtime.enter();
         let caller = Caller { uid, gid, groups: Vec::new() };
-        let mut work = Box::pin(Credentials { caller, process, owners }.run(mount, work));
+        let work = Box::pin(Credentials { caller, process, owners }.run(mount, work));
+        let mut work = Span::take_entered().run(work);
         // A panic must fail only this request, as it would in a task, and not kill the FUSE thread.
-        match catch_unwind(AssertUnwindSafe(|| work.as_mut().now_or_never())) {
+        match catch_unwind(AssertUnwindSafe(|| (&mut work).now_or_never())) {
             Ok(None) => {}
             Ok(Some(result)) => return respond(result.map_err(|error| failed(&self.env, process, &error))),
             Err(_) => return respond(Err(Errno::EIO)),

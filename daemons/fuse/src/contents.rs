@@ -11,6 +11,7 @@ use super::kernel::Kernel;
 use super::process::Process;
 use super::reloads::Thread;
 use super::sizes::{StoreLock, WriteStart};
+use super::tracing::count_read;
 use bytes::Bytes;
 use fuser::{
     Errno, FileHandle, FopenFlags, INodeNo, LockOwner, OpenFlags, ReplyData, ReplyOpen, ReplyWrite, Request,
@@ -200,6 +201,7 @@ impl Adapter {
         let kernel = self.kernel.clone();
         self.serve_with(request, Ok(kernel.clone()), work, move |result| match result {
             Ok((bytes, keeps_pages)) => {
+                count_read(&bytes);
                 reply.data(&bytes);
                 if !keeps_pages {
                     kernel.drop_pages(io.inode);

@@ -81,6 +81,7 @@ impl Filesystem for Adapter {
     }
 
     fn lookup(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
+        let _span = self.trace("lookup", parent);
         if let b"." | b".." = name.as_bytes() {
             return self.lookup_dot(request, parent, name == "..", reply);
         }
@@ -102,6 +103,7 @@ impl Filesystem for Adapter {
 
     /// The kernel names a handle if it needs the size for a read or a seek.
     fn getattr(&self, request: &Request, ino: INodeNo, fh: Option<FileHandle>, reply: ReplyAttr) {
+        let _span = self.trace("getattr", ino);
         let kernel = self.kernel.clone();
         let work = move |mount: MountRef, caller, paths: Arc<Paths>| {
             let kernel = kernel.clone();
@@ -150,6 +152,7 @@ impl Filesystem for Adapter {
         kill_suid_gid: bool,
         reply: ReplyAttr,
     ) {
+        let _span = self.trace("setattr", ino);
         let change = AttrChange {
             mode: mode.map(permissions),
             uid,
@@ -182,6 +185,7 @@ impl Filesystem for Adapter {
     }
 
     fn readlink(&self, request: &Request, ino: INodeNo, reply: ReplyData) {
+        let _span = self.trace("readlink", ino);
         let work =
             move |mount: MountRef, caller| async move { mount.readlink(&caller, mount.inode(ino)?).await };
         self.serve(request, work, |result| match result {
@@ -201,6 +205,7 @@ impl Filesystem for Adapter {
         owner: Owner,
         reply: ReplyEntry,
     ) {
+        let _span = self.trace("mknod", parent);
         let work = move |mount: MountRef, caller: Caller, (parent, name)| async move {
             let kind = kind_of(mode).ok_or(FsError::Refused(Refusal::Invalid))?;
             let (mode, umasked) = apply_umask(mode, umask);
@@ -222,6 +227,7 @@ impl Filesystem for Adapter {
         owner: Owner,
         reply: ReplyEntry,
     ) {
+        let _span = self.trace("mkdir", parent);
         let work = move |mount: MountRef, caller: Caller, (parent, name)| async move {
             let (mode, umasked) = apply_umask(mode, umask);
             let Owner { uid, gid } = owner;
@@ -231,11 +237,13 @@ impl Filesystem for Adapter {
     }
 
     fn unlink(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+        let _span = self.trace("unlink", parent);
         let op = self.mount.entry_key(parent, name).map(|(parent, name)| Op::Unlink { parent, name });
         self.serve_removal(request, op, reply);
     }
 
     fn rmdir(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+        let _span = self.trace("rmdir", parent);
         let op = self.mount.entry_key(parent, name).map(|(parent, name)| Op::Rmdir { parent, name });
         self.serve_removal(request, op, reply);
     }
@@ -249,6 +257,7 @@ impl Filesystem for Adapter {
         owner: Owner,
         reply: ReplyEntry,
     ) {
+        let _span = self.trace("symlink", parent);
         let target = Target::new(Bytes::copy_from_slice(target.as_os_str().as_bytes()));
         let work = move |mount: MountRef, caller: Caller, (parent, name)| {
             let Owner { uid, gid } = owner;
@@ -269,6 +278,7 @@ impl Filesystem for Adapter {
         _owner: Option<Owner>,
         reply: ReplyEmpty,
     ) {
+        let _span = self.trace("rename", parent);
         let op = || {
             let (source_parent, source_name) = self.mount.entry_key(parent, name)?;
             let (target_parent, target_name) = self.mount.entry_key(newparent, newname)?;
@@ -279,6 +289,7 @@ impl Filesystem for Adapter {
     }
 
     fn link(&self, request: &Request, ino: INodeNo, newparent: INodeNo, newname: &OsStr, reply: ReplyEntry) {
+        let _span = self.trace("link", ino);
         let work = move |mount: MountRef, caller, (parent, name)| async move {
             mount.change_inode(&caller, &Op::Link { inode: mount.inode(ino)?, parent, name }).await
         };
@@ -295,6 +306,7 @@ impl Filesystem for Adapter {
         _position: u32,
         reply: ReplyEmpty,
     ) {
+        let _span = self.trace("setxattr", ino);
         let op = || {
             let mode = xattr_mode(flags).ok_or(FsError::Refused(Refusal::Invalid))?;
             let name = xattr_name(name)?;
@@ -309,14 +321,17 @@ impl Filesystem for Adapter {
     }
 
     fn getxattr(&self, request: &Request, ino: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr) {
+        let _span = self.trace("getxattr", ino);
         self.get_xattr(request, ino, name, size, reply);
     }
 
     fn listxattr(&self, request: &Request, ino: INodeNo, size: u32, reply: ReplyXattr) {
+        let _span = self.trace("listxattr", ino);
         self.list_xattrs(request, ino, size, reply);
     }
 
     fn removexattr(&self, request: &Request, ino: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+        let _span = self.trace("removexattr", ino);
         let op = || Ok(Op::RemoveXattr { name: xattr_name(name)?, inode: self.mount.inode(ino)? });
         self.change_xattr(request, op(), reply);
     }
@@ -333,6 +348,7 @@ impl Filesystem for Adapter {
         _out_size: u32,
         reply: ReplyIoctl,
     ) {
+        let _span = self.trace("ioctl", ino);
         let Some(argument) = FlagsArgument::of(cmd) else { return reply.error(Errno::ENOTTY) };
         let wanted = (cmd != argument.get).then(|| argument.decode(in_data).ok_or(FsError::Unsupported));
         let process = Process::of(request);
@@ -354,6 +370,7 @@ impl Filesystem for Adapter {
     }
 
     fn access(&self, request: &Request, ino: INodeNo, mask: AccessFlags, reply: ReplyEmpty) {
+        let _span = self.trace("access", ino);
         let work = move |mount: MountRef, caller| async move {
             let bits = (mask.bits() & 7) as u8;
             let access = Access::new(bits).ok_or(FsError::Refused(Refusal::Invalid))?;
@@ -370,6 +387,7 @@ impl Filesystem for Adapter {
         _kill_suid_gid: bool,
         reply: ReplyOpen,
     ) {
+        let _span = self.trace("open", ino);
         self.open_file(request, ino, flags, reply);
     }
 
@@ -385,6 +403,7 @@ impl Filesystem for Adapter {
         owner: Owner,
         reply: ReplyCreate,
     ) {
+        let _span = self.trace("create", parent);
         let entry_key = self.mount.entry_key(parent, name);
         let (replier, key) = (self.replier(), entry_key.clone());
         let may_exist = flags & O_EXCL == 0;
@@ -416,6 +435,7 @@ impl Filesystem for Adapter {
         owner: Owner,
         reply: ReplyCreate,
     ) {
+        let _span = self.trace("tmpfile", parent);
         let (mode, umasked) = apply_umask(mode, umask);
         let Owner { uid, gid } = owner;
         let work = move |mount: MountRef, caller| async move {
@@ -437,6 +457,7 @@ impl Filesystem for Adapter {
         lock_owner: Option<LockOwner>,
         reply: ReplyData,
     ) {
+        let _span = self.trace("read", ino);
         let thread = request.pid().try_into().ok();
         let io = FileIo {
             inode: ino,
@@ -460,6 +481,8 @@ impl Filesystem for Adapter {
         lock_owner: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
+        let _span = self.trace("write", ino);
+        self.count_written(data);
         // Write-back of a mapped page goes to its own offset, even with O_APPEND.
         let mapped = write_flags.contains(WriteFlags::FUSE_WRITE_CACHE);
         let route = if mapped { IoRoute::Mapped } else { IoRoute::of(lock_owner, flags) };
@@ -488,6 +511,7 @@ impl Filesystem for Adapter {
         lock_owner: LockOwner,
         reply: ReplyEmpty,
     ) {
+        let _span = self.trace("flush", ino);
         let work = move |mount: MountRef, _| async move {
             mount.close_descriptor(HandleId(fh.0), lock_owner.0).await
         };
@@ -498,7 +522,8 @@ impl Filesystem for Adapter {
         });
     }
 
-    fn fsync(&self, request: &Request, _ino: INodeNo, fh: FileHandle, _datasync: bool, reply: ReplyEmpty) {
+    fn fsync(&self, request: &Request, ino: INodeNo, fh: FileHandle, _datasync: bool, reply: ReplyEmpty) {
+        let _span = self.trace("fsync", ino);
         let work = move |mount: MountRef, _| async move { mount.fsync(HandleId(fh.0)).await };
         self.serve(request, work, |result| reply_empty(reply, result));
     }
@@ -514,6 +539,7 @@ impl Filesystem for Adapter {
         _flush: bool,
         reply: ReplyEmpty,
     ) {
+        let _span = self.trace("release", ino);
         self.kernel.release(ino, HandleId(fh.0));
         let work = move |mount: MountRef, _| async move { mount.release(HandleId(fh.0)).await };
         let calls = self.lock_calls.clone();
@@ -536,6 +562,7 @@ impl Filesystem for Adapter {
         pid: u32,
         reply: ReplyLock,
     ) {
+        let _span = self.trace("getlk", ino);
         let owner = namespace::LockOwner { kind: LockKind::Fcntl, number: lock_owner.0 };
         let lock = LockRequest { inode: ino, handle: HandleId(fh.0), owner, start, end, typ, pid };
         self.get_lock(request, lock, reply);
@@ -554,6 +581,8 @@ impl Filesystem for Adapter {
         sleep: bool,
         reply: ReplyEmpty,
     ) {
+        // Waiting for a lock is no sign of trouble.
+        let _span = (!sleep).then(|| self.trace("setlk", ino));
         let owner = namespace::LockOwner { kind: LockKind::Fcntl, number: lock_owner.0 };
         let lock = LockRequest { inode: ino, handle: HandleId(fh.0), owner, start, end, typ, pid };
         self.set_lock(request, lock, sleep, reply);
@@ -570,6 +599,8 @@ impl Filesystem for Adapter {
         sleep: bool,
         reply: ReplyEmpty,
     ) {
+        // Waiting for a lock is no sign of trouble.
+        let _span = (!sleep).then(|| self.trace("flock", ino));
         let owner = namespace::LockOwner { kind: LockKind::Flock, number: lock_owner.0 };
         let lock = LockRequest { inode: ino, handle: HandleId(fh.0), owner, start: 0, end: END, typ, pid };
         self.set_lock(request, lock, sleep, reply);
@@ -578,13 +609,14 @@ impl Filesystem for Adapter {
     fn fallocate(
         &self,
         request: &Request,
-        _ino: INodeNo,
+        ino: INodeNo,
         fh: FileHandle,
         offset: u64,
         length: u64,
         mode: i32,
         reply: ReplyEmpty,
     ) {
+        let _span = self.trace("fallocate", ino);
         let work = move |mount: MountRef, caller| async move {
             let action = reserve(mode).ok_or(FsError::Unsupported)?;
             mount.reserve(&caller, HandleId(fh.0), offset, length, action).await
@@ -596,7 +628,7 @@ impl Filesystem for Adapter {
     fn copy_file_range(
         &self,
         request: &Request,
-        _ino_in: INodeNo,
+        ino_in: INodeNo,
         fh_in: FileHandle,
         offset_in: u64,
         _ino_out: INodeNo,
@@ -606,6 +638,7 @@ impl Filesystem for Adapter {
         _flags: CopyFileRangeFlags,
         reply: ReplyWrite,
     ) {
+        let _span = self.trace("copy_file_range", ino_in);
         let (source, target) = ((HandleId(fh_in.0), offset_in), (HandleId(fh_out.0), offset_out));
         let length = len.min(COPY_BYTES_MAX);
         let work = move |mount: MountRef, caller| async move {
@@ -626,6 +659,7 @@ impl Filesystem for Adapter {
         whence: i32,
         reply: ReplyLseek,
     ) {
+        let _span = self.trace("lseek", ino);
         let work = move |mount: MountRef, _, kernel: Arc<Kernel>| async move {
             let target = seek(whence).ok_or(FsError::Refused(Refusal::Invalid))?;
             match u64::try_from(offset) {
@@ -641,6 +675,7 @@ impl Filesystem for Adapter {
     }
 
     fn opendir(&self, request: &Request, ino: INodeNo, flags: OpenFlags, reply: ReplyOpen) {
+        let _span = self.trace("opendir", ino);
         let keeps_atime = open_mode(flags.0).keeps_atime;
         let work = move |mount: MountRef, caller| async move {
             let inode = mount.inode(ino)?;
@@ -661,6 +696,7 @@ impl Filesystem for Adapter {
         offset: u64,
         mut reply: ReplyDirectory,
     ) {
+        let _span = self.trace("readdir", ino);
         let work = move |mount: MountRef, _| async move {
             mount.readdir(HandleId(fh.0), offset, READDIR_ENTRIES_MAX).await
         };
@@ -688,6 +724,7 @@ impl Filesystem for Adapter {
         offset: u64,
         reply: ReplyDirectoryPlus,
     ) {
+        let _span = self.trace("readdirplus", ino);
         let work = move |mount: MountRef, _| async move {
             mount.readdir_with_attributes(HandleId(fh.0), offset, READDIRPLUS_ENTRIES_MAX).await
         };
@@ -710,6 +747,7 @@ impl Filesystem for Adapter {
     }
 
     fn statfs(&self, request: &Request, ino: INodeNo, reply: ReplyStatfs) {
+        let _span = self.trace("statfs", ino);
         let work = move |mount: MountRef, _| async move {
             match mount.space(mount.inode(ino)?).await {
                 Err(FsError::Refused(Refusal::Stale)) => mount.space(mount.directory()).await,

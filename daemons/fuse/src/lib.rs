@@ -38,6 +38,7 @@ mod remount;
 mod removal;
 mod sizes;
 mod subtree;
+mod tracing;
 mod watchdog;
 mod xattrs;
 

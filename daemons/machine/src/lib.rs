@@ -11,6 +11,7 @@
 pub mod calendar;
 mod clock;
 mod disk;
+mod event;
 mod log;
 mod net;
 mod pool;
@@ -20,6 +21,7 @@ mod tls;
 
 pub use clock::BootClock;
 pub use disk::{RealDisk, RealExtent, RealFile};
+pub use event::{LogEvent, LogFormat};
 pub use log::LogLevel;
 pub use net::describe_listen_error;
 pub use net::{Halves, Streams, Tcp, TcpNet, TcpReceiver, TcpSender};
@@ -30,6 +32,9 @@ use log::Log;
 use mooseng_core::env::{Authority, Clock, Disk, Env, Job, JobOutput, Machine, Net, async_trait};
 use mooseng_core::event::Event;
 use mooseng_core::id::InodeId;
+use mooseng_core::identity::{Credential, IdentityError};
+use mooseng_core::telemetry::Recorder;
+use mooseng_net::proto::telemetry::ReportedEvent;
 use pool::ThreadPool;
 use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::SeedableRng;
@@ -37,13 +42,19 @@ use rustix::rand::{GetRandomFlags, getrandom};
 use std::fmt::Display;
 use std::ops::Deref;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use tokio::runtime::Handle;
 
 /// Exit code of a halted server: EX_SOFTWARE from sysexits.h.
 pub const HALTED: u8 = 70;
 /// Smaller jobs run inline, which is cheaper than a thread switch.
 const COMPUTE_BYTES_MIN: usize = 256 << 10;
+
+/// The measurements of this process. All its `Env`s, files and sockets share them.
+pub static RECORDER: LazyLock<Arc<Recorder>> = LazyLock::new(|| {
+    let seed = draw_seed().unwrap_or_default();
+    Arc::new(Recorder::new(u64::from_le_bytes(std::array::from_fn(|at| seed[at]))))
+});
 
 /// Why startup failed, as one line for the user.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -102,6 +113,23 @@ impl RealEnv {
         Self::assemble(RealDisk::absent(), Arc::new(log_and_exit))
     }
 
+    /// An `Env` with another identity. It shares the disk, the threads and the log.
+    pub fn acting_as(&self, credential: &Credential) -> Result<Self, IdentityError> {
+        let net = TcpNet::new(Tcp);
+        net.adopt(credential)?;
+        net.keyring().log_refusals_to(self.machine.log.clone());
+        let RealMachine { disk, runtime, compute, log, halt, .. } = &*self.machine;
+        Ok(Self::on(RealMachine {
+            clock: BootClock,
+            disk: disk.clone(),
+            net,
+            runtime: runtime.clone(),
+            compute: compute.clone(),
+            log: log.clone(),
+            halt: halt.clone(),
+        }))
+    }
+
     /// The handle that the logic takes.
     pub fn handle(&self) -> Env {
         self.env.clone()
@@ -126,6 +154,16 @@ impl RealEnv {
         self.machine.log.write_line(level, line);
     }
 
+    /// Logs a state change, and reports it to the consoles. It must name no path.
+    pub fn log_event(&self, event: &LogEvent) {
+        self.machine.log.write_event(event);
+    }
+
+    /// The latest events that have not been reported yet.
+    pub fn take_events(&self) -> Vec<ReportedEvent> {
+        self.machine.log.take_events()
+    }
+
     /// Lets log lines name paths. `find` must not wait for a server. Only the first call has an effect.
     pub fn name_files_with(&self, find: impl Fn(InodeId) -> Option<PathBuf> + Send + Sync + 'static) {
         let _ = self.machine.log.files.0.set(Box::new(find));
@@ -141,7 +179,7 @@ impl RealEnv {
         let threads = std::thread::available_parallelism().map_or(1, |count| count.get());
         let (net, log) = (TcpNet::new(Tcp), Arc::new(Log::start()));
         net.keyring().log_refusals_to(log.clone());
-        let machine = Arc::new(RealMachine {
+        Ok(Self::on(RealMachine {
             clock: BootClock,
             disk,
             net,
@@ -149,8 +187,12 @@ impl RealEnv {
             compute: ThreadPool::new(threads),
             log,
             halt,
-        });
-        Ok(Self { env: Env::new(machine.clone()), machine })
+        }))
+    }
+
+    fn on(machine: RealMachine) -> Self {
+        let machine = Arc::new(machine);
+        Self { env: Env::new(machine.clone()).recording(RECORDER.clone()), machine }
     }
 }
 
@@ -163,7 +205,7 @@ pub fn exit(code: u8) -> ! {
 }
 
 fn log_and_exit(reason: &str) {
-    stderr::log(format_args!("stopped: {reason}"));
+    stderr::log_error(format_args!("stopped: {reason}"));
     exit(HALTED)
 }
 

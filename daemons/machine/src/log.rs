@@ -1,20 +1,22 @@
 //! Logs events to standard error. Logging never blocks: if the reader stalls, lines are dropped and their
 //! count is logged.
 
-use crate::BootClock;
-use crate::calendar::utc;
+use crate::{BootClock, LogEvent, LogFormat, RECORDER};
 use mooseng_core::env::Clock;
 use mooseng_core::event::Event;
 use mooseng_core::id::InodeId;
+use mooseng_core::telemetry::Counter;
+use mooseng_net::proto::telemetry::ReportedEvent;
 use std::fmt::{self, Display};
 use std::io::Write;
 use std::path::PathBuf;
 use std::str::FromStr;
 use std::sync::atomic::{AtomicU8, AtomicU64, AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 const LINES_MAX: usize = 1_024;
+const EVENTS_MAX: usize = 256;
 
 /// How much is logged. Each level includes those before it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -45,6 +47,7 @@ pub(super) struct Log {
     lines: SyncSender<String>,
     counts: Arc<LineCounts>,
     pub(super) files: FileNames,
+    events: Mutex<Vec<ReportedEvent>>,
 }
 
 type FindPath = Box<dyn Fn(InodeId) -> Option<PathBuf> + Send + Sync>;
@@ -76,7 +79,13 @@ impl Log {
         let counts = Arc::new(LineCounts::default());
         let shared = counts.clone();
         std::thread::spawn(move || write_out(&source, &shared));
-        Self { level: AtomicU8::new(LogLevel::Info as u8), lines, counts, files: FileNames::default() }
+        Self {
+            level: AtomicU8::new(LogLevel::Info as u8),
+            lines,
+            counts,
+            files: FileNames::default(),
+            events: Mutex::default(),
+        }
     }
 
     pub(super) fn set_level(&self, level: LogLevel) {
@@ -89,21 +98,52 @@ impl Log {
 
     pub(super) fn write(&self, event: &Event) {
         let level = level_of(event);
-        if self.includes(level)
-            && let Some(line) = format_event(event, &self.files)
-        {
-            self.write_line(level, line);
+        if level == LogLevel::Debug && !self.includes(level) {
+            return;
         }
+        // Readers see the events in the console, and must learn no file name.
+        let Some(without_path) = format_event(event, &FileNames::default()) else { return };
+        let typed = LogEvent::of(event, level, &without_path);
+        self.keep(&typed);
+        self.print(&LogEvent { message: format_event(event, &self.files).unwrap_or(without_path), ..typed });
+    }
+
+    pub(super) fn write_event(&self, event: &LogEvent) {
+        self.keep(event);
+        self.print(event);
     }
 
     pub(super) fn write_line(&self, level: LogLevel, line: impl Display) {
+        if self.includes(level) {
+            self.print(&LogEvent::message(level, line));
+        }
+    }
+
+    /// Queues an event for the consoles. A full queue drops the oldest of its least severe ones.
+    fn keep(&self, event: &LogEvent) {
+        let Some(event) = event.reported(BootClock.wall()) else { return };
+        let mut events = self.events.lock().unwrap_or_else(PoisonError::into_inner);
+        events.push(event);
+        if events.len() > EVENTS_MAX {
+            let least = (0..events.len()).rev().max_by_key(|at| events[*at].level);
+            events.remove(least.unwrap_or(0));
+            RECORDER.count(Counter::DroppedEvents, 1);
+        }
+    }
+
+    pub(super) fn take_events(&self) -> Vec<ReportedEvent> {
+        std::mem::take(&mut self.events.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    fn print(&self, event: &LogEvent) {
+        let level = event.level;
         if !self.includes(level) {
             return;
         }
         // Any user can cause debug lines. They must not displace a report of lost data.
         let limit = if level == LogLevel::Debug { LINES_MAX / 2 } else { LINES_MAX };
         let fits = self.counts.queued.fetch_add(1, Ordering::Relaxed) < limit;
-        if !fits || self.lines.try_send(format!("{} {line}", utc(BootClock.wall()))).is_err() {
+        if !fits || self.lines.try_send(event.line(BootClock.wall(), LogFormat::current())).is_err() {
             self.counts.queued.fetch_sub(1, Ordering::Relaxed);
             self.counts.lost.fetch_add(1, Ordering::Relaxed);
         }
@@ -116,7 +156,9 @@ fn write_out(source: &Receiver<String>, counts: &LineCounts) {
         counts.queued.fetch_sub(1, Ordering::Relaxed);
         let lost = counts.lost.swap(0, Ordering::Relaxed);
         if lost > 0 {
-            let _ = writeln!(target, "dropped {lost} log lines: standard error is read too slowly");
+            let why = format!("dropped {lost} log lines: standard error is read too slowly");
+            let event = LogEvent::message(LogLevel::Warning, why);
+            let _ = writeln!(target, "{}", event.line(BootClock.wall(), LogFormat::current()));
         }
         // There is nowhere to report a failed write to standard error.
         let _ = writeln!(target, "{line}");
@@ -236,8 +278,13 @@ mod tests {
     #[test]
     fn a_level_includes_the_more_severe_ones() {
         let (lines, written) = sync_channel(LINES_MAX);
-        let log =
-            Log { level: AtomicU8::default(), lines, counts: Arc::default(), files: FileNames::default() };
+        let log = Log {
+            level: AtomicU8::default(),
+            lines,
+            counts: Arc::default(),
+            files: FileNames::default(),
+            events: Mutex::default(),
+        };
         let (group, replica) = (GroupId(0), ReplicaId(3));
         let events = [
             Event::Fenced { group, replica, reason: String::new() },
@@ -253,6 +300,29 @@ mod tests {
     }
 
     #[test]
+    fn a_reported_error_names_no_path_and_outlasts_a_flood() {
+        let (lines, written) = sync_channel(LINES_MAX);
+        let log = Log {
+            level: AtomicU8::default(),
+            lines,
+            counts: Arc::default(),
+            files: FileNames::default(),
+            events: Mutex::default(),
+        };
+        assert!(log.files.0.set(Box::new(|_| Some("/secret".into()))).is_ok());
+        let file = InodeId::from_raw(7).unwrap();
+        log.write(&Event::WriteBackFailed { file, loss: None, why: "full".to_owned() });
+        (0..2 * EVENTS_MAX).for_each(|_| log.write(&Event::Note(String::new())));
+        assert!(written.recv().unwrap().contains("/secret"));
+        let events = log.take_events();
+        assert_eq!(
+            (events.len(), &events[0].kind[..], events[0].fields["inode"]),
+            (EVENTS_MAX, "write_back_failed", 7)
+        );
+        assert!(!events[0].message.contains("secret"));
+    }
+
+    #[test]
     fn debug_lines_do_not_displace_an_error() {
         let (lines, written) = sync_channel(LINES_MAX);
         let log = Log {
@@ -260,6 +330,7 @@ mod tests {
             lines,
             counts: Arc::default(),
             files: FileNames::default(),
+            events: Mutex::default(),
         };
         (0..LINES_MAX).for_each(|_| log.write_line(LogLevel::Debug, "no such entry"));
         log.write_line(LogLevel::Error, "data are lost");

@@ -68,7 +68,7 @@ fn bash_completes_commands_and_flags() {
     for (line, expected) in [
         ("mou", "mount"),
         ("class s", "set"),
-        ("mount --log-", "--log-file --log-level"),
+        ("mount --log-", "--log-file --log-format --log-level"),
         ("class set --js", "--json"),
         ("meta --config mooseng.b", "mooseng.bash"),
         ("completion z", "zsh"),

@@ -6,6 +6,7 @@ use super::groups::cover_all_slots;
 use super::maintenance::MaintenanceProgress;
 use crate::MetaServer;
 use mooseng_core::id::{GroupId, InodeId, ServerId};
+use mooseng_core::namespace::SliceInfo;
 use mooseng_core::time::Instant;
 use mooseng_meta_maintenance::health::{self, HealthPass, HealthView, SliceHealth};
 use mooseng_meta_maintenance::registry::{Registry, ServerSpace};
@@ -101,7 +102,7 @@ impl MetaServer {
                 Denied::Unavailable("the new leader waits for heartbeats of chunk servers".into()).into()
             );
         };
-        let find = move || health::find_files(&state, &view, wanted, &from, RECORDS_MAX);
+        let find = move || health::find_files(&state, |info| wanted(&view, info), &from, RECORDS_MAX);
         let found = self.env.compute(RECORDS_MAX * RECORD_BYTES, find).await;
         let next = found.next.map(|health::TreePosition { cookies, offset, inodes, path }| TreePosition {
             cookies,
@@ -117,13 +118,17 @@ impl MetaServer {
     }
 }
 
-type Filter = fn(SliceHealth) -> bool;
+type Filter = Box<dyn Fn(&HealthView, &SliceInfo) -> bool + Send>;
 
 fn parse_search(request: FindFilesRequest) -> Result<(Filter, health::TreePosition), Status> {
     let wanted: Filter = match request.filter() {
-        FileFilter::Unreadable => SliceHealth::is_unreadable,
-        FileFilter::AtRisk => |health| health == SliceHealth::AtRisk,
-        FileFilter::Incomplete => |health| health != SliceHealth::Complete,
+        FileFilter::Unreadable => Box::new(|view, info| view.health(info).is_unreadable()),
+        FileFilter::AtRisk => Box::new(|view, info| view.health(info) == SliceHealth::AtRisk),
+        FileFilter::Incomplete => Box::new(|view, info| view.health(info) != SliceHealth::Complete),
+        FileFilter::Kind => {
+            let kind = convert::required("kind", request.kind)?;
+            Box::new(move |view, info| view.kind(info) == Some(kind))
+        }
         FileFilter::Unspecified => return Err(Status::new(Code::Invalid, "filter: missing or unknown")),
     };
     let TreePosition { cookies, offset, inodes, path } = request.from.unwrap_or_default();
@@ -197,7 +202,8 @@ fn chunk_servers(state: &State, registry: &Registry, now: Instant) -> Vec<ChunkS
 }
 
 fn add_counts(report: &mut LeaderReport, pass: HealthPass, speed: RepairSpeed, now: Instant) {
-    let HealthPass { counts, parts, rebuilds, drains, begun, held_unreadable } = pass;
+    let HealthPass { counts, kinds, parts, rebuilds, drains, begun, held_unreadable } = pass;
+    report.slice_kinds = kinds.into_sorted();
     report.backup.iter_mut().for_each(|backup| backup.held_unreadable = held_unreadable);
     report.repair_ms_left = speed.estimate_ms(rebuilds, now).filter(|_| rebuilds > 0);
     let moves: u64 = drains.values().map(|left| left.parts - left.blocked()).sum();

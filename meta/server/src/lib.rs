@@ -66,6 +66,7 @@ use mooseng_net::proto::metadata::MetadataHandler;
 use mooseng_net::proto::raft::RaftHandler;
 use mooseng_net::proto::recovery::RecoveryHandler;
 use mooseng_net::proto::slot_moves::SlotMovesHandler;
+use mooseng_net::proto::telemetry::ConsolesHandler;
 use mooseng_net::proto::upgrade::{ProcessHandler, UpgradeHandler};
 use mooseng_net::rpc::{self, Channels};
 use mooseng_storage::{Identity, Role, StorageError};
@@ -220,6 +221,7 @@ fn services(server: &Arc<MetaServer>) -> impl rpc::Handler + use<> {
     let rare = (rare, GroupsHandler::new(groups::GroupsService { server: server.clone() }));
     let rare = (rare, LayoutHandler::new(layout::LayoutService { server: server.clone() }));
     let rare = (rare, SlotMovesHandler::new(slots::SlotMovesService { server: server.clone() }));
+    let rare = (rare, ConsolesHandler::new(hosts::consoles::ConsolesService::new(server.clone())));
     (raft, (metadata, rare))
 }
 

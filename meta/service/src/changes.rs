@@ -14,6 +14,7 @@ use mooseng_core::event::Event;
 use mooseng_core::id::{InodeId, SessionId};
 use mooseng_core::namespace::{Answer, Op, RequestFate};
 use mooseng_core::plant;
+use mooseng_core::telemetry::Stage;
 use mooseng_meta_raft::handle::{Denied, Responder};
 use mooseng_meta_raft::machine::{AppliedEntry, StateMachine};
 use mooseng_meta_state::Usage;
@@ -105,6 +106,7 @@ impl FileStateMachine {
                 self.reply((reply, change), Err(if change.inline > 0 { STORE_FIRST } else { TOO_LARGE }));
                 continue;
             }
+            client.trace.enter(Stage::Commit, &self.group.env);
             disabling.extend(sessions_disabled);
             entries.push((data, (reply, change)));
         }

@@ -10,6 +10,7 @@ use crate::slots::handover::Handover;
 use crate::slots::redirect::redirect_read;
 use mooseng_core::id::{IdKind, InodeId, SessionId};
 use mooseng_core::namespace::{Answer, Outcome, Query, Refusal};
+use mooseng_core::telemetry::Stage;
 use mooseng_core::time::Instant;
 use mooseng_core::{plant, probe};
 use mooseng_meta_raft::handle::Denied;
@@ -167,6 +168,7 @@ impl FileStateMachine {
             }
             if !free {
                 probe!("open waits for other sessions");
+                read.trace.enter(Stage::Recall, &self.group.env);
                 return self.reads.parked.push(read);
             }
         }

@@ -14,6 +14,7 @@ use mooseng_core::id::{GroupId, InodeId, SessionId, SliceId, Slot};
 use mooseng_core::lease::Poll;
 use mooseng_core::namespace::{Access, Caller, Outcome, Query, RequestFate};
 use mooseng_core::slot_table::Ownership;
+use mooseng_core::telemetry::Trace;
 use mooseng_meta_raft::handle::{Denied, GroupHandle, Input, Responder};
 use mooseng_meta_raft::inbox::Lane;
 use mooseng_meta_state::command::{CommandKind, Reply};
@@ -159,7 +160,13 @@ impl FileServiceHandle {
     ) -> Result<ReadReply, Denied> {
         let lane = if request.is_high_priority() { Lane::KeepAlive } else { Lane::Request };
         self.ask(lane, |reply| {
-            Input::Request(FileRequest::Read(PendingRead { session, request, requester, reply }))
+            Input::Request(FileRequest::Read(PendingRead {
+                session,
+                request,
+                requester,
+                reply,
+                trace: Trace::current(),
+            }))
         })
         .await
     }
@@ -333,6 +340,7 @@ pub struct ClientState {
     pub slot_moves: u64,
     /// The only term in which the command may enter the log.
     pub planned_in: Option<u64>,
+    pub trace: Trace,
 }
 
 /// The result of an applied command, or of a retry of one.
@@ -361,4 +369,5 @@ pub struct PendingRead {
     /// `None` for operators and for the leader itself.
     pub requester: Option<Arc<Requester>>,
     pub reply: Responder<ReadReply>,
+    pub trace: Trace,
 }

@@ -24,7 +24,7 @@ pub enum LeaderError {
 }
 
 pub struct LeaderRoute {
-    pub(super) env: Env,
+    pub(crate) env: Env,
     channels: Channels,
     route: Route,
     members: MemberList,

@@ -135,8 +135,8 @@ fn hello_and_status_encodings_are_stable() {
     let hello =
         rpc::Hello { version_oldest: 1, version_newest: 2, build: "0.1.0".into(), ..rpc::Hello::default() };
     assert_eq!(hex(&hello), "080110021a05302e312e30");
-    let hello = rpc::Hello { control: true, refusal: "no".into(), ..hello };
-    assert_eq!(hex(&hello), "080110021a05302e312e3020012a026e6f");
+    let hello = rpc::Hello { refusal: "no".into(), ..hello };
+    assert_eq!(hex(&hello), "080110021a05302e312e302a026e6f");
     let detail = rpc::StatusDetail {
         code: rpc::StatusCode::NotLeader as i32,
         message: "no".into(),

@@ -16,7 +16,8 @@ use bytes::Bytes;
 use futures::channel::oneshot;
 use mooseng_core::env::{Address, Body, Env, Received};
 use mooseng_core::id::ServerId;
-use mooseng_core::identity::{Claims, Role, Roles};
+use mooseng_core::identity::{Claims, Principal, Role, Roles};
+use mooseng_core::telemetry::{CallSpan, Peer, ServerTimes};
 use mooseng_core::time::Instant;
 use mooseng_core::{plant, probe};
 use prost::Message;
@@ -25,6 +26,13 @@ use std::future::Future;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker, ready};
+use std::time::Duration;
+
+/// The roles that serve calls.
+const LISTENERS: Roles = Roles::of(&[Role::Meta, Role::Chunk, Role::Console]);
+/// A channel measures its round trip at most this often, and only by calls that take no time to transfer.
+const ROUND_TRIP_INTERVAL: Duration = Duration::from_millis(100);
+const ROUND_TRIP_BYTES_MAX: usize = 64 << 10;
 
 pub struct Channel {
     guard: Arc<ChannelGuard>,
@@ -53,10 +61,11 @@ impl Channel {
             relay: RelayChoice::default(),
             link: LinkState::Disconnected,
             peer: None,
-            wanted: Roles::SERVERS,
+            wanted: LISTENERS,
             distrust: None,
             failures: 0,
             connect_after: Instant::ZERO,
+            round_trip_due: Instant::ZERO,
             last_line: String::new(),
             rng: None,
             waker: None,
@@ -172,9 +181,13 @@ impl Channel {
             return Err(CallError::too_late());
         }
         let mut state = shared.lock();
+        let span = shared.begin_span(&state, method, now);
         shared.admit(&mut state, now)?;
         shared.expect(&mut state, method)?;
         let (number, result) = state.table.begin(method.number, payload, body, deadline)?;
+        if let Some(span) = span {
+            state.table.measure(number, span);
+        }
         shared.wake_link(state);
         Ok(CallFuture { guard: self.guard.clone(), number, result, done: false })
     }
@@ -192,6 +205,9 @@ fn wake(mut state: MutexGuard<'_, ChannelState>) {
 fn check_server(peer: &Claims, roles: Roles, server: Option<ServerId>) -> Result<(), String> {
     let principal = &peer.principal;
     if !roles.admits(Some(peer)) {
+        if roles == Roles::of(&[Role::Console]) {
+            return Err(format!("not a console, but {principal}"));
+        }
         let kind = if roles.contains(Role::Meta) { "metadata" } else { "chunk" };
         return Err(format!("not a {kind} server, but {principal}; specify the {kind} servers' addresses"));
     }
@@ -246,6 +262,7 @@ pub(super) struct ChannelState {
     /// Failed connections and connection attempts since the peer last replied.
     pub(super) failures: u32,
     pub(super) connect_after: Instant,
+    round_trip_due: Instant,
     /// The last line logged about this peer, to suppress repeats.
     last_line: String,
     rng: Option<ChaCha8Rng>,
@@ -265,6 +282,11 @@ enum LinkState {
 impl ChannelState {
     fn is_connected(&self) -> bool {
         self.link == LinkState::Connected
+    }
+
+    /// The server that answers the calls. Through a relay, it shows no certificate.
+    fn direct_peer(&self) -> Option<&Principal> {
+        if self.relay.is_relayed { None } else { self.peer.as_ref().map(|peer| &peer.principal) }
     }
 
     /// Registers the link's task to be woken when the state changes.
@@ -290,7 +312,7 @@ impl ChannelState {
         }
     }
 
-    fn wait(&mut self, env: &Env, address: &Address, backoff: BackoffConfig) -> std::time::Duration {
+    fn wait(&mut self, env: &Env, address: &Address, backoff: BackoffConfig) -> Duration {
         let key = u64::from(mooseng_core::checksum::crc32c(address.as_str().as_bytes()));
         let rng = self.rng.get_or_insert_with(|| env.rng("rpc backoff", key));
         backoff.wait(self.failures, rng)
@@ -320,6 +342,47 @@ impl ChannelInner {
                 self.address
             ))
         })
+    }
+
+    fn begin_span(&self, state: &ChannelState, method: &Method, now: Instant) -> Option<CallSpan> {
+        if method.is_long_poll() {
+            return None;
+        }
+        CallSpan::begin(&self.env, method.name, now, || match (state.direct_peer(), self.config.server) {
+            (Some(peer), _) => Peer::Known(peer.clone()),
+            (None, Some(server)) if !method.served_by.contains(Role::Meta) => {
+                Peer::Known(Principal::chunk(server))
+            }
+            (None, _) => Peer::At(self.address.clone()),
+        })
+    }
+
+    /// Ends the span of a call that the peer has answered. `times` is `None` if the answer has none.
+    pub(super) fn end_span(
+        &self,
+        state: &mut ChannelState,
+        number: u64,
+        result: &CallResult,
+        times: Option<ServerTimes>,
+        now: Instant,
+    ) {
+        let Some(call) = state.table.take_measured(number) else { return };
+        call.span.answered(state.direct_peer(), result.is_ok().then(|| times.unwrap_or_default()), now);
+        if let (Ok(reply), Some(times)) = (result, times)
+            && call.bytes + reply.head.len() + reply.body.len() <= ROUND_TRIP_BYTES_MAX
+        {
+            self.sample_round_trip(state, call.sent + times.total(), now);
+        }
+    }
+
+    pub(super) fn sample_round_trip(&self, state: &mut ChannelState, sent: Instant, now: Instant) {
+        if now >= state.round_trip_due
+            && let Some(recorder) = self.env.recorder()
+            && let Some(peer) = state.direct_peer()
+        {
+            recorder.record_round_trip(peer, now.since(sent));
+            state.round_trip_due = now + ROUND_TRIP_INTERVAL;
+        }
     }
 
     /// Ensures that a call of `method` reaches only a server whose role serves it.
@@ -362,7 +425,7 @@ impl ChannelInner {
         let never_connected = !state.is_connected();
         let calls_failed = state.table.fail_all(&format!("{}: {why}", self.address));
         state.link = LinkState::Disconnected;
-        (state.peer, state.wanted) = (None, Roles::SERVERS);
+        (state.peer, state.wanted) = (None, LISTENERS);
         state.distrust = is_untrusted.then(|| why.clone());
         // One silence may be a busy peer.
         if is_unreachable && (never_connected || state.failures > 0) {

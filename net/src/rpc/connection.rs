@@ -6,8 +6,8 @@ use super::alarm::Alarm;
 use super::config::ServerConfig;
 use super::dispatcher::{Access, Dispatcher, FrameAction, Task};
 use super::hello::{self, LocalHello, Negotiated, Versions};
-use super::link::{self, Halves};
-use super::method::{CallReply, Handler};
+use super::link::{self, Connected, Halves};
+use super::method::{CallReply, Handler, Method};
 use super::peer_log::{PeerLog, host_of};
 use super::relay::Relay;
 use super::reply_queue::ReplyQueue;
@@ -20,6 +20,7 @@ use mooseng_core::env::{
 };
 use mooseng_core::identity::{Claims, Role, Trust};
 use mooseng_core::probe;
+use mooseng_core::telemetry::Span;
 use std::future::{Future, poll_fn};
 use std::pin::{Pin, pin};
 use std::sync::OnceLock;
@@ -143,7 +144,7 @@ impl<H: Handler> ServerConnection<H> {
         let round_trip = OnceLock::new();
         let attempt = link::handshake(&self.env, target, None, &ours, &round_trip);
         match timeout(&self.env, self.config.hello_max / 2, attempt).await {
-            Ok(Ok((peer, _, halves))) if peer.principal.role() == Role::Meta => Ok(halves),
+            Ok(Ok(Connected { peer, halves, .. })) if peer.principal.role() == Role::Meta => Ok(halves),
             _ => Err("no connection through another metadata server either"),
         }
     }
@@ -184,7 +185,9 @@ impl<H: Handler> ServerConnection<H> {
                     match self.on_frame(&mut dispatcher, arrival) {
                         Ok(FrameAction::Nothing) => {}
                         Ok(FrameAction::Send(frame)) => replies.push(frame),
-                        Ok(FrameAction::Execute(task)) => running.push(execute(&self.handler, task)),
+                        Ok(FrameAction::Execute(task)) => {
+                            running.push(execute(&self.env, &self.handler, task))
+                        }
                         Err(end) => return Poll::Ready(end),
                     }
                     continue;
@@ -231,9 +234,15 @@ impl<H: Handler> ServerConnection<H> {
     }
 }
 
-async fn execute<H: Handler>(handler: &H, task: Task) -> Completion {
-    let work = handler.handle(task.method, task.incoming);
-    (task.number, Abortable::new(work, task.abort).await)
+async fn execute<H: Handler>(env: &Env, handler: &H, task: Task) -> Completion {
+    let begin = |id| Some(Span::serve(env, Method::numbered(task.method)?.name, id));
+    let mut span = task.trace.and_then(begin).unwrap_or_default();
+    let mut work = pin!(Abortable::new(handler.handle(task.method, task.incoming), task.abort));
+    let mut result = poll_fn(|context| span.poll(&mut work, context)).await;
+    if let Ok(Ok(reply)) = &mut result {
+        reply.times = span.finish();
+    }
+    (task.number, result)
 }
 
 /// Queues the replies of finished calls.

@@ -13,6 +13,7 @@ use crate::proto::rpc::StatusDetail;
 use futures::future::{AbortHandle, AbortRegistration};
 use mooseng_core::env::{Address, Body, Frame, Received};
 use mooseng_core::identity::{Claims, Roles};
+use mooseng_core::telemetry::{ServerTimes, TraceId};
 use mooseng_core::time::Instant;
 use mooseng_core::{plant, probe};
 use std::time::Duration;
@@ -48,6 +49,7 @@ pub(super) struct Task {
     pub(super) number: u64,
     pub(super) method: u32,
     pub(super) incoming: Incoming,
+    pub(super) trace: Option<TraceId>,
     pub(super) abort: AbortRegistration,
 }
 
@@ -134,10 +136,11 @@ impl Dispatcher {
         &mut self,
         now: Instant,
         head: Header,
-        received: Received,
+        mut received: Received,
         class: CallClass,
         force_overload: bool,
     ) -> Result<FrameAction, String> {
+        let trace = head.take_trace(&mut received.head).map_err(|error| error.to_string())?;
         let number = head.number;
         let overloaded =
             || FrameAction::Send(refuse(number, &Status::overloaded("the server is overloaded")));
@@ -149,7 +152,7 @@ impl Dispatcher {
             return Ok(overloaded());
         }
         match self.admit(now, number, head, received, class) {
-            Ok(task) => Ok(FrameAction::Execute(task)),
+            Ok(task) => Ok(FrameAction::Execute(Task { trace: trace.map(TraceId::from_bytes), ..task })),
             Err(AdmitError::Overloaded) => {
                 probe!("rpc server overloaded");
                 Ok(overloaded())
@@ -195,7 +198,7 @@ impl Dispatcher {
         let message = received.head.slice(HEADER_BYTES..);
         let call = Call { peer: self.peer.clone(), who: self.who.clone(), deadline };
         let incoming = Incoming { call, message, body: received.body };
-        Ok(Task { number, method: head.method, incoming, abort })
+        Ok(Task { number, method: head.method, incoming, trace: None, abort })
     }
 
     /// Completes a call. Returns the reply frame if the caller still waits for one.
@@ -205,7 +208,8 @@ impl Dispatcher {
         }
         Some(match result {
             Ok(reply) if fits(&reply.payload, &reply.body) => {
-                let head = reply.payload.into_head(&Header::for_call(Kind::Reply, number));
+                let times = reply.times.map(ServerTimes::to_bytes);
+                let head = reply.payload.into_traced_head(Header::for_call(Kind::Reply, number), times);
                 Frame { head, body: reply.body }
             }
             Ok(_) => refuse(number, &Status::new(Code::Internal, "the reply is too large for a frame")),

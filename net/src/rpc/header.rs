@@ -1,11 +1,13 @@
 //! The RPC header that precedes every message: the kind of frame and the call it belongs to.
 //!
 //! ```text
-//!  0      1        4           8                       16                      24
-//! +------+--------+-----------+-----------------------+-----------------------+---------
-//! | kind | zeros  | method    | number of the call    | time left, in µs      | message
-//! +------+--------+-----------+-----------------------+-----------------------+---------
+//!  0      1        2       4        8                    16                 24
+//! +------+--------+-------+--------+--------------------+------------------+---------+-----------------+
+//! | kind | traced | zeros | method | number of the call | time left, in µs | message | trace, 16 bytes |
+//! +------+--------+-------+--------+--------------------+------------------+---------+-----------------+
 //! ```
+//!
+//! The trace is present if `traced` is 1. In a call it is the trace ID, and in the reply to that the server's times.
 //!
 //! Numbers are little-endian; unused fields are zero. The caller numbers its calls from 1 and never reuses a
 //! number on a connection. The deadline is sent as the remaining time, because the clocks of two machines are
@@ -22,10 +24,14 @@
 //! | 7 ping | caller | none | |
 //! | 8 pong | server | none | |
 
+use bytes::Bytes;
 use std::time::Duration;
 
 /// Bytes before the message.
 pub const HEADER_BYTES: usize = 24;
+
+/// Bytes after the message of a traced frame.
+pub(super) const TRACE_BYTES: usize = 16;
 
 /// Exclusive upper bound of call numbers.
 pub const CALL_NUMBER_END: u64 = 1 << 63;
@@ -45,6 +51,7 @@ pub enum Kind {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Header {
     pub kind: Kind,
+    pub is_traced: bool,
     pub method: u32,
     pub number: u64,
     pub time_left_micros: u64,
@@ -56,8 +63,10 @@ pub enum HeaderError {
     Short(usize),
     #[error("unknown frame kind {0}")]
     Kind(u8),
-    #[error("bytes 1 to 3 of the RPC header must be zero")]
+    #[error("the RPC header has unknown flags")]
     Padding,
+    #[error("the frame is too short for its trace")]
+    Trace,
     #[error("invalid call number {0}")]
     Number(u64),
 }
@@ -65,17 +74,18 @@ pub enum HeaderError {
 impl Header {
     /// A header with only the kind set.
     pub fn of(kind: Kind) -> Self {
-        Self { kind, method: 0, number: 0, time_left_micros: 0 }
+        Self { kind, is_traced: false, method: 0, number: 0, time_left_micros: 0 }
     }
 
     /// A header with the kind and the call number set.
     pub fn for_call(kind: Kind, number: u64) -> Self {
-        Self { kind, method: 0, number, time_left_micros: 0 }
+        Self { number, ..Self::of(kind) }
     }
 
     pub fn encode(&self) -> [u8; HEADER_BYTES] {
         let mut bytes = [0; HEADER_BYTES];
         bytes[0] = self.kind as u8;
+        bytes[1] = self.is_traced.into();
         bytes[4..8].copy_from_slice(&self.method.to_le_bytes());
         bytes[8..16].copy_from_slice(&self.number.to_le_bytes());
         bytes[16..24].copy_from_slice(&self.time_left_micros.to_le_bytes());
@@ -87,7 +97,7 @@ impl Header {
             return Err(HeaderError::Short(bytes.len()));
         };
         let kind = kind(bytes[0])?;
-        if bytes[1..4] != [0; 3] {
+        if bytes[1] > 1 || bytes[2..4] != [0; 2] {
             return Err(HeaderError::Padding);
         }
         let word = |at: usize| u64::from_le_bytes(std::array::from_fn(|index| bytes[at + index]));
@@ -97,7 +107,17 @@ impl Header {
         if number >= CALL_NUMBER_END || (has_number && number == 0) {
             return Err(HeaderError::Number(number));
         }
-        Ok(Self { kind, method, number, time_left_micros: word(16) })
+        Ok(Self { kind, is_traced: bytes[1] == 1, method, number, time_left_micros: word(16) })
+    }
+
+    /// Removes the trace from the end of a frame's head, if this header announces one.
+    pub(super) fn take_trace(&self, head: &mut Bytes) -> Result<Option<[u8; TRACE_BYTES]>, HeaderError> {
+        if !self.is_traced {
+            return Ok(None);
+        }
+        let trace = *head.get(HEADER_BYTES..).and_then(<[u8]>::last_chunk).ok_or(HeaderError::Trace)?;
+        head.truncate(head.len() - TRACE_BYTES);
+        Ok(Some(trace))
     }
 
     pub fn time_left(&self) -> Duration {
@@ -127,7 +147,8 @@ mod tests {
     /// Must never change: other builds read these bytes.
     #[test]
     fn the_encoding_is_stable() {
-        let head = Header { kind: Kind::Call, method: 0x0102_0304, number: 5, time_left_micros: 10_000_000 };
+        let head =
+            Header { method: 0x0102_0304, time_left_micros: 10_000_000, ..Header::for_call(Kind::Call, 5) };
         let hex: String = head.encode().iter().map(|byte| format!("{byte:02x}")).collect();
         assert_eq!(hex, "020000000403020105000000000000008096980000000000");
         assert_eq!(Header::decode(&head.encode()), Ok(head));
@@ -140,6 +161,8 @@ mod tests {
         assert_eq!(Header::decode(&[9; 24]), Err(HeaderError::Kind(9)));
         assert_eq!(Header::decode(&[7; 24]), Err(HeaderError::Padding));
         assert_eq!(Header::decode(&Header::of(Kind::Call).encode()), Err(HeaderError::Number(0)));
+        let traced = Header { is_traced: true, ..Header::for_call(Kind::Call, 1) };
+        assert_eq!(traced.take_trace(&mut vec![0; 39].into()), Err(HeaderError::Trace));
         let beyond = Header::for_call(Kind::Reply, CALL_NUMBER_END);
         assert_eq!(Header::decode(&beyond.encode()), Err(HeaderError::Number(CALL_NUMBER_END)));
     }

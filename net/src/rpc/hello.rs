@@ -12,7 +12,9 @@ use mooseng_core::time::WallTime;
 use prost::Message;
 
 /// The newest protocol version that this build supports.
-pub const VERSION_NEWEST: u32 = 2;
+pub const VERSION_NEWEST: u32 = 3;
+/// From this version on, a call may carry a trace.
+pub(super) const VERSION_TRACES: u32 = 3;
 /// The oldest protocol version that this build supports.
 pub const VERSION_OLDEST: u32 = 2;
 
@@ -58,7 +60,6 @@ impl LocalHello {
             version_oldest: versions.oldest,
             version_newest: versions.newest,
             build: (*build).to_owned(),
-            control: false,
             relay_target: relay_target.as_ref().map(Address::to_string).unwrap_or_default(),
             refusal: (*refusal).to_owned(),
             cluster: cluster.map_or(0, |cluster| cluster.0),

@@ -17,6 +17,7 @@ use mooseng_core::env::{
 use mooseng_core::event::Event;
 use mooseng_core::identity::{Claims, Fingerprint, Trust};
 use mooseng_core::probe;
+use mooseng_core::telemetry::ServerTimes;
 use mooseng_core::time::Instant;
 use prost::Message;
 use std::future::{Future, poll_fn};
@@ -91,13 +92,15 @@ async fn connection(shared: &ChannelInner) -> Disconnect {
         clock.sleep_until(connect_after).await;
     }
     let relay = shared.lock().relay.choose(clock.now());
-    let (peer, trust, (sender, receiver)) = match connect(shared, relay.as_ref()).await {
-        Ok(connected) => connected,
-        Err(end) => return end,
-    };
+    let Connected { peer, trust, version, halves: (sender, receiver) } =
+        match connect(shared, relay.as_ref()).await {
+            Ok(connected) => connected,
+            Err(end) => return end,
+        };
     if let Err(why) = shared.connected(peer) {
         return Disconnect::untrusted(why);
     }
+    shared.lock().table.sends_traces = version >= hello::VERSION_TRACES;
     let sending = pin!(send(shared, sender));
     let receiving = pin!(receive(shared, receiver, trust));
     let traffic = select(sending, receiving).map(|end| end.factor_first().0);
@@ -120,10 +123,7 @@ async fn until_direct(shared: &ChannelInner, relay: Address) -> Disconnect {
     }
 }
 
-async fn connect(
-    shared: &ChannelInner,
-    relay: Option<&Address>,
-) -> Result<(Claims, Trust, Halves), Disconnect> {
+async fn connect(shared: &ChannelInner, relay: Option<&Address>) -> Result<Connected, Disconnect> {
     let ChannelConfig { versions, cluster, build, anonymous, connect_max, .. } = shared.config;
     let ours = LocalHello {
         forwarded: shared.forwarded.clone(),
@@ -158,6 +158,13 @@ async fn limit_connect<T>(
 
 pub(super) type Halves = (Box<dyn FrameSender>, Box<dyn FrameReceiver>);
 
+pub(super) struct Connected {
+    pub(super) peer: Claims,
+    trust: Trust,
+    version: u32,
+    pub(super) halves: Halves,
+}
+
 /// Connects, and exchanges hellos.
 pub(super) async fn handshake(
     env: &Env,
@@ -165,7 +172,7 @@ pub(super) async fn handshake(
     anonymous: Option<Fingerprint>,
     ours: &LocalHello,
     round_trip: &OnceLock<Duration>,
-) -> Result<(Claims, Trust, Halves), Disconnect> {
+) -> Result<Connected, Disconnect> {
     let conn = env.net().connect_timed(address, anonymous, round_trip).await?;
     let peer = conn.who().cloned().ok_or_else(|| Disconnect::untrusted("the server has no certificate"))?;
     let trust = conn.trust();
@@ -175,7 +182,9 @@ pub(super) async fn handshake(
         return Err(Disconnect::quiet("the peer closed the connection during the handshake"));
     };
     match hello::negotiate(ours, &first.head) {
-        Ok(negotiated) if negotiated.refusal.is_empty() => Ok((peer, trust, (sender, receiver))),
+        Ok(negotiated) if negotiated.refusal.is_empty() => {
+            Ok(Connected { peer, trust, version: negotiated.version, halves: (sender, receiver) })
+        }
         Ok(negotiated) => {
             probe!("rpc caller rejected by the server");
             Err(Disconnect::quiet(format!("the server rejected the connection: {}", negotiated.refusal)))
@@ -236,6 +245,8 @@ async fn receive(shared: &ChannelInner, mut receiver: Box<dyn FrameReceiver>, tr
 /// Delivers a frame to its call. An error describes a protocol violation.
 fn deliver(shared: &ChannelInner, mut received: Received) -> Result<(), String> {
     let head = Header::decode(&received.head).map_err(|error| error.to_string())?;
+    let times = head.take_trace(&mut received.head).map_err(|error| error.to_string())?;
+    let now = shared.env.clock().now();
     received.head = received.head.slice(HEADER_BYTES..);
     let result = match head.kind {
         Kind::Reply => Ok(received),
@@ -245,8 +256,11 @@ fn deliver(shared: &ChannelInner, mut received: Received) -> Result<(), String> 
             Err(Status::from(detail).into())
         }
         Kind::Pong => {
-            let now = shared.env.clock().now();
-            shared.lock().succeeded(now);
+            let mut state = shared.lock();
+            if let Some(sent) = state.table.ping_sent.take() {
+                shared.sample_round_trip(&mut state, sent, now);
+            }
+            state.succeeded(now);
             return Ok(());
         }
         Kind::Hello | Kind::Call | Kind::Notify | Kind::Cancel | Kind::Ping => {
@@ -257,8 +271,9 @@ fn deliver(shared: &ChannelInner, mut received: Received) -> Result<(), String> 
     if state.table.was_never_sent(head.number) {
         return Err(format!("reply to call {}, which was never sent", head.number));
     }
+    shared.end_span(&mut state, head.number, &result, times.map(ServerTimes::from_bytes), now);
     state.table.end(head.number, result);
-    state.succeeded(shared.env.clock().now());
+    state.succeeded(now);
     Ok(())
 }
 

@@ -3,13 +3,18 @@
 use super::payload::Payload;
 use super::status::{Code, Status};
 use crate::convert::Malformed;
+use crate::proto::METHODS;
+use crate::proto::metadata::metadata_methods::{RECALLS, WAIT_FOR_LOCK};
 use bytes::Bytes;
 use futures::future::Either;
 use mooseng_core::env::{Address, Body};
 use mooseng_core::identity::{Claims, Principal, Roles};
+use mooseng_core::telemetry::ServerTimes;
 use mooseng_core::time::Instant;
 use prost::Message;
+use std::collections::BTreeMap;
 use std::future::Future;
+use std::sync::LazyLock;
 
 /// A method of a service. Its number is assigned in the .proto file and never changes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -28,6 +33,18 @@ impl Method {
     /// A method outside the .proto files, which every server may serve to every principal.
     pub const fn open(number: u32, name: &'static str, one_way: bool) -> Self {
         Self { number, name, one_way, callers: Roles::AUTHENTICATED, served_by: Roles::SERVERS }
+    }
+
+    /// Finds a method of the .proto files.
+    pub(super) fn numbered(number: u32) -> Option<&'static Method> {
+        static ALL: LazyLock<BTreeMap<u32, &Method>> =
+            LazyLock::new(|| METHODS.concat().into_iter().map(|method| (method.number, method)).collect());
+        ALL.get(&number).copied()
+    }
+
+    /// Such a call waits on purpose, so its duration means nothing.
+    pub(super) fn is_long_poll(&self) -> bool {
+        [RECALLS.number, WAIT_FOR_LOCK.number].contains(&self.number)
     }
 
     /// The callers of one of `methods`. Only principals learn that a method is unknown.
@@ -76,20 +93,22 @@ pub struct Incoming {
 pub struct CallReply {
     pub(super) payload: Payload,
     pub(super) body: Body,
+    /// Set for a traced call.
+    pub(super) times: Option<ServerTimes>,
 }
 
 impl CallReply {
     pub fn of<M: Message>(message: &M, body: Body) -> Self {
-        Self { payload: Payload::of(message), body }
+        Self { payload: Payload::of(message), body, times: None }
     }
 
     pub fn from_bytes(message: &[u8], body: Body) -> Self {
-        Self { payload: Payload::from_bytes(message), body }
+        Self { payload: Payload::from_bytes(message), body, times: None }
     }
 
     /// The empty reply that a one-way method's handler returns.
     pub fn nothing() -> Self {
-        Self { payload: Payload::empty(), body: Body::Empty }
+        Self { payload: Payload::empty(), body: Body::Empty, times: None }
     }
 }
 

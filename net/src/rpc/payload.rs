@@ -1,8 +1,9 @@
 //! An outgoing message, encoded once. Space is reserved in front for the RPC header, which is known only at
 //! send time.
 
-use super::header::{HEADER_BYTES, Header};
+use super::header::{HEADER_BYTES, Header, TRACE_BYTES};
 use bytes::{BufMut, Bytes, BytesMut};
+use mooseng_core::env::FRAME_HEAD_BYTES_MAX;
 use prost::Message;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -40,8 +41,19 @@ impl Payload {
         self.0.freeze()
     }
 
+    /// Like [`Self::into_head`], with a trace if the frame has space for it.
+    pub(super) fn into_traced_head(mut self, mut head: Header, trace: Option<[u8; TRACE_BYTES]>) -> Bytes {
+        if let Some(trace) = trace
+            && self.0.len() + TRACE_BYTES <= FRAME_HEAD_BYTES_MAX
+        {
+            self.0.put_slice(&trace);
+            head.is_traced = true;
+        }
+        self.into_head(&head)
+    }
+
     fn allocate(message_bytes: usize) -> BytesMut {
-        let mut bytes = BytesMut::with_capacity(HEADER_BYTES + message_bytes);
+        let mut bytes = BytesMut::with_capacity(HEADER_BYTES + message_bytes + TRACE_BYTES);
         bytes.put_bytes(0, HEADER_BYTES);
         bytes
     }

@@ -27,7 +27,7 @@ pub(super) struct RelayChoice {
     offer: Option<(Address, Instant)>,
     /// A direct attempt has failed since an offer.
     is_needed: bool,
-    is_relayed: bool,
+    pub(super) is_relayed: bool,
 }
 
 impl RelayChoice {

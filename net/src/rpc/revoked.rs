@@ -16,12 +16,19 @@ impl Revoked {
         self.0.write().unwrap_or_else(PoisonError::into_inner).extend(principals);
     }
 
+    /// All principals, unless the caller knows as many.
+    pub fn list_unless_known(&self, count: u64) -> Vec<String> {
+        let set = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        if set.len() as u64 == count { Vec::new() } else { set.iter().map(ToString::to_string).collect() }
+    }
+
     pub fn contains(&self, caller: &Claims) -> bool {
         self.contains_any([Some(caller), None])
     }
 
     pub(super) fn contains_any(&self, callers: [Option<&Claims>; 2]) -> bool {
         let set = self.0.read().unwrap_or_else(PoisonError::into_inner);
-        callers.iter().flatten().any(|caller| set.contains(&caller.principal))
+        let mut principals = callers.iter().flatten().map(|caller| &caller.principal);
+        principals.any(|one| set.contains(one) || one.owner().is_some_and(|owner| set.contains(&owner)))
     }
 }

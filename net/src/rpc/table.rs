@@ -8,6 +8,7 @@ use super::status::CallError;
 use bytes::Bytes;
 use futures::channel::oneshot;
 use mooseng_core::env::{Body, FRAME_BODY_BYTES_MAX, FRAME_HEAD_BYTES_MAX, Frame, Received};
+use mooseng_core::telemetry::CallSpan;
 use mooseng_core::time::Instant;
 use mooseng_core::{plant, probe};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -24,6 +25,17 @@ pub(super) struct CallTable {
     deadlines: BTreeSet<(Instant, u64)>,
     queue: VecDeque<Outgoing>,
     queue_bytes: usize,
+    /// The connection's protocol version has traces.
+    pub(super) sends_traces: bool,
+    /// When the oldest unanswered ping was sent.
+    pub(super) ping_sent: Option<Instant>,
+}
+
+/// The measurement of a call.
+pub(super) struct MeasuredCall {
+    pub(super) span: CallSpan,
+    pub(super) sent: Instant,
+    pub(super) bytes: usize,
 }
 
 struct PendingCall {
@@ -31,6 +43,7 @@ struct PendingCall {
     deadline: Instant,
     /// Set when the call leaves the queue: from then on it may have reached the peer.
     sent: bool,
+    measured: Option<MeasuredCall>,
 }
 
 enum Outgoing {
@@ -58,6 +71,8 @@ impl CallTable {
             deadlines: BTreeSet::new(),
             queue: VecDeque::new(),
             queue_bytes: 0,
+            sends_traces: false,
+            ping_sent: None,
         }
     }
 
@@ -75,9 +90,19 @@ impl CallTable {
         let number = self.fresh_number();
         self.enqueue(Outgoing::Call { number, method, payload, body })?;
         let (caller, result) = oneshot::channel();
-        self.waiting.insert(number, PendingCall { caller, deadline, sent: false });
+        self.waiting.insert(number, PendingCall { caller, deadline, sent: false, measured: None });
         self.deadlines.insert((deadline, number));
         Ok((number, result))
+    }
+
+    /// Lets a span last as long as a queued call.
+    pub(super) fn measure(&mut self, number: u64, span: CallSpan) {
+        let waiting = self.waiting.get_mut(&number).expect("a queued call waits");
+        waiting.measured = Some(MeasuredCall { span, sent: Instant::ZERO, bytes: 0 });
+    }
+
+    pub(super) fn take_measured(&mut self, number: u64) -> Option<MeasuredCall> {
+        self.waiting.get_mut(&number)?.measured.take()
     }
 
     pub(super) fn notify(&mut self, method: u32, payload: Payload) -> Result<(), CallError> {
@@ -93,21 +118,31 @@ impl CallTable {
     /// Dequeues the next frame to send. A call's remaining time is computed from `now`.
     pub(super) fn next_frame(&mut self, now: Instant) -> Option<Frame> {
         let outgoing = self.queue.pop_front()?;
-        self.queue_bytes -= outgoing.bytes();
+        let bytes = outgoing.bytes();
+        self.queue_bytes -= bytes;
         let (head, body) = match outgoing {
             Outgoing::Call { number, method, payload, body } => {
                 let waiting = self.waiting.get_mut(&number).expect("a queued call waits");
                 waiting.sent = true;
                 let left = waiting.deadline.since(now);
                 let time_left_micros = u64::try_from(left.as_micros()).unwrap_or(u64::MAX);
-                let head = Header { kind: Kind::Call, method, number, time_left_micros };
-                (payload.into_head(&head), body)
+                let head = Header { method, time_left_micros, ..Header::for_call(Kind::Call, number) };
+                let mut trace = None;
+                if let Some(measured) = &mut waiting.measured {
+                    measured.sent = now;
+                    measured.bytes = bytes;
+                    trace = self.sends_traces.then(|| measured.span.id().to_bytes());
+                }
+                (payload.into_traced_head(head, trace), body)
             }
             Outgoing::Notify { method, payload } => {
                 (payload.into_head(&Header { method, ..Header::of(Kind::Notify) }), Body::Empty)
             }
             Outgoing::Cancel { number } => (header_only(Header::for_call(Kind::Cancel, number)), Body::Empty),
-            Outgoing::Ping => (header_only(Header::of(Kind::Ping)), Body::Empty),
+            Outgoing::Ping => {
+                self.ping_sent.get_or_insert(now);
+                (header_only(Header::of(Kind::Ping)), Body::Empty)
+            }
         };
         Some(Frame { head, body })
     }
@@ -183,6 +218,7 @@ impl CallTable {
     pub(super) fn fail_all(&mut self, why: &str) -> bool {
         let any = !self.waiting.is_empty();
         self.queue.clear();
+        self.ping_sent = None;
         self.queue_bytes = plant!("lost-connection-keeps-queued-bytes", 0, self.queue_bytes);
         self.deadlines.clear();
         for (_, waiting) in std::mem::take(&mut self.waiting) {

@@ -40,7 +40,7 @@ pub enum Outcome {
 
 /// May the role call the method? `None` if the table does not have the method.
 fn may_call(role: Role, method: &str) -> Option<bool> {
-    use Role::{Chunk, Meta, Mount, Operator, Reader};
+    use Role::{Chunk, Console, Meta, Mount, Operator, Reader};
     let roles: &[Role] = match method.split_once('.')? {
         ("Raft" | "Groups", _) | ("Cluster", "JoinReplica") | ("Chunk", "Delete" | "Rebuild") => &[Meta],
         ("Cluster", "RegisterChunkServer" | "ChunkHeartbeat" | "NextJob") => &[Chunk],
@@ -48,17 +48,19 @@ fn may_call(role: Role, method: &str) -> Option<bool> {
             &[Operator]
         }
         ("Drain" | "Backup", _) | ("Hosts", "CreateToken" | "RevokeIdentity" | "RemoveHost") => &[Operator],
-        ("Hosts", "Join" | "Renew") => &Role::ALL,
-        ("Hosts", "AddDisk" | "ListHosts") => &[Operator, Reader],
+        ("Hosts", "Join") | ("Consoles", "ListConsoles") => &Role::ALL,
+        ("Consoles", "AnnounceConsole" | "RedeemSignIn") => &[Console],
+        ("Consoles", "CertifyConsole") => &[Operator],
+        ("Hosts", "AddDisk") | ("Consoles", "CreateSignIn") => &[Operator, Reader],
         ("Hosts", "WallClock" | "AnnounceAddress" | "SaveMasterKey") => &[Meta],
-        ("Hosts", "CheckAuthorities") => &Role::ALL,
+        ("Hosts", "Renew" | "CheckAuthorities") => &[Meta, Chunk, Mount, Operator, Reader],
         ("Hosts", "RotateAuthority" | "ListIdentities") => &[Operator],
-        ("Hosts", "RotationStatus") => &[Operator, Reader],
+        ("Hosts", "ListHosts" | "RotationStatus") => &[Operator, Reader, Console],
         ("Cluster", "Status" | "ChunkServers") => &Role::ALL,
         ("Exports", "GetCapability") => &[Chunk, Mount],
         ("Exports", _) => &[Operator],
-        ("Admin", "Health") => &[Meta, Operator, Reader],
-        ("Admin", "ListSessions" | "ListSettings") => &[Operator, Reader],
+        ("Admin", "Health") => &[Meta, Operator, Reader, Console],
+        ("Admin", "ListSessions" | "ListSettings") => &[Operator, Reader, Console],
         ("SlotMoves", "Transfer") => &[Meta],
         ("Layout" | "SlotMoves", _) => &[Operator],
         ("Admin", "SetSetting" | "SetRebalance" | "ListQuotas") => &[Operator],
@@ -66,7 +68,7 @@ fn may_call(role: Role, method: &str) -> Option<bool> {
         ("Metadata", _) => &[Chunk, Mount, Operator],
         ("Chunk", "Put" | "Read" | "ReadMany" | "ReportBad") => &[Meta, Chunk, Mount, Operator],
         ("Chunk", "Inventory") => &[Meta, Operator],
-        ("Chunk", "Status") => &[Meta, Chunk, Operator, Reader],
+        ("Chunk", "Status") => &[Meta, Chunk, Operator, Reader, Console],
         _ => return None,
     };
     Some(roles.contains(&role))

@@ -17,6 +17,7 @@ use mooseng_core::extent::{SIZE_MAX, chunk_of};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Caller, Op, Refusal};
 use mooseng_core::probe;
+use mooseng_core::telemetry::{Family, Span};
 use mooseng_core::time::Instant;
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -239,7 +240,8 @@ impl OpenFile {
                 drop(held);
                 bytes
             };
-            let bytes = read.boxed().shared();
+            let span = Span::begin(&mount.env, Family::Background, "read-ahead", Some(self.file.inode));
+            let bytes = span.run(read.boxed()).boxed().shared();
             let driven = bytes.clone();
             mount.env.spawn("read-ahead", async move { drop(driven.await) });
             stream.blocks.push_back(Block { from, to, generation, requested: now, bytes, _permit: permit });

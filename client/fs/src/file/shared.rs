@@ -16,8 +16,10 @@ use mooseng_core::extent::{INLINE_BYTES_MAX, SIZE_MAX};
 use mooseng_core::id::{GroupId, InodeId};
 use mooseng_core::limit;
 use mooseng_core::namespace::{AttrChange, Caller, Op};
+use mooseng_core::telemetry::{Family, Span};
 use mooseng_core::time::Instant;
 use std::collections::BTreeMap;
+use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// With this many sets of a file in flight, further small synchronous writes share one set.
@@ -395,7 +397,8 @@ impl SharedFile {
         let file = self.clone();
         self.mount.env.spawn("resize", async move {
             file.wait_for_turn(number).await;
-            let outcome = file.mount.service.change_file(&caller, &op).await.map(|size| {
+            let span = Span::begin(&file.mount.env, Family::Background, "resize", Some(file.inode));
+            let outcome = span.run(pin!(file.mount.service.change_file(&caller, &op))).await.map(|size| {
                 if matches!(op, Op::SetAttr { .. }) {
                     return Some(size);
                 }

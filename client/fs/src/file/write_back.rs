@@ -14,8 +14,10 @@ use mooseng_core::event::{Event, LossCause};
 use mooseng_core::extent::{FileExtent, NewSlice, SIZE_MAX};
 use mooseng_core::id::SliceId;
 use mooseng_core::namespace::{Caller, Op, Refusal};
+use mooseng_core::telemetry::{Family, Span};
 use mooseng_core::time::Instant;
 use mooseng_core::{plant, probe};
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -35,7 +37,8 @@ impl SharedFile {
             let file = self.clone();
             self.mount.env.spawn("write-back", async move {
                 let started = file.mount.env.clock().now();
-                let outcome = file.write_back(number, class, &runs, started).await;
+                let span = Span::begin(&file.mount.env, Family::Background, "write-back", Some(file.inode));
+                let outcome = span.run(pin!(file.write_back(number, class, &runs, started))).await;
                 file.wait_for_turn(number).await;
                 file.finish(number, started, outcome);
             });

@@ -20,7 +20,7 @@ use futures::lock::Mutex;
 use mooseng_core::env::{Env, sleep};
 use mooseng_core::event::Event;
 use mooseng_core::export::{Export, Squash};
-use mooseng_core::id::{GroupId, InodeId};
+use mooseng_core::id::{GroupId, InodeId, SessionId};
 use mooseng_core::limit;
 use mooseng_core::namespace::{Access, Answer, Attr, Caller, Op, Outcome, Query, RequestFate};
 use mooseng_core::time::Instant;
@@ -124,6 +124,11 @@ impl MountSessions {
         let holds = self.holds();
         let mut pages = self.pages();
         inodes.into_iter().filter(|inode| !holds.is_open(*inode)).for_each(|inode| pages.forget(inode));
+    }
+
+    /// `None` while a session is being replaced.
+    pub(super) fn current_id(&self) -> Option<SessionId> {
+        Some(self.current.try_lock()?.session.id())
     }
 
     /// Returns the current session. Opens a new one if the last was lost.

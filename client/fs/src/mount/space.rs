@@ -4,7 +4,7 @@ use super::{FsError, Mount};
 use crate::cache::Cache;
 use crate::data::{ListedServer, server_source};
 use mooseng_core::class::StorageClass;
-use mooseng_core::id::InodeId;
+use mooseng_core::id::{InodeId, SessionId};
 use mooseng_core::namespace::{Answer, Caller, LimitUse, Query};
 use std::collections::BTreeMap;
 
@@ -65,6 +65,10 @@ impl Mount {
             }
             _ => Ok(()),
         }
+    }
+
+    pub fn session_id(&self) -> Option<SessionId> {
+        self.sessions.current_id()
     }
 
     pub fn stats(&self) -> MountStats {

@@ -4,9 +4,12 @@
 use super::status;
 use futures::FutureExt;
 use mooseng_core::env::{Address, Body, Received};
+use mooseng_core::id::GroupId;
 use mooseng_core::identity::Claims;
 use mooseng_machine::RealEnv;
-use mooseng_net::rpc::{CallError, Channel, ChannelConfig, Code, Method};
+use mooseng_net::proto::admin::{HealthReply, admin_methods};
+use mooseng_net::proto::cluster::{ClusterClient, StatusRequest};
+use mooseng_net::rpc::{CallError, Channel, ChannelConfig, Code, Method, decode_request};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -59,6 +62,19 @@ impl Proxy {
         }
         channel.call(method, request, Body::Empty, deadline).await
     }
+
+    /// Every server answers `Admin.Health`, but only the leader has the report. `None`: keep this server's answer.
+    async fn health_of_leader(&self, own: &Received) -> Option<Received> {
+        if decode_request::<HealthReply>("health", own.head.clone()).ok()?.report.is_some() {
+            return None;
+        }
+        let deadline = self.env.clock().now() + CALL_TIMEOUT;
+        let status = ClusterClient::new(self.local.clone()).status(&StatusRequest {}, deadline).await.ok()?;
+        let root =
+            status.groups.into_iter().find(|group| group.group == GroupId::ROOT.0 && group.leader != 0)?;
+        let leader = self.channel_to(&Address::new(root.leader_address));
+        leader.call(&admin_methods::HEALTH, Bytes::new(), Body::Empty, deadline).await.ok()
+    }
 }
 
 /// The leader that a `NotLeader` error redirects to.
@@ -89,7 +105,11 @@ impl Service<tonic::Request<Bytes>> for GrpcCall {
             let method = method.ok_or_else(|| tonic::Status::unimplemented("no such method"))?;
             // If the caller's timeout is shorter, it drops this future and cancels the call.
             let reply = proxy.forward(method, request.into_inner()).await;
-            reply.map(|reply| tonic::Response::new(reply.head)).map_err(|error| status::from_error(&error))
+            let mut reply = reply.map_err(|error| status::from_error(&error))?;
+            if *method == admin_methods::HEALTH {
+                reply = proxy.health_of_leader(&reply).await.unwrap_or(reply);
+            }
+            Ok(tonic::Response::new(reply.head))
         }
         .boxed()
     }

@@ -13,10 +13,10 @@ use connections::connections;
 use futures::FutureExt;
 use mooseng_core::env::Address;
 use mooseng_machine::RealEnv;
-use mooseng_net::proto::cluster::cluster_methods;
-use mooseng_net::proto::metadata::metadata_methods;
+use mooseng_net::proto::METHODS;
 use mooseng_net::rpc::{Method, Revoked};
 use raw::Raw;
+use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -30,7 +30,8 @@ use tonic_health::server::HealthReporter;
 
 /// The package of all our services.
 const PACKAGE: &str = "mooseng.v1";
-const SERVICES: [&[&Method]; 2] = [cluster_methods::ALL, metadata_methods::ALL];
+/// The names of the served methods, one on each line. `build.rs` selects them.
+static SERVED: &str = include_str!(concat!(env!("OUT_DIR"), "/served.txt"));
 /// The file descriptor set of the services and their imports.
 static DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/services.bin"));
 /// Max in-flight calls per connection.
@@ -76,12 +77,14 @@ pub async fn serve(
 
 /// Periodically publishes the server's readiness as the health of each service.
 async fn report_health(role: Arc<dyn Monitored>, reporter: HealthReporter) {
+    let services = SERVED.lines().filter_map(|method| method.split_once('.'));
+    let services: BTreeSet<_> = services.map(|(service, _)| format!("{PACKAGE}.{service}")).collect();
     loop {
         let status = match role.ready().await {
             Ok(()) => ServingStatus::Serving,
             Err(_) => ServingStatus::NotServing,
         };
-        for name in ["".to_owned(), format!("{PACKAGE}.Metadata"), format!("{PACKAGE}.Cluster")] {
+        for name in services.iter().map(String::as_str).chain([""]) {
             reporter.set_service_status(name, status).await;
         }
         tokio::time::sleep(HEALTH_INTERVAL).await;
@@ -145,7 +148,11 @@ fn method(path: &str) -> Option<&'static Method> {
     let (service, name) =
         path.strip_prefix('/')?.strip_prefix(PACKAGE)?.strip_prefix('.')?.split_once('/')?;
     let named = |method: &&&Method| method.name.split_once('.') == Some((service, name));
-    SERVICES.iter().flat_map(|methods| methods.iter()).find(named).copied()
+    METHODS.iter().flat_map(|methods| methods.iter()).find(named).copied().filter(|method| is_served(method))
+}
+
+fn is_served(method: &Method) -> bool {
+    SERVED.lines().any(|name| name == method.name)
 }
 
 #[cfg(test)]
@@ -157,13 +164,10 @@ mod tests {
         let name = |path| method(path).map(|method| method.name);
         assert_eq!(name("/mooseng.v1.Metadata/Query"), Some("Metadata.Query"));
         assert_eq!(name("/mooseng.v1.Cluster/ChunkServers"), Some("Cluster.ChunkServers"));
-        for path in ["/mooseng.v1.Metadata/query", "/mooseng.v1.Raft/Step", "/Metadata/Query", "/", ""] {
+        for path in ["/mooseng.v1.Metadata/query", "/mooseng.v1.Cluster/NextJob", "/Metadata/Query", "/", ""]
+        {
             assert_eq!(name(path), None, "{path}");
         }
-        let has_reply = |method: &&Method| !method.one_way;
-        assert!(
-            SERVICES.iter().flat_map(|methods| methods.iter()).all(has_reply),
-            "every method has a reply"
-        );
+        assert!(METHODS.concat().iter().all(|method| !(method.one_way && is_served(method))));
     }
 }

@@ -2,136 +2,120 @@
 //! [`Monitored`] supplies the contents.
 
 mod metrics;
-mod request;
+mod server;
 
-pub use metrics::Metrics;
+pub use metrics::{Labels, Metrics};
+pub(crate) use server::accept;
+pub use server::{Https, Limits, Peer, listen, serve_router};
 
-use futures::future::{BoxFuture, Either, select};
-use mooseng_core::env::Address;
+use axum::extract::State;
+use axum::http::{StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use axum::routing::get;
+use axum::{Extension, Router};
+use futures::future::BoxFuture;
+use mooseng_core::id::SessionId;
 use mooseng_core::identity::{Claims, Role, Roles};
-use mooseng_machine::{Handshakes, RealEnv};
+use mooseng_machine::{RECORDER, RealEnv};
+use mooseng_net::proto::telemetry::ProcessRole;
 use mooseng_net::rpc::Revoked;
-use request::{HEADER_BYTES_MAX, HttpRequest, parse};
-use std::io;
-use std::net::SocketAddr;
-use std::pin::pin;
+use prometheus_client::encoding::prometheus_text;
 use std::sync::Arc;
-use std::time::Duration;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpListener;
 
 /// Who may read metrics from another host.
-const READERS: Roles = Roles::of(&[Role::Reader, Role::Operator]);
-/// The first byte that a TLS client sends.
-const TLS_HANDSHAKE: u8 = 0x16;
-/// Delay before retrying `accept` when the process is out of file descriptors.
-const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
+const READERS: Roles = Roles::of(&[Role::Reader, Role::Operator, Role::Console]);
 
 /// Readiness and metrics of a metadata server, chunk server or mount.
 pub trait Monitored: Send + Sync + 'static {
+    fn role(&self) -> ProcessRole;
+
     /// `Ok` if the process can serve requests now, otherwise the reason.
     fn ready(&self) -> BoxFuture<'_, Result<(), String>>;
 
-    /// Metrics in the Prometheus text format.
-    fn metrics(&self) -> BoxFuture<'_, String>;
+    fn metrics(&self) -> BoxFuture<'_, Metrics>;
+
+    /// The metrics that cost no other process any work. The consoles get them each second.
+    fn local_metrics(&self) -> BoxFuture<'_, Metrics> {
+        self.metrics()
+    }
+
+    fn session(&self) -> Option<SessionId> {
+        None
+    }
 }
 
-pub async fn listen(address: &Address) -> io::Result<TcpListener> {
-    TcpListener::bind(address.as_str()).await
+#[derive(Clone)]
+struct Endpoint {
+    role: Arc<dyn Monitored>,
+    revoked: Revoked,
+}
+
+impl Endpoint {
+    /// Other callers learn only whether the process is alive and ready.
+    fn trusts(&self, peer: &Peer) -> bool {
+        peer.is_local() || is_reader(peer.claims.as_ref(), &self.revoked)
+    }
 }
 
 /// Serves HTTP and HTTPS until the future is dropped.
 pub async fn serve(listener: TcpListener, env: RealEnv, role: Arc<dyn Monitored>, revoked: Revoked) {
-    // A request is as short as a handshake, and gets the same limits.
-    let mut requests = Handshakes::<()>::default();
-    loop {
-        let Either::Right(((stream, peer), _)) = select(pin!(requests.next()), pin!(accept(&listener))).await
-        else {
-            continue;
-        };
-        let (keyring, role, revoked) = (env.net().keyring().clone(), role.clone(), revoked.clone());
-        requests.start(peer.ip(), async move {
-            let is_local = peer.ip().to_canonical().is_loopback();
-            let mut first = [0];
-            stream.peek(&mut first).await.ok()?;
-            if first != [TLS_HANDSHAKE] {
-                return respond(stream, &*role, is_local).await.ok();
-            }
-            let accepted = keyring.accept(stream, &["http/1.1"]).await;
-            let (stream, caller) = accepted.inspect_err(|error| keyring.log_refusal(peer, error)).ok()?;
-            respond(stream, &*role, is_local || is_reader(caller.as_ref(), &revoked)).await.ok()
-        });
-    }
+    let router = Router::new()
+        .route("/health", get("ok\n"))
+        .route("/ready", get(ready))
+        .route("/metrics", get(scrape))
+        .fallback((StatusCode::NOT_FOUND, "not found; try /health, /ready or /metrics\n"))
+        .method_not_allowed_fallback((StatusCode::METHOD_NOT_ALLOWED, "method not allowed; use GET\n"))
+        .with_state(Endpoint { role, revoked });
+    serve_router(listener, router, Https::Cluster(env.net().keyring().clone()), Limits::MONITORING).await;
 }
 
 fn is_reader(caller: Option<&Claims>, revoked: &Revoked) -> bool {
     READERS.admits(caller) && !caller.is_some_and(|caller| revoked.contains(caller))
 }
 
-pub(crate) async fn accept(listener: &TcpListener) -> (TcpStream, SocketAddr) {
-    loop {
-        match listener.accept().await {
-            Ok(accepted) => return accepted,
-            Err(_) => tokio::time::sleep(ACCEPT_RETRY_DELAY).await,
-        }
+async fn ready(State(endpoint): State<Endpoint>, Extension(peer): Extension<Peer>) -> (StatusCode, String) {
+    match endpoint.role.ready().await {
+        Ok(()) => (StatusCode::OK, "ready\n".to_owned()),
+        Err(why) if endpoint.trusts(&peer) => (StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n")),
+        Err(_) => (StatusCode::SERVICE_UNAVAILABLE, "not ready\n".to_owned()),
     }
 }
 
-/// A caller that is not trusted learns only whether the process is alive and ready.
-async fn respond(
-    mut stream: impl AsyncRead + AsyncWrite + Unpin,
-    role: &dyn Monitored,
-    is_trusted: bool,
-) -> io::Result<()> {
-    let mut header = Vec::new();
-    let parsed = loop {
-        if let Some(parsed) = parse(&header) {
-            break parsed;
-        }
-        if header.len() >= HEADER_BYTES_MAX || stream.read_buf(&mut header).await? == 0 {
-            break HttpRequest::Malformed;
-        }
-    };
-    let (status, text) = match parsed {
-        HttpRequest::Health => ("200 OK", "ok\n".to_owned()),
-        HttpRequest::Ready => match role.ready().await {
-            Ok(()) => ("200 OK", "ready\n".to_owned()),
-            Err(_) if !is_trusted => ("503 Service Unavailable", "not ready\n".to_owned()),
-            Err(why) => ("503 Service Unavailable", format!("{why}\n")),
-        },
-        HttpRequest::Metrics if !is_trusted => {
-            ("403 Forbidden", "use HTTPS with the credential of a reader, or ask on loopback\n".to_owned())
-        }
-        HttpRequest::Metrics => ("200 OK", role.metrics().await),
-        HttpRequest::Unknown => ("404 Not Found", "not found; try /health, /ready or /metrics\n".to_owned()),
-        HttpRequest::NotGet => ("405 Method Not Allowed", "method not allowed; use GET\n".to_owned()),
-        HttpRequest::Malformed => ("400 Bad Request", "malformed HTTP request\n".to_owned()),
-    };
-    let length = text.len();
-    let header = format!(
-        "HTTP/1.1 {status}\r\nContent-Type: text/plain; charset=utf-8\r\nContent-Length: {length}\r\n\
-         Connection: close\r\n\r\n"
-    );
-    stream.write_all(header.as_bytes()).await?;
-    stream.write_all(text.as_bytes()).await?;
-    stream.shutdown().await
+async fn scrape(State(endpoint): State<Endpoint>, Extension(peer): Extension<Peer>) -> Response {
+    if !endpoint.trusts(&peer) {
+        let remedy = "use HTTPS with the credential of a reader, or ask on loopback\n";
+        return (StatusCode::FORBIDDEN, remedy).into_response();
+    }
+    let all = endpoint.role.metrics().await.and(Metrics::of_process()).and(Metrics::of_recorder(&RECORDER));
+    ([(header::CONTENT_TYPE, prometheus_text::CONTENT_TYPE)], all.into_text()).into_response()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use mooseng_core::env::Address;
     use mooseng_core::identity::Validity;
     use mooseng_core::time::WallTime;
+    use std::time::Duration;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::net::TcpStream;
 
     struct NotReady;
 
     impl Monitored for NotReady {
+        fn role(&self) -> ProcessRole {
+            ProcessRole::Meta
+        }
+
         fn ready(&self) -> BoxFuture<'_, Result<(), String>> {
             Box::pin(async { Err("no leader is known".to_owned()) })
         }
 
-        fn metrics(&self) -> BoxFuture<'_, String> {
-            Box::pin(async { "mooseng_things 3\n".to_owned() })
+        fn metrics(&self) -> BoxFuture<'_, Metrics> {
+            let mut metrics = Metrics::default();
+            metrics.gauge("mooseng_things", [3]);
+            Box::pin(async { metrics })
         }
     }
 
@@ -158,21 +142,21 @@ mod tests {
             for (request, status, text) in [
                 (&b"GET /health HTTP/1.1\r\nHost: x\r\n\r\n"[..], "200 OK", "ok\n"),
                 (b"GET /ready HTTP/1.1\r\n\r\n", "503 Service Unavailable", "no leader is known\n"),
-                (b"GET /metrics?x=1 HTTP/1.0\r\n\r\n", "200 OK", "mooseng_things 3\n"),
+                (b"GET /metrics?x=1 HTTP/1.1\r\n\r\n", "200 OK", "mooseng_things 3\n"),
                 (b"GET /etc/passwd HTTP/1.1\r\n\r\n", "404 Not Found", "/metrics\n"),
                 (b"POST /health HTTP/1.1\r\n\r\n", "405 Method Not Allowed", "GET\n"),
-                (b"\x17\x03\x01\x02\r\n\r\n", "400 Bad Request", "malformed HTTP request\n"),
+                (b"\x17\x03\x01\x02\r\n\r\n", "400 Bad Request", ""),
             ] {
                 let response = get(address, request).await;
                 assert!(response.starts_with(&format!("HTTP/1.1 {status}\r\n")), "{response}");
-                assert!(response.ends_with(text), "{response}");
+                assert!(response.contains(text), "{response}");
             }
-            let endless = vec![b'x'; 2 * HEADER_BYTES_MAX];
+            let endless = vec![b'x'; 2 * Limits::MONITORING.header_bytes_max];
             let mut stream = TcpStream::connect(address).await.unwrap();
             let _ = stream.write_all(&endless).await;
             let mut response = Vec::new();
             let _ = stream.read_to_end(&mut response).await;
-            assert!(response.is_empty() || response.starts_with(b"HTTP/1.1 400"), "{response:?}");
+            assert!(response.is_empty() || response.starts_with(b"HTTP/1.1 431"), "{response:?}");
         });
     }
 

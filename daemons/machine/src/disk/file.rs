@@ -1,16 +1,21 @@
 //! Open files, and extents that can be sent to a socket without copying.
 
 use super::{Root, disk_error, fdatasync};
+use crate::RECORDER;
 use crate::pool::ThreadPool;
 use bytes::Bytes;
 use mooseng_core::env::{DiskError, Extent, File, async_trait};
+use mooseng_core::telemetry::{Counter, Family};
 use rustix::buffer::spare_capacity;
 use rustix::fd::AsFd;
+use rustix::fs::{Advice, fadvise};
 use rustix::io::ReadWriteFlags;
 use std::fmt;
 use std::io::{self, IoSliceMut};
+use std::num::NonZero;
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
+use std::time::Instant;
 
 /// Reads up to this size first try the page cache without blocking, which saves a thread switch.
 pub(crate) const CACHED_READ_BYTES_MAX: usize = 64 << 10;
@@ -51,7 +56,7 @@ impl FileInner {
         let mut bytes = Vec::with_capacity(len);
         while bytes.len() < len {
             let from = offset + bytes.len() as u64;
-            match rustix::io::pread(&self.file, spare_capacity(&mut bytes), from) {
+            match timed("read", || rustix::io::pread(&self.file, spare_capacity(&mut bytes), from)) {
                 Ok(0) => break,
                 Ok(_) | Err(rustix::io::Errno::INTR) => {}
                 Err(error) => return Err(self.disk_error(&error.into())),
@@ -76,15 +81,23 @@ impl FileInner {
     }
 
     fn write_at(&self, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
-        self.file.write_all_at(bytes, offset).map_err(|error| self.disk_error(&error))
+        RECORDER.count(Counter::DiskWritten, bytes.len() as u64);
+        timed("write", || self.file.write_all_at(bytes, offset)).map_err(|error| self.disk_error(&error))
     }
 
     fn sync(&self) -> Result<(), DiskError> {
         self.root
             .failures
-            .guard(self.inode, || fdatasync(&self.file))
+            .guard(self.inode, || timed("sync", || fdatasync(&self.file)))
             .map_err(|what| DiskError::Io { path: self.path.clone(), what })
     }
+}
+
+fn timed<T>(operation: &'static str, call: impl FnOnce() -> T) -> T {
+    let start = Instant::now();
+    let result = call();
+    RECORDER.record(Family::Disk, operation, start.elapsed());
+    result
 }
 
 #[derive(Clone)]
@@ -93,6 +106,28 @@ pub struct RealFile(Arc<FileInner>);
 impl RealFile {
     pub(super) fn new(handle: FileInner) -> Self {
         Self(Arc::new(handle))
+    }
+
+    async fn read(&self, offset: u64, len: usize) -> Result<Bytes, DiskError> {
+        match self.0.read_cached(offset, len) {
+            Some(bytes) => Ok(bytes),
+            None => self.run(move |handle| handle.read_at(offset, len)).await,
+        }
+    }
+
+    /// Loads a range into the page cache, unless its end is there. Otherwise `sendfile` would wait for the disk in the
+    /// middle of a frame: that holds up the connection, and looks like a slow network. The send reports any error.
+    async fn prefetch(&self, offset: u64, len: u64) {
+        let Some(last) = len.checked_sub(1).map(|rest| offset + rest) else { return };
+        let cached =
+            rustix::io::preadv2(&self.0.file, &mut [IoSliceMut::new(&mut [0])], last, ReadWriteFlags::NOWAIT);
+        if cached == Err(rustix::io::Errno::AGAIN) {
+            let load = move |handle: &FileInner| {
+                let _ = fadvise(&handle.file, offset, NonZero::new(len), Advice::WillNeed);
+                handle.read_at(last, 1)
+            };
+            let _ = self.run(load).await;
+        }
     }
 
     async fn run<T: Send + 'static>(
@@ -107,10 +142,7 @@ impl RealFile {
 #[async_trait]
 impl File for RealFile {
     async fn read_at(&self, offset: u64, len: usize) -> Result<Bytes, DiskError> {
-        match self.0.read_cached(offset, len) {
-            Some(bytes) => Ok(bytes),
-            None => self.run(move |handle| handle.read_at(offset, len)).await,
-        }
+        self.read(offset, len).await.inspect(|bytes| RECORDER.count(Counter::DiskRead, bytes.len() as u64))
     }
 
     async fn write_at(&self, offset: u64, bytes: Bytes) -> Result<(), DiskError> {
@@ -149,7 +181,11 @@ impl File for RealFile {
     async fn extent(&self, offset: u64, len: u64) -> Result<Arc<dyn Extent>, DiskError> {
         let length = self.length().await?;
         match offset.checked_add(len) {
-            Some(end) if end <= length => Ok(Arc::new(RealExtent { handle: self.0.clone(), offset, len })),
+            Some(end) if end <= length => {
+                self.prefetch(offset, len).await;
+                RECORDER.count(Counter::DiskRead, len);
+                Ok(Arc::new(RealExtent { handle: self.0.clone(), offset, len }))
+            }
             _ => Err(DiskError::Io {
                 path: self.0.path.clone(),
                 what: format!("{len} bytes at offset {offset} exceed the file length {length}"),
@@ -170,7 +206,7 @@ impl RealExtent {
     /// Reads up to `len` bytes at `offset` within the extent, for streams without `sendfile`.
     pub async fn read(&self, offset: u64, len: usize) -> Result<Bytes, DiskError> {
         let len = len.min(usize::try_from(self.len.saturating_sub(offset)).unwrap_or(len));
-        RealFile(self.handle.clone()).read_at(self.offset.saturating_add(offset), len).await
+        RealFile(self.handle.clone()).read(self.offset.saturating_add(offset), len).await
     }
 
     /// Reads the whole extent if it is short and in the page cache.

@@ -3,8 +3,10 @@
 use super::buffers::{BUFFER_BYTES, Buffers, FRAME_BYTES_MIN};
 use super::secure::Reader;
 use super::{SocketCloseReason, Streams, describe_stream_error};
+use crate::RECORDER;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use mooseng_core::env::{FrameReceiver, NetError, Received, async_trait};
+use mooseng_core::telemetry::Counter;
 use mooseng_net::frame::{self, FrameError, PREFIX_BYTES, Prefix};
 use tokio::io::AsyncReadExt;
 
@@ -72,6 +74,7 @@ impl<S: Streams> TcpReceiver<S> {
         prefix.check_head(&head)?;
         prefix.check_body(&body)?;
         self.prefix = None;
+        RECORDER.count(Counter::NetworkReceived, (PREFIX_BYTES + head.len() + body.len()) as u64);
         Ok(Some(Received { head, body }))
     }
 

@@ -3,9 +3,10 @@
 use super::secure::{TlsWriter, Writer};
 use super::stream::copy_extent;
 use super::{SocketCloseReason, Streams};
-use crate::RealExtent;
+use crate::{RECORDER, RealExtent};
 use bytes::{Buf, Bytes};
 use mooseng_core::env::{Body, Frame, FrameSender, NetError, async_trait};
+use mooseng_core::telemetry::Counter;
 use mooseng_net::frame;
 use std::io;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
@@ -27,6 +28,7 @@ impl<S: Streams> FrameSender for TcpSender<S> {
     async fn send(&mut self, frame: Frame) -> Result<(), NetError> {
         let head = frame::encode(&frame).map_err(|error| NetError::TooLarge { what: error.to_string() })?;
         self.closed.check()?;
+        RECORDER.count(Counter::NetworkSent, head.len() as u64 + frame.body.len());
         let writer = self.writer.take();
         let mut guard = SendGuard::<S> { writer, closed: &self.closed };
         let sent = match &mut guard.writer {

@@ -16,6 +16,7 @@ use rcgen::{
     KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, PublicKeyData, SanType, SignatureAlgorithm,
     date_time_ymd,
 };
+use rustls::pki_types::DnsName;
 use std::time::Duration;
 
 #[derive(Clone, Copy, Debug)]
@@ -60,6 +61,19 @@ fn params(
     Ok(params)
 }
 
+/// Refuses wildcards, and the names that stand for roles.
+fn host_name(host: &str) -> Result<SanType, IdentityError> {
+    if let Ok(address) = host.parse() {
+        return Ok(SanType::IpAddress(address));
+    }
+    if DnsName::try_from(host).is_err() || host.to_lowercase().contains("mooseng.internal") {
+        return Err(IdentityError(format!(
+            "hosts: {host} is not a valid name; use a DNS name or an IP address"
+        )));
+    }
+    Ok(SanType::DnsName(host.try_into().map_err(IdentityError::new)?))
+}
+
 fn new_key() -> Result<KeyPair, IdentityError> {
     KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(IdentityError::new)
 }
@@ -95,6 +109,16 @@ impl Authority for X509 {
         request: &SigningRequest,
         claims: &Claims,
     ) -> Result<Certificate, IdentityError> {
+        self.sign_for_hosts(authority, request, claims, &[])
+    }
+
+    fn sign_for_hosts(
+        &self,
+        authority: &CertificateAuthority,
+        request: &SigningRequest,
+        claims: &Claims,
+        hosts: &[String],
+    ) -> Result<Certificate, IdentityError> {
         let requested = certificate::requested_key(&request.0)
             .ok_or_else(|| IdentityError::new("not a valid signing request for a P-256 key"))?;
         let (domain, _) = certificate::name_and_serial(&authority.certificate.0)?;
@@ -108,6 +132,9 @@ impl Authority for X509 {
         // Standard gRPC and HTTPS clients can check only a host name.
         let host = format!("{}.mooseng.internal", principal.role().as_str());
         params.subject_alt_names.push(SanType::DnsName(host.try_into().map_err(IdentityError::new)?));
+        for host in hosts {
+            params.subject_alt_names.push(host_name(host)?);
+        }
         params.serial_number = Some(claims.serial.into());
         params.is_ca = IsCa::ExplicitNoCa;
         params.use_authority_key_identifier_extension = true;

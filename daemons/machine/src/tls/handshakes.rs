@@ -16,11 +16,19 @@ pub struct Handshakes<T> {
     /// By source, then oldest first.
     aborts: BTreeMap<IpAddr, BTreeMap<u64, AbortHandle>>,
     number_next: u64,
+    time_max: Duration,
 }
 
 impl<T> Default for Handshakes<T> {
     fn default() -> Self {
-        Self { running: FuturesUnordered::new(), aborts: BTreeMap::new(), number_next: 0 }
+        Self::lasting(TIME_MAX)
+    }
+}
+
+impl<T> Handshakes<T> {
+    /// The same limits for other work on unknown peers, with another time.
+    pub fn lasting(time_max: Duration) -> Self {
+        Self { running: FuturesUnordered::new(), aborts: BTreeMap::new(), number_next: 0, time_max }
     }
 }
 
@@ -36,7 +44,7 @@ impl<T: Send + 'static> Handshakes<T> {
         let (number, (abort, registration)) = (self.number_next, AbortHandle::new_pair());
         self.number_next += 1;
         self.aborts.entry(source).or_default().insert(number, abort);
-        let limited = Abortable::new(tokio::time::timeout(TIME_MAX, handshake), registration);
+        let limited = Abortable::new(tokio::time::timeout(self.time_max, handshake), registration);
         self.running
             .push(limited.map(move |end| (source, number, end.ok().and_then(Result::ok).flatten())).boxed());
     }

@@ -11,12 +11,12 @@ use super::process::{
     create_data_dir, exit_with_parent, host_name, listen, parent_argument, raise_open_files_limit,
     run_until_signal,
 };
-use super::reload::{self, LOG_LEVEL, Reloader};
+use super::reload::{self, LOG_FORMAT, LOG_LEVEL, Reloader};
 use super::restart::run_server;
 use super::settings;
 use crate::settings::{ByteSize, Percent, RoleSettings, Section, key};
 use clap::{ArgMatches, Command};
-use mooseng_api::http;
+use mooseng_api::{http, report};
 use mooseng_chunk::{ChunkServerConfig, run as serve};
 use mooseng_core::env::Address;
 use mooseng_core::identity::Principal;
@@ -74,6 +74,7 @@ pub(super) static SECTION: Section = Section {
         CREDENTIAL,
         HOST_CREDENTIAL,
         MEMBERS_FILE,
+        LOG_FORMAT,
         LOG_LEVEL,
     ],
 };
@@ -104,8 +105,9 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
         let servers = (&config.metadata[..], &config.members);
         credential::adopt_for_server(&env, &settings, &Principal::chunk(config.server), servers)?;
         config.disk = env.file_system();
+        let role = Arc::new(health::ChunkRole::new(&env, &config.address));
+        report::start(&env, role.clone(), config.process.host.clone(), &config.metadata, &config.members);
         if let Some(listener) = listen(&settings, "http").await? {
-            let role = Arc::new(health::ChunkRole::new(&env, &config.address));
             let revoked = config.revoked.get_or_insert_default().clone();
             tokio::spawn(http::serve(listener, env.clone(), role, revoked));
         }

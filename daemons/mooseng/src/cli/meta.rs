@@ -10,12 +10,12 @@ use super::members_file::{self, MEMBERS_FILE};
 use super::process::{
     exit_with_parent, host_name, listen, parent_argument, raise_open_files_limit, run_until_signal,
 };
-use super::reload::{self, LOG_LEVEL, Reloader};
+use super::reload::{self, LOG_FORMAT, LOG_LEVEL, Reloader};
 use super::restart::run_server;
 use super::settings;
 use crate::settings::{ByteSize, RoleSettings, SWITCH, Section, SettingKey, SettingsError, key};
 use clap::{ArgMatches, Command};
-use mooseng_api::{grpc, http};
+use mooseng_api::{grpc, http, report};
 use mooseng_core::env::Address;
 use mooseng_core::id::{GroupId, ReplicaId};
 use mooseng_core::identity::Principal;
@@ -76,6 +76,7 @@ pub(super) static SECTION: Section = Section {
         CREDENTIAL,
         HOST_CREDENTIAL,
         MEMBERS_FILE,
+        LOG_FORMAT,
         LOG_LEVEL,
     ],
 };
@@ -143,6 +144,13 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
         config.driver.group.seed = env.rng("elections", 0).word();
         let role = Arc::new(health::MetaRole::new(&env, &config.address));
         tokio::spawn(role.clone().log_changes());
+        report::start(
+            &env,
+            role.clone(),
+            config.process.host.clone(),
+            std::slice::from_ref(&config.address),
+            &config.members,
+        );
         let revoked = config.revoked.get_or_insert_default().clone();
         if let Some(listener) = listen(&settings, "http").await? {
             tokio::spawn(http::serve(listener, env.clone(), role.clone(), revoked.clone()));

@@ -30,6 +30,7 @@ mod node;
 mod ns;
 mod output;
 mod process;
+mod profile;
 mod quota;
 mod rebalance;
 mod redeem;
@@ -77,6 +78,7 @@ const SUBCOMMANDS: &[Subcommand] = &[
     (du::command, du::run),
     (quota::command, quota::run),
     (session::command, session::run),
+    (profile::command, profile::run),
     (access::command, access::run),
     (fsck::command, fsck::run),
     (backup::command, backup::run),
@@ -119,7 +121,7 @@ pub fn run(arguments: impl Iterator<Item = OsString>) -> u8 {
         Err(CliError::Reported { exit_code }) => exit_code,
         Err(CliError::BrokenPipe) => exit(1),
         Err(failure) => {
-            stderr::log(&failure);
+            stderr::log_error(&failure);
             exit(failure.exit_code())
         }
     }

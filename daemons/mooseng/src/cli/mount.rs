@@ -13,18 +13,18 @@ use super::credential::{self, CREDENTIAL};
 use super::failure::CliError;
 use super::output::announce;
 use super::process::{
-    exit_with_parent, listen, parent_argument, raise_open_files_limit, run_main, stop_signal,
+    exit_with_parent, host_name, listen, parent_argument, raise_open_files_limit, run_main, stop_signal,
 };
 use super::redeem::Redemption;
-use super::reload::{self, LOG_LEVEL, Reloader};
-use super::{cluster, members_file, renewal};
+use super::reload::{self, LOG_FORMAT, LOG_LEVEL, Reloader};
+use super::{cluster, members_file, profile, renewal};
 use crate::settings::{SWITCH, Section, key};
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use futures::FutureExt;
 use futures::future::{Either, select};
 use health::MountRole;
 use log_file::LogFile;
-use mooseng_api::http;
+use mooseng_api::{http, report};
 use mooseng_client::mount::Mount;
 use mooseng_client::{SessionConfig, WITHOUT_LIMIT};
 use mooseng_core::identity::Role;
@@ -88,6 +88,7 @@ pub(super) static SECTION: Section = Section {
         key("log-file", "FILE", None, "Once mounted, append the log to this file; SIGHUP opens it again"),
         CREDENTIAL,
         members_file::MEMBERS_FILE,
+        LOG_FORMAT,
         LOG_LEVEL,
     ],
 };
@@ -147,7 +148,7 @@ fn serve(matches: &ArgMatches, redemption: Option<Redemption>) -> Result<(), Cli
             tokio::spawn(http::serve(listener, env.clone(), role.clone(), Revoked::default()));
         }
         let stop = stop_signal()?.boxed().shared();
-        let (mount, subtree) = match select(pin!(connect(&env, &request)), stop.clone()).await {
+        let (mount, subtree) = match select(pin!(connect(&env, &request, role.clone())), stop.clone()).await {
             Either::Left((connected, _)) => connected?,
             Either::Right(((), _)) => return Ok(()),
         };
@@ -157,6 +158,7 @@ fn serve(matches: &ArgMatches, redemption: Option<Redemption>) -> Result<(), Cli
         let served = async {
             let mounted =
                 started.insert(Mounted::start(&env, subtree, &place, &request.name, &request.options)?);
+            profile::socket::start(&env, place.path()).await;
             let announced = announce_mount(&env, &request, &place, log_file.as_ref(), detached);
             if announced.is_ok() {
                 redemption.into_iter().for_each(Redemption::finish);
@@ -182,7 +184,11 @@ fn serve(matches: &ArgMatches, redemption: Option<Redemption>) -> Result<(), Cli
 }
 
 /// Opens a session and finds the directory to mount. Gives up after `timeo`, on a hard mount too.
-async fn connect(env: &RealEnv, request: &MountRequest) -> Result<(Arc<Mount>, Subtree), CliError> {
+async fn connect(
+    env: &RealEnv,
+    request: &MountRequest,
+    role: Arc<MountRole>,
+) -> Result<(Arc<Mount>, Subtree), CliError> {
     let MountRequest { members_file: path, directory, timeout: limit, .. } = request;
     let mut config = request.config.clone();
     let SessionConfig { servers, members, .. } = &mut config.session;
@@ -197,6 +203,7 @@ async fn connect(env: &RealEnv, request: &MountRequest) -> Result<(Arc<Mount>, S
     *members = found.1;
     renewal::keep(env, &file, servers, members)?;
     tokio::spawn(members_file::keep(path.clone(), cluster, members.clone(), servers.clone()));
+    report::start(env, role, host_name(), servers, members);
     config.session.channel.cluster = cluster;
     config.store.channel.cluster = cluster;
     let deadline = Instant::now() + *limit;
@@ -248,7 +255,7 @@ async fn finish(env: &RealEnv, mount: &Mount, give_up: impl Future<Output = ()>)
     // Programs that were killed, or still have files open, leave dirty data behind.
     let lost = mount.flush_all(give_up).await;
     for inode in &lost {
-        stderr::log(env.file_line(*inode, "buffered data could not be stored and are lost"));
+        stderr::log_error(env.file_line(*inode, "buffered data could not be stored and are lost"));
     }
     // Release the session's leases and locks now. If no server replies, they expire.
     let _ = timeout(CLOSE_MAX, mount.close()).await;

@@ -5,7 +5,7 @@ use super::SECTIONS;
 use super::failure::CliError;
 use super::output::escaped;
 use crate::settings::{RoleSettings, SettingKey, SettingsError, key};
-use mooseng_machine::{LogLevel, RealEnv};
+use mooseng_machine::{LogFormat, LogLevel, RealEnv};
 use std::sync::Arc;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::task::spawn_blocking;
@@ -13,6 +13,13 @@ use tokio::task::spawn_blocking;
 /// The only setting that changes at run time.
 pub(super) const LOG_LEVEL: SettingKey =
     key("log-level", "LEVEL", Some("info"), "How much to log: error, warning, info or debug");
+
+pub(super) const LOG_FORMAT: SettingKey = key(
+    "log-format",
+    "FORMAT",
+    Some("text"),
+    "The form of log lines: text, or json with one object on each line",
+);
 
 pub(super) const HELP: &str = "SIGHUP reloads the settings file. Only log-level changes at run time; other settings \
                                need a restart. An invalid file changes nothing. SIGUSR1 is ignored. \
@@ -46,6 +53,7 @@ pub(super) struct Reloader {
 impl Reloader {
     /// From now on, none of these signals ends the process. Must be called on a tokio runtime.
     pub(super) fn new(settings: &RoleSettings, check: Check) -> Result<Self, CliError> {
+        settings.get::<LogFormat>(LOG_FORMAT.name)?.set();
         ignore_user_signal()?;
         drop(listen(SignalKind::user_defined2())?);
         let hangups = listen(SignalKind::hangup())?;
@@ -89,6 +97,7 @@ fn reload(env: &RealEnv, at_startup: &RoleSettings, check: Check) -> Result<Stri
     let path = at_startup.file().ok_or(CliError::Other("this process has no settings file".to_owned()))?;
     let settings = at_startup.clone().with_file(Some(path), &SECTIONS)?;
     check(&settings)?;
+    settings.get::<LogFormat>(LOG_FORMAT.name)?;
     let level = log_level(&settings)?;
     env.set_log_level(level);
     let mut others = settings.differences(at_startup);

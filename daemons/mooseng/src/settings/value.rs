@@ -3,7 +3,7 @@
 use mooseng_core::env::Address;
 use mooseng_core::id::{ClusterId, ServerId};
 use mooseng_fuse::KernelOptions;
-use mooseng_machine::LogLevel;
+use mooseng_machine::{LogFormat, LogLevel};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -29,6 +29,18 @@ impl FromText for LogLevel {
 
     fn from_text(text: &str) -> Result<Self, String> {
         text.parse()
+    }
+}
+
+impl FromText for LogFormat {
+    const FORM: &'static str = "text or json";
+
+    fn from_text(text: &str) -> Result<Self, String> {
+        match text {
+            "text" => Ok(Self::Text),
+            "json" => Ok(Self::Json),
+            _ => Err("is not a log format".to_owned()),
+        }
     }
 }
 

@@ -11,32 +11,31 @@ use mooseng_machine::{RealEnv, X509};
 use mooseng_net::proto::METHODS;
 use mooseng_net::proto::chunk::chunk_methods;
 use mooseng_net::proto::cluster::{
-    ChunkHeartbeatRequest, JoinReplicaRequest, RegisterChunkServerRequest, StatusReply, StatusRequest,
-    cluster_methods,
+    ChunkHeartbeatRequest, JoinReplicaRequest, RegisterChunkServerRequest, StatusRequest, cluster_methods,
 };
 use mooseng_net::proto::raft::{InquireRequest, raft_methods};
 use mooseng_net::rpc::{CallError, Channel, ChannelConfig, Code, Method};
 use prost::Message;
 
 /// What each role may call, independently of the .proto files. `Service.` stands for all its methods.
-const RIGHTS: [(Role, &str); 5] = [
+const RIGHTS: [(Role, &str); 6] = [
     (
         Role::Meta,
         "Raft. Chunk. Cluster.Status Cluster.ChunkServers Cluster.JoinReplica Admin.Health Hosts.Join Hosts.Renew \
          Hosts.WallClock Hosts.AnnounceAddress Process. Upgrade.AskRestart Hosts.CheckAuthorities Hosts.SaveMasterKey \
-         Groups. SlotMoves.Transfer",
+         Groups. SlotMoves.Transfer Consoles.ListConsoles",
     ),
     (
         Role::Chunk,
         "Cluster.Status Cluster.ChunkServers Cluster.RegisterChunkServer Cluster.ChunkHeartbeat Cluster.NextJob \
          Chunk.Put Chunk.Read Chunk.ReadMany Chunk.ReportBad Chunk.Status Metadata.OpenSession Metadata.KeepAlive \
          Metadata.CloseSession Metadata.Mutate Metadata.Query Metadata.Hold Metadata.FindAnswer Hosts.Join Hosts.Renew \
-         Exports.GetCapability Upgrade.AskRestart Hosts.CheckAuthorities",
+         Exports.GetCapability Upgrade.AskRestart Hosts.CheckAuthorities Consoles.ListConsoles",
     ),
     (
         Role::Mount,
         "Metadata. Cluster.Status Cluster.ChunkServers Chunk.Put Chunk.Read Chunk.ReadMany Chunk.ReportBad \
-         Hosts.Join Hosts.Renew Hosts.CheckAuthorities Exports.GetCapability",
+         Hosts.Join Hosts.Renew Hosts.CheckAuthorities Exports.GetCapability Consoles.ListConsoles",
     ),
     (
         Role::Operator,
@@ -45,13 +44,20 @@ const RIGHTS: [(Role, &str); 5] = [
          Chunk.Read Chunk.ReadMany Chunk.ReportBad Chunk.Status Chunk.Inventory Hosts.Join Hosts.Renew Hosts.AddDisk \
          Hosts.CheckAuthorities Hosts.RotateAuthority Hosts.RotationStatus Hosts.ListIdentities \
          Hosts.ListHosts Hosts.CreateToken Hosts.RevokeIdentity Hosts.RemoveHost Exports.GrantExport \
-         Exports.ListExports Exports.RevokeExport Backup. Upgrade.UpgradeStatus Upgrade.FinishUpgrade",
+         Exports.ListExports Exports.RevokeExport Backup. Upgrade.UpgradeStatus Upgrade.FinishUpgrade \
+         Consoles.ListConsoles Consoles.CertifyConsole Consoles.CreateSignIn",
     ),
     (
         Role::Reader,
         "Cluster.Status Cluster.ChunkServers Admin.Health Admin.ListSessions Chunk.Status Hosts.Join Hosts.Renew \
          Hosts.AddDisk Hosts.ListHosts Hosts.CheckAuthorities Hosts.RotationStatus Upgrade.UpgradeStatus \
-         Admin.ListSettings",
+         Admin.ListSettings Consoles.ListConsoles Consoles.CreateSignIn",
+    ),
+    (
+        Role::Console,
+        "Cluster.Status Cluster.ChunkServers Admin.Health Admin.ListSessions Admin.ListSettings Chunk.Status \
+         Hosts.Join Hosts.ListHosts Hosts.RotationStatus Upgrade.UpgradeStatus Consoles.ListConsoles \
+         Consoles.AnnounceConsole Consoles.RedeemSignIn",
     ),
 ];
 
@@ -161,18 +167,18 @@ pub(super) async fn no_server_acts_for_another(cluster: &Cluster) {
     }
 }
 
-/// The endpoint forwards under the certificate of a metadata server, which may call `JoinReplica`.
+/// The endpoint forwards under the certificate of a metadata server, which may call `Health` but not `ListHosts`.
 pub(super) async fn grpc_calls_have_the_rights_of_their_client(cluster: &Cluster) {
     let result = async |env: RealEnv, anonymous, path| {
         let channel = grpc::connect(&env, anonymous, grpc_port(cluster.port)).await;
-        grpc::call::<_, StatusReply>(&channel, path, StatusRequest {})
-            .await
-            .map(drop)
-            .map_err(|status| status.code())
+        grpc::call::<_, ()>(&channel, path, StatusRequest {}).await.map(drop).map_err(|status| status.code())
     };
     let reader = || cluster.env("reader.pem");
     assert_eq!(result(reader(), None, "Cluster/Status").await, Ok(()));
-    for path in ["Cluster/JoinReplica", "Cluster/RemoveReplica", "Metadata/OpenSession"] {
+    assert_ne!(result(reader(), None, "Hosts/ListHosts").await, Err(tonic::Code::PermissionDenied));
+    let mount = env_with(&cluster.issue("mount/a", -1));
+    assert_eq!(result(mount, None, "Admin/Health").await, Err(tonic::Code::PermissionDenied));
+    for path in ["Admin/FindFiles", "Drain/SetDrain", "Cluster/RemoveReplica", "Metadata/OpenSession"] {
         assert_eq!(result(reader(), None, path).await, Err(tonic::Code::PermissionDenied), "{path}");
     }
     let fingerprint = X509.fingerprint(&cluster.authority().certificate);

@@ -5,6 +5,7 @@ use crate::{Cluster, SERVERS, grpc_port};
 use mooseng_core::id::InodeId;
 use mooseng_core::identity::Fingerprint;
 use mooseng_machine::RealEnv;
+use mooseng_net::proto::admin::{HealthReply, HealthRequest};
 use mooseng_net::proto::cluster::{ChunkServersReply, ChunkServersRequest, StatusReply, StatusRequest};
 use mooseng_net::proto::metadata::{OpenSessionReply, OpenSessionRequest, QueryReply, QueryRequest};
 use mooseng_net::proto::namespace::{GetAttr, Query, query};
@@ -74,9 +75,10 @@ async fn reflection_lists_services(channel: Channel) {
         panic!("{reply:?}");
     };
     let names: Vec<&str> = list.service.iter().map(|service| service.name.as_str()).collect();
-    for expected in ["mooseng.v1.Cluster", "mooseng.v1.Metadata", "grpc.health.v1.Health"] {
-        assert!(names.contains(&expected), "{names:?}");
-    }
+    assert!(names.contains(&"grpc.health.v1.Health"), "{names:?}");
+    let mut own: Vec<_> = names.iter().filter_map(|name| name.strip_prefix("mooseng.v1.")).collect();
+    own.sort_unstable();
+    assert_eq!(own.join(" "), "Admin Cluster Consoles Drain Exports Hosts Layout Metadata SlotMoves Upgrade");
 }
 
 async fn health_is_serving(channel: Channel) {
@@ -105,6 +107,14 @@ async fn calls_work(channels: &[Channel]) {
         let servers: ChunkServersReply =
             call(channel, "Cluster/ChunkServers", ChunkServersRequest {}).await.expect("a reply");
         assert_eq!(servers.servers.len(), crate::CHUNKS as usize);
+        let end = Instant::now() + WAIT_MAX;
+        while !call(channel, "Admin/Health", HealthRequest {})
+            .await
+            .is_ok_and(|health: HealthReply| health.report.is_some())
+        {
+            assert!(Instant::now() < end, "an endpoint does not return the leader's report");
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
     }
     // Field 1 is bytes in this message, but an integer in `QueryRequest`.
     let wrong = OpenSessionRequest { nonce: vec![7; 16].into(), ..Default::default() };

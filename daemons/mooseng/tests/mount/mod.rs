@@ -19,6 +19,7 @@ mod namespace;
 mod page_cache;
 mod programs;
 mod quotas;
+mod telemetry;
 mod verify;
 
 use crate::binary::mooseng;

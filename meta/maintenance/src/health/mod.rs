@@ -3,11 +3,13 @@
 //!
 //! Pure. Only operators use the results; no decision of the cluster depends on them.
 
+mod kinds;
 mod sum;
 #[cfg(test)]
 mod tests;
 mod walk;
 
+pub use kinds::KindCounts;
 pub use sum::sum;
 pub use walk::{FoundFiles, TreePosition, find_files};
 
@@ -18,6 +20,7 @@ use mooseng_core::namespace::SliceInfo;
 use mooseng_core::setting::Drain;
 use mooseng_core::time::Instant;
 use mooseng_meta_state::State;
+use mooseng_net::proto::admin::SliceKind;
 use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -96,6 +99,13 @@ impl HealthView {
         (info.parts.len() - usable - silent).max(usize::from(cannot_wait))
     }
 
+    /// `None` for an inline slice.
+    pub fn kind(&self, info: &SliceInfo) -> Option<SliceKind> {
+        let (usable, _) = self.parts(info);
+        let bearable_losses = (usable as i32 - i32::from(info.class.data())).max(-1);
+        (!info.parts.is_empty()).then_some(SliceKind { class: info.class.to_raw(), bearable_losses })
+    }
+
     /// An inline slice has no parts, and is complete.
     pub fn health(&self, info: &SliceInfo) -> SliceHealth {
         let ((usable, silent), needed) = (self.parts(info), usize::from(info.class.data()));
@@ -136,6 +146,7 @@ impl HealthCounts {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct HealthPass {
     pub counts: HealthCounts,
+    pub kinds: KindCounts,
     /// The parts that were taken to be intact, by server. A server that stores fewer has lost some unnoticed.
     pub parts: BTreeMap<ServerId, u64>,
     /// The parts that repair can rebuild.
@@ -151,6 +162,9 @@ impl HealthPass {
     fn add(&mut self, view: &HealthView, info: &SliceInfo, is_held: bool) {
         let (counts, health) = (&mut self.counts, view.health(info));
         counts.live += u64::from(!is_held);
+        if !is_held && let Some(kind) = view.kind(info) {
+            self.kinds.add(kind, 1, info.length.into());
+        }
         match health {
             SliceHealth::Unavailable | SliceHealth::Lost if is_held => self.held_unreadable += 1,
             SliceHealth::Complete => {}

@@ -1,5 +1,6 @@
 //! Adds up the health reports of several groups. Pure.
 
+use super::KindCounts;
 use mooseng_core::id::GroupId;
 use mooseng_net::proto::admin::{
     ChunkServerHealth, DrainProgress, LeaderReport, RebalanceReport, RebalanceState, SliceHealthCounts,
@@ -53,6 +54,11 @@ fn add_report(total: &mut LeaderReport, share: &LeaderReport) {
     };
     total.repair_ms_left = longer(repair(total), repair(share));
     total.slices = total.slices.zip(share.slices).map(|(total, share)| add_counts(total, share));
+    let mut kinds = KindCounts::default();
+    for count in total.slice_kinds.iter().chain(&share.slice_kinds) {
+        kinds.add(count.kind.unwrap_or_default(), count.slices, count.bytes);
+    }
+    total.slice_kinds = if total.slices.is_some() { kinds.into_sorted() } else { Vec::new() };
     if let (Some(total), Some(share)) = (&mut total.rebalance, share.rebalance) {
         add_rebalance(total, share);
     }

@@ -3,6 +3,7 @@
 use super::walk::PATH_BYTES_MAX;
 use super::{FoundFiles, HealthCounter, HealthCounts, HealthView, SliceHealth, TreePosition, find_files};
 use crate::repair::tests::Cluster;
+use mooseng_core::class::StorageClass;
 use mooseng_core::id::{InodeId, PartId, ServerId, SessionId, SliceId};
 use mooseng_core::namespace::{Answer, FileExtent, Op};
 use mooseng_meta_state::command::CommandKind;
@@ -42,6 +43,29 @@ fn parts_on_silent_servers_count_as_missing_at_once() {
     );
     cluster.wait(0, &ALL);
     assert_eq!(counts(&cluster), Some(complete));
+}
+
+#[test]
+fn slices_are_counted_by_class_and_bearable_losses() {
+    let mut cluster = Cluster::new();
+    cluster.slice(1, "copies=3", &[3, 4, 5]);
+    cluster.slice(2, "copies=3", &[1, 3, 4]);
+    cluster.slice(3, "copies=3", &[2, 3, 4]);
+    cluster.slice(4, "ec=3+2", &[1, 2, 3, 4, 5]);
+    cluster.slice(5, "ec=2+1", &[1, 2, 0]);
+    cluster.wait(3, &[3, 4, 5, 6]);
+    let pass = HealthCounter::default().advance(&cluster.state, &view(&cluster).unwrap(), 9).unwrap();
+    let mut lines = Vec::new();
+    for count in pass.kinds.into_sorted() {
+        let kind = count.kind.unwrap();
+        let class = StorageClass::from_raw(kind.class).unwrap();
+        lines.push(format!("{class} bears {}: {}", kind.bearable_losses, count.slices));
+    }
+    lines.sort();
+    assert_eq!(
+        lines,
+        ["copies=3 bears 1: 2", "copies=3 bears 2: 1", "ec=2+1 bears -1: 1", "ec=3+2 bears 0: 1"]
+    );
 }
 
 #[test]
@@ -111,7 +135,8 @@ fn file(cluster: &mut Cluster, parent: InodeId, text: &str, slices: &[SliceId]) 
 }
 
 fn find(cluster: &Cluster, wanted: SliceHealth, from: &TreePosition, steps_max: usize) -> FoundFiles {
-    find_files(&cluster.state, &view(cluster).unwrap(), |health| health == wanted, from, steps_max)
+    let view = view(cluster).unwrap();
+    find_files(&cluster.state, |info| view.health(info) == wanted, from, steps_max)
 }
 
 /// Walks to the end. Returns the sorted paths and the number of calls.

@@ -4,9 +4,8 @@
 //! With several groups, the walk stops at an inode of another group, and continues there. That group cannot look up
 //! the directories above, so the position carries them. If one is renamed meanwhile, its old path is reported.
 
-use super::{HealthView, SliceHealth};
 use mooseng_core::id::{IdKind, InodeId};
-use mooseng_core::namespace::FileKind;
+use mooseng_core::namespace::{FileKind, SliceInfo};
 use mooseng_meta_state::State;
 
 /// The walk skips directories with longer paths. This bounds the size of a position and the cost of resuming.
@@ -74,8 +73,7 @@ struct TreeWalk<'a> {
 /// Lists files with a `wanted` slice. It visits at most `steps_max` entries and extents, and one more extent.
 pub fn find_files(
     state: &State,
-    view: &HealthView,
-    wanted: impl Fn(SliceHealth) -> bool,
+    wanted: impl Fn(&SliceInfo) -> bool,
     from: &TreePosition,
     steps_max: usize,
 ) -> FoundFiles {
@@ -94,7 +92,7 @@ pub fn find_files(
         match entry.kind {
             FileKind::Directory if walk.descend(entry) => continue,
             FileKind::Directory => found.skipped += 1,
-            FileKind::Regular => match walk.search(entry, view, &wanted) {
+            FileKind::Regular => match walk.search(entry, &wanted) {
                 None => break,
                 Some(false) => {}
                 Some(true) => {
@@ -191,19 +189,14 @@ impl<'a> TreeWalk<'a> {
     }
 
     /// Does the file have a wanted slice? Returns `None` if the steps run out first, or another group has it.
-    fn search(
-        &mut self,
-        file: Entry<'a>,
-        view: &HealthView,
-        wanted: impl Fn(SliceHealth) -> bool,
-    ) -> Option<bool> {
+    fn search(&mut self, file: Entry<'a>, wanted: impl Fn(&SliceInfo) -> bool) -> Option<bool> {
         let state = self.state;
         self.file = Some(file);
         if !state.owns(file.inode) {
             return None;
         }
         for extent in state.extents_in(file.inode, self.offset, u64::MAX) {
-            if state.slice(extent.slice).is_some_and(|info| wanted(view.health(&info))) {
+            if state.slice(extent.slice).is_some_and(|info| wanted(&info)) {
                 return Some(true);
             }
             self.offset = extent.end();

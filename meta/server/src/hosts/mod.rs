@@ -1,6 +1,7 @@
 //! The `Hosts` service: tokens, joining, certificates and the removal of hosts. [`mooseng_meta_state::hosts`] has the rules.
 
 mod addresses;
+pub(crate) mod consoles;
 mod departures;
 pub(crate) mod founding;
 pub(crate) mod reachability;
@@ -19,7 +20,7 @@ use bytes::Bytes;
 use mooseng_core::capability::PrincipalId;
 use mooseng_core::env::Address;
 use mooseng_core::id::ServerId;
-use mooseng_core::identity::{Certificate, IdentityError, Principal, Role};
+use mooseng_core::identity::{Certificate, Claims, IdentityError, Principal, Role};
 use mooseng_core::probe;
 use mooseng_meta_state::State;
 use mooseng_meta_state::command::{CommandKind, Reply};
@@ -79,6 +80,12 @@ impl MetaServer {
         let CreateTokenRequest { grant, uses, lifetime_ms } = request;
         let hash = Bytes::copy_from_slice(&secret.hash());
         let command = CreateTokenCommand { hash, grant, uses, lifetime_ms }.try_into()?;
+        if matches!(command, HostCommand::CreateToken { grant: Grant::SignIn(_), .. }) {
+            return Err(Status::new(
+                Code::Invalid,
+                "grant: users create their own sign-ins; run `mooseng console login`",
+            ));
+        }
         let (view, state) = self.confirmed_state().await?;
         let signer = self.signer(&view, &state).await?;
         self.commit_hosts(command).await?;
@@ -93,8 +100,20 @@ fn client_of(state: &State, hash: &[u8; 32], role: &str) -> Result<Principal, Ho
         Grant::Client(client) if client.role().as_str() == role => Ok(client.clone()),
         Grant::Client(client) if role.is_empty() && client.role() != Role::Mount => Ok(client.clone()),
         Grant::Client(client) => Err(HostRefusal::for_client(client)),
+        Grant::SignIn(_) => Err(HostRefusal::UnknownToken),
         _ => Err(HostRefusal::TokenForHost),
     }
+}
+
+/// A sign-in must end after its hours, so it gets no further certificate.
+fn refuse_sign_in(caller: &Claims) -> Result<(), Status> {
+    if signer::is_sign_in(caller) {
+        return Err(Status::new(
+            Code::Denied,
+            "a sign-in cannot be extended; run `mooseng console login` again",
+        ));
+    }
+    Ok(())
 }
 
 /// A principal renews itself. A server also renews its host's credential, which no process of its own uses. That of
@@ -175,6 +194,7 @@ impl Hosts for HostsService {
     }
 
     async fn add_disk(&self, call: Call, request: AddDiskRequest) -> Result<AddDiskReply, Status> {
+        refuse_sign_in(call.claims()?)?;
         let (view, state) = self.server.confirmed_state().await?;
         let caller = &call.claims()?.principal;
         let Some((host, _)) = state.host_of(caller) else {
@@ -198,6 +218,7 @@ impl Hosts for HostsService {
     }
 
     async fn renew(&self, call: Call, request: RenewRequest) -> Result<RenewReply, Status> {
+        refuse_sign_in(call.claims()?)?;
         let (caller, subject) = (&call.claims()?.principal, request.principal.parse().map_err(invalid)?);
         let (view, state) = self.server.confirmed_state().await?;
         if !may_renew(&state, caller, &subject) {

@@ -23,6 +23,9 @@ use mooseng_net::rpc::{Code, Status};
 use std::time::Duration;
 
 const DAY: Duration = Duration::from_secs(86_400);
+const SIGN_IN_LIFETIME: Duration = Duration::from_secs(8 * 3_600);
+/// These bits of the serial number mark the certificate of a sign-in. All our others have the highest bit clear.
+const SIGN_IN_BITS: u64 = 0xffff_ff00_0000_0000;
 const CLOCK_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -118,9 +121,42 @@ impl Signer<'_> {
             probe!("a certificate is extended after an outage");
             claims.validity = validity;
         }
-        let signed = self.server.env.authority().sign(&self.authority, &SigningRequest(request), &claims);
+        self.certify(&claims, request, &[])
+    }
+
+    pub(super) fn sign_console(
+        &self,
+        console: Principal,
+        request: Bytes,
+        hosts: &[String],
+    ) -> Result<Bytes, Status> {
+        let claims =
+            self.server.with_rng(|rng| self.server.config.certificates.claims(console, self.now, rng));
+        self.certify(&claims, request, hosts)
+    }
+
+    /// Signs the certificate of a sign-in.
+    pub(super) fn sign_user(&self, user: Principal, request: Bytes) -> Result<Bytes, Status> {
+        let config =
+            CertificateConfig { client_lifetime: SIGN_IN_LIFETIME, ..self.server.config.certificates };
+        let mut claims = self.server.with_rng(|rng| config.claims(user, self.now, rng));
+        claims.serial |= SIGN_IN_BITS;
+        self.certify(&claims, request, &[])
+    }
+
+    fn certify(&self, claims: &Claims, request: Bytes, hosts: &[String]) -> Result<Bytes, Status> {
+        let signed = self.server.env.authority().sign_for_hosts(
+            &self.authority,
+            &SigningRequest(request),
+            claims,
+            hosts,
+        );
         Ok(signed.map_err(invalid)?.0)
     }
+}
+
+pub(super) fn is_sign_in(claims: &Claims) -> bool {
+    claims.serial & SIGN_IN_BITS == SIGN_IN_BITS
 }
 
 pub(super) fn no_authority() -> Status {

@@ -5,9 +5,10 @@ mod dispatch;
 use super::exports::{no_export, requester};
 use crate::MetaServer;
 use futures::TryFutureExt;
-use mooseng_core::id::SessionId;
+use mooseng_core::id::{SessionId, Slot};
 use mooseng_core::lease::Poll;
 use mooseng_core::namespace::{LockKind, Op, Query, Refusal, RequestFate};
+use mooseng_core::telemetry::{SlotUse, Trace};
 use mooseng_meta_service::FileServiceHandle;
 use mooseng_meta_service::exports::Requester;
 use mooseng_meta_service::leases::Grant;
@@ -58,8 +59,19 @@ impl MetadataService {
         request: ReadRequest,
         requester: Option<Arc<Requester>>,
     ) -> Result<(ReadReply, u64), Status> {
+        match &request {
+            ReadRequest::Query { query, .. } => self.count_load(query.slot(), SlotUse::Read),
+            ReadRequest::Open { inode, .. } => self.count_load(inode.slot(), SlotUse::Read),
+            _ => {}
+        }
         let send = |request| read_at(group.clone(), session, request, requester.clone());
         self.server.until_decided(requester.as_deref(), request, send).await
+    }
+
+    fn count_load(&self, slot: Slot, kind: SlotUse) {
+        if let Some(recorder) = self.server.env.recorder() {
+            recorder.count_slot(slot, kind);
+        }
     }
 
     /// Checks that a mount or a worker may open a session.
@@ -213,6 +225,7 @@ impl Metadata for MetadataService {
 
     async fn mutate(&self, call: Call, request: MutateRequest) -> Result<MutateReply, Status> {
         let op = Op::try_from(convert::required("op", request.op)?)?;
+        self.count_load(op.slot(), SlotUse::Change);
         let requester = requester(&call, request.proofs.as_ref())?;
         // Any other change would open an existing file for writing, without a check.
         let may_open = requester.is_none() || matches!(op, Op::Create { .. } | Op::CreateUnnamed { .. });
@@ -237,6 +250,7 @@ impl Metadata for MetadataService {
             uncertain,
             slot_moves: request.slot_moves,
             planned_in: None,
+            trace: Trace::current(),
         };
         let update = OpenUpdate { session, number: request.hold_number, low_water: request.hold_low_water };
         let open = (may_open && request.hold_number != 0).then_some(update);

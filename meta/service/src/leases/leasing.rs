@@ -12,6 +12,7 @@ use mooseng_core::event::Event;
 use mooseng_core::id::{InodeId, SessionId};
 use mooseng_core::lease::Poll;
 use mooseng_core::namespace::{Answer, DirEntry, Op, Outcome};
+use mooseng_core::telemetry::Stage;
 use mooseng_core::time::Instant;
 use mooseng_core::{plant, probe};
 use mooseng_meta_raft::handle::{Denied, Responder};
@@ -234,9 +235,11 @@ impl FileStateMachine {
         let ClientState { given_up, ref inodes, .. } = proposal.client;
         let request = ClientChange { session, op, given_up, dropped: inodes };
         if !self.leasing.table.may_propose(proposal.change.number, &request, &self.group.state, now) {
+            proposal.client.trace.enter(Stage::Recall, &self.group.env);
             return self.leasing.parked.push_back(proposal);
         }
         if needs_leader(&self.group.state, op) {
+            proposal.client.trace.enter(Stage::Commit, &self.group.env);
             return self.coordinate((session, sequence), proposal);
         }
         // Under an unbroken lease no other session has changed the file, so the commit needs no fence.

@@ -172,6 +172,7 @@ impl From<&Grant> for TokenGrant {
             Grant::Replacement(host) => token_grant::Kind::Replacement(host.0),
             Grant::Readmission(host) => token_grant::Kind::Readmission(host.0),
             Grant::Client(principal) => token_grant::Kind::Client(principal.to_string()),
+            Grant::SignIn(user) => token_grant::Kind::SignIn(user.to_string()),
         };
         Self { kind: Some(kind) }
     }
@@ -188,6 +189,7 @@ impl TryFrom<CreateTokenCommand> for HostCommand {
             token_grant::Kind::Replacement(host) => Grant::Replacement(ServerId(host)),
             token_grant::Kind::Readmission(host) => Grant::Readmission(ServerId(host)),
             token_grant::Kind::Client(principal) => Grant::Client(principal.parse().map_err(invalid)?),
+            token_grant::Kind::SignIn(user) => Grant::SignIn(user.parse().map_err(invalid)?),
         };
         let uses_max =
             if matches!(grant, Grant::Replacement(_) | Grant::Readmission(_)) { 1 } else { USES_MAX };

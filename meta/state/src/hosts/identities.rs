@@ -31,7 +31,7 @@ impl State {
     /// Sorted by their end.
     pub fn valid_tokens(&self, now: WallTime) -> Vec<TokenStatus> {
         let admitting = self.tokens.iter().filter(|(_, token)| match &token.grant {
-            Grant::Client(principal) => self.admits(principal),
+            Grant::Client(principal) | Grant::SignIn(principal) => self.admits(principal),
             grant => check_grant(self, grant).is_ok(),
         });
         let listed = admitting.map(|(hash, token)| TokenStatus {

@@ -31,6 +31,8 @@ pub enum Grant {
     /// This host again, with its numbers.
     Readmission(ServerId),
     Client(Principal),
+    /// A console, to act as this user for some hours.
+    SignIn(Principal),
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -128,8 +130,8 @@ impl StateRecord for TokenRecord {
                 sink.u8(if matches!(self.grant, Grant::Replacement(_)) { 2 } else { 3 });
                 sink.u64(host.0);
             }
-            Grant::Client(principal) => {
-                sink.u8(4);
+            Grant::Client(principal) | Grant::SignIn(principal) => {
+                sink.u8(if matches!(self.grant, Grant::Client(_)) { 4 } else { 5 });
                 sink.bytes(principal.to_string().as_bytes());
             }
         }
@@ -146,6 +148,7 @@ impl StateRecord for TokenRecord {
             2 => Grant::Replacement(ServerId(reader.count(field)?)),
             3 => Grant::Readmission(ServerId(reader.count(field)?)),
             4 => Grant::Client(principal(reader, field)?),
+            5 => Grant::SignIn(principal(reader, field)?),
             _ => return Err(field),
         };
         let (uses, expires) =

@@ -13,6 +13,8 @@ use mooseng_core::{plant, probe};
 use std::time::Duration;
 
 const TOKENS_MAX: usize = 1_000;
+/// A user's further sign-in token replaces the oldest, so that a reader cannot use up the limit above.
+const SIGN_INS_MAX: usize = 8;
 /// Further operators and readers are admitted, but not recorded.
 const INVITED_MAX: usize = 4_096;
 /// These three count removed ones, too. They keep the list of revoked principals within one message.
@@ -96,8 +98,11 @@ pub(super) fn check_grant(state: &State, grant: &Grant) -> Result<(), HostRefusa
             _ => Ok(()),
         },
         Grant::Readmission(host) => admitted(state, *host).map(drop),
-        Grant::Client(principal) if state.is_revoked(principal) => Err(HostRefusal::NameRevoked),
+        Grant::Client(principal) | Grant::SignIn(principal) if state.is_revoked(principal) => {
+            Err(HostRefusal::NameRevoked)
+        }
         Grant::Client(principal) => check_client(principal),
+        Grant::SignIn(_) => Ok(()),
     }
 }
 
@@ -112,6 +117,13 @@ fn create_token(
         return Err(HostRefusal::TooMany("1,000 unexpired tokens"));
     }
     delete_tokens(state, |token| token.expires <= time);
+    if matches!(grant, Grant::SignIn(_)) {
+        let own = state.tokens.iter().filter(|(_, token)| token.grant == *grant);
+        let mut own: Vec<_> =
+            own.map(|(hash, token)| (token.joiners.is_empty(), token.expires, *hash)).collect();
+        own.sort_unstable();
+        own.iter().rev().skip(SIGN_INS_MAX - 1).for_each(|(.., hash)| drop(state.tokens.remove(hash)));
+    }
     if let Grant::Client(principal) = grant
         && principal.role() != Role::Mount
         && state.invited.len() < INVITED_MAX
@@ -158,7 +170,8 @@ fn admit(
     // A nonce may have joined under several tokens. A retry must get the newest host, which its token has created.
     let earlier = state.hosts().filter(|(_, host)| host.joiner == joiner).map(|(number, _)| number).max();
     match (grant, host, earlier) {
-        (Grant::Client(_), None, _) => check_grant(state, grant).map(|()| ServerId(0)),
+        (Grant::Client(_) | Grant::SignIn(_), None, _) => check_grant(state, grant).map(|()| ServerId(0)),
+        (Grant::SignIn(_), Some(_), _) => Err(HostRefusal::UnknownToken),
         (Grant::Client(principal), Some(_), _) => Err(HostRefusal::for_client(principal)),
         (_, None, _) => Err(HostRefusal::TokenForHost),
         (Grant::Readmission(number), Some(host), _) => {

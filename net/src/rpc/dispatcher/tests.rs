@@ -221,6 +221,7 @@ fn malformed_input_never_panics() {
                 method: rng.word() as u32,
                 number: rng.below(6),
                 time_left_micros: rng.word(),
+                is_traced: rng.chance(50_000),
             }
             .encode();
             if rng.chance(200_000) {

@@ -62,14 +62,14 @@ fn nothing_is_sent_to_a_server_of_another_number() {
     assert!(matches!(reach("chunk/102", config, &ECHO), Err(CallError::Unreachable(_))));
 }
 
-/// Whether a caller that claims to be a server gets in while clients have no slot.
+/// Whether a caller gets in while clients have no slot.
 fn is_admitted(caller: &str) -> bool {
     with_fixture(async |fixture| {
         fixture.env.network().connect_as(caller, "meta/1");
         fixture.open(with_client_capacity(|capacity| capacity.connections_max = 0)).await;
         let (mut sender, mut receiver) =
             fixture.env.net().connect(&Fixture::address()).await.unwrap().split();
-        let hello = Hello { version_oldest: 1, version_newest: 99, control: true, ..Hello::default() };
+        let hello = Hello { version_oldest: 1, version_newest: 99, ..Hello::default() };
         let head = Payload::of(&hello).into_head(&Header::of(Kind::Hello));
         sender.send(Frame { head, body: Body::Empty }).await.unwrap();
         let reply = receiver.recv().await.unwrap().unwrap();

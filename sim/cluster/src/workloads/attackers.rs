@@ -71,8 +71,12 @@ impl Attackers {
             self.topology.groups > 1
                 || !["Groups.", "Layout.", "SlotMoves."].iter().any(|name| method.name.starts_with(name))
         };
-        let methods: Vec<&'static Method> =
-            METHODS.concat().into_iter().filter(|method| !method.one_way && is_used(method)).collect();
+        let has_server = |method: &Method| !method.served_by.contains(Role::Console);
+        let methods: Vec<&'static Method> = METHODS
+            .concat()
+            .into_iter()
+            .filter(|method| !method.one_way && has_server(method) && is_used(method))
+            .collect();
         while !self.monitor.is_healed() {
             sleep(&env, Duration::from_micros(rng.below(2 * self.pause_micros))).await;
             match rng.weighted(&[8, 1, 1]) {

@@ -6,6 +6,7 @@ use crate::ClusterRun;
 use crate::servers::{address, operator, versions};
 use mooseng_core::env::Env;
 use mooseng_core::id::{GroupId, InodeId};
+use mooseng_core::time::Instant;
 use mooseng_meta_state::State;
 use mooseng_net::proto::admin::{AdminClient, FileFilter, FindFilesRequest, HealthRequest};
 use mooseng_net::rpc::{Channel, ChannelConfig};
@@ -55,16 +56,33 @@ async fn ask(env: Env, leader: u32) -> Option<DataLoss> {
     let config = ChannelConfig { versions: versions(WIRE_VERSION), ..ChannelConfig::default() };
     let admin = AdminClient::new(Channel::new(&env.acting_as(operator()), address(leader), config));
     let deadline = env.clock().now() + TIMEOUT;
-    let counts = admin.health(&HealthRequest {}, deadline).await.ok()?.report?.slices?;
-    let mut loss = DataLoss { slices: counts.unavailable + counts.lost, paths: Vec::new() };
-    let mut request = FindFilesRequest { filter: FileFilter::Unreadable.into(), from: None };
+    let report = admin.health(&HealthRequest {}, deadline).await.ok()?.report?;
+    let slices = report.slices.map(|counts| counts.unavailable + counts.lost)?;
+    let request = FindFilesRequest { filter: FileFilter::Unreadable.into(), ..Default::default() };
+    let loss = DataLoss { slices, paths: find(&admin, request, deadline).await? };
+    // The console's table must lead to the same slices and files.
+    let mut by_kind = DataLoss::default();
+    for count in
+        report.slice_kinds.iter().filter(|count| count.kind.is_some_and(|kind| kind.bearable_losses < 0))
+    {
+        let request = FindFilesRequest { filter: FileFilter::Kind.into(), kind: count.kind, from: None };
+        by_kind.slices += count.slices;
+        by_kind.paths.extend(find(&admin, request, deadline).await?);
+    }
+    by_kind.paths.sort();
+    by_kind.paths.dedup();
+    (by_kind == loss).then_some(loss)
+}
+
+async fn find(admin: &AdminClient, mut request: FindFilesRequest, deadline: Instant) -> Option<Vec<String>> {
+    let mut paths = Vec::new();
     loop {
         let reply = admin.find_files(&request, deadline).await.ok()?;
-        loss.paths.extend(reply.paths.iter().map(|path| path.escape_ascii().to_string()));
+        paths.extend(reply.paths.iter().map(|path| path.escape_ascii().to_string()));
         request.from = reply.next;
         if request.from.is_none() {
-            loss.paths.sort();
-            return Some(loss);
+            paths.sort();
+            return Some(paths);
         }
     }
 }

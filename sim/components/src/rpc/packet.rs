@@ -96,7 +96,7 @@ pub(super) fn own_hello(cluster: Option<ClusterId>) -> Hello {
 
 /// The hello of a peer, and whether it is compatible.
 pub(super) fn draw_hello(rng: &mut ChaCha8Rng, cluster: Option<ClusterId>) -> (Hello, bool) {
-    let mut hello = Hello { control: rng.chance(500_000), ..own_hello(cluster) };
+    let mut hello = own_hello(cluster);
     match rng.below(10) {
         0 => (hello.version_oldest, hello.version_newest) = (rng.below(6) as u32, rng.between(1, 6) as u32),
         1 => hello.cluster = rng.below(4),

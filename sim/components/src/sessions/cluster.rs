@@ -133,19 +133,24 @@ impl<'a> Cluster<'a> {
         Ok(Self { trial, states, clients, calm_at: Instant::ZERO, server: nodes[0], addresses, handles })
     }
 
-    /// Adds the chunk server, and mounts at both clients.
-    pub(super) fn mount(&mut self) -> Checked<[SharedMount; 2]> {
-        self.mount_with(|_| {})
-    }
-
-    pub(super) fn mount_with(&mut self, tune: impl Fn(&mut MountConfig)) -> Checked<[SharedMount; 2]> {
-        let (node, server) = (self.trial.add_node(NodeName::Chunk(1)), ServerId(101));
-        let mut chunks = ChunkServerConfig::new(server, Address::new("chunk-1:9422"));
+    pub(super) fn add_chunk_server(&mut self, number: u32) {
+        let node = self.trial.add_node(NodeName::Chunk(number));
+        let server = ServerId(100 + u64::from(number));
+        let mut chunks = ChunkServerConfig::new(server, Address::new(format!("chunk-{number}:9422")));
         (chunks.cluster, chunks.metadata) = (Some(CLUSTER), self.addresses.clone());
         (chunks.store.segment_bytes, chunks.store.small_bytes_max) = (256 << 10, 32 << 10);
         chunks.store.batch_bytes_max = 64 << 10;
         self.trial.sim.certify(node, Principal::chunk(server));
         self.trial.sim.boot(node, move |env| programs::chunk_server(env, chunks.clone()));
+    }
+
+    /// Adds the first chunk server, and mounts at both clients.
+    pub(super) fn mount(&mut self) -> Checked<[SharedMount; 2]> {
+        self.mount_with(|_| {})
+    }
+
+    pub(super) fn mount_with(&mut self, tune: impl Fn(&mut MountConfig)) -> Checked<[SharedMount; 2]> {
+        self.add_chunk_server(1);
         let [first, second] = [0, 1].map(|client| {
             let env = self.trial.sim.env(self.clients[client]);
             let mut config = MountConfig::new(SessionConfig {

@@ -3,10 +3,11 @@
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use mooseng_api::http::{Metrics, Monitored};
+use mooseng_api::http::{Labels, Metrics, Monitored};
 use mooseng_core::env::Address;
 use mooseng_machine::RealEnv;
 use mooseng_net::proto::chunk::{ChunkClient, ChunkStatusReply, ChunkStatusRequest};
+use mooseng_net::proto::telemetry::ProcessRole;
 use mooseng_net::rpc::{CallError, Channel, ChannelConfig};
 use std::time::Duration;
 
@@ -29,6 +30,10 @@ impl ChunkRole {
 }
 
 impl Monitored for ChunkRole {
+    fn role(&self) -> ProcessRole {
+        ProcessRole::Chunk
+    }
+
     /// Ready once the server has opened its store and responds.
     fn ready(&self) -> BoxFuture<'_, Result<(), String>> {
         async {
@@ -38,7 +43,7 @@ impl Monitored for ChunkRole {
         .boxed()
     }
 
-    fn metrics(&self) -> BoxFuture<'_, String> {
+    fn metrics(&self) -> BoxFuture<'_, Metrics> {
         async { metrics(self.status().await.as_ref().ok()) }.boxed()
     }
 }
@@ -60,14 +65,14 @@ const METRICS: [(&str, &str, Getter); 12] = [
     ("scrub_limit_bytes_per_second", "gauge", |reply| reply.scrub_bytes_per_second),
 ];
 
-fn metrics(reply: Option<&ChunkStatusReply>) -> String {
+fn metrics(reply: Option<&ChunkStatusReply>) -> Metrics {
     let mut metrics = Metrics::default();
     metrics.gauge("mooseng_chunk_up", [u64::from(reply.is_some())]);
     for (name, kind, get) in METRICS {
-        let values = reply.map(|reply| (String::new(), get(reply)));
+        let values = reply.map(|reply| (Labels::new(), get(reply)));
         metrics.add(&format!("mooseng_chunk_{name}"), kind, values);
     }
-    metrics.into_text()
+    metrics
 }
 
 #[cfg(test)]
@@ -77,10 +82,10 @@ mod tests {
     #[test]
     fn metrics_are_exported() {
         let reply = ChunkStatusReply { parts: 7, damaged: 2, ..ChunkStatusReply::default() };
-        let text = metrics(Some(&reply));
+        let text = metrics(Some(&reply)).into_text();
         for line in ["mooseng_chunk_up 1", "mooseng_chunk_parts 7", "mooseng_chunk_damaged_parts 2"] {
             assert!(text.lines().any(|other| other == line), "{line} is not in\n{text}");
         }
-        assert!(metrics(None).contains("mooseng_chunk_up 0\n"));
+        assert!(metrics(None).into_text().contains("mooseng_chunk_up 0\n"));
     }
 }

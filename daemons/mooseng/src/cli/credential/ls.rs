@@ -77,6 +77,7 @@ fn admits(token: &TokenStatus) -> String {
         Some(Kind::Replacement(host)) => format!("a replacement of host {host}"),
         Some(Kind::Readmission(host)) => format!("host {host} again"),
         Some(Kind::Client(principal)) => principal.clone(),
+        Some(Kind::SignIn(user)) => format!("a sign-in of {user}"),
         None => "unknown".to_owned(),
     }
 }

@@ -32,7 +32,7 @@ pub(super) fn run(settings: ClientSettings, options: &LsOptions) -> Result<(), C
     };
     run_client(settings, async |env, settings| {
         let (mut leader, mut skipped) = (Leader::new(&env, settings), 0_u64);
-        let mut request = FindFilesRequest { filter: filter as i32, from: None };
+        let mut request = FindFilesRequest { filter: filter as i32, ..Default::default() };
         loop {
             let reply =
                 leader.call(async |admin, deadline| admin.find_files(&request, deadline).await).await?;

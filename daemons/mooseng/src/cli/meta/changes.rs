@@ -1,7 +1,9 @@
-//! Turns changes of the cluster's health into log lines. Pure: it compares each report with the one before.
+//! Turns changes of the cluster's health into events. Pure: it compares each report with the one before.
 
 use crate::cli::output::{count, escaped};
 use mooseng_admin::rebalance;
+use mooseng_machine::LogEvent;
+use mooseng_machine::LogLevel::{Error, Info, Warning};
 use mooseng_net::proto::admin::{HealthReply, LeaderReport, MemberHealth};
 use mooseng_net::proto::cluster::{ChunkServerLiveness, GroupStatus};
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,26 +31,31 @@ struct LeaderChanges {
 }
 
 impl HealthChanges {
-    pub(super) fn observe(&mut self, group: &GroupStatus, health: &HealthReply) -> Vec<String> {
-        let mut lines = Vec::new();
+    pub(super) fn observe(&mut self, group: &GroupStatus, health: &HealthReply) -> Vec<LogEvent> {
+        let mut events = Vec::new();
         let member = health.members.iter().find(|member| member.replica == group.leader);
         let leader = member.map(|member| (member.replica, group.term));
         if std::mem::replace(&mut self.leader, leader) != leader {
-            lines.push(match member {
-                Some(member) => format!("leader changed: {} leads in term {}", name(member), group.term),
-                None => "leader changed: no leader is known".to_owned(),
+            events.push(match member {
+                Some(member) => {
+                    let message = format!("leader changed: {} leads in term {}", name(member), group.term);
+                    LogEvent::new(Info, "leader_changed", message)
+                        .with("server", member.server)
+                        .with("term", group.term)
+                }
+                None => LogEvent::new(Warning, "no_leader", "leader changed: no leader is known"),
             });
         }
         match &health.report {
             Some(report) => {
-                self.leading.servers(&health.members, report, &mut lines);
-                self.leading.modes(report, &mut lines);
-                self.leading.data(report, &mut lines);
-                self.leading.rebalance(report, &mut lines);
+                self.leading.servers(&health.members, report, &mut events);
+                self.leading.modes(report, &mut events);
+                self.leading.data(report, &mut events);
+                self.leading.rebalance(report, &mut events);
             }
             None => self.leading = LeaderChanges::default(),
         }
-        lines.iter().map(|line| escaped(line)).collect()
+        events.into_iter().map(|event| LogEvent { message: escaped(&event.message), ..event }).collect()
     }
 }
 
@@ -57,68 +64,80 @@ fn name(member: &MemberHealth) -> String {
 }
 
 impl LeaderChanges {
-    fn servers(&mut self, members: &[MemberHealth], report: &LeaderReport, lines: &mut Vec<String>) {
+    fn servers(&mut self, members: &[MemberHealth], report: &LeaderReport, events: &mut Vec<LogEvent>) {
         for member in members {
+            let event = |level, kind, change| {
+                LogEvent::new(level, kind, format!("{} is {change}", name(member)))
+                    .with("server", member.server)
+            };
             if member.silent_ms > 0 && self.silent_replicas.insert(member.replica) {
-                lines.push(format!("{} is silent", name(member)));
+                events.push(event(Warning, "metadata_server_silent", "silent"));
             } else if member.silent_ms == 0 && self.silent_replicas.remove(&member.replica) {
-                lines.push(format!("{} is back", name(member)));
+                events.push(event(Info, "metadata_server_back", "back"));
             }
         }
         for chunk in &report.chunk_servers {
-            let change = match chunk.liveness() {
+            let (level, kind, change) = match chunk.liveness() {
                 ChunkServerLiveness::Unspecified => continue,
-                ChunkServerLiveness::Alive => "back",
-                ChunkServerLiveness::Silent => "silent",
-                ChunkServerLiveness::Lost => "lost",
+                ChunkServerLiveness::Alive => (Info, "chunk_server_back", "back"),
+                ChunkServerLiveness::Silent => (Warning, "chunk_server_silent", "silent"),
+                ChunkServerLiveness::Lost => (Warning, "chunk_server_lost", "lost"),
             };
             let before = self.chunk_servers.insert(chunk.server, chunk.liveness());
             if before.unwrap_or(ChunkServerLiveness::Alive) != chunk.liveness() {
-                lines.push(format!("chunk server {} at {} is {change}", chunk.server, chunk.address));
+                let message = format!("chunk server {} at {} is {change}", chunk.server, chunk.address);
+                events.push(LogEvent::new(level, kind, message).with("server", chunk.server));
             }
         }
     }
 
-    fn modes(&mut self, report: &LeaderReport, lines: &mut Vec<String>) {
+    fn modes(&mut self, report: &LeaderReport, events: &mut Vec<LogEvent>) {
         let mut before = std::mem::take(&mut self.modes);
         for chunk in &report.chunk_servers {
             let (server, is) = (chunk.server, (chunk.draining, chunk.maintenance_ms_left.is_some()));
             let was = before.remove(&server).unwrap_or_default();
-            for (mode, was, is) in [("draining", was.0, is.0), ("in maintenance", was.1, is.1)] {
-                if was != is {
-                    lines.push(format!(
-                        "chunk server {server} is {}{mode}",
-                        if is { "" } else { "no longer " }
-                    ));
+            for (has_changed, kind, mode) in [
+                (is.0 && !was.0, "drain_begun", "draining"),
+                (was.0 && !is.0, "drain_ended", "no longer draining"),
+                (is.1 && !was.1, "maintenance_begun", "in maintenance"),
+                (was.1 && !is.1, "maintenance_ended", "no longer in maintenance"),
+            ] {
+                if has_changed {
+                    let message = format!("chunk server {server} is {mode}");
+                    events.push(LogEvent::new(Info, kind, message).with("server", server));
                 }
             }
             self.modes.insert(server, is);
         }
         for server in before.into_keys() {
             self.chunk_servers.remove(&server);
-            lines.push(format!("chunk server {server} is removed"));
+            let message = format!("chunk server {server} is removed");
+            events.push(LogEvent::new(Info, "chunk_server_removed", message).with("server", server));
         }
     }
 
     /// A new leader does not mention a rebalance that ended before its time.
-    fn rebalance(&mut self, report: &LeaderReport, lines: &mut Vec<String>) {
+    fn rebalance(&mut self, report: &LeaderReport, events: &mut Vec<LogEvent>) {
         let is_running = rebalance::is_running(report);
         let current = (report.rebalance.map_or(0, |rebalance| rebalance.started), is_running);
         if self.rebalance.replace(current).map_or(is_running, |before| before != current) {
-            lines.extend(rebalance::describe(report));
+            events
+                .extend(rebalance::describe(report).map(|message| LogEvent::new(Info, "rebalance", message)));
         }
     }
 
     /// Repair begins with its first rebuilt part, because it may have no target. It ends when no work is left.
-    fn data(&mut self, report: &LeaderReport, lines: &mut Vec<String>) {
+    fn data(&mut self, report: &LeaderReport, events: &mut Vec<LogEvent>) {
         let Some(counts) = &report.slices else { return };
         let unreadable = counts.unavailable + counts.lost;
         match (std::mem::replace(&mut self.has_unreadable, unreadable > 0), unreadable) {
-            (true, 0) => lines.push("all slices can be read again".to_owned()),
-            (false, 1..) => lines.push(format!(
-                "{} cannot be read; `mooseng file ls --unreadable` lists the files",
-                count(unreadable, "slice")
-            )),
+            (true, 0) => events.push(LogEvent::new(Info, "data_readable", "all slices can be read again")),
+            (false, 1..) => {
+                let slices = count(unreadable, "slice");
+                let message =
+                    format!("{slices} cannot be read; `mooseng file ls --unreadable` lists the files");
+                events.push(LogEvent::new(Error, "data_unreadable", message).with("slices", unreadable));
+            }
             _ => {}
         }
         let before = std::mem::replace(&mut self.repaired, report.repaired);
@@ -127,11 +146,14 @@ impl LeaderChanges {
                 self.repair_start = Some(before);
                 let (parts, slices) =
                     (count(report.repaired - before, "part"), count(counts.repairing, "slice"));
-                lines.push(format!("repair begun: {parts} rebuilt, {slices} left"));
+                let message = format!("repair begun: {parts} rebuilt, {slices} left");
+                events.push(LogEvent::new(Info, "repair_begun", message).with("slices", counts.repairing));
             }
             Some(start) if report.repaired == before && counts.repairing == 0 => {
                 self.repair_start = None;
-                lines.push(format!("repair ended: {} rebuilt", count(before.saturating_sub(start), "part")));
+                let parts = before.saturating_sub(start);
+                let message = format!("repair ended: {} rebuilt", count(parts, "part"));
+                events.push(LogEvent::new(Info, "repair_ended", message).with("parts", parts));
             }
             _ => {}
         }
@@ -154,9 +176,9 @@ mod tests {
             let group = GroupStatus { leader, term: 4, ..Default::default() };
             let health =
                 HealthReply { members: members.to_vec(), report: (leader == 1).then(|| report.clone()) };
-            let lines = changes.observe(&group, &health);
-            assert!(changes.observe(&group, &health).is_empty(), "after {lines:?}");
-            lines.join("\n")
+            let events = changes.observe(&group, &health);
+            assert!(changes.observe(&group, &health).is_empty(), "after {events:?}");
+            events.into_iter().map(|event| event.message).collect::<Vec<_>>().join("\n")
         };
         assert_eq!(observe(0, &members, &report), "");
         assert_eq!(

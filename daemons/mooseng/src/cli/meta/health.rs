@@ -6,9 +6,8 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use mooseng_admin::verdict::space_warning;
 use mooseng_admin::{ca, rebalance};
-use mooseng_api::http::{Metrics, Monitored};
+use mooseng_api::http::{Labels, Metrics, Monitored};
 use mooseng_core::env::{Address, sleep};
-use mooseng_core::event::Event;
 use mooseng_machine::RealEnv;
 use mooseng_net::proto::admin::{
     AdminClient, ChunkServerHealth, DrainProgress, HealthReply, HealthRequest, LeaderReport,
@@ -17,6 +16,7 @@ use mooseng_net::proto::admin::{
 use mooseng_net::proto::cluster::{
     ChunkServerLiveness, ClusterClient, DiskSpaceLevel, GroupStatus, StatusReply, StatusRequest,
 };
+use mooseng_net::proto::telemetry::ProcessRole;
 use mooseng_net::rpc::{CallError, Channel, ChannelConfig};
 use std::sync::Arc;
 use std::time::Duration;
@@ -66,13 +66,17 @@ impl MetaRole {
             if let (Some(group), Some(health)) =
                 (status.as_ref().and_then(|status| status.groups.first()), &health)
             {
-                changes.observe(group, health).into_iter().for_each(|line| self.env.note(Event::Note(line)));
+                changes.observe(group, health).iter().for_each(|event| self.env.log_event(event));
             }
         }
     }
 }
 
 impl Monitored for MetaRole {
+    fn role(&self) -> ProcessRole {
+        ProcessRole::Meta
+    }
+
     fn ready(&self) -> BoxFuture<'_, Result<(), String>> {
         async {
             match self.status().await {
@@ -83,12 +87,16 @@ impl Monitored for MetaRole {
         .boxed()
     }
 
-    fn metrics(&self) -> BoxFuture<'_, String> {
+    fn metrics(&self) -> BoxFuture<'_, Metrics> {
         async {
             let (status, health) = self.status_and_health().await;
-            metrics(status.as_ref()) + &health.as_ref().map(cluster_metrics).unwrap_or_default()
+            metrics(status.as_ref()).and(health.as_ref().map(cluster_metrics).unwrap_or_default())
         }
         .boxed()
+    }
+
+    fn local_metrics(&self) -> BoxFuture<'_, Metrics> {
+        async { metrics(self.status().await.ok().as_ref()) }.boxed()
     }
 }
 
@@ -119,7 +127,7 @@ const GAUGES: [(&str, Getter); 11] = [
     ("disk_full", |group| u64::from(group.space_level() > DiskSpaceLevel::Enough)),
 ];
 
-fn metrics(reply: Option<&StatusReply>) -> String {
+fn metrics(reply: Option<&StatusReply>) -> Metrics {
     let mut metrics = Metrics::default();
     metrics.gauge("mooseng_meta_up", [u64::from(reply.is_some())]);
     metrics.gauge("mooseng_meta_disk_bytes", reply.map(|reply| reply.disk_bytes));
@@ -132,7 +140,7 @@ fn metrics(reply: Option<&StatusReply>) -> String {
     let inodes = groups().filter_map(|group| Some((group_label(group.group), group.inodes?)));
     metrics.add("mooseng_group_inodes", "gauge", inodes);
     let tables = groups().flat_map(|status| {
-        let labels = |name: &str| format!("{{group=\"{}\",table=\"{name}\"}}", status.group);
+        let labels = |name: &str| vec![("group", status.group.to_string()), ("table", name.to_owned())];
         status.tables.iter().map(move |table| (labels(&table.name), table.entries))
     });
     metrics.add("mooseng_group_table_entries", "gauge", tables);
@@ -142,11 +150,11 @@ fn metrics(reply: Option<&StatusReply>) -> String {
         "gauge",
         groups.map(|group| (group_label(group.group), group.slots.into())),
     );
-    metrics.into_text()
+    metrics
 }
 
-fn group_label(group: u64) -> String {
-    format!("{{group=\"{group}\"}}")
+fn group_label(group: u64) -> Labels {
+    vec![("group", group.to_string())]
 }
 
 type CountGetter = fn(&SliceHealthCounts) -> u64;
@@ -161,8 +169,8 @@ const SLICE_GAUGES: [(&str, CountGetter); 6] = [
 ];
 
 /// The facts behind `mooseng status`. Only a confirmed leader has any.
-fn cluster_metrics(health: &HealthReply) -> String {
-    let Some(report) = &health.report else { return String::new() };
+fn cluster_metrics(health: &HealthReply) -> Metrics {
+    let Some(report) = &health.report else { return Metrics::default() };
     let voters = || health.members.iter().filter(|member| member.votes);
     let chunks =
         |liveness| report.chunk_servers.iter().filter(|chunk| chunk.liveness() == liveness).count() as u64;
@@ -188,8 +196,8 @@ fn cluster_metrics(health: &HealthReply) -> String {
     }
     mode_metrics(&mut metrics, report);
     rebalance_metrics(&mut metrics, report);
-    metrics.add("mooseng_cluster_parts_repaired_total", "counter", [(String::new(), report.repaired)]);
-    metrics.into_text()
+    metrics.add("mooseng_cluster_parts_repaired_total", "counter", [(Labels::new(), report.repaired)]);
+    metrics
 }
 
 fn rebalance_metrics(metrics: &mut Metrics, report: &LeaderReport) {
@@ -198,8 +206,8 @@ fn rebalance_metrics(metrics: &mut Metrics, report: &LeaderReport) {
     metrics.gauge("mooseng_cluster_utilisation_max_ppm", range.map(|(_, max)| max));
     metrics.gauge("mooseng_cluster_rebalance_running", [u64::from(rebalance::is_running(report))]);
     metrics.gauge("mooseng_cluster_rebalance_failing", [u64::from(moved.failing_server != 0)]);
-    metrics.add("mooseng_cluster_rebalance_parts_total", "counter", [(String::new(), moved.parts_moved)]);
-    metrics.add("mooseng_cluster_rebalance_bytes_total", "counter", [(String::new(), moved.bytes_moved)]);
+    metrics.add("mooseng_cluster_rebalance_parts_total", "counter", [(Labels::new(), moved.parts_moved)]);
+    metrics.add("mooseng_cluster_rebalance_bytes_total", "counter", [(Labels::new(), moved.bytes_moved)]);
 }
 
 fn mode_metrics(metrics: &mut Metrics, report: &LeaderReport) {
@@ -245,10 +253,10 @@ mod tests {
 
     #[test]
     fn slices_that_are_not_counted_have_no_samples() {
-        assert_eq!(cluster_metrics(&HealthReply::default()), "");
+        assert_eq!(cluster_metrics(&HealthReply::default()).into_text(), "");
         let text = |slices| {
             let report = Some(LeaderReport { slices, ..LeaderReport::default() });
-            cluster_metrics(&HealthReply { members: Vec::new(), report })
+            cluster_metrics(&HealthReply { members: Vec::new(), report }).into_text()
         };
         assert!(text(None).contains("\nmooseng_cluster_slices_counted 0\n"));
         assert!(!text(None).contains("\nmooseng_cluster_slices_lost "));
@@ -258,7 +266,7 @@ mod tests {
 
     #[test]
     fn metrics_are_labeled_by_group() {
-        let text = metrics(Some(&reply(3)));
+        let text = metrics(Some(&reply(3))).into_text();
         for line in [
             "mooseng_meta_up 1",
             "mooseng_group_has_leader{group=\"1\"} 1",
@@ -267,6 +275,6 @@ mod tests {
         ] {
             assert!(text.lines().any(|other| other == line), "{line} is not in\n{text}");
         }
-        assert!(metrics(None).contains("mooseng_meta_up 0\n"));
+        assert!(metrics(None).into_text().contains("mooseng_meta_up 0\n"));
     }
 }

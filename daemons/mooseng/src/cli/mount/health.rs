@@ -4,8 +4,9 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use mooseng_api::http::{Metrics, Monitored};
 use mooseng_client::mount::{Mount, MountStats};
+use mooseng_core::id::SessionId;
 use mooseng_fuse::MountPoint;
-
+use mooseng_net::proto::telemetry::ProcessRole;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::time::timeout;
@@ -39,6 +40,10 @@ impl MountRole {
 }
 
 impl Monitored for MountRole {
+    fn role(&self) -> ProcessRole {
+        ProcessRole::Mount
+    }
+
     /// Ready if the file system is mounted and the metadata service responds.
     fn ready(&self) -> BoxFuture<'_, Result<(), String>> {
         async {
@@ -48,8 +53,17 @@ impl Monitored for MountRole {
         .boxed()
     }
 
-    fn metrics(&self) -> BoxFuture<'_, String> {
-        async { metrics(self.check().await.is_ok(), self.mount.get().map(|mount| mount.stats())) }.boxed()
+    fn metrics(&self) -> BoxFuture<'_, Metrics> {
+        async { metrics(Some(self.check().await.is_ok()), self.mount.get().map(|mount| mount.stats())) }
+            .boxed()
+    }
+
+    fn local_metrics(&self) -> BoxFuture<'_, Metrics> {
+        async { metrics(None, self.mount.get().map(|mount| mount.stats())) }.boxed()
+    }
+
+    fn session(&self) -> Option<SessionId> {
+        self.mount.get()?.session_id()
     }
 }
 
@@ -62,16 +76,16 @@ const GAUGES: [(&str, Getter); 4] = [
     ("cache_bytes", |stats| stats.cache_bytes),
 ];
 
-fn metrics(metadata_up: bool, stats: Option<MountStats>) -> String {
+fn metrics(metadata_up: Option<bool>, stats: Option<MountStats>) -> Metrics {
     let mut metrics = Metrics::default();
-    metrics.gauge("mooseng_mount_metadata_up", [u64::from(metadata_up)]);
+    metrics.gauge("mooseng_mount_metadata_up", metadata_up.map(u64::from));
     for (name, get) in GAUGES {
         metrics.gauge(&format!("mooseng_mount_{name}"), stats.as_ref().map(get));
     }
     let tables = stats.iter().flat_map(|stats| &stats.tables);
-    let sizes = tables.map(|(name, entries)| (format!("{{table=\"{name}\"}}"), *entries as u64));
+    let sizes = tables.map(|(name, entries)| (vec![("table", name.to_string())], *entries as u64));
     metrics.add("mooseng_mount_table_entries", "gauge", sizes);
-    metrics.into_text()
+    metrics
 }
 
 #[cfg(test)]
@@ -81,12 +95,12 @@ mod tests {
     #[test]
     fn metrics_are_exported() {
         let stats = MountStats { open_files: 3, unwritten_bytes: 9, ..MountStats::default() };
-        let text = metrics(true, Some(stats));
+        let text = metrics(Some(true), Some(stats)).into_text();
         for line in
             ["mooseng_mount_metadata_up 1", "mooseng_mount_open_files 3", "mooseng_mount_dirty_bytes 9"]
         {
             assert!(text.lines().any(|other| other == line), "{line} is not in\n{text}");
         }
-        assert!(metrics(false, None).contains("mooseng_mount_metadata_up 0\n"));
+        assert!(metrics(Some(false), None).into_text().contains("mooseng_mount_metadata_up 0\n"));
     }
 }

@@ -1,7 +1,7 @@
 //! Logs when no metadata leader answers a mount, and when one does again. Programs on a hard mount only hang.
 
 use mooseng_client::LeaderSilence;
-use mooseng_machine::{LogLevel, RealEnv};
+use mooseng_machine::{LogEvent, LogLevel, RealEnv};
 use std::time::Duration;
 
 /// Much longer than an election.
@@ -14,11 +14,16 @@ pub(super) async fn log_changes(env: RealEnv, silence: LeaderSilence) {
         tokio::time::sleep(CHECK_INTERVAL).await;
         let long = silence.get().filter(|(span, _)| *span >= SILENCE_MIN);
         match (std::mem::replace(&mut is_reported, long.is_some()), long) {
-            (false, Some((span, why))) => env.log(
+            (false, Some((span, why))) => env.log_event(&LogEvent::new(
                 LogLevel::Warning,
+                "leader_silent",
                 format_args!("no metadata leader has answered for {} s, still trying; {why}", span.as_secs()),
-            ),
-            (true, None) => env.log(LogLevel::Warning, "a metadata leader answers again"),
+            )),
+            (true, None) => env.log_event(&LogEvent::new(
+                LogLevel::Warning,
+                "leader_back",
+                "a metadata leader answers again",
+            )),
             _ => {}
         }
     }

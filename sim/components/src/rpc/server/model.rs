@@ -313,7 +313,7 @@ impl Model {
 
     /// Starts a call if the limits allow it.
     fn start(&mut self, id: u64, packet: &Packet) -> bool {
-        let Header { kind, method, number, time_left_micros } = packet.header;
+        let Header { kind, method, number, time_left_micros, .. } = packet.header;
         let Connection { pool, caller, ref address, .. } = self.connections[&id];
         let (capacity, bytes) = (self.capacity(pool), packet.bytes());
         let (class, own_max, shared_max) = if kind == Kind::Notify {
