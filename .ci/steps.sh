@@ -88,11 +88,11 @@ cached() {
 
 install_base_packages() {
     local program
-    for program in cc git make gcc ar rsync sqlite3 python3 nft ip pgrep man setfacl systemd-analyze curl fusermount3 setcap; do
+    for program in cc git make gcc ar rsync sqlite3 python3 nft ip pgrep man setfacl systemd-analyze curl fusermount3 setcap strace; do
         command -v "$program" >/dev/null && continue
         apt-get update -qq
         apt-get install -y -qq build-essential git rsync sqlite3 python3 nftables iproute2 procps man-db acl systemd curl \
-            fuse3 libcap2-bin
+            fuse3 libcap2-bin strace
         break
     done
 }

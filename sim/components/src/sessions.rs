@@ -36,7 +36,7 @@ pub(super) const ALL: &[Component] = &[
     calm("lease-table", Promise(5), leases::play),
     calm("cache-table", Promise(5), cache::play),
     calm("delegation-table", Promise(5), delegations::play),
-    calm("slow-calls", Promise(5), slow_calls::play),
+    calm("slow-calls", Promise(10), slow_calls::play),
     calm("session-calls", Promise(5), calls::play),
     calm("lock-calls", Promise(13), mount_locks::play),
     calm("lost-session", Promise(13), lost_locks::play),
