@@ -155,7 +155,9 @@ pub enum Event {
         /// The memory in use, in extents. Extents that pack badly count as several.
         extents: u64,
     },
-    /// A free-form log line for the operator.
+    /// A free-form log line about a routine step.
+    Info(String),
+    /// A free-form warning for the operator.
     Note(String),
 }
 

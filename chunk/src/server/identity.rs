@@ -67,7 +67,7 @@ pub(super) async fn open_store(env: &Env, config: &ChunkServerConfig) -> Result<
     match Store::open(env, STORE, config.store.clone()).await {
         Ok((store, _)) => Ok(store),
         Err(StorageError::Absent { .. }) => {
-            env.note(Event::Note(format!("{} has no chunk store yet: creating one", config.server)));
+            env.note(Event::Info(format!("{} has no chunk store yet: creating one", config.server)));
             Store::format(env, STORE, &config.store).await?;
             Ok(Store::open(env, STORE, config.store.clone()).await?.0)
         }

@@ -97,7 +97,7 @@ async fn start_and_serve(env: Env, mut config: ChunkServerConfig) -> Result<(), 
     let listener =
         env.net().listen(&config.address).await.map_err(|error| ChunkServerError(error.to_string()))?;
     let usage = store.usage();
-    env.note(Event::Note(format!("{} stores {} parts", config.server, usage.parts)));
+    env.note(Event::Info(format!("{} stores {} parts", config.server, usage.parts)));
     let rpc_config = config.rpc;
     let mut admission = rpc::Admission::new(&rpc_config);
     admission.revoked = config.revoked.clone().unwrap_or_default();

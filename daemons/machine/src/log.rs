@@ -169,7 +169,6 @@ fn level_of(event: &Event) -> LogLevel {
     match event {
         Event::Fenced { reason, .. } if reason == mooseng_core::event::REPLICA_REMOVED => LogLevel::Info,
         Event::Fenced { .. } | Event::WriteBackFailed { .. } => LogLevel::Error,
-        // Notes have no level, and most of them report a problem.
         Event::Note(_)
         | Event::DiskSpace { .. }
         | Event::DiskStalled { .. }
@@ -244,7 +243,7 @@ fn format_event(event: &Event, files: &FileNames) -> Option<String> {
             "the disk has not answered for 10 s; this server stays out of service until it does".to_owned()
         }
         Event::DiskStalled { is_stalled: false } => "the disk answers again".to_owned(),
-        Event::Note(line) => line.clone(),
+        Event::Info(line) | Event::Note(line) => line.clone(),
     })
 }
 

@@ -152,7 +152,7 @@ impl<S: CredentialStore> Renewal<S> {
         self.adopt_if_own(&credential).map_err(|error| error.0)?;
         self.store.save(credential.clone()).await?;
         (self.stored, self.validity) = (credential, validity);
-        env.note(Event::Note(format!("the certificate of {} is renewed", self.principal)));
+        env.note(Event::Info(format!("the certificate of {} is renewed", self.principal)));
         Ok(())
     }
 }

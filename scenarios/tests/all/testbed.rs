@@ -110,7 +110,7 @@ impl Testbed {
             if let (SimEvent::Logic(Event::Elected { group, .. }), Some(node)) = (&next.event, next.node) {
                 seen.lock().expect("no panic").leaders.insert(group.0, u64::from(node.0) + 1);
             }
-            if let SimEvent::Logic(Event::Note(line)) = &next.event {
+            if let SimEvent::Logic(Event::Info(line) | Event::Note(line)) = &next.event {
                 seen.lock().expect("no panic").notes.push(line.clone());
             }
         }));

@@ -425,6 +425,7 @@ fn milestone(event: &Event) -> Option<Milestone> {
         | Event::DiskStalled { .. }
         | Event::MapsFull { .. }
         | Event::SnapshotFetchFailed { .. }
+        | Event::Info(_)
         | Event::Note(_) => return None,
     })
 }

@@ -172,7 +172,7 @@ pub fn describe_event(event: &Event) -> String {
         Event::MapsFull { session, sequence, extents } => {
             format!("no map memory for {session}.{sequence}: {extents} extents are in use")
         }
-        Event::Note(text) => text.clone(),
+        Event::Info(text) | Event::Note(text) => text.clone(),
     }
 }
 

@@ -102,6 +102,7 @@ fn group_of_event(event: &Event) -> Option<GroupId> {
         Event::WriteBackFailed { .. }
         | Event::DiskStalled { .. }
         | Event::MapsFull { .. }
+        | Event::Info(_)
         | Event::Note(_) => None,
     }
 }

@@ -111,7 +111,7 @@ impl MetaServer {
         self.leading().await?;
         self.ask_group(group, Question::Follow(true)).await?;
         self.commit_layout(LayoutCommand::StartGroup { group }.into()).await?;
-        self.env.note(Event::Note(format!("group {} is added", group.0)));
+        self.env.note(Event::Info(format!("group {} is added", group.0)));
         Ok(())
     }
 

@@ -123,7 +123,7 @@ impl MetaServer {
         }
         if RotationStage::after(steps + 1) == RotationStage::Idle {
             probe!("the CA is replaced");
-            self.env.note(Event::Note("the CA and the master key are replaced".to_owned()));
+            self.env.note(Event::Info("the CA and the master key are replaced".to_owned()));
         }
         Ok(())
     }

@@ -162,7 +162,7 @@ impl Upgrade for UpgradeService {
             server.check_unchanged(&survey).await?;
             server.upgrade.planner().start_over();
             server.group()?.propose(CommandKind::RaiseLevel { level }).await?;
-            server.env.note(Event::Note(format!("the cluster now writes the formats of level {level}")));
+            server.env.note(Event::Info(format!("the cluster now writes the formats of level {level}")));
         }
         let build = server.config.rpc.build.to_owned();
         Ok(FinishUpgradeReply { level: level.get().into(), raised, build, refusal })

@@ -82,7 +82,7 @@ impl MetaServer {
             Ok(_) | Err(_) => {}
         }
         self.upgrade.planner().on_permit(next.clone(), self.env.clock().now());
-        self.env.note(Event::Note(format!("{} may restart", name(next))));
+        self.env.note(Event::Info(format!("{} may restart", name(next))));
     }
 
     async fn check_slices(&self, root: State, survey: &BuildSurvey) -> Result<(), String> {

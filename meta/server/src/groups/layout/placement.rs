@@ -90,7 +90,7 @@ impl MetaServer {
             )
         });
         self.commit_layout(LayoutCommand::PlaceReplicas { group, placement }.into()).await?;
-        self.env.note(Event::Note(format!("group {} is placed on {servers}", group.0)));
+        self.env.note(Event::Info(format!("group {} is placed on {servers}", group.0)));
         Ok(())
     }
 
