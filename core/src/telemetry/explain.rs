@@ -100,6 +100,7 @@ impl SlowOperation {
 fn stages(call: &CallRecord) -> impl Iterator<Item = (Stage, Duration)> {
     let (times, rest) = match call.outcome {
         CallOutcome::Replied(times) => (times, Stage::Network),
+        CallOutcome::Aborted(times) => (times, Stage::NoReply),
         CallOutcome::Refused => (ServerTimes::default(), Stage::Retry),
         CallOutcome::NoReply => (ServerTimes::default(), Stage::NoReply),
     };

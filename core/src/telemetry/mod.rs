@@ -13,7 +13,7 @@ mod trace;
 pub use explain::{SlowOperation, Wait};
 pub use histogram::Histogram;
 pub use recorder::{Activity, Counter, Family, Recorder, SlotUse};
-pub use span::{CallSpan, Entered, Span};
+pub use span::{CallHandle, CallSpan, Entered, Span};
 pub use trace::{Callee, Peer, ServerTimes, Stage, Trace, TraceId};
 
 use std::sync::{Mutex, MutexGuard, PoisonError};

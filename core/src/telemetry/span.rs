@@ -121,14 +121,27 @@ impl Trace {
     }
 }
 
+/// A call within its operation.
+#[derive(Clone)]
+pub struct CallHandle {
+    record: Arc<TraceRecord>,
+    number: u64,
+}
+
+impl CallHandle {
+    /// Adds the server's times to a call that has ended without a reply.
+    pub fn aborted(self, times: ServerTimes) {
+        self.record.change_call(self.number, |call| call.outcome = CallOutcome::Aborted(times));
+    }
+}
+
 /// A call to a server, until it is dropped.
 pub struct CallSpan {
     env: Env,
     id: TraceId,
     method: &'static str,
     start: Instant,
-    /// The operation that makes the call, and the call's number there.
-    owner: Option<(Arc<TraceRecord>, u64)>,
+    owner: Option<CallHandle>,
     has_ended: bool,
 }
 
@@ -145,13 +158,18 @@ impl CallSpan {
         if let Trace(Some(record)) = Trace::current() {
             id = record.operation.id;
             let number = record.begin_call(Callee { peer: peer(), method }, start);
-            owner = Some((record, number));
+            owner = Some(CallHandle { record, number });
         }
         Some(Self { env: env.clone(), id, method, start, owner, has_ended: false })
     }
 
     pub fn id(&self) -> TraceId {
         self.id
+    }
+
+    /// `None` outside an operation.
+    pub fn handle(&self) -> Option<CallHandle> {
+        self.owner.clone()
     }
 
     /// Ends the call with the server's answer. A refusal has no times.
@@ -164,7 +182,7 @@ impl CallSpan {
         if let Some(recorder) = self.env.recorder() {
             recorder.record(Family::Called, self.method, now.since(self.start));
         }
-        let Some((record, number)) = &self.owner else { return };
+        let Some(CallHandle { record, number }) = &self.owner else { return };
         record.change_call(*number, |call| {
             call.end = now;
             call.outcome = outcome;

@@ -120,6 +120,8 @@ pub struct Callee {
 pub(super) enum CallOutcome {
     Replied(ServerTimes),
     Refused,
+    /// The caller gave up, and the server has reported its times until then.
+    Aborted(ServerTimes),
     NoReply,
 }
 

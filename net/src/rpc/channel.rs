@@ -366,6 +366,9 @@ impl ChannelInner {
         times: Option<ServerTimes>,
         now: Instant,
     ) {
+        if result.is_err() {
+            state.table.expect_times(number);
+        }
         let Some(call) = state.table.take_measured(number) else { return };
         call.span.answered(state.direct_peer(), result.is_ok().then(|| times.unwrap_or_default()), now);
         if let (Ok(reply), Some(times)) = (result, times)

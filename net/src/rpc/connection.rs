@@ -4,7 +4,7 @@
 use super::admission::{Admission, ConnectionSlot, SlotPool};
 use super::alarm::Alarm;
 use super::config::ServerConfig;
-use super::dispatcher::{Access, Dispatcher, FrameAction, Task};
+use super::dispatcher::{Access, Dispatcher, FrameAction, Task, times_of_aborted};
 use super::hello::{self, LocalHello, Negotiated, Versions};
 use super::link::{self, Connected, Halves};
 use super::method::{CallReply, Handler, Method};
@@ -20,7 +20,7 @@ use mooseng_core::env::{
 };
 use mooseng_core::identity::{Claims, Role, Trust};
 use mooseng_core::probe;
-use mooseng_core::telemetry::Span;
+use mooseng_core::telemetry::{ServerTimes, Span};
 use std::future::{Future, poll_fn};
 use std::pin::{Pin, pin};
 use std::sync::OnceLock;
@@ -54,8 +54,8 @@ enum CloseReason {
 }
 
 type Arrival = Result<Option<Received>, NetError>;
-/// A call's number and its result, unless it was aborted.
-type Completion = (u64, Result<Result<CallReply, Status>, Aborted>);
+/// A call's number and its result. An aborted call has only its times, if it was traced.
+type Completion = (u64, Result<Result<CallReply, Status>, Option<ServerTimes>>);
 
 impl<H: Handler> ServerConnection<H> {
     /// Serves the connection until it closes. Once the sender of `drain` is dropped, refuses new calls and
@@ -238,11 +238,12 @@ async fn execute<H: Handler>(env: &Env, handler: &H, task: Task) -> Completion {
     let begin = |id| Some(Span::serve(env, Method::numbered(task.method)?.name, id));
     let mut span = task.trace.and_then(begin).unwrap_or_default();
     let mut work = pin!(Abortable::new(handler.handle(task.method, task.incoming), task.abort));
-    let mut result = poll_fn(|context| span.poll(&mut work, context)).await;
-    if let Ok(Ok(reply)) = &mut result {
-        reply.times = span.finish();
+    let result = poll_fn(|context| span.poll(&mut work, context)).await;
+    let times = span.finish();
+    match result {
+        Ok(done) => (task.number, Ok(done.map(|reply| CallReply { times, ..reply }))),
+        Err(Aborted) => (task.number, Err(times)),
     }
-    (task.number, result)
 }
 
 /// Queues the replies of finished calls.
@@ -253,9 +254,12 @@ fn collect(
     context: &mut Context<'_>,
 ) {
     while let Poll::Ready(Some((number, result))) = running.poll_next_unpin(context) {
-        // An aborted call has already left the in-flight table.
-        let Ok(result) = result else { continue };
-        if let Some(frame) = dispatcher.complete(number, result) {
+        let frame = match result {
+            Ok(result) => dispatcher.complete(number, result),
+            // An aborted call has already left the in-flight table.
+            Err(times) => times.map(|times| times_of_aborted(number, times)),
+        };
+        if let Some(frame) = frame {
             replies.push(frame);
         }
     }

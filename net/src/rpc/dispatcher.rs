@@ -261,6 +261,13 @@ impl Dispatcher {
     }
 }
 
+/// A mount repeats a slow call under short deadlines. Only these frames show what the earlier attempts waited for.
+pub(super) fn times_of_aborted(number: u64, times: ServerTimes) -> Frame {
+    let head =
+        Payload::empty().into_traced_head(Header::for_call(Kind::Refusal, number), Some(times.to_bytes()));
+    Frame { head, body: Body::Empty }
+}
+
 fn refuse(number: u64, status: &Status) -> Frame {
     let payload = Payload::of(&StatusDetail::from(status));
     Frame { head: payload.into_head(&Header::for_call(Kind::Refusal, number)), body: Body::Empty }

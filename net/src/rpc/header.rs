@@ -8,6 +8,7 @@
 //! ```
 //!
 //! The trace is present if `traced` is 1. In a call it is the trace ID, and in the reply to that the server's times.
+//! A traced refusal has no message and ends no call: it brings the times of a call that the server has aborted.
 //!
 //! Numbers are little-endian; unused fields are zero. The caller numbers its calls from 1 and never reuses a
 //! number on a connection. The deadline is sent as the remaining time, because the clocks of two machines are

@@ -250,6 +250,10 @@ fn deliver(shared: &ChannelInner, mut received: Received) -> Result<(), String> 
     received.head = received.head.slice(HEADER_BYTES..);
     let result = match head.kind {
         Kind::Reply => Ok(received),
+        Kind::Refusal if let Some(times) = times => {
+            shared.lock().table.add_times(head.number, ServerTimes::from_bytes(times));
+            return Ok(());
+        }
         Kind::Refusal => {
             let detail =
                 StatusDetail::decode(received.head).map_err(|error| format!("malformed refusal: {error}"))?;

@@ -8,10 +8,12 @@ use super::status::CallError;
 use bytes::Bytes;
 use futures::channel::oneshot;
 use mooseng_core::env::{Body, FRAME_BODY_BYTES_MAX, FRAME_HEAD_BYTES_MAX, Frame, Received};
-use mooseng_core::telemetry::CallSpan;
+use mooseng_core::telemetry::{CallHandle, CallSpan, ServerTimes};
 use mooseng_core::time::Instant;
 use mooseng_core::{plant, probe};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+const FAILED_MAX: usize = 256;
 
 pub(super) type CallResult = Result<Received, CallError>;
 
@@ -29,6 +31,8 @@ pub(super) struct CallTable {
     pub(super) sends_traces: bool,
     /// When the oldest unanswered ping was sent.
     pub(super) ping_sent: Option<Instant>,
+    /// The latest measured calls that have ended without a reply. The server may still send their times.
+    failed: BTreeMap<u64, CallHandle>,
 }
 
 /// The measurement of a call.
@@ -73,6 +77,7 @@ impl CallTable {
             queue_bytes: 0,
             sends_traces: false,
             ping_sent: None,
+            failed: BTreeMap::new(),
         }
     }
 
@@ -99,6 +104,21 @@ impl CallTable {
     pub(super) fn measure(&mut self, number: u64, span: CallSpan) {
         let waiting = self.waiting.get_mut(&number).expect("a queued call waits");
         waiting.measured = Some(MeasuredCall { span, sent: Instant::ZERO, bytes: 0 });
+    }
+
+    /// Call this before a call ends without a reply.
+    pub(super) fn expect_times(&mut self, number: u64) {
+        let handle = self.waiting.get(&number).and_then(|call| call.measured.as_ref()?.span.handle());
+        self.failed.extend(handle.map(|handle| (number, handle)));
+        if self.failed.len() > FAILED_MAX {
+            self.failed.pop_first();
+        }
+    }
+
+    pub(super) fn add_times(&mut self, number: u64, times: ServerTimes) {
+        if let Some(call) = self.failed.remove(&number) {
+            call.aborted(times);
+        }
     }
 
     pub(super) fn take_measured(&mut self, number: u64) -> Option<MeasuredCall> {
@@ -167,6 +187,7 @@ impl CallTable {
 
     /// Removes a call whose caller no longer waits. Returns true if a cancel frame was queued.
     pub(super) fn abandon(&mut self, number: u64, send_cancel: bool) -> bool {
+        self.expect_times(number);
         let Some(waiting) = self.waiting.remove(&number) else { return false };
         self.deadlines.remove(&(waiting.deadline, number));
         if !waiting.sent {
@@ -200,6 +221,7 @@ impl CallTable {
                 break;
             }
             self.deadlines.pop_first();
+            self.expect_times(number);
             let waiting = self.waiting.remove(&number).expect("a deadline belongs to a call");
             let result = if waiting.sent {
                 expired.unanswered += 1;

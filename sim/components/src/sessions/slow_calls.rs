@@ -26,6 +26,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 const CHUNK_SERVERS: u32 = 3;
+const REPORT_WAIT: Duration = Duration::from_millis(1_100);
 const ROUNDS: usize = 4;
 /// An operation takes less without a fault.
 const USUAL_MS_MAX: u64 = 50;
@@ -100,7 +101,13 @@ fn draw_cause(rng: &mut impl Rng) -> Cause {
     let (fault, peer, stage) = match kind {
         0 | 1 => (Fault::DiskStall { node, for_ms: ms }, chunk, "disk"),
         2 => (
-            Fault::Clog { source: node, target: NodeName::Client(1).to_string(), for_ms: Some(ms) },
+            Fault::SlowLink {
+                source: node,
+                target: NodeName::Client(1).to_string(),
+                extra_us: ms * 1_000,
+                bytes_per_second: None,
+                for_ms: Some(ms),
+            },
             chunk,
             "network",
         ),
@@ -123,6 +130,9 @@ pub(super) fn play(trial: &mut Trial) -> Checked {
     ensure!(!lock(&frozen.0).is_empty(), "a console gets no report");
     cluster.inject(&Fault::Pause { node: NodeName::Client(3).to_string(), for_ms: None });
     let file = cluster.run(0, MeasuredFile::create(env))?;
+    // A new connection would cross a slow link several times.
+    cluster.run(0, file.clone().operate(None))?;
+    cluster.trial.sim.run_for(REPORT_WAIT);
     for round in 1..=ROUNDS {
         let cause = draw_cause(&mut cluster.trial.rng);
         cluster.trial.log.step(|| format!("{cause:?}"));
@@ -135,7 +145,7 @@ pub(super) fn play(trial: &mut Trial) -> Checked {
         lock(&console.0).clear();
         cluster.inject(&cause.fault);
         cluster.run(0, file.clone().operate(leased))?;
-        cluster.trial.sim.run_for(Duration::from_millis(1_100));
+        cluster.trial.sim.run_for(REPORT_WAIT);
         check(&cause, &lock(&console.0))?;
     }
     Ok(())
