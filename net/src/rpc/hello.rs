@@ -16,7 +16,7 @@ pub const VERSION_NEWEST: u32 = 3;
 /// From this version on, a call may carry a trace.
 pub(super) const VERSION_TRACES: u32 = 3;
 /// The oldest protocol version that this build supports.
-pub const VERSION_OLDEST: u32 = 2;
+pub const VERSION_OLDEST: u32 = 3;
 
 /// An inclusive range of supported protocol versions.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
