@@ -3,6 +3,7 @@
 
 use futures::future::join_all;
 use mooseng_core::env::Address;
+use mooseng_core::id::ServerId;
 use mooseng_core::placement::host_of;
 use mooseng_core::time::Instant;
 use mooseng_machine::RealEnv;
@@ -14,7 +15,7 @@ use mooseng_net::proto::cluster::{
     ChunkServerLiveness, ClusterClient, GroupStatus, StatusReply, StatusRequest,
 };
 use mooseng_net::proto::hosts::{HostStage, HostStatus, HostsClient, ListHostsRequest};
-use mooseng_net::rpc::{CallError, Channel, ChannelConfig, Code};
+use mooseng_net::rpc::{CallError, Channel, ChannelConfig, Channels, Code};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -65,15 +66,19 @@ impl MetaReplies {
     }
 
     /// Also returns when the last reply arrived.
-    async fn fetch(env: &RealEnv, address: Address, deadline: Instant) -> (Self, Instant) {
-        let channel = Channel::new(env, address.clone(), ChannelConfig::default());
+    async fn fetch(surveyor: &Surveyor, address: Address, deadline: Instant) -> (Self, Instant) {
+        let env = &surveyor.env;
+        let channel = surveyor.channels.to(&address);
         let (cluster, admin) = (ClusterClient::new(channel.clone()), AdminClient::new(channel));
         // An overloaded server runs only one call per connection.
         let status = cluster.status(&StatusRequest {}, deadline).await;
         let health = admin.health(&HealthRequest {}, deadline).await;
         let mut replies = Self { address, status, health };
         // Each call counts one batch of slices.
-        while replies.report().is_some_and(|report| report.counting) && env.clock().now() < deadline {
+        while surveyor.is_thorough
+            && replies.report().is_some_and(|report| report.counting)
+            && env.clock().now() < deadline
+        {
             let Ok(health) = admin.health(&HealthRequest {}, deadline).await else { break };
             replies.health = Ok(health);
         }
@@ -89,13 +94,35 @@ impl MetaReplies {
     }
 }
 
-impl Survey {
-    pub async fn take(env: &RealEnv, servers: &[Address], timeout: Duration) -> Self {
-        let deadline = || env.clock().now() + timeout;
-        let (mut survey, mut addresses) = (Self::default(), servers.to_vec());
+/// Takes surveys, and keeps its connections between them.
+pub struct Surveyor {
+    env: RealEnv,
+    channels: Channels,
+    timeout: Duration,
+    /// It makes the leader finish its count of slices, and search for an incomplete file.
+    is_thorough: bool,
+}
+
+impl Surveyor {
+    /// One that is cheap enough to repeat each second.
+    pub fn light(env: &RealEnv, timeout: Duration) -> Self {
+        let channels = Channels::new(env.handle(), ChannelConfig::default());
+        Self { env: env.clone(), channels, timeout, is_thorough: false }
+    }
+
+    pub fn leader_channel(&self, survey: &Survey) -> Option<Channel> {
+        let leaders =
+            survey.servers.iter().filter_map(|replies| Some((replies.report()?.term, &replies.address)));
+        leaders.max().map(|(_, address)| self.channels.to(address))
+    }
+
+    pub async fn survey(&self, servers: &[Address]) -> Survey {
+        let env = &self.env;
+        let deadline = || env.clock().now() + self.timeout;
+        let (mut survey, mut addresses) = (Survey::default(), servers.to_vec());
         let mut arrivals = Vec::new();
         for _ in 0..ROUNDS {
-            let replies = addresses.into_iter().map(|address| MetaReplies::fetch(env, address, deadline()));
+            let replies = addresses.into_iter().map(|address| MetaReplies::fetch(self, address, deadline()));
             for (replies, arrived) in join_all(replies).await {
                 survey.servers.push(replies);
                 arrivals.push(arrived);
@@ -105,22 +132,25 @@ impl Survey {
         let chunks = survey.report().into_iter().flat_map(|report| &report.chunk_servers);
         let alive = chunks.filter(|chunk| chunk.liveness() == ChunkServerLiveness::Alive);
         let replies = alive.map(|chunk| async move {
-            let channel = Channel::new(
-                env,
-                Address::new(chunk.address.as_str()),
-                ChannelConfig::default().only(mooseng_core::id::ServerId(chunk.server)),
-            );
+            let channel =
+                self.channels.to_server(&Address::new(chunk.address.as_str()), ServerId(chunk.server));
             (chunk.server, ChunkClient::new(channel).status(&ChunkStatusRequest {}, deadline()).await)
         });
         let replies = join_all(replies).await;
         survey.chunks = replies.into_iter().collect();
-        survey.hosts = survey.fetch_hosts(env, deadline()).await;
-        survey.incomplete = survey.find_incomplete(env, deadline()).await;
+        survey.hosts = survey.fetch_hosts(self, deadline()).await;
+        survey.incomplete = survey.find_incomplete(self, deadline()).await;
         for (replies, arrived) in survey.servers.iter_mut().zip(arrivals) {
             replies.age_by(env.clock().now().since(arrived));
         }
         survey.forget_removed();
         survey
+    }
+}
+
+impl Survey {
+    pub async fn take(env: &RealEnv, servers: &[Address], timeout: Duration) -> Self {
+        Surveyor { is_thorough: true, ..Surveyor::light(env, timeout) }.survey(servers).await
     }
 
     /// The settings may still name a removed host, and its server may still run.
@@ -130,21 +160,17 @@ impl Survey {
         self.servers.retain(|replies| replies.server().is_none_or(|server| !numbers.contains(&server)));
     }
 
-    fn leader_channel(&self, env: &RealEnv) -> Option<Channel> {
-        let leaders =
-            self.servers.iter().filter_map(|replies| Some((replies.report()?.term, &replies.address)));
-        leaders.max().map(|(_, address)| Channel::new(env, address.clone(), ChannelConfig::default()))
-    }
-
-    async fn find_incomplete(&self, env: &RealEnv, deadline: Instant) -> Option<IncompleteFile> {
+    async fn find_incomplete(&self, surveyor: &Surveyor, deadline: Instant) -> Option<IncompleteFile> {
+        let env = &surveyor.env;
         if !self.is_repair_stuck() {
             return None;
         }
         let filter =
             if self.report()?.slices?.lost > 0 { FileFilter::Unreadable } else { FileFilter::Incomplete };
-        let (admin, end) = (AdminClient::new(self.leader_channel(env)?), env.clock().now() + SEARCH_MAX);
+        let (admin, end) = (AdminClient::new(surveyor.leader_channel(self)?), env.clock().now() + SEARCH_MAX);
         let mut request = FindFilesRequest { filter: filter as i32, ..Default::default() };
-        while env.clock().now() < end
+        while surveyor.is_thorough
+            && env.clock().now() < end
             && let Ok(reply) = admin.find_files(&request, deadline).await
         {
             if let Some(path) = reply.paths.first() {
@@ -158,8 +184,8 @@ impl Survey {
         Some(IncompleteFile::Unknown)
     }
 
-    async fn fetch_hosts(&self, env: &RealEnv, deadline: Instant) -> Vec<HostStatus> {
-        let Some(client) = self.leader_channel(env).map(HostsClient::new) else { return Vec::new() };
+    async fn fetch_hosts(&self, surveyor: &Surveyor, deadline: Instant) -> Vec<HostStatus> {
+        let Some(client) = surveyor.leader_channel(self).map(HostsClient::new) else { return Vec::new() };
         let mut hosts = Vec::<HostStatus>::new();
         loop {
             let request = ListHostsRequest { after: hosts.last().map_or(0, |last| last.number) };
