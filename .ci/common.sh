@@ -17,6 +17,12 @@ build() {
     cached cargo test --locked --workspace --no-run --quiet
 }
 
+# It follows `packages`, because only one apt-get can run.
+define console_tools 20 packages
+console_tools() {
+    daemons/tests/console/install "$CACHE/console-tools"
+}
+
 # Runs tests that `build` has built. Fails if the arguments select none.
 cargo_test() {
     PATH=$PJDFSTEST/bin:$PATH cargo test --workspace --no-fail-fast "$@" | tee /tmp/tests.log

@@ -8,13 +8,16 @@ mod access;
 mod backup;
 mod bench;
 mod ca;
+mod capacity;
 mod chunk;
 mod class;
 mod client;
 mod cluster;
 mod completion;
+mod console;
 mod credential;
 mod du;
+mod events;
 mod failure;
 mod file;
 mod fsck;
@@ -42,6 +45,8 @@ mod session;
 mod set;
 mod slot;
 mod status;
+mod top;
+mod trace;
 mod up;
 mod upgrade;
 mod user;
@@ -55,8 +60,15 @@ use mount::fstab;
 use std::ffi::OsString;
 
 /// Every section that the configuration file may have.
-const SECTIONS: [&Section; 6] =
-    [&host::SECTION, &meta::SECTION, &chunk::SECTION, &mount::SECTION, &client::SECTION, &up::SECTION];
+const SECTIONS: [&Section; 7] = [
+    &host::SECTION,
+    &meta::SECTION,
+    &chunk::SECTION,
+    &mount::SECTION,
+    &client::SECTION,
+    &up::SECTION,
+    &console::SECTION,
+];
 
 type Subcommand = (fn() -> Command, fn(&ArgMatches) -> Result<(), CliError>);
 
@@ -67,6 +79,11 @@ const SUBCOMMANDS: &[Subcommand] = &[
     (chunk::command, chunk::run),
     (mount::command, mount::run),
     (status::command, status::run),
+    (console::command, console::run),
+    (top::command, top::run),
+    (events::command, events::run),
+    (trace::command, trace::run),
+    (capacity::command, capacity::run),
     (node::command, node::run),
     (rebalance::command, rebalance::run),
     (group::command, group::run),

@@ -1,7 +1,7 @@
 //! A host's files in /etc/mooseng.
 //!
 //! ```text
-//!   node.toml          the host, its metadata server and its clients
+//!   node.toml          the host, its metadata server, its console and its clients
 //!   disks/NAME.toml    one chunk server
 //!   master.key         only with a metadata server
 //!   operator.pem       the host's own credential; reader.pem without a metadata server
@@ -29,6 +29,8 @@ use toml::{Table, Value};
 
 const NODE: &str = "node.toml";
 const STARTING: &str = "starting";
+/// The first hosts run a console.
+const CONSOLES: u64 = 2;
 const DATA: &str = "/var/lib/mooseng";
 
 /// Only `mooseng node` reads it.
@@ -266,6 +268,10 @@ impl HostFiles {
         Ok(config)
     }
 
+    pub(super) fn has_console(&self) -> bool {
+        parse(&self.node_settings(), |table| table.get("console").map(drop)).is_ok()
+    }
+
     /// A text from the `[meta]` section of `node.toml`.
     pub(super) fn meta_setting(&self, name: &str) -> Option<String> {
         parse(&self.node_settings(), |table| text(table, "meta", name).map(str::to_owned)).ok()
@@ -387,9 +393,17 @@ impl HostFiles {
         usual.retain(|(name, _)| own.iter().all(|(other, _)| other != name));
         let meta = [&[("server", number)], own, &usual].concat();
         let credential = ("credential", path_value(&self.host_credential(config.has_metadata)));
+        let console = [
+            ("address", config.address.as_str().into()),
+            ("data", path_value(&self.data.join("console"))),
+            ("servers", config.members_value()),
+            saved.clone(),
+            credential.clone(),
+        ];
         let sections = [
             Some(section("node", &node)),
             config.has_metadata.then(|| section("meta", &meta)),
+            (config.has_metadata && config.number.0 <= CONSOLES).then(|| section("console", &console)),
             Some(section("client", &[("servers", config.members_value()), saved.clone(), credential])),
             Some(section("mount", &[("meta", config.members_value()), saved, ("cluster", cluster)])),
         ];

@@ -38,9 +38,19 @@ pub(in crate::cli) fn uses_systemd(files: &HostFiles) -> bool {
     files.is_installed && Path::new("/run/systemd/system").exists()
 }
 
-fn systemctl(arguments: &[&str], config: &HostConfig, with_metadata: bool) -> Result<(), CliError> {
+/// The processes that `node.toml` describes.
+fn roles(files: &HostFiles, config: &HostConfig) -> Vec<&'static str> {
+    config
+        .has_metadata
+        .then_some("meta")
+        .into_iter()
+        .chain(files.has_console().then_some("console"))
+        .collect()
+}
+
+fn systemctl(arguments: &[&str], config: &HostConfig, roles: &[&str]) -> Result<(), CliError> {
     let chunks = config.disks.iter().map(|(disk, _)| format!("mooseng-chunk@{}", disk.name));
-    let units: Vec<_> = with_metadata.then(|| "mooseng-meta".to_owned()).into_iter().chain(chunks).collect();
+    let units: Vec<_> = roles.iter().map(|role| format!("mooseng-{role}")).chain(chunks).collect();
     if units.is_empty() {
         return Ok(());
     }
@@ -56,7 +66,7 @@ fn systemctl(arguments: &[&str], config: &HostConfig, with_metadata: bool) -> Re
 /// Makes running servers use new credentials now, instead of within a minute.
 pub(in crate::cli) fn restart(files: &HostFiles, config: &HostConfig) -> Result<(), CliError> {
     if uses_systemd(files) {
-        return systemctl(&["try-restart"], config, config.has_metadata);
+        return systemctl(&["try-restart"], config, &roles(files, config));
     }
     mooseng_machine::stderr::log(format_args!("if this host's servers are running, restart them"));
     Ok(())
@@ -69,7 +79,7 @@ pub(in crate::cli) async fn start_disks(
     config: &HostConfig,
     waits: bool,
 ) -> Result<(), CliError> {
-    start_servers(env, files, (config, false), waits).await.map(drop)
+    start_servers(env, files, config, &[], waits).await.map(drop)
 }
 
 /// Starts the servers, or prints their commands. Returns whether it has waited for them.
@@ -79,22 +89,23 @@ pub(in crate::cli) async fn start(
     config: &HostConfig,
     waits: bool,
 ) -> Result<bool, CliError> {
-    start_servers(env, files, (config, config.has_metadata), waits).await
+    start_servers(env, files, config, &roles(files, config), waits).await
 }
 
 async fn start_servers(
     env: &RealEnv,
     files: &HostFiles,
-    (config, with_metadata): (&HostConfig, bool),
+    config: &HostConfig,
+    roles: &[&str],
     waits: bool,
 ) -> Result<bool, CliError> {
     if uses_systemd(files) {
-        systemctl(&["enable", "--now"], config, with_metadata)?;
+        systemctl(&["enable", "--now"], config, roles)?;
     } else {
         print_line("systemd does not run these servers; start each of them:")?;
-        let meta = with_metadata.then(|| ("meta", files.node_settings()));
+        let own = roles.iter().map(|role| (*role, files.node_settings()));
         let chunks = config.disks.iter().map(|(disk, _)| ("chunk", files.disk_settings(&disk.name)));
-        for (role, path) in meta.into_iter().chain(chunks) {
+        for (role, path) in own.chain(chunks) {
             print_line(format_args!("  mooseng {role} --config {}", path.display()))?;
         }
         if !waits {

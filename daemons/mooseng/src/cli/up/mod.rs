@@ -6,6 +6,7 @@
 
 mod chunk_servers;
 mod claim;
+mod console;
 mod credentials;
 mod formed;
 mod founding;
@@ -64,6 +65,7 @@ pub(super) static SECTION: Section = Section {
         ),
         LOST_AFTER,
         REMOTE_DIRECTORIES,
+        console::CONSOLE,
         key(
             "mount",
             "DIRECTORY",
@@ -108,6 +110,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
             credentials::path(&cluster.data, &credentials::operator()),
             cluster.id,
             cluster.mount.clone(),
+            cluster.console.is_some(),
         );
         announce(format_args!(
             "starting {} metadata servers and {} chunk servers; data and logs are in {}",
@@ -121,13 +124,14 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
     })
 }
 
-/// Prints a line when the cluster is ready, and another when it is mounted.
+/// Prints a line when the cluster is ready, one when it is mounted, and the link to its console.
 async fn report(
     servers: Vec<Address>,
     chunks: Vec<ServerId>,
     operator: PathBuf,
     cluster: Option<ClusterId>,
     place: Option<MountPoint>,
+    has_console: bool,
 ) {
     let text = servers.iter().map(Address::as_str).collect::<Vec<_>>().join(",");
     let Ok(env) = RealEnv::without_disk() else { return };
@@ -149,7 +153,7 @@ async fn report(
             ));
         }
         let _ = session.close().await;
-        chunk_servers::wait(&env, servers, chunks).await;
+        chunk_servers::wait(&env, servers.clone(), chunks).await;
         announce(format_args!("ready: the namespace is served at {text}"));
     }
     if let Some(place) = place {
@@ -157,6 +161,9 @@ async fn report(
             tokio::time::sleep(MOUNT_POLL_INTERVAL).await;
         }
         announce(format_args!("mounted at {}", place.path().display()));
+    }
+    if has_console {
+        console::print_link(&env, servers).await;
     }
 }
 
@@ -197,6 +204,8 @@ struct Cluster {
     /// Passed unparsed to the metadata servers.
     lost_after: String,
     remote_directories: Option<u8>,
+    /// The flags that choose the ports of the console, if there is one.
+    console: Option<Vec<String>>,
 }
 
 impl Cluster {
@@ -221,7 +230,8 @@ impl Cluster {
         lost_after(settings)?;
         let lost_after = settings.get(LOST_AFTER.name)?;
         let (groups, remote_directories) = (groups::requested(settings)?, remote_directories(settings)?);
-        let ports = Self::read_ports(settings, servers, chunks.len() as u64)?;
+        let mut ports = Self::read_ports(settings, servers, chunks.len() as u64)?;
+        let console = console::port_flags(settings, &mut ports)?;
         let data: PathBuf = settings.get("data")?;
         let point: Option<PathBuf> = settings.find("mount")?;
         let default_mount = point.is_none();
@@ -245,6 +255,7 @@ impl Cluster {
             lost_after,
             remote_directories,
             mount,
+            console,
         })
     }
 
@@ -415,7 +426,7 @@ impl Cluster {
             self.server_spec(&program, "chunk", peer, &flags)
         });
         let mount = self.mount.iter().map(|place| Ok(self.mount_spec(place, &program)));
-        metadata.chain(chunks).chain(mount).collect()
+        metadata.chain(chunks).chain(mount).chain(self.console_spec(&program).map(Ok)).collect()
     }
 
     /// Empty if the servers serve no HTTP.

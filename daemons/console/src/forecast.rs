@@ -1,0 +1,119 @@
+//! Predicts when the chunk servers will be full. Pure.
+
+use crate::error::{ConsoleError, Result};
+use mooseng_core::class::StorageClass;
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
+
+pub(crate) const DAY_SECONDS: i64 = 86_400;
+/// A shorter history would mistake the rhythm of a week for a trend.
+const HISTORY_DAYS_MIN: f64 = 7.0;
+pub(crate) const HISTORY_DAYS_MAX: i64 = 30;
+const FORECAST_DAYS_MAX: f64 = 3_650.0;
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct Space {
+    /// Seconds since 1970.
+    pub time: i64,
+    /// Of the chunk servers' disks, including what other programs store there.
+    pub used_bytes: u64,
+    pub total_bytes: u64,
+    /// The slices, without redundancy.
+    pub data_bytes: u64,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub struct CapacityPlan {
+    /// The size of further disks.
+    pub add_bytes: Option<u64>,
+    /// The storage class of future data, such as `ec=4+2`.
+    pub class: Option<String>,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+pub struct Capacity {
+    /// One for each hour of the last 30 days. The last is the newest.
+    pub history: Vec<Space>,
+    /// Null with less than a week of history.
+    pub growth_bytes_per_day: Option<f64>,
+    /// Seconds since 1970. Null if the growth is unknown, or the space lasts for over ten years.
+    pub full_at: Option<i64>,
+    /// The same, under the plan.
+    pub planned_full_at: Option<i64>,
+}
+
+fn days_between(earlier: &Space, later: &Space) -> f64 {
+    (later.time as f64 - earlier.time as f64) / DAY_SECONDS as f64
+}
+
+/// The median growth between samples that lie a week apart. Neither a weekend nor a short outage changes it.
+fn growth_per_day(history: &[Space], bytes: fn(&Space) -> u64) -> Option<f64> {
+    let slope = |start: &Space| {
+        let end = history.get(history.partition_point(|end| days_between(start, end) < HISTORY_DAYS_MIN))?;
+        Some((bytes(end) as f64 - bytes(start) as f64) / days_between(start, end))
+    };
+    let mut slopes: Vec<f64> = history.iter().filter_map(slope).collect();
+    slopes.sort_by(f64::total_cmp);
+    slopes.get(slopes.len() / 2).copied()
+}
+
+pub(crate) fn parse_class(text: &str) -> Result<StorageClass> {
+    text.parse().map_err(|error| ConsoleError::Invalid(format!("class: {error}")))
+}
+
+pub(crate) fn forecast(history: Vec<Space>, plan: &CapacityPlan) -> Result<Capacity> {
+    let growth = growth_per_day(&history, |space| space.used_bytes);
+    let planned_growth = match plan.class.as_deref().map(parse_class).transpose()? {
+        Some(class) => growth_per_day(&history, |space| space.data_bytes)
+            .map(|bytes| bytes * f64::from(class.parts()) / f64::from(class.data())),
+        None => growth,
+    };
+    let full_at = |growth: Option<f64>, added: u64| {
+        let now = history.last()?;
+        let days = now.total_bytes.saturating_add(added).saturating_sub(now.used_bytes) as f64 / growth?;
+        (0.0..FORECAST_DAYS_MAX)
+            .contains(&days)
+            .then(|| now.time.saturating_add((days * DAY_SECONDS as f64) as i64))
+    };
+    Ok(Capacity {
+        growth_bytes_per_day: growth,
+        full_at: full_at(growth, 0),
+        planned_full_at: full_at(planned_growth, plan.add_bytes.unwrap_or(0)),
+        history,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Two copies of 10 more bytes each day, on 1,000 bytes.
+    fn history(days: u64) -> Vec<Space> {
+        let space = |day| Space {
+            time: day as i64 * DAY_SECONDS,
+            used_bytes: day * 20,
+            total_bytes: 1_000,
+            data_bytes: day * 10,
+        };
+        (0..=days).map(space).collect()
+    }
+
+    #[test]
+    fn disks_and_a_leaner_class_postpone_the_day_and_an_outage_does_not() {
+        let mut history = history(20);
+        history[19].used_bytes = 0;
+        let plan = CapacityPlan { add_bytes: Some(300), class: Some("ec=4+2".into()) };
+        let capacity = forecast(history, &plan).unwrap();
+        assert_eq!([capacity.full_at, capacity.planned_full_at], [50, 80].map(|day| Some(day * DAY_SECONDS)));
+    }
+
+    #[test]
+    fn a_short_or_shrinking_history_gives_no_day() {
+        assert_eq!(forecast(history(6), &CapacityPlan::default()).unwrap().growth_bytes_per_day, None);
+        let shrinking =
+            history(9).into_iter().map(|space| Space { used_bytes: 500 - space.used_bytes, ..space });
+        let capacity = forecast(shrinking.collect(), &CapacityPlan::default()).unwrap();
+        assert_eq!((capacity.growth_bytes_per_day, capacity.full_at), (Some(-20.0), None));
+    }
+}

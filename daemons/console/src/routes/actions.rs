@@ -1,0 +1,135 @@
+//! What operators do to servers, groups and sessions.
+
+use super::{Done, Routes, done};
+use crate::console::TIMEOUT;
+use crate::error::{ConsoleError, Result};
+use crate::sign_in::User;
+use axum::Json;
+use axum::extract::Path;
+use mooseng_admin::words::long_duration;
+use mooseng_net::proto::admin::{AdminClient, EvictSessionRequest, SetRebalanceRequest};
+use mooseng_net::proto::drain::{DrainClient, DrainMode, SetDrainRequest, SetMaintenanceRequest};
+use mooseng_net::proto::groups::{LayoutClient, MoveLeaderRequest};
+use serde::Deserialize;
+use std::time::Duration;
+use tokio::time::sleep;
+use utoipa::ToSchema;
+use utoipa_axum::routes;
+
+const POLL_PAUSE: Duration = Duration::from_millis(200);
+
+pub(super) fn routes() -> Routes {
+    Routes::default()
+        .routes(routes!(start_drain, cancel_drain))
+        .routes(routes!(start_maintenance, end_maintenance))
+        .routes(routes!(start_rebalance, stop_rebalance))
+        .routes(routes!(move_leader))
+        .routes(routes!(evict))
+}
+
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct Drain {
+    /// Also move parts whose slices then lie in fewer racks or on fewer hosts.
+    #[serde(default)]
+    ignore_racks: bool,
+}
+
+/// Moves all parts off a chunk server.
+#[utoipa::path(post, path = "/servers/{server}/drain", responses((status = 200, body = Done)))]
+async fn start_drain(user: User, Path(server): Path<u64>, Json(drain): Json<Drain>) -> Result<Json<Done>> {
+    let mode = if drain.ignore_racks { DrainMode::IgnoreRacks } else { DrainMode::KeepSpread };
+    call!(user.leader(), DrainClient::set_drain, SetDrainRequest { server, mode: mode.into() })?;
+    Ok(done(&user, format!("started to drain chunk server {server}")))
+}
+
+/// Stops a drain.
+#[utoipa::path(delete, path = "/servers/{server}/drain", responses((status = 200, body = Done)))]
+async fn cancel_drain(user: User, Path(server): Path<u64>) -> Result<Json<Done>> {
+    call!(user.leader(), DrainClient::set_drain, SetDrainRequest { server, mode: DrainMode::Off.into() })?;
+    Ok(done(&user, format!("cancelled the drain of chunk server {server}")))
+}
+
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct Maintenance {
+    minutes: u32,
+}
+
+/// Keeps a chunk server from counting as lost for a while.
+#[utoipa::path(post, path = "/servers/{server}/maintenance", responses((status = 200, body = Done)))]
+async fn start_maintenance(
+    user: User,
+    Path(server): Path<u64>,
+    Json(body): Json<Maintenance>,
+) -> Result<Json<Done>> {
+    let duration_ms = u64::from(body.minutes) * 60_000;
+    call!(user.leader(), DrainClient::set_maintenance, SetMaintenanceRequest { server, duration_ms })?;
+    Ok(done(&user, format!("put chunk server {server} in maintenance for {}", long_duration(duration_ms))))
+}
+
+/// Ends a maintenance.
+#[utoipa::path(delete, path = "/servers/{server}/maintenance", responses((status = 200, body = Done)))]
+async fn end_maintenance(user: User, Path(server): Path<u64>) -> Result<Json<Done>> {
+    call!(user.leader(), DrainClient::set_maintenance, SetMaintenanceRequest { server, duration_ms: 0 })?;
+    Ok(done(&user, format!("ended the maintenance of chunk server {server}")))
+}
+
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct Rebalance {
+    /// By how much one server may stay fuller than another.
+    #[schema(minimum = 1, maximum = 100)]
+    threshold_percent: u32,
+}
+
+/// Moves parts from full chunk servers to emptier ones.
+#[utoipa::path(post, path = "/rebalance", responses((status = 200, body = Done)))]
+async fn start_rebalance(user: User, Json(body): Json<Rebalance>) -> Result<Json<Done>> {
+    let request = SetRebalanceRequest { threshold_percent: Some(body.threshold_percent) };
+    call!(user.leader(), AdminClient::set_rebalance, request)?;
+    Ok(done(&user, "started a rebalance"))
+}
+
+/// Stops the rebalance.
+#[utoipa::path(delete, path = "/rebalance", responses((status = 200, body = Done)))]
+async fn stop_rebalance(user: User) -> Result<Json<Done>> {
+    call!(user.leader(), AdminClient::set_rebalance, SetRebalanceRequest { threshold_percent: None })?;
+    Ok(done(&user, "stopped the rebalance"))
+}
+
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct NewLeader {
+    server: u64,
+}
+
+/// Makes a server the leader of a group.
+#[utoipa::path(post, path = "/groups/{group}/leader", responses((status = 200, body = Done)))]
+async fn move_leader(user: User, Path(group): Path<u64>, Json(body): Json<NewLeader>) -> Result<Json<Done>> {
+    let NewLeader { server } = body;
+    let mut leader = user.leader();
+    let end = user.console.env.clock().now() + TIMEOUT;
+    while call!(leader, LayoutClient::move_leader, MoveLeaderRequest { group, server })?.leader != server {
+        if user.console.env.clock().now() >= end {
+            return Err(ConsoleError::Unavailable(format!(
+                "server {server} does not lead yet; check its state"
+            )));
+        }
+        sleep(POLL_PAUSE).await;
+    }
+    Ok(done(&user, format!("made server {server} the leader of group {group}")))
+}
+
+/// Ends a session. Returns when its leases have expired.
+#[utoipa::path(delete, path = "/sessions/{session}", responses((status = 200, body = Done)))]
+async fn evict(user: User, Path(session): Path<u64>) -> Result<Json<Done>> {
+    let mut leader = user.leader();
+    let mut result = None;
+    // A new leader does not know of the request.
+    while call!(leader, AdminClient::evict_session, EvictSessionRequest { session })?.exists {
+        result.get_or_insert_with(|| done(&user, format!("evicted session {session}")));
+        sleep(POLL_PAUSE).await;
+    }
+    result.ok_or_else(|| ConsoleError::NotFound(format!("session {session} does not exist")))
+}

@@ -1,0 +1,309 @@
+//! The namespace: names, totals and the places of parts, but never contents.
+
+use super::{Done, Routes, done};
+use crate::console::TIMEOUT;
+use crate::error::{ConsoleError, Result};
+use crate::forecast::parse_class;
+use crate::sign_in::User;
+use crate::tree::{Tree, path_text, unexpected};
+use axum::Json;
+use axum::extract::Query;
+use futures::{StreamExt, stream};
+use mooseng_core::id::InodeId;
+use mooseng_core::namespace::{self, Answer, Attr, FileKind, Limit, Op, QuotaLimits};
+use mooseng_net::proto::admin::{AdminClient, FileFilter, FindFilesRequest, SliceKind};
+use mooseng_net::proto::drain::{DrainClient, FindDamageRequest};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use utoipa::{IntoParams, ToSchema};
+use utoipa_axum::routes;
+
+const QUERIES_IN_FLIGHT: usize = 32;
+const SLICES_MAX: usize = 200;
+const FOUND_MAX: usize = 500;
+const INODES_MAX: usize = 100;
+
+pub(super) fn routes() -> Routes {
+    Routes::default()
+        .routes(routes!(browse))
+        .routes(routes!(find))
+        .routes(routes!(paths))
+        .routes(routes!(set_class))
+        .routes(routes!(set_quota))
+}
+
+async fn open(user: &User) -> Result<Tree> {
+    Tree::open(&user.sign_in.env, user.console.servers(), TIMEOUT).await
+}
+
+/// A limit that is absent or null does not apply.
+#[derive(Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct Limits {
+    bytes: Option<u64>,
+    soft_bytes: Option<u64>,
+    inodes: Option<u64>,
+    soft_inodes: Option<u64>,
+    /// How long a soft limit may be exceeded.
+    grace_seconds: u32,
+}
+
+#[derive(Serialize, ToSchema)]
+struct Entry {
+    name: String,
+    /// `directory`, `file`, `symlink` or `special`.
+    kind: &'static str,
+    /// For a directory, these two count everything below it.
+    bytes: u64,
+    inodes: u64,
+    class: String,
+    mode: u16,
+    uid: u32,
+    gid: u32,
+    modified_ms: i64,
+    quota: Option<Limits>,
+}
+
+#[derive(Serialize, ToSchema)]
+struct FileSlice {
+    slice: String,
+    class: String,
+    bytes: u32,
+    /// Empty while the bytes are inline in the metadata.
+    parts: Vec<Part>,
+}
+
+#[derive(Serialize, ToSchema)]
+struct Part {
+    /// Null if the part is missing.
+    server: Option<u64>,
+    damaged: bool,
+}
+
+#[derive(Serialize, ToSchema)]
+struct Listing {
+    entry: Entry,
+    /// One page of a directory.
+    entries: Vec<Entry>,
+    /// The `cookie` of the next page.
+    next: Option<String>,
+    /// The first slices of a file.
+    slices: Vec<FileSlice>,
+    more_slices: bool,
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct Place {
+    /// `\xNN` stands for a byte. All paths of the API use that for backslashes and for what is not printable UTF-8.
+    #[param(example = "/")]
+    path: String,
+    cookie: Option<u64>,
+}
+
+async fn describe(tree: &Tree, name: String, inode: InodeId) -> Result<Entry> {
+    let attr = tree.attr(namespace::Query::GetAttr { inode }).await?;
+    let (kind, usage) = match attr.kind {
+        FileKind::Directory => ("directory", Some(tree.usage(inode).await?)),
+        FileKind::Regular => ("file", None),
+        FileKind::Symlink => ("symlink", None),
+        _ => ("special", None),
+    };
+    let quota = usage.and_then(|(_, quota)| quota).map(|quota| {
+        let QuotaLimits { bytes, inodes, grace_seconds } = quota.limits;
+        Limits {
+            bytes: bytes.hard,
+            soft_bytes: bytes.soft,
+            inodes: inodes.hard,
+            soft_inodes: inodes.soft,
+            grace_seconds,
+        }
+    });
+    Ok(Entry {
+        name,
+        kind,
+        bytes: usage.map_or(attr.size, |(totals, _)| totals.bytes),
+        inodes: usage.map_or(1, |(totals, _)| totals.inodes()),
+        class: attr.class.to_string(),
+        mode: attr.mode,
+        uid: attr.uid,
+        gid: attr.gid,
+        modified_ms: attr.mtime.0 / 1_000_000,
+        quota,
+    })
+}
+
+/// Also returns whether there may be more.
+async fn first_slices(user: &User, tree: &Tree, attr: Attr) -> Result<(Vec<FileSlice>, bool)> {
+    let mut all = BTreeMap::new();
+    let mut offset = 0;
+    for _ in 0..SLICES_MAX {
+        if offset >= attr.size || all.len() >= SLICES_MAX {
+            break;
+        }
+        let query = namespace::Query::Map { inode: attr.inode, offset, length: attr.size - offset };
+        let Answer::Map { slices, end, .. } = tree.query(query).await? else { return Err(unexpected()) };
+        all.extend(slices.into_iter().map(|slice| (slice.slice.raw(), slice)));
+        offset = end;
+    }
+    let request = FindDamageRequest { slices: all.keys().copied().take(SLICES_MAX).collect() };
+    let damage = call!(user.leader(), DrainClient::find_damage, request)?.parts;
+    let slices = all.iter().take(SLICES_MAX).map(|(id, slice)| {
+        let parts = (0..).zip(&slice.parts).map(|(index, server)| Part {
+            server: server.map(|server| server.0),
+            damaged: damage.iter().any(|part| part.slice == *id && part.index == index),
+        });
+        FileSlice {
+            slice: id.to_string(),
+            class: slice.class.to_string(),
+            bytes: slice.length,
+            parts: parts.collect(),
+        }
+    });
+    Ok((slices.collect(), offset < attr.size || all.len() > SLICES_MAX))
+}
+
+async fn list(user: &User, tree: &Tree, place: Place) -> Result<Listing> {
+    let attr = tree.find(&place.path).await?;
+    let entry = describe(tree, place.path, attr.inode).await?;
+    let mut listing =
+        Listing { entry, entries: Vec::new(), next: None, slices: Vec::new(), more_slices: false };
+    if attr.kind == FileKind::Regular {
+        (listing.slices, listing.more_slices) = first_slices(user, tree, attr).await?;
+    } else if attr.kind == FileKind::Directory {
+        let (entries, next) = tree.page(attr.inode, place.cookie.unwrap_or(0)).await?;
+        listing.next = next.map(|cookie| cookie.to_string());
+        let queries =
+            stream::iter(entries).map(|entry| describe(tree, path_text(entry.name.as_bytes()), entry.inode));
+        let mut results = queries.buffered(QUERIES_IN_FLIGHT);
+        while let Some(result) = results.next().await {
+            match result {
+                // It was removed since it was listed.
+                Err(ConsoleError::NotFound(_)) => {}
+                entry => listing.entries.push(entry?),
+            }
+        }
+    }
+    Ok(listing)
+}
+
+/// A directory with its entries, or a file with its slices.
+#[utoipa::path(get, path = "/files", params(Place), responses((status = 200, body = Listing)))]
+async fn browse(user: User, Query(place): Query<Place>) -> Result<Json<Listing>> {
+    let tree = open(&user).await?;
+    let listing = list(&user, &tree, place).await;
+    tree.close().await;
+    listing.map(Json)
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct Search {
+    /// `unreadable`, `at-risk`, `incomplete`, or a storage class together with `losses`.
+    #[param(example = "at-risk")]
+    filter: String,
+    /// How many more parts the slices can lose.
+    losses: Option<i8>,
+}
+
+#[derive(Default, Serialize, ToSchema)]
+struct Found {
+    paths: Vec<String>,
+    /// If false, the search has ended early.
+    complete: bool,
+}
+
+/// The files that have a slice in some state.
+#[utoipa::path(get, path = "/files/find", params(Search), responses((status = 200, body = Found)))]
+async fn find(user: User, Query(search): Query<Search>) -> Result<Json<Found>> {
+    let (filter, kind) = match (search.filter.as_str(), search.losses) {
+        ("unreadable", _) => (FileFilter::Unreadable, None),
+        ("at-risk", _) => (FileFilter::AtRisk, None),
+        ("incomplete", _) => (FileFilter::Incomplete, None),
+        (class, Some(losses)) => (
+            FileFilter::Kind,
+            Some(SliceKind { class: parse_class(class)?.to_raw(), bearable_losses: losses.into() }),
+        ),
+        _ => return Err(ConsoleError::Invalid("filter: use unreadable, at-risk or incomplete".to_owned())),
+    };
+    let mut request = FindFilesRequest { filter: filter.into(), kind, from: None };
+    let mut leader = user.leader();
+    let mut found = Found::default();
+    let mut has_skipped = false;
+    let end = user.console.env.clock().now() + TIMEOUT;
+    while !found.complete && found.paths.len() < FOUND_MAX && user.console.env.clock().now() < end {
+        let reply = call!(leader, AdminClient::find_files, request)?;
+        found.paths.extend(reply.paths.iter().map(|path| path_text(path)));
+        found.complete = reply.next.is_none();
+        has_skipped |= reply.skipped > 0;
+        request.from = reply.next;
+    }
+    found.complete &= !has_skipped;
+    Ok(Json(found))
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct Inodes {
+    /// Up to 100 inode numbers of traces, separated by commas.
+    inodes: String,
+}
+
+/// A path for each inode that a short search finds.
+#[utoipa::path(get, path = "/files/paths", params(Inodes), responses((status = 200, body = BTreeMap<String, String>)))]
+async fn paths(user: User, Query(wanted): Query<Inodes>) -> Result<Json<BTreeMap<String, String>>> {
+    let inodes = wanted.inodes.split(',').take(INODES_MAX).map(str::to_owned).collect();
+    let tree = open(&user).await?;
+    let paths = tree.paths_of(inodes).await;
+    tree.close().await;
+    Ok(Json(paths))
+}
+
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct NewClass {
+    #[schema(example = "/")]
+    path: String,
+    #[schema(example = "copies=2")]
+    class: String,
+}
+
+/// Sets the storage class of a file, or that of new files in a directory.
+#[utoipa::path(post, path = "/files/class", responses((status = 200, body = Done)))]
+async fn set_class(user: User, Json(new): Json<NewClass>) -> Result<Json<Done>> {
+    let class = parse_class(&new.class)?;
+    let servers = user.console.cluster.recent(user.console.now_ms()).await.report.chunk_servers.len();
+    if usize::from(class.parts()) > servers {
+        let line =
+            format!("class: {class} needs more than the {servers} chunk servers; use one with fewer parts");
+        return Err(ConsoleError::Invalid(line));
+    }
+    let tree = open(&user).await?;
+    let changed = tree.change(&new.path, |inode| Op::SetClass { inode, class }).await;
+    tree.close().await;
+    Ok(done(&user, format!("set the class of inode {} to {class}", changed?.raw())))
+}
+
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct NewQuota {
+    path: String,
+    limits: Limits,
+}
+
+/// Replaces all limits of a directory.
+#[utoipa::path(post, path = "/files/quota", responses((status = 200, body = Done)))]
+async fn set_quota(user: User, Json(new): Json<NewQuota>) -> Result<Json<Done>> {
+    let bytes = Limit { soft: new.limits.soft_bytes, hard: new.limits.bytes };
+    let inodes = Limit { soft: new.limits.soft_inodes, hard: new.limits.inodes };
+    if [bytes, inodes].iter().any(|limit| limit.hard.is_some() && limit.soft > limit.hard) {
+        return Err(ConsoleError::Invalid(
+            "limits: a soft limit is above its hard limit; change one of them".to_owned(),
+        ));
+    }
+    let limits = QuotaLimits { bytes, inodes, grace_seconds: new.limits.grace_seconds };
+    let tree = open(&user).await?;
+    let changed = tree.change(&new.path, |directory| Op::SetQuota { directory, limits }).await;
+    tree.close().await;
+    Ok(done(&user, format!("set the quota of inode {}", changed?.raw())))
+}

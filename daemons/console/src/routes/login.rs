@@ -1,0 +1,55 @@
+//! Signing in and out.
+
+use super::{Done, Routes, done};
+use crate::console::Console;
+use crate::error::Result;
+use crate::sign_in::{User, redeem};
+use axum::Json;
+use axum::extract::State;
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+use utoipa::ToSchema;
+use utoipa_axum::routes;
+
+pub(super) fn public_routes() -> Routes {
+    Routes::default().routes(routes!(sign_in))
+}
+
+pub(super) fn routes() -> Routes {
+    Routes::default().routes(routes!(identity, sign_out))
+}
+
+#[derive(Serialize, Deserialize, ToSchema)]
+struct Token {
+    token: String,
+}
+
+#[derive(Serialize, ToSchema)]
+struct Identity {
+    principal: String,
+    operator: bool,
+    expires_ms: i64,
+}
+
+/// Exchanges the token after the `#` in a link of `mooseng console login` for a bearer token.
+#[utoipa::path(post, path = "/login", responses((status = 200, body = Token)))]
+async fn sign_in(State(console): State<Arc<Console>>, Json(link): Json<Token>) -> Result<Json<Token>> {
+    Ok(Json(Token { token: redeem(&console, &link.token).await? }))
+}
+
+/// The user of this sign-in.
+#[utoipa::path(get, path = "/login", responses((status = 200, body = Identity)))]
+async fn identity(user: User) -> Json<Identity> {
+    Json(Identity {
+        principal: user.sign_in.claims.principal.to_string(),
+        operator: user.is_operator(),
+        expires_ms: user.sign_in.claims.validity.not_after.0 / 1_000_000,
+    })
+}
+
+/// Ends this sign-in.
+#[utoipa::path(delete, path = "/login", responses((status = 200, body = Done)))]
+async fn sign_out(user: User) -> Json<Done> {
+    user.sign_out();
+    done(&user, "signed out")
+}

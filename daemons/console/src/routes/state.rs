@@ -1,0 +1,110 @@
+//! The present state of the cluster, on request and live.
+
+use super::Routes;
+use crate::console::lock;
+use crate::error::{ConsoleError, Result};
+use crate::sign_in::User;
+use crate::views::groups::Group;
+use crate::views::servers::Server;
+use crate::views::sessions::ClientSession;
+use crate::views::slices::Slices;
+use axum::Json;
+use axum::extract::ws::{Message, WebSocket, WebSocketUpgrade};
+use axum::response::Response;
+use futures::future::select;
+use futures::{SinkExt, StreamExt};
+use mooseng_admin::json;
+use mooseng_admin::verdict::Verdict;
+use serde_json::Value;
+use std::pin::pin;
+use std::time::Duration;
+use tokio::time::timeout;
+use utoipa_axum::routes;
+
+/// A viewer that takes no message for this long is disconnected.
+const SEND_MAX: Duration = Duration::from_secs(10);
+/// Viewers send only control frames.
+const INCOMING_BYTES_MAX: usize = 1_024;
+
+pub(super) fn routes() -> Routes {
+    Routes::default()
+        .routes(routes!(status))
+        .routes(routes!(servers))
+        .routes(routes!(groups))
+        .routes(routes!(slots))
+        .routes(routes!(slices))
+        .routes(routes!(sessions))
+        .routes(routes!(live))
+}
+
+/// The output of `mooseng status --json`, as a reader gets it.
+#[utoipa::path(get, path = "/status", responses((status = 200, body = Object)))]
+async fn status(user: User) -> Json<Value> {
+    let view = user.console.cluster.recent(user.console.now_ms()).await;
+    Json(json::report(&view.survey, &Verdict::of(&view.survey)))
+}
+
+/// All metadata and chunk servers, with their load.
+#[utoipa::path(get, path = "/servers", responses((status = 200, body = Vec<Server>)))]
+async fn servers(user: User) -> Json<Vec<Server>> {
+    Json(user.console.recent_snapshot().await.servers.clone())
+}
+
+/// The metadata groups.
+#[utoipa::path(get, path = "/groups", responses((status = 200, body = Vec<Group>)))]
+async fn groups(user: User) -> Json<Vec<Group>> {
+    Json(user.console.recent_snapshot().await.groups.clone())
+}
+
+/// The requests per second of each of the 4,096 slots.
+#[utoipa::path(get, path = "/slots", responses((status = 200, body = Vec<f32>)))]
+async fn slots(user: User) -> Json<Vec<f32>> {
+    Json(lock(&user.console.processes).slot_loads())
+}
+
+/// The slices, by storage class and by the losses that they can bear.
+#[utoipa::path(get, path = "/slices", responses((status = 200, body = Slices)))]
+async fn slices(user: User) -> Json<Slices> {
+    Json(user.console.recent_snapshot().await.slices.clone())
+}
+
+/// The sessions of all clients, the busiest first.
+#[utoipa::path(get, path = "/sessions", responses((status = 200, body = Vec<ClientSession>)))]
+async fn sessions(user: User) -> Json<Vec<ClientSession>> {
+    Json(user.console.recent_snapshot().await.sessions.clone())
+}
+
+/// A WebSocket. It sends the whole state as a JSON object, and then each second the members that have changed.
+///
+/// Instead of the header, a browser offers two protocols: `mooseng`, and the bearer token.
+#[utoipa::path(get, path = "/live", responses((status = 101)))]
+async fn live(user: User, upgrade: WebSocketUpgrade) -> Result<Response> {
+    let busy = |_| ConsoleError::Invalid("this sign-in has too many open pages; close some".to_owned());
+    let permit = user.sign_in.viewers.clone().try_acquire_owned().map_err(busy)?;
+    let upgrade = upgrade
+        .protocols(["mooseng"])
+        .max_message_size(INCOMING_BYTES_MAX)
+        .max_frame_size(INCOMING_BYTES_MAX);
+    Ok(upgrade.on_upgrade(move |socket| async move {
+        send_changes(&user, socket).await;
+        drop(permit);
+    }))
+}
+
+async fn send_changes(user: &User, socket: WebSocket) {
+    let (mut sink, mut incoming) = socket.split();
+    let closed = async { while let Some(Ok(_)) = incoming.next().await {} };
+    let sending = async {
+        let mut ticks = user.console.ticks.subscribe();
+        let mut snapshot = user.console.recent_snapshot().await;
+        let mut text = snapshot.changes_since(None);
+        while user.is_signed_in()
+            && let Ok(Ok(())) = timeout(SEND_MAX, sink.send(Message::text(text))).await
+        {
+            let _ = ticks.changed().await;
+            let earlier = std::mem::replace(&mut snapshot, user.console.last_snapshot());
+            text = snapshot.changes_since(Some(&earlier));
+        }
+    };
+    select(pin!(closed), pin!(sending)).await;
+}

@@ -1,0 +1,116 @@
+//! The present state as pages show it: the survey, joined with the reports. It names no file, so readers may see it.
+
+pub(crate) mod groups;
+pub(crate) mod servers;
+pub(crate) mod sessions;
+pub(crate) mod slices;
+
+use crate::cluster::ClusterView;
+use crate::console::{Console, lock};
+use crate::forecast::Space;
+use crate::usage::Load;
+use mooseng_admin::rebalance;
+use mooseng_admin::verdict::Verdict;
+use serde::Serialize;
+use std::collections::BTreeMap;
+use std::sync::OnceLock;
+
+#[derive(Serialize)]
+pub(crate) struct Reason {
+    level: &'static str,
+    topic: &'static str,
+    pub(crate) text: String,
+}
+
+#[derive(Serialize)]
+pub(crate) struct Health {
+    pub(crate) level: String,
+    /// The gravest come first.
+    pub(crate) reasons: Vec<Reason>,
+    facts: BTreeMap<&'static str, Vec<String>>,
+    /// Set while no leader answers: when one last did, or 0.
+    leaderless_since_ms: Option<i64>,
+    /// Set while one is running.
+    rebalance: Option<String>,
+    store_error: Option<String>,
+}
+
+pub(crate) struct Snapshot {
+    time_ms: i64,
+    pub(crate) surveyed_ms: i64,
+    pub(crate) health: Health,
+    /// Of all mounts.
+    pub(crate) load: Load,
+    space: Option<Space>,
+    pub(crate) servers: Vec<servers::Server>,
+    pub(crate) groups: Vec<groups::Group>,
+    pub(crate) sessions: Vec<sessions::ClientSession>,
+    pub(crate) slices: slices::Slices,
+    encoded: OnceLock<Vec<String>>,
+}
+
+fn member(name: &str, value: &impl Serialize) -> String {
+    format!("\"{name}\":{}", serde_json::to_string(value).expect("all keys are strings"))
+}
+
+impl Snapshot {
+    pub(crate) fn of(console: &Console, view: &ClusterView) -> Self {
+        let verdict = Verdict::of(&view.survey);
+        let mut reasons = Vec::new();
+        for topic in &verdict.topics {
+            for (level, text) in &topic.reasons {
+                reasons.push(Reason { level: level.word(), topic: topic.name, text: text.clone() });
+            }
+        }
+        reasons.sort_by_key(|reason| reason.level != verdict.level().word());
+        let health = Health {
+            level: verdict.level().word().to_owned(),
+            reasons,
+            facts: verdict.topics.into_iter().map(|topic| (topic.name, topic.facts)).collect(),
+            leaderless_since_ms: view.survey.report().is_none().then_some(view.report_ms),
+            rebalance: view
+                .survey
+                .report()
+                .filter(|report| rebalance::is_running(report))
+                .and_then(rebalance::describe),
+            store_error: lock(&console.store_error).clone(),
+        };
+        let processes = lock(&console.processes).list();
+        let load = lock(&console.processes).load_of_mounts();
+        Self {
+            time_ms: console.now_ms(),
+            surveyed_ms: view.time_ms,
+            health,
+            load,
+            space: view.space(),
+            servers: servers::list(view, &processes),
+            groups: groups::list(view),
+            sessions: sessions::list(view, &processes),
+            slices: slices::of(&view.report),
+            encoded: OnceLock::new(),
+        }
+    }
+
+    /// Encoded once for all viewers.
+    fn members(&self) -> &[String] {
+        self.encoded.get_or_init(|| {
+            vec![
+                member("time_ms", &self.time_ms),
+                member("health", &self.health),
+                member("load", &self.load),
+                member("space", &self.space),
+                member("servers", &self.servers),
+                member("groups", &self.groups),
+                member("sessions", &self.sessions),
+                member("slices", &self.slices),
+            ]
+        })
+    }
+
+    /// A JSON object with the members that differ from an earlier snapshot.
+    pub(crate) fn changes_since(&self, earlier: Option<&Self>) -> String {
+        let known = earlier.map_or(&[][..], Self::members);
+        let changed = self.members().iter().filter(|member| !known.contains(member));
+        format!("{{{}}}", Vec::from_iter(changed.map(String::as_str)).join(","))
+    }
+}

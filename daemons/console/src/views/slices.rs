@@ -1,0 +1,67 @@
+//! The redundancy of the stored data. Pure.
+
+use mooseng_core::class::StorageClass;
+use mooseng_net::proto::admin::LeaderReport;
+use serde::Serialize;
+use utoipa::ToSchema;
+
+#[derive(Clone, Serialize, ToSchema)]
+pub(crate) struct Slices {
+    /// If false, the leader is still counting, and the counts of slices are 0.
+    counted: bool,
+    live: u64,
+    under_replicated: u64,
+    at_risk: u64,
+    unreadable: u64,
+    repairing: u64,
+    /// The parts that this leader has rebuilt.
+    repaired: u64,
+    repair_ms_left: Option<u64>,
+    bytes: u64,
+    dead_bytes: u64,
+    kinds: Vec<SliceKind>,
+    /// The time of the last complete backup.
+    backup_ms: Option<i64>,
+    backup_running: bool,
+}
+
+#[derive(Clone, Serialize, ToSchema)]
+pub(crate) struct SliceKind {
+    class: String,
+    /// How many parts a complete slice of this class can lose.
+    wanted_losses: u8,
+    /// How many these can lose; -1 if they are unreadable.
+    bearable_losses: i32,
+    slices: u64,
+    bytes: u64,
+}
+
+pub(crate) fn of(report: &LeaderReport) -> Slices {
+    let counts = report.slices.unwrap_or_default();
+    let kinds = report.slice_kinds.iter().filter_map(|count| {
+        let class = StorageClass::from_raw(count.kind?.class)?;
+        Some(SliceKind {
+            class: class.to_string(),
+            wanted_losses: class.parts() - class.data(),
+            bearable_losses: count.kind?.bearable_losses,
+            slices: count.slices,
+            bytes: count.bytes,
+        })
+    });
+    let backup = report.backup.as_ref();
+    Slices {
+        counted: report.slices.is_some(),
+        live: counts.live,
+        under_replicated: counts.under_replicated,
+        at_risk: counts.at_risk,
+        unreadable: counts.unavailable.saturating_add(counts.lost),
+        repairing: counts.repairing,
+        repaired: report.repaired,
+        repair_ms_left: report.repair_ms_left,
+        bytes: report.bytes,
+        dead_bytes: report.bytes_dead,
+        kinds: kinds.collect(),
+        backup_ms: backup.filter(|backup| backup.index != 0).map(|backup| backup.time / 1_000_000),
+        backup_running: backup.is_some_and(|backup| backup.running),
+    }
+}

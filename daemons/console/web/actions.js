@@ -1,0 +1,223 @@
+// What operators can do. Each action first shows its effect and its command line.
+
+import { reloadAll, request } from "./api.js";
+import { h, render } from "./dom.js";
+import { SIZE_PATTERN, count, exactSize, parseSize, quoted, sentence, size } from "./format.js";
+import { redraw, toast } from "./state.js";
+import { clientName, notice, options } from "./widgets.js";
+
+const dialog = document.querySelector("dialog");
+
+export const check = (name, label, checked) => h("label.check", h("input", { type: "checkbox", name, checked }), h("span", label));
+export const menu = (name, label, pairs) => h("label", label, h("select", { name }, options(pairs)));
+const input = (name, label, attributes) => h("label", label, h("input", { name, autocomplete: "off", ...attributes }));
+
+function commandLine(label, text) {
+  const onclick = ({ target }) => navigator.clipboard.writeText(text).then(() => render(target, "Copied"), () => {});
+  return h(".command", h("small", label), h("code", text), h("button", { key: text, type: "button", onclick }, "Copy"));
+}
+
+/** `command` and `call` take the values of the fields. `call` returns the arguments of `request`. */
+export function confirm({ title, effect, fields, verb, command, call, then = (done) => toast(sentence(done.message)) }) {
+  const key = performance.now();
+  const values = () => Object.fromEntries(new FormData(dialog.querySelector("form") ?? undefined));
+  const close = (text) => h("button", { type: "button", onclick: () => dialog.close() }, text);
+  const frame = (...body) =>
+    render(dialog, h("form", { key, onsubmit, oninput: () => show() }, h("h2", { id: "dialog-title" }, title), body));
+  const show = ({ error, isBusy } = {}) =>
+    frame(
+      h("p", effect),
+      h("fieldset", { inert: isBusy }, fields),
+      commandLine("The same on the command line", `mooseng ${command(values())}`),
+      error && h("div", { role: "alert" }, notice("error", error)),
+      h(".buttons", close(isBusy ? "Close" : "Cancel"), h("button.primary", { disabled: isBusy }, isBusy ? "Working…" : verb)),
+    );
+  async function onsubmit(event) {
+    event.preventDefault();
+    // The user may close the dialog, and open another, before the reply arrives.
+    const isShown = () => dialog.open && event.target.isConnected;
+    show({ isBusy: true });
+    try {
+      const done = await request(...call(values()));
+      if (!done.command) then(done);
+      if (!isShown()) return;
+      if (!done.command) return dialog.close();
+      const advice = h("p", "The token is a secret, and is shown only now. It works once, within 24 hours.");
+      frame(advice, commandLine("Run this on the other computer", done.command), h(".buttons", close("Done")));
+    } catch ({ message }) {
+      if (isShown()) show({ error: message });
+      else toast(sentence(message));
+    } finally {
+      reloadAll();
+      redraw();
+    }
+  }
+  // The command line needs the fields' first values.
+  frame(h("fieldset", fields));
+  show();
+  dialog.showModal();
+}
+
+export const drain = ({ server, parts, part_bytes }) =>
+  confirm({
+    title: `Drain chunk server ${server}`,
+    effect: `It gets no new data, and its ${count(parts, "part")} (${size(part_bytes)}) move to other servers. It keeps serving meanwhile.`,
+    fields: check("racks", "Also move parts whose slices then lie in fewer racks"),
+    verb: "Start drain",
+    command: ({ racks }) => `node drain ${server}${racks ? " --ignore-racks" : ""}`,
+    call: ({ racks }) => ["POST", `servers/${server}/drain`, { ignore_racks: Boolean(racks) }],
+  });
+
+export const cancelDrain = ({ server }) =>
+  confirm({
+    title: `Stop the drain of chunk server ${server}`,
+    effect: "It takes new data again. Parts that have moved stay where they are.",
+    verb: "Stop drain",
+    command: () => `node drain ${server} --cancel`,
+    call: () => ["DELETE", `servers/${server}/drain`],
+  });
+
+export const startMaintenance = ({ server }) =>
+  confirm({
+    title: `Maintenance of chunk server ${server}`,
+    effect: "During this time it does not count as lost, so its parts are not rebuilt. While it is down, they have less redundancy.",
+    fields: menu("minutes", "Duration", [[30, "30 minutes"], [120, "2 hours"], [480, "8 hours"], [1440, "1 day"]]),
+    verb: "Start maintenance",
+    command: ({ minutes }) => `node maintenance ${server} ${minutes}m`,
+    call: ({ minutes }) => ["POST", `servers/${server}/maintenance`, { minutes: +minutes }],
+  });
+
+export const endMaintenance = ({ server }) =>
+  confirm({
+    title: `End the maintenance of chunk server ${server}`,
+    effect: "If it stays silent, it counts as lost, and other servers rebuild its parts.",
+    verb: "End maintenance",
+    command: () => `node maintenance ${server} off`,
+    call: () => ["DELETE", `servers/${server}/maintenance`],
+  });
+
+export const rebalance = () =>
+  confirm({
+    title: "Rebalance",
+    effect: "Parts move from full chunk servers to emptier ones. Repairs and drains go first.",
+    fields: input("percent", "One server may stay fuller than another by (%)", { type: "number", min: 1, max: 100, value: 5, required: true }),
+    verb: "Start rebalance",
+    command: ({ percent }) => `rebalance start --threshold ${percent}`,
+    call: ({ percent }) => ["POST", "rebalance", { threshold_percent: +percent }],
+  });
+
+export const stopRebalance = () =>
+  confirm({
+    title: "Stop the rebalance",
+    effect: "Parts that have moved stay where they are.",
+    verb: "Stop rebalance",
+    command: () => "rebalance stop",
+    call: () => ["DELETE", "rebalance"],
+  });
+
+export const addHost = () =>
+  confirm({
+    title: "Add a host",
+    effect: "You get a command with which one computer joins the cluster.",
+    fields: check("chunks", "It runs only chunk servers, and does not get the master key"),
+    verb: "Create token",
+    command: ({ chunks }) => `node token${chunks ? " --chunks-only" : ""}`,
+    call: ({ chunks }) => ["POST", "tokens", { admits: chunks ? "chunks-only" : "host" }],
+  });
+
+export const addUser = () =>
+  confirm({
+    title: "Add a user",
+    effect: "An operator may do everything. A reader changes nothing, and sees no file names.",
+    fields: [input("name", "Name", { required: true }), menu("role", "Role", [["reader", "Reader"], ["operator", "Operator"]])],
+    verb: "Create token",
+    command: ({ role, name }) => `credential token ${quoted(`${role}/${name || "NAME"}`)}`,
+    call: ({ role, name }) => ["POST", "tokens", { admits: `${role}/${name}` }],
+  });
+
+export const revokeToken = ({ id, admits }) =>
+  confirm({
+    title: "Revoke a token",
+    effect: `It no longer admits ${admits}. Credentials that came from it stay valid.`,
+    verb: "Revoke",
+    command: () => `node token --revoke ${id.slice(0, 16)}`,
+    call: () => ["DELETE", `tokens/${id}`],
+  });
+
+export const moveLeader = ({ group, leader, replicas }) =>
+  confirm({
+    title: `Move the leader of group ${group}`,
+    effect: "Changes in this group pause briefly. The balancer leaves the new leader in place for an hour.",
+    fields: menu("server", "New leader",
+      replicas.filter(({ server, votes }) => votes && server !== leader).map(({ server }) => [server, `Metadata server ${server}`])),
+    verb: "Move leader",
+    command: ({ server }) => `group move ${group} --to ${server}`,
+    call: ({ server }) => ["POST", `groups/${group}/leader`, { server: +server }],
+  });
+
+export const evict = (session) =>
+  confirm({
+    title: `Evict session ${session.session}`,
+    effect: `${clientName(session)} loses its ${count(session.locks, "lock")}, and may lose writes that it has not synced. ` +
+      "If it still runs, it opens a new session.",
+    verb: "Evict",
+    command: () => `session evict ${session.session}`,
+    call: () => ["DELETE", `sessions/${session.session}`],
+  });
+
+export const grant = (directory) =>
+  confirm({
+    title: "Grant access",
+    effect: "You get a command with which one client mounts this directory, and nothing outside it.",
+    fields: [
+      input("name", "Name of the client", { required: true }),
+      input("path", "Directory", { required: true, value: directory }),
+      menu("squash", "Treat as anonymous", [["root", "Only root"], ["all", "All users"], ["none", "No user"]]),
+      check("writable", "It may write"),
+    ],
+    verb: "Grant",
+    command: ({ name, path, squash, writable }) =>
+      `access grant ${quoted(name || "NAME")} ${quoted(path)} ${writable ? "rw" : "ro"} squash=${squash}`,
+    call: (values) => ["POST", "exports", { ...values, writable: Boolean(values.writable) }],
+  });
+
+export const revokeExport = ({ name, sessions }) =>
+  confirm({
+    title: `Revoke the export of ${name}`,
+    effect: `This ends ${count(sessions, "session")}, and makes the client's credential useless for good.`,
+    verb: "Revoke",
+    command: () => `access revoke ${quoted(name)}`,
+    call: () => ["DELETE", `exports/${encodeURIComponent(name)}`],
+  });
+
+export const setClass = (entry) =>
+  confirm({
+    title: "Set the storage class",
+    effect: entry.kind === "directory"
+      ? `New files in ${entry.name} get this class. Existing files keep theirs.`
+      : `New data of ${entry.name} are stored in this class.`,
+    fields: input("class", "Class, such as copies=3 or ec=4+2", { required: true, value: entry.class }),
+    verb: "Set class",
+    command: (values) => `class set ${quoted(entry.name)} ${quoted(values.class)}`,
+    call: (values) => ["POST", "files/class", { ...values, path: entry.name }],
+    then: () => toast("The class is set"),
+  });
+
+export function setQuota({ name: path, quota }) {
+  const labels = { bytes: "Size, such as 500GiB", soft_bytes: "Soft limit of the size", inodes: "Inodes", soft_inodes: "Soft limit of inodes" };
+  const names = Object.keys(labels);
+  const attributes = (name) =>
+    name.endsWith("bytes") ? { pattern: SIZE_PATTERN, value: exactSize(quota?.[name]) } : { pattern: "\\d+", value: quota?.[name] };
+  const limits = (values) => names.map((name) => [name, parseSize(values[name])]);
+  const flag = ([name, limit]) => `--${name.replace("_", "-")} ${limit == null ? "none" : name.endsWith("bytes") ? exactSize(limit) : limit}`;
+  const grace_seconds = quota?.grace_seconds ?? 7 * 86400;
+  confirm({
+    title: "Set the quota",
+    effect: `Writes below ${path} fail at a limit, or after ${count(grace_seconds / 86400, "day")} above a soft limit.`,
+    fields: h(".pairs", names.map((name) => input(name, labels[name], { placeholder: "no limit", ...attributes(name) }))),
+    verb: "Set quota",
+    command: (values) => `quota set ${quoted(path)} ${limits(values).map(flag).join(" ")}`,
+    call: (values) => ["POST", "files/quota", { path, limits: { ...Object.fromEntries(limits(values)), grace_seconds } }],
+    then: () => toast("The quota is set"),
+  });
+}

@@ -1,0 +1,99 @@
+// The redundancy of the data, repairs, the last backup, and the forecast of space.
+
+import { resource } from "../api.js";
+import { drawing, key } from "../charts.js";
+import { h } from "../dom.js";
+import { count, date, dateTime, duration, number, parseSize, size, sum } from "../format.js";
+import { link, parameter, state } from "../state.js";
+import { badge, bar, card, choice, empty, facts, figure, filter, fromLeader, fullness, loaded, prose, table } from "../widgets.js";
+
+const DAY = 86400;
+const CLASSES = ["copies=2", "copies=3", "ec=4+2", "ec=8+3"];
+const LINES = [
+  { name: "used", field: "used_bytes", color: "accent" },
+  { name: "forecast", field: "forecast", color: "text", dashed: true },
+  { name: "capacity", field: "total_bytes", color: "faint", dashed: true },
+];
+
+const filesLink = (filters) => state.user.operator && link("/files", filters);
+
+function matrix({ kinds, counted }) {
+  if (!counted) return empty("The leader is counting the slices.");
+  if (!kinds.length) return empty("No data are on chunk servers yet. Copy a file into a mount; `mooseng mount DIRECTORY` starts one.");
+  const cell = (row, losses) => {
+    const kind = row.find((kind) => kind.bearable_losses === losses);
+    if (!kind) return losses <= row[0].wanted_losses && h("span.cell.muted", "0");
+    const level = losses < 0 ? "error" : losses < kind.wanted_losses ? "warning" : "healthy";
+    const href = filesLink({ find: kind.class, losses });
+    return h(`${href ? "a" : "span"}.cell.badge.${level}`, { href, title: size(kind.bytes) }, number(kind.slices));
+  };
+  const all = Array.from({ length: Math.max(...kinds.map((kind) => kind.wanted_losses)) + 2 }, (_, index) => index - 1);
+  const title = (losses) => ["Unreadable", "Can bear no loss", "Can bear 1 loss"][losses + 1] ?? `Can bear ${losses} losses`;
+  return table("classes", [...Map.groupBy(kinds, (kind) => kind.class).values()], [
+    { name: "Storage class", cell: (row) => h("b", row[0].class) },
+    ...all.map((losses) => ({ name: title(losses), kind: "centre", cell: (row) => cell(row, losses) })),
+    { name: "Size", format: size, value: (row) => sum(row, (kind) => kind.bytes) },
+  ]);
+}
+
+function repair({ counted, live, repairing, repaired, repair_ms_left, under_replicated, unreadable }) {
+  const complete = live - under_replicated - unreadable;
+  const waiting = complete < live ? badge("warning", "waits for servers") : badge("healthy", "nothing to repair");
+  return card("Repair", counted && (repairing ? badge("warning", `${count(repairing, "slice")} to rebuild`) : waiting), facts({
+    "Complete slices": counted ? [`${number(complete)} of ${number(live)}`, bar(complete / live)] : "–",
+    "Rebuilt by this leader": count(repaired, "part"),
+    "Time left": repair_ms_left && duration(repair_ms_left / 1000),
+  }));
+}
+
+const backup = ({ backup_ms, backup_running }) =>
+  card("Backup", backup_running && badge("info", "running"), backup_ms
+    ? facts({ "Last backup": dateTime(backup_ms), Age: duration(Math.max(state.live.time_ms - backup_ms, 1000) / 1000) })
+    : empty("There is no backup yet. `mooseng backup --help` shows how to take one."));
+
+function forecast({ history, growth_bytes_per_day: growth, full_at, planned_full_at }) {
+  const last = history.at(-1);
+  if (!last) return empty("No chunk server has reported its space.");
+  const age = last.time - history[0].time;
+  if (growth == null) {
+    return facts({
+      Used: [`${size(last.used_bytes)} of ${size(last.total_bytes)}, with all else that is on these disks`, fullness(last.used_bytes / last.total_bytes)],
+      Forecast: prose(`It needs a week of history. From ${date((history[0].time + 7 * DAY) * 1000)} on, it is here and in \`mooseng capacity\`.`),
+    });
+  }
+  const to = Math.min(full_at ?? last.time + age, last.time + 180 * DAY);
+  const end = { time: to, total_bytes: last.total_bytes, forecast: Math.max(last.used_bytes + (growth * (to - last.time)) / DAY, 0) };
+  const points = [...history, { time: last.time, forecast: last.used_bytes }, end];
+  const when = (time) => h("b", time ? `full on ${date(time * 1000)}` : "not full within ten years");
+  return [
+    h(".body.toolbar",
+      h("p", `${size(Math.abs(growth))} ${growth < 0 ? "less" : "more"} each day: `, when(full_at),
+        (parameter("add") || parameter("class")) && [". With your plan: ", when(planned_full_at)]),
+      h(".aside", LINES.map(({ color, name }) => key(color, name)))),
+    drawing("line-chart", "Used space and its forecast", { from: history[0].time, to, step: 5400, points, lines: LINES, format: size, fixed: true }),
+  ];
+}
+
+function space() {
+  const plan = resource("capacity", {}, 60).value?.growth_bytes_per_day != null && [
+    filter("Add disks, such as 2x16TiB", "add"),
+    choice("Class of new data", "class", [["", "Classes as they are"], ...CLASSES.map((name) => [name, `New data as ${name}`])]),
+  ];
+  return card("Space", plan, loaded(resource("capacity", { add_bytes: parseSize(parameter("add")), class: parameter("class") }, 60), forecast));
+}
+
+export default function data() {
+  const { slices } = state.live;
+  const counted = (name, value, level, detail, find) =>
+    figure(name, value ? h(`span.mark.${level}`, number(value)) : slices.counted ? "0" : "–", detail, filesLink({ find }));
+  return fromLeader(
+    h(".figures",
+      figure("Data", size(slices.bytes), `in ${count(slices.live, "slice")}`, filesLink()),
+      figure("Reclaimable", size(slices.dead_bytes), "overwritten, not yet compacted"),
+      counted("Under-replicated", slices.under_replicated, "warning", "slices that lack a part", "incomplete"),
+      counted("At risk", slices.at_risk, "warning", "one failure from unreadable", "at-risk"),
+      counted("Unreadable", slices.unreadable, "error", "slices with too few parts", "unreadable")),
+    card("Redundancy", "slices, by how many more servers they can lose", matrix(slices)),
+    h(".columns", repair(slices), backup(slices)),
+    space());
+}

@@ -1,0 +1,36 @@
+// State changes, and what users have done in the console. The newest page follows new events.
+
+import { resource } from "../api.js";
+import { h } from "../dom.js";
+import { dateTime } from "../format.js";
+import { changed, parameter } from "../state.js";
+import { badge, card, choice, empty, filter, loaded, newestFirst, prose, table } from "../widgets.js";
+
+const LIMIT = 50;
+const KINDS = [["", "All events"], ["trouble", "Warnings and errors"], ["audit", "Actions in the console"]];
+const COLUMNS = [
+  { name: "Time", cell: (event) => h("span.muted", dateTime(event.time_ms)) },
+  { name: "Level", cell: ({ level }) => badge(level, level) },
+  { name: "Source", cell: ({ source }) => h("a", { href: changed({ q: source }) }, source) },
+  { name: "Message", kind: "wide", cell: ({ message }) => prose(message) },
+];
+
+function list(events) {
+  if (!events.length) return empty("No event matches. `mooseng events --follow` shows new ones in a terminal.");
+  return [
+    h(".log", table("events", newestFirst(events), COLUMNS, (event) => event.id)),
+    events.length === LIMIT && h("a.more", { href: changed({ before: events[0].id }) }, "Older events"),
+  ];
+}
+
+export default function events() {
+  const [show, text, before, from, to] = ["show", "q", "before", "from", "to"].map(parameter);
+  const filters = { text, before, from, to, trouble: show === "trouble", limit: LIMIT };
+  const found = resource(show === "audit" ? "audit" : "events", filters, before ? Infinity : 1);
+  const next = (found.value?.at(-1)?.id ?? 0) + 1;
+  return [
+    h(".toolbar", filter("Source or message"), choice("Kind", "show", KINDS, { before: null }),
+      h(".buttons", h("a.button", { href: changed({ before: before ? null : next }) }, before ? "Follow" : "Pause"))),
+    card(from ? "In the chosen time" : "Newest first", !before && !from && badge("healthy", "following"), loaded(found, list)),
+  ];
+}

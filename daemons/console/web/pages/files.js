@@ -1,0 +1,110 @@
+// A browser with a treemap of directory totals, the parts of a file, and lists of files by their redundancy.
+
+import { grant, setClass, setQuota } from "../actions.js";
+import { resource } from "../api.js";
+import { h } from "../dom.js";
+import { count, date, number, size, sum } from "../format.js";
+import { changed, link, parameter, state } from "../state.js";
+import { action, anchor, badge, card, empty, figure, fullness, icon, loaded, notice, serverLevel, table } from "../widgets.js";
+
+const TILES_MAX = 30;
+/** Smaller entries share one tile. */
+const TILE_SHARE_MIN = 0.015;
+const SEARCHES = { unreadable: "Unreadable files", "at-risk": "Files at risk", incomplete: "Files that lack a part" };
+
+const child = (directory, name) => `${directory.replace(/\/$/, "")}/${name}`;
+
+/** Splits items, largest first, into two halves along the longer side, and so on. `aspect` is width by height. */
+function split(items, aspect, tile) {
+  if (items.length === 1) return tile(items[0]);
+  const bytes = (some) => sum(some, (item) => item.bytes);
+  const middle = Math.max(items.findIndex((item, index) => bytes(items.slice(0, index)) + item.bytes / 2 > bytes(items) / 2), 1);
+  const isRow = aspect > 1.4;
+  return h(".split", { class: !isRow && "down" }, [items.slice(0, middle), items.slice(middle)].map((half) => {
+    const share = bytes(half) / bytes(items);
+    return h("div", { style: `flex:${share * 100}` }, split(half, isRow ? aspect * share : aspect / share, tile));
+  }));
+}
+
+function treemap(directory, entries) {
+  const items = entries.filter((entry) => entry.bytes > directory.bytes * TILE_SHARE_MIN).slice(0, TILES_MAX);
+  const rest = directory.bytes - sum(items, (item) => item.bytes);
+  const tile = ({ name, bytes, kind }) => {
+    const attributes = { class: kind, title: `${name}: ${size(bytes)}`, style: `--depth:${14 + (30 * bytes) / items[0].bytes}%` };
+    const href = kind && link("/files", { path: child(directory.name, name) });
+    return h(kind ? "a.area" : ".area", { ...attributes, href }, h("b", name), h("span", size(bytes)));
+  };
+  const all = rest > directory.bytes * TILE_SHARE_MIN ? [...items, { name: "Everything else", bytes: rest }] : items;
+  return items.length > 0 && h(".treemap", split(all, innerWidth / 320, tile));
+}
+
+function directory({ entry, entries, next }) {
+  if (!entries.length) return card("Entries", null, empty("This directory is empty. Fill it through a mount: `mooseng mount DIRECTORY`."));
+  const sorted = entries.toSorted((one, other) => other.bytes - one.bytes);
+  const name = ({ name, kind }) =>
+    h("a.entry", { href: link("/files", { path: child(entry.name, name) }) },
+      icon(kind === "directory" ? "M3 5h6l2 3h10v11H3z" : "M6 3h8l4 4v14H6z"), h("span.name", name));
+  return [
+    treemap(entry, sorted),
+    card("Entries", next && [`${entries.length} at a time`, h("a.button", { href: changed({ cookie: next }) }, "Next")], table("entries", sorted, [
+      { name: "Name", kind: "wide", value: (row) => row.name, cell: name },
+      { name: "Size", format: size, value: (row) => row.bytes },
+      { name: "Inodes", format: number, value: (row) => (row.kind === "directory" ? row.inodes : null) },
+      { name: "Quota", format: size, value: (row) => row.quota?.bytes },
+      { name: "Class", value: (row) => row.class },
+      { name: "Owner", value: (row) => `${row.uid}:${row.gid}` },
+      { name: "Modified", format: date, value: (row) => row.modified_ms },
+    ])),
+  ];
+}
+
+function part({ server: id, damaged }) {
+  const server = state.live.servers.find(({ source }) => source === `chunk/${id}`);
+  if (!server) return badge("warning", "missing");
+  const note = damaged ? "damaged" : server.state !== "alive" && server.state;
+  return h("a.badge.tile", { class: damaged ? "error" : serverLevel(server), href: link(`/servers/${server.source}`) }, id, note && h("small", note));
+}
+
+const file = ({ slices, more_slices }) =>
+  card("Slices", more_slices && `the first ${slices.length}`, !slices.length ? empty("It has no data.") : table("slices", slices, [
+    { name: "Slice", cell: (row) => row.slice },
+    { name: "Size", format: size, value: (row) => row.bytes },
+    { name: "Stored as", cell: (row) => row.class },
+    { name: "Chunk servers of its parts", kind: "wide", cell: ({ parts }) => (parts.length ? h(".tiles", parts.map(part)) : "still in the metadata") },
+  ]));
+
+function summary({ kind, bytes, inodes, quota, uid, gid, mode, class: storageClass }) {
+  const limited = (name, value, limit, format) => limit == null
+    ? figure(name, format(value), kind === "directory" ? "no quota" : "without redundancy")
+    : figure(name, [format(value), h("small", ` of ${format(limit)}`)], fullness(value / limit));
+  return h(".figures",
+    limited("Size", bytes, quota?.bytes ?? quota?.soft_bytes, size),
+    kind === "directory" && limited("Files and directories", inodes, quota?.inodes ?? quota?.soft_inodes, number),
+    figure("Storage class", storageClass, "for new data"),
+    figure("Owner", `${uid}:${gid}`, `mode ${mode.toString(8).padStart(4, "0")}`));
+}
+
+function browser(path) {
+  const listing = resource("files", { path, cookie: parameter("cookie") });
+  const entry = listing.value?.entry;
+  const names = path.split("/").filter(Boolean);
+  const crumb = (name, index) => [h("span.muted", " / "), anchor("/files", { path: `/${names.slice(0, index + 1).join("/")}` }, name)];
+  return [
+    h(".toolbar", h("h2.title.name", anchor("/files", {}, "Root"), names.map(crumb)),
+      entry && h(".buttons", action("Set class", () => setClass(entry)),
+        entry.kind === "directory" && [action("Set quota", () => setQuota(entry)), action("Grant access", () => grant(path))])),
+    loaded(listing, (value) => [summary(entry), entry.kind === "directory" ? directory(value) : file(value)]),
+  ];
+}
+
+function search(filter, losses) {
+  const found = resource("files/find", { filter, losses });
+  const condition = losses < 0 ? "are unreadable" : `can lose ${count(+losses, "more part")}`;
+  const title = Object.hasOwn(SEARCHES, filter) ? SEARCHES[filter] : `Files with ${filter} slices that ${condition}`;
+  return card(title, found.value && count(found.value.paths.length, "file"), loaded(found, ({ paths, complete }) => [
+    !complete && h(".body", notice("info", "there may be more; `mooseng file ls` lists all files that are in danger")),
+    paths.length ? table("paths", paths, [{ name: "Path", kind: "wide", cell: (path) => anchor("/files", { path }, path) }]) : empty("None found."),
+  ]));
+}
+
+export default () => (parameter("find") ? search(parameter("find"), parameter("losses")) : browser(parameter("path") ?? "/"));

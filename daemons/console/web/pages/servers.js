@@ -1,0 +1,105 @@
+// Racks as columns, hosts as cards and disks as bars; a table of all servers; and the page of one server.
+
+import { addHost, cancelDrain, drain, endMaintenance, rebalance, startMaintenance, stopRebalance } from "../actions.js";
+import { h } from "../dom.js";
+import { count, date, dateTime, duration, number, percent, sentence, size } from "../format.js";
+import { chart, series } from "../history.js";
+import { link, parameter, state } from "../state.js";
+import {
+  LOAD_COLUMNS, action, anchor, badge, card, contains, empty, facts, filter, fullness, isChunk, limited, loadColumn, notice, racks,
+  serverLevel, serverLink, serverName, serverWords, table,
+} from "../widgets.js";
+import { slowCalls } from "./performance.js";
+
+const EXPIRY_WARNING_MS = 7 * 86400e3;
+
+const stateBadge = (server) => badge(serverLevel(server), server.state);
+const used = (server) => 1 - server.disk_free_bytes / server.disk_bytes;
+const space = (server) => (server.disk_bytes ? `${size(server.disk_free_bytes)} of ${size(server.disk_bytes)} free` : "space unknown");
+const roundTrips = (server) => Object.entries(server.process?.round_trips ?? {}).sort((one, other) => other[1] - one[1]);
+
+function expiry({ process }) {
+  const end = process?.certificate_end_ms;
+  return !end ? "–" : end - state.live.time_ms < EXPIRY_WARNING_MS ? badge("warning", date(end)) : date(end);
+}
+
+function rack([name, servers]) {
+  const disk = (server) =>
+    h("a.meter", { key: server.source, href: link(`/servers/${server.source}`) },
+      h("b", sentence(serverName(server.source))), stateBadge(server), fullness(used(server)),
+      h("small", space(server)), isChunk(server) && h("small", count(server.parts, "part")));
+  const host = ([host, disks]) => h(".card.host", h("h3", host), disks.map(disk));
+  return h("section.rack", { key: name },
+    h("h2", name, h("small", count(servers.length, "server"))),
+    limited("disks", servers, 6, (first) => [...Map.groupBy(first, (server) => server.host)].map(host)));
+}
+
+const COLUMNS = [
+  { name: "Server", value: (server) => server.source, cell: (server) => serverLink(server.source, server.source) },
+  { name: "State", value: (server) => server.state, cell: stateBadge },
+  ...LOAD_COLUMNS,
+  loadColumn("Disk time", "disk_mean", duration),
+  { name: "Round trip", format: duration, value: (server) => roundTrips(server)[0]?.[1] },
+  loadColumn("CPU", "cores", percent),
+  loadColumn("Memory", "memory_bytes", size),
+  { name: "Build", value: (server) => server.process?.build ?? "–" },
+  { name: "Certificate ends", cell: expiry },
+];
+
+function all() {
+  const { health } = state.live;
+  const matching = state.live.servers.filter((server) => contains(parameter("q"), serverWords(server)));
+  const servers = matching.toSorted((one, other) => other.in_trouble - one.in_trouble);
+  // In a large cluster, what is in trouble must be among the first.
+  const columns = servers.length > 24 ? racks(servers).sort((one, other) => other[1][0].in_trouble - one[1][0].in_trouble) : racks(matching);
+  return [
+    h(".toolbar", filter("Number, host, rack or state"),
+      h(".buttons", !health.rebalance && action("Rebalance", rebalance), action("Add a host", addHost))),
+    health.rebalance && notice("info", `the ${health.rebalance}`, action("Stop rebalance", stopRebalance)),
+    servers.length === 0 ? empty("No server matches. `mooseng node token` adds a host.") : [
+      limited("racks", columns, 8, (first) => h(".racks", first.map(rack))),
+      card("Load", "during the last 10 seconds", table("servers", servers, COLUMNS, (server) => server.source)),
+    ],
+  ];
+}
+
+function details(server) {
+  const { process } = server;
+  const trips = Object.fromEntries(roundTrips(server).map(([peer, seconds]) => [sentence(serverName(peer)), duration(seconds)]));
+  return h(".columns",
+    card("Process", anchor("/events", { q: server.source }, "Events"), facts({
+      Host: server.rack ? `${server.host}, rack ${server.rack}` : server.host,
+      Address: server.address,
+      Started: process ? `${dateTime(process.started_ms)}, as process ${process.pid}` : "does not report",
+      Build: process?.build,
+      "Certificate ends": process && expiry(server),
+    })),
+    card("Disk", null, facts({
+      Space: [space(server), fullness(used(server))],
+      Parts: isChunk(server) ? `${number(server.parts)}, with ${size(server.part_bytes)}` : null,
+      "Mean operation": duration(process?.load.disk_mean),
+    })),
+    card("Round trips", null, roundTrips(server).length ? facts(trips) : empty("It has not reported a call to another server.")));
+}
+
+function one(source) {
+  const server = state.live.servers.find((server) => server.source === source);
+  if (!server) return empty("There is no such server. `mooseng status -v` lists them.");
+  const maintenance = server.maintenance_ms_left;
+  const topic = isChunk(server) ? "chunk servers" : "metadata";
+  const reasons = state.live.health.reasons.filter((reason) => reason.topic === topic && reason.text.startsWith(`server ${server.server} `));
+  return [
+    h(".toolbar", h("h2.title", sentence(serverName(source))), stateBadge(server),
+      isChunk(server) && h(".buttons",
+        maintenance == null ? action("Start maintenance", () => startMaintenance(server)) : action("End maintenance", () => endMaintenance(server)),
+        server.drain ? action("Stop drain", () => cancelDrain(server)) : action("Drain", () => drain(server)))),
+    reasons.map(({ level, text }) => notice(level.toLowerCase(), text)),
+    server.drain && !reasons.some(({ text }) => text.endsWith(server.drain)) && notice("info", `it ${server.drain}`),
+    maintenance != null && notice("info", `it is in maintenance for another ${duration(maintenance / 1000)}`),
+    details(server),
+    h(".columns", ["Throughput", "Operations per second", "Disk latency", "CPU", "Memory", "Network"].map((kind) => chart(kind, series(source)))),
+    slowCalls(source),
+  ];
+}
+
+export default (source) => (source ? one(source) : all());

@@ -1,0 +1,74 @@
+//! `mooseng capacity`: when the chunk servers will be full, by a console's history.
+
+use super::client::{self, parse_subcommand, run_client};
+use super::console::Consoles;
+use super::failure::CliError;
+use super::output::{human_size, long_duration, print_line};
+use crate::settings::{ByteSize, FromText};
+use clap::{ArgMatches, Args, Command};
+use mooseng_console::{Capacity, CapacityPlan, Question};
+use mooseng_core::class::StorageClass;
+use mooseng_core::time::WallTime;
+use mooseng_machine::calendar::utc;
+use serde_json::json;
+
+#[derive(Args)]
+struct CapacityOptions {
+    /// Also forecast with further disks, such as 2x16TiB
+    #[arg(long, value_name = "[COUNTx]SIZE", value_parser = disks)]
+    add: Option<u64>,
+    /// Also forecast with this storage class for new data, such as ec=4+2
+    #[arg(long)]
+    class: Option<StorageClass>,
+    /// Print JSON, with the history
+    #[arg(long)]
+    json: bool,
+}
+
+fn disks(text: &str) -> Result<u64, &'static str> {
+    let (count, size) = text.split_once('x').unwrap_or(("1", text));
+    let bytes = || ByteSize::from_text(size).ok()?.0.checked_mul(count.parse().ok()?);
+    bytes().ok_or("write a size such as 16TiB, or a count and a size such as 2x16TiB")
+}
+
+pub(super) fn command() -> Command {
+    let command = Command::new("capacity").about("Forecast when the cluster will be full");
+    client::SECTION.flags(CapacityOptions::augment_args(command))
+}
+
+pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
+    let (settings, options) = parse_subcommand::<CapacityOptions>(matches)?;
+    let plan = CapacityPlan { add_bytes: options.add, class: options.class.map(|class| class.to_string()) };
+    run_client(settings, async |env, settings| {
+        let capacity: Capacity =
+            Consoles::find(&env, &settings).await?.ask(Question::Capacity(plan.clone())).await?;
+        print_line(if options.json { format!("{:#}", json!(capacity)) } else { describe(&capacity, &plan) })
+    })
+}
+
+fn full_on(time: Option<i64>) -> String {
+    time.map_or("not full within ten years".to_owned(), |seconds| {
+        format!("full on {:.10}", utc(WallTime(seconds.saturating_mul(1_000_000_000))))
+    })
+}
+
+fn describe(capacity: &Capacity, plan: &CapacityPlan) -> String {
+    let (Some(first), Some(now)) = (capacity.history.first(), capacity.history.last()) else {
+        return "no chunk server has reported its space; see `mooseng status`".to_owned();
+    };
+    let used = format!("{} of {} used", human_size(now.used_bytes), human_size(now.total_bytes));
+    let Some(growth) = capacity.growth_bytes_per_day else {
+        let time = long_duration(now.time.abs_diff(first.time).saturating_mul(1_000));
+        return format!("{used}; a forecast needs a week of history, and the console has {time}");
+    };
+    let trend = format!(
+        "{} {} each day",
+        human_size(growth.abs() as u64),
+        if growth < 0.0 { "less" } else { "more" }
+    );
+    let added = plan.add_bytes.map(|bytes| format!("{} more", human_size(bytes)));
+    let changes = Vec::from_iter(added.into_iter().chain(plan.class.clone())).join(" and ");
+    let planned =
+        (!changes.is_empty()).then(|| format!("; with {changes}: {}", full_on(capacity.planned_full_at)));
+    format!("{used}, {trend}\n{}{}", full_on(capacity.full_at), planned.unwrap_or_default())
+}

@@ -1,0 +1,191 @@
+//! `mooseng console`: runs a web console, or prints a link that signs in to one.
+
+mod asking;
+mod certificate;
+
+pub(super) use asking::{Consoles, links, parse_time, seconds_ago};
+
+use super::client::{self, ClientSettings, run_client, with_default_file};
+use super::credential::{self, CREDENTIAL};
+use super::failure::CliError;
+use super::members_file::MEMBERS_FILE;
+use super::output::print_line;
+use super::process::{
+    create_data_dir, exit_with_parent, parent_argument, raise_open_files_limit, run_main, run_until_signal,
+};
+use super::reload::{LOG_FORMAT, LOG_LEVEL, Reloader};
+use super::settings;
+use crate::settings::{FromText, RoleSettings, Section, SettingKey, key};
+use certificate::{Certifier, https};
+use clap::{ArgMatches, Command};
+use futures::future::join;
+use mooseng_api::http::{self, Https};
+use mooseng_console::{Collector, Console, ConsoleConfig, Store};
+use mooseng_core::env::{Address, Net};
+use mooseng_core::identity::Role;
+use mooseng_machine::{LogLevel, RealEnv, describe_listen_error};
+use mooseng_net::proto::telemetry::ConsoleAddress;
+use rustix::process::Signal;
+use std::fmt::Display;
+use std::fs::File;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+
+pub(super) const PORT: SettingKey =
+    key("port", "NUMBER", Some("9430"), "Port for browsers; a free one for 0, or if the default is taken");
+pub(super) const REPORT_PORT: SettingKey = key(
+    "report-port",
+    "NUMBER",
+    Some("9429"),
+    "Port for servers, mounts and commands; chosen in the same way",
+);
+
+pub(super) static SECTION: Section = Section {
+    name: "console",
+    keys: &[
+        key("data", "DIRECTORY", None, "Directory for the history, on a local disk"),
+        key("address", "HOST", Some("127.0.0.1"), "This computer's address in the cluster's network"),
+        PORT,
+        REPORT_PORT,
+        key("name", "HOST", None, "The name under which browsers reach it; by default the address"),
+        key("servers", "HOST:PORT,…", Some("127.0.0.1:9421"), "Addresses of the metadata servers")
+            .with_alias("metadata"),
+        CREDENTIAL,
+        MEMBERS_FILE,
+        key(
+            "certificate",
+            "FILE",
+            None,
+            "Certificate chain and key for HTTPS, as PEM; by default from the cluster's CA",
+        ),
+        key(
+            "otlp",
+            "URL",
+            None,
+            "Send slow calls to this OpenTelemetry collector, such as http://localhost:4318",
+        ),
+        key("bench-database", "FILE|URL", None, "Results of benchmarks; by default those of `mooseng bench`"),
+        key(
+            "bench-directory",
+            "DIRECTORY",
+            None,
+            "Let operators start benchmarks in this directory of a mount",
+        ),
+        LOG_LEVEL,
+        LOG_FORMAT,
+    ],
+};
+
+/// The role that can get a console's certificate.
+const ROLES: [Role; 1] = [Role::Operator];
+
+impl FromText for Collector {
+    const FORM: &'static str = "a URL like http://localhost:4318";
+
+    fn from_text(text: &str) -> Result<Self, String> {
+        text.parse().map_err(str::to_owned)
+    }
+}
+
+pub(super) fn command() -> Command {
+    let login = Command::new("login").about("Print a link that signs you in; it works once, within an hour");
+    SECTION
+        .flags(Command::new("console").about("Run a web console, or sign in to one"))
+        .mut_args(|flag| flag.global(false))
+        .arg(parent_argument())
+        .args_conflicts_with_subcommands(true)
+        .subcommand(client::SECTION.flags(login))
+}
+
+pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
+    if let Some(login) = matches.subcommand_matches("login") {
+        return run_client(ClientSettings::read(login)?, async |env, settings| {
+            links(&env, &settings).await?.iter().try_for_each(print_line)
+        });
+    }
+    let settings = with_default_file(settings(&SECTION, matches)?, "servers")?;
+    if settings.text("data").is_none() {
+        let line =
+            "data: not set; pass --data to run a console, or sign in to one with `mooseng console login`";
+        return Err(CliError::Usage(line.to_owned()));
+    }
+    exit_with_parent(matches, Signal::KILL)?;
+    raise_open_files_limit();
+    run_main(serve(&settings))
+}
+
+fn host_and_port(host: &str, port: impl Display) -> String {
+    if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
+}
+
+async fn listen<T, E: Display>(
+    settings: &RoleSettings,
+    key: &'static str,
+    bind: impl AsyncFn(Address) -> Result<T, E>,
+) -> Result<T, CliError> {
+    let host: String = settings.get("address")?;
+    let port = u16::try_from(settings.get::<u64>(key)?);
+    let address =
+        host_and_port(&host, port.map_err(|_| settings.invalid(key, "is out of range", "0 to 65535"))?);
+    let bound = match bind(Address::new(address.as_str())).await {
+        Err(_) if settings.is_default(key) => bind(Address::new(host_and_port(&host, 0))).await,
+        bound => bound,
+    };
+    bound.map_err(|error| CliError::Other(format!("{key}: {address}: cannot listen: {error}")))
+}
+
+/// Other users of the computer may not read the history.
+async fn open_store(path: &Path) -> Result<Store, CliError> {
+    let failed = |error: &dyn Display| CliError::Other(format!("{}: {error}", path.display()));
+    File::options().create(true).append(true).mode(0o600).open(path).map_err(|error| failed(&error))?;
+    Store::open(path).await.map_err(|error| failed(&error))
+}
+
+async fn serve(settings: &RoleSettings) -> Result<(), CliError> {
+    let reloader = Reloader::new(settings, |_| Ok(()))?;
+    let collector = settings.find("otlp")?;
+    let servers = credential::servers(settings, "servers", &ROLES)?;
+    let operator =
+        credential::of_client(credential::selected(settings, "servers", &ROLES)?, &servers, &ROLES)?;
+    let host: String = settings.get("address")?;
+    let name = settings.find("name")?.unwrap_or(host.clone());
+    let data: PathBuf = settings.get("data")?;
+    let mut certifier = Certifier::new(operator, data.join("console.pem"), vec![name.clone(), host.clone()])?;
+    create_data_dir(&data)?;
+    let env = RealEnv::start(&data)?;
+    reloader.start(&env);
+    let https = https(&env, settings)?;
+    let store = open_store(&data.join("history.sqlite")).await?;
+    let bind = async |address| http::listen(&address).await.map_err(|error| describe_listen_error(&error));
+    let pages = listen(settings, PORT.name, bind).await?;
+    let reports =
+        listen(settings, REPORT_PORT.name, async |address| env.net().listen(&address).await).await?;
+    let own = pages.local_addr().map_err(|error| CliError::Other(format!("port: {error}")))?;
+    if own.ip().is_unspecified() {
+        return Err(settings
+            .invalid("address", "names no computer", "one that servers and mounts reach")
+            .into());
+    }
+    let scheme = if own.ip().is_loopback() && matches!(https, Https::Cluster(_)) { "http" } else { "https" };
+    let url = format!("{scheme}://{}", host_and_port(&name, own.port()));
+    let bench_directory =
+        settings.find::<PathBuf>("bench-directory")?.and_then(|path| std::path::absolute(path).ok());
+    let config = ConsoleConfig {
+        servers,
+        address: ConsoleAddress { address: reports.address().to_string(), url: url.clone() },
+        https,
+        collector,
+        bench_database: settings.find("bench-database")?,
+        bench_directory: bench_directory.map(|path| path.display().to_string()),
+    };
+    let console = Console::new(env.clone(), config, store);
+    let result = run_until_signal(async {
+        certifier.obtain(&env, &console).await;
+        env.log(LogLevel::Info, format!("the console is at {url}; `mooseng console login` prints a link"));
+        join(console.serve(pages, reports), certifier.keep(&env, &console)).await;
+        Ok::<_, CliError>(())
+    })
+    .await;
+    console.stop().await;
+    result
+}

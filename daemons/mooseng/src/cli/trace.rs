@@ -1,0 +1,90 @@
+//! `mooseng trace slow`: the slowest calls, and what they waited for.
+
+use super::client::{ClientSettings, parse_subcommand, run_client, with_subcommands};
+use super::console::{Consoles, parse_time, seconds_ago};
+use super::failure::CliError;
+use super::output::{long_duration, or_dash, print_line, table};
+use clap::{ArgMatches, Command, Subcommand, value_parser};
+use mooseng_console::{Question, Trace, TraceFilter, Tree};
+use mooseng_core::env::Net;
+use mooseng_core::identity::Role;
+use mooseng_machine::RealEnv;
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+#[derive(Subcommand)]
+enum TraceCommand {
+    /// List the slowest calls, each with the servers and stages that took its time
+    Slow {
+        /// How far to look back; at most 7d
+        #[arg(long, value_name = "TIME", default_value = "15m", value_parser = parse_time)]
+        since: Duration,
+        /// Show only this operation, such as fsync
+        #[arg(long)]
+        operation: Option<String>,
+        /// Show the calls of servers instead of mounts: meta, chunk, or one such as chunk/104
+        #[arg(long)]
+        source: Option<String>,
+        /// How many calls to show
+        #[arg(long, value_name = "NUMBER", default_value_t = 20, value_parser = value_parser!(u8).range(1..=100))]
+        limit: u8,
+        /// Print JSON, with all stages
+        #[arg(long)]
+        json: bool,
+    },
+}
+
+pub(super) fn command() -> Command {
+    with_subcommands::<TraceCommand>("trace", "Find out why calls were slow")
+}
+
+/// Empty for a reader, and without a quorum.
+async fn paths(env: &RealEnv, settings: ClientSettings, traces: &[Trace]) -> BTreeMap<String, String> {
+    let inodes = Vec::from_iter(traces.iter().filter_map(|trace| trace.inode.clone()));
+    if inodes.is_empty() || env.net().identity().is_none_or(|own| own.principal.role() != Role::Operator) {
+        return BTreeMap::new();
+    }
+    let Ok(tree) = Tree::open(env, settings.servers, settings.timeout).await else { return BTreeMap::new() };
+    let paths = tree.paths_of(inodes).await;
+    tree.close().await;
+    paths
+}
+
+pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
+    let (settings, TraceCommand::Slow { since, operation, source, limit, json }) = parse_subcommand(matches)?;
+    run_client(settings, async |env, settings| {
+        let filter = TraceFilter {
+            from: Some(seconds_ago(&env, since)),
+            to: None,
+            source,
+            operation,
+            limit: Some(limit),
+        };
+        let traces: Vec<Trace> = Consoles::find(&env, &settings).await?.ask(Question::Traces(filter)).await?;
+        let paths = paths(&env, settings, &traces).await;
+        let path = |trace: &Trace| paths.get(trace.inode.as_ref()?).cloned();
+        if json {
+            let objects = traces.iter().map(|trace| {
+                let mut object = json!(trace);
+                object["path"] = json!(path(trace));
+                object
+            });
+            return print_line(format_args!("{:#}", Value::from_iter(objects)));
+        }
+        if traces.is_empty() {
+            let time = long_duration(since.as_millis() as u64);
+            return print_line(format_args!("no such call took over 10 ms in the last {time}"));
+        }
+        let rows = traces.iter().map(|trace| {
+            [
+                format!("{}{} ms", if trace.hanging { "over " } else { "" }, trace.duration_ns / 1_000_000),
+                trace.operation.clone(),
+                trace.host.clone(),
+                or_dash(path(trace).or(trace.inode.as_ref().map(|inode| format!("inode {inode}")))),
+                trace.explanation.clone(),
+            ]
+        });
+        table(["TIME", "CALL", "HOST", "FILE", "WAITED FOR"], rows).iter().try_for_each(print_line)
+    })
+}

@@ -1,0 +1,53 @@
+"""All tests share one cluster and one browser. Each leaves the cluster healthy."""
+import os
+import tempfile
+from pathlib import Path
+
+import pytest
+from cluster import Cluster
+from playwright.sync_api import sync_playwright
+from viewer import Viewer
+
+
+def pytest_addoption(parser):
+    parser.addoption("--binary")
+    parser.addoption("--screenshots")
+    parser.addoption("--from-disk", action="store_true")
+    parser.addoption("--long", action="store_true")
+
+
+@pytest.fixture(scope="session")
+def cluster(pytestconfig):
+    os.environ.update(no_proxy="*", MOOSENG_CLIENT_TIMEOUT="2m")
+    with tempfile.TemporaryDirectory() as directory:
+        cluster = Cluster(pytestconfig.option.binary, Path(directory))
+        yield cluster
+        cluster.stop()
+        assert "panicked" not in (cluster.data / "console.log").read_text()
+
+
+@pytest.fixture(scope="session")
+def browser():
+    with sync_playwright() as playwright:
+        yield playwright.chromium.launch(executable_path="/usr/bin/chromium", args=["--disable-gpu", "--no-proxy-server"])
+
+
+@pytest.fixture
+def visit(browser, pytestconfig):
+    """Opens links. The test fails on script errors, foreign requests and findings of axe-core."""
+    viewers = []
+
+    def open_link(link, prepare=None):
+        viewers.append(Viewer(browser, link, pytestconfig.option, prepare))
+        return viewers[-1]
+
+    yield open_link
+    for viewer in viewers:
+        viewer.page.close()
+    problems = sorted({problem for viewer in viewers for problem in viewer.problems})
+    assert not problems, "\n".join(problems)
+
+
+@pytest.fixture
+def operator(cluster, visit):
+    return visit(cluster.link())

@@ -1,0 +1,72 @@
+"""Who may call which route, and what strange requests do. The routes come from the API's own description."""
+import json
+import re
+import subprocess
+import sys
+
+import requests
+from cluster import SECRET, Api, wait_until
+from playwright.sync_api import expect
+
+FOR_READERS = "audit capacity events groups live login openapi.json series servers sessions slices slots status traces".split()
+
+
+def routes(cluster):
+    paths = cluster.api.get("openapi.json")["paths"]
+    found = {(method.upper(), re.sub(r"\{\w+\}", "101", path[len("/api/v1/"):])) for path in paths for method in paths[path]}
+    assert len(found) > 40
+    return sorted(found - {("POST", "login")})
+
+
+def test_no_route_answers_without_a_sign_in(cluster):
+    revoked, signed_out = Api(cluster.link("operator/eve")), Api(cluster.link())
+    signed_out.ok("DELETE", "login")
+    cluster.run("credential", "revoke", "operator/eve")
+    wait_until("the console knows of the revocation", lambda: "revoked" in revoked.send("GET", "login").text)
+    unused_link = cluster.link().split("#")[1]
+    for token in None, "0" * 32, unused_link, revoked.token, signed_out.token:
+        for method, path in routes(cluster):
+            headers = {"Authorization": f"Bearer {token}"} if token else {}
+            response = requests.request(method, f"{cluster.api.url}/api/v1/{path}", headers=headers, json={})
+            assert response.status_code == 401, (method, path)
+
+
+def test_a_link_works_once(cluster, visit):
+    viewer = visit(cluster.first_link)
+    viewer.sees("The link was used")
+    viewer.check("sign-in")
+
+
+def test_a_reader_changes_nothing_and_sees_no_file_name(cluster):
+    reader = Api(cluster.link("reader/anna"))
+    with cluster.load(), cluster.slow_disk("chunk-101"):
+        wait_until("a slow call names the file", lambda: SECRET in cluster.run("trace", "slow", "--limit", "100"))
+    cluster.api.ok("POST", "files/class", json={"path": f"/home/{SECRET}.db", "class": "copies=2"})
+    wait_until("the action is recorded", lambda: reader.get("audit", text="set the class"))
+    for method, path in set(routes(cluster)) - {("DELETE", "login"), ("GET", "live")}:
+        response = reader.send(method, path, params={"limit": 255})
+        assert response.status_code == (200 if method == "GET" and path in FOR_READERS else 403), (method, path)
+        assert SECRET not in response.text, path
+    slow = cluster.run("trace", "slow", "--limit", "100", "--credential", cluster.credential("reader/anna"))
+    assert "inode " in slow and SECRET not in slow
+
+
+def test_a_reader_has_no_buttons_and_a_revocation_ends_the_live_page(cluster, visit):
+    reader = visit(cluster.link("reader/ben"))
+    for name in "Overview", "Data", "Metadata", "Performance", "Clients", "Events", "Servers":
+        reader.open(name)
+        expect(reader.main.locator("[aria-busy], button, .notice.error")).to_have_count(0)
+    # This page uses only the WebSocket.
+    cluster.run("credential", "revoke", "reader/ben")
+    reader.sees("was revoked")
+
+
+def test_schemathesis_finds_no_error(cluster, pytestconfig, tmp_path):
+    (tmp_path / "openapi.json").write_text(json.dumps(cluster.api.get("openapi.json")))
+    checks = "not_a_server_error,status_code_conformance,content_type_conformance,response_schema_conformance,ignored_auth"
+    effort = ["--phases=examples,coverage,fuzzing", "--max-examples=100"]
+    if not pytestconfig.option.long:
+        effort = ["--phases=examples,fuzzing", "--max-examples=5", "--seed=1"]
+    command = [f"{sys.prefix}/bin/schemathesis", "run", "openapi.json", f"--url={cluster.api.url}", f"--checks={checks}", *effort]
+    command += [f"--header=Authorization: Bearer {cluster.api.token}", "--exclude-operation-id=sign_out"]
+    subprocess.run([*command, "--request-timeout=120", "--suppress-health-check=all"], cwd=tmp_path, check=True)
