@@ -23,14 +23,16 @@ const FAST_WRITE_CREDIT: Duration = Duration::from_millis(250);
 const FORGET_AFTER: Duration = Duration::from_secs(30);
 /// A smaller difference between two disks is not worth a change of leader.
 const SPEED_RATIO_MIN: u32 = 4;
+const HUNG_WRITE_MS: u32 = 4_000;
 
 pub fn is_impaired(condition: ServerCondition) -> bool {
     condition.cut_off || condition.slow_disk
 }
 
-/// Is a server not impaired, and its disk several times as fast as that of the other?
+/// Is a server's disk several times as fast as that of the other? A slow disk only counts against one that hangs.
 pub fn is_much_faster(one: ServerCondition, other: ServerCondition) -> bool {
-    !is_impaired(one) && one.write_ms.saturating_mul(SPEED_RATIO_MIN) <= other.write_ms
+    let is_fit = !one.cut_off && (!one.slow_disk || other.write_ms >= HUNG_WRITE_MS);
+    is_fit && one.write_ms.saturating_mul(SPEED_RATIO_MIN) <= other.write_ms
 }
 
 #[derive(Default)]
@@ -153,6 +155,13 @@ mod tests {
         assert!(conditions.own().slow_disk);
         conditions.review(&members(&[]), Instant::ZERO + 2 * FORGET_AFTER);
         assert!(!is_impaired(conditions.own()));
+    }
+
+    #[test]
+    fn a_slow_disk_does_better_only_than_a_hung_one() {
+        let slow = after_writes(&[110; 30]).own();
+        assert!(!is_much_faster(slow, ServerCondition { write_ms: 1_000, ..slow }));
+        assert!(is_much_faster(slow, ServerCondition { write_ms: HUNG_WRITE_MS, ..slow }));
     }
 
     #[test]
