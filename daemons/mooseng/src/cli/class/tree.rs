@@ -58,10 +58,13 @@ pub(super) async fn convert(
 ) -> Result<(), CliError> {
     let mut conversion = Conversion { namespace, top, class, refusals: BTreeSet::new() };
     let mut changed = 0;
-    for _ in 0..SETTING_WALKS_MAX {
+    for number in 1..=SETTING_WALKS_MAX {
         match conversion.walk(Task::Set).await?.changed {
             0 => break,
             more => changed += more,
+        }
+        if number == SETTING_WALKS_MAX {
+            stderr::log("warning: files keep moving, so some may have their old class; repeat the command");
         }
     }
     stderr::log(format_args!("changed the class of {}", count(changed, "inode")));
