@@ -127,7 +127,6 @@ impl Plan {
         if may_limit_maps(&plan, &mut rng("plan: map memory share")) {
             plan.knobs.draw_map_memory(&mut rng("plan: map memory"));
         }
-        plan.knobs.allow_for_slow_deletion();
         plan.add_storage_scenes(weights);
         plan
     }
@@ -149,6 +148,7 @@ impl Plan {
             repair_batches::draw(self);
             old_names::draw(self);
         }
+        self.knobs.allow_for_slow_deletion();
         neighbours::draw(self, weights);
         faults::sort(&mut self.faults);
     }
