@@ -95,7 +95,7 @@ impl Store {
     /// Deletes its oldest tenth. Returns whether that has deleted anything.
     async fn shorten_largest_tier(&self) -> Result<bool> {
         let select = "SELECT step, min(time) + (max(time) - min(time)) / 10 FROM sample
-            GROUP BY step ORDER BY count(*) DESC LIMIT 1";
+            GROUP BY step ORDER BY sum(length(usage)) DESC LIMIT 1";
         match query_as::<_, (i64, i64)>(select).fetch_optional(&self.pool).await? {
             Some((step, before)) => self.delete_samples(step, before).await,
             None => Ok(false),

@@ -78,6 +78,23 @@ fn a_thousand_servers_add_up_and_stay_within_the_size_limit() {
 }
 
 #[test]
+fn a_few_large_samples_do_not_displace_the_long_history() {
+    with_store("large", async |store, _| {
+        let mut connection = store.pool.acquire().await.unwrap();
+        for time in (1..=100).map(|hours| START - hours * 3_600) {
+            insert_samples(&mut connection, 3_600, time, &second(time, 1, 1).samples).await.unwrap();
+        }
+        for time in START..START + 50 {
+            let insert = query("INSERT INTO sample VALUES (1, ?, 'mount/a/1', zeroblob(50000))");
+            insert.bind(time).execute(&mut *connection).await.unwrap();
+        }
+        store.compact(START + 50, store.bytes().await.unwrap() / 2).await.unwrap();
+        let hours = store.samples("chunk/7", START - 100 * 3_600..START, 3_600, START).await.unwrap();
+        assert_eq!(hours.points.len(), 100);
+    });
+}
+
+#[test]
 fn a_follower_misses_no_event_and_a_hanging_call_is_kept_once() {
     with_store("records", async |store, _| {
         let event = |number| Event { message: format!("Number {number}"), ..Event::default() };
