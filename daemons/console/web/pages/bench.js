@@ -42,8 +42,12 @@ async function download(run, format) {
 }
 
 function importRuns() {
-  const onchange = ({ target }) =>
-    request("POST", "bench/import", target.files[0]).then((ids) => toast(`Imported ${count(ids.length, "new run")}`), showError).then(reloadAll);
+  const show = (ids) => {
+    reloadAll();
+    toast(`Imported ${count(ids.length, "new run")}`);
+    if (ids.length) go(link(`/bench/${ids.at(-1)}`));
+  };
+  const onchange = ({ target }) => request("POST", "bench/import", target.files[0]).then(show, showError);
   Object.assign(document.createElement("input"), { type: "file", accept: ".json", onchange }).click();
 }
 
