@@ -7,6 +7,12 @@ from cluster import HOSTILE_NAMES, SECRET, wait_until
 from playwright.sync_api import expect
 from viewer import LOOKS
 
+REPLACE_SERVERS = """async (text) => {
+    const { state } = await import("/state.js");
+    let { live } = state;
+    Object.defineProperty(state, "live", { get: () => live, set: (next) => (live = { ...next, servers: JSON.parse(text) }) });
+}"""
+
 
 def test_every_page_under_load(cluster, operator):
     with cluster.load():
@@ -188,17 +194,15 @@ def invented_run(run, number):
     return run
 
 
-def test_one_of_a_thousand_servers_is_found(cluster, visit):
+def test_one_of_a_thousand_servers_is_found(cluster, operator):
     """The store's own tests feed it the reports of 1,000 servers. Here the page gets as many."""
     model = next(server for server in cluster.api.get("servers") if server["server"] == 101)
     places = [{"server": id, "source": f"chunk/{id}", "host": f"n{id // 10}", "rack": f"r{id // 100}"} for id in range(1000, 2000)]
     servers = [{**model, **place, "state": "alive", "in_trouble": False} for place in places]
     servers[977].update(state="silent", in_trouble=True)
 
-    def enlarge(socket):
-        socket.connect_to_server().on_message(lambda text: socket.send(json.dumps({**json.loads(text), "servers": servers})))
-
-    operator = visit(cluster.link(), lambda page: page.route_web_socket("**/live", enlarge))
+    operator.sees("Busiest clients")
+    operator.page.evaluate(REPLACE_SERVERS, json.dumps(servers))
     for name in "Overview", "Servers":
         operator.open(name)
         operator.sees("1977silent")
