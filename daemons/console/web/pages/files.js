@@ -75,7 +75,7 @@ const file = ({ slices, more_slices }) =>
 
 function summary({ kind, bytes, inodes, quota, uid, gid, mode, class: storageClass }) {
   const limited = (name, value, limit, format) => limit == null
-    ? figure(name, format(value), kind === "directory" ? "no quota" : "without redundancy")
+    ? figure(name, format(value), kind === "directory" ? "no quota" : "as programs see it")
     : figure(name, [format(value), h("small", ` of ${format(limit)}`)], fullness(value / limit));
   return h(".figures",
     limited("Size", bytes, quota?.bytes ?? quota?.soft_bytes, size),
