@@ -61,7 +61,9 @@ function serverMap() {
       server.server, !["alive", "voter"].includes(server.state) && h("small", server.state));
   };
   const row = ([name, members]) => h(".rack-row", anchor("/servers", { q: name.replace("No rack", "") }, name), h(".tiles", members.map(tile)));
-  return card("Servers", anchor("/servers", {}, `All ${number(servers.length)}`), h(".body.tall", racks(servers).map(row)));
+  const isUrgent = ([, members]) => isDense && members.some((server) => server.in_trouble);
+  const rows = racks(servers).sort((one, other) => isUrgent(other) - isUrgent(one)).map(row);
+  return card("Servers", anchor("/servers", {}, `All ${number(servers.length)}`), h(".body.tall", rows));
 }
 
 function busiest() {
