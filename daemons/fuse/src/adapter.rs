@@ -97,6 +97,25 @@ impl Adapter {
         self.serve_until(request, self.deadline_or_signal(request), work, respond);
     }
 
+    /// Like [`Self::serve`], for an open of `number`.
+    pub(super) fn serve_open<T, F>(
+        &self,
+        request: &Request,
+        number: INodeNo,
+        work: impl Fn(MountRef, Caller) -> F + Send + Sync + 'static,
+        respond: impl FnOnce(Result<T, Errno>) + Send + 'static,
+    ) where
+        T: Send + 'static,
+        F: Future<Output = Result<T, FsError>> + Send + 'static,
+    {
+        match self.mount.inode(number) {
+            Ok(inode) => {
+                self.run(request, Owners::Of(inode), self.deadline_or_signal(request), work, respond)
+            }
+            Err(error) => respond(Err(errno(&error))),
+        }
+    }
+
     fn deadline_or_signal(&self, request: &Request) -> impl Future<Output = Errno> + use<> {
         let process = Process::of(request);
         // A request may wait for several calls in a row, each with this timeout. One deadline covers them all.

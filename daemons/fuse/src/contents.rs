@@ -167,7 +167,8 @@ impl Adapter {
         };
         let mount = self.mount.clone();
         let kernel = self.kernel.clone();
-        self.serve_with(request, Ok(storing), work, move |result| {
+        let work = move |mount, caller| work(mount, caller, storing.clone());
+        self.serve_open(request, inode, work, move |result| {
             let opened =
                 result.map(|file| (file, kernel.open(&mount, inode, file.handle, mode, file.keep_cache)));
             if mode.write {

@@ -682,7 +682,7 @@ impl Filesystem for Adapter {
             let opened = mount.opendir(&caller, inode, keeps_atime).await;
             mount.or_removed(inode, opened, |attr| mount.opendir_with(&caller, attr, true))
         };
-        self.serve(request, work, move |result| match result {
+        self.serve_open(request, ino, work, move |result| match result {
             Ok(handle) => reply.opened(FileHandle(handle.0), FopenFlags::empty()),
             Err(error) => reply.error(error),
         });

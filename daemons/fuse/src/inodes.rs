@@ -9,6 +9,9 @@ use std::collections::BTreeMap;
 /// A directory, and a name in it.
 pub(super) type Entry = (InodeId, Name);
 
+/// The mode without the set-ID bits, which a write clears.
+const ACCESS_BITS: u16 = 0o1777;
+
 struct KnownInode {
     /// The kernel's reference count.
     lookups: u64,
@@ -18,8 +21,8 @@ struct KnownInode {
     names: Vec<Entry>,
     /// Its version when a name was last found to be right. `None` if it was reached only through a file handle.
     named_version: Option<u64>,
-    /// Another mount has changed the owner, so the kernel may have checked a request against the former one.
-    had_other_owner: bool,
+    /// Another mount has changed the owner or the mode, so the kernel may have checked a request against the former.
+    had_other_permissions: bool,
 }
 
 /// `Hold` keeps a removed inode at the leader.
@@ -41,7 +44,7 @@ impl<Hold> KnownInodes<Hold> {
             attr: *attr,
             names: Vec::new(),
             named_version: None,
-            had_other_owner: false,
+            had_other_permissions: false,
         };
         self.inodes.entry(attr.inode).or_insert_with(|| Box::new(new())).lookups += 1;
         self.update(attr);
@@ -53,7 +56,7 @@ impl<Hold> KnownInodes<Hold> {
 
     pub(super) fn update(&mut self, attr: &Attr) {
         if let Some(known) = self.inodes.get_mut(&attr.inode) {
-            known.had_other_owner |= !has_same_owner(&known.attr, attr);
+            known.had_other_permissions |= !has_same_permissions(&known.attr, attr);
             known.attr = *attr;
         }
     }
@@ -61,7 +64,7 @@ impl<Hold> KnownInodes<Hold> {
     /// Records the reply to a SETATTR. The kernel applies it under the inode's lock, before it checks the next change.
     pub(super) fn changed(&mut self, attr: &Attr) {
         if let Some(known) = self.inodes.get_mut(&attr.inode) {
-            known.had_other_owner = false;
+            known.had_other_permissions = false;
             known.attr = *attr;
         }
     }
@@ -143,11 +146,11 @@ impl<Hold> KnownInodes<Hold> {
         (attr.kind != FileKind::Regular).then_some(Attr { links: 0, mode, acls: AclSummary::NONE, ..attr })
     }
 
-    /// Has the kernel certainly checked its pending requests against this owner?
-    pub(super) fn knows_owner(&self, current: &Attr) -> bool {
+    /// Has the kernel certainly checked its pending requests against this owner and mode?
+    pub(super) fn knows_permissions(&self, current: &Attr) -> bool {
         self.inodes
             .get(&current.inode)
-            .is_some_and(|known| !known.had_other_owner && has_same_owner(&known.attr, current))
+            .is_some_and(|known| !known.had_other_permissions && has_same_permissions(&known.attr, current))
     }
 
     pub(super) fn name_of(&self, directory: InodeId) -> Option<Entry> {
@@ -167,8 +170,8 @@ impl<Hold> KnownInodes<Hold> {
     }
 }
 
-fn has_same_owner(one: &Attr, other: &Attr) -> bool {
-    one.uid == other.uid && one.gid == other.gid
+fn has_same_permissions(one: &Attr, other: &Attr) -> bool {
+    one.uid == other.uid && one.gid == other.gid && one.mode & ACCESS_BITS == other.mode & ACCESS_BITS
 }
 
 #[cfg(test)]
@@ -222,10 +225,11 @@ mod tests {
     fn only_a_change_through_this_kernel_makes_a_new_owner_certain() {
         let mut known = KnownInodes::<()>::new();
         known.looked_up(&file(1), None);
-        assert!(known.knows_owner(&file(1)) && !known.knows_owner(&file(2)));
+        assert!(known.knows_permissions(&file(1)) && !known.knows_permissions(&file(2)));
         known.update(&file(2));
-        assert!(!known.knows_owner(&file(2)));
+        assert!(!known.knows_permissions(&file(2)));
         known.changed(&file(2));
-        assert!(known.knows_owner(&file(2)));
+        assert!(known.knows_permissions(&file(2)));
+        assert!(!known.knows_permissions(&Attr { mode: file(2).mode ^ 0o004, ..file(2) }));
     }
 }

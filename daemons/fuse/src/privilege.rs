@@ -5,7 +5,8 @@
 //! kernel has permitted, the caller has a privilege, and the request runs again as root.
 //!
 //! That holds only if both have judged the same attributes. The kernel refreshes them before it checks a mode or an
-//! ACL (EACCES), but not before it compares the owner (EPERM).
+//! ACL (EACCES), but not before it compares the owner (EPERM). It also ignores a refresh that overlaps an
+//! invalidation. So after another mount's change, an open or a change needs a capability that /proc shows.
 
 use super::adapter::MountRef;
 use super::process::{Capability, Process};
@@ -45,7 +46,7 @@ impl Credentials {
                 Err(FsError::Refused(refusal)) if !caller.is_root() && self.depends_on_caller(refusal) => {
                     if caller.groups.is_empty() {
                         caller = self.process.add_groups(caller);
-                    } else if Box::pin(self.is_privileged(&mount)).await? {
+                    } else if Box::pin(self.is_privileged(&mount, refusal)).await? {
                         caller.uid = Caller::ROOT.uid;
                     } else {
                         return Err(refusal.into());
@@ -61,7 +62,7 @@ impl Credentials {
             || refusal == Refusal::NotPermitted && !matches!(self.owners, Owners::None)
     }
 
-    async fn is_privileged(&self, mount: &MountRef) -> Result<bool, FsError> {
+    async fn is_privileged(&self, mount: &MountRef, refusal: Refusal) -> Result<bool, FsError> {
         if mount.export().is_some_and(|export| export.rule.squash != Squash::None) {
             return Ok(false);
         }
@@ -69,9 +70,15 @@ impl Credentials {
             Owners::None => Ok(true),
             Owners::Of(inode) => self.has_passed_owner(mount, *inode).await,
             Owners::OfNames(op) => {
+                // Another mount may put its file at a free name before the next attempt, in a sticky directory.
+                let removes = matches!(**op, Op::Unlink { .. } | Op::Rmdir { .. } | Op::Rename { .. });
+                let needs_all_names = removes
+                    && refusal == Refusal::NotPermitted
+                    && !self.process.has_over(Capability::Fowner, Caller::ROOT.uid);
                 for entry in op.names() {
                     let Some((parent, name)) = entry else { continue };
                     let child = match mount.lookup(&Caller::ROOT, parent, name.clone()).await {
+                        Err(FsError::Refused(Refusal::NotFound)) if needs_all_names => return Ok(false),
                         Err(FsError::Refused(Refusal::NotFound)) => continue,
                         found => found?.inode,
                     };
@@ -91,9 +98,11 @@ impl Credentials {
     /// Does the kernel's check hold for the current owner?
     async fn has_passed_owner(&self, mount: &MountRef, inode: InodeId) -> Result<bool, FsError> {
         let current = mount.getattr(&Caller::ROOT, inode).await?;
-        let is_known = mount.known().knows_owner(&current);
+        let is_known = mount.known().knows_permissions(&current);
         let overrides = |capability| self.process.has_over(capability, current.uid);
         Ok(is_known
-            || [Capability::Chown, Capability::DacOverride, Capability::Fowner].into_iter().any(overrides))
+            || [Capability::Chown, Capability::DacOverride, Capability::DacReadSearch, Capability::Fowner]
+                .into_iter()
+                .any(overrides))
     }
 }

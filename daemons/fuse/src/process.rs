@@ -27,6 +27,7 @@ const HARMLESS_SIGNALS: u64 = 0x7f << 16 | 1 << 27;
 pub(super) enum Capability {
     Chown = 0,
     DacOverride = 1,
+    DacReadSearch = 2,
     Fowner = 3,
     LinuxImmutable = 9,
     SysAdmin = 21,
