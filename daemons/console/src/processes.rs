@@ -20,6 +20,11 @@ const SILENCE_SECONDS_MAX: f64 = 15.0;
 const RECENT_TICKS: usize = 10;
 const QUEUED_REPORTS_MAX: usize = 2;
 const MOUNTS_PER_PRINCIPAL_MAX: usize = 1_024;
+/// For the mounts of one principal, and for all mounts. A busy one takes about 100 KiB.
+const PRINCIPAL_BYTES_MAX: usize = 64 << 20;
+const MOUNTS_BYTES_MAX: usize = 256 << 20;
+/// The memory for a process without its histograms.
+const REPORTER_BYTES: usize = 16 << 10;
 /// Only this many mounts, the busiest, have series of their own.
 const MOUNT_SERIES_MAX: usize = 50;
 const ROUND_TRIPS_MAX: usize = 16;
@@ -74,6 +79,39 @@ struct Reporter {
     recent: Recent,
 }
 
+impl Reporter {
+    fn bytes(&self) -> usize {
+        REPORTER_BYTES + self.work.iter().chain(&self.recent.0).map(Usage::heap_bytes).sum::<usize>()
+    }
+}
+
+/// The part of a source that stands for its principal.
+fn owner_of(source: &str) -> &str {
+    match source.rsplit_once('/') {
+        Some((owner, _)) if role_of(source) == "mount" => owner,
+        _ => source,
+    }
+}
+
+/// The bytes that mounts hold. Each report adds to them, and each tick counts them again.
+#[derive(Default)]
+struct Budget {
+    by_owner: BTreeMap<String, usize>,
+    total: usize,
+}
+
+impl Budget {
+    fn has_space(&self, source: &str, bytes: usize) -> bool {
+        let held = self.by_owner.get(owner_of(source)).copied().unwrap_or(0);
+        held + bytes <= PRINCIPAL_BYTES_MAX && self.total + bytes <= MOUNTS_BYTES_MAX
+    }
+
+    fn charge(&mut self, source: &str, bytes: usize) {
+        *self.by_owner.entry(owner_of(source).to_owned()).or_default() += bytes;
+        self.total += bytes;
+    }
+}
+
 /// What one tick gives to the store.
 #[derive(Default)]
 pub(crate) struct Batch {
@@ -87,6 +125,7 @@ pub(crate) struct Batch {
 #[derive(Default)]
 pub(crate) struct Processes {
     reporters: BTreeMap<String, Reporter>,
+    budget: Budget,
     all_mounts: Recent,
     /// Requests per second.
     slots: BTreeMap<u32, f64>,
@@ -113,6 +152,15 @@ impl Processes {
     pub(crate) fn receive(&mut self, principal: &Principal, report: &TelemetryReport, now_ms: i64) {
         let Some(sender) = &report.process else { return };
         let Some(source) = self.source_of(principal, sender.id) else { return };
+        let work = Usage::work_in(report);
+        if role_of(&source) == "mount" {
+            let bytes =
+                work.heap_bytes() + if self.reporters.contains_key(&source) { 0 } else { REPORTER_BYTES };
+            if !self.budget.has_space(&source, bytes) {
+                return;
+            }
+            self.budget.charge(&source, bytes);
+        }
         let host = label(&sender.host);
         self.keep_records(
             &Origin { source: &source, host: &host, sent_ns: report.time, received_ms: now_ms },
@@ -144,8 +192,8 @@ impl Processes {
         reporter.silent_seconds = 0.0;
         reporter.resources = Usage::resources_in(report);
         match reporter.work.get_mut(QUEUED_REPORTS_MAX - 1) {
-            Some(last) => last.add(&Usage::work_in(report)),
-            None => reporter.work.push_back(Usage::work_in(report)),
+            Some(last) => last.add(&work),
+            None => reporter.work.push_back(work),
         }
     }
 
@@ -174,6 +222,7 @@ impl Processes {
         self.reporters.retain(|_, reporter| reporter.silent_seconds < SILENCE_SECONDS_MAX);
         let mut samples = BTreeMap::<String, Usage>::new();
         let mut mounts = Vec::new();
+        self.budget = Budget::default();
         for (source, reporter) in &mut self.reporters {
             let mut usage = reporter.resources.lasting(seconds);
             let due = (seconds.round() as usize).max(1).min(reporter.work.len());
@@ -182,6 +231,7 @@ impl Processes {
             reporter.recent.push(usage.clone());
             samples.entry(role_of(source).to_owned()).or_default().add(&usage);
             if role_of(source) == "mount" {
+                self.budget.charge(source, reporter.bytes());
                 mounts.push((usage.load().weight(), source.clone(), usage));
             } else {
                 samples.insert(source.clone(), usage);
@@ -301,5 +351,52 @@ pub(crate) mod tests {
         );
         assert!(batch.events.iter().all(|event| event.kind != ACTION && event.message.len() <= 1_000));
         assert_eq!(batch.events.last().unwrap().source, "meta/1");
+    }
+
+    fn wide_report(id: u64, operations: usize, buckets: usize) -> TelemetryReport {
+        let histograms = (0..operations).map(|operation| HistogramSample {
+            name: "mooseng_mount_operation_seconds".to_owned(),
+            labels: [("operation".to_owned(), operation.to_string())].into(),
+            buckets: (0..buckets as u32).collect(),
+            counts: vec![1; buckets],
+            sum_ns: 1,
+        });
+        TelemetryReport { histograms: histograms.collect(), ..report(id, 1, 1) }
+    }
+
+    #[test]
+    fn a_principal_beyond_its_budget_loses_only_its_own_reports() {
+        let mut processes = Processes::default();
+        processes.budget.charge("mount/a/0", PRINCIPAL_BYTES_MAX - (1 << 20));
+        for id in 0..10 {
+            processes.receive(&"mount/a".parse().unwrap(), &wide_report(id, 64, Histogram::BUCKETS), 0);
+        }
+        assert_eq!(processes.reporters.len(), 5);
+        processes.receive(&"mount/b".parse().unwrap(), &wide_report(0, 64, Histogram::BUCKETS), 0);
+        assert_eq!(processes.reporters.len(), 6);
+    }
+
+    #[test]
+    fn the_budget_of_all_mounts_does_not_limit_servers() {
+        let mut processes = Processes::default();
+        processes.budget.charge("mount/a/0", MOUNTS_BYTES_MAX);
+        for principal in ["mount/b", "chunk/7"] {
+            processes.receive(&principal.parse().unwrap(), &report(1, 1, 1), 0);
+        }
+        assert_eq!(Vec::from_iter(processes.list().into_keys()), ["chunk/7"]);
+    }
+
+    #[test]
+    fn hundreds_of_busy_mounts_fit_one_budget_and_return_it() {
+        let mut processes = Processes::default();
+        for time in 0..30 {
+            processes.tick(time, 1.0);
+            processes.receive(&"mount/a".parse().unwrap(), &wide_report(1, 12, 30), 0);
+        }
+        assert!((500..1_000).contains(&(PRINCIPAL_BYTES_MAX / processes.budget.total)));
+        for time in 30..50 {
+            processes.tick(time, 1.0);
+        }
+        assert_eq!(processes.budget.total, 0);
     }
 }

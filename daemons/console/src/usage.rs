@@ -11,6 +11,8 @@ use utoipa::ToSchema;
 
 /// Further operations count as `other`.
 const OPERATIONS_MAX: usize = 64;
+/// The memory for the name of an operation and its place in the map.
+const OPERATION_BYTES: usize = 192;
 /// Keeps the sums of reported values finite.
 const AMOUNT_MAX: f64 = 1e15;
 /// Calls that only watch the cluster or hold it together. They would make an idle server look busy.
@@ -156,6 +158,13 @@ impl Usage {
         let seconds = self.seconds + other.seconds;
         self.add(other);
         self.seconds = seconds;
+    }
+
+    /// An estimate of the memory that the histograms take.
+    pub(crate) fn heap_bytes(&self) -> usize {
+        let histograms = self.operations.values().chain([&self.disk]);
+        let buckets: usize = histograms.map(|histogram| histogram.buckets().count()).sum();
+        self.operations.len() * OPERATION_BYTES + buckets * size_of::<(usize, u64)>()
     }
 
     pub(crate) fn latency(&self) -> Histogram {
