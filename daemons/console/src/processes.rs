@@ -31,7 +31,7 @@ const ROUND_TRIPS_MAX: usize = 16;
 /// In one tick. Mounts have a lower limit, so they cannot displace the events of servers.
 const EVENTS_MAX: usize = 4_096;
 const MOUNT_EVENTS_MAX: usize = 256;
-/// In one tick, for mounts and for servers. The slowest stay.
+/// In one tick, for mounts and for servers.
 const TRACES_MAX: usize = 40;
 /// The load of a slot is averaged over about this time.
 const SLOT_SECONDS: f64 = 30.0;
@@ -91,6 +91,23 @@ fn owner_of(source: &str) -> &str {
         Some((owner, _)) if role_of(source) == "mount" => owner,
         _ => source,
     }
+}
+
+/// Keeps the slowest call of each principal, then the second slowest, and so on, because durations may be invented.
+fn share_fairly(traces: &mut Vec<Trace>) {
+    traces.sort_by_key(|trace| std::cmp::Reverse(trace.duration_ns));
+    if traces.len() <= TRACES_MAX {
+        return;
+    }
+    let mut counts = BTreeMap::<String, usize>::new();
+    let mut ranked = Vec::new();
+    for trace in take(traces) {
+        let count = counts.entry(owner_of(&trace.source).to_owned()).or_default();
+        *count += 1;
+        ranked.push((*count, trace));
+    }
+    ranked.sort_by_key(|(rank, _)| *rank);
+    traces.extend(ranked.into_iter().take(TRACES_MAX).map(|(_, trace)| trace));
 }
 
 /// The bytes that mounts hold. Each report adds to them, and each tick counts them again.
@@ -208,8 +225,7 @@ impl Processes {
             let calls = calls.iter().take(TRACES_MAX).filter_map(|call| origin.trace(call));
             traces.extend(calls.map(|trace| Trace { served, ..trace }));
         }
-        traces.sort_by_key(|trace| std::cmp::Reverse(trace.duration_ns));
-        traces.truncate(TRACES_MAX);
+        share_fairly(traces);
     }
 
     /// Adds an event of the console itself.
@@ -398,5 +414,18 @@ pub(crate) mod tests {
             processes.tick(time, 1.0);
         }
         assert_eq!(processes.budget.total, 0);
+    }
+
+    #[test]
+    fn invented_durations_take_only_the_share_of_their_principal() {
+        let trace = |source: String, duration_ns: u64| Trace { source, duration_ns, ..Trace::default() };
+        let mut traces = Vec::from_iter((0..30).map(|nanos| trace("mount/a/1".to_owned(), nanos)));
+        for id in 0..100 {
+            traces.push(trace(format!("mount/b/{id}"), u64::MAX));
+            share_fairly(&mut traces);
+        }
+        assert_eq!(traces.len(), TRACES_MAX);
+        traces.retain(|trace| trace.source == "mount/a/1");
+        assert!(traces.iter().map(|trace| trace.duration_ns).eq((10..30_u64).rev()));
     }
 }
