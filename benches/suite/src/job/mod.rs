@@ -122,7 +122,6 @@ fn targets(request: &Request, kind: BenchmarkKind, work: &Path) -> Result<Vec<Ta
     let mut targets: Vec<Target> = Vec::new();
     for text in texts {
         let mut target = Target::parse(text, work)?;
-        target.check()?;
         if let System::Build(build) = &mut target.system
             && request.remote
             && !build.remote
@@ -130,6 +129,7 @@ fn targets(request: &Request, kind: BenchmarkKind, work: &Path) -> Result<Vec<Ta
             build.remote = true;
             target.name += ",remote";
         }
+        target.check()?;
         if targets.iter().any(|earlier| earlier.name == target.name) {
             target.name += &format!(" ({})", targets.len() + 1);
         }

@@ -24,12 +24,23 @@ pub(crate) struct Build {
     pub(crate) class: Option<String>,
     /// Mounts are in another network namespace, so their traffic is encrypted.
     pub(crate) remote: bool,
+    /// A console runs, so all processes send reports.
+    pub(crate) console: bool,
     pub(crate) lost_after: &'static str,
 }
 
 impl Build {
     pub(super) fn new(binary: PathBuf) -> Self {
-        Self { binary, chunks: 3, groups: 1, files: 0, class: None, remote: false, lost_after: "60s" }
+        Self {
+            binary,
+            chunks: 3,
+            groups: 1,
+            files: 0,
+            class: None,
+            remote: false,
+            console: false,
+            lost_after: "60s",
+        }
     }
 }
 
@@ -66,10 +77,16 @@ impl Cluster {
             "up --data data --mount none --servers {servers} --groups {groups} --chunks {chunks} \
              --chunk-port {CHUNK_PORT_FIRST} --lost-after {lost_after}"
         );
-        let mut up = Process::spawn(&mut self.command(&self.namespace, &arguments))?;
+        let mut command = self.command(&self.namespace, &arguments);
+        if !self.build.console {
+            // A build without a console would refuse the flag.
+            command.env("MOOSENG_UP_CONSOLE", "none");
+        }
+        let ready = if self.build.console { "console: http" } else { "ready" };
+        let mut up = Process::spawn(&mut command)?;
         self.host.wait_until("the cluster is ready", || {
             up.check_running()?;
-            Ok(up.output()?.lines().any(|line| line.starts_with("ready")))
+            Ok(up.output()?.lines().any(|line| line.starts_with(ready)))
         })?;
         self.processes.push(up);
         Ok(())

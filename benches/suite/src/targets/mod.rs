@@ -46,6 +46,9 @@ impl Target {
     pub(crate) fn check(&self) -> Result<()> {
         let problem = match self.system {
             System::Directory(_) => return Ok(()),
+            System::Build(Build { remote: true, console: true, .. }) => {
+                "cannot have both `remote` and `console`; remove one"
+            }
             _ if !host::can_mount() => "needs root and /dev/fuse; use sudo, or specify a directory",
             System::MooseFs if !moosefs::PROGRAMS.into_iter().all(host::is_installed) => {
                 "is not installed; install moosefs-master, moosefs-chunkserver and moosefs-client"
@@ -73,7 +76,7 @@ impl System {
         let mut build = Build::new(binary);
         for option in options.split_terminator(',') {
             set_option(&mut build, option)
-                .ok_or("the options are chunks=N, groups=N, files=N, class=CLASS and remote")?;
+                .ok_or("the options are chunks=N, groups=N, files=N, class=CLASS, remote and console")?;
         }
         Ok(Self::Build(build))
     }
@@ -86,6 +89,7 @@ fn set_option(build: &mut Build, option: &str) -> Option<()> {
         ("files", count) => build.files = count.parse().ok()?,
         ("class", class) => build.class = Some(class.to_owned()),
         ("remote", "") => build.remote = true,
+        ("console", "") => build.console = true,
         _ => return None,
     }
     Some(())
@@ -106,5 +110,13 @@ mod tests {
         for wrong in ["", "=", "/nowhere", "mooseng,chunks=0", "mooseng,fast", "moosefs,chunks=4"] {
             assert!(matches!(parse(wrong), Err(Error::Invalid(_))), "{wrong}");
         }
+    }
+
+    #[test]
+    fn a_console_runs_only_on_request() {
+        let parse = |text: &str| Target::parse(text, Path::new("/work")).unwrap();
+        assert!(matches!(parse("mooseng").system, System::Build(Build { console: false, .. })));
+        assert!(matches!(parse("mooseng,console").system, System::Build(Build { console: true, .. })));
+        assert!(parse("mooseng,console,remote").check().unwrap_err().to_string().contains("remove one"));
     }
 }
