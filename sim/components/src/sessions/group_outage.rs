@@ -40,6 +40,8 @@ pub(super) fn play(trial: &mut Trial) -> Checked {
         true => (in_root, in_second, 1..=3),
         false => (in_second, in_root, 4..=5),
     };
+    // Only the root group lists the chunk servers, and the mount may have asked before the first one registered.
+    cluster.run(0, work(mount.clone(), down, 5))?;
     let calls = prepare_calls(&mut cluster, &mount, down, healthy)?;
     let stopped = Vec::from_iter(stopped.map(|server| NodeName::Server(server).to_string()));
     let is_power_cut = cluster.trial.rng.one_in(2);
