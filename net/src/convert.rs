@@ -23,5 +23,8 @@ pub use field::{
 };
 pub use op::{access, caller, write_caller};
 
+/// Each group has its own range of sequence numbers, so that a number names one request in the logs of all groups.
+pub const SEQUENCE_RANGE_BITS: u32 = 48;
+
 #[cfg(test)]
 mod tests;

@@ -2,10 +2,8 @@
 //! discard cached replies below the lowest one in flight. Pure.
 
 use mooseng_core::id::GroupId;
+use mooseng_net::convert::SEQUENCE_RANGE_BITS;
 use std::collections::BTreeSet;
-
-/// Each group has a range of numbers of its own, so that a number names one request in the logs of all groups.
-const RANGE_BITS: u32 = 48;
 
 /// The sequence numbers in flight. All are within `width` of the lowest, which is the range that the server's
 /// reply cache covers.
@@ -19,7 +17,7 @@ pub(crate) struct Window {
 impl Window {
     pub(crate) fn new(group: GroupId, width: u64) -> Self {
         assert!(width > 0, "the session window must be at least 1");
-        let next = (group.0.saturating_sub(GroupId::ROOT.0) << RANGE_BITS) + 1;
+        let next = (group.0.saturating_sub(GroupId::ROOT.0) << SEQUENCE_RANGE_BITS) + 1;
         Self { next, width, in_flight: BTreeSet::new() }
     }
 

@@ -115,6 +115,7 @@ fn log_record_encoding_is_stable() {
         op: Some(mkdir()),
         caller: None,
         plan: Default::default(),
+        range: 0,
     };
     let record = log::CommandRecord {
         format: 1,

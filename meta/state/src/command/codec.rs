@@ -10,7 +10,8 @@ use mooseng_core::namespace::Op;
 use mooseng_core::setting::Setting;
 use mooseng_core::time::{Stamp, WallTime};
 use mooseng_net::convert::{
-    self, Malformed, caller, count, nonce, part_index, required, session, sessions, slice, slot, write_caller,
+    self, Malformed, SEQUENCE_RANGE_BITS, caller, count, nonce, part_index, required, session, sessions,
+    slice, slot, write_caller,
 };
 use mooseng_net::proto::log as proto;
 use prost::Message;
@@ -107,10 +108,11 @@ fn field<T: Field>(name: &'static str, bytes: &[u8]) -> Result<T, Malformed> {
 }
 
 fn decode_mutate(mutate: proto::MutateCommand) -> Result<CommandKind, Malformed> {
+    let first = u64::from(mutate.range) << SEQUENCE_RANGE_BITS;
     Ok(CommandKind::Mutate {
         session: session("mutate.session", mutate.session)?,
-        sequence: mutate.sequence,
-        low_water: mutate.low_water,
+        sequence: mutate.sequence ^ first,
+        low_water: mutate.low_water ^ first,
         slot: slot("mutate.slot", mutate.slot)?,
         op: Op::try_from(required("mutate.op", mutate.op)?)?,
         caller: caller("mutate.caller", mutate.caller)?,
@@ -146,10 +148,12 @@ fn encode_kind(kind: &CommandKind) -> proto::command_record::Kind {
             Kind::SetCaching(proto::SetCachingCommand { sessions: raw_ids(sessions), caches: *caches })
         }
         CommandKind::Mutate { session, sequence, low_water, slot, op, caller, plan } => {
+            let range = sequence >> SEQUENCE_RANGE_BITS;
             Kind::Mutate(proto::MutateCommand {
                 session: session.0,
-                sequence: *sequence,
-                low_water: *low_water,
+                range: range as u32,
+                sequence: sequence ^ (range << SEQUENCE_RANGE_BITS),
+                low_water: low_water ^ (range << SEQUENCE_RANGE_BITS),
                 slot: u32::from(slot.get()),
                 op: Some(op.into()),
                 caller: write_caller(caller),
