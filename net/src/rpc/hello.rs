@@ -13,8 +13,6 @@ use prost::Message;
 
 /// The newest protocol version that this build supports.
 pub const VERSION_NEWEST: u32 = 3;
-/// From this version on, a call may carry a trace.
-pub(super) const VERSION_TRACES: u32 = 3;
 /// The oldest protocol version that this build supports.
 pub const VERSION_OLDEST: u32 = 3;
 

@@ -92,15 +92,13 @@ async fn connection(shared: &ChannelInner) -> Disconnect {
         clock.sleep_until(connect_after).await;
     }
     let relay = shared.lock().relay.choose(clock.now());
-    let Connected { peer, trust, version, halves: (sender, receiver) } =
-        match connect(shared, relay.as_ref()).await {
-            Ok(connected) => connected,
-            Err(end) => return end,
-        };
+    let Connected { peer, trust, halves: (sender, receiver) } = match connect(shared, relay.as_ref()).await {
+        Ok(connected) => connected,
+        Err(end) => return end,
+    };
     if let Err(why) = shared.connected(peer) {
         return Disconnect::untrusted(why);
     }
-    shared.lock().table.sends_traces = version >= hello::VERSION_TRACES;
     let sending = pin!(send(shared, sender));
     let receiving = pin!(receive(shared, receiver, trust));
     let traffic = select(sending, receiving).map(|end| end.factor_first().0);
@@ -161,7 +159,6 @@ pub(super) type Halves = (Box<dyn FrameSender>, Box<dyn FrameReceiver>);
 pub(super) struct Connected {
     pub(super) peer: Claims,
     trust: Trust,
-    version: u32,
     pub(super) halves: Halves,
 }
 
@@ -183,7 +180,7 @@ pub(super) async fn handshake(
     };
     match hello::negotiate(ours, &first.head) {
         Ok(negotiated) if negotiated.refusal.is_empty() => {
-            Ok(Connected { peer, trust, version: negotiated.version, halves: (sender, receiver) })
+            Ok(Connected { peer, trust, halves: (sender, receiver) })
         }
         Ok(negotiated) => {
             probe!("rpc caller rejected by the server");

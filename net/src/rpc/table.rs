@@ -27,8 +27,6 @@ pub(super) struct CallTable {
     deadlines: BTreeSet<(Instant, u64)>,
     queue: VecDeque<Outgoing>,
     queue_bytes: usize,
-    /// The connection's protocol version has traces.
-    pub(super) sends_traces: bool,
     /// When the oldest unanswered ping was sent.
     pub(super) ping_sent: Option<Instant>,
     /// The latest measured calls that have ended without a reply. The server may still send their times.
@@ -75,7 +73,6 @@ impl CallTable {
             deadlines: BTreeSet::new(),
             queue: VecDeque::new(),
             queue_bytes: 0,
-            sends_traces: false,
             ping_sent: None,
             failed: BTreeMap::new(),
         }
@@ -151,7 +148,7 @@ impl CallTable {
                 if let Some(measured) = &mut waiting.measured {
                     measured.sent = now;
                     measured.bytes = bytes;
-                    trace = self.sends_traces.then(|| measured.span.id().to_bytes());
+                    trace = Some(measured.span.id().to_bytes());
                 }
                 (payload.into_traced_head(head, trace), body)
             }
