@@ -338,7 +338,10 @@ fn an_operator_lists_the_valid_tokens_and_credentials() {
     let laptop = Laptop::start(&mounted, "laptop /");
     cluster.run_ok(&["credential", "token", "reader/grafana"]);
     let listed = cluster.json(&["credential", "ls"]);
-    let [token] = &listed["tokens"].as_array().expect("a list")[..] else { panic!("{listed}") };
+    // `up` also creates a sign-in for the console, at a time of its own.
+    let tokens = listed["tokens"].as_array().expect("a list");
+    let tokens: Vec<_> = tokens.iter().filter(|one| one["admits"] != "a sign-in of operator/admin").collect();
+    let [token] = tokens[..] else { panic!("{listed}") };
     assert!(token["admits"] == "reader/grafana" && token["uses_left"] == 1, "{token}");
     let credentials = listed["credentials"].as_array().expect("a list");
     let clients: Vec<_> = credentials.iter().filter(|one| one["host"].is_null()).collect();
