@@ -94,20 +94,20 @@ fn a_transcript_is_pinned() {
 }
 
 const PINNED: &str = "
-2 6c0e8818 d2@0.1317 mode 755 links 2 size 0 owner 1.2 times 20 20 20 version 1
-3 9a8edf2f f3@0.1317 mode 644 links 1 size 0 owner 1.2 times 30 30 30 version 1
-4 6facbd08 Err(Exists)
-5 a6a26d3f f3@0.1317 mode 644 links 2 size 0 owner 1.2 times 30 30 50 version 2
-6 386259d5 f3@0.1317 mode 644 links 2 size 5 owner 9.2 times 30 60 60 version 3
-7 6549683b Err(Exists)
-8 c41894a0 Ok(Done)
-9 d6350ee4 Err(NotFound)
-10 317e4f99 Err(NotEmpty)
-11 1aa04e5d Ok(Done)
-12 4db34c77 Ok(Done)
-13 34f3bb86 Ok(Done)
-14 ba2f5f10 Err(Stale)
-15 f51d0dac Replica { replica: r1000 }
-16 45d4ea62 Done
-17 a8b4cea6 Done
+2 90f4e461 d2@0.1317 mode 755 links 2 size 0 owner 1.2 times 20 20 20 version 1
+3 ad889bab f3@0.1317 mode 644 links 1 size 0 owner 1.2 times 30 30 30 version 1
+4 82a67984 Err(Exists)
+5 cbed7246 f3@0.1317 mode 644 links 2 size 0 owner 1.2 times 30 30 50 version 2
+6 ac4fef2c f3@0.1317 mode 644 links 2 size 5 owner 9.2 times 30 60 60 version 3
+7 d936fd92 Err(Exists)
+8 b87a19e0 Ok(Done)
+9 ca969424 Err(NotFound)
+10 25dfd4d9 Err(NotEmpty)
+11 a622608c Ok(Done)
+12 1e685d8b Ok(Done)
+13 88c707da Ok(Done)
+14 0e02ab63 Err(Stale)
+15 48f059ff Replica { replica: r1000 }
+16 99a836b5 Done
+17 f507d0d7 Done
 ";
