@@ -259,7 +259,7 @@ fn a_mount_that_is_killed_during_a_recall_frees_its_readers() {
     other_than(&first);
     // A handle would bypass the page cache if another mount had just written the file.
     mounted.shell(&format!(
-        "cd {}; head -c 1M /dev/urandom > file; dd if=file iflag=nocache count=0",
+        "cd {}; for n in $(seq 0 31); do head -c 128K /dev/urandom > $n; dd if=$n iflag=nocache count=0; done",
         second.point.as_str()
     ));
     let chunk_servers = [101, 102].map(|server| mounted.cluster.chunk_process(server).expect("it runs"));
@@ -270,15 +270,25 @@ fn a_mount_that_is_killed_during_a_recall_frees_its_readers() {
         let states = threads.flat_map(|thread| fs::read_to_string(thread.path().join("stat")));
         states.filter(|stat| stat.contains(") D ")).count()
     };
-    let reader =
-        Command::new("cat").arg(second.point.path().join("file")).stderr(Stdio::null()).spawn().expect("cat");
-    wait_until("the reader waits for a page", || blocked(&reader) > 0);
-    wait_until("a notification waits for the page", || {
-        mounted.shell("truncate -s +1 file");
+    // A recall waits only for a read that has just begun, so this may take several files.
+    let mut readers = Vec::new();
+    wait_until("a notification waits for a page", || {
+        let name = (readers.len() % 32).to_string();
+        let reader = Command::new("cat").arg(second.point.path().join(&name)).stderr(Stdio::null()).spawn();
+        let mut reader = reader.expect("cat");
+        while blocked(&reader) == 0 {
+            assert_eq!(reader.try_wait().expect("wait"), None, "the reader waits for a page");
+            std::thread::yield_now();
+        }
+        readers.push(reader);
+        let file = fs::OpenOptions::new().write(true).open(mounted.path(&name)).expect("open");
+        file.set_len(1 << 20).expect("truncate");
         blocked(&second.process) > 0
     });
     second.process.kill().expect("kill");
-    KillOnDrop(reader).wait_for_exit();
+    for reader in readers {
+        KillOnDrop(reader).wait_for_exit();
+    }
     rustix::mount::unmount(second.point.path(), rustix::mount::UnmountFlags::DETACH).expect("unmount");
     resume(&chunk_servers);
     mounted.stop();
