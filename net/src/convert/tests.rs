@@ -369,7 +369,7 @@ fn errors_name_the_invalid_field() {
         }
         assert_eq!(Op::try_from(broken).unwrap_err().field, "mkdir.name");
     }
-    for mode in [0, 4, -1] {
+    for mode in [0, 6, -1] {
         let rename = op(op::Kind::Rename(proto::Rename {
             source_parent: parent,
             source_name: name.clone(),
