@@ -106,6 +106,10 @@ impl FileStateMachine {
         if !self.reads.queue.waiting.is_empty() {
             self.answer_under_the_lease();
         }
+        // A poll among those reads has requeued the parked opens. They must not wait for the next tick.
+        if !self.reads.queue.waiting.is_empty() && self.group.holds_lease() {
+            self.answer_under_the_lease();
+        }
     }
 
     /// Checks the lease after reading the state, so that a pause in between cannot cause a stale reply.
