@@ -28,6 +28,7 @@ pub(super) fn play(trial: &mut Trial) -> Checked {
     for number in 1..=INODES {
         let at = cluster.trial.rng.index(2);
         let is_directory = cluster.trial.rng.one_in(2);
+        cluster.trial.log.step(|| format!("mount {at} creates inode {number}"));
         removals.push(cluster.run(at, add(mounts[at].clone(), number, is_directory))?);
         let mount = mounts[at].clone();
         let older = name(1 + cluster.trial.rng.index(number));
