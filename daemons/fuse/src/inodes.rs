@@ -163,6 +163,16 @@ impl<Hold> KnownInodes<Hold> {
         current.kind == FileKind::Directory && named_version.is_some_and(|version| version < current.version)
     }
 
+    /// Makes the next request look for the directory again.
+    pub(super) fn doubt_name(&mut self, directory: InodeId) {
+        if let Some(entry) = self.name_of(directory) {
+            self.unbind(&entry);
+        }
+        if let Some(known) = self.inodes.get_mut(&directory) {
+            known.named_version = Some(0);
+        }
+    }
+
     pub(super) fn confirm_name(&mut self, attr: &Attr) {
         if let Some(known) = self.inodes.get_mut(&attr.inode) {
             known.named_version = Some(attr.version);

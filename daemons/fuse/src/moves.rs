@@ -27,6 +27,7 @@ use tokio::time::{sleep, timeout};
 const SCAN_INTERVAL: Duration = Duration::from_secs(1);
 /// Max wait for the lookup. It may need the lock of a directory that the waiting request holds.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
+const LOOKUP_PAUSE: Duration = Duration::from_millis(5);
 /// A path of PATH_MAX bytes has no more names.
 const DEPTH_MAX: usize = 2_048;
 const PAGE_ENTRIES: usize = 1_000;
@@ -43,7 +44,20 @@ pub(super) async fn follow(
     let entry = mount.known().name_of(directory);
     if !is_named(mount, caller, entry.as_ref(), directory).await {
         match find_path(mount, caller, directory).await {
-            Ok(Some(path)) => look_up(point.join(path), caller).await,
+            Ok(Some(path)) => {
+                let path = point.join(path);
+                // The kernel gets the new name, but refuses the move, while any rename between directories runs.
+                let has_new_name = || mount.known().name_of(directory) != entry;
+                let attempts = async {
+                    while !look_up(&path, caller).await && has_new_name() {
+                        sleep(LOOKUP_PAUSE).await;
+                    }
+                };
+                if timeout(LOOKUP_TIMEOUT, attempts).await.is_err() && has_new_name() {
+                    mount.known().doubt_name(directory);
+                    return Ok(());
+                }
+            }
             Ok(None) => return Err(Refusal::Stale.into()),
             // The path has changed again, or the export hides it from this user. The next request tries again.
             Err(FsError::Refused(_)) => return Ok(()),
@@ -122,13 +136,13 @@ impl Drop for OpenListing<'_> {
 }
 
 /// Uses a child process: a thread that waits for its own mount would keep a killed process from ending.
-async fn look_up(path: PathBuf, caller: &Caller) {
+async fn look_up(path: &Path, caller: &Caller) -> bool {
     let mut command = Command::new("test");
-    command.arg("-h").arg(path).env_clear().stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+    command.arg("-d").arg(path).env_clear().stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
     if rustix::process::geteuid().is_root() {
         command.uid(caller.uid).gid(caller.gid);
     }
-    let _ = timeout(LOOKUP_TIMEOUT, spawn_blocking(move || command.status())).await;
+    matches!(spawn_blocking(move || command.status()).await, Ok(Ok(status)) if status.success())
 }
 
 /// Follows all working directories and their ancestors, because getcwd(2) sends no request.

@@ -183,12 +183,35 @@ while not os.getcwd().endswith("/old/above/moved"):
     time.sleep(0.1)' "$there"
 }
 
+# The kernel moves no directory while it renames something else.
+moved_beside_renames() {
+    sleep 3
+    mkdir -p 0/here {1..10} left/busy right
+    python3 -c '
+import os, sys, threading, time
+top, there = os.getcwd(), sys.argv[1]
+def rename():
+    while True:
+        began = time.monotonic()
+        os.rename(f"{top}/left/busy", f"{top}/right/busy")
+        os.rename(f"{top}/right/busy", f"{top}/left/busy")
+        time.sleep(time.monotonic() - began)
+threading.Thread(target=rename, daemon=True).start()
+os.chdir("0/here")
+for number in range(1, 11):
+    os.rename(f"{there}/{number - 1}/here", f"{there}/{number}/here")
+    deadline = time.monotonic() + 30
+    while os.stat(".") and os.getcwd() != f"{top}/{number}/here":
+        assert time.monotonic() < deadline, os.getcwd()
+        time.sleep(0.1)' "$there"
+}
+
 running=()
 for name in sparse_tar_of_an_open_file copy_of_a_mapped_file removed_fifo removed_working_directory \
     replaced_bind_mount capability_to_read capability_to_chown anonymous_file overlay_upper_layer \
     removed_path_descriptor removed_by_another_mount each_capability_gives_only_its_right \
     former_owner_has_no_privilege linked_anonymous_file overlay_for_a_user fallocate_clears_set_id \
-    changes_remove_file_capabilities close_ends_a_lock_at_once moved_working_directory; do
+    changes_remove_file_capabilities close_ends_a_lock_at_once moved_working_directory moved_beside_renames; do
     mkdir -m 755 "$top/$name"
     (
         cd "$top/$name" || exit 1
