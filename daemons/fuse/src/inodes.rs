@@ -164,7 +164,7 @@ impl<Hold> KnownInodes<Hold> {
     }
 
     /// Makes the next request look for the directory again.
-    pub(super) fn doubt_name(&mut self, directory: InodeId) {
+    pub(super) fn invalidate_name(&mut self, directory: InodeId) {
         if let Some(entry) = self.name_of(directory) {
             self.unbind(&entry);
         }

@@ -54,7 +54,7 @@ pub(super) async fn follow(
                     }
                 };
                 if timeout(LOOKUP_TIMEOUT, attempts).await.is_err() && has_new_name() {
-                    mount.known().doubt_name(directory);
+                    mount.known().invalidate_name(directory);
                     return Ok(());
                 }
             }
