@@ -3,10 +3,14 @@
 mod codec;
 mod field;
 pub(crate) mod fingerprint;
+mod kernel;
 mod layout;
 mod matrix;
+mod portable;
+#[cfg(target_arch = "x86_64")]
+mod x86;
 
-pub use codec::{Codec, PartsMissing, XorCodec, codec};
+pub use codec::{Codec, PartsMissing, codec};
 pub use layout::{Layout, Piece};
 
 #[cfg(test)]

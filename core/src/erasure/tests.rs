@@ -103,3 +103,33 @@ fn short_parts_are_treated_as_zero_padded() {
         }
     }
 }
+
+/// `--nocapture` shows which kernels this processor has.
+#[test]
+#[allow(clippy::disallowed_macros, reason = "it names the kernels that were tested")]
+fn every_kernel_computes_the_sums_of_products() {
+    for kernel in kernel::Kernel::available() {
+        println!("testing {kernel:?}");
+        let mut rng = stream(5, "kernels", 0, 0);
+        let mut factors = (0..=u8::MAX).cycle();
+        for targets_count in 1..=9 {
+            for length in [0, 1, 64, 127, 128, 129, 1000] {
+                let lengths = [length, length / 2, 0, length, length * 9 / 10];
+                let sources = lengths.map(|length| random(&mut rng, length));
+                let rows: Vec<Vec<u8>> =
+                    (0..targets_count).map(|_| factors.by_ref().take(sources.len()).collect()).collect();
+                let mut targets = vec![vec![0xee; length]; targets_count];
+                kernel.multiply(&rows, &sources.each_ref().map(Vec::as_slice), &mut targets);
+                let mut padded = sources;
+                padded.iter_mut().for_each(|source| source.resize(length, 0));
+                assert_eq!(targets, matrix::product(&rows, &padded), "{kernel:?}, {length} bytes");
+            }
+        }
+        for factor in 0..=u8::MAX {
+            let bytes = Vec::from_iter(0..=u8::MAX);
+            let mut targets = vec![vec![0; bytes.len()]];
+            kernel.multiply(&[vec![factor]], &[&bytes], &mut targets);
+            assert_eq!(targets, matrix::product(&[vec![factor]], &[bytes]), "{kernel:?}, factor {factor}");
+        }
+    }
+}

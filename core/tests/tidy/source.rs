@@ -72,11 +72,10 @@ fn source_has_no_unfinished_work_markers() {
 }
 
 #[test]
-fn unsafe_stays_in_the_daemons() {
-    let word = concat!("unsafe", " {");
-    check("Only the crates in daemons/ may use unsafe code.", |path, text| {
-        let outside = !path.starts_with(crate::root().join("daemons"));
-        (outside && text.contains(word)).then(|| "contains an unsafe block".to_owned())
+fn only_the_erasure_kernels_are_unsafe() {
+    let lint = concat!("unsafe", "_code");
+    check("Only core/src/erasure/x86.rs may use unsafe code.", |path, text| {
+        (!path.ends_with("core/src/erasure/x86.rs") && text.contains(lint)).then(|| format!("allows {lint}"))
     });
 }
 
