@@ -60,7 +60,6 @@ pub const PROBES_ELSEWHERE: &[(&str, &str)] = &[
     ("the CA is replaced", "the scenario `hosts` reaches it"),
     ("a forced rotation skips a member", "the scenario `hosts` reaches it"),
     ("a host is removed", "the scenario `hosts` reaches it"),
-    ("a cluster of one group is taken over", "the scenario `layout` reaches it"),
     ("a founder creates its replica", "the scenario `layout` reaches it"),
     ("a server learns of a group that it must join", "the scenario `layout` reaches it"),
     ("an idle link ends", "the scenario `groups` reaches it"),

@@ -1,7 +1,7 @@
 //! The state of each metadata group, from what its replicas report. Pure.
 
 use crate::survey::Survey;
-use mooseng_core::id::{GroupId, SLOTS};
+use mooseng_core::id::GroupId;
 use mooseng_net::proto::cluster::{ClusterGroup, GroupStatus, StatusReply};
 use mooseng_net::proto::raft::ReplicaState;
 use serde_json::{Value, json};
@@ -51,13 +51,6 @@ pub fn summaries(survey: &Survey) -> Vec<GroupSummary> {
     let Some(newest) = replies.max_by_key(|reply| reply.groups.first().map(|root| root.applied)) else {
         return Vec::new();
     };
-    if newest.cluster_groups.is_empty() {
-        let servers = survey.members().iter().map(|member| member.address.clone()).collect();
-        return vec![GroupSummary::of(
-            survey,
-            ClusterGroup { group: GroupId::ROOT.0, slots: SLOTS.into(), servers, pinned: false },
-        )];
-    }
     newest.cluster_groups.iter().map(|group| GroupSummary::of(survey, group.clone())).collect()
 }
 

@@ -53,16 +53,10 @@ impl ClusterService {
     }
 
     async fn inodes(&self, handle: &FileServiceHandle) -> Option<u64> {
-        if self.server.has_one_group() {
-            return None;
-        }
         Some(handle.copy().await.ok()?.1.inodes_count() as u64)
     }
 
     async fn cluster_groups(&self) -> Vec<ClusterGroup> {
-        if self.server.has_one_group() {
-            return Vec::new();
-        }
         let (root, map) = (self.server.copy_root().await, self.server.slot_map());
         let mut slots = BTreeMap::new();
         (0..SLOTS)

@@ -42,7 +42,7 @@ pub struct MetaServerConfig {
     pub rejoin: bool,
     /// The pause between two checks that no other member has started a new group; `None` disables them.
     pub replaced_check_pause: Option<std::time::Duration>,
-    /// The pause between two steps that spread the leaders of several groups; `None` disables them.
+    /// The pause between two steps that spread the leaders of the groups; `None` disables them.
     pub balance_pause: Option<Duration>,
     /// One of them opens the key of the CA. Without it, this server signs no certificates while it leads.
     /// Those before a rotation are included, because a restored state may need one.
@@ -131,9 +131,7 @@ impl MetaServerConfig {
         if self.groups.is_empty() {
             return Err("groups: at least one group is required".into());
         }
-        if self.groups != [GroupId::ROOT] {
-            self.check_several_groups()?;
-        }
+        self.check_groups()?;
         check_address(&self.address)?;
         self.advertise.as_ref().map_or(Ok(()), check_address)?;
         self.registry.check()?;
@@ -142,7 +140,7 @@ impl MetaServerConfig {
         self.driver.check()
     }
 
-    fn check_several_groups(&self) -> Result<(), String> {
+    fn check_groups(&self) -> Result<(), String> {
         if self.groups.len() > usize::from(SLOTS)
             || self.groups.iter().zip(1..).any(|(group, number)| group.0 != number)
         {

@@ -104,7 +104,7 @@ struct MetaServer {
     lease_budget: Arc<LeaseBudget>,
     presence: SharedPresence,
     conditions: SharedConditions,
-    /// The members of the root group. Empty in a cluster of one group.
+    /// The members of the root group.
     addresses: Mutex<BTreeMap<ServerId, Address>>,
     /// Held from reading the placement of a group until its change is logged.
     placing: futures::lock::Mutex<()>,

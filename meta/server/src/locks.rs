@@ -29,9 +29,6 @@ fn decode(LockWaitEdge { session, owner, number, holder_session, holder }: LockW
 impl MetaServer {
     /// Starts a search for the waits in this group that close a cycle, unless one is under way.
     pub(crate) fn search_deadlocks(self: &Arc<Self>, group: GroupId) {
-        if self.has_one_group() {
-            return;
-        }
         let server = self.clone();
         self.env.spawn("deadlocks searched", async move {
             if let Some(_alone) = server.tables(group).searching_deadlocks.try_lock() {

@@ -88,9 +88,6 @@ impl MetaServer {
 
     /// Could any group still serve a session that the root group did not have a moment ago?
     pub(crate) async fn lingers(&self, session: SessionId) -> Result<bool, Status> {
-        if self.has_one_group() {
-            return Ok(false);
-        }
         let (_, _, root) = self.leading().await?;
         if find(&root, &[session.0]).ended.is_empty() {
             return Ok(root.has_session(session));

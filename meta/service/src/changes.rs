@@ -1,8 +1,6 @@
 //! Proposes commands, applies committed entries to the state, and replies to the proposers.
 
-use super::request::{
-    ChangeReply, ClientState, LEVEL_TOO_LOW, ONE_GROUP, PendingChange, STORE_FIRST, TOO_LARGE,
-};
+use super::request::{ChangeReply, ClientState, LEVEL_TOO_LOW, PendingChange, STORE_FIRST, TOO_LARGE};
 use crate::admission::Admission;
 use crate::data::maps::Turn;
 use crate::exports::{Gate, Requester};
@@ -127,20 +125,15 @@ impl FileStateMachine {
         let _ = sender.send(Ok(ChangeReply::cached(reply, 0)));
     }
 
-    /// Refuses a command that needs a level above the committed one, or several groups.
+    /// Refuses a command that needs a level above the committed one.
     fn unsupported_refusal(&self, kind: &CommandKind) -> Option<Denied> {
-        let state = &self.group.state;
-        let denied = if kind.level() > state.level() {
-            plant!("too-new-command-proposed", LEVEL_TOO_LOW, return None)
-        } else if kind.needs_several_groups() && !state.is_partial() {
-            ONE_GROUP
-        } else {
+        if plant!("too-new-command-proposed", kind.level() <= self.group.state.level(), true) {
             return None;
-        };
+        }
         if !self.group.is_ready_leader() {
             return Some(Denied::Unavailable("the new leader has not applied its log yet".into()));
         }
-        Some(denied)
+        Some(LEVEL_TOO_LOW)
     }
 
     /// Refuses a command from an outdated plan. Another leader may have deleted a rebuilt part as a stray.
@@ -204,8 +197,7 @@ impl FileStateMachine {
         if let CommandKind::Hosts(_) = &command.kind {
             self.revoked.extend(self.group.state.revoked().cloned());
         }
-        if let CommandKind::TakeOver
-        | CommandKind::Groups(
+        if let CommandKind::Groups(
             GroupCommand::Layout(_) | GroupCommand::Slots(_) | GroupCommand::RegisterSession { .. },
         ) = &command.kind
         {

@@ -142,9 +142,7 @@ impl FileStateMachine {
     /// Halts a server whose root replica has joined a restored cluster while it still has the old groups.
     fn observe_first_state(group: &RaftGroup<Self>, known_groups: &KnownGroups) {
         known_groups.observe(&group.state);
-        // A joining replica begins with an empty state.
-        let is_empty = group.state.applied() == 0 && !group.state.is_partial();
-        if !is_empty && known_groups.mixes_generations(&group.state) {
+        if !group.state.is_vacant() && known_groups.mixes_generations(&group.state) {
             group.env.halt(GROUPS_REPLACED.to_owned());
         }
     }
@@ -175,7 +173,7 @@ impl StateMachine for FileStateMachine {
         // Read barriers, the check-ins of sessions and the surveys of other groups may never cease.
         let is_barrier =
             matches!(&request, FileRequest::Read(read) if read.request == request::ReadRequest::KeepAlive);
-        if self.group.state.is_partial() && !is_barrier && !matches!(request, FileRequest::ListLockWaits(_)) {
+        if !is_barrier && !matches!(request, FileRequest::ListLockWaits(_)) {
             self.used_at = self.group.now();
         }
         match request {
@@ -398,7 +396,7 @@ impl StateMachine for FileStateMachine {
         ]
         .map(|(what, value, limit)| Load { what, value: value as u64, limit })
         .into_iter()
-        .chain(of_groups.filter(|_| state.is_partial()))
+        .chain(of_groups)
         .collect()
     }
 }

@@ -18,9 +18,7 @@ impl FileStateMachine {
         let is_barrier =
             |proposal: &Proposal| matches!(proposal.kind, CommandKind::Groups(GroupCommand::Barrier { .. }));
         let mut batch = std::mem::take(&mut self.proposals);
-        if self.group.state.is_partial()
-            && let Some(position) = batch.iter().position(is_barrier)
-        {
+        if let Some(position) = batch.iter().position(is_barrier) {
             self.proposals = batch.split_off(position + 1);
             self.barrier_until = Some(self.group.now() + limit!(BARRIER_PAUSE_MAX, Duration::ZERO));
         }

@@ -274,7 +274,7 @@ impl FileStateMachine {
             ReadRequest::Release { update, inodes, made } => self.opens.release(*update, inodes, made),
             ReadRequest::Attach { update, inodes, writes, target, gains_hash } => {
                 let state = &self.group.state;
-                if state.slot_table().is_some_and(|table| table.gains_hash(state.group()) != *gains_hash) {
+                if state.slot_gains() != *gains_hash {
                     return Err(Refusal::Conflict);
                 }
                 // An intent may be about to create the inode.

@@ -36,8 +36,6 @@ pub(super) const LEVEL_TOO_LOW: Denied = Denied::Refused(
     Code::Unimplemented,
     "the cluster still writes the formats of an older version; upgrade all servers, then run `mooseng upgrade finish`",
 );
-pub(super) const ONE_GROUP: Denied =
-    Denied::Refused(Code::Unimplemented, "the cluster has only one metadata group");
 pub(super) const STORE_FIRST: Denied =
     Denied::Refused(Code::StoreFirst, "store the data on chunk servers first");
 

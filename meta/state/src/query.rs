@@ -81,14 +81,14 @@ pub fn query(state: &State, caller: &Caller, query: &Query) -> Outcome {
             permission::may(caller, state.directory(*directory)?, Access::READ)?;
             Ok(Answer::Usage { totals: state.totals(*directory), quota: state.quota(*directory) })
         }
-        Query::Space { inode } => space(state, *inode, InodeId::ROOT),
+        Query::Space { inode } => space(state, *inode, &|_| true),
     }
 }
 
-/// Leaves out the quotas outside `top`: their use would reveal directories outside its export.
-pub fn space(state: &State, inode: InodeId, top: InodeId) -> Outcome {
+/// The tightest limits of the quotas that the caller may see.
+pub fn space(state: &State, inode: InodeId, is_shown: &dyn Fn(InodeId) -> bool) -> Outcome {
     state.inodes.get(&inode).ok_or(Refusal::Stale)?;
-    let [bytes, inodes] = state.tightest_limits(inode, top);
+    let [bytes, inodes] = state.shown_limits(inode, is_shown);
     Ok(Answer::Space { bytes, inodes })
 }
 

@@ -26,7 +26,7 @@ use crate::{
     StagedRecord, StateConfig, StateRecord, StateTable, SymlinkTarget, Table, TableVisitor, Usage, Xattr,
     XattrKey,
 };
-use mooseng_core::id::{IdKind, InodeId, ReplicaId, ServerId, SessionId, SliceId, Slot};
+use mooseng_core::id::{GroupId, IdKind, InodeId, ReplicaId, ServerId, SessionId, SliceId, Slot};
 use mooseng_core::level::Level;
 use mooseng_core::namespace::{Acl, Attr, FileKind, Name, Quota, Refusal};
 use mooseng_core::slot_table::Ownership;
@@ -85,10 +85,7 @@ tables::state! {
         pub slice_marks: StateTable<SliceMark>,
         pub(crate) quotas: StateTable<Quota>,
         pub(crate) orphan_limits: StateTable<OrphanLimit>,
-    }
-    // These follow. They are empty in a cluster's only group.
-    group_tables {
-        /// One record, if the cluster has several groups.
+        /// One record, unless the state is vacant.
         pub(crate) membership: StateTable<Membership>,
         pub(crate) added_groups: StateTable<layout::AddedGroup>,
         pub(crate) placed_leaders: StateTable<layout::PlacedLeader>,
@@ -123,7 +120,7 @@ tables::state! {
         /// The bytes of the parts of live slices on each chunk server.
         pub(crate) part_bytes: Tree<ServerId, u64>,
         pub(crate) owners: Owners,
-        /// The directories of each slot, if the cluster has several groups.
+        /// The directories of each slot.
         pub(crate) slot_directories: Tree<(Slot, InodeId), ()>,
         /// The items of all intents.
         pub(crate) locked_items: Tree<(Item, IntentId), ()>,
@@ -161,8 +158,13 @@ pub struct Scalars {
 }
 
 impl State {
-    /// A namespace of one empty root directory.
+    /// A root group that owns all slots, with an empty root directory.
     pub fn new(config: StateConfig) -> Self {
+        Self::of_group(config, GroupId::ROOT, 1)
+    }
+
+    /// A state of no group. A joining replica has it until its first snapshot arrives.
+    pub fn vacant(config: StateConfig) -> Self {
         assert_eq!(config.check(), Ok(()));
         let scalars = Scalars {
             applied: 0,
@@ -359,22 +361,6 @@ impl State {
     /// The parent of a directory of this state. It may be in another group.
     pub fn recorded_parent(&self, directory: InodeId) -> Option<InodeId> {
         self.inodes.get(&directory).filter(|record| record.is_directory()).map(Inode::parent)
-    }
-
-    /// Is `above` the directory `below` or one of its ancestors?
-    pub(crate) fn is_ancestor(&self, above: InodeId, below: InodeId) -> bool {
-        let mut at = below;
-        for _ in 0..=self.inodes.len() {
-            if at == above {
-                return true;
-            }
-            match self.inodes.get(&at) {
-                Some(record) if at != InodeId::ROOT => at = record.parent(),
-                _ => return false,
-            }
-        }
-        // Only a cycle gets here, which should not exist. Refusing the move cannot make it worse.
-        true
     }
 
     /// The id of the next inode of this kind created in `slot`. [`Self::reserve_id`] reserves it.

@@ -27,7 +27,7 @@ fn call<T: Send + 'static, F: Future<Output = Result<T, CallError>> + Send>(
 }
 
 fn add(cluster: &mut Testbed, group: u64) -> Result<bool, String> {
-    let request = AddGroupRequest { group, preview: true, nonce: 1 };
+    let request = AddGroupRequest { group, nonce: 1 };
     call(cluster, move |channel, end| async move {
         Ok(LayoutClient::new(channel).add_group(&request, end).await?.ready)
     })
@@ -119,7 +119,7 @@ fn a_member_of_the_root_group_replaces_its_removed_replica() {
 fn a_second_caller_learns_that_the_group_is_not_its_own() {
     let mut cluster = with_groups(2);
     let taken = [1, 2].map(|nonce| {
-        let request = AddGroupRequest { group: 2, preview: true, nonce };
+        let request = AddGroupRequest { group: 2, nonce };
         call(&mut cluster, move |channel, end| async move {
             Ok(LayoutClient::new(channel).add_group(&request, end).await?.taken)
         })

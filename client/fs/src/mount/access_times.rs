@@ -26,7 +26,7 @@ use std::time::Duration;
 const FRESH_MAX: usize = 16_384;
 /// This many unreported times trigger an early report.
 const REPORT_THRESHOLD: usize = FRESH_MAX / 4;
-/// Max wait for one of several groups. The next round, and programs that set a time, wait for the report.
+/// Max wait for a group. The next round, and programs that set a time, wait for the report.
 const GROUP_WAIT_MAX: Duration = Duration::from_secs(5);
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
@@ -233,9 +233,6 @@ impl AccessTimes {
     async fn send_share(&self, times: &[AccessTime]) -> bool {
         let op = Op::SetAccessTimes { times: times.to_vec() };
         let change = async { self.sessions.change(&Caller::ROOT, &op).await.is_ok() };
-        if self.sessions.slots.map().slots.is_single() {
-            return change.await;
-        }
         timeout(&self.env, GROUP_WAIT_MAX, change).await.unwrap_or(false)
     }
 

@@ -1,6 +1,6 @@
 //! Decides whether a change that a quota has refused is tried again. Pure.
 //!
-//! With several groups, freed or renamed bytes still count for a short time, and a refused write-back loses its data.
+//! Bytes that another group has freed still count for a short time, and a refused write-back loses its data.
 
 use mooseng_core::id::Slot;
 use mooseng_core::namespace::{Op, Outcome, Refusal};

@@ -221,15 +221,10 @@ impl NumberedChange {
         self.slot = op.slot();
         let map = self.shared.slots.map();
         let group = map.slots.owner(self.slot);
-        let slot = match op {
-            // The slot goes into the log. Released formats have the source's there.
-            Op::Rename { source_parent, .. } if map.slots.is_single() => source_parent.slot(),
-            _ => self.slot,
-        };
         let mut guard = caching::ChangeGuard::begin(&self.shared, group, op);
         let mut request = wire::MutateRequest {
             session: self.shared.id.0,
-            slot: u32::from(slot.get()),
+            slot: u32::from(self.slot.get()),
             slot_table_version: 0,
             op: Some(op.into()),
             caller: write_caller(caller),

@@ -38,14 +38,12 @@ impl Session {
     /// A round begins after the group that was asked last, so neither a busy group nor a failed one starves the others.
     pub async fn next_job(&self, finished: u64) -> Result<NextJob, ClientError> {
         let map = self.shared.slots.map();
-        if map.slots.is_single() {
-            return self.next_job_of(GroupId::ROOT, finished).await;
-        }
         let last = self.shared.lock().asked_for_job;
         if let Some(last) = last {
             self.shared.with_link(last, |link, _| link.finished_job = finished);
         }
-        let mut round: Vec<GroupId> = map.servers.keys().copied().collect();
+        let mut round = vec![GroupId::ROOT];
+        round.extend(map.servers.keys().filter(|group| **group != GroupId::ROOT));
         self.shared.lock().idle_groups.thin_out(&mut round, last);
         round.sort_by_key(|group| Some(*group) <= last);
         let mut idle = NextJob { job: None, bytes: 0, bytes_dead: 0, scanning: false, awaited: false };

@@ -6,7 +6,7 @@ use crate::groups::{GroupState, GroupSummary};
 pub(super) fn judge(groups: &[GroupSummary]) -> Topic {
     let mut topic = Topic::new("groups");
     let leading = groups.iter().filter(|group| group.leader.is_some()).count();
-    topic.facts.push(format!("{leading} of {} have a leader; several groups are a preview", groups.len()));
+    topic.facts.push(format!("{leading} of {} have a leader", groups.len()));
     let named = |state| {
         let numbers = groups.iter().filter(|group| group.state == state).map(|group| group.group.to_string());
         match &numbers.collect::<Vec<_>>()[..] {

@@ -33,9 +33,6 @@ enum GroupCommand {
         /// Add this many groups
         #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..GROUPS_MAX))]
         count: u64,
-        /// Let a cluster of one group enter the preview; there is no way back
-        #[arg(long)]
-        preview: bool,
         /// Print JSON
         #[arg(long)]
         json: bool,
@@ -44,9 +41,6 @@ enum GroupCommand {
     Split {
         /// The number of the group
         group: u64,
-        /// Let a cluster of one group enter the preview; there is no way back
-        #[arg(long)]
-        preview: bool,
         /// Print JSON
         #[arg(long)]
         json: bool,
@@ -79,14 +73,14 @@ enum GroupCommand {
 }
 
 pub(super) fn command() -> Command {
-    with_subcommands::<GroupCommand>("group", "Manage the Raft groups that share the metadata (preview)")
+    with_subcommands::<GroupCommand>("group", "Manage the Raft groups that share the metadata")
 }
 
 pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
     let (settings, subcommand) = parse_subcommand(matches)?;
     run_client(settings, async |env, settings| match subcommand {
         GroupCommand::Ls { json } => list(&env, &settings, json).await,
-        GroupCommand::Add { count, preview, json } => match &add(&env, settings, count, preview).await?[..] {
+        GroupCommand::Add { count, json } => match &add(&env, settings, count).await?[..] {
             groups if json => {
                 print_line(format_args!("{:#}", json!({ "group": groups.last(), "groups": groups })))
             }
@@ -107,7 +101,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
                 (false, false) => print_line(format_args!("group {group} runs on servers {servers}")),
             }
         }
-        GroupCommand::Split { group, preview, json } => {
+        GroupCommand::Split { group, json } => {
             let mut mover = Mover::new(&env, settings.clone());
             let half: BTreeSet<_> = mover.slots_of(group).await?.into_iter().skip(1).step_by(2).collect();
             if half.is_empty() {
@@ -115,7 +109,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
                     "group: {group} has fewer than two slots; see `mooseng slot ls`"
                 )));
             }
-            let added = add(&env, settings, 1, preview).await?[0];
+            let added = add(&env, settings, 1).await?[0];
             if !json {
                 print_line(format_args!("added group {added}"))?;
             }
@@ -136,16 +130,11 @@ fn layout(admin: &AdminClient) -> LayoutClient {
 }
 
 /// Adds `count` groups, waits until they can take slots, and returns their numbers.
-async fn add(
-    env: &RealEnv,
-    settings: ClientSettings,
-    count: u64,
-    preview: bool,
-) -> Result<Vec<u64>, CliError> {
+async fn add(env: &RealEnv, settings: ClientSettings, count: u64) -> Result<Vec<u64>, CliError> {
     let (timeout, mut leader) = (settings.timeout, Leader::new(env, settings));
     let nonce = env.rng("added groups", 0).word();
     let mut ask = async |group| {
-        let request = AddGroupRequest { group, preview, nonce };
+        let request = AddGroupRequest { group, nonce };
         leader.call(async |admin, deadline| layout(&admin).add_group(&request, deadline).await).await
     };
     let (mut last, mut added) = (ask(1).await?.groups, Vec::new());

@@ -80,7 +80,7 @@ fn parse_slots(text: &str) -> Result<SlotArgument, String> {
 }
 
 pub(super) fn command() -> Command {
-    with_subcommands::<SlotCommand>("slot", "Manage which group has which inodes (preview)")
+    with_subcommands::<SlotCommand>("slot", "Manage which group has which inodes")
 }
 
 pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {

@@ -74,10 +74,7 @@ fn a_restored_cluster_serves_the_files_of_its_backup() {
 #[test]
 fn several_groups_are_restored_as_one() {
     if can_mount("several_groups_are_restored_as_one") {
-        back_up_and_restore(
-            &["group add --count 2 --preview", "slot move / --to 2"],
-            &["slot move / --to 3"],
-        );
+        back_up_and_restore(&["group add --count 2", "slot move / --to 2"], &["slot move / --to 3"]);
     }
 }
 

@@ -162,7 +162,7 @@ fn build(count: usize) -> (Vec<Node>, String) {
     }
     for group in 1..super::default_groups() {
         nodes[0].expect(0, &[]);
-        nodes[0].run(&["group", "split", &group.to_string(), "--preview"]);
+        nodes[0].run(&["group", "split", &group.to_string()]);
     }
     (nodes, token)
 }

@@ -35,10 +35,10 @@ fn several_groups_survive_kills_and_restarts() {
 }
 
 #[test]
-fn a_cluster_of_one_group_is_taken_over_while_a_mount_works() {
-    let case = "a_cluster_of_one_group_is_taken_over_while_a_mount_works";
+fn groups_are_added_while_a_mount_works() {
+    let case = "groups_are_added_while_a_mount_works";
     let Some(mounted) = Mounted::start_with(case, CHUNKS, &OPTIONS[2..]) else { return };
-    let (cluster, add) = (&mounted.cluster, ["group", "add", "--preview"]);
+    let (cluster, add) = (&mounted.cluster, ["group", "add"]);
     mounted.shell("mkdir -p work/done");
     cluster.run_ok(&["quota", "set", "/work", "--soft-inodes", "5"]);
 
@@ -76,7 +76,7 @@ fn writers_in_several_groups_share_exactly_a_hard_limit() {
 fn one_server_runs_several_groups_and_keeps_their_number() {
     let start = |data, port, groups: &[&str]| {
         let options = [&["--servers", "1", "--chunks", "0", "--mount", "none"], groups].concat();
-        Cluster::start_with(data, port, &options, "preview: ")
+        Cluster::start_with(data, port, &options, "ready: ")
     };
     let port = free_port();
     let cluster = start(TempDir::fresh(), port, &OPTIONS);
@@ -111,7 +111,7 @@ fn one_group_is_split_and_its_slots_move_while_programs_work() {
         for (group, count) in [("1", 2_048), ("1", 1_024), ("2", 1_024)] {
             wait_for_changes();
             assert_eq!(
-                cluster.json(&["group", "split", group, "--preview"])["moved"].as_array().map(Vec::len),
+                cluster.json(&["group", "split", group])["moved"].as_array().map(Vec::len),
                 Some(count)
             );
         }
@@ -193,7 +193,7 @@ fn commands_show_the_groups(cluster: &Cluster) {
         group
     });
     assert!(groups[0] == 1 && groups[1] != 1 && groups[2] != groups[1], "{found}");
-    assert!(cluster.status_text().contains("several groups are a preview"));
+    assert!(cluster.status_text().contains("4 of 4 have a leader"));
     assert_eq!(cluster.json(&["upgrade", "status"])["level"], 1);
 }
 

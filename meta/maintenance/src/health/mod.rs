@@ -202,7 +202,7 @@ pub struct HealthCounter {
 impl HealthCounter {
     /// Counts up to `slices_max` more slices. Returns the last complete pass, if it is still valid.
     pub fn advance(&mut self, state: &State, view: &HealthView, slices_max: usize) -> Option<HealthPass> {
-        let slots = (if state.is_partial() { state.owned_slots().count() } else { 0 }, state.slot_gains());
+        let slots = (state.owned_slots().count(), state.slot_gains());
         if self.term != view.registry.term()
             || self.servers != view.servers
             || self.drains != view.drains.drains

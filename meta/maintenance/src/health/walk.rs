@@ -1,7 +1,7 @@
 //! Finds the paths of files by the health of their slices. The state has no index from slices to files, or from
 //! files to names. So this walks the tree depth first, in bounded steps, and the caller keeps the position.
 //!
-//! With several groups, the walk stops at an inode of another group, and continues there. That group cannot look up
+//! The walk stops at an inode of another group, and continues there. That group cannot look up
 //! the directories above, so the position carries them. If one is renamed meanwhile, its old path is reported.
 
 use mooseng_core::id::{IdKind, InodeId};
@@ -21,7 +21,7 @@ pub struct TreePosition {
     pub cookies: Vec<u64>,
     /// The offset in the file that the last entry names.
     pub offset: u64,
-    /// With several groups: the inodes and the path of the entries. The last entry is included only during the search
+    /// The inodes and the path of the entries. The last entry is included only during the search
     /// of its file.
     pub inodes: Vec<InodeId>,
     pub path: Vec<u8>,
@@ -120,8 +120,7 @@ impl<'a> TreeWalk<'a> {
         });
         for (depth, cookie) in from.cookies.iter().enumerate() {
             walk.levels[depth].cookie = *cookie;
-            let entry = if state.is_partial() { carried.next() } else { walk.entry() };
-            let Some(entry) = entry.filter(|_| walk.levels[depth].cookie == *cookie) else { break };
+            let Some(entry) = carried.next() else { break };
             if depth + 1 == from.cookies.len() {
                 (walk.file, walk.offset) = ((entry.kind == FileKind::Regular).then_some(entry), from.offset);
             } else if entry.kind != FileKind::Directory || !walk.descend(entry) {
@@ -134,14 +133,12 @@ impl<'a> TreeWalk<'a> {
     fn position(self) -> TreePosition {
         let cookies = self.levels.iter().map(|level| level.cookie).collect();
         let mut position = TreePosition { cookies, offset: self.offset, ..TreePosition::default() };
-        if self.state.is_partial() {
-            position.inodes = self.levels.iter().skip(1).map(|level| level.directory).collect();
-            position.path = self.path;
-            if let Some(file) = self.file {
-                position.inodes.push(file.inode);
-                position.path.push(b'/');
-                position.path.extend_from_slice(file.name);
-            }
+        position.inodes = self.levels.iter().skip(1).map(|level| level.directory).collect();
+        position.path = self.path;
+        if let Some(file) = self.file {
+            position.inodes.push(file.inode);
+            position.path.push(b'/');
+            position.path.extend_from_slice(file.name);
         }
         position
     }

@@ -34,9 +34,6 @@ impl BackupError {
 /// An image that is being read.
 pub(super) struct ImageDownload {
     pub(super) info: ImageInfo,
-    /// The image is that of one of several groups.
-    pub(super) is_partial: bool,
-    /// Empty for a cluster's only group.
     pub(super) share: GroupShare,
     server: Address,
     /// Asks for the next chunk, or for the last one once `is_finished`.
@@ -48,7 +45,6 @@ impl ImageDownload {
     fn new(server: Address, group: u64, reply: OpenImageReply) -> Self {
         Self {
             info: reply.info.unwrap_or_default(),
-            is_partial: reply.share.is_some(),
             share: reply.share.unwrap_or_default(),
             server,
             next: ReadImageRequest { image: reply.image, ordinal: 0, group },

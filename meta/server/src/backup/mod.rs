@@ -78,9 +78,6 @@ async fn open_images(
         (OpenImageRequest { hold, ..OpenImageRequest::default() }, leader.env.clock().now() + leader.timeout);
     loop {
         let first = leader.open_image(&request).await?;
-        if !first.is_partial {
-            return Ok((first.info.clone(), vec![first]));
-        }
         let began = leader.env.clock().now();
         match barrier::open_images(leader, &first).await {
             Ok(images) => {

@@ -47,7 +47,7 @@ pub(super) async fn start_group(
     if !(1..=ADDRESS_BYTES_MAX).contains(&address.as_str().len()) {
         return Err(MetaServerError(format!("address: must have 1 to {ADDRESS_BYTES_MAX} bytes")));
     }
-    if state.is_partial() {
+    if state.last_group() != GroupId::ROOT {
         return Err(MetaServerError(
             "recover: not supported with several metadata groups; restore a backup".into(),
         ));

@@ -4,7 +4,7 @@
 use crate::MetaServer;
 use futures::future::join_all;
 use mooseng_core::env::sleep;
-use mooseng_core::id::ReplicaId;
+use mooseng_core::id::{GroupId, ReplicaId};
 use mooseng_core::{plant, probe};
 use mooseng_meta_raft::handle::Input;
 use mooseng_meta_state::backup::generation::GROUPS_REPLACED;
@@ -51,7 +51,7 @@ async fn ask_members(server: &MetaServer, timeout: Duration) -> Option<()> {
         if client.check_replica(request, deadline).await.is_ok_and(|reply| reply.replaced) {
             probe!("a replica learns that its group was replaced");
             // The other groups would go on beside the new root group.
-            if !server.has_one_group() {
+            if server.known_groups.last() != GroupId::ROOT {
                 return server.env.halt(GROUPS_REPLACED.to_owned());
             }
             let reason = format!("{} has started a new group, which replaces this one", member.server);

@@ -133,7 +133,7 @@ impl Backup for BackupService {
             None if request.hold && group == GroupId::ROOT => self.begin().await?,
             None => state,
         };
-        let share = state.is_partial().then(|| share(&state));
+        let share = Some(share(&state));
         let info = ImageInfo {
             cluster: identity.cluster.0,
             time: env.clock().wall().0,
@@ -215,7 +215,7 @@ impl Backup for BackupService {
         }
         let (_, _, state) = self.server.confirmed(group).await?;
         let (mut reply, mut servers) = (LocateSlicesReply::default(), BTreeSet::new());
-        reply.index = if state.is_partial() { state.applied() } else { 0 };
+        reply.index = state.applied();
         for raw in request.slices {
             let slice = convert::slice("slices", raw)?;
             reply.slot_moved |= !state.owns_slot(slice.slot());

@@ -11,7 +11,6 @@ use mooseng_core::identity::Principal;
 use mooseng_core::namespace::Refusal;
 use mooseng_core::setting::Drain;
 use mooseng_core::{plant, probe};
-use mooseng_meta_maintenance::registry::ServerLiveness;
 use mooseng_meta_maintenance::repair::{StillNeeded, Survivors, check_retirement};
 use mooseng_meta_state::State;
 use mooseng_meta_state::command::{CommandKind, ModeChange, Reply};
@@ -81,7 +80,7 @@ impl MetaServer {
 
     /// Retires a registered chunk server, or that of a host's disk. Succeeds if it is retired already.
     pub(crate) async fn retire_chunk_server(&self, server: ServerId, force: bool) -> Result<(), Status> {
-        let mut state = self.current_state().await?;
+        let state = self.current_state().await?;
         // This completes an earlier call, and names a silent group sooner than a check would.
         let followed = self.ask_all(Question::Follow(true)).await;
         if state.server_mode(server).is_retired {
@@ -102,17 +101,11 @@ impl MetaServer {
         // The log tracks new parts only of a draining server. The first check keeps a refusal from starting a drain,
         // or from sealing a server that writes may need.
         let is_draining = state.server_mode(server).is_draining();
-        if !is_draining || state.is_partial() {
-            self.check_retirement(state.clone(), server).await?;
-        }
+        self.check_retirement(state, server).await?;
         if !is_draining {
             self.change_mode(server, ModeChange::Drain(Drain::KeepSpread)).await?;
-            state = self.current_state().await?;
         }
-        if state.is_partial() {
-            return self.seal_and_retire(server).await;
-        }
-        self.check_and_retire(state, server).await
+        self.seal_and_retire(server).await
     }
 
     /// The root group's log does not show the commits of other groups. So all groups refuse new parts on the server
@@ -125,10 +118,6 @@ impl MetaServer {
         if state.server_mode(server).sealed != since {
             return Err(changed(server));
         }
-        self.check_and_retire(state, server).await
-    }
-
-    async fn check_and_retire(&self, state: State, server: ServerId) -> Result<(), Status> {
         let checked = state.applied();
         self.check_retirement(state, server).await?;
         self.change_mode(server, ModeChange::Retire { checked }).await.map(drop)
@@ -144,10 +133,8 @@ impl MetaServer {
         let mut registry = self.tables(state.group()).with_registry(|registry| registry.clone());
         registry.outdate_scans(&state);
         let now = self.env.clock().now();
-        // A lost server cannot be scanned, so the operator decides. With several groups that needs force, because the
-        // removal of a host checks only the root group's scans.
-        let is_unscanned = registry.may_hold_moved_parts(server, state.generation())
-            && (state.is_partial() || registry.liveness(server, now) != ServerLiveness::Lost);
+        // A lost server cannot be scanned, so the operator decides, with `--force`.
+        let is_unscanned = registry.may_hold_moved_parts(server, state.generation());
         let bytes = state.live.len() * SLICE_BYTES;
         let copy = state.clone();
         let check = move || {
@@ -277,7 +264,7 @@ impl drain::Drain for DrainService {
         }
         let state = self.server.current_state().await?;
         let mut parts = self.server.find_damage_in(&state, &request.slices)?;
-        let owner = |raw: &u64| Some(state.slot_table()?.owner(SliceId::from_raw(*raw)?.slot()));
+        let owner = |raw: &u64| Some(state.slot_table().owner(SliceId::from_raw(*raw)?.slot()));
         let others: BTreeSet<GroupId> =
             request.slices.iter().filter_map(owner).filter(|group| *group != GroupId::ROOT).collect();
         for group in others {

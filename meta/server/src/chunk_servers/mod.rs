@@ -154,7 +154,7 @@ impl MetaServer {
                 let space = ServerSpace { total, free, disk };
                 registry.record_heartbeat(server, incarnation, space, now);
                 for part in damaged {
-                    match state.slot_table().map_or(GroupId::ROOT, |table| table.owner(part.slice.slot())) {
+                    match state.slot_table().owner(part.slice.slot()) {
                         GroupId::ROOT => note_damaged(&state, registry, now, part, server),
                         owner => registry.relay_damage(owner, part, server),
                     }
@@ -200,7 +200,7 @@ impl MetaServer {
             each.collect()
         });
         let progress = self.with_progress(|progress| *progress);
-        let slices = progress.counts.filter(|_| self.has_one_group()).map(|counts| SlicesStatus {
+        let slices = progress.counts.map(|counts| SlicesStatus {
             live: counts.live,
             under_replicated: counts.under_replicated,
             at_risk: counts.at_risk,

@@ -71,8 +71,7 @@ impl MetaServer {
         request: R,
         send: impl Fn(R) -> F,
     ) -> Result<T, Status> {
-        let Some(requester) = requester.filter(|requester| !requester.is_worker && !self.has_one_group())
-        else {
+        let Some(requester) = requester.filter(|requester| !requester.is_worker) else {
             return send(request).await;
         };
         let now = self.env.clock().now();

@@ -211,13 +211,9 @@ impl Exports for ExportsService {
             map_index =
                 self.server.group()?.propose(CommandKind::Export(ExportCommand::Revoke(principal))).await?.1;
         }
-        if state.is_partial() {
-            let replies = self
-                .server
-                .ask_all(Question::RevokeExport(RevokedExport { principal: id.0, map_index }))
-                .await?;
-            sessions = sessions.max(replies.iter().any(|reply| reply.has_session).into());
-        }
+        let replies =
+            self.server.ask_all(Question::RevokeExport(RevokedExport { principal: id.0, map_index })).await?;
+        sessions = sessions.max(replies.iter().any(|reply| reply.has_session).into());
         Ok(RevokeExportReply { sessions })
     }
 

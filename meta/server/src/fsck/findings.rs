@@ -137,8 +137,7 @@ impl Findings {
             }
             Coverage::Complete => {
                 // A defect within a group would show here again.
-                if states[0].is_partial()
-                    && self.counts.is_empty()
+                if self.counts.is_empty()
                     && let Err(text) = union(&Vec::from_iter(states))
                 {
                     self.add(FindingKind::Metadata, None, text);

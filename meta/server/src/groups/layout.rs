@@ -13,7 +13,6 @@ use crate::MetaServer;
 use crate::upgrade::group_survey;
 use mooseng_core::event::Event;
 use mooseng_core::id::{GroupId, ServerId};
-use mooseng_core::probe;
 use mooseng_meta_raft::Members;
 use mooseng_meta_state::command::{CommandKind, Reply};
 use mooseng_meta_state::{GROUPS_MAX, LayoutCommand, State};
@@ -26,9 +25,6 @@ use mooseng_net::proto::groups::{
 use mooseng_net::proto::upgrade::GroupSurvey;
 use mooseng_net::rpc::{Call, Code, Status};
 use std::sync::Arc;
-
-const PREVIEW: &str = "several groups are a preview with no way back, and `cluster recover` and `upgrade finish` \
-                       do not support them yet; pass --preview if the cluster has no data that you need";
 
 fn invalid(why: impl Into<String>) -> Status {
     Status::new(Code::Invalid, why.into())
@@ -44,18 +40,13 @@ fn steps_max(root: &State) -> usize {
 }
 
 impl MetaServer {
-    /// The groups that are ready to take slots, in order. Empty in a cluster of one group.
+    /// The groups that are ready to take slots, in order.
     pub(crate) fn groups(&self) -> Vec<GroupId> {
         self.known_groups.ready().iter().copied().collect()
     }
 
     /// Creates a group unless it exists. Only the root group's leader can.
-    pub(super) async fn add_group(
-        &self,
-        group: GroupId,
-        preview: bool,
-        nonce: u64,
-    ) -> Result<AddGroupReply, Status> {
+    pub(super) async fn add_group(&self, group: GroupId, nonce: u64) -> Result<AddGroupReply, Status> {
         let (_, _, state) = self.confirmed(GroupId::ROOT).await?;
         let groups = state.last_group().0;
         if group.0 <= groups {
@@ -67,13 +58,6 @@ impl MetaServer {
         }
         if group.0 > groups + 1 {
             return Err(invalid(format!("group: numbers have no gaps; add group {} first", groups + 1)));
-        }
-        if !state.is_partial() {
-            if !preview {
-                return Err(invalid(PREVIEW));
-            }
-            Box::pin(self.take_over()).await?;
-            probe!("a cluster of one group is taken over");
         }
         let founders = self.founders().await?;
         self.commit_layout(LayoutCommand::CreateGroup { group, founders, nonce }.into()).await?;
@@ -142,7 +126,7 @@ pub(crate) struct LayoutService {
 impl Layout for LayoutService {
     async fn add_group(&self, _: Call, request: AddGroupRequest) -> Result<AddGroupReply, Status> {
         let group = GroupId(convert::count("group", request.group)?);
-        Box::pin(self.server.add_group(group, request.preview, request.nonce)).await
+        Box::pin(self.server.add_group(group, request.nonce)).await
     }
 
     async fn place_group(&self, _: Call, request: PlaceGroupRequest) -> Result<PlaceGroupReply, Status> {

@@ -80,13 +80,13 @@ impl MetaServer {
         Err(silent(&[group]))
     }
 
-    /// Asks the leaders of all groups other than the root. With one group, this does nothing.
+    /// Asks the leaders of all groups other than the root.
     pub(crate) async fn ask_each(
         &self,
         question: Question,
     ) -> Vec<(GroupId, Result<AskLeaderReply, Status>)> {
         let mut asked = Vec::new();
-        for group in (2..=self.known_groups.last().map_or(0, |last| last.0)).map(GroupId) {
+        for group in (2..=self.known_groups.last().0).map(GroupId) {
             let question = question.clone();
             asked.push(async move { (group, self.ask_group(group, question).await) });
         }

@@ -1,4 +1,4 @@
-//! What a server does only in a cluster of several groups: it carries messages between their leaders, and copies the
+//! What a server does between groups: it carries messages between their leaders, and copies the
 //! root group's sessions and chunk servers into the other groups that it leads.
 //!
 //! Every server has a replica of the root group, and of some others.
@@ -38,7 +38,7 @@ const QUIESCENT_PER_ROUND: usize = 24;
 pub(crate) const CALL_TIMEOUT: Duration = Duration::from_millis(500);
 pub(crate) const FULL_QUEUE_PAUSE: Duration = Duration::from_millis(5);
 
-/// Starts the tasks that only a cluster of several groups needs.
+/// Starts the tasks that connect the groups.
 pub(super) fn start(server: &Arc<MetaServer>) {
     super::slots::start(server);
     server.env.spawn("borders exchanged", borders::run(server.clone()));
@@ -83,10 +83,6 @@ pub(crate) struct LedGroup {
 }
 
 impl MetaServer {
-    pub(super) fn has_one_group(&self) -> bool {
-        self.known_groups.last().is_none()
-    }
-
     /// A copy of this server's replica of the root group, which may lag.
     pub(super) async fn copy_root(&self) -> Option<(GroupView, State)> {
         self.group().ok()?.copy().await.ok()

@@ -89,8 +89,7 @@ impl MetaServer {
         reports.groups.into_iter().take(REPORTS_MAX).for_each(|report| self.known_groups.add_report(report));
         let lines = reports.moves.into_iter().take(MOVES_MAX).filter_map(|line| {
             let owner = Ownership { group: convert::group(line.owner?.group), epoch: line.epoch };
-            let is_valid =
-                Some(owner.group) <= self.known_groups.last() && owner.epoch <= Ownership::EPOCH_MAX;
+            let is_valid = owner.group <= self.known_groups.last() && owner.epoch <= Ownership::EPOCH_MAX;
             convert::slot("slot", line.slot).ok().zip(is_valid.then_some(owner))
         });
         self.known_groups.slots().learn(lines);

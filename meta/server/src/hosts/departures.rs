@@ -41,7 +41,7 @@ async fn round(server: &MetaServer) -> Result<(), Status> {
             is_empty &= !is_unscanned && server.retire_chunk_server(chunk, false).await.is_ok();
         }
         let has_replica = view.answer.members.iter().any(|(_, member)| member.server == number)
-            || (host.metadata && state.is_partial() && Box::pin(server.may_be_member(number)).await);
+            || (host.metadata && Box::pin(server.may_be_member(number)).await);
         if is_empty && plant!("host-revoked-while-it-votes", !has_replica, true) {
             server.commit_hosts(HostCommand::Remove { host: number }).await?;
             probe!("a host is removed");

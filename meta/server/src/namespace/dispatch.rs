@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 impl MetaServer {
     pub(crate) fn slot_map(&self) -> Arc<SlotMap> {
-        let groups = (1..=self.known_groups.last().map_or(0, |last| last.0)).map(GroupId);
+        let groups = (1..=self.known_groups.last().0).map(GroupId);
         let servers = groups.map(|group| (group, self.config.members.get())).collect();
         let known = self.known_groups.slots();
         Arc::new(SlotMap { version: known.moves.saturating_add(1), slots: known.table.clone(), servers })
@@ -19,7 +19,7 @@ impl MetaServer {
 
     /// The slot map for a client that has `version`, if it needs one.
     pub(super) fn slot_map_since(&self, version: u64) -> Option<wire::SlotMap> {
-        if self.has_one_group() || version > self.known_groups.slots().moves {
+        if version > self.known_groups.slots().moves {
             return None;
         }
         self.slot_map().newer_than(version)

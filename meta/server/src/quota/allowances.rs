@@ -48,9 +48,6 @@ impl MetaServer {
         change: R,
         send: impl Fn(R) -> F,
     ) -> Result<ChangeReply, Status> {
-        if self.has_one_group() {
-            return send(change).await;
-        }
         let mut since = None;
         loop {
             let reply = send(change.clone()).await?;

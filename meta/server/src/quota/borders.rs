@@ -175,7 +175,7 @@ impl MetaServer {
         let mut state = self.led_state(group).await?;
         theirs.scarce = self.tables(group).claims().scarce(self.env.clock().now());
         let (news, waiting) = state.clone().news_in(theirs, self.env.clock().wall());
-        if let Some(news) = news.filter(|_| state.is_partial()) {
+        if let Some(news) = news {
             drop(state);
             self.replicas.serving(group)?.propose(CommandKind::Groups(GroupCommand::Borders(news))).await?;
             state = self.led_state(group).await?;

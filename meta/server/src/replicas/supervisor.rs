@@ -56,9 +56,7 @@ pub(crate) async fn groups(server: Arc<MetaServer>) -> Result<Journal, MetaServe
     };
     let logged = records.keys().map(|stream| stream.0).filter(|number| *number <= SLOTS.into());
     let last = GroupId(logged.fold(server.config.groups.len() as u64, u64::max));
-    if last != GroupId::ROOT {
-        server.known_groups.raise(last);
-    }
+    server.known_groups.raise(last);
     let groups: Vec<GroupId> = (1..=last.0).map(GroupId).collect();
     let mut uncertain = is_uncertain.then(|| UncertainTail::new(&groups, is_unreadable));
     let mut starts = Vec::new();
@@ -71,13 +69,13 @@ pub(crate) async fn groups(server: Arc<MetaServer>) -> Result<Journal, MetaServe
     }
     // The groups rejoin at different times. If the damage stayed on record until the last one has, a restart would
     // fence the new replicas of the others.
-    if damage.is_some() && !server.has_one_group() {
+    if damage.is_some() {
         for (group, start) in &mut starts {
             let GroupStart::Lost(lost) = start else { continue };
             rejoin::fence(&server.env, &journal, *group, lost).await?;
             lost.fenced = true;
         }
-        journal.resolve_tail().await?;
+        plant!("damage-stays-recorded-after-rejoin", journal.resolve_tail().await?, ());
         uncertain = None;
     }
     for (group, start) in starts {
@@ -172,7 +170,6 @@ pub(crate) async fn supervise(
                 }
                 let Some(joined) = rejoin::rejoin(&server, &journal, group, &lost).await else { return };
                 if uncertain.take().is_some_and(|uncertain| uncertain.resolve(group))
-                    && plant!("damage-stays-recorded-after-rejoin", true, false)
                     && let Err(error) = journal.resolve_tail().await
                 {
                     return env.halt(error.to_string());
@@ -303,7 +300,7 @@ pub(crate) async fn load(
     let directory = disk::group_directory(group);
     let index = recovered.log.base();
     if index == 0 {
-        return Ok((State::new(StateConfig::default()), None));
+        return Ok((State::vacant(StateConfig::default()), None));
     }
     let (mut reader, manifest) = SnapshotReader::open(env, &directory, index).await?;
     if manifest.group != group || Some(manifest.term) != recovered.log.term_of(index) {

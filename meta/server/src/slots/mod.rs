@@ -126,12 +126,6 @@ impl SlotMoves for SlotMovesService {
 
     async fn balance(&self, _: Call, request: SlotBalanceRequest) -> Result<SlotBalanceReply, Status> {
         let (handle, _, root) = self.server.confirmed(GroupId::ROOT).await?;
-        if !root.is_partial() {
-            return Err(Status::new(
-                Code::Invalid,
-                "the cluster has one group; see `mooseng group split --help`",
-            ));
-        }
         if let Some(is_on) = request.on {
             handle.propose(SlotCommand::SetBalancing(is_on).into()).await?;
         }

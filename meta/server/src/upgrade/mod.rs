@@ -21,7 +21,7 @@ use mooseng_net::proto::upgrade::{
     PermitRestartReply, PermitRestartRequest, Process, ProcessReport, ReplicaReport, Upgrade,
     UpgradeStatusReply, UpgradeStatusRequest,
 };
-use mooseng_net::rpc::{Call, Code, Status};
+use mooseng_net::rpc::{Call, Status};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -61,19 +61,6 @@ impl MetaServer {
     async fn serving_view(&self, group: GroupId) -> Option<GroupView> {
         let (view, _) = self.replicas.serving(group).ok()?.copy().await.ok()?;
         (view.answer.health == ReplicaHealth::Serving).then_some(view)
-    }
-
-    /// Makes a cluster's only group its root group. That cannot be undone, so all servers must run.
-    pub(super) async fn take_over(&self) -> Result<(), Status> {
-        let _deciding = self.upgrade.deciding.lock().await;
-        let (survey, _) = self.survey(None, SURVEY_TIMEOUT).await?;
-        if let Some(silent) = survey.servers.iter().find(|server| server.report.is_none()) {
-            let why = format!("{} does not answer; start it", upgrade::name(silent));
-            return Err(Status::new(Code::Invalid, why));
-        }
-        self.check_unchanged(&survey).await?;
-        self.upgrade.planner().start_over();
-        self.commit_layout(CommandKind::TakeOver).await
     }
 
     /// Does a server wait for this leader's permission to restart?
@@ -153,12 +140,6 @@ impl Upgrade for UpgradeService {
         };
         let raised = level > survey.level;
         if raised {
-            if !server.has_one_group() {
-                return Err(Status::new(
-                    Code::Invalid,
-                    "upgrade: not supported with several metadata groups",
-                ));
-            }
             server.check_unchanged(&survey).await?;
             server.upgrade.planner().start_over();
             server.group()?.propose(CommandKind::RaiseLevel { level }).await?;

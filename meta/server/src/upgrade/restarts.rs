@@ -87,7 +87,7 @@ impl MetaServer {
 
     async fn check_slices(&self, root: State, survey: &BuildSurvey) -> Result<(), String> {
         let mut pass = self.count_slices(root.clone()).await?;
-        if survey.groups.is_empty() || plant!("restart-ignores-slices-of-other-groups", false, true) {
+        if plant!("restart-ignores-slices-of-other-groups", false, true) {
             return check_slices(&pass, survey);
         }
         let replies = self.ask_all(Question::CountSlices(true)).await.map_err(|status| status.message)?;

@@ -12,9 +12,7 @@ use crate::request::ReadRequest;
 use mooseng_core::capability::{PartRight, Tagged};
 use mooseng_core::export::{Export, ExportRule, Squash};
 use mooseng_core::id::{IdKind, InodeId, SessionId};
-use mooseng_core::namespace::{
-    Access, Answer, Caller, FileKind, Op, Outcome, Query, Refusal, SET_GID, SET_UID,
-};
+use mooseng_core::namespace::{Access, Caller, FileKind, Op, Outcome, Query, Refusal, SET_GID, SET_UID};
 use mooseng_core::plant;
 use mooseng_meta_state::exports::reach::{Climb, ClimbEnd, STEPS_MAX, may_use};
 use mooseng_meta_state::query::{EXTENTS_MAX, space};
@@ -268,15 +266,10 @@ impl<'a> Gate<'a> {
     /// The limits that `df` shows: only those of quotas in the export.
     pub(crate) fn space(&self, inode: InodeId) -> Outcome {
         let top = self.root().unwrap_or(InodeId::ROOT);
-        let answer = space(self.state, inode, top)?;
-        if !self.state.is_partial() {
-            return Ok(answer);
-        }
         let outer = self.state.quotas_over(top);
         let is_shown =
             |quota| quota == top || (!outer.contains(&quota) && self.reach(quota) != Err(Refusal::Stale));
-        let [bytes, inodes] = self.state.shown_limits(inode, &is_shown);
-        Ok(Answer::Space { bytes, inodes })
+        space(self.state, inode, &is_shown)
     }
 
     fn has_tag(&self, tagged: Tagged) -> Result<(), Refusal> {

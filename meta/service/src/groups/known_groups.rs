@@ -16,7 +16,7 @@ const SHORTAGES_MAX: usize = 64;
 
 #[derive(Default)]
 pub struct KnownGroups {
-    /// The number of the last group, or 0 in a cluster of one group.
+    /// The number of the last group, or 0 until one is known.
     last: AtomicU64,
     ready: Mutex<BTreeSet<GroupId>>,
     slots: Mutex<KnownSlots>,
@@ -30,7 +30,7 @@ pub struct KnownGroups {
 
 impl KnownGroups {
     pub(crate) fn observe(&self, state: &State) {
-        if state.is_partial() {
+        if !state.is_vacant() {
             self.slots().observe(state);
             if state.group() == GroupId::ROOT {
                 self.ready().extend(state.ready_groups());
@@ -48,7 +48,7 @@ impl KnownGroups {
 
     /// Ignores a report about a group that is not known yet.
     pub fn add_report(&self, report: GroupReport) {
-        let (last, records) = (self.last().map_or(0, |last| last.0), report.records);
+        let (last, records) = (self.last().0, report.records);
         let is_known = report.survey.as_ref().is_some_and(|survey| (2..=last).contains(&survey.group));
         if let Some(group) = is_known.then(|| self.reports().insert(report)).flatten() {
             self.slots().set_records(group, records.min(u32::MAX.into()) as usize);
@@ -82,9 +82,8 @@ impl KnownGroups {
         }
     }
 
-    /// `None` in a cluster of one group.
-    pub fn last(&self) -> Option<GroupId> {
-        Some(GroupId(self.last.load(Ordering::SeqCst))).filter(|last| last.0 > 0)
+    pub fn last(&self) -> GroupId {
+        GroupId(self.last.load(Ordering::SeqCst)).max(GroupId::ROOT)
     }
 
     pub fn ready(&self) -> MutexGuard<'_, BTreeSet<GroupId>> {
@@ -95,11 +94,11 @@ impl KnownGroups {
         self.slots.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Resolves once the group is known as one of several. Only one task may wait.
+    /// Resolves once the group is known. Only one task may wait.
     pub async fn until_known(&self, group: GroupId) {
         poll_fn(|context| {
             self.waiter.register(context.waker());
-            if self.last() >= Some(group) { Poll::Ready(()) } else { Poll::Pending }
+            if self.last() >= group { Poll::Ready(()) } else { Poll::Pending }
         })
         .await;
     }

@@ -219,8 +219,8 @@ impl FileStateMachine {
             probe!("a lock is reserved for its first waiter");
             return self.leasing.parked.push_back(proposal);
         }
-        // A session may begin to cache while a transaction is in progress, so several groups track every change.
-        if (self.leasing.table.is_idle() && !self.group.state.is_partial()) || given_up {
+        // A session may begin to cache while a transaction is in progress, so every other change is tracked.
+        if given_up {
             self.leasing.table.finish(proposal.change.number);
             proposal.change =
                 ChangeInfo::new(&proposal.kind, proposal.change.open, proposal.change.slot_moves);
@@ -347,7 +347,7 @@ impl FileStateMachine {
         inodes.retain(|inode| !Handover::covers(self.handover.as_ref(), *inode));
         let state = &self.group.state;
         // The resolution of an intent recalls nothing either.
-        if state.is_partial() && plant!("lease-granted-under-intent", true, false) {
+        if plant!("lease-granted-under-intent", true, false) {
             inodes.retain(|inode| !state.is_locked(*inode));
         }
         let now = self.group.now();

@@ -45,8 +45,7 @@ impl KnownSlots {
         }
         if summary.lines_hash != state.moved_slots.sum() {
             state.moved_slots.iter().for_each(|(slot, line)| _ = self.table.update(*slot, *line));
-            (summary.lines_hash, summary.moves) =
-                (state.moved_slots.sum(), state.slot_table().map_or(0, count_moves));
+            (summary.lines_hash, summary.moves) = (state.moved_slots.sum(), count_moves(state.slot_table()));
             self.moves = count_moves(&self.table);
         }
     }

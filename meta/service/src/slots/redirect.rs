@@ -19,7 +19,7 @@ fn is_owner(state: &State, slot: Slot, slot_moves: u64) -> bool {
 /// The reply to a change that must not enter this group's log.
 pub(crate) fn redirect_change(state: &State, kind: &CommandKind, slot_moves: u64) -> Option<Reply> {
     let CommandKind::Mutate { session, sequence, op, .. } = kind else { return None };
-    let slot = state.is_partial().then(|| op.slot()).filter(|slot| !is_owner(state, *slot, slot_moves))?;
+    let slot = Some(op.slot()).filter(|slot| !is_owner(state, *slot, slot_moves))?;
     // The replies of an ended session are gone, so a redirection would promise too much.
     if session.0 < state.next_session() && !state.has_session(*session) {
         return Some(Reply::UnknownSession);
@@ -47,7 +47,6 @@ pub(crate) fn planned_slot_moves(state: &State, kind: &CommandKind) -> u64 {
 
 pub(crate) fn redirect_read(state: &State, request: &ReadRequest) -> Option<ReadReply> {
     let (slot, slot_moves) = match request {
-        _ if !state.is_partial() => return None,
         ReadRequest::Query { query, .. } => (query.slot(), None),
         ReadRequest::Open { inode, slot_moves, .. } => (inode.slot(), Some(*slot_moves)),
         ReadRequest::LockWait(wait) => (wait.inode.slot(), None),

@@ -1,5 +1,4 @@
 //! Runs the group's [`TransactionLeader`] for transactions: it passes on changes, reads and messages, and executes the outputs.
-//! A cluster's only group never has such a leader.
 
 mod changes;
 mod proposals;
@@ -134,9 +133,6 @@ impl FileStateMachine {
 
     /// Starts the leader, and continues its work that waited for the log or for a quorum.
     pub(crate) fn resume_transactions(&mut self) {
-        if !self.group.state.is_partial() {
-            return;
-        }
         let Some(term) = self.group.replica().leads() else { return };
         if self.transactions.leader.is_none() {
             let cx =

@@ -110,12 +110,10 @@ pub struct TransactionLeader {
 /// Must this change go through [`TransactionLeader::change`]? If not, the driver proposes it as it is, and passes it to the
 /// leader only if it comes back with [`Reply::Again`].
 pub fn needs_leader(state: &State, op: &Op) -> bool {
-    state.is_partial() && {
-        let plan = Plan::default();
-        let footprint = Footprint::new(state, op, &plan);
-        let is_simple = footprint.is_complete() && footprint.blockers(state).is_empty();
-        !is_simple || matches!(op, Op::Mkdir { .. }) || wrong_group(state, op).is_some()
-    }
+    let plan = Plan::default();
+    let footprint = Footprint::new(state, op, &plan);
+    let is_simple = footprint.is_complete() && footprint.blockers(state).is_empty();
+    !is_simple || matches!(op, Op::Mkdir { .. }) || wrong_group(state, op).is_some()
 }
 
 /// Would a lock on `locked` keep others from using one of the `needed` items?

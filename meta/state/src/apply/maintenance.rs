@@ -17,13 +17,6 @@ pub(super) fn raise_level(state: &mut State, level: Level) -> Reply {
     Reply::Done
 }
 
-pub(super) fn take_over(state: &mut State) -> Reply {
-    if !state.is_partial() {
-        state.take_over();
-    }
-    Reply::Done
-}
-
 /// Registers a chunk server, or updates its address and rack.
 pub(super) fn register(state: &mut State, server: ServerId, address: &str, rack: &str) -> Reply {
     if server == ServerId(0) || address.is_empty() || address.len().max(rack.len()) > LOCATION_BYTES_MAX {
@@ -40,12 +33,6 @@ pub(super) fn register(state: &mut State, server: ServerId, address: &str, rack:
     }
     let rack = plant!("rack-name-truncated", rack, rack.get(..4).unwrap_or(rack));
     state.chunk_servers.insert(server, ChunkServerRecord { address: address.into(), rack: rack.into() });
-    Reply::Done
-}
-
-/// Removes a chunk server's registration. Its parts count as lost until it registers again.
-pub(super) fn retire(state: &mut State, server: ServerId) -> Reply {
-    state.chunk_servers.remove(&server);
     Reply::Done
 }
 

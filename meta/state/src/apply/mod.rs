@@ -30,15 +30,14 @@ pub struct ApplyContext<'a> {
     pub(crate) caller: &'a Caller,
     /// The id that the leader has chosen for a new directory.
     pub(crate) new_inode: Option<InodeId>,
-    /// With several groups, the only parent links that a rename may rely on.
+    /// The only parent links that a rename may rely on.
     pub(crate) paths: Option<&'a Paths>,
 }
 
 impl ApplyContext<'_> {
     /// Is `above`, a child of one parent of a rename, the other parent `below` or one of its ancestors?
-    pub(crate) fn is_ancestor(&self, state: &State, above: InodeId, below: InodeId) -> Result<bool, Refusal> {
-        self.paths
-            .map_or_else(|| Ok(state.is_ancestor(above, below)), |paths| paths.is_ancestor(above, below))
+    pub(crate) fn is_ancestor(&self, above: InodeId, below: InodeId) -> Result<bool, Refusal> {
+        self.paths.ok_or(Refusal::Stale)?.is_ancestor(above, below)
     }
 }
 
@@ -56,9 +55,7 @@ pub fn apply_in_term(state: &mut State, (index, term): (u64, u64), command: &Com
     let mut effects = Vec::new();
     let reply = match &command.kind {
         kind if kind.level() > state.level() => Reply::Refused(Refusal::Unsupported),
-        kind if kind.needs_several_groups() && !state.is_partial() => Reply::Refused(Refusal::Unsupported),
         CommandKind::Noop => Reply::Done,
-        CommandKind::TakeOver => maintenance::take_over(state),
         CommandKind::Export(command) => crate::exports::apply(state, command),
         CommandKind::Backup(step) => state.apply_backup(command.time, step),
         CommandKind::RaiseLevel { level } => maintenance::raise_level(state, *level),
@@ -103,7 +100,6 @@ pub fn apply_in_term(state: &mut State, (index, term): (u64, u64), command: &Com
         CommandKind::RegisterServer { server, address, rack } => {
             maintenance::register(state, *server, address, rack)
         }
-        CommandKind::RetireServer { server } => maintenance::retire(state, *server),
         CommandKind::ServerMode { server, change } => set_mode::change(state, *server, *change),
         CommandKind::SetSetting { setting, value } => state.apply_setting(*setting, *value),
         CommandKind::Rebalance(change) => state.apply_rebalance(*change),
@@ -129,10 +125,7 @@ fn mutate(
         return Reply::HasToWait;
     }
     let ctx = ApplyContext { time: *time, region: *region, session, caller, new_inode: None, paths: None };
-    if state.is_partial() || plan.is_some() {
-        return groups::mutate(state, (index, term), request, &ctx, (op, plan.unwrap_or(&Plan::default())));
-    }
-    sessions::execute_once(state, index, request, |state| execute(state, &ctx, op))
+    groups::mutate(state, (index, term), request, &ctx, (op, plan.unwrap_or(&Plan::default())))
 }
 
 /// Must this request wait for cuts to be deleted? A retry of an executed request never waits.

@@ -25,7 +25,7 @@ pub fn merge(states: Vec<State>, time: WallTime) -> Result<State, String> {
         for session in Vec::from_iter(state.sessions()) {
             sessions::end(&mut state, session);
         }
-        state.clear_group_tables();
+        forget_other_groups(&mut state);
         merged.scalars.stamp = merged.stamp().max(state.stamp());
         let mut copier = Copier { source: &state, is_root: position == 0, target: &mut merged, failed: None };
         State::visit_tables(&mut copier);
@@ -41,12 +41,32 @@ pub fn merge(states: Vec<State>, time: WallTime) -> Result<State, String> {
     for (server, mode) in Vec::from_iter(merged.server_modes()) {
         merged.set_server_mode(server, ServerMode { sealed: 0, ..mode });
     }
+    merged.become_root_group();
     merged.rebuild_derived();
     for (directory, _) in merged.quotas.clone().iter() {
         merged.charged_quotas.insert(*directory, ());
     }
     merged.update_grace_periods(time);
     Ok(merged)
+}
+
+fn forget_other_groups(state: &mut State) {
+    state.added_groups = Default::default();
+    state.placed_leaders = Default::default();
+    state.placements = Default::default();
+    state.intents = Default::default();
+    state.commit_records = Default::default();
+    state.moved_slots = Default::default();
+    state.departure = Default::default();
+    state.arrivals = Default::default();
+    state.staged = Default::default();
+    state.balancing = Default::default();
+    state.remote_contents = Default::default();
+    state.ceilings = Default::default();
+    state.slot_backups = Default::default();
+    state.granted_allowances = Default::default();
+    state.held_allowances = Default::default();
+    state.report_indexes = Default::default();
 }
 
 /// Copies records through their encoding, which leaves out all derived values.

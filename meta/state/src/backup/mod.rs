@@ -10,7 +10,7 @@
 //! I. Such a slice is *held*: it stays in the table of live slices with one reference, so repair, drains and the
 //! inventory scan treat it like any other. A backup therefore costs nothing per slice until files change.
 //!
-//! With several groups, the root group keeps the stages, and `slot_backups` has the counters.
+//! The root group keeps the stages, and `slot_backups` has the counters.
 
 pub(crate) mod command;
 pub mod generation;
@@ -43,14 +43,6 @@ pub(crate) struct BackupRecord {
     since: u64,
     /// The next slice counter of each slot at `index`, sorted by slot.
     counters: Arc<[(u16, u64)]>,
-}
-
-impl BackupRecord {
-    fn needs(&self, slice: SliceId, released: u64) -> bool {
-        let found = self.counters.binary_search_by_key(&slice.slot().get(), |(slot, _)| *slot);
-        let was_granted = found.is_ok_and(|at| slice.counter() < self.counters[at].1);
-        plant!("backup-holds-later-slices", was_granted, true) && released > self.since
-    }
 }
 
 impl StateRecord for BackupRecord {
@@ -148,26 +140,13 @@ impl State {
         held
     }
 
-    /// Copies the counters of each backup to their slots, when the cluster gets several groups.
-    pub(super) fn divide_backups(&mut self) {
-        for (_, backup) in self.backups.clone().iter() {
-            for &(slot, counter) in backup.counters.iter() {
-                self.add_slot_backup(slot, backup.since, counter);
-                self.add_slot_backup(slot, backup.index, counter);
-            }
-        }
-    }
-
     fn is_needed(&self, slice: SliceId, released: u64) -> bool {
-        if self.is_partial() {
-            return self.is_needed_by_slot(slice, released);
-        }
-        self.backups.iter().any(|(_, backup)| backup.needs(slice, released))
+        self.is_needed_by_slot(slice, released)
     }
 
     /// Holds a slice that has just lost its last extent, if a backup needs it. An inline slice is in the backup.
     pub(super) fn hold(&mut self, slice: SliceId) -> bool {
-        let released = if self.is_partial() { self.index_after_backups(slice) } else { self.applied() };
+        let released = self.index_after_backups(slice);
         if self.backups.len() + self.slot_backups.len() == 0 || !self.is_needed(slice, released) {
             return false;
         }
@@ -207,6 +186,8 @@ impl State {
         self.backups = StateTable::default();
         let record = self.backup_record(time);
         self.backups.insert(BackupStage::Newest, record);
+        self.slot_backups = StateTable::default();
+        self.hold_for_backup(self.applied());
         for (slice, _) in self.held.clone().iter() {
             self.free(*slice);
         }

@@ -6,6 +6,7 @@
 use crate::store::field::keyed_records;
 use crate::{State, fields};
 use mooseng_core::id::SliceId;
+use mooseng_core::plant;
 use std::collections::BTreeMap;
 
 /// The next slice counter of a slot at the barrier of each backup.
@@ -65,8 +66,9 @@ impl State {
     }
 
     pub(super) fn is_needed_by_slot(&self, slice: SliceId, released: u64) -> bool {
-        self.backups_of(slice.slot().get())
-            .any(|(backup, counter)| slice.counter() < counter && released > backup)
+        self.backups_of(slice.slot().get()).any(|(backup, counter)| {
+            plant!("backup-holds-later-slices", slice.counter() < counter, true) && released > backup
+        })
     }
 
     pub fn has_ended_backups(&self, held: &HeldBackups) -> bool {

@@ -32,7 +32,7 @@ const DEFECTS_MAX: usize = 100_000;
 /// - no counter will reuse an id; every cached reply belongs to a session and is within its window;
 /// - the incremental hash equals the recomputed hash.
 ///
-/// In one of several groups, names and their inodes may be apart. [`union`] checks what no single state shows.
+/// A name and its inode may be in different groups. [`union`] checks what no single state shows.
 pub fn check(state: &State) -> Result<(), String> {
     defects(state).into_iter().next().map_or(Ok(()), |defect| Err(defect.text))
 }
@@ -150,6 +150,11 @@ fn check_entries(state: &State, defects: &mut Defects) -> BTreeMap<InodeId, Link
     counts
 }
 
+/// Has this group always owned every slot?
+fn has_all_names(state: &State) -> bool {
+    state.slot_table().is_single() && state.owns(InodeId::ROOT)
+}
+
 fn check_inode(state: &State, id: InodeId, record: &Inode, count: &LinkCounts) -> Result<(), String> {
     let names = count.names;
     let links = u32::from(record.links);
@@ -157,7 +162,7 @@ fn check_inode(state: &State, id: InodeId, record: &Inode, count: &LinkCounts) -
         return Err(format!("{id:?} belongs to another group"));
     }
     // Other groups may have further names.
-    let may_be_part_of = |expected: u32| state.is_partial() && names <= expected;
+    let may_be_part_of = |expected: u32| !has_all_names(state) && names <= expected;
     if !record.is_directory() {
         if (names != links && !may_be_part_of(links)) || (links == 0) != state.orphans.get(&id).is_some() {
             return Err(format!("{id:?}: a file with {names} names has {links} links"));
@@ -210,7 +215,7 @@ fn check_targets(state: &State) -> Result<(), String> {
 }
 
 fn check_reachable(state: &State) -> Result<(), String> {
-    if state.is_partial() {
+    if !has_all_names(state) {
         return Ok(());
     }
     let directories = state.inodes.iter().filter(|(_, record)| record.is_directory()).count();

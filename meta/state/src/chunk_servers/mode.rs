@@ -19,7 +19,7 @@ pub struct ServerMode {
     pub drain: Drain,
     pub maintenance: Option<Maintenance>,
     pub is_retired: bool,
-    /// With several groups, the root group's log index from which the server gets no parts, or 0. A seal lasts while
+    /// The root group's log index from which the server gets no parts, or 0. A seal lasts while
     /// the groups are checked for the server's retirement.
     pub sealed: u64,
     /// The log index at which the server was retired or began to drain, or last got a part or was unsealed since.

@@ -73,8 +73,8 @@ impl State {
             }
             (RebalanceChange::Stop, None) => match self.rebalance() {
                 // Other groups may still be moving parts.
-                Some(ended) if self.is_partial() => Rebalance { phase: RebalancePhase::Stopped, ..ended },
-                _ => return Reply::Done,
+                Some(ended) => Rebalance { phase: RebalancePhase::Stopped, ..ended },
+                None => return Reply::Done,
             },
             (RebalanceChange::Stop, Some(running)) => {
                 plant!(

@@ -128,7 +128,6 @@ fn encode_kind(kind: &CommandKind) -> proto::command_record::Kind {
     use proto::command_record::Kind;
     match kind {
         CommandKind::Noop => Kind::Noop(proto::NoopCommand {}),
-        CommandKind::TakeOver => Kind::TakeOver(proto::TakeOverCommand {}),
         CommandKind::Hosts(command) => Kind::Hosts(command.into()),
         CommandKind::Export(command) => Kind::Export(command.into()),
         CommandKind::Backup(command) => Kind::Backup(command.into()),
@@ -175,9 +174,6 @@ fn encode_kind(kind: &CommandKind) -> proto::command_record::Kind {
             let (address, rack) = (address.to_string(), rack.to_string());
             Kind::RegisterServer(proto::RegisterServerCommand { server: server.0, address, rack })
         }
-        CommandKind::RetireServer { server } => {
-            Kind::RetireServer(proto::RetireServerCommand { server: server.0 })
-        }
         CommandKind::ServerMode { server, change } => Kind::ServerMode(change.encode(*server)),
         CommandKind::SetSetting { setting, value } => {
             Kind::SetSetting(proto::SetSettingCommand { setting: *setting as u32, value: *value })
@@ -200,7 +196,6 @@ fn decode_kind(kind: proto::command_record::Kind) -> Result<CommandKind, Malform
     use proto::command_record::Kind;
     Ok(match kind {
         Kind::Noop(proto::NoopCommand {}) => CommandKind::Noop,
-        Kind::TakeOver(proto::TakeOverCommand {}) => CommandKind::TakeOver,
         Kind::Hosts(command) => CommandKind::Hosts(required("hosts.kind", command.kind)?.try_into()?),
         Kind::Export(command) => CommandKind::Export(command.try_into()?),
         Kind::Backup(command) => CommandKind::Backup(command.try_into()?),
@@ -240,7 +235,6 @@ fn decode_kind(kind: proto::command_record::Kind) -> Result<CommandKind, Malform
             address: register.address.into(),
             rack: register.rack.into(),
         },
-        Kind::RetireServer(retire) => CommandKind::RetireServer { server: ServerId(retire.server) },
         Kind::ServerMode(command) => {
             let (server, change) = ModeChange::decode(command)?;
             CommandKind::ServerMode { server, change }

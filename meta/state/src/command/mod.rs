@@ -43,8 +43,6 @@ pub enum CommandKind {
     Export(ExportCommand),
     Backup(BackupCommand),
     Groups(GroupCommand),
-    /// Makes a cluster's only group its root group, unless it is that already.
-    TakeOver,
     /// Raises the format level, unless it is that high already.
     RaiseLevel {
         level: Level,
@@ -99,10 +97,6 @@ pub enum CommandKind {
         server: ServerId,
         address: Box<str>,
         rack: Box<str>,
-    },
-    /// Removes a chunk server's registration. No server proposes it: [`ModeChange::Retire`] also bars the number.
-    RetireServer {
-        server: ServerId,
     },
     /// Drains, maintains or retires a chunk server.
     ServerMode {

@@ -71,7 +71,7 @@ fn check(
     length: u64,
 ) -> Result<(), Refusal> {
     // No group refers to the slices of another. The kernel then copies the bytes.
-    if !state.owns(source) || (state.is_partial() && source == InodeId::UNUSED) {
+    if !state.owns(source) || source == InodeId::UNUSED {
         return Err(Refusal::Unsupported);
     }
     let attr = check_file(state, source)?;

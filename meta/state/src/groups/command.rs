@@ -1,4 +1,4 @@
-//! The commands that only a cluster of several groups has.
+//! The commands by which groups work together.
 
 use crate::command::{CommandKind, SlotCommand};
 use crate::exports::AccessKeys;

@@ -147,13 +147,6 @@ impl State {
         Some((replica, founders.clone(), state))
     }
 
-    /// Makes a cluster's only group its root group, which owns all slots.
-    pub(crate) fn take_over(&mut self) {
-        self.become_root_group();
-        self.record_names_of_directories();
-        self.divide_backups();
-    }
-
     pub(crate) fn apply_layout(&mut self, command: &LayoutCommand) -> Result<(), Refusal> {
         let last = self.last_group();
         match *command {

@@ -1,4 +1,4 @@
-//! Which group a state belongs to, and which slots it owns. The state of a cluster's only group has no such record.
+//! Which group a state belongs to, and which slots it owns.
 
 use crate::store::record::{Reader, Sink, StateRecord};
 use crate::{Field, State, StateConfig, fields};
@@ -37,20 +37,20 @@ impl StateRecord for Membership {
     }
 }
 
-/// The slot table that follows from the [`Membership`], or `None` without one.
+/// The slot table that follows from the [`Membership`].
 #[derive(Clone, Default)]
-pub(crate) struct Owners(Option<Arc<SlotTable>>);
+pub(crate) struct Owners(Arc<SlotTable>);
 
 impl Owners {
     pub(crate) fn footprint(&self) -> usize {
-        self.0.as_ref().map_or(0, |_| usize::from(SLOTS) * size_of::<(GroupId, u64)>())
+        usize::from(SLOTS) * size_of::<Ownership>()
     }
 
     pub(crate) fn check(&self) -> Result<(), String> {
         let is_valid = |line: Ownership| {
             (1..=u64::from(SLOTS)).contains(&line.group.0) && line.epoch <= Ownership::EPOCH_MAX
         };
-        let invalid = self.0.iter().flat_map(|table| table.moved()).find(|(_, line)| !is_valid(*line));
+        let invalid = self.0.moved().find(|(_, line)| !is_valid(*line));
         invalid
             .map_or(Ok(()), |(slot, line)| Err(format!("slot {} has the invalid owner {line:?}", slot.get())))
     }
@@ -61,7 +61,7 @@ impl State {
     pub fn of_group(config: StateConfig, group: GroupId, groups: u16) -> Self {
         let membership = Membership { group, groups, map_index: 0 };
         assert!(membership.is_valid() && group.0 <= groups.into(), "{group} is not one of {groups} groups");
-        if groups > 1 { Self::of_member(config, membership) } else { Self::new(config) }
+        Self::of_member(config, membership)
     }
 
     /// The first state of a group that this root group has added at a log index. It owns no slot.
@@ -70,7 +70,7 @@ impl State {
     }
 
     fn of_member(config: StateConfig, membership: Membership) -> Self {
-        let mut state = Self::new(config);
+        let mut state = Self::vacant(config);
         if membership.group != GroupId::ROOT {
             state.inodes.remove(&InodeId::ROOT);
         }
@@ -79,21 +79,20 @@ impl State {
         state
     }
 
-    pub(super) fn become_root_group(&mut self) {
+    pub(crate) fn become_root_group(&mut self) {
         self.membership.insert((), Membership { group: GroupId::ROOT, groups: 1, map_index: 0 });
         self.rebuild_owners();
     }
 
     pub(crate) fn rebuild_owners(&mut self) {
-        let table = self.membership.get(&()).map(|record| SlotTable::initial(record.groups));
-        self.owners = Owners(table.map(Arc::new));
+        self.owners = Owners(Arc::new(SlotTable::initial(self.groups_count())));
         self.moved_slots.clone().iter().for_each(|(slot, line)| self.set_owner(*slot, *line));
         self.rebuild_slot_directories();
     }
 
     /// Records a slot's owner, unless a later one is known.
     pub fn set_owner(&mut self, slot: Slot, line: Ownership) {
-        if self.owners.0.as_mut().is_some_and(|table| Arc::make_mut(table).update(slot, line)) {
+        if Arc::make_mut(&mut self.owners.0).update(slot, line) {
             self.moved_slots.insert(slot, line);
         }
     }
@@ -105,7 +104,7 @@ impl State {
     }
 
     pub fn ownership(&self, slot: Slot) -> Ownership {
-        self.slot_table().map_or(Ownership::SOLE, |table| table.line(slot))
+        self.slot_table().line(slot)
     }
 
     pub fn group(&self) -> GroupId {
@@ -125,22 +124,22 @@ impl State {
         self.membership.get(&()).map_or(1, |record| record.groups)
     }
 
-    /// Is this the state of one of several groups?
-    pub fn is_partial(&self) -> bool {
-        self.owners.0.is_some()
+    /// Is this the state of a joining replica before its first snapshot? It says nothing about any group.
+    pub fn is_vacant(&self) -> bool {
+        self.membership.is_empty()
     }
 
-    /// The owner and the ownership epoch of each slot. `None` for a cluster's only group.
-    pub fn slot_table(&self) -> Option<&SlotTable> {
-        self.owners.0.as_deref()
+    /// The owner and the ownership epoch of each slot.
+    pub fn slot_table(&self) -> &SlotTable {
+        &self.owners.0
     }
 
     pub fn owner_of(&self, inode: InodeId) -> GroupId {
-        self.slot_table().map_or(GroupId::ROOT, |table| table.owner_of(inode))
+        self.slot_table().owner_of(inode)
     }
 
     pub fn owns_slot(&self, slot: Slot) -> bool {
-        self.slot_table().is_none_or(|table| table.owner(slot) == self.group())
+        self.slot_table().owner(slot) == self.group()
     }
 
     pub fn owned_slots(&self) -> impl Iterator<Item = Slot> {
@@ -149,12 +148,12 @@ impl State {
 
     /// Identifies the slots that have moved to this group.
     pub fn slot_gains(&self) -> u64 {
-        self.slot_table().map_or(0, |table| table.gains_hash(self.group()))
+        self.slot_table().gains_hash(self.group())
     }
 
     /// Would this group have the inode, if it existed? Every group knows that [`InodeId::UNUSED`] does not.
     pub fn owns(&self, inode: InodeId) -> bool {
-        !self.is_partial() || inode == InodeId::UNUSED || self.owns_slot(inode.slot())
+        inode == InodeId::UNUSED || self.owner_of(inode) == self.group()
     }
 
     /// May a new directory of this group get this id?

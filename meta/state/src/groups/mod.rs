@@ -1,4 +1,4 @@
-//! Applies commands to the state of one of several groups. The rules of the operations are not here: this module
+//! Applies the commands that depend on other groups. The rules of the operations are not here: this module
 //! decides whether an operation may run, and on which records.
 
 pub(crate) mod command;
@@ -15,7 +15,7 @@ use crate::apply::ApplyContext;
 use crate::command::{Effect, GroupCommand, Plan, Reply};
 use crate::sessions::{self, SessionRequest};
 use mooseng_core::capability::PrincipalId;
-use mooseng_core::id::GroupId;
+use mooseng_core::id::{GroupId, IdKind};
 use mooseng_core::namespace::{Op, Refusal};
 use mooseng_core::plant;
 use mooseng_core::time::WallTime;
@@ -27,7 +27,6 @@ pub(super) fn apply(
     effects: &mut Vec<Effect>,
 ) -> Reply {
     match command {
-        _ if !state.is_partial() => return Reply::Refused(Refusal::Invalid),
         GroupCommand::RegisterSession { .. }
         | GroupCommand::EndSessions { .. }
         | GroupCommand::CopyKeys(_)
@@ -92,7 +91,7 @@ pub(super) fn mutate(
     let is_new = sessions::answered(state, request.session, request.sequence).is_none()
         && !sessions::is_abandoned(state, request.session, request.sequence);
     if is_new
-        && !(is_current(state, term, op, plan)
+        && !(is_current(state, term, ctx.region, op, plan)
             && footprint.is_complete()
             && footprint.blockers(state).is_empty())
     {
@@ -106,14 +105,17 @@ pub(super) fn mutate(
     })
 }
 
-/// May this entry still use the plan's transaction and id?
-fn is_current(state: &State, term: u64, op: &Op, plan: &Plan) -> bool {
+/// May this entry still use the plan's transaction and id? Without an id, a directory takes its parent slot's next.
+fn is_current(state: &State, term: u64, region: u8, op: &Op, plan: &Plan) -> bool {
     // A leader of a later term may have reported the transaction as aborted.
     let may_decide = plan.transaction.map_or(plan.evidence.is_empty(), |transaction| {
         transaction.group == state.group() && plant!("commit-in-later-term", transaction.term == term, true)
     });
-    // Another group has reserved the id of a remote directory.
-    let has_id = || plan.new_inode.is_some_and(|id| !state.owns(id) || state.may_allocate(id));
+    let has_id = || match plan.new_inode {
+        // Another group has reserved the id of a remote directory.
+        Some(id) => !state.owns(id) || state.may_allocate(id),
+        None => state.next_id(region, IdKind::Directory, op.slot()).is_none_or(|id| state.owns(id)),
+    };
     may_decide && (!matches!(op, Op::Mkdir { .. }) || has_id())
 }
 

@@ -46,7 +46,7 @@ pub(crate) fn rename(
         (_, RenameMode::Exchange) => return Err(Refusal::NotFound),
         (EntryLookup::Free(_) | EntryLookup::Full, _) => None,
     };
-    check_ancestry(state, ctx, &source, target_parent, target.as_ref(), mode)?;
+    check_ancestry(ctx, &source, target_parent, target.as_ref(), mode)?;
     if target.as_ref().is_some_and(|target| target.id == source.id) {
         return Ok(Answer::Done);
     }
@@ -102,7 +102,6 @@ fn whiteout(
 
 /// Checks that neither source nor target is an ancestor of the other.
 fn check_ancestry(
-    state: &State,
     ctx: &ApplyContext<'_>,
     source: &ResolvedEntry,
     target_parent: InodeId,
@@ -113,12 +112,12 @@ fn check_ancestry(
     if source.parent == target_parent {
         return Ok(());
     }
-    if source.inode.is_directory() && ctx.is_ancestor(state, source.id, target_parent)? {
+    if source.inode.is_directory() && ctx.is_ancestor(source.id, target_parent)? {
         probe!("rename would create a cycle");
         return Err(Refusal::Invalid);
     }
     let Some(target) = target.filter(|target| target.inode.is_directory()) else { return Ok(()) };
-    if ctx.is_ancestor(state, target.id, source.parent)? {
+    if ctx.is_ancestor(target.id, source.parent)? {
         probe!("rename onto an ancestor");
         let exchange = mode == RenameMode::Exchange;
         return if exchange { Err(Refusal::Invalid) } else { Err(Refusal::NotEmpty) };
@@ -209,8 +208,7 @@ fn check_quotas(
         RenameMode::Replace | RenameMode::Keep => Amount::default(),
     };
     // The path between the parents may leave this group.
-    let shared = (crosses && state.is_partial())
-        .then(|| state.shared_quotas(&state.quotas_over(source.parent), target_parent));
+    let shared = crosses.then(|| state.shared_quotas(&state.quotas_over(source.parent), target_parent));
     let gains = [(source.parent, returned + -moved), (target_parent, moved + -displaced)];
     state.check_gains_except(&gains, &shared.unwrap_or_default(), ctx.time)
 }
@@ -251,9 +249,6 @@ fn exchange(state: &mut State, ctx: &ApplyContext<'_>, source: &ResolvedEntry, t
 
 /// Updates a renamed inode's ctime and version and, for a directory, its parent.
 fn update_moved_inode(state: &mut State, ctx: &ApplyContext<'_>, entry: &ResolvedEntry, parent: InodeId) {
-    if entry.inode.is_directory() {
-        state.charge_move(entry.id, entry.parent, parent);
-    }
     let changed = state.inodes.change(&entry.id, |inode| {
         inode.changed(ctx.time);
         if inode.is_directory() {

@@ -196,7 +196,7 @@ impl State {
 
     /// An inode of this group's own slots counts as remote, too, while a transaction creates or deletes it.
     pub(crate) fn is_remote(&self, inode: InodeId) -> bool {
-        self.is_partial() && self.inodes.get(&inode).is_none()
+        self.inodes.get(&inode).is_none()
     }
 
     pub(super) fn remote_contents_of(&self, inode: InodeId) -> Amount {
@@ -239,7 +239,7 @@ impl State {
 
     /// Inserts or removes the record of an inode that may have names here.
     pub(crate) fn keeping_names<T>(&mut self, inode: InodeId, change: impl FnOnce(&mut Self) -> T) -> T {
-        if !self.is_partial() || self.is_scratch {
+        if self.is_scratch {
             return change(self);
         }
         let names = Vec::from_iter(self.directories_naming(inode));
@@ -250,14 +250,6 @@ impl State {
             self.rebuild_quota_use();
         }
         result
-    }
-
-    /// Prepares the totals of a cluster's only group for further groups.
-    pub(crate) fn record_names_of_directories(&mut self) {
-        for ((_, directory), ()) in self.slot_directories.clone().iter() {
-            let parent = self.recorded_parent(*directory).filter(|parent| parent != directory);
-            self.inodes.change_derived(directory, |record| record.set_named_in(parent));
-        }
     }
 }
 

@@ -11,11 +11,11 @@ mod usage;
 use crate::namespace::inode::take_id;
 use crate::store::record::{Reader, Sink, StateRecord};
 use crate::{Amount, QuotaSet, State};
-use mooseng_core::id::{IdKind, InodeId};
-use mooseng_core::namespace::{Limit, LimitUse, Quota, QuotaLimits, Refusal};
+use mooseng_core::id::InodeId;
+use mooseng_core::namespace::{Limit, Quota, QuotaLimits, Refusal};
 use mooseng_core::time::WallTime;
 use mooseng_core::{plant, probe};
-use totals::{saturated, with_ancestors};
+use totals::saturated;
 use usage::Gains;
 
 /// Max size of an orphan whose last name was below a quota on bytes. No total counts an orphan.
@@ -188,33 +188,6 @@ impl State {
         if let Some(free) = free.chain(elsewhere).min() {
             self.orphan_limits.insert(file, OrphanLimit(free));
         }
-    }
-
-    /// The limits on bytes and on inodes that leave the least free at an inode. Quotas outside `top` are left out.
-    pub(crate) fn tightest_limits(&self, inode: InodeId, top: InodeId) -> [Option<LimitUse>; 2] {
-        if self.is_partial() {
-            return self.shown_limits(inode, &|_| true);
-        }
-        let directories = match inode.kind() {
-            _ if !self.has_quotas() => Vec::new(),
-            IdKind::Directory => vec![(inode, Amount::default())],
-            IdKind::File => {
-                self.names_of(inode).map(|(directory, _)| (directory, Amount::default())).collect()
-            }
-        };
-        let is_shown = |at| top == InodeId::ROOT || self.is_ancestor(top, at);
-        let limit_use =
-            |limit: Limit, used| Some(LimitUse { limit: limit.soft.or(limit.hard)?, used: saturated(used) });
-        let above = with_ancestors(&directories, |at| self.parent_of(at)).into_iter();
-        let shown =
-            above.filter_map(|(at, _)| Some((self.quota(at).filter(|_| is_shown(at))?, self.use_of(at))));
-        let (bytes, inodes): (Vec<_>, Vec<_>) = shown
-            .map(|(Quota { limits, .. }, used)| {
-                (limit_use(limits.bytes, used.bytes), limit_use(limits.inodes, used.inodes()))
-            })
-            .unzip();
-        [bytes, inodes]
-            .map(|all| all.into_iter().flatten().min_by_key(|one| (one.free(), one.limit, one.used)))
     }
 
     pub(super) fn check_quotas(&self) -> Result<(), String> {

@@ -6,7 +6,7 @@
 //! the unpropagated amounts at and below it. Replicas differ in how far they have propagated, but never in this sum.
 //! The size of a file with hard links reaches its directories later still: see `recount`.
 //!
-//! One of several groups counts another group's inode by its last report: see `border`. There a directory counts
+//! A group counts another group's inode by its last report: see `border`. A directory counts
 //! under its name, not its parent link, because a transaction changes the two at different times.
 
 use crate::store::tree::Tree;
@@ -202,7 +202,7 @@ impl State {
     /// Adds a new inode with its first name.
     pub(crate) fn add_inode(&mut self, key: EntryKey, name: &Name, id: InodeId, mut inode: Inode) {
         if !self.is_scratch {
-            inode.set_named_in(Some(key.directory).filter(|_| self.records_names(id)));
+            inode.set_named_in(Some(key.directory));
             add_to(&mut self.unpropagated, key.directory, Amount::of(&inode));
         }
         self.index_directory(id);
@@ -311,11 +311,6 @@ impl State {
         self.further_names.first_from(&(file, InodeId::default())).is_some_and(|((of, _), _)| *of == file)
     }
 
-    /// Does this inode's record show where its names are?
-    fn records_names(&self, inode: InodeId) -> bool {
-        inode.kind() != IdKind::Directory || self.is_partial()
-    }
-
     pub(crate) fn count_name(&mut self, directory: InodeId, inode: InodeId) {
         if self.is_scratch {
             return;
@@ -324,9 +319,6 @@ impl State {
         add_to(&mut self.unpropagated, directory, weight);
         if self.is_remote(inode) {
             return self.count_remote_name(directory, inode, 1);
-        }
-        if !self.records_names(inode) {
-            return;
         }
         let had_name = self.inodes.change_derived(&inode, |record| {
             let first = record.named_in();
@@ -353,7 +345,7 @@ impl State {
         if self.is_remote(inode) {
             return self.count_remote_name(directory, inode, -1);
         }
-        if !self.records_names(inode) || self.take_further_name(inode, directory) {
+        if self.take_further_name(inode, directory) {
             return;
         }
         let next = self.further_names_from(inode, InodeId::default()).next().map(|(directory, _)| directory);
@@ -398,11 +390,7 @@ impl State {
 
     pub(super) fn parent_of(&self, directory: InodeId) -> Option<InodeId> {
         count_step();
-        if self.is_partial() {
-            return self.inodes.get(&directory)?.named_in();
-        }
-        self.recorded_parent(directory)
-            .filter(|parent| *parent != directory && self.inodes.get(parent).is_some())
+        self.inodes.get(&directory)?.named_in()
     }
 
     /// Counts all names of a state that has counted none.
@@ -424,9 +412,7 @@ impl State {
         let mut names: BTreeMap<(InodeId, InodeId), i128> = BTreeMap::new();
         for (key, entry) in self.entries.iter() {
             add_to(&mut left, key.directory, self.weight(key.directory, entry.inode()));
-            if self.records_names(entry.inode()) {
-                *names.entry((entry.inode(), key.directory)).or_default() += 1;
-            }
+            *names.entry((entry.inode(), key.directory)).or_default() += 1;
         }
         for (directory, amount) in self.propagated.iter().chain(self.unpropagated.iter()) {
             add_to(&mut left, *directory, -*amount);

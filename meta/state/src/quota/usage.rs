@@ -2,9 +2,9 @@
 //!
 //! A change goes from its directory straight to the nearest quota, and from there to the next one above. Two caches
 //! find these quotas. Replicas differ in what they have cached, but never in a result. Only a new or removed quota, and
-//! a directory that moves to another quota, clear the caches.
+//! a directory that moves, clear the caches.
 //!
-//! With several groups, a directory with a `ceiling` counts as a quota here, and any directory move clears the caches.
+//! A directory with a `ceiling` counts as a quota here.
 
 use super::totals::{add_to, with_ancestors};
 use crate::store::tree::Tree;
@@ -81,18 +81,15 @@ impl State {
         }
     }
 
-    /// Charges an added (1) or removed (-1) name. Only one of several groups includes what is below it.
+    /// Charges an added (1) or removed (-1) name, with all that is below it.
     pub(super) fn charge_name(&mut self, directory: InodeId, inode: InodeId, sign: i32) {
         if !self.has_quotas() {
             return;
         }
         let quota = self.nearest_quota(directory);
-        let amount = match self.is_partial() {
-            true => Amount::named(inode, self.contents()(inode)),
-            false => self.inodes.get(&inode).map(Amount::of).unwrap_or_default(),
-        };
+        let amount = Amount::named(inode, self.contents()(inode));
         self.charge(vec![(quota, if sign < 0 { -amount } else { amount })]);
-        if self.is_partial() && self.nearest_quotas.remove(&inode).is_some() && !self.is_empty(inode) {
+        if self.nearest_quotas.remove(&inode).is_some() && !self.is_empty(inode) {
             self.clear_quota_caches();
         }
         if self.cached_names(inode).next().is_some() {
@@ -100,16 +97,6 @@ impl State {
             if count > 0 {
                 self.names_by_quota.insert((inode, quota), count);
             }
-        }
-    }
-
-    /// Charges all that is below a directory to the quotas of its new parent. Call it just before the parent changes.
-    pub(crate) fn charge_move(&mut self, directory: InodeId, from: InodeId, to: InodeId) {
-        let (from, to) = (self.nearest_quota(from), self.nearest_quota(to));
-        if from != to && !self.is_partial() {
-            let below = self.amount_below(directory);
-            self.charge(vec![(from, -below), (to, below)]);
-            self.clear_quota_caches();
         }
     }
 

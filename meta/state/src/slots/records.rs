@@ -123,28 +123,21 @@ impl State {
 
     /// Adds an inode to the index of directories, if it belongs there.
     pub(crate) fn index_directory(&mut self, id: InodeId) {
-        if self.is_partial() && id.kind() == IdKind::Directory {
+        if id.kind() == IdKind::Directory {
             self.slot_directories.insert((id.slot(), id), ());
         }
     }
 
     pub(crate) fn unindex_directory(&mut self, id: InodeId) {
-        if self.is_partial() {
-            self.slot_directories.remove(&(id.slot(), id));
-        }
+        self.slot_directories.remove(&(id.slot(), id));
     }
 
     pub(crate) fn rebuild_slot_directories(&mut self) {
-        if self.is_partial() {
-            self.inodes.clone().iter().for_each(|(id, _)| self.index_directory(*id));
-        }
+        self.inodes.clone().iter().for_each(|(id, _)| self.index_directory(*id));
     }
 
     /// Checks that the group has records only of its own slots, and that the index has exactly its directories.
     pub(crate) fn check_slot_records(&self) -> Result<(), String> {
-        if !self.is_partial() {
-            return Ok(());
-        }
         let strays = each_table!((table in self) => slots_of(table).find(|slot| !self.owns_slot(*slot)));
         if let Some(slot) = strays.into_iter().flatten().next() {
             return Err(format!("slot {} belongs to another group, but has records here", slot.get()));
@@ -154,12 +147,7 @@ impl State {
         if !self.slot_directories.iter().map(|(key, ())| key).eq(&directories) {
             return Err("the index of directories by slot differs from the inodes".into());
         }
-        if !self
-            .slot_table()
-            .into_iter()
-            .flat_map(|table| table.moved())
-            .eq(self.moved_slots.iter().map(|(slot, line)| (*slot, *line)))
-        {
+        if !self.slot_table().moved().eq(self.moved_slots.iter().map(|(slot, line)| (*slot, *line))) {
             return Err("the slot table differs from the records of moved slots".into());
         }
         if !self.staged.is_empty() && self.arriving().is_none() {

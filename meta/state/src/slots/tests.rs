@@ -3,7 +3,7 @@
 use super::*;
 use crate::command::{BackupCommand, CommandKind, GroupCommand, Reply, SlotCommand};
 use crate::fixtures::slots::{
-    SESSION, begin, conclude, groups, log, move_slots, prepare, stage, take_over, write,
+    SESSION, begin, conclude, groups, log, move_slots, prepare, second_group, stage, write,
 };
 use crate::fixtures::{apply_next, mutate, with_file};
 use crate::{Departure, MoveOutcome, SliceState, check};
@@ -139,7 +139,9 @@ fn a_backup_of_one_group_holds_its_slices_in_other_groups_until_it_ends() {
     let (mut source, file) = with_file();
     let (slice, before) = (write(&mut source, file), source.held_backups());
     apply_next(&mut source, CommandKind::Backup(BackupCommand::Begin));
-    let mut target = take_over(&mut source);
+    let barrier = GroupCommand::Barrier { backup: source.running_backup() };
+    apply_next(&mut source, CommandKind::Groups(barrier));
+    let mut target = second_group(&source);
     write(&mut source, file);
     move_slots(&mut source, &mut target, &[file.slot()].into());
     assert_eq!((check(&source), check(&target)), (Ok(()), Ok(())));

@@ -145,30 +145,6 @@ impl Table for LockTable {
 
 macro_rules! state {
     (
-        tables { $($common:tt)* }
-        group_tables { $($(#[$table_doc:meta])* $table_vis:vis $table:ident: $table_type:ty,)* }
-        indexes $indexes:tt
-    ) => {
-        tables::state! {
-            tables { $($common)* $($(#[$table_doc])* $table_vis $table: $table_type,)* }
-            indexes $indexes
-        }
-
-        impl State {
-            pub(crate) fn check_group_tables(&self) -> Result<(), String> {
-                $(if !self.is_partial() && Table::records(&self.$table, None).next().is_some() {
-                    return Err(format!("{} has records in a cluster of one group", stringify!($table)));
-                })*
-                Ok(())
-            }
-
-            /// The indexes are invalid afterwards.
-            pub(crate) fn clear_group_tables(&mut self) {
-                $(self.$table = Default::default();)*
-            }
-        }
-    };
-    (
         tables { $($(#[$table_doc:meta])* $table_vis:vis $table:ident: $table_type:ty,)* }
         indexes { $($(#[$index_doc:meta])* $index_vis:vis $index:ident: $index_type:ty,)* }
     ) => {
@@ -225,7 +201,7 @@ macro_rules! state {
             pub(crate) fn check_tables(&self) -> Result<(), String> {
                 $(self.$table.check()?;)*
                 $(self.$index.check()?;)*
-                self.check_group_tables()
+                Ok(())
             }
 
             pub(crate) fn visit_tables(visitor: &mut impl TableVisitor) {

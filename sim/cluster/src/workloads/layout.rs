@@ -55,7 +55,7 @@ impl LayoutOperator {
     async fn add_groups(self: Arc<Self>, env: Env, last: u32) {
         let mut route = self.route(&env);
         for group in self.ready.load(Ordering::Relaxed) + 1..=last {
-            let request = &AddGroupRequest { group: group.into(), preview: true, nonce: 1 };
+            let request = &AddGroupRequest { group: group.into(), nonce: 1 };
             let call = |channel, end| async move { LayoutClient::new(channel).add_group(request, end).await };
             while !route.call(call).await.is_ok_and(|reply| reply.ready) {
                 sleep(&env, PAUSE).await;

@@ -140,7 +140,7 @@ fn check_moves_are_over(run: &ClusterRun<'_>) -> Result<(), String> {
         if let Some(id) = state.departure().map(|departure| departure.id).or(state.arriving()) {
             return Err(format!("{group} still has a record of {id:?}"));
         }
-        if state.slot_table() != states.values().next().and_then(State::slot_table) {
+        if Some(state.slot_table()) != states.values().next().map(State::slot_table) {
             return Err(format!("{group} has another slot table than the root group"));
         }
     }

@@ -65,7 +65,7 @@ impl Cluster {
                 }
             }
             5 => self.register(rng, server),
-            6 => _ = self.state.commit(CommandKind::RetireServer { server }),
+            6 => _ = self.state.chunk_servers.remove(&server),
             7 => self.registry.forget(|_, other| other == server),
             _ => self.registry.lead(self.registry.term() + 1, self.now),
         }

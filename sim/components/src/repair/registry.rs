@@ -244,7 +244,7 @@ impl Driver {
             let slots =
                 (0..).map_while(Slot::new).filter(|slot| !self.state.owns_slot(*slot)).take(1).collect();
             gain_slots(&mut self.state, &slots, Vec::new());
-            self.gains = self.state.slot_table().map_or(0, |table| table.gains_hash(self.state.group()));
+            self.gains = self.state.slot_gains();
             ensure!(
                 self.registry.damage_round(&self.state) > round,
                 "the new owner of a slot misses its damage"

@@ -67,8 +67,7 @@ impl Workload {
     }
 
     /// Returns the state of a group other than the root, which has received the files.
-    pub(super) fn move_to_group(&mut self, mut root: State, groups: u16) -> State {
-        root.commit(CommandKind::TakeOver);
+    pub(super) fn move_to_group(&mut self, root: State, groups: u16) -> State {
         let mut state = first_state(GroupId(2), groups);
         self.files.retain(|file| !state.owns(*file));
         let slots = self.files.iter().map(|file| file.slot()).collect();

@@ -551,7 +551,7 @@ fn a_full_journal_counts_for_all_groups_of_its_server() {
 fn each_of_several_groups_is_judged() {
     let check =
         |level, phrase, fault: fn(&mut GroupStatus)| check(level, phrase, |survey| add_groups(survey, fault));
-    check(Level::Healthy, "3 of 3 have a leader; several groups are a preview", |_| {});
+    check(Level::Healthy, "3 of 3 have a leader", |_| {});
     check(Level::Error, "no leader in group 3;", |replica| replica.leader = 0);
     check(Level::Warning, "0 more may fail", |replica| replica.disputed = replica.replica == 2);
     // Only the deposed leader names itself.

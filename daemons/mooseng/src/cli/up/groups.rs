@@ -8,7 +8,7 @@ use std::io::{ErrorKind, Write};
 use std::path::Path;
 
 pub(super) const GROUPS: SettingKey =
-    key("groups", "NUMBER", None, "Number of metadata groups of a new cluster: 1, or up to 64 as a preview");
+    key("groups", "NUMBER", None, "Number of metadata groups of a new cluster: 1 to 64");
 
 /// Further groups can be added later.
 const GROUPS_MAX: u64 = 64;

@@ -144,9 +144,6 @@ async fn report(
     };
     config.channel.cluster = cluster;
     if let Ok(session) = Session::open(&env, config).await {
-        if !session.slot_map().slots.is_single() {
-            announce("preview: `cluster recover` and `upgrade finish` do not support several groups yet");
-        }
         if let Err(error) = user::take_new_root(&session).await {
             stderr::log(format_args!(
                 "the root directory still belongs to root: {error}; start `mooseng up` again"

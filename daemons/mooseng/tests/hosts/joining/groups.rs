@@ -21,8 +21,7 @@ fn added_groups_follow_the_hosts() {
     nodes[0].expect(0, &["3 of 3 voters"]);
     nodes[0].run(&["ns", "mkdir", "/before"]);
     let refusal = |node: &Node, arguments: &[&str]| failure(node.output(arguments)).1;
-    assert!(refusal(&nodes[0], &["group", "add"]).contains("pass --preview"));
-    assert_eq!(nodes[0].run(&["group", "add", "--preview"]), "added group 2; it owns no slot yet\n");
+    assert_eq!(nodes[0].run(&["group", "add"]), "added group 2; it owns no slot yet\n");
     assert!(nodes[1].run(&["group", "add", "--json"]).contains("\"group\": 3"));
     wait_for_groups(&nodes);
     assert!(refusal(&nodes[0], &["group", "move", "4", "--to", "1"]).contains("there is no group 4"));
@@ -46,7 +45,7 @@ fn added_groups_follow_the_hosts() {
 fn groups_spread_over_five_hosts_and_leave_one_that_is_removed() {
     let (mut nodes, _) = build(5);
     nodes[0].expect(0, &["3 of 3 voters"]);
-    ["1", "1", "2"].into_iter().for_each(|group| drop(nodes[0].run(&["group", "split", group, "--preview"])));
+    ["1", "1", "2"].into_iter().for_each(|group| drop(nodes[0].run(&["group", "split", group])));
     let list = |node: &Node| -> Vec<Value> {
         serde_json::from_slice(&node.output(&["group", "ls", "--json"]).stdout).unwrap_or_default()
     };

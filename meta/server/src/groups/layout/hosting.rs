@@ -22,7 +22,7 @@ const PAUSE: Duration = Duration::from_millis(100);
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 const PLACEMENT_PAUSE: Duration = Duration::from_millis(200);
 
-/// Starts the tasks of each group when it becomes known. In a cluster of one group, this only waits.
+/// Starts the tasks of each group when it becomes known.
 pub(crate) async fn host_all(server: &Arc<MetaServer>, journal: Journal) {
     for group in (1..).map(GroupId) {
         server.known_groups.until_known(group).await;

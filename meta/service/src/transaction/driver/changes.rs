@@ -74,9 +74,9 @@ impl FileStateMachine {
         let own = state.group();
         let CommandKind::Mutate { op: Op::Mkdir { parent, .. }, .. } = kind else { return own };
         let draw = env.rng("placement", stamp.0).word();
-        let (Some(table), first) = (state.slot_table(), (draw >> 32) as u16 % SLOTS) else { return own };
+        let first = (draw >> 32) as u16 % SLOTS;
         let slots = (first..SLOTS).chain(0..first).filter_map(Slot::new);
-        let mut owners = slots.map(|slot| table.owner(slot));
+        let mut owners = slots.map(|slot| state.slot_table().owner(slot));
         match self.config.remote_directories_percent {
             Some(percent) if draw % 100 >= u64::from(percent) => own,
             Some(_) => owners.find(|owner| *owner != own).unwrap_or(own),

@@ -460,7 +460,10 @@ fn chunk_servers_register_and_retire() {
     {
         assert_eq!(shard.apply(1, invalid).reply, Reply::Refused(Refusal::Invalid));
     }
-    shard.apply(1, CommandKind::RetireServer { server: ServerId(4) });
+    shard.apply(
+        1,
+        CommandKind::ServerMode { server: ServerId(4), change: crate::command::ModeChange::RetireByForce },
+    );
     assert_eq!(shard.state.chunk_servers().count(), 0);
 }
 

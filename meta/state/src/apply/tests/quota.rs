@@ -269,8 +269,8 @@ fn space_shows_the_tightest_quota_within_the_top() {
     let shard = run_with(StateConfig::default(), script);
     let [directory, file] = ["/a", "/a/f"].map(|path| walk(&shard, path).unwrap().inode);
     let shown = |limit, used| Ok(Answer::Space { bytes: Some(LimitUse { limit, used }), inodes: None });
-    assert_eq!(space(&shard.state, file, InodeId::ROOT), shown(10, 3));
-    assert_eq!(space(&shard.state, file, directory), shown(8, 0));
+    assert_eq!(space(&shard.state, file, &|_| true), shown(10, 3));
+    assert_eq!(space(&shard.state, file, &|quota| quota == directory), shown(8, 0));
 }
 
 #[test]

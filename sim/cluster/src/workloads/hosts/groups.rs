@@ -15,10 +15,8 @@ impl HostsRun<'_, '_> {
     pub(super) fn add_groups(&mut self, last: u32) -> Checked {
         for group in 2..=last.into() {
             self.wait(|run| {
-                let (mut leader, request) = (
-                    run.route(&run.operator(), CALL_TIMEOUT),
-                    AddGroupRequest { group, preview: true, nonce: 1 },
-                );
+                let (mut leader, request) =
+                    (run.route(&run.operator(), CALL_TIMEOUT), AddGroupRequest { group, nonce: 1 });
                 let call = move |channel, end| async move {
                     LayoutClient::new(channel).add_group(&request, end).await
                 };
