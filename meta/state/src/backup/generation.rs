@@ -31,6 +31,8 @@ pub(crate) struct Generation {
     /// When the group started, in milliseconds since 1970.
     number: u64,
     first_session: u64,
+    /// The operator has decided to keep this generation.
+    is_confirmed: bool,
 }
 
 impl StateRecord for Generation {
@@ -40,10 +42,13 @@ impl StateRecord for Generation {
     fn put<S: Sink>(&self, (): &(), sink: &mut S) {
         sink.u64(self.number);
         sink.u64(self.first_session);
+        sink.u8(self.is_confirmed.into());
     }
 
     fn take(reader: &mut Reader<'_>) -> Result<((), Self), &'static str> {
-        Ok(((), Self { number: reader.count("generation")?, first_session: reader.count("first session")? }))
+        let number = reader.count("generation")?;
+        let first_session = reader.count("first session")?;
+        Ok(((), Self { number, first_session, is_confirmed: reader.u8("confirmation")? != 0 }))
     }
 }
 
@@ -59,6 +64,11 @@ impl State {
     /// 0 unless the cluster was restored or recovered. Each new group has a higher one.
     pub fn generation(&self) -> u64 {
         self.generation.get(&()).map_or(0, |generation| generation.number)
+    }
+
+    /// False from a restore or recovery until the operator confirms it. Until then, another backup may need any part.
+    pub fn may_delete_parts(&self) -> bool {
+        self.generation.get(&()).is_none_or(|generation| generation.is_confirmed)
     }
 
     /// Did an earlier generation issue this replica ID?
@@ -105,7 +115,8 @@ pub fn advance(state: &mut State, now: WallTime) -> Result<u64, String> {
         *counter = moved(*counter);
     }
     scalars.stamp = scalars.stamp.max(Stamp::new(number, 0));
-    state.generation.insert((), Generation { number, first_session: state.scalars.next_session });
+    let first_session = state.scalars.next_session;
+    state.generation.insert((), Generation { number, first_session, is_confirmed: false });
     Ok(number)
 }
 
