@@ -64,11 +64,11 @@ fn led(cluster: &Testbed) -> [usize; 3] {
 }
 
 #[test]
-fn a_takeover_waits_for_all_servers() {
+fn a_new_group_waits_for_all_voters() {
     let mut cluster = Testbed::running(0, 3);
     cluster.crash(3);
     cluster.wait(3);
-    assert!(add(&mut cluster, 2).unwrap_err().contains("does not answer; start it"));
+    assert!(add(&mut cluster, 2).unwrap_err().contains("does not answer; start or replace it"));
     cluster.start_with(3, |_| {});
     cluster.wait(3);
     assert_eq!(add(&mut cluster, 2), Ok(false));

@@ -113,7 +113,9 @@ pub fn needs_leader(state: &State, op: &Op) -> bool {
     let plan = Plan::default();
     let footprint = Footprint::new(state, op, &plan);
     let is_simple = footprint.is_complete() && footprint.blockers(state).is_empty();
-    !is_simple || matches!(op, Op::Mkdir { .. }) || wrong_group(state, op).is_some()
+    // Until a slot has another owner, any id puts a new directory into this group.
+    let needs_id = matches!(op, Op::Mkdir { .. }) && !state.slot_table().is_single();
+    !is_simple || needs_id || wrong_group(state, op).is_some()
 }
 
 /// Would a lock on `locked` keep others from using one of the `needed` items?
