@@ -54,7 +54,7 @@ const OF_CLUSTERS: &[Scenario] = &[
     // The same with several groups, between which files and slots move.
     row("group-backup", Several, Plan::group_backup),
     // Servers of two builds, restarts with permission, and a rise of the format level.
-    row("upgrades", One, |seed| connecting_ahead(Plan::upgrades(seed), seed)),
+    row("upgrades", Sometimes, |seed| connecting_ahead(Plan::upgrades(seed), seed)),
     // `swarm`, `cluster` or `mounts`, with more faults that hit at probes.
     row("probes", Optional, |seed| {
         one_of(&["swarm", "cluster", "swarm", "mounts"], seed).with_faults_at_probes()

@@ -32,7 +32,7 @@ const PER_GROUP: &[&str] = &[
 ];
 
 /// These oracles judge only the root group. Those in neither list judge the whole cluster.
-const OF_ROOT_GROUP: &[&str] = &["evictions", "renewed", "settings"];
+const OF_ROOT_GROUP: &[&str] = &["evictions", "levels", "renewed", "settings"];
 
 /// An oracle, and the part of the cluster that it judges.
 pub(super) struct Scoped {

@@ -3,11 +3,12 @@
 //! - The level rises only if every server has run the new build, without a pending downgrade, since `finish` was called.
 //! - Until then, no command of a higher level enters the log, and no server refuses the cluster.
 //! - Afterwards, an old build applies nothing.
+//! - No group is ahead of the root group, and none is behind it when `finish` returns.
 
 use crate::{Fact, Observation, Oracle, Promise, Violation};
 use mooseng_core::event::Event;
 use mooseng_core::extent::SliceInfo;
-use mooseng_core::id::{ReplicaId, ServerId};
+use mooseng_core::id::{GroupId, ReplicaId, ServerId};
 use mooseng_core::level::Level;
 use mooseng_core::time::Instant;
 use mooseng_meta_state::command::CommandKind;
@@ -38,6 +39,16 @@ pub enum UpgradeFact<'a> {
         reason: &'a str,
     },
     FinishCalled,
+    /// A group other than the root has risen to this level.
+    Copied {
+        group: GroupId,
+        level: Level,
+    },
+    /// `finish` has returned `level`, while these groups were below it.
+    Finished {
+        level: Level,
+        behind: &'a [GroupId],
+    },
     /// A client has completed the step that it began at this time.
     StepEnded {
         began: Instant,
@@ -168,6 +179,12 @@ impl Levels {
                 let is_wrong = self.next.get(&node).is_some_and(|next| *next < self.level);
                 return is_wrong
                     .then(|| format!("{node} may restart into a build below level {}", self.level));
+            }
+            Fact::Upgrade(UpgradeFact::Copied { group, level }) if level > self.level => {
+                return Some(format!("{group} has level {level} before the root group"));
+            }
+            Fact::Upgrade(UpgradeFact::Finished { level, behind }) if !behind.is_empty() => {
+                return Some(format!("the upgrade is finished, but {behind:?} lack level {level}"));
             }
             Fact::Upgrade(UpgradeFact::Started { node, level }) => {
                 self.running.insert(node, level);

@@ -178,9 +178,6 @@ impl Plan {
                 return Err(format!("topology.groups: must be 1 to {GROUPS_MAX}"));
             }
             _ if self.budget != FaultBudget::Within => "budget: several groups need \"within\": use that",
-            _ if (1..Level::TEST.get().into()).contains(&self.knobs.upgrade.level) => {
-                "knobs.upgrade.level: the level of several groups cannot rise: use 2"
-            }
             // Leaders skip numbers when they place a directory, so the model cannot tell when they run out.
             _ if self.knobs.inode_start > 1 << 43 => {
                 "knobs.inode_start: must be at most 2^43 with several groups"

@@ -71,7 +71,7 @@ impl Plan {
         plan
     }
 
-    /// Draws a plan for several groups. Their level cannot rise, so all servers restart into the same build.
+    /// Draws a plan in which all servers get the new build at once.
     pub(super) fn restarts(seed: u64) -> Self {
         let rng = &mut random::stream(seed, "plan: restarts", 0, 0);
         let mut plan = Plan::draw(seed, &Weights { spares_ppm: 0, chunk_servers_max: 4, ..weights(16) });
@@ -80,7 +80,7 @@ impl Plan {
             action: UpgradeAction::InstallNew,
             servers: ALL_SERVERS,
         };
-        let (level, downtime_ms) = (Level::TEST.get().into(), *rng.pick(&[20, 300, 2_500]));
+        let (level, downtime_ms) = (Level::NEWEST.get().into(), *rng.pick(&[20, 300, 2_500]));
         plan.knobs.upgrade = UpgradeKnobs { level, steps: vec![step], downtime_ms, pause_ms_max: 0 };
         plan
     }

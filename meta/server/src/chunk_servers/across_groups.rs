@@ -1,11 +1,12 @@
 //! Copies the chunk servers from the root group's leader, which receives their heartbeats, into the other groups. Their
-//! addresses, racks, modes and keys, and orders to rebalance, go into each group's log. Their heartbeats and reports of
-//! damage go into its leader's registry.
+//! addresses, racks, modes and keys, orders to rebalance and the format level go into each group's log. Their heartbeats
+//! and reports of damage go into its leader's registry.
 
 use crate::MetaServer;
 use crate::groups::{CALL_TIMEOUT, FULL_QUEUE_PAUSE};
 use mooseng_core::env::sleep;
 use mooseng_core::id::{GroupId, PartId, ServerId};
+use mooseng_core::level::Level;
 use mooseng_core::plant;
 use mooseng_core::time::Instant;
 use mooseng_meta_maintenance::registry::{Heartbeat, Registry, RootReport, ServerSpace};
@@ -64,6 +65,7 @@ fn describe(
         placement: Vec::new(),
         index: root.applied(),
         generation: root.generation(),
+        level: root.level().get().into(),
         retired: root
             .server_modes()
             .filter(|(_, mode)| mode.is_retired)
@@ -79,6 +81,13 @@ fn describe(
 /// The commands that make a group's state agree with the root group's.
 fn differences(state: &State, root: &ListHeartbeatsReply) -> Vec<CommandKind> {
     let mut commands = Vec::new();
+    // First, because the other commands may need it.
+    if let Some(level) = Level::new(root.level)
+        && level > state.level()
+        && plant!("level-only-in-the-root-group", true, false)
+    {
+        commands.push(CommandKind::RaiseLevel { level });
+    }
     if let Ok(keys) = AccessKeys::from_bytes(&root.keys)
         && state.keys().is_none_or(|own| own.epoch < keys.epoch)
         && plant!("keys-only-in-the-root-group", true, false)

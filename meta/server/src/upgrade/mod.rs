@@ -16,12 +16,13 @@ use mooseng_meta_maintenance::upgrade::{self, RestartPlanner};
 use mooseng_meta_raft::ambiguity::ReplicaHealth;
 use mooseng_meta_raft::handle::GroupView;
 use mooseng_meta_state::command::CommandKind;
+use mooseng_net::proto::groups::ask_leader_request::Question;
 use mooseng_net::proto::upgrade::{
     AskRestartReply, AskRestartRequest, DescribeProcessRequest, FinishUpgradeReply, FinishUpgradeRequest,
     PermitRestartReply, PermitRestartRequest, Process, ProcessReport, ReplicaReport, Upgrade,
     UpgradeStatusReply, UpgradeStatusRequest,
 };
-use mooseng_net::rpc::{Call, Status};
+use mooseng_net::rpc::{Call, Code, Status};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -132,7 +133,7 @@ impl Upgrade for UpgradeService {
 
     async fn finish_upgrade(&self, _: Call, _: FinishUpgradeRequest) -> Result<FinishUpgradeReply, Status> {
         let server = &self.server;
-        let _deciding = server.upgrade.deciding.lock().await;
+        let deciding = server.upgrade.deciding.lock().await;
         let (survey, _) = server.survey(None, SURVEY_TIMEOUT).await?;
         let (level, refusal) = match survey.level_to_reach() {
             Ok(level) => (level, String::new()),
@@ -144,6 +145,14 @@ impl Upgrade for UpgradeService {
             server.upgrade.planner().start_over();
             server.group()?.propose(CommandKind::RaiseLevel { level }).await?;
             server.env.note(Event::Info(format!("the cluster now writes the formats of level {level}")));
+        }
+        drop(deciding);
+        // Also without a rise, to complete an earlier call.
+        if refusal.is_empty()
+            && let Err(status) = server.ask_all(Question::Follow(true)).await
+        {
+            let why = format!("level {level} is final, but not all groups confirm it: {}", status.message);
+            return Err(Status::new(Code::Unavailable, why));
         }
         let build = server.config.rpc.build.to_owned();
         Ok(FinishUpgradeReply { level: level.get().into(), raised, build, refusal })

@@ -4,6 +4,7 @@ use crate::store::record::{Reader, Sink, StateRecord};
 use crate::{Field, State, fields};
 use bytes::Bytes;
 use mooseng_core::id::{GroupId, ReplicaId, ServerId};
+use mooseng_core::level::Level;
 use mooseng_core::namespace::Refusal;
 use mooseng_core::time::WallTime;
 use mooseng_meta_raft::Members;
@@ -33,6 +34,16 @@ fields!(enum LayoutCommand {
     4 => PlaceReplicas { group, placement },
 });
 
+impl Field for Level {
+    fn write<S: Sink>(&self, sink: &mut S) {
+        sink.u8(self.get());
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Result<Self, &'static str> {
+        Self::new(reader.u8("level")?.into()).filter(|level| *level <= Self::TEST).ok_or("level")
+    }
+}
+
 impl Field for Members {
     fn write<S: Sink>(&self, sink: &mut S) {
         sink.long(&self.encode());
@@ -48,11 +59,13 @@ pub(crate) struct AddedGroup {
     founders: Members,
     /// The log index of `CreateGroup`.
     created: u64,
+    /// The level at that index. All founders must compute the same first state, however late they do so.
+    level: Level,
     is_ready: bool,
     nonce: u64,
 }
 
-fields!(struct AddedGroup { founders, created, is_ready, nonce });
+fields!(struct AddedGroup { founders, created, level, is_ready, nonce });
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct PlacedLeader {
@@ -137,10 +150,11 @@ impl State {
         group: GroupId,
         (server, root_replica): (ServerId, ReplicaId),
     ) -> Option<(ReplicaId, Members, State)> {
-        let AddedGroup { founders, created, .. } = self.added_groups.get(&group)?;
+        let AddedGroup { founders, created, level, .. } = self.added_groups.get(&group)?;
         let (replica, _) =
             founders.iter().find(|(replica, member)| member.server == server && *replica == root_replica)?;
         let mut state = self.of_added_group(group, *created);
+        state.config.level = *level;
         let unused = founders.iter().map(|(replica, _)| replica.0.saturating_add(1));
         state.scalars.next_replica = unused.fold(state.scalars.next_replica, u64::max);
         self.generation.keyed(()).iter().for_each(|generation| state.generation.insert_keyed(generation));
@@ -158,6 +172,7 @@ impl State {
                 let added = AddedGroup {
                     founders: founders.clone(),
                     created: self.applied(),
+                    level: self.level(),
                     is_ready: false,
                     nonce,
                 };

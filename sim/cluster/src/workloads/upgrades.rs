@@ -62,9 +62,7 @@ impl Workload for Arc<Upgrades> {
 
     /// Must precede the restart of the servers that are down.
     fn heal(&mut self, _run: &mut ClusterRun<'_>) {
-        if self.old < Level::TEST {
-            self.install(u32::MAX, Level::TEST);
-        }
+        self.install(u32::MAX, Level::TEST);
     }
 
     fn finish(&mut self, run: &mut ClusterRun<'_>) {
@@ -113,7 +111,11 @@ impl Upgrades {
     }
 
     pub(crate) fn on_apply(&self, state: &State) {
-        lock(&self.states).insert(state.group(), state.clone());
+        let before = lock(&self.states).insert(state.group(), state.clone());
+        if state.group() != GroupId::ROOT && before.map_or(self.old, |before| before.level()) < state.level()
+        {
+            self.report(UpgradeFact::Copied { group: state.group(), level: state.level() });
+        }
     }
 
     /// Starts the installed build on a node that boots.
@@ -154,14 +156,12 @@ impl Upgrades {
     }
 
     fn install(&self, mask: u32, level: Level) {
-        // A cluster that starts at the highest level has only one build. Installing it again restarts the servers.
-        let (level, is_only_build) = (level.max(self.old), self.old == Level::TEST);
         for node in self.select(mask) {
             let restart = {
                 let hosts = &mut *lock(&self.hosts);
                 let host = hosts.get_mut(&node).expect("every server has a host");
                 let is_change = std::mem::replace(&mut host.installed, level) != level;
-                (is_change || is_only_build).then(|| host.restart.clone())
+                is_change.then(|| host.restart.clone())
             };
             if let Some(restart) = restart.filter(|_| self.is_up(node)) {
                 self.report(UpgradeFact::Requested { node, level });
@@ -240,7 +240,12 @@ impl Upgrades {
             if let Ok(reply) =
                 client.finish_upgrade(&FinishUpgradeRequest {}, env.clock().now() + CALL_TIMEOUT).await
             {
-                return reply.level >= u32::from(Level::TEST.get());
+                let level = Level::new(reply.level).expect("the cluster has a level");
+                let behind = Vec::from_iter(
+                    lock(&self.states).values().filter(|state| state.level() < level).map(State::group),
+                );
+                self.report(UpgradeFact::Finished { level, behind: &behind });
+                return level >= Level::TEST;
             }
         }
         false

@@ -2,11 +2,14 @@
 
 use super::*;
 use mooseng_core::class::StorageClass;
+use mooseng_core::env::Address;
+use mooseng_core::id::ReplicaId;
 use mooseng_core::id::{SliceId, Slot};
 use mooseng_core::namespace::{Refusal, SliceInfo};
 use mooseng_core::setting::Drain;
 use mooseng_core::slot_table::Ownership;
 use mooseng_meta_maintenance::registry::{RegistryConfig, ServerLiveness};
+use mooseng_meta_state::LayoutCommand;
 use mooseng_meta_state::StateConfig;
 use mooseng_meta_state::fixtures::{apply_next, at_second};
 use mooseng_meta_state::image::{image, restore};
@@ -166,4 +169,21 @@ fn a_group_copies_each_order_to_rebalance_once() {
         order(&mut group, RebalanceChange::Copy(late.rebalance.unwrap()));
         assert_eq!(group.0.running_rebalance(), None);
     }
+}
+
+#[test]
+fn a_late_founder_starts_at_the_old_level_and_copies_the_new_one() {
+    let mut root = Leader::of(GroupId::ROOT);
+    let group = GroupId(3);
+    let founders = Members::genesis(&[(ReplicaId(1), ServerId(1), Address::new("a:1"))]);
+    apply_next(&mut root.0, LayoutCommand::CreateGroup { group, founders, nonce: 0 }.into());
+    let first_state = |root: &Leader| root.0.first_replica(group, (ServerId(1), ReplicaId(1))).unwrap().2;
+    let early = first_state(&root);
+    let outdated = root.report(0);
+    apply_next(&mut root.0, CommandKind::RaiseLevel { level: Level::TEST });
+    let mut late = Leader(first_state(&root), Registry::new(RegistryConfig::default()));
+    assert_eq!(late.0.hash(), early.hash());
+    late.follow(&root.report(0));
+    late.follow(&outdated);
+    assert_eq!(late.0.level(), Level::TEST);
 }
