@@ -29,6 +29,14 @@ pub(super) struct ClusterService {
 }
 
 impl ClusterService {
+    /// The replica of a group that an operator names. No retry helps if there is no such group.
+    fn replica(&self, group: u64) -> Result<FileServiceHandle, Status> {
+        match self.server.replicas.get(GroupId(group)) {
+            Some(_) => self.server.replica(GroupId(group)),
+            None => Err(Status::new(Code::NotHere, format!("no {} on this server", GroupId(group)))),
+        }
+    }
+
     async fn status_of(&self, group: GroupId) -> GroupStatus {
         let state =
             |state: ReplicaState| GroupStatus { group: group.0, state: state as i32, ..Default::default() };
@@ -199,7 +207,7 @@ impl Cluster for ClusterService {
         _: Call,
         request: RemoveReplicaRequest,
     ) -> Result<RemoveReplicaReply, Status> {
-        let handle = self.server.replicas.serving(GroupId(request.group))?;
+        let handle = self.replica(request.group)?;
         let request = MemberRequest::Remove(replica(request.replica)?);
         let index = handle.ask(Lane::Request, |reply| Input::Membership { request, reply }).await?;
         Ok(RemoveReplicaReply { index })
@@ -210,7 +218,7 @@ impl Cluster for ClusterService {
         _: Call,
         request: TransferLeaderRequest,
     ) -> Result<TransferLeaderReply, Status> {
-        let handle = self.server.replicas.serving(GroupId(request.group))?;
+        let handle = self.replica(request.group)?;
         let target = replica(request.replica)?;
         handle.ask(Lane::Request, |reply| Input::Transfer { target, reply }).await?;
         Ok(TransferLeaderReply {})

@@ -6,9 +6,10 @@ use mooseng_core::level::LevelRange;
 use mooseng_core::time::Instant;
 use mooseng_net::hosts::LeaderRoute;
 use mooseng_net::process::Restart;
-use mooseng_net::proto::cluster::{ClusterClient, RemoveReplicaRequest};
+use mooseng_net::proto::cluster::{ClusterClient, RemoveReplicaRequest, TransferLeaderRequest};
 use mooseng_net::proto::groups::{AddGroupRequest, LayoutClient, MoveLeaderRequest, PlaceGroupRequest};
 use mooseng_net::proto::metadata::{KeepAliveRequest, MetadataClient};
+use mooseng_net::proto::slot_moves::{MoveSlotsRequest, SlotMovesClient};
 use mooseng_net::rpc::{CallError, Channel, ChannelConfig};
 use mooseng_sim_machine::{Fault, Simulated};
 use std::time::Duration;
@@ -158,6 +159,29 @@ fn a_group_leaves_all_its_founders_and_returns() {
     assert_eq!(place(&mut cluster, 2, &[1, 2, 3]), Ok(false));
     cluster.wait(3);
     assert_eq!(place(&mut cluster, 2, &[1, 2, 3]), Ok(true));
+}
+
+#[test]
+fn one_address_reaches_a_group_that_has_left_that_server() {
+    let mut cluster = with_groups(2);
+    cluster.start(4);
+    cluster.wait(5);
+    place(&mut cluster, 2, &[2, 3, 4]).expect("a placement");
+    // The replica is first fenced, and then deleted.
+    for _ in 0..5 {
+        call(&mut cluster, |channel, end| async move {
+            let request = MoveSlotsRequest { source: 2, target: 2, slots: vec![0] };
+            SlotMovesClient::new(channel).move_slots(&request, end).await
+        })
+        .expect("a reply from the group's leader");
+    }
+    assert_eq!(cluster.list(1, "group-2"), ["dropped"]);
+    let replica = if cluster.seen().leaders[&2] == 2 { 3 } else { 2 };
+    let request = TransferLeaderRequest { group: 2, replica };
+    call(&mut cluster, move |channel, end| async move {
+        ClusterClient::new(channel).transfer_leader(&request, end).await
+    })
+    .expect("a handover");
 }
 
 #[test]

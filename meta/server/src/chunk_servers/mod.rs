@@ -43,7 +43,7 @@ impl MetaServer {
         &self,
         group: GroupId,
     ) -> Result<(FileServiceHandle, GroupView, State), Status> {
-        let handle = self.replicas.serving(group)?;
+        let handle = self.replica(group)?;
         // A read barrier. Session 0 does not exist, but only a leader with a quorum replies.
         handle.read(SessionId(0), ReadRequest::KeepAlive).await?;
         self.leading_group(group, handle).await

@@ -28,13 +28,14 @@ impl MetaServer {
     /// The group that a request names. If it has no replica here, the caller is sent to another server.
     pub(crate) fn named_group(&self, named: u64) -> Result<(GroupId, FileServiceHandle), Status> {
         let group = convert::group(named);
-        let handle = match group {
-            GroupId::ROOT => self.group(),
-            group => self.replicas.serving(group).map_err(|status| match status.code {
-                Code::NotHere | Code::NotLeader => Status::not_leader(self.leader_hint(group)),
-                _ => status,
-            }),
-        };
-        Ok((group, handle?))
+        Ok((group, self.replica(group)?))
+    }
+
+    /// This server's replica of a group. If none serves, the error names the leader: the caller may know no other server.
+    pub(crate) fn replica(&self, group: GroupId) -> Result<FileServiceHandle, Status> {
+        self.replicas.serving(group).map_err(|status| match self.leader_hint(group) {
+            None if status.code != Code::NotHere => status,
+            leader => Status::not_leader(leader),
+        })
     }
 }

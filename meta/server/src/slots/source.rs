@@ -62,7 +62,7 @@ impl MetaServer {
         target: GroupId,
         choose: impl FnOnce(&State, usize) -> Batch + Send + 'static,
     ) -> Result<MoveSlotsReply, Status> {
-        let (handle, _, state) = self.leading_group(source, self.replicas.serving(source)?).await?;
+        let (handle, _, state) = self.leading_group(source, self.replica(source)?).await?;
         let busy = || unavailable(format!("group {} is busy with another move", source.0));
         let _alone = self
             .tables(source)
@@ -118,7 +118,7 @@ impl MetaServer {
     }
 
     async fn departure_of(&self, source: GroupId) -> Result<(FileServiceHandle, Departure), Status> {
-        let (handle, _, state) = self.leading_group(source, self.replicas.serving(source)?).await?;
+        let (handle, _, state) = self.leading_group(source, self.replica(source)?).await?;
         Ok((
             handle,
             state.departure().cloned().ok_or_else(|| unavailable("another leader has ended the move"))?,
