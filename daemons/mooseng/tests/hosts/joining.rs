@@ -160,10 +160,6 @@ fn build(count: usize) -> (Vec<Node>, String) {
             format!("joined as node{number}: metadata server {number}, chunk server 10{number}")
         );
     }
-    for group in 1..super::default_groups() {
-        nodes[0].expect(0, &[]);
-        nodes[0].run(&["group", "split", &group.to_string()]);
-    }
     (nodes, token)
 }
 

@@ -133,9 +133,9 @@ impl Drop for Host {
     }
 }
 
-/// The variable of `mooseng up` also applies here, so that one setting runs all tests with several groups.
+/// The default and the variable of `mooseng up` also apply here.
 fn default_groups() -> u16 {
-    std::env::var("MOOSENG_UP_GROUPS").map_or(1, |text| text.parse().expect("MOOSENG_UP_GROUPS is a number"))
+    std::env::var("MOOSENG_UP_GROUPS").map_or(2, |text| text.parse().expect("MOOSENG_UP_GROUPS is a number"))
 }
 
 fn status(servers: &str) -> Value {

@@ -37,7 +37,7 @@ fn several_groups_survive_kills_and_restarts() {
 #[test]
 fn groups_are_added_while_a_mount_works() {
     let case = "groups_are_added_while_a_mount_works";
-    let Some(mounted) = Mounted::start_with(case, CHUNKS, &OPTIONS[2..]) else { return };
+    let Some(mounted) = Mounted::start_with(case, CHUNKS, &["--groups", "1"]) else { return };
     let (cluster, add) = (&mounted.cluster, ["group", "add"]);
     mounted.shell("mkdir -p work/done");
     cluster.run_ok(&["quota", "set", "/work", "--soft-inodes", "5"]);
@@ -97,7 +97,7 @@ fn one_server_runs_several_groups_and_keeps_their_number() {
 #[test]
 fn one_group_is_split_and_its_slots_move_while_programs_work() {
     let case = "one_group_is_split_and_its_slots_move_while_programs_work";
-    let Some(mounted) = Mounted::start_with(case, CHUNKS, &[]) else { return };
+    let Some(mounted) = Mounted::start_with(case, CHUNKS, &["--groups", "1"]) else { return };
     let (cluster, other) = (&mounted.cluster, ExtraMount::start(&mounted.cluster, &[]));
     mounted.shell("mkdir -p work/done");
     let [locked, mut orphan] =

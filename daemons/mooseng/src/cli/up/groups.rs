@@ -8,8 +8,10 @@ use std::io::{ErrorKind, Write};
 use std::path::Path;
 
 pub(super) const GROUPS: SettingKey =
-    key("groups", "NUMBER", None, "Number of metadata groups of a new cluster: 1 to 64");
+    key("groups", "NUMBER", None, "Number of metadata groups of a new cluster: 1 to 64; by default 2");
 
+/// The fewest with which changes span groups, as they do in a large cluster.
+pub(super) const DEFAULT: u16 = 2;
 /// Further groups can be added later.
 const GROUPS_MAX: u64 = 64;
 const FILE: &str = "groups";

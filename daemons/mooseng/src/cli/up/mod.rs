@@ -320,7 +320,7 @@ impl Cluster {
         }
         let directories: Vec<_> = self.voters.iter().map(|peer| self.directory(peer.server)).collect();
         formed::begin(&self.data, &directories, &self.addresses())?;
-        let count = self.groups.unwrap_or(1);
+        let count = self.groups.unwrap_or(groups::DEFAULT);
         groups::record(&self.data, count)?;
         let cluster = self.found(count).await?;
         formed::finish(&self.data)?;
