@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const TIMEOUT: Duration = Duration::from_secs(1);
-/// With several groups, the operator asks this often whether the session has ended.
+/// The operator asks this often whether the session has ended.
 const POLLS_MAX: u32 = 100;
 const POLL_PAUSE: Duration = Duration::from_millis(100);
 
@@ -33,7 +33,7 @@ pub(super) async fn evict(env: Env, monitor: Arc<Monitor>, pick: u32) {
         return;
     }
     monitor.record.report(Fact::Eviction { session, is_accepted: true });
-    for _ in (0..POLLS_MAX).filter(|_| monitor.record.has_several_groups()) {
+    for _ in 0..POLLS_MAX {
         sleep(&env, POLL_PAUSE).await;
         match admin.evict_session(&request, env.clock().now() + TIMEOUT).await {
             Ok(reply) if !reply.exists => {

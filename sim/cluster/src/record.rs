@@ -22,7 +22,7 @@ use std::sync::{Mutex, MutexGuard};
 pub(super) struct RunRecord {
     control: Control,
     pub(super) audits: Audits,
-    /// With several groups, the state of each after its last command.
+    /// The state of each group after its last command.
     pub(super) states: Mutex<BTreeMap<GroupId, State>>,
     inner: Mutex<RecordState>,
     /// Wakes the run loop after a violation or a change to the fault schedule.
@@ -135,11 +135,9 @@ impl RunRecord {
         self.check(|judge| judge.observe_in(now, group, fact));
     }
 
-    /// Reports what the operator does, if the cluster has several groups.
+    /// Reports what the operator does.
     pub(super) fn report_operator(&self, fact: OperatorFact<'_>) {
-        if self.has_several_groups() {
-            self.report(Fact::Operator(fact));
-        }
+        self.report(Fact::Operator(fact));
     }
 
     pub(super) fn has_several_groups(&self) -> bool {

@@ -365,13 +365,10 @@ fn on_apply(control: Control, record: Arc<RunRecord>, upgrades: Option<Arc<Upgra
             record.report_in(group, Fact::Command { command, applied, inodes: &inodes });
             let (audits, now) = (&record.audits, record.now());
             audits.report(STALE_CACHE, now, audits.caches().on_command(now, group, inodes, is_move));
-            if !is_single {
-                let (intents, commit_records) = (state.intents(), state.commit_records());
-                let intents: Vec<_> =
-                    intents.map(|(id, _)| id).chain(commit_records.map(|(id, _)| id)).collect();
-                record.report_in(group, Fact::Unresolved { intents: &intents });
-                lock(&record.states).insert(group, state.clone());
-            }
+            let (intents, commit_records) = (state.intents(), state.commit_records());
+            let intents: Vec<_> = intents.map(|(id, _)| id).chain(commit_records.map(|(id, _)| id)).collect();
+            record.report_in(group, Fact::Unresolved { intents: &intents });
+            lock(&record.states).insert(group, state.clone());
             if let CommandKind::ServerMode { .. } = command.kind {
                 let (modes, mut slices): (_, Vec<_>) =
                     (state.server_modes().collect(), state.slices_from(None).collect());

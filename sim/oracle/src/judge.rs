@@ -443,7 +443,7 @@ fn internal_oracles(settings: &RunSettings) -> Vec<Box<dyn Oracle>> {
         oracles.push(Box::new(super::upgrades::Levels::new(level)));
         oracles.push(Box::new(super::permits::Permits::new(settings)));
     }
-    if settings.groups > 1 {
+    if settings.fault_level != FaultLevel::Undetectable {
         oracles.push(Box::new(super::intents::Intents::new(settings.calm)));
         oracles.push(Box::new(super::operators::Operators::default()));
         oracles.push(Box::new(super::slots::SlotMoves::default()));

@@ -276,15 +276,13 @@ impl StepRunner<'_> {
 
     pub(super) async fn final_check(&self, at: StepPath) -> Result<(), StepError> {
         self.act(&Action::create(at.clone()), None).await?;
-        if !self.client.monitor.record.judge(|judge| judge.history().owners().is_single()) {
-            // The new directory is usually in another group.
-            let directory = StepPath::in_root(&format!("into-{}", self.client.number + 1));
-            self.act(&Action::mkdir(directory.clone()), None).await?;
-            match self.act(&Action::rename(at, directory.join("moved"), RenameMode::Replace), None).await {
-                // The root may be at its limit of subdirectories.
-                Ok(_) | Err(StepError::Absent) => {}
-                Err(error) => return Err(error),
-            }
+        // The new directory is usually in another group.
+        let directory = StepPath::in_root(&format!("into-{}", self.client.number + 1));
+        self.act(&Action::mkdir(directory.clone()), None).await?;
+        match self.act(&Action::rename(at, directory.join("moved"), RenameMode::Replace), None).await {
+            // The root may be at its limit of subdirectories.
+            Ok(_) | Err(StepError::Absent) => {}
+            Err(error) => return Err(error),
         }
         self.check_open_files().await?;
         while !self.client.progress().open.is_empty() {
