@@ -6,7 +6,6 @@ use super::knobs::{Differences, Knobs, Topology, merge};
 use super::workload::{Action, Step, read_duration, write_duration};
 use crate::{NodeName, Plan, VERSION, Workloads, budget};
 use mooseng_core::class::StorageClass;
-use mooseng_core::level::Level;
 use mooseng_core::namespace::Op;
 use mooseng_sim_machine::{Fault, MachineConfig, OperationKind, Timing};
 use serde::Serialize;
