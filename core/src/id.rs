@@ -17,6 +17,8 @@ use std::fmt;
 /// Number of namespace partitions. It can never change.
 pub const SLOTS: u16 = 4096;
 
+/// An arbitrary part of the hash that places directories. It can never change.
+const SLOT_SALT: u64 = 0xad5;
 const COUNTER_BITS: u32 = 44;
 const COUNTER_MASK: u64 = (1 << COUNTER_BITS) - 1;
 
@@ -94,13 +96,12 @@ impl InodeId {
     }
 
     /// The slot where the inode lives.
+    #[inline]
     pub fn slot(self) -> Slot {
         match self.kind() {
             IdKind::File => self.birth_slot(),
-            IdKind::Directory => {
-                let hash = blake3::hash(&self.0.to_le_bytes());
-                Slot(u16::from_le_bytes([hash.as_bytes()[0], hash.as_bytes()[1]]) % SLOTS)
-            }
+            // Every access to a table computes this, so the hash must be cheap.
+            IdKind::Directory => Slot(crate::random::mix(self.0 ^ SLOT_SALT) as u16 % SLOTS),
         }
     }
 }
@@ -278,5 +279,5 @@ mod tests {
         assert_eq!((id.plus(2), id.plus(u64::MAX)), (None, None));
     }
 
-    const PINNED_SLOTS: (u16, u16) = (1317, 2367);
+    const PINNED_SLOTS: (u16, u16) = (1317, 2262);
 }

@@ -7,7 +7,7 @@
 
 use mooseng_core::id::{PartId, ServerId, SliceId};
 use mooseng_core::time::Instant;
-use mooseng_meta_state::{Garbage, SliceState, State, StateTable};
+use mooseng_meta_state::{BySlot, Garbage, SliceState, State, StateTable};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
@@ -34,7 +34,7 @@ impl Round {
 /// state.
 #[derive(Default)]
 pub struct GarbageCollector {
-    snapshots: VecDeque<(Instant, StateTable<Garbage>)>,
+    snapshots: VecDeque<(Instant, BySlot<StateTable<Garbage>>)>,
     /// The last slice of the last round.
     after: Option<SliceId>,
 }

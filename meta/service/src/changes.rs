@@ -146,7 +146,7 @@ impl FileStateMachine {
     }
 
     pub(super) fn refuse_proposals(&mut self, denied: &Denied) {
-        for proposal in std::mem::take(&mut self.proposals) {
+        for proposal in self.held_back.drain(..).chain(self.proposals.drain(..)) {
             let _ = proposal.reply.send(Err(denied.clone()));
         }
     }
@@ -193,6 +193,7 @@ impl FileStateMachine {
         }
         let (before, extents_before) = (self.group.state.usage(), self.group.state.extents_count());
         let applied = apply_in_term(&mut self.group.state, (index, term), &command);
+        self.free_discarded();
         self.spare_linked(&command.kind);
         if let CommandKind::Hosts(_) = &command.kind {
             self.revoked.extend(self.group.state.revoked().cloned());

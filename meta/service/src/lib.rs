@@ -68,6 +68,8 @@ pub struct FileStateMachine {
     config: FileServiceConfig,
     /// The commands for the next batch of log entries.
     proposals: Vec<Proposal>,
+    /// The proposals that wait for frozen slots.
+    held_back: Vec<Proposal>,
     clock: HybridClock,
     /// The term in which `clock` was last set from the log.
     clock_term: u64,
@@ -113,6 +115,7 @@ impl FileStateMachine {
         Self {
             group,
             proposals: Vec::new(),
+            held_back: Vec::new(),
             clock: HybridClock::default(),
             clock_term: 0,
             reads: PendingReads::default(),
@@ -145,6 +148,11 @@ impl FileStateMachine {
         if !group.state.is_vacant() && known_groups.mixes_generations(&group.state) {
             group.env.halt(GROUPS_REPLACED.to_owned());
         }
+    }
+
+    /// The number of proposals that are not in the log yet.
+    fn unlogged(&self) -> usize {
+        self.proposals.len() + self.held_back.len()
     }
 
     fn is_full(&self) -> bool {
@@ -251,7 +259,9 @@ impl StateMachine for FileStateMachine {
     fn resume(&mut self) -> bool {
         // First, so that a deferred `Prepare` gets ahead of the next change to its name.
         self.resume_transactions();
-        self.resume_handover();
+        if self.resume_handover() {
+            return true;
+        }
         self.end_overdue_barrier();
         if self.is_paused() {
             self.finish_reads();
@@ -271,11 +281,11 @@ impl StateMachine for FileStateMachine {
     }
 
     fn queued(&self) -> usize {
-        self.proposals.len() + self.leasing.parked() + self.transactions.changes().len()
+        self.unlogged() + self.leasing.parked() + self.transactions.changes().len()
     }
 
     fn exempt(&self) -> usize {
-        self.transactions.commands() + self.commands_between_groups() + usize::from(self.is_releasing())
+        self.transactions.commands() + self.commands_between_groups() + usize::from(self.has_handover_entry())
     }
 
     fn reads_confirmed(&mut self, rounds: &[(u64, u64)]) {

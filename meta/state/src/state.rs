@@ -15,16 +15,20 @@ use crate::quota::recount::Recount;
 use crate::quota::totals::Amounts;
 use crate::quota::{OrphanLimit, allowance, ceiling};
 use crate::setting::SettingValue;
+use crate::slots::disposal::Disposal;
+use crate::store::by_slot::{BySlot, Partition, Partitioned, SlotSums};
 use crate::store::digest::Digest;
+use crate::store::edits::{Editable, RecordEdit, RecordEdits, edits};
+use crate::store::slot_records::slot_records;
+use crate::store::summary::Summary;
 use crate::store::tables;
 use crate::store::tree::Tree;
 use crate::{
     AllocatedReplica, Amount, AnswerKey, Arrival, Balancing, CachedReply, CachingSession, CallId,
     ChunkServerRecord, CommitRecord, Counter, Cut, Departure, EntryKey, EntryLookup, EntryRecord, ExtentKey,
     Garbage, Growth, Inline, Inode, InodeWithAcl, Intent, IntentId, Item, Live, LockTable, Nonce, Orphan,
-    Pending, Placement, Reader, Rebalance, ServerMode, SessionRecord, Sink, SliceCounter, SliceMark,
-    StagedRecord, StateConfig, StateRecord, StateTable, SymlinkTarget, Table, TableVisitor, Usage, Xattr,
-    XattrKey,
+    Pending, Placement, Reader, Rebalance, ServerMode, SessionRecord, Sink, SliceCounter, SliceMark, SlotSet,
+    StateConfig, StateRecord, StateTable, SymlinkTarget, Table, TableVisitor, Usage, Xattr, XattrKey,
 };
 use mooseng_core::id::{GroupId, IdKind, InodeId, ReplicaId, ServerId, SessionId, SliceId, Slot};
 use mooseng_core::level::Level;
@@ -32,35 +36,55 @@ use mooseng_core::namespace::{Acl, Attr, FileKind, Name, Quota, Refusal};
 use mooseng_core::slot_table::Ownership;
 use mooseng_core::time::{Stamp, WallTime};
 use mooseng_core::{plant, probe};
+use std::sync::Arc;
 
 tables::state! {
-    // In the order of an image.
-    tables {
-        pub inodes: StateTable<Inode>,
-        pub entries: StateTable<EntryRecord>,
+    // The records of slots, which move with them. An image has all tables in the order of these lists.
+    slot_tables {
+        pub inodes: BySlot<StateTable<Inode>>,
+        pub entries: BySlot<StateTable<EntryRecord>>,
         /// The next inode counter of every slot that has allocated an id.
-        pub counters: StateTable<Counter>,
+        pub counters: BySlot<StateTable<Counter>>,
+        /// Symlink targets.
+        pub(crate) targets: BySlot<StateTable<SymlinkTarget>>,
+        pub orphans: BySlot<StateTable<Orphan>>,
+        pub(crate) xattrs: BySlot<StateTable<Xattr>>,
+        pub(crate) extents: ExtentTable,
+        /// Ranges of files whose extents are hidden and still to be deleted.
+        pub(crate) cuts: BySlot<StateTable<Cut>>,
+        pub live: BySlot<StateTable<Live>>,
+        pub(crate) pending: BySlot<StateTable<Pending>>,
+        pub garbage: BySlot<StateTable<Garbage>>,
+        /// The next counter of every slot that has granted slices.
+        pub(crate) slice_counters: BySlot<StateTable<SliceCounter>>,
+        pub locks: LockTable,
+        /// The bytes of live slices that are not on chunk servers yet.
+        pub(crate) inline: BySlot<StateTable<Inline>>,
+        /// The live slices that only a backup refers to.
+        pub(crate) held: BySlot<StateTable<Held>>,
+        pub acls: BySlot<StateTable<Acl>>,
+        pub slice_marks: BySlot<StateTable<SliceMark>>,
+        pub(crate) quotas: BySlot<StateTable<Quota>>,
+        pub(crate) orphan_limits: BySlot<StateTable<OrphanLimit>>,
+        pub(crate) slot_backups: BySlot<StateTable<slot_backups::SlotBackups>>,
+    }
+    // Derived, each partition from its own slot's records alone. They move with the slot as they are.
+    slot_indexes {
+        /// The extents that refer to inline slices.
+        pub(crate) inline_extents: BySlot<Tree<(SliceId, ExtentKey), ()>>,
+        /// The bytes of the parts of live slices on each chunk server.
+        pub(crate) part_bytes: SlotSums<ServerId, u64>,
+        /// Space used by live slices.
+        pub(crate) usage: SlotSums<(), Usage>,
+    }
+    // The records of the group.
+    tables {
         pub sessions: StateTable<SessionRecord>,
         pub answers: StateTable<CachedReply>,
         pub(crate) replicas: StateTable<AllocatedReplica>,
-        /// Symlink targets.
-        pub(crate) targets: StateTable<SymlinkTarget>,
-        pub orphans: StateTable<Orphan>,
-        pub(crate) xattrs: StateTable<Xattr>,
-        pub(crate) extents: ExtentTable,
-        /// Ranges of files whose extents are hidden and still to be deleted.
-        pub(crate) cuts: StateTable<Cut>,
-        pub live: StateTable<Live>,
-        pub(crate) pending: StateTable<Pending>,
-        pub garbage: StateTable<Garbage>,
-        /// The next counter of every slot that has granted slices.
-        pub(crate) slice_counters: StateTable<SliceCounter>,
         pub chunk_servers: StateTable<ChunkServerRecord>,
         /// The sessions whose clients cache replies under leases.
         pub(crate) caching: StateTable<CachingSession>,
-        pub locks: LockTable,
-        /// The bytes of live slices that are not on chunk servers yet.
-        pub(crate) inline: StateTable<Inline>,
         /// The chunk servers that are draining, in maintenance or retired.
         pub(crate) server_modes: StateTable<ServerMode>,
         pub(crate) authority: StateTable<AuthorityRecord>,
@@ -73,18 +97,12 @@ tables::state! {
         /// One record, once the leader has drawn keys.
         pub(crate) access_keys: StateTable<AccessKeys>,
         pub(crate) backups: StateTable<BackupRecord>,
-        /// The live slices that only a backup refers to.
-        pub(crate) held: StateTable<Held>,
         pub(crate) generation: StateTable<Generation>,
-        pub acls: StateTable<Acl>,
         pub(crate) settings: StateTable<SettingValue>,
         pub(crate) rebalance: StateTable<Rebalance>,
         pub(crate) rotation: StateTable<RotationRecord>,
         pub(crate) invited: StateTable<InvitedPrincipal>,
         pub(crate) certified: StateTable<CertifiedClient>,
-        pub slice_marks: StateTable<SliceMark>,
-        pub(crate) quotas: StateTable<Quota>,
-        pub(crate) orphan_limits: StateTable<OrphanLimit>,
         /// One record, unless the state is vacant.
         pub(crate) membership: StateTable<Membership>,
         pub(crate) added_groups: StateTable<layout::AddedGroup>,
@@ -98,30 +116,21 @@ tables::state! {
         pub(crate) departure: StateTable<Departure>,
         /// The last move from each other group.
         pub(crate) arrivals: StateTable<Arrival>,
-        /// The records of the slots that are arriving. No request can read them.
-        pub(crate) staged: StateTable<StagedRecord>,
         pub(crate) balancing: StateTable<Balancing>,
         /// What the inodes of other groups with a name here hold, as last reported.
         pub(crate) remote_contents: StateTable<Amount>,
         pub(crate) ceilings: StateTable<ceiling::Ceiling>,
-        pub(crate) slot_backups: StateTable<slot_backups::SlotBackups>,
         pub(crate) granted_allowances: StateTable<allowance::GrantedAllowance>,
         pub(crate) held_allowances: StateTable<allowance::HeldAllowance>,
         pub(crate) report_indexes: StateTable<allowance::ReportIndex>,
     }
     // Derived from the tables, so neither hashed nor in an image.
     indexes {
-        /// The extents that refer to inline slices.
-        pub(crate) inline_extents: Tree<(SliceId, ExtentKey), ()>,
         /// Pending slices by session.
         pub(crate) pending_of: Tree<(SessionId, SliceId), ()>,
         /// Sessions by their nonce.
         pub(crate) nonces: Tree<Nonce, SessionId>,
-        /// The bytes of the parts of live slices on each chunk server.
-        pub(crate) part_bytes: Tree<ServerId, u64>,
         pub(crate) owners: Owners,
-        /// The directories of each slot.
-        pub(crate) slot_directories: Tree<(Slot, InodeId), ()>,
         /// The items of all intents.
         pub(crate) locked_items: Tree<(Item, IntentId), ()>,
         /// Intents by the call that created them.
@@ -403,7 +412,6 @@ impl State {
         }
         self.forget_locks(inode);
         if inode.kind() == IdKind::Directory {
-            self.unindex_directory(inode);
             self.forget_totals(inode);
             self.nearest_quotas.remove(&inode);
             self.remove_quota(inode);

@@ -1,7 +1,6 @@
 //! The leader of a move's source drives the protocol of [`mooseng_meta_state::slots`].
 
 use crate::MetaServer;
-use bytes::Bytes;
 use futures::stream::{FuturesUnordered, StreamExt};
 use mooseng_core::env::{sleep, timeout};
 use mooseng_core::event::Event;
@@ -11,8 +10,8 @@ use mooseng_core::{limit, probe};
 use mooseng_meta_service::FileServiceHandle;
 use mooseng_meta_service::slots::handover::{HandoverStep, HandoverView};
 use mooseng_meta_state::command::{Reply, SlotCommand};
-use mooseng_meta_state::slots::Batch;
-use mooseng_meta_state::{Departure, Field, MoveId, MoveOutcome, State};
+use mooseng_meta_state::slots::{Batch, EditPieces};
+use mooseng_meta_state::{Departure, Field, MoveId, MoveOutcome, SlotRecords, State};
 use mooseng_net::proto::slot_moves::{
     MoveSlotsReply, SlotMovesClient, SlotTransferReply, SlotTransferRequest, StayingSlot,
 };
@@ -24,12 +23,8 @@ const PIECE_BYTES_MAX: usize = 256 << 10;
 const SLOTS_MAX: usize = 256;
 /// An upper bound on a slot's share of a log entry.
 const LINE_BYTES: usize = 16;
-/// The typical size of a record, which determines the cost of a comparison.
-const RECORD_BYTES: usize = 64;
 /// Max rounds of edits in a row. Clients may write faster than they are copied.
 const ROUNDS_MAX: u32 = 8;
-/// The edits of this many log entries may be left for the pause.
-const LAG_ENTRIES_MAX: u64 = 256;
 /// How often the leader checks whether the leases are returned, at first and at last. Some clients wait meanwhile.
 const RECALL_PAUSE_MIN: Duration = Duration::from_millis(1);
 const RECALL_PAUSE_MAX: Duration = Duration::from_millis(10);
@@ -47,8 +42,8 @@ struct Sender<'a> {
     id: MoveId,
     target: GroupId,
     batch: &'a Batch,
-    /// The state whose records the target has staged, their hash there, and the number of pieces so far.
-    staged: Option<State>,
+    /// The records that the target has staged, their hash there, and the number of pieces so far.
+    staged: SlotRecords,
     hash: u128,
     pieces: u64,
     registered: BTreeSet<SessionId>,
@@ -60,7 +55,7 @@ impl MetaServer {
         &self,
         source: GroupId,
         target: GroupId,
-        choose: impl FnOnce(&State, usize) -> Batch + Send + 'static,
+        choose: impl FnOnce(&State, usize) -> Batch,
     ) -> Result<MoveSlotsReply, Status> {
         let (handle, _, state) = self.leading_group(source, self.replica(source)?).await?;
         let busy = || unavailable(format!("group {} is busy with another move", source.0));
@@ -71,7 +66,8 @@ impl MetaServer {
             .filter(|_| state.departure().is_none())
             .ok_or_else(busy)?;
         let slots_max = SLOTS_MAX.min(self.payload_bytes_max() / LINE_BYTES);
-        let batch = &self.env.compute(state.records_count(), move || choose(&state, slots_max)).await;
+        let batch = &choose(&state, slots_max);
+        drop(state);
         let staying = batch
             .staying
             .iter()
@@ -83,8 +79,17 @@ impl MetaServer {
         let begin = SlotCommand::Begin { target, slots: batch.slots.iter().copied().collect() };
         let (Reply::Done, index) = handle.propose(begin.into()).await? else { return Err(busy()) };
         let (id, registered) = (MoveId { source, index }, BTreeSet::new());
-        let sender =
-            Sender { server: self, handle, id, target, batch, staged: None, hash: 0, pieces: 0, registered };
+        let sender = Sender {
+            server: self,
+            handle,
+            id,
+            target,
+            batch,
+            staged: SlotRecords::default(),
+            hash: 0,
+            pieces: 0,
+            registered,
+        };
         let paused = Box::pin(sender.run()).await;
         let finished = Box::pin(self.conclude_move(source)).await;
         let pause = paused.and_then(|paused| Ok(finished?.since(paused)))?;
@@ -144,7 +149,10 @@ impl MetaServer {
             }
             self.env.clock().sleep_until(deadline).await;
         }
-        Err(unavailable(format!("group {} does not answer, or is busy with another move", request.target)))
+        Err(unavailable(format!(
+            "group {} does not answer, or is busy with another move or an upgrade",
+            request.target
+        )))
     }
 
     /// Returns `None` if another attempt may succeed.
@@ -182,16 +190,14 @@ impl Sender<'_> {
         self.catch_up().await?;
         probe!("the records of moving slots are staged");
         // From here on, the users of open files wait. So another round must save more than it costs.
-        if !self.is_nearly_staged(self.recall_leases().await?) {
+        if !self.is_nearly_staged(self.recall_leases().await?).await {
             probe!("moving slots have changed much during the recall");
             self.catch_up().await?;
         }
         let paused = self.server.env.clock().now();
         let view = self.handle.hand_over(self.id, HandoverStep::Pause).await?;
-        probe!("a group pauses for a slot move");
+        probe!("slots are frozen for their move");
         self.send(view).await?;
-        // The release would have to copy every node that it shares with this state.
-        self.staged = None;
         let hash = self.hash;
         let released = self.handle.hand_over(self.id, |reply| HandoverStep::Release { hash, reply }).await?;
         if !matches!(released.reply, Reply::SlotsMoved(_)) {
@@ -228,15 +234,12 @@ impl Sender<'_> {
         }
     }
 
-    /// Can the pause send the rest quickly? A recall makes clients commit their buffers, and one entry can be large.
-    fn is_nearly_staged(&self, HandoverView { state, sessions }: HandoverView) -> bool {
-        let is_close = |staged: &State| {
-            let records = state.records_count().abs_diff(staged.records_count());
-            let inline_bytes = state.inline_memory().abs_diff(staged.inline_memory()) as usize;
-            state.applied() <= staged.applied() + limit!(LAG_ENTRIES_MAX, 2)
-                && records * RECORD_BYTES + inline_bytes <= self.piece_bytes_max()
-        };
-        sessions.is_subset(&self.registered) && self.staged.as_ref().is_some_and(is_close)
+    /// Can the pause send the rest in one piece? A recall makes clients commit their buffers.
+    async fn is_nearly_staged(&self, HandoverView { state, sessions }: HandoverView) -> bool {
+        let mut pieces = EditPieces::new(&self.staged, &state.slot_records(&self.batch.slots));
+        let bytes = self.piece_bytes_max();
+        sessions.is_subset(&self.registered)
+            && self.server.env.compute(bytes, move || pieces.take(bytes)).await.len() < bytes
     }
 
     fn piece_bytes_max(&self) -> usize {
@@ -245,22 +248,27 @@ impl Sender<'_> {
 
     /// Brings the target's records and sessions up to date. Returns the number of pieces that this took.
     async fn send(&mut self, HandoverView { state, sessions }: HandoverView) -> Result<u64, Status> {
-        let (older, slots, first) =
-            (self.staged.replace(state.clone()), self.batch.slots.clone(), self.pieces);
-        let compare =
-            move || (Bytes::from(state.edits_since(older.as_ref(), &slots)), state.memory_of(&slots));
-        let (mut edits, (extents, inline_bytes)) =
-            self.server.env.compute(self.batch.records * RECORD_BYTES, compare).await;
+        let older = std::mem::replace(&mut self.staged, state.slot_records(&self.batch.slots));
+        let mut pieces = EditPieces::new(&older, &self.staged);
+        let (extents, inline_bytes) = state.memory_of(&self.batch.slots);
+        let level = state.level();
+        let first = self.pieces;
+        // While these copies exist, they keep the old version of each node that changes.
+        drop((older, state));
         let mut sessions = Vec::from_iter(
             sessions.into_iter().filter(|session| self.registered.insert(*session)).map(|session| session.0),
         );
         let bytes_max = self.piece_bytes_max();
         // Even an empty piece shows that the target still has a leader, just before the slots depend on it.
-        while self.pieces == first || !edits.is_empty() {
-            let edits = edits.split_to(edits.len().min(bytes_max));
+        let mut is_complete = false;
+        while !is_complete {
+            let edits;
+            (edits, pieces) =
+                self.server.env.compute(bytes_max, move || (pieces.take(bytes_max), pieces)).await;
+            is_complete = edits.len() < bytes_max;
             let request = SlotTransferRequest {
                 target: self.target.0,
-                command: SlotCommand::Stage { id: self.id, number: self.pieces, edits }.to_bytes(),
+                command: SlotCommand::Stage { id: self.id, level, number: self.pieces, edits }.to_bytes(),
                 sessions: std::mem::take(&mut sessions),
                 extents,
                 inline_bytes,

@@ -169,7 +169,7 @@ impl FileStateMachine {
     pub(crate) fn is_full_for(&self, kind: &CommandKind) -> bool {
         let goes_first = matches!(kind, CommandKind::Groups(_)) && !self.leasing.early;
         if goes_first && plant!("waiting-changes-block-a-move", true, false) {
-            return self.group.is_full(self.proposals.len());
+            return self.group.is_full(self.unlogged());
         }
         self.is_full()
     }
@@ -177,7 +177,7 @@ impl FileStateMachine {
     /// The changes in flight that are not parked.
     pub(crate) fn changes_proposed(&self) -> impl Iterator<Item = &ChangeInfo> {
         let in_log = self.group.proposers().map(|(_, change)| change);
-        in_log.chain(self.proposals.iter().map(|proposal| &proposal.change))
+        in_log.chain(self.held_back.iter().chain(&self.proposals).map(|proposal| &proposal.change))
     }
 
     /// Accepts a change, and parks it until no other session holds a lease on an inode that it touches. The

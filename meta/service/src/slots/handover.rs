@@ -1,21 +1,23 @@
-//! The leader's side of a slot move: it frees the slots of leases and intents, pauses, and proposes the release.
+//! The leader's side of a slot move: it frees the slots of leases and intents, freezes them, and proposes the release.
 //!
-//! The pause holds back all proposals of the group, because any of them might change the slots. Reads continue. Nothing
-//! of this is logged, so the next leader simply serves the slots.
+//! The pause holds back only the proposals that may reach the frozen slots. Reads continue. If it takes too long, or
+//! if an earlier leader began it, the leader aborts the move.
 
+use super::reach::may_reach;
 use crate::FileStateMachine;
 use crate::leases::leasing::ChangeInfo;
 use crate::request::ChangeReply;
+use futures::channel::oneshot;
 use mooseng_core::id::{InodeId, SessionId};
 use mooseng_core::time::Instant;
-use mooseng_core::{limit, plant};
+use mooseng_core::{limit, plant, probe};
 use mooseng_meta_raft::handle::{Denied, Responder};
 use mooseng_meta_state::command::{CommandKind, GroupCommand, Reply, SlotCommand};
-use mooseng_meta_state::{Item, MoveId, MoveOutcome, SlotSet, State};
+use mooseng_meta_state::{Departure, Item, MoveId, MoveOutcome, SlotSet, State};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// Max time for the intents to end and for the target to log the last edits. A client's attempt lasts a little longer.
+/// Max time for the intents to end, and then for the target to log the last edits.
 pub const PAUSE_MAX: Duration = Duration::from_millis(250);
 /// Max sessions that a release names. With more, all sessions of the target report their open files.
 const SESSIONS_MAX: usize = 32;
@@ -26,7 +28,7 @@ pub enum HandoverStep {
     View(Responder<HandoverView>),
     /// Recalls the leases, and grants no more. The reply is `None` while a client still has one.
     Recall(Responder<Option<HandoverView>>),
-    /// The reply comes once the state no longer changes.
+    /// The reply comes once the slots are frozen.
     Pause(Responder<HandoverView>),
     Release {
         hash: u128,
@@ -48,15 +50,21 @@ pub(crate) struct Handover {
 
 enum Phase {
     Recalling,
-    /// No new intents. Proposals are held back unless the slots have intents, which need the log to end.
+    /// No new intents. The existing ones must end.
     Draining {
+        until: Instant,
+        reply: Responder<HandoverView>,
+    },
+    /// The freeze is on its way through the log, behind the last changes of the slots.
+    Freezing {
         until: Instant,
         reply: Responder<HandoverView>,
     },
     Paused {
         until: Instant,
     },
-    Releasing,
+    /// So is the release or the abort.
+    Deciding,
 }
 
 impl HandoverStep {
@@ -96,9 +104,8 @@ impl FileStateMachine {
             (HandoverStep::Release { hash, reply }, Phase::Paused { .. }) if is_free => {
                 let sessions = Vec::from_iter(self.opens.sessions_in(&slots));
                 let sessions = (sessions.len() <= limit!(SESSIONS_MAX, 1)).then_some(sessions);
-                let entry = self.stamp(SlotCommand::Release { id, hash, sessions }.into());
-                let proposed = self.group.propose(vec![(entry, (reply, ChangeInfo::default()))]);
-                if proposed.is_ok() { Phase::Releasing } else { Phase::Recalling }
+                let is_proposed = self.propose_step(SlotCommand::Release { id, hash, sessions }, reply);
+                if is_proposed { Phase::Deciding } else { Phase::Recalling }
             }
             (step, phase) => {
                 step.refuse(too_slow());
@@ -114,46 +121,97 @@ impl FileStateMachine {
         HandoverView { state, sessions }
     }
 
-    /// Completes the pause once the log is applied, or ends one that takes too long.
-    pub(crate) fn resume_handover(&mut self) {
-        let is_still =
-            self.is_paused_for_move() && self.group.replica().applied() == self.group.replica().last();
-        let Some(mut handover) = self.handover.take() else { return };
+    /// Proposes a step ahead of all waiting proposals. Returns whether the log has taken it.
+    fn propose_step(&mut self, step: SlotCommand, reply: Responder<ChangeReply>) -> bool {
+        let entry = self.stamp(step.into());
+        self.group.propose(vec![(entry, (reply, ChangeInfo::default()))]).is_ok()
+    }
+
+    /// Begins or ends the pause when that is due. Returns whether it has proposed an entry.
+    pub(crate) fn resume_handover(&mut self) -> bool {
+        if !self.held_back.is_empty() && !self.is_paused_for_move() {
+            self.proposals.splice(..0, self.held_back.drain(..));
+        }
+        if self.handover.is_none()
+            && let Some(departure) = self.frozen_departure()
+        {
+            self.handover =
+                Some(Handover { id: departure.id, slots: departure.slots(), phase: Phase::Recalling });
+        }
+        let had_entry = self.has_handover_entry();
+        let Some(Handover { id, slots, phase }) = self.handover.take() else { return false };
         let now = self.group.now();
-        handover.phase = match handover.phase {
+        let phase = match phase {
             Phase::Draining { until, reply } if now >= until => {
                 let _ = reply.send(Err(too_slow()));
                 Phase::Recalling
             }
-            Phase::Draining { until, reply } if is_still => {
-                let _ = reply.send(Ok(self.handover_view(&handover.slots)));
-                Phase::Paused { until }
+            Phase::Draining { until, reply } if self.is_drained(&slots) => {
+                match self.propose_step(SlotCommand::Freeze(id), oneshot::channel().0) {
+                    true => Phase::Freezing { until, reply },
+                    false => Phase::Draining { until, reply },
+                }
             }
-            Phase::Paused { until } if now >= until => Phase::Recalling,
+            Phase::Paused { until } if now >= until => self.abort_move(id),
+            Phase::Recalling if self.frozen_departure().is_some() => self.abort_move(id),
             phase => phase,
         };
-        self.handover = Some(handover);
+        self.handover = Some(Handover { id, slots, phase });
+        self.has_handover_entry() && !had_entry
     }
 
-    /// Must proposals wait?
-    pub(crate) fn is_paused_for_move(&self) -> bool {
-        let (Some(Handover { slots, phase, .. }), state) = (&self.handover, &self.group.state) else {
-            return false;
-        };
+    fn abort_move(&mut self, id: MoveId) -> Phase {
+        probe!("the leader aborts the move of frozen slots");
+        let is_proposed = self.propose_step(SlotCommand::Abort(id), oneshot::channel().0);
+        if is_proposed { Phase::Deciding } else { Phase::Recalling }
+    }
+
+    fn is_drained(&self, slots: &SlotSet) -> bool {
+        let state = &self.group.state;
         // An orphan whose open was refused must not appear again at the target.
         let is_collected = |inode: InodeId| slots.contains(&inode.slot()) && state.is_orphan(inode);
-        match phase {
-            Phase::Recalling => false,
-            Phase::Draining { .. } => {
-                !state.has_intents_in(slots) && !self.opens.collecting().any(is_collected)
-            }
-            Phase::Paused { .. } | Phase::Releasing => true,
+        !state.has_intents_in(slots) && !self.opens.collecting().any(is_collected)
+    }
+
+    /// The group's move, if its slots are frozen and this replica is responsible for them.
+    fn frozen_departure(&self) -> Option<&Departure> {
+        self.group.state.departure().filter(|departure| departure.is_frozen && self.group.is_ready_leader())
+    }
+
+    /// Must the changes of the departing slots wait?
+    pub(crate) fn is_paused_for_move(&self) -> bool {
+        self.has_handover_entry() || self.frozen_departure().is_some()
+    }
+
+    /// Sets aside the proposals that must wait for the end of the pause.
+    pub(crate) fn hold_back_for_move(&mut self) {
+        let state = &self.group.state;
+        if self.is_paused_for_move()
+            && let Some(slots) = state.departure().map(Departure::slots)
+        {
+            self.held_back.extend(self.proposals.extract_if(.., |proposal| {
+                plant!("move-pauses-the-whole-group", may_reach(state, &proposal.kind, &slots), true)
+            }));
         }
     }
 
-    /// The release is on its way through the log. No limit on requests applies to it.
-    pub(crate) fn is_releasing(&self) -> bool {
-        matches!(self.handover, Some(Handover { phase: Phase::Releasing, .. }))
+    /// Is a step of the handover on its way through the log? No limit on requests applies to it.
+    pub(crate) fn has_handover_entry(&self) -> bool {
+        matches!(self.handover, Some(Handover { phase: Phase::Freezing { .. } | Phase::Deciding, .. }))
+    }
+
+    fn on_freeze_applied(&mut self) {
+        let Some(Handover { id, slots, phase }) = self.handover.take() else { return };
+        let phase = match phase {
+            Phase::Freezing { reply, .. } if self.frozen_departure().is_some() => {
+                let _ = reply.send(Ok(self.handover_view(&slots)));
+                Phase::Paused { until: self.group.now() + PAUSE_MAX }
+            }
+            // An intent was ahead in the log.
+            Phase::Freezing { until, reply } => Phase::Draining { until, reply },
+            phase => phase,
+        };
+        self.handover = Some(Handover { id, slots, phase });
     }
 
     /// Would an intent on one of these items hold up the move?
@@ -167,6 +225,9 @@ impl FileStateMachine {
     /// Updates the leader's tables after a command was applied.
     pub(crate) fn follow_slots(&mut self, kind: &CommandKind, reply: &Reply) {
         let CommandKind::Groups(GroupCommand::Slots(command)) = kind else { return };
+        if let SlotCommand::Freeze(_) = command {
+            self.on_freeze_applied();
+        }
         let is_over = |handover: &mut Handover| {
             matches!(command, SlotCommand::Release { .. })
                 || self.group.state.pending_departure(handover.id).is_none()

@@ -152,9 +152,8 @@ impl State {
         }
         let Some(live) = self.live.get(&slice).filter(|live| !live.is_inline()) else { return false };
         probe!("a slice is held for a backup");
-        self.usage.stored -= u64::from(live.stored());
-        self.usage.dead -= u64::from(live.dead());
-        self.usage.held += u64::from(live.stored());
+        self.usage.subtract(slice.slot(), (), live.usage());
+        self.usage.add(slice.slot(), (), live.held_usage());
         let before = self.held.insert(slice, Held { released });
         assert!(before.is_none(), "{slice:?} is held already");
         true
@@ -169,8 +168,8 @@ impl State {
         self.slice_marks.remove(&slice);
         if let Some(live) = self.live.remove(&slice) {
             probe!("a held slice becomes garbage");
-            self.usage.held -= u64::from(live.stored());
-            self.remove_part_bytes(&live);
+            self.usage.subtract(slice.slot(), (), live.held_usage());
+            self.remove_part_bytes(slice, &live);
             self.mark_garbage(slice, live.class, live.servers);
         }
     }

@@ -164,8 +164,11 @@ fn check_usage(state: &State) -> Result<(), String> {
     if held != state.held_count() {
         return Err("a slice is held for a backup, but is not on chunk servers".into());
     }
-    if usage != state.usage {
-        return Err(format!("slices take {usage:?}, not {:?}", state.usage));
+    if usage != state.usage() {
+        return Err(format!("slices take {usage:?}, not {:?}", state.usage()));
+    }
+    if state.usage != state.count_usage() {
+        return Err("a slice counts in the usage of another slot".into());
     }
     Ok(())
 }

@@ -1,6 +1,7 @@
 //! Checks that the states of all groups form one namespace.
 
 use super::{Defects, check_namespace};
+use crate::store::by_slot::{BySlot, SlotKey};
 use crate::{State, StateRecord, StateTable};
 
 /// Joins the inodes, entries, orphans, symlink targets and ACLs of all groups, and checks that they form one tree
@@ -29,9 +30,9 @@ pub fn union(states: &[&State]) -> Result<State, String> {
     defects.0.into_iter().next().map_or(Ok(union), |defect| Err(defect.text))
 }
 
-fn join<R: StateRecord<Key: std::fmt::Debug>>(
-    all: &mut StateTable<R>,
-    part: &StateTable<R>,
+fn join<R: StateRecord<Key: SlotKey + std::fmt::Debug>>(
+    all: &mut BySlot<StateTable<R>>,
+    part: &BySlot<StateTable<R>>,
 ) -> Result<(), String> {
     match part.iter().find(|(key, record)| all.insert(R::Key::clone(key), R::clone(record)).is_some()) {
         Some((key, _)) => Err(format!("two groups have {key:?} in table {}", R::TABLE)),

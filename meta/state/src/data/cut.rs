@@ -13,9 +13,10 @@
 
 use super::extent_table::{ExtentTable, Extents};
 use crate::namespace::inode::take_id;
+use crate::store::by_slot::SlotWalk;
 use crate::store::record::{Reader, Sink, StateRecord};
 use crate::store::tree::Walk;
-use crate::{ExtentKey, ExtentRecord, State};
+use crate::{ExtentKey, ExtentRecord, State, StateTable};
 use mooseng_core::id::{InodeId, SliceId};
 use mooseng_core::namespace::FileExtent;
 use mooseng_core::{plant, probe};
@@ -51,11 +52,13 @@ impl StateRecord for Cut {
     }
 }
 
+type Cuts<'a> = SlotWalk<'a, StateTable<Cut>, Walk<'a, ExtentKey, Cut>>;
+
 /// Iterates over visible extents, skipping those that cuts hide.
 pub(super) struct VisibleExtents<'a> {
     extents: &'a ExtentTable,
     walk: Extents<'a>,
-    cuts: Walk<'a, ExtentKey, Cut>,
+    cuts: Cuts<'a>,
     /// The first cut that ends after the last extent.
     cut: Option<(&'a ExtentKey, &'a Cut)>,
 }
@@ -69,7 +72,7 @@ impl<'a> VisibleExtents<'a> {
         Self::walk(state, state.extents.iter_from(first), state.cuts.iter_from(first))
     }
 
-    fn walk(state: &'a State, walk: Extents<'a>, mut cuts: Walk<'a, ExtentKey, Cut>) -> Self {
+    fn walk(state: &'a State, walk: Extents<'a>, mut cuts: Cuts<'a>) -> Self {
         let cut = cuts.next();
         Self { extents: &state.extents, walk, cuts, cut }
     }
@@ -81,7 +84,10 @@ impl Iterator for VisibleExtents<'_> {
     fn next(&mut self) -> Option<Self::Item> {
         loop {
             let (key, extent) = self.walk.next()?;
-            while self.cut.is_some_and(|(border, _)| *border <= key) {
+            while self
+                .cut
+                .is_some_and(|(border, _)| (border.inode.slot(), *border) <= (key.inode.slot(), key))
+            {
                 self.cut = self.cuts.next();
             }
             match self.cut {
@@ -113,7 +119,9 @@ impl State {
     /// The extents that a cut hides, in order.
     fn hidden(&self, border: ExtentKey, cut: Cut) -> impl Iterator<Item = (ExtentKey, ExtentRecord)> + '_ {
         let first = ExtentKey { end: cut.from.saturating_add(1), ..border };
-        self.extents.iter_from(&first).take_while(move |(key, _)| *key < border)
+        self.extents
+            .iter_from(&first)
+            .take_while(move |(key, _)| key.inode == border.inode && key.end < border.end)
     }
 
     /// The cuts of a file that overlap a range, in order.

@@ -15,6 +15,8 @@ pub(crate) struct ExtentKey {
     pub(crate) end: u64,
 }
 
+crate::fields!(struct ExtentKey { inode, end });
+
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct ExtentRecord {
     pub(crate) slice: SliceId,

@@ -7,20 +7,48 @@ mod pack;
 #[cfg(test)]
 mod tests;
 
-use crate::store::table::hash;
+use crate::store::by_slot::{BySlot, Partition, SlotWalk};
+use crate::store::edits::{self, Editable, RecordEdit};
+use crate::store::summary::Summary;
 use crate::store::tree::{Tree, Walk};
 use crate::{ExtentKey, ExtentRecord};
-use mooseng_core::id::{InodeId, SliceId};
+use mooseng_core::id::{InodeId, SliceId, Slot};
 use pack::{Key, Pack, Row, join, key_of};
 use std::sync::Arc;
 
-/// Max extents of a pack in a large table.
+/// Max extents of a pack in a large slot.
 const PACK_MAX: usize = 128;
-/// Max extents of a pack in a small table. Memory does not matter there, and small tests split and merge packs.
+/// Max extents of a pack in a small slot. Memory does not matter there, and small tests split and merge packs.
 const PACK_MAX_SMALL: usize = 4;
 
+pub(crate) type ExtentTable = BySlot<SlotExtents>;
+pub(crate) type Extents<'a> = SlotWalk<'a, SlotExtents, PackWalk<'a>>;
+
+impl ExtentTable {
+    pub(crate) fn iter(&self) -> Extents<'_> {
+        self.walk(Slot::default(), SlotExtents::iter, SlotExtents::iter)
+    }
+
+    pub(crate) fn iter_from(&self, key: &ExtentKey) -> Extents<'_> {
+        self.walk(key.inode.slot(), |extents| extents.iter_from(key), SlotExtents::iter)
+    }
+
+    pub(crate) fn length_between(&self, inode: InodeId, first: u64, last: u64) -> u64 {
+        self.partition(inode.slot()).map_or(0, |extents| extents.length_between(inode, first, last))
+    }
+
+    pub(crate) fn insert(&mut self, key: ExtentKey, extent: ExtentRecord) -> Option<ExtentRecord> {
+        self.edit(key.inode.slot(), |extents| extents.insert(key, extent))
+    }
+
+    pub(crate) fn remove(&mut self, key: &ExtentKey) -> Option<ExtentRecord> {
+        self.edit(key.inode.slot(), |extents| extents.remove(key))
+    }
+}
+
+/// The extents of one slot.
 #[derive(Clone, Default)]
-pub(crate) struct ExtentTable {
+pub(crate) struct SlotExtents {
     /// Each pack under an upper bound of its keys. The bound is below all keys of the next pack. No pack is empty.
     packs: Tree<Key, Arc<Pack>>,
     len: usize,
@@ -29,28 +57,24 @@ pub(crate) struct ExtentTable {
     sum: u128,
 }
 
-impl ExtentTable {
-    pub(crate) fn len(&self) -> usize {
-        self.len
-    }
-
-    pub(crate) fn iter(&self) -> Extents<'_> {
+impl SlotExtents {
+    fn iter(&self) -> PackWalk<'_> {
         self.walk(0)
     }
 
     /// The extents whose keys are not smaller than `key`, in order.
-    pub(crate) fn iter_from(&self, key: &ExtentKey) -> Extents<'_> {
+    fn iter_from(&self, key: &ExtentKey) -> PackWalk<'_> {
         self.walk(raw(key))
     }
 
-    fn walk(&self, key: Key) -> Extents<'_> {
+    fn walk(&self, key: Key) -> PackWalk<'_> {
         let mut packs = self.packs.iter_from(&key);
         let pack = packs.next().map(|(_, pack)| &**pack);
-        Extents { index: pack.map_or(0, |pack| pack.position(key)), pack, packs }
+        PackWalk { index: pack.map_or(0, |pack| pack.position(key)), pack, packs }
     }
 
     /// The total length of a file's extents that end in `first..=last`. Decodes two packs at most.
-    pub(crate) fn length_between(&self, inode: InodeId, first: u64, last: u64) -> u64 {
+    fn length_between(&self, inode: InodeId, first: u64, last: u64) -> u64 {
         let keys = join(inode.raw(), first)..=join(inode.raw(), last);
         let mut length = 0;
         for (bound, pack) in self.packs.iter_from(keys.start()) {
@@ -68,9 +92,9 @@ impl ExtentTable {
     }
 
     /// Inserts an extent. Returns the extent that had its key before.
-    pub(crate) fn insert(&mut self, key: ExtentKey, extent: ExtentRecord) -> Option<ExtentRecord> {
+    fn insert(&mut self, key: ExtentKey, extent: ExtentRecord) -> Option<ExtentRecord> {
         self.len += 1;
-        self.sum = self.sum.wrapping_add(hash(&key, &extent));
+        self.sum = self.sum.wrapping_add(Summary::of(&key, &extent).hash);
         let row = encode(&key, &extent);
         let Some(bound) = self.bound_of(raw(&key)) else {
             self.put(Key::MAX, &[row]);
@@ -79,38 +103,8 @@ impl ExtentTable {
         self.change(bound, |pack| pack.insert(row))
     }
 
-    pub(crate) fn remove(&mut self, key: &ExtentKey) -> Option<ExtentRecord> {
+    fn remove(&mut self, key: &ExtentKey) -> Option<ExtentRecord> {
         self.change(self.bound_of(raw(key))?, |pack| pack.remove(raw(key)))
-    }
-
-    /// Inserts extents with new keys, in ascending order. Each pack is built once.
-    pub(crate) fn insert_sorted(&mut self, extents: &[(ExtentKey, ExtentRecord)]) {
-        self.len += extents.len();
-        self.sum = extents.iter().map(|(key, extent)| hash(key, extent)).fold(self.sum, u128::wrapping_add);
-        let mut rest = extents.iter().map(|(key, extent)| encode(key, extent)).peekable();
-        while let Some(first) = rest.peek() {
-            let (bound, mut rows) = self
-                .bound_of(key_of(first))
-                .map_or((Key::MAX, Vec::new()), |bound| (bound, self.take(bound)));
-            rows.extend(std::iter::from_fn(|| rest.next_if(|row| key_of(row) <= bound)));
-            rows.sort_by_key(key_of);
-            assert!(rows.is_sorted_by(|left, right| key_of(left) < key_of(right)), "the keys are new");
-            self.put(bound, &rows);
-        }
-    }
-
-    /// Removes the extents from `first` on, until `is_removed` rejects a key.
-    pub(crate) fn remove_while(&mut self, first: &ExtentKey, is_removed: impl Fn(&ExtentKey) -> bool) {
-        while let Some((key, _)) = self.iter_from(first).next().filter(|(key, _)| is_removed(key)) {
-            let bound = self.bound_of(raw(&key)).expect("a pack has the key");
-            let mut rows = self.take(bound);
-            let start = rows.partition_point(|row| key_of(row) < raw(&key));
-            let count = rows[start..].iter().take_while(|row| is_removed(&decode(**row).0)).count();
-            let hashes =
-                rows.drain(start..start + count).map(decode).map(|(key, extent)| hash(&key, &extent));
-            (self.len, self.sum) = (self.len - count, hashes.fold(self.sum, u128::wrapping_sub));
-            self.put(bound, &rows);
-        }
     }
 
     fn bound_of(&self, key: Key) -> Option<Key> {
@@ -139,7 +133,7 @@ impl ExtentTable {
         }
         let (key, extent) = decode(removed?);
         self.len -= 1;
-        self.sum = self.sum.wrapping_sub(hash(&key, &extent));
+        self.sum = self.sum.wrapping_sub(Summary::of(&key, &extent).hash);
         Some(extent)
     }
 
@@ -163,20 +157,41 @@ impl ExtentTable {
         }
     }
 
-    pub(crate) fn sum(&self) -> u128 {
-        self.sum
+    fn sum_from_scratch(&self) -> u128 {
+        self.iter().fold(0, |sum, (key, extent)| sum.wrapping_add(Summary::of(&key, &extent).hash))
+    }
+}
+
+impl Editable for SlotExtents {
+    type Key = ExtentKey;
+
+    fn encode_unshared(self, other: Self) -> impl Iterator<Item = (ExtentKey, Vec<u8>)> + Send + Sync {
+        let packs = self.packs.unshared(other.packs.clone());
+        packs
+            .filter(move |(bound, pack)| other.packs.get(bound).is_none_or(|other| !Arc::ptr_eq(pack, other)))
+            .flat_map(|(_, pack)| pack.rows())
+            .map(decode)
+            .map(|(key, extent)| edits::encode(key, &extent))
     }
 
-    pub(crate) fn sum_from_scratch(&self) -> u128 {
-        self.iter().fold(0, |sum, (key, extent)| sum.wrapping_add(hash(&key, &extent)))
+    fn apply(&mut self, edit: &RecordEdit) -> Result<(), &'static str> {
+        let (key, extent) = edit.decode::<ExtentRecord>()?;
+        _ = if edit.is_removal { self.remove(&key) } else { self.insert(key, extent) };
+        Ok(())
+    }
+}
+
+impl Partition for SlotExtents {
+    fn summary(&self) -> Summary {
+        Summary { records: self.len, bytes: self.footprint(), hash: self.sum }
     }
 
     /// Bytes of memory, without the tree's branches. Takes constant time.
-    pub(crate) fn footprint(&self) -> usize {
+    fn footprint(&self) -> usize {
         self.pack_bytes + self.packs.len() * size_of::<(Key, Arc<Pack>)>()
     }
 
-    pub(crate) fn check(&self) -> Result<(), String> {
+    fn check(&self) -> Result<(), String> {
         self.packs.check()?;
         let (mut before, mut len, mut bytes) = (None, 0, 0);
         for (bound, pack) in self.packs.iter() {
@@ -195,13 +210,13 @@ impl ExtentTable {
 }
 
 /// Iterates over extents in the order of their keys.
-pub(crate) struct Extents<'a> {
+pub(crate) struct PackWalk<'a> {
     pack: Option<&'a Pack>,
     index: usize,
     packs: Walk<'a, Key, Arc<Pack>>,
 }
 
-impl Iterator for Extents<'_> {
+impl Iterator for PackWalk<'_> {
     type Item = (ExtentKey, ExtentRecord);
 
     fn next(&mut self) -> Option<Self::Item> {

@@ -47,7 +47,7 @@ impl StateRecord for Inline {
 impl State {
     /// How much of their budget inline slices use.
     pub fn inline_memory(&self) -> u64 {
-        self.usage.inline + INLINE_RECORD_BYTES * self.inline.len() as u64
+        self.usage().inline + INLINE_RECORD_BYTES * self.inline.len() as u64
     }
 
     /// The inline slices starting at `from`, each with the index at which it was committed.
@@ -69,16 +69,9 @@ impl State {
     /// Stores the data of a newly committed slice. It is copied, or it would keep the whole log entry in
     /// memory.
     pub(super) fn insert_inline(&mut self, slice: SliceId, bytes: &[u8]) {
-        self.usage.inline += bytes.len() as u64;
         let record = Inline { index: self.scalars.applied, bytes: Bytes::copy_from_slice(bytes) };
         let before = self.inline.insert(slice, record);
         assert!(before.is_none(), "{slice:?} was committed twice");
-    }
-
-    /// Drops the data of an unreferenced inline slice.
-    pub(super) fn drop_inline(&mut self, slice: SliceId) {
-        let bytes = self.inline.remove(&slice).map_or(0, |record| record.bytes.len() as u64);
-        self.usage.inline = self.usage.inline.saturating_sub(bytes);
     }
 
     /// Adds an extent to the index if its slice is inline.
@@ -110,9 +103,8 @@ impl State {
         }
     }
 
-    /// Rebuilds the extent index and the byte count of inline slices, after an image is restored.
+    /// Rebuilds the extent index of inline slices, after an image is restored.
     pub(super) fn rebuild_inline_index(&mut self) {
-        self.usage.inline = self.inline.iter().map(|(_, record)| record.bytes.len() as u64).sum();
         if !self.inline.is_empty() {
             let extents = self.extents.clone();
             extents.iter().for_each(|(key, extent)| self.index_inline(extent.slice, key));

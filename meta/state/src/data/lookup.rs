@@ -2,6 +2,7 @@
 //! loses its last extent becomes garbage at once, unless a backup needs it. An inline one is forgotten.
 
 use super::cut::VisibleExtents;
+use crate::store::by_slot::{SlotSums, Summand};
 use crate::{ExtentKey, ExtentRecord, Garbage, Live, PartServers, Pending, SliceCounter, State};
 use bytes::Bytes;
 use mooseng_core::class::StorageClass;
@@ -25,6 +26,39 @@ pub struct Usage {
 impl Usage {
     pub fn live(&self) -> u64 {
         self.stored - self.dead + self.inline
+    }
+
+    fn combine(self, other: Self, by: fn(u64, u64) -> u64) -> Self {
+        Self {
+            stored: by(self.stored, other.stored),
+            dead: by(self.dead, other.dead),
+            inline: by(self.inline, other.inline),
+            held: by(self.held, other.held),
+        }
+    }
+}
+
+crate::fields!(struct Usage { stored, dead, inline, held });
+
+impl Summand for Usage {
+    fn plus(self, other: Self) -> Self {
+        self.combine(other, u64::plus)
+    }
+
+    fn minus(self, other: Self) -> Self {
+        self.combine(other, u64::minus)
+    }
+}
+
+impl Live {
+    /// What the slice counts while files refer to it.
+    pub(crate) fn usage(&self) -> Usage {
+        let inline = (self.length - self.stored()).into();
+        Usage { stored: self.stored().into(), dead: self.dead().into(), inline, held: 0 }
+    }
+
+    pub(crate) fn held_usage(&self) -> Usage {
+        Usage { held: self.stored().into(), ..Usage::default() }
     }
 }
 
@@ -92,7 +126,7 @@ impl State {
     }
 
     pub fn usage(&self) -> Usage {
-        self.usage
+        self.usage.total(&())
     }
 
     /// Live slices, and how many of their bytes extents refer to (`u32::MAX` if unknown).
@@ -184,9 +218,8 @@ impl State {
         parts.iter().flatten().for_each(|server| self.note_new_part(*server));
         let servers = PartServers::new(parts);
         let live = Live { extents: 1, referred: 0, length, class, digest, servers };
-        self.usage.stored += u64::from(live.stored());
-        self.usage.dead += u64::from(live.dead());
-        self.add_part_bytes(&live);
+        self.usage.add(slice.slot(), (), live.usage());
+        self.add_part_bytes(slice, &live);
         let before = self.live.insert(slice, live);
         assert!(before.is_none(), "{slice:?} is already live");
         if info.is_inline() {
@@ -243,19 +276,27 @@ impl State {
             (before, live.dead())
         });
         if let Some((before, current)) = counted {
-            self.usage.dead = (self.usage.dead + u64::from(current)).saturating_sub(u64::from(before));
+            let dead = u64::from(current).minus(before.into());
+            self.usage.add(slice.slot(), (), Usage { dead, ..Usage::default() });
         }
+    }
+
+    pub(crate) fn count_usage(&self) -> SlotSums<(), Usage> {
+        let mut sums = SlotSums::default();
+        for (slot, slices) in self.live.partitions() {
+            let each = slices
+                .iter()
+                .map(|(slice, live)| if self.is_held(*slice) { live.held_usage() } else { live.usage() });
+            sums.add(slot, (), each.fold(Usage::default(), Usage::plus));
+        }
+        sums
     }
 
     /// Rebuilds the values derived from extents and slices, after an image is restored.
     pub(crate) fn rebuild_derived(&mut self) {
         self.rebuild_owners();
         self.rebuild_intent_indexes();
-        let lengths = self.live.iter().map(|(_, live)| u64::from(live.stored()));
-        let held = self.held.iter().filter_map(|(slice, _)| self.live.get(slice));
-        let held = held.map(|live| u64::from(live.stored())).sum();
-        let stored = lengths.sum::<u64>() - held;
-        self.usage = Usage { stored, dead: stored, inline: 0, held };
+        self.usage = self.count_usage();
         self.rebuild_inline_index();
         self.rebuild_part_bytes();
         self.rebuild_totals();
@@ -285,12 +326,11 @@ impl State {
         let live = self.live.remove(&slice);
         assert!(live.is_some(), "{slice:?} is released but not live");
         if let Some(live) = live {
-            self.usage.stored -= u64::from(live.stored());
-            self.usage.dead -= u64::from(live.dead());
-            self.remove_part_bytes(&live);
+            self.usage.subtract(slice.slot(), (), live.usage());
+            self.remove_part_bytes(slice, &live);
             if live.is_inline() {
                 // No chunk server has a part that would have to be deleted.
-                self.drop_inline(slice);
+                self.inline.remove(&slice);
             } else {
                 self.mark_garbage(slice, live.class, live.servers);
             }

@@ -150,6 +150,15 @@ impl StateRecord for Live {
     type Key = SliceId;
     const TABLE: u8 = 11;
 
+    fn put_derived(&self, sink: &mut Vec<u8>) {
+        sink.u32(self.referred);
+    }
+
+    fn take_derived(&mut self, reader: &mut Reader<'_>) -> Result<(), &'static str> {
+        self.referred = reader.u32("referred")?;
+        Ok(())
+    }
+
     fn put<S: Sink>(&self, key: &SliceId, sink: &mut S) {
         sink.u64(key.raw());
         sink.u32(self.extents);

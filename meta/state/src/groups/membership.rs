@@ -87,7 +87,6 @@ impl State {
     pub(crate) fn rebuild_owners(&mut self) {
         self.owners = Owners(Arc::new(SlotTable::initial(self.groups_count())));
         self.moved_slots.clone().iter().for_each(|(slot, line)| self.set_owner(*slot, *line));
-        self.rebuild_slot_directories();
     }
 
     /// Records a slot's owner, unless a later one is known.

@@ -6,7 +6,8 @@
 //!              7 bytes          1 byte     from 0        of records  of all else
 //!
 //!   records  0 | configuration | scalars         once, first
-//!            table | record                      tables in the order of `state.rs`, keys ascending
+//!            table | record                      tables in the order of `state.rs`, by slot and key
+//!            254 | edit                          the staged records of an arriving move
 //!            255 | hash u128                     once, last
 //! ```
 //!
@@ -20,7 +21,7 @@ mod tests;
 use mooseng_meta_raft::stream::{CHUNK_BYTES, CHUNK_BYTES_MIN};
 pub use restore::{ImageError, Restorer, restore};
 
-use crate::{Sink, State, StateRecord, Table, TableVisitor};
+use crate::{Field, Sink, SlotRecords, State, StateRecord, Table, TableVisitor};
 use bytes::Bytes;
 use mooseng_core::checksum::crc32c_of;
 use mooseng_core::level::Level;
@@ -64,9 +65,10 @@ fn supported_level(format: u8) -> Option<Level> {
 const MAGIC: &[u8; 7] = b"mng-img";
 const HEADER_BYTES: usize = 20;
 /// The longest record is an extended attribute: table tag, inode, and a length-prefixed name and value of max
-/// size.
-const RECORD_BYTES_MAX: usize = 1 + 8 + 1 + XATTR_NAME_BYTES_MAX + 4 + XATTR_VALUE_BYTES_MAX;
+/// size. Staged, it has the header of an edit, too.
+const RECORD_BYTES_MAX: usize = 1 + 8 + 8 + 1 + XATTR_NAME_BYTES_MAX + 4 + XATTR_VALUE_BYTES_MAX;
 const PREAMBLE: u8 = 0;
+const STAGED: u8 = 254;
 const TRAILER: u8 = 255;
 const TRAILER_BYTES: usize = 17;
 
@@ -98,6 +100,24 @@ impl TableVisitor for VecDeque<TableWriter> {
     }
 }
 
+/// Writes the staged records with their derived values, which cannot be rebuilt from a part of a slot.
+fn staged_writer(staged: &SlotRecords) -> TableWriter {
+    let mut edits = staged.edits_since(&SlotRecords::default()).peekable();
+    Box::new(move |_, out, max| {
+        while let Some(edit) = edits.peek() {
+            let before = out.len();
+            out.u8(STAGED);
+            edit.write(out);
+            if out.len() > max && before > HEADER_BYTES {
+                out.truncate(before);
+                return false;
+            }
+            edits.next();
+        }
+        true
+    })
+}
+
 impl ImageChunks {
     /// Chunks are at most `chunk_bytes` long, except those that hold a single larger record.
     pub fn new(state: State, chunk_bytes: usize) -> Self {
@@ -105,6 +125,7 @@ impl ImageChunks {
         let chunk_bytes = plant!("control-small-chunks", chunk_bytes, CHUNK_BYTES_MIN);
         let mut tables = VecDeque::new();
         State::visit_tables(&mut tables);
+        tables.push_back(staged_writer(&state.staged));
         Self { state, chunk_bytes, ordinal: 0, tables, finished: false }
     }
 

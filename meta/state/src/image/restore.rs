@@ -1,10 +1,14 @@
 //! Rebuilds a state from image chunks. They come from disk or the network, so they are validated: damaged,
 //! missing, reordered or unsupported chunks give a one-line error.
 
-use super::{FORMAT, HEADER_BYTES, MAGIC, PREAMBLE, TRAILER, header, supported_level};
-use crate::{CachingSession, Pending, Reader, Scalars, SessionRecord, State, StateConfig, StateRecord};
+use super::{FORMAT, HEADER_BYTES, MAGIC, PREAMBLE, STAGED, TRAILER, header, supported_level};
+use crate::store::edits::RecordEdit;
+use crate::{
+    CachingSession, Field, Pending, Reader, Scalars, SessionRecord, State, StateConfig, StateRecord,
+};
 use bytes::Bytes;
 use mooseng_core::level::Level;
+use std::sync::Arc;
 
 /// Why an image is refused.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -59,6 +63,7 @@ impl Restorer {
         if state.hash() != hash {
             return refuse("the state hash does not match the trailer");
         }
+        state.check_staged().map_err(ImageError)?;
         assert_eq!(state.sessions.len(), state.nonces.len(), "every session must have a nonce entry");
         state.rebuild_derived();
         Ok(state)
@@ -119,6 +124,7 @@ impl Restorer {
                 }
                 unique(state.sessions.insert(id, session).is_none())
             }
+            STAGED => Arc::make_mut(&mut state.staged).apply(&RecordEdit::read(reader)?),
             TRAILER => {
                 self.hash = Some(reader.u128("hash")?);
                 Ok(())

@@ -2,10 +2,11 @@
 //! granted; this module stores them and counts them per session.
 
 use crate::namespace::inode::take_id;
+use crate::store::by_slot::{BySlot, Partitioned};
 use crate::store::record::{Reader, Sink, StateRecord};
 use crate::store::tree::Tree;
 use crate::{State, StateTable};
-use mooseng_core::id::{InodeId, SessionId};
+use mooseng_core::id::{InodeId, SessionId, Slot};
 use mooseng_core::namespace::{FileLock, HeldRange, LockKind, LockOwner, LockRange, set_range};
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -35,7 +36,7 @@ impl LockKey {
 /// All locks of a state, and how many each session holds.
 #[derive(Clone, Default)]
 pub struct LockTable {
-    table: StateTable<LockRecord>,
+    table: BySlot<StateTable<LockRecord>>,
     /// Lock counts by session and inode. Derived, so neither hashed nor in an image.
     counts: Tree<(SessionId, InodeId), u32>,
     /// Lock counts by session.
@@ -43,7 +44,7 @@ pub struct LockTable {
 }
 
 impl LockTable {
-    pub(crate) fn table(&self) -> &StateTable<LockRecord> {
+    pub(crate) fn table(&self) -> &BySlot<StateTable<LockRecord>> {
         &self.table
     }
 
@@ -150,6 +151,22 @@ impl LockTable {
 
     pub(crate) fn footprint(&self) -> usize {
         self.table.footprint() + self.counts.footprint() + self.totals.footprint()
+    }
+}
+
+/// The counts need a visit to each lock. The number of locks follows the sessions, not the stored data.
+impl Partitioned for LockTable {
+    type Partition = StateTable<LockRecord>;
+
+    fn by_slot(&self) -> &BySlot<Self::Partition> {
+        &self.table
+    }
+
+    fn replace(&mut self, slot: Slot, locks: Self::Partition) -> Self::Partition {
+        let old = self.table.clone_of(slot);
+        old.iter().for_each(|(key, _)| self.remove(key));
+        locks.iter().for_each(|(key, lock)| _ = self.insert(*key, lock.clone()));
+        old
     }
 }
 

@@ -301,6 +301,15 @@ impl StateRecord for Inode {
     type Key = InodeId;
     const TABLE: u8 = 1;
 
+    fn put_derived(&self, sink: &mut Vec<u8>) {
+        sink.u64(self.named_in);
+    }
+
+    fn take_derived(&mut self, reader: &mut Reader<'_>) -> Result<(), &'static str> {
+        self.named_in = reader.u64("named_in")?;
+        Ok(())
+    }
+
     #[inline]
     fn put<S: Sink>(&self, key: &InodeId, sink: &mut S) {
         sink.u64(key.raw());

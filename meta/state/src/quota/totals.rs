@@ -205,7 +205,6 @@ impl State {
             inode.set_named_in(Some(key.directory));
             add_to(&mut self.unpropagated, key.directory, Amount::of(&inode));
         }
-        self.index_directory(id);
         let entry = self.entries.insert(key, EntryRecord::new(name, id, inode.kind));
         let before = self.inodes.insert(id, inode);
         assert!(entry.is_none() && before.is_none(), "entry key and inode id must be unused");

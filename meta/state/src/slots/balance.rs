@@ -4,7 +4,7 @@
 //! repeats.
 
 use super::{Batch, select};
-use crate::{SlotSet, State};
+use crate::State;
 use mooseng_core::id::{GroupId, SLOTS, Slot};
 use std::collections::BTreeMap;
 
@@ -70,9 +70,7 @@ impl Setbacks {
 
 /// The slots that a group gives to one with `target_records`. It prefers those from `first` on.
 pub fn plan_balance(state: &State, target_records: usize, slots_max: usize, first: Slot) -> Batch {
-    let with_files = state.counters.iter().filter_map(|(slot, _)| Slot::new(*slot));
-    let used: SlotSet =
-        with_files.chain(state.slot_directories.iter().map(|((slot, _), ())| *slot)).collect();
+    let used = state.used_slots();
     let wanted = used.range(first..).chain(used.range(..first)).copied();
     select(state, wanted, slots_max, state.records_count().saturating_sub(target_records) / 2)
 }

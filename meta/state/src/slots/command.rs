@@ -3,6 +3,7 @@
 use crate::{Departure, MoveId, fields};
 use bytes::Bytes;
 use mooseng_core::id::{GroupId, SessionId, Slot};
+use mooseng_core::level::Level;
 use mooseng_core::slot_table::Ownership;
 use std::collections::BTreeMap;
 
@@ -11,7 +12,9 @@ pub enum SlotCommand {
     /// At the source: begins a move, unless another is under way.
     Begin { target: GroupId, slots: Vec<Slot> },
     /// At the target: the next piece of the edits to the staged records. Pieces count from 0.
-    Stage { id: MoveId, number: u64, edits: Bytes },
+    Stage { id: MoveId, level: Level, number: u64, edits: Bytes },
+    /// At the source: begins the pause, unless the slots have intents. The decision ends it.
+    Freeze(MoveId),
     /// At the source: decides the move, if the slots have the hash of the staged records.
     Release { id: MoveId, hash: u128, sessions: Option<Vec<SessionId>> },
     /// At the source: ends a move that is still pending.
@@ -28,13 +31,14 @@ pub enum SlotCommand {
 
 fields!(enum SlotCommand {
     1 => Begin { target, slots },
-    2 => Stage { id, number, edits },
+    2 => Stage { id, level, number, edits },
     3 => Release { id, hash, sessions },
     4 => Abort(id),
     5 => Finish(departure),
     6 => Forget(id),
     7 => Learn(lines),
     8 => SetBalancing(is_on),
+    9 => Freeze(id),
 });
 
 impl From<SlotCommand> for crate::command::CommandKind {

@@ -1,8 +1,9 @@
 //! The records that two groups keep of a slot move. [`crate::slots`] describes the protocol.
 
 use crate::store::field::keyed_records;
+use mooseng_core::level::Level;
 
-use crate::{SlotSet, State, StateRecord, fields};
+use crate::{SlotSet, State, fields};
 use bytes::Bytes;
 use mooseng_core::id::{GroupId, SessionId, Slot};
 use mooseng_core::slot_table::Ownership;
@@ -22,6 +23,10 @@ pub struct Departure {
     pub target: GroupId,
     /// The slots, each with its ownership epoch at the target.
     pub epochs: BTreeMap<Slot, u64>,
+    /// The format level at the beginning. Slots move only between groups of one level.
+    pub level: Level,
+    /// The slots are paused for the last edits. Only a pending move has this.
+    pub is_frozen: bool,
     pub outcome: MoveOutcome,
 }
 
@@ -46,62 +51,30 @@ pub(crate) struct Arrival {
     pub(crate) pieces: u64,
     /// The sum of the hashes of the staged records.
     pub(crate) hash: u128,
-    /// The start of a [`RecordEdit`] that the next piece continues.
+    /// The start of an edit that the next piece continues.
     pub(crate) rest: Bytes,
 }
-
-/// The encoding of a record of another table. Its key is that table's number and the record's hash.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct StagedRecord(pub(crate) Bytes);
 
 /// In the root group: may the leaders move slots by themselves? Without a record, they may.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Balancing(pub(crate) bool);
 
-/// One change of the staged records.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum RecordEdit {
-    Add { table: u8, record: Bytes },
-    Remove { table: u8, hash: u128 },
-}
-
 fields!(struct Ownership { group, epoch });
 fields!(struct MoveId { source, index });
-fields!(struct Departure { id, target, epochs, outcome });
+fields!(struct Departure { id, target, epochs, level, is_frozen, outcome });
 fields!(enum MoveOutcome {
     1 => Pending,
     2 => Aborted,
     3 => Released { hash, sessions },
 });
 fields!(struct Arrival { index, is_open, pieces, hash, rest });
-fields!(struct StagedRecord { 0 });
 fields!(struct Balancing { 0 });
-fields!(struct StagedKey { table, hash });
-fields!(enum RecordEdit {
-    1 => Add { table, record },
-    2 => Remove { table, hash },
-});
-
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(crate) struct StagedKey {
-    pub(crate) table: u8,
-    pub(crate) hash: u128,
-}
 
 keyed_records! {
     130 => Ownership: Slot,
     131 => Departure: GroupId,
     132 => Arrival: GroupId,
-    133 => StagedRecord: StagedKey,
     134 => Balancing: GroupId,
-}
-
-impl RecordEdit {
-    pub(super) fn add<R: StateRecord>(key: &R::Key, record: &R) -> Self {
-        let mut bytes = Vec::new();
-        record.put(key, &mut bytes);
-        Self::Add { table: R::TABLE, record: bytes.into() }
-    }
 }
 
 impl Departure {
@@ -123,6 +96,11 @@ impl State {
     /// The departure with this id, if it has no outcome yet.
     pub fn pending_departure(&self, id: MoveId) -> Option<&Departure> {
         self.departure().filter(|departure| departure.id == id && departure.outcome == MoveOutcome::Pending)
+    }
+
+    /// Is the slot paused for its release? A change of its records would abort the move.
+    pub fn is_frozen(&self, slot: Slot) -> bool {
+        self.departure().is_some_and(|departure| departure.is_frozen && departure.epochs.contains_key(&slot))
     }
 
     pub fn is_balancing(&self) -> bool {

@@ -1,14 +1,13 @@
 //! Applies the log entries of a slot move. Each may arrive late or twice.
 
 use crate::command::{Reply, SlotCommand};
-use crate::{
-    Arrival, Balancing, Departure, Field, MoveId, MoveOutcome, Reader, RecordEdit, StagedKey, StagedRecord,
-    State,
-};
+use crate::store::edits::RecordEdit;
+use crate::{Arrival, Balancing, Departure, Field, MoveId, MoveOutcome, Reader, State};
 use bytes::Bytes;
 use mooseng_core::id::{GroupId, SessionId, Slot};
 use mooseng_core::namespace::Refusal;
 use mooseng_core::slot_table::Ownership;
+use std::sync::Arc;
 
 /// No edit is this long, so a longer rest of a piece is malformed.
 const EDIT_BYTES_MAX: usize = 128 << 10;
@@ -17,15 +16,13 @@ pub(crate) fn apply(state: &mut State, command: &SlotCommand) -> Result<Reply, R
     let group = state.group();
     match command {
         SlotCommand::Begin { target, slots } => begin(state, *target, slots)?,
-        SlotCommand::Stage { id, number, edits } => {
+        SlotCommand::Stage { level, .. } if *level != state.level() => return Err(Refusal::Unsupported),
+        SlotCommand::Stage { id, number, edits, .. } => {
             return stage(state, *id, *number, edits).map(Reply::Staged);
         }
         SlotCommand::Release { id, hash, sessions } => return release(state, *id, *hash, sessions.clone()),
-        SlotCommand::Abort(id) => {
-            if state.pending_departure(*id).is_some() {
-                state.departure.change(&group, |departure| departure.outcome = MoveOutcome::Aborted);
-            }
-        }
+        SlotCommand::Freeze(id) => freeze(state, *id)?,
+        SlotCommand::Abort(id) => abort(state, *id),
         SlotCommand::Finish(departure) => return finish(state, departure),
         SlotCommand::Forget(id) => {
             if state.departure().is_some_and(|departure| departure.id == *id) {
@@ -52,7 +49,15 @@ fn begin(state: &mut State, target: GroupId, slots: &[Slot]) -> Result<(), Refus
         return Err(Refusal::Conflict);
     }
     let epochs = slots.iter().map(|slot| (*slot, state.ownership(*slot).epoch + 1)).collect();
-    state.departure.insert(id.source, Departure { id, target, epochs, outcome: MoveOutcome::Pending });
+    let departure = Departure {
+        id,
+        target,
+        epochs,
+        level: state.level(),
+        is_frozen: false,
+        outcome: MoveOutcome::Pending,
+    };
+    state.departure.insert(id.source, departure);
     Ok(())
 }
 
@@ -71,28 +76,36 @@ fn stage(state: &mut State, id: MoveId, number: u64, edits: &[u8]) -> Result<u12
     }
     let bytes = [&arrival.rest, edits].concat();
     let (mut reader, mut rest) = (Reader::new(&bytes), &bytes[..]);
+    let staged = Arc::make_mut(&mut state.staged);
     while let Ok(edit) = RecordEdit::read(&mut reader) {
-        arrival.hash = arrival.hash.wrapping_add(edit_staged(state, edit).unwrap_or(0));
+        // An invalid edit changes nothing, so the source will find that the hashes differ.
+        let _ = staged.apply(&edit);
         rest = reader.remaining();
     }
-    let (hash, rest) = (arrival.hash, Bytes::copy_from_slice(&rest[..rest.len().min(EDIT_BYTES_MAX)]));
-    state.arrivals.insert(id.source, Arrival { pieces: number + 1, rest, ..arrival });
+    let hash = staged.summary().hash;
+    let rest = Bytes::copy_from_slice(&rest[..rest.len().min(EDIT_BYTES_MAX)]);
+    state.arrivals.insert(id.source, Arrival { pieces: number + 1, hash, rest, ..arrival });
     Ok(hash)
 }
 
-/// Returns the change of the hash. An invalid edit changes nothing, so the source will find that the hashes differ.
-fn edit_staged(state: &mut State, edit: RecordEdit) -> Option<u128> {
-    let (RecordEdit::Add { table, .. } | RecordEdit::Remove { table, .. }) = edit;
-    let change = match edit {
-        RecordEdit::Add { table, record } => {
-            let hash = state.hash_of_foreign(table, &record)?;
-            state.staged.insert(StagedKey { table, hash }, StagedRecord(record)).is_none().then_some(hash)
-        }
-        RecordEdit::Remove { table, hash } => {
-            state.staged.remove(&StagedKey { table, hash }).map(|_| hash.wrapping_neg())
-        }
-    };
-    change.filter(|_| state.is_moving_table(table))
+fn freeze(state: &mut State, id: MoveId) -> Result<(), Refusal> {
+    let departure = state.pending_departure(id).ok_or(Refusal::Conflict)?;
+    if state.has_intents_in(&departure.slots()) {
+        return Err(Refusal::Conflict);
+    }
+    state.before_border_change();
+    state.departure.change(&id.source, |departure| departure.is_frozen = true);
+    Ok(())
+}
+
+fn abort(state: &mut State, id: MoveId) {
+    if state.pending_departure(id).is_some() {
+        state.before_border_change();
+        state.departure.change(&id.source, |departure| {
+            departure.is_frozen = false;
+            departure.outcome = MoveOutcome::Aborted;
+        });
+    }
 }
 
 fn release(
@@ -103,10 +116,14 @@ fn release(
 ) -> Result<Reply, Refusal> {
     let mut departure = state.pending_departure(id).ok_or(Refusal::Conflict)?.clone();
     let slots = departure.slots();
-    if state.hash_of(&slots) != hash || state.shares_slices(&slots) || state.has_intents_in(&slots) {
+    let is_unchanged = state.hash_of(&slots) == hash && departure.level == state.level();
+    if !departure.is_frozen || !is_unchanged || state.has_intents_in(&slots) {
         return Err(Refusal::Conflict);
     }
-    state.remove_slots(&slots, departure.target);
+    state.before_border_change();
+    let records = state.take_slots(&slots);
+    state.discard(records);
+    departure.is_frozen = false;
     departure.lines().for_each(|(slot, line)| state.set_owner(slot, line));
     departure.outcome = MoveOutcome::Released { hash, sessions };
     state.departure.insert(id.source, departure.clone());
@@ -132,16 +149,17 @@ fn finish(state: &mut State, departure: &Departure) -> Result<Reply, Refusal> {
         }
         _ => return Err(Refusal::Invalid),
     };
-    // The source repeats this until the transaction has ended.
-    if acquires && state.has_former_name_of_staged() {
-        return Err(Refusal::Conflict);
-    }
     state.arrivals.insert(id.source, Arrival { index: id.index, ..Arrival::default() });
-    let staged = if is_staged { std::mem::take(&mut state.staged) } else { Default::default() };
-    if !acquires {
+    if !is_staged {
         return Ok(Reply::Done);
     }
-    departure.lines().for_each(|(slot, line)| state.set_owner(slot, line));
-    state.insert_slots(&departure.slots(), staged);
-    Ok(Reply::SlotsMoved(Box::new(departure.clone())))
+    let mut staged = Arc::unwrap_or_clone(std::mem::take(&mut state.staged));
+    if acquires {
+        state.before_border_change();
+        departure.lines().for_each(|(slot, line)| state.set_owner(slot, line));
+        state.put_slots(&departure.slots(), &mut staged);
+    }
+    // Only a faulty source stages other slots than it releases.
+    state.discard(staged);
+    Ok(if acquires { Reply::SlotsMoved(Box::new(departure.clone())) } else { Reply::Done })
 }

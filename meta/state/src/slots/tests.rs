@@ -5,8 +5,8 @@ use crate::command::{BackupCommand, CommandKind, GroupCommand, Reply, SlotComman
 use crate::fixtures::slots::{
     SESSION, begin, conclude, groups, log, move_slots, prepare, second_group, stage, write,
 };
-use crate::fixtures::{apply_next, mutate, with_file};
-use crate::{Departure, MoveOutcome, SliceState, check};
+use crate::fixtures::{self, apply_next, mutate, with_file};
+use crate::{Departure, MoveOutcome, SliceState, check, image};
 use bytes::Bytes;
 use mooseng_core::id::{GroupId, InodeId};
 use mooseng_core::namespace::{Op, Refusal};
@@ -18,10 +18,14 @@ fn a_slot_leaves_and_returns_with_all_its_records() {
     let (mut source, mut target, files) = groups(5);
     let slots = SlotSet::from([files[1].slot(), files[3].slot(), InodeId::ROOT.slot()]);
     let (id, older) = (begin(&mut source, &target, &slots), source.clone());
-    stage(&mut target, id, &older.edits_since(None, &slots));
+    stage(&mut target, id, &fixtures::slots::edits(None, &older, &slots));
     let slice = write(&mut source, files[1]);
-    let (before, edits) = (source.clone(), source.edits_since(Some(&older), &slots));
-    assert!(edits.len() < source.edits_since(None, &slots).len() / 2, "only the changes are sent");
+    log(&mut source, SlotCommand::Freeze(id));
+    let (before, edits) = (source.clone(), fixtures::slots::edits(Some(&older), &source, &slots));
+    assert!(
+        edits.len() < fixtures::slots::edits(None, &source, &slots).len() / 2,
+        "only the changes are sent"
+    );
     let hash = stage(&mut target, id, &edits);
     assert_eq!(target.attr(files[1]), None);
     log(&mut source, SlotCommand::Release { id, hash, sessions: None });
@@ -51,7 +55,10 @@ fn late_entries_of_an_aborted_move_do_not_affect_the_next() {
     let slots = [files[0].slot()].into();
     let old_release = prepare(&mut source, &mut target, &slots);
     let old = conclude(&mut source, &mut target);
-    assert_eq!(log(&mut target, SlotCommand::Stage { id: old.id, number: 0, edits: Bytes::new() }), CONFLICT);
+    assert_eq!(
+        log(&mut target, SlotCommand::Stage { id: old.id, level: old.level, number: 0, edits: Bytes::new() }),
+        CONFLICT
+    );
     let release = prepare(&mut source, &mut target, &slots);
     assert_eq!(log(&mut source, old_release), CONFLICT);
     log(&mut source, SlotCommand::Forget(old.id));
@@ -75,36 +82,13 @@ fn an_ended_session_leaves_nothing_at_the_target() {
 }
 
 #[test]
-fn slots_that_share_slices_move_only_together() {
-    let (mut source, mut target, files) = groups(4);
-    for inode in [files[1], files[2]] {
-        mutate(
-            &mut source,
-            SESSION,
-            Op::CopyRange { source: files[0], source_offset: 0, inode, offset: 100, length: 50 },
-        )
-        .unwrap();
-    }
-    for file in &files[..2] {
-        let mut source = source.clone();
-        let release = prepare(&mut source, &mut target.clone(), &[file.slot()].into());
-        assert_eq!(log(&mut source, release), CONFLICT);
-    }
-    assert_eq!(
-        select(&source, [files[2].slot()], 2, usize::MAX).staying,
-        [(files[2].slot(), Immovable::TooWidelyShared(2))]
-    );
-    let slots = select(&source, [files[2].slot()], 3, usize::MAX).slots;
-    assert_eq!(slots, files[..3].iter().map(|file| file.slot()).collect());
-    move_slots(&mut source, &mut target, &slots);
-    assert_eq!((check(&source), check(&target)), (Ok(()), Ok(())));
-}
-
-#[test]
 fn a_damaged_piece_changes_no_record() {
     let (mut source, target, files) = groups(1);
     let slots = [files[0].slot()].into();
-    let (id, edits) = (begin(&mut source, &target, &slots), source.edits_since(None, &slots));
+    let id = begin(&mut source, &target, &slots);
+    log(&mut source, SlotCommand::Freeze(id));
+    let edits = fixtures::slots::edits(None, &source, &slots);
+    let expected = source.hash_of(&slots);
     for position in 0..edits.len() {
         let (mut edits, mut target) = (edits.clone(), target.clone());
         edits[position] ^= 0x41;
@@ -112,9 +96,56 @@ fn a_damaged_piece_changes_no_record() {
         let mut source = source.clone();
         log(&mut source, SlotCommand::Release { id, hash, sessions: None });
         conclude(&mut source, &mut target);
-        assert_eq!((check(&source), check(&target)), (Ok(()), Ok(())));
-        assert_eq!(source.hash_of(&slots).wrapping_add(target.hash_of(&slots)), groups(1).0.hash_of(&slots));
+        // The hash does not cover derived values. Frames and the journal have checksums that do.
+        assert_eq!((check(&source), check(&restarted(&target))), (Ok(()), Ok(())));
+        assert_eq!(source.hash_of(&slots).wrapping_add(target.hash_of(&slots)), expected);
     }
+}
+
+fn restarted(state: &State) -> State {
+    image::restore(image::ImageChunks::new(state.clone(), 1_024)).unwrap()
+}
+
+#[test]
+fn the_target_may_restart_from_its_image_after_any_piece() {
+    let (mut source, mut target, files) = groups(3);
+    let slots = files.iter().map(|file| file.slot()).collect();
+    let id = begin(&mut source, &target, &slots);
+    let older = source.clone();
+    write(&mut source, files[0]);
+    log(&mut source, SlotCommand::Freeze(id));
+    let rounds =
+        [fixtures::slots::edits(None, &older, &slots), fixtures::slots::edits(Some(&older), &source, &slots)];
+    let mut hash = 0;
+    for piece in rounds.concat().chunks(37) {
+        hash = stage(&mut target, id, piece);
+        target = restarted(&target);
+    }
+    log(&mut source, SlotCommand::Release { id, hash, sessions: None });
+    conclude(&mut source, &mut target);
+    assert_eq!((check(&target), target.usage()), (Ok(()), older.usage()));
+}
+
+#[test]
+fn a_release_and_an_arrival_neither_copy_nor_free_records() {
+    let (mut source, mut target, _) = groups(0);
+    let files = Vec::from_iter(
+        (0..3_000).map(|number| fixtures::create(&mut source, InodeId::ROOT, &number.to_string())),
+    );
+    let release = prepare(&mut source, &mut target, &files.iter().map(|file| file.slot()).collect());
+    let staged = target.staged.clone();
+    let earlier = source.clone();
+    log(&mut source, release);
+    let discarded = source.take_discarded().unwrap();
+    assert!(discarded.is_shared() && discarded.bytes() as u64 == earlier.memory() - source.memory());
+    drop(earlier);
+    assert!(!discarded.is_shared());
+    conclude(&mut source, &mut target);
+    assert!(
+        files
+            .iter()
+            .all(|file| std::ptr::eq(staged.inodes.get(file).unwrap(), target.inodes.get(file).unwrap()))
+    );
 }
 
 #[test]
@@ -158,7 +189,8 @@ fn a_backup_of_one_group_holds_its_slices_in_other_groups_until_it_ends() {
 fn staged_records_of_other_slots_are_dropped() {
     let (mut source, mut target, files) = groups(2);
     let [first, second] = [0, 1].map(|number| SlotSet::from([files[number].slot()]));
-    let (edits, release) = (source.edits_since(None, &second), prepare(&mut source, &mut target, &first));
+    let (edits, release) =
+        (fixtures::slots::edits(None, &source, &second), prepare(&mut source, &mut target, &first));
     let Reply::SlotsMoved(departure) = log(&mut source, release) else { panic!("not released") };
     let outcome = MoveOutcome::Released { hash: stage(&mut target, departure.id, &edits), sessions: None };
     log(&mut target, SlotCommand::Finish(Departure { outcome, ..*departure }));

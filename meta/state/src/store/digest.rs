@@ -10,6 +10,7 @@ use mooseng_core::random::mix;
 pub(crate) struct Digest {
     left: u64,
     right: u64,
+    length: usize,
 }
 
 const LEFT: u64 = 0x9e37_79b9_7f4a_7c15;
@@ -24,7 +25,12 @@ fn fold(one: u64, other: u64) -> u64 {
 impl Digest {
     /// Each key selects a different hash function.
     pub(crate) fn new(key: u8) -> Self {
-        Self { left: mix(u64::from(key) ^ LEFT), right: mix(u64::from(key) ^ RIGHT) }
+        Self { left: mix(u64::from(key) ^ LEFT), right: mix(u64::from(key) ^ RIGHT), length: 0 }
+    }
+
+    /// The bytes that it has received.
+    pub(crate) fn length(&self) -> usize {
+        self.length
     }
 
     fn word(&mut self, word: u64) {
@@ -41,18 +47,22 @@ impl Digest {
 
 impl Sink for Digest {
     fn u8(&mut self, value: u8) {
+        self.length += 1;
         self.word(u64::from(value));
     }
 
     fn u16(&mut self, value: u16) {
+        self.length += 2;
         self.word(u64::from(value));
     }
 
     fn u32(&mut self, value: u32) {
+        self.length += 4;
         self.word(u64::from(value));
     }
 
     fn u64(&mut self, value: u64) {
+        self.length += 8;
         self.word(value);
     }
 
@@ -61,6 +71,7 @@ impl Sink for Digest {
     }
 
     fn bytes(&mut self, value: &[u8]) {
+        self.length += value.len();
         self.word(value.len() as u64);
         let (words, rest) = value.as_chunks::<8>();
         for word in words {

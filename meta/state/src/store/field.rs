@@ -1,9 +1,11 @@
 //! One encoding for the values that groups exchange. They appear in images, log entries and messages alike.
 
+use super::by_slot::{BySlot, SlotKey};
 use super::record::{Reader, Sink, StateRecord};
 use crate::namespace::inode::take_id;
 use bytes::Bytes;
-use mooseng_core::id::{GroupId, InodeId, ServerId, SessionId, Slot};
+use mooseng_core::id::{GroupId, InodeId, ServerId, SessionId, SliceId, Slot};
+use mooseng_core::level::Level;
 use mooseng_core::namespace::Name;
 use mooseng_core::time::{Stamp, WallTime};
 use std::collections::{BTreeMap, BTreeSet};
@@ -99,12 +101,23 @@ plain! {
     ServerId: |id, sink| sink.u64(id.0), |reader| reader.u64("server").map(ServerId);
     SessionId: |id, sink| sink.u64(id.0), |reader| reader.count("session").map(SessionId);
     InodeId: |id, sink| sink.u64(id.raw()), |reader| take_id(reader, "inode id");
+    SliceId: |id, sink| sink.u64(id.raw()), |reader| crate::data::slice::take_slice(reader);
+    Level: |level, sink| sink.u8(level.get()), |reader| Level::new(reader.u8("level")?.into()).ok_or("level");
     Stamp: |stamp, sink| sink.u64(stamp.0), |reader| reader.u64("stamp").map(Stamp);
     WallTime: |time, sink| sink.u64(time.0.cast_unsigned()),
         |reader| reader.u64("time").map(|nanos| WallTime(nanos.cast_signed()));
     Name: |name, sink| sink.bytes(name.as_bytes()),
         |reader| Name::new(reader.bytes("name")?.to_vec()).map_err(|_| "name");
     [u8; 16]: |nonce, sink| sink.bytes(nonce), |reader| reader.bytes("nonce")?.try_into().map_err(|_| "nonce");
+}
+
+/// The value of an index that is a set. It takes no byte, so no list may consist of it.
+impl Field for () {
+    fn write<S: Sink>(&self, _: &mut S) {}
+
+    fn read(_: &mut Reader<'_>) -> Result<Self, &'static str> {
+        Ok(())
+    }
 }
 
 impl<T: Field> Field for Option<T> {
@@ -192,7 +205,7 @@ impl<R: StateRecord> Field for Keyed<R> {
     }
 }
 
-impl<R: StateRecord> crate::StateTable<R> {
+impl<R: StateRecord<Key: SlotKey>> BySlot<crate::StateTable<R>> {
     pub(crate) fn keyed(&self, key: R::Key) -> Option<Keyed<R>> {
         self.get(&key).cloned().map(|record| Keyed { key, record })
     }

@@ -1,8 +1,12 @@
 //! What all records share: the tree that holds them, their encoding and their hash.
 
+pub(crate) mod by_slot;
 pub(crate) mod digest;
+pub(crate) mod edits;
 pub(crate) mod field;
 pub(crate) mod record;
+pub(crate) mod slot_records;
+pub(crate) mod summary;
 pub(crate) mod table;
 pub(crate) mod tables;
 pub(crate) mod tree;

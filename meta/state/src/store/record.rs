@@ -21,6 +21,13 @@ pub trait StateRecord: Clone {
     fn put<S: Sink>(&self, key: &Self::Key, sink: &mut S);
     /// Decodes a record. The error names the invalid field.
     fn take(reader: &mut Reader<'_>) -> Result<(Self::Key, Self), &'static str>;
+
+    /// Encodes the derived fields. They move with a slot, but are neither hashed nor in an image.
+    fn put_derived(&self, _sink: &mut Vec<u8>) {}
+
+    fn take_derived(&mut self, _reader: &mut Reader<'_>) -> Result<(), &'static str> {
+        Ok(())
+    }
 }
 
 impl Sink for Vec<u8> {

@@ -1,27 +1,21 @@
 //! A tree of records that maintains the sum of their hashes. The sum is independent of insertion order, and
 //! an update costs two hashes.
 
-use super::digest::Digest;
+use super::by_slot::Partition;
 use super::record::StateRecord;
+use super::summary::Summary;
 use super::tree::{Tree, Walk};
 
 #[derive(Clone)]
 pub struct StateTable<R: StateRecord> {
     tree: Tree<R::Key, R>,
-    sum: u128,
+    summary: Summary,
 }
 
 impl<R: StateRecord> Default for StateTable<R> {
     fn default() -> Self {
-        Self { tree: Tree::default(), sum: 0 }
+        Self { tree: Tree::default(), summary: Summary::default() }
     }
-}
-
-pub(crate) fn hash<R: StateRecord>(key: &R::Key, record: &R) -> u128 {
-    assert!(R::TABLE != 0, "0 is reserved for the configuration and scalars");
-    let mut digest = Digest::new(R::TABLE);
-    record.put(key, &mut digest);
-    digest.finish()
 }
 
 impl<R: StateRecord> StateTable<R> {
@@ -35,6 +29,10 @@ impl<R: StateRecord> StateTable<R> {
 
     pub fn get(&self, key: &R::Key) -> Option<&R> {
         self.tree.get(key)
+    }
+
+    pub(crate) fn first(&self) -> Option<(&R::Key, &R)> {
+        self.tree.first()
     }
 
     pub(crate) fn first_from(&self, key: &R::Key) -> Option<(&R::Key, &R)> {
@@ -55,31 +53,18 @@ impl<R: StateRecord> StateTable<R> {
     }
 
     pub fn insert(&mut self, key: R::Key, record: R) -> Option<R> {
-        self.sum = self.sum.wrapping_add(hash(&key, &record));
+        self.summary = self.summary + Summary::of(&key, &record);
         let before = self.tree.insert(key.clone(), record);
         if let Some(before) = &before {
-            self.sum = self.sum.wrapping_sub(hash(&key, before));
+            self.summary = self.summary - Summary::of(&key, before);
         }
         before
     }
 
     pub fn remove(&mut self, key: &R::Key) -> Option<R> {
         let before = self.tree.remove(key)?;
-        self.sum = self.sum.wrapping_sub(hash(key, &before));
+        self.summary = self.summary - Summary::of(key, &before);
         Some(before)
-    }
-
-    /// Inserts records with new keys, in ascending order.
-    pub(crate) fn insert_sorted(&mut self, records: Vec<(R::Key, R)>) {
-        self.sum = records.iter().map(|(key, record)| hash(key, record)).fold(self.sum, u128::wrapping_add);
-        self.tree.insert_sorted(records);
-    }
-
-    /// Removes the records from `first` on, until `is_removed` rejects a key.
-    pub(super) fn remove_while(&mut self, first: &R::Key, is_removed: impl Fn(&R::Key) -> bool) {
-        self.tree.remove_while(first, |key, record| {
-            is_removed(key).then(|| self.sum = self.sum.wrapping_sub(hash(key, record))).is_some()
-        });
     }
 
     pub(crate) fn into_tree(self) -> Tree<R::Key, R> {
@@ -88,11 +73,20 @@ impl<R: StateRecord> StateTable<R> {
 
     /// Updates a record and returns its new value; `None` if it does not exist.
     pub fn change(&mut self, key: &R::Key, change: impl FnOnce(&mut R)) -> Option<&R> {
+        self.change_with_summary(key, change).map(|(record, _)| record)
+    }
+
+    /// Like [`Self::change`]. Also returns the table's new summary.
+    pub(super) fn change_with_summary(
+        &mut self,
+        key: &R::Key,
+        change: impl FnOnce(&mut R),
+    ) -> Option<(&R, Summary)> {
         let record = self.tree.get_mut(key)?;
-        self.sum = self.sum.wrapping_sub(hash(key, record));
+        let others = self.summary - Summary::of(key, record);
         change(record);
-        self.sum = self.sum.wrapping_add(hash(key, record));
-        Some(record)
+        self.summary = others + Summary::of(key, record);
+        Some((record, self.summary))
     }
 
     /// Updates a record's derived fields, which are not hashed.
@@ -101,22 +95,28 @@ impl<R: StateRecord> StateTable<R> {
     }
 
     pub fn sum(&self) -> u128 {
-        self.sum
+        self.summary.hash
     }
 
-    pub(crate) fn sum_from_scratch(&self) -> u128 {
-        self.tree.iter().fold(0, |sum, (key, record)| sum.wrapping_add(hash(key, record)))
+    fn summary_from_scratch(&self) -> Summary {
+        self.tree.iter().map(|(key, record)| Summary::of(key, record)).sum()
+    }
+}
+
+impl<R: StateRecord> Partition for StateTable<R> {
+    fn summary(&self) -> Summary {
+        self.summary
     }
 
-    pub(crate) fn check(&self) -> Result<(), String> {
+    fn check(&self) -> Result<(), String> {
         self.tree.check()?;
-        if self.sum != self.sum_from_scratch() {
+        if self.summary != self.summary_from_scratch() {
             return Err(format!("table {}: the incremental hash does not match the records", R::TABLE));
         }
         Ok(())
     }
 
-    pub(crate) fn footprint(&self) -> usize {
+    fn footprint(&self) -> usize {
         self.tree.footprint()
     }
 }

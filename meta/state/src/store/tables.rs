@@ -1,5 +1,7 @@
 //! Generates [`State`] from one list of its tables, with all code that must cover every table.
 
+use super::by_slot::{BySlot, SlotKey};
+use super::summary::Summary;
 use crate::data::extent_table::ExtentTable;
 use crate::{ExtentKey, ExtentRecord, LockRecord, LockTable, State, StateRecord, StateTable};
 use std::borrow::Borrow;
@@ -13,7 +15,12 @@ pub(crate) trait Table: 'static {
     /// The sum of the records' hashes.
     fn hash(&self) -> u128;
 
-    fn hash_from_scratch(&self) -> u128;
+    fn hash_from_scratch(&self) -> u128 {
+        let each = self
+            .records(None)
+            .map(|(key, record)| Summary::of::<Self::Record>(key.borrow(), record.borrow()));
+        each.sum::<Summary>().hash
+    }
 
     /// The records from `key` on, in order. `None` starts at the first one.
     fn records(
@@ -23,14 +30,6 @@ pub(crate) trait Table: 'static {
 
     /// Adds a record of an image. Returns whether its key is new.
     fn restore(&mut self, key: KeyOf<Self>, record: Self::Record) -> bool;
-
-    /// Adds records with new keys, in ascending order.
-    fn restore_sorted(&mut self, records: Vec<(KeyOf<Self>, Self::Record)>);
-
-    /// Removes the records from `first` on, until `is_removed` rejects a key.
-    fn discard_while(&mut self, first: &KeyOf<Self>, is_removed: impl Fn(&KeyOf<Self>) -> bool);
-
-    fn records_count(&self) -> usize;
 }
 
 /// Receives an accessor for each table, in the order of an image.
@@ -45,8 +44,20 @@ impl<R: StateRecord<Key: Send + Sync> + 'static> Table for StateTable<R> {
         self.sum()
     }
 
-    fn hash_from_scratch(&self) -> u128 {
-        self.sum_from_scratch()
+    fn records(&self, key: Option<R::Key>) -> impl Iterator<Item = (impl Borrow<R::Key>, impl Borrow<R>)> {
+        self.iter_starting(key.as_ref())
+    }
+
+    fn restore(&mut self, key: R::Key, record: R) -> bool {
+        self.insert(key, record).is_none()
+    }
+}
+
+impl<R: StateRecord<Key: SlotKey + Send + Sync> + 'static> Table for BySlot<StateTable<R>> {
+    type Record = R;
+
+    fn hash(&self) -> u128 {
+        self.sum()
     }
 
     fn records(&self, key: Option<R::Key>) -> impl Iterator<Item = (impl Borrow<R::Key>, impl Borrow<R>)> {
@@ -56,29 +67,13 @@ impl<R: StateRecord<Key: Send + Sync> + 'static> Table for StateTable<R> {
     fn restore(&mut self, key: R::Key, record: R) -> bool {
         self.insert(key, record).is_none()
     }
-
-    fn restore_sorted(&mut self, records: Vec<(KeyOf<Self>, Self::Record)>) {
-        self.insert_sorted(records);
-    }
-
-    fn discard_while(&mut self, first: &KeyOf<Self>, is_removed: impl Fn(&KeyOf<Self>) -> bool) {
-        self.remove_while(first, is_removed);
-    }
-
-    fn records_count(&self) -> usize {
-        self.len()
-    }
 }
 
 impl Table for ExtentTable {
     type Record = ExtentRecord;
 
     fn hash(&self) -> u128 {
-        self.sum()
-    }
-
-    fn hash_from_scratch(&self) -> u128 {
-        self.sum_from_scratch()
+        self.summary().hash
     }
 
     fn records(
@@ -91,18 +86,6 @@ impl Table for ExtentTable {
     fn restore(&mut self, key: ExtentKey, record: ExtentRecord) -> bool {
         self.insert(key, record).is_none()
     }
-
-    fn restore_sorted(&mut self, records: Vec<(KeyOf<Self>, Self::Record)>) {
-        self.insert_sorted(&records);
-    }
-
-    fn discard_while(&mut self, first: &KeyOf<Self>, is_removed: impl Fn(&KeyOf<Self>) -> bool) {
-        self.remove_while(first, is_removed);
-    }
-
-    fn records_count(&self) -> usize {
-        self.len()
-    }
 }
 
 impl Table for LockTable {
@@ -110,10 +93,6 @@ impl Table for LockTable {
 
     fn hash(&self) -> u128 {
         self.table().sum()
-    }
-
-    fn hash_from_scratch(&self) -> u128 {
-        self.table().sum_from_scratch()
     }
 
     fn records(
@@ -126,24 +105,25 @@ impl Table for LockTable {
     fn restore(&mut self, key: KeyOf<Self>, record: LockRecord) -> bool {
         self.insert(key, record)
     }
-
-    fn restore_sorted(&mut self, records: Vec<(KeyOf<Self>, Self::Record)>) {
-        records.into_iter().for_each(|(key, record)| _ = self.insert(key, record));
-    }
-
-    fn discard_while(&mut self, first: &KeyOf<Self>, is_removed: impl Fn(&KeyOf<Self>) -> bool) {
-        let keys = self.table().iter_from(first).map(|(key, _)| *key).take_while(is_removed);
-        for key in Vec::from_iter(keys) {
-            self.remove(&key);
-        }
-    }
-
-    fn records_count(&self) -> usize {
-        self.table().len()
-    }
 }
 
 macro_rules! state {
+    (
+        slot_tables { $($(#[$table_doc:meta])* $table_vis:vis $table:ident: $table_type:ty,)* }
+        slot_indexes { $($(#[$index_doc:meta])* $index_vis:vis $index:ident: $index_type:ty,)* }
+        tables { $($tables:tt)* }
+        indexes { $($indexes:tt)* }
+    ) => {
+        tables::state! {
+            tables { $($(#[$table_doc])* $table_vis $table: $table_type,)* $($tables)* }
+            indexes { $($(#[$index_doc])* $index_vis $index: $index_type,)* $($indexes)* }
+        }
+
+        slot_records! {
+            tables { $($table: $table_type,)* }
+            indexes { $($index: $index_type,)* }
+        }
+    };
     (
         tables { $($(#[$table_doc:meta])* $table_vis:vis $table:ident: $table_type:ty,)* }
         indexes { $($(#[$index_doc:meta])* $index_vis:vis $index:ident: $index_type:ty,)* }
@@ -155,8 +135,8 @@ macro_rules! state {
             pub scalars: Scalars,
             $($(#[$table_doc])* $table_vis $table: $table_type,)*
             $($(#[$index_doc])* $index_vis $index: $index_type,)*
-            /// Space used by live slices. Derived, like the indexes.
-            pub(crate) usage: Usage,
+            /// The slots that are arriving. No request can read them. Their [`Arrival`] has their hash.
+            pub(crate) staged: Arc<SlotRecords>,
             /// How many extents the command that is being applied may still delete: neither hashed nor in an
             /// image.
             pub(crate) deletable: u32,
@@ -164,6 +144,8 @@ macro_rules! state {
             pub(crate) is_scratch: bool,
             /// The change that is being applied must wait for an allowance. `None` between commands.
             pub(crate) shortage: Option<Growth>,
+            /// The last field, so that a copy of the state drops it after its tables.
+            pub(crate) disposal: Disposal,
         }
 
         const _: () = tables::assert_distinct(&[$(<$table_type as Table>::Record::TABLE),*]);
@@ -176,10 +158,11 @@ macro_rules! state {
                     scalars,
                     $($table: Default::default(),)*
                     $($index: Default::default(),)*
-                    usage: Usage::default(),
+                    staged: Arc::default(),
                     deletable: u32::MAX,
                     is_scratch: false,
                     shortage: None,
+                    disposal: Disposal::default(),
                 }
             }
 

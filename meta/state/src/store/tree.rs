@@ -10,6 +10,7 @@
 mod check;
 mod node;
 mod slots;
+mod unshared;
 mod walk;
 
 #[cfg(test)]
@@ -60,6 +61,11 @@ impl<K: Ord, V, const LEAF: usize, const FAN: usize> Tree<K, V, LEAF, FAN> {
 
     pub fn contains(&self, key: &K) -> bool {
         self.get(key).is_some()
+    }
+
+    pub fn first(&self) -> Option<(&K, &V)> {
+        let (key, value) = node::first_of(self.root.as_ref().filter(|root| root.len() > 0)?);
+        Some((key, value))
     }
 
     /// The pair with the smallest key that is not smaller than `key`.
@@ -140,35 +146,6 @@ impl<K: Ord + Clone, V: Clone, const LEAF: usize, const FAN: usize> Tree<K, V, L
         let (_, value) = self.shrink_leaf(key, |pairs| pairs.remove::<LEAF>(node::position_of(pairs, key)));
         self.length -= 1;
         Some(value)
-    }
-
-    /// Inserts new keys in ascending order. Neighbours cost one descent for each leaf.
-    pub fn insert_sorted(&mut self, pairs: Vec<(K, V)>) {
-        assert!(pairs.is_sorted_by(|left, right| left.0 < right.0), "the keys ascend");
-        let mut rest = pairs.into_iter();
-        while let Some((key, value)) = rest.next() {
-            let before = self.insert(key.clone(), value);
-            assert!(before.is_none(), "the keys are new");
-            let root = self.root.as_mut().expect("a key was just inserted");
-            self.length += node::fill_leaf::<K, V, LEAF>(root, &key, None, &mut rest);
-        }
-    }
-
-    /// Removes the pairs from `first` on, a leaf at a time, until `is_removed` rejects one. It sees each pair once.
-    pub fn remove_while(&mut self, first: &K, mut is_removed: impl FnMut(&K, &V) -> bool) {
-        while let Some(key) = self.first_from(first).map(|(key, _)| key.clone()) {
-            let (count, is_complete) = self.shrink_leaf(&key, |pairs| {
-                let start = node::position_of(pairs, &key);
-                let count =
-                    pairs.iter().skip(start).take_while(|(key, value)| is_removed(key, value)).count();
-                pairs.remove_range(start..start + count);
-                (count, start < pairs.len())
-            });
-            self.length -= count;
-            if is_complete {
-                break;
-            }
-        }
     }
 
     /// Lets `remove` take pairs from the leaf with this key, and then drops or merges nodes.

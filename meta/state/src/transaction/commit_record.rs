@@ -151,7 +151,6 @@ impl State {
             }
             Edit::CreateInode { inode, acls } => {
                 self.keeping_names(inode.key, |state| state.inodes.insert_keyed(inode));
-                self.index_directory(inode.key);
                 acls.iter().for_each(|acl| self.acls.insert_keyed(acl));
             }
             Edit::Limit(views) => self.adopt_views(views),

@@ -11,6 +11,7 @@ use mooseng_meta_state::apply::apply;
 use mooseng_meta_state::command::{
     Command, CommandKind, GroupCommand, ModeChange, RebalanceChange, Reply, SlotCommand,
 };
+use mooseng_meta_state::fixtures::slots::edits;
 use mooseng_meta_state::{Departure, MoveId, MoveOutcome, SlotSet, State, StateConfig};
 use rand_chacha::ChaCha8Rng;
 
@@ -71,7 +72,7 @@ impl Workload {
         let mut state = first_state(GroupId(2), groups);
         self.files.retain(|file| !state.owns(*file));
         let slots = self.files.iter().map(|file| file.slot()).collect();
-        gain_slots(&mut state, &slots, root.edits_since(None, &slots));
+        gain_slots(&mut state, &slots, edits(None, &root, &slots));
         let (session, nonce) = (self.session, [1; 16]);
         state.commit(CommandKind::Groups(GroupCommand::RegisterSession {
             session,
@@ -180,9 +181,20 @@ pub(super) fn first_state(group: GroupId, groups: u16) -> State {
 /// Moves slots with these records to the group.
 pub(super) fn gain_slots(state: &mut State, slots: &SlotSet, edits: Vec<u8>) {
     let id = MoveId { source: GroupId(3), index: state.applied() + 1 };
-    let staged = state.commit(SlotCommand::Stage { id, number: 0, edits: edits.into() }.into());
+    let level = state.level();
+    let staged = state.commit(SlotCommand::Stage { id, level, number: 0, edits: edits.into() }.into());
     let Reply::Staged(hash) = staged else { panic!("the slots are not staged: {staged:?}") };
     let epochs = slots.iter().map(|slot| (*slot, 2)).collect();
     let outcome = MoveOutcome::Released { hash, sessions: None };
-    state.commit(SlotCommand::Finish(Departure { id, target: state.group(), epochs, outcome }).into());
+    state.commit(
+        SlotCommand::Finish(Departure {
+            id,
+            target: state.group(),
+            epochs,
+            level,
+            is_frozen: false,
+            outcome,
+        })
+        .into(),
+    );
 }

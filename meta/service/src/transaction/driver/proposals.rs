@@ -71,7 +71,7 @@ impl FileStateMachine {
             });
         }
         // Waiting changes do not count. Otherwise two full groups would wait for each other.
-        if self.group.is_full(self.proposals.len()) {
+        if self.group.is_full(self.unlogged()) {
             return Err(Obstacle::Busy);
         }
         let items = items_to_lock(&self.group.state, prepare).map_err(|_| Obstacle::Busy)?;

@@ -85,31 +85,6 @@ pub(super) fn insert<K: Ord + Clone, V: Clone, const LEAF: usize, const FAN: usi
     }
 }
 
-/// Inserts as many of the next pairs right after `key` as belong there and fit into its leaf. Returns their number.
-/// `end` is the lower bound of the next node.
-pub(super) fn fill_leaf<K: Ord + Clone, V: Clone, const LEAF: usize>(
-    node: &mut TreeNode<K, V>,
-    key: &K,
-    end: Option<K>,
-    rest: &mut std::vec::IntoIter<(K, V)>,
-) -> usize {
-    match node {
-        TreeNode::Leaf(pairs) => {
-            let at = position_of(pairs, key) + 1;
-            let end = pairs.get(at).map(|(next, _)| next).or(end.as_ref());
-            let fitting = rest.as_slice().iter().take(LEAF - pairs.len());
-            let count = fitting.take_while(|(key, _)| end.is_none_or(|end| key < end)).count();
-            pairs.insert_all(at, rest.take(count));
-            count
-        }
-        TreeNode::Branch(children) => {
-            let at = child_of(children, key);
-            let end = children.get(at + 1).map(|(bound, _)| bound.clone()).or(end);
-            fill_leaf::<K, V, LEAF>(&mut children.item_mut(at).1, key, end, rest)
-        }
-    }
-}
-
 /// Lets `remove` take pairs from the leaf with this key. The node may become empty; the caller handles that.
 pub(super) fn shrink_leaf<K: Ord + Clone, V: Clone, T, const LEAF: usize, const FAN: usize>(
     node: &mut TreeNode<K, V>,

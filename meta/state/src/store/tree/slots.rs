@@ -7,7 +7,6 @@
 //! The parent holds the address and the size, so the processor can fetch the whole node at once. An `Arc<Vec<T>>` would
 //! make it wait for memory twice on each level. `Option` costs nothing if the item contains an enum or a pointer.
 
-use std::ops::Range;
 use std::sync::Arc;
 
 #[derive(Clone)]
@@ -104,21 +103,6 @@ impl<T: Clone> Slots<T> {
             *self = self.split_off(0, length - 1 + step(MAX));
         }
         item
-    }
-
-    /// Inserts items at `at`. The caller keeps the node within its limit.
-    pub(super) fn insert_all(&mut self, at: usize, items: impl ExactSizeIterator<Item = T>) {
-        let (length, count) = (self.len(), items.len());
-        if count > 0 {
-            *self = Self::new(self.drain().chain(items), length + count);
-            Arc::make_mut(&mut self.0)[at..].rotate_right(count);
-        }
-    }
-
-    pub(super) fn remove_range(&mut self, range: Range<usize>) {
-        let length = self.len() - range.len();
-        let kept = self.drain().enumerate().filter(|(at, _)| !range.contains(at));
-        *self = Self::new(kept.map(|(_, item)| item), length);
     }
 
     pub(super) fn append(&mut self, mut right: Self) {

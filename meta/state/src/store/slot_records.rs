@@ -1,0 +1,92 @@
+//! Generates [`crate::SlotRecords`], with all code that must cover every table and index of a slot.
+
+macro_rules! slot_records {
+    (tables { $($table:ident: $table_type:ty,)* } indexes { $($index:ident: $index_type:ty,)* }) => {
+        slot_records!(@fields $($table: $table_type,)* $($index: $index_type,)*);
+
+        impl State {
+            /// The number of records in all slots of this group.
+            pub fn records_count(&self) -> usize {
+                0 $(+ self.$table.by_slot().len())*
+            }
+
+            /// The records of one slot, without its indexes.
+            pub(crate) fn slot_summary(&self, slot: Slot) -> Summary {
+                Summary::default() $(+ self.$table.by_slot().summary_of(slot))*
+            }
+
+            pub(crate) fn is_moving_table(&self, number: u8) -> bool {
+                [$(<$table_type as Table>::Record::TABLE),*].contains(&number)
+            }
+        }
+    };
+    (@fields $($field:ident: $type:ty,)*) => {
+        /// The tables and indexes of some slots, outside any group. They are cloned in constant time.
+        #[derive(Clone, Default)]
+        pub struct SlotRecords {
+            $(pub(crate) $field: BySlot<<$type as Partitioned>::Partition>,)*
+        }
+
+        impl SlotRecords {
+            /// Its hash covers the tables, and its size the indexes too.
+            pub fn summary(&self) -> Summary {
+                Summary::default() $(+ self.$field.summary())*
+            }
+
+            /// The edits that turn `older` into these records. Only what has changed between the two is visited.
+            pub(crate) fn edits_since(&self, older: &Self) -> RecordEdits {
+                let mut tables = Vec::new();
+                $(tables.push(edits(tables.len() as u8, older.$field.clone(), self.$field.clone()));)*
+                Box::new(tables.into_iter().flatten())
+            }
+
+            pub(crate) fn apply(&mut self, edit: &RecordEdit) -> Result<(), &'static str> {
+                let mut positions = 0..;
+                $(if positions.next() == Some(edit.table) {
+                    return self.$field.edit(edit.slot, |partition| partition.apply(edit));
+                })*
+                Err("table of an edit")
+            }
+        }
+
+        impl State {
+            /// Estimates the bytes of memory of one slot, in constant time.
+            pub fn slot_memory(&self, slot: Slot) -> u64 {
+                (0 $(+ self.$field.by_slot().summary_of(slot).bytes)*) as u64
+            }
+
+            /// Like [`Self::slot_memory`], for all slots and the staged records.
+            pub fn memory(&self) -> u64 {
+                (self.staged.summary().bytes $(+ self.$field.by_slot().summary().bytes)*) as u64
+            }
+
+            /// The slots that are not empty.
+            pub fn used_slots(&self) -> SlotSet {
+                let mut slots = SlotSet::new();
+                $(slots.extend(self.$field.by_slot().partitions().map(|(slot, _)| slot));)*
+                slots
+            }
+
+            /// Copies slots, in constant time for each.
+            pub fn slot_records(&self, slots: &SlotSet) -> SlotRecords {
+                let mut records = SlotRecords::default();
+                for slot in slots {
+                    $(records.$field.replace(*slot, self.$field.by_slot().clone_of(*slot));)*
+                }
+                records
+            }
+
+            /// Exchanges a slot with that of `records`. The caller corrects what relates the slot to others.
+            pub(crate) fn swap_slot(&mut self, slot: Slot, records: &mut SlotRecords) {
+                $(records.$field.edit(slot, |outside| *outside = self.$field.replace(slot, std::mem::take(outside)));)*
+            }
+
+            /// Replaces a slot with that of `source`. The derived values are invalid afterwards.
+            pub fn copy_slot_from(&mut self, source: &State, slot: Slot) {
+                $(self.$field.replace(slot, source.$field.by_slot().clone_of(slot));)*
+            }
+        }
+    };
+}
+
+pub(crate) use slot_records;
