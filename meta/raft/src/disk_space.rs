@@ -39,6 +39,8 @@ pub struct DiskUsage {
     total: AtomicU64,
     free: AtomicU64,
     stall_ms: AtomicU64,
+    /// The newest snapshots of all groups together.
+    snapshot_bytes: AtomicU64,
     /// The reserve covers only one snapshot, so groups take turns during a [`Shortage`].
     turn_end_ns: AtomicU64,
 }
@@ -49,6 +51,7 @@ impl Default for DiskUsage {
             total: AtomicU64::new(u64::MAX),
             free: AtomicU64::new(u64::MAX),
             stall_ms: AtomicU64::new(0),
+            snapshot_bytes: AtomicU64::new(0),
             turn_end_ns: AtomicU64::new(0),
         }
     }
@@ -68,6 +71,14 @@ impl DiskUsage {
     /// Returns the previous [`Self::stall`].
     pub(super) fn end_stall(&self) -> Duration {
         Duration::from_millis(self.stall_ms.swap(0, Ordering::Relaxed))
+    }
+
+    pub(super) fn snapshot_bytes(&self) -> u64 {
+        self.snapshot_bytes.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn replace_snapshot(&self, old_bytes: u64, new_bytes: u64) {
+        self.snapshot_bytes.fetch_add(new_bytes.wrapping_sub(old_bytes), Ordering::Relaxed);
     }
 
     pub fn set(&self, total: u64, free: u64) {

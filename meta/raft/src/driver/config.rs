@@ -20,7 +20,7 @@ pub struct DriverConfig {
     pub persisting_max: usize,
     /// Min log entries between snapshots, unless they exceed `journal_pinned_bytes_max`.
     pub snapshot_every_entries: u64,
-    /// Max journal bytes between snapshots, unless the snapshot is more than twice as large.
+    /// Max journal bytes between snapshots, unless three quarters of the server's snapshots are more.
     pub journal_pinned_bytes_max: u64,
     /// Entries before a snapshot that stay in memory, for replicas that lag slightly.
     pub log_trailing_entries: u64,

@@ -139,7 +139,7 @@ impl<M: StateMachine> RaftGroup<M> {
             recent_hashes,
             hash_vote: None,
             is_tie_logged: false,
-            snapshots: Snapshots::new(init.directory, init.manifest),
+            snapshots: Snapshots::new(init.directory, init.manifest, init.disk.clone()),
             space: GroupSpace::new(init.disk, init.segment_bytes),
             uncertain: init.uncertain,
             presence: init.presence,
@@ -212,6 +212,7 @@ impl<M: StateMachine> RaftGroup<M> {
     }
 
     fn write(&mut self, records: Vec<bytes::Bytes>, durable: WriteKind) {
+        self.snapshots.logged_bytes += records.iter().map(|record| record.len() as u64).sum::<u64>();
         self.persisting.begin(&self.env, &self.journal, self.stream(), records, durable);
     }
 

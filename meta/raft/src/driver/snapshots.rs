@@ -2,7 +2,7 @@
 //! and installs the leader's snapshots.
 
 use super::{DriverConfig, RaftGroup, WriteKind};
-use crate::disk_space::Shortage;
+use crate::disk_space::{DiskUsage, Shortage};
 use crate::handle::{FetchedSnapshot, Input, LocalSnapshot};
 use crate::inbox::{Inbox, Lane};
 use crate::log::Offer;
@@ -33,6 +33,10 @@ pub(super) struct Snapshots<S> {
     directory: String,
     /// The newest durable snapshot that the journal points to.
     newest: Option<Manifest>,
+    /// Counts `newest` among the server's snapshots.
+    disk: Arc<DiskUsage>,
+    /// What this group has added to the journal since its newest snapshot was written, or since its start.
+    pub(super) logged_bytes: u64,
     taking: bool,
     /// The number of tasks that take or fetch a snapshot and have not reported their result.
     pub(super) writers: usize,
@@ -54,10 +58,13 @@ pub(super) struct Snapshots<S> {
 }
 
 impl<S> Snapshots<S> {
-    pub(super) fn new(directory: String, newest: Option<Manifest>) -> Self {
+    pub(super) fn new(directory: String, newest: Option<Manifest>, disk: Arc<DiskUsage>) -> Self {
+        disk.replace_snapshot(0, newest.as_ref().map_or(0, |newest| newest.bytes));
         Self {
             directory,
             newest,
+            disk,
+            logged_bytes: 0,
             taking: false,
             writers: 0,
             damaged: false,
@@ -76,6 +83,12 @@ impl<S> Snapshots<S> {
         self.newest.as_ref().map_or(0, |newest| newest.bytes)
     }
 
+    fn set_newest(&mut self, manifest: Manifest) {
+        self.disk.replace_snapshot(self.newest_bytes(), manifest.bytes);
+        self.newest = Some(manifest);
+        self.logged_bytes = 0;
+    }
+
     /// Is a snapshot being written to disk?
     pub(super) fn is_writing(&self) -> bool {
         self.taking || self.fetching.is_some()
@@ -90,7 +103,13 @@ impl<S> Snapshots<S> {
     }
 }
 
-/// The growth of the log since the newest snapshot, and that snapshot's size.
+impl<S> Drop for Snapshots<S> {
+    fn drop(&mut self) {
+        self.disk.replace_snapshot(self.newest_bytes(), 0);
+    }
+}
+
+/// The growth of the log since a group's newest snapshot. The bytes are either the group's or the whole server's.
 struct LogGrowth {
     entries: u64,
     journal_bytes: u64,
@@ -150,18 +169,34 @@ impl<M: StateMachine> RaftGroup<M> {
         if behind == 0 {
             return self.unpin_journal();
         }
-        let growth = LogGrowth {
-            entries: behind,
-            journal_bytes: self.journal.pinned_bytes(self.stream()),
-            snapshot_bytes: self.snapshots.newest_bytes(),
-            spacious: self.space.spacious,
-        };
         let due = self.replica.snapshot_wanted()
-            || growth.needs_snapshot(&self.config, || self.is_awaited())
+            || self
+                .log_growth(behind)
+                .iter()
+                .any(|growth| growth.needs_snapshot(&self.config, || self.is_awaited()))
             || self.claim_snapshot_for_space(now);
         if due || (behind > 8 && self.env.buggify("snapshot taken early")) {
             self.take_snapshot();
         }
+    }
+
+    /// The group's own log is measured against its own snapshot, which limits its memory. The journal of all groups is
+    /// measured against all their snapshots. So the bytes of snapshots follow those of the log, however many groups share it.
+    fn log_growth(&self, entries: u64) -> [LogGrowth; 2] {
+        let own = LogGrowth {
+            entries,
+            journal_bytes: self.snapshots.logged_bytes,
+            snapshot_bytes: self.snapshots.newest_bytes(),
+            spacious: self.space.spacious,
+        };
+        let snapshot_bytes = plant!(
+            "journal-budget-is-one-snapshot",
+            self.snapshots.disk.snapshot_bytes(),
+            own.snapshot_bytes
+        );
+        let shared =
+            LogGrowth { journal_bytes: self.journal.pinned_bytes(self.stream()), snapshot_bytes, ..own };
+        [own, shared]
     }
 
     /// A peer that is fetching would keep the old snapshot on disk, and might have to start over.
@@ -247,7 +282,7 @@ impl<M: StateMachine> RaftGroup<M> {
             self.snapshots.taking = false;
             return self.sweep_snapshots();
         };
-        self.snapshots.newest = Some(manifest);
+        self.snapshots.set_newest(manifest);
         // `taking` stays set until the checkpoint is durable. Otherwise the same snapshot would be taken
         // again.
         self.write(vec![record], WriteKind::Checkpoint { index });
@@ -359,14 +394,17 @@ impl<M: StateMachine> RaftGroup<M> {
         let fetched = self.snapshots.arrived.take().expect("a snapshot is fetched before it is installed");
         let FetchedSnapshot { manifest, hash, members, state } = *fetched;
         assert_eq!(manifest.index, index, "the snapshot that was announced is installed");
-        self.state = state;
+        let replaced = std::mem::replace(&mut self.state, state);
+        let bytes = self.snapshots.newest_bytes() as usize;
+        let env = self.env.clone();
+        self.env.spawn("state freed", async move { env.compute(bytes, move || drop(replaced)).await });
         self.recent_hashes.begin(index, hash);
         // The disputed state is gone.
         self.hash_vote = None;
         let (group, replica) = (self.replica.group(), self.replica.id());
         self.env.note(Event::SnapshotInstalled { group, replica, index, hash });
         self.replica.offer(offer(&manifest, &members));
-        self.snapshots.newest = Some(manifest);
+        self.snapshots.set_newest(manifest);
     }
 }
 
