@@ -9,7 +9,8 @@ use mooseng_core::namespace::{Answer, Caller, Name, Op, Query, RenameMode};
 use mooseng_core::random::mix;
 use mooseng_core::time::{Stamp, WallTime};
 use mooseng_meta_state::apply::apply;
-use mooseng_meta_state::command::{Command, CommandKind, Reply};
+use mooseng_meta_state::command::{Command, CommandKind, Reply, SlotCommand};
+use mooseng_meta_state::fixtures::slots;
 use mooseng_meta_state::image::{image, restore};
 use mooseng_meta_state::query::query;
 use mooseng_meta_state::{State, StateConfig};
@@ -196,6 +197,39 @@ fn report_pause(busy: &mut BusyState) {
     println!("  bytes per file when restored: {counted:.1} counted by the trees");
 }
 
+/// Moves the slots of all files, with 100 changes left for the pause.
+fn report_move() {
+    let mut busy = BusyState::new(1, FILES);
+    (0..FILES).for_each(|number| busy.create(number));
+    let slots = busy.state.used_slots();
+    let mut target = slots::second_group(&busy.state);
+    let id = slots::begin(&mut busy.state, &target, &slots);
+    let level = target.level();
+    let mut numbers = 0..;
+    let mut stage = |edits: Vec<u8>| {
+        for (piece, number) in edits.chunks(256 << 10).zip(&mut numbers) {
+            slots::log(&mut target, SlotCommand::Stage { id, level, number, edits: piece.to_vec().into() });
+        }
+    };
+    let start = Instant::now();
+    let older = busy.state.clone();
+    stage(slots::edits(None, &older, &slots));
+    println!("a directory of a million files is staged in {:?}", start.elapsed());
+    (0..100).for_each(|number| busy.rename(mix(number) % FILES));
+    let start = Instant::now();
+    slots::log(&mut busy.state, SlotCommand::Freeze(id));
+    stage(slots::edits(Some(&older), &busy.state, &slots));
+    let hash = busy.state.hash_of(&slots);
+    slots::log(&mut busy.state, SlotCommand::Release { id, hash, sessions: None });
+    slots::conclude(&mut busy.state, &mut target);
+    println!(
+        "  the pause of its {} slots takes {:?}, without disks and network",
+        slots.len(),
+        start.elapsed()
+    );
+    assert!(target.inodes_count() as u64 > FILES, "the slots have arrived");
+}
+
 fn measure(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("apply");
     group.throughput(Throughput::Elements(1_000));
@@ -235,6 +269,7 @@ fn main() {
     if std::env::args().skip(1).eq(["--bench"]) {
         let mut busy = report_memory();
         report_pause(&mut busy);
+        report_move();
     }
     let mut criterion = Criterion::default().configure_from_args();
     measure(&mut criterion);

@@ -215,6 +215,28 @@ fn an_idle_group_lets_the_journal_free_its_segments() {
     assert!(group.seen().fenced.is_empty());
 }
 
+/// Six groups of equal size keep changing. Measured against each snapshot alone, a byte of the journal would cause eight.
+#[test]
+fn snapshots_take_less_than_three_times_the_bytes_of_a_shared_journal() {
+    const RECORDS: u64 = 150;
+    assert_guards(&["journal-budget-is-one-snapshot"], || {
+        let mut group = Testbed::with_groups(0, 1, None, 6);
+        group.start_with(1, |config| config.driver.snapshot_every_entries = 1);
+        group.wait(2);
+        (0..RECORDS).for_each(|number| group.commit_in_all_groups(number));
+        let mut snapshots_after_segment = || {
+            let last = segments(&mut group).into_iter().max();
+            while segments(&mut group).into_iter().max() == last {
+                group.commit_in_all_groups(0);
+            }
+            group.seen().snapshots_taken
+        };
+        let [before, _, after] = [(); 3].map(|()| snapshots_after_segment());
+        let snapshot_bytes = (after - before) * RECORDS * 2 * mooseng_meta_state::LOCATION_BYTES_MAX as u64;
+        (1..3 * (2 << 20)).contains(&snapshot_bytes)
+    });
+}
+
 /// The idle group has no entry after its snapshot, so the shortage causes no new one.
 #[test]
 fn an_idle_group_ends_a_shortage_that_another_group_has_caused() {

@@ -4,12 +4,14 @@ use crate::testbed::client::{Client, TIMEOUT, attr, connect, create, file_name, 
 use crate::testbed::{Testbed, address, assert_guards, name};
 use mooseng_client::{Hold, Session};
 use mooseng_core::env::{Env, sleep, timeout};
-use mooseng_core::id::{InodeId, ServerId, SliceId};
+use mooseng_core::id::{GroupId, InodeId, ServerId, SliceId};
 use mooseng_core::namespace::{
     Access, Answer, Attr, Caller, CommitTerms, FileExtent, FileLock, HeldRange, LockKind, LockOwner,
     LockRange, Op, Outcome, Query, Refusal, SliceInfo,
 };
-use mooseng_meta_state::command::CommandKind;
+use mooseng_meta_service::slots::handover::HandoverStep;
+use mooseng_meta_state::MoveId;
+use mooseng_meta_state::command::{CommandKind, SlotCommand};
 use mooseng_net::hosts::LeaderRoute;
 use mooseng_net::proto::metadata::{MetadataClient, MutateRequest};
 use mooseng_net::proto::slot_moves::{MoveSlotsRequest, SlotBalanceRequest, SlotMovesClient};
@@ -112,6 +114,22 @@ impl Cluster {
                 .await
         });
         reply.expect("a reply").groups.iter().any(|group| group.overfull)
+    }
+
+    /// Freezes the root directory's slot, and creates a file. Is the slot still frozen then?
+    ///
+    /// No task drives this move, so the server aborts it within 100 ms.
+    fn creates_during_pause(&mut self, parent: InodeId, number: u64) -> bool {
+        self.testbed.sim.run_for(Duration::from_millis(1_030));
+        let slot = InodeId::ROOT.slot();
+        self.testbed.call(self.leader(), |handle| async move {
+            let begin = SlotCommand::Begin { target: GroupId(2), slots: vec![slot] };
+            let (_, index) = handle.propose(begin.into()).await.expect("a leader");
+            drop(handle.hand_over(MoveId { source: GroupId::ROOT, index }, HandoverStep::Pause).await);
+        });
+        attr(self.change(self.operator.clone(), create(parent, &number.to_string())));
+        let copy = self.testbed.call(self.leader(), |handle| async move { handle.copy().await });
+        copy.expect("in time").expect("a state").1.is_frozen(slot)
     }
 
     fn leader(&self) -> u64 {
@@ -307,6 +325,18 @@ fn eight_writers_wait_less_than_50_ms_for_their_moving_slot() {
     let longest = all.iter().map(|(_, wait)| *wait).max().expect("a create");
     assert!(all.len() == 2_400 && longest < Duration::from_millis(50), "{} creates; {longest:?}", all.len());
     assert!(all.into_iter().all(|(inode, _)| cluster.stat(cluster.operator.clone(), inode).is_ok()));
+}
+
+#[test]
+fn only_the_changes_of_a_frozen_slot_wait() {
+    assert_guards(&["move-pauses-the-whole-group"], || {
+        let mut cluster = Cluster::start();
+        let other = attr(cluster.change(cluster.operator.clone(), mkdir(InodeId::ROOT))).inode;
+        cluster.move_slot(other, 1);
+        let passes = [InodeId::ROOT, other]
+            .map(|parent| (0..4).any(|number| cluster.creates_during_pause(parent, number)));
+        passes == [false, true]
+    });
 }
 
 /// Each client locks a file, and waits for the other's. A leader fails meanwhile.

@@ -54,6 +54,7 @@ pub(crate) struct Observations {
     pub(crate) fenced: Vec<u64>,
     /// The server that each group has elected last.
     pub(crate) leaders: BTreeMap<u64, u64>,
+    pub(crate) snapshots_taken: u64,
     /// The log lines of all servers.
     pub(crate) notes: Vec<String>,
 }
@@ -109,6 +110,9 @@ impl Testbed {
             }
             if let (SimEvent::Logic(Event::Elected { group, .. }), Some(node)) = (&next.event, next.node) {
                 seen.lock().expect("no panic").leaders.insert(group.0, u64::from(node.0) + 1);
+            }
+            if let SimEvent::Logic(Event::SnapshotTaken { .. }) = &next.event {
+                seen.lock().expect("no panic").snapshots_taken += 1;
             }
             if let SimEvent::Logic(Event::Info(line) | Event::Note(line)) = &next.event {
                 seen.lock().expect("no panic").notes.push(line.clone());
@@ -238,6 +242,16 @@ impl Testbed {
     pub(crate) fn commit(&mut self, number: u64) -> Option<u64> {
         let propose = |handle: FileServiceHandle| async move { handle.propose(change(number)).await.is_ok() };
         (1..=SERVERS_MAX).find(|server| self.call(*server, propose) == Some(true))
+    }
+
+    /// Commits a change in each group of a cluster's only server.
+    pub(crate) fn commit_in_all_groups(&mut self, number: u64) {
+        self.commit(number).expect("a leader");
+        let handles = Vec::from_iter(self.seen().other_handles.values().cloned());
+        for handle in handles {
+            let propose = async move { handle.propose(change(number)).await.is_ok() };
+            assert_eq!(self.sim.run(node(1), Duration::from_secs(1), propose), Some(true));
+        }
     }
 
     /// Does the server's state show this change?

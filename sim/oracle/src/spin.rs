@@ -17,7 +17,7 @@ pub const POLLS_BURST: u64 = 10_000;
 /// The polls allowed per node for one client operation, including retries.
 pub const POLLS_PER_OPERATION: u64 = 50;
 /// A completed slot move has at least this many log entries. A plan does not show how many moves there will be.
-const OPERATIONS_PER_MOVE: u64 = 7;
+const OPERATIONS_PER_MOVE: u64 = 8;
 
 /// The bucket capacity for a run with this many operations.
 pub fn burst_max(operations: u64) -> u64 {

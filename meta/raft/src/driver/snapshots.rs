@@ -499,7 +499,10 @@ impl<M: StateMachine> FetchJob<M> {
             assembly =
                 self.env.compute(self.piece_bytes as usize, work).await.map_err(|error| error.to_string())?;
         }
-        assembly.finish(hash).map_err(|error| error.to_string())
+        self.env
+            .compute(self.manifest.bytes as usize, move || assembly.finish(hash))
+            .await
+            .map_err(|error| error.to_string())
     }
 
     /// Halts the server if it cannot read the image that begins with this piece. Fetching it again would not help.

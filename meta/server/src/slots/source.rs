@@ -276,6 +276,7 @@ impl Sender<'_> {
             let reply = self.server.transfer(&request).await?;
             self.hash = u128::from_bytes(&reply.hash).map_err(|_| unavailable("the target sent no hash"))?;
             self.pieces += 1;
+            probe!("a piece of moving slots is staged");
         }
         Ok(self.pieces - first)
     }
