@@ -219,10 +219,10 @@ impl FileStateMachine {
         };
         self.effects(&applied.effects, index, term);
         self.follow_slots(&command.kind, &applied.reply);
-        if let Reply::NeedsAllowance(growth) = applied.reply
+        if let Reply::NeedsAllowance(shortage) = &applied.reply
             && self.group.is_ready_leader()
         {
-            self.known_groups.add_shortage(self.group.state.group(), growth);
+            self.known_groups.add_shortage(self.group.state.group(), shortage.clone());
         }
         if matches!(applied.reply, Reply::Again) {
             self.transactions.again = Some(command.kind);

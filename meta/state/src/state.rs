@@ -11,9 +11,13 @@ use crate::hosts::{
     RotationRecord, TokenRecord,
 };
 use crate::namespace::entry;
+use crate::quota::allowance::Allowance;
+use crate::quota::border::{Batch, Receipt};
+use crate::quota::names::FurtherNames;
+use crate::quota::orphan_limit::OrphanLimit;
 use crate::quota::recount::Recount;
-use crate::quota::totals::Amounts;
-use crate::quota::{OrphanLimit, allowance, ceiling};
+use crate::quota::totals::{Total, Unpropagated, Unsent};
+use crate::quota::version::QuotaVersion;
 use crate::setting::SettingValue;
 use crate::slots::disposal::Disposal;
 use crate::store::by_slot::{BySlot, Partition, Partitioned, SlotSums};
@@ -26,9 +30,10 @@ use crate::store::tree::Tree;
 use crate::{
     AllocatedReplica, Amount, AnswerKey, Arrival, Balancing, CachedReply, CachingSession, CallId,
     ChunkServerRecord, CommitRecord, Counter, Cut, Departure, EntryKey, EntryLookup, EntryRecord, ExtentKey,
-    Garbage, Growth, Inline, Inode, InodeWithAcl, Intent, IntentId, Item, Live, LockTable, Nonce, Orphan,
-    Pending, Placement, Reader, Rebalance, ServerMode, SessionRecord, Sink, SliceCounter, SliceMark, SlotSet,
-    StateConfig, StateRecord, StateTable, SymlinkTarget, Table, TableVisitor, Usage, Xattr, XattrKey,
+    Garbage, Inline, Inode, InodeWithAcl, Intent, IntentId, Item, Live, LockTable, Nonce, Orphan, Pending,
+    Placement, Reader, Rebalance, ServerMode, SessionRecord, Shortage, Sink, SliceCounter, SliceMark,
+    SlotSet, StateConfig, StateRecord, StateTable, SymlinkTarget, Table, TableVisitor, Usage, Xattr,
+    XattrKey,
 };
 use mooseng_core::id::{GroupId, IdKind, InodeId, ReplicaId, ServerId, SessionId, SliceId, Slot};
 use mooseng_core::level::Level;
@@ -64,6 +69,10 @@ tables::state! {
         pub(crate) held: BySlot<StateTable<Held>>,
         pub acls: BySlot<StateTable<Acl>>,
         pub slice_marks: BySlot<StateTable<SliceMark>>,
+        pub(crate) totals: BySlot<StateTable<Total>>,
+        pub(crate) further_names: BySlot<StateTable<FurtherNames>>,
+        /// The answer to each group's last batch of differences.
+        pub(crate) receipts: BySlot<StateTable<Receipt>>,
         pub(crate) quotas: BySlot<StateTable<Quota>>,
         pub(crate) orphan_limits: BySlot<StateTable<OrphanLimit>>,
         pub(crate) slot_backups: BySlot<StateTable<slot_backups::SlotBackups>>,
@@ -117,12 +126,14 @@ tables::state! {
         /// The last move from each other group.
         pub(crate) arrivals: StateTable<Arrival>,
         pub(crate) balancing: StateTable<Balancing>,
-        /// What the inodes of other groups with a name here hold, as last reported.
-        pub(crate) remote_contents: StateTable<Amount>,
-        pub(crate) ceilings: StateTable<ceiling::Ceiling>,
-        pub(crate) granted_allowances: StateTable<allowance::GrantedAllowance>,
-        pub(crate) held_allowances: StateTable<allowance::HeldAllowance>,
-        pub(crate) report_indexes: StateTable<allowance::ReportIndex>,
+        /// Differences on their way to the totals, in three stages. They may be for any group's directories.
+        pub(crate) unpropagated: StateTable<Unpropagated>,
+        pub(crate) unsent: StateTable<Unsent>,
+        pub(crate) batches: StateTable<Batch>,
+        /// The files whose size is not yet counted under all their names.
+        pub(crate) recounts: StateTable<Recount>,
+        pub(crate) allowances: StateTable<Allowance>,
+        pub(crate) quota_version: StateTable<QuotaVersion>,
     }
     // Derived from the tables, so neither hashed nor in an image.
     indexes {
@@ -135,23 +146,14 @@ tables::state! {
         pub(crate) locked_items: Tree<(Item, IntentId), ()>,
         /// Intents by the call that created them.
         pub prepared_calls: Tree<CallId, IntentId>,
-        /// The totals of directories, in two parts: see `totals`.
-        pub(crate) propagated: Amounts,
-        pub(crate) unpropagated: Amounts,
-        /// How many names a file has in a directory, besides the one that its inode points to.
-        pub(crate) further_names: Tree<(InodeId, InodeId), u32>,
-        /// How many names an inode of another group has in a directory.
-        pub(crate) remote_names: Tree<(InodeId, InodeId), u32>,
-        /// The files whose size is not yet counted under all their names.
-        pub(crate) recounts: Tree<InodeId, Recount>,
-        /// The exact totals of the directories with a quota.
-        pub(crate) quota_use: Amounts,
         /// The quotas whose use the current command has changed.
         pub(crate) charged_quotas: Tree<InodeId, ()>,
-        /// A cache of the nearest quota at or above a directory.
-        pub(crate) nearest_quotas: Tree<InodeId, Option<InodeId>>,
-        /// A cache of how many names of a file with hard links have each nearest quota.
-        pub(crate) names_by_quota: Tree<(InodeId, Option<InodeId>), u32>,
+        /// A cache of the nearest *place* at or above a directory: a quota or a border.
+        pub(crate) nearest_places: Tree<InodeId, Option<InodeId>>,
+        /// A cache of how many names of a file with hard links have each nearest place.
+        pub(crate) names_by_place: Tree<(InodeId, Option<InodeId>), u32>,
+        /// A cache of what is below each place.
+        pub(crate) place_use: Tree<InodeId, Amount>,
     }
 }
 
@@ -399,7 +401,10 @@ impl State {
 
     /// Removes an unlinked inode with its symlink target, extended attributes, ACLs, locks and quota.
     pub(crate) fn remove_inode(&mut self, inode: InodeId) {
-        let record = self.keeping_names(inode, |state| state.inodes.remove(&inode));
+        if inode.kind() == IdKind::Directory {
+            self.forget_totals(inode);
+        }
+        let record = self.inodes.remove(&inode);
         for kind in record.iter().flat_map(|record| record.acls.kinds()) {
             self.acls.remove(&(inode, kind));
         }
@@ -411,12 +416,6 @@ impl State {
             self.xattrs.remove(&key);
         }
         self.forget_locks(inode);
-        if inode.kind() == IdKind::Directory {
-            self.forget_totals(inode);
-            self.nearest_quotas.remove(&inode);
-            self.remove_quota(inode);
-        }
-        self.remove_ceilings(inode);
         self.orphan_limits.remove(&inode);
     }
 

@@ -303,9 +303,12 @@ impl Metadata for MetadataService {
         let caller = convert::caller("caller", request.caller)?;
         let QueryRequest { lease_wanted, attrs_wanted, .. } = request;
         let group = self.server.named_group(request.group);
-        let read = ReadRequest::Query { caller, query, lease_wanted, attrs_wanted };
         let requester = requester(&call, request.proofs.as_ref())?;
         let group = self.server.with_session(group?, session).await?;
+        if let Query::Space { inode } = query {
+            Box::pin(self.server.learn_limits(convert::group(request.group), inode)).await?;
+        }
+        let read = ReadRequest::Query { caller, query, lease_wanted, attrs_wanted };
         match self.read(group, session, read, requester.clone()).await? {
             (ReadReply::Outcome(outcome, index, granted), attach_term) => {
                 let proofs = requester.and_then(|requester| requester.prove_reply(&outcome, &granted.attrs));

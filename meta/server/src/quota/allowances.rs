@@ -1,5 +1,6 @@
 //! Claims allowances for the changes that wait for one. The rules are in `meta/state/src/quota/allowance.rs`.
 
+use super::borders::{BorderMessage, RoundPhase};
 use crate::MetaServer;
 use futures::channel::oneshot;
 use futures::future::{FutureExt, Shared, join};
@@ -7,109 +8,211 @@ use mooseng_core::env::{sleep, timeout};
 use mooseng_core::id::{GroupId, InodeId};
 use mooseng_core::time::Instant;
 use mooseng_meta_service::request::ChangeReply;
+use mooseng_meta_state::State;
 use mooseng_meta_state::command::Reply;
-use mooseng_meta_state::{Growth, QuotaSet, Shortage, State};
+use mooseng_meta_state::quota::{BorderCommand, Claim, Delivery, Restrictions, Shortage};
 use mooseng_net::rpc::Status;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 /// How long a change waits here. A client's attempt lasts a little longer, and is then repeated.
 const WAIT_MAX: Duration = Duration::from_millis(150);
-/// The pause after a claim that was in vain. It doubles with each further one.
+/// The least time from a second claim to the next. It doubles with each further one.
 const PAUSE_MIN: Duration = Duration::from_millis(1);
-/// For how long grants have nothing spare after a change had to wait for them. It outlasts a client's backoff.
-const SCARCE_FOR: Duration = Duration::from_secs(3);
-/// Max such quotas in a log entry.
-const SCARCE_MAX: usize = 16;
+/// For how long grants are restricted after a change had to wait for them. It outlasts a client's backoff.
+const RESTRICTED_FOR: Duration = Duration::from_secs(3);
+/// Max restrictions of each kind.
+const RESTRICTED_MAX: usize = 16;
+/// A waiting rename ends all allowances at most this often.
+const VACATE_PAUSE: Duration = Duration::from_secs(1);
 
-type StepEnd = Shared<oneshot::Receiver<()>>;
+type ClaimEnd = Shared<oneshot::Receiver<()>>;
 
+/// What a group's leader remembers about its borders. Only progress depends on it.
 #[derive(Default)]
 pub(crate) struct AllowanceClaims {
-    /// Each has a border inode, and the group that names it.
-    in_flight: BTreeMap<(InodeId, GroupId), StepEnd>,
-    /// Until when the claims below each quota get only what they need. Otherwise busy groups could starve a large change.
+    pub(super) round: RoundPhase,
+    /// By the directory of the first claim.
+    in_flight: BTreeMap<InodeId, ClaimEnd>,
+    /// The directories that this group has just asked to be vacated.
+    vacated: BTreeSet<InodeId>,
     scarce_until: BTreeMap<InodeId, Instant>,
+    /// Each directory with its parent. The restriction ends early if that changes.
+    moving_until: BTreeMap<(InodeId, InodeId), Instant>,
 }
 
 impl AllowanceClaims {
-    pub(super) fn scarce(&mut self, now: Instant) -> QuotaSet {
+    fn restrictions(&mut self, state: &State, now: Instant) -> Restrictions {
         self.scarce_until.retain(|_, until| now < *until);
-        self.scarce_until.keys().copied().take(SCARCE_MAX).collect()
+        self.moving_until.retain(|(directory, parent), until| {
+            now < *until && state.recorded_parent(*directory) == Some(*parent)
+        });
+        Restrictions {
+            scarce: self.scarce_until.keys().copied().take(RESTRICTED_MAX).collect(),
+            moving: self.moving_until.keys().map(|(directory, _)| *directory).take(RESTRICTED_MAX).collect(),
+        }
+    }
+
+    pub(super) fn vacate(&mut self, state: &State, directory: InodeId, now: Instant) {
+        if let Some(parent) = state.recorded_parent(directory) {
+            self.moving_until.insert((directory, parent), now + RESTRICTED_FOR);
+        }
     }
 }
 
+/// The time that one request spends on claims.
+#[derive(Default)]
+struct Wait {
+    end: Option<Instant>,
+    pause: Duration,
+}
+
 impl MetaServer {
-    /// Sends a change to its group, and sends it again once it has the allowance that it needs.
+    /// Sends a change to its group, and sends it again once it has the allowances that it needs.
     pub(crate) async fn with_allowance<R: Clone, F: Future<Output = Result<ChangeReply, Status>>>(
         self: &Arc<Self>,
         group: GroupId,
         change: R,
         send: impl Fn(R) -> F,
     ) -> Result<ChangeReply, Status> {
-        let mut since = None;
+        let mut wait = Wait::default();
         loop {
             let reply = send(change.clone()).await?;
-            let Reply::NeedsAllowance(growth) = reply.reply else { return Ok(reply) };
-            let since = *since.get_or_insert(self.env.clock().now());
-            if !Box::pin(self.await_allowance(group, growth, since)).await? {
+            let Reply::NeedsAllowance(shortage) = &reply.reply else { return Ok(reply) };
+            if !Box::pin(self.await_relief(group, shortage, &mut wait)).await? {
                 return Ok(reply);
             }
         }
     }
 
-    /// Returns whether a growth, which began to wait at `since`, need not wait any more.
-    pub(super) async fn await_allowance(
+    /// Lets a group learn of all quotas over one of its inodes.
+    pub(crate) async fn learn_limits(self: &Arc<Self>, group: GroupId, inode: InodeId) -> Result<(), Status> {
+        let mut wait = Wait::default();
+        loop {
+            let claims = self.led_state(group).await?.claims_for_limits(inode);
+            if claims.is_empty() {
+                return Ok(());
+            }
+            if !self.await_relief(group, &Shortage::Claims(claims), &mut wait).await? {
+                return Err(Status::overloaded("other groups must first report their quotas"));
+            }
+        }
+    }
+
+    /// Claims what this group needs to grant another's claims. `None` if the delivery is not to be logged.
+    pub(super) async fn prepare_grants(
         self: &Arc<Self>,
         group: GroupId,
-        growth: Growth,
-        since: Instant,
+        delivery: &Delivery,
+    ) -> Result<Option<Restrictions>, Status> {
+        let mut wait = Wait::default();
+        loop {
+            let state = self.led_state(group).await?;
+            if !state.is_news(delivery) {
+                return Ok(None);
+            }
+            let restrictions = self.tables(group).claims().restrictions(&state, self.env.clock().now());
+            let shortages = state.shortages_for(delivery, &restrictions, self.env.clock().wall());
+            shortages.iter().for_each(|shortage| drop(self.relieve(group, shortage)));
+            let Some(first) = shortages.first() else { return Ok(Some(restrictions)) };
+            // A ceiling and an allowance take two claims. Further retries are the sender's, or they would multiply.
+            if wait.pause > PAUSE_MIN || !self.await_relief(group, first, &mut wait).await? {
+                return Ok(Some(restrictions));
+            }
+        }
+    }
+
+    /// Returns whether another attempt may succeed now.
+    async fn await_relief(
+        self: &Arc<Self>,
+        group: GroupId,
+        shortage: &Shortage,
+        wait: &mut Wait,
     ) -> Result<bool, Status> {
-        let (end, mut pause) = (since + WAIT_MAX, Duration::ZERO);
-        while self.env.clock().now() < end {
-            let Some(claim) = self.relieve(self.led_state(group).await?, growth) else { return Ok(true) };
-            let _ =
-                timeout(&self.env, end.since(self.env.clock().now()), join(claim, sleep(&self.env, pause)))
-                    .await;
-            pause = PAUSE_MIN.max(pause * 2);
+        let end = *wait.end.get_or_insert(self.env.clock().now() + WAIT_MAX);
+        while let (Some(claimed), Shortage::Claims(claims)) = (self.relieve(group, shortage), shortage) {
+            let left = end.since(self.env.clock().now());
+            if left.is_zero()
+                || timeout(&self.env, left, join(claimed, sleep(&self.env, wait.pause))).await.is_err()
+            {
+                break;
+            }
+            wait.pause = PAUSE_MIN.max(wait.pause * 2);
+            let state = self.led_state(group).await?;
+            if claims.iter().all(|claim| state.is_answered(claim)) {
+                return Ok(true);
+            }
         }
         Ok(false)
     }
 
     /// Acts for the changes whose calls have timed out in the log. On slow disks, all their retries would, too.
-    pub(super) async fn relieve_abandoned(self: &Arc<Self>) {
+    pub(super) fn relieve_abandoned(self: &Arc<Self>) {
         let shortages = std::mem::take(&mut *self.known_groups.shortages());
-        for (group, growth) in shortages {
-            if let Ok(state) = self.led_state(group).await {
-                self.relieve(state, growth);
-            }
-        }
+        shortages.iter().for_each(|(group, shortage)| drop(self.relieve(*group, shortage)));
     }
 
-    /// Takes the next step towards allowing a growth. `None` if it need not wait.
-    fn relieve(self: &Arc<Self>, mut state: State, growth: Growth) -> Option<StepEnd> {
-        let (own, clock, (running, end)) = (state.group(), self.env.clock(), oneshot::channel());
-        self.known_groups.shortages().retain(|other| *other != (own, growth));
-        let (shortage, end) = (state.shortage_of(growth, clock.wall())?, end.shared());
-        let mut claims = self.tables(own).claims();
-        match shortage {
-            Shortage::Reserved(quota) => _ = claims.scarce_until.insert(quota, clock.now() + SCARCE_FOR),
-            Shortage::Cap { inode, group, wanted } => {
-                if let Some(earlier) = claims.in_flight.get(&(inode, group)) {
-                    return Some(earlier.clone());
+    /// Takes the next step against a shortage. `None` if it lasts until a later round.
+    fn relieve(self: &Arc<Self>, group: GroupId, shortage: &Shortage) -> Option<ClaimEnd> {
+        self.known_groups.shortages().retain(|(of, other)| *of != group || other != shortage);
+        let tables = self.tables(group);
+        let mut table = tables.claims();
+        let server = self.clone();
+        match shortage.clone() {
+            Shortage::Reserved(quota) => {
+                _ = table.scarce_until.insert(quota, self.env.clock().now() + RESTRICTED_FOR)
+            }
+            Shortage::Below(directory) => {
+                if table.vacated.len() < RESTRICTED_MAX && table.vacated.insert(directory) {
+                    self.env.spawn("directory vacated", async move {
+                        server.vacate(group, directory).await;
+                        sleep(&server.env, VACATE_PAUSE).await;
+                        server.tables(group).claims().vacated.remove(&directory);
+                    });
                 }
-                claims.in_flight.insert((inode, group), end.clone());
-                let (server, page) = (self.clone(), state.claim((inode, group), wanted, clock.wall()));
-                self.env.spawn("allowance claimed", async move {
-                    if let Some(root) = server.root_group().await {
-                        server.exchange(page, group, &root).await;
-                    }
-                    server.tables(own).claims().in_flight.remove(&(inode, group));
-                    drop(running);
+            }
+            Shortage::Claims(claims) => {
+                let key = claims.first()?.directory();
+                let end = table.in_flight.entry(key).or_insert_with(|| {
+                    let (running, end) = oneshot::channel();
+                    self.env.spawn("allowance claimed", async move {
+                        let _ = server.claim(group, claims).await;
+                        server.tables(group).claims().in_flight.remove(&key);
+                        drop(running);
+                    });
+                    end.shared()
                 });
+                return Some(end.clone());
             }
         }
-        Some(end)
+        None
+    }
+
+    /// Stops new allowances below a directory, and ends the old ones.
+    async fn vacate(self: &Arc<Self>, group: GroupId, directory: InodeId) -> Option<()> {
+        let owner = self.led_state(group).await.ok()?.owner_of(directory);
+        self.call_leader(owner, BorderMessage::Vacate(directory)).await?;
+        self.call_leader(GroupId::ROOT, BorderMessage::Announce).await.map(drop)
+    }
+
+    async fn claim(self: &Arc<Self>, group: GroupId, mut claims: Vec<Claim>) -> Result<(), Status> {
+        // Earlier batches for the same slots must end first.
+        self.deliver_for(group, &claims).await?;
+        let state = self.led_state(group).await?;
+        claims.retain(|claim| state.may_claim(claim));
+        drop(state);
+        for page in claims.chunks(self.page_max()) {
+            self.log_border(group, BorderCommand::Claim(page.to_vec())).await?;
+            self.deliver_for(group, page).await?;
+        }
+        Ok(())
+    }
+
+    async fn deliver_for(self: &Arc<Self>, group: GroupId, claims: &[Claim]) -> Result<(), Status> {
+        let slots = BTreeSet::from_iter(claims.iter().map(|claim| claim.directory().slot()));
+        let deliveries = self.led_state(group).await?.deliveries(slots, self.page_max());
+        self.deliver_batches(group, deliveries).await;
+        Ok(())
     }
 }

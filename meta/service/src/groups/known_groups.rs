@@ -4,7 +4,8 @@ use super::known_reports::KnownReports;
 use crate::slots::known_slots::KnownSlots;
 use futures::task::AtomicWaker;
 use mooseng_core::id::{GroupId, SessionId};
-use mooseng_meta_state::{Growth, State};
+use mooseng_meta_state::State;
+use mooseng_meta_state::quota::Shortage;
 use mooseng_net::proto::groups::GroupReport;
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::poll_fn;
@@ -24,7 +25,7 @@ pub struct KnownGroups {
     /// Of each replica on this server.
     generations: Mutex<BTreeMap<GroupId, u64>>,
     /// The changes that need an allowance, until a call or a task claims it.
-    shortages: Mutex<Vec<(GroupId, Growth)>>,
+    shortages: Mutex<Vec<(GroupId, Shortage)>>,
     waiter: AtomicWaker,
 }
 
@@ -60,14 +61,15 @@ impl KnownGroups {
         self.reports().awaiting(session).map(|group| group.0).collect()
     }
 
-    pub(crate) fn add_shortage(&self, group: GroupId, growth: Growth) {
+    pub(crate) fn add_shortage(&self, group: GroupId, shortage: Shortage) {
+        let entry = (group, shortage);
         let mut shortages = self.shortages();
-        if shortages.len() < SHORTAGES_MAX && !shortages.contains(&(group, growth)) {
-            shortages.push((group, growth));
+        if shortages.len() < SHORTAGES_MAX && !shortages.contains(&entry) {
+            shortages.push(entry);
         }
     }
 
-    pub fn shortages(&self) -> MutexGuard<'_, Vec<(GroupId, Growth)>> {
+    pub fn shortages(&self) -> MutexGuard<'_, Vec<(GroupId, Shortage)>> {
         self.shortages.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

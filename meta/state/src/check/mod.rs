@@ -79,10 +79,7 @@ pub fn defects(state: &State) -> Vec<Defect> {
     defects.add(None, data::check_slices(state));
     // Any other defect of the tree would show here again.
     if defects.0.is_empty() {
-        defects.add(
-            None,
-            state.check_totals().and_then(|()| state.check_quota_use()).and_then(|()| state.check_quotas()),
-        );
+        defects.add(None, state.check_totals());
     }
     defects.0
 }

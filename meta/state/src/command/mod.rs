@@ -167,7 +167,7 @@ pub enum Reply {
     /// The file has too many cuts awaiting deletion. Not executed: the client retries with the same sequence.
     HasToWait,
     /// The change fits its quotas, but not the allowances. Not executed: the leader claims one, and proposes it again.
-    NeedsAllowance(crate::Growth),
+    NeedsAllowance(crate::Shortage),
     /// An intent is in the way, or the plan is outdated or missing. Not executed: the leader plans anew.
     Again,
     /// Another group owns the slot. Not executed.

@@ -299,8 +299,6 @@ impl State {
         self.usage = self.count_usage();
         self.rebuild_inline_index();
         self.rebuild_part_bytes();
-        self.rebuild_totals();
-        self.rebuild_quota_use();
         let extents = self.extents.clone();
         for (_, extent) in extents.iter() {
             self.adjust_referred(extent.slice, extent.length, 0);

@@ -4,7 +4,7 @@
 //! the request with the verdict. It remembers the good verdicts for [`REACH_LIFETIME`].
 
 use crate::namespace::permission;
-use crate::{Item, State, fields};
+use crate::{State, fields};
 use mooseng_core::capability::PrincipalId;
 use mooseng_core::export::{Export, ExportRule};
 use mooseng_core::id::{GroupId, InodeId};
@@ -102,9 +102,7 @@ fn undecided(state: &State, directory: InodeId) -> Option<Undecided> {
     if !state.owns(directory) {
         return Some(Undecided::Border { directory, owner: state.owner_of(directory) });
     }
-    let whole = &Item::whole(directory);
-    let is_locked = state.is_locked(directory) && state.blockers(whole).any(|(item, _)| item == whole);
-    is_locked.then_some(Undecided::Locked)
+    state.is_wholly_locked(directory).then_some(Undecided::Locked)
 }
 
 /// Could any user of this export open the file with `access`? Requests on open files name no user, and a

@@ -40,8 +40,8 @@ pub enum GroupCommand {
     /// Stops holding slices for the backups that have ended.
     EndBackups(crate::HeldBackups),
     Layout(crate::LayoutCommand),
-    /// Adopts totals and limits from another group.
-    Borders(crate::BorderViews),
+    /// Carries totals and allowances between groups.
+    Borders(crate::quota::BorderCommand),
     Prepare(Prepare),
     Resolve(Resolution),
     Slots(SlotCommand),
@@ -99,7 +99,7 @@ fields!(enum GroupCommand {
     61 => CopyExport(copy),
     62 => RevokeExport { principal, map_index },
     40 => Layout(command),
-    6 => Borders(views),
+    6 => Borders(command),
     7 => Barrier { backup },
     8 => EndBackups(held),
     3 => Prepare(prepare),

@@ -47,7 +47,7 @@ pub(super) fn apply(
         }
         GroupCommand::Barrier { backup } => backup.iter().for_each(|backup| state.hold_for_backup(*backup)),
         GroupCommand::EndBackups(held) => state.end_backups(held),
-        GroupCommand::Borders(views) => drop(state.adopt_page(views, time)),
+        GroupCommand::Borders(command) => state.apply_border(command, time),
         GroupCommand::CopyKeys(keys) => state.copy_keys(*keys),
         GroupCommand::CopyExport(copy) => {
             return state.adopt_export(copy).map_or_else(Reply::Refused, |()| Reply::Done);

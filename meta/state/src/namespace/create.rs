@@ -81,7 +81,7 @@ pub(crate) fn unnamed(
     let attr = inode.attr(id);
     state.inodes.insert(id, inode);
     state.orphans.insert(id, Orphan);
-    state.limit_orphan(id, Some(parent));
+    state.limit_orphan(id, parent);
     Ok(Answer::Attr(attr))
 }
 
@@ -145,7 +145,7 @@ fn create(
         );
         return Err(Refusal::NoSpace);
     };
-    state.check_gains(&[(parent, Amount::of(&inode))], ctx.time)?;
+    state.check_gain(parent, Amount::of(&inode), ctx.time)?;
     state.reserve_id(id);
     if let Some(default_acl) = default_acl {
         set_acl::inherit(state, id, &mut inode, default_acl);

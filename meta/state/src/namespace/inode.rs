@@ -33,7 +33,7 @@ pub struct Inode {
     covered: u64,
     /// A directory's parent id, a device's number, or otherwise the size. No inode needs two of these.
     payload: u64,
-    /// The directory of one of a file's names, or 0. Derived, so neither hashed nor in an image.
+    /// The directory of one of a file's names, or 0. It may be in another group.
     named_in: u64,
     pub(crate) atime: WallTime,
     pub(crate) mtime: WallTime,
@@ -301,15 +301,6 @@ impl StateRecord for Inode {
     type Key = InodeId;
     const TABLE: u8 = 1;
 
-    fn put_derived(&self, sink: &mut Vec<u8>) {
-        sink.u64(self.named_in);
-    }
-
-    fn take_derived(&mut self, reader: &mut Reader<'_>) -> Result<(), &'static str> {
-        self.named_in = reader.u64("named_in")?;
-        Ok(())
-    }
-
     #[inline]
     fn put<S: Sink>(&self, key: &InodeId, sink: &mut S) {
         sink.u64(key.raw());
@@ -326,6 +317,7 @@ impl StateRecord for Inode {
         sink.u64(self.version());
         sink.u32(self.class().to_raw());
         sink.u64(self.covered);
+        sink.u64(self.named_in);
     }
 
     fn take(reader: &mut Reader<'_>) -> Result<(InodeId, Self), &'static str> {
@@ -358,7 +350,7 @@ impl StateRecord for Inode {
             packed,
             covered,
             payload,
-            named_in: 0,
+            named_in: reader.u64("directory of a name")?,
             atime,
             mtime,
             ctime,

@@ -42,7 +42,7 @@ pub(crate) fn link(
         return Err(Refusal::TooManyLinks);
     }
     let key = key.ok_or(Refusal::NoSpace)?;
-    plant!("link-ignores-quota", state.check_gains(&[(parent, Amount::of(record))], ctx.time)?, ());
+    plant!("link-ignores-quota", state.check_gain(parent, Amount::of(record), ctx.time)?, ());
     if links == 0 {
         probe!("an unnamed file is linked");
         state.forget_orphan(inode);

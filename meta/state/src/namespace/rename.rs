@@ -3,11 +3,13 @@
 use super::permission;
 use super::unlink::drop_link;
 use crate::apply::{ApplyContext, touch};
-use crate::{Amount, EntryKey, EntryLookup, Inode, State};
+use crate::quota::names::NameChange;
+use crate::{EntryKey, EntryLookup, Inode, State};
 use mooseng_core::export::{Operation, Operations};
 use mooseng_core::id::{IdKind, InodeId};
 use mooseng_core::namespace::{Access, Answer, FileKind, Name, Outcome, Refusal, RenameMode};
 use mooseng_core::{plant, probe};
+use std::collections::BTreeMap;
 
 /// An existing directory entry and its inode.
 struct ResolvedEntry {
@@ -194,23 +196,17 @@ fn check_quotas(
     if !state.has_quotas() {
         return Ok(());
     }
-    // The contents of a directory are costly to sum, and cancel out within one quota.
-    let crosses = state.nearest_quota(source.parent) != state.nearest_quota(target_parent);
-    let weight = |entry: &ResolvedEntry| {
-        let below = (crosses && entry.inode.is_directory()).then(|| state.amount_below(entry.id));
-        Amount::of(&entry.inode) + below.unwrap_or_default()
-    };
-    let moved = plant!("moved-tree-weighs-one-inode", weight(source), Amount::of(&source.inode));
-    let displaced = target.map(weight).unwrap_or_default();
+    let mut changes =
+        vec![NameChange::removed(source.parent, source.id), NameChange::added(target_parent, source.id)];
+    changes.extend(target.map(|target| NameChange::removed(target_parent, target.id)));
     let returned = match mode {
-        RenameMode::Exchange => displaced,
-        RenameMode::Whiteout | RenameMode::KeepWhiteout => Amount::file(0),
-        RenameMode::Replace | RenameMode::Keep => Amount::default(),
+        RenameMode::Exchange => target.map(|target| target.id),
+        // Any empty file weighs as much as the whiteout.
+        RenameMode::Whiteout | RenameMode::KeepWhiteout => Some(InodeId::UNUSED),
+        RenameMode::Replace | RenameMode::Keep => None,
     };
-    // The path between the parents may leave this group.
-    let shared = crosses.then(|| state.shared_quotas(&state.quotas_over(source.parent), target_parent));
-    let gains = [(source.parent, returned + -moved), (target_parent, moved + -displaced)];
-    state.check_gains_except(&gains, &shared.unwrap_or_default(), ctx.time)
+    changes.extend(returned.map(|inode| NameChange::added(source.parent, inode)));
+    state.check_names(&changes, &BTreeMap::new(), ctx.time)
 }
 
 fn move_to(state: &mut State, ctx: &ApplyContext<'_>, source: &ResolvedEntry, key: EntryKey, name: &Name) {
@@ -249,6 +245,7 @@ fn exchange(state: &mut State, ctx: &ApplyContext<'_>, source: &ResolvedEntry, t
 
 /// Updates a renamed inode's ctime and version and, for a directory, its parent.
 fn update_moved_inode(state: &mut State, ctx: &ApplyContext<'_>, entry: &ResolvedEntry, parent: InodeId) {
+    state.before_move(entry.id, parent);
     let changed = state.inodes.change(&entry.id, |inode| {
         inode.changed(ctx.time);
         if inode.is_directory() {

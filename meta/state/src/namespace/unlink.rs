@@ -65,7 +65,7 @@ pub(super) fn drop_link(state: &mut State, ctx: &ApplyContext<'_>, parent: Inode
         return;
     }
     state.orphans.insert(inode, Orphan);
-    state.limit_orphan(inode, Some(parent));
+    state.limit_orphan(inode, parent);
 }
 
 /// Deletes orphans that no client has open according to the leader, with their extents. Ignores other inodes.

@@ -1,369 +1,293 @@
-//! Allowances keep groups that grow at the same time within a quota.
+//! Allowances keep several groups within a quota.
 //!
-//! A border inode below a quota grows only up to a *cap*. The group with its name grants that, and counts the unused
-//! part as reserved. That group may itself be below a cap, so allowances form a tree.
+//! A group adds to a border only what it has reserved there. The reservation counts in the totals like an invisible
+//! file, so it follows renames and slot moves. To grant it, the directory's group pays from its own allowance.
 //!
-//! ```text
-//! the inode's group                the group with its name
-//!   Claim  ----------------------> logs a grant, if no limit or cap is in the way
-//!   logs the cap <---------------- Grant
-//!   logs its end <---------------- Recall, about a second later
-//!   Return, with the contents ---> logs both, and frees the rest
-//! ```
+//! Spending turns reserved into used, and what is freed never refills an allowance. So no difference that crosses a
+//! border raises the sum of both. Each directory's sum is therefore an upper bound on its use, in whichever order and
+//! however late the differences arrive.
 //!
-//! Each step may be lost, late or repeated. Allowances only delay a change; quotas and ceilings refuse it.
+//! A rename pays at its target like any growth. Within a full quota, it uses an allowance that may exceed the limit,
+//! and that nothing else may spend.
 
-#[cfg(test)]
-mod tests;
-
-use super::totals::saturated;
-use super::usage::Gains;
+use super::amount::Resources;
+use super::ceiling::Ceiling;
+use super::totals::with_ancestors;
 use crate::store::field::keyed_records;
-use crate::{Amount, BorderViews, State, fields};
-use mooseng_core::id::{GroupId, IdKind, InodeId};
-use mooseng_core::namespace::Refusal;
+use crate::{Amount, State, fields};
+use mooseng_core::id::InodeId;
 use mooseng_core::time::WallTime;
-use mooseng_core::{plant, probe};
-use std::collections::BTreeMap;
+use mooseng_core::{limit, plant, probe};
+use std::collections::BTreeSet;
 
-/// Max grants of a group. Each change below a quota sums them.
-const GRANTS_MAX: usize = 512;
+/// Max claims in a shortage. The change finds the others at its next attempt.
+pub(super) const CLAIMS_MAX: usize = 256;
+/// An allowance below a quota ends after this many rounds.
+const ROUNDS_MAX: u8 = 4;
+/// With more allowances than this, those below no quota end in the same way.
+const KEPT_MAX: usize = 1_024;
+/// What a grant adds to its claim if nothing limits it.
+const SPARE_MAX: Resources = Resources { bytes: 1 << 50, inodes: 1 << 30, shares: 1 << 30 };
 
-/// The bytes and the inodes of an amount. Limits apply to each separately.
-type Resources = [i128; 2];
-
-/// What this group has granted to an inode of another one.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct GrantedAllowance {
-    /// The index of the entry that granted this cap.
-    id: u64,
-    /// The id of the oldest cap that the other group may still use.
-    since: u64,
-    cap: Amount,
+/// What an allowance may pay for.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) struct Purpose {
+    pub(super) directory: InodeId,
+    /// Only renames within this quota. Neither it nor those above it have limited the allowance.
+    within: Option<InodeId>,
 }
 
-/// The last grant for an inode of this group. It stays after its recall, so that a late copy has no effect.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct HeldAllowance {
-    id: u64,
-    /// `None` after the recall.
-    cap: Option<Amount>,
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Allowance {
+    /// Without the share that the allowance keeps.
+    left: Resources,
+    /// No rename changes which quotas these are, because of that share.
+    ceiling: Ceiling,
+    /// All quotas up to this quota version have limited it.
+    version: u64,
+    rounds: u8,
 }
 
-/// The index of another group's log before which its reports of contents are outdated.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct ReportIndex(u64);
-
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum AllowanceStep {
-    /// Asks for a cap of at least `wanted`. The sender no longer uses the grant `ended`.
-    Claim {
-        wanted: Amount,
-        ended: Option<u64>,
-    },
-    Grant {
-        id: u64,
-        cap: Amount,
-    },
-    Recall {
-        id: u64,
-    },
-    /// The sender's own grants still reserve this much below the inode.
-    Return {
-        id: u64,
-        reserved: Amount,
-    },
+pub struct Claim {
+    pub(super) purpose: Purpose,
+    wanted: Resources,
 }
 
-/// What a file or a directory would gain by a change.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Growth {
-    inode: InodeId,
-    gain: Amount,
-}
-
-/// Why a growth must wait.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+/// Why a change or a grant must wait.
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Shortage {
-    /// Grants reserve what the quota of this directory leaves.
+    /// Allowances reserve what the quota of this directory leaves.
     Reserved(InodeId),
-    /// A border inode needs a higher cap from this group.
-    Cap { inode: InodeId, group: GroupId, wanted: Amount },
+    Claims(Vec<Claim>),
+    /// The allowances below this directory must end before it enters or leaves a quota.
+    Below(InodeId),
 }
 
-fields!(struct GrantedAllowance { id, since, cap });
-fields!(struct HeldAllowance { id, cap });
-fields!(struct ReportIndex { 0 });
-fields!(enum AllowanceStep {
-    1 => Claim { wanted, ended },
-    2 => Grant { id, cap },
-    3 => Recall { id },
-    4 => Return { id, reserved },
-});
-keyed_records! {
-    146 => GrantedAllowance: (InodeId, GroupId),
-    147 => HeldAllowance: (InodeId, GroupId),
-    148 => ReportIndex: GroupId,
+/// Keeps busy groups from starving a change that waits for the end of their allowances.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Restrictions {
+    /// Below these quotas, claims get little more than they need.
+    pub scarce: BTreeSet<InodeId>,
+    /// Below these directories, they get nothing.
+    pub moving: BTreeSet<InodeId>,
 }
 
-impl Amount {
-    fn resources(self) -> Resources {
-        [self.bytes, self.inodes()]
+/// What a change or a grant adds to the upper bounds.
+pub(super) struct Demand {
+    pub(super) places: Vec<(InodeId, Resources)>,
+    /// The quotas over both parents of a rename. They gain only `net`.
+    pub(super) common: BTreeSet<InodeId>,
+    pub(super) net: Resources,
+}
+
+fields!(struct Purpose { directory, within });
+fields!(struct Allowance { left, ceiling, version, rounds });
+fields!(struct Claim { purpose, wanted });
+fields!(struct Restrictions { scarce, moving });
+keyed_records! { 170 => Allowance: Purpose, }
+
+impl Allowance {
+    pub(super) fn reservation(&self) -> Amount {
+        Amount::reservation(self.left + Resources::SHARE)
+    }
+}
+
+impl Claim {
+    pub(super) fn for_growth(directory: InodeId, wanted: Resources) -> Self {
+        Self { purpose: Purpose { directory, within: None }, wanted }
     }
 
-    /// Counts all inodes as files, and stays within what a report can hold.
-    fn of_resources([bytes, inodes]: Resources) -> Self {
-        Self::reported([saturated(inodes), 0], bytes.max(0).cast_unsigned())
-    }
-
-    /// By how much each resource exceeds that of `other`.
-    fn beyond(self, other: Self) -> Self {
-        (self + -other).as_cap()
-    }
-
-    fn at_least(self, other: Self) -> Self {
-        self + other.beyond(self)
-    }
-
-    fn as_cap(self) -> Self {
-        Self::of_resources(self.resources())
+    pub fn directory(&self) -> InodeId {
+        self.purpose.directory
     }
 }
 
 impl State {
-    /// Ends a change that is within all limits, but must wait. [`State::shortage`] tells that from a refusal.
-    pub(super) fn check_allowances(
-        &mut self,
-        inode: InodeId,
-        gain: Amount,
-        time: WallTime,
-    ) -> Result<(), Refusal> {
-        let (growth, is_needed) =
-            (Growth { inode, gain }, self.ceilings.len() + self.granted_allowances.len() > 0);
-        if is_needed && self.shortage_of(growth, time).is_some() {
-            probe!("a change waits for an allowance");
-            self.shortage = Some(growth);
-            return Err(Refusal::QuotaExceeded);
+    fn allowances_at(&self, directory: InodeId) -> impl Iterator<Item = (&Purpose, &Allowance)> {
+        let all = self.allowances.iter_from(&Purpose { directory, within: None });
+        all.take_while(move |(purpose, _)| purpose.directory == directory)
+    }
+
+    pub(super) fn reported_ceiling(&self, border: InodeId) -> Option<&Ceiling> {
+        self.allowances_at(border).next().map(|(_, allowance)| &allowance.ceiling)
+    }
+
+    pub(super) fn is_below_remote_quota(&self, border: InodeId) -> bool {
+        self.reported_ceiling(border).is_some_and(|ceiling| !ceiling.is_empty())
+    }
+
+    pub(super) fn update_ceiling(&mut self, border: InodeId, ceiling: &Ceiling) {
+        for purpose in Vec::from_iter(self.allowances_at(border).map(|(purpose, _)| *purpose)) {
+            self.allowances.change(&purpose, |allowance| allowance.ceiling.clone_from(ceiling));
         }
-        Ok(())
     }
 
-    /// `None` if the growth fits, or exceeds a limit even without any reservation.
-    pub fn shortage_of(&mut self, growth: Growth, time: WallTime) -> Option<Shortage> {
-        let shortage = self.spare_after(growth, time).err()?;
-        let places = self.limited_places(growth.inode);
-        let is_refused =
-            places.iter().any(|at| self.is_beyond_limits(*at, self.used_at(*at), growth.gain, time));
-        (!is_refused).then_some(shortage)
+    /// Does this group have what the claim asks for, or no longer need it?
+    pub fn is_satisfied(&self, claim: &Claim) -> bool {
+        let allowance = self.allowances.get(&claim.purpose);
+        allowance.is_some_and(|allowance| allowance.left.covers(claim.wanted))
+            || !self.is_border(claim.directory())
     }
 
-    /// How much more than a growth this group would grant.
-    fn spare_after(&mut self, Growth { inode, gain }: Growth, time: WallTime) -> Result<Amount, Shortage> {
-        // Each further grant gets less, so that all of them leave a part of the quota free.
-        let quota_shares = 16 + 4 * self.granted_allowances.len() as i128;
-        let (reserved, mut spare) = (self.reserved(), [None::<i128>; 2]);
-        for at in self.limited_places(inode) {
-            let wanted = self.used_at(at) + reserved.get(&at).copied().unwrap_or_default() + gain;
-            let own = self.enforced_quota(at, time).map(|limit| limit.map(i128::from));
-            let caps = self.ceilings_of(at).map(|(group, ceiling)| {
-                let cap =
-                    self.held_allowances.get(&(at, group)).and_then(|held| held.cap).unwrap_or_default();
-                let limits = [0, 1]
-                    .map(|resource| ceiling.is_enforced()[resource].then_some(cap.resources()[resource]));
-                (limits, 2, Shortage::Cap { inode: at, group, wanted })
-            });
-            for (limits, shares, shortage) in
-                [(own, quota_shares, Shortage::Reserved(at))].into_iter().chain(caps)
-            {
-                for (resource, limit) in limits.into_iter().enumerate() {
-                    let Some(limit) = limit else { continue };
-                    let free = limit - i128::from(saturated(wanted.resources()[resource]));
-                    if free < 0 && gain.resources()[resource] > 0 {
-                        return Err(shortage);
-                    }
-                    spare[resource] = spare[resource].into_iter().chain([free / shares]).min();
-                }
+    /// Like [`Self::is_satisfied`], but a smaller allowance counts, too. Its ceiling may refuse the change.
+    pub fn is_answered(&self, claim: &Claim) -> bool {
+        self.is_satisfied(&Claim { wanted: Resources::default(), ..*claim })
+    }
+
+    /// What a demand takes from each allowance.
+    pub(super) fn price(&self, demand: &Demand, time: WallTime) -> Result<Vec<Claim>, Shortage> {
+        let mut price = Vec::new();
+        for &(directory, gain) in &demand.places {
+            let quotas = self.quotas_at(directory, time).unwrap_or_default();
+            let within =
+                quotas.iter().map(|quota| quota.directory).find(|quota| demand.common.contains(quota));
+            let growth = if within.is_some() { gain.at_most(demand.net) } else { gain };
+            if self.is_border(directory) {
+                let moved = plant!("rename-needs-no-allowance", gain - growth, Resources::default());
+                price.push(Claim::for_growth(directory, growth));
+                price.push(Claim { purpose: Purpose { directory, within }, wanted: moved });
+                continue;
+            }
+            let reserved = self.use_of(directory).reserved;
+            if reserved.grows() && quotas.iter().any(|quota| quota.plus(reserved).forbids(growth)) {
+                return Err(Shortage::Reserved(directory));
             }
         }
-        Ok(Amount::of_resources(spare.map(Option::unwrap_or_default)))
+        price.retain(|claim| claim.wanted.grows());
+        let missing =
+            Vec::from_iter(price.iter().copied().filter(|claim| !self.is_satisfied(claim)).take(CLAIMS_MAX));
+        if missing.is_empty() { Ok(price) } else { Err(Shortage::Claims(missing)) }
     }
 
-    /// The inodes with a quota or a ceiling that count the contents of this one, inner ones first.
-    fn limited_places(&mut self, inode: InodeId) -> Vec<InodeId> {
-        let nearest = match inode.kind() {
-            _ if self.is_remote(inode) => self.gains_of_names(inode, Amount::default()),
-            IdKind::Directory => vec![(self.nearest_quota(inode), Amount::default())],
-            IdKind::File => return vec![inode],
-        };
-        self.with_outer_quotas(nearest).into_iter().map(|(at, _)| at).collect()
-    }
-
-    fn used_at(&self, inode: InodeId) -> Amount {
-        if inode.kind() == IdKind::Directory { self.use_of(inode) } else { self.contents()(inode) }
-    }
-
-    fn gains_of_names(&mut self, remote: InodeId, gain: Amount) -> Gains {
-        let names = Vec::from_iter(self.remote_names_of(remote));
-        names.into_iter().map(|(directory, _)| (self.nearest_quota(directory), gain)).collect()
-    }
-
-    /// The unused parts of the grants below each directory with a quota or a ceiling.
-    fn reserved(&mut self) -> BTreeMap<InodeId, Amount> {
-        let mut unused = Vec::new();
-        for (&(inode, _), granted) in self.granted_allowances.clone().iter() {
-            unused.extend(self.gains_of_names(inode, granted.cap.beyond(self.remote_contents_of(inode))));
+    pub(super) fn pay(&mut self, price: &[Claim]) {
+        for &Claim { purpose, wanted } in price {
+            self.allowances.change(&purpose, |allowance| allowance.left = allowance.left - wanted);
+            self.add_difference(purpose.directory, -Amount::reservation(wanted));
         }
-        BTreeMap::from_iter(self.with_outer_quotas(unused))
     }
 
-    /// The page that asks a group for a higher cap.
-    pub fn claim(&self, (inode, group): (InodeId, GroupId), wanted: Amount, time: WallTime) -> BorderViews {
-        let ended =
-            self.held_allowances.get(&(inode, group)).filter(|held| held.cap.is_none()).map(|held| held.id);
-        let claim = AllowanceStep::Claim { wanted: wanted.as_cap(), ended };
-        BorderViews { steps: [(inode, claim)].into(), ..self.views_of([inode], time) }
+    /// Grants a claim. If it cannot, it tries to grant an empty allowance, which brings the ceiling.
+    pub(super) fn grant(
+        &mut self,
+        claim: Claim,
+        restrictions: &Restrictions,
+        time: WallTime,
+        shortages: &mut Vec<Shortage>,
+    ) -> Option<Allowance> {
+        let Claim { purpose, wanted } = claim;
+        if !restrictions.moving.is_empty() {
+            let above = with_ancestors(&[(purpose.directory, Amount::default())], |at| self.parent_of(at));
+            if above.iter().any(|(at, _)| restrictions.moving.contains(at)) {
+                return None;
+            }
+        }
+        [wanted.positive(), Resources::default()].into_iter().find_map(|wanted| {
+            let granted = self.grant_in_full(Claim { purpose, wanted }, &restrictions.scarce, time);
+            granted.map_err(|shortage| shortages.extend(shortage)).ok()
+        })
     }
 
-    /// For each group, a page that recalls up to `count_max` of the grants that began by this log index.
-    pub fn recalls(&self, index: u64, count_max: usize, time: WallTime) -> Vec<(GroupId, BorderViews)> {
-        let mut recalls: BTreeMap<GroupId, BTreeMap<InodeId, AllowanceStep>> = BTreeMap::new();
-        for (&(inode, group), granted) in
-            self.granted_allowances.iter().filter(|(_, granted)| granted.since <= index)
+    /// An error without a shortage means that real use is in the way.
+    fn grant_in_full(
+        &mut self,
+        Claim { purpose: Purpose { directory, within }, wanted }: Claim,
+        scarce: &BTreeSet<InodeId>,
+        time: WallTime,
+    ) -> Result<Allowance, Option<Shortage>> {
+        let needed = wanted + Resources::SHARE;
+        let ceiling = self.ceiling(directory, time).map_err(|border| {
+            let wanted = if within.is_some() { Resources::SHARE } else { needed };
+            Shortage::Claims(vec![Claim::for_growth(border, wanted)])
+        })?;
+        let (inner, common) =
+            ceiling.split_at(ceiling.iter().take_while(|quota| Some(quota.directory) != within).count());
+        if inner.iter().any(|quota| quota.forbids(wanted)) {
+            return Err(None);
+        }
+        let places = self.places_over(directory);
+        let demand = Demand {
+            places: places.iter().map(|place| (*place, needed)).collect(),
+            common: common.iter().map(|quota| quota.directory).collect(),
+            net: Resources::default(),
+        };
+        let price = self.price(&demand, time)?;
+        let mut spare = SPARE_MAX;
+        for &place in places.iter().filter(|place| !self.is_border(**place)) {
+            spare = spare.at_most(self.spare_below(place, wanted, time));
+            if scarce.contains(&place) {
+                // Small changes may overtake the one that has claimed this.
+                spare = spare.at_most(Resources { shares: spare.shares, ..wanted.half() });
+            }
+        }
+        let mut version = self.quota_version();
+        if let Some(&Claim { purpose, .. }) = price.first()
+            && let Some(own) = self.allowances.get(&purpose)
         {
-            let steps = recalls.entry(group).or_default();
-            if steps.len() < count_max {
-                steps.insert(inode, AllowanceStep::Recall { id: granted.id });
-            }
+            version = own.version;
+            spare = spare.at_most((own.left - needed).half());
+            self.pay(&[Claim { purpose, wanted: needed + spare }]);
         }
-        let page = |steps: BTreeMap<_, _>| {
-            let views = self.views_of(steps.keys().copied(), time);
-            BorderViews { steps, ..views }
+        let allowance = Allowance { left: wanted + spare, ceiling, version, rounds: 0 };
+        self.add_difference(directory, allowance.reservation());
+        Ok(allowance)
+    }
+
+    /// A sixteenth of what a quota leaves free. Further grants get less, so that all of them leave half of it.
+    fn spare_below(&self, quota: InodeId, wanted: Resources, time: WallTime) -> Resources {
+        let reserved = self.use_of(quota).reserved.positive();
+        let own = self.quotas_at(quota, time).into_iter().flatten().next();
+        let [bytes, inodes] =
+            own.map(|own| own.plus(wanted + reserved + reserved).free()).unwrap_or_default();
+        let spare = Resources {
+            bytes: bytes.map_or(SPARE_MAX.bytes, |free| free / 16),
+            inodes: inodes.map_or(SPARE_MAX.inodes, |free| (free / 16) as i64),
+            ..SPARE_MAX
         };
-        recalls.into_iter().map(|(group, steps)| (group, page(steps))).collect()
+        spare.positive()
     }
 
-    /// The answers to the steps of a page that this state has adopted.
-    pub(super) fn answer_steps(&mut self, page: &BorderViews) -> BTreeMap<InodeId, AllowanceStep> {
-        if page.steps.is_empty() {
-            return BTreeMap::new();
-        }
-        let reserved = self.reserved();
-        let answer = |key: (InodeId, GroupId), step: AllowanceStep| match step {
-            AllowanceStep::Claim { .. } => self
-                .granted_allowances
-                .get(&key)
-                .map(|&GrantedAllowance { id, cap, .. }| AllowanceStep::Grant { id, cap }),
-            AllowanceStep::Recall { id } if !self.may_use(key, id) => Some(AllowanceStep::Return {
-                id,
-                reserved: reserved.get(&key.0).copied().unwrap_or_default(),
-            }),
-            _ => None,
-        };
-        page.steps
-            .iter()
-            .filter_map(|(&inode, &step)| Some((inode, answer((inode, page.group), step)?)))
-            .collect()
+    pub(super) fn add_allowance(&mut self, purpose: Purpose, allowance: &Allowance) {
+        self.end_allowance(purpose);
+        self.update_ceiling(purpose.directory, &allowance.ceiling);
+        self.allowances.insert(purpose, allowance.clone());
     }
 
-    /// Does this group use a grant, or would it if the grant arrived?
-    fn may_use(&self, key: (InodeId, GroupId), id: u64) -> bool {
-        let is_open = |held: &HeldAllowance| held.id < id || held.id == id && held.cap.is_some();
-        self.ceilings.get(&key).is_some() && self.held_allowances.get(&key).is_none_or(is_open)
-    }
-
-    /// Is a page older than the last report? Its contents may lack what was written under a grant that has ended.
-    pub(super) fn is_outdated(&self, page: &BorderViews) -> bool {
-        self.report_indexes.get(&page.group).is_some_and(|last| page.index < last.0)
-    }
-
-    pub(super) fn note_report(&mut self, page: &BorderViews) {
-        self.report_indexes.insert(page.group, ReportIndex(page.index));
-    }
-
-    /// Ends all grants that are older than an inode's first ceiling.
-    pub(super) fn note_ceiling(&mut self, page: &BorderViews, inode: InodeId) {
-        if self.held_allowances.get(&(inode, page.group)).is_none() {
-            self.held_allowances.insert((inode, page.group), HeldAllowance { id: page.index, cap: None });
+    /// Returns what an allowance has left.
+    pub(super) fn end_allowance(&mut self, purpose: Purpose) {
+        if let Some(allowance) = self.allowances.remove(&purpose) {
+            probe!("an allowance is returned");
+            self.add_difference(purpose.directory, -allowance.reservation());
+            self.place_use.remove(&purpose.directory);
         }
     }
 
-    /// Is a page older than the inode's first ceiling or last grant? Its sender may not have known the inode yet.
-    pub(super) fn predates_ceiling(&self, page: &BorderViews, inode: InodeId) -> bool {
-        self.held_allowances.get(&(inode, page.group)).is_some_and(|held| page.index < held.id)
+    /// The allowances that do not last, each with whether the next round ends it.
+    pub(super) fn ending_allowances(&self) -> Vec<(Purpose, bool)> {
+        if self.allowances.is_empty() {
+            return Vec::new();
+        }
+        let keeps_none = self.allowances.len() > limit!(KEPT_MAX, 1) || self.owned_slots().next().is_none();
+        let ending = self.allowances.iter().filter_map(|(purpose, allowance)| {
+            let is_over = allowance.rounds >= ROUNDS_MAX
+                || allowance.version < self.quota_version()
+                || self.owns(purpose.directory);
+            (is_over || keeps_none || !allowance.ceiling.is_empty()).then_some((*purpose, is_over))
+        });
+        ending.collect()
     }
 
-    /// Takes one step of a page whose views are adopted. An error is the growth for which a claim must wait.
-    pub(super) fn take_step(
-        &mut self,
-        page: &BorderViews,
-        inode: InodeId,
-        step: AllowanceStep,
-        time: WallTime,
-    ) -> Result<(), Growth> {
-        let key = (inode, page.group);
-        match step {
-            AllowanceStep::Grant { id, cap } => {
-                self.hold_allowance(key, HeldAllowance { id, cap: Some(cap) })
+    /// Ends the allowances that are due. Returns the directories whose ceilings are to be renewed.
+    pub(super) fn age_allowances(&mut self) -> Vec<InodeId> {
+        let mut renewed = Vec::new();
+        for (purpose, is_over) in self.ending_allowances() {
+            if is_over {
+                self.end_allowance(purpose);
+            } else {
+                self.allowances.change(&purpose, |allowance| allowance.rounds += 1);
+                renewed.extend(self.is_below_remote_quota(purpose.directory).then_some(purpose.directory));
             }
-            AllowanceStep::Recall { id } => self.hold_allowance(key, HeldAllowance { id, cap: None }),
-            _ if self.is_outdated(page) => {}
-            AllowanceStep::Claim { wanted, ended } => {
-                self.grant_allowance(page, inode, (wanted, ended), time)?
-            }
-            AllowanceStep::Return { id, reserved } => self.reduce_allowance(page, inode, id, reserved),
         }
-        Ok(())
-    }
-
-    fn grant_allowance(
-        &mut self,
-        page: &BorderViews,
-        inode: InodeId,
-        (wanted, ended): (Amount, Option<u64>),
-        time: WallTime,
-    ) -> Result<(), Growth> {
-        let (old, contents) =
-            (self.granted_allowances.get(&(inode, page.group)).copied(), self.remote_contents_of(inode));
-        let open = old.filter(|old| Some(old.id) != ended);
-        let needed = open.map_or(wanted, |open| wanted.at_least(open.cap));
-        let is_full = old.is_none() && self.granted_allowances.len() >= GRANTS_MAX;
-        // The name may be on its way to or from this group, with a slot.
-        let is_named = self.remote_names_of(inode).next().is_some();
-        if is_full || !is_named || open.is_some_and(|open| open.cap == needed) {
-            return Ok(());
-        }
-        let growth = Growth { inode, gain: needed + -old.map_or(contents, |old| contents.at_least(old.cap)) };
-        let mut spare = self.spare_after(growth, time).map_err(|_| growth)?;
-        if self.limited_places(inode).iter().any(|at| page.scarce.contains(at)) {
-            // If the last cap was too low, small changes may have overtaken a large one.
-            let margin = open.map(|_| needed.beyond(contents)).unwrap_or_default();
-            spare = spare + -spare.beyond(margin);
-        }
-        let (id, cap) = (self.applied(), (needed + spare).as_cap());
-        self.granted_allowances.insert(
-            (inode, page.group),
-            GrantedAllowance { id, since: open.map_or(id, |open| open.since), cap },
-        );
-        self.note_report(page);
-        Ok(())
-    }
-
-    fn reduce_allowance(&mut self, page: &BorderViews, inode: InodeId, id: u64, reserved: Amount) {
-        let (key, cap) = ((inode, page.group), (self.remote_contents_of(inode) + reserved).as_cap());
-        match self.granted_allowances.get(&key).filter(|old| old.id == id) {
-            Some(_) if reserved == Amount::default() => _ = self.granted_allowances.remove(&key),
-            Some(&old) if old.cap != cap => {
-                _ = self.granted_allowances.insert(key, GrantedAllowance { cap, ..old })
-            }
-            _ => return,
-        }
-        probe!("an allowance is returned");
-        self.note_report(page);
-    }
-
-    fn hold_allowance(&mut self, key: (InodeId, GroupId), held: HeldAllowance) {
-        if plant!("quota-allowance-spent-twice", self.may_use(key, held.id), true) {
-            self.held_allowances.insert(key, held);
-        }
+        renewed
     }
 }

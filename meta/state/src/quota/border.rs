@@ -1,265 +1,350 @@
-//! Totals across groups. A *border inode* belongs to one group, and has a name in another.
+//! Carries differences and claims from a border to the group of its directory, exactly once.
 //!
-//! The two leaders exchange their views of it in the background: the owner its contents, the other group its
-//! [`Ceiling`]. Each logs what differs. Views are absolute, so the next exchange corrects one that was lost or late.
+//! ```text
+//! the sending group                      the group with the slot
+//!   logs a batch for one slot
+//!   Delivery, repeated  ---------------> logs it: adds the differences, grants the claims, keeps a receipt
+//!   logs the receipt    <--------------- Receipts
+//! ```
+//!
+//! A group has at most one batch for each slot. The receipt belongs to the slot, so it recognizes a repeated batch
+//! wherever the slot has moved. Groups in which nothing changes send nothing.
 
-use super::allowance::{AllowanceStep, Growth};
+use super::allowance::{Allowance, Purpose};
 use super::ceiling::Ceiling;
-use super::totals::add_to;
+use super::{Claim, Restrictions, Shortage};
+use crate::command::{CommandKind, GroupCommand};
 use crate::store::field::keyed_records;
-use crate::store::record::{Reader, Sink};
-use crate::{Amount, Field, QuotaSet, State, fields};
-use mooseng_core::id::{GroupId, IdKind, InodeId};
+use crate::{Amount, Field, State, fields};
+use mooseng_core::id::{GroupId, InodeId, SLOTS, Slot};
 use mooseng_core::time::WallTime;
-use std::collections::{BTreeMap, BTreeSet};
+use mooseng_core::{limit, plant, probe};
+use std::collections::BTreeMap;
 
-/// No report has more files or directories, so sums cannot overflow.
-const COUNT_MAX: u64 = 1 << 40;
+/// Max directories in a batch. It bounds the size of a receipt.
+const BATCH_DIRECTORIES_MAX: usize = 32;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum BorderView {
-    Contents(Amount),
-    Ceiling(Ceiling),
-    /// The group has neither the inode nor a name of it.
-    Unnamed,
+pub enum BorderCommand {
+    /// Ages the allowances, and puts up to `count_max` directories into batches. `version` is the root group's.
+    Round {
+        version: u64,
+        count_max: u32,
+    },
+    /// Continues a round that has left differences unsent.
+    Continue {
+        count_max: u32,
+    },
+    /// Puts claims into batches, in exchange for the allowances that do not suffice.
+    Claim(Vec<Claim>),
+    Deliver {
+        delivery: Delivery,
+        restrictions: Restrictions,
+    },
+    Confirm(Receipts),
+    /// Lets the root group raise the quota version.
+    Announce,
+    /// The root group has done so after this entry of the own log.
+    Announced {
+        index: u64,
+    },
 }
 
-/// What one group knows of some inodes at its border with another.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(crate) struct Batch {
+    /// The index of the sender's log entry that made it.
+    pub(super) number: u64,
+    pub(super) differences: BTreeMap<InodeId, Amount>,
+    claims: Vec<Claim>,
+}
+
+/// The answer to a group's last batch for a slot.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(crate) struct Receipt {
+    pub(super) number: u64,
+    pub(super) grants: Vec<(Purpose, Allowance)>,
+    /// For the batch's other directories below a quota.
+    ceilings: BTreeMap<InodeId, Ceiling>,
+}
+
+/// Some batches of one group for another.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct BorderViews {
-    pub group: GroupId,
-    /// How far that group had applied its log.
-    pub(super) index: u64,
-    pub views: BTreeMap<InodeId, BorderView>,
-    pub steps: BTreeMap<InodeId, AllowanceStep>,
-    /// The quotas below which claims get little more than they need. The receiving leader sets them.
-    pub scarce: QuotaSet,
+pub struct Delivery {
+    sender: GroupId,
+    version: u64,
+    batches: BTreeMap<Slot, Batch>,
 }
 
-fields!(enum BorderView {
-    1 => Contents(amount),
-    2 => Ceiling(ceiling),
-    3 => Unnamed,
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Receipts(BTreeMap<Slot, Receipt>);
+
+fields!(enum BorderCommand {
+    1 => Round { version, count_max },
+    2 => Continue { count_max },
+    3 => Claim(claims),
+    4 => Deliver { delivery, restrictions },
+    5 => Confirm(receipts),
+    6 => Announce,
+    7 => Announced { index },
 });
-fields!(struct BorderViews { group, index, views, steps, scarce });
+fields!(struct Batch { number, differences, claims });
+fields!(struct Receipt { number, grants, ceilings });
+fields!(struct Delivery { sender, version, batches });
+fields!(struct Receipts { 0 });
+keyed_records! {
+    171 => Batch: Slot,
+    172 => Receipt: (InodeId, GroupId),
+}
 
-impl Field for Amount {
-    fn write<S: Sink>(&self, sink: &mut S) {
-        [self.files, self.directories].into_iter().for_each(|count| sink.u64(count.cast_unsigned()));
-        self.bytes.cast_unsigned().write(sink);
-    }
+fn receipt_key(slot: Slot, sender: GroupId) -> (InodeId, GroupId) {
+    (InodeId::unused_in(slot), sender)
+}
 
-    fn read(reader: &mut Reader<'_>) -> Result<Self, &'static str> {
-        Ok(Self::reported([u64::read(reader)?, u64::read(reader)?], u128::read(reader)?))
+impl From<BorderCommand> for CommandKind {
+    fn from(command: BorderCommand) -> Self {
+        Self::Groups(GroupCommand::Borders(command))
     }
 }
 
-impl Amount {
-    pub(super) fn reported(counts: [u64; 2], bytes: u128) -> Self {
-        let [files, directories] = counts.map(|count| count.min(COUNT_MAX) as i64);
-        Self { files, directories, bytes: bytes.min(u128::from(COUNT_MAX) << 63) as i128 }
+impl Receipts {
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
     }
 }
 
-keyed_records! { 143 => Amount: InodeId, }
+/// The batches of one log entry.
+struct NewBatches {
+    batches: BTreeMap<Slot, Batch>,
+    directories_left: usize,
+}
+
+impl NewBatches {
+    fn new(directories_left: usize) -> Self {
+        Self { batches: BTreeMap::new(), directories_left }
+    }
+
+    /// Moves what is unsent for a directory into its batch, if there is space.
+    fn add(&mut self, state: &mut State, directory: InodeId) -> Option<&mut Batch> {
+        let slot = directory.slot();
+        if self.directories_left == 0 || state.has_batch(slot) {
+            return None;
+        }
+        let batch =
+            self.batches.entry(slot).or_insert_with(|| Batch { number: state.applied(), ..Batch::default() });
+        if !batch.differences.contains_key(&directory) {
+            if batch.differences.len() >= limit!(BATCH_DIRECTORIES_MAX, 1) {
+                return None;
+            }
+            let unsent = state.unsent.remove(&(slot, directory));
+            batch.differences.insert(directory, unsent.map(|unsent| unsent.0).unwrap_or_default());
+            self.directories_left -= 1;
+        }
+        Some(batch)
+    }
+
+    fn finish(self, state: &mut State) {
+        self.batches.into_iter().for_each(|(slot, batch)| _ = state.batches.insert(slot, batch));
+    }
+}
 
 impl State {
-    /// The views of up to `count_max` border inodes from `first` on, by the other group. Also returns the next inode.
-    pub fn border_pages(
+    pub(crate) fn apply_border(&mut self, command: &BorderCommand, time: WallTime) {
+        match command {
+            BorderCommand::Round { version, count_max } => {
+                self.learn_quota_version(*version);
+                let renewed = self.age_allowances();
+                self.batch_differences(renewed, *count_max as usize);
+            }
+            BorderCommand::Continue { count_max } => self.batch_differences(Vec::new(), *count_max as usize),
+            BorderCommand::Claim(claims) => self.batch_claims(claims),
+            BorderCommand::Deliver { delivery, restrictions } => {
+                _ = self.receive(delivery, restrictions, time)
+            }
+            BorderCommand::Confirm(receipts) => {
+                receipts.0.iter().for_each(|(slot, receipt)| self.confirm(*slot, receipt))
+            }
+            BorderCommand::Announce => self.outdate_allowances(),
+            BorderCommand::Announced { index } => self.end_announcement(*index),
+        }
+    }
+
+    /// Would a round change anything that another group needs?
+    pub fn needs_border_round(&self, version: u64) -> bool {
+        let reaches_border = || self.pending_sums().iter().any(|(at, sum)| !sum.is_zero() && !self.owns(*at));
+        version > self.quota_version()
+            || self.has_sendable_differences()
+            || !self.ending_allowances().is_empty()
+            || !self.slot_table().is_single() && reaches_border()
+    }
+
+    pub fn has_sendable_differences(&self) -> bool {
+        self.sendable(Slot::default()).next().is_some()
+    }
+
+    /// Would the totals or a quota be wrong if this group ended now?
+    pub fn has_border_work(&self) -> bool {
+        self.unpropagated.len() + self.unsent.len() + self.batches.len() + self.allowances.len() > 0
+            || self.unannounced_quota().is_some()
+    }
+
+    pub fn has_batch(&self, slot: Slot) -> bool {
+        self.batches.get(&slot).is_some()
+    }
+
+    /// The slots for which a batch awaits its receipt.
+    pub fn batch_slots(&self) -> impl Iterator<Item = Slot> {
+        self.batches.iter().map(|(slot, _)| *slot)
+    }
+
+    /// The directories with unsent differences that fit into new batches, from a slot on.
+    fn sendable(&self, first: Slot) -> impl Iterator<Item = InodeId> {
+        let seek = |slot| self.unsent.first_from(&(slot, InodeId::default())).map(|((slot, _), _)| *slot);
+        let slots = std::iter::successors(seek(first), move |slot| seek(Slot::new(slot.get() + 1)?));
+        slots.filter(|slot| !self.has_batch(*slot) && !self.is_frozen(*slot)).flat_map(move |slot| {
+            let all = self.unsent.iter_from(&(slot, InodeId::default()));
+            let directories = all.map_while(move |((of, directory), _)| (*of == slot).then_some(*directory));
+            directories.filter(|directory| !self.is_wholly_locked(*directory)).take(BATCH_DIRECTORIES_MAX)
+        })
+    }
+
+    fn batch_differences(&mut self, renewed: Vec<InodeId>, count_max: usize) {
+        self.propagate_all();
+        // Each entry begins at another slot, so that busy ones cannot starve the rest.
+        let first =
+            Slot::new((self.applied().wrapping_mul(2_531) % u64::from(SLOTS)) as u16).unwrap_or_default();
+        let changed =
+            Vec::from_iter(self.sendable(first).chain(self.sendable(Slot::default())).take(count_max));
+        let mut batches = NewBatches::new(count_max);
+        for directory in changed.into_iter().chain(renewed) {
+            batches.add(self, directory);
+        }
+        batches.finish(self);
+    }
+
+    /// Can a claim go into a batch now? A border in this group's own slots ends soon, and needs none.
+    pub fn may_claim(&self, claim: &Claim) -> bool {
+        !self.is_satisfied(claim)
+            && !self.owns(claim.directory())
+            && !self.has_batch(claim.directory().slot())
+    }
+
+    fn batch_claims(&mut self, claims: &[Claim]) {
+        let claims = Vec::from_iter(claims.iter().filter(|claim| self.may_claim(claim)));
+        claims.iter().for_each(|claim| self.end_allowance(claim.purpose));
+        self.propagate_all();
+        let mut batches = NewBatches::new(claims.len());
+        for claim in claims {
+            if let Some(batch) = batches.add(self, claim.directory()) {
+                batch.claims.push(*claim);
+            }
+        }
+        batches.finish(self);
+    }
+
+    /// For each receiving group, the batches of these slots, as far as they fit into `count_max` directories.
+    pub fn deliveries(
         &self,
-        first: InodeId,
+        slots: impl IntoIterator<Item = Slot>,
         count_max: usize,
+    ) -> Vec<(GroupId, Delivery)> {
+        let mut by_group: BTreeMap<GroupId, (usize, BTreeMap<Slot, Batch>)> = BTreeMap::new();
+        for slot in slots {
+            let Some(batch) = self.batches.get(&slot) else { continue };
+            let (count, batches) = by_group.entry(self.ownership(slot).group).or_default();
+            *count += batch.differences.len();
+            if *count <= count_max || batches.is_empty() {
+                batches.insert(slot, batch.clone());
+            }
+        }
+        let delivery = |batches| Delivery { sender: self.group(), version: self.quota_version(), batches };
+        by_group.into_iter().map(|(group, (_, batches))| (group, delivery(batches))).collect()
+    }
+
+    fn accepts(&self, slot: Slot, batch: &Batch, sender: GroupId) -> bool {
+        let is_new =
+            self.receipts.get(&receipt_key(slot, sender)).is_none_or(|last| last.number < batch.number);
+        self.owns_slot(slot) && !self.is_frozen(slot) && plant!("border-batch-counted-twice", is_new, true)
+    }
+
+    /// Would a delivery change this state?
+    pub fn is_news(&self, delivery: &Delivery) -> bool {
+        delivery.batches.iter().any(|(slot, batch)| self.accepts(*slot, batch, delivery.sender))
+    }
+
+    /// What this group lacks to grant all claims of a delivery.
+    pub fn shortages_for(
+        mut self,
+        delivery: &Delivery,
+        restrictions: &Restrictions,
         time: WallTime,
-    ) -> (BTreeMap<GroupId, BorderViews>, Option<InodeId>) {
-        let mut inodes = distinct(
-            self.remote_names.iter_from(&(first, InodeId::default())).map(|((inode, _), _)| *inode),
-            count_max + 1,
-        );
-        let owned = self.ceilings.iter_from(&(first, GroupId(0))).map(|((inode, _), _)| *inode);
-        inodes.extend(distinct(owned, count_max + 1));
-        let mut pages = BTreeMap::new();
-        for (inode, view) in self.views_of(inodes.iter().copied().take(count_max), time).views {
-            let others = self.ceilings_of(inode).map(|(group, _)| group).chain([self.owner_of(inode)]);
-            for other in others.filter(|other| *other != self.group()) {
-                let page = pages.entry(other).or_insert_with(|| self.views_of([], time));
-                page.views.insert(inode, view.clone());
-            }
+    ) -> Vec<Shortage> {
+        if delivery.batches.values().all(|batch| batch.claims.is_empty()) {
+            return Vec::new();
         }
-        (pages, inodes.into_iter().nth(count_max))
+        self.receive(delivery, restrictions, time)
     }
 
-    pub(crate) fn views_of(&self, inodes: impl IntoIterator<Item = InodeId>, time: WallTime) -> BorderViews {
-        let contents = self.contents();
-        let view = |inode| match self.is_remote(inode) {
-            true if self.remote_names_of(inode).next().is_none() => (inode, BorderView::Unnamed),
-            true => (inode, BorderView::Ceiling(self.ceiling_for(inode, time))),
-            false => (inode, BorderView::Contents(contents(inode))),
-        };
-        let views = inodes.into_iter().map(view).collect();
-        BorderViews {
-            group: self.group(),
-            index: self.applied(),
-            views,
-            steps: BTreeMap::new(),
-            scarce: QuotaSet::new(),
-        }
-    }
-
-    /// The reply to another group's page. The news in its steps must be applied first.
-    pub fn reply_to(&mut self, page: &BorderViews, time: WallTime) -> BorderViews {
-        BorderViews { steps: self.answer_steps(page), ..self.views_of(page.views.keys().copied(), time) }
-    }
-
-    /// What to log of another group's page, and the growths for which its claims must wait.
-    pub fn news_in(mut self, page: &BorderViews, time: WallTime) -> (Option<BorderViews>, Vec<Growth>) {
-        let mut news = page.clone();
-        if !page.steps.is_empty() {
-            // A step relies on its view, which entries ahead in the log may turn into news.
-            let before = self.tables_sum();
-            self.scalars.applied += 1;
-            let waiting = self.adopt_page(page, time);
-            return ((self.tables_sum() != before).then_some(news), waiting);
-        }
-        news.views.retain(|inode, view| self.is_news(page, *inode, view));
-        ((!news.views.is_empty()).then_some(news), Vec::new())
-    }
-
-    /// Returns the growths for which claims must wait.
-    pub(crate) fn adopt_page(&mut self, page: &BorderViews, time: WallTime) -> Vec<Growth> {
-        self.adopt_views(page);
-        page.steps
-            .iter()
-            .filter_map(|(inode, step)| self.take_step(page, *inode, *step, time).err())
-            .collect()
-    }
-
-    /// Would another group's view change this state?
-    fn is_news(&self, page: &BorderViews, inode: InodeId, view: &BorderView) -> bool {
-        match view {
-            BorderView::Contents(amount) => {
-                self.remote_names_of(inode).next().is_some()
-                    && self.remote_contents_of(inode) != *amount
-                    && !self.is_outdated(page)
+    fn receive(&mut self, delivery: &Delivery, restrictions: &Restrictions, time: WallTime) -> Vec<Shortage> {
+        self.learn_quota_version(delivery.version);
+        let mut shortages = Vec::new();
+        for (&slot, batch) in &delivery.batches {
+            if !self.accepts(slot, batch, delivery.sender) {
+                continue;
             }
-            BorderView::Ceiling(ceiling) => {
-                !self.is_remote(inode)
-                    && self.ceilings.get(&(inode, page.group)).unwrap_or(&Ceiling::default()) != ceiling
-                    && !self.predates_ceiling(page, inode)
+            probe!("a difference crosses a border");
+            batch.differences.iter().for_each(|(directory, amount)| self.add_difference(*directory, *amount));
+            let mut receipt = Receipt { number: batch.number, ..Receipt::default() };
+            for claim in &batch.claims {
+                let granted = self.grant(*claim, restrictions, time, &mut shortages);
+                receipt.grants.extend(granted.map(|allowance| (claim.purpose, allowance)));
             }
-            // If the parent should be there, its slot is moving, or this group has yet to learn where it went.
-            BorderView::Unnamed => {
-                self.ceilings.get(&(inode, page.group)).is_some()
-                    && self.group_of_parent(inode) != Some(page.group)
-                    && !self.predates_ceiling(page, inode)
-            }
-        }
-    }
-
-    /// The group that should have the name of a directory.
-    pub(crate) fn group_of_parent(&self, inode: InodeId) -> Option<GroupId> {
-        self.recorded_parent(inode).map(|parent| self.owner_of(parent))
-    }
-
-    pub(crate) fn adopt_views(&mut self, page @ BorderViews { group, views, .. }: &BorderViews) {
-        let mut changed = BTreeSet::new();
-        for (&inode, view) in views {
-            let had_limit = self.has_limit(inode);
-            match view {
-                _ if !self.is_news(page, inode, view) => {}
-                BorderView::Contents(amount) => {
-                    self.set_remote_contents(inode, *amount);
-                    self.note_report(page);
-                }
-                BorderView::Unnamed => {
-                    if let Some((ceiling, next)) =
-                        self.remove_ceiling((inode, *group)).zip(self.group_of_parent(inode))
-                    {
-                        self.assume_ceiling((inode, next), ceiling);
-                    }
-                }
-                BorderView::Ceiling(none) if *none == Ceiling::default() => {
-                    _ = self.remove_ceiling((inode, *group))
-                }
-                BorderView::Ceiling(ceiling) => {
-                    self.ceilings.insert((inode, *group), ceiling.clone());
-                    self.note_ceiling(page, inode);
+            for &directory in batch.differences.keys() {
+                let ceiling = self.ceiling(directory, time).unwrap_or_default();
+                if !ceiling.is_empty()
+                    && receipt.grants.iter().all(|(purpose, _)| purpose.directory != directory)
+                {
+                    receipt.ceilings.insert(directory, ceiling);
                 }
             }
-            if inode.kind() == IdKind::Directory && had_limit != self.has_limit(inode) {
-                changed.insert(inode);
+            self.receipts.insert(receipt_key(slot, delivery.sender), receipt);
+        }
+        shortages
+    }
+
+    fn receipt_for(&self, slot: Slot, batch: &Batch, sender: GroupId) -> Option<&Receipt> {
+        self.receipts.get(&receipt_key(slot, sender)).filter(|receipt| receipt.number == batch.number)
+    }
+
+    /// The receipts for a delivery, as far as they fit into `bytes_max`. The first one always fits.
+    pub fn receipts_for(&self, delivery: &Delivery, bytes_max: usize) -> Receipts {
+        let mut receipts = Receipts::default();
+        let mut bytes = 0;
+        for (&slot, batch) in &delivery.batches {
+            let Some(receipt) = self.receipt_for(slot, batch, delivery.sender) else { continue };
+            bytes += receipt.to_bytes().len() + size_of::<Slot>();
+            if bytes <= bytes_max || receipts.is_empty() {
+                receipts.0.insert(slot, receipt.clone());
             }
         }
-        if !changed.is_empty() {
-            self.reset_quota_use(changed);
+        receipts
+    }
+
+    fn confirm(&mut self, slot: Slot, receipt: &Receipt) {
+        let is_awaited = self.batches.get(&slot).is_some_and(|batch| batch.number == receipt.number);
+        if is_awaited && let Some(batch) = self.batches.remove(&slot) {
+            batch.differences.keys().for_each(|directory| _ = self.place_use.remove(directory));
+        }
+        if plant!("quota-allowance-spent-twice", is_awaited, true) {
+            receipt.grants.iter().for_each(|(purpose, allowance)| self.add_allowance(*purpose, allowance));
+            receipt.ceilings.iter().for_each(|(directory, ceiling)| self.update_ceiling(*directory, ceiling));
         }
     }
 
-    /// An inode of this group's own slots counts as remote, too, while a transaction creates or deletes it.
-    pub(crate) fn is_remote(&self, inode: InodeId) -> bool {
-        self.inodes.get(&inode).is_none()
+    /// What has reached a border, but is not in its last ceiling.
+    pub(super) fn unconfirmed(&self, border: InodeId) -> Amount {
+        let slot = border.slot();
+        let unsent = self.unsent.get(&(slot, border)).map(|unsent| unsent.0);
+        let sent = self.batches.get(&slot).and_then(|batch| batch.differences.get(&border).copied());
+        unsent.unwrap_or_default() + sent.unwrap_or_default()
     }
-
-    pub(super) fn remote_contents_of(&self, inode: InodeId) -> Amount {
-        self.remote_contents.get(&inode).copied().unwrap_or_default()
-    }
-
-    /// The directories with names of a remote inode, and the number of names.
-    pub(crate) fn remote_names_of(&self, inode: InodeId) -> impl Iterator<Item = (InodeId, u32)> {
-        let all = self.remote_names.iter_from(&(inode, InodeId::default()));
-        all.map_while(move |((of, directory), count)| (*of == inode).then_some((*directory, *count)))
-    }
-
-    pub(super) fn count_remote_name(&mut self, directory: InodeId, inode: InodeId, sign: i32) {
-        let count = self.remote_names.remove(&(inode, directory)).unwrap_or(0).saturating_add_signed(sign);
-        if count > 0 {
-            self.remote_names.insert((inode, directory), count);
-        } else if self.remote_names_of(inode).next().is_none() {
-            self.remote_contents.remove(&inode);
-        }
-    }
-
-    /// Does nothing unless the inode is remote and has a name here.
-    pub(crate) fn set_remote_contents(&mut self, inode: InodeId, contents: Amount) {
-        let gain = contents + -self.remote_contents_of(inode);
-        for (directory, count) in
-            Vec::from_iter(self.remote_names_of(inode).take_while(|_| gain != Amount::default()))
-        {
-            self.remote_contents.insert(inode, contents);
-            add_to(&mut self.unpropagated, directory, gain.times(count));
-            let quota = self.nearest_quota(directory);
-            self.charge(vec![(quota, gain.times(count))]);
-        }
-    }
-
-    /// The directory of each name that an inode has here.
-    pub(crate) fn directories_naming(&self, inode: InodeId) -> impl Iterator<Item = InodeId> {
-        let names = self.names_of(inode).chain(self.remote_names_of(inode));
-        names.flat_map(|(directory, count)| std::iter::repeat_n(directory, count as usize))
-    }
-
-    /// Inserts or removes the record of an inode that may have names here.
-    pub(crate) fn keeping_names<T>(&mut self, inode: InodeId, change: impl FnOnce(&mut Self) -> T) -> T {
-        if self.is_scratch {
-            return change(self);
-        }
-        let names = Vec::from_iter(self.directories_naming(inode));
-        names.iter().for_each(|directory| self.subtract_name(*directory, inode));
-        let result = change(self);
-        names.iter().for_each(|directory| self.count_name(*directory, inode));
-        if !names.is_empty() {
-            self.rebuild_quota_use();
-        }
-        result
-    }
-}
-
-/// The first `count` different inodes.
-fn distinct(mut inodes: impl Iterator<Item = InodeId>, count: usize) -> BTreeSet<InodeId> {
-    let mut found = BTreeSet::new();
-    while found.len() < count
-        && let Some(inode) = inodes.next()
-    {
-        found.insert(inode);
-    }
-    found
 }

@@ -1,26 +1,33 @@
-//! Directory quotas: their records, and the check that a change stays within them.
+//! Directory totals and quotas. This file has the records of quotas and their grace periods.
 
 pub(crate) mod allowance;
+pub(crate) mod amount;
 pub(crate) mod border;
 pub(crate) mod ceiling;
+mod check;
+mod enforce;
+pub(crate) mod names;
+pub(crate) mod orphan_limit;
 pub(crate) mod recount;
 pub(crate) mod set_quota;
 pub(crate) mod totals;
 mod usage;
+pub(crate) mod version;
+
+#[cfg(test)]
+mod tests;
+
+pub use allowance::{Claim, Restrictions, Shortage};
+pub use border::{BorderCommand, Delivery, Receipts};
+pub use check::{TotalsCheck, check_sums, count_again};
 
 use crate::namespace::inode::take_id;
 use crate::store::record::{Reader, Sink, StateRecord};
-use crate::{Amount, QuotaSet, State};
+use crate::{Amount, State};
 use mooseng_core::id::InodeId;
-use mooseng_core::namespace::{Limit, Quota, QuotaLimits, Refusal};
+use mooseng_core::namespace::{Limit, Quota, QuotaLimits};
 use mooseng_core::time::WallTime;
 use mooseng_core::{plant, probe};
-use totals::saturated;
-use usage::Gains;
-
-/// Max size of an orphan whose last name was below a quota on bytes. No total counts an orphan.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct OrphanLimit(u64);
 
 /// When the grace period ends if `used` is the use at `time`. `running` is the end of an earlier one.
 fn grace_end(limit: Limit, used: i128, running: Option<WallTime>, new: WallTime) -> Option<WallTime> {
@@ -35,30 +42,11 @@ fn with_use(quota: Quota, used: Amount, time: WallTime) -> Quota {
     Quota {
         limits,
         bytes_grace_end: grace_end(limits.bytes, used.bytes, bytes_grace_end, new),
-        inodes_grace_end: grace_end(limits.inodes, used.inodes(), inodes_grace_end, new),
+        inodes_grace_end: grace_end(limits.inodes, used.used().inodes.into(), inodes_grace_end, new),
     }
-}
-
-/// Does the quota forbid this gain? Use that does not grow is never refused, even above a limit.
-fn forbids(quota: Quota, used: Amount, gain: Amount, time: WallTime) -> bool {
-    let used = used + gain;
-    let Quota { limits, bytes_grace_end, inodes_grace_end } = with_use(quota, used, time);
-    // Without a grace period, a clock that steps back must not create one.
-    let has_ended = |end: WallTime| end <= time || limits.grace_seconds == 0;
-    let exceeds = |limit: Limit, used: i128, gain: i128, grace_end: Option<WallTime>| {
-        let is_late = plant!("soft-limit-never-enforced", grace_end.is_some_and(has_ended), false);
-        let grows = plant!("full-quota-refuses-any-change", gain > 0, true);
-        grows && (is_late || limit.hard.is_some_and(|hard| used > i128::from(hard)))
-    };
-    exceeds(limits.bytes, used.bytes, gain.bytes, bytes_grace_end)
-        || exceeds(limits.inodes, used.inodes(), gain.inodes(), inodes_grace_end)
 }
 
 impl State {
-    pub(crate) fn has_quotas(&self) -> bool {
-        self.quotas.len() + self.ceilings.len() > 0 && !self.is_scratch
-    }
-
     pub fn quota(&self, directory: InodeId) -> Option<Quota> {
         self.quotas.get(&directory).copied()
     }
@@ -72,138 +60,36 @@ impl State {
     }
 
     /// Replaces or removes a quota. As on Linux, this restarts a grace period.
-    pub(crate) fn set_quota(&mut self, directory: InodeId, limits: QuotaLimits, time: WallTime) {
+    pub(crate) fn set_quota(&mut self, directory: InodeId, limits: QuotaLimits) {
         if limits.is_unlimited() {
-            self.remove_quota(directory);
-            return;
+            return self.remove_quota(directory);
         }
-        if self.quota(directory).is_none() {
-            self.add_quota_use(directory);
+        if self.quotas.insert(directory, Quota { limits, ..Quota::default() }).is_none() {
+            self.clear_quota_caches();
+            self.outdate_allowances();
         }
-        self.quotas
-            .insert(directory, with_use(Quota { limits, ..Quota::default() }, self.use_of(directory), time));
+        self.charged_quotas.insert(directory, ());
+    }
+
+    fn remove_quota(&mut self, directory: InodeId) {
+        if self.quotas.remove(&directory).is_some() {
+            self.clear_quota_caches();
+        }
     }
 
     /// Starts or ends grace periods at the end of a command, so that only its net change counts.
     pub(crate) fn update_grace_periods(&mut self, time: WallTime) {
-        for (directory, ()) in std::mem::take(&mut self.charged_quotas).iter() {
-            let Some(quota) = self.quota(*directory) else { continue };
-            let updated = with_use(quota, self.use_of(*directory), time);
+        for (&directory, ()) in std::mem::take(&mut self.charged_quotas).iter() {
+            let Some(quota) = self.quota(directory) else { continue };
+            if self.is_border(directory) {
+                continue;
+            }
+            self.cache_use([directory]);
+            let updated = with_use(quota, self.use_of(directory), time);
             if updated != quota {
                 probe!("a grace period starts or ends");
-                self.quotas.insert(*directory, updated);
+                self.quotas.insert(directory, updated);
             }
-        }
-    }
-
-    /// The quotas of these directories, each with its use and its gain.
-    fn quotas_among(&self, gains: Vec<(InodeId, Amount)>) -> impl Iterator<Item = (Quota, Amount, Amount)> {
-        gains.into_iter().filter_map(|(at, gain)| Some((self.quota(at)?, self.use_of(at), gain)))
-    }
-
-    /// Refuses a change if what these directories gain together exceeds a quota. Call it before the change.
-    pub(crate) fn check_gains(&mut self, gains: &[(InodeId, Amount)], time: WallTime) -> Result<(), Refusal> {
-        self.check_gains_except(gains, &QuotaSet::new(), time)
-    }
-
-    pub(crate) fn check_gains_except(
-        &mut self,
-        gains: &[(InodeId, Amount)],
-        exempt: &QuotaSet,
-        time: WallTime,
-    ) -> Result<(), Refusal> {
-        if !self.has_quotas() {
-            return Ok(());
-        }
-        let gains = gains.iter().map(|(directory, gain)| (self.nearest_quota(*directory), *gain)).collect();
-        self.check_limits(gains, exempt, exempt.is_empty(), time)
-    }
-
-    /// Only a change with a single gain in the whole cluster needs allowances. Those for two gains might never fit at once.
-    fn check_limits(
-        &mut self,
-        mut gains: Gains,
-        exempt: &QuotaSet,
-        is_complete: bool,
-        time: WallTime,
-    ) -> Result<(), Refusal> {
-        gains.retain(|(quota, _)| quota.is_some());
-        let single = gains.first().copied().filter(|_| is_complete && gains.len() == 1);
-        let mut gains = self.with_outer_quotas(gains);
-        if !self.ceilings.is_empty() {
-            for (at, gain) in &gains {
-                self.check_ceilings(*at, self.use_of(*at), *gain, exempt)?;
-            }
-        }
-        gains.retain(|(at, _)| !exempt.contains(at));
-        let mut quotas = self.quotas_among(gains).take(plant!("outer-quota-ignored", usize::MAX, 1));
-        if quotas.any(|(quota, used, gain)| forbids(quota, used, gain, time)) {
-            probe!("a quota refuses a change");
-            return Err(Refusal::QuotaExceeded);
-        }
-        drop(quotas);
-        let Some((Some(directory), gain)) = single else { return Ok(()) };
-        self.check_allowances(directory, gain, time)
-    }
-
-    /// Refuses to extend a file to `size` beyond a quota above any of its names.
-    pub(crate) fn check_size(&mut self, file: InodeId, size: u64, time: WallTime) -> Result<(), Refusal> {
-        if !self.has_quotas() && self.orphan_limits.is_empty() {
-            return Ok(());
-        }
-        let Some(growth @ 1..) = self.inodes.get(&file).and_then(|record| size.checked_sub(record.size()))
-        else {
-            return Ok(());
-        };
-        if self.orphan_limits.get(&file).is_some_and(|limit| size > limit.0) {
-            return Err(Refusal::QuotaExceeded);
-        }
-        if !self.has_quotas() {
-            return Ok(());
-        }
-        let (gain, ceilings) = (Amount::growth(growth.into(), 1), self.ceilings_of(file).count());
-        self.check_ceilings(file, self.contents()(file), gain, &QuotaSet::new())?;
-        if ceilings > 0 && self.inodes.get(&file).is_some_and(|record| record.links == 1) {
-            self.check_allowances(file, gain, time)?;
-        }
-        let gains = self.gains_of_growth(file, growth.into());
-        self.check_limits(gains, &QuotaSet::new(), ceilings == 0, time)
-    }
-
-    /// Limits a file that has just lost its last name, in `directory`, to the bytes that are free there now.
-    /// Without a `directory`, that name was in another group.
-    pub(crate) fn limit_orphan(&mut self, file: InodeId, directory: Option<InodeId>) {
-        if !self.has_quotas() {
-            return;
-        }
-        let start =
-            Vec::from_iter(directory.map(|directory| (self.nearest_quota(directory), Amount::default())));
-        let above = self.with_outer_quotas(start);
-        let limited = above.iter().map(|(at, _)| *at);
-        let elsewhere = limited.chain([file]).filter_map(|at| self.bytes_below_ceilings(at)).min();
-        let free = self.quotas_among(above).filter_map(|(quota, used, _)| {
-            let Limit { soft, hard } = quota.limits.bytes;
-            Some(saturated(i128::from(hard.or(soft)?) - used.bytes))
-        });
-        if let Some(free) = free.chain(elsewhere).min() {
-            self.orphan_limits.insert(file, OrphanLimit(free));
-        }
-    }
-
-    pub(super) fn check_quotas(&self) -> Result<(), String> {
-        for (directory, quota) in self.quotas.iter() {
-            if self.directory(*directory).is_err() {
-                return Err(format!("{directory:?} has a quota and is no directory"));
-            }
-            let expected = with_use(*quota, self.use_of(*directory), WallTime(0));
-            let running = |quota: &Quota| [quota.bytes_grace_end.is_some(), quota.inodes_grace_end.is_some()];
-            if running(quota) != running(&expected) {
-                return Err(format!("the grace periods of {directory:?} do not match its totals"));
-            }
-        }
-        match self.orphan_limits.iter().find(|(file, _)| !self.is_orphan(**file)) {
-            Some((file, _)) => Err(format!("{file:?} has the limit of an orphan and is none")),
-            None => Ok(()),
         }
     }
 }
@@ -239,19 +125,5 @@ impl StateRecord for Quota {
         let ((bytes, bytes_grace_end), (inodes, inodes_grace_end)) = (resource()?, resource()?);
         let limits = QuotaLimits { bytes, inodes, grace_seconds };
         Ok((directory, Self { limits, bytes_grace_end, inodes_grace_end }))
-    }
-}
-
-impl StateRecord for OrphanLimit {
-    type Key = InodeId;
-    const TABLE: u8 = 109;
-
-    fn put<S: Sink>(&self, key: &InodeId, sink: &mut S) {
-        sink.u64(key.raw());
-        sink.u64(self.0);
-    }
-
-    fn take(reader: &mut Reader<'_>) -> Result<(InodeId, Self), &'static str> {
-        Ok((take_id(reader, "limited orphan")?, Self(reader.u64("limit of an orphan")?)))
     }
 }

@@ -1,7 +1,7 @@
 //! Carries the new size of a file with hard links to the totals of its directories, a few names per command.
 
-use super::totals::add_to;
-use crate::{Amount, Inode, State};
+use crate::store::field::keyed_records;
+use crate::{Amount, Inode, State, fields};
 use mooseng_core::id::InodeId;
 
 /// Max directories in which one command recounts a file, besides that of its first name.
@@ -9,40 +9,40 @@ const RECOUNTED_MAX: usize = 64;
 
 /// A pass over the names of a file. Directories before `next` count the `new` size, the others still the `old` one.
 /// If the size changes again, another pass follows.
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Recount {
     old: u64,
     new: u64,
     next: InodeId,
 }
 
+fields!(struct Recount { old, new, next });
+keyed_records! { 168 => Recount: InodeId, }
+
 impl State {
     fn size_of(&self, file: InodeId) -> u64 {
         self.inodes.get(&file).map_or(0, Inode::size)
     }
 
-    /// The size with which a name of the file counts in this directory.
-    pub(super) fn counted_size(&self, file: InodeId, directory: InodeId) -> u64 {
-        match self.recounts.get(&file) {
-            Some(recount) if directory < recount.next => recount.new,
-            Some(recount) => recount.old,
-            None => self.size_of(file),
-        }
+    /// By how much the file is larger than a name of it counts in this directory.
+    pub(super) fn uncounted_bytes(&self, file: InodeId, directory: InodeId) -> i128 {
+        let Some(recount) = self.recounts.get(&file) else { return 0 };
+        let counted = if directory < recount.next { recount.new } else { recount.old };
+        i128::from(self.size_of(file)) - i128::from(counted)
     }
 
     /// Starts a pass, unless one is running.
     pub(super) fn start_recount(&mut self, file: InodeId, old: u64, new: u64) {
-        if old != new && !self.recounts.contains(&file) {
-            self.recounts.insert(file, Recount { old, new, next: InodeId::default() });
+        if old != new && self.recounts.get(&file).is_none() {
+            self.recounts.insert(file, Recount { old, new, next: InodeId::UNUSED });
         }
     }
 
     /// What directories have yet to gain from recounts.
     pub(super) fn uncounted_growth(&self) -> impl Iterator<Item = (InodeId, Amount)> + '_ {
         self.recounts.iter().flat_map(move |(&file, _)| {
-            let size = i128::from(self.size_of(file));
             self.names_of(file).map(move |(directory, count)| {
-                (directory, Amount::growth(size - i128::from(self.counted_size(file, directory)), count))
+                (directory, Amount::growth(self.uncounted_bytes(file, directory), count))
             })
         })
     }
@@ -59,11 +59,7 @@ impl State {
             names.extend(first.filter(|at| *at >= next && end.is_none_or(|end| *at < end)).map(|at| (at, 1)));
             budget = budget.saturating_sub(names.len().max(1));
             for (directory, count) in names {
-                add_to(
-                    &mut self.unpropagated,
-                    directory,
-                    Amount::growth(i128::from(new) - i128::from(old), count),
-                );
+                self.add_unpropagated(directory, Amount::growth(i128::from(new) - i128::from(old), count));
             }
             if let Some(next) = end {
                 self.recounts.insert(file, Recount { old, new, next });

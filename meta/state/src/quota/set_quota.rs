@@ -20,6 +20,6 @@ pub(crate) fn set(
     if !limits.is_valid() {
         return Err(Refusal::Invalid);
     }
-    state.set_quota(directory, limits, ctx.time);
+    state.set_quota(directory, limits);
     Ok(Answer::Done)
 }

@@ -1,176 +1,188 @@
-//! The use of each quota. Unlike the totals of other directories, it is exact at all times.
+//! The use of each quota, without waiting for propagation.
 //!
-//! A change goes from its directory straight to the nearest quota, and from there to the next one above. Two caches
-//! find these quotas. Replicas differ in what they have cached, but never in a result. Only a new or removed quota, and
-//! a directory that moves, clear the caches.
-//!
-//! A directory with a `ceiling` counts as a quota here.
+//! A *place* is a directory with a quota, or a border. A change goes from its directory straight to the nearest place,
+//! and from there to the next one above. Three caches hold these places and their use. Replicas differ in what they
+//! have cached, but never in a result. Only a change of the places above a directory clears the caches.
 
-use super::totals::{add_to, with_ancestors};
+use super::names::NameChange;
+use super::totals::with_ancestors;
 use crate::store::tree::Tree;
 use crate::{Amount, State};
 use mooseng_core::id::InodeId;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-/// Amounts by the nearest quota, if there is one.
-pub(super) type Gains = Vec<(Option<InodeId>, Amount)>;
+/// An amount for the nearest place, if there is one.
+pub(super) type Gain = (Option<InodeId>, Amount);
 
 impl State {
-    pub(super) fn use_of(&self, quota: InodeId) -> Amount {
-        self.quota_use.get(&quota).copied().unwrap_or_default()
+    /// All below a quota. For a border, it is what the directory's group has not confirmed yet.
+    pub(super) fn use_of(&self, place: InodeId) -> Amount {
+        let cached = self.place_use.get(&place).copied();
+        cached.unwrap_or_else(|| self.count_use(place, &BTreeMap::from_iter(self.pending_sums())))
     }
 
-    /// The nearest directory with a quota at or above this one. Caches it for the whole path.
-    pub(crate) fn nearest_quota(&mut self, directory: InodeId) -> Option<InodeId> {
-        let (mut path, mut next) = (Vec::new(), Some(directory).filter(|_| self.has_quotas()));
+    fn count_use(&self, place: InodeId, pending: &BTreeMap<InodeId, Amount>) -> Amount {
+        let propagated = if self.is_border(place) { self.unconfirmed(place) } else { self.total_of(place) };
+        propagated + pending.get(&place).copied().unwrap_or_default()
+    }
+
+    /// Makes [`Self::use_of`] cheap for these places.
+    pub(super) fn cache_use(&mut self, places: impl IntoIterator<Item = InodeId>) {
+        let mut pending = None;
+        for place in places {
+            let is_needed = !self.is_border(place) || self.is_below_remote_quota(place);
+            if is_needed && !self.place_use.contains(&place) {
+                let pending = pending.get_or_insert_with(|| BTreeMap::from_iter(self.pending_sums()));
+                self.place_use.insert(place, self.count_use(place, pending));
+            }
+        }
+    }
+
+    /// The nearest place at or above a directory. Caches it for the whole path. A cluster without quotas has none.
+    pub(super) fn nearest_place(&mut self, directory: InodeId) -> Option<InodeId> {
+        if !self.has_quotas() {
+            return None;
+        }
+        let mut path = Vec::new();
+        let mut next = Some(directory);
         let nearest = loop {
-            // Only a cycle is longer.
-            let Some(at) = next.filter(|_| path.len() <= self.inodes.len()) else { break None };
-            if let Some(cached) = self.nearest_quotas.get(&at) {
+            let Some(at) = next else { break None };
+            if let Some(cached) = self.nearest_places.get(&at) {
                 break *cached;
             }
+            if self.is_border(at) {
+                break Some(at);
+            }
+            // Only a cycle is longer.
+            if self.inodes.get(&at).is_none() || path.len() > self.inodes.len() {
+                break None;
+            }
             path.push(at);
-            if self.has_limit(at) {
+            if self.quota(at).is_some() {
                 break Some(at);
             }
             next = self.parent_of(at);
         };
-        path.into_iter().for_each(|at| _ = self.nearest_quotas.insert(at, nearest));
+        path.into_iter().for_each(|at| _ = self.nearest_places.insert(at, nearest));
         nearest
     }
 
-    /// These quotas and all above them, inner ones first, each with the sum of the gains below it.
-    pub(super) fn with_outer_quotas(&mut self, gains: Gains) -> Vec<(InodeId, Amount)> {
-        let gains: Vec<_> = gains.into_iter().filter_map(|(quota, gain)| Some((quota?, gain))).collect();
-        with_ancestors(&gains, |quota| self.parent_of(quota).and_then(|parent| self.nearest_quota(parent)))
+    /// These places and all above them, inner ones first, each with the sum of the gains below it.
+    pub(super) fn with_outer_places(&mut self, gains: &[Gain]) -> Vec<(InodeId, Amount)> {
+        let gains = Vec::from_iter(gains.iter().filter_map(|&(place, gain)| Some((place?, gain))));
+        with_ancestors(&gains, |place| self.parent_of(place).and_then(|parent| self.nearest_place(parent)))
     }
 
-    /// What the quotas nearest to the names of a file gain if it grows by `bytes`.
-    pub(super) fn gains_of_growth(&mut self, file: InodeId, bytes: i128) -> Gains {
+    /// The places at and above a directory, inner ones first. Only the last one can be a border.
+    pub(super) fn places_over(&mut self, directory: InodeId) -> Vec<InodeId> {
+        let nearest = self.nearest_place(directory);
+        let places = self.with_outer_places(&[(nearest, Amount::default())]);
+        let places = Vec::from_iter(places.into_iter().map(|(place, _)| place));
+        self.cache_use(places.iter().copied());
+        places
+    }
+
+    /// What the places nearest to the names of a file gain if it grows by `bytes`.
+    pub(super) fn gains_of_growth(&mut self, file: InodeId, bytes: i128) -> Vec<Gain> {
         let mut counts: BTreeMap<_, _> = self.cached_names(file).collect();
         if counts.is_empty() {
-            let names: Vec<_> = self.names_of(file).collect();
-            for (directory, count) in names {
-                *counts.entry(self.nearest_quota(directory)).or_default() += count;
+            for (directory, count) in Vec::from_iter(self.names_of(file)) {
+                *counts.entry(self.nearest_place(directory)).or_default() += count;
             }
             if self.has_further_names(file) {
                 counts
                     .iter()
-                    .for_each(|(quota, count)| _ = self.names_by_quota.insert((file, *quota), *count));
+                    .for_each(|(place, count)| _ = self.names_by_place.insert((file, *place), *count));
             }
         }
-        counts.into_iter().map(|(quota, count)| (quota, Amount::growth(bytes, count))).collect()
+        counts.into_iter().map(|(place, count)| (place, Amount::growth(bytes, count))).collect()
     }
 
     fn cached_names(&self, file: InodeId) -> impl Iterator<Item = (Option<InodeId>, u32)> + '_ {
-        let counts = self.names_by_quota.iter_from(&(file, None));
-        counts.take_while(move |((of, _), _)| *of == file).map(|((_, quota), count)| (*quota, *count))
+        let counts = self.names_by_place.iter_from(&(file, None));
+        counts.take_while(move |((of, _), _)| *of == file).map(|((_, place), count)| (*place, *count))
     }
 
-    pub(super) fn charge(&mut self, gains: Gains) {
-        for (quota, gain) in self.with_outer_quotas(gains) {
-            add_to(&mut self.quota_use, quota, gain);
-            self.charged_quotas.insert(quota, ());
+    pub(super) fn update_cached_names(&mut self, NameChange { directory, inode, is_added }: NameChange) {
+        if self.cached_names(inode).next().is_some() {
+            let key = (inode, self.nearest_place(directory));
+            match (self.names_by_place.remove(&key), is_added) {
+                (count, true) => _ = self.names_by_place.insert(key, count.unwrap_or(0) + 1),
+                (Some(count @ 2..), false) => _ = self.names_by_place.insert(key, count - 1),
+                (_, false) => {}
+            }
+        }
+    }
+
+    pub(super) fn charge(&mut self, gains: &[Gain]) {
+        for (place, gain) in self.with_outer_places(gains) {
+            if let Some(used) = self.place_use.get_mut(&place) {
+                *used = *used + gain;
+            }
+            self.charged_quotas.insert(place, ());
         }
     }
 
     pub(super) fn charge_growth(&mut self, file: InodeId, bytes: i128) {
         if self.has_quotas() {
             let gains = self.gains_of_growth(file, bytes);
-            self.charge(gains);
+            self.charge(&gains);
         }
     }
 
-    /// Charges an added (1) or removed (-1) name, with all that is below it.
-    pub(super) fn charge_name(&mut self, directory: InodeId, inode: InodeId, sign: i32) {
+    /// Call this just before a directory gets a new parent.
+    pub(crate) fn before_move(&mut self, directory: InodeId, target: InodeId) {
+        if self.has_quotas()
+            && let Some(source) = self.recorded_parent(directory)
+            && self.nearest_place(source) != self.nearest_place(target)
+        {
+            self.clear_quota_caches();
+        }
+    }
+
+    pub(super) fn clear_quota_caches(&mut self) {
+        self.nearest_places = Tree::default();
+        self.names_by_place = Tree::default();
+        self.place_use = Tree::default();
+    }
+
+    /// Compares the caches with those of a replica that fills them now.
+    pub(super) fn check_quota_caches(&self) -> Result<(), String> {
         if !self.has_quotas() {
-            return;
+            return Ok(());
         }
-        let quota = self.nearest_quota(directory);
-        let amount = Amount::named(inode, self.contents()(inode));
-        self.charge(vec![(quota, if sign < 0 { -amount } else { amount })]);
-        if self.nearest_quotas.remove(&inode).is_some() && !self.is_empty(inode) {
-            self.clear_quota_caches();
+        let pending = BTreeMap::from_iter(self.pending_sums());
+        if let Some((at, _)) =
+            self.place_use.iter().find(|(at, used)| self.count_use(**at, &pending) != **used)
+        {
+            return Err(format!("the cached use of {at:?} differs from its totals"));
         }
-        if self.cached_names(inode).next().is_some() {
-            let count = self.names_by_quota.remove(&(inode, quota)).unwrap_or(0).saturating_add_signed(sign);
-            if count > 0 {
-                self.names_by_quota.insert((inode, quota), count);
-            }
-        }
-    }
-
-    /// Starts to keep the use of a directory that gets a quota.
-    pub(super) fn add_quota_use(&mut self, directory: InodeId) {
-        self.quota_use.remove(&directory);
-        let below = self.amount_below(directory);
-        add_to(&mut self.quota_use, directory, below);
-        self.clear_quota_caches();
-    }
-
-    pub(crate) fn remove_quota(&mut self, directory: InodeId) {
-        if self.quotas.remove(&directory).is_some() {
-            self.drop_unneeded_use(directory);
-        }
-    }
-
-    /// Call this after a directory has lost a quota or a ceiling.
-    pub(super) fn drop_unneeded_use(&mut self, directory: InodeId) {
-        if !self.has_limit(directory) {
-            self.quota_use.remove(&directory);
-            self.clear_quota_caches();
-        }
-    }
-
-    fn clear_quota_caches(&mut self) {
-        (self.nearest_quotas, self.names_by_quota) = (Tree::default(), Tree::default());
-    }
-
-    /// Takes the use of all quotas from the totals.
-    pub(crate) fn rebuild_quota_use(&mut self) {
-        self.quota_use = Tree::default();
-        self.reset_quota_use(self.limited_directories());
-    }
-
-    /// Takes the use of these directories from the totals, or drops it if they have no limit.
-    pub(super) fn reset_quota_use(&mut self, mut directories: BTreeSet<InodeId>) {
-        directories.iter().for_each(|at| _ = self.quota_use.remove(at));
-        directories.retain(|at| self.has_limit(*at));
-        let uses = {
-            let contents = self.contents();
-            Vec::from_iter(directories.into_iter().map(|at| (at, contents(at))))
-        };
-        self.clear_quota_caches();
-        for (directory, used) in uses {
-            add_to(&mut self.quota_use, directory, used);
-            self.charged_quotas.insert(directory, ());
-        }
-    }
-
-    pub(crate) fn check_quota_use(&self) -> Result<(), String> {
-        let contents = self.contents();
-        for at in self.limited_directories().into_iter().chain(self.quota_use.iter().map(|(at, _)| *at)) {
-            if !self.has_limit(at) || self.use_of(at) != contents(at) {
-                return Err(format!("the use of a quota on {at:?} differs from its totals"));
-            }
-        }
-        let cached = |directory: InodeId| self.nearest_quotas.get(&directory).copied();
-        for (&at, &nearest) in self.nearest_quotas.iter() {
-            let expected = if self.has_limit(at) {
-                Some(Some(at))
-            } else {
-                self.parent_of(at).map_or(Some(None), cached)
-            };
-            if self.directory(at).is_err() || expected != Some(nearest) {
+        let mut fresh = self.clone();
+        fresh.clear_quota_caches();
+        for (&at, &nearest) in self.nearest_places.iter() {
+            if self.directory(at).is_err() || fresh.nearest_place(at) != nearest {
                 return Err(format!("the cached quota of {at:?} is wrong"));
             }
         }
-        for (&(file, quota), &count) in self.names_by_quota.iter() {
-            let names = self.names_of(file).filter(|(directory, _)| cached(*directory) == Some(quota));
-            if names.map(|(_, count)| count).sum::<u32>() != count {
+        for (&(file, place), &count) in self.names_by_place.iter() {
+            if !fresh.gains_of_growth(file, 1).contains(&(place, Amount::growth(1, count))) {
                 return Err(format!("the cached quotas of {file:?} are wrong"));
             }
         }
         Ok(())
+    }
+
+    /// Call this just before an intent locks or unlocks a whole inode. A locked directory is a border. The directory of
+    /// a locked file may be removed before the file learns that it has left, so no cache or recount may rely on it.
+    pub(crate) fn before_lock_change(&mut self, inode: InodeId) {
+        if !self.has_quotas() {
+            return;
+        }
+        for (place, _) in Vec::from_iter(self.cached_names(inode)) {
+            self.names_by_place.remove(&(inode, place));
+        }
+        if self.recorded_parent(inode).is_some() || self.recounts.get(&inode).is_some() {
+            self.before_border_change();
+        }
     }
 }

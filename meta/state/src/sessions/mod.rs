@@ -148,8 +148,8 @@ pub(crate) fn execute_once(
         return Reply::TooManyInFlight;
     }
     let outcome = execute(state);
-    if let Some(growth) = state.shortage.take() {
-        return Reply::NeedsAllowance(growth);
+    if let Some(shortage) = state.shortage.take() {
+        return Reply::NeedsAllowance(shortage);
     }
     let result = CachedOutcome::of(&outcome);
     state.answers.insert(AnswerKey { session, sequence }, CachedReply { index, result });

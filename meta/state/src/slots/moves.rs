@@ -27,6 +27,8 @@ pub struct Departure {
     pub level: Level,
     /// The slots are paused for the last edits. Only a pending move has this.
     pub is_frozen: bool,
+    /// A new group may not know yet that the cluster has quotas.
+    pub quota_version: u64,
     pub outcome: MoveOutcome,
 }
 
@@ -61,7 +63,7 @@ pub(crate) struct Balancing(pub(crate) bool);
 
 fields!(struct Ownership { group, epoch });
 fields!(struct MoveId { source, index });
-fields!(struct Departure { id, target, epochs, level, is_frozen, outcome });
+fields!(struct Departure { id, target, epochs, level, is_frozen, quota_version, outcome });
 fields!(enum MoveOutcome {
     1 => Pending,
     2 => Aborted,

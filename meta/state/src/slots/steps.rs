@@ -55,6 +55,7 @@ fn begin(state: &mut State, target: GroupId, slots: &[Slot]) -> Result<(), Refus
         epochs,
         level: state.level(),
         is_frozen: false,
+        quota_version: state.quota_version(),
         outcome: MoveOutcome::Pending,
     };
     state.departure.insert(id.source, departure);
@@ -157,6 +158,7 @@ fn finish(state: &mut State, departure: &Departure) -> Result<Reply, Refusal> {
     if acquires {
         state.before_border_change();
         departure.lines().for_each(|(slot, line)| state.set_owner(slot, line));
+        state.learn_quota_version(departure.quota_version);
         state.put_slots(&departure.slots(), &mut staged);
     }
     // Only a faulty source stages other slots than it releases.

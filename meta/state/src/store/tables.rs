@@ -143,7 +143,7 @@ macro_rules! state {
             /// This copy has records of other groups. It keeps no totals, and enforces no quota.
             pub(crate) is_scratch: bool,
             /// The change that is being applied must wait for an allowance. `None` between commands.
-            pub(crate) shortage: Option<Growth>,
+            pub(crate) shortage: Option<Shortage>,
             /// The last field, so that a copy of the state drops it after its tables.
             pub(crate) disposal: Disposal,
         }

@@ -1,15 +1,12 @@
 //! Commit records: what a committed transaction changes at a participant. The coordinator keeps one for each intent
 //! with an effect, until the participant has applied it. An intent without a record changes nothing.
 
+use crate::quota::names::NameChange;
 use crate::store::field::keyed_records;
-
-use crate::{
-    Amount, BorderViews, EntryKey, EntryRecord, Inode, IntentId, Keyed, Orphan, State, TransactionId, fields,
-};
+use crate::{EntryKey, EntryRecord, Inode, IntentId, Keyed, Orphan, State, TransactionId, fields};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::Acl;
 use mooseng_core::time::WallTime;
-use std::collections::BTreeMap;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct CommitRecord {
@@ -43,8 +40,8 @@ pub(crate) enum Edit {
         acls: Vec<Keyed<Acl>>,
     },
     DeleteDirectory(InodeId),
-    /// The coordinator's ceiling for an inode whose names have changed there.
-    Limit(BorderViews),
+    /// A file records a name, or forgets it. The coordinator has changed the totals.
+    RecordName(NameChange),
 }
 
 fields!(struct CommitRecord { transaction, time, edits });
@@ -55,7 +52,7 @@ fields!(enum Edit {
     4 => Relink { inode, links, parent },
     5 => CreateInode { inode, acls },
     6 => DeleteDirectory(inode),
-    7 => Limit(views),
+    7 => RecordName(change),
 });
 
 keyed_records! { 119 => CommitRecord: IntentId, }
@@ -82,42 +79,9 @@ impl State {
         }
     }
 
-    /// What each directory gains by these edits. `remote` has the contents of other groups' inodes.
-    pub(crate) fn gains_by(
-        &self,
-        edits: &[Edit],
-        remote: &BTreeMap<InodeId, Amount>,
-    ) -> Vec<(InodeId, Amount)> {
-        let contents = self.contents();
-        let weight = |entry: Option<&EntryRecord>| {
-            let of =
-                |inode| Amount::named(inode, remote.get(&inode).copied().unwrap_or_else(|| contents(inode)));
-            entry.map(EntryRecord::inode).map(of).unwrap_or_default()
-        };
-        let entries = edits.iter().filter_map(|edit| match *edit {
-            Edit::PutEntry(ref entry) => Some((entry.key, Some(&entry.record))),
-            Edit::RemoveEntry { directory, cookie } => Some((EntryKey { directory, cookie }, None)),
-            _ => None,
-        });
-        entries.map(|(key, new)| (key.directory, weight(new) + -weight(self.entries.get(&key)))).collect()
-    }
-
     /// `ctime` gives the new ctime of a changed inode from its old one.
     pub(crate) fn edit_all(&mut self, edits: &[Edit], ctime: impl Fn(WallTime) -> WallTime) {
-        let unlinked = Vec::from_iter(edits.iter().filter_map(|edit| match *edit {
-            Edit::Relink { inode, links: ..0, .. } => Some((inode, self.directories_naming(inode).next())),
-            _ => None,
-        }));
-        // An orphan's limit follows from its old ceiling.
-        let (limits, others): (Vec<_>, Vec<_>) =
-            edits.iter().partition(|edit| matches!(edit, Edit::Limit(_)));
-        others.into_iter().for_each(|edit| self.edit(edit, &ctime));
-        for (inode, directory) in unlinked {
-            if self.is_orphan(inode) {
-                self.limit_orphan(inode, directory);
-            }
-        }
-        limits.into_iter().for_each(|edit| self.edit(edit, &ctime));
+        edits.iter().for_each(|edit| self.edit(edit, &ctime));
     }
 
     fn edit(&mut self, edit: &Edit, ctime: impl Fn(WallTime) -> WallTime) {
@@ -126,9 +90,9 @@ impl State {
             record.changed(ctime(record.ctime));
         };
         match edit {
-            Edit::PutEntry(entry) => self.replace_entry(entry.key, Some(entry.record.clone())),
+            Edit::PutEntry(entry) => self.entries.insert_keyed(entry),
             Edit::RemoveEntry { directory, cookie } => {
-                self.replace_entry(EntryKey { directory: *directory, cookie: *cookie }, None);
+                self.entries.remove(&EntryKey { directory: *directory, cookie: *cookie });
             }
             Edit::Touch { directory, links } => {
                 self.inodes.change(directory, |record| {
@@ -137,6 +101,7 @@ impl State {
                 });
             }
             Edit::Relink { inode, links, parent } => {
+                parent.iter().for_each(|parent| self.before_move(*inode, *parent));
                 let changed = self.inodes.change(inode, |record| {
                     change(record, *links);
                     if let Some(parent) = parent.filter(|_| record.is_directory()) {
@@ -150,10 +115,15 @@ impl State {
                 }
             }
             Edit::CreateInode { inode, acls } => {
-                self.keeping_names(inode.key, |state| state.inodes.insert_keyed(inode));
+                self.inodes.insert_keyed(inode);
                 acls.iter().for_each(|acl| self.acls.insert_keyed(acl));
             }
-            Edit::Limit(views) => self.adopt_views(views),
+            Edit::RecordName(change) => {
+                self.record_name(*change);
+                if self.is_orphan(change.inode) {
+                    self.limit_orphan(change.inode, change.directory);
+                }
+            }
             Edit::DeleteDirectory(inode) => self.remove_inode(*inode),
         }
     }

@@ -1,6 +1,6 @@
 //! Facts: the records behind a locked item, which a participant reports to the coordinator.
 
-use crate::{Amount, Aspect, EntryKey, EntryRecord, Inode, IntentId, Item, Keyed, QuotaSet, State, fields};
+use crate::{Amount, Aspect, EntryKey, EntryRecord, Inode, IntentId, Item, Keyed, State, fields};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Acl, AclKind, Name};
 
@@ -12,9 +12,8 @@ pub struct Fact {
     access_acl: Option<Keyed<Acl>>,
     /// The entry of a name. For a whole directory it is the first entry, which shows that it is not empty.
     pub(crate) entry: Option<Keyed<EntryRecord>>,
-    /// What a whole inode holds, and the quotas over a name. Unlike the rest, these may change.
-    pub(crate) contents: Option<Amount>,
-    pub(crate) quotas: QuotaSet,
+    /// What each name of a whole inode counts in the totals.
+    pub(crate) weight: Option<Amount>,
 }
 
 /// The facts of one intent.
@@ -24,7 +23,7 @@ pub struct Evidence {
     pub facts: Vec<Fact>,
 }
 
-fields!(struct Fact { item, inode, access_acl, entry, contents, quotas });
+fields!(struct Fact { item, inode, access_acl, entry, weight });
 fields!(struct Evidence { intent, facts });
 
 impl State {
@@ -38,14 +37,7 @@ impl State {
         let (directory, item) = (item.inode, item.clone());
         let entry = match &item.aspect {
             Aspect::Pin(_) => {
-                return Fact {
-                    item,
-                    inode: None,
-                    access_acl: None,
-                    entry: None,
-                    contents: None,
-                    quotas: QuotaSet::new(),
-                };
+                return Fact { item, inode: None, access_acl: None, entry: None, weight: None };
             }
             Aspect::Name(name) => self.entry(directory, name),
             Aspect::Whole | Aspect::Contents => {
@@ -54,14 +46,9 @@ impl State {
             }
         };
         let access_acl = self.acls.keyed((item.inode, AclKind::Access));
-        let is_name = matches!(item.aspect, Aspect::Name(_));
-        let (contents, quotas) = (
-            (!is_name).then(|| self.contents()(item.inode)),
-            if is_name { self.reported_quotas(directory) } else { QuotaSet::new() },
-        );
-        let mut inode = self.inodes.keyed(item.inode);
-        inode.iter_mut().for_each(|inode| inode.record.set_named_in(None));
-        Fact { inode, access_acl, entry, contents, quotas, item }
+        let weight = (item.aspect == Aspect::Whole).then(|| self.weight(item.inode));
+        let inode = self.inodes.keyed(item.inode);
+        Fact { inode, access_acl, entry, weight, item }
     }
 
     pub(crate) fn entry(&self, directory: InodeId, name: &Name) -> Option<Keyed<EntryRecord>> {

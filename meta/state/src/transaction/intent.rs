@@ -108,6 +108,12 @@ impl State {
         self.blockers(&Item::contents(inode)).next().is_some()
     }
 
+    /// May a transaction create, move or remove this inode?
+    pub(crate) fn is_wholly_locked(&self, inode: InodeId) -> bool {
+        let whole = (Item::whole(inode), IntentId::default());
+        self.locked_items.first_from(&whole).is_some_and(|((item, _), ())| *item == whole.0)
+    }
+
     /// Does an intent lock an item of these slots? A move waits for that, so intents never change groups.
     pub fn has_intents_in(&self, slots: &SlotSet) -> bool {
         self.locked_items.iter().any(|((item, _), ())| self.relies_on(item, slots))
@@ -139,17 +145,25 @@ impl State {
     }
 
     pub(crate) fn add_intent(&mut self, id: IntentId, intent: Intent) {
+        self.before_intent_change(&intent);
         self.index_intent(id, &intent);
         self.intents.insert(id, intent);
     }
 
     pub(crate) fn remove_intent(&mut self, id: IntentId) -> Option<Intent> {
         let intent = self.intents.remove(&id)?;
+        self.before_intent_change(&intent);
         self.prepared_calls.remove(&intent.call);
         for item in &intent.items {
             self.locked_items.remove(&(item.clone(), id));
         }
         Some(intent)
+    }
+
+    fn before_intent_change(&mut self, intent: &Intent) {
+        for item in intent.items.iter().filter(|item| item.aspect == Aspect::Whole) {
+            self.before_lock_change(item.inode);
+        }
     }
 
     fn index_intent(&mut self, id: IntentId, intent: &Intent) {

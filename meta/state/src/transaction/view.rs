@@ -3,9 +3,11 @@
 
 use super::footprint::Footprint;
 use crate::apply::ApplyContext;
-use crate::{Aspect, CommitRecord, Edit, IntentId, Item, Keyed, QuotaSet, State, TransactionId};
-use mooseng_core::id::InodeId;
+use crate::quota::names::NameChange;
+use crate::{Aspect, CommitRecord, Edit, IntentId, Item, Keyed, State, TransactionId};
+use mooseng_core::id::{IdKind, InodeId};
 use mooseng_core::namespace::{Answer, Op, Outcome};
+use mooseng_core::plant;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Applies the effects on this group's items, and writes commit records for the others.
@@ -36,7 +38,9 @@ pub(crate) fn execute(
     let mut edits: BTreeMap<Option<IntentId>, Vec<Edit>> = BTreeMap::new();
     // Both names of a rename may be in one directory, which changes once.
     let mut changed = BTreeSet::new();
+    let mut names = Vec::new();
     for (item, intent) in items.filter(|(item, _)| !matches!(item.aspect, Aspect::Pin(_))) {
+        names.extend(name_changes(&before, &after, item));
         let inode = changed.insert(item.inode).then(|| inode_edit(&before, &after, item)).flatten();
         for edit in entry_edit(&before, &after, item).into_iter().chain(inode) {
             edits.entry(intent).or_default().push(edit);
@@ -44,26 +48,25 @@ pub(crate) fn execute(
     }
     // The copies share the state's nodes, which every edit would have to copy.
     drop((before, after));
-    let contents =
-        footprint.held.iter().filter_map(|(_, fact)| Some((fact.item.inode, fact.contents?))).collect();
-    let own = edits.remove(&None).unwrap_or_default();
-    if state.has_quotas() {
-        state.check_gains_except(
-            &state.gains_by(&own, &contents),
-            &shared_quotas(state, op, footprint),
-            ctx.time,
-        )?;
+    let weights =
+        footprint.held.iter().filter_map(|(_, fact)| Some((fact.item.inode, fact.weight?))).collect();
+    state.check_names(&names, &weights, ctx.time)?;
+    for change in names {
+        let weight = weights.get(&change.inode).copied().unwrap_or_else(|| state.weight(change.inode));
+        if plant!("transaction-frees-nothing", true, change.is_added) {
+            state.add_difference(change.directory, change.gain(weight));
+        }
+        if change.inode.kind() == IdKind::File {
+            let held = footprint.held.iter().find(|(_, fact)| fact.item == Item::whole(change.inode));
+            edits.entry(held.map(|(intent, _)| *intent)).or_default().push(Edit::RecordName(change));
+        }
     }
+    let own = edits.remove(&None).unwrap_or_default();
     if let Some(whiteout) = &whiteout {
         state.reserve_id(whiteout.inode);
     }
     state.edit_all(&own, |_| ctx.time);
-    contents.into_iter().for_each(|(inode, contents)| state.set_remote_contents(inode, contents));
-    for (intent, mut edits) in edits.into_iter().filter_map(|(intent, edits)| Some((intent?, edits))) {
-        if state.has_quotas() {
-            let facts = footprint.held.iter().filter(|(of, fact)| *of == intent && fact.contents.is_some());
-            edits.push(Edit::Limit(state.views_of(facts.map(|(_, fact)| fact.item.inode), ctx.time)));
-        }
+    for (intent, edits) in edits.into_iter().filter_map(|(intent, edits)| Some((intent?, edits))) {
         state.commit_records.insert(intent, CommitRecord { transaction, time: ctx.time, edits });
     }
     Ok(answer)
@@ -76,13 +79,14 @@ fn whiteout(before: &State, after: &State, op: &Op) -> Option<InodeId> {
     before.inodes.get(&inode).is_none().then_some(inode)
 }
 
-/// The quotas over both parents of a rename.
-fn shared_quotas(state: &State, op: &Op, footprint: &Footprint<'_>) -> QuotaSet {
-    let [Some((source, _)), Some((target, _))] = op.names() else { return QuotaSet::new() };
-    let (mut over_source, reported) =
-        (state.quotas_over(source), footprint.held.iter().flat_map(|(_, fact)| &fact.quotas));
-    over_source.extend(reported);
-    state.shared_quotas(&over_source, target)
+fn name_changes(before: &State, after: &State, item: &Item) -> Vec<NameChange> {
+    let Aspect::Name(name) = &item.aspect else { return Vec::new() };
+    let [old, new] = [before, after].map(|state| state.find(item.inode, name).ok().map(|(_, inode)| inode));
+    if old == new {
+        return Vec::new();
+    }
+    let removed = old.map(|inode| NameChange::removed(item.inode, inode));
+    removed.into_iter().chain(new.map(|inode| NameChange::added(item.inode, inode))).collect()
 }
 
 fn entry_edit(before: &State, after: &State, item: &Item) -> Option<Edit> {

@@ -7,6 +7,7 @@ use mooseng_core::id::{IdKind, InodeId};
 use mooseng_core::namespace::{Answer, Caller, Query};
 use mooseng_meta_state::State;
 use mooseng_meta_state::query::query;
+use mooseng_meta_state::quota::check_sums;
 use mooseng_sim_machine::lock;
 use std::collections::BTreeMap;
 
@@ -18,8 +19,11 @@ pub(super) fn select(run: &mut ClusterRun<'_>) -> Selected {
 
 impl Workload for Borders {
     fn finish(&mut self, run: &mut ClusterRun<'_>) {
-        let check =
-            |run: &ClusterRun<'_>| Namespace::of(Vec::from_iter(lock(&run.record.states).values())).check();
+        let check = |run: &ClusterRun<'_>| {
+            let states = lock(&run.record.states);
+            check_sums(&Vec::from_iter(states.values()))?;
+            Namespace::of(Vec::from_iter(states.values())).check()
+        };
         run.wait_until(CLIENTS_MAX, CONVERGE_STEP, ClusterRun::are_clients_idle);
         run.wait_until(PROGRESS_MAX, CONVERGE_STEP, |run| check(run).is_ok());
         run.record.audits.report(BORDERS, run.sim.now(), check(run));
@@ -66,6 +70,10 @@ impl<'a> Namespace<'a> {
             let totals = (inode.kind() == IdKind::Directory).then(|| state.totals(inode));
             if let Some(totals) = totals.filter(|totals| [totals.bytes, totals.inodes()] != sum(inode)) {
                 return Err(format!("{inode:?} shows {totals:?}, but has {:?} bytes and inodes", sum(inode)));
+            }
+            // The leader would claim an allowance before it answers.
+            if !state.claims_for_limits(inode).is_empty() {
+                continue;
             }
             let free =
                 |at| Some(self.inodes.get(&at)?.1.quota(at)?.limits.inodes.hard?.saturating_sub(sum(at)[1]));

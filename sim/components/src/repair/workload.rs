@@ -193,6 +193,7 @@ pub(super) fn gain_slots(state: &mut State, slots: &SlotSet, edits: Vec<u8>) {
             epochs,
             level,
             is_frozen: false,
+            quota_version: 0,
             outcome,
         })
         .into(),

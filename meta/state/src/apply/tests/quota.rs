@@ -280,7 +280,7 @@ fn totals_are_exact_while_a_deep_tree_is_partly_propagated() {
     for depth in 0..1_500 {
         chain.push(add_directory(&mut shard, chain[depth], 0));
     }
-    assert!(!shard.state.propagated.is_empty() && !shard.state.unpropagated.is_empty());
+    assert!(!shard.state.totals.is_empty() && !shard.state.unpropagated.is_empty());
     for state in [&shard.state, &restore(image(&shard.state)).unwrap()] {
         assert_eq!(check(state), Ok(()));
         for depth in [0, 700, 1_499] {

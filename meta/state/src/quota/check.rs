@@ -1,0 +1,177 @@
+//! Compares the totals with the entries, or makes them anew from those. Both visit all records.
+
+use super::border::{Batch, Receipt};
+use super::names::NameChange;
+use super::totals::with_ancestors;
+use super::with_use;
+use crate::{Amount, State};
+use mooseng_core::id::{GroupId, IdKind, InodeId, Slot};
+use mooseng_core::namespace::Quota;
+use mooseng_core::time::WallTime;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Finds the state that has an inode.
+fn position(states: &[State], inode: InodeId) -> Option<usize> {
+    let slot = inode.slot();
+    states.iter().position(|state| state.owns_slot(slot) && state.inodes.get(&inode).is_some())
+}
+
+#[derive(Default)]
+struct Sums(BTreeMap<InodeId, Amount>);
+
+impl Sums {
+    fn add(&mut self, directory: InodeId, amount: Amount) {
+        let sum = self.0.entry(directory).or_default();
+        *sum = *sum + amount;
+    }
+}
+
+/// Makes all totals and the names that files record anew, for all groups of a new generation. They have no intents.
+pub fn count_again(states: &mut [State]) {
+    let has_quotas = states.iter().any(|state| !state.quotas.is_empty());
+    states.iter_mut().for_each(State::forget_all_totals);
+    let mut sums = Sums::default();
+    for entries in Vec::from_iter(states.iter().map(|state| state.entries.clone())) {
+        for (key, entry) in entries.iter() {
+            let Some(owner) = position(states, entry.inode()) else { continue };
+            sums.add(key.directory, states[owner].weight(entry.inode()));
+            states[owner].record_name(NameChange::added(key.directory, entry.inode()));
+        }
+    }
+    let parent_of = |at| states[position(states, at)?].parent_of(at);
+    for (directory, total) in with_ancestors(&Vec::from_iter(sums.0), parent_of) {
+        position(states, directory)
+            .into_iter()
+            .for_each(|owner| states[owner].add_propagated(directory, total));
+    }
+    for state in states {
+        state.learn_quota_version(has_quotas.into());
+        state.quotas.iter().for_each(|(directory, _)| _ = state.charged_quotas.insert(*directory, ()));
+        state.update_grace_periods(state.time());
+    }
+}
+
+/// Checks that each directory's inodes and allowances equal its total plus the differences on their way to it.
+///
+/// It takes the states of all groups one by one. They are of one instant, with committed transactions resolved.
+#[derive(Default)]
+pub struct TotalsCheck {
+    left: Sums,
+    directories: BTreeSet<InodeId>,
+    /// The entries of each file in each directory, less the names that the file records. None is zero.
+    names: BTreeMap<(InodeId, InodeId), i64>,
+    batches: Vec<((Slot, GroupId), Batch)>,
+    receipts: BTreeMap<(Slot, GroupId), Receipt>,
+}
+
+impl TotalsCheck {
+    pub fn add(&mut self, state: &State) {
+        for (directory, _, file) in state.names().filter(|(.., inode)| inode.kind() == IdKind::File) {
+            self.count_names(file, directory, 1);
+        }
+        for (&inode, record) in state.inodes.iter() {
+            if record.is_directory() && self.directories.insert(inode) && inode != InodeId::ROOT {
+                self.left.add(record.parent(), state.weight(inode));
+            }
+            for (directory, count) in state.names_of(inode) {
+                self.count_names(inode, directory, -i64::from(count));
+                (0..count).for_each(|_| self.left.add(directory, Amount::of(record)));
+            }
+        }
+        let left = &mut self.left;
+        state.allowances.iter().for_each(|(purpose, held)| left.add(purpose.directory, held.reservation()));
+        state.totals.iter().for_each(|(at, total)| left.add(*at, -total.0));
+        state.uncounted_growth().for_each(|(at, amount)| left.add(at, -amount));
+        state.unpropagated.iter().for_each(|(at, amount)| left.add(*at, -amount.0));
+        state.unsent.iter().for_each(|((_, at), amount)| left.add(*at, -amount.0));
+        self.batches
+            .extend(state.batches.iter().map(|(slot, batch)| ((*slot, state.group()), batch.clone())));
+        self.receipts.extend(
+            state.receipts.iter().map(|((at, sender), receipt)| ((at.slot(), *sender), receipt.clone())),
+        );
+    }
+
+    fn count_names(&mut self, file: InodeId, directory: InodeId, count: i64) {
+        let sum = self.names.remove(&(file, directory)).unwrap_or(0) + count;
+        self.names.extend((sum != 0).then_some(((file, directory), sum)));
+    }
+
+    pub fn finish(self) -> Result<(), String> {
+        let Self { mut left, directories, names, batches, receipts } = self;
+        if let Some((file, directory)) = names.keys().next() {
+            return Err(format!("the names of {file:?} in {directory:?} are miscounted"));
+        }
+        for (key, batch) in batches {
+            match receipts.get(&key).filter(|receipt| receipt.number == batch.number) {
+                Some(receipt) => receipt
+                    .grants
+                    .iter()
+                    .for_each(|(purpose, held)| left.add(purpose.directory, held.reservation())),
+                None => batch.differences.iter().for_each(|(at, amount)| left.add(*at, -*amount)),
+            }
+        }
+        match left.0.into_iter().find(|(at, amount)| !amount.is_zero() && directories.contains(at)) {
+            Some((directory, amount)) => Err(format!("the totals of {directory:?} lack {amount:?}")),
+            None => Ok(()),
+        }
+    }
+}
+
+/// Runs a [`TotalsCheck`] on the states of all groups at an instant at which each slot has an owner.
+pub fn check_sums(states: &[&State]) -> Result<(), String> {
+    let mut check = TotalsCheck::default();
+    for mut state in states.iter().copied().cloned() {
+        for (intent, commit) in states.iter().flat_map(|coordinator| coordinator.commit_records()) {
+            state.resolve(intent, Some(commit));
+        }
+        check.add(&state);
+    }
+    check.finish()
+}
+
+impl State {
+    fn forget_all_totals(&mut self) {
+        for file in Vec::from_iter(self.inodes.iter().map(|(inode, _)| *inode)) {
+            self.inodes.change(&file, |record| record.set_named_in(None));
+        }
+        self.totals = Default::default();
+        self.further_names = Default::default();
+        self.receipts = Default::default();
+        self.unpropagated = Default::default();
+        self.recounts = Default::default();
+        self.unsent = Default::default();
+        self.batches = Default::default();
+        self.allowances = Default::default();
+        self.quota_version = Default::default();
+        self.clear_quota_caches();
+    }
+
+    /// Checks what one group can know about its totals and quotas.
+    pub(crate) fn check_totals(&self) -> Result<(), String> {
+        if self.slot_table().is_single() {
+            check_sums(&[self])?;
+        }
+        for (&file, record) in self.inodes.iter().filter(|(_, record)| !record.is_directory()) {
+            let names: u32 = self.names_of(file).map(|(_, count)| count).sum();
+            if names != u32::from(record.links) {
+                return Err(format!("{file:?} records {names} names, and has {} links", record.links));
+            }
+        }
+        let mut directories =
+            self.totals.iter().map(|(at, _)| *at).chain(self.quotas.iter().map(|(at, _)| *at));
+        if let Some(inode) = directories.find(|at| self.directory(*at).is_err()) {
+            return Err(format!("{inode:?} has a total or a quota, and is no directory"));
+        }
+        if let Some((file, _)) = self.orphan_limits.iter().find(|(file, _)| !self.is_orphan(**file)) {
+            return Err(format!("{file:?} has the limit of an orphan and is none"));
+        }
+        self.check_quota_caches()?;
+        let running = |quota: &Quota| [quota.bytes_grace_end.is_some(), quota.inodes_grace_end.is_some()];
+        for (&directory, quota) in self.quotas.iter().filter(|(at, _)| !self.is_border(**at)) {
+            if running(quota) != running(&with_use(*quota, self.use_of(directory), WallTime(0))) {
+                return Err(format!("the grace periods of {directory:?} do not match its totals"));
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,167 @@
+//! Checks that a change stays within all quotas, and pays for it from allowances. Call a check just before its change.
+//!
+//! Only real use refuses a change. What allowances reserve can only delay it, so the last byte of a quota can be used.
+
+use super::allowance::{CLAIMS_MAX, Demand};
+use super::amount::Resources;
+use super::names::NameChange;
+use super::usage::Gain;
+use crate::{Amount, Claim, Shortage, State};
+use mooseng_core::id::{IdKind, InodeId};
+use mooseng_core::namespace::Refusal;
+use mooseng_core::time::WallTime;
+use mooseng_core::{plant, probe};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A rename between directories whose nearest places differ.
+struct Crossing {
+    parents: [InodeId; 2],
+    /// A moved directory with allowances below it.
+    shared_out: Option<InodeId>,
+}
+
+impl State {
+    /// Checks a new name.
+    pub(crate) fn check_gain(
+        &mut self,
+        directory: InodeId,
+        gain: Amount,
+        time: WallTime,
+    ) -> Result<(), Refusal> {
+        let Some(place) = self.nearest_place(directory) else { return Ok(()) };
+        self.check_gains(&[(Some(place), gain)], None, time)
+    }
+
+    /// Checks the growth of a file to `size`, under all its names.
+    pub(crate) fn check_size(&mut self, file: InodeId, size: u64, time: WallTime) -> Result<(), Refusal> {
+        if !self.has_quotas() && self.orphan_limits.is_empty() {
+            return Ok(());
+        }
+        let Some(growth @ 1..) = self.inodes.get(&file).and_then(|record| size.checked_sub(record.size()))
+        else {
+            return Ok(());
+        };
+        self.check_orphan_size(file, size)?;
+        if !self.has_quotas() {
+            return Ok(());
+        }
+        let gains = self.gains_of_growth(file, growth.into());
+        self.check_gains(&gains, None, time)
+    }
+
+    /// Checks the net effect of the names that one operation changes. `weights` has those of other groups' inodes.
+    pub(crate) fn check_names(
+        &mut self,
+        changes: &[NameChange],
+        weights: &BTreeMap<InodeId, Amount>,
+        time: WallTime,
+    ) -> Result<(), Refusal> {
+        if !self.has_quotas() || !changes.iter().any(|change| change.is_added) {
+            return Ok(());
+        }
+        let places = Vec::from_iter(changes.iter().map(|change| self.nearest_place(change.directory)));
+        let other = places.iter().position(|place| *place != places[0]);
+        let mut crossing = other.map(|other| Crossing {
+            parents: [changes[0].directory, changes[other].directory],
+            shared_out: None,
+        });
+        let mut gains = Vec::new();
+        for (change @ &NameChange { inode, is_added, .. }, place) in changes.iter().zip(places) {
+            let is_moved = changes.iter().any(|other| other.inode == inode && other.is_added != is_added);
+            let weight = match (inode.kind(), weights.get(&inode).copied()) {
+                (IdKind::File, weight) => weight.unwrap_or_else(|| self.weight(inode)),
+                // Any other directory is empty, or its contents cancel out. They are costly to sum.
+                (IdKind::Directory, weight)
+                    if is_moved && plant!("moved-tree-weighs-one-inode", crossing.is_some(), false) =>
+                {
+                    weight.unwrap_or_else(|| Amount::named(inode, self.amount_below(inode)))
+                }
+                (IdKind::Directory, _) => Amount::named(inode, Amount::default()),
+            };
+            if let (Some(crossing), 1..) = (&mut crossing, weight.reserved.shares) {
+                crossing.shared_out = Some(inode);
+            }
+            gains.push((place, change.gain(weight)));
+        }
+        self.check_gains(&gains, crossing, time)
+    }
+
+    fn check_gains(
+        &mut self,
+        gains: &[Gain],
+        crossing: Option<Crossing>,
+        time: WallTime,
+    ) -> Result<(), Refusal> {
+        let places = self.with_outer_places(gains);
+        let grows = places.iter().any(|(_, gain)| gain.bound().grows() || gain.used().grows());
+        if !grows && crossing.is_none() {
+            return Ok(());
+        }
+        self.cache_use(places.iter().map(|(place, _)| *place));
+        let net = gains.iter().fold(Resources::default(), |sum, (_, gain)| sum + gain.bound()).positive();
+        self.check_use(&places, net, time)?;
+        let mut common = BTreeSet::new();
+        if let Some(Crossing { parents, shared_out }) = crossing {
+            let [first, second] = parents.map(|parent| {
+                BTreeSet::from_iter(
+                    self.ceiling(parent, time).into_iter().flatten().map(|quota| quota.directory),
+                )
+            });
+            // Those allowances rely on the quotas above them.
+            if let (Some(directory), true) = (shared_out, first != second) {
+                plant!(
+                    "directory-changes-quota-with-allowances",
+                    self.wait_for(Shortage::Below(directory))?,
+                    _ = directory
+                );
+            }
+            common = &first & &second;
+        }
+        let places = places.into_iter().map(|(place, gain)| (place, gain.bound().positive())).collect();
+        match self.price(&Demand { places, common, net }, time) {
+            Ok(price) => self.pay(&price),
+            Err(shortage) => self.wait_for(shortage)?,
+        }
+        Ok(())
+    }
+
+    /// Compares each quota with its net gain, to which several places may contribute.
+    fn check_use(
+        &mut self,
+        places: &[(InodeId, Amount)],
+        net: Resources,
+        time: WallTime,
+    ) -> Result<(), Refusal> {
+        let mut claims = Vec::new();
+        let mut quotas = Vec::new();
+        let mut sums: BTreeMap<InodeId, Resources> = BTreeMap::new();
+        for &(place, gain) in places {
+            let Some(ceiling) = self.quotas_at(place, time) else {
+                claims.push(Claim::for_growth(place, gain.bound().positive().at_most(net)));
+                continue;
+            };
+            for quota in ceiling {
+                let sum = sums.entry(quota.directory).or_default();
+                *sum = *sum + gain.used();
+                quotas.push(quota);
+            }
+        }
+        if !claims.is_empty() {
+            claims.truncate(CLAIMS_MAX);
+            return self.wait_for(Shortage::Claims(claims));
+        }
+        quotas.truncate(plant!("outer-quota-ignored", usize::MAX, 1));
+        if quotas.iter().any(|quota| quota.forbids(sums[&quota.directory])) {
+            probe!("a quota refuses a change");
+            return Err(Refusal::QuotaExceeded);
+        }
+        Ok(())
+    }
+
+    /// Ends a change that must be proposed again. [`State::shortage`] tells that from a refusal.
+    pub(super) fn wait_for(&mut self, shortage: Shortage) -> Result<(), Refusal> {
+        probe!("a change waits for an allowance");
+        self.shortage = Some(shortage);
+        Err(Refusal::QuotaExceeded)
+    }
+}

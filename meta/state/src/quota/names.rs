@@ -1,0 +1,184 @@
+//! Changes entries and sizes together with the totals. A file records the directories of all its names, in whichever
+//! group they are, so that its growth finds them.
+
+use super::totals::count_step;
+use crate::store::field::keyed_records;
+use crate::{Amount, EntryKey, EntryRecord, Inode, State, fields};
+use mooseng_core::id::{IdKind, InodeId};
+use mooseng_core::namespace::{FileKind, Name};
+use mooseng_core::plant;
+
+/// How many names a file has in a directory, besides the one that its inode points to.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct FurtherNames(pub(crate) u16);
+
+/// An inode gains or loses a name in a directory.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct NameChange {
+    pub(crate) directory: InodeId,
+    pub(crate) inode: InodeId,
+    pub(crate) is_added: bool,
+}
+
+fields!(struct FurtherNames { 0 });
+fields!(struct NameChange { directory, inode, is_added });
+keyed_records! { 167 => FurtherNames: (InodeId, InodeId), }
+
+impl NameChange {
+    pub(crate) fn added(directory: InodeId, inode: InodeId) -> Self {
+        Self { directory, inode, is_added: true }
+    }
+
+    pub(crate) fn removed(directory: InodeId, inode: InodeId) -> Self {
+        Self { directory, inode, is_added: false }
+    }
+
+    /// What the directory gains if the inode has this weight.
+    pub(crate) fn gain(self, weight: Amount) -> Amount {
+        if self.is_added { weight } else { -weight }
+    }
+}
+
+impl State {
+    /// Adds a new inode with its first name.
+    pub(crate) fn add_inode(&mut self, key: EntryKey, name: &Name, id: InodeId, mut inode: Inode) {
+        if !self.is_scratch {
+            inode.set_named_in((!inode.is_directory()).then_some(key.directory));
+            self.add_difference(key.directory, Amount::of(&inode));
+        }
+        let entry = self.entries.insert(key, EntryRecord::new(name, id, inode.kind));
+        let before = self.inodes.insert(id, inode);
+        assert!(entry.is_none() && before.is_none(), "entry key and inode id must be unused");
+    }
+
+    /// Adds a name of an existing inode.
+    pub(crate) fn add_entry(&mut self, key: EntryKey, name: &Name, inode: InodeId, kind: FileKind) {
+        let before = self.entries.insert(key, EntryRecord::new(name, inode, kind));
+        assert!(before.is_none(), "the entry key must be unused");
+        self.count_name(NameChange::added(key.directory, inode));
+    }
+
+    pub(crate) fn remove_entry(&mut self, key: EntryKey) {
+        let removed = self.entries.remove(&key);
+        assert!(removed.is_some(), "the entry must exist");
+        removed
+            .into_iter()
+            .for_each(|entry| self.count_name(NameChange::removed(key.directory, entry.inode())));
+    }
+
+    /// Gives an entry another key and name. Within a directory, that changes no total.
+    pub(crate) fn move_entry(
+        &mut self,
+        [old, new]: [EntryKey; 2],
+        name: &Name,
+        inode: InodeId,
+        kind: FileKind,
+    ) {
+        if old.directory != new.directory {
+            self.remove_entry(old);
+            return self.add_entry(new, name, inode, kind);
+        }
+        let (removed, before) =
+            (self.entries.remove(&old), self.entries.insert(new, EntryRecord::new(name, inode, kind)));
+        assert!(removed.is_some() && before.is_none(), "only the old entry key must be in use");
+    }
+
+    /// Points an entry to another inode. It keeps its cookie.
+    pub(crate) fn repoint_entry(&mut self, key: EntryKey, inode: InodeId, kind: FileKind) {
+        let mut before = None;
+        self.entries.change(&key, |entry| {
+            before = Some(entry.inode());
+            entry.point_to(inode, kind);
+        });
+        assert!(before.is_some(), "the entry must exist");
+        let before = plant!("replaced-name-stays-in-totals", before, None);
+        before.into_iter().for_each(|before| self.count_name(NameChange::removed(key.directory, before)));
+        self.count_name(NameChange::added(key.directory, inode));
+    }
+
+    /// Changes an inode, possibly its size, and returns a copy of it.
+    pub(crate) fn change_inode(&mut self, inode: InodeId, change: impl FnOnce(&mut Inode)) -> Option<Inode> {
+        let mut before = 0;
+        let changed = self.inodes.change(&inode, |record| {
+            before = record.size();
+            change(record);
+        });
+        let record = changed?.clone();
+        if record.size() != before {
+            let growth = i128::from(record.size()) - i128::from(before);
+            self.charge_growth(inode, growth);
+            let is_linked = plant!("write-counted-under-one-name", self.has_further_names(inode), false);
+            if is_linked || self.recounts.get(&inode).is_some() {
+                self.start_recount(inode, before, record.size());
+            } else if let Some(directory) = record.named_in() {
+                self.add_unpropagated(directory, Amount::growth(growth, 1));
+            }
+        }
+        Some(record)
+    }
+
+    /// The directories with names of a file, and the number of names. One directory may appear twice.
+    pub(super) fn names_of(&self, file: InodeId) -> impl Iterator<Item = (InodeId, u32)> + '_ {
+        let first = self.inodes.get(&file).and_then(Inode::named_in);
+        first
+            .map(|directory| (directory, 1))
+            .into_iter()
+            .chain(self.further_names_from(file, InodeId::default()))
+    }
+
+    pub(super) fn further_names_from(
+        &self,
+        file: InodeId,
+        from: InodeId,
+    ) -> impl Iterator<Item = (InodeId, u32)> + '_ {
+        let names = self.further_names.iter_from(&(file, from)).inspect(|_| count_step());
+        names
+            .take_while(move |((of, _), _)| *of == file)
+            .map(|((_, directory), count)| (*directory, count.0.into()))
+    }
+
+    pub(super) fn has_further_names(&self, file: InodeId) -> bool {
+        self.further_names.first_from(&(file, InodeId::default())).is_some_and(|((of, _), _)| *of == file)
+    }
+
+    fn count_name(&mut self, change: NameChange) {
+        if !self.is_scratch {
+            self.add_difference(change.directory, change.gain(self.weight(change.inode)));
+            self.record_name(change);
+        }
+    }
+
+    /// Records a change of a file's names. Its weight is counted separately, perhaps by another group.
+    pub(crate) fn record_name(&mut self, change @ NameChange { directory, inode, is_added }: NameChange) {
+        if inode.kind() == IdKind::Directory {
+            return;
+        }
+        let Some(first) = self.inodes.get(&inode).map(Inode::named_in) else { return };
+        // A running recount brings the latest growth to exactly the names that the file has then.
+        self.add_unpropagated(
+            directory,
+            -change.gain(Amount::growth(self.uncounted_bytes(inode, directory), 1)),
+        );
+        self.update_cached_names(change);
+        if is_added && first.is_some() {
+            let count = self.further_names.get(&(inode, directory)).map_or(0, |count| count.0);
+            self.further_names.insert((inode, directory), FurtherNames(count.saturating_add(1)));
+        } else if is_added {
+            self.inodes.change(&inode, |record| record.set_named_in(Some(directory)));
+        } else if !self.take_further_name(inode, directory) {
+            let next =
+                self.further_names_from(inode, InodeId::default()).next().map(|(directory, _)| directory);
+            next.into_iter().for_each(|directory| _ = self.take_further_name(inode, directory));
+            self.inodes.change(&inode, |record| record.set_named_in(next));
+        }
+    }
+
+    /// Returns whether the file had a further name in the directory.
+    fn take_further_name(&mut self, file: InodeId, directory: InodeId) -> bool {
+        let count = self.further_names.remove(&(file, directory));
+        if let Some(FurtherNames(count @ 2..)) = count {
+            self.further_names.insert((file, directory), FurtherNames(count - 1));
+        }
+        count.is_some()
+    }
+}
