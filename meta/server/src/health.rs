@@ -5,7 +5,7 @@ use super::chunk_servers::wire_liveness;
 use super::groups::cover_all_slots;
 use super::maintenance::MaintenanceProgress;
 use crate::MetaServer;
-use mooseng_core::id::{GroupId, InodeId, ServerId};
+use mooseng_core::id::{GroupId, ServerId};
 use mooseng_core::namespace::SliceInfo;
 use mooseng_core::time::Instant;
 use mooseng_meta_maintenance::health::{self, HealthPass, HealthView, SliceHealth};
@@ -13,7 +13,7 @@ use mooseng_meta_maintenance::registry::{Registry, ServerSpace};
 use mooseng_meta_maintenance::repair::{RepairSpeed, awaited_server};
 use mooseng_meta_raft::handle::{Denied, GroupView};
 use mooseng_meta_state::hosts::RotationStage;
-use mooseng_meta_state::{Rebalance, RebalancePhase, State};
+use mooseng_meta_state::{Field, Rebalance, RebalancePhase, State};
 use mooseng_net::convert;
 use mooseng_net::proto::admin::{
     ChunkServerHealth, DrainProgress, FileFilter, FindFilesReply, FindFilesRequest, HealthReply,
@@ -104,12 +104,7 @@ impl MetaServer {
         };
         let find = move || health::find_files(&state, |info| wanted(&view, info), &from, RECORDS_MAX);
         let found = self.env.compute(RECORDS_MAX * RECORD_BYTES, find).await;
-        let next = found.next.map(|health::TreePosition { cookies, offset, inodes, path }| TreePosition {
-            cookies,
-            offset,
-            inodes: inodes.into_iter().map(InodeId::raw).collect(),
-            path: path.into(),
-        });
+        let next = found.next.map(|position| TreePosition { visits: position.to_bytes() });
         Ok(FindFilesReply {
             paths: found.paths.into_iter().map(Into::into).collect(),
             next,
@@ -131,9 +126,9 @@ fn parse_search(request: FindFilesRequest) -> Result<(Filter, health::TreePositi
         }
         FileFilter::Unspecified => return Err(Status::new(Code::Invalid, "filter: missing or unknown")),
     };
-    let TreePosition { cookies, offset, inodes, path } = request.from.unwrap_or_default();
-    let inodes = convert::inodes("from.inodes", inodes)?;
-    Ok((wanted, health::TreePosition { cookies, offset, inodes, path: path.to_vec() }))
+    let from = request.from.map(|from| health::TreePosition::from_bytes(&from.visits)).transpose();
+    let from = from.map_err(|_| Status::new(Code::Invalid, "from: malformed; pass the `next` of a reply"))?;
+    Ok((wanted, from.unwrap_or_default()))
 }
 
 fn rebalance_report(

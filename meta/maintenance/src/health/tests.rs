@@ -5,8 +5,10 @@ use super::{FoundFiles, HealthCounter, HealthCounts, HealthView, SliceHealth, Tr
 use crate::repair::tests::Cluster;
 use mooseng_core::class::StorageClass;
 use mooseng_core::id::{InodeId, PartId, ServerId, SessionId, SliceId};
-use mooseng_core::namespace::{Answer, FileExtent, Op};
+use mooseng_core::namespace::{Answer, FileExtent, Op, RenameMode};
+use mooseng_meta_state::Field;
 use mooseng_meta_state::command::CommandKind;
+use mooseng_meta_state::fixtures::slots::{groups, move_slots, write};
 use mooseng_meta_state::fixtures::{apply_next, create, mutate, name};
 
 const ALL: [u64; 6] = [1, 2, 3, 4, 5, 6];
@@ -191,7 +193,9 @@ fn the_walk_continues_when_its_directory_is_removed() {
     }
     let others = names.iter().filter(|text| **text != names[index]).map(|text| format!("/{text}/f"));
     assert_eq!(find_all(&cluster, SliceHealth::AtRisk, first.next.unwrap(), 2).0, others.collect::<Vec<_>>());
-    let invalid = TreePosition { cookies: vec![u64::MAX; 9], offset: u64::MAX, ..TreePosition::default() };
+    // This directory is its own parent.
+    let invalid = vec![(InodeId::ROOT, (Some((0_u32, name("loop"))), Some(u64::MAX)))];
+    let invalid = TreePosition::from_bytes(&invalid.to_bytes()).unwrap();
     assert_eq!(find(&cluster, SliceHealth::AtRisk, &invalid, 9), FoundFiles::default());
 }
 
@@ -208,4 +212,43 @@ fn long_paths_are_bounded_and_reported() {
     (0..20).for_each(|number| _ = file(&mut cluster, directory, &number.to_string(), &[at_risk]));
     let (paths, calls) = find_all(&cluster, SliceHealth::AtRisk, TreePosition::default(), 1_000);
     assert_eq!((paths.len(), calls), (20, 3));
+}
+
+#[test]
+fn thousands_of_inodes_in_another_group_take_a_few_calls() {
+    let (mut source, mut target, files) = groups(500);
+    let source_parent = source.find(InodeId::ROOT, &name("0")).unwrap().1;
+    for text in (0..4_000).map(|number| format!("upload-{number}")) {
+        let file = create(&mut source, source_parent, &text);
+        if text.ends_with('0') {
+            write(&mut source, file);
+        }
+        let rename = Op::Rename {
+            source_parent,
+            source_name: name(&text),
+            target_parent: InodeId::ROOT,
+            target_name: name(&text),
+            mode: RenameMode::Keep,
+        };
+        mutate(&mut source, SessionId(1), rename).unwrap();
+    }
+    let mut expected = find_files(&source, |_| true, &TreePosition::default(), 20_000).paths;
+    let slots = files.iter().map(|file| file.slot()).filter(|slot| *slot != InodeId::ROOT.slot());
+    move_slots(&mut source, &mut target, &slots.collect());
+    assert!(target.inodes_count() > 4_900);
+
+    let mut paths = Vec::new();
+    let mut calls = 0;
+    let mut next = Some(TreePosition::default());
+    while let Some(from) = next {
+        let found =
+            find_files(if source.owns(from.inode()) { &source } else { &target }, |_| true, &from, 20_000);
+        paths.extend(found.paths);
+        next = found.next;
+        calls += 1;
+    }
+    paths.sort();
+    expected.sort();
+    assert_eq!((paths.len(), paths), (900, expected));
+    assert!(calls <= 8, "{calls} calls");
 }

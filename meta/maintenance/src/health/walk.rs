@@ -1,36 +1,55 @@
-//! Finds the paths of files by the health of their slices. The state has no index from slices to files, or from
-//! files to names. So this walks the tree depth first, in bounded steps, and the caller keeps the position.
+//! Finds the paths of files by the health of their slices. It walks the tree depth first, in bounded steps, and the
+//! caller keeps the position.
 //!
-//! The walk stops at an inode of another group, and continues there. That group cannot look up
-//! the directories above, so the position carries them. If one is renamed meanwhile, its old path is reported.
+//! A group passes the inodes of other groups, and leaves them in the position. Each of those groups then visits all its
+//! inodes in one call. If a directory is renamed meanwhile, its old path is reported.
 
 use mooseng_core::id::{IdKind, InodeId};
-use mooseng_core::namespace::{FileKind, SliceInfo};
-use mooseng_meta_state::State;
+use mooseng_core::limit;
+use mooseng_core::namespace::{FileKind, Name, SliceInfo};
+use mooseng_meta_state::{State, fields};
 
-/// The walk skips directories with longer paths. This bounds the size of a position and the cost of resuming.
+/// The walk skips directories with longer paths.
 pub(super) const PATH_BYTES_MAX: usize = 32 << 10;
 /// One call ends when its paths have this many bytes.
 const FOUND_BYTES_MAX: usize = 256 << 10;
+/// Only one path can make a position larger than this.
+const POSITION_BYTES_MAX: usize = 256 << 10;
+/// The size of a visit without its name.
+const VISIT_BYTES: usize = 23;
 
-/// Where a walk resumes. The default is the start.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct TreePosition {
-    /// The cookie of one entry for each level, from the root down. If an entry is gone, the walk continues with the
-    /// next one.
-    pub cookies: Vec<u64>,
-    /// The offset in the file that the last entry names.
-    pub offset: u64,
-    /// The inodes and the path of the entries. The last entry is included only during the search
-    /// of its file.
-    pub inodes: Vec<InodeId>,
-    pub path: Vec<u8>,
+/// Where a walk resumes: the unfinished inodes with their ancestors, parents first. The default is the start.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct TreePosition(Vec<Visit>);
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+struct Visit {
+    inode: InodeId,
+    /// The index of the parent, and the name in it.
+    entry: Option<(u32, Name)>,
+    /// The last visited cookie of a directory, or the next offset of a file. `None` once it is finished.
+    cursor: Option<u64>,
+}
+
+fields!(struct TreePosition { 0 });
+fields!(struct Visit { inode, entry, cursor });
+
+impl Default for TreePosition {
+    fn default() -> Self {
+        Self(vec![Visit { inode: InodeId::ROOT, entry: None, cursor: Some(0) }])
+    }
 }
 
 impl TreePosition {
     /// The inode whose group continues the walk.
     pub fn inode(&self) -> InodeId {
-        self.inodes.last().copied().unwrap_or(InodeId::ROOT)
+        self.0.last().map_or(InodeId::ROOT, |visit| visit.inode)
+    }
+}
+
+impl Visit {
+    fn bytes(&self) -> usize {
+        VISIT_BYTES + self.entry.as_ref().map_or(0, |(_, name)| name.as_bytes().len())
     }
 }
 
@@ -43,31 +62,22 @@ pub struct FoundFiles {
     pub skipped: u64,
 }
 
-/// A directory on the way from the root to the current entry.
-struct Level {
-    directory: InodeId,
-    /// Entries with lower cookies are done.
-    cookie: u64,
-    /// The length of the directory's path.
+/// A visit with what follows from the earlier ones.
+struct Node {
+    visit: Visit,
+    parent: Option<usize>,
     path_bytes: usize,
-}
-
-#[derive(Clone, Copy)]
-struct Entry<'a> {
-    name: &'a [u8],
-    inode: InodeId,
-    kind: FileKind,
+    /// The size of the position up to here.
+    position_bytes: usize,
 }
 
 struct TreeWalk<'a> {
     state: &'a State,
-    levels: Vec<Level>,
-    /// The path of the deepest level.
-    path: Vec<u8>,
-    /// The file that is being searched, and how far.
-    file: Option<Entry<'a>>,
-    offset: u64,
+    wanted: &'a dyn Fn(&SliceInfo) -> bool,
+    nodes: Vec<Node>,
     steps_left: usize,
+    found: FoundFiles,
+    found_bytes: usize,
 }
 
 /// Lists files with a `wanted` slice. It visits at most `steps_max` entries and extents, and one more extent.
@@ -78,127 +88,123 @@ pub fn find_files(
     steps_max: usize,
 ) -> FoundFiles {
     assert!(steps_max > 0, "a call must make progress");
-    let mut walk = TreeWalk::resume(state, from, steps_max);
-    let (mut found, mut found_bytes) = (FoundFiles::default(), 0);
-    while walk.inode().is_some_and(|inode| state.owns(inode))
-        && walk.steps_left > 0
-        && found_bytes < FOUND_BYTES_MAX
-    {
-        walk.steps_left -= 1;
-        let Some(entry) = walk.entry() else {
-            walk.ascend();
-            continue;
-        };
-        match entry.kind {
-            FileKind::Directory if walk.descend(entry) => continue,
-            FileKind::Directory => found.skipped += 1,
-            FileKind::Regular => match walk.search(entry, &wanted) {
-                None => break,
-                Some(false) => {}
-                Some(true) => {
-                    let path = [&walk.path[..], b"/", entry.name].concat();
-                    found_bytes += path.len();
-                    found.paths.push(path);
-                }
-            },
-            _ => {}
+    let found = FoundFiles::default();
+    let mut walk =
+        TreeWalk { state, wanted: &wanted, nodes: Vec::new(), steps_left: steps_max, found, found_bytes: 0 };
+    from.0.iter().for_each(|visit| walk.push(visit.clone()));
+    for index in (0..walk.nodes.len()).rev() {
+        let Visit { inode, cursor, .. } = walk.nodes[index].visit;
+        if cursor.is_some() && state.owns(inode) && walk.may_go_on() {
+            match inode.kind() {
+                IdKind::Directory => walk.list(index),
+                IdKind::File => walk.search(index),
+            }
         }
-        walk.pass_entry();
     }
-    found.next = (!walk.levels.is_empty()).then(|| walk.position());
-    found
+    FoundFiles { next: position(walk.nodes), ..walk.found }
 }
 
-impl<'a> TreeWalk<'a> {
-    fn resume(state: &'a State, from: &'a TreePosition, steps_left: usize) -> Self {
-        let levels = vec![Level { directory: InodeId::ROOT, cookie: 0, path_bytes: 0 }];
-        let mut walk = Self { state, levels, path: Vec::new(), file: None, offset: 0, steps_left };
-        let names = from.path.split(|byte| *byte == b'/').skip(1);
-        let mut carried = names.zip(&from.inodes).map(|(name, &inode)| {
-            let kind = if inode.kind() == IdKind::File { FileKind::Regular } else { FileKind::Directory };
-            Entry { name, inode, kind }
-        });
-        for (depth, cookie) in from.cookies.iter().enumerate() {
-            walk.levels[depth].cookie = *cookie;
-            let Some(entry) = carried.next() else { break };
-            if depth + 1 == from.cookies.len() {
-                (walk.file, walk.offset) = ((entry.kind == FileKind::Regular).then_some(entry), from.offset);
-            } else if entry.kind != FileKind::Directory || !walk.descend(entry) {
+/// Leaves out what is finished.
+fn position(nodes: Vec<Node>) -> Option<TreePosition> {
+    let mut is_needed = Vec::from_iter(nodes.iter().map(|node| node.visit.cursor.is_some()));
+    for (index, node) in nodes.iter().enumerate().rev() {
+        if let (Some(parent), true) = (node.parent, is_needed[index]) {
+            is_needed[parent] = true;
+        }
+    }
+    let mut new_indexes = Vec::new();
+    let mut visits = Vec::new();
+    for (Node { visit, parent, .. }, is_needed) in nodes.into_iter().zip(is_needed) {
+        new_indexes.push(visits.len() as u32);
+        let entry = parent.zip(visit.entry).map(|(parent, (_, name))| (new_indexes[parent], name));
+        visits.extend(is_needed.then_some(Visit { inode: visit.inode, entry, cursor: visit.cursor }));
+    }
+    (!visits.is_empty()).then_some(TreePosition(visits))
+}
+
+impl TreeWalk<'_> {
+    fn may_go_on(&self) -> bool {
+        self.steps_left > 0 && self.found_bytes < FOUND_BYTES_MAX
+    }
+
+    fn position_bytes(&self) -> usize {
+        self.nodes.last().map_or(0, |node| node.position_bytes)
+    }
+
+    fn push(&mut self, visit: Visit) {
+        // The position is the caller's input.
+        let entry = visit.entry.as_ref().filter(|(parent, _)| (*parent as usize) < self.nodes.len());
+        let path_bytes = entry
+            .map_or(0, |(parent, name)| self.nodes[*parent as usize].path_bytes + 1 + name.as_bytes().len());
+        let parent = entry.map(|(parent, _)| *parent as usize);
+        let position_bytes = self.position_bytes() + visit.bytes();
+        self.nodes.push(Node { visit, parent, path_bytes, position_bytes });
+    }
+
+    fn finish(&mut self, index: usize) {
+        self.nodes[index].visit.cursor = None;
+        if index + 1 == self.nodes.len() {
+            self.nodes.pop();
+        }
+    }
+
+    /// Walks below a directory. It uses a quarter of the space behind it, and leaves the rest to deeper levels.
+    fn list(&mut self, top: usize) {
+        let own_bytes = self.nodes[top].position_bytes;
+        let bytes_max = own_bytes + limit!(POSITION_BYTES_MAX, 400).saturating_sub(own_bytes) / 4;
+        let mut at = top;
+        while self.may_go_on() && self.position_bytes() <= bytes_max {
+            self.steps_left -= 1;
+            let Node { visit: Visit { inode: directory, cursor, .. }, parent, path_bytes, .. } =
+                self.nodes[at];
+            let state = self.state;
+            let Some((cookie, entry)) =
+                cursor.and_then(|cookie| state.entries_after(directory, cookie).next())
+            else {
+                self.finish(at);
+                let (Some(parent), false) = (parent, at == top) else { return };
+                at = parent;
+                continue;
+            };
+            self.nodes[at].visit.cursor = Some(cookie);
+            let is_directory = entry.kind() == FileKind::Directory;
+            if is_directory && path_bytes + 1 + entry.name().len() > PATH_BYTES_MAX {
+                self.found.skipped += 1;
+            } else if (is_directory || entry.kind() == FileKind::Regular)
+                && let Ok(name) = Name::new(entry.name().to_vec())
+            {
+                self.push(Visit { inode: entry.inode(), entry: Some((at as u32, name)), cursor: Some(0) });
+                match state.owns(entry.inode()) {
+                    true if is_directory => at = self.nodes.len() - 1,
+                    true => self.search(self.nodes.len() - 1),
+                    false => {}
+                }
+            }
+        }
+    }
+
+    /// Reports a file if it has a wanted slice. It stays unfinished if the steps run out first.
+    fn search(&mut self, index: usize) {
+        let state = self.state;
+        let Visit { inode, cursor, .. } = self.nodes[index].visit;
+        for extent in state.extents_in(inode, cursor.unwrap_or(0), u64::MAX) {
+            self.steps_left = self.steps_left.saturating_sub(1);
+            if state.slice(extent.slice).is_some_and(|info| (self.wanted)(&info)) {
+                self.found_bytes += self.nodes[index].path_bytes;
+                self.found.paths.push(self.path(index));
                 break;
             }
-        }
-        walk
-    }
-
-    fn position(self) -> TreePosition {
-        let cookies = self.levels.iter().map(|level| level.cookie).collect();
-        let mut position = TreePosition { cookies, offset: self.offset, ..TreePosition::default() };
-        position.inodes = self.levels.iter().skip(1).map(|level| level.directory).collect();
-        position.path = self.path;
-        if let Some(file) = self.file {
-            position.inodes.push(file.inode);
-            position.path.push(b'/');
-            position.path.extend_from_slice(file.name);
-        }
-        position
-    }
-
-    /// The inode that the next step reads. `None` at the end.
-    fn inode(&self) -> Option<InodeId> {
-        self.file.map(|file| file.inode).or(self.levels.last().map(|level| level.directory))
-    }
-
-    /// Moves to the deepest level's first entry that is not done.
-    fn entry(&mut self) -> Option<Entry<'a>> {
-        if self.file.is_some() {
-            return self.file;
-        }
-        let (state, level) = (self.state, self.levels.last_mut()?);
-        let (cookie, entry) = state.entries_after(level.directory, level.cookie.saturating_sub(1)).next()?;
-        level.cookie = cookie;
-        Some(Entry { name: entry.name(), inode: entry.inode(), kind: entry.kind() })
-    }
-
-    fn pass_entry(&mut self) {
-        (self.file, self.offset) = (None, 0);
-        if let Some(level) = self.levels.last_mut() {
-            level.cookie = level.cookie.saturating_add(1);
-            self.path.truncate(level.path_bytes);
-        }
-    }
-
-    /// Enters a directory. Returns false if its path is too long.
-    fn descend(&mut self, entry: Entry<'_>) -> bool {
-        let path_bytes = self.path.len() + 1 + entry.name.len();
-        if path_bytes > PATH_BYTES_MAX {
-            return false;
-        }
-        self.path.push(b'/');
-        self.path.extend_from_slice(entry.name);
-        self.levels.push(Level { directory: entry.inode, cookie: 0, path_bytes });
-        self.offset = 0;
-        true
-    }
-
-    fn ascend(&mut self) {
-        self.levels.pop();
-        self.pass_entry();
-    }
-
-    /// Does the file have a wanted slice? Returns `None` if the steps run out first, or another group has it.
-    fn search(&mut self, file: Entry<'a>, wanted: impl Fn(&SliceInfo) -> bool) -> Option<bool> {
-        let state = self.state;
-        self.file = Some(file);
-        if !state.owns(file.inode) {
-            return None;
-        }
-        for extent in state.extents_in(file.inode, self.offset, u64::MAX) {
-            if state.slice(extent.slice).is_some_and(|info| wanted(&info)) {
-                return Some(true);
+            if self.steps_left == 0 {
+                self.nodes[index].visit.cursor = Some(extent.end());
+                return;
             }
-            self.offset = extent.end();
-            self.steps_left = self.steps_left.checked_sub(1)?;
         }
-        Some(false)
+        self.finish(index);
+    }
+
+    fn path(&self, index: usize) -> Vec<u8> {
+        let upwards = std::iter::successors(Some(index), |at| self.nodes[*at].parent);
+        let entries = Vec::from_iter(upwards.filter_map(|at| self.nodes[at].visit.entry.as_ref()));
+        entries.into_iter().rev().flat_map(|(_, name)| b"/".iter().chain(name.as_bytes())).copied().collect()
     }
 }
