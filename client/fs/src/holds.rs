@@ -8,7 +8,7 @@
 //! The last close of a delegated read-only file is *deferred*: the leader still counts the file as open, so the next
 //! open needs no request. The release follows when the lease ends.
 
-use mooseng_core::id::InodeId;
+use mooseng_core::id::{GroupId, InodeId};
 use mooseng_core::namespace::OPENS_MAX;
 use mooseng_core::{plant, probe};
 use std::collections::{BTreeMap, BTreeSet};
@@ -39,8 +39,8 @@ struct OpenCount {
 pub struct Released {
     pub number: u64,
     pub inodes: Vec<InodeId>,
-    /// Update numbers of creates whose replies never arrived, with their directories.
-    pub created: BTreeMap<u64, InodeId>,
+    /// Update numbers of creates whose replies never arrived, with their groups.
+    pub created: BTreeMap<u64, GroupId>,
 }
 
 #[derive(Debug, Default)]
@@ -56,14 +56,14 @@ pub struct Holds {
     last: u64,
     /// Numbers of the updates in flight.
     in_flight: BTreeSet<u64>,
-    /// Numbers of the create-and-open requests in flight, with their directories.
-    creating: BTreeMap<u64, InodeId>,
+    /// Numbers of the create-and-open requests in flight, with their directories and the groups that may execute them.
+    creating: BTreeMap<u64, (InodeId, GroupId)>,
     /// Releases since the oldest create in flight, by number.
     released: BTreeMap<u64, BTreeSet<InodeId>>,
     /// Number of the last attach or forgotten release. A file from an earlier create must be opened again.
     attached: u64,
     /// Creates without a reply. The leader may hold their files open, but the inode numbers are unknown here.
-    uncertain_creates: BTreeMap<u64, InodeId>,
+    uncertain_creates: BTreeMap<u64, GroupId>,
 }
 
 impl Holds {
@@ -133,8 +133,13 @@ impl Holds {
     /// Returns the update number for a create that also opens the file.
     pub fn begin_create(&mut self, parent: InodeId) -> u64 {
         let number = self.begin_update();
-        self.creating.insert(number, parent);
+        self.creating.insert(number, (parent, GroupId::ROOT));
         number
+    }
+
+    /// Notes where a create is sent. Its file may stay in that group when the directory moves.
+    pub fn send_create(&mut self, number: u64, group: GroupId) {
+        self.creating.entry(number).and_modify(|(_, executing)| *executing = group);
     }
 
     /// Handles a successful create-and-open. Returns false if the file must be opened again, for example
@@ -160,7 +165,7 @@ impl Holds {
     /// Ends a create without a file. `uncertain`: it may have taken effect, or still may.
     pub fn create_failed(&mut self, number: u64, uncertain: bool) {
         if plant!("lost-creation-held-for-ever", uncertain, false) {
-            self.uncertain_creates.extend(self.creating.get_key_value(&number));
+            self.uncertain_creates.extend(self.creating.get(&number).map(|(_, group)| (number, *group)));
         }
         self.end_create(number);
     }
@@ -239,12 +244,13 @@ impl Holds {
         self.uncertain_creates.extend(&released.created);
     }
 
-    pub fn has_pending_release(&self, is_owned: impl Fn(InodeId) -> bool) -> bool {
-        self.to_release.iter().chain(self.uncertain_creates.values()).copied().any(is_owned)
+    pub fn has_pending_release(&self, group: GroupId, is_owned: impl Fn(InodeId) -> bool) -> bool {
+        self.to_release.iter().copied().any(is_owned)
+            || self.uncertain_creates.values().any(|other| *other == group)
     }
 
     /// Takes all pending releases as one numbered update.
-    pub fn release(&mut self, is_owned: impl Fn(InodeId) -> bool) -> Option<Released> {
+    pub fn release(&mut self, group: GroupId, is_owned: impl Fn(InodeId) -> bool) -> Option<Released> {
         let mut to_release: BTreeSet<_> = self.to_release.extract_if(.., |inode| is_owned(*inode)).collect();
         // A reopened file is released at its next last close.
         to_release.retain(|inode| {
@@ -253,7 +259,7 @@ impl Holds {
             false
         });
         let created: BTreeMap<_, _> =
-            self.uncertain_creates.extract_if(.., |_, parent| is_owned(*parent)).collect();
+            self.uncertain_creates.extract_if(.., |_, other| *other == group).collect();
         if to_release.is_empty() && created.is_empty() {
             return None;
         }
@@ -285,7 +291,7 @@ impl Holds {
     /// The files that are open, and the directories in which one is being created.
     pub fn in_use(&self) -> impl Iterator<Item = InodeId> {
         let open = self.open.keys().filter(|inode| !self.deferred.contains(inode));
-        open.chain(self.creating.values()).copied()
+        open.chain(self.creating.values().map(|(parent, _)| parent)).copied()
     }
 }
 
@@ -313,10 +319,10 @@ mod tests {
         let lost = holds.begin_create(inode(3));
         holds.create_failed(lost, true);
         assert_eq!(holds.attach(is_even), (6, vec![inode(8)], vec![inode(8)]));
-        assert_eq!(holds.release(is_even), released(7, 6));
-        assert!(!holds.has_pending_release(is_even));
+        assert_eq!(holds.release(GroupId(2), is_even), released(7, 6));
+        assert!(!holds.has_pending_release(GroupId(2), is_even));
         assert_eq!(
-            holds.release(all).map(|rest| (rest.inodes, rest.created.len())),
+            holds.release(GroupId::ROOT, all).map(|rest| (rest.inodes, rest.created.len())),
             Some((vec![inode(7)], 1))
         );
     }
@@ -327,11 +333,11 @@ mod tests {
         assert_eq!((holds.open(inode(7), false), holds.open(inode(7), false)), (Some(1), Some(2)));
         holds.granted(inode(7));
         holds.close(inode(7), false, |_| false);
-        assert_eq!((holds.release(all), holds.in_use().count()), (None, 1));
+        assert_eq!((holds.release(GroupId::ROOT, all), holds.in_use().count()), (None, 1));
         holds.close(inode(7), false, |_| false);
-        assert!(holds.in_use().count() == 0 && holds.has_pending_release(all));
-        assert_eq!(holds.release(all), released(3, 7));
-        assert_eq!(holds.release(all), None);
+        assert!(holds.in_use().count() == 0 && holds.has_pending_release(GroupId::ROOT, all));
+        assert_eq!(holds.release(GroupId::ROOT, all), released(3, 7));
+        assert_eq!(holds.release(GroupId::ROOT, all), None);
     }
 
     #[test]
@@ -339,14 +345,14 @@ mod tests {
         let mut holds = Holds::default();
         holds.open(inode(7), false);
         holds.close(inode(7), false, |_| false);
-        assert_eq!(holds.release(all), None);
+        assert_eq!(holds.release(GroupId::ROOT, all), None);
         holds.open(inode(7), false);
         holds.close(inode(7), true, |_| false);
         holds.open(inode(7), false);
-        assert_eq!(holds.release(all), None, "it is open again");
+        assert_eq!(holds.release(GroupId::ROOT, all), None, "it is open again");
         holds.attach(all);
         holds.close(inode(7), false, |_| false);
-        assert_eq!(holds.release(all), released(5, 7), "the attach reported it as open");
+        assert_eq!(holds.release(GroupId::ROOT, all), released(5, 7), "the attach reported it as open");
     }
 
     #[test]
@@ -359,9 +365,12 @@ mod tests {
         assert_eq!(holds.reopen(inode(7), || Some(())), Some(()));
         holds.end_deferred(inode(7));
         holds.close(inode(7), false, |may_defer| may_defer);
-        assert_eq!((holds.release(all), holds.in_use().count()), (None, 0));
+        assert_eq!((holds.release(GroupId::ROOT, all), holds.in_use().count()), (None, 0));
         holds.end_deferred(inode(7));
-        assert_eq!((holds.reopen(inode(7), || Some(())), holds.release(all)), (None, released(2, 7)));
+        assert_eq!(
+            (holds.reopen(inode(7), || Some(())), holds.release(GroupId::ROOT, all)),
+            (None, released(2, 7))
+        );
     }
 
     #[test]
@@ -373,7 +382,7 @@ mod tests {
             holds.close(inode(7), false, |may_defer| may_defer);
             holds.open(inode(7), true);
             end(&mut holds);
-            holds.is_open(inode(7)) && holds.release(all).is_none()
+            holds.is_open(inode(7)) && holds.release(GroupId::ROOT, all).is_none()
         };
         let ends: [fn(&mut Holds); 2] = [|holds| holds.end_deferred(inode(7)), |holds| _ = holds.attach(all)];
         assert_eq!(ends.map(stays_open), [true; 2]);
@@ -386,14 +395,14 @@ mod tests {
             holds.open(inode(7), writes);
             holds.granted(inode(7));
             holds.close(inode(7), false, |may_defer| may_defer);
-            !holds.has_pending_release(all)
+            !holds.has_pending_release(GroupId::ROOT, all)
         };
         assert!(!is_deferred(&mut holds, true));
-        let overtaken = holds.release(all).expect("a release is pending");
+        let overtaken = holds.release(GroupId::ROOT, all).expect("a release is pending");
         assert!(!is_deferred(&mut holds, false));
         holds.confirmed(&overtaken);
         assert!(!is_deferred(&mut holds, false));
-        let last = holds.release(all).expect("a release is pending");
+        let last = holds.release(GroupId::ROOT, all).expect("a release is pending");
         holds.confirmed(&last);
         assert!(is_deferred(&mut holds, false));
     }
@@ -438,13 +447,13 @@ mod tests {
         assert!(holds.created(inode(7), first));
         holds.close(inode(7), false, |_| false);
         let second = holds.begin_create(InodeId::ROOT);
-        assert_eq!(holds.release(all), released(3, 7), "the close of another file");
+        assert_eq!(holds.release(GroupId::ROOT, all), released(3, 7), "the close of another file");
         assert!(holds.created(inode(8), second));
         let third = holds.begin_create(InodeId::ROOT);
         holds.attach(all);
         assert!(!holds.created(inode(9), third), "a later attach did not list it");
-        assert_eq!(holds.release(all), released(6, 9));
-        assert_eq!(holds.release(all), None);
+        assert_eq!(holds.release(GroupId::ROOT, all), released(6, 9));
+        assert_eq!(holds.release(GroupId::ROOT, all), None);
     }
 
     #[test]
@@ -455,7 +464,7 @@ mod tests {
             holds.open(inode(raw), false);
             holds.close(inode(raw), true, |_| false);
             let newer = holds.begin_create(InodeId::ROOT);
-            holds.release(all);
+            holds.release(GroupId::ROOT, all);
             holds.create_failed(std::mem::replace(&mut oldest, newer), false);
             assert_eq!(holds.released.len(), 1, "one create is always in flight");
         }
@@ -469,7 +478,7 @@ mod tests {
         holds.open(inode(7), false);
         holds.granted(inode(7));
         holds.close(inode(7), false, |_| false);
-        holds.release(all);
+        holds.release(GroupId::ROOT, all);
         holds.created(inode(7), number)
     }
 
@@ -483,15 +492,18 @@ mod tests {
         let mut holds = Holds::default();
         let (lost, refused) = (holds.begin_create(InodeId::ROOT), holds.begin_create(InodeId::ROOT));
         holds.create_failed(refused, false);
-        assert!(!holds.has_pending_release(all));
+        assert!(!holds.has_pending_release(GroupId::ROOT, all));
         holds.create_failed(lost, true);
-        let update = holds.release(all).expect("a release is pending");
+        let update = holds.release(GroupId::ROOT, all).expect("a release is pending");
         assert_eq!(
             update,
-            Released { number: 3, inodes: Vec::new(), created: [(lost, InodeId::ROOT)].into() }
+            Released { number: 3, inodes: Vec::new(), created: [(lost, GroupId::ROOT)].into() }
         );
-        assert!(!holds.has_pending_release(all));
+        assert!(!holds.has_pending_release(GroupId::ROOT, all));
         holds.requeue(&update);
-        assert_eq!(holds.release(all).map(|update| update.created), Some([(lost, InodeId::ROOT)].into()));
+        assert_eq!(
+            holds.release(GroupId::ROOT, all).map(|update| update.created),
+            Some([(lost, GroupId::ROOT)].into())
+        );
     }
 }

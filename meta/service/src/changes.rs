@@ -295,7 +295,8 @@ impl FileStateMachine {
         let mut granted = self.grant_for_change(change, &reply, index);
         // No other session can have opened a file that was just created.
         granted.delegated = held && created(&reply).is_some_and(|created| granted.inodes.contains(&created));
-        self.renew_session(ChangeReply { reply, index, granted, held, pause })
+        let slot_moves = created(&reply).map_or(0, |inode| self.group.state.ownership(inode.slot()).moves());
+        self.renew_session(ChangeReply { reply, index, granted, held, slot_moves, pause })
     }
 
     /// Renews the session that a retried `OpenSession` returns. If that session is expiring, the client must

@@ -244,12 +244,20 @@ impl FileStateMachine {
 
     fn grant_for_read(&mut self, session: SessionId, request: &ReadRequest, outcome: &Outcome) -> Grant {
         match request {
-            ReadRequest::Query { query, lease_wanted: true, attrs_wanted, .. } => match (query, outcome) {
-                (Query::ReadDir { directory, .. }, Ok(Answer::Entries { entries, .. })) if *attrs_wanted => {
-                    self.grant_for_listing(session, *directory, entries)
+            ReadRequest::Query { query, lease_wanted: true, attrs_wanted, siblings, .. } => {
+                match (query, outcome) {
+                    (Query::ReadDir { directory, .. }, Ok(Answer::Entries { entries, .. }))
+                        if *attrs_wanted =>
+                    {
+                        self.grant_for_listing(session, *directory, entries.iter().map(|entry| entry.inode))
+                    }
+                    (Query::GetAttr { inode }, Ok(_)) if !siblings.is_empty() => {
+                        probe!("attributes come for the listing of another group");
+                        self.grant_for_listing(session, *inode, siblings.iter().copied())
+                    }
+                    _ => self.grant_for_query(session, covering(query, outcome), outcome),
                 }
-                _ => self.grant_for_query(session, covering(query, outcome), outcome),
-            },
+            }
             ReadRequest::Open { inode, .. } if outcome.is_ok() => {
                 // A writer and its readers take turns at the lease. None of them may starve another one.
                 let contended = inode.kind() != IdKind::Directory && self.leasing.table.is_contended(*inode);

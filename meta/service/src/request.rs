@@ -270,6 +270,8 @@ pub enum ReadRequest {
         lease_wanted: bool,
         /// For a directory listing with a lease: also return the entries' attributes, with leases.
         attrs_wanted: bool,
+        /// For attributes with a lease: the same for these inodes, which another group has listed.
+        siblings: Vec<InodeId>,
     },
     /// A long poll for lease recalls.
     Recalls(Poll),
@@ -349,6 +351,8 @@ pub struct ChangeReply {
     pub granted: Grant,
     /// The created inode was opened under the requested update number.
     pub held: bool,
+    /// How often the slot of that inode has moved.
+    pub slot_moves: u64,
     /// For how long back pressure delays its client.
     pub pause: Duration,
 }
@@ -356,7 +360,7 @@ pub struct ChangeReply {
 impl ChangeReply {
     /// A cached reply to a retry. It grants and opens nothing.
     pub(super) fn cached(reply: Reply, index: u64) -> Self {
-        Self { reply, index, granted: Grant::default(), held: false, pause: Duration::ZERO }
+        Self { reply, index, granted: Grant::default(), held: false, slot_moves: 0, pause: Duration::ZERO }
     }
 }
 

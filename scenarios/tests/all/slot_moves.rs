@@ -5,6 +5,7 @@ use crate::testbed::{Testbed, address, assert_guards, name};
 use mooseng_client::{Hold, Session};
 use mooseng_core::env::{Env, sleep, timeout};
 use mooseng_core::id::{GroupId, InodeId, ServerId, SliceId};
+use mooseng_core::limit;
 use mooseng_core::namespace::{
     Access, Answer, Attr, Caller, CommitTerms, FileExtent, FileLock, HeldRange, LockKind, LockOwner,
     LockRange, Op, Outcome, Query, Refusal, SliceInfo,
@@ -368,4 +369,39 @@ fn a_deadlock_across_groups_fails_one_waiter() {
         cluster.testbed.wait(7);
     }
     assert_eq!(Vec::from_iter(outcomes.try_iter()), [Err(Refusal::Deadlock), Ok(Answer::Done)]);
+}
+
+#[test]
+fn a_spread_directory_is_counted_and_listed_after_it_has_left_its_files() {
+    // Of all limits, this shrinks only the runs of files.
+    for seed in 0.. {
+        limit::shrink(seed, 100);
+        if limit::is_small("RUN_CHANGES") {
+            break;
+        }
+    }
+    let mut cluster = Cluster::start();
+    let directory = InodeId::ROOT;
+    let creates = (0..60).map(|number| create(directory, &number.to_string()));
+    let files = Vec::from_iter(creates.map(|op| attr(cluster.change(cluster.operator.clone(), op)).inode));
+    assert!(files.iter().filter(|file| file.slot() != directory.slot()).count() > 50);
+    cluster.move_to(2);
+    for &inode in &files {
+        cluster.change(cluster.operator.clone(), Op::Lengthen { inode, size: 10 }).expect("a length");
+    }
+    cluster.stat(cluster.client.clone(), directory).expect("the directory");
+    cluster.testbed.wait(2);
+    cluster.run(cluster.client.clone(), |_, session| async move {
+        let usage = session.query(&Query::Usage { directory }).await.expect("a reply").outcome;
+        assert!(
+            matches!(usage, Ok(Answer::Usage { totals, .. }) if [totals.files, totals.bytes] == [60, 600])
+        );
+        let listing =
+            session.list_as(&Caller::ROOT, &Query::ReadDir { directory, cookie: 0, limit: 100 }).await;
+        session.prefetch_attributes(&listing.expect("a listing")).await;
+        for inode in files {
+            assert!(session.query(&Query::GetAttr { inode }).await.expect("a reply").cached, "{inode:?}");
+        }
+    });
+    limit::shrink(0, 0);
 }

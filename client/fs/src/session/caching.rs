@@ -45,11 +45,13 @@ pub(super) fn is_cacheable(query: &Query) -> bool {
 
 /// How much of a reply to cache.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum CacheMode {
+pub(super) enum CacheMode<'a> {
     Nothing,
     Answer,
     /// The reply and, for a listing, the entries' attributes.
     Attributes,
+    /// The reply, and the attributes of these inodes of the same group.
+    Siblings(&'a [InodeId]),
 }
 
 pub(super) fn granted(epoch: u64, leased: Vec<u64>, attrs: Vec<namespace::Attr>) -> Granted {
@@ -217,9 +219,10 @@ impl SessionShared {
         &self,
         caller: &Caller,
         query: &Query,
-        cache_mode: CacheMode,
+        cache_mode: CacheMode<'_>,
     ) -> Result<(Answered, Granted), ClientError> {
         let slot = query.slot();
+        let siblings = if let CacheMode::Siblings(inodes) = cache_mode { inodes } else { &[] };
         let request = wire::QueryRequest {
             session: self.id.0,
             slot: u32::from(slot.get()),
@@ -229,7 +232,8 @@ impl SessionShared {
             caller: write_caller(caller),
             lease_wanted: cache_mode != CacheMode::Nothing,
             attrs_wanted: cache_mode == CacheMode::Attributes,
-            proofs: self.proofs.file_tags([query.inode()]),
+            siblings: siblings.iter().map(|inode| inode.raw()).collect(),
+            proofs: self.proofs.file_tags(siblings.iter().copied().chain([query.inode()])),
         };
         let call = self.call_at(Target::Slot(slot), |client, deadline, owner| {
             let request = wire::QueryRequest { group: put_group(owner.group), ..request.clone() };
@@ -251,7 +255,7 @@ impl SessionShared {
         cache_owner: &CacheOwner,
         caller: &Caller,
         query: &Query,
-        cache_mode: CacheMode,
+        cache_mode: CacheMode<'_>,
     ) -> Result<Answered, ClientError> {
         let cached = cache_owner.answer(caller, query, self.env.clock().now());
         if let Some(cached) = cached

@@ -9,10 +9,12 @@ use crate::error::ClientError;
 use mooseng_core::env::sleep;
 use mooseng_core::id::{GroupId, InodeId, Slot};
 use mooseng_core::namespace::{Answer, AttrChange, Caller, Op, Outcome, Refusal};
+use mooseng_core::slot_table::Ownership;
 use mooseng_core::time::Instant;
 use mooseng_core::{plant, probe};
 use mooseng_net::convert::{put_group, write_caller};
 use mooseng_net::proto::metadata as wire;
+use mooseng_net::slot_map::put_line;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -132,6 +134,7 @@ impl NumberedChange {
         &mut self,
         mut request: wire::MutateRequest,
         (op, guard): (&Op, &mut caching::ChangeGuard),
+        creating: Option<&PendingCreate>,
     ) -> Result<TimedReply<wire::MutateReply>, ClientError> {
         let shared = self.shared.clone();
         let mut retry = RetryState::new(&shared, Target::Slot(self.slot), self.end);
@@ -147,6 +150,7 @@ impl NumberedChange {
             if guard.move_to(self.group, op) {
                 guard.describe(&mut request);
             }
+            creating.inspect(|creating| creating.goes_to(self.group));
             match self.send_once(&mut retry, request.clone()).await? {
                 Some(result) if !(self.is_withdrawn && is_stale(&result.reply)) => return Ok(result),
                 Some(_) => {
@@ -234,7 +238,7 @@ impl NumberedChange {
             ..wire::MutateRequest::default()
         };
         guard.describe(&mut request);
-        let result = self.send_with_retries(request, (op, &mut guard)).await;
+        let result = self.send_with_retries(request, (op, &mut guard), creating).await;
         match &result {
             Err(ClientError::NotReached { .. } | ClientError::NoSpace { .. } | ClientError::StoreFirst) => {
                 guard.not_sent()
@@ -251,6 +255,13 @@ impl NumberedChange {
             sleep(&self.shared.env, Duration::from_millis(reply.pause_ms).min(PAUSE_MAX)).await;
         }
         let answered = answered(reply.outcome, group, reply.index)?;
+        if let (true, Ok(Answer::Attr(attr))) = (reply.held, &answered.outcome) {
+            // The file's release and its delegation rely on this line, which the request has not named.
+            let line = Ownership { group, epoch: reply.slot_moves.saturating_add(1) };
+            if line.epoch > self.shared.slots.line_of(attr.inode).epoch {
+                self.shared.learn(|map| map.follow(put_line(attr.inode.slot(), line)))?;
+            }
+        }
         // A retry may get an old cached reply, so ignore its leases.
         let mut granted = Granted::default();
         if attempts == 1 {

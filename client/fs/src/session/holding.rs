@@ -114,6 +114,10 @@ impl PendingCreate {
         Self { shared: shared.clone(), number, pending: true }
     }
 
+    pub(super) fn goes_to(&self, group: GroupId) {
+        self.shared.holds().send_create(self.number, group);
+    }
+
     /// Its update number, and the lowest one in flight.
     pub(super) fn numbers(&self) -> (u64, u64) {
         (self.number, self.shared.holds().low_water())
@@ -300,7 +304,7 @@ impl SessionShared {
     }
 
     pub(super) fn has_update(&self, group: GroupId, link: &GroupLink) -> bool {
-        link.attach_wanted.is_some() || self.holds().has_pending_release(self.slots.owned_by(group))
+        link.attach_wanted.is_some() || self.holds().has_pending_release(group, self.slots.owned_by(group))
     }
 
     /// Starts the task that sends a group its pending releases and, if needed, the list of open files. At most one
@@ -365,7 +369,7 @@ impl SessionShared {
             }
             succeeded &= answer.is_ok();
         }
-        let released = self.holds().release(self.slots.owned_by(group));
+        let released = self.holds().release(group, self.slots.owned_by(group));
         if let Some(released) = released {
             let (number, made) = (released.number, released.created.keys().copied().collect());
             let inodes = released.inodes.iter().map(|inode| inode.raw()).collect();

@@ -18,6 +18,7 @@ use mooseng_meta_service::sessions::clients::ClientRecord;
 use mooseng_meta_service::sessions::opens::{AttachTarget, OpenUpdate};
 use mooseng_meta_state::backup::generation::{SESSIONS_AHEAD_MIN, SessionOrigin};
 use mooseng_meta_state::command::{CommandKind, Reply};
+use mooseng_meta_state::query::ENTRIES_MAX;
 use mooseng_net::convert;
 use mooseng_net::proto::metadata::hold_request::What;
 use mooseng_net::proto::metadata::{
@@ -258,7 +259,14 @@ impl Metadata for MetadataService {
         let send = |(kind, client)| group.change(kind, client, open).err_into();
         let send = |change| self.server.until_decided(requester.as_deref(), change, send);
         match self.server.with_allowance(convert::group(request.group), (kind, client), send).await? {
-            ChangeReply { reply: Reply::Outcome { outcome, index }, granted, held, pause, .. } => {
+            ChangeReply {
+                reply: Reply::Outcome { outcome, index },
+                granted,
+                held,
+                slot_moves,
+                pause,
+                ..
+            } => {
                 let (lease_epoch, leased) = leased(&granted);
                 let attrs = granted.attrs.iter().map(Into::into).collect();
                 let proofs = requester.and_then(|requester| requester.prove_reply(&outcome, &granted.attrs));
@@ -271,6 +279,7 @@ impl Metadata for MetadataService {
                     leased,
                     attrs,
                     held,
+                    slot_moves,
                     delegated,
                     pause_ms,
                     proofs,
@@ -308,7 +317,9 @@ impl Metadata for MetadataService {
         if let Query::Space { inode } = query {
             Box::pin(self.server.learn_limits(convert::group(request.group), inode)).await?;
         }
-        let read = ReadRequest::Query { caller, query, lease_wanted, attrs_wanted };
+        let mut siblings = convert::inodes("siblings", request.siblings)?;
+        siblings.truncate(ENTRIES_MAX as usize);
+        let read = ReadRequest::Query { caller, query, lease_wanted, attrs_wanted, siblings };
         match self.read(group, session, read, requester.clone()).await? {
             (ReadReply::Outcome(outcome, index, granted), attach_term) => {
                 let proofs = requester.and_then(|requester| requester.prove_reply(&outcome, &granted.attrs));

@@ -163,7 +163,8 @@ impl<'a> Gate<'a> {
                 .sessions_of(self.requester.id)
                 .nth(SESSIONS_MAX - 1)
                 .map_or(Ok(()), |_| Err(Refusal::NoSpace)),
-            ReadRequest::Query { caller, query, attrs_wanted, .. } => {
+            ReadRequest::Query { caller, query, attrs_wanted, siblings, .. } => {
+                siblings.retain(|inode| self.surely_reaches(*inode));
                 self.reach(query.inode())?;
                 if matches!(query, Query::ReadDir { .. })
                     && self.may_use(query.inode(), Access::EXECUTE).is_err()

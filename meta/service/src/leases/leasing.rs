@@ -11,7 +11,7 @@ use crate::transaction::needs_leader;
 use mooseng_core::event::Event;
 use mooseng_core::id::{InodeId, SessionId};
 use mooseng_core::lease::Poll;
-use mooseng_core::namespace::{Answer, DirEntry, Op, Outcome};
+use mooseng_core::namespace::{Answer, Op, Outcome};
 use mooseng_core::telemetry::Stage;
 use mooseng_core::time::Instant;
 use mooseng_core::{plant, probe};
@@ -316,24 +316,22 @@ impl FileStateMachine {
         self.grant_leases(session, inodes, self.group.replica().applied())
     }
 
-    /// Grants leases on a directory and its listed entries. Includes the entries' attributes, which clients
-    /// usually request next.
+    /// Grants leases on a queried inode and on listed ones. Includes the attributes of those, which clients usually
+    /// request next.
     pub(crate) fn grant_for_listing(
         &mut self,
         session: SessionId,
-        directory: InodeId,
-        entries: &[DirEntry],
+        queried: InodeId,
+        listed: impl Iterator<Item = InodeId>,
     ) -> Grant {
         if self.leasing.table.is_idle() {
             return Grant::default();
         }
-        let inodes =
-            entries.iter().map(|entry| entry.inode).filter(|inode| self.group.state.attr(*inode).is_some());
-        let inodes = std::iter::once(directory).chain(inodes).collect();
+        let inodes = listed.filter(|inode| self.group.state.attr(*inode).is_some());
+        let inodes = std::iter::once(queried).chain(inodes).collect();
         let mut granted = self.grant_leases(session, inodes, self.group.replica().applied());
-        let listed = granted.inodes.iter().filter(|inode| **inode != directory);
+        let listed = granted.inodes.iter().filter(|inode| **inode != queried);
         granted.attrs = listed.filter_map(|inode| self.group.state.attr(*inode)).collect();
-        assert!(granted.attrs.len() <= entries.len(), "more attributes than entries");
         granted
     }
 

@@ -73,7 +73,8 @@ pub(crate) fn unnamed(
     permission::may_add(ctx.caller, state.directory(parent)?)?;
     permission::may_own(ctx.caller, inode.uid, inode.gid)?;
     let default_acl = inherit(state, ctx, parent, &mut inode, umasked)?;
-    let id = state.next_id(ctx.region, IdKind::File, parent.slot()).ok_or(Refusal::NoSpace)?;
+    // Such files never change their directory, so the changes of the whole group count.
+    let id = state.next_file_id(ctx.region, parent, state.applied()).ok_or(Refusal::NoSpace)?;
     state.reserve_id(id);
     if let Some(default_acl) = default_acl {
         set_acl::inherit(state, id, &mut inode, default_acl);
@@ -135,8 +136,11 @@ fn create(
         return Err(Refusal::TooManyLinks);
     }
     let key = key.ok_or(Refusal::NoSpace)?;
-    let kind = if is_directory { IdKind::Directory } else { IdKind::File };
-    let Some(id) = ctx.new_inode.or_else(|| state.next_id(ctx.region, kind, parent.slot())) else {
+    let id = match is_directory {
+        true => ctx.new_inode.or_else(|| state.next_id(ctx.region, IdKind::Directory, parent.slot())),
+        false => state.next_file_id(ctx.region, parent, directory.version()),
+    };
+    let Some(id) = id else {
         probe!("inode counter exhausted");
         plant!(
             "enospc-leaves-half-an-inode",

@@ -12,6 +12,7 @@ pub(crate) mod permission;
 pub(crate) mod rename;
 mod set_acl;
 pub(crate) mod set_xattr;
+mod spread;
 pub(crate) mod target;
 pub(crate) mod unlink;
 pub(crate) mod xattr;

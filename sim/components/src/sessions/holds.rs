@@ -4,7 +4,7 @@
 use super::support::{Action, Draw, drive, file_ids, same};
 use crate::{Checked, Trial, ensure};
 use mooseng_client::holds::{Holds, Released};
-use mooseng_core::id::InodeId;
+use mooseng_core::id::{GroupId, InodeId, Slot};
 use mooseng_core::namespace::OPENS_MAX;
 use mooseng_core::random::Rng;
 use rand_chacha::ChaCha8Rng;
@@ -39,9 +39,14 @@ struct Driver {
     releasing: Option<Released>,
     /// The opens that the leader may count: their highest number, and whether any writes.
     counted: BTreeMap<InodeId, (u64, bool)>,
-    lost_creates: BTreeMap<u64, InodeId>,
+    lost_creates: BTreeMap<u64, GroupId>,
     /// The files that were opened for writing, and not closed and released since.
     written: BTreeSet<InodeId>,
+}
+
+/// Each slot has a group of its own.
+fn group_of(slot: Slot) -> GroupId {
+    GroupId(1 + u64::from(slot.get()))
 }
 
 pub(super) fn play(trial: &mut Trial) -> Checked {
@@ -72,7 +77,11 @@ fn check_limit() -> Checked {
         ids[1..].iter().all(|inode| table.open(*inode, false).is_some()),
         "an open below the limit fails"
     );
-    same("release", table.release(|_| true).map(|released| released.inodes), Some(vec![ids[0]]))?;
+    same(
+        "release",
+        table.release(GroupId::ROOT, |_| true).map(|released| released.inodes),
+        Some(vec![ids[0]]),
+    )?;
     same("opens at the limit", [0, 1].map(|at| table.open(ids[at], false).is_some()), [false, true])?;
     let number = table.begin_create(InodeId::ROOT);
     same("create at the limit", table.created(ids[0], number), false)?;
@@ -162,15 +171,15 @@ impl Driver {
         if rng.index(3) >= self.creating.len() {
             let (parent, inode) = (*rng.pick(&self.ids), *rng.pick(&self.ids));
             let number = self.table.begin_create(parent);
+            self.table.send_create(number, group_of(inode.slot()));
             self.creating.push(Create { number, parent, inode, is_overtaken: false });
             return self.numbered(number);
         }
-        let Create { number, parent, inode, is_overtaken } =
-            self.creating.remove(rng.index(self.creating.len()));
+        let Create { number, inode, is_overtaken, .. } = self.creating.remove(rng.index(self.creating.len()));
         if rng.one_in(3) {
             let uncertain = rng.one_in(2);
             self.table.create_failed(number, uncertain);
-            self.lost_creates.extend(uncertain.then_some((number, parent)));
+            self.lost_creates.extend(uncertain.then_some((number, group_of(inode.slot()))));
             return Ok(());
         }
         self.count(inode, number, !is_overtaken);
@@ -188,10 +197,10 @@ impl Driver {
         }
         let slot = rng.pick(&self.ids).slot();
         let is_owned = |inode: InodeId| inode.slot() == slot;
-        let was_pending = self.table.has_pending_release(is_owned);
-        self.releasing = self.table.release(is_owned);
+        let was_pending = self.table.has_pending_release(group_of(slot), is_owned);
+        self.releasing = self.table.release(group_of(slot), is_owned);
         ensure!(was_pending || self.releasing.is_none(), "a release was not announced");
-        same("is still pending", self.table.has_pending_release(is_owned), false)?;
+        same("is still pending", self.table.has_pending_release(group_of(slot), is_owned), false)?;
         let Released { number, inodes, created } = self.releasing.clone().unwrap_or_default();
         let is_due = |inode: &InodeId| is_owned(*inode) && !self.files.contains_key(inode);
         ensure!(inodes.iter().all(is_due), "one of the released {inodes:?} is open or in another group");
@@ -203,7 +212,7 @@ impl Driver {
         same(
             "released creates",
             created,
-            self.lost_creates.extract_if(.., |_, parent| is_owned(*parent)).collect(),
+            self.lost_creates.extract_if(.., |_, group| *group == group_of(slot)).collect(),
         )?;
         self.creating.iter_mut().for_each(|create| create.is_overtaken |= inodes.contains(&create.inode));
         if self.releasing.is_some() { self.numbered(number) } else { Ok(()) }
@@ -218,7 +227,7 @@ impl Driver {
         self.table.confirmed(released);
         self.counted
             .retain(|inode, (number, _)| !released.inodes.contains(inode) || *number > released.number);
-        if released.number == self.last_number && !self.table.has_pending_release(|_| true) {
+        if released.number == self.last_number && !self.table.has_pending_release(GroupId::ROOT, |_| true) {
             self.written.retain(|inode| !released.inodes.contains(inode));
         }
     }

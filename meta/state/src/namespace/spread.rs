@@ -1,0 +1,85 @@
+//! Chooses the slot of a new file. A file never changes its slot, and only whole slots move between groups.
+//!
+//! The first files of a directory share its slot. Later ones take other slots of the same group, in runs, so that a
+//! create needs no transaction and no slot outgrows a group. The runs follow the directory's version, not its size: an
+//! upload directory stays small, although all files begin there.
+
+use crate::{COUNTER_MAX, State};
+use mooseng_core::id::{IdKind, InodeId, SLOTS, Slot};
+use mooseng_core::{limit, probe};
+
+/// The changes of a directory whose new files share a slot.
+const RUN_CHANGES: u64 = 8_192;
+/// Odd, so that its multiples reach every slot.
+const STRIDE: u64 = 2_531;
+
+impl State {
+    /// The id of the next file for a directory that has had this many changes.
+    pub(super) fn next_file_id(&self, region: u8, parent: InodeId, changes: u64) -> Option<InodeId> {
+        let home = parent.slot();
+        let run = changes / limit!(RUN_CHANGES, 3);
+        if run > 0
+            && let Some(slot) = self.slot_of_run(parent, run)
+            && let Some(id) = self.next_id(region, IdKind::File, slot)
+            // The directories of that slot keep the rest of its ids.
+            && id.counter() < COUNTER_MAX / 2
+        {
+            probe!("a file takes another slot than its directory");
+            return Some(id);
+        }
+        self.next_id(region, IdKind::File, home)
+    }
+
+    /// Leaves out departing slots: their pause does not hold back the changes of other slots' directories.
+    fn slot_of_run(&self, parent: InodeId, run: u64) -> Option<Slot> {
+        let first = parent.raw().wrapping_add(run << 20).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 52;
+        let slots = u64::from(SLOTS);
+        let mut candidates =
+            (0..slots).filter_map(|step| Slot::new(((first + step * STRIDE) % slots) as u16));
+        let departure = self.departure();
+        candidates.find(|slot| {
+            self.owns_slot(*slot) && departure.is_none_or(|departure| !departure.epochs.contains_key(slot))
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::slots::{SESSION, begin, groups};
+    use crate::fixtures::{create, mutate, name};
+    use crate::{SlotSet, StateConfig};
+    use mooseng_core::id::GroupId;
+    use mooseng_core::namespace::{Op, RenameMode};
+
+    #[test]
+    fn an_upload_directory_fills_no_slot() {
+        let (mut state, ..) = groups(1);
+        let (_, upload) = state.find(InodeId::ROOT, &name("0")).unwrap();
+        let slots = Vec::from_iter((0..RUN_CHANGES).map(|number| {
+            let file = create(&mut state, upload, "part");
+            let rename = Op::Rename {
+                source_parent: upload,
+                source_name: name("part"),
+                target_parent: InodeId::ROOT,
+                target_name: name(&format!("file {number}")),
+                mode: RenameMode::Keep,
+            };
+            mutate(&mut state, SESSION, rename).unwrap();
+            file.slot()
+        }));
+        assert_eq!((slots[0], slots.chunk_by(Slot::eq).count()), (upload.slot(), 3));
+        assert_ne!(create(&mut state, InodeId::ROOT, "large").slot(), InodeId::ROOT.slot());
+    }
+
+    #[test]
+    fn runs_use_most_slots_that_the_group_keeps() {
+        let [mut state, other] =
+            [1, 2].map(|group| State::of_group(StateConfig::default(), GroupId(group), 64));
+        let kept = SlotSet::from_iter(state.owned_slots().skip(8));
+        let departing = state.owned_slots().take(8).collect();
+        begin(&mut state, &other, &departing);
+        let used = SlotSet::from_iter((1..200).filter_map(|run| state.slot_of_run(InodeId::ROOT, run)));
+        assert!(used.is_subset(&kept) && used.len() > 45, "{used:?}");
+    }
+}
