@@ -4,7 +4,7 @@ use crate::testbed::{self, Testbed, address};
 use mooseng_client::{Session, SessionConfig};
 use mooseng_core::env::sleep;
 use mooseng_core::id::InodeId;
-use mooseng_core::namespace::{Answer, AttrChange, Limit, Name, Op, QuotaLimits, Refusal, RenameMode};
+use mooseng_core::namespace::{Answer, AttrChange, Limit, Name, Op, Query, QuotaLimits, Refusal, RenameMode};
 use mooseng_core::random::{self, Rng};
 use mooseng_sim_machine::{Fault, NodeConfig, NodeId};
 use std::sync::mpsc;
@@ -89,6 +89,24 @@ impl Tree {
         })
     }
 
+    /// Starts a writer that appends until it has been refused for 3 s. Then it sends the size.
+    fn append(&mut self, inode: InodeId, pause: Duration, sender: mpsc::Sender<u64>) {
+        let (node, session) = self.client.clone();
+        let env = self.testbed.sim.env(node);
+        self.testbed.sim.spawn(node, "writer", async move {
+            let mut size = 0;
+            let mut refusals = 0;
+            while refusals < 6 {
+                let has_grown =
+                    session.mutate(&resize(inode, size + 1)).await.expect("a reply").outcome.is_ok();
+                size += u64::from(has_grown);
+                refusals = if has_grown { 0 } else { refusals + 1 };
+                sleep(&env, if has_grown { pause } else { Duration::from_millis(500) }).await;
+            }
+            sender.send(size).expect("the test waits");
+        });
+    }
+
     /// Returns how many of 20 files fit.
     fn fill(&mut self, depth: usize) -> usize {
         let count = (0..20).filter(|number| self.create(depth, number).is_ok()).count();
@@ -136,24 +154,69 @@ fn a_full_quota_allows_renames_within_it() {
     }
 }
 
-/// A renamed file frees its source's allowance before the quota's group learns of the target's gain.
 #[test]
-fn renames_within_a_quota_exceed_it_for_less_than_a_second() {
+fn renames_within_a_quota_free_nothing_of_it() {
     for (source, target) in [(1, 2), (1, 3), (2, 1), (2, 3), (3, 1), (3, 2)] {
         let mut tree = Tree::with_inodes(10);
-        let (began, mut created) = (tree.testbed.sim.now(), Vec::new());
-        while tree.testbed.sim.now().since(began) < Duration::from_secs(5) {
-            let text = created.len().to_string();
+        let began = tree.testbed.sim.now();
+        let mut created = 0;
+        while tree.testbed.sim.now().since(began) < Duration::from_secs(10) {
+            let text = created.to_string();
             if tree.create(source, &text).is_ok() {
-                created.push(tree.testbed.sim.now());
+                created += 1;
                 assert_eq!(tree.rename_at_once(&text, source, target), None);
+            } else {
+                tree.testbed.sim.run_for(Duration::from_millis(50));
             }
         }
-        // The quota has two directories, so the eighth file fills it.
-        let late = created[created.len() - 1].since(created[7]);
-        println!("from {source} to {target}: {} files, the last one {late:?} late", created.len());
-        assert!(late < Duration::from_secs(1));
+        // The quota has two directories.
+        assert_eq!(created, 8, "from {source} to {target}");
     }
+}
+
+#[test]
+fn a_file_with_names_in_all_groups_counts_under_each() {
+    let mut tree = Tree::with(bytes(100));
+    let inode = tree.create(0, "file").expect("create");
+    let link = |tree: &mut Tree, depth: usize| {
+        tree.change(Op::Link { inode, parent: tree.path[depth], name: name("link") }).err()
+    };
+    assert_eq!([2, 3].map(|depth| link(&mut tree, depth)), [None; 2]);
+    assert_eq!([51, 50].map(|size| tree.change(resize(inode, size)).err()), [EXCEEDED, None]);
+    assert_eq!(link(&mut tree, 1), EXCEEDED);
+}
+
+#[test]
+fn a_tree_with_a_busy_writer_enters_a_quota_with_all_that_it_has() {
+    let mut tree = Tree::with(bytes(600));
+    let inode = tree.create(3, "file").expect("create");
+    assert_eq!(tree.rename("middle", 1, 0), None);
+    let (sender, sizes) = mpsc::channel();
+    tree.append(inode, Duration::from_millis(5), sender);
+    tree.testbed.wait(1);
+    assert_eq!(tree.rename("middle", 0, 1), None);
+    tree.testbed.wait(10);
+    assert_eq!(sizes.try_recv(), Ok(600));
+}
+
+#[test]
+fn df_shows_a_quota_of_another_group_and_the_groups_fall_silent() {
+    let mut tree = Tree::with_inodes(10);
+    tree.create(2, "file").expect("create");
+    tree.testbed.wait(5);
+    let (node, session) = tree.client.clone();
+    let query = Query::Space { inode: tree.path[3] };
+    let reply = tree.testbed.sim.run(node, TIMEOUT, async move { session.query(&query).await });
+    let shown = reply.expect("in time").expect("a reply").outcome;
+    assert!(
+        matches!(shown, Ok(Answer::Space { inodes: Some(inodes), .. }) if inodes.free() == 7),
+        "{shown:?}"
+    );
+    let [first, second] = [5, 10].map(|seconds| {
+        tree.testbed.wait(seconds);
+        [2, 3].map(|group| tree.testbed.view_of(1, group).expect("a replica").applied)
+    });
+    assert_eq!(first, second);
 }
 
 #[test]
@@ -203,7 +266,7 @@ fn a_quota_over_both_parents_excuses_no_other_one() {
     assert_eq!([1, 2, 3].map(|target| tree.rename("file", 0, target)), [EXCEEDED; 3]);
 }
 
-/// Six writers append until they are refused. One of their files is in another group than its name.
+/// Six writers append until they are refused. One of their files is renamed from group to group meanwhile.
 fn fill_at_once(seed: u64) {
     let (mut tree, rng) = (Tree::of_seed(seed, bytes(600)), &mut random::stream(seed, "faults", 0, 0));
     let files = [0, 1, 2, 2, 3, 3]
@@ -213,18 +276,9 @@ fn fill_at_once(seed: u64) {
     let (files, (sender, sizes)) = (Vec::from_iter(files), mpsc::channel());
     assert_eq!(tree.rename("0", 0, 1), None);
     for inode in files {
-        let ((node, session), sender) = (tree.client.clone(), sender.clone());
-        let (env, pause) = (tree.testbed.sim.env(node), Duration::from_millis(rng.between(5, 80)));
-        tree.testbed.sim.spawn(node, "writer", async move {
-            let mut size = 0;
-            while session.mutate(&resize(inode, size + 1)).await.expect("a reply").outcome.is_ok() {
-                size += 1;
-                sleep(&env, pause).await;
-            }
-            sender.send(size).expect("the test waits");
-        });
+        tree.append(inode, Duration::from_millis(rng.between(5, 80)), sender.clone());
     }
-    for _ in 0..6 {
+    for pair in [1, 3, 2, 1, 2, 3, 1].windows(2) {
         let (first, for_ms) = (rng.between(1, 3), Some(rng.between(50, 1_500)));
         let [node, target] = [first, 1 + first % 3].map(testbed::name);
         tree.testbed.fault(&match rng.below(4) {
@@ -233,7 +287,7 @@ fn fill_at_once(seed: u64) {
             2 => Fault::Clog { source: node, target, for_ms },
             _ => Fault::Isolate { node, for_ms },
         });
-        tree.testbed.wait(2);
+        assert_eq!(tree.rename("0", pair[0], pair[1]), None, "seed {seed}");
     }
     tree.testbed.wait(10);
     let sizes = Vec::from_iter(sizes.try_iter());
