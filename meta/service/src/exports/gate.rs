@@ -337,7 +337,17 @@ mod tests {
         );
         let file = InodeId::new(0, IdKind::File, Slot::default(), 7).unwrap();
         let mount = grant_root(&mut state, "anna");
-        assert_eq!(Gate::new(&state, &mount).unwrap().reach(file), Err(Refusal::Stale));
+        let gate = Gate::new(&state, &mount).unwrap();
+        assert_eq!(gate.reach(file), Err(Refusal::Stale));
+        let mut request = ReadRequest::Query {
+            caller: Caller::ROOT,
+            query: Query::GetAttr { inode: InodeId::ROOT },
+            lease_wanted: true,
+            attrs_wanted: false,
+            siblings: vec![file, InodeId::ROOT],
+        };
+        assert_eq!(gate.read(SessionId(1), &mut request), Ok(()));
+        assert!(matches!(request, ReadRequest::Query { siblings, .. } if siblings == [InodeId::ROOT]));
     }
 
     #[test]
