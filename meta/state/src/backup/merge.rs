@@ -43,6 +43,7 @@ pub fn merge(states: Vec<State>, time: WallTime) -> Result<State, String> {
     }
     merged.become_root_group();
     merged.rebuild_derived();
+    crate::quota::count_again(std::slice::from_mut(&mut merged));
     for (directory, _) in merged.quotas.clone().iter() {
         merged.charged_quotas.insert(*directory, ());
     }
@@ -61,12 +62,7 @@ fn forget_other_groups(state: &mut State) {
     state.arrivals = Default::default();
     state.staged = Default::default();
     state.balancing = Default::default();
-    state.remote_contents = Default::default();
-    state.ceilings = Default::default();
     state.slot_backups = Default::default();
-    state.granted_allowances = Default::default();
-    state.held_allowances = Default::default();
-    state.report_indexes = Default::default();
 }
 
 /// Copies records through their encoding, which leaves out all derived values.

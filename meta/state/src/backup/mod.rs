@@ -185,7 +185,7 @@ impl State {
         self.backups = StateTable::default();
         let record = self.backup_record(time);
         self.backups.insert(BackupStage::Newest, record);
-        self.slot_backups = StateTable::default();
+        self.slot_backups = Default::default();
         self.hold_for_backup(self.applied());
         for (slice, _) in self.held.clone().iter() {
             self.free(*slice);

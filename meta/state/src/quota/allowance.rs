@@ -168,7 +168,7 @@ impl State {
     }
 
     /// Grants a claim. If it cannot, it tries to grant an empty allowance, which brings the ceiling.
-    pub(super) fn grant(
+    pub(super) fn grant_allowance(
         &mut self,
         claim: Claim,
         restrictions: &Restrictions,

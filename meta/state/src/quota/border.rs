@@ -260,7 +260,7 @@ impl State {
         by_group.into_iter().map(|(group, (_, batches))| (group, delivery(batches))).collect()
     }
 
-    fn accepts(&self, slot: Slot, batch: &Batch, sender: GroupId) -> bool {
+    fn accepts_batch(&self, slot: Slot, batch: &Batch, sender: GroupId) -> bool {
         let is_new =
             self.receipts.get(&receipt_key(slot, sender)).is_none_or(|last| last.number < batch.number);
         self.owns_slot(slot) && !self.is_frozen(slot) && plant!("border-batch-counted-twice", is_new, true)
@@ -268,7 +268,7 @@ impl State {
 
     /// Would a delivery change this state?
     pub fn is_news(&self, delivery: &Delivery) -> bool {
-        delivery.batches.iter().any(|(slot, batch)| self.accepts(*slot, batch, delivery.sender))
+        delivery.batches.iter().any(|(slot, batch)| self.accepts_batch(*slot, batch, delivery.sender))
     }
 
     /// What this group lacks to grant all claims of a delivery.
@@ -288,14 +288,14 @@ impl State {
         self.learn_quota_version(delivery.version);
         let mut shortages = Vec::new();
         for (&slot, batch) in &delivery.batches {
-            if !self.accepts(slot, batch, delivery.sender) {
+            if !self.accepts_batch(slot, batch, delivery.sender) {
                 continue;
             }
             probe!("a difference crosses a border");
             batch.differences.iter().for_each(|(directory, amount)| self.add_difference(*directory, *amount));
             let mut receipt = Receipt { number: batch.number, ..Receipt::default() };
             for claim in &batch.claims {
-                let granted = self.grant(*claim, restrictions, time, &mut shortages);
+                let granted = self.grant_allowance(*claim, restrictions, time, &mut shortages);
                 receipt.grants.extend(granted.map(|allowance| (claim.purpose, allowance)));
             }
             for &directory in batch.differences.keys() {

@@ -5,11 +5,11 @@ use crate::command::{BackupCommand, CommandKind, GroupCommand, Reply, SlotComman
 use crate::fixtures::slots::{
     SESSION, begin, conclude, groups, log, move_slots, prepare, second_group, stage, write,
 };
-use crate::fixtures::{self, apply_next, mutate, with_file};
+use crate::fixtures::{self, apply_next, with_file};
 use crate::{Departure, MoveOutcome, SliceState, check, image};
 use bytes::Bytes;
 use mooseng_core::id::{GroupId, InodeId};
-use mooseng_core::namespace::{Op, Refusal};
+use mooseng_core::namespace::Refusal;
 
 const CONFLICT: Reply = Reply::Refused(Refusal::Conflict);
 

@@ -5,7 +5,6 @@ use super::record::{Reader, Sink, StateRecord};
 use crate::namespace::inode::take_id;
 use bytes::Bytes;
 use mooseng_core::id::{GroupId, InodeId, ServerId, SessionId, SliceId, Slot};
-use mooseng_core::level::Level;
 use mooseng_core::namespace::Name;
 use mooseng_core::time::{Stamp, WallTime};
 use std::collections::{BTreeMap, BTreeSet};
@@ -102,7 +101,6 @@ plain! {
     SessionId: |id, sink| sink.u64(id.0), |reader| reader.count("session").map(SessionId);
     InodeId: |id, sink| sink.u64(id.raw()), |reader| take_id(reader, "inode id");
     SliceId: |id, sink| sink.u64(id.raw()), |reader| crate::data::slice::take_slice(reader);
-    Level: |level, sink| sink.u8(level.get()), |reader| Level::new(reader.u8("level")?.into()).ok_or("level");
     Stamp: |stamp, sink| sink.u64(stamp.0), |reader| reader.u64("stamp").map(Stamp);
     WallTime: |time, sink| sink.u64(time.0.cast_unsigned()),
         |reader| reader.u64("time").map(|nanos| WallTime(nanos.cast_signed()));
@@ -202,6 +200,16 @@ impl<R: StateRecord> Field for Keyed<R> {
 
     fn read(reader: &mut Reader<'_>) -> Result<Self, &'static str> {
         R::take(reader).map(|(key, record)| Self { key, record })
+    }
+}
+
+impl<R: StateRecord> crate::StateTable<R> {
+    pub(crate) fn keyed(&self, key: R::Key) -> Option<Keyed<R>> {
+        self.get(&key).cloned().map(|record| Keyed { key, record })
+    }
+
+    pub(crate) fn insert_keyed(&mut self, keyed: &Keyed<R>) {
+        self.insert(keyed.key.clone(), keyed.record.clone());
     }
 }
 
