@@ -62,7 +62,7 @@ impl ReplicaBalancer {
         }
         for _ in self.groups.values().filter(|group| self.is_moving(group)).count()..moving_max {
             let Some((group, servers)) = self.best_move() else { break };
-            changes.push(self.set(group, Some(Placement { servers, is_pinned: false })));
+            changes.push(self.set(group, Some(Placement { servers, pinned: Servers::new() })));
         }
         changes
     }
@@ -94,12 +94,14 @@ impl ReplicaBalancer {
     }
 
     /// A group's placement with the right size, and without the servers that leave, are dead or cannot join.
+    /// It returns to a pinned server as soon as that answers again.
     fn repaired(&self, group: &PlacedGroup) -> Option<Placement> {
-        let Placement { servers: wanted, is_pinned } = group.placement.as_ref()?;
-        let size = if *is_pinned { wanted.len() } else { self.root_voters.len() };
+        let Placement { servers: wanted, pinned } = group.placement.as_ref()?;
+        let size = if pinned.is_empty() { self.root_voters.len() } else { pinned.len() };
         let staying = self.servers.values().filter(|candidate| !candidate.is_leaving).count();
         if self.root_voters.len() < VOTERS_MIN || staying < size {
-            return None;
+            let servers = self.root_voters.clone();
+            return (!pinned.is_empty()).then(|| Placement { servers, pinned: pinned.clone() });
         }
         let (voters, mut servers) = (group.voters.as_ref().unwrap_or(wanted), Servers::new());
         while servers.len() < size {
@@ -109,6 +111,7 @@ impl ReplicaBalancer {
                     cannot_join,
                     candidate.is_leaving,
                     candidate.is_dead,
+                    !pinned.contains(server),
                     !wanted.contains(server),
                     !voters.contains(server),
                     candidate.is_down,
@@ -118,7 +121,7 @@ impl ReplicaBalancer {
             let others = self.servers.iter().filter(|(server, _)| !servers.contains(server));
             servers.insert(*others.min_by_key(rank)?.0);
         }
-        Some(Placement { servers, is_pinned: *is_pinned })
+        Some(Placement { servers, pinned: pinned.clone() })
     }
 
     /// A replica moves to a rack with fewer of its group, or to an equal one with at least two groups fewer. So no
@@ -128,8 +131,8 @@ impl ReplicaBalancer {
             |server: &ServerId| self.servers.get(server).is_some_and(|one| !one.is_down && !one.is_leaving);
         let (mut best, mut gain_max) = (None, (0, 1));
         for (id, group) in &self.groups {
-            let (wanted, is_pinned) =
-                (self.wanted(group), group.placement.as_ref().is_some_and(|one| one.is_pinned));
+            let wanted = self.wanted(group);
+            let is_pinned = group.placement.as_ref().is_some_and(|one| !one.pinned.is_empty());
             if is_pinned || wanted.len() < VOTERS_MIN || self.is_moving(group) || !wanted.iter().all(is_fit) {
                 continue;
             }
@@ -170,7 +173,9 @@ mod tests {
     }
 
     fn group(voters: [u64; 3], wanted: [u64; 3], is_pinned: bool) -> PlacedGroup {
-        let placement = Some(Placement { servers: wanted.map(ServerId).into(), is_pinned });
+        let servers = Servers::from(wanted.map(ServerId));
+        let pinned = if is_pinned { servers.clone() } else { Servers::new() };
+        let placement = Some(Placement { servers, pinned });
         PlacedGroup { placement, voters: Some(voters.map(ServerId).into()) }
     }
 
@@ -211,6 +216,15 @@ mod tests {
         let groups = || vec![group([1, 2, 4], [1, 2, 4], true); 4];
         assert_eq!(balance("a b a cX c", groups()), [4, 4, 0, 0, 4]);
         assert_eq!(balance("a b ax cX", groups()), [4, 4, 0, 4]);
+    }
+
+    #[test]
+    fn a_pinned_group_returns_after_an_outage() {
+        let mut moved = group([1, 2, 4], [1, 2, 4], true);
+        moved.placement = balancer("a a a aX", std::slice::from_ref(&moved)).decide(1).remove(0).1;
+        moved.voters = moved.placement.as_ref().map(|placement| placement.servers.clone());
+        assert_eq!(balance("a a a aX", vec![moved.clone()]), [1, 1, 1, 0]);
+        assert_eq!(balance("a a a a", vec![moved]), [1, 1, 0, 1]);
     }
 
     #[test]

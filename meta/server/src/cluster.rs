@@ -84,7 +84,7 @@ impl ClusterService {
             pinned: root
                 .as_ref()
                 .and_then(|(_, root)| root.placement(*group))
-                .is_some_and(|one| one.is_pinned),
+                .is_some_and(|one| !one.pinned.is_empty()),
         });
         groups.collect()
     }

@@ -79,11 +79,11 @@ fields!(struct PlacedLeader { server, time });
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Placement {
     pub servers: BTreeSet<ServerId>,
-    /// The operator has chosen them. Only a server that leaves, or fails before it votes, is replaced.
-    pub is_pinned: bool,
+    /// The servers that the operator has chosen, if any. Others stand in for those that are dead or have left.
+    pub pinned: BTreeSet<ServerId>,
 }
 
-fields!(struct Placement { servers, is_pinned });
+fields!(struct Placement { servers, pinned });
 
 /// Declares tables with one record for each group other than the root.
 macro_rules! by_group {

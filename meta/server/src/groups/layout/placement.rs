@@ -107,13 +107,13 @@ impl MetaServer {
         let (servers, current) =
             (BTreeSet::from_iter(named.iter().copied().map(ServerId)), root.placement(group));
         let placement = match named.len() {
-            0 => current.map(|current| Placement { is_pinned: false, ..current.clone() }),
+            0 => current.map(|current| Placement { pinned: BTreeSet::new(), ..current.clone() }),
             3 | 5 if servers.len() == named.len() => {
-                Some(Placement { servers: servers.clone(), is_pinned: true })
+                Some(Placement { servers: servers.clone(), pinned: servers.clone() })
             }
             _ => return Err(invalid("on: name three or five different metadata servers")),
         };
-        if placement.as_ref() != current {
+        if placement.as_ref().map(|new| &new.pinned) != current.map(|current| &current.pinned) {
             let candidates = self.candidates(&view, &root);
             servers.iter().try_for_each(|server| check_fit(*server, candidates.get(server)))?;
             self.commit_placement(group, placement).await?;
