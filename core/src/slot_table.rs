@@ -2,6 +2,7 @@
 
 use crate::id::{GroupId, InodeId, SLOTS, Slot};
 use crate::random::mix;
+use std::collections::BTreeMap;
 
 /// The bits of a [position](Ownership::position) that hold the log index.
 const INDEX_BITS: u32 = 48;
@@ -91,6 +92,18 @@ impl SlotTable {
     /// The slots of a group, in order.
     pub fn slots_of(&self, group: GroupId) -> impl Iterator<Item = Slot> {
         (0..SLOTS).filter_map(Slot::new).filter(move |slot| self.owner(*slot) == group)
+    }
+
+    /// The number of slots of each group that has any.
+    pub fn counts(&self) -> BTreeMap<GroupId, u32> {
+        let mut counts = BTreeMap::new();
+        for run in self.lines.chunk_by(|line, next| line.group == next.group) {
+            *counts.entry(run[0].group).or_default() += run.len() as u32;
+        }
+        if self.is_single() {
+            counts.insert(GroupId::ROOT, SLOTS.into());
+        }
+        counts
     }
 
     /// The lines of the slots that have moved.

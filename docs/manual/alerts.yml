@@ -47,6 +47,15 @@ groups:
         expr: mooseng_group_disk_full == 1
         labels: {severity: warning}
         annotations: {summary: "The metadata on {{ $labels.instance }} cannot grow. Add space, or remove files."}
+      - alert: MooseNGMetadataMemoryShort
+        expr: mooseng_meta_memory_used_bytes / mooseng_meta_memory_budget_bytes >= 0.8
+        for: 5m
+        labels: {severity: warning}
+        annotations: {summary: "The metadata on {{ $labels.instance }} take over 80 % of their budget. Run `mooseng status`."}
+      - alert: MooseNGMetadataMemoryFull
+        expr: mooseng_meta_memory_used_bytes / mooseng_meta_memory_budget_bytes >= 0.95
+        labels: {severity: critical}
+        annotations: {summary: "{{ $labels.instance }} has no memory for new files. Run `mooseng status`."}
       - alert: MooseNGChunkDiskNearlyFull
         expr: mooseng_chunk_disk_free_bytes / mooseng_chunk_disk_bytes < 0.1
         for: 5m

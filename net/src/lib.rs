@@ -5,6 +5,7 @@ pub mod convert;
 pub mod discovery;
 pub mod frame;
 pub mod hosts;
+pub mod memory;
 pub mod process;
 pub mod proto;
 pub mod rpc;

@@ -7,7 +7,7 @@ use crate::rpc::{Code, Status};
 use mooseng_core::env::Address;
 use mooseng_core::id::{GroupId, SLOTS, Slot};
 use mooseng_core::slot_table::{Ownership, SlotTable};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Max addresses kept per group.
 const SERVERS_MAX: usize = 32;
@@ -20,18 +20,21 @@ pub struct SlotMap {
     pub slots: SlotTable,
     /// The addresses of each group's replicas.
     pub servers: BTreeMap<GroupId, Vec<Address>>,
+    /// The groups that will never own a slot again. They are being removed, or are gone.
+    pub closed: BTreeSet<GroupId>,
 }
 
 impl SlotMap {
     /// The message for a client that has `version`, if it needs one.
     pub fn newer_than(&self, version: u64) -> Option<wire::SlotMap> {
-        if self.slots.is_single() || self.version <= version {
+        if (self.slots.is_single() && self.closed.is_empty()) || self.version <= version {
             return None;
         }
         let lines = all_slots().map(|slot| self.slots.line(slot));
         let (owners, epochs) = lines.map(|line| (line.group.0, line.epoch)).unzip();
         let groups = self.servers.keys().map(|group| self.put_servers(*group)).collect();
-        Some(wire::SlotMap { version: self.version, owners, epochs, groups })
+        let closed_groups = self.closed.iter().map(|group| group.0).collect();
+        Some(wire::SlotMap { version: self.version, owners, epochs, groups, closed_groups })
     }
 
     /// Adopts the newer lines of a map, and its addresses if the whole map is newer.
@@ -48,6 +51,8 @@ impl SlotMap {
             self.version = map.version;
             map.groups.into_iter().for_each(|group| self.take_servers(group));
         }
+        self.closed.extend(map.closed_groups.into_iter().map(GroupId));
+        self.servers.retain(|group, _| !self.closed.contains(group));
         Ok(())
     }
 
@@ -102,7 +107,12 @@ mod tests {
     #[test]
     fn a_map_does_not_undo_a_newer_hint() {
         let servers = [1, 2, 3].map(|group| (GroupId(group), vec![Address::new(format!("s{group}:1"))]));
-        let old = SlotMap { version: 1, slots: SlotTable::initial(2), servers: servers.into() };
+        let old = SlotMap {
+            version: 1,
+            slots: SlotTable::initial(2),
+            servers: servers.into(),
+            closed: [GroupId(4)].into(),
+        };
         let (mut moved, slot) = (old.clone(), Slot::default());
         moved.slots.update(slot, Ownership { group: GroupId(3), epoch: 2 });
         let hint = wrong_group(slot, moved.slots.line(slot)).owner.unwrap();

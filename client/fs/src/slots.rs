@@ -28,6 +28,10 @@ impl KnownSlots {
         self.lock().slots.owner_of(inode)
     }
 
+    pub(crate) fn is_closed(&self, group: GroupId) -> bool {
+        self.lock().closed.contains(&group)
+    }
+
     pub(crate) fn line_of(&self, inode: InodeId) -> Ownership {
         self.lock().slots.line_of(inode)
     }

@@ -38,6 +38,10 @@ impl Window {
         assert!(known, "sequence {sequence} was released twice");
     }
 
+    pub(crate) fn is_empty(&self) -> bool {
+        self.in_flight.is_empty()
+    }
+
     /// The lowest number that may still be retried.
     pub(crate) fn low_water(&self) -> u64 {
         self.in_flight.first().copied().unwrap_or(self.next)

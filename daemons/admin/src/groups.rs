@@ -42,6 +42,10 @@ pub struct GroupSummary {
     /// The server of each replica that answers, and whether it votes.
     pub running: Vec<(u64, bool)>,
     pub is_pinned: bool,
+    /// It is being removed.
+    pub is_leaving: bool,
+    /// The size of each replica.
+    pub memory_bytes: u64,
     is_quiescent: bool,
 }
 
@@ -85,7 +89,10 @@ fn serving(survey: &Survey, group: u64) -> Vec<(&StatusReply, &GroupStatus)> {
 }
 
 impl GroupSummary {
-    fn of(survey: &Survey, ClusterGroup { group, slots, servers, pinned }: ClusterGroup) -> Self {
+    fn of(
+        survey: &Survey,
+        ClusterGroup { group, slots, servers, pinned, leaving, memory_bytes }: ClusterGroup,
+    ) -> Self {
         let replicas = serving(survey, group);
         let newest = replicas.iter().map(|(_, replica)| *replica).max_by_key(|replica| replica.applied);
         let voters = newest.map_or(&[][..], |replica| &replica.voters);
@@ -124,6 +131,8 @@ impl GroupSummary {
                 .map(|(reply, own)| (reply.server, voters.contains(&own.replica)))
                 .collect(),
             is_pinned: pinned,
+            is_leaving: leaving,
+            memory_bytes,
             is_quiescent: leader.is_some_and(|(_, leader)| leader.quiescent),
         }
     }
@@ -141,6 +150,8 @@ impl GroupSummary {
             "runs_on": Value::from_iter(runs_on),
             "servers": self.servers,
             "pinned": self.is_pinned,
+            "leaving": self.is_leaving,
+            "memory_bytes": self.memory_bytes,
             "quiescent": self.is_quiescent,
         })
     }

@@ -109,6 +109,8 @@ fn meta_server(MetaReplies { address, status, .. }: &MetaReplies) -> Value {
         "build": reply.build,
         "disk_bytes": reply.disk_bytes,
         "disk_free_bytes": reply.disk_bytes_free,
+        "memory_used_bytes": reply.memory.map(|memory| memory.used),
+        "memory_budget_bytes": reply.memory.map(|memory| memory.budget),
         "groups": groups.collect::<Vec<_>>(),
     })
 }

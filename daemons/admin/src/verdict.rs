@@ -4,6 +4,7 @@
 mod drain;
 mod groups;
 mod impairment;
+mod memory;
 mod metadata;
 mod storage;
 
@@ -64,6 +65,7 @@ impl Verdict {
         let mut topics = ["metadata", "chunk servers", "data"].map(Topic::new);
         let [of_metadata, of_chunk_servers, of_data] = &mut topics;
         metadata::judge(of_metadata, survey);
+        memory::judge(of_metadata, survey);
         if let Some(report) = survey.report() {
             report.rotation.iter().for_each(|rotation| metadata::judge_rotation(of_metadata, rotation));
             storage::judge_servers(of_chunk_servers, survey, report);

@@ -4,6 +4,7 @@
 
 pub mod collect;
 pub mod compaction;
+pub mod group_balance;
 pub mod health;
 pub mod inventory;
 pub mod leader_balance;

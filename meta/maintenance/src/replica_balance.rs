@@ -1,10 +1,12 @@
-//! Chooses the servers of each group other than the root. Pure: it knows no clock, and counts replicas, not load.
+//! Chooses the servers of each group other than the root. Pure: it knows no clock, and no load: groups weigh about the same.
 //!
 //! A group has as many voters as the root group, so all tolerate the same number of failures. A voter that is down
 //! keeps its place until it counts as dead, because it may be restarting.
 
 use mooseng_core::id::{GroupId, ServerId};
 use mooseng_meta_state::Placement;
+use mooseng_net::memory::MemoryLevel;
+use mooseng_net::proto::cluster::MetadataMemory;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// With fewer voters, spreading the groups would only add servers whose failure stops one.
@@ -20,6 +22,7 @@ pub struct Candidate {
     /// It has been down for so long that another server takes its place.
     pub is_dead: bool,
     pub is_leaving: bool,
+    pub memory: MetadataMemory,
 }
 
 #[derive(Clone, Default)]
@@ -27,6 +30,7 @@ pub struct PlacedGroup {
     pub placement: Option<Placement>,
     /// The servers on which it votes, if its leader has reported them.
     pub voters: Option<Servers>,
+    pub memory_bytes: u64,
 }
 
 pub struct ReplicaBalancer {
@@ -43,12 +47,11 @@ impl ReplicaBalancer {
         root_voters: Servers,
         groups: BTreeMap<GroupId, PlacedGroup>,
     ) -> Self {
-        let (balancer, mut counts) =
-            (Self { servers, root_voters, groups, counts: BTreeMap::new() }, BTreeMap::new());
-        for server in balancer.groups.values().flat_map(|group| balancer.wanted(group)) {
-            *counts.entry(*server).or_default() += 1;
+        let mut balancer = Self { servers, root_voters, groups, counts: BTreeMap::new() };
+        for group in Vec::from_iter(balancer.groups.keys().copied()) {
+            balancer.add_replicas(group);
         }
-        Self { counts, ..balancer }
+        balancer
     }
 
     /// Returns the placements that must change, and further ones until `moving_max` groups are moving.
@@ -79,11 +82,22 @@ impl ReplicaBalancer {
         for server in self.wanted(&self.groups[&group]).clone() {
             *self.counts.entry(server).or_default() -= 1;
         }
-        for server in placement.as_ref().map_or(&self.root_voters, |placement| &placement.servers) {
-            *self.counts.entry(*server).or_default() += 1;
-        }
         self.groups.entry(group).or_default().placement.clone_from(&placement);
+        self.add_replicas(group);
         (group, placement)
+    }
+
+    /// Counts a group on its servers. A replica that is still on its way will need memory, too.
+    fn add_replicas(&mut self, group: GroupId) {
+        let group = &self.groups[&group];
+        for server in self.wanted(group).clone() {
+            *self.counts.entry(server).or_default() += 1;
+            if group.voters.as_ref().is_some_and(|voters| !voters.contains(&server))
+                && let Some(Candidate { memory, .. }) = self.servers.get_mut(&server)
+            {
+                memory.used = memory.used.saturating_add(group.memory_bytes);
+            }
+        }
     }
 
     /// How many of the `others` are in a server's rack, and how many groups it has. Fewer are better.
@@ -115,6 +129,7 @@ impl ReplicaBalancer {
                     !wanted.contains(server),
                     !voters.contains(server),
                     candidate.is_down,
+                    !candidate.memory.fits(group.memory_bytes),
                     self.crowding(**server, &servers),
                 )
             };
@@ -124,12 +139,13 @@ impl ReplicaBalancer {
         Some(Placement { servers, pinned: pinned.clone() })
     }
 
-    /// A replica moves to a rack with fewer of its group, or to an equal one with at least two groups fewer. So no
-    /// placement repeats.
+    /// A replica moves to a rack with fewer of its group, or to an equal one with at least two groups fewer. It also
+    /// leaves a server that is short of memory, and never makes another one short. So no placement repeats.
     fn best_move(&self) -> Option<(GroupId, Servers)> {
         let is_fit =
             |server: &ServerId| self.servers.get(server).is_some_and(|one| !one.is_down && !one.is_leaving);
-        let (mut best, mut gain_max) = (None, (0, 1));
+        let mut best = None;
+        let mut gain_max = (0, 0, 1);
         for (id, group) in &self.groups {
             let wanted = self.wanted(group);
             let is_pinned = group.placement.as_ref().is_some_and(|one| !one.pinned.is_empty());
@@ -138,11 +154,13 @@ impl ReplicaBalancer {
             }
             for source in wanted {
                 let others = wanted - &[*source].into();
+                let is_short = self.servers[source].memory.level() >= MemoryLevel::Short;
+                let relief = if is_short { group.memory_bytes } else { 0 };
                 for target in self.servers.keys().filter(|server| is_fit(server) && !wanted.contains(server))
                 {
                     let [old, new] = [source, target].map(|server| self.crowding(*server, &others));
-                    let gain = (old.0 as i64 - new.0 as i64, old.1 as i64 - new.1 as i64);
-                    if gain > gain_max {
+                    let gain = (old.0 as i64 - new.0 as i64, relief, old.1 as i64 - new.1 as i64);
+                    if gain > gain_max && self.servers[target].memory.fits(group.memory_bytes) {
                         (best, gain_max) = (Some((*id, &others | &[*target].into())), gain);
                     }
                 }
@@ -156,15 +174,25 @@ impl ReplicaBalancer {
 mod tests {
     use super::*;
 
-    /// Each word is a server: its rack, `x` if it is down, `X` if it is dead, and `-` if it leaves.
+    /// Each word is a server: its rack, `x` if it is down, `X` if it is dead, and `-` if it leaves. With `s`, it has
+    /// the memory for only five groups.
     fn balancer(servers: &str, groups: &[PlacedGroup]) -> ReplicaBalancer {
-        let candidate = |word: &str| Candidate {
+        let used = |server| {
+            groups.iter().flat_map(|group| &group.voters).filter(|voters| voters.contains(&server)).count()
+                as u64
+        };
+        let candidate = |server, word: &str| Candidate {
+            memory: MetadataMemory { used: used(server), budget: if word.contains('s') { 5 } else { 0 } },
             rack: word[..1].into(),
             is_down: word.contains(['x', 'X']),
             is_dead: word.contains('X'),
             is_leaving: word.contains('-'),
         };
-        let servers = (1..).map(ServerId).zip(servers.split(' ').map(candidate)).collect();
+        let servers = (1..)
+            .map(ServerId)
+            .zip(servers.split(' '))
+            .map(|(server, word)| (server, candidate(server, word)))
+            .collect();
         ReplicaBalancer::new(
             servers,
             [1, 2, 3].map(ServerId).into(),
@@ -176,7 +204,7 @@ mod tests {
         let servers = Servers::from(wanted.map(ServerId));
         let pinned = if is_pinned { servers.clone() } else { Servers::new() };
         let placement = Some(Placement { servers, pinned });
-        PlacedGroup { placement, voters: Some(voters.map(ServerId).into()) }
+        PlacedGroup { placement, voters: Some(voters.map(ServerId).into()), memory_bytes: 1 }
     }
 
     /// Executes the decisions until there are none. Returns the number of groups on each server.
@@ -189,7 +217,7 @@ mod tests {
             }
             for (group, placement) in changes {
                 let voters = placement.as_ref().map(|placement| placement.servers.clone());
-                groups[group.0 as usize - 2] = PlacedGroup { placement, voters };
+                groups[group.0 as usize - 2] = PlacedGroup { placement, voters, memory_bytes: 1 };
             }
         }
         panic!("the moves never end");
@@ -225,6 +253,13 @@ mod tests {
         moved.voters = moved.placement.as_ref().map(|placement| placement.servers.clone());
         assert_eq!(balance("a a a aX", vec![moved.clone()]), [1, 1, 1, 0]);
         assert_eq!(balance("a a a a", vec![moved]), [1, 1, 0, 1]);
+    }
+
+    #[test]
+    fn a_server_with_less_memory_gets_fewer_replicas() {
+        let groups = || vec![group([1, 2, 3], [1, 2, 3], false); 8];
+        assert_eq!(balance("as a a a", groups()), [3, 7, 7, 7]);
+        assert_eq!(balance("a a a as", groups()), [7, 7, 7, 3]);
     }
 
     #[test]

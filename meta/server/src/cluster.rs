@@ -3,7 +3,7 @@
 use super::replicas::HostedReplica;
 use crate::{MetaServer, is_wildcard};
 use mooseng_core::env::{Address, Body};
-use mooseng_core::id::{GroupId, ReplicaId, SLOTS, ServerId, Slot};
+use mooseng_core::id::{GroupId, ReplicaId, ServerId};
 use mooseng_core::identity::{Principal, Role};
 use mooseng_meta_raft::disk_space::SpaceLevel;
 use mooseng_meta_raft::handle::{GroupView, Input, MemberRequest};
@@ -20,7 +20,6 @@ use mooseng_net::proto::cluster::{
 };
 use mooseng_net::proto::raft::ReplicaState;
 use mooseng_net::rpc::{Call, Code, Status};
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 #[derive(Clone)]
@@ -66,10 +65,7 @@ impl ClusterService {
 
     async fn cluster_groups(&self) -> Vec<ClusterGroup> {
         let (root, map) = (self.server.copy_root().await, self.server.slot_map());
-        let mut slots = BTreeMap::new();
-        (0..SLOTS)
-            .filter_map(Slot::new)
-            .for_each(|slot| *slots.entry(map.slots.owner(slot)).or_default() += 1);
+        let slots = map.slots.counts();
         let groups = map.servers.iter().map(|(group, all)| ClusterGroup {
             group: group.0,
             slots: slots.get(group).copied().unwrap_or(0),
@@ -81,6 +77,11 @@ impl ClusterService {
                 .iter()
                 .map(Address::to_string)
                 .collect(),
+            leaving: self.server.known_groups.removal(*group).is_some(),
+            memory_bytes: root
+                .as_ref()
+                .and_then(|(_, root)| self.server.weight_of(*group, root))
+                .map_or(0, |weight| weight.memory),
             pinned: root
                 .as_ref()
                 .and_then(|(_, root)| root.placement(*group))
@@ -168,6 +169,7 @@ impl Cluster for ClusterService {
             disk_bytes_free,
             condition,
             cluster_groups,
+            memory: Some(self.server.known_groups.memory().own()),
         })
     }
 

@@ -6,6 +6,7 @@ use mooseng_core::env::Address;
 use mooseng_core::id::{ClusterId, GroupId, ReplicaId, SLOTS, ServerId};
 use mooseng_core::identity::MasterKey;
 use mooseng_meta_maintenance::compaction::CompactionConfig;
+use mooseng_meta_maintenance::group_balance::BalanceConfig;
 use mooseng_meta_maintenance::registry::RegistryConfig;
 use mooseng_meta_maintenance::repair::RepairHook;
 use mooseng_meta_raft::driver::DriverConfig;
@@ -42,8 +43,11 @@ pub struct MetaServerConfig {
     pub rejoin: bool,
     /// The pause between two checks that no other member has started a new group; `None` disables them.
     pub replaced_check_pause: Option<std::time::Duration>,
-    /// The pause between two steps that spread the leaders of the groups; `None` disables them.
+    /// The pause between two rounds that balance groups, replicas and leaders; `None` disables them.
     pub balance_pause: Option<Duration>,
+    pub balance: BalanceConfig,
+    /// Max bytes for the metadata of all groups on this server.
+    pub memory_budget: Option<u64>,
     /// One of them opens the key of the CA. Without it, this server signs no certificates while it leads.
     /// Those before a rotation are included, because a restored state may need one.
     pub master_keys: Vec<MasterKey>,
@@ -109,6 +113,8 @@ impl MetaServerConfig {
             rejoin: true,
             replaced_check_pause: Some(std::time::Duration::from_secs(1)),
             balance_pause: Some(Duration::from_secs(5)),
+            balance: BalanceConfig::default(),
+            memory_budget: None,
             master_keys: Vec::new(),
             master_key_store: None,
             certificates: CertificateConfig::default(),

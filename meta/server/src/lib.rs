@@ -48,7 +48,8 @@ use replicas::{raft, rejoin, supervisor};
 use futures::future::BoxFuture;
 use maintenance::MaintenanceProgress;
 use mooseng_core::env::{Address, DiskError, Env};
-use mooseng_core::id::{GroupId, SLOTS, ServerId};
+use mooseng_core::id::{GroupId, SLOTS, ServerId, SessionId};
+use mooseng_meta_maintenance::group_balance::SlotLoads;
 use mooseng_meta_maintenance::registry::Registry;
 use mooseng_meta_raft::condition::SharedConditions;
 use mooseng_meta_raft::disk_space::DiskUsage;
@@ -108,6 +109,9 @@ struct MetaServer {
     addresses: Mutex<BTreeMap<ServerId, Address>>,
     /// Held from reading the placement of a group until its change is logged.
     placing: futures::lock::Mutex<()>,
+    slot_loads: Mutex<SlotLoads>,
+    /// How many closed groups each session has left.
+    groups_left: Mutex<BTreeMap<SessionId, u64>>,
     couriers: groups::Couriers,
     admission: rpc::Admission,
     /// By the number of the group.
@@ -175,6 +179,8 @@ async fn start_and_serve(env: Env, config: MetaServerConfig) -> Result<(), MetaS
         conditions: SharedConditions::default(),
         addresses: Mutex::default(),
         placing: futures::lock::Mutex::new(()),
+        slot_loads: Mutex::default(),
+        groups_left: Mutex::default(),
         couriers: groups::Couriers::default(),
         admission: admission.clone(),
         tables: (0..=SLOTS).map(|_| OnceLock::new()).collect(),
@@ -187,6 +193,7 @@ async fn start_and_serve(env: Env, config: MetaServerConfig) -> Result<(), MetaS
         authority: hosts::AuthorityState::new(config.master_keys.clone(), config.certificates.report_window),
         config,
     });
+    server.known_groups.memory().set_budget(server.config.memory_budget.unwrap_or(0));
     env.spawn("services", rpc::serve(env.clone(), listener, services(&server), rpc_config, admission));
     env.spawn("maintenance", maintenance::run(server.clone(), GroupId::ROOT));
     env.spawn("links checked", replicas::links::check_all(server.clone()));

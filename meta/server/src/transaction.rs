@@ -54,6 +54,17 @@ pub(crate) fn start_courier(server: &Arc<MetaServer>, group: GroupId) {
 async fn run(server: Arc<MetaServer>, receiver: GroupId, queue: mpsc::Receiver<Letter>) {
     let mut batches = queue.ready_chunks(BATCH_MAX);
     while let Some(letters) = batches.next().await {
+        if server.known_groups.is_removed(receiver) {
+            for (sender, message) in letters {
+                server
+                    .offer(
+                        sender,
+                        Vec::from_iter(message.reply_of_removed_group().map(|reply| (receiver, reply))),
+                    )
+                    .await;
+            }
+            continue;
+        }
         let results = server.offer(receiver, letters.clone()).await;
         let (mut refused, mut leader) = (Vec::new(), None);
         for ((sender, message), result) in letters.into_iter().zip(results) {

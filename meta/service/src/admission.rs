@@ -1,6 +1,6 @@
 //! Decides whether the leader accepts a change. The decision changes nothing; `changes` acts on it.
 
-use super::request::{ChangeReply, ClientState, NO_SPACE};
+use super::request::{ChangeReply, ClientState, NO_MEMORY, NO_SPACE};
 use super::starvation::Claimant;
 use crate::FileStateMachine;
 use crate::data::maps::Turn;
@@ -12,6 +12,7 @@ use mooseng_meta_raft::handle::Denied;
 use mooseng_meta_raft::machine::StateMachine;
 use mooseng_meta_state::command::{CommandKind, Reply};
 use mooseng_meta_state::sessions::answered;
+use mooseng_net::memory::MemoryLevel;
 
 /// What happens to a change.
 #[expect(clippy::large_enum_variant, reason = "it is matched at once and never stored")]
@@ -49,6 +50,9 @@ impl FileStateMachine {
         if leads && let Some(denied) = self.disk_refusal(kind) {
             probe!("growth refused for lack of disk space");
             return Admission::Reply(Err(denied));
+        }
+        if leads && self.exceeds_memory_budget(kind) {
+            return Admission::Reply(Err(NO_MEMORY));
         }
         let claimant = self.claimant(kind);
         if self.lacks_capacity(kind, claimant, turn) {
@@ -123,6 +127,22 @@ impl FileStateMachine {
         }
         let reserved = plant!("refused-session-starves", self.starvation.reserved_against(claimant), 0);
         self.group.is_full_with_reserve(self.queued(), reserved)
+    }
+
+    fn exceeds_memory_budget(&self, kind: &CommandKind) -> bool {
+        match kind {
+            CommandKind::Mutate { op: Op::GrantSlices { .. }, .. } => {
+                self.memory_level() == MemoryLevel::Full
+            }
+            CommandKind::Mutate { op, .. } => op.grows() && self.memory_level() >= MemoryLevel::NearlyFull,
+            _ => false,
+        }
+    }
+
+    /// The level of the fullest server with a replica of this group.
+    pub(crate) fn memory_level(&self) -> MemoryLevel {
+        let servers = self.group.replica().members().iter().map(|(_, member)| member.server);
+        self.known_groups.memory().level_with(servers, self.group.now())
     }
 
     /// The refusal of a change that would use the disk space that the group reserves.

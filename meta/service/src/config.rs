@@ -14,7 +14,7 @@ pub struct FileServiceConfig {
     pub session_lifetime: Duration,
     /// Max extents that one log entry deletes. Replicas do nothing else meanwhile.
     pub deleted_max: u32,
-    /// Memory limit for extents. Beyond it, commits that add extents are refused.
+    /// The limit on fragmentation: max memory for extents. Beyond it, commits that add extents are refused.
     pub extent_bytes_max: u64,
     /// Memory limit for inline slices. Beyond it, clients store data on chunk servers before they commit.
     pub inline_bytes_max: u64,

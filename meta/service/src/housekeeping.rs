@@ -82,6 +82,10 @@ impl FileStateMachine {
 
     /// A session may have come with a slot, or have stopped polling. The other groups send its client here.
     pub(super) fn report_awaited_sessions(&self) {
+        if self.group.state.is_closed() {
+            // Clients no longer answer a closed group, and have no open file in it.
+            return self.known_groups.reports().set_awaited(self.group.state.group(), Vec::new());
+        }
         if self.group.state.group() != GroupId::ROOT {
             let sessions = self.opens.unattached().take(COMMAND_IDS_MAX).map(|session| session.0);
             self.known_groups.reports().set_awaited(self.group.state.group(), sessions.collect());

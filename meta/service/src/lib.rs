@@ -306,7 +306,8 @@ impl StateMachine for FileStateMachine {
             self.contacts.wake(self.group.now());
         }
         self.starvation.expire(self.group.now());
-        // Followers report too: the balancer reads the sizes of all groups on its own server.
+        self.known_groups.observe_size(&self.group.state);
+        // Followers report too: the placement of directories reads the sizes of all groups on its own server.
         if self.group.ticks().is_multiple_of(self.group.config().housekeeping_ticks) {
             self.known_groups.observe(&self.group.state);
         }
@@ -368,7 +369,8 @@ impl StateMachine for FileStateMachine {
     fn roster(&self) -> Option<Roster> {
         let mut roster = self.group.state.roster()?;
         for (server, entry) in roster.servers.iter_mut().filter(|(_, entry)| entry.is_leaving) {
-            entry.is_needed = self.known_groups.reports().may_host(*server, self.group.state.last_group());
+            entry.is_needed =
+                self.known_groups.reports().may_host(*server, self.group.state.groups().skip(1));
         }
         Some(roster)
     }

@@ -32,6 +32,10 @@ pub(super) const NO_SPACE: Denied = Denied::Refused(
     Code::NoSpace,
     "metadata disk space or file map memory is low; remove files or add capacity",
 );
+pub(super) const NO_MEMORY: Denied = Denied::Refused(
+    Code::NoSpace,
+    "a metadata server has used up its memory budget; remove files, or see `mooseng status`",
+);
 pub(super) const LEVEL_TOO_LOW: Denied = Denied::Refused(
     Code::Unimplemented,
     "the cluster still writes the formats of an older version; upgrade all servers, then run `mooseng upgrade finish`",

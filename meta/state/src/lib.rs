@@ -48,6 +48,7 @@ pub use data::slice::Garbage;
 pub use data::slice::Live;
 pub(crate) use data::slice::{PartServers, Pending, SliceCounter};
 pub use groups::layout::{GROUPS_MAX, LayoutCommand, Placement};
+pub use groups::removal::Removal;
 pub(crate) use locks::records::{LockRecord, LockTable};
 pub(crate) use namespace::acl::InodeWithAcl;
 pub(crate) use namespace::entry::{EntryKey, EntryLookup, EntryRecord};

@@ -117,6 +117,7 @@ tables::state! {
         pub(crate) added_groups: StateTable<layout::AddedGroup>,
         pub(crate) placed_leaders: StateTable<layout::PlacedLeader>,
         pub(crate) placements: StateTable<Placement>,
+        pub(crate) removals: StateTable<crate::Removal>,
         pub intents: StateTable<Intent>,
         pub commit_records: StateTable<CommitRecord>,
         /// The owners of the slots that have moved. Only the lines of this group's own slots are always current.

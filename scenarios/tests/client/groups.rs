@@ -186,7 +186,7 @@ impl Metadata for Fake {
 /// Runs `story` with a mount that has leases in both groups, and has cached the name `f` and its file.
 fn run<F: Future<Output = ()> + Send + 'static>(story: impl FnOnce(Mount, Fake) -> F + Send + 'static) {
     let servers = [1, 2].map(|number| (GroupId(number), vec![metadata(number)])).into();
-    let map = SlotMap { version: 1, slots: SlotTable::initial(2), servers };
+    let map = SlotMap { version: 1, slots: SlotTable::initial(2), servers, ..SlotMap::default() };
     let world = Arc::new(Mutex::new(World { map, found: vec![file(6), file(7)], ..World::default() }));
     let mut sim = Sim::new(1, MachineConfig::calm());
     for number in [1, 2] {

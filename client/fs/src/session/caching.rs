@@ -181,6 +181,10 @@ pub(super) async fn wait_for_recalls(session: Weak<SessionShared>, group: GroupI
     loop {
         let Some(shared) = session.upgrade() else { return };
         let Some(cache_owner) = shared.cache_of(group) else { return };
+        if shared.unlink_if_left(group) {
+            cache_owner.reset().await;
+            return;
+        }
         let env = shared.env.clone();
         if env.buggify("recalls asked for late") {
             sleep(&env, BUGGIFY_DELAY).await;

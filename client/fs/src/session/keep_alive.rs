@@ -23,8 +23,9 @@ pub(super) async fn run(session: Weak<SessionShared>, mut lifetime: Duration) {
     /// Max delay after a failed renewal. With the usual delay, an outage of a third of the lifetime could end it.
     const RETRY_MAX: Duration = Duration::from_secs(1);
     let mut has_failed = false;
-    // If a new leader lacks the description, the next request follows at once and contains it.
-    let (mut is_client_known, mut owes_client) = (true, false);
+    let mut is_client_known = true;
+    // The next request follows at once if a new leader lacks the description, or the session has left a group.
+    let mut has_news = false;
     loop {
         let Some(shared) = session.upgrade() else { return };
         let env = shared.env.clone();
@@ -33,23 +34,26 @@ pub(super) async fn run(session: Weak<SessionShared>, mut lifetime: Duration) {
         }
         drop(shared);
         let delay = plant!("keep-alive-sent-too-late", lifetime / 3, lifetime * 3 / 2);
-        if !std::mem::take(&mut owes_client) {
+        if !std::mem::take(&mut has_news) {
             sleep(&env, if has_failed { delay.min(RETRY_MAX) } else { delay }).await;
         }
         let Some(shared) = session.upgrade() else { return };
         let client = shared.config.client.as_ref().filter(|_| !is_client_known).cloned();
         let slot_map_version = shared.slots.map().version;
-        let request = &wire::KeepAliveRequest { session: shared.id.0, client, slot_map_version, group: 0 };
+        let groups_left = shared.groups_left();
+        let request =
+            &wire::KeepAliveRequest { session: shared.id.0, client, slot_map_version, group: 0, groups_left };
         let reply =
             shared.call(|client, deadline| async move { client.keep_alive(request, deadline).await }).await;
         has_failed = reply.is_err();
         match reply {
             Ok(TimedReply { reply, at, .. }) => {
                 lifetime = Duration::from_millis(reply.lifetime_ms);
-                owes_client = is_client_known && !reply.client_known && shared.config.client.is_some();
+                has_news = is_client_known && !reply.client_known && shared.config.client.is_some();
                 is_client_known = reply.client_known;
                 shared.lock().granted(at, lifetime);
                 shared.on_alive(GroupId::ROOT, reply);
+                has_news |= shared.groups_left() > groups_left;
                 // Not after a check-in: its reply may name the same groups again.
                 shared.check_in_where_awaited();
                 shared.report_closes();
@@ -67,6 +71,9 @@ pub(super) async fn check_in(session: Weak<SessionShared>, group: GroupId, mut d
             return;
         }
         let Some(shared) = session.upgrade() else { return };
+        if shared.unlink_if_left(group) {
+            return;
+        }
         if !shared.take_check_in(group) {
             continue;
         }
@@ -76,6 +83,7 @@ pub(super) async fn check_in(session: Weak<SessionShared>, group: GroupId, mut d
             client: None,
             slot_map_version,
             group: put_group(group),
+            groups_left: shared.groups_left(),
         };
         let call = shared.call_at(Target::Group(group), |client, deadline, _| async move {
             client.keep_alive(request, deadline).await

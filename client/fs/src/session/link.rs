@@ -118,6 +118,11 @@ impl SessionShared {
         links.get(&group).is_some_and(is_idle) && links.remove(&group).is_some()
     }
 
+    /// Removes the link to a closed group, unless a change still needs it.
+    pub(super) fn unlink_if_left(&self, group: GroupId) -> bool {
+        self.has_left(group) && self.lock().links.remove(&group).is_some()
+    }
+
     pub(super) fn groups_in_use(&self) -> Vec<GroupId> {
         self.lock().links.keys().copied().collect()
     }

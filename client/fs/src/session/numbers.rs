@@ -59,6 +59,23 @@ impl SessionShared {
         self.with_numbers(group, |numbers| numbers.window.low_water())
     }
 
+    /// Is the group closed, and has this session no change in flight there? It then never needs the group again.
+    pub(super) fn has_left(&self, group: GroupId) -> bool {
+        // The order matters: a change takes its number first, and then checks that the group is open.
+        self.slots.is_closed(group)
+            && plant!(
+                "group-left-with-a-change-in-flight",
+                self.lock().numbers.get(&group).is_none_or(|numbers| numbers.window.is_empty()),
+                true
+            )
+    }
+
+    /// The number of closed groups, if this session has left them all. Their removal waits for that.
+    pub(super) fn groups_left(&self) -> u64 {
+        let closed = &self.slots.map().closed;
+        if closed.iter().all(|group| self.has_left(*group)) { closed.len() as u64 } else { 0 }
+    }
+
     /// Do other changes wait for a number in this group?
     pub(super) fn is_short_of_numbers(&self, group: GroupId) -> bool {
         self.with_numbers(group, |numbers| !numbers.waiting.is_empty())

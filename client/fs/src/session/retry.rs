@@ -111,6 +111,17 @@ impl<'a> RetryState<'a> {
         }
         self.is_refused = false;
         let group = self.owner.group;
+        if shared.slots.is_closed(group) {
+            match self.target {
+                Target::Group(_) => return Err(ClientError::Refused { what: format!("{group} is removed") }),
+                // The group stays until it has answered.
+                Target::Slot(_) if self.maybe_executed => {}
+                Target::Slot(_) => {
+                    self.wait = ARRIVAL_WAIT_MIN;
+                    return Ok(None);
+                }
+            }
+        }
         shared.with_link(group, |link, _| link.used_at = now);
         let (server, client) =
             if self.outlives_session { shared.connect(group) } else { shared.client(group)? };

@@ -7,6 +7,11 @@ pub(super) fn judge(groups: &[GroupSummary]) -> Topic {
     let mut topic = Topic::new("groups");
     let leading = groups.iter().filter(|group| group.leader.is_some()).count();
     topic.facts.push(format!("{leading} of {} have a leader", groups.len()));
+    for group in groups.iter().filter(|group| group.is_leaving) {
+        topic
+            .facts
+            .push(format!("group {} is being removed, and has {} slots left", group.group, group.slots));
+    }
     let named = |state| {
         let numbers = groups.iter().filter(|group| group.state == state).map(|group| group.group.to_string());
         match &numbers.collect::<Vec<_>>()[..] {

@@ -17,6 +17,10 @@ pub(crate) struct Group {
     voters_available: usize,
     slots: u32,
     inodes: Option<u64>,
+    /// The size of each replica.
+    memory_bytes: u64,
+    /// It is being removed.
+    leaving: bool,
     entries_per_second: Option<f32>,
     /// Those that answer.
     replicas: Vec<Replica>,
@@ -48,6 +52,8 @@ pub(crate) fn list(view: &ClusterView) -> Vec<Group> {
             voters_available: summary.voters_available,
             slots: summary.slots,
             inodes: summary.inodes,
+            memory_bytes: summary.memory_bytes,
+            leaving: summary.is_leaving,
             entries_per_second: view.entry_rates.get(&summary.group).copied(),
             replicas: replicas.collect(),
         }

@@ -4,7 +4,7 @@ import { moveLeader } from "../actions.js";
 import { resource } from "../api.js";
 import { drawing, key } from "../charts.js";
 import { h } from "../dom.js";
-import { number } from "../format.js";
+import { number, size } from "../format.js";
 import { chart, series } from "../history.js";
 import { state } from "../state.js";
 import { action, actionColumn, badge, card, empty, loaded, notice, serverLink, table } from "../widgets.js";
@@ -15,13 +15,14 @@ const replica = ({ server, votes, lag }) => h("span.chip", `${server}: ${votes ?
 
 const columns = () => [
   { name: "Group", cell: ({ group }) => h("b", group) },
-  { name: "State", value: (group) => group.state, cell: (group) => badge(LEVELS[group.state] ?? "error", group.state) },
+  { name: "State", value: (group) => group.state, cell: (group) => badge(LEVELS[group.state] ?? "error", group.state + (group.leaving ? ", leaving" : "")) },
   { name: "Leader", cell: ({ leader }) => (leader ? serverLink(`meta/${leader}`, `Server ${leader}`) : "none") },
   { name: "Voters", cell: (group) => `${group.voters_available} of ${number(group.voters)}` },
   { name: "Lag by server", cell: (group) => group.replicas.map(replica) },
   { name: "Term", format: number, value: (group) => group.term },
   { name: "Slots", format: number, value: (group) => group.slots },
   ...(state.live.groups.length > 1 ? [{ name: "Inodes", format: number, value: (group) => group.inodes }] : []),
+  { name: "Memory", format: size, value: (group) => group.memory_bytes },
   { name: "Log entries/s", format: number, value: (group) => group.entries_per_second },
   ...actionColumn((group) => group.leader && group.voters_available > 1 && action("Move leader", () => moveLeader(group))),
 ];

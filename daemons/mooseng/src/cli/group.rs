@@ -3,7 +3,7 @@
 use super::client::{ClientSettings, parse_subcommand, run_client, with_subcommands};
 use super::failure::CliError;
 use super::leader::Leader;
-use super::output::{or_dash, print_line, table};
+use super::output::{human_size, or_dash, print_line, table};
 use super::slot::moving::Mover;
 use super::status::survey;
 use clap::{ArgMatches, Command, Subcommand};
@@ -13,12 +13,16 @@ use mooseng_core::random::Rng;
 use mooseng_machine::RealEnv;
 use mooseng_meta_state::GROUPS_MAX;
 use mooseng_net::proto::admin::AdminClient;
-use mooseng_net::proto::groups::{AddGroupRequest, LayoutClient, MoveLeaderRequest, PlaceGroupRequest};
+use mooseng_net::proto::groups::{
+    AddGroupRequest, LayoutClient, MoveLeaderRequest, PlaceGroupRequest, RemoveGroupRequest,
+};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 const POLL_PAUSE: Duration = Duration::from_millis(100);
+/// By default, a session leaves an empty group or expires within this time.
+const SESSIONS_WAIT: Duration = Duration::from_secs(60);
 
 #[derive(Subcommand)]
 enum GroupCommand {
@@ -39,6 +43,14 @@ enum GroupCommand {
     },
     /// Add a group, and move every second slot of GROUP to it
     Split {
+        /// The number of the group
+        group: u64,
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+    },
+    /// Move all slots of a group to the other groups, and delete it; its number is never used again
+    Remove {
         /// The number of the group
         group: u64,
         /// Print JSON
@@ -115,6 +127,13 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
             }
             mover.move_all(half, added).await?.report(json)
         }
+        GroupCommand::Remove { group, json } => {
+            remove(&env, settings, group).await?;
+            match json {
+                true => print_line(format_args!("{:#}", json!({ "group": group, "removed": true }))),
+                false => print_line(format_args!("removed group {group}")),
+            }
+        }
         GroupCommand::Move { group, to, json } => {
             move_leader(&env, settings, MoveLeaderRequest { group, server: to }).await?;
             match json {
@@ -140,7 +159,7 @@ async fn add(env: &RealEnv, settings: ClientSettings, count: u64) -> Result<Vec<
     let (mut last, mut added) = (ask(1).await?.groups, Vec::new());
     if last.saturating_add(count) > GROUPS_MAX {
         return Err(CliError::Other(format!(
-            "count: the cluster has {last} of at most {GROUPS_MAX} groups; add fewer"
+            "count: the cluster has used {last} of the {GROUPS_MAX} numbers for groups; add fewer"
         )));
     }
     while (added.len() as u64) < count {
@@ -161,6 +180,33 @@ async fn add(env: &RealEnv, settings: ClientSettings, count: u64) -> Result<Vec<
         }
     }
     Ok(added)
+}
+
+/// Waits for as long as the removal makes progress.
+async fn remove(env: &RealEnv, settings: ClientSettings, group: u64) -> Result<(), CliError> {
+    let timeout = settings.timeout + SESSIONS_WAIT;
+    let mut leader = Leader::new(env, settings);
+    let mut progress_at = env.clock().now();
+    let mut slots = u32::MAX;
+    loop {
+        let request = RemoveGroupRequest { group };
+        let reply = leader
+            .call(async |admin, deadline| layout(&admin).remove_group(&request, deadline).await)
+            .await?;
+        if reply.removed {
+            return Ok(());
+        }
+        if reply.slots < std::mem::replace(&mut slots, reply.slots) {
+            progress_at = env.clock().now();
+        } else if env.clock().now() >= progress_at + timeout {
+            let obstacle = match reply.awaited_sessions.first() {
+                Some(session) => format!("session {session} has not left it; see `mooseng session ls`"),
+                None => format!("it has {slots} slots left; see `mooseng status` and the leader's log"),
+            };
+            return Err(CliError::Other(format!("the removal of group {group} goes on, but {obstacle}")));
+        }
+        sleep(env, POLL_PAUSE).await;
+    }
 }
 
 async fn place(env: &RealEnv, settings: ClientSettings, request: &PlaceGroupRequest) -> Result<(), CliError> {
@@ -218,21 +264,22 @@ async fn list(env: &RealEnv, settings: &ClientSettings, is_json: bool) -> Result
     if is_json {
         return print_line(format_args!("{:#}", groups.iter().map(GroupSummary::to_json).collect::<Value>()));
     }
-    let header = ["GROUP", "STATE", "LEADER", "VOTERS", "SLOTS", "INODES", "RUNS ON", "SERVERS"];
+    let header = ["GROUP", "STATE", "LEADER", "VOTERS", "SLOTS", "INODES", "MEMORY", "RUNS ON", "SERVERS"];
     table(header, groups.iter().map(row)).iter().try_for_each(print_line)
 }
 
-fn row(group: &GroupSummary) -> [String; 8] {
+fn row(group: &GroupSummary) -> [String; 9] {
     let name =
         |(server, votes): &(u64, bool)| if *votes { server.to_string() } else { format!("({server})") };
     let running = Vec::from_iter(group.running.iter().map(name)).join(",");
     [
         group.group.to_string(),
-        group.state.name().to_owned(),
+        group.state.name().to_owned() + if group.is_leaving { ", leaving" } else { "" },
         or_dash(group.leader),
         or_dash(group.voters.map(|all| format!("{} of {all}", group.voters_available))),
         group.slots.to_string(),
         or_dash(group.inodes),
+        human_size(group.memory_bytes),
         or_dash(Some(running).filter(|running| !running.is_empty())),
         group.servers.join(",") + if group.is_pinned { " (pinned)" } else { "" },
     ]

@@ -2,6 +2,7 @@
 
 mod changes;
 mod health;
+mod memory;
 
 use super::credential::{self, CREDENTIAL, HOST_CREDENTIAL};
 use super::failure::CliError;
@@ -61,6 +62,13 @@ pub(super) static SECTION: Section = Section {
             "Max size of small writes held inline until chunk servers store them; 0 disables inline writes",
         ),
         key("lease-budget", "SIZE", Some("1GiB"), "Max memory for the leases under which mounts cache"),
+        METADATA_BUDGET,
+        key(
+            "split-size",
+            "SIZE",
+            Some("64MiB"),
+            "Add a group for each such amount of metadata, up to two per server",
+        ),
         key("journal-segment", "SIZE", Some("64MiB"), "Size of the preallocated journal segments"),
         LOST_AFTER,
         REMOTE_DIRECTORIES,
@@ -95,6 +103,14 @@ pub(super) const REMOTE_DIRECTORIES: SettingKey = key(
     "NUMBER",
     None,
     "For tests of several groups: put this percentage of new directories in another group than their parent",
+);
+
+/// Also accepted by `mooseng up`.
+pub(super) const METADATA_BUDGET: SettingKey = key(
+    "metadata-budget",
+    "SIZE",
+    None,
+    "Max memory for the metadata on one server; by default half of that of the computer or the cgroup",
 );
 
 /// The group that a cluster begins with.
@@ -200,6 +216,11 @@ pub(super) fn server_config(settings: &RoleSettings) -> Result<MetaServerConfig,
     config.driver.snapshot_every_entries = settings.at_least("snapshot-every", 1)?;
     ByteSize(config.files.inline_bytes_max) = settings.get("inline-budget")?;
     config.files.leases_max = settings.memory_budget("lease-budget")? / server::LEASE_BYTES;
+    let budget = metadata_budget(settings, 1)?;
+    config.memory_budget = Some(budget);
+    // Only fragmented files get there: an extent is much smaller than the record of a slice.
+    config.files.extent_bytes_max = budget / 4;
+    ByteSize(config.balance.split.memory) = settings.get("split-size")?;
     config.files.remote_directories_percent = remote_directories(settings)?;
     let dead: Vec<u64> = settings.find("dead-replicas")?.unwrap_or_default();
     config.driver.dead_replicas = dead.into_iter().map(ReplicaId).collect();
@@ -212,6 +233,14 @@ pub(super) fn server_config(settings: &RoleSettings) -> Result<MetaServerConfig,
     }
     reload::log_level(settings)?;
     Ok(config)
+}
+
+/// The budget of each of these many servers on one computer. The other half is for snapshots, leases and requests.
+pub(super) fn metadata_budget(settings: &RoleSettings, servers: u64) -> Result<u64, SettingsError> {
+    match (settings.find::<ByteSize>(METADATA_BUDGET.name)?, memory::available()) {
+        (None, Some(available)) => Ok(available / 2 / servers.max(1)),
+        _ => Ok(settings.memory_budget(METADATA_BUDGET.name)? as u64),
+    }
 }
 
 /// Reads `lost-after`. It must be at least `silent_after`: a server is marked silent before it is lost.

@@ -6,7 +6,7 @@ use super::client::{parse_subcommand, run_client, with_subcommands};
 use super::failure::CliError;
 use super::ns::path::NsPath;
 use super::ns::{Namespace, with_namespace};
-use super::output::{print_line, table};
+use super::output::{human_size, print_line, table};
 use clap::{ArgMatches, Command, Subcommand};
 use mooseng_core::id::{GroupId, SLOTS, Slot};
 use mooseng_core::slot_table::SlotTable;
@@ -41,7 +41,7 @@ enum SlotCommand {
         #[arg(long)]
         json: bool,
     },
-    /// Show the sizes of the groups, or switch the automatic moves out of overfull groups on or off
+    /// Show the size and the load of each group, or switch the balancer that adds, fills and removes groups
     Balance {
         #[arg(value_parser = ["on", "off"])]
         switch: Option<String>,
@@ -129,18 +129,15 @@ fn print_balance(reply: &SlotBalanceReply, is_json: bool) -> Result<(), CliError
         let groups = reply
             .groups
             .iter()
-            .map(|size| json!({ "group": size.group, "records": size.records, "overfull": size.overfull }));
+            .map(|size| json!({ "group": size.group, "memory_bytes": size.memory_bytes, "load": size.load }));
         return print_line(json!({ "on": reply.on, "groups": groups.collect::<Value>() }));
     }
-    print_line(format_args!("automatic moves are {}", if reply.on { "on" } else { "off" }))?;
-    let rows = reply.groups.iter().map(|size| {
-        [
-            size.group.to_string(),
-            size.records.to_string(),
-            if size.overfull { "yes" } else { "no" }.to_owned(),
-        ]
-    });
-    table(["GROUP", "RECORDS", "OVERFULL"], rows).iter().try_for_each(print_line)
+    print_line(format_args!("the balancer is {}", if reply.on { "on" } else { "off" }))?;
+    let rows = reply
+        .groups
+        .iter()
+        .map(|size| [size.group.to_string(), human_size(size.memory_bytes), size.load.to_string()]);
+    table(["GROUP", "MEMORY", "CHANGES/S"], rows).iter().try_for_each(print_line)
 }
 
 fn list(slots: &SlotTable, is_json: bool) -> Result<(), CliError> {

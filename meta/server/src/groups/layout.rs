@@ -1,16 +1,19 @@
-//! The groups, their servers and their leaders: the `Layout` service, and the tasks that start and spread groups.
-//! It knows nothing of slots.
+//! The groups, their servers and their leaders: the `Layout` service, and the tasks that add, spread and remove groups.
 
+mod balancing;
+mod dropping;
 mod hosting;
 mod leadership;
 mod placement;
 mod removal;
 
+pub(crate) use dropping::{drop_unless_placed, was_dropped};
 pub(crate) use hosting::{first_start, host_all};
-pub(crate) use removal::{drop_unless_placed, was_dropped};
+pub(super) use removal::close_if_empty;
 
 use crate::MetaServer;
 use crate::upgrade::group_survey;
+use futures::future::{Either, select};
 use mooseng_core::event::Event;
 use mooseng_core::id::{GroupId, ServerId};
 use mooseng_meta_raft::Members;
@@ -20,10 +23,11 @@ use mooseng_net::convert;
 use mooseng_net::proto::groups::ask_leader_request::Question;
 use mooseng_net::proto::groups::{
     AddGroupReply, AddGroupRequest, Layout, MoveLeaderReply, MoveLeaderRequest, PlaceGroupReply,
-    PlaceGroupRequest,
+    PlaceGroupRequest, RemoveGroupReply, RemoveGroupRequest,
 };
 use mooseng_net::proto::upgrade::GroupSurvey;
 use mooseng_net::rpc::{Call, Code, Status};
+use std::pin::pin;
 use std::sync::Arc;
 
 fn invalid(why: impl Into<String>) -> Status {
@@ -36,7 +40,7 @@ fn no_such_group(group: GroupId) -> Status {
 
 /// How many groups a balancer moves at once.
 fn steps_max(root: &State) -> usize {
-    root.last_group().0.div_ceil(16) as usize
+    root.groups().count().div_ceil(16)
 }
 
 impl MetaServer {
@@ -45,19 +49,32 @@ impl MetaServer {
         self.known_groups.ready().iter().copied().collect()
     }
 
+    /// Runs some work for a group, but only until that is removed.
+    pub(crate) async fn unless_removed<T>(&self, group: GroupId, work: impl Future<Output = T>) -> Option<T> {
+        match select(pin!(self.known_groups.until_removed(group)), pin!(work)).await {
+            Either::Left(_) => None,
+            Either::Right((output, _)) => Some(output),
+        }
+    }
+
     /// Creates a group unless it exists. Only the root group's leader can.
     pub(super) async fn add_group(&self, group: GroupId, nonce: u64) -> Result<AddGroupReply, Status> {
         let (_, _, state) = self.confirmed(GroupId::ROOT).await?;
         let groups = state.last_group().0;
         if group.0 <= groups {
-            let ready = state.ready_groups().any(|ready| ready == group);
+            let ready = state.ready_groups().any(|ready| ready == group) || state.is_removed(group);
             return Ok(AddGroupReply { groups, ready, taken: !state.is_added_by(group, nonce) });
         }
         if group.0 > GROUPS_MAX {
-            return Err(invalid(format!("group: a cluster has at most {GROUPS_MAX}; use one that exists")));
+            return Err(invalid(format!(
+                "group: the highest number is {GROUPS_MAX}; use a group that exists"
+            )));
         }
         if group.0 > groups + 1 {
-            return Err(invalid(format!("group: numbers have no gaps; add group {} first", groups + 1)));
+            return Err(invalid(format!(
+                "group: numbers are given in order; add group {} first",
+                groups + 1
+            )));
         }
         let founders = self.founders().await?;
         self.commit_layout(LayoutCommand::CreateGroup { group, founders, nonce }.into()).await?;
@@ -133,6 +150,10 @@ impl Layout for LayoutService {
         Ok(PlaceGroupReply {
             done: Box::pin(self.server.place_group(GroupId(request.group), &request.servers)).await?,
         })
+    }
+
+    async fn remove_group(&self, _: Call, request: RemoveGroupRequest) -> Result<RemoveGroupReply, Status> {
+        Box::pin(self.server.remove_group(GroupId(request.group))).await
     }
 
     async fn move_leader(&self, _: Call, request: MoveLeaderRequest) -> Result<MoveLeaderReply, Status> {

@@ -24,6 +24,7 @@ fn timeout(question: &Question) -> Duration {
     match question {
         // A permit must follow its survey soon.
         Question::Survey(_) => Duration::from_millis(400),
+        Question::GiveSlots(_) => Duration::from_secs(60),
         // These visit all slices.
         Question::CheckRetirement(_) | Question::CountSlices(_) => Duration::from_secs(30),
         _ => Duration::from_secs(1),
@@ -86,11 +87,12 @@ impl MetaServer {
         question: Question,
     ) -> Vec<(GroupId, Result<AskLeaderReply, Status>)> {
         let mut asked = Vec::new();
-        for group in (2..=self.known_groups.last().0).map(GroupId) {
+        for group in self.known_groups.all().into_iter().skip(1) {
             let question = question.clone();
             asked.push(async move { (group, self.ask_group(group, question).await) });
         }
         let mut replies: Vec<_> = stream::iter(asked).buffer_unordered(ASKED_MAX).collect().await;
+        replies.retain(|(group, _)| !self.known_groups.is_removed(*group));
         replies.sort_by_key(|(group, _)| *group);
         replies
     }
@@ -131,6 +133,10 @@ impl MetaServer {
             Question::ListSessions(range) => reply.sessions = crate::sessions::list(&handle, range).await?,
             Question::ListLockWaits(_) => reply.lock_waits = crate::locks::list(&handle).await?,
             Question::Survey(_) => reply.survey = Some(group_survey(group, self.identity.server, &view)),
+            Question::Close(_) => {
+                reply.slots = owned_slots(&state);
+                reply.epochs = super::layout::close_if_empty(&handle, state).await?;
+            }
             Question::HandOver(target) => {
                 handle
                     .ask(Lane::Report, |reply| Input::Transfer { target: ReplicaId(target), reply })

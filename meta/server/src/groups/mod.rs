@@ -22,6 +22,7 @@ use mooseng_core::time::Instant;
 use mooseng_meta_raft::handle::GroupView;
 use mooseng_meta_service::FileServiceHandle;
 use mooseng_meta_state::State;
+use mooseng_net::proto::groups::ask_leader_request::Question;
 use mooseng_net::proto::groups::{
     AskLeaderReply, AskLeaderRequest, BorderPage, FindSessionsReply, FindSessionsRequest, GroupMessages,
     GroupReports, Groups, GroupsClient, ListHeartbeatsReply, ListHeartbeatsRequest, ServerHeartbeat,
@@ -206,6 +207,10 @@ impl Groups for GroupsService {
     }
 
     async fn ask_leader(&self, _: Call, request: AskLeaderRequest) -> Result<AskLeaderReply, Status> {
+        if let Some(Question::GiveSlots(order)) = request.question {
+            let moved_slots = crate::slots::give(&self.server, GroupId(request.group), order).await?;
+            return Ok(AskLeaderReply { moved_slots, ..AskLeaderReply::default() });
+        }
         self.server.answer(request).await
     }
 }

@@ -34,8 +34,9 @@ pub(super) async fn send_heartbeats(server: Arc<MetaServer>) {
                 leads,
                 idle_at,
             };
+            let memory = Some(server.known_groups.memory().own());
             let heartbeat =
-                ServerHeartbeat { replicas: server.presence.lock().own().iter().map(put).collect() };
+                ServerHeartbeat { memory, replicas: server.presence.lock().own().iter().map(put).collect() };
             server.peer_clients().iter().for_each(|client| _ = client.send_heartbeat(&heartbeat));
         }
     }
@@ -62,6 +63,7 @@ impl MetaServer {
         };
         let replicas = heartbeat.replicas.into_iter().take(GROUPS_MAX as usize).map(take).collect();
         let now = self.env.clock().now();
+        self.known_groups.memory().set_peer(sender, heartbeat.memory.unwrap_or_default(), now);
         let woken = self.presence.lock().receive(sender, replicas, now);
         self.wake(woken);
     }
@@ -77,6 +79,7 @@ impl MetaServer {
                 survey: Some(group_survey(state.group(), self.identity.server, view)),
                 records: state.records_count() as u64,
                 inodes: state.inodes_count() as u64,
+                weight: Some(self.weigh(state)),
                 awaited_sessions: self.known_groups.reports().awaited(state.group()),
             });
             let reports = GroupReports { groups: groups.collect(), moves: std::mem::take(&mut moves) };

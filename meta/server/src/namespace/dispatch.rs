@@ -11,10 +11,17 @@ use std::sync::Arc;
 
 impl MetaServer {
     pub(crate) fn slot_map(&self) -> Arc<SlotMap> {
-        let groups = (1..=self.known_groups.last().0).map(GroupId);
+        // The table is read afterwards, so it names none of these.
+        let closed = self.known_groups.closed();
+        let groups = self.known_groups.all().into_iter();
         let servers = groups.map(|group| (group, self.config.members.get())).collect();
         let known = self.known_groups.slots();
-        Arc::new(SlotMap { version: known.moves.saturating_add(1), slots: known.table.clone(), servers })
+        Arc::new(SlotMap {
+            version: known.moves.saturating_add(1),
+            slots: known.table.clone(),
+            servers,
+            closed,
+        })
     }
 
     /// The slot map for a client that has `version`, if it needs one.

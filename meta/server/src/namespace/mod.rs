@@ -70,6 +70,7 @@ impl MetadataService {
     }
 
     fn count_load(&self, slot: Slot, kind: SlotUse) {
+        self.server.slot_loads().count(slot, kind);
         if let Some(recorder) = self.server.env.recorder() {
             recorder.count_slot(slot, kind);
         }
@@ -196,7 +197,9 @@ impl Metadata for MetadataService {
                 let client_known = is_client_known || request.client.is_some();
                 self.describe(session, call, request.client);
                 let lifetime_ms = milliseconds(lifetime);
-                let slot_map = self.server.slot_map_since(request.slot_map_version);
+                let has_left_all = self.server.note_groups_left(session, request.groups_left);
+                let slot_map =
+                    self.server.slot_map_since(if has_left_all { request.slot_map_version } else { 0 });
                 Ok(KeepAliveReply {
                     lifetime_ms,
                     attach_wanted: attach_term != 0,

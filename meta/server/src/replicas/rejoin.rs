@@ -39,7 +39,7 @@ pub(crate) struct LostReplica {
     pub(crate) fenced: bool,
 }
 
-/// Returns the new replica, or `None` if the server may not rejoin automatically or has halted.
+/// Returns the new replica, or `None` if the group is removed, or the server may not rejoin or has halted.
 pub(super) async fn rejoin(
     server: &MetaServer,
     journal: &Journal,
@@ -73,7 +73,8 @@ pub(super) async fn rejoin(
         env.note(Event::Note(format!("{group}: {why}; to join the group, restart this server with {flags}")));
         return None;
     }
-    let (replica, members) = ask_replica(server, group, own_address(&server.config, lost), &seeds).await;
+    let asked = Box::pin(ask_replica(server, group, own_address(&server.config, lost), &seeds));
+    let (replica, members) = server.unless_removed(group, asked).await?;
     let joined = begin_replica(env, journal, GroupCheckpoint::first(group, replica, (0, 0), members)).await?;
     probe!("replica rejoined");
     Some(joined)

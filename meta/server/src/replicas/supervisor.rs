@@ -168,7 +168,11 @@ pub(crate) async fn supervise(
                         return;
                     }
                 }
-                let Some(joined) = rejoin::rejoin(&server, &journal, group, &lost).await else { return };
+                let Some(joined) = rejoin::rejoin(&server, &journal, group, &lost).await else {
+                    server.known_groups.until_removed(group).await;
+                    start = GroupStart::Lost(lost);
+                    continue;
+                };
                 if uncertain.take().is_some_and(|uncertain| uncertain.resolve(group))
                     && let Err(error) = journal.resolve_tail().await
                 {
@@ -201,6 +205,7 @@ pub(crate) async fn supervise(
         server.config.tap.notify(group, &handle, &server.admission);
         server.replicas.set(group, HostedReplica::Serving(handle));
         let (why, members) = driver::run(service).await;
+        server.known_groups.forget_replica(group);
         start = lost_replica(why, members, true);
     }
 }

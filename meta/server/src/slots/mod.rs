@@ -1,4 +1,4 @@
-//! The `SlotMoves` service, and the tasks that balance the groups and end interrupted moves.
+//! The `SlotMoves` service, the moves for the balancer, and the task that ends interrupted moves.
 
 mod source;
 mod target;
@@ -6,30 +6,31 @@ mod target;
 use crate::MetaServer;
 use futures::channel::oneshot;
 use mooseng_core::env::sleep;
-use mooseng_core::event::Event;
 use mooseng_core::id::{GroupId, SLOTS, Slot};
 use mooseng_core::plant;
+use mooseng_meta_maintenance::group_balance::choose_slots;
 use mooseng_meta_state::command::SlotCommand;
-use mooseng_meta_state::slots::{Setbacks, plan_balance, select};
+use mooseng_meta_state::slots::select;
 use mooseng_net::convert;
+use mooseng_net::proto::groups::{GiveSlots, GroupWeight};
 use mooseng_net::proto::slot_moves::{
     GroupSize, MoveSlotsReply, MoveSlotsRequest, SlotBalanceReply, SlotBalanceRequest, SlotMoves,
     SlotTransferReply, SlotTransferRequest,
 };
 use mooseng_net::rpc::{Call, Code, Status};
 use mooseng_net::slot_map::put_line;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 /// How often a server looks for interrupted moves. Released slots are unavailable until their move is resumed.
 const RESUME_PAUSE: Duration = Duration::from_millis(100);
+/// An order of the balancer begins no further batch after this long, because the weights change.
+const ORDER_TIME_MAX: Duration = Duration::from_secs(15);
+/// Between two batches, clients get this many times the length of the pause.
+const REST_FACTOR: u32 = 4;
 
 pub(super) fn start(server: &Arc<MetaServer>) {
     server.env.spawn("moves watched", resume_moves(server.clone()));
-    if let Some(pause) = server.config.balance_pause {
-        server.env.spawn("slots balanced", balance(server.clone(), pause));
-    }
 }
 
 async fn resume_moves(server: Arc<MetaServer>) {
@@ -49,46 +50,63 @@ async fn resume_moves(server: Arc<MetaServer>) {
     }
 }
 
-/// Moves one batch per `pause` out of each overfull group that this server leads.
-async fn balance(server: Arc<MetaServer>, pause: Duration) {
-    let sizes = || server.known_groups.slots().sizes(server.config.files.overfull_records_min);
-    let mut setbacks: BTreeMap<GroupId, Setbacks> = BTreeMap::new();
-    loop {
-        sleep(&server.env, pause).await;
-        for source in sizes().overfull() {
-            let is_on = server.known_groups.slots().is_balancing;
-            let setbacks = setbacks.entry(source).or_default();
-            let is_idle = server.tables(source).moving_slots.try_lock().is_some();
-            if is_on
-                && is_idle
-                && setbacks.is_due()
-                && let Some((target, records)) = sizes().smallest(&server.groups())
-            {
-                let first = setbacks.first_slot();
-                let moving = server.move_slots(source, target, move |state, slots_max| {
-                    plan_balance(state, records, slots_max, first)
-                });
-                match Box::pin(moving).await {
-                    Ok(_) => setbacks.on_success(),
-                    Err(status) if server.leader_of(source) == Some(server.identity.server) => {
-                        setbacks.on_failure();
-                        let (group, why) = (source.0, status.message);
-                        server
-                            .env
-                            .note(Event::Note(format!("cannot move slots out of group {group}: {why}")));
-                    }
-                    Err(_) => {}
-                }
-            }
-        }
-    }
+/// Runs moves in a task of their own. A caller that gives up must not prolong their pause.
+async fn detached<T: Send + 'static>(
+    server: &MetaServer,
+    moves: impl Future<Output = Result<T, Status>> + Send + 'static,
+) -> Result<T, Status> {
+    let (sender, receiver) = oneshot::channel();
+    server.env.spawn("slots moved", async move { drop(sender.send(moves.await)) });
+    receiver.await.unwrap_or_else(|_| Err(Status::not_leader(None)))
+}
+
+/// Carries out an order of the balancer. Returns the number of slots that have moved.
+pub(crate) async fn give(server: &Arc<MetaServer>, source: GroupId, order: GiveSlots) -> Result<u32, Status> {
+    let mover = server.clone();
+    detached(server, async move { Box::pin(mover.give_slots(source, order)).await }).await
 }
 
 impl MetaServer {
+    async fn give_slots(&self, source: GroupId, order: GiveSlots) -> Result<u32, Status> {
+        let (_, _, state) = self.confirmed(source).await?;
+        let weigh =
+            |slot| (slot, GroupWeight { memory: state.slot_memory(slot), load: self.slot_loads().of(slot) });
+        let mut chosen = choose_slots(state.owned_slots().map(weigh).collect(), &order);
+        drop(state);
+        let target = GroupId(order.target);
+        let end = self.env.clock().now() + ORDER_TIME_MAX;
+        let is_wanted =
+            || self.known_groups.removal(source).is_some() || self.known_groups.slots().is_balancing;
+        let mut moved = 0;
+        while !chosen.is_empty()
+            && self.env.clock().now() < end
+            && is_wanted()
+            && self.groups().contains(&target)
+        {
+            let wanted = chosen.clone();
+            let batch =
+                self.move_slots(source, target, move |state, slots_max| select(state, wanted, slots_max));
+            // Only this code brings the reason to the root group's leader.
+            let reply = batch.await.map_err(|status| Status::new(Code::Invalid, status.message))?;
+            if reply.moved.is_empty() {
+                break;
+            }
+            moved += reply.moved.len() as u32;
+            chosen.retain(|slot| reply.moved.binary_search(&slot.get().into()).is_err());
+            sleep(&self.env, Duration::from_micros(reply.pause_us) * REST_FACTOR).await;
+        }
+        Ok(moved)
+    }
+
     async fn move_wanted(&self, request: MoveSlotsRequest) -> Result<MoveSlotsReply, Status> {
         let (source, target) = (GroupId(request.source), GroupId(request.target));
         let wanted = request.slots.iter().take(SLOTS.into()).map(|slot| convert::slot("slots", *slot));
         let wanted = wanted.collect::<Result<Vec<Slot>, _>>()?;
+        if self.known_groups.is_removed(source) {
+            let known = self.known_groups.slots();
+            let elsewhere = wanted.iter().map(|slot| put_line(*slot, known.table.line(*slot))).collect();
+            return Ok(MoveSlotsReply { elsewhere, ..MoveSlotsReply::default() });
+        }
         let (_, _, state) = self.confirmed(source).await?;
         let foreign = wanted.iter().filter(|slot| !state.owns_slot(**slot));
         let elsewhere = foreign.map(|slot| put_line(*slot, state.ownership(*slot))).collect();
@@ -96,15 +114,17 @@ impl MetaServer {
         if source == target {
             return Ok(MoveSlotsReply { elsewhere, ..MoveSlotsReply::default() });
         }
+        if self.known_groups.removal(target).is_some() {
+            return Err(target::is_leaving(target));
+        }
         if !self.groups().contains(&target) {
             return Err(Status::new(
                 Code::Unavailable,
                 format!("group {} is not ready; see `mooseng group ls`", target.0),
             ));
         }
-        let reply = self
-            .move_slots(source, target, move |state, slots_max| select(state, wanted, slots_max, usize::MAX))
-            .await?;
+        let reply =
+            self.move_slots(source, target, move |state, slots_max| select(state, wanted, slots_max)).await?;
         Ok(MoveSlotsReply { elsewhere, ..reply })
     }
 }
@@ -116,12 +136,8 @@ pub(super) struct SlotMovesService {
 
 impl SlotMoves for SlotMovesService {
     async fn move_slots(&self, _: Call, request: MoveSlotsRequest) -> Result<MoveSlotsReply, Status> {
-        // A caller that gives up must not prolong the pause.
-        let (server, (sender, receiver)) = (self.server.clone(), oneshot::channel());
-        self.server.env.spawn("slots moved", async move {
-            drop(sender.send(Box::pin(server.move_wanted(request)).await))
-        });
-        receiver.await.unwrap_or_else(|_| Err(Status::not_leader(None)))
+        let server = self.server.clone();
+        detached(&self.server, async move { Box::pin(server.move_wanted(request)).await }).await
     }
 
     async fn balance(&self, _: Call, request: SlotBalanceRequest) -> Result<SlotBalanceReply, Status> {
@@ -129,11 +145,9 @@ impl SlotMoves for SlotMovesService {
         if let Some(is_on) = request.on {
             handle.propose(SlotCommand::SetBalancing(is_on).into()).await?;
         }
-        let sizes = self.server.known_groups.slots().sizes(self.server.config.files.overfull_records_min);
-        let groups = (1..=root.last_group().0).map(|group| GroupSize {
-            group,
-            records: sizes.records.get(&GroupId(group)).map_or(0, |records| *records as u64),
-            overfull: sizes.overfull().contains(&GroupId(group)),
+        let groups = root.groups().map(|group| {
+            let GroupWeight { memory, load } = self.server.weight_of(group, &root).unwrap_or_default();
+            GroupSize { group: group.0, memory_bytes: memory, load }
         });
         Ok(SlotBalanceReply { on: request.on.unwrap_or(root.is_balancing()), groups: groups.collect() })
     }

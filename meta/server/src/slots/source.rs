@@ -115,7 +115,10 @@ impl MetaServer {
         }
         let (id, target) = (departure.id, departure.target.0);
         let command = SlotCommand::Finish(departure).to_bytes();
-        self.transfer(&SlotTransferRequest { target, command, ..SlotTransferRequest::default() }).await?;
+        // A group closes only without staged records, so a removed one needs no outcome.
+        if !self.known_groups.is_removed(GroupId(target)) {
+            self.transfer(&SlotTransferRequest { target, command, ..SlotTransferRequest::default() }).await?;
+        }
         let finished = self.env.clock().now();
         probe!("the target has logged the outcome of a move");
         handle.propose(SlotCommand::Forget(id).into()).await?;

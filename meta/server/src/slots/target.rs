@@ -10,11 +10,16 @@ use mooseng_meta_state::Field;
 use mooseng_meta_state::command::{Reply, SlotCommand};
 use mooseng_meta_state::data::map_memory::used;
 use mooseng_meta_state::slots::TARGET_IS_FULL;
+use mooseng_net::memory::MemoryLevel;
 use mooseng_net::proto::slot_moves::{SlotTransferReply, SlotTransferRequest};
 use mooseng_net::rpc::{Code, Status};
 
 /// Max sessions that are registered at once.
 const REGISTRATIONS_MAX: usize = 64;
+
+pub(super) fn is_leaving(group: GroupId) -> Status {
+    Status::new(Code::Invalid, format!("to: group {} is being removed; choose another", group.0))
+}
 
 impl MetaServer {
     pub(super) async fn take_transfer(
@@ -24,11 +29,17 @@ impl MetaServer {
         let (group, handle) = self.named_group(request.target)?;
         let (handle, view, state) = self.leading_group(group, handle).await?;
         let command = match SlotCommand::from_bytes(&request.command) {
+            Ok(SlotCommand::Stage { .. }) if self.known_groups.removal(group).is_some() => {
+                return Err(is_leaving(group));
+            }
             Ok(command @ SlotCommand::Stage { .. }) => {
+                let servers = view.answer.members.iter().map(|(_, member)| member.server);
+                let memory = self.known_groups.memory().level_with(servers, self.env.clock().now());
                 // Commits go on until the slots arrive, so this leaves them a margin.
                 let extents_max = self.config.files.extent_bytes_max / EXTENT_BYTES / 4 * 3;
                 let inline = state.inline_memory().saturating_add(request.inline_bytes);
                 if view.space_level != SpaceLevel::Enough
+                    || memory >= MemoryLevel::NearlyFull
                     || inline > self.config.files.inline_bytes_max
                     || used(&state).saturating_add(request.extents) > extents_max
                 {

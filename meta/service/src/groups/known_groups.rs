@@ -1,11 +1,13 @@
 //! What a server knows about the groups of the cluster, from its own replicas and from the reports of leaders.
 
+use super::known_memory::KnownMemory;
 use super::known_reports::KnownReports;
 use crate::slots::known_slots::KnownSlots;
+use futures::channel::oneshot;
 use futures::task::AtomicWaker;
 use mooseng_core::id::{GroupId, SessionId};
-use mooseng_meta_state::State;
 use mooseng_meta_state::quota::Shortage;
+use mooseng_meta_state::{Removal, State};
 use mooseng_net::proto::groups::GroupReport;
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::poll_fn;
@@ -20,6 +22,10 @@ pub struct KnownGroups {
     /// The number of the last group, or 0 until one is known.
     last: AtomicU64,
     ready: Mutex<BTreeSet<GroupId>>,
+    removals: Mutex<BTreeMap<GroupId, Removal>>,
+    /// The tasks that end with a group. They wake when their sender is dropped.
+    removal_waiters: Mutex<Vec<(GroupId, oneshot::Sender<()>)>>,
+    memory: Mutex<KnownMemory>,
     slots: Mutex<KnownSlots>,
     reports: Mutex<KnownReports>,
     /// Of each replica on this server.
@@ -33,24 +39,105 @@ impl KnownGroups {
     pub(crate) fn observe(&self, state: &State) {
         if !state.is_vacant() {
             self.slots().observe(state);
+            self.observe_size(state);
             if state.group() == GroupId::ROOT {
-                self.ready().extend(state.ready_groups());
+                self.observe_removals(state);
+                let ready =
+                    Vec::from_iter(state.ready_groups().filter(|group| self.removal(*group).is_none()));
+                self.ready().extend(ready);
             }
             self.raise(state.last_group());
         }
     }
 
+    pub(crate) fn observe_size(&self, state: &State) {
+        if !state.is_vacant() {
+            self.memory().set_replica(state.group(), state.memory());
+        }
+    }
+
+    fn observe_removals(&self, root: &State) {
+        // A replica that has replaced a lost one may lag behind it.
+        for (group, removal) in
+            root.removals().filter(|(group, removal)| self.removal(*group) < Some(*removal))
+        {
+            self.removals().insert(group, removal);
+            self.ready().remove(&group);
+            if removal == Removal::Removed {
+                self.reports().forget(group);
+                self.slots().forget_size(group);
+                self.removal_waiters().retain(|(awaited, _)| *awaited != group);
+            }
+        }
+    }
+
+    /// Forgets a replica that has stopped.
+    pub fn forget_replica(&self, group: GroupId) {
+        self.memory().set_replica(group, 0);
+        if self.is_removed(group) {
+            self.slots().forget_size(group);
+        }
+    }
+
+    pub fn removals(&self) -> MutexGuard<'_, BTreeMap<GroupId, Removal>> {
+        self.removals.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn removal_waiters(&self) -> MutexGuard<'_, Vec<(GroupId, oneshot::Sender<()>)>> {
+        self.removal_waiters.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub fn removal(&self, group: GroupId) -> Option<Removal> {
+        self.removals().get(&group).copied()
+    }
+
+    pub fn is_removed(&self, group: GroupId) -> bool {
+        self.removal(group) == Some(Removal::Removed)
+    }
+
+    /// The groups that will never own a slot again.
+    pub fn closed(&self) -> BTreeSet<GroupId> {
+        self.removals()
+            .iter()
+            .filter(|(_, removal)| **removal != Removal::Leaving)
+            .map(|(group, _)| *group)
+            .collect()
+    }
+
+    /// The groups that exist, in order.
+    pub fn all(&self) -> Vec<GroupId> {
+        (1..=self.last().0).map(GroupId).filter(|group| !self.is_removed(*group)).collect()
+    }
+
+    pub async fn until_removed(&self, group: GroupId) {
+        let (sender, receiver) = oneshot::channel();
+        self.removal_waiters().retain(|(_, waiter)| !waiter.is_canceled());
+        self.removal_waiters().push((group, sender));
+        if !self.is_removed(group) {
+            let _ = receiver.await;
+        }
+    }
+
+    pub fn memory(&self) -> MutexGuard<'_, KnownMemory> {
+        self.memory.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// Records the generation of a replica. Returns whether another one on this server differs.
     pub(crate) fn mixes_generations(&self, state: &State) -> bool {
         let mut generations = self.generations.lock().unwrap_or_else(PoisonError::into_inner);
-        generations.insert(state.group(), state.generation());
-        generations.values().any(|other| *other != state.generation())
+        let before = generations.insert(state.group(), state.generation());
+        // A new generation uses the numbers of removed groups again.
+        let keeps_old_removals =
+            before.is_some_and(|before| before != state.generation()) && !self.removals().is_empty();
+        keeps_old_removals || generations.values().any(|other| *other != state.generation())
     }
 
-    /// Ignores a report about a group that is not known yet.
+    /// Ignores a report about a group that is not known yet, or is removed.
     pub fn add_report(&self, report: GroupReport) {
         let (last, records) = (self.last().0, report.records);
-        let is_known = report.survey.as_ref().is_some_and(|survey| (2..=last).contains(&survey.group));
+        let is_known = report.survey.as_ref().is_some_and(|survey| {
+            (2..=last).contains(&survey.group) && !self.is_removed(GroupId(survey.group))
+        });
         if let Some(group) = is_known.then(|| self.reports().insert(report)).flatten() {
             self.slots().set_records(group, records.min(u32::MAX.into()) as usize);
         }
@@ -88,6 +175,7 @@ impl KnownGroups {
         GroupId(self.last.load(Ordering::SeqCst)).max(GroupId::ROOT)
     }
 
+    /// The groups that may take slots.
     pub fn ready(&self) -> MutexGuard<'_, BTreeSet<GroupId>> {
         self.ready.lock().unwrap_or_else(PoisonError::into_inner)
     }

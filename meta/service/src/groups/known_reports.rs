@@ -1,7 +1,7 @@
 //! What the leaders of the groups other than the root have last reported to this server. It may be seconds old.
 
 use mooseng_core::id::{GroupId, ServerId, SessionId};
-use mooseng_net::proto::groups::GroupReport;
+use mooseng_net::proto::groups::{GroupReport, GroupWeight};
 use mooseng_net::proto::upgrade::GroupSurvey;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 pub struct KnownReports {
     /// Each with its number of inodes.
     surveys: BTreeMap<GroupId, (GroupSurvey, u64)>,
+    weights: BTreeMap<GroupId, GroupWeight>,
     /// The sessions that have yet to report their open files. Each list is sorted, and none is empty.
     awaited: BTreeMap<GroupId, Vec<u64>>,
     /// The groups that have reported since [`Self::take_fresh`].
@@ -26,7 +27,18 @@ impl KnownReports {
         self.surveys.insert(group, (survey, report.inodes));
         self.set_awaited(group, report.awaited_sessions);
         self.fresh.insert(group);
+        self.weights.insert(group, report.weight.unwrap_or_default());
         Some(group)
+    }
+
+    pub(super) fn forget(&mut self, group: GroupId) {
+        self.surveys.remove(&group);
+        self.weights.remove(&group);
+        self.awaited.remove(&group);
+    }
+
+    pub fn weight(&self, group: GroupId) -> Option<GroupWeight> {
+        self.weights.get(&group).copied()
     }
 
     pub(crate) fn take_fresh(&mut self) -> BTreeSet<GroupId> {
@@ -43,10 +55,9 @@ impl KnownReports {
         Some(survey.voters.iter().chain(&survey.learners).map(|member| ServerId(member.server)))
     }
 
-    /// Could a server have a replica of one of the groups 2 to `last`?
-    pub(crate) fn may_host(&self, server: ServerId, last: GroupId) -> bool {
-        (2..=last.0)
-            .any(|group| self.servers(GroupId(group)).is_none_or(|mut all| all.any(|one| one == server)))
+    /// Could a server have a replica of one of these groups?
+    pub(crate) fn may_host(&self, server: ServerId, mut groups: impl Iterator<Item = GroupId>) -> bool {
+        groups.any(|group| self.servers(group).is_none_or(|mut all| all.any(|one| one == server)))
     }
 
     pub fn inodes(&self) -> u64 {

@@ -2,10 +2,10 @@
 //!
 //! Any replica may lag, so this only guides clients and policies. Each group's own state decides what it serves.
 
+use crate::transaction::GroupSizes;
 use mooseng_core::id::{GroupId, Slot};
 use mooseng_core::slot_table::{Ownership, SlotTable};
 use mooseng_meta_state::State;
-use mooseng_meta_state::slots::GroupSizes;
 use std::collections::BTreeMap;
 
 #[derive(Default)]
@@ -73,6 +73,10 @@ impl KnownSlots {
     /// Forgets a replica that this server no longer has.
     pub fn forget(&mut self, group: GroupId) {
         self.groups.remove(&group);
+    }
+
+    pub(crate) fn forget_size(&mut self, group: GroupId) {
+        self.records.remove(&group);
     }
 
     /// The groups that have the record of a move.

@@ -98,6 +98,21 @@ impl Message {
         }
     }
 
+    /// The reply of a group that is removed. It had no slot, no intent and no commit record, so this is certain.
+    pub fn reply_of_removed_group(&self) -> Option<Self> {
+        match *self {
+            Self::Walk { call, .. } | Self::Prepare { prepare: Prepare { call, .. }, .. } => {
+                Some(Self::Declined { call, obstacle: Obstacle::WrongGroup })
+            }
+            Self::Resolve(Resolution { intent, commit: Some(_), .. }) => Some(Self::Resolved(intent)),
+            Self::GetOutcome { transaction, intent, query } => {
+                let resolution = Some(Resolution { transaction, intent, commit: None });
+                Some(Self::Outcome { intent, query, resolution })
+            }
+            _ => None,
+        }
+    }
+
     pub fn encode(&self) -> Bytes {
         self.to_bytes()
     }

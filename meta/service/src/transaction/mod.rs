@@ -30,7 +30,7 @@ mod silence;
 mod tests;
 
 pub use message::{Message, Obstacle};
-pub use placement::place;
+pub use placement::{GroupSizes, place};
 
 use coordinator::Change;
 use mooseng_core::id::{GroupId, SessionId, Slot};

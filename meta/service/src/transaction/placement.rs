@@ -2,11 +2,30 @@
 
 use mooseng_core::id::{GroupId, IdKind, InodeId, SLOTS, Slot};
 use mooseng_meta_state::State;
-use mooseng_meta_state::slots::GroupSizes;
 use std::collections::BTreeMap;
 
 /// Max ids tried in one slot. A group with a single slot needs 4,096 tries on average.
 const TRIES_MAX: u64 = 32 * SLOTS as u64;
+
+/// The number of records in each group.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct GroupSizes {
+    pub records: BTreeMap<GroupId, usize>,
+    /// A smaller excess over the mean is not worth the loss of locality.
+    pub excess_min: usize,
+    /// A group whose changes cost more than those of the others. It gets no directories.
+    pub avoided: Option<GroupId>,
+}
+
+impl GroupSizes {
+    /// The groups with over 1.25 times the mean.
+    pub fn overfull(&self) -> Vec<GroupId> {
+        let takers = self.records.keys().filter(|group| Some(**group) != self.avoided).count();
+        let mean = self.records.values().sum::<usize>() / takers.max(1);
+        let limit = mean.saturating_add(self.excess_min.max(mean / 4));
+        self.records.iter().filter(|(_, records)| **records > limit).map(|(group, _)| *group).collect()
+    }
+}
 
 /// The group for a new directory in `parent`. `drawn` lists groups in a random order.
 ///

@@ -40,6 +40,8 @@ pub enum GroupCommand {
     /// Stops holding slices for the backups that have ended.
     EndBackups(crate::HeldBackups),
     Layout(crate::LayoutCommand),
+    /// Makes a group that has nothing left refuse slots for ever.
+    Close,
     /// Carries totals and allowances between groups.
     Borders(crate::quota::BorderCommand),
     Prepare(Prepare),
@@ -99,6 +101,7 @@ fields!(enum GroupCommand {
     61 => CopyExport(copy),
     62 => RevokeExport { principal, map_index },
     40 => Layout(command),
+    188 => Close,
     6 => Borders(command),
     7 => Barrier { backup },
     8 => EndBackups(held),

@@ -1,7 +1,7 @@
-//! The root group's table of groups. The groups that the cluster began with need no record. Numbers have no gaps.
+//! The root group's table of groups. The groups that the cluster began with need no record. No number is reused.
 
 use crate::store::record::{Reader, Sink, StateRecord};
-use crate::{Field, State, fields};
+use crate::{Field, Removal, State, fields};
 use bytes::Bytes;
 use mooseng_core::id::{GroupId, ReplicaId, ServerId};
 use mooseng_core::level::Level;
@@ -10,7 +10,7 @@ use mooseng_core::time::WallTime;
 use mooseng_meta_raft::Members;
 use std::collections::BTreeSet;
 
-/// Max groups of a cluster. Each then has four slots on average.
+/// The highest number of a group. With that many, each has four slots on average.
 pub const GROUPS_MAX: u64 = 1_024;
 /// For how long the balancer leaves a leader where the operator has put it.
 const PLACEMENT_NANOS: u64 = 3_600 * 1_000_000_000;
@@ -25,6 +25,8 @@ pub enum LayoutCommand {
     PlaceLeader { group: GroupId, server: u64, time: WallTime },
     /// Sets or removes the [`Placement`] of a group.
     PlaceReplicas { group: GroupId, placement: Option<Placement> },
+    /// Takes a group to the next stage of its removal.
+    AdvanceRemoval { group: GroupId, from: Option<Removal> },
 }
 
 fields!(enum LayoutCommand {
@@ -32,6 +34,7 @@ fields!(enum LayoutCommand {
     2 => StartGroup { group },
     3 => PlaceLeader { group, server, time },
     4 => PlaceReplicas { group, placement },
+    5 => AdvanceRemoval { group, from },
 });
 
 impl Field for Level {
@@ -105,7 +108,7 @@ macro_rules! by_group {
     )*};
 }
 
-by_group!(AddedGroup = 140, PlacedLeader = 141, Placement = 142);
+by_group!(AddedGroup = 140, PlacedLeader = 141, Placement = 142, Removal = 188);
 
 impl State {
     pub fn placement(&self, group: GroupId) -> Option<&Placement> {
@@ -114,6 +117,9 @@ impl State {
 
     /// The servers on which a group is to vote, given the members of this root group.
     pub fn servers_of(&self, group: GroupId, root: &Members) -> BTreeSet<ServerId> {
+        if self.is_removed(group) {
+            return BTreeSet::new();
+        }
         self.placement(group).map_or_else(|| root.voting_servers(), |placement| placement.servers.clone())
     }
 
@@ -122,16 +128,20 @@ impl State {
         self.added_groups.get(&group).is_some_and(|added| added.nonce == nonce)
     }
 
-    /// The group with the highest number. Only the root group knows the added ones.
+    /// The highest number that a group has had. Only the root group knows the added ones.
     pub fn last_group(&self) -> GroupId {
         let first = GroupId(self.groups_count().into());
         self.added_groups.iter().map(|(group, _)| *group).fold(first, GroupId::max)
     }
 
-    /// The groups that may take slots, according to the root group.
+    /// The groups that exist, according to the root group.
+    pub fn groups(&self) -> impl Iterator<Item = GroupId> + '_ {
+        (1..=self.last_group().0).map(GroupId).filter(|group| !self.is_removed(*group))
+    }
+
+    /// Those of them that have started, and so may have slots.
     pub fn ready_groups(&self) -> impl Iterator<Item = GroupId> + '_ {
-        let all = (1..=self.last_group().0).map(GroupId);
-        all.filter(|group| self.added_groups.get(group).is_none_or(|added| added.is_ready))
+        self.groups().filter(|group| self.added_groups.get(group).is_none_or(|added| added.is_ready))
     }
 
     /// Has the operator recently moved the group's leadership to this server?
@@ -150,6 +160,9 @@ impl State {
         group: GroupId,
         (server, root_replica): (ServerId, ReplicaId),
     ) -> Option<(ReplicaId, Members, State)> {
+        if self.is_removed(group) {
+            return None;
+        }
         let AddedGroup { founders, created, level, .. } = self.added_groups.get(&group)?;
         let (replica, _) =
             founders.iter().find(|(replica, member)| member.server == server && *replica == root_replica)?;
@@ -181,8 +194,10 @@ impl State {
             LayoutCommand::StartGroup { group } => {
                 self.added_groups.change(&group, |added| added.is_ready = true).ok_or(Refusal::NotFound)?;
             }
-            LayoutCommand::PlaceLeader { group, .. } | LayoutCommand::PlaceReplicas { group, .. }
-                if !(2..=last.0.min(GROUPS_MAX)).contains(&group.0) =>
+            LayoutCommand::PlaceLeader { group, .. }
+            | LayoutCommand::AdvanceRemoval { group, .. }
+            | LayoutCommand::PlaceReplicas { group, .. }
+                if !(2..=last.0.min(GROUPS_MAX)).contains(&group.0) || self.is_removed(group) =>
             {
                 return Err(Refusal::NotFound);
             }
@@ -192,6 +207,7 @@ impl State {
             LayoutCommand::PlaceReplicas { group, placement: None } => {
                 self.placements.remove(&group);
             }
+            LayoutCommand::AdvanceRemoval { group, from } => self.advance_removal(group, from)?,
             LayoutCommand::PlaceLeader { group, server, time } => {
                 self.placed_leaders.insert(group, PlacedLeader { server, time });
             }

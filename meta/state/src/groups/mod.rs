@@ -4,6 +4,7 @@
 pub(crate) mod command;
 pub(crate) mod layout;
 pub(crate) mod membership;
+pub(crate) mod removal;
 
 use crate::slots::steps;
 use crate::transaction::footprint::Footprint;
@@ -12,7 +13,7 @@ use crate::transaction::{prepare, view};
 
 use crate::State;
 use crate::apply::ApplyContext;
-use crate::command::{Effect, GroupCommand, Plan, Reply};
+use crate::command::{Effect, GroupCommand, Plan, Reply, SlotCommand};
 use crate::sessions::{self, SessionRequest};
 use mooseng_core::capability::PrincipalId;
 use mooseng_core::id::{GroupId, IdKind};
@@ -61,6 +62,10 @@ pub(super) fn apply(
             return state.apply_layout(command).map_or_else(Reply::Refused, |()| Reply::Done);
         }
         GroupCommand::Prepare(prepare) => return prepare::prepare(state, index, prepare),
+        GroupCommand::Close => return state.close().map_or_else(Reply::Refused, |()| Reply::Done),
+        GroupCommand::Slots(SlotCommand::Stage { .. }) if state.is_closed() => {
+            return Reply::Refused(Refusal::Conflict);
+        }
         GroupCommand::Slots(command) => return steps::apply(state, command).unwrap_or_else(Reply::Refused),
         GroupCommand::Resolve(resolution) => {
             if let Some(intent) = intent_of(state, resolution) {

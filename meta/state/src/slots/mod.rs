@@ -15,7 +15,6 @@
 //! The comparison of the hashes protects the changes; the freeze only lets it succeed. Any later leader of the source
 //! aborts a pending move, and delivers the outcome of a decided one.
 
-mod balance;
 pub(crate) mod command;
 pub(crate) mod disposal;
 pub(crate) mod moves;
@@ -25,7 +24,6 @@ pub(crate) mod steps;
 #[cfg(test)]
 pub(crate) mod tests;
 
-pub use balance::{GroupSizes, Setbacks, plan_balance};
 pub use pieces::EditPieces;
 
 use crate::{SlotSet, State};
@@ -54,14 +52,8 @@ pub struct Batch {
     pub staying: Vec<(Slot, Immovable)>,
 }
 
-/// Takes the group's slots from the start of `wanted`, up to `slots_max`. Skips those that would bring the batch above
-/// `records_max`.
-pub fn select(
-    state: &State,
-    wanted: impl IntoIterator<Item = Slot>,
-    slots_max: usize,
-    records_max: usize,
-) -> Batch {
+/// Takes the group's slots from the start of `wanted`, up to `slots_max`.
+pub fn select(state: &State, wanted: impl IntoIterator<Item = Slot>, slots_max: usize) -> Batch {
     let mut batch = Batch::default();
     for slot in wanted.into_iter().filter(|slot| state.owns_slot(*slot)) {
         if state.ownership(slot).epoch >= Ownership::EPOCH_MAX {
@@ -72,7 +64,7 @@ pub fn select(
         if !batch.slots.is_empty() && (records > limit!(BATCH_RECORDS, 8) || batch.slots.len() >= slots_max) {
             break;
         }
-        if records <= records_max && batch.slots.insert(slot) {
+        if batch.slots.insert(slot) {
             batch.records = records;
         }
     }

@@ -149,23 +149,6 @@ fn a_release_and_an_arrival_neither_copy_nor_free_records() {
 }
 
 #[test]
-fn the_balancer_ends_with_no_group_overfull() {
-    let (mut source, mut target, _) = groups(40);
-    let sizes = |states: [&State; 2]| GroupSizes {
-        avoided: None,
-        records: states.map(|state| (state.group(), state.records_count())).into(),
-        excess_min: 10,
-    };
-    while sizes([&source, &target]).overfull() == [GroupId::ROOT] {
-        let batch = plan_balance(&source, target.records_count(), 4, Slot::default());
-        move_slots(&mut source, &mut target, &batch.slots);
-        assert!(batch.records > 0 && target.records_count() <= source.records_count());
-    }
-    assert_eq!(sizes([&source, &target]).overfull(), []);
-    assert_eq!(plan_balance(&target, source.records_count(), 4, Slot::default()), Batch::default());
-}
-
-#[test]
 fn a_backup_of_one_group_holds_its_slices_in_other_groups_until_it_ends() {
     let (mut source, file) = with_file();
     let (slice, before) = (write(&mut source, file), source.held_backups());
@@ -198,18 +181,4 @@ fn staged_records_of_other_slots_are_dropped() {
     assert!(target.attr(files[0]).is_some() && target.records_in(&second) == 0);
     move_slots(&mut source, &mut target, &second);
     check(&target).unwrap();
-}
-
-#[test]
-fn after_a_failed_move_the_balancer_waits_longer_and_takes_other_slots() {
-    let ((source, ..), mut setbacks) = (groups(40), Setbacks::default());
-    let (mut rounds, mut slots) = (Vec::new(), SlotSet::new());
-    for round in 0..40 {
-        if setbacks.is_due() {
-            rounds.push(round);
-            slots.extend(plan_balance(&source, 0, 1, setbacks.first_slot()).slots);
-            setbacks.on_failure();
-        }
-    }
-    assert_eq!((rounds, slots.len()), (vec![0, 2, 6, 14, 30], 5));
 }

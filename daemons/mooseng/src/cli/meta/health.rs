@@ -132,6 +132,9 @@ fn metrics(reply: Option<&StatusReply>) -> Metrics {
     metrics.gauge("mooseng_meta_up", [u64::from(reply.is_some())]);
     metrics.gauge("mooseng_meta_disk_bytes", reply.map(|reply| reply.disk_bytes));
     metrics.gauge("mooseng_meta_disk_free_bytes", reply.map(|reply| reply.disk_bytes_free));
+    let memory = reply.and_then(|reply| reply.memory);
+    metrics.gauge("mooseng_meta_memory_used_bytes", memory.map(|memory| memory.used));
+    metrics.gauge("mooseng_meta_memory_budget_bytes", memory.map(|memory| memory.budget));
     let groups = || reply.iter().flat_map(|reply| &reply.groups);
     for (name, get) in GAUGES {
         let values = groups().map(|group| (group_label(group.group), get(group)));
@@ -145,6 +148,10 @@ fn metrics(reply: Option<&StatusReply>) -> Metrics {
     });
     metrics.add("mooseng_group_table_entries", "gauge", tables);
     let groups = reply.iter().flat_map(|reply| &reply.cluster_groups);
+    let sizes = groups.clone().map(|group| (group_label(group.group), group.memory_bytes));
+    metrics.add("mooseng_group_memory_bytes", "gauge", sizes);
+    let leaving = groups.clone().map(|group| (group_label(group.group), group.leaving.into()));
+    metrics.add("mooseng_group_leaving", "gauge", leaving);
     metrics.add(
         "mooseng_group_slots",
         "gauge",

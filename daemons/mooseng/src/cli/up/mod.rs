@@ -18,7 +18,9 @@ mod user;
 pub(super) use credentials::find_credential;
 
 use super::failure::CliError;
-use super::meta::{LOST_AFTER, REMOTE_DIRECTORIES, lost_after, remote_directories};
+use super::meta::{
+    LOST_AFTER, METADATA_BUDGET, REMOTE_DIRECTORIES, lost_after, metadata_budget, remote_directories,
+};
 use super::output::announce;
 use super::process::{create_data_dir, run_main, runtime, stop_signal};
 use super::{credential, settings};
@@ -63,6 +65,7 @@ pub(super) static SECTION: Section = Section {
             None,
             "Serve /metrics on consecutive ports from this one: first the metadata servers, then the chunk servers",
         ),
+        METADATA_BUDGET,
         LOST_AFTER,
         REMOTE_DIRECTORIES,
         console::CONSOLE,
@@ -200,6 +203,7 @@ struct Cluster {
     http_port: Option<u64>,
     /// Passed unparsed to the metadata servers.
     lost_after: String,
+    metadata_budget: u64,
     remote_directories: Option<u8>,
     /// The flags that choose the ports of the console, if there is one.
     console: Option<Vec<String>>,
@@ -251,6 +255,7 @@ impl Cluster {
             http_port,
             lost_after,
             remote_directories,
+            metadata_budget: metadata_budget(settings, servers)?,
             mount,
             console,
         })
@@ -401,6 +406,7 @@ impl Cluster {
                 ("--join", others),
                 ("--journal-segment", segment),
                 ("--lost-after", lost_after),
+                ("--metadata-budget", self.metadata_budget.to_string()),
                 (
                     "--remote-directories",
                     self.remote_directories.map_or(String::new(), |percent| percent.to_string()),

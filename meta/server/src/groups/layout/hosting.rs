@@ -1,6 +1,6 @@
 //! Gives this server a replica of each group that the root group places on it.
 
-use super::removal;
+use super::dropping;
 use crate::format::{GENESIS, write_first_snapshot};
 use crate::replicas::HostedReplica;
 use crate::replicas::rejoin::{LostReplica, begin_replica};
@@ -35,15 +35,21 @@ fn host(server: &Arc<MetaServer>, journal: &Journal, group: GroupId) {
     groups::start_courier(server, group);
     if group == GroupId::ROOT {
         groups::start(server);
-        env.spawn("memberships checked", removal::check_memberships(server.clone()));
+        env.spawn("memberships checked", dropping::check_memberships(server.clone()));
         env.spawn("placements followed", follow_placements(server.clone(), journal.clone()));
         env.spawn("replicas balanced", super::placement::balance(server.clone()));
+        env.spawn("groups removed", super::removal::continue_removals(server.clone()));
         if let Some(pause) = server.config.balance_pause {
+            env.spawn("loads measured", super::balancing::measure_loads(server.clone(), pause));
+            env.spawn("groups balanced", super::balancing::balance(server.clone(), pause));
             env.spawn("leaders balanced", super::leadership::balance(server.clone(), pause));
         }
         return;
     }
-    env.spawn("maintenance", maintenance::run(server.clone(), group));
+    let owner = server.clone();
+    env.spawn("maintenance", async move {
+        owner.unless_removed(group, Box::pin(maintenance::run(owner.clone(), group))).await;
+    });
     env.spawn("group started", make_ready(server.clone(), group));
     if server.replicas.get(group).is_none() {
         server.replicas.set(group, HostedReplica::Starting);
@@ -53,7 +59,7 @@ fn host(server: &Arc<MetaServer>, journal: &Journal, group: GroupId) {
 
 /// Runs on every server, because any may come to lead the root group.
 async fn make_ready(server: Arc<MetaServer>, group: GroupId) {
-    while !server.known_groups.ready().contains(&group) {
+    while server.known_groups.removal(group).is_none() && !server.known_groups.ready().contains(&group) {
         let _ = server.start_group(group).await;
         sleep(&server.env, PAUSE).await;
     }
@@ -70,7 +76,7 @@ pub(crate) async fn first_start(
 ) -> Option<GroupStart> {
     let (env, (root_replica, _, root)) = (&server.env, server.root_replica_with(group).await);
     let was_dropped =
-        removal::was_dropped(env, group).await.inspect_err(|error| env.halt(error.to_string())).ok()?;
+        dropping::was_dropped(env, group).await.inspect_err(|error| env.halt(error.to_string())).ok()?;
     let may_found = !was_dropped;
     let first = may_found.then(|| root.first_replica(group, (server.identity.server, root_replica)));
     let Some((replica, members, state)) = first.flatten() else {
@@ -97,7 +103,7 @@ async fn follow_placements(server: Arc<MetaServer>, journal: Journal) {
             BTreeMap::from_iter(members.iter().map(|(_, member)| (member.server, member.address.clone())));
         server.known_groups.slots().is_root_wide = addresses.len() > members.voting_servers().len();
         *server.addresses() = addresses;
-        for group in (2..=root.last_group().0).map(GroupId) {
+        for group in root.groups().skip(1) {
             if matches!(server.replicas.get(group), Some(HostedReplica::Absent))
                 && root.servers_of(group, members).contains(&server.identity.server)
             {

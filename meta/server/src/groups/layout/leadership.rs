@@ -55,7 +55,7 @@ impl MetaServer {
     /// Begins a handover, unless the server leads the group. Returns the server that has led so far.
     pub(super) async fn move_leader(&self, group: GroupId, server: u64) -> Result<u64, Status> {
         let (_, _, root) = self.confirmed(GroupId::ROOT).await?;
-        if !(GroupId::ROOT..=root.last_group()).contains(&group) {
+        if !root.groups().any(|other| other == group) {
             return Err(no_such_group(group));
         }
         let survey = self.survey_group(group).await?;

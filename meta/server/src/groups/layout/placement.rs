@@ -37,7 +37,7 @@ fn voting_servers(survey: &GroupSurvey) -> BTreeSet<ServerId> {
 }
 
 impl MetaServer {
-    fn candidates(&self, view: &GroupView, root: &State) -> BTreeMap<ServerId, Candidate> {
+    pub(super) fn candidates(&self, view: &GroupView, root: &State) -> BTreeMap<ServerId, Candidate> {
         let (roster, now) = (root.roster().unwrap_or_default(), self.env.clock().now());
         // Of two replicas on one server, the newer comes last.
         let all = view.answer.members.iter().map(|(replica, member)| {
@@ -52,6 +52,7 @@ impl MetaServer {
                     is_down: silence.is_some(),
                     is_dead,
                     is_leaving: entry.is_leaving,
+                    memory: self.memory_of(member.server),
                 },
             )
         });
@@ -66,7 +67,8 @@ impl MetaServer {
         }
         let groups = root.ready_groups().skip(1).map(|group| {
             let voters = self.known_groups.reports().survey(group).map(voting_servers);
-            (group, PlacedGroup { placement: root.placement(group).cloned(), voters })
+            let memory_bytes = self.known_groups.reports().weight(group).map_or(0, |weight| weight.memory);
+            (group, PlacedGroup { placement: root.placement(group).cloned(), voters, memory_bytes })
         });
         let balancer = ReplicaBalancer::new(
             self.candidates(&view, &root),

@@ -1,117 +1,139 @@
-//! Stops and deletes the replicas of groups that have moved to other servers.
-//!
-//! A placement is only a plan. Only the group's own leader can say that a replica is no longer needed.
+//! Takes groups through the stages of their [`Removal`]. The root group's leader does, and any later one goes on.
 
-use crate::disk::{group_directory, write_marker};
-use crate::replicas::HostedReplica;
-use crate::{MetaServer, MetaServerError};
-use futures::future::join_all;
-use mooseng_core::env::{DiskError, Env, OpenMode, sleep};
-use mooseng_core::event::{Event, REPLICA_REMOVED};
-use mooseng_core::id::GroupId;
-use mooseng_core::{plant, probe};
-use mooseng_meta_raft::handle::{GroupView, Input};
-use mooseng_net::proto::upgrade::{GroupSurvey, SurveyedVoter};
-use mooseng_storage::{Journal, Position, StreamId, snapshot};
-use std::sync::Arc;
+use super::{invalid, no_such_group};
+use crate::MetaServer;
+use mooseng_core::env::sleep;
+use mooseng_core::event::Event;
+use mooseng_core::id::{GroupId, SLOTS, SessionId, Slot};
+use mooseng_core::plant;
+use mooseng_meta_maintenance::group_balance::BalanceStep;
+use mooseng_meta_service::FileServiceHandle;
+use mooseng_meta_state::command::{CommandKind, GroupCommand};
+use mooseng_meta_state::{LayoutCommand, Removal, State};
+use mooseng_net::proto::groups::RemoveGroupReply;
+use mooseng_net::proto::groups::ask_leader_request::Question;
+use mooseng_net::rpc::Status;
+use std::collections::BTreeMap;
+use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::Duration;
 
 const PAUSE: Duration = Duration::from_millis(500);
-/// This file outlasts a replica's journal records. Without it, a founder would create its first replica again.
-const MARKER: &str = "dropped";
+/// The further pause after a failed move, which may have held up clients.
+const RETRY_PAUSE: Duration = Duration::from_secs(3);
+/// Max awaited sessions in a reply.
+const LISTED_MAX: usize = 8;
 
-/// A removed replica gets no notice, so it asks once its leader's report omits it.
-pub(super) async fn check_memberships(server: Arc<MetaServer>) {
+pub(super) async fn continue_removals(server: Arc<MetaServer>) {
     loop {
         sleep(&server.env, PAUSE).await;
-        let others = server.replicas.groups().into_iter().skip(1);
-        let awake = others.filter(|group| !server.presence.lock().is_quiescent(*group));
-        join_all(Vec::from_iter(awake.map(|group| server.fence_if_removed(group)))).await;
-    }
-}
-
-/// Waits until a fenced or missing replica may be replaced, or may be deleted. Deletes it then, and returns true.
-pub(crate) async fn drop_unless_placed(server: &MetaServer, journal: &Journal, group: GroupId) -> bool {
-    loop {
-        let (_, members, root) = server.root_replica_with(group).await;
-        let is_placed = root.servers_of(group, &members).contains(&server.identity.server);
-        drop(root);
-        // A server that the root group has removed keeps an outdated state.
-        if is_placed && server.ask_placement(group).await != Some(false) {
-            return false;
+        let mut unfinished = server.known_groups.removals().clone();
+        unfinished.retain(|_, removal| *removal != Removal::Removed);
+        if unfinished.is_empty() {
+            server.groups_left().clear();
         }
-        match server.delete_replica(journal, group).await {
-            Ok(true) if !is_placed => {
-                server.known_groups.slots().forget(group);
-                server.replicas.set(group, HostedReplica::Absent);
-                return true;
-            }
-            Ok(_) => {}
-            Err(error) => {
-                server.env.note(Event::Note(format!("{group}: cannot delete its replica yet: {error}")))
-            }
+        for group in unfinished.into_keys() {
+            // The next round repeats what has failed.
+            let _ = Box::pin(server.continue_removal(group)).await;
         }
-        sleep(&server.env, PAUSE).await;
     }
-}
-
-pub(crate) async fn was_dropped(env: &Env, group: GroupId) -> Result<bool, DiskError> {
-    match env.disk().open(&format!("{}/{MARKER}", group_directory(group)), OpenMode::Existing).await {
-        Err(DiskError::NotFound { .. }) => Ok(false),
-        opened => opened.map(|_| true),
-    }
-}
-
-fn has_member(survey: &GroupSurvey, is_meant: impl Fn(&SurveyedVoter) -> bool) -> bool {
-    survey.voters.iter().chain(&survey.learners).any(is_meant)
 }
 
 impl MetaServer {
-    /// Does the group's leader confirm that it has no such member, and that no election can need one?
-    async fn is_removed(&self, group: GroupId, is_meant: impl Fn(&SurveyedVoter) -> bool) -> bool {
-        self.survey_group(group)
-            .await
-            .is_ok_and(|survey| !survey.changing_voters && !has_member(&survey, is_meant))
+    fn groups_left(&self) -> MutexGuard<'_, BTreeMap<SessionId, u64>> {
+        self.groups_left.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    async fn fence_if_removed(&self, group: GroupId) -> Option<()> {
-        let is_led = |view: &GroupView| {
-            view.leader
-                .as_ref()
-                .is_some_and(|(leader, _)| view.silence(*leader, self.env.clock().now()).is_none())
-        };
-        let handle = self.replicas.serving(group).ok()?;
-        let view = handle.view_despite_load().await.ok()?;
-        let replica = view.answer.replica?;
-        let is_own = |member: &SurveyedVoter| member.replica == replica.0;
-        let is_listed = self.known_groups.reports().survey(group).map(|survey| has_member(survey, is_own));
-        if !is_listed.unwrap_or(is_led(&view))
-            && plant!("replica-fenced-by-an-old-report", self.is_removed(group, is_own).await, true)
-        {
-            handle.notify(Input::Fence { replica, reason: REPLICA_REMOVED.into() });
+    /// Records that a session has left this many closed groups. Returns whether those are all.
+    pub(crate) fn note_groups_left(&self, session: SessionId, count: u64) -> bool {
+        if count > 0 {
+            self.groups_left().insert(session, count);
         }
-        Some(())
+        count >= self.known_groups.closed().len() as u64
     }
 
-    /// Frees the disk space of a fenced replica. Returns false if its state may be the best copy that is left.
-    async fn delete_replica(&self, journal: &Journal, group: GroupId) -> Result<bool, MetaServerError> {
-        let (env, directory, stream) = (&self.env, group_directory(group), StreamId(group.0));
-        let snapshots = snapshot::list(env, &directory).await.unwrap_or_default();
-        if snapshots.is_empty() && journal.pinned_bytes(stream) == 0 {
-            return Ok(true);
-        }
-        if !snapshots.is_empty()
-            && !self.is_removed(group, |member| member.server == self.identity.server.0).await
-        {
-            return Ok(false);
-        }
-        snapshot::open_directory(env, &directory).await?;
-        write_marker(env, &format!("{directory}/{MARKER}"), &directory).await?;
-        for index in snapshots {
-            plant!("moved-group-keeps-its-snapshots", snapshot::remove(env, &directory, index).await?, ());
-        }
-        journal.release(stream, Position(u64::MAX));
-        probe!("a server deletes the replica of a moved group");
-        Ok(true)
+    /// The sessions that may still need a reply from a closed group. Groups close in the order of one log, so a count
+    /// names them.
+    fn awaited_sessions(&self, root: &State, group: GroupId) -> Vec<u64> {
+        let closed = root.removals().filter(|(_, removal)| *removal != Removal::Leaving).count() as u64;
+        let left = self.groups_left();
+        let awaited = root.sessions_of_closed(group).filter(|session| left.get(session) < Some(&closed));
+        awaited.take(LISTED_MAX).map(|session| session.0).collect()
     }
+
+    /// Begins to remove a group, or reports how far that has come.
+    pub(super) async fn remove_group(&self, group: GroupId) -> Result<RemoveGroupReply, Status> {
+        let (_, _, root) = self.confirmed(GroupId::ROOT).await?;
+        if group == GroupId::ROOT {
+            return Err(invalid("group: every cluster has group 1; name another one"));
+        }
+        if !(GroupId::ROOT..=root.last_group()).contains(&group) {
+            return Err(no_such_group(group));
+        }
+        if root.removal(group).is_none() {
+            self.advance_removal(group, None, "is being removed").await?;
+        }
+        Ok(RemoveGroupReply {
+            removed: root.is_removed(group),
+            slots: root.slot_table().slots_of(group).count() as u32,
+            awaited_sessions: self.awaited_sessions(&root, group),
+        })
+    }
+
+    async fn advance_removal(&self, group: GroupId, from: Option<Removal>, news: &str) -> Result<(), Status> {
+        self.commit_layout(LayoutCommand::AdvanceRemoval { group, from }.into()).await?;
+        self.env.note(Event::Info(format!("group {} {news}", group.0)));
+        Ok(())
+    }
+
+    async fn continue_removal(&self, group: GroupId) -> Result<(), Status> {
+        let (_, view, root) = self.leading().await?;
+        let stage = root.removal(group);
+        match stage {
+            Some(Removal::Leaving) => {
+                let reply = self.ask_group(group, Question::Close(true)).await?;
+                // Clients get the root group's table. No other group may then redirect them to the closed one.
+                let is_known = |(known, epoch): (u64, &u64)| known >= *epoch;
+                if !reply.epochs.is_empty() && epochs(&root).zip(&reply.epochs).all(is_known) {
+                    return self
+                        .advance_removal(group, stage, "is empty, and waits for its clients to leave")
+                        .await;
+                }
+                let weight = self.weight_of(group, &root).unwrap_or_default();
+                let order = self.weigh_cluster(&view, &root).evacuation(weight, &self.config.balance);
+                // While this copy exists, a move would keep the slots in memory twice.
+                drop(root);
+                if !reply.slots.is_empty()
+                    && let Some(order) = order
+                    && !self.take_step(BalanceStep::Give { source: group, order }).await
+                {
+                    sleep(&self.env, RETRY_PAUSE).await;
+                }
+            }
+            Some(Removal::Closed { .. }) => {
+                self.groups_left().retain(|session, _| root.has_session(*session));
+                if plant!(
+                    "group-removed-before-its-clients-leave",
+                    self.awaited_sessions(&root, group).is_empty(),
+                    true
+                ) {
+                    self.advance_removal(group, stage, "is removed").await?;
+                }
+            }
+            Some(Removal::Removed) | None => {}
+        }
+        Ok(())
+    }
+}
+
+/// Closes a group if it has nothing left. Returns its epochs, or none while it is open.
+pub(crate) async fn close_if_empty(handle: &FileServiceHandle, mut state: State) -> Result<Vec<u64>, Status> {
+    if !state.is_closed() && state.may_close() {
+        handle.propose(CommandKind::Groups(GroupCommand::Close)).await?;
+        state = handle.copy().await?.1;
+    }
+    Ok(if state.is_closed() { epochs(&state).collect() } else { Vec::new() })
+}
+
+fn epochs(state: &State) -> impl Iterator<Item = u64> {
+    (0..SLOTS).filter_map(Slot::new).map(|slot| state.ownership(slot).epoch)
 }

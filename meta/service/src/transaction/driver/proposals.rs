@@ -17,6 +17,7 @@ use mooseng_meta_state::command::{CommandKind, GroupCommand, Plan, Prepare, Repl
 use mooseng_meta_state::transaction::footprint::Footprint;
 use mooseng_meta_state::transaction::prepare::items_to_lock;
 use mooseng_meta_state::{Aspect, IntentId, Item, State};
+use mooseng_net::memory::MemoryLevel;
 
 impl FileStateMachine {
     pub(super) fn propose_for_leader(&mut self, kind: CommandKind) {
@@ -69,6 +70,10 @@ impl FileStateMachine {
             } else {
                 Obstacle::NoSpace
             });
+        }
+        if prepare.new_inode.is_some() && self.memory_level() >= MemoryLevel::NearlyFull {
+            // The coordinator has memory left, and then keeps the new directory.
+            return Err(Obstacle::WrongGroup);
         }
         // Waiting changes do not count. Otherwise two full groups would wait for each other.
         if self.group.is_full(self.unlogged()) {

@@ -1,13 +1,13 @@
 //! Tests of the rules that the model does not reach.
 
 use super::workload::rename;
+use crate::transaction::GroupSizes;
 use crate::transaction::placement::Allocator;
 use crate::transaction::{Message, place};
 use mooseng_core::id::{GroupId, IdKind, InodeId, SLOTS, SessionId, Slot};
 use mooseng_core::namespace::{Caller, Op, Refusal, RenameMode};
 use mooseng_meta_state::command::{CommandKind, GroupCommand, Plan, Reply};
 use mooseng_meta_state::fixtures::{apply_next, create, mutate, name};
-use mooseng_meta_state::slots::GroupSizes;
 use mooseng_meta_state::transaction::footprint::DEPTH_MAX;
 use mooseng_meta_state::{State, StateConfig, check};
 

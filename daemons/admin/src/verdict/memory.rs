@@ -1,0 +1,29 @@
+//! Judges the memory for metadata, on the server that has used the largest share of its budget.
+
+use super::Topic;
+use crate::survey::Survey;
+use crate::words::human_size;
+use mooseng_net::memory::MemoryLevel;
+
+const REMEDY: &str = "remove files, add memory or metadata hosts, or raise `metadata-budget`";
+
+pub(super) fn judge(topic: &mut Topic, survey: &Survey) {
+    let replies = survey.servers.iter().filter_map(|server| server.status.as_ref().ok());
+    let servers = replies.filter_map(|reply| Some((reply.server, reply.memory?)));
+    let Some((server, memory)) = servers.max_by_key(|(_, memory)| (memory.percent(), memory.used)) else {
+        return;
+    };
+    let [used, budget] = [memory.used, memory.budget].map(human_size);
+    topic.facts.push(format!("{used} of {budget} of memory on the fullest server"));
+    let consequence = match memory.level() {
+        MemoryLevel::Enough => return,
+        MemoryLevel::Short => "from 95 % on, its groups refuse new files",
+        MemoryLevel::NearlyFull => "its groups refuse new files",
+        MemoryLevel::Full => "its groups refuse new files and new data",
+    };
+    let name = survey.host_of(server).map_or(format!("server {server}"), |host| host.name.clone());
+    topic.warn(format!(
+        "{name} has used {} % of its memory budget: {consequence}; {REMEDY}",
+        memory.percent()
+    ));
+}

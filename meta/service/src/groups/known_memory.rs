@@ -1,0 +1,49 @@
+//! How much of their budgets for metadata this server and its peers use. Pure.
+
+use mooseng_core::id::{GroupId, ServerId};
+use mooseng_core::time::Instant;
+use mooseng_net::memory::MemoryLevel;
+use mooseng_net::proto::cluster::MetadataMemory;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// A server that has been silent for this long no longer keeps its groups from growing.
+const AGE_MAX: Duration = Duration::from_secs(10);
+
+#[derive(Default)]
+pub struct KnownMemory {
+    /// The size of each replica on this server, and their sum.
+    replicas: BTreeMap<GroupId, u64>,
+    own: MetadataMemory,
+    /// From the last heartbeat of each peer.
+    peers: BTreeMap<ServerId, (MetadataMemory, Instant)>,
+}
+
+impl KnownMemory {
+    pub fn set_budget(&mut self, budget: u64) {
+        self.own.budget = budget;
+    }
+
+    pub fn set_replica(&mut self, group: GroupId, bytes: u64) {
+        self.own.used += bytes;
+        self.own.used -= self.replicas.insert(group, bytes).unwrap_or(0);
+    }
+
+    pub fn set_peer(&mut self, server: ServerId, memory: MetadataMemory, now: Instant) {
+        self.peers.insert(server, (memory, now));
+    }
+
+    pub fn own(&self) -> MetadataMemory {
+        self.own
+    }
+
+    pub fn of_peer(&self, server: ServerId, now: Instant) -> Option<MetadataMemory> {
+        self.peers.get(&server).filter(|(_, heard)| now < *heard + AGE_MAX).map(|(memory, _)| *memory)
+    }
+
+    /// The level of the fullest among this server and these peers. Every replica must hold what a leader admits.
+    pub fn level_with(&self, peers: impl Iterator<Item = ServerId>, now: Instant) -> MemoryLevel {
+        let levels = peers.filter_map(|server| self.of_peer(server, now)).map(MetadataMemory::level);
+        levels.fold(self.own.level(), MemoryLevel::max)
+    }
+}
