@@ -1,6 +1,7 @@
 //! Simulation tests of whole clusters: stories, random sweeps, the regression corpus and determinism.
 #![allow(clippy::disallowed_methods, reason = "the tests read the corpus and the source tree")]
 
+mod balance;
 mod canaries;
 mod corpus;
 mod costs;

@@ -15,7 +15,7 @@ use mooseng_meta_state::MoveId;
 use mooseng_meta_state::command::{CommandKind, SlotCommand};
 use mooseng_net::hosts::LeaderRoute;
 use mooseng_net::proto::metadata::{MetadataClient, MutateRequest};
-use mooseng_net::proto::slot_moves::{MoveSlotsRequest, SlotBalanceRequest, SlotMovesClient};
+use mooseng_net::proto::slot_moves::{MoveSlotsRequest, SlotMovesClient};
 use mooseng_net::rpc::{Channel, ChannelConfig};
 use mooseng_sim_machine::Fault;
 use std::sync::mpsc;
@@ -34,8 +34,7 @@ struct Cluster {
 impl Cluster {
     fn start() -> Self {
         let mut testbed = Testbed::with_groups(0, 3, None, 2);
-        (1..=3)
-            .for_each(|server| testbed.start_with(server, |config| config.files.overfull_records_min = 20));
+        (1..=3).for_each(|server| testbed.start(server));
         testbed.wait(3);
         let (client, operator) =
             (connect(&mut testbed, "client", true), connect(&mut testbed, "operator", false));
@@ -104,17 +103,6 @@ impl Cluster {
         });
         let reply = reply.expect("a move");
         assert_eq!(reply.moved.len() + reply.elsewhere.len(), 1);
-    }
-
-    /// Switches the balancer, and returns whether a group is overfull.
-    fn balance(&mut self, on: bool) -> bool {
-        let reply = self.run(self.operator.clone(), |env, _| async move {
-            let request = &SlotBalanceRequest { on: Some(on) };
-            route(&env)
-                .call(|channel, end| async move { SlotMovesClient::new(channel).balance(request, end).await })
-                .await
-        });
-        reply.expect("a reply").groups.iter().any(|group| group.overfull)
     }
 
     /// Freezes the root directory's slot, and creates a file. Is the slot still frozen then?
@@ -281,26 +269,8 @@ fn a_lease_of_the_new_owner_does_not_vouch_for_older_buffered_data() {
 }
 
 #[test]
-fn the_balancer_relieves_an_overfull_group_unless_it_is_off() {
-    let mut cluster = Cluster::start();
-    cluster.balance(false);
-    let mut chain = vec![InodeId::ROOT];
-    (0..10).for_each(|level| {
-        chain.push(attr(cluster.change(cluster.operator.clone(), mkdir(chain[level]))).inode)
-    });
-    for number in 0..80 {
-        attr(cluster.change(cluster.operator.clone(), create(chain[3 + number % 8], &number.to_string())));
-    }
-    cluster.testbed.wait(12);
-    assert!(cluster.balance(true), "the group is still overfull");
-    cluster.testbed.wait(12);
-    assert!(!cluster.balance(true));
-}
-
-#[test]
 fn eight_writers_wait_less_than_50_ms_for_their_moving_slot() {
     let (mut cluster, (sender, creates)) = (Cluster::start(), mpsc::channel());
-    cluster.balance(false);
     for writer in 0..8 {
         let (node, session) = connect(&mut cluster.testbed, &format!("writer{writer}"), true);
         let (env, sender) = (cluster.testbed.sim.env(node), sender.clone());

@@ -131,20 +131,11 @@ impl Client {
                     self.sleep_until(env, ms).await;
                 }
                 Action::AddServer { .. } | Action::Evict { .. } if self.monitor.is_healed() => {}
-                Action::AddGroup => {
-                    env.spawn("group added", self.operator.layout.clone().add_group(env.clone()))
-                }
                 Action::MoveLeader { .. } | Action::PlaceGroup { .. } if self.monitor.is_healed() => {}
-                Action::PlaceGroup { group, first, second } => {
-                    let layout = self.operator.layout.clone();
-                    env.spawn("group placed", layout.place(env.clone(), group, vec![first, second]));
-                }
-                Action::MoveLeader { group, server } => {
-                    env.spawn(
-                        "leader moved",
-                        self.operator.layout.clone().move_leader(env.clone(), group, server),
-                    );
-                }
+                Action::AddGroup
+                | Action::RemoveGroup { .. }
+                | Action::MoveLeader { .. }
+                | Action::PlaceGroup { .. } => self.operator.layout.clone().begin(env, &step.action),
                 Action::GatherSlots { group } => {
                     Box::pin(self.operator.layout.gather_slots(env, &self.monitor.record, group)).await
                 }

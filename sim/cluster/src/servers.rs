@@ -14,6 +14,7 @@ use mooseng_core::id::{ClusterId, GroupId, ReplicaId, ServerId};
 use mooseng_core::identity::Principal;
 use mooseng_core::level::Level;
 use mooseng_core::namespace::{Name, Refusal};
+use mooseng_meta_maintenance::group_balance::BalanceConfig;
 use mooseng_meta_maintenance::repair::RepairHook;
 use mooseng_meta_raft::ambiguity::ReplicaHealth;
 use mooseng_meta_raft::handle::GroupView;
@@ -369,6 +370,7 @@ fn on_apply(control: Control, record: Arc<RunRecord>, upgrades: Option<Arc<Upgra
             let intents: Vec<_> = intents.map(|(id, _)| id).chain(commit_records.map(|(id, _)| id)).collect();
             record.report_in(group, Fact::Unresolved { intents: &intents });
             lock(&record.states).insert(group, state.clone());
+            super::workloads::layout::report_removals(&record);
             if let CommandKind::ServerMode { .. } = command.kind {
                 let (modes, mut slices): (_, Vec<_>) =
                     (state.server_modes().collect(), state.slices_from(None).collect());
@@ -482,6 +484,12 @@ fn state_config(plan: &Plan) -> StateConfig {
     }
 }
 
+fn balance_config(plan: &Plan) -> BalanceConfig {
+    let mut config = BalanceConfig { number_max: plan.topology.groups.into(), ..BalanceConfig::default() };
+    config.split.memory = plan.knobs.group_split_bytes;
+    config
+}
+
 /// The interval of a periodic task, which a knob of 0 disables.
 fn interval(ms: u64) -> Option<Duration> {
     (ms > 0).then(|| Duration::from_millis(ms))
@@ -492,6 +500,7 @@ pub(super) fn server_config(plan: &Plan, number: u32) -> MetaServerConfig {
     let mut config = MetaServerConfig::new(ServerId(u64::from(number)), address(number));
     config.groups = (1..=plan.topology.groups.into()).map(GroupId).collect();
     config.balance_pause = interval(knobs.leader_balance_ms);
+    config.balance = balance_config(plan);
     config.replaced_check_pause = interval(knobs.replaced_check_ms);
     config.journal = JournalConfig {
         segment_bytes: knobs.segment_bytes,

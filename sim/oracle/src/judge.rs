@@ -177,6 +177,7 @@ impl Default for RunSettings {
 pub struct Judge {
     history: History,
     logs: CommitLogs,
+    removed: BTreeSet<GroupId>,
     contents: ContentModel,
     oracles: Vec<Scoped>,
     settings: RunSettings,
@@ -190,6 +191,7 @@ impl Judge {
         let (logs, contents) = Default::default();
         Self {
             history: History::new(owners),
+            removed: BTreeSet::new(),
             logs,
             contents,
             oracles: scope::instances(owners, || oracles(settings, &failovers)),
@@ -304,6 +306,12 @@ impl Judge {
         checked
     }
 
+    /// Ends the oracles of a group. Its log still counts for those of the whole cluster.
+    pub fn group_removed(&mut self, group: GroupId) {
+        self.removed.insert(group);
+        self.oracles.retain(|scoped| scoped.group != Some(group));
+    }
+
     /// Records an outcome that the model cannot predict, because its client may never receive it.
     pub fn report_outcome(&mut self, group: GroupId, index: u64, outcome: &Outcome) {
         self.logs.of_mut(group).report_outcome(index, outcome);
@@ -359,7 +367,7 @@ impl Judge {
             quorum: self.settings.servers as usize / 2 + 1,
         };
         if !self.history.owners().is_single() {
-            return scope::finish(&mut self.oracles, &end, &self.logs);
+            return scope::finish(&mut self.oracles, &end, &self.logs, &self.removed);
         }
         self.oracles.iter_mut().filter_map(|scoped| scoped.oracle.finish(&end).err()).collect()
     }

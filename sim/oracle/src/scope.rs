@@ -4,6 +4,7 @@ use crate::history::{CommitLogs, History, Owners};
 use crate::{Fact, FinalReplica, FinalState, Oracle, Violation};
 use mooseng_core::event::Event;
 use mooseng_core::id::GroupId;
+use std::collections::BTreeSet;
 
 /// Each group has its own instance of these oracles.
 const PER_GROUP: &[&str] = &[
@@ -108,12 +109,17 @@ fn group_of_event(event: &Event) -> Option<GroupId> {
 }
 
 /// Runs the final checks of a cluster with several groups. `end` has the replicas of all groups.
-pub(super) fn finish(oracles: &mut [Scoped], end: &FinalState<'_>, logs: &CommitLogs) -> Vec<Violation> {
+pub(super) fn finish(
+    oracles: &mut [Scoped],
+    end: &FinalState<'_>,
+    logs: &CommitLogs,
+    removed: &BTreeSet<GroupId>,
+) -> Vec<Violation> {
     let (history, log) = logs.merge(end.history);
     // The states fit together only if none lacks an entry. `progress` reports a group that stays behind.
     let is_complete = |group| {
         let is_current = |one: &FinalReplica| one.group == group && one.applied >= logs.of(group).last();
-        end.serving_replicas().any(is_current)
+        removed.contains(&group) || end.serving_replicas().any(is_current)
     };
     let whole = union(end.replicas).filter(|_| history.owners().groups().all(is_complete));
     let whole = whole.map(|whole| FinalReplica { applied: log.last(), ..whole });

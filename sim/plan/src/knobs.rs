@@ -135,8 +135,10 @@ pub struct Knobs {
     pub group_idle_ms: u64,
     /// The operator's longest pause between two slot moves. With 0, it moves none.
     pub slot_move_ms: u64,
-    /// A group is overfull only with this many records above the mean. It then gives slots away, at the leaders' pace.
+    /// A group is overfull only with this many records above the mean. Its new directories then go elsewhere.
     pub overfull_records_min: u64,
+    /// The balancer wants a group for each such amount of metadata. It adds only those of the topology.
+    pub group_split_bytes: u64,
 
     /// Knobs of the data path. They matter only with chunk servers.
     pub data: DataKnobs,
@@ -194,6 +196,7 @@ impl Default for Knobs {
             group_idle_ms: 2_000,
             slot_move_ms: 0,
             overfull_records_min: 100_000,
+            group_split_bytes: 64 << 20,
             data: DataKnobs::default(),
             upgrade: UpgradeKnobs::default(),
         }

@@ -67,6 +67,8 @@ pub enum Action {
     RemoveServer { server: u32 },
     /// As an operator: adds a group. The cluster begins with one group less for each of these steps.
     AddGroup,
+    /// As an operator: removes a group, as soon as it exists.
+    RemoveGroup { group: u32 },
     /// As an operator: makes a metadata server the leader of a group, if both exist.
     MoveLeader { group: u32, server: u32 },
     /// The operator moves the slots of all inodes to a group, and waits for that.

@@ -58,6 +58,29 @@ fn groups_are_added_while_a_mount_works() {
 }
 
 #[test]
+fn a_cluster_without_memory_has_warned_and_still_deletes() {
+    let case = "a_cluster_without_memory_has_warned_and_still_deletes";
+    let Some(mounted) = Mounted::start_with(case, CHUNKS, &["--metadata-budget", "1MiB"]) else { return };
+    let warns = || {
+        let status = mounted.cluster.run(&["status", "--json"]).stdout;
+        String::from_utf8_lossy(&status).contains("of its memory budget")
+    };
+    mounted.shell("mkdir links && echo kept > file");
+    let mut links = (0..1_000).map(|number| {
+        std::os::unix::fs::symlink("x".repeat(4_000), mounted.path(&format!("links/{number}")))
+    });
+    while !warns() {
+        (0..10).for_each(|_| links.next().expect("a warning in time").expect("the warning comes first"));
+    }
+    let refusal = links.find_map(Result::err).expect("the budget ends");
+    assert_eq!(refusal.kind(), std::io::ErrorKind::StorageFull);
+    assert_eq!(mounted.shell("rm -r links && cat file"), "kept\n");
+    wait_for("the warning ends", warns, |warns| !*warns);
+    wait_for("files can be written", || fs::write(mounted.path("new"), "data"), Result::is_ok);
+    mounted.stop();
+}
+
+#[test]
 fn writers_in_several_groups_share_exactly_a_hard_limit() {
     let case = "writers_in_several_groups_share_exactly_a_hard_limit";
     let Some(mounted) = Mounted::start_with(case, CHUNKS, &OPTIONS) else { return };
@@ -120,6 +143,10 @@ fn one_group_is_split_and_its_slots_move_while_programs_work() {
             assert_eq!(cluster.json(&["slot", "ls", "/work"])[0]["group"].to_string(), group);
             wait_for_changes();
         }
+        assert_eq!(cluster.json(&["group", "remove", "3"])["removed"], true);
+        wait_for_changes();
+        assert!(failure(cluster.run(&["slot", "move", "7", "--to", "3"])).1.contains("there is no group 3"));
+        assert_eq!(cluster.json(&["group", "add"])["group"], 5);
     });
     assert!(failure(cluster.run(&["slot", "move", "7", "--to", "9"])).1.contains("to: there is no group 9"));
     assert_eq!(cluster.json(&["slot", "balance", "off"])["on"], false);

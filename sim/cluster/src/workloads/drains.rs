@@ -93,7 +93,7 @@ impl Workload for Drains {
         let Some(state) = wait_for_moves(run, GroupId::ROOT, is_done) else { return };
         report_drained(run, &state, &racks);
         let orders = standing_orders(state.server_modes());
-        for group in (2..=run.plan.topology.groups.into()).map(GroupId) {
+        for group in run.plan.final_groups().into_iter().skip(1) {
             let follows = |other: &State| is_done(other) && standing_orders(other.server_modes()) == orders;
             let Some(other) = wait_for_moves(run, group, follows) else { return };
             report_drained(run, &other, &racks);

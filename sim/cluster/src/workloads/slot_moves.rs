@@ -28,7 +28,7 @@ const MOVE_MAX: Duration = Duration::from_secs(20);
 #[derive(Clone)]
 struct SlotMover {
     roster: Roster,
-    groups: u64,
+    groups: Vec<GroupId>,
     /// With 0, only the steps of clients move slots.
     pause_ms: u64,
     monitor: Arc<Monitor>,
@@ -37,13 +37,13 @@ struct SlotMover {
 pub(super) fn select(run: &mut ClusterRun<'_>) -> Selected {
     let mover = SlotMover {
         roster: run.roster.clone(),
-        groups: run.plan.topology.groups.into(),
+        groups: (1..=run.plan.topology.groups.into()).map(GroupId).collect(),
         pause_ms: run.plan.knobs.slot_move_ms,
         monitor: run.monitor.clone(),
     };
     let mut steps = run.plan.clients.iter().flatten();
     let has_moves = mover.pause_ms > 0 || steps.any(|step| matches!(step.action, Action::GatherSlots { .. }));
-    (mover.groups > 1 && has_moves).then(|| Box::new(mover) as _)
+    (mover.groups.len() > 1 && has_moves).then(|| Box::new(mover) as _)
 }
 
 impl Workload for SlotMover {
@@ -56,6 +56,7 @@ impl Workload for SlotMover {
     /// G9: a move succeeds after healing, no record of a move remains, and all groups have the same slot table.
     fn finish(&mut self, run: &mut ClusterRun<'_>) {
         let Some(&node) = run.machines.first() else { return };
+        self.groups = run.plan.final_groups();
         if self.pause_ms > 0 {
             let moved = match run.sim.run(node, 3 * MOVE_MAX, self.clone().move_last(run.sim.env(node))) {
                 Some(Ok(())) => Ok(()),
@@ -95,11 +96,9 @@ impl SlotMover {
         let (source, first) = *rng.pick(&used);
         let mut slots = vec![first.get().into(), rng.below(SLOTS.into()) as u32];
         slots.extend((0..rng.below(4)).map(|_| u32::from(rng.pick(&used).1.get())));
-        MoveSlotsRequest {
-            source: source.0,
-            target: (source.0 + rng.below(self.groups - 1)) % self.groups + 1,
-            slots,
-        }
+        let others = Vec::from_iter(self.groups.iter().copied().filter(|group| *group != source));
+        let target = if others.is_empty() { source } else { *rng.pick(&others) };
+        MoveSlotsRequest { source: source.0, target: target.0, slots }
     }
 
     /// Stops the balancer, so that the final state is stable, and moves slots once more.

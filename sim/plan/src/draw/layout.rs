@@ -1,4 +1,4 @@
-//! Draws plans in which the operator adds groups, moves their leaders and replaces their servers.
+//! Draws plans in which the operator adds and removes groups, moves their leaders and replaces their servers.
 
 use super::first_due_after;
 use crate::{Action, Plan, Step, Weights, When};
@@ -9,6 +9,7 @@ use std::time::Duration;
 
 impl Plan {
     /// Draws a plan that ends with two to four groups. Half of the plans begin with one, and a third have spares.
+    /// A third of the seeds then remove some groups.
     pub fn layout(seed: u64) -> Self {
         let rng = &mut random::stream(seed, "plan: layout", 0, 0);
         let weights = match seed % 8 {
@@ -27,6 +28,12 @@ impl Plan {
             let [group, server] =
                 [groups, plan.topology.servers.into()].map(|last| rng.between(1, last) as u32);
             actions.push(Action::MoveLeader { group, server });
+        }
+        if seed.is_multiple_of(3) {
+            plan = plan.with_slot_moves();
+            for _ in 0..rng.between(1, 2) {
+                actions.push(Action::RemoveGroup { group: rng.between(2, groups) as u32 });
+            }
         }
         for action in actions {
             plan.insert_before_a_fault(action, rng);
@@ -69,6 +76,23 @@ impl Plan {
             _ => None,
         };
         self.clients.iter().flatten().filter_map(placed).collect()
+    }
+
+    /// The groups that no longer exist in the end.
+    pub fn removed_groups(&self) -> BTreeSet<GroupId> {
+        let removed = |step: &Step| match step.action {
+            Action::RemoveGroup { group } if (2..=self.topology.groups).contains(&group) => {
+                Some(GroupId(group.into()))
+            }
+            _ => None,
+        };
+        self.clients.iter().flatten().filter_map(removed).collect()
+    }
+
+    /// The other groups, in order.
+    pub fn final_groups(&self) -> Vec<GroupId> {
+        let removed = self.removed_groups();
+        (1..=self.topology.groups.into()).map(GroupId).filter(|group| !removed.contains(group)).collect()
     }
 
     fn insert_before_a_fault(&mut self, action: Action, rng: &mut impl Rng) {

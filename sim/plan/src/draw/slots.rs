@@ -29,6 +29,7 @@ impl Plan {
         self.knobs.slot_move_ms = *rng.pick(&[100, 400, 2_000]);
         if rng.chance(250_000) {
             (self.knobs.leader_balance_ms, self.knobs.overfull_records_min) = (500, 4);
+            self.knobs.group_split_bytes = 2_048;
         }
         self
     }

@@ -152,6 +152,7 @@ forms! { Action {
     "add-server" => AddServer { server: ServerName }
     "remove-server" => RemoveServer { server: ServerName }
     "add-group" => AddGroup {}
+    "remove-group" => RemoveGroup { group: Number("group", 2) }
     "gather-slots" => GatherSlots { group: Number("group", 1) }
     "place-group-without" => PlaceGroup { first: ServerName, second: ServerName, group: Number("group", 2) }
     "move-leader" => MoveLeader { server: ServerName, group: Number("group", 1) }
