@@ -76,6 +76,7 @@ impl FileStateMachine {
             || self.handover.is_some()
             || self.barrier_until.is_some()
             || state.has_cuts()
+            || state.has_returns()
             || state.orphans_from(None).next().is_some()
             || !self.known_groups.slots().news_for(state, 1).is_empty()
     }

@@ -42,6 +42,7 @@ pub(crate) use data::cut::Cut;
 pub(crate) use data::extent::{ExtentKey, ExtentRecord};
 pub use data::inline::INLINE_RECORD_BYTES;
 pub(crate) use data::inline::Inline;
+pub use data::loans::{LoanReturn, SliceUse, loan_defects, recount_loans};
 pub use data::lookup::{SliceState, Usage};
 pub(crate) use data::mixed::SliceMark;
 pub use data::slice::Garbage;

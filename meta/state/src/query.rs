@@ -104,7 +104,7 @@ pub fn intents_met(state: &State, query: &Query) -> BTreeSet<IntentId> {
         Query::Lookup { .. } | Query::GetAttr { .. } | Query::Access { .. } | Query::ReadDir { .. }
     );
     let items = items_read(state, query);
-    let locks = items.iter().flat_map(|item| state.blockers(item));
+    let locks = items.iter().flat_map(|item| state.blockers(item)).filter(|(held, _)| held.may_change());
     locks
         .filter(|(held, _)| depends_on_names || held.aspect == Aspect::Whole)
         .map(|(_, intent)| *intent)
@@ -159,7 +159,7 @@ fn map(state: &State, inode: InodeId, offset: u64, length: u64) -> Outcome {
         extents.push(extent);
     }
     assert!(extents.iter().all(|extent| extent.offset >= offset && extent.end() <= end), "within the range");
-    // Invariant: an extent's slice is live. If it is not, the data is lost.
+    // The server adds the slices that are borrowed from other groups.
     let slices = slices.into_iter().filter_map(|slice| state.slice(slice)).collect();
     Ok(Answer::Map { attr, extents, slices, end })
 }

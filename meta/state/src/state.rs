@@ -3,6 +3,7 @@
 use crate::backup::generation::Generation;
 use crate::backup::{BackupRecord, Held, slot_backups};
 use crate::data::extent_table::ExtentTable;
+use crate::data::loans::{Borrowed, Loan, LoanSerial};
 use crate::exports::{AccessKeys, ExportRecord};
 use crate::groups::layout;
 use crate::groups::membership::{Membership, Owners};
@@ -69,6 +70,10 @@ tables::state! {
         pub(crate) held: BySlot<StateTable<Held>>,
         pub acls: BySlot<StateTable<Acl>>,
         pub slice_marks: BySlot<StateTable<SliceMark>>,
+        /// The loans of a slot's slices, the slices that it has borrowed, and those that it returns.
+        pub(crate) loans: BySlot<StateTable<Loan>>,
+        pub(crate) borrowed: BySlot<StateTable<Borrowed>>,
+        pub(crate) returns: BySlot<StateTable<LoanSerial>>,
         pub(crate) totals: BySlot<StateTable<Total>>,
         pub(crate) further_names: BySlot<StateTable<FurtherNames>>,
         /// The answer to each group's last batch of differences.

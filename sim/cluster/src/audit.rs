@@ -12,6 +12,7 @@ use members::MemberAudit;
 use mooseng_core::id::{GroupId, PartId};
 use mooseng_core::time::Instant;
 use mooseng_meta_raft::Members;
+use mooseng_meta_state::{State, loan_defects};
 use mooseng_sim_machine::lock;
 use mooseng_sim_oracle::{Promise, Violation};
 use mooseng_sim_plan::NodeName;
@@ -28,6 +29,7 @@ pub(super) const FSCK: Audit = Audit("fsck", Promise(9));
 pub(super) const MOVES_END: Audit = Audit("moves-end", Promise(9));
 pub(super) const LAYOUT: Audit = Audit("layout", Promise(9));
 pub(super) const BORDERS: Audit = Audit("borders", Promise(9));
+const LOANS: Audit = Audit("loans", Promise(8));
 const REPLAY: Audit = Audit("replay", Promise(2));
 const SAME_MEMBERS: Audit = Audit("same-members", Promise(2));
 
@@ -79,6 +81,11 @@ impl Audits {
     pub(super) fn on_members(&self, at: Instant, node: NodeName, entry: (GroupId, u64), members: &Members) {
         let compared = lock(&self.members).compare(node, entry, members);
         self.report(SAME_MEMBERS, at, compared);
+    }
+
+    /// Compares borrowers and lenders in the newest state of each group.
+    pub(super) fn on_states(&self, at: Instant, states: &[&State]) {
+        loan_defects(states).into_iter().for_each(|defect| self.report(LOANS, at, Err(defect.text)));
     }
 
     pub(super) fn on_repair(&self, at: Instant, damaged: Option<PartId>) {

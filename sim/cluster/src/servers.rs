@@ -334,6 +334,7 @@ fn final_replica((number, group): (u32, GroupId), view: &GroupView, state: &Stat
             extents: state.extents().collect(),
             live: state.referred().map(|(slice, _)| slice).collect(),
             hidden: state.hidden_extents().collect(),
+            loans: mooseng_sim_oracle::data::loans_of(state),
             pending: state.pending().collect(),
             garbage: state.garbage().map(|(slice, _)| slice).collect(),
             sessions: state.sessions().collect(),
@@ -371,6 +372,7 @@ fn on_apply(control: Control, record: Arc<RunRecord>, upgrades: Option<Arc<Upgra
             record.report_in(group, Fact::Unresolved { intents: &intents });
             lock(&record.states).insert(group, state.clone());
             super::workloads::layout::report_removals(&record);
+            audits.on_states(now, &Vec::from_iter(lock(&record.states).values()));
             if let CommandKind::ServerMode { .. } = command.kind {
                 let (modes, mut slices): (_, Vec<_>) =
                     (state.server_modes().collect(), state.slices_from(None).collect());

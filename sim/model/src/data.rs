@@ -493,7 +493,7 @@ impl Model {
     }
 
     /// Checks that the tree's extents match the model, and that its live slices are exactly those referenced
-    /// by visible or hidden extents.
+    /// by visible or hidden extents, or by loans.
     pub(super) fn compare_data(&self, tree: &TreeDump) -> Result<(), String> {
         let mut files: BTreeMap<InodeId, Vec<FileExtent>> = BTreeMap::new();
         tree.extents.iter().for_each(|(inode, extent)| files.entry(*inode).or_default().push(*extent));
@@ -510,6 +510,7 @@ impl Model {
             return Err(format!("no extents of {inode:?}, which is deleted"));
         }
         used.extend(tree.hidden.iter().map(|(slice, _)| slice));
+        used.extend(tree.loans.keys().map(|(slice, _)| slice));
         let live: BTreeSet<SliceId> = tree.live.iter().copied().collect();
         if used != live {
             return Err(format!("the live slices {used:?}, not {live:?}"));

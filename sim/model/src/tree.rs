@@ -1,9 +1,9 @@
 //! A dump of a replica's final state, and its comparison with the model.
 
 use crate::{Model, NodeKey, ROOT};
-use mooseng_core::id::{InodeId, SessionId, SliceId};
+use mooseng_core::id::{InodeId, SessionId, SliceId, Slot};
 use mooseng_core::namespace::{Attr, FileExtent, FileKind, Name};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// A name in a directory.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -22,6 +22,8 @@ pub struct TreeDump {
     pub live: Vec<SliceId>,
     /// Slices of hidden extents that await deletion.
     pub hidden: Vec<(SliceId, u32)>,
+    /// The length of each slice that stays live for the files of another slot.
+    pub loans: BTreeMap<(SliceId, Slot), u32>,
     pub pending: Vec<(SliceId, SessionId)>,
     pub garbage: Vec<SliceId>,
     pub sessions: Vec<SessionId>,
@@ -30,15 +32,23 @@ pub struct TreeDump {
 impl TreeDump {
     /// Adds the state of another group.
     pub fn extend(&mut self, other: Self) {
-        let Self { inodes, entries, extents, live, hidden, pending, garbage, sessions } = other;
+        let Self { inodes, entries, extents, live, hidden, loans, pending, garbage, sessions } = other;
         self.inodes.extend(inodes);
         self.entries.extend(entries);
         self.extents.extend(extents);
         self.live.extend(live);
         self.hidden.extend(hidden);
+        self.loans.extend(loans);
         self.pending.extend(pending);
         self.garbage.extend(garbage);
         self.sessions.extend(sessions);
+    }
+
+    /// A loan whose borrower has no visible extent of the slice.
+    pub fn unused_loan(&self) -> Option<(SliceId, Slot)> {
+        let used = self.extents.iter().map(|(inode, extent)| (extent.slice, inode.slot()));
+        let used: BTreeSet<_> = used.filter(|loan| self.loans.contains_key(loan)).collect();
+        self.loans.keys().copied().find(|loan| !used.contains(loan))
     }
 
     /// Inodes without links, kept because a client may have them open.

@@ -94,6 +94,7 @@ impl RealShard {
         }
         tree.extents = self.state.extents().collect();
         tree.live = self.state.referred().map(|(slice, _)| slice).collect();
+        tree.loans = crate::data::loans_of(&self.state);
         tree.hidden = self.state.hidden_extents().collect();
         tree
     }

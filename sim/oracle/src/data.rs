@@ -2,11 +2,12 @@
 //!
 //! Checks each replica's final state, independent of the history. Extents lie within their file, do not
 //! overlap, and refer to live slices. Every live slice is referenced. Every pending slice belongs to a live
-//! session. No garbage remains once the cluster is healed and idle.
+//! session. No garbage and no unused loan remains once the cluster is healed and idle.
 
 use crate::{FinalState, Oracle, Promise, Violation};
-use mooseng_core::id::{InodeId, SessionId, SliceId};
+use mooseng_core::id::{InodeId, SessionId, SliceId, Slot};
 use mooseng_core::namespace::Attr;
+use mooseng_meta_state::State;
 use mooseng_sim_model::TreeDump;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,6 +27,9 @@ impl Oracle for Data {
         if end.serving == 0 || serving < end.serving {
             return Ok(());
         }
+        if let Some((slice, slot)) = end.replicas.iter().find_map(|replica| replica.tree.unused_loan()) {
+            return Err(self.violation(end.at, format!("{slot:?} has never returned {slice:?}")));
+        }
         let garbage = end.replicas.iter().find_map(|replica| replica.tree.garbage.first());
         let hidden = end.replicas.iter().find_map(|replica| replica.tree.hidden.first());
         let what = match (garbage, hidden) {
@@ -39,11 +43,17 @@ impl Oracle for Data {
     }
 }
 
+/// The loans of a state, for a [`TreeDump`].
+pub fn loans_of(state: &State) -> BTreeMap<(SliceId, Slot), u32> {
+    state.loans().map(|loan| (loan, state.live.get(&loan.0).map_or(0, |live| live.length))).collect()
+}
+
 /// Checks the references between inodes, extents, slices and sessions. Returns the first inconsistency.
 pub fn check_references(tree: &TreeDump) -> Result<(), String> {
     let inodes: BTreeMap<InodeId, &Attr> = tree.inodes.iter().map(|attr| (attr.inode, attr)).collect();
     let live: BTreeSet<SliceId> = tree.live.iter().copied().collect();
     let mut used: BTreeSet<SliceId> = tree.hidden.iter().map(|(slice, _)| *slice).collect();
+    used.extend(tree.loans.keys().map(|(slice, _)| slice));
     let mut extents = tree.extents.clone();
     extents.sort_by_key(|(inode, extent)| (*inode, extent.offset));
     let mut before: Option<(InodeId, u64)> = None;
@@ -56,6 +66,9 @@ pub fn check_references(tree: &TreeDump) -> Result<(), String> {
         }
         if !live.contains(&extent.slice) {
             return wrong("refers to a slice that is not live");
+        }
+        if inode.slot() != extent.slice.slot() && !tree.loans.contains_key(&(extent.slice, inode.slot())) {
+            return wrong("refers to a slice of another slot without a loan");
         }
         if before.is_some_and(|(of, end)| of == *inode && end > extent.offset) {
             return wrong("overlaps another");
@@ -83,12 +96,11 @@ pub fn check_references(tree: &TreeDump) -> Result<(), String> {
 mod tests {
     use super::super::testing::{Script, verdict};
     use super::*;
-    use mooseng_core::id::Slot;
     use mooseng_core::namespace::FileExtent;
     use mooseng_sim_model::testing::{attr, file, root_tree};
 
     fn slice(counter: u64) -> SliceId {
-        SliceId::new(0, Slot::default(), counter).unwrap()
+        SliceId::new(0, file(1).slot(), counter).unwrap()
     }
 
     fn extent(offset: u64, of: u64) -> (InodeId, FileExtent) {

@@ -1,5 +1,5 @@
 //! G8: no unreferenced data leaks. Compaction finds dead data through each slice's live byte count, so the
-//! count must equal the total length of the extents that refer to the slice.
+//! count must equal the total length of the extents in the slice's slot. A loan counts as the whole slice.
 
 use crate::{FinalReplica, FinalState, Oracle, Promise, Violation};
 use mooseng_core::id::SliceId;
@@ -22,9 +22,11 @@ impl Oracle for LiveBytes {
 
 fn miscounted(replica: &FinalReplica) -> Option<String> {
     let mut referred: BTreeMap<SliceId, u64> = BTreeMap::new();
-    let visible = replica.tree.extents.iter().map(|(_, extent)| (extent.slice, extent.length));
+    let own = replica.tree.extents.iter().filter(|(inode, extent)| inode.slot() == extent.slice.slot());
+    let loans = replica.tree.loans.iter().map(|((slice, _), length)| (*slice, *length));
+    let visible = own.map(|(_, extent)| (extent.slice, extent.length));
     // Hidden extents count until they are deleted.
-    for (slice, length) in visible.chain(replica.tree.hidden.iter().copied()) {
+    for (slice, length) in visible.chain(replica.tree.hidden.iter().copied()).chain(loans) {
         *referred.entry(slice).or_default() += u64::from(length);
     }
     replica.referred.iter().find_map(|(slice, counted)| {
@@ -46,7 +48,7 @@ mod tests {
 
     #[test]
     fn a_wrong_count_is_found() {
-        let slice = SliceId::from_raw(1).unwrap();
+        let slice = SliceId::new(0, file(1).slot(), 1).unwrap();
         let mut tree = root_tree();
         let extent = |offset| FileExtent { offset, length: 10, slice, slice_offset: 0 };
         tree.extents = [0, 50].map(|offset| (file(1), extent(offset))).into();

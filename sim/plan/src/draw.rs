@@ -6,6 +6,7 @@ mod attacks;
 mod backup;
 mod churn;
 mod clocks;
+mod copies;
 mod distance;
 mod drains;
 mod evictions;

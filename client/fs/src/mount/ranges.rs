@@ -114,10 +114,6 @@ impl Mount {
         let inode = target.open.inode();
         self.check_locks(source.open.inode(), &source.lockers)?;
         self.check_locks(inode, &target.lockers)?;
-        if !self.sessions.is_one_group(source.open.inode(), inode) {
-            // A group counts the references to its slices only among its own files.
-            return Err(FsError::Refused(Refusal::Unsupported));
-        }
         if target.mode.append {
             // Only a lease shows the current flags.
             self.lease_pages(target_handle).await?;
@@ -126,6 +122,7 @@ impl Mount {
         // An interrupted caller keeps its cached pages of the target, although the copy may take effect.
         self.sessions.pages().invalidate(inode);
         let is_same = source.open.inode() == inode;
+        let sharing_epoch = || self.sessions.sharing_epoch(source.open.inode());
         let mut attempts = CopyAttempts::default();
         for _ in 0..READ_TRIES {
             self.prepare_access(&source).await?;
@@ -133,13 +130,14 @@ impl Mount {
             if !attempts.is_due(source.open.version()) {
                 break;
             }
-            let (delegated, sharing_epoch) = (source.open.is_delegated(), self.sessions.sharing_epoch(inode));
+            let delegated = source.open.is_delegated();
+            let epoch = sharing_epoch();
             let copied =
                 source.open.copy_range(caller, offset, (&target.open, target_offset), length).await?;
             attempts.add(copied);
             // As with reads, a new leader may have delegated the source to another client. A copy within one
             // file is safe: that client writes back before the file changes.
-            if delegated || is_same && copied > 0 || self.sessions.sharing_epoch(inode) == sharing_epoch {
+            if delegated || is_same && copied > 0 || sharing_epoch() == epoch {
                 break;
             }
         }

@@ -24,7 +24,7 @@ use mooseng_core::limit;
 use mooseng_core::namespace::Attr;
 use mooseng_core::time::{Instant, WallTime};
 use mooseng_meta_state::data::map_memory;
-use mooseng_meta_state::{Live, State, Usage};
+use mooseng_meta_state::{SliceUse, State, Usage};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
@@ -252,7 +252,13 @@ impl Planner {
 
     fn assign(&mut self, job: CompactionJob, now: Instant) -> CompactionJob {
         self.last_job += 1;
-        let slices = job.slices.iter().map(|info| info.slice).collect();
+        // The job does not describe the slices of other groups yet.
+        let slices = job
+            .slices
+            .iter()
+            .map(|info| info.slice)
+            .chain(job.extents.iter().map(|extent| extent.slice))
+            .collect();
         let (until, extents) = (now + self.config.job_max, job.extents.clone());
         let assigned = Assignment { until, slices, worker: 0, inode: job.inode, class: job.class, extents };
         self.assigned.insert(self.last_job, assigned);
@@ -352,7 +358,7 @@ impl Planner {
         let slice = extent.slice;
         if let Some(extents) = self.found.get_mut(&slice) {
             extents.push(extent);
-        } else if let Some(live) = state.live.get(&slice)
+        } else if let Some(live) = state.slice_use(self.inode, slice)
             && self.is_worth_copying(live)
             && self.too_full.is_none_or(|limit| (fill_permille(live), slice) < limit)
             && !self.is_assigned(slice)
@@ -383,11 +389,11 @@ impl Planner {
         self.assigned.values().any(|assigned| assigned.slices.contains(&slice))
     }
 
-    fn is_worth_copying(&self, live: &Live) -> bool {
-        if live.is_inline() {
+    fn is_worth_copying(&self, live: SliceUse) -> bool {
+        if live.is_inline {
             return false;
         }
-        let (referred, length) = (u64::from(live.referred), u64::from(live.length));
+        let (referred, length) = (live.referred, u64::from(live.length));
         let is_stored = |class: StorageClass| class.is_met_by(live.class, live.length);
         let configured = self.config.live_permille;
         let live_permille =
@@ -424,8 +430,8 @@ fn job_of(state: &State, inode: InodeId, mut extents: Vec<FileExtent>) -> Option
     Some(CompactionJob { number: 0, inode, class, extents, slices })
 }
 
-fn fill_permille(live: &Live) -> u64 {
-    u64::from(live.referred) * 1_000 / u64::from(live.length.max(1))
+fn fill_permille(live: SliceUse) -> u64 {
+    live.referred * 1_000 / u64::from(live.length.max(1))
 }
 
 fn length(extents: &[FileExtent]) -> u64 {

@@ -347,7 +347,7 @@ fn a_demand_that_keeps_failing_leaves_every_third_job_to_other_work() {
     let mut files = Files::new(3);
     let copied = extent(files.slice(file(1), 100, &[(0, 100, 0)]), 0, 10, 0);
     files.state.insert_extent(file(2), &copied);
-    files.state.mark_copied(file(1), &[copied]);
+    files.state.mark_copied(file(1), file(2), &[copied]);
     files.slice(file(3), 100, &[(0, 10, 0)]);
     let mut planner = Planner::new(SMALL);
     let served = [1, 2, 3, 4, 5, 6].map(|seconds| {

@@ -131,7 +131,7 @@ fn file(cluster: &mut Cluster, parent: InodeId, text: &str, slices: &[SliceId]) 
     let inode = create(&mut cluster.state, parent, text);
     for (index, slice) in (0..).zip(slices) {
         let extent = FileExtent { offset: 10 * index, length: 10, slice: *slice, slice_offset: 0 };
-        cluster.state.insert_extent(inode, &extent);
+        mooseng_meta_state::fixtures::share(&mut cluster.state, inode, &extent);
     }
     inode
 }

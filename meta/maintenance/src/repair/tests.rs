@@ -62,7 +62,10 @@ impl Cluster {
         let parts = parts.iter().map(|server| (*server != 0).then_some(ServerId(*server))).collect();
         self.state.make_live(&SliceInfo::stored(slice, class, 100, parts));
         let offset = 100 * counter;
-        self.state.insert_extent(InodeId::ROOT, &FileExtent { offset, length: 9, slice, slice_offset: 0 });
+        self.state.insert_extent(
+            InodeId::unused_in(slice.slot()),
+            &FileExtent { offset, length: 9, slice, slice_offset: 0 },
+        );
         slice
     }
 
@@ -70,7 +73,7 @@ impl Cluster {
     pub(crate) fn mark_garbage(&mut self, slice: SliceId) {
         let offset = 100 * slice.counter();
         let extent = FileExtent { offset, length: 9, slice, slice_offset: 0 };
-        self.state.cut(InodeId::ROOT, &extent, offset, extent.end());
+        self.state.cut(InodeId::unused_in(slice.slot()), &extent, offset, extent.end());
         self.state.release(slice);
     }
 

@@ -7,7 +7,7 @@ use crate::{MetaServer, is_wildcard};
 
 use super::exports::{no_export, requester};
 use mooseng_core::env::{Address, Body};
-use mooseng_core::extent::EXTENT_BYTES;
+use mooseng_core::extent::{CompactionJob, EXTENT_BYTES};
 use mooseng_core::setting::Setting;
 use mooseng_meta_maintenance::registry::{ServerLiveness, ServerSpace};
 use mooseng_meta_maintenance::repair::{forget_lost, note_damaged};
@@ -248,6 +248,13 @@ impl MetaServer {
         };
         let scan_bytes = self.config.compaction.scan_max * EXTENT_BYTES as usize;
         let (mut job, scanning, awaited) = self.env.compute(scan_bytes, plan).await;
+        if let Some(CompactionJob { number, extents, slices, .. }) = &mut job
+            && self.locate(extents, slices).await.is_err()
+        {
+            // Other jobs must not wait for a silent lender.
+            self.tables(group).planner.lock().unwrap_or_else(PoisonError::into_inner).finished(*number);
+            job = None;
+        }
         // A worker's new slices must be as redundant as the old ones. Lost parts do not count.
         self.tables(group).with_registry(|registry| {
             let slices = job.iter_mut().flat_map(|job| &mut job.slices);

@@ -4,6 +4,7 @@
 
 use crate::MetaServer;
 use crate::exports::across_groups;
+use crate::namespace::locations::describe_slices;
 use crate::upgrade::group_survey;
 use futures::stream::{self, FuturesUnordered, StreamExt};
 use mooseng_core::id::{GroupId, ReplicaId, SLOTS, ServerId, Slot};
@@ -112,7 +113,9 @@ impl MetaServer {
 
     pub(super) async fn answer(&self, request: AskLeaderRequest) -> Result<AskLeaderReply, Status> {
         let (group, question) = (GroupId(request.group), convert::required("question", request.question)?);
-        if group == GroupId::ROOT && !matches!(question, Question::Climb(_) | Question::ListLockWaits(_)) {
+        if group == GroupId::ROOT
+            && !matches!(question, Question::Climb(_) | Question::Locate(_) | Question::ListLockWaits(_))
+        {
             return Err(Status::new(Code::Invalid, "group: name a group other than the root"));
         }
         let (handle, view, state) = self.confirmed(group).await?;
@@ -126,6 +129,7 @@ impl MetaServer {
                     (crate::admin::quota_page(&state, request)?, owned_slots(&state))
             }
             Question::Climb(question) => reply.climb = across_groups::climb(&state, question)?.to_bytes(),
+            Question::Locate(question) => reply.located = describe_slices(&state, &question),
             Question::LookUp(question) => reply.inode = across_groups::look_up(&state, &question)?,
             Question::RevokeExport(revoked) => {
                 reply.has_session = across_groups::revoke(&handle, state, revoked).await?

@@ -1,13 +1,14 @@
 //! The `Metadata` service: converts client requests to commands and queries, and their results to replies.
 
 mod dispatch;
+pub(crate) mod locations;
 
 use super::exports::{no_export, requester};
 use crate::MetaServer;
 use futures::TryFutureExt;
 use mooseng_core::id::{SessionId, Slot};
 use mooseng_core::lease::Poll;
-use mooseng_core::namespace::{LockKind, Op, Query, Refusal, RequestFate};
+use mooseng_core::namespace::{Answer, LockKind, Op, Query, Refusal, RequestFate};
 use mooseng_core::telemetry::{SlotUse, Trace};
 use mooseng_meta_service::FileServiceHandle;
 use mooseng_meta_service::exports::Requester;
@@ -324,7 +325,10 @@ impl Metadata for MetadataService {
         siblings.truncate(ENTRIES_MAX as usize);
         let read = ReadRequest::Query { caller, query, lease_wanted, attrs_wanted, siblings };
         match self.read(group, session, read, requester.clone()).await? {
-            (ReadReply::Outcome(outcome, index, granted), attach_term) => {
+            (ReadReply::Outcome(mut outcome, index, granted), attach_term) => {
+                if let Ok(Answer::Map { extents, slices, .. }) = &mut outcome {
+                    self.server.locate(extents, slices).await?;
+                }
                 let proofs = requester.and_then(|requester| requester.prove_reply(&outcome, &granted.attrs));
                 let attach_wanted = attach_term != 0;
                 let outcome = Some((&outcome).into());

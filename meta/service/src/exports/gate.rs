@@ -104,10 +104,6 @@ impl<'a> Gate<'a> {
             | Op::Lengthen { inode, .. } => self.may_use(*inode, Access::WRITE)?,
             Op::CopyRange { source, inode, .. } => {
                 self.may_use(*source, Access::READ)?;
-                // Its slot may arrive before the copy is applied, and this group could not check it.
-                if !self.state.owns(*source) {
-                    *source = InodeId::UNUSED;
-                }
                 self.may_use(*inode, Access::WRITE)?;
             }
             Op::Lock { inode, .. } => self.may_lock(*inode)?,

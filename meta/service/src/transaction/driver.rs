@@ -141,6 +141,9 @@ impl FileStateMachine {
                 TransactionLeader::elected(cx, term, self.config.region, self.group.is_ready_leader());
             self.transactions.leader = leader.map(|leader| (leader, term));
         }
+        if self.group.state.has_returns() {
+            self.drive(TransactionLeader::schedule_returns);
+        }
         for prepare in std::mem::take(&mut self.transactions.deferred) {
             self.propose_prepare(prepare);
         }

@@ -5,7 +5,7 @@ use mooseng_core::id::{InodeId, Slot};
 use mooseng_core::slot_table::Ownership;
 use mooseng_core::time::Stamp;
 use mooseng_meta_state::command::{Prepare, Resolution};
-use mooseng_meta_state::{CallId, Evidence, Field, IntentId, TransactionId, fields};
+use mooseng_meta_state::{CallId, Evidence, Field, IntentId, LoanReturn, TransactionId, fields};
 use mooseng_net::convert::Malformed;
 use std::collections::BTreeMap;
 
@@ -44,6 +44,10 @@ pub enum Message {
     },
     /// The participant has applied a commit record.
     Resolved(IntentId),
+    /// Gives borrowed slices back to their lender.
+    Return(Vec<LoanReturn>),
+    /// The lender has accepted these returns.
+    Returned(Vec<LoanReturn>),
     /// `query` names the evaluation of a read, which no reply to an earlier question may confirm.
     GetOutcome {
         transaction: TransactionId,
@@ -79,6 +83,8 @@ fields!(enum Message {
     5 => Declined { call, obstacle },
     6 => Resolve(resolution),
     7 => Resolved(intent),
+    152 => Return(returns),
+    153 => Returned(returns),
     20 => Moved { slot, owner },
     8 => GetOutcome { transaction, intent, query },
     9 => Outcome { intent, query, resolution },

@@ -24,6 +24,7 @@ mod outcomes;
 mod participant;
 mod placement;
 mod reads;
+mod returns;
 mod silence;
 
 #[cfg(test)]
@@ -44,6 +45,7 @@ use outcomes::Confirmations;
 use participant::{WaitingPrepare, Watch};
 use placement::Allocator;
 use reads::Read;
+use returns::ReturnRounds;
 use silence::SilentGroups;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -104,6 +106,7 @@ pub struct TransactionLeader {
     watches: BTreeMap<IntentId, Watch>,
     reads: BTreeMap<u64, Read>,
     allocator: Allocator,
+    returns: ReturnRounds,
     silent: SilentGroups,
 }
 
@@ -137,6 +140,7 @@ impl TransactionLeader {
             watches: cx.state.intents().map(|(id, _)| (id, Watch::new(cx.now))).collect(),
             reads: BTreeMap::new(),
             allocator: Allocator::new(region),
+            returns: ReturnRounds::default(),
             silent: SilentGroups::default(),
         })
     }
@@ -160,6 +164,8 @@ impl TransactionLeader {
                 }
             }
             Message::Resolved(intent) => self.confirmations.confirm(cx, intent),
+            Message::Return(returns) => returns::on_return(cx, sender, returns),
+            Message::Returned(returns) => returns::on_returned(cx, returns),
             Message::GetOutcome { transaction, intent, query } => {
                 self.on_get_outcome(cx, sender, (transaction, intent), query);
             }
@@ -179,6 +185,9 @@ impl TransactionLeader {
                 self.on_prepare_applied(cx, prepare.call, reply)
             }
             CommandKind::Groups(GroupCommand::Resolve(resolution)) => self.on_resolve_applied(cx, resolution),
+            CommandKind::Groups(GroupCommand::EndLoans { sender, returns }) => {
+                returns::on_loans_ended(cx, *sender, returns)
+            }
             _ => return self.on_change_ended(cx, kind, Ok(reply)),
         }
         self.review_reads(cx);
@@ -208,13 +217,14 @@ impl TransactionLeader {
         let changes = self.changes.values().filter_map(Change::due);
         let watches = self.watches.values().map(Watch::due);
         let reads = self.reads.values().map(Read::due);
-        changes.chain(watches).chain(reads).chain(self.confirmations.due()).min()
+        changes.chain(watches).chain(reads).chain(self.confirmations.due()).chain(self.returns.due).min()
     }
 
     pub fn tick(&mut self, cx: &mut Context<'_>) {
         self.tick_changes(cx);
         self.confirmations.tick(cx);
         self.tick_watches(cx);
+        self.tick_returns(cx);
         self.review_reads(cx);
     }
 

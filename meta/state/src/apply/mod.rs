@@ -176,9 +176,7 @@ pub fn execute(state: &mut State, ctx: &ApplyContext<'_>, op: &Op) -> Outcome {
         Op::StoreInline { slice, places } => data::store_inline(state, ctx, slice, places),
         Op::Punch { inode, offset, length } => data::punch(state, ctx, *inode, *offset, *length),
         Op::Lengthen { inode, size } => data::lengthen(state, ctx, *inode, *size),
-        Op::CopyRange { source, source_offset, inode, offset, length } => {
-            data::copy_range(state, ctx, (*source, *source_offset), (*inode, *offset), *length)
-        }
+        Op::CopyRange { .. } => data::copy_range(state, ctx, op, None),
         Op::SetClass { inode, class } => data::set_class(state, ctx, *inode, *class),
         Op::SetXattr { inode, name, value, mode } => set_xattr::set(state, ctx, *inode, name, (value, *mode)),
         Op::RemoveXattr { inode, name } => set_xattr::remove(state, ctx, *inode, name),

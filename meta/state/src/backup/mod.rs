@@ -164,7 +164,14 @@ impl State {
         if self.held.get(&slice).is_none_or(|held| self.is_needed(slice, held.released)) {
             return;
         }
-        self.held.remove(&slice);
+        self.end_hold(slice);
+    }
+
+    /// Turns a slice into garbage if it is held.
+    pub(crate) fn end_hold(&mut self, slice: SliceId) {
+        if self.held.remove(&slice).is_none() {
+            return;
+        }
         self.slice_marks.remove(&slice);
         if let Some(live) = self.live.remove(&slice) {
             probe!("a held slice becomes garbage");

@@ -46,8 +46,8 @@ pub(super) fn check_extents(state: &State, defects: &mut Defects) {
         if extent.end() > record.size() {
             return error("extends past the end of the file");
         }
-        let Some(live) = state.live.get(&extent.slice) else { return error("the slice is not live") };
-        if extent.slice_end() > u64::from(live.length) {
+        let Some(used) = state.slice_use(inode, extent.slice) else { return error("the slice is not live") };
+        if extent.slice_end() > u64::from(used.length) {
             return error("extends past the end of the slice");
         }
         if extent.offset < file.end {
@@ -92,10 +92,12 @@ pub(super) fn check_inline(state: &State) -> Result<(), String> {
 
 pub(super) fn check_slices(state: &State) -> Result<(), String> {
     let mut extents: BTreeMap<SliceId, (u32, u64)> = BTreeMap::new();
-    for (_, extent) in state.all_extents() {
-        let (count, bytes) = extents.entry(extent.slice).or_default();
+    let own = state.all_extents().filter(|(inode, extent)| inode.slot() == extent.slice.slot());
+    let loans = state.loans().filter_map(|(slice, _)| Some((slice, state.live.get(&slice)?.length)));
+    for (slice, length) in own.map(|(_, extent)| (extent.slice, extent.length)).chain(loans) {
+        let (count, bytes) = extents.entry(slice).or_default();
         *count += 1;
-        *bytes += u64::from(extent.length);
+        *bytes += u64::from(length);
     }
     let granted = |slice: SliceId| {
         let next = state.slice_counters.get(&slice.slot().get()).map_or(1, |counter| counter.0);

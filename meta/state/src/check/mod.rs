@@ -25,7 +25,8 @@ const DEFECTS_MAX: usize = 100_000;
 /// - every directory is reachable from the root exactly once: no cycles, no orphans;
 /// - extents belong to regular files, fit in the file and the slice, and do not overlap;
 ///   every slice is live, pending (for an existing session), garbage or forgotten; a live slice counts
-///   its extents, or is held for a backup; an inline slice has its data in the state;
+///   its extents and loans, or is held for a backup; an inline slice has its data in the state;
+/// - a slot has borrowed exactly the slices of other slots that it refers to;
 /// - each ACL belongs to an inode, whose summary matches it;
 /// - the totals of each directory match its entries; a grace period runs exactly while its soft limit is exceeded;
 /// - locks that conflict have one owner; their inode and their session exist;
@@ -77,6 +78,7 @@ pub fn defects(state: &State) -> Vec<Defect> {
     data::check_extents(state, &mut defects);
     defects.add(None, data::check_inline(state));
     defects.add(None, data::check_slices(state));
+    defects.add(None, state.check_loans());
     // Any other defect of the tree would show here again.
     if defects.0.is_empty() {
         defects.add(None, state.check_totals());

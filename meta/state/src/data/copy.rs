@@ -1,50 +1,92 @@
-//! Copy by reference, between files or within one. No data moves: both ranges refer to the same slices.
+//! Copy by reference, between files or within one. No data moves: both ranges refer to the same slices. The target's
+//! slot [borrows](super::loans) those of other slots.
 
+use super::source_range::SourceRange;
 use super::{check_file, clear, mark_written};
 use crate::apply::{ApplyContext, update};
-use crate::{Live, State};
+use crate::exports::reach::may_use;
+use crate::namespace::flags;
+use crate::{Aspect, CommitRecord, Edit, Fact, IntentId, Item, State, TransactionId};
 use mooseng_core::class::SLICE_BYTES_MAX;
 use mooseng_core::extent::{COMMIT_EXTENTS_MAX, SIZE_MAX};
 use mooseng_core::id::{InodeId, SliceId};
-use mooseng_core::namespace::{FileExtent, Outcome, Refusal};
+use mooseng_core::namespace::{Access, Attr, FileExtent, Op, Outcome, Refusal};
 use mooseng_core::{plant, probe};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// An inline slice with this many extents is not copied by reference.
 const INLINE_EXTENTS_MAX: u32 = 128;
 
-/// Copies a range. The source keeps its extents, so clearing the target range frees no copied slice.
+/// The arguments of an [`Op::CopyRange`].
+#[derive(Clone, Copy)]
+struct Ranges {
+    source: InodeId,
+    source_offset: u64,
+    inode: InodeId,
+    offset: u64,
+    length: u64,
+}
+
+/// Executes a copy whose source or lenders are in other groups, and writes the commit records for those lenders.
+pub(crate) fn copy_across_groups(
+    state: &mut State,
+    ctx: &ApplyContext<'_>,
+    op: &Op,
+    held: &[(IntentId, &Fact)],
+    transaction: TransactionId,
+) -> Outcome {
+    flags::check_data_change(state, op)?;
+    let source =
+        held.iter().map(|(_, fact)| *fact).find(|fact| matches!(fact.item.aspect, Aspect::Range { .. }));
+    let answer = copy_range(state, ctx, op, source)?;
+    probe!("a range is copied across groups");
+    let mut edits: BTreeMap<IntentId, Vec<Edit>> = BTreeMap::new();
+    for (intent, Fact { item, .. }) in held {
+        if let Aspect::Loans { borrower, .. } = item.aspect {
+            let edit = Edit::GrantLoans { item: item.clone(), serial: state.loan_serial(borrower) };
+            edits.entry(*intent).or_default().push(edit);
+        }
+    }
+    for (intent, edits) in edits {
+        let record = CommitRecord { transaction, time: ctx.time, edits };
+        plant!("lender-misses-the-commit", _ = state.commit_records.insert(intent, record), ());
+    }
+    Ok(answer)
+}
+
+/// Copies a range. `remote` describes a source in another group. Other groups must have reserved their loans.
 pub(crate) fn copy_range(
     state: &mut State,
     ctx: &ApplyContext<'_>,
-    (source, source_offset): (InodeId, u64),
-    (inode, offset): (InodeId, u64),
-    length: u64,
+    op: &Op,
+    remote: Option<&Fact>,
 ) -> Outcome {
-    let class = check_file(state, inode)?.class;
-    check(state, (source, source_offset), (inode, offset), length)?;
-    let extents = target_extents(state, (source, source_offset), offset, length)?;
+    let Op::CopyRange { source, source_offset, inode, offset, length } = *op else {
+        return Err(Refusal::Invalid);
+    };
+    let ranges = Ranges { source, source_offset, inode, offset, length };
+    let target = check_file(state, inode)?;
+    let range = read_source(state, ctx, ranges, remote)?;
+    let extents = target_extents(&range, ranges)?;
     let slices: BTreeSet<SliceId> = extents.iter().map(|extent| extent.slice).collect();
-    if !slices.iter().all(|slice| can_share(state, *slice, inode)) {
-        return Err(Refusal::Unsupported);
-    }
-    let mut slices = slices.iter().filter_map(|slice| state.live.get(slice));
-    // Inline slices will be stored together with others, so their own length does not matter.
-    let length_stored = |live: &Live| if live.is_inline() { SLICE_BYTES_MAX } else { live.length };
-    if !slices.all(|live| class.is_met_by(live.class, length_stored(live))) {
+    if !slices.iter().all(|slice| can_share(state, &range, *slice, &target)) {
         return Err(Refusal::Unsupported);
     }
     let end = offset + length;
     state.check_size(inode, end, ctx.time)?;
     probe!("a range is copied by reference");
+    range.loans(source, inode.slot()).iter().for_each(|item| borrow(state, &range, item, ranges));
+    // The target range may have the slot's last extent of a copied slice.
+    slices.iter().for_each(|slice| state.count_extent(inode, *slice));
     if source != inode {
-        state.mark_copied(source, &extents);
+        state.mark_copied(source, inode, &extents);
     }
     let cleared = clear(state, inode, offset, end);
     for extent in &extents {
         state.insert_extent(inode, extent);
-        plant!("copied-slice-not-counted", (), state.release(extent.slice));
+        plant!("copied-slice-not-counted", (), state.uncount_extent(inode, extent.slice));
     }
+    slices.iter().for_each(|slice| state.uncount_extent(inode, *slice));
     let added: u64 = extents.iter().map(|extent| u64::from(extent.length)).sum();
     if added < length {
         probe!("a hole is copied");
@@ -57,22 +99,55 @@ pub(crate) fn copy_range(
     })
 }
 
-/// May a new extent of this file refer to the slice? Inline slices are restricted: a worker stores one under
-/// a slice id from its files' slot, and a single log entry then moves all of its extents.
-fn can_share(state: &State, slice: SliceId, inode: InodeId) -> bool {
-    let inline = state.live.get(&slice).filter(|live| live.is_inline());
-    inline.is_none_or(|live| slice.slot() == inode.slot() && live.extents < INLINE_EXTENTS_MAX)
+/// Borrows the slices of one lender. If that is in this group, it lends them in the same step.
+fn borrow(state: &mut State, range: &SourceRange, item: &Item, ranges: Ranges) {
+    for (slice, borrower) in item.loans() {
+        state.borrow_slice(borrower, slice, range.stored[&slice]);
+    }
+    if state.owns(item.inode) {
+        state.grant_loans(item, state.loan_serial(ranges.inode.slot()));
+    } else if item.inode.slot() != ranges.source.slot() {
+        probe!("a borrowed slice of another group is copied");
+    }
 }
 
-fn check(
+/// May a new extent of this file refer to the slice? Inline slices are restricted: a worker stores one under
+/// a slice id from its files' slot, and a single log entry then moves all of its extents.
+fn can_share(state: &State, range: &SourceRange, slice: SliceId, target: &Attr) -> bool {
+    if let Some(format) = range.stored.get(&slice) {
+        let exists = !state.owns_slot(slice.slot()) || state.may_borrow(slice);
+        return exists && target.class.is_met_by(format.class, format.length);
+    }
+    // It will be stored together with others, so its own length does not matter.
+    slice.slot() == target.inode.slot()
+        && state.live.get(&slice).is_some_and(|live| {
+            live.is_inline()
+                && live.extents < INLINE_EXTENTS_MAX
+                && target.class.is_met_by(live.class, SLICE_BYTES_MAX)
+        })
+}
+
+fn read_source(
     state: &State,
-    (source, source_offset): (InodeId, u64),
-    (inode, offset): (InodeId, u64),
-    length: u64,
-) -> Result<(), Refusal> {
-    // No group refers to the slices of another. The kernel then copies the bytes.
-    if !state.owns(source) || source == InodeId::UNUSED {
-        return Err(Refusal::Unsupported);
+    ctx: &ApplyContext<'_>,
+    ranges: Ranges,
+    remote: Option<&Fact>,
+) -> Result<SourceRange, Refusal> {
+    let Some(fact) = remote else {
+        check(state, ctx, ranges)?;
+        return Ok(state.source_range(ranges.source, ranges.source_offset, ranges.length));
+    };
+    let mut scratch = state.clone();
+    scratch.assume(fact);
+    check(&scratch, ctx, ranges)?;
+    fact.range.clone().ok_or(Refusal::Invalid)
+}
+
+fn check(state: &State, ctx: &ApplyContext<'_>, ranges: Ranges) -> Result<(), Refusal> {
+    let Ranges { source, source_offset, inode, offset, length } = ranges;
+    // The gate of exports cannot see a source in another group.
+    if let Some(rule) = state.session_rule(ctx.session) {
+        may_use(state, &rule, source, Access::READ)?;
     }
     let attr = check_file(state, source)?;
     // An orphan is deleted on last close, so a client that loses the reply could not find out whether the
@@ -89,19 +164,12 @@ fn check(
 }
 
 /// Returns the extents of the source range, shifted to the target offset.
-fn target_extents(
-    state: &State,
-    (source, from): (InodeId, u64),
-    offset: u64,
-    length: u64,
-) -> Result<Vec<FileExtent>, Refusal> {
-    let to = from + length;
-    let mut moved = Vec::new();
-    for extent in state.extents_in(source, from, to).filter_map(|extent| extent.clipped(from, to)) {
-        moved.extend(extent.moved(extent.offset - from + offset));
-        if moved.len() > COMMIT_EXTENTS_MAX {
-            return Err(Refusal::Conflict);
-        }
+fn target_extents(range: &SourceRange, ranges: Ranges) -> Result<Vec<FileExtent>, Refusal> {
+    let Ranges { source_offset, offset, length, .. } = ranges;
+    if !range.is_within(source_offset, source_offset + length) {
+        return Err(Refusal::Invalid);
     }
-    Ok(moved)
+    let moved = range.extents.iter().flat_map(|extent| extent.moved(extent.offset - source_offset + offset));
+    let moved = Vec::from_iter(moved);
+    if moved.len() > COMMIT_EXTENTS_MAX { Err(Refusal::Conflict) } else { Ok(moved) }
 }

@@ -109,10 +109,11 @@ impl State {
         self.has_cuts() && self.cuts_in(inode, 0, u64::MAX).take(count as usize).count() == count as usize
     }
 
-    /// The slice and the length of each extent that is hidden and not deleted yet.
+    /// The slice and the length of each extent that is hidden and not deleted yet, unless the slice is borrowed.
     pub fn hidden_extents(&self) -> impl Iterator<Item = (SliceId, u32)> + '_ {
         let cuts = self.cuts.iter();
         cuts.flat_map(|(border, cut)| self.hidden(*border, *cut))
+            .filter(|(key, extent)| key.inode.slot() == extent.slice.slot())
             .map(|(_, extent)| (extent.slice, extent.length))
     }
 
@@ -230,8 +231,8 @@ impl State {
 
     fn delete_hidden_extent(&mut self, key: ExtentKey, extent: ExtentRecord) {
         self.unindex_inline(extent.slice, key);
-        self.adjust_referred(extent.slice, 0, extent.length);
-        self.release(extent.slice);
+        self.count_bytes(key.inode, extent.slice, 0, extent.length);
+        self.uncount_extent(key.inode, extent.slice);
     }
 
     /// How many extents there are, hidden ones included.

@@ -235,8 +235,8 @@ impl State {
         let before = self.extents.insert(key, ExtentRecord::of(extent));
         assert!(before.is_none(), "the range must be cleared first");
         self.index_inline(extent.slice, key);
-        self.add_ref(extent.slice);
-        self.adjust_referred(extent.slice, extent.length, 0);
+        self.count_extent(inode, extent.slice);
+        self.count_bytes(inode, extent.slice, extent.length, 0);
     }
 
     /// Removes a range from one extent of a file. The two must overlap.
@@ -260,10 +260,10 @@ impl State {
             self.extents.insert(key, ExtentRecord::of(&left));
             self.index_inline(extent.slice, key);
         }
-        plant!("live-bytes-not-reduced", self.adjust_referred(extent.slice, 0, inside), ());
+        plant!("live-bytes-not-reduced", self.count_bytes(inode, extent.slice, 0, inside), ());
         match (left.is_some(), right.is_some()) {
-            (true, true) => self.add_ref(extent.slice),
-            (false, false) => self.release(extent.slice),
+            (true, true) => self.count_extent(inode, extent.slice),
+            (false, false) => self.uncount_extent(inode, extent.slice),
             _ => {}
         }
     }
@@ -300,9 +300,10 @@ impl State {
         self.rebuild_inline_index();
         self.rebuild_part_bytes();
         let extents = self.extents.clone();
-        for (_, extent) in extents.iter() {
+        for (_, extent) in extents.iter().filter(|(key, extent)| key.inode.slot() == extent.slice.slot()) {
             self.adjust_referred(extent.slice, extent.length, 0);
         }
+        self.loans.clone().iter().for_each(|((slice, _), _)| self.count_loan(*slice));
     }
 
     pub(super) fn add_ref(&mut self, slice: SliceId) {

@@ -2,11 +2,11 @@
 //! covers a whole slice, so an export must not see such a slice through that file.
 //!
 //! Only a copy by reference and the storing of inline slices can mix one. Marks are set even
-//! while the cluster has no export. A mark ends with its slice.
+//! while the cluster has no export. A mark ends with its slice. A slot that borrows the slice has a mark of its own.
 
 use super::slice::take_slice;
+use crate::State;
 use crate::store::record::{Reader, Sink, StateRecord};
-use crate::{Live, State};
 use mooseng_core::id::{InodeId, SliceId};
 use mooseng_core::namespace::{FileExtent, InlinePlace};
 use std::collections::BTreeSet;
@@ -22,19 +22,25 @@ pub enum SliceMark {
 impl State {
     /// Might the slice have bytes that were never part of this file?
     pub fn is_mixed_for(&self, inode: InodeId, slice: SliceId) -> bool {
+        if inode.slot() != slice.slot() {
+            return self.borrowed.get(&(inode.slot(), slice)).is_some_and(|borrowed| borrowed.is_mixed);
+        }
         matches!(self.slice_marks.get(&slice), Some(SliceMark::Mixed { owner }) if *owner != Some(inode))
     }
 
-    /// Marks the slices of extents that another file gets from `source`.
-    pub fn mark_copied(&mut self, source: InodeId, extents: &[FileExtent]) {
+    /// Marks the slices of extents that `target` gets from another file.
+    pub fn mark_copied(&mut self, source: InodeId, target: InodeId, extents: &[FileExtent]) {
         let mut extents = extents.to_vec();
         extents.sort_unstable_by_key(|extent| (extent.slice, extent.slice_offset));
         for of_slice in extents.chunk_by(|left, right| left.slice == right.slice) {
             let slice = of_slice[0].slice;
-            let Some(live) = self.live.get(&slice) else { continue };
-            if !covers(of_slice, live) {
+            let Some(used) = self.slice_use(target, slice) else { continue };
+            let is_mixed = !covers(of_slice, used.length);
+            if target.slot() != slice.slot() {
+                self.borrowed.change(&(target.slot(), slice), |borrowed| borrowed.is_mixed |= is_mixed);
+            } else if is_mixed {
                 self.mark(slice, SliceMark::Mixed { owner: Some(source) });
-            } else if live.is_inline() {
+            } else if used.is_inline {
                 self.mark(slice, SliceMark::Alone);
             }
         }
@@ -77,11 +83,11 @@ impl State {
 }
 
 /// Do these extents, sorted by their offset in the slice, refer to all of it?
-fn covers(extents: &[FileExtent], live: &Live) -> bool {
+fn covers(extents: &[FileExtent], length: u32) -> bool {
     let end = extents.iter().try_fold(0_u64, |end, extent| {
         (u64::from(extent.slice_offset) <= end).then(|| end.max(extent.slice_end()))
     });
-    end == Some(u64::from(live.length))
+    end == Some(u64::from(length))
 }
 
 impl StateRecord for SliceMark {

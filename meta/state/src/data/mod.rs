@@ -7,15 +7,17 @@ pub(crate) mod extent;
 pub(crate) mod extent_table;
 pub(crate) mod inline;
 pub mod inline_budget;
+pub(crate) mod loans;
 pub(crate) mod lookup;
 pub mod map_memory;
 pub(crate) mod mixed;
 mod rules;
 pub(crate) mod slice;
+pub(crate) mod source_range;
 mod store_inline;
 
 pub(super) use commit::{commit, compact};
-pub(super) use copy::copy_range;
+pub(super) use copy::{copy_across_groups, copy_range};
 pub(super) use store_inline::store_inline;
 
 use crate::apply::{ApplyContext, update};

@@ -66,7 +66,7 @@ impl PartServers {
 /// A slice that extents refer to.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Live {
-    /// How many extents refer to it.
+    /// How many extents of its slot refer to it, and how many loans.
     pub extents: u32,
     /// How many of its bytes extents refer to, for compaction. Derived, so neither hashed nor in an image.
     /// Once it reaches `u32::MAX` it stays there, which means unknown.
@@ -141,7 +141,7 @@ pub(crate) fn take_class(reader: &mut Reader<'_>) -> Result<StorageClass, &'stat
     StorageClass::from_raw(reader.u32("storage class")?).ok_or("storage class")
 }
 
-fn take_digest(reader: &mut Reader<'_>) -> Result<SliceDigest, &'static str> {
+pub(crate) fn take_digest(reader: &mut Reader<'_>) -> Result<SliceDigest, &'static str> {
     let field = "digest of a slice";
     reader.bytes(field)?.try_into().map(SliceDigest).map_err(|_| field)
 }

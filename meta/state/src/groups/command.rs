@@ -5,7 +5,7 @@ use crate::exports::AccessKeys;
 use crate::{
     Age, CallId, CommitRecord, Evidence, Fact, IntentId, Item, LayoutCommand, Nonce, TransactionId, fields,
 };
-use mooseng_core::id::{InodeId, SessionId};
+use mooseng_core::id::{GroupId, InodeId, SessionId};
 use std::collections::BTreeMap;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -46,6 +46,13 @@ pub enum GroupCommand {
     Borders(crate::quota::BorderCommand),
     Prepare(Prepare),
     Resolve(Resolution),
+    /// Ends the loans that a group has returned, unless they were reserved or renewed since.
+    EndLoans {
+        sender: GroupId,
+        returns: Vec<crate::LoanReturn>,
+    },
+    /// Deletes the returns that their lenders have accepted.
+    ForgetReturns(Vec<crate::LoanReturn>),
     Slots(SlotCommand),
     /// Deletes the commit records of intents that are resolved.
     Forget {
@@ -107,6 +114,8 @@ fields!(enum GroupCommand {
     8 => EndBackups(held),
     3 => Prepare(prepare),
     4 => Resolve(resolution),
+    152 => EndLoans { sender, returns },
+    153 => ForgetReturns(returns),
     20 => Slots(command),
     5 => Forget { intents },
 });

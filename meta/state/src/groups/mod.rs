@@ -72,6 +72,12 @@ pub(super) fn apply(
                 state.resolve(intent, resolution.commit.as_ref());
             }
         }
+        GroupCommand::EndLoans { returns, .. } => {
+            returns.iter().for_each(|returned| state.end_loan(returned))
+        }
+        GroupCommand::ForgetReturns(returns) => {
+            returns.iter().for_each(|returned| state.forget_return(returned))
+        }
         GroupCommand::Forget { intents } => {
             for intent in intents {
                 state.commit_records.remove(intent);

@@ -2,10 +2,13 @@
 
 use super::by_slot::{BySlot, SlotKey};
 use super::record::{Reader, Sink, StateRecord};
+use crate::data::slice::{take_class, take_digest, take_slice};
 use crate::namespace::inode::take_id;
 use bytes::Bytes;
+use mooseng_core::class::StorageClass;
+use mooseng_core::cross_checksum::SliceDigest;
 use mooseng_core::id::{GroupId, InodeId, ServerId, SessionId, SliceId, Slot};
-use mooseng_core::namespace::Name;
+use mooseng_core::namespace::{FileExtent, Name};
 use mooseng_core::time::{Stamp, WallTime};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -100,7 +103,9 @@ plain! {
     ServerId: |id, sink| sink.u64(id.0), |reader| reader.u64("server").map(ServerId);
     SessionId: |id, sink| sink.u64(id.0), |reader| reader.count("session").map(SessionId);
     InodeId: |id, sink| sink.u64(id.raw()), |reader| take_id(reader, "inode id");
-    SliceId: |id, sink| sink.u64(id.raw()), |reader| crate::data::slice::take_slice(reader);
+    SliceId: |id, sink| sink.u64(id.raw()), |reader| take_slice(reader);
+    StorageClass: |class, sink| sink.u32(class.to_raw()), |reader| take_class(reader);
+    SliceDigest: |digest, sink| sink.bytes(&digest.0), |reader| take_digest(reader);
     Stamp: |stamp, sink| sink.u64(stamp.0), |reader| reader.u64("stamp").map(Stamp);
     WallTime: |time, sink| sink.u64(time.0.cast_unsigned()),
         |reader| reader.u64("time").map(|nanos| WallTime(nanos.cast_signed()));
@@ -117,6 +122,8 @@ impl Field for () {
         Ok(())
     }
 }
+
+fields!(struct FileExtent { offset, length, slice, slice_offset });
 
 impl<T: Field> Field for Option<T> {
     fn write<S: Sink>(&self, sink: &mut S) {

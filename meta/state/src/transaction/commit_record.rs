@@ -1,9 +1,10 @@
 //! Commit records: what a committed transaction changes at a participant. The coordinator keeps one for each intent
 //! with an effect, until the participant has applied it. An intent without a record changes nothing.
 
+use crate::data::loans::LoanSerial;
 use crate::quota::names::NameChange;
 use crate::store::field::keyed_records;
-use crate::{EntryKey, EntryRecord, Inode, IntentId, Keyed, Orphan, State, TransactionId, fields};
+use crate::{EntryKey, EntryRecord, Inode, IntentId, Item, Keyed, Orphan, State, TransactionId, fields};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::Acl;
 use mooseng_core::time::WallTime;
@@ -40,6 +41,11 @@ pub(crate) enum Edit {
         acls: Vec<Keyed<Acl>>,
     },
     DeleteDirectory(InodeId),
+    /// A copy has borrowed the slices of this item.
+    GrantLoans {
+        item: Item,
+        serial: LoanSerial,
+    },
     /// A file records a name, or forgets it. The coordinator has changed the totals.
     RecordName(NameChange),
 }
@@ -52,6 +58,7 @@ fields!(enum Edit {
     4 => Relink { inode, links, parent },
     5 => CreateInode { inode, acls },
     6 => DeleteDirectory(inode),
+    152 => GrantLoans { item, serial },
     7 => RecordName(change),
 });
 
@@ -74,9 +81,11 @@ impl State {
 
     /// Removes an intent, and applies the effects of a committed transaction. Does nothing if the intent is gone.
     pub(crate) fn resolve(&mut self, intent: IntentId, commit: Option<&CommitRecord>) {
-        if let (Some(_), Some(commit)) = (self.remove_intent(intent), commit) {
+        let Some(intent) = self.remove_intent(intent) else { return };
+        if let Some(commit) = commit {
             self.edit_all(&commit.edits, |old| commit.time.max(old));
         }
+        self.end_reservations(&intent.items);
     }
 
     /// `ctime` gives the new ctime of a changed inode from its old one.
@@ -124,6 +133,7 @@ impl State {
                     self.limit_orphan(change.inode, change.directory);
                 }
             }
+            Edit::GrantLoans { item, serial } => self.grant_loans(item, *serial),
             Edit::DeleteDirectory(inode) => self.remove_inode(*inode),
         }
     }

@@ -1,5 +1,6 @@
 //! Facts: the records behind a locked item, which a participant reports to the coordinator.
 
+use crate::data::source_range::SourceRange;
 use crate::{Amount, Aspect, EntryKey, EntryRecord, Inode, IntentId, Item, Keyed, State, fields};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Acl, AclKind, Name};
@@ -12,6 +13,7 @@ pub struct Fact {
     access_acl: Option<Keyed<Acl>>,
     /// The entry of a name. For a whole directory it is the first entry, which shows that it is not empty.
     pub(crate) entry: Option<Keyed<EntryRecord>>,
+    pub(crate) range: Option<SourceRange>,
     /// What each name of a whole inode counts in the totals.
     pub(crate) weight: Option<Amount>,
 }
@@ -23,7 +25,7 @@ pub struct Evidence {
     pub facts: Vec<Fact>,
 }
 
-fields!(struct Fact { item, inode, access_acl, entry, weight });
+fields!(struct Fact { item, inode, access_acl, entry, range, weight });
 fields!(struct Evidence { intent, facts });
 
 impl State {
@@ -36,19 +38,24 @@ impl State {
     fn fact(&self, item: &Item) -> Fact {
         let (directory, item) = (item.inode, item.clone());
         let entry = match &item.aspect {
-            Aspect::Pin(_) => {
-                return Fact { item, inode: None, access_acl: None, entry: None, weight: None };
+            Aspect::Pin(_) | Aspect::Loans { .. } => {
+                return Fact { item, inode: None, access_acl: None, entry: None, range: None, weight: None };
             }
+            Aspect::Range { .. } => None,
             Aspect::Name(name) => self.entry(directory, name),
             Aspect::Whole | Aspect::Contents => {
                 let first = self.entries_after(directory, 0).next();
                 first.and_then(|(cookie, _)| self.entries.keyed(EntryKey { directory, cookie }))
             }
         };
+        let range = match item.aspect {
+            Aspect::Range { offset, length, .. } => Some(self.source_range(item.inode, offset, length)),
+            _ => None,
+        };
         let access_acl = self.acls.keyed((item.inode, AclKind::Access));
         let weight = (item.aspect == Aspect::Whole).then(|| self.weight(item.inode));
         let inode = self.inodes.keyed(item.inode);
-        Fact { inode, access_acl, entry, weight, item }
+        Fact { inode, access_acl, entry, range, weight, item }
     }
 
     pub(crate) fn entry(&self, directory: InodeId, name: &Name) -> Option<Keyed<EntryRecord>> {

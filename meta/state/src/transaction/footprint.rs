@@ -3,7 +3,7 @@
 
 use crate::command::Plan;
 use crate::{Aspect, Fact, IntentId, Item, State};
-use mooseng_core::id::{IdKind, InodeId};
+use mooseng_core::id::{IdKind, InodeId, Slot};
 use mooseng_core::namespace::{Name, Op, Refusal};
 use mooseng_core::plant;
 use std::collections::{BTreeMap, BTreeSet};
@@ -53,6 +53,10 @@ impl<'a> Footprint<'a> {
             Op::Mkdir { parent, name, .. } => {
                 footprint.add(state, Item::name(*parent, name));
                 plan.new_inode.into_iter().for_each(|id| footprint.add(state, Item::whole(id)));
+            }
+            &Op::CopyRange { source, source_offset: offset, inode, length, .. } => {
+                footprint.local.push(Item::contents(inode));
+                footprint.add_source(state, source, offset, length, inode.slot());
             }
             // The other operations stay within the group, so their items matter only if it has intents.
             _ if state.intents.is_empty() => {}
@@ -108,6 +112,16 @@ impl<'a> Footprint<'a> {
         self.add(state, item);
         self.add(state, Item::whole(inode?));
         inode
+    }
+
+    /// Adds the source of a copy and, once its map is known, the loans of its slices.
+    fn add_source(&mut self, state: &State, source: InodeId, offset: u64, length: u64, borrower: Slot) {
+        let item = Item { inode: source, aspect: Aspect::Range { offset, length, borrower } };
+        let loans = match self.facts.get(&item).and_then(|(_, fact)| fact.range.as_ref()) {
+            Some(range) if !state.owns(source) => range.loans(source, borrower),
+            _ => state.source_range(source, offset, length).loans(source, borrower),
+        };
+        [item].into_iter().chain(loans).for_each(|item| self.add(state, item));
     }
 
     /// Adds a pin for each link from both parents up to their common ancestor. A link may be outdated until then,

@@ -3,9 +3,10 @@
 use crate::store::field::keyed_records;
 
 use crate::{SlotSet, State, fields};
-use mooseng_core::id::{GroupId, InodeId};
+use mooseng_core::id::{GroupId, IdKind, InodeId, SliceId, Slot};
 use mooseng_core::namespace::Name;
 use mooseng_core::time::Stamp;
+use std::collections::BTreeSet;
 
 /// Names one attempt at a change: its coordinator, the Raft term of that group's leader, and a serial number.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -53,6 +54,10 @@ pub enum Aspect {
     Name(Name),
     /// A directory has this parent. Any number of transactions may pin it.
     Pin(InodeId),
+    /// A range of a file, for a copy into the slot `borrower`. Any number of transactions may read the file.
+    Range { offset: u64, length: u64, borrower: Slot },
+    /// Slices of the item's slot, which stay live for `borrower`. This blocks no operation.
+    Loans { borrower: Slot, slices: BTreeSet<SliceId> },
 }
 
 /// The items of one `Prepare`. They stay locked until the participant logs the outcome.
@@ -68,7 +73,14 @@ fields!(struct CallId { transaction, number });
 fields!(struct IntentId { group, index });
 fields!(struct Age { stamp, first });
 fields!(struct Item { inode, aspect });
-fields!(enum Aspect { 1 => Whole, 2 => Contents, 3 => Name(name), 4 => Pin(parent), });
+fields!(enum Aspect {
+    1 => Whole,
+    2 => Contents,
+    3 => Name(name),
+    4 => Pin(parent),
+    5 => Range { offset, length, borrower },
+    6 => Loans { borrower, slices },
+});
 fields!(struct Intent { call, age, items });
 
 keyed_records! { 118 => Intent: IntentId, }
@@ -86,14 +98,26 @@ impl Item {
         Self { inode: directory, aspect: Aspect::Name(name.clone()) }
     }
 
+    /// An item that concerns no inode. Any ID of the slot serves, except [`InodeId::UNUSED`], which every group owns.
+    pub(crate) fn of_slot(slot: Slot, aspect: Aspect) -> Option<Self> {
+        Some(Self { inode: InodeId::new(0, IdKind::File, slot, 2)?, aspect })
+    }
+
+    /// May the transaction that has locked this item change what clients see of the inode?
+    pub fn may_change(&self) -> bool {
+        matches!(self.aspect, Aspect::Whole | Aspect::Contents | Aspect::Name(_))
+    }
+
     /// Does a lock on `held` keep others from using this item?
     pub fn conflicts_with(&self, held: &Item) -> bool {
         self.inode == held.inode
             && match (&self.aspect, &held.aspect) {
+                (Aspect::Loans { .. }, _) | (_, Aspect::Loans { .. }) => false,
                 (Aspect::Whole, _) | (_, Aspect::Whole) => true,
                 (Aspect::Pin(_), _) | (_, Aspect::Pin(_)) => false,
                 (Aspect::Name(name), Aspect::Name(other)) => name == other,
                 (Aspect::Contents, _) | (_, Aspect::Contents) => true,
+                (Aspect::Range { .. }, _) | (_, Aspect::Range { .. }) => false,
             }
     }
 }
@@ -105,7 +129,7 @@ impl State {
 
     /// May a transaction change this inode or its entries? If so, the leader must not grant a lease on it.
     pub fn is_locked(&self, inode: InodeId) -> bool {
-        self.blockers(&Item::contents(inode)).next().is_some()
+        self.blockers(&Item::contents(inode)).any(|(held, _)| held.may_change())
     }
 
     /// May a transaction create, move or remove this inode?
@@ -147,6 +171,7 @@ impl State {
     pub(crate) fn add_intent(&mut self, id: IntentId, intent: Intent) {
         self.before_intent_change(&intent);
         self.index_intent(id, &intent);
+        self.reserve_loans(&intent.items);
         self.intents.insert(id, intent);
     }
 

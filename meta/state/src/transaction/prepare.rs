@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 
 /// Max intents per group.
 const INTENTS_MAX: usize = 4_096;
-/// Max names per `Prepare`: that of a rename's source.
+/// Max names or ranges per `Prepare`: the source of a rename or a copy.
 const NAMES_MAX: usize = 1;
 /// Max items per `Prepare`: the pins of two paths, a name and two inodes.
 const ITEMS_MAX: usize = 2 * DEPTH_MAX + 3;
@@ -43,7 +43,7 @@ pub(crate) fn prepare(state: &mut State, index: u64, prepare: &Prepare) -> Reply
     Reply::Prepared(state.evidence(id))
 }
 
-/// The items of a `Prepare`, with its new inode and the inode behind its name.
+/// The items of a `Prepare`, with its new inode, the inode behind its name, and this group's loans for its range.
 pub fn items_wanted(state: &State, prepare: &Prepare) -> BTreeSet<Item> {
     let mut items = BTreeSet::from_iter(prepare.new_inode.map(Item::whole));
     for item in &prepare.items {
@@ -53,6 +53,10 @@ pub fn items_wanted(state: &State, prepare: &Prepare) -> BTreeSet<Item> {
         {
             items.insert(Item::whole(inode));
         }
+        if let Aspect::Range { offset, length, borrower } = item.aspect {
+            let loans = state.source_range(item.inode, offset, length).loans(item.inode, borrower);
+            items.extend(loans.into_iter().filter(|loans| state.owns(loans.inode)));
+        }
         items.insert(item.clone());
     }
     items
@@ -60,7 +64,8 @@ pub fn items_wanted(state: &State, prepare: &Prepare) -> BTreeSet<Item> {
 
 /// The items that a `Prepare` would lock now.
 pub fn items_to_lock(state: &State, prepare: &Prepare) -> Result<Vec<Item>, Unprepared> {
-    let names = prepare.items.iter().filter(|item| matches!(item.aspect, Aspect::Name(_)));
+    let names =
+        prepare.items.iter().filter(|item| matches!(item.aspect, Aspect::Name(_) | Aspect::Range { .. }));
     if prepare.items.len() > ITEMS_MAX || names.count() > NAMES_MAX {
         return Err(Unprepared::Refused(Refusal::Invalid));
     }
@@ -76,11 +81,11 @@ pub fn items_to_lock(state: &State, prepare: &Prepare) -> Result<Vec<Item>, Unpr
     if !blockers.is_empty() {
         return Err(Unprepared::Blocked(blockers));
     }
-    let has_moved = |item: &Item| match item.aspect {
+    let is_outdated = |item: &Item| match item.aspect {
         Aspect::Pin(parent) => state.recorded_parent(item.inode) != Some(parent),
-        _ => false,
+        _ => item.loans().any(|(slice, _)| !state.may_borrow(slice)),
     };
-    if items.iter().any(has_moved) {
+    if items.iter().any(is_outdated) {
         return Err(Unprepared::Refused(Refusal::Conflict));
     }
     if state.intents.len() >= INTENTS_MAX {

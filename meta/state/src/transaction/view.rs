@@ -21,6 +21,9 @@ pub(crate) fn execute(
     if footprint.held.is_empty() {
         return crate::apply::execute(state, ctx, op);
     }
+    if let Op::CopyRange { .. } = op {
+        return crate::data::copy_across_groups(state, ctx, op, &footprint.held, transaction);
+    }
     let mut before = state.clone();
     footprint.held.iter().for_each(|(_, fact)| before.assume(fact));
     let mut after = before.clone();

@@ -104,6 +104,8 @@ fn wait_for_replicas(run: &mut ClusterRun<'_>) -> Vec<FinalReplica> {
     loop {
         let is_resolved = are_transactions_over(run);
         let replicas = run.servers.inspect(&mut run.sim);
+        let is_resolved =
+            is_resolved && union(&replicas).is_none_or(|whole| whole.tree.unused_loan().is_none());
         // The leader may commit entries of its own during the inspection.
         let last = |group| run.record.judge(|judge| judge.log(group).last());
         let expected = replicas_expected(run);

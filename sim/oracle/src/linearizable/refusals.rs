@@ -37,11 +37,7 @@ impl<'a> Refusals<'a> {
         self.refused.extend(std::iter::from_fn(|| self.later.pop_if(|refused| refused.earliest < position)));
         self.refused.retain(|Refused { operation, change, reason, .. }| {
             let is_remote = |inode| self.history.is_remote(operation, inode);
-            // A copy by reference stays within one group.
-            let is_remote_copy = matches!(change, Op::CopyRange { source, .. } if is_remote(*source));
-            if is_remote_copy && *reason == Refusal::Unsupported
-                || model.may_refuse_remotely(&operation.caller, change, *reason, is_remote)
-            {
+            if model.may_refuse_remotely(&operation.caller, change, *reason, is_remote) {
                 self.justified.insert(operation.number);
                 return false;
             }

@@ -19,6 +19,9 @@ impl Plan {
             7 | 8 => draw(Weights::swarm()).with_faults_at_probes(),
             _ => draw(Weights::swarm()),
         };
+        // The other plans have a fixed order of steps.
+        let may_copy = matches!(seed % 11, 3 | 4 | 6..);
+        let plan = if may_copy && seed.is_multiple_of(2) { plan.with_copies() } else { plan };
         Self { story: "slots".to_owned(), ..plan.with_slot_moves() }
     }
 

@@ -16,14 +16,23 @@ use mooseng_meta_raft::handle::Denied;
 use mooseng_meta_state::command::{CommandKind, GroupCommand, Plan, Prepare, Reply};
 use mooseng_meta_state::transaction::footprint::Footprint;
 use mooseng_meta_state::transaction::prepare::items_to_lock;
-use mooseng_meta_state::{Aspect, IntentId, Item, State};
+use mooseng_meta_state::{Aspect, IntentId, Item, LoanReturn, State};
 use mooseng_net::memory::MemoryLevel;
+
+/// Max commands about returned loans on their way through the log.
+const RETURN_COMMANDS_MAX: usize = 16;
 
 impl FileStateMachine {
     pub(super) fn propose_for_leader(&mut self, kind: CommandKind) {
         let admitted = match kind {
             CommandKind::Groups(GroupCommand::Prepare(prepare)) => return self.propose_prepare(prepare),
             CommandKind::Groups(GroupCommand::Forget { intents }) => return self.propose_forget(&intents),
+            CommandKind::Groups(GroupCommand::EndLoans { sender, returns }) => {
+                return self.propose_returns(&returns, |returns| GroupCommand::EndLoans { sender, returns });
+            }
+            CommandKind::Groups(GroupCommand::ForgetReturns(returns)) => {
+                return self.propose_returns(&returns, GroupCommand::ForgetReturns);
+            }
             CommandKind::Mutate { .. } => self.admit_decision(&kind),
             CommandKind::Groups(GroupCommand::Slots(_))
                 if self.transactions.proposed.values().any(|other| *other == kind) =>
@@ -41,6 +50,23 @@ impl FileStateMachine {
         for intents in intents.chunks(self.ids_per_command().div_ceil(2)) {
             let kind = CommandKind::Groups(GroupCommand::Forget { intents: intents.to_vec() });
             self.queue_or_decline(kind, Ok(ChangeInfo::default()));
+        }
+    }
+
+    /// Leaves out the returns that the log cannot take now. Their borrower repeats them.
+    fn propose_returns(&mut self, returns: &[LoanReturn], command: impl Fn(Vec<LoanReturn>) -> GroupCommand) {
+        // A return takes as many bytes as two ids.
+        for returns in returns.chunks(self.ids_per_command().div_ceil(2)) {
+            let kind = CommandKind::Groups(command(returns.to_vec()));
+            let in_flight = Vec::from_iter(self.transactions.proposed.values().filter(|other| {
+                matches!(
+                    other,
+                    CommandKind::Groups(GroupCommand::EndLoans { .. } | GroupCommand::ForgetReturns(_))
+                )
+            }));
+            if in_flight.len() < RETURN_COMMANDS_MAX && !in_flight.contains(&&kind) {
+                self.queue_or_decline(kind, Ok(ChangeInfo::default()));
+            }
         }
     }
 
@@ -83,7 +109,7 @@ impl FileStateMachine {
         if self.is_leaving(&items) {
             return Err(Obstacle::Busy);
         }
-        let changed = items.iter().filter(|item| !matches!(item.aspect, Aspect::Pin(_)));
+        let changed = items.iter().filter(|item| item.may_change());
         let inodes = changed.map(|item| item.inode).filter(|inode| Some(*inode) != prepare.new_inode);
         // If the slot of a name's inode arrives before this entry, the intent locks that inode, too.
         let state = &self.group.state;

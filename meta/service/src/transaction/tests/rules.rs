@@ -79,7 +79,7 @@ fn a_group_does_not_judge_the_inodes_of_another() {
     let link = Op::Link { inode: foreign, parent: InodeId::ROOT, name: name("l") };
     assert_eq!(request(&mut state, link, None), Reply::Again, "there is no evidence");
     let copy = Op::CopyRange { source: foreign, source_offset: 0, inode: own, offset: 0, length: 1 };
-    assert_eq!(mutate(&mut state, SESSION, copy), Err(Refusal::Unsupported));
+    assert_eq!(request(&mut state, copy, None), Reply::Again);
 }
 
 #[test]

@@ -1,0 +1,53 @@
+//! The map of the range that a copy reads, and the loans that the copy needs.
+
+use super::loans::SliceFormat;
+use crate::{Aspect, Item, State, fields};
+use mooseng_core::extent::{COMMIT_EXTENTS_MAX, ranges};
+use mooseng_core::id::{InodeId, SliceId, Slot};
+use mooseng_core::namespace::FileExtent;
+use std::collections::{BTreeMap, BTreeSet};
+
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(crate) struct SourceRange {
+    /// At most one more than a copy takes.
+    pub(super) extents: Vec<FileExtent>,
+    /// Their slices, except inline ones.
+    pub(super) stored: BTreeMap<SliceId, SliceFormat>,
+}
+
+fields!(struct SourceRange { extents, stored });
+
+impl State {
+    pub(crate) fn source_range(&self, inode: InodeId, offset: u64, length: u64) -> SourceRange {
+        let end = offset.saturating_add(length);
+        let extents = self.extents_in(inode, offset, end).filter_map(|extent| extent.clipped(offset, end));
+        let extents = Vec::from_iter(extents.take(COMMIT_EXTENTS_MAX + 1));
+        let format = |extent: &FileExtent| Some((extent.slice, self.stored_format(inode, extent.slice)?));
+        SourceRange { stored: extents.iter().filter_map(format).collect(), extents }
+    }
+}
+
+impl SourceRange {
+    /// Is this a well-formed map of the range? It may come from another group.
+    pub(super) fn is_within(&self, from: u64, to: u64) -> bool {
+        let slices = BTreeSet::from_iter(self.extents.iter().map(|extent| extent.slice));
+        ranges(&self.extents)
+            .is_some_and(|ranges| ranges.iter().all(|(start, end)| from <= *start && *end <= to))
+            && self.stored.keys().all(|slice| slices.contains(slice))
+    }
+
+    /// One item for each slot that must lend slices. A copy within a slot relies on the loans that it has.
+    pub(crate) fn loans(&self, source: InodeId, borrower: Slot) -> Vec<Item> {
+        if source.slot() == borrower {
+            return Vec::new();
+        }
+        let mut lenders: BTreeMap<Slot, BTreeSet<SliceId>> = BTreeMap::new();
+        for slice in self.stored.keys().filter(|slice| slice.slot() != borrower) {
+            lenders.entry(slice.slot()).or_default().insert(*slice);
+        }
+        lenders
+            .into_iter()
+            .filter_map(|(lender, slices)| Item::of_slot(lender, Aspect::Loans { borrower, slices }))
+            .collect()
+    }
+}
