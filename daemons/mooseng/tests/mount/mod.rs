@@ -5,6 +5,7 @@ mod acls;
 mod admin;
 mod classes;
 mod conform;
+mod copies;
 mod corners;
 mod exports;
 mod flags;
