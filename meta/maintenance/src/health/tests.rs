@@ -9,7 +9,7 @@ use mooseng_core::namespace::{Answer, FileExtent, Op, RenameMode};
 use mooseng_meta_state::Field;
 use mooseng_meta_state::command::CommandKind;
 use mooseng_meta_state::fixtures::slots::{groups, move_slots, write};
-use mooseng_meta_state::fixtures::{apply_next, create, mutate, name};
+use mooseng_meta_state::fixtures::{apply_next, create, mutate, name, share};
 
 const ALL: [u64; 6] = [1, 2, 3, 4, 5, 6];
 
@@ -131,7 +131,7 @@ fn file(cluster: &mut Cluster, parent: InodeId, text: &str, slices: &[SliceId]) 
     let inode = create(&mut cluster.state, parent, text);
     for (index, slice) in (0..).zip(slices) {
         let extent = FileExtent { offset: 10 * index, length: 10, slice: *slice, slice_offset: 0 };
-        mooseng_meta_state::fixtures::share(&mut cluster.state, inode, &extent);
+        share(&mut cluster.state, inode, &extent);
     }
     inode
 }
@@ -251,4 +251,27 @@ fn thousands_of_inodes_in_another_group_take_a_few_calls() {
     expected.sort();
     assert_eq!((paths.len(), paths), (900, expected));
     assert!(calls <= 8, "{calls} calls");
+}
+
+#[test]
+fn the_walk_finds_the_copies_of_a_slice_in_other_groups() {
+    let (mut lender, mut borrower, files) = groups(4);
+    let [wanted, other] = [0, 3].map(|file| lender.extents_in(files[file], 0, 1).next().unwrap());
+    share(&mut lender, files[1], &FileExtent { offset: 100, ..other });
+    share(&mut lender, files[1], &FileExtent { offset: 200, ..wanted });
+    share(&mut lender, files[1], &FileExtent { offset: 300, ..wanted });
+    share(&mut lender, files[2], &FileExtent { offset: 100, ..other });
+    move_slots(&mut lender, &mut borrower, &[files[1].slot(), files[2].slot()].into());
+    for steps_max in [1, 2, 1_000] {
+        let mut paths = Vec::new();
+        let mut next = Some(TreePosition::default());
+        while let Some(from) = next {
+            let state = if lender.owns(from.inode()) { &lender } else { &borrower };
+            let found = find_files(state, |info| info.slice == wanted.slice, &from, steps_max);
+            paths.extend(found.paths);
+            next = found.next;
+        }
+        paths.sort();
+        assert_eq!(paths, [b"/0/file", b"/1/file"]);
+    }
 }

@@ -2,12 +2,14 @@
 //! caller keeps the position.
 //!
 //! A group passes the inodes of other groups, and leaves them in the position. Each of those groups then visits all its
-//! inodes in one call. If a directory is renamed meanwhile, its old path is reported.
+//! inodes in one call. If a directory is renamed meanwhile, its old path is reported. Slices that a file has borrowed
+//! from other groups stay in the position in the same way, because only their lenders know their health.
 
-use mooseng_core::id::{IdKind, InodeId};
+use mooseng_core::id::{IdKind, InodeId, SliceId};
 use mooseng_core::limit;
 use mooseng_core::namespace::{FileKind, Name, SliceInfo};
 use mooseng_meta_state::{State, fields};
+use std::collections::BTreeSet;
 
 /// The walk skips directories with longer paths.
 pub(super) const PATH_BYTES_MAX: usize = 32 << 10;
@@ -16,7 +18,12 @@ const FOUND_BYTES_MAX: usize = 256 << 10;
 /// Only one path can make a position larger than this.
 const POSITION_BYTES_MAX: usize = 256 << 10;
 /// The size of a visit without its name.
-const VISIT_BYTES: usize = 23;
+const VISIT_BYTES: usize = 27;
+/// Max borrowed slices of one visit. If a position has more than [`BORROWED_MAX`], only its last visit adds any.
+const VISIT_BORROWED_MAX: usize = 512;
+const BORROWED_MAX: usize = 8_192;
+/// The cursor of a file that has only borrowed slices left.
+const FILE_END: u64 = u64::MAX;
 
 /// Where a walk resumes: the unfinished inodes with their ancestors, parents first. The default is the start.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -29,25 +36,33 @@ struct Visit {
     entry: Option<(u32, Name)>,
     /// The last visited cookie of a directory, or the next offset of a file. `None` once it is finished.
     cursor: Option<u64>,
+    /// The slices before the cursor that other groups have yet to examine.
+    borrowed: BTreeSet<SliceId>,
 }
 
 fields!(struct TreePosition { 0 });
-fields!(struct Visit { inode, entry, cursor });
+fields!(struct Visit { inode, entry, cursor, borrowed });
 
 impl Default for TreePosition {
     fn default() -> Self {
-        Self(vec![Visit { inode: InodeId::ROOT, entry: None, cursor: Some(0) }])
+        Self(vec![Visit::new(InodeId::ROOT, None)])
     }
 }
 
 impl TreePosition {
     /// The inode whose group continues the walk.
     pub fn inode(&self) -> InodeId {
-        self.0.last().map_or(InodeId::ROOT, |visit| visit.inode)
+        self.0.last().map_or(InodeId::ROOT, |visit| {
+            visit.borrowed.first().map_or(visit.inode, |slice| InodeId::unused_in(slice.slot()))
+        })
     }
 }
 
 impl Visit {
+    fn new(inode: InodeId, entry: Option<(u32, Name)>) -> Self {
+        Self { inode, entry, cursor: Some(0), borrowed: BTreeSet::new() }
+    }
+
     fn bytes(&self) -> usize {
         VISIT_BYTES + self.entry.as_ref().map_or(0, |(_, name)| name.as_bytes().len())
     }
@@ -78,6 +93,8 @@ struct TreeWalk<'a> {
     steps_left: usize,
     found: FoundFiles,
     found_bytes: usize,
+    /// The borrowed slices in all visits.
+    borrowed: usize,
 }
 
 /// Lists files with a `wanted` slice. It visits at most `steps_max` entries and extents, and one more extent.
@@ -89,15 +106,23 @@ pub fn find_files(
 ) -> FoundFiles {
     assert!(steps_max > 0, "a call must make progress");
     let found = FoundFiles::default();
-    let mut walk =
-        TreeWalk { state, wanted: &wanted, nodes: Vec::new(), steps_left: steps_max, found, found_bytes: 0 };
+    let mut walk = TreeWalk {
+        state,
+        wanted: &wanted,
+        nodes: Vec::new(),
+        steps_left: steps_max,
+        found,
+        found_bytes: 0,
+        borrowed: 0,
+    };
     from.0.iter().for_each(|visit| walk.push(visit.clone()));
     for index in (0..walk.nodes.len()).rev() {
         let Visit { inode, cursor, .. } = walk.nodes[index].visit;
-        if cursor.is_some() && state.owns(inode) && walk.may_go_on() {
+        if cursor.is_some() && walk.may_go_on() {
             match inode.kind() {
-                IdKind::Directory => walk.list(index),
-                IdKind::File => walk.search(index),
+                IdKind::Directory if state.owns(inode) => walk.list(index),
+                IdKind::Directory => {}
+                IdKind::File => walk.search(index, index + 1 == from.0.len()),
             }
         }
     }
@@ -117,7 +142,7 @@ fn position(nodes: Vec<Node>) -> Option<TreePosition> {
     for (Node { visit, parent, .. }, is_needed) in nodes.into_iter().zip(is_needed) {
         new_indexes.push(visits.len() as u32);
         let entry = parent.zip(visit.entry).map(|(parent, (_, name))| (new_indexes[parent], name));
-        visits.extend(is_needed.then_some(Visit { inode: visit.inode, entry, cursor: visit.cursor }));
+        visits.extend(is_needed.then_some(Visit { entry, ..visit }));
     }
     (!visits.is_empty()).then_some(TreePosition(visits))
 }
@@ -138,6 +163,7 @@ impl TreeWalk<'_> {
             .map_or(0, |(parent, name)| self.nodes[*parent as usize].path_bytes + 1 + name.as_bytes().len());
         let parent = entry.map(|(parent, _)| *parent as usize);
         let position_bytes = self.position_bytes() + visit.bytes();
+        self.borrowed += visit.borrowed.len();
         self.nodes.push(Node { visit, parent, path_bytes, position_bytes });
     }
 
@@ -173,31 +199,48 @@ impl TreeWalk<'_> {
             } else if (is_directory || entry.kind() == FileKind::Regular)
                 && let Ok(name) = Name::new(entry.name().to_vec())
             {
-                self.push(Visit { inode: entry.inode(), entry: Some((at as u32, name)), cursor: Some(0) });
+                self.push(Visit::new(entry.inode(), Some((at as u32, name))));
                 match state.owns(entry.inode()) {
                     true if is_directory => at = self.nodes.len() - 1,
-                    true => self.search(self.nodes.len() - 1),
+                    true => self.search(self.nodes.len() - 1, false),
                     false => {}
                 }
             }
         }
     }
 
-    /// Reports a file if it has a wanted slice. It stays unfinished if the steps run out first.
-    fn search(&mut self, index: usize) {
+    /// Reports a file if it has a wanted slice. It stays unfinished if the steps run out, or it needs another group.
+    fn search(&mut self, index: usize, is_last: bool) {
         let state = self.state;
-        let Visit { inode, cursor, .. } = self.nodes[index].visit;
-        for extent in state.extents_in(inode, cursor.unwrap_or(0), u64::MAX) {
-            self.steps_left = self.steps_left.saturating_sub(1);
-            if state.slice(extent.slice).is_some_and(|info| (self.wanted)(&info)) {
-                self.found_bytes += self.nodes[index].path_bytes;
-                self.found.paths.push(self.path(index));
-                break;
+        let wanted = self.wanted;
+        let is_wanted = |slice| state.slice(slice).is_some_and(|info| wanted(&info));
+        let Visit { inode, cursor, borrowed, .. } = &mut self.nodes[index].visit;
+        self.borrowed -= borrowed.len();
+        let mut is_found = borrowed.extract_if(.., |slice| state.owns_slot(slice.slot())).any(is_wanted);
+        if state.owns(*inode) && (is_last || self.borrowed < BORROWED_MAX) {
+            for extent in state.extents_in(*inode, cursor.replace(FILE_END).unwrap_or(0), FILE_END) {
+                if is_found || borrowed.len() >= limit!(VISIT_BORROWED_MAX, 1) {
+                    *cursor = Some(extent.offset);
+                    break;
+                }
+                self.steps_left = self.steps_left.saturating_sub(1);
+                if state.owns_slot(extent.slice.slot()) {
+                    is_found = is_wanted(extent.slice);
+                } else {
+                    borrowed.insert(extent.slice);
+                }
+                if self.steps_left == 0 {
+                    *cursor = Some(extent.end());
+                    break;
+                }
             }
-            if self.steps_left == 0 {
-                self.nodes[index].visit.cursor = Some(extent.end());
-                return;
-            }
+        }
+        if is_found {
+            self.found_bytes += self.nodes[index].path_bytes;
+            self.found.paths.push(self.path(index));
+        } else if *cursor != Some(FILE_END) || !borrowed.is_empty() {
+            self.borrowed += borrowed.len();
+            return;
         }
         self.finish(index);
     }
