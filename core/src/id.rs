@@ -128,6 +128,11 @@ impl SliceId {
         InodeId::new(region, IdKind::File, slot, counter).map(|id| Self(id.0))
     }
 
+    /// No slice of the slot has a lower id.
+    pub fn first_in(slot: Slot) -> Self {
+        Self(InodeId::unused_in(slot).0)
+    }
+
     /// Validates an untrusted id.
     pub fn from_raw(raw: u64) -> Option<Self> {
         ((raw >> 56) & 3 == 0 && raw & COUNTER_MASK != 0).then_some(Self(raw))

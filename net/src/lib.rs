@@ -10,6 +10,7 @@ pub mod process;
 pub mod proto;
 pub mod rpc;
 pub mod slot_map;
+pub mod summary;
 pub mod telemetry;
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ pub const CLUSTER_PROBES: &[&str] = &[
     "a tombstone moves after its part was stored again",
     "a worker has compacted a file",
     "back pressure delays a commit",
-    "inventory scan deletes stray parts",
+    "a stray part is deleted",
     "inventory scan finds garbage parts",
     "a part could not be rebuilt",
     "a part of a deleted slice was rebuilt",

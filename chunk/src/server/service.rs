@@ -20,6 +20,7 @@ use mooseng_core::telemetry::{Stage, Trace};
 use mooseng_net::convert::{PARTS_MAX, part_index};
 use mooseng_net::proto::chunk::*;
 use mooseng_net::rpc::{Call, Code, Status};
+use mooseng_net::summary;
 use mooseng_storage::StoreError;
 use mooseng_storage::store::{DeleteOutcome, Health, PartRange, Sealed};
 use std::collections::BTreeMap;
@@ -112,6 +113,10 @@ impl ChunkService {
             return Ok(());
         }
         Err(Status::new(Code::NotHere, format!("server: this is s{own}, not s{server}")))
+    }
+
+    fn rebuild_mark(&self) -> RebuildMark {
+        RebuildMark { incarnation: self.server.incarnation, rebuilds: self.server.rebuilt().mark() }
     }
 
     /// Deletes stray parts, except those reported as rebuilt since `mark`. Runs in its own task so that
@@ -283,9 +288,12 @@ impl Chunk for ChunkService {
             0 => PARTS_MAX,
             limit => limit.min(PARTS_MAX),
         };
-        let mark =
-            RebuildMark { incarnation: self.server.incarnation, rebuilds: self.server.rebuilt().mark() };
-        let (page, complete) = self.server.store.inventory(after, limit);
+        let mark = self.rebuild_mark();
+        let (page, complete) = match request.slot.map(summary::slot) {
+            None => self.server.store.inventory(after, limit),
+            Some(Some(slot)) => self.server.store.inventory_in(slot, after, limit),
+            Some(None) => return Err(invalid("slot: must be below 4096")),
+        };
         let entry = |info: mooseng_storage::store::PartInfo| PartEntry {
             slice: info.part.slice.raw(),
             index: u32::from(info.part.index),
@@ -296,6 +304,11 @@ impl Chunk for ChunkService {
         };
         let parts = page.into_iter().map(entry).collect();
         Ok(InventoryReply { parts, complete, mark: Some(mark) })
+    }
+
+    async fn summarize(&self, _: Call, request: SummarizeRequest) -> Result<SummarizeReply, Status> {
+        self.check_target(request.server)?;
+        Ok(request.reply(&self.server.store.digests(), self.rebuild_mark()))
     }
 
     async fn report_bad(&self, call: Call, request: ReportBadRequest) -> Result<ReportBadReply, Status> {

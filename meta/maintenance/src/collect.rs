@@ -13,6 +13,8 @@ use std::time::Duration;
 
 /// Snapshots of the garbage table per grace period.
 const SNAPSHOTS: u32 = 4;
+/// Max slices that a round skips, because they were deleted after its snapshot.
+const SKIPPED_MAX: usize = 16_384;
 
 /// The next batch of garbage slices, and the parts that each server must delete.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -58,8 +60,19 @@ impl GarbageCollector {
         let rest = after.as_ref().map_or_else(|| old.iter(), |after| old.iter_from(after));
         let rest = rest.filter(|(slice, _)| Some(**slice) > after);
         let before = old.iter().take_while(|(slice, _)| Some(**slice) <= after);
-        let left = rest.chain(before).filter(|(slice, _)| state.garbage.get(slice).is_some());
-        for (slice, garbage) in left.take(slices_max) {
+        let mut skipped = 0;
+        for (slice, garbage) in rest.chain(before) {
+            if round.slices.len() == slices_max {
+                break;
+            }
+            if state.garbage.get(slice).is_none() {
+                skipped += 1;
+                if skipped < SKIPPED_MAX {
+                    continue;
+                }
+                self.after = Some(*slice);
+                return round;
+            }
             round.slices.push(*slice);
             for (index, server) in (0..).zip(garbage.servers.iter()) {
                 if let Some(server) = server {

@@ -2,6 +2,7 @@
 //!
 //! All planners are pure. They read the state and return orders, which the server executes.
 
+pub mod batch;
 pub mod collect;
 pub mod compaction;
 pub mod group_balance;

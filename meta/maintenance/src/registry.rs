@@ -4,10 +4,11 @@
 //!
 //! Pure: the time is an argument.
 
-use mooseng_core::id::{GroupId, PartId, ServerId};
+use crate::batch::SliceIds;
+use mooseng_core::id::{GroupId, PartId, ServerId, SliceId, Slot};
 use mooseng_core::plant;
 use mooseng_core::time::Instant;
-use mooseng_meta_state::{Maintenance, ServerMode, State};
+use mooseng_meta_state::{Maintenance, ServerMode, SliceSets, State};
 use mooseng_net::proto::groups::DamageReceipt;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -105,10 +106,10 @@ pub struct Registry {
     beyond_repair: BTreeMap<(PartId, ServerId), u64>,
     /// When this leader first saw the current maintenance record of each server, by the record's log index.
     maintenance_seen: BTreeMap<ServerId, (u64, Instant)>,
-    /// The servers on which a full inventory scan has found no stray part.
-    scanned_clean: BTreeSet<ServerId>,
-    /// Identifies the slots that the group had gained when those scans began.
-    scanned_gains: u64,
+    /// The slices whose part a server does not have. They need no limit: they take at most the memory of the state's
+    /// index. So an emptied disk is known in full.
+    missing: SliceSets<ServerId>,
+    missing_pruned: Option<(ServerId, u64)>,
     /// `None` in the root group.
     adopted: Option<RootReport>,
     /// In the root group: reports of damaged parts for which their group has sent no receipt, each with its number.
@@ -208,26 +209,6 @@ impl Registry {
         self.adopted.as_ref().filter(|report| report.gains == state.slot_gains())?.receipt
     }
 
-    /// Records that a full scan of a server's inventory has found no stray part.
-    pub fn record_clean_scan(&mut self, server: ServerId) {
-        self.scanned_clean.insert(server);
-    }
-
-    /// After a restore, forgets the clean scans that have not covered the group's new slots. Returns whether it did.
-    pub fn outdate_scans(&mut self, state: &State) -> bool {
-        let gains = if state.generation() == 0 { 0 } else { state.slot_gains() };
-        let are_outdated = std::mem::replace(&mut self.scanned_gains, gains) != gains;
-        if are_outdated {
-            self.scanned_clean.clear();
-        }
-        are_outdated
-    }
-
-    /// Could this server hold parts that moved to it in the history that a restore has lost?
-    pub fn may_hold_moved_parts(&self, server: ServerId, generation: u64) -> bool {
-        generation != 0 && !self.scanned_clean.contains(&server)
-    }
-
     /// Could another incarnation still be using this server id?
     pub fn is_taken(&self, server: ServerId, incarnation: u64, now: Instant) -> bool {
         let latest = self.heartbeats.get(&server);
@@ -267,8 +248,44 @@ impl Registry {
         }
     }
 
+    /// Records that a server does not have its part of a slice.
+    pub fn mark_missing(&mut self, slice: SliceId, server: ServerId) {
+        self.missing.set_slice(server, slice, true);
+    }
+
+    /// Is the part damaged or missing on its assigned server?
     pub fn is_damaged(&self, part: PartId, server: ServerId) -> bool {
-        self.damaged_in(part, server).is_some()
+        self.damaged_in(part, server).is_some() || self.missing.has_slice(server, part.slice)
+    }
+
+    /// Lists that together have all slices from `from` on with a damaged or missing part.
+    pub(crate) fn faulty_slices(&self, from: Option<SliceId>) -> Vec<SliceIds<'_>> {
+        let slice = from.unwrap_or(SliceId::first_in(Slot::default()));
+        let first = (PartId { slice, index: 0 }, ServerId(0));
+        let mut lists: Vec<SliceIds<'_>> = Vec::new();
+        for parts in [&self.damaged, &self.beyond_repair] {
+            lists.push(Box::new(parts.range(first..).map(|((part, _), _)| part.slice)));
+        }
+        for server in self.missing.set_keys() {
+            lists.push(Box::new(self.missing.slices(server, from)));
+        }
+        lists
+    }
+
+    /// The slots in which a server has damaged or missing parts.
+    pub fn faulty_slots(&self, server: ServerId) -> BTreeSet<Slot> {
+        let damaged = self.damaged.keys().chain(self.beyond_repair.keys()).filter(|(_, of)| *of == server);
+        let missing = std::iter::successors(self.missing.slices(server, None).next(), |slice| {
+            let in_next_slot = SliceId::new(slice.region(), Slot::new(slice.slot().get() + 1)?, 1)?;
+            self.missing.slices(server, Some(in_next_slot)).next()
+        });
+        damaged.map(|(part, _)| part.slice).chain(missing).map(SliceId::slot).collect()
+    }
+
+    /// Forgets some of the missing parts that are no longer assigned to their server.
+    pub fn prune_missing(&mut self, state: &State) {
+        let is_stale = |server, slice| state.live.get(&slice).is_none_or(|live| !live.servers.holds(server));
+        self.missing.prune(&mut self.missing_pruned, is_stale);
     }
 
     fn damaged_in(&self, part: PartId, server: ServerId) -> Option<u64> {
@@ -290,6 +307,7 @@ impl Registry {
     pub fn clear_damage(&mut self, part: PartId, server: ServerId) {
         self.damaged.remove(&(part, server));
         self.beyond_repair.remove(&(part, server));
+        self.missing.set_slice(server, part.slice, false);
     }
 
     /// Drops the damage records that match the predicate.
@@ -369,7 +387,6 @@ impl Registry {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use mooseng_core::id::SliceId;
     use mooseng_meta_state::fixtures::at_second;
 
     const SPACE: ServerSpace = ServerSpace { total: 100, free: 40, disk: 7 };

@@ -2,8 +2,11 @@
 
 use crate::backup::generation::Generation;
 use crate::backup::{BackupRecord, Held, slot_backups};
+use crate::chunk_servers::part_index::{ClassTotal, PartTotal};
 use crate::data::extent_table::ExtentTable;
 use crate::data::loans::{Borrowed, Loan, LoanSerial};
+use crate::data::recent::{FileChange, Recent, SliceChange};
+use crate::data::slice_sets::SliceSets;
 use crate::exports::{AccessKeys, ExportRecord};
 use crate::groups::layout;
 use crate::groups::membership::{Membership, Owners};
@@ -86,8 +89,11 @@ tables::state! {
     slot_indexes {
         /// The extents that refer to inline slices.
         pub(crate) inline_extents: BySlot<Tree<(SliceId, ExtentKey), ()>>,
-        /// The bytes of the parts of live slices on each chunk server.
-        pub(crate) part_bytes: SlotSums<ServerId, u64>,
+        /// The live slices with a part on each chunk server, and the totals of those parts.
+        pub(crate) server_slices: BySlot<SliceSets<ServerId>>,
+        pub(crate) part_totals: SlotSums<ServerId, PartTotal>,
+        /// The stored slices of files, by their raw storage class.
+        pub(crate) class_totals: SlotSums<u32, ClassTotal>,
         /// Space used by live slices.
         pub(crate) usage: SlotSums<(), Usage>,
     }
@@ -145,6 +151,8 @@ tables::state! {
     indexes {
         /// Pending slices by session.
         pub(crate) pending_of: Tree<(SessionId, SliceId), ()>,
+        pub recent_files: Recent<FileChange>,
+        pub recent_slices: Recent<SliceChange>,
         /// Sessions by their nonce.
         pub(crate) nonces: Tree<Nonce, SessionId>,
         pub(crate) owners: Owners,

@@ -24,4 +24,5 @@ mod stories;
 mod swarm;
 mod testbed;
 mod traces;
+mod upkeep;
 mod workloads;

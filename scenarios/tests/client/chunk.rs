@@ -156,6 +156,10 @@ impl Chunk for Server {
         Err(Status::unimplemented(403))
     }
 
+    async fn summarize(&self, _: Call, _: SummarizeRequest) -> Result<SummarizeReply, Status> {
+        unreachable!("only a leader compares parts")
+    }
+
     async fn inventory(&self, _: Call, _: InventoryRequest) -> Result<InventoryReply, Status> {
         Err(Status::unimplemented(404))
     }

@@ -311,6 +311,8 @@ impl<'a> ClusterRun<'a> {
         for node in (0..nodes as u32).map(NodeId) {
             let polls = self.sim.polls(node);
             self.record.report(Fact::Polled { node: self.monitor.member(node), polls });
+            self.record
+                .report(Fact::Worked { node: self.monitor.member(node), work: self.sim.take_work(node) });
         }
         let mut servers = (0..self.servers.names().len() as u32).map(NodeId);
         let all_run = servers.all(|node| self.sim.control().is_up(node) || !self.sim.has_booted(node));

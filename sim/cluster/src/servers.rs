@@ -14,6 +14,7 @@ use mooseng_core::id::{ClusterId, GroupId, ReplicaId, ServerId};
 use mooseng_core::identity::Principal;
 use mooseng_core::level::Level;
 use mooseng_core::namespace::{Name, Refusal};
+use mooseng_core::visits;
 use mooseng_meta_maintenance::group_balance::BalanceConfig;
 use mooseng_meta_maintenance::repair::RepairHook;
 use mooseng_meta_raft::ambiguity::ReplicaHealth;
@@ -168,7 +169,9 @@ impl MetaServers {
         let mut hooks = self.watchers.clone();
         hooks.push(on_apply(control.clone(), record.clone(), self.upgrades.clone()));
         let on_apply: ApplyHook = Arc::new(move |index, command, applied, state, extents_before| {
-            hooks.iter().for_each(|hook| hook(index, command, applied, state, extents_before));
+            visits::uncounted(|| {
+                hooks.iter().for_each(|hook| hook(index, command, applied, state, extents_before))
+            });
         });
         let processes = self.nodes.iter().zip(self.configs.clone()).map(|(&node, mut config)| {
             config.tap.on_apply = Some(on_apply.clone());
@@ -308,7 +311,8 @@ async fn restore(env: &Env, directory: &str, index: u64) -> Result<u64, Box<dyn 
     while let Some(piece) = reader.next().await? {
         assembler.piece(&piece)?;
     }
-    check(&assembler.finish(hash)?)?;
+    let state = assembler.finish(hash)?;
+    visits::uncounted(|| check(&state))?;
     Ok(manifest.bytes)
 }
 
@@ -396,7 +400,8 @@ fn on_apply(control: Control, record: Arc<RunRecord>, upgrades: Option<Arc<Upgra
 /// Reports each round of repair.
 fn on_repair(node: NodeName, record: Arc<RunRecord>) -> RepairHook {
     Arc::new(move |round| {
-        let (group, round) = (round.state.group(), &PlannedRound::of(round));
+        let group = round.state.group();
+        let round = &visits::uncounted(|| PlannedRound::of(round));
         record.audits.on_repair(record.now(), round.first_damaged());
         record.report_in(group, Fact::RepairPlanned { node, round });
     })

@@ -7,6 +7,7 @@ use super::node::NodeId;
 use super::observe::MachineEvent;
 use super::stats::Stats;
 use super::trigger::{OperationCounts, Trigger};
+use super::work::Work;
 use super::world::SharedWorld;
 use mooseng_core::env::DiskError;
 use mooseng_core::time::Instant;
@@ -112,6 +113,11 @@ impl Control {
     /// Number of polls of the node's tasks, over all its incarnations.
     pub fn polls(&self, node: NodeId) -> u64 {
         self.shared.lock().node(node).polls
+    }
+
+    /// The node's work since the last call.
+    pub fn take_work(&self, node: NodeId) -> Work {
+        std::mem::take(&mut self.shared.lock().node_mut(node).work)
     }
 
     pub fn stats(&self) -> Stats {

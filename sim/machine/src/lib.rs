@@ -36,6 +36,7 @@ mod stats;
 mod task;
 mod trace;
 mod trigger;
+mod work;
 mod world;
 
 #[cfg(test)]
@@ -55,6 +56,7 @@ pub use simulated::Simulated;
 pub use stats::{FaultCount, PointCount, Stats};
 pub use trace::TraceLine;
 pub use trigger::{OperationCounts, OperationKind, Timing, Trigger};
+pub use work::Work;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 

@@ -6,6 +6,7 @@ use super::processor::Processor;
 use super::rng::TimedRng;
 use super::slab::SlabKey;
 use super::trigger::OperationCounts;
+use super::work::Work;
 use futures::future::BoxFuture;
 use mooseng_core::env::Env;
 use mooseng_core::identity::records::{Adopted, Keyring};
@@ -68,6 +69,7 @@ pub(crate) struct SimNode {
     pub(crate) counts: OperationCounts,
     /// Number of polls of its tasks, over all incarnations.
     pub(crate) polls: u64,
+    pub(crate) work: Work,
     pub(crate) boot: Option<BootProcess>,
     /// Why its server stopped itself, until it boots again.
     pub(crate) halted: Option<String>,

@@ -17,9 +17,9 @@ use super::world::{Deferred, SharedWorld, SimWorld, Spawned};
 use crate::lock;
 use futures::FutureExt;
 use mooseng_core::env::{Env, Machine};
-use mooseng_core::plant;
 use mooseng_core::random::Rng;
 use mooseng_core::time::Instant;
+use mooseng_core::{plant, visits};
 use std::future::Future;
 use std::ops::Deref;
 use std::sync::atomic::Ordering;
@@ -350,9 +350,13 @@ impl Sim {
         self.polling = Some((task.node, task.name));
         task.state.clear_queued();
         task.is_due = false;
+        visits::take();
         let done = task.future.as_mut().poll(&mut Context::from_waker(&task.waker)).is_ready();
         self.polling = None;
         let shared = &self.control.shared;
+        if let visits @ 1.. = visits::take() {
+            shared.lock().node_mut(task.node).work.add_step(task.name, visits);
+        }
         if self.has_processors || shared.steps.load(Ordering::Relaxed) > 0 {
             let (steps, mut world) = (shared.steps.swap(0, Ordering::Relaxed), shared.lock());
             let step_ns = world.config.step_ns.saturating_mul(u64::from(world.node(task.node).cpu_factor));
@@ -446,7 +450,7 @@ impl SharedWorld {
                 return world.observations.push_front(observation);
             };
             drop(world);
-            observers.iter_mut().for_each(|observer| observer(&observation, &control));
+            visits::uncounted(|| observers.iter_mut().for_each(|observer| observer(&observation, &control)));
             control.shared.lock().observers = Some(observers);
         }
     }

@@ -198,6 +198,7 @@ impl SimWorld {
             slow_tasks: Default::default(),
             counts: Default::default(),
             polls: 0,
+            work: Default::default(),
             boot: None,
             halted: None,
             rng,

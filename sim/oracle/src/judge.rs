@@ -6,9 +6,9 @@ use crate::{
     Fact, FinalChunkServer, FinalReplica, FinalState, Observation, Oracle, Violation, bounded, capacity,
     catch_up, close_to_open, contents, data, drains, durable, early_repair, evictions, exactly_once,
     failover, fsynced, gone, incarnations, invented, kept, leaders, linearizable, live_bytes, locks,
-    log_tail, members, mounts, needless_repair, open_files, parts, progress, promises, racks, renewed,
-    repair_order, replicas, reported, restarts, rights, scope, sessions, snapshots, space, spin, state,
-    steady, times, timestamps, tree, voters, writes_resume,
+    log_tail, long_steps, members, mounts, needless_repair, open_files, parts, progress, promises, racks,
+    renewed, repair_order, replicas, reported, restarts, rights, scope, sessions, snapshots, space, spin,
+    state, steady, times, timestamps, tree, voters, writes_resume,
 };
 use mooseng_core::event::Event;
 use mooseng_core::extent::EXTENT_BYTES;
@@ -26,7 +26,8 @@ use std::time::Duration;
 const FAILOVER_MAX: Duration = Duration::from_secs(1);
 
 /// The oracles that need no history of calls, and make no assumption about the members of the cluster.
-const OF_SCRIPTED_RUNS: [&str; 6] = ["bounded", "leaders", "replicas", "rights", "slots", "timestamps"];
+const OF_SCRIPTED_RUNS: [&str; 7] =
+    ["bounded", "leaders", "long-steps", "replicas", "rights", "slots", "timestamps"];
 
 /// The parameters of a run that the oracles depend on.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -377,8 +378,11 @@ impl Judge {
 pub(super) fn oracles(settings: &RunSettings, failovers: &failover::FailoverTimes) -> Vec<Box<dyn Oracle>> {
     // The most specific oracle comes first, because one bug often trips several. A malformed tree also
     // differs from the committed log, and a lost change also breaks linearizability.
-    let mut oracles: Vec<Box<dyn Oracle>> =
-        vec![Box::new(bounded::Bounded), Box::new(spin::Spin::new(settings.poll_burst_max, settings.groups))];
+    let mut oracles: Vec<Box<dyn Oracle>> = vec![
+        Box::new(bounded::Bounded),
+        Box::new(long_steps::LongSteps::default()),
+        Box::new(spin::Spin::new(settings.poll_burst_max, settings.groups)),
+    ];
     if settings.fault_level != FaultLevel::Undetectable {
         oracles.push(Box::new(leaders::Leaders::default()));
         oracles.push(Box::new(promises::Promises::default()));

@@ -32,6 +32,7 @@ pub mod linearizable;
 pub mod live_bytes;
 pub mod locks;
 pub mod log_tail;
+pub mod long_steps;
 pub mod members;
 pub mod mounts;
 pub mod needless_repair;
@@ -83,6 +84,7 @@ use mooseng_core::time::Instant;
 use mooseng_meta_raft::Members;
 use mooseng_meta_state::command::{Applied, Command};
 use mooseng_meta_state::{IntentId, ServerMode};
+use mooseng_sim_machine::Work;
 use mooseng_sim_model::TreeDump;
 use mooseng_sim_model::contents::ReadVerdict;
 use mooseng_sim_plan::NodeName;
@@ -201,6 +203,8 @@ pub enum Fact<'a> {
     Healed,
     /// The total number of task polls on the node so far.
     Polled { node: NodeName, polls: u64 },
+    /// The records that the node has visited since the last such fact.
+    Worked { node: NodeName, work: Work },
     /// A client learned at `notified` that its session has ended. The session's lease was valid until
     /// `granted_until`. Both times are on the client's clock.
     SessionLost { client: usize, session: SessionId, notified: Instant, granted_until: Instant },

@@ -139,7 +139,7 @@ impl Rebalances {
         let Some(rebalance) = round.rebalance else {
             return if moves == 0 { Ok(()) } else { Err("rebalances without an order".into()) };
         };
-        self.has_batches |= round.batch != (None, None);
+        self.has_batches |= round.exceeds_batch;
         let loads = Loads::new(round, rebalance);
         let first = self.unchanged.entry(rebalance.started).or_insert_with(|| Some(loads.circumstances()));
         first.take_if(|first| *first != loads.circumstances());

@@ -30,6 +30,8 @@ pub struct PlannedRound {
     pub(super) damaged: BTreeSet<PartId>,
     /// The first slice of this batch, and of the next.
     pub(super) batch: (Option<SliceId>, Option<SliceId>),
+    /// A pass over all slices needs several rounds.
+    pub(super) exceeds_batch: bool,
     /// The slice and the target of each order, in sequence.
     pub(super) orders: Vec<(SliceId, ServerId)>,
     /// The index of the part of each order, and its reason.
@@ -51,7 +53,7 @@ enum Risk {
 
 impl PlannedRound {
     pub fn of(round: &RepairRound<'_>) -> Self {
-        let RepairRound { state, registry, now, batch, orders } = *round;
+        let RepairRound { state, registry, now, batch, slices_max, orders } = *round;
         let status = |server| (registry.liveness(server, now), registry.space(server).free);
         let slices: Vec<SliceInfo> = state.slices_from(None).collect();
         let damaged =
@@ -79,6 +81,7 @@ impl PlannedRound {
             totals: state.chunk_servers().map(|(server, _)| (server, registry.space(server).total)).collect(),
             damaged: damaged.map(|(part, _)| part).collect(),
             orders: orders.iter().map(|order| (order.slice.slice, order.target)).collect(),
+            exceeds_batch: slices.len() > slices_max,
             slices,
             batch,
         }

@@ -42,7 +42,9 @@ pub enum Outcome {
 fn may_call(role: Role, method: &str) -> Option<bool> {
     use Role::{Chunk, Console, Meta, Mount, Operator, Reader};
     let roles: &[Role] = match method.split_once('.')? {
-        ("Raft" | "Groups", _) | ("Cluster", "JoinReplica") | ("Chunk", "Delete" | "Rebuild") => &[Meta],
+        ("Raft" | "Groups", _)
+        | ("Cluster", "JoinReplica")
+        | ("Chunk", "Delete" | "Rebuild" | "Summarize") => &[Meta],
         ("Cluster", "RegisterChunkServer" | "ChunkHeartbeat" | "NextJob") => &[Chunk],
         ("Cluster", "RemoveReplica" | "TransferLeader") | ("Admin", "FindFiles" | "EvictSession") => {
             &[Operator]

@@ -15,12 +15,16 @@ use crate::error::StorageError;
 use crate::segment::{SECTOR_BYTES_MIN, read, segment_name};
 use futures::channel::oneshot;
 use mooseng_core::checksum::{self, first_bad_leaf};
-use mooseng_core::env::{Env, File, OpenMode};
+use mooseng_core::env::{Env, File, OpenMode, sleep};
 use mooseng_core::{limit, plant, probe};
 use std::sync::Arc;
+use std::time::Duration;
 
 /// Bytes to queue for the writer before waiting for them to become durable.
 const MOVING_BYTES_MAX: usize = 4 << 20;
+/// The parts that one step of a search through the index visits, and the pause after it.
+const SEARCH_PARTS: usize = 16_384;
+const SEARCH_PAUSE: Duration = Duration::from_millis(1);
 
 /// The result of one compaction.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -117,17 +121,37 @@ impl Compaction<'_> {
         }
         self.send(&mut pending)?;
         self.confirm(&mut pending, &moved).await?;
-        let stranded = shared.lock().index.quarantine_remaining(self.sequence);
-        for (part, _) in stranded.iter().filter(|(_, entry)| !entry.damaged) {
-            probe!("stored part missing from its segment");
-            shared.note(format!("part {part} is missing from its segment: quarantined"));
+        let is_used = shared.lock().index.pin_if_used(self.sequence);
+        if is_used {
+            self.quarantine_remaining().await;
         }
         // Even if the damaged part has been deleted by now, the segment's tombstones have not moved. The next
         // compaction moves them.
-        if !damaged && stranded.is_empty() {
+        if !damaged && !is_used {
             self.remove().await?;
         }
         Ok(done)
+    }
+
+    /// Quarantines the parts that are left in the segment. Its records may be damaged, so this searches the index.
+    async fn quarantine_remaining(&self) {
+        let shared = &self.store.shared;
+        let mut after = None;
+        loop {
+            let (page, is_last) = shared.lock().index.page(after, SEARCH_PARTS);
+            for (part, entry) in page {
+                let is_here = matches!(entry.location(), Location::Segment { sequence, .. } if sequence == self.sequence);
+                if is_here && shared.lock().index.set_damaged(part, &entry) {
+                    probe!("stored part missing from its segment");
+                    shared.note(format!("part {part} is missing from its segment: quarantined"));
+                }
+                after = Some(part);
+            }
+            if is_last {
+                return;
+            }
+            sleep(&shared.env, SEARCH_PAUSE).await;
+        }
     }
 
     /// Reads the segment's records from its table, or else by scanning it.

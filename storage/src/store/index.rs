@@ -6,8 +6,9 @@ use super::layout::{Put, RECORD_BYTES, SegmentRecord, Tombstone, area_bytes};
 use super::quarantine::Quarantine;
 use super::table::LargeFile;
 use mooseng_core::cross_checksum::ContentId;
-use mooseng_core::id::PartId;
-use mooseng_core::{plant, probe};
+use mooseng_core::id::{PartId, SliceId, Slot};
+use mooseng_core::parts_digest::PartsDigest;
+use mooseng_core::{plant, probe, visits};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
@@ -46,6 +47,14 @@ impl IndexEntry {
         PartInfo { part, length, incarnation, content, damaged }
     }
 
+    fn digest(&self, part: PartId) -> PartsDigest {
+        if self.damaged {
+            PartsDigest::of_damaged(part)
+        } else {
+            PartsDigest::of(part, self.length, self.content)
+        }
+    }
+
     pub(super) fn holds(&self, content: ContentId, length: u32) -> bool {
         self.content == content && self.length == length
     }
@@ -82,6 +91,8 @@ struct SegmentUsage {
     unreadable: bool,
     /// Compaction left only damaged parts in it: it stays until they are deleted, or one verifies again.
     pinned: bool,
+    /// Its key in `Index::compactable`, if it is there.
+    ranked_bytes: u64,
 }
 
 impl SegmentUsage {
@@ -110,13 +121,30 @@ pub(super) enum DeletePlan {
 #[derive(Default, Debug)]
 pub(super) struct Index {
     parts: BTreeMap<PartId, IndexEntry>,
+    /// The slots that have parts.
+    digests: BTreeMap<Slot, PartsDigest>,
     segments: BTreeMap<u32, SegmentUsage>,
+    /// Segments by their needed bytes, and those whose place in that order may be out of date.
+    compactable: BTreeSet<(u64, u32)>,
+    changed: BTreeSet<u32>,
+    /// Each range of `SegmentUsage::tombstones`, with its segment.
+    tombstone_ranges: BTreeSet<((u32, u32), u32)>,
     /// For each moved part, the segments that still hold an old copy.
     old_copies: BTreeMap<PartId, Vec<u32>>,
     /// The segment being compacted.
     moving: Option<u32>,
     pub(super) bytes: u64,
     pub(super) quarantine: Quarantine,
+}
+
+/// The first `limit` parts, and whether these are all.
+fn first_page<'a>(
+    mut parts: impl Iterator<Item = (&'a PartId, &'a IndexEntry)>,
+    limit: usize,
+) -> (Vec<(PartId, IndexEntry)>, bool) {
+    let page = Vec::from_iter(parts.by_ref().take(limit).map(|(part, entry)| (*part, *entry)));
+    visits::add(page.len());
+    (page, parts.next().is_none())
 }
 
 fn stored_bytes(put_length: u32) -> u64 {
@@ -164,6 +192,7 @@ impl Index {
                 IndexEntry::new(file.incarnation, file.content, file.length, Location::Large),
             );
         }
+        index.rank_changed();
         index
     }
 
@@ -176,13 +205,29 @@ impl Index {
         self.insert_put(sequence, put);
     }
 
+    fn segment_mut(&mut self, sequence: u32) -> &mut SegmentUsage {
+        self.changed.insert(sequence);
+        self.segments.entry(sequence).or_default()
+    }
+
+    fn rank_changed(&mut self) {
+        for sequence in std::mem::take(&mut self.changed) {
+            let Some(segment) = self.segments.get_mut(&sequence) else { continue };
+            self.compactable.remove(&(segment.ranked_bytes, sequence));
+            segment.ranked_bytes = segment.needed_bytes();
+            if segment.is_compactable() {
+                self.compactable.insert((segment.ranked_bytes, sequence));
+            }
+        }
+    }
+
     pub(super) fn add_segment(&mut self, sequence: u32) {
-        self.segments.entry(sequence).or_default();
+        self.segment_mut(sequence);
     }
 
     /// Records a segment whose contents are unknown.
     pub(super) fn add_unreadable(&mut self, sequence: u32) {
-        self.segments.entry(sequence).or_default().unreadable = true;
+        self.segment_mut(sequence).unreadable = true;
     }
 
     pub(super) fn has_segment(&self, sequence: u32) -> bool {
@@ -204,19 +249,49 @@ impl Index {
     /// Returns up to `limit` parts after `after`, in order, and whether this is the last page.
     pub(super) fn page(&self, after: Option<PartId>, limit: usize) -> (Vec<(PartId, IndexEntry)>, bool) {
         let from = after.map_or(Bound::Unbounded, Bound::Excluded);
-        let mut rest = self.parts.range((from, Bound::Unbounded));
-        let page = rest.by_ref().take(limit).map(|(part, entry)| (*part, *entry)).collect();
-        (page, rest.next().is_none())
+        first_page(self.parts.range((from, Bound::Unbounded)), limit)
+    }
+
+    /// Like [`Self::page`], for the parts of one slot.
+    pub(super) fn page_in(
+        &self,
+        slot: Slot,
+        after: Option<PartId>,
+        limit: usize,
+    ) -> (Vec<(PartId, IndexEntry)>, bool) {
+        let parts = (0..).map_while(|region| SliceId::new(region, slot, 1)).flat_map(|slice| {
+            let first = PartId { slice, index: 0 };
+            let from = after.filter(|after| *after >= first).map_or(Bound::Included(first), Bound::Excluded);
+            let rest = self.parts.range((from, Bound::Unbounded));
+            rest.take_while(move |(part, _)| {
+                part.slice.slot() == slot && part.slice.region() == slice.region()
+            })
+        });
+        first_page(parts, limit)
+    }
+
+    pub(super) fn digests(&self) -> Vec<(Slot, PartsDigest)> {
+        self.digests.iter().map(|(slot, digest)| (*slot, *digest)).collect()
+    }
+
+    fn adjust_digest(&mut self, part: PartId, added: PartsDigest, removed: PartsDigest) {
+        let digest = self.digests.entry(part.slice.slot()).or_default();
+        *digest = digest.plus(added).minus(removed);
+        if digest.parts == 0 {
+            assert_eq!(digest.hash, 0, "the digest follows every change of a part");
+            self.digests.remove(&part.slice.slot());
+        }
     }
 
     pub(super) fn insert(&mut self, part: PartId, entry: IndexEntry) {
         self.remove(part);
         self.bytes += u64::from(entry.length);
         if let Location::Segment { sequence, .. } = entry.location() {
-            let segment = self.segments.entry(sequence).or_default();
+            let segment = self.segment_mut(sequence);
             segment.live_bytes += stored_bytes(entry.length);
             segment.live_parts += 1;
         }
+        self.adjust_digest(part, entry.digest(part), PartsDigest::default());
         self.parts.insert(part, entry);
     }
 
@@ -227,6 +302,7 @@ impl Index {
 
     pub(super) fn remove(&mut self, part: PartId) -> Option<IndexEntry> {
         let entry = self.parts.remove(&part)?;
+        self.adjust_digest(part, PartsDigest::default(), entry.digest(part));
         self.bytes -= u64::from(entry.length);
         self.quarantine.remove(part);
         if let Location::Segment { sequence, .. } = entry.location()
@@ -234,6 +310,7 @@ impl Index {
         {
             segment.live_bytes -= stored_bytes(entry.length);
             segment.live_parts -= 1;
+            self.changed.insert(sequence);
         }
         Some(entry)
     }
@@ -257,7 +334,9 @@ impl Index {
     pub(super) fn set_damaged(&mut self, part: PartId, checked: &IndexEntry) -> bool {
         match self.parts.get_mut(&part) {
             Some(entry) if entry.is_same(checked) && !entry.damaged => {
+                let intact = entry.digest(part);
                 entry.damaged = true;
+                self.adjust_digest(part, PartsDigest::of_damaged(part), intact);
                 self.quarantine.add(part);
                 true
             }
@@ -273,7 +352,10 @@ impl Index {
                 self.quarantine.remove(part);
                 if let Some(segment) = self.segments.get_mut(&entry.sequence) {
                     segment.pinned = false;
+                    self.changed.insert(entry.sequence);
                 }
+                let intact = entry.digest(part);
+                self.adjust_digest(part, intact, PartsDigest::of_damaged(part));
                 true
             }
             _ => false,
@@ -320,8 +402,9 @@ impl Index {
     }
 
     fn count_tombstone(&mut self, sequence: u32, tombstone: &Tombstone) {
-        let segment = self.segments.entry(sequence).or_default();
+        let segment = self.segment_mut(sequence);
         *segment.tombstones.entry((tombstone.oldest, tombstone.newest)).or_default() += 1;
+        self.tombstone_ranges.insert(((tombstone.oldest, tombstone.newest), sequence));
     }
 
     /// Whether any remaining segment may hold the deleted part.
@@ -336,9 +419,9 @@ impl Index {
 
     /// Picks the segment to compact: the one before `open` with the fewest live bytes, if it has at most
     /// `needed_bytes_max`.
-    pub(super) fn candidate(&self, open: u32, needed_bytes_max: u64) -> Option<u32> {
-        let full = self.segments.range(..open).filter(|(_, segment)| segment.is_compactable());
-        let (needed, sequence) = full.map(|(sequence, segment)| (segment.needed_bytes(), *sequence)).min()?;
+    pub(super) fn candidate(&mut self, open: u32, needed_bytes_max: u64) -> Option<u32> {
+        self.rank_changed();
+        let &(needed, sequence) = self.compactable.iter().find(|(_, sequence)| *sequence < open)?;
         (needed <= needed_bytes_max && self.moving.is_none()).then_some(sequence)
     }
 
@@ -352,34 +435,34 @@ impl Index {
         self.moving = None;
     }
 
-    /// Quarantines the parts left in a segment after compaction, and pins the segment. Returns their previous
-    /// entries.
-    pub(super) fn quarantine_remaining(&mut self, sequence: u32) -> Vec<(PartId, IndexEntry)> {
-        match self.segments.get_mut(&sequence) {
-            Some(segment) if segment.live_parts > 0 => segment.pinned = true,
-            _ => return Vec::new(),
+    /// Pins a segment if parts are left in it after its compaction. Returns whether it did.
+    pub(super) fn pin_if_used(&mut self, sequence: u32) -> bool {
+        let is_used = self.segments.get(&sequence).is_some_and(|segment| segment.live_parts > 0);
+        if is_used {
+            self.segment_mut(sequence).pinned = true;
         }
-        let here = |entry: &IndexEntry| matches!(entry.location(), Location::Segment { sequence: other, .. } if other == sequence);
-        let stranded: Vec<(PartId, IndexEntry)> =
-            self.parts.iter().filter(|(_, entry)| here(entry)).map(|(part, entry)| (*part, *entry)).collect();
-        for (part, entry) in &stranded {
-            self.set_damaged(*part, entry);
-        }
-        stranded
+        is_used
     }
 
     /// Drops a durably removed segment, and the tombstones that were needed only because of it.
     pub(super) fn remove_segment(&mut self, sequence: u32) {
         if let Some(segment) = self.segments.remove(&sequence) {
             assert_eq!(segment.live_parts, 0, "removed segment {sequence} still has live parts");
+            self.compactable.remove(&(segment.ranked_bytes, sequence));
+            segment.tombstones.keys().for_each(|range| _ = self.tombstone_ranges.remove(&(*range, sequence)));
         }
         self.old_copies.retain(|_, old_copies| {
             old_copies.retain(|old| *old != sequence);
             !old_copies.is_empty()
         });
-        let left: BTreeSet<u32> = self.segments.keys().copied().collect();
-        for segment in self.segments.values_mut() {
-            segment.tombstones.retain(|(oldest, newest), _| left.range(oldest..=newest).next().is_some());
+        // Only the ranges between the segment's neighbours can have lost their last segment.
+        let first = self.segments.range(..sequence).next_back().map_or(0, |(before, _)| before + 1);
+        let last = self.segments.range(sequence..).next().map_or(u32::MAX, |(after, _)| after - 1);
+        let near = ((first, 0), 0)..=((sequence, u32::MAX), u32::MAX);
+        let ended =
+            Vec::from_iter(self.tombstone_ranges.extract_if(near, |((_, newest), _)| *newest <= last));
+        for (range, holder) in ended {
+            self.segment_mut(holder).tombstones.remove(&range);
         }
     }
 }

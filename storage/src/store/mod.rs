@@ -43,7 +43,8 @@ use futures::channel::mpsc::UnboundedSender;
 use mooseng_core::checksum::{self, Root};
 use mooseng_core::cross_checksum::ContentId;
 use mooseng_core::env::{DiskError, DiskSpace, Env};
-use mooseng_core::id::PartId;
+use mooseng_core::id::{PartId, Slot};
+use mooseng_core::parts_digest::PartsDigest;
 use mooseng_core::plant;
 use shared::{QueuedOp, StoreShared, WriteOp, WriteOutcome};
 use std::sync::Arc;
@@ -269,6 +270,17 @@ impl Store {
         let (page, complete) = self.shared.lock().index.page(after, limit);
         let stored = page.into_iter().map(|(part, entry)| entry.info(part));
         (stored.collect(), complete)
+    }
+
+    /// Like [`Self::inventory`], for the parts of one slot.
+    pub fn inventory_in(&self, slot: Slot, after: Option<PartId>, limit: usize) -> (Vec<PartInfo>, bool) {
+        let (page, complete) = self.shared.lock().index.page_in(slot, after, limit);
+        (page.into_iter().map(|(part, entry)| entry.info(part)).collect(), complete)
+    }
+
+    /// The digest of each slot that has parts here.
+    pub fn digests(&self) -> Vec<(Slot, PartsDigest)> {
+        self.shared.lock().index.digests()
     }
 
     /// Returns up to `limit` quarantined parts whose sequence number is above `after`, with that number.

@@ -6,8 +6,8 @@
 //! - a slice is not stored in the file's storage class;
 //! - a file is heavily fragmented, and it is idle or the memory for extents runs short.
 //!
-//! The planner scans the extents file by file, on a copy of the state, without clock or network. Its own
-//! state is not replicated: a new leader starts over. A stale job is harmless, because its commit skips
+//! The planner scans the files that have changed ([`scope`]), on a copy of the state, without clock or network. Its own
+//! state is not replicated: a new leader scans all once. A stale job is harmless, because its commit skips
 //! everything that has changed.
 //!
 //! In a randomly overwritten file, every slice has live extents all over the file. One scan collects all
@@ -16,15 +16,17 @@
 
 mod demands;
 mod inline;
+mod scope;
 
 use mooseng_core::class::StorageClass;
 use mooseng_core::extent::{COMMIT_EXTENTS_MAX, CompactionJob, FileExtent, ranges};
-use mooseng_core::id::{InodeId, SliceId};
+use mooseng_core::id::{InodeId, SliceId, Slot};
 use mooseng_core::limit;
 use mooseng_core::namespace::Attr;
 use mooseng_core::time::{Instant, WallTime};
 use mooseng_meta_state::data::map_memory;
 use mooseng_meta_state::{SliceUse, State, Usage};
+use scope::Scope;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
@@ -40,7 +42,8 @@ const LIVE_PERMILLE_THOROUGH: u32 = 667;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct CompactionConfig {
-    /// A slice is copied if its live share, in thousandths, is below this. See also [`LIVE_PERMILLE_THOROUGH`].
+    /// A slice is copied if its live share, in thousandths, is below this whole percent.
+    /// See also [`LIVE_PERMILLE_THOROUGH`].
     pub live_permille: u32,
     /// A region is defragmented if that saves at least this many extents...
     pub joins_min: usize,
@@ -51,7 +54,7 @@ pub struct CompactionConfig {
     /// Max extents and bytes per job.
     pub extents_max: usize,
     pub bytes_max: u32,
-    /// Pause after a full scan that found nothing.
+    /// Pause after a scan that found nothing.
     pub pause: Duration,
     /// Max extents scanned per job request.
     pub scan_max: usize,
@@ -85,6 +88,12 @@ impl Default for CompactionConfig {
 }
 
 impl CompactionConfig {
+    /// Do the slot's files refer to some of the slice, but so little that it is worth copying?
+    fn is_sparse(&self, state: &State, slot: Slot, slice: SliceId) -> bool {
+        let used = state.slice_use(InodeId::unused_in(slot), slice);
+        used.is_some_and(|used| used.referred > 0 && fill_permille(used) < self.live_permille.into())
+    }
+
     /// Validates the limits.
     pub fn check(&self) -> Result<(), String> {
         if !(1..=COMMIT_EXTENTS_MAX).contains(&self.extents_max) {
@@ -133,6 +142,16 @@ pub struct Planner {
     found_work: bool,
     /// Does this scan take slices up to [`LIVE_PERMILLE_THOROUGH`]?
     is_thorough: bool,
+    /// The last change of a file that was read.
+    seen: Option<u64>,
+    /// The files of this scan, and of the next.
+    scope: Scope,
+    next_scope: Scope,
+    /// Fragmented files that were still being written, and when a scan visits them again.
+    unquiet: Scope,
+    unquiet_due: Instant,
+    /// The fewest chunk servers with which a scanned file could get its class, if there were too few.
+    servers_needed: Option<u8>,
     /// The scan position.
     inode: InodeId,
     offset: u64,
@@ -207,6 +226,8 @@ impl Planner {
     pub fn next(&mut self, state: &State, now: Instant, wall: WallTime) -> Option<CompactionJob> {
         self.assigned.retain(|_, assigned| assigned.until > now);
         self.inline.check_results(state, now);
+        self.next_scope
+            .add_changes(state, &mut self.seen, |slot, slice| self.config.is_sparse(state, slot, slice));
         // Other work goes first in every third job, so a demand that keeps failing cannot starve it.
         if self.last_job.is_multiple_of(3) {
             self.next_undemanded(state, now, wall).or_else(|| self.next_demanded(state, now))
@@ -229,7 +250,7 @@ impl Planner {
         if dead > self.dead_before + stored / RESCAN_DIVISOR {
             self.next_scan = self.next_scan.min(now);
         }
-        if self.ready.is_empty() && now >= self.next_scan && self.scan(state, wall) {
+        if self.ready.is_empty() && now >= self.next_scan && self.scan(state, now, wall) {
             self.is_thorough = !self.found_work && !self.is_thorough && dead > stored / 3;
             let rescan = self.found_work || self.is_thorough;
             let pause = if rescan { Duration::ZERO } else { self.config.pause };
@@ -298,18 +319,34 @@ impl Planner {
 
     /// Scans the next extents. Stops after a file with work, or at the scan limit. Returns true if the scan
     /// is complete.
-    fn scan(&mut self, state: &State, wall: WallTime) -> bool {
-        let mut scanned = 0;
-        for (inode, extent) in state.extents_from(self.inode, self.offset).take(self.config.scan_max) {
-            if inode != self.inode {
+    fn scan(&mut self, state: &State, now: Instant, wall: WallTime) -> bool {
+        if self.inode == InodeId::default() {
+            self.begin_scan(state, now);
+        }
+        let mut extents = state.extents_from(self.inode, self.offset);
+        for _ in 0..self.config.scan_max {
+            let next = extents
+                .next()
+                .and_then(|(inode, extent)| Some((inode, extent, self.scope.first_from(inode)?)));
+            let Some((inode, extent, wanted)) = next else {
+                self.end_scan(state);
+                return true;
+            };
+            if wanted != self.inode {
                 self.end_file(state);
-                (self.inode, self.offset) = (inode, 0);
-                let policy = state.attr(inode).map(|attr| self.policy_for(state, &attr, wall));
+                self.inode = wanted;
+                self.offset = 0;
+                let policy = state.attr(wanted).map(|attr| self.policy_for(state, &attr, wall));
                 self.policy = policy.unwrap_or_default();
                 if !self.ready.is_empty() {
                     return false;
                 }
             }
+            if wanted != inode {
+                extents = state.extents_from(wanted, 0);
+                continue;
+            }
+            self.scope.meet(inode, extent.slice);
             let region = |extent: &FileExtent| extent.offset / limit!(REGION_BYTES, 16 << 10);
             if self.region.last().is_some_and(|last| region(last) != region(&extent))
                 || self.region.len() >= limit!(REGION_EXTENTS_MAX, 4)
@@ -318,22 +355,41 @@ impl Planner {
             }
             self.offset = extent.end();
             self.region.push(extent);
-            scanned += 1;
         }
-        let is_last = scanned < self.config.scan_max;
-        if is_last {
-            self.end_file(state);
-            (self.inode, self.offset) = (InodeId::default(), 0);
-        }
-        is_last
+        false
     }
 
-    fn policy_for(&self, state: &State, attr: &Attr, wall: WallTime) -> FilePolicy {
+    fn begin_scan(&mut self, state: &State, now: Instant) {
+        self.scope = std::mem::take(&mut self.next_scope);
+        let has_grown =
+            self.servers_needed.take_if(|needed| usize::from(*needed) <= state.chunk_servers.len()).is_some();
+        self.scope.has_all |= self.is_thorough || has_grown;
+        if now >= self.unquiet_due || self.is_urgent(state) {
+            self.scope.add_files_of(std::mem::take(&mut self.unquiet));
+            self.unquiet_due = now + self.config.quiet_min / 4;
+        }
+    }
+
+    fn end_scan(&mut self, state: &State) {
+        self.end_file(state);
+        self.inode = InodeId::default();
+        self.offset = 0;
+        let finished = std::mem::take(&mut self.scope);
+        self.next_scope.follow_up(finished, |slot, slice| self.config.is_sparse(state, slot, slice));
+    }
+
+    fn is_urgent(&self, state: &State) -> bool {
+        map_memory::used(state) > self.config.extents_urgent
+    }
+
+    fn policy_for(&mut self, state: &State, attr: &Attr, wall: WallTime) -> FilePolicy {
         let enough = state.chunk_servers.len() >= usize::from(attr.class.parts());
         let quiet = i64::try_from(self.config.quiet_min.as_nanos()).unwrap_or(i64::MAX);
         let is_quiet = attr.ctime.0 < wall.0.saturating_sub(quiet);
-        let is_urgent = map_memory::used(state) > self.config.extents_urgent;
-        FilePolicy { class: enough.then_some(attr.class), may_defragment: is_quiet || is_urgent }
+        if !enough {
+            self.servers_needed = Some(self.servers_needed.unwrap_or(u8::MAX).min(attr.class.parts()));
+        }
+        FilePolicy { class: enough.then_some(attr.class), may_defragment: is_quiet || self.is_urgent(state) }
     }
 
     fn end_region(&mut self, state: &State) {
@@ -341,6 +397,10 @@ impl Planner {
         // A job with too few extents could not reduce fragmentation.
         let can_join = self.policy.may_defragment && self.config.extents_max > self.config.joins_min;
         let joined = ranges(&region).map_or(0, |ranges| region.len() - ranges.len());
+        if joined >= self.config.joins_min {
+            let scope = if can_join { &mut self.next_scope } else { &mut self.unquiet };
+            scope.add_file(self.inode);
+        }
         let is_assigned = can_join && region.iter().any(|extent| self.is_assigned(extent.slice));
         if can_join
             && joined >= self.config.joins_min
@@ -361,8 +421,12 @@ impl Planner {
         } else if let Some(live) = state.slice_use(self.inode, slice)
             && self.is_worth_copying(live)
             && self.too_full.is_none_or(|limit| (fill_permille(live), slice) < limit)
-            && !self.is_assigned(slice)
         {
+            // The job may fail, or leave other slices to a later scan.
+            self.next_scope.add_file(self.inode);
+            if self.is_assigned(slice) {
+                return;
+            }
             self.order.insert((fill_permille(live), slice));
             self.found.insert(slice, vec![extent]);
         } else {

@@ -1,8 +1,9 @@
 //! Tests which data the planner copies, in which jobs, and how it assigns them to workers.
 
 use super::*;
-use mooseng_core::id::{IdKind, ServerId, Slot};
+use mooseng_core::id::{IdKind, ServerId};
 use mooseng_core::namespace::SliceInfo;
+use mooseng_core::visits;
 use mooseng_meta_state::StateConfig;
 use mooseng_meta_state::fixtures::at_second;
 
@@ -258,6 +259,55 @@ fn empty_scan_is_repeated_only_after_a_pause_or_more_dead_data() {
     assert_eq!(next(&files, 12), None, "a worker has it");
     files.slice(file(1), 1_000, &[(20_000, 10, 0)]);
     assert!(next(&files, 13).is_some());
+}
+
+/// A planner that has found no work in these files.
+fn idle_planner(files: &Files) -> Planner {
+    let mut planner = Planner::new(SMALL);
+    assert_eq!(all(&mut planner, &files.state, at_second(1)), []);
+    planner
+}
+
+#[test]
+fn a_scan_visits_only_the_files_that_have_changed() {
+    let [small, large] = [200, 2_000].map(|count| {
+        let mut files = Files::new(count);
+        let slices = Vec::from_iter((1..=count).map(|number| files.slice(file(number), 100, &[(0, 100, 0)])));
+        let mut planner = idle_planner(&files);
+        files.state.cut(file(150), &extent(slices[149], 0, 100, 0), 10, 100);
+        visits::take();
+        assert_eq!(planner.next(&files.state, at_second(2), WRITTEN).map(|job| job.inode), Some(file(150)));
+        visits::take()
+    });
+    assert!(small < 100 && large < 100, "{small}, {large}");
+}
+
+#[test]
+fn an_unchanged_file_is_compacted_when_another_drops_their_slice() {
+    let mut files = Files::new(3);
+    files.slice(file(3), 1_000, &[(0, 1_000, 0)]);
+    let slice = files.slice(file(1), 100, &[(0, 90, 0)]);
+    files.state.insert_extent(file(2), &extent(slice, 0, 10, 90));
+    let mut planner = idle_planner(&files);
+    files.state.cut(file(1), &extent(slice, 0, 90, 0), 0, 90);
+    assert_eq!(all(&mut planner, &files.state, at_second(2)), [(file(2), vec![extent(slice, 0, 10, 90)])]);
+}
+
+#[test]
+fn an_unchanged_file_is_visited_again_when_it_is_idle_or_servers_join() {
+    let mut files = Files::new(2);
+    (0..4).for_each(|number| _ = files.slice(file(1), 10, &[(number * 10, 10, 0)]));
+    files.slice(file(2), 100, &[(0, 100, 0)]);
+    files.state.inodes.change(&file(2), |record| record.set_class("copies=3".parse().unwrap()));
+    let mut planner = idle_planner(&files);
+    let later = WallTime(WRITTEN.0 + 601_000_000_000);
+    let mut next = |files: &Files| planner.next(&files.state, at_second(602), later).map(|job| job.inode);
+    assert_eq!([next(&files), next(&files)], [Some(file(1)), None]);
+    for server in 1..=3 {
+        let record = mooseng_meta_state::ChunkServerRecord { address: "c:1".into(), rack: "".into() };
+        files.state.chunk_servers.insert(ServerId(server), record);
+    }
+    assert_eq!(next(&files), Some(file(2)));
 }
 
 /// The slices of each inline job, in job order.

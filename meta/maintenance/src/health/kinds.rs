@@ -1,5 +1,7 @@
 //! Counts slices by their storage class and by the losses that they can still bear. Pure.
 
+use mooseng_core::class::StorageClass;
+use mooseng_meta_state::ClassTotal;
 use mooseng_net::proto::admin::{SliceKind, SliceKindCount};
 use std::collections::BTreeMap;
 
@@ -12,6 +14,18 @@ impl KindCounts {
         count.kind = Some(kind);
         count.slices = count.slices.saturating_add(slices);
         count.bytes = count.bytes.saturating_add(bytes);
+    }
+
+    /// Counts the slices of a class that have not been added yet.
+    pub(super) fn add_rest_as_complete(&mut self, class: StorageClass, mut total: ClassTotal) {
+        for (_, count) in self.0.range((class.to_raw(), i32::MIN)..=(class.to_raw(), i32::MAX)) {
+            total.slices = total.slices.saturating_sub(count.slices);
+            total.bytes = total.bytes.saturating_sub(count.bytes);
+        }
+        if total.slices > 0 {
+            let kind = SliceKind { class: class.to_raw(), bearable_losses: class.parity().into() };
+            self.add(kind, total.slices, total.bytes);
+        }
     }
 
     pub fn into_sorted(self) -> Vec<SliceKindCount> {

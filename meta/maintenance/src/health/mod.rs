@@ -13,6 +13,7 @@ pub use kinds::KindCounts;
 pub use sum::sum;
 pub use walk::{FoundFiles, TreePosition, find_files};
 
+use crate::batch::{Batch, suspects};
 use crate::registry::{Registry, ServerLiveness};
 use crate::repair::{DrainCounter, DrainCounts};
 use mooseng_core::id::{PartId, ServerId, SliceId};
@@ -69,6 +70,10 @@ impl HealthView {
         let alive = servers.values().filter(|liveness| **liveness == ServerLiveness::Alive).count();
         let drains = DrainCounter::new(state, &registry, now);
         Some(Self { registry, now, servers, alive, away, drains })
+    }
+
+    fn is_suspect(&self, server: ServerId) -> bool {
+        self.servers.get(&server) != Some(&ServerLiveness::Alive) || self.drains.drains.contains_key(&server)
     }
 
     /// The servers of the parts that are not known to be damaged.
@@ -149,6 +154,8 @@ pub struct HealthPass {
     pub kinds: KindCounts,
     /// The parts that were taken to be intact, by server. A server that stores fewer has lost some unnoticed.
     pub parts: BTreeMap<ServerId, u64>,
+    /// The parts that are known to be damaged or missing, by server.
+    pub damaged: BTreeMap<ServerId, u64>,
     /// The parts that repair can rebuild.
     pub rebuilds: u64,
     /// The draining servers that have parts.
@@ -161,7 +168,6 @@ pub struct HealthPass {
 impl HealthPass {
     fn add(&mut self, view: &HealthView, info: &SliceInfo, is_held: bool) {
         let (counts, health) = (&mut self.counts, view.health(info));
-        counts.live += u64::from(!is_held);
         if !is_held && let Some(kind) = view.kind(info) {
             self.kinds.add(kind, 1, info.length.into());
         }
@@ -180,12 +186,30 @@ impl HealthPass {
                 self.rebuilds += possible as u64;
             }
         }
-        view.intact(info).for_each(|server| *self.parts.entry(server).or_default() += 1);
+        for (index, server) in (0..).zip(&info.parts) {
+            let part = PartId { slice: info.slice, index };
+            if let Some(server) = server.filter(|server| view.registry.is_damaged(part, *server)) {
+                *self.damaged.entry(server).or_default() += 1;
+            }
+        }
         view.drains.add(&mut self.drains, info, !health.is_unreadable());
+    }
+
+    /// Adds the slices that the pass has not visited, from the state's totals.
+    fn finish(mut self, state: &State) -> Self {
+        for (class, total) in state.class_totals() {
+            self.counts.live += total.slices;
+            self.kinds.add_rest_as_complete(class, total);
+        }
+        for server in state.servers_with_parts() {
+            let damaged = self.damaged.get(&server).copied().unwrap_or(0);
+            self.parts.insert(server, state.parts_digest(server).parts.saturating_sub(damaged));
+        }
+        self
     }
 }
 
-/// Counts all slices in batches. It discards its counts when the term, a server's liveness, a drain or its slots
+/// Counts the suspects in batches. It discards its counts when the term, a server's liveness, a drain or its slots
 /// change, so it never returns counts from before a failure.
 #[derive(Default)]
 pub struct HealthCounter {
@@ -213,11 +237,12 @@ impl HealthCounter {
         }
         let (pass, from) = self.current.take().unzip();
         let mut pass = pass.unwrap_or(HealthPass { begun: view.now, ..HealthPass::default() });
-        let mut slices = state.slices_from(from);
-        slices.by_ref().take(slices_max).for_each(|info| pass.add(view, &info, state.is_held(info.slice)));
-        match slices.next() {
-            Some(next) => self.current = Some((pass, next.slice)),
-            None => self.complete = Some(pass),
+        let suspects = suspects(state, &view.registry, from, |server| view.is_suspect(server));
+        let batch = Batch::new(state, suspects, slices_max);
+        batch.slices.iter().for_each(|info| pass.add(view, info, state.is_held(info.slice)));
+        match batch.next {
+            Some(next) => self.current = Some((pass, next)),
+            None => self.complete = Some(pass.finish(state)),
         }
         self.complete.clone()
     }

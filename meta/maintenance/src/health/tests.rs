@@ -103,7 +103,7 @@ fn counts_from_before_a_failure_or_an_election_are_never_returned() {
     let mut four_batches = |cluster: &Cluster| {
         [(); 4].map(|()| advance(&mut counter, cluster, 2).map(|counts| (counts.live, counts.at_risk)))
     };
-    assert_eq!(four_batches(&cluster), [None, None, Some((5, 0)), Some((5, 0))]);
+    assert_eq!(four_batches(&cluster), [Some((5, 0)); 4], "complete slices need no visit");
     cluster.wait(3, &ALL[1..]);
     assert_eq!(four_batches(&cluster), [None, None, Some((5, 5)), Some((5, 5))]);
     cluster.registry.lead(2, cluster.now);

@@ -2,20 +2,20 @@
 
 use super::*;
 use crate::repair::tests::Cluster;
-use mooseng_core::id::SliceId;
 use mooseng_meta_state::fixtures::at_second;
+use std::time::Duration;
 
 fn part(slice: SliceId, index: u8) -> PartId {
     PartId { slice, index }
 }
 
 fn listed(part: PartId) -> ListedPart {
-    ListedPart { part, incarnation: 7, damaged: false }
+    ListedPart { part, damaged: false }
 }
 
 fn page(server: u64, after: Option<PartId>, parts: &[PartId], complete: bool) -> InventoryPage {
     let parts = parts.iter().copied().map(listed).collect();
-    InventoryPage { server: ServerId(server), after, parts, complete }
+    InventoryPage { server: ServerId(server), slot: Slot::default(), after, parts, complete }
 }
 
 /// Three slices with two copies each: the first two on servers 1 and 2, the third on 3 and 2.
@@ -45,7 +45,7 @@ fn stays_damaged_after_return() -> bool {
     for parts in [vec![part(first, 0)], vec![part(first, 0), part(second, 0)]] {
         let found = compare(&cluster.state, &page(1, None, &parts, true), 100);
         let to_verify =
-            record_findings(&cluster.state, &mut cluster.registry, cluster.now, (ServerId(1), 1), &found);
+            record_findings(&cluster.state, &mut cluster.registry, cluster.now, ServerId(1), 1, &found);
         assert_eq!(to_verify, []);
         assert!(parts.len() > 1 || cluster.registry.is_damaged(part(second, 0), ServerId(1)));
     }
@@ -58,12 +58,13 @@ fn part_that_returns_is_no_longer_marked_damaged() {
 }
 
 #[test]
-fn part_listed_as_damaged_counts_as_absent() {
+fn part_listed_as_damaged_is_not_present() {
     let (cluster, [first, second, _]) = cluster();
     let mut all = page(1, None, &[part(first, 0), part(second, 0)], true);
     all.parts[1].damaged = true;
-    let (absent, present) = (vec![part(second, 0)], vec![part(first, 0)]);
-    assert_eq!(compare(&cluster.state, &all, 100), Findings { absent, present, ..Findings::default() });
+    let expected =
+        Findings { damaged: vec![part(second, 0)], present: vec![part(first, 0)], ..Findings::default() };
+    assert_eq!(compare(&cluster.state, &all, 100), expected);
 }
 
 #[test]
@@ -104,34 +105,39 @@ fn stray_part_of_a_degraded_slice_is_kept() {
 }
 
 #[test]
-fn stray_part_must_be_observed_for_the_grace_period() {
-    let mut tracker = StrayTracker::default();
-    let (slice, grace) = (cluster().1[0], Duration::from_secs(60));
-    let (server, one) = (ServerId(1), listed(part(slice, 0)));
-    assert!(
-        !tracker.observe(server, one, at_second(0), grace)
-            && !tracker.observe(server, one, at_second(59), grace)
-    );
-    assert!(tracker.observe(server, one, at_second(60), grace));
-    let other = ListedPart { incarnation: 8, ..one };
-    assert!(!tracker.observe(server, other, at_second(61), grace), "the part has a new incarnation");
-    tracker.finish_scan(server, at_second(62));
-    assert!(!tracker.observe(server, other, at_second(200), grace), "it was gone in between");
+fn strays_that_cannot_be_deleted_leave_space_for_others() {
+    let mut queue = StrayQueue::default();
+    let one = |number: usize| part(SliceId::from_raw(number as u64 + 1).unwrap(), 0);
+    (0..strays::STRAYS_MAX).for_each(|number| queue.found(ServerId(1), one(number), at_second(9)));
+    for fitting in [0, 1] {
+        queue.found(ServerId(2), one(0), at_second(1));
+        assert_eq!(queue.due(at_second(1), 9).len(), fitting);
+        queue.retry(ServerId(1), one(7), at_second(10));
+    }
 }
 
-/// A server with very many stray parts fails permanently.
 #[test]
-fn strays_on_dead_servers_do_not_fill_the_tracker() {
-    let mut tracker = StrayTracker::default();
-    let (at, grace) = (Instant::ZERO, Duration::ZERO);
-    let one = |number: usize| listed(part(SliceId::from_raw(number as u64 + 1).unwrap(), 0));
-    (0..STRAYS_MAX).for_each(|number| assert!(tracker.observe(ServerId(1), one(number), at, grace)));
-    assert!(!tracker.observe(ServerId(2), one(0), at, grace), "the table is full");
-    tracker.deleted(ServerId(1), one(7).part);
-    assert!(
-        tracker.observe(ServerId(2), one(0), at, grace) && !tracker.observe(ServerId(2), one(1), at, grace)
+fn a_restarted_server_is_compared_at_once_and_the_others_take_turns() {
+    let (mut cluster, _) = cluster();
+    let mut schedule = Schedule::default();
+    let mut round = |cluster: &mut Cluster, restarted: &[u64]| {
+        cluster.wait(1, &[1, 2, 3]);
+        for server in restarted {
+            cluster.registry.record_heartbeat(ServerId(*server), 2, Default::default(), cluster.now);
+        }
+        let servers = schedule.start(&cluster.state, &cluster.registry, cluster.now);
+        for server in &servers {
+            let parts = if server.0 == 3 { 100_000 } else { 0 };
+            let effort = Effort { parts, is_complete: true, ..Effort::default() };
+            schedule.finish(*server, effort, Duration::ZERO, cluster.now);
+        }
+        Vec::from_iter(servers.iter().map(|server| server.0))
+    };
+    assert_eq!(round(&mut cluster, &[]), [1, 2, 3, 4, 5, 6]);
+    assert_eq!(
+        [(); 4].map(|()| round(&mut cluster, &[])),
+        [[1], [2], [1], [2]],
+        "3 rests after its long list"
     );
-    tracker.retain_servers(&BTreeSet::from([ServerId(2)]));
-    assert!(tracker.observe(ServerId(2), one(1), at, grace));
-    assert_eq!(tracker.parts.len(), 2);
+    assert_eq!(round(&mut cluster, &[3]), [1, 3]);
 }

@@ -108,22 +108,25 @@ pub enum StillNeeded {
     Slices(u64),
 }
 
-/// Checks that retiring a server loses no data, and no redundancy that the cluster still has. Visits all slices.
+/// Checks that retiring a server loses no data, and no redundancy that the cluster still has. `slices` is a batch of
+/// the server's slices.
 pub fn check_retirement(
     state: &State,
     registry: &Registry,
     now: Instant,
     server: ServerId,
+    slices: &[SliceInfo],
 ) -> Result<(), StillNeeded> {
     let view = View { state, registry, now };
-    let held = state.live.iter().filter(|(_, live)| live.servers.holds(server));
-    let (count, why): (usize, fn(u64) -> StillNeeded) = if view.liveness(server) == ServerLiveness::Lost {
-        let infos = held.map(|(slice, live)| live.info(*slice));
-        let needed =
-            infos.filter(|info| view.readable(&view.healthy(info)).len() < usize::from(info.class.data()));
-        (needed.count(), StillNeeded::Slices)
-    } else {
-        (held.count(), StillNeeded::Parts)
-    };
-    if count == 0 { Ok(()) } else { Err(why(count as u64)) }
+    let parts = state.parts_digest(server).parts;
+    if parts > 0 && view.liveness(server) != ServerLiveness::Lost {
+        return Err(StillNeeded::Parts(parts));
+    }
+    let needed = slices
+        .iter()
+        .filter(|info| view.readable(&view.healthy(info)).len() < usize::from(info.class.data()));
+    match needed.count() {
+        0 => Ok(()),
+        count => Err(StillNeeded::Slices(count as u64)),
+    }
 }

@@ -7,6 +7,7 @@
 //! Pure: it reads the state and the registry and returns orders. The maintenance loop executes them and
 //! commits each new location by compare-and-swap, so a stale order is harmless.
 
+mod crowding;
 mod drain;
 mod failures;
 mod pass;
@@ -16,14 +17,18 @@ mod survivors;
 mod targets;
 #[cfg(test)]
 pub(crate) mod tests;
+mod window;
 
+pub use crowding::Crowding;
 pub use drain::{DrainCounter, DrainCounts, StillNeeded, check_retirement};
 pub use failures::Failures;
 pub use pass::RepairPass;
 pub use rebalance::{RebalancePass, RebalancePlan, awaited_server, plan_rebalance};
 pub use speed::RepairSpeed;
 pub use survivors::Survivors;
+pub use window::{RoundResults, Window};
 
+use crate::batch::{self, Batch};
 use crate::registry::{Registry, ServerLiveness};
 use mooseng_core::id::{GroupId, PartId, ServerId, SliceId};
 use mooseng_core::namespace::SliceInfo;
@@ -105,7 +110,8 @@ pub struct RepairRound<'a> {
     pub now: Instant,
     /// The first slice of this batch, and of the next. `None` is the start, or the end, of all slices.
     pub batch: (Option<SliceId>, Option<SliceId>),
-    /// Each target starts its orders in this sequence.
+    pub slices_max: usize,
+    /// Each target starts its orders in this sequence. Slices with a rebuild from an earlier round are skipped.
     pub orders: &'a [Order],
 }
 
@@ -135,22 +141,34 @@ impl SliceCounts {
     }
 }
 
-/// Plans repairs for up to `slices_max` slices, starting at `from`.
+/// The slices from `from` on that may need a repair or a move.
+pub fn suspects<'a>(
+    state: &'a State,
+    registry: &'a Registry,
+    crowding: &'a Crowding,
+    now: Instant,
+    from: Option<SliceId>,
+) -> impl Iterator<Item = SliceId> + 'a {
+    let view = View { state, registry, now };
+    let is_leaving =
+        |server| view.liveness(server) == ServerLiveness::Lost || state.server_mode(server).is_draining();
+    batch::union(vec![batch::suspects(state, registry, from, is_leaving), Box::new(crowding.slices(from))])
+}
+
 pub fn plan(
     state: &State,
     registry: &Registry,
     failures: &Failures,
     now: Instant,
-    from: Option<SliceId>,
-    slices_max: usize,
+    batch: &Batch,
 ) -> RepairPlan {
     let view = View { state, registry, now };
-    let mut plan = scan(view, &Targets::new(view.candidates(), failures, now), from, slices_max);
+    let mut plan = scan(view, &Targets::new(view.candidates(), failures, now), batch);
     plan.orders.sort_by_cached_key(|order| (failures.urgency(order), order.slice.slice, order.index));
     plan
 }
 
-/// Like [`plan`], but without orders, which are most of its cost.
+/// Counts up to `slices_max` slices that may lack parts. It plans no orders, which are most of the cost of [`plan`].
 pub fn count(
     state: &State,
     registry: &Registry,
@@ -158,21 +176,19 @@ pub fn count(
     from: Option<SliceId>,
     slices_max: usize,
 ) -> RepairPlan {
-    scan(
-        View { state, registry, now },
-        &Targets::new(Candidates::default(), &Failures::default(), now),
-        from,
-        slices_max,
-    )
+    let view = View { state, registry, now };
+    let suspects =
+        batch::suspects(state, registry, from, |server| view.liveness(server) != ServerLiveness::Alive);
+    let batch = Batch::new(state, suspects, slices_max);
+    let mut plan = scan(view, &Targets::new(Candidates::default(), &Failures::default(), now), &batch);
+    // The last batch stands for all slices.
+    plan.counts.live = if batch.next.is_none() { state.stored_slices() } else { 0 };
+    plan
 }
 
-fn scan(view: View<'_>, targets: &Targets<'_>, from: Option<SliceId>, slices_max: usize) -> RepairPlan {
-    let mut plan = RepairPlan::default();
-    let mut slices = view.state.slices_from(from);
-    for info in slices.by_ref().take(slices_max) {
-        plan_slice(&mut plan, &info, view, targets);
-    }
-    plan.next = slices.next().map(|info| info.slice);
+fn scan(view: View<'_>, targets: &Targets<'_>, batch: &Batch) -> RepairPlan {
+    let mut plan = RepairPlan { next: batch.next, ..RepairPlan::default() };
+    batch.slices.iter().for_each(|info| plan_slice(&mut plan, info, view, targets));
     plan
 }
 

@@ -1,6 +1,6 @@
 //! Orders repairs across all slices of a group, although the planner sees only one batch of slices at a time.
 //!
-//! A pass visits all slices. It executes the orders that reach its threshold of urgency, and defers the others. The
+//! A pass visits all suspects. It executes the orders that reach its threshold of urgency, and defers the others. The
 //! most urgent deferred order sets the threshold of the next pass. So the memory needed does not depend on the
 //! number of repairs. Pure.
 
@@ -43,7 +43,7 @@ impl RepairPass {
         self.from
     }
 
-    /// Takes the orders to execute now. If the batch holds all slices, the plan's order is enough.
+    /// Takes the orders to execute now. If the batch holds all suspects, the plan's order is enough.
     pub fn select(&mut self, plan: &mut RepairPlan, failures: &Failures) -> Vec<Order> {
         let orders = std::mem::take(&mut plan.orders);
         self.has_orders |= !orders.is_empty();

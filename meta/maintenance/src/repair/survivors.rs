@@ -1,11 +1,12 @@
 //! Checks the parts that must outlive a lost server against the inventories of their servers. Pure.
 //!
 //! The leader's registry does not suffice for a retirement. It lacks the damage that was reported to an earlier leader
-//! or an earlier owner of the slot, and it learns of missing parts only when a scan gets there.
+//! or an earlier owner of the slot, and it learns of missing parts only from its next comparison.
 
 use super::View;
 use crate::registry::Registry;
 use mooseng_core::id::{PartId, ServerId, SliceId};
+use mooseng_core::namespace::SliceInfo;
 use mooseng_core::time::Instant;
 use mooseng_meta_state::State;
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,14 +20,14 @@ pub struct Survivors {
 }
 
 impl Survivors {
-    /// Visits all slices.
-    pub fn new(state: &State, registry: &Registry, now: Instant, lost: ServerId) -> Self {
+    /// `slices` is a batch of the lost server's slices.
+    pub fn new(state: &State, registry: &Registry, now: Instant, slices: &[SliceInfo]) -> Self {
         let (view, mut survivors) = (View { state, registry, now }, Self::default());
-        for (&slice, live) in state.live.iter().filter(|(_, live)| live.servers.holds(lost)) {
-            let readable = view.readable(&view.healthy(&live.info(slice)));
+        for info @ &SliceInfo { slice, class, .. } in slices {
+            let readable = view.readable(&view.healthy(info));
             // `check_retirement` judges the others.
-            if readable.len() >= usize::from(live.class.data()) {
-                survivors.needed.insert(slice, live.class.data());
+            if readable.len() >= usize::from(class.data()) {
+                survivors.needed.insert(slice, class.data());
                 for (index, server) in readable {
                     survivors.unlisted.entry(server).or_default().insert(PartId { slice, index });
                 }

@@ -6,6 +6,7 @@ mod rebalance;
 use super::{
     FREE_BYTES_MIN, Failures, Order, Reason, RepairPass, RepairPlan, SliceCounts, forget_lost, note_damaged,
 };
+use crate::batch::Batch;
 use crate::registry::{Registry, RegistryConfig, ServerSpace};
 use mooseng_core::class::StorageClass;
 use mooseng_core::id::{InodeId, PartId, ServerId, SliceId};
@@ -92,7 +93,11 @@ impl Cluster {
     }
 
     fn plan_from(&self, from: Option<SliceId>, slices_max: usize) -> RepairPlan {
-        super::plan(&self.state, &self.registry, &self.failures, self.now, from, slices_max)
+        super::plan(&self.state, &self.registry, &self.failures, self.now, &self.batch(from, slices_max))
+    }
+
+    fn batch(&self, from: Option<SliceId>, slices_max: usize) -> Batch {
+        Batch::new(&self.state, self.state.slices_from(from).map(|info| info.slice), slices_max)
     }
 
     /// Advances time by a second and executes the orders, except those for `failing` targets.

@@ -184,7 +184,7 @@ pub fn check_slices(pass: &HealthPass, survey: &BuildSurvey) -> Result<(), Strin
     if pass.counts.incomplete() > 0 {
         return Err("slices lack parts; see `mooseng status`".to_owned());
     }
-    // The leader notices an emptied disk only when its scan gets there.
+    // The leader may not have compared the inventory of an emptied disk yet.
     let mut chunk_servers = survey.reports().filter(|(server, _)| server.kind() == ServerKind::Chunk);
     let expected = |server: &SurveyedServer| pass.parts.get(&ServerId(server.server)).copied().unwrap_or(0);
     match chunk_servers.find(|(server, report)| report.parts < expected(server)) {

@@ -3,14 +3,16 @@
 
 use crate::MetaServer;
 use crate::groups::require_all_slots;
-use crate::maintenance::{name, page};
+use crate::maintenance::{listed_parts, name};
 use futures::stream::{FuturesUnordered, StreamExt};
 use mooseng_core::env::Address;
 use mooseng_core::id::{GroupId, PartId, ServerId, SliceId};
 use mooseng_core::identity::Principal;
 use mooseng_core::namespace::Refusal;
 use mooseng_core::setting::Drain;
-use mooseng_core::{plant, probe};
+use mooseng_core::time::Instant;
+use mooseng_core::{limit, plant, probe};
+use mooseng_meta_maintenance::batch::Batch;
 use mooseng_meta_maintenance::repair::{StillNeeded, Survivors, check_retirement};
 use mooseng_meta_state::State;
 use mooseng_meta_state::command::{CommandKind, ModeChange, Reply};
@@ -29,8 +31,8 @@ use std::time::Duration;
 
 /// The longest maintenance period: 30 days.
 const MAINTENANCE_MS_MAX: u64 = 30 * 86_400_000;
-/// The size of a slice's record, which determines the cost of the check before a retirement.
-const SLICE_BYTES: usize = 40;
+/// Max slices in one step of the check before a retirement.
+const CHECKED_SLICES_MAX: usize = 4_096;
 /// Max time for the inventories that this check reads. A hostile server's inventory may never end.
 const INVENTORIES_MAX: Duration = Duration::from_secs(20);
 
@@ -128,51 +130,51 @@ impl MetaServer {
         require_all_slots(&root, &self.ask_all(Question::CheckRetirement(server.0)).await?)
     }
 
-    /// Checks the slices of one group.
+    /// Checks the server's slices in one group, a batch at a time.
     pub(crate) async fn check_retirement_in(&self, state: State, server: ServerId) -> Result<(), Status> {
-        let mut registry = self.tables(state.group()).with_registry(|registry| registry.clone());
-        registry.outdate_scans(&state);
+        let registry = self.tables(state.group()).with_registry(|registry| registry.clone());
         let now = self.env.clock().now();
-        // A lost server cannot be scanned, so the operator decides, with `--force`.
-        let is_unscanned = registry.may_hold_moved_parts(server, state.generation());
-        let bytes = state.live.len() * SLICE_BYTES;
-        let copy = state.clone();
-        let check = move || {
-            check_retirement(&copy, &registry, now, server)
-                .map(|()| Survivors::new(&copy, &registry, now, server))
-        };
-        let survivors = self.env.compute(bytes, check).await.map_err(|why| {
-            probe!("a chunk server is still needed");
-            still_needed(server, why)
-        })?;
-        if is_unscanned {
-            let why = format!(
-                "chunk server {} may hold parts that the restored metadata do not list; try again after the leader \
-                 has scanned it, or check `mooseng fsck` and use --force",
-                server.0
-            );
-            return Err(Status::new(Code::Invalid, why));
-        }
-        match plant!("retirement-trusts-the-registry", self.count_unconfirmed(&state, survivors).await, 0) {
-            0 => Ok(()),
-            slices => {
+        let mut from = None;
+        let mut after = None;
+        loop {
+            let Batch { slices, next } =
+                Batch::new(&state, state.slices_on(server, from), limit!(CHECKED_SLICES_MAX, 2));
+            check_retirement(&state, &registry, now, server, &slices).map_err(|why| {
+                probe!("a chunk server is still needed");
+                still_needed(server, why)
+            })?;
+            let survivors = Survivors::new(&state, &registry, now, &slices);
+            let count = self.count_unconfirmed(&state, survivors, after, now + INVENTORIES_MAX);
+            if let slices @ 1.. = plant!("retirement-trusts-the-registry", count.await, 0) {
                 let why = format!(
                     "slices ({slices}) may need chunk server {}: the other servers have listed too few intact parts \
                      in time; try again, or wait until `mooseng status` shows that repair has finished",
                     server.0
                 );
-                Err(Status::new(Code::Invalid, why))
+                return Err(Status::new(Code::Invalid, why));
+            }
+            after = slices.last().map(|info| PartId { slice: info.slice, index: u8::MAX });
+            from = next;
+            if from.is_none() {
+                return Ok(());
             }
         }
     }
 
     /// Reads the inventories of the survivors' servers, until all slices are confirmed or the time is up.
-    async fn count_unconfirmed(&self, state: &State, mut survivors: Survivors) -> usize {
-        let (config, end) = (&self.config.maintenance, self.env.clock().now() + INVENTORIES_MAX);
+    async fn count_unconfirmed(
+        &self,
+        state: &State,
+        mut survivors: Survivors,
+        start: Option<PartId>,
+        end: Instant,
+    ) -> usize {
+        let config = &self.config.maintenance;
         let list = |server: ServerId, after: Option<PartId>, last: PartId| async move {
             let address = Address::new(&*state.chunk_server(server)?.address);
             let request = InventoryRequest {
-                after: after.map(|after| name(after, 0)),
+                after: after.map(name),
+                slot: None,
                 limit: config.inventory_max,
                 server: server.0,
             };
@@ -181,22 +183,26 @@ impl MetaServer {
                 .inventory(&request, end.min(self.env.clock().now() + config.call_timeout))
                 .await
                 .ok()?;
-            Some((page(state, server, after, &reply), last))
+            let parts = listed_parts(state, &reply);
+            let next = parts
+                .last()
+                .map(|listed| listed.part)
+                .filter(|next| !reply.complete && after < Some(*next) && *next < last);
+            Some((server, parts, next, last))
         };
         let mut calls = FuturesUnordered::new();
         for (server, last) in survivors.servers() {
-            calls.push(list(server, None, last));
+            calls.push(list(server, start, last));
         }
         while survivors.unconfirmed() > 0
             && let Some(result) = calls.next().await
         {
-            let Some((page, last)) = result else { continue };
-            for listed in page.parts.iter().filter(|listed| !listed.damaged) {
-                survivors.listed_intact(page.server, listed.part);
+            let Some((server, parts, next, last)) = result else { continue };
+            for listed in parts.iter().filter(|listed| !listed.damaged) {
+                survivors.listed_intact(server, listed.part);
             }
-            let after = page.parts.last().map(|listed| listed.part);
-            if !page.complete && page.after < after && after < Some(last) {
-                calls.push(list(page.server, after, last));
+            if next.is_some() {
+                calls.push(list(server, next, last));
             }
         }
         survivors.unconfirmed()

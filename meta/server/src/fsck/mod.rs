@@ -136,7 +136,7 @@ impl PartCheck<'_> {
 
     /// Enters a server's whole inventory into the table.
     async fn list(&self, server: ServerId, verify: bool) {
-        let mut request = InventoryRequest { after: None, limit: 0, server: server.0 };
+        let mut request = InventoryRequest { server: server.0, ..Default::default() };
         while let Some(client) = self.client(server) {
             let Ok(page) = self.leader.repeat(|deadline| client.inventory(&request, deadline)).await else {
                 self.silent().insert(server);

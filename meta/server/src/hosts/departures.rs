@@ -14,7 +14,7 @@ use std::time::Duration;
 
 const PAUSE_MIN: Duration = Duration::from_millis(500);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
-/// A round may visit all slices, so the pause is this many times as long.
+/// A round may visit all slices of a lost server, so the pause is this many times as long.
 const PAUSE_FACTOR: u32 = 4;
 
 pub(crate) async fn finish_departures(server: Arc<MetaServer>) {
@@ -35,10 +35,7 @@ async fn round(server: &MetaServer) -> Result<(), Status> {
             if !state.server_mode(chunk).is_draining() {
                 server.change_mode(chunk, ModeChange::Drain(Drain::KeepSpread)).await?;
             }
-            // This also keeps a lost server: after a restore, it may have the only copy of a moved part.
-            let is_unscanned =
-                server.with_registry(|registry| registry.may_hold_moved_parts(chunk, state.generation()));
-            is_empty &= !is_unscanned && server.retire_chunk_server(chunk, false).await.is_ok();
+            is_empty &= server.retire_chunk_server(chunk, false).await.is_ok();
         }
         let has_replica = view.answer.members.iter().any(|(_, member)| member.server == number)
             || (host.metadata && Box::pin(server.may_be_member(number)).await);

@@ -1,7 +1,6 @@
 //! Counts the slices as repair sees them, and logs losses. It has its own cursor, because a repair pass can take hours.
 
 use super::MaintenanceRound;
-use mooseng_core::env::sleep;
 use mooseng_core::event::Event;
 use mooseng_core::id::SliceId;
 use mooseng_core::probe;
@@ -18,10 +17,12 @@ pub(super) struct HealthCursor {
 
 impl MaintenanceRound<'_> {
     /// Counts one batch of slices, and publishes the totals at the end of a pass.
-    pub(super) fn count(&self, cursor: &mut HealthCursor) {
+    pub(super) async fn count(&self, cursor: &mut HealthCursor) {
         let registry = self.tables.with_registry(|registry| registry.clone());
         let slices_max = self.server.config.maintenance.slices_max;
-        let batch = repair::count(&self.state, &registry, self.now(), cursor.from, slices_max);
+        let now = self.now();
+        let from = cursor.from;
+        let batch = self.compute(move |state| repair::count(state, &registry, now, from, slices_max)).await;
         (cursor.from, cursor.lost) = (batch.next, cursor.lost.or(batch.lost.first().copied()));
         cursor.counts.add(batch.counts);
         if batch.next.is_some() {
@@ -36,16 +37,9 @@ impl MaintenanceRound<'_> {
         }
     }
 
-    /// Keeps the counts current. A rebuild may wait a minute for a server that has just failed.
-    pub(super) async fn keep_counting(&self, cursor: &mut HealthCursor) {
-        loop {
-            sleep(&self.server.env, self.server.config.maintenance.pause).await;
-            self.count(cursor);
-        }
-    }
-
     /// Drops the damage reports for parts that are no longer assigned to their server.
     pub(super) fn forget_stale_damage(&self, cursor: &HealthCursor) {
+        self.tables.with_registry(|registry| registry.prune_missing(&self.state));
         if cursor.from.is_none() {
             let is_stale = |part, server| !inventory::is_assigned(&self.state, part, server);
             self.tables.with_registry(|registry| registry.forget(is_stale));

@@ -1,54 +1,54 @@
-//! The leader's maintenance loop. Each round deletes the parts of garbage slices, scans a chunk server's
-//! inventory, and rebuilds lost parts, as planned by [`mooseng_meta_maintenance::collect`] and [`mooseng_meta_maintenance::repair`]. Garbage status
-//! and part locations are committed to the log, so overlapping leaders do no harm.
+//! The leader's maintenance loop. Each round counts the slices that lack parts, and starts the tasks that have work:
+//! repair, garbage, strays, and one for each inventory. None waits for another. Garbage status and part locations are
+//! committed to the log, so overlapping leaders do no harm.
 
 mod adopt;
 mod backup;
+mod garbage;
 mod health;
+mod inventory;
+mod leadership;
 mod rebuild;
-mod scan;
+mod repair;
+mod strays;
 
-pub(super) use scan::page;
+pub(super) use inventory::listed_parts;
 
 use super::chunk_servers::leads;
 use super::tables::LeaderTables;
 use crate::MetaServer;
-use backup::BackupCursor;
-use futures::future::{join_all, select};
 use health::HealthCursor;
+use leadership::Leadership;
 use mooseng_core::env::{Address, sleep};
 use mooseng_core::id::{GroupId, PartId, ServerId};
 use mooseng_core::time::Instant;
-use mooseng_core::{limit, probe};
-use mooseng_meta_maintenance::collect::GarbageCollector;
-use mooseng_meta_maintenance::inventory::StrayTracker;
 use mooseng_meta_maintenance::registry::ServerLiveness;
-use mooseng_meta_maintenance::repair::{Failures, RebalancePass, RepairPass, RepairSpeed, SliceCounts};
+use mooseng_meta_maintenance::repair::{RepairSpeed, SliceCounts};
 use mooseng_meta_service::FileServiceHandle;
 use mooseng_meta_state::State;
 use mooseng_meta_state::command::{CommandKind, ModeChange};
 use mooseng_net::convert::PARTS_MAX;
 use mooseng_net::proto::chunk::{ChunkClient, DeletePartsRequest, PartName, RebuildMark};
-use std::collections::BTreeMap;
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The pause between rounds while repairs are waiting.
+/// The pause between the rounds of a task that has more work.
 const BUSY_PAUSE: Duration = Duration::from_millis(10);
-/// Max inventory pages of one chunk server in a row. A hostile server's inventory may never end.
-const TURN_PAGES_MAX: u32 = 64;
+/// A batch of more slices than this would delay the group's task, so it runs on another thread.
+const INLINE_SLICES_MAX: usize = 1_000;
+/// The size of a slice's record, which determines the cost of a batch.
+const SLICE_BYTES: usize = 40;
 
 /// The limits of one round.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct MaintenanceConfig {
     /// The pause between rounds.
     pub pause: Duration,
-    /// Max garbage slices deleted per round.
+    /// Max garbage slices or strays deleted per round.
     pub garbage_max: usize,
     /// How long the parts of garbage slices are kept, for clients that still read with an older map.
     pub grace: Duration,
-    /// Max parts listed per round.
+    /// Max parts listed per call.
     pub inventory_max: u32,
     /// Max slices counted or compared with an inventory per round.
     pub slices_max: usize,
@@ -85,7 +85,7 @@ impl Default for MaintenanceConfig {
 /// This leader's maintenance statistics, for status replies.
 #[derive(Clone, Copy, Default)]
 pub(super) struct MaintenanceProgress {
-    /// The result of the last complete pass over all slices.
+    /// The result of the last complete pass over the suspects.
     pub(super) counts: Option<SliceCounts>,
     /// The number of parts rebuilt, without those that a drain or a rebalance has moved.
     pub(super) repaired: u64,
@@ -99,108 +99,83 @@ pub(super) struct MaintenanceProgress {
     pub(super) failing_target: Option<ServerId>,
 }
 
-/// The position of the inventory scan.
-#[derive(Default)]
-struct ScanCursor {
-    server: Option<ServerId>,
-    /// The scan continues after this part.
-    after: Option<PartId>,
-    /// When the scan of this server began.
-    begun: Instant,
-    /// The pages read in this server's turn.
-    pages: u32,
-    /// The scan of this server has found a stray part.
-    has_strays: bool,
-    /// `after`, `begun` and `has_strays` of the scans that continue in their server's next turn.
-    paused: BTreeMap<ServerId, (Option<PartId>, Instant, bool)>,
-    strays: StrayTracker,
-}
-
-impl ScanCursor {
-    fn go_to(&mut self, server: Option<ServerId>, now: Instant) {
-        let paused = server.and_then(|server| self.paused.remove(&server));
-        (self.after, self.begun, self.has_strays) = paused.unwrap_or((None, now, false));
-        (self.server, self.pages) = (server, 0);
-    }
-
-    /// Counts a page of an unfinished scan. If that ends the server's turn, saves the position and returns true.
-    fn pause_if_due(&mut self, server: ServerId) -> bool {
-        self.pages += 1;
-        let is_due = self.pages >= limit!(TURN_PAGES_MAX, 2);
-        if is_due {
-            self.paused.insert(server, (self.after, self.begun, self.has_strays));
-        }
-        is_due
-    }
-}
-
-/// The state carried from one round to the next.
-#[derive(Default)]
+/// What the loop carries from one round of a term to the next.
 struct Cursor {
-    collector: GarbageCollector,
-    backup: BackupCursor,
-    scan: ScanCursor,
+    leadership: Arc<Leadership>,
     health: HealthCursor,
-    repair: RepairPass,
-    rebalance: RebalancePass,
-    failures: Failures,
+    /// The running backup, and since when this leader has had no open image of it.
+    unattended: Option<(u64, Instant)>,
 }
 
 pub(super) async fn run(server: Arc<MetaServer>, group: GroupId) {
     let tables = server.tables(group);
-    let (mut cursor, mut pause) = (Cursor::default(), server.config.maintenance.pause);
+    let mut cursor: Option<Cursor> = None;
     for number in 0.. {
-        sleep(&server.env, std::mem::replace(&mut pause, server.config.maintenance.pause)).await;
-        if !server.is_due(group, number) && !cursor.repair.is_busy() && !cursor.rebalance.is_busy() {
+        sleep(&server.env, server.config.maintenance.pause).await;
+        if !server.is_due(group, number) {
             continue;
         }
         server.close_idle_images(group).await;
         let Ok(handle) = server.replicas.serving(group) else { continue };
         let Ok((view, state)) = handle.copy().await else { continue };
-        if !leads(&view) {
-            cursor = Cursor::default();
+        let term = view.answer.term;
+        if cursor.take_if(|cursor| !leads(&view) || cursor.leadership.term != term).is_some() {
             tables.with_progress(|progress| *progress = MaintenanceProgress::default());
+        }
+        if !leads(&view) {
             continue;
         }
-        tables
-            .with_registry(|registry| registry.lead_group(group, view.answer.term, server.env.clock().now()));
-        let round = MaintenanceRound { server: &server, tables, handle, state, term: view.answer.term };
+        tables.with_registry(|registry| registry.lead_group(group, term, server.env.clock().now()));
+        let Cursor { leadership, health, unattended } = cursor.get_or_insert_with(|| Cursor {
+            leadership: Arc::new(Leadership::new(server.clone(), group, term, handle)),
+            health: HealthCursor::default(),
+            unattended: None,
+        });
+        let round = leadership.round_on(Arc::new(state));
+        round.forget_stale_damage(health);
+        round.start_inventories();
+        round.start_repair();
+        if round.state.may_delete_parts() {
+            round.start_garbage();
+            round.start_strays();
+        }
+        round.count(health).await;
         // The other groups copy the modes of the chunk servers.
         if group == GroupId::ROOT {
             round.count_down().await;
             round.end_abandoned_seals().await;
             round.end_backups().await;
         }
-        round.abort_abandoned_backup(&mut cursor.backup).await;
-        round.free_held_slices(&mut cursor.backup).await;
-        round.collect(&mut cursor.collector).await;
-        round.scan_inventory(&mut cursor.scan).await;
-        round.count(&mut cursor.health);
-        round.forget_stale_damage(&cursor.health);
-        let repair = round.repair(&mut cursor.repair, &mut cursor.rebalance, &mut cursor.failures);
-        select(pin!(repair), pin!(round.keep_counting(&mut cursor.health))).await;
-        if cursor.repair.is_busy() || cursor.rebalance.is_busy() {
-            pause = BUSY_PAUSE;
-        }
+        round.abort_abandoned_backup(unattended).await;
     }
 }
 
-pub(super) fn name(part: PartId, incarnation: u64) -> PartName {
-    PartName { slice: part.slice.raw(), index: u32::from(part.index), incarnation }
+pub(super) fn name(part: PartId) -> PartName {
+    PartName { slice: part.slice.raw(), index: u32::from(part.index), incarnation: 0 }
 }
 
 /// One round of maintenance, on a copy of the state.
 struct MaintenanceRound<'a> {
     server: &'a MetaServer,
     tables: &'a LeaderTables,
-    handle: FileServiceHandle,
-    state: State,
-    term: u64,
+    handle: &'a FileServiceHandle,
+    leadership: &'a Arc<Leadership>,
+    state: Arc<State>,
 }
 
 impl MaintenanceRound<'_> {
     fn now(&self) -> Instant {
         self.server.env.clock().now()
+    }
+
+    /// Runs a job that visits one batch of slices.
+    async fn compute<T: Send + 'static>(&self, job: impl FnOnce(&State) -> T + Send + 'static) -> T {
+        let slices = self.state.live.len().min(self.server.config.maintenance.slices_max);
+        if slices <= INLINE_SLICES_MAX {
+            return job(&self.state);
+        }
+        let state = self.state.clone();
+        self.server.env.compute(slices * SLICE_BYTES, move || job(&state)).await
     }
 
     fn is_alive(&self, server: ServerId) -> bool {
@@ -242,71 +217,19 @@ impl MaintenanceRound<'_> {
         }
     }
 
-    /// Deletes garbage slices. A slice is forgotten once all its live servers have deleted their parts. The
-    /// inventory scan cleans up the other servers when they return, because any part of a forgotten slice is
-    /// garbage.
-    async fn collect(&self, collector: &mut GarbageCollector) {
-        let config = &self.server.config.maintenance;
-        let round = collector.round(&self.state, self.now(), config.grace, config.garbage_max);
-        if round.slices.is_empty() {
-            return;
+    /// Deletes parts on a server. Returns whether it has replied.
+    async fn delete(&self, server: ServerId, parts: &[PartId], mark: Option<RebuildMark>) -> bool {
+        if !self.state.may_delete_parts() {
+            return false;
         }
-        let targets = round.parts.iter().filter(|(server, _)| self.is_alive(**server));
-        let failed = join_all(targets.map(|(server, parts)| self.delete(*server, parts))).await;
-        let failed: Vec<ServerId> = failed.into_iter().flatten().collect();
-        if !failed.is_empty() {
-            probe!("a chunk server fails to delete parts");
-        }
-        let slices = round.deleted(&failed);
-        if !slices.is_empty() {
-            // If the proposal fails, a later round finds the slices again.
-            let _ = self.handle.propose(CommandKind::ForgetSlices { slices }).await;
-        }
-    }
-
-    /// Deletes parts on a server. Returns the server if that fails.
-    async fn delete(&self, server: ServerId, parts: &[PartId]) -> Option<ServerId> {
-        let parts = parts.iter().map(|part| name(*part, 0)).collect();
-        (!self.delete_named(server, parts, None).await).then_some(server)
-    }
-
-    async fn delete_named(&self, server: ServerId, parts: Vec<PartName>, mark: Option<RebuildMark>) -> bool {
         let Some(client) = self.client(server) else { return false };
-        let deadline = self.now() + self.server.config.maintenance.call_timeout;
+        let parts = parts.iter().map(|part| name(*part)).collect();
         let request =
             DeletePartsRequest { server: server.0, parts, mark, generation: self.state.generation() };
-        client.delete(&request, deadline).await.is_ok()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_long_scan_pauses_and_continues_in_the_next_turn() {
-        let (mut scan, server) = (ScanCursor::default(), ServerId(1));
-        let begun = Instant::default() + Duration::from_secs(1);
-        let later = begun + Duration::from_secs(1);
-        scan.go_to(Some(server), begun);
-        assert_eq!((1..=TURN_PAGES_MAX).find(|_| scan.pause_if_due(server)), Some(TURN_PAGES_MAX));
-        scan.go_to(Some(ServerId(2)), later);
-        assert_eq!(scan.begun, later);
-        scan.go_to(Some(server), later);
-        assert_eq!((scan.begun, scan.pages, scan.paused.len()), (begun, 0, 0));
+        client.delete(&request, self.deadline()).await.is_ok()
     }
 
-    #[test]
-    fn a_paused_scan_continues_after_its_last_part() {
-        use mooseng_core::id::{SliceId, Slot};
-        let last = PartId { slice: SliceId::new(0, Slot::new(1).unwrap(), 7).unwrap(), index: 1 };
-        let (mut scan, server, now) = (ScanCursor::default(), ServerId(1), Instant::default());
-        scan.go_to(Some(server), now);
-        (scan.after, scan.has_strays) = (Some(last), true);
-        assert!((0..TURN_PAGES_MAX).any(|_| scan.pause_if_due(server)));
-        scan.go_to(Some(ServerId(2)), now);
-        assert_eq!((scan.after, scan.has_strays), (None, false));
-        scan.go_to(Some(server), now);
-        assert_eq!((scan.after, scan.has_strays), (Some(last), true));
+    fn deadline(&self) -> Instant {
+        self.now() + self.server.config.maintenance.call_timeout
     }
 }

@@ -176,7 +176,7 @@ impl State {
         if let Some(live) = self.live.remove(&slice) {
             probe!("a held slice becomes garbage");
             self.usage.subtract(slice.slot(), (), live.held_usage());
-            self.remove_part_bytes(slice, &live);
+            self.unindex_parts(slice, &live);
             self.mark_garbage(slice, live.class, live.servers);
         }
     }

@@ -71,6 +71,11 @@ impl State {
         })
     }
 
+    /// Changes whenever a held slice may lose its last backup.
+    pub fn holds_hash(&self) -> u128 {
+        self.slot_backups.summary().hash
+    }
+
     pub fn has_ended_backups(&self, held: &HeldBackups) -> bool {
         self.slot_backups.iter().flat_map(|(_, record)| record.0.keys()).any(|backup| held.has_ended(*backup))
     }

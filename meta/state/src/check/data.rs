@@ -126,7 +126,7 @@ pub(super) fn check_slices(state: &State) -> Result<(), String> {
         }
     }
     check_usage(state)?;
-    state.check_part_bytes()?;
+    state.check_part_index()?;
     if let Some((slice, _)) = state.slice_marks.iter().find(|(slice, _)| state.live.get(slice).is_none()) {
         return Err(format!("{slice:?} has a mark, but is not live"));
     }

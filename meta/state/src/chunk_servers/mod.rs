@@ -2,7 +2,7 @@
 
 pub(crate) mod mode;
 pub(crate) mod mode_command;
-mod part_bytes;
+pub(crate) mod part_index;
 pub(crate) mod rebalance;
 pub(crate) mod rebalance_command;
 pub(crate) mod record;

@@ -13,6 +13,7 @@ use crate::store::summary::Summary;
 use crate::store::tree::{Tree, Walk};
 use crate::{ExtentKey, ExtentRecord};
 use mooseng_core::id::{InodeId, SliceId, Slot};
+use mooseng_core::visits;
 use pack::{Key, Pack, Row, join, key_of};
 use std::sync::Arc;
 
@@ -223,6 +224,7 @@ impl Iterator for PackWalk<'_> {
         if self.index == self.pack?.len() {
             (self.pack, self.index) = (self.packs.next().map(|(_, pack)| &**pack), 0);
         }
+        visits::add(1);
         self.index += 1;
         Some(decode(self.pack?.row(self.index - 1)))
     }

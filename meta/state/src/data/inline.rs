@@ -4,6 +4,7 @@
 //! The extents that refer to an inline slice are indexed by slice id, so they can all be moved to another
 //! slice, whichever files they are in.
 
+use super::recent::FileChange;
 use super::slice::take_slice;
 use crate::store::record::{Reader, Sink, StateRecord};
 use crate::{ExtentKey, ExtentRecord, State};
@@ -96,6 +97,7 @@ impl State {
             self.extents
                 .insert(key, ExtentRecord { slice: target, slice_offset: slice_offset + offset, length });
             self.unindex_inline(slice, key);
+            self.recent_files.push(FileChange::Written(key.inode));
             self.add_ref(target);
             self.adjust_referred(target, length, 0);
             self.adjust_referred(slice, 0, length);

@@ -2,6 +2,7 @@
 //! loses its last extent becomes garbage at once, unless a backup needs it. An inline one is forgotten.
 
 use super::cut::VisibleExtents;
+use super::recent::{FileChange, SliceChange, is_thinned};
 use crate::store::by_slot::{SlotSums, Summand};
 use crate::{ExtentKey, ExtentRecord, Garbage, Live, PartServers, Pending, SliceCounter, State};
 use bytes::Bytes;
@@ -219,7 +220,10 @@ impl State {
         let servers = PartServers::new(parts);
         let live = Live { extents: 1, referred: 0, length, class, digest, servers };
         self.usage.add(slice.slot(), (), live.usage());
-        self.add_part_bytes(slice, &live);
+        if !live.is_inline() {
+            self.index_slice(slice, &live);
+            self.recent_slices.push(SliceChange::Placed(slice));
+        }
         let before = self.live.insert(slice, live);
         assert!(before.is_none(), "{slice:?} is already live");
         if info.is_inline() {
@@ -230,6 +234,7 @@ impl State {
     /// Inserts an extent of a live slice into an empty range.
     pub fn insert_extent(&mut self, inode: InodeId, extent: &FileExtent) {
         assert!(extent.is_valid(), "{extent:?} is invalid");
+        self.recent_files.push(FileChange::Written(inode));
         let key = ExtentKey { inode, end: extent.end() };
         self.split_cut_at(inode, key.end);
         let before = self.extents.insert(key, ExtentRecord::of(extent));
@@ -243,6 +248,7 @@ impl State {
     pub fn cut(&mut self, inode: InodeId, extent: &FileExtent, from: u64, to: u64) {
         let inside = extent.clipped(from, to).map_or(0, |inside| inside.length);
         assert!(inside > 0, "nothing of {extent:?} lies in {from}..{to}");
+        self.recent_files.push(FileChange::Written(inode));
         let key = ExtentKey { inode, end: extent.end() };
         let (left, right) = (extent.clipped(0, from), extent.clipped(to, u64::MAX));
         let existed = match right {
@@ -273,6 +279,9 @@ impl State {
         let counted = self.live.change_derived(&slice, |live| {
             let before = live.dead();
             live.adjust_referred(gained, lost);
+            if is_thinned(live.stored(), live.referred.into(), lost) {
+                self.recent_files.push(FileChange::Thinned(slice.slot(), slice));
+            }
             (before, live.dead())
         });
         if let Some((before, current)) = counted {
@@ -298,7 +307,7 @@ impl State {
         self.rebuild_intent_indexes();
         self.usage = self.count_usage();
         self.rebuild_inline_index();
-        self.rebuild_part_bytes();
+        self.rebuild_part_index();
         let extents = self.extents.clone();
         for (_, extent) in extents.iter().filter(|(key, extent)| key.inode.slot() == extent.slice.slot()) {
             self.adjust_referred(extent.slice, extent.length, 0);
@@ -318,6 +327,9 @@ impl State {
             self.live.change(&slice, |live| live.extents -= 1);
             return;
         }
+        if let Some(live) = self.live.get(&slice) {
+            self.class_totals.subtract(slice.slot(), live.class.to_raw(), live.class_total());
+        }
         if self.hold(slice) {
             return;
         }
@@ -326,7 +338,7 @@ impl State {
         assert!(live.is_some(), "{slice:?} is released but not live");
         if let Some(live) = live {
             self.usage.subtract(slice.slot(), (), live.usage());
-            self.remove_part_bytes(slice, &live);
+            self.unindex_parts(slice, &live);
             if live.is_inline() {
                 // No chunk server has a part that would have to be deleted.
                 self.inline.remove(&slice);

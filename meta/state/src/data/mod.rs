@@ -11,8 +11,10 @@ pub(crate) mod loans;
 pub(crate) mod lookup;
 pub mod map_memory;
 pub(crate) mod mixed;
+pub(crate) mod recent;
 mod rules;
 pub(crate) mod slice;
+pub(crate) mod slice_sets;
 pub(crate) mod source_range;
 mod store_inline;
 
@@ -147,6 +149,7 @@ pub(super) fn set_class(
         return Err(Refusal::Invalid);
     }
     permission::must_own(ctx.caller, record)?;
+    state.recent_files.push(recent::FileChange::Written(inode));
     update(state, inode, |record| {
         record.set_class(class);
         record.changed(ctx.time);

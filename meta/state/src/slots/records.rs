@@ -60,7 +60,8 @@ impl State {
         plant!("slot-arrives-without-its-usage", (), records.usage = Default::default());
         for slot in slots {
             self.swap_slot(*slot, records);
-            for (server, _) in self.part_bytes.by_slot().clone_of(*slot).iter() {
+            self.note_arrival(*slot);
+            for (server, _) in self.part_totals.by_slot().clone_of(*slot).iter() {
                 self.note_new_part(*server);
             }
         }

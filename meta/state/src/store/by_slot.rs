@@ -67,6 +67,10 @@ impl<T: Partition> BySlot<T> {
         self.partitions.iter().map(|(slot, partition)| (*slot, partition))
     }
 
+    pub(crate) fn partitions_from(&self, first: Slot) -> impl Iterator<Item = &T> {
+        self.partitions.iter_from(&first).map(|(_, partition)| partition)
+    }
+
     pub(crate) fn clone_of(&self, slot: Slot) -> T {
         self.partition(slot).cloned().unwrap_or_default()
     }

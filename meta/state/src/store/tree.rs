@@ -16,6 +16,7 @@ mod walk;
 #[cfg(test)]
 mod tests;
 
+use mooseng_core::visits;
 use node::{Inserted, TreeNode};
 use slots::Slots;
 
@@ -47,6 +48,7 @@ impl<K: Ord, V, const LEAF: usize, const FAN: usize> Tree<K, V, LEAF, FAN> {
     }
 
     pub fn get(&self, key: &K) -> Option<&V> {
+        visits::add(1);
         let mut node = self.root.as_ref()?;
         loop {
             match node {
@@ -70,6 +72,7 @@ impl<K: Ord, V, const LEAF: usize, const FAN: usize> Tree<K, V, LEAF, FAN> {
 
     /// The pair with the smallest key that is not smaller than `key`.
     pub fn first_from(&self, key: &K) -> Option<(&K, &V)> {
+        visits::add(1);
         let mut node = self.root.as_ref()?;
         let mut right = None;
         loop {
@@ -102,6 +105,7 @@ impl<K: Ord, V, const LEAF: usize, const FAN: usize> Tree<K, V, LEAF, FAN> {
 impl<K: Ord + Clone, V: Clone, const LEAF: usize, const FAN: usize> Tree<K, V, LEAF, FAN> {
     /// Returns a value for changing in place. No other clone sees the change.
     pub fn get_mut(&mut self, key: &K) -> Option<&mut V> {
+        visits::add(1);
         let mut node = self.root.as_mut()?;
         loop {
             match node {
@@ -119,6 +123,7 @@ impl<K: Ord + Clone, V: Clone, const LEAF: usize, const FAN: usize> Tree<K, V, L
 
     /// Inserts a value and returns the previous one.
     pub fn insert(&mut self, key: K, value: V) -> Option<V> {
+        visits::add(1);
         let Some(root) = &mut self.root else {
             self.root = Some(TreeNode::Leaf(Slots::new([(key, value)], 1)));
             self.length = 1;

@@ -262,6 +262,7 @@ impl ServerCalls<'_> {
     /// Lists the workload's parts, and reports each as present or absent.
     async fn list(&self) -> Option<Vec<PartEntry>> {
         let request = InventoryRequest {
+            slot: None,
             server: 0,
             after: Some(PartName { slice: SLICE_BEFORE, index: 0, incarnation: 0 }),
             limit: 0,

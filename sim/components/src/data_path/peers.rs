@@ -352,6 +352,10 @@ impl Chunk for PeerService {
         unsupported()
     }
 
+    async fn summarize(&self, _: Call, _: SummarizeRequest) -> Result<SummarizeReply, Status> {
+        unreachable!("only a leader compares parts")
+    }
+
     async fn inventory(&self, _: Call, _: InventoryRequest) -> Result<InventoryReply, Status> {
         unsupported()
     }

@@ -189,8 +189,12 @@ impl TestedServer {
         let (limit, server) = (driver.pick(&[0, 1, 2, u32::MAX]), driver.pick(&[0, SERVER]));
         let (mut listed, mut damaged) = (Vec::<(PartId, usize, u64)>::new(), Vec::new());
         loop {
-            let request =
-                InventoryRequest { after: listed.last().map(|last| name(last.0, 0)), limit, server };
+            let request = InventoryRequest {
+                after: listed.last().map(|last| name(last.0, 0)),
+                limit,
+                server,
+                slot: None,
+            };
             let page = self.client.inventory(&request, self.deadline()).await.map_err(needless)?;
             for entry in &page.parts {
                 let part = part_id(entry.slice, entry.index);

@@ -61,7 +61,10 @@ impl Cluster {
             4 => {
                 let Some(info) = pick_any(rng, self.state.slices_from(None)) else { return };
                 for (index, server) in located(&info).filter(|_| one_in(rng, 3)) {
-                    self.registry.mark_damaged(PartId { slice: info.slice, index }, server);
+                    match info.slice.counter() % 2 {
+                        0 => self.registry.mark_damaged(PartId { slice: info.slice, index }, server),
+                        _ => self.registry.mark_missing(info.slice, server),
+                    }
                 }
             }
             5 => self.register(rng, server),

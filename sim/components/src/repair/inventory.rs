@@ -5,20 +5,21 @@ use super::cluster::Cluster;
 use super::registry::{DAMAGED_MAX, filler_parts};
 use super::rules::{View, parts_on};
 use super::workload::Log;
-use super::{Checked, Trial, one_in, pick_any, pick_ms, same};
+use super::{Checked, Trial, ensure, one_in, pick_any, pick_ms, same};
+use mooseng_core::cross_checksum::ContentId;
 use mooseng_core::erasure::Layout;
 use mooseng_core::id::{PartId, ServerId, SliceId, Slot};
+use mooseng_core::parts_digest::PartsDigest;
 use mooseng_core::random::Rng;
 use mooseng_core::time::Instant;
 use mooseng_meta_maintenance::collect::{GarbageCollector, Round};
-use mooseng_meta_maintenance::inventory::{self, Findings, InventoryPage, ListedPart, StrayTracker};
+use mooseng_meta_maintenance::inventory::{self, Findings, InventoryPage, ListedPart, StrayQueue};
 use mooseng_meta_state::command::CommandKind;
 use mooseng_meta_state::{SliceState, State};
 use rand_chacha::ChaCha8Rng;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-const STRAYS_MAX: usize = 65_536;
 const COUNTER_MAX: u64 = (1 << 44) - 1;
 
 pub(super) fn play(Trial { rng, log, .. }: &mut Trial) -> Checked {
@@ -37,6 +38,7 @@ pub(super) fn play(Trial { rng, log, .. }: &mut Trial) -> Checked {
         let findings = inventory::compare(&cluster.state, &page, slices_max);
         same("the findings", &findings, &expected_findings(&cluster.state, &page, slices_max))?;
         page.parts.iter().try_for_each(|listed| check_part(cluster.view(), listed.part, page.server))?;
+        check_digests(&cluster.state, rng, page.server)?;
         if one_in(rng, 3) {
             check_recording(&mut cluster, page.server, rng.between(1, 2), &findings)?;
         }
@@ -54,12 +56,13 @@ fn draw_page(cluster: &Cluster, rng: &mut ChaCha8Rng) -> InventoryPage {
         let counter = if one_in(rng, 12) { COUNTER_MAX } else { near.counter() + rng.below(2) };
         parts.extend(SliceId::new(0, slot, counter).map(|slice| PartId { slice, index: rng.below(4) as u8 }));
     }
+    let slot = pick_any(rng, parts.iter().map(|part| part.slice.slot())).unwrap_or_default();
+    parts.retain(|part| part.slice.slot() == slot);
     let after = pick_any(rng, parts.iter().copied()).filter(|_| one_in(rng, 2));
     parts.retain(|part| Some(*part) > after && !one_in(rng, 6));
     let limit = rng.below(10) as usize;
-    let listed =
-        parts.iter().take(limit).map(|&part| ListedPart { part, incarnation: 1, damaged: one_in(rng, 6) });
-    InventoryPage { server, after, parts: listed.collect(), complete: parts.len() <= limit }
+    let listed = parts.iter().take(limit).map(|&part| ListedPart { part, damaged: one_in(rng, 6) });
+    InventoryPage { server, slot, after, parts: listed.collect(), complete: parts.len() <= limit }
 }
 
 /// Only the range that both the page and the batch of slices cover is judged.
@@ -70,12 +73,16 @@ fn expected_findings(state: &State, page: &InventoryPage, slices_max: usize) -> 
         ends.insert(last.part);
     }
     // The batch starts with the slice of `after`, so it needs two slices to make progress.
-    let slices = Vec::from_iter(state.slices_from(page.after.map(|after| after.slice)));
+    let mut slices = Vec::from_iter(state.slices_from(page.after.map(|after| after.slice)));
+    slices.retain(|info| info.slice.slot() == page.slot && info.parts.contains(&Some(page.server)));
+    slices.retain(|info| ends.iter().all(|end| info.slice <= end.slice));
     if let Some([last, _, ..]) = slices.get(slices_max.max(2) - 1..) {
         ends.insert(PartId { slice: last.slice, index: u8::MAX });
     }
     let is_judged = |part: PartId| page.after < Some(part) && ends.iter().all(|end| part <= *end);
-    findings.absent.extend(parts_on(state, page.server).filter(|part| is_judged(*part)));
+    findings.absent.extend(
+        parts_on(state, page.server).filter(|part| part.slice.slot() == page.slot && is_judged(*part)),
+    );
     for &listed in page.parts.iter().filter(|listed| is_judged(listed.part)) {
         match state.slice_state(listed.part.slice) {
             SliceState::Forgotten if state.owns_slot(listed.part.slice.slot()) => {
@@ -83,17 +90,12 @@ fn expected_findings(state: &State, page: &InventoryPage, slices_max: usize) -> 
             }
             SliceState::Live if !findings.absent.contains(&listed.part) => findings.strays.push(listed),
             SliceState::Live if !listed.damaged => findings.present.push(listed.part),
+            SliceState::Live => findings.damaged.push(listed.part),
             _ => {}
         }
     }
-    findings.absent.retain(|part| !findings.present.contains(part));
+    findings.absent.retain(|part| page.parts.iter().all(|listed| listed.part != *part));
     findings.next = ends.first().copied();
-    let mut slot = findings.next.map(|next| next.slice.slot());
-    while let Some(foreign) = slot.filter(|slot| !state.owns_slot(*slot)) {
-        findings.next =
-            findings.next.max(SliceId::new(0, foreign, COUNTER_MAX).map(|slice| PartId { slice, index: 0 }));
-        slot = Slot::new(foreign.get() + 1);
-    }
     findings
 }
 
@@ -124,7 +126,7 @@ fn check_recording(
     findings: &Findings,
 ) -> Checked {
     let mut expected = cluster.registry.clone();
-    for &part in &findings.absent {
+    for &part in &findings.damaged {
         let mut rest = cluster.state.slice(part.slice).expect("the slice is live");
         rest.parts[usize::from(part.index)] = None;
         match cluster.view().spare(&rest) {
@@ -137,58 +139,67 @@ fn check_recording(
     let Cluster { state, registry, now, .. } = cluster;
     same(
         "the parts to verify",
-        inventory::record_findings(state, registry, *now, (server, incarnation), findings),
+        inventory::record_findings(state, registry, *now, server, incarnation, findings),
         suspect,
     )?;
     parts_on(state, server).try_for_each(|part| {
-        same("a part is damaged", registry.is_damaged(part, server), expected.is_damaged(part, server))
+        let is_damaged = expected.is_damaged(part, server) || findings.absent.contains(&part);
+        ensure!(
+            !is_damaged || registry.faulty_slots(server).contains(&part.slice.slot()),
+            "{part} is not listed again"
+        );
+        same("a part is damaged", registry.is_damaged(part, server), is_damaged)
     })
 }
 
-/// A stray is old once the same incarnation of it has been in every scan for the grace period.
-fn check_strays(rng: &mut ChaCha8Rng) -> Checked {
-    let (mut tracker, mut now, grace) =
-        (StrayTracker::default(), Instant::ZERO, pick_ms(rng, &[1_000, 3_000]));
-    let (filled, filler) = (if one_in(rng, 100) { STRAYS_MAX - 2 } else { 0 }, ServerId(3));
-    for part in filler_parts().take(filled) {
-        tracker.observe(filler, ListedPart { part, incarnation: 1, damaged: false }, now, grace);
+/// Exactly those slots differ in which the server lacks a part, or has one with a wrong length.
+fn check_digests(state: &State, rng: &mut ChaCha8Rng, server: ServerId) -> Checked {
+    let mut stored = BTreeMap::<Slot, PartsDigest>::new();
+    let mut differing = BTreeSet::new();
+    for part in parts_on(state, server) {
+        let fault = rng.below(12);
+        differing.extend((fault < 2).then_some(part.slice.slot()));
+        if fault != 0 {
+            let length = part_length(state, part).expect("the part is assigned") + u32::from(fault == 1);
+            let digest = stored.entry(part.slice.slot()).or_default();
+            *digest = digest.plus(PartsDigest::of(part, length, ContentId::TRUSTED));
+        }
     }
-    let mut seen = BTreeMap::<(ServerId, PartId), Vec<(u64, Instant)>>::new();
+    let total = stored.values().copied().fold(PartsDigest::default(), PartsDigest::plus);
+    same("the totals agree", total == state.parts_digest(server), differing.is_empty())?;
+    same("the slots to list", inventory::differing_slots(state, server, &stored), differing)
+}
+
+/// A stray waits from when it was first found, or last moved. A retry never shortens that.
+fn check_strays(rng: &mut ChaCha8Rng) -> Checked {
+    let mut queue = StrayQueue::default();
+    let mut model = BTreeMap::<PartId, Instant>::new();
+    let mut now = Instant::ZERO;
+    let server = ServerId(1);
     for _ in 0..100 {
         now = now + pick_ms(rng, &[0, 0, 1_000]);
-        let (server, part) =
-            (ServerId(rng.between(1, 2)), pick_any(rng, filler_parts().take(2)).expect("two parts"));
-        match rng.below(16) {
-            0 => {
-                tracker.deleted(server, part);
-                seen.remove(&(server, part));
-            }
+        let due = now + pick_ms(rng, &[0, 1_000, 3_000]);
+        let part = pick_any(rng, filler_parts().take(4)).expect("four parts");
+        let expected = model.entry(part).or_insert(due);
+        match rng.below(4) {
+            0 => queue.found(server, part, due),
             1 => {
-                tracker.retain_servers(&[server, filler].into());
-                seen.retain(|key, _| key.0 == server);
+                queue.moved(server, part, due);
+                *expected = due;
             }
-            2 | 3 => {
-                let start = now - pick_ms(rng, &[0, 1_000, 2_000]);
-                tracker.finish_scan(server, start);
-                seen.retain(|key, listings| key.0 != server || listings.iter().any(|(_, at)| *at >= start));
+            2 => {
+                queue.retry(server, part, due);
+                *expected = due.max(*expected);
             }
             _ => {
-                let (incarnation, listings) =
-                    (1 + u64::from(one_in(rng, 6)), seen.entry((server, part)).or_default());
-                listings.retain(|(other, _)| *other == incarnation);
-                listings.push((incarnation, now));
-                let is_old = tracker.observe(
-                    server,
-                    ListedPart { part, incarnation, damaged: one_in(rng, 4) },
-                    now,
-                    grace,
-                );
-                same("the stray is old", is_old, now.since(listings[0].1) >= grace)?;
-                if filled + seen.len() > STRAYS_MAX {
-                    seen.remove(&(server, part));
-                }
+                queue.remove(server, part);
+                model.remove(&part);
             }
         }
+        let mut oldest = Vec::from_iter(model.keys().copied().filter(|part| model[part] <= now));
+        oldest.sort_by_key(|part| model[part]);
+        oldest.truncate(2);
+        same("the strays that are due", queue.due(now, 2).remove(&server).unwrap_or_default(), oldest)?;
     }
     Ok(())
 }

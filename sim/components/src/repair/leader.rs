@@ -1,25 +1,24 @@
-//! Runs one real metadata server against modelled chunk servers. Each call and commit of its maintenance loop must be
-//! the one that the model expects, at the expected time. After the faults, all parts must end up where they belong.
+//! Runs one real metadata server against modelled chunk servers. Each call and commit of its maintenance must have a
+//! reason. After the faults, all parts must end up where they belong, and the leader must come to rest.
 //!
 //! The network and the disk take nanoseconds, and the chunk servers whole milliseconds. The driver acts between two
-//! milliseconds, so the model never has to guess which of two events came first.
+//! milliseconds, so the audit never has to guess which of two events came first.
 
+mod audit;
 mod chunk_server;
-mod round;
-mod scan;
-mod transcript;
 
 use super::cluster::draw_space;
 use super::workload::{Log, Workload};
 use super::{Checked, Trial, draw_weights, ensure, one_in, pick_ms, same};
+use audit::{Audit, Term};
 use chunk_server::{ChunkServer, Disks};
 use mooseng_core::env::Address;
-use mooseng_core::id::{ClusterId, GroupId, ReplicaId, ServerId};
+use mooseng_core::id::{ClusterId, GroupId, PartId, ReplicaId, ServerId};
 use mooseng_core::identity::Principal;
 use mooseng_core::namespace::Op;
 use mooseng_core::random::Rng;
-use mooseng_core::time::Instant;
 use mooseng_meta_maintenance::registry::ServerSpace;
+use mooseng_meta_maintenance::repair::{Reason, SliceCounts};
 use mooseng_meta_server::{
     self as server, FormatConfig, MaintenanceConfig, MetaServerConfig, NewGroupConfig, Tap,
 };
@@ -27,30 +26,29 @@ use mooseng_meta_service::FileServiceHandle;
 use mooseng_meta_state::command::{BackupCommand, CommandKind, Reply};
 use mooseng_meta_state::{State, StateConfig};
 use mooseng_net::proto::admin::{AdminClient, HealthRequest};
-use mooseng_net::proto::cluster::{ChunkServersRequest, ClusterClient, RegisterChunkServerRequest};
+use mooseng_net::proto::cluster::{
+    ChunkServersRequest, ClusterClient, RegisterChunkServerRequest, SlicesStatus,
+};
 use mooseng_net::rpc::{Channel, Channels};
 use mooseng_sim_machine::{Fault, MachineConfig, NanosRange, NodeId, Sim, lock};
 use mooseng_sim_plan::NodeName;
 use rand_chacha::ChaCha8Rng;
-use round::LoopModel;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use transcript::{HALF_MILLISECOND, Transcript, rounded};
 
 const LEADER: NodeName = NodeName::Server(1);
 const CLUSTER: ClusterId = ClusterId(1);
 const STEP: Duration = Duration::from_millis(700);
+const HALF_MILLISECOND: Duration = Duration::from_micros(500);
 const FAULTY_STEPS: u32 = 40;
 const HEALING_STEPS_MAX: u32 = 600;
 const HOUR: Duration = Duration::from_secs(3_600);
 
 /// Shared by the driver, the chunk servers and the hooks of the leader.
-#[derive(Default)]
 struct World {
     disks: Disks,
-    transcript: Transcript,
-    model: LoopModel,
+    audit: Audit,
     handle: Option<FileServiceHandle>,
 }
 
@@ -79,7 +77,13 @@ pub(super) fn machine(_: &mut ChaCha8Rng) -> MachineConfig {
 }
 
 pub(super) fn play(trial: &mut Trial) -> Checked {
-    let (world, config, servers) = (Arc::default(), draw_config(&mut trial.rng), trial.rng.between(3, 6));
+    let config = draw_config(&mut trial.rng);
+    let servers = trial.rng.between(3, 6);
+    let world = Arc::new(Mutex::new(World {
+        disks: Disks::default(),
+        audit: Audit::new(config.clone()),
+        handle: None,
+    }));
     let mut nodes = vec![install_leader(trial, &world, config.clone()), trial.add_node(NodeName::Client(1))];
     nodes.extend(
         (1..=servers).map(|number| ChunkServer::boot(trial, &world, ServerId(number), config.maintenance)),
@@ -97,7 +101,6 @@ pub(super) fn play(trial: &mut Trial) -> Checked {
         (0..rng.below(4)).for_each(|_| driver.act(rng, &weights, &mut workload));
         driver.wait();
         log.checked()?;
-        driver.check_status()?;
     }
     lock(&driver.world).disks.heal();
     driver.commit(CommandKind::Backup(BackupCommand::Release));
@@ -106,11 +109,10 @@ pub(super) fn play(trial: &mut Trial) -> Checked {
     for step in 0.. {
         driver.wait();
         log.checked()?;
-        let world = lock(&driver.world);
-        let Err(rest) = world.disks.check_healed(world.transcript.state_at(Instant::MAX)) else { break };
+        let Err(rest) = driver.check_at_rest() else { break };
         ensure!(step < HEALING_STEPS_MAX, "long after the last fault, {rest}");
     }
-    driver.check_status()
+    log.checked()
 }
 
 fn draw_config(rng: &mut ChaCha8Rng) -> MetaServerConfig {
@@ -125,7 +127,7 @@ fn draw_config(rng: &mut ChaCha8Rng) -> MetaServerConfig {
         repair_time: pick_ms(rng, &[2, 100, 2_000]),
         rebuilds_max: rng.between(1, 3) as usize,
         call_timeout: Duration::from_millis(300),
-        rebuild_timeout: pick_ms(rng, &[500, 1_500]),
+        rebuild_timeout: pick_ms(rng, &[500, 1_500, 3_000]),
         image_idle_max: pick_ms(rng, &[1_000, 5_000]),
     };
     config.registry.silent_after = Duration::from_secs(1);
@@ -145,7 +147,7 @@ fn draw_config(rng: &mut ChaCha8Rng) -> MetaServerConfig {
 /// Formats the leader's disk, in some runs as after a restore, and connects its hooks to the model.
 fn install_leader(trial: &mut Trial, world: &Arc<Mutex<World>>, mut config: MetaServerConfig) -> NodeId {
     let (node, is_restored) = (trial.add_node(LEADER), one_in(&mut trial.rng, 3));
-    let MetaServerConfig { server, address, journal, maintenance, .. } = config.clone();
+    let MetaServerConfig { server, address, journal, .. } = config.clone();
     trial.sim.certify(node, Principal::meta(server));
     let formatted = trial.sim.run_process(node, HOUR, |env| async move {
         let (cluster, group, state) = (CLUSTER, GroupId::ROOT, StateConfig::default());
@@ -162,18 +164,27 @@ fn install_leader(trial: &mut Trial, world: &Arc<Mutex<World>>, mut config: Meta
     let (shared, log) = (world.clone(), trial.log.clone());
     config.tap.on_apply = Some(Arc::new(move |_, command, applied, state, _| {
         let world = &mut *lock(&shared);
-        if world.transcript.record_command(rounded(log.control.now()), &command.kind, &applied.reply, state) {
-            log.step(|| format!("{:?}", command.kind));
-            if let CommandKind::Mutate { op: Op::Commit { slices, .. }, .. } = &command.kind {
-                slices.iter().for_each(|info| world.disks.write(info));
+        // A restarted server replays its log.
+        if state.applied() <= world.audit.state.applied() {
+            return;
+        }
+        log.step(|| format!("{:?}", command.kind));
+        log.report(world.audit.on_command(log.control.now(), &command.kind, &applied.reply, state));
+        match command.kind {
+            CommandKind::Mutate { op: Op::Commit { ref slices, .. }, .. } => {
+                slices.iter().for_each(|info| world.disks.write(info))
             }
+            CommandKind::MovePart { slice, index, target: Some(target), .. }
+                if applied.reply == Reply::Done =>
+            {
+                let is_deleted = world.disks.deleted.contains(&(target, PartId { slice, index }));
+                log.report(same("a part was deleted between its rebuild and its commit", is_deleted, false));
+            }
+            _ => {}
         }
     }));
     let (shared, log) = (world.clone(), trial.log.clone());
-    config.tap.on_repair = Some(Arc::new(move |round| {
-        let World { model, transcript, .. } = &mut *lock(&shared);
-        log.report(log.checked().and_then(|()| model.check(transcript, maintenance, round)));
-    }));
+    config.tap.on_repair = Some(Arc::new(move |round| log.report(lock(&shared).audit.on_plan(round))));
     trial.sim.install(node, move |env| {
         let running = server::run(env, config.clone());
         async { running.await.expect("the server starts") }
@@ -210,8 +221,7 @@ impl Driver<'_> {
     fn restart_leader(&mut self) {
         self.sim.apply(&Fault::Kill { node: LEADER.to_string(), restart_ms: None }).expect("the node exists");
         self.sim.run_for(STEP);
-        lock(&self.world).model = LoopModel::default();
-        lock(&self.world).transcript.start_term();
+        lock(&self.world).audit.term = Term::default();
         self.channels.clear();
         self.sim.start(self.nodes[0]);
         self.sim.run_for(4 * STEP + HALF_MILLISECOND);
@@ -233,37 +243,54 @@ impl Driver<'_> {
                 ..Default::default()
             };
             let client = ClusterClient::new(self.channel(node));
-            if self.run(node, async move { client.register_chunk_server(&request, now + STEP).await }).is_ok()
-            {
-                lock(&self.world).transcript.heartbeats.insert((server, now), incarnation);
-            }
+            // A retired server is refused.
+            let _ = self.run(node, async move { client.register_chunk_server(&request, now + STEP).await });
         }
         self.sim.run_for(STEP);
     }
 
-    /// Checks what operators see, unless the leader has done something that the model has not replayed yet.
-    fn check_status(&mut self) -> Checked {
-        if !lock(&self.world).transcript.entries.is_empty() {
-            return Ok(());
+    /// All parts are in place, all timed work is over, and servers that agree with the state are not listed.
+    fn check_at_rest(&mut self) -> Checked {
+        let state = self.state();
+        lock(&self.world).disks.check_healed(&state)?;
+        ensure!(state.running_backup().is_none(), "an abandoned backup is not aborted");
+        ensure!(state.server_modes().all(|(_, mode)| mode.maintenance.is_none()), "maintenance does not end");
+        if lock(&self.world).disks.agree_with(&state) {
+            lock(&self.world).audit.term.lists = 0;
+            (0..3).for_each(|_| self.wait());
+            same("the needless lists", lock(&self.world).audit.term.lists, 0)?;
         }
-        let (node, deadline, state) = (self.nodes[1], self.sim.now() + STEP, self.state());
+        self.check_status()
+    }
+
+    /// Checks what operators see.
+    fn check_status(&mut self) -> Checked {
+        let node = self.nodes[1];
+        let deadline = self.sim.now() + STEP;
         let client = ClusterClient::new(self.channel(node));
         let reply =
             self.run(node, async move { client.chunk_servers(&ChunkServersRequest {}, deadline).await });
-        lock(&self.world).model.check_slices(reply.map_err(|error| error.to_string())?.slices)?;
-        // This call would also start the clock of a maintenance period.
-        if state.rebalance().is_none() || state.server_modes().any(|(_, mode)| mode.maintenance.is_some()) {
-            return Ok(());
-        }
+        let SlicesStatus { live, under_replicated, at_risk, lost, unavailable, repaired, .. } =
+            reply.ok().and_then(|reply| reply.slices).ok_or("the slices are not counted")?;
         let client = AdminClient::new(self.channel(node));
         let reply = self.run(node, async move { client.health(&HealthRequest {}, deadline).await });
-        let report =
-            reply.ok().and_then(|reply| reply.report?.rebalance).ok_or("the rebalance is not reported")?;
-        same("the rebalance", &report, &lock(&self.world).model.rebalance_report(report))
+        let rebalance = reply.ok().and_then(|reply| reply.report?.rebalance).unwrap_or_default();
+        let term = &lock(&self.world).audit.term;
+        same("the counts", SliceCounts { live, under_replicated, at_risk, unavailable, lost }, term.counts)?;
+        let repairs =
+            term.rebuilt.iter().filter(|(reason, _)| !matches!(reason, Reason::Draining | Reason::Rebalance));
+        same("the repaired parts", repaired, repairs.count() as u64)?;
+        let moved =
+            term.rebuilt.iter().filter(|(reason, _)| *reason == Reason::Rebalance).map(|(_, bytes)| bytes);
+        same(
+            "the moves",
+            (rebalance.parts_moved, rebalance.bytes_moved),
+            (moved.clone().count() as u64, moved.sum()),
+        )
     }
 
     fn state(&self) -> State {
-        lock(&self.world).transcript.state_at(Instant::MAX).clone()
+        lock(&self.world).audit.state.clone()
     }
 
     fn channel(&mut self, node: NodeId) -> Channel {

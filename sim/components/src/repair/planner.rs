@@ -7,13 +7,14 @@ use super::rebalance::Rebalancing;
 use super::rules::{View, located, part_bytes};
 use super::workload::{Log, start_rebalance};
 use super::{Checked, Trial, draw_weights, ensure, one_in, pick_ms, same, same_each};
-use mooseng_core::id::{PartId, ServerId};
+use mooseng_core::id::{PartId, ServerId, SliceId};
 use mooseng_core::random::Rng;
 use mooseng_core::time::Instant;
+use mooseng_meta_maintenance::batch::Batch;
 use mooseng_meta_maintenance::registry::ServerLiveness;
 use mooseng_meta_maintenance::repair::{
-    self, DrainCounter, DrainCounts, Failures, Order, RebalancePass, RepairPass, RepairSpeed, StillNeeded,
-    Survivors,
+    self, Crowding, DrainCounter, DrainCounts, Failures, Order, Reason, RebalancePass, RepairPass,
+    RepairSpeed, StillNeeded, Survivors,
 };
 use mooseng_meta_state::command::{CommandKind, Reply};
 use rand_chacha::ChaCha8Rng;
@@ -29,14 +30,15 @@ struct Planners {
     failures: (Failures, FailureHistory),
     repair: (RepairPass, Passes),
     rebalance: (RebalancePass, Rebalancing),
+    crowding: Crowding,
     slices_max: usize,
     failure_ppm: BTreeMap<ServerId, u32>,
 }
 
 pub(super) fn play(Trial { rng, log, .. }: &mut Trial) -> Checked {
     let (cluster, slices_max) = (Cluster::new(rng), *rng.pick(&[1, 2, 3, 5, 8, 100]));
-    let (failures, repair, rebalance, failure_ppm) = Default::default();
-    let mut planners = Planners { cluster, failures, repair, rebalance, slices_max, failure_ppm };
+    let (failures, repair, rebalance, crowding, failure_ppm) = Default::default();
+    let mut planners = Planners { cluster, failures, repair, rebalance, crowding, slices_max, failure_ppm };
     let weights = draw_weights(rng, [12, 6, 4, 1, 1]);
     for _ in 0..STEPS {
         let (action, server) = (rng.weighted(&weights), *rng.pick(&planners.cluster.workload.servers));
@@ -67,14 +69,37 @@ impl Planners {
         let expected = model.begin(view, history, self.slices_max);
         let from = pass.begin_batch(repair::lost_servers(state, registry, now));
         same("the first slice of the batch", from, model.from)?;
-        let mut plan = repair::plan(state, registry, failures, now, from, self.slices_max);
+        self.crowding.update(state, usize::MAX);
+        check_suspects(view, &self.crowding, history, from)?;
+        let batch = Batch::new(state, state.slices_from(from).map(|info| info.slice), self.slices_max);
+        let mut plan = repair::plan(state, registry, failures, now, &batch);
+        let mut holds_batch = false;
+        for order in &expected {
+            let is_paused = history.is_paused_again(order.slice.slice, order.target, now);
+            let level = if is_paused { 5 } else { order.reason as u32 };
+            same(
+                "the urgency",
+                failures.urgency_at_target(order, now),
+                1_000 * level + u32::from(order.spare),
+            )?;
+            same(
+                "the order holds its batch",
+                failures.holds_batch(order, now),
+                order.reason == Reason::Missing && !is_paused,
+            )?;
+            holds_batch |= failures.holds_batch(order, now);
+        }
         same_each("a repair", &pass.select(&mut plan, failures), &expected)?;
         same("repair is idle", pass.is_idle(), model.is_idle())?;
         same("the plan", &plan, &view.count(from, self.slices_max))?;
         let results = self.execute(rng, &expected)?;
         let (pass, model) = &mut self.repair;
-        pass.end_batch(plan.next, expected.len(), &results);
-        model.end(expected.len(), &results);
+        let waits = holds_batch && model.wait(expected.len(), &results, 2);
+        same("the batch is repeated", holds_batch && pass.repeat_batch(expected.len(), &results, 2), waits)?;
+        if !waits {
+            pass.end_batch(plan.next, expected.len(), &results);
+            model.end(expected.len(), &results);
+        }
         same("repair is busy", pass.is_busy(), model.is_busy())
     }
 
@@ -145,9 +170,25 @@ impl Planners {
     }
 }
 
+/// The suspects are in order, and include every slice for which a scan of all would find an order.
+fn check_suspects(
+    view: View<'_>,
+    crowding: &Crowding,
+    history: &FailureHistory,
+    from: Option<SliceId>,
+) -> Checked {
+    let suspects = Vec::from_iter(repair::suspects(view.state, view.registry, crowding, view.now, from));
+    let is_sorted = suspects.is_sorted_by(|left, right| left < right);
+    ensure!(is_sorted && suspects.iter().all(|slice| Some(*slice) >= from), "{suspects:?} are out of order");
+    for order in view.orders(history, &Vec::from_iter(view.state.slices_from(from))) {
+        ensure!(suspects.contains(&order.slice.slice), "the slice of {order:?} is no suspect");
+    }
+    Ok(())
+}
+
 /// Checks what `status` and compaction learn about the slices.
 fn check_reports(view @ View { state, registry, now }: View<'_>) -> Checked {
-    same("the counts", repair::count(state, registry, now, None, 100), view.count(None, 100))?;
+    same("the counts", repair::count(state, registry, now, None, 10_000), view.count(None, 10_000))?;
     let counter = DrainCounter::new(state, registry, now);
     let (mut actual, mut expected) = (BTreeMap::new(), BTreeMap::<_, DrainCounts>::new());
     for mut info in state.slices_from(None) {
@@ -188,8 +229,8 @@ fn check_retirement(
         (ServerLiveness::Lost, unreadable) => Err(StillNeeded::Slices(unreadable as u64)),
         _ => Err(StillNeeded::Parts(held.len() as u64)),
     };
-    same("the retirement", repair::check_retirement(state, registry, now, server), expected)?;
-    let mut survivors = Survivors::new(state, registry, now, server);
+    same("the retirement", repair::check_retirement(state, registry, now, server, &held), expected)?;
+    let mut survivors = Survivors::new(state, registry, now, &held);
     let parts = readable.iter().flat_map(|info| {
         view.readable(info).into_iter().map(|(index, holder)| (holder, PartId { slice: info.slice, index }))
     });

@@ -37,8 +37,6 @@ struct Term {
     relayed: BTreeMap<GroupId, BTreeMap<(ServerId, PartId), usize>>,
     /// When the leader first saw the maintenance record with each log index.
     periods: BTreeMap<u64, Instant>,
-    clean: BTreeSet<ServerId>,
-    scanned_gains: u64,
 }
 
 struct Driver {
@@ -65,7 +63,7 @@ pub(super) fn play(Trial { rng, log, .. }: &mut Trial) -> Checked {
             2 => driver.change_damage(rng, part, server)?,
             3 => driver.relay(rng, part, server)?,
             4 => driver.maintain(rng, server)?,
-            5 => driver.scan(rng, server)?,
+            5 => driver.gain_slot(rng)?,
             _ => driver.lead(driver.term.number + rng.below(2)),
         }
         SERVERS.iter().try_for_each(|server| driver.check(*server))?;
@@ -237,8 +235,8 @@ impl Driver {
         same("the countdowns", self.registry.countdowns(&self.state, self.now), due)
     }
 
-    /// A new slot outdates the receipt for damage and, after a restore, the clean scans.
-    fn scan(&mut self, rng: &mut ChaCha8Rng, server: ServerId) -> Checked {
+    /// A new slot outdates the receipt for damage.
+    fn gain_slot(&mut self, rng: &mut ChaCha8Rng) -> Checked {
         if one_in(rng, 3) {
             let round = self.registry.damage_round(&self.state);
             let slots =
@@ -250,12 +248,6 @@ impl Driver {
                 "the new owner of a slot misses its damage"
             );
         }
-        let are_outdated = self.state.generation() > 0 && self.term.scanned_gains != self.gains;
-        same("the scans are outdated", self.registry.outdate_scans(&self.state), are_outdated)?;
-        self.term.scanned_gains = self.gains;
-        self.term.clean.retain(|_| !are_outdated);
-        self.registry.record_clean_scan(server);
-        self.term.clean.insert(server);
         let report = self.term.report.as_ref().filter(|report| report.gains == self.gains);
         same("the receipt", self.registry.receipt(&self.state), report.and_then(|report| report.receipt))
     }
@@ -289,8 +281,6 @@ impl Driver {
             registry.is_taken(server, 2, now),
             is_same != Some(true) && silence < config.silent_after,
         )?;
-        let unscanned = [0, 1].map(|generation| registry.may_hold_moved_parts(server, generation));
-        same("the server may hold moved parts", unscanned, [false, !term.clean.contains(&server)])?;
         parts().try_for_each(|part| {
             same(
                 "a part is damaged",

@@ -7,6 +7,7 @@ use super::store_model::{PartQuery, StoreCall, StoreReply, brief};
 use crate::{Checked, ensure};
 use mooseng_core::checksum::leaves;
 use mooseng_core::cross_checksum::ContentId;
+use mooseng_core::parts_digest::PartsDigest;
 use mooseng_core::random::Rng;
 use mooseng_sim_machine::{FileEdit, OperationKind};
 use mooseng_storage::StoreError;
@@ -24,6 +25,23 @@ impl StoreDriver<'_, '_> {
         let rest = &parts[parts.partition_point(|info| info.part <= after)..];
         let page = (rest[..limit.min(rest.len())].to_vec(), rest.len() <= limit);
         ensure!(self.store.inventory(Some(after), limit) == page, "the page after {after} is wrong");
+        let slot = after.slice.slot();
+        let in_slot = Vec::from_iter(rest.iter().copied().filter(|info| info.part.slice.slot() == slot));
+        let page = (in_slot[..limit.min(in_slot.len())].to_vec(), in_slot.len() <= limit);
+        ensure!(
+            self.store.inventory_in(slot, Some(after), limit) == page,
+            "the slot's page after {after} is wrong"
+        );
+        let mut digests = BTreeMap::<_, PartsDigest>::new();
+        for &PartInfo { part, length, content, damaged, .. } in parts {
+            let digest = digests.entry(part.slice.slot()).or_default();
+            *digest = digest.plus(if damaged {
+                PartsDigest::of_damaged(part)
+            } else {
+                PartsDigest::of(part, length, content)
+            });
+        }
+        ensure!(self.store.digests() == Vec::from_iter(digests), "the digests differ from the parts");
         let listed = |after| self.store.quarantined_since(after, usize::MAX);
         let (all, new) = (listed(0), listed(self.state.quarantine_number));
         ensure!(all.len() == damaged.len(), "the quarantine lists {all:?}, not {damaged:?}");

@@ -9,6 +9,10 @@ use std::time::Duration;
 /// The names of tasks that may be slow, on each kind of node.
 const SERVER_TASKS: &[&str] = &[
     "maintenance",
+    "repair",
+    "rebuild",
+    "inventory",
+    "strays",
     "snapshot",
     "snapshot fetched",
     "snapshots swept",

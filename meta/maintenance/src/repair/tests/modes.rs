@@ -104,7 +104,13 @@ fn a_server_is_retired_only_if_it_is_empty_or_lost_and_not_needed() {
     let mut cluster = Cluster::new();
     cluster.slice(1, "copies=2", &[1, 2]);
     let check = |cluster: &Cluster, server| {
-        check_retirement(&cluster.state, &cluster.registry, cluster.now, ServerId(server))
+        check_retirement(
+            &cluster.state,
+            &cluster.registry,
+            cluster.now,
+            ServerId(server),
+            &cluster.batch(None, 9).slices,
+        )
     };
     assert_eq!([check(&cluster, 1), check(&cluster, 3)], [Err(StillNeeded::Parts(1)), Ok(())]);
     cluster.wait(60, &[2]);
@@ -118,7 +124,8 @@ fn a_survivor_counts_once_and_only_on_its_own_server() {
     let mut cluster = Cluster::new();
     cluster.slice(1, "ec=2+1", &[1, 2, 3]);
     cluster.wait(60, &[2, 3]);
-    let mut survivors = Survivors::new(&cluster.state, &cluster.registry, cluster.now, ServerId(1));
+    let mut survivors =
+        Survivors::new(&cluster.state, &cluster.registry, cluster.now, &cluster.batch(None, 9).slices);
     let slice = survivors.servers()[0].1.slice;
     for (server, index, unconfirmed) in [(2, 1, 1), (2, 1, 1), (2, 2, 1), (1, 0, 1), (3, 2, 0)] {
         survivors.listed_intact(ServerId(server), PartId { slice, index });
@@ -193,12 +200,4 @@ fn parts_that_share_a_host_move_apart_and_stay_apart() {
     assert_eq!(cluster.state.slice(slice).unwrap().parts[0], Some(ServerId(1)));
     [1, 2, 3].into_iter().for_each(|server| cluster.drain(server));
     assert_eq!(ordered_parts(&cluster.plan()), [(2, 0, Some(1))], "only this move keeps the spread");
-}
-
-#[test]
-fn after_a_restore_a_server_may_hold_moved_parts_until_a_clean_scan() {
-    let mut registry = crate::registry::Registry::default();
-    registry.record_clean_scan(ServerId(1));
-    let may_hold = |(server, generation)| registry.may_hold_moved_parts(ServerId(server), generation);
-    assert_eq!([(1, 7), (2, 7), (2, 0)].map(may_hold), [false, true, false]);
 }

@@ -2,6 +2,7 @@
 
 use super::{Borrowed, LoanReturn, LoanSerial, SliceFormat};
 use crate::State;
+use crate::data::recent::{FileChange, is_thinned};
 use mooseng_core::class::StorageClass;
 use mooseng_core::id::{InodeId, SliceId, Slot};
 use mooseng_core::plant;
@@ -81,6 +82,9 @@ impl State {
         }
         self.borrowed.change(&(inode.slot(), slice), |borrowed| {
             borrowed.referred = (borrowed.referred + u64::from(gained)).saturating_sub(lost.into());
+            if is_thinned(borrowed.format.length, borrowed.referred, lost) {
+                self.recent_files.push(FileChange::Thinned(inode.slot(), slice));
+            }
         });
     }
 

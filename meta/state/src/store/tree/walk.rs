@@ -1,6 +1,7 @@
 //! In-order iteration over a tree.
 
 use super::node::{TreeNode, child_of, position_of};
+use mooseng_core::visits;
 
 /// The pairs of a tree in ascending order, from a chosen key on.
 pub struct Walk<'a, K, V> {
@@ -42,6 +43,7 @@ impl<'a, K: Ord, V> Iterator for Walk<'a, K, V> {
     type Item = (&'a K, &'a V);
 
     fn next(&mut self) -> Option<Self::Item> {
+        visits::add(1);
         loop {
             if let Some(Some((key, value))) = self.leaf.next() {
                 return Some((key, value));

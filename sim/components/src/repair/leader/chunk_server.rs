@@ -4,18 +4,19 @@ use super::super::inventory::part_length;
 use super::super::placement::slice_id;
 use super::super::rules::{located, parts_on};
 use super::super::{Checked, Trial, ensure, one_in, pick_any};
-use super::transcript::{Entry, Request, rounded};
+use super::audit::{Exchange, Request};
 use super::{CLUSTER, World};
 use crate::StepLog;
 use bytes::Bytes;
 use mooseng_core::class::StorageClass;
+use mooseng_core::cross_checksum::ContentId;
 use mooseng_core::env::{Address, Body, Env, sleep};
 use mooseng_core::erasure::Layout;
 use mooseng_core::id::{PartId, ServerId};
 use mooseng_core::identity::Principal;
 use mooseng_core::namespace::SliceInfo;
+use mooseng_core::parts_digest::PartsDigest;
 use mooseng_core::random::{self, Rng};
-use mooseng_core::time::Instant;
 use mooseng_meta_server::MaintenanceConfig;
 use mooseng_meta_state::{SliceState, State};
 use mooseng_net::proto::chunk::*;
@@ -23,7 +24,7 @@ use mooseng_net::rpc::{self, Admission, Call, Code, ServerConfig, Status};
 use mooseng_sim_machine::{NodeId, lock};
 use mooseng_sim_plan::NodeName;
 use rand_chacha::ChaCha8Rng;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -40,6 +41,11 @@ struct Stored {
 pub(super) struct Disks {
     parts: BTreeMap<(ServerId, PartId), Stored>,
     stored_count: u64,
+    /// The number of rebuilds, and the last one of each part.
+    rebuilds: u64,
+    rebuilt: BTreeMap<(ServerId, PartId), u64>,
+    /// The parts that the leader has deleted since their last rebuild.
+    pub(super) deleted: BTreeSet<(ServerId, PartId)>,
     restarts: BTreeMap<ServerId, u64>,
     /// The percentages of each server's calls that are slow, and that fail.
     faults: BTreeMap<ServerId, (u64, u64)>,
@@ -143,8 +149,9 @@ impl Disks {
 
     fn list(&self, server: ServerId, request: &InventoryRequest) -> InventoryReply {
         let after = request.after.map(|after| part_id(after.slice, after.index));
-        let mut rest =
-            self.parts.iter().filter(|((holder, part), _)| *holder == server && Some(*part) > after);
+        let is_wanted =
+            |part: PartId| Some(part) > after && request.slot == Some(part.slice.slot().get().into());
+        let mut rest = self.parts.iter().filter(|((holder, part), _)| *holder == server && is_wanted(*part));
         let parts = rest.by_ref().take(request.limit as usize).map(|((_, part), stored)| {
             let Stored { length, incarnation, is_quarantined: damaged, .. } = *stored;
             PartEntry {
@@ -156,8 +163,34 @@ impl Disks {
                 ..Default::default()
             }
         });
-        let mark = Some(RebuildMark { incarnation: self.incarnation(server), rebuilds: self.stored_count });
+        let mark = Some(self.mark(server));
         InventoryReply { parts: parts.collect(), complete: rest.next().is_none(), mark }
+    }
+
+    fn mark(&self, server: ServerId) -> RebuildMark {
+        RebuildMark { incarnation: self.incarnation(server), rebuilds: self.rebuilds }
+    }
+
+    fn summarize(&self, server: ServerId, request: &SummarizeRequest) -> SummarizeReply {
+        let mut digests = BTreeMap::<_, PartsDigest>::new();
+        for (&(_, part), stored) in self.parts.iter().filter(|((holder, _), _)| *holder == server) {
+            let digest = digests.entry(part.slice.slot()).or_default();
+            *digest = digest.plus(match stored.is_quarantined {
+                true => PartsDigest::of_damaged(part),
+                false => PartsDigest::of(part, stored.length, ContentId::TRUSTED),
+            });
+        }
+        request.reply(&Vec::from_iter(digests), self.mark(server))
+    }
+
+    /// Does each registered server have exactly its assigned parts, all intact?
+    pub(super) fn agree_with(&self, state: &State) -> bool {
+        state.chunk_servers().all(|(server, _)| {
+            let stored = self.parts.keys().filter(|(holder, _)| *holder == server);
+            stored
+                .map(|key| (key.1, self.intact_length(*key)))
+                .eq(parts_on(state, server).map(|part| (part, part_length(state, part))))
+        })
     }
 
     fn verify(&mut self, key: (ServerId, PartId)) -> PartOutcome {
@@ -182,11 +215,22 @@ impl Disks {
             }
             self.store(server, part, length);
         }
+        self.rebuilds += 1;
+        self.rebuilt.insert((server, part), self.rebuilds);
+        self.deleted.remove(&(server, part));
         PartOutcome::Done
     }
 
     fn delete(&mut self, server: ServerId, request: &DeletePartsRequest, state: &State) -> Checked {
         for part in request.parts.iter().map(|name| part_id(name.slice, name.index)) {
+            let is_stale = |mark: RebuildMark| {
+                mark.incarnation != self.incarnation(server)
+                    || self.rebuilt.get(&(server, part)) > Some(&mark.rebuilds)
+            };
+            if request.mark.is_some_and(is_stale) {
+                continue;
+            }
+            self.deleted.insert((server, part));
             ensure!(parts_on(state, server).all(|other| other != part), "the assigned {part:?} is deleted");
             self.parts.remove(&(server, part));
         }
@@ -224,14 +268,13 @@ impl ChunkServer {
         node
     }
 
-    /// Executes and records a call at once, and delays its reply. Equal calls at the same time get equal replies,
-    /// because the model cannot distinguish them.
-    async fn serve(&self, request: Request) -> Result<(PartOutcome, InventoryReply), Status> {
-        let (start, MaintenanceConfig { call_timeout, rebuild_timeout, .. }) =
-            (rounded(self.log.control.now()), self.config);
+    /// Executes and records a call at once, and delays its reply.
+    async fn serve(&self, request: Request) -> Result<PartOutcome, Status> {
+        let start = self.log.control.now();
+        let MaintenanceConfig { call_timeout, rebuild_timeout, .. } = self.config;
         let (key, timeout) = match &request {
             Request::Rebuild(request) => (request.slice, rebuild_timeout),
-            Request::Verify(_, part) => (part.slice.raw(), call_timeout),
+            Request::Verify(part) => (part.slice.raw(), call_timeout),
             _ => (0, call_timeout),
         };
         let rng = &mut random::stream(start.as_nanos(), "reply", self.server.0, key);
@@ -246,37 +289,29 @@ impl ChunkServer {
         let reply = if fails {
             Err(Status::new(Code::Internal, "the disk fails"))
         } else if may_be_busy && is_slow && rng.below(3) == 0 {
-            Ok((PartOutcome::Busy, InventoryReply::default()))
+            Ok(PartOutcome::Busy)
         } else {
             Ok(self.execute(&request))
         };
-        let (outcome, page) = reply.clone().ok().filter(|_| delay < timeout).unzip();
-        let entry = Entry {
-            request,
-            start,
-            end: start + delay.min(timeout),
-            outcome,
-            page: page.unwrap_or_default(),
-        };
-        self.log.step(|| format!("{entry:?}"));
-        lock(&self.world).transcript.entries.push(entry);
+        let outcome = if delay < timeout { reply.clone().ok() } else { None };
+        let call = Exchange { server: self.server, request, start, end: start + delay.min(timeout), outcome };
+        if !matches!(call.request, Request::Summarize(_)) {
+            self.log.step(|| format!("{call:?}"));
+        }
+        self.log.report(lock(&self.world).audit.on_call(&call));
         sleep(&self.env, delay).await;
         reply
     }
 
-    fn execute(&self, request: &Request) -> (PartOutcome, InventoryReply) {
-        let World { disks, transcript, .. } = &mut *lock(&self.world);
-        let (mut outcome, mut page) = (PartOutcome::Done, InventoryReply::default());
+    fn execute(&self, request: &Request) -> PartOutcome {
+        let World { disks, audit, .. } = &mut *lock(&self.world);
         match request {
-            Request::Inventory(request) => page = disks.list(self.server, request),
-            Request::Verify(_, part) => outcome = disks.verify((self.server, *part)),
-            Request::Rebuild(request) => outcome = disks.rebuild(self.server, request),
-            Request::Delete(request) => {
-                self.log.report(disks.delete(self.server, request, transcript.state_at(Instant::MAX)))
-            }
-            Request::Commit(_) => unreachable!("commits go to the log"),
+            Request::Verify(part) => return disks.verify((self.server, *part)),
+            Request::Rebuild(request) => return disks.rebuild(self.server, request),
+            Request::Delete(request) => self.log.report(disks.delete(self.server, request, &audit.state)),
+            Request::Summarize(_) | Request::Inventory(_) => {}
         }
-        (outcome, page)
+        PartOutcome::Done
     }
 }
 
@@ -287,16 +322,22 @@ impl Chunk for ChunkServer {
     }
 
     async fn inventory(&self, _: Call, request: InventoryRequest) -> Result<InventoryReply, Status> {
-        Ok(self.serve(Request::Inventory(request)).await?.1)
+        let page = lock(&self.world).disks.list(self.server, &request);
+        self.serve(Request::Inventory(request)).await.map(|_| page)
+    }
+
+    async fn summarize(&self, _: Call, request: SummarizeRequest) -> Result<SummarizeReply, Status> {
+        let summary = lock(&self.world).disks.summarize(self.server, &request);
+        self.serve(Request::Summarize(request)).await.map(|_| summary)
     }
 
     async fn report_bad(&self, _: Call, request: ReportBadRequest) -> Result<ReportBadReply, Status> {
-        let request = Request::Verify(self.server, part_id(request.slice, request.index));
-        Ok(ReportBadReply { outcome: self.serve(request).await?.0.into(), ..Default::default() })
+        let request = Request::Verify(part_id(request.slice, request.index));
+        Ok(ReportBadReply { outcome: self.serve(request).await?.into(), ..Default::default() })
     }
 
     async fn rebuild(&self, _: Call, request: RebuildPartRequest) -> Result<RebuildPartReply, Status> {
-        let outcome = self.serve(Request::Rebuild(request)).await?.0.into();
+        let outcome = self.serve(Request::Rebuild(request)).await?.into();
         Ok(RebuildPartReply { outcome, ..Default::default() })
     }
 
