@@ -1,5 +1,9 @@
 //! What an operator can set: cluster-wide values, and the drain of a chunk server.
 
+/// For how many backups a cluster holds the data by default, and at most.
+pub const BACKUPS_HELD: u64 = 3;
+pub const BACKUPS_HELD_MAX: u64 = 32;
+
 /// Rates are in bytes per second. The numbers are in the log and in images, so a new one needs a new level.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Setting {
@@ -11,13 +15,16 @@ pub enum Setting {
     RepairShare = 3,
     /// How many metadata servers vote in each group, if the cluster has that many.
     Voters = 4,
+    /// For how many backups the cluster holds the data.
+    BackupsHeld = 5,
     /// Has no effect. It is all that the format level for tests adds, so other clusters refuse it.
     Test = 255,
 }
 
 impl Setting {
     /// The settings that operators see.
-    pub const ALL: [Self; 4] = [Self::RepairRate, Self::ScrubRate, Self::RepairShare, Self::Voters];
+    pub const ALL: [Self; 5] =
+        [Self::RepairRate, Self::ScrubRate, Self::RepairShare, Self::Voters, Self::BackupsHeld];
 
     pub fn name(self) -> &'static str {
         match self {
@@ -25,6 +32,7 @@ impl Setting {
             Self::ScrubRate => "scrub.rate",
             Self::RepairShare => "repair.share",
             Self::Voters => "metadata.voters",
+            Self::BackupsHeld => "backups.held",
             Self::Test => "test.level",
         }
     }
@@ -44,13 +52,14 @@ impl Setting {
         Self::ALL.into_iter().chain([Self::Test]).find(|setting| *setting as u32 == number)
     }
 
-    /// The lowest valid value in MiB/s, percent or servers, and the harm of a lower one.
+    /// The lowest valid value in MiB/s, percent, servers or backups, and the harm of a lower one.
     pub fn lower_bound(self) -> (u64, &'static str) {
         match self {
             Self::RepairRate => (4, "would nearly stop repair"),
             Self::ScrubRate => (1, "would nearly stop scrubbing"),
             Self::RepairShare => (1, "would stop repair"),
             Self::Voters => (3, "would survive no failure"),
+            Self::BackupsHeld => (1, "would make every backup useless"),
             Self::Test => (0, "has no effect"),
         }
     }
@@ -67,6 +76,9 @@ impl Setting {
             }
             Self::Voters if ![3, 5].contains(&value) => {
                 Err(format!("{name}: {value} is not possible; use 3 or 5"))
+            }
+            Self::BackupsHeld if !(min..=BACKUPS_HELD_MAX).contains(&value) => {
+                Err(format!("{name}: {value} is out of range; use {min} to {BACKUPS_HELD_MAX}"))
             }
             _ => Ok(()),
         }

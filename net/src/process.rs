@@ -105,6 +105,11 @@ impl Restart {
         self.change(|gate| gate.request(next));
     }
 
+    /// Restarts without a permit, for a server that has no group left to harm.
+    pub fn force(&self) {
+        self.change(RestartGate::force);
+    }
+
     pub fn is_requested(&self) -> bool {
         self.lock().gate.next().is_some()
     }

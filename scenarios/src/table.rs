@@ -48,7 +48,7 @@ const OF_CLUSTERS: &[Scenario] = &[
     // The same with several groups, between which slots move.
     row("group-exports", Several, Plan::group_exports),
     // A new group starts from the last of three metadata servers, and the others return.
-    row("recover", One, Plan::recover),
+    row("recover", Several, Plan::recover),
     // Backups and `fsck` under faults, then the loss of all metadata servers and a restore.
     row("backup", One, Plan::backup),
     // The same with several groups, between which files and slots move.

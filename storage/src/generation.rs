@@ -3,31 +3,17 @@
 //! The file is an envelope (see `envelope`) with the magic `MOOSEGEN` and a body of one u64. It exists only after the
 //! cluster was restored or recovered.
 
-use crate::disk::{open_if_exists, remove_if_exists};
-use crate::envelope::Envelope;
-use crate::error::StorageError;
-use mooseng_core::env::{Env, OpenMode};
-
-const GENERATION: Envelope = Envelope { magic: b"MOOSEGEN", version: 1, name: "generation", bytes_max: 512 };
-const NAME: &str = "generation";
-const NEW_NAME: &str = "generation.new";
+use crate::{SmallFile, StorageError};
+use mooseng_core::env::Env;
 
 /// Reads the generation. Without a file, it is 0.
 pub async fn read(env: &Env) -> Result<u64, StorageError> {
-    let Some(file) = open_if_exists(env, NAME).await? else { return Ok(0) };
-    let bytes = file.read_at(0, GENERATION.bytes_max).await?;
-    let body = GENERATION.open(&bytes).ok().and_then(|(body, _)| body.try_into().ok());
-    let damaged = || StorageError::Damaged { file: NAME.to_owned(), why: "it fails its checksum".to_owned() };
-    body.map(u64::from_le_bytes).ok_or_else(damaged)
+    Ok(SmallFile::GENERATION.read(env, |body| body.try_into().ok()).await?.map_or(0, u64::from_le_bytes))
 }
 
 /// Replaces the generation atomically.
 pub async fn write(env: &Env, generation: u64) -> Result<(), StorageError> {
-    remove_if_exists(env, NEW_NAME).await?;
-    let file = env.disk().open(NEW_NAME, OpenMode::New).await?;
-    file.write_durably(0, GENERATION.seal(&generation.to_le_bytes()).into()).await?;
-    env.disk().rename(NEW_NAME, NAME).await?;
-    Ok(env.disk().sync_dir("").await?)
+    SmallFile::GENERATION.write(env, &generation.to_le_bytes()).await
 }
 
 #[cfg(test)]

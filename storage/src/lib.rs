@@ -12,6 +12,7 @@ pub mod generation;
 mod identity;
 pub mod journal;
 mod segment;
+mod small_file;
 pub mod snapshot;
 pub mod store;
 
@@ -21,6 +22,7 @@ pub use journal::{
     Journal, JournalChange, JournalConfig, JournalHook, JournalRecord, Position, Recovered, StreamId, Tail,
     VOID_MARKER,
 };
+pub use small_file::SmallFile;
 pub use snapshot::{Manifest, SnapshotReader, SnapshotWriter};
 pub use store::{Store, StoreConfig, StoreError};
 

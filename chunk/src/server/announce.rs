@@ -1,6 +1,7 @@
 //! Registers with the metadata leader and sends it heartbeats with the free space. [`crate::presence`]
 //! chooses the message and [`Route`] the recipient.
 
+use super::revocations::StoredRevocations;
 use super::{ChunkShared, stall};
 use crate::presence::{Announcement, Presence};
 use mooseng_core::env::{Address, DiskSpace, sleep};
@@ -42,6 +43,7 @@ struct Announcer {
     /// The length of the last list of revoked principals in this generation. The server may know more: those that
     /// were revoked after a backup that has been restored.
     revoked_count: u64,
+    revocations: StoredRevocations,
 }
 
 pub(super) async fn announce(server: Arc<ChunkShared>) {
@@ -64,6 +66,7 @@ pub(super) async fn announce(server: Arc<ChunkShared>) {
         rejection: None,
         failing: None,
         revoked_count: 0,
+        revocations: StoredRevocations::load(&env).await,
     };
     loop {
         let wait = announcer.send_next().await;
@@ -164,6 +167,7 @@ impl Announcer {
         let (disk, generation) = (self.server.config.disk, self.server.generation.get());
         let request = ChunkHeartbeatRequest {
             revoked_count: self.revoked_count,
+            earlier_revocations: self.revocations.earlier_than(generation),
             server,
             total,
             free,
@@ -194,6 +198,7 @@ impl Announcer {
         if found.is_empty() {
             self.presence.on_all_reported(reply.damage_round);
         }
+        self.revocations.update(&self.server.env, generation, &reply).await;
         if self.server.generation.follow(&self.server.env, reply.generation).await {
             // The new group counts its terms anew, and may know this server at an old address.
             self.presence = Presence::default();

@@ -11,6 +11,7 @@ mod rate;
 mod repair;
 mod repair_gate;
 mod repair_share;
+mod revocations;
 mod service;
 mod stall;
 mod uploads;

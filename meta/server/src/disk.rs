@@ -6,8 +6,10 @@
 //!   group-1/           snapshots of group 1
 //!   group-2/dropped    marker: this server has deleted a replica of group 2
 //!   journal-is-void    marker: while it exists, the journal is invalid
+//!   next-journal       after a restore or recovery: the records that replace the journal
 //! ```
 
+use crate::backup::next_journal::NextJournal;
 use crate::{MetaServerConfig, MetaServerError};
 use mooseng_core::env::{DiskError, DiskSpace, Env, OpenMode, sleep};
 use mooseng_core::id::GroupId;
@@ -19,7 +21,8 @@ use mooseng_meta_raft::{records, stream};
 use mooseng_meta_state::command::Command;
 use mooseng_meta_state::{GROUPS_MAX, image};
 use mooseng_storage::{
-    Journal, JournalConfig, JournalRecord, Recovered, SnapshotReader, StorageError, VOID_MARKER, snapshot,
+    Journal, JournalConfig, JournalRecord, Recovered, SnapshotReader, StorageError, Tail, VOID_MARKER,
+    snapshot,
 };
 use raft::eraftpb::EntryType;
 use std::collections::BTreeSet;
@@ -36,13 +39,28 @@ pub(super) fn group_directory(group: GroupId) -> String {
     format!("group-{}", group.0)
 }
 
-/// The groups up to the last that has a directory on this disk. The root group is always among them.
+/// The groups up to the last that has files on this disk. The root group is always among them.
 pub async fn stored_groups(env: &Env) -> Result<Vec<GroupId>, MetaServerError> {
-    let names = env.disk().list("").await?;
-    let numbers = names.iter().filter_map(|name| name.strip_prefix("group-")?.parse::<u16>().ok());
-    // A larger number is no group's: an operator may have named a copy after its date.
-    let numbers = numbers.filter(|number| u64::from(*number) <= GROUPS_MAX);
-    Ok((1..=numbers.fold(1, u16::max).into()).map(GroupId).collect())
+    if let Some(NextJournal(groups)) = NextJournal::read(env).await? {
+        return Ok(groups.into_keys().collect());
+    }
+    let last = group_directories(env).await?.into_iter().fold(GroupId::ROOT, GroupId::max);
+    Ok((1..=last.0).map(GroupId).collect())
+}
+
+/// The groups whose directories have files. An earlier generation leaves empty ones.
+pub(super) async fn group_directories(env: &Env) -> Result<Vec<GroupId>, MetaServerError> {
+    let mut groups = Vec::new();
+    for name in env.disk().list("").await? {
+        let number = name.strip_prefix("group-").and_then(|number| number.parse().ok());
+        // A larger number is no group's: an operator may have named a copy after its date.
+        if let Some(number @ 1..=GROUPS_MAX) = number
+            && !env.disk().list(&name).await?.is_empty()
+        {
+            groups.push(GroupId(number));
+        }
+    }
+    Ok(groups)
 }
 
 /// Measures the free space periodically.
@@ -92,6 +110,10 @@ pub(super) async fn open_journal(
     config: &JournalConfig,
     levels: LevelRange,
 ) -> Result<(Journal, Option<Recovered>), MetaServerError> {
+    if let Some(next) = NextJournal::read(env).await? {
+        let (journal, records) = Box::pin(next.install(env, config)).await?;
+        return Ok((journal, Some(Recovered { records, tail: Tail::Clean })));
+    }
     let check = |records: &[JournalRecord]| {
         check_record_formats(records).and_then(|()| check_levels(records, levels))
     };
@@ -189,7 +211,7 @@ pub(super) async fn check_snapshot_formats(
 
 /// Replaces the journal with an empty one. The marker is written first: after a crash, leftover files could
 /// look like a valid older journal.
-async fn replace_journal(env: &Env, config: &JournalConfig) -> Result<(), MetaServerError> {
+pub(super) async fn replace_journal(env: &Env, config: &JournalConfig) -> Result<(), MetaServerError> {
     let disk = env.disk();
     write_marker(env, VOID_MARKER, "").await?;
     empty(env, JOURNAL).await?;

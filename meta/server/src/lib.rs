@@ -30,7 +30,7 @@ mod tables;
 mod transaction;
 mod upgrade;
 
-pub use backup::new_group::{NewGroupConfig, new_group, restore};
+pub use backup::new_generation::{FirstVoter, Sources, restore};
 use backup::replaced;
 pub use backup::survivor::Survivor;
 use chunk_servers::drain;
@@ -116,7 +116,6 @@ struct MetaServer {
     admission: rpc::Admission,
     /// By the number of the group.
     tables: Vec<OnceLock<Box<LeaderTables>>>,
-    backup_start: Arc<backup::service::BackupStart>,
     reach_cache: Mutex<mooseng_meta_state::exports::reach::ReachCache>,
     disk: Arc<DiskUsage>,
     /// Draws secrets and serial numbers.
@@ -184,7 +183,6 @@ async fn start_and_serve(env: Env, config: MetaServerConfig) -> Result<(), MetaS
         couriers: groups::Couriers::default(),
         admission: admission.clone(),
         tables: (0..=SLOTS).map(|_| OnceLock::new()).collect(),
-        backup_start: Arc::default(),
         reach_cache: Mutex::default(),
         disk: Arc::default(),
         rng: Mutex::new(env.rng("secrets", 0)),

@@ -31,9 +31,8 @@ pub mod transaction;
 #[cfg(test)]
 mod tests;
 
-pub use backup::merge::merge;
 pub use backup::slot_backups::HeldBackups;
-pub use check::{Defect, check, defects, union};
+pub use check::{CrossCheck, Defect, check, defects, union};
 pub use chunk_servers::mode::{Maintenance, ServerMode};
 pub use chunk_servers::part_index::ClassTotal;
 pub use chunk_servers::rebalance::{Rebalance, RebalancePhase};

@@ -59,7 +59,10 @@ mod tests {
         assert_eq!(set(&mut state, Some(4 << 20)), Reply::Done);
         assert_eq!(set(&mut state, Some((4 << 20) - 1)), Reply::Refused(Refusal::Invalid));
         let mut state = restore(image(&state)).unwrap();
-        assert_eq!(Setting::ALL.map(|setting| state.setting(setting)), [Some(4 << 20), None, None, None]);
+        assert_eq!(
+            Setting::ALL.map(|setting| state.setting(setting)),
+            [Some(4 << 20), None, None, None, None]
+        );
         assert_eq!((set(&mut state, None), state.setting(Setting::RepairRate)), (Reply::Done, None));
     }
 

@@ -36,6 +36,10 @@ impl RestartGate {
         self.is_permitted
     }
 
+    pub(super) fn force(&mut self) {
+        self.is_permitted = true;
+    }
+
     pub(super) fn request(&mut self, next: Option<LevelRange>) {
         (self.next, self.is_reported) = (next, false);
     }

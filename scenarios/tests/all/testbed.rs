@@ -10,12 +10,14 @@ use mooseng_core::identity::Principal;
 use mooseng_core::plant::with_bug;
 use mooseng_core::time::WallTime;
 use mooseng_meta_raft::handle::GroupView;
-use mooseng_meta_server::{self as server, FormatConfig, MetaServerConfig, NewGroupConfig, Tap};
+use mooseng_meta_server::{self as server, FirstVoter, FormatConfig, MetaServerConfig, Tap};
 use mooseng_meta_service::FileServiceHandle;
+use mooseng_meta_state::backup::regroup::{GroupCopy, regroup};
 use mooseng_meta_state::command::CommandKind;
 use mooseng_meta_state::{LOCATION_BYTES_MAX, StateConfig, merge};
 use mooseng_sim_cluster::programs;
 use mooseng_sim_machine::{Fault, MachineConfig, NodeConfig, NodeId, Sim, SimEvent};
+use mooseng_storage::Identity;
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -211,7 +213,7 @@ impl Testbed {
         self.sim.run(node(server), Duration::from_secs(1), async move { handle.view().await })?.ok()
     }
 
-    /// Empties a server's disk, and restores the merged states of its idle replicas there.
+    /// Empties a server's disk, and restores its idle replicas there as one group.
     pub(crate) fn restore(&mut self, server: u64) {
         let mut handles = vec![self.seen().handles[&server].clone()];
         handles.extend(
@@ -220,18 +222,16 @@ impl Testbed {
         let copy = |handle: FileServiceHandle| {
             self.sim.run(node(server), Duration::from_secs(1), async move { handle.copy().await })?.ok()
         };
-        let state =
-            merge(handles.into_iter().filter_map(copy).map(|(_, state)| state).collect(), WallTime(0))
-                .expect("all groups");
+        let states = handles.into_iter().filter_map(copy).map(|(_, state)| state);
+        let copies =
+            states.map(|state| GroupCopy { state, term: 1, backup: None, source: String::new() }).collect();
         self.fault(&Fault::Empty { node: name(server), restart_ms: None });
-        let group = NewGroupConfig {
-            cluster: ClusterId(1),
-            server: ServerId(server),
-            group: GroupId::ROOT,
-            address: address(server),
-            journal: config(server).journal,
+        let identity = Identity { cluster: ClusterId(1), server: ServerId(server) };
+        let voter = FirstVoter { identity, address: address(server) };
+        let restore = |env: Env| async move {
+            let new = regroup(copies, Some(1), env.clock().wall()).expect("all groups");
+            server::restore(&env, &voter, new.states).await
         };
-        let restore = |env: Env| async move { server::restore(&env, group, state, WallTime(0)).await };
         self.sim
             .run_process(node(server), Duration::from_secs(30), restore)
             .expect("in time")

@@ -458,9 +458,7 @@ pub async fn serve(env: Env, mut config: MetaServerConfig) {
     config.channel.versions = config.rpc.versions;
     let run = async {
         // Only its disk and the root group show a server its groups.
-        if config.groups.len() > 1 {
-            config.groups = server::stored_groups(&env).await?;
-        }
+        config.groups = server::stored_groups(&env).await?;
         server::run(env.clone(), config).await
     };
     if let Err(error) = run.await {

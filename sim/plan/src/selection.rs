@@ -45,7 +45,7 @@ pub enum Disaster {
     None,
     /// All metadata servers are lost, and the operator restores the last backup.
     LostMetadata,
-    /// Two of three metadata servers are lost, and the operator recovers the group from the third.
+    /// Two of three metadata servers are lost, and the operator recovers all groups on the third.
     LostQuorum,
     /// All hosts are off for months.
     LongOutage,
@@ -134,10 +134,8 @@ impl Plan {
             Disaster::LostMetadata | Disaster::LostQuorum if topology.spares != 3 => {
                 "this disaster needs 3 spares: set topology.spares"
             }
-            Disaster::LostQuorum
-                if hosts || exports || backups || topology.servers > 3 || topology.groups > 1 =>
-            {
-                "this disaster needs one group of 3 servers and no other script: choose another"
+            Disaster::LostQuorum if hosts || exports || backups || topology.servers > 3 => {
+                "this disaster needs 3 servers and no other script: choose another"
             }
             _ => return Ok(()),
         };

@@ -162,7 +162,7 @@ fn judge_quorum(topic: &mut Topic, survey: &Survey) {
         _ if available < needed => {
             topic.error(format!(
                 "no quorum: it takes {needed} of the voters; start them with {start}. If they are lost for good, \
-                 stop a survivor and run `mooseng cluster recover` on it"
+                 stop all survivors and run `mooseng cluster recover`"
             ));
         }
         None => topic

@@ -237,10 +237,16 @@ pub(super) fn judge_incomplete(topic: &mut Topic, file: &IncompleteFile) {
 
 pub(super) fn judge_backup(topic: &mut Topic, backup: &BackupReport) {
     let held = human_size(backup.held_bytes);
-    if backup.index != 0 {
-        topic
-            .facts
-            .push(format!("the newest backup is {} old and holds {held}", human_duration(backup.age_ms)));
+    if backup.unconfirmed {
+        topic.warn("the cluster was restored or recovered, so it deletes no data and removes no server; check your files, \
+             then run `mooseng cluster confirm`".to_owned());
+    }
+    let age = human_duration(backup.age_ms);
+    if backup.count > 1 {
+        let oldest = human_duration(backup.oldest_age_ms);
+        topic.facts.push(format!("{} backups are {age} to {oldest} old and hold {held}", backup.count));
+    } else if backup.index != 0 {
+        topic.facts.push(format!("the newest backup is {age} old and holds {held}"));
     } else if backup.held_slices > 0 && !backup.running {
         topic.facts.push(format!("freeing {held} that a backup held"));
     }
@@ -250,7 +256,7 @@ pub(super) fn judge_backup(topic: &mut Topic, backup: &BackupReport) {
     if backup.held_unreadable > 0 && backup.index != 0 {
         let slices = count(backup.held_unreadable, "slice");
         topic.warn(format!(
-            "{slices} of the backup cannot be read; take a new one with `mooseng backup FILE`"
+            "{slices} of backups cannot be read; take a new one with `mooseng backup FILE`, and release the others"
         ));
     }
 }

@@ -12,7 +12,7 @@ use mooseng_core::time::WallTime;
 use mooseng_machine::RealEnv;
 use mooseng_machine::calendar::utc;
 use mooseng_meta_server::backup::{self, BackupError, LeaderClient, file};
-use mooseng_meta_state::{State, check};
+use mooseng_meta_state::{CrossCheck, State, check};
 use mooseng_net::proto::backup::ImageInfo;
 use mooseng_net::rpc::{ChannelConfig, Channels};
 use serde_json::json;
@@ -20,16 +20,16 @@ use std::fmt::Display;
 use std::fs::File;
 use std::io::BufReader;
 use std::path::{Path, PathBuf};
-use target::FileTarget;
+pub(super) use target::FileTarget;
 
 pub(super) fn command() -> Command {
     let flag = |name: &'static str, help| Arg::new(name).long(name).action(ArgAction::SetTrue).help(help);
     let file =
         Arg::new("file").value_name("FILE").value_parser(value_parser!(PathBuf)).help("The backup file");
     let command = Command::new("backup")
-        .about("Save the metadata to a file; the cluster keeps the data of those files until the next backup")
+        .about("Save the metadata to a file; the cluster keeps the data of its newest backups")
         .arg(file.required_unless_present("release"))
-        .arg(flag("no-hold", "Only save the metadata; the cluster keeps the data of the previous backup"))
+        .arg(flag("no-hold", "Only save the metadata; the cluster does not keep their data"))
         .arg(flag("info", "Describe an existing backup"))
         .arg(flag("verify", "Read an existing backup in full, and check it and the master key"))
         .arg(
@@ -41,8 +41,8 @@ pub(super) fn command() -> Command {
                 .help("The master key to check [default: /etc/mooseng/master.key, if it exists]"),
         )
         .arg(
-            flag("release", "Stop keeping the data of the newest backup")
-                .conflicts_with_all(["file", "json"]),
+            flag("release", "Stop keeping the data of this backup, or without FILE of all")
+                .conflicts_with("json"),
         )
         .arg(flag("json", "Print JSON"))
         .group(ArgGroup::new("action").args(["no-hold", "info", "verify", "release"]));
@@ -50,29 +50,41 @@ pub(super) fn command() -> Command {
 }
 
 pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
-    let Some(path) = matches.get_one::<PathBuf>("file") else {
-        let settings = ClientSettings::read(matches)?;
-        return run_client(settings, async |env, settings| {
-            leader_client(&env, settings).release().await?;
-            print_line("released; a restore of the newest backup may now miss data that files no longer have")
-        });
+    let path = match matches.get_one::<PathBuf>("file") {
+        Some(path) if !matches.get_flag("release") => path,
+        path => return release(matches, path),
     };
     let print = |outcome, info: &ImageInfo| print_info(path, outcome, info, matches.get_flag("json"));
     if matches.get_flag("info") {
-        return print("not verified", &file::read_info(open(path)?).map_err(|error| about(path, error))?);
+        return print("not verified", &read_info(path)?);
     }
     if matches.get_flag("verify") {
-        let (info, state) = read(path)?;
+        let (info, states) = read(path)?;
         let inconsistent =
             |why| format!("intact, but its metadata are inconsistent ({why}); run `mooseng fsck`");
-        check(&state).map_err(|why| about(path, inconsistent(why)))?;
-        return print(check_master_key(matches.get_one("master-key"), &state)?, &info);
+        check_groups(&info, &states).map_err(|why| about(path, inconsistent(why)))?;
+        return print(check_master_key(matches.get_one("master-key"), &states[0])?, &info);
     }
     let (settings, mut target) = (ClientSettings::read(matches)?, FileTarget::create(path)?);
     run_client(settings, async |env, settings| {
         let hold = !matches.get_flag("no-hold");
         print("written", &backup::take(&mut leader_client(&env, settings), &mut target, hold).await?)
     })
+}
+
+fn release(matches: &ArgMatches, path: Option<&PathBuf>) -> Result<(), CliError> {
+    let info = path.map(|path| read_info(path)).transpose()?;
+    run_client(ClientSettings::read(matches)?, async |env, settings| {
+        leader_client(&env, settings).release(info.as_ref()).await?;
+        print_line("released; a restore may now miss data that files no longer have")
+    })
+}
+
+/// The replicas of a server do not show one instant, so they may contradict each other.
+fn check_groups(info: &ImageInfo, states: &[State]) -> Result<(), String> {
+    states.iter().try_for_each(check)?;
+    let defects = if info.survivor == 0 { CrossCheck::of_all(states) } else { Vec::new() };
+    defects.into_iter().next().map_or(Ok(()), |defect| Err(defect.text))
 }
 
 /// Fails if the key could not restore this state. Returns the outcome of the verification.
@@ -93,8 +105,12 @@ pub(super) fn leader_client(env: &RealEnv, settings: ClientSettings) -> LeaderCl
 }
 
 /// Reads and verifies a backup file.
-pub(super) fn read(path: &Path) -> Result<(ImageInfo, State), BackupError> {
+pub(super) fn read(path: &Path) -> Result<(ImageInfo, Vec<State>), BackupError> {
     file::read(open(path)?).map_err(|error| about(path, error))
+}
+
+fn read_info(path: &Path) -> Result<ImageInfo, BackupError> {
+    file::read_info(open(path)?).map_err(|error| about(path, error))
 }
 
 fn open(path: &Path) -> Result<BufReader<File>, BackupError> {
@@ -105,7 +121,12 @@ fn about(path: &Path, why: impl Display) -> BackupError {
     BackupError(format!("{}: {why}", path.display()))
 }
 
-fn print_info(path: &Path, outcome: &str, info: &ImageInfo, as_json: bool) -> Result<(), CliError> {
+pub(super) fn print_info(
+    path: &Path,
+    outcome: &str,
+    info: &ImageInfo,
+    as_json: bool,
+) -> Result<(), CliError> {
     let (cluster, time) = (ClusterId(info.cluster), utc(WallTime(info.time)));
     if as_json {
         let json = json!({
@@ -118,13 +139,17 @@ fn print_info(path: &Path, outcome: &str, info: &ImageInfo, as_json: bool) -> Re
             "bytes": info.bytes,
             "members": info.members,
             "held": info.held,
+            "groups": info.terms.len(),
         });
         return print_line(format_args!("{json:#}"));
     }
-    let held = if info.held { "held until the next backup" } else { "not held" };
+    let held = if info.held { "held until newer backups replace it" } else { "not held" };
     print_line(escaped(&format!("{}: {outcome}", path.display())))?;
     print_line(format_args!("cluster   {cluster}, format level {}", info.level))?;
-    print_line(format_args!("taken     {time}, at log index {}", info.index))?;
+    match info.survivor {
+        0 => print_line(format_args!("taken     {time}, at log index {}", info.index))?,
+        server => print_line(format_args!("replicas  of metadata server {server}, last changed {time}"))?,
+    }
     print_line(format_args!(
         "contents  {}; {} of data, {held}",
         count(info.inodes, "inode"),

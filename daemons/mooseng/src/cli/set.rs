@@ -6,7 +6,7 @@ use super::leader::Leader;
 use super::output::{escaped, human_size, print_line, table};
 use crate::settings::{ByteSize, FromText, Percent};
 use clap::{Arg, ArgAction, ArgMatches, Command};
-use mooseng_core::setting::Setting;
+use mooseng_core::setting::{BACKUPS_HELD, Setting};
 use mooseng_net::proto::admin::{ClusterSetting, ListSettingsRequest, SetSettingRequest};
 use serde_json::Value;
 
@@ -17,7 +17,8 @@ Settings:
   repair.rate      How fast each chunk server reads to rebuild or move parts; overrides its --repair-rate
   repair.share     How much of the time it may do so while clients use it; overrides its --repair-share
   scrub.rate       How fast each chunk server verifies its parts; overrides its --scrub-rate
-  metadata.voters  How many metadata servers vote, 3 or 5; the others stand by";
+  metadata.voters  How many metadata servers vote, 3 or 5; the others stand by
+  backups.held     For how many backups the cluster keeps the data of removed and overwritten files";
 
 pub(super) fn command() -> Command {
     let value = Arg::new("value").value_name("VALUE");
@@ -62,8 +63,8 @@ fn parse(setting: Setting, text: &str) -> Result<ClusterSetting, String> {
     }
     let (value, example) = if setting == Setting::RepairShare {
         (Percent::from_text(text).map(|Percent(number)| number), Percent::FORM)
-    } else if setting == Setting::Voters {
-        (text.parse().map_err(|_| "is not a whole number".to_owned()), "3 or 5")
+    } else if matches!(setting, Setting::Voters | Setting::BackupsHeld) {
+        (text.parse().map_err(|_| "is not a whole number".to_owned()), "a number such as 3")
     } else {
         let rate = ByteSize::from_text(text.strip_suffix("/s").unwrap_or(text));
         (rate.map(|ByteSize(bytes)| bytes), "a rate such as 200MiB/s")
@@ -77,9 +78,11 @@ fn parse(setting: Setting, text: &str) -> Result<ClusterSetting, String> {
 
 fn row(ClusterSetting { name, value }: ClusterSetting) -> [String; 2] {
     let is_voters = name == Setting::Voters.name();
+    let is_backups = name == Setting::BackupsHeld.name();
     let shown = match value {
         None if is_voters => format!("{DEFAULT} (3, or 5 from seven hosts on)"),
-        Some(count) if is_voters => count.to_string(),
+        None if is_backups => format!("{DEFAULT} ({BACKUPS_HELD})"),
+        Some(count) if is_voters || is_backups => count.to_string(),
         None => format!("{DEFAULT} (each server's own)"),
         Some(percent) if name == Setting::RepairShare.name() => format!("{percent}%"),
         Some(rate) => format!("{}/s", human_size(rate)),

@@ -72,8 +72,8 @@ fn a_restored_cluster_serves_the_files_of_its_backup() {
 }
 
 #[test]
-fn several_groups_are_restored_as_one() {
-    if can_mount("several_groups_are_restored_as_one") {
+fn three_groups_are_restored_as_two() {
+    if can_mount("three_groups_are_restored_as_two") {
         back_up_and_restore(&["group add --count 2", "slot move / --to 2"], &["slot move / --to 3"]);
     }
 }
@@ -106,7 +106,8 @@ fn back_up_and_restore(before: &[&str], after: &[&str]) {
     // The new host takes an old address, so that the chunk servers find it.
     let mut host = Host::new(7);
     host.address.clone_from(&site.hosts[0].address);
-    let restore = |host: &Host| host.command("restore", &[file]).output().expect("the binary starts");
+    let restore =
+        |host: &Host| host.command("restore", &[file, "--groups", "2"]).output().expect("the binary starts");
     assert_fails(&restore(&host), "may still run");
     site.hosts[METADATA].iter_mut().for_each(Host::stop);
     stdout(restore(&host));
@@ -125,12 +126,14 @@ fn back_up_and_restore(before: &[&str], after: &[&str]) {
         assert!(fs::read(new.point.path().join(name)).expect("read") == contents(seed, LENGTH), "{name}");
     }
     write(&new.point.path().join("new"), &contents(8, LENGTH));
+    assert_eq!(status(&site.addresses())["backup"]["unconfirmed_restore"], true);
+    stdout(call(&site, &["cluster", "confirm"]));
     wait_for("later data are deleted", || part_files(&site), |parts| parts.len() == 2 * (files.len() + 1));
     assert_eq!(fsck(&site, &["--verify"]), (0, vec![]));
     fs::remove_file(new.point.path().join("removed")).expect("unlink");
     let held = || status(&site.addresses())["backup"]["held_bytes"].clone();
     wait_for("the restored backup is held", held, |held| *held == LENGTH);
-    stdout(call(&site, &["backup", "--release"]));
+    stdout(call(&site, &["backup", "--release", file]));
     wait_for("the backup is released", held, |held| *held == 0);
 }
 

@@ -1,6 +1,7 @@
 //! Clusters that `cluster init` and `node join` build, as docs/manual/hosts.md describes. Each host has a root
 //! directory and a loopback address of its own.
 
+mod disasters;
 mod groups;
 mod rotation;
 
@@ -26,6 +27,8 @@ struct Node {
     name: String,
     address: String,
     servers: Vec<KillOnDrop>,
+    /// Further settings for its servers.
+    variables: &'static [(&'static str, &'static str)],
     root: TempDir,
 }
 
@@ -44,6 +47,7 @@ impl Node {
             name: format!("node{number}"),
             address: new_address(),
             servers: Vec::new(),
+            variables: &[],
             root: TempDir::fresh(),
         }
     }
@@ -107,7 +111,8 @@ impl Node {
 
     fn spawn(&mut self, arguments: &[&str]) {
         let log = fs::File::options().create(true).append(true).open(self.root.path().join("log"));
-        let server = self.command(arguments).stderr(log.expect("open")).spawn();
+        let server =
+            self.command(arguments).envs(self.variables.iter().copied()).stderr(log.expect("open")).spawn();
         self.servers.push(KillOnDrop(server.expect("the binary starts")));
     }
 

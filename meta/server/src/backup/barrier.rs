@@ -43,7 +43,7 @@ pub(super) async fn open_images(
     let slots: u64 = shares.iter().map(|share| u64::from(share.slots)).sum();
     let is_complete = slots == u64::from(SLOTS) && shares[0].other_groups == first.share.other_groups;
     if !is_complete {
-        return Err(BackupError("slots are moving or groups are being added; run the backup again".into()));
+        return Err(BackupError("slots are moving or groups are being added; try again".into()));
     }
     Ok(images)
 }

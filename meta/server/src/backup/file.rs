@@ -1,4 +1,4 @@
-//! The format of a backup file. Pure encoding and decoding.
+//! The format of a backup, and of the saved replicas of a stopped server. Pure encoding and decoding.
 //!
 //! ```text
 //!   header   magic "MOOSEBAK" | version u32 | length u32 | ImageInfo of backup.proto | CRC-32C of all before
@@ -9,16 +9,15 @@
 use super::BackupError;
 use bytes::Bytes;
 use mooseng_core::checksum::crc32c_of;
-use mooseng_core::time::WallTime;
 use mooseng_meta_raft::stream::frame;
 use mooseng_meta_state::image::Restorer;
-use mooseng_meta_state::{GROUPS_MAX, State, merge};
+use mooseng_meta_state::{GROUPS_MAX, State};
 use mooseng_net::proto::backup::ImageInfo;
 use prost::Message;
 use std::io::{ErrorKind, Read};
 
 const MAGIC: &[u8; 8] = b"MOOSEBAK";
-const VERSION: u32 = 4;
+const VERSION: u32 = 5;
 
 /// Max length of the header's message, and of a chunk.
 const FRAME_BYTES_MAX: usize = 16 << 20;
@@ -57,19 +56,12 @@ pub fn read_info(source: impl Read) -> Result<ImageInfo, BackupError> {
     Decoder { source, hasher: blake3::Hasher::new() }.header()
 }
 
-/// Reads and verifies the whole file. Several groups become one.
-pub fn read(source: impl Read) -> Result<(ImageInfo, State), BackupError> {
-    let (info, mut states) = read_groups(source)?;
-    let state = if info.groups == 0 { Ok(states.remove(0)) } else { merge(states, WallTime(info.time)) };
-    Ok((info, state.map_err(|why| damaged(&why))?))
-}
-
-/// Returns the state of each group, at least one.
-pub fn read_groups(source: impl Read) -> Result<(ImageInfo, Vec<State>), BackupError> {
+/// Reads and verifies the whole file. Returns the state of each group, at least one.
+pub fn read(source: impl Read) -> Result<(ImageInfo, Vec<State>), BackupError> {
     let mut decoder = Decoder { source, hasher: blake3::Hasher::new() };
     let (info, mut refusal) = (decoder.header()?, None);
     let mut restorers =
-        Vec::from_iter((0..u64::from(info.groups).clamp(1, GROUPS_MAX)).map(|_| Restorer::new()));
+        Vec::from_iter((0..(info.terms.len() as u64).clamp(1, GROUPS_MAX)).map(|_| Restorer::new()));
     loop {
         let chunk = decoder.frame()?;
         if chunk.is_empty() {

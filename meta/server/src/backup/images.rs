@@ -6,6 +6,7 @@
 use bytes::Bytes;
 use mooseng_core::time::Instant;
 use mooseng_meta_state::image::ImageChunks;
+use mooseng_meta_state::{CommitRecord, Field, State, StateTable};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -13,7 +14,7 @@ use std::time::Duration;
 /// Max open images of one group.
 const IMAGES_MAX: usize = 3;
 /// If the table is full, a new image replaces one that has not been read for this long.
-const REPLACE_AFTER: Duration = Duration::from_secs(5);
+pub(super) const REPLACE_AFTER: Duration = Duration::from_secs(5);
 
 pub(crate) type SharedImage = Arc<Mutex<ImageReader>>;
 
@@ -22,11 +23,23 @@ pub(crate) struct ImageReader {
     chunks: Option<ImageChunks>,
     /// The chunk that was read last, with its ordinal.
     latest: Option<(u32, Bytes)>,
+    commit_records: StateTable<CommitRecord>,
 }
 
 impl ImageReader {
-    pub(crate) fn new(chunks: ImageChunks) -> SharedImage {
-        Arc::new(Mutex::new(Self { chunks: Some(chunks), latest: None }))
+    pub(crate) fn new(state: State, chunk_bytes: usize) -> SharedImage {
+        let commit_records = state.commit_records.clone();
+        Arc::new(Mutex::new(Self {
+            chunks: Some(ImageChunks::new(state, chunk_bytes)),
+            latest: None,
+            commit_records,
+        }))
+    }
+
+    /// With these, a reader can resolve the intents of other groups before it loads this one.
+    pub(crate) fn commit_records(&self) -> Bytes {
+        Vec::from_iter(self.commit_records.iter().map(|(intent, commit)| (*intent, commit.clone())))
+            .to_bytes()
     }
 
     /// Returns the next chunk or the latest one again, and whether it is the last. `None` for any other ordinal.

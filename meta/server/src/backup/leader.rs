@@ -1,11 +1,12 @@
 //! Calls the `Backup` service of whichever metadata server leads.
 
 use bytes::Bytes;
+use futures::future::{Either, join_all, select};
 use mooseng_core::env::{Address, Env, sleep};
 use mooseng_core::id::{GroupId, SliceId};
 use mooseng_core::time::Instant;
-use mooseng_meta_state::State;
 use mooseng_meta_state::image::Restorer;
+use mooseng_meta_state::{CommitRecord, Field, IntentId, State};
 use mooseng_net::convert::put_group;
 use mooseng_net::proto::backup::{
     BackupClient, BackupStep, BarrierRequest, ChangeBackupRequest, EndBarrierRequest, GroupShare, ImageInfo,
@@ -14,10 +15,13 @@ use mooseng_net::proto::backup::{
 use mooseng_net::rpc::route::{Miss, Route};
 use mooseng_net::rpc::{CallError, Channels};
 use rand_chacha::ChaCha8Rng;
+use std::pin::pin;
 use std::time::Duration;
 
 /// The pause before a call to the same server is repeated.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// Work on a whole state counts as this many bytes, which puts it on another thread.
+pub(crate) const STATE_COST_BYTES: usize = 1 << 20;
 const CUT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Why a backup or a check has failed: one line for an operator.
@@ -32,13 +36,16 @@ impl BackupError {
 }
 
 /// An image that is being read.
-pub(super) struct ImageDownload {
+#[derive(Clone)]
+pub(crate) struct ImageDownload {
     pub(super) info: ImageInfo,
     pub(super) share: GroupShare,
     server: Address,
     /// Asks for the next chunk, or for the last one once `is_finished`.
     pub(super) next: ReadImageRequest,
     pub(super) is_finished: bool,
+    /// The server may close the image if it is not read for this long.
+    idle_max: Duration,
 }
 
 impl ImageDownload {
@@ -47,8 +54,9 @@ impl ImageDownload {
             info: reply.info.unwrap_or_default(),
             share: reply.share.unwrap_or_default(),
             server,
-            next: ReadImageRequest { image: reply.image, ordinal: 0, group },
+            next: ReadImageRequest { image: reply.image, ordinal: 0, group, commit_records: false },
             is_finished: false,
+            idle_max: Duration::from_millis(reply.idle_ms),
         }
     }
 }
@@ -68,23 +76,60 @@ impl LeaderClient {
         Self { env: env.clone(), channels, route: Route::new(servers, 0), rng, timeout }
     }
 
-    /// Releases the data of the newest backup.
-    pub async fn release(&mut self) -> Result<(), BackupError> {
-        self.change(BackupStep::Release, 0).await.map(drop)
+    /// Releases the data of the backup with this header, or of all.
+    pub async fn release(&mut self, backup: Option<&ImageInfo>) -> Result<(), BackupError> {
+        if let Some(backup) = backup
+            && (!backup.held || backup.cluster != self.locate(GroupId::ROOT, &[]).await?.cluster)
+        {
+            return Err(BackupError("file: this cluster has never held its data; name another one".into()));
+        }
+        self.change(BackupStep::Release, backup.map_or(0, |backup| backup.index)).await.map(drop)
     }
 
     /// Fetches the state of a group's leader, without a backup.
-    pub async fn fetch_state(&mut self, group: GroupId) -> Result<(ImageInfo, State), BackupError> {
-        let (mut image, mut restorer) = (
-            self.open_image(&OpenImageRequest { group: put_group(group), ..OpenImageRequest::default() })
-                .await?,
-            Restorer::new(),
-        );
+    pub async fn fetch_state(&mut self, group: GroupId) -> Result<State, BackupError> {
+        let image =
+            self.open_image(&OpenImageRequest { group: put_group(group), ..Default::default() }).await;
+        self.read_state(image.map_err(|error| error.in_group(group))?).await
+    }
+
+    pub(crate) async fn read_state(&self, mut image: ImageDownload) -> Result<State, BackupError> {
+        let mut restorer = Restorer::new();
         while !image.is_finished {
             let chunk = self.next_chunk(&mut image).await?;
             restorer.chunk(&chunk).map_err(|error| BackupError(error.to_string()))?;
         }
-        Ok((image.info, restorer.finish().map_err(|error| BackupError(error.to_string()))?))
+        let state = self.env.compute(STATE_COST_BYTES, move || restorer.finish()).await;
+        state.map_err(|error| BackupError(error.to_string()))
+    }
+
+    pub(crate) async fn read_commit_records(
+        &self,
+        mut image: ImageDownload,
+    ) -> Result<Vec<(IntentId, CommitRecord)>, BackupError> {
+        image.next.commit_records = true;
+        let bytes = self.next_chunk(&mut image).await?;
+        Field::from_bytes(&bytes)
+            .map_err(|field| BackupError(format!("{}: sent an invalid {field}", image.server)))
+    }
+
+    /// Keeps some images open while `work` runs.
+    pub(crate) async fn keeping_open<T>(&self, images: &[ImageDownload], work: impl Future<Output = T>) -> T {
+        let keepers = join_all(Vec::from_iter(images.iter().map(|image| self.keep_open(image))));
+        match select(pin!(work), keepers).await {
+            Either::Left((result, _)) => result,
+            Either::Right((_, work)) => work.await,
+        }
+    }
+
+    /// Reads the same chunk again and again. If that fails, so will the transfer.
+    async fn keep_open(&self, image: &ImageDownload) {
+        loop {
+            sleep(&self.env, (image.idle_max / 3).max(RETRY_PAUSE)).await;
+            if self.next_chunk(&mut image.clone()).await.is_err() {
+                return;
+            }
+        }
     }
 
     pub(super) async fn open_image(

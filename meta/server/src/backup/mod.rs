@@ -1,5 +1,5 @@
 //! Backups of the metadata, as an operator's program takes them: it fetches an image from the leader, writes it to a
-//! file, and has the cluster hold the file's data instead of the previous backup's.
+//! file, and has the cluster hold the file's data.
 //!
 //! `meta/state/src/backup/` decides which slices are held, and `service.rs` serves the calls.
 
@@ -7,19 +7,24 @@ mod barrier;
 pub mod file;
 pub(crate) mod images;
 mod leader;
-pub(crate) mod new_group;
+pub(crate) mod new_generation;
+pub(crate) mod next_journal;
 pub(crate) mod replaced;
+pub(crate) mod revocations;
 pub(crate) mod service;
 pub(crate) mod survivor;
 #[cfg(test)]
 pub(crate) mod tests;
 
+pub(crate) use leader::STATE_COST_BYTES;
 pub use leader::{BackupError, LeaderClient};
 
+use crate::fsck;
 use bytes::Bytes;
 use file::Encoder;
 use leader::{ImageDownload, RETRY_PAUSE};
 use mooseng_core::env::sleep;
+use mooseng_core::id::GroupId;
 use mooseng_net::proto::backup::{BackupStep, ImageInfo, OpenImageRequest};
 use std::time::Duration;
 
@@ -43,7 +48,7 @@ pub trait BackupTarget {
     fn publish(&mut self) -> impl Future<Output = Result<(), BackupError>> + Send;
 }
 
-/// Takes a backup. With `hold`, the cluster keeps its data until the next one is complete.
+/// Takes a backup. With `hold`, the cluster keeps its data until enough newer ones are complete.
 ///
 /// The program may die at any point. While the target's name may refer to either file, the data of both are held.
 pub async fn take(
@@ -69,8 +74,22 @@ pub async fn take(
     Ok(info)
 }
 
-/// Begins a backup. Returns its header, and the image of each group.
-async fn open_images(
+/// Lets a restored or recovered cluster delete parts. Without `force`, all files must be readable.
+pub async fn confirm(leader: &mut LeaderClient, force: bool) -> Result<(), BackupError> {
+    let generation = leader.locate(GroupId::ROOT, &[]).await?.generation;
+    if !force && fsck::run(leader, false).await?.findings.counts.keys().any(|kind| kind.is_error()) {
+        let why = "`mooseng fsck` reports errors; start all chunk servers and try again, restore another backup, or \
+                   give up those files with --force";
+        return Err(BackupError(why.into()));
+    }
+    if !leader.change(BackupStep::ConfirmGeneration, generation).await? {
+        return Err(BackupError("the cluster was restored again meanwhile; check it again".into()));
+    }
+    Ok(())
+}
+
+/// Opens an image of each group at one instant. Returns them with the header of their backup.
+pub(crate) async fn open_images(
     leader: &mut LeaderClient,
     hold: bool,
 ) -> Result<(ImageInfo, Vec<ImageDownload>), BackupError> {
@@ -84,12 +103,17 @@ async fn open_images(
                 let sum = |field: fn(&ImageInfo) -> u64| {
                     images.iter().map(|image| field(&image.info)).fold(0, u64::saturating_add)
                 };
-                let (inodes, bytes, groups) =
-                    (sum(|info| info.inodes), sum(|info| info.bytes), images.len() as u32);
-                return Ok((
-                    ImageInfo { inodes, bytes, groups, time: images[0].info.time, ..first.info },
-                    images,
-                ));
+                let info = ImageInfo {
+                    inodes: sum(|info| info.inodes),
+                    bytes: sum(|info| info.bytes),
+                    terms: images
+                        .iter()
+                        .map(|image| image.info.terms.first().copied().unwrap_or(0))
+                        .collect(),
+                    time: images[0].info.time,
+                    ..first.info
+                };
+                return Ok((info, images));
             }
             Err(error) if leader.env.clock().now() >= end => {
                 abort(leader, &first.info).await;
@@ -113,6 +137,10 @@ async fn abort(leader: &mut LeaderClient, info: &ImageInfo) {
 fn check_successor(previous: &ImageInfo, new: &ImageInfo) -> Result<(), BackupError> {
     let what = if previous.cluster != new.cluster {
         "a backup of another cluster"
+    } else if previous.survivor != 0 || new.survivor != 0 {
+        "a copy of the metadata that a recovery may need"
+    } else if new.unconfirmed && previous.generation != new.generation {
+        "a backup from before a restore that is not confirmed yet"
     } else if previous.held && !new.held {
         "a backup that holds its data, and this one would not"
     } else {

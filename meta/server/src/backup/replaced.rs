@@ -1,13 +1,14 @@
-//! Ends the old group after a recovery. Its other replicas may return and form a majority among themselves. They still
-//! count the survivor as a member, so each of them keeps asking all members whether its group was replaced.
+//! Ends the old groups after a recovery. Their other servers may return and form majorities among themselves. They still
+//! count the survivor as a member, so each of them keeps asking all members whether its generation was replaced.
 
+use super::next_journal::NextJournal;
 use crate::MetaServer;
-use futures::future::join_all;
+use futures::stream::{FuturesUnordered, StreamExt};
 use mooseng_core::env::sleep;
+use mooseng_core::event::Event;
 use mooseng_core::id::{GroupId, ReplicaId};
 use mooseng_core::{plant, probe};
-use mooseng_meta_raft::handle::Input;
-use mooseng_meta_state::backup::generation::GROUPS_REPLACED;
+use mooseng_meta_raft::records::{GroupCheckpoint, encode_checkpoint, encode_fenced};
 use mooseng_net::proto::recovery::{CheckReplicaReply, CheckReplicaRequest, Recovery, RecoveryClient};
 use mooseng_net::rpc::{Call, Status};
 use std::sync::Arc;
@@ -15,6 +16,8 @@ use std::time::Duration;
 
 /// The pause while the replica starts. It is shorter than an election.
 const STARTING_PAUSE: Duration = Duration::from_millis(100);
+/// The server halts if its process has not restarted by then.
+const RESTART_MAX: Duration = Duration::from_secs(1);
 
 #[derive(Clone)]
 pub(crate) struct RecoveryService {
@@ -32,7 +35,7 @@ impl Recovery for RecoveryService {
     }
 }
 
-/// Fences this server's replica when a member reports a later generation. The server then joins as a new replica.
+/// Discards this server's replicas when a member reports a later generation.
 pub(crate) async fn watch(server: Arc<MetaServer>, pause: Duration) {
     loop {
         let has_asked = ask_members(&server, pause).await.is_some();
@@ -41,23 +44,36 @@ pub(crate) async fn watch(server: Arc<MetaServer>, pause: Duration) {
 }
 
 async fn ask_members(server: &MetaServer, timeout: Duration) -> Option<()> {
-    let handle = server.group().ok()?;
-    let answer = handle.copy().await.ok()?.0.answer;
-    let (replica, deadline) = (answer.replica?, server.env.clock().now() + timeout);
-    let (request, handle) = (&CheckReplicaRequest { replica: replica.0 }, &handle);
-    let others = answer.members.iter().filter(|(_, member)| member.server != server.identity.server);
-    let asks = others.map(|(_, member)| async move {
+    let answer = server.copy_root().await?.0.answer;
+    let replica = answer.replica?;
+    let request = &CheckReplicaRequest { replica: replica.0 };
+    let deadline = server.env.clock().now() + timeout;
+    let mut asks = FuturesUnordered::new();
+    for (_, member) in answer.members.iter().filter(|(_, member)| member.server != server.identity.server) {
         let client = RecoveryClient::new(server.channels.to_server(&member.address, member.server));
-        if client.check_replica(request, deadline).await.is_ok_and(|reply| reply.replaced) {
+        asks.push(async move { (member.server, client.check_replica(request, deadline).await) });
+    }
+    while let Some((other, reply)) = asks.next().await {
+        if plant!("replaced-group-keeps-serving", reply.is_ok_and(|reply| reply.replaced), false) {
             probe!("a replica learns that its group was replaced");
-            // The other groups would go on beside the new root group.
-            if server.known_groups.last() != GroupId::ROOT {
-                return server.env.halt(GROUPS_REPLACED.to_owned());
-            }
-            let reason = format!("{} has started a new group, which replaces this one", member.server);
-            plant!("replaced-group-keeps-serving", handle.notify(Input::Fence { replica, reason }), ());
+            let checkpoint = GroupCheckpoint::first(GroupId::ROOT, replica, (0, 0), answer.members.clone());
+            let why = format!("{other} belongs to a restored or recovered cluster, which replaces this one");
+            Box::pin(start_afresh(server, &checkpoint, &why)).await;
+            break;
         }
-    });
-    join_all(asks.collect::<Vec<_>>()).await;
+    }
     Some(())
+}
+
+/// Keeps only the members, in order to join them. The restart drops all that the process knows of the old groups.
+async fn start_afresh(server: &MetaServer, checkpoint: &GroupCheckpoint, why: &str) {
+    let env = &server.env;
+    let records = vec![encode_checkpoint(checkpoint), encode_fenced(why)];
+    if let Err(error) = NextJournal([(GroupId::ROOT, records)].into()).write(env).await {
+        return env.halt(format!("{why}; {error}"));
+    }
+    env.note(Event::Note(format!("{why}; discarding all replicas")));
+    server.config.process.restart.force();
+    sleep(env, RESTART_MAX).await;
+    env.halt(format!("{why}; start this server again to let it join"));
 }

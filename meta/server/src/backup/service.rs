@@ -1,19 +1,16 @@
 //! The `Backup` service: images of the state, and the steps of a backup.
 
-use super::images::{ImageReader, SharedImage};
+use super::images::{ImageReader, REPLACE_AFTER, SharedImage};
 use crate::MetaServer;
 use crate::chunk_servers::addresses;
 use crate::fsck::SLICES_MAX;
-use futures::channel::oneshot;
 use mooseng_core::env::Body;
 use mooseng_core::id::GroupId;
 use mooseng_core::random::Rng;
 use mooseng_core::time::WallTime;
-use mooseng_meta_raft::handle::Denied;
 use mooseng_meta_raft::stream::CHUNK_BYTES;
-use mooseng_meta_service::{ApplyHook, FileServiceHandle};
+use mooseng_meta_service::FileServiceHandle;
 use mooseng_meta_state::command::{BackupCommand, CommandKind, GroupCommand, Reply};
-use mooseng_meta_state::image::ImageChunks;
 use mooseng_meta_state::{Field, State};
 use mooseng_net::convert;
 use mooseng_net::proto::backup::{
@@ -23,29 +20,7 @@ use mooseng_net::proto::backup::{
 };
 use mooseng_net::rpc::{Call, Code, Status};
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-
-/// Receives the state at the next `Begin`. A later copy could refer to slices that the backup does not hold.
-#[derive(Default)]
-pub(crate) struct BackupStart(Mutex<Option<oneshot::Sender<State>>>);
-
-impl BackupStart {
-    fn begun(&self) -> MutexGuard<'_, Option<oneshot::Sender<State>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// A hook that copies the state at the start of a backup, and then calls `next`.
-    pub(crate) fn hook(self: Arc<Self>, next: Option<ApplyHook>) -> ApplyHook {
-        Arc::new(move |index, command, applied, state, extents| {
-            if matches!(command.kind, CommandKind::Backup(BackupCommand::Begin))
-                && let Some(sender) = self.begun().take()
-            {
-                drop(sender.send(state.clone()));
-            }
-            next.iter().for_each(|next| next(index, command, applied, state, extents));
-        })
-    }
-}
+use std::sync::{Arc, PoisonError};
 
 impl MetaServer {
     pub(crate) async fn close_idle_images(&self, group: GroupId) {
@@ -65,13 +40,17 @@ impl MetaServer {
 }
 
 pub(crate) fn report(state: &State, now: WallTime) -> BackupReport {
-    let newest = state.newest_backup();
-    let age_ns = newest.map_or(0, |(_, time)| now.0.saturating_sub(time.0));
-    let (index, time) = newest.unwrap_or_default();
+    let backups = Vec::from_iter(state.confirmed_backups());
+    let age_ms =
+        |backup: &(u64, WallTime)| u64::try_from(now.0.saturating_sub(backup.1.0) / 1_000_000).unwrap_or(0);
+    let (index, time) = backups.last().copied().unwrap_or_default();
     BackupReport {
         index,
         time: time.0,
-        age_ms: u64::try_from(age_ns / 1_000_000).unwrap_or(0),
+        age_ms: backups.last().map_or(0, age_ms),
+        count: backups.len() as u32,
+        oldest_age_ms: backups.first().map_or(0, age_ms),
+        unconfirmed: !state.may_delete_parts(),
         running: state.running_backup().is_some(),
         held_slices: state.held_count() as u64,
         held_bytes: state.usage().held,
@@ -85,15 +64,12 @@ pub(crate) struct BackupService {
     pub(crate) server: Arc<MetaServer>,
 }
 
-impl BackupService {
-    /// Begins a backup, and returns its state.
-    async fn begin(&self) -> Result<State, Status> {
-        let (sender, mut receiver) = oneshot::channel();
-        *self.server.backup_start.begun() = Some(sender);
-        let (_, index) = self.server.group()?.propose(CommandKind::Backup(BackupCommand::Begin)).await?;
-
-        let state = receiver.try_recv().ok().flatten().filter(|state| state.applied() == index);
-        Ok(state.ok_or_else(|| Denied::Unavailable("another backup began at the same time".into()))?)
+/// Begins a backup, and returns its log index.
+async fn begin(root: &FileServiceHandle) -> Result<u64, Status> {
+    let why = "too many backups were left unfinished; run `mooseng backup --release`, and take a new one";
+    match root.propose(CommandKind::Backup(BackupCommand::Begin)).await? {
+        (Reply::Done, index) => Ok(index),
+        _ => Err(Status::new(Code::Invalid, why)),
     }
 }
 
@@ -130,21 +106,24 @@ impl Backup for BackupService {
         }
         let state = match request.barrier {
             Some(BarrierRequest { backup }) => barrier(&handle, backup).await?,
-            None if request.hold && group == GroupId::ROOT => self.begin().await?,
             None => state,
         };
+        let is_begun = request.hold && request.barrier.is_none() && group == GroupId::ROOT;
+        let index = if is_begun { begin(&handle).await? } else { state.applied() };
         let share = Some(share(&state));
         let info = ImageInfo {
             cluster: identity.cluster.0,
             time: env.clock().wall().0,
             level: state.level().get().into(),
-            index: state.applied(),
+            index,
             generation: state.generation(),
             inodes: state.inodes_count() as u64,
             bytes: state.usage().live(),
             members: addresses(&view),
             held: request.hold,
-            groups: 0,
+            terms: vec![view.answer.term],
+            survivor: 0,
+            unconfirmed: !state.may_delete_parts(),
         };
         let now = env.clock().now();
         let image = match request.image {
@@ -152,10 +131,11 @@ impl Backup for BackupService {
             chosen => chosen,
         };
         let backup = request.barrier.and_then(|barrier| barrier.backup).unwrap_or(info.index);
-        let reader = ImageReader::new(ImageChunks::new(state, config.driver.image_chunk_bytes));
+        let reader = ImageReader::new(state, config.driver.image_chunk_bytes);
         let closed = tables.images().open(image, reader, backup, now);
         self.server.close_images(closed).await;
-        Ok(OpenImageReply { image, info: Some(info), share })
+        let idle_ms = config.maintenance.image_idle_max.min(REPLACE_AFTER).as_millis() as u64;
+        Ok(OpenImageReply { image, info: Some(info), share, idle_ms })
     }
 
     async fn end_barrier(&self, _: Call, request: EndBarrierRequest) -> Result<GroupShare, Status> {
@@ -171,7 +151,14 @@ impl Backup for BackupService {
         let (env, tables) = (&self.server.env, self.server.tables(group));
         let reader = tables.images().get(request.image, env.clock().now());
         let reader = reader.ok_or_else(|| Status::new(Code::NotHere, "image: not open on this server"))?;
-        let read = move || reader.lock().unwrap_or_else(PoisonError::into_inner).read(request.ordinal);
+        let read = move || {
+            let mut reader = reader.lock().unwrap_or_else(PoisonError::into_inner);
+            if request.commit_records {
+                Some((reader.commit_records(), false))
+            } else {
+                reader.read(request.ordinal)
+            }
+        };
         let Some((chunk, last)) = env.compute(CHUNK_BYTES, read).await else {
             return Err(Status::new(Code::Invalid, "ordinal: must name the next chunk or the latest one"));
         };
@@ -191,7 +178,8 @@ impl Backup for BackupService {
             BackupStep::Confirm => BackupCommand::Confirm { index },
             BackupStep::Complete => BackupCommand::Complete { index },
             BackupStep::Abort => BackupCommand::Abort { index },
-            BackupStep::Release => BackupCommand::Release,
+            BackupStep::Release => BackupCommand::Release { index: (index != 0).then_some(index) },
+            BackupStep::ConfirmGeneration => BackupCommand::ConfirmGeneration { generation: index },
             BackupStep::Unspecified | BackupStep::Begin | BackupStep::Free => {
                 return Err(Status::new(Code::Invalid, "step: must be confirm, complete, abort or release"));
             }
@@ -215,10 +203,13 @@ impl Backup for BackupService {
         }
         let (_, _, state) = self.server.confirmed(group).await?;
         let (mut reply, mut servers) = (LocateSlicesReply::default(), BTreeSet::new());
-        reply.index = state.applied();
+        reply.generation = state.generation();
+        reply.cluster = self.server.identity.cluster.0;
         for raw in request.slices {
             let slice = convert::slice("slices", raw)?;
-            reply.slot_moved |= !state.owns_slot(slice.slot());
+            if !state.owns_slot(slice.slot()) {
+                reply.moved_slots.push(slice.slot().get().into());
+            }
             let Some(info) = state.slice(slice).filter(|info| !info.is_inline()) else { continue };
             servers.extend(info.parts.iter().copied().flatten());
             reply.slices.push(convert::put_slice_info(&info));

@@ -1,17 +1,22 @@
-//! Reads the replica of a stopped server, to start a new group from it after most voters are lost for good.
+//! Reads the replicas of a stopped server, after a group has lost most of its voters for good.
 
-use super::new_group::start_group;
+use super::file::Encoder;
+use super::next_journal::NextJournal;
+use super::{BackupError, BackupTarget, check_successor};
 use crate::replicas::supervisor::{LoadError, by_stream, load};
-use crate::{MetaServerError, NewGroupConfig, disk};
+use crate::{MetaServerError, disk};
+use bytes::Bytes;
 use mooseng_core::env::{Address, Env};
+use mooseng_core::event::REPLICA_REMOVED;
 use mooseng_core::id::{GroupId, ServerId};
-use mooseng_core::time::WallTime;
 use mooseng_meta_raft::members::decode_newcomers;
 use mooseng_meta_raft::recovery::{RecoveredReplica, Recovery, recover};
 use mooseng_meta_state::State;
-use mooseng_meta_state::apply::apply;
+use mooseng_meta_state::apply::apply_in_term;
 use mooseng_meta_state::command::Command;
-use mooseng_storage::{Identity, Journal, JournalConfig, Role, StreamId, Tail};
+use mooseng_meta_state::image::image;
+use mooseng_net::proto::backup::ImageInfo;
+use mooseng_storage::{Identity, JournalConfig, Role, Tail};
 use protobuf::Message as _;
 use raft::eraftpb::{ConfChangeV2, EntryType};
 use std::collections::BTreeMap;
@@ -19,70 +24,121 @@ use std::collections::BTreeMap;
 /// What a stopped server knows.
 pub struct Survivor {
     pub identity: Identity,
-    /// The end of its log. Of several survivors, the one with the highest term, and then index, knows the most.
-    pub term: u64,
-    pub index: u64,
-    /// The time of the last entry, by its leader's clock.
-    pub time: WallTime,
-    /// The last known address of each server that has been a member since its snapshot.
+    /// The state of each replica at the end of its log, and the term there.
+    pub states: Vec<State>,
+    terms: Vec<u64>,
+    /// The last known address of each server that has been a member of the root group since its snapshot.
     pub addresses: BTreeMap<ServerId, Address>,
-    /// Why its state may be wrong, or older than its log suggests.
-    pub defect: Option<String>,
-    group: GroupId,
-    journal: (Journal, JournalConfig),
-    state: State,
+    /// Why a state may be wrong, old or missing.
+    pub defects: Vec<String>,
 }
 
 impl Survivor {
-    /// Loads the snapshot and applies the whole log. The replica may not have learned that its last entries were
+    /// Loads the snapshots and applies the whole logs. A replica may not have learned that its last entries were
     /// committed, and their clients may have been answered.
-    pub async fn read(env: &Env, group: GroupId, journal: JournalConfig) -> Result<Self, MetaServerError> {
-        let unusable =
-            |why: &str| MetaServerError(format!("{why}; recover from another server, or restore a backup"));
+    pub async fn read(env: &Env, journal: &JournalConfig) -> Result<Self, MetaServerError> {
         let identity = Identity::read(env, "", Role::Metadata).await?;
-        let (open, recovered) =
-            disk::read_journal(env, &journal).await.map_err(|error| unusable(&error.0))?;
-        let records = by_stream(recovered.records).remove(&StreamId(group.0)).unwrap_or_default();
-        let replica = match recover(group, records) {
-            Recovery::Replica(replica) if replica.log.base() > 0 => replica,
-            Recovery::Replica(_) | Recovery::Absent => {
-                return Err(unusable("this server has no copy of the metadata"));
-            }
-            Recovery::Inconsistent { why, .. } => return Err(unusable(&why)),
-        };
-        let (mut state, _) = load(env, group, &replica)
-            .await
-            .map_err(|(LoadError::Gone(why) | LoadError::Failed(why))| unusable(&why))?;
-        replay(&mut state, &replica).map_err(|why| unusable(&why))?;
-        let damage = match recovered.tail {
-            Tail::Clean => None,
-            Tail::Ambiguous { why, .. } | Tail::Damaged { why, .. } => {
-                Some(format!("its journal is damaged: {why}"))
-            }
-        };
-        let (addresses, journal) = (addresses(&replica), (open, journal));
-        let RecoveredReplica { log, fenced, .. } = *replica;
-        let defect = fenced.map(|why| format!("it was fenced: {why}")).or(damage);
-        let time = state.time();
-        Ok(Self {
+        let mut survivor = Self {
             identity,
-            term: log.last_term(),
-            index: log.last(),
-            time,
-            addresses,
-            defect,
-            group,
-            journal,
-            state,
-        })
+            states: Vec::new(),
+            terms: Vec::new(),
+            addresses: BTreeMap::new(),
+            defects: Vec::new(),
+        };
+        let unusable =
+            |why: &str| MetaServerError(format!("{why}; recover from other servers, or restore a backup"));
+        survivor.read_groups(env, journal).await.map_err(|error| unusable(&error.0))?;
+        if survivor.states.is_empty() {
+            return Err(unusable(
+                survivor.defects.first().map_or("this server has no copy of the metadata", |why| why),
+            ));
+        }
+        Ok(survivor)
     }
 
-    /// Makes this server, at `address`, the only voter of a new group. Returns the group's generation.
-    pub async fn recover(self, env: &Env, address: Address) -> Result<u64, MetaServerError> {
-        let (Identity { cluster, server }, group, (open, journal)) =
-            (self.identity, self.group, self.journal);
-        start_group(env, NewGroupConfig { cluster, server, group, address, journal }, self.state, Some(open))
-            .await
+    async fn read_groups(&mut self, env: &Env, journal: &JournalConfig) -> Result<(), MetaServerError> {
+        if let Some(NextJournal(groups)) = NextJournal::read(env).await? {
+            for (group, records) in groups {
+                self.read_group(env, group, (1..).zip(records).collect()).await?;
+            }
+            return Ok(());
+        }
+        let (_, recovered) = disk::read_journal(env, journal).await?;
+        if let Tail::Ambiguous { why, .. } | Tail::Damaged { why, .. } = recovered.tail {
+            self.defects.push(format!("the journal is damaged: {why}"));
+        }
+        for (stream, records) in by_stream(recovered.records) {
+            self.read_group(env, GroupId(stream.0), records).await?;
+        }
+        Ok(())
+    }
+
+    /// A lost replica is left out, because the server may have the only copy of another group.
+    async fn read_group(
+        &mut self,
+        env: &Env,
+        group: GroupId,
+        records: Vec<(u64, Bytes)>,
+    ) -> Result<(), MetaServerError> {
+        let mut warn = |why: &str| self.defects.push(format!("group {}: {why}", group.0));
+        let replica = match recover(group, records) {
+            Recovery::Replica(replica) if replica.log.base() > 0 => replica,
+            Recovery::Replica(_) | Recovery::Absent => return Ok(()),
+            Recovery::Inconsistent { why, .. } => {
+                warn(&why);
+                return Ok(());
+            }
+        };
+        let has_moved = replica.fenced.as_deref() == Some(REPLICA_REMOVED);
+        if !has_moved && let Some(why) = &replica.fenced {
+            warn(&format!("the replica was fenced: {why}"));
+        }
+        match load(env, group, &replica).await {
+            Ok((mut state, _)) => {
+                replay(&mut state, &replica).map_err(MetaServerError)?;
+                self.states.push(state);
+                self.terms.push(replica.log.last_term());
+            }
+            Err(LoadError::Gone(_)) if has_moved => {}
+            Err(LoadError::Gone(why) | LoadError::Failed(why)) => warn(&why),
+        }
+        if group == GroupId::ROOT {
+            self.addresses = addresses(&replica);
+        }
+        Ok(())
+    }
+
+    /// Describes the replicas, as the header of their file.
+    pub fn info(&self) -> ImageInfo {
+        let states = || self.states.iter();
+        ImageInfo {
+            cluster: self.identity.cluster.0,
+            time: states().map(|state| state.time().0).max().unwrap_or(0),
+            level: states().map(|state| state.level().get().into()).max().unwrap_or(0),
+            generation: states().map(State::generation).max().unwrap_or(0),
+            inodes: states().map(|state| state.inodes_count() as u64).sum(),
+            bytes: states().map(|state| state.usage().live()).sum(),
+            members: self.addresses.values().map(Address::to_string).collect(),
+            terms: self.terms.clone(),
+            survivor: self.identity.server.0,
+            ..ImageInfo::default()
+        }
+    }
+
+    /// Writes the replicas to a new file, for a recovery on another server.
+    pub async fn save(&self, target: &mut impl BackupTarget) -> Result<(), BackupError> {
+        let info = self.info();
+        target.previous().map_or(Ok(()), |previous| check_successor(&previous, &info))?;
+        let mut encoder = Encoder::default();
+        target.append(encoder.header(&info)).await?;
+        for (position, state) in (0..).zip(&self.states) {
+            for chunk in image(state) {
+                target.append(encoder.chunk(position, &chunk)).await?;
+            }
+        }
+        target.append(encoder.finish()).await?;
+        target.sync().await?;
+        target.publish().await
     }
 }
 
@@ -102,7 +158,7 @@ fn replay(state: &mut State, replica: &RecoveredReplica) -> Result<(), String> {
     {
         let command =
             Command::decode(entry.data.clone()).map_err(|error| format!("entry {}: {error}", entry.index))?;
-        apply(state, entry.index, &command);
+        apply_in_term(state, (entry.index, entry.term), &command);
     }
     Ok(())
 }

@@ -2,15 +2,20 @@
 
 use super::file::{Encoder, read, read_info};
 use super::images::{ImageReader, ImageTable};
+use super::revocations;
 use mooseng_core::checksum::crc32c;
 use mooseng_core::id::{InodeId, SliceId};
+use mooseng_core::identity::Certificate;
+use mooseng_core::setting::Setting;
 use mooseng_core::time::{Stamp, WallTime};
 use mooseng_meta_raft::stream::CHUNK_BYTES_MIN;
-use mooseng_meta_state::command::{BackupCommand, Command, CommandKind, Reply};
+use mooseng_meta_state::command::{BackupCommand, Command, CommandKind, GroupCommand, Reply};
 use mooseng_meta_state::fixtures::{apply_next, at_second, create, overwrite, with_file};
-use mooseng_meta_state::image::{ImageChunks, image, restore};
+use mooseng_meta_state::hosts::AuthorityRecord;
+use mooseng_meta_state::image::{image, restore};
 use mooseng_meta_state::{SliceState, State, check};
 use mooseng_net::proto::backup::ImageInfo;
+use mooseng_net::proto::cluster::Revocations;
 use std::time::Duration;
 
 /// Applies a step through its encoding. Then frees the slices that no backup needs, and checks the state.
@@ -23,6 +28,7 @@ fn step(state: &mut State, step: BackupCommand) -> bool {
         kind: CommandKind::Backup(step),
     };
     let reply = apply_next(state, Command::decode(command.encode()).unwrap().kind);
+    apply_next(state, CommandKind::Groups(GroupCommand::EndBackups(state.held_backups())));
     let slices = state.held_from(None).map(|(slice, _)| slice).collect();
     apply_next(state, CommandKind::Backup(BackupCommand::Free { slices }));
     let copy = restore(image(state)).unwrap();
@@ -32,7 +38,9 @@ fn step(state: &mut State, step: BackupCommand) -> bool {
 
 fn begin(state: &mut State) -> u64 {
     assert!(step(state, BackupCommand::Begin));
-    state.running_backup().unwrap()
+    let backup = state.running_backup();
+    apply_next(state, CommandKind::Groups(GroupCommand::Barrier { backup }));
+    backup.unwrap()
 }
 
 fn held(state: &State) -> Vec<SliceId> {
@@ -42,6 +50,7 @@ fn held(state: &State) -> Vec<SliceId> {
 #[test]
 fn a_backup_holds_its_slices_until_the_next_one_is_complete() {
     let (mut state, file) = with_file();
+    apply_next(&mut state, CommandKind::SetSetting { setting: Setting::BackupsHeld, value: Some(1) });
     let [before, first] = [(); 2].map(|()| overwrite(&mut state, file));
     let index = begin(&mut state);
     let [between, second] = [(); 2].map(|()| overwrite(&mut state, file));
@@ -58,8 +67,35 @@ fn a_backup_holds_its_slices_until_the_next_one_is_complete() {
     assert_eq!((held(&state), state.has_unfinished_backup()), (vec![first, second], true));
     assert!((0..2).all(|_| step(&mut state, BackupCommand::Complete { index })));
     assert_eq!((held(&state), state.slice_state(first)), (vec![second], SliceState::Garbage));
-    assert!(step(&mut state, BackupCommand::Release));
+    assert!(step(&mut state, BackupCommand::Release { index: None }));
     assert_eq!((held(&state), state.usage().held), (vec![], 0));
+}
+
+#[test]
+fn three_complete_backups_are_held_and_each_can_be_released() {
+    let (mut state, file) = with_file();
+    let [_, second, unfinished, third, fourth] = [true, true, false, true, true].map(|is_complete| {
+        let slice = overwrite(&mut state, file);
+        let index = begin(&mut state);
+        assert!(step(&mut state, BackupCommand::Confirm { index }));
+        assert!(!is_complete || step(&mut state, BackupCommand::Complete { index }));
+        (slice, index)
+    });
+    overwrite(&mut state, file);
+    assert_eq!(held(&state), [second.0, unfinished.0, third.0, fourth.0]);
+    assert!(step(&mut state, BackupCommand::Release { index: Some(third.1) }));
+    assert_eq!(held(&state), [second.0, unfinished.0, fourth.0]);
+}
+
+#[test]
+fn a_chunk_server_cannot_invent_a_revocation() {
+    let (mut root, _) = with_file();
+    root.found_authority(AuthorityRecord { certificate: Certificate("ca".into()), sealed_key: "key".into() });
+    let principals = vec!["operator/anna".to_owned()];
+    let mut list = Revocations { generation: 0, tag: revocations::tag(&root, &principals), principals };
+    assert_eq!(revocations::undone(&root, &list), ["operator/anna".parse().unwrap()]);
+    list.principals.push("operator/bert".to_owned());
+    assert_eq!(revocations::undone(&root, &list), []);
 }
 
 #[test]
@@ -77,7 +113,7 @@ fn an_aborted_or_replaced_backup_releases_only_its_own_slices() {
     assert_eq!(held(&state), [first, third]);
     assert!(step(&mut state, BackupCommand::Abort { index: aborted }));
     assert!(!step(&mut state, BackupCommand::Confirm { index: aborted }));
-    assert_eq!((held(&state), state.newest_backup()), (vec![first], Some((index, WallTime(1)))));
+    assert_eq!((held(&state), state.confirmed_backups().last()), (vec![first], Some((index, WallTime(1)))));
 }
 
 #[test]
@@ -86,11 +122,11 @@ fn every_flipped_bit_and_truncation_of_a_file_is_detected() {
     let (info, mut encoder) =
         (ImageInfo { cluster: 7, index: 2, ..ImageInfo::default() }, Encoder::default());
     let mut file = encoder.header(&info).to_vec();
-    assert!(file.starts_with(b"MOOSEBAK\x04\0\0\0\x04\0\0\0\x08\x07\x20\x02"));
+    assert!(file.starts_with(b"MOOSEBAK\x05\0\0\0\x04\0\0\0\x08\x07\x20\x02"));
     let header_bytes = file.len();
     image(&state).for_each(|chunk| file.extend(encoder.chunk(0, &chunk)));
     file.extend(encoder.finish());
-    assert_eq!(read(&file[..]).map(|(info, state)| (info, state.hash())), Ok((info, state.hash())));
+    assert_eq!(read(&file[..]).map(|(info, states)| (info, states[0].hash())), Ok((info, state.hash())));
     assert!(read(&[&file[..], b"x"].concat()[..]).is_err());
     for at in 0..file.len() {
         let mut flipped = file.clone();
@@ -102,7 +138,7 @@ fn every_flipped_bit_and_truncation_of_a_file_is_detected() {
 
 #[test]
 fn a_file_of_another_version_is_refused() {
-    for version in [1_u32, 3, 5] {
+    for version in [1_u32, 4, 6] {
         let mut file = [&b"MOOSEBAK"[..], &version.to_le_bytes(), &[0; 4]].concat();
         file.extend(crc32c(&file).to_le_bytes());
         let line =
@@ -115,7 +151,7 @@ fn a_file_of_another_version_is_refused() {
 fn only_the_latest_chunk_can_be_read_again() {
     let (mut state, _) = with_file();
     (0..10).for_each(|number| _ = create(&mut state, InodeId::ROOT, &number.to_string()));
-    let reader = ImageReader::new(ImageChunks::new(state.clone(), CHUNK_BYTES_MIN));
+    let reader = ImageReader::new(state.clone(), CHUNK_BYTES_MIN);
     let (mut reader, mut chunks) = (reader.lock().unwrap(), Vec::new());
     for ordinal in 0.. {
         assert_eq!(reader.read(ordinal + 1), None);
@@ -134,7 +170,7 @@ fn only_the_latest_chunk_can_be_read_again() {
 fn a_full_table_of_images_replaces_only_unused_ones() {
     let mut table = ImageTable::default();
     let open = |table: &mut ImageTable, number, second| {
-        table.open(number, ImageReader::new(image(&with_file().0)), number, at_second(second));
+        table.open(number, ImageReader::new(with_file().0, CHUNK_BYTES_MIN), number, at_second(second));
         (1..=6).filter(|index| table.has_index(*index)).collect::<Vec<u64>>()
     };
     (1..=3).for_each(|number| _ = open(&mut table, number, 0));

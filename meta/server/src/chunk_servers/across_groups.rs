@@ -13,7 +13,9 @@ use mooseng_meta_maintenance::registry::{Heartbeat, Registry, RootReport, Server
 use mooseng_meta_maintenance::repair::note_damaged;
 use mooseng_meta_raft::handle::Input;
 use mooseng_meta_raft::members::{Members, Template};
-use mooseng_meta_state::command::{CommandKind, GroupCommand, ModeChange, RebalanceChange, Reply};
+use mooseng_meta_state::command::{
+    BackupCommand, CommandKind, GroupCommand, ModeChange, RebalanceChange, Reply,
+};
 use mooseng_meta_state::exports::AccessKeys;
 use mooseng_meta_state::{Field, HeldBackups, State};
 use mooseng_net::convert;
@@ -74,7 +76,8 @@ fn describe(
         keys: root.keys().map(Field::to_bytes).unwrap_or_default(),
         receipt: Some(receipt),
         rebalance: root.rebalance_order(),
-        backups: root.held_backups().ranges,
+        backups: root.held_backups().backups.into_iter().collect(),
+        unconfirmed: !root.may_delete_parts(),
     }
 }
 
@@ -122,7 +125,10 @@ fn differences(state: &State, root: &ListHeartbeatsReply) -> Vec<CommandKind> {
     if let Some(order) = root.rebalance.filter(|order| state.lacks_rebalance_order(*order)) {
         commands.push(CommandKind::Rebalance(RebalanceChange::Copy(order)));
     }
-    let held = HeldBackups { map_index: root.index, ranges: root.backups.clone() };
+    if !root.unconfirmed && !state.may_delete_parts() {
+        commands.push(CommandKind::Backup(BackupCommand::ConfirmGeneration { generation: root.generation }));
+    }
+    let held = HeldBackups { map_index: root.index, backups: root.backups.iter().copied().collect() };
     if state.has_ended_backups(&held) {
         commands.push(CommandKind::Groups(GroupCommand::EndBackups(held)));
     }

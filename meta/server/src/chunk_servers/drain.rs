@@ -99,6 +99,14 @@ impl MetaServer {
         if force {
             return self.change_mode(server, ModeChange::RetireByForce).await.map(drop);
         }
+        if !state.may_delete_parts() {
+            let why = format!(
+                "chunk server {} may hold parts that the restored metadata do not list; run \
+                  `mooseng cluster confirm` first",
+                server.0
+            );
+            return Err(Status::new(Code::Invalid, why));
+        }
         followed?;
         // The log tracks new parts only of a draining server. The first check keeps a refusal from starting a drain,
         // or from sealing a server that writes may need.

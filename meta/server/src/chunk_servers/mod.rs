@@ -3,6 +3,7 @@
 mod across_groups;
 pub(crate) mod drain;
 
+use crate::backup::revocations;
 use crate::{MetaServer, is_wildcard};
 
 use super::exports::{no_export, requester};
@@ -144,6 +145,9 @@ impl MetaServer {
             let slice = convert::slice("damaged.slice", part.slice)?;
             damaged.push(PartId { slice, index: convert::part_index("damaged.index", part.index)? });
         }
+        if let Some(list) = &request.earlier_revocations {
+            Box::pin(self.revoke_again(list)).await?;
+        }
         let (handle, view, state) = self.leading().await?;
         check_generation(&state, request.generation)?;
         let registered = state.chunk_server(server).is_some();
@@ -163,11 +167,13 @@ impl MetaServer {
             (known, registry.config().heartbeat)
         });
         let heartbeat_ms = heartbeat.as_millis() as u64;
-        let is_informed = request.revoked_count == state.revoked.len() as u64;
+        let is_informed =
+            request.revoked_count == state.revoked.len() as u64 && request.earlier_revocations.is_none();
         let revoked =
             if is_informed { Vec::new() } else { state.revoked().map(ToString::to_string).collect() };
         let keys = known.then(|| self.server_keys(&handle, &state, server));
         Ok(ChunkHeartbeatReply {
+            revoked_tag: if is_informed { Default::default() } else { revocations::tag(&state, &revoked) },
             revoked,
             keys,
             damage_round: self.with_registry(|registry| registry.damage_round(&state)),

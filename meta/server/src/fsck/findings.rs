@@ -1,8 +1,9 @@
 //! Turns the defects of a state and its damaged slices into findings with paths and remedies. Pure.
 
 use super::{DamagedSlice, PartFault};
-use mooseng_core::id::{IdKind, InodeId, PartId, ServerId, SliceId};
-use mooseng_meta_state::{State, defects, union};
+use mooseng_core::id::{IdKind, InodeId, PartId, SLOTS, ServerId, SliceId};
+use mooseng_core::namespace::FileExtent;
+use mooseng_meta_state::{Defect, SlotSet, State};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Max findings listed of each kind. The others are only counted.
@@ -16,24 +17,12 @@ pub enum FindingKind {
     Unreadable,
     /// A file is readable, but parts are missing or damaged.
     Degraded,
-    /// Data that only the newest backup refers to have faults.
+    /// Data that only a backup refers to have faults.
     Backup,
     /// A part was damaged, and was replaced or deleted during the check.
     Repaired,
     /// A chunk server did not answer.
     Server,
-    /// See [`Coverage`].
-    Unchecked,
-}
-
-/// What the images of several groups allow to check.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Coverage {
-    Complete,
-    /// They show different times, so they may contradict each other.
-    EachGroup,
-    /// They may also lack files.
-    SlotsMoved,
 }
 
 impl FindingKind {
@@ -45,7 +34,6 @@ impl FindingKind {
             Self::Backup => "backup",
             Self::Repaired => "repaired",
             Self::Server => "server",
-            Self::Unchecked => "unchecked",
         }
     }
 
@@ -63,10 +51,9 @@ impl FindingKind {
             Self::Degraded => {
                 "the cluster rebuilds the parts; if this stays, check the disks and `mooseng status`"
             }
-            Self::Backup => "take a new backup with `mooseng backup FILE`",
+            Self::Backup => "take a new backup with `mooseng backup FILE`, and release the older ones",
             Self::Repaired => "the damaged parts are no longer in use; check the disks of those servers",
             Self::Server => "start the server, or wait until its parts are rebuilt elsewhere",
-            Self::Unchecked => "run `mooseng fsck` again while the cluster is idle",
         }
     }
 }
@@ -89,36 +76,8 @@ pub struct Findings {
 }
 
 impl Findings {
-    pub fn new(
-        states: &[State],
-        damaged: &[DamagedSlice],
-        repaired: &[(PartId, ServerId)],
-        coverage: Coverage,
-    ) -> Self {
-        let mut findings = Self::default();
-        for defect in states.iter().flat_map(defects) {
-            findings.add(FindingKind::Metadata, defect.inode, defect.text);
-        }
-        findings.add_links_between_groups(states, coverage);
-        // A silent server would otherwise be reported for each of its files.
-        let is_own_fault = |(_, fault): &(u8, PartFault)| !matches!(fault, PartFault::Unreachable(_));
-        let notable =
-            damaged.iter().filter(|slice| !slice.is_readable() || slice.faults.iter().any(is_own_fault));
-        let (held, in_files): (Vec<_>, Vec<_>) = notable.partition(|slice| slice.is_held);
-        findings.add_files(states, &in_files);
-        if !held.is_empty() {
-            let unreadable = held.iter().filter(|slice| !slice.is_readable()).count();
-            let text = format!(
-                "slices with faults that only a backup needs: {}; unreadable: {unreadable}",
-                held.len()
-            );
-            findings.add(FindingKind::Backup, None, text);
-        }
-        findings.add_repaired(states, repaired);
-        findings.add_servers(damaged);
-        findings.add_paths(states);
-        findings.listed.sort_by(|one, other| (one.kind, &one.path).cmp(&(other.kind, &other.path)));
-        findings
+    pub(super) fn add_defects(&mut self, defects: Vec<Defect>) {
+        defects.into_iter().for_each(|defect| self.add(FindingKind::Metadata, defect.inode, defect.text));
     }
 
     fn add(&mut self, kind: FindingKind, inode: Option<InodeId>, text: String) {
@@ -129,32 +88,15 @@ impl Findings {
         }
     }
 
-    fn add_links_between_groups(&mut self, states: &[State], coverage: Coverage) {
-        let unchecked = match coverage {
-            Coverage::EachGroup => "links between groups, because the metadata changed during the check",
-            Coverage::SlotsMoved => {
-                "links between groups and some files, because slots moved during the check"
-            }
-            Coverage::Complete => {
-                // A defect within a group would show here again.
-                if self.counts.is_empty()
-                    && let Err(text) = union(&Vec::from_iter(states))
-                {
-                    self.add(FindingKind::Metadata, None, text);
-                }
-                return;
-            }
-        };
-        self.add(FindingKind::Unchecked, None, unchecked.to_owned());
-    }
-
     /// Adds one finding per file, for its unreadable ranges or else for its degraded ones.
-    fn add_files(&mut self, states: &[State], damaged: &[&DamagedSlice]) {
-        let slices: BTreeMap<SliceId, &DamagedSlice> =
-            damaged.iter().map(|slice| (slice.info.slice, *slice)).collect();
+    fn add_files(
+        &mut self,
+        extents: impl Iterator<Item = (InodeId, FileExtent)>,
+        slices: &BTreeMap<SliceId, &DamagedSlice>,
+    ) {
         // The bytes of each file and kind, with the first offset and its slice.
         let mut files: BTreeMap<(InodeId, FindingKind), (u64, u64, &DamagedSlice)> = BTreeMap::new();
-        for (inode, extent) in states.iter().flat_map(State::extents) {
+        for (inode, extent) in extents {
             let Some(&slice) = slices.get(&extent.slice) else { continue };
             let kind = if slice.is_readable() { FindingKind::Degraded } else { FindingKind::Unreadable };
             files.entry((inode, kind)).or_insert((0, extent.offset, slice)).0 += u64::from(extent.length);
@@ -175,19 +117,6 @@ impl Findings {
         }
     }
 
-    /// Adds one finding per part, with one of its files.
-    fn add_repaired(&mut self, states: &[State], repaired: &[(PartId, ServerId)]) {
-        let slices: BTreeSet<SliceId> = repaired.iter().map(|(part, _)| part.slice).collect();
-        let extents =
-            states.iter().flat_map(State::extents).filter(|(_, extent)| slices.contains(&extent.slice));
-        let files: BTreeMap<SliceId, InodeId> =
-            extents.map(|(inode, extent)| (extent.slice, inode)).collect();
-        for (part, server) in repaired {
-            let text = format!("part {} of {} was damaged on server {}", part.index, part.slice, server.0);
-            self.add(FindingKind::Repaired, files.get(&part.slice).copied(), text);
-        }
-    }
-
     fn add_servers(&mut self, damaged: &[DamagedSlice]) {
         let mut servers: BTreeMap<ServerId, u64> = BTreeMap::new();
         for (_, fault) in damaged.iter().flat_map(|slice| &slice.faults) {
@@ -200,30 +129,92 @@ impl Findings {
             self.add(FindingKind::Server, None, text);
         }
     }
+}
 
-    /// The state has no index from inodes to names, so this reads all entries once.
-    fn add_paths(&mut self, states: &[State]) {
-        let wanted: BTreeSet<InodeId> = self.listed.iter().filter_map(|finding| finding.inode).collect();
-        if wanted.is_empty() {
-            return;
+/// Finds the files of damaged slices, and the paths of all findings, in one group after another.
+pub(super) struct FileSearch<'a> {
+    findings: Findings,
+    /// The slices whose files are reported.
+    damaged: BTreeMap<SliceId, &'a DamagedSlice>,
+    repaired: &'a [(PartId, ServerId)],
+    /// One file of each damaged or repaired slice, once it is found.
+    files: BTreeMap<SliceId, Option<InodeId>>,
+    visited: SlotSet,
+    names: Names,
+}
+
+/// One name of each inode, with its directory.
+type Names = BTreeMap<InodeId, (InodeId, Box<[u8]>)>;
+
+impl<'a> FileSearch<'a> {
+    pub(super) fn new(
+        mut findings: Findings,
+        damaged: &'a [DamagedSlice],
+        repaired: &'a [(PartId, ServerId)],
+    ) -> Self {
+        findings.add_servers(damaged);
+        // A silent server would otherwise be reported for each of its files.
+        let is_own_fault = |(_, fault): &(u8, PartFault)| !matches!(fault, PartFault::Unreachable(_));
+        let notable =
+            damaged.iter().filter(|slice| !slice.is_readable() || slice.faults.iter().any(is_own_fault));
+        let (held, in_files): (Vec<_>, Vec<_>) = notable.partition(|slice| slice.is_held);
+        if !held.is_empty() {
+            let unreadable = held.iter().filter(|slice| !slice.is_readable()).count();
+            let text = format!(
+                "slices with faults that only a backup needs: {}; unreadable: {unreadable}",
+                held.len()
+            );
+            findings.add(FindingKind::Backup, None, text);
         }
-        let names = states
-            .iter()
-            .flat_map(State::names)
-            .filter(|(.., inode)| inode.kind() == IdKind::Directory || wanted.contains(inode));
-        let names = names.map(|(directory, name, inode)| (inode, (directory, name))).collect();
-        for finding in &mut self.listed {
-            finding.path = finding.inode.and_then(|inode| path(&names, inode));
+        let damaged = BTreeMap::from_iter(in_files.into_iter().map(|slice| (slice.info.slice, slice)));
+        let slices = damaged.keys().copied().chain(repaired.iter().map(|(part, _)| part.slice));
+        let files = slices.map(|slice| (slice, None)).collect();
+        Self { findings, damaged, repaired, files, visited: SlotSet::new(), names: Names::new() }
+    }
+
+    /// Is there anything to find, in a slot that has not been visited?
+    pub(super) fn is_needed(&self) -> bool {
+        let has_subject = !self.files.is_empty() || self.findings.counts.contains_key(&FindingKind::Metadata);
+        has_subject && self.visited.len() < SLOTS.into()
+    }
+
+    pub(super) fn visit(&mut self, state: &State) {
+        let extents = || state.extents().filter(|(inode, _)| !self.visited.contains(&inode.slot()));
+        self.findings.add_files(extents(), &self.damaged);
+        for (inode, extent) in extents() {
+            self.files.entry(extent.slice).and_modify(|file| *file = Some(inode));
         }
+        self.visited.extend(state.owned_slots());
+        let listed = self.findings.listed.iter().map(|finding| finding.inode);
+        let wanted: BTreeSet<InodeId> = listed.chain(self.files.values().copied()).flatten().collect();
+        for (directory, name, inode) in state.names() {
+            // A later group may have a finding for an inode whose name is here.
+            if inode.kind() == IdKind::Directory || wanted.contains(&inode) || !state.owns(inode) {
+                self.names.insert(inode, (directory, name.into()));
+            }
+        }
+    }
+
+    pub(super) fn finish(self) -> Findings {
+        let mut findings = self.findings;
+        for (part, server) in self.repaired {
+            let text = format!("part {} of {} was damaged on server {}", part.index, part.slice, server.0);
+            findings.add(FindingKind::Repaired, self.files.get(&part.slice).copied().flatten(), text);
+        }
+        for finding in &mut findings.listed {
+            finding.path = finding.inode.and_then(|inode| path(&self.names, inode));
+        }
+        findings.listed.sort_by(|one, other| (one.kind, &one.path).cmp(&(other.kind, &other.path)));
+        findings
     }
 }
 
-fn path(names: &BTreeMap<InodeId, (InodeId, &[u8])>, mut inode: InodeId) -> Option<Vec<u8>> {
+fn path(names: &Names, mut inode: InodeId) -> Option<Vec<u8>> {
     let mut components = Vec::new();
     while inode != InodeId::ROOT {
         // More components than names mean a cycle.
         let (directory, name) = names.get(&inode).filter(|_| components.len() < names.len())?;
-        components.push(*name);
+        components.push(&**name);
         inode = *directory;
     }
     components.reverse();

@@ -1,31 +1,33 @@
-//! `fsck`: checks a running cluster without changing it. It runs in the operator's program, on an image of the leader's
-//! state, so the cluster only has to send that image and the chunk servers' inventories.
+//! `fsck`: checks a running cluster without changing it. It runs in the operator's program, on the image of one group
+//! at a time. The servers only send chunks of images and pages of inventories.
+//!
+//! 1. It checks the metadata on images of one instant, as for a backup.
+//! 2. It checks the parts of each slot on a new image of its owner. That may take hours, and no server keeps an image.
+//! 3. If it has found anything, it looks up the files and their paths.
 //!
 //! The inventories are newer than the image. A part that they lack may have been deleted or moved since, so it is only
 //! a suspect. It becomes a finding if its server reports the fault between two queries in which the leader assigns the
 //! part to that server. Damage is always a finding, even if repair is faster than the check.
-//!
-//! With several groups, each image is checked alone. The links between them are checked only if no group has logged
-//! anything since its image, so that all images show the same time.
 
 mod findings;
 mod parts;
 #[cfg(test)]
 mod tests;
 
-pub use findings::{Coverage, Finding, FindingKind, Findings};
+pub use findings::{Finding, FindingKind, Findings};
 pub use parts::{DamagedSlice, PartFault};
 
-use crate::backup::{BackupError, LeaderClient};
+use crate::backup::{BackupError, LeaderClient, STATE_COST_BYTES, open_images};
+use findings::FileSearch;
 use futures::stream::{self, StreamExt};
 use mooseng_core::env::Address;
 use mooseng_core::id::{GroupId, PartId, SLOTS, ServerId, SliceId, Slot};
 use mooseng_core::namespace::SliceInfo;
 use mooseng_core::{plant, probe};
-use mooseng_meta_state::State;
+use mooseng_meta_state::{CrossCheck, SlotSet, State, defects};
 use mooseng_net::convert;
 use mooseng_net::proto::backup::ImageInfo;
-use mooseng_net::proto::chunk::{ChunkClient, InventoryRequest, PartName, PartOutcome, ReportBadRequest};
+use mooseng_net::proto::chunk::{ChunkClient, InventoryRequest, PartName, ReportBadRequest};
 use parts::PartTable;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -37,6 +39,8 @@ const SERVERS_MAX: usize = 32;
 const VERIFYING_MAX: usize = 4;
 /// A slice whose parts move this often during the check is being repaired, and is left out.
 const ROUNDS_MAX: usize = 4;
+/// Max visits to each group, in search of slots that move during the check.
+const VISITS_MAX: usize = 8;
 
 pub struct FsckReport {
     /// That of the root group, with the inodes and bytes of all groups.
@@ -46,81 +50,142 @@ pub struct FsckReport {
     pub parts: u64,
     /// The slices behind the findings.
     pub damaged: Vec<DamagedSlice>,
+    /// The damaged parts that the cluster has replaced during the check.
+    repaired: Vec<(PartId, ServerId)>,
     pub findings: Findings,
 }
 
 /// Checks the cluster. With `verify`, the chunk servers read every part and compare its checksums.
 pub async fn run(leader: &mut LeaderClient, verify: bool) -> Result<FsckReport, BackupError> {
-    let (info, states) = fetch_states(leader).await?;
-    let mut coverage = coverage(leader, &states).await?;
-    let (mut slices, mut parts, mut damaged, silent) = (0, 0, Vec::new(), &Mutex::default());
-    let mut repaired = Vec::new();
-    for state in &states {
-        let servers =
-            states[0].chunk_servers().map(|(server, record)| (server, Address::new(&*record.address)));
-        let (table, coverage) = (Mutex::new(PartTable::new(state)), &mut coverage);
-        let mut check = PartCheck { leader, state, addresses: servers.collect(), table, silent, coverage };
-        let listings: Vec<_> = check.addresses.keys().map(|server| check.list(*server, verify)).collect();
-        stream::iter(listings).buffer_unordered(SERVERS_MAX).count().await;
-        let suspects = check.table().suspects(state);
-        for batch in suspects.chunks(SLICES_MAX) {
-            damaged.extend(check.confirm(batch).await?);
-        }
-        repaired.extend(check.table().repaired(&damaged));
-        let counts = check.table().counts();
-        (slices, parts) = (slices + counts.0, parts + counts.1);
+    let (info, findings) = check_metadata(leader).await?;
+    let mut report =
+        FsckReport { info, slices: 0, parts: 0, damaged: Vec::new(), repaired: Vec::new(), findings };
+    check_parts(leader, verify, &mut report).await?;
+    let mut search = FileSearch::new(report.findings, &report.damaged, &report.repaired);
+    let mut groups = Groups::default();
+    while search.is_needed() {
+        search.visit(&groups.next(leader).await?);
     }
-    let findings = Findings::new(&states, &damaged, &repaired, coverage);
-    Ok(FsckReport { info, slices, parts, findings, damaged })
+    report.findings = search.finish();
+    Ok(report)
 }
 
-/// The root group's state comes first.
-async fn fetch_states(leader: &mut LeaderClient) -> Result<(ImageInfo, Vec<State>), BackupError> {
-    let (mut info, root) = leader.fetch_state(GroupId::ROOT).await?;
-    let others: Vec<GroupId> = root.ready_groups().filter(|group| *group != GroupId::ROOT).collect();
-    let mut states = vec![root];
-    for group in others {
-        let fetched = leader.fetch_state(group).await;
-        let (share, state) = fetched.map_err(|error| error.in_group(group))?;
-        info.inodes = info.inodes.saturating_add(share.inodes);
-        info.bytes = info.bytes.saturating_add(share.bytes);
-        states.push(state);
+async fn check_metadata(leader: &mut LeaderClient) -> Result<(ImageInfo, Findings), BackupError> {
+    let (info, mut images) = open_images(leader, false).await?;
+    let leader = &*leader;
+    let mut findings = Findings::default();
+    let mut across = CrossCheck::default();
+    for image in &images {
+        across.add_commits(leader.read_commit_records(image.clone()).await?);
     }
-    Ok((info, states))
+    while let Some(image) = images.pop() {
+        let check = async move {
+            let state = leader.read_state(image).await?;
+            let work = move || {
+                let found = defects(&state);
+                // A defect within a group would show across the groups again.
+                if found.is_empty() {
+                    across.add(state);
+                }
+                Ok::<_, BackupError>((across, found))
+            };
+            leader.env.compute(STATE_COST_BYTES, work).await
+        };
+        let found;
+        (across, found) = leader.keeping_open(&images, check).await?;
+        findings.add_defects(found);
+    }
+    if findings.counts.is_empty() {
+        findings.add_defects(across.defects());
+    }
+    Ok((info, findings))
 }
 
-async fn coverage(leader: &mut LeaderClient, states: &[State]) -> Result<Coverage, BackupError> {
-    let owners = |slot| states.iter().filter(|state| state.owns_slot(slot)).count();
-    if (0..SLOTS).filter_map(Slot::new).any(|slot| owners(slot) != 1) {
-        return Ok(Coverage::SlotsMoved);
-    }
-    // The last image sets the time.
-    for state in &states[..states.len() - 1] {
-        if leader.locate(state.group(), &[]).await?.index != state.applied() {
-            return Ok(plant!(
-                "fsck-joins-images-of-different-times",
-                Coverage::EachGroup,
-                Coverage::Complete
-            ));
+/// Fetches the groups in turn, and begins again if a moving slot has escaped.
+#[derive(Default)]
+struct Groups {
+    /// The rest of this round, which begins with the root group.
+    waiting: Vec<GroupId>,
+    rounds: usize,
+}
+
+impl Groups {
+    async fn next(&mut self, leader: &mut LeaderClient) -> Result<State, BackupError> {
+        if let Some(group) = self.waiting.pop() {
+            return leader.fetch_state(group).await;
         }
+        self.rounds += 1;
+        if self.rounds > VISITS_MAX {
+            return Err(BackupError("slots keep moving during the check; run it again".into()));
+        }
+        let root = leader.fetch_state(GroupId::ROOT).await?;
+        self.waiting.extend(root.ready_groups().filter(|group| *group != GroupId::ROOT));
+        Ok(root)
     }
-    Ok(Coverage::Complete)
+}
+
+/// Checks the parts of each slot once, wherever it is by then.
+async fn check_parts(
+    leader: &mut LeaderClient,
+    verify: bool,
+    report: &mut FsckReport,
+) -> Result<(), BackupError> {
+    let mut unchecked: SlotSet = (0..SLOTS).filter_map(Slot::new).collect();
+    let mut addresses = BTreeMap::new();
+    let silent = &Mutex::default();
+    let mut groups = Groups::default();
+    while !unchecked.is_empty() {
+        let state = &groups.next(leader).await?;
+        if state.group() == GroupId::ROOT {
+            addresses.extend(
+                state.chunk_servers().map(|(server, record)| (server, Address::new(&*record.address))),
+            );
+        }
+        let slots = unchecked.iter().copied().filter(|slot| state.owns_slot(*slot)).collect();
+        let table = Mutex::new(PartTable::new(state, &slots));
+        let mut check = PartCheck { leader, state, addresses: &mut addresses, table, silent, slots };
+        check.run(verify, report).await?;
+        unchecked = &unchecked - &check.slots;
+    }
+    Ok(())
 }
 
 struct PartCheck<'a> {
     leader: &'a mut LeaderClient,
     state: &'a State,
-    addresses: BTreeMap<ServerId, Address>,
+    addresses: &'a mut BTreeMap<ServerId, Address>,
     table: Mutex<PartTable>,
     /// The servers that did not answer. They are not asked again.
     silent: &'a Mutex<BTreeSet<ServerId>>,
-    coverage: &'a mut Coverage,
+    /// The slots to check. One that leaves the group is removed, and checked again later.
+    slots: SlotSet,
 }
 
 /// A slice's current record, and whether only a backup refers to it.
 type Located = (SliceInfo, bool);
 
 impl PartCheck<'_> {
+    async fn run(&mut self, verify: bool, report: &mut FsckReport) -> Result<(), BackupError> {
+        let listings: Vec<_> = self.addresses.keys().map(|server| self.list(*server, verify)).collect();
+        stream::iter(listings).buffer_unordered(SERVERS_MAX).count().await;
+        let suspects = self.table().suspects(self.state);
+        let mut damaged = Vec::new();
+        for batch in suspects.chunks(SLICES_MAX) {
+            damaged.extend(self.confirm(batch).await?);
+        }
+        let is_checked = |slice: SliceId| self.slots.contains(&slice.slot());
+        let table = self.table();
+        report
+            .repaired
+            .extend(table.repaired(&damaged).into_iter().filter(|(part, _)| is_checked(part.slice)));
+        report.damaged.extend(damaged.into_iter().filter(|slice| is_checked(slice.info.slice)));
+        for (_, parts) in table.intact().filter(|(slice, _)| is_checked(*slice)) {
+            report.slices += 1;
+            report.parts += parts as u64;
+        }
+        Ok(())
+    }
+
     fn table(&self) -> MutexGuard<'_, PartTable> {
         self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -134,10 +199,12 @@ impl PartCheck<'_> {
         Some(ChunkClient::new(self.leader.channels.to_server(address, server)))
     }
 
-    /// Enters a server's whole inventory into the table.
+    /// Enters a server's inventory into the table. Each page begins at a slice of the table, which skips other slots.
     async fn list(&self, server: ServerId, verify: bool) {
         let mut request = InventoryRequest { server: server.0, ..Default::default() };
         while let Some(client) = self.client(server) {
+            let Some(after) = self.table().skip_to_next(request.after) else { return };
+            request.after = after;
             let Ok(page) = self.leader.repeat(|deadline| client.inventory(&request, deadline)).await else {
                 self.silent().insert(server);
                 return;
@@ -159,29 +226,26 @@ impl PartCheck<'_> {
     }
 
     async fn check_listed(&self, part: PartId, server: ServerId, verify: bool) {
-        if !verify || self.verify(part, server).await.is_none() {
+        let Some(info) = self.state.slice(part.slice) else { return };
+        if !verify || self.verify(&info, part, server).await.is_none() {
             self.table().mark_intact(part);
         }
     }
 
     /// Has a server read a part.
-    async fn verify(&self, part: PartId, server: ServerId) -> Option<PartFault> {
+    async fn verify(&self, info: &SliceInfo, part: PartId, server: ServerId) -> Option<PartFault> {
         let Some(client) = self.client(server) else { return Some(PartFault::Unreachable(server)) };
         let request =
             ReportBadRequest { slice: part.slice.raw(), index: part.index.into(), leaf: 0, capability: 0 };
         let reply = self.leader.repeat(|deadline| client.report_bad(&request, deadline)).await;
-        match reply.map(|reply| reply.outcome()) {
-            Ok(PartOutcome::Done) => None,
-            Ok(PartOutcome::Absent) => Some(PartFault::Missing(server)),
-            Ok(_) => {
-                self.table().mark_damaged(part, server);
-                Some(PartFault::Damaged(server))
-            }
-            Err(_) => {
-                self.silent().insert(server);
-                Some(PartFault::Unreachable(server))
-            }
+        let fault =
+            reply.map_or(Some(PartFault::Unreachable(server)), |reply| PartFault::of(&reply, info, server));
+        match fault {
+            Some(PartFault::Damaged(_)) => self.table().mark_damaged(part, server),
+            Some(PartFault::Unreachable(_)) => _ = self.silent().insert(server),
+            _ => {}
         }
+        fault
     }
 
     /// Returns the suspects that really have faults.
@@ -211,8 +275,8 @@ impl PartCheck<'_> {
             return Ok(slices.iter().filter_map(|id| Some((*id, (self.state.slice(*id)?, false)))).collect());
         }
         let reply = self.leader.locate(self.state.group(), slices).await?;
-        if reply.slot_moved {
-            *self.coverage = Coverage::SlotsMoved;
+        for slot in reply.moved_slots.iter().filter_map(|slot| convert::slot("slot", *slot).ok()) {
+            self.slots.remove(&slot);
         }
         if reply.slices.len() < slices.len() {
             probe!("a slice is deleted during fsck");
@@ -241,7 +305,7 @@ impl PartCheck<'_> {
             let known = self.table().known(self.state, part, server);
             let fault = match known {
                 Some(fault) => fault,
-                None => self.verify(part, server).await,
+                None => self.verify(&info, part, server).await,
             };
             faults.extend(fault.map(|fault| (index, fault)));
         }

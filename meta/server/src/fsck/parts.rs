@@ -4,8 +4,8 @@ use mooseng_core::erasure::Layout;
 use mooseng_core::id::{PartId, ServerId, SliceId};
 use mooseng_core::namespace::SliceInfo;
 use mooseng_meta_maintenance::inventory::is_assigned;
-use mooseng_meta_state::State;
-use mooseng_net::proto::chunk::PartEntry;
+use mooseng_meta_state::{SlotSet, State};
+use mooseng_net::proto::chunk::{PartEntry, PartName, PartOutcome, ReportBadReply};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
@@ -17,6 +17,17 @@ pub enum PartFault {
     /// It fails its checksums, or is not what its writer has committed.
     Damaged(ServerId),
     Unreachable(ServerId),
+}
+
+impl PartFault {
+    /// The fault of a part that its server has just read. Intact checksums may still be those of other contents.
+    pub(super) fn of(reply: &ReportBadReply, info: &SliceInfo, server: ServerId) -> Option<Self> {
+        match reply.outcome() {
+            PartOutcome::Done if info.content_id().matches(&reply.content_id) => None,
+            PartOutcome::Absent => Some(Self::Missing(server)),
+            _ => Some(Self::Damaged(server)),
+        }
+    }
 }
 
 impl fmt::Display for PartFault {
@@ -60,9 +71,20 @@ fn bit(index: u8) -> u64 {
 }
 
 impl PartTable {
-    pub(super) fn new(state: &State) -> Self {
-        let slices = state.slices_from(None).map(|info| (info.slice, 0)).collect();
+    pub(super) fn new(state: &State, slots: &SlotSet) -> Self {
+        let mut slices = Vec::from_iter(state.slices_from(None).map(|info| (info.slice, 0)));
+        slices.retain(|(slice, _)| slots.contains(&slice.slot()));
+        slices.sort_unstable();
         Self { slices, forged: BTreeSet::new(), damaged: BTreeSet::new() }
+    }
+
+    /// Advances the position in an inventory to just before the table's next slice. `None` if there is none.
+    pub(super) fn skip_to_next(&self, after: Option<PartName>) -> Option<Option<PartName>> {
+        let reached = after.map_or(0, |after| after.slice);
+        let (next, _) = self.slices.get(self.slices.partition_point(|(slice, _)| slice.raw() < reached))?;
+        // No slice has the counter 0.
+        let before = (reached.saturating_add(1)..next.raw()).rev().take(2).find_map(SliceId::from_raw);
+        Some(before.map(|before| PartName { slice: before.raw(), index: 0, incarnation: 0 }).or(after))
     }
 
     fn position(&self, slice: SliceId) -> Option<usize> {
@@ -76,7 +98,7 @@ impl PartTable {
             let info = SliceId::from_raw(entry.slice).and_then(|slice| state.slice(slice));
             let (Some(info), Ok(index)) = (info, u8::try_from(entry.index)) else { continue };
             let part = PartId { slice: info.slice, index };
-            if !is_assigned(state, part, server) {
+            if self.position(part.slice).is_none() || !is_assigned(state, part, server) {
                 continue;
             }
             if entry.damaged {
@@ -123,13 +145,14 @@ impl PartTable {
 
     /// The slices of which a part was not found intact.
     pub(super) fn suspects(&self, state: &State) -> Vec<SliceId> {
-        let all = state.slices_from(None).zip(&self.slices);
-        let short = all.filter(|(info, (_, intact))| (intact.count_ones() as usize) < info.parts.len());
-        short.map(|(info, _)| info.slice).collect()
+        let short = self
+            .intact()
+            .filter(|(slice, parts)| state.slice(*slice).is_some_and(|info| *parts < info.parts.len()));
+        short.map(|(slice, _)| slice).collect()
     }
 
-    /// The number of slices, and of their intact parts.
-    pub(super) fn counts(&self) -> (u64, u64) {
-        (self.slices.len() as u64, self.slices.iter().map(|(_, intact)| u64::from(intact.count_ones())).sum())
+    /// Each slice, with the number of its intact parts.
+    pub(super) fn intact(&self) -> impl Iterator<Item = (SliceId, usize)> {
+        self.slices.iter().map(|(slice, intact)| (*slice, intact.count_ones() as usize))
     }
 }

@@ -1,12 +1,14 @@
 //! Damages a state and its parts, and checks the findings.
 
+use super::findings::FileSearch;
 use super::parts::PartTable;
-use super::{Coverage, DamagedSlice, FindingKind, Findings, PartFault};
+use super::{DamagedSlice, FindingKind, Findings, PartFault};
+use mooseng_core::cross_checksum::SliceDigest;
 use mooseng_core::id::{InodeId, PartId, ServerId, SessionId};
 use mooseng_core::namespace::{Answer, Op};
-use mooseng_meta_state::State;
 use mooseng_meta_state::fixtures::{create, mutate, name, overwrite, with_file};
-use mooseng_net::proto::chunk::PartEntry;
+use mooseng_meta_state::{State, defects};
+use mooseng_net::proto::chunk::{PartEntry, PartOutcome, ReportBadReply};
 
 fn mkdir(state: &mut State, parent: InodeId, directory: &str) -> InodeId {
     let op = Op::Mkdir { parent, name: name(directory), mode: 0o755, umasked: 0, uid: 0, gid: 0 };
@@ -18,13 +20,14 @@ fn mkdir(state: &mut State, parent: InodeId, directory: &str) -> InodeId {
 
 /// Each finding as `kind path: text`.
 fn lines(state: &State, damaged: &[DamagedSlice]) -> Vec<String> {
-    let findings = Findings::new(std::slice::from_ref(state), damaged, &[], Coverage::Complete)
-        .listed
-        .into_iter()
-        .map(|finding| {
-            let path = String::from_utf8(finding.path.unwrap_or_default()).unwrap();
-            format!("{} {path}: {}", finding.kind.name(), finding.text)
-        });
+    let mut findings = Findings::default();
+    findings.add_defects(defects(state));
+    let mut search = FileSearch::new(findings, damaged, &[]);
+    search.visit(state);
+    let findings = search.finish().listed.into_iter().map(|finding| {
+        let path = String::from_utf8(finding.path.unwrap_or_default()).unwrap();
+        format!("{} {path}: {}", finding.kind.name(), finding.text)
+    });
     findings.collect()
 }
 
@@ -99,7 +102,7 @@ fn a_part_counts_only_on_its_server_and_with_its_length() {
         damaged,
         ..Default::default()
     };
-    let (mut table, part) = (PartTable::new(&state), |index| PartId { slice, index });
+    let (mut table, part) = (PartTable::new(&state, &[slice.slot()].into()), |index| PartId { slice, index });
     assert_eq!(table.enter(&state, ServerId(1), &[entry(0, 100, false), entry(1, 100, false)]), [part(0)]);
     table.mark_intact(part(0));
     assert_eq!(table.enter(&state, ServerId(2), &[entry(1, 100, true), entry(999, 100, false)]), []);
@@ -107,4 +110,21 @@ fn a_part_counts_only_on_its_server_and_with_its_length() {
     assert_eq!(table.enter(&state, ServerId(2), &[entry(1, 99, false)]), []);
     assert_eq!(table.known(&state, part(1), ServerId(2)), Some(Some(PartFault::Damaged(ServerId(2)))));
     assert_eq!([1, 3].map(|server| table.known(&state, part(0), ServerId(server))), [Some(None), None]);
+}
+
+#[test]
+fn a_verified_part_with_other_contents_is_damaged() {
+    let (mut state, file) = with_file();
+    let slice = overwrite(&mut state, file);
+    let [committed, forged] = [1, 2].map(|byte| {
+        let mut info = state.slice(slice).unwrap();
+        info.digest = Some(SliceDigest([byte; _]));
+        info
+    });
+    let faults = [&committed, &forged].map(|stored| {
+        let reply =
+            ReportBadReply { outcome: PartOutcome::Done.into(), content_id: stored.content_id().encode() };
+        PartFault::of(&reply, &committed, ServerId(1))
+    });
+    assert_eq!(faults, [None, Some(PartFault::Damaged(ServerId(1)))]);
 }

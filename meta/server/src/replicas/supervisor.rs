@@ -268,7 +268,7 @@ fn new_service(
         server.known_groups.clone(),
         server.lease_budget.clone(),
         server.admission.revoked.clone(),
-        Some(server.backup_start.clone().hook(server.config.tap.on_apply.clone())),
+        server.config.tap.on_apply.clone(),
         server.couriers.outbox(),
     )
 }

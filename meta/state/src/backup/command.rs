@@ -13,15 +13,21 @@ pub enum BackupCommand {
     Confirm {
         index: u64,
     },
-    /// The backup is durable under its name, so older backups are released.
+    /// The backup is durable under its name, so the oldest backup may be released.
     Complete {
         index: u64,
     },
     Abort {
         index: u64,
     },
-    /// Releases all confirmed backups.
-    Release,
+    /// Releases one confirmed backup, or all.
+    Release {
+        index: Option<u64>,
+    },
+    /// The operator keeps a restored or recovered cluster, so it may delete parts.
+    ConfirmGeneration {
+        generation: u64,
+    },
     /// Turns these held slices into garbage, unless a backup needs them.
     Free {
         slices: Vec<SliceId>,
@@ -35,7 +41,10 @@ impl From<&BackupCommand> for proto::BackupCommand {
             BackupCommand::Confirm { index } => (BackupStep::Confirm, *index, &[][..]),
             BackupCommand::Complete { index } => (BackupStep::Complete, *index, &[][..]),
             BackupCommand::Abort { index } => (BackupStep::Abort, *index, &[][..]),
-            BackupCommand::Release => (BackupStep::Release, 0, &[][..]),
+            BackupCommand::Release { index } => (BackupStep::Release, index.unwrap_or(0), &[][..]),
+            BackupCommand::ConfirmGeneration { generation } => {
+                (BackupStep::ConfirmGeneration, *generation, &[][..])
+            }
             BackupCommand::Free { slices } => (BackupStep::Free, 0, &slices[..]),
         };
         Self { step: step as i32, index, slices: slices.iter().map(|slice| slice.raw()).collect() }
@@ -52,7 +61,8 @@ impl TryFrom<proto::BackupCommand> for BackupCommand {
             BackupStep::Confirm => Self::Confirm { index },
             BackupStep::Complete => Self::Complete { index },
             BackupStep::Abort => Self::Abort { index },
-            BackupStep::Release => Self::Release,
+            BackupStep::Release => Self::Release { index: (index != 0).then_some(index) },
+            BackupStep::ConfirmGeneration => Self::ConfirmGeneration { generation: index },
             BackupStep::Free => {
                 let slices = command.slices.into_iter().map(|raw| slice("backup.slices", raw));
                 Self::Free { slices: slices.collect::<Result<_, _>>()? }

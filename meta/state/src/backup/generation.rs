@@ -1,13 +1,13 @@
-//! Generations: prepares an older state to start a new group, after a restore or the loss of a majority. Pure.
+//! Generations: prepares older states to start new groups, after a restore or the loss of a majority. Pure.
 //!
 //! The lost history has issued IDs that the state does not know. Parts with those IDs are still on the chunk servers,
-//! and old clients still use them. So all counters jump ahead. The jump follows the wall clock, because the same state
-//! may be restored twice, and the second group must not repeat the IDs of the first.
+//! and old clients still use them. So all counters jump ahead. The jump follows the wall clock, because the operator
+//! may try several backups, and no attempt must repeat the IDs of another.
 //!
-//! The skipped slice IDs count as forgotten, so the inventory scan deletes their parts.
+//! The skipped slice IDs count as forgotten, so their parts are deleted once the operator has confirmed the generation.
 
-use crate::{Counter, Reader, Sink, SliceCounter, State, StateRecord, StateTable, hosts, sessions};
-use mooseng_core::id::{ReplicaId, SLOTS, SessionId};
+use crate::{Counter, Reader, Sink, SliceCounter, State, StateRecord, StateTable, hosts};
+use mooseng_core::id::{ReplicaId, SessionId, Slot};
 use mooseng_core::plant;
 use mooseng_core::time::{Stamp, WallTime};
 
@@ -17,8 +17,6 @@ const EPOCH_MS: u64 = 1_704_067_200_000;
 const IDS_PER_MS: u64 = 8;
 /// The end of the inode and slice counters.
 const COUNTER_END: u64 = 1 << 44;
-/// Server numbers jump by this, and by one for each second since the state's last change.
-const SERVERS_SKIPPED_MIN: u64 = 1_000;
 /// A session number that is this far beyond the counter is from a later generation.
 pub const SESSIONS_AHEAD_MIN: u64 = 1 << 16;
 
@@ -31,6 +29,8 @@ pub(crate) struct Generation {
     /// When the group started, in milliseconds since 1970.
     number: u64,
     first_session: u64,
+    /// The next slice counter of a slot that has no record of it.
+    first_slice: u64,
     /// The operator has decided to keep this generation.
     is_confirmed: bool,
 }
@@ -42,13 +42,15 @@ impl StateRecord for Generation {
     fn put<S: Sink>(&self, (): &(), sink: &mut S) {
         sink.u64(self.number);
         sink.u64(self.first_session);
+        sink.u64(self.first_slice);
         sink.u8(self.is_confirmed.into());
     }
 
     fn take(reader: &mut Reader<'_>) -> Result<((), Self), &'static str> {
         let number = reader.count("generation")?;
         let first_session = reader.count("first session")?;
-        Ok(((), Self { number, first_session, is_confirmed: reader.u8("confirmation")? != 0 }))
+        let first_slice = reader.count("first slice")?;
+        Ok(((), Self { number, first_session, first_slice, is_confirmed: reader.u8("confirmation")? != 0 }))
     }
 }
 
@@ -68,7 +70,30 @@ impl State {
 
     /// False from a restore or recovery until the operator confirms it. Until then, another backup may need any part.
     pub fn may_delete_parts(&self) -> bool {
-        self.generation.get(&()).is_none_or(|generation| generation.is_confirmed)
+        let is_confirmed = self.generation.get(&()).is_none_or(|generation| generation.is_confirmed);
+        plant!("restore-deletes-at-once", is_confirmed, true)
+    }
+
+    pub(super) fn confirm_generation(&mut self) {
+        self.generation.change(&(), |generation| generation.is_confirmed = true);
+    }
+
+    /// Gives an added group its generation. It logs the confirmation itself, because only some founders may know of it.
+    pub(crate) fn inherit_generation(&mut self, root: &State) {
+        if let Some(generation) = root.generation.get(&()) {
+            self.generation.insert((), Generation { is_confirmed: false, ..*generation });
+        }
+    }
+
+    /// The counter of a slot's next slice. A group knows of no slice in the slots of other groups.
+    pub(crate) fn next_slice_counter(&self, slot: Slot) -> u64 {
+        match self.slice_counters.get(&slot.get()) {
+            Some(counter) => counter.0,
+            None if self.owns_slot(slot) => {
+                self.generation.get(&()).map_or(1, |generation| generation.first_slice)
+            }
+            None => 1,
+        }
     }
 
     /// Did an earlier generation issue this replica ID?
@@ -87,27 +112,28 @@ impl State {
     }
 }
 
-/// Starts a new generation at the time `now`, and returns its number. Ends all sessions, and moves all counters and
-/// the log index beyond those of the lost history.
-pub fn advance(state: &mut State, now: WallTime) -> Result<u64, String> {
+/// Starts a new generation at the time `now`. Moves all counters and the log index beyond those of the lost history.
+///
+/// States with the same scalars and generation get the same new ones.
+pub(super) fn advance(state: &mut State, now: WallTime) -> Result<(), String> {
     let number = u64::try_from(now.0 / 1_000_000).unwrap_or(0);
-    let floor = number.saturating_sub(EPOCH_MS) * IDS_PER_MS;
-    if number <= state.generation().max(EPOCH_MS) || floor >= COUNTER_END {
+    let clock_ms = number.saturating_sub(EPOCH_MS);
+    if number <= state.generation().max(EPOCH_MS) || clock_ms * IDS_PER_MS >= COUNTER_END {
         return Err("clock: this host's time is wrong, or before the cluster's last restore; set it".into());
     }
-    let elapsed = number.saturating_sub(state.stamp().millis().max(EPOCH_MS)) * IDS_PER_MS;
-    let moved =
-        |next: u64| plant!("restore-jumps-by-a-constant", floor.max(next + elapsed), next + (1 << 32));
-    for session in state.sessions().collect::<Vec<_>>() {
-        sessions::end(state, session);
+    let elapsed_ms = number.saturating_sub(state.stamp().millis().max(EPOCH_MS));
+    let moved = |next: u64| {
+        let by_clock = (clock_ms * IDS_PER_MS).max(next + elapsed_ms * IDS_PER_MS);
+        plant!("restore-jumps-by-a-constant", by_clock, next + (1 << 32))
+    };
+    for (slot, next) in state.counters.clone().iter() {
+        state.counters.insert(*slot, Counter(moved(next.0).min(COUNTER_END)));
     }
-    for slot in 0..SLOTS {
-        let next = state.counters.get(&slot).map_or(state.config.first_counter, |counter| counter.0);
-        state.counters.insert(slot, Counter(moved(next).min(COUNTER_END)));
-        let next = state.slice_counters.get(&slot).map_or(1, |counter| counter.0);
-        state.slice_counters.insert(slot, SliceCounter(moved(next).min(COUNTER_END)));
+    for (slot, next) in state.slice_counters.clone().iter() {
+        state.slice_counters.insert(*slot, SliceCounter(moved(next.0).min(COUNTER_END)));
     }
-    hosts::after_new_group(state, SERVERS_SKIPPED_MIN + elapsed / IDS_PER_MS / 1_000);
+    state.config.first_counter = moved(state.config.first_counter).min(COUNTER_END);
+    hosts::after_new_group(state, clock_ms / 1_000);
     // A server that repeats its request to join must not get its old replica ID.
     state.replicas = StateTable::default();
     let scalars = &mut state.scalars;
@@ -115,9 +141,11 @@ pub fn advance(state: &mut State, now: WallTime) -> Result<u64, String> {
         *counter = moved(*counter);
     }
     scalars.stamp = scalars.stamp.max(Stamp::new(number, 0));
-    let first_session = state.scalars.next_session;
-    state.generation.insert((), Generation { number, first_session, is_confirmed: false });
-    Ok(number)
+    let first_session = scalars.next_session;
+    state
+        .generation
+        .insert((), Generation { number, first_session, first_slice: moved(1), is_confirmed: false });
+    Ok(())
 }
 
 #[cfg(test)]
@@ -146,9 +174,10 @@ mod tests {
         let session = open_session(&mut old);
         create(&mut old, InodeId::ROOT, "file");
         let mut new = old.clone();
-        let generation = advance(&mut new, at_day(900)).unwrap();
+        crate::sessions::end(&mut new, session);
+        advance(&mut new, at_day(900)).unwrap();
         let mut new = restore(image(&new)).unwrap();
-        assert_eq!((check(&new), new.generation(), new.sessions_count()), (Ok(()), generation, 0));
+        assert_eq!(check(&new), Ok(()));
         let later = open_session(&mut new);
         let origins = |state: &State| [session, later].map(|session| state.session_origin(session));
         assert_eq!(origins(&old), [SessionOrigin::Current, SessionOrigin::Later]);

@@ -1,9 +1,9 @@
 //! The backups whose data the cluster holds, and the slices that it holds for them.
 //!
 //! ```text
-//!   Begin              Confirm                       Complete
-//!     ──► running ───────────────► newest, together ───────────► newest, alone ───► Release
-//!            └──► Abort            with the older ones
+//!   Begin            Confirm               Complete              Release, or enough newer ones are complete
+//!     ──► running ───────────► confirmed ───────────► complete ───►
+//!            └──► Abort
 //! ```
 //!
 //! A backup that began at log index I needs a slice if the slice was granted before I and lost its last extent after
@@ -14,73 +14,44 @@
 
 pub(crate) mod command;
 pub mod generation;
-pub(crate) mod merge;
+pub mod regroup;
+mod relink;
 pub(crate) mod slot_backups;
+#[cfg(test)]
+mod tests;
 
 use crate::command::{BackupCommand, Reply};
 use crate::data::slice::take_slice;
+use crate::store::field::keyed_records;
 use crate::store::record::{Reader, Sink, StateRecord};
-use crate::{HeldBackups, State, StateTable};
-use mooseng_core::id::{SLOTS, SliceId};
+use crate::{HeldBackups, State, StateTable, fields};
+use mooseng_core::id::{GroupId, SliceId};
 use mooseng_core::namespace::Refusal;
+use mooseng_core::setting::{BACKUPS_HELD, BACKUPS_HELD_MAX, Setting};
 use mooseng_core::time::WallTime;
 use mooseng_core::{plant, probe};
-use std::collections::BTreeMap;
-use std::sync::Arc;
 
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(crate) enum BackupStage {
-    Newest = 0,
-    Running = 1,
+/// Max records. Only backups that die between their last two steps can reach this.
+const BACKUPS_MAX: usize = 2 * BACKUPS_HELD_MAX as usize;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum BackupStage {
+    Running,
+    /// Its file may exist, but it does not count as a successor of older backups.
+    Confirmed,
+    Complete,
 }
 
-#[derive(Clone, PartialEq, Eq, Debug)]
+/// Its key is the log index of its `Begin`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct BackupRecord {
-    /// The log index and the time of its state.
-    index: u64,
+    stage: BackupStage,
     time: WallTime,
-    /// Until it is complete, the index of the oldest backup that it will replace. Otherwise `index`.
-    since: u64,
-    /// The next slice counter of each slot at `index`, sorted by slot.
-    counters: Arc<[(u16, u64)]>,
 }
 
-impl StateRecord for BackupRecord {
-    type Key = BackupStage;
-    const TABLE: u8 = 90;
-
-    fn put<S: Sink>(&self, stage: &BackupStage, sink: &mut S) {
-        sink.u8(*stage as u8);
-        sink.u64(self.index);
-        sink.u64(self.time.0 as u64);
-        sink.u64(self.since);
-        sink.u16(self.counters.len() as u16);
-        for (slot, next) in self.counters.iter() {
-            sink.u16(*slot);
-            sink.u64(*next);
-        }
-    }
-
-    fn take(reader: &mut Reader<'_>) -> Result<(BackupStage, Self), &'static str> {
-        let stage = match reader.u8("stage of a backup")? {
-            0 => BackupStage::Newest,
-            1 => BackupStage::Running,
-            _ => return Err("stage of a backup"),
-        };
-        let index = reader.count("index of a backup")?;
-        let time = WallTime(reader.u64("time of a backup")? as i64);
-        let since = reader.count("index of a backup")?;
-        let mut counters: Vec<(u16, u64)> = Vec::new();
-        for _ in 0..reader.u16("slots of a backup")? {
-            let slot = reader.u16("slot of a backup")?;
-            if slot >= SLOTS || counters.last().is_some_and(|(last, _)| *last >= slot) {
-                return Err("slot of a backup");
-            }
-            counters.push((slot, reader.count("slice counter of a backup")?));
-        }
-        Ok((stage, Self { index, time, since, counters: counters.into() }))
-    }
-}
+fields!(enum BackupStage { 1 => Running, 2 => Confirmed, 3 => Complete, });
+fields!(struct BackupRecord { stage, time });
+keyed_records! { 90 => BackupRecord: u64, }
 
 /// A live slice that no extent refers to.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -104,19 +75,24 @@ impl StateRecord for Held {
 }
 
 impl State {
-    /// The log index and the time of the newest confirmed backup.
-    pub fn newest_backup(&self) -> Option<(u64, WallTime)> {
-        self.backups.get(&BackupStage::Newest).map(|backup| (backup.index, backup.time))
+    /// The log index and the time of each backup that can be restored, oldest first.
+    pub fn confirmed_backups(&self) -> impl Iterator<Item = (u64, WallTime)> {
+        let confirmed = self.backups.iter().filter(|(_, backup)| backup.stage != BackupStage::Running);
+        confirmed.map(|(index, backup)| (*index, backup.time))
     }
 
-    /// Is the newest backup confirmed, but has not replaced the one before?
+    /// Is the newest backup confirmed, but not complete?
     pub fn has_unfinished_backup(&self) -> bool {
-        self.backups.get(&BackupStage::Newest).is_some_and(|backup| backup.since < backup.index)
+        self.backups_in(BackupStage::Confirmed).last() > self.backups_in(BackupStage::Complete).last()
     }
 
     /// The log index of the backup that has begun and is not confirmed yet.
     pub fn running_backup(&self) -> Option<u64> {
-        self.backups.get(&BackupStage::Running).map(|backup| backup.index)
+        self.backups_in(BackupStage::Running).next()
+    }
+
+    fn backups_in(&self, stage: BackupStage) -> impl Iterator<Item = u64> {
+        self.backups.iter().filter(move |(_, backup)| backup.stage == stage).map(|(index, _)| *index)
     }
 
     /// Is this slice live only because of a backup?
@@ -135,19 +111,16 @@ impl State {
     }
 
     pub fn held_backups(&self) -> HeldBackups {
-        let mut held = HeldBackups { map_index: self.applied(), ranges: BTreeMap::new() };
-        held.ranges.extend(self.backups.iter().map(|(_, backup)| (backup.since, backup.index)));
-        held
-    }
-
-    fn is_needed(&self, slice: SliceId, released: u64) -> bool {
-        self.is_needed_by_slot(slice, released)
+        HeldBackups {
+            map_index: self.applied(),
+            backups: self.backups.iter().map(|(index, _)| *index).collect(),
+        }
     }
 
     /// Holds a slice that has just lost its last extent, if a backup needs it. An inline slice is in the backup.
     pub(super) fn hold(&mut self, slice: SliceId) -> bool {
         let released = self.index_after_backups(slice);
-        if self.backups.len() + self.slot_backups.len() == 0 || !self.is_needed(slice, released) {
+        if !self.is_needed(slice, released) {
             return false;
         }
         let Some(live) = self.live.get(&slice).filter(|live| !live.is_inline()) else { return false };
@@ -181,19 +154,14 @@ impl State {
         }
     }
 
-    /// A backup of this state.
-    fn backup_record(&self, time: WallTime) -> BackupRecord {
-        let counters = self.slice_counters.iter().map(|(slot, next)| (*slot, next.0)).collect();
-        BackupRecord { index: self.applied(), time, since: self.applied(), counters }
-    }
-
-    /// Makes this state the only backup, when it is restored. The data of older backups are long gone.
-    pub fn become_only_backup(&mut self, time: WallTime) {
-        self.backups = StateTable::default();
-        let record = self.backup_record(time);
-        self.backups.insert(BackupStage::Newest, record);
-        self.slot_backups = Default::default();
-        self.hold_for_backup(self.applied());
+    /// Holds the backup that is being restored, and no other. The lost history may have released the others.
+    fn hold_only(&mut self, index: u64, time: WallTime) {
+        if self.group() == GroupId::ROOT {
+            self.backups = StateTable::default();
+            self.backups.insert(index, BackupRecord { stage: BackupStage::Complete, time });
+        }
+        self.end_backups(&HeldBackups { map_index: u64::MAX, backups: [index].into() });
+        self.hold_for_backup(index);
         for (slice, _) in self.held.clone().iter() {
             self.free(*slice);
         }
@@ -201,40 +169,55 @@ impl State {
 
     /// Applies a step of a backup. A step that names a backup in the wrong stage is refused.
     pub(crate) fn apply_backup(&mut self, time: WallTime, command: &BackupCommand) -> Reply {
-        let is_newest = |index: &u64| self.newest_backup().is_some_and(|(newest, _)| newest == *index);
-        match command {
-            BackupCommand::Begin => {
-                plant!(
-                    "backup-releases-the-old-one-first",
-                    (),
-                    _ = self.backups.remove(&BackupStage::Newest)
-                );
-                self.backups.insert(BackupStage::Running, self.backup_record(time));
+        let is_confirmed = |index| self.confirmed_backups().any(|(other, _)| other == index);
+        match *command {
+            BackupCommand::Begin => return self.begin_backup(time),
+            BackupCommand::Confirm { index } if is_confirmed(index) => {}
+            BackupCommand::Confirm { index } if self.running_backup() == Some(index) => {
+                self.backups.change(&index, |backup| backup.stage = BackupStage::Confirmed);
             }
-            BackupCommand::Confirm { index } if is_newest(index) => {}
-            BackupCommand::Confirm { index } if self.running_backup() == Some(*index) => {
-                self.confirm_backup()
+            BackupCommand::Complete { index } if is_confirmed(index) => self.complete_backup(index),
+            BackupCommand::Abort { index } if self.running_backup() == Some(index) => {
+                self.backups.remove(&index);
             }
-            BackupCommand::Complete { index } if is_newest(index) => {
-                self.backups.change(&BackupStage::Newest, |backup| backup.since = *index);
+            BackupCommand::Release { index } => {
+                self.release_backups(|other| index.is_none_or(|index| index == other));
             }
-            BackupCommand::Abort { index } if self.running_backup() == Some(*index) => {
-                self.backups.remove(&BackupStage::Running);
+            BackupCommand::Free { ref slices } => slices.iter().for_each(|slice| self.free(*slice)),
+            BackupCommand::ConfirmGeneration { generation } if generation == self.generation() => {
+                self.confirm_generation();
             }
-            BackupCommand::Release => drop(self.backups.remove(&BackupStage::Newest)),
-            BackupCommand::Free { slices } => slices.iter().for_each(|slice| self.free(*slice)),
-            BackupCommand::Confirm { .. } | BackupCommand::Complete { .. } | BackupCommand::Abort { .. } => {
-                return Reply::Refused(Refusal::Conflict);
-            }
+            _ => return Reply::Refused(Refusal::Conflict),
         }
         Reply::Done
     }
 
-    /// Counters only grow, so the new backup's counters with the old one's index cover the slices of both.
-    fn confirm_backup(&mut self) {
-        let Some(running) = self.backups.remove(&BackupStage::Running) else { return };
-        let older = self.backups.get(&BackupStage::Newest).map(|older| older.since);
-        let since = older.unwrap_or(running.since);
-        self.backups.insert(BackupStage::Newest, BackupRecord { since, ..running });
+    fn begin_backup(&mut self, time: WallTime) -> Reply {
+        if self.confirmed_backups().count() >= BACKUPS_MAX {
+            return Reply::Refused(Refusal::NoSpace);
+        }
+        plant!("backup-releases-the-old-one-first", (), self.release_backups(|_| true));
+        if let Some(running) = self.running_backup() {
+            self.backups.remove(&running);
+        }
+        self.backups.insert(self.applied(), BackupRecord { stage: BackupStage::Running, time });
+        Reply::Done
+    }
+
+    fn complete_backup(&mut self, index: u64) {
+        self.backups.change(&index, |backup| backup.stage = BackupStage::Complete);
+        let count = self.setting(Setting::BackupsHeld).unwrap_or(BACKUPS_HELD) as usize;
+        let complete = Vec::from_iter(self.backups_in(BackupStage::Complete));
+        if let Some(oldest) = complete.into_iter().nth_back(count.saturating_sub(1)) {
+            self.release_backups(|other| other < oldest);
+        }
+    }
+
+    fn release_backups(&mut self, is_released: impl Fn(u64) -> bool) {
+        for (index, _) in Vec::from_iter(self.confirmed_backups()) {
+            if is_released(index) {
+                self.backups.remove(&index);
+            }
+        }
     }
 }

@@ -1,4 +1,4 @@
-//! Which slices the backups of several groups need. Each slot has its own record, which moves with it.
+//! Which slices the backups need. Each slot has its own record, which moves with it.
 //!
 //! A backup is named by the root group's log index of its `Begin`, and only the root group knows its stage. The other
 //! groups hold its slices from its [barrier](mooseng_meta_server::backup::barrier) until they learn that it has ended.
@@ -7,7 +7,7 @@ use crate::store::field::keyed_records;
 use crate::{State, fields};
 use mooseng_core::id::SliceId;
 use mooseng_core::plant;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The next slice counter of a slot at the barrier of each backup.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -21,16 +21,14 @@ keyed_records! { 145 => SlotBackups: u16, }
 pub struct HeldBackups {
     /// The log index of that state. It says nothing about later backups.
     pub map_index: u64,
-    /// The first and the last backup of each range.
-    pub ranges: BTreeMap<u64, u64>,
+    pub backups: BTreeSet<u64>,
 }
 
-fields!(struct HeldBackups { map_index, ranges });
+fields!(struct HeldBackups { map_index, backups });
 
 impl HeldBackups {
     fn has_ended(&self, backup: u64) -> bool {
-        backup <= self.map_index
-            && !self.ranges.iter().any(|(first, last)| (*first..=*last).contains(&backup))
+        backup <= self.map_index && !self.backups.contains(&backup)
     }
 }
 
@@ -42,7 +40,7 @@ impl State {
         }
     }
 
-    pub(super) fn add_slot_backup(&mut self, slot: u16, backup: u64, counter: u64) {
+    fn add_slot_backup(&mut self, slot: u16, backup: u64, counter: u64) {
         let mut record = self.slot_backups.get(&slot).cloned().unwrap_or_default();
         record.0.insert(backup, counter);
         self.slot_backups.insert(slot, record);
@@ -65,7 +63,7 @@ impl State {
         self.backups_of(slice.slot().get()).last().map_or(0, |(backup, _)| backup.saturating_add(1))
     }
 
-    pub(super) fn is_needed_by_slot(&self, slice: SliceId, released: u64) -> bool {
+    pub(super) fn is_needed(&self, slice: SliceId, released: u64) -> bool {
         self.backups_of(slice.slot().get()).any(|(backup, counter)| {
             plant!("backup-holds-later-slices", slice.counter() < counter, true) && released > backup
         })

@@ -100,7 +100,7 @@ pub(super) fn check_slices(state: &State) -> Result<(), String> {
         *bytes += u64::from(length);
     }
     let granted = |slice: SliceId| {
-        let next = state.slice_counters.get(&slice.slot().get()).map_or(1, |counter| counter.0);
+        let next = state.next_slice_counter(slice.slot());
         if slice.counter() < next {
             Ok(())
         } else {

@@ -1,9 +1,12 @@
 //! Checks the invariants of a shard's state (guarantee G8), for oracles, tests and operators. It scans
 //! everything, so it is too slow for the request path.
 
+mod across_groups;
 mod data;
 pub(crate) mod union;
 
+pub use across_groups::CrossCheck;
+pub(crate) use across_groups::directories_on_cycles;
 pub use union::union;
 
 use crate::namespace::entry;
@@ -241,7 +244,10 @@ fn check_counters(state: &State) -> Result<(), String> {
     for (id, _) in
         state.inodes.iter().filter(|(id, _)| **id != InodeId::ROOT && state.owns_slot(id.birth_slot()))
     {
-        let next = state.counters.get(&id.birth_slot().get()).map_or(0, |counter| counter.0);
+        let next = state
+            .counters
+            .get(&id.birth_slot().get())
+            .map_or(state.config.first_counter, |counter| counter.0);
         if id.counter() >= next {
             return Err(format!("{id:?} exists, but its slot's next counter is {next}"));
         }

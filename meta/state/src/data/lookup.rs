@@ -79,7 +79,7 @@ pub enum SliceState {
 
 impl State {
     pub fn slice_state(&self, slice: SliceId) -> SliceState {
-        let next = self.slice_counters.get(&slice.slot().get()).map_or(1, |counter| counter.0);
+        let next = self.next_slice_counter(slice.slot());
         let live = self.live.get(&slice);
         match self.pending.get(&slice) {
             Some(pending) => SliceState::Pending(pending.session),
@@ -172,7 +172,7 @@ impl State {
 
     /// The first of the next `count` unallocated slice ids.
     pub(crate) fn next_slices(&self, region: u8, slot: Slot, count: u32) -> Option<SliceId> {
-        let next = self.slice_counters.get(&slot.get()).map_or(1, |counter| counter.0);
+        let next = self.next_slice_counter(slot);
         let first = SliceId::new(region, slot, next)?;
         first.plus(u64::from(count).saturating_sub(1)).map(|_| first)
     }

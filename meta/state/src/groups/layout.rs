@@ -170,7 +170,7 @@ impl State {
         state.config.level = *level;
         let unused = founders.iter().map(|(replica, _)| replica.0.saturating_add(1));
         state.scalars.next_replica = unused.fold(state.scalars.next_replica, u64::max);
-        self.generation.keyed(()).iter().for_each(|generation| state.generation.insert_keyed(generation));
+        state.inherit_generation(self);
         Some((replica, founders.clone(), state))
     }
 

@@ -79,8 +79,10 @@ impl State {
         state
     }
 
-    pub(crate) fn become_root_group(&mut self) {
-        self.membership.insert((), Membership { group: GroupId::ROOT, groups: 1, map_index: 0 });
+    /// Makes this the root group of a cluster that begins anew with this many groups.
+    pub(crate) fn become_root_group(&mut self, groups: u16) {
+        self.moved_slots = Default::default();
+        self.membership.insert((), Membership { group: GroupId::ROOT, groups, map_index: 0 });
         self.rebuild_owners();
     }
 

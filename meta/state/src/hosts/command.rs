@@ -50,6 +50,10 @@ pub enum HostCommand {
     Revoke {
         principal: Principal,
     },
+    /// Repeats a revocation that a restore has undone.
+    RevokeAgain {
+        principal: Principal,
+    },
     /// Records a client's certificate, which was signed after `steps` steps of rotations.
     Certify {
         principal: Principal,
@@ -222,6 +226,9 @@ impl TryFrom<hosts_command::Kind> for HostCommand {
             }
             Kind::Leave(host) => Self::Leave { host: ServerId(host) },
             Kind::Remove(host) => Self::Remove { host: ServerId(host) },
+            Kind::RevokeAgain(principal) => {
+                Self::RevokeAgain { principal: principal.parse().map_err(invalid)? }
+            }
             Kind::Revoke(principal) => Self::Revoke { principal: principal.parse().map_err(invalid)? },
             Kind::BeginRotation(BeginRotationCommand {
                 steps,
@@ -271,6 +278,7 @@ impl From<&HostCommand> for HostsCommand {
             }
             HostCommand::Leave { host } => Kind::Leave(host.0),
             HostCommand::Remove { host } => Kind::Remove(host.0),
+            HostCommand::RevokeAgain { principal } => Kind::RevokeAgain(principal.to_string()),
             HostCommand::Revoke { principal } => Kind::Revoke(principal.to_string()),
             HostCommand::BeginRotation { steps, next, sealed_master_key } => {
                 Kind::BeginRotation(BeginRotationCommand {

@@ -49,7 +49,8 @@ impl State {
     pub fn valid_credentials(&self, now: WallTime) -> Vec<CredentialStatus> {
         let mut valid = Vec::new();
         for (number, host) in self.hosts().filter(|(_, host)| host.stage != Stage::Removed) {
-            valid.extend(host.principals(number).map(|principal| CredentialStatus {
+            let admitted = host.principals(number).filter(|principal| !self.is_revoked(principal));
+            valid.extend(admitted.map(|principal| CredentialStatus {
                 principal: principal.to_string(),
                 host: host.name.to_string(),
                 ..CredentialStatus::default()

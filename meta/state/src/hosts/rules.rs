@@ -43,6 +43,7 @@ pub fn execute(state: &mut State, time: WallTime, command: &HostCommand) -> Resu
         HostCommand::Leave { host } => leave(state, *host)?,
         HostCommand::Remove { host } => remove(state, *host)?,
         HostCommand::Revoke { principal } => revoke(state, principal)?,
+        HostCommand::RevokeAgain { principal } => revoke_again(state, principal)?,
         HostCommand::Certify { principal, expires, steps } => {
             identities::certify(state, principal, *expires, *steps)
         }
@@ -56,13 +57,22 @@ pub fn execute(state: &mut State, time: WallTime, command: &HostCommand) -> Resu
 }
 
 /// Prepares an older state for a new group. The lost history may have used its tokens, and certified further numbers.
-/// `skipped` must exceed the count of those numbers.
-pub fn after_new_group(state: &mut State, skipped: u64) {
+/// `unused` must exceed those numbers.
+pub fn after_new_group(state: &mut State, unused: u64) {
     delete_tokens(state, |_| true);
     if let Some(NextNumber { host, disk }) = state.next_number.get(&()).copied() {
-        let first = host.max(disk) + skipped;
-        state.next_number.insert((), NextNumber { host: first, disk: first });
+        let next = NextNumber { host: host.max(unused), disk: disk.max(unused + FIRST_DISK_OFFSET) };
+        state.next_number.insert((), next);
     }
+}
+
+/// Repeats a revocation of the lost history. That had removed the principal's host, if there is one.
+fn revoke_again(state: &mut State, principal: &Principal) -> Result<(), HostRefusal> {
+    if let Some((host, _)) = state.host_of(principal) {
+        leave(state, host)?;
+    }
+    state.revoked.insert(principal.clone(), RevokedPrincipal);
+    Ok(())
 }
 
 pub(super) fn delete_tokens(state: &mut State, is_stale: impl Fn(&TokenRecord) -> bool) {

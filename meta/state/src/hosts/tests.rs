@@ -69,9 +69,9 @@ fn hosts_and_disks_never_share_a_number() {
     let disks =
         [(2, "a"), (2, "b"), (201, "a"), (2, "a"), (201, "b")].map(|(host, name)| cluster.disk(host, name));
     assert_eq!(disks, [102, 1_001, 301, 102, 1_002].map(Ok));
-    after_new_group(&mut cluster.state, 1_000);
+    after_new_group(&mut cluster.state, 2_001);
     assert_eq!(cluster.state.tokens.len(), 0);
-    assert_eq!([cluster.add("new", "a"), cluster.disk(2, "c")], [Ok(2_003), Ok(2_004)]);
+    assert_eq!([cluster.add("new", "a"), cluster.disk(2, "c")], [Ok(2_001), Ok(2_102)]);
 }
 
 #[test]
@@ -144,7 +144,7 @@ fn a_retry_gets_the_host_that_its_own_token_has_created() {
 fn a_host_of_the_lost_history_can_be_revoked_by_name() {
     let mut cluster = Cluster::new();
     assert_eq!(cluster.add("one", "a"), Ok(1));
-    after_new_group(&mut cluster.state, 1_000);
+    after_new_group(&mut cluster.state, 2_001);
     let mut revoke = |name: &str| cluster.apply(HostCommand::Revoke { principal: name.parse().unwrap() });
     for name in ["operator/host-2", "meta/2", "chunk/102", "chunk/1001"] {
         assert_eq!(revoke(name), Ok(0), "{name}");

@@ -1,12 +1,13 @@
 //! A mount changes files while an operator takes backups and runs `fsck`, under faults. In the disaster
-//! `lost-metadata`, parts then move, all metadata servers are lost, and the operator restores the last backup.
+//! `lost-metadata`, parts then move, all metadata servers are lost, and the operator restores the last backup into any
+//! number of groups, often after trying an older one.
 //!
 //! A restore breaks the guarantees that the usual oracles check, so this workload has its own:
 //!
 //! | oracle | property |
 //! |---|---|
 //! | `restored` | The restored cluster has the files of one instant of the backup, with their bytes. |
-//! | `held` | Only the slices of the newest backup are held, and nothing is left after its release. |
+//! | `held` | Exactly the newest backups are held, and nothing is left after their release. |
 //! | `new-ids` | No slice, inode or session ID is issued twice. |
 //! | `old-mount` | A mount from before the restore changes nothing. |
 //! | `fsck` | It reports no fault that does not exist, and is clean after repair. |
@@ -20,19 +21,21 @@ use super::{Selected, Workload};
 use crate::ClusterRun;
 use crate::chunks::{self, Depth};
 use crate::files::DataConfig;
-use crate::servers::{self, CLUSTER, GROUP};
+use crate::servers::{self, CLUSTER};
 use files::{Files, Tree};
 use mooseng_client::mount::MountConfig;
 use mooseng_core::env::Env;
 use mooseng_core::id::{GroupId, SliceId};
 use mooseng_core::random::{self, Rng};
-use mooseng_core::time::{Instant, WallTime};
-use mooseng_meta_server::backup::file;
-use mooseng_meta_server::{self as server, NewGroupConfig};
+use mooseng_core::time::Instant;
+
+use mooseng_meta_server::{self as server, FirstVoter, Sources};
+use mooseng_meta_state::backup::regroup::{Regrouped, regroup};
 use mooseng_meta_state::{SliceState, State, check};
 use mooseng_sim_machine::{Fault, NodeId};
 use mooseng_sim_oracle::Promise;
 use mooseng_sim_plan::{Disaster, NodeName, Topology};
+use mooseng_storage::Identity;
 use operator::{Operator, Saved};
 use rand_chacha::ChaCha8Rng;
 use std::collections::BTreeSet;
@@ -62,8 +65,8 @@ struct Backups {
     old: RangeInclusive<u32>,
     new: RangeInclusive<u32>,
     first_mount: Option<Arc<Files>>,
-    /// The backup that has the operator's file name in the end.
-    saved: Option<Saved>,
+    /// The backups that can be restored in the end, oldest first.
+    saved: Vec<Saved>,
 }
 
 pub(super) fn select(run: &mut ClusterRun<'_>) -> Selected {
@@ -94,25 +97,32 @@ impl Workload for Backups {
         if run.plan.topology.groups > 1 {
             run.sim.spawn(self.client, "samples", self.operator.clone().sample_backups(self.old.clone()));
             run.sim.spawn(self.client, "renames", self.first_mount().keep_renaming());
+            run.sim.spawn(
+                self.client,
+                "links",
+                self.first_mount().keep_relinking(Duration::from_millis(100)),
+            );
         }
     }
 
     fn finish(&mut self, run: &mut ClusterRun<'_>) {
         // A restored cluster does not know the hosts that have joined since its backup.
         let since = if run.plan.workloads.hosts { run.faults_end } else { Instant::ZERO };
-        self.saved = self.script(run, |run| {
-            run.eventually(|run| {
-                let operator = run.own.operator.clone();
-                let group = run.old_group();
-                run.finish("held", async move { operator.ensure_backup(group, since).await })
+        self.saved = self
+            .script(run, |run| {
+                run.eventually(|run| {
+                    let operator = run.own.operator.clone();
+                    let group = run.old_group();
+                    run.finish("held", async move { operator.ensure_backup(group, since).await })
+                })
             })
-        });
+            .unwrap_or_default();
     }
 
     fn check(&mut self, run: &mut ClusterRun<'_>) {
         self.script(run, |run| {
             run.change_files(&run.own.first_mount())?;
-            run.check_held(&run.own.saved())?;
+            run.check_held()?;
             run.wait_for_repair(run.old_group())
         });
     }
@@ -137,16 +147,12 @@ impl Backups {
             old: if is_in_place { 1..=last } else { 1..=servers },
             new: if is_in_place { 1..=last } else { servers + 1..=last },
             first_mount: None,
-            saved: None,
+            saved: Vec::new(),
         }
     }
 
     fn first_mount(&self) -> Arc<Files> {
         self.first_mount.clone().expect("the set-up has mounted")
-    }
-
-    fn saved(&self) -> Saved {
-        self.saved.clone().expect("a backup has succeeded")
     }
 
     /// Takes some of the operator's steps, and reports their failure.
@@ -169,14 +175,16 @@ struct BackupRun<'a, 'plan> {
 impl BackupRun<'_, '_> {
     fn lose_metadata(&mut self) -> Result<(), Failure> {
         let old_mount = self.own.first_mount();
-        let saved = self.own.saved();
-        let candidates = old_mount.trees_between(saved.began, saved.opened);
+        let mut tried = Vec::from_iter(self.own.saved.last().cloned());
+        if self.own.rng.chance(600_000) {
+            tried.insert(0, self.own.rng.pick(&self.own.saved).clone());
+        }
         self.move_parts()?;
         let mut tree = Tree::new();
-        for round in 0..self.own.rng.between(1, 2) {
-            self.restore(&saved)?;
+        for (round, saved) in (0..).zip(&tried) {
+            self.restore(saved)?;
             let mount = self.mount(self.new_group(), round + 1)?;
-            self.read_files(&mount, &candidates)?;
+            self.read_files(&mount, &old_mount.trees_between(saved.began, saved.opened))?;
             let stale = old_mount.clone();
             self.finish("old-mount", async move { stale.check_fenced().await })?;
             self.change_files(&mount)?;
@@ -185,9 +193,10 @@ impl BackupRun<'_, '_> {
                 self.revive_old_group();
             }
         }
+        self.confirm(self.new_group())?;
+        self.check_collected()?;
         let mount = self.mount(self.new_group(), 9)?;
-        self.read_files(&mount, &[tree])?;
-        self.check_collected()
+        self.read_files(&mount, &[tree])
     }
 
     fn old_group(&self) -> RangeInclusive<u32> {
@@ -270,10 +279,14 @@ impl BackupRun<'_, '_> {
         leaders.max_by_key(|(_, view, _)| view.answer.term).map(|(.., state)| state)
     }
 
-    fn state(&mut self, group: GroupId) -> Result<State, Failure> {
-        let state = self.leader(group).ok_or(("held", "there is no leader".to_owned()))?;
-        check(&state).map_err(|what| ("state", what))?;
-        Ok(state)
+    /// The states of the leaders, beginning with the root group's.
+    fn states(&mut self) -> Result<Vec<State>, Failure> {
+        let mut state = |group| {
+            let state = self.leader(group).ok_or(("held", format!("{group} has no leader")))?;
+            check(&state).map_err(|what| ("state", what))?;
+            Ok(state)
+        };
+        state(GroupId::ROOT)?.ready_groups().map(state).collect()
     }
 
     /// Changes files for a while, and gives the leader time to delete what it does not hold.
@@ -284,26 +297,22 @@ impl BackupRun<'_, '_> {
         Ok(())
     }
 
-    /// No backup may run for ever, and the held slices must be those of the saved one.
-    fn check_held(&mut self, saved: &Saved) -> Result<(), Failure> {
-        let (_, groups) =
-            file::read_groups(&saved.bytes[..]).map_err(|error| ("restored", error.to_string()))?;
-        let is_exact = !self.own.operator.may_hold_more();
+    /// No backup may run for ever, and the held slices must be those of the newest ones.
+    fn check_held(&mut self) -> Result<(), Failure> {
         let needs = |backup: &State, slice| {
             matches!(backup.slice_state(slice), SliceState::Live | SliceState::Pending(_))
                 && !backup.is_held(slice)
         };
         self.eventually(|run| {
-            for group in groups.iter().map(State::group) {
-                let state = run.state(group)?;
-                if let Some(index) = state.running_backup() {
-                    return Err(("held", format!("the abandoned backup at index {index} still runs")));
-                }
-                let mut held = state.held_from(None).map(|(slice, _)| slice);
-                if let Some(slice) =
-                    held.find(|slice| is_exact && !groups.iter().any(|backup| needs(backup, *slice)))
-                {
-                    return Err(("held", format!("{slice} is held, but the newest backup does not need it")));
+            let states = run.states()?;
+            if let Some(index) = states[0].running_backup() {
+                return Err(("held", format!("the abandoned backup at index {index} still runs")));
+            }
+            let backups =
+                run.own.operator.states_of_held_backups(&states[0]).map_err(|what| ("held", what))?;
+            for (slice, _) in states.iter().flat_map(|state| state.held_from(None)) {
+                if !backups.iter().any(|backup| needs(backup, slice)) {
+                    return Err(("held", format!("{slice} is held, but no backup needs it")));
                 }
             }
             Ok(())
@@ -341,32 +350,39 @@ impl BackupRun<'_, '_> {
         for server in &members {
             self.cluster.inject(&Fault::Empty { node: server.node.to_string(), restart_ms: None });
         }
-        let (info, state) = file::read(&saved.bytes[..]).map_err(|error| ("restored", error.to_string()))?;
         let first = members[0].clone();
-        let journal = servers::server_config(self.cluster.plan, 1).journal;
-        let config = NewGroupConfig {
-            cluster: CLUSTER,
-            server: first.id,
-            group: GROUP,
-            address: first.address,
-            journal,
-        };
-        let restore =
-            |env: Env| async move { server::restore(&env, config, state, WallTime(info.time)).await };
         let node = self.cluster.sim.node(&first.node.to_string()).expect("the node was added");
+        let mut sources = Sources::default();
+        saved.add_to(&mut sources);
+        let new = self.regroup(node, sources).map_err(|what| ("restored", what))?;
+        let voter =
+            FirstVoter { identity: Identity { cluster: CLUSTER, server: first.id }, address: first.address };
+        let restore = |env: Env| async move { server::restore(&env, &voter, new.states).await };
         let restored = self.cluster.sim.run_process(node, WAIT_MAX, restore).expect("the restore finishes");
         restored.map_err(|error| ("restored", error.to_string()))?;
         self.start(self.new_group());
         self.eventually(|run| {
-            let voters = run
-                .cluster
-                .servers
-                .copies(&mut run.cluster.sim)
-                .into_iter()
-                .map(|(_, view, _)| view.answer.members);
+            let copies = run.cluster.servers.copies(&mut run.cluster.sim);
+            let roots = copies.iter().filter(|((_, group), ..)| *group == GroupId::ROOT).count();
+            let mut seen = copies.iter().map(|(_, view, _)| &view.answer.members);
             let has_joined =
-                voters.filter(|seen| seen.voters().len() >= 3 && !seen.is_joint()).count() == members.len();
+                roots == members.len() && seen.all(|seen| seen.voters().len() >= 3 && !seen.is_joint());
             has_joined.then_some(()).ok_or(("restored", "new metadata servers do not join".to_owned()))
+        })
+    }
+
+    /// Builds a random number of groups, by the clock of a stopped server.
+    fn regroup(&mut self, node: NodeId, sources: Sources) -> Result<Regrouped, String> {
+        let now = self.cluster.sim.run_process(node, WAIT_MAX, |env: Env| async move { env.clock().wall() });
+        let groups = *self.own.rng.pick(&[None, Some(1), Some(2), Some(3), Some(5)]);
+        regroup(sources.copies, groups, now.expect("the node runs"))
+    }
+
+    fn confirm(&mut self, group: RangeInclusive<u32>) -> Result<(), Failure> {
+        self.eventually(|run| {
+            let operator = run.own.operator.clone();
+            let group = group.clone();
+            run.finish("restored", async move { operator.confirm(group).await })
         })
     }
 
@@ -396,8 +412,9 @@ impl BackupRun<'_, '_> {
         let group = self.new_group();
         self.finish("held", async move { operator.release(group).await })?;
         self.eventually(|run| {
-            let state = run.state(GROUP)?;
-            let needed: BTreeSet<SliceId> = state.extents().map(|(_, extent)| extent.slice).collect();
+            let states = run.states()?;
+            let needed: BTreeSet<SliceId> =
+                states.iter().flat_map(State::extents).map(|(_, extent)| extent.slice).collect();
             for server in
                 run.cluster.chunk_servers.inspect(&mut run.cluster.sim, run.own.client, Depth::Inventory)
             {

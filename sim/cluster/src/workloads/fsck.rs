@@ -78,9 +78,7 @@ fn run_fsck(run: &mut ClusterRun<'_>, node: NodeId) -> Result<(), String> {
     let has_data = !run.chunk_servers.is_empty();
     let mut findings =
         report.findings.listed.iter().filter(|finding| has_data || finding.kind != FindingKind::Unreadable);
-    if let Some(finding) =
-        findings.find(|finding| finding.kind.is_error() || finding.kind == FindingKind::Unchecked)
-    {
+    if let Some(finding) = findings.find(|finding| finding.kind.is_error()) {
         return Err(format!("fsck still reports: {}", finding.text));
     }
     let groups = (1..=run.plan.topology.groups.into()).map(GroupId);

@@ -55,6 +55,10 @@ impl Workload for SlotMover {
 
     /// G9: a move succeeds after healing, no record of a move remains, and all groups have the same slot table.
     fn finish(&mut self, run: &mut ClusterRun<'_>) {
+        // The recorded states are those of groups that a recovery has replaced.
+        if !run.record.has_one_history() {
+            return;
+        }
         let Some(&node) = run.machines.first() else { return };
         self.groups = run.plan.final_groups();
         if self.pause_ms > 0 {

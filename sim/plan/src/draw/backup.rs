@@ -62,7 +62,7 @@ impl Plan {
     /// Draws a plan of the scenario `recover`, whose workload injects the faults. The data that the lost changes delete
     /// are still there, so that all files of the survivor can be read.
     pub fn recover(seed: u64) -> Self {
-        let mut plan = Self { story: "recover".to_owned(), faults: Vec::new(), ..Self::backup(seed) };
+        let mut plan = Self { story: "recover".to_owned(), faults: Vec::new(), ..Self::group_backup(seed) };
         (plan.knobs.data.grace_ms, plan.knobs.data.compaction_busy_permille) = (600_000, 0);
         plan.workloads.backups = false;
         plan.workloads.disaster = Disaster::LostQuorum;

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 /// The first bytes of every backup.
 const MAGIC: &[u8] = b"MOOSEBAK";
 
-pub(super) struct FileTarget {
+pub(in crate::cli) struct FileTarget {
     path: PathBuf,
     partial: PathBuf,
     /// Locked, so that two backups cannot write one file.
@@ -21,7 +21,7 @@ pub(super) struct FileTarget {
 }
 
 impl FileTarget {
-    pub(super) fn create(path: &Path) -> Result<Self, BackupError> {
+    pub(in crate::cli) fn create(path: &Path) -> Result<Self, BackupError> {
         // The rename would replace a device or a link instead of writing to it.
         if path.file_name().is_none() || fs::symlink_metadata(path).is_ok_and(|found| !found.is_file()) {
             return Err(about(path, "not a regular file; name a file, or a path where none exists"));

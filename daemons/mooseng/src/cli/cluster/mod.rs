@@ -1,5 +1,6 @@
 //! `mooseng cluster`: commands that concern a cluster as a whole.
 
+mod confirm;
 mod discovery;
 mod init;
 mod recover;
@@ -18,12 +19,16 @@ enum ClusterCommand {
 pub(super) fn command() -> Command {
     ClusterCommand::augment_subcommands(Command::new("cluster").about("Create a cluster, or recover one"))
         .subcommand(recover::command())
+        .subcommand(confirm::command())
         .subcommand_required(true)
 }
 
 pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
     if let Some(matches) = matches.subcommand_matches("recover") {
         return recover::run(matches);
+    }
+    if let Some(matches) = matches.subcommand_matches("confirm") {
+        return confirm::run(matches);
     }
     match ClusterCommand::from_arg_matches(matches).map_err(|error| CliError::Other(error.to_string()))? {
         ClusterCommand::Init(options) => init::run(&options),

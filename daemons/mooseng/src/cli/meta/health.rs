@@ -193,6 +193,7 @@ fn cluster_metrics(health: &HealthReply) -> Metrics {
         ("dead_bytes", report.bytes_dead),
         ("slices_garbage", report.garbage),
         ("slices_counted", u64::from(report.slices.is_some())),
+        ("restore_unconfirmed", u64::from(report.backup.is_some_and(|backup| backup.unconfirmed))),
         ("ca_rotation_step", report.rotation.as_ref().map_or(0, ca::step_number)),
         ("ca_rotation_stuck", u64::from(report.rotation.as_ref().is_some_and(|rotation| rotation.stuck))),
     ] {

@@ -5,7 +5,7 @@ use crate::cli::host::{HostConfig, HostFiles, check_usable, failure_at, uses_sys
 use crate::cli::meta::SECTION;
 use crate::settings::RoleSettings;
 use mooseng_core::placement::host_of;
-use mooseng_meta_server::NewGroupConfig;
+use mooseng_meta_server::FirstVoter;
 use mooseng_meta_state::State;
 use std::path::Path;
 use toml::Value;
@@ -23,12 +23,14 @@ impl NodeSettings {
     /// Writes nothing. Returns `None` if the file exists, or the cluster has no hosts.
     pub(super) fn plan(
         state: &State,
-        group: &NewGroupConfig,
+        voter: &FirstVoter,
         settings: &RoleSettings,
         data: &Path,
     ) -> Result<Option<Self>, CliError> {
         let files = HostFiles::new(None)?;
-        let Some(host) = state.host(group.server).filter(|_| !files.is_member()) else { return Ok(None) };
+        let Some(host) = state.host(voter.identity.server).filter(|_| !files.is_member()) else {
+            return Ok(None);
+        };
         let absolute = |path: &Path| std::path::absolute(path).map_err(failure_at(path));
         check_usable(&files, &absolute(data)?)?;
         let mut own = Vec::new();
@@ -40,13 +42,13 @@ impl NodeSettings {
             own.extend((!settings.is_default(key.name)).then(|| (key.name, text.into())));
         }
         let config = HostConfig {
-            cluster: group.cluster,
-            number: group.server,
+            cluster: voter.identity.cluster,
+            number: voter.identity.server,
             name: host.name.to_string(),
             rack: host.rack.to_string(),
-            address: host_of(group.address.as_str()).trim_matches(['[', ']']).to_owned(),
+            address: host_of(voter.address.as_str()).trim_matches(['[', ']']).to_owned(),
             has_metadata: true,
-            members: vec![group.address.clone()],
+            members: vec![voter.address.clone()],
             disks: Vec::new(),
         };
         Ok(Some(Self { files, config, own }))

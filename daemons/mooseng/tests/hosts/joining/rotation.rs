@@ -14,15 +14,15 @@ use std::process::Stdio;
 use std::time::Duration;
 
 /// A client with a mount from a token.
-struct Laptop {
+pub(super) struct Laptop {
     node: Node,
-    point: TempDir,
+    pub(super) point: TempDir,
 }
 
 impl Laptop {
-    fn mount(host: &Node) -> Self {
+    pub(super) fn mount(host: &Node, name: &str) -> Self {
         let laptop = Self { node: Node::new(9), point: TempDir::fresh() };
-        let printed = host.run(&["access", "grant", "laptop", "/", "rw", "squash=none"]);
+        let printed = host.run(&["access", "grant", name, "/", "rw", "squash=none"]);
         let token = printed.split(' ').find(|word| word.starts_with("mooseng1.")).expect("a token");
         let root = laptop.node.root.as_str();
         let log = format!("{root}/log");
@@ -59,7 +59,7 @@ fn a_rotation_locks_the_old_ca_out_while_a_mount_writes() {
     }
     let (mut nodes, _) = build(3);
     nodes[0].expect(0, &["3 of 3 voters", "3 of 3 alive"]);
-    let (laptop, old_key) = (Laptop::mount(&nodes[0]), master_key(&nodes[0]));
+    let (laptop, old_key) = (Laptop::mount(&nodes[0], "laptop"), master_key(&nodes[0]));
     let mut stolen = credentials::load(&nodes[2].file("operator.pem")).expect("a credential");
     let before = nodes[0].run(&["ca", "status"]);
     assert!(before.ends_with("\nno rotation is in progress\n"), "{before}");

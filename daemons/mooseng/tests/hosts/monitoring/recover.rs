@@ -26,7 +26,7 @@ fn a_survivor_starts_a_new_group_that_the_old_majority_joins() {
         let mut command = mooseng(&["cluster", "recover", "--journal-segment", "1MiB", "--data"]);
         command.arg(&data).args(options).output().expect("the binary starts")
     };
-    assert!(failure(recover(&["--yes"])).1.contains("metadata server 1 still runs"));
+    assert!(failure(recover(&["--yes"])).1.contains("a metadata server still runs"));
     (0..2).for_each(|index| cluster.hosts[index].stop());
     assert!(failure(recover(&[])).1.contains("not confirmed"));
     cluster.start_host(2);
@@ -34,14 +34,16 @@ fn a_survivor_starts_a_new_group_that_the_old_majority_joins() {
     assert!(failure(recover(&["--yes"])).1.contains("in use by another process"));
     cluster.hosts[2].stop();
     let printed = stdout(recover(&["--yes"]));
-    assert!(printed.contains("its log ends in term ") && printed.contains("are LOST"), "{printed}");
+    assert!(printed.contains("LAST CHANGE") && printed.contains("are LOST"), "{printed}");
 
     cluster.start_host(2);
+    cluster.expect(1, &["2 of 2 alive", "`mooseng cluster confirm`"]);
+    stdout(cluster.run(&["cluster", "confirm"]));
     cluster.expect(0, &["1 of 1 voters", "2 of 2 alive"]);
     stdout(cluster.run(&["ns", "mkdir", "/new"]));
     (0..2).for_each(|index| cluster.start_host(index));
     for host in &cluster.hosts[..2] {
-        wait_for("the old replica is fenced", || host.log(), |log| log.contains("has started a new group"));
+        wait_for("the old replica is fenced", || host.log(), |log| log.contains("discarding all replicas"));
         host.wait_for_three_voters();
     }
     cluster.hosts[2].stop();

@@ -19,7 +19,8 @@ fn a_setting_reaches_running_and_restarted_chunk_servers_until_it_is_reset() {
     }
     assert_eq!(
         cluster.json(&["set"]),
-        json!({ "repair.rate": null, "scrub.rate": null, "repair.share": null, "metadata.voters": null })
+        json!({ "repair.rate": null, "scrub.rate": null, "repair.share": null, "metadata.voters": null,
+            "backups.held": null })
     );
 
     assert!(stdout(cluster.run(&["set", "repair.rate", "200MiB/s"])).contains("repair.rate  200.0 MiB/s"));
@@ -36,7 +37,8 @@ fn a_setting_reaches_running_and_restarted_chunk_servers_until_it_is_reset() {
     cluster.expect(0, &["2 of 2 alive"]);
     assert_eq!(
         cluster.json(&["set"]),
-        json!({ "repair.rate": 200 << 20, "scrub.rate": 2 << 20, "repair.share": 40, "metadata.voters": null })
+        json!({ "repair.rate": 200 << 20, "scrub.rate": 2 << 20, "repair.share": 40, "metadata.voters": null,
+            "backups.held": null })
     );
     cluster.expect_metric("mooseng_chunk_scrub_limit_bytes_per_second 2097152");
 

@@ -5,10 +5,11 @@ use crate::monitor::Monitor;
 use bytes::Bytes;
 use mooseng_client::mount::{AccessMode, FsError, HandleId, Mount, MountConfig, NewFile, WriteMode};
 use mooseng_core::env::{Env, sleep};
-use mooseng_core::id::InodeId;
-use mooseng_core::namespace::{AttrChange, Caller, Name, Op, Refusal, RenameMode};
+use mooseng_core::id::{InodeId, Slot};
+use mooseng_core::namespace::{Answer, AttrChange, Caller, Name, Op, Refusal, RenameMode};
 use mooseng_core::random::Rng;
 use mooseng_core::time::Instant;
+use mooseng_meta_state::SlotSet;
 use mooseng_sim_machine::lock;
 use rand_chacha::ChaCha8Rng;
 use std::collections::BTreeMap;
@@ -66,6 +67,27 @@ async fn open(mount: &Mount, directories: &[InodeId], file: u64) -> Result<(Inod
     let (attr, handle) =
         mount.create(ROOT, NewFile::plain(parent(directories, file), name(file)), READ_AND_WRITE).await?;
     Ok((attr.inode, handle))
+}
+
+fn draw_relink(rng: &mut impl Rng, directories: &[InodeId], files: &[InodeId]) -> Op {
+    let parent = *rng.pick(directories);
+    let target_parent = *rng.pick(directories);
+    let target_name = name(300 + rng.below(2));
+    let name = name(300 + rng.below(2));
+    match rng.below(8) {
+        0 => Op::Mkdir { parent, name, mode: 0o755, umasked: 0, uid: 0, gid: 0 },
+        1 => Op::Create { parent, name, mode: 0o644, umasked: 0, uid: 0, gid: 0 },
+        2 => Op::Rmdir { parent, name },
+        3 => Op::Unlink { parent, name },
+        4 if !files.is_empty() => Op::Link { inode: *rng.pick(files), parent, name },
+        _ => Op::Rename {
+            source_parent: parent,
+            source_name: name,
+            target_parent,
+            target_name,
+            mode: RenameMode::Replace,
+        },
+    }
 }
 
 impl Files {
@@ -146,6 +168,30 @@ impl Files {
         Ok(())
     }
 
+    /// Keeps changing names across directories, outside the model, until the faults heal or the mount is fenced.
+    pub(super) async fn keep_relinking(self: Arc<Self>, pause: Duration) {
+        let mut rng = self.env.rng("links", 0);
+        let mut directories = self.directories.clone();
+        let mut files = Vec::new();
+        while !self.monitor.is_healed() {
+            let op = draw_relink(&mut rng, &directories, &files);
+            match (self.mount.change(ROOT, &op).await, op) {
+                (Ok(Answer::Attr(attr)), Op::Mkdir { .. }) if directories.len() < 8 => {
+                    directories.push(attr.inode)
+                }
+                (Ok(Answer::Attr(attr)), Op::Create { .. }) => files.push(attr.inode),
+                (Ok(_) | Err(FsError::Refused(_)), _) => {}
+                (Err(_), _) => return,
+            }
+            sleep(&self.env, pause).await;
+        }
+    }
+
+    /// The slot with a file's name and inode.
+    fn slot_of(&self, file: u64) -> Slot {
+        parent(&self.directories, file).slot()
+    }
+
     pub(super) async fn change_some(&self, count: u32) -> Result<(), String> {
         for _ in 0..count {
             let mut rng = self.rng.lock().await;
@@ -179,6 +225,12 @@ impl Files {
                 let change = AttrChange { size: Some(bytes.len() as u64), ..AttrChange::default() };
                 mount.change(ROOT, &Op::SetAttr { inode, change }).await?;
             }
+            Some(bytes) if rng.chance(250_000) => {
+                if let Some((source, data)) = tree.get_key_value(&((file + 1) % NAMES)) {
+                    let copied = self.copy(*source, handle, data.len()).await?;
+                    bytes.splice(..copied.min(bytes.len()), data[..copied].iter().copied());
+                }
+            }
             Some(bytes) => {
                 let is_striped = file == CODED && rng.chance(300_000);
                 let length = if is_striped { 140_000 } else { rng.between(1, 20_000) as usize };
@@ -194,13 +246,44 @@ impl Files {
         mount.release(handle).await
     }
 
-    /// Reads all files. They must equal one of these trees, which becomes the model.
-    pub(super) async fn adopt_one_of(&self, candidates: &[Tree]) -> Result<(), String> {
+    /// Copies by reference, so that one slot borrows the slices of another. Returns the number of bytes.
+    async fn copy(&self, source: u64, target: HandleId, length: usize) -> Result<usize, FsError> {
+        let (_, source) = open(&self.mount, &self.directories, source).await?;
+        let copied = self.mount.copy_range(ROOT, (source, 0), (target, 0), length as u64).await;
+        self.mount.release(source).await?;
+        match copied {
+            Err(FsError::Refused(_)) => Ok(0),
+            copied => Ok(copied? as usize),
+        }
+    }
+
+    /// Reads all files, and makes them the model.
+    async fn adopt(&self) -> Result<Tree, String> {
         let mut tree = Tree::new();
         for file in 0..=OPEN {
             let bytes = self.read(file).await.map_err(|error| format!("f{file} cannot be read: {error}"))?;
             tree.extend(bytes.map(|bytes| (file, bytes)));
         }
+        *lock(&self.versions) =
+            vec![Version { tree: tree.clone(), began: Instant::ZERO, ended: Instant::ZERO }];
+        Ok(tree)
+    }
+
+    /// A file in one of the `current` slots must be as in the last of these trees, and any other as in one of them.
+    pub(super) async fn adopt_mixture(&self, history: &[Tree], current: &SlotSet) -> Result<(), String> {
+        let found = self.adopt().await?;
+        for file in 0..=OPEN {
+            let count = if current.contains(&self.slot_of(file)) { 1 } else { history.len() };
+            if !history.iter().rev().take(count).any(|tree| tree.get(&file) == found.get(&file)) {
+                return Err(format!("f{file} differs from the last {count} versions of the model"));
+            }
+        }
+        Ok(())
+    }
+
+    /// The files must equal one of these trees.
+    pub(super) async fn adopt_one_of(&self, candidates: &[Tree]) -> Result<(), String> {
+        let tree = self.adopt().await?;
         if !candidates.contains(&tree) {
             let sizes = |tree: &Tree| {
                 tree.iter().map(|(file, bytes)| (*file, bytes.len())).collect::<BTreeMap<_, _>>()
@@ -211,7 +294,6 @@ impl Files {
                 sizes(&tree)
             ));
         }
-        *lock(&self.versions) = vec![Version { tree, began: Instant::ZERO, ended: Instant::ZERO }];
         Ok(())
     }
 

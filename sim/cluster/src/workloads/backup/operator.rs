@@ -1,4 +1,4 @@
-//! An operator who takes backups under one file name, and runs `fsck`. Some backups die or hit a full disk.
+//! An operator who takes backups and runs `fsck`. Some backups die or hit a full disk.
 
 use super::PROMISE;
 use crate::ClusterRun;
@@ -10,29 +10,59 @@ use futures::future::{pending, select};
 use mooseng_core::env::{Env, sleep};
 use mooseng_core::id::GroupId;
 use mooseng_core::random::Rng;
-use mooseng_core::time::Instant;
+use mooseng_core::setting::BACKUPS_HELD;
+use mooseng_core::time::{Instant, WallTime};
+use mooseng_core::visits::uncounted;
+use mooseng_meta_server::Sources;
 use mooseng_meta_server::backup::{self, BackupError, BackupTarget, LeaderClient};
 use mooseng_meta_server::fsck::{self, FindingKind, PartFault};
-use mooseng_meta_state::check;
+use mooseng_meta_state::backup::regroup::{Regrouped, Relinked, regroup};
+use mooseng_meta_state::{CrossCheck, State, check, union};
+use mooseng_net::proto::backup::ImageInfo;
 use mooseng_net::rpc::{ChannelConfig, Channels};
 use mooseng_sim_machine::lock;
+use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::pin::pin;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 const TIMEOUT: Duration = Duration::from_millis(1_500);
+/// The time of restores in memory, in 2033. Faults may set the clocks to any year.
+const TRIAL_TIME: WallTime = WallTime(2_000_000_000_000_000_000);
 
 /// The numbers of a group's servers.
 type Group = RangeInclusive<u32>;
 
-/// A published backup. Its state is from between `began` and `opened`.
+/// A backup, as read from its file. Its state is from between `began` and `opened`.
 #[derive(Clone)]
 pub(super) struct Saved {
-    pub(super) bytes: Bytes,
+    info: ImageInfo,
+    states: Vec<State>,
+    is_published: bool,
+    /// The program has reported success.
+    is_complete: bool,
     pub(super) began: Instant,
     pub(super) opened: Instant,
+}
+
+impl Saved {
+    pub(super) fn add_to(&self, sources: &mut Sources) {
+        sources.add("backup", &self.info, self.states.clone()).expect("there is one cluster");
+    }
+}
+
+/// Checks that new groups form one tree. Copies of one instant must not have needed a repair.
+pub(super) fn check_regrouped(new: &Regrouped, is_one_instant: bool) -> Result<State, String> {
+    if new.missing_slots > 0 {
+        return Err(format!("{} slots are lost", new.missing_slots));
+    }
+    if is_one_instant && new.relinked != Relinked::default() {
+        return Err(format!("the groups contradict each other: {:?}", new.relinked));
+    }
+    new.states.iter().try_for_each(check)?;
+    CrossCheck::of_all(&new.states).into_iter().try_for_each(|defect| Err(defect.text))?;
+    union(&Vec::from_iter(&new.states))
 }
 
 pub(super) struct Operator {
@@ -42,9 +72,8 @@ pub(super) struct Operator {
     roster: Roster,
     /// Locked during a backup.
     running: futures::lock::Mutex<()>,
-    saved: Mutex<Option<Saved>>,
-    /// A backup may have been confirmed since the last one that succeeded.
-    may_hold_more: AtomicBool,
+    /// The backups that the cluster may hold, by their log index.
+    saved: Mutex<BTreeMap<u64, Saved>>,
 }
 
 /// How an attempt ends.
@@ -68,9 +97,23 @@ struct Target<'a> {
     bytes: Vec<u8>,
     began: Instant,
     opened: Option<Instant>,
+    /// Known once the file is written.
+    index: u64,
 }
 
 impl Target<'_> {
+    /// Reads the finished file, and restores it in memory.
+    fn read_back(&self) -> Result<Saved, String> {
+        let (info, states) = backup::file::read(&self.bytes[..]).map_err(|error| error.to_string())?;
+        let opened = self.opened.expect("a file has a header");
+        let saved =
+            Saved { info, states, is_published: false, is_complete: false, began: self.began, opened };
+        let mut sources = Sources::default();
+        saved.add_to(&mut sources);
+        check_regrouped(&regroup(sources.copies, Some(2), TRIAL_TIME)?, true)?;
+        Ok(saved)
+    }
+
     async fn die_if(&mut self, fate: Fate) {
         if self.fate == fate {
             self.death = None;
@@ -89,22 +132,20 @@ impl BackupTarget for Target<'_> {
 
     async fn sync(&mut self) -> Result<(), BackupError> {
         sleep(&self.operator.env, self.delay).await;
-        self.operator.may_hold_more.fetch_or(self.fate != Fate::Discarded, Ordering::Relaxed);
+        match uncounted(|| self.read_back()) {
+            Ok(_) if self.fate == Fate::Discarded => {}
+            Ok(saved) => {
+                self.index = saved.info.index;
+                lock(&self.operator.saved).insert(self.index, saved);
+            }
+            Err(what) => self.operator.monitor.record.fail("restored", PROMISE, what),
+        }
         Ok(())
     }
 
     async fn publish(&mut self) -> Result<(), BackupError> {
         self.die_if(Fate::DiesBeforeRename).await;
-        let read = backup::file::read(&self.bytes[..]).map_err(|error| error.to_string());
-        if let Err(what) = read.and_then(|(_, state)| check(&state)) {
-            self.operator.monitor.record.fail("restored", PROMISE, what);
-        }
-        if self.fate == Fate::Discarded {
-            return Ok(());
-        }
-        let (bytes, opened) =
-            (std::mem::take(&mut self.bytes).into(), self.opened.expect("a file has a header"));
-        *lock(&self.operator.saved) = Some(Saved { bytes, began: self.began, opened });
+        lock(&self.operator.saved).entry(self.index).and_modify(|saved| saved.is_published = true);
         self.die_if(Fate::DiesAfterRename).await;
         Ok(())
     }
@@ -119,12 +160,21 @@ impl Operator {
             channel: run.servers.session_config(run.plan, 0).channel,
             running: Default::default(),
             saved: Mutex::default(),
-            may_hold_more: AtomicBool::default(),
         }
     }
 
-    pub(super) fn may_hold_more(&self) -> bool {
-        self.may_hold_more.load(Ordering::Relaxed)
+    /// Fails if the root group holds a backup that enough complete ones have replaced.
+    pub(super) fn states_of_held_backups(&self, root: &State) -> Result<Vec<State>, String> {
+        let saved = lock(&self.saved);
+        let mut states = Vec::new();
+        for (index, _) in root.confirmed_backups() {
+            let newer = saved.range(index + 1..).filter(|(_, saved)| saved.is_complete).count() as u64;
+            match saved.get(&index) {
+                Some(saved) if newer < BACKUPS_HELD => states.extend(saved.states.iter().cloned()),
+                _ => return Err(format!("the backup at index {index} is held, with {newer} newer ones")),
+            }
+        }
+        Ok(states)
     }
 
     fn client(&self, group: Group) -> LeaderClient {
@@ -142,11 +192,12 @@ impl Operator {
             bytes: Vec::new(),
             began,
             opened: None,
+            index: 0,
         };
         let attempt = async {
             let hold = fate != Fate::Discarded;
-            if backup::take(&mut self.client(group), &mut target, hold).await.is_ok() && hold {
-                self.may_hold_more.store(false, Ordering::Relaxed);
+            if backup::take(&mut self.client(group), &mut target, hold).await.is_ok() {
+                lock(&self.saved).entry(target.index).and_modify(|saved| saved.is_complete = true);
             }
         };
         select(pin!(attempt), died).await;
@@ -179,22 +230,30 @@ impl Operator {
         }
     }
 
-    /// Waits for the last attempt, and returns the published backup.
+    /// Waits for the last attempt, and returns the published backups that the cluster must hold.
     /// Takes one if there is none that began at `since` or later.
-    pub(super) async fn ensure_backup(&self, group: Group, since: Instant) -> Result<Saved, String> {
+    pub(super) async fn ensure_backup(&self, group: Group, since: Instant) -> Result<Vec<Saved>, String> {
         let _running = self.running.lock().await;
-        let recent = || lock(&self.saved).clone().filter(|saved| saved.began >= since);
-        if recent().is_none() {
+        let recent = || {
+            let mut all = Vec::from_iter(lock(&self.saved).values().cloned());
+            all.retain(|saved| saved.is_published && saved.began >= since);
+            all.split_off(all.len().saturating_sub(BACKUPS_HELD as usize))
+        };
+        if recent().is_empty() {
             self.take_backup(group, Fate::Success, Duration::ZERO).await;
         }
-        recent().ok_or_else(|| "no backup succeeds".to_owned())
+        Some(recent()).filter(|recent| !recent.is_empty()).ok_or_else(|| "no backup succeeds".to_owned())
+    }
+
+    pub(super) async fn confirm(&self, group: Group) -> Result<(), String> {
+        backup::confirm(&mut self.client(group), false).await.map_err(|error| error.to_string())
     }
 
     pub(super) async fn release(&self, group: Group) -> Result<(), String> {
         let mut client = self.client(group);
         // The group may have to elect a leader first.
         let _ = client.fetch_state(GroupId::ROOT).await;
-        client.release().await.map_err(|error| error.to_string())
+        client.release(None).await.map_err(|error| error.to_string())
     }
 
     /// Runs `fsck` again and again. No disk is damaged, so each part that has a server must be there.

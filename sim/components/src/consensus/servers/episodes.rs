@@ -12,7 +12,8 @@ use mooseng_core::random::Rng;
 use mooseng_meta_raft::driver::snapshots::write_image;
 use mooseng_meta_raft::handle::Denied;
 use mooseng_meta_raft::stream;
-use mooseng_meta_server::Survivor;
+use mooseng_meta_server::{FirstVoter, MetaServerError, Sources, Survivor};
+use mooseng_meta_state::backup::regroup::regroup;
 use mooseng_meta_state::command::CommandKind;
 use mooseng_meta_state::{State, StateConfig};
 use mooseng_net::rpc::Code;
@@ -157,12 +158,27 @@ impl Cluster<'_> {
         let (survivor, journal) = (self.servers, self.config.journal.clone());
         (1..=self.servers).for_each(|server| self.stop(server));
         let recovered = self.trial.sim.run_process(NodeId(survivor), CALL_MAX, |env| async move {
-            Survivor::read(&env, ROOT, journal).await?.recover(&env, address(survivor.into())).await
+            let own = Survivor::read(&env, &journal).await?;
+            let voter = FirstVoter { identity: own.identity, address: address(survivor.into()) };
+            let mut sources = Sources::default();
+            sources.add("own", &own.info(), own.states)?;
+            let new = regroup(sources.copies, None, env.clock().wall()).map_err(MetaServerError)?;
+            voter.replace_groups(&env, new.states).await
         });
         recovered.ok_or("the recovery hangs")?.map_err(|error| error.0)?;
         self.install(survivor);
         lock(&self.watcher).on_new_group();
         self.trial.sim.start(NodeId(survivor));
-        self.wait(300)
+        self.wait(300)?;
+        // They discard their replicas and halt. They join at their next start.
+        lock(&self.watcher).may_halt.extend(1..survivor);
+        (1..survivor).for_each(|server| self.trial.sim.start(NodeId(server)));
+        self.within(5_000, |cluster| {
+            ensure!(
+                !(1..survivor).any(|server| cluster.trial.sim.is_up(NodeId(server))),
+                "a replaced server runs"
+            );
+            Ok(())
+        })
     }
 }

@@ -1,0 +1,155 @@
+//! What `restore` and `cluster recover` share: they build the new groups from files, and describe the result.
+
+use crate::cli::backup;
+use crate::cli::failure::CliError;
+use crate::cli::output::{count, escaped, print_line, table};
+use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
+use futures::future::join_all;
+use mooseng_core::identity::Principal;
+use mooseng_core::time::WallTime;
+use mooseng_machine::calendar::utc;
+use mooseng_meta_server::Sources;
+use mooseng_meta_state::backup::regroup::{Regrouped, regroup};
+use mooseng_meta_state::hosts::{self, HostCommand};
+use mooseng_meta_state::{State, check};
+use serde_json::{Value, json};
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::time::Duration;
+use tokio::net::TcpStream;
+
+/// How long an old metadata server has to accept a connection.
+const CONNECT_MAX: Duration = Duration::from_secs(2);
+pub(in crate::cli) const NEXT_STEPS: &str = "next: start this server and then the others, mount again, check your files, and run `mooseng cluster confirm`";
+
+pub(in crate::cli) fn flag(name: &'static str, help: &'static str) -> Arg {
+    Arg::new(name).long(name).action(ArgAction::SetTrue).help(help)
+}
+
+pub(in crate::cli) fn with_options(command: Command) -> Command {
+    let files = Arg::new("file").value_name("FILE").num_args(1..).value_parser(value_parser!(PathBuf));
+    let groups = Arg::new("groups").long("groups").value_name("NUMBER").value_parser(value_parser!(u16));
+    let revoke = Arg::new("revoke").long("revoke").value_name("CREDENTIAL").action(ArgAction::Append);
+    command
+        .arg(files.help(
+            "Files of `mooseng backup` or `mooseng cluster recover --save`; the newest copies are used",
+        ))
+        .arg(groups.help("How many metadata groups the cluster gets [default: as many as it had]"))
+        .arg(revoke.help("Refuse this credential from the start, such as operator/anna"))
+        .arg(flag("allow-missing-slots", "Give up the directories and files of which there is no copy"))
+        .arg(flag("dry-run", "Only describe the result"))
+        .arg(flag("json", "Print JSON"))
+}
+
+pub(in crate::cli) fn add_files(sources: &mut Sources, matches: &ArgMatches) -> Result<(), CliError> {
+    for path in matches.get_many::<PathBuf>("file").into_iter().flatten() {
+        let (info, states) = backup::read(path)?;
+        sources.add(&path.display().to_string(), &info, states)?;
+    }
+    Ok(())
+}
+
+/// The first of these addresses at which a program listens.
+pub(in crate::cli) async fn find_listener(addresses: &BTreeSet<String>) -> Option<String> {
+    let probes = addresses.iter().map(async |address| {
+        let connected = tokio::time::timeout(CONNECT_MAX, TcpStream::connect(address.as_str())).await;
+        matches!(connected, Ok(Ok(_))).then(|| escaped(address))
+    });
+    join_all(probes).await.into_iter().flatten().next()
+}
+
+/// Builds the new groups. Writes nothing.
+pub(in crate::cli) fn build(
+    sources: Sources,
+    matches: &ArgMatches,
+    now: WallTime,
+) -> Result<Regrouped, CliError> {
+    let mut plan =
+        regroup(sources.copies, matches.get_one("groups").copied(), now).map_err(CliError::Other)?;
+    if plan.missing_slots > 0 && !matches.get_flag("allow-missing-slots") {
+        return Err(CliError::Other(format!(
+            "there is no copy of {}; add the files of other servers or a backup, or pass --allow-missing-slots",
+            count(plan.missing_slots as u64, "slot")
+        )));
+    }
+    for name in matches.get_many::<String>("revoke").into_iter().flatten() {
+        let refused = |why: String| CliError::Other(format!("revoke {}: {why}", escaped(name)));
+        let principal = name.parse::<Principal>().map_err(|error| refused(error.to_string()))?;
+        let revoked = hosts::execute(&mut plan.states[0], now, &HostCommand::Revoke { principal });
+        revoked.map_err(|refusal| refused(refusal.to_string()))?;
+    }
+    if let Err(why) = plan.states.iter().try_for_each(check) {
+        mooseng_machine::stderr::log(format_args!(
+            "warning: inconsistent metadata ({why}); run `mooseng fsck` afterwards"
+        ));
+    }
+    Ok(plan)
+}
+
+pub(in crate::cli) fn describe(plan: &Regrouped, matches: &ArgMatches) -> Result<(), CliError> {
+    match matches.get_flag("json") {
+        true => print_line(format_args!("{:#}", to_json(plan))),
+        false => lines(plan).iter().try_for_each(print_line),
+    }
+}
+
+/// Prints advice, unless the output is JSON.
+pub(in crate::cli) fn advise(line: &str, matches: &ArgMatches) -> Result<(), CliError> {
+    if matches.get_flag("json") { Ok(()) } else { print_line(line) }
+}
+
+fn inodes(plan: &Regrouped) -> u64 {
+    plan.states.iter().map(State::inodes_count).sum::<usize>() as u64
+}
+
+/// Includes those that have expired since the root group's copy, because the lost history may have renewed them.
+fn credentials(plan: &Regrouped) -> Vec<String> {
+    let valid = plan.states[0].valid_credentials(plan.used[0].time);
+    valid.into_iter().map(|credential| credential.principal).collect()
+}
+
+fn lines(plan: &Regrouped) -> Vec<String> {
+    let Regrouped { states, used, missing_slots, relinked } = plan;
+    let rows = used.iter().map(|copy| {
+        [copy.group.0.to_string(), copy.slots.to_string(), utc(copy.time), escaped(&copy.source)]
+    });
+    let mut lines = table(["OLD GROUP", "SLOTS", "LAST CHANGE", "FROM"], rows);
+    lines.push(format!(
+        "result: {} in {}",
+        count(inodes(plan), "inode"),
+        count(states.len() as u64, "group")
+    ));
+    for (number, noun, what) in [
+        (*missing_slots as u64, "slot", "given up"),
+        (relinked.dropped_names, "name", "dropped"),
+        (relinked.corrected_inodes, "inode", "given another link count or parent"),
+    ] {
+        lines.extend((number > 0).then(|| format!("  {} {what}", count(number, noun))));
+    }
+    for (directory, inodes) in &relinked.found {
+        lines.push(format!("  {} put into /{directory}", count(*inodes as u64, "inode")));
+    }
+    let credentials = credentials(plan);
+    if !credentials.is_empty() {
+        lines.push("these credentials become valid, until a chunk server reports a later revocation:".into());
+        lines.extend(credentials.chunks(6).map(|names| format!("  {}", names.join(" "))));
+    }
+    lines
+}
+
+fn to_json(plan: &Regrouped) -> Value {
+    let used = plan.used.iter().map(|copy| {
+        json!({ "group": copy.group.0, "slots": copy.slots, "time": utc(copy.time), "source": copy.source })
+    });
+    let found = plan.relinked.found.iter().map(|(directory, inodes)| (format!("/{directory}"), *inodes));
+    json!({
+        "copies": used.collect::<Value>(),
+        "groups": plan.states.len(),
+        "inodes": inodes(plan),
+        "missing_slots": plan.missing_slots,
+        "dropped_names": plan.relinked.dropped_names,
+        "corrected_inodes": plan.relinked.corrected_inodes,
+        "found": found.collect::<Value>(),
+        "valid_credentials": credentials(plan),
+    })
+}

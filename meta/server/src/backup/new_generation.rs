@@ -1,0 +1,96 @@
+//! Starts a new generation of the cluster on one server, from a backup or from the replicas of stopped servers.
+
+use super::next_journal::NextJournal;
+use crate::{MetaServerError, disk};
+use mooseng_core::env::{Address, Env};
+use mooseng_core::id::ClusterId;
+use mooseng_core::time::WallTime;
+use mooseng_meta_raft::driver::snapshots::write_image;
+use mooseng_meta_raft::members::ADDRESS_BYTES_MAX;
+use mooseng_meta_raft::records::{GroupCheckpoint, encode_checkpoint};
+use mooseng_meta_raft::stream::CHUNK_BYTES;
+use mooseng_meta_raft::{Members, stream};
+use mooseng_meta_state::State;
+use mooseng_meta_state::backup::regroup::GroupCopy;
+use mooseng_net::proto::backup::ImageInfo;
+use mooseng_storage::{Identity, Role, StorageError, snapshot};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The new groups have logs of their own, so their terms start again.
+const FIRST_TERM: u64 = 1;
+
+/// Collects the copies from which a generation is built. It keeps only those that may be of use.
+#[derive(Default)]
+pub struct Sources {
+    pub cluster: Option<ClusterId>,
+    /// The addresses of the old metadata servers.
+    pub members: BTreeSet<String>,
+    pub copies: Vec<GroupCopy>,
+}
+
+impl Sources {
+    /// Adds the contents of a file, or of a data directory.
+    pub fn add(&mut self, source: &str, info: &ImageInfo, states: Vec<State>) -> Result<(), MetaServerError> {
+        let cluster = ClusterId(info.cluster);
+        if *self.cluster.get_or_insert(cluster) != cluster {
+            return Err(MetaServerError(format!("{source}: is of {cluster}; use a backup of this cluster")));
+        }
+        self.members.extend(info.members.iter().cloned());
+        let backup = (info.survivor == 0).then_some((info.index, WallTime(info.time)));
+        for (state, &term) in states.into_iter().zip(&info.terms) {
+            let copy = GroupCopy { state, term, backup, source: source.to_owned() };
+            if !self.copies.iter().any(|other| other.supersedes(&copy)) {
+                self.copies.retain(|other| !copy.supersedes(other));
+                self.copies.push(copy);
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The only voter of all groups of a new generation.
+#[derive(Clone, Debug)]
+pub struct FirstVoter {
+    pub identity: Identity,
+    /// The address at which others reach this server.
+    pub address: Address,
+}
+
+impl FirstVoter {
+    /// Replaces the replicas of this stopped server. The last write takes effect, so a call can be interrupted.
+    pub async fn replace_groups(&self, env: &Env, states: Vec<State>) -> Result<(), MetaServerError> {
+        if !(1..=ADDRESS_BYTES_MAX).contains(&self.address.as_str().len()) {
+            return Err(MetaServerError(format!("address: must have 1 to {ADDRESS_BYTES_MAX} bytes")));
+        }
+        let mut records = BTreeMap::new();
+        for mut state in states {
+            let replica = state.allocate_replica();
+            let members = Members::genesis(&[(replica, self.identity.server, self.address.clone())]);
+            let group = state.group();
+            let index = state.applied();
+            let directory = disk::group_directory(group);
+            snapshot::open_directory(env, &directory).await?;
+            let meta = stream::encode_meta(state.hash(), &members);
+            let written =
+                write_image(env, &directory, (group, index, FIRST_TERM), meta, state, CHUNK_BYTES).await;
+            written.map_err(MetaServerError)?;
+            let checkpoint = GroupCheckpoint::first(group, replica, (index, FIRST_TERM), members);
+            records.insert(group, vec![encode_checkpoint(&checkpoint)]);
+        }
+        NextJournal(records).write(env).await
+    }
+}
+
+/// Starts the groups in an empty data directory. The identity is written last, so an interrupted call can be repeated.
+pub async fn restore(env: &Env, voter: &FirstVoter, states: Vec<State>) -> Result<(), MetaServerError> {
+    match Identity::read(env, "", Role::Metadata).await {
+        Err(StorageError::Absent { .. }) => {}
+        Err(error) => return Err(error.into()),
+        Ok(_) => {
+            let why = "identity: the data directory has metadata already; move it away, or use another host";
+            return Err(MetaServerError(why.into()));
+        }
+    }
+    voter.replace_groups(env, states).await?;
+    Ok(voter.identity.format(env, "", Role::Metadata).await?)
+}

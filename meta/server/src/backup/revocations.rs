@@ -1,0 +1,52 @@
+//! Keeps revocations in force across a restore. Each chunk server stores the list, and hands it to a later generation.
+//!
+//! A tag proves that a leader has made the list, so a hostile chunk server can revoke nothing. Its key follows from the
+//! sealed key of the CA, which chunk servers never see.
+
+use crate::MetaServer;
+use bytes::Bytes;
+use mooseng_core::event::Event;
+use mooseng_core::identity::Principal;
+use mooseng_meta_state::State;
+use mooseng_meta_state::command::CommandKind;
+use mooseng_meta_state::hosts::HostCommand;
+use mooseng_net::proto::cluster::Revocations;
+use mooseng_net::rpc::Status;
+
+fn keyed_hash(root: &State, principals: &[String]) -> Option<blake3::Hash> {
+    let key = blake3::derive_key("mooseng revocations", &root.authority()?.sealed_key);
+    Some(blake3::keyed_hash(&key, principals.join("\n").as_bytes()))
+}
+
+/// Empty if the cluster keeps its CA elsewhere.
+pub(crate) fn tag(root: &State, principals: &[String]) -> Bytes {
+    keyed_hash(root, principals).map(|hash| Bytes::copy_from_slice(hash.as_bytes())).unwrap_or_default()
+}
+
+/// The principals of a genuine list that this state admits.
+pub(super) fn undone(root: &State, list: &Revocations) -> Vec<Principal> {
+    if keyed_hash(root, &list.principals).is_none_or(|hash| hash != list.tag[..]) {
+        return Vec::new();
+    }
+    let principals = list.principals.iter().filter_map(|principal| principal.parse().ok());
+    principals.filter(|principal| !root.is_revoked(principal)).collect()
+}
+
+impl MetaServer {
+    pub(crate) async fn revoke_again(&self, list: &Revocations) -> Result<(), Status> {
+        let (handle, view, root) = self.leading().await?;
+        let voters = view.answer.members.voting_servers();
+        for principal in undone(&root, list) {
+            // The restored server may have taken the number of a removed host.
+            let line = if root.host_of(&principal).is_some_and(|(host, _)| voters.contains(&host)) {
+                format!("{principal} was revoked before the restore, but its host votes; replace that host")
+            } else {
+                let line = format!("{principal} was revoked before the restore, and is revoked again");
+                handle.propose(CommandKind::Hosts(HostCommand::RevokeAgain { principal })).await?;
+                line
+            };
+            self.env.note(Event::Note(line));
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,214 @@
+//! Builds the groups of a new generation from copies of the old ones, for a restore or a recovery. Pure.
+//!
+//! 1. The newest copy of each group decides its transactions and slot moves.
+//! 2. Each slot comes from the copy that owns it at the highest epoch, and goes to one of the new groups.
+//! 3. Copies of different age may contradict each other, so names, links, totals and loans are counted again.
+//!
+//! The copies of one backup show one instant, so step 3 changes no file.
+
+pub use super::relink::Relinked;
+
+use super::{generation, relink};
+use crate::command::SlotCommand;
+use crate::quota::count_again;
+use crate::slots::steps;
+use crate::{GROUPS_MAX, MoveOutcome, Scalars, ServerMode, SlotSet, State, recount_loans, sessions};
+use mooseng_core::id::{GroupId, SLOTS, Slot};
+use mooseng_core::time::WallTime;
+use mooseng_core::{plant, probe};
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+/// The state of one group, from a stopped replica or from a backup.
+#[derive(Clone)]
+pub struct GroupCopy {
+    pub state: State,
+    /// The term of its last log entry.
+    pub term: u64,
+    /// The root group's log index and the time of its backup, if it is from one.
+    pub backup: Option<(u64, WallTime)>,
+    /// Where it was found, for the operator.
+    pub source: String,
+}
+
+impl GroupCopy {
+    /// Orders the copies of a group as Raft orders logs. The newest of a majority has every committed entry.
+    fn position(&self) -> (u64, u64, u64) {
+        (self.state.generation(), self.term, self.state.applied())
+    }
+
+    fn is_of(&self, generation: u64, group: GroupId) -> bool {
+        self.state.generation() == generation && self.state.group() == group
+    }
+
+    /// Is `other` of no use beside this copy?
+    pub fn supersedes(&self, other: &Self) -> bool {
+        self.state.group() == other.state.group()
+            && self.position() >= other.position()
+            && other.state.owned_slots().all(|slot| self.state.owns_slot(slot))
+    }
+}
+
+/// A copy from which slots or the cluster's tables were taken.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct UsedCopy {
+    pub group: GroupId,
+    pub source: String,
+    /// The time of its last entry.
+    pub time: WallTime,
+    pub slots: usize,
+}
+
+pub struct Regrouped {
+    /// The first states of the groups from 1 on.
+    pub states: Vec<State>,
+    pub used: Vec<UsedCopy>,
+    /// The slots that no copy has. They are empty now.
+    pub missing_slots: usize,
+    pub relinked: Relinked,
+}
+
+/// Without a number of `groups`, the cluster gets as many as it had.
+pub fn regroup(mut copies: Vec<GroupCopy>, groups: Option<u16>, now: WallTime) -> Result<Regrouped, String> {
+    // From here on, the first copy of a group is its newest.
+    copies.sort_by_key(|copy| (copy.state.group(), Reverse(copy.position())));
+    let root = copies.first().filter(|copy| copy.state.group() == GroupId::ROOT);
+    let root = root.ok_or("there is no copy of group 1; add the file of another server, or a backup")?;
+    let backup = root.backup;
+    let groups = groups.unwrap_or(root.state.ready_groups().count() as u16);
+    if !(1..=GROUPS_MAX).contains(&groups.into()) {
+        return Err(format!("groups: must be 1 to {GROUPS_MAX}"));
+    }
+    resolve_intents(&mut copies);
+    plant!("recovery-drops-moving-slots", finish_moves(&mut copies), ());
+    let mut states = empty_groups(&copies, groups);
+    let used = deal_slots(copies, &mut states);
+    for state in &mut states {
+        generation::advance(state, now)?;
+    }
+    let relinked =
+        plant!("recovery-trusts-its-copies", relink::relink(&mut states, now)?, Relinked::default());
+    count_again(&mut states);
+    recount_loans(&mut states);
+    for state in &mut states {
+        if let Some((index, time)) = backup {
+            state.hold_only(index, time);
+        }
+    }
+
+    let missing_slots = usize::from(SLOTS) - used.iter().map(|copy| copy.slots).sum::<usize>();
+    Ok(Regrouped { states, used, missing_slots, relinked })
+}
+
+fn newest(copies: &[GroupCopy], generation: u64, group: GroupId) -> Option<usize> {
+    copies.iter().position(|copy| copy.is_of(generation, group))
+}
+
+/// A transaction takes effect if its coordinator's newest copy has a commit record. An older copy may have an entry
+/// that was overwritten.
+fn resolve_intents(copies: &mut [GroupCopy]) {
+    for at in 0..copies.len() {
+        let generation = copies[at].state.generation();
+        for (id, intent) in copies[at].state.intents.clone().iter() {
+            let transaction = intent.call.transaction;
+            let coordinator = newest(copies, generation, transaction.group);
+            let commit = coordinator.and_then(|coordinator| copies[coordinator].state.commit_records.get(id));
+            let commit = commit.filter(|commit| commit.transaction == transaction).cloned();
+            copies[at]
+                .state
+                .resolve(*id, plant!("restore-aborts-committed-transactions", commit.as_ref(), None));
+        }
+    }
+}
+
+/// Between their release and their acquisition, slots exist only as the target's staged records.
+fn finish_moves(copies: &mut [GroupCopy]) {
+    for at in 0..copies.len() {
+        let target = &copies[at].state;
+        let Some(id) = target.arriving() else { continue };
+        let source = newest(copies, target.generation(), id.source);
+        let Some(departure) = source.and_then(|source| copies[source].state.departure()).cloned() else {
+            continue;
+        };
+        // A target that lags behind refuses.
+        if matches!(departure.outcome, MoveOutcome::Released { .. })
+            && departure.id == id
+            && steps::apply(&mut copies[at].state, &SlotCommand::Finish(departure)).is_ok()
+        {
+            probe!("a recovery finishes a slot move");
+        }
+    }
+}
+
+/// The new groups, with the cluster's tables and without the records of any slot.
+fn empty_groups(copies: &[GroupCopy], groups: u16) -> Vec<State> {
+    let mut root = copies[0].state.clone();
+    root.take_slots(&root.used_slots());
+    forget_old_groups(&mut root);
+    root.become_root_group(groups);
+    for GroupCopy { state, .. } in copies {
+        root.config.level = root.level().max(state.level());
+        root.scalars = Scalars {
+            applied: root.applied().max(state.applied()),
+            stamp: root.stamp().max(state.stamp()),
+            next_session: root.next_session().max(state.next_session()),
+            next_replica: root.scalars.next_replica.max(state.scalars.next_replica),
+        };
+        if state.generation() > root.generation() {
+            root.generation = state.generation.clone();
+        }
+    }
+    for (server, mode) in Vec::from_iter(root.server_modes()) {
+        root.set_server_mode(server, ServerMode { sealed: 0, ..mode });
+    }
+    let mut states = vec![root.clone()];
+    for group in (2..=groups.into()).map(GroupId) {
+        let mut state = State::of_group(root.config, group, groups);
+        state.scalars = root.scalars;
+        state.chunk_servers = root.chunk_servers.clone();
+        state.server_modes = root.server_modes.clone();
+        state.access_keys = root.access_keys.clone();
+        states.push(state);
+    }
+    states
+}
+
+/// Moves the records of each slot from its last owner to its new group.
+fn deal_slots(copies: Vec<GroupCopy>, states: &mut [State]) -> Vec<UsedCopy> {
+    let mut shares = vec![BTreeMap::<GroupId, SlotSet>::new(); copies.len()];
+    for slot in (0..SLOTS).filter_map(Slot::new) {
+        let owners = copies.iter().enumerate().filter(|(_, copy)| copy.state.owns_slot(slot));
+        let last = owners.min_by_key(|(_, GroupCopy { state, .. })| {
+            Reverse((state.generation(), plant!("recovery-ignores-epochs", state.ownership(slot).epoch, 0)))
+        });
+        if let Some((at, _)) = last {
+            shares[at].entry(states[0].ownership(slot).group).or_default().insert(slot);
+        }
+    }
+    let mut used = Vec::new();
+    for (GroupCopy { mut state, source, .. }, share) in copies.into_iter().zip(shares) {
+        for (group, slots) in &share {
+            states[group.0 as usize - 1].put_slots(slots, &mut state.take_slots(slots));
+        }
+        if used.is_empty() || !share.is_empty() {
+            let slots = share.values().map(SlotSet::len).sum();
+            used.push(UsedCopy { group: state.group(), source, time: state.time(), slots });
+        }
+    }
+    used
+}
+
+/// Drops all that refers to a session, or to the number or the log of an old group.
+fn forget_old_groups(state: &mut State) {
+    for session in Vec::from_iter(state.sessions()) {
+        sessions::end(state, session);
+    }
+    state.added_groups = Default::default();
+    state.placed_leaders = Default::default();
+    state.placements = Default::default();
+    state.removals = Default::default();
+    state.commit_records = Default::default();
+    state.departure = Default::default();
+    state.arrivals = Default::default();
+    state.staged = Default::default();
+}
