@@ -179,6 +179,9 @@ impl Cluster for ClusterService {
         request: JoinReplicaRequest,
     ) -> Result<JoinReplicaReply, Status> {
         call.require(&Principal::meta(ServerId(request.server)))?;
+        if GroupId(request.group) != GroupId::ROOT {
+            self.server.check_generation(request.generation)?;
+        }
         let nonce = convert::nonce("nonce", &request.nonce)?;
         if request.address.is_empty() || request.address.len() > ADDRESS_BYTES_MAX {
             return Err(Status::new(Code::Invalid, "address: empty or too long"));

@@ -103,7 +103,11 @@ impl MetaServer {
                 before < BATCH_BYTES
             };
             let count = messages.iter().take_while(fits).count();
-            let batch = GroupMessages { receiver: receiver.0, messages: messages.drain(..count).collect() };
+            let batch = GroupMessages {
+                generation: self.known_groups.generation(),
+                receiver: receiver.0,
+                messages: messages.drain(..count).collect(),
+            };
             for server in &servers {
                 let _ = GroupsClient::new(self.channels.to(server)).deliver(&batch);
             }

@@ -10,7 +10,7 @@ use mooseng_core::id::{GroupId, ReplicaId};
 use mooseng_core::{plant, probe};
 use mooseng_meta_raft::records::{GroupCheckpoint, encode_checkpoint, encode_fenced};
 use mooseng_net::proto::recovery::{CheckReplicaReply, CheckReplicaRequest, Recovery, RecoveryClient};
-use mooseng_net::rpc::{Call, Status};
+use mooseng_net::rpc::{Call, Code, Status};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -32,6 +32,19 @@ impl Recovery for RecoveryService {
     ) -> Result<CheckReplicaReply, Status> {
         let (_, state) = self.server.group()?.copy().await?;
         Ok(CheckReplicaReply { replaced: state.is_replaced(ReplicaId(request.replica)) })
+    }
+}
+
+impl MetaServer {
+    /// Refuses a server of another generation. Its groups, slot epochs and log indexes have another meaning.
+    pub(crate) fn check_generation(&self, generation: u64) -> Result<(), Status> {
+        if plant!("generations-hear-each-other", generation != self.known_groups.generation(), false) {
+            return Err(Status::new(
+                Code::Unavailable,
+                "the server is starting, or is of another generation",
+            ));
+        }
+        Ok(())
     }
 }
 

@@ -102,7 +102,7 @@ impl MetaServer {
         if !state.may_delete_parts() {
             let why = format!(
                 "chunk server {} may hold parts that the restored metadata do not list; run \
-                  `mooseng cluster confirm` first",
+                 `mooseng cluster confirm` first",
                 server.0
             );
             return Err(Status::new(Code::Invalid, why));

@@ -65,7 +65,11 @@ impl MetaServer {
         question: Question,
     ) -> Result<AskLeaderReply, Status> {
         let deadline = self.env.clock().now() + timeout(&question);
-        let request = &AskLeaderRequest { group: group.0, question: Some(question) };
+        let request = &AskLeaderRequest {
+            generation: self.known_groups.generation(),
+            group: group.0,
+            question: Some(question),
+        };
         let call = |client: GroupsClient, deadline| async move { client.ask_leader(request, deadline).await };
         let mut calls = FuturesUnordered::new();
         let reported = self.leader_of(group).and_then(|_| self.reported_servers(group));

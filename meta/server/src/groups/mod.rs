@@ -173,7 +173,9 @@ pub(super) struct GroupsService {
 
 impl Groups for GroupsService {
     async fn deliver(&self, _: Call, request: GroupMessages) {
-        self.server.receive(request).await;
+        if self.server.check_generation(request.generation).is_ok() {
+            self.server.receive(request).await;
+        }
     }
 
     async fn find_sessions(
@@ -193,20 +195,26 @@ impl Groups for GroupsService {
     }
 
     async fn send_heartbeat(&self, call: Call, heartbeat: ServerHeartbeat) {
-        if let Ok(sender) = crate::replicas::raft::sender(&call) {
+        if let Ok(sender) = crate::replicas::raft::sender(&call)
+            && self.server.check_generation(heartbeat.generation).is_ok()
+        {
             self.server.on_heartbeat(sender, heartbeat);
         }
     }
 
     async fn send_reports(&self, _: Call, reports: GroupReports) {
-        self.server.on_reports(reports);
+        if self.server.check_generation(reports.generation).is_ok() {
+            self.server.on_reports(reports);
+        }
     }
 
     async fn exchange_borders(&self, _: Call, request: BorderPage) -> Result<BorderPage, Status> {
+        self.server.check_generation(request.generation)?;
         self.server.answer_borders(&request).await
     }
 
     async fn ask_leader(&self, _: Call, request: AskLeaderRequest) -> Result<AskLeaderReply, Status> {
+        self.server.check_generation(request.generation)?;
         if let Some(Question::GiveSlots(order)) = request.question {
             let moved_slots = crate::slots::give(&self.server, GroupId(request.group), order).await?;
             return Ok(AskLeaderReply { moved_slots, ..AskLeaderReply::default() });

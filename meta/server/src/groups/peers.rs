@@ -35,8 +35,11 @@ pub(super) async fn send_heartbeats(server: Arc<MetaServer>) {
                 idle_at,
             };
             let memory = Some(server.known_groups.memory().own());
-            let heartbeat =
-                ServerHeartbeat { memory, replicas: server.presence.lock().own().iter().map(put).collect() };
+            let heartbeat = ServerHeartbeat {
+                memory,
+                generation: server.known_groups.generation(),
+                replicas: server.presence.lock().own().iter().map(put).collect(),
+            };
             server.peer_clients().iter().for_each(|client| _ = client.send_heartbeat(&heartbeat));
         }
     }
@@ -82,7 +85,11 @@ impl MetaServer {
                 weight: Some(self.weigh(state)),
                 awaited_sessions: self.known_groups.reports().awaited(state.group()),
             });
-            let reports = GroupReports { groups: groups.collect(), moves: std::mem::take(&mut moves) };
+            let reports = GroupReports {
+                generation: self.known_groups.generation(),
+                groups: groups.collect(),
+                moves: std::mem::take(&mut moves),
+            };
             self.peer_clients().iter().for_each(|client| _ = client.send_reports(&reports));
             self.on_reports(reports);
         }

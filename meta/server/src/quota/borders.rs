@@ -150,7 +150,11 @@ impl MetaServer {
         receiver: GroupId,
         message: BorderMessage,
     ) -> Option<Receipts> {
-        let request = &BorderPage { receiver: receiver.0, body: message.to_bytes() };
+        let request = &BorderPage {
+            generation: self.known_groups.generation(),
+            receiver: receiver.0,
+            body: message.to_bytes(),
+        };
         let leader = match receiver {
             GroupId::ROOT => self.copy_root().await?.0.leader.and_then(|(_, address)| address),
             _ => self.leader_hint(receiver),

@@ -149,6 +149,7 @@ async fn ask_replica(
     let mut rng = env.rng("join", time);
     let nonce = [rng.word().to_le_bytes(), rng.word().to_le_bytes()].concat();
     let request = JoinReplicaRequest {
+        generation: server.known_groups.generation(),
         group: group.0,
         server: server.identity.server.0,
         address: own.as_str().to_owned(),

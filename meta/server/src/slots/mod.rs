@@ -153,6 +153,7 @@ impl SlotMoves for SlotMovesService {
     }
 
     async fn transfer(&self, _: Call, request: SlotTransferRequest) -> Result<SlotTransferReply, Status> {
+        self.server.check_generation(request.generation)?;
         Box::pin(self.server.take_transfer(&request)).await
     }
 }

@@ -117,7 +117,14 @@ impl MetaServer {
         let command = SlotCommand::Finish(departure).to_bytes();
         // A group closes only without staged records, so a removed one needs no outcome.
         if !self.known_groups.is_removed(GroupId(target)) {
-            self.transfer(&SlotTransferRequest { target, command, ..SlotTransferRequest::default() }).await?;
+            let generation = self.known_groups.generation();
+            self.transfer(&SlotTransferRequest {
+                target,
+                command,
+                generation,
+                ..SlotTransferRequest::default()
+            })
+            .await?;
         }
         let finished = self.env.clock().now();
         probe!("the target has logged the outcome of a move");
@@ -271,6 +278,7 @@ impl Sender<'_> {
             is_complete = edits.len() < bytes_max;
             let request = SlotTransferRequest {
                 target: self.target.0,
+                generation: self.server.known_groups.generation(),
                 command: SlotCommand::Stage { id: self.id, level, number: self.pieces, edits }.to_bytes(),
                 sessions: std::mem::take(&mut sessions),
                 extents,

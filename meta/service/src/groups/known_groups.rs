@@ -122,6 +122,11 @@ impl KnownGroups {
         self.memory.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// The generation of this server's replicas, or 0 before any has a state.
+    pub fn generation(&self) -> u64 {
+        self.generations.lock().unwrap_or_else(PoisonError::into_inner).values().next().copied().unwrap_or(0)
+    }
+
     /// Records the generation of a replica. Returns whether another one on this server differs.
     pub(crate) fn mixes_generations(&self, state: &State) -> bool {
         let mut generations = self.generations.lock().unwrap_or_else(PoisonError::into_inner);

@@ -20,9 +20,10 @@ use mooseng_core::random::Rng;
 use mooseng_meta_maintenance::registry::ServerSpace;
 use mooseng_meta_maintenance::repair::{Reason, SliceCounts};
 use mooseng_meta_server::{
-    self as server, FormatConfig, MaintenanceConfig, MetaServerConfig, NewGroupConfig, Tap,
+    self as server, FirstVoter, FormatConfig, MaintenanceConfig, MetaServerConfig, Tap,
 };
 use mooseng_meta_service::FileServiceHandle;
+use mooseng_meta_state::backup::regroup::{GroupCopy, regroup};
 use mooseng_meta_state::command::{BackupCommand, CommandKind, Reply};
 use mooseng_meta_state::{State, StateConfig};
 use mooseng_net::proto::admin::{AdminClient, HealthRequest};
@@ -32,6 +33,7 @@ use mooseng_net::proto::cluster::{
 use mooseng_net::rpc::{Channel, Channels};
 use mooseng_sim_machine::{Fault, MachineConfig, NanosRange, NodeId, Sim, lock};
 use mooseng_sim_plan::NodeName;
+use mooseng_storage::Identity;
 use rand_chacha::ChaCha8Rng;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -103,7 +105,9 @@ pub(super) fn play(trial: &mut Trial) -> Checked {
         log.checked()?;
     }
     lock(&driver.world).disks.heal();
-    driver.commit(CommandKind::Backup(BackupCommand::Release));
+    let generation = lock(&driver.world).state.generation();
+    driver.commit(CommandKind::Backup(BackupCommand::ConfirmGeneration { generation }));
+    driver.commit(CommandKind::Backup(BackupCommand::Release { index: None }));
     let space = ServerSpace { total: 1 << 30, free: 1 << 29, disk: 0 };
     driver.running.extend(workload.servers.iter().map(|server| (*server, space)));
     for step in 0.. {
@@ -152,8 +156,14 @@ fn install_leader(trial: &mut Trial, world: &Arc<Mutex<World>>, mut config: Meta
     let formatted = trial.sim.run_process(node, HOUR, |env| async move {
         let (cluster, group, state) = (CLUSTER, GroupId::ROOT, StateConfig::default());
         if is_restored {
-            let config = NewGroupConfig { cluster, server, group, address, journal };
-            return server::new_group(&env, config, State::new(state)).await.map(drop);
+            let copy = GroupCopy { state: State::new(state), term: 1, backup: None, source: String::new() };
+            let new = regroup(vec![copy], None, env.clock().wall()).expect("a valid clock");
+            return server::restore(
+                &env,
+                &FirstVoter { identity: Identity { cluster, server }, address },
+                new.states,
+            )
+            .await;
         }
         let voters = vec![(ReplicaId(1), server, address)];
         server::format(env, FormatConfig { cluster, server, group, voters, state, journal }).await
@@ -211,7 +221,7 @@ impl Driver<'_> {
             3 => _ = self.running.insert(server, draw_space(rng)),
             4 => {
                 let confirm = BackupCommand::Confirm { index: state.running_backup().unwrap_or(1) };
-                let steps = [BackupCommand::Begin, confirm, BackupCommand::Release];
+                let steps = [BackupCommand::Begin, confirm, BackupCommand::Release { index: None }];
                 self.commit(CommandKind::Backup(rng.pick(&steps).clone()));
             }
             _ => self.restart_leader(),

@@ -51,9 +51,8 @@ impl State {
             Some(garbage) => garbage.servers.iter().collect(),
             None => vec![None; class.parts().into()],
         };
-        let slot = slice.slot().get();
-        let next = self.slice_counters.get(&slot).map_or(0, |next| next.0);
-        self.slice_counters.insert(slot, SliceCounter(next.max(slice.counter() + 1)));
+        let next = self.next_slice_counter(slice.slot()).max(slice.counter() + 1);
+        self.slice_counters.insert(slice.slot().get(), SliceCounter(next));
         self.make_live(&SliceInfo { digest, ..SliceInfo::stored(slice, class, length, parts) });
     }
 }
