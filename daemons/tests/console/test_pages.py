@@ -150,7 +150,7 @@ def test_actions_on_servers_and_groups(cluster, operator):
     cluster.api.ok("DELETE", "rebalance")
     operator.open("Metadata")
     leader = operator.act("Move leader")[-1]
-    expect(operator.row("healthy")).to_contain_text(f"Server {leader}")
+    expect(operator.row("healthy").first).to_contain_text(f"Server {leader}")
 
 
 def test_benchmarks_start_import_and_export_as_on_the_command_line(cluster, operator):
