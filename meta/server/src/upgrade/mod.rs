@@ -12,7 +12,7 @@ use mooseng_core::event::Event;
 use mooseng_core::id::GroupId;
 use mooseng_core::plant;
 use mooseng_core::random::Rng;
-use mooseng_meta_maintenance::upgrade::{self, RestartPlanner};
+use mooseng_meta_maintenance::upgrade::RestartPlanner;
 use mooseng_meta_raft::ambiguity::ReplicaHealth;
 use mooseng_meta_raft::handle::GroupView;
 use mooseng_meta_state::command::CommandKind;
