@@ -9,6 +9,7 @@ use crate::fixtures::{self, apply_next, with_file};
 use crate::{Departure, MoveOutcome, SliceState, check, image};
 use bytes::Bytes;
 use mooseng_core::id::{GroupId, InodeId};
+use mooseng_core::level::Level;
 use mooseng_core::namespace::Refusal;
 
 const CONFLICT: Reply = Reply::Refused(Refusal::Conflict);
@@ -47,6 +48,25 @@ fn a_change_after_the_last_piece_prevents_the_release() {
     let release = prepare(&mut source, &mut target, &[files[0].slot()].into());
     write(&mut source, files[0]);
     assert_eq!(log(&mut source, release), CONFLICT);
+}
+
+#[test]
+fn slots_move_only_between_equal_levels() {
+    let (mut source, mut target, files) = groups(1);
+    let slots = [files[0].slot()].into();
+    let release = prepare(&mut source, &mut target, &slots);
+    apply_next(&mut source, CommandKind::RaiseLevel { level: Level::TEST });
+    assert_eq!(log(&mut source, release), CONFLICT);
+    conclude(&mut source, &mut target);
+
+    let id = begin(&mut source, &target, &slots);
+    let piece = SlotCommand::Stage { id, level: source.level(), number: 0, edits: Bytes::new() };
+    assert_eq!(log(&mut target, piece), Reply::Refused(Refusal::Unsupported));
+    conclude(&mut source, &mut target);
+
+    apply_next(&mut target, CommandKind::RaiseLevel { level: Level::TEST });
+    move_slots(&mut source, &mut target, &slots);
+    assert!(target.attr(files[0]).is_some());
 }
 
 #[test]
