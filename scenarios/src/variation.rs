@@ -2,6 +2,7 @@
 
 use crate::table::{self, Groups, draw};
 use clap::Args;
+use mooseng_core::random;
 use mooseng_sim_plan::{GROUPS_MAX, Plan};
 use std::fmt;
 use std::time::Duration;
@@ -49,10 +50,9 @@ impl Variation {
                 "groups: the scenario `{scenario}` draws groups and slot moves: remove the option"
             ));
         }
-        let has_groups = groups == Groups::Sometimes && !self.slot_moves;
+        let has_groups = matches!(groups, Groups::Mostly | Groups::MostlyWithMoves) && !self.slot_moves;
         let plan = match self.groups {
-            None if has_groups && seed % 16 == 5 => Ok(plan.with_groups(None)),
-            None if has_groups && seed % 16 == 13 => Ok(plan.with_groups(None).with_slot_moves()),
+            None if has_groups => Ok(with_drawn_groups(plan, seed, groups)),
             None => Ok(plan),
             Some(GroupCount::Exactly(1)) if plan.topology.groups == 1 => Ok(plan),
             Some(_) if matches!(groups, Groups::One | Groups::Several) => Err(format!(
@@ -68,6 +68,16 @@ impl Variation {
             true => Ok(plan.with_slot_moves()),
             false => Ok(plan),
         }
+    }
+}
+
+/// Most plans get two groups, because the cost of a seed grows with their number.
+fn with_drawn_groups(plan: Plan, seed: u64, groups: Groups) -> Plan {
+    // Scenarios choose their scenes by remainders of the seed, and each scene needs all cases.
+    match random::once(seed, "plan: number of groups", 0, 0) % 16 {
+        0..6 => plan,
+        6 if groups == Groups::MostlyWithMoves => plan.with_groups(Some(3)).with_slot_moves(),
+        _ => plan.with_groups(Some(2)),
     }
 }
 
