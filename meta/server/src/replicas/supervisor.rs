@@ -326,7 +326,8 @@ pub(crate) async fn load(
             Err(error) => Err(error),
         };
     }
-    let state = assembly.and_then(|assembly| assembly.finish(hash));
+    let finish = move || assembly.and_then(|assembly| assembly.finish(hash));
+    let state = env.compute(manifest.bytes as usize, finish).await;
     let state = state.map_err(|error| undecodable(error.to_string()))?;
     Ok((state, Some(manifest)))
 }

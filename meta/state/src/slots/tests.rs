@@ -11,6 +11,7 @@ use bytes::Bytes;
 use mooseng_core::id::{GroupId, InodeId};
 use mooseng_core::level::Level;
 use mooseng_core::namespace::Refusal;
+use mooseng_core::visits;
 
 const CONFLICT: Reply = Reply::Refused(Refusal::Conflict);
 
@@ -144,6 +145,32 @@ fn the_target_may_restart_from_its_image_after_any_piece() {
     log(&mut source, SlotCommand::Release { id, hash, sessions: None });
     conclude(&mut source, &mut target);
     assert_eq!((check(&target), target.usage()), (Ok(()), older.usage()));
+}
+
+#[test]
+fn the_work_of_the_pause_does_not_grow_with_the_slot() {
+    let [small, large] = [50, 500].map(|count| {
+        let (mut source, mut target, _) = groups(0);
+        let slots = [InodeId::ROOT.slot()].into();
+        for number in 0..count {
+            let file = fixtures::create(&mut source, InodeId::ROOT, &number.to_string());
+            let slice = write(&mut source, file);
+            source.take_pending(slice.plus(1).unwrap());
+        }
+        let id = begin(&mut source, &target, &slots);
+        stage(&mut target, id, &fixtures::slots::edits(None, &source, &slots));
+        let older = source.clone();
+        fixtures::create(&mut source, InodeId::ROOT, "late");
+        visits::take();
+        log(&mut source, SlotCommand::Freeze(id));
+        let hash = stage(&mut target, id, &fixtures::slots::edits(Some(&older), &source, &slots));
+        log(&mut source, SlotCommand::Release { id, hash, sessions: None });
+        conclude(&mut source, &mut target);
+        assert_eq!(target.inodes_count(), count + 2);
+        visits::take()
+    });
+    // The changed leaves may be more or less full.
+    assert!(small > 0 && large < small + 200, "{small} and {large} visits");
 }
 
 #[test]

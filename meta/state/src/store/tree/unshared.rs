@@ -2,6 +2,7 @@
 
 use super::Tree;
 use super::node::{TreeNode, child_of, first_of};
+use mooseng_core::visits;
 
 impl<K: Ord + Clone, V: Clone, const LEAF: usize, const FAN: usize> Tree<K, V, LEAF, FAN> {
     /// The pairs of the leaves that `other` does not share, in order.
@@ -19,7 +20,7 @@ impl<K: Ord + Clone, V: Clone, const LEAF: usize, const FAN: usize> Tree<K, V, L
                 }
             }
         });
-        leaves.flatten()
+        leaves.flatten().inspect(|_| visits::add(1))
     }
 
     fn has_node(&self, wanted: &TreeNode<K, V>) -> bool {
