@@ -105,7 +105,7 @@ pub(super) fn play(trial: &mut Trial) -> Checked {
         log.checked()?;
     }
     lock(&driver.world).disks.heal();
-    let generation = lock(&driver.world).state.generation();
+    let generation = driver.state().generation();
     driver.commit(CommandKind::Backup(BackupCommand::ConfirmGeneration { generation }));
     driver.commit(CommandKind::Backup(BackupCommand::Release { index: None }));
     let space = ServerSpace { total: 1 << 30, free: 1 << 29, disk: 0 };
