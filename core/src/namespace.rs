@@ -70,6 +70,8 @@ pub struct Attr {
     pub rdev: u32,
     pub flags: InodeFlags,
     pub acls: AclSummary,
+    /// False if the inode has never had an extended attribute other than an ACL.
+    pub may_have_xattrs: bool,
 }
 
 /// Attributes to set. `None` leaves one unchanged.

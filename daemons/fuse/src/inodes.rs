@@ -209,6 +209,7 @@ mod tests {
             rdev: 0,
             flags: Default::default(),
             acls: AclSummary::NONE,
+            may_have_xattrs: false,
         }
     }
 

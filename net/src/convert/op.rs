@@ -144,6 +144,7 @@ impl From<&Attr> for proto::Attr {
             rdev: attr.rdev,
             flags: attr.flags.put(),
             acls: attr.acls.bits().into(),
+            may_have_xattrs: attr.may_have_xattrs,
             acl_mode: if attr.acls.has(AclKind::Access) { attr.mode.put() } else { 0 },
         }
     }
@@ -175,6 +176,7 @@ impl TryFrom<proto::Attr> for Attr {
             rdev: wire.rdev,
             flags: Field::take("attr.flags", wire.flags)?,
             acls,
+            may_have_xattrs: wire.may_have_xattrs,
         })
     }
 }

@@ -257,6 +257,7 @@ fn attr(rng: &mut ChaCha8Rng) -> Attr {
         rdev: rng.word() as u32,
         flags: InodeFlags::new(rng.below(4) as u32).unwrap(),
         acls: AclSummary::new(rng.below(256) as u32).unwrap_or_default(),
+        may_have_xattrs: rng.chance(500_000),
     }
 }
 

@@ -48,6 +48,7 @@ fn attr(inode: InodeId, version: u64) -> Attr {
         rdev: 0,
         flags: mooseng_core::namespace::InodeFlags::NONE,
         acls: mooseng_core::namespace::AclSummary::NONE,
+        may_have_xattrs: false,
     }
 }
 

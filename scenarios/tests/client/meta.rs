@@ -89,6 +89,7 @@ impl File {
             rdev: 0,
             flags: Default::default(),
             acls: Default::default(),
+            may_have_xattrs: false,
         }
     }
 

@@ -42,6 +42,7 @@ pub fn attr(inode: InodeId, links: u32, version: u64) -> Attr {
         rdev,
         flags: Default::default(),
         acls: Default::default(),
+        may_have_xattrs: false,
     }
 }
 

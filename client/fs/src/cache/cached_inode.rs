@@ -190,6 +190,9 @@ impl CachedInode {
                 let acl = self.access_acl()?;
                 return Some(Ok(Answer::Value(acl.with_mode(permissions.mode).encode())));
             }
+            None if self.attr.is_some_and(|attr| !attr.may_have_xattrs) => {
+                return Some(Err(Refusal::NoAttribute));
+            }
             Some(AclKind::Default) | None => {}
         }
         let xattrs = self.xattrs.as_ref()?;
@@ -210,6 +213,9 @@ impl CachedInode {
     }
 
     pub(super) fn xattr_names(&self, caller: &Caller) -> Option<Outcome> {
+        if let Some(Attr { may_have_xattrs: false, acls, .. }) = self.attr {
+            return Some(Ok(Answer::XattrNames(acls.kinds().map(XattrName::from).collect())));
+        }
         let xattrs = self.xattrs.as_ref()?;
         let names = if caller.is_root() { &xattrs.names } else { &xattrs.non_root_names };
         Some(Ok(Answer::XattrNames(names.clone()?)))

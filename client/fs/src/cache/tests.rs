@@ -53,6 +53,7 @@ pub(crate) fn attr(inode: InodeId) -> Attr {
         rdev: 0,
         flags: Default::default(),
         acls: Default::default(),
+        may_have_xattrs: true,
     }
 }
 

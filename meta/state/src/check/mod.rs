@@ -104,6 +104,10 @@ fn check_owners(state: &State) -> Result<(), String> {
     if let Some((key, _)) = state.xattrs.iter().find(|(key, _)| state.inodes.get(&key.inode).is_none()) {
         return Err(format!("{:?} has an extended attribute and does not exist", key.inode));
     }
+    let is_unmarked = |inode| state.inodes.get(&inode).is_some_and(|record| !record.may_have_xattrs());
+    if let Some((key, _)) = state.xattrs.iter().find(|(key, _)| is_unmarked(key.inode)) {
+        return Err(format!("{:?} has an extended attribute and no mark for it", key.inode));
+    }
     Ok(())
 }
 

@@ -14,11 +14,14 @@ const CLASS_MASK: u64 = (1 << CLASS_BITS) - 1;
 const FLAGS_MASK: u64 = 3 << CLASS_BITS;
 /// Marks a file that has never had a name.
 const UNNAMED: u64 = 4 << CLASS_BITS;
-const VERSION_SHIFT: u32 = CLASS_BITS + 3;
+/// Marks an inode that has or had an extended attribute.
+const XATTRS: u64 = 8 << CLASS_BITS;
+const VERSION_SHIFT: u32 = CLASS_BITS + 4;
 /// Never reached in practice: a version grows by one per change.
 const VERSION_MAX: u64 = (1 << (64 - VERSION_SHIFT)) - 1;
 /// Set in a stored mode that is followed by an [`AclSummary`].
 const HAS_ACLS: u16 = 0x4000;
+const MAY_HAVE_XATTRS: u16 = 0x8000;
 /// The stored link count of a file that has never had a name.
 const UNNAMED_LINKS: u16 = u16::MAX;
 
@@ -27,7 +30,7 @@ pub(crate) const MODE_MASK: u16 = 0o7777;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Inode {
-    /// From the highest bit down: the version, [`UNNAMED`], the flags and the storage class.
+    /// From the highest bit down: the version, [`XATTRS`], [`UNNAMED`], the flags and the storage class.
     packed: u64,
     /// How many bytes extents cover.
     covered: u64,
@@ -99,6 +102,14 @@ impl Inode {
     /// Has it never had a name? No other orphan may be linked.
     pub(crate) fn is_unnamed(&self) -> bool {
         self.packed & UNNAMED != 0
+    }
+
+    pub(crate) fn may_have_xattrs(&self) -> bool {
+        self.packed & XATTRS != 0
+    }
+
+    pub(crate) fn mark_xattrs(&mut self) {
+        self.packed |= XATTRS;
     }
 
     pub(crate) fn add_links(&mut self, links: i32) {
@@ -230,6 +241,7 @@ impl Inode {
             rdev: self.rdev(),
             flags: self.flags(),
             acls: self.acls,
+            may_have_xattrs: self.may_have_xattrs(),
         }
     }
 }
@@ -279,22 +291,32 @@ pub(crate) fn take_kind(reader: &mut Reader<'_>, inode: InodeId) -> Result<FileK
     if fits { Ok(kind) } else { Err("file kind") }
 }
 
-/// Writes a mode, with the flags above its 12 bits, and the summary of any ACLs. A record without flags and ACLs is the
-/// same as before they existed.
-pub(crate) fn put_mode(mode: u16, flags: InodeFlags, acls: AclSummary, sink: &mut impl Sink) {
-    let bits = u16::from(flags.bits()) << 12 | mode;
-    if acls == AclSummary::NONE {
-        return sink.u16(bits);
-    }
-    sink.u16(HAS_ACLS | bits);
-    sink.u8(acls.bits());
+/// A mode with the marks above its 12 bits, and the summary of any ACLs.
+pub(crate) struct StoredMode {
+    pub(crate) mode: u16,
+    pub(crate) flags: InodeFlags,
+    pub(crate) acls: AclSummary,
+    pub(crate) may_have_xattrs: bool,
 }
 
-pub(crate) fn take_mode(reader: &mut Reader<'_>) -> Result<(u16, InodeFlags, AclSummary), &'static str> {
-    let bits = reader.u16("mode")?;
-    let flags = InodeFlags::new(u32::from((bits & !HAS_ACLS) >> 12)).ok_or("mode")?;
-    let acls = if bits & HAS_ACLS == 0 { 0 } else { reader.u8("summary of ACLs")? };
-    Ok((bits & MODE_MASK, flags, AclSummary::new(acls.into()).ok_or("summary of ACLs")?))
+impl StoredMode {
+    pub(crate) fn put(self, sink: &mut impl Sink) {
+        let mark = if self.may_have_xattrs { MAY_HAVE_XATTRS } else { 0 };
+        let bits = mark | u16::from(self.flags.bits()) << 12 | self.mode;
+        if self.acls == AclSummary::NONE {
+            return sink.u16(bits);
+        }
+        sink.u16(HAS_ACLS | bits);
+        sink.u8(self.acls.bits());
+    }
+
+    pub(crate) fn take(reader: &mut Reader<'_>) -> Result<Self, &'static str> {
+        let bits = reader.u16("mode")?;
+        let flags = InodeFlags::new(u32::from((bits & !(HAS_ACLS | MAY_HAVE_XATTRS)) >> 12)).ok_or("mode")?;
+        let acls = if bits & HAS_ACLS == 0 { 0 } else { reader.u8("summary of ACLs")? };
+        let acls = AclSummary::new(acls.into()).ok_or("summary of ACLs")?;
+        Ok(Self { mode: bits & MODE_MASK, flags, acls, may_have_xattrs: bits & MAY_HAVE_XATTRS != 0 })
+    }
 }
 
 impl StateRecord for Inode {
@@ -305,7 +327,8 @@ impl StateRecord for Inode {
     fn put<S: Sink>(&self, key: &InodeId, sink: &mut S) {
         sink.u64(key.raw());
         sink.u8(kind_number(self.kind));
-        put_mode(self.mode, self.flags(), self.acls, sink);
+        let may_have_xattrs = self.may_have_xattrs();
+        StoredMode { mode: self.mode, flags: self.flags(), acls: self.acls, may_have_xattrs }.put(sink);
         sink.u16(if self.is_unnamed() { UNNAMED_LINKS } else { self.links });
         sink.u16(self.attribute_changes);
         sink.u32(self.uid);
@@ -323,7 +346,7 @@ impl StateRecord for Inode {
     fn take(reader: &mut Reader<'_>) -> Result<(InodeId, Self), &'static str> {
         let id = take_id(reader, "inode id")?;
         let kind = take_kind(reader, id)?;
-        let (mode, flags, acls) = take_mode(reader)?;
+        let StoredMode { mode, flags, acls, may_have_xattrs } = StoredMode::take(reader)?;
         let links = reader.u16("links")?;
         let attribute_changes = reader.u16("attribute changes")?;
         let uid = reader.u32("uid")?;
@@ -347,7 +370,7 @@ impl StateRecord for Inode {
         let packed = version << VERSION_SHIFT | u64::from(flags.bits()) << CLASS_BITS | class_bits(class);
         let covered = reader.u64("covered bytes")?;
         let inode = Self {
-            packed,
+            packed: if may_have_xattrs { packed | XATTRS } else { packed },
             covered,
             payload,
             named_in: reader.u64("directory of a name")?,

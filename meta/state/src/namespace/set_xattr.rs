@@ -45,7 +45,10 @@ pub(crate) fn set(
         return Err(Refusal::NoSpace);
     }
     state.xattrs.insert(key, record);
-    state.inodes.change(&inode, |node| node.changed(ctx.time));
+    state.inodes.change(&inode, |node| {
+        node.mark_xattrs();
+        node.changed(ctx.time);
+    });
     Ok(Answer::Done)
 }
 

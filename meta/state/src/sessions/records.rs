@@ -1,7 +1,7 @@
 //! The small records: sessions, cached replies, id counters, and allocated replica ids.
 
 use crate::data::slice::{take_class, take_slice};
-use crate::namespace::inode::{kind_number, put_mode, take_id, take_kind, take_mode};
+use crate::namespace::inode::{StoredMode, kind_number, take_id, take_kind};
 use crate::store::record::{Reader, Sink, StateRecord};
 use mooseng_core::id::{ReplicaId, ServerId, SessionId, SliceId, Slot};
 use mooseng_core::namespace::{Answer, Attr, Outcome, Refusal};
@@ -207,7 +207,8 @@ impl StateRecord for AllocatedReplica {
 fn put_attr<S: Sink>(attr: &Attr, sink: &mut S) {
     sink.u64(attr.inode.raw());
     sink.u8(kind_number(attr.kind));
-    put_mode(attr.mode, attr.flags, attr.acls, sink);
+    let Attr { mode, flags, acls, may_have_xattrs, .. } = *attr;
+    StoredMode { mode, flags, acls, may_have_xattrs }.put(sink);
     sink.u32(attr.links);
     sink.u32(attr.uid);
     sink.u32(attr.gid);
@@ -223,13 +224,15 @@ fn put_attr<S: Sink>(attr: &Attr, sink: &mut S) {
 
 fn take_attr(reader: &mut Reader<'_>) -> Result<Attr, &'static str> {
     let inode = take_id(reader, "inode of an answer")?;
-    let (kind, (mode, flags, acls)) = (take_kind(reader, inode)?, take_mode(reader)?);
+    let kind = take_kind(reader, inode)?;
+    let StoredMode { mode, flags, acls, may_have_xattrs } = StoredMode::take(reader)?;
     Ok(Attr {
         inode,
         kind,
         mode,
         flags,
         acls,
+        may_have_xattrs,
         links: reader.u32("links")?,
         uid: reader.u32("uid")?,
         gid: reader.u32("gid")?,
