@@ -40,6 +40,7 @@ use mooseng_core::extent::INLINE_BYTES_MAX;
 use mooseng_core::id::{GroupId, InodeId};
 use mooseng_core::limit;
 use mooseng_core::namespace::{Attr, InodeFlags, without_set_id};
+use mooseng_core::time::WallTime;
 use shared::{MountContext, SharedFile};
 use state::CommittedSize;
 use std::collections::BTreeMap;
@@ -304,6 +305,18 @@ impl OpenFileSet {
     pub async fn try_flush(&self, inode: InodeId) -> Result<(), FileError> {
         let Some(file) = self.find(inode) else { return Ok(()) };
         file.flush().await
+    }
+
+    /// Like [`Self::try_flush`], but the data get this mtime unless a write follows. Returns false, and does nothing,
+    /// if no data are dirty under a delegation.
+    pub async fn flush_with_mtime(&self, inode: InodeId, mtime: WallTime) -> Result<bool, FileError> {
+        let Some(file) = self.find(inode).filter(|file| file.is_delegated()) else { return Ok(false) };
+        if !file.with(|state| state.backdate(mtime)) {
+            return Ok(false);
+        }
+        let flushed = file.flush().await;
+        file.with(|state| state.backdated = None);
+        flushed.map(|()| true)
     }
 
     /// Like [`Self::flush`], but waits only for data written under a delegation.

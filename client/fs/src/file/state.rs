@@ -133,6 +133,8 @@ pub(super) struct FileState {
     pages: Option<CachedPages>,
     /// The time of the latest write.
     pub(super) written: WallTime,
+    /// The mtime that a program has set since that write.
+    pub(super) backdated: Option<WallTime>,
     /// Incremented whenever cached maps, and data read through them, become invalid.
     pub(super) generation: u64,
     /// The number of local and remote truncations that this mount has seen.
@@ -176,6 +178,12 @@ impl FileState {
     /// The time of the latest write, if any data are uncommitted.
     pub(super) fn unwritten_since(&self) -> Option<WallTime> {
         (self.unwritten_bytes() > 0).then_some(self.written)
+    }
+
+    /// Gives the next commits this mtime. Returns false if none is certain to follow.
+    pub(super) fn backdate(&mut self, mtime: WallTime) -> bool {
+        self.backdated = (!self.open.is_empty()).then_some(mtime);
+        self.backdated.is_some()
     }
 
     fn unwritten_end(&self) -> u64 {
@@ -257,6 +265,7 @@ impl FileState {
     /// Adds a write to the open set. Returns how many bytes the set grew by.
     pub(super) fn write(&mut self, piece: WritePiece<'_>, delegation: Option<Delegation>) -> usize {
         self.set_base(piece.kind, delegation);
+        self.backdated = None;
         let before = self.open.bytes();
         if before == 0 {
             self.open_delegation = delegation;
@@ -401,6 +410,7 @@ impl FileState {
     /// Queues an append after all earlier writes.
     pub(super) fn queue_append(&mut self, piece: WritePiece<'_>, report: AppendSender) {
         assert!(self.open.is_empty(), "seal the open set first");
+        self.backdated = None;
         self.open_is_write_through = true;
         self.open_clears_set_id |= piece.clear_set_id;
         self.queue(vec![Run { offset: 0, bytes: Bytes::copy_from_slice(piece.bytes) }], None);

@@ -180,7 +180,9 @@ impl SharedFile {
     /// version.
     async fn commit(&self, number: u64, (slices, extents): PreparedSet) -> Result<Size, FileError> {
         let service = &self.mount.service;
-        let (terms, mtime) = self.with(|state| (state.terms(service.delegation(self.inode)), state.written));
+        let (terms, mtime) = self.with(|state| {
+            (state.terms(service.delegation(self.inode)), state.backdated.unwrap_or(state.written))
+        });
         let granted: Vec<SliceId> = slices.iter().map(|slice| slice.slice).collect();
         let (inline, class) = (inline::runs(&slices, &extents), slices.first().map(|slice| slice.class));
         let commit = Op::Commit { inode: self.inode, slices, extents: extents.clone(), mtime, terms };

@@ -3,7 +3,7 @@
 use super::{FsError, HandleId, Mount, unexpected_reply};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{
-    Access, Answer, Attr, AttrChange, Caller, InodeFlags, Op, Query, Target, without_set_id,
+    Access, Answer, Attr, AttrChange, Caller, InodeFlags, NewTime, Op, Query, Target, without_set_id,
 };
 use mooseng_core::plant;
 
@@ -27,6 +27,9 @@ impl Mount {
     ) -> Result<Attr, FsError> {
         let file = through.and_then(|handle| self.files.get(handle).ok()).filter(|file| file.mode.write);
         let change = AttrChange { by_handle: file.is_some(), ..change };
+        if let Some(attr) = self.set_mtime_by_commit(caller, inode, change).await? {
+            return Ok(attr);
+        }
         if change.atime.is_some() {
             self.access_times.forget(inode).await;
         }
@@ -61,6 +64,41 @@ impl Mount {
             return self.getattr(&Caller::ROOT, inode).await;
         }
         self.set(caller, inode, rest).await
+    }
+
+    /// Lets the commit of buffered data carry an earlier mtime, which saves an archiver one log entry for each file.
+    /// `None`: the change needs an entry of its own.
+    async fn set_mtime_by_commit(
+        &self,
+        caller: &Caller,
+        inode: InodeId,
+        change: AttrChange,
+    ) -> Result<Option<Attr>, FsError> {
+        let AttrChange {
+            mtime: Some(NewTime::At(mtime)),
+            atime: None,
+            mode: None,
+            uid: None,
+            gid: None,
+            size: None,
+            ..
+        } = change
+        else {
+            return Ok(None);
+        };
+        let Some(committed) = self.cache().and_then(|cache| cache.attr(inode)) else { return Ok(None) };
+        let user = self.export().map_or(caller.uid, |export| export.rule.squash_uid(caller.uid));
+        let is_permitted =
+            [Caller::ROOT.uid, committed.uid].contains(&user) && committed.flags == InodeFlags::NONE;
+        // A commit would also take a later time as the ctime.
+        if !is_permitted
+            || mtime >= committed.ctime
+            || !self.open_files.flush_with_mtime(inode, mtime).await?
+        {
+            return Ok(None);
+        }
+        let attr = self.getattr(caller, inode).await?;
+        Ok((attr.mtime == mtime && attr.version > committed.version).then_some(attr))
     }
 
     async fn set(&self, caller: &Caller, inode: InodeId, change: AttrChange) -> Result<Attr, FsError> {
