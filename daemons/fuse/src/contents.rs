@@ -1,8 +1,7 @@
 //! Reads, writes and coherence of the kernel's page cache.
 //!
-//! Pages stay cached while the mount has a lease on the file. If the leader keeps refusing the lease, those of a read
-//! are dropped right after its reply. That is a last resort, because another read may come first. So a handle opened
-//! while another client has the file open for writing bypasses the page cache.
+//! Pages enter the cache only under a lease on the file, and stay as long as that. Beside a writer no lease lasts, so a
+//! handle that is opened while another client has the file open for writing bypasses the page cache.
 
 use super::adapter::{Adapter, MountRef};
 use super::convert::open_mode;
@@ -68,38 +67,28 @@ impl FileIo {
         self.offset..self.offset + u64::from(length)
     }
 
-    /// Reads pages for the page cache. Also returns whether a lease covers them.
+    /// Reads pages for the page cache.
     ///
     /// Reads again if a recall or a write has overtaken the read. Each time, recalls wait twice as long for it.
-    async fn read_pages(
-        self,
-        mount: &MountRef,
-        kernel: &Kernel,
-        size: u32,
-    ) -> Result<(Bytes, bool), FsError> {
+    async fn read_pages(self, mount: &MountRef, kernel: &Kernel, size: u32) -> Result<Bytes, FsError> {
         let Self { inode, handle, offset, .. } = self;
         let mut recall_delay = INVALIDATE_TIMEOUT;
-        let mut is_refused = false;
         loop {
             let reading = kernel.locked_pages.read(inode.0, self.bytes(size), Instant::now() + recall_delay);
-            let is_leased = kernel.admit_pages(mount, inode, handle);
-            if !is_leased && !is_refused {
+            if !kernel.admit_pages(mount, inode, handle) {
                 drop(reading);
                 let _waiting = kernel.locked_pages.read(inode.0, self.bytes(size), Instant::now());
                 kernel.drops.ended(inode).await;
-                is_refused = !mount.wait_for_lease(handle).await?;
+                mount.wait_for_lease(handle).await?;
                 continue;
             }
             let is_overwritten = kernel.reloads.begin_read(inode.0, self.thread, self.bytes(size));
-            let bytes = match is_leased {
-                true => mount.read_pages(handle, offset, size as usize).await?,
-                false => mount.read(handle, offset, size as usize).await?,
-            };
+            let bytes = mount.read_pages(handle, offset, size as usize).await?;
             if bytes.len() < size as usize {
                 kernel.sizes.offer(inode.0, offset + bytes.len() as u64);
             }
             if reading.finish() && !is_overwritten.is_some_and(|flag| flag.load(SeqCst)) {
-                return Ok((bytes, is_leased));
+                return Ok(bytes);
             }
             recall_delay = (2 * recall_delay).min(RETURN_MAX);
         }
@@ -196,17 +185,13 @@ impl Adapter {
         let work = move |mount: MountRef, _, kernel: Arc<Kernel>| async move {
             match io.route {
                 IoRoute::Cached => io.read_pages(&mount, &kernel, size).await,
-                _ => Ok((mount.read(io.handle, io.offset, size as usize).await?, true)),
+                _ => mount.read(io.handle, io.offset, size as usize).await,
             }
         };
-        let kernel = self.kernel.clone();
-        self.serve_with(request, Ok(kernel.clone()), work, move |result| match result {
-            Ok((bytes, keeps_pages)) => {
+        self.serve_with(request, Ok(self.kernel.clone()), work, move |result| match result {
+            Ok(bytes) => {
                 count_read(&bytes);
                 reply.data(&bytes);
-                if !keeps_pages {
-                    kernel.drop_pages(io.inode);
-                }
             }
             Err(error) => reply.error(error),
         });

@@ -261,10 +261,15 @@ impl FileStateMachine {
             ReadRequest::Open { inode, .. } if outcome.is_ok() => {
                 // A writer and its readers take turns at the lease. None of them may starve another one.
                 let contended = inode.kind() != IdKind::Directory && self.leasing.table.is_contended(*inode);
-                if contended && !self.reads.has_other_open(session, *inode) {
+                let now = self.group.now();
+                let has_turn = self.leasing.table.turns.current(*inode, now) == Some(session);
+                if contended && (has_turn || !self.reads.has_other_open(session, *inode)) {
                     self.leasing.table.end_contention(*inode);
                 }
                 let granted = self.grant_for_query(session, [Some(*inode), None], outcome);
+                if inode.kind() != IdKind::Directory {
+                    self.leasing.table.record_open(session, *inode, !granted.inodes.is_empty(), now);
+                }
                 // Ignore sessions that cannot hold leases. They belong to dead clients, to programs without a
                 // mount, or to partitioned clients, which attach before they continue.
                 let unknown = self.opens.unattached().any(|session| self.leasing.table.may_hold(session));

@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used, reason = "this is a test")]
 
 mod access_times;
+mod busy_files;
 mod chunk;
 mod cluster;
 mod data;

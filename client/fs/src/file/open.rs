@@ -125,6 +125,11 @@ impl OpenFile {
         })
     }
 
+    /// Keeps new writes of this mount waiting. While their commits follow each other, it gets no lease.
+    pub(crate) async fn pause_writes(&self) -> futures::lock::MutexGuard<'_, ()> {
+        self.file.write_pause.lock().await
+    }
+
     /// Reads up to `length` bytes; fewer only at the end of the file.
     pub async fn read(&self, offset: u64, length: usize) -> Result<Bytes, FileError> {
         if !self.is_delegated() {

@@ -45,6 +45,8 @@ pub(super) struct SharedFile {
     pub(super) mount: Arc<MountContext>,
     pub(super) inode: InodeId,
     inner: Mutex<SharedFileState>,
+    /// See [`super::OpenFile::pause_writes`].
+    pub(super) write_pause: futures::lock::Mutex<()>,
 }
 
 struct SharedFileState {
@@ -124,7 +126,12 @@ impl SharedFile {
     pub(super) fn new(mount: Arc<MountContext>, inode: InodeId, class: StorageClass, size: Size) -> Self {
         let state = FileState::new(size);
         let (permit, permits, timer) = (None, BTreeMap::new(), false);
-        Self { mount, inode, inner: Mutex::new(SharedFileState { state, class, permit, permits, timer }) }
+        Self {
+            mount,
+            inode,
+            write_pause: Default::default(),
+            inner: Mutex::new(SharedFileState { state, class, permit, permits, timer }),
+        }
     }
 
     pub(super) fn group(&self) -> GroupId {

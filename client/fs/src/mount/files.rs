@@ -11,7 +11,6 @@ use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Access, Attr, Caller, FileKind, InodeFlags, Name, Op, Query, Refusal};
 use mooseng_core::time::WallTime;
 use mooseng_core::{plant, probe};
-use std::sync::atomic::AtomicBool;
 use std::sync::{Mutex, PoisonError};
 
 /// Max attempts to create a file that other clients keep creating and removing.
@@ -89,8 +88,6 @@ pub(super) struct MountFile {
     /// The leader's attributes as of the open or the last lease request.
     pub(super) committed: Mutex<Attr>,
     pub(super) last_request: Mutex<LeaseRequest>,
-    /// The last wait for a lease was in vain.
-    pub(super) is_lease_refused: AtomicBool,
     /// Keeps the file alive even if it is unlinked. Taken on release.
     hold: Mutex<Option<Hold>>,
     pub(super) lockers: Lockers,
@@ -172,16 +169,7 @@ impl Mount {
         let (committed, last_request, hold) =
             (Mutex::new(*attr), Mutex::new(last_request), Mutex::new(Some(hold)));
         let (lockers, sync_pattern) = (Lockers::default(), Mutex::default());
-        self.files.add(MountFile {
-            mode,
-            open,
-            committed,
-            last_request,
-            is_lease_refused: AtomicBool::new(false),
-            hold,
-            lockers,
-            sync_pattern,
-        })
+        self.files.add(MountFile { mode, open, committed, last_request, hold, lockers, sync_pattern })
     }
 
     /// Creates and opens a file. If the name exists and may do so, opens that file subject to its permissions.
@@ -307,6 +295,7 @@ impl Mount {
         }
         // A recall waits for mapped pages, and the next lease for that recall.
         if !mode.mapped {
+            drop(file.open.pause_writes().await);
             self.prepare_access(&file).await?;
         }
         let forbidding = if mode.append { InodeFlags::NONE } else { file.mode.flags_against_overwrite() };

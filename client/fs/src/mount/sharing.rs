@@ -16,7 +16,6 @@ use mooseng_core::namespace::{Attr, Caller};
 use mooseng_core::probe;
 use mooseng_core::time::Instant;
 use std::sync::PoisonError;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 /// How often a writer asks whether the other writers have closed the file.
@@ -28,9 +27,11 @@ const LEASE_TRIES: u32 = 3;
 const EPOCH_WAIT_MAX: Duration = Duration::from_millis(250);
 const EPOCH_PAUSE: Duration = Duration::from_millis(2);
 
-/// How long a page cache waits for a lease, and how often it asks. A recalled inode is not leased for a second.
-const LEASE_WAIT_MAX: Duration = Duration::from_secs(2);
+/// How long a page cache waits for a lease, and how often it asks. A client that ignores a recall takes 20 s of that.
+const LEASE_WAIT_MAX: Duration = Duration::from_secs(60);
 const LEASE_PAUSE: Duration = Duration::from_millis(5);
+/// Max time that counts for one refusal. The rest was an outage, which must not fail a read on a hard mount.
+const REFUSAL_MAX: Duration = Duration::from_secs(1);
 
 /// A handle's last request for a lease.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -65,22 +66,26 @@ impl Mount {
         Ok(())
     }
 
-    /// Like [`Self::lease_pages`], but outlasts a refusal. Returns whether there is a lease. After a wait in vain, the
-    /// handle does not wait again until it has had one.
-    pub async fn wait_for_lease(&self, handle: HandleId) -> Result<bool, FsError> {
+    /// Like [`Self::lease_pages`], but outlasts refusals, and fails if they do not end. Without a lease, no recall would
+    /// drop the pages.
+    pub async fn wait_for_lease(&self, handle: HandleId) -> Result<(), FsError> {
         let file = self.files.get(handle)?;
-        let mut refused_at = None;
-        loop {
+        let mut paused_writes = None;
+        let mut refused_for = Duration::ZERO;
+        while refused_for < LEASE_WAIT_MAX {
+            let began = self.env.clock().now();
             self.lease_pages(handle).await?;
-            let is_leased = self.may_cache(file.open.inode());
-            let now = self.env.clock().now();
-            let is_late = now >= *refused_at.get_or_insert(now) + LEASE_WAIT_MAX;
-            if is_leased || is_late || file.is_lease_refused.load(Relaxed) {
-                file.is_lease_refused.store(!is_leased, Relaxed);
-                return Ok(is_leased);
+            if self.may_cache(file.open.inode()) {
+                return Ok(());
             }
-            sleep(&self.env, LEASE_PAUSE).await;
+            if paused_writes.is_none() {
+                paused_writes = Some(file.open.pause_writes().await);
+            } else {
+                sleep(&self.env, LEASE_PAUSE).await;
+            }
+            refused_for += self.env.clock().now().since(began).min(REFUSAL_MAX);
         }
+        Err(FsError::Io { what: "the metadata leader grants no lease for a cached read".to_owned() })
     }
 
     /// A group grants no lease before it has answered this mount's first poll.

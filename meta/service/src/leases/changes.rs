@@ -134,7 +134,12 @@ impl LeaseTable {
             probe!("change waits for another change to the same name");
             return false;
         }
-        self.may_change(number, request, touched(state, request.op), now)
+        let inodes = touched(state, request.op);
+        let is_new = self.changes.in_flight.get(&number).is_some_and(|change| change.inodes.is_empty());
+        if is_new && inodes.iter().any(|inode| self.yields_to_reader(request.session, *inode, now)) {
+            return false;
+        }
+        self.may_change(number, request, inodes, now)
     }
 
     /// Like [`Self::may_propose`], for a change whose turn it is and that touches these inodes.

@@ -465,6 +465,7 @@ impl FileStateMachine {
         self.leasing.table.expire_withheld(now);
         self.leasing.table.expire_cooldowns(now);
         self.leasing.table.waiters.expire(now);
+        self.leasing.table.turns.expire(now);
         self.share_lease_budget();
         self.leasing.table.reclaim(|session, inode| self.opens.writes(session, inode), now);
         let Leasing { table, parked, waiting, deferred, .. } = &mut self.leasing;

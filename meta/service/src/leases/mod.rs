@@ -20,6 +20,7 @@ mod changes;
 pub(crate) mod leasing;
 mod overdue;
 pub mod touched;
+mod turns;
 
 #[cfg(test)]
 mod tests;
@@ -42,6 +43,7 @@ use mooseng_meta_state::SlotSet;
 use overdue::Waiters;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
+use turns::ReaderTurns;
 
 /// Max recalls in one reply.
 pub const RECALLS_MAX: usize = 4_096;
@@ -173,6 +175,7 @@ pub struct LeaseTable {
     /// Inodes that are not leased before the given time, because a transaction will try again to lock them.
     withheld: BTreeMap<InodeId, Instant>,
     pub(crate) waiters: Waiters,
+    pub(crate) turns: ReaderTurns,
     /// Changes up to this log index may be untracked, so no lease is granted before it is applied.
     untracked_until: u64,
     /// Sessions with recalls that have not been sent yet.
