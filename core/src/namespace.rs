@@ -132,6 +132,8 @@ pub struct CommitTerms {
     pub append: bool,
     /// Clears the set-user-id and set-group-id bits: an unprivileged process wrote the bytes.
     pub clear_set_id: bool,
+    /// The commit is refused with [`Refusal::Exists`] if it would replace data. An append never does.
+    pub keeps_data: bool,
 }
 
 /// A namespace mutation. New inodes belong to `uid` and `gid`, or to the directory's group if it has the

@@ -496,6 +496,7 @@ impl Filesystem for Adapter {
             // O_SYNC includes the bit of O_DSYNC.
             sync: !mapped && open_flags.intersects(OFlags::SYNC),
             mapped,
+            keeps_data: false,
         };
         if !mapped {
             self.kernel.reloads.end_open(ino.0, fh.0);

@@ -46,7 +46,7 @@ oneof! {
             mtime: mtime.put(),
             version: terms.version,
             append: terms.append,
-            clear_set_id: terms.clear_set_id,
+            clear_set_id: terms.clear_set_id,keeps_data: terms.keeps_data,
             delegated_since: terms.delegated_since,
         }),
         Op::Unlock { inode, owner, range } => proto::op::Kind::Unlock(proto::Unlock {
@@ -66,7 +66,7 @@ oneof! {
                 version: wire.version,
                 delegated_since: wire.delegated_since,
                 append: wire.append,
-                clear_set_id: wire.clear_set_id,
+                clear_set_id: wire.clear_set_id,keeps_data: wire.keeps_data,
             },
         },
         proto::op::Kind::Unlock(wire) => Op::Unlock {

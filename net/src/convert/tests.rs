@@ -186,6 +186,7 @@ fn op(rng: &mut ChaCha8Rng) -> Op {
                 delegated_since: rng.word(),
                 append: rng.chance(500_000),
                 clear_set_id: rng.chance(500_000),
+                keeps_data: rng.chance(500_000),
             },
         },
         9 => Op::Compact {

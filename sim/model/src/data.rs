@@ -119,6 +119,8 @@ impl Model {
                 let node = self.find(*inode).map(|node| &self.nodes[&node].observed);
                 let other = |version| node.is_some_and(|observed| observed.has_other_contents(version));
                 reasons.extend(terms.version.is_some_and(other).then_some(Refusal::Conflict));
+                let replaces = terms.keeps_data && !terms.append && self.has_data_under(*inode, extents);
+                reasons.extend(replaces.then_some(Refusal::Exists));
                 reasons.extend(self.not_pending(session, slices.iter().map(|info| info.slice)));
                 reasons.extend(too_few_parts(slices));
                 reasons
@@ -377,6 +379,12 @@ impl Model {
     /// Is this a `Lengthen` of a file that is already long enough?
     pub(super) fn is_long_enough(&self, operation: &Op) -> bool {
         matches!(operation, Op::Lengthen { inode, size } if self.nodes[&self.live(*inode)].size >= *size)
+    }
+
+    fn has_data_under(&self, inode: InodeId, extents: &[FileExtent]) -> bool {
+        let Some(node) = self.find(inode) else { return false };
+        let mut runs = extents.iter().filter(|extent| is_valid_extent(extent)).map(run_of);
+        runs.any(|(from, to, ..)| !topmost(&self.nodes[&node].layers, from, to).is_empty())
     }
 
     /// Can the extents be shifted to the end of the file? The first must have the lowest offset.

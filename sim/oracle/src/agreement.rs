@@ -276,6 +276,7 @@ impl OpGenerator {
                     delegated_since: 0,
                     append: self.rng.chance(300_000),
                     clear_set_id: self.rng.chance(200_000),
+                    keeps_data: self.rng.chance(100_000),
                 };
                 Op::Commit { inode, slices, extents, mtime: WallTime(self.rng.below(9) as i64), terms }
             }

@@ -39,6 +39,8 @@ pub struct WriteMode {
     pub sync: bool,
     /// A page cache writes back whole pages that a program has changed through a mapping.
     pub mapped: bool,
+    /// The write fails with [`Refusal::Exists`] instead of replacing data.
+    pub keeps_data: bool,
 }
 
 impl WriteMode {
@@ -48,7 +50,15 @@ impl WriteMode {
             Self { sync: true, .. } => WriteKind::Synchronous,
             _ => WriteKind::Plain,
         };
-        WritePiece { offset, bytes, clear_set_id: self.drops_privileges, continues, append: false, kind }
+        WritePiece {
+            offset,
+            bytes,
+            clear_set_id: self.drops_privileges,
+            continues,
+            append: false,
+            keeps_data: self.keeps_data,
+            kind,
+        }
     }
 }
 

@@ -99,6 +99,8 @@ pub(super) struct WritePiece<'a> {
     pub(super) continues: Option<u64>,
     /// Write at the end of the file and ignore `offset`.
     pub(super) append: bool,
+    /// The piece must not replace data.
+    pub(super) keeps_data: bool,
     pub(super) kind: WriteKind,
 }
 
@@ -196,6 +198,11 @@ impl SharedFile {
             if piece.offset + piece.bytes.len() as u64 > SIZE_MAX {
                 return Err(Blocked::Cluster(FileError::TooLarge));
             }
+        }
+        piece.keeps_data &= delegation.is_none() || piece.offset < inner.state.size();
+        if piece.keeps_data {
+            // Only its commit shows whether it succeeds.
+            piece.kind = WriteKind::Synchronous;
         }
         let bytes = piece.bytes.len();
         inner.state.has_space().map_err(Blocked::Cluster)?;

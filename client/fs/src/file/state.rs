@@ -59,6 +59,7 @@ struct QueuedChange {
     runs: Vec<Run>,
     bytes: usize,
     clear_set_id: bool,
+    keeps_data: bool,
     /// The delegation under which the set was written, if any.
     delegation: Option<Delegation>,
     /// It is a write set whose writes return only when it is committed. If they fail for space, it is dropped.
@@ -121,6 +122,7 @@ pub(super) struct FileState {
     open_is_write_through: bool,
     /// An unprivileged process wrote some of the open set.
     open_clears_set_id: bool,
+    open_keeps_data: bool,
     /// See [`QueuedChange::continues`].
     open_continues: Option<u64>,
     changes: VecDeque<QueuedChange>,
@@ -141,7 +143,7 @@ pub(super) struct FileState {
     pub(super) truncations: u64,
     pub(super) maps: MapCache,
     pub(super) losses: Losses,
-    /// The write-through sets that found no space or an immutable file, as first and last numbers.
+    /// The write-through sets that found no space, an immutable file or data to keep, as first and last numbers.
     /// Only their own writes fail.
     refused: VecDeque<(u64, u64, FileError)>,
     /// The changes that failed last, and their errors.
@@ -257,9 +259,10 @@ impl FileState {
         self.open_delegation.into_iter().chain(self.changes.iter().filter_map(|change| change.delegation))
     }
 
-    /// Must this piece begin a set? It must if its previous piece is in a sealed set.
+    /// Must this piece begin a set? It must if its previous piece is in a sealed set. A piece that may be refused
+    /// for the data in its way shares its set with no other.
     pub(super) fn needs_own_set(&self, piece: WritePiece<'_>) -> bool {
-        piece.continues.is_some_and(|set| set != self.change_next)
+        piece.continues.is_some_and(|set| set != self.change_next) || piece.keeps_data || self.open_keeps_data
     }
 
     /// Adds a write to the open set. Returns how many bytes the set grew by.
@@ -270,6 +273,7 @@ impl FileState {
         if before == 0 {
             self.open_delegation = delegation;
             self.open_continues = piece.continues;
+            self.open_keeps_data = piece.keeps_data;
             self.open_is_write_through = piece.kind.is_write_through(delegation);
         }
         self.open.write(piece.offset, piece.bytes);
@@ -304,6 +308,7 @@ impl FileState {
             delegated_since,
             append: self.first_appends(),
             clear_set_id: first.is_some_and(|change| change.clear_set_id),
+            keeps_data: first.is_some_and(|change| change.keeps_data),
         }
     }
 
@@ -395,6 +400,7 @@ impl FileState {
             runs,
             bytes,
             clear_set_id: is_set && std::mem::take(&mut self.open_clears_set_id),
+            keeps_data: std::mem::take(&mut self.open_keeps_data),
             delegation: if is_set { self.open_delegation.take() } else { None },
             is_write_through: std::mem::take(&mut self.open_is_write_through),
             is_lost,
@@ -606,7 +612,7 @@ impl FileState {
             Ok(None) => {}
             Err(
                 error @ (FileError::NoSpace { .. }
-                | FileError::Refused(Refusal::NotPermitted | Refusal::QuotaExceeded)),
+                | FileError::Refused(Refusal::NotPermitted | Refusal::QuotaExceeded | Refusal::Exists)),
             ) if is_write_through => {
                 self.record_refusal(number, error.clone());
                 self.record_failure(number, error);

@@ -322,7 +322,7 @@ impl Mount {
     pub fn write_at_once(&self, handle: HandleId, offset: u64, bytes: &[u8], mode: WriteMode) -> bool {
         let Ok(file) = self.files.get(handle) else { return false };
         let is_written = file.mode.write
-            && !(mode.append || mode.sync || mode.mapped)
+            && !(mode.append || mode.sync || mode.mapped || mode.keeps_data)
             && self.open_files.possible_flags(file.open.inode()) == InodeFlags::NONE
             && self.check_locks(file.open.inode(), &file.lockers).is_ok()
             && file.open.write_at_once(offset, bytes, mode);

@@ -13,7 +13,7 @@ use mooseng_core::{plant, probe};
 /// Adds written slices to a file.
 ///
 /// Refusals, in order: no such file, invalid arguments, slice not pending for this session, too few parts,
-/// contents changed since the named version, quota exceeded.
+/// contents changed since the named version, data in the way, quota exceeded.
 pub(crate) fn commit(
     state: &mut State,
     ctx: &ApplyContext<'_>,
@@ -31,6 +31,11 @@ pub(crate) fn commit(
     if terms.version.is_some_and(|version| !record.has_contents_of(version)) {
         probe!("a file changed after a lost session wrote to it");
         return Err(Refusal::Conflict);
+    }
+    let replaces =
+        |extent: &FileExtent| state.extents_in(inode, extent.offset, extent.end()).next().is_some();
+    if terms.keeps_data && extents.iter().any(replaces) {
+        return Err(Refusal::Exists);
     }
     let end = extents.iter().map(FileExtent::end).max().unwrap_or(0);
     plant!("commit-ignores-quota", state.check_size(inode, end, ctx.time)?, ());

@@ -214,7 +214,8 @@ impl MountClient {
         let (before, started) = (self.env.clock().wall(), self.env.clock().now());
         let shared = self.mounts.is_shared(inode, self.number);
         let sync = id.is_multiple_of(if self.mounts.may_lack_space { 2 } else { 8 });
-        let mode = WriteMode { append, sync, drops_privileges: self.caller().uid != 0, mapped: false };
+        let mode =
+            WriteMode { append, sync, drops_privileges: self.caller().uid != 0, ..WriteMode::default() };
         self.write_begins(inode, id, open.number);
         let written = self.mount.write(open.handle, offset, &bytes, mode).await;
         let span = wall_span(before, self.env.clock().wall(), self.env.clock().now().since(started));

@@ -33,6 +33,7 @@ fn piece(offset: u64, continues: Option<u64>) -> WritePiece<'static> {
         offset,
         bytes: b"abc",
         clear_set_id: false,
+        keeps_data: false,
         continues,
         append: false,
         kind: WriteKind::Plain,
