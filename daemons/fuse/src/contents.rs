@@ -4,11 +4,13 @@
 //! handle that is opened while another client has the file open for writing bypasses the page cache.
 
 use super::adapter::{Adapter, MountRef};
+use super::appends::UncertainWrite;
 use super::convert::open_mode;
 use super::growth::raise_size;
 use super::kernel::Kernel;
 use super::process::Process;
 use super::reloads::Thread;
+use super::size_checks::SizeCheck;
 use super::sizes::{StoreLock, WriteStart};
 use super::tracing::count_read;
 use bytes::Bytes;
@@ -17,6 +19,7 @@ use fuser::{
 };
 use mooseng_client::cache::{INVALIDATE_TIMEOUT, RETURN_MAX};
 use mooseng_client::mount::{FsError, HandleId, WriteMode};
+use mooseng_core::namespace::Refusal;
 use rustix::fs::OFlags;
 use std::ops::Range;
 use std::sync::Arc;
@@ -52,11 +55,10 @@ pub(super) enum IoRoute {
 impl IoRoute {
     /// The kernel passes a lock owner only for I/O that bypasses the page cache.
     pub(super) fn of(lock_owner: Option<LockOwner>, flags: OpenFlags) -> Self {
+        let flags = OFlags::from_bits_retain(flags.0.cast_unsigned());
         match lock_owner {
             None => Self::Cached,
-            Some(_) if OFlags::from_bits_retain(flags.0.cast_unsigned()).contains(OFlags::DIRECT) => {
-                Self::Direct
-            }
+            Some(_) if flags.contains(OFlags::DIRECT) && !flags.contains(OFlags::APPEND) => Self::Direct,
             Some(_) => Self::Uncached,
         }
     }
@@ -70,9 +72,16 @@ impl FileIo {
     /// Reads pages for the page cache.
     ///
     /// Reads again if a recall or a write has overtaken the read. Each time, recalls wait twice as long for it.
-    async fn read_pages(self, mount: &MountRef, kernel: &Kernel, size: u32) -> Result<Bytes, FsError> {
+    async fn read_pages(
+        self,
+        mount: &MountRef,
+        kernel: &Kernel,
+        process: Process,
+        size: u32,
+    ) -> Result<Bytes, FsError> {
         let Self { inode, handle, offset, .. } = self;
         let mut recall_delay = INVALIDATE_TIMEOUT;
+        let mut size_check = SizeCheck::new(kernel, process, inode);
         loop {
             let reading = kernel.locked_pages.read(inode.0, self.bytes(size), Instant::now() + recall_delay);
             if !kernel.admit_pages(mount, inode, handle) {
@@ -85,7 +94,11 @@ impl FileIo {
             let is_overwritten = kernel.reloads.begin_read(inode.0, self.thread, self.bytes(size));
             let bytes = mount.read_pages(handle, offset, size as usize).await?;
             if bytes.len() < size as usize {
-                kernel.sizes.offer(inode.0, offset + bytes.len() as u64);
+                let end = offset + bytes.len() as u64;
+                if !size_check.allows_end(end).await? {
+                    continue;
+                }
+                kernel.sizes.offer(inode.0, end);
             }
             if reading.finish() && !is_overwritten.is_some_and(|flag| flag.load(SeqCst)) {
                 return Ok(bytes);
@@ -134,7 +147,6 @@ impl FileIo {
 
     /// The kernel keeps a mapped page as clean if its write-back fails. Readers must not see it.
     fn fail_write(self, kernel: &Kernel, reply: ReplyWrite, error: Errno) {
-        kernel.sizes.offer(self.inode.0, 0);
         reply.error(error);
         if self.route == IoRoute::Mapped {
             kernel.drop_contents(self.inode, || {});
@@ -182,9 +194,10 @@ impl Adapter {
 
     pub(super) fn read_file(&self, request: &Request, io: FileIo, size: u32, reply: ReplyData) {
         self.kernel.reloads.end_open(io.inode.0, io.handle.0);
+        let process = Process::of(request);
         let work = move |mount: MountRef, _, kernel: Arc<Kernel>| async move {
             match io.route {
-                IoRoute::Cached => io.read_pages(&mount, &kernel, size).await,
+                IoRoute::Cached => io.read_pages(&mount, &kernel, process, size).await,
                 _ => mount.read(io.handle, io.offset, size as usize).await,
             }
         };
@@ -207,11 +220,11 @@ impl Adapter {
     ) {
         let FileIo { inode, handle, offset, route, .. } = io;
         let length = data.len() as u32;
+        let size_min = self.kernel.sizes.size_min(inode.0);
         let start = self.kernel.sizes.write(inode.0, io.bytes(length));
         let is_at_end = || self.mount.known_size(handle).is_ok_and(|size| size.bytes == offset);
-        // FUSE omits RWF_APPEND and RWF_NOAPPEND, so /proc must show them. A direct write's thread may have gone on.
-        let may_have_flag = matches!(route, IoRoute::Cached | IoRoute::Uncached)
-            && if mode.append { !is_at_end() } else { start != WriteStart::Inside };
+        let may_have_flag =
+            route != IoRoute::Mapped && if mode.append { !is_at_end() } else { start != WriteStart::Inside };
         let is_offset_right = !may_have_flag || start == WriteStart::MaybeAtEnd || is_at_end();
         let uses_pages = matches!(route, IoRoute::Cached | IoRoute::Mapped);
         let is_admitted = !uses_pages || self.kernel.admit_pages(&self.mount, inode, handle);
@@ -223,32 +236,36 @@ impl Adapter {
         if route == IoRoute::Cached {
             self.kernel.reloads.delay_write(inode.0);
         }
-        let process = Process::of(request);
+        let uncertain = UncertainWrite { io, process: Process::of(request), start, size_min };
         let data = Bytes::copy_from_slice(data);
         let work = move |mount: MountRef, _, kernel: Arc<Kernel>| {
             let data = data.clone();
             async move {
-                let flag = if may_have_flag { process.append_flag(inode.0).await } else { None };
-                let mode = WriteMode { append: flag.unwrap_or(mode.append), ..mode };
-                match route {
+                let mode = if may_have_flag { uncertain.mode(&mount, &kernel, mode).await? } else { mode };
+                let written = match route {
                     IoRoute::Cached => io.write_pages(&mount, &kernel, &data, mode).await,
                     _ => mount.write(handle, offset, &data, mode).await,
-                }
+                };
+                if written == Err(Refusal::Exists.into()) { Err(Refusal::Stale.into()) } else { written }
             }
         };
         let kernel = self.kernel.clone();
         self.serve_with(request, Ok(kernel.clone()), work, move |result| match result {
             Ok(written_at) => io.finish_write(&kernel, written_at, length, reply),
-            Err(error) => io.fail_write(&kernel, reply, error),
+            Err(error) => {
+                kernel.sizes.offer(inode.0, size_min);
+                io.fail_write(&kernel, reply, error);
+            }
         });
     }
 }
 
 /// Decides whether a handle bypasses the page cache. Appending handles do: the kernel splits a cached write
-/// at page boundaries, and another mount's append could land between the pieces. O_DIRECT needs no flag.
+/// at page boundaries, and another mount's append could land between the pieces. With O_DIRECT alone, it would send
+/// the pieces in parallel.
 pub(super) fn cache_flags(open_flags: i32, is_shared: bool) -> FopenFlags {
     let flags = OFlags::from_bits_retain(open_flags.cast_unsigned());
     let appends = flags.contains(OFlags::APPEND) && flags.intersects(OFlags::WRONLY | OFlags::RDWR);
-    let bypasses = (appends || is_shared) && !flags.contains(OFlags::DIRECT);
+    let bypasses = appends || (is_shared && !flags.contains(OFlags::DIRECT));
     if bypasses { FopenFlags::FOPEN_DIRECT_IO } else { FopenFlags::empty() }
 }

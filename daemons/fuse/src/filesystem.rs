@@ -8,11 +8,10 @@ use super::convert::{
 };
 use super::errno::errno;
 use super::locks::{END, LockRequest};
-use super::paths::Paths;
 use super::process::{Capability, Process};
 use super::xattrs::xattr_name;
 use crate::kernel::Kernel;
-use crate::{growth, holes, kernel_checks_permissions, moves};
+use crate::{holes, kernel_checks_permissions};
 use bytes::Bytes;
 use fuser::{
     AccessFlags, BsdFileFlags, CopyFileRangeFlags, Errno, FileHandle, Filesystem, FopenFlags, INodeNo,
@@ -22,7 +21,7 @@ use fuser::{
 };
 use mooseng_client::mount::{FsError, FsSpace, HandleId, NewFile, NewOwner, WriteMode};
 use mooseng_core::namespace::{
-    self, Access, AttrChange, Caller, LockKind, NAME_BYTES_MAX, Op, Refusal, SET_GID, Target,
+    self, Access, AttrChange, Caller, LockKind, NAME_BYTES_MAX, Op, Refusal, Target,
 };
 use rustix::fs::OFlags;
 use std::ffi::OsStr;
@@ -101,36 +100,9 @@ impl Filesystem for Adapter {
         Ok(())
     }
 
-    /// The kernel names a handle if it needs the size for a read or a seek.
     fn getattr(&self, request: &Request, ino: INodeNo, fh: Option<FileHandle>, reply: ReplyAttr) {
         let _span = self.trace("getattr", ino);
-        let kernel = self.kernel.clone();
-        let work = move |mount: MountRef, caller, paths: Arc<Paths>| {
-            let kernel = kernel.clone();
-            async move {
-                let inode = mount.inode(ino)?;
-                let found = mount.getattr(&caller, inode).await;
-                if let Ok(current) = &found
-                    && mount.known().may_have_moved(current)
-                {
-                    Box::pin(moves::follow(
-                        &mount,
-                        paths.mount_point(),
-                        &mount.on_behalf_of(&caller),
-                        current,
-                    ))
-                    .await?;
-                }
-                if let Some(FileHandle(handle)) = fh {
-                    growth::raise_size(&mount, &kernel, ino, HandleId(handle)).await;
-                }
-                mount.or_removed(inode, found, Ok)
-            }
-        };
-        let replier = self.replier();
-        self.serve_with(request, Ok(self.paths.clone()), work, move |result| {
-            replier.attribute(reply, result)
-        });
+        self.get_attributes(request, ino, fh, reply);
     }
 
     fn setattr(
@@ -162,26 +134,7 @@ impl Filesystem for Adapter {
             mtime: mtime.map(new_time),
             by_handle: false,
         };
-        // The caller's groups decide whether the set-gid bit stays, and no refusal would trigger their
-        // lookup.
-        let handle = fh.map(|FileHandle(handle)| HandleId(handle));
-        let process = Process::of(request);
-        let needs_groups = change.mode.is_some_and(|mode| mode & SET_GID != 0);
-        let user = request.uid().unwrap_or_default();
-        let work = move |mount: MountRef, caller: Caller, _| async move {
-            let inode = mount.inode(ino)?;
-            let caller = if needs_groups { process.add_groups(caller) } else { caller };
-            if kill_suid_gid && size.is_some() && caller.uid != user {
-                // The user's capability makes this a truncation by root, which would keep the set-id bits.
-                mount
-                    .change(&Caller { uid: user, ..caller.clone() }, &Op::Lengthen { inode, size: 0 })
-                    .await?;
-            }
-            mount.setattr(&caller, inode, handle, change).await.inspect(|attr| mount.known().changed(attr))
-        };
-        let op = self.mount.inode(ino).map(|inode| Op::SetAttr { inode, change });
-        let replier = self.replier();
-        self.serve_change(request, op, work, move |result| replier.attribute(reply, result));
+        self.set_attributes(request, ino, fh, change, kill_suid_gid, reply);
     }
 
     fn readlink(&self, request: &Request, ino: INodeNo, reply: ReplyData) {
@@ -618,6 +571,7 @@ impl Filesystem for Adapter {
         reply: ReplyEmpty,
     ) {
         let _span = self.trace("fallocate", ino);
+        self.kernel.sizes.may_grow(ino.0, offset.saturating_add(length));
         let work = move |mount: MountRef, caller| async move {
             let action = reserve(mode).ok_or(FsError::Unsupported)?;
             mount.reserve(&caller, HandleId(fh.0), offset, length, action).await
@@ -632,7 +586,7 @@ impl Filesystem for Adapter {
         ino_in: INodeNo,
         fh_in: FileHandle,
         offset_in: u64,
-        _ino_out: INodeNo,
+        ino_out: INodeNo,
         fh_out: FileHandle,
         offset_out: u64,
         len: u64,
@@ -642,6 +596,7 @@ impl Filesystem for Adapter {
         let _span = self.trace("copy_file_range", ino_in);
         let (source, target) = ((HandleId(fh_in.0), offset_in), (HandleId(fh_out.0), offset_out));
         let length = len.min(COPY_BYTES_MAX);
+        self.kernel.sizes.may_grow(ino_out.0, offset_out.saturating_add(length));
         let work = move |mount: MountRef, caller| async move {
             mount.copy_range(&caller, source, target, length).await
         };

@@ -2,7 +2,8 @@
 //!
 //! The kernel may ignore the size in a reply (see [`super::sizes`]), and a read would then find a false end of file.
 //! But it always extends a file for a byte that the mount stores in the page cache. That could replace a byte which a
-//! program has just written, so the mount does it only while the file has no writer here.
+//! program has just written, so the mount does it only while the file has no writer here. Otherwise it needs the slower
+//! [`super::size_checks`].
 
 use super::adapter::MountRef;
 use super::kernel::Kernel;

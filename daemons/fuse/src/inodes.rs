@@ -153,6 +153,10 @@ impl<Hold> KnownInodes<Hold> {
             .is_some_and(|known| !known.had_other_permissions && has_same_permissions(&known.attr, current))
     }
 
+    pub(super) fn last_sent_size(&self, inode: InodeId) -> Option<u64> {
+        Some(self.inodes.get(&inode)?.attr.size)
+    }
+
     pub(super) fn name_of(&self, directory: InodeId) -> Option<Entry> {
         self.inodes.get(&directory)?.names.first().cloned()
     }

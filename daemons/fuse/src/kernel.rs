@@ -44,6 +44,8 @@ pub(super) struct Kernel {
     numbers: InodeNumbers,
     /// Replies are not cacheable until this is set.
     notifier: OnceLock<Arc<Notifier>>,
+    /// The number of the mount in the mount table.
+    pub(super) device: OnceLock<String>,
     cache: Mutex<KernelCache>,
     pub(super) locked_pages: Arc<LockedPages>,
     pub(super) reloads: Arc<Reloads>,
@@ -57,6 +59,7 @@ impl Kernel {
             runtime,
             numbers,
             notifier: OnceLock::new(),
+            device: OnceLock::new(),
             cache: Mutex::default(),
             locked_pages: Arc::default(),
             reloads: Arc::default(),

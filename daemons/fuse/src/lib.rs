@@ -12,6 +12,8 @@
 
 mod acl;
 mod adapter;
+mod appends;
+mod attributes;
 mod contention;
 mod contents;
 mod convert;
@@ -36,6 +38,7 @@ mod process;
 mod reloads;
 mod remount;
 mod removal;
+mod size_checks;
 mod sizes;
 mod subtree;
 mod tracing;
@@ -161,6 +164,7 @@ impl Mounted {
         let ended = watch(session.spawn().map_err(failed)?);
         let device = device_at(&point);
         if let Some(device) = &device {
+            kernel.device.get_or_init(|| device.clone());
             if let Err(error) = watchdog::start(device) {
                 watchdog::warn(&error);
             }

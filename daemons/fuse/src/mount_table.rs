@@ -1,5 +1,6 @@
 //! The kernel's table of mounts. Reading it sends no request to any file system, so it cannot hang.
 
+use rustix::fs::{AtFlags, CWD, Statx, StatxFlags, statx};
 use std::fs;
 use std::path::Path;
 
@@ -46,6 +47,12 @@ impl<'a> MountEntry<'a> {
     pub(super) fn has_option(&self, name: &str) -> bool {
         self.options.split(',').chain(self.shared_options.split(',')).any(|option| option == name)
     }
+}
+
+/// What the kernel has cached of the inode behind a link in /proc, if it is on this device. Sends no request.
+pub(super) fn cached_inode(link: &Path, device: &str) -> Option<Statx> {
+    let found = statx(CWD, link, AtFlags::STATX_DONT_SYNC, StatxFlags::INO | StatxFlags::SIZE).ok()?;
+    (format!("{}:{}", found.stx_dev_major, found.stx_dev_minor) == device).then_some(found)
 }
 
 /// Decodes the `\ooo` escapes that mountinfo uses for spaces, tabs, newlines and backslashes.

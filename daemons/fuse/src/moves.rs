@@ -4,12 +4,12 @@
 //! moves a directory only when a lookup finds it under its new name. So the mount causes that lookup.
 
 use super::inodes::Entry;
+use super::mount_table::cached_inode;
 use super::subtree::Subtree;
 use fuser::INodeNo;
 use mooseng_client::mount::{FsError, HandleId};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Attr, Caller, Name, Refusal};
-use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
 use std::fs;
@@ -136,7 +136,7 @@ impl Drop for OpenListing<'_> {
 }
 
 /// Uses a child process: a thread that waits for its own mount would keep a killed process from ending.
-async fn look_up(path: &Path, caller: &Caller) -> bool {
+pub(super) async fn look_up(path: &Path, caller: &Caller) -> bool {
     let mut command = Command::new("test");
     command.arg("-d").arg(path).env_clear().stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
     if rustix::process::geteuid().is_root() {
@@ -178,11 +178,10 @@ fn working_directories(point: &Path, device: &str) -> BTreeMap<u64, Caller> {
     let of_process = |process: fs::DirEntry| {
         let link = process.path().join("cwd");
         fs::read_link(&link).ok().filter(|path| path.starts_with(point) && path != point)?;
-        let found = statx(CWD, &link, AtFlags::STATX_DONT_SYNC, StatxFlags::INO).ok()?;
+        let found = cached_inode(&link, device)?;
         let owner = process.metadata().ok()?;
         let user = Caller { uid: owner.uid(), gid: owner.gid(), groups: vec![owner.gid()] };
-        (format!("{}:{}", found.stx_dev_major, found.stx_dev_minor) == device)
-            .then_some((found.stx_ino, user))
+        Some((found.stx_ino, user))
     };
     fs::read_dir("/proc").into_iter().flatten().flatten().filter_map(of_process).collect()
 }

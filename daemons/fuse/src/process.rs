@@ -7,6 +7,7 @@
 use fuser::Request;
 use mooseng_core::namespace::Caller;
 use std::fmt;
+use std::path::PathBuf;
 use std::time::Duration;
 
 /// Delay before the first poll for signals, so that fast requests pay nothing.
@@ -31,6 +32,15 @@ pub(super) enum Capability {
     Fowner = 3,
     LinuxImmutable = 9,
     SysAdmin = 21,
+}
+
+/// What /proc shows of RWF_APPEND and RWF_NOAPPEND.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum AppendFlag {
+    Neither,
+    Append,
+    NoAppend,
+    Unknown,
 }
 
 /// The caller of a request. 0 means the kernel itself, as in page write-back.
@@ -78,12 +88,30 @@ impl Process {
         self.syscall().await.is_none_or(|call| may_read_xattr(&call))
     }
 
-    /// Whether the blocked thread writes to `file` with RWF_APPEND, or with RWF_NOAPPEND. `None`: /proc shows neither.
-    pub(super) async fn append_flag(self, file: u64) -> Option<bool> {
-        let (descriptor, appends) = append_flag(&self.syscall().await?)?;
-        // After an asynchronous write, the thread may be in another call. Linux before 5.14 shows no inode.
-        let info = self.read(&format!("fdinfo/{descriptor}"))?;
-        field(&info, "ino").parse().ok().is_none_or(|number: u64| number == file).then_some(appends)
+    /// The flag with which the thread writes to `file`.
+    pub(super) async fn append_flag(self, file: u64) -> AppendFlag {
+        let Some(call) = self.syscall().await.filter(|call| !is_asynchronous(call)) else {
+            return AppendFlag::Unknown;
+        };
+        match append_flag(&call) {
+            // After an asynchronous write, the thread may be in another call.
+            Some((descriptor, _)) if !self.may_have_open(descriptor, file) => AppendFlag::Neither,
+            Some((_, true)) => AppendFlag::Append,
+            Some((_, false)) => AppendFlag::NoAppend,
+            None => AppendFlag::Neither,
+        }
+    }
+
+    /// The links in /proc to its open files with this inode number, on any file system.
+    pub(super) fn links_to(self, file: u64) -> impl Iterator<Item = PathBuf> {
+        let links = std::fs::read_dir(format!("/proc/{}/fd", self.0)).into_iter().flatten().flatten();
+        links.filter(move |link| self.may_have_open(link.file_name().display(), file)).map(|link| link.path())
+    }
+
+    /// Linux before 5.14 shows no inode.
+    fn may_have_open(self, descriptor: impl fmt::Display, file: u64) -> bool {
+        let info = self.read(&format!("fdinfo/{descriptor}"));
+        info.is_some_and(|info| field(&info, "ino").parse().ok().is_none_or(|number: u64| number == file))
     }
 
     /// The calling thread.
@@ -131,6 +159,12 @@ fn may_read_xattr(call: &str) -> bool {
     let number = words.next().and_then(|number| number.parse::<i32>().ok());
     let is_kernel_thread = words.next_back() == Some("0x0");
     is_kernel_thread || matches!(number, None | Some(..0 | 8..=10 | 191..=193 | 229..=231 | 426 | 464))
+}
+
+/// Is the line of /proc/TID/syscall that of io_submit(2) on x86 or ARM, of io_uring, or of a kernel thread?
+fn is_asynchronous(call: &str) -> bool {
+    let mut words = call.split_ascii_whitespace();
+    matches!(words.next(), Some("2" | "209" | "246" | "248" | "426")) || words.next_back() == Some("0x0")
 }
 
 /// Each line of a `uid_map` has the first ID inside, the first ID outside, and a count.

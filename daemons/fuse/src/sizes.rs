@@ -20,9 +20,24 @@ struct OpenFile {
     new_writers: usize,
     /// The kernel's size is at least this.
     size_min: u64,
+    /// It is at most this.
+    size_max: u64,
     /// Another mount may have changed the size since the kernel got it.
     may_be_stale: bool,
+    /// The kernel was seen to have the right size since the last recall.
+    is_confirmed: bool,
     storing: StoreLock,
+}
+
+impl OpenFile {
+    fn recall(&mut self) {
+        self.may_be_stale = true;
+        self.is_confirmed = false;
+    }
+
+    fn needs_check(&self) -> bool {
+        self.may_be_stale && !self.is_confirmed
+    }
 }
 
 /// Held while the mount stores a byte in the page cache. No open for writing returns meanwhile.
@@ -47,6 +62,7 @@ impl KernelSizes {
         let file = files.entry(file).or_default();
         if file.handles.is_empty() {
             file.size_min = leased_size.unwrap_or(0);
+            file.size_max = leased_size.unwrap_or(u64::MAX);
             file.may_be_stale = leased_size.is_none();
         }
         file.handles.insert(handle, writes);
@@ -62,21 +78,55 @@ impl KernelSizes {
 
     /// Records that another mount may change the file.
     pub(super) fn recall(&self, file: u64) {
-        self.update(file, |file| file.may_be_stale = true);
+        self.update(file, OpenFile::recall);
     }
 
     pub(super) fn recall_if(&self, is_recalled: impl Fn(u64) -> bool) {
-        self.lock().iter_mut().for_each(|(number, file)| file.may_be_stale |= is_recalled(*number));
+        self.lock()
+            .iter_mut()
+            .filter(|(number, _)| is_recalled(**number))
+            .for_each(|(_, file)| file.recall());
     }
 
     /// Records that the kernel may adopt this size.
     pub(super) fn offer(&self, file: u64, size: u64) {
         self.update(file, |file| file.size_min = file.size_min.min(size));
+        self.may_grow(file, size);
+    }
+
+    /// Records that the kernel may extend the file to this size.
+    pub(super) fn may_grow(&self, file: u64, size: u64) {
+        self.update(file, |file| file.size_max = file.size_max.max(size));
+    }
+
+    /// Records that the kernel's size is at most this.
+    pub(super) fn lower(&self, file: u64, size: u64) {
+        self.update(file, |file| file.size_max = size);
+    }
+
+    /// Records that the kernel has the right size, until the next recall.
+    pub(super) fn confirm(&self, file: u64) {
+        self.update(file, |file| file.is_confirmed = true);
+    }
+
+    pub(super) fn size_min(&self, file: u64) -> u64 {
+        self.update(file, |file| file.size_min).unwrap_or(0)
+    }
+
+    /// May the kernel have missed that another mount has extended the file to this size?
+    pub(super) fn may_be_below(&self, file: u64, size: u64) -> bool {
+        self.update(file, |file| file.needs_check() && file.size_min < size) == Some(true)
+    }
+
+    /// May the kernel have missed that another mount has truncated the file to this size?
+    pub(super) fn may_be_above(&self, file: u64, size: u64) -> bool {
+        self.update(file, |file| file.needs_check() && file.size_max > size) == Some(true)
     }
 
     /// Records that the kernel's size is at least this.
     pub(super) fn raise(&self, file: u64, size: u64) {
         self.update(file, |file| file.size_min = file.size_min.max(size));
+        self.may_grow(file, size);
     }
 
     /// Returns the lock for a store, if the kernel's size may be smaller and no program can change a page.
@@ -92,6 +142,7 @@ impl KernelSizes {
         let start = self.update(file, |file| {
             let is_inside = bytes.start < file.size_min;
             file.size_min = file.size_min.max(bytes.end);
+            file.size_max = file.size_max.max(bytes.end);
             match file.may_be_stale {
                 _ if is_inside => WriteStart::Inside,
                 false => WriteStart::MaybeAtEnd,

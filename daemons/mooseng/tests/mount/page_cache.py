@@ -3,10 +3,12 @@
 HERE and THERE are two mounts. MOUNT is the process that serves HERE, and CHUNKS are all chunk servers, with commas.
 """
 import contextlib
+import ctypes
 import errno
 import mmap
 import os
 import signal
+import struct
 import subprocess
 import sys
 import threading
@@ -46,10 +48,10 @@ def stopped(processes):
             os.kill(process, signal.SIGCONT)
 
 
-def follow_a_busy_writer():
+def follow_a_busy_writer(flags=os.O_RDONLY):
     """Each further write invalidates the attributes, and the kernel ignores the size in an overlapping reply."""
     create(b"")
-    reader = open_at(HERE, os.O_RDONLY)
+    reader = open_at(HERE, flags)
     program = (
         "import itertools, os, sys, time\n"
         "log = os.open(sys.argv[1], os.O_WRONLY)\n"
@@ -66,10 +68,10 @@ def follow_a_busy_writer():
             writer.kill()
 
 
-def follow_during_stat():
+def follow_during_stat(flags=os.O_RDONLY):
     """The kernel also ignores a reply if it has applied another one since the request."""
     create(b"")
-    reader = open_at(HERE, os.O_RDONLY)
+    reader = open_at(HERE, flags)
     writer = open_at(THERE, os.O_WRONLY)
     program = "import os, sys, time\nwhile True: os.stat(sys.argv[1]); time.sleep(0.0005)"
     with subprocess.Popen([sys.executable, "-c", program, f"{HERE}/{name}"]) as other:
@@ -80,6 +82,27 @@ def follow_during_stat():
                 assert seen == b"%06d\n" % number, f"record {number}: {seen!r}"
         finally:
             other.kill()
+
+
+def follow_as_a_writer():
+    follow_during_stat(os.O_RDWR)
+    os.close(descriptors.pop())
+    follow_a_busy_writer(os.O_RDWR)
+
+
+def read_after_a_truncation():
+    """A recall overlaps the short read, so the kernel ignores its length."""
+    create(b"o" * 100_000)
+    reader = open_at(HERE, os.O_RDONLY)
+    os.truncate(f"{THERE}/{name}", 10)
+    seen = []
+    thread = threading.Thread(target=lambda: seen.append(os.pread(reader, 20, 0)))
+    with stopped(CHUNKS):
+        thread.start()
+        thread.join(0.5)
+        os.utime(f"{THERE}/{name}")
+    thread.join()
+    assert seen == [b"o" * 10], seen
 
 
 def read_beside_a_hung_read():
@@ -185,6 +208,45 @@ def overwrite_by_flag():
         assert stored() == b"new end", stored()
 
 
+def submit_write(descriptor, data, offset, flags):
+    """Writes with io_submit(2), whose flags /proc does not show. Returns the length, or the negative errno."""
+    setup, destroy, submit, wait = (206, 207, 209, 208) if os.uname().machine == "x86_64" else (0, 1, 2, 4)
+    call, one = ctypes.CDLL(None).syscall, ctypes.c_long(1)
+    context, source, event = ctypes.c_ulong(), ctypes.create_string_buffer(data), ctypes.create_string_buffer(32)
+    request = struct.pack("12xIH2xI3Q16x", flags, 1, descriptor, ctypes.addressof(source), len(data), offset)
+    assert call(setup, one, ctypes.byref(context)) == 0
+    if call(submit, context, one, ctypes.byref(ctypes.c_char_p(request))) != 1:
+        return -errno.EOPNOTSUPP
+    assert call(wait, context, one, one, event, None) == 1
+    call(destroy, context)
+    return struct.unpack("16xq8x", event)[0]
+
+
+def a_hidden_flag_replaces_nothing():
+    for flags in (0, os.O_DIRECT):
+        create(b"")
+        writer = open_at(HERE, os.O_WRONLY | flags)
+        assert submit_write(writer, b"one ", 0, os.RWF_APPEND) == 4
+        os.write(open_at(THERE, os.O_WRONLY | os.O_APPEND), b"two ")
+        for _ in range(2):
+            assert submit_write(writer, b"lost", 0, os.RWF_APPEND) == -errno.ESTALE, stored()
+        os.fstat(writer)
+        assert submit_write(writer, b"three", 0, os.RWF_APPEND) == 5
+        assert submit_write(writer, b"TWO", 4, 0) == 3
+        appender = open_at(HERE, os.O_WRONLY | os.O_APPEND | flags)
+        assert submit_write(appender, b"lost", 0, RWF_NOAPPEND) == -errno.EOPNOTSUPP, stored()
+        assert stored() == b"one TWO three", stored()
+
+
+def long_direct_appends_keep_their_order():
+    writer = open_at(HERE, os.O_CREAT | os.O_WRONLY | os.O_APPEND | os.O_DIRECT)
+    reader = open_at(HERE, os.O_RDONLY)
+    pieces = [b"%06d\n" % number for number in range(1_024)]  # A request has up to 256 of them.
+    for number in range(100):
+        length = os.writev(writer, pieces)
+        assert os.pread(reader, length, number * length) == b"".join(pieces), f"append {number}"
+
+
 def sendfile_after_open():
     """The open makes the writer commit, after the kernel has looked up the size. `sendfile` never asks again."""
     writer = open_at(THERE, os.O_CREAT | os.O_WRONLY)
@@ -199,6 +261,7 @@ def sendfile_after_open():
 CASES = [
     follow_a_busy_writer, follow_during_stat, dirty_pages_precede_a_new_writer, dirty_pages_precede_an_earlier_writer,
     two_mappings_share_a_page, append_by_flag, overwrite_by_flag, sendfile_after_open, read_beside_a_hung_read,
+    follow_as_a_writer, read_after_a_truncation, a_hidden_flag_replaces_nothing, long_direct_appends_keep_their_order,
     dirty_pages_of_a_frozen_mount_are_fenced,
 ]
 

@@ -11,6 +11,7 @@ import threading
 
 LOOKUP, FORGET, GETATTR, OPEN, READ, WRITE, INIT, BATCH_FORGET = 1, 2, 3, 14, 15, 16, 26, 42
 INVAL_INODE, STORE = 2, 4
+BIG_WRITES = 1 << 5
 ROOT, ENOSYS, MNT_DETACH = 1, 38, 2
 
 device = os.open("/dev/fuse", os.O_RDWR)
@@ -35,7 +36,7 @@ def attributes(node):
 
 def answer(opcode, node, body):
     if opcode == INIT:
-        return struct.pack("4I2HI40x", 7, 31, 0, 0, 0, 0, 4096)
+        return struct.pack("4I2HI40x", 7, 31, 0, BIG_WRITES, 0, 0, 4096)
     if opcode == LOOKUP:
         return struct.pack("Q32x", inode) + attributes(inode)
     if opcode == GETATTR:
@@ -102,9 +103,22 @@ def an_append_by_flag_looks_like_an_overwrite(file):
     assert append == overwrite
 
 
+def a_cached_append_comes_in_pieces(file):
+    os.pwritev(file, [bytes(4_096)], 0, os.RWF_APPEND)
+    assert [struct.unpack_from("8xQI", body) for opcode, body in requests if opcode == WRITE] == [(3, 4_093), (4_096, 3)]
+
+
+def the_offset_after_an_append_comes_from_the_old_size(file):
+    contents.extend(b"new")
+    before_reply[WRITE] = invalidate
+    os.pwritev(file, [b"x"], -1, os.RWF_APPEND)
+    assert os.lseek(file, 0, os.SEEK_CUR) == 4
+
+
 CASES = [
     an_invalidation_hides_a_larger_size, an_invalidation_hides_a_smaller_size, sendfile_does_not_ask_for_the_size,
-    cached_pages_never_expire, an_append_by_flag_looks_like_an_overwrite,
+    cached_pages_never_expire, an_append_by_flag_looks_like_an_overwrite, a_cached_append_comes_in_pieces,
+    the_offset_after_an_append_comes_from_the_old_size,
 ]
 
 libc = ctypes.CDLL(None, use_errno=True)

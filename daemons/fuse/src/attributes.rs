@@ -1,0 +1,73 @@
+//! Requests that read or set the attributes of an inode.
+
+use super::adapter::{Adapter, MountRef};
+use super::process::Process;
+use super::size_checks::SizeCheck;
+use crate::{growth, moves};
+use fuser::{FileHandle, INodeNo, ReplyAttr, Request};
+use mooseng_client::mount::HandleId;
+use mooseng_core::namespace::{AttrChange, Caller, Op, SET_GID};
+
+impl Adapter {
+    /// The kernel names a handle if it needs the size for a read or a seek.
+    pub(super) fn get_attributes(
+        &self,
+        request: &Request,
+        number: INodeNo,
+        handle: Option<FileHandle>,
+        reply: ReplyAttr,
+    ) {
+        let kernel = self.kernel.clone();
+        let paths = self.paths.clone();
+        let process = Process::of(request);
+        let work = move |mount: MountRef, caller| {
+            let kernel = kernel.clone();
+            let paths = paths.clone();
+            async move {
+                let inode = mount.inode(number)?;
+                let found = mount.getattr(&caller, inode).await;
+                let Ok(current) = found else { return mount.or_removed(inode, found, Ok) };
+                if mount.known().may_have_moved(&current) {
+                    let caller = mount.on_behalf_of(&caller);
+                    Box::pin(moves::follow(&mount, paths.mount_point(), &caller, &current)).await?;
+                }
+                let Some(FileHandle(handle)) = handle else { return Ok(current) };
+                growth::raise_size(&mount, &kernel, number, HandleId(handle)).await;
+                Box::pin(SizeCheck::new(&kernel, process, number).adopt(&mount, current)).await
+            }
+        };
+        let replier = self.replier();
+        self.serve(request, work, move |result| replier.attribute(reply, result));
+    }
+
+    pub(super) fn set_attributes(
+        &self,
+        request: &Request,
+        number: INodeNo,
+        handle: Option<FileHandle>,
+        change: AttrChange,
+        clears_set_id: bool,
+        reply: ReplyAttr,
+    ) {
+        let handle = handle.map(|FileHandle(handle)| HandleId(handle));
+        let process = Process::of(request);
+        // The caller's groups decide whether the set-gid bit stays, and no refusal would trigger their lookup.
+        let needs_groups = change.mode.is_some_and(|mode| mode & SET_GID != 0);
+        let user = request.uid().unwrap_or_default();
+        let work = move |mount: MountRef, caller: Caller, _| async move {
+            let inode = mount.inode(number)?;
+            let caller = if needs_groups { process.add_groups(caller) } else { caller };
+            if clears_set_id && change.size.is_some() && caller.uid != user {
+                // The user's capability makes this a truncation by root, which would keep the set-id bits.
+                mount
+                    .change(&Caller { uid: user, ..caller.clone() }, &Op::Lengthen { inode, size: 0 })
+                    .await?;
+            }
+            let changed = mount.setattr(&caller, inode, handle, change).await;
+            changed.inspect(|attr| mount.known().changed(attr))
+        };
+        let op = self.mount.inode(number).map(|inode| Op::SetAttr { inode, change });
+        let replier = self.replier();
+        self.serve_change(request, op, work, move |result| replier.attribute(reply, result));
+    }
+}
